@@ -39,9 +39,9 @@ func withoutCode(text string) string {
 // anchors returns the names by which a document's headings can be linked to.
 func anchors(text string) map[string]bool {
 	found := map[string]bool{}
+	punctuation := regexp.MustCompile(`[^\p{L}\p{N} _-]`)
 	for _, heading := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(withoutCode(text), -1) {
-		name := strings.ToLower(heading[1])
-		name = regexp.MustCompile(`[^\p{L}\p{N} _-]`).ReplaceAllString(name, "")
+		name := punctuation.ReplaceAllString(strings.ToLower(heading[1]), "")
 		found[strings.ReplaceAll(name, " ", "-")] = true
 	}
 	return found
@@ -51,6 +51,10 @@ func anchors(text string) map[string]bool {
 // is there, headings included.
 func TestLinksOfDocumentsLeadSomewhere(t *testing.T) {
 	texts := documents(t)
+	headings := map[string]map[string]bool{}
+	for path, text := range texts {
+		headings[path] = anchors(text)
+	}
 	link := regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	for path, text := range texts {
 		for _, found := range link.FindAllStringSubmatch(withoutCode(text), -1) {
@@ -66,7 +70,7 @@ func TestLinksOfDocumentsLeadSomewhere(t *testing.T) {
 				t.Errorf("%s links to %s, which is not there", path, found[1])
 				continue
 			}
-			if anchor != "" && !anchors(texts[target])[anchor] {
+			if anchor != "" && !headings[target][anchor] {
 				t.Errorf("%s links to %s, which has no such heading", path, found[1])
 			}
 		}
