@@ -374,7 +374,7 @@ func (n *Node) responding(ctx context.Context, ids ...raft.ServerID) []string {
 	defer cancel()
 	barrier := readBarrier{term: n.raft.CurrentTerm(), after: n.acks.sent.Load()}
 	var names []string
-	n.pollUntil(ctx, func() bool {
+	n.pollUntil(ctx, transferPoll, func() bool {
 		names = nil
 		for _, id := range ids {
 			if string(id) == n.cfg.ID || n.acks.answeredIn(barrier, id) {

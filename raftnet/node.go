@@ -158,11 +158,12 @@ type Node struct {
 // Open starts the node. If it fails, it closes the transport.
 func Open(cfg Config) (*Node, error) {
 	n := &Node{
-		cfg: cfg, acks: newAckTracker(cfg.Transport, cfg.Abstain), queue: newQueue(), reads: newPendingReads(),
+		cfg: cfg, queue: newQueue(), reads: newPendingReads(),
 		reopenTerm: make(chan struct{}, 1), leadershipChanged: make(chan struct{}, 1), entryDone: make(chan struct{}, 1), clockAdvanced: make(chan struct{}, 1),
 		committed: newCommittedConfiguration(), changing: make(chan struct{}, 1),
 	}
 	n.ctx, n.stop = context.WithCancel(context.Background())
+	n.acks = newAckTracker(newBackoffLimiter(cfg.Transport, n.awaitPeer), cfg.Abstain)
 	n.waits = newWaitQueues(n.ctx, n.queue, cfg.Metrics)
 	n.waits.now, n.waits.clusterNow = cfg.Clock.Monotonic, n.Reading
 	if err := n.startRaft(); err != nil {

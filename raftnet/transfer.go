@@ -33,7 +33,7 @@ func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 		n.paused.Store(false)
 		signal(n.leadershipChanged)
 	}()
-	if !n.pollUntil(ctx, func() bool {
+	if !n.pollUntil(ctx, transferPoll, func() bool {
 		return n.inFlight.Load() == 0 && n.matched(id) >= n.raft.LastIndex() || n.raft.State() != raft.Leader
 	}) {
 		return failed("it does not catch up")
@@ -42,7 +42,7 @@ func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 	if err := n.acks.TimeoutNow(id, raft.ServerAddress(id), &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{}); err != nil {
 		return failed(err.Error())
 	}
-	if !n.pollUntil(ctx, func() bool { return n.raft.State() != raft.Leader }) {
+	if !n.pollUntil(ctx, transferPoll, func() bool { return n.raft.State() != raft.Leader }) {
 		return failed("it was not elected")
 	}
 	n.cfg.Logger.Info("transferred leadership", "to", peer.NodeName(string(id)))
@@ -50,8 +50,8 @@ func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 }
 
 // pollUntil returns true as soon as condition holds, and false if ctx ends first.
-func (n *Node) pollUntil(ctx context.Context, condition func() bool) bool {
-	ticker := time.NewTicker(transferPoll)
+func (n *Node) pollUntil(ctx context.Context, interval time.Duration, condition func() bool) bool {
+	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	for !condition() {
 		select {
