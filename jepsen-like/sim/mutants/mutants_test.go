@@ -92,7 +92,7 @@ func try(t *testing.T, root string, m mutants.Mutant) (r result) {
 	if from == "" {
 		from = mutants.Simulation
 	}
-	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-overlay", overlay, "-o", binary, from)
+	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", overlay, "-o", binary, from)
 	build.Dir = root
 	if out, err := build.CombinedOutput(); err != nil {
 		r.trouble, r.output = fmt.Errorf("it does not compile: %w", err), string(out)
