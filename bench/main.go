@@ -50,6 +50,8 @@ const (
 	partLoad     = "load"
 	partFailover = "failover"
 	partMemory   = "memory"
+	// partTLS takes the time of partLoad, and so is a run of its own.
+	partTLS = "tls"
 )
 
 func main() { os.Exit(start(os.Args[1:], os.Stderr)) }
@@ -84,7 +86,7 @@ func parse(args []string, stderr io.Writer) (config, error) {
 	flags.DurationVar(&c.total, "time", 0, "how long the run may take, instead")
 	flags.IntVar(&c.leases, "leases", 0, "how many leases to fill in for memory; 0 for what there is time for")
 	flags.IntVar(&c.kills, "kills", 0, "how many leaders of each system to kill at most; 0 for what there is time for")
-	only := flags.String("only", "", "run these parts only: a list of load, failover, memory")
+	only := flags.String("only", "", "run these parts only: a list of load, failover, memory; or tls, for the cost of TLS")
 	flags.StringVar(&c.cells, "cells", "", "of the load, measure only what has this in its name, as in acquire, 128")
 	flags.StringVar(&c.out, "out", "RESULTS.md", "the file to write")
 	flags.StringVar(&c.dir, "dir", ".", "the folder in which to put that of the run: the storage that is measured")
@@ -114,8 +116,8 @@ func (c *config) choose(only string) error {
 		c.only = strings.Split(only, ",")
 	}
 	for _, part := range c.only {
-		if part != partLoad && part != partFailover && part != partMemory {
-			return fmt.Errorf("--only has %q: it must be a list of %s, %s, %s", part, partLoad, partFailover, partMemory)
+		if part != partLoad && part != partFailover && part != partMemory && only != partTLS {
+			return fmt.Errorf("--only has %q: it must be a list of %s, %s, %s, or %s alone", part, partLoad, partFailover, partMemory, partTLS)
 		}
 	}
 	if c.leases < 0 || c.kills < 0 {

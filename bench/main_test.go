@@ -28,6 +28,7 @@ func TestMain(m *testing.M) {
 func TestParse(t *testing.T) {
 	for line, want := range map[string]config{
 		"":                                 {total: plan.Full, only: []string{"load", "failover", "memory"}},
+		"--only tls":                       {total: plan.Full, only: []string{"tls"}},
 		"--quick":                          {total: plan.Quick, only: []string{"load", "failover", "memory"}},
 		"--time 30m --leases 1000000":      {total: 30 * time.Minute, leases: 1_000_000, only: []string{"load", "failover", "memory"}},
 		"--only failover,memory --kills 3": {total: plan.Full, kills: 3, only: []string{"failover", "memory"}},
@@ -47,7 +48,7 @@ func TestParse(t *testing.T) {
 }
 
 func TestParseRefuses(t *testing.T) {
-	for _, line := range []string{"--quick --time 1m", "--only lod", "--kills -1", "--leases -1", "all", "--no-such-flag"} {
+	for _, line := range []string{"--quick --time 1m", "--only lod", "--only load,tls", "--kills -1", "--leases -1", "all", "--no-such-flag"} {
 		var stderr bytes.Buffer
 		if code := start(strings.Fields(line), &stderr); code != 2 || stderr.Len() == 0 {
 			t.Errorf("%q exits with %d and says %q", line, code, stderr.String())

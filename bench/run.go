@@ -50,7 +50,7 @@ func run(ctx context.Context, c config, stderr io.Writer) (err error) {
 	for _, part := range []struct {
 		name string
 		run  func(context.Context) error
-	}{{partLoad, b.load}, {partFailover, b.failover}, {partMemory, b.memory}} {
+	}{{partLoad, b.load}, {partFailover, b.failover}, {partMemory, b.memory}, {partTLS, b.tls}} {
 		if !slices.Contains(c.only, part.name) {
 			continue
 		}
@@ -78,13 +78,22 @@ func (b *benchmark) progress(line string) {
 }
 
 // load puts load on all systems.
-func (b *benchmark) load(ctx context.Context) (err error) {
-	clusters, stop, err := b.start(ctx, everySystem)
+func (b *benchmark) load(ctx context.Context) error {
+	return b.putLoad(ctx, everySystem, workloads.NewLoad)
+}
+
+// tls puts load on etcd and leasenode, with TLS and without.
+func (b *benchmark) tls(ctx context.Context) error {
+	return b.putLoad(ctx, withTLS, workloads.NewTLSLoad)
+}
+
+func (b *benchmark) putLoad(ctx context.Context, f field, newLoad func(workloads.Clusters, workloads.Progress) *workloads.Load) (err error) {
+	clusters, stop, err := b.start(ctx, f)
 	defer func() { err = errors.Join(err, stop()) }()
 	if err != nil {
 		return err
 	}
-	load := workloads.NewLoad(clusters, b.progress)
+	load := newLoad(clusters, b.progress)
 	defer func() { err = errors.Join(err, load.Close()) }()
 	load.Keep(func(name string) bool { return strings.Contains(name, b.config.cells) })
 	if b.plan, err = plan.New(b.config.total, load.Measurements()); err != nil {
@@ -149,6 +158,7 @@ type field uint8
 const (
 	everySystem field = iota
 	onlyCounted       // without ZooKeeper, and leasenode with its log in files
+	withTLS           // those of onlyCounted, and each of them again with TLS
 )
 
 // start starts fresh clusters. The function that it returns stops them, and has to be called
@@ -164,23 +174,29 @@ func (b *benchmark) start(ctx context.Context, f field) (workloads.Clusters, fun
 		}
 		return errors.Join(err, os.RemoveAll(home.Dir))
 	}
+	secured, err := home.WithTLS()
+	if err != nil {
+		return clusters, stop, err
+	}
 	for _, system := range []struct {
-		name  string
-		into  **peer.Cluster
-		extra bool
-		start func() (*peer.Cluster, error)
+		name      string
+		into      **peer.Cluster
+		takesPart bool
+		start     func() (*peer.Cluster, error)
 	}{
-		{"etcd", &clusters.Etcd, false, func() (*peer.Cluster, error) { return peer.StartEtcd(ctx, home) }},
-		{"leasenode", &clusters.Leasenode, false, func() (*peer.Cluster, error) { return b.startLeasenode(ctx, home, "bolt") }},
-		{"leasenode, wal", &clusters.LeasenodeWAL, true, func() (*peer.Cluster, error) { return b.startLeasenode(ctx, home, "wal") }},
-		{"ZooKeeper", &clusters.ZooKeeper, true, func() (*peer.Cluster, error) { return peer.StartZooKeeper(ctx, home) }},
+		{"etcd", &clusters.Etcd, true, func() (*peer.Cluster, error) { return peer.StartEtcd(ctx, home) }},
+		{"leasenode", &clusters.Leasenode, true, func() (*peer.Cluster, error) { return b.startLeasenode(ctx, home, "bolt") }},
+		{"leasenode, wal", &clusters.LeasenodeWAL, f == everySystem, func() (*peer.Cluster, error) { return b.startLeasenode(ctx, home, "wal") }},
+		{"etcd, TLS", &clusters.EtcdTLS, f == withTLS, func() (*peer.Cluster, error) { return peer.StartEtcd(ctx, secured) }},
+		{"leasenode, TLS", &clusters.LeasenodeTLS, f == withTLS, func() (*peer.Cluster, error) { return b.startLeasenode(ctx, secured, "bolt") }},
+		{"ZooKeeper", &clusters.ZooKeeper, f == everySystem, func() (*peer.Cluster, error) { return peer.StartZooKeeper(ctx, home) }},
 	} {
-		if system.extra && f == onlyCounted {
+		if !system.takesPart {
 			continue
 		}
 		b.progress("start " + system.name)
 		cluster, err := system.start()
-		if system.extra && errors.Is(err, peer.ErrNotInstalled) {
+		if errors.Is(err, peer.ErrNotInstalled) {
 			b.versions[system.name] = workloads.NotInstalled
 			b.progress("    " + err.Error())
 			continue

@@ -7,13 +7,13 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
 	"github.com/leasenode/leasenode/bench/measure"
 )
 
 // Etcd is a session with etcd. Its methods are safe for concurrent use.
 type Etcd struct {
+	target  Target
 	clients []*clientv3.Client
 	keys    *keys
 }
@@ -30,10 +30,10 @@ var (
 )
 
 // DialEtcd makes a session of so many clients.
-func DialEtcd(addrs []string, clients int) (*Etcd, error) {
-	e := &Etcd{keys: newKeys()}
+func DialEtcd(target Target, clients int) (*Etcd, error) {
+	e := &Etcd{target: target, keys: newKeys()}
 	for range clients {
-		client, err := clientv3.New(clientv3.Config{Endpoints: addrs, Logger: zap.NewNop()})
+		client, err := target.Etcd()
 		if err != nil {
 			return nil, errors.Join(err, e.Close())
 		}

@@ -13,15 +13,16 @@ import (
 
 // Leasenode is a session with leasenode. Its methods are safe for concurrent use.
 type Leasenode struct {
+	target  Target
 	clients []*client.Client
 	keys    *keys
 }
 
 // DialLeasenode makes a session of so many clients.
-func DialLeasenode(addrs []string, clients int) (*Leasenode, error) {
-	l := &Leasenode{keys: newKeys()}
+func DialLeasenode(target Target, clients int) (*Leasenode, error) {
+	l := &Leasenode{target: target, keys: newKeys()}
 	for range clients {
-		client, err := client.Dial(addrs)
+		client, err := target.Leasenode()
 		if err != nil {
 			return nil, errors.Join(err, l.Close())
 		}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
@@ -43,7 +42,7 @@ func (l *Leasenode) Mark(ctx context.Context) (string, error) {
 
 // Has implements [Filler].
 func (l *Leasenode) Has(ctx context.Context, addr, key string) (bool, error) {
-	client, err := client.Dial([]string{addr}, client.WithFixedEndpoints())
+	client, err := l.target.Only(addr).Leasenode(client.WithFixedEndpoints())
 	if err != nil {
 		return false, err
 	}
@@ -69,7 +68,7 @@ func (e *Etcd) Mark(ctx context.Context) (string, error) {
 
 // Has implements [Filler].
 func (e *Etcd) Has(ctx context.Context, addr, key string) (bool, error) {
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{addr}, Logger: zap.NewNop()})
+	client, err := e.target.Only(addr).Etcd()
 	if err != nil {
 		return false, err
 	}

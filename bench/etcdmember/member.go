@@ -2,7 +2,7 @@
 // so that the benchmark needs no etcd installed: its binary runs itself again, with
 // arguments made by [Member.Args], and [Run] is what that process does.
 //
-// Everything but names, addresses and the folder is as etcd has it by default: fsync is
+// Everything but names, addresses, TLS and the folder is as etcd has it by default: fsync is
 // on.
 package etcdmember
 
@@ -14,6 +14,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/version"
 	"go.etcd.io/etcd/server/v3/embed"
+
+	"github.com/leasenode/leasenode/internal/tlsfiles"
 )
 
 // Command is the first argument of a process that is to be a member.
@@ -28,8 +30,10 @@ type Member struct {
 	DataDir string
 	// ClientAddr and PeerAddr are where it listens: host:port.
 	ClientAddr, PeerAddr string
-	// Cluster lists all members: name=http://host:port, separated by commas.
+	// Cluster lists all members: name=URL, separated by commas.
 	Cluster string
+	// TLS, if set, is for mutual TLS with clients and between members.
+	TLS tlsfiles.Files
 }
 
 // Args returns the arguments of the process.
@@ -37,6 +41,7 @@ func (m Member) Args() []string {
 	return []string{
 		Command, "--name", m.Name, "--data-dir", m.DataDir,
 		"--client-addr", m.ClientAddr, "--peer-addr", m.PeerAddr, "--cluster", m.Cluster,
+		"--tls-cert", m.TLS.Cert, "--tls-key", m.TLS.Key, "--tls-ca", m.TLS.CA,
 	}
 }
 
@@ -66,7 +71,10 @@ func parse(args []string) (Member, error) {
 	flags.StringVar(&m.DataDir, "data-dir", "", "its folder")
 	flags.StringVar(&m.ClientAddr, "client-addr", "", "where it listens for clients, host:port")
 	flags.StringVar(&m.PeerAddr, "peer-addr", "", "where it listens for other members, host:port")
-	flags.StringVar(&m.Cluster, "cluster", "", "all members, name=http://host:port")
+	flags.StringVar(&m.Cluster, "cluster", "", "all members, name=URL")
+	flags.StringVar(&m.TLS.Cert, "tls-cert", "", "its certificate; empty for no TLS")
+	flags.StringVar(&m.TLS.Key, "tls-key", "", "the key of the certificate")
+	flags.StringVar(&m.TLS.CA, "tls-ca", "", "the CA of members and clients")
 	if err := flags.Parse(args[1:]); err != nil {
 		return Member{}, err
 	}
@@ -82,6 +90,14 @@ func (m Member) config() *embed.Config {
 	config := embed.NewConfig()
 	config.Name, config.Dir = m.Name, m.DataDir
 	client, peer := url.URL{Scheme: "http", Host: m.ClientAddr}, url.URL{Scheme: "http", Host: m.PeerAddr}
+	if m.TLS.Set() {
+		client.Scheme, peer.Scheme = "https", "https"
+		info := &config.ClientTLSInfo
+		info.CertFile, info.KeyFile, info.TrustedCAFile, info.ClientCertAuth = m.TLS.Cert, m.TLS.Key, m.TLS.CA, true
+		config.PeerTLSInfo = *info
+		// On a TLS port that it shares with HTTP, etcd serves gRPC through net/http, which is slower.
+		config.ListenClientHttpUrls = []url.URL{{Scheme: "https", Host: "127.0.0.1:0"}}
+	}
 	config.ListenClientUrls, config.AdvertiseClientUrls = []url.URL{client}, []url.URL{client}
 	config.ListenPeerUrls, config.AdvertisePeerUrls = []url.URL{peer}, []url.URL{peer}
 	config.InitialCluster = m.Cluster

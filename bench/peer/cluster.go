@@ -7,8 +7,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/bench/client"
 	"github.com/leasenode/leasenode/internal/portblock"
 	"github.com/leasenode/leasenode/internal/proccluster"
+	"github.com/leasenode/leasenode/internal/tlsfiles"
 )
 
 // members is how many processes a cluster has.
@@ -34,9 +36,10 @@ const (
 // Cluster is a running system. Its methods are safe for concurrent use.
 type Cluster struct {
 	name, version string
-	addrs         []string // for clients
-	data          []string // folders; of leasenode only
-	metrics       []string // URLs; of leasenode only
+	addrs         []string       // for clients
+	data          []string       // folders; of leasenode only
+	metrics       []string       // URLs; of leasenode only
+	tls           tlsfiles.Files // of members and clients; empty without TLS
 	commands      []proccluster.Command
 	ports         *portblock.Block
 	// probe looks at a member by its client address; an error means that it does not
@@ -55,6 +58,17 @@ func (c *Cluster) Version() string { return c.version }
 
 // Addrs are the client addresses of all members: host:port.
 func (c *Cluster) Addrs() []string { return c.addrs }
+
+// Target is how clients reach the system.
+func (c *Cluster) Target() client.Target { return client.Target{Addrs: c.addrs, TLS: c.tls} }
+
+// url returns the URL of an address of a member.
+func (c *Cluster) url(addr string) string {
+	if c.tls.Set() {
+		return "https://" + addr
+	}
+	return "http://" + addr
+}
 
 // Data are the data directories of the members, of leasenode only.
 func (c *Cluster) Data() []string { return c.data }

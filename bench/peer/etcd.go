@@ -7,9 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
-
 	"github.com/leasenode/leasenode/bench/etcdmember"
 )
 
@@ -26,22 +23,22 @@ func StartEtcd(ctx context.Context, home Home) (*Cluster, error) {
 	}
 	var list []string
 	for _, m := range places {
-		list = append(list, m.name+"=http://"+m.peer)
+		list = append(list, m.name+"="+c.url(m.peer))
 	}
-	c.version, c.probe = etcdmember.Version(), probeEtcd
+	c.version, c.probe = etcdmember.Version(), c.probeEtcd
 	for _, m := range places {
 		c.addrs = append(c.addrs, m.client)
 		c.commands = append(c.commands, m.command("etcd member", self, etcdmember.Member{
 			Name: m.name, DataDir: filepath.Join(m.dir, "data"),
-			ClientAddr: m.client, PeerAddr: m.peer, Cluster: strings.Join(list, ","),
+			ClientAddr: m.client, PeerAddr: m.peer, Cluster: strings.Join(list, ","), TLS: c.tls,
 		}.Args()...))
 	}
 	return c.start(ctx)
 }
 
 // probeEtcd asks for the member's status and has it answer a linearizable read.
-func probeEtcd(ctx context.Context, addr string) (role, error) {
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{addr}, Logger: zap.NewNop()})
+func (c *Cluster) probeEtcd(ctx context.Context, addr string) (role, error) {
+	client, err := c.Target().Only(addr).Etcd()
 	if err != nil {
 		return follows, err
 	}

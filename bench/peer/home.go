@@ -5,15 +5,37 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
+	"github.com/leasenode/leasenode/internal/certs"
 	"github.com/leasenode/leasenode/internal/portblock"
 	"github.com/leasenode/leasenode/internal/proccluster"
+	"github.com/leasenode/leasenode/internal/tlsfiles"
 )
 
 // Home is where clusters are made.
 type Home struct {
 	// Dir is a folder on the storage that is measured.
 	Dir string
+	tls tlsfiles.Files
+}
+
+// WithTLS returns a home inside h whose clusters of etcd and leasenode use mutual TLS, with clients
+// and between members. One certificate names all members, and serves the clients, too.
+func (h Home) WithTLS() (Home, error) {
+	dir, err := filepath.Abs(filepath.Join(h.Dir, "tls"))
+	if err != nil {
+		return Home{}, err
+	}
+	request := certs.Request{Name: "bench", Hosts: []string{"127.0.0.1"}}
+	for i := range members {
+		request.Hosts = append(request.Hosts, proccluster.NodeID(i))
+	}
+	if err := errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, request, time.Now())); err != nil {
+		return Home{}, fmt.Errorf("make certificates: %w", err)
+	}
+	cert, key := certs.Paths(dir, request.Name)
+	return Home{Dir: dir, tls: tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)}}, nil
 }
 
 // member is the place of one member.
@@ -32,7 +54,7 @@ func (h Home) newCluster(system string) (*Cluster, []member, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("make a cluster of %s: %w", system, err)
 	}
-	c := &Cluster{name: system, ports: ports}
+	c := &Cluster{name: system, ports: ports, tls: h.tls}
 	places, err := h.members(system, ports)
 	if err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("make a cluster of %s: %w", system, err), c.Close())

@@ -37,10 +37,15 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 	if err != nil {
 		return nil, err
 	}
-	c.name, c.version, c.probe = "leasenode", strings.Join(strings.Fields(string(version)), " "), probeLeasenode
+	c.name, c.version, c.probe = "leasenode", strings.Join(strings.Fields(string(version)), " "), c.probeLeasenode
 	flags := []string{"--max-keys", maxKeys}
 	if l.LogStore != "" {
 		flags = append(flags, "--log-store", l.LogStore)
+	}
+	if c.tls.Set() {
+		for _, prefix := range []string{"--tls-", "--peer-tls-"} {
+			flags = append(flags, prefix+"cert", c.tls.Cert, prefix+"key", c.tls.Key, prefix+"ca", c.tls.CA)
+		}
 	}
 	var nodes []proccluster.Node
 	for _, m := range places {
@@ -49,7 +54,7 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 	for i, n := range nodes {
 		c.addrs = append(c.addrs, n.APIAddr)
 		c.data = append(c.data, n.DataDir)
-		c.metrics = append(c.metrics, "http://"+n.HTTPAddr+"/metrics")
+		c.metrics = append(c.metrics, c.url(n.HTTPAddr)+"/metrics")
 		c.commands = append(c.commands, places[i].command("leasenode", binary, n.ServeArgs(proccluster.ClusterFlag(nodes), flags...)...))
 	}
 	return c.start(ctx)
@@ -57,8 +62,8 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 
 // probeLeasenode asks for the cluster's status and has the node answer a linearizable
 // read.
-func probeLeasenode(ctx context.Context, addr string) (role, error) {
-	client, err := client.Dial([]string{addr}, client.WithFixedEndpoints())
+func (c *Cluster) probeLeasenode(ctx context.Context, addr string) (role, error) {
+	client, err := c.Target().Only(addr).Leasenode(client.WithFixedEndpoints())
 	if err != nil {
 		return follows, err
 	}

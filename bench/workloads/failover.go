@@ -39,7 +39,7 @@ type Target struct {
 func Targets(clusters Clusters) []Target {
 	return []Target{
 		{report.Etcd, clusters.Etcd, func(ctx context.Context) (measure.Call, io.Closer, error) {
-			e, err := client.DialEtcd(clusters.Etcd.Addrs(), client.Connections)
+			e, err := client.DialEtcd(clusters.Etcd.Target(), client.Connections)
 			if err != nil {
 				return nil, nil, err
 			}
@@ -47,7 +47,7 @@ func Targets(clusters Clusters) []Target {
 			return call, e, err
 		}},
 		{report.Leasenode, clusters.Leasenode, func(ctx context.Context) (measure.Call, io.Closer, error) {
-			l, err := client.DialLeasenode(clusters.Leasenode.Addrs(), client.Connections)
+			l, err := client.DialLeasenode(clusters.Leasenode.Target(), client.Connections)
 			if err != nil {
 				return nil, nil, err
 			}

@@ -38,6 +38,7 @@ type Progress func(line string)
 // Load puts load on clusters. Its goroutines have ended when Run returns.
 type Load struct {
 	clusters  Clusters
+	warming   workload // what warms the systems up
 	workloads []workload
 	opened    *closers
 	progress  Progress
@@ -47,7 +48,8 @@ type Load struct {
 // they are stopped.
 func NewLoad(clusters Clusters, progress Progress) *Load {
 	opened := &closers{}
-	return &Load{clusters: clusters, workloads: table(clusters, opened), opened: opened, progress: progress}
+	warming := acquireWorkload(&sessions{clusters: clusters, callers: warmUpCallers, opened: opened})
+	return &Load{clusters: clusters, warming: warming, workloads: table(clusters, opened), opened: opened, progress: progress}
 }
 
 // Close ends all sessions.
@@ -75,11 +77,13 @@ func (l *Load) Run(ctx context.Context, p plan.Plan) Findings {
 	return found
 }
 
+// warmUpCallers is how many callers warm a system up.
+const warmUpCallers = 128
+
 // warmUp has every system acquire keys for its part of the time. What fails here fails
 // again where it is measured, and is told of there.
 func (l *Load) warmUp(ctx context.Context, p plan.Plan) {
-	const callers = 128
-	w := acquireWorkload(&sessions{clusters: l.clusters, callers: callers, opened: l.opened})
+	w := l.warming
 	w.systems = installed(l.clusters, w.systems)
 	l.progress("warm up")
 	p.Warm, p.Window = 0, p.WarmUp/time.Duration(len(w.systems))

@@ -34,10 +34,10 @@ type Fill struct {
 func Fills(clusters Clusters) []Fill {
 	return []Fill{
 		{report.Etcd, clusters.Etcd, func() (client.Filler, error) {
-			return client.DialEtcd(clusters.Etcd.Addrs(), client.Connections)
+			return client.DialEtcd(clusters.Etcd.Target(), client.Connections)
 		}},
 		{report.Leasenode, clusters.Leasenode, func() (client.Filler, error) {
-			return client.DialLeasenode(clusters.Leasenode.Addrs(), client.Connections)
+			return client.DialLeasenode(clusters.Leasenode.Target(), client.Connections)
 		}},
 	}
 }

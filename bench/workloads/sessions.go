@@ -10,7 +10,8 @@ import (
 )
 
 // sessions are the clients of one number of callers with all systems, made when they are
-// first used, and what they have acquired and not released yet.
+// first used, and what they have acquired and not released yet. Either all of their systems use TLS
+// or none does.
 type sessions struct {
 	clusters Clusters
 	callers  int
@@ -70,15 +71,15 @@ func open[S interface {
 	return made, nil
 }
 
-func (s *sessions) toEtcd() (*client.Etcd, error) {
+func (s *sessions) toEtcd(at systemName) (*client.Etcd, error) {
 	return open(s, &s.etcd, func() (*client.Etcd, error) {
-		return client.DialEtcd(s.clusters.Etcd.Addrs(), min(s.callers, client.Connections))
+		return client.DialEtcd(s.clusters.of(at).Target(), min(s.callers, client.Connections))
 	})
 }
 
 func (s *sessions) toLeasenode(at systemName) (*client.Leasenode, error) {
 	return open(s, &s.ofLeasenode(at).client, func() (*client.Leasenode, error) {
-		return client.DialLeasenode(s.clusters.of(at).Addrs(), min(s.callers, client.Connections))
+		return client.DialLeasenode(s.clusters.of(at).Target(), min(s.callers, client.Connections))
 	})
 }
 

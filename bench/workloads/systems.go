@@ -12,7 +12,7 @@ import (
 
 func (s *sessions) etcdWork(at systemName, work func(ctx context.Context, e *client.Etcd) (rounds, error)) system {
 	return system{name: at, prepare: func(ctx context.Context) (rounds, error) {
-		e, err := s.toEtcd()
+		e, err := s.toEtcd(at)
 		if err != nil {
 			return nil, err
 		}
@@ -58,7 +58,7 @@ func inShares[T any](pool *client.Pool[T], call measure.Call) rounds {
 
 func (s *sessions) acquirers() []system {
 	return []system{
-		s.etcdWork(etcd, func(_ context.Context, e *client.Etcd) (rounds, error) { return every(e.Acquire(&s.etcdOwn)), nil }),
+		s.etcdAcquirer(etcd),
 		s.etcdWork(etcdShared, func(ctx context.Context, e *client.Etcd) (rounds, error) {
 			return same(e.AcquireShared(ctx, &s.etcdShared))
 		}),
@@ -66,6 +66,10 @@ func (s *sessions) acquirers() []system {
 		s.leasenodeAcquirer(leasenode),
 		s.leasenodeAcquirer(leasenodeWAL),
 	}
+}
+
+func (s *sessions) etcdAcquirer(at systemName) system {
+	return s.etcdWork(at, func(_ context.Context, e *client.Etcd) (rounds, error) { return every(e.Acquire(&s.etcdOwn)), nil })
 }
 
 func (s *sessions) leasenodeAcquirer(at systemName) system {
@@ -135,7 +139,7 @@ func waiters(clusters Clusters, opened *closers, callers int) []system {
 	clients := min(callers, maxWaiterClients)
 	return []system{
 		{name: etcd, prepare: func(ctx context.Context) (rounds, error) {
-			e, err := client.DialEtcd(clusters.Etcd.Addrs(), clients)
+			e, err := client.DialEtcd(clusters.Etcd.Target(), clients)
 			if err != nil {
 				return nil, err
 			}
@@ -153,7 +157,7 @@ func waiters(clusters Clusters, opened *closers, callers int) []system {
 
 func leasenodeWaiters(at systemName, clusters Clusters, opened *closers, clients int) system {
 	return system{name: at, prepare: func(context.Context) (rounds, error) {
-		l, err := client.DialLeasenode(clusters.of(at).Addrs(), clients)
+		l, err := client.DialLeasenode(clusters.of(at).Target(), clients)
 		if err != nil {
 			return nil, err
 		}

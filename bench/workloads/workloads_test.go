@@ -33,9 +33,8 @@ func TestMain(m *testing.M) {
 }
 
 // start starts real clusters of etcd and leasenode.
-func start(t *testing.T) workloads.Clusters {
+func start(t *testing.T, home peer.Home) workloads.Clusters {
 	t.Helper()
-	home := peer.Home{Dir: t.TempDir()}
 	var clusters workloads.Clusters
 	var err error
 	if clusters.Etcd, err = peer.StartEtcd(t.Context(), home); err != nil {
@@ -61,7 +60,7 @@ func closeCluster(t *testing.T, cluster *peer.Cluster) {
 // TestEveryPartOfARun is small: what it measures means nothing, but that it can be
 // measured does.
 func TestEveryPartOfARun(t *testing.T) {
-	clusters := start(t)
+	clusters := start(t, peer.Home{Dir: t.TempDir()})
 	progress := func(line string) { t.Log(line) }
 	t.Run("load", func(t *testing.T) {
 		load := workloads.NewLoad(clusters, progress)
@@ -85,6 +84,7 @@ func TestEveryPartOfARun(t *testing.T) {
 			}
 		}
 	})
+	t.Run("tls", func(t *testing.T) { checkCostOfTLS(t, clusters) })
 	t.Run("failover", func(t *testing.T) {
 		kills := workloads.KillPlan{Max: 1, Until: time.Now().Add(time.Hour)}
 		check(t, workloads.Failover(t.Context(), workloads.Targets(clusters), kills, progress))
@@ -92,6 +92,26 @@ func TestEveryPartOfARun(t *testing.T) {
 	t.Run("memory", func(t *testing.T) {
 		check(t, workloads.Memory(t.Context(), workloads.Fills(clusters), workloads.MemoryPlan{Leases: 200, Settle: 10 * time.Millisecond}, progress))
 	})
+}
+
+// checkCostOfTLS starts clusters with TLS next to those without, and wants a ratio of the two.
+func checkCostOfTLS(t *testing.T, clusters workloads.Clusters) {
+	home, err := peer.Home{Dir: t.TempDir()}.WithTLS()
+	if err != nil {
+		t.Fatal(err)
+	}
+	secured := start(t, home)
+	clusters.EtcdTLS, clusters.LeasenodeTLS = secured.Etcd, secured.Leasenode
+	load := workloads.NewTLSLoad(clusters, func(line string) { t.Log(line) })
+	load.Keep(func(name string) bool { return name == "acquire, 1 client" })
+	found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 200 * time.Millisecond, Window: 500 * time.Millisecond})
+	if err := load.Close(); err != nil {
+		t.Error(err)
+	}
+	check(t, found)
+	if text := (report.Document{Goals: found.Goals}).Markdown(); strings.Contains(text, string(report.Unmeasured)) {
+		t.Errorf("the goal is not judged:\n%s", text)
+	}
 }
 
 // check wants figures of both systems in every row, and no faults.
