@@ -15,20 +15,30 @@ import (
 )
 
 // TLSFiles are PEM files: the client's certificate and its key, and the CAs that sign those of
-// the nodes. All three are needed without [WithTokenFile]. They are read again when they change.
+// the nodes. All three are needed without a token. They are read again when they change.
 type TLSFiles struct{ Cert, Key, CA string }
 
 // WithTokenFile has the client say who it is by the token in a file, in place of a certificate:
 // then [TLSFiles] needs the CAs only. The file is read again, so that a token can be
-// replaced. One that cannot be read fails the calls.
-func WithTokenFile(path string) Option { return func(c *conns) { c.tokenFile = path } }
+// replaced. One that cannot be read fails the calls. An empty path means no token.
+func WithTokenFile(path string) Option {
+	if path == "" {
+		return func(c *conns) { c.token = nil }
+	}
+	return func(c *conns) { c.token = func() ([]byte, error) { return os.ReadFile(path) } }
+}
 
-// tokenFile is a [credentials.PerRPCCredentials].
-type tokenFile string
+// WithToken is [WithTokenFile] for a token that stays the same as long as the client is open.
+func WithToken(token string) Option {
+	return func(c *conns) { c.token = func() ([]byte, error) { return []byte(token), nil } }
+}
+
+// tokenSource returns the current token. It is a [credentials.PerRPCCredentials].
+type tokenSource func() ([]byte, error)
 
 // GetRequestMetadata implements [credentials.PerRPCCredentials].
-func (f tokenFile) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
-	token, err := os.ReadFile(string(f))
+func (s tokenSource) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	token, err := s()
 	if err != nil {
 		return nil, fmt.Errorf("read the token of the client: %w", err)
 	}
@@ -36,7 +46,7 @@ func (f tokenFile) GetRequestMetadata(context.Context, ...string) (map[string]st
 }
 
 // RequireTransportSecurity implements [credentials.PerRPCCredentials].
-func (tokenFile) RequireTransportSecurity() bool { return true }
+func (tokenSource) RequireTransportSecurity() bool { return true }
 
 // WithTLS has the client's connections encrypted, and both sides prove who they are. The
 // certificate of a node has to name the host of its endpoint. Files that cannot be read are an
@@ -47,12 +57,12 @@ func WithTLS(files TLSFiles) Option { return func(c *conns) { c.tls = tlsfiles.F
 func (c *conns) openCertificates() error {
 	c.credentials = insecure.NewCredentials()
 	if !c.tls.Set() {
-		if c.tokenFile != "" {
+		if c.token != nil {
 			return &lease.InvalidError{Field: "token-file", Problem: "is given without TLS", Limit: "sent over encrypted connections only: give the CAs of the nodes, too (tls-ca)"}
 		}
 		return nil
 	}
-	if err := c.tls.ValidateClient("tls-", c.tokenFile != ""); err != nil {
+	if err := c.tls.ValidateClient("tls-", c.token != nil); err != nil {
 		return err
 	}
 	source, err := tlsfiles.Open(c.tls, func(err error) { c.availability.Log.Error("a certificate was not replaced", "error", err) })

@@ -34,7 +34,7 @@ type conns struct {
 	clock        lease.Clock // for requests that name none
 	tls          tlsfiles.Files
 	credentials  credentials.TransportCredentials
-	tokenFile    string                           // "" without a token
+	token        tokenSource                      // nil without one                           // "" without a token
 	traceparent  func(ctx context.Context) string // nil if nothing is traced
 
 	mu           sync.Mutex
@@ -149,8 +149,8 @@ func (c *conns) connect(addr string, options ...grpc.DialOption) (*grpc.ClientCo
 	if c.dial != nil { // dial gets the address as it is
 		resolver, options = "passthrough:///", append(options, grpc.WithContextDialer(c.dial))
 	}
-	if c.tokenFile != "" {
-		options = append(options, grpc.WithPerRPCCredentials(tokenFile(c.tokenFile)))
+	if c.token != nil {
+		options = append(options, grpc.WithPerRPCCredentials(c.token))
 	}
 	conn, err := grpc.NewClient(resolver+addr, append(options,
 		grpc.WithTransportCredentials(c.credentials),
