@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"strings"
@@ -44,7 +45,7 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 	client := clientOf(ctx)
 	switch r := request.(type) {
 	case *leasepb.BatchRenewRequest:
-		if err := checkRenewals(r); err != nil {
+		if err := cmp.Or(checkRenewals(r), a.check(client, access.Need{})); err != nil {
 			return nil, err
 		}
 		allowed, refused := allowedOf(a, client, r.GetRenewals())
@@ -54,7 +55,7 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 		}
 		return answer, err
 	case *leasepb.BatchReleaseRequest:
-		if err := checkReleases(r); err != nil {
+		if err := cmp.Or(checkReleases(r), a.check(client, access.Need{})); err != nil {
 			return nil, err
 		}
 		allowed, refused := allowedOf(a, client, r.GetReleases())
@@ -69,7 +70,7 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 	if acquire, ok := request.(*leasepb.AcquireRequest); ok && acquire.GetWaitMs() > 0 {
 		return a.whileAllowed(ctx, client, need, func(ctx context.Context) (any, error) { return handle(ctx, request) })
 	}
-	if retire, ok := request.(*leasepb.RetireRequest); ok {
+	if retire, ok := request.(*leasepb.RetireRequest); ok && len(retire.GetKeys()) > 0 {
 		if err := a.checkKeys(client, need, retire.GetKeys()); err != nil {
 			return nil, err
 		}
