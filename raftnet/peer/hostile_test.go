@@ -3,7 +3,9 @@ package peer_test
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"io"
 	"net"
@@ -40,8 +42,23 @@ func (b *buffer) String() string {
 // secured returns the certificate of a node, of a CA of its own.
 func secured(t *testing.T, name string) *peer.Security {
 	t.Helper()
+	return issued(t, newCA(t), name)
+}
+
+// newCA returns the folder of a CA.
+func newCA(t *testing.T) string {
+	t.Helper()
 	dir := t.TempDir()
-	if err := errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, certs.Request{Name: name, Hosts: []string{"127.0.0.1"}}, time.Now())); err != nil {
+	if err := certs.CreateCA(dir, time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// issued returns the certificate of a node, of the CA in dir.
+func issued(t *testing.T, dir, name string) *peer.Security {
+	t.Helper()
+	if err := certs.Issue(dir, certs.Request{Name: name, Hosts: []string{"127.0.0.1"}}, time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	cert, key := certs.Paths(dir, name)
@@ -74,6 +91,59 @@ func TestBothSidesSayThatOneUsesNoTLS(t *testing.T) {
 			t.Errorf("nobody logs %q:\n%s", warning, log)
 		}
 	}
+}
+
+// TestAForgedHandshakeGetsNothing poses as a member with a late start, for each purpose, without the
+// certificate of that member. The answer has nothing about the cluster, and the member is not locked out.
+func TestAForgedHandshakeGetsNothing(t *testing.T) {
+	ps, ca := newPeers(t, "n1", "n2"), newCA(t)
+	ps.security = map[string]*peer.Security{"n1": issued(t, ca, "n1"), "n2": issued(t, ca, "n2")}
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	ps.mustFound(n1, n2)
+	n2.close() // or it would answer in place of the forger
+	forged := peer.Handshake{ID: "n2", Incarnation: n2.identity.Incarnation, Cluster: n2.identity.ClusterID(), StartCount: 1 << 40}
+	for name, config := range map[string]*tls.Config{
+		"no TLS":         nil,
+		"no certificate": {},
+		"another CA":     secured(t, "n2").Source.Client(),
+		"another name":   issued(t, ca, "n9").Source.Client(),
+	} {
+		for _, forged.Purpose = range []peer.Purpose{peer.PurposeRaft, peer.PurposeCall, peer.PurposeBootstrap, peer.PurposeIdentify, peer.PurposeProbe, peer.PurposeJoin} {
+			answer := sendHandshake(t, n1.addr, config, forged)
+			if answer != "" && !strings.Contains(answer, "certificate") || strings.Contains(answer, forged.Cluster) {
+				t.Errorf("%s, %s: %q", name, forged.Purpose, answer)
+			}
+		}
+	}
+	conn, err := ps.open("n2", n2.dir).port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+	if err != nil {
+		t.Fatalf("the member: %v", err)
+	}
+	_ = conn.Close()
+}
+
+// sendHandshake returns all that the port at addr answers to h. config is nil for no TLS.
+func sendHandshake(t *testing.T, addr string, config *tls.Config, h peer.Handshake) string {
+	t.Helper()
+	text, err := json.Marshal(h)
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if config != nil {
+		conn = tls.Client(conn, &tls.Config{Certificates: config.Certificates, InsecureSkipVerify: true})
+	}
+	_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
+	_, _ = conn.Write(append(binary.BigEndian.AppendUint32([]byte("LNP1"), uint32(len(text))), text...))
+	answer, err := io.ReadAll(conn)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Error("the connection stays open")
+	}
+	return string(answer)
 }
 
 // recorded is a connection that keeps what is written to it.

@@ -324,9 +324,11 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 	if err != nil {
 		return Handshake{}, err
 	}
-	if err = checkName(conn, handshake.ID); err == nil {
-		err = p.admit(handshake)
+	if refused, ok := errors.AsType[*RefusedError](checkName(conn, handshake.ID)); ok {
+		// It may be a client of the same CA, which must not learn the membership.
+		return handshake, errors.Join(refused, writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Refusal: refused.Reason}))
 	}
+	err = p.admit(handshake)
 	if err == nil && handshake.Purpose == PurposeRaft {
 		p.sources.record(handshake.ID, conn.RemoteAddr())
 	}
