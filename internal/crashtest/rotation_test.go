@@ -170,6 +170,11 @@ func TestBothCAsAreReplacedWhileLeasesAreRenewed(t *testing.T) {
 		c.eachLeads()
 		r.await(c)
 	}
+	c.Eventually("the connections of the former CA are closed", func(context.Context) bool {
+		logs := c.Run(0).Output() + c.Run(1).Output() + c.Run(2).Output() // either side may be first
+		return strings.Contains(logs, "no longer trusted: with=clients") && strings.Contains(logs, "no longer trusted: with=peers")
+	})
+	r.await(c)
 	for node := range c.Nodes {
 		c.Restart(node)
 		r.await(c)

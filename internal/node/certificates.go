@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"net"
 	"strings"
 	"time"
 
@@ -27,7 +28,11 @@ func (n *Node) openCertificates() error {
 		use   string
 		files tlsfiles.Files
 		to    **tlsfiles.Source
-	}{{"clients", n.cfg.TLS, &n.certificates}, {"peers", n.cfg.PeerTLS, &n.peerCertificates}} {
+		ports []*net.Listener
+	}{
+		{"clients", n.cfg.TLS, &n.certificates, []*net.Listener{&n.listeners.api, &n.listeners.http, &n.listeners.web}},
+		{"peers", n.cfg.PeerTLS, &n.peerCertificates, []*net.Listener{&n.listeners.peer}},
+	} {
 		if !c.files.Set() {
 			open = append(open, c.use)
 			continue
@@ -42,11 +47,50 @@ func (n *Node) openCertificates() error {
 			ConstLabels: prometheus.Labels{"to": c.use},
 		}, func() float64 { return float64(source.Expires().Unix()) }))
 		n.joined.Go(func() { n.warnOfExpiry(n.ctx, c.use, source) })
+		n.closeRevoked(c.use, source, c.ports)
 	}
 	if len(open) > 0 {
 		n.parts.Logger.Warn("connections are neither encrypted nor authenticated: keep the ports on a network that you trust", "with", strings.Join(open, " and "))
 	}
 	return nil
+}
+
+// closeRevoked has the connections to ports, which do not serve yet, end when their CA is taken out.
+func (n *Node) closeRevoked(use string, source *tlsfiles.Source, ports []*net.Listener) {
+	for _, ln := range ports {
+		if *ln != nil {
+			*ln = trackingListener{*ln, source}
+		}
+	}
+	n.joined.Go(func() {
+		source.CloseRevoked(n.ctx, func(connections int) {
+			n.parts.Logger.Warn("closed connections whose CA is no longer trusted", "with", use, "connections", connections)
+		})
+	})
+}
+
+// trackingListener has source track its connections.
+type trackingListener struct {
+	net.Listener
+	source *tlsfiles.Source
+}
+
+// Accept implements [net.Listener].
+func (l trackingListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return &notifyingConn{conn, l.source.Track(conn)}, nil
+}
+
+// dialPeer returns a connection to another node, which ends when the CA of that node is taken out.
+func (n *Node) dialPeer(ctx context.Context, addr string) (net.Conn, error) {
+	conn, err := n.parts.Dial(ctx, addr)
+	if err != nil || n.peerCertificates == nil {
+		return conn, err
+	}
+	return &notifyingConn{conn, n.peerCertificates.Track(conn)}, nil
 }
 
 // warnOfExpiry logs now and then that a certificate is about to expire.

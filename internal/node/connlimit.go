@@ -62,7 +62,7 @@ func (l *connLimit) Accept() (net.Conn, error) {
 			return conn, nil
 		}
 		if l.add(l.open, host) {
-			return &limitedConn{Conn: conn, closed: sync.OnceFunc(func() { l.remove(l.open, host) })}, nil
+			return &notifyingConn{Conn: conn, closed: sync.OnceFunc(func() { l.remove(l.open, host) })}, nil
 		}
 		l.refuse(conn, host)
 		l.refused.Inc()
@@ -102,21 +102,21 @@ func (l *connLimit) remove(counts map[string]int, host string) {
 	}
 }
 
-// limitedConn counts until it is closed.
-type limitedConn struct {
+// notifyingConn calls closed before it is closed.
+type notifyingConn struct {
 	net.Conn
 	closed func()
 }
 
 // SetWriteBuffer is that of [net.TCPConn]. Other connections have no buffer of the system.
-func (c *limitedConn) SetWriteBuffer(bytes int) error {
-	if tcp, ok := c.Conn.(*net.TCPConn); ok {
+func (c *notifyingConn) SetWriteBuffer(bytes int) error {
+	if tcp, ok := c.Conn.(interface{ SetWriteBuffer(bytes int) error }); ok {
 		return tcp.SetWriteBuffer(bytes)
 	}
 	return nil
 }
 
-func (c *limitedConn) Close() error {
+func (c *notifyingConn) Close() error {
 	c.closed()
 	return c.Conn.Close()
 }

@@ -1,6 +1,6 @@
 // Package tlsfiles has the certificate, the key and the CAs of one side of a connection, and
 // reads them again when their files change. So a certificate or a CA is replaced without a
-// restart. Connections that there are stay as they are.
+// restart. Open connections stay, except those that [Source.CloseRevoked] closes.
 //
 // Both sides of every connection show a certificate (mutual TLS), and TLS 1.3 is the oldest
 // version. This package decides who is trusted, and not what for.
@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
 	"sync"
 	"time"
@@ -63,6 +64,7 @@ type Source struct {
 	checked time.Time
 	seen    [3]stamp
 	current material
+	conns   map[connID]*trackedConn
 }
 
 // material is the content of the files.
@@ -79,7 +81,7 @@ type stamp struct {
 
 // Open reads the files. failed, which may be nil, hears of later changes that cannot be used.
 func Open(files Files, failed func(error)) (*Source, error) {
-	s := &Source{files: files, failed: failed}
+	s := &Source{files: files, failed: failed, conns: map[connID]*trackedConn{}}
 	if s.failed == nil {
 		s.failed = func(error) {}
 	}
@@ -152,7 +154,7 @@ func (s *Source) Expires() time.Time { return s.latest().certificate.Leaf.NotAft
 func (s *Source) Server(anonymous func() bool, protocols ...string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			m, auth := s.latest(), tls.RequireAndVerifyClientCert
 			if anonymous != nil && anonymous() {
 				auth = tls.VerifyClientCertIfGiven
@@ -160,6 +162,10 @@ func (s *Source) Server(anonymous func() bool, protocols ...string) *tls.Config 
 			return &tls.Config{
 				MinVersion: tls.VersionTLS13, NextProtos: protocols,
 				Certificates: []tls.Certificate{m.certificate}, ClientCAs: m.authorities, ClientAuth: auth,
+				VerifyConnection: func(state tls.ConnectionState) error {
+					s.record(hello.Conn, chain{state.PeerCertificates, x509.ExtKeyUsageClientAuth, time.Now()}, m.authorities)
+					return nil
+				},
 			}, nil
 		},
 	}
@@ -176,19 +182,16 @@ func (s *Source) Client() *tls.Config {
 	return c
 }
 
-// Peer is [Source.Client] for a server that is known by its name, and not by its host: any
+// Peer is [Source.Client] for conn, whose server is known by its name, and not by its host: any
 // certificate of the CAs will do. Its names have to be looked at afterwards.
-func (s *Source) Peer() *tls.Config {
+func (s *Source) Peer(conn net.Conn) *tls.Config {
 	c := s.Client()
 	// The chain is verified below as crypto/tls does, but for the name of the host.
 	c.InsecureSkipVerify = true
 	c.VerifyConnection = func(state tls.ConnectionState) error {
-		intermediates := x509.NewCertPool()
-		for _, certificate := range state.PeerCertificates[1:] {
-			intermediates.AddCert(certificate)
-		}
-		_, err := state.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: c.RootCAs, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
-		return err
+		shown := chain{state.PeerCertificates, x509.ExtKeyUsageServerAuth, time.Now()}
+		s.record(conn, shown, c.RootCAs)
+		return shown.verify(c.RootCAs)
 	}
 	return c
 }

@@ -34,7 +34,7 @@ func (p *Port) connect(ctx context.Context, addr string) (net.Conn, error) {
 	if err != nil || p.cfg.Security == nil {
 		return conn, err
 	}
-	secured := tls.Client(conn, p.cfg.Security.Source.Peer())
+	secured := tls.Client(conn, p.cfg.Security.Source.Peer(conn))
 	failed := secured.HandshakeContext(ctx)
 	if failed == nil {
 		return secured, nil

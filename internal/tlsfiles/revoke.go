@@ -1,0 +1,104 @@
+package tlsfiles
+
+import (
+	"context"
+	"crypto/x509"
+	"net"
+	"time"
+)
+
+// chain is the certificates that the other side has shown in a handshake, its own first.
+type chain struct {
+	certificates []*x509.Certificate
+	usage        x509.ExtKeyUsage
+	shown        time.Time
+}
+
+// verify returns an error unless the handshake would have succeeded with these CAs.
+func (c chain) verify(authorities *x509.CertPool) error {
+	intermediates := x509.NewCertPool()
+	for _, certificate := range c.certificates[1:] {
+		intermediates.AddCert(certificate)
+	}
+	_, err := c.certificates[0].Verify(x509.VerifyOptions{Roots: authorities, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{c.usage}, CurrentTime: c.shown})
+	return err
+}
+
+// connID identifies an open connection, whatever it is wrapped in.
+type connID struct{ local, remote string }
+
+func idOf(conn net.Conn) connID { return connID{conn.LocalAddr().String(), conn.RemoteAddr().String()} }
+
+// trackedConn is a connection that ends with the trust in its CA.
+type trackedConn struct {
+	conn net.Conn
+	// chain is set once, by the handshake.
+	chain chain
+	// checked are the latest CAs against which chain was checked; nil while there is no chain.
+	checked *x509.CertPool
+}
+
+// Track has [Source.CloseRevoked] cover conn, whose handshake has not begun. The caller has to call
+// untrack, which is idempotent, before it closes conn.
+func (s *Source) Track(conn net.Conn) (untrack func()) {
+	id := idOf(conn)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	tracked := &trackedConn{conn: conn}
+	s.conns[id] = tracked
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.conns[id] == tracked { // after a reset, a later connection can have the same addresses
+			delete(s.conns, id)
+		}
+	}
+}
+
+// record notes the chain of conn, if that is tracked, and the CAs of its handshake.
+func (s *Source) record(conn net.Conn, c chain, authorities *x509.CertPool) {
+	id := idOf(conn)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if tracked := s.conns[id]; tracked != nil && tracked.checked == nil && len(c.certificates) > 0 {
+		tracked.chain, tracked.checked = c, authorities
+	}
+}
+
+// CloseRevoked closes the tracked connections whose CA is no longer in the file, until ctx ends.
+// It reports their number to closed. A certificate that expires does not end its connections.
+func (s *Source) CloseRevoked(ctx context.Context, closed func(connections int)) {
+	ticker := time.NewTicker(checkInterval / 2)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		authorities, n := s.latest().authorities, 0
+		for _, tracked := range s.takeUnchecked(authorities) {
+			if tracked.chain.verify(authorities) != nil {
+				_ = tracked.conn.Close() // it may have ended already
+				n++
+			}
+		}
+		if n > 0 {
+			closed(n)
+		}
+	}
+}
+
+// takeUnchecked returns the connections that were not checked against these CAs yet. The caller has
+// to check them, which takes too long to do it under the lock.
+func (s *Source) takeUnchecked(authorities *x509.CertPool) (unchecked []*trackedConn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, tracked := range s.conns {
+		if tracked.checked != nil && tracked.checked != authorities {
+			tracked.checked = authorities
+			unchecked = append(unchecked, tracked)
+		}
+	}
+	return unchecked
+}
