@@ -3,7 +3,7 @@ package node_test
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
+	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
@@ -15,6 +15,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/leasenode/leasenode/api/access"
 	"github.com/leasenode/leasenode/holder/client"
@@ -41,6 +43,9 @@ rules:
   - identities: [evictor]
     rights: [evict]
     keys: ["orders/*"]
+  - identities: [eraser]
+    rights: [forget]
+    keys: ["orders/*"]
 `
 
 // policedCluster is a secure cluster with a policy.
@@ -49,34 +54,47 @@ type policedCluster struct {
 	authority authority
 	path      string
 	webs      []string // addresses of the HTTP interface, by node
+	log       logBook  // of all nodes, at all levels
 }
 
 func startPoliced(t *testing.T) *policedCluster {
 	t.Helper()
+	c := newPoliced(t, 3)
+	c.startAll()
+	return c
+}
+
+// newPoliced returns a cluster whose nodes have not started.
+func newPoliced(t *testing.T, nodes int) *policedCluster {
+	t.Helper()
 	a := newAuthority(t)
-	c := &policedCluster{cluster: secureCluster(t, a, 3), authority: a, path: filepath.Join(t.TempDir(), "policy.yaml")}
+	c := &policedCluster{cluster: secureCluster(t, a, nodes), authority: a, path: filepath.Join(t.TempDir(), "policy.yaml")}
 	c.write(policy)
 	secured := c.change
 	c.change = func(cfg *node.Config, parts *node.Parts) {
 		secured(cfg, parts)
 		cfg.Policy = c.path
+		parts.Logger = hclog.New(&hclog.LoggerOptions{Output: &c.log, Level: hclog.Trace})
 	}
 	c.webs = c.serveWeb()
-	c.startAll()
 	return c
 }
 
 func (c *policedCluster) write(text string) {
 	c.t.Helper()
-	if err := errors.Join(os.WriteFile(c.path+".new", []byte(text), 0o600), os.Rename(c.path+".new", c.path)); err != nil {
-		c.t.Fatal(err)
-	}
+	write(c.t, c.path, []byte(text))
 }
 
 // as returns a client with the certificate of identity that knows node i only.
 func (c *policedCluster) as(identity string, i int) *client.Client {
 	c.t.Helper()
-	dialed, err := client.Dial([]string{c.apis[i]}, client.WithFixedEndpoints(), client.WithTLS(client.TLSFiles(c.authority.files(identity))))
+	return c.with(c.authority.files(identity), i)
+}
+
+// with is as for any certificate.
+func (c *policedCluster) with(files tlsfiles.Files, i int) *client.Client {
+	c.t.Helper()
+	dialed, err := client.Dial([]string{c.apis[i]}, client.WithFixedEndpoints(), client.WithTLS(client.TLSFiles(files)))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -105,6 +123,31 @@ func calls() map[string]func(context.Context, *client.Client) error {
 		},
 		"release": func(ctx context.Context, s *client.Client) error {
 			_, err := s.Release(ctx, lease.ReleaseRequest{Key: "orders/7", Owner: "worker-1", Epoch: 9})
+			return err
+		},
+		"wait": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Acquire(ctx, lease.AcquireRequest{Key: "orders/6", Owner: "worker-1", TTL: time.Minute, Wait: time.Millisecond})
+			return err
+		},
+		"renew for another": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Renew(ctx, lease.RenewRequest{Key: "orders/7", Owner: "worker-2", Epoch: 9, TTL: time.Minute})
+			return err
+		},
+		"release for another": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Release(ctx, lease.ReleaseRequest{Key: "orders/7", Owner: "worker-2", Epoch: 9})
+			return err
+		},
+		"renew a batch": func(ctx context.Context, s *client.Client) error {
+			return firstOutcome(s.BatchRenew(ctx, []lease.RenewRequest{{Key: "orders/7", Owner: "worker-1", Epoch: 9, TTL: time.Minute}}))
+		},
+		"release a batch": func(ctx context.Context, s *client.Client) error {
+			return firstOutcome(s.BatchRelease(ctx, []lease.ReleaseRequest{{Key: "orders/7", Owner: "worker-1", Epoch: 9}}))
+		},
+		"release a batch elsewhere": func(ctx context.Context, s *client.Client) error {
+			return firstOutcome(s.BatchRelease(ctx, []lease.ReleaseRequest{{Key: "jobs/7", Owner: "worker-1", Epoch: 9}}))
+		},
+		"settings": func(ctx context.Context, s *client.Client) error {
+			_, err := s.Settings(ctx)
 			return err
 		},
 		"forget": func(ctx context.Context, s *client.Client) error {
@@ -182,6 +225,13 @@ func calls() map[string]func(context.Context, *client.Client) error {
 	}
 }
 
+func firstOutcome(outcomes []lease.Outcome, err error) error {
+	if err != nil {
+		return err
+	}
+	return outcomes[0].Err
+}
+
 func firstOf(ctx context.Context, s *client.Client, r lease.WatchRequest) error {
 	for _, err := range s.Watch(ctx, r) {
 		return err
@@ -197,6 +247,15 @@ func webCalls() []webCall {
 		{"acquire", "/v1/acquire", `{"key": "orders/7", "owner": "worker-1", "ttl_ms": 60000}`},
 		{"acquire for another", "/v1/acquire", `{"key": "orders/8", "owner": "worker-2", "ttl_ms": 60000}`},
 		{"acquire elsewhere", "/v1/acquire", `{"key": "jobs/7", "owner": "worker-1", "ttl_ms": 60000, "request_id": "r", "wait_ms": 1}`},
+		{"renew", "/v1/renew", `{"key": "orders/7", "owner": "worker-1", "epoch": "9", "ttl_ms": 60000}`},
+		{"renew a batch", "/v1/renew-batch", `{"renewals": [{"key": "orders/7", "owner": "worker-1", "epoch": "9", "ttl_ms": 60000}]}`},
+		{"release", "/v1/release", `{"key": "orders/7", "owner": "worker-1", "epoch": "9"}`},
+		{"release a batch", "/v1/release-batch", `{"releases": [{"key": "orders/7", "owner": "worker-1", "epoch": "9"}]}`},
+		{"get", "/v1/lease?key=orders/7", ""},
+		{"history", "/v1/history?key=orders/7", ""},
+		{"history of all", "/v1/history", ""},
+		{"retire", "/v1/retire", `{"keys": ["orders/8", "orders/9"]}`},
+		{"settings", "/v1/settings", ""},
 		{"forget", "/v1/forget", `{"key": "orders/7", "owner": "worker-1", "epoch": "9"}`},
 		{"get stale elsewhere", "/v1/lease?key=jobs/7&stale=true", ""},
 		{"list", "/v1/leases?prefix=orders/", ""},
@@ -212,14 +271,34 @@ func webCalls() []webCall {
 	}
 }
 
+func (r webCall) method() string {
+	if r.body != "" {
+		return http.MethodPost
+	}
+	return http.MethodGet
+}
+
+// TestWebCallsHaveEveryRoute holds that the tests of the policy cover a new route.
+func TestWebCallsHaveEveryRoute(t *testing.T) {
+	var described struct{ Paths map[string]map[string]any }
+	if err := json.Unmarshal(read(t, "../../api/webpb/web.openapi.json"), &described); err != nil || len(described.Paths) == 0 {
+		t.Fatalf("no routes: %v", err)
+	}
+	for path, methods := range described.Paths {
+		for method := range methods {
+			if !slices.ContainsFunc(webCalls(), func(r webCall) bool {
+				return strings.EqualFold(r.method(), method) && strings.HasPrefix(r.path+"?", path+"?")
+			}) {
+				t.Errorf("%s %s is missing", method, path)
+			}
+		}
+	}
+}
+
 // ask returns the status of the answer to r, and the beginning of its text.
 func (r webCall) ask(c *policedCluster, store webStore) (int, string) {
 	c.t.Helper()
-	method := http.MethodGet
-	if r.body != "" {
-		method = http.MethodPost
-	}
-	request, err := http.NewRequestWithContext(c.within(time.Minute), method, store.base+r.path, strings.NewReader(r.body))
+	request, err := http.NewRequestWithContext(c.within(time.Minute), r.method(), store.base+r.path, strings.NewReader(r.body))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -241,11 +320,13 @@ func (c *policedCluster) byHTTP(identity string, i int) webStore {
 	if identity != "" {
 		files = c.authority.files(identity)
 	}
-	source, err := tlsfiles.Open(files, nil)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	transport := &http.Transport{TLSClientConfig: source.Client(), ForceAttemptHTTP2: true}
+	return c.byHTTPWith(files, i)
+}
+
+// byHTTPWith is byHTTP for any certificate.
+func (c *policedCluster) byHTTPWith(files tlsfiles.Files, i int) webStore {
+	c.t.Helper()
+	transport := &http.Transport{TLSClientConfig: clientTLS(c.t, files), ForceAttemptHTTP2: true}
 	c.t.Cleanup(transport.CloseIdleConnections)
 	return webStore{"https://" + c.webs[i], &http.Client{Transport: transport}}
 }
@@ -256,9 +337,12 @@ func TestWhoIsUnknownByHTTP(t *testing.T) {
 	t.Parallel()
 	c := startPoliced(t)
 	stranger := c.byHTTP("", 0)
-	for path, want := range map[string]int{"/openapi.json": http.StatusOK, "/v1/status": http.StatusUnauthorized, "/v1/watch": http.StatusUnauthorized} {
-		if code, text := (webCall{path: path}).ask(c, stranger); code != want {
-			t.Errorf("%s: %d, %s", path, code, text)
+	if code, text := (webCall{path: "/openapi.json"}).ask(c, stranger); code != http.StatusOK {
+		t.Errorf("the description: %d, %s", code, text)
+	}
+	for _, r := range webCalls() {
+		if code, text := r.ask(c, stranger); code != http.StatusUnauthorized {
+			t.Errorf("%s: %d, %s", r.name, code, text)
 		}
 	}
 	c.write(fmt.Sprintf("%s\ntokens:\n  - identity: reader\n    sha256: %x\n", policy, sha256.Sum256([]byte("secret"))))
@@ -291,17 +375,18 @@ func TestWhoIsUnknownByHTTP(t *testing.T) {
 }
 
 // TestClientsDoWhatTheyMay tries every call as every client, at the leader and through another
-// node, and some of them by HTTP.
+// node, by gRPC and by HTTP.
 func TestClientsDoWhatTheyMay(t *testing.T) {
 	t.Parallel()
 	c := startPoliced(t)
 	leader := c.leader()
 	allowed := map[string][]string{
-		"worker-1": {"acquire", "renew", "release", "get", "list", "history", "history of a prefix", "waiters", "watch", "status"},
-		"reader":   {"get", "get stale elsewhere", "list", "list all", "history", "history of a prefix", "history of all", "waiters", "watch", "watch all", "status"},
-		"operator": {"change settings", "change members", "backup", "restore", "status"},
-		"evictor":  {"evict", "retire", "status"},
-		"nobody":   {"status"},
+		"worker-1": {"acquire", "wait", "renew", "renew a batch", "release", "release a batch", "get", "list", "history", "history of a prefix", "waiters", "watch", "status", "settings"},
+		"reader":   {"get", "get stale elsewhere", "list", "list all", "history", "history of a prefix", "history of all", "waiters", "watch", "watch all", "status", "settings"},
+		"operator": {"change settings", "change members", "backup", "restore", "status", "settings"},
+		"evictor":  {"evict", "retire", "status", "settings"},
+		"eraser":   {"forget", "status", "settings"},
+		"nobody":   {"status", "settings"},
 	}
 	for identity, may := range allowed {
 		for _, i := range []int{leader, (leader + 1) % 3} {
@@ -312,14 +397,13 @@ func TestClientsDoWhatTheyMay(t *testing.T) {
 					t.Errorf("%s, %s at %s: %v", identity, name, c.peers[i].ID, err)
 				}
 			}
-		}
-	}
-	for identity, may := range allowed {
-		store := c.byHTTP(identity, (leader+1)%3)
-		for _, r := range webCalls() {
-			code, answer := r.ask(c, store)
-			if refused := code == http.StatusForbidden; refused == slices.Contains(may, r.name) || code == http.StatusServiceUnavailable || code == http.StatusUnauthorized {
-				t.Errorf("%s, %s by HTTP: %d, %s", identity, r.name, code, answer)
+			web := c.byHTTP(identity, i)
+			for _, r := range webCalls() {
+				code, answer := r.ask(c, web)
+				refused := code == http.StatusForbidden || strings.HasSuffix(r.path, "-batch") && strings.Contains(answer, string(lease.CodeForbidden))
+				if refused == slices.Contains(may, r.name) || code == http.StatusServiceUnavailable || code == http.StatusUnauthorized {
+					t.Errorf("%s, %s by HTTP at %s: %d, %s", identity, r.name, c.peers[i].ID, code, answer)
+				}
 			}
 		}
 	}
@@ -385,6 +469,7 @@ func TestPolicyChangesWhileTheClusterServes(t *testing.T) {
 
 	hash := c.policies()[0]
 	c.write(strings.Replace(policy, "rights: [hold, read]", "rights: [hodl]", 1))
+	c.eventually("all nodes have logged the mistake", func(context.Context) bool { return strings.Count(c.log.String(), "hodl") >= len(c.peers) })
 	if _, err := worker.Renew(c.within(time.Minute), renew); err != nil {
 		t.Errorf("after a policy with a mistake: %v", err)
 	}
@@ -472,7 +557,8 @@ func TestBadPolicyStopsTheStart(t *testing.T) {
 	}
 }
 
-// TestTokensAreReplaced has a client with a token, which is replaced while the client goes on.
+// TestTokensAreReplaced has a client with a token, which is replaced while the client goes on. No
+// token is logged, known or not.
 func TestTokensAreReplaced(t *testing.T) {
 	t.Parallel()
 	c := startPoliced(t)
@@ -483,7 +569,7 @@ func TestTokensAreReplaced(t *testing.T) {
 		}
 		return fmt.Sprintf("%s\ntokens:\n  - identity: worker-1\n    sha256: %x\n", policy, sha256.Sum256([]byte(token)))
 	}
-	c.write(withToken("first"))
+	c.write(withToken("s3cret-1"))
 	worker, err := client.Dial(c.apis, client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithTokenFile(path))
 	if err != nil {
 		t.Fatal(err)
@@ -494,7 +580,7 @@ func TestTokensAreReplaced(t *testing.T) {
 		_, err := worker.Acquire(ctx, lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Minute, RequestID: "r"})
 		return err == nil
 	})
-	second := withToken("second")
+	second := withToken("s3cret-2")
 	parsed, err := access.Parse([]byte(second))
 	if err != nil {
 		t.Fatal(err)
@@ -510,16 +596,14 @@ func TestTokensAreReplaced(t *testing.T) {
 	if _, err := worker.Renew(c.within(time.Minute), renew); err != nil {
 		t.Errorf("with the new token: %v", err)
 	}
-	if err := os.WriteFile(path, []byte("third"), 0o600); err != nil {
-		t.Fatal(err)
+	for token, want := range map[string]lease.Code{"s3cret-1": lease.CodeUnauthenticated, "s3cret-2": lease.CodeForbidden} {
+		c.options = []client.Option{client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithToken(token)}
+		if err := calls()["list all"](c.within(time.Minute), c.dial()); lease.CodeOf(err) != want {
+			t.Errorf("with the token %s: %v", token, err)
+		}
 	}
-	stranger, err := client.Dial(c.apis, client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithTokenFile(path))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = stranger.Close() }()
-	if _, err := stranger.Status(c.within(time.Minute)); lease.CodeOf(err) != lease.CodeUnauthenticated {
-		t.Errorf("with an unknown token: %v", err)
+	if log := c.log.String(); strings.Contains(log, "s3cret") || !strings.Contains(log, "a client was refused") {
+		t.Errorf("the log has a token, or no refusal:\n%s", log)
 	}
 	if _, err := client.Dial(c.apis, client.WithTokenFile(path)); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Errorf("a token without TLS: %v", err)

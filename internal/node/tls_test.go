@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"os"
 	"path/filepath"
@@ -34,11 +35,27 @@ func newAuthority(t testing.TB) authority {
 // files returns a certificate for name; with a host, it is a server's, too.
 func (a authority) files(name string, hosts ...string) tlsfiles.Files {
 	a.t.Helper()
-	if err := certs.Issue(a.dir, certs.Request{Name: name, Hosts: hosts}, time.Now()); err != nil {
+	return a.filesUntil(time.Now().Add(certs.Lifetime), name, hosts...)
+}
+
+// filesUntil is files for a certificate that expires at end.
+func (a authority) filesUntil(end time.Time, name string, hosts ...string) tlsfiles.Files {
+	a.t.Helper()
+	if err := certs.Issue(a.dir, certs.Request{Name: name, Hosts: hosts}, end.Add(-certs.Lifetime)); err != nil {
 		a.t.Fatal(err)
 	}
 	cert, key := certs.Paths(a.dir, name)
 	return tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(a.dir, certs.CAFile)}
+}
+
+// clientTLS returns the configuration of a client with these files.
+func clientTLS(t testing.TB, files tlsfiles.Files) *tls.Config {
+	t.Helper()
+	source, err := tlsfiles.Open(files, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return source.Client()
 }
 
 // secureCluster returns a cluster whose nodes have certificates of a.
@@ -184,9 +201,10 @@ func read(t testing.TB, path string) []byte {
 	return text
 }
 
+// write replaces a file as a whole: a node may read it at any time.
 func write(t testing.TB, path string, text []byte) {
 	t.Helper()
-	if err := os.WriteFile(path, text, 0o600); err != nil {
+	if err := errors.Join(os.WriteFile(path+".new", text, 0o600), os.Rename(path+".new", path)); err != nil {
 		t.Fatal(err)
 	}
 }
