@@ -237,7 +237,7 @@ func pressure(t *testing.T) (percent float64) {
 
 // TestAFloodLeavesTheRenewalsOfOthersTheirShare has one client flood all nodes with calls and
 // connections, next to holders whose leases are short. None is lost. On a machine that is busy with
-// other work, that shows nothing: then it only holds that the leases that are left are renewed.
+// other work, a loss shows nothing: then the test is skipped.
 func TestAFloodLeavesTheRenewalsOfOthersTheirShare(t *testing.T) {
 	if *floodHolders == 0 {
 		t.Skip("a flood takes all processors from other tests: make test-flood runs it by itself")
@@ -265,7 +265,10 @@ func TestAFloodLeavesTheRenewalsOfOthersTheirShare(t *testing.T) {
 	stop()
 	after := c.awaitRenewals(holders, 3)
 	t.Logf("busy without the flood: %v; before %+v, in the flood %+v, after it %+v", busy, before, flooded, after)
-	if lost := holders.stats().Lost; lost > 0 && !busy && before.Failed+after.Failed == 0 {
+	switch lost := holders.stats().Lost; {
+	case lost > 0 && (busy || before.Failed+after.Failed > 0):
+		t.Skipf("nothing is shown: %d of %d leases were lost on a machine that is too busy without the flood", lost, len(holders))
+	case lost > 0:
 		t.Errorf("%d of %d leases were lost", lost, len(holders))
 	}
 }
