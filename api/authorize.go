@@ -49,21 +49,13 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 			return nil, err
 		}
 		allowed, refused := allowedOf(a, client, r.GetRenewals())
-		answer, err := handle(ctx, &leasepb.BatchRenewRequest{Renewals: allowed})
-		if response, ok := answer.(*leasepb.BatchRenewResponse); ok && err == nil {
-			response.Results = refused.insertInto(response.GetResults())
-		}
-		return answer, err
+		return handle(refused.attachTo(ctx), &leasepb.BatchRenewRequest{Renewals: allowed})
 	case *leasepb.BatchReleaseRequest:
 		if err := cmp.Or(checkReleases(r), a.check(client, access.Need{})); err != nil {
 			return nil, err
 		}
 		allowed, refused := allowedOf(a, client, r.GetReleases())
-		answer, err := handle(ctx, &leasepb.BatchReleaseRequest{Releases: allowed})
-		if response, ok := answer.(*leasepb.BatchReleaseResponse); ok && err == nil {
-			response.Results = refused.insertInto(response.GetResults())
-		}
-		return answer, err
+		return handle(refused.attachTo(ctx), &leasepb.BatchReleaseRequest{Releases: allowed})
 	}
 	a.nameActor(client, request)
 	need := needOf(request)
@@ -180,39 +172,6 @@ type holdingRequest interface {
 
 func holding(r holdingRequest) access.Need {
 	return access.Need{Right: access.Hold, Key: string(r.GetKey()), Owner: string(r.GetOwner())}
-}
-
-// refusals are the results of those requests of a batch that are not allowed, by position.
-type refusals map[int]*leasepb.MutationResult
-
-// allowedOf returns the requests of a batch that are allowed. One that is not must not stop the
-// others: a holder renews all its leases with one batch.
-func allowedOf[R holdingRequest](a *authorizer, client access.Client, requests []R) (allowed []R, refused refusals) {
-	refused = refusals{}
-	for i, r := range requests {
-		if err := a.check(client, holding(r)); err != nil {
-			refused[i] = failed(err)
-		} else {
-			allowed = append(allowed, r)
-		}
-	}
-	return allowed, refused
-}
-
-// insertInto returns results with the refusals at their positions.
-func (r refusals) insertInto(results []*leasepb.MutationResult) []*leasepb.MutationResult {
-	if len(r) == 0 {
-		return results
-	}
-	var all []*leasepb.MutationResult
-	for i := range len(results) + len(r) {
-		if refusal, ok := r[i]; ok {
-			all = append(all, refusal)
-			continue
-		}
-		all, results = append(all, results[0]), results[1:]
-	}
-	return all
 }
 
 // watch runs serve with a stream that ends when its client may no longer watch what r asks for.

@@ -12,6 +12,15 @@ import (
 // BatchRenew implements leasepb.LeaseServiceServer. It proposes all valid renewals together;
 // only the invalid ones fail.
 func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewRequest) (*leasepb.BatchRenewResponse, error) {
+	response, err := s.routeBatchRenew(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	response.Results = refusalsOf(ctx).insertInto(response.GetResults())
+	return response, nil
+}
+
+func (s *leaseServer) routeBatchRenew(ctx context.Context, req *leasepb.BatchRenewRequest) (*leasepb.BatchRenewResponse, error) {
 	if err := checkRenewals(req); err != nil {
 		return nil, err
 	}
@@ -36,6 +45,15 @@ func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewReq
 // BatchRelease implements leasepb.LeaseServiceServer. It proposes all valid releases together;
 // only the invalid ones fail.
 func (s *leaseServer) BatchRelease(ctx context.Context, req *leasepb.BatchReleaseRequest) (*leasepb.BatchReleaseResponse, error) {
+	response, err := s.routeBatchRelease(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	response.Results = refusalsOf(ctx).insertInto(response.GetResults())
+	return response, nil
+}
+
+func (s *leaseServer) routeBatchRelease(ctx context.Context, req *leasepb.BatchReleaseRequest) (*leasepb.BatchReleaseResponse, error) {
 	if err := checkReleases(req); err != nil {
 		return nil, err
 	}

@@ -1,0 +1,55 @@
+package api_test
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"testing"
+
+	"google.golang.org/grpc/metadata"
+
+	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/api/access"
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// startWithPolicy runs a leader, and returns the context of a client that may hold orders/*, and
+// read jobs/*.
+func startWithPolicy(t *testing.T) (context.Context, *running) {
+	t.Helper()
+	policy, err := access.Parse(fmt.Appendf(nil, `
+tokens: [{identity: worker, sha256: %x}]
+rules:
+  - {identities: [worker], rights: [hold], keys: ["orders/*"]}
+  - {identities: [worker], rights: [read], keys: ["jobs/*"]}`, sha256.Sum256([]byte("secret"))))
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := startWith(t, "n1", func(f *fakeNode, node *api.Node) { f.leads, node.Access = true, access.NewControl(policy) })
+	return metadata.AppendToOutgoingContext(within(t), "authorization", "Bearer secret"), n
+}
+
+// TestPartlyForbiddenBatchHasAllResults has answers that are large enough to count as unread, too.
+func TestPartlyForbiddenBatchHasAllResults(t *testing.T) {
+	ctx, n := startWithPolicy(t)
+	client := leasepb.NewLeaseServiceClient(n.public)
+	for _, size := range []int{1, 2, 100} {
+		renew, release := &leasepb.BatchRenewRequest{}, &leasepb.BatchReleaseRequest{}
+		for i := range size {
+			r := renewal(fmt.Sprint("orders/", i))
+			if i == 0 {
+				r = renewal("jobs/1")
+			}
+			renew.Renewals = append(renew.Renewals, r)
+			release.Releases = append(release.Releases, &leasepb.ReleaseRequest{Key: r.GetKey(), Owner: r.GetOwner(), Epoch: 1})
+		}
+		renewed, renewErr := client.BatchRenew(ctx, renew)
+		released, releaseErr := client.BatchRelease(ctx, release)
+		for _, results := range [][]*leasepb.MutationResult{renewed.GetResults(), released.GetResults()} {
+			if len(results) != size || results[0].GetFailure().GetReason() != string(lease.CodeForbidden) {
+				t.Errorf("%d requests have %d results, or the first is not forbidden: %v, %v", size, len(results), renewErr, releaseErr)
+			}
+		}
+	}
+}
