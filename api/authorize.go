@@ -27,6 +27,8 @@ type authorizer struct {
 	log     hclog.Logger
 	// refusals limits the lines about refusals.
 	refusals *rate.Sometimes
+	// recent gets the refused requests of batches, which no handler sees.
+	recent *RefusalLog
 }
 
 // newAuthorizer returns nil for a node whose clients may do everything.
@@ -34,7 +36,7 @@ func newAuthorizer(n Node) *authorizer {
 	if n.Access == nil {
 		return nil
 	}
-	return &authorizer{control: n.Access, log: n.Logger.Named("audit"), refusals: &rate.Sometimes{First: 10, Interval: time.Second}}
+	return &authorizer{control: n.Access, recent: n.Refusals, log: n.Logger.Named("audit"), refusals: &rate.Sometimes{First: 10, Interval: time.Second}}
 }
 
 // unary is an interceptor.
@@ -150,6 +152,8 @@ func needOf(request any) access.Need {
 		if len(r.GetKey()) > 0 {
 			return access.Need{Right: access.Read, Key: string(r.GetKey())}
 		}
+		return access.Need{Right: access.Read, Key: string(r.GetPrefix()), Prefix: true}
+	case *leasepb.RefusalsRequest:
 		return access.Need{Right: access.Read, Key: string(r.GetPrefix()), Prefix: true}
 	case *leasepb.ListRequest:
 		return access.Need{Right: access.Read, Key: string(r.GetPrefix()), Prefix: true}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/access"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // refusals are the results of those requests of a batch that are not allowed, by position.
@@ -16,6 +17,7 @@ func allowedOf[R holdingRequest](a *authorizer, client access.Client, requests [
 	refused = refusals{}
 	for i, r := range requests {
 		if err := a.check(client, holding(r)); err != nil {
+			a.recent.record(r, lease.CodeOf(err))
 			refused[i] = failed(err)
 		} else {
 			allowed = append(allowed, r)

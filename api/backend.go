@@ -161,6 +161,8 @@ type Node struct {
 	Logger  hclog.Logger
 	// Calls limits the memory for the calls of both servers.
 	Calls *CallBudget
+	// Refusals has what the API port has refused. Both servers read it.
+	Refusals *RefusalLog
 	// Credentials secure the connections of clients; nil for connections without TLS.
 	Credentials credentials.TransportCredentials
 	// Access decides what clients may do; nil if all may do everything.

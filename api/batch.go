@@ -16,6 +16,7 @@ func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewReq
 	if err != nil {
 		return nil, err
 	}
+	recordBatch(s, req.GetRenewals(), response.GetResults())
 	response.Results = refusalsOf(ctx).insertInto(response.GetResults())
 	return response, nil
 }
@@ -49,6 +50,7 @@ func (s *leaseServer) BatchRelease(ctx context.Context, req *leasepb.BatchReleas
 	if err != nil {
 		return nil, err
 	}
+	recordBatch(s, req.GetReleases(), response.GetResults())
 	response.Results = refusalsOf(ctx).insertInto(response.GetResults())
 	return response, nil
 }

@@ -279,7 +279,7 @@ func startWith(t *testing.T, id string, change func(*fakeNode, *api.Node)) *runn
 	t.Helper()
 	f := &fakeNode{id: id, applied: 42, now: lease.InstantOfMillis(1_000_000), reading: lease.InstantOfMillis(1_000_000), peers: map[string]grpc.ClientConnInterface{}}
 	f.members = []api.Member{{ID: "n1", PeerAddr: "p1:1", Role: api.RoleVoter}, {ID: "n2", PeerAddr: "p2:1", Role: api.RoleVoter}, {ID: "n3", PeerAddr: "p3:1", Role: api.RoleLearner}}
-	node := api.Node{ID: id, APIAddr: id + ":7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Calls: api.NewCallBudget(1 << 30)}
+	node := api.Node{ID: id, APIAddr: id + ":7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Refusals: api.NewRefusalLog(), Calls: api.NewCallBudget(1 << 30)}
 	change(f, &node)
 	r := &running{fakeNode: f, health: api.NewHealth(node), registry: prometheus.NewRegistry()}
 	public, err := api.NewPublicServer(node, r.health, r.registry)

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // chainUnary returns one interceptor that runs all of them, the first outermost.
@@ -90,10 +91,11 @@ func defaultDeadline(ctx context.Context, req any, _ *grpc.UnaryServerInfo, hand
 	return handle(ctx, req)
 }
 
-// observer counts calls and logs failures.
+// observer counts calls, keeps refusals and logs failures.
 type observer struct {
-	logger  hclog.Logger
-	metrics *metrics
+	logger   hclog.Logger
+	metrics  *metrics
+	refusals *RefusalLog
 	// isStopping reports whether this node is ending its calls in progress.
 	isStopping func() bool
 }
@@ -102,7 +104,11 @@ func (o observer) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo
 	began := time.Now()
 	answer, err := handle(ctx, req)
 	took := time.Since(began)
-	o.metrics.observe(info.FullMethod, o.codeOf(ctx, began, err), req, took)
+	code := o.codeOf(ctx, began, err)
+	o.metrics.observe(info.FullMethod, code, req, took)
+	if err != nil {
+		o.refusals.record(req, lease.Code(code))
+	}
 	if err != nil && o.logger.IsDebug() {
 		o.logger.Debug("request failed", "method", info.FullMethod, "took", took, "error", err)
 	}

@@ -222,7 +222,7 @@ func counted(t *testing.T, n *running, method, code string) float64 {
 func TestLogsNameNobodyAboveDebug(t *testing.T) {
 	var log bytes.Buffer
 	f := &fakeNode{id: "n1", leads: true}
-	node := api.Node{ID: "n1", Backend: f.backend, Peers: f, Logger: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Info}), Calls: api.NewCallBudget(1 << 30)}
+	node := api.Node{ID: "n1", Backend: f.backend, Peers: f, Logger: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Info}), Refusals: api.NewRefusalLog(), Calls: api.NewCallBudget(1 << 30)}
 	server, err := api.NewPublicServer(node, api.NewHealth(node), prometheus.NewRegistry())
 	if err != nil {
 		t.Fatal(err)

@@ -76,7 +76,7 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 		return nil, err
 	}
 	clients := connCredentials{n.credentials(), budget, answers, turns, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}}
-	server, intercept := newServer(n, maxStreams, []grpc.UnaryServerInterceptor{turns.unary, a.unary}, []grpc.ServerOption{grpc.Creds(clients)}, observer{logger: n.Logger, metrics: m, isStopping: h.isClosing})
+	server, intercept := newServer(n, maxStreams, []grpc.UnaryServerInterceptor{turns.unary, a.unary}, []grpc.ServerOption{grpc.Creds(clients)}, observer{logger: n.Logger, metrics: m, refusals: n.Refusals, isStopping: h.isClosing})
 	service := &leaseServer{node: n, mode: forwarding, authorizer: a, turns: turns, watches: watches, forwarded: newForwardedCalls(func() string { return n.Backend().Leader().ID })}
 	register(server, &leasepb.LeaseService_ServiceDesc, service)
 	register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams))

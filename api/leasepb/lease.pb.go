@@ -3805,6 +3805,213 @@ func (x *Member) GetWebAddr() string {
 	return ""
 }
 
+type RefusalsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// All keys if it is empty.
+	Prefix []byte `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// How many of the latest: 1 to 1000; 0 for 100.
+	PageSize      int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefusalsRequest) Reset() {
+	*x = RefusalsRequest{}
+	mi := &file_leasepb_lease_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefusalsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefusalsRequest) ProtoMessage() {}
+
+func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_leasepb_lease_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefusalsRequest.ProtoReflect.Descriptor instead.
+func (*RefusalsRequest) Descriptor() ([]byte, []int) {
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *RefusalsRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *RefusalsRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+type RefusalsResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Refusals []*RefusedCall         `protobuf:"bytes,1,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	// The members that have not answered: their refusals are missing.
+	Missing       []string `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefusalsResponse) Reset() {
+	*x = RefusalsResponse{}
+	mi := &file_leasepb_lease_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefusalsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefusalsResponse) ProtoMessage() {}
+
+func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_leasepb_lease_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefusalsResponse.ProtoReflect.Descriptor instead.
+func (*RefusalsResponse) Descriptor() ([]byte, []int) {
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *RefusalsResponse) GetRefusals() []*RefusedCall {
+	if x != nil {
+		return x.Refusals
+	}
+	return nil
+}
+
+func (x *RefusalsResponse) GetMissing() []string {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+// RefusedCall stands for the calls to one node with the same operation, key, owner and reason.
+type RefusedCall struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "acquire", "renew", "release" or "forget".
+	Op  string `protobuf:"bytes,1,opt,name=op,proto3" json:"op,omitempty"`
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The owner in the request.
+	Owner []byte `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
+	// LEASE_HELD (not for a call that waits), LEASE_LOST, NOT_WAITING, RESTORING, FORBIDDEN, or
+	// INVALID (not for an invalid key or owner).
+	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	// How many such calls there were.
+	Count int64 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
+	// The node to which they were sent.
+	Node string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
+	// The time of day of the latest at that node, in milliseconds since 1970.
+	WallTimeMs    int64 `protobuf:"varint,7,opt,name=wall_time_ms,json=wallTimeMs,proto3" json:"wall_time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefusedCall) Reset() {
+	*x = RefusedCall{}
+	mi := &file_leasepb_lease_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefusedCall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefusedCall) ProtoMessage() {}
+
+func (x *RefusedCall) ProtoReflect() protoreflect.Message {
+	mi := &file_leasepb_lease_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefusedCall.ProtoReflect.Descriptor instead.
+func (*RefusedCall) Descriptor() ([]byte, []int) {
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *RefusedCall) GetOp() string {
+	if x != nil {
+		return x.Op
+	}
+	return ""
+}
+
+func (x *RefusedCall) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *RefusedCall) GetOwner() []byte {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+func (x *RefusedCall) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *RefusedCall) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *RefusedCall) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *RefusedCall) GetWallTimeMs() int64 {
+	if x != nil {
+		return x.WallTimeMs
+	}
+	return 0
+}
+
 // A listed key: its record, and remaining_ms as in a read.
 type ListResponse_Lease struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3816,7 +4023,7 @@ type ListResponse_Lease struct {
 
 func (x *ListResponse_Lease) Reset() {
 	*x = ListResponse_Lease{}
-	mi := &file_leasepb_lease_proto_msgTypes[55]
+	mi := &file_leasepb_lease_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3828,7 +4035,7 @@ func (x *ListResponse_Lease) String() string {
 func (*ListResponse_Lease) ProtoMessage() {}
 
 func (x *ListResponse_Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[55]
+	mi := &file_leasepb_lease_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4130,7 +4337,22 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"\rapplied_index\x18\x06 \x01(\x04R\fappliedIndex\x12\x16\n" +
 	"\x06policy\x18\a \x01(\tR\x06policy\x12\x18\n" +
 	"\aversion\x18\b \x01(\tR\aversion\x12\x19\n" +
-	"\bweb_addr\x18\t \x01(\tR\awebAddr*}\n" +
+	"\bweb_addr\x18\t \x01(\tR\awebAddr\"F\n" +
+	"\x0fRefusalsRequest\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x1b\n" +
+	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\"c\n" +
+	"\x10RefusalsResponse\x125\n" +
+	"\brefusals\x18\x01 \x03(\v2\x19.leasenode.v1.RefusedCallR\brefusals\x12\x18\n" +
+	"\amissing\x18\x02 \x03(\tR\amissing\"\xa9\x01\n" +
+	"\vRefusedCall\x12\x0e\n" +
+	"\x02op\x18\x01 \x01(\tR\x02op\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12\x14\n" +
+	"\x05owner\x18\x03 \x01(\fR\x05owner\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05count\x18\x05 \x01(\x03R\x05count\x12\x12\n" +
+	"\x04node\x18\x06 \x01(\tR\x04node\x12 \n" +
+	"\fwall_time_ms\x18\a \x01(\x03R\n" +
+	"wallTimeMs*}\n" +
 	"\x06Method\x12\x16\n" +
 	"\x12METHOD_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eMETHOD_ACQUIRE\x10\x01\x12\x10\n" +
@@ -4164,9 +4386,10 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"\x04List\x12\x19.leasenode.v1.ListRequest\x1a\x1a.leasenode.v1.ListResponse\x12F\n" +
 	"\aHistory\x12\x1c.leasenode.v1.HistoryRequest\x1a\x1d.leasenode.v1.HistoryResponse\x12F\n" +
 	"\aWaiters\x12\x1c.leasenode.v1.WaitersRequest\x1a\x1d.leasenode.v1.WaitersResponse\x12B\n" +
-	"\x05Watch\x12\x1a.leasenode.v1.WatchRequest\x1a\x1b.leasenode.v1.WatchResponse0\x012\xe3\x03\n" +
+	"\x05Watch\x12\x1a.leasenode.v1.WatchRequest\x1a\x1b.leasenode.v1.WatchResponse0\x012\xae\x04\n" +
 	"\x0eClusterService\x12C\n" +
-	"\x06Status\x12\x1b.leasenode.v1.StatusRequest\x1a\x1c.leasenode.v1.StatusResponse\x12U\n" +
+	"\x06Status\x12\x1b.leasenode.v1.StatusRequest\x1a\x1c.leasenode.v1.StatusResponse\x12I\n" +
+	"\bRefusals\x12\x1d.leasenode.v1.RefusalsRequest\x1a\x1e.leasenode.v1.RefusalsResponse\x12U\n" +
 	"\fChangeMember\x12!.leasenode.v1.ChangeMemberRequest\x1a\".leasenode.v1.ChangeMemberResponse\x12O\n" +
 	"\vGetSettings\x12 .leasenode.v1.GetSettingsRequest\x1a\x1e.leasenode.v1.SettingsResponse\x12U\n" +
 	"\x0eChangeSettings\x12#.leasenode.v1.ChangeSettingsRequest\x1a\x1e.leasenode.v1.SettingsResponse\x12E\n" +
@@ -4188,7 +4411,7 @@ func file_leasepb_lease_proto_rawDescGZIP() []byte {
 }
 
 var file_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
+var file_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_leasepb_lease_proto_goTypes = []any{
 	(Method)(0),                   // 0: leasenode.v1.Method
 	(Consistency)(0),              // 1: leasenode.v1.Consistency
@@ -4247,11 +4470,14 @@ var file_leasepb_lease_proto_goTypes = []any{
 	(*RestoreRequest)(nil),        // 54: leasenode.v1.RestoreRequest
 	(*RestoreResponse)(nil),       // 55: leasenode.v1.RestoreResponse
 	(*Member)(nil),                // 56: leasenode.v1.Member
-	nil,                           // 57: leasenode.v1.Failure.MetadataEntry
-	(*ListResponse_Lease)(nil),    // 58: leasenode.v1.ListResponse.Lease
-	nil,                           // 59: leasenode.v1.StatusResponse.DigestsEntry
-	nil,                           // 60: leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	nil,                           // 61: leasenode.v1.SettingsResponse.SettingsEntry
+	(*RefusalsRequest)(nil),       // 57: leasenode.v1.RefusalsRequest
+	(*RefusalsResponse)(nil),      // 58: leasenode.v1.RefusalsResponse
+	(*RefusedCall)(nil),           // 59: leasenode.v1.RefusedCall
+	nil,                           // 60: leasenode.v1.Failure.MetadataEntry
+	(*ListResponse_Lease)(nil),    // 61: leasenode.v1.ListResponse.Lease
+	nil,                           // 62: leasenode.v1.StatusResponse.DigestsEntry
+	nil,                           // 63: leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 64: leasenode.v1.SettingsResponse.SettingsEntry
 }
 var file_leasepb_lease_proto_depIdxs = []int32{
 	4,  // 0: leasenode.v1.CallBatch.calls:type_name -> leasenode.v1.Call
@@ -4271,7 +4497,7 @@ var file_leasepb_lease_proto_depIdxs = []int32{
 	9,  // 14: leasenode.v1.MutationResult.answer:type_name -> leasenode.v1.Answer
 	19, // 15: leasenode.v1.MutationResult.failure:type_name -> leasenode.v1.Failure
 	11, // 16: leasenode.v1.Failure.refusal:type_name -> leasenode.v1.Refusal
-	57, // 17: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
+	60, // 17: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
 	9,  // 18: leasenode.v1.ReleaseResponse.answer:type_name -> leasenode.v1.Answer
 	10, // 19: leasenode.v1.ReleaseResponse.leader:type_name -> leasenode.v1.Leader
 	20, // 20: leasenode.v1.BatchReleaseRequest.releases:type_name -> leasenode.v1.ReleaseRequest
@@ -4287,7 +4513,7 @@ var file_leasepb_lease_proto_depIdxs = []int32{
 	9,  // 30: leasenode.v1.GetResponse.answer:type_name -> leasenode.v1.Answer
 	10, // 31: leasenode.v1.GetResponse.leader:type_name -> leasenode.v1.Leader
 	1,  // 32: leasenode.v1.ListRequest.consistency:type_name -> leasenode.v1.Consistency
-	58, // 33: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.ListResponse.Lease
+	61, // 33: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.ListResponse.Lease
 	10, // 34: leasenode.v1.ListResponse.leader:type_name -> leasenode.v1.Leader
 	1,  // 35: leasenode.v1.HistoryRequest.consistency:type_name -> leasenode.v1.Consistency
 	36, // 36: leasenode.v1.HistoryResponse.entries:type_name -> leasenode.v1.HistoryEntry
@@ -4301,60 +4527,63 @@ var file_leasepb_lease_proto_depIdxs = []int32{
 	10, // 44: leasenode.v1.WatchResponse.leader:type_name -> leasenode.v1.Leader
 	8,  // 45: leasenode.v1.WatchEvent.record:type_name -> leasenode.v1.Record
 	56, // 46: leasenode.v1.StatusResponse.members:type_name -> leasenode.v1.Member
-	59, // 47: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
+	62, // 47: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
 	46, // 48: leasenode.v1.StatusResponse.pending:type_name -> leasenode.v1.PendingNode
 	2,  // 49: leasenode.v1.ChangeMemberRequest.action:type_name -> leasenode.v1.MemberAction
 	10, // 50: leasenode.v1.ChangeMemberResponse.leader:type_name -> leasenode.v1.Leader
-	60, // 51: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	61, // 52: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
+	63, // 51: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	64, // 52: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
 	10, // 53: leasenode.v1.SettingsResponse.leader:type_name -> leasenode.v1.Leader
 	10, // 54: leasenode.v1.RestoreResponse.leader:type_name -> leasenode.v1.Leader
-	8,  // 55: leasenode.v1.ListResponse.Lease.record:type_name -> leasenode.v1.Record
-	12, // 56: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
-	14, // 57: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
-	16, // 58: leasenode.v1.LeaseService.BatchRenew:input_type -> leasenode.v1.BatchRenewRequest
-	20, // 59: leasenode.v1.LeaseService.Release:input_type -> leasenode.v1.ReleaseRequest
-	22, // 60: leasenode.v1.LeaseService.BatchRelease:input_type -> leasenode.v1.BatchReleaseRequest
-	24, // 61: leasenode.v1.LeaseService.Forget:input_type -> leasenode.v1.ForgetRequest
-	26, // 62: leasenode.v1.LeaseService.Evict:input_type -> leasenode.v1.EvictRequest
-	28, // 63: leasenode.v1.LeaseService.Retire:input_type -> leasenode.v1.RetireRequest
-	30, // 64: leasenode.v1.LeaseService.Get:input_type -> leasenode.v1.GetRequest
-	32, // 65: leasenode.v1.LeaseService.List:input_type -> leasenode.v1.ListRequest
-	34, // 66: leasenode.v1.LeaseService.History:input_type -> leasenode.v1.HistoryRequest
-	37, // 67: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
-	40, // 68: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
-	44, // 69: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
-	47, // 70: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
-	49, // 71: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
-	50, // 72: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
-	52, // 73: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
-	54, // 74: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
-	3,  // 75: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
-	13, // 76: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.AcquireResponse
-	15, // 77: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.RenewResponse
-	17, // 78: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchRenewResponse
-	21, // 79: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.ReleaseResponse
-	23, // 80: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchReleaseResponse
-	25, // 81: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.ForgetResponse
-	27, // 82: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.EvictResponse
-	29, // 83: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.RetireResponse
-	31, // 84: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.GetResponse
-	33, // 85: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
-	35, // 86: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
-	38, // 87: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
-	42, // 88: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
-	45, // 89: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
-	48, // 90: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
-	51, // 91: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
-	51, // 92: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
-	53, // 93: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
-	55, // 94: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
-	5,  // 95: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
-	76, // [76:96] is the sub-list for method output_type
-	56, // [56:76] is the sub-list for method input_type
-	56, // [56:56] is the sub-list for extension type_name
-	56, // [56:56] is the sub-list for extension extendee
-	0,  // [0:56] is the sub-list for field type_name
+	59, // 55: leasenode.v1.RefusalsResponse.refusals:type_name -> leasenode.v1.RefusedCall
+	8,  // 56: leasenode.v1.ListResponse.Lease.record:type_name -> leasenode.v1.Record
+	12, // 57: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
+	14, // 58: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
+	16, // 59: leasenode.v1.LeaseService.BatchRenew:input_type -> leasenode.v1.BatchRenewRequest
+	20, // 60: leasenode.v1.LeaseService.Release:input_type -> leasenode.v1.ReleaseRequest
+	22, // 61: leasenode.v1.LeaseService.BatchRelease:input_type -> leasenode.v1.BatchReleaseRequest
+	24, // 62: leasenode.v1.LeaseService.Forget:input_type -> leasenode.v1.ForgetRequest
+	26, // 63: leasenode.v1.LeaseService.Evict:input_type -> leasenode.v1.EvictRequest
+	28, // 64: leasenode.v1.LeaseService.Retire:input_type -> leasenode.v1.RetireRequest
+	30, // 65: leasenode.v1.LeaseService.Get:input_type -> leasenode.v1.GetRequest
+	32, // 66: leasenode.v1.LeaseService.List:input_type -> leasenode.v1.ListRequest
+	34, // 67: leasenode.v1.LeaseService.History:input_type -> leasenode.v1.HistoryRequest
+	37, // 68: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
+	40, // 69: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
+	44, // 70: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
+	57, // 71: leasenode.v1.ClusterService.Refusals:input_type -> leasenode.v1.RefusalsRequest
+	47, // 72: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
+	49, // 73: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
+	50, // 74: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
+	52, // 75: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
+	54, // 76: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
+	3,  // 77: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
+	13, // 78: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.AcquireResponse
+	15, // 79: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.RenewResponse
+	17, // 80: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchRenewResponse
+	21, // 81: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.ReleaseResponse
+	23, // 82: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchReleaseResponse
+	25, // 83: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.ForgetResponse
+	27, // 84: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.EvictResponse
+	29, // 85: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.RetireResponse
+	31, // 86: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.GetResponse
+	33, // 87: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
+	35, // 88: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
+	38, // 89: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
+	42, // 90: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
+	45, // 91: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
+	58, // 92: leasenode.v1.ClusterService.Refusals:output_type -> leasenode.v1.RefusalsResponse
+	48, // 93: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
+	51, // 94: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
+	51, // 95: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
+	53, // 96: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
+	55, // 97: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
+	5,  // 98: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
+	78, // [78:99] is the sub-list for method output_type
+	57, // [57:78] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_leasepb_lease_proto_init() }
@@ -4372,7 +4601,7 @@ func file_leasepb_lease_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_leasepb_lease_proto_rawDesc), len(file_leasepb_lease_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   59,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

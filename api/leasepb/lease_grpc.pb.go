@@ -784,6 +784,7 @@ var LeaseService_ServiceDesc = grpc.ServiceDesc{
 
 const (
 	ClusterService_Status_FullMethodName         = "/leasenode.v1.ClusterService/Status"
+	ClusterService_Refusals_FullMethodName       = "/leasenode.v1.ClusterService/Refusals"
 	ClusterService_ChangeMember_FullMethodName   = "/leasenode.v1.ClusterService/ChangeMember"
 	ClusterService_GetSettings_FullMethodName    = "/leasenode.v1.ClusterService/GetSettings"
 	ClusterService_ChangeSettings_FullMethodName = "/leasenode.v1.ClusterService/ChangeSettings"
@@ -799,6 +800,10 @@ const (
 type ClusterServiceClient interface {
 	// Status describes the cluster as the asked node sees it. It needs no leader.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
+	// Refusals lists the acquires, renewals, releases and forgets that were refused lately, the
+	// latest first. Each node keeps the latest 1000 of its own clients in memory, and the asked node
+	// collects them from all members. It needs no leader, and the right to read the prefix.
+	Refusals(ctx context.Context, in *RefusalsRequest, opts ...grpc.CallOption) (*RefusalsResponse, error)
 	// ChangeMember makes one change of the members and returns when it is committed. Repeated,
 	// it finds the change done and succeeds. Refused with MEMBER_CHANGE_REFUSED where something
 	// has to be done first, and with UNAVAILABLE where another try may succeed.
@@ -830,6 +835,16 @@ func (c *clusterServiceClient) Status(ctx context.Context, in *StatusRequest, op
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StatusResponse)
 	err := c.cc.Invoke(ctx, ClusterService_Status_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) Refusals(ctx context.Context, in *RefusalsRequest, opts ...grpc.CallOption) (*RefusalsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RefusalsResponse)
+	err := c.cc.Invoke(ctx, ClusterService_Refusals_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -903,6 +918,10 @@ func (c *clusterServiceClient) Restore(ctx context.Context, in *RestoreRequest, 
 type ClusterServiceServer interface {
 	// Status describes the cluster as the asked node sees it. It needs no leader.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
+	// Refusals lists the acquires, renewals, releases and forgets that were refused lately, the
+	// latest first. Each node keeps the latest 1000 of its own clients in memory, and the asked node
+	// collects them from all members. It needs no leader, and the right to read the prefix.
+	Refusals(context.Context, *RefusalsRequest) (*RefusalsResponse, error)
 	// ChangeMember makes one change of the members and returns when it is committed. Repeated,
 	// it finds the change done and succeeds. Refused with MEMBER_CHANGE_REFUSED where something
 	// has to be done first, and with UNAVAILABLE where another try may succeed.
@@ -932,6 +951,9 @@ type UnimplementedClusterServiceServer struct{}
 
 func (UnimplementedClusterServiceServer) Status(context.Context, *StatusRequest) (*StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
+}
+func (UnimplementedClusterServiceServer) Refusals(context.Context, *RefusalsRequest) (*RefusalsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Refusals not implemented")
 }
 func (UnimplementedClusterServiceServer) ChangeMember(context.Context, *ChangeMemberRequest) (*ChangeMemberResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ChangeMember not implemented")
@@ -983,6 +1005,24 @@ func _ClusterService_Status_Handler(srv interface{}, ctx context.Context, dec fu
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServiceServer).Status(ctx, req.(*StatusRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_Refusals_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RefusalsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).Refusals(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_Refusals_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).Refusals(ctx, req.(*RefusalsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1080,6 +1120,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Status",
 			Handler:    _ClusterService_Status_Handler,
+		},
+		{
+			MethodName: "Refusals",
+			Handler:    _ClusterService_Refusals_Handler,
 		},
 		{
 			MethodName: "ChangeMember",

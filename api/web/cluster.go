@@ -31,6 +31,21 @@ func (s *service) Status(ctx context.Context, _ *webpb.StatusRequest) (*webpb.St
 	return response, nil
 }
 
+func (s *service) Refusals(ctx context.Context, r *webpb.RefusalsRequest) (*webpb.RefusalsResponse, error) {
+	page, err := s.cluster.Refusals(ctx, &leasepb.RefusalsRequest{Prefix: []byte(r.GetPrefix()), PageSize: r.GetPageSize()})
+	if err != nil {
+		return nil, err
+	}
+	response := &webpb.RefusalsResponse{Missing: page.GetMissing()}
+	for _, c := range page.GetRefusals() {
+		response.Refusals = append(response.Refusals, &webpb.RefusedCall{
+			Op: c.GetOp(), Key: string(c.GetKey()), Owner: string(c.GetOwner()), Reason: c.GetReason(),
+			Count: float64(c.GetCount()), Node: c.GetNode(), WallTime: wallTime(c.GetWallTimeMs()),
+		})
+	}
+	return response, nil
+}
+
 func (s *service) GetSettings(ctx context.Context, _ *webpb.GetSettingsRequest) (*webpb.SettingsResponse, error) {
 	return settingsToWeb(s.cluster.GetSettings(ctx, &leasepb.GetSettingsRequest{}))
 }

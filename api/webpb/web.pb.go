@@ -2773,6 +2773,213 @@ func (x *ChangeMemberResponse) GetLeader() *Leader {
 	return nil
 }
 
+type RefusalsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// All keys if it is empty.
+	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// How many of the latest: 1 to 1000; 0 for 100.
+	PageSize      int32 `protobuf:"varint,2,opt,name=page_size,proto3" json:"page_size,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefusalsRequest) Reset() {
+	*x = RefusalsRequest{}
+	mi := &file_webpb_web_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefusalsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefusalsRequest) ProtoMessage() {}
+
+func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_webpb_web_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefusalsRequest.ProtoReflect.Descriptor instead.
+func (*RefusalsRequest) Descriptor() ([]byte, []int) {
+	return file_webpb_web_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *RefusalsRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *RefusalsRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+type RefusalsResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Refusals []*RefusedCall         `protobuf:"bytes,1,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	// The members that have not answered: their refusals are missing.
+	Missing       []string `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefusalsResponse) Reset() {
+	*x = RefusalsResponse{}
+	mi := &file_webpb_web_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefusalsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefusalsResponse) ProtoMessage() {}
+
+func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_webpb_web_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefusalsResponse.ProtoReflect.Descriptor instead.
+func (*RefusalsResponse) Descriptor() ([]byte, []int) {
+	return file_webpb_web_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *RefusalsResponse) GetRefusals() []*RefusedCall {
+	if x != nil {
+		return x.Refusals
+	}
+	return nil
+}
+
+func (x *RefusalsResponse) GetMissing() []string {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+// RefusedCall stands for the calls to one node with the same operation, key, owner and reason.
+type RefusedCall struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "acquire", "renew", "release" or "forget".
+	Op  string `protobuf:"bytes,1,opt,name=op,proto3" json:"op,omitempty"`
+	Key string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The owner in the request.
+	Owner string `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
+	// LEASE_HELD (not for a call that waits), LEASE_LOST, NOT_WAITING, RESTORING, FORBIDDEN, or
+	// INVALID (not for an invalid key or owner).
+	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	// How many such calls there were.
+	Count float64 `protobuf:"fixed64,5,opt,name=count,proto3" json:"count,omitempty"`
+	// The node to which they were sent.
+	Node string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
+	// The time of day of the latest at that node, as in RFC 3339.
+	WallTime      string `protobuf:"bytes,7,opt,name=wall_time,proto3" json:"wall_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefusedCall) Reset() {
+	*x = RefusedCall{}
+	mi := &file_webpb_web_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefusedCall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefusedCall) ProtoMessage() {}
+
+func (x *RefusedCall) ProtoReflect() protoreflect.Message {
+	mi := &file_webpb_web_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefusedCall.ProtoReflect.Descriptor instead.
+func (*RefusedCall) Descriptor() ([]byte, []int) {
+	return file_webpb_web_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *RefusedCall) GetOp() string {
+	if x != nil {
+		return x.Op
+	}
+	return ""
+}
+
+func (x *RefusedCall) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *RefusedCall) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *RefusedCall) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *RefusedCall) GetCount() float64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *RefusedCall) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *RefusedCall) GetWallTime() string {
+	if x != nil {
+		return x.WallTime
+	}
+	return ""
+}
+
 var File_webpb_web_proto protoreflect.FileDescriptor
 
 const file_webpb_web_proto_rawDesc = "" +
@@ -3020,7 +3227,21 @@ const file_webpb_web_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\tB\x04\xe2A\x01\x02R\x06action\x12\x14\n" +
 	"\x02id\x18\x02 \x01(\tB\x04\xe2A\x01\x02R\x02id\"H\n" +
 	"\x14ChangeMemberResponse\x120\n" +
-	"\x06leader\x18\x01 \x01(\v2\x18.leasenode.web.v1.LeaderR\x06leader2\xd1\r\n" +
+	"\x06leader\x18\x01 \x01(\v2\x18.leasenode.web.v1.LeaderR\x06leader\"G\n" +
+	"\x0fRefusalsRequest\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1c\n" +
+	"\tpage_size\x18\x02 \x01(\x05R\tpage_size\"g\n" +
+	"\x10RefusalsResponse\x129\n" +
+	"\brefusals\x18\x01 \x03(\v2\x1d.leasenode.web.v1.RefusedCallR\brefusals\x12\x18\n" +
+	"\amissing\x18\x02 \x03(\tR\amissing\"\xa5\x01\n" +
+	"\vRefusedCall\x12\x0e\n" +
+	"\x02op\x18\x01 \x01(\tR\x02op\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x03 \x01(\tR\x05owner\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05count\x18\x05 \x01(\x01R\x05count\x12\x12\n" +
+	"\x04node\x18\x06 \x01(\tR\x04node\x12\x1c\n" +
+	"\twall_time\x18\a \x01(\tR\twall_time2\xba\x0e\n" +
 	"\n" +
 	"WebService\x12]\n" +
 	"\aAcquire\x12 .leasenode.web.v1.AcquireRequest\x1a\x18.leasenode.web.v1.Answer\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/acquire\x12W\n" +
@@ -3042,7 +3263,8 @@ const file_webpb_web_proto_rawDesc = "" +
 	"\aWaiters\x12 .leasenode.web.v1.WaitersRequest\x1a!.leasenode.web.v1.WaitersResponse\"\x13\x82\xd3\xe4\x93\x02\r\x12\v/v1/waiters\x12\\\n" +
 	"\x05Watch\x12\x1e.leasenode.web.v1.WatchRequest\x1a\x1e.leasenode.web.v1.WatchMessage\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/watch0\x01\x12_\n" +
 	"\x06Status\x12\x1f.leasenode.web.v1.StatusRequest\x1a .leasenode.web.v1.StatusResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
-	"/v1/status\x12m\n" +
+	"/v1/status\x12g\n" +
+	"\bRefusals\x12!.leasenode.web.v1.RefusalsRequest\x1a\".leasenode.web.v1.RefusalsResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/refusals\x12m\n" +
 	"\vGetSettings\x12$.leasenode.web.v1.GetSettingsRequest\x1a\".leasenode.web.v1.SettingsResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/settings\x12v\n" +
 	"\x0eChangeSettings\x12'.leasenode.web.v1.ChangeSettingsRequest\x1a\".leasenode.web.v1.SettingsResponse\"\x17\x82\xd3\xe4\x93\x02\x11:\x01*\"\f/v1/settings\x12u\n" +
 	"\fChangeMember\x12%.leasenode.web.v1.ChangeMemberRequest\x1a&.leasenode.web.v1.ChangeMemberResponse\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/membersB*Z(github.com/leasenode/leasenode/api/webpbb\x06proto3"
@@ -3059,7 +3281,7 @@ func file_webpb_web_proto_rawDescGZIP() []byte {
 	return file_webpb_web_proto_rawDescData
 }
 
-var file_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_webpb_web_proto_goTypes = []any{
 	(*Lease)(nil),                 // 0: leasenode.web.v1.Lease
 	(*Leader)(nil),                // 1: leasenode.web.v1.Leader
@@ -3098,24 +3320,27 @@ var file_webpb_web_proto_goTypes = []any{
 	(*SettingsResponse)(nil),      // 34: leasenode.web.v1.SettingsResponse
 	(*ChangeMemberRequest)(nil),   // 35: leasenode.web.v1.ChangeMemberRequest
 	(*ChangeMemberResponse)(nil),  // 36: leasenode.web.v1.ChangeMemberResponse
-	nil,                           // 37: leasenode.web.v1.Lease.AttributesEntry
-	nil,                           // 38: leasenode.web.v1.Answer.AttributesEntry
-	nil,                           // 39: leasenode.web.v1.Failure.MetadataEntry
-	nil,                           // 40: leasenode.web.v1.AcquireRequest.AttributesEntry
-	nil,                           // 41: leasenode.web.v1.Record.AttributesEntry
-	nil,                           // 42: leasenode.web.v1.StatusResponse.DigestsEntry
-	nil,                           // 43: leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
-	nil,                           // 44: leasenode.web.v1.SettingsResponse.SettingsEntry
+	(*RefusalsRequest)(nil),       // 37: leasenode.web.v1.RefusalsRequest
+	(*RefusalsResponse)(nil),      // 38: leasenode.web.v1.RefusalsResponse
+	(*RefusedCall)(nil),           // 39: leasenode.web.v1.RefusedCall
+	nil,                           // 40: leasenode.web.v1.Lease.AttributesEntry
+	nil,                           // 41: leasenode.web.v1.Answer.AttributesEntry
+	nil,                           // 42: leasenode.web.v1.Failure.MetadataEntry
+	nil,                           // 43: leasenode.web.v1.AcquireRequest.AttributesEntry
+	nil,                           // 44: leasenode.web.v1.Record.AttributesEntry
+	nil,                           // 45: leasenode.web.v1.StatusResponse.DigestsEntry
+	nil,                           // 46: leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 47: leasenode.web.v1.SettingsResponse.SettingsEntry
 }
 var file_webpb_web_proto_depIdxs = []int32{
-	37, // 0: leasenode.web.v1.Lease.attributes:type_name -> leasenode.web.v1.Lease.AttributesEntry
-	38, // 1: leasenode.web.v1.Answer.attributes:type_name -> leasenode.web.v1.Answer.AttributesEntry
+	40, // 0: leasenode.web.v1.Lease.attributes:type_name -> leasenode.web.v1.Lease.AttributesEntry
+	41, // 1: leasenode.web.v1.Answer.attributes:type_name -> leasenode.web.v1.Answer.AttributesEntry
 	1,  // 2: leasenode.web.v1.Answer.leader:type_name -> leasenode.web.v1.Leader
 	0,  // 3: leasenode.web.v1.Failure.record:type_name -> leasenode.web.v1.Lease
-	39, // 4: leasenode.web.v1.Failure.metadata:type_name -> leasenode.web.v1.Failure.MetadataEntry
+	42, // 4: leasenode.web.v1.Failure.metadata:type_name -> leasenode.web.v1.Failure.MetadataEntry
 	3,  // 5: leasenode.web.v1.ErrorResponse.error:type_name -> leasenode.web.v1.Failure
 	1,  // 6: leasenode.web.v1.ErrorResponse.leader:type_name -> leasenode.web.v1.Leader
-	40, // 7: leasenode.web.v1.AcquireRequest.attributes:type_name -> leasenode.web.v1.AcquireRequest.AttributesEntry
+	43, // 7: leasenode.web.v1.AcquireRequest.attributes:type_name -> leasenode.web.v1.AcquireRequest.AttributesEntry
 	6,  // 8: leasenode.web.v1.RenewBatchRequest.renewals:type_name -> leasenode.web.v1.RenewRequest
 	8,  // 9: leasenode.web.v1.ReleaseBatchRequest.releases:type_name -> leasenode.web.v1.ReleaseRequest
 	14, // 10: leasenode.web.v1.BatchResponse.results:type_name -> leasenode.web.v1.BatchResult
@@ -3130,54 +3355,57 @@ var file_webpb_web_proto_depIdxs = []int32{
 	1,  // 19: leasenode.web.v1.WaitersResponse.leader:type_name -> leasenode.web.v1.Leader
 	26, // 20: leasenode.web.v1.WatchMessage.records:type_name -> leasenode.web.v1.Record
 	27, // 21: leasenode.web.v1.WatchMessage.events:type_name -> leasenode.web.v1.WatchEvent
-	41, // 22: leasenode.web.v1.Record.attributes:type_name -> leasenode.web.v1.Record.AttributesEntry
+	44, // 22: leasenode.web.v1.Record.attributes:type_name -> leasenode.web.v1.Record.AttributesEntry
 	26, // 23: leasenode.web.v1.WatchEvent.record:type_name -> leasenode.web.v1.Record
 	30, // 24: leasenode.web.v1.StatusResponse.members:type_name -> leasenode.web.v1.Member
-	42, // 25: leasenode.web.v1.StatusResponse.digests:type_name -> leasenode.web.v1.StatusResponse.DigestsEntry
+	45, // 25: leasenode.web.v1.StatusResponse.digests:type_name -> leasenode.web.v1.StatusResponse.DigestsEntry
 	31, // 26: leasenode.web.v1.StatusResponse.pending:type_name -> leasenode.web.v1.PendingNode
-	43, // 27: leasenode.web.v1.ChangeSettingsRequest.settings:type_name -> leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
-	44, // 28: leasenode.web.v1.SettingsResponse.settings:type_name -> leasenode.web.v1.SettingsResponse.SettingsEntry
+	46, // 27: leasenode.web.v1.ChangeSettingsRequest.settings:type_name -> leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
+	47, // 28: leasenode.web.v1.SettingsResponse.settings:type_name -> leasenode.web.v1.SettingsResponse.SettingsEntry
 	1,  // 29: leasenode.web.v1.SettingsResponse.leader:type_name -> leasenode.web.v1.Leader
 	1,  // 30: leasenode.web.v1.ChangeMemberResponse.leader:type_name -> leasenode.web.v1.Leader
-	5,  // 31: leasenode.web.v1.WebService.Acquire:input_type -> leasenode.web.v1.AcquireRequest
-	6,  // 32: leasenode.web.v1.WebService.Renew:input_type -> leasenode.web.v1.RenewRequest
-	7,  // 33: leasenode.web.v1.WebService.RenewBatch:input_type -> leasenode.web.v1.RenewBatchRequest
-	8,  // 34: leasenode.web.v1.WebService.Release:input_type -> leasenode.web.v1.ReleaseRequest
-	9,  // 35: leasenode.web.v1.WebService.ReleaseBatch:input_type -> leasenode.web.v1.ReleaseBatchRequest
-	10, // 36: leasenode.web.v1.WebService.Forget:input_type -> leasenode.web.v1.ForgetRequest
-	11, // 37: leasenode.web.v1.WebService.Evict:input_type -> leasenode.web.v1.EvictRequest
-	12, // 38: leasenode.web.v1.WebService.Retire:input_type -> leasenode.web.v1.RetireRequest
-	15, // 39: leasenode.web.v1.WebService.GetLease:input_type -> leasenode.web.v1.GetLeaseRequest
-	16, // 40: leasenode.web.v1.WebService.ListLeases:input_type -> leasenode.web.v1.ListLeasesRequest
-	18, // 41: leasenode.web.v1.WebService.History:input_type -> leasenode.web.v1.HistoryRequest
-	21, // 42: leasenode.web.v1.WebService.Waiters:input_type -> leasenode.web.v1.WaitersRequest
-	24, // 43: leasenode.web.v1.WebService.Watch:input_type -> leasenode.web.v1.WatchRequest
-	28, // 44: leasenode.web.v1.WebService.Status:input_type -> leasenode.web.v1.StatusRequest
-	32, // 45: leasenode.web.v1.WebService.GetSettings:input_type -> leasenode.web.v1.GetSettingsRequest
-	33, // 46: leasenode.web.v1.WebService.ChangeSettings:input_type -> leasenode.web.v1.ChangeSettingsRequest
-	35, // 47: leasenode.web.v1.WebService.ChangeMember:input_type -> leasenode.web.v1.ChangeMemberRequest
-	2,  // 48: leasenode.web.v1.WebService.Acquire:output_type -> leasenode.web.v1.Answer
-	2,  // 49: leasenode.web.v1.WebService.Renew:output_type -> leasenode.web.v1.Answer
-	13, // 50: leasenode.web.v1.WebService.RenewBatch:output_type -> leasenode.web.v1.BatchResponse
-	2,  // 51: leasenode.web.v1.WebService.Release:output_type -> leasenode.web.v1.Answer
-	13, // 52: leasenode.web.v1.WebService.ReleaseBatch:output_type -> leasenode.web.v1.BatchResponse
-	2,  // 53: leasenode.web.v1.WebService.Forget:output_type -> leasenode.web.v1.Answer
-	2,  // 54: leasenode.web.v1.WebService.Evict:output_type -> leasenode.web.v1.Answer
-	13, // 55: leasenode.web.v1.WebService.Retire:output_type -> leasenode.web.v1.BatchResponse
-	2,  // 56: leasenode.web.v1.WebService.GetLease:output_type -> leasenode.web.v1.Answer
-	17, // 57: leasenode.web.v1.WebService.ListLeases:output_type -> leasenode.web.v1.ListLeasesResponse
-	19, // 58: leasenode.web.v1.WebService.History:output_type -> leasenode.web.v1.HistoryResponse
-	22, // 59: leasenode.web.v1.WebService.Waiters:output_type -> leasenode.web.v1.WaitersResponse
-	25, // 60: leasenode.web.v1.WebService.Watch:output_type -> leasenode.web.v1.WatchMessage
-	29, // 61: leasenode.web.v1.WebService.Status:output_type -> leasenode.web.v1.StatusResponse
-	34, // 62: leasenode.web.v1.WebService.GetSettings:output_type -> leasenode.web.v1.SettingsResponse
-	34, // 63: leasenode.web.v1.WebService.ChangeSettings:output_type -> leasenode.web.v1.SettingsResponse
-	36, // 64: leasenode.web.v1.WebService.ChangeMember:output_type -> leasenode.web.v1.ChangeMemberResponse
-	48, // [48:65] is the sub-list for method output_type
-	31, // [31:48] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	39, // 31: leasenode.web.v1.RefusalsResponse.refusals:type_name -> leasenode.web.v1.RefusedCall
+	5,  // 32: leasenode.web.v1.WebService.Acquire:input_type -> leasenode.web.v1.AcquireRequest
+	6,  // 33: leasenode.web.v1.WebService.Renew:input_type -> leasenode.web.v1.RenewRequest
+	7,  // 34: leasenode.web.v1.WebService.RenewBatch:input_type -> leasenode.web.v1.RenewBatchRequest
+	8,  // 35: leasenode.web.v1.WebService.Release:input_type -> leasenode.web.v1.ReleaseRequest
+	9,  // 36: leasenode.web.v1.WebService.ReleaseBatch:input_type -> leasenode.web.v1.ReleaseBatchRequest
+	10, // 37: leasenode.web.v1.WebService.Forget:input_type -> leasenode.web.v1.ForgetRequest
+	11, // 38: leasenode.web.v1.WebService.Evict:input_type -> leasenode.web.v1.EvictRequest
+	12, // 39: leasenode.web.v1.WebService.Retire:input_type -> leasenode.web.v1.RetireRequest
+	15, // 40: leasenode.web.v1.WebService.GetLease:input_type -> leasenode.web.v1.GetLeaseRequest
+	16, // 41: leasenode.web.v1.WebService.ListLeases:input_type -> leasenode.web.v1.ListLeasesRequest
+	18, // 42: leasenode.web.v1.WebService.History:input_type -> leasenode.web.v1.HistoryRequest
+	21, // 43: leasenode.web.v1.WebService.Waiters:input_type -> leasenode.web.v1.WaitersRequest
+	24, // 44: leasenode.web.v1.WebService.Watch:input_type -> leasenode.web.v1.WatchRequest
+	28, // 45: leasenode.web.v1.WebService.Status:input_type -> leasenode.web.v1.StatusRequest
+	37, // 46: leasenode.web.v1.WebService.Refusals:input_type -> leasenode.web.v1.RefusalsRequest
+	32, // 47: leasenode.web.v1.WebService.GetSettings:input_type -> leasenode.web.v1.GetSettingsRequest
+	33, // 48: leasenode.web.v1.WebService.ChangeSettings:input_type -> leasenode.web.v1.ChangeSettingsRequest
+	35, // 49: leasenode.web.v1.WebService.ChangeMember:input_type -> leasenode.web.v1.ChangeMemberRequest
+	2,  // 50: leasenode.web.v1.WebService.Acquire:output_type -> leasenode.web.v1.Answer
+	2,  // 51: leasenode.web.v1.WebService.Renew:output_type -> leasenode.web.v1.Answer
+	13, // 52: leasenode.web.v1.WebService.RenewBatch:output_type -> leasenode.web.v1.BatchResponse
+	2,  // 53: leasenode.web.v1.WebService.Release:output_type -> leasenode.web.v1.Answer
+	13, // 54: leasenode.web.v1.WebService.ReleaseBatch:output_type -> leasenode.web.v1.BatchResponse
+	2,  // 55: leasenode.web.v1.WebService.Forget:output_type -> leasenode.web.v1.Answer
+	2,  // 56: leasenode.web.v1.WebService.Evict:output_type -> leasenode.web.v1.Answer
+	13, // 57: leasenode.web.v1.WebService.Retire:output_type -> leasenode.web.v1.BatchResponse
+	2,  // 58: leasenode.web.v1.WebService.GetLease:output_type -> leasenode.web.v1.Answer
+	17, // 59: leasenode.web.v1.WebService.ListLeases:output_type -> leasenode.web.v1.ListLeasesResponse
+	19, // 60: leasenode.web.v1.WebService.History:output_type -> leasenode.web.v1.HistoryResponse
+	22, // 61: leasenode.web.v1.WebService.Waiters:output_type -> leasenode.web.v1.WaitersResponse
+	25, // 62: leasenode.web.v1.WebService.Watch:output_type -> leasenode.web.v1.WatchMessage
+	29, // 63: leasenode.web.v1.WebService.Status:output_type -> leasenode.web.v1.StatusResponse
+	38, // 64: leasenode.web.v1.WebService.Refusals:output_type -> leasenode.web.v1.RefusalsResponse
+	34, // 65: leasenode.web.v1.WebService.GetSettings:output_type -> leasenode.web.v1.SettingsResponse
+	34, // 66: leasenode.web.v1.WebService.ChangeSettings:output_type -> leasenode.web.v1.SettingsResponse
+	36, // 67: leasenode.web.v1.WebService.ChangeMember:output_type -> leasenode.web.v1.ChangeMemberResponse
+	50, // [50:68] is the sub-list for method output_type
+	32, // [32:50] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_webpb_web_proto_init() }
@@ -3195,7 +3423,7 @@ func file_webpb_web_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_webpb_web_proto_rawDesc), len(file_webpb_web_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   45,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -44,6 +44,7 @@ const (
 	WebService_Waiters_FullMethodName        = "/leasenode.web.v1.WebService/Waiters"
 	WebService_Watch_FullMethodName          = "/leasenode.web.v1.WebService/Watch"
 	WebService_Status_FullMethodName         = "/leasenode.web.v1.WebService/Status"
+	WebService_Refusals_FullMethodName       = "/leasenode.web.v1.WebService/Refusals"
 	WebService_GetSettings_FullMethodName    = "/leasenode.web.v1.WebService/GetSettings"
 	WebService_ChangeSettings_FullMethodName = "/leasenode.web.v1.WebService/ChangeSettings"
 	WebService_ChangeMember_FullMethodName   = "/leasenode.web.v1.WebService/ChangeMember"
@@ -106,6 +107,11 @@ type WebServiceClient interface {
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchMessage], error)
 	// Describes the cluster as the asked node sees it. It needs no leader.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
+	// Lists the calls that were refused lately, the latest first.
+	//
+	// Each node keeps the latest 1000 of its own clients in memory, and the asked node collects them
+	// from all members. It needs no leader, and the right to read the prefix.
+	Refusals(ctx context.Context, in *RefusalsRequest, opts ...grpc.CallOption) (*RefusalsResponse, error)
 	// Reads the settings of the cluster.
 	GetSettings(ctx context.Context, in *GetSettingsRequest, opts ...grpc.CallOption) (*SettingsResponse, error)
 	// Changes settings of the cluster.
@@ -271,6 +277,16 @@ func (c *webServiceClient) Status(ctx context.Context, in *StatusRequest, opts .
 	return out, nil
 }
 
+func (c *webServiceClient) Refusals(ctx context.Context, in *RefusalsRequest, opts ...grpc.CallOption) (*RefusalsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RefusalsResponse)
+	err := c.cc.Invoke(ctx, WebService_Refusals_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *webServiceClient) GetSettings(ctx context.Context, in *GetSettingsRequest, opts ...grpc.CallOption) (*SettingsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SettingsResponse)
@@ -358,6 +374,11 @@ type WebServiceServer interface {
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchMessage]) error
 	// Describes the cluster as the asked node sees it. It needs no leader.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
+	// Lists the calls that were refused lately, the latest first.
+	//
+	// Each node keeps the latest 1000 of its own clients in memory, and the asked node collects them
+	// from all members. It needs no leader, and the right to read the prefix.
+	Refusals(context.Context, *RefusalsRequest) (*RefusalsResponse, error)
 	// Reads the settings of the cluster.
 	GetSettings(context.Context, *GetSettingsRequest) (*SettingsResponse, error)
 	// Changes settings of the cluster.
@@ -415,6 +436,9 @@ func (UnimplementedWebServiceServer) Watch(*WatchRequest, grpc.ServerStreamingSe
 }
 func (UnimplementedWebServiceServer) Status(context.Context, *StatusRequest) (*StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
+}
+func (UnimplementedWebServiceServer) Refusals(context.Context, *RefusalsRequest) (*RefusalsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Refusals not implemented")
 }
 func (UnimplementedWebServiceServer) GetSettings(context.Context, *GetSettingsRequest) (*SettingsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetSettings not implemented")
@@ -691,6 +715,24 @@ func _WebService_Status_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _WebService_Refusals_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RefusalsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(WebServiceServer).Refusals(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: WebService_Refusals_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(WebServiceServer).Refusals(ctx, req.(*RefusalsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _WebService_GetSettings_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetSettingsRequest)
 	if err := dec(in); err != nil {
@@ -803,6 +845,10 @@ var WebService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Status",
 			Handler:    _WebService_Status_Handler,
+		},
+		{
+			MethodName: "Refusals",
+			Handler:    _WebService_Refusals_Handler,
 		},
 		{
 			MethodName: "GetSettings",

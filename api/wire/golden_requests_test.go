@@ -89,6 +89,7 @@ func goldenReads() []golden {
 		message("watch a prefix with a listing", wire.WatchToProto(many), wire.WatchFromProto, many),
 		message("watch all", wire.WatchToProto(lease.WatchRequest{}), wire.WatchFromProto, lease.WatchRequest{}),
 		message("waiters", must(wire.WaitersToProto(waiters)), wire.WaitersFromProto, waiters),
+		unread("refusals", &leasepb.RefusalsRequest{Prefix: []byte("p"), PageSize: 7}),
 		unread("status", &leasepb.StatusRequest{}),
 		unread("get settings", &leasepb.GetSettingsRequest{}),
 		unread("change settings", &leasepb.ChangeSettingsRequest{Settings: map[string]uint64{"max-keys": 1 << 40}}),

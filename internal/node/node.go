@@ -270,7 +270,7 @@ func (n *Node) serve(context.Context) error {
 	n.backend.Store(&api.Backend{Consensus: waits, State: waits})
 	parts := api.Node{
 		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, WebAddr: toldWebAddr(n.listeners.web, n.cfg.APIAddr), Version: n.cfg.Version, TestClock: n.parts.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
-		Peers: n.peers, Logger: n.parts.Logger.Named("api"), Calls: api.NewCallBudget(n.cfg.callBytes()),
+		Peers: n.peers, Logger: n.parts.Logger.Named("api"), Refusals: api.NewRefusalLog(), Calls: api.NewCallBudget(n.cfg.callBytes()),
 		Credentials: insecure.NewCredentials(), Trace: n.tracing.calls(),
 	}
 	var anonymous func() bool

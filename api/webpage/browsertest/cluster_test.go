@@ -66,6 +66,14 @@ func (c cluster) acquire(r lease.AcquireRequest) lease.Record {
 	return answer.Record
 }
 
+// refuse has an owner ask for a key that is held.
+func (c cluster) refuse(r lease.AcquireRequest) {
+	c.T.Helper()
+	if _, err := c.c.Acquire(c.T.Context(), r); lease.CodeOf(err) != lease.CodeHeld {
+		c.T.Fatalf("%s asks for %s: %v", r.Owner, r.Key, err)
+	}
+}
+
 // release ends a lease.
 func (c cluster) release(r lease.Record) {
 	c.T.Helper()

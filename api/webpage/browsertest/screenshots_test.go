@@ -24,6 +24,9 @@ func TestScreenshots(t *testing.T) {
 	c.acquire(lease.AcquireRequest{Key: "leader/reports", Owner: "ctl-01", TTL: 10 * time.Minute, Attributes: map[string]string{"addr": "10.4.3.10:8443", "version": "2.14.1"}})
 	c.waits("leader/reports", "ctl-02", time.Minute)
 	c.waits("leader/reports", "ctl-03", time.Minute)
+	for _, key := range []string{"cron/close-books", "tenants/yellowstone-parks", "leader/reports", "leader/reports"} {
+		c.refuse(lease.AcquireRequest{Key: key, Owner: "ctl-04", TTL: time.Minute})
+	}
 	url := c.urls[c.follower()]
 	for _, s := range []screen{desk(), phone(), desk().dark(), phone().dark()} {
 		t.Run(s.name+"-"+s.scheme, func(t *testing.T) { showAll(open(t, url, s), s.name+"-"+s.scheme+".png") })
@@ -39,6 +42,7 @@ func showAll(p *page, suffix string) {
 		{"story", "#/leases?key=leader%2Freports", "ctl-03"},
 		{"activity", "#/activity", "handed over"},
 		{"events", "#/activity?events=all", "granted"},
+		{"refusals", "#/refusals", "ctl-04"},
 		{"cluster", "#/cluster", "n3"},
 	} {
 		p.goTo(view.address)

@@ -7,6 +7,7 @@ import { h, replaceIfChanged, setText } from './dom.js';
 import { counted, duration } from './format.js';
 import { ClusterClock, Leases } from './leases.js';
 import { LeasesView } from './leasesview.js';
+import { RefusalsView } from './refusals.js';
 import { go, route } from './route.js';
 import { Story } from './story.js';
 
@@ -80,6 +81,7 @@ class App {
     const views = {
       leases: () => new LeasesView(() => this.#leases),
       activity: () => new ActivityView(() => this.#events),
+      refusals: () => new RefusalsView(),
       cluster: () => new ClusterView({ status: () => this.#status, age: () => this.#statusClock.age, refresh: () => this.#readStatus() }),
     };
     this.#view?.close();
@@ -230,7 +232,7 @@ class App {
     if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') !== null) return;
     if (event.key === 'Escape' && this.#story !== null) return this.#closeStory();
     if (event.target instanceof HTMLInputElement && event.target.type !== 'radio') return;
-    const views = { 1: 'leases', 2: 'activity', 3: 'cluster' };
+    const views = { 1: 'leases', 2: 'activity', 3: 'cluster', 4: 'refusals' };
     if (event.key === '/') {
       if (route().view !== 'leases') go({ view: 'leases' });
       this.#follow();

@@ -62,7 +62,7 @@ export function askToken(onChange) {
 
 /** Shows the keys that the page knows. */
 export function showHelp(onToken) {
-  const keys = [['/', 'find a key, an owner or an attribute'], ['↑ ↓ or k j', 'go through the table'], ['Enter', 'open the story of a key'], ['Esc', 'close it'], ['1 2 3', 'leases, activity, cluster'], ['?', 'this list']];
+  const keys = [['/', 'find a key, an owner or an attribute'], ['↑ ↓ or k j', 'go through the table'], ['Enter', 'open the story of a key'], ['Esc', 'close it'], ['1 2 3 4', 'leases, activity, cluster, refusals'], ['?', 'this list']];
   const dialog = open('Keys',
     h('dl', { class: 'keys' }, keys.map(([key, what]) => [h('dt', {}, h('kbd', {}, key)), h('dd', {}, what)])),
     h('div', { class: 'buttons' }, button('Token…', () => { dialog.close(); onToken(); }), button('Close', () => dialog.close(), 'primary')));

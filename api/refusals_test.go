@@ -1,0 +1,100 @@
+package api_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// refusalsAt returns the refusals that n lists, as sorted lines, and the members that are missing.
+func refusalsAt(ctx context.Context, t *testing.T, n *running, r *leasepb.RefusalsRequest) (lines, missing []string) {
+	t.Helper()
+	page, err := leasepb.NewClusterServiceClient(n.public).Refusals(ctx, r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range page.GetRefusals() {
+		lines = append(lines, fmt.Sprintf("%s %s %s %s %s %d", c.GetNode(), c.GetOp(), c.GetKey(), c.GetOwner(), c.GetReason(), c.GetCount()))
+	}
+	slices.Sort(lines)
+	return lines, page.GetMissing()
+}
+
+// loseAll has n refuse all mutations but those of the key "held".
+func loseAll(n *running) {
+	n.locked(func() {
+		n.propose = func(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
+			outcomes := make([]lease.Outcome, len(ms))
+			for i, m := range ms {
+				if m.Key != "held" {
+					outcomes[i].Err = &lease.LostError{Record: lease.Record{Key: m.Key}}
+				}
+			}
+			return outcomes, nil
+		}
+		n.wait = func(context.Context, lease.Poll) (lease.Answer, error) {
+			return lease.Answer{}, &lease.HeldError{Record: lease.Record{Key: "held", Owner: "p", Epoch: 1}}
+		}
+	})
+}
+
+func TestRefusalsOfAllMembers(t *testing.T) {
+	leader, follower := startPair(t)
+	loseAll(leader)
+	ctx := within(t)
+	for _, key := range []string{"a", "held", "a", "\xff", strings.Repeat("k", lease.MaxKeyBytes+1)} {
+		_, _ = leader.leases.Renew(ctx, renewal(key))
+	}
+	_, _ = leader.leases.Acquire(ctx, &leasepb.AcquireRequest{Key: []byte("held"), Owner: []byte("o"), TtlMs: 10_000, RequestId: []byte("r"), WaitMs: 1})
+	_, _ = follower.leases.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("held"), renewal("b")}})
+	_, _ = follower.leases.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{{Key: []byte("c"), Owner: []byte("o")}}})
+	var got, missing []string
+	eventually(t, "the leader answers in time", func() bool {
+		got, missing = refusalsAt(ctx, t, follower, &leasepb.RefusalsRequest{})
+		return slices.Equal(missing, []string{"n3"})
+	})
+	if want := []string{"n1 renew a o LEASE_LOST 2", "n2 release c o INVALID 1", "n2 renew b o LEASE_LOST 1"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if got, _ := refusalsAt(ctx, t, follower, &leasepb.RefusalsRequest{PageSize: 1}); len(got) != 1 {
+		t.Errorf("a page of one has %q", got)
+	}
+}
+
+func TestRefusalsAreBounded(t *testing.T) {
+	n := startLeader(t)
+	loseAll(n)
+	batch := &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("old/repeated"), renewal("old/once")}}
+	for i := range 998 {
+		batch.Renewals = append(batch.Renewals, renewal(fmt.Sprint(i)))
+	}
+	_, _ = n.leases.BatchRenew(within(t), batch)
+	_, _ = n.leases.Renew(within(t), renewal("old/repeated"))
+	_, _ = n.leases.Renew(within(t), renewal("new"))
+	got, _ := refusalsAt(within(t), t, n, &leasepb.RefusalsRequest{Prefix: []byte("old/")})
+	if !slices.Equal(got, []string{"n1 renew old/repeated o LEASE_LOST 2"}) {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestRefusalsFollowThePolicy(t *testing.T) {
+	ctx, n := startWithPolicy(t)
+	client := leasepb.NewLeaseServiceClient(n.public)
+	_, _ = client.Renew(within(t), renewal("jobs/of-an-unknown-client"))
+	_, _ = client.Renew(ctx, renewal("jobs/1"))
+	_, _ = client.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("mail/1"), renewal("jobs/1")}})
+	got, _ := refusalsAt(ctx, t, n, &leasepb.RefusalsRequest{Prefix: []byte("jobs/")})
+	if !slices.Equal(got, []string{"n1 renew jobs/1 o FORBIDDEN 2"}) {
+		t.Errorf("got %q", got)
+	}
+	_, err := leasepb.NewClusterServiceClient(n.public).Refusals(ctx, &leasepb.RefusalsRequest{})
+	if lease.CodeOf(wire.FromCall(err, wire.Reads)) != lease.CodeForbidden {
+		t.Errorf("those of all keys: %v", err)
+	}
+}

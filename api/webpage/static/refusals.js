@@ -1,0 +1,64 @@
+// The calls that the nodes have refused lately.
+import { get, Refusal } from './api.js';
+import { h, setText } from './dom.js';
+import { count, counted, timeOfDay } from './format.js';
+import { keyCell } from './leasesview.js';
+import { go, route } from './route.js';
+import { Table } from './table.js';
+
+/** How often they are read. No watch tells of them. */
+const READ_MS = 2000;
+
+/** How many are shown. */
+const MAX_REFUSALS = 200;
+
+const describe = (row) => `${row.op}: ${row.reason.toLowerCase().replace('_', ' ')}${row.count > 1 ? ` ×${count(row.count)}` : ''}`;
+
+export class RefusalsView {
+  element;
+  #rows = [];
+  #readAt = 0; // when to read next; Infinity during a read
+  #count = h('p', { class: 'count' }, 'Reading.');
+  #empty = h('div', { class: 'empty', hidden: true }, h('p', {}, 'No call was refused lately.'));
+  #table = new Table({
+    label: 'Refused calls', kind: 'by-refusal', open: (row) => go({ key: row.key }),
+    columns: [
+      { name: 'time', title: 'Latest', fill: (cell, row) => setText(cell, timeOfDay(row.wall_time)) },
+      { name: 'key', title: 'Key', ...keyCell },
+      { name: 'owner', title: 'Asked by', fill: (cell, row) => setText(cell, row.owner) },
+      { name: 'event', title: 'Refusal', fill: (cell, row) => setText(cell, describe(row)) },
+      { name: 'via', title: 'Node', fill: (cell, row) => setText(cell, row.node) },
+    ],
+  });
+
+  constructor() {
+    this.element = h('section', { class: 'view', 'aria-label': 'Refusals' },
+      h('div', { class: 'tools' }, this.#count), h('div', { class: 'holder' }, this.#table.element, this.#empty));
+  }
+
+  close() { this.#table.close(); }
+
+  tick() { if (performance.now() >= this.#readAt) this.#read(); }
+
+  update() {
+    const { key } = route();
+    this.#table.show(this.#rows, this.#rows.find((row) => row.key === key)?.id ?? null);
+  }
+
+  async #read() {
+    this.#readAt = Infinity;
+    const { prefix } = route();
+    try {
+      const { refusals, missing } = await get('v1/refusals', { prefix, page_size: MAX_REFUSALS });
+      this.#rows = refusals.map((r) => ({ ...r, id: JSON.stringify([r.node, r.op, r.key, r.owner, r.reason]) }));
+      this.#empty.hidden = refusals.length > 0;
+      const scope = prefix === '' ? '' : ` under ${prefix}`;
+      setText(this.#count, counted(refusals.length, 'recent refusal') + scope + (missing.length > 0 ? `; no answer from ${missing.join(', ')}` : ''));
+    } catch (error) {
+      this.#empty.hidden = true;
+      setText(this.#count, `Not up to date: ${error instanceof Refusal ? error.message : 'the node does not answer'}`);
+    }
+    this.#readAt = performance.now() + READ_MS;
+    this.update();
+  }
+}
