@@ -84,6 +84,13 @@ test('the lease counts from the sending of the try that was answered', async () 
   assert.ok((await holder.acquire('sent/lease')).remainingMs <= windowMs - 1000);
 });
 
+test('a key that looks like base64 is granted as it is', async () => {
+  const { holder, client } = replica('r1');
+  await holder.acquire('YWJj');
+  assert.ok((await client.get('YWJj')).remainingMs > 0);
+  assert.equal((await client.get('abc')).remainingMs, 0);
+});
+
 test('a renewal keeps the epoch and moves the deadline', async () => {
   const clock = new ManualClock();
   const { holder } = replica('r1', { clock });
