@@ -42,7 +42,7 @@ func TestAPersonFollowsAKey(t *testing.T) {
 	c.acquire(lease.AcquireRequest{Key: "orders/70", Owner: "worker-3", TTL: time.Hour})
 	for _, p := range pages {
 		p.awaitText(".by-key", "worker-3")
-		p.await("it is fresh", "!document.querySelector('#freshness.stale') && document.querySelector('#trouble').innerText === ''")
+		p.await("it is fresh", isFresh)
 	}
 }
 

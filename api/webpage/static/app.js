@@ -10,6 +10,7 @@ import { LeasesView } from './leasesview.js';
 import { RefusalsView } from './refusals.js';
 import { go, route } from './route.js';
 import { Story } from './story.js';
+import { Silence } from './watch.js';
 
 /** How often the status of the cluster is read, while it is looked at and while it is not. */
 const STATUS_MS = { cluster: 2000, other: 5000 };
@@ -191,6 +192,7 @@ class App {
   #trouble() {
     const { clock, interruption } = this.#leases;
     if (interruption === undefined && (!clock.isStale || clock.age === Infinity)) return '';
+    if (interruption instanceof Silence) return 'No events come: the node does not answer, or a proxy buffers /v1/watch. Others have the same page:';
     if (!(interruption instanceof Refusal)) return 'The node that this page is from does not answer. Others have the same page:';
     if (interruption.status === 403) return `${interruption.message}. Give a prefix that you may read.`;
     if (interruption.isFinal) return interruption.message;

@@ -16,6 +16,9 @@ const TICK_MS = 2000;
  */
 const HIDDEN_MS = 10_000;
 
+/** Nothing has come for SILENCE_MS, although the connection has not failed. */
+export class Silence extends Error {}
+
 /** Yields the events of a stream as {type, id, data}. */
 async function* eventsOf(body) {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
@@ -42,8 +45,8 @@ async function* eventsOf(body) {
  *
  * It calls onMessage(message, isCurrent) with each message: isCurrent is false while the watch
  * catches up with what has happened since it was interrupted. It calls onInterrupted(error) when
- * the watch does not work, with a Refusal, the error of fetch, or null if the node has ended it.
- * After a refusal that is final it does not try again; restart does.
+ * the watch does not work, with a Refusal, a Silence, the error of fetch, or null if the node has
+ * ended it. After a refusal that is final it does not try again; restart does.
  */
 export class Watch {
   #parameters;
@@ -91,7 +94,7 @@ export class Watch {
       try {
         await this.#follow(signal, () => { tries = 0; });
       } catch (e) {
-        error = e;
+        error = signal.reason instanceof Silence ? signal.reason : e;
       }
       if (signal.reason === 'restarted') continue;
       if (signal.reason !== 'hidden') this.#handlers.onInterrupted(error);
@@ -111,9 +114,11 @@ export class Watch {
   /** Follows one connection to its end. */
   async #follow(signal, onFirst) {
     let silence;
+    let heardAt;
     const listen = () => {
+      heardAt = Date.now();
       clearTimeout(silence);
-      silence = setTimeout(() => this.#connection.abort('silence'), SILENCE_MS);
+      silence = setTimeout(() => this.#connection.abort(new Silence('Nothing comes from the node.')), SILENCE_MS);
     };
     listen();
     try {
@@ -123,6 +128,8 @@ export class Watch {
       const response = await fetch(url, { headers: identity(), cache: 'no-store', signal });
       if (!response.ok) throw await refusalOf(response);
       for await (const event of eventsOf(response.body)) {
+        // Timers stand still while a machine sleeps. What has waited in the connection is old then.
+        if (Date.now() - heardAt > SILENCE_MS) this.restart();
         if (signal.aborted) return;
         listen();
         const message = JSON.parse(event.data);

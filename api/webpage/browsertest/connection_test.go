@@ -1,0 +1,79 @@
+package browsertest
+
+import (
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+const isFresh = "!document.querySelector('#freshness.stale') && document.querySelector('#trouble').innerText === ''"
+
+// proxyTo returns the address of a proxy. It keeps back to their end the answers that begin while
+// buffers is set.
+func proxyTo(t *testing.T, node string, buffers *atomic.Bool) string {
+	t.Helper()
+	target, err := url.Parse(node)
+	if err != nil {
+		t.Fatal(err)
+	}
+	proxy := httputil.NewSingleHostReverseProxy(target)
+	proxy.ErrorLog = log.New(io.Discard, "", 0) // the page gives up requests
+	proxy.ModifyResponse = func(r *http.Response) (err error) {
+		if buffers.Load() {
+			_, err = httputil.DumpResponse(r, true)
+		}
+		return err
+	}
+	server := httptest.NewServer(proxy)
+	t.Cleanup(server.Close)
+	return server.URL
+}
+
+// TestASleepAndAProxyThatBuffers has the machine of the page sleep for an hour, which moves only
+// the time of day. What comes over the old connection is not fresh, and a new one brings nothing
+// until the proxy stops buffering.
+func TestASleepAndAProxyThatBuffers(t *testing.T) {
+	c := start(t)
+	held := c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
+	var buffers atomic.Bool
+	p := open(t, proxyTo(t, c.urls[0], &buffers), desk())
+	p.awaitText(".by-key", "worker-1")
+	p.await("it is fresh", isFresh)
+	buffers.Store(true)
+	read[string](p, "{ const now = Date.now; Date.now = () => now() + 3600_000; } ''")
+	c.release(held)
+	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-2", TTL: time.Hour})
+	p.awaitText("#trouble", "a proxy buffers")
+	p.awaitText("#trouble", "What you see is 1 h")
+	buffers.Store(false)
+	p.awaitText(".by-key", "worker-2")
+	p.await("it is fresh again", isFresh)
+}
+
+// TestAReloadWithoutALeader reloads the page between two leaders.
+func TestAReloadWithoutALeader(t *testing.T) {
+	c := start(t)
+	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
+	leader := c.Leader()
+	node, third := (leader+1)%3, (leader+2)%3
+	p := open(t, c.urls[node]+"#/leases?key=orders%2F7", desk())
+	p.awaitText(".now.held", "worker-1")
+	c.Kill(third) // so that the election lasts
+	c.Kill(leader)
+	p.do("reload", chromedp.Reload())
+	p.awaitText("#trouble", "no leader")
+	c.Start(third)
+	p.awaitText(".now.held", "worker-1")
+	p.awaitText(".epochs", "holds it")
+	p.await("it is fresh", isFresh)
+}
