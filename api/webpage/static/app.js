@@ -1,6 +1,6 @@
 // The page: it has one watch of the leases, whatever is shown, and one view at a time.
 import { ActivityView, Events } from './activity.js';
-import { get, Refusal } from './api.js';
+import { get, query, Refusal } from './api.js';
 import { ClusterView } from './cluster.js';
 import { askToken, showHelp } from './dialog.js';
 import { h, replaceIfChanged, setText } from './dom.js';
@@ -55,6 +55,7 @@ class App {
     const scope = JSON.stringify([prefix, show === 'all']);
     if (scope !== this.#scope) this.#watch(scope, prefix, show === 'all');
     if (view !== this.#viewName) this.#openView(view);
+    this.#showLinks(view, prefix);
     if (key !== this.#storyKey) this.#openStory(key);
     this.#update();
   }
@@ -89,11 +90,17 @@ class App {
     this.#viewName = name;
     this.#view = (views[name] ?? views.leases)();
     byId('view').replaceChildren(this.#view.element);
+    this.#readStatus();
+  }
+
+  /** Marks the link of the view. All links keep the prefix, which may be all that one may read. */
+  #showLinks(view, prefix) {
     for (const link of byId('views').children) {
-      if (link.hash === `#/${name}`) link.setAttribute('aria-current', 'page');
+      const [path] = link.hash.split('?');
+      link.hash = query(path, { prefix });
+      if (path === `#/${view}`) link.setAttribute('aria-current', 'page');
       else link.removeAttribute('aria-current');
     }
-    this.#readStatus();
   }
 
   #openStory(key) {
