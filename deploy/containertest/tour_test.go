@@ -25,7 +25,7 @@ func TestTour(t *testing.T) {
 		t.Skip("skipped: there are containers of the tour already; remove them with: docker compose --project-name leasenode down --volumes")
 	}
 	t.Cleanup(func() {
-		docker(t, "compose", "--file", "deploy/compose/compose.yaml", "down", "--volumes", "--timeout", "1")
+		docker(t, "compose", "--file", "deploy/compose/compose.yaml", "--file", "deploy/compose/tls.yaml", "down", "--volumes", "--timeout", "1")
 	})
 	shell := startShell(t)
 	blocks := blocksOf(t)
