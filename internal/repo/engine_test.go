@@ -1,0 +1,58 @@
+package repo_test
+
+import (
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+)
+
+// TestEngine holds that CI fails if the tests of the images do, and not for lack of a container
+// engine. Shell functions stand in for the programs that would install or start one.
+func TestEngine(t *testing.T) {
+	if _, err := exec.LookPath("bash"); err != nil || runtime.GOOS != "linux" {
+		t.Skip("this needs Linux and bash")
+	}
+	type functions map[string]string
+	const (
+		failing = `echo broken; return 1`
+		// answersOnceStarted is the end of a docker that reaches only the script's own engine.
+		answersOnceStarted = `[ "$1" != info ] || [ -n "${DOCKER_HOST:-}" ]`
+	)
+	for name, c := range map[string]struct {
+		functions functions
+		skipped   string // the reason; empty if the command has to run
+	}{
+		"one answers":          {functions{"docker": "true"}, ""},
+		"one is started":       {nil, ""},
+		"not root":             {functions{"id": "echo 1000"}, "as root"},
+		"the install fails":    {functions{"docker": failing}, "exit code 1: broken"},
+		"dockerd ends":         {functions{"docker": `[ "$1" != info ]`, "unshare": failing}, "dockerd does not start: broken"},
+		"it runs no container": {functions{"docker": `[ "$1" != run ] || return 125; ` + answersOnceStarted}, "exit code 125"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			all := functions{
+				"id": "echo 0", "apt-get": failing, "micromamba": failing, "docker": answersOnceStarted,
+				"dockerd": "true", "ip": "true", "unshare": "true", "tar": "true",
+				"timeout": `while [[ $1 == [-0-9]* ]]; do shift; done; "$@"`,
+			}
+			maps.Copy(all, c.functions)
+			cmd := exec.CommandContext(t.Context(), "bash", filepath.Join(root, ".ci/engine"), "sh", "-c", "exit 7")
+			cmd.Env = []string{"CI=true", "PATH=" + os.Getenv("PATH"), "TMPDIR=" + t.TempDir()}
+			for program, body := range all {
+				cmd.Env = append(cmd.Env, "BASH_FUNC_"+program+"%%=() { "+body+"; }")
+			}
+			out, err := cmd.CombinedOutput()
+			if c.skipped == "" {
+				if cmd.ProcessState.ExitCode() != 7 {
+					t.Errorf("the exit code is not the command's: %v\n%s", err, out)
+				}
+			} else if err != nil || !strings.HasPrefix(string(out), "SKIPPED: ") || !strings.Contains(string(out), c.skipped) {
+				t.Errorf("it does not skip with %q: %v\n%s", c.skipped, err, out)
+			}
+		})
+	}
+}
