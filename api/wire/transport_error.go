@@ -28,6 +28,7 @@ func transportText(is error, effect Effect, message string) string {
 	for _, mismatch := range []struct{ sign, hint string }{
 		{"unknown certificate authority", "the node does not know the CA that signed the client's certificate"},
 		{"signed by unknown authority", "the client does not know the CA that signed the node's certificate"},
+		{"tls: expired certificate", "the client's certificate has expired, or the node's clock is wrong"},
 		{"reading server preface", "the node may require TLS: give the client a certificate"},
 		{"does not look like a TLS handshake", "the node uses no TLS"},
 		{"tls: certificate required", "the node requires a certificate"},

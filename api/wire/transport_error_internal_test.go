@@ -1,6 +1,11 @@
 package wire
 
-import "testing"
+import (
+	"strings"
+	"testing"
+
+	"github.com/leasenode/leasenode/lease"
+)
 
 func TestTransportReasonIsTheReasonAlone(t *testing.T) {
 	for message, want := range map[string]string{
@@ -19,5 +24,13 @@ func TestTransportReasonIsTheReasonAlone(t *testing.T) {
 		if got := transportReason(message); got != want {
 			t.Errorf("%s\ngot  %s\nwant %s", message, got, want)
 		}
+	}
+}
+
+// A node says "expired" also of a certificate that is not yet valid by its clock.
+func TestAnExpiredCertificateIsNotCalledMissing(t *testing.T) {
+	got := transportText(lease.ErrUnavailable, Reads, "error reading server preface: remote error: tls: expired certificate")
+	if !strings.HasSuffix(got, "the client's certificate has expired, or the node's clock is wrong)") {
+		t.Error(got)
 	}
 }
