@@ -1,6 +1,8 @@
 package containertest_test
 
 import (
+	"crypto/rand"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -87,5 +89,46 @@ func TestANodeThatWaitsForOthers(t *testing.T) {
 	docker(t, "stop", c.id)
 	if code := c.inspect(t, "ExitCode"); code != "0" {
 		t.Errorf("it stops with exit code %s", code)
+	}
+}
+
+// TestNamesThatComeLateAndMove holds that a cluster is founded though the names of nodes do not
+// resolve at first, and that it heals when a majority comes back with other IP addresses.
+func TestNamesThatComeLateAndMove(t *testing.T) {
+	needEngine(t)
+	network := docker(t, "network", "create", "--internal", "leasenode-"+rand.Text())
+	t.Cleanup(func() { docker(t, "network", "rm", network) })
+	start := func(id string) container {
+		return startNode(t, "--network", network, "--network-alias", id, "--hostname", id, "--volume", dataDir,
+			"--env", "LEASENODE_ID="+id, "--env", "LEASENODE_PEER_ADDR="+id+":7101", "--env", "LEASENODE_API_ADDR="+id+":7201",
+			"--env", "LEASENODE_CLUSTER=n1=n1:7101,n2=n2:7101,n3=n3:7101")
+	}
+	n1 := start("n1")
+	n1.logs(t, "the cluster is not founded yet")
+	n2, n3 := start("n2"), start("n3")
+	awaitReady(t, n1, n2, n3)
+
+	before := n2.address(t)
+	docker(t, "stop", n2.id, n3.id)
+	// The engine hands out the lowest free address, so each gets that of the other.
+	docker(t, "start", n3.id)
+	docker(t, "start", n2.id)
+	if n2.address(t) == before {
+		t.Skip("skipped: this engine gives a container the address that it had")
+	}
+	awaitReady(t, n1, n2, n3)
+}
+
+func (c container) address(t *testing.T) string {
+	t.Helper()
+	return docker(t, "inspect", "--format", "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", c.id)
+}
+
+func awaitReady(t *testing.T, nodes ...container) {
+	t.Helper()
+	for _, c := range nodes {
+		c.eventually(t, "it is ready", func() bool {
+			return exec.CommandContext(t.Context(), "docker", "exec", c.id, "/leasenode", "health", "--ready").Run() == nil
+		})
 	}
 }
