@@ -1,0 +1,227 @@
+package raftnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet/peer"
+)
+
+// memberChange is a change in progress, with the committed configuration at its start.
+type memberChange struct {
+	lease.MemberChange
+	node    *Node
+	servers []raft.Server
+	// current is the member of that name, nil if there is none.
+	current *raft.Server
+}
+
+func (n *Node) memberChange(c lease.MemberChange) *memberChange {
+	_, configuration := n.committed.get()
+	m := &memberChange{MemberChange: c, node: n, servers: configuration.Servers}
+	if i := slices.IndexFunc(m.servers, func(s raft.Server) bool { return peer.NodeName(string(s.ID)) == c.ID }); i >= 0 {
+		m.current = &m.servers[i]
+	}
+	return m
+}
+
+func (m *memberChange) refuse(format string, args ...any) error {
+	return &lease.MemberError{Change: m.MemberChange, Problem: fmt.Sprintf(format, args...)}
+}
+
+// notYet is refuse for a problem that may pass without the operator.
+func (m *memberChange) notYet(format string, args ...any) error {
+	return &lease.MemberError{Change: m.MemberChange, Problem: fmt.Sprintf(format, args...), Passing: true}
+}
+
+func (m *memberChange) notAMember() error {
+	var names []string
+	for _, s := range m.servers {
+		names = append(names, peer.NodeName(string(s.ID)))
+	}
+	slices.Sort(names)
+	return m.refuse("it is not a member; the members are %s", strings.Join(names, ", "))
+}
+
+// candidate returns the pending node of that name, nil if there is none.
+func (m *memberChange) candidate() (*peer.PendingNode, error) {
+	var found *peer.PendingNode
+	for _, p := range m.node.cfg.Members.Pending() {
+		if p.ID != m.ID {
+			continue
+		}
+		if found != nil {
+			return nil, m.refuse("two nodes of that name ask to join, at %s and %s: stop one of them", found.PeerAddr, p.PeerAddr)
+		}
+		found = &p
+	}
+	return found, nil
+}
+
+func (m *memberChange) add(ctx context.Context) error {
+	candidate, err := m.candidate()
+	switch {
+	case err != nil:
+		return err
+	case m.current != nil && candidate != nil:
+		return m.refuse("the cluster has a member of that name with another data directory: replace it (leasenode member replace %s), or start the new node under another name", m.ID)
+	case m.current != nil:
+		return nil
+	case candidate == nil:
+		return m.refuse("no node of that name asks to join: start it with --id %s --join and the peer address of a member", m.ID)
+	}
+	return m.addLearner(ctx, candidate)
+}
+
+func (m *memberChange) addLearner(ctx context.Context, p *peer.PendingNode) error {
+	id := m.node.cfg.Members.ServerID(p.ID, p.Incarnation)
+	for _, s := range m.servers {
+		if string(s.Address) == p.PeerAddr && peer.NodeName(string(s.ID)) != m.ID {
+			return m.refuse("its --peer-addr, %s, is that of member %s", p.PeerAddr, peer.NodeName(string(s.ID)))
+		}
+	}
+	if len(m.servers) >= maxMembers {
+		return m.refuse("the cluster has %d members, and can have no more", len(m.servers))
+	}
+	if incarnation, err := m.node.cfg.Members.Identify(ctx, *p); err != nil || incarnation != p.Incarnation {
+		return m.refuse("the leader, %s, does not reach it at its --peer-addr, %s (%v): correct the address or the network", peer.NodeName(m.node.cfg.ID), p.PeerAddr, reachProblem(err))
+	}
+	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+		return m.node.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(p.PeerAddr), before, enqueueTimeout)
+	})
+}
+
+func reachProblem(err error) error {
+	if err == nil {
+		return errors.New("another node answers there")
+	}
+	return err
+}
+
+func (m *memberChange) promote(ctx context.Context) error {
+	switch {
+	case m.current == nil:
+		return m.notAMember()
+	case m.current.Suffrage == raft.Voter:
+		return nil
+	}
+	alive := m.node.responding(ctx, m.current.ID)
+	matched, last := m.node.matched(m.current.ID), m.node.raft.LastIndex()
+	added, _ := m.node.committed.get()
+	switch {
+	case len(alive) == 0:
+		return m.notYet("it does not answer the leader: start it, or look at its log")
+	case matched < added:
+		return m.notYet("its log does not have the entry that added it yet")
+	case last-min(last, matched) > maxPromotionLag:
+		return m.notYet("it is %d entries behind, and may be %d: wait until it has caught up", last-min(last, matched), maxPromotionLag)
+	}
+	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+		return m.node.raft.AddVoter(m.current.ID, m.current.Address, before, enqueueTimeout)
+	})
+}
+
+func (m *memberChange) demote(ctx context.Context) error {
+	switch {
+	case m.current == nil:
+		return m.notAMember()
+	case m.current.Suffrage != raft.Voter:
+		return nil
+	}
+	if err := m.canLoseVote(ctx); err != nil {
+		return err
+	}
+	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+		return m.node.raft.DemoteVoter(m.current.ID, before, enqueueTimeout)
+	})
+}
+
+func (m *memberChange) remove(ctx context.Context) error {
+	if m.current == nil {
+		return nil
+	}
+	return m.removeCurrent(ctx)
+}
+
+func (m *memberChange) removeCurrent(ctx context.Context) error {
+	if m.current.Suffrage == raft.Voter {
+		if err := m.canLoseVote(ctx); err != nil {
+			return err
+		}
+	}
+	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+		return m.node.raft.RemoveServer(m.current.ID, before, enqueueTimeout)
+	})
+}
+
+// canLoseVote returns an error if the member must not lose its vote now. If the member is this
+// node, it first transfers the leadership, and returns an error too: the new leader has to make
+// the change.
+func (m *memberChange) canLoseVote(ctx context.Context) error {
+	var left []raft.ServerID
+	for _, s := range m.servers {
+		if s.Suffrage == raft.Voter && s.ID != m.current.ID {
+			left = append(left, s.ID)
+		}
+	}
+	if len(left) == 0 {
+		return m.refuse("it is the last voter")
+	}
+	alive := m.node.responding(ctx, left...)
+	switch {
+	case len(alive) <= len(left)/2:
+		return m.refuse("of the %d voters that would be left only %d answer (%s), which is no majority: start the others first", len(left), len(alive), strings.Join(alive, ", "))
+	case string(m.current.ID) != m.node.cfg.ID:
+		return nil
+	}
+	if err := m.node.transferTo(ctx, m.node.bestFollower()); err != nil {
+		return err
+	}
+	return fmt.Errorf("node %q has given up the leadership first: %w", m.ID, lease.ErrUnavailable)
+}
+
+func (m *memberChange) replace(ctx context.Context) error {
+	candidate, err := m.candidate()
+	switch {
+	case err != nil:
+		return err
+	case m.current == nil && candidate == nil:
+		return m.notAMember()
+	case m.current == nil: // removed by an earlier attempt
+		return m.addLearner(ctx, candidate)
+	}
+	alive := len(m.node.responding(ctx, m.current.ID)) > 0
+	switch {
+	case candidate == nil && alive:
+		return nil // done by an earlier attempt
+	case candidate == nil:
+		return m.refuse("no other node of that name asks to join: start it with an empty data directory and --join")
+	case alive:
+		return m.refuse("the member still answers: stop it first, or remove it (leasenode member remove %s)", m.ID)
+	}
+	if err := m.removeCurrent(ctx); err != nil {
+		return err
+	}
+	return m.node.memberChange(m.MemberChange).addLearner(ctx, candidate)
+}
+
+func (m *memberChange) transfer(ctx context.Context) error {
+	switch {
+	case m.current == nil:
+		return m.notAMember()
+	case m.current.Suffrage != raft.Voter:
+		return m.refuse("it is a learner: promote it first")
+	case string(m.current.ID) == m.node.cfg.ID:
+		return nil
+	}
+	if len(m.node.responding(ctx, m.current.ID)) == 0 {
+		return m.refuse("it does not answer the leader")
+	}
+	return m.node.transferTo(ctx, m.current.ID)
+}

@@ -1,0 +1,102 @@
+package peer
+
+import (
+	"errors"
+	"net"
+	"time"
+)
+
+func (p *Port) acceptLoop() {
+	for {
+		conn, err := p.cfg.Listener.Accept()
+		switch {
+		case p.ctx.Err() != nil || errors.Is(err, net.ErrClosed):
+			if err == nil {
+				_ = conn.Close()
+			}
+			return
+		case err != nil: // for example too many open files, which may pass
+			p.cfg.Logger.Error("cannot accept a peer connection", "error", err)
+			select {
+			case <-p.ctx.Done():
+			case <-time.After(100 * time.Millisecond):
+			}
+		default:
+			p.joined.Go(func() { p.serveConn(conn) })
+		}
+	}
+}
+
+// serveConn handles a connection from a peer: it answers the handshake and passes the
+// connection to the listener of its purpose. It has a goroutine of its own, and a deadline, so
+// that a silent peer does not block others.
+func (p *Port) serveConn(conn net.Conn) {
+	if !p.track(conn) {
+		_ = conn.Close()
+		return
+	}
+	_ = conn.SetDeadline(time.Now().Add(handshakeTimeout))
+	plain := conn
+	var handshake Handshake
+	conn, err := p.secure(conn)
+	if err == nil {
+		handshake, err = p.respond(conn)
+	}
+	p.untrack(plain)
+	id := p.membership().ServerID(handshake.ID, handshake.Incarnation)
+	if err == nil && handshake.Purpose == PurposeRaft {
+		conn = p.connections.track(id, handshake, conn)
+	}
+	if listener := p.listeners[handshake.Purpose]; err == nil && listener != nil && listener.deliver(id, conn) {
+		return
+	}
+	if err != nil && p.ctx.Err() == nil {
+		p.cfg.Logger.Debug("rejected a peer connection", "from", conn.RemoteAddr().String(), "node", handshake.ID, "error", err)
+	}
+	_ = conn.Close()
+}
+
+func (p *Port) respond(conn net.Conn) (Handshake, error) {
+	handshake, err := readHandshake(conn)
+	if err != nil {
+		return Handshake{}, err
+	}
+	if refused, ok := errors.AsType[*RefusedError](checkName(conn, handshake.ID)); ok {
+		// It may be a client of the same CA, which must not learn the membership.
+		return handshake, errors.Join(refused, writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Refusal: refused.Reason}))
+	}
+	err = p.admit(handshake)
+	if err == nil && handshake.Purpose == PurposeRaft {
+		p.sources.record(handshake.ID, conn.RemoteAddr())
+	}
+	answer := p.newHandshake(handshake.Purpose)
+	if refused, ok := errors.AsType[*RefusedError](err); ok {
+		answer.Refusal = refused.Reason
+	}
+	if err == nil && handshake.Purpose == PurposeProbe && handshake.Query != nil {
+		answer.Report = p.answerQuery(*handshake.Query)
+	}
+	if werr := writeHandshake(conn, answer); werr != nil {
+		return handshake, errors.Join(err, werr)
+	}
+	if err != nil {
+		return handshake, err
+	}
+	return handshake, conn.SetDeadline(time.Time{})
+}
+
+func (p *Port) track(conn net.Conn) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.ctx.Err() != nil {
+		return false
+	}
+	p.handshaking[conn] = struct{}{}
+	return true
+}
+
+func (p *Port) untrack(conn net.Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.handshaking, conn)
+}
