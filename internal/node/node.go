@@ -131,7 +131,7 @@ func (n *Node) openPort(context.Context) error {
 	n.peers = newPeerConns()
 	n.port = peer.OpenPort(peer.PortConfig{
 		Identity: identity, APIAddr: n.cfg.APIAddr, PeerAddr: n.cfg.PeerAddr, EntryVersion: n.toldVersion(), Security: n.peerSecurity(), Listener: n.listeners.peer,
-		Dial: n.dialPeer, AddrOf: dialAddrs(n.cfg.Dial), Removed: n.fail, Logger: n.parts.Logger.Named("port"),
+		TestClock: n.parts.TestClock, Dial: n.dialPeer, AddrOf: dialAddrs(n.cfg.Dial), Removed: n.fail, Logger: n.parts.Logger.Named("port"),
 	})
 	n.peers.dial = n.port.DialMember
 	return nil

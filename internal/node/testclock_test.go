@@ -1,8 +1,11 @@
 package node_test
 
 import (
+	"context"
+	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -36,5 +39,43 @@ func TestATestClockStaysOnItsMachine(t *testing.T) {
 	}
 	if node.SystemParts(hclog.NewNullLogger()).TestClock {
 		t.Error("a node in production has a test clock")
+	}
+}
+
+// cancelOn is a log that cancels a context when a text is written to it.
+type cancelOn struct {
+	text   string
+	cancel context.CancelFunc
+}
+
+func (w cancelOn) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), w.text) {
+		w.cancel()
+	}
+	return len(line), nil
+}
+
+// A node does not even become pending in a cluster with the other kind of clock, and says why.
+func TestANodeDoesNotJoinAnotherKindOfClock(t *testing.T) {
+	t.Parallel()
+	for _, withTestClock := range []string{"n1", "n2"} {
+		t.Run(withTestClock, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t, 2)
+			c.founders = 1
+			joining, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			c.change = func(cfg *node.Config, parts *node.Parts) {
+				parts.TestClock = cfg.ID == withTestClock
+				parts.Logger = hclog.New(&hclog.LoggerOptions{Output: cancelOn{"only one of the two nodes has a test clock", cancel}})
+			}
+			c.start(0)
+			if _, err := c.open(joining, 1); !errors.Is(err, context.Canceled) {
+				t.Errorf("no refusal was logged: %v", err)
+			}
+			if status, err := c.dial(0).Status(c.within(time.Minute)); err != nil || len(status.Pending) > 0 {
+				t.Errorf("pending: %v, %v", status.Pending, err)
+			}
+		})
 	}
 }

@@ -12,6 +12,8 @@ func (p *Port) admit(h Handshake) error {
 	switch {
 	case h.Purpose == PurposeIdentify:
 		return nil
+	case h.TestClock != p.cfg.TestClock:
+		return &RefusedError{ID: h.ID, Reason: "only one of the two nodes has a test clock, which would end leases early for the clients of the other: keep them in different clusters"}
 	case h.Purpose == PurposeJoin:
 		return p.addPending(h)
 	case h.Purpose == PurposeBootstrap:

@@ -45,6 +45,8 @@ type Handshake struct {
 	Membership *Membership `json:"membership,omitempty"`
 	// EntryVersion is the highest version of log entries that the node supports.
 	EntryVersion uint64 `json:"entry_version"`
+	// TestClock is [PortConfig.TestClock] of the node.
+	TestClock bool `json:"test_clock,omitempty"`
 	// Bootstrap is the node's state of the bootstrap.
 	Bootstrap *BootstrapView `json:"founding,omitempty"`
 	// Query is set with PurposeProbe. Report, in the answer, is the result.

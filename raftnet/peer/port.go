@@ -22,6 +22,9 @@ type PortConfig struct {
 	PeerAddr string
 	// EntryVersion is the highest version of log entries that this node announces to its peers.
 	EntryVersion uint64
+	// TestClock says that this node's cluster clock stands still until it is moved. Such nodes and
+	// those in real time refuse each other.
+	TestClock bool
 	// Security, if not nil, encrypts and authenticates the connections.
 	Security *Security
 	// Listener accepts the connections of peers. The port closes it.
@@ -254,7 +257,7 @@ func (p *Port) exchange(ctx context.Context, conn net.Conn, handshake Handshake)
 
 func (p *Port) newHandshake(purpose Purpose) Handshake {
 	id := p.cfg.Identity
-	h := Handshake{ID: id.ID, Incarnation: id.Incarnation, StartCount: id.StartCount, ProcessNonce: id.ProcessNonce, Lineage: id.Lineage, Purpose: purpose, APIAddr: p.cfg.APIAddr, PeerAddr: p.cfg.PeerAddr, EntryVersion: p.cfg.EntryVersion}
+	h := Handshake{ID: id.ID, Incarnation: id.Incarnation, StartCount: id.StartCount, ProcessNonce: id.ProcessNonce, Lineage: id.Lineage, Purpose: purpose, APIAddr: p.cfg.APIAddr, PeerAddr: p.cfg.PeerAddr, EntryVersion: p.cfg.EntryVersion, TestClock: p.cfg.TestClock}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.members.Exists() {
