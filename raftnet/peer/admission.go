@@ -172,7 +172,11 @@ func (p *Port) Moved() map[string]string {
 	moved := map[string]string{}
 	for _, m := range p.members.Members {
 		id := p.members.ServerID(m.ID, m.Incarnation)
-		if addr := p.peers[id].PeerAddr; addr != "" && addr != m.Addr && !slices.ContainsFunc(p.members.Members, func(o Member) bool { return o.Addr == addr }) {
+		addr := p.peers[id].PeerAddr
+		if m.ID == p.cfg.Identity.ID {
+			addr = p.cfg.PeerAddr
+		}
+		if addr != "" && addr != m.Addr && !slices.ContainsFunc(p.members.Members, func(o Member) bool { return o.Addr == addr }) {
 			moved[id] = addr
 		}
 	}
