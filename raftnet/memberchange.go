@@ -80,21 +80,32 @@ func (m *memberChange) add(ctx context.Context) error {
 }
 
 func (m *memberChange) addLearner(ctx context.Context, p *peer.PendingNode) error {
+	if len(m.servers) >= maxMembers {
+		return m.refuse("the cluster has %d members, and can have no more", len(m.servers))
+	}
+	if err := m.canJoin(ctx, p); err != nil {
+		return err
+	}
 	id := m.node.cfg.Members.ServerID(p.ID, p.Incarnation)
+	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
+		return m.node.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(p.PeerAddr), before, enqueueTimeout)
+	})
+}
+
+// canJoin returns an error if p could not work as a member.
+func (m *memberChange) canJoin(ctx context.Context, p *peer.PendingNode) error {
 	for _, s := range m.servers {
 		if string(s.Address) == p.PeerAddr && peer.NodeName(string(s.ID)) != m.ID {
 			return m.refuse("its --peer-addr, %s, is that of member %s", p.PeerAddr, peer.NodeName(string(s.ID)))
 		}
 	}
-	if len(m.servers) >= maxMembers {
-		return m.refuse("the cluster has %d members, and can have no more", len(m.servers))
+	if settings, _ := m.node.cfg.FSM.Settings(); p.EntryVersion < settings.EntryVersion {
+		return m.refuse("it supports log entries up to version %d, and the cluster writes version %d: update its program, or start it without --hold-version", p.EntryVersion, settings.EntryVersion)
 	}
 	if incarnation, err := m.node.cfg.Members.Identify(ctx, *p); err != nil || incarnation != p.Incarnation {
 		return m.refuse("the leader, %s, does not reach it at its --peer-addr, %s (%v): correct the address or the network", peer.NodeName(m.node.cfg.ID), p.PeerAddr, reachProblem(err))
 	}
-	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
-		return m.node.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(p.PeerAddr), before, enqueueTimeout)
-	})
+	return nil
 }
 
 func reachProblem(err error) error {
@@ -204,6 +215,9 @@ func (m *memberChange) replace(ctx context.Context) error {
 		return m.refuse("no other node of that name asks to join: start it with an empty data directory and --join")
 	case alive:
 		return m.refuse("the member still answers: stop it first, or remove it (leasenode member remove %s)", m.ID)
+	}
+	if err := m.canJoin(ctx, candidate); err != nil { // first: a removal cannot be undone
+		return err
 	}
 	if err := m.removeCurrent(ctx); err != nil {
 		return err

@@ -22,6 +22,8 @@ type PendingNode struct {
 	Incarnation string
 	PeerAddr    string
 	APIAddr     string
+	// EntryVersion is the highest version of log entries that the node announces.
+	EntryVersion uint64
 }
 
 // pendingNode is a [PendingNode] with the time of its latest request.
@@ -57,7 +59,7 @@ func (p *Port) addPending(h Handshake) error {
 	if _, known := p.pending[id]; !known {
 		p.cfg.Logger.Info("a node asks to join the cluster", "node", h.ID, "peer_addr", h.PeerAddr)
 	}
-	p.pending[id] = pendingNode{PendingNode{ID: h.ID, Incarnation: h.Incarnation, PeerAddr: h.PeerAddr, APIAddr: h.APIAddr}, time.Now()}
+	p.pending[id] = pendingNode{PendingNode{ID: h.ID, Incarnation: h.Incarnation, PeerAddr: h.PeerAddr, APIAddr: h.APIAddr, EntryVersion: h.EntryVersion}, time.Now()}
 	return nil
 }
 
