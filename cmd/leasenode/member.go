@@ -84,13 +84,13 @@ func (a *app) showMembers(ctx context.Context, c cluster) error {
 		}
 	}
 	result := membersJSON{Members: statusOf(view.Status).Members, Pending: []pendingJSON{}}
-	rows := [][]string{{"NODE", "ROLE", "HEALTHY", "APPLIED", "CLIENT ADDRESS", "PEER ADDRESS"}}
+	rows := [][]string{{"NODE", "ROLE", "HEALTHY", "APPLIED", "CLIENT ADDRESS", "PEER ADDRESS", "VERSION"}}
 	for _, m := range view.Members {
-		rows = append(rows, []string{m.ID, orDash(m.Role), healthText(view.Status, m), strconv.FormatUint(m.AppliedIndex, 10), orDash(m.APIAddr), m.PeerAddr})
+		rows = append(rows, []string{m.ID, orDash(m.Role), healthText(view.Status, m), strconv.FormatUint(m.AppliedIndex, 10), orDash(m.APIAddr), m.PeerAddr, orDash(m.Version)})
 	}
 	for _, p := range view.Pending {
 		result.Pending = append(result.Pending, pendingJSON{ID: p.ID, PeerAddr: p.PeerAddr, APIAddr: p.APIAddr})
-		rows = append(rows, []string{p.ID, "pending", "-", "-", orDash(p.APIAddr), p.PeerAddr})
+		rows = append(rows, []string{p.ID, "pending", "-", "-", orDash(p.APIAddr), p.PeerAddr, "-"})
 	}
 	if err := a.show(result, func(w io.Writer) { columns(w, rows) }); err != nil {
 		return err

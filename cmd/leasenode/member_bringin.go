@@ -64,20 +64,22 @@ type catchingUp struct {
 	id       string
 	since    time.Time // when it had caught up; zero if it has not
 	reported time.Time
+	seen     bool // a status had it as a member
 }
 
-// done reports whether the learner has caught up for long enough, or is a voter already. It
-// says now and then how far it is.
+// done reports whether the learner has caught up for long enough, or is no learner any more:
+// somebody else has promoted or removed it. It says now and then how far it is.
 func (p *catchingUp) done(s client.Status) bool {
-	latest, applied, voter := uint64(0), uint64(0), false
+	latest, applied, voter, member := uint64(0), uint64(0), false, false
 	for _, m := range s.Members {
 		latest = max(latest, m.AppliedIndex)
 		if m.ID == p.id {
 			applied, voter = m.AppliedIndex, m.Role != "learner"
+			member, p.seen = true, true
 		}
 	}
 	switch behind := latest - applied; {
-	case voter:
+	case voter, p.seen && !member:
 		return true
 	case applied == 0 || behind > caughtUpEntries:
 		p.since = time.Time{}

@@ -10,9 +10,12 @@ import (
 
 func TestMemberList(t *testing.T) {
 	status := twoOfThree()
-	status.Members = append(status.Members, client.Member{ID: "n4", PeerAddr: "h4:2", APIAddr: "h4:1", Role: "learner", Healthy: true, AppliedIndex: 7})
+	status.Members = append(status.Members, client.Member{ID: "n4", PeerAddr: "h4:2", APIAddr: "h4:1", Role: "learner", Healthy: true, AppliedIndex: 7, Version: "9.8.7"})
 	status.Pending = []client.Member{{ID: "n5", PeerAddr: "h5:2", APIAddr: "h5:1"}}
 	got := invocation{cluster: fakeCluster{status: status}}.run("member", "list")
+	if !strings.Contains(got.stdout, "9.8.7") {
+		t.Errorf("no version in %+v", got)
+	}
 	status.Leader = "n1"
 	table := invocation{cluster: fakeCluster{status: status}}.run("status")
 	for _, want := range []string{"n4    learner ", "n5    pending "} {
@@ -60,5 +63,18 @@ func TestReplaceOfAHealthyMember(t *testing.T) {
 		if said := strings.Contains(got.stderr, "nothing was replaced: n2 is a healthy voter"); got.code != exitDone || said != (pending == nil) {
 			t.Errorf("with %d pending: %+v", len(pending), got)
 		}
+	}
+}
+
+// A node may not know of a new learner yet. One that was known and is gone never catches up.
+func TestALearnerThatIsRemovedIsNotWaitedFor(t *testing.T) {
+	p := catchingUp{app: &app{process: process{stderr: new(strings.Builder)}}, id: "n4"}
+	members := []client.Member{{ID: "n1", Role: "leader", AppliedIndex: 5000}, {ID: "n4", Role: "learner"}}
+	with, without := client.Status{Members: members}, client.Status{Members: members[:1]}
+	if p.done(without) || p.done(with) {
+		t.Error("it is not waited for")
+	}
+	if !p.done(without) {
+		t.Error("it is waited for after its removal")
 	}
 }
