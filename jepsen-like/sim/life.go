@@ -3,8 +3,10 @@ package sim
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -32,6 +34,7 @@ type machine struct {
 	disk    faults.DiskState
 	stopped bool
 	removed bool // the cluster has removed the node that has this disk
+	moves   bool // it has another peer address at each restart
 	lives   int
 	life    *life // the running process, nil if none
 	dir     string
@@ -66,6 +69,9 @@ func (m *machine) start() {
 	if m.removed {
 		m.wipeLocked()
 	}
+	if m.moves && m.lives > 0 {
+		m.moveLocked()
+	}
 	m.lives++
 	l := &life{
 		machine: m, drive: newDrive(c.seed+uint64(m.host)<<32+uint64(m.lives)<<40, faults.DiskHealthy), dir: m.dir,
@@ -76,12 +82,19 @@ func (m *machine) start() {
 	m.life = l
 	m.bringDiskLocked()
 	c.event(m, "started", "")
-	c.joined.Go(l.run)
+	config := m.config
+	c.joined.Go(func() { l.run(config) })
+}
+
+// moveLocked gives a node that does not run a peer address that it never had.
+func (m *machine) moveLocked() {
+	m.config.PeerAddr = fmt.Sprintf("%s:%d", m.config.ID, 8000+m.lives)
+	m.config.Cluster = slices.Clone(m.config.Cluster)
+	m.config.Cluster[m.host].Addr = m.config.PeerAddr
 }
 
 // run opens the node and closes it when the life has ended.
-func (l *life) run() {
-	config := l.machine.config
+func (l *life) run(config node.Config) {
 	config.DataDir = l.dir
 	opened, err := node.Open(l.ctx, config, l.parts())
 	if err != nil {

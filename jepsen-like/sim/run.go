@@ -93,6 +93,10 @@ func Run(o Options) (history.Run, error) {
 	if err != nil {
 		return history.Run{}, err
 	}
+	// One at most: nodes that all move at once cannot find each other.
+	if mover := rand.New(rand.NewPCG(s.Seed, 0x6d6f7665)).IntN(2 * s.Nodes); mover < s.Nodes {
+		cluster.machines[mover].moves = true
+	}
 	info := history.Info{Name: "simulation", Seed: int64(s.Seed), Began: cluster.began, Length: s.Time}
 	r := &runner{cluster: cluster, recorder: recorder, seed: s.Seed}
 	info.Nodes = r.nodes()

@@ -2,26 +2,11 @@ package sim
 
 import (
 	"strings"
+	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/leasenode/leasenode/lease"
 )
-
-// change asks the nodes at the endpoints until they have made a change of the members.
-func (s *stage) change(action lease.MemberAction, i int, endpoints ...string) {
-	s.t.Helper()
-	client, err := s.Client(endpoints...)
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	defer client.Close()
-	s.until(string(action)+" "+nodeName(i), func() bool {
-		ctx, cancel := within(5 * time.Second)
-		defer cancel()
-		return client.ChangeMember(ctx, lease.MemberChange{Action: action, ID: nodeName(i)}) == nil
-	})
-}
 
 // takesPart waits until node i has been added and has a term.
 func (s *stage) takesPart(i int) {
@@ -60,5 +45,105 @@ func TestReplacedNodesDoNotVoteForTheirNames(t *testing.T) {
 		s.isolate(0)
 		s.isolate(1)
 		s.grantsAgain("k", latest, 4)
+	})
+}
+
+// A node that was down when it was removed learns that from a handshake, and does not forget it.
+func TestARemovedNodeComesBack(t *testing.T) {
+	play(t, 3, nil, func(s *stage) {
+		s.sees(2, "k", s.grants("k", 1))
+		_ = s.Kill(2)
+		s.change(lease.MemberRemove, 2)
+		if !s.endsAsRemoved(2) {
+			s.caught("a removed node that runs", "it has not learned of its removal")
+		}
+		s.isolate(2)
+		if !s.endsAsRemoved(2) {
+			s.caught("a removed node that runs", "it has forgotten its removal")
+		}
+	})
+}
+
+// onlyHeartbeats has all other messages of raft get lost while on is set.
+func onlyHeartbeats(c *Cluster, on *atomic.Bool) {
+	for _, m := range c.machines {
+		m.censor = func(msg message) bool { return msg.heartbeat || !on.Load() }
+	}
+}
+
+// A learner gets no vote while it gets no entries, or does not answer, and stops nobody.
+func TestALearnerThatDoesNotCatchUp(t *testing.T) {
+	var starved atomic.Bool
+	starved.Store(true)
+	play(t, 2, func(c *Cluster) { foundedBy(1)(c); onlyHeartbeats(c, &starved) }, func(s *stage) {
+		s.change(lease.MemberAdd, 1)
+		s.takesPart(1)
+		s.refused(lease.MemberPromote, 1, "does not have the entry that added it")
+		s.isolate(1)
+		s.refused(lease.MemberPromote, 1, "does not answer")
+		latest := s.grants("k", 2)
+		s.mend(1)
+		starved.Store(false)
+		s.change(lease.MemberPromote, 1)
+		s.sees(1, "k", latest)
+	})
+}
+
+// addLearners adds nodes as learners, and waits until they have the log.
+func (s *stage) addLearners(nodes ...int) {
+	s.t.Helper()
+	for _, i := range nodes {
+		s.change(lease.MemberAdd, i)
+	}
+	latest := s.grants("added", 1)
+	for _, i := range nodes {
+		s.sees(i, "added", latest)
+	}
+}
+
+// The leader and two learners are three of five members, and no majority.
+func TestLearnersConfirmNoRead(t *testing.T) {
+	play(t, 5, foundedBy(3), func(s *stage) {
+		s.addLearners(3, 4)
+		leader := s.leader()
+		s.isolate((leader + 1) % 3)
+		s.isolate((leader + 2) % 3)
+		if s.reads(leader) {
+			s.caught("a read without a majority", "only learners have answered")
+		}
+	})
+}
+
+// From the moment at which the leader has a fourth voter in its log, two are no majority, and
+// no fifth is made.
+func TestAPromotionThatIsNotCommitted(t *testing.T) {
+	var starved atomic.Bool
+	play(t, 5, func(c *Cluster) { foundedBy(3)(c); onlyHeartbeats(c, &starved) }, func(s *stage) {
+		s.addLearners(3, 4)
+		leader := s.leader()
+		starved.Store(true)
+		for _, i := range []int{3, 4} {
+			if s.tryChange(lease.MemberPromote, i, apiAddr(leader)) == nil {
+				t.Errorf("the promotion of %s is acknowledged", nodeName(i))
+			}
+		}
+		s.hasVoters("n1", "n2", "n3", "n4")
+		s.isolate((leader + 1) % 3)
+		s.isolate(3)
+		if s.reads(leader) {
+			s.caught("a read without a majority", "two of four voters have answered")
+		}
+	})
+}
+
+// Nobody else can tell a leader that it has moved.
+func TestALeaderThatHasMoved(t *testing.T) {
+	play(t, 1, nil, func(s *stage) {
+		s.leader()
+		s.restart(0, (*machine).moveLocked)
+		s.until("the members have the new address", func() bool {
+			return s.status(0).Members[0].PeerAddr == s.machines[0].config.PeerAddr
+		})
+		s.grants("k", 1)
 	})
 }
