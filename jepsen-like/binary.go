@@ -18,12 +18,14 @@ func (c *campaign) findBinary(ctx context.Context, w io.Writer) (release func(),
 	if len(c.endpoints) > 0 {
 		return release, nil
 	}
+	if c.earlier != "" {
+		if c.earlier, err = existing(c.earlier); err != nil {
+			return release, usagef("--earlier: %v", err)
+		}
+	}
 	given := map[string]string{realNode: c.leasenode, chaosNode: c.chaosnode}[c.node]
 	if given != "" {
-		if c.binary, err = filepath.Abs(given); err != nil {
-			return release, err
-		}
-		if _, err := os.Stat(c.binary); err != nil {
+		if c.binary, err = existing(given); err != nil {
 			return release, usagef("--%s: %v", c.node, err)
 		}
 		return release, nil
@@ -44,6 +46,14 @@ func (c *campaign) findBinary(ctx context.Context, w io.Writer) (release func(),
 		c.binary = binaries.Chaosnode
 	}
 	return release, nil
+}
+
+// existing returns the absolute path of a file that exists.
+func existing(path string) (string, error) {
+	if _, err := os.Stat(path); err != nil {
+		return "", err
+	}
+	return filepath.Abs(path)
 }
 
 // brokenNames are the ways in which nodes can be broken on purpose.

@@ -35,6 +35,7 @@ type settings struct {
 	logStore  string
 	leasenode string
 	chaosnode string
+	earlier   string
 	mount     bool
 	broken    string
 	schedule  string
@@ -86,6 +87,7 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.StringVar(&s.logStore, "log-store", mixedLogs, "how the nodes keep their logs: bolt, wal, or mixed for some in each way")
 	flags.StringVar(&s.leasenode, "leasenode", "", "the leasenode binary; built from this source if empty")
 	flags.StringVar(&s.chaosnode, "chaosnode", "", "the chaosnode binary; built from this source if empty")
+	flags.StringVar(&s.earlier, "earlier", "", "the binary of an earlier version of the node program: it founds the cluster, n1 keeps it, and the others change between the two versions at each restart")
 	flags.BoolVar(&s.mount, "mount", false, "keep the data of each node on a small disk in memory, so that disk-full can be done to leasenode (Linux, root)")
 	flags.StringVar(&s.broken, "broken", "", "break the nodes on purpose: "+strings.Join(brokenNames(), ", "))
 	flags.StringVar(&s.schedule, "schedule", "", "a file with the schedule of faults to do, such as schedule.json of a run")
@@ -188,7 +190,7 @@ func (c *campaign) validateAttached(g given) error {
 	if !g.flag("endpoints") {
 		return nil
 	}
-	for _, flag := range []string{"nodes", "node", "log-store", "leasenode", "chaosnode", "mount", "broken", "schedule", "shrink"} {
+	for _, flag := range []string{"nodes", "node", "log-store", "leasenode", "chaosnode", "earlier", "mount", "broken", "schedule", "shrink"} {
 		if g.flag(flag) {
 			return usagef("--endpoints and --%s are both given: no node is started for a cluster that runs", flag)
 		}

@@ -52,6 +52,7 @@ func TestUsage(t *testing.T) {
 		"--table EMPTY":                            "is no folder of a run",
 		"run":                                      `"run" is no flag`,
 		"--colour red":                             "unknown flag: --colour",
+		"--earlier /no/such/binary --time 1s":      "--earlier: stat",
 		"--leasenode /no/such/binary --time 1s":    "--leasenode: stat",
 		"--chaosnode /no/such --broken fast-clock": "--chaosnode: stat",
 	} {

@@ -68,7 +68,7 @@ func (t *trial) open(ctx context.Context) (system, error) {
 		return attached(t.campaign.endpoints), nil
 	}
 	c, err := cluster.Open(ctx, cluster.Config{
-		Dir: filepath.Join(t.dir, "nodes"), Nodes: t.campaign.nodes, Program: cluster.Program(t.node), Binary: t.binary,
+		Dir: filepath.Join(t.dir, "nodes"), Nodes: t.campaign.nodes, Program: cluster.Program(t.node), Binary: t.binary, Earlier: t.earlier,
 		Broken: t.broken, LogStores: t.campaign.logStores(), Mount: t.mount, OnEvent: t.tally.AddEvent, Now: t.now,
 	})
 	if err != nil {

@@ -36,6 +36,10 @@ type Config struct {
 	// Program is what the nodes run, and Binary where it is.
 	Program Program
 	Binary  string
+	// Earlier is the binary of an earlier version of Program; "" for none. All nodes found the
+	// cluster with it. The first node keeps it, so that the cluster stays at its version of log
+	// entries. Each other node changes between Binary and it at every restart.
+	Earlier string
 	// Broken has a chaosnode break a promise in the way of that name; "" for none.
 	Broken string
 	// LogStores are how the nodes keep their logs, in turns: bolt or wal. None leaves it to

@@ -33,6 +33,8 @@ type member struct {
 	removed bool
 	// ailed says that the disk was such as ends a node, which may be about to end of it.
 	ailed bool
+	// starts counts its processes.
+	starts int
 
 	mu   sync.Mutex
 	last *process // nil before the first start
@@ -74,7 +76,9 @@ func (m *member) start() error {
 	if err := m.markStart(); err != nil {
 		return err
 	}
-	command := proccluster.Command{Name: m.id, Path: m.cluster.cfg.Binary, Args: m.args, Log: m.log}
+	binary, version := m.program()
+	m.starts++
+	command := proccluster.Command{Name: m.id, Path: binary, Args: m.args, Log: m.log}
 	p, err := launch(command, m.cluster.cfg.Program, func(e control.Event) { m.cluster.tell(m, e.What, e.Detail) })
 	if err != nil {
 		return err
@@ -82,12 +86,24 @@ func (m *member) start() error {
 	m.mu.Lock()
 	m.last = p
 	m.mu.Unlock()
-	m.cluster.tell(m, "started", "")
+	m.cluster.tell(m, "started", version)
 	go m.watch(p)
 	if m.clock == (faults.ClockState{}) && m.disk == faults.DiskHealthy || p.commands == nil {
 		return nil
 	}
 	return p.obey(control.Command{Clock: &m.clock, Disk: &m.disk})
+}
+
+// program returns the binary of the next start and, if there are two, which one it is.
+func (m *member) program() (binary, version string) {
+	switch cfg := m.cluster.cfg; {
+	case cfg.Earlier == "":
+		return cfg.Binary, ""
+	case m.index == 0 || m.starts%2 == 0:
+		return cfg.Earlier, "the earlier program"
+	default:
+		return cfg.Binary, "the later program"
+	}
 }
 
 // markStart writes to the log that a run begins.

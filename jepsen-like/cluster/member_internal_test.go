@@ -1,0 +1,14 @@
+package cluster
+
+import "testing"
+
+func TestNodesChangeBetweenTwoPrograms(t *testing.T) {
+	c := &Cluster{cfg: Config{Binary: "new", Earlier: "old"}}
+	for index, binaries := range [][]string{{"old", "old", "old"}, {"old", "new", "old"}} {
+		for starts, want := range binaries {
+			if got, _ := (&member{cluster: c, index: index, starts: starts}).program(); got != want {
+				t.Errorf("node %d after %d starts: got %s, want %s", index, starts, got, want)
+			}
+		}
+	}
+}
