@@ -147,10 +147,10 @@ bench-peers: build ## measure beside etcd and ZooKeeper, into bench/RESULTS.md
 	cd bench && $(GO) build -trimpath -o ../bin/bench-peers .
 	cd bench && ../bin/bench-peers --leasenode ../bin/leasenode $(ARGS)
 
-# PART is churn or leases; ARGS as in docs/growth.md.
+# PART is churn, leases or learner; ARGS as in docs/growth.md.
 PART ?= churn
 .PHONY: growth
-growth: build ## measure how a cluster grows, into growth/: PART=churn|leases ARGS=
+growth: build ## measure how a cluster grows, into growth/: PART=churn|leases|learner ARGS=
 	cd bench && $(GO) build -trimpath -o ../bin/ ./growth
 	bin/growth $(PART) --leasenode bin/leasenode --out growth $(ARGS); flat=$$?; bin/growth draw --out growth && exit $$flat
 

@@ -71,7 +71,7 @@ func draw(_ context.Context, c config) error {
 			return err
 		}
 	}
-	return c.printLeases()
+	return errors.Join(c.printSeries("leases"), c.printSeries("learner"))
 }
 
 // colors are told apart by those who see few.
@@ -110,16 +110,16 @@ func (p picture) draw(s series, path string) error {
 	return nil
 }
 
-// printLeases prints the series of leases, which is short, if there is one.
-func (c config) printLeases() error {
-	s, err := readSeries(c.file("leases"))
+// printSeries prints the short series of a subcommand, if there is one.
+func (c config) printSeries(subcommand string) error {
+	s, err := readSeries(c.file(subcommand))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	_, _ = fmt.Fprintf(c.stdout, "\n%s\n\n%s", c.seriesOf("leases"), table(s))
+	_, _ = fmt.Fprintf(c.stdout, "\n%s\n\n%s", c.seriesOf(subcommand), table(s))
 	return nil
 }
 

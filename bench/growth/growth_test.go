@@ -68,10 +68,14 @@ func TestEveryPart(t *testing.T) {
 	if err := leases(t.Context(), small); err != nil {
 		t.Fatal(err)
 	}
+	small.sizes = numbers{300}
+	if err := learner(t.Context(), small); err != nil {
+		t.Fatal(err)
+	}
 	if err := draw(t.Context(), c); err != nil {
 		t.Fatal(err)
 	}
-	for name, least := range map[string]int{"churn-bolt": 3, "leases-bolt": 2} {
+	for name, least := range map[string]int{"churn-bolt": 3, "leases-bolt": 2, "learner-bolt": 1} {
 		s, err := readSeries(filepath.Join(c.out, name+".csv"))
 		if err != nil || len(s.rows) < least {
 			t.Errorf("%s: %d rows, %v", name, len(s.rows), err)

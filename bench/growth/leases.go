@@ -34,12 +34,8 @@ func leases(ctx context.Context, c config) error {
 	return c.withSeries(ctx, "leases", leasesColumns(), func(cluster *peer.Cluster, out *seriesWriter) (err error) {
 		f := &filled{cluster: cluster}
 		defer func() { err = errors.Join(err, f.close()) }()
-		for range fillClients {
-			client, err := client.Dial(cluster.Addrs())
-			if err != nil {
-				return err
-			}
-			f.clients = append(f.clients, client)
+		if err := f.dial(); err != nil {
+			return err
 		}
 		for _, size := range c.sizes.or(1_000, 100_000, 1_000_000) {
 			row, err := f.look(ctx, size)
@@ -61,6 +57,17 @@ type filled struct {
 	cluster *peer.Cluster
 	clients []*client.Client
 	count   int
+}
+
+func (f *filled) dial() error {
+	for range fillClients {
+		client, err := client.Dial(f.cluster.Addrs())
+		if err != nil {
+			return err
+		}
+		f.clients = append(f.clients, client)
+	}
+	return nil
 }
 
 func (f *filled) close() (err error) {

@@ -35,10 +35,11 @@ type config struct {
 	stdout     io.Writer
 }
 
-const usage = `usage: growth churn|leases|draw [flags]
+const usage = `usage: growth churn|leases|learner|draw [flags]
 
   churn   work at full rate for --for, and say whether memory, files and latency are flat
   leases  fill in leases, as many as each of --sizes, and look at the nodes
+  learner fill in leases, as many as each of --sizes, and add a node while clients write
   draw    make pictures and tables of the series in --out
 `
 
@@ -50,7 +51,7 @@ func start(args []string, stdout, stderr io.Writer) int {
 		return 2
 	}
 	run, known := map[string]func(context.Context, config) error{
-		"churn": churn, "leases": leases, "draw": draw,
+		"churn": churn, "leases": leases, "learner": learner, "draw": draw,
 	}[args[0]]
 	c, err := parse(args[0], args[1:], stderr)
 	switch {

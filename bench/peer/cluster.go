@@ -36,10 +36,11 @@ const (
 // Cluster is a running system. Its methods are safe for concurrent use.
 type Cluster struct {
 	name, version string
-	addrs         []string       // for clients
-	data          []string       // folders; of leasenode only
-	metrics       []string       // URLs; of leasenode only
-	tls           tlsfiles.Files // of members and clients; empty without TLS
+	addrs         []string           // for clients
+	data          []string           // folders; of leasenode only
+	metrics       []string           // URLs; of leasenode only
+	nodes         []proccluster.Node // of leasenode only
+	tls           tlsfiles.Files     // of members and clients; empty without TLS
 	commands      []proccluster.Command
 	ports         *portblock.Block
 	// probe looks at a member by its client address; an error means that it does not

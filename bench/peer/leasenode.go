@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -57,7 +58,30 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 		c.metrics = append(c.metrics, c.url(n.HTTPAddr)+"/metrics")
 		c.commands = append(c.commands, places[i].command("leasenode", binary, n.ServeArgs(proccluster.ClusterFlag(nodes), flags...)...))
 	}
+	c.nodes = nodes
 	return c.start(ctx)
+}
+
+// StartPending starts one more node of leasenode, which asks to join, with more flags of serve.
+// It does not wait until it does. The node ends with the cluster.
+func (c *Cluster) StartPending(flags ...string) (proccluster.Node, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	addrs, err := c.ports.Addrs(2)
+	if err != nil {
+		return proccluster.Node{}, err
+	}
+	id, first := proccluster.NodeID(len(c.processes)), c.commands[0]
+	place := member{name: id, dir: filepath.Join(filepath.Dir(first.Dir), id)}
+	n := proccluster.Node{ID: id, DataDir: filepath.Join(place.dir, "data"), PeerAddr: addrs[0], APIAddr: addrs[1]}
+	if err := os.Mkdir(place.dir, 0o755); err != nil {
+		return n, err
+	}
+	p, err := proccluster.Start(place.command(c.name, first.Path, n.JoinArgs(c.nodes, flags...)...))
+	if err == nil {
+		c.processes = append(c.processes, p)
+	}
+	return n, err
 }
 
 // probeLeasenode asks for the cluster's status and has the node answer a linearizable
