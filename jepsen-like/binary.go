@@ -13,7 +13,7 @@ import (
 
 // findBinary finds the node program, or builds it, which it says on w, and returns what
 // takes that away.
-func (c *campaign) findBinary(ctx context.Context, w io.Writer) (release func(), err error) {
+func (c *runConfig) findBinary(ctx context.Context, w io.Writer) (release func(), err error) {
 	release = func() {}
 	if len(c.endpoints) > 0 {
 		return release, nil

@@ -112,10 +112,10 @@ var caughtBy = map[string][]string{
 	faulty.RepeatsEvents:   {"watched"},
 }
 
-// mostSeeds is how many runs there are before one has to catch a broken node: on a busy
+// maxSeeds is how many runs there are before one has to catch a broken node: on a busy
 // machine, what is broken may not be met in the few operations of one, or some check has
 // too little to go by.
-const mostSeeds = 8
+const maxSeeds = 8
 
 func TestBrokenNodesAreCaught(t *testing.T) {
 	for _, mode := range faulty.Modes() {
@@ -128,7 +128,7 @@ func TestBrokenNodesAreCaught(t *testing.T) {
 			caught := func() bool {
 				return slices.ContainsFunc(caughtBy[mode.Name], func(check string) bool { return strings.Contains(r.stdout, "  fail     "+check) })
 			}
-			for seed := 5; seed < 5+mostSeeds && !caught(); seed++ {
+			for seed := 5; seed < 5+maxSeeds && !caught(); seed++ {
 				r = chaosWith(t, t.Context(), "--broken", mode.Name, "--faults", "none", "--time", "5s", "--recovery", "2s",
 					"--seed", strconv.Itoa(seed), "--pause", "10ms", "--keys", "2")
 				noneLeft(t, r.dir)

@@ -9,7 +9,7 @@ import (
 
 func ownGroup(*exec.Cmd) {}
 
-func standStill(*exec.Cmd) error   { return errors.ErrUnsupported }
-func goOn(*exec.Cmd) error         { return nil }
-func askToEnd(cmd *exec.Cmd) error { return cmd.Process.Kill() }
-func killAll(cmd *exec.Cmd) error  { return cmd.Process.Kill() }
+func pauseGroup(*exec.Cmd) error         { return errors.ErrUnsupported }
+func resumeGroup(*exec.Cmd) error        { return nil }
+func terminateGroup(cmd *exec.Cmd) error { return cmd.Process.Kill() }
+func killAll(cmd *exec.Cmd) error        { return cmd.Process.Kill() }

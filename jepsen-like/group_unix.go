@@ -11,7 +11,7 @@ import (
 // the harness alone, and what the command starts can be stopped with it.
 func ownGroup(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
 
-func standStill(cmd *exec.Cmd) error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGSTOP) }
-func goOn(cmd *exec.Cmd) error       { return syscall.Kill(-cmd.Process.Pid, syscall.SIGCONT) }
-func askToEnd(cmd *exec.Cmd) error   { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
-func killAll(cmd *exec.Cmd) error    { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+func pauseGroup(cmd *exec.Cmd) error     { return syscall.Kill(-cmd.Process.Pid, syscall.SIGSTOP) }
+func resumeGroup(cmd *exec.Cmd) error    { return syscall.Kill(-cmd.Process.Pid, syscall.SIGCONT) }
+func terminateGroup(cmd *exec.Cmd) error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
+func killAll(cmd *exec.Cmd) error        { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }

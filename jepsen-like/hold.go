@@ -13,8 +13,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/workload"
 )
 
-// holding is what a holder process is told.
-type holding struct {
+// holdOptions are the options of a holder process.
+type holdOptions struct {
 	endpoints []string
 	name      string
 	keys      []string
@@ -37,8 +37,8 @@ func ttlOf(key int) time.Duration {
 
 // holdCommand is the holder process. It ends when its standard input does, so that it
 // does not outlive the harness.
-func holdCommand(p process, running *bool) *cobra.Command {
-	var h holding
+func holdCommand(p environment, running *bool) *cobra.Command {
+	var h holdOptions
 	cmd := &cobra.Command{
 		Use: "hold", Hidden: true, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -62,7 +62,7 @@ func holdCommand(p process, running *bool) *cobra.Command {
 }
 
 // hold contends for each key until ctx ends, and writes what it believes to out.
-func (h holding) hold(ctx context.Context, out io.Writer) error {
+func (h holdOptions) hold(ctx context.Context, out io.Writer) error {
 	client, err := client.Dial(h.endpoints)
 	if err != nil {
 		return err

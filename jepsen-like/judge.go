@@ -73,7 +73,7 @@ func judgeFolder(w io.Writer, dir string) error {
 		return err
 	}
 	bound, _ := time.ParseDuration(run.Info.Options[optionRecovery])
-	tell(w, ending{dir: dir, run: run, warned: warned, verdict: v, bound: bound, repeat: run.Info.Options[optionRepeat]})
+	printSummary(w, summary{dir: dir, run: run, warned: warned, verdict: v, bound: bound, repeat: run.Info.Options[optionRepeat]})
 	return outcome(v)
 }
 
@@ -110,8 +110,8 @@ func outcome(v check.Verdict) error {
 	}
 }
 
-// ending is how a run ended, to be told.
-type ending struct {
+// summary is what is printed at the end of a run.
+type summary struct {
 	dir     string
 	run     history.Run
 	verdict check.Verdict
@@ -123,36 +123,36 @@ type ending struct {
 	repeat   string // the command line that does it again
 }
 
-// tell tells the end of a run.
-func tell(w io.Writer, e ending) {
-	summary := e.verdict.Summary()
-	if e.unjudged != nil && e.verdict.Status() == check.Pass {
+// printSummary prints how a run ended.
+func printSummary(w io.Writer, s summary) {
+	summary := s.verdict.Summary()
+	if s.unjudged != nil && s.verdict.Status() == check.Pass {
 		_, checks, _ := strings.Cut(summary, "\n")
-		summary = fmt.Sprintf("NOT JUDGED: %v\n%s", e.unjudged, checks)
+		summary = fmt.Sprintf("NOT JUDGED: %v\n%s", s.unjudged, checks)
 	}
 	fmt.Fprintf(w, "\n%s", summary)
-	if e.ended {
+	if s.ended {
 		fmt.Fprintln(w, "note: it was ended before its time: judged is what there was")
 	}
-	for _, warning := range e.warned {
+	for _, warning := range s.warned {
 		fmt.Fprintf(w, "note: %s\n", warning)
 	}
-	counts := countOps(e.run.Ops)
+	counts := countOps(s.run.Ops)
 	fmt.Fprintf(w, "operations: %d, of which %s were answered\n", counts.ops, counts.share())
-	longest, failed := slowest(e.run.Recoveries)
-	fmt.Fprintf(w, "recovery: %d times a node served again after faults, the slowest after %v", len(e.run.Recoveries)-failed, longest.Round(time.Millisecond))
+	longest, failed := slowest(s.run.Recoveries)
+	fmt.Fprintf(w, "recovery: %d times a node served again after faults, the slowest after %v", len(s.run.Recoveries)-failed, longest.Round(time.Millisecond))
 	if failed > 0 {
-		fmt.Fprintf(w, "; %d times not within %v", failed, e.bound)
+		fmt.Fprintf(w, "; %d times not within %v", failed, s.bound)
 	}
-	if e.run.Info.Options[optionNode] == chaosNode {
-		fmt.Fprintf(w, "\nsnapshots: %s", countSnapshots(e.run.Events))
+	if s.run.Info.Options[optionNode] == chaosNode {
+		fmt.Fprintf(w, "\nsnapshots: %s", countSnapshots(s.run.Events))
 	}
-	if left := e.run.Info.Options[optionLeftOut]; left != "" {
+	if left := s.run.Info.Options[optionLeftOut]; left != "" {
 		fmt.Fprintf(w, "\nleft out: %s", left)
 	}
-	fmt.Fprintf(w, "\nreport: %s\n", filepath.Join(e.dir, report.FileName))
-	if e.repeat != "" {
-		fmt.Fprintf(w, "again:  %s\n", e.repeat)
+	fmt.Fprintf(w, "\nreport: %s\n", filepath.Join(s.dir, report.FileName))
+	if s.repeat != "" {
+		fmt.Fprintf(w, "again:  %s\n", s.repeat)
 	}
 }
 

@@ -34,5 +34,5 @@ func main() {
 	// The first signal asks for an orderly end; the second finds the system's own
 	// behaviour restored.
 	context.AfterFunc(ctx, stop)
-	os.Exit(run(ctx, process{args: os.Args[1:], stdin: os.Stdin, stdout: os.Stdout, stderr: os.Stderr}))
+	os.Exit(run(ctx, environment{args: os.Args[1:], stdin: os.Stdin, stdout: os.Stdout, stderr: os.Stderr}))
 }

@@ -77,7 +77,7 @@ func chaosWith(t *testing.T, ctx context.Context, args ...string) ran {
 
 func command(ctx context.Context, args ...string) ran {
 	var stdout, stderr bytes.Buffer
-	code := run(ctx, process{args: args, stdin: strings.NewReader(""), stdout: &stdout, stderr: &stderr})
+	code := run(ctx, environment{args: args, stdin: strings.NewReader(""), stdout: &stdout, stderr: &stderr})
 	return ran{code: code, stdout: stdout.String(), stderr: stderr.String()}
 }
 

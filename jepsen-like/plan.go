@@ -8,13 +8,13 @@ import (
 )
 
 // plan makes or reads the schedule, and chooses the node program that it needs.
-func (c *campaign) plan(g given) error {
+func (c *runConfig) plan(cl commandLine) error {
 	kinds, err := nemesis.Parse(c.faults)
 	if err != nil {
 		return usagef("--faults: %v", err)
 	}
 	if c.settings.schedule != "" {
-		return c.read(g)
+		return c.read(cl)
 	}
 	c.chooseNode(kinds)
 	kinds, err = c.possible(kinds)
@@ -29,10 +29,10 @@ func (c *campaign) plan(g given) error {
 
 // chooseNode chooses the node program: the harness's own where something asks for what
 // leasenode cannot do, and that by name.
-func (c *campaign) chooseNode(kinds []nemesis.Kind) {
+func (c *runConfig) chooseNode(kinds []nemesis.Kind) {
 	switch {
 	case c.node != "":
-	case len(c.insisted(kinds)) > 0 || c.broken != "":
+	case len(c.requiredKinds(kinds)) > 0 || c.broken != "":
 		c.node = chaosNode
 	default:
 		c.node = realNode
@@ -40,7 +40,7 @@ func (c *campaign) chooseNode(kinds []nemesis.Kind) {
 }
 
 // impossible returns the kinds that cannot be done to leasenode from outside.
-func (c *campaign) impossible(kinds []nemesis.Kind) []nemesis.Kind {
+func (c *runConfig) impossible(kinds []nemesis.Kind) []nemesis.Kind {
 	return slices.DeleteFunc(slices.Clone(kinds), func(kind nemesis.Kind) bool {
 		switch nemesis.GroupOf(kind) {
 		case nemesis.Clock:
@@ -53,9 +53,9 @@ func (c *campaign) impossible(kinds []nemesis.Kind) []nemesis.Kind {
 	})
 }
 
-// insisted returns the kinds that cannot be done to leasenode and may not be left out:
+// requiredKinds returns the kinds that cannot be done to leasenode and may not be left out:
 // those that are named, be it by a group that has hardly others, or by a schedule.
-func (c *campaign) insisted(kinds []nemesis.Kind) []nemesis.Kind {
+func (c *runConfig) requiredKinds(kinds []nemesis.Kind) []nemesis.Kind {
 	if slices.Contains(c.faults, "all") {
 		return nil
 	}
@@ -67,12 +67,12 @@ func (c *campaign) insisted(kinds []nemesis.Kind) []nemesis.Kind {
 
 // possible returns the kinds that can be done to the nodes: of all that there are those
 // that the program can take, and else an error if one is asked for that it cannot.
-func (c *campaign) possible(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
+func (c *runConfig) possible(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
 	cannot := c.impossible(kinds)
 	if c.node == chaosNode || len(cannot) == 0 {
 		return kinds, nil
 	}
-	if insisted := c.insisted(kinds); len(insisted) > 0 {
+	if insisted := c.requiredKinds(kinds); len(insisted) > 0 {
 		return nil, usagef("%v cannot be done to leasenode from outside: leave --node out, or name chaosnode", insisted)
 	}
 	c.left = cannot
@@ -80,9 +80,9 @@ func (c *campaign) possible(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
 }
 
 // read reads the schedule, which also says what nodes and holders it is for.
-func (c *campaign) read(g given) error {
+func (c *runConfig) read(cl commandLine) error {
 	for _, flag := range []string{"faults", "time", "intensity"} {
-		if g.flag(flag) {
+		if cl.flag(flag) {
 			return usagef("--schedule and --%s are both given: the schedule has it", flag)
 		}
 	}
@@ -93,14 +93,14 @@ func (c *campaign) read(g given) error {
 	if c.schedule, err = nemesis.Decode(data); err != nil {
 		return usagef("--schedule %s: %v", c.settings.schedule, err)
 	}
-	if g.flag("nodes") && c.nodes != c.schedule.Nodes {
+	if cl.flag("nodes") && c.nodes != c.schedule.Nodes {
 		return usagef("--nodes is %d and the schedule is for %d", c.nodes, c.schedule.Nodes)
 	}
 	if c.holders < c.schedule.Holders {
 		return usagef("there are %d holders and the schedule is for %d", c.holders, c.schedule.Holders)
 	}
 	c.nodes, c.time = c.schedule.Nodes, c.schedule.Time
-	if !g.flag("seed") {
+	if !cl.flag("seed") {
 		c.seed = c.schedule.Seed
 	}
 	c.faults = nil

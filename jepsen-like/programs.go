@@ -33,11 +33,11 @@ type programs struct {
 	sink   interface{ AddEvent(history.NodeEvent) }
 	ledger *workload.Ledger
 
-	running []*running
+	running []*holderProcess
 }
 
-// running is a program under way.
-type running struct {
+// holderProcess is a program under way.
+type holderProcess struct {
 	name  string
 	cmd   *exec.Cmd
 	stdin io.Closer
@@ -45,97 +45,97 @@ type running struct {
 	done  chan struct{} // closed when it has ended and all it wrote was read
 	fault error         // of what it wrote; to be read when done
 
-	mu      sync.Mutex
-	ending  bool  // it was asked to
-	stopped bool  // by StopHolder
-	exit    error // how it ended; to be read when done
+	mu          sync.Mutex
+	terminating bool  // it was asked to
+	stopped     bool  // by StopHolder
+	exit        error // how it ended; to be read when done
 }
 
 // start starts one more program.
 func (ps *programs) start(p program) error {
-	r := &running{name: p.name, cmd: exec.Command(p.args[0], p.args[1:]...), done: make(chan struct{})}
-	r.cmd.Env = append(os.Environ(), p.env...)
-	ownGroup(r.cmd)
+	hp := &holderProcess{name: p.name, cmd: exec.Command(p.args[0], p.args[1:]...), done: make(chan struct{})}
+	hp.cmd.Env = append(os.Environ(), p.env...)
+	ownGroup(hp.cmd)
 	var err error
-	if r.log, err = os.Create(p.log); err != nil {
+	if hp.log, err = os.Create(p.log); err != nil {
 		return err
 	}
-	r.cmd.Stderr = r.log
-	stdout, err := r.cmd.StdoutPipe()
+	hp.cmd.Stderr = hp.log
+	stdout, err := hp.cmd.StdoutPipe()
 	if err != nil {
-		return errors.Join(err, r.log.Close())
+		return errors.Join(err, hp.log.Close())
 	}
-	if r.stdin, err = r.cmd.StdinPipe(); err != nil {
-		return errors.Join(err, r.log.Close())
+	if hp.stdin, err = hp.cmd.StdinPipe(); err != nil {
+		return errors.Join(err, hp.log.Close())
 	}
-	if err := r.cmd.Start(); err != nil {
-		return errors.Join(fmt.Errorf("start %s: %w", strings.Join(p.args, " "), err), r.log.Close())
+	if err := hp.cmd.Start(); err != nil {
+		return errors.Join(fmt.Errorf("start %s: %w", strings.Join(p.args, " "), err), hp.log.Close())
 	}
-	ps.running = append(ps.running, r)
-	ps.tell(r, "started", "")
-	go ps.follow(r, stdout) // joined by done
+	ps.running = append(ps.running, hp)
+	ps.recordEvent(hp, "started", "")
+	go ps.follow(hp, stdout) // joined by done
 	return nil
 }
 
 // follow reads what a program tells until it ends.
-func (ps *programs) follow(r *running, stdout io.Reader) {
-	defer close(r.done)
-	r.fault = workload.Scan(stdout, func(line workload.Line) { ps.ledger.Take(r.name, line) })
-	if r.fault != nil {
-		r.fault = fmt.Errorf("%s cannot be judged: %w", r.name, r.fault)
+func (ps *programs) follow(hp *holderProcess, stdout io.Reader) {
+	defer close(hp.done)
+	hp.fault = workload.Scan(stdout, func(line workload.Line) { ps.ledger.Take(hp.name, line) })
+	if hp.fault != nil {
+		hp.fault = fmt.Errorf("%s cannot be judged: %w", hp.name, hp.fault)
 		_, _ = io.Copy(io.Discard, stdout) // so that it is not stuck in a write
 	}
-	err := r.cmd.Wait()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if !r.ending {
-		r.exit = err
+	err := hp.cmd.Wait()
+	hp.mu.Lock()
+	defer hp.mu.Unlock()
+	if !hp.terminating {
+		hp.exit = err
 		if err == nil {
-			r.exit = errors.New("exit status 0")
+			hp.exit = errors.New("exit status 0")
 		}
 	}
 	detail := "as it was asked to"
-	if r.exit != nil {
-		detail = r.exit.Error()
+	if hp.exit != nil {
+		detail = hp.exit.Error()
 	}
-	ps.tell(r, "exited", detail)
+	ps.recordEvent(hp, "exited", detail)
 }
 
-func (ps *programs) tell(r *running, what, detail string) {
-	ps.sink.AddEvent(history.NodeEvent{Node: r.name, What: what, At: ps.now(), Detail: detail})
+func (ps *programs) recordEvent(hp *holderProcess, what, detail string) {
+	ps.sink.AddEvent(history.NodeEvent{Node: hp.name, What: what, At: ps.now(), Detail: detail})
 }
 
 // Holders returns how many there are.
 func (ps *programs) Holders() int { return len(ps.running) }
 
 // StopHolder implements a part of [faults.Target].
-func (ps *programs) StopHolder(n int) error { return ps.running[n].stand(ps, true) }
+func (ps *programs) StopHolder(n int) error { return ps.running[n].setPaused(ps, true) }
 
 // ContinueHolder implements a part of [faults.Target].
-func (ps *programs) ContinueHolder(n int) error { return ps.running[n].stand(ps, false) }
+func (ps *programs) ContinueHolder(n int) error { return ps.running[n].setPaused(ps, false) }
 
-// stand stops a program or lets it go on. One that has ended does neither.
-func (r *running) stand(ps *programs, still bool) error {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.hasEnded() || r.stopped == still {
+// setPaused stops a program or lets it go on. One that has ended does neither.
+func (hp *holderProcess) setPaused(ps *programs, still bool) error {
+	hp.mu.Lock()
+	defer hp.mu.Unlock()
+	if hp.hasEnded() || hp.stopped == still {
 		return nil
 	}
-	signal, what := goOn, "continued"
+	signal, what := resumeGroup, "continued"
 	if still {
-		signal, what = standStill, "stopped"
+		signal, what = pauseGroup, "stopped"
 	}
-	if err := signal(r.cmd); err != nil {
-		return fmt.Errorf("%s could not be %s: %w", r.name, what, err)
+	if err := signal(hp.cmd); err != nil {
+		return fmt.Errorf("%s could not be %s: %w", hp.name, what, err)
 	}
-	r.stopped = still
-	ps.tell(r, what, "")
+	hp.stopped = still
+	ps.recordEvent(hp, what, "")
 	return nil
 }
 
-func (r *running) hasEnded() bool {
+func (hp *holderProcess) hasEnded() bool {
 	select {
-	case <-r.done:
+	case <-hp.done:
 		return true
 	default:
 		return false
@@ -145,29 +145,29 @@ func (r *running) hasEnded() bool {
 // stop asks all programs to end and sees to it that they do. It returns what was wrong
 // with any: one that ended by itself, or wrote what cannot be judged.
 func (ps *programs) stop() error {
-	for _, r := range ps.running {
-		r.mu.Lock()
-		r.ending = !r.hasEnded()
-		if r.ending {
-			_ = goOn(r.cmd) // what fails here has ended
-			_ = askToEnd(r.cmd)
+	for _, hp := range ps.running {
+		hp.mu.Lock()
+		hp.terminating = !hp.hasEnded()
+		if hp.terminating {
+			_ = resumeGroup(hp.cmd) // what fails here has ended
+			_ = terminateGroup(hp.cmd)
 		}
-		r.mu.Unlock()
-		_ = r.stdin.Close()
+		hp.mu.Unlock()
+		_ = hp.stdin.Close()
 	}
 	deadline := time.After(stopTimeout)
 	var errs []error
-	for _, r := range ps.running {
+	for _, hp := range ps.running {
 		select {
-		case <-r.done:
+		case <-hp.done:
 		case <-deadline:
-			_ = killAll(r.cmd)
-			<-r.done
+			_ = killAll(hp.cmd)
+			<-hp.done
 		}
-		_ = killAll(r.cmd) // whatever it has left behind
-		errs = append(errs, r.fault, r.log.Close())
-		if r.exit != nil {
-			errs = append(errs, fmt.Errorf("%s ended by itself: %w (its words are in %s)", r.name, r.exit, filepath.Base(r.log.Name())))
+		_ = killAll(hp.cmd) // whatever it has left behind
+		errs = append(errs, hp.fault, hp.log.Close())
+		if hp.exit != nil {
+			errs = append(errs, fmt.Errorf("%s ended by itself: %w (its words are in %s)", hp.name, hp.exit, filepath.Base(hp.log.Name())))
 		}
 	}
 	return errors.Join(errs...)

@@ -21,11 +21,11 @@ const (
 // progress tells how a run goes: in a terminal in one line that is redrawn, elsewhere
 // in a line now and then.
 type progress struct {
-	out    io.Writer
-	length time.Duration
-	now    func() time.Duration
-	tally  *tally
-	ledger *workload.Ledger
+	out      io.Writer
+	length   time.Duration
+	now      func() time.Duration
+	counters *countingRecorder
+	ledger   *workload.Ledger
 }
 
 // loop tells until ctx ends.
@@ -55,7 +55,7 @@ func (p progress) loop(ctx context.Context) {
 }
 
 func (p progress) line() string {
-	counts, active := p.tally.now()
+	counts, active := p.counters.now()
 	left := max(0, p.length-p.now()).Round(time.Second)
 	return fmt.Sprintf("%v left · %d operations (%s answered) · %d grants · %s",
 		left, counts.ops, counts.share(), counts.grants+p.ledger.Grants(), activeText(active))
@@ -73,12 +73,12 @@ func activeText(active []history.Fault) string {
 }
 
 // cut keeps a line that is redrawn from running over the edge.
-func cut(line string, most int) string {
+func cut(line string, width int) string {
 	runes := []rune(line)
-	if len(runes) <= most {
+	if len(runes) <= width {
 		return line
 	}
-	return string(runes[:most-1]) + "…"
+	return string(runes[:width-1]) + "…"
 }
 
 // terminalOf returns the terminal that w is, if it is one.

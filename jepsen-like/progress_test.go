@@ -11,10 +11,10 @@ import (
 )
 
 func TestTheProgressLine(t *testing.T) {
-	tally := newTally(history.NewRecorder(nil))
+	counters := newCountingRecorder(history.NewRecorder(nil))
 	p := progress{
-		length: time.Minute, now: func() time.Duration { return 20 * time.Second }, tally: tally,
-		ledger: workload.NewLedger(0, tally),
+		length: time.Minute, now: func() time.Duration { return 20 * time.Second }, counters: counters,
+		ledger: workload.NewLedger(0, counters),
 	}
 	if line := p.line(); line != "40s left · 0 operations (none answered) · 0 grants · no faults now" {
 		t.Error(line)
@@ -26,10 +26,10 @@ func TestTheProgressLine(t *testing.T) {
 		{Client: "c2", Kind: history.Get, Outcome: history.Unavailable, Tries: 1},
 		{Client: "probe-n1", Kind: history.Get, Outcome: history.Unavailable, Tries: 1},
 	} {
-		tally.AddOp(op)
+		counters.AddOp(op)
 	}
 	p.ledger.Of("h1").Held(workload.Grant{Key: "k", Epoch: 1}, workload.Span{From: 1, Until: 2})
-	tally.setActive([]history.Fault{{Kind: "split", Targets: []string{"n1", "n2"}}, {Kind: "latency", Targets: []string{"n3"}}})
+	counters.setActive([]history.Fault{{Kind: "split", Targets: []string{"n1", "n2"}}, {Kind: "latency", Targets: []string{"n3"}}})
 	if line := p.line(); line != "40s left · 4 operations (75.0 % answered) · 2 grants · split n1,n2 · latency n3" {
 		t.Error(line)
 	}
@@ -40,7 +40,7 @@ func TestTheProgressLine(t *testing.T) {
 
 // What is all but everything is not called everything, as in the report.
 func TestTheShareIsRoundedDown(t *testing.T) {
-	if got := (counts{ops: 10_000, done: 9_999}).share(); got != "99.9 %" {
+	if got := (opCounts{ops: 10_000, done: 9_999}).share(); got != "99.9 %" {
 		t.Error(got)
 	}
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// process is what a run of the command gets from outside.
-type process struct {
+// environment is what a run of the command gets from outside.
+type environment struct {
 	args           []string // without the name
 	stdin          io.Reader
 	stdout, stderr io.Writer
@@ -34,7 +34,7 @@ var errFailed = errors.New("the promises did not hold")
 var errUnknown = errors.New("some check could not find out: see above")
 
 // run executes one command line and returns the exit code.
-func run(ctx context.Context, p process) int {
+func run(ctx context.Context, p environment) int {
 	running := false
 	root := rootCommand(p, &running)
 	root.SetArgs(p.args)
@@ -59,7 +59,7 @@ func run(ctx context.Context, p process) int {
 	}
 }
 
-func rootCommand(p process, running *bool) *cobra.Command {
+func rootCommand(p environment, running *bool) *cobra.Command {
 	s := settings{}
 	cmd := &cobra.Command{
 		Use:   "jepsen-like",
@@ -93,7 +93,7 @@ its work.`,
 		SilenceUsage:  true,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			*running = true
-			return s.do(cmd.Context(), p, given{cmd.Flags(), args})
+			return s.do(cmd.Context(), p, commandLine{cmd.Flags(), args})
 		},
 	}
 	s.define(cmd.Flags())
@@ -102,18 +102,18 @@ its work.`,
 	return cmd
 }
 
-// given is what stood on the command line.
-type given struct {
+// commandLine is what stood on the command line.
+type commandLine struct {
 	flags *pflag.FlagSet
 	args  []string
 }
 
-func (g given) flag(name string) bool { return g.flags.Changed(name) }
+func (cl commandLine) flag(name string) bool { return cl.flags.Changed(name) }
 
-// repeat returns the command line that does a campaign again.
-func repeat(c campaign, g given) string {
+// repeat returns the command line that repeats a run.
+func repeat(c runConfig, cl commandLine) string {
 	words := []string{"go run ./jepsen-like"}
-	g.flags.Visit(func(f *pflag.Flag) {
+	cl.flags.Visit(func(f *pflag.Flag) {
 		if f.Name == "out" || f.Name == "seed" {
 			return
 		}
@@ -139,23 +139,23 @@ func quoted(word string) string {
 }
 
 // do does what the settings ask for: a run, or something with the folders of runs.
-func (s *settings) do(ctx context.Context, p process, g given) error {
-	if len(g.args) > 0 && !s.table {
-		return usagef("%q is no flag: only --table takes arguments, the folders of runs", strings.Join(g.args, " "))
+func (s *settings) do(ctx context.Context, p environment, cl commandLine) error {
+	if len(cl.args) > 0 && !s.table {
+		return usagef("%q is no flag: only --table takes arguments, the folders of runs", strings.Join(cl.args, " "))
 	}
 	switch {
-	case s.table && len(g.args) == 0:
+	case s.table && len(cl.args) == 0:
 		return usagef("--table needs the folders of runs, as in --table /tmp/run1 /tmp/run2")
 	case s.table:
-		return printTable(p.stdout, g.args)
+		return printTable(p.stdout, cl.args)
 	case s.judge != "":
 		return judgeFolder(p.stdout, s.judge)
 	}
-	c, err := s.resolve(g)
+	c, err := s.resolve(cl)
 	if err != nil {
 		return err
 	}
-	c.repeat = repeat(c, g)
+	c.repeat = repeat(c, cl)
 	if s.printSchedule {
 		text, err := c.schedule.Encode()
 		if err != nil {

@@ -20,16 +20,16 @@ const (
 	shrunkFile   = "shrunk.json"
 )
 
-// chaos runs a campaign, judges it, tells what came of it, and looks for a smaller
+// chaos does a run, judges it, prints the result, and looks for a smaller
 // schedule if it is asked to.
-func chaos(ctx context.Context, p process, c campaign) error {
+func chaos(ctx context.Context, p environment, c runConfig) error {
 	release, err := c.findBinary(ctx, p.stderr)
 	if err != nil {
 		return err
 	}
 	defer release()
 	announce(p.stdout, c)
-	r, broke := try(ctx, p.stdout, c, c.out)
+	r, broke := runOnce(ctx, p.stdout, c, c.out)
 	if broke != nil && !r.loaded {
 		return fmt.Errorf("%w\nthe folder is %s", broke, c.out)
 	}
@@ -37,7 +37,7 @@ func chaos(ctx context.Context, p process, c campaign) error {
 	if err != nil {
 		return errors.Join(broke, err)
 	}
-	tell(p.stdout, ending{dir: c.out, run: r.run, verdict: v, warned: r.warned, ended: r.ended, unjudged: broke, bound: c.bound, repeat: c.repeat})
+	printSummary(p.stdout, summary{dir: c.out, run: r.run, verdict: v, warned: r.warned, ended: r.ended, unjudged: broke, bound: c.bound, repeat: c.repeat})
 	if broke != nil && v.Status() != check.Fail {
 		return broke
 	}
@@ -52,7 +52,7 @@ func chaos(ctx context.Context, p process, c campaign) error {
 	return outcome(v)
 }
 
-func announce(w io.Writer, c campaign) {
+func announce(w io.Writer, c runConfig) {
 	what := fmt.Sprintf("%d nodes of %s", c.nodes, c.node)
 	if len(c.endpoints) > 0 {
 		what = "the cluster at " + strings.Join(c.endpoints, ",")
@@ -81,7 +81,7 @@ func leftOut(kinds []nemesis.Kind) string {
 const shrinkTries = 3
 
 // shrink looks for a smaller schedule for as long as c says, and keeps the smallest.
-func shrink(ctx context.Context, w io.Writer, c campaign, found check.Verdict) error {
+func shrink(ctx context.Context, w io.Writer, c runConfig, found check.Verdict) error {
 	ctx, cancel := context.WithTimeout(ctx, c.shrink)
 	defer cancel()
 	var broke error
@@ -118,13 +118,13 @@ type attempt struct {
 
 // failsAgain runs c with another schedule and reports whether some check that failed
 // before fails again.
-func failsAgain(ctx context.Context, c campaign, a attempt, before check.Verdict) (bool, error) {
+func failsAgain(ctx context.Context, c runConfig, a attempt, before check.Verdict) (bool, error) {
 	c.schedule, c.time = a.schedule, a.schedule.Time
 	c.out = filepath.Join(c.out, "shrink", fmt.Sprint(a.number))
 	if err := os.MkdirAll(c.out, 0o755); err != nil {
 		return false, err
 	}
-	r, err := try(ctx, io.Discard, c, c.out)
+	r, err := runOnce(ctx, io.Discard, c, c.out)
 	if ctx.Err() != nil || r.ended {
 		return false, nil // it had not the time to fail
 	}

@@ -98,8 +98,8 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.BoolVar(&s.table, "table", false, "print what the runs in folders had of each fault and each check")
 }
 
-// campaign is a run as it was asked for, checked and complete.
-type campaign struct {
+// runConfig is a run as it was asked for, checked and complete.
+type runConfig struct {
 	settings
 	schedule nemesis.Schedule
 	left     []nemesis.Kind // of all, what cannot be done to the nodes
@@ -109,18 +109,18 @@ type campaign struct {
 }
 
 // resolve checks the settings as a whole and fills in what was left out.
-func (s settings) resolve(g given) (campaign, error) {
-	c := campaign{settings: s, program: strings.Fields(s.workloadCommand)}
+func (s settings) resolve(cl commandLine) (runConfig, error) {
+	c := runConfig{settings: s, program: strings.Fields(s.workloadCommand)}
 	if c.seed == 0 {
 		c.seed = uint64(time.Now().UnixNano() % 1_000_000)
 	}
 	if len(c.program) > 0 {
 		c.holders = c.workloadKeys * c.workloadInstances
 	}
-	if err := c.validate(g); err != nil {
+	if err := c.validate(cl); err != nil {
 		return c, err
 	}
-	if err := c.plan(g); err != nil {
+	if err := c.plan(cl); err != nil {
 		return c, err
 	}
 	if c.out == "" {
@@ -131,7 +131,7 @@ func (s settings) resolve(g given) (campaign, error) {
 	return c, err
 }
 
-func (c *campaign) validate(g given) error {
+func (c *runConfig) validate(cl commandLine) error {
 	if err := c.validateNumbers(); err != nil {
 		return err
 	}
@@ -156,20 +156,20 @@ func (c *campaign) validate(g given) error {
 		return usagef("--broken is %q: it must be one of %s", c.broken, strings.Join(brokenNames(), ", "))
 	case c.broken != "" && c.node == realNode:
 		return usagef("--broken needs --node chaosnode: leasenode itself cannot be broken on purpose")
-	case len(c.program) > 0 && g.flag("holders"):
+	case len(c.program) > 0 && cl.flag("holders"):
 		return usagef("--holders and --workload-command are both given: the program takes the place of the holders")
-	case len(c.program) == 0 && (g.flag("workload-keys") || g.flag("workload-instances")):
+	case len(c.program) == 0 && (cl.flag("workload-keys") || cl.flag("workload-instances")):
 		return usagef("--workload-keys and --workload-instances need --workload-command")
 	}
-	return c.validateAttached(g)
+	return c.validateAttached(cl)
 }
 
-// validateNumbers checks what has a least and a most.
-func (c *campaign) validateNumbers() error {
+// validateNumbers checks the numbers that have bounds.
+func (c *runConfig) validateNumbers() error {
 	for _, bound := range []struct {
-		name        string
-		value       int
-		least, most int
+		name         string
+		value        int
+		lower, upper int
 	}{
 		{"nodes", c.nodes, 1, maxNodes},
 		{"clients", c.clients, 0, maxClients},
@@ -178,24 +178,24 @@ func (c *campaign) validateNumbers() error {
 		{"workload-keys", c.workloadKeys, 1, maxInstances},
 		{"workload-instances", c.workloadInstances, 1, maxInstances},
 	} {
-		if bound.value < bound.least || bound.value > bound.most {
-			return usagef("--%s is %d: it must be %d to %d", bound.name, bound.value, bound.least, bound.most)
+		if bound.value < bound.lower || bound.value > bound.upper {
+			return usagef("--%s is %d: it must be %d to %d", bound.name, bound.value, bound.lower, bound.upper)
 		}
 	}
 	return nil
 }
 
 // validateAttached checks what --endpoints goes with.
-func (c *campaign) validateAttached(g given) error {
-	if !g.flag("endpoints") {
+func (c *runConfig) validateAttached(cl commandLine) error {
+	if !cl.flag("endpoints") {
 		return nil
 	}
 	for _, flag := range []string{"nodes", "node", "log-store", "leasenode", "chaosnode", "earlier", "mount", "broken", "schedule", "shrink"} {
-		if g.flag(flag) {
+		if cl.flag(flag) {
 			return usagef("--endpoints and --%s are both given: no node is started for a cluster that runs", flag)
 		}
 	}
-	if g.flag("faults") && !slices.Equal(c.faults, []string{"none"}) {
+	if cl.flag("faults") && !slices.Equal(c.faults, []string{"none"}) {
 		return usagef("--endpoints and --faults are both given: nothing is done to a cluster that runs")
 	}
 	for _, endpoint := range c.endpoints {
@@ -211,7 +211,7 @@ func (c *campaign) validateAttached(g given) error {
 }
 
 // logStores are how the nodes keep their logs, in turns.
-func (c *campaign) logStores() []string {
+func (c *runConfig) logStores() []string {
 	if c.logStore == mixedLogs {
 		return []string{boltLogs, walLogs}
 	}
@@ -245,7 +245,7 @@ func faultHelp() string {
 		note := ""
 		if about.Explicit {
 			note = " (only if it is named)"
-		} else if len((&campaign{}).impossible([]nemesis.Kind{about.Kind})) > 0 {
+		} else if len((&runConfig{}).impossible([]nemesis.Kind{about.Kind})) > 0 {
 			note = " *"
 		}
 		fmt.Fprintf(&text, "    %-15s %s%s\n", about.Kind, about.Text, note)

@@ -97,11 +97,11 @@ func TestTheCommandThatRepeats(t *testing.T) {
 		"--print-schedule --seed 3 --time 1m10s": "go run ./jepsen-like --print-schedule --time 1m10s --seed 3",
 	} {
 		running := false
-		cmd := rootCommand(process{}, &running)
+		cmd := rootCommand(environment{}, &running)
 		if err := cmd.ParseFlags(strings.Fields(line)); err != nil {
 			t.Fatal(err)
 		}
-		if got := repeat(campaign{settings: settings{seed: 3}}, given{flags: cmd.Flags()}); got != want {
+		if got := repeat(runConfig{settings: settings{seed: 3}}, commandLine{flags: cmd.Flags()}); got != want {
 			t.Errorf("%s: %s, want %s", line, got, want)
 		}
 	}
@@ -125,13 +125,13 @@ func TestABuildIsAnnounced(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var told strings.Builder
-	release, err := (&campaign{settings: settings{node: realNode}}).findBinary(ctx, &told)
+	release, err := (&runConfig{settings: settings{node: realNode}}).findBinary(ctx, &told)
 	release()
 	if err == nil || !strings.HasPrefix(told.String(), "jepsen-like: building the node programs") || strings.Count(told.String(), "\n") != 1 {
 		t.Errorf("told %q, %v", &told, err)
 	}
 	told.Reset()
-	release, err = (&campaign{settings: settings{endpoints: []string{"127.0.0.1:7201"}}}).findBinary(ctx, &told)
+	release, err = (&runConfig{settings: settings{endpoints: []string{"127.0.0.1:7201"}}}).findBinary(ctx, &told)
 	release()
 	if err != nil || told.Len() > 0 {
 		t.Errorf("where nothing is built: told %q, %v", &told, err)
@@ -157,7 +157,7 @@ func TestWhichProgramIsTaken(t *testing.T) {
 		if err := flags.Parse(strings.Fields(line)); err != nil {
 			t.Fatal(err)
 		}
-		c, err := s.resolve(given{flags: flags})
+		c, err := s.resolve(commandLine{flags: flags})
 		if got := fmt.Sprintf("%s, left out %d", c.node, len(c.left)); err != nil || got != want {
 			t.Errorf("%q: %s (%v), want %s", line, got, err, want)
 		}

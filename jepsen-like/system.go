@@ -63,13 +63,13 @@ func (s started) administer(ctx context.Context) { s.operator.Run(ctx) }
 func (s started) close() error                   { return errors.Join(s.Close(), s.client.Close()) }
 
 // open returns the cluster of the run, started unless it runs anyway.
-func (t *trial) open(ctx context.Context) (system, error) {
-	if len(t.campaign.endpoints) > 0 {
-		return attached(t.campaign.endpoints), nil
+func (t *chaosRun) open(ctx context.Context) (system, error) {
+	if len(t.runConfig.endpoints) > 0 {
+		return attached(t.runConfig.endpoints), nil
 	}
 	c, err := cluster.Open(ctx, cluster.Config{
-		Dir: filepath.Join(t.dir, "nodes"), Nodes: t.campaign.nodes, Program: cluster.Program(t.node), Binary: t.binary, Earlier: t.earlier,
-		Broken: t.broken, LogStores: t.campaign.logStores(), Mount: t.mount, OnEvent: t.tally.AddEvent, Now: t.now,
+		Dir: filepath.Join(t.dir, "nodes"), Nodes: t.runConfig.nodes, Program: cluster.Program(t.node), Binary: t.binary, Earlier: t.earlier,
+		Broken: t.broken, LogStores: t.runConfig.logStores(), Mount: t.mount, OnEvent: t.counters.AddEvent, Now: t.now,
 	})
 	if err != nil {
 		return nil, err
@@ -114,8 +114,8 @@ func (a attached) SetMember(int, faults.MemberState) error { return errAttached 
 
 // keysOf returns the keys of the holder of that number, counted from 0: all that there
 // are for the harness's own, one for an instance of the program to judge.
-func (t *trial) keysOf(n int) []string {
-	if len(t.campaign.program) > 0 {
+func (t *chaosRun) keysOf(n int) []string {
+	if len(t.runConfig.program) > 0 {
 		return []string{fmt.Sprintf("%sw%d", t.prefix, n%t.workloadKeys+1)}
 	}
 	var keys []string
@@ -128,11 +128,11 @@ func (t *trial) keysOf(n int) []string {
 func holderName(n int) string { return fmt.Sprintf("h%d", n+1) }
 
 // program returns the holder of that number.
-func (t *trial) program(n int, sys system) (program, error) {
+func (t *chaosRun) program(n int, sys system) (program, error) {
 	p := program{name: holderName(n), log: filepath.Join(t.dir, "holders", holderName(n)+".log")}
 	addrs, resource := strings.Join(sys.endpoints(), ","), filepath.Join(t.dir, "resource")
-	if len(t.campaign.program) > 0 {
-		p.args = t.campaign.program
+	if len(t.runConfig.program) > 0 {
+		p.args = t.runConfig.program
 		p.env = []string{
 			"LEASENODE_ENDPOINTS=" + addrs, "LEASENODE_KEY=" + t.keysOf(n)[0], "LEASENODE_HOLDER=" + p.name,
 			"LEASENODE_RESOURCE=" + resource, "LEASENODE_WEB_ENDPOINTS=" + strings.Join(sys.webEndpoints(), ","),

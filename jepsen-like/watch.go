@@ -7,7 +7,7 @@ import (
 
 // startWatchers has watchers follow all keys of the run, by clients that closeAll closes
 // once they have finished.
-func (t *trial) startWatchers(endpoints []string) (closeAll func(), err error) {
+func (t *chaosRun) startWatchers(endpoints []string) (closeAll func(), err error) {
 	var clients []*client.Client
 	closeAll = func() {
 		if t.follow != nil {
@@ -26,7 +26,7 @@ func (t *trial) startWatchers(endpoints []string) (closeAll func(), err error) {
 		clients = append(clients, client)
 		return client
 	}
-	o := workload.WatchOptions{Seed: t.seed, Prefix: t.prefix, Any: dial(endpoints...), Now: t.now, Sink: t.tally}
+	o := workload.WatchOptions{Seed: t.seed, Prefix: t.prefix, Any: dial(endpoints...), Now: t.now, Sink: t.counters}
 	for i, endpoint := range endpoints {
 		o.Endpoints = append(o.Endpoints, workload.WatchEndpoint{Node: t.each[i].Node, Watcher: dial(endpoint)})
 	}

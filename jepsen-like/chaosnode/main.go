@@ -92,7 +92,7 @@ func run(ctx context.Context, args []string, std stdio) int {
 		}
 	}
 	if o.controlled {
-		drive.Tell = func(e control.Event) { _ = control.Tell(std.out, e) } // without a harness nobody misses it
+		drive.OnEvent = func(e control.Event) { _ = control.WriteEvent(std.out, e) } // without a harness nobody misses it
 		var stop context.CancelFunc
 		ctx, stop = context.WithCancel(ctx)
 		// The read cannot be ended: this goroutine lives as long as the process.

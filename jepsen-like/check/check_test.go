@@ -83,12 +83,12 @@ func TestRunsOfABrokenStoreAreCaught(t *testing.T) {
 }
 
 // nearMisses are runs that look wrong and are not.
-func nearMisses() map[string]doctor {
-	return map[string]doctor{
+func nearMisses() map[string]historyEdit {
+	return map[string]historyEdit{
 		"a lease that ends in the millisecond of the next grant": all(without(6), without(9), func(r *history.Run) {
 			r.Stored = slices.Delete(r.Stored, 3, 4)
 			r.Stored[3].At = at(1305 * ms)
-			r.Beliefs, r.Writes = r.Beliefs[:2], nil
+			r.LocalViews, r.Writes = r.LocalViews[:2], nil
 		}, op(8, func(o *history.Op) {
 			o.Call, o.Return, o.Now, o.Record.LeaseUntil = 1300*ms, 1310*ms, at(1305*ms), at(2305*ms)
 		}), op(10, func(o *history.Op) { o.Client = "another for b" })),
@@ -96,7 +96,7 @@ func nearMisses() map[string]doctor {
 			r.Stored = slices.Delete(r.Stored, 2, 4)
 			r.Stored[1].At, r.Stored[2].At = at(1005*ms), at(2005*ms)
 			r.Records[0].ForgottenAtEpoch = 0
-			r.Beliefs, r.Writes = r.Beliefs[:1], nil
+			r.LocalViews, r.Writes = r.LocalViews[:1], nil
 			for i := range r.Ops {
 				r.Ops[i].Record.ForgottenAtEpoch = 0
 			}
@@ -110,7 +110,7 @@ func nearMisses() map[string]doctor {
 		"a forget that rounds down":                 op(4, func(o *history.Op) { o.Remaining -= ms }),
 		"a refusal that rounds up":                  op(2, func(o *history.Op) { o.Remaining += ms }),
 		"a refusal in the millisecond of the grant": op(2, func(o *history.Op) { o.Call, o.Remaining = ms, 1001*ms }),
-		"beliefs that touch":                        func(r *history.Run) { r.Beliefs[2].Until = 3010 * ms },
+		"beliefs that touch":                        func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
 		"a read ahead of the log":                   op(5, func(o *history.Op) { o.Now, o.Remaining = at(430*ms), 875*ms }),
 		"an unknown renewal took effect":            all(op(11, func(o *history.Op) { o.Call, o.Return = 2990*ms, 3010*ms }), add(history.Op{Client: "d", Kind: history.Get, Call: 2000 * ms, Return: 2010 * ms, Outcome: history.OK, Record: rec("b", 2, 2555*ms, 1), Now: at(2005 * ms), Remaining: 550 * ms}), stored(5, entry(16, lease.OpRenew, "b", 2, 1555*ms))),
 		"an unknown release took effect, later": all(
@@ -120,24 +120,24 @@ func nearMisses() map[string]doctor {
 			}),
 			add(history.Op{Client: "d", Kind: history.Get, Call: 1450 * ms, Return: 1460 * ms, Outcome: history.OK, Record: rec("b", 2, 1420*ms, 1), Now: at(1455 * ms)}),
 			without(12), without(13), without(14), func(r *history.Run) {
-				r.Beliefs[2].Until = 1400 * ms
+				r.LocalViews[2].Until = 1400 * ms
 				r.Stored[5].At = at(1505 * ms)
 				r.Stored = r.Stored[:6]
 				r.Records[0].LeaseUntil = at(2505 * ms)
-				r.Beliefs[3].From, r.Beliefs[3].Until = 1510*ms, 1600*ms
+				r.LocalViews[3].From, r.LocalViews[3].Until = 1510*ms, 1600*ms
 			}),
 		"an unknown acquire took effect after the client had gone": all(add(history.Op{Client: "d", Kind: history.Acquire, Owner: "d", TTL: time.Second, RequestID: "d1", Call: 900 * ms, Return: 950 * ms, Outcome: history.Unknown}),
 			op(11, func(o *history.Op) { o.Record.Epoch, o.Call, o.Return = 4, 2990*ms, 3010*ms }), op(12, func(o *history.Op) { o.Record.Epoch, o.Epoch = 4, 4 }), op(13, func(o *history.Op) { o.Record.Epoch = 4 }), op(14, func(o *history.Op) { o.Record.Epoch = 4 }),
 			stored(5, entry(16, lease.OpAcquire, "d", 3, 1700*ms)), func(r *history.Run) {
-				r.Stored[6].Epoch, r.Stored[7].Epoch, r.Records[0].Epoch, r.Beliefs[3].Epoch, r.Writes[3].Token = 4, 4, 4, 4, 4
+				r.Stored[6].Epoch, r.Stored[7].Epoch, r.Records[0].Epoch, r.LocalViews[3].Epoch, r.Writes[3].Token = 4, 4, 4, 4, 4
 			}),
 		"a retried acquire gets its grant": all(add(history.Op{ID: 40, Client: "b", Kind: history.Acquire, Owner: "b", TTL: time.Second, RequestID: "b1", Call: 550 * ms, Return: 560 * ms, Outcome: history.Unknown}),
 			op(8, func(o *history.Op) { o.Changed, o.Record.LeaseUntil, o.Remaining = false, at(1570*ms), 965*ms }), op(9, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1570*ms), 945*ms }),
-			func(r *history.Run) { r.Stored[4].At = at(570 * ms); r.Beliefs[2].Until = 1300 * ms }),
+			func(r *history.Run) { r.Stored[4].At = at(570 * ms); r.LocalViews[2].Until = 1300 * ms }),
 		"a client that tries by itself gets its grant": all(op(8, func(o *history.Op) {
 			o.Tries, o.RequestID, o.Call, o.Changed, o.Record.LeaseUntil, o.Remaining = 0, "", 550*ms, false, at(1570*ms), 965*ms
 		}),
-			op(9, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1570*ms), 945*ms }), func(r *history.Run) { r.Stored[4].At = at(570 * ms); r.Beliefs[2].Until = 1300 * ms }),
+			op(9, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1570*ms), 945*ms }), func(r *history.Run) { r.Stored[4].At = at(570 * ms); r.LocalViews[2].Until = 1300 * ms }),
 		"a renewal after the local deadline": all(op(3, func(o *history.Op) {
 			o.Call, o.Return, o.Now, o.Record.LeaseUntil = 900*ms, 910*ms, at(905*ms), at(1905*ms)
 		}), without(4), without(5), without(6), without(7), without(9), without(10),
@@ -151,7 +151,7 @@ func nearMisses() map[string]doctor {
 				r.Stored = slices.Delete(r.Stored, 2, 4)
 				r.Stored[1].At, r.Stored[2].At = at(905*ms), at(2005*ms)
 				r.Writes = nil
-				r.Beliefs = []history.Belief{{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 800 * ms}, {Holder: "a", Key: "k", Epoch: 1, From: 910 * ms, Until: 1700 * ms}}
+				r.LocalViews = []history.LocalView{{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 800 * ms}, {Holder: "a", Key: "k", Epoch: 1, From: 910 * ms, Until: 1700 * ms}}
 			}),
 		"the cluster loses time": op(14, func(o *history.Op) { o.Now = at(3106 * ms) }),
 		"a leader's clock is lost with it": all(
@@ -183,7 +183,7 @@ type (
 )
 
 // readAndRelease adds a read of the key when it is free, and a release that repeats the last.
-func readAndRelease(r read, again release) doctor {
+func readAndRelease(r read, again release) historyEdit {
 	free := rec("c", 3, 3105*ms, 1)
 	return all(
 		add(history.Op{Client: "d", Kind: history.Get, Call: r.call, Return: r.call + 100*ms, Outcome: history.OK, Record: free, Now: at(r.now)}),
@@ -199,28 +199,28 @@ func TestAProgramThatRecordsNoOperationsCanBeJudged(t *testing.T) {
 	if verdict.Status() != check.Pass {
 		t.Errorf("%s", verdict.Summary())
 	}
-	run.Beliefs[2].Until = 3020 * ms
+	run.LocalViews[2].Until = 3020 * ms
 	if got := check.Judge(run, check.Options{}).Check("exclusion").Status; got != check.Fail {
 		t.Errorf("beliefs that overlap: exclusion is %s, want fail", got)
 	}
 }
 
 // stored puts an entry into the stored history before the i-th.
-func stored(i int, e lease.HistoryEntry) doctor {
+func stored(i int, e lease.HistoryEntry) historyEdit {
 	return func(run *history.Run) { run.Stored = slices.Insert(run.Stored, i, e) }
 }
 
 func TestNearMissesPass(t *testing.T) {
 	cases := nearMisses()
-	for what, doctor := range cases { // most change what happened, and nobody watches that
-		cases[what] = all(doctor, func(r *history.Run) { r.Watched = nil })
+	for what, edit := range cases { // most change what happened, and nobody watches that
+		cases[what] = all(edit, func(r *history.Run) { r.Watched = nil })
 	}
 	maps.Copy(cases, nearWatches())
-	for what, doctored := range cases {
+	for what, editedHistories := range cases {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()
 			run := goodRun()
-			doctored(&run)
+			editedHistories(&run)
 			for i := range run.Ops { // some were taken out, and so never asked for
 				run.Ops[i].ID = i + 1
 			}
@@ -242,7 +242,7 @@ func TestNearMissesPass(t *testing.T) {
 }
 
 func TestWhatCannotBeLookedAtIsUnknown(t *testing.T) {
-	for name, strip := range map[string]doctor{
+	for name, strip := range map[string]historyEdit{
 		"history":      func(r *history.Run) { r.Stored = nil },
 		"acknowledged": func(r *history.Run) { r.Records = nil },
 		"digests":      func(r *history.Run) { r.Digests = r.Digests[1:] },
@@ -281,7 +281,7 @@ func TestAKeyThatTakesTooLongIsUnknown(t *testing.T) {
 func TestTheSameRecordHasTheSameViolations(t *testing.T) {
 	run := history.Run{}
 	for i := range 8 {
-		run.Beliefs = append(run.Beliefs, history.Belief{Holder: fmt.Sprintf("h%d", i), Key: "k", Epoch: uint64(i + 1), From: time.Duration(i), Until: time.Minute})
+		run.LocalViews = append(run.LocalViews, history.LocalView{Holder: fmt.Sprintf("h%d", i), Key: "k", Epoch: uint64(i + 1), From: time.Duration(i), Until: time.Minute})
 	}
 	first := check.Judge(run, check.Options{}).Check("exclusion").Violations
 	if len(first) < 2 {

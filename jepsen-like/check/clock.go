@@ -13,8 +13,8 @@ import (
 )
 
 // clock holds the cluster clock against the harness's.
-func clock(s *subject, f *finding) {
-	told, heard := toldOf(s.run.Ops), heardOf(s.run)
+func clock(s *subject, f *checkResult) {
+	told, heard := readingOf(s.run.Ops), heardOf(s.run)
 	f.Looked = len(told) + len(heard)
 	tooFast(told, heard, s.options, f)
 	backwards(told, heard, f)
@@ -26,30 +26,30 @@ func clock(s *subject, f *finding) {
 // rounding is what whole milliseconds can hide.
 const rounding = time.Millisecond
 
-// told is an answer that tells the cluster clock, in milliseconds rounded down: one from
+// clockReading is an answer that tells the cluster clock, in milliseconds rounded down: one from
 // least to most. A refusal tells it by the end of the lease and what remains.
-type told struct {
+type clockReading struct {
 	history.Op
 	least, most lease.Instant
 	heard       string // what it is, if it is no operation
 }
 
-func (t told) String() string {
+func (t clockReading) String() string {
 	if t.heard != "" {
 		return t.heard
 	}
 	return model.Describe(t.Op)
 }
 
-func toldOf(ops []history.Op) []told {
-	var all []told
+func readingOf(ops []history.Op) []clockReading {
+	var all []clockReading
 	for _, op := range ops {
 		switch by := op.Record.LeaseUntil.Add(-op.Remaining); {
 		case !answers(op):
 		case op.Now != 0:
-			all = append(all, told{Op: op, least: op.Now, most: op.Now})
+			all = append(all, clockReading{Op: op, least: op.Now, most: op.Now})
 		case op.Remaining > 0:
-			all = append(all, told{Op: op, least: by, most: by.Add(rounding)})
+			all = append(all, clockReading{Op: op, least: by, most: by.Add(rounding)})
 		}
 	}
 	return all
@@ -58,15 +58,15 @@ func toldOf(ops []history.Op) []told {
 // heardOf are the instants of what was heard to be in the log by a moment: of events that
 // a watcher was told, of ends that a refusal tells, and of grants that a holder believed in
 // or wrote with. How long it had been there is not known.
-func heardOf(run history.Run) []told {
-	var all []told
+func heardOf(run history.Run) []clockReading {
+	var all []clockReading
 	heard := func(key string, now lease.Instant, at time.Duration, text string) {
-		all = append(all, told{Op: history.Op{Key: key, Call: at, Return: at}, least: now, most: now, heard: text})
+		all = append(all, clockReading{Op: history.Op{Key: key, Call: at, Return: at}, least: now, most: now, heard: text})
 	}
 	for _, op := range run.Ops {
 		if (op.Outcome == history.Held || op.Outcome == history.Lost) && op.Remaining == 0 && op.Record.Epoch > 0 {
 			// Of a lease that is over nothing remains, rounded up; it ended when it was released, or by time.
-			all = append(all, told{Op: op, least: op.Record.LeaseUntil, most: op.Record.LeaseUntil})
+			all = append(all, clockReading{Op: op, least: op.Record.LeaseUntil, most: op.Record.LeaseUntil})
 		}
 	}
 	granted := map[grantOf]lease.Instant{}
@@ -83,7 +83,7 @@ func heardOf(run history.Run) []told {
 			granted[grantOf{e.Key, e.Epoch}] = e.At
 		}
 	}
-	for _, b := range run.Beliefs {
+	for _, b := range run.LocalViews {
 		if now, known := granted[grantOf{b.Key, b.Epoch}]; known {
 			heard(b.Key, now, b.From, fmt.Sprintf("%q believed from %v on in epoch %d, granted at clock %d ms", b.Holder, brief(b.From), b.Epoch, now.Millis()))
 		}
@@ -96,12 +96,12 @@ func heardOf(run history.Run) []told {
 	return all
 }
 
-func (t told) called() time.Duration   { return t.Call }
-func (t told) returned() time.Duration { return t.Return }
+func (t clockReading) called() time.Duration   { return t.Call }
+func (t clockReading) returned() time.Duration { return t.Return }
 
 // byTime returns what was told in the order of when.
-func byTime(all []told, when func(told) time.Duration) []told {
-	return slices.SortedStableFunc(slices.Values(all), func(a, b told) int { return cmp.Compare(when(a), when(b)) })
+func byTime(all []clockReading, when func(clockReading) time.Duration) []clockReading {
+	return slices.SortedStableFunc(slices.Values(all), func(a, b clockReading) int { return cmp.Compare(when(a), when(b)) })
 }
 
 // tooFast looks for two answers between which the cluster clock moved further than real
@@ -111,23 +111,23 @@ func byTime(all []told, when func(told) time.Duration) []told {
 // that it may be held against all that were called before it returned. A read tells the
 // clock of a leader, and what that is ahead of the log is lost with the leader: only an
 // answer that came before the read was called is surely of an earlier instant.
-func tooFast(all, heard []told, o Options, f *finding) {
-	var mutations, reads []told
-	for _, t := range byTime(slices.Concat(all, heard), told.returned) {
+func tooFast(all, heard []clockReading, o Options, f *checkResult) {
+	var mutations, reads []clockReading
+	for _, t := range byTime(slices.Concat(all, heard), clockReading.returned) {
 		if t.Kind == history.Get {
 			reads = append(reads, t)
 		} else {
 			mutations = append(mutations, t)
 		}
 	}
-	fasterThanTime(byTime(all, told.called), told.called, mutations, told.returned, o, f)
-	fasterThanTime(byTime(all, told.returned), told.returned, byTime(reads, told.called), told.called, o, f)
+	fasterThanTime(byTime(all, clockReading.called), clockReading.called, mutations, clockReading.returned, o, f)
+	fasterThanTime(byTime(all, clockReading.returned), clockReading.returned, byTime(reads, clockReading.called), clockReading.called, o, f)
 }
 
 // fasterThanTime holds each of later against those of all whose instant was not after
 // its own. It is enough to take the one that was least ahead of real time when it was
 // called.
-func fasterThanTime(all []told, earlier func(told) time.Duration, later []told, own func(told) time.Duration, o Options, f *finding) {
+func fasterThanTime(all []clockReading, earlier func(clockReading) time.Duration, later []clockReading, own func(clockReading) time.Duration, o Options, f *checkResult) {
 	if len(all) == 0 {
 		return
 	}
@@ -153,10 +153,10 @@ func fasterThanTime(all []told, earlier func(told) time.Duration, later []told, 
 
 // backwards looks for an answer with a clock behind that of a mutation which was
 // answered, or of an event that was told, before it was asked, whatever the keys.
-func backwards(all, heard []told, f *finding) {
-	var latest told
-	returns := byTime(slices.Concat(all, heard), told.returned)
-	for _, t := range byTime(all, told.called) {
+func backwards(all, heard []clockReading, f *checkResult) {
+	var latest clockReading
+	returns := byTime(slices.Concat(all, heard), clockReading.returned)
+	for _, t := range byTime(all, clockReading.called) {
 		for len(returns) > 0 && returns[0].Return < t.Call {
 			// A read tells the leader's clock, which may be lost with the leader.
 			if returns[0].Kind != history.Get && returns[0].least > latest.least {
@@ -173,7 +173,7 @@ func backwards(all, heard []told, f *finding) {
 // endsEarly looks for a grant to the next that was answered before the ttl of the last
 // acknowledged acquire or renewal of the lease before can have passed, though nobody can
 // have released that.
-func endsEarly(s *subject, key string, f *finding) {
+func endsEarly(s *subject, key string, f *checkResult) {
 	last := map[uint64]history.Op{} // the acquire or renewal of an epoch that lasts longest
 	next := map[uint64]history.Op{} // the first answer that shows an epoch
 	for _, op := range s.ops[key] {

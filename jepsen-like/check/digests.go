@@ -9,7 +9,7 @@ import (
 )
 
 // digests compares what nodes told of the same index, whenever they told it.
-func digests(s *subject, f *finding) {
+func digests(s *subject, f *checkResult) {
 	first := map[uint64]history.Digest{}
 	nodes := map[uint64]map[string]bool{}
 	for _, d := range s.run.Digests {

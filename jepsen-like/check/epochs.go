@@ -10,9 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func epochs(s *subject, f *finding) {
+func epochs(s *subject, f *checkResult) {
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
-		e := epochsOf{finding: f, subject: s, key: key, grants: s.grants[key]}
+		e := epochsOf{checkResult: f, subject: s, key: key, grants: s.grants[key]}
 		e.owners(s.ops[key])
 		e.attempts(s.ops[key])
 		e.order(s.ops[key])
@@ -23,7 +23,7 @@ func epochs(s *subject, f *finding) {
 
 // epochsOf looks at the epochs of one key.
 type epochsOf struct {
-	*finding
+	*checkResult
 	subject *subject
 	key     string
 	grants  *grants
@@ -85,7 +85,7 @@ func (e epochsOf) order(ops []history.Op) {
 		if answers(op) && epoch > 0 && epoch <= retired.Record.Epoch {
 			e.violation(by(fmt.Sprintf("epoch %d is shown after the key was retired: %s; and after it %s", epoch, model.Describe(retired), model.Describe(op)), retired, op))
 		}
-		gone := epoch == 0 && e.grants.retired(life{latest.Record.Epoch, anyEpoch}, op.Return, anyRetire...)
+		gone := epoch == 0 && e.grants.retired(removal{latest.Record.Epoch, anyEpoch}, op.Return, anyRetire...)
 		if answers(op) && epoch < latest.Record.Epoch && !gone {
 			e.violation(by(fmt.Sprintf("the epoch went back from %d to %d: %s; and after it %s", latest.Record.Epoch, op.Record.Epoch, model.Describe(latest), model.Describe(op)), latest, op))
 		}
@@ -98,7 +98,7 @@ func (e epochsOf) gaps(ops []history.Op) {
 	before := uint64(0)
 	for _, shown := range slices.Sorted(maps.Keys(e.grants.owner)) {
 		epoch := before + 1
-		if before == 0 || e.grants.retired(life{before, shown}, ever, anyRetire...) {
+		if before == 0 || e.grants.retired(removal{before, shown}, ever, anyRetire...) {
 			epoch = max(epoch, e.subject.beginning(shown, before))
 		}
 		for ; epoch < shown; epoch++ {
@@ -124,10 +124,10 @@ func (e epochsOf) shownFrom(ops []history.Op, epoch uint64, text string) Violati
 	return Violation{Key: e.key, Text: text}
 }
 
-// elsewhere holds beliefs and the last record against the grants.
+// elsewhere holds local views and the last record against the grants.
 func (e epochsOf) elsewhere(run history.Run) {
 	holders := map[uint64]string{}
-	for _, b := range run.Beliefs {
+	for _, b := range run.LocalViews {
 		if b.Key != e.key {
 			continue
 		}

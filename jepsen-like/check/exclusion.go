@@ -9,51 +9,51 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/history"
 )
 
-// exclusion looks for beliefs of different grants, or of different holders, that
-// overlap. Beliefs that touch do not: one ends at the moment at which the other begins.
-func exclusion(s *subject, f *finding) {
-	byKey := map[string][]history.Belief{}
-	for _, b := range s.run.Beliefs {
+// exclusion looks for local views of different grants, or of different holders, that
+// overlap. Local views that touch do not: one ends at the moment at which the other begins.
+func exclusion(s *subject, f *checkResult) {
+	byKey := map[string][]history.LocalView{}
+	for _, b := range s.run.LocalViews {
 		if b.Until > b.From {
 			byKey[b.Key] = append(byKey[b.Key], b)
 		}
 		f.Looked++
 	}
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
-		beliefs := byKey[key]
-		slices.SortStableFunc(beliefs, func(a, b history.Belief) int { return cmp.Compare(a.From, b.From) })
-		s.overlaps(beliefs, f)
+		views := byKey[key]
+		slices.SortStableFunc(views, func(a, b history.LocalView) int { return cmp.Compare(a.From, b.From) })
+		s.overlaps(views, f)
 	}
 }
 
-// claim is a grant that a holder was certain to hold.
-type claim struct {
+// heldGrant is a grant that a holder was certain to hold.
+type heldGrant struct {
 	holder string
 	epoch  uint64
 }
 
-func (c claim) compare(other claim) int {
+func (c heldGrant) compare(other heldGrant) int {
 	return cmp.Or(cmp.Compare(c.epoch, other.epoch), cmp.Compare(c.holder, other.holder))
 }
 
-// overlaps goes through the beliefs of a key by their beginnings, and keeps of each
+// overlaps goes through the local views of a key by their beginnings, and keeps of each
 // grant the one that lasts longest.
-func (s *subject) overlaps(beliefs []history.Belief, f *finding) {
-	longest := map[claim]history.Belief{}
-	told := map[[2]claim]bool{}
-	for _, b := range beliefs {
-		mine := claim{b.Holder, b.Epoch}
-		for _, other := range slices.SortedFunc(maps.Keys(longest), claim.compare) {
+func (s *subject) overlaps(views []history.LocalView, f *checkResult) {
+	longest := map[heldGrant]history.LocalView{}
+	told := map[[2]heldGrant]bool{}
+	for _, b := range views {
+		mine := heldGrant{b.Holder, b.Epoch}
+		for _, other := range slices.SortedFunc(maps.Keys(longest), heldGrant.compare) {
 			before := longest[other]
 			if before.Until <= b.From {
-				delete(longest, other) // no later belief begins earlier
+				delete(longest, other) // no later local view begins earlier
 				continue
 			}
 			older := min(before.Epoch, b.Epoch)
-			if other == mine || told[[2]claim{other, mine}] || before.Epoch != b.Epoch && s.grants[b.Key].evictedAtOnce(older, b.From) {
+			if other == mine || told[[2]heldGrant{other, mine}] || before.Epoch != b.Epoch && s.grants[b.Key].evictedAtOnce(older, b.From) {
 				continue
 			}
-			told[[2]claim{other, mine}], told[[2]claim{mine, other}] = true, true
+			told[[2]heldGrant{other, mine}], told[[2]heldGrant{mine, other}] = true, true
 			until := min(before.Until, b.Until)
 			f.violation(Violation{
 				Key: b.Key, From: b.From, Until: until,

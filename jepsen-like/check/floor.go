@@ -8,7 +8,7 @@ import (
 )
 
 // floor looks at the forgotten floors that were shown, and at those of the last records.
-func floor(s *subject, f *finding) {
+func floor(s *subject, f *checkResult) {
 	lastFloors(s, f)
 	for _, key := range s.keys {
 		var highest history.Op
@@ -22,7 +22,7 @@ func floor(s *subject, f *finding) {
 			}
 			f.Looked++
 			shown := op.Record.ForgottenAtEpoch
-			now := life{highest.Record.ForgottenAtEpoch, anyEpoch}
+			now := removal{highest.Record.ForgottenAtEpoch, anyEpoch}
 			if op.Record.Epoch > 0 {
 				now.until = op.Record.Epoch
 			}
@@ -43,7 +43,7 @@ func floor(s *subject, f *finding) {
 
 // refusedForFloor looks for keys that were not retired for a floor that nobody can have set, or for one
 // that did not matter. Nobody waits for these keys.
-func refusedForFloor(s *subject, key string, f *finding) {
+func refusedForFloor(s *subject, key string, f *checkResult) {
 	var forgets []history.Op
 	for _, ops := range s.grants[key].forgets {
 		forgets = append(forgets, ops...)
@@ -57,13 +57,13 @@ func refusedForFloor(s *subject, key string, f *finding) {
 
 // lastFloors looks for last records with a lower floor than a watcher was told of an
 // earlier epoch, which came before.
-func lastFloors(s *subject, f *finding) {
+func lastFloors(s *subject, f *checkResult) {
 	records := s.recordsOf()
 	told := map[string]bool{}
 	for _, w := range s.run.Watched {
 		r, known := records[w.Key]
 		lost := known && !told[w.Key] && w.Epoch < r.Epoch && w.Floor > r.ForgottenAtEpoch
-		if lost && !s.grants[w.Key].retired(life{w.Floor, r.Epoch}, ever, history.RetireWithFloor) {
+		if lost && !s.grants[w.Key].retired(removal{w.Floor, r.Epoch}, ever, history.RetireWithFloor) {
 			told[w.Key] = true // once
 			f.violation(heard(w, "the floor went back to %d in the last record, of epoch %d, after %s was told %s, floor %d", r.ForgottenAtEpoch, r.Epoch, w.Watcher, toldText(w), w.Floor))
 		}

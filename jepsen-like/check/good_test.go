@@ -61,7 +61,7 @@ func goodRun() history.Run {
 			op(13, "b", history.Release, 3200*ms, history.Op{Epoch: 2, Outcome: history.Lost, Record: rec("c", 3, 3105*ms, 1)}),
 			op(14, "b", history.Get, 3300*ms, history.Op{Record: rec("c", 3, 3105*ms, 1)}),
 		},
-		Beliefs: []history.Belief{
+		LocalViews: []history.LocalView{
 			{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 500 * ms},
 			{Holder: "a", Key: "k", Epoch: 1, From: 310 * ms, Until: 500 * ms},
 			{Holder: "b", Key: "k", Epoch: 2, From: 610 * ms, Until: 1400 * ms},
@@ -94,11 +94,11 @@ func entry(index uint64, op lease.Op, owner string, epoch uint64, moment time.Du
 	return lease.HistoryEntry{Index: index, Op: op, Key: "k", Owner: owner, Epoch: epoch, At: at(moment)}
 }
 
-// doctor makes a run other than it was.
-type doctor func(*history.Run)
+// historyEdit makes a run other than it was.
+type historyEdit func(*history.Run)
 
 // op changes the operation with that id.
-func op(id int, change func(*history.Op)) doctor {
+func op(id int, change func(*history.Op)) historyEdit {
 	return func(run *history.Run) {
 		for i := range run.Ops {
 			if run.Ops[i].ID == id {
@@ -109,7 +109,7 @@ func op(id int, change func(*history.Op)) doctor {
 }
 
 // add adds an operation, of one try.
-func add(o history.Op) doctor {
+func add(o history.Op) historyEdit {
 	return func(run *history.Run) {
 		o.Key, o.Tries = "k", 1
 		if o.ID == 0 {
@@ -119,8 +119,8 @@ func add(o history.Op) doctor {
 	}
 }
 
-// all is one doctor after the other.
-func all(doctors ...doctor) doctor {
+// all is one edit after the other.
+func all(doctors ...historyEdit) historyEdit {
 	return func(run *history.Run) {
 		for _, d := range doctors {
 			d(run)
@@ -129,7 +129,7 @@ func all(doctors ...doctor) doctor {
 }
 
 // without removes the operation with that id.
-func without(id int) doctor {
+func without(id int) historyEdit {
 	return func(run *history.Run) {
 		var kept []history.Op
 		for _, o := range run.Ops {
@@ -142,7 +142,7 @@ func without(id int) doctor {
 }
 
 // only removes all operations but those with these ids.
-func only(ids ...int) doctor {
+func only(ids ...int) historyEdit {
 	return func(run *history.Run) {
 		run.Ops = slices.DeleteFunc(run.Ops, func(o history.Op) bool { return !slices.Contains(ids, o.ID) })
 	}

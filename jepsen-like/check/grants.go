@@ -59,7 +59,7 @@ func gatherGrants(s *subject, key string) *grants {
 		releases: map[uint64][]history.Op{}, forgets: map[uint64][]history.Op{}, renewals: map[uint64][]history.Op{},
 	}
 	for _, op := range s.ops[key] {
-		g.take(op)
+		g.addOp(op)
 	}
 	g.operated(s, key)
 	for _, e := range s.run.Stored {
@@ -75,7 +75,7 @@ func gatherGrants(s *subject, key string) *grants {
 	return g
 }
 
-func (g *grants) take(op history.Op) {
+func (g *grants) addOp(op history.Op) {
 	if answers(op) {
 		g.show(op.Record.Epoch, op.Record.Owner)
 	}

@@ -32,7 +32,7 @@ func heldByKey(run history.Run) map[string]map[held]time.Duration {
 			byKey[key][h] = at
 		}
 	}
-	for _, b := range run.Beliefs {
+	for _, b := range run.LocalViews {
 		note(b.Key, held{b.Holder, b.Epoch}, b.From)
 	}
 	for _, w := range run.Writes {

@@ -71,7 +71,7 @@ func newSubject(run history.Run, o Options) *subject {
 		s.alsoOf(key)
 	}
 	slices.Sort(s.keys)
-	for _, b := range run.Beliefs {
+	for _, b := range run.LocalViews {
 		s.alsoOf(b.Key)
 	}
 	for _, w := range run.Writes {
@@ -100,10 +100,10 @@ func (s *subject) alsoOf(key string) {
 	}
 }
 
-// finding is what one check has found.
-type finding struct{ Check }
+// checkResult is what one check has found.
+type checkResult struct{ Check }
 
-func (f *finding) violation(v Violation) {
+func (f *checkResult) violation(v Violation) {
 	f.Found++
 	f.Status = Fail
 	if len(f.Violations) < MaxViolations {
@@ -113,14 +113,14 @@ func (f *finding) violation(v Violation) {
 }
 
 // unknown says why the check could not find out; a failed check stays failed.
-func (f *finding) unknown(format string, args ...any) {
+func (f *checkResult) unknown(format string, args ...any) {
 	if f.Status != Fail {
 		f.Status = Unknown
 	}
 	f.note(format, args...)
 }
 
-func (f *finding) note(format string, args ...any) {
+func (f *checkResult) note(format string, args ...any) {
 	f.Notes = append(f.Notes, fmt.Sprintf(format, args...))
 }
 
@@ -131,15 +131,15 @@ func Judge(run history.Run, o Options) Verdict {
 	var v Verdict
 	for _, c := range []struct {
 		name, promise, of string
-		look              func(*subject, *finding)
+		look              func(*subject, *checkResult)
 	}{
 		{"recorded", "The record is whole, and one that can have been taken.", "lines", recorded},
-		{"linearizable", "There is an order of each key's operations, each between its call and its answer, in which every answer is right.", "answers", func(s *subject, f *finding) { v.Keys = linearizable(s, f) }},
+		{"linearizable", "There is an order of each key's operations, each between its call and its answer, in which every answer is right.", "answers", func(s *subject, f *checkResult) { v.Keys = linearizable(s, f) }},
 		{"fresh", "A linearizable read shows every change that was acknowledged before it began.", "reads", fresh},
 		{"stale-reads", "A stale read shows a state that there was.", "reads", staleReads},
 		{"epochs", "Each epoch is granted once, to one owner for one attempt, and epochs move by one, never back.", "records", epochs},
 		{"exclusion", "No two holders are certain at once that they hold a key.", "beliefs", exclusion},
-		{"believed", "No holder is certain once its lease has ended, or longer than the store can have told it.", "beliefs", believed},
+		{"believed", "No holder is certain once its lease has ended, or longer than the store can have told it.", "beliefs", localViews},
 		{"resource", "The resource takes no token lower than one that it took before, and none that was not granted.", "writes", resource},
 		{"floor", "The forgotten floor never goes back, and moves only to an epoch that asked for it.", "records", floor},
 		{"history", "The stored history is what was acknowledged and what holders held, in order, and nothing that nobody asked for.", "entries", storedHistory},
@@ -149,7 +149,7 @@ func Judge(run history.Run, o Options) Verdict {
 		{"clock", "The cluster clock never goes back and never runs faster than time; no lease ends early.", "instants", clock},
 		{"liveness", "After the last fault has healed every node serves.", "recoveries", liveness},
 	} {
-		f := &finding{Check{Name: c.name, Promise: c.promise, Of: c.of, Status: Pass}}
+		f := &checkResult{Check{Name: c.name, Promise: c.promise, Of: c.of, Status: Pass}}
 		if reason, skip := s.options.Skip[c.name]; skip {
 			f.Status = Skipped
 			f.note("%s", reason)

@@ -13,9 +13,9 @@ import (
 
 // acknowledged holds the last records against the answers, against what holders had, and
 // against what watchers were told.
-func acknowledged(s *subject, f *finding) {
+func acknowledged(s *subject, f *checkResult) {
 	if s.run.Records == nil { // else there is no key that was not retired
-		if anyChanged(s.run.Ops) || len(s.run.Beliefs) > 0 {
+		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
 			f.unknown("the run has no last records")
 		}
 		return
@@ -42,7 +42,7 @@ func acknowledged(s *subject, f *finding) {
 
 // missingFrom reports whether r cannot be what came after op.
 func missingFrom(r lease.Record, op history.Op, g *grants) bool {
-	gone := life{op.Record.Epoch, anyEpoch}
+	gone := removal{op.Record.Epoch, anyEpoch}
 	if r.Epoch > 0 {
 		gone.until = r.Epoch
 	}
@@ -59,11 +59,11 @@ func missingFrom(r lease.Record, op history.Op, g *grants) bool {
 }
 
 // heldLast looks for grants that a holder had and the last record of the key is behind.
-func heldLast(s *subject, records map[string]lease.Record, f *finding) {
+func heldLast(s *subject, records map[string]lease.Record, f *checkResult) {
 	byKey := heldByKey(s.run)
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		latest := slices.MaxFunc(slices.Collect(maps.Keys(byKey[key])), held.compare)
-		if r := records[key]; r.Epoch < latest.epoch && !(r.Epoch == 0 && s.grants[key].retired(life{latest.epoch, anyEpoch}, ever, anyRetire...)) {
+		if r := records[key]; r.Epoch < latest.epoch && !(r.Epoch == 0 && s.grants[key].retired(removal{latest.epoch, anyEpoch}, ever, anyRetire...)) {
 			f.violation(Violation{Key: key, From: byKey[key][latest], Until: max(byKey[key][latest], s.run.Info.Length), Text: fmt.Sprintf(
 				"%q held epoch %d, and the last record has epoch %d", latest.holder, latest.epoch, records[key].Epoch)})
 		}
@@ -73,8 +73,8 @@ func heldLast(s *subject, records map[string]lease.Record, f *finding) {
 // toldLast looks for last records that are none of the states that watchers were told,
 // though one of them was told all that happened. What comes later may have been done by
 // an operation that was not answered, or by a holder of whom no operations are recorded.
-func toldLast(s *subject, records map[string]lease.Record, f *finding) {
-	stretches, p := gatherStretches(s, &finding{}), gatherPace(s.run)
+func toldLast(s *subject, records map[string]lease.Record, f *checkResult) {
+	stretches, p := gatherStretches(s, &checkResult{}), gatherPace(s.run)
 	states := map[string][]lease.Record{}
 	for _, stretch := range stretches {
 		for _, w := range slices.Concat(stretch.listed, stretch.told) {

@@ -12,7 +12,7 @@ import (
 )
 
 // linearizable has the model judge each key, as many at once as there are processors.
-func linearizable(s *subject, f *finding) []model.Result {
+func linearizable(s *subject, f *checkResult) []model.Result {
 	results := make([]model.Result, len(s.keys))
 	free := make(chan struct{}, runtime.GOMAXPROCS(0))
 	var searches sync.WaitGroup

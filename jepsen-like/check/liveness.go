@@ -9,7 +9,7 @@ import (
 )
 
 // liveness looks how soon nodes served after faults had healed.
-func liveness(s *subject, f *finding) {
+func liveness(s *subject, f *checkResult) {
 	var took []time.Duration
 	for _, r := range s.run.Recoveries {
 		f.Looked++

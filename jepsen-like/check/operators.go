@@ -21,12 +21,12 @@ const (
 	anyEpoch = uint64(math.MaxUint64)
 )
 
-// life is where a record was removed: after it had epoch from, and before it had until.
-type life struct{ from, until uint64 }
+// removal is where a record was removed: after it had epoch from, and before it had until.
+type removal struct{ from, until uint64 }
 
 // retired reports whether the key may have been retired in l by an operation of these kinds that was
 // asked for by then.
-func (g *grants) retired(l life, by time.Duration, kinds ...history.Kind) bool {
+func (g *grants) retired(l removal, by time.Duration, kinds ...history.Kind) bool {
 	for _, op := range g.retires {
 		within := !changed(op) || op.Record.Epoch >= l.from && op.Record.Epoch < l.until
 		if within && op.Call <= by && slices.Contains(kinds, op.Kind) {
@@ -104,7 +104,7 @@ func (s *subject) beginning(next, least uint64) uint64 {
 
 // untold looks for answers to operators about the keys of holders that show a state which no watcher
 // was told, though one was told all of that grant. The other checks do not judge these answers.
-func untold(s *subject, f *finding) {
+func untold(s *subject, f *checkResult) {
 	states := statesTold(s)
 	for _, op := range s.run.Ops {
 		if !s.isWhole(op.Key) && answers(op) && states.lacks(op.Record) {

@@ -20,7 +20,7 @@ import (
 func operatedRun() history.Run {
 	run := goodRun()
 	run.Ops, run.Faults = operatedOps(), nil
-	run.Beliefs = []history.Belief{
+	run.LocalViews = []history.LocalView{
 		{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 800 * ms},
 		{Holder: "b", Key: "k", Epoch: 2, From: 1110 * ms, Until: 1900 * ms},
 		{Holder: "c", Key: "k", Epoch: 3, From: 1410 * ms, Until: 1500 * ms},
@@ -121,7 +121,7 @@ func operatedWatched() []history.Watched {
 }
 
 func TestARunWithAnOperatorPasses(t *testing.T) {
-	for name, doctored := range map[string]doctor{
+	for name, editedHistories := range map[string]historyEdit{
 		"as it is": func(*history.Run) {},
 		"a listing takes back what was retired meanwhile": watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			i := where(all, lease.Acquired, 4)
@@ -147,7 +147,7 @@ func TestARunWithAnOperatorPasses(t *testing.T) {
 		},
 	} {
 		run := operatedRun()
-		doctored(&run)
+		editedHistories(&run)
 		if v := check.Judge(run, check.Options{}); v.Status() != check.Pass {
 			t.Errorf("%s: %s", name, v.Summary())
 		}
@@ -161,7 +161,7 @@ func TestASharedClusterMayHaveRetiredKeys(t *testing.T) {
 	run.Ops = slices.DeleteFunc(run.Ops, func(o history.Op) bool { return of(o.Key) })
 	run.Ops[0].ID = 1
 	run.Stored = slices.DeleteFunc(run.Stored, func(e lease.HistoryEntry) bool { return of(e.Key) })
-	run.Records, run.Beliefs, run.Writes = run.Records[1:], nil, nil
+	run.Records, run.LocalViews, run.Writes = run.Records[1:], nil, nil
 	watch(bothWatches, func(all []history.Watched) []history.Watched {
 		return slices.DeleteFunc(all, func(w history.Watched) bool { return of(w.Key) })
 	})(&run)
@@ -176,10 +176,10 @@ func TestASharedClusterMayHaveRetiredKeys(t *testing.T) {
 	}
 }
 
-// operatedLie is a run with an operator that has something wrong, and what has to be told of it.
-type operatedLie struct {
-	doctored    doctor
-	check, text string
+// operatedEdit is a run with an operator that has something wrong, and what has to be told of it.
+type operatedEdit struct {
+	editedHistories historyEdit
+	check, text     string
 }
 
 func TestWhatOperatorsDoIsNoExcuseForMore(t *testing.T) {
@@ -189,7 +189,7 @@ func TestWhatOperatorsDoIsNoExcuseForMore(t *testing.T) {
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
 			run := operatedRun()
-			c.doctored(&run)
+			c.editedHistories(&run)
 			found := check.Judge(run, check.Options{}).Check(c.check)
 			if found.Status != check.Fail || !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) }) {
 				t.Errorf("%s does not tell %q: %+v", c.check, c.text, found)
@@ -198,10 +198,10 @@ func TestWhatOperatorsDoIsNoExcuseForMore(t *testing.T) {
 	}
 }
 
-// operatedAnswers are lies about what clients were told, and holders believed.
-func operatedAnswers() map[string]operatedLie {
+// operatedAnswers are edits of what clients were told, and holders believed.
+func operatedAnswers() map[string]operatedEdit {
 	const none = "no order is right"
-	return map[string]operatedLie{
+	return map[string]operatedEdit{
 		"an evicted lease is renewed": {op(3, func(o *history.Op) {
 			o.Outcome, o.Changed, o.Record, o.Now, o.Remaining = history.OK, true, evicted(rec("a", 1, 1205*ms, 0)), at(205*ms), time.Second
 		}), "linearizable", none},
@@ -225,8 +225,8 @@ func operatedAnswers() map[string]operatedLie {
 		"two hold, and another was evicted":      {op(5, func(o *history.Op) { o.Epoch = 1 }), "exclusion", "two hold for"},
 		"two hold, and the later was evicted":    {op(5, func(o *history.Op) { o.Epoch = 3 }), "exclusion", "two hold for"},
 		"two hold before the eviction":           {op(5, func(o *history.Op) { o.Call = 1450 * ms }), "exclusion", "two hold for"},
-		"certain for longer than its lease":      {func(r *history.Run) { r.Beliefs[1].Until = 2400 * ms }, "believed", "longer than any answer"},
-		"certain after an end that runs out":     {func(r *history.Run) { r.Beliefs[0].Until = 1200 * ms }, "believed", "that it had ended"},
+		"certain for longer than its lease":      {func(r *history.Run) { r.LocalViews[1].Until = 2400 * ms }, "believed", "longer than any answer"},
+		"certain after an end that runs out":     {func(r *history.Run) { r.LocalViews[0].Until = 1200 * ms }, "believed", "that it had ended"},
 		"the resource takes an evicted token":    {func(r *history.Run) { r.Writes[2].Accepted = true }, "resource", "took token 2"},
 		"a stale read of an eviction by nobody":  {op(16, func(o *history.Op) { o.Record = evicted(rec("c", 3, 2405*ms, 0)); o.Remaining = 1005 * ms }), "stale-reads", "an eviction that nobody asked for"},
 		"an owner who evicts":                    {op(2, func(o *history.Op) { o.Owner = "a" }), "recorded", "does not ask for what"},
@@ -235,9 +235,9 @@ func operatedAnswers() map[string]operatedLie {
 	}
 }
 
-// operatedStore are lies about what the store has in the end.
-func operatedStore() map[string]operatedLie {
-	return map[string]operatedLie{
+// operatedStore are edits of what the store has in the end.
+func operatedStore() map[string]operatedEdit {
+	return map[string]operatedEdit{
 		"retired by another":           {func(r *history.Run) { r.Stored[0].By = "p" }, "history", "which no operation can have done"},
 		"a retirement is missing":      {func(r *history.Run) { r.Stored = r.Stored[1:] }, "history", "not in the stored history"},
 		"a retirement by nobody":       {without(10), "history", "which no operation can have done"},
@@ -258,10 +258,10 @@ func operatedStore() map[string]operatedLie {
 	}
 }
 
-// operatedEvents are lies about what watchers were told.
-func operatedEvents() map[string]operatedLie {
-	told := func(change func([]history.Watched) []history.Watched, text string) operatedLie {
-		return operatedLie{watch(bothWatches, change), "watched", text}
+// operatedEvents are edits of what watchers were told.
+func operatedEvents() map[string]operatedEdit {
+	told := func(change func([]history.Watched) []history.Watched, text string) operatedEdit {
+		return operatedEdit{watch(bothWatches, change), "watched", text}
 	}
 	after := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) func([]history.Watched) []history.Watched {
 		return func(all []history.Watched) []history.Watched {
@@ -271,7 +271,7 @@ func operatedEvents() map[string]operatedLie {
 			return slices.Insert(all, i+1, w)
 		}
 	}
-	return map[string]operatedLie{
+	return map[string]operatedEdit{
 		"an eviction is missing":       told(dropped(lease.Evicted, 1), "was not told what was acknowledged"),
 		"a retirement is missing":      told(dropped(lease.Retired, 3), "was not told what the stored history has"),
 		"an eviction that is not one":  told(altered(lease.Evicted, 1, func(w *history.Watched) { w.Evicted = false }), "the record does not say so"),

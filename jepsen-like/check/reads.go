@@ -9,10 +9,10 @@ import (
 )
 
 // fresh holds each linearizable read against what was acknowledged before it began.
-func fresh(s *subject, f *finding) {
+func fresh(s *subject, f *checkResult) {
 	for _, key := range s.keys {
-		b := before{}
-		inOrder(s.ops[key], b.take, func(op history.Op) {
+		b := acknowledgedState{}
+		inOrder(s.ops[key], b.addOp, func(op history.Op) {
 			if op.Kind != history.Get || op.Outcome != history.OK {
 				return
 			}
@@ -25,17 +25,17 @@ func fresh(s *subject, f *finding) {
 	}
 }
 
-// before is what was acknowledged so far: the changes with the highest epoch, floor,
+// acknowledgedState is what was acknowledged so far: the changes with the highest epoch, floor,
 // and, of the highest epoch, end; and its release.
-type before struct{ grant, floor, end, release, retired history.Op }
+type acknowledgedState struct{ grant, floor, end, release, retired history.Op }
 
-func (b *before) take(op history.Op) {
+func (b *acknowledgedState) addOp(op history.Op) {
 	r := op.Record
 	if !changed(op) || r.Epoch <= b.retired.Record.Epoch {
 		return
 	}
 	if op.Kind.Op() == lease.OpRetire { // what was before it is gone
-		*b = before{retired: op}
+		*b = acknowledgedState{retired: op}
 		return
 	}
 	if r.Epoch > b.grant.Record.Epoch {
@@ -55,9 +55,9 @@ func (b *before) take(op history.Op) {
 }
 
 // missedBy says which acknowledged change read does not show; "" if it shows all.
-func (b *before) missedBy(read history.Op, g *grants) (what string, change history.Op) {
+func (b *acknowledgedState) missedBy(read history.Op, g *grants) (what string, change history.Op) {
 	r := read.Record
-	gone := life{b.grant.Record.Epoch, anyEpoch}
+	gone := removal{b.grant.Record.Epoch, anyEpoch}
 	if r.Epoch > 0 {
 		gone.until = r.Epoch
 	}

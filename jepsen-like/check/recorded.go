@@ -12,9 +12,9 @@ import (
 // recorded looks whether the record is one that can have been taken at all: nothing of it
 // is missing or there twice, and each line says what such a line says. The other checks
 // rely on that, and do not look at what they need not.
-func recorded(s *subject, f *finding) {
+func recorded(s *subject, f *checkResult) {
 	operations(s.run, f)
-	for _, b := range s.run.Beliefs {
+	for _, b := range s.run.LocalViews {
 		f.Looked++
 		if b.From < 0 || b.Until <= b.From || b.Epoch == 0 || b.Holder == "" {
 			f.violation(Violation{Key: b.Key, From: b.From, Until: b.Until, Text: fmt.Sprintf("%q is recorded to have believed in epoch %d from %v to %v", b.Holder, b.Epoch, b.From, b.Until)})
@@ -32,7 +32,7 @@ func recorded(s *subject, f *finding) {
 }
 
 // knownNodes looks whether the run has all nodes of which something is recorded.
-func knownNodes(run history.Run, f *finding) {
+func knownNodes(run history.Run, f *checkResult) {
 	named := map[string]bool{}
 	for _, op := range run.Ops {
 		named[op.Node] = true
@@ -59,7 +59,7 @@ func knownNodes(run history.Run, f *finding) {
 }
 
 // operations looks at the record of what clients asked for.
-func operations(run history.Run, f *finding) {
+func operations(run history.Run, f *checkResult) {
 	ids := map[int]history.Op{}
 	last := map[string]history.Op{}
 	attempts := map[string]history.Op{}
@@ -130,7 +130,7 @@ func asks(op history.Op) bool {
 
 // phases looks at the record of how soon nodes served. In the last phase some can be
 // missing, if the run was ended in it.
-func phases(run history.Run, f *finding) {
+func phases(run history.Run, f *checkResult) {
 	served := map[int64]map[string]bool{} // of each phase
 	last := int64(-1)
 	for _, r := range run.Recoveries {
@@ -153,7 +153,7 @@ func phases(run history.Run, f *finding) {
 }
 
 // watcherLines looks at the record of what watchers were told, line by line.
-func watcherLines(run history.Run, f *finding) {
+func watcherLines(run history.Run, f *checkResult) {
 	last, backups := map[string]history.Watched{}, map[string]bool{}
 	for _, w := range run.Watched {
 		f.Looked++

@@ -10,7 +10,7 @@ import (
 )
 
 // resource looks at what the fenced resources took.
-func resource(s *subject, f *finding) {
+func resource(s *subject, f *checkResult) {
 	byKey := map[string][]history.Write{}
 	for _, w := range s.run.Writes {
 		byKey[w.Key] = append(byKey[w.Key], w)
@@ -46,7 +46,7 @@ func resource(s *subject, f *finding) {
 // numbering holds the writes of a key, in the order of their numbers, against what their
 // resource does: it numbers them 1, 2, 3 and on, and refuses none but for a newer one.
 // Of one that is not told some holder may not have told, who was killed: that is unknown.
-func numbering(key string, writes []history.Write, f *finding) {
+func numbering(key string, writes []history.Write, f *checkResult) {
 	last := map[string]history.Write{} // of each holder
 	var highest uint64
 	missing := 0

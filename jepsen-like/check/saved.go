@@ -9,7 +9,7 @@ import (
 
 // saved looks for backups that lack what was known before somebody asked for them. What is in them is
 // held against what watchers were told, like a listing.
-func saved(run history.Run, f *finding) {
+func saved(run history.Run, f *checkResult) {
 	asked := map[string]time.Duration{}
 	for _, backup := range run.Watched {
 		if backup.Mark == history.WatchBegan {

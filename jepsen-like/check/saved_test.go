@@ -11,7 +11,7 @@ import (
 )
 
 // backedUp adds a backup that was asked for at a moment.
-func backedUp(asked time.Duration, saved history.Watched, records ...history.Watched) doctor {
+func backedUp(asked time.Duration, saved history.Watched, records ...history.Watched) historyEdit {
 	return func(r *history.Run) {
 		saved.Mark = history.WatchSaved
 		for i, w := range append([]history.Watched{{Mark: history.WatchBegan}, saved}, records...) {
@@ -30,8 +30,8 @@ func TestBackupsAreJudged(t *testing.T) {
 	before.Floor = 0
 	after16, after15 := history.Watched{Index: 16, At: at(1455 * ms)}, history.Watched{Index: 15, At: at(1405 * ms)}
 	for name, c := range map[string]struct {
-		doctored doctor
-		text     string // empty if it passes
+		editedHistories historyEdit
+		text            string // empty if it passes
 	}{
 		"right":                          {backedUp(1470*ms, after16, forgotten), ""},
 		"asked for before it was known":  {backedUp(1454*ms, after15, before), ""},
@@ -43,7 +43,7 @@ func TestBackupsAreJudged(t *testing.T) {
 		"with a retired key":             {backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}, forgotten), `was listed "k" at index 18`},
 	} {
 		run := operatedRun()
-		c.doctored(&run)
+		c.editedHistories(&run)
 		found := check.Judge(run, check.Options{}).Check("watched")
 		tells := slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) })
 		if c.text == "" && found.Status != check.Pass || c.text != "" && !tells {

@@ -10,7 +10,7 @@ import (
 )
 
 // staleReads looks whether what stale reads show was ever there.
-func staleReads(s *subject, f *finding) {
+func staleReads(s *subject, f *checkResult) {
 	states := statesTold(s)
 	for _, key := range s.keys {
 		g := s.grants[key]
@@ -99,7 +99,7 @@ type grantStates map[grantOf][]lease.Record
 
 func statesTold(s *subject) grantStates {
 	all := grantStates{}
-	whole := leasesTold(s, gatherPace(s.run))
+	whole := watchedGrants(s, gatherPace(s.run))
 	for _, w := range s.run.Watched {
 		g := grantOf{w.Key, w.Epoch}
 		if l := whole[g]; w.Mark == history.WatchTold && l != nil && l.whole {

@@ -11,9 +11,9 @@ import (
 )
 
 // storedHistory holds the cluster's own history of each key against the answers.
-func storedHistory(s *subject, f *finding) {
+func storedHistory(s *subject, f *checkResult) {
 	if len(s.run.Stored) == 0 {
-		if anyChanged(s.run.Ops) || len(s.run.Beliefs) > 0 {
+		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
 			f.unknown("the run has no stored history")
 		}
 		return
@@ -26,7 +26,7 @@ func storedHistory(s *subject, f *finding) {
 	s.beginnings(f)
 	held := heldByKey(s.run)
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
-		h := storedOf{finding: f, subject: s, key: key, entries: byKey[key], acknowledged: map[act][]history.Op{}}
+		h := storedOf{checkResult: f, subject: s, key: key, entries: byKey[key], acknowledged: map[act][]history.Op{}}
 		for _, op := range s.ops[key] {
 			if s.leavesEntry(op) {
 				a := actOf(op)
@@ -82,7 +82,7 @@ func actOfEntry(e lease.HistoryEntry) act {
 
 // storedOf looks at the stored history of one key.
 type storedOf struct {
-	*finding
+	*checkResult
 	subject      *subject
 	key          string
 	entries      []lease.HistoryEntry
@@ -197,7 +197,7 @@ func (h storedOf) trimmed(op history.Op, latest uint64) bool {
 
 // beginnings looks for keys without a record that were not granted the epoch after the highest one of
 // all that were retired before.
-func (s *subject) beginnings(f *finding) {
+func (s *subject) beginnings(f *checkResult) {
 	var base uint64
 	has, grants := map[string]bool{}, map[string]int{}
 	for _, e := range s.run.Stored {

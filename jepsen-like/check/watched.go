@@ -10,7 +10,7 @@ import (
 
 // watched holds what watchers were told against itself, against the stored history, the
 // answers, and against what other watchers were told.
-func watched(s *subject, f *finding) {
+func watched(s *subject, f *checkResult) {
 	if len(s.run.Watched) == 0 {
 		if anyChanged(s.run.Ops) {
 			f.unknown("the run has no watchers")
@@ -54,7 +54,7 @@ type stretch struct {
 
 // gatherStretches sorts what was told by watcher and listing. What is missing of it makes
 // the check unknown, except what the store has refused.
-func gatherStretches(s *subject, f *finding) []*stretch {
+func gatherStretches(s *subject, f *checkResult) []*stretch {
 	byWatcher := map[string][]history.Watched{}
 	var names []string
 	for _, w := range s.run.Watched {
@@ -86,7 +86,7 @@ func gatherStretches(s *subject, f *finding) []*stretch {
 
 // stretchesOf makes stretches of what one watcher was told; whole is false if something
 // of it is missing.
-func stretchesOf(all []history.Watched, f *finding) (stretches []*stretch, whole bool) {
+func stretchesOf(all []history.Watched, f *checkResult) (stretches []*stretch, whole bool) {
 	var now *stretch
 	var reached uint64
 	for i, w := range all {
@@ -111,7 +111,7 @@ func stretchesOf(all []history.Watched, f *finding) (stretches []*stretch, whole
 }
 
 // agree holds what two watchers were told of the same entries against each other.
-func agree(a, b *stretch, f *finding) {
+func agree(a, b *stretch, f *checkResult) {
 	from, until := max(a.from, b.from), min(a.until, b.until)
 	renewals := a.renewals && b.renewals
 	first, second := a.within(from, until, renewals), b.within(from, until, renewals)

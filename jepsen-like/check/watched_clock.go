@@ -20,7 +20,7 @@ type dated struct {
 
 // logClock looks whether the clock goes on with the log: each index has one instant,
 // whoever tells of it, and later ones have none that is earlier.
-func logClock(run history.Run, f *finding) {
+func logClock(run history.Run, f *checkResult) {
 	var all []dated
 	for _, w := range run.Watched {
 		if w.Mark == history.WatchTold || w.Mark == history.WatchReached || w.Mark == history.WatchSaved || w.Mark == history.WatchReset && w.At > 0 {

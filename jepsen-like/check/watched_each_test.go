@@ -17,7 +17,7 @@ var quietWatcher = []string{"w2"}
 func onlyWatched(r *history.Run) { r.Stored, r.Ops = nil, nil }
 
 // listedLate has the first watcher begin with a listing after the first renewal.
-func listedLate(listed ...history.Watched) doctor {
+func listedLate(listed ...history.Watched) historyEdit {
 	return watch(oneWatcher, func(all []history.Watched) []history.Watched {
 		i := where(all, lease.Forgotten, 1)
 		begin := []history.Watched{{Mark: history.WatchBegan}, {Mark: history.WatchReset, Index: 12, At: at(305 * ms)}}
@@ -44,10 +44,10 @@ func TestWhatWatchersAreToldIsHeldAgainstEachThing(t *testing.T) {
 		change(&w)
 		return w
 	}
-	differs := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) doctor {
+	differs := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) historyEdit {
 		return all(onlyWatched, watch(quietWatcher, altered(kind, epoch, change)))
 	}
-	again := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) doctor {
+	again := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) historyEdit {
 		return watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			i := where(all, kind, epoch)
 			w := all[i]
@@ -55,15 +55,15 @@ func TestWhatWatchersAreToldIsHeldAgainstEachThing(t *testing.T) {
 			return slices.Insert(all, i+1, w)
 		})
 	}
-	position := func(change func(*history.Watched)) doctor {
+	position := func(change func(*history.Watched)) historyEdit {
 		return watch(quietWatcher, func(all []history.Watched) []history.Watched {
 			change(&all[len(all)-1])
 			return all
 		})
 	}
 	for name, c := range map[string]struct {
-		doctored doctor
-		text     string
+		editedHistories historyEdit
+		text            string
 	}{
 		"another event":   {differs(lease.Expired, 2, func(w *history.Watched) { w.Event = "released" }), " where w"},
 		"another key":     {differs(lease.Expired, 2, func(w *history.Watched) { w.Key = "l" }), " where w"},
@@ -99,8 +99,8 @@ func TestWhatWatchersAreToldIsHeldAgainstEachThing(t *testing.T) {
 		"an end yet to come":             {watch(oneWatcher, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(3006 * ms) })), "its end was yet to come"},
 	} {
 		run := goodRun()
-		run.Beliefs, run.Writes = nil, nil
-		c.doctored(&run)
+		run.LocalViews, run.Writes = nil, nil
+		c.editedHistories(&run)
 		found := check.Judge(run, check.Options{PerKey: time.Second}).Check("watched")
 		if !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) }) {
 			t.Errorf("%s: none tells %q: %+v", name, c.text, found)

@@ -69,7 +69,7 @@ func gatherFacts(s *subject) facts {
 
 // compare holds a stretch against the facts. Leases that ended by time are no facts: what
 // [stretch.walk] demands of them follows from the changes.
-func (k facts) compare(s *stretch, f *finding) {
+func (k facts) compare(s *stretch, f *checkResult) {
 	told, acts := map[fact]int{}, map[fact]int{}
 	for _, w := range s.told {
 		if w.Event == lease.Expired.String() {
@@ -142,7 +142,7 @@ func kindOf(op lease.Op) history.Kind {
 
 // early tells of a lease that was told to have expired before an end that somebody was
 // answered it has.
-func (k facts) early(s *stretch, w history.Watched, f *finding) {
+func (k facts) early(s *stretch, w history.Watched, f *checkResult) {
 	for _, op := range k.subject.ops[w.Key] {
 		grants := changed(op) && (op.Kind == history.Acquire || op.Kind == history.Renew)
 		if grants && op.Record.Epoch == w.Epoch && op.Record.LeaseUntil.Millis() > w.LeaseUntil.Millis() {

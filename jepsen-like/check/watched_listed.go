@@ -10,7 +10,7 @@ import (
 
 // listings holds what a watcher was listed against the state at that index, as another
 // stretch, of whomever, has it.
-func (s *stretch) listings(others []*stretch, f *finding) {
+func (s *stretch) listings(others []*stretch, f *checkResult) {
 	for _, o := range others {
 		if o == s || !o.renewals || s.from < o.from || s.from > o.until {
 			continue

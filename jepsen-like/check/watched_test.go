@@ -49,7 +49,7 @@ func toldTo(watcher string, all []history.Watched) []history.Watched {
 }
 
 // watch changes what the watchers with these names are told.
-func watch(names []string, change func([]history.Watched) []history.Watched) doctor {
+func watch(names []string, change func([]history.Watched) []history.Watched) historyEdit {
 	return func(r *history.Run) {
 		var all []history.Watched
 		for _, name := range []string{"w1", "w2"} {
@@ -87,7 +87,7 @@ func altered(kind lease.EventKind, epoch uint64, change func(*history.Watched)) 
 	}
 }
 
-func doctoredWatches() map[string]doctor {
+func editedWatches() map[string]historyEdit {
 	after := func(kind lease.EventKind, epoch uint64, w history.Watched) func([]history.Watched) []history.Watched {
 		return func(all []history.Watched) []history.Watched {
 			i := where(all, kind, epoch)
@@ -104,7 +104,7 @@ func doctoredWatches() map[string]doctor {
 		all[i-1], all[i] = all[i], all[i-1]
 		return all
 	}
-	return map[string]doctor{
+	return map[string]historyEdit{
 		"a gap":                       watch(oneWatcher, dropped(lease.Forgotten, 1)),
 		"a gap for all":               watch(bothWatches, dropped(lease.Forgotten, 1)),
 		"a renewal is missing":        watch(oneWatcher, dropped(lease.Renewed, 1)),
@@ -139,7 +139,7 @@ func doctoredWatches() map[string]doctor {
 }
 
 // nearWatches look wrong and are not.
-func nearWatches() map[string]doctor {
+func nearWatches() map[string]historyEdit {
 	listing := func(listed history.Watched) func([]history.Watched) []history.Watched {
 		return func(all []history.Watched) []history.Watched {
 			i := where(all, lease.Expired, 2)
@@ -149,7 +149,7 @@ func nearWatches() map[string]doctor {
 		}
 	}
 	held := history.Watched{Mark: history.WatchListed, Key: "k", Owner: "b", Epoch: 2, LeaseUntil: at(1605 * ms), Floor: 1}
-	return map[string]doctor{
+	return map[string]historyEdit{
 		"a watcher lists in the midst": watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			held.Watcher = "w1"
 			return listing(held)(all)

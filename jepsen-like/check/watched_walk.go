@@ -8,11 +8,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// standing is what became of the latest lease of a key, as far as was told.
-type standing int
+// leaseStatus is what became of the latest lease of a key, as far as was told.
+type leaseStatus int
 
 const (
-	isHeld standing = iota
+	isHeld leaseStatus = iota
 	ended
 	// unclear: a listing in the millisecond of the end, or a broken promise that was told.
 	unclear
@@ -21,13 +21,13 @@ const (
 // watchedKey is a key as a watcher was told that it is.
 type watchedKey struct {
 	record   history.Watched // epoch, owner, end and floor
-	standing standing
+	standing leaseStatus
 	how      string // it ended
 }
 
 // walk follows the events of a stretch and tells where one cannot have come after those
 // before it.
-func (s *stretch) walk(of *subject, f *finding) {
+func (s *stretch) walk(of *subject, f *checkResult) {
 	keys := map[string]*watchedKey{}
 	for _, w := range s.listed {
 		if keys[w.Key] = listedKey(w, s.began); w.Epoch == 0 { // it was retired while it was listed
@@ -48,7 +48,7 @@ func (s *stretch) walk(of *subject, f *finding) {
 				k.record.Epoch = w.Epoch - 1 // as the base epoch has it
 			}
 		}
-		if problem := k.take(w, s.renewals); problem != "" {
+		if problem := k.applyEvent(w, s.renewals); problem != "" {
 			f.violation(heard(w, "%s was told %s, but %s", s.watcher, toldText(w), problem))
 			k.standing = unclear
 		}
@@ -100,7 +100,7 @@ func (s *stretch) order(i int) string {
 // due tells of leases that the event w, or the end of the stretch, comes too late for:
 // their end has passed by then, and should have been told before. Whoever is told no
 // renewals does not know ends; that is left to [agree].
-func (s *stretch) due(keys map[string]*watchedKey, w history.Watched, f *finding) {
+func (s *stretch) due(keys map[string]*watchedKey, w history.Watched, f *checkResult) {
 	if !s.renewals {
 		return
 	}
@@ -121,8 +121,8 @@ func (s *stretch) due(keys map[string]*watchedKey, w history.Watched, f *finding
 	}
 }
 
-// take returns why w cannot be what happened to the key next, or "".
-func (k *watchedKey) take(w history.Watched, renewals bool) string {
+// applyEvent returns why w cannot be what happened to the key next, or "".
+func (k *watchedKey) applyEvent(w history.Watched, renewals bool) string {
 	kind, known := lease.ParseEventKind(w.Event)
 	is := k.record
 	switch {

@@ -36,7 +36,7 @@ func spin() {
 // TestTroublesInWhichNobodyIsDeposed does to a cluster what looks a little like the end of
 // its leader's process: no other may be elected, and every write has to succeed.
 func TestTroublesInWhichNobodyIsDeposed(t *testing.T) {
-	for name, trouble := range map[string]trouble{
+	for name, fault := range map[string]transientFault{
 		// The follower finds its connections from the leader gone, again and again.
 		"resets on the link of the leader and a follower": {3, func(s *scene, leader, follower int) func() {
 			return s.link(leader, follower, faults.LinkState{ResetEvery: 2 * time.Millisecond})
@@ -57,7 +57,7 @@ func TestTroublesInWhichNobodyIsDeposed(t *testing.T) {
 		"a busy CPU": {3, func(s *scene, _, _ int) func() { return s.busy() }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if testing.Short() && trouble.nodes == 5 {
+			if testing.Short() && fault.nodes == 5 {
 				t.Skip("three nodes do the same")
 			}
 			if name != "a busy CPU" { // which is all that one machine can take
@@ -65,7 +65,7 @@ func TestTroublesInWhichNobodyIsDeposed(t *testing.T) {
 			}
 			elected := "not tried"
 			for try := 1; try <= 3 && elected != ""; try++ {
-				if elected = trouble.try(t); elected != "" {
+				if elected = fault.try(t); elected != "" {
 					t.Logf("try %d: %s", try, elected)
 				}
 			}
@@ -76,8 +76,8 @@ func TestTroublesInWhichNobodyIsDeposed(t *testing.T) {
 	}
 }
 
-// trouble is what looks a little like the end of a leader's process.
-type trouble struct {
+// transientFault is what looks a little like the end of a leader's process.
+type transientFault struct {
 	nodes int
 	begin func(s *scene, leader, follower int) (end func())
 }
@@ -85,10 +85,10 @@ type trouble struct {
 // try returns "" if nobody was elected and every write has succeeded, and otherwise who was
 // elected after a timeout: on a machine that is too busy, a node may not hear in time of a
 // leader that is well. No other election is let pass.
-func (trouble trouble) try(t *testing.T) (elected string) {
+func (fault transientFault) try(t *testing.T) (elected string) {
 	t.Helper()
 	s := start(t, func(_ *testing.T, c *cluster.Config) {
-		c.Nodes, c.LogStores = trouble.nodes, []string{"wal", "bolt"}
+		c.Nodes, c.LogStores = fault.nodes, []string{"wal", "bolt"}
 		if *calmStore != "" {
 			c.LogStores = []string{*calmStore}
 		}
@@ -97,7 +97,7 @@ func (trouble trouble) try(t *testing.T) (elected string) {
 	witness := s.client(s.Direct()[leader]) // a node that is cut off knows no leader
 	before := s.status(witness)
 	w := s.write(s.client(s.Direct()...))
-	end := trouble.begin(s, leader, (leader+1)%trouble.nodes)
+	end := fault.begin(s, leader, (leader+1)%fault.nodes)
 	pause(t, *calmTime)
 	during := s.status(witness)
 	end()
@@ -123,7 +123,7 @@ func (trouble trouble) try(t *testing.T) (elected string) {
 	return elected
 }
 
-// pause lets a trouble last.
+// pause lets a fault last.
 func pause(t *testing.T, d time.Duration) {
 	t.Helper()
 	select {
@@ -191,14 +191,14 @@ func (s *scene) write(client *client.Client) *writing {
 			for n := 0; ctx.Err() == nil; n++ {
 				<-pace.C
 				_, err := client.Acquire(context.WithoutCancel(ctx), lease.AcquireRequest{Key: fmt.Sprintf("%d/%d", caller, n), Owner: "o", TTL: time.Hour})
-				w.take(err)
+				w.record(err)
 			}
 		})
 	}
 	return w
 }
 
-func (w *writing) take(err error) {
+func (w *writing) record(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.count++

@@ -89,7 +89,7 @@ type Cluster struct {
 	changing   context.Context
 	endChanges context.CancelFunc
 
-	telling sync.Mutex
+	eventMu sync.Mutex
 	closing sync.Once
 	closed  error
 }
@@ -241,12 +241,12 @@ func (c *Cluster) PID(node int) (int, bool) {
 	return p.PID(), true
 }
 
-func (c *Cluster) tell(m *member, what, detail string) {
+func (c *Cluster) recordEvent(m *member, what, detail string) {
 	if c.cfg.OnEvent == nil {
 		return
 	}
-	c.telling.Lock()
-	defer c.telling.Unlock()
+	c.eventMu.Lock()
+	defer c.eventMu.Unlock()
 	c.cfg.OnEvent(history.NodeEvent{Node: m.id, What: what, At: c.cfg.Now(), Detail: detail})
 }
 

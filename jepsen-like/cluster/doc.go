@@ -2,7 +2,7 @@
 // done to: it is a [faults.Target].
 //
 // Each node dials each other one through a proxy of its own, so that every directed pair
-// has a line that can be cut, and clients reach each node through a proxy, where they are
+// has a link that can be cut, and clients reach each node through a proxy, where they are
 // also told to find it. Nodes are called n1, n2 and so on. In the cluster's folder n1 has
 // what node n1 keeps, and n1.log what it said, over all its starts.
 //

@@ -79,19 +79,19 @@ func (m *member) start() error {
 	binary, version := m.program()
 	m.starts++
 	command := proccluster.Command{Name: m.id, Path: binary, Args: m.args, Log: m.log}
-	p, err := launch(command, m.cluster.cfg.Program, func(e control.Event) { m.cluster.tell(m, e.What, e.Detail) })
+	p, err := launch(command, m.cluster.cfg.Program, func(e control.Event) { m.cluster.recordEvent(m, e.What, e.Detail) })
 	if err != nil {
 		return err
 	}
 	m.mu.Lock()
 	m.last = p
 	m.mu.Unlock()
-	m.cluster.tell(m, "started", version)
+	m.cluster.recordEvent(m, "started", version)
 	go m.watch(p)
 	if m.clock == (faults.ClockState{}) && m.disk == faults.DiskHealthy || p.commands == nil {
 		return nil
 	}
-	return p.obey(control.Command{Clock: &m.clock, Disk: &m.disk})
+	return p.sendCommand(control.Command{Clock: &m.clock, Disk: &m.disk})
 }
 
 // program returns the binary of the next start and, if there are two, which one it is.
@@ -121,7 +121,7 @@ func (m *member) markStart() error {
 func (m *member) awaitEnd(p *process) (goesOn bool, err error) {
 	wait := time.Duration(0)
 	switch {
-	case p.ending:
+	case p.terminating:
 		wait = endTimeout
 	case m.ailed && !p.stopped:
 		wait = ailTime
@@ -132,7 +132,7 @@ func (m *member) awaitEnd(p *process) (goesOn bool, err error) {
 		return false, nil
 	case <-time.After(wait):
 	}
-	if !p.ending {
+	if !p.terminating {
 		return true, nil
 	}
 	return false, p.kill()
@@ -145,12 +145,12 @@ func (m *member) watch(p *process) {
 	switch fate := p.lastHeard(); {
 	case p.wasKilled():
 	case fate != "":
-		m.cluster.tell(m, control.Killed, fate)
+		m.cluster.recordEvent(m, control.Killed, fate)
 	default:
 		m.mu.Lock()
 		m.removed = p.ExitCode() == exitRemoved
 		m.mu.Unlock()
-		m.cluster.tell(m, "exited", fmt.Sprintf("exit code %d: %s", p.ExitCode(), p.LastLines(lastWords)))
+		m.cluster.recordEvent(m, "exited", fmt.Sprintf("exit code %d: %s", p.ExitCode(), p.LastLines(lastWords)))
 	}
 	close(p.exited)
 }
@@ -174,7 +174,7 @@ func (m *member) kill() error {
 	if err := p.kill(); err != nil {
 		return err
 	}
-	m.cluster.tell(m, "killed", "")
+	m.cluster.recordEvent(m, "killed", "")
 	return nil
 }
 
@@ -183,7 +183,7 @@ func (m *member) terminate() error {
 	if p == nil {
 		return nil
 	}
-	p.ending = true
+	p.terminating = true
 	return p.Terminate()
 }
 
@@ -193,7 +193,7 @@ func (m *member) setClock(state faults.ClockState) error {
 	}
 	m.clock = faults.ClockState{Rate: state.Rate} // a jump is made once
 	if p := m.running(); p != nil {
-		return p.obey(control.Command{Clock: &state})
+		return p.sendCommand(control.Command{Clock: &state})
 	}
 	return nil
 }
@@ -204,7 +204,7 @@ func (m *member) setDisk(state faults.DiskState) error {
 		m.ailed = m.ailed || slices.Contains([]faults.DiskState{faults.DiskFailing, faults.DiskReadOnly, faults.DiskHanging}, m.disk)
 		m.disk = state
 		if p := m.running(); p != nil {
-			return p.obey(control.Command{Disk: &state})
+			return p.sendCommand(control.Command{Disk: &state})
 		}
 		return nil
 	case state == faults.DiskHealthy && !m.mounted:

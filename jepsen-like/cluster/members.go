@@ -32,7 +32,7 @@ func (c *Cluster) SetMember(node int, state faults.MemberState) error {
 		if !c.operator.LoseDisk(m.id) {
 			return nil
 		}
-		c.tell(m, "wiped", "")
+		c.recordEvent(m, "wiped", "")
 		return m.wipe()
 	case faults.MemberRemoved:
 		return change(c.operator.Remove)

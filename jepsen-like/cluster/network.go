@@ -10,13 +10,13 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/proxy"
 )
 
-// network are the lines of a cluster and the proxies on them.
+// network are the links of a cluster and the proxies on them.
 type network struct {
-	// lines and peers are by who sends, or dials, and who receives, or is dialed.
-	lines [][]*proxy.Line
+	// links and peers are by who sends, or dials, and who receives, or is dialed.
+	links [][]*proxy.Link
 	peers [][]*proxy.Proxy
-	// toClients and fromClients are the lines between all clients and a node.
-	toClients, fromClients []*proxy.Line
+	// toClients and fromClients are the links between all clients and a node.
+	toClients, fromClients []*proxy.Link
 	// clients are before the nodes for gRPC, and webs for HTTP.
 	clients, webs []*proxy.Proxy
 }
@@ -38,18 +38,18 @@ func nodeName(i int) string { return fmt.Sprintf("n%d", i+1) }
 // openNetwork puts proxies before nodes. On an error nothing of it is left.
 func openNetwork(at addresses) (*network, error) {
 	n := len(at.peers)
-	w := &network{lines: make([][]*proxy.Line, n), peers: make([][]*proxy.Proxy, n)}
+	w := &network{links: make([][]*proxy.Link, n), peers: make([][]*proxy.Proxy, n)}
 	for from := range n {
 		w.peers[from] = make([]*proxy.Proxy, n)
 		for range n {
-			w.lines[from] = append(w.lines[from], proxy.NewLine())
+			w.links[from] = append(w.links[from], proxy.NewLink())
 		}
-		w.toClients = append(w.toClients, proxy.NewLine())
-		w.fromClients = append(w.fromClients, proxy.NewLine())
+		w.toClients = append(w.toClients, proxy.NewLink())
+		w.fromClients = append(w.fromClients, proxy.NewLink())
 	}
 	for from := range n {
 		for to := range n {
-			cfg := proxy.Config{Listen: at.proxies[from*n+to], Target: at.peers[to], Forth: w.lines[from][to], Back: w.lines[to][from]}
+			cfg := proxy.Config{Listen: at.proxies[from*n+to], Target: at.peers[to], Forth: w.links[from][to], Back: w.links[to][from]}
 			if from == to { // the pair that nobody needs is the one of the clients
 				cfg.Target, cfg.Forth, cfg.Back = at.apis[to], w.fromClients[to], w.toClients[to]
 			}
@@ -76,8 +76,8 @@ func openNetwork(at addresses) (*network, error) {
 	return w, nil
 }
 
-// before returns the proxies that stand before a node.
-func (w *network) before(node int) []*proxy.Proxy {
+// proxiesOf returns the proxies that stand before a node.
+func (w *network) proxiesOf(node int) []*proxy.Proxy {
 	proxies := []*proxy.Proxy{w.clients[node], w.webs[node]}
 	for from := range w.peers {
 		if from != node {
@@ -100,7 +100,7 @@ func (w *network) dialFlag(node int) string {
 
 // down says that a node does not listen any more.
 func (w *network) down(node int) {
-	for _, p := range w.before(node) {
+	for _, p := range w.proxiesOf(node) {
 		p.Down()
 	}
 }
@@ -133,7 +133,7 @@ func (c *Cluster) WebEndpoints() []string {
 
 // SetLink implements [faults.Target].
 func (c *Cluster) SetLink(from, to int, state faults.LinkState) {
-	c.network.lines[from][to].Set(state)
+	c.network.links[from][to].Set(state)
 }
 
 // SetClientLink implements [faults.Target]: both directions get the state.

@@ -19,8 +19,8 @@ type process struct {
 	// exited is closed when the process has ended and its end was reported.
 	exited chan struct{}
 	joined sync.WaitGroup
-	// ending and stopped belong to the goroutine of the target's methods.
-	ending, stopped bool
+	// terminating and stopped belong to the goroutine of the target's methods.
+	terminating, stopped bool
 
 	// commands is a chaosnode's standard input, answers what came back; else nil.
 	commands io.WriteCloser
@@ -101,9 +101,9 @@ func (p *process) lastHeard() string {
 // commandTimeout is how long a node may take to obey: it has just been started, maybe.
 const commandTimeout = 20 * time.Second
 
-// obey has a chaosnode do c, and returns when that is in effect. One that stands still
+// sendCommand has a chaosnode do c, and returns when that is in effect. One that stands still
 // does it once it goes on.
-func (p *process) obey(c control.Command) error {
+func (p *process) sendCommand(c control.Command) error {
 	p.number++
 	c.Number = p.number
 	if err := json.NewEncoder(p.commands).Encode(c); err != nil {

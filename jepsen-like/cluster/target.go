@@ -30,7 +30,7 @@ func (c *Cluster) Stop(node int) error {
 			return err
 		}
 		p.stopped = true
-		c.tell(m, "stopped", "")
+		c.recordEvent(m, "stopped", "")
 		return nil
 	})
 }
@@ -46,7 +46,7 @@ func (c *Cluster) Continue(node int) error {
 			return err
 		}
 		p.stopped = false
-		c.tell(m, "continued", "")
+		c.recordEvent(m, "continued", "")
 		return nil
 	})
 }
@@ -92,16 +92,16 @@ var errNoHolder = errors.New("there is no such holder")
 
 // WithHolders returns the cluster and the holders of a workload as one target.
 func (c *Cluster) WithHolders(holders []Holder) faults.Target {
-	return &peopled{c, holders}
+	return &withHolders{c, holders}
 }
 
-type peopled struct {
+type withHolders struct {
 	*Cluster
 	holders []Holder
 }
 
-func (p *peopled) Holders() int { return len(p.holders) }
+func (p *withHolders) Holders() int { return len(p.holders) }
 
-func (p *peopled) StopHolder(holder int) error { return p.holders[holder].Stop() }
+func (p *withHolders) StopHolder(holder int) error { return p.holders[holder].Stop() }
 
-func (p *peopled) ContinueHolder(holder int) error { return p.holders[holder].Continue() }
+func (p *withHolders) ContinueHolder(holder int) error { return p.holders[holder].Continue() }

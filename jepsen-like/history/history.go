@@ -16,12 +16,12 @@ import (
 // Run is one whole run.
 type Run struct {
 	// Info says what was run; for people and for the report, no check needs it.
-	Info    Info
-	Ops     []Op
-	Beliefs []Belief
-	Writes  []Write
-	Faults  []Fault
-	Events  []NodeEvent
+	Info       Info
+	Ops        []Op
+	LocalViews []LocalView
+	Writes     []Write
+	Faults     []Fault
+	Events     []NodeEvent
 	// Stored is the cluster's own history of each key, as read in the end, in log order.
 	Stored []lease.HistoryEntry
 	// Records are all records, as read in the end.
@@ -160,10 +160,11 @@ type Op struct {
 	Error     string        `json:"error,omitempty"`
 }
 
-// Belief is a time for all of which a holder was certain that it held: from a moment
+// LocalView is a time for all of which a holder was certain that it held: from a moment
 // at which it said so, to the deadline that it then had, or to the moment before which
-// it gave the lease up or said that it was fenced. Beliefs of one grant may overlap.
-type Belief struct {
+// it gave the lease up or said that it was fenced. Local views of one grant may overlap.
+// Files and reports call it a belief.
+type LocalView struct {
 	Holder string        `json:"holder"`
 	Key    string        `json:"key"`
 	Epoch  uint64        `json:"epoch"`

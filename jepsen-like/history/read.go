@@ -15,13 +15,13 @@ func Read(in io.Reader) (Run, error) {
 	decoder := json.NewDecoder(in)
 	decoder.DisallowUnknownFields()
 	for n := 1; ; n++ {
-		var l line
+		var l jsonLine
 		err := decoder.Decode(&l)
 		if errors.Is(err, io.EOF) {
 			return run, nil
 		}
 		if err == nil {
-			err = run.take(l)
+			err = run.addLine(l)
 		}
 		if err != nil {
 			return run, fmt.Errorf("history: reading record %d: %w", n, err)

@@ -32,29 +32,29 @@ func NewRecorder(out io.Writer) *Recorder {
 	return &Recorder{out: out}
 }
 
-// line is one line of the file. Exactly one field is set. Stored and Records replace
+// jsonLine is one line of the file. Exactly one field is set. Stored and Records replace
 // what was there before, all others add to it.
-type line struct {
-	Info     *Info        `json:"info,omitempty"`
-	Op       *Op          `json:"op,omitempty"`
-	Belief   *Belief      `json:"belief,omitempty"`
-	Write    *Write       `json:"write,omitempty"`
-	Fault    *Fault       `json:"fault,omitempty"`
-	Event    *NodeEvent   `json:"event,omitempty"`
-	Stored   []entryJSON  `json:"stored,omitzero"`
-	Records  []recordJSON `json:"records,omitzero"`
-	Digest   *Digest      `json:"digest,omitempty"`
-	Recovery *Recovery    `json:"recovery,omitempty"`
-	Watched  *Watched     `json:"watched,omitempty"`
+type jsonLine struct {
+	Info      *Info        `json:"info,omitempty"`
+	Op        *Op          `json:"op,omitempty"`
+	LocalView *LocalView   `json:"belief,omitempty"`
+	Write     *Write       `json:"write,omitempty"`
+	Fault     *Fault       `json:"fault,omitempty"`
+	Event     *NodeEvent   `json:"event,omitempty"`
+	Stored    []entryJSON  `json:"stored,omitzero"`
+	Records   []recordJSON `json:"records,omitzero"`
+	Digest    *Digest      `json:"digest,omitempty"`
+	Recovery  *Recovery    `json:"recovery,omitempty"`
+	Watched   *Watched     `json:"watched,omitempty"`
 }
 
 // add puts l into the run and into the file. The run has it also if writing fails.
-func (r *Recorder) add(l line) {
+func (r *Recorder) add(l jsonLine) {
 	data, err := json.Marshal(l)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err == nil {
-		err = r.run.take(l)
+		err = r.run.addLine(l)
 	}
 	if err == nil {
 		_, err = r.out.Write(append(data, '\n'))
@@ -64,15 +64,15 @@ func (r *Recorder) add(l line) {
 	}
 }
 
-// take adds what a line has to the run.
-func (run *Run) take(l line) error {
+// addLine adds what a line has to the run.
+func (run *Run) addLine(l jsonLine) error {
 	switch {
 	case l.Info != nil:
 		run.Info = *l.Info
 	case l.Op != nil:
 		run.Ops = append(run.Ops, *l.Op)
-	case l.Belief != nil:
-		run.Beliefs = append(run.Beliefs, *l.Belief)
+	case l.LocalView != nil:
+		run.LocalViews = append(run.LocalViews, *l.LocalView)
 	case l.Write != nil:
 		run.Writes = append(run.Writes, *l.Write)
 	case l.Fault != nil:
@@ -98,7 +98,7 @@ func (run *Run) take(l line) error {
 }
 
 // SetInfo says what is run, in place of what was said before.
-func (r *Recorder) SetInfo(info Info) { r.add(line{Info: &info}) }
+func (r *Recorder) SetInfo(info Info) { r.add(jsonLine{Info: &info}) }
 
 // NextID returns an ID that no operation has: 1, 2, 3, ...
 func (r *Recorder) NextID() int {
@@ -109,41 +109,43 @@ func (r *Recorder) NextID() int {
 }
 
 // AddOp adds an operation that has ended, or was given up.
-func (r *Recorder) AddOp(op Op) { r.add(line{Op: &op}) }
+func (r *Recorder) AddOp(op Op) { r.add(jsonLine{Op: &op}) }
 
-// AddBelief adds a belief of a holder.
-func (r *Recorder) AddBelief(b Belief) { r.add(line{Belief: &b}) }
+// AddLocalView adds a local view of a holder.
+func (r *Recorder) AddLocalView(b LocalView) { r.add(jsonLine{LocalView: &b}) }
 
 // AddWrite adds an attempt to write to the resource.
-func (r *Recorder) AddWrite(w Write) { r.add(line{Write: &w}) }
+func (r *Recorder) AddWrite(w Write) { r.add(jsonLine{Write: &w}) }
 
 // AddFault adds a fault, once it is over.
-func (r *Recorder) AddFault(f Fault) { r.add(line{Fault: &f}) }
+func (r *Recorder) AddFault(f Fault) { r.add(jsonLine{Fault: &f}) }
 
 // AddEvent adds an event.
-func (r *Recorder) AddEvent(e NodeEvent) { r.add(line{Event: &e}) }
+func (r *Recorder) AddEvent(e NodeEvent) { r.add(jsonLine{Event: &e}) }
 
 // SetStored sets the cluster's own history, in place of what was set before.
 func (r *Recorder) SetStored(entries []lease.HistoryEntry) {
-	r.add(line{Stored: entriesToJSON(entries)})
+	r.add(jsonLine{Stored: entriesToJSON(entries)})
 }
 
 // SetRecords sets the records of the end, in place of what was set before.
-func (r *Recorder) SetRecords(records []lease.Record) { r.add(line{Records: recordsToJSON(records)}) }
+func (r *Recorder) SetRecords(records []lease.Record) {
+	r.add(jsonLine{Records: recordsToJSON(records)})
+}
 
 // AddDigests adds digests.
 func (r *Recorder) AddDigests(digests ...Digest) {
 	for _, d := range digests {
-		r.add(line{Digest: &d})
+		r.add(jsonLine{Digest: &d})
 	}
 }
 
 // AddRecovery adds what became of one node after a phase.
-func (r *Recorder) AddRecovery(recovery Recovery) { r.add(line{Recovery: &recovery}) }
+func (r *Recorder) AddRecovery(recovery Recovery) { r.add(jsonLine{Recovery: &recovery}) }
 
 // AddWatched adds what a watcher was told. Those of one watcher have to be added in
 // order.
-func (r *Recorder) AddWatched(w Watched) { r.add(line{Watched: &w}) }
+func (r *Recorder) AddWatched(w Watched) { r.add(jsonLine{Watched: &w}) }
 
 // Run returns the run so far. Later additions do not change it.
 func (r *Recorder) Run() Run {
@@ -153,7 +155,7 @@ func (r *Recorder) Run() Run {
 	run.Info.Nodes = slices.Clone(run.Info.Nodes)
 	run.Info.Options = maps.Clone(run.Info.Options)
 	run.Ops = slices.Clone(run.Ops)
-	run.Beliefs = slices.Clone(run.Beliefs)
+	run.LocalViews = slices.Clone(run.LocalViews)
 	run.Writes = slices.Clone(run.Writes)
 	run.Faults = slices.Clone(run.Faults)
 	run.Events = slices.Clone(run.Events)

@@ -26,7 +26,7 @@ func wholeRun() history.Run {
 			{ID: 4, Client: "c1", Kind: history.Retire, Key: "a", Call: 7, Return: 8, Outcome: history.InUse, Error: "floor"},
 			{ID: 3, Client: "c1", Kind: history.Get, Key: "never", Call: 5, Return: 6, Outcome: history.OK, Record: lease.Record{Key: "never"}},
 		},
-		Beliefs:    []history.Belief{{Holder: "h", Key: "a", Epoch: 3, From: 1, Until: 2}},
+		LocalViews: []history.LocalView{{Holder: "h", Key: "a", Epoch: 3, From: 1, Until: 2}},
 		Writes:     []history.Write{{Seq: 1, Holder: "h", Key: "a", Token: 3, At: 1, Accepted: true}},
 		Faults:     []history.Fault{{Kind: "cut", Targets: []string{"n1"}, Detail: "d", From: 1, Until: 2}},
 		Events:     []history.NodeEvent{{Node: "n1", What: "exited", At: 3, Detail: "1: bye"}},
@@ -46,7 +46,7 @@ func recordAll(r *history.Recorder, run history.Run) {
 	for _, op := range run.Ops {
 		r.AddOp(op)
 	}
-	r.AddBelief(run.Beliefs[0])
+	r.AddLocalView(run.LocalViews[0])
 	r.AddWrite(run.Writes[0])
 	r.AddFault(run.Faults[0])
 	r.AddEvent(run.Events[0])

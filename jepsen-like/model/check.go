@@ -138,7 +138,7 @@ func (r *rules) schedule(inputs []*input, extra []history.Op) []porcupine.Operat
 		}
 	}
 	return append(operations, porcupine.Operation{
-		ClientId: client("the end"), Input: &input{part: ending}, Output: history.OK, Call: last + 1, Return: math.MaxInt64,
+		ClientId: client("the end"), Input: &input{part: endOfHistory}, Output: history.OK, Call: last + 1, Return: math.MaxInt64,
 	})
 }
 

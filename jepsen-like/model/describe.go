@@ -8,7 +8,7 @@ import (
 
 // Describe says in one line what op asked and what it was told.
 func Describe(op history.Op) string {
-	return fmt.Sprintf("#%d %s by %s: %s", op.ID, asked(op), op.Client, told(op))
+	return fmt.Sprintf("#%d %s by %s: %s", op.ID, asked(op), op.Client, answerText(op))
 }
 
 func asked(op history.Op) string {
@@ -26,7 +26,7 @@ func asked(op history.Op) string {
 	}
 }
 
-func told(op history.Op) string {
+func answerText(op history.Op) string {
 	r := op.Record
 	var shown string
 	switch {
@@ -54,7 +54,7 @@ func told(op history.Op) string {
 
 func (in *input) describe() string {
 	switch in.part {
-	case ending:
+	case endOfHistory:
 		return "end: what is not done by now is never done"
 	case possible:
 		return fmt.Sprintf("#%d %s by %s: perhaps done", in.op.ID, asked(in.op), in.op.Client)

@@ -58,7 +58,7 @@ type interval struct {
 func gather(inputs []*input) *evidence {
 	ev := &evidence{epochs: map[uint64]*epochEvidence{}, floors: map[uint64]bool{}, remembered: map[attempt]bool{}}
 	for _, in := range inputs {
-		ev.take(in)
+		ev.addInput(in)
 	}
 	for _, e := range ev.epochs {
 		e.account()
@@ -93,7 +93,7 @@ func (ev *evidence) grow(epoch uint64) *epochEvidence {
 	return e
 }
 
-func (ev *evidence) take(in *input) {
+func (ev *evidence) addInput(in *input) {
 	op := in.op
 	ev.latest = max(ev.latest, op.Record.Epoch)
 	ev.floors[op.Record.ForgottenAtEpoch] = true

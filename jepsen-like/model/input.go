@@ -33,9 +33,9 @@ type input struct {
 type part uint8
 
 const (
-	answered part = iota // has an answer or a refusal, which has to be right
-	possible             // may take effect, once, or not
-	ending               // comes after all that was answered; no possible one needs to take effect any more
+	answered     part = iota // has an answer or a refusal, which has to be right
+	possible                 // may take effect, once, or not
+	endOfHistory             // comes after all that was answered; no possible one needs to take effect any more
 )
 
 func inputOf(op history.Op) *input {

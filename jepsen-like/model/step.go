@@ -21,7 +21,7 @@ type rules struct {
 // step returns what in makes of s, and false if in cannot happen there.
 func (r *rules) step(s state, in *input) (state, bool) {
 	switch in.part {
-	case ending:
+	case endOfHistory:
 		s.ended = true
 		return s, true
 	case possible:

@@ -6,12 +6,12 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 )
 
-// world is the state in which a target is, or shall be. The zero state of everything
+// targetState is the state in which a target is, or shall be. The zero state of everything
 // is health.
-type world struct {
+type targetState struct {
 	links   [][]faults.LinkState // from, to
 	clients []faults.LinkState
-	ending  []ending
+	ending  []exitKind
 	stopped []bool
 	clocks  []faults.ClockState
 	disks   []faults.DiskState
@@ -19,68 +19,68 @@ type world struct {
 	holders []bool // stopped
 }
 
-// ending says how a node that does not run was ended.
-type ending uint8
+// exitKind says how a node that does not run was ended.
+type exitKind uint8
 
 const (
-	runs ending = iota
+	runs exitKind = iota
 	terminated
 	killed
 )
 
-func newWorld(nodes, holders int) *world {
-	w := &world{
-		links: make([][]faults.LinkState, nodes), clients: make([]faults.LinkState, nodes), ending: make([]ending, nodes),
+func newTargetState(nodes, holders int) *targetState {
+	ts := &targetState{
+		links: make([][]faults.LinkState, nodes), clients: make([]faults.LinkState, nodes), ending: make([]exitKind, nodes),
 		stopped: make([]bool, nodes), clocks: make([]faults.ClockState, nodes), disks: make([]faults.DiskState, nodes), members: make([]faults.MemberState, nodes), holders: make([]bool, holders),
 	}
-	for i := range w.links {
-		w.links[i] = make([]faults.LinkState, nodes)
+	for i := range ts.links {
+		ts.links[i] = make([]faults.LinkState, nodes)
 	}
-	return w
+	return ts
 }
 
 // add adds what a step does, to the nodes that it turned out to be about.
-func (w *world) add(step Step, nodes []int) {
+func (ts *targetState) add(step Step, nodes []int) {
 	switch GroupOf(step.Kind) {
 	case Partition:
-		w.cut(func(from, to int) bool { return cuts(step.Kind, nodes, from, to) })
+		ts.cut(func(from, to int) bool { return cuts(step.Kind, nodes, from, to) })
 	case Network:
-		for from := range w.links {
-			for to := range w.links {
+		for from := range ts.links {
+			for to := range ts.links {
 				if from != to && (len(nodes) == 0 || slices.Contains(nodes, from) || slices.Contains(nodes, to)) {
-					w.links[from][to] = combine(w.links[from][to], step.Link)
+					ts.links[from][to] = combine(ts.links[from][to], step.Link)
 				}
 			}
 		}
 	case Client:
-		for _, node := range w.orAll(nodes) {
-			w.clients[node] = combine(w.clients[node], step.Link)
+		for _, node := range ts.orAll(nodes) {
+			ts.clients[node] = combine(ts.clients[node], step.Link)
 		}
 	case Process:
 		if step.Kind == KillSnapshot {
-			w.worsen(step, nodes)
+			ts.worsen(step, nodes)
 			return
 		}
 		how := killed
 		if step.Kind == Transfer {
 			how = terminated
 		}
-		for _, node := range w.orAll(nodes) {
-			w.ending[node] = max(w.ending[node], how)
+		for _, node := range ts.orAll(nodes) {
+			ts.ending[node] = max(ts.ending[node], how)
 		}
 	case Pause:
-		w.pause(step, nodes)
+		ts.pause(step, nodes)
 	case Clock:
-		for _, node := range w.orAll(nodes) {
-			w.clocks[node].Rate = larger(w.clocks[node].Rate, step.Clock.Rate)
-			w.clocks[node].Jump += step.Clock.Jump
+		for _, node := range ts.orAll(nodes) {
+			ts.clocks[node].Rate = larger(ts.clocks[node].Rate, step.Clock.Rate)
+			ts.clocks[node].Jump += step.Clock.Jump
 		}
 	case Disk:
-		w.worsen(step, nodes)
+		ts.worsen(step, nodes)
 	case Members:
-		w.members[nodes[0]] = memberState(step.Kind)
+		ts.members[nodes[0]] = memberState(step.Kind)
 		if step.Kind == LoseDisk {
-			w.ending[nodes[0]] = killed
+			ts.ending[nodes[0]] = killed
 		}
 	}
 }
@@ -98,27 +98,27 @@ func memberState(kind Kind) faults.MemberState {
 	}
 }
 
-func (w *world) worsen(step Step, nodes []int) {
+func (ts *targetState) worsen(step Step, nodes []int) {
 	for _, node := range nodes {
-		w.disks[node] = worse(w.disks[node], step.Disk)
+		ts.disks[node] = worse(ts.disks[node], step.Disk)
 	}
 }
 
-func (w *world) pause(step Step, nodes []int) {
+func (ts *targetState) pause(step Step, nodes []int) {
 	if step.Kind == PauseHolder {
-		w.holders[step.Holder] = true
+		ts.holders[step.Holder] = true
 		return
 	}
 	for _, node := range nodes {
-		w.stopped[node] = true
+		ts.stopped[node] = true
 	}
 }
 
-func (w *world) cut(cut func(from, to int) bool) {
-	for from := range w.links {
-		for to := range w.links {
+func (ts *targetState) cut(cut func(from, to int) bool) {
+	for from := range ts.links {
+		for to := range ts.links {
 			if from != to && cut(from, to) {
-				w.links[from][to].Cut = true
+				ts.links[from][to].Cut = true
 			}
 		}
 	}
@@ -149,11 +149,11 @@ func cuts(kind Kind, nodes []int, from, to int) bool {
 	}
 }
 
-func (w *world) orAll(nodes []int) []int {
+func (ts *targetState) orAll(nodes []int) []int {
 	if len(nodes) > 0 {
 		return nodes
 	}
-	all := make([]int, len(w.links))
+	all := make([]int, len(ts.links))
 	for i := range all {
 		all[i] = i
 	}

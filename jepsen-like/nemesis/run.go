@@ -49,16 +49,16 @@ func Run(ctx context.Context, s Schedule, target faults.Target, hooks Hooks) (er
 	if s.Nodes != target.Nodes() || s.Holders > target.Holders() {
 		return fmt.Errorf("the schedule is for %d nodes and %d holders, and there are %d and %d", s.Nodes, s.Holders, target.Nodes(), target.Holders())
 	}
-	r := &runner{schedule: s, target: target, hooks: hooks, begun: hooks.Now(), is: newWorld(target.Nodes(), target.Holders())}
+	r := &runner{schedule: s, target: target, hooks: hooks, begun: hooks.Now(), is: newTargetState(target.Nodes(), target.Holders())}
 	defer func() { err = errors.Join(err, r.heal()) }()
 	for _, phase := range s.Phases {
-		if err := r.storm(ctx, phase); err != nil {
+		if err := r.faultPhase(ctx, phase); err != nil {
 			return err
 		}
 		if err := r.heal(); err != nil {
 			return err
 		}
-		if err := r.quiet(ctx, phase); err != nil {
+		if err := r.recoveryPhase(ctx, phase); err != nil {
 			return err
 		}
 		if ctx.Err() != nil {
@@ -75,7 +75,7 @@ type runner struct {
 	hooks    Hooks
 	// begun is when the schedule's time was 0. A phase that took longer moves it on.
 	begun  time.Duration
-	is     *world // as the target was left
+	is     *targetState // as the target was left
 	active []*fault
 }
 
@@ -89,8 +89,8 @@ type fault struct {
 
 func (r *runner) elapsed() time.Duration { return r.hooks.Now() - r.begun }
 
-// storm does the steps of a phase until it is time to heal.
-func (r *runner) storm(ctx context.Context, phase Phase) error {
+// faultPhase does the steps of a phase until it is time to heal.
+func (r *runner) faultPhase(ctx context.Context, phase Phase) error {
 	var waiting []Step
 	for _, step := range r.schedule.Steps {
 		if step.At >= phase.From && step.At < phase.Heal {
@@ -151,26 +151,26 @@ func (r *runner) advance(now time.Duration, next *time.Duration) error {
 		}
 		return false
 	})
-	if err := r.bring(r.wanted()); err != nil {
+	if err := r.applyState(r.wanted()); err != nil {
 		return err
 	}
-	r.tell(ended)
+	r.reportFaults(ended)
 	return nil
 }
 
 // wanted is the state that the active faults ask for.
-func (r *runner) wanted() *world {
-	w := newWorld(r.target.Nodes(), r.target.Holders())
+func (r *runner) wanted() *targetState {
+	ts := newTargetState(r.target.Nodes(), r.target.Holders())
 	for _, f := range r.active {
 		if f.on {
-			w.add(f.step, f.nodes)
+			ts.add(f.step, f.nodes)
 		}
 	}
-	return w
+	return ts
 }
 
-// tell tells of faults that have ended and of those that go on.
-func (r *runner) tell(ended []*fault) {
+// reportFaults reports the faults that have ended and those that go on.
+func (r *runner) reportFaults(ended []*fault) {
 	for _, f := range ended {
 		f.told.Until = r.hooks.Now()
 		if r.hooks.Fault != nil {
@@ -191,13 +191,13 @@ func (r *runner) tell(ended []*fault) {
 func (r *runner) heal() error {
 	ended := r.active
 	r.active = nil
-	err := errors.Join(r.bring(r.wanted()), r.revive())
-	r.tell(ended)
+	err := errors.Join(r.applyState(r.wanted()), r.restartNodes())
+	r.reportFaults(ended)
 	return err
 }
 
-// revive starts each node that does not run.
-func (r *runner) revive() error {
+// restartNodes starts each node that does not run.
+func (r *runner) restartNodes() error {
 	var err error
 	for node := range r.target.Nodes() {
 		err = errors.Join(err, r.target.Start(node))
@@ -205,9 +205,9 @@ func (r *runner) revive() error {
 	return err
 }
 
-// quiet waits for the end of a phase and for who measures the recovery, and starts
+// recoveryPhase waits for the end of a phase and for who measures the recovery, and starts
 // nodes that end.
-func (r *runner) quiet(ctx context.Context, phase Phase) error {
+func (r *runner) recoveryPhase(ctx context.Context, phase Phase) error {
 	healed := r.hooks.Now()
 	done := make(chan struct{})
 	var measuring sync.WaitGroup
@@ -220,7 +220,7 @@ func (r *runner) quiet(ctx context.Context, phase Phase) error {
 	defer measuring.Wait()
 	for !closed(done) || ctx.Err() == nil && r.elapsed() < phase.Until {
 		r.pause(ctx, done)
-		if err := r.revive(); err != nil {
+		if err := r.restartNodes(); err != nil {
 			return err
 		}
 	}

@@ -17,8 +17,8 @@ type Config struct {
 	Listen string
 	// Target is the address behind it.
 	Target string
-	// Forth is the line from whoever connects to the target, Back the one back.
-	Forth, Back *Line
+	// Forth is the link from whoever connects to the target, Back the one back.
+	Forth, Back *Link
 }
 
 const (
@@ -40,11 +40,11 @@ type Proxy struct {
 
 	mu       sync.Mutex
 	listener *net.TCPListener // nil while connections are refused
-	links    map[*link]struct{}
-	// up says that something listens behind; life counts how often that was denied, so
+	conns    map[*connection]struct{}
+	// up says that something listens behind; generation counts how often that was denied, so
 	// that a probe from before is not believed.
-	up   bool
-	life int
+	up         bool
+	generation int
 }
 
 // Open starts a proxy. Until something listens at the target it refuses connections.
@@ -57,7 +57,7 @@ func Open(cfg Config) (*Proxy, error) {
 	if err := ln.Close(); err != nil {
 		return nil, fmt.Errorf("open a proxy: %w", err)
 	}
-	p := &Proxy{cfg: cfg, poke: make(chan struct{}, 1), links: map[*link]struct{}{}}
+	p := &Proxy{cfg: cfg, poke: make(chan struct{}, 1), conns: map[*connection]struct{}{}}
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	cfg.Forth.join(p)
 	cfg.Back.join(p)
@@ -70,13 +70,13 @@ func Open(cfg Config) (*Proxy, error) {
 func (p *Proxy) Addr() string { return p.cfg.Listen }
 
 // Down tells that nothing listens behind any more. When it returns, connections are
-// refused, unless a cut line would keep the refusal from arriving. What is connected
-// ends by itself, as far as the lines let that through.
+// refused, unless a cut link would keep the refusal from arriving. What is connected
+// ends by itself, as far as the links let that through.
 func (p *Proxy) Down() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.up = false
-	p.life++
+	p.generation++
 	p.tendLocked()
 }
 
@@ -88,7 +88,7 @@ func (p *Proxy) Close() {
 	p.stop()
 	p.mu.Lock()
 	p.closeListenerLocked()
-	p.resetLocked(func(*link) bool { return true })
+	p.resetLocked(func(*connection) bool { return true })
 	p.mu.Unlock()
 	p.joined.Wait()
 }
@@ -97,13 +97,13 @@ func (p *Proxy) Close() {
 func (p *Proxy) Reset() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.resetLocked(func(*link) bool { return true })
+	p.resetLocked(func(*connection) bool { return true })
 }
 
-func (p *Proxy) resetLocked(which func(*link) bool) {
-	for l := range p.links {
-		if which(l) {
-			l.reset()
+func (p *Proxy) resetLocked(which func(*connection) bool) {
+	for cn := range p.conns {
+		if which(cn) {
+			cn.reset()
 		}
 	}
 }
@@ -111,23 +111,23 @@ func (p *Proxy) resetLocked(which func(*link) bool) {
 // holds reports whether neither a connection nor its refusal gets through, and silent
 // whether a connection gets through and then nothing.
 func (p *Proxy) holds() (holds, silent bool) {
-	forth, _ := p.cfg.Forth.look()
-	back, _ := p.cfg.Back.look()
+	forth, _ := p.cfg.Forth.current()
+	back, _ := p.cfg.Back.current()
 	return forth.Cut || back.Cut, forth.HalfOpen || back.HalfOpen
 }
 
-// lineChanged does at once what a new state of a line asks for: connections that were
+// linkChanged does at once what a new state of a link asks for: connections that were
 // silent are forgotten by one side when they are so no longer, and reset.
-func (p *Proxy) lineChanged() {
+func (p *Proxy) linkChanged() {
 	_, silent := p.holds()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if silent {
-		for l := range p.links {
-			l.silent.Store(true)
+		for cn := range p.conns {
+			cn.silent.Store(true)
 		}
 	} else {
-		p.resetLocked(func(l *link) bool { return l.silent.Load() })
+		p.resetLocked(func(cn *connection) bool { return cn.silent.Load() })
 	}
 	p.tendLocked()
 	signal(p.poke)
@@ -151,7 +151,7 @@ func (p *Proxy) tendLoop() {
 // probe connects to the target, if that is not known to be there.
 func (p *Proxy) probe() {
 	p.mu.Lock()
-	up, life := p.up, p.life
+	up, generation := p.up, p.generation
 	p.mu.Unlock()
 	there := up
 	if !up {
@@ -162,7 +162,7 @@ func (p *Proxy) probe() {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.life == life {
+	if p.generation == generation {
 		p.up = there
 	}
 	p.tendLocked()
@@ -212,7 +212,7 @@ func (p *Proxy) acceptLoop(ln net.Listener) {
 }
 
 func (p *Proxy) serve(conn *net.TCPConn) {
-	l := newLink(p, conn)
+	cn := newConnection(p, conn)
 	_, silent := p.holds()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -220,26 +220,26 @@ func (p *Proxy) serve(conn *net.TCPConn) {
 		abort(conn)
 		return
 	}
-	l.silent.Store(silent)
-	p.links[l] = struct{}{}
+	cn.silent.Store(silent)
+	p.conns[cn] = struct{}{}
 	p.joined.Go(func() {
-		l.run()
+		cn.run()
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		delete(p.links, l)
+		delete(p.conns, cn)
 	})
 }
 
 // dialTarget connects to the target. That it refuses takes the listener down.
 func (p *Proxy) dialTarget() (*net.TCPConn, error) {
 	p.mu.Lock()
-	life := p.life
+	generation := p.generation
 	p.mu.Unlock()
 	dialer := net.Dialer{Timeout: dialTimeout}
 	conn, err := dialer.DialContext(p.ctx, "tcp", p.cfg.Target)
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		p.mu.Lock()
-		if p.life == life && p.up {
+		if p.generation == generation && p.up {
 			p.up = false
 			p.tendLocked()
 		}
@@ -251,11 +251,11 @@ func (p *Proxy) dialTarget() (*net.TCPConn, error) {
 	return conn.(*net.TCPConn), nil
 }
 
-// resetLoop resets all connections again and again while a line says so.
+// resetLoop resets all connections again and again while a link says so.
 func (p *Proxy) resetLoop() {
 	for {
-		forth, forthChanged := p.cfg.Forth.look()
-		back, backChanged := p.cfg.Back.look()
+		forth, forthChanged := p.cfg.Forth.current()
+		back, backChanged := p.cfg.Back.current()
 		every := forth.ResetEvery
 		if every == 0 || back.ResetEvery > 0 && back.ResetEvery < every {
 			every = back.ResetEvery

@@ -74,14 +74,14 @@ func TestACutHoldsNoMoreThanItMust(t *testing.T) {
 // A new connection through a cut, in either direction, gets no answer until the cut is
 // healed; one that was given up meanwhile never reaches the target.
 func TestConnectingThroughACut(t *testing.T) {
-	for name, line := range map[string]func(*scene) *proxy.Line{
-		"forth": func(s *scene) *proxy.Line { return s.forth },
-		"back":  func(s *scene) *proxy.Line { return s.back },
+	for name, link := range map[string]func(*scene) *proxy.Link{
+		"forth": func(s *scene) *proxy.Link { return s.forth },
+		"back":  func(s *scene) *proxy.Link { return s.back },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScene(t)
 			s.dial()
-			line(s).Set(faults.LinkState{Cut: true})
+			link(s).Set(faults.LinkState{Cut: true})
 			given := s.dial()
 			s.send(given, "?")
 			_ = given.Close()
@@ -93,7 +93,7 @@ func TestConnectingThroughACut(t *testing.T) {
 				t.Fatal("it has been connected")
 			default:
 			}
-			line(s).Set(faults.LinkState{})
+			link(s).Set(faults.LinkState{})
 			server := s.accept()
 			s.expect(server, "hello")
 			select {
@@ -142,7 +142,7 @@ func TestTheEndOfADelay(t *testing.T) {
 	s.expect(server, "late")
 }
 
-// The bandwidth is one for all connections of a line.
+// The bandwidth is one for all connections of a link.
 func TestBandwidth(t *testing.T) {
 	s := newScene(t)
 	one, oneServer := s.pair()
@@ -258,7 +258,7 @@ func TestACutHidesThatTheTargetIsDown(t *testing.T) {
 	s.enter()
 }
 
-// When one end dies the other hears of it, unless the line is cut.
+// When one end dies the other hears of it, unless the link is cut.
 func TestAResetPassesThrough(t *testing.T) {
 	s := newScene(t)
 	client, server := s.pair()

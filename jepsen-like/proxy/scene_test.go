@@ -24,7 +24,7 @@ const (
 type scene struct {
 	t           *testing.T
 	proxy       *proxy.Proxy
-	forth, back *proxy.Line
+	forth, back *proxy.Link
 	target      string
 	accepted    chan net.Conn
 	listener    net.Listener
@@ -35,7 +35,7 @@ type scene struct {
 func newScene(t *testing.T) *scene {
 	t.Helper()
 	addrs := porttest.Addrs(t, 2)
-	s := &scene{t: t, forth: proxy.NewLine(), back: proxy.NewLine(), target: addrs[0], accepted: make(chan net.Conn, 100)}
+	s := &scene{t: t, forth: proxy.NewLink(), back: proxy.NewLink(), target: addrs[0], accepted: make(chan net.Conn, 100)}
 	p, err := proxy.Open(proxy.Config{Listen: addrs[1], Target: s.target, Forth: s.forth, Back: s.back})
 	if err != nil {
 		t.Fatal(err)

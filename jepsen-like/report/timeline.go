@@ -22,9 +22,9 @@ type timeline struct {
 
 // keyLine is one key: who held it, by its holders and by the store.
 type keyLine struct {
-	Name    string `json:"name"`
-	Beliefs []bar  `json:"beliefs"`
-	Store   []bar  `json:"store"`
+	Name       string `json:"name"`
+	LocalViews []bar  `json:"beliefs"`
+	Store      []bar  `json:"store"`
 }
 
 // bar is a time for which an owner held an epoch.
@@ -72,11 +72,11 @@ func timelineOf(run history.Run, violations []violation) timeline {
 		}
 		return owners[name]
 	}
-	beliefs, store := beliefBars(run, owner), storeBars(run, owner)
+	views, store := localViewBars(run, owner), storeBars(run, owner)
 	lines := map[string]int{}
 	for _, key := range keysOf(run, violations) {
 		lines[key] = len(t.Keys)
-		t.Keys = append(t.Keys, keyLine{Name: key, Beliefs: orEmpty(beliefs[key]), Store: orEmpty(store[key])})
+		t.Keys = append(t.Keys, keyLine{Name: key, LocalViews: orEmpty(views[key]), Store: orEmpty(store[key])})
 	}
 	for _, f := range run.Faults {
 		t.Faults = append(t.Faults, faultBand{Kind: f.Kind, Text: faultText(f), From: millis(f.From), Until: millis(f.Until)})
@@ -143,7 +143,7 @@ func keysOf(run history.Run, violations []violation) []string {
 			keys[v.Key] = true
 		}
 	}
-	for _, b := range run.Beliefs {
+	for _, b := range run.LocalViews {
 		keys[b.Key] = true
 	}
 	return slices.Sorted(maps.Keys(keys))
@@ -161,16 +161,16 @@ func nodeLines(run history.Run) []nodeLine {
 	return lines
 }
 
-// beliefBars merges the beliefs of each grant where they overlap or touch.
-func beliefBars(run history.Run, owner func(string) int) map[string][]bar {
-	beliefs := slices.SortedStableFunc(slices.Values(run.Beliefs), func(a, b history.Belief) int { return cmp.Compare(a.From, b.From) })
+// localViewBars merges the local views of each grant where they overlap or touch.
+func localViewBars(run history.Run, owner func(string) int) map[string][]bar {
+	views := slices.SortedStableFunc(slices.Values(run.LocalViews), func(a, b history.LocalView) int { return cmp.Compare(a.From, b.From) })
 	type grant struct {
 		key, holder string
 		epoch       uint64
 	}
 	latest := map[grant]int{} // the index of the grant's last bar
 	bars := map[string][]bar{}
-	for _, b := range beliefs {
+	for _, b := range views {
 		if b.Until <= b.From {
 			continue
 		}

@@ -22,7 +22,7 @@ const (
 // error if a backup that a node has called complete is not intact.
 func (r *runner) saveBackups(ctx context.Context) error {
 	random := rand.New(rand.NewPCG(r.seed, 0x6261636b757073))
-	for n := 1; rest(ctx, time.Duration(random.Int64N(int64(2*backupPause)))) == nil; n++ {
+	for n := 1; sleep(ctx, time.Duration(random.Int64N(int64(2*backupPause)))) == nil; n++ {
 		from, asked := r.clients[random.IntN(len(r.clients))], r.cluster.Now()
 		var file bytes.Buffer
 		timed, cancel := context.WithTimeout(ctx, backupTimeout)

@@ -50,8 +50,8 @@ type Cluster struct {
 	logger   hclog.Logger
 	began    time.Time
 	network  *network
-	logbook  *logbook
-	machines []*machine
+	oracle   *logOracle
+	machines []*nodeHost
 	holders  []*replica
 	// operator changes the members; nil where they do not change.
 	operator *workload.Operator
@@ -84,7 +84,7 @@ func NewCluster(cfg Config) (*Cluster, error) {
 	if err != nil {
 		return nil, fmt.Errorf("make a folder for the nodes: %w", err)
 	}
-	c := &Cluster{options: cfg, seed: cfg.Seed, dir: dir, logger: cfg.Logger, began: time.Now(), network: newNetwork(cfg.Seed), logbook: newLogbook(), links: map[route]faults.LinkState{}}
+	c := &Cluster{options: cfg, seed: cfg.Seed, dir: dir, logger: cfg.Logger, began: time.Now(), network: newNetwork(cfg.Seed), oracle: newLogOracle(), links: map[route]faults.LinkState{}}
 	if c.logger == nil {
 		c.logger = hclog.NewNullLogger()
 	}
@@ -94,7 +94,7 @@ func NewCluster(cfg Config) (*Cluster, error) {
 		peers = append(peers, node.Peer{ID: nodeName(i), Addr: peerAddr(i)})
 	}
 	for i := range cfg.Nodes {
-		m := &machine{cluster: c, host: host(i), tuning: cfg.Tuning, drift: drift(random, nodeDrift), config: node.Config{
+		m := &nodeHost{cluster: c, host: host(i), tuning: cfg.Tuning, drift: drift(random, nodeDrift), config: node.Config{
 			ID: nodeName(i), PeerAddr: peerAddr(i), APIAddr: apiAddr(i), Cluster: peers, DataDir: "set at each start", LogStore: cfg.logOf(i),
 		}}
 		if m.dir, err = os.MkdirTemp(dir, nodeName(i)+"-"); err != nil {
@@ -180,9 +180,9 @@ func (c *Cluster) dialFrom(h host) func(ctx context.Context, addr string) (net.C
 }
 
 // dial connects a node's process to another.
-func (c *Cluster) dial(ctx context.Context, l *life, addr string) (net.Conn, error) {
-	conn, err := c.dialFrom(l.machine.host)(ctx, addr)
-	if err == nil && l.ctx.Err() != nil { // died meanwhile
+func (c *Cluster) dial(ctx context.Context, proc *process, addr string) (net.Conn, error) {
+	conn, err := c.dialFrom(proc.machine.host)(ctx, addr)
+	if err == nil && proc.ctx.Err() != nil { // died meanwhile
 		_ = conn.Close()
 		return nil, net.ErrClosed
 	}

@@ -20,15 +20,15 @@ func newWire(n *network, r route, addr string) *wire {
 	return &wire{network: n, ends: r, addr: addr, pipes: [2]*pipe{newPipe(n, r), newPipe(n, r.back())}}
 }
 
-func (w *wire) dialer() *end {
-	return &end{wire: w, out: w.pipes[0], in: w.pipes[1], local: address("dialer:1"), remote: address(w.addr)}
+func (w *wire) dialer() *connEnd {
+	return &connEnd{wire: w, out: w.pipes[0], in: w.pipes[1], local: address("dialer:1"), remote: address(w.addr)}
 }
 
-func (w *wire) accepted() *end {
-	return &end{wire: w, out: w.pipes[1], in: w.pipes[0], local: address(w.addr), remote: address("dialer:1")}
+func (w *wire) accepted() *connEnd {
+	return &connEnd{wire: w, out: w.pipes[1], in: w.pipes[0], local: address(w.addr), remote: address("dialer:1")}
 }
 
-// along reports whether the connection uses the way, in either direction.
+// along reports whether the connection uses the route, in either direction.
 func (w *wire) along(r route) bool { return w.ends == r || w.ends == r.back() }
 
 // The methods that follow are called with the network's mutex held.
@@ -71,8 +71,8 @@ func (w *wire) silenceLocked(r route) {
 	}
 }
 
-// end is one side's view of a connection.
-type end struct {
+// connEnd is one side's view of a connection.
+type connEnd struct {
 	wire    *wire
 	out, in *pipe
 	local   net.Addr
@@ -80,20 +80,20 @@ type end struct {
 	closed  bool // guarded by the network's mutex
 }
 
-var _ net.Conn = (*end)(nil)
+var _ net.Conn = (*connEnd)(nil)
 
-func (e *end) Read(b []byte) (int, error) {
+func (e *connEnd) Read(b []byte) (int, error) {
 	n, err := e.in.get(b)
 	return n, e.explain("read", err)
 }
 
-func (e *end) Write(b []byte) (int, error) {
+func (e *connEnd) Write(b []byte) (int, error) {
 	n, err := e.out.put(b)
 	return n, e.explain("write", err)
 }
 
 // explain wraps all errors but the end of the stream, as the net package does.
-func (e *end) explain(op string, err error) error {
+func (e *connEnd) explain(op string, err error) error {
 	if err == nil || err == io.EOF {
 		return err
 	}
@@ -101,7 +101,7 @@ func (e *end) explain(op string, err error) error {
 }
 
 // Close lets what was written arrive.
-func (e *end) Close() error {
+func (e *connEnd) Close() error {
 	e.out.finish(io.EOF)
 	e.out.forbid(net.ErrClosed)
 	e.in.abandon()
@@ -115,15 +115,15 @@ func (e *end) Close() error {
 	return nil
 }
 
-func (e *end) LocalAddr() net.Addr  { return e.local }
-func (e *end) RemoteAddr() net.Addr { return e.remote }
+func (e *connEnd) LocalAddr() net.Addr  { return e.local }
+func (e *connEnd) RemoteAddr() net.Addr { return e.remote }
 
-func (e *end) SetDeadline(t time.Time) error {
+func (e *connEnd) SetDeadline(t time.Time) error {
 	_ = e.SetReadDeadline(t)
 	return e.SetWriteDeadline(t)
 }
 
-func (e *end) SetReadDeadline(t time.Time) error {
+func (e *connEnd) SetReadDeadline(t time.Time) error {
 	e.in.mu.Lock()
 	defer e.in.mu.Unlock()
 	e.in.read.set(t, e.in.wake)
@@ -131,7 +131,7 @@ func (e *end) SetReadDeadline(t time.Time) error {
 	return nil
 }
 
-func (e *end) SetWriteDeadline(t time.Time) error {
+func (e *connEnd) SetWriteDeadline(t time.Time) error {
 	e.out.mu.Lock()
 	defer e.out.mu.Unlock()
 	e.out.write.set(t, e.out.wake)

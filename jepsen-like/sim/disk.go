@@ -16,18 +16,18 @@ import (
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
-// medium is what is under a node's log, on a drive that hangs or fails when told.
-type medium struct {
+// driveBackend is what is under a node's log, on a drive that hangs or fails when told.
+type driveBackend struct {
 	storage.Backend
 	drive *drive
 }
 
-func (m *medium) Write(c storage.Change) error {
+func (m *driveBackend) Write(c storage.Change) error {
 	m.drive.hang()
 	return m.drive.commit(func() error { return m.Backend.Write(c) })
 }
 
-// drive is the disk of one life of a node.
+// drive is the disk of one process of a node.
 type drive struct {
 	// fail is called when a write fails: the process ends.
 	fail func()
@@ -35,7 +35,7 @@ type drive struct {
 	mu      sync.Mutex
 	random  *rand.Rand
 	state   faults.DiskState
-	changed chan struct{} // closed, and made anew, when state changes
+	changed chan struct{} // closed, and replaced, when state changes
 	turn    chan struct{} // held by who writes
 	ended   bool          // the process has: nothing hangs any more
 
@@ -43,12 +43,12 @@ type drive struct {
 	writing sync.Mutex
 }
 
-// A healthy disk takes from leastWrite to mostWrite for a write, a slow one up to
+// A healthy disk takes from minWrite to maxWrite for a write, a slow one up to
 // slowWrite more.
 const (
-	leastWrite = 100 * time.Microsecond
-	mostWrite  = 2 * time.Millisecond
-	slowWrite  = 600 * time.Millisecond
+	minWrite  = 100 * time.Microsecond
+	maxWrite  = 2 * time.Millisecond
+	slowWrite = 600 * time.Millisecond
 )
 
 func newDrive(seed uint64, state faults.DiskState) *drive {
@@ -101,11 +101,11 @@ func (d *drive) times() (before, after time.Duration) {
 	if d.ended {
 		return 0, 0
 	}
-	most := mostWrite
+	most := maxWrite
 	if d.state == faults.DiskSlow {
 		most += slowWrite
 	}
-	all := leastWrite + time.Duration(d.random.Int64N(int64(most-leastWrite)))
+	all := minWrite + time.Duration(d.random.Int64N(int64(most-minWrite)))
 	before = time.Duration(d.random.Int64N(int64(all)))
 	return before, all - before
 }
@@ -157,7 +157,7 @@ func (d *drive) free(string) (uint64, error) {
 const reserve = 4 << 20
 
 // image copies what is on the disk, at this instant, to another folder, as the next
-// life of the node shall find it. The state file is a cache and is left out.
+// process of the node shall find it. The state file is a cache and is left out.
 func (d *drive) image(from, to string) error {
 	d.writing.Lock()
 	defer d.writing.Unlock()

@@ -33,7 +33,7 @@ func Judge(run history.Run) check.Verdict {
 	return v
 }
 
-// logsMatch looks for what the logbook has noticed.
+// logsMatch looks for what the log oracle has noticed.
 func logsMatch(run history.Run) check.Check {
 	c := check.Check{Name: "logs", Promise: "No two nodes write different entries under one index and term.", Of: "complaints", Status: check.Pass}
 	for _, e := range run.Events {

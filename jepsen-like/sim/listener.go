@@ -69,7 +69,7 @@ func (l *listener) Close() error {
 	}
 	l.endLocked()
 	for _, conn := range l.queue {
-		conn.(*end).wire.resetLocked(syscall.ECONNRESET)
+		conn.(*connEnd).wire.resetLocked(syscall.ECONNRESET)
 	}
 	return nil
 }

@@ -32,21 +32,21 @@ func (r route) back() route { return route{r.to, r.from} }
 // anything but channels, conditions and timers, so that it can live in a bubble of
 // package testing/synctest. Safe for concurrent use.
 //
-// As with TCP, what is sent over a way that is cut is not lost but late, and comes in
-// order once the way is mended; connections end only by their ends, a reset or a fault
+// As with TCP, what is sent over a route that is cut is not lost but late, and comes in
+// order once the route is mended; connections end only by their ends, a reset or a fault
 // that says so.
 type network struct {
 	mu        sync.Mutex
 	random    *rand.Rand
-	ways      map[route]*way
-	changed   chan struct{} // closed, and made anew, whenever a way or a host changes
+	routes    map[route]*routeState
+	changed   chan struct{} // closed, and replaced, whenever a route or a host changes
 	listeners map[string]*listener
 	conns     map[*wire]struct{}
 	made      int // connections, so far
 }
 
-// way is the state of a route.
-type way struct {
+// routeState is the state of a route.
+type routeState struct {
 	state faults.LinkState // guarded by the network's mutex
 	cut   atomic.Bool      // is state.Cut
 	// refuses says that the machine at its end seems to have nobody listening.
@@ -54,24 +54,24 @@ type way struct {
 	reset   *time.Timer
 }
 
-// A healthy network takes from leastLatency to mostLatency for each message.
+// A healthy network takes from minLatency to maxLatency for each message.
 const (
-	leastLatency = 100 * time.Microsecond
-	mostLatency  = 500 * time.Microsecond
+	minLatency = 100 * time.Microsecond
+	maxLatency = 500 * time.Microsecond
 )
 
 func newNetwork(seed uint64) *network {
 	return &network{
-		random: rand.New(rand.NewPCG(seed, 0x6e6574)), ways: map[route]*way{}, changed: make(chan struct{}),
+		random: rand.New(rand.NewPCG(seed, 0x6e6574)), routes: map[route]*routeState{}, changed: make(chan struct{}),
 		listeners: map[string]*listener{}, conns: map[*wire]struct{}{},
 	}
 }
 
-// set puts a way into a state.
+// set puts a route into a state.
 func (n *network) set(r route, state faults.LinkState) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	way := n.wayLocked(r)
+	way := n.routeStateLocked(r)
 	if way.reset != nil {
 		way.reset.Stop()
 		way.reset = nil
@@ -89,14 +89,14 @@ func (n *network) set(r route, state faults.LinkState) {
 	n.changedLocked()
 }
 
-func (n *network) wayLocked(r route) *way {
-	if n.ways[r] == nil {
-		n.ways[r] = &way{}
+func (n *network) routeStateLocked(r route) *routeState {
+	if n.routes[r] == nil {
+		n.routes[r] = &routeState{}
 	}
-	return n.ways[r]
+	return n.routes[r]
 }
 
-// changedLocked wakes up whoever waits for a way to be mended.
+// changedLocked wakes up whoever waits for a route to be mended.
 func (n *network) changedLocked() {
 	close(n.changed)
 	n.changed = make(chan struct{})
@@ -109,7 +109,7 @@ func (n *network) changedLocked() {
 
 // resetAgainLocked resets the connections along r every so often, until r changes.
 func (n *network) resetAgainLocked(r route, every time.Duration) {
-	way := n.wayLocked(r)
+	way := n.routeStateLocked(r)
 	way.reset = time.AfterFunc(every, func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
@@ -131,7 +131,7 @@ func (n *network) refuse(a, b host) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	r := route{a, b}
-	n.wayLocked(r).refuses, n.wayLocked(r.back()).refuses = true, true
+	n.routeStateLocked(r).refuses, n.routeStateLocked(r.back()).refuses = true, true
 	for w := range n.conns {
 		if w.along(r) {
 			w.resetLocked(syscall.ECONNRESET)
@@ -144,7 +144,7 @@ func (n *network) letIn(a, b host) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	r := route{a, b}
-	n.wayLocked(r).refuses, n.wayLocked(r.back()).refuses = false, false
+	n.routeStateLocked(r).refuses, n.routeStateLocked(r.back()).refuses = false, false
 }
 
 // down ends what a host has: its listeners refuse, its connections are reset.
@@ -169,7 +169,7 @@ func (n *network) down(h host) {
 func (n *network) close() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, way := range n.ways {
+	for _, way := range n.routes {
 		way.state = faults.LinkState{}
 		if way.reset != nil {
 			way.reset.Stop()
@@ -192,7 +192,7 @@ func (n *network) listen(h host, addr string) (net.Listener, error) {
 	return ln, nil
 }
 
-// dial connects h to what listens at addr, on the host to. While a way between them is
+// dial connects h to what listens at addr, on the host to. While a route between them is
 // cut there is no answer; nobody there is a refusal.
 func (n *network) dial(ctx context.Context, h, to host, addr string) (net.Conn, error) {
 	r := route{h, to}
@@ -202,7 +202,7 @@ func (n *network) dial(ctx context.Context, h, to host, addr string) (net.Conn, 
 	for {
 		n.mu.Lock()
 		changed := n.changed
-		there, back := n.wayLocked(r), n.wayLocked(r.back())
+		there, back := n.routeStateLocked(r), n.routeStateLocked(r.back())
 		cut := there.state.Cut || back.state.Cut
 		trip := n.tripLocked(there) + n.tripLocked(back)
 		n.mu.Unlock()
@@ -214,7 +214,7 @@ func (n *network) dial(ctx context.Context, h, to host, addr string) (net.Conn, 
 				continue
 			}
 		}
-		if err := rest(ctx, trip); err != nil {
+		if err := sleep(ctx, trip); err != nil {
 			return failed(err)
 		}
 		conn, err := n.connect(r, addr)
@@ -229,13 +229,13 @@ func (n *network) connect(r route, addr string) (net.Conn, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	ln := n.listeners[addr]
-	if ln == nil || n.wayLocked(r).refuses {
+	if ln == nil || n.routeStateLocked(r).refuses {
 		return nil, syscall.ECONNREFUSED
 	}
 	w := newWire(n, r, addr)
 	n.conns[w] = struct{}{}
 	n.made++
-	if n.wayLocked(r).state.HalfOpen || n.wayLocked(r.back()).state.HalfOpen {
+	if n.routeStateLocked(r).state.HalfOpen || n.routeStateLocked(r.back()).state.HalfOpen {
 		w.silenceLocked(r)
 		w.silenceLocked(r.back())
 		return w.dialer(), nil // accepted by the machine, and never heard of again
@@ -245,21 +245,21 @@ func (n *network) connect(r route, addr string) (net.Conn, error) {
 }
 
 // trip returns how long a message that leaves now takes, and the bandwidth.
-func (n *network) trip(w *way) (trip time.Duration, bytesPerSecond int) {
+func (n *network) trip(w *routeState) (trip time.Duration, bytesPerSecond int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.tripLocked(w), w.state.BytesPerSecond
 }
 
-func (n *network) tripLocked(w *way) time.Duration {
-	trip := leastLatency + time.Duration(n.random.Int64N(int64(mostLatency-leastLatency))) + w.state.Delay
+func (n *network) tripLocked(w *routeState) time.Duration {
+	trip := minLatency + time.Duration(n.random.Int64N(int64(maxLatency-minLatency))) + w.state.Delay
 	if w.state.Jitter > 0 {
 		trip += time.Duration(n.random.Int64N(int64(w.state.Jitter)))
 	}
 	return trip
 }
 
-func rest(ctx context.Context, d time.Duration) error {
+func sleep(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {

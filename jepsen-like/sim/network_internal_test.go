@@ -24,7 +24,7 @@ type wired struct {
 const (
 	there = "b:1"
 	// soon is more than a message takes over a healthy network.
-	soon = 2 * mostLatency
+	soon = 2 * maxLatency
 )
 
 func onAWire(t *testing.T, act func(w *wired)) {
@@ -166,8 +166,8 @@ func TestADeadHost(t *testing.T) {
 		t := w.t
 		w.send(w.a, "last")
 		w.down(0)
-		if _, err := w.a.Write([]byte("ghost")); !errors.Is(err, net.ErrClosed) {
-			t.Errorf("a ghost writes: %v", err)
+		if _, err := w.a.Write([]byte("zombie")); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("a zombie writes: %v", err)
 		}
 		w.expect(w.b, "last")
 		if _, err := w.receive(w.b, soon); !errors.Is(err, syscall.ECONNRESET) {
@@ -195,7 +195,7 @@ func TestClose(t *testing.T) {
 	})
 }
 
-// A connection that one side closes twice is still the other's: while the way is cut, that
+// A connection that one side closes twice is still the other's: while the route is cut, that
 // hears of nothing, and when its host dies its reads end all the same.
 func TestClosedTwice(t *testing.T) {
 	onAWire(t, func(w *wired) {

@@ -11,15 +11,15 @@ import (
 const pipeBytes = 256 << 10
 
 // pipe is one direction of a connection: a queue of messages, each of which may be
-// read from a moment on, and never while the way is cut.
+// read from a moment on, and never while the route is cut.
 type pipe struct {
 	network *network
 	route   route
-	way     *way
+	way     *routeState
 
 	mu    sync.Mutex
 	cond  *sync.Cond // of mu: something has changed
-	queue []parcel
+	queue []packet
 	bytes int
 	// last is when the latest message arrives; none overtakes it.
 	last time.Time
@@ -34,13 +34,13 @@ type pipe struct {
 	alarm       *time.Timer // for the next message to arrive
 }
 
-type parcel struct {
+type packet struct {
 	data []byte
 	at   time.Time
 }
 
 func newPipe(n *network, r route) *pipe {
-	p := &pipe{network: n, route: r, way: n.wayLocked(r)}
+	p := &pipe{network: n, route: r, way: n.routeStateLocked(r)}
 	p.cond = sync.NewCond(&p.mu)
 	return p
 }
@@ -81,7 +81,7 @@ func (p *pipe) abandon() {
 
 // finish has the reader get err after all that was sent, a trip later.
 func (p *pipe) finish(err error) {
-	trip := mostLatency
+	trip := maxLatency
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.ended == nil && !p.silent {
@@ -141,7 +141,7 @@ func (p *pipe) putPart(b []byte) error {
 		at = at.Add(time.Duration(len(b)) * time.Second / time.Duration(bytesPerSecond))
 	}
 	p.last = at
-	p.queue = append(p.queue, parcel{append([]byte(nil), b...), at})
+	p.queue = append(p.queue, packet{append([]byte(nil), b...), at})
 	p.bytes += len(b)
 	p.cond.Broadcast()
 	return nil
@@ -165,7 +165,7 @@ func (p *pipe) get(b []byte) (int, error) {
 			return 0, p.broken
 		case p.read.passed():
 			return 0, os.ErrDeadlineExceeded
-		case cut: // whoever mends the way wakes this up
+		case cut: // whoever mends the route wakes this up
 		case len(p.queue) > 0 && !p.queue[0].at.After(now):
 			return p.drainLocked(b, now), nil
 		case len(p.queue) > 0:

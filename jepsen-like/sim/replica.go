@@ -27,7 +27,7 @@ func newReplica(c *Cluster, number int, rate float64) *replica {
 	return &replica{cluster: c, number: number, rate: rate, clock: newClock(rate)}
 }
 
-func (r *replica) stand(still bool) {
+func (r *replica) setPaused(still bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -64,7 +64,7 @@ func (r *replica) now() time.Duration {
 // real returns when, in real time, the replica's clock has a reading.
 func (r *replica) real(reading time.Duration) float64 { return float64(reading) / (1 + r.rate) }
 
-// hold is the life of the replica until ctx ends.
+// hold runs the replica until ctx ends.
 func (r *replica) hold(ctx context.Context, o workload.HoldOptions) error {
 	client, err := client.Dial(r.cluster.Endpoints(), client.WithDialer(r.cluster.dialFrom(clientHost(1+r.number))))
 	if err != nil {
@@ -72,7 +72,7 @@ func (r *replica) hold(ctx context.Context, o workload.HoldOptions) error {
 	}
 	defer func() { _ = client.Close() }()
 	o.Store, o.Clock, o.Now = client, r.clock, r.now
-	o.Resource, o.Sink = resource{r, o.Resource}, witness{r, o.Sink}
+	o.Resource, o.Sink = resource{r, o.Resource}, viewRecorder{r, o.Sink}
 	return workload.Hold(ctx, o)
 }
 
@@ -87,26 +87,26 @@ func (s resource) Write(attempt history.Write) (history.Write, error) {
 	return s.Resource.Write(attempt)
 }
 
-// witness takes down in real time what the replica says on its own clock, to the side
+// viewRecorder records in real time what the replica says on its own clock, to the side
 // of too little where that rounds.
-type witness struct {
+type viewRecorder struct {
 	replica *replica
 	sink    workload.HoldSink
 }
 
-func (w witness) Held(g workload.Grant, span workload.Span) {
-	from, until := math.Ceil(w.replica.real(span.From)), math.Floor(w.replica.real(span.Until))
+func (v viewRecorder) Held(g workload.Grant, span workload.Span) {
+	from, until := math.Ceil(v.replica.real(span.From)), math.Floor(v.replica.real(span.Until))
 	if from < until {
-		w.sink.Held(g, workload.Span{From: time.Duration(from), Until: time.Duration(until)})
+		v.sink.Held(g, workload.Span{From: time.Duration(from), Until: time.Duration(until)})
 	}
 }
 
-func (w witness) Released(g workload.Grant, at time.Duration) {
-	w.sink.Released(g, time.Duration(w.replica.real(at)))
+func (v viewRecorder) Released(g workload.Grant, at time.Duration) {
+	v.sink.Released(g, time.Duration(v.replica.real(at)))
 }
 
-func (w witness) Fenced(g workload.Grant, at time.Duration) {
-	w.sink.Fenced(g, time.Duration(w.replica.real(at)))
+func (v viewRecorder) Fenced(g workload.Grant, at time.Duration) {
+	v.sink.Fenced(g, time.Duration(v.replica.real(at)))
 }
 
-func (w witness) Wrote(attempt history.Write) { w.sink.Wrote(attempt) }
+func (v viewRecorder) Wrote(attempt history.Write) { v.sink.Wrote(attempt) }

@@ -142,7 +142,7 @@ func (r *runner) run(s nemesis.Schedule) (err error) {
 	}
 	c.operator = workload.NewOperator(r.client, r.nodes())
 	c.StartAll()
-	if err := r.found(); err != nil {
+	if err := r.awaitBootstrap(); err != nil {
 		return err
 	}
 	r.watchers = workload.StartWatchers(workload.WatchOptions{
@@ -164,7 +164,7 @@ func (r *runner) run(s nemesis.Schedule) (err error) {
 	stop()
 	loaded.Wait()
 	ledger.Close()
-	err = errors.Join(err, errors.Join(failures...), r.end())
+	err = errors.Join(err, errors.Join(failures...), r.recordFinalState())
 	r.finishWatching()
 	return err
 }
@@ -184,8 +184,8 @@ func (r *runner) finishWatching() {
 	r.watchers.Finish(ctx, r.last)
 }
 
-// found waits until the new cluster serves.
-func (r *runner) found() error {
+// awaitBootstrap waits until the new cluster serves.
+func (r *runner) awaitBootstrap() error {
 	ctx, cancel := context.WithTimeout(context.Background(), endTimeout)
 	defer cancel()
 	if _, err := r.client.Get(ctx, lease.GetRequest{Key: "found"}); err != nil {
@@ -232,7 +232,7 @@ func (r *runner) healed(ctx context.Context, healed time.Duration) {
 	r.digests(ctx)
 }
 
-// digests takes down what nodes tell of their state. It gives them some time until at
+// digests records what nodes tell of their state. It gives them some time until at
 // least two tell something: one that has just started knows of no digests yet.
 func (r *runner) digests(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
@@ -245,12 +245,12 @@ func (r *runner) digests(ctx context.Context) {
 			}
 			return
 		}
-		_ = rest(ctx, digestPause)
+		_ = sleep(ctx, digestPause)
 	}
 }
 
-// end takes down what the cluster has in the end.
-func (r *runner) end() error {
+// recordFinalState records what the cluster has in the end.
+func (r *runner) recordFinalState() error {
 	ctx, cancel := context.WithTimeout(context.Background(), endTimeout)
 	defer cancel()
 	// The records first: what a holder does in between is in the history then.

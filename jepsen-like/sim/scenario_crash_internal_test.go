@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
-// What was acknowledged is there after all have crashed; what a ghost writes is not.
+// What was acknowledged is there after all have crashed; what a zombie writes is not.
 func TestACrashOfAll(t *testing.T) {
 	for _, log := range storage.LogKinds() {
 		t.Run(string(log), func(t *testing.T) { crashAll(t, log) })
@@ -26,7 +26,7 @@ func crashAll(t *testing.T, log storage.LogKind) {
 		s.send(leader, "lost")
 		time.Sleep(100 * time.Millisecond)
 		for i := range s.machines {
-			_ = s.Kill(i) // lets the ghosts' disks go on
+			_ = s.Kill(i) // lets the zombies' disks go on
 			s.disk(i, faults.DiskHealthy)
 		}
 		s.StartAll()

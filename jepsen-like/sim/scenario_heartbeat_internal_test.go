@@ -42,7 +42,7 @@ func TestAHeartbeatInTheMidst(t *testing.T) {
 		c.options.Recorder = recorder
 		unaware(c)
 		for i, m := range c.machines {
-			m.censor = func(sent message) bool {
+			m.filter = func(sent message) bool {
 				switch through.Load() {
 				case nothing:
 					return i != 0 && sent.to != "n1"

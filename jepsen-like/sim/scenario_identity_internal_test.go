@@ -14,7 +14,7 @@ func (s *stage) wipe(i int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.machines[i]
-	if m.life != nil {
+	if m.process != nil {
 		s.t.Fatalf("%s runs", m.config.ID)
 	}
 	if err := os.RemoveAll(m.dir); err != nil {

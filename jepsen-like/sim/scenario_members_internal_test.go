@@ -11,7 +11,7 @@ import (
 // takesPart waits until node i has been added and has a term.
 func (s *stage) takesPart(i int) {
 	s.t.Helper()
-	s.until(nodeName(i)+" takes part", func() bool { l := s.machines[i].running(); return l != nil && l.term() > 0 })
+	s.until(nodeName(i)+" takes part", func() bool { proc := s.machines[i].running(); return proc != nil && proc.term() > 0 })
 }
 
 // Two of five nodes are replaced while a third is cut off, and for that one the two still
@@ -21,7 +21,7 @@ func TestReplacedNodesDoNotVoteForTheirNames(t *testing.T) {
 	// Who has joined gets no entries: it would know more than the third.
 	silent := func(c *Cluster) {
 		for _, m := range c.machines {
-			m.censor = func(msg message) bool { return !strings.Contains(string(msg.to), "@") || m.host == 4 }
+			m.filter = func(msg message) bool { return !strings.Contains(string(msg.to), "@") || m.host == 4 }
 		}
 	}
 	play(t, 5, silent, func(s *stage) {
@@ -67,7 +67,7 @@ func TestARemovedNodeComesBack(t *testing.T) {
 // onlyHeartbeats has all other messages of raft get lost while on is set.
 func onlyHeartbeats(c *Cluster, on *atomic.Bool) {
 	for _, m := range c.machines {
-		m.censor = func(msg message) bool { return msg.heartbeat || !on.Load() }
+		m.filter = func(msg message) bool { return msg.heartbeat || !on.Load() }
 	}
 }
 
@@ -140,7 +140,7 @@ func TestAPromotionThatIsNotCommitted(t *testing.T) {
 func TestALeaderThatHasMoved(t *testing.T) {
 	play(t, 1, nil, func(s *stage) {
 		s.leader()
-		s.restart(0, (*machine).moveLocked)
+		s.restart(0, (*nodeHost).moveLocked)
 		s.until("the members have the new address", func() bool {
 			return s.status(0).Members[0].PeerAddr == s.machines[0].config.PeerAddr
 		})

@@ -120,7 +120,7 @@ func TestTwoOperatorsAtOnce(t *testing.T) {
 func TestANewNodeWithAWrongAddress(t *testing.T) {
 	play(t, 2, foundedBy(1), func(s *stage) {
 		announce := func(addr string) {
-			s.restart(1, func(m *machine) { m.config.PeerAddr, m.config.PeerListen = addr, peerAddr(1) })
+			s.restart(1, func(m *nodeHost) { m.config.PeerAddr, m.config.PeerListen = addr, peerAddr(1) })
 		}
 		s.leader()
 		announce(peerAddr(0))

@@ -12,8 +12,8 @@ import (
 )
 
 // earlier has a node announce the first version of log entries, and updated that of this program.
-func earlier(m *machine) { m.config.HoldVersion = 1 }
-func updated(m *machine) { m.config.HoldVersion = 0 }
+func earlier(m *nodeHost) { m.config.HoldVersion = 1 }
+func updated(m *nodeHost) { m.config.HoldVersion = 0 }
 
 // What needs a later version is refused until the last member supports it, even a learner.
 func TestALearnerWithAnEarlierProgram(t *testing.T) {
@@ -50,7 +50,7 @@ func TestALearnerWithAnEarlierProgram(t *testing.T) {
 func TestANewNodeWithAnEarlierProgram(t *testing.T) {
 	play(t, 4, foundedBy(3), func(s *stage) {
 		s.leader()
-		s.restart(2, func(m *machine) { m.wipeLocked(); earlier(m) })
+		s.restart(2, func(m *nodeHost) { m.wipeLocked(); earlier(m) })
 		s.restart(3, earlier)
 		s.refused(lease.MemberAdd, 3, "update its program")
 		s.refused(lease.MemberReplace, 2, "update its program")

@@ -62,7 +62,7 @@ func TestSeeds(t *testing.T) {
 		for seed := *firstSeed; seed < *firstSeed+n; seed++ {
 			t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 				t.Parallel()
-				try(t, plan(seed), "")
+				runOnce(t, plan(seed), "")
 			})
 		}
 	}
@@ -85,13 +85,13 @@ func again(t *testing.T, s nemesis.Schedule) {
 	for i := range *repeat {
 		t.Run(fmt.Sprintf("seed=%d/%d", s.Seed, i+1), func(t *testing.T) {
 			t.Parallel()
-			try(t, s, fmt.Sprintf("-%d", i+1))
+			runOnce(t, s, fmt.Sprintf("-%d", i+1))
 		})
 	}
 }
 
-// try runs a schedule, judges what happened, and fails the test if it has to.
-func try(t *testing.T, s nemesis.Schedule, suffix string) {
+// runOnce runs a schedule, judges what happened, and fails the test if it has to.
+func runOnce(t *testing.T, s nemesis.Schedule, suffix string) {
 	dir := ""
 	if *out != "" {
 		dir = filepath.Join(*out, fmt.Sprintf("seed-%d%s", s.Seed, suffix))

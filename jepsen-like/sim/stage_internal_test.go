@@ -107,11 +107,11 @@ func (s *stage) leader(except ...int) int {
 	found := -1
 	s.until("a leader that serves", func() bool {
 		for i, m := range s.machines {
-			l := m.running()
-			if l == nil || contains(except, i) {
+			proc := m.running()
+			if proc == nil || contains(except, i) {
 				continue
 			}
-			if _, leads := l.leading(); leads && s.reads(i) {
+			if _, leads := proc.leading(); leads && s.reads(i) {
 				found = i
 				return true
 			}
@@ -180,7 +180,7 @@ const (
 	towards
 )
 
-// oneWay puts all ways between node i and the others, in a direction, into a state.
+// oneWay puts all routes between node i and the others, in a direction, into a state.
 func (s *stage) oneWay(i int, d direction, state faults.LinkState) {
 	for j := range s.machines {
 		switch {

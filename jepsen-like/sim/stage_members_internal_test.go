@@ -92,7 +92,7 @@ func (s *stage) hasVoters(want ...string) {
 
 // restart kills node i, lets change alter its machine, starts it, and gives it the time to
 // contact the others.
-func (s *stage) restart(i int, change func(*machine)) {
+func (s *stage) restart(i int, change func(*nodeHost)) {
 	_ = s.Kill(i)
 	s.mu.Lock()
 	change(s.machines[i])
@@ -104,7 +104,7 @@ func (s *stage) restart(i int, change func(*machine)) {
 // endsAsRemoved starts node i on the directory that it had, and reports whether it ends as a node
 // that was removed.
 func (s *stage) endsAsRemoved(i int) bool {
-	s.restart(i, func(m *machine) { m.removed = false })
+	s.restart(i, func(m *nodeHost) { m.removed = false })
 	time.Sleep(5 * time.Second)
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -9,18 +9,18 @@ import (
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
-// openStores opens the real storage of a node on the life's drive.
-func (l *life) openStores(cfg storage.Config) (*storage.Stores, error) {
-	l.leads.Store(&cfg.Leads)
-	cfg.Free, cfg.Reserve, cfg.Wake = l.drive.free, reserve, l.wake
-	cfg.Wrap = func(m storage.Backend) storage.Backend { return &medium{m, l.drive} }
+// openStores opens the real storage of a node on the process's drive.
+func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
+	proc.leads.Store(&cfg.Leads)
+	cfg.Free, cfg.Reserve, cfg.Wake = proc.drive.free, reserve, proc.wake
+	cfg.Wrap = func(m storage.Backend) storage.Backend { return &driveBackend{m, proc.drive} }
 	stores, err := storage.Open(cfg)
 	if err != nil {
 		return nil, err
 	}
-	stores.Logs = &logs{stores.Logs, l.drive, l.notice}
-	stores.Stable = &stable{stores.Stable, l.drive}
-	stores.Snapshots = &snapshots{stores.Snapshots, l.drive}
+	stores.Logs = &logs{stores.Logs, proc.drive, proc.notice}
+	stores.Stable = &stable{stores.Stable, proc.drive}
+	stores.Snapshots = &snapshots{stores.Snapshots, proc.drive}
 	return stores, nil
 }
 
@@ -76,13 +76,13 @@ func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, con
 func (s *sink) Close() error { return s.drive.use(s.SnapshotSink.Close) }
 
 // notice holds what is about to be written against what others have written.
-func (l *life) notice(entries []*raft.Log) {
-	if l.ctx.Err() != nil {
-		return // a ghost's log is nobody's
+func (proc *process) notice(entries []*raft.Log) {
+	if proc.ctx.Err() != nil {
+		return // a zombie's log is nobody's
 	}
-	c := l.machine.cluster
-	if wrong := c.logbook.note(entries); wrong != "" {
-		c.event(l.machine, differs, wrong)
+	c := proc.machine.cluster
+	if wrong := c.oracle.note(entries); wrong != "" {
+		c.event(proc.machine, differs, wrong)
 	}
 }
 
@@ -93,23 +93,23 @@ const (
 	wakesAfter   = 60
 )
 
-// wakeLoop wakes the watchdog of l until its disk has been well for a while.
-func (l *life) wakeLoop() {
+// wakeLoop wakes the watchdog of proc until its disk has been well for a while.
+func (proc *process) wakeLoop() {
 	ticker := time.NewTicker(wakeInterval)
 	defer ticker.Stop()
 	for well := 0; well < wakesAfter; well++ {
 		select {
-		case <-l.ctx.Done():
+		case <-proc.ctx.Done():
 			return
 		case now := <-ticker.C:
 			select {
-			case l.wake <- now:
+			case proc.wake <- now:
 			default: // it is not open yet, or has ended
 			}
 		}
-		if l.drive.is(faults.DiskHanging) {
+		if proc.drive.is(faults.DiskHanging) {
 			well = 0
 		}
 	}
-	l.waking.Store(false)
+	proc.waking.Store(false)
 }

@@ -16,11 +16,11 @@ func (c *Cluster) Holders() int { return len(c.holders) }
 func (c *Cluster) Leader(context.Context) (int, bool) {
 	best, newest, found := 0, 0.0, false
 	for i, m := range c.machines {
-		l := m.running()
-		if l == nil {
+		proc := m.running()
+		if proc == nil {
 			continue
 		}
-		if term, leads := l.leading(); leads && term >= newest {
+		if term, leads := proc.leading(); leads && term >= newest {
 			best, newest, found = i, term, true
 		}
 	}
@@ -32,7 +32,7 @@ func (c *Cluster) SetLink(from, to int, state faults.LinkState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.links[route{host(from), host(to)}] = state
-	c.bringLocked(route{host(from), host(to)})
+	c.applyRouteLocked(route{host(from), host(to)})
 }
 
 // SetClientLink implements [faults.Target].
@@ -42,22 +42,22 @@ func (c *Cluster) SetClientLink(node int, state faults.LinkState) {
 	for i := range 1 + len(c.holders) {
 		for _, r := range both(host(node), clientHost(i)) {
 			c.links[r] = state
-			c.bringLocked(r)
+			c.applyRouteLocked(r)
 		}
 	}
 }
 
 func both(a, b host) []route { return []route{{a, b}, {b, a}} }
 
-// bringLocked puts a way into the state that it was given, or cuts it if one of its
+// applyRouteLocked puts a route into the state that it was given, or cuts it if one of its
 // hosts stands still.
-func (c *Cluster) bringLocked(r route) {
+func (c *Cluster) applyRouteLocked(r route) {
 	state := c.links[r]
-	state.Cut = state.Cut || c.standsLocked(r.from) || c.standsLocked(r.to)
+	state.Cut = state.Cut || c.pausedLocked(r.from) || c.pausedLocked(r.to)
 	c.network.set(r, state)
 }
 
-func (c *Cluster) standsLocked(h host) bool {
+func (c *Cluster) pausedLocked(h host) bool {
 	switch {
 	case h >= 0:
 		return c.machines[h].stopped
@@ -83,9 +83,9 @@ func (c *Cluster) Start(node int) error {
 
 // Terminate implements [faults.Target].
 func (c *Cluster) Terminate(node int) error {
-	if l := c.machines[node].running(); l != nil {
+	if proc := c.machines[node].running(); proc != nil {
 		select {
-		case l.asked <- struct{}{}:
+		case proc.asked <- struct{}{}:
 		default:
 		}
 	}
@@ -95,38 +95,38 @@ func (c *Cluster) Terminate(node int) error {
 // Stop implements [faults.Target]. A goroutine cannot be stopped from outside: the
 // node's disk hangs and its network holds everything, which stops whatever leaves a
 // trace, but its timers go on.
-func (c *Cluster) Stop(node int) error { c.stand(node, true); return nil }
+func (c *Cluster) Stop(node int) error { c.setPaused(node, true); return nil }
 
 // Continue implements [faults.Target].
-func (c *Cluster) Continue(node int) error { c.stand(node, false); return nil }
+func (c *Cluster) Continue(node int) error { c.setPaused(node, false); return nil }
 
-func (c *Cluster) stand(node int, still bool) {
+func (c *Cluster) setPaused(node int, still bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if m := c.machines[node]; m.life != nil {
-		c.standLocked(m, still)
+	if m := c.machines[node]; m.process != nil {
+		c.setPausedLocked(m, still)
 	}
 }
 
-func (c *Cluster) standLocked(m *machine, still bool) {
+func (c *Cluster) setPausedLocked(m *nodeHost, still bool) {
 	m.stopped = still
-	m.bringDiskLocked()
-	c.bringAllLocked(m.host)
+	m.applyDiskLocked()
+	c.applyRoutesLocked(m.host)
 }
 
-// bringAllLocked brings all ways to and from h.
-func (c *Cluster) bringAllLocked(h host) {
+// applyRoutesLocked applies the state of all routes to and from h.
+func (c *Cluster) applyRoutesLocked(h host) {
 	for i := range c.machines {
 		if host(i) != h {
 			for _, r := range both(h, host(i)) {
-				c.bringLocked(r)
+				c.applyRouteLocked(r)
 			}
 		}
 	}
 	for i := range 1 + len(c.holders) {
 		for _, r := range both(h, clientHost(i)) {
 			if h >= 0 {
-				c.bringLocked(r)
+				c.applyRouteLocked(r)
 			}
 		}
 	}
@@ -134,16 +134,16 @@ func (c *Cluster) bringAllLocked(h host) {
 
 // StopHolder implements [faults.Target]. What the holder does, sees and says waits;
 // the goroutines of its library go on, and reach nobody.
-func (c *Cluster) StopHolder(holder int) error { c.standHolder(holder, true); return nil }
+func (c *Cluster) StopHolder(holder int) error { c.setHolderPaused(holder, true); return nil }
 
 // ContinueHolder implements [faults.Target].
-func (c *Cluster) ContinueHolder(holder int) error { c.standHolder(holder, false); return nil }
+func (c *Cluster) ContinueHolder(holder int) error { c.setHolderPaused(holder, false); return nil }
 
-func (c *Cluster) standHolder(holder int, still bool) {
+func (c *Cluster) setHolderPaused(holder int, still bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.holders[holder].stand(still)
-	c.bringAllLocked(clientHost(1 + holder))
+	c.holders[holder].setPaused(still)
+	c.applyRoutesLocked(clientHost(1 + holder))
 }
 
 // SetClock implements [faults.Target].
@@ -187,6 +187,6 @@ func (c *Cluster) SetDisk(node int, state faults.DiskState) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m.disk = state
-	m.bringDiskLocked()
+	m.applyDiskLocked()
 	return nil
 }

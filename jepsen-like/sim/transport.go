@@ -15,13 +15,13 @@ type message struct {
 	heartbeat bool
 }
 
-// censor decides which of raft's messages get through. It is called by many goroutines.
-type censor func(message) bool
+// messageFilter decides which of raft's messages get through. It is called by many goroutines.
+type messageFilter func(message) bool
 
 // transport is the real one, of which some messages get lost.
 type transport struct {
 	raftnet.Transport
-	censor censor
+	filter messageFilter
 }
 
 var errLost = errors.New("the message got lost")
@@ -30,7 +30,7 @@ var errLost = errors.New("the message got lost")
 const lostAfter = 20 * time.Millisecond
 
 func (t *transport) pass(m message) error {
-	if t.censor == nil || t.censor(m) {
+	if t.filter == nil || t.filter(m) {
 		return nil
 	}
 	time.Sleep(lostAfter)

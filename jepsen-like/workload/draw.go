@@ -16,7 +16,7 @@ type drawn struct {
 	ttl       time.Duration
 	endpoint  int
 	owner     int     // of whom, where it is not the client's own
-	twist     float64 // which lie is told, if any
+	twist     float64 // what is falsified, if anything
 	retry     float64 // whether what was asked before is asked again
 	requestID string
 }
@@ -92,7 +92,7 @@ func (c *caller) next(d drawn) (history.Op, Endpoint) {
 	if d.kind == history.Acquire || d.kind == history.Renew {
 		op.TTL = d.ttl
 	}
-	c.lie(&op, d)
+	c.falsify(&op, d)
 	return op, to
 }
 
@@ -109,8 +109,8 @@ func chanceToRetry(asked history.Op) float64 {
 	}
 }
 
-// lie has an operation speak, now and then, for another owner or another epoch.
-func (c *caller) lie(op *history.Op, d drawn) {
+// falsify has an operation speak, now and then, for another owner or another epoch.
+func (c *caller) falsify(op *history.Op, d drawn) {
 	const each = 0.06
 	switch {
 	case d.twist < each:

@@ -42,9 +42,9 @@ func holdersFor(t *testing.T, store func(lease.Store) lease.Store, seed uint64) 
 }
 
 // overlap returns how long two different grants were believed in at once.
-func overlap(beliefs []history.Belief) (worst time.Duration) {
-	for i, a := range beliefs {
-		for _, b := range beliefs[:i] {
+func overlap(views []history.LocalView) (worst time.Duration) {
+	for i, a := range views {
+		for _, b := range views[:i] {
 			if a.Epoch != b.Epoch || a.Holder != b.Holder {
 				worst = max(worst, min(a.Until, b.Until)-max(a.From, b.From))
 			}
@@ -56,12 +56,12 @@ func overlap(beliefs []history.Belief) (worst time.Duration) {
 func TestHoldersOfAGoodStoreExcludeEachOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		run := holdersFor(t, func(s lease.Store) lease.Store { return s }, 1)
-		if worst := overlap(run.Beliefs); worst > 0 {
+		if worst := overlap(run.LocalViews); worst > 0 {
 			t.Errorf("two believed for %v", worst)
 		}
 		holders := map[string]int{}
 		var believed time.Duration
-		for _, b := range run.Beliefs {
+		for _, b := range run.LocalViews {
 			holders[b.Holder]++
 			believed += b.Until - b.From
 		}
@@ -71,8 +71,8 @@ func TestHoldersOfAGoodStoreExcludeEachOther(t *testing.T) {
 				refused++
 			}
 		}
-		if len(holders) != 3 || len(run.Beliefs) < 20 || believed < 30*time.Second || len(run.Writes) < 200 || refused == 0 {
-			t.Errorf("%v; %d beliefs, of %v in all; %d writes, %d refused", holders, len(run.Beliefs), believed, len(run.Writes), refused)
+		if len(holders) != 3 || len(run.LocalViews) < 20 || believed < 30*time.Second || len(run.Writes) < 200 || refused == 0 {
+			t.Errorf("%v; %d beliefs, of %v in all; %d writes, %d refused", holders, len(run.LocalViews), believed, len(run.Writes), refused)
 		}
 	})
 }
@@ -80,8 +80,8 @@ func TestHoldersOfAGoodStoreExcludeEachOther(t *testing.T) {
 func TestHoldersOfABrokenStoreShowIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		run := holdersFor(t, leasetest.BrokenStores()["EvictsHolder"], 1)
-		if overlap(run.Beliefs) < 50*time.Millisecond {
-			t.Errorf("the worst overlap is %v", overlap(run.Beliefs))
+		if overlap(run.LocalViews) < 50*time.Millisecond {
+			t.Errorf("the worst overlap is %v", overlap(run.LocalViews))
 		}
 	})
 }

@@ -9,34 +9,34 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/history"
 )
 
-// BeliefSink takes beliefs and writes down: a [history.Recorder].
-type BeliefSink interface {
-	AddBelief(b history.Belief)
+// LocalViewSink records local views and writes: a [history.Recorder].
+type LocalViewSink interface {
+	AddLocalView(b history.LocalView)
 	AddWrite(w history.Write)
 }
 
-// Ledger makes beliefs of what holders say: it joins what they say again and again into
+// Ledger makes local views of what holders say: it joins what they say again and again into
 // one time, and cuts it short where they have ended it. It is safe for concurrent use.
 // Make one with [NewLedger], and close it in the end.
 type Ledger struct {
 	origin time.Duration
-	sink   BeliefSink
+	sink   LocalViewSink
 
 	mu         sync.Mutex
-	spans      map[holding]Span // that may still grow or be cut
-	unnumbered []history.Write  // without a number from their resource
+	spans      map[grantEntry]Span // that may still grow or be cut
+	unnumbered []history.Write     // without a number from their resource
 	grants     map[Grant]struct{}
 }
 
-type holding struct {
+type grantEntry struct {
 	holder string
 	grant  Grant
 }
 
 // NewLedger returns a Ledger that tells sink. Moments of holders have origin taken from
 // them: the reading of their clock at which the harness's was 0.
-func NewLedger(origin time.Duration, sink BeliefSink) *Ledger {
-	return &Ledger{origin: origin, sink: sink, spans: map[holding]Span{}, grants: map[Grant]struct{}{}}
+func NewLedger(origin time.Duration, sink LocalViewSink) *Ledger {
+	return &Ledger{origin: origin, sink: sink, spans: map[grantEntry]Span{}, grants: map[Grant]struct{}{}}
 }
 
 // Grants returns how many grants holders have spoken of.
@@ -73,14 +73,14 @@ func (l *Ledger) Close() {
 	l.numberLocked()
 }
 
-func (l *Ledger) closeLocked(of holding) {
+func (l *Ledger) closeLocked(of grantEntry) {
 	span, ok := l.spans[of]
 	if !ok {
 		return
 	}
 	delete(l.spans, of)
 	if span.From < span.Until {
-		l.sink.AddBelief(history.Belief{
+		l.sink.AddLocalView(history.LocalView{
 			Holder: of.holder, Key: of.grant.Key, Epoch: of.grant.Epoch,
 			From: span.From - l.origin, Until: span.Until - l.origin,
 		})
@@ -110,7 +110,7 @@ func (p ledgerPage) Held(g Grant, span Span) {
 	l := p.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	of := holding{p.holder, g}
+	of := grantEntry{p.holder, g}
 	l.grants[g] = struct{}{}
 	if known, ok := l.spans[of]; ok && span.From <= known.Until {
 		l.spans[of] = Span{min(known.From, span.From), max(known.Until, span.Until)}
@@ -130,7 +130,7 @@ func (p ledgerPage) cut(g Grant, at time.Duration) {
 	l := p.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	of := holding{p.holder, g}
+	of := grantEntry{p.holder, g}
 	if span, ok := l.spans[of]; ok {
 		l.spans[of] = Span{span.From, min(span.Until, at)}
 		l.closeLocked(of)

@@ -98,7 +98,7 @@ func TestTheLedgerJoinsAndCuts(t *testing.T) {
 		}
 		ledger.Close()
 		var got []workload.Span
-		for _, b := range recorder.Run().Beliefs {
+		for _, b := range recorder.Run().LocalViews {
 			if b.Holder != "h" || b.Key != "k" || b.Epoch != 1 {
 				t.Errorf("%s: %+v", name, b)
 			}

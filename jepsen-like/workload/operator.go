@@ -76,12 +76,16 @@ func (o *Operator) takeVote(node string) bool {
 
 // Demote and Remove take the vote, or the membership, of a node until [Operator.Restore],
 // if all others are voters.
-func (o *Operator) Demote(ctx context.Context, node string) { o.take(ctx, lease.MemberDemote, node) }
+func (o *Operator) Demote(ctx context.Context, node string) {
+	o.applyAction(ctx, lease.MemberDemote, node)
+}
 
 // Remove is described at [Operator.Demote].
-func (o *Operator) Remove(ctx context.Context, node string) { o.take(ctx, lease.MemberRemove, node) }
+func (o *Operator) Remove(ctx context.Context, node string) {
+	o.applyAction(ctx, lease.MemberRemove, node)
+}
 
-func (o *Operator) take(ctx context.Context, action lease.MemberAction, node string) {
+func (o *Operator) applyAction(ctx context.Context, action lease.MemberAction, node string) {
 	o.changing <- struct{}{}
 	defer o.done()
 	if !o.takeVote(node) {

@@ -106,8 +106,8 @@ func (w *Watchers) reached(index uint64) bool {
 }
 
 const (
-	// A watcher that moves stays for leastStay to leastStay + moreStay.
-	leastStay, moreStay = 500 * time.Millisecond, 4 * time.Second
+	// A watcher that moves stays for minStay to minStay + moreStay.
+	minStay, moreStay = 500 * time.Millisecond, 4 * time.Second
 	// watchPause is between a watch that has ended and the next.
 	watchPause = 50 * time.Millisecond
 )
@@ -157,7 +157,7 @@ func (w *watcher) loop(ctx, first context.Context) {
 func (w *watcher) watchOnce(ctx context.Context, at WatchEndpoint) {
 	if w.moves {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, leastStay+time.Duration(w.random.Int64N(int64(moreStay))))
+		ctx, cancel = context.WithTimeout(ctx, minStay+time.Duration(w.random.Int64N(int64(moreStay))))
 		defer cancel()
 	}
 	w.node = at.Node
@@ -178,13 +178,13 @@ func (w *watcher) follow(ctx context.Context, store lease.Watcher) {
 		if err != nil {
 			return // and begins anew
 		}
-		w.take(update)
+		w.recordUpdate(update)
 	}
 }
 
-// take notes an update. What it tells counts once it has a position to go on after: what
+// recordUpdate notes an update. What it tells counts once it has a position to go on after: what
 // is told without one is told again by the next watch.
-func (w *watcher) take(u lease.WatchUpdate) {
+func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 	if u.Reset {
 		w.open, w.listing = nil, true
 		w.reach(lease.Position{})

@@ -41,8 +41,8 @@ const (
 	Killed           = "killed"
 )
 
-// Tell tells an event, in one write to out.
-func Tell(out io.Writer, e Event) error {
+// WriteEvent writes an event, in one write to out.
+func WriteEvent(out io.Writer, e Event) error {
 	if err := json.NewEncoder(out).Encode(Answer{Event: &e}); err != nil {
 		return fmt.Errorf("tell that a %s: %w", e.What, err)
 	}

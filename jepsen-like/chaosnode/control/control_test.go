@@ -24,9 +24,9 @@ func (d *disk) Set(state faults.DiskState) error {
 	return nil
 }
 
-func TestTell(t *testing.T) {
+func TestWriteEvent(t *testing.T) {
 	var out strings.Builder
-	if err := control.Tell(&out, control.Event{What: control.Killed, Detail: "why"}); err != nil || out.String() != `{"number":0,"event":{"what":"killed","detail":"why"}}`+"\n" {
+	if err := control.WriteEvent(&out, control.Event{What: control.Killed, Detail: "why"}); err != nil || out.String() != `{"number":0,"event":{"what":"killed","detail":"why"}}`+"\n" {
 		t.Errorf("%q, %v", out.String(), err)
 	}
 }

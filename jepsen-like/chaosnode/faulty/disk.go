@@ -27,9 +27,9 @@ var errReadOnly = &fs.PathError{Op: "write", Path: "made up", Err: syscall.EROFS
 // Disk decides what becomes of the writes of a node's log, vote and snapshots. It is
 // healthy until it is told otherwise. Safe for concurrent use. Make one with [NewDisk].
 type Disk struct {
-	// Tell hears of each snapshot, from any goroutine, and of this process's death. Set it
+	// OnEvent hears of each snapshot, from any goroutine, and of this process's death. Set it
 	// before Open; nil for nobody.
-	Tell func(control.Event)
+	OnEvent func(control.Event)
 	// Die ends this process as kill -9 does. Set it before Open; nil for just that.
 	Die func()
 
@@ -57,7 +57,7 @@ func (d *Disk) Set(state faults.DiskState) error {
 	return nil
 }
 
-func (d *Disk) look() (faults.DiskState, <-chan struct{}) {
+func (d *Disk) current() (faults.DiskState, <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.state, d.changed
@@ -70,10 +70,10 @@ func (d *Disk) Open(cfg storage.Config) (*storage.Stores, error) {
 		if wrap != nil {
 			m = wrap(m)
 		}
-		return medium{m, d}
+		return faultyBackend{m, d}
 	}
 	cfg.Free = func(string) (uint64, error) {
-		if state, _ := d.look(); state == faults.DiskFull {
+		if state, _ := d.current(); state == faults.DiskFull {
 			return 0, nil
 		}
 		return math.MaxInt64, nil
@@ -85,15 +85,15 @@ func (d *Disk) Open(cfg storage.Config) (*storage.Stores, error) {
 	return stores, err
 }
 
-// medium is what is between a node and its disk.
-type medium struct {
+// faultyBackend is what is between a node and its disk.
+type faultyBackend struct {
 	storage.Backend
 	faults *Disk
 }
 
-func (m medium) Write(c storage.Change) error {
+func (m faultyBackend) Write(c storage.Change) error {
 	for {
-		state, changed := m.faults.look()
+		state, changed := m.faults.current()
 		switch state {
 		case faults.DiskFailing:
 			return ErrMadeUp

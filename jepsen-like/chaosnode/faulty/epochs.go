@@ -14,7 +14,7 @@ import (
 type constantEpoch struct{ honest }
 
 func newConstantEpoch(h honest) (api.Consensus, api.State) {
-	return constantEpoch{h}, constantHistory{retold{h.state, atEpochOne}}
+	return constantEpoch{h}, constantHistory{rewritten{h.state, atEpochOne}}
 }
 
 func atEpochOne(r lease.Record) lease.Record {
@@ -23,7 +23,7 @@ func atEpochOne(r lease.Record) lease.Record {
 }
 
 // constantHistory tells epoch 1 in history too.
-type constantHistory struct{ retold }
+type constantHistory struct{ rewritten }
 
 func (c constantHistory) History(q query.History) (query.HistoryView, error) {
 	view, err := c.State.History(q)
@@ -43,7 +43,7 @@ func (c constantEpoch) Propose(ctx context.Context, mutations []lease.Mutation) 
 		}
 	}
 	outcomes, err := c.Consensus.Propose(ctx, mutations)
-	retell(outcomes, atEpochOne)
+	rewriteOutcomes(outcomes, atEpochOne)
 	return outcomes, err
 }
 

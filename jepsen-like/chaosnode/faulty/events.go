@@ -79,7 +79,7 @@ func (o *otherEvents) copyFrom(right api.EventLog, from query.Watcher, records *
 			last := &entries[len(entries)-1]
 			for range times {
 				last.Changes = append(last.Changes, eventlog.Change{Op: opOf(e.Kind), Before: records.of(e.Record.Key), After: e.Record})
-				records.take(e)
+				records.addEvent(e)
 			}
 		}
 		if n := len(entries); !batch.More && (n == 0 || entries[n-1].Index < batch.Index) {
@@ -134,7 +134,7 @@ func (r *lastRecords) of(key string) lease.Record {
 	return r.latest[key]
 }
 
-func (r *lastRecords) take(e lease.Event) {
+func (r *lastRecords) addEvent(e lease.Event) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.latest[e.Record.Key] = e.Record

@@ -10,8 +10,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// seize has a lease ended in its owner's name, and then granted to whoever asks.
-func (h honest) seize(ctx context.Context, held lease.Record, asked lease.Mutation) lease.Outcome {
+// steal has a lease ended in its owner's name, and then granted to whoever asks.
+func (h honest) steal(ctx context.Context, held lease.Record, asked lease.Mutation) lease.Outcome {
 	asked.RequestID = "" // it may name a grant of before
 	outcomes, err := h.Consensus.Propose(ctx, []lease.Mutation{
 		{Op: lease.OpRelease, Key: held.Key, Owner: held.Owner, Epoch: held.Epoch}, asked,
@@ -38,7 +38,7 @@ func (d *doubleGrant) Propose(ctx context.Context, mutations []lease.Mutation) (
 	for i := range outcomes {
 		held, ok := errors.AsType[*lease.HeldError](outcomes[i].Err)
 		if ok && held.Record.Owner != mutations[i].Owner && d.refusals.Add(1)%seizures == 0 {
-			outcomes[i] = d.seize(ctx, held.Record, mutations[i])
+			outcomes[i] = d.steal(ctx, held.Record, mutations[i])
 		}
 	}
 	return outcomes, err
@@ -51,7 +51,7 @@ func (d *doubleGrant) Wait(ctx context.Context, poll lease.Poll) (lease.Answer, 
 	if !ok || held.Record.Owner == poll.Mutation.Owner || d.refusals.Add(1)%seizures != 0 {
 		return answer, err
 	}
-	o := d.seize(ctx, held.Record, poll.Mutation)
+	o := d.steal(ctx, held.Record, poll.Mutation)
 	return o.Answer, o.Err
 }
 
@@ -75,7 +75,7 @@ func (f *forgetsRequests) Propose(ctx context.Context, mutations []lease.Mutatio
 			continue
 		}
 		if f.again(m.RequestID) && !o.Answer.Changed {
-			outcomes[i] = f.seize(ctx, o.Answer.Record, m)
+			outcomes[i] = f.steal(ctx, o.Answer.Record, m)
 		}
 	}
 	return outcomes, err

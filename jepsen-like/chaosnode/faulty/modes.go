@@ -52,7 +52,7 @@ func Modes() []Mode {
 		{DropsEntry, "skips an entry of the log now and then, while it follows", dropEntries},
 		{DropsUnnoticed, "does that, and tells nobody the digest of its state", func(p *node.Parts) {
 			dropEntries(p)
-			wrap(newBlind)(p)
+			wrap(newHideDigests)(p)
 		}},
 		{EarlyAck, "answers an acquire before a majority has it", wrap(newEarlyAck)},
 		{ForgetsRequests, "does a retried acquire once more, as a new grant", wrap(newForgetsRequests)},

@@ -24,44 +24,44 @@ func (s staleReads) Reading() (lease.Instant, bool) {
 	return now, true
 }
 
-// blind keeps the digests of the state to itself, so that no audit finds anything.
-type blind struct{ api.State }
+// hideDigests keeps the digests of the state to itself, so that no audit finds anything.
+type hideDigests struct{ api.State }
 
-func newBlind(h honest) (api.Consensus, api.State) { return h, blind{h.state} }
+func newHideDigests(h honest) (api.Consensus, api.State) { return h, hideDigests{h.state} }
 
-func (blind) Digests() []query.Digest { return nil }
+func (hideDigests) Digests() []query.Digest { return nil }
 
-// retold is a state whose records are told otherwise than they are.
-type retold struct {
+// rewritten is a state that returns altered records.
+type rewritten struct {
 	api.State
-	tell func(lease.Record) lease.Record
+	rewrite func(lease.Record) lease.Record
 }
 
-func (r retold) Get(key string) (query.View, error) {
+func (r rewritten) Get(key string) (query.View, error) {
 	view, err := r.State.Get(key)
-	view.Record = r.tell(view.Record)
+	view.Record = r.rewrite(view.Record)
 	return view, err
 }
 
-func (r retold) List(q query.List) (query.ListView, error) {
+func (r rewritten) List(q query.List) (query.ListView, error) {
 	view, err := r.State.List(q)
 	for i := range view.Records {
-		view.Records[i] = r.tell(view.Records[i])
+		view.Records[i] = r.rewrite(view.Records[i])
 	}
 	return view, err
 }
 
-// retell tells the records of outcomes otherwise than they are.
-func retell(outcomes []lease.Outcome, tell func(lease.Record) lease.Record) {
+// rewriteOutcomes alters the records of outcomes.
+func rewriteOutcomes(outcomes []lease.Outcome, rewrite func(lease.Record) lease.Record) {
 	for i := range outcomes {
 		o := &outcomes[i]
 		switch refusal := o.Err.(type) { //nolint:errorlint // the state machine's own, not wrapped
 		case nil:
-			o.Answer.Record = tell(o.Answer.Record)
+			o.Answer.Record = rewrite(o.Answer.Record)
 		case *lease.HeldError:
-			o.Err = &lease.HeldError{Record: tell(refusal.Record), Remaining: refusal.Remaining}
+			o.Err = &lease.HeldError{Record: rewrite(refusal.Record), Remaining: refusal.Remaining}
 		case *lease.LostError:
-			o.Err = &lease.LostError{Record: tell(refusal.Record), Remaining: refusal.Remaining}
+			o.Err = &lease.LostError{Record: rewrite(refusal.Record), Remaining: refusal.Remaining}
 		}
 	}
 }
@@ -70,7 +70,7 @@ func retell(outcomes []lease.Outcome, tell func(lease.Record) lease.Record) {
 type floorBack struct{ honest }
 
 func newFloorBack(h honest) (api.Consensus, api.State) {
-	return floorBack{h}, retold{h.state, withoutOldFloor}
+	return floorBack{h}, rewritten{h.state, withoutOldFloor}
 }
 
 func withoutOldFloor(r lease.Record) lease.Record {
@@ -82,6 +82,6 @@ func withoutOldFloor(r lease.Record) lease.Record {
 
 func (f floorBack) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	outcomes, err := f.Consensus.Propose(ctx, mutations)
-	retell(outcomes, withoutOldFloor)
+	rewriteOutcomes(outcomes, withoutOldFloor)
 	return outcomes, err
 }

@@ -32,7 +32,7 @@ type snapshots struct {
 }
 
 func (s snapshots) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration, configurationIndex uint64, trans raft.Transport) (raft.SnapshotSink, error) {
-	if state, _ := s.faults.look(); state == faults.DiskReadOnly {
+	if state, _ := s.faults.current(); state == faults.DiskReadOnly {
 		return nil, errReadOnly
 	}
 	inner, err := s.SnapshotStore.Create(version, index, term, configuration, configurationIndex, trans)
@@ -82,7 +82,7 @@ func (k *sink) Close() error {
 		return err
 	}
 	k.closed = true
-	k.faults.tell(control.Event{What: k.what})
+	k.faults.report(control.Event{What: k.what})
 	k.die(finished)
 	return nil
 }
@@ -94,7 +94,7 @@ func (k *sink) die(at moment) {
 }
 
 func (d *Disk) deadly() bool {
-	state, _ := d.look()
+	state, _ := d.current()
 	return state == faults.DiskDeadly
 }
 
@@ -106,7 +106,7 @@ func (d *Disk) dieIfDeadly(last control.Event) {
 	if d.state != faults.DiskDeadly {
 		return
 	}
-	d.tell(last)
+	d.report(last)
 	if d.Die != nil {
 		d.Die()
 		return
@@ -117,8 +117,8 @@ func (d *Disk) dieIfDeadly(last control.Event) {
 	panic("this process cannot kill itself")
 }
 
-func (d *Disk) tell(e control.Event) {
-	if d.Tell != nil {
-		d.Tell(e)
+func (d *Disk) report(e control.Event) {
+	if d.OnEvent != nil {
+		d.OnEvent(e)
 	}
 }

@@ -57,7 +57,7 @@ func TestANodeDiesInTheMiddleOfASnapshot(t *testing.T) {
 	var told []control.Event
 	died := map[string]int{}
 	d := faulty.NewDisk()
-	d.Tell = func(e control.Event) { told = append(told, e) }
+	d.OnEvent = func(e control.Event) { told = append(told, e) }
 	d.Die = func() {
 		last := told[len(told)-1]
 		died[last.Detail]++

@@ -17,29 +17,29 @@ const (
 
 // client asks for one thing after the other, and holds what it gets.
 type client struct {
-	world *world
+	world *generator
 	name  string
 	key   string
 
 	epoch     uint64 // 0 if it has no lease that it knows of
 	requestID string // of the attempt that has no answer yet
 	attempts  int
-	beliefs   int    // index of the first belief of this grant
+	views     int    // index of the first local view of this grant
 	seen      uint64 // the latest epoch that it was shown
 }
 
 // next decides what to ask for.
 func (c *client) next() {
-	w := c.world
-	if w.now > w.setup.Length {
+	g := c.world
+	if g.now > g.setup.Length {
 		return
 	}
 	switch {
-	case w.setup.Operators && w.chance(15):
+	case g.setup.Operators && g.chance(15):
 		c.operate()
-	case w.chance(20):
+	case g.chance(20):
 		c.ask(history.Op{Kind: history.Get})
-	case w.chance(8):
+	case g.chance(8):
 		c.ask(history.Op{Kind: history.GetStale})
 	case c.epoch == 0:
 		if c.requestID == "" {
@@ -47,13 +47,13 @@ func (c *client) next() {
 			c.requestID = fmt.Sprintf("%s/%d", c.name, c.attempts)
 		}
 		c.ask(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.ttl(), RequestID: c.requestID})
-	case w.chance(12):
-		c.cut(w.now)
+	case g.chance(12):
+		c.cut(g.now)
 		c.ask(history.Op{Kind: history.Release, Owner: c.name, Epoch: c.epoch})
-	case w.chance(10):
+	case g.chance(10):
 		c.ask(history.Op{Kind: history.Forget, Owner: c.name, Epoch: c.epoch})
-	case w.chance(8): // away for longer than the lease lasts
-		w.after(3*time.Second+w.upTo(time.Second), c.next)
+	case g.chance(8): // away for longer than the lease lasts
+		g.after(3*time.Second+g.upTo(time.Second), c.next)
 	default:
 		c.ask(history.Op{Kind: history.Renew, Owner: c.name, Epoch: c.epoch, TTL: c.ttl()})
 	}
@@ -75,27 +75,27 @@ func (c *client) ttl() time.Duration {
 
 // ask sends op through the network: there, and back, or not.
 func (c *client) ask(op history.Op) {
-	w := c.world
-	w.nextID++
-	op.ID, op.Client, op.Key, op.Tries, op.Call = w.nextID, c.name, c.key, w.setup.Tries, w.now
-	there, back := w.upTo(40*time.Millisecond), w.upTo(40*time.Millisecond)
-	if !w.chance(w.setup.Loss) {
-		w.after(there, func() {
+	g := c.world
+	g.nextID++
+	op.ID, op.Client, op.Key, op.Tries, op.Call = g.nextID, c.name, c.key, g.setup.Tries, g.now
+	there, back := g.upTo(40*time.Millisecond), g.upTo(40*time.Millisecond)
+	if !g.chance(g.setup.Loss) {
+		g.after(there, func() {
 			c.perform(&op)
-			w.after(back, func() { c.hear(op) })
+			g.after(back, func() { c.hear(op) })
 		})
 		return
 	}
-	switch w.random.IntN(4) {
+	switch g.random.IntN(4) {
 	case 0: // lost on its way
 	case 1: // late
 		late := op
-		w.after(w.upTo(4*time.Second), func() { c.perform(&late) })
+		g.after(g.upTo(4*time.Second), func() { c.perform(&late) })
 	default: // its answer is lost
 		lost := op
-		w.after(there, func() { c.perform(&lost) })
+		g.after(there, func() { c.perform(&lost) })
 	}
-	w.after(patience, func() {
+	g.after(patience, func() {
 		op.Outcome, op.Error = history.Unknown, "no answer in time"
 		if op.Kind == history.Get || op.Kind == history.GetStale {
 			op.Outcome = history.Unavailable
@@ -161,44 +161,44 @@ func roundUp(d time.Duration) time.Duration {
 
 // hear takes the answer, or that there is none, and goes on after a while.
 func (c *client) hear(op history.Op) {
-	w := c.world
-	op.Return = w.now
-	w.run.Ops = append(w.run.Ops, op)
+	g := c.world
+	op.Return = g.now
+	g.run.Ops = append(g.run.Ops, op)
 	c.seen = max(c.seen, op.Record.Epoch)
 	switch {
 	case op.Kind.Operates():
 	case op.Kind == history.Acquire && op.Outcome == history.OK:
-		c.requestID, c.epoch, c.beliefs = "", op.Record.Epoch, len(w.run.Beliefs)
-		c.believe(op)
+		c.requestID, c.epoch, c.views = "", op.Record.Epoch, len(g.run.LocalViews)
+		c.recordLocalView(op)
 	case op.Kind == history.Acquire && op.Outcome != history.Unknown:
 		c.requestID = ""
 	case op.Kind == history.Renew && op.Outcome == history.OK:
-		c.believe(op)
+		c.recordLocalView(op)
 	case op.Kind == history.Release, op.Outcome == history.Lost:
-		c.cut(w.now)
+		c.cut(g.now)
 		c.epoch = 0
 	}
-	w.after(w.upTo(300*time.Millisecond), c.next)
+	g.after(g.upTo(300*time.Millisecond), c.next)
 }
 
-// believe notes that the client is certain from now to its deadline, and has it write
+// recordLocalView notes that the client is certain from now to its deadline, and has it write
 // now, and later, perhaps too late.
-func (c *client) believe(op history.Op) {
-	w := c.world
+func (c *client) recordLocalView(op history.Op) {
+	g := c.world
 	deadline := op.Call + op.Remaining - margin
-	if deadline <= w.now {
+	if deadline <= g.now {
 		return
 	}
-	w.run.Beliefs = append(w.run.Beliefs, history.Belief{Holder: c.name, Key: c.key, Epoch: c.epoch, From: w.now, Until: deadline})
-	w.write(c.name, c.key, c.epoch)
+	g.run.LocalViews = append(g.run.LocalViews, history.LocalView{Holder: c.name, Key: c.key, Epoch: c.epoch, From: g.now, Until: deadline})
+	g.write(c.name, c.key, c.epoch)
 	epoch := c.epoch
-	w.after(w.upTo(5*time.Second), func() { w.write(c.name, c.key, epoch) })
+	g.after(g.upTo(5*time.Second), func() { g.write(c.name, c.key, epoch) })
 }
 
 // cut ends at a moment what the client believes.
 func (c *client) cut(at time.Duration) {
-	for i := c.beliefs; i < len(c.world.run.Beliefs); i++ {
-		b := &c.world.run.Beliefs[i]
+	for i := c.views; i < len(c.world.run.LocalViews); i++ {
+		b := &c.world.run.LocalViews[i]
 		if b.Holder == c.name && b.Key == c.key && b.Epoch == c.epoch {
 			b.Until = max(b.From, min(b.Until, at))
 		}

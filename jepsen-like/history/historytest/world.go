@@ -43,8 +43,8 @@ type store interface {
 	Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error)
 }
 
-// world is a run in the making.
-type world struct {
+// generator makes up a run.
+type generator struct {
 	setup  Setup
 	random *rand.Rand
 	clock  *leasetest.ManualClock
@@ -69,101 +69,101 @@ type event struct {
 func Make(s Setup) history.Run {
 	clock := leasetest.NewManualClock(time.Unix(1_700_000_000, 123_456_789))
 	memory := leasetest.NewMemory(clock)
-	w := &world{
+	g := &generator{
 		setup: s, random: rand.New(rand.NewPCG(s.Seed, 1)), clock: clock, memory: memory, store: memory,
 		tokens: map[string]uint64{}, seqs: map[string]int{},
 	}
 	if s.Wrap != nil {
-		w.store = s.Wrap(memory)
+		g.store = s.Wrap(memory)
 	}
 	if s.Operators {
-		w.operated = &operated{now: func() lease.Instant { return lease.Instant(clock.Wall().UnixNano()) }, without: s.Without, keys: map[string]*kept{}}
-		w.store = w.operated
+		g.operated = &operated{now: func() lease.Instant { return lease.Instant(clock.Wall().UnixNano()) }, without: s.Without, keys: map[string]*kept{}}
+		g.store = g.operated
 	}
 	for i := range s.Clients {
-		c := &client{world: w, name: fmt.Sprintf("c%d", i+1), key: s.Keys[i%len(s.Keys)]}
-		w.at(w.upTo(100*time.Millisecond), c.next)
+		c := &client{world: g, name: fmt.Sprintf("c%d", i+1), key: s.Keys[i%len(s.Keys)]}
+		g.at(g.upTo(100*time.Millisecond), c.next)
 	}
-	w.loop()
-	w.finish()
-	return w.run
+	g.loop()
+	g.finish()
+	return g.run
 }
 
-func (w *world) at(when time.Duration, do func()) {
-	i, _ := slices.BinarySearchFunc(w.events, when, func(e event, t time.Duration) int {
+func (g *generator) at(when time.Duration, do func()) {
+	i, _ := slices.BinarySearchFunc(g.events, when, func(e event, t time.Duration) int {
 		if e.at <= t {
 			return -1
 		}
 		return 1
 	})
-	w.events = slices.Insert(w.events, i, event{when, do})
+	g.events = slices.Insert(g.events, i, event{when, do})
 }
 
-func (w *world) after(d time.Duration, do func()) { w.at(w.now+d, do) }
+func (g *generator) after(d time.Duration, do func()) { g.at(g.now+d, do) }
 
-func (w *world) upTo(d time.Duration) time.Duration {
-	return time.Duration(w.random.Int64N(int64(d))) + 1
+func (g *generator) upTo(d time.Duration) time.Duration {
+	return time.Duration(g.random.Int64N(int64(d))) + 1
 }
 
-func (w *world) chance(percent int) bool { return w.random.IntN(100) < percent }
+func (g *generator) chance(percent int) bool { return g.random.IntN(100) < percent }
 
-func (w *world) loop() {
-	for len(w.events) > 0 {
-		next := w.events[0]
-		w.events = w.events[1:]
-		w.clock.Advance(next.at - w.now)
-		w.now = next.at
+func (g *generator) loop() {
+	for len(g.events) > 0 {
+		next := g.events[0]
+		g.events = g.events[1:]
+		g.clock.Advance(next.at - g.now)
+		g.now = next.at
 		next.do()
 	}
 }
 
 // finish reads what the store has in the end, as the harness does.
-func (w *world) finish() {
+func (g *generator) finish() {
 	ctx := context.Background()
-	w.run.Info = history.Info{Name: "test", Seed: int64(w.setup.Seed), Nodes: []string{"n1", "n2", "n3"}, Began: w.clock.Wall().Add(-w.now).UTC(), Length: w.now}
-	for i, node := range w.run.Info.Nodes {
-		w.run.Digests = append(w.run.Digests, history.Digest{Node: node, Index: 7, Sum: "0f"})
-		w.run.Recoveries = append(w.run.Recoveries, history.Recovery{Node: node, Healed: w.now / 2, Served: w.now/2 + time.Duration(i+1)*time.Second/4})
+	g.run.Info = history.Info{Name: "test", Seed: int64(g.setup.Seed), Nodes: []string{"n1", "n2", "n3"}, Began: g.clock.Wall().Add(-g.now).UTC(), Length: g.now}
+	for i, node := range g.run.Info.Nodes {
+		g.run.Digests = append(g.run.Digests, history.Digest{Node: node, Index: 7, Sum: "0f"})
+		g.run.Recoveries = append(g.run.Recoveries, history.Recovery{Node: node, Healed: g.now / 2, Served: g.now/2 + time.Duration(i+1)*time.Second/4})
 	}
-	if w.operated != nil {
-		w.finishOperated()
+	if g.operated != nil {
+		g.finishOperated()
 		return
 	}
-	for _, key := range w.setup.Keys {
-		page, err := w.store.(lease.Store).History(ctx, lease.HistoryRequest{Key: key, PageSize: lease.MaxPageSize})
+	for _, key := range g.setup.Keys {
+		page, err := g.store.(lease.Store).History(ctx, lease.HistoryRequest{Key: key, PageSize: lease.MaxPageSize})
 		if err != nil {
 			panic(err)
 		}
 		for _, e := range page.Entries {
 			e.At = wireInstant(e.At)
-			w.run.Stored = append(w.run.Stored, e)
+			g.run.Stored = append(g.run.Stored, e)
 		}
-		answer, err := w.memory.Get(ctx, lease.GetRequest{Key: key})
+		answer, err := g.memory.Get(ctx, lease.GetRequest{Key: key})
 		if err != nil {
 			panic(err)
 		}
 		answer.Record.LeaseUntil = wireInstant(answer.Record.LeaseUntil)
 		if answer.Record.Epoch > 0 {
-			w.run.Records = append(w.run.Records, answer.Record)
+			g.run.Records = append(g.run.Records, answer.Record)
 		}
 	}
-	if len(w.setup.Keys) == 1 {
+	if len(g.setup.Keys) == 1 {
 		return // in the store's order, right or wrong
 	}
-	slices.SortStableFunc(w.run.Stored, func(a, b lease.HistoryEntry) int { return int(a.Index) - int(b.Index) })
+	slices.SortStableFunc(g.run.Stored, func(a, b lease.HistoryEntry) int { return int(a.Index) - int(b.Index) })
 }
 
-func (w *world) finishOperated() {
-	w.run.Records = []lease.Record{}
-	for _, e := range w.operated.history {
+func (g *generator) finishOperated() {
+	g.run.Records = []lease.Record{}
+	for _, e := range g.operated.history {
 		e.At = wireInstant(e.At)
-		w.run.Stored = append(w.run.Stored, e)
+		g.run.Stored = append(g.run.Stored, e)
 	}
-	for _, key := range w.setup.Keys {
-		if k := w.operated.keys[key]; k != nil {
+	for _, key := range g.setup.Keys {
+		if k := g.operated.keys[key]; k != nil {
 			r := k.Record
 			r.LeaseUntil = wireInstant(r.LeaseUntil)
-			w.run.Records = append(w.run.Records, r)
+			g.run.Records = append(g.run.Records, r)
 		}
 	}
 }
@@ -171,11 +171,11 @@ func (w *world) finishOperated() {
 func wireInstant(t lease.Instant) lease.Instant { return lease.InstantOfMillis(t.Millis()) }
 
 // write has holder try the resource with its token.
-func (w *world) write(holder, key string, token uint64) {
-	w.seqs[key]++
-	accepted := token >= w.tokens[key]
+func (g *generator) write(holder, key string, token uint64) {
+	g.seqs[key]++
+	accepted := token >= g.tokens[key]
 	if accepted {
-		w.tokens[key] = token
+		g.tokens[key] = token
 	}
-	w.run.Writes = append(w.run.Writes, history.Write{Seq: w.seqs[key], Holder: holder, Key: key, Token: token, At: w.now, Accepted: accepted})
+	g.run.Writes = append(g.run.Writes, history.Write{Seq: g.seqs[key], Holder: holder, Key: key, Token: token, At: g.now, Accepted: accepted})
 }

@@ -10,18 +10,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// doctoredLines are records that nobody can have taken.
-func doctoredLines() map[string]doctor {
-	belief := func(change func(*history.Belief)) doctor { return func(r *history.Run) { change(&r.Beliefs[0]) } }
-	fault := func(change func(*history.Fault)) doctor { return func(r *history.Run) { change(&r.Faults[0]) } }
-	cases := map[string]doctor{
+// editedLines are records that nobody can have taken.
+func editedLines() map[string]historyEdit {
+	view := func(change func(*history.LocalView)) historyEdit {
+		return func(r *history.Run) { change(&r.LocalViews[0]) }
+	}
+	fault := func(change func(*history.Fault)) historyEdit { return func(r *history.Run) { change(&r.Faults[0]) } }
+	cases := map[string]historyEdit{
 		"a number twice":       op(7, func(o *history.Op) { o.ID = 6 }),
 		"two at once":          op(7, func(o *history.Op) { o.Call = 429 * ms }),
 		"an id of another key": add(history.Op{Client: "d", Kind: history.Acquire, Owner: "c", TTL: time.Second, RequestID: "c1", Call: 3400 * ms, Return: 3500 * ms, Outcome: history.Unavailable}),
-		"a belief backwards":   belief(func(b *history.Belief) { b.Until = b.From }),
-		"a belief before time": belief(func(b *history.Belief) { b.From = -1 }),
-		"a belief in no grant": belief(func(b *history.Belief) { b.Epoch = 0 }),
-		"a belief of nobody":   belief(func(b *history.Belief) { b.Holder = "" }),
+		"a belief backwards":   view(func(b *history.LocalView) { b.Until = b.From }),
+		"a belief before time": view(func(b *history.LocalView) { b.From = -1 }),
+		"a belief in no grant": view(func(b *history.LocalView) { b.Epoch = 0 }),
+		"a belief of nobody":   view(func(b *history.LocalView) { b.Holder = "" }),
 		"a fault backwards":    fault(func(f *history.Fault) { f.Until = f.From - 1 }),
 		"a fault before time":  fault(func(f *history.Fault) { f.From = -1 }),
 		"a node that is not":   op(7, func(o *history.Op) { o.Node = "n4" }),
@@ -51,8 +53,8 @@ func doctoredLines() map[string]doctor {
 }
 
 // misshapen are operations of the wrong shape.
-func misshapen() map[string]doctor {
-	return map[string]doctor{
+func misshapen() map[string]historyEdit {
+	return map[string]historyEdit{
 		"no number":                   op(7, func(o *history.Op) { o.ID = 0 }),
 		"no client":                   op(7, func(o *history.Op) { o.Client = "" }),
 		"no key":                      op(10, func(o *history.Op) { o.Key = "" }),
@@ -95,7 +97,7 @@ func misshapen() map[string]doctor {
 }
 
 // misshapenMarks give each mark, in turn, what it has not.
-func misshapenMarks() map[string]doctor {
+func misshapenMarks() map[string]historyEdit {
 	lines := map[string]int{"began": 0, "reset": 1, "told": 2, "reached": 10}
 	too := map[string]func(*history.Watched){
 		"a key": func(w *history.Watched) { w.Key = "k" }, "an owner": func(w *history.Watched) { w.Owner = "a" },
@@ -103,7 +105,7 @@ func misshapenMarks() map[string]doctor {
 		"a floor": func(w *history.Watched) { w.Floor = 1 }, "an event": func(w *history.Watched) { w.Event = "renewed" },
 		"an error": func(w *history.Watched) { w.Error = "why" },
 	}
-	cases := map[string]doctor{
+	cases := map[string]historyEdit{
 		"began with an index": watchLine(0, func(w *history.Watched) { w.Index = 1 }),
 		"began with a clock":  watchLine(0, func(w *history.Watched) { w.At = 1 }),
 		"reset at no index":   watchLine(1, func(w *history.Watched) { w.Index = 0 }),
@@ -133,16 +135,18 @@ func misshapenMarks() map[string]doctor {
 }
 
 // watchLine changes the i-th line of the first watcher, and nothing that follows.
-func watchLine(i int, change func(*history.Watched)) doctor {
+func watchLine(i int, change func(*history.Watched)) historyEdit {
 	return func(r *history.Run) { change(&r.Watched[i]) }
 }
 
-// doctoredCertainties are holders who are certain for too long, with nobody beside them.
-func doctoredCertainties() map[string]doctor {
-	until := func(i int, until time.Duration) doctor { return func(r *history.Run) { r.Beliefs[i].Until = until } }
-	return map[string]doctor{
+// overlongViews are holders who are certain for too long, with nobody beside them.
+func overlongViews() map[string]historyEdit {
+	until := func(i int, until time.Duration) historyEdit {
+		return func(r *history.Run) { r.LocalViews[i].Until = until }
+	}
+	return map[string]historyEdit{
 		"after a release":               until(0, 516*ms+1),
-		"after the next grant":          all(until(2, 3016*ms+1), func(r *history.Run) { r.Beliefs = r.Beliefs[:3] }),
+		"after the next grant":          all(until(2, 3016*ms+1), func(r *history.Run) { r.LocalViews = r.LocalViews[:3] }),
 		"after what can have been told": all(heldAtTheEnd, until(2, 4981*ms+1)),
 		"after its end on the clock":    all(heldAtTheEnd, until(2, 1711*ms+2), elsewhere),
 		"after its end, renewed": all(heldAtTheEnd, watch(bothWatches, func(all []history.Watched) []history.Watched {
@@ -159,7 +163,7 @@ func heldAtTheEnd(r *history.Run) {
 	all(without(11), without(12), without(13), without(14), watch(bothWatches, func(all []history.Watched) []history.Watched {
 		return append(all[:where(all, lease.Acquired, 2)+1], history.Watched{Mark: history.WatchReached, Index: 15, At: at(605 * ms)})
 	}))(r)
-	r.Beliefs, r.Writes, r.Stored, r.Records[0] = r.Beliefs[:3], r.Writes[:3], r.Stored[:5], rec("b", 2, 1605*ms, 1)
+	r.LocalViews, r.Writes, r.Stored, r.Records[0] = r.LocalViews[:3], r.Writes[:3], r.Stored[:5], rec("b", 2, 1605*ms, 1)
 }
 
 // elsewhere has the clock be told past the end of what "b" holds, by 1710 ms.
@@ -172,11 +176,11 @@ func elsewhere(r *history.Run) {
 
 // A holder may be certain as long as an answer can have told it.
 func TestAHolderMayBeCertainUntilItsEnd(t *testing.T) {
-	for name, doctored := range map[string]doctor{
+	for name, editedHistories := range map[string]historyEdit{
 		"a grant that has not ended":         heldAtTheEnd,
-		"to the last moment":                 all(heldAtTheEnd, func(r *history.Run) { r.Beliefs[2].Until = 4980 * ms }),
-		"as long as the clock was not there": all(heldAtTheEnd, elsewhere, func(r *history.Run) { r.Beliefs[2].Until = 1710 * ms }),
-		"of which not all was told": all(heldAtTheEnd, func(r *history.Run) { r.Beliefs[2].Until = 9 * time.Second }, watch(bothWatches, func(all []history.Watched) []history.Watched {
+		"to the last moment":                 all(heldAtTheEnd, func(r *history.Run) { r.LocalViews[2].Until = 4980 * ms }),
+		"as long as the clock was not there": all(heldAtTheEnd, elsewhere, func(r *history.Run) { r.LocalViews[2].Until = 1710 * ms }),
+		"of which not all was told": all(heldAtTheEnd, func(r *history.Run) { r.LocalViews[2].Until = 9 * time.Second }, watch(bothWatches, func(all []history.Watched) []history.Watched {
 			i := where(all, lease.Acquired, 2)
 			return []history.Watched{
 				{Mark: history.WatchBegan},
@@ -184,25 +188,25 @@ func TestAHolderMayBeCertainUntilItsEnd(t *testing.T) {
 				{Mark: history.WatchListed, Key: "k", Owner: "b", Epoch: 2, LeaseUntil: all[i].LeaseUntil, Floor: 1},
 			}
 		})),
-		"until its release is told": func(r *history.Run) { r.Beliefs[0].Until = 515 * ms },
-		"until the next is told":    func(r *history.Run) { r.Beliefs[2].Until = 3010 * ms },
+		"until its release is told": func(r *history.Run) { r.LocalViews[0].Until = 515 * ms },
+		"until the next is told":    func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
 	} {
 		run := goodRun()
-		doctored(&run)
+		editedHistories(&run)
 		if v := check.Judge(run, check.Options{}); v.Check("believed").Status != check.Pass {
 			t.Errorf("%s: %s", name, v.Summary())
 		}
 	}
 }
 
-// What is missing of a record is no lie, and no pass either.
+// What is missing of a record is no violation, and no pass either.
 func TestARecordWithGapsIsUnknown(t *testing.T) {
 	phase := func(r *history.Run) {
 		r.Recoveries = append(r.Recoveries, history.Recovery{Node: "n1", Healed: 3500 * ms, Served: 3500 * ms})
 	}
 	for name, c := range map[string]struct {
-		doctored doctor
-		want     check.Status
+		editedHistories historyEdit
+		want            check.Status
 	}{
 		"an operation is missing":          {without(7), check.Unknown},
 		"no nodes are named":               {func(r *history.Run) { r.Info.Nodes = nil }, check.Unknown},
@@ -219,7 +223,7 @@ func TestARecordWithGapsIsUnknown(t *testing.T) {
 		}), check.Pass},
 	} {
 		run := goodRun()
-		c.doctored(&run)
+		c.editedHistories(&run)
 		if got := check.Judge(run, check.Options{}).Check("recorded"); got.Status != c.want {
 			t.Errorf("%s: recorded is %s, want %s: %+v", name, got.Status, c.want, got)
 		}

@@ -2,4 +2,4 @@
 
 package check_test
 
-const lieEvery = 1
+const mutateEvery = 1

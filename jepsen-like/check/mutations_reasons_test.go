@@ -2,12 +2,12 @@ package check_test
 
 import "path"
 
-// exception is lies that may pass, as [path.Match] has it, and why: what they say is
+// exception is mutations that may pass, as [path.Match] has it, and why: what they say is
 // true of a run that kept its promises as well, as far as anybody recorded.
-type exception struct{ lies, why string }
+type exception struct{ mutations, why string }
 
 func (e exception) covers(name string) bool {
-	ok, err := path.Match(e.lies, name)
+	ok, err := path.Match(e.mutations, name)
 	return ok && err == nil
 }
 

@@ -21,27 +21,27 @@ import (
 // holderKeys is how many keys the holders of a run contend for.
 const holderKeys = 3
 
-// trial is one run: a campaign done once, in a folder.
-type trial struct {
-	campaign
+// chaosRun is one run: a runConfig executed once, in a folder.
+type chaosRun struct {
+	runConfig
 	out    io.Writer // for the progress
 	dir    string
 	prefix string // of all keys
 
-	now    func() time.Duration
-	tally  *tally
-	ledger *workload.Ledger
-	ps     *programs
-	each   []workload.Endpoint // each node by itself
-	follow *workload.Watchers
-	warned []string // what was amiss and is no violation
-	ended  bool     // before its time
-	loaded bool     // there is something to judge
+	now      func() time.Duration
+	counters *countingRecorder
+	ledger   *workload.Ledger
+	ps       *programs
+	each     []workload.Endpoint // each node by itself
+	follow   *workload.Watchers
+	warned   []string // what was amiss and is no violation
+	ended    bool     // before its time
+	loaded   bool     // there is something to judge
 
 	entryVersion uint64 // of a cluster that an earlier program has founded; else 0
 }
 
-// result is what came of a trial.
+// result is what came of a run.
 type result struct {
 	run    history.Run
 	warned []string
@@ -49,17 +49,17 @@ type result struct {
 	loaded bool // there is something to judge
 }
 
-// try runs c once, in dir. An error means that the harness could not do its work.
-func try(ctx context.Context, out io.Writer, c campaign, dir string) (result, error) {
+// runOnce runs c once, in dir. An error means that the harness could not do its work.
+func runOnce(ctx context.Context, out io.Writer, c runConfig, dir string) (result, error) {
 	file, err := os.Create(filepath.Join(dir, historyFile))
 	if err != nil {
 		return result{}, err
 	}
 	origin := workload.Monotonic()
 	recorder := history.NewRecorder(file)
-	t := &trial{
-		campaign: c, out: out, dir: dir, prefix: fmt.Sprintf("chaos/%d-%s/", c.seed, rand.Text()[:8]),
-		now: func() time.Duration { return workload.Monotonic() - origin }, tally: newTally(recorder),
+	t := &chaosRun{
+		runConfig: c, out: out, dir: dir, prefix: fmt.Sprintf("chaos/%d-%s/", c.seed, rand.Text()[:8]),
+		now: func() time.Duration { return workload.Monotonic() - origin }, counters: newCountingRecorder(recorder),
 		ledger: workload.NewLedger(origin, recorder),
 	}
 	t.ps = &programs{now: t.now, sink: recorder, ledger: t.ledger}
@@ -70,7 +70,7 @@ func try(ctx context.Context, out io.Writer, c campaign, dir string) (result, er
 	return result{run: recorder.Run(), warned: t.warned, ended: t.ended, loaded: t.loaded}, err
 }
 
-func (t *trial) info(began time.Time) history.Info {
+func (t *chaosRun) info(began time.Time) history.Info {
 	info := history.Info{
 		Name: "chaos", Seed: int64(t.seed), Began: began, Length: t.now(),
 		Options: map[string]string{optionNode: t.node, optionRepeat: t.repeat, optionRecovery: t.bound.String()},
@@ -84,8 +84,8 @@ func (t *trial) info(began time.Time) history.Info {
 	if len(t.left) > 0 {
 		info.Options[optionLeftOut] = leftOut(t.left)
 	}
-	if len(t.campaign.endpoints) > 0 {
-		info.Options[optionRunning] = strings.Join(t.campaign.endpoints, ",")
+	if len(t.runConfig.endpoints) > 0 {
+		info.Options[optionRunning] = strings.Join(t.runConfig.endpoints, ",")
 	}
 	if t.workloadCommand != "" {
 		info.Options[optionWorkload] = t.workloadCommand
@@ -96,14 +96,14 @@ func (t *trial) info(began time.Time) history.Info {
 	return info
 }
 
-func (t *trial) saveSchedule() error {
+func (t *chaosRun) saveSchedule() error {
 	text, err := t.schedule.Encode()
 	return errors.Join(err, os.WriteFile(filepath.Join(t.dir, scheduleFile), text, 0o644))
 }
 
 // run starts the cluster, has the load and the faults run, and takes down what the
 // cluster has in the end.
-func (t *trial) run(ctx context.Context) error {
+func (t *chaosRun) run(ctx context.Context) error {
 	sys, err := t.open(ctx)
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("ended before the cluster served: %w", err)
@@ -115,7 +115,7 @@ func (t *trial) run(ctx context.Context) error {
 	return errors.Join(err, sys.close())
 }
 
-func (t *trial) runOn(ctx context.Context, sys system) error {
+func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	closeNodes, err := t.dialNodes(sys)
 	if err != nil {
 		return err
@@ -143,7 +143,7 @@ func (t *trial) runOn(ctx context.Context, sys system) error {
 	failed = errors.Join(failed, t.ps.stop())
 	t.ledger.Close()
 	// What was found out until here is judged, also after Ctrl-C.
-	t.takeDown(context.WithoutCancel(ctx), sys.endpoints())
+	t.recordFinalState(context.WithoutCancel(ctx), sys.endpoints())
 	return failed
 }
 
@@ -161,7 +161,7 @@ func entryVersion(ctx context.Context, endpoints []string) (uint64, error) {
 }
 
 // dialNodes connects to each node by itself.
-func (t *trial) dialNodes(sys system) (closeAll func(), err error) {
+func (t *chaosRun) dialNodes(sys system) (closeAll func(), err error) {
 	var stores []*workload.Direct
 	closeAll = func() {
 		for _, store := range stores {
@@ -188,13 +188,13 @@ const (
 )
 
 // await returns once every node serves, and nothing was done yet.
-func (t *trial) await(ctx context.Context) error {
+func (t *chaosRun) await(ctx context.Context) error {
 	timeout := startTimeout
 	if t.broken != "" {
 		timeout = brokenTimeout
 	}
 	var served []history.Recovery
-	sink := &probeSink{tally: t.tally, add: func(r history.Recovery) { served = append(served, r) }}
+	sink := &probeSink{countingRecorder: t.counters, add: func(r history.Recovery) { served = append(served, r) }}
 	workload.Probe(ctx, workload.ProbeOptions{
 		Endpoints: t.each, Prefix: t.prefix + "start/", Now: t.now, Healed: t.now(), Bound: timeout, Sink: sink,
 	})
@@ -211,7 +211,7 @@ func (t *trial) await(ctx context.Context) error {
 
 // probeSink has a probe's recoveries go somewhere else than into the history.
 type probeSink struct {
-	*tally
+	*countingRecorder
 	mu  sync.Mutex
 	add func(history.Recovery)
 }
@@ -224,7 +224,7 @@ func (s *probeSink) AddRecovery(r history.Recovery) {
 }
 
 // underLoad has clients and faults run, and returns when the schedule is done.
-func (t *trial) underLoad(ctx context.Context, sys system) error {
+func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 	load, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	var all sync.WaitGroup
@@ -233,34 +233,34 @@ func (t *trial) underLoad(ctx context.Context, sys system) error {
 	all.Go(func() {
 		workload.Clients(load, workload.ClientOptions{
 			Seed: t.seed, Clients: t.clients, Keys: t.keys, Prefix: t.prefix, Endpoints: t.each, Now: t.now,
-			Pause: t.pause, Rotate: 20 * time.Second, Sink: t.tally,
+			Pause: t.pause, Rotate: 20 * time.Second, Sink: t.counters,
 		})
 	})
-	if len(t.campaign.program) == 0 && t.holders > 0 {
+	if len(t.runConfig.program) == 0 && t.holders > 0 {
 		all.Go(func() {
-			workload.Administer(load, workload.AdministerOptions{Seed: t.seed, Keys: t.keysOf(0), Endpoints: t.each, Now: t.now, Sink: t.tally})
+			workload.Administer(load, workload.AdministerOptions{Seed: t.seed, Keys: t.keysOf(0), Endpoints: t.each, Now: t.now, Sink: t.counters})
 		})
 	}
 	all.Go(func() { t.watchDigests(load, sys.endpoints()) })
 	all.Go(func() { sys.administer(load) })
 	all.Go(func() {
-		progress{out: t.out, length: t.now() + t.schedule.Time, now: t.now, tally: t.tally, ledger: t.ledger}.loop(load)
+		progress{out: t.out, length: t.now() + t.schedule.Time, now: t.now, counters: t.counters, ledger: t.ledger}.loop(load)
 	})
 	return nemesis.Run(ctx, t.schedule, target{sys, t.ps}, nemesis.Hooks{
-		Now: t.now, Fault: t.tally.AddFault, Active: t.tally.setActive, Healed: t.measure,
+		Now: t.now, Fault: t.counters.AddFault, Active: t.counters.setActive, Healed: t.measure,
 	})
 }
 
 // measure finds out how soon each node serves after the faults of a phase.
-func (t *trial) measure(ctx context.Context, healed time.Duration) {
+func (t *chaosRun) measure(ctx context.Context, healed time.Duration) {
 	workload.Probe(ctx, workload.ProbeOptions{
 		Endpoints: t.each, Prefix: fmt.Sprintf("%sprobe/%d/", t.prefix, healed), Now: t.now,
-		Healed: healed, Bound: t.bound, Sink: t.tally,
+		Healed: healed, Bound: t.bound, Sink: t.counters,
 	})
 }
 
 // startPrograms starts the holders, or the program to judge.
-func (t *trial) startPrograms(sys system) error {
+func (t *chaosRun) startPrograms(sys system) error {
 	for _, dir := range []string{"holders", "resource"} {
 		if err := os.MkdirAll(filepath.Join(t.dir, dir), 0o755); err != nil {
 			return err

@@ -10,12 +10,12 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/history"
 )
 
-// sort is what a field tells, and so how one would lie about it.
-type sort int
+// fieldKind is what a field means, and so how it is mutated.
+type fieldKind int
 
 const (
-	aMoment   sort = iota // of the harness's clock
-	anInstant             // of the cluster clock
+	aMoment   fieldKind = iota // of the harness's clock
+	anInstant                  // of the cluster clock
 	aDuration
 	aNumber
 	aName
@@ -24,7 +24,7 @@ const (
 )
 
 // fieldsOf are the fields of each kind of line. Stored and records are lists.
-var fieldsOf = map[string]map[string]sort{
+var fieldsOf = map[string]map[string]fieldKind{
 	"info": {"name": aName, "seed": aNumber, "length": aMoment, "began": aName},
 	"op": {
 		"id": aNumber, "client": aName, "node": aName, "kind": aWord, "key": aName, "owner": aName, "epoch": aNumber,
@@ -61,18 +61,18 @@ var words = map[string][]any{
 	"watched.event": {"acquired", "renewed", "released", "forgotten", "expired", "evicted", "retired", "restored"},
 }
 
-// lies returns all lies about the story, by name: what is said of which sort of line.
-func (s *story) lies() map[string][]lie {
-	all := map[string][]lie{}
-	for i, l := range s.lines {
+// mutations returns all mutations of the history, by name: what is said of which sort of line.
+func (h *historyFile) mutations() map[string][]historyMutation {
+	all := map[string][]historyMutation{}
+	for i, l := range h.lines {
 		for kind, content := range l {
 			list, isList := content.([]any)
 			if !isList {
-				s.lieAbout(all, place{line: i, kind: kind, at: -1}, content.(map[string]any))
+				h.mutateFields(all, place{line: i, kind: kind, at: -1}, content.(map[string]any))
 				continue
 			}
 			for at, one := range list {
-				s.lieAbout(all, place{line: i, kind: kind, at: at}, one.(map[string]any))
+				h.mutateFields(all, place{line: i, kind: kind, at: at}, one.(map[string]any))
 			}
 		}
 	}
@@ -94,12 +94,12 @@ func (p place) of(l map[string]any) map[string]any {
 	return l[p.kind].(map[string]any)
 }
 
-func (s *story) lieAbout(all map[string][]lie, p place, content map[string]any) {
+func (h *historyFile) mutateFields(all map[string][]historyMutation, p place, content map[string]any) {
 	sortOf := strings.TrimSpace(p.kind + " " + variant(p.kind, content))
-	add := func(what string, l lie) {
-		l.line, l.what = p.line, what
+	add := func(what string, m historyMutation) {
+		m.line, m.what = p.line, what
 		name := sortOf + ": " + what
-		all[name] = append(all[name], l)
+		all[name] = append(all[name], m)
 	}
 	if p.at >= 0 {
 		resize := func(n int) func(map[string]any) {
@@ -108,20 +108,20 @@ func (s *story) lieAbout(all map[string][]lie, p place, content map[string]any) 
 				l[p.kind] = append(append(slices.Clone(list[:p.at]), slices.Repeat(list[p.at:p.at+1], n)...), list[p.at+1:]...)
 			}
 		}
-		add("removed", lie{times: 1, tell: resize(0)})
-		add("repeated", lie{times: 1, tell: resize(2)})
+		add("removed", historyMutation{times: 1, mutate: resize(0)})
+		add("repeated", historyMutation{times: 1, mutate: resize(2)})
 	} else {
-		add("removed", lie{times: 0})
-		add("repeated", lie{times: 2})
+		add("removed", historyMutation{times: 0})
+		add("repeated", historyMutation{times: 2})
 	}
 	for field, sort := range fieldsOf[p.kind] {
 		if strings.HasPrefix(field, "record.") && content["record"] == nil {
 			continue
 		}
 		is := get(content, field)
-		for how, value := range s.otherwise(p.kind, field, sort, is) {
+		for how, value := range h.otherwise(p.kind, field, sort, is) {
 			if value != is {
-				add(field+" "+how, lie{times: 1, tell: func(l map[string]any) { set(p.of(l), field, value) }})
+				add(field+" "+how, historyMutation{times: 1, mutate: func(l map[string]any) { set(p.of(l), field, value) }})
 			}
 		}
 	}
@@ -166,7 +166,7 @@ func set(content map[string]any, field string, value any) {
 }
 
 // otherwise returns what a field could be that is something else, by how it was changed.
-func (s *story) otherwise(kind, field string, of sort, is any) map[string]any {
+func (h *historyFile) otherwise(kind, field string, of fieldKind, is any) map[string]any {
 	ways := map[string]any{}
 	number, _ := strconv.ParseInt(fmt.Sprint(is), 10, 64)
 	steps := map[string]int64{}
@@ -183,7 +183,7 @@ func (s *story) otherwise(kind, field string, of sort, is any) map[string]any {
 		ways["turned"] = is != true
 	case aName:
 		ways["unknown"] = "nobody"
-		if another := s.another(kind, field, is); another != nil {
+		if another := h.another(kind, field, is); another != nil {
 			ways["another's"] = another
 		}
 	case aWord:
@@ -201,8 +201,8 @@ func (s *story) otherwise(kind, field string, of sort, is any) map[string]any {
 }
 
 // another returns what the field is in the next line in which it is something else.
-func (s *story) another(kind, field string, is any) any {
-	for _, l := range s.lines {
+func (h *historyFile) another(kind, field string, is any) any {
+	for _, l := range h.lines {
 		content := l[kind]
 		if list, isList := content.([]any); isList {
 			for _, one := range list {

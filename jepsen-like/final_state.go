@@ -18,7 +18,7 @@ const (
 
 // watchDigests asks each node again and again for the digests that it knows, until ctx
 // ends.
-func (t *trial) watchDigests(ctx context.Context, endpoints []string) {
+func (t *chaosRun) watchDigests(ctx context.Context, endpoints []string) {
 	ticker := time.NewTicker(digestEvery)
 	defer ticker.Stop()
 	told := map[history.Digest]bool{}
@@ -33,7 +33,7 @@ func (t *trial) watchDigests(ctx context.Context, endpoints []string) {
 }
 
 // addDigests takes down what one node tells, if it answers.
-func (t *trial) addDigests(ctx context.Context, endpoint string, told map[history.Digest]bool) {
+func (t *chaosRun) addDigests(ctx context.Context, endpoint string, told map[history.Digest]bool) {
 	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
 	defer cancel()
 	client, err := client.Dial([]string{endpoint}, client.WithFixedEndpoints())
@@ -47,14 +47,14 @@ func (t *trial) addDigests(ctx context.Context, endpoint string, told map[histor
 	for node, sum := range status.Digests {
 		if d := (history.Digest{Node: node, Index: status.DigestIndex, Sum: sum}); !told[d] {
 			told[d] = true
-			t.tally.AddDigests(d)
+			t.counters.AddDigests(d)
 		}
 	}
 }
 
-// takeDown reads what the cluster has in the end, which it has to tell as soon as it has
+// recordFinalState reads what the cluster has in the end, which it has to tell as soon as it has
 // to serve after a fault.
-func (t *trial) takeDown(ctx context.Context, endpoints []string) {
+func (t *chaosRun) recordFinalState(ctx context.Context, endpoints []string) {
 	ctx, cancel := context.WithTimeout(ctx, t.bound)
 	defer cancel()
 	last, err := t.read(ctx, endpoints)
@@ -65,7 +65,7 @@ func (t *trial) takeDown(ctx context.Context, endpoints []string) {
 }
 
 // read returns the latest index in the stored history.
-func (t *trial) read(ctx context.Context, endpoints []string) (last uint64, err error) {
+func (t *chaosRun) read(ctx context.Context, endpoints []string) (last uint64, err error) {
 	client, err := client.Dial(endpoints)
 	if err != nil {
 		return 0, err
@@ -99,8 +99,8 @@ func (t *trial) read(ctx context.Context, endpoints []string) (last uint64, err 
 			break
 		}
 	}
-	t.tally.SetRecords(records)
-	t.tally.SetStored(stored)
+	t.counters.SetRecords(records)
+	t.counters.SetStored(stored)
 	if len(stored) == 0 {
 		return 0, nil
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// believed looks for holders that were certain although the store had ended the lease by
+// localViews looks for holders that were certain although the store had ended the lease by
 // then, or longer than it can have told them to be. That nobody else held is no excuse:
 // somebody could have.
 //
@@ -20,11 +20,11 @@ import (
 // that is sent again can be answered late, with what remains on a clock that has lost
 // time since. But whatever the answer was, it told what remained on that clock. So a holder that
 // was evicted at once may be certain until the end that its lease had before.
-func believed(s *subject, f *finding) {
+func localViews(s *subject, f *checkResult) {
 	told := gatherPace(s.run)
-	ofGrants := leasesTold(s, told)
+	ofGrants := watchedGrants(s, told)
 	bounded := 0
-	for _, b := range s.run.Beliefs {
+	for _, b := range s.run.LocalViews {
 		f.Looked++
 		l := ofGrants[grantOf{b.Key, b.Epoch}]
 		if l == nil {
@@ -52,8 +52,8 @@ type grantOf struct {
 	epoch uint64
 }
 
-// leaseTold is what watchers were told of a grant.
-type leaseTold struct {
+// watchedGrant is what watchers were told of a grant.
+type watchedGrant struct {
 	// over is the first moment at which a watcher knew that it had ended; 0 if none did.
 	over time.Duration
 	// last is the instant of its last grant or renewal, until the end that this gave it.
@@ -62,21 +62,21 @@ type leaseTold struct {
 	whole bool
 }
 
-func leasesTold(s *subject, p pace) map[grantOf]*leaseTold {
-	all := map[grantOf]*leaseTold{}
-	of := func(w history.Watched) *leaseTold {
+func watchedGrants(s *subject, p pace) map[grantOf]*watchedGrant {
+	all := map[grantOf]*watchedGrant{}
+	of := func(w history.Watched) *watchedGrant {
 		g := grantOf{w.Key, w.Epoch}
 		if all[g] == nil {
-			all[g] = &leaseTold{}
+			all[g] = &watchedGrant{}
 		}
 		return all[g]
 	}
-	ends := func(l *leaseTold, w history.Watched) {
+	ends := func(l *watchedGrant, w history.Watched) {
 		if l.over == 0 || w.When < l.over {
 			l.over = w.When
 		}
 	}
-	for _, stretch := range gatherStretches(s, &finding{}) {
+	for _, stretch := range gatherStretches(s, &checkResult{}) {
 		begun := map[grantOf]bool{} // of which this watcher has been told all so far
 		for _, w := range stretch.told {
 			l := of(w)
@@ -116,35 +116,35 @@ func leasesTold(s *subject, p pace) map[grantOf]*leaseTold {
 
 // pace is how the cluster clock went, as far as was told.
 type pace struct {
-	told      []toldAt // by moments
+	told      []clockSample // by moments
 	ended     time.Duration
 	lastIndex uint64 // of the stored history
 }
 
-// toldAt is an instant that the log had reached at a moment.
-type toldAt struct {
+// clockSample is an instant that the log had reached at a moment.
+type clockSample struct {
 	instant lease.Instant
 	by      time.Duration
 }
 
 func gatherPace(run history.Run) pace {
 	p := pace{ended: run.Info.Length}
-	for _, t := range toldOf(run.Ops) {
+	for _, t := range readingOf(run.Ops) {
 		if t.Kind != history.Get { // which tells a clock that may be lost
-			p.told = append(p.told, toldAt{t.least, t.Return})
+			p.told = append(p.told, clockSample{t.least, t.Return})
 		}
 		p.ended = max(p.ended, t.Return)
 	}
 	for _, w := range run.Watched {
 		if w.Mark == history.WatchTold {
-			p.told = append(p.told, toldAt{w.At, w.When})
+			p.told = append(p.told, clockSample{w.At, w.When})
 		}
 		p.ended = max(p.ended, w.When)
 	}
 	for _, e := range run.Stored {
 		p.lastIndex = max(p.lastIndex, e.Index)
 	}
-	slices.SortFunc(p.told, func(a, b toldAt) int { return cmp.Compare(a.by, b.by) })
+	slices.SortFunc(p.told, func(a, b clockSample) int { return cmp.Compare(a.by, b.by) })
 	return p
 }
 

@@ -9,62 +9,62 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 )
 
-// bring brings the target from the state in which it was left into another, and tries
+// applyState brings the target from the state in which it was left into another, and tries
 // the rest if something cannot be done.
-func (r *runner) bring(w *world) error {
+func (r *runner) applyState(ts *targetState) error {
 	var errs []error
 	do := func(what string, node int, err error) {
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s %s: %w", what, nodeName(node), err))
 		}
 	}
-	for node := range w.links {
-		r.bringLinks(w, node)
-		if w.disks[node] != r.is.disks[node] {
-			do("change the disk of", node, r.target.SetDisk(node, w.disks[node]))
+	for node := range ts.links {
+		r.applyLinks(ts, node)
+		if ts.disks[node] != r.is.disks[node] {
+			do("change the disk of", node, r.target.SetDisk(node, ts.disks[node]))
 		}
-		if w.clocks[node] != r.is.clocks[node] {
-			do("change the clock of", node, r.target.SetClock(node, r.clockChange(w, node)))
+		if ts.clocks[node] != r.is.clocks[node] {
+			do("change the clock of", node, r.target.SetClock(node, r.clockChange(ts, node)))
 		}
-		ends := w.ending[node] != runs
-		if !ends && w.members[node] != r.is.members[node] { // before it is started
-			do("change the part of", node, r.target.SetMember(node, w.members[node]))
+		ends := ts.ending[node] != runs
+		if !ends && ts.members[node] != r.is.members[node] { // before it is started
+			do("change the part of", node, r.target.SetMember(node, ts.members[node]))
 		}
-		r.bringProcess(w, node, do)
-		if ends && w.members[node] != r.is.members[node] {
-			do("change the part of", node, r.target.SetMember(node, w.members[node]))
+		r.applyProcess(ts, node, do)
+		if ends && ts.members[node] != r.is.members[node] {
+			do("change the part of", node, r.target.SetMember(node, ts.members[node]))
 		}
 	}
-	for holder := range w.holders {
-		if err := r.bringHolder(w, holder); err != nil {
+	for holder := range ts.holders {
+		if err := r.applyHolder(ts, holder); err != nil {
 			errs = append(errs, err)
 		}
 	}
-	r.is = w
+	r.is = ts
 	return errors.Join(errs...)
 }
 
-func (r *runner) bringLinks(w *world, from int) {
-	for to := range w.links {
-		if w.links[from][to] != r.is.links[from][to] {
-			r.target.SetLink(from, to, w.links[from][to])
+func (r *runner) applyLinks(ts *targetState, from int) {
+	for to := range ts.links {
+		if ts.links[from][to] != r.is.links[from][to] {
+			r.target.SetLink(from, to, ts.links[from][to])
 		}
 	}
-	if w.clients[from] != r.is.clients[from] {
-		r.target.SetClientLink(from, w.clients[from])
+	if ts.clients[from] != r.is.clients[from] {
+		r.target.SetClientLink(from, ts.clients[from])
 	}
 }
 
 // clockChange returns what to tell a clock: a jump is made once, when it is new.
-func (r *runner) clockChange(w *world, node int) faults.ClockState {
-	change := w.clocks[node]
+func (r *runner) clockChange(ts *targetState, node int) faults.ClockState {
+	change := ts.clocks[node]
 	change.Jump = max(0, change.Jump-r.is.clocks[node].Jump)
 	return change
 }
 
-// bringProcess ends or starts a node, stops it or lets it go on.
-func (r *runner) bringProcess(w *world, node int, do func(string, int, error)) {
-	was, is := r.is, w
+// applyProcess ends or starts a node, stops it or lets it go on.
+func (r *runner) applyProcess(ts *targetState, node int, do func(string, int, error)) {
+	was, is := r.is, ts
 	stopped := was.stopped[node]
 	switch {
 	case is.ending[node] == killed && was.ending[node] != killed:
@@ -90,13 +90,13 @@ func (r *runner) bringProcess(w *world, node int, do func(string, int, error)) {
 	}
 }
 
-func (r *runner) bringHolder(w *world, holder int) error {
+func (r *runner) applyHolder(ts *targetState, holder int) error {
 	switch {
-	case w.holders[holder] && !r.is.holders[holder]:
+	case ts.holders[holder] && !r.is.holders[holder]:
 		if err := r.target.StopHolder(holder); err != nil {
 			return fmt.Errorf("stop %s: %w", holderName(holder), err)
 		}
-	case !w.holders[holder] && r.is.holders[holder]:
+	case !ts.holders[holder] && r.is.holders[holder]:
 		if err := r.target.ContinueHolder(holder); err != nil {
 			return fmt.Errorf("continue %s: %w", holderName(holder), err)
 		}

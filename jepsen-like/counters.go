@@ -10,33 +10,35 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/report"
 )
 
-// tally is the recorder of a run that also counts, for the progress line.
-type tally struct {
+// countingRecorder is the recorder of a run that also counts, for the progress line.
+type countingRecorder struct {
 	*history.Recorder
 
 	mu     sync.Mutex
-	counts counts
+	counts opCounts
 	active []history.Fault
 }
 
-// counts are what has happened so far.
-type counts struct {
+// opCounts are what has happened so far.
+type opCounts struct {
 	ops    int // that have ended
 	done   int // with an answer of the store, refusals included
 	grants int // new ones, of clients
 }
 
-func newTally(r *history.Recorder) *tally { return &tally{Recorder: r} }
-
-// AddOp takes the place of the recorder's.
-func (t *tally) AddOp(op history.Op) {
-	t.Recorder.AddOp(op)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.counts.add(op)
+func newCountingRecorder(r *history.Recorder) *countingRecorder {
+	return &countingRecorder{Recorder: r}
 }
 
-func (c *counts) add(op history.Op) {
+// AddOp takes the place of the recorder's.
+func (r *countingRecorder) AddOp(op history.Op) {
+	r.Recorder.AddOp(op)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.counts.add(op)
+}
+
+func (c *opCounts) add(op history.Op) {
 	if !report.Counts(op) {
 		return
 	}
@@ -50,21 +52,21 @@ func (c *counts) add(op history.Op) {
 }
 
 // setActive notes the faults there are now.
-func (t *tally) setActive(active []history.Fault) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.active = active
+func (r *countingRecorder) setActive(active []history.Fault) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.active = active
 }
 
 // now returns the counts and the faults there are.
-func (t *tally) now() (counts, []history.Fault) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.counts, t.active
+func (r *countingRecorder) now() (opCounts, []history.Fault) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.counts, r.active
 }
 
 // share says how many of the operations were answered.
-func (c counts) share() string {
+func (c opCounts) share() string {
 	if c.ops == 0 {
 		return "none"
 	}
@@ -72,8 +74,8 @@ func (c counts) share() string {
 }
 
 // countOps counts the operations of a run that has ended.
-func countOps(ops []history.Op) counts {
-	var c counts
+func countOps(ops []history.Op) opCounts {
+	var c opCounts
 	for _, op := range ops {
 		c.add(op)
 	}

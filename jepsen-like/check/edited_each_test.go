@@ -10,7 +10,7 @@ import (
 
 // Where a check looks for one thing in several ways, each of them tells by itself.
 func TestEachWayToLookTells(t *testing.T) {
-	cases := doctored()
+	cases := editedHistories()
 	for name, texts := range map[string]map[string]string{
 		"epochs": {
 			"two owners of one":                "is shown as of two owners",

@@ -15,31 +15,31 @@ func TestAGoodRunPasses(t *testing.T) {
 	}
 }
 
-// doctored are the good run with one thing wrong, by the check that has to say so.
-func doctored() map[string]map[string]doctor {
-	return map[string]map[string]doctor{
-		"recorded":     doctoredLines(),
-		"believed":     doctoredCertainties(),
-		"linearizable": doctoredAnswers(),
+// editedHistories are the good run with one thing wrong, by the check that has to say so.
+func editedHistories() map[string]map[string]historyEdit {
+	return map[string]map[string]historyEdit{
+		"recorded":     editedLines(),
+		"believed":     overlongViews(),
+		"linearizable": editedAnswers(),
 		"fresh": {
 			"misses a grant":   op(14, func(o *history.Op) { o.Record = rec("b", 2, 1605*ms, 1) }),
 			"misses a floor":   op(5, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
 			"misses a renewal": op(5, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1005*ms), 580*ms }),
 			"misses a release": op(14, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(4005*ms), 700*ms }),
 		},
-		"stale-reads":  doctoredStaleReads(),
-		"epochs":       doctoredEpochs(),
-		"exclusion":    doctoredBeliefs(),
-		"resource":     doctoredWrites(),
-		"floor":        doctoredFloors(),
-		"history":      doctoredHistories(),
-		"acknowledged": doctoredRecords(),
+		"stale-reads":  editedStaleReads(),
+		"epochs":       editedEpochs(),
+		"exclusion":    overlappingViews(),
+		"resource":     editedWrites(),
+		"floor":        editedFloors(),
+		"history":      editedStoredHistories(),
+		"acknowledged": editedRecords(),
 		"digests": {
 			"one node differs":       func(r *history.Run) { r.Digests[1].Sum = "ab" },
 			"a node differs in time": func(r *history.Run) { r.Digests = append(r.Digests, history.Digest{Node: "n3", Index: 16, Sum: "bc"}) },
 		},
-		"watched": doctoredWatches(),
-		"clock":   doctoredClocks(),
+		"watched": editedWatches(),
+		"clock":   editedClocks(),
 		"liveness": {
 			"a node never serves":            func(r *history.Run) { r.Recoveries[1].Served = -1 },
 			"no answer shows that it served": op(14, func(o *history.Op) { o.Node = "n2" }),
@@ -48,8 +48,8 @@ func doctored() map[string]map[string]doctor {
 	}
 }
 
-func doctoredStaleReads() map[string]doctor {
-	cases := map[string]doctor{
+func editedStaleReads() map[string]historyEdit {
+	cases := map[string]historyEdit{
 		"epoch of the future":   op(7, func(o *history.Op) { o.Record = rec("c", 3, 4005*ms, 1) }),
 		"epoch never granted":   op(7, func(o *history.Op) { o.Record.Epoch = 9 }),
 		"other owner":           op(7, func(o *history.Op) { o.Record.Owner = "z" }),
@@ -70,8 +70,8 @@ func doctoredStaleReads() map[string]doctor {
 	return cases
 }
 
-func doctoredAnswers() map[string]doctor {
-	return map[string]doctor{
+func editedAnswers() map[string]historyEdit {
+	return map[string]historyEdit{
 		"granted while held": op(2, func(o *history.Op) {
 			o.Outcome, o.Changed, o.Record, o.Remaining, o.Now = history.OK, true, rec("b", 2, 1025*ms, 0), time.Second, at(25*ms)
 		}),
@@ -109,8 +109,8 @@ func doctoredAnswers() map[string]doctor {
 	}
 }
 
-func doctoredEpochs() map[string]doctor {
-	return map[string]doctor{
+func editedEpochs() map[string]historyEdit {
+	return map[string]historyEdit{
 		"two owners of one":            op(14, func(o *history.Op) { o.Record.Owner = "b" }),
 		"granted twice to one attempt": op(11, func(o *history.Op) { o.Owner, o.RequestID, o.Record.Owner, o.Record.Epoch = "b", "b1", "b", 2 }),
 		"granted twice":                op(11, func(o *history.Op) { o.Record.Epoch = 2 }),
@@ -120,37 +120,37 @@ func doctoredEpochs() map[string]doctor {
 		"one left out":                 all(op(11, func(o *history.Op) { o.Record.Epoch = 4 }), op(12, func(o *history.Op) { o.Record.Epoch = 4 })),
 		"one for nobody": all(op(11, func(o *history.Op) { o.Record.Epoch = 4 }), op(12, func(o *history.Op) { o.Epoch, o.Record.Epoch = 4, 4 }),
 			op(13, func(o *history.Op) { o.Record.Epoch = 4 }), op(14, func(o *history.Op) { o.Record.Epoch = 4 }), func(r *history.Run) {
-				r.Stored[5].Epoch, r.Stored[6].Epoch, r.Records[0].Epoch, r.Beliefs[3].Epoch, r.Writes[3].Token = 4, 4, 4, 4, 4
+				r.Stored[5].Epoch, r.Stored[6].Epoch, r.Records[0].Epoch, r.LocalViews[3].Epoch, r.Writes[3].Token = 4, 4, 4, 4, 4
 			}),
-		"belief without a grant": func(r *history.Run) { r.Beliefs[3].Epoch = 4 },
+		"belief without a grant": func(r *history.Run) { r.LocalViews[3].Epoch = 4 },
 		"one for two attempts without ids": all(op(1, func(o *history.Op) { o.RequestID = "" }), op(8, func(o *history.Op) {
 			o.Owner, o.Tries, o.RequestID, o.Changed, o.Record.Owner, o.Record.Epoch = "a", 0, "", false, "a", 1
 		})),
-		"belief of two":           func(r *history.Run) { r.Beliefs[1].Holder = "z" },
+		"belief of two":           func(r *history.Run) { r.LocalViews[1].Holder = "z" },
 		"another in the record":   func(r *history.Run) { r.Records[0].Owner = "z" },
 		"owner without acquiring": op(14, func(o *history.Op) { o.Record.Epoch, o.Record.Owner = 4, "z" }),
 	}
 }
 
-func doctoredBeliefs() map[string]doctor {
-	return map[string]doctor{
-		"a nanosecond": func(r *history.Run) { r.Beliefs[2].Until = 3010*ms + 1 },
+func overlappingViews() map[string]historyEdit {
+	return map[string]historyEdit{
+		"a nanosecond": func(r *history.Run) { r.LocalViews[2].Until = 3010*ms + 1 },
 		"inside a longer one": func(r *history.Run) {
-			r.Beliefs = append(r.Beliefs, history.Belief{Holder: "c", Key: "k", Epoch: 3, From: 700 * ms, Until: 710 * ms})
+			r.LocalViews = append(r.LocalViews, history.LocalView{Holder: "c", Key: "k", Epoch: 3, From: 700 * ms, Until: 710 * ms})
 		},
 		"in the longer of two, told last": func(r *history.Run) {
-			r.Beliefs[0].Until, r.Beliefs[1].Until = 320*ms, 620*ms
+			r.LocalViews[0].Until, r.LocalViews[1].Until = 320*ms, 620*ms
 		},
-		"in the longer of two, told first": func(r *history.Run) { r.Beliefs[0].Until = 620 * ms },
-		"two of one epoch":                 func(r *history.Run) { r.Beliefs[1].Holder = "z" },
+		"in the longer of two, told first": func(r *history.Run) { r.LocalViews[0].Until = 620 * ms },
+		"two of one epoch":                 func(r *history.Run) { r.LocalViews[1].Holder = "z" },
 		"one holder, two grants": func(r *history.Run) {
-			r.Beliefs[2] = history.Belief{Holder: "a", Key: "k", Epoch: 2, From: 450 * ms, Until: 1400 * ms}
+			r.LocalViews[2] = history.LocalView{Holder: "a", Key: "k", Epoch: 2, From: 450 * ms, Until: 1400 * ms}
 		},
 	}
 }
 
-func doctoredWrites() map[string]doctor {
-	return map[string]doctor{
+func editedWrites() map[string]historyEdit {
+	return map[string]historyEdit{
 		"older after newer":      func(r *history.Run) { r.Writes[2].Accepted = true },
 		"never granted":          func(r *history.Run) { r.Writes[3].Token = 4 },
 		"one number twice":       func(r *history.Run) { r.Writes[3].Seq = 3 },
@@ -170,8 +170,8 @@ func doctoredWrites() map[string]doctor {
 	}
 }
 
-func doctoredFloors() map[string]doctor {
-	return map[string]doctor{
+func editedFloors() map[string]historyEdit {
+	return map[string]historyEdit{
 		"back": op(14, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
 		"above the epoch": all(add(history.Op{Client: "b", Kind: history.Forget, Owner: "b", Epoch: 2, Call: 350 * ms, Return: 360 * ms, Outcome: history.Unknown}),
 			op(5, func(o *history.Op) { o.Record.ForgottenAtEpoch = 2 })),
@@ -181,14 +181,14 @@ func doctoredFloors() map[string]doctor {
 	}
 }
 
-func doctoredHistories() map[string]doctor {
-	drop := func(i int) doctor {
+func editedStoredHistories() map[string]historyEdit {
+	drop := func(i int) historyEdit {
 		return func(r *history.Run) { r.Stored = append(r.Stored[:i:i], r.Stored[i+1:]...) }
 	}
-	swap := func(i, j int) doctor {
+	swap := func(i, j int) historyEdit {
 		return func(r *history.Run) { r.Stored[i], r.Stored[j] = r.Stored[j], r.Stored[i] }
 	}
-	return map[string]doctor{
+	return map[string]historyEdit{
 		"a grant is missing":                     drop(4),
 		"the first is missing":                   drop(0),
 		"a renewal is missing":                   drop(1),
@@ -218,8 +218,8 @@ func doctoredHistories() map[string]doctor {
 	}
 }
 
-func doctoredRecords() map[string]doctor {
-	return map[string]doctor{
+func editedRecords() map[string]historyEdit {
+	return map[string]historyEdit{
 		"a grant is lost":                   all(nobodyWatched, func(r *history.Run) { r.Records[0] = rec("b", 2, 1605*ms, 1) }),
 		"a floor is lost":                   all(nobodyWatched, func(r *history.Run) { r.Records[0].ForgottenAtEpoch = 0 }),
 		"a key is lost":                     all(nobodyWatched, func(r *history.Run) { r.Records[0].Key = "other" }),
@@ -235,8 +235,8 @@ func doctoredRecords() map[string]doctor {
 	}
 }
 
-func doctoredClocks() map[string]doctor {
-	return map[string]doctor{
+func editedClocks() map[string]historyEdit {
+	return map[string]historyEdit{
 		"too fast by 2 ms": op(14, func(o *history.Op) { o.Now = at(3310*ms + 7*ms) }),
 		"a read too fast after a mutation": readAndRelease(
 			read{call: 3501 * ms, now: 3620 * ms}, release{call: 3400 * ms, now: 3400 * ms}),
@@ -245,7 +245,7 @@ func doctoredClocks() map[string]doctor {
 		"held for too long":         add(history.Op{Client: "d", Kind: history.Acquire, Owner: "d", TTL: time.Second, RequestID: "d1", Call: 2900 * ms, Return: 2910 * ms, Outcome: history.Held, Record: rec("b", 2, 1605*ms, 1), Remaining: ms}),
 		"back":                      op(14, func(o *history.Op) { o.Now = at(3104 * ms) }),
 		"an event too early":        func(r *history.Run) { r.Watched[6].When = 516 * ms },
-		"a belief before its grant": func(r *history.Run) { r.Beliefs[3].From = 2998 * ms },
+		"a belief before its grant": func(r *history.Run) { r.LocalViews[3].From = 2998 * ms },
 		"a write before its grant":  func(r *history.Run) { r.Writes[3].At = 2998 * ms },
 		"back after an event":       all(op(14, func(o *history.Op) { o.Call, o.Now = 3120*ms, at(3104*ms) }), without(13), without(12)),
 		"over before its end":       op(9, func(o *history.Op) { o.Remaining = 0 }),
@@ -255,13 +255,13 @@ func doctoredClocks() map[string]doctor {
 	}
 }
 
-func TestEveryDoctoredRunIsCaughtByItsCheck(t *testing.T) {
-	for name, cases := range doctored() {
-		for what, doctored := range cases {
+func TestEveryEditedHistoryIsCaughtByItsCheck(t *testing.T) {
+	for name, cases := range editedHistories() {
+		for what, editedHistories := range cases {
 			t.Run(name+"/"+what, func(t *testing.T) {
 				t.Parallel()
 				run := goodRun()
-				doctored(&run)
+				editedHistories(&run)
 				verdict := check.Judge(run, check.Options{Recovery: 20 * time.Second})
 				c := verdict.Check(name)
 				if c.Status != check.Fail || verdict.Status() != check.Fail {
