@@ -19,7 +19,7 @@ func BrokenStores() map[string]func(lease.Store) lease.Store {
 		"EvictsHolder":      acquires(evictsHolder),      // grants a held key by ending its lease
 		"AdmitsHolderAgain": acquires(admitsHolderAgain), // two processes with one owner name both hold
 		"ConstantEpoch":     acquires(constantEpoch),     // every grant has epoch 1: no fencing token
-		"GrantsRetryAnew":   acquires(grantsRetryAnew),   // a repeated attempt whose grant has ended gets another
+		"GrantsRetryAnew":   acquires(grantsRetryAgain),  // a repeated attempt whose grant has ended gets another
 		"IgnoresRequestIDs": acquires(ignoresRequestIDs), // who loses an answer waits for the end of its own lease
 		"ExpiresEarly":      acquires(expiresEarly),      // a lease ends a millisecond early
 		"ClampsTTL":         acquires(clampsTTL),         // a ttl outside the limits is changed, not refused
@@ -41,15 +41,15 @@ func BrokenStores() map[string]func(lease.Store) lease.Store {
 		"ListsFinished":   listsFinished,   // a listing of held leases has finished ones
 
 		// Waiting.
-		"PollsForTurn":     pollsForTurn,               // there is no queue: waiters try again and again
-		"GrantsTheDead":    acquires(grantsTheDead),    // a waiter whose caller has gone is granted
-		"HidesPlace":       acquires(hidesPlace),       // a wait that is over has no position in the queue
-		"ForgetsPlace":     acquires(forgetsPlace),     // who waits again begins at the end of the queue
-		"HidesSending":     acquires(hidesSending),     // an answer does not say when its try was sent
-		"SendsLater":       acquires(sendsLater),       // an answer says that its try was sent later
-		"ReleasesToAnyone": releases(releasesToAnyone), // a release to a waiter goes to the first waiter
-		"ClampsWait":       acquires(clampsWait),       // a wait outside the limits is changed, not refused
-		"ForgetsEnds":      acquires(forgetsEnds),      // only a release hands over, and not the end of a lease
+		"PollsForTurn":     pollsForTurn,                   // there is no queue: waiters try again and again
+		"GrantsTheDead":    acquires(grantsTheDead),        // a waiter whose caller has gone is granted
+		"HidesPlace":       acquires(hidesQueuePosition),   // a wait that is over has no position in the queue
+		"ForgetsPlace":     acquires(forgetsQueuePosition), // who waits again begins at the end of the queue
+		"HidesSending":     acquires(hidesSending),         // an answer does not say when its try was sent
+		"SendsLater":       acquires(sendsLater),           // an answer says that its try was sent later
+		"ReleasesToAnyone": releases(releasesToAnyone),     // a release to a waiter goes to the first waiter
+		"ClampsWait":       acquires(clampsWait),           // a wait outside the limits is changed, not refused
+		"ForgetsEnds":      acquires(forgetsEnds),          // only a release hands over, and not the end of a lease
 	}
 }
 
@@ -109,7 +109,7 @@ func constantEpoch(ctx context.Context, s lease.Store, req lease.AcquireRequest)
 	return answer, err
 }
 
-func grantsRetryAnew(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
+func grantsRetryAgain(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
 	answer, err := s.Acquire(ctx, req)
 	if _, lost := errors.AsType[*lease.LostError](err); lost {
 		return ignoresRequestIDs(ctx, s, req)

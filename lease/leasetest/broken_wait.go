@@ -58,7 +58,7 @@ func grantsTheDead(ctx context.Context, s lease.Store, req lease.AcquireRequest)
 	}
 }
 
-func hidesPlace(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
+func hidesQueuePosition(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
 	answer, err := s.Acquire(ctx, req)
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
 		held.QueuePosition = 0
@@ -66,7 +66,7 @@ func hidesPlace(ctx context.Context, s lease.Store, req lease.AcquireRequest) (l
 	return answer, err
 }
 
-func forgetsPlace(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
+func forgetsQueuePosition(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
 	if req.Wait > 0 {
 		req.RequestID = ""
 	}

@@ -19,7 +19,7 @@ func batchChecks() []Check {
 }
 
 // batch renews and expects as many outcomes.
-func (t *trial) batch(reqs ...lease.RenewRequest) []lease.Outcome {
+func (t *checkRun) batch(reqs ...lease.RenewRequest) []lease.Outcome {
 	outcomes, err := do(t, fmt.Sprintf("batch of %d renewals", len(reqs)), func() ([]lease.Outcome, error) {
 		return t.subject.Store.BatchRenew(t.ctx, reqs)
 	})
@@ -33,7 +33,7 @@ func (t *trial) batch(reqs ...lease.RenewRequest) []lease.Outcome {
 	return outcomes
 }
 
-func batchInOrder(t *trial) {
+func batchInOrder(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	keys := []string{t.key("1"), t.key("2"), t.key("3"), t.key("never"), t.key("over")}
 	for _, key := range keys[:3] {
@@ -57,18 +57,18 @@ func batchInOrder(t *trial) {
 	t.invalid("ttl", out[4].Err)
 	equal(t, "key that is over", t.lost(out[5].Answer, out[5].Err).Record.Key, keys[4])
 	t.renewed(out[6], keys[1], ttl)
-	t.shows(a.of(keys[0]).read(), state{owner: "a", epoch: 1, left: time.Minute})
-	t.shows(a.of(keys[1]).read(), state{owner: "a", epoch: 1, left: ttl})
+	t.shows(a.of(keys[0]).read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
+	t.shows(a.of(keys[1]).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
 
-func (t *trial) renewed(out lease.Outcome, key string, left time.Duration) {
+func (t *checkRun) renewed(out lease.Outcome, key string, left time.Duration) {
 	answer := t.done(out.Answer, out.Err)
 	equal(t, "key renewed", answer.Record.Key, key)
 	t.changed(answer)
-	t.shows(answer, state{owner: "a", epoch: 1, left: left})
+	t.shows(answer, expectedRecord{owner: "a", epoch: 1, left: left})
 }
 
-func batchOfOneKey(t *trial) {
+func batchOfOneKey(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
 	t.advance(time.Second)
@@ -77,11 +77,11 @@ func batchOfOneKey(t *trial) {
 	t.renewed(out[1], a.key, time.Minute)
 	t.lost(out[2].Answer, out[2].Err)
 	equal(t, "changed", t.done(out[3].Answer, out[3].Err).Changed, false)
-	t.shows(a.read(), state{owner: "a", epoch: 1, left: time.Minute})
+	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
 }
 
 // releases releases and expects as many outcomes.
-func (t *trial) releases(reqs ...lease.ReleaseRequest) []lease.Outcome {
+func (t *checkRun) releases(reqs ...lease.ReleaseRequest) []lease.Outcome {
 	outcomes, err := do(t, fmt.Sprintf("batch of %d releases", len(reqs)), func() ([]lease.Outcome, error) {
 		return t.subject.Store.BatchRelease(t.ctx, reqs)
 	})
@@ -95,29 +95,29 @@ func (t *trial) releases(reqs ...lease.ReleaseRequest) []lease.Outcome {
 	return outcomes
 }
 
-func (t *trial) released(out lease.Outcome, key string) {
+func (t *checkRun) released(out lease.Outcome, key string) {
 	answer := t.done(out.Answer, out.Err)
 	equal(t, "key released", answer.Record.Key, key)
 	t.changed(answer)
-	t.shows(answer, state{owner: "a", epoch: 1})
+	t.shows(answer, expectedRecord{owner: "a", epoch: 1})
 }
 
-func releasesInOrder(t *trial) {
+func releasesInOrder(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	keys := []string{t.key("1"), t.key("2"), t.key("3"), t.key("never"), t.key("4")}
 	for _, i := range []int{0, 1, 2, 4} {
 		a.of(keys[i]).granted(1)
 	}
-	named := a.of(keys[4]).giving(1)
+	named := a.of(keys[4]).releaseRequest(1)
 	named.To = "b"
 	out := t.releases(
-		a.of(keys[2]).giving(1),
-		b.of(keys[1]).giving(1),
-		a.of(keys[3]).giving(1),
-		a.of(keys[0]).giving(1),
-		a.of(keys[1]).giving(0),
+		a.of(keys[2]).releaseRequest(1),
+		b.of(keys[1]).releaseRequest(1),
+		a.of(keys[3]).releaseRequest(1),
+		a.of(keys[0]).releaseRequest(1),
+		a.of(keys[1]).releaseRequest(0),
 		named,
-		a.of(keys[1]).giving(2),
+		a.of(keys[1]).releaseRequest(2),
 	)
 	t.released(out[0], keys[2])
 	equal(t, "key refused", t.lost(out[1].Answer, out[1].Err).Record.Key, keys[1])
@@ -127,46 +127,46 @@ func releasesInOrder(t *trial) {
 	t.invalid("to", out[5].Err)
 	t.lost(out[6].Answer, out[6].Err)
 	for _, held := range []string{keys[1], keys[4]} {
-		t.shows(a.of(held).read(), state{owner: "a", epoch: 1, left: ttl})
+		t.shows(a.of(held).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	}
 	b.of(keys[0]).granted(2)
 }
 
-func releasesRepeated(t *trial) {
+func releasesRepeated(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	again, taken := a.of(t.key("again")), a.of(t.key("taken"))
 	again.granted(1)
 	taken.granted(1)
-	out := t.releases(again.giving(1), again.giving(1), taken.giving(1))
+	out := t.releases(again.releaseRequest(1), again.releaseRequest(1), taken.releaseRequest(1))
 	t.released(out[0], again.key)
 	equal(t, "changed", t.done(out[1].Answer, out[1].Err).Changed, false)
 	t.released(out[2], taken.key)
 	b.of(taken.key).granted(2)
-	out = t.releases(again.giving(1), taken.giving(1))
+	out = t.releases(again.releaseRequest(1), taken.releaseRequest(1))
 	equal(t, "changed", t.done(out[0].Answer, out[0].Err).Changed, false)
 	equal(t, "owner", t.lost(out[1].Answer, out[1].Err).Record.Owner, "b")
-	t.shows(b.of(taken.key).read(), state{owner: "b", epoch: 2, left: ttl})
+	t.shows(b.of(taken.key).read(), expectedRecord{owner: "b", epoch: 2, left: ttl})
 }
 
-func releasesSize(t *trial) {
+func releasesSize(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
 	t.releases()
 	reqs := make([]lease.ReleaseRequest, lease.MaxBatchRelease+1)
 	for i := range reqs {
-		reqs[i] = a.giving(1)
+		reqs[i] = a.releaseRequest(1)
 	}
 	_, err := do(t, "batch of one too many", func() ([]lease.Outcome, error) {
 		return t.subject.Store.BatchRelease(t.ctx, reqs)
 	})
 	t.invalid("releases", err)
-	t.shows(a.read(), state{owner: "a", epoch: 1, left: ttl})
+	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	for _, out := range t.releases(reqs[1:]...) {
-		t.shows(t.done(out.Answer, out.Err), state{owner: "a", epoch: 1})
+		t.shows(t.done(out.Answer, out.Err), expectedRecord{owner: "a", epoch: 1})
 	}
 }
 
-func batchSize(t *trial) {
+func batchSize(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
 	t.batch()
@@ -176,12 +176,12 @@ func batchSize(t *trial) {
 		reqs[i] = a.renewal(1)
 	}
 	for _, out := range t.batch(reqs...) {
-		t.shows(t.done(out.Answer, out.Err), state{owner: "a", epoch: 1, left: ttl})
+		t.shows(t.done(out.Answer, out.Err), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	}
 	t.advance(time.Second)
 	_, err := do(t, "batch of one too many", func() ([]lease.Outcome, error) {
 		return t.subject.Store.BatchRenew(t.ctx, append(reqs, a.renewal(1)))
 	})
 	t.invalid("renewals", err)
-	t.shows(a.read(), state{owner: "a", epoch: 1, left: ttl - time.Second})
+	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl - time.Second})
 }

@@ -15,27 +15,27 @@ func epochChecks() []Check {
 	}
 }
 
-func nextEpochAfterExpiry(t *trial) {
+func nextEpochAfterExpiry(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	a.granted(1)
 	t.advance(ttl + time.Hour)
 	b.granted(2)
 	t.advance(ttl)
 	b.granted(3)
-	t.shows(b.read(), state{owner: "b", epoch: 3, left: ttl})
+	t.shows(b.read(), expectedRecord{owner: "b", epoch: 3, left: ttl})
 }
 
-func nextEpochAfterRelease(t *trial) {
+func nextEpochAfterRelease(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	a.granted(1)
 	t.done(a.release(1))
 	b.granted(2)
 	t.done(b.release(2))
 	b.granted(3)
-	t.shows(b.read(), state{owner: "b", epoch: 3, left: ttl})
+	t.shows(b.read(), expectedRecord{owner: "b", epoch: 3, left: ttl})
 }
 
-func epochsNeverRepeat(t *trial) {
+func epochsNeverRepeat(t *checkRun) {
 	owners := []claimant{t.claimant("a"), t.claimant("b"), t.claimant("b"), t.claimant("c")}
 	for i := range uint64(10) {
 		owner, epoch := owners[i%4], i+1
@@ -56,7 +56,7 @@ func epochsNeverRepeat(t *trial) {
 	equal(t, "epoch at the end", owners[0].read().Record.Epoch, 10)
 }
 
-func supersededIsRefused(t *trial) {
+func supersededIsRefused(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	a.granted(1)
 	t.advance(ttl)
@@ -65,11 +65,11 @@ func supersededIsRefused(t *trial) {
 	for _, epoch := range []uint64{1, 2} {
 		for _, ask := range []func(uint64) (lease.Answer, error){a.renew, a.release, a.forget} {
 			lost := t.lost(ask(epoch))
-			t.shows(lease.Answer{Record: lost.Record, Now: a.read().Now, Remaining: lost.Remaining}, state{owner: "b", epoch: 2, left: ttl / 2})
+			t.shows(lease.Answer{Record: lost.Record, Now: a.read().Now, Remaining: lost.Remaining}, expectedRecord{owner: "b", epoch: 2, left: ttl / 2})
 		}
 	}
 	t.held(a.acquire())
-	t.shows(b.read(), state{owner: "b", epoch: 2, left: ttl / 2})
+	t.shows(b.read(), expectedRecord{owner: "b", epoch: 2, left: ttl / 2})
 	t.done(b.renew(2))
 	t.done(b.release(2))
 	t.lost(a.release(1))

@@ -19,7 +19,7 @@ func exclusionChecks() []Check {
 	}
 }
 
-func excludesOthers(t *trial) {
+func excludesOthers(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	a.granted(1)
 	left := ttl
@@ -27,14 +27,14 @@ func excludesOthers(t *trial) {
 		t.advance(d)
 		left -= d
 		held := t.held(b.acquire())
-		t.shows(lease.Answer{Record: held.Record, Now: a.read().Now, Remaining: held.Remaining}, state{owner: "a", epoch: 1, left: left})
-		t.shows(a.read(), state{owner: "a", epoch: 1, left: left})
+		t.shows(lease.Answer{Record: held.Record, Now: a.read().Now, Remaining: held.Remaining}, expectedRecord{owner: "a", epoch: 1, left: left})
+		t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: left})
 	}
 	t.done(a.renew(1))
 	t.held(b.acquire())
 }
 
-func excludesItsHolder(t *trial) {
+func excludesItsHolder(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
 	// A client library may fill in ids where there are none: these are attempts of
@@ -44,20 +44,20 @@ func excludesItsHolder(t *trial) {
 		equal(t, "holder", held.Record.Owner, "a")
 		equal(t, "epoch", held.Record.Epoch, 1)
 	}
-	t.shows(a.read(), state{owner: "a", epoch: 1, left: ttl})
+	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
 
-func overAtItsEnd(t *trial) {
+func overAtItsEnd(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	for _, length := range []time.Duration{lease.MinTTL, 12345 * time.Millisecond} {
-		t.part(length.String(), func(t *trial) {
+		t.part(length.String(), func(t *checkRun) {
 			a, b := t.claimant("a").forTTL(length), t.claimant("b")
 			a.granted(1)
 			t.advance(length - time.Millisecond)
-			t.shows(a.read(), state{owner: "a", epoch: 1, left: time.Millisecond})
+			t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Millisecond})
 			t.held(b.acquire())
 			t.advance(time.Millisecond)
-			t.shows(a.read(), state{owner: "a", epoch: 1})
+			t.shows(a.read(), expectedRecord{owner: "a", epoch: 1})
 			b.granted(2)
 		})
 	}
@@ -70,7 +70,7 @@ func overAtItsEnd(t *trial) {
 	b.granted(2)
 }
 
-func oneOfMany(t *trial) {
+func oneOfMany(t *checkRun) {
 	const contenders = 8
 	answers, errs := make([]lease.Answer, contenders), make([]error, contenders)
 	var group sync.WaitGroup
@@ -89,7 +89,7 @@ func oneOfMany(t *trial) {
 		switch {
 		case errs[i] == nil:
 			granted++
-			t.shows(answers[i], state{owner: holder, epoch: 1, left: ttl})
+			t.shows(answers[i], expectedRecord{owner: holder, epoch: 1, left: ttl})
 		case errors.As(errs[i], &held):
 			equal(t, "holder named to the others", held.Record.Owner, holder)
 		default:
@@ -99,7 +99,7 @@ func oneOfMany(t *trial) {
 	equal(t, "number of grants", granted, 1)
 }
 
-func keysAreIndependent(t *trial) {
+func keysAreIndependent(t *checkRun) {
 	names := []string{"a", "a/", "a/b", "A", "ab", "a ", "é", "e\u0301"}
 	for _, name := range names {
 		t.claimant("o").of(t.key(name)).granted(1)
@@ -109,9 +109,9 @@ func keysAreIndependent(t *trial) {
 	t.done(t.claimant("o").of(t.key("a/")).release(1))
 	t.claimant("other").of(t.key("a/")).granted(2)
 	for _, name := range names {
-		want := state{owner: "o", epoch: 1, left: ttl}
+		want := expectedRecord{owner: "o", epoch: 1, left: ttl}
 		if name == "a/" {
-			want = state{owner: "other", epoch: 2, left: ttl}
+			want = expectedRecord{owner: "other", epoch: 2, left: ttl}
 		}
 		t.shows(t.claimant("").of(t.key(name)).read(), want)
 	}

@@ -25,7 +25,7 @@ func historyChecks() []Check {
 
 // history reads a whole history, page by page, and returns its entries below this
 // run's keys.
-func (t *trial) history(req lease.HistoryRequest) []lease.HistoryEntry {
+func (t *checkRun) history(req lease.HistoryRequest) []lease.HistoryEntry {
 	var entries []lease.HistoryEntry
 	defer func() {
 		var told []renewal
@@ -62,8 +62,8 @@ func (t *trial) history(req lease.HistoryRequest) []lease.HistoryEntry {
 	}
 }
 
-// told returns entries as words, with the clock in ms after the first grant.
-func (t *trial) told(entries []lease.HistoryEntry) []string {
+// describeEntries returns entries as words, with the clock in ms after the first grant.
+func (t *checkRun) describeEntries(entries []lease.HistoryEntry) []string {
 	var words []string
 	for _, e := range entries {
 		words = append(words, fmt.Sprintf("%s %s %s %d @%d", e.Op, claimant{t: t, key: e.Key}.shortKey(), e.Owner, e.Epoch, e.At.Millis()-entries[0].At.Millis()))
@@ -71,7 +71,7 @@ func (t *trial) told(entries []lease.HistoryEntry) []string {
 	return words
 }
 
-func historyInOrder(t *trial) {
+func historyInOrder(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	a.granted(1)
 	t.advance(time.Second)
@@ -83,7 +83,7 @@ func historyInOrder(t *trial) {
 	t.advance(ttl)
 	a.granted(3)
 	entries := a.history()
-	t.sequence("history", t.told(entries), []string{
+	t.sequence("history", t.describeEntries(entries), []string{
 		"acquire k a 1 @0", "renew k a 1 @1000", "forget k a 1 @1000", "release k a 1 @2000", "acquire k b 2 @2000", "acquire k a 3 @12000",
 	})
 	for i := 1; i < len(entries); i++ {
@@ -93,19 +93,19 @@ func historyInOrder(t *trial) {
 	}
 }
 
-func historyOfWorkDone(t *trial) {
+func historyOfWorkDone(t *checkRun) {
 	a := t.workBesideRefusals()
-	t.sequence("history", t.told(a.history()), []string{"acquire k a 1 @0", "forget k a 1 @0", "release k a 1 @0"})
+	t.sequence("history", t.describeEntries(a.history()), []string{"acquire k a 1 @0", "forget k a 1 @0", "release k a 1 @0"})
 }
 
 // historyOfRenewals has a clock that stands still, so that no renewal moves the end.
-func historyOfRenewals(t *trial) {
+func historyOfRenewals(t *checkRun) {
 	a := t.renewsInPlace()
-	t.sequence("history", t.told(a.history()), []string{"acquire k a 1 @0", "renew k a 1 @0", "renew k a 1 @0", "release k a 1 @0"})
+	t.sequence("history", t.describeEntries(a.history()), []string{"acquire k a 1 @0", "renew k a 1 @0", "renew k a 1 @0", "release k a 1 @0"})
 }
 
 // renewsInPlace has a key acquired, renewed twice and released at one instant.
-func (t *trial) renewsInPlace() claimant {
+func (t *checkRun) renewsInPlace() claimant {
 	a := t.claimant("a")
 	a.granted(1)
 	t.done(a.renew(1))
@@ -116,7 +116,7 @@ func (t *trial) renewsInPlace() claimant {
 
 // workBesideRefusals has a key acquired, forgotten and released by the claimant that it
 // returns, and beside that all that is refused or finds its work done.
-func (t *trial) workBesideRefusals() claimant {
+func (t *checkRun) workBesideRefusals() claimant {
 	a, b := t.claimant("a").attempt("one"), t.claimant("b")
 	a.granted(1)
 	t.done(a.acquire())
@@ -132,7 +132,7 @@ func (t *trial) workBesideRefusals() claimant {
 	return a
 }
 
-func historyOfAllKeys(t *trial) {
+func historyOfAllKeys(t *checkRun) {
 	one, two := t.claimant("a").of(t.key("one")), t.claimant("b").of(t.key("two"))
 	one.granted(1)
 	two.granted(1)
@@ -146,7 +146,7 @@ func historyOfAllKeys(t *trial) {
 		"forget two b 1 @1000", "release one a 1 @1000", "acquire one a 2 @1000",
 	}
 	all := t.history(lease.HistoryRequest{PageSize: lease.MaxPageSize})
-	t.sequence("history of all keys", t.told(all), want)
+	t.sequence("history of all keys", t.describeEntries(all), want)
 	for _, c := range []claimant{one, two} {
 		var part []lease.HistoryEntry
 		for _, e := range all {
@@ -154,11 +154,11 @@ func historyOfAllKeys(t *trial) {
 				part = append(part, e)
 			}
 		}
-		t.sequence("history of one key", t.told(c.history()), t.told(part))
+		t.sequence("history of one key", t.describeEntries(c.history()), t.describeEntries(part))
 	}
 }
 
-func historyByBytes(t *trial) {
+func historyByBytes(t *checkRun) {
 	names := []string{"b", "ab", "a/b", "a/", "a", "A"}
 	for _, name := range names {
 		t.claimant("o").of(t.key(name)).granted(1)
@@ -185,7 +185,7 @@ func historyByBytes(t *trial) {
 	t.invalid("prefix", err)
 }
 
-func historyFromIndex(t *trial) {
+func historyFromIndex(t *checkRun) {
 	a := t.claimant("a")
 	for epoch := uint64(1); epoch <= 2; epoch++ {
 		a.granted(epoch)
@@ -193,16 +193,16 @@ func historyFromIndex(t *trial) {
 	}
 	whole := a.history()
 	for i, e := range whole {
-		want := t.told(whole)[i:]
+		want := t.describeEntries(whole)[i:]
 		for what, req := range map[string]lease.HistoryRequest{"key": {Key: a.key}, "prefix": {Prefix: t.keys, PageSize: 3}} {
 			req.FromIndex = e.Index
-			t.sequence(fmt.Sprintf("history of a %s from %d", what, e.Index), t.told(t.history(req)), want)
+			t.sequence(fmt.Sprintf("history of a %s from %d", what, e.Index), t.describeEntries(t.history(req)), want)
 		}
 	}
-	t.sequence("history from the future", t.told(t.history(lease.HistoryRequest{Key: a.key, FromIndex: math.MaxUint64})), nil)
+	t.sequence("history from the future", t.describeEntries(t.history(lease.HistoryRequest{Key: a.key, FromIndex: math.MaxUint64})), nil)
 }
 
-func historyPages(t *trial) {
+func historyPages(t *checkRun) {
 	a := t.claimant("a")
 	var want []string
 	for epoch := uint64(1); epoch <= uint64(min(6, t.subject.Kept.Grants)); epoch++ {
@@ -212,11 +212,11 @@ func historyPages(t *trial) {
 	}
 	for _, size := range []int{1, 5, len(want) - 1, len(want), len(want) + 1, 0, lease.MaxPageSize} {
 		got := t.history(lease.HistoryRequest{Key: a.key, PageSize: size})
-		t.sequence(fmt.Sprintf("history by %d", size), t.told(got), want)
+		t.sequence(fmt.Sprintf("history by %d", size), t.describeEntries(got), want)
 	}
 }
 
-func keptGrants(t *trial) {
+func keptGrants(t *checkRun) {
 	a := t.claimant("a")
 	kept, dropped := t.subject.Kept.Grants, 3
 	var want []string
@@ -230,10 +230,10 @@ func keptGrants(t *trial) {
 			}
 		}
 	}
-	t.sequence("history", t.told(a.history()), want)
+	t.sequence("history", t.describeEntries(a.history()), want)
 }
 
-func keptRenewals(t *trial) {
+func keptRenewals(t *checkRun) {
 	a := t.claimant("a")
 	kept, grants := t.subject.Kept.Renewals, t.subject.Kept.Grants
 	var want []string
@@ -255,5 +255,5 @@ func keptRenewals(t *trial) {
 			want = append(want, fmt.Sprintf("release k a %d @%d", epoch, now))
 		}
 	}
-	t.sequence("history", t.told(a.history()), want)
+	t.sequence("history", t.describeEntries(a.history()), want)
 }

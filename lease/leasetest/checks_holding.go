@@ -16,21 +16,21 @@ func renewChecks() []Check {
 	}
 }
 
-func renewalExtends(t *trial) {
+func renewalExtends(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	a.granted(1)
 	for _, length := range []time.Duration{ttl, time.Minute} {
 		t.advance(ttl - time.Millisecond)
 		renewed := t.done(a.forTTL(length).renew(1))
-		t.shows(renewed, state{owner: "a", epoch: 1, left: length})
+		t.shows(renewed, expectedRecord{owner: "a", epoch: 1, left: length})
 		t.changed(renewed)
-		t.shows(a.read(), state{owner: "a", epoch: 1, left: length})
+		t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: length})
 	}
 	t.advance(time.Minute - time.Millisecond)
 	t.held(b.acquire())
 }
 
-func renewalNeverShortens(t *trial) {
+func renewalNeverShortens(t *checkRun) {
 	a := t.claimant("a").forTTL(time.Minute)
 	end := a.granted(1).Record.LeaseUntil.Millis()
 	for _, length := range []time.Duration{lease.MinTTL, ttl, time.Minute} {
@@ -42,10 +42,10 @@ func renewalNeverShortens(t *trial) {
 		equal(t, "changed", renewed.Changed, false)
 		equal(t, "remaining", renewed.Remaining, length)
 	}
-	t.shows(a.read(), state{owner: "a", epoch: 1, left: time.Minute})
+	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
 }
 
-func renewalOfAnother(t *trial) {
+func renewalOfAnother(t *checkRun) {
 	a := t.claimant("a")
 	t.lost(a.renew(1))
 	a.granted(1)
@@ -56,20 +56,20 @@ func renewalOfAnother(t *trial) {
 	}
 	t.lost(a.renew(2))
 	t.lost(a.renew(lease.MaxEpoch))
-	t.shows(a.read(), state{owner: "a", epoch: 1, left: ttl / 2})
+	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl / 2})
 }
 
-func renewalAfterEnd(t *trial) {
+func renewalAfterEnd(t *checkRun) {
 	a := t.claimant("a")
 	for _, late := range []time.Duration{0, time.Millisecond, time.Hour} {
-		t.part(late.String(), func(t *trial) {
+		t.part(late.String(), func(t *checkRun) {
 			a := t.claimant("a")
 			a.granted(1)
 			t.advance(ttl + late)
 			lost := t.lost(a.renew(1))
 			equal(t, "epoch named", lost.Record.Epoch, 1)
 			equal(t, "remaining", lost.Remaining, 0)
-			t.shows(a.read(), state{owner: "a", epoch: 1})
+			t.shows(a.read(), expectedRecord{owner: "a", epoch: 1})
 			a.granted(2)
 		})
 	}
@@ -79,7 +79,7 @@ func renewalAfterEnd(t *trial) {
 	a.granted(2)
 }
 
-func remainingIsBounded(t *trial) {
+func remainingIsBounded(t *checkRun) {
 	a := t.claimant("a").attempt("one")
 	bounded := func(answer lease.Answer, most time.Duration) {
 		if answer.Remaining < 0 || answer.Remaining > most {
@@ -108,19 +108,19 @@ func releaseChecks() []Check {
 	}
 }
 
-func releaseEnds(t *trial) {
+func releaseEnds(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	a.granted(1)
 	t.advance(ttl / 4)
 	released := t.done(a.release(1))
-	t.shows(released, state{owner: "a", epoch: 1})
+	t.shows(released, expectedRecord{owner: "a", epoch: 1})
 	equal(t, "end of the lease, in ms,", released.Record.LeaseUntil.Millis(), released.Now.Millis())
 	t.changed(released)
-	t.shows(a.read(), state{owner: "a", epoch: 1})
+	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1})
 	b.granted(2)
 }
 
-func releaseIsIdempotent(t *trial) {
+func releaseIsIdempotent(t *checkRun) {
 	released, expired := t.claimant("a").of(t.key("released")), t.claimant("a").of(t.key("expired"))
 	released.granted(1)
 	expired.granted(1)
@@ -129,7 +129,7 @@ func releaseIsIdempotent(t *trial) {
 	t.advance(ttl)
 	for range 2 {
 		again := t.done(released.release(1))
-		t.shows(again, state{owner: "a", epoch: 1})
+		t.shows(again, expectedRecord{owner: "a", epoch: 1})
 		equal(t, "changed", again.Changed, false)
 		equal(t, "end of the lease, in ms,", again.Record.LeaseUntil.Millis(), end.Millis())
 		equal(t, "changed", t.done(expired.release(1)).Changed, false)
@@ -138,7 +138,7 @@ func releaseIsIdempotent(t *trial) {
 	equal(t, "number of entries of the expired", len(expired.history()), 1)
 }
 
-func releaseOfAnother(t *trial) {
+func releaseOfAnother(t *checkRun) {
 	a := t.claimant("a")
 	never := t.lost(a.release(1))
 	equal(t, "epoch of a key never granted", never.Record.Epoch, 0)
@@ -146,10 +146,10 @@ func releaseOfAnother(t *trial) {
 	t.lost(t.claimant("b").release(1))
 	t.lost(t.claimant("A").release(1))
 	t.lost(a.release(2))
-	t.shows(a.read(), state{owner: "a", epoch: 1, left: ttl})
+	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	t.done(a.release(1))
 	t.lost(t.claimant("b").release(1))
 	a.granted(2)
 	t.lost(a.release(1))
-	t.shows(a.read(), state{owner: "a", epoch: 2, left: ttl})
+	t.shows(a.read(), expectedRecord{owner: "a", epoch: 2, left: ttl})
 }

@@ -26,7 +26,7 @@ func badText() []string {
 	return []string{"\x00", "a\x00b", "a\n", "\ta", "a\x7f", "a\u0085", "a\xff", "a\xed\xa0\x80", "\xc0\x80", "a\xe7\x94"}
 }
 
-func keyLimits(t *trial) {
+func keyLimits(t *checkRun) {
 	longest := t.keys + strings.Repeat("x", lease.MaxKeyBytes-len(t.keys))
 	good := t.claimant("a")
 	good.of(longest).granted(1)
@@ -36,7 +36,7 @@ func keyLimits(t *trial) {
 		bad = append(bad, t.key(text))
 	}
 	for _, key := range bad {
-		t.part(fmt.Sprintf("key of %d bytes, %.20q", len(key), strings.TrimPrefix(key, t.keys)), func(t *trial) {
+		t.part(fmt.Sprintf("key of %d bytes, %.20q", len(key), strings.TrimPrefix(key, t.keys)), func(t *checkRun) {
 			c := t.claimant("a").of(key)
 			t.refusedEverywhere("key", c)
 			_, err := do(t, "get", func() (lease.Answer, error) { return t.subject.Store.Get(t.ctx, lease.GetRequest{Key: key}) })
@@ -54,7 +54,7 @@ func keyLimits(t *trial) {
 }
 
 // refusedEverywhere expects every mutation that c asks for to be refused.
-func (t *trial) refusedEverywhere(field string, c claimant) {
+func (t *checkRun) refusedEverywhere(field string, c claimant) {
 	_, err := c.acquire()
 	t.invalid(field, err)
 	for _, ask := range []func(uint64) (lease.Answer, error){c.renew, c.release, c.forget} {
@@ -63,7 +63,7 @@ func (t *trial) refusedEverywhere(field string, c claimant) {
 	}
 }
 
-func ownerLimits(t *trial) {
+func ownerLimits(t *checkRun) {
 	good := []string{"a", " a ", strings.Repeat("o", lease.MaxOwnerBytes), strings.Repeat("é", lease.MaxOwnerBytes/2)}
 	for i, owner := range good {
 		c := t.claimant(owner).of(t.key(fmt.Sprint(i)))
@@ -74,53 +74,53 @@ func ownerLimits(t *trial) {
 	}
 	bad := append(badText(), "", " ", "\u00a0\u2003", strings.Repeat("o", lease.MaxOwnerBytes+1), strings.Repeat("é", lease.MaxOwnerBytes/2)+"o")
 	for _, owner := range bad {
-		t.part(fmt.Sprintf("owner of %d bytes, %.20q", len(owner), owner), func(t *trial) {
+		t.part(fmt.Sprintf("owner of %d bytes, %.20q", len(owner), owner), func(t *checkRun) {
 			t.refusedEverywhere("owner", t.claimant(owner))
-			t.shows(t.claimant("a").read(), state{})
+			t.shows(t.claimant("a").read(), expectedRecord{})
 		})
 	}
 }
 
-func requestIDLimits(t *trial) {
+func requestIDLimits(t *checkRun) {
 	for _, id := range []string{"i", strings.Repeat("i", lease.MaxRequestIDBytes)} {
 		c := t.claimant("a").of(t.key(fmt.Sprint(len(id)))).attempt(id)
 		c.granted(1)
 		equal(t, "changed", t.done(c.acquire()).Changed, false)
 	}
 	for _, id := range append(badText(), strings.Repeat("i", lease.MaxRequestIDBytes+1)) {
-		t.part(fmt.Sprintf("request id of %d bytes, %.20q", len(id), id), func(t *trial) {
+		t.part(fmt.Sprintf("request id of %d bytes, %.20q", len(id), id), func(t *checkRun) {
 			_, err := t.claimant("a").attempt(id).acquire()
 			t.invalid("request_id", err)
-			t.shows(t.claimant("a").read(), state{})
+			t.shows(t.claimant("a").read(), expectedRecord{})
 		})
 	}
 }
 
-func ttlLimits(t *trial) {
+func ttlLimits(t *checkRun) {
 	for _, length := range []time.Duration{lease.MinTTL, lease.MinTTL + time.Millisecond, lease.MaxTTL} {
 		c := t.claimant("a").of(t.key(length.String())).forTTL(length)
 		c.granted(1)
 		t.advance(time.Millisecond)
-		t.shows(t.done(c.renew(1)), state{owner: "a", epoch: 1, left: length})
+		t.shows(t.done(c.renew(1)), expectedRecord{owner: "a", epoch: 1, left: length})
 	}
 	for _, length := range []time.Duration{
 		lease.MinTTL - time.Millisecond, lease.MinTTL - 1, lease.MinTTL + 1, lease.MaxTTL + 1, lease.MaxTTL + time.Millisecond,
 		0, 1, -1, -time.Second, time.Second + time.Microsecond, math.MaxInt64, math.MinInt64,
 	} {
-		t.part(fmt.Sprintf("ttl %v", length), func(t *trial) {
+		t.part(fmt.Sprintf("ttl %v", length), func(t *checkRun) {
 			c := t.claimant("a")
 			_, err := c.forTTL(length).acquire()
 			t.invalid("ttl", err)
-			t.shows(c.read(), state{})
+			t.shows(c.read(), expectedRecord{})
 			c.granted(1)
 			_, err = c.forTTL(length).renew(1)
 			t.invalid("ttl", err)
-			t.shows(c.read(), state{owner: "a", epoch: 1, left: ttl})
+			t.shows(c.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 		})
 	}
 }
 
-func attributeLimits(t *trial) {
+func attributeLimits(t *checkRun) {
 	pairs := func(n, bytes int) map[string]string {
 		attributes := map[string]string{}
 		for i := range n {
@@ -142,16 +142,16 @@ func attributeLimits(t *trial) {
 		bad[fmt.Sprintf("value %q", text)] = map[string]string{"n": text}
 	}
 	for what, attributes := range bad {
-		t.part(what, func(t *trial) {
+		t.part(what, func(t *checkRun) {
 			c := t.claimant("a").with(attributes)
 			_, err := c.acquire()
 			t.invalid("attributes", err)
-			t.shows(c.read(), state{})
+			t.shows(c.read(), expectedRecord{})
 		})
 	}
 }
 
-func epochLimits(t *trial) {
+func epochLimits(t *checkRun) {
 	c := t.claimant("a")
 	c.granted(1)
 	for _, ask := range []func(uint64) (lease.Answer, error){c.renew, c.release, c.forget} {
@@ -161,10 +161,10 @@ func epochLimits(t *trial) {
 			t.invalid("epoch", err)
 		}
 	}
-	t.shows(c.read(), state{owner: "a", epoch: 1, left: ttl})
+	t.shows(c.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
 
-func pageLimits(t *trial) {
+func pageLimits(t *checkRun) {
 	listing := func(req lease.ListRequest) error {
 		_, err := do(t, fmt.Sprintf("list by %d", req.PageSize), func() (lease.ListPage, error) { return t.subject.Store.List(t.ctx, req) })
 		return err

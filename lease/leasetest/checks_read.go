@@ -18,13 +18,13 @@ func readChecks() []Check {
 	}
 }
 
-func neverGranted(t *trial) {
+func neverGranted(t *checkRun) {
 	a := t.claimant("a")
 	untouched := func() {
 		answer := a.read()
 		equal(t, "key", answer.Record.Key, a.key)
 		equal(t, "attributes", len(answer.Record.Attributes), 0)
-		t.shows(answer, state{})
+		t.shows(answer, expectedRecord{})
 		equal(t, "number of entries", len(a.history()), 0)
 		equal(t, "number listed", len(t.list(lease.ListRequest{Prefix: a.key})), 0)
 	}
@@ -37,7 +37,7 @@ func neverGranted(t *trial) {
 	}
 }
 
-func staleReads(t *trial) {
+func staleReads(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
 	answer := t.done(do(t, "stale get", func() (lease.Answer, error) {
@@ -53,7 +53,7 @@ func staleReads(t *trial) {
 
 // list reads a whole listing, page by page, and returns its keys without what all
 // keys of the run begin with.
-func (t *trial) list(req lease.ListRequest) []string {
+func (t *checkRun) list(req lease.ListRequest) []string {
 	var keys []string
 	for {
 		page, err := do(t, fmt.Sprintf("list %.20q", req.PageToken), func() (lease.ListPage, error) {
@@ -93,7 +93,7 @@ func withoutClock(words []string) []string {
 }
 
 // sequence expects got to be want. When something happened matters only if the clock stands still.
-func (t *trial) sequence(what string, got, want []string) {
+func (t *checkRun) sequence(what string, got, want []string) {
 	if t.runs() {
 		got, want = withoutClock(got), withoutClock(want)
 	}
@@ -102,7 +102,7 @@ func (t *trial) sequence(what string, got, want []string) {
 	}
 }
 
-func listByBytes(t *trial) {
+func listByBytes(t *checkRun) {
 	// Longer names before the bytes that end them, capitals first, and U+FFFD before
 	// an emoji, which the order of UTF-16 turns round.
 	inOrder := []string{"B", "a", "a b", "a/", "a/b", "ab", "è", "é", "\ufffd", "😀"}
@@ -126,7 +126,7 @@ func listByBytes(t *trial) {
 	}
 }
 
-func listHeldOnly(t *trial) {
+func listHeldOnly(t *checkRun) {
 	a := t.claimant("a")
 	for _, name := range []string{"held", "released", "renewed", "retaken"} {
 		a.of(t.key(name)).granted(1)
@@ -146,7 +146,7 @@ func listHeldOnly(t *trial) {
 	t.sequence("held at the end", t.list(held), nil)
 }
 
-func listPages(t *trial) {
+func listPages(t *checkRun) {
 	var want, held []string
 	for i := range 12 {
 		name := fmt.Sprintf("%02d", i)

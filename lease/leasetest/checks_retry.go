@@ -22,7 +22,7 @@ func retryChecks() []Check {
 	}
 }
 
-func retryWhileHeld(t *trial) {
+func retryWhileHeld(t *checkRun) {
 	a := t.claimant("a").attempt("one")
 	a.granted(1)
 	again := func(left time.Duration) {
@@ -30,24 +30,24 @@ func retryWhileHeld(t *trial) {
 		equal(t, "changed", repeated.Changed, false)
 		equal(t, "remaining", t.near(repeated.Remaining, min(left, ttl)), min(left, ttl))
 		repeated.Remaining = left
-		t.shows(repeated, state{owner: "a", epoch: 1, left: left})
-		t.shows(a.read(), state{owner: "a", epoch: 1, left: left})
+		t.shows(repeated, expectedRecord{owner: "a", epoch: 1, left: left})
+		t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: left})
 	}
 	again(ttl)
 	t.advance(ttl - time.Millisecond)
 	again(time.Millisecond)
 	t.done(a.forTTL(time.Minute).renew(1))
 	again(time.Minute)
-	t.shows(t.done(a.forTTL(time.Hour).acquire()), state{owner: "a", epoch: 1, left: time.Minute})
+	t.shows(t.done(a.forTTL(time.Hour).acquire()), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
 	equal(t, "number of entries", len(a.history()), 2)
 }
 
-func retryAfterEnd(t *trial) {
-	for how, end := range map[string]func(*trial, claimant){
-		"expired":  func(t *trial, _ claimant) { t.advance(ttl) },
-		"released": func(t *trial, a claimant) { t.done(a.release(1)) },
+func retryAfterEnd(t *checkRun) {
+	for how, end := range map[string]func(*checkRun, claimant){
+		"expired":  func(t *checkRun, _ claimant) { t.advance(ttl) },
+		"released": func(t *checkRun, a claimant) { t.done(a.release(1)) },
 	} {
-		t.part(how, func(t *trial) {
+		t.part(how, func(t *checkRun) {
 			a := t.claimant("a").attempt("one")
 			a.granted(1)
 			end(t, a)
@@ -56,7 +56,7 @@ func retryAfterEnd(t *trial) {
 				equal(t, "epoch named", lost.Record.Epoch, 1)
 				equal(t, "remaining", lost.Remaining, 0)
 			}
-			t.shows(a.read(), state{owner: "a", epoch: 1})
+			t.shows(a.read(), expectedRecord{owner: "a", epoch: 1})
 			a.attempt("two").granted(2)
 			t.lost(a.acquire())
 			// A later grant of the same owner, asked for without an id, is neither's.
@@ -68,24 +68,24 @@ func retryAfterEnd(t *trial) {
 	}
 }
 
-func retryAfterOthers(t *trial) {
+func retryAfterOthers(t *checkRun) {
 	a, b := t.claimant("a").attempt("one"), t.claimant("b").attempt("two")
 	a.granted(1)
 	t.done(a.release(1))
 	b.granted(2)
 	t.lost(a.acquire())
-	t.shows(b.read(), state{owner: "b", epoch: 2, left: ttl})
+	t.shows(b.read(), expectedRecord{owner: "b", epoch: 2, left: ttl})
 	t.advance(ttl)
 	t.lost(a.acquire())
 	t.lost(b.acquire())
-	t.shows(b.read(), state{owner: "b", epoch: 2})
+	t.shows(b.read(), expectedRecord{owner: "b", epoch: 2})
 	a.attempt("three").granted(3)
 	t.lost(a.acquire())
 	t.lost(b.acquire())
 	equal(t, "epoch at the end", a.read().Record.Epoch, 3)
 }
 
-func retryIsRemembered(t *trial) {
+func retryIsRemembered(t *checkRun) {
 	a, b := t.claimant("a").attempt("one"), t.claimant("b")
 	a.granted(1)
 	for epoch := uint64(2); epoch <= uint64(t.subject.Kept.Grants); epoch++ {
@@ -97,7 +97,7 @@ func retryIsRemembered(t *trial) {
 	t.lost(a.acquire())
 }
 
-func requestIDIsTheOwners(t *trial) {
+func requestIDIsTheOwners(t *checkRun) {
 	a, b := t.claimant("a").attempt("secret-one"), t.claimant("b").attempt("secret-one")
 	a.granted(1)
 	held := t.held(b.acquire())
@@ -115,7 +115,7 @@ func requestIDIsTheOwners(t *trial) {
 	equal(t, "changed", t.done(b.acquire()).Changed, false)
 }
 
-func endedContextDoesNothing(t *trial) {
+func endedContextDoesNothing(t *checkRun) {
 	a := t.claimant("a")
 	ctx, cancel := context.WithCancel(t.ctx)
 	cancel()
@@ -135,7 +135,7 @@ func attributeChecks() []Check {
 	}
 }
 
-func attributesOfTheGrant(t *trial) {
+func attributesOfTheGrant(t *checkRun) {
 	first := map[string]string{"addr": "10.0.0.1:80", "version": "1", "empty": "", "nämé": "😀 value"}
 	a, b := t.claimant("a").with(first), t.claimant("b").with(map[string]string{"version": "2"})
 	t.attributes(a.granted(1), first)
@@ -153,13 +153,13 @@ func attributesOfTheGrant(t *trial) {
 }
 
 // attributes expects an answer to have these attributes.
-func (t *trial) attributes(answer lease.Answer, want map[string]string) {
+func (t *checkRun) attributes(answer lease.Answer, want map[string]string) {
 	if !maps.Equal(answer.Record.Attributes, want) {
 		t.failf("want attributes %q, got %q", want, answer.Record.Attributes)
 	}
 }
 
-func answersAreCopies(t *trial) {
+func answersAreCopies(t *checkRun) {
 	want := map[string]string{"n": "v"}
 	given := maps.Clone(want)
 	a := t.claimant("a").with(given)

@@ -14,9 +14,9 @@ func waitChecks() []Check {
 		{"who waits is granted in the order of coming, by the release", waitsInOrder},
 		{"who does not wait is not served before those who do", plainDoesNotOvertake},
 		{"a lease that ends is handed to the first in line", handedOverAtTheEnd},
-		{"who leaves the line is not granted", leavesTheLine},
+		{"who leaves the line is not granted", leavesTheQueue},
 		{"a wait that is over is refused with the place in line", waitIsOver},
-		{"an attempt that waits again has its place", keepsItsPlace},
+		{"an attempt that waits again has its place", keepsQueuePosition},
 		{"a release to a waiter hands over out of turn, to anyone else it does nothing", handsOverTo},
 		{"a lease that was waited for is counted on the caller's clock", countsOnTheCallersClock},
 		{"waits are held to their limits", waitLimits},
@@ -26,8 +26,8 @@ func waitChecks() []Check {
 // longWait is longer than any check takes.
 const longWait = 5 * time.Minute
 
-// inLine is a call that waits. It is ended with its trial.
-type inLine struct {
+// pendingAcquire is a call that waits. It is ended with its run.
+type pendingAcquire struct {
 	who    claimant
 	leave  context.CancelFunc
 	joined chan lease.HeldError // told while waiting; the latest is enough
@@ -36,9 +36,9 @@ type inLine struct {
 	err    error
 }
 
-// waits has c wait for the key, and returns when it is in line, or was answered.
-func (c claimant) waits(wait time.Duration) *inLine {
-	w := &inLine{who: c, leave: func() {}, joined: make(chan lease.HeldError, 1), ended: make(chan struct{})}
+// waits has c wait for the key, and returns when it is in the queue, or was answered.
+func (c claimant) waits(wait time.Duration) *pendingAcquire {
+	w := &pendingAcquire{who: c, leave: func() {}, joined: make(chan lease.HeldError, 1), ended: make(chan struct{})}
 	if c.t.err != nil || c.t.ctx.Err() != nil {
 		w.err = errStopped
 		close(w.ended)
@@ -70,8 +70,8 @@ func (c claimant) waits(wait time.Duration) *inLine {
 	return w
 }
 
-// placed waits until the caller is told that this is the place in line now.
-func (w *inLine) placed(place int) {
+// placed waits until the caller is told that this is the place in the queue now.
+func (w *pendingAcquire) placed(place int) {
 	t := w.who.t
 	if t.err != nil {
 		return
@@ -98,7 +98,7 @@ func (w *inLine) placed(place int) {
 const patience = 30 * time.Second
 
 // granted waits for the grant of this epoch.
-func (w *inLine) granted(epoch uint64) lease.Answer {
+func (w *pendingAcquire) granted(epoch uint64) lease.Answer {
 	t := w.who.t
 	w.await()
 	answer := t.done(w.answer, w.err)
@@ -112,13 +112,13 @@ func (w *inLine) granted(epoch uint64) lease.Answer {
 }
 
 // refused waits for the refusal.
-func (w *inLine) refused() lease.HeldError {
+func (w *pendingAcquire) refused() lease.HeldError {
 	w.await()
 	return w.who.t.held(w.answer, w.err)
 }
 
-// await waits for the answer, unless the trial has ended.
-func (w *inLine) await() {
+// await waits for the answer, unless the run has ended.
+func (w *pendingAcquire) await() {
 	if w.who.t.err != nil {
 		w.leave()
 		<-w.ended
@@ -136,7 +136,7 @@ func (w *inLine) await() {
 }
 
 // goesOn expects that there is no answer yet.
-func (w *inLine) goesOn() {
+func (w *pendingAcquire) goesOn() {
 	select {
 	case <-w.ended:
 		w.who.t.failf("want %q wait on, got %w", w.who.owner, outcome(w.answer, w.err))
@@ -144,18 +144,18 @@ func (w *inLine) goesOn() {
 	}
 }
 
-func waitsInOrder(t *trial) {
+func waitsInOrder(t *checkRun) {
 	t.inTime()
 	a := t.claimant("a")
 	a.granted(1)
 	b, c, d := t.claimant("b").waits(longWait), t.claimant("c").waits(longWait), t.claimant("d").waits(longWait)
-	t.passedOn(a.release(1))
+	t.handedOver(a.release(1))
 	b.granted(2)
 	c.goesOn()
-	t.passedOn(t.claimant("b").release(2))
+	t.handedOver(t.claimant("b").release(2))
 	c.granted(3)
 	d.goesOn()
-	t.passedOn(t.claimant("c").release(3))
+	t.handedOver(t.claimant("c").release(3))
 	d.granted(4)
 	entries := a.history()
 	for i := 1; i+1 < len(entries); i += 2 {
@@ -164,13 +164,13 @@ func waitsInOrder(t *trial) {
 	}
 }
 
-func plainDoesNotOvertake(t *trial) {
+func plainDoesNotOvertake(t *checkRun) {
 	t.inTime()
 	a, x := t.claimant("a"), t.claimant("x")
 	a.granted(1)
 	b, c := t.claimant("b").waits(longWait), t.claimant("c").waits(longWait)
 	t.held(x.acquire())
-	t.passedOn(a.release(1))
+	t.handedOver(a.release(1))
 	equal(t, "holder", t.held(x.acquire()).Record.Owner, "b")
 	b.granted(2)
 	t.advance(ttl)
@@ -178,7 +178,7 @@ func plainDoesNotOvertake(t *trial) {
 	c.granted(3)
 }
 
-func handedOverAtTheEnd(t *trial) {
+func handedOverAtTheEnd(t *checkRun) {
 	t.inTime()
 	t.claimant("a").granted(1)
 	b, c := t.claimant("b").waits(longWait), t.claimant("c").waits(longWait)
@@ -189,7 +189,7 @@ func handedOverAtTheEnd(t *trial) {
 	c.goesOn()
 }
 
-func leavesTheLine(t *trial) {
+func leavesTheQueue(t *checkRun) {
 	t.inTime()
 	a := t.claimant("a")
 	a.granted(1)
@@ -200,11 +200,11 @@ func leavesTheLine(t *trial) {
 		t.failf("want an error for who left the line, got epoch %d", b.answer.Record.Epoch)
 	}
 	c.placed(1) // a store that is far hears of it a little later
-	t.passedOn(a.release(1))
+	t.handedOver(a.release(1))
 	c.granted(2)
 }
 
-func waitIsOver(t *trial) {
+func waitIsOver(t *checkRun) {
 	t.inTime()
 	t.claimant("a").granted(1)
 	b := t.claimant("b").waits(longWait)
@@ -214,7 +214,7 @@ func waitIsOver(t *trial) {
 	b.goesOn()
 }
 
-func keepsItsPlace(t *trial) {
+func keepsQueuePosition(t *checkRun) {
 	t.inTime()
 	a := t.claimant("a")
 	a.granted(1)
@@ -223,7 +223,7 @@ func keepsItsPlace(t *trial) {
 	c := t.claimant("c").waits(longWait)
 	equal(t, "place", first.refused().QueuePosition, 1)
 	again := b.waits(longWait)
-	t.passedOn(a.release(1))
+	t.handedOver(a.release(1))
 	again.granted(2)
 	c.goesOn()
 }
@@ -231,7 +231,7 @@ func keepsItsPlace(t *trial) {
 // countsOnTheCallersClock holds that the answer says when the granted try was sent: after
 // the call began, and before it returned. How well it says it, no check from without can
 // tell.
-func countsOnTheCallersClock(t *trial) {
+func countsOnTheCallersClock(t *checkRun) {
 	t.inTime()
 	a := t.claimant("a")
 	a.granted(1)
@@ -241,14 +241,14 @@ func countsOnTheCallersClock(t *trial) {
 	time.Sleep(time.Millisecond) // no reading is 0
 	began := clock.Monotonic()
 	waiting := b.waits(longWait)
-	t.passedOn(a.release(1))
+	t.handedOver(a.release(1))
 	answer := waiting.granted(2)
 	if ended := clock.Monotonic(); answer.SentAt < began || answer.SentAt > ended {
 		t.failf("want the granted try sent between %v and %v, got %v", began, ended, answer.SentAt)
 	}
 }
 
-func handsOverTo(t *trial) {
+func handsOverTo(t *checkRun) {
 	t.inTime()
 	a := t.claimant("a")
 	a.granted(1)
@@ -262,13 +262,13 @@ func handsOverTo(t *trial) {
 	t.invalid("to", to(" "))
 	t.invalid("to", to(strings.Repeat("o", lease.MaxOwnerBytes+1)))
 	t.notWaiting("nobody", to("nobody"))
-	t.shows(a.read(), state{owner: "a", epoch: 1, left: ttl})
-	t.passedOn(release("c"))
+	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
+	t.handedOver(release("c"))
 	c.granted(2)
 	b.goesOn()
 }
 
-func waitLimits(t *trial) {
+func waitLimits(t *checkRun) {
 	for _, wait := range []time.Duration{-time.Millisecond, lease.MaxWait + time.Millisecond} {
 		req := lease.AcquireRequest{Key: t.key("k"), Owner: "a", TTL: ttl, Wait: wait}
 		_, err := do(t, "wait "+wait.String(), func() (lease.Answer, error) { return t.subject.Store.Acquire(t.ctx, req) })

@@ -9,21 +9,21 @@ import (
 
 func eventChecks() []Check {
 	return []Check{
-		{"a watch tells what happens to keys, each with its record, entry and clock", tellsWhatHappens},
-		{"what was refused or found its work done is not told", tellsWorkDone},
-		{"a renewal that does not make the lease longer is told", tellsRenewals},
-		{"renewals are told only if they are asked for", tellsRenewalsIfAsked},
+		{"a watch tells what happens to keys, each with its record, entry and clock", reportsChanges},
+		{"what was refused or found its work done is not told", reportsWorkDone},
+		{"a renewal that does not make the lease longer is told", reportsRenewals},
+		{"renewals are told only if they are asked for", reportsRenewalsIfAsked},
 		{"a watch is of one key, or of a prefix of bytes", watchesByBytes},
 		{"a lease that was not released expires once, at its end", expiresOnce},
 	}
 }
 
 // all is a watch of all keys of the run.
-func (t *trial) all() lease.WatchRequest {
+func (t *checkRun) all() lease.WatchRequest {
 	return lease.WatchRequest{Prefix: t.keys, Renewals: true}
 }
 
-func tellsWhatHappens(t *trial) {
+func reportsChanges(t *checkRun) {
 	w := t.watch(t.all())
 	w.begun()
 	a, b := t.claimant("a").with(map[string]string{"addr": "h:1", "v": "é"}), t.claimant("b")
@@ -42,7 +42,7 @@ func tellsWhatHappens(t *trial) {
 	did(granted) // as it was, and then over
 	t.last(a.key)
 	got := w.events()
-	t.sequence("events", t.happened(got), []string{
+	t.sequence("events", t.describeEvents(got), []string{
 		"acquired k a 1 @0", "renewed k a 1 @1000", "forgotten k a 1 @1000", "released k a 1 @2000", "acquired k b 2 @2000", "expired k b 2 @12000",
 	})
 	if t.err != nil {
@@ -54,23 +54,23 @@ func tellsWhatHappens(t *trial) {
 	}
 }
 
-func tellsWorkDone(t *trial) {
+func reportsWorkDone(t *checkRun) {
 	w := t.watch(t.all())
 	w.begun()
 	a := t.workBesideRefusals()
 	t.last(a.key)
-	t.sequence("events", t.happened(w.events()), []string{"acquired k a 1 @0", "forgotten k a 1 @0", "released k a 1 @0"})
+	t.sequence("events", t.describeEvents(w.events()), []string{"acquired k a 1 @0", "forgotten k a 1 @0", "released k a 1 @0"})
 }
 
-func tellsRenewals(t *trial) {
+func reportsRenewals(t *checkRun) {
 	w := t.watch(t.all())
 	w.begun()
 	a := t.renewsInPlace()
 	t.last(a.key)
-	t.sequence("events", t.happened(w.events()), []string{"acquired k a 1 @0", "renewed k a 1 @0", "renewed k a 1 @0", "released k a 1 @0"})
+	t.sequence("events", t.describeEvents(w.events()), []string{"acquired k a 1 @0", "renewed k a 1 @0", "renewed k a 1 @0", "released k a 1 @0"})
 }
 
-func tellsRenewalsIfAsked(t *trial) {
+func reportsRenewalsIfAsked(t *checkRun) {
 	every, few := t.watch(lease.WatchRequest{Key: t.key("k"), Renewals: true}), t.watch(lease.WatchRequest{Key: t.key("k")})
 	every.begun()
 	few.begun()
@@ -81,11 +81,11 @@ func tellsRenewalsIfAsked(t *trial) {
 	t.batch(a.forTTL(ttl + time.Second).renewal(1))
 	t.done(a.release(1))
 	t.last(a.key)
-	t.sequence("events", t.happened(every.events()), []string{"acquired k a 1 @0", "renewed k a 1 @1000", "renewed k a 1 @1000", "released k a 1 @1000"})
-	t.sequence("events without renewals", t.happened(few.events()), []string{"acquired k a 1 @0", "released k a 1 @1000"})
+	t.sequence("events", t.describeEvents(every.events()), []string{"acquired k a 1 @0", "renewed k a 1 @1000", "renewed k a 1 @1000", "released k a 1 @1000"})
+	t.sequence("events without renewals", t.describeEvents(few.events()), []string{"acquired k a 1 @0", "released k a 1 @1000"})
 }
 
-func watchesByBytes(t *trial) {
+func watchesByBytes(t *checkRun) {
 	e := "é"
 	at := t.watch(lease.WatchRequest{Prefix: t.keys}).begun()
 	names := []string{"b", "ab", "a/b", "a/", "a", "A", "è", "é"}
@@ -122,7 +122,7 @@ func watchesByBytes(t *trial) {
 	}
 }
 
-func expiresOnce(t *trial) {
+func expiresOnce(t *checkRun) {
 	w := t.watch(lease.WatchRequest{Prefix: t.keys})
 	w.begun()
 	kept, renewed, released := t.claimant("a").of(t.key("kept")), t.claimant("b").of(t.key("renewed")), t.claimant("c").of(t.key("released"))
@@ -141,7 +141,7 @@ func expiresOnce(t *trial) {
 	t.done(kept.release(2))
 	t.advance(ttl)
 	t.last(kept.key)
-	t.sequence("events", t.happened(w.events()), []string{
+	t.sequence("events", t.describeEvents(w.events()), []string{
 		"acquired kept a 1 @0", "acquired renewed b 1 @0", "acquired released c 1 @0", "released released c 1 @1000", "forgotten renewed b 1 @9999",
 		"expired kept a 1 @10000", "expired renewed b 1 @11000", "acquired kept a 2 @11000", "released kept a 2 @11000",
 	})

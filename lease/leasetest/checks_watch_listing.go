@@ -18,7 +18,7 @@ func listingChecks() []Check {
 }
 
 // state reads what is there, page by page.
-func (t *trial) listed(selection lease.Selection) listing {
+func (t *checkRun) listed(selection lease.Selection) listing {
 	l := listing{records: map[string]lease.Record{}}
 	req := lease.ListRequest{Prefix: t.keys, Selection: selection, PageSize: lease.MaxPageSize}
 	for {
@@ -38,15 +38,15 @@ func (t *trial) listed(selection lease.Selection) listing {
 }
 
 // sameRecords expects got to have the records of want.
-func (t *trial) sameRecords(got, want listing) {
+func (t *checkRun) sameRecords(got, want listing) {
 	for key, r := range want.records {
 		t.sameRecord("the listed record", got.records[key], r)
 	}
 	equal(t, "number of listed records", len(got.records), len(want.records))
 }
 
-// life leaves keys of all kinds: held, released, ended, renewed and forgotten.
-func (t *trial) life() {
+// populate leaves keys of all kinds: held, released, ended, renewed and forgotten.
+func (t *checkRun) populate() {
 	for i, name := range []string{"a", "a/b", "ab", "b", "é"} {
 		c := t.claimant("o").of(t.key(name)).with(map[string]string{"n": fmt.Sprint(i)})
 		c.granted(1)
@@ -65,8 +65,8 @@ func (t *trial) life() {
 	t.advance(2 * time.Second)
 }
 
-func listsTheState(t *trial) {
-	t.life()
+func listsTheState(t *checkRun) {
+	t.populate()
 	w := t.watch(lease.WatchRequest{Prefix: t.keys, Sync: true})
 	got := w.listing()
 	want := t.listed(lease.AllRecords)
@@ -74,11 +74,11 @@ func listsTheState(t *trial) {
 	t.sameRecords(got, want)
 	equal(t, "the clock of the listing, in ms,", got.now.Millis(), want.now.Millis())
 	t.last(t.key("k"))
-	t.sequence("events", t.happened(w.events()), nil)
-	t.sequence("events after the position of the listing", t.happened(t.watch(lease.WatchRequest{Prefix: t.keys, After: got.at}).events()), nil)
+	t.sequence("events", t.describeEvents(w.events()), nil)
+	t.sequence("events after the position of the listing", t.describeEvents(t.watch(lease.WatchRequest{Prefix: t.keys, After: got.at}).events()), nil)
 }
 
-func followsTheListing(t *trial) {
+func followsTheListing(t *checkRun) {
 	const many = 120
 	for i := range many {
 		t.claimant("o").of(t.key(fmt.Sprint(i))).granted(1)
@@ -86,7 +86,7 @@ func followsTheListing(t *trial) {
 	w := t.watch(lease.WatchRequest{Prefix: t.keys, Sync: true, Renewals: true})
 	l := w.listing()
 	equal(t, "number of listed records", len(l.records), many)
-	t.life()
+	t.populate()
 	for _, i := range []int{0, 7, many - 2} {
 		renews, again := t.claimant("o").of(t.key(fmt.Sprint(i))), t.claimant("o").of(t.key(fmt.Sprint(i+1)))
 		t.done(renews.renew(1))
@@ -101,8 +101,8 @@ func followsTheListing(t *trial) {
 	t.sameRecords(l, want)
 }
 
-func listsWhatIsHeld(t *trial) {
-	t.life()
+func listsWhatIsHeld(t *checkRun) {
+	t.populate()
 	w := t.watch(lease.WatchRequest{Prefix: t.keys, Sync: true, Selection: lease.HeldOnly})
 	want := t.listed(lease.HeldOnly)
 	equal(t, "number of records", len(want.records), 4)
@@ -111,11 +111,11 @@ func listsWhatIsHeld(t *trial) {
 	t.done(ab.acquire())
 	t.done(ab.release(2))
 	t.last(t.key("k"))
-	t.sequence("events", t.happened(w.events()), []string{"acquired ab p 2 @0", "released ab p 2 @0"})
+	t.sequence("events", t.describeEvents(w.events()), []string{"acquired ab p 2 @0", "released ab p 2 @0"})
 }
 
-func listsOneKey(t *trial) {
-	t.life()
+func listsOneKey(t *checkRun) {
+	t.populate()
 	for name, n := range map[string]int{"a": 1, "a/": 0, "ab": 1} {
 		key := t.key(name)
 		got := t.watch(lease.WatchRequest{Key: key, Sync: true}).listing()
@@ -126,7 +126,7 @@ func listsOneKey(t *trial) {
 	}
 }
 
-func listsNothingIfItIsKept(t *trial) {
+func listsNothingIfItIsKept(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
 	at := t.watch(lease.WatchRequest{Key: a.key, Sync: true}).listing().at
@@ -140,5 +140,5 @@ func listsNothingIfItIsKept(t *trial) {
 		}
 		got = append(got, u.Events...)
 	}
-	t.sequence("events", t.happened(got), []string{"released k a 1 @0"})
+	t.sequence("events", t.describeEvents(got), []string{"released k a 1 @0"})
 }

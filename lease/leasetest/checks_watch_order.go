@@ -10,13 +10,13 @@ import (
 
 func orderChecks() []Check {
 	return []Check{
-		{"leases that have ended are told in the order of end and key, before what their entry did", tellsEndsFirst},
-		{"what one entry did comes in one update", tellsEntriesWhole},
-		{"events are what the history has, in its order", tellsHistory},
+		{"leases that have ended are told in the order of end and key, before what their entry did", reportsEndsFirst},
+		{"what one entry did comes in one update", reportsEntriesWhole},
+		{"events are what the history has, in its order", reportsHistory},
 	}
 }
 
-func tellsEndsFirst(t *trial) {
+func reportsEndsFirst(t *checkRun) {
 	at := t.watch(lease.WatchRequest{}).begun()
 	next := t.claimant("next").of(t.key("a")) // comes before all others if the order is that of keys alone
 	for _, c := range []struct {
@@ -35,7 +35,7 @@ func tellsEndsFirst(t *trial) {
 			ends = append(ends, e)
 		}
 	}
-	t.sequence("events", t.happened(ends), []string{
+	t.sequence("events", t.describeEvents(ends), []string{
 		"expired d o 1 @0", "expired x o 1 @0", "expired y o 1 @0", "expired z o 1 @0", "expired c o 1 @0", "expired b o 1 @0", "acquired a next 1 @0",
 	})
 	for i := 1; t.err == nil && i < len(ends)-1; i++ {
@@ -43,7 +43,7 @@ func tellsEndsFirst(t *trial) {
 	}
 }
 
-func tellsEntriesWhole(t *trial) {
+func reportsEntriesWhole(t *checkRun) {
 	w := t.watch(t.all())
 	at := w.begun()
 	var renewals []lease.RenewRequest
@@ -55,7 +55,7 @@ func tellsEntriesWhole(t *trial) {
 	t.batch(renewals...)
 	t.advance(ttl + time.Second)
 	t.last(t.key("k"))
-	for name, w := range map[string]*watching{"as it happens": w, "afterwards": t.watch(lease.WatchRequest{Prefix: t.keys, Renewals: true, After: at})} {
+	for name, w := range map[string]*checkedWatch{"as it happens": w, "afterwards": t.watch(lease.WatchRequest{Prefix: t.keys, Renewals: true, After: at})} {
 		entries := map[uint64]int{}
 		most := 0
 		for _, u := range w.updates() {
@@ -75,7 +75,7 @@ func tellsEntriesWhole(t *trial) {
 	}
 }
 
-func tellsHistory(t *trial) {
+func reportsHistory(t *checkRun) {
 	w := t.watch(t.all())
 	w.begun()
 	for i := range 12 {

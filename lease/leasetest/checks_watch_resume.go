@@ -14,7 +14,7 @@ func resumeChecks() []Check {
 	return []Check{
 		{"a watch from now tells its position first, and nothing from before", beginsNow},
 		{"a watch goes on after each position without a gap and without a repeat", goesOnAfterEach},
-		{"a watch that has nothing to tell tells its position", tellsPositionsInSilence},
+		{"a watch that has nothing to tell tells its position", reportsProgress},
 		{"a position of another cluster or of the future is refused", refusesForeignPositions},
 		{"what is kept no longer is refused with the oldest position", refusesWhatIsGone},
 		{"requests to watch are held to their limits", watchLimits},
@@ -22,20 +22,20 @@ func resumeChecks() []Check {
 	}
 }
 
-func beginsNow(t *trial) {
+func beginsNow(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
 	w := t.watch(lease.WatchRequest{Key: a.key})
 	at := w.begun()
 	t.done(a.release(1))
 	t.last(a.key)
-	t.sequence("events", t.happened(w.events()), []string{"released k a 1 @0"})
+	t.sequence("events", t.describeEvents(w.events()), []string{"released k a 1 @0"})
 	if t.err == nil && (at.ClusterID == "" || at.Index == 0) {
 		t.failf("want a position of a cluster, got %v", at)
 	}
 }
 
-func goesOnAfterEach(t *trial) {
+func goesOnAfterEach(t *checkRun) {
 	req := t.all()
 	w := t.watch(req)
 	positions := []lease.Position{w.begun()}
@@ -70,13 +70,13 @@ func goesOnAfterEach(t *trial) {
 	}
 }
 
-func tellsPositionsInSilence(t *trial) {
+func reportsProgress(t *checkRun) {
 	w := t.watch(lease.WatchRequest{Key: t.key("silent")})
 	at := w.begun()
 	t.claimant("a").granted(1)
 	defer w.awaits()()
 	for {
-		u, ok := w.take()
+		u, ok := w.nextUpdate()
 		if !ok {
 			return
 		}
@@ -97,7 +97,7 @@ func placed(events []lease.Event) (words []string) {
 	return words
 }
 
-func refusesForeignPositions(t *trial) {
+func refusesForeignPositions(t *checkRun) {
 	here := t.watch(lease.WatchRequest{}).begun()
 	for name, after := range map[string]lease.Position{
 		"of another cluster":   {ClusterID: here.ClusterID + "x", Index: here.Index},
@@ -106,12 +106,12 @@ func refusesForeignPositions(t *trial) {
 		"of the utmost future": {ClusterID: here.ClusterID, Index: 1<<64 - 1},
 	} {
 		for _, req := range []lease.WatchRequest{{After: after}, {After: after, Sync: true}} {
-			t.part(name, func(t *trial) { t.invalid("after", t.watch(req).fails()) })
+			t.part(name, func(t *checkRun) { t.invalid("after", t.watch(req).fails()) })
 		}
 	}
 }
 
-func refusesWhatIsGone(t *trial) {
+func refusesWhatIsGone(t *checkRun) {
 	a := t.claimant("a")
 	from := t.watch(lease.WatchRequest{}).begun()
 	if t.subject.Compact == nil {
@@ -139,12 +139,12 @@ func refusesWhatIsGone(t *trial) {
 	oldest := t.watch(lease.WatchRequest{Prefix: t.keys, After: gone.Oldest})
 	oldest.begun() // what happens next can make it too old
 	t.last(a.key)
-	for name, w := range map[string]*watching{"the listing": w, "the oldest position": oldest} {
-		t.sequence("events after "+name, t.happened(w.events()), nil)
+	for name, w := range map[string]*checkedWatch{"the listing": w, "the oldest position": oldest} {
+		t.sequence("events after "+name, t.describeEvents(w.events()), nil)
 	}
 }
 
-func watchLimits(t *trial) {
+func watchLimits(t *checkRun) {
 	for _, c := range []struct {
 		field string
 		req   lease.WatchRequest
@@ -155,14 +155,14 @@ func watchLimits(t *trial) {
 		{"prefix", lease.WatchRequest{Prefix: strings.Repeat("p", lease.MaxKeyBytes+1)}},
 		{"prefix", lease.WatchRequest{Key: t.key("k"), Prefix: t.keys}},
 	} {
-		t.part(fmt.Sprintf("%.60q", c.req.Key+c.req.Prefix), func(t *trial) { t.invalid(c.field, t.watch(c.req).fails()) })
+		t.part(fmt.Sprintf("%.60q", c.req.Key+c.req.Prefix), func(t *checkRun) { t.invalid(c.field, t.watch(c.req).fails()) })
 	}
 	for _, req := range []lease.WatchRequest{{Key: strings.Repeat("k", lease.MaxKeyBytes)}, {Prefix: strings.Repeat("p", lease.MaxKeyBytes)}, {Prefix: "\xff"}} {
 		t.watch(req).begun()
 	}
 }
 
-func watchEndsWithItsContext(t *trial) {
+func watchEndsWithItsContext(t *checkRun) {
 	cause := errors.New("the cause")
 	w := t.watch(lease.WatchRequest{Key: t.key("k"), Sync: true})
 	w.end(cause) // before it has begun
@@ -184,7 +184,7 @@ func watchEndsWithItsContext(t *trial) {
 }
 
 // ended expects w to fail for the end of its context, and with its cause.
-func (t *trial) ended(w *watching, cause error) error {
+func (t *checkRun) ended(w *checkedWatch, cause error) error {
 	err := w.fails()
 	if !errors.Is(err, context.Canceled) || !errors.Is(err, cause) || errors.Is(err, context.DeadlineExceeded) {
 		t.failf("want the end of its context with the cause, got %w", err)

@@ -11,7 +11,7 @@ import (
 // claimant asks for one key under one owner's name. It is a value: a check changes
 // a copy to ask in another way.
 type claimant struct {
-	t          *trial
+	t          *checkRun
 	key        string
 	owner      string
 	ttl        time.Duration
@@ -20,8 +20,8 @@ type claimant struct {
 	clock      lease.Clock // of a wait; may be nil
 }
 
-// claimant returns one of the trial's usual key.
-func (t *trial) claimant(owner string) claimant {
+// claimant returns one of the run's usual key.
+func (t *checkRun) claimant(owner string) claimant {
 	return claimant{t: t, key: t.key("k"), owner: owner, ttl: ttl}
 }
 
@@ -67,12 +67,12 @@ func (c claimant) renewal(epoch uint64) lease.RenewRequest {
 
 func (c claimant) release(epoch uint64) (lease.Answer, error) {
 	return do(c.t, c.step("release", epoch), func() (lease.Answer, error) {
-		return c.t.subject.Store.Release(c.t.ctx, c.giving(epoch))
+		return c.t.subject.Store.Release(c.t.ctx, c.releaseRequest(epoch))
 	})
 }
 
-// giving is the request that gives the lease of an epoch back.
-func (c claimant) giving(epoch uint64) lease.ReleaseRequest {
+// releaseRequest is the request that gives the lease of an epoch back.
+func (c claimant) releaseRequest(epoch uint64) lease.ReleaseRequest {
 	return lease.ReleaseRequest{Key: c.key, Owner: c.owner, Epoch: epoch}
 }
 
@@ -93,7 +93,7 @@ func (c claimant) read() lease.Answer {
 func (c claimant) granted(epoch uint64) lease.Answer {
 	answer := c.t.done(c.acquire())
 	equal(c.t, "key", answer.Record.Key, c.key)
-	c.t.shows(answer, state{owner: c.owner, epoch: epoch, left: c.ttl, floor: answer.Record.ForgottenAtEpoch})
+	c.t.shows(answer, expectedRecord{owner: c.owner, epoch: epoch, left: c.ttl, floor: answer.Record.ForgottenAtEpoch})
 	c.t.changed(answer)
 	return answer
 }

@@ -58,7 +58,7 @@ type Kept struct {
 type Check struct {
 	// Name is a sentence that says what has to hold, unique and stable.
 	Name string
-	run  func(*trial)
+	run  func(*checkRun)
 }
 
 // Failure is a check that a store did not pass.
@@ -91,9 +91,9 @@ func (c Check) Against(ctx context.Context, s Subject) error {
 			s.Watcher = based
 		}
 	}
-	var t *trial
+	var t *checkRun
 	for range maxTries {
-		t = &trial{ctx: ctx, subject: s, keys: s.Prefix + unique() + "/", began: time.Now()}
+		t = &checkRun{ctx: ctx, subject: s, keys: s.Prefix + unique() + "/", began: time.Now()}
 		c.run(t)
 		t.end()
 		if t.err == nil || t.stopped() || !t.repeated && !t.polled && !t.renewedTwice && !t.late() {

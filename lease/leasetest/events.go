@@ -13,23 +13,25 @@ const maxEvents = 10_000
 
 // events are what the watches of a [Memory] tell. They are under its lock.
 type events struct {
-	ends    []end      // of the leases that are not over, in their order
-	entries []happened // the latest, in log order
-	kept    int        // how many events they have
-	gone    uint64     // the index up to which something is kept no longer
+	ends    []expiry      // of the leases that are not over, in their order
+	entries []entryEvents // the latest, in log order
+	kept    int           // how many events they have
+	gone    uint64        // the index up to which something is kept no longer
 	news    chan struct{}
 }
 
-// end is where a lease ends.
-type end struct {
+// expiry is where a lease ends.
+type expiry struct {
 	at  lease.Instant
 	key string
 }
 
-func (e end) compare(f end) int { return cmp.Or(cmp.Compare(e.at, f.at), cmp.Compare(e.key, f.key)) }
+func (e expiry) compare(f expiry) int {
+	return cmp.Or(cmp.Compare(e.at, f.at), cmp.Compare(e.key, f.key))
+}
 
-// happened are the events of one log entry.
-type happened struct {
+// entryEvents are the events of one log entry.
+type entryEvents struct {
 	index  uint64
 	now    lease.Instant
 	events []lease.Event
@@ -37,19 +39,19 @@ type happened struct {
 
 // changed notes what one operation of an entry made of a key.
 func (e *events) changed(s step, index uint64, op lease.Op, before, after lease.Record) {
-	if at, found := slices.BinarySearchFunc(e.ends, end{before.LeaseUntil, before.Key}, end.compare); found {
+	if at, found := slices.BinarySearchFunc(e.ends, expiry{before.LeaseUntil, before.Key}, expiry.compare); found {
 		e.ends = slices.Delete(e.ends, at, at+1)
 	}
 	if !after.ExpiredAt(s.now) {
-		ends := end{after.LeaseUntil, after.Key}
-		at, _ := slices.BinarySearchFunc(e.ends, ends, end.compare)
+		ends := expiry{after.LeaseUntil, after.Key}
+		at, _ := slices.BinarySearchFunc(e.ends, ends, expiry.compare)
 		e.ends = slices.Insert(e.ends, at, ends)
 	}
 	e.add(s, lease.Event{Kind: lease.EventOf(op), Record: after, Index: index, At: s.now, Wall: s.wall})
 }
 
 // takeOver removes and returns the leases that are over at now, in their order.
-func (e *events) takeOver(now lease.Instant) []end {
+func (e *events) takeOver(now lease.Instant) []expiry {
 	n := 0
 	for n < len(e.ends) && e.ends[n].at <= now {
 		n++
@@ -63,7 +65,7 @@ func (e *events) takeOver(now lease.Instant) []end {
 func (e *events) add(s step, event lease.Event) {
 	last := len(e.entries) - 1
 	if last < 0 || e.entries[last].index != event.Index {
-		e.entries = append(e.entries, happened{index: event.Index, now: s.now})
+		e.entries = append(e.entries, entryEvents{index: event.Index, now: s.now})
 		last++
 	}
 	e.entries[last].events = append(e.entries[last].events, event)
@@ -80,13 +82,13 @@ func (e *events) add(s step, event lease.Event) {
 func (e *events) drop() {
 	e.gone = e.entries[0].index
 	e.kept -= len(e.entries[0].events)
-	e.entries[0] = happened{} // so that it is not held by what it was cut from
+	e.entries[0] = entryEvents{} // so that it is not held by what it was cut from
 	e.entries = e.entries[1:]
 }
 
 // after returns the kept entries after index.
-func (e *events) after(index uint64) []happened {
-	at, _ := slices.BinarySearchFunc(e.entries, index+1, func(h happened, index uint64) int { return cmp.Compare(h.index, index) })
+func (e *events) after(index uint64) []entryEvents {
+	at, _ := slices.BinarySearchFunc(e.entries, index+1, func(h entryEvents, index uint64) int { return cmp.Compare(h.index, index) })
 	return e.entries[at:]
 }
 

@@ -60,12 +60,12 @@ func flawedStores() map[string]brokenCase {
 		},
 		"has one history": {wrap: hasOneHistory, red: []string{"a history is of one key, or of a prefix of bytes"}},
 		"begins history anew": {
-			wrap:  beginsHistoryAnew,
+			wrap:  restartsHistory,
 			red:   []string{"a history begins at the index that is asked for"},
 			green: []string{"a history is of one key, or of a prefix of bytes"},
 		},
 		"keeps few grants": {wrap: keepsFewGrants, red: []string{"of a key's grants the latest are kept, each whole"}},
-		"forgets anew":     {wrap: forgetsAnew, red: []string{"forgetting again changes nothing"}},
+		"forgets anew":     {wrap: forgetsAgain, red: []string{"forgetting again changes nothing"}},
 	}
 }
 
@@ -75,7 +75,7 @@ func ignoresContexts(s lease.Store) lease.Store {
 	}}
 }
 
-func forgetsAnew(s lease.Store) lease.Store {
+func forgetsAgain(s lease.Store) lease.Store {
 	return leasetest.Override{Store: s, OnForget: func(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error) {
 		answer, err := s.Forget(ctx, req)
 		answer.Changed = err == nil
@@ -252,7 +252,7 @@ func hasOneHistory(s lease.Store) lease.Store {
 	}}
 }
 
-func beginsHistoryAnew(s lease.Store) lease.Store {
+func restartsHistory(s lease.Store) lease.Store {
 	return leasetest.Override{Store: s, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
 		req.FromIndex = 0
 		return s.History(ctx, req)

@@ -43,8 +43,8 @@ func flawedWatchers() map[string]brokenWatcher {
 		"expires at once":            {wrap: withMore(expired(lease.Acquired)), red: []string{once, whatHappens}},
 		"never expires":              {wrap: tells(dropKind(lease.Expired)), red: []string{once, endsFirst}, green: []string{theHistory}},
 		"tells what changed nothing": {wrap: withMore(func(e lease.Event) (lease.Event, bool) { return e, e.Kind == lease.Forgotten }), red: []string{onlyChanges}},
-		"tells longer leases only":   {wrap: tellsLongerLeases, red: []string{everyRenewal}, green: []string{whatHappens, onlyChanges}},
-		"tells all that went before": {wrap: tellsAllThatWentBefore, red: []string{fromNow, endsFirst}, green: []string{onlyChanges}},
+		"tells longer leases only":   {wrap: reportsLongerLeases, red: []string{everyRenewal}, green: []string{whatHappens, onlyChanges}},
+		"tells all that went before": {wrap: reportsAllEarlierEvents, red: []string{fromNow, endsFirst}, green: []string{onlyChanges}},
 		"says nothing of itself":     {wrap: tells(func(req lease.WatchRequest, u *lease.WatchUpdate) { u.Position.Index = 0 }), red: []string{fromNow, whatHappens}},
 		"stays where it is":          {wrap: staysWhereItIs, red: []string{inSilence}, green: []string{whatHappens, afterEach, theState}},
 		"reverses an entry's events": {wrap: tells(reversed), red: []string{endsFirst, theHistory}},
@@ -88,8 +88,8 @@ func dropKind(kind lease.EventKind) func(lease.WatchRequest, *lease.WatchUpdate)
 	}
 }
 
-// tellsLongerLeases leaves out renewals that have moved no end.
-func tellsLongerLeases(w lease.Watcher) lease.Watcher {
+// reportsLongerLeases leaves out renewals that have moved no end.
+func reportsLongerLeases(w lease.Watcher) lease.Watcher {
 	ends := map[string]lease.Instant{}
 	return tells(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
 		u.Events = slices.DeleteFunc(u.Events, func(e lease.Event) bool {
@@ -108,7 +108,7 @@ func otherCluster(_ lease.WatchRequest, u *lease.WatchUpdate) {
 	}
 }
 
-func tellsAllThatWentBefore(w lease.Watcher) lease.Watcher {
+func reportsAllEarlierEvents(w lease.Watcher) lease.Watcher {
 	return asks(func(req *lease.WatchRequest) {
 		if req.After == (lease.Position{}) && !req.Sync && req.Validate() == nil {
 			req.After = lease.Position{ClusterID: here(w).ClusterID}

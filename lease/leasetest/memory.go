@@ -20,7 +20,7 @@ var _ lease.Store = (*Memory)(nil)
 //
 // A call whose context has ended before it began does nothing and returns
 // [lease.ErrUnavailable] with the context's cause; one whose context ends while it
-// waits in line returns its [*lease.HeldError] with the cause. An outcome is never
+// waits in the queue returns its [*lease.HeldError] with the cause. An outcome is never
 // unknown. It can be watched: see [Memory.Watch]. Waits are counted by package time, whatever the clock; a lease that ends
 // by the clock is handed over within 100 ms.
 type Memory struct {
@@ -29,27 +29,27 @@ type Memory struct {
 	// cluster is the id in positions, so that none is taken for one of another store.
 	cluster string
 
-	mu      sync.Mutex
-	index   uint64
-	entries uint64 // how many entries were ever logged
-	keys    map[string]*keyState
-	lines   map[string][]*waiter // by key, in the order of their coming
-	log     []logged             // of all keys, at most maxLogged
-	events  events
+	mu         sync.Mutex
+	index      uint64
+	entries    uint64 // how many entries were ever logged
+	keys       map[string]*keyState
+	waitQueues map[string][]*waiter // by key, in the order of their coming
+	log        []logged             // of all keys, at most maxLogged
+	events     events
 }
 
 // keyState is what is kept of one key.
 type keyState struct {
 	record    lease.Record
 	requestID string // of the current grant
-	trail     trail
+	history   keyHistory
 }
 
 // NewMemory returns an empty store that runs on clock. Its cluster clock starts at
 // clock's time of day and follows its monotonic reading.
 func NewMemory(clock lease.Clock) *Memory {
 	start := lease.Instant(clock.Wall().UnixNano())
-	return &Memory{clock: clock, origin: start.Add(-clock.Monotonic()), cluster: "memory-" + unique(), keys: map[string]*keyState{}, lines: map[string][]*waiter{}}
+	return &Memory{clock: clock, origin: start.Add(-clock.Monotonic()), cluster: "memory-" + unique(), keys: map[string]*keyState{}, waitQueues: map[string][]*waiter{}}
 }
 
 // Acquire implements [lease.Store].
@@ -171,7 +171,7 @@ func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 		return lease.Outcome{Err: err}
 	}
 	if changed || mutation.Op == lease.OpRenew { // of renewals, each is in the history
-		after.trail = before.trail.with(m.logLocked(s, after.record.Epoch, mutation))
+		after.history = before.history.with(m.logLocked(s, after.record.Epoch, mutation))
 		m.keys[mutation.Key] = &after
 		m.events.changed(s, m.index, mutation.Op, before.record, after.record)
 	}

@@ -87,7 +87,7 @@ func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 	if req.Key != "" {
 		entries = nil
 		if state, known := m.keys[req.Key]; known {
-			entries = state.trail
+			entries = state.history
 		}
 	}
 	first := sort.Search(len(entries), func(i int) bool { return entries[i].number > seen })

@@ -36,7 +36,7 @@ func acquire(before keyState, m lease.Mutation, now lease.Instant) (after keySta
 	switch {
 	case before.isCurrentAttempt(m) && !r.ExpiredAt(now):
 		return before, false, nil
-	case before.isCurrentAttempt(m) || before.trail.remembers(m.Owner, m.RequestID):
+	case before.isCurrentAttempt(m) || before.history.isKnownRequest(m.Owner, m.RequestID):
 		return before, false, lost(r, now)
 	case !r.ExpiredAt(now):
 		return before, false, &lease.HeldError{Record: answerAt(r, now).Record, Remaining: r.RemainingAt(now)}

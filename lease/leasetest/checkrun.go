@@ -13,9 +13,9 @@ import (
 // ttl is what checks ask for where its length does not matter.
 const ttl = 10 * time.Second
 
-// trial is one run of one check. After the first fault it does nothing more and
+// checkRun is one run of one check. After the first fault it does nothing more and
 // asks the store nothing more, so that a check reads as a plain list of steps.
-type trial struct {
+type checkRun struct {
 	ctx     context.Context // for the length of the run
 	subject Subject
 	keys    string   // what all keys of this run begin with
@@ -34,11 +34,11 @@ type trial struct {
 	renewedTwice bool
 }
 
-// errStopped stands for what a trial that has failed did not ask any more.
+// errStopped stands for what a run that has failed did not ask any more.
 var errStopped = errors.New("the check has failed before")
 
 // failf records a fault, together with the steps that led to it.
-func (t *trial) failf(format string, args ...any) {
+func (t *checkRun) failf(format string, args ...any) {
 	if t.err != nil {
 		return
 	}
@@ -51,8 +51,8 @@ func (t *trial) failf(format string, args ...any) {
 }
 
 // inTime says that what follows hangs from waits whose polls come in time. Over a way they
-// may not, however well the store keeps the line: it passes over who has no poll with it.
-func (t *trial) inTime() { t.polled = t.subject.Retries }
+// may not, however well the store keeps the queue: it passes over who has no poll with it.
+func (t *checkRun) inTime() { t.polled = t.subject.Retries }
 
 // renewal is what two tries of one renewal have in common.
 type renewal struct {
@@ -62,7 +62,7 @@ type renewal struct {
 }
 
 // renewals takes note of the renewals that the store tells of.
-func (t *trial) renewals(told []renewal) {
+func (t *checkRun) renewals(told []renewal) {
 	seen := map[renewal]bool{}
 	for _, r := range told {
 		if t.runs() {
@@ -75,17 +75,17 @@ func (t *trial) renewals(told []renewal) {
 
 // repeatedf records a fault that may only come from a call that was tried again on the
 // way, if the subject does that.
-func (t *trial) repeatedf(format string, args ...any) {
+func (t *checkRun) repeatedf(format string, args ...any) {
 	if t.err == nil {
 		t.failf(format, args...)
 		t.repeated = t.subject.Retries
 	}
 }
 
-// part runs some steps as a trial of their own, so that one that fails does not
+// part runs some steps as a run of their own, so that one that fails does not
 // keep the others from being tried.
-func (t *trial) part(name string, run func(*trial)) {
-	p := &trial{ctx: t.ctx, subject: t.subject, keys: t.keys + unique() + "/", began: t.began}
+func (t *checkRun) part(name string, run func(*checkRun)) {
+	p := &checkRun{ctx: t.ctx, subject: t.subject, keys: t.keys + unique() + "/", began: t.began}
 	run(p)
 	p.end()
 	t.renewedTwice = t.renewedTwice || p.renewedTwice
@@ -100,43 +100,43 @@ func (t *trial) part(name string, run func(*trial)) {
 }
 
 // end ends what is still going on.
-func (t *trial) end() {
+func (t *checkRun) end() {
 	for _, end := range t.atEnd {
 		end()
 	}
 }
 
 // key returns a key of this run.
-func (t *trial) key(name string) string { return t.keys + name }
+func (t *checkRun) key(name string) string { return t.keys + name }
 
 // runs reports whether the store's clock runs by itself.
-func (t *trial) runs() bool { return t.subject.Advance == nil }
+func (t *checkRun) runs() bool { return t.subject.Advance == nil }
 
 // late reports whether leases that the check relies on may have ended, since it took so long.
-func (t *trial) late() bool { return t.runs() && time.Since(t.began) > ttl/2 }
+func (t *checkRun) late() bool { return t.runs() && time.Since(t.began) > ttl/2 }
 
-// stopped reports whether the trial has ended without a fault, where it needed a clock.
-func (t *trial) stopped() bool { return t.err == ErrNeedsClock } //nolint:errorlint // not what wraps it
+// stopped reports whether the run has ended without a fault, where it needed a clock.
+func (t *checkRun) stopped() bool { return t.err == ErrNeedsClock } //nolint:errorlint // not what wraps it
 
 // near returns want if got is as near to it as a running clock allows, and otherwise got: of what
 // remains of a lease, no more can be gone than the time that the check has taken.
-func (t *trial) near(got, want time.Duration) time.Duration {
+func (t *checkRun) near(got, want time.Duration) time.Duration {
 	if t.runs() && got > 0 && got <= want && want-got <= time.Since(t.began)+time.Millisecond {
 		return want
 	}
 	return got
 }
 
-// standsStill ends the trial here if the store's clock runs: what follows has to happen at one
+// standsStill ends the run here if the store's clock runs: what follows has to happen at one
 // instant.
-func (t *trial) standsStill() {
+func (t *checkRun) standsStill() {
 	if t.runs() && t.err == nil {
 		t.partly, t.err = true, ErrNeedsClock
 	}
 }
 
-// advance moves the store's clock. Without one that can be moved, the trial ends here.
-func (t *trial) advance(d time.Duration) {
+// advance moves the store's clock. Without one that can be moved, the run ends here.
+func (t *checkRun) advance(d time.Duration) {
 	t.standsStill()
 	_, err := do(t, fmt.Sprintf("advance %v", d), func() (struct{}, error) { return struct{}{}, t.subject.Advance(t.ctx, d) })
 	if err != nil {
@@ -144,8 +144,8 @@ func (t *trial) advance(d time.Duration) {
 	}
 }
 
-// do asks the store something, unless the trial has failed before.
-func do[T any](t *trial, step string, ask func() (T, error)) (T, error) {
+// do asks the store something, unless the run has failed before.
+func do[T any](t *checkRun, step string, ask func() (T, error)) (T, error) {
 	var none T
 	if t.ctx.Err() != nil {
 		t.failf("the run was ended: %w", context.Cause(t.ctx))
@@ -158,7 +158,7 @@ func do[T any](t *trial, step string, ask func() (T, error)) (T, error) {
 }
 
 // done expects success.
-func (t *trial) done(answer lease.Answer, err error) lease.Answer {
+func (t *checkRun) done(answer lease.Answer, err error) lease.Answer {
 	if err != nil {
 		t.failf("want it done, got %w", err)
 	}
@@ -166,15 +166,15 @@ func (t *trial) done(answer lease.Answer, err error) lease.Answer {
 }
 
 // changed expects an operation to have done something.
-func (t *trial) changed(answer lease.Answer) {
+func (t *checkRun) changed(answer lease.Answer) {
 	if !answer.Changed {
 		t.repeatedf("want changed true, got false")
 	}
 }
 
-// passedOn expects the success of a release to somebody who waits. The same again would
+// handedOver expects the success of a release to somebody who waits. The same again would
 // be lost: the next epoch exists.
-func (t *trial) passedOn(answer lease.Answer, err error) {
+func (t *checkRun) handedOver(answer lease.Answer, err error) {
 	if _, lost := errors.AsType[*lease.LostError](err); lost {
 		t.repeatedf("want it released, got %w", err)
 	}
@@ -182,7 +182,7 @@ func (t *trial) passedOn(answer lease.Answer, err error) {
 }
 
 // held expects a [*lease.HeldError] and returns it.
-func (t *trial) held(answer lease.Answer, err error) lease.HeldError {
+func (t *checkRun) held(answer lease.Answer, err error) lease.HeldError {
 	var held *lease.HeldError
 	if !errors.As(err, &held) {
 		t.failf("want it refused as held, got %w", outcome(answer, err))
@@ -192,7 +192,7 @@ func (t *trial) held(answer lease.Answer, err error) lease.HeldError {
 }
 
 // lost expects a [*lease.LostError] and returns it.
-func (t *trial) lost(answer lease.Answer, err error) lease.LostError {
+func (t *checkRun) lost(answer lease.Answer, err error) lease.LostError {
 	var lost *lease.LostError
 	if !errors.As(err, &lost) {
 		t.failf("want it refused as lost, got %w", outcome(answer, err))
@@ -202,7 +202,7 @@ func (t *trial) lost(answer lease.Answer, err error) lease.LostError {
 }
 
 // invalid expects a [*lease.InvalidError] that names field and its limit.
-func (t *trial) invalid(field string, err error) {
+func (t *checkRun) invalid(field string, err error) {
 	var invalid *lease.InvalidError
 	switch {
 	case !errors.As(err, &invalid):
@@ -215,7 +215,7 @@ func (t *trial) invalid(field string, err error) {
 }
 
 // notWaiting expects a [*lease.NotWaitingError] that names owner.
-func (t *trial) notWaiting(owner string, err error) {
+func (t *checkRun) notWaiting(owner string, err error) {
 	var refused *lease.NotWaitingError
 	if !errors.As(err, &refused) || refused.Owner != owner {
 		t.failf("want it refused because %q does not wait, got %w", owner, orDone(err))
@@ -240,14 +240,14 @@ func outcome(answer lease.Answer, err error) error {
 }
 
 // equal expects got to be want.
-func equal[T comparable](t *trial, what string, got, want T) {
+func equal[T comparable](t *checkRun, what string, got, want T) {
 	if got != want {
 		t.failf("want %s %v, got %v", what, want, got)
 	}
 }
 
-// state is what a check expects of a record, at the resolution of the wire.
-type state struct {
+// expectedRecord is what a check expects of a record, at the resolution of the wire.
+type expectedRecord struct {
 	owner string
 	epoch uint64
 	left  time.Duration // of the lease
@@ -256,9 +256,9 @@ type state struct {
 
 // shows expects an answer to show this state, with Remaining and the instants in
 // agreement.
-func (t *trial) shows(answer lease.Answer, want state) {
+func (t *checkRun) shows(answer lease.Answer, want expectedRecord) {
 	r := answer.Record
 	left := max(0, time.Duration(r.LeaseUntil.Millis()-answer.Now.Millis())*time.Millisecond)
-	equal(t, "state", state{r.Owner, r.Epoch, t.near(left, want.left), r.ForgottenAtEpoch}, want)
+	equal(t, "state", expectedRecord{r.Owner, r.Epoch, t.near(left, want.left), r.ForgottenAtEpoch}, want)
 	equal(t, "remaining", t.near(answer.Remaining, want.left), want.left)
 }

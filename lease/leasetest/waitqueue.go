@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// waiter is an attempt in line for a key, in a [Memory].
+// waiter is an attempt in the queue for a key, in a [Memory].
 type waiter struct {
 	mutation lease.Mutation
 	call     *waitingCall // nil between two calls
@@ -97,9 +97,9 @@ func (m *Memory) stepLocked() step {
 	return step{now: m.nowLocked(), wall: m.clock.Wall()}
 }
 
-// joinLocked puts the attempt into line, or finds it there and ends its earlier call.
+// joinLocked puts the attempt into the queue, or finds it there and ends its earlier call.
 func (m *Memory) joinLocked(mutation lease.Mutation, call *waitingCall) *waiter {
-	for _, w := range m.lines[mutation.Key] {
+	for _, w := range m.waitQueues[mutation.Key] {
 		if mutation.RequestID == "" || w.mutation.Owner != mutation.Owner || w.mutation.RequestID != mutation.RequestID {
 			continue
 		}
@@ -111,12 +111,12 @@ func (m *Memory) joinLocked(mutation lease.Mutation, call *waitingCall) *waiter 
 		return w
 	}
 	w := &waiter{mutation: mutation, call: call}
-	m.lines[mutation.Key] = append(m.lines[mutation.Key], w)
+	m.waitQueues[mutation.Key] = append(m.waitQueues[mutation.Key], w)
 	return w
 }
 
 // pauseLocked ends the call of w. Without a request id to find it by, or if the caller
-// has gone, w has left the line.
+// has gone, w has left the queue.
 func (m *Memory) pauseLocked(w *waiter) {
 	gone := w.call.ctx.Err() != nil
 	w.call = nil
@@ -128,22 +128,22 @@ func (m *Memory) pauseLocked(w *waiter) {
 
 func (m *Memory) leaveLocked(w *waiter) {
 	key := w.mutation.Key
-	m.lines[key] = slices.DeleteFunc(m.lines[key], func(x *waiter) bool { return x == w })
-	if len(m.lines[key]) == 0 {
-		delete(m.lines, key)
+	m.waitQueues[key] = slices.DeleteFunc(m.waitQueues[key], func(x *waiter) bool { return x == w })
+	if len(m.waitQueues[key]) == 0 {
+		delete(m.waitQueues, key)
 	}
 }
 
-// heldLocked is the refusal of w, which is in line.
+// heldLocked is the refusal of w, which is in the queue.
 func (m *Memory) heldLocked(w *waiter) *lease.HeldError {
 	answer := answerAt(m.keys[w.mutation.Key].record, m.nowLocked())
-	return &lease.HeldError{Record: answer.Record, Remaining: answer.Remaining, QueuePosition: slices.Index(m.lines[w.mutation.Key], w) + 1}
+	return &lease.HeldError{Record: answer.Record, Remaining: answer.Remaining, QueuePosition: slices.Index(m.waitQueues[w.mutation.Key], w) + 1}
 }
 
-// headLocked returns the first in line whose call goes on, of that owner unless it is
+// headLocked returns the first in the queue whose call goes on, of that owner unless it is
 // empty, or nil.
 func (m *Memory) headLocked(key, owner string) *waiter {
-	for _, w := range slices.Clone(m.lines[key]) {
+	for _, w := range slices.Clone(m.waitQueues[key]) {
 		switch {
 		case w.call == nil && !time.Now().Before(w.until):
 			m.leaveLocked(w)
@@ -154,7 +154,7 @@ func (m *Memory) headLocked(key, owner string) *waiter {
 	return nil
 }
 
-// serveLocked grants the key to the first in line if nobody has it.
+// serveLocked grants the key to the first in the queue if nobody has it.
 func (m *Memory) serveLocked(key string) {
 	state := m.keys[key]
 	if state == nil || !state.record.ExpiredAt(m.nowLocked()) {

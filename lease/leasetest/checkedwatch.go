@@ -12,15 +12,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// longestSilence is how long a watch may not tell what a check waits for.
-const longestSilence = 30 * time.Second
+// maxSilence is how long a watch may not tell what a check waits for.
+const maxSilence = 30 * time.Second
 
-var errSilence = fmt.Errorf("what was awaited did not come in %v", longestSilence)
+var errSilence = fmt.Errorf("what was awaited did not come in %v", maxSilence)
 
-// watching is a watch under way. Each update that is taken is held against the rules
+// checkedWatch is a watch under way. Each update that is taken is held against the rules
 // that hold for all.
-type watching struct {
-	t    *trial
+type checkedWatch struct {
+	t    *checkRun
 	pull func() (lease.WatchUpdate, error, bool)
 	end  context.CancelCauseFunc
 
@@ -29,9 +29,9 @@ type watching struct {
 	within   bool           // a listing that is not complete
 }
 
-// watch begins a watch. It is ended with its trial.
-func (t *trial) watch(req lease.WatchRequest) *watching {
-	w := &watching{t: t, end: func(error) {}}
+// watch begins a watch. It is ended with its run.
+func (t *checkRun) watch(req lease.WatchRequest) *checkedWatch {
+	w := &checkedWatch{t: t, end: func(error) {}}
 	if t.err != nil {
 		return w
 	}
@@ -48,12 +48,12 @@ func (t *trial) watch(req lease.WatchRequest) *watching {
 }
 
 // awaits bounds what is done until the function that it returns is called.
-func (w *watching) awaits() func() bool {
-	return time.AfterFunc(longestSilence, func() { w.end(errSilence) }).Stop
+func (w *checkedWatch) awaits() func() bool {
+	return time.AfterFunc(maxSilence, func() { w.end(errSilence) }).Stop
 }
 
-// take returns the next update, or false if there is none.
-func (w *watching) take() (lease.WatchUpdate, bool) {
+// nextUpdate returns the next update, or false if there is none.
+func (w *checkedWatch) nextUpdate() (lease.WatchUpdate, bool) {
 	if w.t.err != nil {
 		return lease.WatchUpdate{}, false
 	}
@@ -70,7 +70,7 @@ func (w *watching) take() (lease.WatchUpdate, bool) {
 }
 
 // examine holds an update against the rules of all updates.
-func (w *watching) examine(u lease.WatchUpdate) {
+func (w *checkedWatch) examine(u lease.WatchUpdate) {
 	t := w.t
 	w.within = (w.within || u.Reset) && !u.Synced
 	if u.Reset {
@@ -103,7 +103,7 @@ func (w *watching) examine(u lease.WatchUpdate) {
 }
 
 // examineEvent holds an event against those before it in its update.
-func (w *watching) examineEvent(e lease.Event, before []lease.Event) {
+func (w *checkedWatch) examineEvent(e lease.Event, before []lease.Event) {
 	t := w.t
 	switch {
 	case e.Index <= w.position.Index:
@@ -128,9 +128,9 @@ func (w *watching) examineEvent(e lease.Event, before []lease.Event) {
 
 // begun takes the first update of a watch after which nothing has happened, and returns
 // its position.
-func (w *watching) begun() lease.Position {
+func (w *checkedWatch) begun() lease.Position {
 	defer w.awaits()()
-	u, ok := w.take()
+	u, ok := w.nextUpdate()
 	if ok && (len(u.Events)+len(u.Records) > 0 || u.Position == (lease.Position{})) {
 		w.t.failf("want a watch begin with a position, and nothing else as nothing has happened, got %+v", u)
 	}
@@ -141,15 +141,15 @@ func (w *watching) begun() lease.Position {
 const theLast = "the last"
 
 // last has a grant of key be the last thing that a check looks at.
-func (t *trial) last(key string) { t.done(t.claimant(theLast).of(key).acquire()) }
+func (t *checkRun) last(key string) { t.done(t.claimant(theLast).of(key).acquire()) }
 
 // updates returns the updates up to that with the last event, which is left out.
-func (w *watching) updates() (updates []lease.WatchUpdate) {
+func (w *checkedWatch) updates() (updates []lease.WatchUpdate) {
 	defer w.awaits()()
 	var told []renewal
 	defer func() { w.t.renewals(told) }()
 	for {
-		u, ok := w.take()
+		u, ok := w.nextUpdate()
 		if !ok {
 			return updates
 		}
@@ -169,7 +169,7 @@ func (w *watching) updates() (updates []lease.WatchUpdate) {
 }
 
 // events returns the events up to the last.
-func (w *watching) events() (events []lease.Event) {
+func (w *checkedWatch) events() (events []lease.Event) {
 	for _, u := range w.updates() {
 		events = append(events, u.Events...)
 	}
@@ -184,11 +184,11 @@ type listing struct {
 }
 
 // listing takes a listing, from its beginning to its end.
-func (w *watching) listing() listing {
+func (w *checkedWatch) listing() listing {
 	defer w.awaits()()
 	l := listing{records: map[string]lease.Record{}}
 	for first := true; ; first = false {
-		u, ok := w.take()
+		u, ok := w.nextUpdate()
 		switch {
 		case !ok:
 			return l
@@ -206,7 +206,7 @@ func (w *watching) listing() listing {
 }
 
 // fails takes what there is, and returns the error that the watch ends with.
-func (w *watching) fails() error {
+func (w *checkedWatch) fails() error {
 	defer w.awaits()()
 	for w.t.err == nil {
 		u, err, more := w.pull()
@@ -224,8 +224,8 @@ func (w *watching) fails() error {
 	return errStopped
 }
 
-// happened returns events as words, with the clock in ms after the first.
-func (t *trial) happened(events []lease.Event) (words []string) {
+// describeEvents returns events as words, with the clock in ms after the first.
+func (t *checkRun) describeEvents(events []lease.Event) (words []string) {
 	for _, e := range events {
 		words = append(words, fmt.Sprintf("%s %s %s %d @%d", e.Kind, claimant{t: t, key: e.Record.Key}.shortKey(), e.Record.Owner, e.Record.Epoch, e.At.Millis()-events[0].At.Millis()))
 	}
@@ -233,7 +233,7 @@ func (t *trial) happened(events []lease.Event) (words []string) {
 }
 
 // sameRecord expects got to be want, at the resolution of the wire.
-func (t *trial) sameRecord(what string, got, want lease.Record) {
+func (t *checkRun) sameRecord(what string, got, want lease.Record) {
 	if got.Key != want.Key || got.Owner != want.Owner || got.Epoch != want.Epoch || got.LeaseUntil.Millis() != want.LeaseUntil.Millis() ||
 		got.ForgottenAtEpoch != want.ForgottenAtEpoch || !maps.Equal(got.Attributes, want.Attributes) {
 		t.failf("want %s %+v, got %+v", what, want, got)

@@ -22,12 +22,12 @@ type logged struct {
 	requestID string // of an acquire
 }
 
-// trail is the history of one key, in order. Its methods never change it in place.
-type trail []logged
+// keyHistory is the history of one key, in order. Its methods never change it in place.
+type keyHistory []logged
 
-// with returns the trail with one more entry, trimmed: the oldest renewal leaves
+// with returns the history with one more entry, trimmed: the oldest renewal leaves
 // first, and the oldest grant leaves together with all of its epoch.
-func (t trail) with(e logged) trail {
+func (t keyHistory) with(e logged) keyHistory {
 	t = append(slices.Clone(t), e)
 	if t.count(lease.OpRenew) > KeptRenewals {
 		oldest := slices.IndexFunc(t, func(e logged) bool { return e.Op == lease.OpRenew })
@@ -40,7 +40,7 @@ func (t trail) with(e logged) trail {
 	return t
 }
 
-func (t trail) count(op lease.Op) int {
+func (t keyHistory) count(op lease.Op) int {
 	n := 0
 	for _, e := range t {
 		if e.Op == op {
@@ -50,8 +50,8 @@ func (t trail) count(op lease.Op) int {
 	return n
 }
 
-// remembers reports whether a grant in the trail was made by this attempt.
-func (t trail) remembers(owner, requestID string) bool {
+// isKnownRequest reports whether a grant in the history was made by this attempt.
+func (t keyHistory) isKnownRequest(owner, requestID string) bool {
 	return requestID != "" && slices.ContainsFunc(t, func(e logged) bool {
 		return e.Op == lease.OpAcquire && e.Owner == owner && e.requestID == requestID
 	})
