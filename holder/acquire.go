@@ -45,14 +45,14 @@ type AwaitOption func(*waitOptions)
 
 func (o AwaitOption) apply(r *runner) { o(&r.wait) }
 
-type waitOptions struct{ tell func(lease.HeldError) }
+type waitOptions struct{ notify func(lease.HeldError) }
 
-// WithWaitObserver calls tell with who has the key while a call waits for it: once when that is
+// WithWaitObserver calls notify with who has the key while a call waits for it: once when that is
 // known, and again whenever the owner, the epoch or the position in the queue changes. The calls
 // come one at a time and block the waiting call. None comes after that has returned, or while
 // the work of [Holder.Run] runs.
-func WithWaitObserver(tell func(lease.HeldError)) AwaitOption {
-	return func(o *waitOptions) { o.tell = tell }
+func WithWaitObserver(notify func(lease.HeldError)) AwaitOption {
+	return func(o *waitOptions) { o.notify = notify }
 }
 
 // acquireMode says what to do if the key is held.
@@ -79,8 +79,8 @@ func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o wa
 		return nil, fmt.Errorf("acquire %q: %w: %w", key, lease.ErrUnavailable, context.Cause(ctx))
 	}
 	waiting := func(error) {}
-	if o.tell != nil {
-		waiting = lease.WaitObserver(o.tell)
+	if o.notify != nil {
+		waiting = lease.WaitObserver(o.notify)
 	}
 	q := acquisition{holder: h, mode: mode, onWaiting: waiting, since: time.Now(), req: lease.AcquireRequest{
 		Key: key, Owner: h.config.Owner, TTL: h.timing.ttl, Attributes: h.config.Attributes,

@@ -33,14 +33,14 @@ type Holder struct {
 	// availability logs whether the store serves the calls of this holder.
 	availability retry.Availability
 
-	changes    *changes
-	wake       chan struct{}   // has a token if the schedule has an earlier check
-	stop       chan struct{}   // closed by Close
-	open       context.Context // until Shutdown or Close: for waiting calls and works
-	cancelOpen context.CancelFunc
-	life       context.Context // until Close: for renewals
-	cancelLife context.CancelFunc
-	joined     sync.WaitGroup // renewLoop and its requests
+	changes        *changes
+	wake           chan struct{}   // has a token if the schedule has an earlier check
+	stop           chan struct{}   // closed by Close
+	open           context.Context // until Shutdown or Close: for waiting calls and works
+	cancelOpen     context.CancelFunc
+	lifetime       context.Context // until Close: for renewals
+	cancelLifetime context.CancelFunc
+	joined         sync.WaitGroup // renewLoop and its requests
 
 	mu       sync.Mutex
 	leases   map[*Lease]struct{} // those that have not ended
@@ -76,7 +76,7 @@ func New(store lease.Store, config Config) (*Holder, error) {
 	h.availability.Log = config.Logger
 	h.fenced.log = config.Logger
 	h.open, h.cancelOpen = context.WithCancel(context.Background())
-	h.life, h.cancelLife = context.WithCancel(context.Background())
+	h.lifetime, h.cancelLifetime = context.WithCancel(context.Background())
 	h.joined.Go(h.renewLoop)
 	return h, nil
 }
@@ -108,7 +108,7 @@ func (h *Holder) Close() {
 	if first {
 		close(h.stop)
 		h.cancelOpen()
-		h.cancelLife()
+		h.cancelLifetime()
 	}
 	h.joined.Wait()
 	h.changes.close()

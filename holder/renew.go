@@ -105,7 +105,7 @@ func inBatches(due []renewal) [][]renewal {
 
 // renewBatch renews the leases of batch in one request.
 func (h *Holder) renewBatch(batch []renewal) {
-	ctx, cancel := context.WithTimeout(h.life, batch[0].bound)
+	ctx, cancel := context.WithTimeout(h.lifetime, batch[0].bound)
 	defer cancel()
 	leases := make([]*Lease, len(batch))
 	for i, r := range batch {
@@ -118,7 +118,7 @@ func (h *Holder) renewBatch(batch []renewal) {
 		}
 		leases[i].finishRequest()
 	}
-	if len(failures) > 0 && h.life.Err() == nil {
+	if len(failures) > 0 && h.lifetime.Err() == nil {
 		level := slog.LevelDebug // outages have lines of their own
 		if !retry.Unserved(failures[0]) {
 			level = slog.LevelWarn

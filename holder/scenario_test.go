@@ -201,7 +201,7 @@ func TestAThousandTakeovers(t *testing.T) {
 		var joined sync.WaitGroup
 		for i := range contenders {
 			joined.Go(func() {
-				for life := 0; ctx.Err() == nil; life++ {
+				for lifetime := 0; ctx.Err() == nil; lifetime++ {
 					h, err := holder.New(w.faulty, holder.Config{Owner: fmt.Sprintf("r%d", i), TTL: time.Second, Clock: clock})
 					if err != nil {
 						t.Error(err)

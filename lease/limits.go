@@ -196,12 +196,12 @@ func validateAttributes(attributes map[string]string) error {
 
 const plainLimit = "valid UTF-8 without control characters"
 
-func validateText(field, s string, most int) error {
+func validateText(field, s string, limit int) error {
 	switch {
 	case s == "":
-		return &InvalidError{Field: field, Problem: "is empty", Limit: fmt.Sprintf("1 to %d bytes", most)}
-	case len(s) > most:
-		return tooLong(field, len(s), most)
+		return &InvalidError{Field: field, Problem: "is empty", Limit: fmt.Sprintf("1 to %d bytes", limit)}
+	case len(s) > limit:
+		return tooLong(field, len(s), limit)
 	case !plain(s):
 		return &InvalidError{Field: field, Problem: fmt.Sprintf("is %.80q", s), Limit: plainLimit}
 	default:
@@ -209,8 +209,8 @@ func validateText(field, s string, most int) error {
 	}
 }
 
-func tooLong(field string, n, most int) error {
-	return &InvalidError{Field: field, Problem: fmt.Sprintf("has %d bytes", n), Limit: fmt.Sprintf("at most %d bytes", most)}
+func tooLong(field string, n, limit int) error {
+	return &InvalidError{Field: field, Problem: fmt.Sprintf("has %d bytes", n), Limit: fmt.Sprintf("at most %d bytes", limit)}
 }
 
 // plain reports whether s is valid UTF-8 without control characters (Unicode Cc).

@@ -97,17 +97,17 @@ func wantInvalid(t *testing.T, err error, field, limit string) {
 	}
 }
 
-func textCases(field string, most int, set func(string) lease.Mutation) map[string]limitCase {
+func textCases(field string, limit int, set func(string) lease.Mutation) map[string]limitCase {
 	return map[string]limitCase{
 		"one byte":             {set("x"), "", ""},
-		"longest":              {set(strings.Repeat("x", most)), "", ""},
-		"longest, two bytes":   {set(strings.Repeat("é", most/2)), "", ""},
+		"longest":              {set(strings.Repeat("x", limit)), "", ""},
+		"longest, two bytes":   {set(strings.Repeat("é", limit/2)), "", ""},
 		"beyond the BMP":       {set("😀"), "", ""},
 		"slashes and spaces":   {set(" /a//b/ c"), "", ""},
 		"no-break space, U+A0": {set("a\u00a0b"), "", ""},
-		"too long":             {set(strings.Repeat("x", most+1)), field, fmt.Sprint(most)},
-		"too long in bytes":    {set(strings.Repeat("é", most/2) + "x"), field, fmt.Sprint(most)},
-		"empty":                {set(""), field, fmt.Sprint(most)},
+		"too long":             {set(strings.Repeat("x", limit+1)), field, fmt.Sprint(limit)},
+		"too long in bytes":    {set(strings.Repeat("é", limit/2) + "x"), field, fmt.Sprint(limit)},
+		"empty":                {set(""), field, fmt.Sprint(limit)},
 		"NUL":                  {set("a\x00b"), field, "control"},
 		"line feed at end":     {set("a\n"), field, "control"},
 		"tab":                  {set("a\tb"), field, "control"},

@@ -78,16 +78,16 @@ func (r AcquireRequest) Validate() error {
 	return nil
 }
 
-// WaitObserver returns an OnTry, for an [AcquireRequest] that waits, which calls tell when it
+// WaitObserver returns an OnTry, for an [AcquireRequest] that waits, which calls notify when it
 // is known who is in the way, and again whenever the owner, the epoch or the place in line
 // has changed. It is for one acquire.
-func WaitObserver(tell func(HeldError)) func(error) {
+func WaitObserver(notify func(HeldError)) func(error) {
 	var last HeldError
 	return func(err error) {
 		held, ok := errors.AsType[*HeldError](err)
 		if ok && (held.QueuePosition != last.QueuePosition || held.Record.Epoch != last.Record.Epoch || held.Record.Owner != last.Record.Owner) {
 			last = *held
-			tell(*held)
+			notify(*held)
 		}
 	}
 }

@@ -32,7 +32,7 @@ func Begin(identity *peer.Identity, stores Stores) error {
 	} else {
 		// The term distinguishes this empty log from a lost one. The bootstrap's is older
 		// than all that follow.
-		err = stores.Stable.SetUint64([]byte(currentTermKey), foundingTerm)
+		err = stores.Stable.SetUint64([]byte(currentTermKey), bootstrapTerm)
 	}
 	if err == nil {
 		err = stores.Stable.Set([]byte(ownerKey), []byte(identity.Incarnation))
@@ -57,8 +57,8 @@ const (
 	ownerKey = "Directory"
 	// currentTermKey is where raft keeps the term in its stable store.
 	currentTermKey = "CurrentTerm"
-	// foundingTerm is that of the first entry of the log.
-	foundingTerm = 1
+	// bootstrapTerm is that of the first entry of the log.
+	bootstrapTerm = 1
 )
 
 // bootstrap writes the first entry. It also completes a bootstrap that a crash has
@@ -78,5 +78,5 @@ func bootstrap(identity *peer.Identity, stores Stores) error {
 	if err != nil || last > 0 {
 		return err
 	}
-	return stores.Logs.StoreLog(&raft.Log{Index: 1, Term: foundingTerm, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(founders)})
+	return stores.Logs.StoreLog(&raft.Log{Index: 1, Term: bootstrapTerm, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(founders)})
 }

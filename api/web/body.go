@@ -54,22 +54,22 @@ func newBodies(next http.Handler) *bodies {
 // ServeHTTP implements [http.Handler].
 func (b *bodies) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	control := http.NewResponseController(w)
-	patient := patientWriter{w, control}
+	writer := deadlineWriter{w, control}
 	if r.ContentLength > wire.MaxRequestBytes {
-		writeFailure(patient, r, tooLargeError{wire.ErrRequestTooLarge()})
+		writeFailure(writer, r, tooLargeError{wire.ErrRequestTooLarge()})
 		return
 	}
 	_ = control.SetReadDeadline(time.Now().Add(readTimeout))
 	data, release, err := b.read(r)
 	defer release()
 	if err != nil { // the deadline stays, for what the server reads to be rid of the rest
-		writeFailure(patient, r, err)
+		writeFailure(writer, r, err)
 		return
 	}
 	_ = control.SetReadDeadline(time.Time{})
 	r = r.WithContext(r.Context())
 	r.Body = &body{Reader: bytes.NewReader(data)}
-	b.next.ServeHTTP(patient, r)
+	b.next.ServeHTTP(writer, r)
 }
 
 // read returns the body of r. The caller has to call release when it is needed no longer.

@@ -115,17 +115,17 @@ func (w quietWriter) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// patientWriter gives up clients that do not read.
-type patientWriter struct {
+// deadlineWriter gives up clients that do not read.
+type deadlineWriter struct {
 	http.ResponseWriter
 	control *http.ResponseController
 }
 
 // Unwrap is for [http.ResponseController].
-func (w patientWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w deadlineWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // Write implements [io.Writer].
-func (w patientWriter) Write(data []byte) (int, error) {
+func (w deadlineWriter) Write(data []byte) (int, error) {
 	_ = w.control.SetWriteDeadline(time.Now().Add(writeTimeout)) // a server without deadlines is one of a test
 	return w.ResponseWriter.Write(data)
 }

@@ -29,11 +29,11 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, end := h.calls.Begin(r)
 	defer end()
-	s := &eventStream{writer: patientWriter{w, http.NewResponseController(w)}}
+	s := &eventStream{writer: deadlineWriter{w, http.NewResponseController(w)}}
 	if asked.resume != nil {
 		err = h.calls.Watch(ctx, asked.resume, s.send)
 	}
-	if asked.resume == nil || !s.begun && asked.beginsAnewAfter(err) {
+	if asked.resume == nil || !s.begun && asked.restartsAfter(err) {
 		s.reset = asked.anew.GetSync()
 		err = h.calls.Watch(ctx, asked.anew, s.send)
 	}
@@ -42,37 +42,37 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// watching is what a client asks for: to go on after a position, if it has one, or to begin anew.
-type watching struct {
+// watchRequest is what a client asks for: to go on after a position, if it has one, or to begin anew.
+type watchRequest struct {
 	resume, anew *leasepb.WatchRequest
 	// automatic says that the position comes from an EventSource, which keeps it until it gets
 	// another one.
 	automatic bool
 }
 
-// beginsAnewAfter reports whether err, with which a watch has not gone on after its position, has it
+// restartsAfter reports whether err, with which a watch has not gone on after its position, has it
 // begin with a listing instead: the position is kept no longer, or of a cluster that was here before.
-func (w watching) beginsAnewAfter(err error) bool {
+func (w watchRequest) restartsAfter(err error) bool {
 	code := lease.CodeOf(wire.FromCall(err, wire.Reads))
 	return w.anew.GetSync() && (code == lease.CodeCompacted || code == lease.CodeInvalid && w.automatic)
 }
 
-func (h *Handler) watchRequest(r *http.Request) (watching, error) {
+func (h *Handler) watchRequest(r *http.Request) (watchRequest, error) {
 	if err := h.queries.check(r); err != nil {
-		return watching{}, err
+		return watchRequest{}, err
 	}
 	q := &webpb.WatchRequest{}
 	if err := runtime.PopulateQueryParameters(q, r.URL.Query(), utilities.NewDoubleArray(nil)); err != nil {
-		return watching{}, &lease.InvalidError{Field: "URL", Problem: fmt.Sprintf("cannot be understood (%v)", err), Limit: "as /openapi.json describes it"}
+		return watchRequest{}, &lease.InvalidError{Field: "URL", Problem: fmt.Sprintf("cannot be understood (%v)", err), Limit: "as /openapi.json describes it"}
 	}
-	asked := watching{automatic: r.Header.Get("Last-Event-ID") != "", anew: &leasepb.WatchRequest{Key: []byte(q.GetKey()), Prefix: []byte(q.GetPrefix()), Renewals: q.GetRenewals(), Sync: q.GetSync(), HeldOnly: q.GetHeldOnly()}}
+	asked := watchRequest{automatic: r.Header.Get("Last-Event-ID") != "", anew: &leasepb.WatchRequest{Key: []byte(q.GetKey()), Prefix: []byte(q.GetPrefix()), Renewals: q.GetRenewals(), Sync: q.GetSync(), HeldOnly: q.GetHeldOnly()}}
 	last := cmp.Or(r.Header.Get("Last-Event-ID"), q.GetAfter())
 	if last == "" {
 		return asked, nil
 	}
 	after, err := lease.ParsePosition(last)
 	if err != nil {
-		return watching{}, err
+		return watchRequest{}, err
 	}
 	asked.resume = &leasepb.WatchRequest{Key: []byte(q.GetKey()), Prefix: []byte(q.GetPrefix()), Renewals: q.GetRenewals(), After: wire.PositionToProto(after)}
 	return asked, nil
@@ -80,7 +80,7 @@ func (h *Handler) watchRequest(r *http.Request) (watching, error) {
 
 // eventStream writes the messages of a watch as server-sent events.
 type eventStream struct {
-	writer patientWriter
+	writer deadlineWriter
 	begun  bool
 	// reset says that the next message begins a listing.
 	reset bool

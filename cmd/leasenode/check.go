@@ -118,7 +118,7 @@ func nodeRows(n inspect.Node) [][]string {
 		rows = append(rows, []string{"node", "unknown"})
 	default:
 		rows = append(rows, []string{"node", fmt.Sprintf("%s, incarnation %s, start %d", n.ID, i.Incarnation, i.Starts)})
-		rows = append(rows, foundingRows(i)...)
+		rows = append(rows, bootstrapRows(i)...)
 	}
 	vote, log := "unknown", "none"
 	switch v := n.Vote; {
@@ -136,7 +136,7 @@ func nodeRows(n inspect.Node) [][]string {
 	return append(rows, []string{"log", log}, []string{"snapshots", snapshotsText(n)}, []string{"state", stateText(n.State)})
 }
 
-func foundingRows(i *inspect.Identity) [][]string {
+func bootstrapRows(i *inspect.Identity) [][]string {
 	if i.ClusterID == "" {
 		return [][]string{{"cluster", "not founded yet"}}
 	}

@@ -50,7 +50,7 @@ type conns struct {
 	members   map[string]string
 	learnedAt time.Time
 
-	life     context.Context // ends with close
+	lifetime context.Context // ends with close
 	end      context.CancelFunc
 	learning sync.WaitGroup
 }
@@ -83,7 +83,7 @@ type target struct {
 
 func newConns(endpoints []string, options []Option) (*conns, error) {
 	c := &conns{endpoints: endpoints, open: map[string]*callstream.Conn{}, long: map[string][]*longConn{}, backoffs: map[string]addressBackoff{}, learnedAt: time.Now()}
-	c.life, c.end = context.WithCancel(context.Background())
+	c.lifetime, c.end = context.WithCancel(context.Background())
 	c.availability.Log = slog.New(slog.DiscardHandler)
 	c.clock = clock.New()
 	for _, option := range options {

@@ -26,7 +26,7 @@ func (c *conns) learnMembers(addr string) {
 		return
 	}
 	c.learning.Go(func() {
-		ctx, cancel := context.WithTimeout(c.life, maxTry)
+		ctx, cancel := context.WithTimeout(c.lifetime, maxTry)
 		defer cancel()
 		// After an error, the next answer has the client ask again.
 		if status, err := leasepb.NewClusterServiceClient(conn).Status(ctx, &leasepb.StatusRequest{}); err == nil {

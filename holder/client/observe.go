@@ -60,7 +60,7 @@ type observation struct {
 
 // apply returns the values to yield for an update.
 func (o *observation) apply(u lease.WatchUpdate) (answers []lease.Answer) {
-	tell := func(r lease.Record, now lease.Instant) {
+	notify := func(r lease.Record, now lease.Instant) {
 		answer := lease.Answer{Record: r, Now: now, Remaining: r.RemainingAt(now)}
 		if o.last == nil || o.renewals && answer.Record.LeaseUntil != o.last.Record.LeaseUntil || o.renewals && answer.Record.ForgottenAtEpoch != o.last.Record.ForgottenAtEpoch ||
 			answer.Record.Epoch != o.last.Record.Epoch || (answer.Remaining > 0) != (o.last.Remaining > 0) {
@@ -75,10 +75,10 @@ func (o *observation) apply(u lease.WatchUpdate) (answers []lease.Answer) {
 		o.listed = r
 	}
 	if u.Synced {
-		tell(o.listed, u.Now)
+		notify(o.listed, u.Now)
 	}
 	for _, e := range u.Events {
-		tell(e.Record, e.At)
+		notify(e.Record, e.At)
 	}
 	return answers
 }

@@ -180,7 +180,7 @@ func (w *wait) timedOut() error {
 }
 
 // sendPoll sends the next poll.
-func (w *wait) sendPoll(life context.Context, length time.Duration) error {
+func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 	target, done, err := w.client.conns.pickForPoll()
 	if err != nil {
 		return err
@@ -196,7 +196,7 @@ func (w *wait) sendPoll(life context.Context, length time.Duration) error {
 	r := pollResult{number: w.sent, target: target, length: length}
 	w.polls.Go(func() {
 		defer done()
-		ctx, cancel := context.WithTimeout(w.client.conns.traced(life), length+pollGrace)
+		ctx, cancel := context.WithTimeout(w.client.conns.traced(lifetime), length+pollGrace)
 		defer cancel()
 		r.began, r.sentAt = time.Now(), w.clock.Monotonic()
 		r.resp, r.failed = leasepb.NewLeaseServiceClient(target.conn).Acquire(ctx, p)
@@ -207,7 +207,7 @@ func (w *wait) sendPoll(life context.Context, length time.Duration) error {
 		}
 		select {
 		case w.results <- r:
-		case <-life.Done(): // the wait has ended
+		case <-lifetime.Done(): // the wait has ended
 		}
 	})
 	return nil

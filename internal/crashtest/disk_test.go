@@ -35,11 +35,11 @@ func TestKilledAtRandomInstants(t *testing.T) {
 	}
 	for kill := range most {
 		l.waitFor(20 * (kill + 1))
-		victim := r.IntN(3)
+		target := r.IntN(3)
 		pause := time.NewTimer(time.Duration(r.IntN(50_000)) * time.Microsecond)
 		<-pause.C // where in a write it is hit is left to chance
-		c.Kill(victim)
-		c.Start(victim)
+		c.Kill(target)
+		c.Start(target)
 		c.AwaitAgreement()
 	}
 	c.checkKept(l.end())

@@ -15,13 +15,13 @@ import (
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
-// faultyMedium is a disk whose writes hang for ever, or fail, once told so.
-type faultyMedium struct {
+// faultyBackend is a disk whose writes hang for ever, or fail, once told so.
+type faultyBackend struct {
 	storage.Backend
 	hangs, fails *atomic.Bool
 }
 
-func (m faultyMedium) Write(c storage.Change) error {
+func (m faultyBackend) Write(c storage.Change) error {
 	if m.hangs.Load() {
 		select {}
 	}
@@ -50,7 +50,7 @@ func serveFaulty(args []string) int {
 	}()
 	parts := node.SystemParts(hclog.New(&hclog.LoggerOptions{Name: args[0], Output: os.Stderr}))
 	parts.OpenStores = func(cfg storage.Config) (*storage.Stores, error) {
-		cfg.Wrap = func(m storage.Backend) storage.Backend { return faultyMedium{m, &hangs, &fails} }
+		cfg.Wrap = func(m storage.Backend) storage.Backend { return faultyBackend{m, &hangs, &fails} }
 		return storage.Open(cfg)
 	}
 	cfg := node.Config{ID: args[0], DataDir: args[1], PeerAddr: args[2], APIAddr: args[3], Cluster: peers, LogStore: storage.LogKind(args[5])}

@@ -93,14 +93,14 @@ func DeriveID(key []byte, who Identity) (string, error) {
 	return idPrefix + hex.EncodeToString(mac.Sum(nil)[:idHashBytes]), nil
 }
 
-func validatePart(field, s string, most int) error {
+func validatePart(field, s string, limit int) error {
 	refuse := func(problem string) error {
-		return &InvalidIDError{Field: field, Problem: problem, Limit: fmt.Sprintf("1 to %d bytes of valid UTF-8 without NUL", most)}
+		return &InvalidIDError{Field: field, Problem: problem, Limit: fmt.Sprintf("1 to %d bytes of valid UTF-8 without NUL", limit)}
 	}
 	switch {
 	case s == "":
 		return refuse("is empty")
-	case len(s) > most:
+	case len(s) > limit:
 		return refuse(fmt.Sprintf("has %d bytes", len(s)))
 	case !utf8.ValidString(s):
 		return refuse("is not valid UTF-8")

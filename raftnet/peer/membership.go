@@ -17,12 +17,12 @@ type Membership struct {
 	Members Table  `json:"members"`
 }
 
-// foundingIndex is the index of the log entry that has the founders.
-const foundingIndex = 1
+// bootstrapIndex is the index of the log entry that has the founders.
+const bootstrapIndex = 1
 
 // Found returns the first membership of a cluster with these founders.
 func Found(founders Table) Membership {
-	return Membership{Founders: founders, Index: foundingIndex, Members: founders}
+	return Membership{Founders: founders, Index: bootstrapIndex, Members: founders}
 }
 
 // Exists reports whether there is a cluster.

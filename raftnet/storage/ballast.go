@@ -99,7 +99,7 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 		}
 		if tries == 0 {
 			details := []any{"dir", cfg.Dir, "free", free, "needed", minStartBytes}
-			if err != nil { // else there is no spare file
+			if err != nil { // else there is no ballast file
 				details = append(details, "error", err)
 			}
 			cfg.Logger.Warn("disk full: startup waits for free space", details...)

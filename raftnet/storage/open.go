@@ -77,7 +77,7 @@ type Stores struct {
 	watchdog  *watchdog
 	space     *freeSpace
 	guard     *guardedBackend
-	journal   *store
+	store     *store
 	snapshots *snapshotStore
 
 	stop    chan struct{}
@@ -123,10 +123,10 @@ func (s *Stores) openLog(cfg Config) error {
 		o.backend = cfg.Wrap(o.backend)
 	}
 	s.guard = &guardedBackend{inner: o.backend, preallocate: o.preallocate, path: path, failStop: s.failStop, watchdog: s.watchdog}
-	s.journal = &store{backend: s.guard, path: path, bytes: o.bytes, failStop: s.failStop}
-	s.journal.newest.Store(o.scan.metadata)
-	s.Logs = &logStore{store: s.journal, guard: s.guard, space: s.space}
-	s.Stable = &stableStore{store: s.journal}
+	s.store = &store{backend: s.guard, path: path, bytes: o.bytes, failStop: s.failStop}
+	s.store.newest.Store(o.scan.metadata)
+	s.Logs = &logStore{store: s.store, guard: s.guard, space: s.space}
+	s.Stable = &stableStore{store: s.store}
 	return nil
 }
 
@@ -140,7 +140,7 @@ func (s *Stores) openSnapshots(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	h := s.journal.metadata()
+	h := s.store.metadata()
 	e := Contents{First: h.first, Last: h.last, SnapshotIndex: h.snapshotIndex}
 	if len(usable) > 0 {
 		e.Snapshot = usable[0].Index
@@ -150,7 +150,7 @@ func (s *Stores) openSnapshots(cfg Config) error {
 	}
 	// The process may have ended after it had finished the snapshot, but before it stored its
 	// index.
-	return s.journal.setSnapshotIndex(e.Snapshot)
+	return s.store.setSnapshotIndex(e.Snapshot)
 }
 
 // Full reports whether the disk is full, so that writes to the log are refused. A node should

@@ -50,7 +50,7 @@ func openSnapshots(cfg Config, s *Stores) (*snapshotStore, error) {
 		return nil, fmt.Errorf("open the snapshots in %s: %w", cfg.Dir, err)
 	}
 	store := &snapshotStore{
-		inner: inner, dir: filepath.Join(cfg.Dir, snapshotsDir), log: s.journal, failStop: s.failStop, space: s.space, logger: cfg.Logger,
+		inner: inner, dir: filepath.Join(cfg.Dir, snapshotsDir), log: s.store, failStop: s.failStop, space: s.space, logger: cfg.Logger,
 		metrics: s.metrics, writing: map[string]bool{}, damaged: map[string]bool{},
 	}
 	store.sweepLocked()

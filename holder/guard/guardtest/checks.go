@@ -25,7 +25,7 @@ func ruleChecks() []Check {
 	}
 }
 
-func olderIsRefused(t *trial) {
+func olderIsRefused(t *checkRun) {
 	p := t.open()
 	p.done(t.token("", 5), "a")
 	p.refused(t.token("", 4), 5)
@@ -34,7 +34,7 @@ func olderIsRefused(t *trial) {
 	p.refused(t.token("", 6), 7)
 }
 
-func olderIsRefusedAfterEqual(t *trial) {
+func olderIsRefusedAfterEqual(t *checkRun) {
 	p := t.open()
 	p.done(t.token("", 5), "a")
 	p.done(t.token("", 5), "b")
@@ -43,7 +43,7 @@ func olderIsRefusedAfterEqual(t *trial) {
 	p.refused(t.token("", 4), 5)
 }
 
-func refusedDoesNotCount(t *trial) {
+func refusedDoesNotCount(t *checkRun) {
 	p := t.open()
 	p.done(t.token("", 5), "a")
 	p.refused(t.token("", 2), 5)
@@ -52,7 +52,7 @@ func refusedDoesNotCount(t *trial) {
 }
 
 // keysAreIndependent uses keys that databases and file systems like to take for one.
-func keysAreIndependent(t *trial) {
+func keysAreIndependent(t *checkRun) {
 	p := t.open()
 	names := []string{"Orders/7", "orders/7", "orders/7 ", "orders-7", "orders/7/", "orders%2F7", "órders/7", "o\u0301rders/7", "orders/77"}
 	names = append(names, strings.Repeat("o", lease.MaxKeyBytes-len(t.keys)), strings.Repeat("o", lease.MaxKeyBytes-len(t.keys)-1))
@@ -65,7 +65,7 @@ func keysAreIndependent(t *trial) {
 	}
 }
 
-func epochsAreNumbers(t *trial) {
+func epochsAreNumbers(t *checkRun) {
 	p := t.open()
 	p.done(t.token("", 9), "a")
 	p.done(t.token("", 10), "b")
@@ -81,7 +81,7 @@ func epochsAreNumbers(t *trial) {
 
 // restoredClusterIsNewer: a cluster that was restored from a backup counts on from the time, in
 // microseconds.
-func restoredClusterIsNewer(t *trial) {
+func restoredClusterIsNewer(t *checkRun) {
 	p := t.open()
 	const restored = 1_800_000_000_000_000
 	p.done(t.token("", 3), "a")
@@ -91,7 +91,7 @@ func restoredClusterIsNewer(t *trial) {
 	p.refused(t.token("", restored+1), restored+2)
 }
 
-func invalidIsRefused(t *trial) {
+func invalidIsRefused(t *checkRun) {
 	p := t.open()
 	p.done(t.token("", 5), "a")
 	for _, epoch := range []uint64{0, lease.MaxEpoch + 1, 1<<64 - 1} {
@@ -109,7 +109,7 @@ func memoryChecks() []Check {
 	}
 }
 
-func newestOutlivesProcess(t *trial) {
+func newestOutlivesProcess(t *checkRun) {
 	p := t.open()
 	p.done(t.token("", 5), "a")
 	p.refused(t.token("", 4), 5)
@@ -123,7 +123,7 @@ func newestOutlivesProcess(t *trial) {
 	p.refused(t.token("", 5), 6)
 }
 
-func newestIsShared(t *trial) {
+func newestIsShared(t *checkRun) {
 	first, second := t.open(), t.open()
 	first.done(t.token("", 5), "a")
 	second.done(t.token("", 6), "b")
@@ -133,7 +133,7 @@ func newestIsShared(t *trial) {
 	second.done(t.token("", 7), "d")
 }
 
-func restoredResourceHasItsToken(t *trial) {
+func restoredResourceHasItsToken(t *checkRun) {
 	if t.subject.Backup == nil {
 		return
 	}

@@ -19,7 +19,7 @@ func raceChecks() []Check {
 	}
 }
 
-func slowWriteIsOvertaken(t *trial) {
+func slowWriteIsOvertaken(t *checkRun) {
 	older, newer := t.open(), t.open()
 	older.done(t.token("", 5), "before")
 	t.overtake(older, newer, "older", "newer")
@@ -27,7 +27,7 @@ func slowWriteIsOvertaken(t *trial) {
 
 // slowRepetitionIsOvertaken: to an object store whose versions are hashes of the content, nothing
 // has changed, unless the token is in the content.
-func slowRepetitionIsOvertaken(t *trial) {
+func slowRepetitionIsOvertaken(t *checkRun) {
 	older, newer := t.open(), t.open()
 	older.done(t.token("", 5), "same")
 	t.overtake(older, newer, "same", "same")
@@ -35,7 +35,7 @@ func slowRepetitionIsOvertaken(t *trial) {
 
 // overtake has older write under 5 and, after its token was checked, newer under 6. Either the
 // newer write waits for the older one, or the older one fails.
-func (t *trial) overtake(older, newer *process, olderValue, newerValue string) {
+func (t *checkRun) overtake(older, newer *process, olderValue, newerValue string) {
 	if !t.step("%s writes %q under 5, and before that is written, %s writes %q under 6", older.name, olderValue, newer.name, newerValue) {
 		return
 	}
@@ -79,7 +79,7 @@ func isStale(err error) bool {
 
 // waitingWriteIsCheckedAgain has an older and a newer owner wait for a write that is under way. The
 // older one has come in time, but may get its turn only after the newer one.
-func waitingWriteIsCheckedAgain(t *trial) {
+func waitingWriteIsCheckedAgain(t *checkRun) {
 	const rounds = 6
 	writing, older, newer := t.open(), t.open(), t.open()
 	for round := range rounds {
@@ -127,7 +127,7 @@ func (p *process) writeBefore(token guard.Token, waiters []*waiter) {
 
 // newestWins has owners with different epochs write at once, several times each, and reads
 // meanwhile: the epochs that are read never go back.
-func newestWins(t *trial) {
+func newestWins(t *checkRun) {
 	const owners, writes = 6, 4
 	first, second := t.open(), t.open()
 	if !t.step("%d owners write at once", owners) {

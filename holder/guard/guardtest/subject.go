@@ -48,7 +48,7 @@ type Write struct {
 type Check struct {
 	// Name is a sentence that says the rule, unique and stable.
 	Name string
-	run  func(*trial)
+	run  func(*checkRun)
 }
 
 // Failure is a check that a subject did not pass.
@@ -64,7 +64,7 @@ func (c Check) Against(ctx context.Context, s Subject) error {
 	if s.Wait == 0 {
 		s.Wait = 100 * time.Millisecond
 	}
-	t := &trial{ctx: ctx, subject: s, keys: "guardtest/" + rand.Text() + "/"}
+	t := &checkRun{ctx: ctx, subject: s, keys: "guardtest/" + rand.Text() + "/"}
 	c.run(t)
 	t.close()
 	return t.err

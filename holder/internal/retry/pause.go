@@ -24,7 +24,7 @@ const (
 // It leaves at least [MinTry] before the deadline of ctx for a last try. If there is less, it
 // waits for the end of ctx: the outcome of a try without time for an answer would be unknown.
 func Pause(ctx context.Context, n int) bool {
-	wait := jitter(longestPause(n))
+	wait := jitter(maxPauseFor(n))
 	if deadline, ok := ctx.Deadline(); ok {
 		switch left := time.Until(deadline) - MinTry; {
 		case left < firstPause:
@@ -37,9 +37,9 @@ func Pause(ctx context.Context, n int) bool {
 	return Sleep(ctx, wait)
 }
 
-// longestPause returns the longest pause before try n+1. After the quick tries it doubles each
+// maxPauseFor returns the longest pause before try n+1. After the quick tries it doubles each
 // time.
-func longestPause(n int) time.Duration {
+func maxPauseFor(n int) time.Duration {
 	if n < quickTries {
 		return min(quickPause, firstPause<<n)
 	}

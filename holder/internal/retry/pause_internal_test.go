@@ -9,12 +9,12 @@ import (
 // clients must not press a cluster that has no leader.
 func TestPausesAreShortFirstAndGrow(t *testing.T) {
 	for n, want := range []time.Duration{5, 10, 10, 10, 10, 10, 20, 40, 80, 160, 320, 500, 500} {
-		if got := longestPause(n); got != want*time.Millisecond {
+		if got := maxPauseFor(n); got != want*time.Millisecond {
 			t.Errorf("before try %d: %v, want %v ms", n+2, got, int64(want))
 		}
 	}
 	for n := range 1000 {
-		if got := longestPause(n); got <= 0 || got > MaxPause {
+		if got := maxPauseFor(n); got <= 0 || got > MaxPause {
 			t.Errorf("before try %d: %v", n+2, got)
 		}
 	}

@@ -30,7 +30,7 @@ func sized(n int, seed byte) []byte {
 	return bytes.Repeat(pattern, n/len(pattern)+1)[:n]
 }
 
-func (t trial) wantObject(ctx context.Context, store statestore.ObjectStore, name string, want []byte) error {
+func (t checkRun) wantObject(ctx context.Context, store statestore.ObjectStore, name string, want []byte) error {
 	got, err := store.Get(ctx, t.name(name))
 	if err != nil {
 		return fmt.Errorf("get %s, which was put: %w", name, err)
@@ -41,7 +41,7 @@ func (t trial) wantObject(ctx context.Context, store statestore.ObjectStore, nam
 	return nil
 }
 
-func comesBack(ctx context.Context, t trial) error {
+func comesBack(ctx context.Context, t checkRun) error {
 	for _, size := range []int{0, 1, 1 << 20, t.PartSize + 2} {
 		name := fmt.Sprintf("a/%d", size)
 		object := sized(size, 0)
@@ -55,7 +55,7 @@ func comesBack(ctx context.Context, t trial) error {
 	return nil
 }
 
-func neverReplaced(ctx context.Context, t trial) error {
+func neverReplaced(ctx context.Context, t checkRun) error {
 	for _, size := range []int{5, t.PartSize + 6} {
 		name := fmt.Sprintf("a/%d", size)
 		first := sized(size, 0)
@@ -74,7 +74,7 @@ func neverReplaced(ctx context.Context, t trial) error {
 	return nil
 }
 
-func oneSucceeds(ctx context.Context, t trial) error {
+func oneSucceeds(ctx context.Context, t checkRun) error {
 	const rounds, putters = 5, 8
 	for round := range rounds {
 		name := fmt.Sprintf("a/%d", round)
@@ -113,7 +113,7 @@ func oneSucceeds(ctx context.Context, t trial) error {
 	return nil
 }
 
-func neverInPart(ctx context.Context, t trial) error {
+func neverInPart(ctx context.Context, t checkRun) error {
 	object := sized(1<<20, 0)
 	for round := range 3 {
 		name := fmt.Sprintf("a/%d", round)
@@ -144,7 +144,7 @@ func neverInPart(ctx context.Context, t trial) error {
 	return nil
 }
 
-func outlasts(ctx context.Context, t trial) error {
+func outlasts(ctx context.Context, t checkRun) error {
 	if t.Reopen == nil {
 		return nil
 	}
@@ -165,7 +165,7 @@ func outlasts(ctx context.Context, t trial) error {
 	return nil
 }
 
-func notFound(ctx context.Context, t trial) error {
+func notFound(ctx context.Context, t checkRun) error {
 	if err := t.put(ctx, nil, "a/1"); err != nil {
 		return err
 	}
@@ -177,7 +177,7 @@ func notFound(ctx context.Context, t trial) error {
 	return nil
 }
 
-func slicesAreTheCallers(ctx context.Context, t trial) error {
+func slicesAreTheCallers(ctx context.Context, t checkRun) error {
 	object := []byte("object")
 	if err := t.put(ctx, object, "a/1"); err != nil {
 		return err

@@ -23,7 +23,7 @@ func prefixChecks() []Check {
 // tree are names in which prefixes end at a slash, within a part and at the end.
 var tree = []string{"a/01/01", "a/01/02", "a/01/12", "a/02/01", "ab/01", "b"}
 
-func (t trial) wantNames(ctx context.Context, prefix string, want ...string) error {
+func (t checkRun) wantNames(ctx context.Context, prefix string, want ...string) error {
 	names, err := t.Store.List(ctx, t.name(prefix))
 	if err != nil {
 		return fmt.Errorf("list %q: %w", prefix, err)
@@ -39,7 +39,7 @@ func (t trial) wantNames(ctx context.Context, prefix string, want ...string) err
 	return nil
 }
 
-func listsPrefix(ctx context.Context, t trial) error {
+func listsPrefix(ctx context.Context, t checkRun) error {
 	if err := t.put(ctx, []byte("x"), tree...); err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func listsPrefix(ctx context.Context, t trial) error {
 	)
 }
 
-func listsAtOnce(ctx context.Context, t trial) error {
+func listsAtOnce(ctx context.Context, t checkRun) error {
 	for i := range 5 {
 		name := fmt.Sprintf("a/%d", i)
 		if err := t.put(ctx, []byte("x"), name); err != nil {
@@ -73,7 +73,7 @@ func listsAtOnce(ctx context.Context, t trial) error {
 	return nil
 }
 
-func listsAll(ctx context.Context, t trial) error {
+func listsAll(ctx context.Context, t checkRun) error {
 	const putters = 16
 	names := make([]string, t.PageSize+20)
 	for i := range names {
@@ -106,7 +106,7 @@ func listsAll(ctx context.Context, t trial) error {
 	return t.wantNames(ctx, "a/")
 }
 
-func deletesPrefix(ctx context.Context, t trial) error {
+func deletesPrefix(ctx context.Context, t checkRun) error {
 	if err := t.put(ctx, []byte("x"), tree...); err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func deletesPrefix(ctx context.Context, t trial) error {
 	return nil
 }
 
-func deletesAgain(ctx context.Context, t trial) error {
+func deletesAgain(ctx context.Context, t checkRun) error {
 	for _, object := range []string{"first", "second"} {
 		if err := t.put(ctx, []byte(object), "a/1"); err != nil {
 			return fmt.Errorf("%s object: %w", object, err)

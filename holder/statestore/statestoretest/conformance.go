@@ -27,7 +27,7 @@ type Subject struct {
 type Check struct {
 	// Name is a sentence that says what has to hold, unique and stable.
 	Name string
-	run  func(context.Context, trial) error
+	run  func(context.Context, checkRun) error
 }
 
 // Failure is a check that a store did not pass.
@@ -37,16 +37,16 @@ type Failure struct {
 	Err error
 }
 
-// trial is one run of a check, with names of its own.
-type trial struct {
+// checkRun is one run of a check, with names of its own.
+type checkRun struct {
 	Subject
 	folder string
 }
 
-func (t trial) name(s string) string { return t.folder + s }
+func (t checkRun) name(s string) string { return t.folder + s }
 
 // put puts an object that nobody else puts.
-func (t trial) put(ctx context.Context, object []byte, names ...string) error {
+func (t checkRun) put(ctx context.Context, object []byte, names ...string) error {
 	for _, name := range names {
 		if err := t.Store.PutIfAbsent(ctx, t.name(name), object); err != nil {
 			return fmt.Errorf("the first put of %s: %w", name, err)
@@ -59,7 +59,7 @@ func (t trial) put(ctx context.Context, object []byte, names ...string) error {
 // "conformance-" and is made up at random, and deletes what it has put. The store has to be up: a call
 // that fails for want of it is a failure.
 func (c Check) Against(ctx context.Context, s Subject) error {
-	t := trial{Subject: s, folder: "conformance-" + strings.ToLower(rand.Text()) + "/"}
+	t := checkRun{Subject: s, folder: "conformance-" + strings.ToLower(rand.Text()) + "/"}
 	err := c.run(ctx, t)
 	if deleted := s.Store.DeletePrefix(ctx, t.folder); err == nil && deleted != nil {
 		err = fmt.Errorf("delete what was put: %w", deleted)

@@ -10,9 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// trial is one run of one check. After the first fault it does nothing more, so that a check reads
+// checkRun is one run of one check. After the first fault it does nothing more, so that a check reads
 // as a list of steps.
-type trial struct {
+type checkRun struct {
 	ctx     context.Context // for the length of the run
 	subject Subject
 	keys    string // what all keys of this run begin with
@@ -21,21 +21,21 @@ type trial struct {
 	err     error    // the first fault
 }
 
-// process is the resource as one process of a trial has it open.
+// process is the resource as one process of a run has it open.
 type process struct {
-	*trial
+	*checkRun
 	name     string
 	resource Resource
 }
 
-func (t *trial) failf(format string, args ...any) {
+func (t *checkRun) failf(format string, args ...any) {
 	if t.err == nil {
 		t.err = fmt.Errorf("%w; steps: %s", fmt.Errorf(format, args...), strings.Join(t.steps, ", "))
 	}
 }
 
 // step records a step, and reports whether to do it.
-func (t *trial) step(format string, args ...any) bool {
+func (t *checkRun) step(format string, args ...any) bool {
 	if t.err == nil {
 		t.steps = append(t.steps, fmt.Sprintf(format, args...))
 	}
@@ -43,8 +43,8 @@ func (t *trial) step(format string, args ...any) bool {
 }
 
 // open opens the resource for one more process.
-func (t *trial) open() *process {
-	p := &process{trial: t, name: fmt.Sprintf("process %d", len(t.opened)+1)}
+func (t *checkRun) open() *process {
+	p := &process{checkRun: t, name: fmt.Sprintf("process %d", len(t.opened)+1)}
 	if !t.step("%s opens", p.name) {
 		return p
 	}
@@ -59,7 +59,7 @@ func (t *trial) open() *process {
 }
 
 // close closes what is open.
-func (t *trial) close() {
+func (t *checkRun) close() {
 	for _, p := range t.opened {
 		if p.resource == nil {
 			continue
@@ -72,7 +72,7 @@ func (t *trial) close() {
 }
 
 // token returns a token of a key of this run.
-func (t *trial) token(name string, epoch uint64) guard.Token {
+func (t *checkRun) token(name string, epoch uint64) guard.Token {
 	return guard.Token{Key: t.keys + name, Epoch: epoch}
 }
 

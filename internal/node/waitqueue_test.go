@@ -200,7 +200,7 @@ func TestPollsOnTheWire(t *testing.T) {
 
 // A process whose connection goes while it waits leaves the line at once, also through
 // a follower.
-func TestWhoGoesLeavesTheLine(t *testing.T) {
+func TestAWaiterThatGoesLeavesTheQueue(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	other := c.dial()

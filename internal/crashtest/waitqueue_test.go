@@ -12,9 +12,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// line is owners who wait for one key over and over, each of whom gives it up as soon as
+// queueLoad is owners who wait for one key over and over, each of whom gives it up as soon as
 // it has it, and a watcher of what becomes of it.
-type line struct {
+type queueLoad struct {
 	t     *testing.T
 	owner []string
 	stop  context.CancelFunc
@@ -28,10 +28,10 @@ type line struct {
 
 const lineKey = "turns"
 
-func (c *cluster) startLine(n int) *line {
+func (c *cluster) startQueueLoad(n int) *queueLoad {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	l := &line{t: c.T, stop: cancel, turns: map[string]int{}, heard: map[uint64]string{}}
+	l := &queueLoad{t: c.T, stop: cancel, turns: map[string]int{}, heard: map[uint64]string{}}
 	client := c.Dial()
 	c.T.Cleanup(l.end)
 	watching := make(chan struct{})
@@ -50,13 +50,13 @@ func (c *cluster) startLine(n int) *line {
 }
 
 // end has nobody wait any more.
-func (l *line) end() {
+func (l *queueLoad) end() {
 	l.stop()
 	l.done.Wait()
 }
 
 // wait takes turn after turn.
-func (l *line) wait(ctx context.Context, client *client.Client, owner string) {
+func (l *queueLoad) wait(ctx context.Context, client *client.Client, owner string) {
 	for ctx.Err() == nil {
 		answer, err := client.Acquire(ctx, lease.AcquireRequest{Key: lineKey, Owner: owner, TTL: 4 * time.Second, Wait: lease.MaxWait})
 		if ctx.Err() != nil {
@@ -66,7 +66,7 @@ func (l *line) wait(ctx context.Context, client *client.Client, owner string) {
 			l.t.Errorf("%s: %v", owner, err)
 			return
 		}
-		l.hear(answer.Record)
+		l.recordGrant(answer.Record)
 		_, err = client.Release(ctx, lease.ReleaseRequest{Key: lineKey, Owner: owner, Epoch: answer.Record.Epoch})
 		// One that was carried out, unheard, is answered lost once the next is granted.
 		if code := lease.CodeOf(err); err != nil && ctx.Err() == nil && code != lease.CodeLost {
@@ -75,7 +75,7 @@ func (l *line) wait(ctx context.Context, client *client.Client, owner string) {
 	}
 }
 
-func (l *line) hear(r lease.Record) {
+func (l *queueLoad) recordGrant(r lease.Record) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if first, twice := l.heard[r.Epoch]; twice {
@@ -87,7 +87,7 @@ func (l *line) hear(r lease.Record) {
 
 // watch notes each grant, and checks that its epoch is the next. It closes watching once
 // it would miss none.
-func (l *line) watch(ctx context.Context, client *client.Client, watching chan<- struct{}) {
+func (l *queueLoad) watch(ctx context.Context, client *client.Client, watching chan<- struct{}) {
 	for update, err := range client.Watch(ctx, lease.WatchRequest{Key: lineKey, Sync: true}) {
 		if err != nil {
 			if ctx.Err() == nil {
@@ -116,14 +116,14 @@ func (l *line) watch(ctx context.Context, client *client.Client, watching chan<-
 }
 
 // count returns how many grants their owners have heard of.
-func (l *line) count() int {
+func (l *queueLoad) count() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.heard)
 }
 
 // behind returns who has not had another turn since there were that many.
-func (l *line) behind(turns map[string]int) (owners []string) {
+func (l *queueLoad) behind(turns map[string]int) (owners []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, owner := range l.owner {
@@ -135,7 +135,7 @@ func (l *line) behind(turns map[string]int) (owners []string) {
 }
 
 // soFar returns how many turns each has had.
-func (l *line) soFar() map[string]int {
+func (l *queueLoad) soFar() map[string]int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	turns := map[string]int{}
@@ -147,7 +147,7 @@ func (l *line) soFar() map[string]int {
 
 // longest returns the most grants to others before the first turn of anyone, and after
 // one, until the next or the end.
-func (l *line) longest() (first, later gap) {
+func (l *queueLoad) longest() (first, later gap) {
 	for _, owner := range l.owner {
 		seen, last := false, -1
 		for i, granted := range append(slices.Clone(l.granted), owner) {
@@ -179,7 +179,7 @@ func TestNobodyStarvesThroughKills(t *testing.T) {
 	t.Parallel()
 	const waiters, round = 50, 4
 	c := startCluster(t, 3)
-	l := c.startLine(waiters)
+	l := c.startQueueLoad(waiters)
 	c.Eventually("everyone has had a turn", func(context.Context) bool { return len(l.behind(nil)) == 0 })
 	began, slowest := time.Now(), time.Duration(0)
 	turns := l.soFar()
@@ -212,7 +212,7 @@ func TestNobodyStarvesThroughKills(t *testing.T) {
 
 // check compares what the owners were told with what the watcher was, and how long
 // anybody had to wait.
-func (l *line) check(waiters int) {
+func (l *queueLoad) check(waiters int) {
 	l.t.Helper()
 	for epoch, owner := range l.heard {
 		if epoch <= uint64(len(l.granted)) && l.granted[epoch-1] != owner {
