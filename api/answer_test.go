@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/fsm/eventlog"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -156,7 +157,7 @@ func TestMemoryOfUnreadBatches(t *testing.T) {
 		t.Errorf("at most %.0f bytes were unread, with a budget of %d", most, budget)
 	}
 	var kept int // for the clients, too, which are in this process
-	eventually(t, "the memory is within its bound", func() bool { kept = heap() - before; return kept < 4*budget })
+	polltest.Eventually(t, 20*time.Second, "the memory is within its bound", func() bool { kept = heap() - before; return kept < 4*budget })
 	t.Logf("%d MiB are in use; at most %.0f MiB were unread; %.0f connections were closed; the slowest renewals took %v", kept>>20, most/(1<<20), gauge(t, n, unreadClosed), slowest)
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/internal/certs"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/tlsfiles"
 )
 
@@ -53,6 +54,6 @@ func TestANodeSaysThatAClientUsesNoTLS(t *testing.T) {
 			_, _ = io.ReadAll(conn) // the node closes it
 			_ = conn.Close()
 		}
-		eventually(t, "the node logs: "+want, func() bool { return strings.Contains(log.String(), want) })
+		polltest.Eventually(t, 20*time.Second, "the node logs: "+want, func() bool { return strings.Contains(log.String(), want) })
 	}
 }

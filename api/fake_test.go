@@ -22,6 +22,7 @@ import (
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -341,7 +342,7 @@ func startLeader(t *testing.T) *running {
 // tests may have hang.
 func awaitReady(t *testing.T, n *running) {
 	t.Helper()
-	eventually(t, "the node is ready", func() bool { return n.health.NotReady() == nil })
+	polltest.Eventually(t, 20*time.Second, "the node is ready", func() bool { return n.health.NotReady() == nil })
 }
 
 // startPair runs a leader, n1, and a follower, n2, that knows it.

@@ -16,6 +16,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/web"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -70,9 +71,9 @@ func TestUnreadAnswersByHTTPCount(t *testing.T) {
 		{"POST /v1/renew-batch", `{"renewals": [` + strings.TrimSuffix(renewals, ",") + `]}`, unreadBytes},
 	} {
 		conn := askUnread(t, addr, c.head, c.body)
-		eventually(t, c.head+" counts while it is not read", func() bool { return gauge(t, n, c.metric) > 1<<20 })
+		polltest.Eventually(t, 20*time.Second, c.head+" counts while it is not read", func() bool { return gauge(t, n, c.metric) > 1<<20 })
 		_ = conn.Close()
-		eventually(t, c.head+" counts no longer", func() bool { return gauge(t, n, c.metric) == 0 })
+		polltest.Eventually(t, 20*time.Second, c.head+" counts no longer", func() bool { return gauge(t, n, c.metric) == 0 })
 	}
 }
 

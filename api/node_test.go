@@ -21,6 +21,7 @@ import (
 	"github.com/leasenode/leasenode/api/peerpb"
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -278,7 +279,7 @@ func TestHealthFollowsWhatTheNodeCanServe(t *testing.T) {
 	other, n := startLeader(t), start(t, "n2")
 	want := func(what string, whole, local healthpb.HealthCheckResponse_ServingStatus) {
 		t.Helper()
-		eventually(t, what, func() bool {
+		polltest.Eventually(t, 20*time.Second, what, func() bool {
 			return healthOf(t, n, "") == whole && healthOf(t, n, "leasenode.v1.LeaseService") == whole && healthOf(t, n, "leasenode.v1.ClusterService") == local
 		})
 	}
@@ -301,7 +302,7 @@ func TestHealthFollowsWhatTheNodeCanServe(t *testing.T) {
 func TestReadyOnceTheNodeHasWhatTheLeaderHad(t *testing.T) {
 	leader, n := startLeader(t), startWith(t, "n2", func(f *fakeNode, _ *api.Node) { f.applied = 41 })
 	n.locked(func() { n.leader = api.Leader{ID: "n1"} })
-	eventually(t, "it passes on", func() bool { return healthOf(t, n, "leasenode.v1.LeaseService") == up })
+	polltest.Eventually(t, 20*time.Second, "it passes on", func() bool { return healthOf(t, n, "leasenode.v1.LeaseService") == up })
 	notReady := func(why string) {
 		t.Helper()
 		if err := n.health.NotReady(); healthOf(t, n, "") != down || err == nil || !strings.HasPrefix(err.Error(), "catching up") {
@@ -311,15 +312,15 @@ func TestReadyOnceTheNodeHasWhatTheLeaderHad(t *testing.T) {
 	notReady("it has not heard how far the leader is")
 	var asked int
 	n.locked(func() { n.peers["n1"], asked = leader.peer, len(n.asked) })
-	eventually(t, "the leader is asked", func() bool { n.mu.Lock(); defer n.mu.Unlock(); return len(n.asked) > asked })
+	polltest.Eventually(t, 20*time.Second, "the leader is asked", func() bool { n.mu.Lock(); defer n.mu.Unlock(); return len(n.asked) > asked })
 	notReady("it has applied 41 of 42 entries")
 	n.locked(func() { n.applied = 42 })
-	eventually(t, "it is ready", func() bool { return healthOf(t, n, "") == up && n.health.NotReady() == nil })
+	polltest.Eventually(t, 20*time.Second, "it is ready", func() bool { return healthOf(t, n, "") == up && n.health.NotReady() == nil })
 	leader.locked(func() { leader.applied = 100_000 })
 	n.locked(func() { n.leader = api.Leader{} })
-	eventually(t, "no leader is known", func() bool { return healthOf(t, n, "") == down })
+	polltest.Eventually(t, 20*time.Second, "no leader is known", func() bool { return healthOf(t, n, "") == down })
 	n.locked(func() { n.leader = api.Leader{ID: "n1"} })
-	eventually(t, "it is ready again, however far the leader is", func() bool { return healthOf(t, n, "") == up })
+	polltest.Eventually(t, 20*time.Second, "it is ready again, however far the leader is", func() bool { return healthOf(t, n, "") == up })
 }
 
 func TestHealthThatWasNotStartedCanBeClosed(t *testing.T) {
@@ -327,14 +328,4 @@ func TestHealthThatWasNotStartedCanBeClosed(t *testing.T) {
 	h := api.NewHealth(api.Node{Backend: f.backend})
 	h.Close()
 	h.Start() // does nothing any more
-}
-
-func eventually(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !holds(); {
-		if time.Now().After(deadline) {
-			t.Fatalf("not so in time: %s", what)
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
 }

@@ -6,9 +6,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -55,7 +57,7 @@ func TestRefusalsOfAllMembers(t *testing.T) {
 	_, _ = follower.leases.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("held"), renewal("b")}})
 	_, _ = follower.leases.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{{Key: []byte("c"), Owner: []byte("o")}}})
 	var got, missing []string
-	eventually(t, "the leader answers in time", func() bool {
+	polltest.Eventually(t, 20*time.Second, "the leader answers in time", func() bool {
 		got, missing = refusalsAt(ctx, t, follower, &leasepb.RefusalsRequest{})
 		return slices.Equal(missing, []string{"n3"})
 	})

@@ -21,6 +21,7 @@ import (
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/fsm/eventlog"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -206,7 +207,7 @@ func TestWhoDoesNotReadIsCutOff(t *testing.T) {
 				t.Fatal(err)
 			}
 			if c.times.SendTimeout > 0 {
-				eventually(t, "all are cut off", func() bool { return gauge(t, n, "leasenode_slow_watchers_total") == 20 })
+				polltest.Eventually(t, 20*time.Second, "all are cut off", func() bool { return gauge(t, n, "leasenode_slow_watchers_total") == 20 })
 			}
 			grown := int64(liveHeap()) - int64(before)
 			t.Logf("after %d MB of events that 20 watchers have not read, the heap has %d MB more", c.entries*4/1000, grown>>20)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/plan"
+	"github.com/leasenode/leasenode/internal/polltest"
 )
 
 // asProgramEnv has the test program be bench-peers itself.
@@ -74,16 +75,6 @@ func (b *syncBuffer) String() string {
 	return b.text.String()
 }
 
-// eventually polls until ok.
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(90 * time.Second); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within 90 s: %s", what)
-		}
-	}
-}
-
 // membersIn counts the processes with dir in their command line.
 func membersIn(t *testing.T, dir string) (n int) {
 	t.Helper()
@@ -117,7 +108,7 @@ func TestNothingIsLeftBehindByARunThatIsStopped(t *testing.T) {
 				t.Fatal(err)
 			}
 			t.Cleanup(func() { _ = cmd.Process.Kill() })
-			eventually(t, "leasenode is started", func() bool { return strings.Contains(stderr.String(), "start leasenode") })
+			polltest.Eventually(t, 90*time.Second, "leasenode is started", func() bool { return strings.Contains(stderr.String(), "start leasenode") })
 			if n := membersIn(t, dir); n < 3 {
 				t.Fatalf("%d members of etcd are running:\n%s", n, stderr.String())
 			}
@@ -125,7 +116,7 @@ func TestNothingIsLeftBehindByARunThatIsStopped(t *testing.T) {
 				t.Fatal(err)
 			}
 			ended, isExit := errors.AsType[*exec.ExitError](cmd.Wait())
-			eventually(t, "the members end", func() bool { return membersIn(t, dir) == 0 })
+			polltest.Eventually(t, 90*time.Second, "the members end", func() bool { return membersIn(t, dir) == 0 })
 			if by == syscall.SIGKILL {
 				return
 			}

@@ -15,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"pgregory.net/rapid"
 )
@@ -343,7 +344,7 @@ func TestWatchersEndAfterARestoreOrOverflow(t *testing.T) {
 			if err := lose(m); err != nil {
 				t.Fatal(err)
 			}
-			eventually(t, func() bool { return oldest(f.EventLog()) == m.index })
+			polltest.Eventually(t, 20*time.Second, "the event log begins at the last entry", func() bool { return oldest(f.EventLog()) == m.index })
 			if err := behind.readTo(m.index); !errors.Is(err, query.ErrRestored) {
 				t.Errorf("one who had not read everything: %v", err)
 			}
@@ -370,13 +371,4 @@ func oldest(f *eventlog.Log) uint64 {
 		w.Close()
 	}
 	return 0
-}
-
-func eventually(t *testing.T, holds func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !holds(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("not so in time")
-		}
-	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/callstream"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/polltest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -185,11 +186,7 @@ func renew(ctx context.Context, conn grpc.ClientConnInterface, key string) (stri
 // eventually waits until what the script has counted is as wanted.
 func eventually(t *testing.T, s *script, what string, wanted func(counts) bool) {
 	t.Helper()
-	deadline := time.Now().Add(20 * time.Second)
-	for !wanted(s.counts()) {
-		if time.Now().After(deadline) {
-			t.Fatalf("%s: did not come: %+v", what, s.counts())
-		}
-		time.Sleep(time.Millisecond)
+	if !polltest.Until(20*time.Second, func() bool { return wanted(s.counts()) }) {
+		t.Fatalf("%s: did not come: %+v", what, s.counts())
 	}
 }

@@ -9,18 +9,9 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/proc"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/proccluster"
 )
-
-// eventually polls until ok.
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !ok(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within 20 s: %s", what)
-		}
-	}
-}
 
 func TestUsageIsOfTheProcess(t *testing.T) {
 	dir := t.TempDir()
@@ -29,7 +20,7 @@ func TestUsageIsOfTheProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = p.Kill() })
-	eventually(t, "the shell used CPU time", func() bool {
+	polltest.Eventually(t, 20*time.Second, "the shell used CPU time", func() bool {
 		usage, err := proc.UsageOf(p.PID())
 		if err != nil {
 			t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/leasenode/leasenode/internal/devcluster"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
 )
 
@@ -46,12 +47,12 @@ func TestDevMembers(t *testing.T) {
 	}
 	done("member add", secured("member", "add", "n4"))
 	done("member remove", secured("member", "remove", "n1"))
-	eventually(t, "dev says that n1 has stopped", func() bool {
+	polltest.Eventually(t, patience, "dev says that n1 has stopped", func() bool {
 		return strings.Contains(d.stderr.String(), "n1 was removed from the cluster and has stopped")
 	})
 
 	d.kill(t, "n2")
-	eventually(t, "dev says that the rest serves", func() bool {
+	polltest.Eventually(t, patience, "dev says that the rest serves", func() bool {
 		return strings.Contains(d.stderr.String(), "2 of 3 nodes run, the cluster still serves")
 	})
 	if err := os.RemoveAll(filepath.Join(d.dir, "n2")); err != nil {

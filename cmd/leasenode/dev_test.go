@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/internal/parentpipe"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/portblock"
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
 	"github.com/leasenode/leasenode/internal/proccluster"
@@ -61,7 +62,7 @@ func TestDevLife(t *testing.T) {
 func (d *devCluster) leader(t *testing.T) string {
 	t.Helper()
 	var status statusJSON
-	eventually(t, "somebody leads", func() bool { d.must(t, &status, "status"); return status.Leader != "" })
+	polltest.Eventually(t, patience, "somebody leads", func() bool { d.must(t, &status, "status"); return status.Leader != "" })
 	return status.Leader
 }
 
@@ -76,7 +77,7 @@ func (d *devCluster) loseAndRegain(t *testing.T, id string) {
 	var r recordJSON
 	d.must(t, &r, "acquire", "without-"+id, "--owner", "o")
 	var status statusJSON
-	eventually(t, "the others see that it is gone", func() bool {
+	polltest.Eventually(t, patience, "the others see that it is gone", func() bool {
 		d.must(t, &status, "status")
 		k := slices.IndexFunc(status.Members, func(m memberJSON) bool { return m.ID == id })
 		return len(status.Members) == d.nodes && !status.Members[k].Healthy && status.Leader != id
@@ -85,7 +86,7 @@ func (d *devCluster) loseAndRegain(t *testing.T, id string) {
 	got := launch(t, "dev", "restart", id, "--data-dir", d.dir, "-o", "json").finish(t)
 	check(t, "dev restart "+id+" "+got.stderr, got.code, exitDone)
 	// On a busy machine a node may answer another too late for its status.
-	eventually(t, "all nodes are healthy", func() bool { return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == d.nodes })
+	polltest.Eventually(t, patience, "all nodes are healthy", func() bool { return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == d.nodes })
 	if pid := d.pidOf(t, id); pid == before {
 		t.Errorf("%s still is process %d", id, pid)
 	}
@@ -145,7 +146,7 @@ func TestDevKilled(t *testing.T) {
 		})
 	}
 	for _, n := range d.ready.Nodes {
-		eventually(t, n.ID+" is gone", func() bool { return gone(n.PID) })
+		polltest.Eventually(t, patience, n.ID+" is gone", func() bool { return gone(n.PID) })
 	}
 	d.start(t)
 	d.stopsCleanly(t, d.interrupt)
@@ -245,7 +246,7 @@ func TestDevWithoutMajority(t *testing.T) {
 		t.Errorf("%+v", together)
 	}
 	// n1 was not waited for.
-	eventually(t, "three healthy nodes", func() bool { return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == 3 })
+	polltest.Eventually(t, patience, "three healthy nodes", func() bool { return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == 3 })
 	d.stopsCleanly(t, d.interrupt)
 }
 

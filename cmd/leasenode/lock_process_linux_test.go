@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/quote"
 )
 
@@ -88,7 +89,7 @@ func (l *locked) clear() {
 func (l *locked) pid(t *testing.T, name string) int {
 	t.Helper()
 	pid := 0
-	eventually(t, l.key+" writes "+name, func() bool {
+	polltest.Eventually(t, patience, l.key+" writes "+name, func() bool {
 		text, err := os.ReadFile(filepath.Join(l.dir, name))
 		line, whole := strings.CutSuffix(string(text), "\n")
 		if err != nil || !whole {
@@ -116,7 +117,7 @@ func (l *locked) ends(t *testing.T, code int, said ...string) outcome {
 // says waits for output of the command or of lock.
 func (l *locked) says(t *testing.T, what string) {
 	t.Helper()
-	eventually(t, l.key+" says "+what, func() bool {
+	polltest.Eventually(t, patience, l.key+" says "+what, func() bool {
 		return strings.Contains(l.stdout.String(), what) || strings.Contains(l.stderr.String(), what)
 	})
 }
@@ -215,7 +216,7 @@ func lockKilled(t *testing.T, d *devCluster) {
 	pids := l.family(t)
 	l.signal(t, syscall.SIGKILL)
 	for name, pid := range pids {
-		eventually(t, name+" is gone", func() bool { return gone(pid) })
+		polltest.Eventually(t, patience, name+" is gone", func() bool { return gone(pid) })
 	}
 }
 
@@ -414,7 +415,7 @@ func lockLosesCluster(t *testing.T, d *devCluster) {
 	// The last renewals that were answered were sent before this.
 	down := time.Now()
 	for _, l := range []*locked{meek, tough, unguarded} {
-		eventually(t, l.key+" is gone", func() bool { return gone(pids[l.key]) })
+		polltest.Eventually(t, patience, l.key+" is gone", func() bool { return gone(pids[l.key]) })
 		if took := l.lastBeat(t).Sub(down); took > ttl {
 			t.Errorf("%s has outlived its lease by %v", l.key, took-ttl)
 		}

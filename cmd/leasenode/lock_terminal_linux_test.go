@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/leasenode/leasenode/internal/polltest"
 )
 
 // runShell runs a script with arguments and returns its output.
@@ -93,7 +95,7 @@ func (s *screen) enter(t *testing.T, keys, want string) {
 	if _, err := s.keys.WriteString(keys); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the terminal shows "+want, func() bool { return strings.Contains(s.text.String(), want) })
+	polltest.Eventually(t, patience, "the terminal shows "+want, func() bool { return strings.Contains(s.text.String(), want) })
 }
 
 // reader is a single process that reads lines. With child processes, the test would

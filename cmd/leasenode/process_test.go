@@ -16,22 +16,13 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/devcluster"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/portblock"
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
 )
 
 // patience limits how long real processes may take, on a busy machine.
 const patience = 90 * time.Second
-
-// eventually polls until ok returns true.
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(patience); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %s", patience, what)
-		}
-	}
-}
 
 // syncBuffer collects the output of a process, for concurrent reads.
 type syncBuffer struct {
@@ -138,7 +129,7 @@ func startDev(t *testing.T, nodes int) *devCluster {
 func (d *devCluster) start(t *testing.T) {
 	t.Helper()
 	d.program = launch(t, d.args...)
-	eventually(t, "dev says that the cluster runs", func() bool {
+	polltest.Eventually(t, patience, "dev says that the cluster runs", func() bool {
 		select {
 		case <-d.ended:
 			t.Fatal("dev has ended")
@@ -201,7 +192,7 @@ func (d *devCluster) kill(t *testing.T, id string) {
 		t.Fatal(err)
 	}
 	death := fmt.Sprintf("%s (process %d) exited: signal: killed", id, pid)
-	eventually(t, "dev says: "+death, func() bool { return strings.Contains(d.stderr.String(), death) })
+	polltest.Eventually(t, patience, "dev says: "+death, func() bool { return strings.Contains(d.stderr.String(), death) })
 }
 
 // gone reports whether there is no process with that id.

@@ -5,7 +5,8 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
-	"time"
+
+	"github.com/leasenode/leasenode/internal/polltest"
 )
 
 const dataDir = "/var/lib/leasenode"
@@ -41,10 +42,8 @@ func (c container) logs(t *testing.T, text string) {
 
 func (c container) eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); !holds(); time.Sleep(200 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %s\n%s", patience, what, docker(t, "logs", c.id))
-		}
+	if !polltest.Until(patience, holds) {
+		t.Fatalf("not within %v: %s\n%s", patience, what, docker(t, "logs", c.id))
 	}
 }
 

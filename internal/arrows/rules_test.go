@@ -74,7 +74,7 @@ func rows() []row {
 
 		{packages: "internal/portblock"},
 		{packages: "internal/proccluster", may: []string{"internal/parentpipe"}},
-		{packages: "internal/proccluster/clustertest", may: []string{"internal/portblock/...", "internal/proccluster", "holder/client", "lease"}, support: true},
+		{packages: "internal/proccluster/clustertest", may: []string{"internal/polltest", "internal/portblock/...", "internal/proccluster", "holder/client", "lease"}, support: true},
 		{packages: "internal/quote"},
 		{packages: "internal/certs"},
 		{packages: "internal/tlsfiles", may: []string{"lease"}},

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -234,17 +235,9 @@ func (c *cluster) within(d time.Duration) context.Context {
 func (c *cluster) eventually(what string, holds func(ctx context.Context) bool) {
 	c.t.Helper()
 	ctx := c.within(time.Minute)
-	for ctx.Err() == nil {
+	polltest.Eventually(c.t, time.Minute, what, func() bool {
 		try, cancel := context.WithTimeout(ctx, 5*time.Second)
-		ok := holds(try)
-		cancel()
-		if ok {
-			return
-		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
-	c.t.Fatalf("not within a minute: %s", what)
+		defer cancel()
+		return ctx.Err() == nil && holds(try)
+	})
 }

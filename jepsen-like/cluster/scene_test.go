@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/jepsen-like/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/lease"
@@ -84,10 +85,8 @@ func (s *scene) do(err error) {
 
 func (s *scene) eventually(what string, ok func() bool) {
 	s.t.Helper()
-	for deadline := time.Now().Add(patience); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			s.t.Fatalf("not within %v: %s; events: %+v", patience, what, s.told())
-		}
+	if !polltest.Until(patience, ok) {
+		s.t.Fatalf("not within %v: %s; events: %+v", patience, what, s.told())
 	}
 }
 

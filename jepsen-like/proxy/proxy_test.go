@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 	"github.com/leasenode/leasenode/jepsen-like/proxy"
 )
@@ -212,7 +213,7 @@ func TestItRefusesWhenTheTargetDoes(t *testing.T) {
 	s.enter()
 	client, _ := s.pair()
 	s.leave()
-	s.eventually("it has found out that the target refuses", refused)
+	polltest.Eventually(s.t, patience, "it has found out that the target refuses", refused)
 	s.send(client, "on") // what is connected is not the listener's
 	s.enter()
 	s.pair()

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
 	"github.com/leasenode/leasenode/jepsen-like/proxy"
 )
@@ -83,14 +84,14 @@ func (s *scene) enter() {
 func (s *scene) leave() {
 	_ = s.listener.Close()
 	s.joined.Wait()
-	s.eventually("no child that is being started has the listener", func() bool { return refuses(s.target) })
+	polltest.Eventually(s.t, patience, "no child that is being started has the listener", func() bool { return refuses(s.target) })
 }
 
 // dial connects to the proxy, once that listens.
 func (s *scene) dial() *net.TCPConn {
 	s.t.Helper()
 	var conn net.Conn
-	s.eventually("the proxy accepts", func() (ok bool) {
+	polltest.Eventually(s.t, patience, "the proxy accepts", func() (ok bool) {
 		var err error
 		conn, err = net.Dial("tcp", s.proxy.Addr())
 		return err == nil
@@ -150,15 +151,6 @@ func (s *scene) expectReset(conn net.Conn) {
 	_ = conn.SetReadDeadline(time.Now().Add(patience))
 	if _, err := io.Copy(io.Discard, conn); !errors.Is(err, syscall.ECONNRESET) {
 		s.t.Fatalf("%v; want a reset", err)
-	}
-}
-
-func (s *scene) eventually(what string, ok func() bool) {
-	s.t.Helper()
-	for deadline := time.Now().Add(patience); !ok(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			s.t.Fatalf("not within %v: %s", patience, what)
-		}
 	}
 }
 

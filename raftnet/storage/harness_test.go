@@ -233,14 +233,3 @@ func scaled(all, short int) int {
 	}
 	return all
 }
-
-// eventually polls until holds returns true, for at most a minute.
-func eventually(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	for began := time.Now(); time.Since(began) < time.Minute; time.Sleep(5 * time.Millisecond) {
-		if holds() {
-			return
-		}
-	}
-	t.Fatalf("%s: not within a minute", what)
-}

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -112,7 +113,7 @@ func stopPeers(t *testing.T, peers []*peer) {
 func apply(t *testing.T, peers []*peer, n int) {
 	t.Helper()
 	for done := 0; done < n; {
-		eventually(t, "a leader", func() bool {
+		polltest.Eventually(t, time.Minute, "a leader", func() bool {
 			for _, p := range peers {
 				if p != nil && p.State() == raft.Leader {
 					if err := p.Raft.Apply([]byte("one more"), time.Second).Error(); err == nil {
@@ -139,7 +140,7 @@ func testRaftContinuesAfterASnapshot(t *testing.T) {
 	peers = startPeers(t, []string{dirs[0], dirs[1], ""})
 	apply(t, peers, 50)
 	for _, p := range peers[:2] {
-		eventually(t, "all to be applied", func() bool { return p.value() >= 60 })
+		polltest.Eventually(t, time.Minute, "all to be applied", func() bool { return p.value() >= 60 })
 		must(t, p.Raft.Snapshot().Error())
 		if first, err := p.stores.Logs.FirstIndex(); first < 40 || err != nil {
 			t.Fatalf("the log begins at %d, %v", first, err)
@@ -151,7 +152,7 @@ func testRaftContinuesAfterASnapshot(t *testing.T) {
 	for range 2 { // the second time from the stored state
 		peers = startPeers(t, dirs)
 		apply(t, peers, 10)
-		eventually(t, "all to have counted the same", func() bool {
+		polltest.Eventually(t, time.Minute, "all to have counted the same", func() bool {
 			return peers[0].value() == peers[1].value() && peers[1].value() == peers[2].value() && peers[0].value() >= 80
 		})
 		if first, err := peers[2].stores.Logs.FirstIndex(); first < 40 || err != nil {

@@ -5,10 +5,12 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 	"golang.org/x/sys/unix"
 
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -69,7 +71,7 @@ func testARealDiskThatFillsUp(t *testing.T) {
 	ballast := filepath.Join(dir, "ballast")
 	must(t, os.WriteFile(ballast, make([]byte, 16<<20), 0o600))
 	s := open(t, cfg)
-	eventually(t, "a spare file", func() bool { _, err := os.Stat(filepath.Join(dir, storage.BallastFile)); return err == nil })
+	polltest.Eventually(t, time.Minute, "a spare file", func() bool { _, err := os.Stat(filepath.Join(dir, storage.BallastFile)); return err == nil })
 	written := uint64(0)
 	fill := func() error {
 		for {
@@ -85,7 +87,7 @@ func testARealDiskThatFillsUp(t *testing.T) {
 		t.Fatalf("full %t, %v", s.Full(), s.Err())
 	}
 	release := hog(t, dir) // other files use up the reserve too
-	eventually(t, "the ballast file to be deleted", func() bool {
+	polltest.Eventually(t, time.Minute, "the ballast file to be deleted", func() bool {
 		hogMore(t, dir)
 		_, err := os.Stat(filepath.Join(dir, storage.BallastFile))
 		return err != nil
@@ -96,7 +98,7 @@ func testARealDiskThatFillsUp(t *testing.T) {
 	}
 	release()
 	must(t, os.Remove(ballast))
-	eventually(t, "the disk to have space", func() bool { return !s.Full() })
+	polltest.Eventually(t, time.Minute, "the disk to have space", func() bool { return !s.Full() })
 	must(t, s.Logs.StoreLog(entry(written+1, 1)))
 	closeStores(t, s)
 
@@ -165,7 +167,7 @@ func TestARealDiskWithoutALastByteRefuses(t *testing.T) {
 			must(t, castVote(s, term, "n2"))
 		}
 		release()
-		eventually(t, "the disk to have space", func() bool { return !s.Full() })
+		polltest.Eventually(t, time.Minute, "the disk to have space", func() bool { return !s.Full() })
 		must(t, s.Logs.StoreLogs(entries(last+1, last+500, 1)))
 		closeStores(t, s)
 		again := open(t, config(t, dir))

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/raftnet/storage"
 	"github.com/leasenode/leasenode/raftnet/storage/wal"
 )
@@ -223,7 +224,7 @@ func TestTheFilesOfADeletedFrontAreRemoved(t *testing.T) {
 		}
 		must(t, s.Logs.DeleteRange(1, 29))
 		must(t, castVote(s, 4, "n3"))
-		eventually(t, "the files to be removed", func() bool {
+		polltest.Eventually(t, time.Minute, "the files to be removed", func() bool {
 			_, err := os.Stat(filepath.Join(dir, storage.WALDir, "00000002.seg"))
 			return err != nil
 		})

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/portblock"
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
 	"github.com/leasenode/leasenode/internal/proccluster"
@@ -264,13 +265,9 @@ func (c *Cluster) AwaitAgreement() {
 // Eventually polls until holds returns true. Each call of it has a context of some seconds.
 func (c *Cluster) Eventually(what string, holds func(ctx context.Context) bool) {
 	c.T.Helper()
-	for deadline := time.Now().Add(Patience); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+	polltest.Eventually(c.T, Patience, what, func() bool {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-		ok := holds(ctx)
-		cancel()
-		if ok {
-			return
-		}
-	}
-	c.T.Fatalf("not within %v: %s", Patience, what)
+		defer cancel()
+		return holds(ctx)
+	})
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/jepsen-like/chaosnode/faulty"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -117,15 +118,6 @@ func (s *scene) within() context.Context {
 	return ctx
 }
 
-func (s *scene) eventually(what string, ok func() bool) {
-	s.t.Helper()
-	for deadline := time.Now().Add(patience); !ok(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			s.t.Fatalf("not within %v: %s", patience, what)
-		}
-	}
-}
-
 // client returns a client of the nodes; of all if none are named.
 func (s *scene) client(nodes ...int) *client.Client {
 	s.t.Helper()
@@ -149,7 +141,7 @@ func (s *scene) leader() int {
 	s.t.Helper()
 	leader := -1
 	clients := []*client.Client{s.client(0), s.client(1), s.client(2)}
-	s.eventually("all name one leader", func() bool {
+	polltest.Eventually(s.t, patience, "all name one leader", func() bool {
 		named := map[string]bool{}
 		for _, c := range clients {
 			status, err := c.Status(s.within())

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/jepsen-like/chaosnode/faulty"
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 	"github.com/leasenode/leasenode/lease"
@@ -71,7 +72,7 @@ func readsWithoutALeader(s *scene) bool {
 		}
 	}
 	client := s.client(follower)
-	s.eventually("it knows that nobody leads, unless it has no idea", func() bool {
+	polltest.Eventually(s.t, patience, "it knows that nobody leads, unless it has no idea", func() bool {
 		status, err := client.Status(s.within())
 		return err == nil && status.Leader == ""
 	})
@@ -151,7 +152,7 @@ func stopsItself(s *scene) bool {
 
 func differsUnnoticed(s *scene) bool {
 	s.acquireMany(0, 150)
-	s.eventually("all have applied what they have", func() bool {
+	polltest.Eventually(s.t, patience, "all have applied what they have", func() bool {
 		status, err := s.client().Status(s.within())
 		if err != nil {
 			s.t.Fatal(err)
