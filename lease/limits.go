@@ -11,7 +11,8 @@ import (
 )
 
 // Limits of what a caller may ask for. What is outside is refused with an
-// [*InvalidError] before anything is proposed; nothing is clamped.
+// [*InvalidError] before anything is proposed; nothing is clamped. Those of a mutation are part
+// of the version of log entries: every node has to apply an entry with the same ones.
 const (
 	MaxKeyBytes       = 512
 	MaxOwnerBytes     = 256
