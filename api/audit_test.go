@@ -64,3 +64,21 @@ func TestTheLeaderLogsWhoHasChangedTheCluster(t *testing.T) {
 		t.Errorf("which of the two was forwarded?\n%s", text)
 	}
 }
+
+func TestARefusalIsLoggedWithWhoAndWhat(t *testing.T) {
+	policy, err := access.Parse(fmt.Appendf(nil, "rules: [{identities: [bob], rights: [read], keys: ['*']}]\ntokens: [{identity: bob, sha256: %x}]", sha256.Sum256([]byte("secret"))))
+	if err != nil {
+		t.Fatal(err)
+	}
+	log := &logged{}
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) {
+		n.Access, n.Logger = access.NewControl(policy), hclog.New(&hclog.LoggerOptions{Output: log})
+	})
+	ctx := metadata.AppendToOutgoingContext(within(t), "authorization", "Bearer secret")
+	_, err = leasepb.NewLeaseServiceClient(n.public).Renew(ctx, &leasepb.RenewRequest{Key: []byte("orders/1"), Owner: []byte("o"), Epoch: 7, TtlMs: 1000})
+	for _, want := range []string{"bob", "hold", "orders/1", "epoch=7"} {
+		if !strings.Contains(log.String(), want) {
+			t.Errorf("the log of %v lacks %q:\n%s", err, want, log)
+		}
+	}
+}

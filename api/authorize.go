@@ -123,14 +123,17 @@ func (a *authorizer) checkKeys(client access.Client, n access.Need, keys [][]byt
 // check returns an error unless client may do what needs n.
 func (a *authorizer) check(client access.Client, n access.Need) error {
 	err := a.control.Policy().Check(client, n)
-	if err != nil {
+	switch {
+	case err != nil && n.Epoch != 0:
+		a.logRefusal(err, "epoch", n.Epoch)
+	case err != nil:
 		a.logRefusal(err)
 	}
 	return err
 }
 
-func (a *authorizer) logRefusal(err error) {
-	a.refusals.Do(func() { a.log.Warn("a client was refused", "error", err) })
+func (a *authorizer) logRefusal(err error, more ...any) {
+	a.refusals.Do(func() { a.log.Warn("a client was refused", append([]any{"error", err}, more...)...) })
 }
 
 // needOf returns what a call needs.
@@ -143,7 +146,7 @@ func needOf(request any) access.Need {
 	case *leasepb.ReleaseRequest:
 		return holding(r)
 	case *leasepb.ForgetRequest:
-		return access.Need{Right: access.Forget, Key: string(r.GetKey()), Owner: string(r.GetOwner())}
+		return access.Need{Right: access.Forget, Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch()}
 	case *leasepb.GetRequest:
 		return access.Need{Right: access.Read, Key: string(r.GetKey())}
 	case *leasepb.WaitersRequest:
@@ -158,7 +161,7 @@ func needOf(request any) access.Need {
 	case *leasepb.ListRequest:
 		return access.Need{Right: access.Read, Key: string(r.GetPrefix()), Prefix: true}
 	case *leasepb.EvictRequest:
-		return access.Need{Right: access.Evict, Key: string(r.GetKey())}
+		return access.Need{Right: access.Evict, Key: string(r.GetKey()), Epoch: r.GetEpoch()}
 	case *leasepb.RetireRequest:
 		return access.Need{Right: access.Evict}
 	case *leasepb.StatusRequest, *leasepb.GetSettingsRequest:
@@ -175,7 +178,11 @@ type holdingRequest interface {
 }
 
 func holding(r holdingRequest) access.Need {
-	return access.Need{Right: access.Hold, Key: string(r.GetKey()), Owner: string(r.GetOwner())}
+	n := access.Need{Right: access.Hold, Key: string(r.GetKey()), Owner: string(r.GetOwner())}
+	if granted, ok := r.(interface{ GetEpoch() uint64 }); ok {
+		n.Epoch = granted.GetEpoch()
+	}
+	return n
 }
 
 // watch runs serve with a stream that ends when its client may no longer watch what r asks for.

@@ -40,7 +40,7 @@ type connCredentials struct {
 	answers *sendbudget.AnswerBudget
 	turns   *clientTurns
 	logger  hclog.Logger
-	// mismatches limits the lines about clients that use TLS or not, unlike this node.
+	// mismatches limits the lines about clients whose TLS, or lack of it, does not suit this node.
 	mismatches *rate.Sometimes
 }
 
@@ -65,6 +65,9 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	defer done()
 	conn, info, err := c.TransportCredentials.ServerHandshake(raw)
 	if err != nil {
+		c.mismatches.Do(func() {
+			c.logger.Warn("the TLS handshake with a client failed", "client", raw.RemoteAddr().String(), "error", err)
+		})
 		return nil, nil, err
 	}
 	identity, answers := identityIn(info), c.answers.Wrap(conn)

@@ -20,8 +20,9 @@ import (
 	"github.com/leasenode/leasenode/internal/tlsfiles"
 )
 
-// TestANodeSaysThatAClientUsesNoTLS connects with TLS to a node without, and the other way round.
-func TestANodeSaysThatAClientUsesNoTLS(t *testing.T) {
+// nodeCertificate returns a certificate for n1, of a new CA.
+func nodeCertificate(t *testing.T) *tlsfiles.Source {
+	t.Helper()
 	dir := t.TempDir()
 	if err := errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1"}}, time.Now())); err != nil {
 		t.Fatal(err)
@@ -31,6 +32,27 @@ func TestANodeSaysThatAClientUsesNoTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return source
+}
+
+func TestANodeSaysWhyItRefusesACertificate(t *testing.T) {
+	source, log := nodeCertificate(t), &logged{}
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) {
+		n.Credentials, n.Logger = credentials.NewTLS(source.Server(nil, "h2")), hclog.New(&hclog.LoggerOptions{Output: log})
+	})
+	foreign := nodeCertificate(t).Client()
+	foreign.RootCAs = source.Client().RootCAs
+	conn, err := tls.Dial("tcp", strings.TrimPrefix(n.public.Target(), "passthrough:///"), foreign)
+	if err != nil { // with TLS 1.3, the client is done before the node has seen its certificate
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	polltest.Eventually(t, 20*time.Second, "the node logs why", func() bool { return strings.Contains(log.String(), "unknown authority") })
+}
+
+// TestANodeSaysThatAClientUsesNoTLS connects with TLS to a node without, and the other way round.
+func TestANodeSaysThatAClientUsesNoTLS(t *testing.T) {
+	source := nodeCertificate(t)
 	for want, secured := range map[string]credentials.TransportCredentials{
 		"a client uses TLS, and this node has no certificate": nil,
 		"a client uses no TLS, which this node requires":      credentials.NewTLS(source.Server(nil, "h2")),

@@ -70,6 +70,8 @@ type Need struct {
 	Prefix bool
 	// Owner is the owner that the call names; empty if it names none.
 	Owner string
+	// Epoch is the epoch that the call names, for the log; 0 if it names none. No rule depends on it.
+	Epoch uint64
 }
 
 // Policy says who may do what. It never changes.

@@ -34,7 +34,7 @@ type conns struct {
 	clock        lease.Clock // for requests that name none
 	tls          tlsfiles.Files
 	credentials  credentials.TransportCredentials
-	token        tokenSource                      // nil without one                           // "" without a token
+	token        tokenSource                      // nil without one
 	traceparent  func(ctx context.Context) string // nil if nothing is traced
 
 	mu           sync.Mutex
