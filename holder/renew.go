@@ -112,7 +112,7 @@ func (h *Holder) renewBatch(batch []renewal) {
 		leases[i] = r.lease
 	}
 	var failures []error
-	for i, err := range h.renew(ctx, leases) {
+	for i, err := range h.renew(ctx, leases, batch[0].bound) {
 		if _, lost := asLost(err); err != nil && !lost {
 			failures = append(failures, err)
 		}
@@ -128,11 +128,11 @@ func (h *Holder) renewBatch(batch []renewal) {
 }
 
 // renew renews leases in one request, and returns an error or nil for each. The caller has
-// started their requests.
-func (h *Holder) renew(ctx context.Context, leases []*Lease) []error {
+// started their requests. tryTimeout is [lease.RenewRequest.TryTimeout].
+func (h *Holder) renew(ctx context.Context, leases []*Lease, tryTimeout time.Duration) []error {
 	reqs := make([]lease.RenewRequest, len(leases))
 	for i, l := range leases {
-		reqs[i] = lease.RenewRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch, TTL: h.timing.ttl, Clock: h.clock}
+		reqs[i] = lease.RenewRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch, TTL: h.timing.ttl, Clock: h.clock, TryTimeout: tryTimeout}
 	}
 	t := h.newTryObserver(nil)
 	reqs[0].OnTry = t.onTry
@@ -180,7 +180,7 @@ func (h *Holder) bounded(ctx context.Context, l *Lease) (context.Context, contex
 func (h *Holder) renewOne(ctx context.Context, l *Lease) error {
 	ctx, cancel := h.bounded(ctx, l)
 	defer cancel()
-	return h.renew(ctx, []*Lease{l})[0]
+	return h.renew(ctx, []*Lease{l}, 0)[0] // the holder does not repeat it, so the store may
 }
 
 // forgetOne raises the forgotten floor of l. The caller has started the request.

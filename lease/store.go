@@ -125,6 +125,10 @@ type RenewRequest struct {
 	// to each of its requests.
 	Clock Clock
 	OnTry func(error)
+	// TryTimeout is how long a store that divides the time of a call among several tries waits for
+	// the answer to one, within its own bounds; 0 leaves that to the store. It is for callers that
+	// have divided their time already, and call again. A batch has the longest of its requests.
+	TryTimeout time.Duration
 }
 
 // Mutation returns r as a mutation.

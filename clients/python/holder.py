@@ -124,7 +124,7 @@ class Lease:
                 continue
             left = self.remaining() or self.ttl / 5
             try:
-                answer, sent = self.cluster.call("Renew", request, left / 3)
+                answer, sent = self.cluster.call("Renew", request, left)
                 self.end = max(self.end, sent + min(answer.remaining_ms / 1000, self.ttl))
                 due = sent + self.ttl / 3 * random.uniform(0.9, 1.1)
             except Failed as failed:  # it is held until its end all the same, unless it is lost

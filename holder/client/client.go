@@ -137,7 +137,7 @@ func (c *Client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answe
 	}
 	var sent time.Duration
 	return mutate(ctx, c, rpc[*leasepb.RenewResponse]{
-		operation: operationOf(lease.OpRenew, req.Key), onTry: req.OnTry,
+		operation: operationOf(lease.OpRenew, req.Key), onTry: req.OnTry, minTry: req.TryTimeout,
 		do: func(ctx context.Context, s service) (*leasepb.RenewResponse, error) {
 			sent = reading(req.Clock)
 			return s.Renew(ctx, p)
@@ -168,7 +168,9 @@ func (c *Client) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Ans
 func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	p := &leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, len(reqs))}
 	invalid := make([]error, len(reqs))
+	var minTry time.Duration
 	for i, req := range reqs {
+		minTry = max(minTry, req.TryTimeout)
 		p.Renewals[i], invalid[i] = wire.RenewToProto(req)
 		if invalid[i] != nil { // what cannot be encoded keeps its index
 			p.Renewals[i] = &leasepb.RenewRequest{}
@@ -177,6 +179,7 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 	var sent []time.Duration
 	resp, err := call(ctx, c.conns, rpc[*leasepb.BatchRenewResponse]{
 		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
+		minTry:    minTry,
 		effect:    wire.Mutates,
 		do: func(ctx context.Context, s service) (*leasepb.BatchRenewResponse, error) {
 			sent = readings(reqs)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -156,6 +157,34 @@ func TestALeaseIsKeptThroughAnotherNode(t *testing.T) {
 	case <-time.After(ttl * 3 / 2):
 	}
 	succeed(t, "check", l.Check())
+}
+
+// If both the holder and its client took a third of the time, an answer that needs more than a
+// twentieth of the ttl would never be waited for.
+func TestARenewalGetsAThirdOfTheTimeLeft(t *testing.T) {
+	t.Parallel()
+	for _, leases := range []int{1, 20} { // by Renew, and by BatchRenew
+		nodes, _ := startCluster(t, 1)
+		clock := leasetest.NewManualClock(time.Time{})
+		h := newHolder(t, dial(t, nodes[0]), holder.Config{Owner: "r1", TTL: ttl, Clock: clock})
+		for i := range leases {
+			acquire(t, h, fmt.Sprint("k", i))
+		}
+		var timeout atomic.Int64
+		nodes[0].set(func() {
+			nodes[0].fault = func(ctx context.Context, _ int, _ serveCall) (any, error) {
+				deadline, _ := ctx.Deadline()
+				timeout.Store(int64(time.Until(deadline)))
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+		})
+		const left = 4200 * time.Millisecond
+		clock.Advance(ttl - margin - left)
+		polltest.Eventually(t, 20*time.Second, "a try arrives with more than a ninth of the time left", func() bool {
+			return time.Duration(timeout.Load()) > left/8
+		})
+	}
 }
 
 // Through the wire, many leases at once.

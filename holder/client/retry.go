@@ -15,7 +15,7 @@ import (
 )
 
 // maxTry bounds one try, so that a node that does not answer does not use up the caller's time.
-// A try also gets at most a third of the time left, and at least [retry.MinTry].
+// A try's share is a third of the time left, and at least [retry.MinTry].
 const maxTry = 2 * time.Second
 
 type service = leasepb.LeaseServiceClient
@@ -37,6 +37,8 @@ type rpc[R answered] struct {
 	newRequestID func(refusal error) bool
 	// onTry is called with the error of each try that was not served. May be nil.
 	onTry func(error)
+	// minTry gives each try more than its share of the time left, up to maxTry. May be 0.
+	minTry time.Duration
 }
 
 func operationOf(op lease.Op, key string) wire.Operation {
@@ -114,7 +116,8 @@ func call[R answered](ctx context.Context, c *conns, r rpc[R]) (R, error) {
 		if err != nil {
 			return none, retry.GiveUp(ctx, err, unknown)
 		}
-		tryCtx, cancel := context.WithTimeout(c.traced(ctx), tryTimeout(ctx))
+		began, share := time.Now(), tryTimeout(ctx)
+		tryCtx, cancel := context.WithTimeout(c.traced(ctx), max(share, min(r.minTry, maxTry)))
 		resp, failed := r.do(tryCtx, leasepb.NewLeaseServiceClient(target.conn))
 		unserved := c.noteTry(tryCtx, target.addr, failed)
 		cancel()
@@ -135,7 +138,7 @@ func call[R answered](ctx context.Context, c *conns, r rpc[R]) (R, error) {
 			c.noteAnswer(target, wire.LeaderOf(failed))
 			return none, err
 		}
-		if ctx.Err() == nil { // otherwise the node had too little time
+		if ctx.Err() == nil || time.Since(began) >= share { // otherwise the node had too little time
 			c.noteFailure(target, failed)
 		}
 		last.add(ctx, failed, err)

@@ -1,7 +1,7 @@
 import { type Clock } from './clock.js';
 import { type HeldError, type LeaseError } from './errors.js';
 import { type Fetch } from './transport.js';
-import type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, Waiter, WatchMessage } from './types.js';
+import type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchMessage } from './types.js';
 /** Options of a {@link Client}. */
 export interface ClientOptions {
     /** How long a call may take, with all its tries; 10 s by default. */
@@ -80,7 +80,7 @@ export declare class Client {
     /** Renews up to 1000 leases in one request. There is an answer or an error for each, in order. */
     renewBatch(renewals: readonly (LeaseName & {
         ttlMs: number;
-    })[], options?: CallOptions): Promise<(Answer | LeaseError)[]>;
+    })[], options?: RenewBatchOptions): Promise<(Answer | LeaseError)[]>;
     /**
      * Ends a lease, so that others need not wait for its end. Only for the owner itself, once it has
      * stopped. With `to`, the key goes to that owner if it waits, and else nothing is done.

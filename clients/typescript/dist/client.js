@@ -66,7 +66,7 @@ export class Client {
     /** Renews up to 1000 leases in one request. There is an answer or an error for each, in order. */
     renewBatch(renewals, options = {}) {
         return this.#checked(() => {
-            checkNames(options, callOptions);
+            checkNames(options, [...callOptions, 'tryTimeoutMs']);
             const all = checkBatch('renewals', renewals).map((one) => {
                 checkNames(one, [...leaseName, 'ttlMs']);
                 return renewal(one);
@@ -154,6 +154,7 @@ export class Client {
     #batch(operation, body, size, options) {
         return this.#call({
             operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, body, mutates: true,
+            tryTimeoutMs: options.tryTimeoutMs === undefined ? 0 : checkTimeout('tryTimeoutMs', options.tryTimeoutMs),
             read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
         }, options);
     }

@@ -9,4 +9,4 @@ export type { Lease } from './lease.js';
 export type { Clock } from './clock.js';
 export type { Fetch } from './transport.js';
 export { FencedError, HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, type FenceCause, type FenceReason, type Reason, } from './errors.js';
-export type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, Waiter, WatchEvent, WatchMessage, WatchRecord, } from './types.js';
+export type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchEvent, WatchMessage, WatchRecord, } from './types.js';

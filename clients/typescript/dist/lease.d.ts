@@ -1,7 +1,7 @@
 import type { Client } from './client.js';
 import { FencedError, LeaseError, type FenceCause, type FenceReason } from './errors.js';
 import type { Timing } from './timing.js';
-import type { Answer, CallOptions, LeaseName } from './types.js';
+import type { Answer, CallOptions, LeaseName, RenewBatchOptions } from './types.js';
 /**
  * A key that this process owns, for as long as `check()` does not throw. It is renewed by itself
  * until it is released or lost.
@@ -93,4 +93,4 @@ export declare class Session implements Lease {
     renewed(outcome: Answer | LeaseError): LeaseError | undefined;
 }
 /** Renews leases in one request. If that fails as a whole, each has its error. */
-export declare function renewAll(client: Client, sessions: Session[], options: CallOptions): Promise<(Answer | LeaseError)[]>;
+export declare function renewAll(client: Client, sessions: Session[], options: RenewBatchOptions): Promise<(Answer | LeaseError)[]>;

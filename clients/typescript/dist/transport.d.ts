@@ -12,6 +12,8 @@ export interface Request<T> {
     body?: Record<string, unknown>;
     /** It changes something, so that without an answer its outcome is unknown. */
     mutates: boolean;
+    /** Gives each try more than its third of the time left. */
+    tryTimeoutMs?: number;
     /** Has to be safe to call again. */
     read: (answer: Fields, sentAt: number) => T;
 }

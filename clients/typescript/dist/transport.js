@@ -37,7 +37,7 @@ export class Transport {
         let unknown;
         for (let tries = 0;; tries++) {
             const node = this.node;
-            const bounded = new Limit(Math.min(maxTryMs, Math.max(minTryMs, limit.leftMs / 3)), limit.signal);
+            const bounded = new Limit(Math.min(maxTryMs, Math.max(minTryMs, limit.leftMs / 3, request.tryTimeoutMs ?? 0)), limit.signal);
             try {
                 return await this.send(node, request, bounded.signal);
             }

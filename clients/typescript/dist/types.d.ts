@@ -34,6 +34,13 @@ export interface CallOptions {
     /** How long the call may take, with all its tries; that of the client by default. */
     timeoutMs?: number | undefined;
 }
+export interface RenewBatchOptions extends CallOptions {
+    /**
+     * How long to wait for one node, up to 2 s, if that is more than a third of the time left. It is
+     * for callers that have divided their time already, and call again.
+     */
+    tryTimeoutMs?: number;
+}
 /** Names a lease. */
 export interface LeaseName {
     key: string;

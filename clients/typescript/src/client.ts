@@ -4,7 +4,7 @@ import * as convert from './convert.js';
 import { InvalidError, type HeldError, type LeaseError } from './errors.js';
 import { Limit } from './limit.js';
 import { Transport, type Fetch, type Request } from './transport.js';
-import type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, Waiter, WatchMessage } from './types.js';
+import type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchMessage } from './types.js';
 import { Wait } from './wait.js';
 import { watch } from './watch.js';
 
@@ -131,9 +131,9 @@ export class Client {
   }
 
   /** Renews up to 1000 leases in one request. There is an answer or an error for each, in order. */
-  renewBatch(renewals: readonly (LeaseName & { ttlMs: number })[], options: CallOptions = {}): Promise<(Answer | LeaseError)[]> {
+  renewBatch(renewals: readonly (LeaseName & { ttlMs: number })[], options: RenewBatchOptions = {}): Promise<(Answer | LeaseError)[]> {
     return this.#checked(() => {
-      checkNames(options, callOptions);
+      checkNames(options, [...callOptions, 'tryTimeoutMs']);
       const all = checkBatch('renewals', renewals).map((one) => {
         checkNames(one, [...leaseName, 'ttlMs']);
         return renewal(one);
@@ -229,9 +229,10 @@ export class Client {
     return { operation: `${operation} ${JSON.stringify(body['key'])}`, path: `/v1/${operation}`, body, mutates: true };
   }
 
-  #batch(operation: string, body: Record<string, unknown>, size: number, options: CallOptions): Promise<(Answer | LeaseError)[]> {
+  #batch(operation: string, body: Record<string, unknown>, size: number, options: RenewBatchOptions): Promise<(Answer | LeaseError)[]> {
     return this.#call({
       operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, body, mutates: true,
+      tryTimeoutMs: options.tryTimeoutMs === undefined ? 0 : checkTimeout('tryTimeoutMs', options.tryTimeoutMs),
       read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
     }, options);
   }

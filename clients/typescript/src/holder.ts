@@ -224,7 +224,7 @@ export class Holder {
   async #renew(batch: Session[]): Promise<void> {
     const timeoutMs = batch[0]!.tryMs;
     const ends = batch.map((session) => session.begin());
-    const outcomes = await renewAll(this.#client, batch, { timeoutMs, signal: this.#closing.signal });
+    const outcomes = await renewAll(this.#client, batch, { timeoutMs, tryTimeoutMs: timeoutMs, signal: this.#closing.signal });
     const errors = batch.map((session, i) => session.renewed(outcomes[i]!));
     ends.forEach((end) => end());
     const failed = new Map<LeaseError, Lease[]>();

@@ -13,5 +13,5 @@ export {
   type FenceCause, type FenceReason, type Reason,
 } from './errors.js';
 export type {
-  Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, Waiter, WatchEvent, WatchMessage, WatchRecord,
+  Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchEvent, WatchMessage, WatchRecord,
 } from './types.js';

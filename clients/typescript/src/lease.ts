@@ -3,7 +3,7 @@ import { checkNames } from './check.js';
 import { FencedError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, type FenceCause, type FenceReason } from './errors.js';
 import { Limit, settled } from './limit.js';
 import type { Timing } from './timing.js';
-import type { Answer, CallOptions, LeaseName } from './types.js';
+import type { Answer, CallOptions, LeaseName, RenewBatchOptions } from './types.js';
 
 /**
  * A key that this process owns, for as long as `check()` does not throw. It is renewed by itself
@@ -291,7 +291,7 @@ export class Session implements Lease {
 }
 
 /** Renews leases in one request. If that fails as a whole, each has its error. */
-export async function renewAll(client: Client, sessions: Session[], options: CallOptions): Promise<(Answer | LeaseError)[]> {
+export async function renewAll(client: Client, sessions: Session[], options: RenewBatchOptions): Promise<(Answer | LeaseError)[]> {
   try {
     return await client.renewBatch(sessions.map((session) => session.renewal), options);
   } catch (error) {

@@ -15,6 +15,8 @@ export interface Request<T> {
   body?: Record<string, unknown>;
   /** It changes something, so that without an answer its outcome is unknown. */
   mutates: boolean;
+  /** Gives each try more than its third of the time left. */
+  tryTimeoutMs?: number;
   /** Has to be safe to call again. */
   read: (answer: Fields, sentAt: number) => T;
 }
@@ -60,7 +62,7 @@ export class Transport {
     let unknown: LeaseError | undefined;
     for (let tries = 0; ; tries++) {
       const node = this.node;
-      const bounded = new Limit(Math.min(maxTryMs, Math.max(minTryMs, limit.leftMs / 3)), limit.signal);
+      const bounded = new Limit(Math.min(maxTryMs, Math.max(minTryMs, limit.leftMs / 3, request.tryTimeoutMs ?? 0)), limit.signal);
       try {
         return await this.send(node, request, bounded.signal);
       } catch (error) {

@@ -239,6 +239,19 @@ test('leases are renewed by themselves, those of one holder in one request', asy
   assert.equal((await cluster.client().list({ prefix: 'many/', heldOnly: true })).items.length, 0);
 });
 
+test('a renewal is waited for until a third of the time left is over', async () => {
+  const clock = new ManualClock();
+  const { holder, network } = replica('r1', { clock });
+  const lease = await holder.acquire('slow');
+  network.onAnswer = async () => {
+    const [signal] = network.pending;
+    await new Promise((resolve) => setTimeout(resolve, 550)); // more than a ninth
+    signal.throwIfAborted();
+  };
+  clock.ms += lease.remainingMs - 4200;
+  await eventually('it is renewed', () => lease.remainingMs > 5000);
+});
+
 test('a stall of the event loop counts as time: the first check after it throws', async () => {
   const lease = await replica('r1', { ttl: 500 }).holder.waitFor('stall');
   const { signal } = lease;
