@@ -12,7 +12,6 @@ import (
 	"os/exec"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -43,11 +42,6 @@ type flooder struct {
 
 // runFlood floods the nodes of targets until it is killed.
 func runFlood(targets string) int {
-	// It stands for another machine, and so gets what the nodes leave of this one.
-	if err := syscall.Setpriority(syscall.PRIO_PROCESS, 0, 19); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
 	f := &flooder{dialer: net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(floodAddr)}}}
 	var apis, peers string
 	if _, err := fmt.Sscan(targets, &apis, &peers, &f.connections); err != nil {
@@ -131,7 +125,9 @@ func (c *cluster) startFlood(connections int) (stop func()) {
 	for _, n := range c.Nodes {
 		peers = append(peers, n.PeerAddr)
 	}
-	cmd := exec.Command(os.Args[0])
+	// It stands for another machine, and so gets what the nodes leave of this one. It cannot lower
+	// its priority itself: on Linux that affects one thread.
+	cmd := exec.Command("nice", os.Args[0])
 	cmd.Env = append(os.Environ(), fmt.Sprintf("%s=%s %s %d", floodEnv, strings.Join(c.Endpoints(), ","), strings.Join(peers, ","), connections))
 	cmd.Stderr = os.Stderr
 	if err := cmd.Start(); err != nil {
@@ -256,10 +252,10 @@ func TestAFloodLeavesTheRenewalsOfOthersTheirShare(t *testing.T) {
 	holders := c.hold(*floodHolders)
 	before, busy := c.awaitRenewals(holders, 3), pressure(t) > busyPressure
 	stop := c.startFlood(connections)
-	for i, addr := range https {
-		c.Eventually(c.Nodes[i].ID+" is flooded", func(context.Context) bool {
-			return metric(t, addr, "leasenode_throttled_calls") > 0 && metric(t, addr, "leasenode_connections_refused_total") > 0
-		})
+	for _, sign := range []string{"leasenode_throttled_calls", "leasenode_connections_refused_total"} {
+		for i, addr := range https {
+			c.Eventually(c.Nodes[i].ID+" is flooded: "+sign, func(context.Context) bool { return metric(t, addr, sign) > 0 })
+		}
 	}
 	flooded := c.awaitRenewals(holders, max(3, *floodHolders/25))
 	stop()
