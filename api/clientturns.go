@@ -36,6 +36,9 @@ const (
 	throttledBytes   = 1 << 10
 	throttledTime    = 100 * time.Millisecond
 	throttledPause   = 5 * time.Millisecond
+	// throttledPageFactor is how many times as long as a page of such a client took its next one
+	// waits, up to throttledTime.
+	throttledPageFactor = 9
 	// renewalsPerCall is how many requests of a batch count as one call.
 	renewalsPerCall = 32
 	// clientHandshakes is how many TLS handshakes there are with one address at the same time.
@@ -115,12 +118,28 @@ func (c *clientTurns) alone() bool {
 	return time.Since(c.alternated) > aloneTime
 }
 
+// floods reports whether a client sends far more calls than it is served.
+func (c *clientTurns) floods(client string) bool {
+	return c.calls.Waiting(client)+c.listings.Waiting(client) >= throttledWaiting
+}
+
+// takePage waits for the turn of a page of that client. While the client floods the node, the turn
+// is followed by a pause: its pages would otherwise keep half of the processors busy.
+func (c *clientTurns) takePage(ctx context.Context, client string) (done func(), err error) {
+	done, err = c.pages.Take(ctx, client, 1)
+	if err != nil || !c.floods(client) {
+		return done, err
+	}
+	began, end := time.Now(), done
+	return func() { time.AfterFunc(min(throttledPageFactor*time.Since(began), throttledTime), end) }, nil
+}
+
 // throttle slows down the reading of calls of a client that has many waiting already. The node
 // would only spend its time on having them wait. It goes on with reading, since the client also
 // says there that it has room for answers.
 func (c *clientTurns) throttle(client string, b []byte) []byte {
 	for range throttledTime / throttledPause {
-		if c.calls.Waiting(client) < throttledWaiting {
+		if !c.floods(client) {
 			return b
 		}
 		time.Sleep(throttledPause)

@@ -43,7 +43,7 @@ func budgetPages(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle g
 			r.Release()
 		}
 	}()
-	done, err := conn.turns.pages.Take(ctx, conn.client, 1)
+	done, err := conn.turns.takePage(ctx, conn.client)
 	if err != nil {
 		return nil, err
 	}
