@@ -45,28 +45,27 @@ func (c *Client) Retire(ctx context.Context, req lease.RetireRequest) ([]lease.O
 // endpoint that can makes it; one that makes another backup cannot. If Backup returns an error,
 // what it has written is useless.
 func (c *Client) Backup(ctx context.Context, w io.Writer) error {
-	var last error
+	var last lastError
 	for n := 0; ; n++ {
 		for _, addr := range c.conns.addresses() {
-			started, err := c.backupFrom(ctx, addr, w)
+			started, err := c.backupFrom(ctx, addr, w, &last)
 			busy := lease.CodeOf(err) == lease.CodeExhausted // with another backup
 			if err == nil || started || !busy && !errors.Is(err, lease.ErrUnavailable) {
 				return err
 			}
-			if last == nil || ctx.Err() == nil { // a try that ctx cut short explains less
-				last = err
-			}
 		}
 		if !retry.Pause(ctx, n) {
-			return retry.GiveUp(ctx, last, nil)
+			return retry.GiveUp(ctx, last.err, nil)
 		}
 	}
 }
 
-// backupFrom writes the backup of the node at addr. It reports whether it has begun to write.
-func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer) (started bool, err error) {
+// backupFrom writes the backup of the node at addr. It reports whether it has begun to write, and
+// adds a failure of the node to last.
+func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last *lastError) (started bool, err error) {
 	conn, err := c.conns.conn(addr)
 	if err != nil {
+		last.add(ctx, err, err)
 		return false, err
 	}
 	ctx, cancel := context.WithCancel(c.conns.traced(ctx))
@@ -84,7 +83,9 @@ func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer) (star
 	if errors.Is(err, io.EOF) {
 		return true, nil
 	}
-	return started, fmt.Errorf("backup from %s: %w", addr, wire.FromCall(err, wire.Reads))
+	explained := fmt.Errorf("backup from %s: %w", addr, wire.FromCall(err, wire.Reads))
+	last.add(ctx, err, explained)
+	return started, explained
 }
 
 // Restore takes one step of a restore from a backup, and returns how far the cluster is. Package
