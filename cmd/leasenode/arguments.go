@@ -23,6 +23,9 @@ func noArguments(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
+	if cmd.HasSubCommands() {
+		return fmt.Errorf("%q has no command %q", cmd.CommandPath(), args[0])
+	}
 	return fmt.Errorf("%q takes no arguments, but got %q", cmd.CommandPath(), args[0])
 }
 

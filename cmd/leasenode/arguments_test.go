@@ -20,6 +20,7 @@ func TestCommandLineMessages(t *testing.T) {
 		"list a b":                      `"leasenode list" takes one PREFIX, but got 2 (see "leasenode list --help")`,
 		"check":                         `"leasenode check" needs a DIR (see "leasenode check --help")`,
 		"dev restart":                   `"leasenode dev restart" needs a NODE (see "leasenode dev restart --help")`,
+		"member lsit":                   `"leasenode member" has no command "lsit" (see "leasenode member --help")`,
 		"status n1":                     `"leasenode status" takes no arguments, but got "n1" (see "leasenode status --help")`,
 		"acquire k":                     `needs --owner (see "leasenode acquire --help")`,
 		"renew k":                       `needs --epoch and --owner (see "leasenode renew --help")`,

@@ -51,7 +51,7 @@ lease has another epoch, the exit code is 4 and nothing changes.`,
 			case !r.Evicted:
 				text = fmt.Sprintf("%s was not held any more: epoch %d", quote.Cell(r.Key), r.Epoch)
 			case answer.Remaining > 0:
-				text += fmt.Sprintf("; others can have the key in %s, or as soon as the owner has stopped", length(answer.Remaining))
+				text += fmt.Sprintf("; others can have the key in %s, or as soon as the owner has released it", length(answer.Remaining))
 			}
 			fmt.Fprintln(w, text)
 		}}))

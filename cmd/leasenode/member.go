@@ -86,7 +86,11 @@ func (a *app) showMembers(ctx context.Context, c cluster) error {
 	result := membersJSON{Members: statusOf(view.Status).Members, Pending: []pendingJSON{}}
 	rows := [][]string{{"NODE", "ROLE", "HEALTHY", "APPLIED", "CLIENT ADDRESS", "PEER ADDRESS", "VERSION"}}
 	for _, m := range view.Members {
-		rows = append(rows, []string{m.ID, orDash(m.Role), healthText(view.Status, m), strconv.FormatUint(m.AppliedIndex, 10), orDash(m.APIAddr), m.PeerAddr, orDash(m.Version)})
+		applied := "-" // also of a node that does not answer
+		if m.AppliedIndex > 0 {
+			applied = strconv.FormatUint(m.AppliedIndex, 10)
+		}
+		rows = append(rows, []string{m.ID, orDash(m.Role), healthText(view.Status, m), applied, orDash(m.APIAddr), m.PeerAddr, orDash(m.Version)})
 	}
 	for _, p := range view.Pending {
 		result.Pending = append(result.Pending, pendingJSON{ID: p.ID, PeerAddr: p.PeerAddr, APIAddr: p.APIAddr})

@@ -8,7 +8,7 @@ import (
 // TestReleaseAsksForConfirmation holds that a release without a confirmation changes
 // nothing, and that its message says why and what to do.
 func TestReleaseAsksForConfirmation(t *testing.T) {
-	const unconfirmed = `leasenode: "k" was not released: its owner, if it still acts for the key, goes on until its own clock says stop, and meanwhile the next one is granted it: two owners; ` +
+	const unconfirmed = `leasenode: "k" was not released: if its owner still works, it would not notice, and the key would have two owners; ` +
 		`if the owner is you, or has certainly stopped, add --owner-has-stopped; otherwise take it away with leasenode evict k --epoch 1 (see "leasenode release --help")` + "\n"
 	for args, want := range map[string]string{
 		"release k --owner o --epoch 1":                           unconfirmed,

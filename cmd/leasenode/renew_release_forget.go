@@ -87,7 +87,7 @@ const stoppedFlag = "owner-has-stopped"
 // unconfirmedError is the error of a release without that flag. Owner and epoch confirm nothing:
 // every client that can read the key knows them.
 func (a *app) unconfirmedError(key string, epoch uint64) error {
-	return usagef("%q was not released: its owner, if it still acts for the key, goes on until its own clock says stop, and meanwhile the next one is granted it: two owners; "+
+	return usagef("%q was not released: if its owner still works, it would not notice, and the key would have two owners; "+
 		"if the owner is you, or has certainly stopped, add --%s; otherwise take it away with %s",
 		key, stoppedFlag, a.suggestFor("evict", key, "--epoch", fmt.Sprint(epoch)))
 }
