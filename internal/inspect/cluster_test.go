@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
 	"os"
 	"path/filepath"
-	"sync"
 	"testing"
 	"time"
 
@@ -18,6 +16,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/nodetest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
@@ -38,47 +37,15 @@ type stopped struct {
 // truncated log, and stops them.
 func stoppedCluster(t *testing.T) stopped {
 	t.Helper()
-	s := stopped{dir: t.TempDir(), keys: map[string]lease.Record{}, held: map[string]bool{}}
-	listeners, peers, apis := map[string]net.Listener{}, []node.Peer{}, []string{}
-	reserve := func() string {
-		ln, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		listeners[ln.Addr().String()] = ln
-		return ln.Addr().String()
-	}
-	for k := range 3 {
-		peers, apis = append(peers, node.Peer{ID: fmt.Sprintf("n%d", k+1), Addr: reserve()}), append(apis, reserve())
-	}
-	nodes := make([]*node.Node, len(peers))
-	var opened sync.WaitGroup
-	for k, p := range peers {
-		parts := node.SystemParts(hclog.NewNullLogger())
-		parts.Listen = func(addr string) (net.Listener, error) { return listeners[addr], nil }
+	c := nodetest.New(t, 3, func(_ int, _ *node.Config, parts *node.Parts) {
 		parts.Tuning.SnapshotEntries, parts.Tuning.SnapshotInterval, parts.Tuning.TrailingEntries = 60, 20*time.Millisecond, 100
-		opened.Go(func() {
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
-			defer cancel()
-			var err error
-			nodes[k], err = node.Open(ctx, node.Config{ID: p.ID, DataDir: filepath.Join(s.dir, p.ID), PeerAddr: p.Addr, APIAddr: apis[k], Cluster: peers}, parts)
-			if err != nil {
-				t.Error(err)
-			}
-		})
+	})
+	c.StartNodes()
+	s := stopped{dir: c.Dir, keys: map[string]lease.Record{}, held: map[string]bool{}}
+	s.fill(t, c.APIs)
+	for i := range c.Peers {
+		c.Stop(i)
 	}
-	opened.Wait()
-	if t.Failed() {
-		t.FailNow()
-	}
-	defer func() {
-		for _, n := range nodes {
-			if err := n.Close(); err != nil {
-				t.Error(err)
-			}
-		}
-	}()
-	s.fill(t, apis)
 	return s
 }
 

@@ -57,7 +57,7 @@ func TestEveryMethodIsGuarded(t *testing.T) {
 // returns the error of the first answer.
 func (c *policedCluster) emptyCaller(files tlsfiles.Files) func(method string) error {
 	c.t.Helper()
-	conn, err := grpc.NewClient(c.apis[0], grpc.WithTransportCredentials(credentials.NewTLS(clientTLS(c.t, files))))
+	conn, err := grpc.NewClient(c.APIs[0], grpc.WithTransportCredentials(credentials.NewTLS(clientTLS(c.t, files))))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -76,7 +76,7 @@ func (c *policedCluster) emptyCaller(files tlsfiles.Files) func(method string) e
 func TestEveryPortRefusesBadCertificates(t *testing.T) {
 	t.Parallel()
 	c := newPoliced(t, 1)
-	policed, pages := c.change, c.reserve()
+	policed, pages := c.change, c.Reserve()
 	c.change = func(cfg *node.Config, parts *node.Parts) {
 		policed(cfg, parts)
 		cfg.HTTPAddr = pages
@@ -84,7 +84,7 @@ func TestEveryPortRefusesBadCertificates(t *testing.T) {
 	c.startAll()
 	expired, foreign := c.authority.filesUntil(time.Now().Add(-time.Hour), "operator"), newAuthority(t).files("operator")
 	foreign.CA = expired.CA
-	all := []string{c.apis[0], c.peers[0].Addr, c.webs[0], pages}
+	all := []string{c.APIs[0], c.Peers[0].Addr, c.webs[0], pages}
 	for _, bad := range []struct {
 		files tlsfiles.Files
 		addrs []string

@@ -38,8 +38,8 @@ func TestBackupAndRestore(t *testing.T) {
 		}
 		path = filepath.Join(t.TempDir(), "backup")
 		s, err := backup.Save(path, func(w io.Writer) error { return old.only(i).Backup(old.within(time.Minute), w) })
-		if err != nil || s.Keys != uint64(i+1) || s.Node != old.peers[i].ID {
-			t.Fatalf("from %s: %+v, %v", old.peers[i].ID, s, err)
+		if err != nil || s.Keys != uint64(i+1) || s.Node != old.Peers[i].ID {
+			t.Fatalf("from %s: %+v, %v", old.Peers[i].ID, s, err)
 		}
 	}
 	// With more keys than one step has.
@@ -71,8 +71,8 @@ func TestBackupAndRestore(t *testing.T) {
 		switch steps++; steps {
 		case 2:
 			l := c.leader()
-			c.stop(l)
-			c.start(l)
+			c.Stop(l)
+			c.Start(l)
 		case 3:
 			return broken
 		}
@@ -148,7 +148,7 @@ func TestOneBackupAtATime(t *testing.T) {
 		t.Errorf("the first: %v", err)
 	}
 	c.eventually("the file is gone", func(context.Context) bool {
-		_, err := os.Stat(filepath.Join(c.config(0).DataDir, "backup.tmp"))
+		_, err := os.Stat(filepath.Join(c.Config(0).DataDir, "backup.tmp"))
 		return errors.Is(err, os.ErrNotExist)
 	})
 }

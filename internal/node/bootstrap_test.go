@@ -50,7 +50,7 @@ type observed struct {
 // them maxKeys by their order.
 func observe(c *cluster, maxKeys map[string]uint64) *observed {
 	o := &observed{logs: map[string]*logBook{}, registries: map[string]*prometheus.Registry{}}
-	for _, p := range c.peers {
+	for _, p := range c.Peers {
 		o.logs[p.ID] = &logBook{}
 	}
 	c.change = func(cfg *node.Config, parts *node.Parts) {
@@ -83,29 +83,21 @@ func TestNodesWithOtherMaxKeysFoundNoCluster(t *testing.T) {
 	start := func(i int) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		starting[i], ended[i] = cancel, make(chan error, 1)
-		go func() {
-			n, err := c.open(ctx, i)
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			if err == nil {
-				c.nodes[c.peers[i].ID] = n
-			}
-			ended[i] <- err
-		}()
+		go func() { ended[i] <- c.TryStart(ctx, i) }()
 	}
-	for i := range c.peers {
+	for i := range c.Peers {
 		start(i)
 		defer func() { starting[i]() }()
 	}
 	for i, want := range []string{"--max-keys is 5 at n1 and 10 at n2|--max-keys is 5 at n1 and 20 at n3", "--max-keys is 10 at n2 and 20 at n3|--max-keys is 10 at n2 and 5 at n1", "--max-keys is 20 at n3 and 10 at n2|--max-keys is 20 at n3 and 5 at n1"} {
 		client := c.dial(i)
-		c.eventually("status of "+c.peers[i].ID+" says in what the nodes differ", func(ctx context.Context) bool {
+		c.eventually("status of "+c.Peers[i].ID+" says in what the nodes differ", func(ctx context.Context) bool {
 			status, err := client.Status(ctx)
 			return err == nil && strings.Join(status.Differs, "|") == want && status.ClusterID == "" && status.MaxKeys == 0
 		})
 		for part := range strings.SplitSeq(want, "|") {
-			if log := o.logs[c.peers[i].ID].String(); strings.Count(log, part) != 1 {
-				t.Errorf("%q should be once in the log of %s:\n%s", part, c.peers[i].ID, log)
+			if log := o.logs[c.Peers[i].ID].String(); strings.Count(log, part) != 1 {
+				t.Errorf("%q should be once in the log of %s:\n%s", part, c.Peers[i].ID, log)
 			}
 		}
 	}
@@ -117,13 +109,13 @@ func TestNodesWithOtherMaxKeysFoundNoCluster(t *testing.T) {
 	for _, i := range []int{0, 1} {
 		starting[i]()
 		if err := <-ended[i]; !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "--max-keys is ") {
-			t.Errorf("%s: %v", c.peers[i].ID, err)
+			t.Errorf("%s: %v", c.Peers[i].ID, err)
 		}
-		maxKeys[c.peers[i].ID] = 20
+		maxKeys[c.Peers[i].ID] = 20
 	}
 	start(0)
 	start(1)
-	for i := range c.peers {
+	for i := range c.Peers {
 		if err := <-ended[i]; err != nil {
 			t.Fatal(err)
 		}
@@ -136,7 +128,7 @@ func TestNodesWithOtherMaxKeysFoundNoCluster(t *testing.T) {
 // is one less in the first place.
 func (o *observed) expectMaxKeys(c *cluster, want uint64) {
 	c.t.Helper()
-	for i, p := range c.peers {
+	for i, p := range c.Peers {
 		client := c.dial(i)
 		c.eventually("status of "+p.ID, func(ctx context.Context) bool {
 			status, err := client.Status(ctx)
@@ -160,8 +152,8 @@ func TestMaxKeysIsThatOfTheFounding(t *testing.T) {
 	o := observe(c, maxKeys)
 	c.startAll()
 	c.acquire("a")
-	for i, p := range c.peers {
-		c.stop(i)
+	for i, p := range c.Peers {
+		c.Stop(i)
 		maxKeys[p.ID] = uint64(100 + i)
 	}
 	c.startAll()
@@ -176,7 +168,7 @@ func TestMaxKeysIsThatOfTheFounding(t *testing.T) {
 		status, err := client.Status(ctx)
 		return err == nil && status.Keys == 2
 	})
-	for i, p := range c.peers {
+	for i, p := range c.Peers {
 		if log, want := o.logs[p.ID].String(), fmt.Sprintf("flag=--max-keys value=%d founded_with=2", 100+i); strings.Count(log, want) != 1 {
 			t.Errorf("%s does not say %q once:\n%s", p.ID, want, log)
 		}
@@ -208,7 +200,7 @@ func TestASmallDiskFoundsNoCluster(t *testing.T) {
 		inner(cfg, parts)
 		parts.FreeSpace = func(string) (uint64, error) { return free, nil }
 	}
-	_, err := c.open(c.within(time.Minute), 0)
+	_, err := c.Open(c.within(time.Minute), 0)
 	small, ok := errors.AsType[*storage.SmallDiskError](err)
 	if !ok || small.Needed != 80<<20 || !strings.Contains(err.Error(), "a new node needs 80 MiB of free disk space, and the disk of ") {
 		t.Fatalf("got %v", err)
@@ -217,7 +209,7 @@ func TestASmallDiskFoundsNoCluster(t *testing.T) {
 		t.Errorf("it says %s", said)
 	}
 	free = 80 << 20
-	c.start(0)
+	c.Start(0)
 	if said := o.logs["n1"].String(); !strings.Contains(said, "the cluster is founded") {
 		t.Errorf("it says %s", said)
 	}

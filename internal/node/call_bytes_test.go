@@ -31,7 +31,7 @@ func TestWaitersAreBoundedInBytes(t *testing.T) {
 		t.Fatal(err)
 	}
 	leader := c.leader()
-	used := func(i int) float64 { return seen.count(t, c.peers[i].ID, "leasenode_call_bytes") }
+	used := func(i int) float64 { return seen.count(t, c.Peers[i].ID, "leasenode_call_bytes") }
 	for name, at := range map[string]int{"at the leader": leader, "at a follower": (leader + 1) % 3} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(c.within(time.Minute))
@@ -60,7 +60,7 @@ func TestWaitersAreBoundedInBytes(t *testing.T) {
 			}
 			cancel()
 			waiting.Wait()
-			for i := range c.peers {
+			for i := range c.Peers {
 				c.eventually("the room is given back", func(context.Context) bool { return used(i) == 0 })
 			}
 		})

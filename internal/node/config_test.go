@@ -43,14 +43,14 @@ func TestAnEvenNumberOfNodesFoundsNothing(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{2, 4} {
 		c := newCluster(t, n)
-		opened, err := c.open(c.within(time.Minute), 0)
+		opened, err := c.Open(c.within(time.Minute), 0)
 		if err == nil {
 			_ = opened.Close()
 		}
 		if err == nil || !strings.Contains(err.Error(), "cluster: lists") || !strings.Contains(err.Error(), "list 1, 3 or 5") {
 			t.Errorf("%d nodes: %v", n, err)
 		}
-		identity, err := peer.ReadIdentity(c.config(0).DataDir)
+		identity, err := peer.ReadIdentity(c.Config(0).DataDir)
 		if err != nil || identity.Current().Exists() {
 			t.Errorf("%d nodes: %v, %v", n, identity, err)
 		}
@@ -70,13 +70,13 @@ func TestAnEvenClusterThatWasFoundedStarts(t *testing.T) {
 func (c *cluster) found(settings fsm.Settings) {
 	c.t.Helper()
 	t := c.t
-	ids := make([]*peer.Identity, len(c.peers))
+	ids := make([]*peer.Identity, len(c.Peers))
 	var table peer.Table
-	for i, p := range c.peers {
-		if err := os.MkdirAll(c.config(i).DataDir, 0o700); err != nil {
+	for i, p := range c.Peers {
+		if err := os.MkdirAll(c.Config(i).DataDir, 0o700); err != nil {
 			t.Fatal(err)
 		}
-		identity, err := peer.OpenIdentity(c.config(i).DataDir, p.ID)
+		identity, err := peer.OpenIdentity(c.Config(i).DataDir, p.ID)
 		if err != nil {
 			t.Fatal(err)
 		}

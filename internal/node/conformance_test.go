@@ -72,7 +72,7 @@ const keptEvents = 500
 // compacter has the nodes give up the events that they keep, for others, all of which
 // every node has when it returns.
 func (c *cluster) compacter(store lease.Store) func(context.Context) error {
-	nodes := make([]*client.Client, len(c.peers))
+	nodes := make([]*client.Client, len(c.Peers))
 	for i := range nodes {
 		nodes[i] = c.only(i)
 	}
@@ -110,13 +110,13 @@ func fill(ctx context.Context, store lease.Store, key string, grants int) error 
 // follow returns a client that only knows a follower.
 func (c *cluster) follow() *client.Client {
 	c.t.Helper()
-	return c.only((c.leader() + 1) % len(c.peers))
+	return c.only((c.leader() + 1) % len(c.Peers))
 }
 
 // only returns a client that only knows node i, and does not follow its advice.
 func (c *cluster) only(i int) *client.Client {
 	c.t.Helper()
-	client, err := client.Dial([]string{c.apis[i]}, client.WithFixedEndpoints())
+	client, err := client.Dial([]string{c.APIs[i]}, client.WithFixedEndpoints())
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -50,7 +50,7 @@ func TestGoldenDirectoriesOpen(t *testing.T) {
 		t.Run(filepath.Base(name), func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, 1)
-			unpack(t, archive, filepath.Join(c.dir, "n1"))
+			unpack(t, archive, filepath.Join(c.Dir, "n1"))
 			c.startAll()
 			raw, err := os.ReadFile(name + ".json")
 			if err != nil {
@@ -92,8 +92,8 @@ func TestWriteGoldenDirectories(t *testing.T) {
 		if err := os.WriteFile(name+".json", encode(t, c.content()), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		c.stop(0)
-		pack(t, filepath.Join(c.dir, "n1"), name+".tar.gz")
+		c.Stop(0)
+		pack(t, filepath.Join(c.Dir, "n1"), name+".tar.gz")
 	}
 }
 
@@ -125,7 +125,7 @@ func (c *cluster) fill() {
 		c.t.Fatal(err)
 	}
 	snapshots := func() int {
-		taken, _ := filepath.Glob(filepath.Join(c.dir, "n1", "snapshots", "*", "meta.json"))
+		taken, _ := filepath.Glob(filepath.Join(c.Dir, "n1", "snapshots", "*", "meta.json"))
 		return len(taken)
 	}
 	for i := 0; snapshots() == 0; i++ {

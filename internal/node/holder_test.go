@@ -24,7 +24,7 @@ func TestWallClocksDecideNothingForAHolder(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	clocks := map[string]*movedWall{}
-	for _, p := range c.peers {
+	for _, p := range c.Peers {
 		clocks[p.ID] = &movedWall{Clock: c.clock}
 	}
 	c.change = func(cfg *node.Config, parts *node.Parts) { parts.Clock = clocks[cfg.ID] }
@@ -46,11 +46,11 @@ func TestWallClocksDecideNothingForAHolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, years := range []int64{1, -1} {
-		clocks[c.peers[0].ID].years.Store(years)
-		clocks[c.peers[1].ID].years.Store(-years)
+		clocks[c.Peers[0].ID].years.Store(years)
+		clocks[c.Peers[1].ID].years.Store(-years)
 		mine.years.Store(years)
 		if i == 1 {
-			c.stop(c.leader())
+			c.Stop(c.leader())
 			c.leader()
 		}
 		if err := l.Renew(c.within(time.Minute)); err != nil {

@@ -60,11 +60,11 @@ func TestPagesAreForThoseWhoMaySeeThem(t *testing.T) {
 	t.Parallel()
 	a := newAuthority(t)
 	c := secureCluster(t, a, 1)
-	addr, path := c.reserve(), filepath.Join(t.TempDir(), "policy.yaml")
+	addr, path := c.Reserve(), filepath.Join(t.TempDir(), "policy.yaml")
 	write(t, path, []byte(policy+fmt.Sprintf("  - identities: [prometheus]\n    rights: [metrics]\ntokens:\n  - identity: prometheus\n    sha256: %x\n", sha256.Sum256([]byte("secret")))))
 	secured := c.change
 	with := func(scheme, policy string) {
-		c.stop(0)
+		c.Stop(0)
 		c.change = func(cfg *node.Config, parts *node.Parts) {
 			secured(cfg, parts)
 			cfg.HTTPAddr, cfg.Policy = addr, policy

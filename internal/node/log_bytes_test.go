@@ -61,7 +61,7 @@ func (c *logCluster) tellLogs() {
 	if !c.t.Failed() {
 		return
 	}
-	for i, p := range c.peers {
+	for i, p := range c.Peers {
 		for _, name := range []string{"applied_index", "log_entries", "log_data_bytes", "log_replay_bytes", "snapshot_bytes", "snapshot_failures_total"} {
 			c.t.Logf("%s: %s %v", p.ID, name, c.gauge(i, "leasenode_"+name))
 		}
@@ -71,7 +71,7 @@ func (c *logCluster) tellLogs() {
 // gauge returns what a node's metric says.
 func (c *logCluster) gauge(i int, name string) float64 {
 	c.t.Helper()
-	return c.count(c.t, c.peers[i].ID, name)
+	return c.count(c.t, c.Peers[i].ID, name)
 }
 
 // write has the log grow by about that many KiB, in entries of up to 64 KiB, while the state
@@ -115,7 +115,7 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 	t.Parallel()
 	c := startLogCluster(t, 1)
 	c.write(8 << 10)
-	for i, p := range c.peers {
+	for i, p := range c.Peers {
 		c.eventually(p.ID+" shortens its log", func(context.Context) bool {
 			// An entry takes the client's bytes at the least.
 			return c.gauge(i, "leasenode_log_replay_bytes") <= 1<<20 && c.gauge(i, "leasenode_log_replay_entries") < c.gauge(i, "leasenode_log_entries") && c.gauge(i, "leasenode_snapshot_bytes") > 0
@@ -149,18 +149,18 @@ func TestAFollowerCatchesUpFromTheTail(t *testing.T) {
 	c.write(1 << 10)
 	behind := (c.leader() + 1) % 3
 	c.caughtUp(behind)
-	c.stop(behind)
+	c.Stop(behind)
 	before := c.sent.Load()
 	c.writeToSnapshot()
-	c.start(behind)
+	c.Start(behind)
 	c.caughtUp(behind)
 	if got := c.sent.Load() - before; got != 0 {
 		t.Errorf("a follower that was a snapshot behind was sent %d", got)
 	}
-	c.stop(behind)
+	c.Stop(behind)
 	before = c.sent.Load()
 	c.write(5 << 10)
-	c.start(behind)
+	c.Start(behind)
 	c.caughtUp(behind)
 	if got := c.sent.Load() - before; got == 0 {
 		t.Error("a follower that was 5 MiB behind was sent no snapshot: the log is not shortened")
@@ -173,15 +173,15 @@ func TestMembersAreKnownBehindASnapshot(t *testing.T) {
 	t.Parallel()
 	c := startLogCluster(t, 1)
 	c.write(4 << 10)
-	for i, p := range c.peers {
+	for i, p := range c.Peers {
 		c.eventually(p.ID+" drops the beginning of its log", func(context.Context) bool {
 			return c.gauge(i, "leasenode_log_entries") < c.gauge(i, "leasenode_applied_index")
 		})
-		c.stop(i)
+		c.Stop(i)
 	}
 	c.startAll()
 	follower := (c.leader() + 1) % 3
-	c.changeMember(c.dial(), lease.MemberDemote, c.peers[follower].ID)
+	c.changeMember(c.dial(), lease.MemberDemote, c.Peers[follower].ID)
 	c.eventually("it has no vote", func(ctx context.Context) bool {
 		status, err := c.dial().Status(ctx)
 		return err == nil && len(status.Members) == 3 && status.Members[follower].Role == "learner"

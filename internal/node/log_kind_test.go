@@ -25,12 +25,12 @@ func TestALogOfTheOtherKindIsRefused(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			c.stop(0)
+			c.Stop(0)
 			for _, wanted = range storage.LogKinds() {
 				if wanted == kind {
 					continue
 				}
-				_, err := c.open(c.within(time.Minute), 0)
+				_, err := c.Open(c.within(time.Minute), 0)
 				if _, ok := errors.AsType[*storage.KindError](err); !ok || !strings.Contains(err.Error(), "--log-store "+string(kind)) {
 					t.Fatalf("as %s: %v", wanted, err)
 				}

@@ -20,16 +20,16 @@ import (
 // and a function that waits until it is a member and serves.
 func (c *cluster) newcomer(id string) (i int, added func()) {
 	c.t.Helper()
-	i = len(c.peers)
-	return i, c.newcomerAt(id, c.reserve())
+	i = len(c.Peers)
+	return i, c.newcomerAt(id, c.Reserve())
 }
 
 // newcomerAt is newcomer for a node that serves clients at an address that was reserved.
 func (c *cluster) newcomerAt(id, api string) (added func()) {
 	c.t.Helper()
-	c.peers = append(c.peers, node.Peer{ID: id, Addr: c.reserve()})
-	c.apis = append(c.apis, api)
-	return c.starting(len(c.peers) - 1)
+	c.Peers = append(c.Peers, node.Peer{ID: id, Addr: c.Reserve()})
+	c.APIs = append(c.APIs, api)
+	return c.starting(len(c.Peers) - 1)
 }
 
 // starting begins to start node i, and returns a function that waits until it serves.
@@ -37,7 +37,7 @@ func (c *cluster) starting(i int) func() {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		c.start(i)
+		c.Start(i)
 	}()
 	return func() {
 		c.t.Helper()
@@ -105,15 +105,15 @@ func TestANodeIsAddedPromotedAndLeads(t *testing.T) {
 	c.roles(client, "n1,n2,n3,n4|")
 	c.changeMember(client, lease.MemberTransfer, "n4")
 	if leader := c.leader(); leader != n4 {
-		t.Errorf("%s leads", c.peers[leader].ID)
+		t.Errorf("%s leads", c.Peers[leader].ID)
 	}
 	answer, err := c.dial(n4).Get(c.within(time.Minute), lease.GetRequest{Key: "before"})
 	if err != nil || answer.Record.Epoch != 1 {
 		t.Errorf("%v, %v", answer, err)
 	}
 	// It is a member after a restart, too, whatever it is told to join.
-	c.stop(n4)
-	c.start(n4)
+	c.Stop(n4)
+	c.Start(n4)
 	c.roles(client, "n1,n2,n3,n4|")
 }
 
@@ -122,8 +122,8 @@ func TestALostDiskIsReplaced(t *testing.T) {
 	c := startCluster(t, 3)
 	client := c.dial(0, 1)
 	c.acquire("before")
-	c.stop(2)
-	if err := os.RemoveAll(c.config(2).DataDir); err != nil {
+	c.Stop(2)
+	if err := os.RemoveAll(c.Config(2).DataDir); err != nil {
 		t.Fatal(err)
 	}
 	replaced := c.starting(2) // with the flags that it had
@@ -143,7 +143,7 @@ func TestALostDiskIsReplaced(t *testing.T) {
 	c.changeMember(client, lease.MemberPromote, "n3")
 	c.roles(client, "n1,n2,n3|")
 	// Its vote counts: with it, one of the others can be missing.
-	c.stop(0)
+	c.Stop(0)
 	c.leader()
 }
 
@@ -152,8 +152,8 @@ func TestARemovedNodeStopsForGood(t *testing.T) {
 	c := startCluster(t, 3)
 	leader := c.leader()
 	client := c.dial()
-	c.changeMember(client, lease.MemberRemove, c.peers[leader].ID) // gives up the leadership first
-	removed := c.nodes[c.peers[leader].ID]
+	c.changeMember(client, lease.MemberRemove, c.Peers[leader].ID) // gives up the leadership first
+	removed := c.Node(leader)
 	select {
 	case <-removed.Done():
 	case <-time.After(time.Minute):
@@ -162,8 +162,8 @@ func TestARemovedNodeStopsForGood(t *testing.T) {
 	if _, ok := errors.AsType[*peer.RemovedError](removed.Err()); !ok || node.ExitCode(removed.Err()) != node.ExitRemoved {
 		t.Errorf("%v", removed.Err())
 	}
-	c.stop(leader)
-	n, err := c.open(c.within(time.Minute), leader)
+	c.Stop(leader)
+	n, err := c.Open(c.within(time.Minute), leader)
 	if err == nil {
 		_ = n.Close()
 	}
@@ -206,16 +206,16 @@ func TestAMemberMoves(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	client := c.dial()
-	c.stop(1)
-	old := c.peers[1].Addr
-	c.peers[1].Addr = c.reserve()
-	c.start(1)
+	c.Stop(1)
+	old := c.Peers[1].Addr
+	c.Peers[1].Addr = c.Reserve()
+	c.Start(1)
 	c.eventually("its new address is known", func(ctx context.Context) bool {
 		status, err := client.Status(ctx)
-		return err == nil && len(status.Members) == 3 && status.Members[1].PeerAddr == c.peers[1].Addr && status.Members[1].Healthy
+		return err == nil && len(status.Members) == 3 && status.Members[1].PeerAddr == c.Peers[1].Addr && status.Members[1].Healthy
 	})
 	// The old address is anybody's now.
-	c.stop(0)
+	c.Stop(0)
 	c.leader()
 	t.Log("moved from", old)
 }
@@ -251,7 +251,7 @@ func TestSettingsChangeWhileTheClusterServes(t *testing.T) {
 		t.Errorf("an unknown setting: %v", err)
 	}
 	for i := range 3 {
-		c.stop(i)
+		c.Stop(i)
 	}
 	c.startAll()
 	if settings, err := c.dial().Settings(c.within(time.Minute)); err != nil || settings["max-keys"] != 2 || settings["max-ttl-ms"] != 3_600_000 {
@@ -280,9 +280,9 @@ func TestALaterVersionOfEntries(t *testing.T) {
 		return settings["entry-version"]
 	}
 	upgrade := func(i int, hold uint64) {
-		c.stop(i)
-		versions[c.peers[i].ID], held[c.peers[i].ID] = later, hold
-		c.start(i)
+		c.Stop(i)
+		versions[c.Peers[i].ID], held[c.Peers[i].ID] = later, hold
+		c.Start(i)
 		c.acquire(fmt.Sprintf("mixed-%d-%d", i, hold))
 	}
 	upgrade(0, 0)
@@ -297,9 +297,9 @@ func TestALaterVersionOfEntries(t *testing.T) {
 	upgrade(1, 0)
 	c.eventually("the later version", func(context.Context) bool { return version() == later })
 	c.acquire("after")
-	c.stop(0)
+	c.Stop(0)
 	versions["n1"] = earlier
-	n, err := c.open(c.within(time.Minute), 0)
+	n, err := c.Open(c.within(time.Minute), 0)
 	if err == nil {
 		select {
 		case <-n.Done():

@@ -23,7 +23,7 @@ func TestMetricsAreThoseOfTheDocuments(t *testing.T) {
 	secure := c.change
 	c.change = func(cfg *node.Config, parts *node.Parts) {
 		secure(cfg, parts)
-		registries[slices.IndexFunc(c.peers, func(p node.Peer) bool { return p.ID == cfg.ID })] = parts.Registry
+		registries[slices.IndexFunc(c.Peers, func(p node.Peer) bool { return p.ID == cfg.ID })] = parts.Registry
 	}
 	c.startAll()
 	registered := map[string]bool{}

@@ -49,7 +49,7 @@ func (o *observed) count(t testing.TB, id, name string, values ...string) float6
 func (o *observed) unserved(c *cluster) float64 {
 	c.t.Helper()
 	sum := 0.0
-	for _, p := range c.peers {
+	for _, p := range c.Peers {
 		for _, code := range []string{"Internal", "Unknown", "Unavailable", "UNAVAILABLE", "OUTCOME_UNKNOWN"} {
 			sum += o.count(c.t, p.ID, "leasenode_requests_total", code)
 		}
@@ -81,7 +81,7 @@ func TestAClientThatGoesAwayIsNoFailure(t *testing.T) {
 	}
 	began := o.unserved(c) // before somebody led
 	for name, i := range map[string]int{"leader": leader, "follower": (leader + 1) % 3} {
-		id := c.peers[i].ID
+		id := c.Peers[i].ID
 		ended := func(method string) float64 {
 			return o.count(t, id, "leasenode_requests_total", method, "Canceled") + o.count(t, id, "leasenode_requests_total", method, "OK")
 		}
@@ -115,7 +115,7 @@ func TestAClientThatGoesAwayIsNoFailure(t *testing.T) {
 	}
 	c.eventually("nobody watches or waits", func(context.Context) bool {
 		left := 0.0
-		for _, p := range c.peers {
+		for _, p := range c.Peers {
 			left += o.count(t, p.ID, "leasenode_watchers") + o.count(t, p.ID, "leasenode_waiters") + o.count(t, p.ID, "leasenode_watch_send_pending_bytes")
 		}
 		return left == 0
@@ -178,7 +178,7 @@ func TestACleanStopIsCountedAsWhatItIs(t *testing.T) {
 	o := observe(c, nil)
 	c.startAll()
 	leader := c.leader()
-	id := c.peers[leader].ID
+	id := c.Peers[leader].ID
 	client := c.only(leader)
 	if _, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour}); err != nil {
 		t.Fatal(err)
@@ -194,7 +194,7 @@ func TestACleanStopIsCountedAsWhatItIs(t *testing.T) {
 	}()
 	<-begun
 	c.eventually("one waits", func(context.Context) bool { return o.count(t, id, "leasenode_waiters") == 1 })
-	c.stop(leader)
+	c.Stop(leader)
 	for _, method := range []string{"LeaseService/Watch", "LeaseService/Acquire", "CallStreamService/Stream"} {
 		if n := o.count(t, id, "leasenode_requests_total", method, "Canceled"); n != 0 {
 			t.Errorf("%v of %s are counted as ended by their client:\n%s", n, method, o.requests(id))
@@ -216,7 +216,7 @@ func TestACleanStopIsCountedAsWhatItIs(t *testing.T) {
 		}
 	}
 	// On a busy machine a peer may see the connection end before it hears of the successor.
-	for i, p := range c.peers {
+	for i, p := range c.Peers {
 		if text := o.metrics(p.ID); i != leader && strings.Contains(text, "leasenode_failover_probes_total{") && o.count(t, p.ID, "leasenode_failover_probes_total", "won") != 0 {
 			t.Errorf("%s has replaced a leader that handed over:\n%s", p.ID, text)
 		}
@@ -231,14 +231,14 @@ func TestANodeTellsWhetherItCanServe(t *testing.T) {
 	o := observe(c, nil)
 	last := make(chan struct{})
 	var started sync.WaitGroup
-	started.Go(func() { c.start(0) })
-	started.Go(func() { c.start(1) })
-	started.Go(func() { <-last; c.start(2) })
+	started.Go(func() { c.Start(0) })
+	started.Go(func() { c.Start(1) })
+	started.Go(func() { <-last; c.Start(2) })
 	is := func(i int, name string, value float64) bool {
 		o.mu.Lock()
-		began := o.registries[c.peers[i].ID] != nil
+		began := o.registries[c.Peers[i].ID] != nil
 		o.mu.Unlock()
-		return began && strings.Contains(o.metrics(c.peers[i].ID), name+" ") && o.count(t, c.peers[i].ID, name) == value
+		return began && strings.Contains(o.metrics(c.Peers[i].ID), name+" ") && o.count(t, c.Peers[i].ID, name) == value
 	}
 	c.eventually("n1 waits for n3", func(context.Context) bool {
 		return is(0, "leasenode_has_leader", 0) && is(0, "leasenode_members", 3)
@@ -246,12 +246,12 @@ func TestANodeTellsWhetherItCanServe(t *testing.T) {
 	close(last)
 	started.Wait()
 	c.acquire("k")
-	for i, p := range c.peers {
+	for i, p := range c.Peers {
 		c.eventually(p.ID+" serves", func(context.Context) bool {
 			return is(i, "leasenode_has_leader", 1) && is(i, "leasenode_members", 3) && is(i, "leasenode_leases_held", 1)
 		})
 	}
-	c.stop(1)
-	c.stop(2)
+	c.Stop(1)
+	c.Stop(2)
 	c.eventually("n1 knows that it is alone", func(context.Context) bool { return is(0, "leasenode_has_leader", 0) })
 }

@@ -94,7 +94,7 @@ func (c *policedCluster) as(identity string, i int) *client.Client {
 // with is as for any certificate.
 func (c *policedCluster) with(files tlsfiles.Files, i int) *client.Client {
 	c.t.Helper()
-	dialed, err := client.Dial([]string{c.apis[i]}, client.WithFixedEndpoints(), client.WithTLS(client.TLSFiles(files)))
+	dialed, err := client.Dial([]string{c.APIs[i]}, client.WithFixedEndpoints(), client.WithTLS(client.TLSFiles(files)))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -359,13 +359,13 @@ func TestWhoIsUnknownByHTTP(t *testing.T) {
 		_ = answer.Body.Close()
 		return answer.StatusCode == http.StatusOK && answer.ProtoMajor == 2
 	})
-	c.stop(0)
+	c.Stop(0)
 	policed := c.change
 	c.change = func(cfg *node.Config, parts *node.Parts) {
 		policed(cfg, parts)
 		cfg.Policy = ""
 	}
-	c.start(0)
+	c.Start(0)
 	if code, text := (webCall{path: "/v1/status"}).ask(c, stranger); code != http.StatusUnauthorized {
 		t.Errorf("without a policy: %d, %s", code, text)
 	}
@@ -394,7 +394,7 @@ func TestClientsDoWhatTheyMay(t *testing.T) {
 			for _, name := range slices.Sorted(maps.Keys(calls())) {
 				err := calls()[name](c.within(time.Minute), store)
 				if refused := lease.CodeOf(err) == lease.CodeForbidden; refused == slices.Contains(may, name) || lease.CodeOf(err) == lease.CodeUnavailable {
-					t.Errorf("%s, %s at %s: %v", identity, name, c.peers[i].ID, err)
+					t.Errorf("%s, %s at %s: %v", identity, name, c.Peers[i].ID, err)
 				}
 			}
 			web := c.byHTTP(identity, i)
@@ -402,7 +402,7 @@ func TestClientsDoWhatTheyMay(t *testing.T) {
 				code, answer := r.ask(c, web)
 				refused := code == http.StatusForbidden || strings.HasSuffix(r.path, "-batch") && strings.Contains(answer, string(lease.CodeForbidden))
 				if refused == slices.Contains(may, r.name) || code == http.StatusServiceUnavailable || code == http.StatusUnauthorized {
-					t.Errorf("%s, %s by HTTP at %s: %d, %s", identity, r.name, c.peers[i].ID, code, answer)
+					t.Errorf("%s, %s by HTTP at %s: %d, %s", identity, r.name, c.Peers[i].ID, code, answer)
 				}
 			}
 		}
@@ -469,7 +469,7 @@ func TestPolicyChangesWhileTheClusterServes(t *testing.T) {
 
 	hash := c.policies()[0]
 	c.write(strings.Replace(policy, "rights: [hold, read]", "rights: [hodl]", 1))
-	c.eventually("all nodes have logged the mistake", func(context.Context) bool { return strings.Count(c.log.String(), "hodl") >= len(c.peers) })
+	c.eventually("all nodes have logged the mistake", func(context.Context) bool { return strings.Count(c.log.String(), "hodl") >= len(c.Peers) })
 	if _, err := worker.Renew(c.within(time.Minute), renew); err != nil {
 		t.Errorf("after a policy with a mistake: %v", err)
 	}
@@ -551,7 +551,7 @@ func TestBadPolicyStopsTheStart(t *testing.T) {
 			secured(cfg, parts)
 			cfg.Policy = path
 		}
-		if _, err := c.open(c.within(time.Minute), 0); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := c.Open(c.within(time.Minute), 0); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
@@ -570,7 +570,7 @@ func TestTokensAreReplaced(t *testing.T) {
 		return fmt.Sprintf("%s\ntokens:\n  - identity: worker-1\n    sha256: %x\n", policy, sha256.Sum256([]byte(token)))
 	}
 	c.write(withToken("s3cret-1"))
-	worker, err := client.Dial(c.apis, client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithTokenFile(path))
+	worker, err := client.Dial(c.APIs, client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithTokenFile(path))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -605,7 +605,7 @@ func TestTokensAreReplaced(t *testing.T) {
 	if log := c.log.String(); strings.Contains(log, "s3cret") || !strings.Contains(log, "a client was refused") {
 		t.Errorf("the log has a token, or no refusal:\n%s", log)
 	}
-	if _, err := client.Dial(c.apis, client.WithTokenFile(path)); lease.CodeOf(err) != lease.CodeInvalid {
+	if _, err := client.Dial(c.APIs, client.WithTokenFile(path)); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Errorf("a token without TLS: %v", err)
 	}
 }

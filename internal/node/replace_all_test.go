@@ -50,9 +50,9 @@ func TestAllNodesAreReplacedUnderLoad(t *testing.T) {
 	c := startCluster(t, 3)
 	var all []string
 	for range 3 { // so that clients know where the new ones will be
-		all = append(all, c.reserve())
+		all = append(all, c.Reserve())
 	}
-	clients, err := client.Dial(append(all, c.apis...))
+	clients, err := client.Dial(append(all, c.APIs...))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,10 +75,10 @@ func TestAllNodesAreReplacedUnderLoad(t *testing.T) {
 		admin = c.dial()
 		c.changeMember(admin, lease.MemberPromote, id)
 		began := time.Now()
-		c.changeMember(admin, lease.MemberRemove, c.peers[i].ID)
-		t.Logf("%s is replaced by %s; its removal took %v", c.peers[i].ID, id, time.Since(began))
+		c.changeMember(admin, lease.MemberRemove, c.Peers[i].ID)
+		t.Logf("%s is replaced by %s; its removal took %v", c.Peers[i].ID, id, time.Since(began))
 		_ = c.stopped(i)
-		c.stop(i)
+		c.Stop(i)
 	}
 	stop()
 	writing.Wait()

@@ -57,7 +57,7 @@ func TestConnectionsEndWithTheirCA(t *testing.T) {
 		status, err := admin.Status(ctx)
 		return err == nil && len(status.Members) == 3 && status.Members[0].Healthy && status.Members[2].Policy == ""
 	})
-	c.stop(0)
+	c.Stop(0)
 	if _, err := io.ReadAll(staying); err != nil {
 		t.Errorf("the connection of the other client was cut: %v", err)
 	}

@@ -68,16 +68,16 @@ func TestEpochGoesOnByEveryRoad(t *testing.T) {
 		}
 	}
 	cycle(1, 2)
-	c.stop(away)
+	c.Stop(away)
 	cycle(3, 41) // more than the log keeps
-	c.start(away)
+	c.Start(away)
 	c.eventually("the node that was away has the state", func(ctx context.Context) bool {
 		answer, err := c.dial(away).Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
 		return err == nil && answer.Record.Epoch == 41 && answer.Record.ForgottenAtEpoch == 41
 	})
 	cycle(42, 42)
-	for i := range c.peers {
-		c.stop(i)
+	for i := range c.Peers {
+		c.Stop(i)
 	}
 	c.startAll()
 	cycle(43, 43)
@@ -93,9 +93,9 @@ func TestNoMajorityNoGrant(t *testing.T) {
 		t.Fatal(err)
 	}
 	leader := c.leader()
-	for i := range c.peers {
+	for i := range c.Peers {
 		if i != leader {
-			c.stop(i)
+			c.Stop(i)
 		}
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -114,9 +114,9 @@ func TestNoMajorityNoGrant(t *testing.T) {
 	if status, err := client.Status(c.within(time.Minute)); err != nil || len(status.Members) != 3 {
 		t.Errorf("status without a majority: %+v, %v", status, err)
 	}
-	for i := range c.peers {
+	for i := range c.Peers {
 		if i != leader {
-			c.start(i)
+			c.Start(i)
 		}
 	}
 	c.leader()
@@ -129,8 +129,8 @@ func TestADirectoryIsUsedByOneNodeOnly(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	other := newCluster(t, 1)
-	other.dir = c.dir
-	if n, err := other.open(c.within(time.Minute), 0); err == nil {
+	other.Dir = c.Dir
+	if n, err := other.Open(c.within(time.Minute), 0); err == nil {
 		_ = n.Close()
 		t.Error("a second node opened the directory")
 	}
@@ -140,9 +140,9 @@ func TestAPortInUseIsNamed(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	other := newCluster(t, 1)
-	taken := c.apis[0]
+	taken := c.APIs[0]
 	other.change = func(cfg *node.Config, _ *node.Parts) { cfg.APIAddr = taken }
-	if n, err := other.open(c.within(time.Minute), 0); err == nil {
+	if n, err := other.Open(c.within(time.Minute), 0); err == nil {
 		_ = n.Close()
 		t.Error("two nodes listen on one port")
 	} else if msg := err.Error(); !strings.Contains(msg, "api-addr") || !strings.Contains(msg, taken) {

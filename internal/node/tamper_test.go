@@ -117,7 +117,7 @@ func tamper(c *cluster) (*cluster, *tampering, int) {
 	follower := (c.leader() + 1) % 3
 	mu.Lock()
 	defer mu.Unlock()
-	return c, transports[c.peers[follower].ID], follower
+	return c, transports[c.Peers[follower].ID], follower
 }
 
 func (c *cluster) acquire(key string) {
@@ -130,14 +130,12 @@ func (c *cluster) acquire(key string) {
 // stopped waits until node i has stopped itself, and returns why.
 func (c *cluster) stopped(i int) error {
 	c.t.Helper()
-	c.mu.Lock()
-	n := c.nodes[c.peers[i].ID]
-	c.mu.Unlock()
+	n := c.Node(i)
 	select {
 	case <-n.Done():
 		return n.Err()
 	case <-time.After(time.Minute):
-		c.t.Fatalf("%s goes on", c.peers[i].ID)
+		c.t.Fatalf("%s goes on", c.Peers[i].ID)
 		return nil
 	}
 }
@@ -174,19 +172,19 @@ func TestDivergedNodeStopsItself(t *testing.T) {
 		t.Fatal("the follower does not get the entry")
 	}
 	var diverged *node.DivergedError
-	if err := c.stopped(follower); !errors.As(err, &diverged) || diverged.Own != c.peers[follower].ID {
+	if err := c.stopped(follower); !errors.As(err, &diverged) || diverged.Own != c.Peers[follower].ID {
 		t.Errorf("it stopped because of %v", err)
 	}
 	c.acquire("after")
 	told := 0.0
-	for i := range c.peers {
+	for i := range c.Peers {
 		if i == follower {
 			continue
 		}
-		told += o.count(t, c.peers[i].ID, "leasenode_digest_mismatches_total", c.peers[follower].ID)
+		told += o.count(t, c.Peers[i].ID, "leasenode_digest_mismatches_total", c.Peers[follower].ID)
 		answer, err := c.dial(i).Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
 		if err != nil || answer.Record.Owner != "owner" {
-			t.Errorf("%s: %v, %v", c.peers[i].ID, answer, err)
+			t.Errorf("%s: %v, %v", c.Peers[i].ID, answer, err)
 		}
 	}
 	if told == 0 {

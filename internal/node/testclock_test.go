@@ -62,15 +62,15 @@ func TestANodeDoesNotJoinAnotherKindOfClock(t *testing.T) {
 		t.Run(withTestClock, func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, 2)
-			c.founders = 1
+			c.Founders = 1
 			joining, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			c.change = func(cfg *node.Config, parts *node.Parts) {
 				parts.TestClock = cfg.ID == withTestClock
 				parts.Logger = hclog.New(&hclog.LoggerOptions{Output: cancelOn{"only one of the two nodes has a test clock", cancel}})
 			}
-			c.start(0)
-			if _, err := c.open(joining, 1); !errors.Is(err, context.Canceled) {
+			c.Start(0)
+			if _, err := c.Open(joining, 1); !errors.Is(err, context.Canceled) {
 				t.Errorf("no refusal was logged: %v", err)
 			}
 			if status, err := c.dial(0).Status(c.within(time.Minute)); err != nil || len(status.Pending) > 0 {

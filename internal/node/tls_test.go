@@ -63,7 +63,7 @@ func secureCluster(t testing.TB, a authority, nodes int) *cluster {
 	t.Helper()
 	c := newCluster(t, nodes)
 	c.options = []client.Option{client.WithTLS(client.TLSFiles(a.files("client")))}
-	for _, p := range c.peers {
+	for _, p := range c.Peers {
 		a.files(p.ID, "127.0.0.1")
 	}
 	c.change = func(cfg *node.Config, _ *node.Parts) {
@@ -87,7 +87,7 @@ func TestOnlyThoseWithACertificateGetIn(t *testing.T) {
 		"a certificate of another CA":      {client.WithTLS(client.TLSFiles(mixed))},
 		"nodes of a CA that is not theirs": {client.WithTLS(client.TLSFiles(foreign))},
 	} {
-		stranger, err := client.Dial(c.apis, options...)
+		stranger, err := client.Dial(c.APIs, options...)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -96,7 +96,7 @@ func TestOnlyThoseWithACertificateGetIn(t *testing.T) {
 		}
 		_ = stranger.Close()
 	}
-	if _, err := client.Dial(c.apis, client.WithTLS(client.TLSFiles{Cert: foreign.Cert})); lease.CodeOf(err) != lease.CodeInvalid {
+	if _, err := client.Dial(c.APIs, client.WithTLS(client.TLSFiles{Cert: foreign.Cert})); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Errorf("a certificate without a key: %v", err)
 	}
 }
@@ -112,12 +112,12 @@ func TestAPeerIsWhoItsCertificateSays(t *testing.T) {
 		"of another node": func(cfg *node.Config) { cfg.PeerTLS = a.files("n9", "127.0.0.1") },
 		"none":            func(cfg *node.Config) { cfg.PeerTLS = tlsfiles.Files{} },
 	} {
-		c.stop(2)
+		c.Stop(2)
 		c.change = func(cfg *node.Config, parts *node.Parts) {
 			secured(cfg, parts)
 			change(cfg)
 		}
-		c.start(2) // it is a member, and knows its cluster
+		c.Start(2) // it is a member, and knows its cluster
 		c.eventually("the others refuse it: certificate "+name, func(ctx context.Context) bool {
 			status, err := c.dial(0, 1).Status(ctx)
 			return err == nil && len(status.Members) == 3 && !status.Members[2].Healthy
@@ -127,9 +127,9 @@ func TestAPeerIsWhoItsCertificateSays(t *testing.T) {
 			t.Errorf("%s: it serves: %v", name, err)
 		}
 	}
-	c.stop(2)
+	c.Stop(2)
 	c.change = secured
-	c.start(2)
+	c.Start(2)
 	c.acquire("after")
 }
 
@@ -144,9 +144,9 @@ func TestTheNodesGetCertificatesOneByOne(t *testing.T) {
 	}
 	for round, m := range []node.PeerTLSMode{node.PeerTLSAllow, node.PeerTLSRequire} {
 		mode = m
-		for i := range c.peers {
-			c.stop(i)
-			c.start(i)
+		for i := range c.Peers {
+			c.Stop(i)
+			c.Start(i)
 			c.eventually("all are healthy", func(ctx context.Context) bool {
 				status, err := c.dial().Status(ctx)
 				healthy := 0
@@ -168,7 +168,7 @@ func TestCertificatesAreReadAgain(t *testing.T) {
 	a, next := newAuthority(t), newAuthority(t)
 	c := secureCluster(t, a, 1)
 	c.startAll()
-	later, err := client.Dial(c.apis, client.WithTLS(client.TLSFiles(next.files("client", "127.0.0.1"))))
+	later, err := client.Dial(c.APIs, client.WithTLS(client.TLSFiles(next.files("client", "127.0.0.1"))))
 	if err != nil {
 		t.Fatal(err)
 	}

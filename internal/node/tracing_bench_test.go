@@ -32,7 +32,7 @@ func BenchmarkAcquire(b *testing.B) {
 			if c.parent != "" {
 				options = append(options, client.WithTraceparent(func(context.Context) string { return c.parent }))
 			}
-			store, err := client.Dial(nodes.apis, options...)
+			store, err := client.Dial(nodes.APIs, options...)
 			if err != nil {
 				b.Fatal(err)
 			}

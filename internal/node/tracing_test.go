@@ -118,7 +118,7 @@ func TestANodeStopsWithoutItsCollector(t *testing.T) {
 		parts.Logger = hclog.New(&hclog.LoggerOptions{Output: &log})
 	}
 	c.startAll()
-	traced, err := client.Dial(c.apis, client.WithTraceparent(func(context.Context) string { return sampled }))
+	traced, err := client.Dial(c.APIs, client.WithTraceparent(func(context.Context) string { return sampled }))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,7 +126,7 @@ func TestANodeStopsWithoutItsCollector(t *testing.T) {
 	if _, err := traced.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute}); err != nil {
 		t.Fatal(err)
 	}
-	c.close()
+	c.Close()
 	if n := strings.Count(log.String(), "the collector does not take spans"); n != 1 {
 		t.Errorf("the log says it %d times, want once:\n%s", n, &log)
 	}
@@ -145,13 +145,13 @@ func TestAnAcquireIsOneTrace(t *testing.T) {
 			c.change = func(cfg *node.Config, _ *node.Parts) { cfg.OTLPEndpoint = r.endpoint }
 			c.startAll()
 			leader := c.leader()
-			follower := (leader + 1) % len(c.peers)
+			follower := (leader + 1) % len(c.Peers)
 			exporter, err := otlptracegrpc.New(t.Context(), otlptracegrpc.WithEndpointURL(r.endpoint))
 			if err != nil {
 				t.Fatal(err)
 			}
 			provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(exporter))
-			client, err := client.Dial([]string{c.apis[follower]}, client.WithFixedEndpoints(), client.WithTraceparent(func(ctx context.Context) string {
+			client, err := client.Dial([]string{c.APIs[follower]}, client.WithFixedEndpoints(), client.WithTraceparent(func(ctx context.Context) string {
 				carrier := propagation.MapCarrier{}
 				propagation.TraceContext{}.Inject(ctx, carrier)
 				return carrier["traceparent"]
@@ -169,14 +169,14 @@ func TestAnAcquireIsOneTrace(t *testing.T) {
 			if _, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "untraced", Owner: "o", TTL: time.Minute}); err != nil {
 				t.Fatal(err)
 			}
-			c.close() // which sends what is left
+			c.Close() // which sends what is left
 			if err := provider.Shutdown(c.within(time.Minute)); err != nil {
 				t.Fatal(err)
 			}
 			call := "leasenode.v1.LeaseService/Acquire@"
-			way := "acquire@ " + call + c.peers[follower].ID + " " + call + c.peers[leader].ID
+			way := "acquire@ " + call + c.Peers[follower].ID + " " + call + c.Peers[leader].ID
 			for _, last := range []string{"commit", "apply"} {
-				if got, want := r.path(last), way+" "+last+"@"+c.peers[leader].ID; got != want {
+				if got, want := r.path(last), way+" "+last+"@"+c.Peers[leader].ID; got != want {
 					t.Errorf("the way to %s is %q, want %q", last, got, want)
 				}
 			}

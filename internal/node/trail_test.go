@@ -41,9 +41,9 @@ func TestATrailIsTheHistory(t *testing.T) {
 	for part, keys := range []int{3, 20} {
 		leader := c.leader()
 		c.live(client, fmt.Sprint("part ", part), keys)
-		c.stop(leader)
+		c.Stop(leader)
 		write()
-		c.start(leader)
+		c.Start(leader)
 	}
 	text, err := os.ReadFile(path)
 	if err != nil {

@@ -78,7 +78,7 @@ func TestWhoWaitsIsToldInOrder(t *testing.T) {
 		})
 	}
 	var before lease.WaitersPage
-	for i := range c.peers {
+	for i := range c.Peers {
 		before = c.waiters(c.only(i), "a", "b", "c")
 	}
 	page, err := c.follow().Waiters(ctx, lease.WaitersRequest{Key: "k", Skip: 1, PageSize: 1})
@@ -89,9 +89,9 @@ func TestWhoWaitsIsToldInOrder(t *testing.T) {
 		t.Errorf("beyond the end: %+v, %v", page, err)
 	}
 	leader := c.leader()
-	c.stop(leader)
-	c.start(leader)
-	for i := range c.peers {
+	c.Stop(leader)
+	c.Start(leader)
+	for i := range c.Peers {
 		after := c.waiters(c.only(i), "a", "b", "c")
 		for at, w := range after.Waiters {
 			if w.Waited < before.Waiters[at].Waited {
@@ -118,15 +118,15 @@ func TestWhoWaitsIsToldWithoutRequestIDs(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.queueUp(ctx, client, "a")
-	for i := range c.peers {
+	for i := range c.Peers {
 		service := leasepb.NewLeaseServiceClient(c.raw(i))
 		response, err := service.Waiters(ctx, &leasepb.WaitersRequest{Key: []byte("k")})
 		if err != nil || len(response.GetWaiters()) != 1 || response.GetLeader().GetId() == "" {
-			t.Fatalf("%s: %v, %v", c.peers[i].ID, response, err)
+			t.Fatalf("%s: %v, %v", c.Peers[i].ID, response, err)
 		}
 		encoded, err := proto.Marshal(response)
 		if err != nil || bytes.Contains(encoded, []byte("secret")) {
-			t.Errorf("%s tells the request id: %q, %v", c.peers[i].ID, encoded, err)
+			t.Errorf("%s tells the request id: %q, %v", c.Peers[i].ID, encoded, err)
 		}
 		for field, bad := range map[string]*leasepb.WaitersRequest{
 			"key":       {},
@@ -135,7 +135,7 @@ func TestWhoWaitsIsToldWithoutRequestIDs(t *testing.T) {
 		} {
 			_, err := service.Waiters(ctx, bad)
 			if why, which, _ := reason(err); why != string(lease.CodeInvalid) || which != field {
-				t.Errorf("%s of %s: %v", field, c.peers[i].ID, err)
+				t.Errorf("%s of %s: %v", field, c.Peers[i].ID, err)
 			}
 		}
 	}

@@ -145,8 +145,8 @@ func TestNobodyStarvesThroughLeaderChanges(t *testing.T) {
 	}
 	for range changes {
 		leader := c.leader()
-		c.stop(leader)
-		c.start(leader)
+		c.Stop(leader)
+		c.Start(leader)
 	}
 	after := all()
 	c.eventually("everyone has had another turn", func(context.Context) bool { return all() > after })
@@ -167,7 +167,7 @@ func TestPollsOnTheWire(t *testing.T) {
 		change(req)
 		return req
 	}
-	for i := range c.peers {
+	for i := range c.Peers {
 		client := leasepb.NewLeaseServiceClient(c.raw(i))
 		for _, bad := range []struct {
 			name, field string
@@ -183,17 +183,17 @@ func TestPollsOnTheWire(t *testing.T) {
 		} {
 			_, err := client.Acquire(c.within(time.Minute), bad.req)
 			if why, field, _ := reason(err); why != string(lease.CodeInvalid) || field != bad.field {
-				t.Errorf("%s at %s: %v (reason %q, field %q)", bad.name, c.peers[i].ID, err, why, field)
+				t.Errorf("%s at %s: %v (reason %q, field %q)", bad.name, c.Peers[i].ID, err, why, field)
 			}
 		}
 		began := time.Now()
 		_, err := client.Acquire(c.within(time.Minute), poll(func(*leasepb.AcquireRequest) {}))
 		why, _, leader := reason(err)
 		if took := time.Since(began); why != string(lease.CodeHeld) || leader.GetId() == "" || took < 50*time.Millisecond {
-			t.Errorf("at %s, after %v: %v", c.peers[i].ID, took, err)
+			t.Errorf("at %s, after %v: %v", c.Peers[i].ID, took, err)
 		}
 		if _, err := c.dial(i).Release(c.within(time.Minute), lease.ReleaseRequest{Key: "k", Owner: "first", Epoch: 1, To: "nobody"}); lease.CodeOf(err) != lease.CodeNotWaiting {
-			t.Errorf("a release to nobody at %s: %v", c.peers[i].ID, err)
+			t.Errorf("a release to nobody at %s: %v", c.Peers[i].ID, err)
 		}
 	}
 }
@@ -207,7 +207,7 @@ func TestAWaiterThatGoesLeavesTheQueue(t *testing.T) {
 	if _, err := other.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Minute}); err != nil {
 		t.Fatal(err)
 	}
-	gone, err := client.Dial([]string{c.apis[(c.leader()+1)%3]}, client.WithFixedEndpoints())
+	gone, err := client.Dial([]string{c.APIs[(c.leader()+1)%3]}, client.WithFixedEndpoints())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -93,7 +93,7 @@ func BenchmarkWatchers(b *testing.B) {
 			}
 			stop()
 			watchers.Wait()
-			c.close()
+			c.Close()
 		})
 	}
 }

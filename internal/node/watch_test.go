@@ -220,9 +220,9 @@ func TestWatchGoesOnThroughFailovers(t *testing.T) {
 		if n == 2 {
 			i = (i + 1) % 3
 		}
-		c.stop(i)
+		c.Stop(i)
 		c.leader()
-		c.start(i)
+		c.Start(i)
 	}
 	writers.Wait()
 	end.Store(c.here(client).Index)

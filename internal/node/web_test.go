@@ -21,8 +21,8 @@ func (c *cluster) serveWeb() []string {
 	c.t.Helper()
 	addrs := map[string]string{}
 	var all []string
-	for _, p := range c.peers {
-		addrs[p.ID] = c.reserve()
+	for _, p := range c.Peers {
+		addrs[p.ID] = c.Reserve()
 		all = append(all, addrs[p.ID])
 	}
 	before := c.change
@@ -137,7 +137,7 @@ func TestLeasesByHTTP(t *testing.T) {
 	expect("acquire", code, http.StatusOK)
 	expect("epoch", held.text("epoch"), "1")
 	expect("attribute", held.text("attributes", "v"), "1")
-	expect("leader", held.text("leader", "id"), c.peers[leader].ID)
+	expect("leader", held.text("leader", "id"), c.Peers[leader].ID)
 	event := <-events
 	for event.text("events") == "[]" { // it tells the position
 		event = <-events
@@ -163,7 +163,7 @@ func TestLeasesByHTTP(t *testing.T) {
 	_, listed := ask(t, at(1, "/v1/leases?prefix=orders/&held_only=true"), "")
 	expect("leases", listed.text("leases"), "[]")
 	_, status := ask(t, at(1, "/v1/status"), "")
-	expect("leader", status.text("leader"), c.peers[leader].ID)
+	expect("leader", status.text("leader"), c.Peers[leader].ID)
 }
 
 // watchWeb returns the messages of a watch, until the test ends.

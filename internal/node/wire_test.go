@@ -23,7 +23,7 @@ import (
 // raw connects to node i as a client that is not ours.
 func (c *cluster) raw(i int) *grpc.ClientConn {
 	c.t.Helper()
-	conn, err := grpc.NewClient(c.apis[i], grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient(c.APIs[i], grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -79,13 +79,13 @@ func TestBadInputIsRefusedByEveryNode(t *testing.T) {
 		})},
 		{"a long request id", "request_id", valid(func(r *leasepb.AcquireRequest) { r.RequestId = []byte(strings.Repeat("r", 65)) })},
 	} {
-		for i := range c.peers {
+		for i := range c.Peers {
 			client := leasepb.NewLeaseServiceClient(c.raw(i))
-			c.eventually(fmt.Sprintf("%s is refused by %s, and the leader named, if one is known", bad.name, c.peers[i].ID), func(context.Context) bool {
+			c.eventually(fmt.Sprintf("%s is refused by %s, and the leader named, if one is known", bad.name, c.Peers[i].ID), func(context.Context) bool {
 				_, err := client.Acquire(c.within(time.Minute), bad.req)
 				why, field, leader := reason(err)
 				if status.Code(err) != codes.InvalidArgument || why != string(lease.CodeInvalid) || !strings.HasPrefix(field, bad.field) {
-					t.Errorf("%s at %s: %v (reason %q, field %q, leader %v)", bad.name, c.peers[i].ID, err, why, field, leader)
+					t.Errorf("%s at %s: %v (reason %q, field %q, leader %v)", bad.name, c.Peers[i].ID, err, why, field, leader)
 				}
 				return leader.GetId() != ""
 			})
@@ -106,16 +106,16 @@ func TestEveryAnswerNamesTheLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	leader := c.leader()
-	for i := range c.peers {
+	for i := range c.Peers {
 		client := leasepb.NewLeaseServiceClient(c.raw(i))
 		req := &leasepb.AcquireRequest{Key: fmt.Append(nil, "k", i), Owner: []byte("o"), TtlMs: 60_000}
 		resp, err := client.Acquire(c.within(time.Minute), req)
-		if err != nil || resp.GetLeader().GetId() != c.peers[leader].ID || resp.GetLeader().GetApiAddr() != c.apis[leader] {
-			t.Errorf("%s answers %v, %v", c.peers[i].ID, resp, err)
+		if err != nil || resp.GetLeader().GetId() != c.Peers[leader].ID || resp.GetLeader().GetApiAddr() != c.APIs[leader] {
+			t.Errorf("%s answers %v, %v", c.Peers[i].ID, resp, err)
 		}
 		_, err = client.Acquire(c.within(time.Minute), req)
-		if why, _, named := reason(err); why != string(lease.CodeHeld) || named.GetApiAddr() != c.apis[leader] {
-			t.Errorf("%s refuses with %q, and names %v: %v", c.peers[i].ID, why, named, err)
+		if why, _, named := reason(err); why != string(lease.CodeHeld) || named.GetApiAddr() != c.APIs[leader] {
+			t.Errorf("%s refuses with %q, and names %v: %v", c.Peers[i].ID, why, named, err)
 		}
 	}
 }
@@ -130,9 +130,9 @@ func TestHealthFollowsTheLeader(t *testing.T) {
 			return err == nil && resp.GetStatus() == healthpb.HealthCheckResponse_SERVING
 		}
 	}
-	for i := range c.peers {
+	for i := range c.Peers {
 		for _, service := range []string{"", "leasenode.v1.LeaseService", "leasenode.v1.ClusterService"} {
-			c.eventually(c.peers[i].ID+" serves "+service, serving(i, service))
+			c.eventually(c.Peers[i].ID+" serves "+service, serving(i, service))
 		}
 	}
 	survivor := c.leader()
@@ -140,9 +140,9 @@ func TestHealthFollowsTheLeader(t *testing.T) {
 	if h, err := client.Health(c.within(time.Minute)); err != nil || !h.Serves || !h.Ready {
 		t.Errorf("a client hears %+v, %v", h, err)
 	}
-	for i := range c.peers {
+	for i := range c.Peers {
 		if i != survivor {
-			c.stop(i)
+			c.Stop(i)
 		}
 	}
 	c.eventually("the survivor says that it cannot serve", func(ctx context.Context) bool {
@@ -186,8 +186,8 @@ func TestDeadlinesAreObeyedWithoutAMajority(t *testing.T) {
 	c := startCluster(t, 3)
 	leader := c.leader()
 	follower := (leader + 1) % 3
-	c.stop(follower)
-	c.stop((leader + 2) % 3)
+	c.Stop(follower)
+	c.Stop((leader + 2) % 3)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	began := time.Now()

@@ -2,18 +2,14 @@ package faulty_test
 
 import (
 	"context"
-	"fmt"
-	"net"
-	"path/filepath"
-	"sync"
 	"testing"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"go.uber.org/goleak"
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/nodetest"
 	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/jepsen-like/chaosnode/faulty"
 	"github.com/leasenode/leasenode/lease"
@@ -25,91 +21,28 @@ const patience = time.Minute
 
 // scene is a cluster of three real nodes in this process, on faulty disks.
 type scene struct {
+	*nodetest.Cluster
 	t     *testing.T
-	peers []node.Peer
-	apis  []string
 	disks []*faulty.Disk
-	nodes []*node.Node
-
-	mu        sync.Mutex
-	listeners map[string]net.Listener // opened to know their ports
 }
 
 // start returns a cluster that serves, broken in a way unless mode is empty.
 func start(t *testing.T, mode string) *scene {
 	t.Helper()
-	s := &scene{t: t, nodes: make([]*node.Node, 3), listeners: map[string]net.Listener{}}
-	for i := range s.nodes {
-		s.peers = append(s.peers, node.Peer{ID: fmt.Sprintf("n%d", i+1), Addr: s.reserve()})
-		s.apis = append(s.apis, s.reserve())
-		s.disks = append(s.disks, faulty.NewDisk())
-	}
-	t.Cleanup(func() {
-		var closed sync.WaitGroup
-		for i := range s.nodes {
-			closed.Go(func() { s.stop(i) })
+	s := &scene{t: t, disks: []*faulty.Disk{faulty.NewDisk(), faulty.NewDisk(), faulty.NewDisk()}}
+	s.Cluster = nodetest.New(t, len(s.disks), func(i int, _ *node.Config, parts *node.Parts) {
+		parts.OpenStores = s.disks[i].Open
+		parts.Exit = func(error) {} // a node that hangs here is the test's to close
+		if mode != "" {
+			if err := faulty.Break(parts, mode); err != nil {
+				t.Error(err)
+			}
 		}
-		closed.Wait()
 	})
-	dir := t.TempDir()
-	var started sync.WaitGroup
-	for i := range s.nodes {
-		started.Go(func() { s.open(i, dir, mode) })
-	}
-	started.Wait()
-	if t.Failed() {
-		t.FailNow()
-	}
+	s.IgnoreCloseErrors = true
+	s.StartNodes()
 	s.leader()
 	return s
-}
-
-func (s *scene) open(i int, dir, mode string) {
-	parts := node.SystemParts(hclog.NewNullLogger())
-	parts.Listen, parts.OpenStores = s.listen, s.disks[i].Open
-	parts.Exit = func(error) {} // a node that hangs here is the test's to close
-	if mode != "" {
-		if err := faulty.Break(&parts, mode); err != nil {
-			s.t.Error(err)
-			return
-		}
-	}
-	n, err := node.Open(s.within(), node.Config{
-		ID: s.peers[i].ID, DataDir: filepath.Join(dir, s.peers[i].ID), PeerAddr: s.peers[i].Addr, APIAddr: s.apis[i], Cluster: s.peers,
-	}, parts)
-	if err != nil {
-		s.t.Error(err)
-		return
-	}
-	s.nodes[i] = n
-}
-
-func (s *scene) reserve() string {
-	s.t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	s.listeners[ln.Addr().String()] = ln
-	return ln.Addr().String()
-}
-
-func (s *scene) listen(addr string) (net.Listener, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	ln := s.listeners[addr]
-	delete(s.listeners, addr)
-	if ln == nil {
-		return net.Listen("tcp", addr)
-	}
-	return ln, nil
-}
-
-func (s *scene) stop(i int) {
-	if s.nodes[i] != nil {
-		_ = s.nodes[i].Close() // a disk that failed says so here
-		s.nodes[i] = nil
-	}
 }
 
 func (s *scene) within() context.Context {
@@ -121,19 +54,7 @@ func (s *scene) within() context.Context {
 // client returns a client of the nodes; of all if none are named.
 func (s *scene) client(nodes ...int) *client.Client {
 	s.t.Helper()
-	endpoints := s.apis
-	if len(nodes) > 0 {
-		endpoints = nil
-		for _, i := range nodes {
-			endpoints = append(endpoints, s.apis[i])
-		}
-	}
-	client, err := client.Dial(endpoints, client.WithFixedEndpoints())
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	s.t.Cleanup(func() { _ = client.Close() })
-	return client
+	return s.Client(nodes, client.WithFixedEndpoints())
 }
 
 // leader waits until all nodes name one leader, and returns its number.
@@ -150,7 +71,7 @@ func (s *scene) leader() int {
 			}
 			named[status.Leader] = true
 			leader = -1
-			for i, p := range s.peers {
+			for i, p := range s.Peers {
 				if p.ID == status.Leader {
 					leader = i
 				}

@@ -66,9 +66,9 @@ func TestBreakNamesTheModes(t *testing.T) {
 func readsWithoutALeader(s *scene) bool {
 	follower := (s.leader() + 1) % 3
 	s.acquire(s.client(), acquire("a", ""))
-	for i := range s.nodes {
+	for i := range s.Peers {
 		if i != follower {
-			s.stop(i)
+			s.Stop(i)
 		}
 	}
 	client := s.client(follower)
@@ -137,7 +137,8 @@ func (s *scene) acquireMany(from, n int) {
 func stopsItself(s *scene) bool {
 	s.acquireMany(0, 150)
 	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		for _, n := range s.nodes {
+		for i := range s.Peers {
+			n := s.Node(i)
 			if n.Err() == nil {
 				continue
 			}
@@ -173,7 +174,8 @@ func differsUnnoticed(s *scene) bool {
 		count[i] = len(page.Answers)
 		differs = differs || count[i] != count[0]
 	}
-	for _, n := range s.nodes {
+	for i := range s.Peers {
+		n := s.Node(i)
 		if n.Err() != nil {
 			s.t.Errorf("a node has noticed: %v", n.Err())
 		}
