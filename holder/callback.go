@@ -3,6 +3,8 @@ package holder
 import (
 	"slices"
 	"sync"
+
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 // maxChanges is how many changes wait for the callback before only the latest of each lease is
@@ -42,7 +44,7 @@ func (c *changes) add(change Change) {
 		}
 	}
 	c.mu.Unlock()
-	signal(c.more)
+	wakeup.Signal(c.more)
 }
 
 // compactLocked keeps the latest change of each lease only, and none of a lease that has ended before
@@ -96,6 +98,6 @@ func (c *changes) close() {
 	c.mu.Lock()
 	c.closed = true
 	c.mu.Unlock()
-	signal(c.more)
+	wakeup.Signal(c.more)
 	c.joined.Wait()
 }

@@ -3,6 +3,8 @@ package holder
 import (
 	"container/heap"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 // never is a time that does not come.
@@ -67,7 +69,7 @@ func (h *Holder) reschedule(l *Lease, at time.Duration) {
 		heap.Fix(&h.schedule, l.scheduled.index)
 	}
 	if at < h.armed {
-		signal(h.wake)
+		wakeup.Signal(h.wake)
 	}
 }
 
@@ -108,12 +110,4 @@ func (h *Holder) arm() time.Duration {
 		h.armed = h.schedule[0].scheduled.at
 	}
 	return h.armed
-}
-
-// signal wakes the receiver of c, which has a buffer of one.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -176,7 +177,7 @@ func (h *Holder) endWork(l *Lease) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.working, l)
-	signal(h.returned)
+	wakeup.Signal(h.returned)
 	return !h.refusing || h.closed
 }
 

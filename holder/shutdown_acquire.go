@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -19,7 +20,7 @@ func (h *Holder) startAcquiring() (end func()) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.acquiring--
-		signal(h.returned)
+		wakeup.Signal(h.returned)
 	}
 }
 

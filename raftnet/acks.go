@@ -8,6 +8,8 @@ import (
 	"syscall"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 // Transport is what carries raft's messages. [peer.NewTransport] makes the real one; a
@@ -102,10 +104,7 @@ func (t *ackTracker) record(id raft.ServerID, a ack) {
 		t.acks[id] = a
 	}
 	t.mu.Unlock()
-	select {
-	case t.answered <- struct{}{}:
-	default:
-	}
+	wakeup.Signal(t.answered)
 }
 
 // matched returns the index up to which a peer's log is known to equal this leader's in the

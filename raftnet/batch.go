@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -115,7 +116,7 @@ func (q *queue) add(c *call) error {
 	}
 	q.append(c)
 	q.bytes += size
-	signal(q.added)
+	wakeup.Signal(q.added)
 	return nil
 }
 
@@ -194,7 +195,7 @@ func (q *queue) closeWith(last *call) {
 	defer q.mu.Unlock()
 	q.closed = true
 	q.append(last)
-	signal(q.added)
+	wakeup.Signal(q.added)
 }
 
 // lingerLeft returns how much longer the queued items linger, and whether there are any.

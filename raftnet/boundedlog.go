@@ -4,6 +4,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 const (
@@ -91,7 +93,7 @@ func (l *boundedLog) StoreLogs(entries []*raft.Log) error {
 		l.cacheLocked(entry)
 	}
 	if l.sizes.total() >= l.limit {
-		signal(l.grown)
+		wakeup.Signal(l.grown)
 	}
 	return nil
 }
@@ -152,6 +154,6 @@ func (l *boundedLog) notifyAt(index, bytes uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.limit = l.sizes.through(index) + bytes; l.sizes.total() >= l.limit {
-		signal(l.grown)
+		wakeup.Signal(l.grown)
 	}
 }

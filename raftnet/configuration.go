@@ -7,6 +7,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 // committedConfiguration is the newest committed configuration, with its index, which raft has
@@ -29,7 +30,7 @@ func (c *committedConfiguration) set(index uint64, servers raft.Configuration) {
 	defer c.mu.Unlock()
 	if index > c.index {
 		c.index, c.servers = index, servers
-		signal(c.changed)
+		wakeup.Signal(c.changed)
 	}
 }
 

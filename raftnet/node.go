@@ -335,10 +335,3 @@ func (n *Node) Members() []ConfiguredMember {
 	}
 	return members
 }
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}

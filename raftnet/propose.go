@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/peer"
 )
@@ -113,7 +114,7 @@ func (n *Node) batchLoop() {
 				break
 			}
 			if n.current() == nil { // leadershipLoop opens the term and signals leadershipChanged
-				signal(n.reopenTerm)
+				wakeup.Signal(n.reopenTerm)
 				break
 			}
 			if !n.mayPipeline() {
@@ -164,7 +165,7 @@ func (n *Node) proposeEntry() {
 	n.joined.Go(func() {
 		defer func() {
 			n.inFlight.Add(-1)
-			signal(n.entryDone)
+			wakeup.Signal(n.entryDone)
 		}()
 		n.cfg.Metrics.entry(n.awaitEntry(number, items, future), len(bodies), n.cfg.Clock.Monotonic()-began)
 	})
@@ -224,7 +225,7 @@ func (n *Node) awaitEntry(number uint64, items []*item, future raft.ApplyFuture)
 		}
 		return entryApplied
 	case *fsm.TermError: // the stamp and the entry have different terms: nothing was done
-		signal(n.reopenTerm)
+		wakeup.Signal(n.reopenTerm)
 		finishAll(items, fmt.Errorf("%w: %w", lease.ErrUnavailable, answer))
 		return entryNotDone
 	default:

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -28,7 +29,7 @@ func (rs *pendingReads) add() <-chan error {
 	rs.mu.Lock()
 	rs.waiting = append(rs.waiting, done)
 	rs.mu.Unlock()
-	signal(rs.wake)
+	wakeup.Signal(rs.wake)
 	return done
 }
 
@@ -83,7 +84,7 @@ func (n *Node) confirmLoop() {
 		for _, done := range taken {
 			done <- err
 		}
-		signal(n.reads.wake) // for reads that were added meanwhile
+		wakeup.Signal(n.reads.wake) // for reads that were added meanwhile
 	}
 }
 
@@ -99,10 +100,10 @@ func (n *Node) runBarrier(prompt chan struct{}) error {
 		l := n.current()
 		switch {
 		case l == nil: // leadershipLoop opens the term and signals reads.wake
-			signal(n.reopenTerm)
+			wakeup.Signal(n.reopenTerm)
 		case l.term != barrier.term: // the first pass, or a new term: answers count from now on
 			barrier = readBarrier{term: l.term, after: n.acks.sent.Load()}
-			signal(prompt)
+			wakeup.Signal(prompt)
 			continue
 		case n.acks.confirmed(barrier, raft.ServerID(n.cfg.ID), n.voters()):
 			n.cfg.Metrics.confirmed()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -47,7 +48,7 @@ func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress,
 	case *lease.RestoreError:
 		return lease.RestoreProgress{}, response
 	case *fsm.TermError: // nothing was done
-		signal(n.reopenTerm)
+		wakeup.Signal(n.reopenTerm)
 		return lease.RestoreProgress{}, fmt.Errorf("%w: %w", lease.ErrUnavailable, response)
 	default:
 		return lease.RestoreProgress{}, fmt.Errorf("%w: the state machine returned %v", lease.ErrOutcomeUnknown, response)

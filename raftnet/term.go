@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 const (
@@ -46,8 +47,8 @@ func (n *Node) stepDown() {
 	if l := n.leadership.Swap(nil); l != nil {
 		n.cfg.Logger.Info("lost leadership", "term", l.term)
 	}
-	signal(n.leadershipChanged)
-	signal(n.reads.wake)
+	wakeup.Signal(n.leadershipChanged)
+	wakeup.Signal(n.reads.wake)
 }
 
 // openTerm commits the opening entry of the term. Its answer has the entry's term and the
@@ -73,8 +74,8 @@ func (n *Node) openTerm() error {
 	n.leadership.Store(l)
 	n.waits.open()
 	n.cfg.Logger.Info("became leader", "term", opened.Term)
-	signal(n.leadershipChanged)
-	signal(n.reads.wake)
+	wakeup.Signal(n.leadershipChanged)
+	wakeup.Signal(n.reads.wake)
 	return nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -59,8 +60,8 @@ func (n *Node) moveClock(l *leadership, to lease.Instant) {
 	if l.base >= to || !n.leadership.CompareAndSwap(l, &leadership{term: l.term, base: to, still: true}) {
 		return
 	}
-	signal(n.waits.wake)
-	signal(n.clockAdvanced)
+	wakeup.Signal(n.waits.wake)
+	wakeup.Signal(n.clockAdvanced)
 }
 
 // stopped returns l with a clock that stands still. It is set to a whole millisecond, as instants

@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/peer"
 )
@@ -31,7 +32,7 @@ func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 	n.paused.Store(true)
 	defer func() {
 		n.paused.Store(false)
-		signal(n.leadershipChanged)
+		wakeup.Signal(n.leadershipChanged)
 	}()
 	if !n.pollUntil(ctx, transferPoll, func() bool {
 		return n.inFlight.Load() == 0 && n.matched(id) >= n.raft.LastIndex() || n.raft.State() != raft.Leader

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -43,7 +44,7 @@ func (qs *waitQueues) schedule(q *waitQueue) {
 	q.deadline = deadline
 	qs.deadlines.fix(q)
 	if q.heapIndex == 0 {
-		signal(qs.wake)
+		wakeup.Signal(qs.wake)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -199,7 +200,7 @@ func (qs *waitQueues) answer(p *poll, outcome lease.Outcome) {
 	w.polls = slices.Delete(w.polls, at, at+1)
 	if len(w.polls) == 0 && w.queued {
 		qs.absent[w] = qs.now() + p.wait
-		signal(qs.wake)
+		wakeup.Signal(qs.wake)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 const (
@@ -54,10 +55,7 @@ func (q *replyQueue) add(reply *leasepb.Reply) {
 	more := q.countLocked()
 	q.mu.Unlock()
 	q.count(more)
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
+	wakeup.Signal(q.wake)
 }
 
 // countLocked returns what has to be added to unread.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 const (
@@ -71,15 +72,8 @@ func (s *stream) add(call *pending) bool {
 	s.calls[s.last] = call
 	s.queue = append(s.queue, call)
 	s.used = true
-	s.signal()
+	wakeup.Signal(s.wake)
 	return true
-}
-
-func (s *stream) signal() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
 }
 
 // abandon ends call because its caller no longer waits, unless it has ended.
@@ -94,7 +88,7 @@ func (s *stream) abandon(call *pending, why error) {
 		s.abandoned++
 	case errors.Is(why, context.Canceled) && !s.ended: // the server knows the deadline
 		s.cancels = append(s.cancels, call.call.Id)
-		s.signal()
+		wakeup.Signal(s.wake)
 	}
 	s.failLocked(call, status.FromContextError(why).Err())
 	s.compactLocked()

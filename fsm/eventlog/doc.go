@@ -25,6 +25,6 @@
 // queue.go has the entries that wait. expiry.go is the expiry index, ring.go and cursor.go
 // the kept events. watcher.go, read.go and subscription.go serve watchers.
 //
-// fsm, internal/node and test doubles of a state may import it. It imports fsm/query and
-// lease.
+// fsm, internal/node and test doubles of a state may import it. It imports fsm/query,
+// wakeup and lease.
 package eventlog

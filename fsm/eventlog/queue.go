@@ -3,6 +3,7 @@ package eventlog
 import (
 	"sync"
 
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -70,7 +71,7 @@ func (q *queue) add(entries []Entry) {
 	}
 	q.changed.Broadcast()
 	q.mu.Unlock()
-	q.signal()
+	wakeup.Signal(q.ready)
 }
 
 // invalidate drops all entries and makes the log resynchronize.
@@ -79,17 +80,10 @@ func (q *queue) invalidate() {
 	q.invalidateLocked()
 	q.changed.Broadcast()
 	q.mu.Unlock()
-	q.signal()
+	wakeup.Signal(q.ready)
 }
 
 func (q *queue) invalidateLocked() { q.invalidated, q.entries, q.first, q.bytes = true, nil, 0, 0 }
-
-func (q *queue) signal() {
-	select {
-	case q.ready <- struct{}{}:
-	default:
-	}
-}
 
 // pop removes and returns the oldest entry. An invalidated queue has none.
 func (q *queue) pop() (e Entry, ok bool) {

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 // subscriptionIndex finds the watchers that an event concerns, by one look-up for its key
@@ -137,10 +138,7 @@ func (s *subscribers) wake(read position) {
 		if w.position.before(read) {
 			w.position = read
 		}
-		select {
-		case w.ready <- struct{}{}:
-		default:
-		}
+		wakeup.Signal(w.ready)
 	}
 	s.waiting = s.waiting[:0]
 }

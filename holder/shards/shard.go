@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -72,7 +73,7 @@ func (sh *shard) end() {
 	delete(r.shards, sh.key())
 	r.ended = append(r.ended, sh.index)
 	r.mu.Unlock()
-	r.poke()
+	wakeup.Signal(r.wake)
 }
 
 // runLoop has the work run under the key's lease, again and again, until ctx ends.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -186,15 +187,7 @@ func (r *replica) takeMembers(u lease.WatchUpdate) {
 	changed := r.members.take(u)
 	r.mu.Unlock()
 	if changed {
-		r.poke()
-	}
-}
-
-// poke has shareLoop look.
-func (r *replica) poke() {
-	select {
-	case r.wake <- struct{}{}:
-	default:
+		wakeup.Signal(r.wake)
 	}
 }
 

@@ -24,13 +24,13 @@ func rows() []row {
 		{packages: "lease/leasetest/...", may: []string{"lease", "lease/leasetest/..."}, support: true},
 
 		{packages: "fsm", may: []string{"fsm/eventlog", "fsm/query", "lease"}},
-		{packages: "fsm/eventlog", may: []string{"fsm/query", "lease"}},
+		{packages: "fsm/eventlog", may: []string{"internal/wakeup", "fsm/query", "lease"}},
 		{packages: "fsm/query", may: []string{"lease"}},
-		{packages: "raftnet", may: []string{"raftnet/failover", "raftnet/peer", "raftnet/storage", "fsm", "fsm/query", "lease"}},
-		{packages: "raftnet/failover", may: []string{"raftnet/peer"}},
-		{packages: "raftnet/peer", may: []string{"internal/tlsfiles", "raftnet/storage", "fsm"}},
+		{packages: "raftnet", may: []string{"internal/wakeup", "raftnet/failover", "raftnet/peer", "raftnet/storage", "fsm", "fsm/query", "lease"}},
+		{packages: "raftnet/failover", may: []string{"internal/wakeup", "raftnet/peer"}},
+		{packages: "raftnet/peer", may: []string{"internal/wakeup", "internal/tlsfiles", "raftnet/storage", "fsm"}},
 		{packages: "raftnet/storage", may: []string{"raftnet/storage/wal"}},
-		{packages: "raftnet/storage/wal"},
+		{packages: "raftnet/storage/wal", may: []string{"internal/wakeup"}},
 
 		{packages: "api", may: []string{"api/access", "api/callstream", "api/leasepb", "api/peerpb", "api/sendbudget", "api/turns", "api/watch", "api/wire", "fsm/query", "lease"}},
 		{packages: "api/web", may: []string{"internal/quote", "api/leasepb", "api/webpb", "api/wire", "lease"}},
@@ -43,16 +43,16 @@ func rows() []row {
 		{packages: "api/webpb"},
 		{packages: "api/peerpb"},
 		{packages: "api/wire", may: []string{"api/leasepb", "lease"}},
-		{packages: "api/callstream", may: []string{"api/leasepb", "api/wire"}},
+		{packages: "api/callstream", may: []string{"internal/wakeup", "api/leasepb", "api/wire"}},
 
-		{packages: "holder", may: []string{"holder/internal/...", "lease"}},
+		{packages: "holder", may: []string{"internal/wakeup", "holder/internal/...", "lease"}},
 		{packages: "holder/client", may: []string{"internal/tlsfiles", "api/callstream", "api/leasepb", "api/wire", "holder/internal/...", "lease"}},
 		{packages: "holder/internal/...", may: []string{"lease"}},
 		{packages: "holder/e2e"}, // tests only
 		{packages: "holder/guard", may: []string{"holder", "lease"}},
 		{packages: "holder/guard/...", may: []string{"holder/guard", "lease"}},
 		{packages: "holder/guard/guardtest", may: []string{"holder/guard/...", "lease"}, support: true},
-		{packages: "holder/shards", may: []string{"holder", "lease"}},
+		{packages: "holder/shards", may: []string{"internal/wakeup", "holder", "lease"}},
 		{packages: "holder/statestore", may: []string{"holder", "lease"}},
 		{packages: "holder/statestore/statestoretest", may: []string{"holder/statestore"}, support: true},
 
@@ -77,6 +77,7 @@ func rows() []row {
 		{packages: "internal/proccluster", may: []string{"internal/parentpipe"}},
 		{packages: "internal/proccluster/clustertest", may: []string{"internal/polltest", "internal/portblock/...", "internal/proccluster", "holder/client", "lease"}, support: true},
 		{packages: "internal/quote"},
+		{packages: "internal/wakeup"},
 		{packages: "internal/certs"},
 		{packages: "internal/tlsfiles", may: []string{"lease"}},
 		{packages: "internal/...", may: []string{"internal/..."}, support: true},
@@ -92,12 +93,12 @@ func rows() []row {
 		{packages: "jepsen-like/faults"},
 		{packages: "jepsen-like/chaosnode/control", may: []string{"jepsen-like/faults"}},
 		{packages: "jepsen-like/nemesis", may: []string{"jepsen-like/faults", "jepsen-like/history"}},
-		{packages: "jepsen-like/proxy", may: []string{"jepsen-like/faults"}},
+		{packages: "jepsen-like/proxy", may: []string{"internal/wakeup", "jepsen-like/faults"}},
 		{packages: "jepsen-like/report", may: []string{"jepsen-like/check", "jepsen-like/history", "lease"}},
-		{packages: "jepsen-like/sim", may: append([]string{"holder", "holder/client"}, faultyNode...), support: true},
+		{packages: "jepsen-like/sim", may: append([]string{"internal/wakeup", "holder", "holder/client"}, faultyNode...), support: true},
 		{packages: "jepsen-like/sim/...", may: []string{"jepsen-like/..."}, support: true},
 		// The load is a client's.
-		{packages: "jepsen-like/workload", may: []string{"api/callstream", "jepsen-like/history", "holder", "holder/client", "api/leasepb", "api/wire", "lease"}},
+		{packages: "jepsen-like/workload", may: []string{"internal/wakeup", "api/callstream", "jepsen-like/history", "holder", "holder/client", "api/leasepb", "api/wire", "lease"}},
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 // Config says what a [Proxy] stands between. All fields are needed.
@@ -130,7 +132,7 @@ func (p *Proxy) linkChanged() {
 		p.resetLocked(func(cn *connection) bool { return cn.silent.Load() })
 	}
 	p.tendLocked()
-	signal(p.poke)
+	wakeup.Signal(p.poke)
 }
 
 // tendLoop looks whether something listens behind, until the proxy is closed.
@@ -272,12 +274,5 @@ func (p *Proxy) resetLoop() {
 		case <-due:
 			p.Reset()
 		}
-	}
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }

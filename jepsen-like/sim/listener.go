@@ -3,6 +3,8 @@ package sim
 import (
 	"net"
 	"syscall"
+
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 // address is a place on the network.
@@ -44,10 +46,7 @@ func (l *listener) Accept() (net.Conn, error) {
 
 func (l *listener) queueLocked(conn net.Conn) {
 	l.queue = append(l.queue, conn)
-	select {
-	case l.come <- struct{}{}:
-	default:
-	}
+	wakeup.Signal(l.come)
 }
 
 func (l *listener) endLocked() {

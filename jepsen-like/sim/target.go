@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 )
 
@@ -84,10 +85,7 @@ func (c *Cluster) Start(node int) error {
 // Terminate implements [faults.Target].
 func (c *Cluster) Terminate(node int) error {
 	if proc := c.machines[node].running(); proc != nil {
-		select {
-		case proc.asked <- struct{}{}:
-		default:
-		}
+		wakeup.Signal(proc.asked)
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -217,10 +218,7 @@ func (w *watcher) reach(p lease.Position) {
 	w.mu.Lock()
 	w.last = p
 	w.mu.Unlock()
-	select {
-	case w.moved <- struct{}{}:
-	default:
-	}
+	wakeup.Signal(w.moved)
 }
 
 func (w *watcher) add(told history.Watched) {

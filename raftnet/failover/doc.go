@@ -10,5 +10,5 @@
 // Safety does not depend on this package. It only starts elections of raft, with raft's rules
 // for votes. A wrong suspicion costs one unnecessary election.
 //
-// Of this module, it imports only package peer. Start reading at [Detector].
+// Of this module, it imports only packages peer and wakeup. Start reading at [Detector].
 package failover

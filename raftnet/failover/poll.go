@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/raftnet/peer"
 
 	"github.com/hashicorp/raft"
@@ -104,10 +105,7 @@ func (d *Detector) report(ctx context.Context, q peer.LeaderQuery) peer.LeaderRe
 		liveness = d.probe(ctx, LeaderOfTerm{ID: q.Leader, Term: q.Term})
 	}
 	if liveness == peer.Gone {
-		select {
-		case d.suspectSoon <- struct{}{}:
-		default:
-		}
+		wakeup.Signal(d.suspectSoon)
 	}
 	own := d.ownRank()
 	return peer.LeaderReport{Liveness: liveness, LastTerm: own.lastTerm, LastIndex: own.lastIndex, Electable: d.votes() && !d.cfg.Abstain()}

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 // BootstrapView is the state of a bootstrap on one node, as it sends it to the others.
@@ -175,10 +176,7 @@ func (f *bootstrapper) recordLocked(h Handshake) {
 // signal makes the next round of handshakes start at once. It is called only if something has
 // changed, so that nodes that cannot agree do not dial each other in a busy loop.
 func (f *bootstrapper) signal() {
-	select {
-	case f.changed <- struct{}{}:
-	default:
-	}
+	wakeup.Signal(f.changed)
 }
 
 // warn logs a warning about a node, unless it is the same as the last one about it.

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"net"
 	"sync"
+
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 // connTracker tracks the raft connections from each peer to this node. When the process of a peer
@@ -57,10 +59,7 @@ func (p *connTracker) untrackLocked(c *trackedConn) {
 	}
 	delete(p.open[c.peer], c)
 	if len(p.open[c.peer]) == 0 {
-		select {
-		case p.lost <- struct{}{}:
-		default:
-		}
+		wakeup.Signal(p.lost)
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 // Log is a log that is open for writing. Call only one of Append, Preallocate and
@@ -104,7 +106,7 @@ func Open(v *View) (*Log, error) {
 		prepare: make(chan struct{}, 1), appended: make(chan struct{}, 1), stop: make(chan struct{}),
 	}
 	l.newest.Store(&v.lastRecord)
-	signal(l.prepare)
+	wakeup.Signal(l.prepare)
 	l.joined.Go(l.prepareLoop)
 	l.joined.Go(l.markerLoop)
 	return l, nil
@@ -134,13 +136,6 @@ func (v *View) repair() error {
 		}
 	}
 	return nil
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 // fail records err if it is the first failure, and returns the first failure.
@@ -178,7 +173,7 @@ func (l *Log) Append(payload []byte) (Position, error) {
 	l.lastRecord = link{l.lastRecord.number + 1, sum}
 	newest := l.lastRecord
 	l.newest.Store(&newest)
-	signal(l.appended)
+	wakeup.Signal(l.appended)
 	return at, nil
 }
 

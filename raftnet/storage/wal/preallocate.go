@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"syscall"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
 // rotate switches to the next segment if the current one has no space for that many blocks.
@@ -21,7 +23,7 @@ func (l *Log) rotate(parts uint32) error {
 	l.live, l.preallocated = append(l.live, l.preallocated[0]), l.preallocated[1:]
 	l.mu.Unlock()
 	l.block = 1
-	signal(l.prepare)
+	wakeup.Signal(l.prepare)
 	return nil
 }
 
@@ -75,7 +77,7 @@ func (l *Log) makeLocked(parts uint32) error {
 func (l *Log) TruncateBefore(before uint32) {
 	if before > l.firstNeeded.Load() {
 		l.firstNeeded.Store(before)
-		signal(l.prepare)
+		wakeup.Signal(l.prepare)
 	}
 }
 
