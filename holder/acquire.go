@@ -148,7 +148,7 @@ func (h *Holder) maxWait() time.Duration {
 // granted returns the lease that the store has granted. If nothing usable is left of it, or the
 // holder is closed, it releases the lease.
 func (h *Holder) granted(ctx context.Context, r lease.Record, a ack) (*Lease, error) {
-	l := &Lease{holder: h, key: r.Key, epoch: r.Epoch, floor: r.ForgottenAtEpoch, renewal: h.config.Renewal, scheduled: scheduleEntry{index: -1}}
+	l := &Lease{holder: h, key: r.Key, epoch: r.Epoch, floor: r.ForgottenAtEpoch, renewal: h.config.Renewal}
 	err := h.addHeld(l, a)
 	if err == nil {
 		return l, nil

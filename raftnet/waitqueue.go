@@ -68,7 +68,7 @@ type waitQueue struct {
 	// waking says that the first waiter is being tried because the lease has ended.
 	waking    bool
 	deadline  lease.Instant // when to try the first waiter, or noDeadline
-	heapIndex int           // in deadlines, or -1
+	scheduled deadlineEntry // in deadlines
 }
 
 // attemptName names an attempt to acquire a key.
@@ -128,7 +128,7 @@ func (qs *waitQueues) close(err error) {
 			}
 		}
 	}
-	qs.keys, qs.absent, qs.deadlines = map[string]*waitQueue{}, map[*waiter]time.Duration{}, nil
+	qs.keys, qs.absent, qs.deadlines = map[string]*waitQueue{}, map[*waiter]time.Duration{}, deadlineHeap{}
 	qs.count.Store(0)
 }
 
@@ -176,7 +176,7 @@ func (qs *waitQueues) waiterFor(lp lease.Poll) (*waiter, error) {
 	case q != nil && len(q.waiters) >= lease.MaxWaitersPerKey:
 		return nil, &lease.ExhaustedError{Resource: "waiters for one key", Limit: lease.MaxWaitersPerKey, Key: m.Key}
 	case q == nil:
-		q = &waitQueue{key: m.Key, waiters: map[attemptName]*waiter{}, deadline: noDeadline, heapIndex: -1}
+		q = &waitQueue{key: m.Key, waiters: map[attemptName]*waiter{}, deadline: noDeadline}
 		qs.keys[m.Key] = q
 	}
 	qs.number++
@@ -249,6 +249,6 @@ func (qs *waitQueues) forgetIfDone(w *waiter) {
 	if len(q.waiters) == 0 {
 		delete(qs.keys, q.key)
 		q.deadline = noDeadline
-		qs.deadlines.fix(q)
+		qs.fixDeadline(q)
 	}
 }

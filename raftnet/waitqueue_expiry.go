@@ -1,10 +1,10 @@
 package raftnet
 
 import (
-	"container/heap"
 	"errors"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/timerheap"
 	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -42,8 +42,8 @@ func (qs *waitQueues) schedule(q *waitQueue) {
 		return
 	}
 	q.deadline = deadline
-	qs.deadlines.fix(q)
-	if q.heapIndex == 0 {
+	qs.fixDeadline(q)
+	if first, _, _ := qs.deadlines.First(); first == q {
 		wakeup.Signal(qs.wake)
 	}
 }
@@ -84,8 +84,14 @@ func (qs *waitQueues) wakeDue() time.Duration {
 	if !leads || len(qs.keys) == 0 {
 		return 0
 	}
-	for len(qs.deadlines) > 0 && qs.deadlines[0].deadline <= now {
-		q := qs.deadlines[0]
+	for {
+		q, deadline, ok := qs.deadlines.First()
+		if !ok {
+			return waitRecheck
+		}
+		if deadline > now {
+			return deadline.Sub(now)
+		}
 		q.waking = true
 		c := newCall(qs.nodeCtx, [][]byte{nil})
 		c.items[0].mutation, c.items[0].wake = &lease.Mutation{Key: q.key}, true
@@ -95,47 +101,19 @@ func (qs *waitQueues) wakeDue() time.Duration {
 		}
 		qs.schedule(q)
 	}
-	if len(qs.deadlines) == 0 {
-		return waitRecheck
-	}
-	return qs.deadlines[0].deadline.Sub(now)
 }
 
 // deadlineHeap is a heap of wait queues by deadline.
-type deadlineHeap []*waitQueue
+type deadlineHeap = timerheap.Heap[lease.Instant, *waitQueue]
 
-func (d deadlineHeap) Len() int           { return len(d) }
-func (d deadlineHeap) Less(i, j int) bool { return d[i].deadline < d[j].deadline }
+// deadlineEntry is the entry of a wait queue in a deadlineHeap.
+type deadlineEntry = timerheap.Timer[lease.Instant, *waitQueue]
 
-func (d deadlineHeap) Swap(i, j int) {
-	d[i], d[j] = d[j], d[i]
-	d[i].heapIndex, d[j].heapIndex = i, j
-}
-
-func (d *deadlineHeap) Push(x any) {
-	q := x.(*waitQueue)
-	q.heapIndex = len(*d)
-	*d = append(*d, q)
-}
-
-func (d *deadlineHeap) Pop() any {
-	last := len(*d) - 1
-	q := (*d)[last]
-	(*d)[last] = nil
-	*d = (*d)[:last]
-	q.heapIndex = -1
-	return q
-}
-
-// fix moves, adds or removes a queue after its deadline has changed.
-func (d *deadlineHeap) fix(q *waitQueue) {
-	switch {
-	case q.deadline == noDeadline && q.heapIndex >= 0:
-		heap.Remove(d, q.heapIndex)
-	case q.deadline == noDeadline:
-	case q.heapIndex >= 0:
-		heap.Fix(d, q.heapIndex)
-	default:
-		heap.Push(d, q)
+// fixDeadline moves, adds or removes a queue after its deadline has changed.
+func (qs *waitQueues) fixDeadline(q *waitQueue) {
+	if q.deadline == noDeadline {
+		qs.deadlines.Remove(&q.scheduled)
+	} else {
+		qs.deadlines.Set(&q.scheduled, q, q.deadline)
 	}
 }

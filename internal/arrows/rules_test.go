@@ -26,7 +26,7 @@ func rows() []row {
 		{packages: "fsm", may: []string{"fsm/eventlog", "fsm/query", "lease"}},
 		{packages: "fsm/eventlog", may: []string{"internal/wakeup", "fsm/query", "lease"}},
 		{packages: "fsm/query", may: []string{"lease"}},
-		{packages: "raftnet", may: []string{"internal/wakeup", "raftnet/failover", "raftnet/peer", "raftnet/storage", "fsm", "fsm/query", "lease"}},
+		{packages: "raftnet", may: []string{"internal/timerheap", "internal/wakeup", "raftnet/failover", "raftnet/peer", "raftnet/storage", "fsm", "fsm/query", "lease"}},
 		{packages: "raftnet/failover", may: []string{"internal/wakeup", "raftnet/peer"}},
 		{packages: "raftnet/peer", may: []string{"internal/wakeup", "internal/tlsfiles", "raftnet/storage", "fsm"}},
 		{packages: "raftnet/storage", may: []string{"raftnet/storage/wal"}},
@@ -45,7 +45,7 @@ func rows() []row {
 		{packages: "api/wire", may: []string{"api/leasepb", "lease"}},
 		{packages: "api/callstream", may: []string{"internal/wakeup", "api/leasepb", "api/wire"}},
 
-		{packages: "holder", may: []string{"internal/wakeup", "holder/internal/...", "lease"}},
+		{packages: "holder", may: []string{"internal/timerheap", "internal/wakeup", "holder/internal/...", "lease"}},
 		{packages: "holder/client", may: []string{"internal/tlsfiles", "api/callstream", "api/leasepb", "api/wire", "holder/internal/...", "lease"}},
 		{packages: "holder/internal/...", may: []string{"lease"}},
 		{packages: "holder/e2e"}, // tests only
@@ -78,6 +78,7 @@ func rows() []row {
 		{packages: "internal/proccluster/clustertest", may: []string{"internal/polltest", "internal/portblock/...", "internal/proccluster", "holder/client", "lease"}, support: true},
 		{packages: "internal/quote"},
 		{packages: "internal/wakeup"},
+		{packages: "internal/timerheap"},
 		{packages: "internal/certs"},
 		{packages: "internal/tlsfiles", may: []string{"lease"}},
 		{packages: "internal/...", may: []string{"internal/..."}, support: true},

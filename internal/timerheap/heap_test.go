@@ -1,0 +1,28 @@
+package timerheap
+
+import (
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+)
+
+func TestFirstIsTheEarliestAfterEveryChange(t *testing.T) {
+	var h Heap[int64, int]
+	var all [8]Timer[int64, int]
+	want := map[int]int64{}
+	random := rand.New(rand.NewPCG(1, 2))
+	for step := range 5000 {
+		if i := random.IntN(len(all)); random.IntN(2) == 0 {
+			want[i] = random.Int64N(20)
+			h.Set(&all[i], i, want[i])
+		} else {
+			delete(want, i)
+			h.Remove(&all[i])
+		}
+		first, at, ok := h.First()
+		if ok != (len(want) > 0) || ok && (at != want[first] || at != slices.Min(slices.Collect(maps.Values(want)))) {
+			t.Fatalf("step %d: First() = %d, %d, %t of %v", step, first, at, ok, want)
+		}
+	}
+}
