@@ -67,6 +67,8 @@ type forwardedCalls struct {
 
 	mu    sync.Mutex
 	calls map[*forwardedCall]struct{}
+	// start starts the goroutine at the first check, so that short calls need none.
+	start *time.Timer
 	// stop ends the goroutine, which closes done; nil without calls.
 	stop, done chan struct{}
 }
@@ -89,8 +91,9 @@ func (f *forwardedCalls) whileLeading(ctx context.Context, id string) (_ context
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.calls) == 0 {
-		f.stop, f.done = make(chan struct{}), make(chan struct{})
-		go f.checkLoop(f.stop, f.done)
+		stop, done := make(chan struct{}), make(chan struct{})
+		f.stop, f.done = stop, done
+		f.start = time.AfterFunc(leaderCheckInterval, func() { f.checkLoop(stop, done) })
 	}
 	f.calls[c] = struct{}{}
 	return ctx, func() {
@@ -102,12 +105,12 @@ func (f *forwardedCalls) whileLeading(ctx context.Context, id string) (_ context
 }
 
 // remove removes c. With the last call it stops the goroutine, and returns the channel that the
-// goroutine closes when it has ended.
+// goroutine closes when it has ended; nil if it has not started.
 func (f *forwardedCalls) remove(c *forwardedCall) (done chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.calls, c)
-	if len(f.calls) > 0 {
+	if len(f.calls) > 0 || f.start.Stop() {
 		return nil
 	}
 	close(f.stop)
@@ -119,13 +122,13 @@ func (f *forwardedCalls) checkLoop(stop, done chan struct{}) {
 	ticker := time.NewTicker(leaderCheckInterval)
 	defer ticker.Stop()
 	for {
+		if now := f.leader(); now != "" {
+			f.cancelOthers(now)
+		}
 		select {
 		case <-stop:
 			return
 		case <-ticker.C:
-		}
-		if now := f.leader(); now != "" {
-			f.cancelOthers(now)
 		}
 	}
 }

@@ -66,3 +66,13 @@ func TestOneGoroutineChecksAllForwardedCalls(t *testing.T) {
 		release()
 	})
 }
+
+func TestAShortForwardedCallNeitherWaitsForACheckNorCausesOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newForwardedCalls(func() string { t.Error("the leader was checked"); return "" })
+		_, release := p.whileLeading(t.Context(), "n1")
+		time.Sleep(leaderCheckInterval / 2)
+		release()
+		time.Sleep(time.Second)
+	})
+}
