@@ -56,7 +56,7 @@ func (m *metrics) expect(own string, members []api.Member) {
 }
 
 // mismatch counts that the state of peer differs from this node's at a log index. Whoever
-// differs from a majority stops: see [auditLoop].
+// differs from a majority stops: see [digestCheckLoop].
 func (m *metrics) mismatch(peer string, index uint64) {
 	m.mismatches.WithLabelValues(peer).Inc()
 	m.logger.Error("the state of a peer differs from this node's at the same log index", "peer", peer, "index", index)

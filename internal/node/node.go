@@ -310,7 +310,7 @@ func (n *Node) serve(context.Context) error {
 	})
 	n.health.Start()
 	n.joined.Go(func() {
-		if err := auditLoop(n.ctx, parts, metrics); err != nil {
+		if err := digestCheckLoop(n.ctx, parts, metrics); err != nil {
 			n.fail(err)
 		}
 	})

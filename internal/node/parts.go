@@ -40,7 +40,7 @@ type Parts struct {
 	// NewTransport returns what carries raft's messages over the peer port.
 	NewTransport func(port *peer.Port, logger hclog.Logger) raftnet.Transport
 	Tuning       raftnet.Tuning
-	// Wrap, if set, returns what the servers, the health and the audit of this node get in
+	// Wrap, if set, returns what the servers, the health and the digest check of this node get in
 	// place of its part in the consensus and its state, once it has both, to make them lie.
 	// What it returns has to be safe for concurrent use, and is not closed.
 	Wrap func(api.Consensus, api.State) (api.Consensus, api.State)

@@ -24,7 +24,7 @@ func (s staleReads) Reading() (lease.Instant, bool) {
 	return now, true
 }
 
-// hideDigests keeps the digests of the state to itself, so that no audit finds anything.
+// hideDigests keeps the digests of the state to itself, so that no digest check fails.
 type hideDigests struct{ api.State }
 
 func newHideDigests(h honest) (api.Consensus, api.State) { return h, hideDigests{h.state} }

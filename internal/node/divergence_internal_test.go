@@ -7,8 +7,8 @@ import (
 	"github.com/leasenode/leasenode/api/peerpb"
 )
 
-func TestJudge(t *testing.T) {
-	// Digests at index 64 by node, "" for one that was not told; n1 judges.
+func TestCheckVoter(t *testing.T) {
+	// Digests at index 64 by node, "" for one that was not told; n1 checks.
 	for _, c := range []struct {
 		name    string
 		voters  int
@@ -33,7 +33,7 @@ func TestJudge(t *testing.T) {
 		for i, d := range c.digests {
 			states = append(states, told(string(rune('1'+i)), d))
 		}
-		err := judge("1", c.voters, states)
+		err := checkVoter("1", c.voters, states)
 		var diverged *DivergedError
 		if errors.As(err, &diverged) != c.stops {
 			t.Errorf("%s: %v", c.name, err)
@@ -43,13 +43,13 @@ func TestJudge(t *testing.T) {
 		return &peerpb.StateResponse{Id: id, Digests: digests}
 	}
 	d := func(index uint64, sum string) *peerpb.Digest { return &peerpb.Digest{Index: index, Sum: []byte(sum)} }
-	if err := judge("1", 3, []*peerpb.StateResponse{at("1", d(64, "a"), d(70, "x")), at("2", d(64, "a"), d(71, "y")), at("3", d(72, "z"))}); err != nil {
+	if err := checkVoter("1", 3, []*peerpb.StateResponse{at("1", d(64, "a"), d(70, "x")), at("2", d(64, "a"), d(71, "y")), at("3", d(72, "z"))}); err != nil {
 		t.Errorf("digests of different indexes are compared: %v", err)
 	}
 }
 
 // A learner stops if it differs from a majority of the voters, and has no say in what is right.
-func TestJudgeLearner(t *testing.T) {
+func TestCheckLearner(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		own     string
@@ -66,7 +66,7 @@ func TestJudgeLearner(t *testing.T) {
 		for i, digest := range c.voters {
 			states = append(states, told(string(rune('1'+i)), digest))
 		}
-		if _, stopped := errors.AsType[*DivergedError](judgeLearner("learner", len(c.voters), states)); stopped != c.stopped {
+		if _, stopped := errors.AsType[*DivergedError](checkLearner("learner", len(c.voters), states)); stopped != c.stopped {
 			t.Errorf("%s: stopped: %v", c.name, stopped)
 		}
 	}

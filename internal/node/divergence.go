@@ -14,8 +14,8 @@ import (
 	"github.com/leasenode/leasenode/api/peerpb"
 )
 
-// auditInterval is how often a node compares its state's digest with the others'.
-const auditInterval = time.Second
+// digestCheckInterval is how often a node compares its state's digest with the others'.
+const digestCheckInterval = time.Second
 
 // DivergedError says that this node's state differs from that of the others at the
 // same log index. Such a node must not go on: what it grants could differ too.
@@ -35,9 +35,9 @@ func (e *DivergedError) Error() string {
 	return fmt.Sprintf("the state of node %q differs from that of a majority at index %d (%s): the node stops, because it could grant a key twice; keep its directory for examination, and restart it once the cause is known", e.Own, e.Index, strings.Join(parts, " "))
 }
 
-// auditLoop compares digests until ctx ends, and returns the first divergence.
-func auditLoop(ctx context.Context, n api.Node, metrics *metrics) error {
-	ticker := time.NewTicker(auditInterval)
+// digestCheckLoop compares digests until ctx ends, and returns the first divergence.
+func digestCheckLoop(ctx context.Context, n api.Node, metrics *metrics) error {
+	ticker := time.NewTicker(digestCheckInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -58,9 +58,9 @@ func auditLoop(ctx context.Context, n api.Node, metrics *metrics) error {
 			}
 		}
 		metrics.expect(n.ID, compared)
-		compare := judge
+		compare := checkVoter
 		if learner {
-			compare = judgeLearner
+			compare = checkLearner
 		}
 		if err := compare(n.ID, voters, n.CollectStatus(ctx, compared)); err != nil {
 			return err
@@ -68,9 +68,9 @@ func auditLoop(ctx context.Context, n api.Node, metrics *metrics) error {
 	}
 }
 
-// judgeLearner returns a [*DivergedError] if own, which has no say in what is right, differs
+// checkLearner returns a [*DivergedError] if own, which has no say in what is right, differs
 // from a majority of the voters. The other states are theirs.
-func judgeLearner(own string, voters int, states []*peerpb.StateResponse) error {
+func checkLearner(own string, voters int, states []*peerpb.StateResponse) error {
 	for index, digests := range digestsByIndex(states) {
 		counts := map[string]int{}
 		for id, sum := range digests {
@@ -101,10 +101,10 @@ func digestsByIndex(states []*peerpb.StateResponse) map[uint64]map[string][]byte
 	return at
 }
 
-// judge returns a [*DivergedError] if own has to stop. It looks at each log index of
+// checkVoter returns a [*DivergedError] if own has to stop. It looks at each log index of
 // which own and enough others to make a majority have told a digest: there, own's
 // digest must be the one that most have, and one that a majority can still have.
-func judge(own string, voters int, states []*peerpb.StateResponse) error {
+func checkVoter(own string, voters int, states []*peerpb.StateResponse) error {
 	at := digestsByIndex(states)
 	majority := voters/2 + 1
 	for _, index := range slices.Sorted(maps.Keys(at)) {
