@@ -22,14 +22,14 @@ func withForwardedIdentity(ctx context.Context, identity string) context.Context
 	return metadata.AppendToOutgoingContext(ctx, forwardedIdentity, identity)
 }
 
-// change is a call that changes the cluster, and its end.
-type change struct {
+// auditedCall is a call that changes the cluster, and its end.
+type auditedCall struct {
 	identity, method string
 	request          any
 	err              error
 }
 
-func logChange(log hclog.Logger, c change, more ...any) {
+func logChange(log hclog.Logger, c auditedCall, more ...any) {
 	log.Info("a client has changed the cluster", append([]any{"identity", hclog.Quote(c.identity), "method", methodName(c.method), "request", requestText(c.request), "error", c.err}, more...)...)
 }
 
@@ -47,7 +47,7 @@ type forwardedAudit struct{ log hclog.Logger }
 func (a forwardedAudit) unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	answer, err := handle(ctx, request)
 	if identity := metadata.ValueFromIncomingContext(ctx, forwardedIdentity); len(identity) == 1 {
-		logChange(a.log, change{identity[0], info.FullMethod, request, err}, "forwarded", true)
+		logChange(a.log, auditedCall{identity[0], info.FullMethod, request, err}, "forwarded", true)
 	}
 	return answer, err
 }

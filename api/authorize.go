@@ -76,13 +76,13 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 	}
 	identity := a.control.Policy().Identity(client)
 	answer, err := handle(withForwardedIdentity(ctx, identity), request)
-	logChange(a.log, change{identity, info.FullMethod, request, err})
+	logChange(a.log, auditedCall{identity, info.FullMethod, request, err})
 	return answer, err
 }
 
 // whileAllowed runs a call that waits, which ends when client may no longer do what needs n: it
 // would get the key long after the right was taken away.
-func (a *authorizer) whileAllowed(ctx context.Context, client access.Client, n access.Need, call func(context.Context) (any, error)) (any, error) {
+func (a *authorizer) whileAllowed(ctx context.Context, client access.Credentials, n access.Need, call func(context.Context) (any, error)) (any, error) {
 	ctx, release, err := a.control.While(ctx, client, n)
 	if err != nil {
 		a.logRefusal(err)
@@ -99,7 +99,7 @@ func (a *authorizer) whileAllowed(ctx context.Context, client access.Client, n a
 }
 
 // nameActor puts the identity of the client into a request that says who does it.
-func (a *authorizer) nameActor(client access.Client, request any) {
+func (a *authorizer) nameActor(client access.Credentials, request any) {
 	identity := []byte(a.control.Policy().Identity(client))
 	switch r := request.(type) {
 	case *leasepb.EvictRequest:
@@ -110,7 +110,7 @@ func (a *authorizer) nameActor(client access.Client, request any) {
 }
 
 // checkKeys returns an error unless client may do what needs n with each of the keys.
-func (a *authorizer) checkKeys(client access.Client, n access.Need, keys [][]byte) error {
+func (a *authorizer) checkKeys(client access.Credentials, n access.Need, keys [][]byte) error {
 	for _, key := range keys {
 		n.Key = string(key)
 		if err := a.check(client, n); err != nil {
@@ -121,7 +121,7 @@ func (a *authorizer) checkKeys(client access.Client, n access.Need, keys [][]byt
 }
 
 // check returns an error unless client may do what needs n.
-func (a *authorizer) check(client access.Client, n access.Need) error {
+func (a *authorizer) check(client access.Credentials, n access.Need) error {
 	err := a.control.Policy().Check(client, n)
 	switch {
 	case err != nil && n.Epoch != 0:
@@ -235,16 +235,16 @@ type streamWithContext struct {
 func (s *streamWithContext) Context() context.Context { return s.ctx }
 
 // clientOf returns what the client of a call has shown.
-func clientOf(ctx context.Context) access.Client {
+func clientOf(ctx context.Context) access.Credentials {
 	if conn := connOf(ctx); conn != nil && conn.identity != "" {
-		return access.Client{Certificate: conn.identity}
+		return access.Credentials{Certificate: conn.identity}
 	}
 	for _, value := range metadata.ValueFromIncomingContext(ctx, "authorization") {
 		if token, ok := strings.CutPrefix(value, "Bearer "); ok {
-			return access.Client{Token: token}
+			return access.Credentials{Token: token}
 		}
 	}
-	return access.Client{}
+	return access.Credentials{}
 }
 
 // identityIn returns the first URI of the client's certificate, as SPIFFE has it, or else its

@@ -89,7 +89,7 @@ func FuzzCertificateNames(f *testing.F) {
 			certificate.URIs = []*url.URL{parsed}
 		}
 		identity := identityOf(certificate)
-		err := policy.Check(access.Client{Certificate: identity}, access.Need{Right: access.Admin})
+		err := policy.Check(access.Credentials{Certificate: identity}, access.Need{Right: access.Admin})
 		allowed := commonName == "alice" && len(certificate.URIs) == 0 || len(certificate.URIs) > 0 && (strings.HasPrefix(identity, "spiffe://example.org/orders/") || identity == "alice")
 		if (err == nil) != allowed {
 			t.Errorf("%q, %q is %q: %v", commonName, uri, identity, err)

@@ -211,7 +211,7 @@ func (f *fakeNode) History(q query.History) (query.HistoryView, error) {
 			view.More = true
 			return view, nil
 		}
-		view.Entries, view.Next = append(view.Entries, e), query.Position{Index: e.Index}
+		view.Entries, view.Next = append(view.Entries, e), query.OpPosition{Index: e.Index}
 	}
 	return view, nil
 }

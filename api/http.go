@@ -33,7 +33,7 @@ func (g HTTPGuard) Restrict(right access.Right, next http.Handler) http.Handler 
 }
 
 func (g HTTPGuard) check(r *http.Request, right access.Right) error {
-	var client access.Client
+	var client access.Credentials
 	certified := r.TLS != nil && len(r.TLS.PeerCertificates) > 0
 	if certified {
 		client.Certificate = identityOf(r.TLS.PeerCertificates[0])

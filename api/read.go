@@ -95,7 +95,7 @@ func (s *leaseServer) Get(ctx context.Context, req *leasepb.GetRequest) (*leasep
 		return readResult{records: []lease.Record{view.Record}, asOf: view.Now}, err
 	}
 	return route(ctx, s, routedCall[*leasepb.GetRequest, *leasepb.GetResponse]{
-		operation: wire.Operation{Name: "get", Key: r.Key}, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.Get,
+		operation: wire.OperationName{Name: "get", Key: r.Key}, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.Get,
 		local: func(ctx context.Context) (*leasepb.GetResponse, error) {
 			result, err := s.read(ctx, r.Consistency, find)
 			if err != nil {
@@ -125,7 +125,7 @@ func (s *leaseServer) List(ctx context.Context, req *leasepb.ListRequest) (*leas
 		return readResult{records: view.Records, asOf: view.Now}, err
 	}
 	return route(ctx, s, routedCall[*leasepb.ListRequest, *leasepb.ListResponse]{
-		operation: wire.Operation{Name: "list", Key: r.Prefix}, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.List,
+		operation: wire.OperationName{Name: "list", Key: r.Prefix}, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.List,
 		local: func(ctx context.Context) (*leasepb.ListResponse, error) {
 			result, err := s.read(ctx, r.Consistency, find)
 			if err != nil {
@@ -158,7 +158,7 @@ func (s *leaseServer) History(ctx context.Context, req *leasepb.HistoryRequest) 
 		return readResult{}, err
 	}
 	response, err := route(ctx, s, routedCall[*leasepb.HistoryRequest, *leasepb.HistoryResponse]{
-		operation: wire.Operation{Name: "history", Key: cmp.Or(r.Key, r.Prefix)}, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.History,
+		operation: wire.OperationName{Name: "history", Key: cmp.Or(r.Key, r.Prefix)}, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.History,
 		local: func(ctx context.Context) (*leasepb.HistoryResponse, error) {
 			if _, err := s.read(ctx, r.Consistency, find); err != nil {
 				return nil, err

@@ -51,8 +51,8 @@ type routedCall[Request, Response any] struct {
 	remote func(leasepb.LeaseServiceClient, context.Context, Request, ...grpc.CallOption) (Response, error)
 }
 
-func operationOf(m lease.Mutation) wire.Operation {
-	return wire.Operation{Name: m.Op.String(), Key: m.Key}
+func operationOf(m lease.Mutation) wire.OperationName {
+	return wire.OperationName{Name: m.Op.String(), Key: m.Key}
 }
 
 // route answers c on this node if it can, and otherwise forwards it to the leader. If this node

@@ -79,26 +79,26 @@ func openListToken(r lease.ListRequest) (string, error) {
 	return string(position), err
 }
 
-func sealHistoryToken(r lease.HistoryRequest, after query.Position) string {
+func sealHistoryToken(r lease.HistoryRequest, after query.OpPosition) string {
 	position := binary.BigEndian.AppendUint64(nil, after.Index)
 	return historyTokenOwner(r).seal(binary.BigEndian.AppendUint32(position, after.Ordinal))
 }
 
 // openHistoryToken returns the position after which r's page begins; zero for the first
 // page, unless r names the index from which it begins.
-func openHistoryToken(r lease.HistoryRequest) (query.Position, error) {
+func openHistoryToken(r lease.HistoryRequest) (query.OpPosition, error) {
 	if r.PageToken == "" {
 		if r.FromIndex == 0 {
-			return query.Position{}, nil
+			return query.OpPosition{}, nil
 		}
-		return query.Position{Index: r.FromIndex - 1, Ordinal: math.MaxUint32}, nil
+		return query.OpPosition{Index: r.FromIndex - 1, Ordinal: math.MaxUint32}, nil
 	}
 	position, err := historyTokenOwner(r).open(r.PageToken)
 	if err != nil {
-		return query.Position{}, err
+		return query.OpPosition{}, err
 	}
 	if len(position) != 8+4 {
-		return query.Position{}, wire.ErrPageToken(r.PageToken)
+		return query.OpPosition{}, wire.ErrPageToken(r.PageToken)
 	}
-	return query.Position{Index: binary.BigEndian.Uint64(position), Ordinal: binary.BigEndian.Uint32(position[8:])}, nil
+	return query.OpPosition{Index: binary.BigEndian.Uint64(position), Ordinal: binary.BigEndian.Uint32(position[8:])}, nil
 }

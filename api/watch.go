@@ -29,7 +29,7 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 	}
 	defer atMost(queueTime, begun)()
 	return s.authorizer.watch(r, stream, func(stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
-		return s.watches.Watch(r, stream, watch.Client{Conn: conn.Conn, Turn: func(ctx context.Context) (func(), error) { return s.turns.takePage(ctx, conn.client) }})
+		return s.watches.Watch(r, stream, watch.Caller{Conn: conn.Conn, Turn: func(ctx context.Context) (func(), error) { return s.turns.takePage(ctx, conn.client) }})
 	})
 }
 

@@ -20,7 +20,7 @@ import (
 const pendingBytes = "leasenode_watch_send_pending_bytes"
 
 // large are changes of n records of some 4 KiB.
-func large(round, n int) (changes []eventlog.Change) {
+func large(round, n int) (changes []eventlog.RecordChange) {
 	for i := range n {
 		c := granted(fmt.Sprintf("k/%03d", i), map[string]string{"a": strings.Repeat("x", 4000)})
 		c.Before, c.After.Epoch = c.After, uint64(round)
@@ -249,7 +249,7 @@ func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const budget, connections, each, records = 1 << 20, 10, 20, 3000
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
-		var changes []eventlog.Change
+		var changes []eventlog.RecordChange
 		for i := range records {
 			changes = append(changes, granted(fmt.Sprintf("k/%05d", i), map[string]string{"addr": strings.Repeat("x", 100)}))
 		}
@@ -282,7 +282,7 @@ func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 func TestListingEndsWhenItsChangesAreGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Bounds{Events: 5000}, watch.Options{}, func(*fakeNode) {})
-		var changes []eventlog.Change
+		var changes []eventlog.RecordChange
 		for i := range 5000 {
 			changes = append(changes, granted(fmt.Sprintf("k/%05d", i), map[string]string{"addr": strings.Repeat("x", 100)}))
 		}

@@ -163,7 +163,7 @@ func TestAWatchThatWaitsForTheLeaderCanBeCancelled(t *testing.T) {
 func TestPositionComesBeforeAnyEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const events = 25_000
-		var changes []eventlog.Change
+		var changes []eventlog.RecordChange
 		for i := range events {
 			changes = append(changes, granted(fmt.Sprintf("%05d", i), nil))
 		}

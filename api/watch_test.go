@@ -54,7 +54,7 @@ func startWatched(t *testing.T, bounds eventlog.Bounds, times watch.Options) *ru
 }
 
 // happen has an entry with changes of records.
-func (f *fakeNode) happen(changes ...eventlog.Change) uint64 {
+func (f *fakeNode) happen(changes ...eventlog.RecordChange) uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.applied++
@@ -68,12 +68,12 @@ func (f *fakeNode) happen(changes ...eventlog.Change) uint64 {
 			f.records = slices.Delete(f.records, at, at+1)
 		}
 	}
-	f.eventLog.Add([]eventlog.Entry{{Index: f.applied, Now: f.now, Changes: changes}})
+	f.eventLog.Add([]eventlog.AppliedEntry{{Index: f.applied, Now: f.now, Changes: changes}})
 	return f.applied
 }
 
-func granted(key string, attributes map[string]string) eventlog.Change {
-	return eventlog.Change{Op: lease.OpAcquire, Before: lease.Record{Key: key}, After: lease.Record{Key: key, Owner: "o", Epoch: 1, LeaseUntil: at(1_000_000_000), Attributes: attributes}}
+func granted(key string, attributes map[string]string) eventlog.RecordChange {
+	return eventlog.RecordChange{Op: lease.OpAcquire, Before: lease.Record{Key: key}, After: lease.Record{Key: key, Owner: "o", Epoch: 1, LeaseUntil: at(1_000_000_000), Attributes: attributes}}
 }
 
 func (n *running) watch(t *testing.T, req *leasepb.WatchRequest) grpc.ServerStreamingClient[leasepb.WatchResponse] {
@@ -155,7 +155,7 @@ func TestEntryThatIsTooLargeForAMessageHasOnePosition(t *testing.T) {
 	n := startWatched(t, eventlog.Bounds{}, watch.Options{})
 	stream := n.watch(t, &leasepb.WatchRequest{})
 	take(t, stream)
-	changes := make([]eventlog.Change, 25_000)
+	changes := make([]eventlog.RecordChange, 25_000)
 	for i := range changes {
 		changes[i] = granted(fmt.Sprintf("%05d", i), nil)
 	}
@@ -258,7 +258,7 @@ func gauge(t *testing.T, n *running, name string) float64 {
 // and before where the listing stands.
 func TestListingIsOneState(t *testing.T) {
 	n := startWatched(t, eventlog.Bounds{}, watch.Options{})
-	var changes []eventlog.Change
+	var changes []eventlog.RecordChange
 	for i := range 2500 {
 		changes = append(changes, granted(fmt.Sprintf("k/%04d", i), nil))
 	}
@@ -267,7 +267,7 @@ func TestListingIsOneState(t *testing.T) {
 	n.locked(func() {
 		n.listed = func() {
 			pages++
-			again := func(key string, epoch uint64) eventlog.Change {
+			again := func(key string, epoch uint64) eventlog.RecordChange {
 				c := granted(key, nil)
 				c.Before, c.After.Epoch = c.After, epoch
 				if key == "k/0000" {
@@ -275,7 +275,7 @@ func TestListingIsOneState(t *testing.T) {
 				}
 				return c
 			}
-			changes := []eventlog.Change{again("k/0000", uint64(pages+1)), again("k/1500", uint64(pages+1)), again("k/2499", uint64(pages+1)), granted(fmt.Sprintf("k/0000/%d", pages), nil), granted(fmt.Sprintf("z/%d", pages), nil)}
+			changes := []eventlog.RecordChange{again("k/0000", uint64(pages+1)), again("k/1500", uint64(pages+1)), again("k/2499", uint64(pages+1)), granted(fmt.Sprintf("k/0000/%d", pages), nil), granted(fmt.Sprintf("z/%d", pages), nil)}
 			if pages == 1 {
 				retired := granted("k/0001", nil)
 				retired.Op, retired.Before = lease.OpRetire, retired.After

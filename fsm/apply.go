@@ -43,7 +43,7 @@ type effects struct {
 // none any more.
 type change struct {
 	op            lease.Op
-	position      query.Position
+	position      query.OpPosition
 	before, after *stored
 	retired       *operation // of a retired key
 }

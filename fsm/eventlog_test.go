@@ -56,7 +56,7 @@ func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, 
 }
 
 // want returns the events after index of a selection.
-func (m *eventModel) want(s query.Selection, after uint64) (events []lease.Event) {
+func (m *eventModel) want(s query.KeyFilter, after uint64) (events []lease.Event) {
 	for _, e := range m.events {
 		if e.Index > after && (s.Renewals || e.Kind != lease.Renewed) && (s.Key == "" && len(e.Record.Key) >= len(s.Prefix) && e.Record.Key[:len(s.Prefix)] == s.Prefix || s.Key == e.Record.Key) {
 			events = append(events, e)
@@ -68,14 +68,14 @@ func (m *eventModel) want(s query.Selection, after uint64) (events []lease.Event
 // eventReader reads from an event log; a test decides how far it falls behind.
 type eventReader struct {
 	query.Watcher
-	wants  query.Selection
+	wants  query.KeyFilter
 	after  uint64
 	room   int // for the events of more than one entry; 0 for any number
 	events []lease.Event
 	index  uint64
 }
 
-func watchEvents(t testing.TB, m *machine, wants query.Selection, after uint64) *eventReader {
+func watchEvents(t testing.TB, m *machine, wants query.KeyFilter, after uint64) *eventReader {
 	t.Helper()
 	w, err := m.EventLog().Watch(wants, after)
 	if err != nil {
@@ -119,8 +119,8 @@ func (r *eventReader) readTo(index uint64) error {
 	}
 }
 
-func drawSelection(t *rapid.T) query.Selection {
-	s := query.Selection{Renewals: rapid.Bool().Draw(t, "renewals")}
+func drawSelection(t *rapid.T) query.KeyFilter {
+	s := query.KeyFilter{Renewals: rapid.Bool().Draw(t, "renewals")}
 	if rapid.Bool().Draw(t, "one key") {
 		s.Key = rapid.SampledFrom([]string{"a", "a/", "b", "c"}).Draw(t, "watched key")
 	} else {
@@ -227,8 +227,8 @@ func TestManyLeasesEndAtOneInstant(t *testing.T) {
 		m.do(mutationsFor(perEntry, func(j int) lease.Mutation { return acquire(key(i*perEntry+j), "x", "", time.Minute) })...)
 	}
 	await(t, m, m.index)
-	all := watchEvents(t, m, query.Selection{}, m.index)
-	one := watchEvents(t, m, query.Selection{Key: key(leases - 1)}, m.index)
+	all := watchEvents(t, m, query.KeyFilter{}, m.index)
+	one := watchEvents(t, m, query.KeyFilter{Key: key(leases - 1)}, m.index)
 	before := m.index
 	m.since = time.Hour
 	m.do()
@@ -271,7 +271,7 @@ func TestTooSlowWatchersEnd(t *testing.T) {
 	m := &machine{t: t, term: 1, FSM: f}
 	defer m.Close()
 	m.log(fsm.EncodeOpening(fsm.Opening{Wall: began}))
-	slow, idle, renewed := watchEvents(t, m, query.Selection{}, 1), watchEvents(t, m, query.Selection{Key: "quiet"}, 1), watchEvents(t, m, query.Selection{Renewals: true}, 1)
+	slow, idle, renewed := watchEvents(t, m, query.KeyFilter{}, 1), watchEvents(t, m, query.KeyFilter{Key: "quiet"}, 1), watchEvents(t, m, query.KeyFilter{Renewals: true}, 1)
 	if err := errors.Join(idle.readTo(1), slow.readTo(1), renewed.readTo(1)); err != nil {
 		t.Fatal(err)
 	}
@@ -301,17 +301,17 @@ func TestTooSlowWatchersEnd(t *testing.T) {
 	if err := idle.readTo(m.index); err != nil || len(idle.events) > 0 {
 		t.Errorf("the watcher without events: %v, %v", idle.events, err)
 	}
-	_, err = f.EventLog().Watch(query.Selection{}, 1)
+	_, err = f.EventLog().Watch(query.KeyFilter{}, 1)
 	gone, ok := errors.AsType[*query.GoneError](err)
 	if !ok || gone.Oldest != m.index-100 {
 		t.Fatalf("got %v, want %d as the oldest", err, m.index-100)
 	}
-	again := watchEvents(t, m, query.Selection{}, gone.Oldest)
+	again := watchEvents(t, m, query.KeyFilter{}, gone.Oldest)
 	if err := again.readTo(m.index); err != nil || len(again.events) != 100 {
 		t.Errorf("%d events, %v", len(again.events), err)
 	}
 	var exhausted *lease.ExhaustedError
-	if _, err := f.EventLog().Watch(query.Selection{}, m.index); !errors.As(err, &exhausted) {
+	if _, err := f.EventLog().Watch(query.KeyFilter{}, m.index); !errors.As(err, &exhausted) {
 		t.Errorf("a watcher too many: %v", err)
 	}
 }
@@ -336,7 +336,7 @@ func TestWatchersEndAfterARestoreOrOverflow(t *testing.T) {
 			m.log(fsm.EncodeOpening(fsm.Opening{Wall: began}))
 			m.must(acquire("k", "o", "", time.Minute))
 			m.must(acquire("l", "o", "", time.Second))
-			behind, ahead := watchEvents(t, m, query.Selection{}, 1), watchEvents(t, m, query.Selection{}, 1)
+			behind, ahead := watchEvents(t, m, query.KeyFilter{}, 1), watchEvents(t, m, query.KeyFilter{}, 1)
 			await(t, m, m.index)
 			if err := ahead.readTo(m.index); err != nil {
 				t.Fatal(err)
@@ -351,7 +351,7 @@ func TestWatchersEndAfterARestoreOrOverflow(t *testing.T) {
 			if err := ahead.readTo(m.index); name == "a backlog" && !errors.Is(err, query.ErrRestored) || name == "a restore" && err != nil {
 				t.Errorf("one who had read everything: %v", err)
 			}
-			after := watchEvents(t, m, query.Selection{Prefix: "k"}, m.index)
+			after := watchEvents(t, m, query.KeyFilter{Prefix: "k"}, m.index)
 			m.since = time.Minute
 			m.do()
 			if err := after.readTo(m.index); err != nil || len(after.events) != 1 || after.events[0].Kind != lease.Expired || after.events[0].Record.Owner != "o" {
@@ -363,7 +363,7 @@ func TestWatchersEndAfterARestoreOrOverflow(t *testing.T) {
 
 // oldest returns the lowest index at which a watch can begin.
 func oldest(f *eventlog.Log) uint64 {
-	w, err := f.Watch(query.Selection{}, 0)
+	w, err := f.Watch(query.KeyFilter{}, 0)
 	if gone, isGone := errors.AsType[*query.GoneError](err); isGone {
 		return gone.Oldest
 	}

@@ -108,7 +108,7 @@ func (f *FSM) Plant(record lease.Record, grantedAt uint64) error {
 	}
 	defer tx.Rollback()
 	s := &stored{record: record}
-	s.history = []operation{{op: lease.OpAcquire, position: query.Position{Index: grantedAt}, epoch: record.Epoch, owner: record.Owner}}
+	s.history = []operation{{op: lease.OpAcquire, position: query.OpPosition{Index: grantedAt}, epoch: record.Epoch, owner: record.Owner}}
 	value := appendRecord(nil, s)
 	hash, _ := recordHash(nil, record.Key, value)
 	m.sum.add(hash)

@@ -36,7 +36,7 @@ func (s *stored) isKnownRequest(owner, requestID string) bool {
 }
 
 // at returns the operation at position, if the history still has it.
-func (s *stored) at(position query.Position) (operation, bool) {
+func (s *stored) at(position query.OpPosition) (operation, bool) {
 	for _, o := range s.history {
 		if o.position == position {
 			return o, true

@@ -47,7 +47,7 @@ type stored struct {
 type operation struct {
 	op lease.Op
 	// position is its position in the log. Invariant: ascending.
-	position query.Position
+	position query.OpPosition
 	// at is the cluster clock at that position. Invariant: never descending.
 	at lease.Instant
 	// wall is the leader's wall time, in nanoseconds.

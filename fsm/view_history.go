@@ -119,7 +119,7 @@ type indexCursor struct {
 }
 
 // newMergedHistory begins at the first operation after after.
-func newMergedHistory(tx *bbolt.Tx, after query.Position) (*mergedHistory, error) {
+func newMergedHistory(tx *bbolt.Tx, after query.OpPosition) (*mergedHistory, error) {
 	m := &mergedHistory{}
 	for which := range m.indexes {
 		s := &m.indexes[which]
@@ -137,21 +137,21 @@ func newMergedHistory(tx *bbolt.Tx, after query.Position) (*mergedHistory, error
 }
 
 // next returns the next operation; ok is false at the end.
-func (m *mergedHistory) next() (position query.Position, ref reference, ok bool, err error) {
+func (m *mergedHistory) next() (position query.OpPosition, ref reference, ok bool, err error) {
 	s := &m.indexes[lifecycle]
 	if other := &m.indexes[renewals]; s.key == nil || other.key != nil && other.position().Before(s.position()) {
 		s = other
 	}
 	if s.key == nil {
-		return query.Position{}, reference{}, false, nil
+		return query.OpPosition{}, reference{}, false, nil
 	}
 	position, ref = s.position(), s.references[0]
 	return position, ref, true, s.advance()
 }
 
 // position returns the position of the next operation. s must not be at the end.
-func (s *indexCursor) position() query.Position {
-	return query.Position{Index: binary.BigEndian.Uint64(s.key), Ordinal: s.references[0].ordinal}
+func (s *indexCursor) position() query.OpPosition {
+	return query.OpPosition{Index: binary.BigEndian.Uint64(s.key), Ordinal: s.references[0].ordinal}
 }
 
 // advance skips one operation.

@@ -12,7 +12,7 @@ import (
 // operation returns an operation of this entry for a history.
 func (b *batchState) operation(op lease.Op, ordinal uint32, r lease.Record) operation {
 	return operation{
-		op: op, position: query.Position{Index: b.meta.index, Ordinal: ordinal},
+		op: op, position: query.OpPosition{Index: b.meta.index, Ordinal: ordinal},
 		at: b.meta.now, wall: b.wall, epoch: r.Epoch, owner: r.Owner,
 	}
 }

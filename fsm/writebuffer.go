@@ -43,7 +43,7 @@ type writeBuffer struct {
 type appliedBatch struct {
 	changed []*bufferedRecord
 	digests []query.Digest
-	entries []eventlog.Entry // for the event log
+	entries []eventlog.AppliedEntry // for the event log
 }
 
 // bufferedRecord is a record that an entry has read or changed.
@@ -135,7 +135,7 @@ func (b *writeBuffer) apply(log *raft.Log) (any, error) {
 	if log.Type != raft.LogCommand {
 		b.meta = m
 		b.keepDigest()
-		b.entries = append(b.entries, eventlog.Entry{Index: m.index, Now: m.now})
+		b.entries = append(b.entries, eventlog.AppliedEntry{Index: m.index, Now: m.now})
 		return nil, nil
 	}
 	e, err := decodeEntry(log.Data, b.latest)
@@ -194,17 +194,17 @@ func (b *writeBuffer) applyEffects(e effects, size int) error {
 }
 
 // eventEntry returns e for the event log, with zero changes to be filled in.
-func eventEntry(e effects, size int) eventlog.Entry {
-	entry := eventlog.Entry{Index: e.meta.index, Now: e.meta.now, Wall: e.wall, Bytes: size + len(e.changes)*int(unsafe.Sizeof(eventlog.Change{}))}
+func eventEntry(e effects, size int) eventlog.AppliedEntry {
+	entry := eventlog.AppliedEntry{Index: e.meta.index, Now: e.meta.now, Wall: e.wall, Bytes: size + len(e.changes)*int(unsafe.Sizeof(eventlog.RecordChange{}))}
 	if len(e.changes) > 0 {
-		entry.Changes = make([]eventlog.Change, len(e.changes))
+		entry.Changes = make([]eventlog.RecordChange, len(e.changes))
 	}
 	return entry
 }
 
 // event returns c for the event log. A retired key has its last record on both sides.
-func (c change) event() eventlog.Change {
-	e := eventlog.Change{Op: c.op}
+func (c change) event() eventlog.RecordChange {
+	e := eventlog.RecordChange{Op: c.op}
 	if c.before != nil {
 		e.Before = c.before.record
 	}

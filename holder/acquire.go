@@ -147,7 +147,7 @@ func (h *Holder) maxWait() time.Duration {
 
 // granted returns the lease that the store has granted. If nothing usable is left of it, or the
 // holder is closed, it releases the lease.
-func (h *Holder) granted(ctx context.Context, r lease.Record, a ack) (*Lease, error) {
+func (h *Holder) granted(ctx context.Context, r lease.Record, a renewalAck) (*Lease, error) {
 	l := &Lease{holder: h, key: r.Key, epoch: r.Epoch, floor: r.ForgottenAtEpoch, renewal: h.config.Renewal}
 	err := h.addHeld(l, a)
 	if err == nil {
@@ -161,7 +161,7 @@ func (h *Holder) granted(ctx context.Context, r lease.Record, a ack) (*Lease, er
 var errTooLate = errors.New("the answer arrived after the usable part of the lease, which was released")
 
 // addHeld adds l, which the store has granted, to the leases that are held.
-func (h *Holder) addHeld(l *Lease, p ack) error {
+func (h *Holder) addHeld(l *Lease, p renewalAck) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.end = p.end()

@@ -2,12 +2,12 @@ package holder
 
 import "time"
 
-// ack is what an answered try proves: the store does not end the lease before remaining has
+// renewalAck is what an answered try proves: the store does not end the lease before remaining has
 // passed since sent. Both are on the holder's clock.
 //
 // It holds because the store read the cluster clock after the request had arrived, and so after
 // it was sent, and because the cluster clock never runs faster than real time.
-type ack struct {
+type renewalAck struct {
 	// sent is the reading of the clock just before the answered try was sent: not before an
 	// earlier try of the call, and not at the answer.
 	sent time.Duration
@@ -16,7 +16,7 @@ type ack struct {
 }
 
 // end is the time at which the store may end the lease.
-func (p ack) end() time.Duration { return p.sent + p.remaining }
+func (p renewalAck) end() time.Duration { return p.sent + p.remaining }
 
 // timing has the durations of a holder's leases. Invariant: 0 < margin < ttl.
 type timing struct {

@@ -18,7 +18,7 @@ func TestTheDeadlineIsTheSendOfTheAnsweredTryPlusWhatRemainsLessTheMargin(t *tes
 		{sent: 1, remaining: 0, margin: 2, deadline: -1, hard: 0, end: 1},
 	} {
 		terms := timing{ttl: 10 * time.Second, margin: c.margin}
-		end := ack{sent: c.sent, remaining: c.remaining}.end()
+		end := renewalAck{sent: c.sent, remaining: c.remaining}.end()
 		if end != c.end || terms.deadline(end) != c.deadline || terms.hardDeadline(end) != c.hard {
 			t.Errorf("%+v: got end %v, deadline %v, hard deadline %v", c, end, terms.deadline(end), terms.hardDeadline(end))
 		}

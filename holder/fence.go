@@ -97,7 +97,7 @@ func (l *Lease) noteEndedLocked() {
 
 // renewedLocked handles a successful renewal. It checks the deadline first: a caller that was
 // told that the lease is held must be told of any gap.
-func (l *Lease) renewedLocked(p ack) {
+func (l *Lease) renewedLocked(p renewalAck) {
 	l.checkLocked()
 	l.failing, l.refused = false, false
 	l.end = max(l.end, p.end())

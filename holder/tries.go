@@ -16,12 +16,12 @@ import (
 // A store may not say when that was, or name a time that is still to come. Then the lease counts
 // from the beginning of the call. That is never later than the truth, so the holder may stop too
 // early, and never too late.
-func (h *Holder) ackOf(began time.Duration, answer lease.Answer) ack {
+func (h *Holder) ackOf(began time.Duration, answer lease.Answer) renewalAck {
 	sent := began
 	if answer.SentAt != 0 && answer.SentAt <= h.clock.Monotonic() {
 		sent = answer.SentAt
 	}
-	return ack{sent: sent, remaining: min(answer.Remaining, h.timing.ttl)}
+	return renewalAck{sent: sent, remaining: min(answer.Remaining, h.timing.ttl)}
 }
 
 // tryObserver counts the tries of one call of the store, and reports them to the log of outages.

@@ -82,8 +82,8 @@ func (it *item) abandon(cause error) lease.Outcome {
 // maxQueueBytes bounds the mutations that wait to be proposed.
 const maxQueueBytes = 64 << 20
 
-// queue has the items that wait to be packed, in order of arrival.
-type queue struct {
+// proposalQueue has the items that wait to be packed, in order of arrival.
+type proposalQueue struct {
 	// added gets a signal, never more than one pending.
 	added chan struct{}
 
@@ -98,10 +98,10 @@ type queue struct {
 	lingerUntil time.Time
 }
 
-func newQueue() *queue { return &queue{added: make(chan struct{}, 1)} }
+func newProposalQueue() *proposalQueue { return &proposalQueue{added: make(chan struct{}, 1)} }
 
 // add puts all items of c at the end, or none.
-func (q *queue) add(c *call) error {
+func (q *proposalQueue) add(c *call) error {
 	size := 0
 	for i := range c.items {
 		size += len(c.items[i].body)
@@ -120,7 +120,7 @@ func (q *queue) add(c *call) error {
 	return nil
 }
 
-func (q *queue) append(c *call) {
+func (q *proposalQueue) append(c *call) {
 	for i := range c.items {
 		q.items = append(q.items, &c.items[i])
 	}
@@ -134,7 +134,7 @@ func (q *queue) append(c *call) {
 
 // takeBatch removes items from the front, of at most maxBytes together, and marks them
 // packed. Items whose callers have stopped waiting are dropped.
-func (q *queue) takeBatch(maxBytes int) []*item {
+func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	var taken []*item
@@ -163,21 +163,21 @@ func (q *queue) takeBatch(maxBytes int) []*item {
 }
 
 // length returns the number of queued items.
-func (q *queue) length() int {
+func (q *proposalQueue) length() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.items)
 }
 
 // size returns the bytes of the queued items.
-func (q *queue) size() int {
+func (q *proposalQueue) size() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.bytes
 }
 
 // failAll fails all queued items with err. They are certainly not done.
-func (q *queue) failAll(err error) {
+func (q *proposalQueue) failAll(err error) {
 	q.mu.Lock()
 	items := q.items
 	q.items, q.bytes, q.urgent, q.lingerUntil = nil, 0, 0, time.Time{}
@@ -190,7 +190,7 @@ func (q *queue) failAll(err error) {
 }
 
 // closeWith adds one last call, and closes the queue to all later ones.
-func (q *queue) closeWith(last *call) {
+func (q *proposalQueue) closeWith(last *call) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = true
@@ -199,7 +199,7 @@ func (q *queue) closeWith(last *call) {
 }
 
 // lingerLeft returns how much longer the queued items linger, and whether there are any.
-func (q *queue) lingerLeft() (left time.Duration, queued bool) {
+func (q *proposalQueue) lingerLeft() (left time.Duration, queued bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.urgent > 0 || len(q.items) == 0 {

@@ -81,7 +81,8 @@ func (m *Metrics) entry(outcome entryOutcome, mutations int, took time.Duration)
 
 func (m *Metrics) confirmed() { m.rounds.Inc() }
 
-func (m *Metrics) probed(result failover.Result)  { m.probes.WithLabelValues(string(result)).Inc() }
+func (m *Metrics) probed(result failover.ProbeResult) { m.probes.WithLabelValues(string(result)).Inc() }
+
 func (m *Metrics) grantedToWaiter(why grantCause) { m.handovers.WithLabelValues(string(why)).Inc() }
 
 // registerGauges registers the gauges, which read from n.

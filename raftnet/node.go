@@ -117,7 +117,7 @@ type Node struct {
 	filter  *rpcFilter
 	log     *boundedLog
 	latency *latencyLog
-	queue   *queue
+	queue   *proposalQueue
 	waits   *waitQueues
 	// carryOver has planned items that did not fit into the latest entry, for the next one.
 	// Only batchLoop uses it.
@@ -158,7 +158,7 @@ type Node struct {
 // Open starts the node. If it fails, it closes the transport.
 func Open(cfg Config) (*Node, error) {
 	n := &Node{
-		cfg: cfg, queue: newQueue(), reads: newPendingReads(),
+		cfg: cfg, queue: newProposalQueue(), reads: newPendingReads(),
 		reopenTerm: make(chan struct{}, 1), leadershipChanged: make(chan struct{}, 1), entryDone: make(chan struct{}, 1), clockAdvanced: make(chan struct{}, 1),
 		committed: newCommittedConfiguration(), changing: make(chan struct{}, 1),
 	}

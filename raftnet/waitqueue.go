@@ -37,7 +37,7 @@ import (
 //
 // Lock order: mu, then the lock of queue.
 type waitQueues struct {
-	queue   *queue
+	queue   *proposalQueue
 	nodeCtx context.Context // ends when the node stops
 	metrics *Metrics
 	// count is the number of waiters of all keys. If it is 0, batchLoop skips plan.
@@ -98,7 +98,7 @@ type waiter struct {
 
 const noDeadline = lease.Instant(1<<63 - 1)
 
-func newWaitQueues(nodeCtx context.Context, q *queue, m *Metrics) *waitQueues {
+func newWaitQueues(nodeCtx context.Context, q *proposalQueue, m *Metrics) *waitQueues {
 	return &waitQueues{queue: q, nodeCtx: nodeCtx, metrics: m, wake: make(chan struct{}, 1), keys: map[string]*waitQueue{}, absent: map[*waiter]time.Duration{}}
 }
 

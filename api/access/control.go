@@ -14,7 +14,7 @@ type Control struct {
 
 // use is something that lasts, as a watch does, and needs a right all the time.
 type use struct {
-	client Client
+	client Credentials
 	need   Need
 	cancel context.CancelCauseFunc
 }
@@ -43,7 +43,7 @@ func (c *Control) Replace(p *Policy) {
 
 // While returns a context that ends when the policy no longer grants n to client, with the error
 // of [Policy.Check] as its cause. The caller has to call release.
-func (c *Control) While(ctx context.Context, client Client, n Need) (_ context.Context, release func(), err error) {
+func (c *Control) While(ctx context.Context, client Credentials, n Need) (_ context.Context, release func(), err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err := c.policy.Check(client, n); err != nil {

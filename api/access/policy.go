@@ -55,8 +55,8 @@ func rights() []Right { return []Right{Read, Hold, Forget, Evict, Admin, Metrics
 // needsKeys reports whether r is for some keys, and not for the whole cluster.
 func (r Right) needsKeys() bool { return r != Admin && r != Metrics }
 
-// Client is what a client has shown: a certificate, or else a token.
-type Client struct {
+// Credentials are what a client has shown: a certificate, or else a token.
+type Credentials struct {
 	// Certificate is whom the certificate names; empty without one.
 	Certificate string
 	Token       string
@@ -90,7 +90,7 @@ func (p *Policy) Hash() string { return p.hash }
 func (p *Policy) HasTokens() bool { return len(p.tokens) > 0 }
 
 // Identity returns who c is; empty if the policy does not know.
-func (p *Policy) Identity(c Client) string {
+func (p *Policy) Identity(c Credentials) string {
 	if c.Certificate != "" {
 		return c.Certificate
 	}
@@ -99,7 +99,7 @@ func (p *Policy) Identity(c Client) string {
 
 // Check returns a [*lease.ForbiddenError] unless the policy grants n to c, and
 // [lease.ErrUnauthenticated] if it does not know c.
-func (p *Policy) Check(c Client, n Need) error {
+func (p *Policy) Check(c Credentials, n Need) error {
 	identity := p.Identity(c)
 	switch {
 	case identity == "":

@@ -69,19 +69,19 @@ func TestCheck(t *testing.T) {
 		{"any*", access.Need{Right: access.Hold, Key: "own", Owner: "any*"}, true},
 		{"any*", access.Need{Right: access.Hold, Key: "own", Owner: "anybody"}, false},
 	} {
-		err := p.Check(access.Client{Certificate: c.identity}, c.need)
+		err := p.Check(access.Credentials{Certificate: c.identity}, c.need)
 		if (err == nil) != c.allowed || err != nil && lease.CodeOf(err) != lease.CodeForbidden {
 			t.Errorf("%s, %+v: %v", c.identity, c.need, err)
 		}
 	}
-	for client, want := range map[access.Client]lease.Code{
+	for client, want := range map[access.Credentials]lease.Code{
 		{Token: "foo"}: "", {Token: "bar"}: lease.CodeUnauthenticated, {}: lease.CodeUnauthenticated, {Certificate: "worker-3", Token: "foo"}: lease.CodeForbidden,
 	} {
 		if err := p.Check(client, access.Need{Right: access.Hold, Key: "leader", Owner: "worker-2/0"}); lease.CodeOf(err) != want {
 			t.Errorf("%+v: %v", client, err)
 		}
 	}
-	err := p.Check(access.Client{Certificate: "worker-1"}, access.Need{Right: access.Hold, Key: "jobs/1", Owner: "other"})
+	err := p.Check(access.Credentials{Certificate: "worker-1"}, access.Need{Right: access.Hold, Key: "jobs/1", Owner: "other"})
 	if want := `"worker-1" does not have the right "hold" for "jobs/1" as owner "other": it takes a rule in the policy of the nodes`; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
@@ -118,15 +118,15 @@ func TestMistakesAreFound(t *testing.T) {
 func TestReplacedPolicyEndsUses(t *testing.T) {
 	c := access.NewControl(parse(t, text))
 	need := access.Need{Right: access.Read, Key: "orders/", Prefix: true}
-	if _, _, err := c.While(t.Context(), access.Client{Certificate: "worker-1"}, need); lease.CodeOf(err) != lease.CodeForbidden {
+	if _, _, err := c.While(t.Context(), access.Credentials{Certificate: "worker-1"}, need); lease.CodeOf(err) != lease.CodeForbidden {
 		t.Errorf("without the right: %v", err)
 	}
-	lost, release, err := c.While(t.Context(), access.Client{Certificate: "spiffe://example.org/orders/a"}, need)
+	lost, release, err := c.While(t.Context(), access.Credentials{Certificate: "spiffe://example.org/orders/a"}, need)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer release()
-	kept, releaseKept, err := c.While(t.Context(), access.Client{Certificate: "worker-1"}, access.Need{Right: access.Read, Key: "public"})
+	kept, releaseKept, err := c.While(t.Context(), access.Credentials{Certificate: "worker-1"}, access.Need{Right: access.Read, Key: "public"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -148,7 +148,7 @@ func FuzzParse(f *testing.F) {
 		if (p == nil) == (err == nil) {
 			t.Fatal(p, err)
 		}
-		if err == nil && p.Check(access.Client{Certificate: "a"}, access.Need{Right: "own", Key: "k"}) == nil {
+		if err == nil && p.Check(access.Credentials{Certificate: "a"}, access.Need{Right: "own", Key: "k"}) == nil {
 			t.Error("an unknown right is granted")
 		}
 	})
@@ -161,7 +161,7 @@ func FuzzToken(f *testing.F) {
 		f.Add(token)
 	}
 	f.Fuzz(func(t *testing.T, token string) {
-		if identity := p.Identity(access.Client{Token: token}); (identity == "worker-2") != (token == "foo") || identity != "" && identity != "worker-2" {
+		if identity := p.Identity(access.Credentials{Token: token}); (identity == "worker-2") != (token == "foo") || identity != "" && identity != "worker-2" {
 			t.Errorf("%q is known as %q", token, identity)
 		}
 	})

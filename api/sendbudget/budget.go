@@ -97,8 +97,8 @@ type Request struct {
 	Timeout time.Duration
 }
 
-// waiter is a request that waits.
-type waiter struct {
+// pendingRequest is a request that waits.
+type pendingRequest struct {
 	Request
 	granted chan *Reservation // has room for it
 }
@@ -116,7 +116,7 @@ func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 			return granted, nil
 		}
 	}
-	w := &waiter{Request: r, granted: make(chan *Reservation, 1)}
+	w := &pendingRequest{Request: r, granted: make(chan *Reservation, 1)}
 	if c.waiters[r.Priority] = append(c.waiters[r.Priority], w); len(c.waiters[r.Priority]) == 1 {
 		b.waiting[r.Priority] = append(b.waiting[r.Priority], c)
 	}
@@ -133,7 +133,7 @@ func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 
 // await returns the reservation for w, or nil if ctx ends before. One of the waiters evicts
 // slow connections meanwhile.
-func (b *Budget) await(ctx context.Context, w *waiter) *Reservation {
+func (b *Budget) await(ctx context.Context, w *pendingRequest) *Reservation {
 	evictor := b.evictor
 	var tick <-chan time.Time
 	for {
@@ -154,7 +154,7 @@ func (b *Budget) await(ctx context.Context, w *waiter) *Reservation {
 }
 
 // withdraw removes w, and releases what it was granted meanwhile.
-func (c *Conn) withdraw(w *waiter) {
+func (c *Conn) withdraw(w *pendingRequest) {
 	b := c.budget
 	b.mu.Lock()
 	if at := slices.Index(c.waiters[w.Priority], w); at >= 0 {

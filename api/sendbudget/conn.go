@@ -18,7 +18,7 @@ type Conn struct {
 	// What follows is guarded by budget.mu.
 	used         int // the sum of the reservations
 	reservations map[*Reservation]struct{}
-	waiters      [priorities][]*waiter
+	waiters      [priorities][]*pendingRequest
 }
 
 // Close closes the connection and releases its reservations.

@@ -31,10 +31,10 @@ type Limits struct {
 
 type client struct {
 	inProgress int
-	waiting    []*waiter // in the order of their arrival
+	waiting    []*turnRequest // in the order of their arrival
 }
 
-type waiter struct {
+type turnRequest struct {
 	weight int
 	turn   chan struct{} // closed when it has come
 }
@@ -62,7 +62,7 @@ func (t *Turns) Take(ctx context.Context, name string, weight int) (done func(),
 		t.mu.Unlock()
 		return nil, &lease.ExhaustedError{Resource: "calls of one client that wait for their turn at this node", Limit: uint64(t.limits.Waiting)}
 	}
-	w := &waiter{weight, make(chan struct{})}
+	w := &turnRequest{weight, make(chan struct{})}
 	c.waiting = append(c.waiting, w)
 	t.mu.Unlock()
 	select {
@@ -108,7 +108,7 @@ func (t *Turns) done(name string, weight int) {
 }
 
 // withdraw gives up the turn of w, which may have come meanwhile.
-func (t *Turns) withdraw(name string, w *waiter) {
+func (t *Turns) withdraw(name string, w *turnRequest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	c := t.clients[name]

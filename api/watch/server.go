@@ -56,7 +56,7 @@ type Backend interface {
 type EventLog interface {
 	// Watch returns a watcher of the events after the log entry at index after, which may be
 	// in the future. Errors: [*query.GoneError], [*lease.ExhaustedError], [query.ErrClosed].
-	Watch(selection query.Selection, after uint64) (query.Watcher, error)
+	Watch(selection query.KeyFilter, after uint64) (query.Watcher, error)
 	// Head returns the last log entry whose events are all here.
 	Head() query.Head
 	// Await returns when the head has reached index, or with the cause of ctx's end.
@@ -119,8 +119,8 @@ func NewServer(n Node, o Options, registry prometheus.Registerer) (*Server, erro
 	return s, nil
 }
 
-// Client is whose watch it is.
-type Client struct {
+// Caller is whose watch it is.
+type Caller struct {
 	// Conn is the connection of the stream, against whose budget the messages count.
 	Conn *sendbudget.Conn
 	// Turn waits until the client may have a message built. The watch calls done soon after.
@@ -128,10 +128,10 @@ type Client struct {
 }
 
 // Watch serves a valid request until its client or the node ends it.
-func (s *Server) Watch(r lease.WatchRequest, stream grpc.ServerStreamingServer[leasepb.WatchResponse], client Client) error {
+func (s *Server) Watch(r lease.WatchRequest, stream grpc.ServerStreamingServer[leasepb.WatchResponse], client Caller) error {
 	w := &watch{
 		server: s, node: s.node, events: s.node.Backend().EventLog(), stream: stream, client: client,
-		request: r, selection: query.Selection{Key: r.Key, Prefix: r.Prefix, Renewals: r.Renewals}, sent: r.After,
+		request: r, selection: query.KeyFilter{Key: r.Key, Prefix: r.Prefix, Renewals: r.Renewals}, sent: r.After,
 	}
 	if w.events == nil {
 		return fmt.Errorf("%s: node %q does not serve watches: %w", w.operation(), s.node.ID, lease.ErrUnavailable)

@@ -21,10 +21,10 @@ type watch struct {
 	node   Node
 	events EventLog
 	stream grpc.ServerStreamingServer[leasepb.WatchResponse]
-	client Client
+	client Caller
 
 	request   lease.WatchRequest
-	selection query.Selection
+	selection query.KeyFilter
 	sent      lease.Position // the last position that was sent
 	written   int            // bytes that gRPC has written to the connection
 	start     query.Head     // of a watch from now on

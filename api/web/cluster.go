@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func (s *service) Status(ctx context.Context, _ *webpb.StatusRequest) (*webpb.StatusResponse, error) {
+func (s *webService) Status(ctx context.Context, _ *webpb.StatusRequest) (*webpb.StatusResponse, error) {
 	status, err := s.cluster.Status(ctx, &leasepb.StatusRequest{})
 	if err != nil {
 		return nil, err
@@ -31,7 +31,7 @@ func (s *service) Status(ctx context.Context, _ *webpb.StatusRequest) (*webpb.St
 	return response, nil
 }
 
-func (s *service) Refusals(ctx context.Context, r *webpb.RefusalsRequest) (*webpb.RefusalsResponse, error) {
+func (s *webService) Refusals(ctx context.Context, r *webpb.RefusalsRequest) (*webpb.RefusalsResponse, error) {
 	page, err := s.cluster.Refusals(ctx, &leasepb.RefusalsRequest{Prefix: []byte(r.GetPrefix()), PageSize: r.GetPageSize()})
 	if err != nil {
 		return nil, err
@@ -46,11 +46,11 @@ func (s *service) Refusals(ctx context.Context, r *webpb.RefusalsRequest) (*webp
 	return response, nil
 }
 
-func (s *service) GetSettings(ctx context.Context, _ *webpb.GetSettingsRequest) (*webpb.SettingsResponse, error) {
+func (s *webService) GetSettings(ctx context.Context, _ *webpb.GetSettingsRequest) (*webpb.SettingsResponse, error) {
 	return settingsToWeb(s.cluster.GetSettings(ctx, &leasepb.GetSettingsRequest{}))
 }
 
-func (s *service) ChangeSettings(ctx context.Context, r *webpb.ChangeSettingsRequest) (*webpb.SettingsResponse, error) {
+func (s *webService) ChangeSettings(ctx context.Context, r *webpb.ChangeSettingsRequest) (*webpb.SettingsResponse, error) {
 	return settingsToWeb(s.cluster.ChangeSettings(ctx, &leasepb.ChangeSettingsRequest{Settings: r.GetSettings()}))
 }
 
@@ -61,7 +61,7 @@ func settingsToWeb(response *leasepb.SettingsResponse, err error) (*webpb.Settin
 	return &webpb.SettingsResponse{Settings: response.GetSettings(), Leader: leaderToWeb(response.GetLeader())}, nil
 }
 
-func (s *service) ChangeMember(ctx context.Context, r *webpb.ChangeMemberRequest) (*webpb.ChangeMemberResponse, error) {
+func (s *webService) ChangeMember(ctx context.Context, r *webpb.ChangeMemberRequest) (*webpb.ChangeMemberResponse, error) {
 	response, err := s.cluster.ChangeMember(ctx, wire.MemberChangeToProto(lease.MemberChange{Action: lease.MemberAction(r.GetAction()), ID: r.GetId()}))
 	if err != nil {
 		return nil, err

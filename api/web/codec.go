@@ -22,16 +22,16 @@ import (
 
 const jsonType = "application/json"
 
-// codec is the JSON of the interface.
-type codec struct{}
+// jsonCodec is the JSON of the interface.
+type jsonCodec struct{}
 
-var _ runtime.Marshaler = codec{}
+var _ runtime.Marshaler = jsonCodec{}
 
 // ContentType implements [runtime.Marshaler].
-func (codec) ContentType(any) string { return jsonType }
+func (jsonCodec) ContentType(any) string { return jsonType }
 
 // Marshal implements [runtime.Marshaler]. The answer is one line, with all fields.
-func (codec) Marshal(v any) ([]byte, error) {
+func (jsonCodec) Marshal(v any) ([]byte, error) {
 	m, ok := v.(proto.Message)
 	if !ok {
 		return nil, fmt.Errorf("a %T is no message", v)
@@ -57,7 +57,7 @@ func isASCII(text []byte) bool {
 }
 
 // NewEncoder implements [runtime.Marshaler].
-func (c codec) NewEncoder(w io.Writer) runtime.Encoder {
+func (c jsonCodec) NewEncoder(w io.Writer) runtime.Encoder {
 	return runtime.EncoderFunc(func(v any) error {
 		data, err := c.Marshal(v)
 		if err == nil {
@@ -68,7 +68,7 @@ func (c codec) NewEncoder(w io.Writer) runtime.Encoder {
 }
 
 // NewDecoder implements [runtime.Marshaler].
-func (c codec) NewDecoder(r io.Reader) runtime.Decoder {
+func (c jsonCodec) NewDecoder(r io.Reader) runtime.Decoder {
 	return runtime.DecoderFunc(func(v any) error {
 		data, err := io.ReadAll(r)
 		if err != nil {
@@ -83,7 +83,7 @@ func (c codec) NewDecoder(r io.Reader) runtime.Decoder {
 }
 
 // Unmarshal implements [runtime.Marshaler]. Errors are [*lease.InvalidError].
-func (codec) Unmarshal(data []byte, v any) error {
+func (jsonCodec) Unmarshal(data []byte, v any) error {
 	if err := checkValues(data); err != nil {
 		return err
 	}

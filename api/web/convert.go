@@ -51,13 +51,13 @@ func leaderToWeb(l *leasepb.Leader) *webpb.Leader {
 	return &webpb.Leader{Id: l.GetId(), ApiAddr: l.GetApiAddr()}
 }
 
-// answered is what every operation on one key is answered with.
-type answered interface {
+// keyResponse is what every operation on one key is answered with.
+type keyResponse interface {
 	GetAnswer() *leasepb.Answer
 	GetLeader() *leasepb.Leader
 }
 
-func answerToWeb(response answered, err error) (*webpb.Answer, error) {
+func answerToWeb(response keyResponse, err error) (*webpb.Answer, error) {
 	if err != nil {
 		return nil, err
 	}

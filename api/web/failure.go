@@ -78,7 +78,7 @@ func writeNoCall(w http.ResponseWriter, r *http.Request, code int) {
 }
 
 func writeResponse(w http.ResponseWriter, code int, response *webpb.ErrorResponse) {
-	data, err := codec{}.Marshal(response)
+	data, err := jsonCodec{}.Marshal(response)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return

@@ -7,25 +7,25 @@ import (
 	"github.com/leasenode/leasenode/api/webpb"
 )
 
-// service is what the gateway calls. Each method makes one call of leasepb.
-type service struct {
+// webService is what the gateway calls. Each method makes one call of leasepb.
+type webService struct {
 	webpb.UnimplementedWebServiceServer
 	leases  leasepb.LeaseServiceClient
 	cluster leasepb.ClusterServiceClient
 }
 
-func newService(c Calls) *service {
-	return &service{leases: leasepb.NewLeaseServiceClient(c), cluster: leasepb.NewClusterServiceClient(c)}
+func newService(c Calls) *webService {
+	return &webService{leases: leasepb.NewLeaseServiceClient(c), cluster: leasepb.NewClusterServiceClient(c)}
 }
 
-func (s *service) Acquire(ctx context.Context, r *webpb.AcquireRequest) (*webpb.Answer, error) {
+func (s *webService) Acquire(ctx context.Context, r *webpb.AcquireRequest) (*webpb.Answer, error) {
 	return answerToWeb(s.leases.Acquire(ctx, &leasepb.AcquireRequest{
 		Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), TtlMs: int64(r.GetTtlMs()), RequestId: []byte(r.GetRequestId()),
 		Attributes: attributesFromWeb(r.GetAttributes()), WaitMs: int64(r.GetWaitMs()), WaitedMs: int64(r.GetWaitedMs()),
 	}))
 }
 
-func (s *service) Renew(ctx context.Context, r *webpb.RenewRequest) (*webpb.Answer, error) {
+func (s *webService) Renew(ctx context.Context, r *webpb.RenewRequest) (*webpb.Answer, error) {
 	return answerToWeb(s.leases.Renew(ctx, renewal(r)))
 }
 
@@ -33,7 +33,7 @@ func renewal(r *webpb.RenewRequest) *leasepb.RenewRequest {
 	return &leasepb.RenewRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch(), TtlMs: int64(r.GetTtlMs())}
 }
 
-func (s *service) RenewBatch(ctx context.Context, r *webpb.RenewBatchRequest) (*webpb.BatchResponse, error) {
+func (s *webService) RenewBatch(ctx context.Context, r *webpb.RenewBatchRequest) (*webpb.BatchResponse, error) {
 	batch := &leasepb.BatchRenewRequest{}
 	for _, one := range r.GetRenewals() {
 		batch.Renewals = append(batch.Renewals, renewal(one))
@@ -41,7 +41,7 @@ func (s *service) RenewBatch(ctx context.Context, r *webpb.RenewBatchRequest) (*
 	return batchToWeb(s.leases.BatchRenew(ctx, batch))
 }
 
-func (s *service) Release(ctx context.Context, r *webpb.ReleaseRequest) (*webpb.Answer, error) {
+func (s *webService) Release(ctx context.Context, r *webpb.ReleaseRequest) (*webpb.Answer, error) {
 	return answerToWeb(s.leases.Release(ctx, release(r)))
 }
 
@@ -49,7 +49,7 @@ func release(r *webpb.ReleaseRequest) *leasepb.ReleaseRequest {
 	return &leasepb.ReleaseRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch(), To: []byte(r.GetTo())}
 }
 
-func (s *service) ReleaseBatch(ctx context.Context, r *webpb.ReleaseBatchRequest) (*webpb.BatchResponse, error) {
+func (s *webService) ReleaseBatch(ctx context.Context, r *webpb.ReleaseBatchRequest) (*webpb.BatchResponse, error) {
 	batch := &leasepb.BatchReleaseRequest{}
 	for _, one := range r.GetReleases() {
 		batch.Releases = append(batch.Releases, release(one))
@@ -57,15 +57,15 @@ func (s *service) ReleaseBatch(ctx context.Context, r *webpb.ReleaseBatchRequest
 	return batchToWeb(s.leases.BatchRelease(ctx, batch))
 }
 
-func (s *service) Forget(ctx context.Context, r *webpb.ForgetRequest) (*webpb.Answer, error) {
+func (s *webService) Forget(ctx context.Context, r *webpb.ForgetRequest) (*webpb.Answer, error) {
 	return answerToWeb(s.leases.Forget(ctx, &leasepb.ForgetRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch()}))
 }
 
-func (s *service) Evict(ctx context.Context, r *webpb.EvictRequest) (*webpb.Answer, error) {
+func (s *webService) Evict(ctx context.Context, r *webpb.EvictRequest) (*webpb.Answer, error) {
 	return answerToWeb(s.leases.Evict(ctx, &leasepb.EvictRequest{Key: []byte(r.GetKey()), Epoch: r.GetEpoch(), Now: r.GetNow(), By: []byte(r.GetBy())}))
 }
 
-func (s *service) Retire(ctx context.Context, r *webpb.RetireRequest) (*webpb.BatchResponse, error) {
+func (s *webService) Retire(ctx context.Context, r *webpb.RetireRequest) (*webpb.BatchResponse, error) {
 	batch := &leasepb.RetireRequest{WithFloor: r.GetWithFloor(), By: []byte(r.GetBy())}
 	for _, key := range r.GetKeys() {
 		batch.Keys = append(batch.Keys, []byte(key))
@@ -73,11 +73,11 @@ func (s *service) Retire(ctx context.Context, r *webpb.RetireRequest) (*webpb.Ba
 	return batchToWeb(s.leases.Retire(ctx, batch))
 }
 
-func (s *service) GetLease(ctx context.Context, r *webpb.GetLeaseRequest) (*webpb.Answer, error) {
+func (s *webService) GetLease(ctx context.Context, r *webpb.GetLeaseRequest) (*webpb.Answer, error) {
 	return answerToWeb(s.leases.Get(ctx, &leasepb.GetRequest{Key: []byte(r.GetKey()), Consistency: consistencyOf(r.GetStale())}))
 }
 
-func (s *service) ListLeases(ctx context.Context, r *webpb.ListLeasesRequest) (*webpb.ListLeasesResponse, error) {
+func (s *webService) ListLeases(ctx context.Context, r *webpb.ListLeasesRequest) (*webpb.ListLeasesResponse, error) {
 	page, err := s.leases.List(ctx, &leasepb.ListRequest{
 		Prefix: []byte(r.GetPrefix()), HeldOnly: r.GetHeldOnly(), Consistency: consistencyOf(r.GetStale()), PageSize: r.GetPageSize(), PageToken: r.GetPageToken(),
 	})
@@ -91,7 +91,7 @@ func (s *service) ListLeases(ctx context.Context, r *webpb.ListLeasesRequest) (*
 	return response, nil
 }
 
-func (s *service) History(ctx context.Context, r *webpb.HistoryRequest) (*webpb.HistoryResponse, error) {
+func (s *webService) History(ctx context.Context, r *webpb.HistoryRequest) (*webpb.HistoryResponse, error) {
 	page, err := s.leases.History(ctx, &leasepb.HistoryRequest{
 		Key: []byte(r.GetKey()), Prefix: []byte(r.GetPrefix()), FromIndex: r.GetFromIndex(),
 		Consistency: consistencyOf(r.GetStale()), PageSize: r.GetPageSize(), PageToken: r.GetPageToken(),
@@ -109,7 +109,7 @@ func (s *service) History(ctx context.Context, r *webpb.HistoryRequest) (*webpb.
 	return response, nil
 }
 
-func (s *service) Waiters(ctx context.Context, r *webpb.WaitersRequest) (*webpb.WaitersResponse, error) {
+func (s *webService) Waiters(ctx context.Context, r *webpb.WaitersRequest) (*webpb.WaitersResponse, error) {
 	page, err := s.leases.Waiters(ctx, &leasepb.WaitersRequest{Key: []byte(r.GetKey()), Skip: r.GetSkip(), PageSize: r.GetPageSize()})
 	if err != nil {
 		return nil, err

@@ -114,7 +114,7 @@ func (s *eventStream) fail(r *http.Request, err error) {
 
 // write writes an event with data.
 func (s *eventStream) write(fields string, data proto.Message) error {
-	text, err := codec{}.Marshal(data) // one line
+	text, err := jsonCodec{}.Marshal(data) // one line
 	if err != nil {
 		return err
 	}

@@ -32,8 +32,8 @@ var static embed.FS
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
-// file is one that is served.
-type file struct {
+// asset is a file that is served.
+type asset struct {
 	name string
 	data []byte
 	tag  string
@@ -61,13 +61,13 @@ func New() http.Handler {
 }
 
 // load returns the files of the folder static of tree by the path at which they are served.
-func load(tree fs.FS) (map[string]file, error) {
+func load(tree fs.FS) (map[string]asset, error) {
 	kinds := map[string]string{".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
 	entries, err := fs.ReadDir(tree, "static")
 	if err != nil {
 		return nil, fmt.Errorf("read the files of the page: %w", err)
 	}
-	files := map[string]file{}
+	files := map[string]asset{}
 	for _, entry := range entries {
 		data, err := fs.ReadFile(tree, "static/"+entry.Name())
 		if err != nil {
@@ -78,7 +78,7 @@ func load(tree fs.FS) (map[string]file, error) {
 			return nil, fmt.Errorf("the page has %s, whose type is not known", entry.Name())
 		}
 		sum := sha256.Sum256(data)
-		files["/"+entry.Name()] = file{entry.Name(), data, `"` + hex.EncodeToString(sum[:12]) + `"`, kind}
+		files["/"+entry.Name()] = asset{entry.Name(), data, `"` + hex.EncodeToString(sum[:12]) + `"`, kind}
 	}
 	files["/"] = files["/index.html"]
 	return files, nil
@@ -86,7 +86,7 @@ func load(tree fs.FS) (map[string]file, error) {
 
 // serve answers r with f. Browsers keep the file, and ask each time whether it is still the same:
 // the modules of two releases do not mix after an update.
-func (f file) serve(w http.ResponseWriter, r *http.Request) {
+func (f asset) serve(w http.ResponseWriter, r *http.Request) {
 	header := w.Header()
 	header.Set("Content-Type", f.kind)
 	header.Set("ETag", f.tag)

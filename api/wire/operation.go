@@ -2,11 +2,11 @@ package wire
 
 import "fmt"
 
-// Operation names a call in the errors of both sides: `acquire "k"`, or "list of all keys" if
+// OperationName names a call in the errors of both sides: `acquire "k"`, or "list of all keys" if
 // Key is empty. Its text is built only when an error needs it.
-type Operation struct{ Name, Key string }
+type OperationName struct{ Name, Key string }
 
-func (o Operation) String() string {
+func (o OperationName) String() string {
 	if o.Key == "" {
 		return o.Name + " of all keys"
 	}

@@ -88,7 +88,7 @@ func (q *acquireCall) run(ctx context.Context) error {
 	if q.req.RequestID == "" {
 		q.req.RequestID, q.ownID = rand.Text(), true
 	}
-	return q.app.withCluster(func(c cluster) error {
+	return q.app.withCluster(func(c clusterClient) error {
 		if q.wait > 0 {
 			waiter := q.app.newWaitingClient(c, q.req.Key, func(format string, args ...any) { q.app.notice("leasenode: "+format, args...) })
 			defer waiter.outage.stop()
@@ -127,7 +127,7 @@ func (e *interruptedError) Unwrap() error { return e.err }
 
 // acquire retries until the key is granted, --wait is over, or a retry is useless. All attempts
 // have one request id: if an earlier one was granted, a later one gets the same grant.
-func (q *acquireCall) acquire(ctx context.Context, c cluster) (lease.Answer, error) {
+func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Answer, error) {
 	end := time.Now().Add(q.wait)
 	q.req.OnTry = lease.WaitObserver(func(held lease.HeldError) {
 		q.app.notice("waiting: %q is %s", held.Record.Key, queuePosition(held))
@@ -146,7 +146,7 @@ func (q *acquireCall) acquire(ctx context.Context, c cluster) (lease.Answer, err
 }
 
 // try makes one attempt. It waits in line for at most left, and as long as one call can.
-func (q *acquireCall) try(ctx context.Context, c cluster, left time.Duration) (lease.Answer, error) {
+func (q *acquireCall) try(ctx context.Context, c clusterClient, left time.Duration) (lease.Answer, error) {
 	req := q.req
 	req.Wait = min(max(left, 0), lease.MaxWait)
 	ctx, cancel := q.app.within(ctx, req.Wait)

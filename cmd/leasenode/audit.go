@@ -59,7 +59,7 @@ type auditOptions struct {
 const auditMarkInterval = time.Minute
 
 func (a *app) audit(ctx context.Context, o auditOptions) error {
-	c := audit.Config{Trail: a.stdout, Selection: audit.Selection{Prefix: o.prefix, Renewals: o.renewals}, MarkInterval: auditMarkInterval}
+	c := audit.Config{Trail: a.stdout, Filter: audit.Filter{Prefix: o.prefix, Renewals: o.renewals}, MarkInterval: auditMarkInterval}
 	if o.after != "" {
 		after, err := lease.ParsePosition(o.after)
 		if err != nil {
@@ -70,7 +70,7 @@ func (a *app) audit(ctx context.Context, o auditOptions) error {
 	if o.file == "" {
 		return a.writeTrail(ctx, c, o)
 	}
-	file, reached, err := audit.OpenFile(o.file, c.Selection)
+	file, reached, err := audit.OpenFile(o.file, c.Filter)
 	if other, ok := errors.AsType[*audit.SelectionError](err); ok {
 		return usagef("%v", other)
 	}
@@ -90,7 +90,7 @@ func (a *app) audit(ctx context.Context, o auditOptions) error {
 }
 
 func (a *app) writeTrail(ctx context.Context, c audit.Config, o auditOptions) error {
-	return a.withCluster(func(cluster cluster) error {
+	return a.withCluster(func(cluster clusterClient) error {
 		c.Source = auditSource{cluster, a}
 		if continues := c.After != (lease.Position{}); continues || !o.follow {
 			now, err := a.currentPosition(ctx, cluster)
@@ -121,7 +121,7 @@ func (o auditOptions) foreign(after, now lease.Position) error {
 }
 
 // currentPosition returns the position up to which everything has happened; zero if ctx has ended.
-func (a *app) currentPosition(ctx context.Context, c cluster) (lease.Position, error) {
+func (a *app) currentPosition(ctx context.Context, c clusterClient) (lease.Position, error) {
 	for u, err := range a.updates(ctx, c, lease.WatchRequest{}) {
 		if err != nil {
 			return lease.Position{}, &readError{err}
@@ -133,11 +133,11 @@ func (a *app) currentPosition(ctx context.Context, c cluster) (lease.Position, e
 
 // auditSource is a cluster whose watches tell the user of outages.
 type auditSource struct {
-	cluster
+	clusterClient
 	app *app
 }
 
 // Watch implements [lease.Watcher].
 func (s auditSource) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
-	return s.app.updates(ctx, s.cluster, req)
+	return s.app.updates(ctx, s.clusterClient, req)
 }

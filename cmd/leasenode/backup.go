@@ -66,7 +66,7 @@ from others. --timeout is how long the command waits for more data.`,
 		if fromDir != "" {
 			return a.saveBackup(args[0], keep, func(w io.Writer) error { return inspect.WriteBackup(ctx, fromDir, w) })
 		}
-		return a.withCluster(func(c cluster) error {
+		return a.withCluster(func(c clusterClient) error {
 			return a.saveBackup(args[0], keep, func(w io.Writer) error {
 				ctx, progressed, cancel := a.whileProgressing(ctx)
 				defer cancel()
@@ -228,7 +228,7 @@ func (a *app) restoreBackup(ctx context.Context, path string, o backup.Options) 
 	if err != nil {
 		return err
 	}
-	return a.withCluster(func(c cluster) error {
+	return a.withCluster(func(c clusterClient) error {
 		ctx, progressed, cancel := a.whileProgressing(ctx)
 		defer cancel()
 		reported, steps := time.Now(), 0

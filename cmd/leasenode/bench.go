@@ -137,7 +137,7 @@ type benchResultJSON struct {
 
 // bench measures the operations of a plan. After an error, it prints the results so far.
 func (a *app) bench(ctx context.Context, plan benchPlan) error {
-	return a.withCluster(func(c cluster) error {
+	return a.withCluster(func(c clusterClient) error {
 		b := newBench(c, plan)
 		result := benchJSON{Prefix: b.prefix, Clients: plan.clients, Results: []benchResultJSON{}}
 		if len(plan.ops) == 1 && plan.ops[0] == "handover" {

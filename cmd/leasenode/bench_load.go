@@ -15,13 +15,13 @@ const benchOwner = "leasenode-bench"
 
 // bench is one run of the bench command.
 type bench struct {
-	cluster cluster
+	cluster clusterClient
 	plan    benchPlan
 	prefix  string
 	keys    atomic.Int64 // number of keys used so far
 }
 
-func newBench(c cluster, plan benchPlan) *bench {
+func newBench(c clusterClient, plan benchPlan) *bench {
 	return &bench{cluster: c, plan: plan, prefix: "bench-" + rand.Text()[:10] + "/"}
 }
 

@@ -111,7 +111,7 @@ func intactText(c *inspect.Comparison) string {
 	}
 }
 
-func nodeRows(n inspect.Node) [][]string {
+func nodeRows(n inspect.NodeReport) [][]string {
 	rows := [][]string{{"directory", quote.Cell(n.Dir)}}
 	switch i := n.Identity; {
 	case i == nil:
@@ -136,7 +136,7 @@ func nodeRows(n inspect.Node) [][]string {
 	return append(rows, []string{"log", log}, []string{"snapshots", snapshotsText(n)}, []string{"state", stateText(n.State)})
 }
 
-func bootstrapRows(i *inspect.Identity) [][]string {
+func bootstrapRows(i *inspect.IdentityReport) [][]string {
 	if i.ClusterID == "" {
 		return [][]string{{"cluster", "not founded yet"}}
 	}
@@ -150,7 +150,7 @@ func bootstrapRows(i *inspect.Identity) [][]string {
 	return [][]string{{"cluster", i.ClusterID}, {"founders", strings.Join(founders, ", ")}, {"peers seen", orDash(strings.Join(seen, ", "))}}
 }
 
-func logText(l inspect.Log) string {
+func logText(l inspect.LogReport) string {
 	switch {
 	case l.OK && l.Last == 0:
 		return "empty"
@@ -165,7 +165,7 @@ func logText(l inspect.Log) string {
 	}
 }
 
-func snapshotsText(n inspect.Node) string {
+func snapshotsText(n inspect.NodeReport) string {
 	text := strconv.Itoa(len(n.Snapshots))
 	if len(n.UnfinishedSnapshots) > 0 {
 		text += fmt.Sprintf(", and %d unfinished, which is harmless", len(n.UnfinishedSnapshots))
@@ -173,7 +173,7 @@ func snapshotsText(n inspect.Node) string {
 	return text
 }
 
-func snapshotRows(snapshots []inspect.Snapshot) [][]string {
+func snapshotRows(snapshots []inspect.SnapshotReport) [][]string {
 	rows := [][]string{{"SNAPSHOT UP TO", "TERM", "BYTES", "CREATED", "USABLE"}}
 	for _, s := range snapshots {
 		usable := "yes"
@@ -187,7 +187,7 @@ func snapshotRows(snapshots []inspect.Snapshot) [][]string {
 	return rows
 }
 
-func stateText(s *inspect.State) string {
+func stateText(s *inspect.StateReport) string {
 	if s == nil {
 		return "cannot be built"
 	}

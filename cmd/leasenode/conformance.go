@@ -49,7 +49,7 @@ answer.`,
 		if len(prefix) > maxConformancePrefix {
 			return usagef("--prefix has %d bytes: it can have 1 to %d", len(prefix), maxConformancePrefix)
 		}
-		return a.withCluster(func(c cluster) error { return a.conformance(ctx, c, prefix, dir) })
+		return a.withCluster(func(c clusterClient) error { return a.conformance(ctx, c, prefix, dir) })
 	})
 	return cmd
 }
@@ -76,7 +76,7 @@ type checkedJSON struct {
 }
 
 // conformance runs all checks, and cleans up also if ctx ends.
-func (a *app) conformance(ctx context.Context, c cluster, prefix, dir string) error {
+func (a *app) conformance(ctx context.Context, c clusterClient, prefix, dir string) error {
 	subject, err := a.subject(ctx, c, dir)
 	if err != nil {
 		return err
@@ -104,7 +104,7 @@ func (a *app) conformance(ctx context.Context, c cluster, prefix, dir string) er
 }
 
 // subject returns the cluster as the checks want it, with its clock if that can be moved.
-func (a *app) subject(ctx context.Context, c cluster, dir string) (leasetest.Subject, error) {
+func (a *app) subject(ctx context.Context, c clusterClient, dir string) (leasetest.Subject, error) {
 	subject := leasetest.Subject{Store: c, Watcher: c, Retries: true}
 	within, cancel := a.within(ctx, 0)
 	defer cancel()
@@ -140,7 +140,7 @@ func (a *app) subject(ctx context.Context, c cluster, dir string) (leasetest.Sub
 }
 
 // baseEpoch returns the epoch after which new keys continue, by the grant of one.
-func (a *app) baseEpoch(ctx context.Context, c cluster, key string) (uint64, error) {
+func (a *app) baseEpoch(ctx context.Context, c clusterClient, key string) (uint64, error) {
 	ctx, cancel := a.within(ctx, 0)
 	defer cancel()
 	answer, err := c.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "conformance", TTL: time.Second})
@@ -202,7 +202,7 @@ func (a *app) runChecks(ctx context.Context, subject leasetest.Subject, run *con
 }
 
 // removeKeys releases and retires all keys with prefix, and returns how many are left.
-func (a *app) removeKeys(ctx context.Context, c cluster, prefix string) (left int, err error) {
+func (a *app) removeKeys(ctx context.Context, c clusterClient, prefix string) (left int, err error) {
 	if err := a.releaseHeld(ctx, c, prefix); err != nil {
 		return 0, err
 	}
@@ -214,7 +214,7 @@ func (a *app) removeKeys(ctx context.Context, c cluster, prefix string) (left in
 }
 
 // releaseHeld releases all leases of keys with prefix. Their owners are the checks, which have ended.
-func (a *app) releaseHeld(ctx context.Context, c cluster, prefix string) error {
+func (a *app) releaseHeld(ctx context.Context, c clusterClient, prefix string) error {
 	req := lease.ListRequest{Prefix: prefix, PageSize: lease.MaxBatchRelease, Selection: lease.HeldOnly}
 	for {
 		within, cancel := a.within(ctx, 0)

@@ -13,8 +13,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// cluster is what the client commands need of a client. Tests replace it.
-type cluster interface {
+// clusterClient is what the client commands need of a client. Tests replace it.
+type clusterClient interface {
 	lease.Store
 	lease.Watcher
 	// Status describes the cluster as the first node that answers sees it. It does not need
@@ -40,9 +40,9 @@ type cluster interface {
 }
 
 // dialFunc returns a client of the nodes at endpoints. It does not wait for a connection.
-type dialFunc func(endpoints []string, options ...client.Option) (cluster, error)
+type dialFunc func(endpoints []string, options ...client.Option) (clusterClient, error)
 
-func dialCluster(endpoints []string, options ...client.Option) (cluster, error) {
+func dialCluster(endpoints []string, options ...client.Option) (clusterClient, error) {
 	client, err := client.Dial(endpoints, options...)
 	if invalid, ok := errors.AsType[*lease.InvalidError](err); err != nil && (!ok || invalid.Field != "endpoints") {
 		return nil, &usageError{err}
@@ -85,7 +85,7 @@ func (e *timeoutError) Error() string { return "no answer within " + brief(e.tim
 func (e *timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
 // connect connects to the nodes at endpoints, with the certificate of the global flags.
-func (a *app) connect(endpoints []string) (cluster, error) {
+func (a *app) connect(endpoints []string) (clusterClient, error) {
 	var options []client.Option
 	if parent, ok := lookup(a.env, "TRACEPARENT"); ok { // as OpenTelemetry has it: the command is part of a trace
 		options = append(options, client.WithTraceparent(func(context.Context) string { return parent }))
@@ -103,7 +103,7 @@ func (a *app) connect(endpoints []string) (cluster, error) {
 }
 
 // withCluster calls f with a client of --endpoints.
-func (a *app) withCluster(f func(cluster) error) error {
+func (a *app) withCluster(f func(clusterClient) error) error {
 	if err := a.checkEndpoints(); err != nil {
 		return err
 	}

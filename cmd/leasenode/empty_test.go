@@ -144,7 +144,7 @@ func TestEmptyVariables(t *testing.T) {
 	got := run(context.Background(), process{
 		name: "leasenode", args: []string{"status"}, stdout: new(strings.Builder), stderr: new(strings.Builder),
 		env: []string{"LEASENODE_ENDPOINTS=", "LEASENODE_OUTPUT=", "LEASENODE_TIMEOUT="},
-		dial: func(endpoints []string, _ ...client.Option) (cluster, error) {
+		dial: func(endpoints []string, _ ...client.Option) (clusterClient, error) {
 			asked = endpoints
 			return fakeCluster{status: seen("n1", all, all)}, nil
 		},

@@ -44,7 +44,7 @@ lease has another epoch, the exit code is 4 and nothing changes.`,
 		if now {
 			req.Mode = lease.EvictNow
 		}
-		return explainEviction(epoch, mutate(ctx, a, mutation[lease.EvictRequest]{req, cluster.Evict, func(w io.Writer, answer lease.Answer) {
+		return explainEviction(epoch, mutate(ctx, a, mutation[lease.EvictRequest]{req, clusterClient.Evict, func(w io.Writer, answer lease.Answer) {
 			r := answer.Record
 			text := fmt.Sprintf("evicted %s from %s: epoch %d", quote.Cell(r.Owner), quote.Cell(r.Key), r.Epoch)
 			switch {

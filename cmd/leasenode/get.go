@@ -51,7 +51,7 @@ func (a *app) get(ctx context.Context, req lease.GetRequest) error {
 	if err := lease.ValidateKey(req.Key); err != nil {
 		return err
 	}
-	return a.withCluster(func(c cluster) error {
+	return a.withCluster(func(c clusterClient) error {
 		ctx, cancel := a.within(ctx, 0)
 		defer cancel()
 		answer, err := c.Get(ctx, req)

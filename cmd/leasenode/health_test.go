@@ -17,7 +17,7 @@ type healths map[string]client.Health
 
 func (h healths) run(args ...string) outcome {
 	var stdout, stderr bytes.Buffer
-	code := run(context.Background(), process{name: "leasenode", args: args, stdout: &stdout, stderr: &stderr, dial: func(endpoints []string, _ ...client.Option) (cluster, error) {
+	code := run(context.Background(), process{name: "leasenode", args: args, stdout: &stdout, stderr: &stderr, dial: func(endpoints []string, _ ...client.Option) (clusterClient, error) {
 		health, ok := h[endpoints[0]]
 		if !ok || len(endpoints) != 1 {
 			return fakeCluster{statusErr: fmt.Errorf("health: %w (refused)", lease.ErrUnavailable)}, nil

@@ -119,7 +119,7 @@ func parseSince(text string, now time.Time) (time.Time, error) {
 func (a *app) history(ctx context.Context, req lease.HistoryRequest, from time.Time) error {
 	result := historyJSON{Entries: []entryJSON{}}
 	rows := [][]string{{"INDEX", "TIME", "OPERATION", "KEY", "OWNER", "EPOCH"}}
-	err := a.pages(ctx, func(ctx context.Context, c cluster) (more bool, err error) {
+	err := a.pages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
 		page, err := c.History(ctx, req)
 		for _, e := range page.Entries {
 			if e.Wall.Before(from) {

@@ -60,7 +60,7 @@ func (a *app) list(ctx context.Context, req lease.ListRequest, limit int) error 
 	}
 	result := listJSON{Leases: []recordJSON{}}
 	rows := [][]string{{"KEY", "STATE", "OWNER", "EPOCH", "FORGOTTEN", "ATTRIBUTES"}}
-	err := a.pages(ctx, func(ctx context.Context, c cluster) (more bool, err error) {
+	err := a.pages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
 		if limit > 0 {
 			req.PageSize = min(lease.MaxPageSize, limit-len(result.Leases))
 		}
@@ -106,8 +106,8 @@ func listRow(answer lease.Answer) []string {
 }
 
 // pages calls fetch until there are no more pages. Each call has --timeout.
-func (a *app) pages(ctx context.Context, fetch func(context.Context, cluster) (more bool, err error)) error {
-	return a.withCluster(func(c cluster) error {
+func (a *app) pages(ctx context.Context, fetch func(context.Context, clusterClient) (more bool, err error)) error {
+	return a.withCluster(func(c clusterClient) error {
 		for more := true; more; {
 			var err error
 			pageCtx, cancel := a.within(ctx, 0)

@@ -152,7 +152,7 @@ func (r *lockCall) run(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
 	signals, ignore := lockrun.Signals()
 	defer ignore()
-	return r.app.withCluster(func(c cluster) error {
+	return r.app.withCluster(func(c clusterClient) error {
 		waiter := r.app.newWaitingClient(c, r.key, r.print)
 		h, err := holder.New(waiter, holder.Config{Owner: r.owner, TTL: r.ttl, Margin: r.margin()})
 		if err != nil {

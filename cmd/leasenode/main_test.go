@@ -78,7 +78,7 @@ type outcome struct {
 
 // invocation runs commands on a fake cluster.
 type invocation struct {
-	cluster cluster
+	cluster clusterClient
 	env     []string
 	ctx     context.Context // nil for one that never ends
 	zone    *time.Location  // nil for UTC
@@ -93,7 +93,7 @@ func (i invocation) run(args ...string) outcome {
 	}
 	code := run(ctx, process{
 		name: "leasenode", args: args, env: i.env, stdin: strings.NewReader(i.stdin), stdout: &stdout, stderr: &stderr, zone: cmp.Or(i.zone, time.UTC),
-		dial: func([]string, ...client.Option) (cluster, error) { return i.cluster, nil },
+		dial: func([]string, ...client.Option) (clusterClient, error) { return i.cluster, nil },
 	})
 	return outcome{code, stdout.String(), stderr.String()}
 }

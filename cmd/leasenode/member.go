@@ -54,7 +54,7 @@ func (a *app) memberListCommand() *cobra.Command {
 		Example: "  leasenode member list\n  leasenode member list -o json | jq -r .pending[].id",
 		Args:    noArguments,
 		RunE: a.action(func(ctx context.Context, _ []string) error {
-			return a.withCluster(func(c cluster) error { return a.showMembers(ctx, c) })
+			return a.withCluster(func(c clusterClient) error { return a.showMembers(ctx, c) })
 		}),
 	}
 }
@@ -70,7 +70,7 @@ type pendingJSON struct {
 	APIAddr  string `json:"api_addr"`
 }
 
-func (a *app) showMembers(ctx context.Context, c cluster) error {
+func (a *app) showMembers(ctx context.Context, c clusterClient) error {
 	ctx, cancel := a.within(ctx, 0)
 	defer cancel()
 	view, err := a.askCluster(ctx, c)
@@ -124,7 +124,7 @@ interrupt the command, the node stays a learner; repeat the command to go on.`,
 	}
 	cmd.Flags().BoolVar(&learner, "learner", false, "leave the node a learner, without a vote")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		return a.withCluster(func(c cluster) error {
+		return a.withCluster(func(c clusterClient) error {
 			if err := a.bringIn(ctx, c, lease.MemberChange{Action: lease.MemberAdd, ID: args[0]}, learner); err != nil {
 				return err
 			}
@@ -145,7 +145,7 @@ replaced.`,
 		Example: "  leasenode member replace n3",
 		Args:    oneNode,
 		RunE: a.action(func(ctx context.Context, args []string) error {
-			return a.withCluster(func(c cluster) error {
+			return a.withCluster(func(c clusterClient) error {
 				idle := a.isWhole(ctx, c, args[0])
 				if err := a.bringIn(ctx, c, lease.MemberChange{Action: lease.MemberReplace, ID: args[0]}, false); err != nil {
 					return err
@@ -167,7 +167,7 @@ func (a *app) memberChangeCommand(action lease.MemberAction, short, long string)
 		Example: fmt.Sprintf("  leasenode member %s n4", action),
 		Args:    oneNode,
 		RunE: a.action(func(ctx context.Context, args []string) error {
-			return a.withCluster(func(c cluster) error {
+			return a.withCluster(func(c clusterClient) error {
 				known := a.isMember(ctx, c, args[0])
 				if err := a.changeMember(ctx, c, lease.MemberChange{Action: action, ID: args[0]}); err != nil {
 					return err
@@ -182,7 +182,7 @@ func (a *app) memberChangeCommand(action lease.MemberAction, short, long string)
 }
 
 // isMember reports whether id is a member, or no node says.
-func (a *app) isMember(ctx context.Context, c cluster, id string) bool {
+func (a *app) isMember(ctx context.Context, c clusterClient, id string) bool {
 	ctx, cancel := a.within(ctx, 0)
 	defer cancel()
 	view, err := a.askCluster(ctx, c)
@@ -190,7 +190,7 @@ func (a *app) isMember(ctx context.Context, c cluster, id string) bool {
 }
 
 // isWhole reports whether id is a healthy voter that no pending node is to replace.
-func (a *app) isWhole(ctx context.Context, c cluster, id string) bool {
+func (a *app) isWhole(ctx context.Context, c clusterClient, id string) bool {
 	ctx, cancel := a.within(ctx, 0)
 	defer cancel()
 	view, err := a.askCluster(ctx, c)
@@ -207,7 +207,7 @@ func (a *app) memberTransferCommand() *cobra.Command {
 		Example: "  leasenode member transfer n2",
 		Args:    arguments{what: "NODE", max: 1}.check,
 		RunE: a.action(func(ctx context.Context, args []string) error {
-			return a.withCluster(func(c cluster) error {
+			return a.withCluster(func(c clusterClient) error {
 				id, err := a.successor(ctx, c, args)
 				if err != nil {
 					return err
@@ -222,7 +222,7 @@ func (a *app) memberTransferCommand() *cobra.Command {
 }
 
 // successor returns who is to lead: who is named, else a healthy follower.
-func (a *app) successor(ctx context.Context, c cluster, args []string) (string, error) {
+func (a *app) successor(ctx context.Context, c clusterClient, args []string) (string, error) {
 	if len(args) > 0 {
 		return args[0], nil
 	}
@@ -240,7 +240,7 @@ func (a *app) successor(ctx context.Context, c cluster, args []string) (string, 
 }
 
 // changeMember makes one change within --timeout.
-func (a *app) changeMember(ctx context.Context, c cluster, change lease.MemberChange) error {
+func (a *app) changeMember(ctx context.Context, c clusterClient, change lease.MemberChange) error {
 	ctx, cancel := a.within(ctx, 0)
 	defer cancel()
 	return c.ChangeMember(ctx, change)

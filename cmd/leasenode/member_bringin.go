@@ -22,7 +22,7 @@ const (
 )
 
 // bringIn makes a node a learner by a change, and then a voter unless it is to stay one.
-func (a *app) bringIn(ctx context.Context, c cluster, change lease.MemberChange, learner bool) error {
+func (a *app) bringIn(ctx context.Context, c clusterClient, change lease.MemberChange, learner bool) error {
 	if err := a.changeMember(ctx, c, change); err != nil || learner {
 		return err
 	}
@@ -33,7 +33,7 @@ func (a *app) bringIn(ctx context.Context, c cluster, change lease.MemberChange,
 }
 
 // promote waits until a learner has caught up, and gives it a vote.
-func (a *app) promote(ctx context.Context, c cluster, id string) error {
+func (a *app) promote(ctx context.Context, c clusterClient, id string) error {
 	if a.timeoutGiven {
 		var cancel context.CancelFunc
 		ctx, cancel = a.within(ctx, 0)

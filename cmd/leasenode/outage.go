@@ -47,15 +47,15 @@ func (t *outageTimer) stop() (reported bool) {
 // waitingClient is a client that waits for a key. Since it retries for as long as the command
 // waits, it reports when no node has served it for --timeout.
 type waitingClient struct {
-	cluster
+	clusterClient
 	timeout time.Duration
 	outage  outageTimer
 	served  atomic.Bool // an attempt was
 	print   func(format string, args ...any)
 }
 
-func (a *app) newWaitingClient(c cluster, key string, print func(format string, args ...any)) *waitingClient {
-	w := &waitingClient{cluster: c, timeout: a.timeout, print: print}
+func (a *app) newWaitingClient(c clusterClient, key string, print func(format string, args ...any)) *waitingClient {
+	w := &waitingClient{clusterClient: c, timeout: a.timeout, print: print}
 	w.outage.report = func() {
 		print("waiting for %q: the cluster has not answered for %s (asked %s)", key, length(a.timeout), strings.Join(a.endpoints, ", "))
 	}
@@ -72,7 +72,7 @@ func (w *waitingClient) Acquire(ctx context.Context, req lease.AcquireRequest) (
 		}
 	}
 	w.outage.start(w.timeout)
-	answer, err := w.cluster.Acquire(ctx, req)
+	answer, err := w.clusterClient.Acquire(ctx, req)
 	w.observe(asUnknownOutcome(err))
 	return answer, err
 }

@@ -74,7 +74,7 @@ owner: it only keeps the key from others for longer.`,
 	cmd.Flags().DurationVar(&ttl, "ttl", defaultTTL, "duration of the lease from now: 100ms to 24h")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.RenewRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch, TTL: ttl}
-		return mine.explain(mutate(ctx, a, mutation[lease.RenewRequest]{req, cluster.Renew, func(w io.Writer, answer lease.Answer) {
+		return mine.explain(mutate(ctx, a, mutation[lease.RenewRequest]{req, clusterClient.Renew, func(w io.Writer, answer lease.Answer) {
 			fmt.Fprintf(w, "renewed %s: epoch %d, %s left\n", quote.Cell(req.Key), answer.Record.Epoch, length(answer.Remaining))
 		}}))
 	})
@@ -125,7 +125,7 @@ another owner, the exit code is 4 and nothing changes.`,
 		if !stopped {
 			return a.unconfirmedError(req.Key, req.Epoch)
 		}
-		return mine.explain(mutate(ctx, a, mutation[lease.ReleaseRequest]{req, cluster.Release, func(w io.Writer, answer lease.Answer) {
+		return mine.explain(mutate(ctx, a, mutation[lease.ReleaseRequest]{req, clusterClient.Release, func(w io.Writer, answer lease.Answer) {
 			if answer.Changed && to != "" {
 				fmt.Fprintf(w, "handed over %s to %s: released epoch %d\n", quote.Cell(req.Key), quote.Cell(to), req.Epoch)
 			} else if answer.Changed {
@@ -158,7 +158,7 @@ concerns the owner's data: leave it to the owner.`,
 	mine.define(cmd)
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.ForgetRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch}
-		return mine.explain(mutate(ctx, a, mutation[lease.ForgetRequest]{req, cluster.Forget, func(w io.Writer, answer lease.Answer) {
+		return mine.explain(mutate(ctx, a, mutation[lease.ForgetRequest]{req, clusterClient.Forget, func(w io.Writer, answer lease.Answer) {
 			fmt.Fprintf(w, "forgotten %s: everything written up to epoch %d counts as erased\n", quote.Cell(req.Key), answer.Record.ForgottenAtEpoch)
 		}}))
 	})
@@ -168,7 +168,7 @@ concerns the owner's data: leave it to the owner.`,
 // mutation is a request, with the method that sends it and the output for its answer.
 type mutation[R interface{ Mutation() lease.Mutation }] struct {
 	req   R
-	send  func(cluster, context.Context, R) (lease.Answer, error)
+	send  func(clusterClient, context.Context, R) (lease.Answer, error)
 	print func(io.Writer, lease.Answer)
 }
 
@@ -177,7 +177,7 @@ func mutate[R interface{ Mutation() lease.Mutation }](ctx context.Context, a *ap
 	if err := m.req.Mutation().Validate(); err != nil {
 		return err
 	}
-	return a.withCluster(func(c cluster) error {
+	return a.withCluster(func(c clusterClient) error {
 		ctx, cancel := a.within(ctx, 0)
 		defer cancel()
 		answer, err := m.send(c, ctx, m.req)

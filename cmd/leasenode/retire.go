@@ -44,7 +44,7 @@ If keys were refused, the others are retired, and the exit code is 1.`,
 		if withFloor {
 			req.Mode = lease.RetireWithFloor
 		}
-		return a.withCluster(func(c cluster) error { return a.retire(ctx, c, req, prefix) })
+		return a.withCluster(func(c clusterClient) error { return a.retire(ctx, c, req, prefix) })
 	})
 	return cmd
 }
@@ -63,7 +63,7 @@ type refusedJSON struct {
 }
 
 // retire retires the keys of req, or those with prefix if there are none.
-func (a *app) retire(ctx context.Context, c cluster, req lease.RetireRequest, prefix string) error {
+func (a *app) retire(ctx context.Context, c clusterClient, req lease.RetireRequest, prefix string) error {
 	result := retireJSON{Refused: []refusedJSON{}}
 	send := func(keys []string) error {
 		for part := range slices.Chunk(keys, lease.MaxBatchRetire) {
@@ -93,7 +93,7 @@ func (a *app) retire(ctx context.Context, c cluster, req lease.RetireRequest, pr
 }
 
 // forEachPage calls do with the keys of each page of a listing.
-func (a *app) forEachPage(ctx context.Context, c cluster, prefix string, do func(keys []string) error) error {
+func (a *app) forEachPage(ctx context.Context, c clusterClient, prefix string, do func(keys []string) error) error {
 	req := lease.ListRequest{Prefix: prefix, PageSize: lease.MaxPageSize}
 	for {
 		within, cancel := a.within(ctx, 0)
@@ -114,7 +114,7 @@ func (a *app) forEachPage(ctx context.Context, c cluster, prefix string, do func
 }
 
 // retireSome makes one call and adds what it has done to result.
-func (a *app) retireSome(ctx context.Context, c cluster, req lease.RetireRequest, result *retireJSON) error {
+func (a *app) retireSome(ctx context.Context, c clusterClient, req lease.RetireRequest, result *retireJSON) error {
 	ctx, cancel := a.within(ctx, 0)
 	defer cancel()
 	outcomes, err := c.Retire(ctx, req)

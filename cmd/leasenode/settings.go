@@ -36,7 +36,7 @@ What exists beyond a lower limit stays, and does not grow.`,
 	cmd.AddCommand(&cobra.Command{
 		Use: "get", Short: "Show the settings", Example: "  leasenode settings get -o json", Args: noArguments,
 		RunE: a.action(func(ctx context.Context, _ []string) error {
-			return a.settings(ctx, func(ctx context.Context, c cluster) (map[string]uint64, error) {
+			return a.settings(ctx, func(ctx context.Context, c clusterClient) (map[string]uint64, error) {
 				settings, err := c.Settings(ctx)
 				if err != nil {
 					return nil, &readError{err}
@@ -52,7 +52,9 @@ What exists beyond a lower limit stays, and does not grow.`,
 			if err != nil {
 				return err
 			}
-			return a.settings(ctx, func(ctx context.Context, c cluster) (map[string]uint64, error) { return c.ChangeSettings(ctx, changes) })
+			return a.settings(ctx, func(ctx context.Context, c clusterClient) (map[string]uint64, error) {
+				return c.ChangeSettings(ctx, changes)
+			})
 		}),
 	})
 	return cmd
@@ -78,8 +80,8 @@ func parseSettings(args []string) (map[string]uint64, error) {
 }
 
 // settings calls do and shows the settings that it returns.
-func (a *app) settings(ctx context.Context, do func(context.Context, cluster) (map[string]uint64, error)) error {
-	return a.withCluster(func(c cluster) error {
+func (a *app) settings(ctx context.Context, do func(context.Context, clusterClient) (map[string]uint64, error)) error {
+	return a.withCluster(func(c clusterClient) error {
 		ctx, cancel := a.within(ctx, 0)
 		defer cancel()
 		settings, err := do(ctx, c)

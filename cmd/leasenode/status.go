@@ -32,7 +32,7 @@ answers.`,
   leasenode status -o json | jq -r .leader`,
 		Args: noArguments,
 		RunE: a.action(func(ctx context.Context, _ []string) error {
-			return a.withCluster(func(c cluster) error {
+			return a.withCluster(func(c clusterClient) error {
 				ctx, cancel := a.within(ctx, 0)
 				defer cancel()
 				view, err := a.askCluster(ctx, c)

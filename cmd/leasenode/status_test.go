@@ -18,7 +18,7 @@ import (
 // answer.
 type views map[string]client.Status
 
-func (v views) dial(endpoints []string, _ ...client.Option) (cluster, error) {
+func (v views) dial(endpoints []string, _ ...client.Option) (clusterClient, error) {
 	return viewCluster{views: v, endpoints: endpoints}, nil
 }
 

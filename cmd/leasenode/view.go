@@ -37,7 +37,7 @@ func (v view) leader() client.Member {
 // askCluster asks the first node that answers. If that knows no leader that serves, it may be
 // cut off from the others: then askCluster asks all endpoints at once, and prefers a node that
 // knows one.
-func (a *app) askCluster(ctx context.Context, c cluster) (view, error) {
+func (a *app) askCluster(ctx context.Context, c clusterClient) (view, error) {
 	status, err := c.Status(ctx)
 	first := view{Status: status}
 	if err != nil || first.hasLeader() {

@@ -51,7 +51,7 @@ func (a *app) waiters(ctx context.Context, key string) error {
 	}
 	result := waitersJSON{Key: key, Waiters: []waiterJSON{}}
 	rows := [][]string{{"POSITION", "OWNER", "WAITED", "ABSENT"}}
-	err := a.pages(ctx, func(ctx context.Context, c cluster) (more bool, err error) {
+	err := a.pages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
 		page, err := c.Waiters(ctx, req)
 		for _, w := range page.Waiters {
 			result.Waiters = append(result.Waiters, waiterJSON{Position: w.Position, Owner: w.Owner, WaitedMS: w.Waited.Milliseconds(), Absent: w.Absent})

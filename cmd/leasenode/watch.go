@@ -71,7 +71,7 @@ func (a *app) watch(ctx context.Context, req lease.WatchRequest) error {
 	if err := req.Validate(); err != nil {
 		return err
 	}
-	return a.withCluster(func(c cluster) error {
+	return a.withCluster(func(c clusterClient) error {
 		listed, started := watchListing{}, false
 		for u, err := range a.updates(ctx, c, req) {
 			switch {

@@ -27,7 +27,7 @@ type event struct {
 const eventBytes = int(unsafe.Sizeof(event{}))
 
 // newEvent returns the event number order of a log entry, which tells of c.After.
-func newEvent(kind lease.EventKind, order uint32, c Change) event {
+func newEvent(kind lease.EventKind, order uint32, c RecordChange) event {
 	r := c.After
 	size := len(r.Key) + len(r.Owner) + len(c.By)
 	for name, value := range r.Attributes {

@@ -105,7 +105,7 @@ func (l *Log) Close() {
 }
 
 // Add queues applied entries. It never waits.
-func (l *Log) Add(entries []Entry) {
+func (l *Log) Add(entries []AppliedEntry) {
 	if len(entries) > 0 {
 		l.queue.add(entries)
 	}

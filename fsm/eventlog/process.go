@@ -14,7 +14,7 @@ const (
 
 // process makes the events of e: first the leases that its clock has expired, then its
 // changes.
-func (l *Log) process(e Entry) error {
+func (l *Log) process(e AppliedEntry) error {
 	p := entryProcessor{log: l, entry: e}
 	for {
 		expired := l.expiries.popExpired(e.Now, maxGroupEvents)
@@ -26,7 +26,7 @@ func (l *Log) process(e Entry) error {
 			return err
 		}
 		for _, r := range records {
-			p.add(lease.Expired, Change{After: r})
+			p.add(lease.Expired, RecordChange{After: r})
 		}
 	}
 	for i := range e.Changes {
@@ -41,7 +41,7 @@ func (l *Log) process(e Entry) error {
 // entryProcessor makes the events of one log entry.
 type entryProcessor struct {
 	log    *Log
-	entry  Entry
+	entry  AppliedEntry
 	order  uint32 // of the last event, from 1
 	groups [2]*group
 	events int // in groups
@@ -53,7 +53,7 @@ type entryProcessor struct {
 }
 
 // add adds an event that tells of c.After.
-func (p *entryProcessor) add(kind lease.EventKind, c Change) {
+func (p *entryProcessor) add(kind lease.EventKind, c RecordChange) {
 	class := lifecycle
 	if kind == lease.Renewed {
 		class = renewals
@@ -142,7 +142,7 @@ func (p *entryProcessor) recordsBefore(keys []string) ([]lease.Record, error) {
 }
 
 // noteBefore adds the keys that e changes to before, unless an earlier entry has.
-func (p *entryProcessor) noteBefore(e Entry) {
+func (p *entryProcessor) noteBefore(e AppliedEntry) {
 	for i := range e.Changes {
 		c := &e.Changes[i]
 		if _, known := p.before[c.After.Key]; !known {

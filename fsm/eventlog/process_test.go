@@ -29,7 +29,7 @@ func TestAShortEntryIsReadAtOnce(t *testing.T) {
 	defer log.Close()
 	var readers sync.WaitGroup
 	for range watchers {
-		w, err := log.Watch(query.Selection{Prefix: "k"}, 0)
+		w, err := log.Watch(query.KeyFilter{Prefix: "k"}, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -62,7 +62,7 @@ func TestAShortEntryIsReadAtOnce(t *testing.T) {
 		}
 		r := lease.Record{Key: fmt.Sprint("k", i), Owner: "o", Epoch: 1, LeaseUntil: 1 << 60}
 		before := lease.Record{Key: r.Key}
-		log.Add([]eventlog.Entry{{Index: i + 1, Now: lease.Instant(i), Changes: []eventlog.Change{{Op: lease.OpAcquire, Before: before, After: r}, {Op: lease.OpForget, Before: r, After: r}}}})
+		log.Add([]eventlog.AppliedEntry{{Index: i + 1, Now: lease.Instant(i), Changes: []eventlog.RecordChange{{Op: lease.OpAcquire, Before: before, After: r}, {Op: lease.OpForget, Before: r, After: r}}}})
 	}
 	readers.Wait()
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Entry is the effect of one log entry.
-type Entry struct {
+// AppliedEntry is the effect of one log entry.
+type AppliedEntry struct {
 	// Index is the log index. Invariant: ascending.
 	Index uint64
 	// Now is the cluster clock after it. Invariant: never descending.
@@ -17,13 +17,13 @@ type Entry struct {
 	// set if the entry can have events.
 	Wall uint64
 	// Changes are the granted operations, in order.
-	Changes []Change
+	Changes []RecordChange
 	// Bytes is the approximate memory that the entry keeps alive.
 	Bytes int
 }
 
-// Change is one granted operation.
-type Change struct {
+// RecordChange is one granted operation.
+type RecordChange struct {
 	Op lease.Op
 	// Before has epoch 0 if the key was never granted.
 	Before, After lease.Record
@@ -39,7 +39,7 @@ type queue struct {
 
 	mu      sync.Mutex
 	changed sync.Cond // on mu: added, invalidated or closed has changed
-	entries []Entry
+	entries []AppliedEntry
 	first   int // in entries: those before it are processed
 	bytes   int
 	added   uint64 // the index of the last entry ever added
@@ -57,7 +57,7 @@ func newQueue(maxBytes int) *queue {
 }
 
 // add appends entries. Beyond the bound it drops all of them and invalidates the queue.
-func (q *queue) add(entries []Entry) {
+func (q *queue) add(entries []AppliedEntry) {
 	q.mu.Lock()
 	for _, e := range entries {
 		q.bytes += e.Bytes
@@ -86,14 +86,14 @@ func (q *queue) invalidate() {
 func (q *queue) invalidateLocked() { q.invalidated, q.entries, q.first, q.bytes = true, nil, 0, 0 }
 
 // pop removes and returns the oldest entry. An invalidated queue has none.
-func (q *queue) pop() (e Entry, ok bool) {
+func (q *queue) pop() (e AppliedEntry, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.invalidated || q.first == len(q.entries) {
-		return Entry{}, false
+		return AppliedEntry{}, false
 	}
 	e = q.entries[q.first]
-	q.entries[q.first] = Entry{}
+	q.entries[q.first] = AppliedEntry{}
 	q.bytes -= e.Bytes
 	if q.first++; q.first == len(q.entries) {
 		q.entries, q.first = q.entries[:0], 0
@@ -118,7 +118,7 @@ func (q *queue) revalidate() {
 // entriesUpTo waits until the entry at index has been added, and returns all entries that
 // wait. It reports false if the queue is invalidated or closed. The slice is valid until the
 // next pop.
-func (q *queue) entriesUpTo(index uint64) (waiting []Entry, ok bool) {
+func (q *queue) entriesUpTo(index uint64) (waiting []AppliedEntry, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for q.added < index && !q.invalidated && !q.closed {

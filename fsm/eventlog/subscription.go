@@ -44,7 +44,7 @@ func newSubscriptionIndex() subscriptionIndex {
 }
 
 // find returns the class of s, and the map and the text in it that s stands for.
-func (x *subscriptionIndex) find(s query.Selection) (*subscriptions, map[string]*subscribers, string) {
+func (x *subscriptionIndex) find(s query.KeyFilter) (*subscriptions, map[string]*subscribers, string) {
 	class := &x.classes[lifecycle]
 	if s.Renewals {
 		class = &x.classes[renewals]
@@ -56,7 +56,7 @@ func (x *subscriptionIndex) find(s query.Selection) (*subscriptions, map[string]
 }
 
 // subscribe adds a watcher of s, and returns where it is to wait.
-func (x *subscriptionIndex) subscribe(s query.Selection) *subscribers {
+func (x *subscriptionIndex) subscribe(s query.KeyFilter) *subscribers {
 	class, texts, text := x.find(s)
 	subs := texts[text]
 	if subs == nil {
@@ -71,7 +71,7 @@ func (x *subscriptionIndex) subscribe(s query.Selection) *subscribers {
 }
 
 // unsubscribe removes a watcher of s.
-func (x *subscriptionIndex) unsubscribe(s query.Selection) {
+func (x *subscriptionIndex) unsubscribe(s query.KeyFilter) {
 	class, texts, text := x.find(s)
 	subs := texts[text]
 	if subs.watchers--; subs.watchers > 0 {

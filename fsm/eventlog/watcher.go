@@ -10,7 +10,7 @@ import (
 // watcher implements [query.Watcher]. It is a position in the rings.
 type watcher struct {
 	log       *Log
-	selection query.Selection
+	selection query.KeyFilter
 	ready     chan struct{}
 	subs      *subscribers // of selection
 
@@ -23,7 +23,7 @@ type watcher struct {
 
 // Watch returns a watcher of the events after the log entry at index after, which may be in
 // the future. Errors: [*query.GoneError], [*lease.ExhaustedError], [query.ErrClosed].
-func (l *Log) Watch(selection query.Selection, after uint64) (query.Watcher, error) {
+func (l *Log) Watch(selection query.KeyFilter, after uint64) (query.Watcher, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	w := &watcher{log: l, selection: selection, ready: make(chan struct{}, 1), position: endOf(after)}
@@ -41,7 +41,7 @@ func (l *Log) Watch(selection query.Selection, after uint64) (query.Watcher, err
 }
 
 // evictedLocked returns the position up to which events of s are missing.
-func (l *Log) evictedLocked(s query.Selection) position {
+func (l *Log) evictedLocked(s query.KeyFilter) position {
 	evicted := l.rings[lifecycle].evicted
 	if renewed := l.rings[renewals].evicted; s.Renewals && evicted.before(renewed) {
 		evicted = renewed

@@ -56,8 +56,8 @@ func (e *BudgetError) Error() string {
 	return fmt.Sprintf("the events of the next entry have %d bytes, more than the budget left", e.Bytes)
 }
 
-// Selection selects the events of one key, or of all keys with a prefix.
-type Selection struct {
+// KeyFilter selects the events of one key, or of all keys with a prefix.
+type KeyFilter struct {
 	// Key takes precedence over Prefix, unless it is empty.
 	Key, Prefix string
 	// Renewals includes renewals.
@@ -65,7 +65,7 @@ type Selection struct {
 }
 
 // Has reports whether s selects the events of key.
-func (s Selection) Has(key string) bool {
+func (s KeyFilter) Has(key string) bool {
 	if s.Key != "" {
 		return key == s.Key
 	}

@@ -52,7 +52,7 @@ type History struct {
 	// Prefix selects keys by their bytes; empty for all.
 	Prefix string
 	// After is [HistoryView.Next] of the previous page; zero for the first.
-	After Position
+	After OpPosition
 	// Limit is the maximum number of entries.
 	Limit int
 	// MaxBytes limits the total size of the texts of the entries. The first entry is
@@ -64,20 +64,20 @@ type History struct {
 type HistoryView struct {
 	Entries []lease.HistoryEntry
 	// Next is the last examined position: After of the next page.
-	Next Position
+	Next OpPosition
 	// More says whether there are operations after Next, even if this page is empty.
 	More bool
 }
 
-// Position identifies an operation: the index of its log entry and its number in that
+// OpPosition identifies an operation: the index of its log entry and its number in that
 // entry, from 0.
-type Position struct {
+type OpPosition struct {
 	Index   uint64
 	Ordinal uint32
 }
 
 // Before reports whether p is earlier in the log than q.
-func (p Position) Before(q Position) bool {
+func (p OpPosition) Before(q OpPosition) bool {
 	return p.Index < q.Index || p.Index == q.Index && p.Ordinal < q.Ordinal
 }
 

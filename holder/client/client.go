@@ -234,7 +234,7 @@ func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 func (c *Client) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
 	p := wire.GetToProto(req)
 	r := rpc[*leasepb.GetResponse]{
-		operation: wire.Operation{Name: "get", Key: req.Key},
+		operation: wire.OperationName{Name: "get", Key: req.Key},
 		do:        func(ctx context.Context, s service) (*leasepb.GetResponse, error) { return s.Get(ctx, p) },
 	}
 	resp, err := read(ctx, c, req.Consistency, r)
@@ -252,7 +252,7 @@ func (c *Client) List(ctx context.Context, req lease.ListRequest) (lease.ListPag
 		return lease.ListPage{}, err
 	}
 	r := rpc[*leasepb.ListResponse]{
-		operation: wire.Operation{Name: "list", Key: req.Prefix},
+		operation: wire.OperationName{Name: "list", Key: req.Prefix},
 		do:        func(ctx context.Context, s service) (*leasepb.ListResponse, error) { return s.List(ctx, p) },
 	}
 	resp, err := read(ctx, c, req.Consistency, r)
@@ -270,7 +270,7 @@ func (c *Client) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 		return lease.HistoryPage{}, err
 	}
 	r := rpc[*leasepb.HistoryResponse]{
-		operation: wire.Operation{Name: "history", Key: cmp.Or(req.Key, req.Prefix)},
+		operation: wire.OperationName{Name: "history", Key: cmp.Or(req.Key, req.Prefix)},
 		do:        func(ctx context.Context, s service) (*leasepb.HistoryResponse, error) { return s.History(ctx, p) },
 	}
 	resp, err := read(ctx, c, req.Consistency, r)

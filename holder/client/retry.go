@@ -41,8 +41,8 @@ type rpc[R answered] struct {
 	minTry time.Duration
 }
 
-func operationOf(op lease.Op, key string) wire.Operation {
-	return wire.Operation{Name: op.String(), Key: key}
+func operationOf(op lease.Op, key string) wire.OperationName {
+	return wire.OperationName{Name: op.String(), Key: key}
 }
 
 // malformed returns the error for an answer that cannot be decoded, because of err. It returns

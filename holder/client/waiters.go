@@ -17,7 +17,7 @@ func (c *Client) Waiters(ctx context.Context, req lease.WaitersRequest) (lease.W
 		return lease.WaitersPage{}, err
 	}
 	r := rpc[*leasepb.WaitersResponse]{
-		operation: wire.Operation{Name: "waiters", Key: req.Key},
+		operation: wire.OperationName{Name: "waiters", Key: req.Key},
 		do:        func(ctx context.Context, s service) (*leasepb.WaitersResponse, error) { return s.Waiters(ctx, p) },
 	}
 	resp, err := read(ctx, c, lease.Linearizable, r)

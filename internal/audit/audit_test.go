@@ -21,14 +21,14 @@ import (
 )
 
 // all is a trail of all operations.
-var all = audit.Selection{Renewals: true}
+var all = audit.Filter{Renewals: true}
 
 // trail is a trail of a store in memory, in a file.
 type trail struct {
 	t         *testing.T
 	store     *leasetest.Memory
 	path      string
-	selection audit.Selection
+	selection audit.Filter
 }
 
 func newTrail(t *testing.T) *trail {
@@ -55,7 +55,7 @@ func (tr *trail) follow(change func(*audit.Config), do func()) {
 		tr.t.Fatal(err)
 	}
 	defer file.Close()
-	config := audit.Config{Source: tr.store, Trail: file, Selection: tr.selection, After: after, MarkInterval: time.Minute}
+	config := audit.Config{Source: tr.store, Trail: file, Filter: tr.selection, After: after, MarkInterval: time.Minute}
 	if change != nil {
 		change(&config)
 	}
@@ -145,7 +145,7 @@ func TestATrailHasOneWriter(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := audit.OpenFile(path, all); !errors.As(err, new(*audit.InUseError)) {
+	if _, _, err := audit.OpenFile(path, all); !errors.As(err, new(*audit.LockedError)) {
 		t.Errorf("while another writes: %v", err)
 	}
 	if err := first.Close(); err != nil {
@@ -167,7 +167,7 @@ func TestATrailKeepsItsSelection(t *testing.T) {
 		tr := newTrail(t)
 		tr.follow(nil, func() { tr.grant("a", 1) })
 		position := tr.position()
-		for _, other := range []audit.Selection{{Prefix: "a", Renewals: true}, {}} {
+		for _, other := range []audit.Filter{{Prefix: "a", Renewals: true}, {}} {
 			if _, _, err := audit.OpenFile(tr.path, other); !errors.As(err, new(*audit.SelectionError)) {
 				t.Errorf("%+v: %v", other, err)
 			}
@@ -177,7 +177,7 @@ func TestATrailKeepsItsSelection(t *testing.T) {
 		if after := tr.position(); after != position {
 			t.Errorf("the next file goes on after %v", after)
 		}
-		if _, _, err := audit.OpenFile(tr.path, audit.Selection{}); !errors.As(err, new(*audit.SelectionError)) {
+		if _, _, err := audit.OpenFile(tr.path, audit.Filter{}); !errors.As(err, new(*audit.SelectionError)) {
 			t.Errorf("the next file, without renewals: %v", err)
 		}
 	})

@@ -25,7 +25,7 @@ func (e *NotATrailError) Error() string {
 // SelectionError means that a trail has other operations than those that were to be added.
 type SelectionError struct {
 	Path string
-	Has  Selection
+	Has  Filter
 }
 
 func (e *SelectionError) Error() string {
@@ -36,10 +36,10 @@ func (e *SelectionError) Error() string {
 	return fmt.Sprintf("%s has the operations of keys with the prefix %q, %s renewals: go on with the same, or name another file", e.Path, e.Has.Prefix, renewals)
 }
 
-// InUseError means that another process writes the trail.
-type InUseError struct{ Path string }
+// LockedError means that another process writes the trail.
+type LockedError struct{ Path string }
 
-func (e *InUseError) Error() string {
+func (e *LockedError) Error() string {
 	return fmt.Sprintf("another process writes %s: stop it, or name another file", e.Path)
 }
 
@@ -66,7 +66,7 @@ func (f *File) Close() error {
 // What is no regular file, such as a named pipe, is opened to write, and has no position. A pipe waits
 // for its reader. The caller has to close the file. The lock is a file beside it, with .lock at the end
 // of its name, and ends with the process.
-func OpenFile(path string, selection Selection) (*File, lease.Position, error) {
+func OpenFile(path string, selection Filter) (*File, lease.Position, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		pipe, err := os.OpenFile(path, os.O_WRONLY, 0)
 		return &File{File: pipe}, lease.Position{}, err
@@ -80,7 +80,7 @@ func OpenFile(path string, selection Selection) (*File, lease.Position, error) {
 	lock := flock.New(path + ".lock")
 	taken, err := lock.TryLock()
 	if err == nil && !taken {
-		err = &InUseError{Path: path}
+		err = &LockedError{Path: path}
 	}
 	if err != nil {
 		return nil, lease.Position{}, errors.Join(err, lock.Close())
@@ -92,7 +92,7 @@ func OpenFile(path string, selection Selection) (*File, lease.Position, error) {
 	return &File{File: file, lock: lock}, position, nil
 }
 
-func openTrail(path string, selection Selection) (*os.File, lease.Position, error) {
+func openTrail(path string, selection Filter) (*os.File, lease.Position, error) {
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o640)
 	if err != nil {
 		return nil, lease.Position{}, err
@@ -111,17 +111,17 @@ func openTrail(path string, selection Selection) (*os.File, lease.Position, erro
 }
 
 // checkSelection returns a [*SelectionError] unless the first line of a trail has that selection.
-func checkSelection(file *os.File, selection Selection) error {
+func checkSelection(file *os.File, selection Filter) error {
 	line, err := bufio.NewReader(io.NewSectionReader(file, 0, firstRead)).ReadBytes('\n')
 	if err != nil {
 		return err
 	}
 	var first Mark
-	if err := json.Unmarshal(line, &first); err != nil || first.Selection == nil {
+	if err := json.Unmarshal(line, &first); err != nil || first.Filter == nil {
 		return &NotATrailError{Path: file.Name()}
 	}
-	if *first.Selection != selection {
-		return &SelectionError{Path: file.Name(), Has: *first.Selection}
+	if *first.Filter != selection {
+		return &SelectionError{Path: file.Name(), Has: *first.Filter}
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ type Config struct {
 	Source Source
 	// Trail gets whole log entries in each Write.
 	Trail io.Writer
-	Selection
+	Filter
 	// After is the position of the last line; zero for a trail that begins now.
 	After lease.Position
 	// Begin says that the trail has no line yet, though it begins after an earlier position.
@@ -165,7 +165,7 @@ func (f *follower) markReached() error {
 func (f *follower) mark(event string) error {
 	m := Mark{Event: event, Index: f.reached.Index, Position: f.reached.String()}
 	if event == EventBegin {
-		m.Selection = &f.Selection
+		m.Filter = &f.Filter
 	}
 	line, err := appendLine(nil, m)
 	if err != nil {

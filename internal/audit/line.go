@@ -35,11 +35,11 @@ type Mark struct {
 	Index      uint64 `json:"index"`
 	Position   string `json:"position,omitempty"`
 	// Selection is that of a trail, in its first line.
-	*Selection
+	*Filter
 }
 
-// Selection says which operations are in a trail.
-type Selection struct {
+// Filter says which operations are in a trail.
+type Filter struct {
 	// Prefix selects keys by their bytes; empty for all.
 	Prefix string `json:"prefix"`
 	// Renewals includes renewals. There are many.

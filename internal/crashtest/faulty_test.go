@@ -21,7 +21,7 @@ type faultyBackend struct {
 	hangs, fails *atomic.Bool
 }
 
-func (m faultyBackend) Write(c storage.Change) error {
+func (m faultyBackend) Write(c storage.LogChange) error {
 	if m.hangs.Load() {
 		select {}
 	}

@@ -96,7 +96,7 @@ func acquireBy(owner string) func(term uint64) []byte {
 func (s stopped) checkBehind(t *testing.T) {
 	dir := copyOf(t, s.dir)
 	whole := checked(t, dir)
-	shortest := slices.MinFunc(whole.Nodes, func(a, b Node) int { return cmp.Compare(a.Snapshots[0].Index, b.Snapshots[0].Index) })
+	shortest := slices.MinFunc(whole.Nodes, func(a, b NodeReport) int { return cmp.Compare(a.Snapshots[0].Index, b.Snapshots[0].Index) })
 	index, compared := shortest.Snapshots[0].Index, 3
 	for _, n := range whole.Nodes {
 		if n.Snapshots[0].Index != index && n.Snapshots[1].Index > index {

@@ -16,7 +16,7 @@ import (
 
 // dataDir is the data directory of a node, with what was found in it.
 type dataDir struct {
-	Node
+	NodeReport
 	problems []Problem
 	// scratch is a temporary folder, created when it is needed.
 	scratch string
@@ -40,7 +40,7 @@ func readDataDir(ctx context.Context, dir, scratch string) (*dataDir, error) {
 		return nil, err
 	}
 	n := &dataDir{scratch: scratch, empty: !found}
-	n.Node = Node{Dir: dir, ID: filepath.Base(dir), Snapshots: []Snapshot{}, UnfinishedSnapshots: []string{}}
+	n.NodeReport = NodeReport{Dir: dir, ID: filepath.Base(dir), Snapshots: []SnapshotReport{}, UnfinishedSnapshots: []string{}}
 	if n.empty {
 		return n, nil
 	}
@@ -128,8 +128,8 @@ func (n *dataDir) readIdentity() error {
 	return nil
 }
 
-func identityOf(i *peer.Identity) *Identity {
-	result := &Identity{Incarnation: i.Incarnation, Starts: i.StartCount, ClusterID: i.ClusterID(), Founders: []Founder{}, Seen: []SeenPeer{}}
+func identityOf(i *peer.Identity) *IdentityReport {
+	result := &IdentityReport{Incarnation: i.Incarnation, Starts: i.StartCount, ClusterID: i.ClusterID(), Founders: []Founder{}, Seen: []SeenPeer{}}
 	for _, m := range i.Current().Founders {
 		result.Founders = append(result.Founders, Founder{ID: m.ID, PeerAddr: m.Addr, Incarnation: m.Incarnation})
 	}
@@ -150,7 +150,7 @@ func (n *dataDir) readStorage() error {
 		return err
 	}
 	n.report = report
-	n.Log = &Log{First: report.First, Last: report.Last, RightUpTo: report.Verified, OK: report.Log == nil}
+	n.Log = &LogReport{First: report.First, Last: report.Last, RightUpTo: report.Verified, OK: report.Log == nil}
 	if report.Log == nil || report.Last > 0 || report.Term > 0 {
 		n.Vote = &Vote{Term: report.Term, VotedInTerm: report.VoteTerm, VotedFor: report.VoteCandidate}
 	}
@@ -172,7 +172,7 @@ func (n *dataDir) readStorage() error {
 func (n *dataDir) readSnapshots() error {
 	n.UnfinishedSnapshots = append(n.UnfinishedSnapshots, n.report.Unfinished...)
 	for _, s := range n.report.Snapshots {
-		n.Snapshots = append(n.Snapshots, Snapshot{
+		n.Snapshots = append(n.Snapshots, SnapshotReport{
 			Name: s.ID, Index: s.Index, Term: s.Term, Bytes: s.Size, Created: s.Created.UTC(), Usable: s.Damage == nil,
 		})
 		if s.Damage == nil {

@@ -196,7 +196,7 @@ func (r *replay) finish(ctx context.Context) error {
 	if err != nil || census == nil {
 		return err
 	}
-	r.node.State = &State{
+	r.node.State = &StateReport{
 		SnapshotIndex: r.snapshot, UpTo: r.upTo, Complete: r.node.log != nil && !r.stopped,
 		Keys: census.Keys, Held: census.Held, HighestEpoch: census.HighestEpoch, BaseEpoch: census.BaseEpoch, NowMS: census.Now.Millis(),
 		DigestIndex: census.Digest.Index, Digest: digestText(census.Digest),

@@ -25,10 +25,10 @@ const (
 
 // Result is what [Dirs] found. Scripts rely on its JSON, and on that of its fields.
 type Result struct {
-	OK         bool        `json:"ok"`
-	Nodes      []Node      `json:"nodes"`
-	Comparison *Comparison `json:"comparison"` // nil for a single node
-	Problems   []Problem   `json:"problems"`
+	OK         bool         `json:"ok"`
+	Nodes      []NodeReport `json:"nodes"`
+	Comparison *Comparison  `json:"comparison"` // nil for a single node
+	Problems   []Problem    `json:"problems"`
 }
 
 // HasDamage reports whether there is a problem other than data that needs a newer program.
@@ -36,20 +36,20 @@ func (r Result) HasDamage() bool {
 	return slices.ContainsFunc(r.Problems, func(p Problem) bool { return p.Kind != Newer })
 }
 
-// Node is one data directory. Parts that it does not have, or that cannot be read, are nil.
-type Node struct {
-	Dir                 string     `json:"dir"`
-	ID                  string     `json:"id"`
-	Identity            *Identity  `json:"identity"`
-	Vote                *Vote      `json:"vote"`
-	Log                 *Log       `json:"log"`
-	Snapshots           []Snapshot `json:"snapshots"`
-	UnfinishedSnapshots []string   `json:"unfinished_snapshots"`
-	State               *State     `json:"state"`
+// NodeReport is one data directory. Parts that it does not have, or that cannot be read, are nil.
+type NodeReport struct {
+	Dir                 string           `json:"dir"`
+	ID                  string           `json:"id"`
+	Identity            *IdentityReport  `json:"identity"`
+	Vote                *Vote            `json:"vote"`
+	Log                 *LogReport       `json:"log"`
+	Snapshots           []SnapshotReport `json:"snapshots"`
+	UnfinishedSnapshots []string         `json:"unfinished_snapshots"`
+	State               *StateReport     `json:"state"`
 }
 
-// Identity is a node's identity file.
-type Identity struct {
+// IdentityReport is a node's identity file.
+type IdentityReport struct {
 	Incarnation string     `json:"incarnation"`
 	Starts      uint64     `json:"starts"`
 	ClusterID   string     `json:"cluster_id"` // "" before the founding
@@ -77,8 +77,8 @@ type Vote struct {
 	VotedFor    string `json:"voted_for"`
 }
 
-// Log is the range of a node's log, 0 to 0 if it is empty.
-type Log struct {
+// LogReport is the range of a node's log, 0 to 0 if it is empty.
+type LogReport struct {
 	First uint64 `json:"first"`
 	Last  uint64 `json:"last"`
 	// RightUpTo is the last entry before the first damage; Last if there is none.
@@ -86,8 +86,8 @@ type Log struct {
 	OK        bool   `json:"ok"`
 }
 
-// Snapshot is one of a node's snapshots.
-type Snapshot struct {
+// SnapshotReport is one of a node's snapshots.
+type SnapshotReport struct {
 	Name    string    `json:"name"`
 	Index   uint64    `json:"index"`
 	Term    uint64    `json:"term"`
@@ -96,8 +96,8 @@ type Snapshot struct {
 	Usable  bool      `json:"usable"`
 }
 
-// State is the state that a start would build from a snapshot and the log after it.
-type State struct {
+// StateReport is the state that a start would build from a snapshot and the log after it.
+type StateReport struct {
 	// SnapshotIndex is the index of the snapshot, 0 if the state is from the log alone.
 	SnapshotIndex uint64 `json:"snapshot_index"`
 	// UpTo is the index of the last log entry in the state.
@@ -144,9 +144,9 @@ type Problem struct {
 }
 
 func resultOf(nodes []*dataDir, c *comparison) Result {
-	result := Result{Nodes: []Node{}, Comparison: c.result(), Problems: []Problem{}}
+	result := Result{Nodes: []NodeReport{}, Comparison: c.result(), Problems: []Problem{}}
 	for _, n := range nodes {
-		result.Nodes = append(result.Nodes, n.Node)
+		result.Nodes = append(result.Nodes, n.NodeReport)
 		result.Problems = append(result.Problems, n.problems...)
 	}
 	result.OK = len(result.Problems) == 0

@@ -48,15 +48,15 @@ func (e *ExitError) Error() string {
 
 func (e *ExitError) Unwrap() error { return e.Err }
 
-// FencedError says that the command was stopped because its lease was no longer held.
-type FencedError struct {
+// StoppedError says that the command was stopped because its lease was no longer held.
+type StoppedError struct {
 	command string
 	fence   *lease.FencedError
 }
 
-func (e *FencedError) Error() string {
+func (e *StoppedError) Error() string {
 	f := e.fence
 	return fmt.Sprintf("%s was ended, because the lease of %q at epoch %d is no longer held (%s, %s)", e.command, f.Key, f.Epoch, f.Reason, f.Cause)
 }
 
-func (e *FencedError) Unwrap() error { return e.fence }
+func (e *StoppedError) Unwrap() error { return e.fence }

@@ -42,7 +42,7 @@ func notExecutable(command string, err error) *ExitError {
 
 // Run runs the command while l is held, and returns when no process of it is left. It
 // forwards signals, which come from [Signals]. The error is nil if the command has exited
-// with 0, an *[ExitError] for another code, and a *[FencedError] if the command was stopped.
+// with 0, an *[ExitError] for another code, and a *[StoppedError] if the command was stopped.
 func (c Command) Run(l *holder.Lease, signals chan os.Signal) error {
 	adoptOrphans() // the guard's, if it is killed
 	g, err := c.startGuard(l)
@@ -168,7 +168,7 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 	case msgEnded:
 		switch {
 		case g.fenced != nil:
-			return true, &FencedError{name, g.fenced}
+			return true, &StoppedError{name, g.fenced}
 		case m.number != 0:
 			return true, &ExitError{Code: int(m.number)}
 		}
@@ -216,7 +216,7 @@ func (g *guardProcess) takeOver() error {
 	}
 	name := g.command.Args[0]
 	if g.fenced != nil {
-		return &FencedError{name, g.fenced}
+		return &StoppedError{name, g.fenced}
 	}
 	return fmt.Errorf("the guard of %s died (%v), and %s was killed", name, g.cmd.ProcessState, name)
 }

@@ -23,7 +23,7 @@ func TestATrailIsTheHistory(t *testing.T) {
 	c.change = func(_ *node.Config, parts *node.Parts) { parts.EventLog = eventlog.Bounds{Events: 40} }
 	c.startAll()
 	client, path := c.dial(), filepath.Join(t.TempDir(), "trail")
-	selection := audit.Selection{Renewals: true}
+	selection := audit.Filter{Renewals: true}
 	write := func() {
 		t.Helper()
 		file, after, err := audit.OpenFile(path, selection)
@@ -32,7 +32,7 @@ func TestATrailIsTheHistory(t *testing.T) {
 		}
 		defer file.Close()
 		if err := audit.Follow(c.within(time.Minute), audit.Config{
-			Source: client, Trail: file, Selection: selection, After: after, Until: c.here(client).Index, MarkInterval: time.Minute,
+			Source: client, Trail: file, Filter: selection, After: after, Until: c.here(client).Index, MarkInterval: time.Minute,
 		}); err != nil {
 			t.Fatal(err)
 		}

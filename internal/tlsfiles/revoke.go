@@ -29,8 +29,8 @@ type connID struct{ local, remote string }
 
 func idOf(conn net.Conn) connID { return connID{conn.LocalAddr().String(), conn.RemoteAddr().String()} }
 
-// trackedConn is a connection that ends with the trust in its CA.
-type trackedConn struct {
+// revocableConn is a connection that ends with the trust in its CA.
+type revocableConn struct {
 	conn net.Conn
 	// chain is set once, by the handshake.
 	chain chain
@@ -44,7 +44,7 @@ func (s *Source) Track(conn net.Conn) (untrack func()) {
 	id := idOf(conn)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	tracked := &trackedConn{conn: conn}
+	tracked := &revocableConn{conn: conn}
 	s.conns[id] = tracked
 	return func() {
 		s.mu.Lock()
@@ -91,7 +91,7 @@ func (s *Source) CloseRevoked(ctx context.Context, closed func(connections int))
 
 // takeUnchecked returns the connections that were not checked against these CAs yet. The caller has
 // to check them, which takes too long to do it under the lock.
-func (s *Source) takeUnchecked(authorities *x509.CertPool) (unchecked []*trackedConn) {
+func (s *Source) takeUnchecked(authorities *x509.CertPool) (unchecked []*revocableConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, tracked := range s.conns {

@@ -64,7 +64,7 @@ type Source struct {
 	checked time.Time
 	seen    [3]stamp
 	current material
-	conns   map[connID]*trackedConn
+	conns   map[connID]*revocableConn
 }
 
 // material is the content of the files.
@@ -81,7 +81,7 @@ type stamp struct {
 
 // Open reads the files. failed, which may be nil, hears of later changes that cannot be used.
 func Open(files Files, failed func(error)) (*Source, error) {
-	s := &Source{files: files, failed: failed, conns: map[connID]*trackedConn{}}
+	s := &Source{files: files, failed: failed, conns: map[connID]*revocableConn{}}
 	if s.failed == nil {
 		s.failed = func(error) {}
 	}

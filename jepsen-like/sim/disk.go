@@ -22,7 +22,7 @@ type driveBackend struct {
 	drive *drive
 }
 
-func (m *driveBackend) Write(c storage.Change) error {
+func (m *driveBackend) Write(c storage.LogChange) error {
 	m.drive.hang()
 	return m.drive.commit(func() error { return m.Backend.Write(c) })
 }

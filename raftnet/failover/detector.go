@@ -81,7 +81,7 @@ type Config struct {
 	// Heartbeat bounds the wait for the result of an election in which this node stands.
 	Heartbeat time.Duration
 	// Count, if not nil, is called with each result.
-	Count  func(Result)
+	Count  func(ProbeResult)
 	Logger hclog.Logger
 }
 

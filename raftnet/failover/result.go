@@ -1,29 +1,29 @@
 package failover
 
-// Result is the result of a suspicion, a label of leasenode_failover_probes_total.
-type Result string
+// ProbeResult is the result of a suspicion, a label of leasenode_failover_probes_total.
+type ProbeResult string
 
 // The results.
 const (
 	// ResultAlive and ResultUnclear: the leader's connections have closed, but it answers that it
 	// is the leader, or there is no clear answer.
-	ResultAlive   Result = "alive"
-	ResultUnclear Result = "unclear"
+	ResultAlive   ProbeResult = "alive"
+	ResultUnclear ProbeResult = "unclear"
 	// ResultSuspected: this node finds the leader gone. One of the following results comes next.
-	ResultSuspected Result = "suspected"
-	ResultDenied    Result = "denied"     // no majority agrees
-	ResultStoodDown Result = "stood_down" // another node stands for election, or the leader is back
-	ResultWon       Result = "won"        // this node stood for election and won
-	ResultLost      Result = "lost"       // this node stood for election and lost
+	ResultSuspected ProbeResult = "suspected"
+	ResultDenied    ProbeResult = "denied"     // no majority agrees
+	ResultStoodDown ProbeResult = "stood_down" // another node stands for election, or the leader is back
+	ResultWon       ProbeResult = "won"        // this node stood for election and won
+	ResultLost      ProbeResult = "lost"       // this node stood for election and lost
 )
 
 // Results returns all results.
-func Results() []Result {
-	return []Result{ResultAlive, ResultUnclear, ResultSuspected, ResultDenied, ResultStoodDown, ResultWon, ResultLost}
+func Results() []ProbeResult {
+	return []ProbeResult{ResultAlive, ResultUnclear, ResultSuspected, ResultDenied, ResultStoodDown, ResultWon, ResultLost}
 }
 
 // record counts and logs a result.
-func (d *Detector) record(s LeaderOfTerm, result Result, reason string) {
+func (d *Detector) record(s LeaderOfTerm, result ProbeResult, reason string) {
 	if d.cfg.Count != nil {
 		d.cfg.Count(result)
 	}

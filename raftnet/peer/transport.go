@@ -18,7 +18,7 @@ const rpcTimeout = 3 * time.Second
 func NewTransport(port *Port, logger hclog.Logger) *Transport {
 	return &Transport{raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		ServerAddressProvider: idAddresses{},
-		Stream:                &stream{Listener: port.Listener(PurposeRaft), port: port},
+		Stream:                &streamLayer{Listener: port.Listener(PurposeRaft), port: port},
 		MaxPool:               3,
 		Timeout:               rpcTimeout,
 		// With two or more, replication to a follower that lags can stop permanently.
@@ -43,12 +43,12 @@ func (idAddresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return raft.ServerAddress(id), nil
 }
 
-type stream struct {
+type streamLayer struct {
 	net.Listener
 	port *Port
 }
 
-func (s *stream) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+func (s *streamLayer) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(s.port.ctx, timeout)
 	defer cancel()
 	return s.port.Dial(ctx, string(id), PurposeRaft)

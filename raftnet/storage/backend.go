@@ -8,15 +8,15 @@ type Backend interface {
 	// Write applies c atomically, also if the process or the machine stops meanwhile. When it
 	// returns nil, c has been fsynced. After an error c may have been applied or not, and
 	// nothing more is written.
-	Write(c Change) error
+	Write(c LogChange) error
 	// Read returns a copy of the entry at index, nil if there is none.
 	Read(index uint64) ([]byte, error)
 	// Close waits for the calls in progress.
 	Close() error
 }
 
-// Change is an atomic change of the log and its metadata. Deletions come before insertions.
-type Change struct {
+// LogChange is an atomic change of the log and its metadata. Deletions come before insertions.
+type LogChange struct {
 	// Metadata is the new metadata record.
 	Metadata []byte
 	// Delete is the range of entries to delete.

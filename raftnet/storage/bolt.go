@@ -66,7 +66,7 @@ func openBolt(path string) (*opened, error) {
 	if newest++; m.transaction != newest {
 		err = fmt.Errorf("the newest transaction is %d, expected %d: another process wrote to the file", m.transaction, newest)
 	} else {
-		_, err = protect(path, func() error { return m.Write(Change{Metadata: scan.metadata.encode()}) })
+		_, err = protect(path, func() error { return m.Write(LogChange{Metadata: scan.metadata.encode()}) })
 	}
 	if err != nil {
 		return nil, errors.Join(openFailed(path, err), m.Close())
@@ -148,7 +148,7 @@ func buildBolt(path string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(m.Write(Change{Metadata: (&metadata{}).encode()}), m.Close())
+	return errors.Join(m.Write(LogChange{Metadata: (&metadata{}).encode()}), m.Close())
 }
 
 // syncDir fsyncs a directory, which makes its file names durable.
@@ -162,7 +162,7 @@ func syncDir(dir string) error {
 
 // Write applies c in one transaction, with two fsyncs, and in a second one if entries are
 // deleted.
-func (m *boltBackend) Write(c Change) error {
+func (m *boltBackend) Write(c LogChange) error {
 	pending, err := c.leftover()
 	if err != nil {
 		return err

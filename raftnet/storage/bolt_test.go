@@ -329,7 +329,7 @@ func TestWhatAChangeLeavesToDelete(t *testing.T) {
 		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 4, Last: 10}},
 		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 6, Last: 7}, refused: true},
 	} {
-		change := storage.Change{Delete: c.deleted}
+		change := storage.LogChange{Delete: c.deleted}
 		if c.written.First > 0 {
 			change.Put = put(c.written.First, c.written.Last)
 		}

@@ -101,7 +101,7 @@ func decodeSeal(b []byte) (seal, error) {
 }
 
 // leftover returns the entries that c deletes and does not replace. They are one range.
-func (c Change) leftover() (Range, error) {
+func (c LogChange) leftover() (Range, error) {
 	if c.Delete.First == 0 || len(c.Put) == 0 {
 		return c.Delete, nil
 	}

@@ -111,16 +111,16 @@ type HangError struct {
 	// Busy is how much of the last Of the storage calls took.
 	Busy, Of time.Duration
 	// Role is the node's role at that time.
-	Role Role
+	Role RaftRole
 }
 
-// Role is the role of a node. A leader with a hanging disk stops earlier than a follower.
-type Role string
+// RaftRole is the role of a node. A leader with a hanging disk stops earlier than a follower.
+type RaftRole string
 
 // The roles.
 const (
-	RoleLeader   Role = "leader"
-	RoleFollower Role = "follower"
+	RoleLeader   RaftRole = "leader"
+	RoleFollower RaftRole = "follower"
 )
 
 func (e *HangError) Error() string {

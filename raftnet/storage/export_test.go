@@ -7,7 +7,7 @@ import (
 )
 
 // LeftoverOf returns the entries that a change deletes and does not replace.
-func LeftoverOf(c Change) (Range, error) { return c.leftover() }
+func LeftoverOf(c LogChange) (Range, error) { return c.leftover() }
 
 // BeforeDeletion makes a raft.db call do before each deletion, which is between the two
 // transactions of a change. On another backend it does nothing.

@@ -36,7 +36,7 @@ const (
 	ways
 )
 
-func (f *faulty) Write(c storage.Change) error {
+func (f *faulty) Write(c storage.LogChange) error {
 	n := f.writes.Add(1)
 	if n > f.failWrite {
 		f.after.Add(1)

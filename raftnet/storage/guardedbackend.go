@@ -25,7 +25,7 @@ const (
 type guardedBackend struct {
 	inner Backend
 	// preallocate allocates the disk space for a change. It is nil if the backend cannot do that.
-	preallocate func(Change) error
+	preallocate func(LogChange) error
 	path        string
 	failStop    *failStop
 	watchdog    *watchdog
@@ -37,7 +37,7 @@ type guardedBackend struct {
 
 // Write also fails if the fail-stop has tripped while it ran: nothing is acknowledged
 // after the first failure.
-func (g *guardedBackend) Write(c Change) error {
+func (g *guardedBackend) Write(c LogChange) error {
 	if err := g.failStop.failure(); err != nil {
 		return err
 	}
@@ -58,7 +58,7 @@ func (g *guardedBackend) Read(index uint64) (value []byte, err error) {
 
 // makeSpace allocates the disk space for c, if the backend can do that. It returns false, with
 // nothing changed, if there is not enough.
-func (g *guardedBackend) makeSpace(c Change) (bool, error) {
+func (g *guardedBackend) makeSpace(c LogChange) (bool, error) {
 	if g.preallocate == nil {
 		return true, nil
 	}

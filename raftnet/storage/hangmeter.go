@@ -51,7 +51,7 @@ func (m *hangMeter) count() (latest, before int) {
 }
 
 // hangs returns an error if the disk of a node with that role hangs.
-func (m *hangMeter) hangs(role Role, op string) *HangError {
+func (m *hangMeter) hangs(role RaftRole, op string) *HangError {
 	latest, before := m.count()
 	switch {
 	case role == RoleLeader && latest > maxBusyWakes && before > maxBusyWakes:

@@ -73,7 +73,7 @@ func (l *logStore) StoreLogs(logs []*raft.Log) error {
 }
 
 // admit returns an error if there is no disk space for c with the metadata record next.
-func (l *logStore) admit(c Change, next *metadata) error {
+func (l *logStore) admit(c LogChange, next *metadata) error {
 	size := uint64(0)
 	for _, e := range c.Put {
 		size += uint64(len(e.Value))
@@ -93,8 +93,8 @@ func (l *logStore) admit(c Change, next *metadata) error {
 }
 
 // appendLocked returns the change that appends logs, and the new metadata record.
-func (l *logStore) appendLocked(logs []*raft.Log) (Change, *metadata, error) {
-	c, next := Change{}, *l.store.metadata()
+func (l *logStore) appendLocked(logs []*raft.Log) (LogChange, *metadata, error) {
+	c, next := LogChange{}, *l.store.metadata()
 	if begin := logs[0].Index; next.last == 0 || begin != next.last+1 {
 		if begin == 0 || begin <= next.last || begin > next.snapshotIndex+1 {
 			return c, nil, fmt.Errorf("entry %d does not follow entry %d, and snapshots end at %d", begin, next.last, next.snapshotIndex)
@@ -148,7 +148,7 @@ func (l *logStore) DeleteRange(low, high uint64) error {
 
 func (l *logStore) deleteFrontLocked(high uint64) error {
 	next := *l.store.metadata()
-	c := Change{Delete: Range{next.first, high}}
+	c := LogChange{Delete: Range{next.first, high}}
 	if high == next.last {
 		next.first, next.last, next.before, next.sum = 0, 0, 0, 0
 		return l.store.write(c, &next)
@@ -163,7 +163,7 @@ func (l *logStore) deleteFrontLocked(high uint64) error {
 
 func (l *logStore) deleteEndLocked(low uint64) error {
 	next := *l.store.metadata()
-	c := Change{Delete: Range{low, next.last}}
+	c := LogChange{Delete: Range{low, next.last}}
 	if low == next.first {
 		next.first, next.last, next.before, next.sum = 0, 0, 0, 0
 	} else {

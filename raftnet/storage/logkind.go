@@ -145,7 +145,7 @@ type opened struct {
 	path    string
 	scan    *scanResult
 	// preallocate allocates the disk space for a change; nil if the backend cannot do that.
-	preallocate func(Change) error
+	preallocate func(LogChange) error
 	// bytes returns the size of the log on disk.
 	bytes func() int64
 }

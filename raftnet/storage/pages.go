@@ -22,7 +22,7 @@ import (
 type pages struct {
 	r    io.ReaderAt
 	path string
-	meta meta
+	meta boltMeta
 	// unchanged says that the newest transaction was empty: any change moves the root to
 	// another page.
 	unchanged bool
@@ -32,7 +32,7 @@ type pages struct {
 	seen []bool
 }
 
-type meta struct {
+type boltMeta struct {
 	pageSize uint64
 	root     uint64
 	// end is the number of the page after the last one that was ever used.
@@ -95,11 +95,11 @@ func (p *pages) corruptPage(id uint64, format string, args ...any) error {
 	return p.corrupt(fmt.Sprintf("page %d (offset %d)", id, id*p.meta.pageSize), fmt.Sprintf(format, args...))
 }
 
-func (p *pages) readMeta(offset uint64) (meta, error) {
+func (p *pages) readMeta(offset uint64) (boltMeta, error) {
 	place := fmt.Sprintf("offset %d", offset)
 	var b [pageHeader + metaBytes]byte
 	if err := p.read(b[:], offset); err != nil {
-		return meta{}, err
+		return boltMeta{}, err
 	}
 	m := b[pageHeader:]
 	sum := fnv.New64a()
@@ -107,13 +107,13 @@ func (p *pages) readMeta(offset uint64) (meta, error) {
 	order := binary.NativeEndian
 	switch {
 	case order.Uint32(m) != boltMagic || order.Uint32(m[4:]) != boltVersion:
-		return meta{}, p.corrupt(place, "it is not a log file of leasenode")
+		return boltMeta{}, p.corrupt(place, "it is not a log file of leasenode")
 	case sum.Sum64() != order.Uint64(m[56:]):
-		return meta{}, p.corrupt(place, "checksum mismatch in the meta page")
+		return boltMeta{}, p.corrupt(place, "checksum mismatch in the meta page")
 	}
-	found := meta{pageSize: uint64(order.Uint32(m[8:])), root: order.Uint64(m[16:]), end: order.Uint64(m[40:]), transaction: order.Uint64(m[48:])}
+	found := boltMeta{pageSize: uint64(order.Uint32(m[8:])), root: order.Uint64(m[16:]), end: order.Uint64(m[40:]), transaction: order.Uint64(m[48:])}
 	if found.pageSize < minPageSize || found.pageSize > maxPageSize {
-		return meta{}, p.corrupt(place, "invalid page size")
+		return boltMeta{}, p.corrupt(place, "invalid page size")
 	}
 	return found, nil
 }
@@ -146,7 +146,7 @@ func (p *pages) walk(do visit) error {
 		if root := binary.NativeEndian.Uint64(e.value); root != 0 {
 			return p.tree(span{page: root}, each)
 		}
-		inline := page{id: e.page, b: e.value[bucketHeader:]}
+		inline := boltPage{id: e.page, b: e.value[bucketHeader:]}
 		if len(inline.b) < pageHeader || inline.number() != 0 || inline.flags() != flagLeaf {
 			return p.corruptPage(e.page, "invalid bucket %q", e.key)
 		}
@@ -166,17 +166,17 @@ func (s span) has(key []byte) bool {
 	return bytes.Compare(key, s.low) >= 0 && (s.high == nil || bytes.Compare(key, s.high) < 0)
 }
 
-type page struct {
+type boltPage struct {
 	id uint64
 	b  []byte
 }
 
-func (g page) number() uint64 { return binary.NativeEndian.Uint64(g.b) }
-func (g page) flags() uint16  { return binary.NativeEndian.Uint16(g.b[8:]) }
-func (g page) count() int     { return int(binary.NativeEndian.Uint16(g.b[10:])) }
+func (g boltPage) number() uint64 { return binary.NativeEndian.Uint64(g.b) }
+func (g boltPage) flags() uint16  { return binary.NativeEndian.Uint16(g.b[8:]) }
+func (g boltPage) count() int     { return int(binary.NativeEndian.Uint16(g.b[10:])) }
 
 // cut returns size bytes of the page at position.
-func (g page) cut(position, size uint64) ([]byte, bool) {
+func (g boltPage) cut(position, size uint64) ([]byte, bool) {
 	if end := position + size; end <= uint64(len(g.b)) {
 		return g.b[position:end:end], true
 	}
@@ -189,28 +189,28 @@ type leafElement struct {
 	key, value []byte
 }
 
-func (p *pages) load(id uint64) (page, error) {
+func (p *pages) load(id uint64) (boltPage, error) {
 	if id < 2 || id >= p.meta.end {
-		return page{}, p.corruptPage(id, "it is referenced, but outside of the file")
+		return boltPage{}, p.corruptPage(id, "it is referenced, but outside of the file")
 	}
-	g := page{id: id, b: make([]byte, p.meta.pageSize)}
+	g := boltPage{id: id, b: make([]byte, p.meta.pageSize)}
 	if err := p.read(g.b, id*p.meta.pageSize); err != nil {
-		return page{}, err
+		return boltPage{}, err
 	}
 	more := uint64(binary.NativeEndian.Uint32(g.b[12:]))
 	if g.number() != id || more >= p.meta.end-id {
-		return page{}, p.corruptPage(id, "it is not the page that was written there")
+		return boltPage{}, p.corruptPage(id, "it is not the page that was written there")
 	}
 	for i := id; i <= id+more; i++ {
 		if p.seen[i] {
-			return page{}, p.corruptPage(i, "it is referenced twice")
+			return boltPage{}, p.corruptPage(i, "it is referenced twice")
 		}
 		p.seen[i] = true
 	}
 	if more > 0 {
 		g.b = append(g.b, make([]byte, more*p.meta.pageSize)...)
 		if err := p.read(g.b[p.meta.pageSize:], (id+1)*p.meta.pageSize); err != nil {
-			return page{}, err
+			return boltPage{}, err
 		}
 	}
 	return g, nil
@@ -231,7 +231,7 @@ func (p *pages) tree(at span, do func(leafElement) error) error {
 	}
 }
 
-func (p *pages) branch(at span, g page, do func(leafElement) error) error {
+func (p *pages) branch(at span, g boltPage, do func(leafElement) error) error {
 	var children []span
 	last := at.low
 	for i := range g.count() {
@@ -258,7 +258,7 @@ func (p *pages) branch(at span, g page, do func(leafElement) error) error {
 	return nil
 }
 
-func (p *pages) leaf(at span, g page, do func(leafElement) error) error {
+func (p *pages) leaf(at span, g boltPage, do func(leafElement) error) error {
 	var last []byte
 	for i := range g.count() {
 		position := uint64(pageHeader + i*elementBytes)

@@ -61,7 +61,7 @@ func (b *stableStore) write(change func(*metadata) *metadata) error {
 	j := b.store
 	j.writing.Lock()
 	defer j.writing.Unlock()
-	return j.write(Change{}, change(j.metadata()))
+	return j.write(LogChange{}, change(j.metadata()))
 }
 
 // Get returns a copy of the value of key.

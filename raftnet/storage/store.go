@@ -26,7 +26,7 @@ type store struct {
 func (j *store) metadata() *metadata { return j.newest.Load() }
 
 // write applies c with next as the new metadata record. The caller holds writing.
-func (j *store) write(c Change, next *metadata) error {
+func (j *store) write(c LogChange, next *metadata) error {
 	c.Metadata = next.encode()
 	if err := j.backend.Write(c); err != nil {
 		return err
@@ -44,7 +44,7 @@ func (j *store) setSnapshotIndex(index uint64) error {
 		return nil
 	}
 	next.snapshotIndex = index
-	return j.write(Change{}, &next)
+	return j.write(LogChange{}, &next)
 }
 
 // entry returns the verified entry at index, [raft.ErrLogNotFound] if it is outside of

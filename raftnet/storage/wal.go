@@ -68,7 +68,7 @@ func buildWAL(path string) error {
 	if err != nil {
 		return err
 	}
-	record, _ := encodeChange(nil, Change{Metadata: (&metadata{}).encode()})
+	record, _ := encodeChange(nil, LogChange{Metadata: (&metadata{}).encode()})
 	return wal.Create(dir, record)
 }
 
@@ -91,7 +91,7 @@ func scanWAL(path string) (*scanResult, error) {
 // scanResultOf verifies the entries of a log whose records were read. The result has the
 // metadata record only if it is certainly the newest one. If damage has destroyed entries, the
 // error names the first of them, since the entries before it are left.
-func scanResultOf(path string, view *wal.View, index *walIndex) (*scanResult, error) {
+func scanResultOf(path string, view *wal.ScannedLog, index *walIndex) (*scanResult, error) {
 	img := &scanResult{path: path}
 	var damage *CorruptError
 	if d := view.Damage; d != nil {
@@ -135,7 +135,7 @@ func missing(img *scanResult, index uint64, damage *CorruptError) error {
 }
 
 // Write writes c as one record, with one pwrite and one fdatasync.
-func (m *walBackend) Write(c Change) error {
+func (m *walBackend) Write(c LogChange) error {
 	m.calls.RLock()
 	defer m.calls.RUnlock()
 	if m.closed {
@@ -158,7 +158,7 @@ func (m *walBackend) Write(c Change) error {
 }
 
 // preallocate allocates the disk space for c.
-func (m *walBackend) preallocate(c Change) error {
+func (m *walBackend) preallocate(c LogChange) error {
 	m.calls.RLock()
 	defer m.calls.RUnlock()
 	if m.closed {

@@ -18,7 +18,7 @@ const (
 )
 
 // encodeChange appends c to b. starts has the offset of each entry's value in the result.
-func encodeChange(b []byte, c Change) (record []byte, starts []uint32) {
+func encodeChange(b []byte, c LogChange) (record []byte, starts []uint32) {
 	b = binary.BigEndian.AppendUint32(b, uint32(len(c.Metadata)))
 	b = append(b, c.Metadata...)
 	b = binary.BigEndian.AppendUint64(b, c.Delete.First)
@@ -33,7 +33,7 @@ func encodeChange(b []byte, c Change) (record []byte, starts []uint32) {
 }
 
 // sizeOfChange returns the number of bytes that encodeChange appends.
-func sizeOfChange(c Change) int {
+func sizeOfChange(c LogChange) int {
 	size := changeFixed + len(c.Metadata)
 	for _, e := range c.Put {
 		size += entryFixed + len(e.Value)
@@ -42,10 +42,10 @@ func sizeOfChange(c Change) int {
 }
 
 // decodeChange decodes the change in b, and aliases b.
-func decodeChange(b []byte) (c Change, starts []uint32, err error) {
+func decodeChange(b []byte) (c LogChange, starts []uint32, err error) {
 	errShort := errors.New("the record is truncated")
 	if len(b) < changeFixed || uint64(len(b)-changeFixed) < uint64(binary.BigEndian.Uint32(b)) {
-		return Change{}, nil, errShort
+		return LogChange{}, nil, errShort
 	}
 	size := len(b)
 	end := 4 + int(binary.BigEndian.Uint32(b))
@@ -53,7 +53,7 @@ func decodeChange(b []byte) (c Change, starts []uint32, err error) {
 	c.Delete = Range{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])}
 	for b = b[16:]; len(b) > 0; {
 		if len(b) < entryFixed || uint64(len(b)-entryFixed) < uint64(binary.BigEndian.Uint32(b[8:])) {
-			return Change{}, nil, errShort
+			return LogChange{}, nil, errShort
 		}
 		index, end := binary.BigEndian.Uint64(b), entryFixed+int(binary.BigEndian.Uint32(b[8:]))
 		starts = append(starts, uint32(size-len(b)+entryFixed))
@@ -76,12 +76,12 @@ type walIndex struct {
 
 // place is the place of an entry. It costs 12 bytes for each entry.
 type place struct {
-	at     wal.Position
+	at     wal.PayloadPosition
 	length uint32
 }
 
 // visit applies a record that was read.
-func (x *walIndex) visit(r wal.Record) error {
+func (x *walIndex) visit(r wal.ScannedRecord) error {
 	c, starts, err := decodeChange(r.Payload)
 	if err != nil {
 		return fmt.Errorf("record %d: %w", r.Number, err)
@@ -94,11 +94,11 @@ func (x *walIndex) visit(r wal.Record) error {
 }
 
 // apply updates the index with a change whose record begins at that position.
-func (x *walIndex) apply(c Change, at wal.Position, starts []uint32) {
+func (x *walIndex) apply(c LogChange, at wal.PayloadPosition, starts []uint32) {
 	x.segment = at.Segment
 	x.remove(c.Delete)
 	for i, e := range c.Put {
-		x.put(e.Index, place{wal.Position{Segment: at.Segment, Offset: at.Offset + starts[i]}, uint32(len(e.Value))})
+		x.put(e.Index, place{wal.PayloadPosition{Segment: at.Segment, Offset: at.Offset + starts[i]}, uint32(len(e.Value))})
 	}
 }
 

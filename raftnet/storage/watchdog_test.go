@@ -23,7 +23,7 @@ type slow struct {
 	hang atomic.Pointer[chan struct{}]
 }
 
-func (m *slow) Write(c storage.Change) error {
+func (m *slow) Write(c storage.LogChange) error {
 	if hang := m.hang.Load(); hang != nil {
 		<-*hang
 	}

@@ -91,7 +91,7 @@ type faultyBackend struct {
 	faults *Disk
 }
 
-func (m faultyBackend) Write(c storage.Change) error {
+func (m faultyBackend) Write(c storage.LogChange) error {
 	for {
 		state, changed := m.faults.current()
 		switch state {

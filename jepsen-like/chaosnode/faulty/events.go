@@ -39,7 +39,7 @@ func (o *otherEvents) EventLog() api.EventLog {
 	if o.log != nil {
 		return o.log
 	}
-	all := query.Selection{Renewals: true}
+	all := query.KeyFilter{Renewals: true}
 	watcher, err := right.Watch(all, 0)
 	if gone, isGone := errors.AsType[*query.GoneError](err); isGone {
 		watcher, err = right.Watch(all, gone.Oldest)
@@ -64,10 +64,10 @@ func (o *otherEvents) copyFrom(right api.EventLog, from query.Watcher, records *
 		if err != nil {
 			return
 		}
-		var entries []eventlog.Entry
+		var entries []eventlog.AppliedEntry
 		for _, e := range batch.Events {
 			if n := len(entries); n == 0 || entries[n-1].Index != e.Index {
-				entries = append(entries, eventlog.Entry{Index: e.Index, Now: e.At})
+				entries = append(entries, eventlog.AppliedEntry{Index: e.Index, Now: e.At})
 			}
 			if e.Kind == lease.Expired { // the wrong log finds these by itself
 				continue
@@ -78,12 +78,12 @@ func (o *otherEvents) copyFrom(right api.EventLog, from query.Watcher, records *
 			}
 			last := &entries[len(entries)-1]
 			for range times {
-				last.Changes = append(last.Changes, eventlog.Change{Op: opOf(e.Kind), Before: records.of(e.Record.Key), After: e.Record})
+				last.Changes = append(last.Changes, eventlog.RecordChange{Op: opOf(e.Kind), Before: records.of(e.Record.Key), After: e.Record})
 				records.addEvent(e)
 			}
 		}
 		if n := len(entries); !batch.More && (n == 0 || entries[n-1].Index < batch.Index) {
-			entries = append(entries, eventlog.Entry{Index: batch.Index, Now: batch.Now})
+			entries = append(entries, eventlog.AppliedEntry{Index: batch.Index, Now: batch.Now})
 		}
 		records.at(entries[len(entries)-1].Index)
 		to.Add(entries)

@@ -72,7 +72,7 @@ func runWithCrashes(t *testing.T, seed uint64) (written, *crashes) {
 	segments := []uint32{0, 1}
 	for range 20 {
 		size := r.IntN([]int{100, 700, 3000, 3000, 9000, 70_000}[r.IntN(6)])
-		var at wal.Position
+		var at wal.PayloadPosition
 		w, at = w.add(t, l, size)
 		c.acknowledged.Store(uint64(len(w)))
 		segments = append(segments, at.Segment)

@@ -39,7 +39,7 @@ func newOriginal(t *testing.T) *original {
 	l, w := create(t, disk)
 	o := &original{}
 	for _, size := range []int{10, 3000, 20_000, 500, 20_000, 9000, 40_000, 30, 40, 2500} {
-		var at wal.Position
+		var at wal.PayloadPosition
 		w, at = w.add(t, l, size)
 		const content, header = 492, 12
 		o.last.name = fmt.Sprintf("%08d.seg", at.Segment)

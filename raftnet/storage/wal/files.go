@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 )
 
-// Files is the folder of a log. All operations on the disk go through it.
-type Files interface {
+// Folder is the folder of a log. All operations on the disk go through it.
+type Folder interface {
 	// List returns the names of all files.
 	List() ([]string, error)
 	// Create creates an empty file, and replaces an existing one.

@@ -41,7 +41,7 @@ func payload(number uint64, size int) []byte {
 type written [][]byte
 
 // create creates a log with one record, and opens it.
-func create(t *testing.T, files wal.Files) (*wal.Log, written) {
+func create(t *testing.T, files wal.Folder) (*wal.Log, written) {
 	t.Helper()
 	w := written{payload(1, 30)}
 	must(t, wal.Create(files, w[0]))
@@ -51,7 +51,7 @@ func create(t *testing.T, files wal.Files) (*wal.Log, written) {
 }
 
 // add appends a record of size bytes and returns the log after it.
-func (w written) add(t *testing.T, l *wal.Log, size int) (written, wal.Position) {
+func (w written) add(t *testing.T, l *wal.Log, size int) (written, wal.PayloadPosition) {
 	t.Helper()
 	p := payload(uint64(len(w)+1), size)
 	at, err := l.Append(p)
@@ -66,15 +66,15 @@ func (w written) add(t *testing.T, l *wal.Log, size int) (written, wal.Position)
 
 // found is the result of reading a log.
 type found struct {
-	view        *wal.View
+	view        *wal.ScannedLog
 	first, last uint64
 }
 
 // scan reads a whole log, and returns an error if a record is not what was written.
-func (w written) scan(files wal.Files) (found, error) {
+func (w written) scan(files wal.Folder) (found, error) {
 	var f found
 	var wrong error
-	view, err := wal.Scan(files, func(r wal.Record) error {
+	view, err := wal.Scan(files, func(r wal.ScannedRecord) error {
 		if f.first == 0 {
 			f.first = r.Number
 		}
@@ -95,7 +95,7 @@ func (w written) scan(files wal.Files) (found, error) {
 }
 
 // open opens a log that has to be intact up to the last record.
-func (w written) open(files wal.Files) (*wal.Log, error) {
+func (w written) open(files wal.Folder) (*wal.Log, error) {
 	f, err := w.scan(files)
 	if err != nil {
 		return nil, err

@@ -17,7 +17,7 @@ import (
 // Log is a log that is open for writing. Call only one of Append, Preallocate and
 // TruncateBefore at a time. Read and Bytes are safe for concurrent use, also with the others.
 type Log struct {
-	files    Files
+	files    Folder
 	markFile File
 	id       uint64
 
@@ -61,7 +61,7 @@ const (
 
 // Create creates a log with one record in an empty folder, and returns when it is durable. Use
 // [Scan] and [Open] to open it.
-func Create(files Files, payload []byte) error {
+func Create(files Folder, payload []byte) error {
 	id := rand.Uint64() // only distinguishes logs, so it need not be secret
 	parts := partsFor(len(payload))
 	g, err := makeSegment(files, id, 1, max(minBlocks, parts+1))
@@ -93,7 +93,7 @@ func Create(files Files, payload []byte) error {
 // Open opens a scanned log for writing. It takes ownership of v, which must not be used
 // afterwards. It zeroes an incomplete record that a crash has left. If the log is damaged, it
 // closes v and returns the [*DamageError].
-func Open(v *View) (*Log, error) {
+func Open(v *ScannedLog) (*Log, error) {
 	if v.Damage != nil {
 		return nil, errors.Join(v.Damage, v.Close())
 	}
@@ -113,7 +113,7 @@ func Open(v *View) (*Log, error) {
 }
 
 // repair zeroes an incomplete record, and deletes segments that were not renamed yet.
-func (v *View) repair() error {
+func (v *ScannedLog) repair() error {
 	if v.torn != nil {
 		g := v.segments[v.torn.at.segment]
 		_, err := g.file.WriteAt(make([]byte, int64(v.torn.parts)*blockBytes), int64(v.torn.at.block)*blockBytes)
@@ -146,15 +146,15 @@ func (l *Log) fail(err error) error {
 
 // Append writes a record, and returns the position of its payload when the record is durable.
 // After an error, the record may have been written or not, and all later calls fail.
-func (l *Log) Append(payload []byte) (Position, error) {
+func (l *Log) Append(payload []byte) (PayloadPosition, error) {
 	if err := l.failed.Load(); err != nil {
-		return Position{}, *err
+		return PayloadPosition{}, *err
 	}
 	if len(payload) > maxRecordBytes {
-		return Position{}, l.fail(fmt.Errorf("a record has %d bytes, at most %d", len(payload), maxRecordBytes))
+		return PayloadPosition{}, l.fail(fmt.Errorf("a record has %d bytes, at most %d", len(payload), maxRecordBytes))
 	}
 	if err := l.rotate(partsFor(len(payload))); err != nil {
-		return Position{}, l.fail(err)
+		return PayloadPosition{}, l.fail(err)
 	}
 	g := l.current()
 	raw, sum := encodeRecord(l.batch[:0], g.seed, l.block, l.lastRecord, payload)
@@ -166,9 +166,9 @@ func (l *Log) Append(payload []byte) (Position, error) {
 		err = g.file.Sync()
 	}
 	if err != nil {
-		return Position{}, l.fail(fmt.Errorf("write %s: %w", segmentName(g.number), err))
+		return PayloadPosition{}, l.fail(fmt.Errorf("write %s: %w", segmentName(g.number), err))
 	}
-	at := Position{g.number, l.block*contentBytes + recordHeader}
+	at := PayloadPosition{g.number, l.block*contentBytes + recordHeader}
 	l.block += uint32(len(raw) / blockBytes)
 	l.lastRecord = link{l.lastRecord.number + 1, sum}
 	newest := l.lastRecord
@@ -186,7 +186,7 @@ func (l *Log) current() *segment {
 
 // Read returns size bytes of a payload, starting at a position. If the segment was deleted, the
 // error is [fs.ErrNotExist].
-func (l *Log) Read(at Position, size int) ([]byte, error) {
+func (l *Log) Read(at PayloadPosition, size int) ([]byte, error) {
 	l.mu.RLock()
 	i := int(at.Segment) - int(l.live[0].number)
 	if i < 0 || i >= len(l.live) {

@@ -123,8 +123,8 @@ func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := newMemory()
 		l, w := create(t, disk)
-		var at wal.Position
-		var first wal.Position
+		var at wal.PayloadPosition
+		var first wal.PayloadPosition
 		for at.Segment < 5 {
 			w, at = w.add(t, l, 40_000)
 			if first.Segment == 0 {
@@ -192,7 +192,7 @@ func TestReadsAndAppendsAreConcurrent(t *testing.T) {
 	must(t, err)
 	l, w := create(t, files)
 	type record struct {
-		at   wal.Position
+		at   wal.PayloadPosition
 		text string
 	}
 	var newest atomic.Pointer[record]
@@ -218,7 +218,7 @@ func TestReadsAndAppendsAreConcurrent(t *testing.T) {
 		})
 	}
 	for range 60 {
-		var at wal.Position
+		var at wal.PayloadPosition
 		w, at = w.add(t, l, 7000)
 		newest.Store(&record{at, string(w[len(w)-1])})
 		l.TruncateBefore(at.Segment)

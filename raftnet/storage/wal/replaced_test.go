@@ -50,7 +50,7 @@ func TestARecordThatWasReplacedIsDamage(t *testing.T) {
 			}
 			for _, o := range tried {
 				m := o.changed(segment(1), func(b []byte) []byte { copy(b[at:end], replaced[segment(1)][at:]); return b })
-				view, err := wal.Scan(m, func(wal.Record) error { return nil })
+				view, err := wal.Scan(m, func(wal.ScannedRecord) error { return nil })
 				must(t, err)
 				if view.Damage == nil {
 					t.Errorf("blocks %d to %d of what was cut off are taken", at/sector, end/sector)
@@ -66,7 +66,7 @@ func TestALostRecordBeforeAnUnfinishedOneIsDamage(t *testing.T) {
 	disk := newMemory()
 	l, w := create(t, disk)
 	mark := contents(disk)["mark"]
-	var at wal.Position
+	var at wal.PayloadPosition
 	for at.Segment < 2 {
 		w, at = w.add(t, l, 1200)
 	}

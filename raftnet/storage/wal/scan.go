@@ -4,9 +4,9 @@ import (
 	"fmt"
 )
 
-// scan creates a [View].
+// scan creates a [ScannedLog].
 type scan struct {
-	*View
+	*ScannedLog
 	visit Visit
 	// lost says that there was damage after the last complete record, so records are missing
 	// before the next one.
@@ -91,7 +91,7 @@ func (s *scan) addRecord(at end, p partOf, payload []byte, follows link) error {
 	s.lost = false
 	s.end = end{at.segment, at.block + p.parts}
 	offset := at.block*contentBytes + recordHeader
-	return s.visit(Record{Number: p.record, At: Position{s.segments[at.segment].number, offset}, Payload: payload})
+	return s.visit(ScannedRecord{Number: p.record, At: PayloadPosition{s.segments[at.segment].number, offset}, Payload: payload})
 }
 
 // finish checks whether records are missing at the end.

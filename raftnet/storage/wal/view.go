@@ -26,31 +26,31 @@ func (e *DamageError) Error() string {
 	return fmt.Sprintf("%s at offset %d: %s", e.Name, e.Offset, e.Problem)
 }
 
-// Position is a position in the payload of a record. Offset is relative to the contents of the
+// PayloadPosition is a position in the payload of a record. Offset is relative to the contents of the
 // segment's blocks, without their headers.
-type Position struct{ Segment, Offset uint32 }
+type PayloadPosition struct{ Segment, Offset uint32 }
 
-// Record is a record that [Scan] has read.
-type Record struct {
+// ScannedRecord is a record that [Scan] has read.
+type ScannedRecord struct {
 	// Number is the number of the record. The first record has 1.
 	Number uint64
 	// At is the position of the payload.
-	At      Position
+	At      PayloadPosition
 	Payload []byte
 }
 
 // Visit is called for each complete record, in order. It must not keep the payload.
-type Visit func(Record) error
+type Visit func(ScannedRecord) error
 
-// View is a log that was read and verified. It does not change the log. Do not call its methods
+// ScannedLog is a log that was read and verified. It does not change the log. Do not call its methods
 // after it was passed to [Open].
-type View struct {
+type ScannedLog struct {
 	// Damage is the first damage, nil if there is none.
 	Damage *DamageError
 	// Newest says that the last visited record is certainly the newest one of the log.
 	Newest bool
 
-	files    Files
+	files    Folder
 	markFile File
 	mark     durableMarker
 	// segments are the segments with a valid first block, ascending.
@@ -76,9 +76,9 @@ type tear struct {
 
 // Scan reads and verifies the whole log, and calls visit for its records. After damage it
 // continues with the next intact record. It returns an error only if the disk or visit does.
-func Scan(files Files, visit Visit) (*View, error) {
-	v := &View{files: files}
-	s := &scan{View: v, visit: visit}
+func Scan(files Folder, visit Visit) (*ScannedLog, error) {
+	v := &ScannedLog{files: files}
+	s := &scan{ScannedLog: v, visit: visit}
 	for _, step := range []func() error{s.readMarker, s.openSegments, s.readSegments} {
 		if err := step(); err != nil {
 			return nil, errors.Join(err, v.Close())
@@ -89,7 +89,7 @@ func Scan(files Files, visit Visit) (*View, error) {
 }
 
 // Read returns size bytes of a payload, starting at a position.
-func (v *View) Read(at Position, size int) ([]byte, error) {
+func (v *ScannedLog) Read(at PayloadPosition, size int) ([]byte, error) {
 	i, ok := slices.BinarySearchFunc(v.segments, at.Segment, func(g *segment, number uint32) int { return int(g.number) - int(number) })
 	if !ok {
 		return nil, fs.ErrNotExist
@@ -98,7 +98,7 @@ func (v *View) Read(at Position, size int) ([]byte, error) {
 }
 
 // Close closes the files.
-func (v *View) Close() error {
+func (v *ScannedLog) Close() error {
 	var errs []error
 	if v.markFile != nil {
 		errs = append(errs, v.markFile.Close())
