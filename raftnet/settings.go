@@ -74,8 +74,9 @@ func (n *Node) updateEntryVersion(since versionSince) versionSince {
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, n.cfg.Tuning.Heartbeat+enqueueTimeout)
 	defer cancel()
-	if len(n.responding(ctx, ids...)) < len(ids) {
-		return since
+	// The process that answers may have been started meanwhile, with an earlier program.
+	if len(n.responding(ctx, ids...)) < len(ids) || n.cfg.Members.EntryVersion() != supported {
+		return versionSince{}
 	}
 	if _, err := n.applyChanges(ctx, fsm.RaiseEntryVersion(supported)); err != nil {
 		n.cfg.Logger.Warn("cannot raise the version of log entries; retrying", "version", supported, "error", err)

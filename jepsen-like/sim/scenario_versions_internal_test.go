@@ -60,3 +60,34 @@ func TestANewNodeWithAnEarlierProgram(t *testing.T) {
 		s.change(lease.MemberPromote, 2)
 	})
 }
+
+// What the stopped process of a member has supported says nothing of the one that answers next.
+func TestAMemberIsRolledBackWhileTheVersionIsDue(t *testing.T) {
+	old := func(c *Cluster) {
+		foundedBy(1)(c)
+		for _, m := range c.machines {
+			earlier(m)
+			m.tuning.VersionDelay = 10 * time.Second
+		}
+	}
+	play(t, 2, old, func(s *stage) {
+		s.addLearners(1)
+		s.restart(0, updated)
+		for down := 7 * time.Second; down < 9*time.Second; down += 400 * time.Millisecond { // one ends while the leader asks
+			s.restart(1, updated)
+			_ = s.Kill(1)
+			time.Sleep(down)
+			s.restart(1, earlier)
+		}
+		err := s.call(func(ctx context.Context, c *client.Client) error {
+			settings, err := c.Settings(ctx)
+			if version := settings["entry-version"]; version > 1 {
+				s.caught("an entry that a member does not support", "the version is %d", version)
+			}
+			return err
+		})
+		if err != nil {
+			t.Error(err)
+		}
+	})
+}
