@@ -2,30 +2,75 @@ package raftnet_test
 
 import (
 	"slices"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/raftnet"
 )
+
+// fullLog is a log that refuses entries while it is full.
+type fullLog struct {
+	raft.LogStore
+	full atomic.Bool
+}
+
+func (l *fullLog) StoreLogs(logs []*raft.Log) error {
+	if l.full.Load() {
+		return syscall.ENOSPC
+	}
+	return l.LogStore.StoreLogs(logs)
+}
 
 // As in a rolling update: one follower comes back, and the other one goes. The outages differ,
 // so that they end at different points of raft's pause.
 func TestAFollowerThatIsBackGetsEntriesAtOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := openCluster(t, 3)
-		defer c.close()
-		leader := c.leader()
-		followers := slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return m == leader })
-		c.isolate(followers[0])
-		for i, outage := range []time.Duration{3 * time.Second, 15 * time.Second, 26 * time.Second} {
-			time.Sleep(outage)
-			c.heal()
-			time.Sleep(1500 * time.Millisecond) // it answers heartbeats again
-			c.isolate(followers[(i+1)%2])
-			began := time.Now()
-			if _, err := leader.do(acquire(outage.String(), "o", time.Second)); err != nil || time.Since(began) > 100*time.Millisecond {
-				t.Errorf("after an outage of %v, a write took %v of simulated time: %v", outage, time.Since(began), err)
-			}
+	for _, fault := range []string{"cut off", "needs a snapshot", "full disk"} {
+		for _, outage := range []time.Duration{14 * time.Second, 25 * time.Second} {
+			t.Run(fault+" for "+outage.String(), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) { writeAfterOutage(t, fault, outage) })
+			})
 		}
-		c.heal()
+	}
+}
+
+func writeAfterOutage(t *testing.T, fault string, outage time.Duration) {
+	logs := map[raft.ServerID]*fullLog{}
+	c := openChanged(t, 3, func(cfg *raftnet.Config) {
+		log := &fullLog{LogStore: cfg.Stores.Logs}
+		logs[raft.ServerID(cfg.ID)], cfg.Stores.Logs, cfg.Tuning.TrailingEntries = log, log, 1
 	})
+	defer c.close()
+	leader := c.leader()
+	write := func(key string) {
+		began := time.Now()
+		if _, err := leader.do(acquire(key, "o", time.Second)); err != nil || time.Since(began) > 100*time.Millisecond {
+			t.Errorf("%s took %v of simulated time: %v", key, time.Since(began), err)
+		}
+	}
+	followers := slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return m == leader })
+	if fault == "full disk" {
+		logs[followers[0].id].full.Store(true)
+	} else {
+		c.isolate(followers[0])
+	}
+	for _, key := range []string{"a", "b", "c"} {
+		write(key)
+	}
+	if fault == "needs a snapshot" {
+		if err := raftnet.Raft(leader.Node).Snapshot().Error(); err != nil {
+			t.Error(err)
+		}
+	}
+	time.Sleep(outage)
+	c.heal()
+	logs[followers[0].id].full.Store(false)
+	time.Sleep(1500 * time.Millisecond) // it answers heartbeats again
+	c.isolate(followers[1])
+	write("after")
+	c.heal()
 }

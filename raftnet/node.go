@@ -163,7 +163,7 @@ func Open(cfg Config) (*Node, error) {
 		committed: newCommittedConfiguration(), changing: make(chan struct{}, 1),
 	}
 	n.ctx, n.stop = context.WithCancel(context.Background())
-	n.acks = newAckTracker(newBackoffLimiter(cfg.Transport, n.awaitPeer), cfg.Abstain)
+	n.acks = newAckTracker(newBackoffLimiter(n), cfg.Abstain)
 	n.waits = newWaitQueues(n.ctx, n.queue, cfg.Metrics)
 	n.waits.now, n.waits.clusterNow = cfg.Clock.Monotonic, n.Reading
 	if err := n.startRaft(); err != nil {
