@@ -163,7 +163,11 @@ func (s *Source) Server(anonymous func() bool, protocols ...string) *tls.Config 
 				MinVersion: tls.VersionTLS13, NextProtos: protocols,
 				Certificates: []tls.Certificate{m.certificate}, ClientCAs: m.authorities, ClientAuth: auth,
 				VerifyConnection: func(state tls.ConnectionState) error {
-					s.record(hello.Conn, chain{state.PeerCertificates, x509.ExtKeyUsageClientAuth, time.Now()}, m.authorities)
+					shown, latest := chain{state.PeerCertificates, x509.ExtKeyUsageClientAuth, time.Now()}, s.latest().authorities
+					s.record(hello.Conn, shown, latest)
+					if latest != m.authorities && len(shown.certificates) > 0 { // they have changed during the handshake
+						return shown.verify(latest)
+					}
 					return nil
 				},
 			}, nil
