@@ -260,6 +260,8 @@ func webCalls() []webCall {
 		{"get stale elsewhere", "/v1/lease?key=jobs/7&stale=true", ""},
 		{"list", "/v1/leases?prefix=orders/", ""},
 		{"list all", "/v1/leases", ""},
+		{"list", "/v1/refusals?prefix=orders/", ""},
+		{"list all", "/v1/refusals", ""},
 		{"waiters", "/v1/waiters?key=orders/7", ""},
 		{"watch", "/v1/watch?prefix=orders/", ""},
 		{"watch all", "/v1/watch", ""},
