@@ -147,3 +147,16 @@ func TestALeaderThatHasMoved(t *testing.T) {
 		s.grants("k", 1)
 	})
 }
+
+// Without a log a learner has no reason to call anybody, and the leader dials its old address.
+func TestALearnerMovesBeforeItHasALog(t *testing.T) {
+	var starved atomic.Bool
+	starved.Store(true)
+	play(t, 2, func(c *Cluster) { foundedBy(1)(c); onlyHeartbeats(c, &starved) }, func(s *stage) {
+		s.change(lease.MemberAdd, 1)
+		s.takesPart(1)
+		s.restart(1, func(m *nodeHost) { m.config.PeerAddr = m.config.ID + ":8000" })
+		starved.Store(false)
+		s.sees(1, "k", s.grants("k", 1))
+	})
+}

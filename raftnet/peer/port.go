@@ -83,11 +83,12 @@ func OpenPort(cfg PortConfig) *Port {
 	return p
 }
 
-// Serve admits the connections of members.
+// Serve admits the connections of members, and tells them if this node has moved.
 func (p *Port) Serve(m Membership) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.members, p.bootstrapping = m, nil
+	p.joined.Go(p.announceLoop)
 }
 
 // Listener returns the listener for the connections of a purpose, [PurposeRaft] or [PurposeCall].
