@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -151,7 +152,18 @@ func (c *serverCalls) workLoop(ctx context.Context, j job) {
 	}
 }
 
+// growStack has the stack grow to the 16 KiB that a call needs, while it has few frames to copy.
+// Left to grow within the interceptors, it takes a fifth of a busy leader's time. CockroachDB's
+// package growstack does the same; see golang/go#18138.
+//
+//go:noinline
+func growStack() {
+	var frame [8 << 10]byte
+	runtime.KeepAlive(&frame)
+}
+
 func (c *serverCalls) do(j job) {
+	growStack() // each time: the garbage collector shrinks the stacks of idle workers
 	reply := c.reply(j.ctx, j.call)
 	c.mu.Lock()
 	delete(c.cancels, j.call.GetId()) // before the client may use the id again
