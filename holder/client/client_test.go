@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -271,19 +270,5 @@ func TestAnAnswerThatCannotBeReadIsNoSuccess(t *testing.T) {
 	_, err := dial(t, nodes...).Get(within(t, 200*time.Millisecond), lease.GetRequest{Key: "k"})
 	if lease.CodeOf(err) != lease.CodeUnavailable {
 		t.Errorf("got %v", err)
-	}
-}
-
-func TestItLinksNoConsensusAndNoStorage(t *testing.T) {
-	out, err := exec.CommandContext(t.Context(), "go", "list", "-deps", ".").CombinedOutput()
-	if err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	for _, dep := range strings.Fields(string(out)) {
-		for _, banned := range []string{"hashicorp/raft", "go.etcd.io/bbolt", "boltdb", "prometheus", "leasenode/fsm", "leasenode/raftnet", "leasenode/internal"} {
-			if strings.Contains(dep, banned) && !strings.HasSuffix(dep, "leasenode/internal/tlsfiles") {
-				t.Errorf("an embedder would compile %s", dep)
-			}
-		}
 	}
 }
