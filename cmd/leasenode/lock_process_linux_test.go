@@ -259,7 +259,8 @@ func lockSignals(t *testing.T, d *devCluster) {
 	l.terminate(t)
 	l.ends(t, 9, `released "signals"`)
 
-	l = d.lock(t, "signals", `echo $$ >self; sleep 100`)
+	// With exec: a shell that is interrupted while it forks waits for a child that missed the signal.
+	l = d.lock(t, "signals", `echo $$ >self; exec sleep 100`)
 	l.pid(t, "self")
 	l.interrupt(t)
 	l.ends(t, lockrun.ExitSignal+int(syscall.SIGINT), `released "signals"`)
@@ -330,7 +331,7 @@ func lockLost(t *testing.T, d *devCluster) {
 // lockReleasedByHand shows why a release needs a confirmation: there are two owners,
 // until the first asks the cluster.
 func lockReleasedByHand(t *testing.T, d *devCluster) {
-	l := d.lock(t, "by-hand", `echo $$ > script; sleep 300`, "--ttl", "24h")
+	l := d.lock(t, "by-hand", `echo $$ > script; exec sleep 300`, "--ttl", "24h")
 	l.pid(t, "script")
 	var r recordJSON
 	d.must(t, &r, "get", "by-hand")
