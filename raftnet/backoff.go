@@ -26,10 +26,12 @@ type backoffLimiter struct {
 
 	mu       sync.Mutex
 	failures map[raft.ServerID]int // in a row
+	// answered has the peers that have answered a heartbeat since their latest failure.
+	answered map[raft.ServerID]bool
 }
 
 func newBackoffLimiter(n *Node) *backoffLimiter {
-	return &backoffLimiter{Transport: n.cfg.Transport, node: n, failures: map[raft.ServerID]int{}}
+	return &backoffLimiter{Transport: n.cfg.Transport, node: n, failures: map[raft.ServerID]int{}, answered: map[raft.ServerID]bool{}}
 }
 
 // AppendEntries implements raft.Transport.
@@ -37,6 +39,9 @@ func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddre
 	err := l.Transport.AppendEntries(id, target, args, resp)
 	switch {
 	case args.PrevLogEntry == 0 && len(args.Entries) == 0: // a heartbeat
+		if err == nil {
+			l.recordAnswer(id)
+		}
 	case err != nil:
 		if l.countFailure(id) {
 			l.awaitPeer(id, args.Term)
@@ -64,6 +69,7 @@ func (l *backoffLimiter) countFailure(id raft.ServerID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.failures[id]++
+	delete(l.answered, id)
 	return l.failures[id] >= maxReplicationFailures
 }
 
@@ -71,6 +77,18 @@ func (l *backoffLimiter) clearFailures(id raft.ServerID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.failures, id)
+}
+
+func (l *backoffLimiter) recordAnswer(id raft.ServerID) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.answered[id] = true
+}
+
+func (l *backoffLimiter) hasAnswered(id raft.ServerID) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.answered[id]
 }
 
 // pause waits as long as raft does at most after a heartbeat that has failed.
@@ -81,14 +99,16 @@ func (l *backoffLimiter) pause() {
 	}
 }
 
-// awaitPeer returns when a peer has answered a heartbeat that is sent from now on, when this
-// node no longer replicates to it in the term, or when this node stops.
+// awaitPeer returns when a peer has answered a heartbeat again, when this node no longer
+// replicates to it in the term, or when this node stops.
+//
+// A refusal in a later term is an answer too. raft ignores the term in the answer to a heartbeat:
+// the leader steps down only when it replicates, and until then the peer follows nobody.
 func (l *backoffLimiter) awaitPeer(id raft.ServerID, term uint64) {
 	n := l.node
-	fromNow := readBarrier{term: term, after: n.acks.sent.Load()}
 	n.pollUntil(n.ctx, n.cfg.Tuning.Heartbeat/10, func() bool { // as often as raft sends heartbeats
 		current := n.current()
-		return current == nil || current.term != term || n.acks.answeredIn(fromNow, id) ||
+		return current == nil || current.term != term || l.hasAnswered(id) ||
 			!slices.ContainsFunc(n.Members(), func(m ConfiguredMember) bool { return m.ID == string(id) })
 	})
 }
