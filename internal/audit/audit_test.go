@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
@@ -243,6 +244,62 @@ func TestAGapIsALine(t *testing.T) {
 		}
 		tr.check(append(want, "52 acquire b 1 .", "54 release b 1 .")...)
 	})
+}
+
+// busySource keeps the events of the last few log entries. It gets a grant, which is three entries,
+// during each request for history, until it has 80.
+type busySource struct {
+	*trail
+	kept, grants uint64
+}
+
+func (s *busySource) grantNext() {
+	s.grants++
+	s.grant(fmt.Sprint(s.grants), 1)
+}
+
+func (s *busySource) History(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
+	if s.grants < 80 {
+		s.grantNext()
+	}
+	return s.store.History(ctx, req)
+}
+
+func (s *busySource) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
+	oldest := lease.Position{ClusterID: req.After.ClusterID, Index: 3*s.grants - s.kept}
+	if req.After == (lease.Position{}) || req.After.Index >= oldest.Index {
+		return s.store.Watch(ctx, req)
+	}
+	return func(yield func(lease.WatchUpdate, error) bool) {
+		yield(lease.WatchUpdate{}, &lease.CompactedError{After: req.After, Oldest: oldest})
+	}
+}
+
+// In a busy cluster, the oldest event is gone by the time the gap before it is filled.
+func TestATrailCatchesUpWithABusyCluster(t *testing.T) {
+	for _, test := range []struct {
+		kept uint64
+		gaps []string
+	}{
+		{60, []string{"30 gap", "39 gap after 30"}},
+		{3, []string{"87 gap", "93 gap after 87"}}, // no gap ends in the future
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			tr := newTrail(t)
+			tr.follow(nil, func() {})
+			busy := &busySource{trail: tr, kept: test.kept}
+			for range 30 {
+				busy.grantNext()
+			}
+			tr.follow(func(c *audit.Config) { c.Source = busy }, func() {})
+			with := func(word string) []string {
+				return slices.DeleteFunc(tr.lines(), func(line string) bool { return !strings.Contains(line, word) })
+			}
+			if gaps, releases := with("gap"), len(with("release")); !slices.Equal(gaps, test.gaps) || releases != int(busy.grants) {
+				t.Errorf("%d of %d releases, and the gaps %q, want %q", releases, busy.grants, gaps, test.gaps)
+			}
+		})
+	}
 }
 
 // stopper ends a trail after the first of its writes that has a recovered operation.

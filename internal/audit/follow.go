@@ -84,6 +84,9 @@ type follower struct {
 	// failed says that a write has failed, and filling that the last lines are those of a gap, beyond
 	// reached.
 	failed, filling bool
+	// lastGapEnd is where the latest gap ended, and margin by how many log entries it was extended.
+	lastGapEnd lease.Position
+	margin     uint64
 }
 
 // watch writes what a watch tells. It returns nil at the end of the trail.
@@ -184,12 +187,35 @@ func (f *follower) write(lines []byte) error {
 	return nil
 }
 
-// fillGap writes that operations up to oldest may be missing, and then those that the history has.
-func (f *follower) fillGap(ctx context.Context, oldest lease.Position) error {
-	if f.beyond(oldest.Index) {
-		oldest.Index = f.Until
+// endOfGap returns where the watch resumes if the nodes keep the events after oldest.
+//
+// A busy cluster evicts more events while a gap is filled, so a trail that always resumed at oldest
+// would never watch again. Each further gap in a row ends later than it has to, by a margin that doubles.
+func (f *follower) endOfGap(ctx context.Context, oldest lease.Position) (lease.Position, error) {
+	if f.reached != f.lastGapEnd {
+		f.margin = 0
+		return oldest, nil
 	}
-	line, err := appendLine(nil, Mark{Event: EventGap, AfterIndex: f.reached.Index, Index: oldest.Index})
+	f.margin = 2 * max(f.margin, oldest.Index-f.reached.Index)
+	// The first update of a new watch has the newest position.
+	for u, err := range f.Source.Watch(ctx, lease.WatchRequest{Prefix: f.Prefix}) {
+		oldest.Index = max(oldest.Index, min(oldest.Index+f.margin, u.Position.Index))
+		return oldest, err
+	}
+	return oldest, nil
+}
+
+// fillGap writes that operations up to oldest, or a little later, may be missing, and then those that
+// the history has.
+func (f *follower) fillGap(ctx context.Context, oldest lease.Position) error {
+	end, err := f.endOfGap(ctx, oldest)
+	if err != nil {
+		return err
+	}
+	if f.beyond(end.Index) {
+		end.Index = f.Until
+	}
+	line, err := appendLine(nil, Mark{Event: EventGap, AfterIndex: f.reached.Index, Index: end.Index})
 	if err != nil {
 		return err
 	}
@@ -207,7 +233,7 @@ func (f *follower) fillGap(ctx context.Context, oldest lease.Position) error {
 		more = req.PageToken != ""
 		for _, e := range page.Entries {
 			switch {
-			case e.Index > oldest.Index:
+			case e.Index > end.Index:
 				more = false
 			case e.Op != lease.OpRenew || f.Renewals:
 				f.operations = append(f.operations, fromHistory(e))
@@ -217,7 +243,7 @@ func (f *follower) fillGap(ctx context.Context, oldest lease.Position) error {
 			return err
 		}
 	}
-	f.reached, f.filling = oldest, false
+	f.reached, f.lastGapEnd, f.filling = end, end, false
 	return f.markReached()
 }
 

@@ -68,7 +68,8 @@ func TestATrailIsTheHistory(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("%d operations, and %d in the history:\n%q\n%q", len(got), len(want), got, want)
 	}
-	if !slices.Equal(marks, []string{audit.EventBegin, audit.EventGap}) {
+	// A lease that expires while the gap is filled evicts another event, which makes another gap.
+	if !slices.Equal(slices.Compact(marks), []string{audit.EventBegin, audit.EventGap}) {
 		t.Errorf("marks: %q", marks)
 	}
 }
