@@ -17,6 +17,8 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/portblock"
+	"github.com/leasenode/leasenode/internal/portblock/porttest"
 )
 
 // startTimeout is how long a node may take to start on a busy machine.
@@ -39,6 +41,7 @@ type Cluster struct {
 	configure func(i int, cfg *node.Config, parts *node.Parts)
 
 	mu        sync.Mutex
+	ports     *portblock.Block
 	listeners map[string]net.Listener // reserved, and not yet taken by a node
 	nodes     map[string]*node.Node   // by id
 }
@@ -47,7 +50,7 @@ type Cluster struct {
 // opens, configure can change what it opens with. The cluster closes when the test ends.
 func New(t testing.TB, n int, configure func(i int, cfg *node.Config, parts *node.Parts)) *Cluster {
 	t.Helper()
-	c := &Cluster{Dir: t.TempDir(), Founders: n, t: t, configure: configure, listeners: map[string]net.Listener{}, nodes: map[string]*node.Node{}}
+	c := &Cluster{Dir: t.TempDir(), Founders: n, t: t, configure: configure, ports: porttest.Claim(t), listeners: map[string]net.Listener{}, nodes: map[string]*node.Node{}}
 	t.Cleanup(c.Close)
 	for i := range n {
 		c.Peers = append(c.Peers, node.Peer{ID: fmt.Sprintf("n%d", i+1), Addr: c.Reserve()})
@@ -57,16 +60,21 @@ func New(t testing.TB, n int, configure func(i int, cfg *node.Config, parts *nod
 }
 
 // Reserve returns a loopback address, and keeps it for the first node that listens on it.
+// Nobody else gets it while that node is down.
 func (c *Cluster) Reserve() string {
 	c.t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	addrs, err := c.ports.Addrs(1)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.listeners[ln.Addr().String()] = ln
-	return ln.Addr().String()
+	ln, err := net.Listen("tcp", addrs[0])
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.listeners[addrs[0]] = ln
+	return addrs[0]
 }
 
 func (c *Cluster) listen(addr string) (net.Listener, error) {

@@ -8,7 +8,7 @@ import (
 )
 
 // Claim returns a block that is t's until it ends.
-func Claim(t *testing.T) *portblock.Block {
+func Claim(t testing.TB) *portblock.Block {
 	t.Helper()
 	ports, err := portblock.Claim()
 	if err != nil {
