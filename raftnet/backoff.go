@@ -38,7 +38,7 @@ func newBackoffLimiter(n *Node) *backoffLimiter {
 func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	err := l.Transport.AppendEntries(id, target, args, resp)
 	switch {
-	case args.PrevLogEntry == 0 && len(args.Entries) == 0: // a heartbeat
+	case isHeartbeat(args):
 		if err == nil {
 			l.recordAnswer(id)
 		}
@@ -53,6 +53,10 @@ func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddre
 		resp.NoRetryBackoff = true
 	}
 	return err
+}
+
+func isHeartbeat(args *raft.AppendEntriesRequest) bool {
+	return args.PrevLogEntry == 0 && len(args.Entries) == 0
 }
 
 // InstallSnapshot implements raft.Transport. raft keeps the snapshot's file open until it returns.

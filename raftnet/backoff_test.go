@@ -79,14 +79,13 @@ func writeAfterOutage(t *testing.T, fault string, outage time.Duration) {
 // loses each pre-vote, until the leader learns of its term.
 func TestAFollowerThatIsBackInALaterTermGetsEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		transports := map[raft.ServerID]*memTransport{}
-		c := openChanged(t, 3, func(cfg *raftnet.Config) { transports[raft.ServerID(cfg.ID)] = cfg.Transport.(*memTransport) })
+		c := openCluster(t, 3)
 		defer c.close()
 		leader := c.leader()
 		follower := c.members[(slices.Index(c.members, leader)+1)%3]
 		c.isolate(follower)
 		elect := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
-		if err := transports[leader.id].InmemTransport.TimeoutNow(follower.id, raft.ServerAddress(follower.id), elect, &raft.TimeoutNowResponse{}); err != nil {
+		if err := leader.net.(*memTransport).InmemTransport.TimeoutNow(follower.id, raft.ServerAddress(follower.id), elect, &raft.TimeoutNowResponse{}); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := leader.do(acquire("k", "o", time.Second)); err != nil {

@@ -19,7 +19,8 @@ func (n *Node) startRaft() error {
 		return errors.Join(fmt.Errorf("find the end of the log: %w", err), n.cfg.Transport.Close())
 	}
 	n.filter = newRPCFilter(n.acks, last)
-	n.raft, err = raft.NewRaft(n.raftConfig(), n.stateMachine(), n.log, n.cfg.Stores.Stable, configurationSnapshots{n.cfg.Stores.Snapshots, n.committed}, n.filter)
+	log := &configurationLog{boundedLog: n.log}
+	n.raft, err = raft.NewRaft(n.raftConfig(), n.stateMachine(), log, n.cfg.Stores.Stable, configurationSnapshots{n.cfg.Stores.Snapshots, n.committed}, addressGuard{n.filter, log})
 	if err != nil {
 		return errors.Join(fmt.Errorf("start raft: %w", err), n.filter.Close())
 	}

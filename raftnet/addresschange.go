@@ -1,0 +1,57 @@
+package raftnet
+
+import (
+	"errors"
+	"slices"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
+)
+
+var errAddressChanged = errors.New("the address of the member has changed")
+
+// addressGuard wraps raft's transport, and drops responses to entries that were sent to an address
+// which the leader has changed since. raft sends the entries again.
+//
+// That avoids a data race in raft (v1.7.3 and v1.8.0). After the leader has stored a configuration, it
+// overwrites its record of a member whose address differs (startStopReplication). Replication reads
+// that record without the lock when it processes a response (updateLastAppended, handleStaleTerm).
+// A response that has just passed the guard has the time of one write to the log to be processed.
+type addressGuard struct {
+	Transport
+	log *configurationLog
+}
+
+// AppendEntries implements raft.Transport.
+func (g addressGuard) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if err := g.Transport.AppendEntries(id, target, args, resp); err != nil || isHeartbeat(args) {
+		return err
+	}
+	// A configuration of another term may have been removed from the log.
+	if c := g.log.latest.Load(); c != nil && c.term == args.Term &&
+		slices.ContainsFunc(c.Servers, func(s raft.Server) bool { return s.ID == id && s.Address != target }) {
+		return errAddressChanged
+	}
+	return nil
+}
+
+// configurationLog wraps raft's log store, and records each configuration before it is stored.
+type configurationLog struct {
+	*boundedLog
+	latest atomic.Pointer[configurationOfTerm]
+}
+
+type configurationOfTerm struct {
+	raft.Configuration
+	term uint64
+}
+
+// StoreLogs implements raft.LogStore. A leader stores all its entries with it.
+func (l *configurationLog) StoreLogs(entries []*raft.Log) error {
+	for _, entry := range entries {
+		if entry.Type == raft.LogConfiguration {
+			l.latest.Store(&configurationOfTerm{raft.DecodeConfiguration(entry.Data), entry.Term})
+		}
+	}
+	return l.boundedLog.StoreLogs(entries)
+}
