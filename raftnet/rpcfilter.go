@@ -15,6 +15,7 @@ type rpcFilter struct {
 	*ackTracker
 	out        chan raft.RPC
 	injections chan injection
+	rewrite    func(request any) any
 
 	stop    chan struct{}
 	closing sync.Once
@@ -39,12 +40,16 @@ const (
 	injectTries = 10
 )
 
-// newRPCFilter starts to forward requests. members is the index of the last entry in the log:
-// entries up to it may change the members without being committed.
+// newRPCFilter returns a filter that forwards nothing yet. members is the index of the last entry in
+// the log: entries up to it may change the members without being committed.
 func newRPCFilter(acks *ackTracker, members uint64) *rpcFilter {
-	f := &rpcFilter{ackTracker: acks, out: make(chan raft.RPC), injections: make(chan injection), stop: make(chan struct{}), last: failover.Observed{ConfigurationIndex: members}}
+	return &rpcFilter{ackTracker: acks, out: make(chan raft.RPC), injections: make(chan injection), stop: make(chan struct{}), last: failover.Observed{ConfigurationIndex: members}}
+}
+
+// start begins to forward requests, each as rewrite returns it.
+func (f *rpcFilter) start(rewrite func(request any) any) {
+	f.rewrite = rewrite
 	f.joined.Go(f.pumpLoop)
-	return f
 }
 
 // Consumer implements raft.Transport.
@@ -92,6 +97,7 @@ func (f *rpcFilter) pumpLoop() {
 
 func (f *rpcFilter) forward(rpc raft.RPC) {
 	f.observe(rpc)
+	rpc.Command = f.rewrite(rpc.Command)
 	select {
 	case f.out <- rpc:
 	case <-f.stop:

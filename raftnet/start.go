@@ -24,5 +24,6 @@ func (n *Node) startRaft() error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("start raft: %w", err), n.filter.Close())
 	}
+	n.filter.start(n.admitCandidate)
 	return nil
 }

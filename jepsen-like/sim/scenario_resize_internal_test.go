@@ -131,3 +131,28 @@ func TestANewNodeWithAWrongAddress(t *testing.T) {
 		s.addLearners(1)
 	})
 }
+
+// A voter is down while a node gets its vote, and later the two are the only majority. The old
+// one cannot be elected, since its log is behind, so it has to elect the new one.
+func TestAVoterElectsAMemberThatItDoesNotKnow(t *testing.T) {
+	for name, known := range map[string][]int{"at all": nil, "as a voter": {3}} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 4, foundedBy(3), func(s *stage) {
+				s.addLearners(known...)
+				s.sees(0, "k", s.grants("k", 1))
+				_ = s.Kill(0)
+				s.change(lease.MemberAdd, 3)
+				s.change(lease.MemberPromote, 3)
+				s.change(lease.MemberRemove, 1)
+				latest := s.grants("k", 1)
+				_, _ = s.Kill(2), s.Kill(3) // the new one may have been the leader
+				_ = s.Start(3)
+				_ = s.Start(0)
+				s.leader()
+				if got := s.grants("k", 1); got != latest+1 {
+					t.Errorf("epoch %d after %d", got, latest)
+				}
+			})
+		})
+	}
+}

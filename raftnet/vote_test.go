@@ -1,0 +1,40 @@
+package raftnet_test
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/raftnet"
+)
+
+// An unknown candidate needs a log that is ahead, and there is still one vote in a term.
+func TestVotesForUnknownCandidates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := openCluster(t, 1)
+		defer c.close()
+		voter := c.leader()
+		term, last := raftnet.Raft(voter.Node).CurrentTerm(), raftnet.Raft(voter.Node).LastIndex()
+		_, transport := raft.NewInmemTransport("candidates")
+		transport.Connect("voter", voter.net.(*memTransport).InmemTransport)
+		for _, test := range []struct {
+			candidate           string
+			lastTerm, lastIndex uint64
+			granted             bool
+		}{
+			{"behind", term - 1, last + 1, false},
+			{"equal", term, last, false},
+			{"ahead", term + 1, last - 1, true},
+			{"second", term + 1, last + 1, false},
+			{string(voter.id), term + 1, last + 1, false},
+		} {
+			header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(test.candidate), Addr: []byte(test.candidate)}
+			request := raft.RequestVoteRequest{RPCHeader: header, Term: term + 2, LastLogTerm: test.lastTerm, LastLogIndex: test.lastIndex, LeadershipTransfer: true}
+			var response raft.RequestVoteResponse
+			if err := transport.RequestVote(voter.id, "voter", &request, &response); err != nil || response.Granted != test.granted {
+				t.Errorf("%s: granted is %v (%v)", test.candidate, response.Granted, err)
+			}
+		}
+	})
+}
