@@ -167,9 +167,12 @@ func (ev *evidence) endOf(epoch uint64, from int64, placed int) bool {
 	return earlier <= placed
 }
 
-// releaseMatters reports whether anything that was shown would be wrong if epoch's
+// releaseMatters reports whether anything that was shown could be wrong if epoch's
 // lease had ended by time alone.
 func (ev *evidence) releaseMatters(epoch uint64) bool {
+	if ev.retires {
+		return true // the key may have been shown without a record before that time
+	}
 	e, next := ev.epochs[epoch], ev.epochs[epoch+1]
 	last := slices.Max(e.ends)
 	for _, r := range e.renewed {
@@ -202,7 +205,7 @@ func (ev *evidence) worthwhile(op history.Op, n int) int {
 		return many(ev.openTo(op.Owner))
 	case op.Kind.Op() == lease.OpRetire:
 		return many(1)
-	case op.Kind == history.EvictNow && e == nil && op.Epoch <= ev.latest:
+	case (op.Kind == history.Release || op.Kind == history.EvictNow) && e == nil && op.Epoch <= ev.latest:
 		return many(1)
 	case e != nil && op.Kind.Op() == lease.OpEvict && e.evicted && !e.evictTold:
 		return many(1)

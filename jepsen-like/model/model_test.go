@@ -2,6 +2,7 @@ package model_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -61,6 +62,35 @@ func TestWhatHasNoPlaceIsTold(t *testing.T) {
 	}
 	if got, want := model.Describe(r.Stuck[0]), `#2 get() by b: ok, never granted, clock 6 ms`; got != want {
 		t.Errorf("described as %s, want %s", got, want)
+	}
+}
+
+// A lease is gone before its end. Only operations without an answer explain that, and each is needed.
+func TestAnEarlyEndThatNoAnswerShows(t *testing.T) {
+	grant := func(owner string, epoch uint64, now int64) history.Op {
+		record := lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantOfMillis(now + 1000)}
+		return history.Op{Kind: history.Acquire, Owner: owner, TTL: time.Second, Outcome: history.OK, Record: record, Now: lease.InstantOfMillis(now), Remaining: time.Second, Changed: true}
+	}
+	unknown := func(kind history.Kind) history.Op {
+		return history.Op{Kind: kind, Owner: "a", Epoch: 1, TTL: time.Second, Outcome: history.Unknown}
+	}
+	gone := history.Op{Kind: history.Get, Outcome: history.OK, Record: lease.Record{Key: "k"}, Now: lease.InstantOfMillis(9)}
+	for name, ops := range map[string][]history.Op{
+		"released and retired": {grant("a", 1, 5), unknown(history.Release), unknown(history.Retire), gone},
+		"evicted and retired":  {grant("a", 1, 5), unknown(history.EvictNow), unknown(history.Retire), gone},
+		"granted and released": {unknown(history.Acquire), unknown(history.Release), grant("b", 2, 9)},
+	} {
+		for i := range ops {
+			ops[i].Key, ops[i].Tries, ops[i].Call, ops[i].Return = "k", 1, time.Duration(2*i), time.Duration(2*i+1)
+		}
+		if r := model.Check("k", ops, model.Options{}); r.Answer != porcupine.Ok {
+			t.Errorf("%s: %v after %s", name, r.Answer, r.After)
+		}
+		for i, op := range ops {
+			if op.Outcome == history.Unknown && model.Check("k", slices.Concat(ops[:i], ops[i+1:]), model.Options{}).Answer != porcupine.Illegal {
+				t.Errorf("%s: passes without the %s", name, op.Kind)
+			}
+		}
 	}
 }
 
