@@ -122,19 +122,21 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 		if begun {
 			failures, refused, last, served = 0, nil, lastError{}, time.Now()
 		}
-		// At a deadline the node may end the stream before the context ends here.
-		if ended := retry.EndOf(ctx); ended != nil && time.Since(served) < servedRecently {
+		// At a deadline the node may end the stream before the context ends here. So the context is
+		// read once: it may end between any two of these lines.
+		ended := retry.EndOf(ctx)
+		if ended != nil && time.Since(served) < servedRecently {
 			return fmt.Errorf("%s: the context has ended: %w", w.operation, ended)
 		}
 		err := w.explain(addr, failed)
-		if ctx.Err() != nil && last.err == nil { // the node had too little time
+		if ended != nil && last.err == nil { // the node had too little time
 			err = &unansweredError{w.operation}
 		}
 		last.add(ctx, failed, err)
-		if ctx.Err() == nil {
+		if ended == nil {
 			w.conns.noteTry(ctx, addr, failed)
 		}
-		if ctx.Err() != nil || errors.Is(failed, errClientClosed) {
+		if ended != nil || errors.Is(failed, errClientClosed) {
 			return retry.GiveUp(ctx, last.err, nil)
 		}
 		switch lease.CodeOf(err) {

@@ -8,6 +8,7 @@ import (
 	"net"
 	"reflect"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -202,26 +203,39 @@ func TestWatchEndsWithAReason(t *testing.T) {
 	}
 }
 
+// endingContext ends just after it was asked for its error a number of times.
+type endingContext struct {
+	context.Context
+	end    func()
+	checks atomic.Int32 // that are left; no limit while it is not positive
+}
+
+func (c *endingContext) Err() error {
+	err := c.Context.Err()
+	if c.checks.Add(-1) == 0 {
+		c.end()
+	}
+	return err
+}
+
 // The node knows of a deadline, too, and may end the stream a moment before it: the end of
-// the context is no failure of the cluster then.
+// the context is no failure of the cluster then, between whichever two steps it comes.
 func TestAStreamThatEndsJustBeforeItsContextIsNoFailure(t *testing.T) {
-	told := false
 	_, client := startWatchNodes(t, func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
-		if told {
-			return nil
-		}
-		told = true
 		send(lease.WatchUpdate{Position: placeAt(5)})
 		return lease.ErrUnavailable
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	var last error
-	for _, err := range client.Watch(ctx, lease.WatchRequest{}) {
-		last = err
-	}
-	if !errors.Is(last, context.DeadlineExceeded) || errors.Is(last, lease.ErrUnavailable) {
-		t.Errorf("%v", last)
+	for checks := range int32(10) {
+		parent, cancel := context.WithCancelCause(watchContext(t))
+		ctx := &endingContext{Context: parent, end: func() { cancel(context.DeadlineExceeded) }}
+		served := sync.OnceFunc(func() { ctx.checks.Store(checks + 1) })
+		var last error
+		for _, last = range client.Watch(ctx, lease.WatchRequest{}) {
+			served()
+		}
+		if !errors.Is(last, context.DeadlineExceeded) || errors.Is(last, lease.ErrUnavailable) {
+			t.Errorf("after %d checks: %v", checks+1, last)
+		}
 	}
 }
 
