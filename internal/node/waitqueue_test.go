@@ -29,6 +29,13 @@ func TestEveryWaiterGetsItsTurn(t *testing.T) {
 	if testing.Short() {
 		n = 60
 	}
+	release := func(store lease.Store, r lease.Record) {
+		_, err := store.Release(c.within(time.Minute), lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch})
+		// A release that the client repeats finds the next owner. The history shows that it was done.
+		if err != nil && lease.CodeOf(err) != lease.CodeLost {
+			t.Errorf("%s: release: %v", r.Owner, err)
+		}
+	}
 	var holders atomic.Int32
 	var turns, joined sync.WaitGroup
 	for i := range n {
@@ -52,15 +59,11 @@ func TestEveryWaiterGetsItsTurn(t *testing.T) {
 				t.Errorf("two hold the key")
 			}
 			holders.Add(-1)
-			if _, err := store.Release(ctx, lease.ReleaseRequest{Key: "k", Owner: owner, Epoch: answer.Record.Epoch}); err != nil {
-				t.Errorf("%s: release: %v", owner, err)
-			}
+			release(store, answer.Record)
 		})
 	}
 	joined.Wait()
-	if _, err := client.Release(c.within(time.Minute), lease.ReleaseRequest{Key: "k", Owner: "first", Epoch: first.Record.Epoch}); err != nil {
-		t.Fatal(err)
-	}
+	release(client, first.Record)
 	turns.Wait()
 	page, err := client.History(c.within(time.Minute), lease.HistoryRequest{Key: "k", PageSize: lease.MaxPageSize})
 	if err != nil {
@@ -71,6 +74,9 @@ func TestEveryWaiterGetsItsTurn(t *testing.T) {
 	for _, e := range page.Entries {
 		if e.Op == lease.OpAcquire {
 			granted[e.Owner]++
+			if before.Op == lease.OpAcquire {
+				t.Errorf("epoch %d was not released", before.Epoch)
+			}
 			if before.Op == lease.OpRelease && e.Index != before.Index {
 				t.Errorf("epoch %d came at %d, its release at %d", e.Epoch, e.Index, before.Index)
 			}
@@ -90,7 +96,7 @@ func TestEveryWaiterGetsItsTurn(t *testing.T) {
 // Nobody starves while the leader goes again and again: whoever waits joins the next
 // one's line by itself.
 func TestNobodyStarvesThroughLeaderChanges(t *testing.T) {
-	t.Parallel()
+	// Not parallel: its clients take all the CPU they get, and other clusters would lose their leaders.
 	c := startCluster(t, 3)
 	client := c.dial()
 	const n = 50

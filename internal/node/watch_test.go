@@ -89,7 +89,7 @@ func TestPositionsThatAreNoneAreRefused(t *testing.T) {
 // TestListingAndChangesMakeTheState writes to more keys than fit in a page while
 // watchers begin with a listing, from every node.
 func TestListingAndChangesMakeTheState(t *testing.T) {
-	t.Parallel()
+	// Not parallel: its clients take all the CPU they get, and other clusters would lose their leaders.
 	c := startCluster(t, 3)
 	client := c.dial()
 	ctx, stop := context.WithCancel(c.within(time.Minute))
@@ -244,14 +244,15 @@ func TestWatchOfNothingKept(t *testing.T) {
 	c.startAll()
 	client := c.dial()
 	start := c.here(client)
-	c.live(client, "k", 60)
+	const keys = 15 // with four or five events each, besides a renewal
+	c.live(client, "k", keys)
 	_, err := c.watchTo(client, lease.WatchRequest{After: start}, 1<<62)
 	compacted, ok := errors.AsType[*lease.CompactedError](err)
 	if !ok || compacted.After != start || compacted.Oldest.Index <= start.Index || compacted.Oldest.ClusterID != start.ClusterID {
 		t.Fatalf("got %v", err)
 	}
 	w := c.mustWatchTo(client, lease.WatchRequest{After: start, Sync: true, Prefix: "k/"}, compacted.Oldest.Index)
-	if len(w.records) != 60 || w.synced.Index == 0 {
+	if len(w.records) != keys || w.synced.Index == 0 {
 		t.Errorf("%d records at %v", len(w.records), w.synced)
 	}
 	for again := true; again; { // the last leases end, and push out one or the other
