@@ -54,7 +54,7 @@ export class Cluster {
     for (;;) {
       const port = 10_000 + 150 * Math.floor(Math.random() * 150);
       const guard = createServer().listen(port, '127.0.0.1');
-      const taken = await Promise.race([once(guard, 'listening').then(() => false), once(guard, 'error').then(() => true)]);
+      const taken = await once(guard, 'listening').then(() => false, () => true);
       if (!taken && !(await anyoneAt(port + 3, port + 12))) {
         this.#guard = guard;
         return port;
