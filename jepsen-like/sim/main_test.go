@@ -1,6 +1,7 @@
 package sim_test
 
 import (
+	"runtime"
 	"runtime/debug"
 	"testing"
 
@@ -9,5 +10,6 @@ import (
 
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(400) // clusters are short-lived, and there is memory
+	runtime.GOMAXPROCS(maxProcs)
 	goleak.VerifyTestMain(m)
 }
