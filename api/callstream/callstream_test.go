@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -118,34 +119,36 @@ func TestAFailureIsTheSameOnAStream(t *testing.T) {
 }
 
 func TestADeadlineEndsACall(t *testing.T) {
-	s := &script{stream: func(s *script, stream bidi) error {
-		if _, err := s.receive(stream); err != nil { // which stays without an answer
-			return err
+	synctest.Test(t, func(t *testing.T) {
+		s := &script{stream: func(s *script, stream bidi) error {
+			if _, err := s.receive(stream); err != nil { // which stays without an answer
+				return err
+			}
+			return answers(s, stream)
+		}}
+		_, conn := runInBubble(t, s)
+		ctx, cancel := context.WithTimeout(t.Context(), 150*time.Millisecond)
+		defer cancel()
+		_, err := renew(ctx, conn, "k")
+		got := wire.FromCall(err, wire.Mutates)
+		if status.Code(err) != codes.DeadlineExceeded || !errors.Is(got, lease.ErrOutcomeUnknown) || !errors.Is(got, context.DeadlineExceeded) {
+			t.Errorf("got %v", err)
 		}
-		return answers(s, stream)
-	}}
-	conn := run(t, s)
-	ctx, cancel := context.WithTimeout(t.Context(), 150*time.Millisecond)
-	defer cancel()
-	_, err := renew(ctx, conn, "k")
-	got := wire.FromCall(err, wire.Mutates)
-	if status.Code(err) != codes.DeadlineExceeded || !errors.Is(got, lease.ErrOutcomeUnknown) || !errors.Is(got, context.DeadlineExceeded) {
-		t.Errorf("got %v", err)
-	}
-	if ms := s.sent()[0][0].GetTimeoutMs(); ms < 1 || ms > 150 {
-		t.Errorf("the server was told %d ms", ms)
-	}
-	ctx, cancel = context.WithTimeout(t.Context(), 0)
-	defer cancel()
-	if _, err = renew(ctx, conn, "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
-		t.Errorf("without any time: got %v", err)
-	}
-	if _, err := renew(t.Context(), conn, "the next"); err != nil {
-		t.Error(err)
-	}
-	if c := s.counts(); c.cancels != 0 || c.calls != 2 {
-		t.Errorf("a call whose end the server knows was taken back: %+v", c)
-	}
+		if ms := s.sent()[0][0].GetTimeoutMs(); ms < 1 || ms > 150 {
+			t.Errorf("the server was told %d ms", ms)
+		}
+		ctx, cancel = context.WithTimeout(t.Context(), 0)
+		defer cancel()
+		if _, err = renew(ctx, conn, "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrUnavailable) {
+			t.Errorf("without any time: got %v", err)
+		}
+		if _, err := renew(t.Context(), conn, "the next"); err != nil {
+			t.Error(err)
+		}
+		if c := s.counts(); c.cancels != 0 || c.calls != 2 {
+			t.Errorf("a call whose end the server knows was taken back: %+v", c)
+		}
+	})
 }
 
 func TestACancelledCallIsTakenBack(t *testing.T) {

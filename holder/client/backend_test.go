@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
@@ -22,7 +23,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // serveCall makes the answer that a node would give.
 type serveCall func() (any, error)
 
-// backend is a node as a client sees one: a real gRPC server on loopback, around a
+// backend is a node as a client sees one: a real gRPC server, around a
 // store in memory that it may share with others.
 type backend struct {
 	leasepb.UnimplementedLeaseServiceServer
@@ -53,8 +54,35 @@ func startNode(t *testing.T, id string, store lease.Store) *backend {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &backend{id: id, addr: l.Addr().String(), store: store}
-	b.leader = wire.Leader{ID: id, APIAddr: b.addr}
+	return serveNode(t, l, &backend{id: id, addr: l.Addr().String(), store: store})
+}
+
+// startInBubble runs n nodes on store, the first of which leads, and returns a client of them.
+// They are connected in memory, for a synctest bubble: there no deadline passes because the
+// machine is busy.
+func startInBubble(t *testing.T, n int, store lease.Store) ([]*backend, *client.Client) {
+	t.Helper()
+	var nodes []*backend
+	var addrs []string
+	listeners := map[string]*bufconn.Listener{}
+	for i := range n {
+		id := string(rune('a' + i))
+		addr := id + ".invalid:7201"
+		addrs, listeners[addr] = append(addrs, addr), bufconn.Listen(1<<16)
+		nodes = append(nodes, serveNode(t, listeners[addr], &backend{id: id, addr: addr, store: store}))
+		nodes[i].leader = nodes[0].leader
+	}
+	c, err := client.Dial(addrs, client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+		return listeners[addr].DialContext(ctx)
+	}))
+	succeed(t, "dial", err)
+	t.Cleanup(func() { _ = c.Close() })
+	return nodes, c
+}
+
+// serveNode serves b on l until the test ends.
+func serveNode(t *testing.T, l net.Listener, b *backend) *backend {
+	b.leader = wire.Leader{ID: b.id, APIAddr: b.addr}
 	b.server = grpc.NewServer(grpc.UnaryInterceptor(b.intercept), grpc.WaitForHandlers(true), grpc.MaxConcurrentStreams(maxStreams))
 	leasepb.RegisterLeaseServiceServer(b.server, b)
 	leasepb.RegisterClusterServiceServer(b.server, b)

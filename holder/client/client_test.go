@@ -6,6 +6,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -169,20 +170,21 @@ func TestABlackHoleIsLeftWithinTheDeadline(t *testing.T) {
 }
 
 func TestALeaderThatIsCutOffFromHereAloneIsAvoided(t *testing.T) {
-	nodes, _ := startCluster(t, 2)
-	leader, follower := nodes[0], nodes[1]
-	leader.set(func() {
-		leader.fault = func(ctx context.Context, _ int, _ serveCall) (any, error) { <-ctx.Done(); return nil, ctx.Err() }
-	})
-	c := dial(t, leader, follower)
-	for range 5 { // the follower answers, and names the leader every time
-		if _, err := c.Get(within(t, 600*time.Millisecond), lease.GetRequest{Key: "k"}); err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()))
+		leader := nodes[0]
+		leader.set(func() {
+			leader.fault = func(ctx context.Context, _ int, _ serveCall) (any, error) { <-ctx.Done(); return nil, ctx.Err() }
+		})
+		for range 5 { // the follower answers, and names the leader every time
+			if _, err := c.Get(within(t, 600*time.Millisecond), lease.GetRequest{Key: "k"}); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	if leader.count() != 1 {
-		t.Errorf("%d of 5 calls were lost on the leader first, want 1", leader.count())
-	}
+		if leader.count() != 1 {
+			t.Errorf("%d of 5 calls were lost on the leader first, want 1", leader.count())
+		}
+	})
 }
 
 func TestStaleReadsGoInTheOrderGiven(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -16,6 +17,7 @@ import (
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // errReset is the failure of a call whose answer was lost.
@@ -219,27 +221,22 @@ func TestWhatWasNeverSentIsUnavailable(t *testing.T) {
 }
 
 func TestWhatWasAlwaysRefusedIsUnavailable(t *testing.T) {
-	t.Parallel()
-	nodes, _ := startCluster(t, 3)
-	for _, n := range nodes {
-		n.fault = func(context.Context, int, serveCall) (any, error) {
-			return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
-		}
-	}
-	for name, call := range operations(dial(t, nodes...)) {
-		var err error
-		for range 5 { // the deadline may cut a try off, whose outcome is then unknown indeed
-			if err = call(within(t, 250*time.Millisecond)); !errors.Is(err, lease.ErrOutcomeUnknown) {
-				break
+	synctest.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 3, leasetest.NewMemory(lease.NewSystemClock()))
+		for _, n := range nodes {
+			n.fault = func(context.Context, int, serveCall) (any, error) {
+				return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
 			}
 		}
-		t.Run(name, func(t *testing.T) { wantEnd(t, err, lease.CodeUnavailable) })
-	}
-	for i, n := range nodes {
-		if n.count() == 0 {
-			t.Errorf("node %d was never asked", i)
+		for _, call := range operations(c) {
+			wantEnd(t, call(within(t, 250*time.Millisecond)), lease.CodeUnavailable)
 		}
-	}
+		for i, n := range nodes {
+			if n.count() == 0 {
+				t.Errorf("node %d was never asked", i)
+			}
+		}
+	})
 }
 
 func TestAnElectionIsWaitedOut(t *testing.T) {
@@ -276,21 +273,24 @@ func TestACallThatIsGivenUpEndsAtOnce(t *testing.T) {
 }
 
 func TestTheOutcomeOfAnEarlierAttemptIsNotForgotten(t *testing.T) {
-	nodes, clock := startCluster(t, 1)
-	nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
-		resp, err := serve()
-		switch n {
-		case 1:
-			clock.Advance(2 * time.Second)
-			return nil, errReset
-		case 2: // lost: the call goes on under another id
-			return resp, err
-		default:
-			return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+	synctest.Test(t, func(t *testing.T) {
+		clock := leasetest.NewManualClock(time.Now())
+		nodes, c := startInBubble(t, 1, leasetest.NewMemory(clock))
+		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
+			resp, err := serve()
+			switch n {
+			case 1:
+				clock.Advance(2 * time.Second)
+				return nil, errReset
+			case 2: // lost: the call goes on under another id
+				return resp, err
+			default:
+				return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+			}
 		}
-	}
-	_, err := dial(t, nodes...).Acquire(within(t, 500*time.Millisecond), acquireK)
-	wantEnd(t, err, lease.CodeOutcomeUnknown)
+		_, err := c.Acquire(within(t, 500*time.Millisecond), acquireK)
+		wantEnd(t, err, lease.CodeOutcomeUnknown)
+	})
 }
 
 func TestABatchKeepsItsOrder(t *testing.T) {

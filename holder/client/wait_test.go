@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/api/wire"
@@ -17,13 +18,20 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// liveNode runs a node on a store whose clock goes by itself, with k held.
-func liveNode(t *testing.T) (*backend, lease.Store) {
+// liveStore returns a store whose clock goes by itself, with k held.
+func liveStore(t *testing.T) lease.Store {
 	t.Helper()
 	store := leasetest.NewMemory(lease.NewSystemClock())
 	if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Minute}); err != nil {
 		t.Fatal(err)
 	}
+	return store
+}
+
+// liveNode runs a node on a liveStore.
+func liveNode(t *testing.T) (*backend, lease.Store) {
+	t.Helper()
+	store := liveStore(t)
 	return startNode(t, "a", store), store
 }
 
@@ -37,79 +45,83 @@ func releaseFirst(t *testing.T, store lease.Store) {
 // A wait is a row of polls of one request id, each sent before the one before ends, at
 // least four in a ttl, so that the place is never without one.
 func TestAWaitIsARowOfPolls(t *testing.T) {
-	node, store := liveNode(t)
-	var mu sync.Mutex
-	out, least := 0, 2
-	began := time.Now()
-	node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
-		mu.Lock()
-		out++
-		mu.Unlock()
-		defer func() {
+	synctest.Test(t, func(t *testing.T) {
+		store := liveStore(t)
+		nodes, c := startInBubble(t, 1, store)
+		node := nodes[0]
+		var mu sync.Mutex
+		out, least := 0, 2
+		began := time.Now()
+		node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 			mu.Lock()
-			defer mu.Unlock()
-			if out--; time.Since(began) < 3*time.Second {
-				least = min(least, out)
-			}
-		}()
-		return serve()
-	}
-	time.AfterFunc(4*time.Second, func() { releaseFirst(t, store) })
-	answer, err := dial(t, node).Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: 4 * time.Second, Wait: long})
-	if err != nil || answer.Record.Epoch != 2 {
-		t.Fatalf("%v, %v", answer, err)
-	}
-	mu.Lock()
-	defer mu.Unlock()
-	node.set(func() {
-		if n := len(node.ids); n < 5 || n > 9 {
-			t.Errorf("%d polls in 4 s, a ttl", n)
+			out++
+			mu.Unlock()
+			defer func() {
+				mu.Lock()
+				defer mu.Unlock()
+				if out--; time.Since(began) < 3*time.Second {
+					least = min(least, out)
+				}
+			}()
+			return serve()
 		}
-		for _, id := range node.ids {
-			if id == "" || id != node.ids[0] {
-				t.Errorf("request ids %q", node.ids)
+		time.AfterFunc(4*time.Second, func() { releaseFirst(t, store) })
+		answer, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: 4 * time.Second, Wait: long})
+		if err != nil || answer.Record.Epoch != 2 {
+			t.Fatalf("%v, %v", answer, err)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		node.set(func() {
+			if n := len(node.ids); n < 5 || n > 9 {
+				t.Errorf("%d polls in 4 s, a ttl", n)
 			}
+			for _, id := range node.ids {
+				if id == "" || id != node.ids[0] {
+					t.Errorf("request ids %q", node.ids)
+				}
+			}
+		})
+		if least < 1 {
+			t.Error("a poll ended without another on its way")
 		}
 	})
-	if least < 1 {
-		t.Error("a poll ended without another on its way")
-	}
 }
 
 func TestAWaitThatIsOver(t *testing.T) {
-	node, _ := liveNode(t)
-	var told []string
-	onTry := lease.WaitObserver(func(held lease.HeldError) { told = append(told, held.Record.Owner) })
-	began := time.Now()
-	_, err := dial(t, node).Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 300 * time.Millisecond, OnTry: onTry})
-	held, ok := errors.AsType[*lease.HeldError](err)
-	if took := time.Since(began); !ok || held.QueuePosition != 1 || took < 280*time.Millisecond || took > 5*time.Second {
-		t.Errorf("after %v: %v", took, err)
-	}
-	if !slices.Equal(told, []string{"first"}) {
-		t.Errorf("told of %q", told)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		_, c := startInBubble(t, 1, liveStore(t))
+		var told []string
+		onTry := lease.WaitObserver(func(held lease.HeldError) { told = append(told, held.Record.Owner) })
+		began := time.Now()
+		_, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 300 * time.Millisecond, OnTry: onTry})
+		held, ok := errors.AsType[*lease.HeldError](err)
+		if took := time.Since(began); !ok || held.QueuePosition != 1 || took < 280*time.Millisecond || took > 320*time.Millisecond {
+			t.Errorf("after %v: %v", took, err)
+		}
+		if !slices.Equal(told, []string{"first"}) {
+			t.Errorf("told of %q", told)
+		}
+	})
 }
 
 // A deadline ends the wait so early that the refusal is known; a cancellation does not.
 func TestAWaitWhoseContextEnds(t *testing.T) {
-	node, _ := liveNode(t)
-	client := dial(t, node)
-	_, err := client.Acquire(within(t, 500*time.Millisecond), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
-	wantCode(t, "with a deadline", err, lease.CodeHeld)
-	ctx, cancel := context.WithCancel(t.Context())
-	before := node.count()
-	go func() {
-		defer cancel()
-		for node.count() < before+2 { // the second stays
-			time.Sleep(time.Millisecond)
+	synctest.Test(t, func(t *testing.T) {
+		_, client := startInBubble(t, 1, liveStore(t))
+		_, err := client.Acquire(within(t, 500*time.Millisecond), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
+		wantCode(t, "with a deadline", err, lease.CodeHeld)
+		ctx, cancel := context.WithCancel(t.Context())
+		go func() {
+			defer cancel()
+			synctest.Wait() // a poll waits at the node
+		}()
+		_, err = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
+		wantCode(t, "cancelled", err, lease.CodeOutcomeUnknown)
+		if !errors.Is(err, context.Canceled) {
+			t.Errorf("%v", err)
 		}
-	}()
-	_, err = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
-	wantCode(t, "cancelled", err, lease.CodeOutcomeUnknown)
-	if !errors.Is(err, context.Canceled) {
-		t.Errorf("%v", err)
-	}
+	})
 }
 
 // After a poll that may have been granted unheard, the outcome of a cancelled wait is unknown. Its
@@ -139,10 +151,7 @@ func TestACancelledWaitSaysWhyPollsFailed(t *testing.T) {
 // When the leader goes, the wait goes on at another, under the same request id; when
 // the answer is that a grant has ended unheard, under a new one.
 func TestAWaitOutlivesItsLeader(t *testing.T) {
-	store := leasetest.NewMemory(lease.NewSystemClock())
-	if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Minute}); err != nil {
-		t.Fatal(err)
-	}
+	store := liveStore(t)
 	a, b := startNode(t, "a", store), startNode(t, "b", store)
 	b.leader = a.leader
 	inLine := make(chan struct{}, 8)
