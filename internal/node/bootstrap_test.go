@@ -101,10 +101,13 @@ func TestNodesWithOtherMaxKeysFoundNoCluster(t *testing.T) {
 			}
 		}
 	}
-	_, err := c.dial(0).Get(c.within(3*time.Second), lease.GetRequest{Key: "k"})
-	if err == nil || !strings.Contains(err.Error(), "--max-keys is 5 at n1") {
-		t.Errorf("a call is answered %v", err)
-	}
+	c.eventually("a call is refused with the difference", func(ctx context.Context) bool {
+		_, err := c.dial(0).Get(ctx, lease.GetRequest{Key: "k"})
+		if err == nil {
+			t.Fatal("a call is served")
+		}
+		return strings.Contains(err.Error(), "--max-keys is 5 at n1")
+	})
 	// Two are started again with what the third has, and the cluster is founded.
 	for _, i := range []int{0, 1} {
 		starting[i]()

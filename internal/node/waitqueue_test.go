@@ -18,10 +18,38 @@ import (
 // Each of 200 who wait gets its turn, once; a release and the next grant are one entry,
 // and nothing that is refused is written.
 func TestEveryWaiterGetsItsTurn(t *testing.T) {
-	t.Parallel()
+	// Not parallel: beside other clusters this one may lose its leader.
 	c := startCluster(t, 3)
+	// A new leader begins with an empty line, so only a round within one term shows the entries.
+	for round := range 5 {
+		term := c.term()
+		separate := c.takeTurns(fmt.Sprint("k", round))
+		if len(separate) == 0 {
+			return
+		}
+		if c.term() == term {
+			t.Fatalf("epochs %v were not granted in the entry of the release before them", separate)
+		}
+	}
+	t.Fatal("there was an election in every round")
+}
+
+// term returns the term of the leader.
+func (c *cluster) term() uint64 {
+	c.t.Helper()
+	status, err := c.only(c.leader()).Status(c.within(time.Minute))
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return status.Term
+}
+
+// takeTurns has many wait for key, and checks that each gets it once. It returns the epochs that
+// were granted in a later entry than the release before them.
+func (c *cluster) takeTurns(key string) (separate []uint64) {
+	t := c.t
 	client, follower := c.dial(), c.follow()
-	first, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Minute})
+	first, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: key, Owner: "first", TTL: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +77,7 @@ func TestEveryWaiterGetsItsTurn(t *testing.T) {
 			ctx := c.within(time.Minute)
 			onTry := lease.WaitObserver(func(lease.HeldError) { once.Do(joined.Done) })
 			owner := fmt.Sprint("w", i)
-			answer, err := store.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: owner, TTL: time.Minute, Wait: time.Minute, OnTry: onTry})
+			answer, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Minute, Wait: time.Minute, OnTry: onTry})
 			once.Do(joined.Done)
 			if err != nil {
 				t.Errorf("%s: %v", owner, err)
@@ -65,7 +93,7 @@ func TestEveryWaiterGetsItsTurn(t *testing.T) {
 	joined.Wait()
 	release(client, first.Record)
 	turns.Wait()
-	page, err := client.History(c.within(time.Minute), lease.HistoryRequest{Key: "k", PageSize: lease.MaxPageSize})
+	page, err := client.History(c.within(time.Minute), lease.HistoryRequest{Key: key, PageSize: lease.MaxPageSize})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,7 +106,7 @@ func TestEveryWaiterGetsItsTurn(t *testing.T) {
 				t.Errorf("epoch %d was not released", before.Epoch)
 			}
 			if before.Op == lease.OpRelease && e.Index != before.Index {
-				t.Errorf("epoch %d came at %d, its release at %d", e.Epoch, e.Index, before.Index)
+				separate = append(separate, e.Epoch)
 			}
 		}
 		before = e
@@ -91,6 +119,7 @@ func TestEveryWaiterGetsItsTurn(t *testing.T) {
 			t.Errorf("%s was granted %d times", owner, times)
 		}
 	}
+	return separate
 }
 
 // Nobody starves while the leader goes again and again: whoever waits joins the next
