@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
@@ -113,29 +114,51 @@ func renewsAStrangers(s *scene) bool {
 func clockIsFast(s *scene) bool {
 	c := s.client()
 	s.acquire(c, acquire("a", ""))
-	from, began := s.get(c, "k", lease.Linearizable).Now, time.Now()
-	time.Sleep(time.Second) // what a clock does in a second cannot be seen sooner
-	until := s.get(c, "k", lease.Linearizable).Now
-	return until.Sub(from) > time.Since(began)+100*time.Millisecond
+	asked := time.Now()
+	from, answered := s.get(c, "k", lease.Linearizable).Now, time.Now()
+	// A clock is read at some time between call and answer: slow answers only put off the verdict.
+	fast := false
+	polltest.Eventually(s.t, patience, "the rate of the clock is known", func() bool {
+		atLeast := time.Since(answered)
+		passed := s.get(c, "k", lease.Linearizable).Now.Sub(from)
+		fast = passed > time.Since(asked)+100*time.Millisecond
+		return fast || atLeast > time.Second && passed < atLeast*5/4
+	})
+	return fast
 }
 
-// acquireMany acquires new keys, each in an entry of its own.
-func (s *scene) acquireMany(from, n int) {
+// acquireMany acquires n new keys, each in an entry of its own; fewer if a node stops.
+func (s *scene) acquireMany(n int) {
 	s.t.Helper()
+	running, stop := context.WithCancel(s.t.Context())
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer stop()
+	for i := range s.Peers {
+		watching.Go(func() {
+			select {
+			case <-s.Node(i).Done():
+				stop()
+			case <-running.Done():
+			}
+		})
+	}
 	c := s.client()
 	for i := range n {
-		req := lease.AcquireRequest{Key: fmt.Sprintf("key-%d", from+i), Owner: "owner", TTL: time.Hour}
-		ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
-		_, err := c.Acquire(ctx, req)
+		ctx, cancel := context.WithTimeout(running, patience)
+		_, err := c.Acquire(ctx, lease.AcquireRequest{Key: fmt.Sprintf("key-%d", i), Owner: "owner", TTL: time.Hour})
 		cancel()
-		if err != nil { // nodes may be stopping
+		if running.Err() != nil {
 			return
+		}
+		if err != nil {
+			s.t.Fatal(err)
 		}
 	}
 }
 
 func stopsItself(s *scene) bool {
-	s.acquireMany(0, 150)
+	s.acquireMany(150)
 	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		for i := range s.Peers {
 			n := s.Node(i)
@@ -152,7 +175,7 @@ func stopsItself(s *scene) bool {
 }
 
 func differsUnnoticed(s *scene) bool {
-	s.acquireMany(0, 150)
+	s.acquireMany(150)
 	polltest.Eventually(s.t, patience, "all have applied what they have", func() bool {
 		status, err := s.client().Status(s.within())
 		if err != nil {
@@ -255,7 +278,7 @@ func watchedChanges(s *scene) int {
 		}
 		told += len(u.Events)
 		if u.Synced { // from here on it is told what happens
-			s.acquireMany(0, changes)
+			s.acquireMany(changes)
 			synced, end = true, grantIndex(s)
 		}
 		if synced && u.Position.Index >= end {
