@@ -28,11 +28,17 @@ TEST_PACKAGES = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 2)))
 # reason.
 PARALLEL_TESTS = $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
 
+# Packages that take long and come late in the alphabet. They start first, so that none runs alone
+# at the end.
+SLOW_PACKAGES = ./raftnet ./raftnet/storage ./jepsen-like/sim ./internal/node
+
 # Tests that take long leave out, or shorten, under -short what another test, or fewer
 # repetitions, show as well.
 .PHONY: test
+# The race detector would sleep for a second at the end of every process.
+test: export GORACE ?= atexit_sleep_ms=0
 test: test-programs ## run the tests that every change has to pass, in minutes; ARGS="-run X"
-	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -short $(RACE) -p $(TEST_PACKAGES) -parallel $(PARALLEL_TESTS) -timeout 15m $(ARGS) ./...
+	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -short $(RACE) -p $(TEST_PACKAGES) -parallel $(PARALLEL_TESTS) -timeout 15m $(ARGS) $(SLOW_PACKAGES) ./...
 
 # Without the race detector: what is long looks for rare faults, and finds more of them so.
 .PHONY: test-long
