@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/fsm/eventlog"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -165,7 +166,7 @@ func TestMemoryOfUnreadBatches(t *testing.T) {
 // next batch waits while it reads, and is refused when it does not. Nothing is done for it before,
 // and another client notices nothing.
 func TestABatchWaitsForItsOwnClientOnly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
 			f.propose, f.answerBudget = grantLarge, 10<<20 // enough for two answers
 		})
@@ -223,7 +224,7 @@ func TestABatchWaitsForItsOwnClientOnly(t *testing.T) {
 // TestBatchesThatWaitLeaveRoomForOthers has a client that does not read send more batches than there
 // is room for: what waits takes nothing from the renewals of others.
 func TestBatchesThatWaitLeaveRoomForOthers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
 			f.propose, f.answerBudget, f.callBudget = grantLarge, 10<<20, 4<<20 // 1 MiB is for calls that do not wait
 		})
@@ -255,7 +256,7 @@ func TestBatchesThatWaitLeaveRoomForOthers(t *testing.T) {
 // TestListingsThatWaitLeaveRoomForOthers has a client ask for more pages than there is memory for as
 // many calls, and read none.
 func TestListingsThatWaitLeaveRoomForOthers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
 			f.callBudget = 4 << 20
 			for i := range 100 {
@@ -282,7 +283,7 @@ func TestListingsThatWaitLeaveRoomForOthers(t *testing.T) {
 // TestBatchesAreAnsweredInTurn has more batches in progress than the node makes answers for at the same
 // time: the next begins when one is answered, whether or not its client reads the answer.
 func TestBatchesAreAnsweredInTurn(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) { f.answerBudget = 10 << 20 })
 		h := hold(n.running)
 		for range 5 {
@@ -330,7 +331,7 @@ func TestUnreadSmallAnswersStayWithinTheBudget(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				const budget, connections = 4 << 20, 6
 				n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
 					f.answerBudget = budget

@@ -21,6 +21,7 @@ import (
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/fsm/eventlog"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -258,7 +259,7 @@ func TestACallOnAStreamEndsWithItsTimeOrWhenItIsTakenBack(t *testing.T) {
 // TestCallsOfOneStreamAreBounded has more calls in progress than allowed: the rest
 // waits, and goes on when replies are sent.
 func TestCallsOfOneStreamAreBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const limit, more = 1000, 300
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
 		h := hold(n.running)
@@ -287,7 +288,7 @@ func TestCallsOfOneStreamAreBounded(t *testing.T) {
 // TestUnreadRepliesCount has a client that reads no replies: they count as unread until they are
 // written to its connection, or it has gone.
 func TestUnreadRepliesCount(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const calls, value = 500, 4000
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
 			f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", value)}}}

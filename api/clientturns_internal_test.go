@@ -5,10 +5,12 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 func TestPagesOfAClientThatFloodsHavePauses(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := newClientTurns(func() bool { return false })
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

@@ -10,13 +10,14 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/fsm/eventlog"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // TestAClientThatFloodsANodeWaitsForItself has one client with a thousand acquires next to another
 // one, which is served at once.
 func TestAClientThatFloodsANodeWaitsForItself(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const calls, served = 1000, 32
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
 		h := hold(n.running)
@@ -62,7 +63,7 @@ func TestAClientThatFloodsANodeWaitsForItself(t *testing.T) {
 // TestAClientThatWaitsKeepsItsPlace holds that the next poll of an acquire that waits for its key does
 // not wait for other calls of its client.
 func TestAClientThatWaitsKeepsItsPlace(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
 			f.wait = func(context.Context, lease.Poll) (lease.Answer, error) { return lease.Answer{}, nil }
 		})
@@ -98,7 +99,7 @@ func TestAClientThatWaitsKeepsItsPlace(t *testing.T) {
 // TestAClientThatIsAloneHasTheLeaderForItself holds that the bound costs nothing where it is for
 // nobody.
 func TestAClientThatIsAloneHasTheLeaderForItself(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const calls = 500
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
 		h := hold(n.running)

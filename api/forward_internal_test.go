@@ -8,12 +8,14 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 // However many calls wait at the leader, one goroutine looks whether it still is; none
 // does when all are answered.
 func TestOneGoroutineChecksAllForwardedCalls(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var leader atomic.Value
 		leader.Store("n1")
 		var looks atomic.Int64
@@ -68,7 +70,7 @@ func TestOneGoroutineChecksAllForwardedCalls(t *testing.T) {
 }
 
 func TestAShortForwardedCallNeitherWaitsForACheckNorCausesOne(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		p := newForwardedCalls(func() string { t.Error("the leader was checked"); return "" })
 		_, release := p.whileLeading(t.Context(), "n1")
 		time.Sleep(leaderCheckInterval / 2)

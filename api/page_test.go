@@ -13,6 +13,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/fsm/eventlog"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -20,7 +21,7 @@ import (
 // connections, beside a client that reads its own: no more pages are made than the
 // budget allows, and the reader waits no longer than it takes to find out who does not.
 func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const budget, connections, each, records = 8 << 20, 20, 100, 20
 		var made atomic.Int64
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(f *fakeNode) {
@@ -69,7 +70,7 @@ func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 // TestPagesReleaseTheirBudget holds that a page no longer counts when it has been read,
 // given up, refused or cut off.
 func TestPagesReleaseTheirBudget(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
 			f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", 4000)}}}
 		})

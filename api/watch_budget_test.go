@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/fsm/eventlog"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -67,7 +68,7 @@ func TestUnreadWatchesStayWithinTheBudget(t *testing.T) {
 // unreadWatches has so many watches on each of so many connections. A message of theirs is
 // a tenth of the budget.
 func unreadWatches(t *testing.T, connections, each int) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const budget, entries = 1 << 20, 60
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		var begun sync.Map
@@ -152,7 +153,7 @@ func TestAMessageCountsUntilTheClientReadsOrEnds(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
 				client, conn := n.client()
 				stream, cancel := n.begin(client, &leasepb.WatchRequest{})
@@ -181,7 +182,7 @@ func TestAMessageCountsUntilTheClientReadsOrEnds(t *testing.T) {
 // is read. Others are not concerned; and the one that is read goes on, elsewhere, since
 // the connection is closed rather than blocked.
 func TestConnectionHasItsShare(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const budget = 8 << 20 // and a share of 1 MiB
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		client, _ := n.client()
@@ -215,7 +216,7 @@ func TestConnectionHasItsShare(t *testing.T) {
 // TestSmallMessagesDoNotWaitForLargeOnes fills what large messages may have, and has small
 // ones take up the rest.
 func TestSmallMessagesDoNotWaitForLargeOnes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		var small []grpc.ServerStreamingClient[leasepb.WatchResponse]
@@ -246,7 +247,7 @@ func TestSmallMessagesDoNotWaitForLargeOnes(t *testing.T) {
 // TestUnreadListingsStayWithinTheBudget is the same for watches that begin with a
 // listing, beside one who reads it.
 func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const budget, connections, each, records = 1 << 20, 10, 20, 3000
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		var changes []eventlog.RecordChange
@@ -280,7 +281,7 @@ func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 // TestListingEndsWhenItsChangesAreGone has a client that reads so slowly that what has
 // changed since its first page is kept no longer: it is told at the next page.
 func TestListingEndsWhenItsChangesAreGone(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Bounds{Events: 5000}, watch.Options{}, func(*fakeNode) {})
 		var changes []eventlog.RecordChange
 		for i := range 5000 {

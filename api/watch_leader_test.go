@@ -16,6 +16,7 @@ import (
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/fsm/eventlog"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -24,7 +25,7 @@ import (
 func TestWatchEndsWithoutALeader(t *testing.T) {
 	for offset := time.Duration(0); offset < 4*time.Second; offset += 700 * time.Millisecond {
 		t.Run(offset.String(), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
 				client, _ := n.client()
 				stream, _ := n.begin(client, &leasepb.WatchRequest{})
@@ -83,7 +84,7 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 // TestAWatchThatGoesOnWithoutALeaderTellsNothing is what a client does when the leader is
 // gone for long: a node that has nothing new for it must not look as if it served.
 func TestAWatchThatGoesOnWithoutALeaderTellsNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
 		n.happen(granted("k", nil))
 		synctest.Wait()
@@ -126,7 +127,7 @@ func (l leaderAsked) Invoke(ctx context.Context, _ string, _, reply any, _ ...gr
 // asked for another, and the first of them given up: it ends at once, and the other two
 // are answered by one more question, asked after they came.
 func TestAWatchThatWaitsForTheLeaderCanBeCancelled(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		answers := make(chan uint64)
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
 			f.id, f.leads, f.peers["n1"] = "n2", false, leaderAsked{answers: answers}
@@ -161,7 +162,7 @@ func TestAWatchThatWaitsForTheLeaderCanBeCancelled(t *testing.T) {
 // TestPositionComesBeforeAnyEvent has an entry happen just before the first message is
 // made, loses the stream in the midst of that entry, and goes on from the first message.
 func TestPositionComesBeforeAnyEvent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const events = 25_000
 		var changes []eventlog.RecordChange
 		for i := range events {

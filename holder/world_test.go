@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -39,7 +40,7 @@ type world struct {
 // inWorld runs test in a world of its own.
 func inWorld(t *testing.T, test func(t *testing.T, w *world)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w := &world{t: t, clock: leasetest.NewManualClock(time.Now())}
 		w.memory = leasetest.NewMemory(w.clock)
 		w.faulty = leasetest.NewFaulty(w.memory)
@@ -51,7 +52,7 @@ func inWorld(t *testing.T, test func(t *testing.T, w *world)) {
 // while the test waits.
 func inLiveWorld(t *testing.T, test func(t *testing.T, w *world)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w := &world{t: t}
 		w.memory = leasetest.NewMemory(lease.NewSystemClock())
 		w.faulty = leasetest.NewFaulty(w.memory)

@@ -7,13 +7,14 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
 // A response from the old address arrives after the address has changed. raft must not process it,
 // so with two nodes its entry is committed only when the new address answers.
 func TestAResponseFromAnOldAddressIsDropped(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 2)
 		defer c.close()
 		leader, follower := c.leader(), c.members[0]

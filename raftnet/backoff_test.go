@@ -5,11 +5,11 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -32,7 +32,7 @@ func TestAFollowerThatIsBackGetsEntriesAtOnce(t *testing.T) {
 	for _, fault := range []string{"cut off", "needs a snapshot", "full disk"} {
 		for _, outage := range []time.Duration{14 * time.Second, 25 * time.Second} {
 			t.Run(fault+" for "+outage.String(), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) { writeAfterOutage(t, fault, outage) })
+				bubble.Test(t, func(t *testing.T) { writeAfterOutage(t, fault, outage) })
 			})
 		}
 	}
@@ -78,7 +78,7 @@ func writeAfterOutage(t *testing.T, fault string, outage time.Duration) {
 // A follower has begun an election that nobody heard of. It ignores the leader from then on, and
 // loses each pre-vote, until the leader learns of its term.
 func TestAFollowerThatIsBackInALaterTermGetsEntries(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
 		leader := c.leader()

@@ -9,11 +9,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
 func TestAcknowledgedGrantsSurviveTheLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
 		for round := uint64(1); round <= 5; round++ {
@@ -35,7 +36,7 @@ func TestAcknowledgedGrantsSurviveTheLeader(t *testing.T) {
 // must not confirm its leadership.
 func TestConfirmNeverServesAStaleRead(t *testing.T) {
 	for i := range 60 {
-		synctest.Test(t, func(t *testing.T) { staleReadRound(t, i) })
+		bubble.Test(t, func(t *testing.T) { staleReadRound(t, i) })
 	}
 }
 
@@ -93,7 +94,7 @@ func staleReadRound(t *testing.T, yields int) {
 
 func TestConfirm(t *testing.T) {
 	for _, n := range []int{1, 3, 5} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			c := openCluster(t, n)
 			defer c.close()
 			l := c.leader()
@@ -121,7 +122,7 @@ func TestConfirm(t *testing.T) {
 // raft does not answer all futures when it stops or has no quorum. The callers must still get a
 // result, which is ErrOutcomeUnknown if the entry may be committed.
 func TestEveryWaitEnds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
 		l := c.leader()
@@ -139,7 +140,7 @@ func TestEveryWaitEnds(t *testing.T) {
 }
 
 func TestStoppingAnswersPendingMutations(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		l := c.leader()
 		resume := l.log.hang()
@@ -172,7 +173,7 @@ func TestStoppingAnswersPendingMutations(t *testing.T) {
 // A mutation that is not packed when its caller gives up is never proposed. The outcome of a
 // packed one is unknown.
 func TestCancelledBeforeItWasPackedIsNotProposed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
 		l := c.leader()
@@ -221,7 +222,7 @@ func TestCancelledBeforeItWasPackedIsNotProposed(t *testing.T) {
 // A lease of 30 s is not renewed, and the leader is isolated every 10 s. The lease ends, never
 // early, and late by at most the cost of each leader change.
 func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const ttl = 30 * time.Second
 		c := openCluster(t, 3)
 		defer c.close()
@@ -258,7 +259,7 @@ func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
 // Between two entries the cluster clock advances by no more than real time, also across a change
 // of leaders.
 func TestClusterClockDoesNotRunAhead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
 		var before lease.Answer
@@ -286,7 +287,7 @@ func TestClusterClockDoesNotRunAhead(t *testing.T) {
 // While leases run and there are no requests, the leader logs its clock, so that a failover
 // extends them only a little.
 func TestIdleLeaderTicks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
 		l := c.leader()

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/raftnet/peer"
 )
 
@@ -37,7 +37,7 @@ func (m *member) probes(result string) int {
 // in the order of their names.
 func inBubble(t *testing.T, n int, test func(t *testing.T, c *cluster, l *member, followers []*member)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, n)
 		defer c.close()
 		defer c.heal()

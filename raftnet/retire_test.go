@@ -5,15 +5,15 @@ import (
 	"errors"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // The leader retires keys that nobody has used for the time of the setting, and no others.
 func TestIdleKeysAreRetired(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1) // package sim has several, whose heartbeats take long for an hour
 		defer c.close()
 		l := c.leader()

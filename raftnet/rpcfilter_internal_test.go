@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/raftnet/failover"
 )
 
@@ -22,7 +23,7 @@ func (i *inlet) Close() error              { return nil }
 // withFilter runs a test on a filter. The test takes the place of raft.
 func withFilter(t *testing.T, test func(t *testing.T, in chan raft.RPC, f *rpcFilter)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		in := make(chan raft.RPC)
 		f := newRPCFilter(newAckTracker(&inlet{in: in}, stands), 5)
 		f.start(func(request any) any { return request })
@@ -156,7 +157,7 @@ func TestFilterObservesLeaderAndConfiguration(t *testing.T) {
 }
 
 func TestLatencyLogReturnsTheP99(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		l := &latencyLog{LogStore: napping{}}
 		if l.p99() != 0 {
 			t.Error("before the first")

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -15,7 +16,7 @@ import (
 // withTestClock runs test on three nodes whose cluster clock only [cluster.advance] moves.
 func withTestClock(t *testing.T, test func(t *testing.T, c *cluster)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openChanged(t, 3, func(config *raftnet.Config) { config.TestClock = true })
 		defer c.close()
 		test(t, c)
@@ -136,7 +137,7 @@ func TestWaitsFollowTheTestClock(t *testing.T) {
 }
 
 func TestARunningClockCannotBeMoved(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
 		l := c.leader()

@@ -2,16 +2,16 @@ package raftnet_test
 
 import (
 	"testing"
-	"testing/synctest"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
 // An unknown candidate needs a log that is ahead, and there is still one vote in a term.
 func TestVotesForUnknownCandidates(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
 		voter := c.leader()

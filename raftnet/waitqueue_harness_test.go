@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -92,7 +93,7 @@ func (m *member) history(t *testing.T) []string {
 // is the leader.
 func withHeldKey(t *testing.T, n int, test func(t *testing.T, c *cluster, l *member)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, n)
 		defer c.close()
 		l := c.leader()

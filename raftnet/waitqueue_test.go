@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -198,7 +199,7 @@ func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 }
 
 func TestStoppingEndsWaits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		l := c.leader()
 		l.must(t, acquire("k", "holder", heldTTL))
@@ -261,7 +262,7 @@ func TestTooManyWaiters(t *testing.T) {
 
 // The acquires of waiters do not make an entry larger than allowed.
 func TestAnEntryWithWaitersIsNotTooLarge(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
 		l := c.leader()

@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/api/callstream"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -98,7 +99,7 @@ func runInBubble(t *testing.T, s *script) (*server, *callstream.Conn) {
 // TestACallMayComeAsItsStreamIsClosed has calls come in the very moment in which a stream
 // that is idle ends, many times: each is done, once.
 func TestACallMayComeAsItsStreamIsClosed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const rounds, callers = 300, 4
 		s := &script{stream: answers}
 		_, conn := runInBubble(t, s)
@@ -127,7 +128,7 @@ func TestACallMayComeAsItsStreamIsClosed(t *testing.T) {
 // their time, and are told that a call is certainly not done only if it is not done
 // when the server goes on.
 func TestAServerThatIsStopped(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := &script{stream: answers}
 		server, conn := runInBubble(t, s)
 		if _, err := renew(t.Context(), conn, "before"); err != nil {
@@ -196,7 +197,7 @@ func callInVain(t *testing.T, conn grpc.ClientConnInterface) (notDone, unknown [
 // TestAServerThatStaysStoppedIsGivenUp ends a call without a deadline when the connection
 // is found dead.
 func TestAServerThatStaysStoppedIsGivenUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := &script{stream: answers}
 		server, conn := runInBubble(t, s)
 		if _, err := renew(t.Context(), conn, "before"); err != nil {
@@ -221,7 +222,7 @@ func TestAServerThatStaysStoppedIsGivenUp(t *testing.T) {
 
 // TestAStreamThatIsNotEndedIsLeft closes a stream to a server that does not care.
 func TestAStreamThatIsNotEndedIsLeft(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := &script{stream: func(s *script, stream bidi) error {
 			err := answers(s, stream)
 			<-stream.Context().Done()

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -119,7 +119,7 @@ func TestAFailureIsTheSameOnAStream(t *testing.T) {
 }
 
 func TestADeadlineEndsACall(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := &script{stream: func(s *script, stream bidi) error {
 			if _, err := s.receive(stream); err != nil { // which stays without an answer
 				return err

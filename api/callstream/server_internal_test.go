@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 // scripted are the calls of one stream to a service that answers a renewal at once and a
@@ -51,7 +52,7 @@ func nextReply(c *serverCalls) *leasepb.Reply {
 // TestAnIDCanBeUsedAgainOnceItIsAnswered cancels the second call of each id: the first does
 // not interfere, and nothing is left of either.
 func TestAnIDCanBeUsedAgainOnceItIsAnswered(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { // time stands still, so no call ends by its deadline
+	bubble.Test(t, func(t *testing.T) { // time stands still, so no call ends by its deadline
 		c, ctx := scripted(t)
 		for id := range uint64(3000) {
 			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_RENEW})

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 // noStream has no connection behind it: what is added stays in the queue.
@@ -109,7 +110,7 @@ func (s *slowStream) Recv() (*leasepb.ReplyBatch, error) {
 }
 
 func TestCloseIsDoneWhenAllStreamsAre(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		under, err := grpc.NewClient("passthrough:///n1", grpc.WithTransportCredentials(insecure.NewCredentials()))
 		if err != nil {
 			t.Fatal(err)

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/api/sendbudget"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -70,7 +71,7 @@ func fill(t *testing.T, conns []*sendbudget.Conn) []*sendbudget.Reservation {
 }
 
 func TestWaitersAreServedReadersFirstAndConnectionsInTurn(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		all := conns(t, 10)
 		full, waiting := fill(t, all[:7]), all[7:]
 		served := make(chan string, 4)
@@ -110,7 +111,7 @@ func TestWaitersAreServedReadersFirstAndConnectionsInTurn(t *testing.T) {
 }
 
 func TestOnlyAConnectionThatDoesNotReadIsClosed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		all := conns(t, 8)
 		full := fill(t, all[:7])
 		unread := full[0].Message(make([]byte, largeBytes-sendbudget.OverheadBytes), time.Now())
@@ -139,7 +140,7 @@ func TestOnlyAConnectionThatDoesNotReadIsClosed(t *testing.T) {
 // A client with many connections, of which none reads, keeps nobody else waiting, and its own
 // connections that do read get the room of those that do not.
 func TestConnectionsOfOneClientShareAHalf(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		all := connsOf(t, "many", "many", "many", "many", "many", "other")
 		full := fill(t, all[:4])
 		for _, r := range full[1:] { // the first is still being made
@@ -167,7 +168,7 @@ func TestConnectionsOfOneClientShareAHalf(t *testing.T) {
 }
 
 func TestAWaiterGivesUpAfterItsTimeout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		all := conns(t, 8)
 		full := fill(t, all[:7])
 		want := large(sendbudget.Reader)

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 
 	"github.com/leasenode/leasenode/api/turns"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -34,7 +35,7 @@ func take(t *testing.T, all *turns.Turns, client string, weight int) (done func(
 }
 
 func TestAClientWaitsForItselfOnly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		all := newTurns()
 		var busy []func()
 		for range work {
@@ -70,7 +71,7 @@ func TestAClientWaitsForItselfOnly(t *testing.T) {
 // TestHeavyWorkIsServed holds that neither work that is larger than the limit, nor what is behind
 // it, waits for ever.
 func TestHeavyWorkIsServed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		all := newTurns()
 		small := take(t, all, "c", 1)
 		var served []string
@@ -101,7 +102,7 @@ func TestHeavyWorkIsServed(t *testing.T) {
 
 // TestATurnThatIsGivenUpIsForOthers holds that who waits no longer does not take up anything.
 func TestATurnThatIsGivenUpIsForOthers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		all := newTurns()
 		busy := take(t, all, "c", work)
 		gone := errors.New("gone")

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 // pipes is a listener whose connections are in memory, so that they work in a bubble.
@@ -51,7 +52,7 @@ func dial(t *testing.T, handler http.Handler) net.Conn {
 func TestSlowClients(t *testing.T) {
 	for _, begin := range []string{"POST /v1/renew", "POST /v1/renew?key=k", "GET /v1/watch", "GET /openapi.json"} {
 		t.Run("sends no body: "+begin, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				client := dial(t, newHandler(t, &fakeCalls{}))
 				began := time.Now()
 				if _, err := io.WriteString(client, begin+" HTTP/1.1\r\nHost: n1\r\nContent-Length: 20\r\n\r\n{"); err != nil {
@@ -70,7 +71,7 @@ func TestSlowClients(t *testing.T) {
 		})
 	}
 	t.Run("send large bodies, and do not end them", func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			handler := newHandler(t, &fakeCalls{})
 			part := "POST /v1/renew HTTP/1.1\r\nHost: n1\r\nContent-Length: 1000000\r\n\r\n" + strings.Repeat(" ", 300_000)
 			for range 64 {
@@ -93,7 +94,7 @@ func TestSlowClients(t *testing.T) {
 		})
 	})
 	t.Run("asks again after a while", func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			client := dial(t, newHandler(t, &fakeCalls{}))
 			answers := bufio.NewReader(client)
 			for range 2 {
@@ -112,7 +113,7 @@ func TestSlowClients(t *testing.T) {
 		})
 	})
 	t.Run("reads no answer", func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			page := &leasepb.ListResponse{}
 			for range 100 {
 				page.Leases = append(page.Leases, &leasepb.ListResponse_Lease{Record: &leasepb.Record{Key: []byte(strings.Repeat("k", 500))}})

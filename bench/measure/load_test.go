@@ -5,10 +5,10 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/measure"
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 // sleepy is a call that takes d.
@@ -17,7 +17,7 @@ func sleepy(d time.Duration) measure.Call {
 }
 
 func TestLoadCountsWhatReturnsWithinTheWindow(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		load := measure.Load{Clients: 4, Warm: 95 * time.Millisecond, Window: time.Second}
 		result, err := load.Run(t.Context(), sleepy(10*time.Millisecond))
 		if err != nil {
@@ -33,7 +33,7 @@ func TestLoadCountsWhatReturnsWithinTheWindow(t *testing.T) {
 }
 
 func TestLoadCountsUnits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		load := measure.Load{Clients: 1, Warm: 5 * time.Millisecond, Window: 100 * time.Millisecond, Units: 1000}
 		result, _ := load.Run(t.Context(), sleepy(10*time.Millisecond))
 		if result.Units != 10_000 {
@@ -43,7 +43,7 @@ func TestLoadCountsUnits(t *testing.T) {
 }
 
 func TestLoadEndsWhenItRunsDry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var left atomic.Int64
 		left.Store(50)
 		result, err := measure.Load{Clients: 2, Window: time.Hour}.Run(t.Context(), func(context.Context, int) error {
@@ -67,7 +67,7 @@ func TestLoadEndsWhenItRunsDry(t *testing.T) {
 }
 
 func TestLoadCountsFailures(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		broken := errors.New("broken")
 		result, err := measure.Load{Clients: 1, Window: 10 * time.Millisecond}.Run(t.Context(), func(context.Context, int) error { return broken })
 		if err != nil || result.Units != 0 || result.Rate() != 0 || !errors.Is(result.FirstFailure, broken) {
@@ -80,7 +80,7 @@ func TestLoadCountsFailures(t *testing.T) {
 }
 
 func TestLoadCutsOffWhatWaits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		result, err := measure.Load{Clients: 3, Window: time.Second, End: measure.CutOff}.Run(t.Context(), func(ctx context.Context, _ int) error {
 			<-ctx.Done()
 			return ctx.Err()
@@ -92,7 +92,7 @@ func TestLoadCutsOffWhatWaits(t *testing.T) {
 }
 
 func TestLoadStopsWithItsContext(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		began := time.Now()
@@ -104,7 +104,7 @@ func TestLoadStopsWithItsContext(t *testing.T) {
 }
 
 func TestLoadTellsTheEdges(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		began := time.Now()
 		var edges []time.Duration
 		load := measure.Load{Clients: 1, Warm: time.Second, Window: 2 * time.Second, AtEdge: func() { edges = append(edges, time.Since(began)) }}

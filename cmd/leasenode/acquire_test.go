@@ -9,13 +9,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// bubble returns a store on the time of the synctest bubble, with a key that "first"
+// storeInBubble returns a store on the time of the synctest bubble, with a key that "first"
 // holds for 10 s.
-func bubble(t *testing.T) *leasetest.Faulty {
+func storeInBubble(t *testing.T) *leasetest.Faulty {
 	t.Helper()
 	store := leasetest.NewMemory(lease.NewSystemClock())
 	req := lease.AcquireRequest{Key: "k", Owner: "first", TTL: 10 * time.Second}
@@ -26,8 +27,8 @@ func bubble(t *testing.T) *leasetest.Faulty {
 }
 
 func TestWaitUntilFree(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		store := bubble(t)
+	bubble.Test(t, func(t *testing.T) {
+		store := storeInBubble(t)
 		start := time.Now()
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "second", "--wait", "30s")
 		check(t, "code", got.code, exitDone)
@@ -40,16 +41,16 @@ func TestWaitUntilFree(t *testing.T) {
 }
 
 func TestWaitEnds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		start := time.Now()
-		got := invocation{cluster: fakeCluster{Store: bubble(t)}}.run("acquire", "k", "--owner", "second", "--wait", "3s")
+		got := invocation{cluster: fakeCluster{Store: storeInBubble(t)}}.run("acquire", "k", "--owner", "second", "--wait", "3s")
 		check(t, "code", got.code, exitHeld)
 		check(t, "waited", time.Since(start), 3*time.Second)
 	})
 }
 
 func TestNoWait(t *testing.T) {
-	store := bubble(t)
+	store := storeInBubble(t)
 	got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "second")
 	check(t, "code", got.code, exitHeld)
 	check(t, "tries", store.Calls(leasetest.Acquire), 1)
@@ -58,8 +59,8 @@ func TestNoWait(t *testing.T) {
 // TestWaitThroughOutage holds that a wait continues while the cluster has no leader,
 // and that a retry after a lost answer is the same attempt.
 func TestWaitThroughOutage(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		store := bubble(t)
+	bubble.Test(t, func(t *testing.T) {
+		store := storeInBubble(t)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "second", "--wait", "30s", "--ttl", "1m", "-o", "json")
@@ -75,7 +76,7 @@ func TestWaitThroughOutage(t *testing.T) {
 // TestWaitBeyondLostGrant holds that a grant whose answer was lost, and whose lease has
 // ended, does not end the wait.
 func TestWaitBeyondLostGrant(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
 		i := invocation{cluster: fakeCluster{Store: store}}
@@ -129,8 +130,8 @@ func TestInterrupt(t *testing.T) {
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				store := bubble(t)
+			bubble.Test(t, func(t *testing.T) {
+				store := storeInBubble(t)
 				store.FailAll(leasetest.Release, c.fault)
 				store.FailAll(leasetest.Acquire, c.fault)
 				ctx, cancel := context.WithTimeoutCause(t.Context(), 3*time.Second, errors.New("Ctrl-C"))
@@ -150,8 +151,8 @@ func TestInterrupt(t *testing.T) {
 }
 
 func TestTimeoutIsUnknown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		store := bubble(t)
+	bubble.Test(t, func(t *testing.T) {
+		store := storeInBubble(t)
 		store.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: time.Hour})
 		start := time.Now()
 		got := invocation{cluster: fakeCluster{Store: store}}.run("renew", "k", "--owner", "first", "--epoch", "1", "--timeout", "2s")
@@ -162,8 +163,8 @@ func TestTimeoutIsUnknown(t *testing.T) {
 
 // TestReleaseTo holds that a key goes to the named waiter, and to no other.
 func TestReleaseTo(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		i := invocation{cluster: fakeCluster{Store: bubble(t)}}
+	bubble.Test(t, func(t *testing.T) {
+		i := invocation{cluster: fakeCluster{Store: storeInBubble(t)}}
 		release := []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped", "--to", "third"}
 		check(t, "while nobody waits", i.run(release...), outcome{
 			exitFailed, "",

@@ -7,11 +7,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"pgregory.net/rapid"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -77,7 +77,7 @@ func TestBenchMeasuresEachOperation(t *testing.T) {
 }
 
 func TestBenchTimesAndCountsErrors(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		store.FailAll(leasetest.Get, leasetest.Fault{DelayBefore: 10 * time.Millisecond})
 		store.FailNext(leasetest.Get, leasetest.Fault{Err: lease.ErrUnavailable})
@@ -99,7 +99,7 @@ func TestBenchFails(t *testing.T) {
 }
 
 func TestBenchInterrupted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		store.FailAll(leasetest.Get, leasetest.Fault{DelayBefore: 30 * time.Millisecond})
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -113,7 +113,7 @@ func TestBenchInterrupted(t *testing.T) {
 }
 
 func TestBenchMeasuresHandovers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
 		got := invocation{cluster: fakeCluster{Store: store}}.run("bench", "--op", "handover", "--count", "50", "--waiters", "5", "-o", "json")
 		check(t, "code", got.code, exitDone)

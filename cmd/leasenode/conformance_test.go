@@ -5,9 +5,9 @@ import (
 	"encoding/json"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -53,7 +53,7 @@ func TestConformance(t *testing.T) {
 		}, exitUnavailable},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				memory := leasetest.NewMemory(lease.NewSystemClock())
 				cluster := &checked{fakeCluster: fakeCluster{Store: c.wrap(memory), Watcher: memory}}
 				got := invocation{cluster: cluster}.run("conformance", "-o", "json")

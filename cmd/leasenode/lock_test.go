@@ -4,10 +4,10 @@ import (
 	"bytes"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/internal/lockrun"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -94,7 +94,7 @@ func TestLockWithoutCluster(t *testing.T) {
 // TestLockPromisesNoEndOfALease holds the message after a failed release: a lease does
 // not expire while the cluster is not available.
 func TestLockPromisesNoEndOfALease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		h, err := holder.New(store, holder.Config{Owner: "o", TTL: time.Second, Clock: lease.NewSystemClock()})
 		if err != nil {

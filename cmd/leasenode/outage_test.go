@@ -3,10 +3,10 @@ package main
 import (
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 // TestWaitersAreToldOfAnOutage holds that a waiting command reports an outage that is
@@ -15,8 +15,8 @@ func TestWaitersAreToldOfAnOutage(t *testing.T) {
 	const asked = "127.0.0.1:7201, 127.0.0.1:7202, 127.0.0.1:7203"
 	const told = `leasenode: waiting for "k": the cluster has not answered for 5s (asked ` + asked + ")\nleasenode: the cluster is available again\n"
 	for lasts, want := range map[time.Duration]string{4 * time.Second: "", time.Minute: told} {
-		synctest.Test(t, func(t *testing.T) {
-			store := bubble(t)
+		bubble.Test(t, func(t *testing.T) {
+			store := storeInBubble(t)
 			cutLater := func() {
 				time.AfterFunc(2*time.Second, store.Cut)
 				time.AfterFunc(2*time.Second+lasts, store.Heal)

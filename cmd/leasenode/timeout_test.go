@@ -11,10 +11,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
 	"github.com/leasenode/leasenode/lease"
@@ -181,7 +181,7 @@ func (d *dying) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, er
 
 // TestBenchOfAClusterThatGoesAway holds that bench prints its results so far.
 func TestBenchOfAClusterThatGoesAway(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		store := &dying{Store: leasetest.NewMemory(lease.NewSystemClock())}
 		store.left.Store(100)
 		began := time.Now()
@@ -200,7 +200,7 @@ func TestBenchOfAClusterThatGoesAway(t *testing.T) {
 // TestLockWaitsOnceTheClusterHasAnswered holds that without --wait, --timeout limits
 // only the wait for the first answer.
 func TestLockWaitsOnceTheClusterHasAnswered(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
 		if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Hour}); err != nil {
 			t.Fatal(err)

@@ -6,9 +6,9 @@ import (
 	"iter"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -118,7 +118,7 @@ func TestWatchAsksForWhatItWasTold(t *testing.T) {
 }
 
 func TestWatchEndsWell(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, interrupt := context.WithCancel(context.Background())
 		watch := toldWatch{updates: []lease.WatchUpdate{{Position: lease.Position{ClusterID: "c", Index: 1}}}}
 		i := invocation{ctx: ctx, cluster: fakeCluster{Watcher: interrupting{watch, interrupt}}}
@@ -183,7 +183,7 @@ func TestWatchSaysThatTheClusterDoesNotAnswer(t *testing.T) {
 		{pausingWatch{3, 20 * time.Second}, 42 * time.Second, silent + again + silent + again},
 		{pausingWatch{1, 0}, time.Minute, silent},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), c.end)
 			defer cancel()
 			got := invocation{ctx: ctx, cluster: fakeCluster{Watcher: c.watch}}.run("watch")

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -19,6 +18,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -59,7 +59,7 @@ const aName = "n1.invalid:7201"
 // true, and refuses connections otherwise.
 func onRoad(t *testing.T, test func(t *testing.T, c *client.Client, open *atomic.Bool), options ...client.Option) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var open atomic.Bool
 		road := bufconn.Listen(1 << 16)
 		b := &backend{id: "n1", store: leasetest.NewMemory(lease.NewSystemClock())}

@@ -6,7 +6,6 @@ import (
 	"net"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -170,7 +170,7 @@ func TestABlackHoleIsLeftWithinTheDeadline(t *testing.T) {
 }
 
 func TestALeaderThatIsCutOffFromHereAloneIsAvoided(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()))
 		leader := nodes[0]
 		leader.set(func() {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -34,7 +35,7 @@ func (m *member) Status(context.Context, *leasepb.StatusRequest) (*leasepb.Statu
 func TestClientFindsTheClusterAfterItsEndpointsAreGone(t *testing.T) {
 	for name, options := range map[string][]client.Option{"members": nil, "fixed endpoints": {client.WithFixedEndpoints()}} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				const before, after = "n1.invalid:7201", "n2.invalid:7201"
 				store := leasetest.NewMemory(lease.NewSystemClock())
 				servers := map[string]*grpc.Server{}

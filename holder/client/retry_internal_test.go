@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -46,7 +46,7 @@ func TestTheMostTellingErrorIsKept(t *testing.T) {
 // Many calls that fail together at one node are one failure of it: it is not avoided for
 // longer than after one.
 func TestCallsThatFailTogetherAreOneFailure(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := &conns{endpoints: []string{"a", "b"}, backoffs: map[string]addressBackoff{}}
 		for _, want := range []time.Duration{firstAvoid, 2 * firstAvoid, 4 * firstAvoid} {
 			for range 16 {

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -16,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -221,7 +221,7 @@ func TestWhatWasNeverSentIsUnavailable(t *testing.T) {
 }
 
 func TestWhatWasAlwaysRefusedIsUnavailable(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 3, leasetest.NewMemory(lease.NewSystemClock()))
 		for _, n := range nodes {
 			n.fault = func(context.Context, int, serveCall) (any, error) {
@@ -273,7 +273,7 @@ func TestACallThatIsGivenUpEndsAtOnce(t *testing.T) {
 }
 
 func TestTheOutcomeOfAnEarlierAttemptIsNotForgotten(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		clock := leasetest.NewManualClock(time.Now())
 		nodes, c := startInBubble(t, 1, leasetest.NewMemory(clock))
 		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -45,7 +46,7 @@ func releaseFirst(t *testing.T, store lease.Store) {
 // A wait is a row of polls of one request id, each sent before the one before ends, at
 // least four in a ttl, so that the place is never without one.
 func TestAWaitIsARowOfPolls(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		store := liveStore(t)
 		nodes, c := startInBubble(t, 1, store)
 		node := nodes[0]
@@ -89,7 +90,7 @@ func TestAWaitIsARowOfPolls(t *testing.T) {
 }
 
 func TestAWaitThatIsOver(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		_, c := startInBubble(t, 1, liveStore(t))
 		var told []string
 		onTry := lease.WaitObserver(func(held lease.HeldError) { told = append(told, held.Record.Owner) })
@@ -107,7 +108,7 @@ func TestAWaitThatIsOver(t *testing.T) {
 
 // A deadline ends the wait so early that the refusal is known; a cancellation does not.
 func TestAWaitWhoseContextEnds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		_, client := startInBubble(t, 1, liveStore(t))
 		_, err := client.Acquire(within(t, 500*time.Millisecond), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
 		wantCode(t, "with a deadline", err, lease.CodeHeld)

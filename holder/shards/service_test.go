@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/shards"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -44,7 +45,7 @@ type service struct {
 
 func inService(t *testing.T, test func(t *testing.T, s *service)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := &service{t: t, memory: leasetest.NewMemory(lease.NewSystemClock()), owners: map[string]string{}}
 		test(t, s)
 		for _, fault := range s.faults {

@@ -11,12 +11,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -37,7 +37,7 @@ func TestRandomRuns(t *testing.T) {
 	}
 	var total counts
 	for seed := range n {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			r := &randomRun{t: t, rng: rand.New(rand.NewPCG(uint64(seed), 0)), slowClocks: seed%2 == 1, acked: map[string]uint64{}, refused: map[string]bool{}}
 			r.run()
 			total.add(r.counts)

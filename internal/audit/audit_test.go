@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/audit"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -125,7 +126,7 @@ func (tr *trail) check(want ...string) {
 }
 
 func TestATrailGoesOnWhereItHasStopped(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.grant("before", 1)
 		tr.follow(nil, func() { tr.grant("a", 1) })
@@ -164,7 +165,7 @@ func TestATrailHasOneWriter(t *testing.T) {
 // A crash can cut the last write anywhere. What is missing comes again, and nothing twice.
 // What a trail has left out would be a gap that nobody sees.
 func TestATrailKeepsItsSelection(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.follow(nil, func() { tr.grant("a", 1) })
 		position := tr.position()
@@ -185,7 +186,7 @@ func TestATrailKeepsItsSelection(t *testing.T) {
 }
 
 func TestATrailGoesOnAfterACrash(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.follow(nil, func() { tr.grant("a", 1) })
 		whole, err := os.ReadFile(tr.path)
@@ -230,7 +231,7 @@ func TestATrailGoesOnAfterACrash(t *testing.T) {
 
 // TestAGapIsALine has the store give up its events while nobody writes the trail.
 func TestAGapIsALine(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.follow(nil, func() { tr.grant("a", 1) })
 		for epoch := range uint64(leasetest.KeptGrants) {
@@ -284,7 +285,7 @@ func TestATrailCatchesUpWithABusyCluster(t *testing.T) {
 		{60, []string{"30 gap", "39 gap after 30"}},
 		{3, []string{"87 gap", "93 gap after 87"}}, // no gap ends in the future
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			tr := newTrail(t)
 			tr.follow(nil, func() {})
 			busy := &busySource{trail: tr, kept: test.kept}
@@ -317,7 +318,7 @@ func (s stopper) Write(p []byte) (int, error) {
 
 // A trail that is ended while it fills a gap goes on from there, and repeats nothing.
 func TestAGapThatIsFilledInParts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.follow(nil, func() {})
 		for i := range 400 { // more than a page of history
@@ -360,7 +361,7 @@ func (s endedSource) History(ctx context.Context, req lease.HistoryRequest) (lea
 
 // In a quiet cluster the trail says how far it reaches, so that it can go on later.
 func TestATrailSaysHowFarItReaches(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.selection.Prefix = "a/"
 		tr.follow(nil, func() {
@@ -377,7 +378,7 @@ func TestATrailSaysHowFarItReaches(t *testing.T) {
 }
 
 func TestATrailUpToAnIndex(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.follow(nil, func() {})
 		tr.grant("a", 1)
@@ -408,7 +409,7 @@ func (d *fullDisk) Write(p []byte) (int, error) {
 }
 
 func TestWhatEndsATrail(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		c := audit.Config{Source: tr.store, Trail: &fullDisk{func() { tr.grant("a", 1) }, func() {}}}
 		if err := audit.Follow(t.Context(), c); !errors.Is(err, os.ErrClosed) {

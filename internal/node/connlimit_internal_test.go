@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 // pipes is a listener for connections from addresses that the test names.
@@ -43,7 +45,7 @@ func (p pipes) connect(host string) net.Conn {
 // TestConnectionsOfOneAddressAreLimited holds that an address gets no more than its share until one
 // of its connections is closed, and that others get theirs.
 func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const most = 2
 		p := pipes{conns: make(chan net.Conn)}
 		refused := refusedConnections().WithLabelValues("api")

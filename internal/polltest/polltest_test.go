@@ -3,9 +3,9 @@ package polltest_test
 import (
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/internal/polltest"
 )
 
@@ -25,7 +25,7 @@ func TestEventuallyFailsOnlyAfterTheTimeout(t *testing.T) {
 		59 * time.Second: "",
 		61 * time.Second: "not within 1m0s: a leader",
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			r, began := &failureRecorder{TB: t}, time.Now()
 			polltest.Eventually(r, time.Minute, "a leader", func() bool { return time.Since(began) >= holdsAfter })
 			if r.failure != want {

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/nemesis"
@@ -29,7 +29,7 @@ func onePhase(steps ...nemesis.Step) nemesis.Schedule {
 
 func TestEveryPlanIsDoneAndUndone(t *testing.T) {
 	for seed := range uint64(20) {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			c := newTarget(3+int(seed%3), 2)
 			c.leader = int(seed % 3)
 			plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: c.nodes, Holders: 2, Time: time.Minute, Kinds: all(t), Intensity: 3})
@@ -67,7 +67,7 @@ func TestPartitionsCutWhatTheySay(t *testing.T) {
 		{nemesis.Bridge, []int{0, 1, 2, 3, 4}, "1>3 1>4 2>3 2>4 3>1 3>2 4>1 4>2"},
 		{nemesis.Ring, []int{0, 1, 2, 3, 4}, "0>2 0>3 1>3 1>4 2>0 2>4 3>0 3>1 4>1 4>2"},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			target := newTarget(5, 1)
 			var cut []string
 			plan := onePhase(nemesis.Step{Kind: c.kind, For: time.Second, Nodes: c.nodes})
@@ -90,7 +90,7 @@ func TestPartitionsCutWhatTheySay(t *testing.T) {
 }
 
 func TestFaultsThatOverlapAreBothThere(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
 			nemesis.Step{Kind: nemesis.Latency, At: 0, For: 4 * time.Second, Link: faults.LinkState{Delay: time.Second}},
@@ -126,7 +126,7 @@ func TestFaultsThatOverlapAreBothThere(t *testing.T) {
 
 // A node that stood still when it was killed stands still again once it was started.
 func TestWhatIsStartedIsStoppedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
 			nemesis.Step{Kind: nemesis.PauseNode, For: 4 * time.Second, Nodes: []int{0}},
@@ -140,7 +140,7 @@ func TestWhatIsStartedIsStoppedAgain(t *testing.T) {
 }
 
 func TestTheLeaderIsWhoLeadsWhenAStepBegins(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
 			nemesis.Step{Kind: nemesis.KillLeader, For: time.Second, Nodes: []int{4}, Leader: true},
@@ -161,7 +161,7 @@ func TestTheLeaderIsWhoLeadsWhenAStepBegins(t *testing.T) {
 }
 
 func TestWhatComesAndGoesDoes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(nemesis.Step{Kind: nemesis.Restarts, For: 3 * time.Second, Nodes: []int{0}, Every: time.Second})
 		if err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()}); err != nil {
@@ -174,7 +174,7 @@ func TestWhatComesAndGoesDoes(t *testing.T) {
 }
 
 func TestAJumpIsMadeOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
 			nemesis.Step{Kind: nemesis.ClockJump, For: 4 * time.Second, Nodes: []int{0}, Clock: faults.ClockState{Jump: time.Second}},
@@ -188,7 +188,7 @@ func TestAJumpIsMadeOnce(t *testing.T) {
 
 // A node that ends by itself is started again once its disk is well, also if it ends late.
 func TestNodesThatEndByThemselvesAreStarted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
 			nemesis.Step{Kind: nemesis.DiskFails, For: time.Second, Nodes: []int{3}, Disk: faults.DiskFailing},
@@ -207,7 +207,7 @@ func TestNodesThatEndByThemselvesAreStarted(t *testing.T) {
 }
 
 func TestTheNextPhaseWaitsForTheRecovery(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(3, 0)
 		plan := nemesis.Plan(nemesis.Options{Nodes: 3, Time: 30 * time.Second, Kinds: []nemesis.Kind{nemesis.KillNode}})
 		busy := false
@@ -236,7 +236,7 @@ func TestTheNextPhaseWaitsForTheRecovery(t *testing.T) {
 }
 
 func TestCancellationAndErrorsHeal(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()

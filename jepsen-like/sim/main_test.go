@@ -1,7 +1,6 @@
 package sim_test
 
 import (
-	"runtime"
 	"runtime/debug"
 	"testing"
 
@@ -10,6 +9,5 @@ import (
 
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(400) // clusters are short-lived, and there is memory
-	runtime.GOMAXPROCS(maxProcs)
 	goleak.VerifyTestMain(m)
 }

@@ -8,9 +8,9 @@ import (
 	"os"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 )
 
@@ -29,7 +29,7 @@ const (
 
 func onAWire(t *testing.T, act func(w *wired)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w := &wired{network: newNetwork(1), t: t}
 		ln, err := w.listen(1, there)
 		if err != nil {

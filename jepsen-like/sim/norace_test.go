@@ -4,6 +4,3 @@ package sim_test
 
 // defaultSeeds is how many seeds run if nothing is said.
 const defaultSeeds = 300
-
-// maxProcs leaves GOMAXPROCS as it is.
-const maxProcs = 0

@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/check"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/nemesis"
@@ -123,7 +123,7 @@ func simulate(t *testing.T, s nemesis.Schedule, dir string) check.Verdict {
 	}
 	var run history.Run
 	var failure error
-	synctest.Test(t, func(*testing.T) { run, failure = sim.Run(o) })
+	bubble.Test(t, func(*testing.T) { run, failure = sim.Run(o) })
 	if err := errors.Join(failure, closeOut()); err != nil {
 		t.Errorf("seed %d: %v", s.Seed, err)
 	}

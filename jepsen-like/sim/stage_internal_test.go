@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 	"github.com/leasenode/leasenode/jepsen-like/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -39,7 +40,7 @@ func play(t *testing.T, n int, change func(*Cluster), act func(*stage)) {
 // playOn is play with nodes that keep their logs in that way.
 func playOn(t *testing.T, log storage.LogKind, n int, change func(*Cluster), act func(*stage)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		if info, err := os.Stat("/dev/shm"); err == nil && info.IsDir() {
 			dir = "/dev/shm"

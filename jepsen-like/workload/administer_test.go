@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -48,7 +48,7 @@ func (s *administered) Retire(_ context.Context, req lease.RetireRequest) ([]lea
 }
 
 func TestAdministerEvictsHoldersAndRetiresWhatIsFree(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		store, recorder := &administered{asked: map[string]int{}}, history.NewRecorder(nil)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -81,7 +81,7 @@ func TestAdministerEvictsHoldersAndRetiresWhatIsFree(t *testing.T) {
 
 // Clients ask for what operators do where the store has it, and else read.
 func TestClientsOperateOnAdmins(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		kinds := map[history.Kind]int{}
 		for _, op := range clientsFor(t, &administered{failing: failing{lease.ErrUnavailable}, asked: map[string]int{}}, 1) {
 			kinds[op.Kind]++
@@ -92,7 +92,7 @@ func TestClientsOperateOnAdmins(t *testing.T) {
 			}
 		}
 	})
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		for _, op := range clientsFor(t, failing{lease.ErrUnavailable}, 1) {
 			if op.Kind.Operates() {
 				t.Fatalf("%+v", op)

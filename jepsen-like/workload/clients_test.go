@@ -7,9 +7,9 @@ import (
 	"reflect"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -29,7 +29,7 @@ func clientsFor(t *testing.T, store workload.Store, seed uint64) []history.Op {
 }
 
 func TestClientsAskForEverything(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ops := clientsFor(t, leasetest.NewMemory(lease.NewSystemClock()), 1)
 		seen := map[string]int{}
 		for _, op := range ops {
@@ -62,7 +62,7 @@ func TestClientsAskForEverything(t *testing.T) {
 func TestOperationsComeFromTheSeed(t *testing.T) {
 	asked := func(seed uint64) (keys map[string][]string) {
 		keys = map[string][]string{}
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			for _, op := range clientsFor(t, leasetest.NewMemory(lease.NewSystemClock()), seed) {
 				keys[op.Client] = append(keys[op.Client], fmt.Sprint(op.Kind, op.Key, op.Owner, op.Node, op.TTL > 0))
 			}
@@ -98,7 +98,7 @@ func (s *shaky) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.An
 }
 
 func TestWhatMayHaveBeenDoneIsAskedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ops := clientsFor(t, &shaky{Store: leasetest.NewMemory(lease.NewSystemClock())}, 2)
 		unknown, again := map[string]bool{}, 0
 		for _, op := range ops {
@@ -151,7 +151,7 @@ func TestOutcomes(t *testing.T) {
 		{lease.ErrOutcomeUnknown, history.Unknown},
 		{errors.New("something else"), history.Unknown},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			for _, op := range clientsFor(t, failing{c.err}, 3) {
 				want := c.want
 				if op.Kind == history.Get || op.Kind == history.GetStale {
@@ -180,7 +180,7 @@ func (s slow) Get(ctx context.Context, _ lease.GetRequest) (lease.Answer, error)
 
 // An operation that is out at the end is waited for: its outcome is known.
 func TestTheEndWaitsForAnswers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		for _, op := range clientsFor(t, slow{leasetest.NewMemory(lease.NewSystemClock())}, 4) {
 			if op.Outcome == history.Unavailable {
 				t.Fatalf("%+v", op)
@@ -190,7 +190,7 @@ func TestTheEndWaitsForAnswers(t *testing.T) {
 }
 
 func TestProbe(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		recorder := history.NewRecorder(nil)
 		memory := leasetest.NewMemory(lease.NewSystemClock())
 		now := sinceNow()
@@ -212,7 +212,7 @@ func TestProbe(t *testing.T) {
 
 // A node that reads and cannot write does not serve.
 func TestAProbeWrites(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		recorder := history.NewRecorder(nil)
 		memory := leasetest.NewMemory(lease.NewSystemClock())
 		workload.Probe(t.Context(), workload.ProbeOptions{

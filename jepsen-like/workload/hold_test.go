@@ -6,9 +6,9 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -54,7 +54,7 @@ func overlap(views []history.LocalView) (worst time.Duration) {
 }
 
 func TestHoldersOfAGoodStoreExcludeEachOther(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		run := holdersFor(t, func(s lease.Store) lease.Store { return s }, 1)
 		if worst := overlap(run.LocalViews); worst > 0 {
 			t.Errorf("two believed for %v", worst)
@@ -78,7 +78,7 @@ func TestHoldersOfAGoodStoreExcludeEachOther(t *testing.T) {
 }
 
 func TestHoldersOfABrokenStoreShowIt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		run := holdersFor(t, leasetest.BrokenStores()["EvictsHolder"], 1)
 		if overlap(run.LocalViews) < 50*time.Millisecond {
 			t.Errorf("the worst overlap is %v", overlap(run.LocalViews))
@@ -88,7 +88,7 @@ func TestHoldersOfABrokenStoreShowIt(t *testing.T) {
 
 // Late writes are there, so that the resource has something to refuse.
 func TestTheResourceDecidesInOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		writes := holdersFor(t, func(s lease.Store) lease.Store { return s }, 7).Writes
 		slices.SortFunc(writes, func(a, b history.Write) int { return a.Seq - b.Seq })
 		var highest uint64
@@ -116,7 +116,7 @@ func (c cautious) Held(g workload.Grant, span workload.Span) {
 }
 
 func TestAHolderIsCertainUntilItsDeadlineOnly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		now := sinceNow()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()

@@ -4,9 +4,9 @@ import (
 	"context"
 	"iter"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -39,7 +39,7 @@ func (c counting) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[l
 }
 
 func TestWatchersTakeDownEverythingOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		recorder, store := history.NewRecorder(nil), counting{time.Now()}
 		watchers := workload.StartWatchers(workload.WatchOptions{
 			Seed: 3, Any: store, Now: sinceNow(), Sink: recorder,

@@ -5,9 +5,9 @@ import (
 	"maps"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -32,7 +32,7 @@ func subject(wrap func(lease.Store) lease.Store) leasetest.Subject {
 func healthy(s lease.Store) lease.Store { return s }
 
 func TestMemoryConforms(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := subject(healthy)
 		for range 2 { // the second run finds a store in use
 			for _, failure := range leasetest.Run(t.Context(), s) {
@@ -45,7 +45,7 @@ func TestMemoryConforms(t *testing.T) {
 // conforms runs the checks against wrap's store. The bubble's time is that of waits.
 func conforms(t *testing.T, wrap func(lease.Store) lease.Store) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		for _, failure := range leasetest.Run(t.Context(), subject(wrap)) {
 			t.Errorf("%s: %v", failure.Check, failure.Err)
 		}
@@ -108,7 +108,7 @@ func TestBrokenStoresFail(t *testing.T) {
 // failuresIn returns the checks that fail when run runs in a bubble.
 func failuresIn(t *testing.T, run func(*testing.T) []leasetest.Failure) map[string]bool {
 	failed := map[string]bool{}
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		for _, failure := range run(t) {
 			failed[failure.Check] = true
 		}

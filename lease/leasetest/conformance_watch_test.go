@@ -4,9 +4,9 @@ import (
 	"context"
 	"maps"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -30,7 +30,7 @@ func watchSubject(wrap func(lease.Watcher) lease.Watcher) leasetest.Subject {
 }
 
 func TestMemoryConformsAsAWatcher(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := watchSubject(func(w lease.Watcher) lease.Watcher { return w })
 		for range 2 { // the second run finds a store in use
 			for _, failure := range leasetest.RunWatch(t.Context(), s) {

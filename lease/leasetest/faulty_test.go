@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -44,7 +45,7 @@ func TestFaultyCutAndHeal(t *testing.T) {
 }
 
 func TestFaultyHangsUntilTheContextEnds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		faulty := newFaulty()
 		faulty.Hang()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -70,7 +71,7 @@ func TestFaultyHangsUntilTheContextEnds(t *testing.T) {
 }
 
 func TestFaultyHangsUntilItIsHealed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		faulty := newFaulty()
 		faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Second})
 		time.AfterFunc(time.Second/2, faulty.Hang) // while the answer is on its way
@@ -159,7 +160,7 @@ func TestFaultyLosesAnswersAfterTheEffect(t *testing.T) {
 }
 
 func TestFaultyDelays(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		faulty := newFaulty()
 		faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayBefore: 2 * time.Second, DelayAfter: time.Second})
 		start := time.Now()
@@ -182,7 +183,7 @@ func TestFaultyObeysContextsWhileItDelays(t *testing.T) {
 		"never answered":           {leasetest.Fault{DelayAfter: math.MaxInt64}, lease.ErrOutcomeUnknown, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				faulty := newFaulty()
 				faulty.FailNext(leasetest.Acquire, c.fault)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -213,7 +214,7 @@ func TestFaultyCutMeetsACallUnderWay(t *testing.T) {
 		"after the effect":  {leasetest.Fault{DelayAfter: time.Minute}, lease.ErrOutcomeUnknown, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				faulty := newFaulty()
 				faulty.FailNext(leasetest.Acquire, c.fault)
 				var err error
@@ -254,7 +255,7 @@ func TestFaultyAfterAcquire(t *testing.T) {
 }
 
 func TestFaultyCountsCallsAtOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		faulty := newFaulty()
 		callAll(t.Context(), faulty)
 		if peak := faulty.Peak(); peak != 1 {

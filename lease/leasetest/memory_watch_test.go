@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -59,7 +60,7 @@ func TestMemoryTellsAnEndWhenAManualClockPassesIt(t *testing.T) {
 		Advance(time.Duration)
 	}{"manual": newClock(), "tripping": leasetest.NewTrippingClock(time.Now()), "built on one": struct{ *leasetest.ManualClock }{newClock()}} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				store := leasetest.NewMemory(clock)
 				updates := follow(t, store, lease.WatchRequest{})
 				<-updates
@@ -79,7 +80,7 @@ func TestMemoryTellsAnEndWhenAManualClockPassesIt(t *testing.T) {
 }
 
 func TestMemoryTellsAnEndOnTheClockOfTheBubble(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
 		updates := follow(t, store, lease.WatchRequest{})
 		<-updates
@@ -103,7 +104,7 @@ func (c ownClock) Monotonic() time.Duration { return c.manual.Monotonic() }
 func (c ownClock) Wall() time.Time          { return c.manual.Wall() }
 
 func TestMemoryTellsAnEndOnAnyClockSoon(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		clock := ownClock{newClock()}
 		store := leasetest.NewMemory(clock)
 		updates := follow(t, store, lease.WatchRequest{})
@@ -121,7 +122,7 @@ func TestMemoryTellsAnEndOnAnyClockSoon(t *testing.T) {
 
 // A watch of a store in which no lease is held wakes up to tell its position only.
 func TestMemoryTellsItsPositionInSilence(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
 		updates := follow(t, store, lease.WatchRequest{})
 		first, began := <-updates, time.Now()
@@ -137,7 +138,7 @@ func TestMemoryTellsItsPositionInSilence(t *testing.T) {
 }
 
 func TestMemoryEndsAWatchAtOnceWithItsContext(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		began := time.Now()

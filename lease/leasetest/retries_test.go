@@ -6,9 +6,9 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -62,7 +62,7 @@ func (s *triesAgain) Forget(ctx context.Context, req lease.ForgetRequest) (lease
 // against runs a check against a store that tries those mutations again.
 func against(t *testing.T, check leasetest.Check, retries bool, lost func(mutation int) bool) (err error) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := watchSubject(func(w lease.Watcher) lease.Watcher { return w })
 		// A store in which nothing has happened has no position of its own to refuse.
 		if _, err := s.Store.Acquire(t.Context(), lease.AcquireRequest{Key: "before", Owner: "o", TTL: lease.MinTTL}); err != nil {
@@ -119,7 +119,7 @@ func TestAFaultIsNotTriedUntilItIsGone(t *testing.T) {
 			continue
 		}
 		for _, again := range []int{0, 2} { // mutation 2 is the first of the part that follows
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				s, lied := subject(healthy), false
 				inner := s.Store
 				s.Retries = true
@@ -150,7 +150,7 @@ func TestBrokenStoresFailWithRetries(t *testing.T) {
 	for name, c := range brokenStores(t) {
 		t.Run(name, func(t *testing.T) {
 			var failed []string
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				s := subject(c.wrap)
 				s.Retries = true
 				for _, failure := range leasetest.Run(t.Context(), s) {

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -39,7 +39,7 @@ func running(wrap func(lease.Store) lease.Store) leasetest.Subject {
 // With a clock that runs, a check fails no store that keeps the contract, and says where it would have
 // needed more time to pass.
 func TestChecksOfARunningClock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := running(healthy)
 		whole, partly := 0, 0
 		for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -307,7 +308,7 @@ func TestAFailureComesBeforeAllThatIsReturned(t *testing.T) {
 }
 
 func testAFailureComesBeforeAllThatIsReturned(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		told, hang := make(chan struct{}), make(chan struct{})
 		inner := &slow{}
 		f := &faulty{failRead: 1, Backend: inner}

@@ -7,11 +7,11 @@ import (
 	"path/filepath"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -22,7 +22,7 @@ func TestAFullDiskRefusesWhatGrowsAndNothingElse(t *testing.T) {
 }
 
 func testAFullDiskRefusesWhatGrowsAndNothingElse(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(1 << 40)
 		dir := t.TempDir()
@@ -77,7 +77,7 @@ func TestReplacingEntriesAreNotRefused(t *testing.T) {
 }
 
 func testReplacingEntriesAreNotRefused(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(plenty)
 		cfg := config(t, t.TempDir())
@@ -99,7 +99,7 @@ func testReplacingEntriesAreNotRefused(t *testing.T) {
 func TestABurstDoesNotRunPastTheReserve(t *testing.T) { onEach(t, testABurstDoesNotRunPastTheReserve) }
 
 func testABurstDoesNotRunPastTheReserve(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var written atomic.Uint64
 		cfg := config(t, t.TempDir())
 		cfg.Reserve = 1 << 20
@@ -139,7 +139,7 @@ func TestTheBallastFileIsDeletedAndCreatedAgain(t *testing.T) {
 }
 
 func testTheBallastFileIsDeletedAndCreatedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(1 << 40)
 		cfg := config(t, t.TempDir())
@@ -167,7 +167,7 @@ func testTheBallastFileIsDeletedAndCreatedAgain(t *testing.T) {
 }
 
 func TestAStartWaitsForRoom(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		cfg := config(t, t.TempDir())
 		path := filepath.Join(cfg.Dir, storage.BallastFile)

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -99,7 +100,7 @@ func (p *slowStorage) hangFor(t *testing.T, d time.Duration) time.Duration {
 }
 
 func TestALeaderWhoseDiskHangsEnds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		for point := range 12 { // at different times relative to the wake-ups
 			p := openSlow(t, nil)
 			p.leads.Store(true)
@@ -115,7 +116,7 @@ func TestALeaderWhoseDiskHangsEnds(t *testing.T) {
 }
 
 func TestALeaderOutlivesShortStalls(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		p := openSlow(t, nil)
 		p.leads.Store(true)
 		p.slow.took.Store(int64(20 * time.Millisecond))
@@ -130,7 +131,7 @@ func TestALeaderOutlivesShortStalls(t *testing.T) {
 }
 
 func TestALeaderOnADiskOfThreeSecondsEnds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		p := openSlow(t, nil)
 		p.leads.Store(true)
 		p.slow.took.Store(int64(3 * time.Second))
@@ -147,7 +148,7 @@ func TestALeaderOnADiskOfThreeSecondsEnds(t *testing.T) {
 // A busy disk does not count as hanging as long as each call is short.
 func TestABusyDiskDoesNotHang(t *testing.T) {
 	for _, took := range []time.Duration{10 * time.Millisecond, 60 * time.Millisecond, 99 * time.Millisecond} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			p := openSlow(t, nil)
 			p.leads.Store(true)
 			p.slow.took.Store(int64(took))
@@ -161,7 +162,7 @@ func TestABusyDiskDoesNotHang(t *testing.T) {
 }
 
 func TestAFollowerEndsOnlyAfterThirtySeconds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		p := openSlow(t, nil)
 		if after := p.hangFor(t, 29*time.Second); after > 0 {
 			t.Errorf("ended after %v: %v", after, p.why)
@@ -179,7 +180,7 @@ func TestAFollowerEndsOnlyAfterThirtySeconds(t *testing.T) {
 // A stopped process has no wake-ups, and one when it continues. By the clock, a call then took
 // as long as the process was stopped.
 func TestAStoppedProcessIsNotTakenForAHangingDisk(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		wake := make(chan time.Time)
 		p := openSlow(t, func(cfg *storage.Config) { cfg.Wake = wake })
 		p.leads.Store(true)
@@ -211,7 +212,7 @@ func TestAStoppedProcessIsNotTakenForAHangingDisk(t *testing.T) {
 
 // The log can be a file on the hanging disk.
 func TestAHangEndsTheProcessEvenIfItCannotLog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		stuck, written := io.Pipe()
 		p := openSlow(t, func(cfg *storage.Config) {
 			cfg.Logger = hclog.New(&hclog.LoggerOptions{Output: written})

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 // override is a store of which some methods are others.
@@ -183,7 +183,7 @@ const pageSize = 30
 func TestBrokenStoresAreCaught(t *testing.T) {
 	const together = "of many puts of one name at once, one succeeds"
 	t.Run("looks, then puts", func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			subject := statestoretest.Subject{Store: looksThenPuts(statestoretest.NewMemory())}
 			for _, check := range statestoretest.Checks() {
 				if check.Name == together && check.Against(t.Context(), subject) == nil {

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"regexp"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 func TestAnOutageIsOfAllCalls(t *testing.T) {
@@ -44,7 +44,7 @@ func TestAnOutageIsOfAllCalls(t *testing.T) {
 // A put waits first, then fails, then conflicts, then is done, and then its answer is lost. Each fault
 // waits for the name that it is for.
 func TestAPutMeetsItsFaultsInOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx := t.Context()
 		f := statestoretest.NewFaulty(statestoretest.NewMemory())
 		images := regexp.MustCompile(`^a/`)

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/raftnet/storage/wal"
 )
 
@@ -36,7 +37,7 @@ func (c *crashes) take(m *memory, op string) {
 func TestACrashAtAnyPointLosesNothing(t *testing.T) {
 	images := 0
 	for seed := range scaled(5, 1) {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			w, c := runWithCrashes(t, uint64(seed))
 			for i, left := range c.images {
 				var again *crashes

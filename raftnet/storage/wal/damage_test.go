@@ -9,6 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/raftnet/storage/wal"
 )
 
@@ -103,7 +104,7 @@ func TestAFlippedBitIsDamage(t *testing.T) {
 
 func TestAFlippedBitInASegmentWithoutRecordsIsDamage(t *testing.T) {
 	o := &original{}
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		disk := newMemory()
 		l, w := create(t, disk)
 		synctest.Wait() // the segment is made

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/raftnet/storage/wal"
 )
 
@@ -27,7 +28,7 @@ func failAt(op string) func(string) error {
 
 func TestARecordIsOneWriteAndOneSync(t *testing.T) {
 	disk := newMemory()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		l, w := create(t, disk)
 		time.Sleep(time.Second)
 		synctest.Wait()
@@ -47,7 +48,7 @@ func TestARecordIsOneWriteAndOneSync(t *testing.T) {
 
 // The marker lags by at most maxMarkerDelay, also while records are appended all the time.
 func TestTheMarkerFollows(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		disk := newMemory()
 		l, w := create(t, disk)
 		for range 85 { // in one segment
@@ -79,7 +80,7 @@ func TestTheMarkerFollows(t *testing.T) {
 
 func TestAfterAFailureNothingIsWritten(t *testing.T) {
 	for _, failing := range []string{"write", "sync"} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			disk := newMemory()
 			l, w := create(t, disk)
 			synctest.Wait()
@@ -103,7 +104,7 @@ func TestAfterAFailureNothingIsWritten(t *testing.T) {
 
 // If the marker cannot be written, the log fails.
 func TestAfterAFailedMarkerNothingIsWritten(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		disk := newMemory()
 		l, w := create(t, disk)
 		synctest.Wait()
@@ -120,7 +121,7 @@ func TestAfterAFailedMarkerNothingIsWritten(t *testing.T) {
 }
 
 func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		disk := newMemory()
 		l, w := create(t, disk)
 		var at wal.PayloadPosition

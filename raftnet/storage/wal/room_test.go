@@ -5,12 +5,14 @@ import (
 	"syscall"
 	"testing"
 	"testing/synctest"
+
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 // If there is no space for a new segment, Preallocate fails with nothing changed, short records
 // can still be appended, and everything works again when there is space.
 func TestWithoutSpaceOnlyWhatGrowsIsRefused(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		disk := newMemory()
 		l, w := create(t, disk)
 		synctest.Wait() // a segment is ready
@@ -52,7 +54,7 @@ func TestWithoutSpaceOnlyWhatGrowsIsRefused(t *testing.T) {
 }
 
 func TestRoomIsMadeForShortRecordsToo(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		disk := newMemory()
 		l, w := create(t, disk)
 		synctest.Wait()

@@ -1,0 +1,39 @@
+package bubble
+
+import (
+	"runtime"
+	"sync"
+	"testing"
+	"time"
+)
+
+// With synctest.Test in place of Test, this crashes the race detector on two processors.
+func TestTimersThatAreDueAtOnce(t *testing.T) {
+	Test(t, func(*testing.T) {
+		var receivers sync.WaitGroup
+		for range 8 {
+			receivers.Go(func() {
+				for range 20_000 {
+					<-time.After(0)
+				}
+			})
+		}
+		receivers.Wait()
+	})
+}
+
+func TestThreadsReturnWithTheEndOfTheLastBubble(t *testing.T) {
+	const all = 3
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(all))
+	var l threadLimit
+	l.limit()
+	l.limit()
+	l.restore()
+	if n := runtime.GOMAXPROCS(0); n != 1 {
+		t.Errorf("%d threads while a bubble runs", n)
+	}
+	l.restore()
+	if n := runtime.GOMAXPROCS(0); n != all {
+		t.Errorf("%d threads after the last bubble, want %d", n, all)
+	}
+}
