@@ -76,7 +76,7 @@ func testARealDiskThatFillsUp(t *testing.T) {
 	fill := func() error {
 		for {
 			big := entry(written+1, 1)
-			big.Data = make([]byte, 50<<10)
+			big.Data = make([]byte, 100<<10)
 			if err := s.Logs.StoreLogs([]*raft.Log{big}); err != nil {
 				return err
 			}
@@ -103,7 +103,7 @@ func testARealDiskThatFillsUp(t *testing.T) {
 	closeStores(t, s)
 
 	again := open(t, config(t, dir))
-	if last, err := again.Logs.LastIndex(); last != written+1 || err != nil || written < 100 {
+	if last, err := again.Logs.LastIndex(); last != written+1 || err != nil || written < 50 {
 		t.Errorf("the log ends at %d, want %d, %v", last, written+1, err)
 	}
 	if got := readVote(t, again); got.candidate != "n3" {
@@ -148,7 +148,8 @@ func TestARealDiskWithoutALastByteRefuses(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		dir := smallDisk(t, "size=24m")
 		cfg := config(t, dir)
-		cfg.Reserve, cfg.Free = 1, nil // practically no reserve
+		// Only a write finds out: cfg.Free goes on reporting space, as the last check before it was gone.
+		cfg.Reserve = 1
 		s := open(t, cfg)
 		must(t, s.Logs.StoreLogs(entries(1, 50, 1)))
 		release := hog(t, dir)
