@@ -38,12 +38,15 @@ func TestBackupsOnFullDisks(t *testing.T) {
 		t.Fatal(err)
 	}
 	ballast := filepath.Join(small, "ballast")
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	progress, err := restore.Run(ctx, c.Dial(), func(p lease.RestoreProgress) {
 		if p.Keys > 0 {
 			fill(t, ballast, 0)
-			c.logged(0, "full")
+			for i := range c.Nodes {
+				c.logged(i, "full")
+			}
+			time.AfterFunc(2*time.Second, cancel) // so long it tries the next step
 		}
 	})
 	if err == nil || progress.Finished || progress.Keys == 0 {
