@@ -21,6 +21,7 @@ import (
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -118,6 +119,9 @@ func heap() int {
 // connections: some read nothing at all any more. The memory of the node stays within its bound,
 // and the renewals of another client go through meanwhile.
 func TestMemoryOfUnreadBatches(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it measures the heap for seconds; TestUnreadSmallAnswersStayWithinTheBudget has the budget")
+	}
 	const budget, connections, each = 16 << 20, 6, 15 // 370 MB of answers
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Node) {
 		f.leads, f.leader, f.propose = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, grantLarge
@@ -229,7 +233,7 @@ func TestBatchesThatWaitLeaveRoomForOthers(t *testing.T) {
 			f.propose, f.answerBudget, f.callBudget = grantLarge, 10<<20, 4<<20 // 1 MiB is for calls that do not wait
 		})
 		_, conn := n.client()
-		for range 200 { // each counts as 40 KiB
+		for range testsize.Pick(200, 110) { // each counts as 40 KiB
 			if _, err := sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)}); err != nil {
 				t.Fatal(err)
 			}

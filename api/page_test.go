@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -22,7 +23,8 @@ import (
 // budget allows, and the reader waits no longer than it takes to find out who does not.
 func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const budget, connections, each, records = 8 << 20, 20, 100, 20
+		const budget, connections, records = 8 << 20, 20, 20
+		each := testsize.Pick(100, 20)
 		var made atomic.Int64
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(f *fakeNode) {
 			for i := range records {

@@ -15,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -61,7 +62,7 @@ func (r *reading) read(stream grpc.ServerStreamingClient[leasepb.WatchResponse],
 // nobody reads, beside some that are read: those are told everything, soon, and nothing
 // holds the writer up.
 func TestUnreadWatchesStayWithinTheBudget(t *testing.T) {
-	t.Run("several on a connection", func(t *testing.T) { unreadWatches(t, 20, 4) })
+	t.Run("several on a connection", func(t *testing.T) { unreadWatches(t, 20, testsize.Pick(4, 2)) })
 	t.Run("one on a connection", func(t *testing.T) { unreadWatches(t, 40, 1) })
 }
 
@@ -248,7 +249,8 @@ func TestSmallMessagesDoNotWaitForLargeOnes(t *testing.T) {
 // listing, beside one who reads it.
 func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const budget, connections, each, records = 1 << 20, 10, 20, 3000
+		const budget, connections, records = 1 << 20, 10, 3000
+		each := testsize.Pick(20, 8)
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		var changes []eventlog.RecordChange
 		for i := range records {

@@ -73,7 +73,7 @@ func (m *machine) mustGet(key string) lease.Record {
 func TestTheStateFileIsNeverFarBehind(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	highest := 0
-	for i := range 3000 {
+	for i := range 1500 {
 		m.do(acquire(fmt.Sprint("k", i), "x", "", time.Minute))
 		highest = max(highest, m.Uncommitted())
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -97,7 +98,8 @@ func TestDamagedBackupsAreRefused(t *testing.T) {
 			t.Errorf("%s: %v", name, read(data))
 		}
 	}
-	for n := range good {
+	stride := testsize.Pick(1, 7) // bytes from one damage to the next
+	for n := 0; n < len(good); n += stride {
 		refuse("cut short", good[:n])
 	}
 	refuse("trailing", append(bytes.Clone(good), 0))
@@ -119,7 +121,7 @@ func TestDamagedBackupsAreRefused(t *testing.T) {
 		}
 		return packed.Bytes()
 	}
-	for i := range content {
+	for i := 0; i < len(content); i += stride {
 		content[i] ^= 4
 		if i != len("LEASEBAK") { // the version
 			refuse("a flipped bit", pack(content))
@@ -134,7 +136,7 @@ func TestDamagedBackupsAreRefused(t *testing.T) {
 	refuse("never opened", newMachine(t).backup())
 	// A flipped bit of the compressed bytes is found, or changes nothing, as in the header of gzip.
 	want, wantRecords := readBackup(t, good)
-	for i := range good {
+	for i := 0; i < len(good); i += stride {
 		good[i] ^= 1
 		if read(good) == nil {
 			if got, records := readBackup(t, good); !reflect.DeepEqual(got, want) || !reflect.DeepEqual(records, wantRecords) {

@@ -16,6 +16,7 @@ import (
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"pgregory.net/rapid"
 )
@@ -217,10 +218,7 @@ func await(t interface{ Fatal(...any) }, m *machine, index uint64) {
 // lease is reported with the record that it had, and in order.
 func TestManyLeasesEndAtOneInstant(t *testing.T) {
 	const perEntry = 2000
-	leases := 200_000
-	if testing.Short() {
-		leases = 20_000
-	}
+	leases := testsize.Pick(200_000, 6000)
 	m := openMachine(t, fsm.Settings{})
 	key := func(i int) string { return fmt.Sprintf("tenants/%06d", i) }
 	for i := range leases / perEntry {

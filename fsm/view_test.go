@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -151,7 +152,7 @@ func TestViewsAreConcurrent(t *testing.T) {
 			}
 		})
 	}
-	for i := range 100 {
+	for i := range testsize.Pick(100, 40) {
 		step()
 		if i%20 == 19 {
 			if err := m.restore(m.snapshot()); err != nil {

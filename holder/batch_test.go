@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -68,7 +69,7 @@ func heapInUse() uint64 {
 // when half of the batches fail.
 func TestManyLeasesComeThroughAnOutage(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
-		leases := acquireMany(t, w.holder("r1", lease.NewSystemClock()), 3000)
+		leases := acquireMany(t, w.holder("r1", lease.NewSystemClock()), testsize.Pick(3000, lease.MaxBatchRenew+100))
 		time.Sleep(ttl)
 		w.faulty.Cut()
 		time.Sleep(window - ttl/3 - ttl/10)
@@ -123,14 +124,15 @@ func TestRenewalsThatAreDueTogetherTravelTogether(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		store := &renewals{Store: w.faulty, perKey: map[string]int{}}
 		h := newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
-		acquireMany(t, h, 2500)
+		n := testsize.Pick(2500, lease.MaxBatchRenew+100)
+		acquireMany(t, h, n)
 		time.Sleep(3 * ttl)
 		h.Close()
 		total, most := 0, 0
 		for _, size := range store.sizes {
 			total, most = total+size, max(most, size)
 		}
-		if most > lease.MaxBatchRenew || total < 8*2500 || len(store.sizes) > 100 {
+		if most > lease.MaxBatchRenew || total < 8*n || len(store.sizes) > 100 {
 			t.Errorf("%d renewals in %d batches of at most %d", total, len(store.sizes), most)
 		}
 		want(t, "two requests of one lease at once", store.overlap, false)

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/chaosnode/faulty"
 	"github.com/leasenode/leasenode/jepsen-like/check"
 	"github.com/leasenode/leasenode/jepsen-like/cluster"
@@ -21,7 +22,7 @@ import (
 
 func TestLeasenodeHolds(t *testing.T) {
 	t.Parallel()
-	r := chaosWith(t, t.Context(), "--time", lasting("15s", "6s"), "--seed", "11", "--intensity", "1")
+	r := chaosWith(t, t.Context(), "--time", testsize.Pick("15s", "6s"), "--seed", "11", "--intensity", "1")
 	r.expect(t, exitPass, "PASS", "  pass     watched", "left out: kill-snapshot, clock-fast, ", "disk-hanging, which nobody can do to leasenode from outside", "again:  go run ./jepsen-like --chaosnode", "--seed 11", "recovery: ")
 	for _, name := range []string{historyFile, scheduleFile, "report.html", "nodes/n1.log", "nodes/n3.log", "holders/h3.log"} {
 		if info, err := os.Stat(filepath.Join(r.dir, name)); err != nil || info.Size() == 0 && !strings.HasPrefix(name, "holders") {
@@ -163,7 +164,7 @@ func TestARunningClusterIsJudged(t *testing.T) {
 	}()
 	endpoints := strings.Join(c.Direct(), ",")
 	for range 2 { // also one that was used before
-		chaosWith(t, t.Context(), "--endpoints", endpoints, "--time", lasting("3s", "2s"), "--seed", "1").
+		chaosWith(t, t.Context(), "--endpoints", endpoints, "--time", testsize.Pick("3s", "2s"), "--seed", "1").
 			expect(t, exitPass, "PASS", "the cluster at "+endpoints, "0 faults")
 	}
 	if _, running := c.PID(0); !running {

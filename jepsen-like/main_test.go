@@ -42,14 +42,6 @@ func notShort(t *testing.T) {
 	}
 }
 
-// lasting is how long a run is.
-func lasting(long, short string) string {
-	if testing.Short() {
-		return short
-	}
-	return long
-}
-
 // turn lets two runs go on at a time: each has a cluster to keep busy.
 var turn = make(chan struct{}, 2)
 

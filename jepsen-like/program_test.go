@@ -4,12 +4,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"github.com/leasenode/leasenode/internal/testsize"
 )
 
 func TestAProgramThatIsRightPasses(t *testing.T) {
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--workload-command", binaries.Example(t), "--workload-keys", "2", "--workload-instances", "2",
-		"--clients", "1", "--time", lasting("9s", "5s"), "--seed", "6", "--faults", "pause-holder,kill-leader")
+		"--clients", "1", "--time", testsize.Pick("9s", "5s"), "--seed", "6", "--faults", "pause-holder,kill-leader")
 	r.expect(t, exitPass, "PASS", "4 holders", "--workload-command "+binaries.Example(t))
 }
 

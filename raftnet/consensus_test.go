@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -35,7 +36,7 @@ func TestAcknowledgedGrantsSurviveTheLeader(t *testing.T) {
 // A deposed leader had a hanging disk, and gets the answers to its earlier heartbeats late. They
 // must not confirm its leadership.
 func TestConfirmNeverServesAStaleRead(t *testing.T) {
-	for i := range 60 {
+	for i := 0; i < 60; i += testsize.Pick(1, 5) {
 		bubble.Test(t, func(t *testing.T) { staleReadRound(t, i) })
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/peer"
 )
 
@@ -151,7 +152,7 @@ func TestAMinorityDeposesNobody(t *testing.T) {
 		term := l.Term()
 		c.peers.disconnect(l.id, followers[0].id, syscall.ECONNREFUSED)
 		c.peers.disconnect(l.id, followers[1].id, syscall.ECONNREFUSED)
-		time.Sleep(10 * time.Second)
+		time.Sleep(testsize.Pick(10*time.Second, 4*time.Second))
 		if followers[0].probes("denied") == 0 || followers[1].probes("denied") == 0 {
 			t.Error("they were not denied")
 		}
@@ -225,7 +226,7 @@ func TestAStoppedLeaderIsLeftToTheTimeout(t *testing.T) {
 func TestResetsForTenMinutesChangeNothing(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term, f := l.Term(), followers[0]
-		for i := range 6000 {
+		for i := range testsize.Pick(6000, 600) {
 			c.peers.disconnect(l.id, f.id, []error{nil, syscall.ECONNRESET, nil}[i%3])
 			time.Sleep(50 * time.Millisecond)
 			c.peers.connect(l.id, f.id)

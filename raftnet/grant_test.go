@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -155,7 +156,7 @@ func TestOnlyTheOwnerNamesTheNextOwner(t *testing.T) {
 		done := make(chan struct{})
 		for range 8 {
 			go func() {
-				for ; time.Since(end) < 10*time.Millisecond; time.Sleep(10 * time.Microsecond) {
+				for ; time.Since(end) < 10*time.Millisecond; time.Sleep(testsize.Pick(10*time.Microsecond, 50*time.Microsecond)) {
 					_, _ = l.ReleaseTo(context.Background(), release("stranger", 1), "last")
 				}
 				done <- struct{}{}

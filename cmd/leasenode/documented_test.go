@@ -117,7 +117,10 @@ func TestExitCodesAreThoseOfTheDocuments(t *testing.T) {
 // TestFieldsAreThoseOfTheDocuments holds that docs/operations.md names each field that
 // -o json prints.
 func TestFieldsAreThoseOfTheDocuments(t *testing.T) {
-	text := readText(t, "../../docs/operations.md")
+	documented := map[string]bool{}
+	for _, word := range regexp.MustCompile("[`{,.\"](\\w+)").FindAllStringSubmatch(readText(t, "../../docs/operations.md"), -1) {
+		documented[word[1]] = true
+	}
 	sources, err := filepath.Glob("*.go")
 	if err != nil {
 		t.Fatal(err)
@@ -131,7 +134,7 @@ func TestFieldsAreThoseOfTheDocuments(t *testing.T) {
 		for _, field := range regexp.MustCompile(`json:"(\w+)`).FindAllStringSubmatch(readText(t, source), -1) {
 			seen++
 			name := field[1]
-			if !regexp.MustCompile("[`{,.\"]" + name + "\\b").MatchString(text) {
+			if !documented[name] {
 				t.Errorf("field %s of %s is not in docs/operations.md", name, source)
 			}
 		}

@@ -75,6 +75,9 @@ func TestEmptyFlags(t *testing.T) {
 			if f.Name == "help" || f.Name == "version" || !cmd.Runnable() {
 				return
 			}
+			if testing.Short() && seen[f.Name] > 0 && cmd.Root().PersistentFlags().Lookup(f.Name) == f {
+				return // the same flag for each command
+			}
 			args := strings.Fields(cmd.CommandPath())[1:]
 			for _, word := range strings.Fields(cmd.Use)[1:] {
 				if word[0] == '[' || word[0] == '-' {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/quote/quotetest"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -14,7 +15,8 @@ import (
 // them escaped.
 func TestDeceptive(t *testing.T) {
 	tried := map[string]bool{"guard": true, "version": true, "cert": true} // print nothing that was given to them
-	for _, d := range quotetest.Deceptive() {
+	// The tests of package quote have all characters: here it is about all commands.
+	for _, d := range testsize.Pick(quotetest.Deceptive(), []string{"\u202e", "\U000e0041"}) {
 		key, owner := "k"+d+"1", "o"+d+"1"
 		store, _ := stillStore()
 		event := lease.Event{Kind: lease.Acquired, Index: 1, Record: lease.Record{Key: key, Owner: owner, Attributes: map[string]string{d: d}}}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -95,7 +96,8 @@ func (ts *tenures) check(t *testing.T) {
 // Leaders die, again and again, under 200 holders: 150 that keep their keys, and 50 that
 // hand 25 keys to and fro.
 func TestNoHolderNoticesThatLeadersAreKilled(t *testing.T) {
-	const keepers, pairs, perClient = 150, 25, 10
+	const perClient = 10
+	keepers, pairs := testsize.Pick(150, 30), testsize.Pick(25, 5)
 	c := startCluster(t)
 	var clients []*client.Client
 	for range (keepers + 2*pairs) / perClient {

@@ -99,6 +99,9 @@ func (d *division) takeGap() time.Duration {
 }
 
 func TestAThousandKeysAreDividedAnewWhenAReplicaComesAndGoes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the tests of package shards have the same with fewer keys")
+	}
 	d := &division{cluster: startCluster(t), owners: map[string]string{}, free: map[string]time.Time{}}
 	for i := range 1000 {
 		d.keys = append(d.keys, fmt.Sprintf("tenants/%03d", i))

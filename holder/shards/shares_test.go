@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/shards"
+	"github.com/leasenode/leasenode/internal/testsize"
 )
 
 func TestReplicasDivideTheKeysEvenly(t *testing.T) {
@@ -18,10 +19,11 @@ func TestReplicasDivideTheKeysEvenly(t *testing.T) {
 		if n := s.begun(); n != 20 {
 			t.Errorf("%d works have begun for 20 keys: those that start together are to be counted together", n)
 		}
-		time.Sleep(time.Hour)
+		calm := testsize.Pick(time.Hour, 5*time.Minute)
+		time.Sleep(calm)
 		s.want("r1:6 r2:7 r3:7")
 		if n := s.begun(); n != 20 {
-			t.Errorf("%d works have begun after an hour in which nothing happened", n)
+			t.Errorf("%d works have begun after %v in which nothing happened", n, calm)
 		}
 	})
 }

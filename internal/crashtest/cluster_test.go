@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/proccluster/clustertest"
 	"github.com/leasenode/leasenode/internal/proctest"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -37,14 +38,6 @@ func TestMain(m *testing.M) {
 	code := m.Run()
 	_ = programs.Remove()
 	os.Exit(code)
-}
-
-// times is how often something is done that finds more the more often it is done.
-func times(long, short int) int {
-	if testing.Short() {
-		return short
-	}
-	return long
 }
 
 // cluster is a cluster of processes under test.
@@ -95,7 +88,7 @@ func (c *cluster) startLoad(name string, workers int) *load {
 	for w := range workers {
 		l.done.Go(func() {
 			owner := fmt.Sprintf("%s-%d", name, w)
-			pace := time.NewTicker(2 * time.Millisecond) // leave some of the machine to the nodes
+			pace := time.NewTicker(testsize.Pick(2*time.Millisecond, 20*time.Millisecond)) // leave some of the machine to the nodes
 			defer pace.Stop()
 			for n := 0; ctx.Err() == nil; n++ {
 				<-pace.C

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -19,7 +20,7 @@ import (
 func TestDisasters(t *testing.T) {
 	t.Parallel()
 	const oneDisk = "One disk is lost"
-	keys := times(5000, 200)
+	keys := testsize.Pick(5000, 64)
 	c := startCluster(t, 3)
 	p := readRunbook(t, c)
 	r := startReplicas(c)
@@ -91,7 +92,7 @@ func startReplicas(c *cluster) *replicas {
 	var done sync.WaitGroup
 	for w := range workers {
 		done.Go(func() {
-			pace := time.NewTicker(time.Millisecond) // leave some of the machine to the nodes
+			pace := time.NewTicker(testsize.Pick(time.Millisecond, 100*time.Millisecond)) // leave some of the machine to the nodes
 			defer pace.Stop()
 			for n := w; ctx.Err() == nil; n += workers {
 				if n >= int(r.keys.Load()) {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/node"
 	"github.com/leasenode/leasenode/internal/proccluster"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -31,7 +32,7 @@ func TestKilledAtRandomInstants(t *testing.T) {
 	r := rand.New(rand.NewPCG(seed, 0))
 	most := *kills
 	if most == 0 {
-		most = times(60, 6)
+		most = testsize.Pick(60, 6)
 	}
 	for kill := range most {
 		l.waitFor(20 * (kill + 1))
@@ -60,8 +61,8 @@ func TestAStoppedNodeGoesOn(t *testing.T) {
 		status, err := c.Dial((stopped+1)%3, (stopped+2)%3).Status(ctx)
 		return err == nil && status.Leader != "" && status.Leader != fmt.Sprintf("n%d", stopped+1)
 	})
-	rest := time.NewTimer(time.Until(began.Add(time.Duration(times(35, 5)) * time.Second))) // a follower's, and a leader's
-	<-rest.C                                                                                // the stop itself is what is tested
+	rest := time.NewTimer(time.Until(began.Add(time.Duration(testsize.Pick(35, 5)) * time.Second))) // a follower's, and a leader's
+	<-rest.C                                                                                        // the stop itself is what is tested
 	c.Signal(stopped, syscall.SIGCONT)
 	c.AwaitAgreement()
 	c.checkKept(l.end())
@@ -198,6 +199,9 @@ func fill(t *testing.T, path string, left uint64) {
 // All disks are full: nothing is granted, nothing ends, and all goes on when there is
 // space again.
 func TestAllDisksFull(t *testing.T) {
+	if testing.Short() {
+		t.Skip("TestBackupsOnFullDisks fills all disks too")
+	}
 	t.Parallel()
 	small := smallDisk(t, "400m")
 	c := newCluster(t, 3)

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -137,7 +138,7 @@ func TestFailover(t *testing.T) {
 			defer w.end()
 			n := *failovers
 			if n == 0 {
-				n = times(4, 1)
+				n = testsize.Pick(4, 1)
 			}
 			var gaps []time.Duration
 			// A machine that is too busy may let a timeout be faster now and then, but not

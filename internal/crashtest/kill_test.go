@@ -3,6 +3,8 @@ package crashtest_test
 import (
 	"fmt"
 	"testing"
+
+	"github.com/leasenode/leasenode/internal/testsize"
 )
 
 // All nodes are killed at the same moment under load and started again, some times:
@@ -10,7 +12,7 @@ import (
 func TestNothingAcknowledgedIsLostWhenAllAreKilled(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	for round := range times(20, 2) {
+	for round := range testsize.Pick(20, 2) {
 		l := c.startLoad(fmt.Sprintf("round%d", round), 16)
 		l.waitFor(200)
 		c.KillAll()

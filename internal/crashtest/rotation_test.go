@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/certs"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -91,7 +92,7 @@ func (c *cluster) startRenewals(n int) *renewals {
 			c.T.Fatal(err)
 		}
 		r.done.Go(func() {
-			pace := time.NewTicker(10 * time.Millisecond) // leave some of the machine to the nodes
+			pace := time.NewTicker(testsize.Pick(10*time.Millisecond, 100*time.Millisecond)) // leave some of the machine to the nodes
 			defer pace.Stop()
 			for ctx.Err() == nil {
 				<-pace.C
@@ -159,7 +160,7 @@ func TestBothCAsAreReplacedWhileLeasesAreRenewed(t *testing.T) {
 	}
 	c.StartAll()
 	c.AwaitServing()
-	r := c.startRenewals(times(32, 8))
+	r := c.startRenewals(testsize.Pick(32, 8))
 	for _, replace := range []func(){
 		func() { used.replace(certs.CAFile, former.path(certs.CAFile), next.path(certs.CAFile)) },
 		func() { used.copyFrom(next, former.path(certs.CAFile)) },

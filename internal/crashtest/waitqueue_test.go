@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -183,7 +184,7 @@ func TestNobodyStarvesThroughKills(t *testing.T) {
 	c.Eventually("everyone has had a turn", func(context.Context) bool { return len(l.behind(nil)) == 0 })
 	began, slowest := time.Now(), time.Duration(0)
 	turns := l.soFar()
-	for kill := range times(20, round) {
+	for kill := range testsize.Pick(20, round) {
 		leader := c.Leader()
 		before := l.count()
 		killed := time.Now()

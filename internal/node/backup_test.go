@@ -29,7 +29,7 @@ func TestBackupAndRestore(t *testing.T) {
 	t.Parallel()
 	old := startCluster(t, 3)
 	writer := old.dial()
-	const keys = 3000
+	const keys = 240
 	var path string
 	for i := range 3 {
 		key := fmt.Sprintf("latest-%d", i)
@@ -42,12 +42,12 @@ func TestBackupAndRestore(t *testing.T) {
 			t.Fatalf("from %s: %+v, %v", old.Peers[i].ID, s, err)
 		}
 	}
-	// With more keys than one step has.
+	// With more bytes than one step has.
 	var writers sync.WaitGroup
 	for first := range 30 {
 		writers.Go(func() {
 			for i := first; i < keys; i += 30 {
-				req := lease.AcquireRequest{Key: fmt.Sprintf("key-%04d", i), Owner: "o", TTL: time.Hour, Attributes: map[string]string{"padding": string(bytes.Repeat([]byte("x"), 200))}}
+				req := lease.AcquireRequest{Key: fmt.Sprintf("key-%04d", i), Owner: "o", TTL: time.Hour, Attributes: map[string]string{"padding": string(bytes.Repeat([]byte("x"), 3000))}}
 				if _, err := writer.Acquire(old.within(time.Minute), req); err != nil {
 					t.Error(err)
 				}
@@ -91,7 +91,7 @@ func TestBackupAndRestore(t *testing.T) {
 	if err != nil || !progress.Finished || progress.Keys != keys+3 {
 		t.Fatalf("%+v, %v", progress, err)
 	}
-	for _, key := range []string{"key-2999", "new"} {
+	for _, key := range []string{"key-0239", "new"} {
 		answer, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Second})
 		if want := uint64(now.UnixMicro()) + 1; err != nil || answer.Record.Epoch != want {
 			t.Errorf("%s: epoch %d, %v; want %d", key, answer.Record.Epoch, err, want)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
@@ -45,7 +46,7 @@ func TestGoldenDirectoriesOpen(t *testing.T) {
 	if err != nil || len(archives) == 0 {
 		t.Fatal("there are no golden directories", err)
 	}
-	for _, archive := range archives {
+	for _, archive := range testsize.Pick(archives, []string{archives[0], archives[len(archives)-1]}) { // oldest and newest
 		name := strings.TrimSuffix(archive, ".tar.gz")
 		t.Run(filepath.Base(name), func(t *testing.T) {
 			t.Parallel()

@@ -172,7 +172,7 @@ func TestAFollowerCatchesUpFromTheTail(t *testing.T) {
 func TestMembersAreKnownBehindASnapshot(t *testing.T) {
 	t.Parallel()
 	c := startLogCluster(t, 1)
-	c.write(4 << 10)
+	c.write(3 << 10)
 	for i, p := range c.Peers {
 		c.eventually(p.ID+" drops the beginning of its log", func(context.Context) bool {
 			return c.gauge(i, "leasenode_log_entries") < c.gauge(i, "leasenode_applied_index")

@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/peer"
 )
@@ -289,10 +290,8 @@ func TestALaterVersionOfEntries(t *testing.T) {
 	upgrade(1, earlier)
 	upgrade(2, 0)
 	// Nobody can observe that nothing happens; the leader looks once a second.
-	for began := time.Now(); time.Since(began) < 3*time.Second; c.acquire(fmt.Sprint(time.Since(began))) {
-		if got := version(); got != earlier {
-			t.Fatalf("version %d, though a member holds it", got)
-		}
+	if polltest.Until(3*time.Second, func() bool { return version() != earlier }) {
+		t.Fatalf("version %d, though a member holds it", version())
 	}
 	upgrade(1, 0)
 	c.eventually("the later version", func(context.Context) bool { return version() == later })

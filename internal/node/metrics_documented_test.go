@@ -35,8 +35,9 @@ func TestMetricsAreThoseOfTheDocuments(t *testing.T) {
 	if len(registered) == 0 {
 		t.Fatal("the nodes have no metrics")
 	}
+	documented := metricsIn(t, "operations.md")
 	for _, name := range slices.Sorted(maps.Keys(registered)) {
-		if !metricsIn(t, "operations.md")[name] {
+		if !documented[name] {
 			t.Errorf("%s is a metric, and not in docs/operations.md", name)
 		}
 	}

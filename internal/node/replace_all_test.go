@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -21,7 +22,9 @@ type writer struct {
 }
 
 func (w *writer) run(ctx context.Context, c *client.Client) {
-	for ctx.Err() == nil {
+	pace := time.NewTicker(testsize.Pick(time.Millisecond, 50*time.Millisecond))
+	defer pace.Stop()
+	for ; ctx.Err() == nil; <-pace.C {
 		began := time.Now()
 		try, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 		answer, err := c.Acquire(try, lease.AcquireRequest{Key: w.key, Owner: "writer", TTL: time.Minute, RequestID: fmt.Sprintf("%s-%d", w.key, w.grants)})
@@ -60,7 +63,7 @@ func TestAllNodesAreReplacedUnderLoad(t *testing.T) {
 	admin := c.dial()
 	load, stop := context.WithCancel(context.Background())
 	defer stop()
-	writers := make([]writer, 16)
+	writers := make([]writer, testsize.Pick(16, 4))
 	var writing sync.WaitGroup
 	for i := range writers {
 		writers[i].key = fmt.Sprintf("k%d", i)

@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -128,11 +129,7 @@ func TestNobodyStarvesThroughLeaderChanges(t *testing.T) {
 	// Not parallel: its clients take all the CPU they get, and other clusters would lose their leaders.
 	c := startCluster(t, 3)
 	client := c.dial()
-	const n = 50
-	changes := 20
-	if testing.Short() {
-		changes = 4
-	}
+	n, changes := testsize.Pick(50, 12), testsize.Pick(20, 2)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	var mu sync.Mutex

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -102,7 +103,7 @@ func TestListingAndChangesMakeTheState(t *testing.T) {
 			_, _ = client.Release(calls, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: a.Record.Epoch})
 		}
 	}
-	const keys, shards = 2500, 50
+	keys, shards := testsize.Pick(2500, 600), testsize.Pick(50, 20) // a page has 250
 	for shard := range shards {
 		writers.Go(func() {
 			for i := shard; i < keys; i += shards {
@@ -114,7 +115,7 @@ func TestListingAndChangesMakeTheState(t *testing.T) {
 		})
 	}
 	c.eventually("more keys than fit in two pages", func(ctx context.Context) bool {
-		page, err := client.List(ctx, lease.ListRequest{Prefix: "k/024"})
+		page, err := client.List(ctx, lease.ListRequest{Prefix: fmt.Sprintf("k/%05d", keys-1)})
 		return err == nil && len(page.Answers) > 0
 	})
 	var synced, end atomic.Uint64
@@ -193,7 +194,7 @@ func TestWatchGoesOnThroughFailovers(t *testing.T) {
 			}
 		})
 	}
-	const keys = 40
+	keys := testsize.Pick(40, 10)
 	for i := range keys {
 		writers.Go(func() {
 			key := fmt.Sprintf("k/%d", i)

@@ -103,14 +103,16 @@ func TestDocumentsNameWhatThereIs(t *testing.T) {
 func testNames(t *testing.T) map[string]bool {
 	t.Helper()
 	names := map[string]bool{}
-	declared := regexp.MustCompile(`(?m)^func (Test[A-Z]\w*)\(`)
+	declared := regexp.MustCompile(`^func (Test[A-Z]\w*)\(`)
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() || !strings.HasSuffix(path, "_test.go") {
 			return err
 		}
 		text, err := os.ReadFile(path)
-		for _, found := range declared.FindAllStringSubmatch(string(text), -1) {
-			names[found[1]] = true
+		for line := range strings.Lines(string(text)) {
+			if found := declared.FindStringSubmatch(line); found != nil {
+				names[found[1]] = true
+			}
 		}
 		return err
 	})

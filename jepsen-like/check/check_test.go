@@ -58,11 +58,12 @@ func broken() map[string]func(lease.Store) lease.Store {
 }
 
 func TestRunsOfABrokenStoreAreCaught(t *testing.T) {
-	const seeds = 12
+	// The odd seeds have few clients, whose runs take little time to judge.
+	seeds := []uint64{1, 3, 5, 7, 9, 11, 0, 2, 4, 6, 8, 10}
 	for name, wrap := range broken() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			for seed := range uint64(seeds) {
+			for _, seed := range seeds {
 				run := historytest.Make(historytest.Setup{Seed: seed, Clients: 10 - 7*int(seed%2), Keys: []string{"k"}, Length: 60 * time.Second, Loss: 15, Tries: 1, Wrap: wrap})
 				verdict := check.Judge(run, check.Options{PerKey: 5 * time.Second})
 				if verdict.Status() != check.Fail {
@@ -77,7 +78,7 @@ func TestRunsOfABrokenStoreAreCaught(t *testing.T) {
 				t.Logf("caught with seed %d by %s", seed, strings.Join(by, ", "))
 				return
 			}
-			t.Errorf("not caught with any of %d seeds", seeds)
+			t.Errorf("not caught with any of %d seeds", len(seeds))
 		})
 	}
 }

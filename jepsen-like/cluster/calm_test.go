@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 	"github.com/leasenode/leasenode/lease"
@@ -59,6 +60,9 @@ func TestTroublesInWhichNobodyIsDeposed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			if testing.Short() && fault.nodes == 5 {
 				t.Skip("three nodes do the same")
+			}
+			if testing.Short() && name == "a busy CPU" {
+				t.Skip("it would starve the tests of other packages, which are load enough for the other troubles")
 			}
 			if name != "a busy CPU" { // which is all that one machine can take
 				t.Parallel()
@@ -186,7 +190,7 @@ func (s *scene) write(client *client.Client) *writing {
 	s.t.Cleanup(func() { _, _ = w.end() })
 	for caller := range 16 {
 		w.joined.Go(func() {
-			pace := time.NewTicker(20 * time.Millisecond) // other tests have a machine, too
+			pace := time.NewTicker(testsize.Pick(20*time.Millisecond, 200*time.Millisecond)) // other tests have a machine, too
 			defer pace.Stop()
 			for n := 0; ctx.Err() == nil; n++ {
 				<-pace.C

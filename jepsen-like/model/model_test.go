@@ -9,6 +9,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/history/historytest"
 	"github.com/leasenode/leasenode/jepsen-like/model"
@@ -16,7 +17,7 @@ import (
 )
 
 func setup(seed uint64, tries int) historytest.Setup {
-	return historytest.Setup{Seed: seed, Clients: 5 + int(seed%6), Keys: []string{"k"}, Length: 60 * time.Second, Loss: 15, Tries: tries}
+	return historytest.Setup{Seed: seed, Clients: 5 + int(seed%6), Keys: []string{"k"}, Length: testsize.Pick(60*time.Second, 15*time.Second), Loss: 15, Tries: tries}
 }
 
 func TestWhatAStoreInMemoryAnswersIsRight(t *testing.T) {

@@ -117,7 +117,7 @@ func TestAFailingRun(t *testing.T) {
 func TestALongRun(t *testing.T) {
 	length, ops, perKey := 4*time.Minute, 60_000, 2*time.Second
 	if testing.Short() {
-		length, ops, perKey = time.Minute, 20_000, 100*time.Millisecond
+		length, ops, perKey = 20*time.Second, 20_000, 100*time.Millisecond
 	}
 	run := example(length, 40, keys(20), leasetest.BrokenStores()["ForgetsForAnyone"])
 	for n := len(run.Ops); len(run.Ops) < ops; n++ {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 )
 
@@ -59,7 +60,9 @@ func TestOneWayLossToTheLeader(t *testing.T) {
 }
 
 // The leader hears everybody, and is not heard.
-func TestOneWayLossFromTheLeader(t *testing.T) { calm(t, oneWayFor(time.Minute, away)) }
+func TestOneWayLossFromTheLeader(t *testing.T) {
+	calm(t, oneWayFor(testsize.Pick(time.Minute, 15*time.Second), away))
+}
 
 func oneWayFor(length time.Duration, d direction) func(s *stage, leader int) {
 	return func(s *stage, leader int) {

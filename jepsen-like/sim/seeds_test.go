@@ -33,8 +33,8 @@ var (
 	schedule   = flag.String("schedule", "", "a file with a schedule to run, -repeat times, in place of a seed's")
 )
 
-// shortSeeds is how many seeds run under -short.
-const shortSeeds = 2
+// shortSeed is the one that runs under -short: its nodes have both kinds of logs.
+const shortSeed = 2
 
 // TestSeeds has clusters go through schedules of faults, one for each seed.
 func TestSeeds(t *testing.T) {
@@ -52,14 +52,14 @@ func TestSeeds(t *testing.T) {
 	case *oneSeed != 0:
 		again(t, plan(*oneSeed))
 	default:
-		n := *seeds
+		first, n := *firstSeed, *seeds
 		switch {
 		case n == 0 && testing.Short():
-			n = shortSeeds
+			first, n = shortSeed, 1
 		case n == 0:
 			n = defaultSeeds
 		}
-		for seed := *firstSeed; seed < *firstSeed+n; seed++ {
+		for seed := first; seed < first+n; seed++ {
 			t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 				t.Parallel()
 				runOnce(t, plan(seed), "")

@@ -96,13 +96,31 @@ func TestBrokenStoresFail(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			failed := failuresIn(t, func(t *testing.T) []leasetest.Failure {
 				defer time.Sleep(lease.MaxWait) // for what a broken store has left waiting
+				if testing.Short() {
+					return runOnly(t, subject(c.wrap), slices.Concat(c.red, c.green))
+				}
 				return leasetest.Run(t.Context(), subject(c.wrap))
 			})
 			checkFailed(t, failed, c.red, c.green)
 			maps.Copy(caught, failed)
 		})
 	}
-	checkAllCaught(t, caught, leasetest.Checks())
+	if !testing.Short() {
+		checkAllCaught(t, caught, leasetest.Checks())
+	}
+}
+
+// runOnly runs the checks of these names.
+func runOnly(t *testing.T, s leasetest.Subject, names []string) (failures []leasetest.Failure) {
+	for _, check := range leasetest.Checks() {
+		if !slices.Contains(names, check.Name) {
+			continue
+		}
+		if err := check.Against(t.Context(), s); err != nil {
+			failures = append(failures, leasetest.Failure{Check: check.Name, Err: err})
+		}
+	}
+	return failures
 }
 
 // failuresIn returns the checks that fail when run runs in a bubble.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -89,7 +90,7 @@ var looksAtChanges = []string{
 func TestACallThatWasTriedAgainIsNoFault(t *testing.T) {
 	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
 		seen := false
-		for n := 1; n <= 12; n++ {
+		for n := 1; n <= testsize.Pick(12, 5); n++ {
 			nth := func(mutation int) bool { return mutation == n }
 			if err := against(t, check, true, nth); err != nil {
 				t.Errorf("%s: mutation %d was tried again: %v", check.Name, n, err)

@@ -14,6 +14,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -199,7 +200,7 @@ func TestALostWriteAtACrashIsRightOrRefused(t *testing.T) {
 	m := model{log: entries(1, 60, 1)}
 	must(t, s.Logs.StoreLogs(m.log))
 	r := rand.New(rand.NewPCG(6, 6))
-	for range 30 {
+	for range testsize.Pick(30, 10) {
 		var err error
 		m, err = m.step(r, s)
 		must(t, err)
@@ -285,11 +286,7 @@ func TestLongDeletions(t *testing.T) {
 	s := open(t, config(t, o.dir))
 	must(t, s.Logs.StoreLogs(entries(first, last, 1)))
 	r := rand.New(rand.NewPCG(7, 7))
-	rounds := 12
-	if testing.Short() {
-		rounds = 3
-	}
-	for range rounds {
+	for range testsize.Pick(12, 1) {
 		first += 1 + r.Uint64N(200)
 		_, err := takeSnapshot(s, first-1, 1, 10)
 		must(t, err)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -20,7 +21,7 @@ import (
 var pageSize = os.Getpagesize()
 
 // damageSeeds is the number of random damages in each test.
-func damageSeeds() int { return scaled(1000, 100) }
+func damageSeeds() int { return testsize.Pick(1000, 100) }
 
 // original is an intact directory with all kinds of data, and its expected content.
 type original struct {
@@ -157,7 +158,7 @@ func TestALostWriteIsRightOrRefused(t *testing.T) {
 	must(t, s.Logs.StoreLogs(m.log))
 	var states [][]byte
 	r := rand.New(rand.NewPCG(5, 5))
-	for range 40 {
+	for range testsize.Pick(40, 15) {
 		var err error
 		m, err = m.step(r, s)
 		must(t, err)
@@ -256,7 +257,7 @@ func TestABranchIsRightOrRefused(t *testing.T) {
 		if whole[page+8] != 1 {
 			continue
 		}
-		for at := page; at < page+120; at++ {
+		for at := page; at < page+120; at += testsize.Pick(1, 2) {
 			whole[at] ^= 1 << (at % 3)
 			must(t, os.WriteFile(path, whole, 0o600))
 			refused, err := o.check(t, o.dir)
@@ -269,7 +270,7 @@ func TestABranchIsRightOrRefused(t *testing.T) {
 			whole[at] ^= 1 << (at % 3)
 		}
 	}
-	if refusals < 40 {
+	if refusals < testsize.Pick(40, 20) {
 		t.Errorf("only %d were refused", refusals)
 	}
 }

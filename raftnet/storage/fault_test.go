@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -125,7 +126,7 @@ func TestNothingIsAcknowledgedAfterTheFirstFailure(t *testing.T) {
 }
 
 func testNothingIsAcknowledgedAfterTheFirstFailure(t *testing.T) {
-	for seed := range uint64(scaled(300, 30)) {
+	for seed := range uint64(testsize.Pick(300, 30)) {
 		r := rand.New(rand.NewPCG(seed, 3))
 		dir := quickDir(t)
 		var failed failures
@@ -356,7 +357,7 @@ func TestAnyPartOfATransactionIsNoneOfIt(t *testing.T) {
 	before := model{log: entries(1, 30, 1)}
 	must(t, s.Logs.StoreLogs(before.log))
 	second := 0
-	for seed := range uint64(scaled(60, 12)) {
+	for seed := range uint64(testsize.Pick(60, 12)) {
 		r := rand.New(rand.NewPCG(seed, 4))
 		states = [][]byte{read()}
 		after, err := before.step(r, s)
@@ -381,7 +382,7 @@ func TestAnyPartOfATransactionIsNoneOfIt(t *testing.T) {
 		}
 		before = after
 	}
-	if second < scaled(5, 1) {
+	if second < testsize.Pick(5, 1) {
 		t.Errorf("only %d changes had two transactions", second)
 	}
 }

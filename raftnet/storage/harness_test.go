@@ -225,11 +225,3 @@ func (f *failures) onFailure(err error) {
 	f.count.Add(1)
 	f.err.Store(&err)
 }
-
-// scaled returns the number of repetitions: all, or fewer under -short.
-func scaled(all, short int) int {
-	if testing.Short() {
-		return short
-	}
-	return all
-}

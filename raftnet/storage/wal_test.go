@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage"
 	"github.com/leasenode/leasenode/raftnet/storage/wal"
 )
@@ -160,7 +161,7 @@ func TestAnyPartOfARecordIsNoneOfIt(t *testing.T) {
 		s := open(t, config(t, dir))
 		before := model{log: entries(1, 30, 1)}
 		must(t, s.Logs.StoreLogs(before.log))
-		for seed := range uint64(scaled(40, 8)) {
+		for seed := range uint64(testsize.Pick(40, 8)) {
 			r := rand.New(rand.NewPCG(seed, 4))
 			crash := crashed(t, dir)
 			old := walFiles(t, crash)
@@ -244,14 +245,14 @@ func TestTheFilesOfADeletedFrontAreRemoved(t *testing.T) {
 
 func TestALongLogIsVerified(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
-		dir := t.TempDir()
+		dir, n := t.TempDir(), testsize.Pick[uint64](20_000, 5000)
 		s := open(t, config(t, dir))
-		must(t, s.Logs.StoreLogs(entries(1, 20_000, 1)))
+		must(t, s.Logs.StoreLogs(entries(1, n, 1)))
 		closeStores(t, s)
 		began := time.Now()
 		s = open(t, config(t, dir))
-		t.Logf("20,000 entries were verified in %v", time.Since(began))
-		checkLog(t, s.Logs, entries(1, 20_000, 1))
+		t.Logf("%d entries were verified in %v", n, time.Since(began))
+		checkLog(t, s.Logs, entries(1, n, 1))
 	})
 }
 

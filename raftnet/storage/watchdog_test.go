@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -104,7 +105,7 @@ func TestALeaderWhoseDiskHangsEnds(t *testing.T) {
 		for point := range 12 { // at different times relative to the wake-ups
 			p := openSlow(t, nil)
 			p.leads.Store(true)
-			p.slow.took.Store(int64(5 * time.Millisecond))
+			p.slow.took.Store(int64(testsize.Pick(5*time.Millisecond, 55*time.Millisecond)))
 			p.write(t, time.Duration(point)*330*time.Millisecond)
 			after := p.hangFor(t, 10*time.Second)
 			if after < 5*time.Second || after > 6*time.Second || p.why.Role != storage.RoleLeader {
@@ -120,7 +121,7 @@ func TestALeaderOutlivesShortStalls(t *testing.T) {
 		p := openSlow(t, nil)
 		p.leads.Store(true)
 		p.slow.took.Store(int64(20 * time.Millisecond))
-		for range 10 {
+		for range testsize.Pick(10, 2) {
 			if after := p.hangFor(t, 4*time.Second); after > 0 {
 				t.Fatalf("a stall of 4 s ended it after %v: %v", after, p.why)
 			}
@@ -147,7 +148,7 @@ func TestALeaderOnADiskOfThreeSecondsEnds(t *testing.T) {
 
 // A busy disk does not count as hanging as long as each call is short.
 func TestABusyDiskDoesNotHang(t *testing.T) {
-	for _, took := range []time.Duration{10 * time.Millisecond, 60 * time.Millisecond, 99 * time.Millisecond} {
+	for _, took := range []time.Duration{testsize.Pick(10*time.Millisecond, 35*time.Millisecond), 60 * time.Millisecond, 99 * time.Millisecond} {
 		bubble.Test(t, func(t *testing.T) {
 			p := openSlow(t, nil)
 			p.leads.Store(true)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage/wal"
 )
 
@@ -36,12 +37,12 @@ func (c *crashes) take(m *memory, op string) {
 // written exists completely or not at all.
 func TestACrashAtAnyPointLosesNothing(t *testing.T) {
 	images := 0
-	for seed := range scaled(5, 1) {
+	for seed := range testsize.Pick(5, 1) {
 		bubble.Test(t, func(t *testing.T) {
 			w, c := runWithCrashes(t, uint64(seed))
 			for i, left := range c.images {
 				var again *crashes
-				if i%scaled(4, 60) == 0 { // crashes while it is opened after a crash
+				if i%testsize.Pick(4, 60) == 0 { // crashes while it is opened after a crash
 					again = &crashes{r: c.r}
 				}
 				if err := w.checkCrash(left, again); err != nil {

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage/wal"
 )
 
@@ -95,7 +96,7 @@ func TestWholeFilesAreNotRefused(t *testing.T) {
 func TestAFlippedBitIsDamage(t *testing.T) {
 	o := newOriginal(t)
 	for name, content := range o.files {
-		for at := 0; at < len(content); at += 211 * scaled(1, 8) { // each offset within a block is hit in some block
+		for at := 0; at < len(content); at += 211 * testsize.Pick(1, 8) { // each offset within a block is hit in some block
 			bit := at % 8
 			o.mustRefuse(t, o.changed(name, func(b []byte) []byte { b[at] ^= 1 << bit; return b }), "bit %d of %d in %s", bit, at, name)
 		}
@@ -119,7 +120,7 @@ func TestAFlippedBitInASegmentWithoutRecordsIsDamage(t *testing.T) {
 func TestAMissingEndIsDamage(t *testing.T) {
 	o := newOriginal(t)
 	for name, content := range o.files {
-		for size := 0; size < len(content); size += 1 + len(content)/scaled(61, 13) {
+		for size := 0; size < len(content); size += 1 + len(content)/testsize.Pick(61, 13) {
 			o.mustRefuse(t, o.changed(name, func(b []byte) []byte { return b[:size] }), "%s cut off at %d", name, size)
 		}
 		o.mustRefuse(t, o.changed(name, func(b []byte) []byte { return append(b, make([]byte, sector)...) }), "%s is longer", name)
@@ -148,7 +149,7 @@ func segment(number int) string { return fmt.Sprintf("%08d.seg", number) }
 func TestZeroesAreDamage(t *testing.T) {
 	o := newOriginal(t)
 	for name, content := range o.files {
-		for from := 0; from < len(content); from += scaled(1, 9) * sector {
+		for from := 0; from < len(content); from += testsize.Pick(1, 9) * sector {
 			for _, n := range []int{1, 2, 9, 1000} {
 				to := min(from+n*sector, len(content))
 				if bytes.Equal(content[from:to], make([]byte, to-from)) {
@@ -168,7 +169,7 @@ func TestBlocksInOtherPlacesAreDamage(t *testing.T) {
 		name := names[r.IntN(len(names))]
 		return name, r.IntN(len(o.files[name])/sector) * sector
 	}
-	for range scaled(1000, 100) {
+	for range testsize.Pick(1000, 100) {
 		from, at := pick()
 		to, place := pick()
 		block := o.files[from][at : at+sector]
@@ -202,7 +203,7 @@ func TestLostWritesAreDamage(t *testing.T) {
 				if name == "mark" || bytes.Equal(old[at:at+sector], o.files[name][at:at+sector]) {
 					continue
 				}
-				if refused++; refused%scaled(1, 10) != 0 {
+				if refused++; refused%testsize.Pick(1, 10) != 0 {
 					continue
 				}
 				o.mustRefuse(t, o.changed(name, func(b []byte) []byte { copy(b[at:at+sector], old[at:]); return b }), "block at %d of %s as after record %d", at, name, i+2)
@@ -234,7 +235,7 @@ func TestAfterACrashOnlyTheLastRecordMayBeIncomplete(t *testing.T) {
 	o.files["mark"] = o.earlier[0]["mark"]
 	without := o.written[:len(o.written)-1]
 	blocks := (o.last.to - o.last.from) / sector
-	for lost := 1; lost < 1<<blocks; lost += scaled(1, 5) {
+	for lost := 1; lost < 1<<blocks; lost += testsize.Pick(1, 5) {
 		m := o.changed(o.last.name, func(b []byte) []byte {
 			for i := range blocks {
 				if lost&(1<<i) != 0 {
@@ -264,7 +265,7 @@ func TestAfterACrashOnlyTheLastRecordMayBeIncomplete(t *testing.T) {
 		m := o.changed(o.last.name, func(b []byte) []byte { clear(b[at : at+sector]); return b })
 		o.mustRefuse(t, m, "zero at %d, before the last record at %d", at, o.last.from)
 	}
-	for at := o.last.from; at < o.last.to; at += scaled(11, 101) {
+	for at := o.last.from; at < o.last.to; at += testsize.Pick(11, 101) {
 		o.mustRefuse(t, o.changed(o.last.name, func(b []byte) []byte { b[at] ^= 4; return b }), "bit 2 of %d in the last record", at)
 	}
 }

@@ -16,14 +16,6 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// scaled returns the number of repetitions: all, or fewer under -short.
-func scaled(all, short int) int {
-	if testing.Short() {
-		return short
-	}
-	return all
-}
-
 // payload returns the payload of a record, with size bytes or a few more.
 func payload(number uint64, size int) []byte {
 	b := fmt.Appendf(make([]byte, 0, size+64), "record %d of %d bytes ", number, size)

@@ -173,7 +173,9 @@ func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 func TestSegmentsGrowAndTakeWhatIsLonger(t *testing.T) {
 	disk := newMemory()
 	l, w := create(t, disk)
-	w, _ = w.add(t, l, scaled(20, 9)<<20)
+	if !testing.Short() {
+		w, _ = w.add(t, l, 20<<20)
+	}
 	w, _ = w.add(t, l, 9<<20)
 	w, _ = w.add(t, l, 10)
 	w, _ = w.add(t, l, 64<<10)
