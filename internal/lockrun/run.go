@@ -216,6 +216,7 @@ func (g *guardProcess) takeOver() error {
 	}
 	name := g.command.Args[0]
 	if g.fenced != nil {
+		g.command.Print("killed %s: its guard did not end it in time", name)
 		return &StoppedError{name, g.fenced}
 	}
 	return fmt.Errorf("the guard of %s died (%v), and %s was killed", name, g.cmd.ProcessState, name)
