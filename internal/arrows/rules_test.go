@@ -72,7 +72,7 @@ func rows() []row {
 		{packages: "deploy/containertest"}, // tests only
 		{packages: "clients"},              // tests only
 
-		{packages: "internal/nodetest", may: []string{"internal/node", "internal/portblock/...", "holder/client"}, support: true},
+		{packages: "internal/nodetest", may: []string{"internal/node", "internal/portblock/...", "holder/client", "raftnet", "raftnet/peer"}, support: true},
 		{packages: "internal/portblock"},
 		{packages: "internal/proccluster", may: []string{"internal/parentpipe"}},
 		{packages: "internal/proccluster/clustertest", may: []string{"internal/polltest", "internal/portblock/...", "internal/proccluster", "holder/client", "lease"}, support: true},

@@ -53,10 +53,18 @@ func startCluster(t testing.TB, n int) *cluster {
 	return c
 }
 
+// startAll starts all nodes, and waits until each founder serves: calls on the wire are not repeated.
 func (c *cluster) startAll() {
 	c.t.Helper()
 	c.StartNodes()
 	c.leader()
+	for i, p := range c.Peers[:c.Founders] {
+		client := c.Client([]int{i}, append([]client.Option{client.WithFixedEndpoints()}, c.options...)...)
+		c.eventually(p.ID+" serves", func(ctx context.Context) bool {
+			_, err := client.Get(ctx, lease.GetRequest{Key: "probe"})
+			return err == nil
+		})
+	}
 }
 
 // stopClock has the nodes, none of which has started, keep time that only advance moves.

@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/internal/node"
 	"github.com/leasenode/leasenode/internal/portblock"
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
+	"github.com/leasenode/leasenode/raftnet"
 )
 
 // startTimeout is how long a node may take to start on a busy machine.
@@ -40,17 +41,21 @@ type Cluster struct {
 	t         testing.TB
 	configure func(i int, cfg *node.Config, parts *node.Parts)
 
-	mu        sync.Mutex
-	ports     *portblock.Block
-	listeners map[string]net.Listener // reserved, and not yet taken by a node
-	nodes     map[string]*node.Node   // by id
+	mu         sync.Mutex
+	ports      *portblock.Block
+	listeners  map[string]net.Listener   // reserved, and not yet taken by a node
+	nodes      map[string]*node.Node     // by id
+	transports map[int]raftnet.Transport // of the latest start of each node
 }
 
 // New returns a cluster of n nodes, n1 and so on, none of them started. Each time before node i
 // opens, configure can change what it opens with. The cluster closes when the test ends.
 func New(t testing.TB, n int, configure func(i int, cfg *node.Config, parts *node.Parts)) *Cluster {
 	t.Helper()
-	c := &Cluster{Dir: t.TempDir(), Founders: n, t: t, configure: configure, ports: porttest.Claim(t), listeners: map[string]net.Listener{}, nodes: map[string]*node.Node{}}
+	c := &Cluster{
+		Dir: t.TempDir(), Founders: n, t: t, configure: configure, ports: porttest.Claim(t),
+		listeners: map[string]net.Listener{}, nodes: map[string]*node.Node{}, transports: map[int]raftnet.Transport{},
+	}
 	t.Cleanup(c.Close)
 	for i := range n {
 		c.Peers = append(c.Peers, node.Peer{ID: fmt.Sprintf("n%d", i+1), Addr: c.Reserve()})
@@ -104,7 +109,11 @@ func (c *Cluster) Config(i int) node.Config {
 func (c *Cluster) Open(ctx context.Context, i int) (*node.Node, error) {
 	cfg, parts := c.Config(i), node.SystemParts(hclog.NewNullLogger())
 	parts.Listen = c.listen
+	if c.Founders > 1 { // nobody could tell a single one to stand for election
+		parts.Tuning.Heartbeat = electionTimeout
+	}
 	c.configure(i, &cfg, &parts)
+	c.noteTransport(i, &parts)
 	return node.Open(ctx, cfg, parts)
 }
 
@@ -130,14 +139,15 @@ func (c *Cluster) Start(i int) {
 	}
 }
 
-// StartNodes starts all nodes at once, and ends the test if it has failed. There may be no
-// leader yet.
+// StartNodes starts all nodes at once, and ends the test if it has failed. An election has
+// begun then, but there may be no leader yet.
 func (c *Cluster) StartNodes() {
 	c.t.Helper()
 	c.forEach(c.Start)
 	if c.t.Failed() {
 		c.t.FailNow()
 	}
+	c.elect()
 }
 
 // Node returns node i; nil before its start and after [Cluster.Stop].
