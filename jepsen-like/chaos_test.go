@@ -96,7 +96,7 @@ func TestNodesAreKilledInTheMiddleOfSnapshots(t *testing.T) {
 	noneLeft(t, r.dir)
 }
 
-// caughtBy says which check has to catch a broken node: that of the promise it breaks. Of
+// caughtBy says which check has to catch a broken node or program: that of the promise it breaks. Of
 // several, one has to.
 var caughtBy = map[string][]string{
 	faulty.StaleReads:      {"fresh"},

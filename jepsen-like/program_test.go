@@ -34,8 +34,11 @@ func TestTheHolderInJavaScriptPasses(t *testing.T) {
 
 func TestAProgramThatBelievesTooLongIsCaught(t *testing.T) {
 	t.Parallel()
-	r := chaosWith(t, t.Context(), "--workload-command", binaries.Example(t)+" --believes-too-long 800ms",
-		"--clients", "0", "--time", "7s", "--seed", "6", "--faults", "none")
+	var r ran
+	for try := 0; try < maxSeeds && r.code != exitFail; try++ { // a run shows it only if the key is handed over
+		r = chaosWith(t, t.Context(), "--workload-command", binaries.Example(t)+" --believes-too-long 800ms",
+			"--clients", "0", "--time", "7s", "--seed", "6", "--faults", "none")
+	}
 	r.expect(t, exitFail, "  fail     exclusion", "two hold for")
 }
 

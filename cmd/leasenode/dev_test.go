@@ -75,7 +75,7 @@ func (d *devCluster) loseAndRegain(t *testing.T, id string) {
 		t.Errorf("dev does not say how to bring it back: %s", &d.stderr)
 	}
 	var r recordJSON
-	d.must(t, &r, "acquire", "without-"+id, "--owner", "o")
+	d.must(t, &r, "acquire", "without-"+strconv.Itoa(before), "--owner", "o")
 	var status statusJSON
 	polltest.Eventually(t, patience, "the others see that it is gone", func() bool {
 		d.must(t, &status, "status")

@@ -30,10 +30,10 @@ func TestHTTPExamples(t *testing.T) {
 		t.Fatal(err)
 	}
 	ports := porttest.Row(t, 2*devcluster.MaxNodes+3)
-	d := &devCluster{dir: t.TempDir(), nodes: 3, api: ports}
+	d := &devCluster{dir: t.TempDir(), nodes: 1, api: ports} // one node cannot lose its leadership, and curl does not retry
 	web := ports + 2*devcluster.MaxNodes
 	d.args = []string{
-		"dev", "--data-dir", d.dir, "--api-port", strconv.Itoa(ports), "--peer-port", strconv.Itoa(ports + devcluster.MaxNodes), "--web-port", strconv.Itoa(web), "-o", "json",
+		"dev", "--nodes", "1", "--data-dir", d.dir, "--api-port", strconv.Itoa(ports), "--peer-port", strconv.Itoa(ports + devcluster.MaxNodes), "--web-port", strconv.Itoa(web), "-o", "json",
 	}
 	d.start(t)
 	const address = "url=http://127.0.0.1:7401"

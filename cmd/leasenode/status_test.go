@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -96,16 +97,18 @@ func TestStatusPrefersLeader(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
 	ignorant := seen("", all, all[1:])
 	v := views{"h1:1": ignorant, "h2:1": ignorant, "h4:1": seen("n2", all, all), "h5:1": ignorant}
-	start := time.Now()
-	for range 20 { // the answers come in any order
-		got := v.run("status", "--endpoints", "h1:1,h2:1,h3:1,h4:1,h5:1", "-o", "json")
-		if got.code != exitDone || !strings.Contains(got.stdout, `"leader":"n2"`) {
-			t.Fatalf("%+v", got)
+	bubble.Test(t, func(t *testing.T) {
+		start := time.Now()
+		for range 20 { // the answers come in any order
+			got := v.run("status", "--endpoints", "h1:1,h2:1,h3:1,h4:1,h5:1", "-o", "json")
+			if got.code != exitDone || !strings.Contains(got.stdout, `"leader":"n2"`) {
+				t.Fatalf("%+v", got)
+			}
 		}
-	}
-	if took := time.Since(start); took >= statusTimeout {
-		t.Errorf("it took %v to find one that knows a leader", took)
-	}
+		if took := time.Since(start); took >= statusTimeout {
+			t.Errorf("it took %v to find one that knows a leader", took)
+		}
+	})
 }
 
 func TestStatusWithoutLeader(t *testing.T) {

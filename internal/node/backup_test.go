@@ -26,7 +26,7 @@ import (
 // Every node saves a backup with all that was acknowledged before, and a new cluster is restored
 // from it, though its leader changes meanwhile.
 func TestBackupAndRestore(t *testing.T) {
-	t.Parallel()
+	// Not parallel: its writes take all the CPU they get, and other clusters would lose their leaders.
 	old := startCluster(t, 3)
 	writer := old.dial()
 	const keys = 240
@@ -115,7 +115,7 @@ func (i interrupted) Restore(ctx context.Context, step []byte) (lease.RestorePro
 // A client that stops reading a backup costs its node a file, until the client ends. Meanwhile that
 // node makes no other backup, and the next node does.
 func TestOneBackupAtATime(t *testing.T) {
-	t.Parallel()
+	// Not parallel: its writes take all the CPU they get, and other clusters would lose their leaders.
 	c := startCluster(t, 3)
 	client := c.dial()
 	for i := range 300 { // more than a connection takes without a reader

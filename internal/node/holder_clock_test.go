@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	stoodTTL    = 10 * time.Second
-	stoodMargin = 2 * time.Second
+	stoodTTL    = time.Hour // a release waits for earlier requests for so long, in real time
+	stoodMargin = 10 * time.Minute
 	stoodWindow = stoodTTL - stoodMargin
 )
 
@@ -51,9 +51,24 @@ func TestHoldersOfRealNodesToTheMillisecond(t *testing.T) {
 		"what leaves no time to work is refused before it is sent":   uselessIsRefused,
 	} {
 		t.Run(name, func(t *testing.T) {
-			test(&stopped{T: t, cluster: c, store: leasetest.NewFaulty(client), key: name})
+			test(&stopped{T: t, cluster: c, store: leasetest.NewFaulty(patient{client, c}), key: name})
 		})
 	}
+}
+
+// patient is a store that ignores the deadlines of a holder. They come from what is left on a clock
+// that stands still, as little as a millisecond, while the nodes answer in real time.
+type patient struct {
+	lease.Store
+	cluster *cluster
+}
+
+func (p patient) Renew(_ context.Context, req lease.RenewRequest) (lease.Answer, error) {
+	return p.Store.Renew(p.cluster.within(time.Minute), req)
+}
+
+func (p patient) Release(_ context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
+	return p.Store.Release(p.cluster.within(time.Minute), req)
 }
 
 // advance has d pass: for the holders first, as in reality.
@@ -120,19 +135,6 @@ func (s *stopped) fails(err error, code lease.Code) {
 	}
 }
 
-// renews expects an error of a code from a renewal; "" for none. A try has a third of the time that is
-// left on the holder's clock, and the nodes answer in real time. So one that is not answered is
-// repeated: the clocks stand still.
-func (s *stopped) renews(l *holder.Lease, code lease.Code) {
-	s.Helper()
-	var err error
-	s.cluster.eventually("the nodes answer a renewal", func(ctx context.Context) bool {
-		err = l.Renew(ctx)
-		return !errors.Is(err, lease.ErrUnavailable) && !errors.Is(err, lease.ErrOutcomeUnknown)
-	})
-	s.fails(err, code)
-}
-
 // nodesHave expects what is left of the lease at the nodes.
 func (s *stopped) nodesHave(epoch uint64, left time.Duration) lease.Record {
 	s.Helper()
@@ -159,7 +161,7 @@ func renewalsBeginAnew(s *stopped) {
 	l := s.holds("a", 1)
 	s.advance(3 * time.Second)
 	s.nodesHave(1, stoodTTL-3*time.Second)
-	s.renews(l, "")
+	s.fails(l.Renew(s.Context()), "")
 	s.nodesHave(1, stoodTTL)
 	if l.Remaining() != stoodWindow || l.Epoch() != 1 {
 		s.Errorf("epoch %d for %v", l.Epoch(), l.Remaining())
@@ -176,7 +178,7 @@ func resumesAfterAnOutage(s *stopped) {
 	s.fenced(l, lease.ReasonExpiredLocally)
 	s.store.Heal()
 	s.advance(stoodMargin - time.Millisecond)
-	s.renews(l, "")
+	s.fails(l.Renew(s.Context()), "")
 	s.fenced(l, "")
 	s.nodesHave(1, stoodTTL)
 }
@@ -184,7 +186,7 @@ func resumesAfterAnOutage(s *stopped) {
 func lostIsForGood(s *stopped) {
 	l := s.holds("a", 1)
 	s.advance(stoodTTL)
-	s.renews(l, lease.CodeLost)
+	s.fails(l.Renew(s.Context()), lease.CodeLost)
 	s.fenced(l, lease.ReasonLost)
 	s.fencedBy(l.Renew(s.Context()), lease.ReasonLost)
 	s.nodesHave(1, 0)
@@ -198,7 +200,7 @@ func nextOwnerHasTheNextEpoch(s *stopped) {
 	s.advance(time.Millisecond)
 	next := s.holds("b", 2)
 	s.fenced(former, lease.ReasonExpiredLocally)
-	s.renews(former, lease.CodeLost)
+	s.fails(former.Renew(s.Context()), lease.CodeLost)
 	s.fenced(former, lease.ReasonLost)
 	s.fenced(next, "")
 	_, err = s.acquire("c", s.clock())
@@ -215,7 +217,7 @@ func frozenHolderIsRefused(s *stopped) {
 	s.advance(stoodTTL)
 	s.holds("b", 2)
 	s.fenced(frozen, "") // which is why the resource has to check the token
-	s.renews(frozen, lease.CodeLost)
+	s.fails(frozen.Renew(s.Context()), lease.CodeLost)
 	s.fenced(frozen, lease.ReasonLost)
 }
 
@@ -263,20 +265,16 @@ func oneRequestAtATime(s *stopped) {
 	}
 	asked.Go(func() { s.fails(l.Release(s.Context()), "") })
 	asked.Wait()
-	answered, late := 0, 0
+	answered := 0
 	for _, err := range errs {
-		switch {
-		case err == nil:
+		if err == nil {
 			answered++
-			continue
-		case errors.Is(err, lease.ErrOutcomeUnknown):
-			late++
 			continue
 		}
 		s.fencedBy(err, lease.ReasonReleased) // it was asked after the release
 	}
-	if sent := s.store.Calls(leasetest.Renew); sent != answered+late || s.store.Peak() != 1 {
-		s.Errorf("%d renewals were sent, %d succeeded and %d were late, with %d requests at once", sent, answered, late, s.store.Peak())
+	if sent := s.store.Calls(leasetest.Renew); sent != answered || s.store.Peak() != 1 {
+		s.Errorf("%d renewals were sent and %d succeeded, with %d requests at once", sent, answered, s.store.Peak())
 	}
 	s.nodesHave(1, 0)
 }

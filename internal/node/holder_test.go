@@ -32,7 +32,7 @@ func TestWallClocksDecideNothingForAHolder(t *testing.T) {
 	mine := &movedWall{Clock: holder.NewClock()}
 	client := c.dial()
 	var fences atomic.Int64
-	h, err := holder.New(client, holder.Config{Owner: "r1", TTL: 10 * time.Second, Clock: mine, OnChange: func(change holder.Change) {
+	h, err := holder.New(client, holder.Config{Owner: "r1", TTL: time.Hour, Clock: mine, OnChange: func(change holder.Change) {
 		if change.State == holder.StateFenced || change.State == holder.StateLost {
 			fences.Add(1)
 		}
@@ -57,25 +57,23 @@ func TestWallClocksDecideNothingForAHolder(t *testing.T) {
 			t.Errorf("renew: %v", err)
 		}
 		answer, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
-		if err != nil || answer.Record.Epoch != 1 || answer.Remaining < 5*time.Second || answer.Remaining > 10*time.Second {
+		if err != nil || answer.Record.Epoch != 1 || answer.Remaining < 50*time.Minute || answer.Remaining > time.Hour {
 			t.Errorf("with clocks %d years off: %+v, %v", years, answer, err)
 		}
-		if left := l.Remaining(); left < 4*time.Second || left > 8*time.Second {
+		if left := l.Remaining(); left < 40*time.Minute || left > 48*time.Minute {
 			t.Errorf("the holder has %v left", left)
 		}
 	}
-	h.Close() // and tells nobody
+	const short = 3 * time.Second
 	start := time.Now()
-	other, err := holder.New(client, holder.Config{Owner: "r2", TTL: 10 * time.Second})
-	if err != nil {
+	if _, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "short", Owner: "r1", TTL: short}); err != nil && lease.CodeOf(err) != lease.CodeLost {
 		t.Fatal(err)
 	}
-	defer other.Close()
-	next, err := other.Await(c.within(time.Minute), "k")
-	if err != nil || next.Epoch() != 2 {
+	next, err := client.Acquire(c.within(2*time.Minute), lease.AcquireRequest{Key: "short", Owner: "r2", TTL: time.Hour, Wait: time.Minute})
+	if err != nil || next.Record.Epoch < 2 {
 		t.Fatalf("the next: %v, %v", next, err)
 	}
-	if took := time.Since(start); took < 5*time.Second {
+	if took := time.Since(start); took < short {
 		t.Errorf("the next waited only %v", took)
 	}
 	if fences.Load() != 0 {

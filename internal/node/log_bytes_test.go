@@ -84,8 +84,8 @@ func (c *logCluster) write(kib int) {
 	for w := range writers {
 		written.Go(func() {
 			key := fmt.Sprintf("key-%d", w)
-			ctx := c.within(time.Minute)
 			for range kib << 10 / 4000 / writers {
+				ctx := c.within(time.Minute)
 				a, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute, Attributes: big})
 				if err == nil {
 					_, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: "o", Epoch: a.Record.Epoch})
@@ -170,7 +170,7 @@ func TestAFollowerCatchesUpFromTheTail(t *testing.T) {
 // TestMembersAreKnownBehindASnapshot changes the members after all nodes were started again with
 // logs that no longer have the entry that named them.
 func TestMembersAreKnownBehindASnapshot(t *testing.T) {
-	t.Parallel()
+	// Not parallel: its writes take all the CPU they get, and other clusters would lose their leaders.
 	c := startLogCluster(t, 1)
 	c.write(3 << 10)
 	for i, p := range c.Peers {

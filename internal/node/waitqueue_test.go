@@ -9,6 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
@@ -191,7 +194,7 @@ func TestNobodyStarvesThroughLeaderChanges(t *testing.T) {
 func TestPollsOnTheWire(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	if _, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Minute}); err != nil {
+	if _, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour}); err != nil {
 		t.Fatal(err)
 	}
 	poll := func(change func(*leasepb.AcquireRequest)) *leasepb.AcquireRequest {
@@ -218,8 +221,13 @@ func TestPollsOnTheWire(t *testing.T) {
 				t.Errorf("%s at %s: %v (reason %q, field %q)", bad.name, c.Peers[i].ID, err, why, field)
 			}
 		}
-		began := time.Now()
-		_, err := client.Acquire(c.within(time.Minute), poll(func(*leasepb.AcquireRequest) {}))
+		var began time.Time
+		var err error
+		c.eventually("a poll is tried before its wait ends", func(ctx context.Context) bool {
+			began = time.Now()
+			_, err = client.Acquire(ctx, poll(func(*leasepb.AcquireRequest) {}))
+			return status.Code(err) != codes.Unavailable && ctx.Err() == nil
+		})
 		why, _, leader := reason(err)
 		if took := time.Since(began); why != string(lease.CodeHeld) || leader.GetId() == "" || took < 50*time.Millisecond {
 			t.Errorf("at %s, after %v: %v", c.Peers[i].ID, took, err)
