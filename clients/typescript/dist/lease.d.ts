@@ -33,7 +33,10 @@ export interface Lease {
      * timer: see `check()`. After a lease was resumed there is a new one here.
      */
     readonly signal: AbortSignal;
-    /** Renews the lease now. That is rarely needed. */
+    /**
+     * Renews the lease now. That is rarely needed. While leaders change it can throw an
+     * `OutcomeUnknownError` or an `UnavailableError` before its time is over: call it again.
+     */
     renew(options?: CallOptions): Promise<void>;
     /** Declares erased what was written for the key so far, for all later owners. */
     forget(options?: CallOptions): Promise<void>;

@@ -24,6 +24,16 @@ function holderOf(client, options) {
   return holder;
 }
 
+/** Renews a lease, again if a leader lost its place before it could answer. */
+function renewed(lease) {
+  return eventually(`${lease.key} is renewed`, () => lease.renew({ timeoutMs: patienceMs }).then(() => true, (error) => {
+    if (error instanceof OutcomeUnknownError || error instanceof UnavailableError) {
+      return false;
+    }
+    throw error;
+  }));
+}
+
 /** A process that runs worker.js. */
 class Worker {
   constructor(key, owner, ttlMs) {
@@ -112,9 +122,10 @@ test('a signal ends each call, and is the cause of its error', async () => {
   assert.deepEqual((await ended).map(({ reason }) => reason.cause.message), ['enough', 'enough', 'enough']);
 });
 
-test('leases, waits and watches go on when the leader is killed, and when a node hangs', async () => {
+test('leases, waits and watches go on when the leader is killed, and when a node hangs', async (t) => {
   const events = [];
   const end = new AbortController();
+  t.after(() => end.abort()); // after a failure the watch would keep this process running
   let complete = false;
   const watching = (async () => {
     for await (const message of cluster.client().watch({ prefix: 'failover', sync: true, signal: end.signal })) {
@@ -133,7 +144,7 @@ test('leases, waits and watches go on when the leader is killed, and when a node
 
   const leader = await cluster.leader();
   await cluster.kill(leader);
-  await first.renew({ timeoutMs: patienceMs });
+  await renewed(first);
   assert.equal(first.epoch, 1n);
   cluster.run(leader);
   const restarted = new Client([`http://${leader.web}`], { timeoutMs: patienceMs });
@@ -141,7 +152,7 @@ test('leases, waits and watches go on when the leader is killed, and when a node
   const hanging = await cluster.leader();
   hanging.process.kill('SIGSTOP');
   try {
-    await first.renew({ timeoutMs: patienceMs });
+    await renewed(first);
     assert.equal(signal.aborted, false, 'it was held all the time');
     await first.release({ timeoutMs: patienceMs });
     assert.equal((await second).epoch, 2n);
@@ -174,10 +185,10 @@ test('an owner that sees only a leader that was cut off stops before the next on
     assert.ok(until < granted, `two owners for ${until - granted} ms`);
     assert.equal(second.epoch, first.epoch + 1n);
     assert.throws(() => first.check(), { fenceReason: 'lease_expired_locally', fenceCause: 'unreachable' });
-    await other.renew({ timeoutMs: patienceMs });
+    await renewed(other);
     assert.equal(other.epoch, 1n);
   } finally {
     cluster.links.heal();
   }
-  await assert.rejects(first.renew({ timeoutMs: patienceMs }), (error) => error.reason === 'LEASE_LOST' || error.fenceCause === 'superseded');
+  await assert.rejects(renewed(first), (error) => error.reason === 'LEASE_LOST' || error.fenceCause === 'superseded');
 });
