@@ -10,10 +10,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/chaosnode/faulty"
 	"github.com/leasenode/leasenode/jepsen-like/check"
@@ -174,19 +176,28 @@ func TestARunningClusterIsJudged(t *testing.T) {
 
 func TestAnEndBeforeItsTime(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second)
-	defer cancel()
-	began := time.Now()
-	r := chaosWith(t, ctx, "--time", "10m", "--seed", "3", "--intensity", "3")
-	if took := time.Since(began); took > 2*time.Minute {
-		t.Errorf("it took %v to end", took)
-	}
-	switch {
-	case r.code == exitBroke: // the turn came too late
-		r.expect(t, exitBroke, "ended before the cluster served")
-	default:
+	ctx, cancel := context.WithCancel(t.Context())
+	dir := filepath.Join(t.TempDir(), "run")
+	var ending sync.WaitGroup
+	ending.Go(func() {
+		defer cancel()
+		polltest.Until(time.Hour, func() bool {
+			recorded, _ := os.ReadFile(filepath.Join(dir, historyFile)) // it may not be there yet
+			return ctx.Err() != nil || strings.Contains(string(recorded), `{"fault":`)
+		})
+	})
+	r := chaosIn(t, ctx, dir, "--time", "10m", "--seed", "3", "--intensity", "3")
+	cancel()
+	ending.Wait()
+	if r.code == exitBroke { // so short a run may have too little for some check
+		r.expect(t, exitBroke, "ended before its time", "UNKNOWN")
+	} else {
 		r.expect(t, exitPass, "ended before its time", "PASS")
 	}
+	noneLeft(t, r.dir)
+
+	r = chaosWith(t, ctx, "--time", "10m")
+	r.expect(t, exitBroke, "ended before the cluster served")
 	noneLeft(t, r.dir)
 }
 

@@ -55,9 +55,14 @@ type ran struct {
 // chaosWith runs the command in a new folder, with the programs that were built.
 func chaosWith(t *testing.T, ctx context.Context, args ...string) ran {
 	t.Helper()
+	return chaosIn(t, ctx, filepath.Join(t.TempDir(), "run"), args...)
+}
+
+// chaosIn is chaosWith for a test that looks into the folder during the run.
+func chaosIn(t *testing.T, ctx context.Context, dir string, args ...string) ran {
+	t.Helper()
 	turn <- struct{}{}
 	defer func() { <-turn }()
-	dir := filepath.Join(t.TempDir(), "run")
 	args = append(args, "--out", dir)
 	if !strings.Contains(strings.Join(args, " "), "--endpoints") {
 		args = append(args, "--leasenode", binaries.Leasenode(t), "--chaosnode", binaries.Chaosnode(t))
