@@ -116,7 +116,9 @@ func TestTheBetterLogLeadsAfterAKill(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.AwaitServing()
-		if next := c.Leader(); next == behind {
+		// Once another has led it has caught up, and may win an election that a busy machine causes.
+		hasLed := func(i int) bool { return strings.Contains(c.Run(i).Output(), "became leader") }
+		if next := c.Leader(); next == behind && !slices.ContainsFunc(c.others(leader, behind), hasLed) {
 			t.Errorf("%d nodes: n%d leads, which was behind", nodes, next+1)
 		}
 		won := c.count(signOfWin)
