@@ -2,6 +2,7 @@ package repo_test
 
 import (
 	"go/version"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -78,5 +79,23 @@ func TestGoModAsksForTheOldestRelease(t *testing.T) {
 	}
 	if newest == "" || version.Compare("go"+string(ours[1]), "go"+newest) > 0 {
 		t.Errorf("go.mod asks for go %s; what it needs asks for %s at most (%s)", ours[1], newest, of)
+	}
+}
+
+// TestBubblesAreStartedByOnePackage holds that no test can crash the race detector in the way that
+// package bubble describes.
+func TestBubblesAreStartedByOnePackage(t *testing.T) {
+	err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, "_test.go") {
+			return err
+		}
+		text, err := os.ReadFile(path)
+		if strings.Contains(string(text), "synctest."+"Test(") {
+			t.Errorf("%s calls synctest.Test: call bubble.Test", path)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
 }
