@@ -427,5 +427,5 @@ func lockLosesCluster(t *testing.T, d *devCluster) {
 		t.Errorf("%s", &meek.stderr)
 	}
 	tough.ends(t, exitLost, append(said, "killed sh")...)
-	unguarded.ends(t, exitLost, append(said, "killed sh: its guard")...)
+	unguarded.ends(t, exitLost, append(said, "in place of its guard")...)
 }

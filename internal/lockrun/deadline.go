@@ -124,3 +124,22 @@ func (d *deadline) exit(now time.Duration) {
 		d.exited, d.leftoversBy = true, now+d.grace
 	}
 }
+
+// backstop decides when lock kills the command itself, since its guard has not.
+type backstop struct {
+	wait      time.Duration // how long the guard has after the fence
+	heldUntil time.Duration // the latest deadline that the guard was told
+}
+
+// told is called when the guard is told how long the lease was held at some time after now.
+func (b *backstop) told(now, remaining time.Duration) {
+	if remaining > 0 {
+		b.heldUntil = now + remaining
+	}
+}
+
+// left returns how long the guard has, if lock notices the fence at now. That counts from the
+// deadline if it has passed: lock may have been stopped since, and the next owner may have begun.
+func (b *backstop) left(now time.Duration) time.Duration {
+	return max(0, min(now, b.heldUntil)+b.wait-now)
+}

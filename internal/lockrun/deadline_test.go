@@ -122,3 +122,15 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 		}
 	})
 }
+
+// TestBackstop holds that a lock that was stopped gives its guard no more time than one that was not.
+func TestBackstop(t *testing.T) {
+	b := backstop{wait: 150 * ms}
+	b.told(200*ms, 800*ms)
+	b.told(1010*ms, 0) // after the deadline
+	for now, want := range map[time.Duration]time.Duration{500 * ms: 150 * ms, 1000 * ms: 150 * ms, 1100 * ms: 50 * ms, time.Hour: 0} {
+		if got := b.left(now); got != want {
+			t.Errorf("fenced at %v: the guard has %v, want %v", now, got, want)
+		}
+	}
+}

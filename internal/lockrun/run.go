@@ -73,10 +73,11 @@ func (c Command) Run(l *holder.Lease, signals chan os.Signal) error {
 		case <-fenced:
 			fenced = nil
 			g.fence()
-			overdue.Reset(c.Margin * 3 / 4)
+			overdue.Reset(g.backstop.left(g.clock.Monotonic()))
 		case <-overdue.C:
 			// The guard does not act: it must be stopped. Without it, this process kills the
 			// command.
+			g.overdue = true
 			_ = g.cmd.Process.Kill()
 		}
 	}
@@ -93,6 +94,9 @@ type guardProcess struct {
 	joined   sync.WaitGroup
 	group    int                // process group of the command, once it has started
 	fenced   *lease.FencedError // why the command was asked to stop, once it was
+	clock    interface{ Monotonic() time.Duration }
+	backstop backstop
+	overdue  bool // the guard was killed since it had not ended after the fence
 }
 
 // startGuard starts this program as the guard. The pipes keep their file descriptors, so
@@ -108,7 +112,10 @@ func (c Command) startGuard(l *holder.Lease) (*guardProcess, error) {
 		return nil, errors.Join(fmt.Errorf("start the guard of %q: %w", l.Key(), err), toGuard.Close())
 	}
 	defer func() { _ = guardOut.Close() }()
-	g := &guardProcess{command: c, lease: l, messages: make(chan message), toGuard: toGuard, from: from}
+	g := &guardProcess{
+		command: c, lease: l, messages: make(chan message), toGuard: toGuard, from: from,
+		clock: holder.NewClock(), backstop: backstop{wait: c.Margin * 3 / 4},
+	}
 	if err := g.start(guardIn, guardOut); err != nil {
 		return nil, errors.Join(fmt.Errorf("start the guard of %q: %w", l.Key(), err), toGuard.Close(), from.Close())
 	}
@@ -152,7 +159,10 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 	name := g.command.Args[0]
 	switch m.kind {
 	case msgAsk:
-		message{kind: msgRemaining, number: int64(g.lease.Remaining())}.send(g.toGuard)
+		now := g.clock.Monotonic()
+		remaining := g.lease.Remaining()
+		g.backstop.told(now, remaining)
+		message{kind: msgRemaining, number: int64(remaining)}.send(g.toGuard)
 	case msgStarted:
 		g.group = int(m.number)
 	case msgFenced:
@@ -211,12 +221,14 @@ func (g *guardProcess) takeOver() error {
 	if g.group != 0 {
 		killGroup(g.group)
 	}
-	if g.lease.Check() != nil {
+	if g.overdue || g.lease.Check() != nil {
 		g.reportFence()
 	}
 	name := g.command.Args[0]
 	if g.fenced != nil {
-		g.command.Print("killed %s: its guard did not end it in time", name)
+		if g.group != 0 {
+			g.command.Print("killed %s, or what was left of it, in place of its guard", name)
+		}
 		return &StoppedError{name, g.fenced}
 	}
 	return fmt.Errorf("the guard of %s died (%v), and %s was killed", name, g.cmd.ProcessState, name)
