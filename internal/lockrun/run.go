@@ -92,7 +92,7 @@ type guardProcess struct {
 	toGuard  *os.File
 	from     *os.File
 	joined   sync.WaitGroup
-	group    int                // process group of the command, once it has started
+	group    int                // process group of the command, once the guard has reported it
 	fenced   *lease.FencedError // why the command was asked to stop, once it was
 	clock    interface{ Monotonic() time.Duration }
 	backstop backstop
@@ -218,15 +218,13 @@ func (g *guardProcess) fenceReason() *lease.FencedError {
 // takeOver kills what a killed guard has left behind, and returns the result.
 func (g *guardProcess) takeOver() error {
 	_ = g.cmd.Wait()
-	if g.group != 0 {
-		killGroup(g.group)
-	}
+	started := killAll(g.group) || g.group != 0
 	if g.overdue || g.lease.Check() != nil {
 		g.reportFence()
 	}
 	name := g.command.Args[0]
 	if g.fenced != nil {
-		if g.group != 0 {
+		if started {
 			g.command.Print("killed %s, or what was left of it, in place of its guard", name)
 		}
 		return &StoppedError{name, g.fenced}
