@@ -32,18 +32,19 @@ func TestHoldersStopOnTimeWithoutAStoreAndResumeWithIt(t *testing.T) {
 		leases = append(leases, l)
 	}
 	c.signalAll(syscall.SIGSTOP)
-	stopped := time.Now()
+	for _, l := range leases {
+		if left := l.Remaining(); left > ttl-margin {
+			t.Errorf("%s is held for %v more, into the margin", l.Key(), left)
+		}
+	}
+	// That a context ends just at the deadline is shown in package holder, on a clock that no load holds up.
 	for _, l := range leases {
 		<-l.Context().Done()
 		if l.Held() {
 			t.Errorf("%s: the context ended before the lease", l.Key())
 		}
 	}
-	took := time.Since(stopped)
 	c.signalAll(syscall.SIGCONT)
-	if took > ttl-margin+time.Second {
-		t.Errorf("they stopped only %v after the last renewal", took)
-	}
 	for _, l := range leases {
 		c.Eventually("the lease is resumed", func(context.Context) bool { return l.Held() })
 		if got := c.history(l.Key()); got != "r1:1" {
