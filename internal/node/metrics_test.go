@@ -79,50 +79,62 @@ func TestAClientThatGoesAwayIsNoFailure(t *testing.T) {
 	if _, err := c.only(leader).Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour}); err != nil {
 		t.Fatal(err)
 	}
-	began := o.unserved(c) // before somebody led
+	cases := map[string]struct {
+		method string
+		busy   func(c *cluster, client *client.Client, goes func(stop context.CancelFunc))
+		closes bool // the client, and not only the call
+	}{
+		"after a call on a stream": {"CallStreamService/Stream", goAwayAfterACall, true},
+		"while it watches":         {"LeaseService/Watch", goAwayWatching, true},
+		"ending its watch":         {"LeaseService/Watch", goAwayWatching, false},
+		"while it waits in line":   {"LeaseService/Acquire", goAwayWaiting, true},
+		"giving up its wait":       {"LeaseService/Acquire", goAwayWaiting, false},
+	}
 	for name, i := range map[string]int{"leader": leader, "follower": (leader + 1) % 3} {
 		id := c.Peers[i].ID
 		ended := func(method string) float64 {
 			return o.count(t, id, "leasenode_requests_total", method, "Canceled") + o.count(t, id, "leasenode_requests_total", method, "OK")
 		}
-		for what, do := range map[string]struct {
-			method string
-			goes   func(client *client.Client)
-		}{
-			"after a call on a stream": {"CallStreamService/Stream", func(client *client.Client) {
-				if _, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k"}); err != nil {
-					t.Errorf("%s: %v", name, err)
+		for what, do := range cases {
+			// Counted from when the client goes: before that, a busy node may well be too late for a try.
+			var endedBefore, unservedBefore float64
+			client := c.only(i)
+			do.busy(c, client, func(stop context.CancelFunc) {
+				endedBefore, unservedBefore = ended(do.method), o.unserved(c)
+				if do.closes {
+					_ = client.Close()
+				} else {
+					stop()
 				}
-				_ = client.Close()
-			}},
-			"while it watches": {"LeaseService/Watch", func(client *client.Client) {
-				goAwayWatching(c, client, func(context.CancelFunc) { _ = client.Close() })
-			}},
-			"ending its watch": {"LeaseService/Watch", func(client *client.Client) {
-				goAwayWatching(c, client, func(stop context.CancelFunc) { stop() })
-			}},
-			"while it waits in line": {"LeaseService/Acquire", func(client *client.Client) {
-				goAwayWaiting(c, client, func(context.CancelFunc) { _ = client.Close() })
-			}},
-			"giving up its wait": {"LeaseService/Acquire", func(client *client.Client) {
-				goAwayWaiting(c, client, func(stop context.CancelFunc) { stop() })
-			}},
-		} {
-			before := ended(do.method)
-			do.goes(c.only(i))
-			c.eventually(what+" with the "+name+" it is counted as ended", func(context.Context) bool { return ended(do.method) > before })
+			})
+			c.eventually(what+" with the "+name+" it is counted as ended", func(context.Context) bool { return ended(do.method) > endedBefore })
+			o.awaitIdle(c)
+			if n := o.unserved(c) - unservedBefore; n != 0 {
+				t.Errorf("%s with the %s, %v calls count as not served:\n%s\n%s\n%s", what, name, n, o.requests("n1"), o.requests("n2"), o.requests("n3"))
+			}
 		}
 	}
+}
+
+// awaitIdle waits until nobody watches or waits at any node of c.
+func (o *observed) awaitIdle(c *cluster) {
+	c.t.Helper()
 	c.eventually("nobody watches or waits", func(context.Context) bool {
 		left := 0.0
 		for _, p := range c.Peers {
-			left += o.count(t, p.ID, "leasenode_watchers") + o.count(t, p.ID, "leasenode_waiters") + o.count(t, p.ID, "leasenode_watch_send_pending_bytes")
+			left += o.count(c.t, p.ID, "leasenode_watchers") + o.count(c.t, p.ID, "leasenode_waiters") + o.count(c.t, p.ID, "leasenode_watch_send_pending_bytes")
 		}
 		return left == 0
 	})
-	if n := o.unserved(c) - began; n != 0 {
-		t.Errorf("%v calls count as not served:\n%s\n%s\n%s", n, o.requests("n1"), o.requests("n2"), o.requests("n3"))
+}
+
+// goAwayAfterACall makes a call with client, and then goes.
+func goAwayAfterACall(c *cluster, client *client.Client, goes func(stop context.CancelFunc)) {
+	c.t.Helper()
+	if _, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k"}); err != nil {
+		c.t.Fatal(err)
 	}
+	goes(func() {})
 }
 
 // watch watches k until the watch ends, and says when it has begun.
