@@ -103,11 +103,17 @@ func TestWipedBetweenTheHelloAndTheFounding(t *testing.T) {
 	}
 	awaits("n3")
 	c.logged(0, "the cluster is not founded yet")
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	if _, err := c.Dial(0).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute}); !errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown) {
-		t.Errorf("acquire while the cluster is being founded: %v", err)
-	}
+	// A call that has a try without an answer in time is rightly unknown, whatever the node would have said.
+	c.Eventually("an acquire is certainly not done", func(ctx context.Context) bool {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_, err := c.Dial(0).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
+		unknown := errors.Is(err, lease.ErrOutcomeUnknown)
+		if !unknown && !errors.Is(err, lease.ErrUnavailable) {
+			t.Fatalf("acquire while the cluster is being founded: %v", err)
+		}
+		return !unknown
+	})
 	c.Kill(1)
 	c.wipe(1)
 	c.Start(1)
