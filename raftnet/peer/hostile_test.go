@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/certs"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/tlsfiles"
 	"github.com/leasenode/leasenode/raftnet/peer"
 )
@@ -87,9 +88,8 @@ func TestBothSidesSayThatOneUsesNoTLS(t *testing.T) {
 		t.Errorf("the node with TLS: %v", err)
 	}
 	for _, warning := range []string{"[WARN]  refused a connection between nodes: the peer uses no TLS", "[WARN]  refused a connection between nodes: the peer uses TLS"} {
-		if !strings.Contains(log.String(), warning) {
-			t.Errorf("nobody logs %q:\n%s", warning, log)
-		}
+		// A node answers first, and logs then.
+		polltest.Eventually(t, time.Minute, "a node logs "+warning, func() bool { return strings.Contains(log.String(), warning) })
 	}
 }
 
