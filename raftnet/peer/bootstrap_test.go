@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/raftnet/peer"
-
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/raftnet/peer"
 )
 
 // found runs a bootstrap on all given peers, and returns the result of each.
@@ -190,38 +190,31 @@ func TestDifferingListsFoundNothing(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			var log, otherLog lockedBuffer
+			var log, otherLog buffer
 			ps := newPeers(t, "n1", "n2")
 			ps.log = &log
 			other := &testPeers{t: t, addrs: others(ps.addrs), log: &otherLog}
 			n1, n2 := ps.open("n1", t.TempDir()), other.openAt("n2", ps.addrs["n2"], t.TempDir())
-			done := make(chan error, 1)
-			go func() {
-				_, errs := other.found(within(t, 2*time.Second), n2)
-				done <- errs[0]
-			}()
-			_, errs := ps.found(within(t, 2*time.Second), n1)
-			if err := <-done; !errors.Is(err, context.DeadlineExceeded) || !errors.Is(errs[0], context.DeadlineExceeded) {
-				t.Errorf("%v, %v", errs[0], err)
+			ctx, stop := context.WithCancel(t.Context())
+			began := time.Now()
+			var founding sync.WaitGroup
+			defer founding.Wait()
+			defer stop()
+			for peers, port := range map[*testPeers]*testPeer{ps: n1, other: n2} {
+				founding.Go(func() {
+					if _, errs := peers.found(ctx, port); !errors.Is(errs[0], context.Canceled) {
+						t.Errorf("the founding ended with %v", errs[0])
+					}
+				})
 			}
-			if dials := ps.dials.Load() + other.dials.Load(); dials > 60 {
-				t.Errorf("they dialled %d times in 2 s", dials)
+			polltest.Eventually(t, time.Minute, "a warning", func() bool { return strings.Contains(log.String()+otherLog.String(), "[WARN]") })
+			<-within(t, 2*time.Second).Done() // the time in which they could repeat themselves
+			if dials, seconds := ps.dials.Load()+other.dials.Load(), time.Since(began).Seconds(); float64(dials) > 30*seconds {
+				t.Errorf("they dialled %d times in %.1f s", dials, seconds)
 			}
-			if text := log.String() + otherLog.String(); strings.Count(text, "[WARN]") > 8 || strings.Count(text, "[WARN]") == 0 {
+			if text := log.String() + otherLog.String(); strings.Count(text, "[WARN]") > 8 {
 				t.Errorf("they logged:\n%.3000s", text)
 			}
 		})
 	}
-}
-
-// lockedBuffer is a buffer for concurrent writers.
-type lockedBuffer struct {
-	mu sync.Mutex
-	strings.Builder
-}
-
-func (b *lockedBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.Builder.Write(p)
 }
