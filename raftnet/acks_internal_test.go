@@ -142,3 +142,17 @@ func TestOnlyErrorsWithoutAnIndexAreCertain(t *testing.T) {
 		}
 	}
 }
+
+func TestAChangeOfMembersThatWasAppendedIsUnknown(t *testing.T) {
+	for failure, want := range map[error]lease.Code{
+		raft.ErrNotLeader:      lease.CodeUnavailable,
+		raft.ErrEnqueueTimeout: lease.CodeUnavailable,
+		raft.ErrLeadershipLost: lease.CodeOutcomeUnknown,
+		raft.ErrRaftShutdown:   lease.CodeOutcomeUnknown,
+		errNoAnswer:            lease.CodeOutcomeUnknown,
+	} {
+		if err := classifyChangeError(failure); lease.CodeOf(err) != want {
+			t.Errorf("%v: %v", failure, err)
+		}
+	}
+}

@@ -106,11 +106,16 @@ func (n *Node) changeConfiguration(ctx context.Context, change func(before uint6
 	if future == nil {
 		return nil
 	}
-	err := n.await(ctx, future)
+	return classifyChangeError(n.await(ctx, future))
+}
+
+// classifyChangeError is [classifyError] for a change of the configuration; nil for nil. A change
+// that a leader has appended before it lost its place may be committed by the next one.
+func classifyChangeError(err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipLost):
+	case errors.Is(err, raft.ErrNotLeader):
 		return fmt.Errorf("the leader has changed: %w (%w)", lease.ErrUnavailable, err)
 	case errors.Is(err, raft.ErrEnqueueTimeout) || strings.Contains(err.Error(), "configuration changed since"): // raft has no error of its own for it
 		return fmt.Errorf("another change of the members is in progress: %w (%w)", lease.ErrUnavailable, err)
@@ -121,8 +126,9 @@ func (n *Node) changeConfiguration(ctx context.Context, change func(before uint6
 
 // ChangeMember changes the members, if this node is the leader, and returns when the change is
 // committed. It is idempotent. It returns [lease.ErrUnavailable] if a retry may succeed, for
-// example after this node has stepped down in order to be removed, and a [*lease.MemberError]
-// if the operator has to do something first.
+// example after this node has stepped down in order to be removed, [lease.ErrOutcomeUnknown]
+// if the change may still be committed, and a [*lease.MemberError] if the operator has to do
+// something first.
 func (n *Node) ChangeMember(ctx context.Context, c lease.MemberChange) error {
 	if !n.Leads() {
 		return n.notLeader()
