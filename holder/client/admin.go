@@ -90,9 +90,10 @@ func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last 
 
 // Restore takes one step of a restore from a backup, and returns how far the cluster is. Package
 // fsm encodes the steps. Errors: a [*lease.RestoreError] if the cluster cannot be restored, and
-// [lease.ErrUnavailable] if the step was not answered within ctx; it can be repeated.
+// [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown] if the step was not answered within ctx; it
+// can be repeated.
 func (c *Client) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
-	p, err := callAny(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.RestoreResponse, error) {
+	p, err := callAny(ctx, c.conns, wire.Mutates, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.RestoreResponse, error) {
 		return leasepb.NewClusterServiceClient(conn).Restore(ctx, &leasepb.RestoreRequest{Step: step})
 	})
 	if err != nil {

@@ -35,6 +35,18 @@ func (c *conns) learnMembers(addr string) {
 	})
 }
 
+// learnMembersNow is learnMembers for a caller that waits for it. It asks any node.
+func (c *conns) learnMembersNow(ctx context.Context) error {
+	if c.fixed {
+		return nil
+	}
+	status, err := c.status(ctx)
+	if err == nil {
+		c.setMembers(status.GetMembers())
+	}
+	return err
+}
+
 func (c *conns) setMembers(members []*leasepb.Member) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -50,6 +62,16 @@ func (c *conns) setMembers(members []*leasepb.Member) {
 		}
 	}
 	c.members, c.known = addrs, known
+}
+
+// forgetMember takes the address of a removed member out of use until the members are learned
+// again. The node answers for a moment longer, and takes the others for down: they refuse it.
+func (c *conns) forgetMember(id string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if left := slices.DeleteFunc(slices.Clone(c.known), func(addr string) bool { return addr == c.members[id] }); len(left) > 0 {
+		c.known = left
+	}
 }
 
 // addresses returns the endpoints and the addresses of the other members. The caller must not

@@ -95,7 +95,7 @@ func read[R answered](ctx context.Context, c *Client, consistency lease.Consiste
 	if consistency != lease.Stale {
 		return call(ctx, c.conns, r)
 	}
-	resp, err := callAny(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (R, error) {
+	resp, err := callAny(ctx, c.conns, wire.Reads, func(ctx context.Context, conn grpc.ClientConnInterface) (R, error) {
 		return r.do(ctx, leasepb.NewLeaseServiceClient(conn))
 	})
 	if errors.Is(err, lease.ErrUnavailable) {
@@ -169,15 +169,16 @@ func (t *lastError) add(ctx context.Context, failed, err error) {
 func Answered(err error) bool { return wire.Told(err) }
 
 // callAny calls do at the endpoints in their order, round after round, until one has answered or
-// ctx ends.
-func callAny[R any](ctx context.Context, c *conns, do func(context.Context, grpc.ClientConnInterface) (R, error)) (R, error) {
+// ctx ends. do must be safe to repeat.
+func callAny[R any](ctx context.Context, c *conns, effect wire.Effect, do func(context.Context, grpc.ClientConnInterface) (R, error)) (R, error) {
 	var none R
 	var last lastError
+	var unknown error // of the latest try with an unknown outcome
 	for n := 0; ; n++ {
 		for _, addr := range c.addresses() {
 			conn, err := c.conn(addr)
 			if err != nil {
-				return none, err
+				return none, retry.GiveUp(ctx, err, unknown)
 			}
 			tryCtx, cancel := context.WithTimeout(c.traced(ctx), tryTimeout(ctx))
 			resp, failed := do(tryCtx, conn)
@@ -186,17 +187,19 @@ func callAny[R any](ctx context.Context, c *conns, do func(context.Context, grpc
 			if failed == nil {
 				return resp, nil
 			}
-			err = wire.FromCall(failed, wire.Reads)
-			if !errors.Is(err, lease.ErrUnavailable) {
+			err = wire.FromCall(failed, effect)
+			if errors.Is(err, lease.ErrOutcomeUnknown) {
+				unknown = fmt.Errorf("at %s: %w", addr, err)
+			} else if !errors.Is(err, lease.ErrUnavailable) {
 				return none, err
 			}
 			last.add(ctx, failed, fmt.Errorf("no answer from any endpoint, last tried %s: %w", addr, err))
 			if ctx.Err() != nil {
-				return none, retry.GiveUp(ctx, last.err, nil)
+				return none, retry.GiveUp(ctx, last.err, unknown)
 			}
 		}
 		if !retry.Pause(ctx, n) {
-			return none, retry.GiveUp(ctx, last.err, nil)
+			return none, retry.GiveUp(ctx, last.err, unknown)
 		}
 	}
 }

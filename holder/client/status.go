@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -76,9 +77,7 @@ func (s Status) Lagging(m Member) bool {
 // Status describes the cluster as the first endpoint that answers sees it. It needs no
 // leader.
 func (c *Client) Status(ctx context.Context) (Status, error) {
-	p, err := callAny(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.StatusResponse, error) {
-		return leasepb.NewClusterServiceClient(conn).Status(ctx, &leasepb.StatusRequest{})
-	})
+	p, err := c.conns.status(ctx)
 	if err != nil {
 		return Status{}, fmt.Errorf("status: %w", err)
 	}
@@ -98,4 +97,10 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		status.Pending = append(status.Pending, Member{ID: m.GetId(), PeerAddr: m.GetPeerAddr(), APIAddr: m.GetApiAddr()})
 	}
 	return status, nil
+}
+
+func (c *conns) status(ctx context.Context) (*leasepb.StatusResponse, error) {
+	return callAny(ctx, c, wire.Reads, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.StatusResponse, error) {
+		return leasepb.NewClusterServiceClient(conn).Status(ctx, &leasepb.StatusRequest{})
+	})
 }

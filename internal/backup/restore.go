@@ -94,7 +94,7 @@ type Cluster interface {
 
 // Run restores the backup, and returns when that is complete. It calls report after each step. After
 // an error it can be called again, also in another process, and goes on where it was. Errors: a
-// [*lease.RestoreError], [lease.ErrUnavailable], and those of reading the file.
+// [*lease.RestoreError], [lease.ErrUnavailable], [lease.ErrOutcomeUnknown], and those of reading the file.
 func (r *Restore) Run(ctx context.Context, c Cluster, report func(lease.RestoreProgress)) (lease.RestoreProgress, error) {
 	s := sender{ctx: ctx, cluster: c, id: r.id, report: report}
 	if err := s.send(fsm.RestoreStep{Begin: r.begin}); err != nil || s.progress.Finished {

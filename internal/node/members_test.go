@@ -178,6 +178,17 @@ func TestARemovedNodeStopsForGood(t *testing.T) {
 	c.leader()
 }
 
+// The only node that a client was told of is removed through it.
+func TestAClientOutlivesTheNodeThatItRemoves(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	c.roles(c.dial(0), "n1,n2,n3|")
+	client := c.dial(0)
+	c.changeMember(client, lease.MemberRemove, "n1")
+	c.Stop(0)
+	c.roles(client, "n2,n3|")
+}
+
 func TestRefusedChangesOfMembers(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)

@@ -1,0 +1,84 @@
+package client_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// TestAChangeOfTheClusterThatMayBeDoneIsUnknown has a node fail the first try in one way, and all
+// later ones in another.
+func TestAChangeOfTheClusterThatMayBeDoneIsUnknown(t *testing.T) {
+	changes := map[string]func(context.Context, *client.Client) error{
+		"members": func(ctx context.Context, c *client.Client) error {
+			return c.ChangeMember(ctx, lease.MemberChange{Action: lease.MemberDemote, ID: "n3"})
+		},
+		"settings": func(ctx context.Context, c *client.Client) error {
+			_, err := c.ChangeSettings(ctx, map[string]uint64{"max-keys": 7})
+			return err
+		},
+		"restore": func(ctx context.Context, c *client.Client) error {
+			_, err := c.Restore(ctx, []byte("step"))
+			return err
+		},
+	}
+	notDone := wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+	unknown := wire.StatusOf(lease.ErrOutcomeUnknown, wire.Leader{}).Err()
+	for name, test := range map[string]struct {
+		first, later error
+		want         lease.Code
+	}{
+		"never done":             {notDone, notDone, lease.CodeUnavailable},
+		"answer lost":            {errReset, notDone, lease.CodeOutcomeUnknown},
+		"unknown":                {unknown, notDone, lease.CodeOutcomeUnknown},
+		"unknown, and then done": {unknown, nil, ""},
+	} {
+		for what, change := range changes {
+			t.Run(name+"/"+what, func(t *testing.T) {
+				bubble.Test(t, func(t *testing.T) {
+					nodes, c := startInBubble(t, 1, nil)
+					nodes[0].set(func() {
+						nodes[0].fault = func(_ context.Context, call int, _ serveCall) (any, error) {
+							if call == 1 {
+								return nil, test.first
+							}
+							return &emptypb.Empty{}, test.later
+						}
+					})
+					if err := change(within(t, 10*time.Second), c); lease.CodeOf(err) != test.want {
+						t.Errorf("got %v, want %q", err, test.want)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestARemovedNodeIsAskedNoMore(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 2, nil)
+		for _, n := range nodes {
+			n.set(func() {
+				n.fault = func(_ context.Context, call int, _ serveCall) (any, error) {
+					if n == nodes[0] && call == 2 { // the removal
+						return &leasepb.ChangeMemberResponse{}, nil
+					}
+					return &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "a", ApiAddr: nodes[0].addr}}}, nil
+				}
+			})
+		}
+		succeed(t, "remove", c.ChangeMember(within(t, long), lease.MemberChange{Action: lease.MemberRemove, ID: "a"}))
+		_, err := c.Status(within(t, long))
+		if err != nil || nodes[1].count() != 1 {
+			t.Errorf("the node that is left got %d calls: %v", nodes[1].count(), err)
+		}
+	})
+}
