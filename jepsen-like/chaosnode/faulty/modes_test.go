@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -206,10 +207,16 @@ func differsUnnoticed(s *scene) bool {
 	return differs
 }
 
+// answersBeforeOthersHaveIt tries several times: a leader that is deposed or stalled at that moment
+// does not answer either. One answer is proof, since a right node never gives it.
 func answersBeforeOthersHaveIt(s *scene) bool {
+	return slices.ContainsFunc([]string{"k1", "k2", "k3", "k4", "k5"}, s.grantsWhileOthersHang)
+}
+
+func (s *scene) grantsWhileOthersHang(key string) bool {
 	leader := s.leader()
 	c := s.client(leader)
-	s.get(c, "k", lease.Linearizable) // the connection is there
+	s.get(c, key, lease.Linearizable) // the connection is there
 	for i, disk := range s.disks {
 		if i != leader {
 			if err := disk.Set(faults.DiskHanging); err != nil {
@@ -220,11 +227,11 @@ func answersBeforeOthersHaveIt(s *scene) bool {
 	}
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Second)
 	defer cancel()
-	answer, err := c.Acquire(ctx, acquire("a", ""))
+	answer, err := c.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "a", TTL: time.Hour})
 	if err != nil {
 		return false
 	}
-	if seen := s.get(c, "k", lease.Stale).Record.Epoch; seen != 0 || answer.Record.Epoch != 1 {
+	if seen := s.get(c, key, lease.Stale).Record.Epoch; seen != 0 || answer.Record.Epoch != 1 {
 		s.t.Errorf("epoch %d was granted, and the leader's own state has %d", answer.Record.Epoch, seen)
 	}
 	return true
