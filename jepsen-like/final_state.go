@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"math"
 	"strings"
 	"time"
 
@@ -19,11 +20,19 @@ const (
 // watchDigests asks each node again and again for the digests that it knows, until ctx
 // ends.
 func (t *chaosRun) watchDigests(ctx context.Context, endpoints []string) {
+	t.askDigests(ctx, endpoints, math.MaxInt)
+}
+
+// askDigests asks one node after the other, until one tells the digests of enough nodes, or ctx
+// ends.
+func (t *chaosRun) askDigests(ctx context.Context, endpoints []string, enough int) {
 	ticker := time.NewTicker(digestEvery)
 	defer ticker.Stop()
 	told := map[history.Digest]bool{}
 	for turn := 0; ; turn++ {
-		t.addDigests(ctx, endpoints[turn%len(endpoints)], told)
+		if t.addDigests(ctx, endpoints[turn%len(endpoints)], told) >= enough {
+			return
+		}
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
@@ -32,17 +41,26 @@ func (t *chaosRun) watchDigests(ctx context.Context, endpoints []string) {
 	}
 }
 
-// addDigests takes down what one node tells, if it answers.
-func (t *chaosRun) addDigests(ctx context.Context, endpoint string, told map[history.Digest]bool) {
+// recordFinalDigests asks the nodes until one tells digests that can be compared, at most for as
+// long as they may take to serve. A short run on a busy machine may have had no such moment.
+func (t *chaosRun) recordFinalDigests(ctx context.Context, endpoints []string) {
+	ctx, cancel := context.WithTimeout(ctx, t.bound)
+	defer cancel()
+	t.askDigests(ctx, endpoints, min(2, len(endpoints)))
+}
+
+// addDigests takes down what one node tells, if it answers. It returns of how many nodes it has
+// told the digest.
+func (t *chaosRun) addDigests(ctx context.Context, endpoint string, told map[history.Digest]bool) int {
 	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
 	defer cancel()
 	client, err := client.Dial([]string{endpoint}, client.WithFixedEndpoints())
 	if err != nil {
-		return
+		return 0
 	}
 	status, err := client.Status(ctx)
 	if closed := client.Close(); err != nil || closed != nil || status.DigestIndex == 0 {
-		return
+		return 0
 	}
 	for node, sum := range status.Digests {
 		if d := (history.Digest{Node: node, Index: status.DigestIndex, Sum: sum}); !told[d] {
@@ -50,6 +68,7 @@ func (t *chaosRun) addDigests(ctx context.Context, endpoint string, told map[his
 			t.counters.AddDigests(d)
 		}
 	}
+	return len(status.Digests)
 }
 
 // recordFinalState reads what the cluster has in the end, which it has to tell as soon as it has

@@ -142,6 +142,9 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	t.ended = ctx.Err() != nil
 	failed = errors.Join(failed, t.ps.stop())
 	t.ledger.Close()
+	if t.broken == "" { // a broken node may never tell one
+		t.recordFinalDigests(ctx, sys.endpoints())
+	}
 	// What was found out until here is judged, also after Ctrl-C.
 	t.recordFinalState(context.WithoutCancel(ctx), sys.endpoints())
 	return failed
