@@ -64,7 +64,8 @@ func (c MemberChange) Validate() error {
 func (c MemberChange) String() string { return fmt.Sprintf("%s member %q", c.Action, c.ID) }
 
 // MemberError refuses a change of the members that the cluster cannot make as it is now.
-// Nothing was changed.
+// The refused request has changed nothing; an earlier try of a replacement may have removed the
+// lost member.
 type MemberError struct {
 	Change MemberChange
 	// Problem is what is in the way, and what to do about it.

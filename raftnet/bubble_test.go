@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -251,6 +252,11 @@ func (c *cluster) leader(except ...*member) *member {
 	}
 	c.t.Fatal("no leader within a minute")
 	return nil
+}
+
+// others returns the members but m.
+func (c *cluster) others(m *member) []*member {
+	return slices.DeleteFunc(slices.Clone(c.members), func(o *member) bool { return o == m })
 }
 
 func contains(ms []*member, m *member) bool {

@@ -47,13 +47,7 @@ func inBubble(t *testing.T, n int, test func(t *testing.T, c *cluster, l *member
 			t.Fatal(err)
 		}
 		time.Sleep(5 * time.Second)
-		var followers []*member
-		for _, m := range c.members {
-			if m != l {
-				followers = append(followers, m)
-			}
-		}
-		test(t, c, l, followers)
+		test(t, c, l, c.others(l))
 	})
 }
 

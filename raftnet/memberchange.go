@@ -192,7 +192,7 @@ func (m *memberChange) canLoseVote(ctx context.Context) error {
 		return nil
 	}
 	if err := m.node.transferTo(ctx, m.node.bestFollower()); err != nil {
-		return err
+		return fmt.Errorf("node %q has to give up the leadership first: %w: %w", m.ID, err, lease.ErrUnavailable)
 	}
 	return fmt.Errorf("node %q has given up the leadership first: %w", m.ID, lease.ErrUnavailable)
 }
@@ -222,7 +222,11 @@ func (m *memberChange) replace(ctx context.Context) error {
 	if err := m.removeCurrent(ctx); err != nil {
 		return err
 	}
-	return m.node.memberChange(m.MemberChange).addLearner(ctx, candidate)
+	if err := m.node.memberChange(m.MemberChange).addLearner(ctx, candidate); err != nil {
+		// Not wrapped: err may say that nothing was changed.
+		return fmt.Errorf("%w: the lost node was removed; adding the new one: %v", lease.ErrOutcomeUnknown, err)
+	}
+	return nil
 }
 
 func (m *memberChange) transfer(ctx context.Context) error {
@@ -237,5 +241,12 @@ func (m *memberChange) transfer(ctx context.Context) error {
 	if len(m.node.responding(ctx, m.current.ID)) == 0 {
 		return m.refuse("it does not answer the leader")
 	}
-	return m.node.transferTo(ctx, m.current.ID)
+	switch err := m.node.transferTo(ctx, m.current.ID); {
+	case err == nil:
+		return nil
+	case errors.Is(err, errMayBeElected):
+		return fmt.Errorf("%w: %w", err, lease.ErrOutcomeUnknown)
+	default:
+		return fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
+	}
 }

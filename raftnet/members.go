@@ -127,8 +127,8 @@ func classifyChangeError(err error) error {
 // ChangeMember changes the members, if this node is the leader, and returns when the change is
 // committed. It is idempotent. It returns [lease.ErrUnavailable] if a retry may succeed, for
 // example after this node has stepped down in order to be removed, [lease.ErrOutcomeUnknown]
-// if the change may still be committed, and a [*lease.MemberError] if the operator has to do
-// something first.
+// if the change may still take place or was made in part, and a [*lease.MemberError] if the
+// operator has to do something first.
 func (n *Node) ChangeMember(ctx context.Context, c lease.MemberChange) error {
 	if !n.Leads() {
 		return n.notLeader()

@@ -2,31 +2,35 @@ package raftnet
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/internal/wakeup"
-	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/peer"
 )
 
 // transferPoll is how often the progress of a transfer is checked.
 const transferPoll = 2 * time.Millisecond
 
+// errMayBeElected says that a transfer has not ended in time, and can still take place: the
+// request to stand for election cannot be taken back.
+var errMayBeElected = errors.New("was told to stand for election, and may still be elected")
+
 // transferTo transfers the leadership to a voter, and returns when this node is no longer the
 // leader. No entry is proposed meanwhile, so that the voter's log can become complete. Queued
 // requests fail as not done when the leader changes. If it does not change within an election
 // timeout, this node proposes them. raft's own transfer is used only when the node stops: if
 // it is interrupted, it can leave a leader that refuses every entry.
+//
+// Its errors have no code: what they mean for a request depends on the request.
 func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
-	failed := func(why string) error {
-		return fmt.Errorf("the leadership was not transferred to %q: %s: %w", peer.NodeName(string(id)), why, lease.ErrUnavailable)
-	}
 	if id == "" {
-		return fmt.Errorf("no other voter can take over the leadership: %w", lease.ErrUnavailable)
+		return errors.New("no other voter can take over the leadership")
 	}
+	name := peer.NodeName(string(id))
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Tuning.Heartbeat)
 	defer cancel()
 	n.paused.Store(true)
@@ -37,16 +41,16 @@ func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 	if !n.pollUntil(ctx, transferPoll, func() bool {
 		return n.inFlight.Load() == 0 && n.matched(id) >= n.raft.LastIndex() || n.raft.State() != raft.Leader
 	}) {
-		return failed("it does not catch up")
+		return fmt.Errorf("the leadership was not transferred to %q: it does not catch up", name)
 	}
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.cfg.ID), Addr: n.acks.EncodePeer(raft.ServerID(n.cfg.ID), n.acks.LocalAddr())}
 	if err := n.acks.TimeoutNow(id, raft.ServerAddress(id), &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{}); err != nil {
-		return failed(err.Error())
+		return fmt.Errorf("%q %w (%w)", name, errMayBeElected, err)
 	}
 	if !n.pollUntil(ctx, transferPoll, func() bool { return n.raft.State() != raft.Leader }) {
-		return failed("it was not elected")
+		return fmt.Errorf("%q %w", name, errMayBeElected)
 	}
-	n.cfg.Logger.Info("transferred leadership", "to", peer.NodeName(string(id)))
+	n.cfg.Logger.Info("transferred leadership", "to", name)
 	return nil
 }
 

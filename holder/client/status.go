@@ -74,8 +74,8 @@ func (s Status) Lagging(m Member) bool {
 	return m.APIAddr != "" && lease.Lagging(m.AppliedIndex, furthest)
 }
 
-// Status describes the cluster as the first endpoint that answers sees it. It needs no
-// leader.
+// Status describes the cluster as the first node that answers sees it: the endpoints are asked in
+// their order, and then the members that the client has learned. It needs no leader.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	p, err := c.conns.status(ctx)
 	if err != nil {

@@ -1,0 +1,133 @@
+package raftnet_test
+
+import (
+	"context"
+	"errors"
+	"math"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet"
+	"github.com/leasenode/leasenode/raftnet/peer"
+)
+
+// lateTimeoutNow keeps a TimeoutNow for the test to deliver, and returns answer to the sender.
+type lateTimeoutNow struct {
+	raftnet.Transport
+	answer  error
+	deliver chan<- func() error
+}
+
+func (l lateTimeoutNow) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
+	send := func() error { return l.Transport.TimeoutNow(id, target, args, &raft.TimeoutNowResponse{}) }
+	select {
+	case l.deliver <- send:
+		return l.answer
+	default:
+		return send()
+	}
+}
+
+func TestATransferWhoseElectionComesLateIsUnknown(t *testing.T) {
+	for name, answer := range map[string]error{"answered": nil, "not answered": errCut} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				deliver := make(chan func() error, 1)
+				c := openChanged(t, 3, func(cfg *raftnet.Config) { cfg.Transport = lateTimeoutNow{cfg.Transport, answer, deliver} })
+				defer c.close()
+				leader := c.leader()
+				successor := c.others(leader)[0]
+
+				// The leader only begins with a transfer: however that ends, it is not removed.
+				err := leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberRemove, ID: string(leader.id)})
+				if !errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown) {
+					t.Errorf("remove: %v", err)
+				}
+				<-deliver
+
+				err = leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberTransfer, ID: string(successor.id)})
+				if !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
+					t.Errorf("transfer: %v", err)
+				}
+				if err := (<-deliver)(); err != nil {
+					t.Fatal(err)
+				}
+				if got := c.leader(leader); got != successor {
+					t.Errorf("%s leads, want %s", got.id, successor.id)
+				}
+			})
+		})
+	}
+}
+
+// joining is a directory in which a node with a new data directory asks to join under the name of
+// each of three members.
+type joining struct {
+	// reach is called when the leader looks for such a node at its address.
+	reach func() error
+}
+
+func (*joining) SetConfiguration(uint64, raft.Configuration) error { return nil }
+func (*joining) Moved() map[string]string                          { return nil }
+func (*joining) EntryVersion() uint64                              { return 0 }
+func (*joining) Outdated(uint64) []string                          { return nil }
+func (*joining) ServerID(name, _ string) string                    { return name }
+
+func (*joining) Pending() (nodes []peer.PendingNode) {
+	for _, id := range []string{"n0", "n1", "n2"} {
+		nodes = append(nodes, peer.PendingNode{ID: id, Incarnation: "new", PeerAddr: id, EntryVersion: math.MaxUint64})
+	}
+	return nodes
+}
+
+func (j *joining) Identify(_ context.Context, n peer.PendingNode) (string, error) {
+	return n.Incarnation, j.reach()
+}
+
+func TestAReplacementThatIsHalfDoneIsUnknown(t *testing.T) {
+	for name, trouble := range map[string]func(c *cluster, leader *member) error{
+		"the new node is gone": func(*cluster, *member) error { return errCut },
+		"the leader is deposed": func(c *cluster, leader *member) error {
+			c.isolate(leader)
+			time.Sleep(3 * raftnet.DefaultTuning().Heartbeat)
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				directory := &joining{}
+				c := openChanged(t, 3, func(cfg *raftnet.Config) { cfg.Members = directory })
+				defer c.close()
+				leader := c.leader()
+				lost, left := c.others(leader)[0], c.others(leader)[1]
+				c.isolate(lost)
+				directory.reach = func() error {
+					if len(leader.Members()) == 3 {
+						return nil
+					}
+					return trouble(c, leader)
+				}
+				replace := lease.MemberChange{Action: lease.MemberReplace, ID: string(lost.id)}
+				err := leader.ChangeMember(t.Context(), replace)
+				if _, refused := errors.AsType[*lease.MemberError](err); refused || !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
+					t.Errorf("got %v", err)
+				}
+				if got := left.Members(); len(got) != 2 {
+					t.Fatalf("the members are %v, want two", got)
+				}
+
+				directory.reach = func() error { return nil }
+				c.heal()
+				c.isolate(lost)
+				leader = c.leader()
+				if err := leader.ChangeMember(t.Context(), replace); err != nil || len(leader.Members()) != 3 {
+					t.Errorf("repeated: the members are %v: %v", leader.Members(), err)
+				}
+			})
+		})
+	}
+}
