@@ -54,7 +54,7 @@ func (a arguments) article() string {
 // emptyAdvice says what to do about an empty argument.
 func (a arguments) emptyAdvice() string {
 	if a.min == 0 {
-		return "omit it for all keys, or give it a value"
+		return "omit it, or give it a value"
 	}
 	return "give it a value"
 }
