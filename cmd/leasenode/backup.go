@@ -240,6 +240,9 @@ func (a *app) restoreBackup(ctx context.Context, path string, o backup.Options) 
 				a.notice("restored %d of %d keys", p.Keys, restore.Keys)
 			}
 		})
+		if steps > 0 {
+			err = asPartlyDone(err)
+		}
 		if err != nil && (isUnanswered(err) || errors.Is(err, context.Canceled)) {
 			return fmt.Errorf("%w; %d of %d keys are restored: repeat the command to go on", err, progress.Keys, restore.Keys)
 		}

@@ -59,6 +59,24 @@ func asUnknownOutcome(err error) error {
 	return err
 }
 
+// partlyDoneError is the error of a command of several changes, of which some were made.
+type partlyDoneError struct{ err error }
+
+func (e *partlyDoneError) Error() string {
+	return strings.ReplaceAll(e.err.Error(), lease.ErrUnavailable.Error(), "unavailable")
+}
+func (e *partlyDoneError) Unwrap() error    { return e.err }
+func (e *partlyDoneError) Code() lease.Code { return lease.CodeOutcomeUnknown }
+
+// asPartlyDone returns the error of a command that has made a change before err. It does not have
+// the reason UNAVAILABLE, which promises that nothing was done.
+func asPartlyDone(err error) error {
+	if lease.CodeOf(err) == lease.CodeUnavailable {
+		return &partlyDoneError{err}
+	}
+	return err
+}
+
 // isUnanswered reports whether err says that no node has served the call.
 func isUnanswered(err error) bool {
 	code := lease.CodeOf(err)

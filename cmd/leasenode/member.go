@@ -111,6 +111,17 @@ func (a *app) showMembers(ctx context.Context, c clusterClient) error {
 	return nil
 }
 
+// showChanged shows the members after a change. The command has succeeded even if no node answers
+// now.
+func (a *app) showChanged(ctx context.Context, c clusterClient) error {
+	err := a.showMembers(ctx, c)
+	if _, unread := errors.AsType[*readError](err); !unread {
+		return err
+	}
+	a.notice("the change was made, but the members cannot be shown: %v", err)
+	return a.show(membersJSON{}, func(io.Writer) {})
+}
+
 func (a *app) memberAddCommand() *cobra.Command {
 	learner := false
 	cmd := &cobra.Command{
@@ -128,7 +139,7 @@ interrupt the command, the node stays a learner; repeat the command to go on.`,
 			if err := a.bringIn(ctx, c, lease.MemberChange{Action: lease.MemberAdd, ID: args[0]}, learner); err != nil {
 				return err
 			}
-			return a.showMembers(ctx, c)
+			return a.showChanged(ctx, c)
 		})
 	})
 	return cmd
@@ -153,7 +164,7 @@ replaced.`,
 				if idle { // also if an earlier attempt has replaced it
 					a.notice("nothing was replaced: %s is a healthy voter, and no other node asks to join under its name", args[0])
 				}
-				return a.showMembers(ctx, c)
+				return a.showChanged(ctx, c)
 			})
 		}),
 	}
@@ -175,7 +186,7 @@ func (a *app) memberChangeCommand(action lease.MemberAction, short, long string)
 				if !known { // only a removal finds that done
 					a.notice("%s was not a member", args[0])
 				}
-				return a.showMembers(ctx, c)
+				return a.showChanged(ctx, c)
 			})
 		}),
 	}
@@ -215,7 +226,7 @@ func (a *app) memberTransferCommand() *cobra.Command {
 				if err := a.changeMember(ctx, c, lease.MemberChange{Action: lease.MemberTransfer, ID: id}); err != nil {
 					return err
 				}
-				return a.showMembers(ctx, c)
+				return a.showChanged(ctx, c)
 			})
 		}),
 	}

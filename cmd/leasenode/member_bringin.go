@@ -27,7 +27,7 @@ func (a *app) bringIn(ctx context.Context, c clusterClient, change lease.MemberC
 		return err
 	}
 	if err := a.promote(ctx, c, change.ID); err != nil {
-		return fmt.Errorf("%s was added, and is no voter yet: %w; to go on, repeat the command", change.ID, err)
+		return fmt.Errorf("%s was added, and is no voter yet: %w; to go on, repeat the command", change.ID, asPartlyDone(err))
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/lease"
 )
 
 func TestMemberList(t *testing.T) {
@@ -77,4 +78,19 @@ func TestALearnerThatIsRemovedIsNotWaitedFor(t *testing.T) {
 	if !p.done(without) {
 		t.Error("it is waited for after its removal")
 	}
+}
+
+// TestAChangeThatIsMadeSucceedsWithoutAList holds that the status after a change does not decide
+// whether the command has succeeded.
+func TestAChangeThatIsMadeSucceedsWithoutAList(t *testing.T) {
+	silent := invocation{cluster: fakeCluster{statusErr: lease.ErrUnavailable}}
+	for _, args := range []string{"transfer n2", "promote n2", "demote n2", "remove n2", "add n4 --learner"} {
+		got := silent.run(strings.Fields("member " + args)...)
+		if got.code != exitDone || got.stdout != "" || !strings.Contains(got.stderr, "the change was made, but the members cannot be shown") {
+			t.Errorf("%s: %+v", args, got)
+		}
+	}
+	got := silent.run("member", "transfer", "n2", "-o", "json")
+	check(t, "JSON", strings.Join(strings.Fields(got.stdout), ""), `{"members":null,"pending":null}`)
+	check(t, "list", silent.run("member", "list").code, exitUnavailable)
 }

@@ -80,6 +80,9 @@ func (a *app) retire(ctx context.Context, c clusterClient, req lease.RetireReque
 	} else {
 		err = a.forEachPage(ctx, c, prefix, send)
 	}
+	if result.Retired > 0 {
+		err = asPartlyDone(err)
+	}
 	if err != nil {
 		return err
 	}
