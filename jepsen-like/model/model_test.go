@@ -42,10 +42,16 @@ func TestWhatAStoreInMemoryAnswersIsRight(t *testing.T) {
 // A search that is not done in time has found nothing, and stops.
 func TestTheSearchIsBounded(t *testing.T) {
 	run := historytest.Make(setup(5, 1))
-	r := model.Check("k", run.Ops, model.Options{Timeout: time.Nanosecond})
-	if r.Answer != porcupine.Unknown {
-		t.Errorf("the answer is %v, want Unknown", r.Answer)
+	// A search can end before its timer is looked at. One that does not shows the bound.
+	for range 100 {
+		switch r := model.Check("k", run.Ops, model.Options{Timeout: time.Nanosecond}); r.Answer {
+		case porcupine.Unknown:
+			return
+		case porcupine.Illegal:
+			t.Fatal("the answer is Illegal, want Unknown")
+		}
 	}
+	t.Error("every search has run to its end")
 }
 
 func TestWhatHasNoPlaceIsTold(t *testing.T) {
