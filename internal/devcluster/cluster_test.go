@@ -139,6 +139,31 @@ func TestReadyTellsRoles(t *testing.T) {
 	expect(t, "roles", strings.Join(roles, " "), "follower leader pending learner pending")
 }
 
+// TestANewNodeIsReadyWhenTheLeaderKnowsIt holds that "member add" can follow "dev add" at once.
+func TestANewNodeIsReadyWhenTheLeaderKnowsIt(t *testing.T) {
+	before := client.Status{Leader: "n1", Members: []client.Member{{ID: "n1", APIAddr: "leader"}, {ID: "n2", APIAddr: "follower"}}}
+	asked := before
+	asked.Pending = []client.Member{{ID: "n3"}}
+	clients := map[string]*fakeClient{
+		"leader":   {[]client.Status{before, before, asked}},
+		"follower": {[]client.Status{asked}},
+		"new":      {[]client.Status{{}}},
+	}
+	cfg := configWith()
+	cfg.Dial = func(endpoints []string) (Client, error) { return clients[endpoints[0]], nil }
+	c := &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*run{}, ended: make(chan *run, 1)}
+	if err := c.start(node{proccluster.Node{ID: "n3", APIAddr: "new", Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", "exec sleep 60"}}); err != nil {
+		t.Fatal(err)
+	}
+	err := c.awaitReadyNode(t.Context(), startReply{run: c.current["n3"], endpoints: []string{"follower", "leader"}})
+	if err := errors.Join(err, c.stopAll()); err != nil {
+		t.Error(err)
+	}
+	if status, _ := clients["leader"].Status(t.Context()); !isPending(status, "n3") {
+		t.Error("the node is ready before the leader knows of it")
+	}
+}
+
 // TestLogsAreBounded holds that a node that writes on and on takes up no more than its two logs.
 func TestLogsAreBounded(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "log")

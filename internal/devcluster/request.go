@@ -69,7 +69,7 @@ func (c *cluster) awaitReadyNode(ctx context.Context, started startReply) error 
 			return nil
 		}
 		if err != nil { // it may not be a member
-			if seen, err := askStatus(ctx, all); err == nil && isPending(seen, r.node.ID) {
+			if seen, err := askStatus(ctx, all); err == nil && isPending(seen, r.node.ID) && c.leaderKnows(ctx, seen, r.node.ID) {
 				return c.checkPending(r, seen)
 			}
 		}
@@ -88,6 +88,22 @@ func (c *cluster) awaitReadyNode(ctx context.Context, started startReply) error 
 		case <-time.After(statusPause):
 		}
 	}
+}
+
+// leaderKnows reports whether the leader in status, if it has one that answers, knows that id asks
+// to join. Until then it cannot add that node, whatever a follower knows.
+func (c *cluster) leaderKnows(ctx context.Context, status client.Status, id string) bool {
+	i := slices.IndexFunc(status.Members, func(m client.Member) bool { return m.ID == status.Leader && m.APIAddr != "" })
+	if i < 0 {
+		return true
+	}
+	leader, err := c.cfg.Dial([]string{status.Members[i].APIAddr})
+	if err != nil {
+		return false
+	}
+	defer func() { _ = leader.Close() }()
+	status, err = askStatus(ctx, leader)
+	return err == nil && isPending(status, id)
 }
 
 // checkPending returns an error if the pending node of r has the name of a member: its data
