@@ -35,11 +35,7 @@ func TestDisasters(t *testing.T) {
 		c.Kill(2)
 		c.Nodes[2].DataDir = t.TempDir()
 		c.Start(2)
-		client := c.Dial()
-		c.Eventually("n3 asks to join", func(ctx context.Context) bool {
-			status, err := client.Status(ctx)
-			return err == nil && len(status.Pending) == 1
-		})
+		c.awaitPending()
 		p.run(oneDisk)
 	}
 

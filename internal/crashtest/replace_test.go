@@ -53,16 +53,22 @@ func (c *cluster) replaceNode(old int) {
 	next := (old + len(c.Nodes)/2) % len(c.Nodes)
 	c.Nodes[next].DataDir = c.T.TempDir()
 	c.Start(next)
-	leader := c.Dial(c.Leader())
-	c.Eventually("the new node asks to join", func(ctx context.Context) bool {
-		status, err := leader.Status(ctx)
-		return err == nil && len(status.Pending) > 0
-	})
+	c.awaitPending()
 	operator := runbook{t: c.T, c: c}
 	operator.shell(fmt.Sprintf("leasenode member add %s --timeout 90s\nleasenode member remove %s --timeout 90s", c.Nodes[next].ID, c.Nodes[old].ID))
 	if code, output := c.AwaitExit(old); code != node.ExitRemoved {
 		c.T.Fatalf("the removed node has exit code %d: %s", code, tail(output, 2000))
 	}
+}
+
+// awaitPending waits until the leader knows that a node asks to join. A follower may know it earlier.
+func (c *cluster) awaitPending() {
+	c.T.Helper()
+	leader := c.Dial(c.Leader())
+	c.Eventually("a node asks the leader to join", func(ctx context.Context) bool {
+		status, err := leader.Status(ctx)
+		return err == nil && len(status.Pending) > 0
+	})
 }
 
 // countEpochs acquires and releases a key until ctx ends, and once more after that.

@@ -62,13 +62,20 @@ func (c *cluster) changeMember(client *client.Client, action lease.MemberAction,
 	})
 }
 
-// pending waits until the cluster knows that a node of that name asks to join.
-func (c *cluster) pending(client *client.Client, id string) {
+// pending waits until each member that runs knows that a node of that name asks to join. They
+// learn it one by one, and any of them may be the next leader.
+func (c *cluster) pending(id string) {
 	c.t.Helper()
-	c.eventually(id+" asks to join", func(ctx context.Context) bool {
-		status, err := client.Status(ctx)
-		return err == nil && len(status.Pending) == 1 && status.Pending[0].ID == id
-	})
+	for i, p := range c.Peers {
+		if c.Node(i) == nil {
+			continue
+		}
+		member := c.Client([]int{i}, client.WithFixedEndpoints())
+		c.eventually(p.ID+" knows that "+id+" asks to join", func(ctx context.Context) bool {
+			status, err := member.Status(ctx)
+			return err == nil && len(status.Pending) == 1 && status.Pending[0].ID == id
+		})
+	}
 }
 
 // roles waits until the cluster has these members: those with a vote, then learners.
@@ -99,7 +106,7 @@ func TestANodeIsAddedPromotedAndLeads(t *testing.T) {
 	client := c.dial(0, 1, 2)
 	c.acquire("before")
 	n4, added := c.newcomer("n4")
-	c.pending(client, "n4")
+	c.pending("n4")
 	c.changeMember(client, lease.MemberAdd, "n4")
 	added()
 	c.roles(client, "n1,n2,n3|n4")
@@ -132,7 +139,7 @@ func TestALostDiskIsReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	replaced := c.starting(2) // with the flags that it had
-	c.pending(client, "n3")
+	c.pending("n3")
 	err := client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: lease.MemberAdd, ID: "n3"})
 	if _, refused := errors.AsType[*lease.MemberError](err); !refused || !strings.Contains(err.Error(), "leasenode member replace n3") {
 		t.Errorf("add: %v", err)

@@ -72,7 +72,7 @@ func TestAllNodesAreReplacedUnderLoad(t *testing.T) {
 	for i := range 3 {
 		id := fmt.Sprintf("n%d", i+4)
 		added := c.newcomerAt(id, all[i])
-		c.pending(admin, id)
+		c.pending(id)
 		c.changeMember(admin, lease.MemberAdd, id)
 		added()
 		admin = c.dial()
