@@ -18,7 +18,7 @@ export const patienceMs = 60_000;
 
 /** Calls `done` until it returns something true, and returns that. */
 export async function eventually(what, done) {
-  for (const end = performance.now() + patienceMs; performance.now() < end; await sleep(10)) {
+  for (const end = performance.now() + patienceMs; performance.now() < end; await sleep(50)) {
     const result = await done();
     if (result) {
       return result;

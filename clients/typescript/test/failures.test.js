@@ -4,6 +4,7 @@ import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { createInterface } from 'node:readline';
 import test, { after, before } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { Client, Holder, OutcomeUnknownError, UnavailableError } from 'leasenode';
 import { Cluster, Network, eventually, patienceMs } from './cluster.js';
@@ -175,7 +176,7 @@ test('an owner that sees only a leader that was cut off stops before the next on
   try {
     let until = 0; // the last time at which it was held
     const watching = (async () => {
-      for (; first.held; await new Promise(setImmediate)) {
+      for (; first.held; await sleep(1)) {
         until = performance.now();
       }
     })();
