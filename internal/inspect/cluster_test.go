@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -116,7 +118,7 @@ func copyOf(t *testing.T, dir string) string {
 	return to
 }
 
-// contents returns every file and folder in dir with its bytes, mode and time.
+// contents returns every file and folder in dir with the checksum of its bytes, its mode and time.
 func contents(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	found := map[string]string{}
@@ -130,8 +132,8 @@ func contents(t *testing.T, dir string) map[string]string {
 		}
 		found[path] = info.ModTime().Format(time.RFC3339Nano) + info.Mode().String()
 		if d.Type().IsRegular() {
-			content, err := os.ReadFile(path)
-			found[path] += string(content)
+			sum, err := checksum(path)
+			found[path] += sum
 			return err
 		}
 		return nil
@@ -140,6 +142,18 @@ func contents(t *testing.T, dir string) map[string]string {
 		t.Fatal(err)
 	}
 	return found
+}
+
+// checksum returns the length and the CRC-32 of a file.
+func checksum(path string) (string, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	sum := crc32.NewIEEE()
+	n, err := io.Copy(sum, f)
+	return fmt.Sprint(n, sum.Sum32()), err
 }
 
 // tamper changes the log and the snapshots in dir.
