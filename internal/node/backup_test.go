@@ -4,12 +4,12 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -118,15 +118,18 @@ func TestOneBackupAtATime(t *testing.T) {
 	// Not parallel: its writes take all the CPU they get, and other clusters would lose their leaders.
 	c := startCluster(t, 3)
 	client := c.dial()
+	var writers sync.WaitGroup
 	for i := range 300 { // more than a connection takes without a reader
-		var random strings.Builder
-		for range 150 {
-			random.WriteString(rand.Text())
-		}
-		if _, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: fmt.Sprint(i), Owner: "o", TTL: time.Hour, Attributes: map[string]string{"a": random.String()}}); err != nil {
-			t.Fatal(err)
-		}
+		writers.Go(func() { // at once, so that they share entries
+			random := make([]byte, 2925)
+			_, _ = rand.Read(random) // never fails
+			attributes := map[string]string{"a": base64.StdEncoding.EncodeToString(random)}
+			if _, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: fmt.Sprint(i), Owner: "o", TTL: time.Hour, Attributes: attributes}); err != nil {
+				t.Error(err)
+			}
+		})
 	}
+	writers.Wait()
 	reader, writer := io.Pipe()
 	first := make(chan error, 1)
 	go func() { first <- c.only(0).Backup(c.within(time.Minute), writer) }()

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	dto "github.com/prometheus/client_model/go"
+
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -16,6 +18,14 @@ import (
 // values.
 func (o *observed) count(t testing.TB, id, name string, values ...string) float64 {
 	t.Helper()
+	return o.gather(t, id).count(name, values...)
+}
+
+// gathered has the metrics of a node at one time. To gather them costs far more than to read one.
+type gathered []*dto.MetricFamily
+
+func (o *observed) gather(t testing.TB, id string) gathered {
+	t.Helper()
 	o.mu.Lock()
 	registry := o.registries[id]
 	o.mu.Unlock()
@@ -23,8 +33,12 @@ func (o *observed) count(t testing.TB, id, name string, values ...string) float6
 	if err != nil {
 		t.Fatal(err)
 	}
+	return families
+}
+
+func (g gathered) count(name string, values ...string) float64 {
 	sum := 0.0
-	for _, family := range families {
+	for _, family := range g {
 		if family.GetName() != name {
 			continue
 		}
@@ -50,8 +64,9 @@ func (o *observed) unserved(c *cluster) float64 {
 	c.t.Helper()
 	sum := 0.0
 	for _, p := range c.Peers {
+		m := o.gather(c.t, p.ID)
 		for _, code := range []string{"Internal", "Unknown", "Unavailable", "UNAVAILABLE", "OUTCOME_UNKNOWN"} {
-			sum += o.count(c.t, p.ID, "leasenode_requests_total", code)
+			sum += m.count("leasenode_requests_total", code)
 		}
 	}
 	return sum
@@ -93,7 +108,8 @@ func TestAClientThatGoesAwayIsNoFailure(t *testing.T) {
 	for name, i := range map[string]int{"leader": leader, "follower": (leader + 1) % 3} {
 		id := c.Peers[i].ID
 		ended := func(method string) float64 {
-			return o.count(t, id, "leasenode_requests_total", method, "Canceled") + o.count(t, id, "leasenode_requests_total", method, "OK")
+			m := o.gather(t, id)
+			return m.count("leasenode_requests_total", method, "Canceled") + m.count("leasenode_requests_total", method, "OK")
 		}
 		for what, do := range cases {
 			// Counted from when the client goes: before that, a busy node may well be too late for a try.
@@ -122,7 +138,8 @@ func (o *observed) awaitIdle(c *cluster) {
 	c.eventually("nobody watches or waits", func(context.Context) bool {
 		left := 0.0
 		for _, p := range c.Peers {
-			left += o.count(c.t, p.ID, "leasenode_watchers") + o.count(c.t, p.ID, "leasenode_waiters") + o.count(c.t, p.ID, "leasenode_watch_send_pending_bytes")
+			m := o.gather(c.t, p.ID)
+			left += m.count("leasenode_watchers") + m.count("leasenode_waiters") + m.count("leasenode_watch_send_pending_bytes")
 		}
 		return left == 0
 	})
