@@ -33,17 +33,17 @@ PARALLEL_TESTS = $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
 SLOW_PACKAGES = ./raftnet ./raftnet/storage ./jepsen-like/sim ./internal/node
 
 # Tests that take long leave out, or shorten, under -short what another test, or fewer
-# repetitions, show as well.
+# repetitions, show as well. vet is left to "make verify".
 .PHONY: test
 # The race detector would sleep for a second at the end of every process.
 test: export GORACE ?= atexit_sleep_ms=0
 test: test-programs ## run the tests that every change has to pass, in minutes; ARGS="-run X"
-	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -short $(RACE) -p $(TEST_PACKAGES) -parallel $(PARALLEL_TESTS) -timeout 15m $(ARGS) $(SLOW_PACKAGES) ./...
+	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -short -vet=off $(RACE) -p $(TEST_PACKAGES) -parallel $(PARALLEL_TESTS) -timeout 15m $(ARGS) $(SLOW_PACKAGES) ./...
 
 # Without the race detector: what is long looks for rare faults, and finds more of them so.
 .PHONY: test-long
 test-long: test-programs ## run every test at full length: many seeds, mutants, crashes; ARGS="-run X"
-	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -p $(TEST_PACKAGES) -timeout 40m $(ARGS) ./...
+	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -vet=off -p $(TEST_PACKAGES) -timeout 40m $(ARGS) ./...
 
 # HOLDERS=500 is for a machine that does nothing else.
 HOLDERS ?= 50
