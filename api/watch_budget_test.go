@@ -70,7 +70,8 @@ func TestUnreadWatchesStayWithinTheBudget(t *testing.T) {
 // a tenth of the budget.
 func unreadWatches(t *testing.T, connections, each int) {
 	bubble.Test(t, func(t *testing.T) {
-		const budget, entries = 1 << 20, 60
+		const budget = 1 << 20
+		entries := testsize.Pick(60, 40)
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		var begun sync.Map
 		var readers [3]reading

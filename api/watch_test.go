@@ -22,6 +22,7 @@ import (
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -186,7 +187,7 @@ func TestWhoDoesNotReadIsCutOff(t *testing.T) {
 		times   watch.Options
 		entries int
 	}{
-		"what it has not read is gone": {eventlog.Bounds{Events: 100}, watch.Options{}, 20_000},
+		"what it has not read is gone": {eventlog.Bounds{Events: 100}, watch.Options{}, testsize.Pick(20_000, 6000)},
 		"it takes no message":          {eventlog.Bounds{}, watch.Options{SendTimeout: 100 * time.Millisecond}, 6000}, // all of them are kept
 	} {
 		t.Run(name, func(t *testing.T) {

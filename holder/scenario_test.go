@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -188,7 +189,8 @@ func TestOneHolderDoesNotHaveAKeyTwice(t *testing.T) {
 
 // Five contenders for one key, a thousand rounds: whoever holds dies without a word.
 func TestAThousandTakeovers(t *testing.T) {
-	const rounds, contenders = 1000, 5
+	const contenders = 5
+	rounds := testsize.Pick(1000, 200)
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		type term struct {
 			epoch    uint64

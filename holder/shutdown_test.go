@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -336,7 +337,7 @@ func TestManyLeasesInAnOutageHaveFewLines(t *testing.T) {
 			inLiveWorld(t, func(t *testing.T, w *world) {
 				var log bytes.Buffer
 				h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
-				const leases = 200
+				leases := testsize.Pick(200, 30)
 				many(t, h, leases)
 				log.Reset()
 				w.faulty.Cut()
@@ -344,7 +345,7 @@ func TestManyLeasesInAnOutageHaveFewLines(t *testing.T) {
 				w.faulty.Heal()
 				time.Sleep(ttl)
 				stats, text := h.Stats(), log.String()
-				want(t, "fenced", stats.Fenced, leases)
+				want(t, "fenced", stats.Fenced, uint64(leases))
 				over := fmt.Sprintf("fenced=%d held_again=%d lost=%d given_up=0", leases, stats.Resumed, stats.Lost)
 				if strings.Count(text, "msg=fenced") != 1 || strings.Count(text, c.over) != 1 || strings.Count(text, over) != 1 || strings.Count(text, "\n") > 5 {
 					t.Errorf("%d lines, want %q: %.2000s", strings.Count(text, "\n"), over, text)

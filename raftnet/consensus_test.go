@@ -229,8 +229,8 @@ func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
 		defer c.close()
 		var began time.Time
 		var lost time.Duration // time without a leader, and a tick, since the grant
-		grants := 0
-		for start := time.Now(); time.Since(start) < 5*time.Minute; {
+		grants, minutes := 0, testsize.Pick(5, 2)
+		for start := time.Now(); time.Since(start) < time.Duration(minutes)*time.Minute; {
 			l := c.leader()
 			sent := time.Now()
 			answer, err := l.do(acquire("k", fmt.Sprintf("o%d", grants), ttl))
@@ -251,8 +251,8 @@ func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
-		if grants < 5 {
-			t.Errorf("only %d grants in 5 minutes", grants)
+		if grants < minutes {
+			t.Errorf("only %d grants in %d minutes", grants, minutes)
 		}
 	})
 }

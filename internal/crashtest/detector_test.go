@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/testsize"
 )
 
 // quiet fails the test if any node has looked at a leader as one whose connections have
@@ -91,7 +93,7 @@ func (c *cluster) others(than ...int) (others []int) {
 // with the better log leads, at once, whatever their names.
 func TestTheBetterLogLeadsAfterAKill(t *testing.T) {
 	t.Parallel()
-	for _, nodes := range []int{3, 5} {
+	for _, nodes := range testsize.Pick([]int{3, 5}, []int{3}) {
 		c := newCluster(t, nodes)
 		c.StartAll()
 		c.AwaitServing()

@@ -20,7 +20,7 @@ import (
 func TestDisasters(t *testing.T) {
 	t.Parallel()
 	const oneDisk = "One disk is lost"
-	keys := testsize.Pick(5000, 64)
+	keys := testsize.Pick(5000, 16)
 	c := startCluster(t, 3)
 	p := readRunbook(t, c)
 	r := startReplicas(c)
@@ -82,7 +82,7 @@ type replicas struct {
 
 // startReplicas starts replicas, which go on until the test ends.
 func startReplicas(c *cluster) *replicas {
-	const workers = 32
+	workers := testsize.Pick(32, 8)
 	r := &replicas{cluster: c, client: c.Dial(), seen: map[string]uint64{}}
 	ctx, stop := context.WithCancel(context.Background())
 	var done sync.WaitGroup

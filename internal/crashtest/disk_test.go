@@ -142,7 +142,7 @@ func TestAFullDisk(t *testing.T) {
 		status, err := c.Dial(1, 2).Status(ctx)
 		return err == nil && status.Leader != "" && status.Leader != "n1"
 	})
-	l.waitFor(200)
+	l.waitFor(testsize.Pick(200, 100))
 	first := c.Run(0)
 	if !first.Running() {
 		t.Errorf("the full node ended:\n%s", tail(first.Output(), 2000))

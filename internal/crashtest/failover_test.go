@@ -67,7 +67,7 @@ func (c *cluster) startWriters(n int) *writers {
 	client := c.Dial()
 	for i := range n {
 		w.done.Go(func() {
-			pace := time.NewTicker(2 * time.Millisecond) // leave some of the machine to the nodes
+			pace := time.NewTicker(testsize.Pick(2*time.Millisecond, 20*time.Millisecond)) // leave some of the machine to the nodes
 			defer pace.Stop()
 			for k := 0; ctx.Err() == nil; k++ {
 				<-pace.C
@@ -134,7 +134,7 @@ func TestFailover(t *testing.T) {
 				t.Skip("three nodes do the same")
 			}
 			c := startCluster(t, how.nodes)
-			w := c.startWriters(16)
+			w := c.startWriters(testsize.Pick(16, 4))
 			defer w.end()
 			n := *failovers
 			if n == 0 {

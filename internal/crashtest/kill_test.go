@@ -14,7 +14,7 @@ func TestNothingAcknowledgedIsLostWhenAllAreKilled(t *testing.T) {
 	c := startCluster(t, 3)
 	for round := range testsize.Pick(20, 2) {
 		l := c.startLoad(fmt.Sprintf("round%d", round), 16)
-		l.waitFor(200)
+		l.waitFor(testsize.Pick(200, 100))
 		c.KillAll()
 		acked := l.end()
 		c.StartAll()

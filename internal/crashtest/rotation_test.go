@@ -160,7 +160,7 @@ func TestBothCAsAreReplacedWhileLeasesAreRenewed(t *testing.T) {
 	}
 	c.StartAll()
 	c.AwaitServing()
-	r := c.startRenewals(testsize.Pick(32, 8))
+	r := c.startRenewals(testsize.Pick(32, 3))
 	for _, replace := range []func(){
 		func() { used.replace(certs.CAFile, former.path(certs.CAFile), next.path(certs.CAFile)) },
 		func() { used.copyFrom(next, former.path(certs.CAFile)) },

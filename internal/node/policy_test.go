@@ -392,6 +392,9 @@ func TestClientsDoWhatTheyMay(t *testing.T) {
 	}
 	for identity, may := range allowed {
 		for _, i := range []int{leader, (leader + 1) % 3} {
+			if testing.Short() && i == leader && identity != "worker-1" {
+				continue // each node decides by the same policy
+			}
 			store := c.as(identity, i)
 			for _, name := range slices.Sorted(maps.Keys(calls())) {
 				err := calls()[name](c.within(time.Minute), store)

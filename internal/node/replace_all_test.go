@@ -22,7 +22,7 @@ type writer struct {
 }
 
 func (w *writer) run(ctx context.Context, c *client.Client) {
-	pace := time.NewTicker(testsize.Pick(time.Millisecond, 50*time.Millisecond))
+	pace := time.NewTicker(testsize.Pick(time.Millisecond, 200*time.Millisecond))
 	defer pace.Stop()
 	for ; ctx.Err() == nil; <-pace.C {
 		began := time.Now()

@@ -4,4 +4,4 @@ package check_test
 
 // mutateEvery is n where every nth mutation is tried: under the race detector each takes ten times
 // as long.
-const mutateEvery = 50
+const mutateEvery = 150

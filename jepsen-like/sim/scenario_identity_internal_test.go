@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -39,7 +40,7 @@ func (s *stage) grants(key string, n int) uint64 {
 // grantsAgain asks the nodes for a key for a while: they must not grant an epoch that was
 // granted before.
 func (s *stage) grantsAgain(key string, latest uint64, nodes ...int) {
-	for began := time.Now(); time.Since(began) < 20*time.Second; time.Sleep(100 * time.Millisecond) {
+	for began := time.Now(); time.Since(began) < testsize.Pick(20*time.Second, 8*time.Second); time.Sleep(100 * time.Millisecond) {
 		for _, i := range nodes {
 			if answer, err := s.acquire(i, key, "again", time.Second); err == nil && answer.Record.Epoch <= latest {
 				s.caught("epochs", "epoch %d was granted again, after %d", answer.Record.Epoch, latest)

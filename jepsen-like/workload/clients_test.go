@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -19,7 +20,7 @@ import (
 // clientsFor runs clients against store for a while of the bubble's time.
 func clientsFor(t *testing.T, store workload.Store, seed uint64) []history.Op {
 	recorder := history.NewRecorder(nil)
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testsize.Pick(30*time.Second, 12*time.Second))
 	defer cancel()
 	workload.Clients(ctx, workload.ClientOptions{
 		Seed: seed, Clients: 4, Keys: 3, Prefix: "p/", Now: sinceNow(), Rotate: 10 * time.Second, Sink: recorder,

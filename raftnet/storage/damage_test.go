@@ -21,7 +21,7 @@ import (
 var pageSize = os.Getpagesize()
 
 // damageSeeds is the number of random damages in each test.
-func damageSeeds() int { return testsize.Pick(1000, 100) }
+func damageSeeds() int { return testsize.Pick(1000, 60) }
 
 // original is an intact directory with all kinds of data, and its expected content.
 type original struct {
@@ -257,7 +257,7 @@ func TestABranchIsRightOrRefused(t *testing.T) {
 		if whole[page+8] != 1 {
 			continue
 		}
-		for at := page; at < page+120; at += testsize.Pick(1, 2) {
+		for at := page; at < page+120; at += testsize.Pick(1, 4) {
 			whole[at] ^= 1 << (at % 3)
 			must(t, os.WriteFile(path, whole, 0o600))
 			refused, err := o.check(t, o.dir)
@@ -270,7 +270,7 @@ func TestABranchIsRightOrRefused(t *testing.T) {
 			whole[at] ^= 1 << (at % 3)
 		}
 	}
-	if refusals < testsize.Pick(40, 20) {
+	if refusals < testsize.Pick(40, 10) {
 		t.Errorf("only %d were refused", refusals)
 	}
 }

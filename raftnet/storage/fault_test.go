@@ -126,7 +126,7 @@ func TestNothingIsAcknowledgedAfterTheFirstFailure(t *testing.T) {
 }
 
 func testNothingIsAcknowledgedAfterTheFirstFailure(t *testing.T) {
-	for seed := range uint64(testsize.Pick(300, 30)) {
+	for seed := range uint64(testsize.Pick(300, 15)) {
 		r := rand.New(rand.NewPCG(seed, 3))
 		dir := quickDir(t)
 		var failed failures

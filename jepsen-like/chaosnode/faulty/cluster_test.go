@@ -19,17 +19,20 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const patience = time.Minute
 
-// scene is a cluster of three real nodes in this process, on faulty disks.
+// scene is a cluster of real nodes in this process, on faulty disks.
 type scene struct {
 	*nodetest.Cluster
 	t     *testing.T
 	disks []*faulty.Disk
 }
 
-// start returns a cluster that serves, broken in a way unless mode is empty.
-func start(t *testing.T, mode string) *scene {
+// start returns a cluster of n nodes that serves, broken in a way unless mode is empty.
+func start(t *testing.T, n int, mode string) *scene {
 	t.Helper()
-	s := &scene{t: t, disks: []*faulty.Disk{faulty.NewDisk(), faulty.NewDisk(), faulty.NewDisk()}}
+	s := &scene{t: t}
+	for range n {
+		s.disks = append(s.disks, faulty.NewDisk())
+	}
 	s.Cluster = nodetest.New(t, len(s.disks), func(i int, _ *node.Config, parts *node.Parts) {
 		parts.OpenStores = s.disks[i].Open
 		parts.Exit = func(error) {} // a node that hangs here is the test's to close
@@ -61,7 +64,10 @@ func (s *scene) client(nodes ...int) *client.Client {
 func (s *scene) leader() int {
 	s.t.Helper()
 	leader := -1
-	clients := []*client.Client{s.client(0), s.client(1), s.client(2)}
+	var clients []*client.Client
+	for i := range s.Peers {
+		clients = append(clients, s.client(i))
+	}
 	polltest.Eventually(s.t, patience, "all name one leader", func() bool {
 		named := map[string]bool{}
 		for _, c := range clients {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/node"
 	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/chaosnode/faulty"
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 	"github.com/leasenode/leasenode/lease"
@@ -34,15 +35,20 @@ func TestModes(t *testing.T) {
 		faulty.LosesEvents:     func(s *scene) bool { return watchedChanges(s) < changes },
 		faulty.RepeatsEvents:   func(s *scene) bool { return watchedChanges(s) > changes },
 	}
+	needFollowers := []string{faulty.StaleReads, faulty.DropsEntry, faulty.DropsUnnoticed, faulty.EarlyAck}
 	for _, mode := range faulty.Modes() {
 		breaks := broken[mode.Name]
 		if breaks == nil {
 			t.Errorf("%s has no test", mode.Name)
 			continue
 		}
+		nodes := testsize.Pick(3, 1)
+		if slices.Contains(needFollowers, mode.Name) {
+			nodes = 3
+		}
 		t.Run(mode.Name, func(t *testing.T) {
 			t.Parallel()
-			if !breaks(start(t, mode.Name)) {
+			if !breaks(start(t, nodes, mode.Name)) {
 				t.Error("the promise is kept")
 			}
 		})
@@ -51,7 +57,7 @@ func TestModes(t *testing.T) {
 				t.Skip("what a right node does is the same each time")
 			}
 			t.Parallel()
-			if breaks(start(t, "")) {
+			if breaks(start(t, nodes, "")) {
 				t.Error("a right node breaks the promise")
 			}
 		})
