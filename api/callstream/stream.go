@@ -122,6 +122,9 @@ func (s *stream) run(service leasepb.CallStreamServiceClient) {
 		s.end(err)
 		return
 	}
+	// This turns off gRPC's transparent retry, which [grpc.WithDisableRetry] leaves on: if a server
+	// turns the stream away, it waits for a new connection, with a mutex that Send needs.
+	_ = under.Context()
 	var receiving sync.WaitGroup
 	receiving.Go(func() { s.end(s.receiveLoop(under)) })
 	s.sendLoop(under)

@@ -103,6 +103,8 @@ func (s *slowStream) Stream(ctx context.Context, _ ...grpc.CallOption) (grpc.Bid
 	return s, nil
 }
 
+func (s *slowStream) Context() context.Context { return s.ctx }
+
 func (s *slowStream) Recv() (*leasepb.ReplyBatch, error) {
 	<-s.ctx.Done()
 	<-s.end
