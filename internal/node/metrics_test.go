@@ -223,16 +223,21 @@ func TestACleanStopIsCountedAsWhatItIs(t *testing.T) {
 	}()
 	<-begun
 	c.eventually("one waits", func(context.Context) bool { return o.count(t, id, "leasenode_waiters") == 1 })
+	before := o.gather(t, id) // a busy node may have been too late for a try
 	c.Stop(leader)
+	requests := func(method, code string) float64 {
+		const name = "leasenode_requests_total"
+		return o.count(t, id, name, method, code) - before.count(name, method, code)
+	}
 	for _, method := range []string{"LeaseService/Watch", "LeaseService/Acquire", "CallStreamService/Stream"} {
-		if n := o.count(t, id, "leasenode_requests_total", method, "Canceled"); n != 0 {
+		if n := requests(method, "Canceled"); n != 0 {
 			t.Errorf("%v of %s are counted as ended by their client:\n%s", n, method, o.requests(id))
 		}
 		if n := o.count(t, id, "leasenode_requests_total", method, "Internal"); n != 0 {
 			t.Errorf("%v of %s are counted as faults", n, method)
 		}
 	}
-	if n := o.count(t, id, "leasenode_requests_total", "LeaseService/Watch", "UNAVAILABLE"); n != 1 {
+	if n := requests("LeaseService/Watch", "UNAVAILABLE"); n != 1 {
 		t.Errorf("%v watches are counted as ended by the node:\n%s", n, o.requests(id))
 	}
 	if n := o.count(t, id, "leasenode_entries_total", "unknown"); n != 0 {

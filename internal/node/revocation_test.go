@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net/http"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -45,8 +44,8 @@ func TestConnectionsEndWithTheirCA(t *testing.T) {
 	ending, staying := c.watchByHTTP(ofClient), c.watchByHTTP(c.authority.files("reader"))
 
 	write(t, trusted, kept)
-	if _, err := io.ReadAll(ending); err == nil || errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("the watch of the revoked client: %v", err)
+	if events, err := io.ReadAll(ending); err == nil || errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("the watch of the revoked client: %v, after %q", err, events)
 	}
 	for name, store := range map[string]*client.Client{"client": reader, "node": throughPeer} {
 		c.eventually("the revoked "+name+" gets no answer", func(context.Context) bool {
@@ -67,16 +66,7 @@ func TestConnectionsEndWithTheirCA(t *testing.T) {
 func (c *policedCluster) watchByHTTP(files tlsfiles.Files) io.Reader {
 	c.t.Helper()
 	store := c.byHTTPWith(files, 0)
-	request, err := http.NewRequestWithContext(c.within(time.Minute), http.MethodGet, store.base+"/v1/watch", nil)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	answer, err := store.client.Do(request)
-	if err != nil || answer.StatusCode != http.StatusOK {
-		c.t.Fatalf("%+v, %v", answer, err)
-	}
-	c.t.Cleanup(func() { _ = answer.Body.Close() })
-	return answer.Body
+	return beginWatch(c.within(2*time.Minute), c.t, store.client, store.base+"/v1/watch")
 }
 
 // skippingClock is a clock that a test moves ahead.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
@@ -166,26 +167,39 @@ func TestLeasesByHTTP(t *testing.T) {
 	expect("leader", status.text("leader"), c.Peers[leader].ID)
 }
 
+// beginWatch returns the events of a watch that has begun, until ctx ends. One that cannot begin, as
+// when the leader is slow to answer, has the status 200, too, and a failure as its only event.
+func beginWatch(ctx context.Context, t testing.TB, client *http.Client, url string) (events io.Reader) {
+	t.Helper()
+	polltest.Eventually(t, time.Minute, "a watch begins", func() bool {
+		request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		answer, err := client.Do(request)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = answer.Body.Close() })
+		if kind := answer.Header.Get("Content-Type"); kind != "text/event-stream" || answer.StatusCode != http.StatusOK {
+			t.Fatalf("%s is answered with %s and %s", url, answer.Status, kind)
+		}
+		body := bufio.NewReader(answer.Body)
+		head, err := body.ReadString('{')
+		events = io.MultiReader(strings.NewReader(head), body)
+		return err == nil && !strings.Contains(head, "event: failure")
+	})
+	return events
+}
+
 // watchWeb returns the messages of a watch, until the test ends.
 func watchWeb(t *testing.T, url string) <-chan object {
 	t.Helper()
-	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	transport := &http.Transport{}
-	answer, err := transport.RoundTrip(request)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if kind := answer.Header.Get("Content-Type"); kind != "text/event-stream" {
-		t.Fatalf("%s is answered with %s", url, kind)
-	}
+	events := beginWatch(t.Context(), t, &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}, url)
 	messages := make(chan object)
 	go func() {
 		defer close(messages)
-		defer answer.Body.Close()
-		for lines := bufio.NewScanner(answer.Body); lines.Scan(); {
+		for lines := bufio.NewScanner(events); lines.Scan(); {
 			data, ok := strings.CutPrefix(lines.Text(), "data: ")
 			if !ok {
 				continue
