@@ -20,12 +20,21 @@ func newWire(n *network, r route, addr string) *wire {
 	return &wire{network: n, ends: r, addr: addr, pipes: [2]*pipe{newPipe(n, r), newPipe(n, r.back())}}
 }
 
+// source is the address of who dialed. That of a node names its machine, since the node at the
+// other end dials back there if the configured address does not answer.
+func (w *wire) source() address {
+	if w.ends.from > outside {
+		return address(nodeName(int(w.ends.from)) + ":1")
+	}
+	return "client:1"
+}
+
 func (w *wire) dialer() *connEnd {
-	return &connEnd{wire: w, out: w.pipes[0], in: w.pipes[1], local: address("dialer:1"), remote: address(w.addr)}
+	return &connEnd{wire: w, out: w.pipes[0], in: w.pipes[1], local: w.source(), remote: address(w.addr)}
 }
 
 func (w *wire) accepted() *connEnd {
-	return &connEnd{wire: w, out: w.pipes[1], in: w.pipes[0], local: address(w.addr), remote: address("dialer:1")}
+	return &connEnd{wire: w, out: w.pipes[1], in: w.pipes[0], local: address(w.addr), remote: w.source()}
 }
 
 // along reports whether the connection uses the route, in either direction.
