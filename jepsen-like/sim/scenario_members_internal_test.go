@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/leasenode/leasenode/jepsen-like/faults"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -41,9 +42,13 @@ func TestReplacedNodesDoNotVoteForTheirNames(t *testing.T) {
 		_ = s.Start(3)
 		s.change(lease.MemberAdd, 3, well...)
 		s.takesPart(3)
-		s.mend(4)
+		// Its links to the first two stay cut: the entries that it lacks are waiting in them.
 		s.isolate(0)
 		s.isolate(1)
+		for _, i := range []int{2, 3} {
+			s.SetLink(4, i, faults.LinkState{})
+			s.SetLink(i, 4, faults.LinkState{})
+		}
 		s.grantsAgain("k", latest, 4)
 	})
 }
