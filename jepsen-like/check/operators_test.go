@@ -120,6 +120,13 @@ func operatedWatched() []history.Watched {
 	return append(toldTo("w1", all), toldTo("w2", all)...)
 }
 
+// readOfTheNextGrant has "b" read the key once it is granted again, without its floor.
+func readOfTheNextGrant() historyEdit {
+	return op(14, func(o *history.Op) {
+		o.Client, o.Kind, o.Outcome, o.Now = "b", history.Get, history.OK, at(2105*ms)
+	})
+}
+
 func TestARunWithAnOperatorPasses(t *testing.T) {
 	for name, editedHistories := range map[string]historyEdit{
 		"as it is": func(*history.Run) {},
@@ -139,6 +146,7 @@ func TestARunWithAnOperatorPasses(t *testing.T) {
 				r.Ops[i].ID = i + 1
 			}
 		}, watch(bothWatches, altered(lease.Evicted, 1, func(w *history.Watched) { w.At = at(1005 * ms) }))),
+		"a retirement is answered after a read of the next grant": all(readOfTheNextGrant(), op(10, func(o *history.Op) { o.Return = 2150 * ms })),
 		"of holders' keys, only what the operator did": func(r *history.Run) {
 			r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return !o.Kind.Operates() })
 			for i := range r.Ops {
@@ -217,6 +225,10 @@ func operatedAnswers() map[string]operatedEdit {
 		"a retired key leaves out more":     {op(12, func(o *history.Op) { o.Record.Epoch = 9 }), "linearizable", none},
 		"a floor survives":                  {op(12, func(o *history.Op) { o.Record.ForgottenAtEpoch = 3 }), "linearizable", none},
 		"a floor is retired unasked":        {op(10, func(o *history.Op) { o.Kind = history.Retire }), "floor", "with its floor, which nobody asked for"},
+		"a read misses a floor that nobody has retired": {
+			all(readOfTheNextGrant(), op(10, func(o *history.Op) { o.Kind, o.Return = history.Retire, 2150*ms })),
+			"fresh", "misses a floor",
+		},
 		"a floor that nobody set": {
 			all(without(7), op(8, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }), op(10, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 })),
 			"floor", "a floor that nobody can have set",

@@ -61,6 +61,8 @@ func (b *acknowledgedState) missedBy(read history.Op, g *grants) (what string, c
 	if r.Epoch > 0 {
 		gone.until = r.Epoch
 	}
+	// The floor may be older than the grant, and a retirement between them not yet acknowledged.
+	floorGone := removal{b.floor.Record.ForgottenAtEpoch, gone.until}
 	switch {
 	case r.Epoch > 0 && r.Epoch <= b.retired.Record.Epoch:
 		return "a retirement", b.retired
@@ -68,7 +70,7 @@ func (b *acknowledgedState) missedBy(read history.Op, g *grants) (what string, c
 		return "", change
 	case r.Epoch < b.grant.Record.Epoch:
 		return "a grant", b.grant
-	case r.ForgottenAtEpoch < b.floor.Record.ForgottenAtEpoch:
+	case r.ForgottenAtEpoch < b.floor.Record.ForgottenAtEpoch && !g.retired(floorGone, read.Return, history.RetireWithFloor):
 		return "a floor", b.floor
 	case r.Epoch != b.grant.Record.Epoch:
 		return "", change
