@@ -235,25 +235,35 @@ func await(t *testing.T, what string, from <-chan struct{}, n int) {
 }
 
 func TestACallOnAStreamEndsWithItsTimeOrWhenItIsTakenBack(t *testing.T) {
-	n := startLeader(t)
-	h := hold(n)
-	stream := openCallStream(t, n)
-	send := func(calls ...*leasepb.Call) {
-		if err := stream.Send(&leasepb.CallBatch{Calls: calls}); err != nil {
-			t.Fatal(err)
+	bubble.Test(t, func(t *testing.T) {
+		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
+		h := hold(n.running)
+		_, n.public = n.client()
+		stream := openCallStream(t, n.running)
+		send := func(call *leasepb.Call) {
+			if err := stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{call}}); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	send(&leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, TimeoutMs: 20, Request: encodedRenewal(t)})
-	await(t, "begun", h.begun, 1)
-	await(t, "ended by its time", h.ended, 1)
-	send(&leasepb.Call{Id: 2, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)})
-	await(t, "begun", h.begun, 1)
-	if left := h.left(); left < 25*time.Second || left > 30*time.Second {
-		t.Errorf("without a time it is given %v", left)
-	}
-	send(&leasepb.Call{Id: 3, Cancel: true}) // nobody
-	send(&leasepb.Call{Id: 2, Cancel: true})
-	await(t, "ended by its client", h.ended, 1)
+		send(&leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, TimeoutMs: 20, Request: encodedRenewal(t)})
+		await(t, "begun", h.begun, 1)
+		if left := h.left(); left != 20*time.Millisecond {
+			t.Errorf("with a time of 20 ms it is given %v", left)
+		}
+		await(t, "ended by its time", h.ended, 1)
+		send(&leasepb.Call{Id: 2, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)})
+		await(t, "begun", h.begun, 1)
+		if left := h.left(); left != 30*time.Second {
+			t.Errorf("without a time it is given %v", left)
+		}
+		send(&leasepb.Call{Id: 3, Cancel: true})
+		synctest.Wait()
+		if len(h.ended) > 0 {
+			t.Fatal("ended by the cancellation of another call")
+		}
+		send(&leasepb.Call{Id: 2, Cancel: true})
+		await(t, "ended by its client", h.ended, 1)
+	})
 }
 
 // TestCallsOfOneStreamAreBounded has more calls in progress than allowed: the rest

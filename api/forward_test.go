@@ -174,41 +174,49 @@ func TestALeaderThatStepsDownHasNotDoneIt(t *testing.T) {
 }
 
 func TestWhatWasSentAndNotHeardOfIsUnknown(t *testing.T) {
-	leader, follower := startPair(t)
-	reached := make(chan struct{}, 10)
-	hang := func(ctx context.Context) error { reached <- struct{}{}; <-ctx.Done(); return ctx.Err() }
-	leader.locked(func() {
-		leader.propose = func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) { return nil, hang(ctx) }
-		leader.confirm = hang
-	})
 	for method, call := range calls() {
 		want := lease.CodeOutcomeUnknown
 		if effectOf(method) == wire.Reads {
 			want = lease.CodeUnavailable
 		}
-		wantCode(t, beforeDeadline(t, method, follower, call, reached), effectOf(method), want)
+		wantCode(t, beforeDeadline(t, method, call), effectOf(method), want)
 	}
+	leader, follower := startPair(t)
+	reached := hangCalls(leader)
 	go func() { <-reached; leader.peerStop() }()
 	_, err := follower.leases.Renew(within(t), renewal("k"))
 	wantCode(t, err, wire.Mutates, lease.CodeOutcomeUnknown)
 }
 
+// hangCalls has calls hang at leader until their contexts end. The channel gets a token for each.
+func hangCalls(leader *running) <-chan struct{} {
+	reached := make(chan struct{}, 1)
+	hang := func(ctx context.Context) error { reached <- struct{}{}; <-ctx.Done(); return ctx.Err() }
+	leader.locked(func() {
+		leader.propose = func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) { return nil, hang(ctx) }
+		leader.confirm = hang
+	})
+	return reached
+}
+
 // beforeDeadline has a call that hangs at the leader end at its deadline, and returns
-// what the follower answered just before. On a busy machine an answer may miss the
-// deadline that it was sent before, which does not matter if the next one does not.
-func beforeDeadline(t *testing.T, method string, follower *running, call func(context.Context, leasepb.LeaseServiceClient) (proto.Message, error), reached <-chan struct{}) error {
+// what the follower answered just before. On a busy machine the call may not reach the leader in
+// time, or the answer may miss the deadline. Then it tries again, with nodes that no late call
+// can reach.
+func beforeDeadline(t *testing.T, method string, call func(context.Context, leasepb.LeaseServiceClient) (proto.Message, error)) error {
 	t.Helper()
 	for range 10 {
+		leader, follower := startPair(t)
+		reached := hangCalls(leader)
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		_, err := call(ctx, follower.leases)
-		inTime := ctx.Err() == nil
+		inTime := ctx.Err() == nil && len(reached) > 0
 		cancel()
-		<-reached
 		if inTime {
 			return err
 		}
 	}
-	t.Fatalf("%s: ten answers came after the deadline", method)
+	t.Fatalf("%s: none of ten calls has reached the leader and was answered before its deadline", method)
 	return nil
 }
 
@@ -216,12 +224,7 @@ func beforeDeadline(t *testing.T, method string, follower *running, call func(co
 // another leads, and not only at its deadline.
 func TestForwardedCallsEndWhenAnotherLeads(t *testing.T) {
 	leader, follower := startPair(t)
-	reached := make(chan struct{}, 1)
-	hang := func(ctx context.Context) error { reached <- struct{}{}; <-ctx.Done(); return ctx.Err() }
-	leader.locked(func() {
-		leader.propose = func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) { return nil, hang(ctx) }
-		leader.confirm = hang
-	})
+	reached := hangCalls(leader)
 	for method, call := range calls() {
 		follower.locked(func() { follower.leader = api.Leader{ID: "n1", APIAddr: "n1:7201"} })
 		go func() {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/leasenode/leasenode/internal/devcluster"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
 )
 
@@ -65,7 +66,11 @@ func TestDevAdvance(t *testing.T) {
 		d.kill(t, n.ID)
 	}
 	end := strconv.FormatInt(r.LeaseUntilMS, 10)
-	got := launch(t, "dev", "advance", "1s", "--data-dir", d.dir, "--timeout", "300ms").finish(t)
+	var got outcome
+	polltest.Until(patience, func() bool { // on a busy machine the time may be up before dev is reached
+		got = launch(t, "dev", "advance", "1s", "--data-dir", d.dir, "--timeout", "300ms").finish(t)
+		return got.code != exitUnavailable || strings.Contains(got.stderr, "repeat the command")
+	})
 	if got.code != exitUnavailable || !strings.Contains(got.stderr, "repeat the command with --to "+end+" ") {
 		t.Errorf("without a majority: %+v", got)
 	}

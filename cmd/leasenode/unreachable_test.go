@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -38,12 +39,17 @@ func TestUnreachable(t *testing.T) {
 		"history":                     "history of all keys at " + addr + ": unavailable, retry " + why + remedy,
 		"watch":                       "watch all keys at " + addr + ": unavailable, retry (connection refused); given up: no node started it in time; " + remedy,
 	} {
-		var stdout, stderr bytes.Buffer
-		code := run(context.Background(), process{
-			name: "leasenode", args: append(strings.Fields(args), "--endpoints", addr, "--timeout", "300ms"),
-			stdout: &stdout, stderr: &stderr, dial: dialCluster,
+		var got outcome
+		polltest.Until(patience, func() bool { // on a busy machine the time may be up before the refusal
+			var stdout, stderr bytes.Buffer
+			code := run(context.Background(), process{
+				name: "leasenode", args: append(strings.Fields(args), "--endpoints", addr, "--timeout", "300ms"),
+				stdout: &stdout, stderr: &stderr, dial: dialCluster,
+			})
+			got = outcome{code, stdout.String(), stderr.String()}
+			return got.code != exitUnavailable || strings.Contains(got.stderr, "connection refused")
 		})
-		check(t, args, outcome{code, stdout.String(), stderr.String()}, outcome{exitUnavailable, "", "leasenode: " + want})
+		check(t, args, got, outcome{exitUnavailable, "", "leasenode: " + want})
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -133,12 +134,15 @@ func TestWhatANodeHasAnsweredIsToldFromSilence(t *testing.T) {
 		return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
 	}
 	c := dial(t, node)
-	for _, answers := range []bool{true, false} {
+	answered := func() bool {
 		_, err := c.Get(within(t, time.Second), lease.GetRequest{Key: "k"})
-		if lease.CodeOf(err) != lease.CodeUnavailable || client.Answered(err) != answers {
-			t.Errorf("answers: %v, and Answered says %v of %v", answers, client.Answered(err), err)
-		}
-		node.server.Stop()
+		wantCode(t, "get", err, lease.CodeUnavailable)
+		return client.Answered(err)
+	}
+	polltest.Eventually(t, long, "the node has answered", answered)
+	node.server.Stop()
+	if answered() {
+		t.Error("a node that has stopped has answered")
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -105,28 +106,38 @@ func TestErrorsOfTheWayBeginWithWhatWasDone(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
-	ctx := func() context.Context { return within(t, 200*time.Millisecond) }
-	_, renewed := c.Renew(ctx(), lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second})
-	_, got := c.Get(ctx(), lease.GetRequest{Key: "k"})
-	_, stale := c.Get(ctx(), lease.GetRequest{Key: "k", Consistency: lease.Stale})
-	_, status := c.Status(ctx())
 	const why = " (connection refused); given up: context deadline exceeded"
-	for _, f := range []struct {
-		err  error
-		text string
-	}{
-		{renewed, `renew "k" at ` + addr + ": unavailable: certainly not done, retry" + why},
-		{got, `get "k" at ` + addr + ": unavailable, retry" + why},
-		{stale, `get "k": no answer from any endpoint, last tried ` + addr + ": unavailable, retry" + why},
-		{status, "status: no answer from any endpoint, last tried " + addr + ": unavailable, retry" + why},
-		{endOf(c.Watch(ctx(), lease.WatchRequest{Prefix: "k"})), `watch the prefix "k" at ` + addr + ": unavailable, retry" + why},
-		{endOf(c.Observe(ctx(), "k")), `observe "k" at ` + addr + ": unavailable, retry" + why},
+	for text, call := range map[string]func(context.Context) error{
+		`renew "k" at ` + addr + ": unavailable: certainly not done, retry" + why: func(ctx context.Context) error {
+			_, err := c.Renew(ctx, lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second})
+			return err
+		},
+		`get "k" at ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+			_, err := c.Get(ctx, lease.GetRequest{Key: "k"})
+			return err
+		},
+		`get "k": no answer from any endpoint, last tried ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+			_, err := c.Get(ctx, lease.GetRequest{Key: "k", Consistency: lease.Stale})
+			return err
+		},
+		"status: no answer from any endpoint, last tried " + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+			_, err := c.Status(ctx)
+			return err
+		},
+		`watch the prefix "k" at ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+			return endOf(c.Watch(ctx, lease.WatchRequest{Prefix: "k"}))
+		},
+		`observe "k" at ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+			return endOf(c.Observe(ctx, "k"))
+		},
 	} {
-		if f.err == nil || f.err.Error() != f.text {
-			t.Errorf("got  %v\nwant %s", f.err, f.text)
+		var err error
+		// On a busy machine the time may be up before the connection is refused.
+		if !polltest.Until(long, func() bool { err = call(within(t, 200*time.Millisecond)); return err != nil && err.Error() == text }) {
+			t.Errorf("got  %v\nwant %s", err, text)
 		}
-		if !errors.Is(f.err, lease.ErrUnavailable) || !errors.Is(f.err, context.DeadlineExceeded) {
-			t.Errorf("%v is not unavailable, or not the context's", f.err)
+		if !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("%v is not unavailable, or not the context's", err)
 		}
 	}
 	ended, cancel := context.WithCancel(t.Context())
