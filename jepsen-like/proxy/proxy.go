@@ -43,8 +43,8 @@ type Proxy struct {
 	mu       sync.Mutex
 	listener *net.TCPListener // nil while connections are refused
 	conns    map[*connection]struct{}
-	// up says that something listens behind; generation counts how often that was denied, so
-	// that a probe from before is not believed.
+	// up says that something listens behind; generation counts how often that has changed or
+	// was denied, so that a dial from before is not believed.
 	up         bool
 	generation int
 }
@@ -153,21 +153,15 @@ func (p *Proxy) tendLoop() {
 // probe connects to the target, if that is not known to be there.
 func (p *Proxy) probe() {
 	p.mu.Lock()
-	up, generation := p.up, p.generation
-	p.mu.Unlock()
-	there := up
-	if !up {
-		if conn, err := p.dialTarget(); err == nil {
-			_ = conn.Close()
-			there = true
-		}
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.generation == generation {
-		p.up = there
-	}
 	p.tendLocked()
+	up := p.up
+	p.mu.Unlock()
+	if up {
+		return
+	}
+	if conn, err := p.dialTarget(); err == nil {
+		_ = conn.Close()
+	}
 }
 
 // tendLocked opens or closes the listener.
@@ -232,25 +226,38 @@ func (p *Proxy) serve(conn *net.TCPConn) {
 	})
 }
 
-// dialTarget connects to the target. That it refuses takes the listener down.
+// dialTarget connects to the target, and learns from that whether it is there.
 func (p *Proxy) dialTarget() (*net.TCPConn, error) {
-	p.mu.Lock()
-	generation := p.generation
-	p.mu.Unlock()
+	learn := p.beginDial()
 	dialer := net.Dialer{Timeout: dialTimeout}
 	conn, err := dialer.DialContext(p.ctx, "tcp", p.cfg.Target)
-	if errors.Is(err, syscall.ECONNREFUSED) {
-		p.mu.Lock()
-		if p.generation == generation && p.up {
-			p.up = false
-			p.tendLocked()
-		}
-		p.mu.Unlock()
-	}
+	learn(err)
 	if err != nil {
 		return nil, err
 	}
 	return conn.(*net.TCPConn), nil
+}
+
+// beginDial returns what takes the result of a dial that begins now: a connection opens the
+// listener, a refusal closes it. A result is ignored if the proxy has learned something meanwhile:
+// closing the listener for an old refusal would reset the clients that it has not accepted yet.
+func (p *Proxy) beginDial() (learn func(error)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	generation := p.generation
+	return func(err error) {
+		up := err == nil
+		if !up && !errors.Is(err, syscall.ECONNREFUSED) {
+			return
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.generation == generation && p.up != up {
+			p.up = up
+			p.generation++
+			p.tendLocked()
+		}
+	}
 }
 
 // resetLoop resets all connections again and again while a link says so.
