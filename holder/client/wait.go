@@ -17,7 +17,8 @@ import (
 
 const (
 	// secondPollAfter is when the second poll of a wait is sent. The leader answers the first one
-	// then, so that the caller learns at once who has the key.
+	// then, so that the caller learns at once who has the key. A wait begins like this again after a
+	// failure, or the caller would not hear for a whole poll that the cluster serves it.
 	secondPollAfter = 10 * time.Millisecond
 	// firstPollWait is how long the first poll stays in the queue if the second one is late: a
 	// waiter without a poll is passed over.
@@ -46,6 +47,7 @@ type wait struct {
 	attempt   int // the first poll under the present request id
 	inFlight  int // polls without a result
 	failures  int
+	begins    bool // the next poll is a first one
 	uncertain bool // an earlier poll may have been granted, and its answer lost
 	held      *lease.HeldError
 	// unserved is the error of the latest poll that was not served. Polls set it themselves,
@@ -77,7 +79,7 @@ func (c *Client) wait(ctx context.Context, req lease.AcquireRequest, ours bool) 
 	if err := req.Validate(); err != nil {
 		return lease.Answer{}, err
 	}
-	w := &wait{client: c, req: req, ownRequestID: ours, clock: req.Clock, results: make(chan pollResult), attempt: 1}
+	w := &wait{client: c, req: req, ownRequestID: ours, clock: req.Clock, results: make(chan pollResult), attempt: 1, begins: true}
 	if w.clock == nil {
 		w.clock = c.conns.clock
 	}
@@ -119,11 +121,13 @@ var (
 func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Answer, error) {
 	next := time.NewTimer(0)
 	defer next.Stop()
-	length := firstPollWait
 	for {
 		select {
 		case <-next.C:
-			length = min(length, lease.MaxPollFor(w.req.TTL), time.Until(w.end)).Truncate(time.Millisecond)
+			length := min(lease.MaxPollFor(w.req.TTL), time.Until(w.end)).Truncate(time.Millisecond)
+			if w.begins {
+				length = min(length, firstPollWait)
+			}
 			if length < min(minPoll, w.req.Wait) && w.sent > 0 || length <= 0 {
 				if w.inFlight == 0 {
 					return lease.Answer{}, errWaitTimedOut
@@ -134,11 +138,10 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Answer, error) {
 				return lease.Answer{}, err
 			}
 			pause := length * 3 / 4
-			if w.sent == 1 {
-				pause = min(pause, secondPollAfter)
+			if w.begins {
+				pause, w.begins = min(pause, secondPollAfter), false
 			}
 			next.Reset(pause)
-			length = lease.MaxPoll
 		case r := <-w.results:
 			w.inFlight--
 			if r.number >= w.attempt { // otherwise of an earlier request id
@@ -165,6 +168,7 @@ func (w *wait) scheduleNext(next *time.Timer, r pollResult) {
 	switch {
 	case r.number < w.sent && w.sent >= w.attempt: // a newer poll is in flight, or has set the time
 	case w.failures > 0:
+		w.begins = true
 		next.Reset(retry.Backoff(w.failures, retry.MaxPause))
 	case time.Since(r.began) < r.length/2:
 		next.Reset(secondPollAfter)

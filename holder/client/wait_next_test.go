@@ -2,11 +2,13 @@ package client_test
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -34,7 +36,7 @@ type pollOrder struct {
 	later int
 }
 
-// of returns 0 if call n is the first poll of a wait, and else how many of the others have
+// of returns 0 if call n is a first poll, and else how many of the others have
 // come, this one included. All calls of the node have to be acquires.
 func (o *pollOrder) of(n int) (later int) {
 	o.node.set(func() {
@@ -71,9 +73,13 @@ func waitOnAfter(t *testing.T, client *client.Client, store lease.Store, soon ch
 func TestAWaitGoesOnUnderANewRequestIDSoon(t *testing.T) {
 	node, store := liveNode(t)
 	second, third, polls := make(chan struct{}), make(chan struct{}), pollOrder{node: node}
+	var lost atomic.Bool
 	node.fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
 		switch polls.of(n) {
 		case 0:
+			if lost.Swap(true) { // the first poll under the new id
+				break
+			}
 			<-second
 			return nil, wire.StatusOf(&lease.LostError{Record: lease.Record{Key: "k", Owner: "first", Epoch: 1}}, wire.Leader{}).Err()
 		case 1:
@@ -91,4 +97,42 @@ func TestAWaitGoesOnUnderANewRequestIDSoon(t *testing.T) {
 			t.Errorf("request ids %q", ids)
 		}
 	})
+}
+
+// After a poll has failed the caller learns soon who has the key, and not only when a long poll
+// ends: until then it would take the cluster for unavailable.
+func TestAWaitLearnsWhoHoldsSoonAfterAFailure(t *testing.T) {
+	for name, fails := range map[string]struct {
+		poll  int
+		after time.Duration
+	}{
+		"the first endpoint is down": {1, 0},
+		"the leader is lost":         {2, time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				nodes, c := startInBubble(t, 1, liveStore(t))
+				nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
+					if n == fails.poll {
+						time.Sleep(fails.after)
+						return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+					}
+					return serve()
+				}
+				var failed, learned time.Time
+				onTry := func(err error) {
+					if lease.CodeOf(err) != lease.CodeHeld {
+						failed = time.Now()
+					} else if !failed.IsZero() && learned.IsZero() {
+						learned = time.Now()
+					}
+				}
+				_, err := c.Acquire(within(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second, OnTry: onTry})
+				wantCode(t, "the wait", err, lease.CodeHeld)
+				if after := learned.Sub(failed); learned.IsZero() || after > time.Second {
+					t.Errorf("it has learned who holds %v after the failure", after)
+				}
+			})
+		})
+	}
 }

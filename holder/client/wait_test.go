@@ -15,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -157,11 +158,14 @@ func TestAWaitOutlivesItsLeader(t *testing.T) {
 	b.leader = a.leader
 	inLine := make(chan struct{}, 8)
 	onTry := lease.WaitObserver(func(lease.HeldError) { inLine <- struct{}{} })
-	var lost atomic.Bool
+	var newID atomic.Bool
 	b.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
-		if !lost.Swap(true) {
+		var old bool
+		b.set(func() { old = b.ids[n-1] == b.ids[0] })
+		if old { // to each poll of that id: two may be in flight
 			return nil, wire.StatusOf(&lease.LostError{Record: lease.Record{Key: "k", Owner: "o", Epoch: 1}}, wire.Leader{}).Err()
 		}
+		newID.Store(true)
 		return serve()
 	}
 	done := make(chan error, 1)
@@ -175,16 +179,14 @@ func TestAWaitOutlivesItsLeader(t *testing.T) {
 	<-inLine
 	b.set(func() { b.leader.ID, b.leader.APIAddr = "b", b.addr })
 	a.server.Stop()
-	for b.count() < 3 {
-		time.Sleep(time.Millisecond)
-	}
+	polltest.Eventually(t, long, "a poll has a new request id", newID.Load)
 	releaseFirst(t, store)
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
 	a.set(func() {
 		b.set(func() {
-			if b.ids[0] != a.ids[0] || b.ids[len(b.ids)-1] == a.ids[0] {
+			if b.ids[0] != a.ids[0] {
 				t.Errorf("request ids %q, then %q", a.ids, b.ids)
 			}
 		})
