@@ -59,7 +59,7 @@ func Split(ops []history.Op) map[string][]history.Op {
 }
 
 // Check judges the operations of one key; those of other keys are an error of the
-// caller's. It returns after about twice Timeout at the latest.
+// caller's. It returns after about three times Timeout at the latest.
 func Check(key string, ops []history.Op, o Options) Result {
 	began := time.Now()
 	inputs, extra := prepare(ops)
@@ -70,8 +70,15 @@ func Check(key string, ops []history.Op, o Options) Result {
 	r.evidence.retires = slices.ContainsFunc(ops, func(op history.Op) bool { return op.Kind.Op() == lease.OpRetire })
 	result := Result{Key: key, Judged: len(inputs)}
 	operations := r.schedule(inputs, extra)
-	result.Possible = len(operations) - len(inputs) - 1
 	result.Answer = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
+	if result.Answer == porcupine.Illegal && len(bases) > 1 && slices.ContainsFunc(extra, r.evidence.isRemembered) {
+		// A grant that is remembered can need others before and after it, which nobody was shown either.
+		// To try those costs much, and few histories need it.
+		r.evidence.first, r.anyBeginning = 1, true
+		operations = r.schedule(inputs, extra)
+		result.Answer = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
+	}
+	result.Possible = len(operations) - len(inputs) - 1
 	if result.Answer == porcupine.Illegal {
 		result.explain(r.withoutLookahead(), operations, o.Timeout)
 	}
@@ -142,10 +149,10 @@ func (r *rules) schedule(inputs []*input, extra []history.Op) []porcupine.Operat
 	})
 }
 
-// beginnings returns with how many epochs op, which nobody was answered, may have begun the key so that
-// it matters. It has one effect at most, since its request id is remembered.
+// beginnings returns with how many epochs op, which nobody was answered, is tried as the beginning of
+// the key. It has one effect at most, since its request id is remembered.
 func (r *rules) beginnings(op history.Op) int {
-	if op.Kind == history.Acquire && r.evidence.remembered[attemptOf(op)] {
+	if r.evidence.isRemembered(op) || op.Kind == history.Acquire && r.anyBeginning {
 		return len(r.bases)
 	}
 	return 1

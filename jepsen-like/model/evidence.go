@@ -68,6 +68,11 @@ func gather(inputs []*input) *evidence {
 	return ev
 }
 
+// isRemembered reports whether op is an acquire of which an answer shows that it was granted at some time.
+func (ev *evidence) isRemembered(op history.Op) bool {
+	return op.Kind == history.Acquire && ev.remembered[attemptOf(op)]
+}
+
 // shownOf and aliveOf return how many answers have epoch, and have it alive.
 func (ev *evidence) shownOf(epoch uint64) int {
 	if e := ev.epochs[epoch]; e != nil {
@@ -174,6 +179,9 @@ func (ev *evidence) releaseMatters(epoch uint64) bool {
 		return true // the key may have been shown without a record before that time
 	}
 	e, next := ev.epochs[epoch], ev.epochs[epoch+1]
+	if e.needed > 0 && len(e.overs) > 0 {
+		return true // an end that no answer accounts for may be that of a release
+	}
 	last := slices.Max(e.ends)
 	for _, r := range e.renewed {
 		last = max(last, r.until)
@@ -198,14 +206,15 @@ func (ev *evidence) worthwhile(op history.Op, n int) int {
 	}
 	e := ev.epochs[op.Epoch]
 	switch {
+	case ev.isRemembered(op):
+		return many(maxOpen)
 	case op.Kind == history.Acquire:
-		if ev.remembered[attemptOf(op)] {
-			return many(maxOpen)
-		}
 		return many(ev.openTo(op.Owner))
 	case op.Kind.Op() == lease.OpRetire:
 		return many(1)
 	case (op.Kind == history.Release || op.Kind == history.EvictNow) && e == nil && op.Epoch <= ev.latest:
+		return many(1)
+	case op.Kind == history.Forget && e == nil && ev.floors[op.Epoch]:
 		return many(1)
 	case e != nil && op.Kind.Op() == lease.OpEvict && e.evicted && !e.evictTold:
 		return many(1)
@@ -240,8 +249,8 @@ func (ev *evidence) openTo(owner string) int {
 // beginning returns the latest epoch but skip with which a key without a record can have gone on,
 // after least, so that the next epoch that was shown follows. 0 if there is none.
 //
-// Grants that nobody was shown can be left out, and then a later epoch is the first. Only one that
-// is remembered by its request id cannot.
+// Grants that nobody was shown can be left out, and then a later epoch is the first. One that is
+// remembered by its request id cannot, nor those that lead to it and from it.
 func (ev *evidence) beginning(least uint64, bases []uint64, skip int) uint64 {
 	next, _ := slices.BinarySearch(ev.shown, least+1)
 	if next == len(ev.shown) {

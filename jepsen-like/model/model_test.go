@@ -72,8 +72,8 @@ func TestWhatHasNoPlaceIsTold(t *testing.T) {
 	}
 }
 
-// A lease is gone before its end. Only operations without an answer explain that, and each is needed.
-func TestAnEarlyEndThatNoAnswerShows(t *testing.T) {
+// Only operations without an answer explain what is shown, and each is needed.
+func TestWhatNoAnswerShows(t *testing.T) {
 	grant := func(owner string, epoch uint64, now int64) history.Op {
 		record := lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantOfMillis(now + 1000)}
 		return history.Op{Kind: history.Acquire, Owner: owner, TTL: time.Second, Outcome: history.OK, Record: record, Now: lease.InstantOfMillis(now), Remaining: time.Second, Changed: true}
@@ -81,21 +81,35 @@ func TestAnEarlyEndThatNoAnswerShows(t *testing.T) {
 	unknown := func(kind history.Kind) history.Op {
 		return history.Op{Kind: kind, Owner: "a", Epoch: 1, TTL: time.Second, Outcome: history.Unknown}
 	}
-	gone := history.Op{Kind: history.Get, Outcome: history.OK, Record: lease.Record{Key: "k"}, Now: lease.InstantOfMillis(9)}
+	read := func(r lease.Record, now int64) history.Op {
+		return history.Op{Kind: history.Get, Outcome: history.OK, Record: r, Now: lease.InstantOfMillis(now)}
+	}
+	gone := read(lease.Record{Key: "k"}, 9)
+	endedEarly := read(lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: lease.InstantOfMillis(7)}, 9)
+	withFloor := grant("b", 2, 5000)
+	withFloor.Record.ForgottenAtEpoch = 1
+	third := grant("b", 3, 5000)
+	attempt := history.Op{Kind: history.Acquire, Owner: "c", RequestID: "r", TTL: time.Second, Outcome: history.Unknown}
+	repeated := attempt
+	repeated.Outcome, repeated.Record, repeated.Remaining = history.Lost, third.Record, time.Second
+	o := model.Options{Bases: []uint64{2}}
 	for name, ops := range map[string][]history.Op{
-		"released and retired": {grant("a", 1, 5), unknown(history.Release), unknown(history.Retire), gone},
-		"evicted and retired":  {grant("a", 1, 5), unknown(history.EvictNow), unknown(history.Retire), gone},
-		"granted and released": {unknown(history.Acquire), unknown(history.Release), grant("b", 2, 9)},
+		"released and retired":      {grant("a", 1, 5), unknown(history.Release), unknown(history.Retire), gone},
+		"evicted and retired":       {grant("a", 1, 5), unknown(history.EvictNow), unknown(history.Retire), gone},
+		"granted and released":      {unknown(history.Acquire), unknown(history.Release), grant("b", 2, 9)},
+		"released, and shown so":    {unknown(history.Acquire), unknown(history.Release), endedEarly},
+		"granted and forgotten":     {unknown(history.Acquire), unknown(history.Forget), withFloor},
+		"remembered, before a base": {unknown(history.Acquire), attempt, third, repeated},
 	} {
 		for i := range ops {
 			ops[i].Key, ops[i].Tries, ops[i].Call, ops[i].Return = "k", 1, time.Duration(2*i), time.Duration(2*i+1)
 		}
-		if r := model.Check("k", ops, model.Options{}); r.Answer != porcupine.Ok {
+		if r := model.Check("k", ops, o); r.Answer != porcupine.Ok {
 			t.Errorf("%s: %v after %s", name, r.Answer, r.After)
 		}
 		for i, op := range ops {
-			if op.Outcome == history.Unknown && model.Check("k", slices.Concat(ops[:i], ops[i+1:]), model.Options{}).Answer != porcupine.Illegal {
-				t.Errorf("%s: passes without the %s", name, op.Kind)
+			if op.Outcome == history.Unknown && model.Check("k", slices.Concat(ops[:i], ops[i+1:]), o).Answer != porcupine.Illegal {
+				t.Errorf("%s: passes without operation %d, a %s", name, i+1, op.Kind)
 			}
 		}
 	}

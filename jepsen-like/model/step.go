@@ -14,6 +14,8 @@ type rules struct {
 	remembered int
 	// bases are the epochs after which a key without a record can begin, in order.
 	bases []uint64
+	// anyBeginning has every acquire without an answer tried after every base, not only the latest that fits.
+	anyBeginning bool
 	// lookahead has a step refused when what is shown elsewhere makes the rest fail.
 	lookahead bool
 }
