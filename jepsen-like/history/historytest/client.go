@@ -37,14 +37,15 @@ func (c *client) next() {
 	switch {
 	case g.setup.Operators && g.chance(15):
 		c.operate()
+	case g.setup.Guessing:
+		c.guess()
 	case g.chance(20):
 		c.ask(history.Op{Kind: history.Get})
 	case g.chance(8):
 		c.ask(history.Op{Kind: history.GetStale})
 	case c.epoch == 0:
 		if c.requestID == "" {
-			c.attempts++
-			c.requestID = fmt.Sprintf("%s/%d", c.name, c.attempts)
+			c.beginAttempt()
 		}
 		c.ask(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.ttl(), RequestID: c.requestID})
 	case g.chance(12):
@@ -59,11 +60,44 @@ func (c *client) next() {
 	}
 }
 
+func (c *client) beginAttempt() {
+	c.attempts++
+	c.requestID = fmt.Sprintf("%s/%d", c.name, c.attempts)
+}
+
+// guess asks for anything, whatever the client was told.
+func (c *client) guess() {
+	g := c.world
+	switch {
+	case g.chance(15):
+		c.ask(history.Op{Kind: history.Get})
+	case g.chance(50):
+		if c.requestID == "" || g.chance(30) {
+			c.beginAttempt()
+		}
+		c.ask(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.ttl(), RequestID: c.requestID})
+	case g.chance(33):
+		c.ask(history.Op{Kind: history.Release, Owner: c.name, Epoch: c.latestEpoch()})
+	case g.chance(50):
+		c.ask(history.Op{Kind: history.Forget, Owner: c.name, Epoch: c.latestEpoch()})
+	default:
+		c.ask(history.Op{Kind: history.Renew, Owner: c.name, Epoch: c.latestEpoch(), TTL: c.ttl()})
+	}
+}
+
+// latestEpoch returns the epoch that the client takes for the key's.
+func (c *client) latestEpoch() uint64 {
+	if c.world.setup.Guessing {
+		return max(1, c.seen+c.world.random.Uint64N(3))
+	}
+	return max(1, c.seen)
+}
+
 // operate asks for what operators do.
 func (c *client) operate() {
 	op := history.Op{Kind: []history.Kind{history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor}[c.world.random.IntN(4)]}
 	if op.Kind.Op() == lease.OpEvict {
-		op.Epoch = max(1, c.seen)
+		op.Epoch = c.latestEpoch()
 	}
 	c.ask(op)
 }
@@ -166,7 +200,7 @@ func (c *client) hear(op history.Op) {
 	g.run.Ops = append(g.run.Ops, op)
 	c.seen = max(c.seen, op.Record.Epoch)
 	switch {
-	case op.Kind.Operates():
+	case op.Kind.Operates(), g.setup.Guessing:
 	case op.Kind == history.Acquire && op.Outcome == history.OK:
 		c.requestID, c.epoch, c.views = "", op.Record.Epoch, len(g.run.LocalViews)
 		c.recordLocalView(op)

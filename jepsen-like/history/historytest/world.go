@@ -32,6 +32,9 @@ type Setup struct {
 	// Operators has clients evict and retire, too, on another store, which leaves out Without.
 	Operators bool
 	Without   Rule
+	// Guessing has clients ask for anything, at epochs that they guess, and repeat old attempts. With a
+	// high Loss, whole leases then come and go that no answer shows. Nobody holds, and nobody writes.
+	Guessing bool
 }
 
 // store is what clients use of a [lease.Store].
