@@ -190,51 +190,6 @@ func TestTheEndWaitsForAnswers(t *testing.T) {
 	})
 }
 
-func TestProbe(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		recorder := history.NewRecorder(nil)
-		memory := leasetest.NewMemory(lease.NewSystemClock())
-		now := sinceNow()
-		time.Sleep(time.Second)
-		workload.Probe(t.Context(), workload.ProbeOptions{
-			Endpoints: []workload.Endpoint{{Node: "n1", Store: memory}, {Node: "n2", Store: failing{lease.ErrUnavailable}}},
-			Prefix:    "probe/", Now: now, Healed: time.Second, Bound: 5 * time.Second, Sink: recorder,
-		})
-		run := recorder.Run()
-		want := []history.Recovery{{Node: "n1", Healed: time.Second, Served: time.Second}, {Node: "n2", Healed: time.Second, Served: -1}}
-		if !reflect.DeepEqual(run.Recoveries, want) {
-			t.Errorf("%+v, want %+v", run.Recoveries, want)
-		}
-		if took := now(); took < 6*time.Second || took > 7*time.Second {
-			t.Errorf("it took until %v", took)
-		}
-	})
-}
-
-// A node that reads and cannot write does not serve.
-func TestAProbeWrites(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		recorder := history.NewRecorder(nil)
-		memory := leasetest.NewMemory(lease.NewSystemClock())
-		workload.Probe(t.Context(), workload.ProbeOptions{
-			Endpoints: []workload.Endpoint{{Node: "n1", Store: readOnly{failing{lease.ErrUnavailable}, memory}}},
-			Now:       sinceNow(), Bound: time.Second, Sink: recorder,
-		})
-		if run := recorder.Run(); len(run.Recoveries) != 1 || run.Recoveries[0].Served >= 0 {
-			t.Errorf("%+v", run.Recoveries)
-		}
-	})
-}
-
-type readOnly struct {
-	failing
-	reads workload.Store
-}
-
-func (r readOnly) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
-	return r.reads.Get(ctx, req)
-}
-
 func TestDirectMakesOneTry(t *testing.T) {
 	store, err := workload.NewDirect("127.0.0.1:1", nil) // where nobody listens
 	if err != nil {

@@ -28,8 +28,8 @@ type ProbeOptions struct {
 }
 
 const (
-	probeTimeout = time.Second
-	probePause   = 50 * time.Millisecond
+	minProbeTimeout = time.Second
+	probePause      = 50 * time.Millisecond
 )
 
 // Probe finds out how soon each node serves a linearizable read and a write, and
@@ -44,14 +44,14 @@ func Probe(ctx context.Context, o ProbeOptions) {
 }
 
 func (o ProbeOptions) probe(ctx context.Context, to Endpoint) {
-	a := asker{now: o.Now, timeout: probeTimeout, sink: o.Sink}
 	name := "probe-" + to.Node
 	read := history.Op{Client: name, Kind: history.Get, Key: o.Prefix + to.Node}
 	for n := 1; ; n++ {
+		a := asker{now: o.Now, timeout: o.callTimeout(), sink: o.Sink}
 		write := read
 		write.Kind, write.Owner, write.TTL = history.Acquire, name, lease.MinTTL
 		write.RequestID = fmt.Sprintf("%s-%d-%d", name, o.Healed, n)
-		if served(a.ask(ctx, to, read)) && served(a.ask(ctx, to, write)) {
+		if served(a.askWithin(ctx, to, read)) && served(a.askWithin(ctx, to, write)) {
 			o.Sink.AddRecovery(history.Recovery{Node: to.Node, Healed: o.Healed, Served: o.Now()})
 			return
 		}
@@ -63,6 +63,15 @@ func (o ProbeOptions) probe(ctx context.Context, to Endpoint) {
 			return
 		}
 	}
+}
+
+// callTimeout returns how long a call that begins now may take: half of the time that has passed,
+// and no more than is left of the bound. It is short at first, so that a call that got lost adds
+// little to what is measured. It grows, so that a node that is slow is not taken for one that does
+// not serve.
+func (o ProbeOptions) callTimeout() time.Duration {
+	passed := o.Now() - o.Healed
+	return max(minProbeTimeout, min(passed/2, o.Bound-passed))
 }
 
 // served reports whether a node has done what it was asked, or has refused it for a

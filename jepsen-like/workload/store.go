@@ -58,7 +58,12 @@ type asker struct {
 // it with what came of it. An operation that is out when ctx ends is waited for: what
 // was given up has no known outcome, and would tell less.
 func (a asker) ask(ctx context.Context, to Endpoint, op history.Op) history.Op {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.timeout)
+	return a.askWithin(context.WithoutCancel(ctx), to, op)
+}
+
+// askWithin is ask, except that it gives the operation up when ctx ends.
+func (a asker) askWithin(ctx context.Context, to Endpoint, op history.Op) history.Op {
+	ctx, cancel := context.WithTimeout(ctx, a.timeout)
 	defer cancel()
 	op.ID, op.Node, op.Tries = a.sink.NextID(), to.Node, 1
 	op.Call = a.now()
