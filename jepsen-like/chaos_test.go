@@ -154,7 +154,7 @@ func TestClocksBeyondTheAssumptionAreCaught(t *testing.T) {
 func TestARunningClusterIsJudged(t *testing.T) {
 	t.Parallel()
 	c, err := cluster.Open(t.Context(), cluster.Config{
-		Dir: filepath.Join(t.TempDir(), "nodes"), Nodes: 3, Program: cluster.Leasenode, Binary: binaries.Leasenode(t),
+		Dir: filepath.Join(clusterDir(t), "nodes"), Nodes: 3, Program: cluster.Leasenode, Binary: binaries.Leasenode(t),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -177,7 +177,7 @@ func TestARunningClusterIsJudged(t *testing.T) {
 func TestAnEndBeforeItsTime(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
-	dir := filepath.Join(t.TempDir(), "run")
+	dir := filepath.Join(clusterDir(t), "run")
 	var ending sync.WaitGroup
 	ending.Go(func() {
 		defer cancel()

@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/leasenode/leasenode/internal/memdir"
 	"github.com/leasenode/leasenode/internal/proctest"
 )
 
@@ -55,7 +56,16 @@ type ran struct {
 // chaosWith runs the command in a new folder, with the programs that were built.
 func chaosWith(t *testing.T, ctx context.Context, args ...string) ran {
 	t.Helper()
-	return chaosIn(t, ctx, filepath.Join(t.TempDir(), "run"), args...)
+	return chaosIn(t, ctx, filepath.Join(clusterDir(t), "run"), args...)
+}
+
+// clusterDir returns a directory for a cluster whose liveness is judged. That of a short run is in
+// memory: where other tests make an fsync take as long as raft's leader lease, no leader lasts.
+func clusterDir(t *testing.T) string {
+	if testing.Short() {
+		return memdir.New(t)
+	}
+	return t.TempDir()
 }
 
 // chaosIn is chaosWith for a test that looks into the folder during the run.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/memdir"
 	"github.com/leasenode/leasenode/jepsen-like/check"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/nemesis"
@@ -112,7 +113,7 @@ func runOnce(t *testing.T, s nemesis.Schedule, suffix string) {
 
 // simulate runs a schedule and judges it; with a folder, it leaves everything there.
 func simulate(t *testing.T, s nemesis.Schedule, dir string) check.Verdict {
-	o := sim.Options{Schedule: s, Dir: memory(t), Log: storage.LogKind(*logStore)}
+	o := sim.Options{Schedule: s, Dir: memdir.New(t), Log: storage.LogKind(*logStore)}
 	closeOut := func() error { return nil }
 	if dir != "" {
 		file, err := prepare(dir, s)
@@ -149,15 +150,6 @@ func prepare(dir string, s nemesis.Schedule) (*os.File, error) {
 		return nil, err
 	}
 	return os.Create(filepath.Join(dir, "history.jsonl"))
-}
-
-// memory returns a folder in memory, where there is one.
-func memory(t *testing.T) string {
-	const shm = "/dev/shm"
-	if info, err := os.Stat(shm); err == nil && info.IsDir() {
-		return shm
-	}
-	return t.TempDir()
 }
 
 // failed returns the names of the checks that failed, or could not find out.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/memdir"
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 	"github.com/leasenode/leasenode/jepsen-like/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -41,11 +41,7 @@ func play(t *testing.T, n int, change func(*Cluster), act func(*stage)) {
 func playOn(t *testing.T, log storage.LogKind, n int, change func(*Cluster), act func(*stage)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		dir := t.TempDir()
-		if info, err := os.Stat("/dev/shm"); err == nil && info.IsDir() {
-			dir = "/dev/shm"
-		}
-		c, err := NewCluster(Config{Seed: uint64(n), Nodes: n, Log: log, Holders: 2, Tuning: raftnet.DefaultTuning(), Dir: dir})
+		c, err := NewCluster(Config{Seed: uint64(n), Nodes: n, Log: log, Holders: 2, Tuning: raftnet.DefaultTuning(), Dir: memdir.New(t)})
 		if err != nil {
 			t.Fatal(err)
 		}

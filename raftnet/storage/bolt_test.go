@@ -14,6 +14,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 
+	"github.com/leasenode/leasenode/internal/memdir"
 	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
@@ -66,7 +67,7 @@ func deletions() map[string]deletion {
 func TestACrashBetweenTheTransactionsOfADeletion(t *testing.T) {
 	for name, d := range deletions() {
 		t.Run(name, func(t *testing.T) {
-			dir := quickDir(t)
+			dir := memdir.New(t)
 			var between []string
 			s := openBetween(t, dir, func() { between = append(between, crashed(t, dir)) })
 			must(t, s.Logs.StoreLogs(entries(1, 400, 1)))
@@ -144,7 +145,7 @@ func TestACrashWhileTheLogIsOpened(t *testing.T) {
 // Either all pending entries exist or none, and only deletions and empty transactions have no
 // metadata record.
 func TestATransactionWithoutAMetadataRecordIsRefused(t *testing.T) {
-	dir := quickDir(t)
+	dir := memdir.New(t)
 	var between string
 	s := openBetween(t, dir, func() { between = crashed(t, dir) })
 	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
@@ -188,7 +189,7 @@ func TestATransactionWithoutAMetadataRecordIsRefused(t *testing.T) {
 
 // A lost write is noticed even if the newest transaction has no metadata record.
 func TestALostWriteAtACrashIsRightOrRefused(t *testing.T) {
-	dir := quickDir(t)
+	dir := memdir.New(t)
 	path := filepath.Join(dir, storage.LogFile)
 	read := func() []byte {
 		state, err := os.ReadFile(path)
@@ -281,7 +282,7 @@ func TestAFailureBetweenTheTransactionsOfADeletion(t *testing.T) {
 
 // raft-boltdb deletes with a cursor, which skipped entries in some versions of bbolt.
 func TestLongDeletions(t *testing.T) {
-	o := original{dir: quickDir(t)}
+	o := original{dir: memdir.New(t)}
 	first, last := uint64(1), uint64(3000)
 	s := open(t, config(t, o.dir))
 	must(t, s.Logs.StoreLogs(entries(first, last, 1)))

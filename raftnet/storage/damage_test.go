@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/memdir"
 	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
@@ -151,7 +152,7 @@ func TestADamagedLogIsRightOrRefused(t *testing.T) {
 // If the disk loses a write, an earlier page is in the place of a later one.
 func TestALostWriteIsRightOrRefused(t *testing.T) {
 	const metas = 2
-	dir := quickDir(t)
+	dir := memdir.New(t)
 	path := filepath.Join(dir, storage.LogFile)
 	s := open(t, config(t, dir))
 	m := model{log: entries(1, 60, 1)}

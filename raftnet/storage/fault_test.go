@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/memdir"
 	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
@@ -128,7 +129,7 @@ func TestNothingIsAcknowledgedAfterTheFirstFailure(t *testing.T) {
 func testNothingIsAcknowledgedAfterTheFirstFailure(t *testing.T) {
 	for seed := range uint64(testsize.Pick(300, 15)) {
 		r := rand.New(rand.NewPCG(seed, 3))
-		dir := quickDir(t)
+		dir := memdir.New(t)
 		var failed failures
 		f := &faulty{failWrite: 2 + r.Int32N(40), way: way(r.IntN(int(ways)))}
 		cfg := config(t, dir)
@@ -345,7 +346,7 @@ func testAFailureComesBeforeAllThatIsReturned(t *testing.T) {
 // After a crash, any part of a transaction's data pages can be written, but its meta page only
 // if all of them are. A change that deletes entries has two transactions.
 func TestAnyPartOfATransactionIsNoneOfIt(t *testing.T) {
-	dir := quickDir(t)
+	dir := memdir.New(t)
 	path := filepath.Join(dir, storage.LogFile)
 	read := func() []byte {
 		state, err := os.ReadFile(path)

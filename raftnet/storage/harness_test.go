@@ -72,18 +72,6 @@ func closeStores(t *testing.T, s *storage.Stores) {
 	}
 }
 
-// quickDir returns a directory for a test with many writes. It is in memory if the system has
-// such a file system.
-func quickDir(t *testing.T) string {
-	t.Helper()
-	dir, err := os.MkdirTemp("/dev/shm", "leasenode")
-	if err != nil {
-		return t.TempDir()
-	}
-	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
-	return dir
-}
-
 // crashed returns a copy of dir as it would be if the process ended now.
 func crashed(t *testing.T, dir string) string {
 	t.Helper()

@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 	"pgregory.net/rapid"
 
+	"github.com/leasenode/leasenode/internal/memdir"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -17,7 +18,7 @@ func TestAStorageIsAsItsModel(t *testing.T) { onEach(t, testAStorageIsAsItsModel
 
 func testAStorageIsAsItsModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		dir := quickDir(t)
+		dir := memdir.New(t)
 		ok := func(err error) {
 			if err != nil {
 				rt.Fatal(err)

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/memdir"
 	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage"
@@ -81,7 +82,7 @@ func TestADamagedLog(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		o := newOriginal(t)
 		whole := walFiles(t, o.dir)
-		dir := quickDir(t)
+		dir := memdir.New(t)
 		must(t, os.CopyFS(filepath.Join(dir, "copy"), os.DirFS(o.dir)))
 		dir = filepath.Join(dir, "copy")
 		refusals := 0
@@ -157,7 +158,7 @@ func TestInspectNamesTheFirstDamagedEntryOfFiles(t *testing.T) {
 // After a crash, any part of the blocks of a write can be on the disk.
 func TestAnyPartOfARecordIsNoneOfIt(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
-		dir := quickDir(t)
+		dir := memdir.New(t)
 		s := open(t, config(t, dir))
 		before := model{log: entries(1, 30, 1)}
 		must(t, s.Logs.StoreLogs(before.log))

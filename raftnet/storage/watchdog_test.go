@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/memdir"
 	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
@@ -49,7 +50,7 @@ type slowStorage struct {
 func openSlow(t *testing.T, change func(*storage.Config)) *slowStorage {
 	t.Helper()
 	p := &slowStorage{slow: &slow{}}
-	p.cfg = config(t, quickDir(t))
+	p.cfg = config(t, memdir.New(t))
 	p.cfg.Leads = p.leads.Load
 	p.cfg.Wrap = func(m storage.Backend) storage.Backend { p.slow.Backend = m; return p.slow }
 	p.cfg.End = func(err error) {
