@@ -132,8 +132,10 @@ func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Answe
 	q.req.OnTry = lease.WaitObserver(func(held lease.HeldError) {
 		q.app.notice("waiting: %q is %s", held.Record.Key, queuePosition(held))
 	})
+	var err error
 	for {
-		answer, err := q.try(ctx, c, time.Until(end))
+		answer, latest := q.try(ctx, c, time.Until(end))
+		err = keepUnknown(err, latest)
 		if err == nil || ctx.Err() != nil || !time.Now().Before(end) || !q.canRetry(err) {
 			return answer, err
 		}

@@ -113,6 +113,20 @@ func TestUnknownNamesRequestID(t *testing.T) {
 	}
 }
 
+// TestUnknownOutlastsAnOutage holds that a command whose acquire may have been granted does not
+// say "not done" because its later attempts were not.
+func TestUnknownOutlastsAnOutage(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		store := storeInBubble(t)
+		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+		store.FailAll(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
+		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "free", "--owner", "o", "--wait", "3s")
+		if got.code != exitUnavailable || strings.Contains(got.stderr, "not done") || !strings.Contains(got.stderr, "--request-id ") {
+			t.Errorf("%+v", got)
+		}
+	})
+}
+
 // TestInterrupt holds what an interrupt reports: an unknown outcome during a request,
 // and the holder between two attempts.
 func TestInterrupt(t *testing.T) {

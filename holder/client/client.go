@@ -94,32 +94,39 @@ func (c *Client) Close() error { return c.conns.close() }
 // [lease.ErrOutcomeUnknown], since the key may be granted at that moment; the cluster then
 // releases it. A deadline of ctx shortens the wait instead, and the outcome is known.
 func (c *Client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
-	ours := req.RequestID == ""
-	if ours {
-		req.RequestID = rand.Text()
+	a := acquireAttempt{req: req, ownRequestID: req.RequestID == ""}
+	if a.ownRequestID {
+		a.req.RequestID = rand.Text()
 	}
 	if req.Wait != 0 {
-		return c.wait(ctx, req, ours)
+		return c.wait(ctx, a)
 	}
-	return c.acquire(ctx, req, ours)
+	return c.acquire(ctx, a)
 }
 
-// acquire is Acquire without a wait. ours says that the request id was made here, and can be
-// replaced.
-func (c *Client) acquire(ctx context.Context, req lease.AcquireRequest, ours bool) (lease.Answer, error) {
+// acquireAttempt is an acquire, and what is known of its request id.
+type acquireAttempt struct {
+	req          lease.AcquireRequest
+	ownRequestID bool  // the request id was made here, and can be replaced
+	unknown      error // of a try that may have been granted, and its answer lost; or nil
+}
+
+// acquire is Acquire without a wait.
+func (c *Client) acquire(ctx context.Context, a acquireAttempt) (lease.Answer, error) {
+	req := a.req
 	p, err := wire.AcquireToProto(req)
 	if err != nil {
 		return lease.Answer{}, err
 	}
 	var sent time.Duration
 	r := rpc[*leasepb.AcquireResponse]{
-		operation: operationOf(lease.OpAcquire, req.Key), onTry: req.OnTry,
+		operation: operationOf(lease.OpAcquire, req.Key), onTry: req.OnTry, unknown: a.unknown,
 		do: func(ctx context.Context, s service) (*leasepb.AcquireResponse, error) {
 			sent = reading(req.Clock)
 			return s.Acquire(ctx, p)
 		},
 	}
-	if ours {
+	if a.ownRequestID {
 		r.newRequestID = func(refusal error) bool {
 			p.RequestId = []byte(rand.Text())
 			_, lost := errors.AsType[*lease.LostError](refusal)

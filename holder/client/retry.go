@@ -39,6 +39,8 @@ type rpc[R answered] struct {
 	onTry func(error)
 	// minTry gives each try more than its share of the time left, up to maxTry. May be 0.
 	minTry time.Duration
+	// unknown is the error of a try before this call whose outcome is unknown. May be nil.
+	unknown error
 }
 
 func operationOf(op lease.Op, key string) wire.OperationName {
@@ -110,7 +112,7 @@ func read[R answered](ctx context.Context, c *Client, consistency lease.Consiste
 func call[R answered](ctx context.Context, c *conns, r rpc[R]) (R, error) {
 	var none R
 	var last lastError
-	var unknown error // of the latest try with an unknown outcome
+	unknown := r.unknown // of the latest try with an unknown outcome
 	for n := 0; ; n++ {
 		target, err := c.pick()
 		if err != nil {

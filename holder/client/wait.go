@@ -33,23 +33,21 @@ const (
 // previous one ends. The lease counts from the sending of the poll that is granted, so each poll
 // has its own reading of the clock.
 type wait struct {
-	client       *Client
-	req          lease.AcquireRequest
-	ownRequestID bool        // the request id was made here
-	clock        lease.Clock // for the sending times of polls
-	began        time.Time   // less the time waited in earlier calls
-	end          time.Time
+	acquireAttempt
+	client *Client
+	clock  lease.Clock // for the sending times of polls
+	began  time.Time   // less the time waited in earlier calls
+	end    time.Time
 
 	results chan pollResult
 	polls   sync.WaitGroup
 
-	sent      int // the number of the latest poll
-	attempt   int // the first poll under the present request id
-	inFlight  int // polls without a result
-	failures  int
-	begins    bool // the next poll is a first one
-	uncertain bool // an earlier poll may have been granted, and its answer lost
-	held      *lease.HeldError
+	sent     int // the number of the latest poll
+	attempt  int // the first poll under the present request id
+	inFlight int // polls without a result
+	failures int
+	begins   bool // the next poll is a first one
+	held     *lease.HeldError
 	// unserved is the error of the latest poll that was not served. Polls set it themselves,
 	// since nobody receives their results once the wait has ended.
 	unserved atomic.Pointer[error]
@@ -75,11 +73,11 @@ type pollResult struct {
 
 // wait is Acquire with a Wait. If nobody has said who has the key when the wait is over, it makes
 // a last call that does not wait, for as long as ctx allows.
-func (c *Client) wait(ctx context.Context, req lease.AcquireRequest, ours bool) (lease.Answer, error) {
-	if err := req.Validate(); err != nil {
+func (c *Client) wait(ctx context.Context, a acquireAttempt) (lease.Answer, error) {
+	if err := a.req.Validate(); err != nil {
 		return lease.Answer{}, err
 	}
-	w := &wait{client: c, req: req, ownRequestID: ours, clock: req.Clock, results: make(chan pollResult), attempt: 1, begins: true}
+	w := &wait{acquireAttempt: a, client: c, clock: a.req.Clock, results: make(chan pollResult), attempt: 1, begins: true}
 	if w.clock == nil {
 		w.clock = c.conns.clock
 	}
@@ -87,11 +85,11 @@ func (c *Client) wait(ctx context.Context, req lease.AcquireRequest, ours bool) 
 	switch {
 	case errors.Is(err, errWaitTimedOut):
 		w.req.Wait, w.req.Waited, w.req.Clock = 0, 0, w.clock
-		answer, err = c.acquire(ctx, w.req, ours)
+		answer, err = c.acquire(ctx, w.acquireAttempt)
 	case errors.Is(err, errWaitCancelled):
 		err = w.cancelled(ctx)
 	}
-	if err == nil && req.Clock == nil {
+	if err == nil && a.req.Clock == nil {
 		answer.Remaining = max(0, answer.Remaining-(w.clock.Monotonic()-answer.SentAt))
 		answer.SentAt = 0
 	}
@@ -241,19 +239,19 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 	switch {
 	case errors.As(err, &held):
 		conns.noteAnswer(r.target, wire.LeaderOf(r.failed))
-		w.failures, w.uncertain, w.held = 0, false, held
+		w.failures, w.unknown, w.held = 0, nil, held
 		w.notify(held)
 		return lease.Answer{}, nil, false
 	case lost && w.ownRequestID:
 		// A poll was granted, its answer was lost, and the lease has ended: the caller never held
 		// it. The wait continues under a new id, at the position that its length gives it.
-		w.req.RequestID, w.attempt, w.uncertain = rand.Text(), w.sent+1, false
+		w.req.RequestID, w.attempt, w.unknown = rand.Text(), w.sent+1, nil
 	case exhausted && r.number > w.attempt:
 		// The queue was full for a moment, and has an earlier poll of this wait.
 	case restoring: // it passes
 		w.notify(err)
 	case errors.Is(err, lease.ErrOutcomeUnknown):
-		w.uncertain = true
+		w.unknown = err
 		fallthrough
 	case errors.Is(err, lease.ErrUnavailable):
 		conns.noteFailure(r.target, r.failed)
@@ -278,7 +276,7 @@ func (w *wait) cancelled(ctx context.Context) error {
 	operation, cause := operationOf(lease.OpAcquire, w.req.Key), context.Cause(ctx)
 	latest := w.unserved.Load()
 	switch {
-	case w.uncertain || w.inFlight > 0:
+	case w.unknown != nil || w.inFlight > 0:
 		err := fmt.Errorf("%s: it was cancelled while waiting: %w: %w", operation, lease.ErrOutcomeUnknown, cause)
 		if latest != nil {
 			return &retry.LateError{Err: err, Latest: *latest}

@@ -1,5 +1,6 @@
 import type { Clock } from './clock.js';
 import { Fields } from './convert.js';
+import { LeaseError } from './errors.js';
 import { Limit } from './limit.js';
 /** The `fetch` of the platform, or one that does the same. */
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
@@ -14,6 +15,8 @@ export interface Request<T> {
     mutates: boolean;
     /** Gives each try more than its third of the time left. */
     tryTimeoutMs?: number;
+    /** The error of a try before the call whose outcome is unknown. */
+    unknown?: LeaseError | undefined;
     /** Has to be safe to call again. */
     read: (answer: Fields, sentAt: number) => T;
 }

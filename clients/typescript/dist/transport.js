@@ -34,7 +34,7 @@ export class Transport {
      */
     async call(request, limit, renew = () => false) {
         let latest;
-        let unknown;
+        let { unknown } = request;
         for (let tries = 0;; tries++) {
             const node = this.node;
             const bounded = new Limit(Math.min(maxTryMs, Math.max(minTryMs, limit.leftMs / 3, request.tryTimeoutMs ?? 0)), limit.signal);

@@ -18,7 +18,8 @@ export declare class Wait {
     constructor(transport: Transport, request: Request<Answer>, options: WaitOptions);
     /**
      * Waits for the key. Returns undefined if the wait is over and nobody has said who has the key:
-     * then another request, which does not wait, has to find out.
+     * then another request, which does not wait, has to find out. If a poll may have been granted,
+     * and its answer lost, `unknown` of the request has its error.
      */
     run(): Promise<Answer | undefined>;
 }

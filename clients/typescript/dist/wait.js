@@ -28,8 +28,6 @@ export class Wait {
     #attempt = 1;
     #inFlight = 0;
     #failures = 0;
-    /** A poll may have been granted, and its answer lost. */
-    #uncertain = false;
     #held;
     #latest;
     constructor(transport, request, options) {
@@ -39,7 +37,8 @@ export class Wait {
     }
     /**
      * Waits for the key. Returns undefined if the wait is over and nobody has said who has the key:
-     * then another request, which does not wait, has to find out.
+     * then another request, which does not wait, has to find out. If a poll may have been granted,
+     * and its answer lost, `unknown` of the request has its error.
      */
     async run() {
         const { signal } = this.#options;
@@ -103,19 +102,21 @@ export class Wait {
     #failed(error, poll) {
         if (error instanceof HeldError) {
             this.#failures = 0;
-            this.#uncertain = false;
+            this.#request.unknown = undefined;
             this.#tell(error);
         }
         else if (error instanceof LostError && this.#options.renew()) {
             // A poll was granted, its answer was lost, and the lease is over: nobody has used it.
             this.#attempt = this.#sent + 1;
-            this.#uncertain = false;
+            this.#request.unknown = undefined;
             this.#failures++;
         }
         else if (isUnserved(error) || error.reason === 'RESTORING' || (error.reason === 'EXHAUSTED' && poll.number > this.#attempt)) {
             this.#failures++;
             this.#latest = error;
-            this.#uncertain ||= error instanceof OutcomeUnknownError;
+            if (error instanceof OutcomeUnknownError) {
+                this.#request.unknown = error;
+            }
             if (isUnserved(error)) {
                 this.#transport.leave(poll.node);
             }
@@ -168,7 +169,7 @@ export class Wait {
         const cause = this.#options.signal?.reason;
         const text = `${this.#request.operation}: the wait was cancelled`;
         const latest = this.#latest ? `; the latest try that failed: ${this.#latest.message}` : '';
-        if (!this.#uncertain && this.#inFlight === 0) {
+        if (!this.#request.unknown && this.#inFlight === 0) {
             return new UnavailableError(text + latest, cause);
         }
         const requestId = this.#request.body['request_id'];

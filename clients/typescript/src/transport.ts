@@ -17,6 +17,8 @@ export interface Request<T> {
   mutates: boolean;
   /** Gives each try more than its third of the time left. */
   tryTimeoutMs?: number;
+  /** The error of a try before the call whose outcome is unknown. */
+  unknown?: LeaseError | undefined;
   /** Has to be safe to call again. */
   read: (answer: Fields, sentAt: number) => T;
 }
@@ -59,7 +61,7 @@ export class Transport {
    */
   async call<T>(request: Request<T>, limit: Limit, renew: () => boolean = () => false): Promise<T> {
     let latest: LeaseError | undefined;
-    let unknown: LeaseError | undefined;
+    let { unknown } = request;
     for (let tries = 0; ; tries++) {
       const node = this.node;
       const bounded = new Limit(Math.min(maxTryMs, Math.max(minTryMs, limit.leftMs / 3, request.tryTimeoutMs ?? 0)), limit.signal);

@@ -108,6 +108,17 @@ test('a lost answer: the same request id is the same attempt, and the error says
   await assert.rejects(client.acquire({ ...request, timeoutMs: patienceMs }), { reason: 'LEASE_HELD' });
 });
 
+test('a wait that may have been granted is not called undone when no node can be reached after it', async () => {
+  const network = new Network();
+  const client = cluster.client({ fetch: network.fetch, timeoutMs: 100 });
+  network.deaf = true;
+  network.onAnswer = () => { network.down = true; };
+  await assert.rejects(client.acquire({ key: 'unheard', owner: 'o', ttlMs: 60_000, waitMs: 100 }), (error) => {
+    assert.ok(error instanceof OutcomeUnknownError, error.message);
+    return error.requestId !== undefined;
+  });
+});
+
 test('a signal ends each call, and is the cause of its error', async () => {
   const network = new Network();
   const client = cluster.client({ fetch: network.fetch });
