@@ -1,9 +1,12 @@
 package client
 
 import (
+	"context"
 	"slices"
+	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
 )
 
 // longConn is a connection for long calls: polls and watches. A server serves a limited number
@@ -52,10 +55,26 @@ func (c *conns) releaseLongConn(addr string, l *longConn) {
 }
 
 // pickForPoll is pick for a poll. Call done after the poll.
-func (c *conns) pickForPoll() (to target, done func(), err error) {
+func (c *conns) pickForPoll() (addr string, conn *grpc.ClientConn, done func(), err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	addr := c.pickLocked()
-	conn, done, err := c.longConnLocked(addr)
-	return target{addr: addr, conn: conn}, done, err
+	addr = c.pickLocked()
+	conn, done, err = c.longConnLocked(addr)
+	return addr, conn, done, err
+}
+
+// pollContext waits until conn is connected or has failed, and returns the context of a poll that
+// stays in the queue for length. Beyond that, a poll has the share of the caller's time that any try
+// has. If connecting uses that up, the context has ended: the poll fails as one that was not sent.
+func pollContext(ctx context.Context, conn *grpc.ClientConn, length time.Duration) (context.Context, context.CancelFunc) {
+	end := time.Now().Add(tryTimeout(ctx))
+	connecting, cancel := context.WithDeadline(ctx, end)
+	for state := conn.GetState(); state == connectivity.Idle || state == connectivity.Connecting; state = conn.GetState() {
+		conn.Connect()
+		if !conn.WaitForStateChange(connecting, state) {
+			return connecting, cancel
+		}
+	}
+	cancel()
+	return context.WithDeadline(ctx, end.Add(length))
 }

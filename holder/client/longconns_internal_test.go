@@ -16,11 +16,11 @@ func TestPollsHaveConnectionsOfTheirOwn(t *testing.T) {
 	polls := map[any]int{}
 	var done []func()
 	for range 2*maxLongCalls + 1 {
-		target, end, err := c.pickForPoll()
+		_, conn, end, err := c.pickForPoll()
 		if err != nil {
 			t.Fatal(err)
 		}
-		polls[target.conn]++
+		polls[conn]++
 		done = append(done, end)
 	}
 	if len(polls) != 3 || polls[other.conn] != 0 {
@@ -34,7 +34,7 @@ func TestPollsHaveConnectionsOfTheirOwn(t *testing.T) {
 	for _, end := range done {
 		end()
 	}
-	if target, end, err := c.pickForPoll(); err != nil || polls[target.conn] == 0 {
+	if _, conn, end, err := c.pickForPoll(); err != nil || polls[conn] == 0 {
 		t.Errorf("a new connection though there is room: %v", err)
 	} else {
 		end()

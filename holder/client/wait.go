@@ -25,8 +25,6 @@ const (
 	firstPollWait = 250 * time.Millisecond
 	// minPoll is the shortest poll that is worth sending. With less time left, the wait is over.
 	minPoll = 5 * time.Millisecond
-	// pollGrace is the time that a poll has beyond its time in the queue.
-	pollGrace = maxTry
 )
 
 // wait is one Acquire that waits for its key: polls with one request id, each sent before the
@@ -42,9 +40,10 @@ type wait struct {
 	results chan pollResult
 	polls   sync.WaitGroup
 
-	sent     int // the number of the latest poll
-	attempt  int // the first poll under the present request id
-	inFlight int // polls without a result
+	sent     int    // the number of the latest poll
+	sentTo   string // its address
+	attempt  int    // the first poll under the present request id
+	inFlight int    // polls without a result
 	failures int
 	begins   bool // the next poll is a first one
 	held     *lease.HeldError
@@ -163,8 +162,9 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Answer, error) {
 // store that keeps the poll that arrived last, or by another caller with the same request id.
 // Leaders keep the newest, so the polls of one wait cannot replace each other for ever.
 func (w *wait) scheduleNext(next *time.Timer, r pollResult) {
+	stranded := r.unserved != nil && r.target.addr == w.sentTo // the newest poll is at a node that does not serve
 	switch {
-	case r.number < w.sent && w.sent >= w.attempt: // a newer poll is in flight, or has set the time
+	case r.number < w.sent && w.sent >= w.attempt && !stranded: // a newer poll is in flight, or has set the time
 	case w.failures > 0:
 		w.begins = true
 		next.Reset(retry.Backoff(w.failures, retry.MaxPause))
@@ -183,11 +183,11 @@ func (w *wait) timedOut() error {
 
 // sendPoll sends the next poll.
 func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
-	target, done, err := w.client.conns.pickForPoll()
+	addr, conn, done, err := w.client.conns.pickForPoll()
 	if err != nil {
 		return err
 	}
-	w.sent++
+	w.sent, w.sentTo = w.sent+1, addr
 	m := w.req.Mutation()
 	p, err := wire.PollToProto(lease.Poll{Mutation: m, Wait: length, Waited: min(time.Since(w.began), lease.MaxWait)})
 	if err != nil {
@@ -195,15 +195,16 @@ func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 		return err
 	}
 	w.inFlight++
-	r := pollResult{number: w.sent, target: target, length: length}
+	r := pollResult{number: w.sent, target: target{addr: addr, conn: conn}, length: length}
 	w.polls.Go(func() {
 		defer done()
-		ctx, cancel := context.WithTimeout(w.client.conns.traced(lifetime), length+pollGrace)
+		r.began = time.Now()
+		ctx, cancel := pollContext(w.client.conns.traced(lifetime), conn, length)
 		defer cancel()
-		r.began, r.sentAt = time.Now(), w.clock.Monotonic()
-		r.resp, r.failed = leasepb.NewLeaseServiceClient(target.conn).Acquire(ctx, p)
-		if w.client.conns.noteTry(ctx, target.addr, r.failed) {
-			err := w.rpc().explain(target.addr, r.failed)
+		r.sentAt = w.clock.Monotonic()
+		r.resp, r.failed = leasepb.NewLeaseServiceClient(conn).Acquire(ctx, p)
+		if w.client.conns.noteTry(ctx, addr, r.failed) {
+			err := w.rpc().explain(addr, r.failed)
 			r.unserved = err
 			w.unserved.Store(&err)
 		}

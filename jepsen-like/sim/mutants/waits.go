@@ -23,7 +23,7 @@ func waits() []Mutant {
 		{
 			Name: "wait-counted-from-the-newest-poll", Rule: "a lease that was waited for counts from the sending of the poll that was granted",
 			Edits: []Edit{
-				{wait, "\tsent      int // the number of the latest poll\n", "\tsent      int // the number of the latest poll\n\tnewest   time.Duration\n"},
+				{wait, "// the number of the latest poll\n", "// the number of the latest poll\n\tnewest time.Duration\n"},
 				{wait, "\tw.inFlight++\n", "\tw.inFlight++\n\tw.newest = w.clock.Monotonic()\n"},
 				{wait, "answer.SentAt = r.sentAt", "answer.SentAt = w.newest"},
 			},

@@ -1,0 +1,75 @@
+package client_test
+
+import (
+	"context"
+	"net"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// dialPastUnreachable returns a client, for a bubble, whose first endpoint never completes a
+// connection. The second one is a node on store.
+func dialPastUnreachable(t *testing.T, store lease.Store) *client.Client {
+	t.Helper()
+	listener := bufconn.Listen(1 << 16)
+	node := serveNode(t, listener, &backend{id: "b", addr: "b.invalid:7201", store: store})
+	c, err := client.Dial([]string{"a.invalid:7201", node.addr}, client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+		if addr != node.addr {
+			<-ctx.Done()
+		}
+		return listener.DialContext(ctx)
+	}))
+	succeed(t, "dial", err)
+	t.Cleanup(func() { _ = c.Close() })
+	return c
+}
+
+// dialPastSilent returns a client, for a bubble, whose first endpoint takes calls and never
+// answers. The second one is a node on store.
+func dialPastSilent(t *testing.T, store lease.Store) *client.Client {
+	t.Helper()
+	nodes, c := startInBubble(t, 2, store)
+	nodes[0].fault = func(ctx context.Context, _ int, _ serveCall) (any, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return c
+}
+
+// A node that does not answer gets a share of the caller's time, as from a call that does not wait.
+func TestAWaitLeavesANodeThatDoesNotAnswer(t *testing.T) {
+	for name, c := range map[string]struct {
+		dial                func(*testing.T, lease.Store) *client.Client
+		wait, timeout, want time.Duration
+	}{
+		"unreachable, a short wait":     {dialPastUnreachable, time.Second, 2 * time.Second, time.Second},
+		"unreachable, a short deadline": {dialPastUnreachable, long, 300 * time.Millisecond, 150 * time.Millisecond},
+		"silent, a short wait":          {dialPastSilent, time.Second, 2 * time.Second, time.Second},
+		"silent, a short deadline":      {dialPastSilent, long, time.Second, 700 * time.Millisecond},
+		"silent, long polls":            {dialPastSilent, long, long, 3 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				began := time.Now()
+				_, err := c.dial(t, liveStore(t)).Acquire(within(t, c.timeout), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: c.wait})
+				if took := time.Since(began); err != nil || took > c.want {
+					t.Errorf("after %v: %v; want a grant within %v", took, err, c.want)
+				}
+			})
+		})
+	}
+}
+
+// Polls that were never sent do not make the outcome of a wait unknown.
+func TestAWaitPastAnUnreachableNodeIsRefused(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		_, err := dialPastUnreachable(t, liveStore(t)).Acquire(within(t, time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
+		wantCode(t, "the wait", err, lease.CodeHeld)
+	})
+}
