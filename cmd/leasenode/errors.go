@@ -86,6 +86,24 @@ func asPartlyDone(err error) error {
 	return err
 }
 
+// notRunError is the error of a lock whose acquire has an unknown outcome. It leaves out the advice
+// to repeat the request id, for which lock has no flag.
+type notRunError struct{ err error }
+
+func (e *notRunError) Error() string {
+	return strings.ReplaceAll(e.err.Error(), lease.ErrOutcomeUnknown.Error(), "outcome unknown") +
+		"; the command was not run, but the key may stay taken for up to --ttl"
+}
+func (e *notRunError) Unwrap() error { return e.err }
+
+// asNotRun returns the error of a lock whose acquire has ended with err.
+func asNotRun(err error) error {
+	if lease.CodeOf(err) == lease.CodeOutcomeUnknown {
+		return &notRunError{err}
+	}
+	return err
+}
+
 // isUnanswered reports whether err says that no node has served the call.
 func isUnanswered(err error) bool {
 	code := lease.CodeOf(err)

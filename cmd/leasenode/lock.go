@@ -204,7 +204,7 @@ func (r *lockCall) await(ctx context.Context, h *holder.Holder, waiter *waitingC
 	cancel()
 	joined.Wait()
 	if caught == nil {
-		return l, err
+		return l, asNotRun(err)
 	}
 	if l != nil {
 		r.release(ctx, l)
@@ -235,7 +235,7 @@ func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingC
 	if r.noLimit || r.wait > 0 {
 		inLine, cancel := ctx, context.CancelFunc(func() {})
 		if !r.noLimit {
-			inLine, cancel = context.WithDeadline(ctx, began.Add(r.wait))
+			inLine, cancel = context.WithDeadlineCause(ctx, began.Add(r.wait), fmt.Errorf("--wait %s is over", brief(r.wait)))
 		}
 		defer cancel()
 		var l *holder.Lease
@@ -247,10 +247,10 @@ func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingC
 	if ctx.Err() != nil || err != nil && (!isUnanswered(err) || !time.Now().Before(earliestEnd)) {
 		return nil, asUnknownOutcome(err)
 	}
-	ctx, cancel := context.WithDeadline(ctx, earliestEnd)
+	ctx, cancel := context.WithDeadlineCause(ctx, earliestEnd, &timeoutError{r.app.timeout})
 	defer cancel()
-	l, err := h.Acquire(ctx, r.key)
-	return l, asUnknownOutcome(err)
+	l, latest := h.Acquire(ctx, r.key)
+	return l, keepUnknown(err, asUnknownOutcome(latest))
 }
 
 // release releases the lease, which nothing needs any more. If it fails, the next owner has

@@ -83,6 +83,44 @@ func TestLockQuietWhenHeld(t *testing.T) {
 	}
 }
 
+// TestLockSaysWhyItGaveUp holds the messages of a lock that does not get the key. They name the
+// flag whose time is over, and no request id.
+func TestLockSaysWhyItGaveUp(t *testing.T) {
+	const notRun = "; the command was not run, but the key may stay taken for up to --ttl"
+	for name, c := range map[string]struct {
+		first, later leasetest.Fault
+		wait         time.Duration
+		code         int
+		said         string
+	}{
+		"held":                      {wait: 3 * time.Second, code: exitHeld, said: "--wait 3s is over"},
+		"unavailable":               {leasetest.Fault{Err: lease.ErrUnavailable}, leasetest.Fault{Err: lease.ErrUnavailable}, 0, exitUnavailable, "no answer within 5s"},
+		"unknown":                   {leasetest.Fault{LoseAnswer: true}, leasetest.Fault{LoseAnswer: true}, 6 * time.Second, exitUnavailable, notRun},
+		"unknown, then unavailable": {leasetest.Fault{LoseAnswer: true}, leasetest.Fault{Err: lease.ErrUnavailable}, time.Second, exitUnavailable, notRun},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				store := storeInBubble(t)
+				store.FailNext(leasetest.Acquire, c.first)
+				store.FailAll(leasetest.Acquire, c.later)
+				a := &app{process: process{stderr: &syncBuffer{}}, timeout: 5 * time.Second}
+				r := &lockCall{app: a, key: "k", wait: c.wait}
+				waiter := a.newWaitingClient(fakeCluster{Store: store}, r.key, r.print)
+				h, err := holder.New(waiter, holder.Config{Owner: "o", TTL: time.Minute, Clock: lease.NewSystemClock()})
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer h.Close()
+				_, err = r.await(t.Context(), h, waiter, nil)
+				check(t, "code", exitCode(err), c.code)
+				if said := a.message(err); !strings.Contains(said, c.said) || strings.Contains(said, "request id") {
+					t.Error(said)
+				}
+			})
+		})
+	}
+}
+
 func TestLockWithoutCluster(t *testing.T) {
 	got := launch(t, "lock", "k", "--endpoints", "127.0.0.1:1", "--timeout", "200ms", "--wait", "1s", "--", "true").finish(t)
 	check(t, "code", got.code, exitUnavailable)
