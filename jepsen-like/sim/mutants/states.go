@@ -27,7 +27,7 @@ func states() []Mutant {
 		{
 			Name: "state-acknowledged-unchecked", Rule: "an image counts only if the lease was held when it was there",
 			Edits:   []Edit{{publish, "return refuse(LeaseEnded, err)", "return nil"}},
-			Package: pkg, Test: "TestRandomRuns",
+			Package: pkg, Test: "TestATakeoverDuringAnUpload",
 		},
 		{
 			Name: "state-unknown-is-not-published", Rule: "an upload without an answer may arrive",
