@@ -149,30 +149,53 @@ func TestTheSettingsOfTheBootstrapStay(t *testing.T) {
 // An earlier handshake with a node does not count after it has restarted with other settings.
 func TestANodeThatComesBackWithOtherSettingsFoundsNothing(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
-	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
-	meet := make(chan error, 1)
-	ctx, stop := context.WithCancel(t.Context())
-	defer stop()
-	go func() {
-		_, errs := ps.found(ctx, n1)
-		meet <- errs[0]
-	}()
-	_, errs := ps.found(within(t, time.Second), n2) // n3 is missing
-	if !errors.Is(errs[0], context.DeadlineExceeded) {
-		t.Fatal(errs)
+	n1 := ps.startFounder("n1", t.TempDir(), fsm.DefaultSettings())
+	n2 := ps.startFounder("n2", t.TempDir(), fsm.DefaultSettings())
+	n1.awaitLog(t, "waiting_for=n3") // and no longer for n2
+	if err := n2.stop(); !errors.Is(err, context.Canceled) {
+		t.Fatal(err)
 	}
 	n2.close()
-	n2 = ps.open("n2", n2.dir)
-	n2.settings = fsm.DefaultSettings()
-	n2.settings.MaxKeys = 5
-	n3 := ps.open("n3", t.TempDir())
-	_, errs = ps.found(within(t, 2*time.Second), n2, n3)
-	stop()
-	for id, err := range map[string]error{"n1": <-meet, "n2": errs[0], "n3": errs[1]} {
-		if err == nil || !strings.Contains(err.Error(), "--max-keys is ") || !strings.Contains(err.Error(), "5 at n2") {
-			t.Errorf("%s: %v", id, err)
+	other := fsm.DefaultSettings()
+	other.MaxKeys = 5
+	all := []*founder{n1, ps.startFounder("n2", n2.dir, other), ps.startFounder("n3", t.TempDir(), fsm.DefaultSettings())}
+	for _, f := range all {
+		f.awaitLog(t, "5 at n2")
+	}
+	for _, f := range all {
+		if err := f.stop(); err == nil || !strings.Contains(err.Error(), "--max-keys is ") || !strings.Contains(err.Error(), "5 at n2") {
+			t.Errorf("%s: %v", f.identity.ID, err)
 		}
 	}
+}
+
+// founder is a peer whose bootstrap runs in the background.
+type founder struct {
+	*testPeer
+	log  *buffer
+	stop func() error // ends the bootstrap, and returns its error
+}
+
+func (ps *testPeers) startFounder(id, dir string, settings fsm.Settings) *founder {
+	log := &buffer{}
+	ps.log = log
+	p := ps.open(id, dir)
+	p.settings = settings
+	ctx, cancel := context.WithCancel(ps.t.Context())
+	var errs []error
+	var running sync.WaitGroup
+	running.Go(func() { _, errs = ps.found(ctx, p) })
+	ps.t.Cleanup(running.Wait)
+	return &founder{testPeer: p, log: log, stop: func() error {
+		cancel()
+		running.Wait()
+		return errs[0]
+	}}
+}
+
+func (f *founder) awaitLog(t *testing.T, text string) {
+	t.Helper()
+	polltest.Eventually(t, time.Minute, f.identity.ID+" logs "+text, func() bool { return strings.Contains(f.log.String(), text) })
 }
 
 // Nodes whose lists differ do not dial each other in a busy loop, and log each difference once.
