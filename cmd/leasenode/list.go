@@ -22,6 +22,9 @@ func (a *app) listCommand() *cobra.Command {
 		Long: `List all keys that were granted and not retired, or those with PREFIX, in byte order. The
 prefix is compared by bytes: "a" matches "a", "a/1" and "ab".
 
+FORGOTTEN is the epoch up to which the state of a key counts as erased: see "leasenode
+forget --help".
+
 With --stale, the node that is asked answers from its local state, also without a leader.`,
 		Example: `  leasenode list
   leasenode list orders/ --held

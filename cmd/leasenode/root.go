@@ -76,7 +76,7 @@ func (a *app) rootCommand() *cobra.Command {
 
 A client that acquires a key owns it until its lease expires or is released; then
 another client can acquire it. Every grant of a key has an epoch (a fencing token),
-one higher than that of the previous grant and never repeated: send it with each
+higher than that of the previous grant and never repeated: send it with each
 write, and make the resource refuse a lower one.
 
 A cluster of three or five nodes keeps the leases, and tolerates the loss of a

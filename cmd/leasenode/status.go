@@ -23,7 +23,8 @@ no leader that serves, the command also asks the other endpoints, and prefers on
 does.
 
 It works without a leader and while nodes are down. The digest is a checksum of the state
-of a node; all nodes must have the same digest at the same index.
+of a node; all nodes must have the same digest at the same index. The column DIGEST is of
+the index in the line "state", which can be lower than APPLIED.
 
 Exit codes: 0 if a leader serves; 5 if none does, as during an election or while the
 cluster is being founded, with the result on standard output; 5 with an error if no node
