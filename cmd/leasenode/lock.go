@@ -216,41 +216,37 @@ func (r *lockCall) await(ctx context.Context, h *holder.Holder, waiter *waitingC
 // answer. Without --wait, it has that for its first answer, and waiting has no limit then.
 func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingClient) (*holder.Lease, error) {
 	began := time.Now()
-	ctx, giveUp := context.WithCancelCause(ctx)
-	defer giveUp(nil)
 	defer waiter.outage.stop()
-	if report := waiter.outage.report; r.noLimit {
-		waiter.outage.report = func() {
-			if waiter.served.Load() {
-				report()
-				return
-			}
-			giveUp(&timeoutError{r.app.timeout})
-		}
-	}
-	waiting := holder.WithWaitObserver(func(held lease.HeldError) {
-		r.printProgress("waiting for %q, %s", r.key, queuePosition(held))
-	})
-	var err error
-	if r.noLimit || r.wait > 0 {
-		inLine, cancel := ctx, context.CancelFunc(func() {})
-		if !r.noLimit {
-			inLine, cancel = context.WithDeadlineCause(ctx, began.Add(r.wait), fmt.Errorf("--wait %s is over", brief(r.wait)))
-		}
-		defer cancel()
-		var l *holder.Lease
-		if l, err = h.Await(inLine, r.key, waiting); err == nil {
-			return l, nil
-		}
-	}
-	earliestEnd := began.Add(r.app.timeout)
-	if ctx.Err() != nil || err != nil && (!isUnanswered(err) || !time.Now().Before(earliestEnd)) {
-		return nil, asUnknownOutcome(err)
-	}
-	ctx, cancel := context.WithDeadlineCause(ctx, earliestEnd, &timeoutError{r.app.timeout})
+	answering, cancel := context.WithDeadlineCause(ctx, began.Add(r.app.timeout), &timeoutError{r.app.timeout})
 	defer cancel()
-	l, latest := h.Acquire(ctx, r.key)
-	return l, keepUnknown(err, asUnknownOutcome(latest))
+	if r.noLimit {
+		// A call with a deadline comes first: it shares --timeout among the nodes.
+		l, err := h.Acquire(answering, r.key)
+		if code := lease.CodeOf(err); code != lease.CodeHeld && code != lease.CodeRestoring && code != lease.CodeLost {
+			return l, asUnknownOutcome(err)
+		}
+		return r.waitInLine(ctx, h)
+	}
+	var waited error
+	if r.wait > 0 {
+		inLine, cancel := context.WithDeadlineCause(ctx, began.Add(r.wait), fmt.Errorf("--wait %s is over", brief(r.wait)))
+		defer cancel()
+		l, err := r.waitInLine(inLine, h)
+		if !isUnanswered(err) || ctx.Err() != nil || time.Since(began) >= r.app.timeout {
+			return l, err
+		}
+		waited = err
+	}
+	l, err := h.Acquire(answering, r.key)
+	return l, keepUnknown(waited, asUnknownOutcome(err))
+}
+
+// waitInLine waits for the key until ctx ends, and shows who has it.
+func (r *lockCall) waitInLine(ctx context.Context, h *holder.Holder) (*holder.Lease, error) {
+	l, err := h.Await(ctx, r.key, holder.WithWaitObserver(func(held lease.HeldError) {
+		r.printProgress("waiting for %q, %s", r.key, queuePosition(held))
+	}))
+	return l, asUnknownOutcome(err)
 }
 
 // release releases the lease, which nothing needs any more. If it fails, the next owner has

@@ -83,6 +83,18 @@ func TestLockQuietWhenHeld(t *testing.T) {
 	}
 }
 
+// awaitLock has r acquire its key at c. It runs no command, so it works in a bubble.
+func awaitLock(t *testing.T, r *lockCall, c clusterClient) (*holder.Lease, error) {
+	t.Helper()
+	waiter := r.app.newWaitingClient(c, r.key, r.print)
+	h, err := holder.New(waiter, holder.Config{Owner: "o", TTL: time.Minute, Clock: lease.NewSystemClock()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer h.Close()
+	return r.await(t.Context(), h, waiter, nil)
+}
+
 // TestLockSaysWhyItGaveUp holds the messages of a lock that does not get the key. They name the
 // flag whose time is over, and no request id.
 func TestLockSaysWhyItGaveUp(t *testing.T) {
@@ -104,14 +116,7 @@ func TestLockSaysWhyItGaveUp(t *testing.T) {
 				store.FailNext(leasetest.Acquire, c.first)
 				store.FailAll(leasetest.Acquire, c.later)
 				a := &app{process: process{stderr: &syncBuffer{}}, timeout: 5 * time.Second}
-				r := &lockCall{app: a, key: "k", wait: c.wait}
-				waiter := a.newWaitingClient(fakeCluster{Store: store}, r.key, r.print)
-				h, err := holder.New(waiter, holder.Config{Owner: "o", TTL: time.Minute, Clock: lease.NewSystemClock()})
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer h.Close()
-				_, err = r.await(t.Context(), h, waiter, nil)
+				_, err := awaitLock(t, &lockCall{app: a, key: "k", wait: c.wait}, fakeCluster{Store: store})
 				check(t, "code", exitCode(err), c.code)
 				if said := a.message(err); !strings.Contains(said, c.said) || strings.Contains(said, "request id") {
 					t.Error(said)

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
@@ -50,7 +49,6 @@ type waitingClient struct {
 	clusterClient
 	timeout time.Duration
 	outage  outageTimer
-	served  atomic.Bool // an attempt was
 	print   func(format string, args ...any)
 }
 
@@ -83,7 +81,6 @@ func (w *waitingClient) observe(err error) {
 		w.outage.start(w.timeout)
 		return
 	}
-	w.served.Store(true)
 	if w.outage.stop() {
 		w.print("the cluster is available again")
 	}

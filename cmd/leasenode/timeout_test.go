@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
@@ -197,6 +197,32 @@ func TestBenchOfAClusterThatGoesAway(t *testing.T) {
 	})
 }
 
+// TestLockSharesItsTimeoutAmongTheNodes holds that without --wait, a first endpoint that hangs
+// does not use up --timeout.
+func TestLockSharesItsTimeoutAmongTheNodes(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var dialed []string
+		var mu sync.Mutex
+		c, err := dialCluster([]string{"a:1", "b:1"}, client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			mu.Lock()
+			dialed = append(dialed, addr)
+			mu.Unlock()
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		a := &app{process: process{stderr: &syncBuffer{}}, timeout: time.Second}
+		_, err = awaitLock(t, &lockCall{app: a, key: "k", noLimit: true}, c)
+		check(t, "code", lease.CodeOf(err), lease.CodeUnavailable)
+		mu.Lock()
+		defer mu.Unlock()
+		check(t, "the second endpoint is tried", slices.Contains(dialed, "b:1"), true)
+	})
+}
+
 // TestLockWaitsOnceTheClusterHasAnswered holds that without --wait, --timeout limits
 // only the wait for the first answer.
 func TestLockWaitsOnceTheClusterHasAnswered(t *testing.T) {
@@ -207,14 +233,7 @@ func TestLockWaitsOnceTheClusterHasAnswered(t *testing.T) {
 		}
 		var stderr syncBuffer
 		a := &app{process: process{stderr: &stderr}, timeout: 5 * time.Second}
-		r := &lockCall{app: a, key: "k", noLimit: true}
-		waiter := a.newWaitingClient(fakeCluster{Store: store}, r.key, r.print)
-		h, err := holder.New(waiter, holder.Config{Owner: "o", TTL: time.Minute})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer h.Close()
-		l, err := r.queue(t.Context(), h, waiter)
+		l, err := awaitLock(t, &lockCall{app: a, key: "k", noLimit: true}, fakeCluster{Store: store})
 		if err != nil {
 			t.Fatal(err)
 		}
