@@ -29,9 +29,9 @@ func (h *Holder) Acquire(ctx context.Context, key string) (*Lease, error) {
 // until the key is granted or ctx ends. [WithWaitObserver] reports who has the key meanwhile.
 // After a change of leaders the position in the queue follows from the time waited.
 //
-// When ctx ends, the error is a [*lease.HeldError] with ctx's cause if the key was certainly not
-// granted. Otherwise it is [lease.ErrOutcomeUnknown], and the cluster releases the key if it
-// was.
+// When ctx ends and the key was certainly not granted, the error is a [*lease.HeldError] with ctx's
+// cause, or [lease.ErrUnavailable] during an outage. Otherwise it is [lease.ErrOutcomeUnknown], and
+// the cluster releases the key if it was.
 func (h *Holder) Await(ctx context.Context, key string, options ...AwaitOption) (*Lease, error) {
 	var o waitOptions
 	for _, option := range options {

@@ -121,10 +121,7 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Answer, error) {
 	for {
 		select {
 		case <-next.C:
-			length := min(lease.MaxPollFor(w.req.TTL), time.Until(w.end)).Truncate(time.Millisecond)
-			if w.begins {
-				length = min(length, firstPollWait)
-			}
+			length := w.nextLength(ctx)
 			if length < min(minPoll, w.req.Wait) && w.sent > 0 || length <= 0 {
 				if w.inFlight == 0 {
 					return lease.Answer{}, errWaitTimedOut
@@ -155,6 +152,18 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Answer, error) {
 			return lease.Answer{}, errWaitCancelled
 		}
 	}
+}
+
+// nextLength returns how long the next poll stays in the queue. Nothing shows that a node hangs
+// until a poll is overdue, so a long one takes a third of the caller's time at most.
+func (w *wait) nextLength(ctx context.Context) time.Duration {
+	length := min(lease.MaxPollFor(w.req.TTL), time.Until(w.end))
+	if w.begins {
+		length = min(length, firstPollWait)
+	} else if deadline, ok := ctx.Deadline(); ok {
+		length = min(length, max(firstPollWait, time.Until(deadline)/3))
+	}
+	return length.Truncate(time.Millisecond)
 }
 
 // scheduleNext sets the time of the next poll after r has ended without a grant. It is earlier than
@@ -283,7 +292,7 @@ func (w *wait) cancelled(ctx context.Context) error {
 			return &retry.LateError{Err: err, Latest: *latest}
 		}
 		return err
-	case w.held != nil:
+	case w.held != nil && w.failures == 0:
 		return fmt.Errorf("%w: %w", w.held, cause)
 	case latest != nil && errors.Is(*latest, lease.ErrUnavailable):
 		return retry.GiveUp(ctx, *latest, nil)

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -71,5 +72,41 @@ func TestAWaitPastAnUnreachableNodeIsRefused(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, err := dialPastUnreachable(t, liveStore(t)).Acquire(within(t, time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
 		wantCode(t, "the wait", err, lease.CodeHeld)
+	})
+}
+
+// Nothing shows that a node hangs until a poll is overdue, so no poll takes all the caller's time.
+func TestAWaitLeavesANodeThatHangsLater(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		store := liveStore(t)
+		nodes, c := startInBubble(t, 2, store)
+		nodes[0].fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
+			if n == 1 {
+				return serve()
+			}
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		time.AfterFunc(time.Second, func() { releaseFirst(t, store) })
+		_, err := c.Acquire(within(t, 10*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
+		succeed(t, "the wait", err)
+	})
+}
+
+// Who held the key before an outage is no answer at its end.
+func TestAWaitThatEndsInAnOutageIsUnavailable(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 1, liveStore(t))
+		began := time.Now()
+		nodes[0].fault = func(_ context.Context, _ int, serve serveCall) (any, error) {
+			if time.Since(began) < time.Second {
+				return serve()
+			}
+			return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(5*time.Second, cancel)
+		_, err := c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second, Wait: long})
+		wantCode(t, "the wait", err, lease.CodeUnavailable)
 	})
 }
