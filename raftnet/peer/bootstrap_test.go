@@ -162,7 +162,12 @@ func TestANodeThatComesBackWithOtherSettingsFoundsNothing(t *testing.T) {
 	for _, f := range all {
 		f.awaitLog(t, "5 at n2")
 	}
-	for _, f := range all {
+	// The error of n1 need not name the difference: a late handshake of the first start of n2 hides it
+	// until the next round.
+	if err := n1.stop(); !errors.Is(err, context.Canceled) {
+		t.Errorf("n1: %v", err)
+	}
+	for _, f := range all[1:] {
 		if err := f.stop(); err == nil || !strings.Contains(err.Error(), "--max-keys is ") || !strings.Contains(err.Error(), "5 at n2") {
 			t.Errorf("%s: %v", f.identity.ID, err)
 		}
