@@ -92,7 +92,8 @@ func (c *Client) Close() error { return c.conns.close() }
 // renewals. When the leader changes, the call joins the queue of the new one, at the position
 // that its waiting time gives it. If ctx is cancelled during the wait, the error is
 // [lease.ErrOutcomeUnknown], since the key may be granted at that moment; the cluster then
-// releases it. A deadline of ctx shortens the wait instead, and the outcome is known.
+// releases it. A deadline of ctx shortens the wait instead, so that the outcome is known if the
+// cluster answers.
 func (c *Client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
 	a := acquireAttempt{req: req, ownRequestID: req.RequestID == ""}
 	if a.ownRequestID {
