@@ -90,7 +90,7 @@ func TestManyLeasesComeThroughAnOutage(t *testing.T) {
 type renewals struct {
 	lease.Store
 	mu      sync.Mutex
-	sizes   []int
+	sizes   []int          // of the batches that were answered
 	perKey  map[string]int // outstanding
 	overlap bool
 	respond func(lease.RenewRequest) error // nil: as the store does
@@ -98,7 +98,6 @@ type renewals struct {
 
 func (r *renewals) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	r.mu.Lock()
-	r.sizes = append(r.sizes, len(reqs))
 	for _, req := range reqs {
 		if r.perKey[req.Key]++; r.perKey[req.Key] > 1 {
 			r.overlap = true
@@ -109,9 +108,12 @@ func (r *renewals) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([
 	outcomes, err := r.Store.BatchRenew(ctx, reqs)
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if err == nil {
+		r.sizes = append(r.sizes, len(reqs))
+	}
 	for i, req := range reqs {
 		r.perKey[req.Key]--
-		if r.respond != nil {
+		if err == nil && r.respond != nil {
 			if err := r.respond(req); err != nil {
 				outcomes[i] = lease.Outcome{Err: err}
 			}

@@ -174,7 +174,9 @@ func (l *Lease) applyRenewal(began time.Duration, outcome lease.Outcome) error {
 	case isLost:
 		l.lostLocked(lost)
 	default:
-		l.holder.counts.failed.Add(1)
+		if l.holder.lifetime.Err() == nil { // Close cancels renewals, and none is retried
+			l.holder.counts.failed.Add(1)
+		}
 		l.failedLocked(err)
 	}
 	return err

@@ -60,3 +60,15 @@ func TestReleaseGivesUpWhenTheLeaseHasEndedByItself(t *testing.T) {
 		want(t, "took", time.Since(start), ttl)
 	})
 }
+
+func TestARenewalThatCloseCancelsHasNotFailed(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		h := w.holder("r1", lease.NewSystemClock())
+		acquire(t, h, aKey)
+		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayBefore: time.Hour})
+		time.Sleep(ttl * 4 / 10) // the first renewal is sent, and has time left
+		want(t, "renewals", w.faulty.Calls(leasetest.Renew), 1)
+		h.Close()
+		want(t, "failed", h.Stats().Failed, 0)
+	})
+}
