@@ -1,5 +1,5 @@
 import { type Clock } from './clock.js';
-import { type HeldError, type LeaseError } from './errors.js';
+import { LeaseError, type HeldError } from './errors.js';
 import { type Fetch } from './transport.js';
 import type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchMessage } from './types.js';
 /** Options of a {@link Client}. */

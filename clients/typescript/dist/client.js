@@ -1,9 +1,9 @@
 import { checkAttributes, checkEpoch, checkKey, checkNames, checkOwner, checkTTL, checkText, checkTimeout } from './check.js';
 import { systemClock } from './clock.js';
 import * as convert from './convert.js';
-import { InvalidError } from './errors.js';
+import { InvalidError, LeaseError } from './errors.js';
 import { Limit } from './limit.js';
-import { Transport } from './transport.js';
+import { Transport, keepUnknown } from './transport.js';
 import { Wait } from './wait.js';
 import { watch } from './watch.js';
 const callOptions = ['signal', 'timeoutMs'];
@@ -151,12 +151,14 @@ export class Client {
     #change(operation, body) {
         return { operation: `${operation} ${JSON.stringify(body['key'])}`, path: `/v1/${operation}`, body, mutates: true };
     }
-    #batch(operation, body, size, options) {
-        return this.#call({
+    async #batch(operation, body, size, options) {
+        const request = {
             operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, body, mutates: true,
             tryTimeoutMs: options.tryTimeoutMs === undefined ? 0 : checkTimeout('tryTimeoutMs', options.tryTimeoutMs),
             read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
-        }, options);
+        };
+        const outcomes = await this.#call(request, options);
+        return outcomes.map((outcome) => (outcome instanceof LeaseError ? keepUnknown(request, outcome) : outcome));
     }
     #read(operation, path, query, options, read) {
         return this.#call({ operation, path: `${path}${queryOf(query)}`, mutates: false, read }, options);

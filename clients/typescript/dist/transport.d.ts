@@ -15,7 +15,7 @@ export interface Request<T> {
     mutates: boolean;
     /** Gives each try more than its third of the time left. */
     tryTimeoutMs?: number;
-    /** The error of a try before the call whose outcome is unknown. */
+    /** The error of the latest try whose outcome is unknown. Those who send the request set it. */
     unknown?: LeaseError | undefined;
     /** Has to be safe to call again. */
     read: (answer: Fields, sentAt: number) => T;
@@ -44,3 +44,5 @@ export declare class Transport {
     /** Opens a stream of events. The caller reads it, and ends it with `signal`. */
     open(node: string, path: string, headers: Record<string, string>, signal: AbortSignal): Promise<ReadableStream<Uint8Array>>;
 }
+/** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
+export declare function keepUnknown(request: Request<unknown>, refusal: LeaseError): LeaseError;

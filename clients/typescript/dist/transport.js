@@ -34,7 +34,6 @@ export class Transport {
      */
     async call(request, limit, renew = () => false) {
         let latest;
-        let { unknown } = request;
         for (let tries = 0;; tries++) {
             const node = this.node;
             const bounded = new Limit(Math.min(maxTryMs, Math.max(minTryMs, limit.leftMs / 3, request.tryTimeoutMs ?? 0)), limit.signal);
@@ -45,20 +44,20 @@ export class Transport {
                 if (isUnserved(error)) {
                     this.leave(node);
                     latest = error;
-                    unknown = error instanceof OutcomeUnknownError ? error : unknown;
+                    request.unknown = error instanceof OutcomeUnknownError ? error : request.unknown;
                 }
-                else if (unknown && error instanceof LostError && renew()) {
-                    unknown = undefined;
+                else if (request.unknown && error instanceof LostError && renew()) {
+                    request.unknown = undefined;
                 }
                 else {
-                    throw error;
+                    throw keepUnknown(request, error);
                 }
             }
             finally {
                 bounded.end();
             }
             if (!(await pause(tries, limit))) {
-                throw givenUp(request, limit, unknown ?? latest);
+                throw givenUp(request, limit, request.unknown ?? latest);
             }
         }
     }
@@ -164,10 +163,21 @@ async function pause(tries, limit) {
     const ms = jitter(tries < 6 ? 10 : Math.min(500, 10 * 2 ** (tries - 5)));
     return limit.leftMs - ms >= minTryMs && sleep(ms, limit.signal);
 }
+/** Reasons for which a repetition is turned away, and which say nothing about an earlier try. */
+const inconclusive = new Set(['UNAVAILABLE', 'EXHAUSTED', 'FORBIDDEN', 'UNAUTHENTICATED']);
+/** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
+export function keepUnknown(request, refusal) {
+    return request.unknown && inconclusive.has(refusal.reason)
+        ? new OutcomeUnknownError(`${request.unknown.message}; a repetition was refused: ${refusal.message}`, refusal, requestIdOf(request))
+        : refusal;
+}
+function requestIdOf(request) {
+    return request.body?.['request_id'];
+}
 function givenUp(request, limit, error) {
     const text = `${error.message}; given up${limit.signal.aborted ? '' : ', since there is no time for another try'}`;
     const cause = limit.signal.aborted ? limit.signal.reason : error.cause;
     return error instanceof OutcomeUnknownError
-        ? new OutcomeUnknownError(text, cause, request.body?.['request_id'])
+        ? new OutcomeUnknownError(text, cause, requestIdOf(request))
         : new UnavailableError(text, cause);
 }

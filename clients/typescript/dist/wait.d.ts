@@ -1,5 +1,5 @@
 import { HeldError } from './errors.js';
-import type { Request, Transport } from './transport.js';
+import { type Request, type Transport } from './transport.js';
 import type { Answer } from './types.js';
 interface WaitOptions {
     waitMs: number;

@@ -1,5 +1,6 @@
 import { HeldError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
 import { Limit, jitter, onAbort } from './limit.js';
+import { keepUnknown } from './transport.js';
 /** When the second poll is sent: the cluster answers the first one then, and says who has the key. */
 const secondPollMs = 10;
 /** How long the first poll stays in line if the second is late. */
@@ -122,7 +123,7 @@ export class Wait {
             }
         }
         else {
-            this.#settle?.reject(error);
+            this.#settle?.reject(keepUnknown(this.#request, error));
             return;
         }
         this.#hasten(poll);

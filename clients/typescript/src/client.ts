@@ -1,9 +1,9 @@
 import { checkAttributes, checkEpoch, checkKey, checkNames, checkOwner, checkTTL, checkText, checkTimeout } from './check.js';
 import { systemClock, type Clock } from './clock.js';
 import * as convert from './convert.js';
-import { InvalidError, type HeldError, type LeaseError } from './errors.js';
+import { InvalidError, LeaseError, type HeldError } from './errors.js';
 import { Limit } from './limit.js';
-import { Transport, type Fetch, type Request } from './transport.js';
+import { Transport, keepUnknown, type Fetch, type Request } from './transport.js';
 import type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchMessage } from './types.js';
 import { Wait } from './wait.js';
 import { watch } from './watch.js';
@@ -229,12 +229,14 @@ export class Client {
     return { operation: `${operation} ${JSON.stringify(body['key'])}`, path: `/v1/${operation}`, body, mutates: true };
   }
 
-  #batch(operation: string, body: Record<string, unknown>, size: number, options: RenewBatchOptions): Promise<(Answer | LeaseError)[]> {
-    return this.#call({
+  async #batch(operation: string, body: Record<string, unknown>, size: number, options: RenewBatchOptions): Promise<(Answer | LeaseError)[]> {
+    const request: Request<(Answer | LeaseError)[]> = {
       operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, body, mutates: true,
       tryTimeoutMs: options.tryTimeoutMs === undefined ? 0 : checkTimeout('tryTimeoutMs', options.tryTimeoutMs),
       read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
-    }, options);
+    };
+    const outcomes = await this.#call(request, options);
+    return outcomes.map((outcome) => (outcome instanceof LeaseError ? keepUnknown(request, outcome) : outcome));
   }
 
   #read<T>(operation: string, path: string, query: Record<string, unknown>, options: CallOptions, read: Request<T>['read']): Promise<T> {

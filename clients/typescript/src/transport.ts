@@ -17,7 +17,7 @@ export interface Request<T> {
   mutates: boolean;
   /** Gives each try more than its third of the time left. */
   tryTimeoutMs?: number;
-  /** The error of a try before the call whose outcome is unknown. */
+  /** The error of the latest try whose outcome is unknown. Those who send the request set it. */
   unknown?: LeaseError | undefined;
   /** Has to be safe to call again. */
   read: (answer: Fields, sentAt: number) => T;
@@ -61,7 +61,6 @@ export class Transport {
    */
   async call<T>(request: Request<T>, limit: Limit, renew: () => boolean = () => false): Promise<T> {
     let latest: LeaseError | undefined;
-    let { unknown } = request;
     for (let tries = 0; ; tries++) {
       const node = this.node;
       const bounded = new Limit(Math.min(maxTryMs, Math.max(minTryMs, limit.leftMs / 3, request.tryTimeoutMs ?? 0)), limit.signal);
@@ -71,17 +70,17 @@ export class Transport {
         if (isUnserved(error)) {
           this.leave(node);
           latest = error;
-          unknown = error instanceof OutcomeUnknownError ? error : unknown;
-        } else if (unknown && error instanceof LostError && renew()) {
-          unknown = undefined;
+          request.unknown = error instanceof OutcomeUnknownError ? error : request.unknown;
+        } else if (request.unknown && error instanceof LostError && renew()) {
+          request.unknown = undefined;
         } else {
-          throw error;
+          throw keepUnknown(request, error as LeaseError);
         }
       } finally {
         bounded.end();
       }
       if (!(await pause(tries, limit))) {
-        throw givenUp(request, limit, unknown ?? latest!);
+        throw givenUp(request, limit, request.unknown ?? latest!);
       }
     }
   }
@@ -196,10 +195,24 @@ async function pause(tries: number, limit: Limit): Promise<boolean> {
   return limit.leftMs - ms >= minTryMs && sleep(ms, limit.signal);
 }
 
+/** Reasons for which a repetition is turned away, and which say nothing about an earlier try. */
+const inconclusive = new Set(['UNAVAILABLE', 'EXHAUSTED', 'FORBIDDEN', 'UNAUTHENTICATED']);
+
+/** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
+export function keepUnknown(request: Request<unknown>, refusal: LeaseError): LeaseError {
+  return request.unknown && inconclusive.has(refusal.reason)
+    ? new OutcomeUnknownError(`${request.unknown.message}; a repetition was refused: ${refusal.message}`, refusal, requestIdOf(request))
+    : refusal;
+}
+
+function requestIdOf(request: Request<unknown>): string | undefined {
+  return request.body?.['request_id'] as string | undefined;
+}
+
 function givenUp(request: Request<unknown>, limit: Limit, error: LeaseError): LeaseError {
   const text = `${error.message}; given up${limit.signal.aborted ? '' : ', since there is no time for another try'}`;
   const cause = limit.signal.aborted ? limit.signal.reason : error.cause;
   return error instanceof OutcomeUnknownError
-    ? new OutcomeUnknownError(text, cause, request.body?.['request_id'] as string | undefined)
+    ? new OutcomeUnknownError(text, cause, requestIdOf(request))
     : new UnavailableError(text, cause);
 }

@@ -1,7 +1,7 @@
 import type { LeaseError } from './errors.js';
 import { HeldError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
 import { Limit, jitter, onAbort } from './limit.js';
-import type { Request, Transport } from './transport.js';
+import { keepUnknown, type Request, type Transport } from './transport.js';
 import type { Answer } from './types.js';
 
 /** When the second poll is sent: the cluster answers the first one then, and says who has the key. */
@@ -135,7 +135,7 @@ export class Wait {
         this.#transport.leave(poll.node);
       }
     } else {
-      this.#settle?.reject(error);
+      this.#settle?.reject(keepUnknown(this.#request, error));
       return;
     }
     this.#hasten(poll);

@@ -119,6 +119,26 @@ test('a wait that may have been granted is not called undone when no node can be
   });
 });
 
+test('a repetition that is turned away leaves the outcome unknown', async () => {
+  /** Returns a client whose first answer is lost, and which gets `later` from then on. */
+  const afterLoss = (status, later) => {
+    let tries = 0;
+    return cluster.client({ timeoutMs: patienceMs, fetch: async () => {
+      if (tries++ === 0) {
+        throw new TypeError('the answer was lost by the test');
+      }
+      return Response.json(later, { status });
+    } });
+  };
+  const refusal = (reason) => ({ error: { reason, message: 'turned away', metadata: {} } });
+  const unknown = (error) => error instanceof OutcomeUnknownError && error.requestId !== undefined && error.message.includes('turned away');
+  const request = { key: 'turned-away', owner: 'o', ttlMs: 60_000 };
+  await assert.rejects(afterLoss(429, refusal('EXHAUSTED')).acquire(request), unknown);
+  await assert.rejects(afterLoss(403, refusal('FORBIDDEN')).acquire({ ...request, waitMs: patienceMs }), unknown);
+  const [outcome] = await afterLoss(200, { results: [refusal('UNAVAILABLE')] }).renewBatch([{ ...request, epoch: 1n }]);
+  assert.equal(outcome.reason, 'OUTCOME_UNKNOWN');
+});
+
 test('a signal ends each call, and is the cause of its error', async () => {
   const network = new Network();
   const client = cluster.client({ fetch: network.fetch });
