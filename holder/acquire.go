@@ -131,6 +131,7 @@ func (q *acquisition) ask(ctx context.Context) (*Lease, error) {
 	if err != nil {
 		return nil, err
 	}
+	q.unknown = nil
 	if q.req.Wait > 0 && answer.SentAt == 0 {
 		h.untimed.Store(true)
 	}
@@ -194,7 +195,7 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 		if q.mode != waitTurn || !retry.Sleep(ctx, q.holder.pollPause(0)) {
 			return err
 		}
-		q.req.RequestID, q.failed, q.unknown = rand.Text(), 0, nil
+		q.req.RequestID, q.failed = rand.Text(), 0
 		return nil
 	case refused && q.mode == waitTurn:
 		q.onWaiting(held)
@@ -213,7 +214,9 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 		q.req.RequestID, q.unknown = rand.Text(), nil
 	case errors.Is(err, lease.ErrOutcomeUnknown):
 		q.unknown = err
-	case !errors.Is(err, lease.ErrUnavailable) || errors.Is(err, errClosed):
+	case !errors.Is(err, lease.ErrUnavailable):
+		return lease.KeepUnknown(q.unknown, err)
+	case errors.Is(err, errClosed) && q.unknown == nil:
 		return err
 	}
 	if ctx.Err() != nil || !retry.Pause(ctx, q.failed) {

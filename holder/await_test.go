@@ -119,3 +119,19 @@ func TestAwaitTellsWhoIsInTheWay(t *testing.T) {
 		want(t, "told", told.String(), "r1")
 	})
 }
+
+func TestAGrantWithoutAnAnswerIsNotCalledUndone(t *testing.T) {
+	for what, later := range map[string]leasetest.Fault{
+		"refused for load":    {Err: &lease.ExhaustedError{Resource: "calls", Limit: 1}},
+		"closed before a try": {DelayBefore: time.Hour},
+	} {
+		inLiveWorld(t, func(t *testing.T, w *world) {
+			h := w.holder("r1", lease.NewSystemClock())
+			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+			w.faulty.FailAll(leasetest.Acquire, later)
+			defer time.AfterFunc(time.Second, h.Close).Stop()
+			_, err := h.Acquire(t.Context(), aKey)
+			wantCode(t, what, err, lease.CodeOutcomeUnknown)
+		})
+	}
+}

@@ -253,3 +253,21 @@ func CodeOf(err error) Code {
 	}
 	return ""
 }
+
+// KeepUnknown returns the error of a mutation that was repeated: earlier is the error of a try, or
+// nil, and latest that of the repetition. That is latest, unless the outcome of the earlier try is
+// unknown and the repetition was turned away for a reason that says nothing about it: UNAVAILABLE,
+// EXHAUSTED, FORBIDDEN or UNAUTHENTICATED. Then the outcome stays unknown, and the text has the refusal.
+func KeepUnknown(earlier, latest error) error {
+	if CodeOf(earlier) != CodeOutcomeUnknown {
+		return latest
+	}
+	switch CodeOf(latest) {
+	case CodeUnavailable: // its text would say "certainly not done"
+		return earlier
+	case CodeExhausted, CodeForbidden, CodeUnauthenticated:
+		return fmt.Errorf("%w; a repetition was refused: %v", earlier, latest)
+	default:
+		return latest
+	}
+}

@@ -123,3 +123,25 @@ func TestErrorsQuoteWhatCallersGave(t *testing.T) {
 		}
 	}
 }
+
+func TestKeepUnknown(t *testing.T) {
+	unknown := fmt.Errorf("acquire: %w", lease.ErrOutcomeUnknown)
+	for _, c := range []struct {
+		earlier, latest error
+		want            lease.Code
+	}{
+		{unknown, lease.ErrUnavailable, lease.CodeOutcomeUnknown},
+		{unknown, &lease.ExhaustedError{}, lease.CodeOutcomeUnknown},
+		{unknown, &lease.ForbiddenError{}, lease.CodeOutcomeUnknown},
+		{unknown, lease.ErrUnauthenticated, lease.CodeOutcomeUnknown},
+		{unknown, &lease.HeldError{}, lease.CodeHeld},
+		{unknown, &lease.LostError{}, lease.CodeLost},
+		{unknown, nil, ""},
+		{lease.ErrUnavailable, &lease.ExhaustedError{}, lease.CodeExhausted},
+		{nil, lease.ErrUnavailable, lease.CodeUnavailable},
+	} {
+		if got := lease.KeepUnknown(c.earlier, c.latest); lease.CodeOf(got) != c.want {
+			t.Errorf("%v, then %v: got %v, want the code %q", c.earlier, c.latest, got, c.want)
+		}
+	}
+}

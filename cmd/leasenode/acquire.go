@@ -135,8 +135,8 @@ func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Answe
 	var err error
 	for {
 		answer, latest := q.try(ctx, c, time.Until(end))
-		err = keepUnknown(err, latest)
-		if err == nil || ctx.Err() != nil || !time.Now().Before(end) || !q.canRetry(err) {
+		err = lease.KeepUnknown(err, latest)
+		if err == nil || ctx.Err() != nil || !time.Now().Before(end) || !q.canRetry(latest) {
 			return answer, err
 		}
 		select {

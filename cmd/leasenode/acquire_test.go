@@ -127,6 +127,20 @@ func TestUnknownOutlastsAnOutage(t *testing.T) {
 	})
 }
 
+// TestUnknownOutlastsARefusal holds the same for a refusal that ends the wait, and that it is shown.
+func TestUnknownOutlastsARefusal(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		store := storeInBubble(t)
+		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+		store.FailAll(leasetest.Acquire, leasetest.Fault{Err: &lease.ExhaustedError{Resource: "calls", Limit: 1}})
+		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "free", "--owner", "o", "--wait", "3s")
+		if got.code != exitUnavailable || !strings.Contains(got.stderr, "no more calls") || !strings.Contains(got.stderr, "--request-id ") {
+			t.Errorf("%+v", got)
+		}
+		check(t, "attempts", store.Calls(leasetest.Acquire), 2)
+	})
+}
+
 // TestInterrupt holds what an interrupt reports: an unknown outcome during a request,
 // and the holder between two attempts.
 func TestInterrupt(t *testing.T) {

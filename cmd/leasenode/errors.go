@@ -59,15 +59,6 @@ func asUnknownOutcome(err error) error {
 	return err
 }
 
-// keepUnknown returns the error of a mutation whose retry has ended with err. That a retry was
-// not done says nothing about an earlier try whose outcome is unknown.
-func keepUnknown(earlier, err error) error {
-	if lease.CodeOf(earlier) == lease.CodeOutcomeUnknown && lease.CodeOf(err) == lease.CodeUnavailable {
-		return earlier
-	}
-	return err
-}
-
 // partlyDoneError is the error of a command of several changes, of which some were made.
 type partlyDoneError struct{ err error }
 

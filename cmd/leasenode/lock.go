@@ -238,7 +238,7 @@ func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingC
 		waited = err
 	}
 	l, err := h.Acquire(answering, r.key)
-	return l, keepUnknown(waited, asUnknownOutcome(err))
+	return l, lease.KeepUnknown(waited, asUnknownOutcome(err))
 }
 
 // waitInLine waits for the key until ctx ends, and shows who has it.

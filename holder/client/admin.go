@@ -30,15 +30,10 @@ func (c *Client) Evict(ctx context.Context, req lease.EvictRequest) (lease.Answe
 // a [*lease.HeldError] or a [*lease.InUseError]. The call can be repeated.
 func (c *Client) Retire(ctx context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {
 	p := wire.RetireToProto(req)
-	resp, err := call(ctx, c.conns, rpc[*leasepb.RetireResponse]{
+	return mutateBatch(ctx, c, rpc[*leasepb.RetireResponse]{
 		operation: wire.BatchOperation{Name: "retire", Leases: len(req.Keys)},
-		effect:    wire.Mutates,
 		do:        func(ctx context.Context, s service) (*leasepb.RetireResponse, error) { return s.Retire(ctx, p) },
-	})
-	if err != nil {
-		return nil, err
-	}
-	return wire.OutcomesFromProto(resp, len(req.Keys))
+	}, len(req.Keys))
 }
 
 // Backup writes a backup of the cluster to w, as a file for "leasenode backup restore". The first

@@ -185,10 +185,9 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 		}
 	}
 	var sent []time.Duration
-	resp, err := call(ctx, c.conns, rpc[*leasepb.BatchRenewResponse]{
+	outcomes, err := mutateBatch(ctx, c, rpc[*leasepb.BatchRenewResponse]{
 		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
 		minTry:    minTry,
-		effect:    wire.Mutates,
 		do: func(ctx context.Context, s service) (*leasepb.BatchRenewResponse, error) {
 			sent = readings(reqs)
 			return s.BatchRenew(ctx, p)
@@ -200,11 +199,7 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 				}
 			}
 		},
-	})
-	if err != nil {
-		return nil, err
-	}
-	outcomes, err := wire.OutcomesFromProto(resp, len(reqs))
+	}, len(reqs))
 	if err != nil {
 		return nil, err
 	}
@@ -225,17 +220,12 @@ func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 	for i, req := range reqs {
 		p.Releases[i] = wire.ReleaseToProto(req)
 	}
-	resp, err := call(ctx, c.conns, rpc[*leasepb.BatchReleaseResponse]{
+	return mutateBatch(ctx, c, rpc[*leasepb.BatchReleaseResponse]{
 		operation: wire.BatchOperation{Name: "release", Leases: len(reqs)},
-		effect:    wire.Mutates,
 		do: func(ctx context.Context, s service) (*leasepb.BatchReleaseResponse, error) {
 			return s.BatchRelease(ctx, p)
 		},
-	})
-	if err != nil {
-		return nil, err
-	}
-	return wire.OutcomesFromProto(resp, len(reqs))
+	}, len(reqs))
 }
 
 // Get implements [lease.Store].

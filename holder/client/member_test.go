@@ -39,6 +39,7 @@ func TestAChangeOfTheClusterThatMayBeDoneIsUnknown(t *testing.T) {
 		"never done":             {notDone, notDone, lease.CodeUnavailable},
 		"answer lost":            {errReset, notDone, lease.CodeOutcomeUnknown},
 		"unknown":                {unknown, notDone, lease.CodeOutcomeUnknown},
+		"unknown, and then full": {unknown, wire.StatusOf(&lease.ExhaustedError{}, wire.Leader{}).Err(), lease.CodeOutcomeUnknown},
 		"unknown, and then done": {unknown, nil, ""},
 	} {
 		for what, change := range changes {

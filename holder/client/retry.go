@@ -90,6 +90,36 @@ func mutate[R interface {
 	return answer, nil
 }
 
+// mutateBatch makes the call r, a batch of n mutations, and returns the outcome of each.
+func mutateBatch[R interface {
+	answered
+	GetResults() []*leasepb.MutationResult
+}](ctx context.Context, c *Client, r rpc[R], n int,
+) ([]lease.Outcome, error) {
+	var unknown error // of the latest try with an unknown outcome
+	observe := r.onTry
+	r.effect = wire.Mutates
+	r.onTry = func(err error) {
+		if errors.Is(err, lease.ErrOutcomeUnknown) {
+			unknown = err
+		}
+		if observe != nil {
+			observe(err)
+		}
+	}
+	resp, err := call(ctx, c.conns, r)
+	if err != nil {
+		return nil, err
+	}
+	outcomes, err := wire.OutcomesFromProto(resp, n)
+	if unknown != nil {
+		for i := range outcomes {
+			outcomes[i].Err = lease.KeepUnknown(unknown, outcomes[i].Err)
+		}
+	}
+	return outcomes, err
+}
+
 // read sends a linearizable read to the leader, like a mutation, and a stale one to the endpoints
 // in their order.
 func read[R answered](ctx context.Context, c *Client, consistency lease.Consistency, r rpc[R]) (R, error) {
@@ -138,7 +168,7 @@ func call[R answered](ctx context.Context, c *conns, r rpc[R]) (R, error) {
 		case unknown != nil && r.newRequestID != nil && r.newRequestID(err):
 		default:
 			c.noteAnswer(target, wire.LeaderOf(failed))
-			return none, err
+			return none, lease.KeepUnknown(unknown, err)
 		}
 		if ctx.Err() == nil || time.Since(began) >= share { // otherwise the node had too little time
 			c.noteFailure(target, failed)
@@ -193,7 +223,7 @@ func callAny[R any](ctx context.Context, c *conns, effect wire.Effect, do func(c
 			if errors.Is(err, lease.ErrOutcomeUnknown) {
 				unknown = fmt.Errorf("at %s: %w", addr, err)
 			} else if !errors.Is(err, lease.ErrUnavailable) {
-				return none, err
+				return none, lease.KeepUnknown(unknown, err)
 			}
 			last.add(ctx, failed, fmt.Errorf("no answer from any endpoint, last tried %s: %w", addr, err))
 			if ctx.Err() != nil {

@@ -267,7 +267,7 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 		conns.noteFailure(r.target, r.failed)
 	default:
 		conns.noteAnswer(r.target, wire.LeaderOf(r.failed))
-		return lease.Answer{}, err, true
+		return lease.Answer{}, lease.KeepUnknown(w.unknown, err), true
 	}
 	w.failures++
 	return lease.Answer{}, nil, false

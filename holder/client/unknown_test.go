@@ -1,0 +1,108 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// grantUnheard has node grant the first call and lose the answer. It is unavailable to later calls
+// for the time of outage.
+func grantUnheard(node *backend, outage time.Duration) {
+	end := time.Now().Add(outage)
+	node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
+		switch {
+		case n == 1:
+			_, _ = serve()
+			return nil, wire.StatusOf(lease.ErrOutcomeUnknown, wire.Leader{}).Err()
+		case time.Now().Before(end):
+			return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+		}
+		return serve()
+	}
+}
+
+// The last call of a wait is a retry of its polls: that it is not served does not undo their grant.
+func TestAWaitThatMayHaveBeenGrantedIsNotCalledUndone(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 1, liveStore(t))
+		grantUnheard(nodes[0], time.Hour)
+		_, err := c.Acquire(within(t, 2*time.Second), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: time.Second})
+		if !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
+			t.Errorf("the key is granted, and the error is %v", err)
+		}
+	})
+}
+
+func TestAWaitWhoseGrantHasEndedUnheardAsksAgain(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 1, liveStore(t))
+		grantUnheard(nodes[0], 2*time.Second)
+		answer := acquired(t, c, lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Second, Wait: time.Second})
+		if answer.Record.Epoch != 2 {
+			t.Errorf("granted at epoch %d, want 2", answer.Record.Epoch)
+		}
+	})
+}
+
+// refuseAfterLoss has node lose the answer to its first call, and refuse all others.
+func refuseAfterLoss(node *backend, refusal error) {
+	node.fault = func(_ context.Context, n int, _ serveCall) (any, error) {
+		if n == 1 {
+			return nil, errReset
+		}
+		return nil, wire.StatusOf(refusal, wire.Leader{}).Err()
+	}
+}
+
+// A node that is too busy to answer in time is likely to refuse the next try for its load.
+func TestARefusalForLoadLeavesTheOutcomeUnknown(t *testing.T) {
+	full := &lease.ExhaustedError{Resource: "calls", Limit: 1}
+	for name := range operations(nil) {
+		bubble.Test(t, func(t *testing.T) {
+			nodes, c := startInBubble(t, 1, liveStore(t))
+			refuseAfterLoss(nodes[0], full)
+			want := lease.CodeOutcomeUnknown
+			if isRead(name) {
+				want = lease.CodeExhausted
+			}
+			if err := operations(c)[name](within(t, long)); lease.CodeOf(err) != want || !strings.Contains(err.Error(), full.Error()) {
+				t.Errorf("%s: got %v, want %s and the refusal", name, err, want)
+			}
+		})
+	}
+}
+
+func TestAWaitThatIsForbiddenAfterALostAnswerIsUnknown(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 1, liveStore(t))
+		refuseAfterLoss(nodes[0], &lease.ForbiddenError{Identity: "o", Right: "hold", Key: "k"})
+		_, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: time.Second})
+		if lease.CodeOf(err) != lease.CodeOutcomeUnknown {
+			t.Errorf("got %v", err)
+		}
+	})
+}
+
+func TestARequestOfABatchIsNotCalledUndoneAfterALostAnswer(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 1, liveStore(t))
+		nodes[0].fault = func(_ context.Context, n int, _ serveCall) (any, error) {
+			if n == 1 {
+				return nil, errReset
+			}
+			return &leasepb.BatchReleaseResponse{Results: results([]lease.Outcome{{Err: lease.ErrUnavailable}})}, nil
+		}
+		outcomes, err := c.BatchRelease(within(t, long), []lease.ReleaseRequest{{Key: "k", Owner: "first", Epoch: 1}})
+		if err != nil || lease.CodeOf(outcomes[0].Err) != lease.CodeOutcomeUnknown {
+			t.Errorf("got %+v, %v", outcomes, err)
+		}
+	})
+}
