@@ -257,7 +257,8 @@ func CodeOf(err error) Code {
 // KeepUnknown returns the error of a mutation that was repeated: earlier is the error of a try, or
 // nil, and latest that of the repetition. That is latest, unless the outcome of the earlier try is
 // unknown and the repetition was turned away for a reason that says nothing about it: UNAVAILABLE,
-// EXHAUSTED, FORBIDDEN or UNAUTHENTICATED. Then the outcome stays unknown, and the text has the refusal.
+// EXHAUSTED, FORBIDDEN, UNAUTHENTICATED, or INVALID, since a setting may have changed. Then the
+// outcome stays unknown, and only the text has the refusal.
 func KeepUnknown(earlier, latest error) error {
 	if CodeOf(earlier) != CodeOutcomeUnknown {
 		return latest
@@ -265,9 +266,22 @@ func KeepUnknown(earlier, latest error) error {
 	switch CodeOf(latest) {
 	case CodeUnavailable: // its text would say "certainly not done"
 		return earlier
-	case CodeExhausted, CodeForbidden, CodeUnauthenticated:
-		return fmt.Errorf("%w; a repetition was refused: %v", earlier, latest)
+	case CodeExhausted, CodeForbidden, CodeUnauthenticated, CodeInvalid:
+		if before, ok := errors.AsType[*refusedRepetitionError](earlier); ok {
+			earlier = before.unknown
+		}
+		return &refusedRepetitionError{unknown: earlier, refusal: latest}
 	default:
 		return latest
 	}
 }
+
+// refusedRepetitionError is an unknown outcome, with the refusal of the latest repetition in its
+// text. It does not wrap the refusal, which would say that nothing was done.
+type refusedRepetitionError struct{ unknown, refusal error }
+
+func (e *refusedRepetitionError) Error() string {
+	return e.unknown.Error() + "; a repetition was refused: " + e.refusal.Error()
+}
+
+func (e *refusedRepetitionError) Unwrap() error { return e.unknown }

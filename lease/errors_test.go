@@ -134,6 +134,7 @@ func TestKeepUnknown(t *testing.T) {
 		{unknown, &lease.ExhaustedError{}, lease.CodeOutcomeUnknown},
 		{unknown, &lease.ForbiddenError{}, lease.CodeOutcomeUnknown},
 		{unknown, lease.ErrUnauthenticated, lease.CodeOutcomeUnknown},
+		{unknown, &lease.InvalidError{}, lease.CodeOutcomeUnknown},
 		{unknown, &lease.HeldError{}, lease.CodeHeld},
 		{unknown, &lease.LostError{}, lease.CodeLost},
 		{unknown, nil, ""},
@@ -143,5 +144,9 @@ func TestKeepUnknown(t *testing.T) {
 		if got := lease.KeepUnknown(c.earlier, c.latest); lease.CodeOf(got) != c.want {
 			t.Errorf("%v, then %v: got %v, want the code %q", c.earlier, c.latest, got, c.want)
 		}
+	}
+	twice := lease.KeepUnknown(lease.KeepUnknown(unknown, lease.ErrUnauthenticated), lease.ErrUnauthenticated)
+	if strings.Count(twice.Error(), lease.ErrUnauthenticated.Error()) != 1 || errors.Is(twice, lease.ErrUnauthenticated) {
+		t.Errorf("after two refusals: %v", twice)
 	}
 }

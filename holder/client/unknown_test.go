@@ -91,6 +91,25 @@ func TestAWaitThatIsForbiddenAfterALostAnswerIsUnknown(t *testing.T) {
 	})
 }
 
+// The poll before the one that is refused may be granted at that moment.
+func TestAWaitThatIsForbiddenWhileItIsInTheQueueIsUnknown(t *testing.T) {
+	for allowed, want := range map[int]lease.Code{0: lease.CodeForbidden, 2: lease.CodeOutcomeUnknown} {
+		bubble.Test(t, func(t *testing.T) {
+			nodes, c := startInBubble(t, 1, liveStore(t))
+			nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
+				if n <= allowed {
+					return serve()
+				}
+				return nil, wire.StatusOf(&lease.ForbiddenError{Identity: "o", Right: "hold", Key: "k"}, wire.Leader{}).Err()
+			}
+			_, err := c.Acquire(within(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 30 * time.Second})
+			if lease.CodeOf(err) != want {
+				t.Errorf("after %d polls: got %v, want %s", allowed, err, want)
+			}
+		})
+	}
+}
+
 func TestARequestOfABatchIsNotCalledUndoneAfterALostAnswer(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))

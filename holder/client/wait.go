@@ -267,6 +267,9 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 		conns.noteFailure(r.target, r.failed)
 	default:
 		conns.noteAnswer(r.target, wire.LeaderOf(r.failed))
+		if w.unknown == nil && w.held != nil && w.inFlight > 0 {
+			w.unknown = fmt.Errorf("%s: another poll was still in the queue: %w", a.operation, lease.ErrOutcomeUnknown)
+		}
 		return lease.Answer{}, lease.KeepUnknown(w.unknown, err), true
 	}
 	w.failures++

@@ -480,7 +480,7 @@ func TestPolicyChangesWhileTheClusterServes(t *testing.T) {
 	}
 	c.write(strings.Replace(policy, "worker-1", "worker-9", 1))
 	for range 2 {
-		if err := <-ended; lease.CodeOf(err) != lease.CodeForbidden {
+		if err := <-ended; !endedWithTheRight(err) {
 			t.Errorf("it goes on without the right: %v", err)
 		}
 	}
@@ -523,9 +523,16 @@ func TestAWaitEndsWithTheRight(t *testing.T) {
 	if _, err := holder.Release(c.within(time.Minute), lease.ReleaseRequest{Key: "orders/7", Owner: "other", Epoch: held.Record.Epoch}); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-ended; lease.CodeOf(err) != lease.CodeForbidden {
+	if err := <-ended; !endedWithTheRight(err) {
 		t.Errorf("the client that waited: %v", err)
 	}
+}
+
+// endedWithTheRight reports whether a watch or a wait has ended for the lack of a right. If a poll of
+// the wait was cut short, its outcome is unknown, and the error quotes the refusal.
+func endedWithTheRight(err error) bool {
+	code := lease.CodeOf(err)
+	return code == lease.CodeForbidden || code == lease.CodeOutcomeUnknown && strings.Contains(err.Error(), "does not have the right")
 }
 
 // policies returns the policy of each node, as status has it.

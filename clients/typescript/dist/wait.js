@@ -123,6 +123,9 @@ export class Wait {
             }
         }
         else {
+            if (this.#held && this.#inFlight > 0) {
+                this.#request.unknown ??= new OutcomeUnknownError(`${this.#request.operation}: another poll was still in the queue, and may have been granted`);
+            }
             this.#settle?.reject(keepUnknown(this.#request, error));
             return;
         }

@@ -196,7 +196,7 @@ async function pause(tries: number, limit: Limit): Promise<boolean> {
 }
 
 /** Reasons for which a repetition is turned away, and which say nothing about an earlier try. */
-const inconclusive = new Set(['UNAVAILABLE', 'EXHAUSTED', 'FORBIDDEN', 'UNAUTHENTICATED']);
+const inconclusive = new Set(['UNAVAILABLE', 'EXHAUSTED', 'FORBIDDEN', 'UNAUTHENTICATED', 'INVALID']);
 
 /** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
 export function keepUnknown(request: Request<unknown>, refusal: LeaseError): LeaseError {

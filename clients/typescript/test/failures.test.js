@@ -139,6 +139,22 @@ test('a repetition that is turned away leaves the outcome unknown', async () => 
   assert.equal(outcome.reason, 'OUTCOME_UNKNOWN');
 });
 
+test('a wait that is turned away while it is in the queue may have been granted', async () => {
+  const request = { key: 'queued', ttlMs: 60_000, timeoutMs: patienceMs };
+  await cluster.client().acquire({ ...request, owner: 'first' });
+  let queued = false;
+  let hangs = false;
+  const client = cluster.client({ fetch: async (url, init) => {
+    if (hangs) {
+      return Response.json({ error: { reason: 'FORBIDDEN', message: 'turned away', metadata: {} } }, { status: 403 });
+    }
+    hangs = queued;
+    return hangs ? sleep(patienceMs, undefined, { signal: init.signal }) : fetch(url, init);
+  } });
+  const onWaiting = () => { queued = true; };
+  await assert.rejects(client.acquire({ ...request, owner: 'o', ttlMs: 2000, waitMs: patienceMs, onWaiting }), { reason: 'OUTCOME_UNKNOWN', message: /turned away/ });
+});
+
 test('a signal ends each call, and is the cause of its error', async () => {
   const network = new Network();
   const client = cluster.client({ fetch: network.fetch });
