@@ -59,13 +59,14 @@ lease has another epoch, the exit code is 4 and nothing changes.`,
 	return cmd
 }
 
-// explainEviction says in a refusal which lease there is.
+// explainEviction says in a refusal which lease there is. It does not say that nothing was evicted: a
+// try whose answer was lost may have ended that epoch.
 func explainEviction(epoch uint64, err error) error {
 	lost, ok := errors.AsType[*lease.LostError](err)
 	if !ok || lost.Record.Epoch == 0 {
 		return err
 	}
-	return &refusalError{fmt.Sprintf("nothing was evicted: the latest lease of %q is epoch %d of %q, not epoch %d", lost.Record.Key, lost.Record.Epoch, lost.Record.Owner, epoch), err}
+	return &refusalError{fmt.Sprintf("the latest lease of %q is epoch %d of %q, not epoch %d, and stays", lost.Record.Key, lost.Record.Epoch, lost.Record.Owner, epoch), err}
 }
 
 // defineBy defines the flag that says who does something.
