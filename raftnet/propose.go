@@ -212,12 +212,12 @@ func (n *Node) awaitEntry(number uint64, items []*item, future raft.ApplyFuture)
 	switch answer := n.traced(items, future.Response()).(type) {
 	case []lease.Outcome:
 		next := 0
-		for _, it := range items {
+		for i, it := range items {
 			if it.body == nil {
 				it.finish(lease.Outcome{})
 				continue
 			}
-			if n.waits.count.Load() > 0 {
+			if n.waits.count.Load() > 0 && !handsOver(items[i:], answer[next:]) {
 				n.waits.updateRecord(number, it.mutation, answer[next])
 			}
 			it.finish(answer[next])

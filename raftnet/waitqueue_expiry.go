@@ -9,6 +9,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// handsOver reports whether the first of items ends a lease, and the second grants its key to a
+// waiter. The queue is not told of that end: until it learns of the grant, waitLoop would try the
+// next waiter, in an entry of its own.
+func handsOver(items []*item, outcomes []lease.Outcome) bool {
+	return len(items) > 1 && (items[1].cause == causeRelease || items[1].cause == causeNamed) && outcomes[1].Err == nil
+}
+
 // updateRecord stores the record that the outcome of a mutation in entry number has.
 func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lease.Outcome) {
 	record := outcome.Answer.Record
