@@ -183,8 +183,12 @@ func TestAFollowerEndsOnlyAfterThirtySeconds(t *testing.T) {
 // as long as the process was stopped.
 func TestAStoppedProcessIsNotTakenForAHangingDisk(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		wake := make(chan time.Time)
-		p := openSlow(t, func(cfg *storage.Config) { cfg.Wake = wake })
+		wakeUps := make(chan time.Time)
+		wake := func() {
+			wakeUps <- time.Now()
+			synctest.Wait() // or the watchdog may see the next call already
+		}
+		p := openSlow(t, func(cfg *storage.Config) { cfg.Wake = wakeUps })
 		p.leads.Store(true)
 		for range 20 {
 			release := make(chan struct{})
@@ -193,14 +197,14 @@ func TestAStoppedProcessIsNotTakenForAHangingDisk(t *testing.T) {
 			p.index++
 			call.Go(func() { must(t, p.Logs.StoreLog(entry(p.index, 1))) })
 			synctest.Wait()
-			wake <- time.Now()
-			wake <- time.Now()
+			wake()
+			wake()
 			time.Sleep(30 * time.Second) // the stop
-			wake <- time.Now()
+			wake()
 			p.slow.hang.Store(nil)
 			close(release)
 			call.Wait()
-			wake <- time.Now()
+			wake()
 		}
 		if p.why != nil {
 			t.Error(p.why)
