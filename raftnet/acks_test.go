@@ -18,6 +18,7 @@ func tcpTransport(t *testing.T) *raft.NetworkTransport {
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(transport.CloseStreams) // Close leaves the pooled connections open
 	return transport
 }
 
