@@ -257,22 +257,29 @@ func CodeOf(err error) Code {
 // KeepUnknown returns the error of a mutation that was repeated: earlier is the error of a try, or
 // nil, and latest that of the repetition. That is latest, unless the outcome of the earlier try is
 // unknown and the repetition was turned away for a reason that says nothing about it: UNAVAILABLE,
-// EXHAUSTED, FORBIDDEN, UNAUTHENTICATED, or INVALID, since a setting may have changed. Then the
+// EXHAUSTED, FORBIDDEN, UNAUTHENTICATED, or INVALID for ttl_ms, whose limit is a setting. Then the
 // outcome stays unknown, and only the text has the refusal.
 func KeepUnknown(earlier, latest error) error {
-	if CodeOf(earlier) != CodeOutcomeUnknown {
+	switch {
+	case CodeOf(earlier) != CodeOutcomeUnknown || !isInconclusive(latest):
 		return latest
-	}
-	switch CodeOf(latest) {
-	case CodeUnavailable: // its text would say "certainly not done"
+	case CodeOf(latest) == CodeUnavailable: // its text would say "certainly not done"
 		return earlier
-	case CodeExhausted, CodeForbidden, CodeUnauthenticated, CodeInvalid:
-		if before, ok := errors.AsType[*refusedRepetitionError](earlier); ok {
-			earlier = before.unknown
-		}
-		return &refusedRepetitionError{unknown: earlier, refusal: latest}
+	}
+	if before, ok := errors.AsType[*refusedRepetitionError](earlier); ok {
+		earlier = before.unknown
+	}
+	return &refusedRepetitionError{unknown: earlier, refusal: latest}
+}
+
+// isInconclusive reports whether the refusal of a repetition leaves open that an earlier try was done.
+func isInconclusive(refusal error) bool {
+	switch CodeOf(refusal) {
+	case CodeUnavailable, CodeExhausted, CodeForbidden, CodeUnauthenticated:
+		return true
 	default:
-		return latest
+		invalid, ok := errors.AsType[*InvalidError](refusal)
+		return ok && invalid.Field == "ttl_ms"
 	}
 }
 

@@ -196,11 +196,12 @@ async function pause(tries: number, limit: Limit): Promise<boolean> {
 }
 
 /** Reasons for which a repetition is turned away, and which say nothing about an earlier try. */
-const inconclusive = new Set(['UNAVAILABLE', 'EXHAUSTED', 'FORBIDDEN', 'UNAUTHENTICATED', 'INVALID']);
+const inconclusive = new Set(['UNAVAILABLE', 'EXHAUSTED', 'FORBIDDEN', 'UNAUTHENTICATED']);
 
 /** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
 export function keepUnknown(request: Request<unknown>, refusal: LeaseError): LeaseError {
-  return request.unknown && inconclusive.has(refusal.reason)
+  const bySetting = refusal instanceof InvalidError && refusal.field === 'ttl_ms'; // the limit may have changed
+  return request.unknown && (inconclusive.has(refusal.reason) || bySetting)
     ? new OutcomeUnknownError(`${request.unknown.message}; a repetition was refused: ${refusal.message}`, refusal, requestIdOf(request))
     : refusal;
 }

@@ -135,6 +135,9 @@ test('a repetition that is turned away leaves the outcome unknown', async () => 
   const request = { key: 'turned-away', owner: 'o', ttlMs: 60_000 };
   await assert.rejects(afterLoss(429, refusal('EXHAUSTED')).acquire(request), unknown);
   await assert.rejects(afterLoss(403, refusal('FORBIDDEN')).acquire({ ...request, waitMs: patienceMs }), unknown);
+  const tooLong = { error: { reason: 'INVALID', message: 'turned away', metadata: { field: 'ttl_ms' } } };
+  await assert.rejects(afterLoss(400, tooLong).acquire(request), unknown);
+  await assert.rejects(afterLoss(400, refusal('INVALID')).acquire(request), { reason: 'INVALID' });
   const [outcome] = await afterLoss(200, { results: [refusal('UNAVAILABLE')] }).renewBatch([{ ...request, epoch: 1n }]);
   assert.equal(outcome.reason, 'OUTCOME_UNKNOWN');
 });
