@@ -13,10 +13,6 @@ import (
 // entries are applied, and what has changed meanwhile follows.
 
 const (
-	// The state file is compacted when at least minRemovedBytes of records were removed since it
-	// was created, and that is a quarter of it: pages are not full, and have the operations, too.
-	minRemovedBytes = 16 << 20
-	removedShare    = 4
 	// maxChangedKeys bounds the keys that change during a copy. With more, it is given up.
 	maxChangedKeys = 1_000_000
 )
@@ -37,12 +33,12 @@ func (f *FSM) Compact() error {
 	}
 	defer f.endUse(s)
 	f.writeMu.Lock()
-	worth := f.removedBytes >= minRemovedBytes && removedShare*f.removedBytes >= f.Bytes() && f.compaction == nil
+	worth := f.removedBytes >= f.limits.CompactBytes && f.limits.CompactRatio*f.removedBytes >= f.Bytes() && f.compaction == nil
 	f.writeMu.Unlock()
 	if !worth {
 		return nil
 	}
-	if err := f.compact(s, func() {}); err != nil {
+	if err := f.compact(s, f.yield); err != nil {
 		return fmt.Errorf("compacting the state file: %w", err)
 	}
 	return nil
@@ -55,7 +51,7 @@ func (f *FSM) compact(s *stateFile, copied func()) error {
 	if err != nil || next == nil {
 		return err
 	}
-	b := &builder{db: next.db}
+	b := &builder{db: next.db, limit: f.limits.LoadBytes}
 	err = copyState(b, tx)
 	_ = tx.Rollback() // fails only if it was ended before
 	copied()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/lease"
@@ -33,6 +34,11 @@ type Config struct {
 	EntryVersion uint64
 	// EventLog bounds the events that are kept for watchers.
 	EventLog eventlog.Bounds
+	// Limits are the thresholds; the zero value means [DefaultLimits].
+	Limits Limits
+	// Yield, if set, is called between the steps of a compaction, with no lock or transaction held.
+	// The simulation pauses there, since computing takes no simulated time.
+	Yield func()
 }
 
 // FSM is the replicated state machine. It implements [raft.BatchingFSM]. Only raft calls
@@ -42,6 +48,8 @@ type FSM struct {
 	dir       string
 	logger    hclog.Logger
 	onFailure func(error)
+	limits    Limits
+	yield     func()
 	latest    uint64 // highest supported version of entries
 
 	// writeMu is held while the state is changed.
@@ -72,6 +80,10 @@ var _ raft.BatchingFSM = (*FSM)(nil)
 // 0. The caller has to Close it.
 func Open(config Config) (*FSM, error) {
 	f := &FSM{dir: config.Dir, logger: config.Logger, onFailure: config.OnFailure, latest: cmp.Or(config.EntryVersion, EntryVersion)}
+	f.limits, f.yield = cmp.Or(config.Limits, DefaultLimits()), config.Yield
+	if f.yield == nil {
+		f.yield = func() {}
+	}
 	if f.logger == nil {
 		f.logger = hclog.NewNullLogger()
 	}
@@ -103,7 +115,7 @@ func (f *FSM) EventLog() *eventlog.Log { return f.eventLog }
 
 func (f *FSM) createFile() (*stateFile, error) {
 	f.files++
-	return createStateFile(f.dir, f.files)
+	return createStateFile(f.dir, f.files, f.limits)
 }
 
 // Close deletes the state file as soon as the snapshots and views that read it are done. All
@@ -247,7 +259,7 @@ func (f *FSM) openBuffer() (*writeBuffer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("beginning a transaction: %w", err)
 	}
-	f.buffer = newWriteBuffer(tx, f.applied.latest(), f.latest)
+	f.buffer = f.newWriteBuffer(tx, f.applied.latest())
 	return f.buffer, nil
 }
 

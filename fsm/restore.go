@@ -33,7 +33,7 @@ func (f *FSM) restore(source io.Reader) error {
 	if err != nil {
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
-	m, err := load(next.db, source)
+	m, err := f.load(next.db, source)
 	if err == nil && m.settings.EntryVersion > f.latest {
 		err = &UnknownEntryError{What: "version", Number: m.settings.EntryVersion, Latest: f.latest}
 		f.onFailure(err) // raft would try an older snapshot
@@ -54,8 +54,8 @@ func (f *FSM) restore(source io.Reader) error {
 }
 
 // load fills the empty db from a snapshot.
-func load(db *bbolt.DB, source io.Reader) (meta, error) {
-	b := &builder{db: db}
+func (f *FSM) load(db *bbolt.DB, source io.Reader) (meta, error) {
+	b := &builder{db: db, limit: f.limits.LoadBytes}
 	defer b.rollback()
 	m, err := readSnapshot(source, b)
 	if err != nil {
@@ -74,11 +74,10 @@ func load(db *bbolt.DB, source io.Reader) (meta, error) {
 // constant.
 type builder struct {
 	db    *bbolt.DB
+	limit int       // bytes per transaction
 	tx    *bbolt.Tx // nil between transactions
 	bytes int       // in this transaction
 }
-
-const bytesPerTransaction = 4 << 20
 
 func (b *builder) begin() error {
 	if b.tx != nil {
@@ -120,7 +119,7 @@ func (b *builder) put(kind byte, key, value []byte) error {
 	if err := to.Put(key, slices.Clone(value)); err != nil {
 		return fmt.Errorf("writing a part of the state: %w", err)
 	}
-	if b.bytes += len(key) + len(value); b.bytes >= bytesPerTransaction {
+	if b.bytes += len(key) + len(value); b.bytes >= b.limit {
 		return b.commit()
 	}
 	return nil

@@ -11,8 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasenode/leasenode/lease"
 	"go.etcd.io/bbolt"
+
+	"github.com/leasenode/leasenode/lease"
 )
 
 // The state file has four buckets: the meta value under its one key; records by
@@ -51,7 +52,7 @@ type stateFile struct {
 }
 
 // createStateFile creates the empty state file number n in dir, with one user.
-func createStateFile(dir string, n int) (*stateFile, error) {
+func createStateFile(dir string, n int, limits Limits) (*stateFile, error) {
 	path := filepath.Join(dir, "state-"+strconv.Itoa(n)+".db")
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{
 		Timeout:         time.Second,
@@ -59,7 +60,7 @@ func createStateFile(dir string, n int) (*stateFile, error) {
 		NoGrowSync:      true,
 		NoFreelistSync:  true,
 		FreelistType:    bbolt.FreelistMapType,
-		InitialMmapSize: mmapBytes,
+		InitialMmapSize: limits.MmapBytes,
 		NoStatistics:    true,
 	})
 	if err != nil {

@@ -4,20 +4,17 @@ import (
 	"encoding/binary"
 	"strings"
 
-	"github.com/leasenode/leasenode/fsm/query"
 	"go.etcd.io/bbolt"
-)
 
-// maxHistoryExamined limits the operations that a page of the history of all keys examines. With
-// many renewals, most of them are no longer in the history of their key.
-const maxHistoryExamined = 4096
+	"github.com/leasenode/leasenode/fsm/query"
+)
 
 // History returns a page of history. Errors: [ErrClosed], [*CorruptStateError].
 func (f *FSM) History(q query.History) (query.HistoryView, error) {
 	h := historyPage{prefix: q.Prefix, page: page{limit: q.Limit, bytes: q.MaxBytes}, view: query.HistoryView{Next: q.After}}
 	err := f.read(func(tx *bbolt.Tx, _ meta) error {
 		if q.Key == "" {
-			h.examined = maxHistoryExamined
+			h.examined = f.limits.HistoryExamined
 			return h.fillFromAll(tx)
 		}
 		s, err := find(tx, q.Key)

@@ -7,10 +7,11 @@ import (
 	"unsafe"
 
 	"github.com/hashicorp/raft"
+	"go.etcd.io/bbolt"
+
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/lease"
-	"go.etcd.io/bbolt"
 )
 
 // writeBuffer collects what several calls of [FSM.ApplyBatch] change, and writes it to the
@@ -20,6 +21,7 @@ import (
 type writeBuffer struct {
 	// latest is the highest supported version of entries.
 	latest  uint64
+	limits  Limits
 	tx      *bbolt.Tx
 	records *bbolt.Bucket
 	indexes [2]*bbolt.Bucket
@@ -60,15 +62,8 @@ type bufferedRecord struct {
 	unsummed bool // is in writeBuffer.unsummed
 }
 
-const (
-	// The write buffer is flushed at either limit. Higher limits would save little, and delay
-	// the next entry for longer.
-	maxBufferedRecords = 1024
-	maxBufferedBytes   = 8 << 20
-)
-
-func newWriteBuffer(tx *bbolt.Tx, m meta, latest uint64) *writeBuffer {
-	b := &writeBuffer{latest: latest, tx: tx, records: bucket(tx, recordsBucket), loaded: map[string]*bufferedRecord{}, meta: m}
+func (f *FSM) newWriteBuffer(tx *bbolt.Tx, m meta) *writeBuffer {
+	b := &writeBuffer{latest: f.latest, limits: f.limits, tx: tx, records: bucket(tx, recordsBucket), loaded: map[string]*bufferedRecord{}, meta: m}
 	for which := range b.indexes {
 		b.indexes[which] = bucket(tx, indexBucket(which))
 		// Keys are appended only, so pages can be full.
@@ -79,7 +74,7 @@ func newWriteBuffer(tx *bbolt.Tx, m meta, latest uint64) *writeBuffer {
 
 // full reports whether the buffer has to be flushed.
 func (b *writeBuffer) full() bool {
-	return len(b.loaded) >= maxBufferedRecords || b.bytes >= maxBufferedBytes
+	return len(b.loaded) >= b.limits.BufferRecords || b.bytes >= b.limits.BufferBytes
 }
 
 // beginBatch starts a new appliedBatch.
@@ -216,10 +211,6 @@ func (c change) event() eventlog.RecordChange {
 	return e
 }
 
-// maxTrimmed is the maximum number of index entries to remove for each added one. So the
-// cluster does not stall after HistoryOperations was lowered.
-const maxTrimmed = 1000
-
 // indexOperations adds the operations of an entry to an index, and removes the oldest
 // entries beyond the allowed number of operations, but never this one.
 func (b *writeBuffer) indexOperations(which int, references []reference) error {
@@ -231,7 +222,7 @@ func (b *writeBuffer) indexOperations(which int, references []reference) error {
 		return fmt.Errorf("writing the operations of log index %d: %w", b.meta.index, err)
 	}
 	*n += uint64(len(references))
-	for range maxTrimmed {
+	for range b.limits.TrimEntries {
 		if *n <= b.meta.settings.HistoryOperations || *n <= uint64(len(references)) {
 			break
 		}

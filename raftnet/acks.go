@@ -24,8 +24,9 @@ type Transport interface {
 // so knows which requests a majority has answered since a given moment.
 type ackTracker struct {
 	Transport
-	abstain func() bool
-	sent    atomic.Uint64 // number of the latest AppendEntries that was sent, or is about to be
+	abstain     func() bool
+	appendBytes uint64
+	sent        atomic.Uint64 // number of the latest AppendEntries that was sent, or is about to be
 
 	mu   sync.Mutex
 	acks map[raft.ServerID]ack
@@ -43,8 +44,8 @@ type ack struct {
 	matched uint64
 }
 
-func newAckTracker(t Transport, abstain func() bool) *ackTracker {
-	return &ackTracker{Transport: t, abstain: abstain, acks: map[raft.ServerID]ack{}, answered: make(chan struct{}, 1)}
+func newAckTracker(t Transport, abstain func() bool, appendBytes uint64) *ackTracker {
+	return &ackTracker{Transport: t, abstain: abstain, appendBytes: appendBytes, acks: map[raft.ServerID]ack{}, answered: make(chan struct{}, 1)}
 }
 
 // SetHeartbeatHandler leaves the fast path off: it would change this node's term on a
@@ -55,10 +56,6 @@ func (t *ackTracker) SetHeartbeatHandler(func(raft.RPC)) {}
 func (t *ackTracker) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
-
-// maxAppendBytes bounds the entries of one AppendEntries, unless a single entry is larger: the
-// message has to arrive within its timeout on a slow network too.
-const maxAppendBytes = 4 << 20
 
 // firstWithin returns as many of the first entries as fit into that many bytes, and at least
 // one.
@@ -72,11 +69,11 @@ func firstWithin(entries []*raft.Log, bytes uint64) []*raft.Log {
 	return entries
 }
 
-// AppendEntries sends no more than [maxAppendBytes]. It removes the other entries from args:
+// AppendEntries sends no more than [Limits].AppendBytes. It removes the other entries from args:
 // raft continues after the last entry in args, and so sends them next. It records the
 // response, whether it is a success or not, if the peer is in the same term.
 func (t *ackTracker) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if short := firstWithin(args.Entries, maxAppendBytes); len(short) < len(args.Entries) {
+	if short := firstWithin(args.Entries, t.appendBytes); len(short) < len(args.Entries) {
 		args.Entries = short
 	}
 	number := t.sent.Add(1)

@@ -33,7 +33,7 @@ func (g *heldTransport) RequestVote(raft.ServerID, raft.ServerAddress, *raft.Req
 func stands() bool { return false }
 
 func TestAFullNodeDoesNotStandForElection(t *testing.T) {
-	tracker := newAckTracker(&heldTransport{}, func() bool { return true })
+	tracker := newAckTracker(&heldTransport{}, func() bool { return true }, DefaultLimits().AppendBytes)
 	if err := tracker.RequestVote("b", "b", nil, nil); !errors.Is(err, errAbstains) {
 		t.Errorf("it asks for a vote: %v", err)
 	}
@@ -45,7 +45,7 @@ func TestAFullNodeDoesNotStandForElection(t *testing.T) {
 func TestOnlyAnswersInTheTermToLaterRequestsConfirm(t *testing.T) {
 	voters := []raft.ServerID{"a", "b", "c"}
 	g := &heldTransport{arrived: make(chan struct{}), release: make(chan raft.AppendEntriesResponse)}
-	tracker := newAckTracker(g, stands)
+	tracker := newAckTracker(g, stands, DefaultLimits().AppendBytes)
 	ask := func(term uint64) (answer func(raft.AppendEntriesResponse)) {
 		done := make(chan struct{})
 		go func() {
@@ -85,7 +85,7 @@ func TestOnlyAnswersInTheTermToLaterRequestsConfirm(t *testing.T) {
 func TestAcksOfOtherTermsDoNotConfirm(t *testing.T) {
 	voters := []raft.ServerID{"a", "b", "c"}
 	for _, answered := range []uint64{6, 8} {
-		tracker := newAckTracker(&heldTransport{}, stands)
+		tracker := newAckTracker(&heldTransport{}, stands, DefaultLimits().AppendBytes)
 		tracker.record("b", ack{term: answered, sent: 9})
 		if tracker.confirmed(readBarrier{term: 7, after: 1}, "a", voters) {
 			t.Errorf("an answer in term %d confirms term 7", answered)
@@ -94,7 +94,7 @@ func TestAcksOfOtherTermsDoNotConfirm(t *testing.T) {
 }
 
 func TestAckTrackerHasNeitherPipelineNorHeartbeatHandler(t *testing.T) {
-	tracker := newAckTracker(&heldTransport{}, stands) // its embedded transport is nil: to reach it would panic
+	tracker := newAckTracker(&heldTransport{}, stands, DefaultLimits().AppendBytes) // its embedded transport is nil: to reach it would panic
 	tracker.SetHeartbeatHandler(func(raft.RPC) {})
 	if _, err := tracker.AppendEntriesPipeline("b", "b"); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
 		t.Errorf("a pipeline: %v", err)
@@ -103,12 +103,12 @@ func TestAckTrackerHasNeitherPipelineNorHeartbeatHandler(t *testing.T) {
 
 func TestVoteRequestsAreRetriedOverStaleConnections(t *testing.T) {
 	g := &heldTransport{votes: []error{io.EOF, io.EOF, nil}}
-	if err := newAckTracker(g, stands).RequestVote("b", "b", nil, nil); err != nil || len(g.votes) != 0 {
+	if err := newAckTracker(g, stands, DefaultLimits().AppendBytes).RequestVote("b", "b", nil, nil); err != nil || len(g.votes) != 0 {
 		t.Errorf("%v, %d left", err, len(g.votes))
 	}
 	refused := errors.New("refused")
 	g = &heldTransport{votes: []error{refused, nil}}
-	if err := newAckTracker(g, stands).RequestVote("b", "b", nil, nil); !errors.Is(err, refused) {
+	if err := newAckTracker(g, stands, DefaultLimits().AppendBytes).RequestVote("b", "b", nil, nil); !errors.Is(err, refused) {
 		t.Errorf("another error: %v", err)
 	}
 }

@@ -79,13 +79,11 @@ func (it *item) abandon(cause error) lease.Outcome {
 	return lease.Outcome{Err: fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, cause)}
 }
 
-// maxQueueBytes bounds the mutations that wait to be proposed.
-const maxQueueBytes = 64 << 20
-
 // proposalQueue has the items that wait to be packed, in order of arrival.
 type proposalQueue struct {
 	// added gets a signal, never more than one pending.
-	added chan struct{}
+	added    chan struct{}
+	maxBytes int
 
 	mu     sync.Mutex
 	items  []*item
@@ -98,7 +96,9 @@ type proposalQueue struct {
 	lingerUntil time.Time
 }
 
-func newProposalQueue() *proposalQueue { return &proposalQueue{added: make(chan struct{}, 1)} }
+func newProposalQueue(maxBytes int) *proposalQueue {
+	return &proposalQueue{maxBytes: maxBytes, added: make(chan struct{}, 1)}
+}
 
 // add puts all items of c at the end, or none.
 func (q *proposalQueue) add(c *call) error {
@@ -111,8 +111,8 @@ func (q *proposalQueue) add(c *call) error {
 	if q.closed {
 		return fmt.Errorf("this node is stopping: %w", lease.ErrUnavailable)
 	}
-	if q.bytes+size > maxQueueBytes {
-		return &lease.ExhaustedError{Resource: "bytes of waiting requests", Limit: maxQueueBytes}
+	if q.bytes+size > q.maxBytes {
+		return &lease.ExhaustedError{Resource: "bytes of waiting requests", Limit: uint64(q.maxBytes)}
 	}
 	q.append(c)
 	q.bytes += size

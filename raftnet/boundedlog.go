@@ -8,20 +8,15 @@ import (
 	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
-const (
-	// cachedEntries and cachedBytes bound the entries that are kept in memory for followers
-	// and for the state machine.
-	cachedEntries = 256
-	cachedBytes   = 16 << 20
-	// entryOverhead is roughly the memory of an entry in addition to its data.
-	entryOverhead = 128
-)
+// entryOverhead is roughly the memory of an entry in addition to its data.
+const entryOverhead = 128
 
 // boundedLog wraps raft's log store. It caches the newest entries, bounded in number and in
 // bytes (raft.LogCache is bounded in number only), knows the sizes of all entries, and signals
 // when the log has grown to a limit. Safe for concurrent use.
 type boundedLog struct {
 	raft.LogStore
+	limits Limits
 
 	mu    sync.RWMutex
 	sizes entrySizes
@@ -35,8 +30,8 @@ type boundedLog struct {
 }
 
 // newBoundedLog reads the log once, entry by entry, to know the sizes.
-func newBoundedLog(inner raft.LogStore) (*boundedLog, error) {
-	l := &boundedLog{LogStore: inner, grown: make(chan struct{}, 1)}
+func newBoundedLog(inner raft.LogStore, limits Limits) (*boundedLog, error) {
+	l := &boundedLog{LogStore: inner, limits: limits, grown: make(chan struct{}, 1)}
 	first, err := inner.FirstIndex()
 	if err != nil {
 		return nil, err
@@ -104,7 +99,7 @@ func (l *boundedLog) cacheLocked(entry *raft.Log) {
 		l.newest, l.cached = nil, 0
 	}
 	l.newest, l.cached = append(l.newest, entry), l.cached+sizeOfEntry(entry)
-	for len(l.newest) > cachedEntries || l.cached > cachedBytes {
+	for len(l.newest) > l.limits.CacheEntries || l.cached > l.limits.CacheBytes {
 		l.cached -= sizeOfEntry(l.newest[0])
 		l.newest[0] = nil // the array is kept for some time
 		l.newest = l.newest[1:]

@@ -84,7 +84,9 @@ func bigEntries(first uint64, n, size int) []*raft.Log {
 
 func TestTheCacheOfTheLogIsBoundedInBytes(t *testing.T) {
 	store := raft.NewInmemStore()
-	log, err := newBoundedLog(store)
+	const cachedEntries, cachedBytes = 256, 16 << 20
+	limits := Limits{CacheEntries: cachedEntries, CacheBytes: cachedBytes}
+	log, err := newBoundedLog(store, limits)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -114,7 +116,7 @@ func TestTheCacheOfTheLogIsBoundedInBytes(t *testing.T) {
 		t.Errorf("an entry that was deleted: %v", err)
 	}
 
-	again, err := newBoundedLog(store)
+	again, err := newBoundedLog(store, limits)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -143,7 +145,7 @@ func (r *recorded) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, args *ra
 // after them.
 func TestAMessageToAFollowerIsBoundedInBytes(t *testing.T) {
 	sent := &recorded{}
-	w := newAckTracker(sent, stands)
+	w := newAckTracker(sent, stands, DefaultLimits().AppendBytes)
 	for _, c := range []struct {
 		sizes []int
 		want  int

@@ -6,4 +6,6 @@ import "github.com/hashicorp/raft"
 func Raft(n *Node) *raft.Raft { return n.raft }
 
 // NewAckTracker wraps a transport as Open does.
-func NewAckTracker(t Transport) Transport { return newAckTracker(t, func() bool { return false }) }
+func NewAckTracker(t Transport) Transport {
+	return newAckTracker(t, func() bool { return false }, DefaultLimits().AppendBytes)
+}

@@ -130,8 +130,8 @@ func (m *memberChange) promote(ctx context.Context) error {
 		return m.notYet("it does not answer the leader: start it, or look at its log")
 	case matched < added:
 		return m.notYet("its log does not have the entry that added it yet")
-	case last-min(last, matched) > maxPromotionLag:
-		return m.notYet("it is %d entries behind, and may be %d: wait until it has caught up", last-min(last, matched), maxPromotionLag)
+	case last-min(last, matched) > m.node.cfg.Tuning.PromotionLag:
+		return m.notYet("it is %d entries behind, and may be %d: wait until it has caught up", last-min(last, matched), m.node.cfg.Tuning.PromotionLag)
 	}
 	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
 		return m.node.raft.AddVoter(m.current.ID, m.current.Address, before, enqueueTimeout)

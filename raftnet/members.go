@@ -39,8 +39,6 @@ const (
 	// directoryInterval is how often a failed SetConfiguration is retried, and addresses are
 	// compared.
 	directoryInterval = time.Second
-	// maxPromotionLag is how many entries a learner may lag behind the leader to get a vote.
-	maxPromotionLag = 1000
 	// maxMembers bounds the members, learners included: the leader replicates to each.
 	maxMembers = 15
 )

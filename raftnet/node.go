@@ -89,6 +89,7 @@ type Tuning struct {
 	// VersionDelay is how long all members have to support a later version of log entries
 	// before the cluster writes it. Until then, members can be downgraded.
 	VersionDelay time.Duration
+	Limits
 }
 
 // DefaultTuning suits nodes on one network.
@@ -96,18 +97,12 @@ func DefaultTuning() Tuning {
 	return Tuning{
 		Heartbeat: time.Second, Tick: time.Second,
 		SnapshotEntries: 8192, SnapshotBytes: 64 << 20, SnapshotInterval: 30 * time.Second,
-		TrailingEntries: 10240, TrailingBytes: 64 << 20, VersionDelay: time.Minute,
+		TrailingEntries: 10240, TrailingBytes: 64 << 20, VersionDelay: time.Minute, Limits: DefaultLimits(),
 	}
 }
 
-const (
-	// entriesPerAppend is how many entries raft reads at a time for a follower that lags, of
-	// which at most [maxAppendBytes] are sent, and how many it applies at a time. An entry has
-	// up to [fsm.MaxEntryBytes].
-	entriesPerAppend = 64
-	// stopWait bounds how long Close waits for raft to answer pending requests.
-	stopWait = 2 * time.Second
-)
+// stopWait bounds how long Close waits for raft to answer pending requests.
+const stopWait = 2 * time.Second
 
 // Node is one node of the raft group. All methods are safe for concurrent use.
 type Node struct {
@@ -158,12 +153,12 @@ type Node struct {
 // Open starts the node. If it fails, it closes the transport.
 func Open(cfg Config) (*Node, error) {
 	n := &Node{
-		cfg: cfg, queue: newProposalQueue(), reads: newPendingReads(),
+		cfg: cfg, queue: newProposalQueue(cfg.Tuning.QueueBytes), reads: newPendingReads(),
 		reopenTerm: make(chan struct{}, 1), leadershipChanged: make(chan struct{}, 1), entryDone: make(chan struct{}, 1), clockAdvanced: make(chan struct{}, 1),
 		committed: newCommittedConfiguration(), changing: make(chan struct{}, 1),
 	}
 	n.ctx, n.stop = context.WithCancel(context.Background())
-	n.acks = newAckTracker(newBackoffLimiter(n), cfg.Abstain)
+	n.acks = newAckTracker(newBackoffLimiter(n), cfg.Abstain, cfg.Tuning.AppendBytes)
 	n.waits = newWaitQueues(n.ctx, n.queue, cfg.Metrics)
 	n.waits.now, n.waits.clusterNow = cfg.Clock.Monotonic, n.Reading
 	if err := n.startRaft(); err != nil {
@@ -195,7 +190,7 @@ func (n *Node) raftConfig() *raft.Config {
 	conf.HeartbeatTimeout = n.cfg.Tuning.Heartbeat
 	conf.ElectionTimeout = n.cfg.Tuning.Heartbeat
 	conf.LeaderLeaseTimeout = n.cfg.Tuning.Heartbeat / 2
-	conf.MaxAppendEntries = entriesPerAppend
+	conf.MaxAppendEntries = n.cfg.Tuning.AppendEntries
 	conf.BatchApplyCh = true
 	conf.TrailingLogs = n.cfg.Tuning.TrailingEntries
 	conf.SnapshotThreshold = noAutomaticSnapshots

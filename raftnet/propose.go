@@ -176,7 +176,7 @@ func (n *Node) proposeEntry() {
 func (n *Node) nextItems() []*item {
 	items := n.carryOver
 	if len(items) == 0 {
-		items = n.queue.takeBatch(fsm.MaxEntryBytes)
+		items = n.queue.takeBatch(n.cfg.Tuning.BatchBytes)
 		if n.waits.needPlan(items) {
 			items = n.waits.plan(items, n.cfg.FSM.Get)
 		}
@@ -184,7 +184,7 @@ func (n *Node) nextItems() []*item {
 	n.carryOver = nil
 	size := 0
 	for i, it := range items {
-		if size += len(it.body); size > fsm.MaxEntryBytes && i > 0 {
+		if size += len(it.body); size > n.cfg.Tuning.BatchBytes && i > 0 {
 			n.carryOver = items[i:]
 			return items[:i:i]
 		}

@@ -9,15 +9,10 @@ import (
 )
 
 const (
-	// A leader looks for keys to retire each tenth of retire-after, within these bounds. Each node
-	// looks at the size of its state file as often as the lower one.
-	minRetireInterval = time.Minute
+	// A leader looks for idle keys every tenth of retire-after, and at least every maxRetireInterval.
 	maxRetireInterval = time.Hour
-	// A page has at most retirePage keys, which go into one log entry, and examines at most
-	// retireExamined. The pause between pages leaves the processor to others.
-	retirePage     = 256
-	retireExamined = 4096
-	retirePause    = 20 * time.Millisecond
+	// retirePause is the pause between pages, which leaves the processor to others.
+	retirePause = 20 * time.Millisecond
 )
 
 // retireLoop gives the space of retired keys back to the disk. While this node is the leader, it also
@@ -29,7 +24,7 @@ func (n *Node) retireLoop() {
 		select {
 		case <-n.ctx.Done():
 			return
-		case <-time.After(minRetireInterval):
+		case <-time.After(n.cfg.Tuning.MaintenanceInterval):
 		case <-n.clockAdvanced:
 			next = 0
 		}
@@ -46,7 +41,7 @@ func (n *Node) retireLoop() {
 
 // retireIdle goes through all keys once.
 func (n *Node) retireIdle(settings fsm.Settings) {
-	q := query.Idle{For: settings.RetireIdle(), Limit: retirePage, MaxExamined: retireExamined}
+	q := query.Idle{For: settings.RetireIdle(), Limit: n.cfg.Tuning.RetireKeys, MaxExamined: n.cfg.Tuning.RetireExamined}
 	for {
 		now, leads := n.Reading()
 		if !leads {

@@ -25,7 +25,7 @@ func withFilter(t *testing.T, test func(t *testing.T, in chan raft.RPC, f *rpcFi
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		in := make(chan raft.RPC)
-		f := newRPCFilter(newAckTracker(&inlet{in: in}, stands), 5)
+		f := newRPCFilter(newAckTracker(&inlet{in: in}, stands, DefaultLimits().AppendBytes), 5)
 		f.start(func(request any) any { return request })
 		test(t, in, f)
 		if err := f.Close(); err != nil {

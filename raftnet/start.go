@@ -11,7 +11,7 @@ import (
 func (n *Node) startRaft() error {
 	n.latency = &latencyLog{LogStore: n.cfg.Stores.Logs}
 	var err error
-	if n.log, err = newBoundedLog(n.latency); err != nil {
+	if n.log, err = newBoundedLog(n.latency, n.cfg.Tuning.Limits); err != nil {
 		return errors.Join(fmt.Errorf("read the log: %w", err), n.cfg.Transport.Close())
 	}
 	last, err := n.log.LastIndex()

@@ -88,7 +88,7 @@ type simLease struct {
 }
 
 func newQueueSim(t rapid.TB, clients int) *queueSim {
-	w := &queueSim{t: t, queue: newProposalQueue(), ended: map[uint64]time.Duration{}, known: map[uint64]bool{}, claimed: map[string]bool{}}
+	w := &queueSim{t: t, queue: newProposalQueue(DefaultLimits().QueueBytes), ended: map[uint64]time.Duration{}, known: map[uint64]bool{}, claimed: map[string]bool{}}
 	w.state.over = map[string]bool{}
 	w.queues = newWaitQueues(context.Background(), w.queue, nil)
 	w.queues.metrics = quietMetrics()

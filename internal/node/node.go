@@ -231,7 +231,10 @@ func (n *Node) openState(context.Context) (err error) {
 	if err := raftnet.Begin(n.identity, n.raftStores()); err != nil {
 		return err
 	}
-	n.state, err = fsm.Open(fsm.Config{Dir: filepath.Join(n.cfg.DataDir, "state"), Logger: n.parts.Logger.Named("state"), OnFailure: n.fail, EntryVersion: n.parts.EntryVersion, EventLog: n.parts.EventLog})
+	n.state, err = fsm.Open(fsm.Config{
+		Dir: filepath.Join(n.cfg.DataDir, "state"), Logger: n.parts.Logger.Named("state"), OnFailure: n.fail, EntryVersion: n.parts.EntryVersion, EventLog: n.parts.EventLog,
+		Limits: n.parts.StateLimits, Yield: n.parts.Yield,
+	})
 	return err
 }
 

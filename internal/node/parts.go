@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 
+	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/raftnet/peer"
 
 	"github.com/hashicorp/go-hclog"
@@ -18,7 +19,7 @@ import (
 )
 
 // Parts are what a node stands on. A simulation or a chaos harness replaces some of
-// them; all but FreeSpace, Wrap and EventLog have to be set.
+// them; those that [SystemParts] sets are required.
 type Parts struct {
 	Clock lease.Clock
 	// TestClock makes the cluster clock stand still until [Node.AdvanceClock], for tests of
@@ -49,6 +50,9 @@ type Parts struct {
 	EntryVersion uint64
 	// EventLog bounds the events that a node keeps for watchers; zero for the defaults.
 	EventLog eventlog.Bounds
+	// StateLimits and Yield are Limits and Yield of [fsm.Config].
+	StateLimits fsm.Limits
+	Yield       func()
 	// Registry takes the node's metrics, and is what its HTTP address serves.
 	Registry *prometheus.Registry
 }

@@ -1,0 +1,31 @@
+package fsm
+
+// Limits are the sizes and counts at which the state machine switches to another code path. All
+// must be positive. Except for TrimEntries they affect only cost, so nodes may use different values.
+// The simulation draws tiny ones to reach rare paths.
+type Limits struct {
+	// BufferRecords and BufferBytes are the sizes at which the write buffer is flushed. Higher
+	// values save little, and delay the next entry for longer.
+	BufferRecords, BufferBytes int
+	// MmapBytes is the initial address space of a state file. Growing it waits for all readers.
+	MmapBytes int
+	// LoadBytes is the size of the transactions that fill a new state file.
+	LoadBytes int
+	// The state file is compacted once CompactBytes of records have been removed from it, unless
+	// it is more than CompactRatio times as large as those records.
+	CompactBytes, CompactRatio int64
+	// HistoryExamined limits the operations that one page of the history of all keys examines.
+	// With many renewals, most of them are no longer in the history of their key.
+	HistoryExamined int
+	// TrimEntries limits the index entries that are removed for each added one, so that lowering
+	// [Settings].HistoryOperations does not stall the cluster. It must be the same on all nodes.
+	TrimEntries int
+}
+
+// DefaultLimits returns the limits of a production node.
+func DefaultLimits() Limits {
+	return Limits{
+		BufferRecords: 1024, BufferBytes: 8 << 20, MmapBytes: mmapBytes, LoadBytes: 4 << 20,
+		CompactBytes: 16 << 20, CompactRatio: 4, HistoryExamined: 4096, TrimEntries: 1000,
+	}
+}

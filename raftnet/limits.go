@@ -1,0 +1,45 @@
+package raftnet
+
+import (
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+)
+
+// Limits are the sizes, counts and intervals at which a node switches to another code path, besides
+// those of snapshots in [Tuning]. All must be positive. Nodes may use different values. The
+// simulation draws tiny ones to reach rare paths.
+type Limits struct {
+	// AppendEntries is how many entries raft reads at a time for a lagging follower, and how many
+	// it applies at a time: at most 1024.
+	AppendEntries int
+	// AppendBytes limits the entries of one AppendEntries request, unless a single entry is larger.
+	// The request must arrive within its timeout on a slow network too.
+	AppendBytes uint64
+	// CacheEntries and CacheBytes limit the entries that are kept in memory for followers and for
+	// the state machine.
+	CacheEntries int
+	CacheBytes   uint64
+	// BatchBytes limits the mutations of one entry, unless a single mutation is larger: at most
+	// [fsm.MaxEntryBytes].
+	BatchBytes int
+	// QueueBytes limits the mutations that wait to be proposed.
+	QueueBytes int
+	// PromotionLag is how many entries a learner may lag behind the leader when it is promoted.
+	PromotionLag uint64
+	// MaintenanceInterval is how often a node checks whether to compact its state file, and the
+	// shortest interval at which a leader looks for idle keys.
+	MaintenanceInterval time.Duration
+	// One page of the search for idle keys retires at most RetireKeys keys, and examines at most
+	// RetireExamined.
+	RetireKeys, RetireExamined int
+}
+
+// DefaultLimits returns the limits of a production node.
+func DefaultLimits() Limits {
+	return Limits{
+		AppendEntries: 64, AppendBytes: 4 << 20, CacheEntries: 256, CacheBytes: 16 << 20,
+		BatchBytes: fsm.MaxEntryBytes, QueueBytes: 64 << 20, PromotionLag: 1000,
+		MaintenanceInterval: time.Minute, RetireKeys: 256, RetireExamined: 4096,
+	}
+}
