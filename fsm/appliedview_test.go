@@ -97,7 +97,7 @@ func TestACommitThatFailsStopsTheNode(t *testing.T) {
 	for name, meet := range map[string]func(m *machine) error{
 		"a list":     func(m *machine) error { _, err := m.List(query.List{}); return err },
 		"a history":  func(m *machine) error { _, err := m.History(query.History{}); return err },
-		"a snapshot": func(m *machine) error { _, err := m.Snapshot(); return err },
+		"a snapshot": func(m *machine) error { return m.persist(&sink{}) },
 		"verifying":  func(m *machine) error { _, err := m.Verify(); return err },
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -10,6 +10,8 @@ import (
 	"io"
 	"time"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -44,17 +46,15 @@ func (f *FSM) WriteBackup(w io.Writer, info BackupInfo) error {
 	if err != nil {
 		return fmt.Errorf("describing the backup: %w", err)
 	}
-	s, tx, err := f.begin()
-	if err != nil {
-		return fmt.Errorf("reading the state for a backup: %w", err)
-	}
-	defer f.endUse(s)
-	defer func() { _ = tx.Rollback() }() // fails only if it was ended before
-	if m, err := readMeta(tx); err != nil {
-		return fmt.Errorf("reading the state for a backup: %w", err)
-	} else if m.restore.id != "" && !m.restore.finished {
-		return &lease.RestoringError{}
-	}
+	return f.scan(func(tx *bbolt.Tx, m meta) error {
+		if m.restore.id != "" && !m.restore.finished {
+			return &lease.RestoringError{}
+		}
+		return writeBackup(w, tx, about)
+	})
+}
+
+func writeBackup(w io.Writer, tx *bbolt.Tx, about []byte) error {
 	packed, err := gzip.NewWriterLevel(w, gzip.BestSpeed)
 	if err != nil {
 		return fmt.Errorf("compressing the backup: %w", err)

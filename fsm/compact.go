@@ -1,187 +1,165 @@
 package fsm
 
 import (
-	"bytes"
+	"context"
+	"errors"
 	"fmt"
-	"maps"
-	"slices"
 
+	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
 )
 
-// A bbolt file never shrinks. After many keys were retired, the state is copied to a new file while
-// entries are applied, and what has changed meanwhile follows.
+// A bbolt file never shrinks. After many keys have been retired, the state file is rebuilt the way
+// a restart rebuilds it: load a verified copy of the state, then apply the entries that follow.
 
-const (
-	// maxChangedKeys bounds the keys that change during a copy. With more, it is given up.
-	maxChangedKeys = 1_000_000
-)
+// errBacklogFull means that entries were applied faster than a compaction could follow.
+var errBacklogFull = errors.New("too many entries were applied during the compaction")
 
-// compaction is a copy of the state file that is being made.
-type compaction struct {
-	// changed are the records that were written or removed since it began; guarded by writeMu.
-	changed map[string]struct{}
+// backlog holds the entries that were applied since a compaction began, and that the new file lacks.
+type backlog struct {
+	entries []*raft.Log
+	// pending is the size of entries. left is how many more bytes the compaction accepts in total,
+	// which limits both its memory and its duration; it is negative after an overflow.
+	pending, left int
 }
 
-// Compact gives the space of removed records back to the disk, if that is worth a copy of the state.
-// It returns without an error if it is not, or if too much changes meanwhile. An error is one of the
-// new file; the state is unchanged then. Entries are applied meanwhile.
-func (f *FSM) Compact() error {
-	s, err := f.use()
-	if err != nil {
+// backlogEntryOverhead is roughly the memory of an entry in addition to its data.
+const backlogEntryOverhead = 128
+
+func (b *backlog) add(entries []*raft.Log) {
+	for _, entry := range entries {
+		size := len(entry.Data) + backlogEntryOverhead
+		if b.left < size {
+			b.entries, b.left = nil, -1
+			return
+		}
+		b.entries, b.pending, b.left = append(b.entries, entry), b.pending+size, b.left-size
+	}
+}
+
+// Compact returns the space of removed records to the file system, if enough have been removed
+// (see [Limits]). Entries are applied meanwhile. After an error the old file remains in use. A
+// [*CorruptStateError] also stops the FSM, as in [FSM.CheckIntegrity].
+func (f *FSM) Compact(ctx context.Context) error {
+	before := f.Bytes()
+	next, err := f.beginCompaction(before)
+	if next == nil {
 		return err
 	}
-	defer f.endUse(s)
-	f.writeMu.Lock()
-	worth := f.removedBytes >= f.limits.CompactBytes && f.limits.CompactRatio*f.removedBytes >= f.Bytes() && f.compaction == nil
-	f.writeMu.Unlock()
-	if !worth {
+	swapped, err := f.rebuild(ctx, next)
+	if swapped {
+		f.logger.Info("compacted the state file after keys were retired", "bytes_before", before, "bytes", f.Bytes())
 		return nil
 	}
-	if err := f.compact(s, f.yield); err != nil {
+	f.writeMu.Lock()
+	if f.backlog == next.backlog {
+		f.backlog = nil
+	}
+	f.writeMu.Unlock()
+	f.endUse(next.file)
+	if err != nil {
 		return fmt.Errorf("compacting the state file: %w", err)
 	}
 	return nil
 }
 
-// compact replaces s, the current state file. It calls copied before it looks at what has changed
-// since it began.
-func (f *FSM) compact(s *stateFile, copied func()) error {
-	next, tx, err := f.beginCompaction(s)
-	if err != nil || next == nil {
-		return err
-	}
-	b := &builder{db: next.db, limit: f.limits.LoadBytes}
-	err = copyState(b, tx)
-	_ = tx.Rollback() // fails only if it was ended before
-	copied()
+// compaction is a state file that is being rebuilt.
+type compaction struct {
+	file    *stateFile
+	meta    meta // of file
+	backlog *backlog
+	// removedBytes is the size of the records that were copied to file, and then removed.
+	removedBytes int64
+}
+
+// beginCompaction starts the backlog. It returns nil if no compaction is due for a file of that size.
+func (f *FSM) beginCompaction(size int64) (*compaction, error) {
 	f.writeMu.Lock()
 	defer f.writeMu.Unlock()
-	changed := f.compaction.changed
-	f.compaction = nil
-	if err == nil {
-		err = f.flushLocked()
+	removed := f.removedBytes
+	if f.buffer != nil {
+		removed += f.buffer.removedBytes
 	}
-	if err != nil || f.file != s || len(changed) > maxChangedKeys { // it was replaced, or is busy
-		b.rollback()
-		f.endUse(next)
-		return err
+	if f.file == nil || f.backlog != nil || removed < f.limits.CompactBytes || removed < size/f.limits.CompactRatio {
+		return nil, nil
 	}
-	if err = catchUp(b, s.db, changed); err != nil {
-		b.rollback()
-		f.endUse(next)
-		return err
+	file, err := f.createFile()
+	if err != nil {
+		return nil, err
 	}
-	before := f.Bytes()
-	f.removedBytes = 0
-	if err := f.release(f.swap(next)); err != nil {
+	f.backlog = &backlog{left: f.limits.BacklogBytes}
+	return &compaction{file: file, backlog: f.backlog}, nil
+}
+
+// rebuild fills the new file, and reports whether it has become the state file. It has not, without
+// an error, if the FSM has restored a snapshot or was closed meanwhile.
+func (f *FSM) rebuild(ctx context.Context, c *compaction) (swapped bool, err error) {
+	c.meta, err = f.load(c.file.db, func(into loader) (m meta, err error) {
+		err = f.scan(func(tx *bbolt.Tx, read meta) error {
+			m = read
+			return scanState(tx, into, func(byte, []byte) error { return ctx.Err() })
+		})
+		return m, err
+	})
+	for err == nil {
+		f.yield()
+		var entries []*raft.Log
+		if entries, swapped, err = f.trySwap(c); len(entries) == 0 {
+			break
+		}
+		err = errors.Join(f.replay(c, entries), ctx.Err())
+	}
+	return swapped, err
+}
+
+// trySwap finishes the compaction if the backlog is short enough to apply under the lock. Otherwise
+// it returns the backlog.
+func (f *FSM) trySwap(c *compaction) (entries []*raft.Log, swapped bool, err error) {
+	f.writeMu.Lock()
+	defer f.writeMu.Unlock()
+	switch b := c.backlog; {
+	case f.backlog != b || f.failure() != nil:
+		return nil, false, f.failure()
+	case b.left < 0:
+		return nil, false, errBacklogFull
+	case b.pending > f.limits.SwapBytes:
+		entries, b.entries, b.pending = b.entries, nil, 0
+		return entries, false, nil
+	}
+	if err := f.replay(c, c.backlog.entries); err != nil {
+		return nil, false, err
+	}
+	if current := f.applied.latest(); c.meta != current {
+		return nil, false, fmt.Errorf("the new file, at index %d, differs from the state at index %d", c.meta.index, current.index)
+	}
+	if err := f.release(f.swap(c.file)); err != nil {
 		f.logger.Warn("cannot delete an old state file", "error", err)
 	}
-	f.logger.Info("compacted the state file after keys were retired", "bytes_before", before, "bytes", f.Bytes())
-	return nil
+	f.applied.committed()
+	f.removedBytes = c.removedBytes
+	return nil, true, nil
 }
 
-// beginCompaction returns the new file, and a transaction that has the state. From then on changes are
-// recorded. It returns nil if s is no longer the current file.
-func (f *FSM) beginCompaction(s *stateFile) (*stateFile, *bbolt.Tx, error) {
-	f.writeMu.Lock()
-	defer f.writeMu.Unlock()
-	if err := f.failure(); err != nil || f.file != s {
-		return nil, nil, err
-	}
-	if err := f.flushLocked(); err != nil {
-		return nil, nil, err
-	}
-	next, err := f.createFile()
-	if err != nil {
-		return nil, nil, err
-	}
-	tx, err := s.db.Begin(false)
-	if err != nil {
-		f.endUse(next)
-		return nil, nil, err
-	}
-	f.compaction = &compaction{changed: map[string]struct{}{}}
-	return next, tx, nil
-}
-
-func copyState(b *builder, tx *bbolt.Tx) error {
-	for _, kind := range []byte{frameRecord, frameLifecycle, frameRenewals} {
-		cursor := bucket(tx, bucketOf(kind)).Cursor()
-		for key, value := cursor.First(); key != nil; key, value = cursor.Next() {
-			if err := b.put(kind, key, value); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// catchUp writes what has changed in from since the copy began, and ends the copy.
-func catchUp(b *builder, from *bbolt.DB, changed map[string]struct{}) error {
-	tx, err := from.Begin(false)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = tx.Rollback() }() // fails only if it was ended before
-	for _, key := range slices.Sorted(maps.Keys(changed)) {
-		if err := b.begin(); err != nil {
-			return err
-		}
-		value := bucket(tx, recordsBucket).Get([]byte(key))
-		if value != nil {
-			err = b.put(frameRecord, []byte(key), value)
-		} else {
-			err = bucket(b.tx, recordsBucket).Delete([]byte(key))
-		}
+// replay applies entries to the new file.
+func (f *FSM) replay(c *compaction, entries []*raft.Log) error {
+	// The backlog began before the state was copied.
+	entries = entriesAfter(entries, c.meta.index)
+	for len(entries) > 0 {
+		b, err := f.newWriteBuffer(c.file, c.meta)
 		if err != nil {
 			return err
 		}
-	}
-	for _, kind := range []byte{frameLifecycle, frameRenewals} {
-		if err := b.catchUpIndex(kind, bucket(tx, bucketOf(kind))); err != nil {
+		for ; err == nil && len(entries) > 0 && !b.full(); entries = entries[1:] {
+			_, err = b.apply(entries[0])
+		}
+		if err == nil {
+			err = b.commit()
+		}
+		if err != nil {
+			b.rollback()
 			return err
 		}
-	}
-	m, err := readMeta(tx)
-	if err != nil {
-		return err
-	}
-	if err := b.begin(); err != nil {
-		return err
-	}
-	if err := putMeta(b.tx, m); err != nil {
-		return err
-	}
-	return b.commit()
-}
-
-// catchUpIndex makes an index that of from: entries were removed at its beginning, and added at its
-// end.
-func (b *builder) catchUpIndex(kind byte, from *bbolt.Bucket) error {
-	if err := b.begin(); err != nil {
-		return err
-	}
-	to := bucket(b.tx, bucketOf(kind))
-	first, _ := from.Cursor().First()
-	for key, _ := to.Cursor().First(); key != nil && (first == nil || bytes.Compare(key, first) < 0); key, _ = to.Cursor().First() {
-		if err := to.Delete(bytes.Clone(key)); err != nil {
-			return err
-		}
-	}
-	last, _ := to.Cursor().Last()
-	last = bytes.Clone(last)
-	cursor := from.Cursor()
-	key, value := cursor.First()
-	if last != nil {
-		if key, value = cursor.Seek(last); bytes.Equal(key, last) {
-			key, value = cursor.Next()
-		}
-	}
-	for ; key != nil; key, value = cursor.Next() {
-		if err := b.put(kind, key, value); err != nil {
-			return err
-		}
+		c.meta, c.removedBytes = b.meta, c.removedBytes+b.removedBytes
 	}
 	return nil
 }

@@ -3,7 +3,9 @@ package fsm_test
 import (
 	"bytes"
 	"fmt"
+	"math"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -50,7 +52,7 @@ func TestRetiredKeysGiveTheirSpaceBack(t *testing.T) {
 	keys := fillLarge(m)
 	m.since = time.Minute
 	m.must(acquire("stays", "x", "r", time.Hour))
-	if err := m.Compact(); err != nil {
+	if err := m.Compact(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	before := m.Bytes()
@@ -59,7 +61,7 @@ func TestRetiredKeysGiveTheirSpaceBack(t *testing.T) {
 	if after := m.Bytes(); after < before {
 		t.Fatalf("the file shrinks from %d to %d by itself", before, after)
 	}
-	if err := m.Compact(); err != nil {
+	if err := m.Compact(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if after := m.Bytes(); after > before/10 {
@@ -74,51 +76,69 @@ func TestRetiredKeysGiveTheirSpaceBack(t *testing.T) {
 	}
 }
 
-// Entries are applied while the state is copied.
-func TestChangesDuringACompaction(t *testing.T) {
-	m := openMachine(t, fsm.Settings{HistoryOperations: 10})
-	for i := range 30 {
-		m.must(acquire(fmt.Sprintf("old-%02d", i), "x", "", time.Second))
+// compactable returns a machine whose compaction is due, with the held key "k". It calls meanwhile
+// after the state has been copied, once.
+func compactable(t *testing.T, change func(*fsm.Limits), meanwhile func(*machine)) *machine {
+	limits := fsm.DefaultLimits()
+	limits.CompactBytes, limits.CompactRatio = 1, math.MaxInt64
+	if change != nil {
+		change(&limits)
 	}
+	var m *machine
+	m = newMachineWith(t, fsm.Config{Limits: limits, Yield: sync.OnceFunc(func() { meanwhile(m) })})
+	m.log(fsm.EncodeOpening(fsm.Opening{Wall: began, Settings: fsm.Settings{HistoryOperations: 100}}))
+	m.must(acquire("k", "x", "", time.Hour))
+	grantMany(m, "old")
 	m.since = time.Minute
-	err := m.CompactWhile(func() {
-		m.must(retire("old-00", lease.RetireFree, ""))
-		m.must(retire("old-29", lease.RetireFree, ""))
-		m.must(acquire("old-01", "y", "", time.Hour))
-		m.must(renew("old-01", "y", 2, 2*time.Hour))
-		for i := range 5 {
-			m.must(acquire(fmt.Sprintf("new-%02d", i), "x", "", time.Hour))
-			m.snapshot() // so that it is in the state file
-		}
-	})
-	if err != nil {
-		t.Fatal(err)
+	retireAll(m, []string{longKey("old", 0)})
+	return m
+}
+
+func longKey(prefix string, i int) string { return fmt.Sprintf("%s-%0200d", prefix, i) }
+
+// grantMany replaces the whole history index, of several pages, without filling the write buffer.
+func grantMany(m *machine, prefix string) {
+	for i := range 100 {
+		m.must(acquire(longKey(prefix, i), "x", "", time.Second))
 	}
-	if _, err := m.Verify(); err != nil {
-		t.Error(err)
-	}
-	if other := m.restored(); !bytes.Equal(other.snapshot(), m.snapshot()) || m.Keys() != 33 {
-		t.Errorf("%d keys", m.Keys())
-	}
-	if got := m.must(acquire("old-29", "x", "", time.Second)).Record.Epoch; got != 2 {
-		t.Errorf("epoch %d", got)
+}
+
+func TestChangesDuringACompaction(t *testing.T) {
+	for name, change := range map[string]func(*fsm.Limits){
+		"under the lock":   nil,
+		"outside the lock": func(l *fsm.Limits) { l.SwapBytes, l.BufferRecords = 1, 7 },
+		"too many":         func(l *fsm.Limits) { l.BacklogBytes = 1000 },
+	} {
+		t.Run(name, func(t *testing.T) {
+			changes := func(m *machine) {
+				retireAll(m, []string{longKey("old", 1)})
+				m.must(renew("k", "x", 1, 2*time.Hour))
+				grantMany(m, "new")
+			}
+			m, want := compactable(t, change, changes), compactable(t, nil, nil)
+			changes(want)
+			if err := m.Compact(t.Context()); (err != nil) != (name == "too many") {
+				t.Fatalf("got %v", err)
+			}
+			if !bytes.Equal(m.snapshot(), want.snapshot()) {
+				t.Error("the state differs from one that was not compacted")
+			}
+			if err := m.Compact(t.Context()); err != nil {
+				t.Errorf("the next compaction: %v", err)
+			}
+		})
 	}
 }
 
 // A snapshot from the leader can replace the state meanwhile.
 func TestARestoreDuringACompaction(t *testing.T) {
-	m := eventfulOf(t, 2)
-	other := openMachine(t, fsm.Settings{})
-	other.must(acquire("other", "x", "", time.Hour))
-	want := other.snapshot()
-	if err := m.CompactWhile(func() {
+	want := eventful(t).snapshot()
+	m := compactable(t, nil, func(m *machine) {
 		if err := m.restore(want); err != nil {
-			t.Fatal(err)
+			t.Error(err)
 		}
-	}); err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(m.snapshot(), want) {
-		t.Error("the old state is back")
+	})
+	if err := m.Compact(t.Context()); err != nil || !bytes.Equal(m.snapshot(), want) {
+		t.Errorf("the old state is back, or: %v", err)
 	}
 }

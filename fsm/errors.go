@@ -44,13 +44,17 @@ func (e *CorruptEntryError) Error() string {
 
 // CorruptStateError means that the local state file is damaged.
 type CorruptStateError struct {
-	Where   string // "meta", or the key of a record in quotes
+	Where   string // a part of the file, or the key of a record in quotes
 	Offset  int    // in bytes from the value's start
 	Problem string
 }
 
 func (e *CorruptStateError) Error() string {
-	return fmt.Sprintf("the stored state is corrupt: %s at byte %d: %s", e.Where, e.Offset, e.Problem)
+	where := e.Where
+	if e.Offset > 0 {
+		where += fmt.Sprintf(" at byte %d", e.Offset)
+	}
+	return fmt.Sprintf("the stored state is corrupt: %s: %s", where, e.Problem)
 }
 
 // InvariantError means that applying an entry would have violated an invariant. The entry was not

@@ -5,9 +5,10 @@ import (
 	"io"
 	"strings"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/lease"
-	"go.etcd.io/bbolt"
 )
 
 // Reencode returns what an accepted log entry encodes to.
@@ -59,7 +60,7 @@ func ReencodeRecord(key, value string) ([]byte, error) {
 
 // StoredValue returns the value of key's record in the state file.
 func (f *FSM) StoredValue(key string) (value []byte, err error) {
-	s, tx, err := f.begin()
+	s, tx, _, err := f.begin()
 	if err != nil {
 		return nil, err
 	}
@@ -120,12 +121,6 @@ func (f *FSM) Plant(record lease.Record, grantedAt uint64) error {
 	return nil
 }
 
-type discard struct{}
-
-func (discard) meta(meta) error { return nil }
-
-func (discard) put(byte, []byte, []byte) error { return nil }
-
 // CheckSnapshot reads a snapshot without loading it.
 func CheckSnapshot(r io.Reader) error {
 	_, err := readSnapshot(r, discard{})
@@ -147,13 +142,3 @@ func WriteOver(before, after lease.Record, op lease.Op) error {
 
 // Operations returns how many operations other than renewals the listing of all keys has.
 func (f *FSM) Operations() uint64 { return f.applied.latest().references[lifecycle] }
-
-// CompactWhile compacts the state file, and calls do when the state is copied.
-func (f *FSM) CompactWhile(do func()) error {
-	s, err := f.use()
-	if err != nil {
-		return err
-	}
-	defer f.endUse(s)
-	return f.compact(s, do)
-}

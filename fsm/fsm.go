@@ -59,9 +59,11 @@ type FSM struct {
 	// Guarded by writeMu.
 	buffer *writeBuffer
 	// removedBytes is the size of the records that were removed from the state file since it was
-	// created. compaction is the copy that is being made of it, or nil. Guarded by writeMu.
+	// created. backlog is that of the compaction in progress, or nil. Guarded by writeMu.
 	removedBytes int64
-	compaction   *compaction
+	backlog      *backlog
+	// restoredIndex is the index of the last entry in the restored snapshot. Guarded by writeMu.
+	restoredIndex uint64
 	// failed is the error that stopped the FSM permanently; written under writeMu.
 	failed atomic.Pointer[error]
 
@@ -136,9 +138,10 @@ func (f *FSM) swap(next *stateFile) *stateFile {
 	return old
 }
 
-// release drops the write buffer and ends the FSM's use of old, the previous state file or
-// nil. The caller holds writeMu.
+// release drops the write buffer and the backlog, and ends the FSM's use of old, the previous state
+// file or nil. The caller holds writeMu.
 func (f *FSM) release(old *stateFile) error {
+	f.backlog = nil
 	if f.buffer != nil {
 		f.buffer.rollback()
 		f.buffer = nil
@@ -165,7 +168,8 @@ func (f *FSM) Apply(log *raft.Log) any { return f.ApplyBatch([]*raft.Log{log})[0
 
 // ApplyBatch applies log entries and returns a response for each: an [Opened] for an opening;
 // a [][lease.Outcome] for a batch, with one outcome for each mutation, in order, or a
-// [*TermError]; nil for an entry that is no command.
+// [*TermError]; nil for an entry that is not a command, or that the restored snapshot already
+// contains (see [FSM.Snapshot]).
 //
 // On the first error that must stop the node, the entries before it are applied and answered.
 // That entry and all later ones are answered with the error. If the local state file fails,
@@ -221,9 +225,10 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 		return nil, err
 	}
 	b.beginBatch()
-	responses := make([]any, 0, len(logs))
+	fresh := entriesAfter(logs, f.restoredIndex)
+	responses := make([]any, len(logs)-len(fresh), len(logs))
 	var stop error
-	for _, log := range logs {
+	for _, log := range fresh {
 		var response any
 		if response, stop = b.apply(log); stop != nil {
 			stop = fmt.Errorf("applying log entry %d of term %d: %w", log.Index, log.Term, stop)
@@ -231,17 +236,31 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 		}
 		responses = append(responses, response)
 	}
-	if b.failed || len(responses) == 0 {
+	if b.failed {
 		return nil, stop
+	}
+	if len(b.entries) == 0 {
+		return responses, stop
 	}
 	f.applied.publish(b.meta, b.appliedBatch)
 	f.eventLog.Add(b.entries)
+	if f.backlog != nil {
+		f.backlog.add(fresh)
+	}
 	if b.full() {
 		if err := f.flushLocked(); err != nil {
 			return nil, err
 		}
 	}
 	return responses, stop
+}
+
+// entriesAfter returns entries without the leading ones up to index.
+func entriesAfter(entries []*raft.Log, index uint64) []*raft.Log {
+	for len(entries) > 0 && entries[0].Index <= index {
+		entries = entries[1:]
+	}
+	return entries
 }
 
 // openBuffer returns the write buffer, and opens one if there is none. The caller holds
@@ -255,12 +274,8 @@ func (f *FSM) openBuffer() (*writeBuffer, error) {
 		return nil, err
 	}
 	defer f.endUse(s)
-	tx, err := s.db.Begin(true)
-	if err != nil {
-		return nil, fmt.Errorf("beginning a transaction: %w", err)
-	}
-	f.buffer = f.newWriteBuffer(tx, f.applied.latest())
-	return f.buffer, nil
+	f.buffer, err = f.newWriteBuffer(s, f.applied.latest())
+	return f.buffer, err
 }
 
 // flushLocked writes the write buffer to the state file. The caller holds writeMu.
@@ -276,23 +291,10 @@ func (f *FSM) flushLocked() error {
 		b.failed = true
 		return err
 	}
-	f.noteCommitted(b)
+	f.removedBytes += b.removedBytes
 	f.buffer = nil
 	f.applied.committed()
 	return nil
-}
-
-// noteCommitted records what b has changed in the state file.
-func (f *FSM) noteCommitted(b *writeBuffer) {
-	f.removedBytes += b.removedBytes
-	if f.compaction == nil || len(f.compaction.changed) > maxChangedKeys { // it will be given up
-		return
-	}
-	for key, r := range b.loaded {
-		if r.dirty {
-			f.compaction.changed[key] = struct{}{}
-		}
-	}
 }
 
 // endUse ends a use of s. An old file that cannot be closed or deleted does not harm the

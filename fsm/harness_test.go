@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/lease"
@@ -34,8 +35,15 @@ type machine struct {
 // newMachine returns an FSM without any entry.
 func newMachine(t testing.TB) *machine {
 	t.Helper()
+	return newMachineWith(t, fsm.Config{})
+}
+
+// newMachineWith is newMachine with a configuration, of which it sets Dir and OnFailure.
+func newMachineWith(t testing.TB, config fsm.Config) *machine {
+	t.Helper()
 	m := &machine{t: t, term: 1}
-	f, err := fsm.Open(fsm.Config{Dir: t.TempDir(), OnFailure: func(err error) { m.failures = append(m.failures, err) }})
+	config.Dir, config.OnFailure = t.TempDir(), func(err error) { m.failures = append(m.failures, err) }
+	f, err := fsm.Open(config)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -140,16 +148,19 @@ func (*sink) ID() string      { return "sink" }
 func (s *sink) Close() error  { s.closed = true; return nil }
 func (s *sink) Cancel() error { s.cancelled = true; return nil }
 
+func (m *machine) persist(to *sink) error {
+	s, err := m.Snapshot()
+	if err != nil {
+		return err
+	}
+	return s.Persist(to)
+}
+
 // snapshot returns the snapshot of the state as it is.
 func (m *machine) snapshot() []byte {
 	m.t.Helper()
-	s, err := m.Snapshot()
-	if err != nil {
-		m.t.Fatal(err)
-	}
-	defer s.Release()
 	var to sink
-	if err := s.Persist(&to); err != nil {
+	if err := m.persist(&to); err != nil {
 		m.t.Fatal(err)
 	}
 	if !to.closed || to.cancelled {

@@ -1,5 +1,11 @@
 package fsm
 
+import (
+	"math"
+	"runtime"
+	"strconv"
+)
+
 // Limits are the sizes and counts at which the state machine switches to another code path. All
 // must be positive. Except for TrimEntries they affect only cost, so nodes may use different values.
 // The simulation draws tiny ones to reach rare paths.
@@ -14,6 +20,9 @@ type Limits struct {
 	// The state file is compacted once CompactBytes of records have been removed from it, unless
 	// it is more than CompactRatio times as large as those records.
 	CompactBytes, CompactRatio int64
+	// BacklogBytes limits the entries that may be applied during a compaction; beyond it the
+	// compaction fails. SwapBytes limits those that it replays while new entries wait.
+	BacklogBytes, SwapBytes int
 	// HistoryExamined limits the operations that one page of the history of all keys examines.
 	// With many renewals, most of them are no longer in the history of their key.
 	HistoryExamined int
@@ -25,7 +34,17 @@ type Limits struct {
 // DefaultLimits returns the limits of a production node.
 func DefaultLimits() Limits {
 	return Limits{
-		BufferRecords: 1024, BufferBytes: 8 << 20, MmapBytes: mmapBytes, LoadBytes: 4 << 20,
-		CompactBytes: 16 << 20, CompactRatio: 4, HistoryExamined: 4096, TrimEntries: 1000,
+		BufferRecords: 1024, BufferBytes: 8 << 20, MmapBytes: defaultMmapBytes(), LoadBytes: 4 << 20,
+		CompactBytes: 16 << 20, CompactRatio: 4, BacklogBytes: 64 << 20, SwapBytes: 64 << 10,
+		HistoryExamined: 4096, TrimEntries: 1000,
 	}
+}
+
+// defaultMmapBytes returns 10 GiB, as in etcd, where address space is free. 32-bit systems have none
+// to spare, and on Windows bbolt extends the file to the mapped size.
+func defaultMmapBytes() int {
+	if strconv.IntSize < 64 || runtime.GOOS == "windows" {
+		return 16 << 20
+	}
+	return min(10<<30, math.MaxInt)
 }

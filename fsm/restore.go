@@ -33,10 +33,10 @@ func (f *FSM) restore(source io.Reader) error {
 	if err != nil {
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
-	m, err := f.load(next.db, source)
+	m, err := f.load(next.db, func(into loader) (meta, error) { return readSnapshot(source, into) })
 	if err == nil && m.settings.EntryVersion > f.latest {
 		err = &UnknownEntryError{What: "version", Number: m.settings.EntryVersion, Latest: f.latest}
-		f.onFailure(err) // raft would try an older snapshot
+		f.onFailure(err) // a retry cannot succeed
 	}
 	if err != nil {
 		f.endUse(next)
@@ -44,7 +44,7 @@ func (f *FSM) restore(source io.Reader) error {
 	}
 	var old *stateFile
 	f.applied.replace(m, func() { old = f.swap(next) })
-	f.removedBytes = 0
+	f.removedBytes, f.restoredIndex = 0, m.index
 	if err := f.release(old); err != nil {
 		f.logger.Warn("cannot delete an old state file", "error", err)
 	}
@@ -53,11 +53,11 @@ func (f *FSM) restore(source io.Reader) error {
 	return nil
 }
 
-// load fills the empty db from a snapshot.
-func (f *FSM) load(db *bbolt.DB, source io.Reader) (meta, error) {
+// load fills the empty db with what read passes to its loader.
+func (f *FSM) load(db *bbolt.DB, read func(loader) (meta, error)) (meta, error) {
 	b := &builder{db: db, limit: f.limits.LoadBytes}
 	defer b.rollback()
-	m, err := readSnapshot(source, b)
+	m, err := read(b)
 	if err != nil {
 		return meta{}, err
 	}

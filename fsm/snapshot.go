@@ -8,10 +8,11 @@ import (
 	"fmt"
 	"hash"
 	"io"
-	"sync"
 
 	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
+
+	"github.com/leasenode/leasenode/lease"
 )
 
 // The permanent format of a snapshot:
@@ -41,33 +42,45 @@ const (
 	frameEnd       = 5
 )
 
-// maxFrameBytes is the maximum size of a payload. An index value of the largest entry and a
-// record with the longest history are smaller.
-const maxFrameBytes = 2 << 20
+// maxFrameBytes is the maximum size of a payload, about 38 MiB. The largest one is the index value
+// of an entry that is full of retires: it adds the owner and five numbers to each mutation. A record
+// with the longest history has less than a tenth of that.
+const maxFrameBytes = MaxEntryBytes + MaxEntryBytes/minMutationBytes*(lease.MaxOwnerBytes+5*binary.MaxVarintLen64)
 
-// Snapshot returns the current state. It can be persisted while further entries are applied. The
-// state file grows until the snapshot is released.
+// Snapshot returns a snapshot with at least the entries that have been applied so far.
+//
+// The state is read in Persist, not here. Between the two calls raft waits for its main loop, which
+// may wait for entries to be applied, which may wait for all open transactions. So a snapshot can
+// contain committed entries after the index under which raft stores it. After a restore those are
+// skipped, as with etcd's consistent index.
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	if err := f.failure(); err != nil {
 		return nil, err
 	}
-	s, tx, err := f.begin()
+	s, err := f.use()
 	if err != nil {
-		return nil, fmt.Errorf("beginning a snapshot: %w", err)
+		return nil, err
 	}
-	return &snapshot{tx: tx, done: func() { f.endUse(s) }}, nil
+	f.endUse(s)
+	return snapshot{fsm: f, index: f.AppliedIndex()}, nil
 }
 
 // snapshot implements raft.FSMSnapshot.
 type snapshot struct {
-	tx   *bbolt.Tx
-	done func()
-	once sync.Once
+	fsm   *FSM
+	index uint64
 }
 
-// Persist writes the snapshot to sink and closes it, or cancels it on an error.
-func (s *snapshot) Persist(sink raft.SnapshotSink) error {
-	if err := writeSnapshot(sink, s.tx); err != nil {
+// Persist verifies the state, writes it to sink and closes the sink. On an error it cancels the sink.
+// A [*CorruptStateError] also stops the FSM.
+func (s snapshot) Persist(sink raft.SnapshotSink) error {
+	err := s.fsm.scan(func(tx *bbolt.Tx, m meta) error {
+		if m.index < s.index {
+			return fmt.Errorf("the state at index %d was replaced by an older one, at %d", s.index, m.index)
+		}
+		return writeSnapshot(sink, tx)
+	})
+	if err != nil {
 		return errors.Join(fmt.Errorf("writing a snapshot: %w", err), sink.Cancel())
 	}
 	if err := sink.Close(); err != nil {
@@ -76,14 +89,8 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	return nil
 }
 
-// Release ends the use of the state file. It is idempotent, and must not run concurrently with
-// Persist.
-func (s *snapshot) Release() {
-	s.once.Do(func() {
-		_ = s.tx.Rollback() // fails only if it was ended before
-		s.done()
-	})
-}
+// Release does nothing: a snapshot holds no resources.
+func (snapshot) Release() {}
 
 // writeSnapshot writes the state of tx.
 func writeSnapshot(to io.Writer, tx *bbolt.Tx) error {
@@ -99,26 +106,13 @@ func (w *frameWriter) header(magic string, version uint64) {
 
 // state writes the frames of the state of tx, and the checksum.
 func (w *frameWriter) state(tx *bbolt.Tx) error {
-	m, err := readMeta(tx)
+	err := scanState(tx, discard{}, func(kind byte, payload []byte) error {
+		w.frame(kind, payload)
+		return w.err
+	})
 	if err != nil {
 		return err
 	}
-	w.frame(frameMeta, appendMeta(nil, m))
-	var counts []byte
-	for _, kind := range []byte{frameRecord, frameLifecycle, frameRenewals} {
-		var n uint64
-		cursor := bucket(tx, bucketOf(kind)).Cursor()
-		for key, value := cursor.First(); key != nil && w.err == nil; key, value = cursor.Next() {
-			payload := w.payload[:0]
-			if kind == frameRecord { // the keys of the others have one length
-				payload = binary.AppendUvarint(payload, uint64(len(key)))
-			}
-			w.frame(kind, append(append(payload, key...), value...))
-			n++
-		}
-		counts = binary.AppendUvarint(counts, n)
-	}
-	w.frame(frameEnd, counts)
 	return w.finish()
 }
 
@@ -136,11 +130,10 @@ func bucketOf(kind byte) string {
 
 // frameWriter writes frames and computes their checksum. After the first error it writes nothing.
 type frameWriter struct {
-	to      io.Writer
-	out     *bufio.Writer // to both to and sum
-	sum     hash.Hash
-	payload []byte // memory for the next payload
-	err     error
+	to  io.Writer
+	out *bufio.Writer // to both to and sum
+	sum hash.Hash
+	err error
 }
 
 func newFrameWriter(to io.Writer) *frameWriter {
@@ -157,7 +150,6 @@ func (w *frameWriter) write(b []byte) {
 func (w *frameWriter) frame(kind byte, payload []byte) {
 	w.write(binary.AppendUvarint([]byte{kind}, uint64(len(payload))))
 	w.write(payload)
-	w.payload = payload
 }
 
 func (w *frameWriter) finish() error {

@@ -30,9 +30,39 @@ func readSnapshot(source io.Reader, into loader) (meta, error) {
 	return readState(r, into)
 }
 
+// VerifySnapshot reads a snapshot, and checks its framing and its checksum. Its writer has checked
+// the content. Errors: those of source, [*CorruptSnapshotError], [*UnknownSnapshotError].
+func VerifySnapshot(source io.Reader) error {
+	r := newFrameReader(source)
+	err := r.header(snapshotMagic, snapshotVersion)
+	for kind := byte(0); err == nil && kind != frameEnd; {
+		kind, _, err = r.frame()
+	}
+	if err != nil {
+		return err
+	}
+	return r.trailer()
+}
+
+// SnapshotPosition returns the index and term of the last entry in a snapshot, which can be later
+// than those under which raft has stored it (see [FSM.Snapshot]). It reads only the beginning.
+// Errors: as for [VerifySnapshot].
+func SnapshotPosition(source io.Reader) (index, term uint64, err error) {
+	r := newFrameReader(source)
+	if err := r.header(snapshotMagic, snapshotVersion); err != nil {
+		return 0, 0, err
+	}
+	c := &checker{corrupt: r.corrupt, into: discard{}}
+	kind, payload, err := r.frame()
+	if err == nil {
+		err = c.take(kind, payload)
+	}
+	return c.meta.index, c.meta.term, err
+}
+
 // readState reads what [frameWriter.state] has written.
 func readState(r *frameReader, into loader) (meta, error) {
-	c := &checker{r: r, into: into}
+	c := &checker{corrupt: r.corrupt, into: into}
 	for c.kind != frameEnd {
 		kind, payload, err := r.frame()
 		if err != nil {
@@ -156,9 +186,9 @@ func (r *frameReader) uvarint() (uint64, error) {
 
 // checker checks the frames of a snapshot in their order.
 type checker struct {
-	r    *frameReader
-	into loader
-	meta meta
+	corrupt func(format string, args ...any) error // returns the error for a failed check
+	into    loader
+	meta    meta
 
 	kind   byte   // of the frame before
 	key    []byte // of the frame before, if of the same kind
@@ -170,7 +200,7 @@ type checker struct {
 
 func (c *checker) take(kind byte, payload []byte) error {
 	if kind < max(c.kind, frameMeta) || kind > frameEnd || (kind == frameMeta) != (c.kind == 0) {
-		return c.r.corrupt("a frame of kind %d after one of kind %d", kind, c.kind)
+		return c.corrupt("a frame of kind %d after one of kind %d", kind, c.kind)
 	}
 	if kind != c.kind {
 		c.key = nil
@@ -197,13 +227,13 @@ func (c *checker) inFrame(f *fault) error {
 	if f == nil {
 		return nil
 	}
-	return c.r.corrupt("in the frame of kind %d that ends here: %s", c.kind, f.Error())
+	return c.corrupt("in the frame of kind %d that ends here: %s", c.kind, f.Error())
 }
 
 // accept passes key and value to the loader, if key is in order.
 func (c *checker) accept(key, value []byte) error {
 	if c.key != nil && bytes.Compare(c.key, key) >= 0 {
-		return c.r.corrupt("key %q after key %q", key, c.key)
+		return c.corrupt("key %q after key %q", key, c.key)
 	}
 	c.key = append(c.key[:0], key...)
 	if c.key == nil {
@@ -224,7 +254,7 @@ func (c *checker) record(payload []byte) error {
 		err = c.meta.admits(s)
 	}
 	if err != nil {
-		return c.r.corrupt("in the record that ends here: %v", err)
+		return c.corrupt("in the record that ends here: %v", err)
 	}
 	value := payload[r.off:]
 	var hash hashSum
@@ -257,7 +287,7 @@ func (m meta) admits(s *stored) error {
 
 func (c *checker) references(payload []byte) error {
 	if len(payload) < 8 {
-		return c.r.corrupt("a frame of kind %d without a log index", c.kind)
+		return c.corrupt("a frame of kind %d without a log index", c.kind)
 	}
 	key, value := payload[:8], payload[8:]
 	references, f := decodeReferences(string(value))
@@ -265,7 +295,7 @@ func (c *checker) references(payload []byte) error {
 		return c.inFrame(f)
 	}
 	if index := binary.BigEndian.Uint64(key); index > c.meta.index {
-		return c.r.corrupt("operations of log index %d in a state of index %d", index, c.meta.index)
+		return c.corrupt("operations of log index %d in a state of index %d", index, c.meta.index)
 	}
 	c.refs[c.kind-frameLifecycle] += uint64(len(references))
 	return c.accept(key, value)
@@ -282,7 +312,7 @@ func (c *checker) end(payload []byte) error {
 		return c.inFrame(f)
 	}
 	if c.counts[frameRecord] != c.meta.keys || c.refs != c.meta.references || c.sum != c.meta.sum {
-		return c.r.corrupt("the records and operations do not match the meta value")
+		return c.corrupt("the records and operations do not match the stored digest and counts")
 	}
 	return nil
 }

@@ -14,6 +14,8 @@ import (
 	"testing/iotest"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -149,8 +151,8 @@ func TestRecordsThatCannotBeAreRefused(t *testing.T) {
 		if err := m.Plant(plant.record, plant.grantedAt); err != nil {
 			t.Fatal(err)
 		}
-		var corrupt *fsm.CorruptSnapshotError
-		if err := newMachine(t).restore(m.snapshot()); errors.As(err, &corrupt) == (name == "sound") {
+		var corrupt *fsm.CorruptStateError
+		if err := m.persist(&sink{}); errors.As(err, &corrupt) == (name == "sound") {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}
@@ -210,27 +212,45 @@ func TestASinkThatFailsIsCancelled(t *testing.T) {
 	}
 }
 
-func TestASnapshotIsOfItsMomentWhateverComesAfter(t *testing.T) {
-	m := openMachine(t, fsm.Settings{})
-	m.must(acquire("k", "x", "", time.Second))
-	want := m.snapshot()
+// raft may call Persist only after many more entries are applied, and the state file is remapped.
+func TestApplyDoesNotWaitForAPendingSnapshot(t *testing.T) {
+	m := compactable(t, func(l *fsm.Limits) { l.MmapBytes, l.BufferRecords = 1, 1 }, nil)
 	s, err := m.Snapshot()
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.must(acquire("j", "x", "", time.Second))
-	if err := m.restore(eventful(t).snapshot()); err != nil {
-		t.Fatal(err)
+	var later []*raft.Log
+	for i := range 500 {
+		later = append(later, m.entry(batch(m.stamp(), acquire(longKey("new", i), "x", "", time.Second))))
 	}
-	if err := m.Close(); err != nil {
-		t.Fatal(err)
-	}
+	m.ApplyBatch(later[:490])
 	var to sink
-	if err := s.Persist(&to); err != nil || !bytes.Equal(to.Bytes(), want) {
-		t.Errorf("%d bytes, %v; want %d", to.Len(), err, len(want))
+	other := newMachine(t)
+	if err := errors.Join(s.Persist(&to), other.restore(to.Bytes())); err != nil {
+		t.Fatal(err)
 	}
-	s.Release()
-	s.Release()
+	m.ApplyBatch(later[490:])
+	for entries := range slices.Chunk(later, 100) { // raft replays all entries since the call of Snapshot
+		if responses := other.ApplyBatch(entries); len(responses) != len(entries) {
+			t.Errorf("%d responses to %d entries", len(responses), len(entries))
+		}
+	}
+	if !bytes.Equal(other.snapshot(), m.snapshot()) {
+		t.Error("the states differ")
+	}
+}
+
+func TestASnapshotNeverLacksEntriesOfItsIndex(t *testing.T) {
+	m := openMachine(t, fsm.Settings{})
+	older := m.snapshot()
+	m.must(acquire("k", "x", "", time.Second))
+	s, err := m.Snapshot()
+	if err := errors.Join(err, m.restore(older)); err != nil {
+		t.Fatal(err)
+	}
+	if to := (&sink{}); s.Persist(to) == nil || !to.cancelled {
+		t.Error("an older state was written")
+	}
 }
 
 func FuzzSnapshot(f *testing.F) {

@@ -36,10 +36,6 @@ func indexBucket(which int) string {
 	return [...]string{lifecycle: "lifecycle", renewals: "renewals"}[which]
 }
 
-// mmapBytes is the initial address space of a state file, since growing it waits for all
-// readers. On 32 bits there is none to spare.
-const mmapBytes = 1 << 30 >> (64 - strconv.IntSize)
-
 // filePattern matches the names of state files.
 const filePattern = "state-*.db"
 
@@ -100,15 +96,6 @@ func putMeta(tx *bbolt.Tx, m meta) error {
 		return fmt.Errorf("writing the applied index %d: %w", m.index, err)
 	}
 	return nil
-}
-
-// readMeta returns the meta in tx.
-func readMeta(tx *bbolt.Tx) (meta, error) {
-	m, f := decodeMeta(string(bucket(tx, metaBucket).Get([]byte(metaKey))))
-	if f != nil {
-		return meta{}, &CorruptStateError{Where: "meta", Offset: f.offset, Problem: f.problem}
-	}
-	return m, nil
 }
 
 // reference is one operation in an index.

@@ -6,9 +6,10 @@ import (
 	"math"
 	"slices"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/lease"
-	"go.etcd.io/bbolt"
 )
 
 // Census is the result of [FSM.Verify] for a correct state.
@@ -29,8 +30,8 @@ type Census struct {
 // the records. Its error is the first fault, a [*CorruptStateError] or an [*InvariantError], or
 // [ErrClosed].
 //
-// It reads everything, and the state file grows with the entries that are applied meanwhile, so
-// do not use it on a node that serves. Memory stays constant.
+// It is for offline inspection: it checks more than [FSM.CheckIntegrity], takes longer, and does not
+// stop the FSM. Memory stays constant.
 func (f *FSM) Verify() (Census, error) {
 	var census Census
 	err := f.read(func(tx *bbolt.Tx, m meta) error {

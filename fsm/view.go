@@ -4,30 +4,27 @@ import (
 	"bytes"
 	"fmt"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/lease"
-	"go.etcd.io/bbolt"
 )
 
 // read flushes the write buffer and runs view in a read transaction. A view holds the transaction
 // for one page, and never while it waits for anything.
 func (f *FSM) read(view func(tx *bbolt.Tx, m meta) error) error {
-	s, tx, err := f.begin()
+	s, tx, m, err := f.begin()
 	if err != nil {
 		return err
 	}
 	defer f.endUse(s)
 	defer func() { _ = tx.Rollback() }() // fails only if it was ended before
-	m, err := readMeta(tx)
-	if err != nil {
-		return err
-	}
 	return view(tx, m)
 }
 
-// begin begins a read transaction that sees all applied entries. The caller has to end it and
-// then to call [FSM.endUse].
-func (f *FSM) begin() (s *stateFile, tx *bbolt.Tx, err error) {
+// begin begins a read transaction that sees all applied entries, and returns their meta. The caller
+// has to end it and then to call [FSM.endUse].
+func (f *FSM) begin() (s *stateFile, tx *bbolt.Tx, applied meta, err error) {
 	var failed error
 	err = f.change(func() error {
 		if err := f.flushLocked(); err != nil {
@@ -35,19 +32,20 @@ func (f *FSM) begin() (s *stateFile, tx *bbolt.Tx, err error) {
 		}
 		if s, failed = f.use(); failed == nil {
 			tx, failed = s.db.Begin(false)
+			applied = f.applied.latest()
 		}
 		return nil
 	})
 	switch {
 	case err != nil:
-		return nil, nil, err
+		return nil, nil, meta{}, err
 	case failed != nil && s != nil:
 		f.endUse(s)
-		return nil, nil, fmt.Errorf("beginning a transaction: %w", failed)
+		return nil, nil, meta{}, fmt.Errorf("beginning a transaction: %w", failed)
 	case failed != nil:
-		return nil, nil, failed
+		return nil, nil, meta{}, failed
 	default:
-		return s, tx, nil
+		return s, tx, applied, nil
 	}
 }
 

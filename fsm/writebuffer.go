@@ -62,14 +62,19 @@ type bufferedRecord struct {
 	unsummed bool // is in writeBuffer.unsummed
 }
 
-func (f *FSM) newWriteBuffer(tx *bbolt.Tx, m meta) *writeBuffer {
+// newWriteBuffer begins a write transaction on s, whose meta is m.
+func (f *FSM) newWriteBuffer(s *stateFile, m meta) (*writeBuffer, error) {
+	tx, err := s.db.Begin(true)
+	if err != nil {
+		return nil, fmt.Errorf("beginning a transaction: %w", err)
+	}
 	b := &writeBuffer{latest: f.latest, limits: f.limits, tx: tx, records: bucket(tx, recordsBucket), loaded: map[string]*bufferedRecord{}, meta: m}
 	for which := range b.indexes {
 		b.indexes[which] = bucket(tx, indexBucket(which))
 		// Keys are appended only, so pages can be full.
 		b.indexes[which].FillPercent = 0.95
 	}
-	return b
+	return b, nil
 }
 
 // full reports whether the buffer has to be flushed.

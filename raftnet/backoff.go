@@ -1,6 +1,7 @@
 package raftnet
 
 import (
+	"errors"
 	"io"
 	"slices"
 	"sync"
@@ -35,25 +36,43 @@ func newBackoffLimiter(n *Node) *backoffLimiter {
 }
 
 // AppendEntries implements raft.Transport.
+//
+// A peer that rejects a request without a log mismatch cannot store it: its disk is full. raft would
+// step back through the log all the same, until it sends a snapshot. So the request is retried here.
 func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	err := l.Transport.AppendEntries(id, target, args, resp)
-	switch {
-	case isHeartbeat(args):
+	<-l.node.started
+	if isHeartbeat(args) {
+		err := l.Transport.AppendEntries(id, target, args, resp)
 		if err == nil {
 			l.recordAnswer(id)
 		}
-	case err != nil:
-		if l.countFailure(id) {
-			l.awaitPeer(id, args.Term)
-		}
-	case resp.Success || resp.NoRetryBackoff || resp.Term > args.Term:
-		l.clearFailures(id)
-	case l.countFailure(id): // it answers, and cannot store entries: its disk is full
-		l.pause()
-		resp.NoRetryBackoff = true
+		return err
 	}
-	return err
+	// raft may have read this request from the log while a newer leader was replacing its end.
+	if l.node.raft.CurrentTerm() != args.Term {
+		return errStaleTerm
+	}
+	for {
+		if err := l.Transport.AppendEntries(id, target, args, resp); err != nil {
+			if l.countFailure(id) {
+				l.awaitPeer(id, args.Term)
+			}
+			return err
+		}
+		if resp.Success || resp.NoRetryBackoff || resp.Term > args.Term {
+			l.clearFailures(id)
+			return nil
+		}
+		if l.countFailure(id) {
+			l.pause()
+		}
+		if !l.replicatesTo(id, args.Term) {
+			return errNotStored
+		}
+	}
 }
+
+var errNotStored = errors.New("the member cannot store the entries")
 
 func isHeartbeat(args *raft.AppendEntriesRequest) bool {
 	return args.PrevLogEntry == 0 && len(args.Entries) == 0
@@ -111,8 +130,14 @@ func (l *backoffLimiter) pause() {
 func (l *backoffLimiter) awaitPeer(id raft.ServerID, term uint64) {
 	n := l.node
 	n.pollUntil(n.ctx, n.cfg.Tuning.Heartbeat/10, func() bool { // as often as raft sends heartbeats
-		current := n.current()
-		return current == nil || current.term != term || l.hasAnswered(id) ||
-			!slices.ContainsFunc(n.Members(), func(m ConfiguredMember) bool { return m.ID == string(id) })
+		return l.hasAnswered(id) || !l.replicatesTo(id, term)
 	})
+}
+
+// replicatesTo reports whether this node is the leader of the term, and id is a member.
+func (l *backoffLimiter) replicatesTo(id raft.ServerID, term uint64) bool {
+	n := l.node
+	<-n.started
+	return n.ctx.Err() == nil && n.Elected() && n.Term() == term &&
+		slices.ContainsFunc(n.Members(), func(m ConfiguredMember) bool { return m.ID == string(id) })
 }

@@ -218,6 +218,7 @@ func (c *cluster) openMember(table peer.Table, id string, transport raftnet.Tran
 	config := raftnet.Config{
 		ID: id, Settings: fsm.DefaultSettings(), FSM: state, Transport: transport, Peers: c.peers.view(m.id), Stores: stores, Abstain: m.abstains.Load, Clock: lease.NewSystemClock(),
 		Tuning: raftnet.DefaultTuning(), Logger: hclog.NewNullLogger(), Metrics: raftnet.NewMetrics(m.registry),
+		OnFailure: func(err error) { t.Errorf("%s: %v", id, err) },
 	}
 	if c.change != nil {
 		c.change(&config)

@@ -1,8 +1,8 @@
 package raftnet
 
 import (
-	"io"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 
@@ -45,6 +45,9 @@ func (c *committedConfiguration) get() (index uint64, servers raft.Configuration
 type configurationFSM struct {
 	*fsm.FSM
 	committed *committedConfiguration
+	// delivered is the index of the last entry that raft has passed. The state can be further:
+	// see [fsm.FSM.Snapshot].
+	delivered *atomic.Uint64
 }
 
 var _ raft.BatchingFSM = configurationFSM{}
@@ -55,25 +58,10 @@ func (f configurationFSM) Apply(entry *raft.Log) any { return f.ApplyBatch([]*ra
 // ApplyBatch implements raft.BatchingFSM.
 func (f configurationFSM) ApplyBatch(entries []*raft.Log) []any {
 	for _, entry := range entries {
+		f.delivered.Store(entry.Index)
 		if entry.Type == raft.LogConfiguration {
 			f.committed.set(entry.Index, raft.DecodeConfiguration(entry.Data))
 		}
 	}
 	return f.FSM.ApplyBatch(entries)
-}
-
-// configurationSnapshots wraps raft's snapshot store, and records the configuration of a
-// snapshot that is restored: it was committed.
-type configurationSnapshots struct {
-	raft.SnapshotStore
-	committed *committedConfiguration
-}
-
-// Open implements raft.SnapshotStore.
-func (s configurationSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	meta, content, err := s.SnapshotStore.Open(id)
-	if err == nil {
-		s.committed.set(meta.ConfigurationIndex, meta.Configuration)
-	}
-	return meta, content, err
 }

@@ -27,8 +27,8 @@ type Limits struct {
 	QueueBytes int
 	// PromotionLag is how many entries a learner may lag behind the leader when it is promoted.
 	PromotionLag uint64
-	// MaintenanceInterval is how often a node checks whether to compact its state file, and the
-	// shortest interval at which a leader looks for idle keys.
+	// MaintenanceInterval is the shortest interval at which a node checks and compacts its state
+	// file, and at which a leader looks for idle keys.
 	MaintenanceInterval time.Duration
 	// One page of the search for idle keys retires at most RetireKeys keys, and examines at most
 	// RetireExamined.

@@ -133,6 +133,11 @@ func (m *memberChange) promote(ctx context.Context) error {
 	case last-min(last, matched) > m.node.cfg.Tuning.PromotionLag:
 		return m.notYet("it is %d entries behind, and may be %d: wait until it has caught up", last-min(last, matched), m.node.cfg.Tuning.PromotionLag)
 	}
+	if storing, err := m.node.storing(ctx, m.current.ID); err != nil {
+		return err
+	} else if len(storing) == 0 {
+		return m.notYet("it does not store new entries: check its disk")
+	}
 	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
 		return m.node.raft.AddVoter(m.current.ID, m.current.Address, before, enqueueTimeout)
 	})
@@ -184,10 +189,12 @@ func (m *memberChange) canLoseVote(ctx context.Context) error {
 	if len(left) == 0 {
 		return m.refuse("it is the last voter")
 	}
-	alive := m.node.responding(ctx, left...)
+	alive, err := m.node.storing(ctx, left...)
 	switch {
+	case err != nil:
+		return err
 	case len(alive) <= len(left)/2:
-		return m.refuse("of the %d voters that would be left only %d answer (%s), which is no majority: start the others first", len(left), len(alive), strings.Join(alive, ", "))
+		return m.refuse("of the %d voters that would be left only %d store new entries (%s), which is no majority: start the others first, or check their disks", len(left), len(alive), strings.Join(alive, ", "))
 	case string(m.current.ID) != m.node.cfg.ID:
 		return nil
 	}
@@ -238,8 +245,10 @@ func (m *memberChange) transfer(ctx context.Context) error {
 	case string(m.current.ID) == m.node.cfg.ID:
 		return nil
 	}
-	if len(m.node.responding(ctx, m.current.ID)) == 0 {
-		return m.refuse("it does not answer the leader")
+	if storing, err := m.node.storing(ctx, m.current.ID); err != nil {
+		return err
+	} else if len(storing) == 0 {
+		return m.refuse("it does not answer the leader, or does not store new entries")
 	}
 	switch err := m.node.transferTo(ctx, m.current.ID); {
 	case err == nil:

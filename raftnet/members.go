@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/peer"
 )
@@ -175,6 +176,35 @@ func (n *Node) responding(ctx context.Context, ids ...raft.ServerID) []string {
 		return len(names) == len(ids)
 	})
 	return names
+}
+
+// storing returns the names of the given members that store an entry appended after the call. A
+// member with a full disk responds, but cannot be part of a quorum.
+func (n *Node) storing(ctx context.Context, ids ...raft.ServerID) ([]string, error) {
+	l := n.current()
+	if l == nil {
+		return nil, n.notLeader()
+	}
+	before := n.raft.LastIndex()
+	// The entry need not be committed: the change may be what restores the quorum.
+	n.applyEntry(fsm.EncodeBatch(fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()), Term: l.term, Wall: n.cfg.Clock.Wall()}, nil))
+	alive := n.responding(ctx, ids...)
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.Tuning.Heartbeat)
+	defer cancel()
+	var names []string
+	n.pollUntil(ctx, transferPoll, func() bool {
+		names = nil
+		for _, id := range ids {
+			if n.acks.matched(id, l.term) > before || string(id) == n.cfg.ID && n.raft.LastIndex() > before {
+				names = append(names, peer.NodeName(string(id)))
+			}
+		}
+		return len(names) >= len(alive)
+	})
+	if n.cfg.Abstain() { // its own disk is full
+		return nil, n.notLeader()
+	}
+	return names, nil
 }
 
 // bestFollower returns the other voter whose log is the most complete, "" if there is none.

@@ -10,15 +10,16 @@ import (
 
 // Metrics holds the Prometheus metrics of one node's consensus. Use one per node.
 type Metrics struct {
-	registry  prometheus.Registerer
-	entries   *prometheus.CounterVec
-	mutations prometheus.Histogram
-	commit    prometheus.Histogram
-	rounds    prometheus.Counter
-	probes    *prometheus.CounterVec
-	handovers *prometheus.CounterVec
-	retired   prometheus.Counter
-	gauges    []prometheus.Collector
+	registry        prometheus.Registerer
+	entries         *prometheus.CounterVec
+	mutations       prometheus.Histogram
+	commit          prometheus.Histogram
+	rounds          prometheus.Counter
+	probes          *prometheus.CounterVec
+	handovers       *prometheus.CounterVec
+	retired         prometheus.Counter
+	integrityChecks prometheus.Histogram
+	gauges          []prometheus.Collector
 }
 
 // NewMetrics registers the metrics with registry, and panics if one is already registered.
@@ -45,6 +46,9 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	m.retired = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "leasenode_retired_keys_total", Help: "Keys that this node, as the leader, has retired after the time of the setting retire-after-ms.",
 	})
+	m.integrityChecks = prometheus.NewHistogram(prometheus.HistogramOpts{
+		Name: "leasenode_integrity_check_seconds", Help: "Duration of the periodic integrity checks of the state file that have passed.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 9),
+	})
 	for _, result := range failover.Results() {
 		m.probes.WithLabelValues(string(result))
 	}
@@ -54,7 +58,7 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	for _, why := range []grantCause{causeRelease, causeExpiry, causeNamed} {
 		m.handovers.WithLabelValues(string(why))
 	}
-	registry.MustRegister(m.entries, m.mutations, m.commit, m.rounds, m.probes, m.handovers, m.retired)
+	registry.MustRegister(m.entries, m.mutations, m.commit, m.rounds, m.probes, m.handovers, m.retired, m.integrityChecks)
 	return m
 }
 

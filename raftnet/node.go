@@ -36,7 +36,10 @@ type Config struct {
 	// Abstain reports whether the node must not stand for election now, because it cannot
 	// write its log. It must not block.
 	Abstain func() bool
-	Clock   lease.Clock
+	// OnFailure is called when a snapshot from the leader was stored but cannot be restored. The node
+	// must then be closed, and can be restarted. It must not block.
+	OnFailure func(error)
+	Clock     lease.Clock
 	// TestClock makes the cluster clock stand still while this node is the leader, until
 	// [Node.AdvanceClock]. It is for tests of programs that use leases: holders count real time,
 	// so a cluster that others rely on must never have it. Raft's timers, waits and metrics keep
@@ -127,6 +130,14 @@ type Node struct {
 	// paused keeps batchLoop from proposing while the leadership is being transferred.
 	paused atomic.Bool
 
+	// started is closed once the field raft is set. raft's goroutines start before that.
+	started chan struct{}
+	// delivered is the index of the last entry that raft has passed to the state machine.
+	delivered atomic.Uint64
+	snapshots *snapshotStore
+	// snapshotting is a semaphore of one; see lockSnapshots.
+	snapshotting chan struct{}
+
 	committed *committedConfiguration
 	// changing is a semaphore of one: only one change of the members is made at a time.
 	changing chan struct{}
@@ -155,7 +166,7 @@ func Open(cfg Config) (*Node, error) {
 	n := &Node{
 		cfg: cfg, queue: newProposalQueue(cfg.Tuning.QueueBytes), reads: newPendingReads(),
 		reopenTerm: make(chan struct{}, 1), leadershipChanged: make(chan struct{}, 1), entryDone: make(chan struct{}, 1), clockAdvanced: make(chan struct{}, 1),
-		committed: newCommittedConfiguration(), changing: make(chan struct{}, 1),
+		committed: newCommittedConfiguration(), changing: make(chan struct{}, 1), snapshotting: make(chan struct{}, 1), started: make(chan struct{}),
 	}
 	n.ctx, n.stop = context.WithCancel(context.Background())
 	n.acks = newAckTracker(newBackoffLimiter(n), cfg.Abstain, cfg.Tuning.AppendBytes)
@@ -172,6 +183,7 @@ func Open(cfg Config) (*Node, error) {
 	n.joined.Go(n.tickLoop)
 	n.joined.Go(n.snapshotLoop)
 	n.joined.Go(n.retireLoop)
+	n.joined.Go(n.maintenanceLoop)
 	n.joined.Go(n.confirmLoop)
 	if cfg.Members != nil {
 		n.joined.Go(n.membersLoop)

@@ -15,8 +15,8 @@ const (
 	retirePause = 20 * time.Millisecond
 )
 
-// retireLoop gives the space of retired keys back to the disk. While this node is the leader, it also
-// retires keys that nobody has used for the time of the setting retire-after-ms. Which keys these are
+// retireLoop retires, while this node is the leader, the keys that have been idle for the setting
+// retire-after-ms. Which keys these are
 // is decided when the entry is applied: what this loop reads may have changed by then.
 func (n *Node) retireLoop() {
 	var next time.Duration // when to look again
@@ -33,9 +33,7 @@ func (n *Node) retireLoop() {
 			n.retireIdle(settings)
 			next = now + min(settings.RetireIdle()/10, maxRetireInterval)
 		}
-		if err := n.cfg.FSM.Compact(); err != nil && n.ctx.Err() == nil {
-			n.cfg.Logger.Warn("the space of retired keys is not free yet; retrying", "error", err)
-		}
+
 	}
 }
 

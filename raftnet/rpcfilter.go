@@ -13,9 +13,10 @@ import (
 // leader they name, and can inject a TimeoutNow request from this node.
 type rpcFilter struct {
 	*ackTracker
-	out        chan raft.RPC
-	injections chan injection
-	rewrite    func(request any) any
+	out     chan raft.RPC
+	tasks   chan func()
+	rewrite func(request any) any
+	receive func(raft.RPC, *raft.InstallSnapshotRequest)
 
 	stop    chan struct{}
 	closing sync.Once
@@ -25,12 +26,11 @@ type rpcFilter struct {
 	last failover.Observed
 }
 
-// injection asks pumpLoop to pass a TimeoutNow request to raft.
+// injection is a TimeoutNow request for this node's raft.
 type injection struct {
 	from raft.RPCHeader
 	// forbidden returns the reason why that must not be done, "" if it can be done.
 	forbidden func() string
-	result    chan string // buffered
 }
 
 const (
@@ -43,12 +43,13 @@ const (
 // newRPCFilter returns a filter that forwards nothing yet. members is the index of the last entry in
 // the log: entries up to it may change the members without being committed.
 func newRPCFilter(acks *ackTracker, members uint64) *rpcFilter {
-	return &rpcFilter{ackTracker: acks, out: make(chan raft.RPC), injections: make(chan injection), stop: make(chan struct{}), last: failover.Observed{ConfigurationIndex: members}}
+	return &rpcFilter{ackTracker: acks, out: make(chan raft.RPC), tasks: make(chan func()), stop: make(chan struct{}), last: failover.Observed{ConfigurationIndex: members}}
 }
 
-// start begins to forward requests, each as rewrite returns it.
-func (f *rpcFilter) start(rewrite func(request any) any) {
-	f.rewrite = rewrite
+// start begins to forward requests, each as rewrite returns it. Snapshots go to receive instead,
+// each on its own goroutine.
+func (f *rpcFilter) start(rewrite func(request any) any, receive func(raft.RPC, *raft.InstallSnapshotRequest)) {
+	f.rewrite, f.receive = rewrite, receive
 	f.joined.Go(f.pumpLoop)
 }
 
@@ -58,7 +59,7 @@ func (f *rpcFilter) Consumer() <-chan raft.RPC { return f.out }
 // Close stops the filter and closes the transport. Idempotent.
 func (f *rpcFilter) Close() error {
 	f.closing.Do(func() { close(f.stop) })
-	f.joined.Wait()
+	defer f.joined.Wait() // closing the transport ends the transfers of snapshots
 	return f.ackTracker.Close()
 }
 
@@ -72,12 +73,34 @@ func (f *rpcFilter) observed() failover.Observed {
 // injectTimeoutNow makes raft start an election at once, without a pre-vote, unless forbidden
 // returns a reason. It returns "" if raft has received the request, or else the reason why not.
 func (f *rpcFilter) injectTimeoutNow(from raft.RPCHeader, forbidden func() string) string {
-	o := injection{from: from, forbidden: forbidden, result: make(chan string, 1)}
+	reason := "this node is stopping"
+	_ = f.exclusively(func() error {
+		reason = f.inject(f.ackTracker.Consumer(), injection{from: from, forbidden: forbidden})
+		return nil
+	})
+	return reason
+}
+
+// exclusively runs task while no incoming requests are forwarded.
+func (f *rpcFilter) exclusively(task func() error) error {
+	result := make(chan error, 1)
 	select {
-	case f.injections <- o:
-		return <-o.result
+	case f.tasks <- func() { result <- task() }:
+		return <-result
 	case <-f.stop:
-		return "this node is stopping"
+		return raft.ErrRaftShutdown
+	}
+}
+
+// call passes a request to raft and returns the response. raft responds to every request that it takes.
+func (f *rpcFilter) call(rpc raft.RPC) raft.RPCResponse {
+	response := make(chan raft.RPCResponse, 1)
+	rpc.RespChan = response
+	select {
+	case f.out <- rpc:
+		return <-response
+	case <-f.stop:
+		return raft.RPCResponse{Error: raft.ErrRaftShutdown}
 	}
 }
 
@@ -89,14 +112,18 @@ func (f *rpcFilter) pumpLoop() {
 			return
 		case rpc := <-in:
 			f.forward(rpc)
-		case o := <-f.injections:
-			o.result <- f.inject(in, o)
+		case task := <-f.tasks:
+			task()
 		}
 	}
 }
 
 func (f *rpcFilter) forward(rpc raft.RPC) {
 	f.observe(rpc)
+	if request, ok := rpc.Command.(*raft.InstallSnapshotRequest); ok {
+		f.joined.Go(func() { f.receive(rpc, request) })
+		return
+	}
 	rpc.Command = f.rewrite(rpc.Command)
 	select {
 	case f.out <- rpc:

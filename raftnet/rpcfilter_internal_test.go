@@ -26,7 +26,7 @@ func withFilter(t *testing.T, test func(t *testing.T, in chan raft.RPC, f *rpcFi
 	bubble.Test(t, func(t *testing.T) {
 		in := make(chan raft.RPC)
 		f := newRPCFilter(newAckTracker(&inlet{in: in}, stands, DefaultLimits().AppendBytes), 5)
-		f.start(func(request any) any { return request })
+		f.start(func(request any) any { return request }, func(rpc raft.RPC, _ *raft.InstallSnapshotRequest) { f.out <- rpc })
 		test(t, in, f)
 		if err := f.Close(); err != nil {
 			t.Error(err)

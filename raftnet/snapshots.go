@@ -50,13 +50,36 @@ func (n *Node) snapshotLoop() {
 
 func (n *Node) snapshotIsDue() bool {
 	bytes, entries := n.log.after(n.snapshotIndex())
-	return entries >= n.cfg.Tuning.SnapshotEntries || bytes >= n.scaleToSnapshot(n.cfg.Tuning.SnapshotBytes)
+	return n.snapshots.lost.Load() || entries >= n.cfg.Tuning.SnapshotEntries || bytes >= n.scaleToSnapshot(n.cfg.Tuning.SnapshotBytes)
+}
+
+// lockSnapshots keeps this node from taking and receiving snapshots at the same time. raft would
+// consider the one that finishes last the newest.
+func (n *Node) lockSnapshots() (unlock func(), err error) {
+	select {
+	case n.snapshotting <- struct{}{}:
+		return func() { <-n.snapshotting }, nil
+	case <-n.ctx.Done():
+		return nil, raft.ErrRaftShutdown
+	}
 }
 
 func (n *Node) takeSnapshot() error {
-	err := n.setTrailingLogs()
-	if err == nil {
+	unlock, err := n.lockSnapshots()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	// Uncommitted entries make a snapshot due as well, and raft would write the same one again.
+	if n.delivered.Load() <= n.snapshotIndex() && !n.snapshots.lost.Load() {
+		return raft.ErrNothingNewToSnapshot
+	}
+	if err = n.setTrailingLogs(); err == nil {
 		err = n.raft.Snapshot().Error()
+	}
+	if err == nil {
+		n.snapshots.newest.Store(n.snapshotIndex())
+		n.snapshots.lost.Store(false)
 	}
 	if err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) && n.ctx.Err() == nil {
 		n.cfg.Logger.Warn("snapshot failed; the log grows until one succeeds", "error", err)

@@ -19,11 +19,13 @@ func (n *Node) startRaft() error {
 		return errors.Join(fmt.Errorf("find the end of the log: %w", err), n.cfg.Transport.Close())
 	}
 	n.filter = newRPCFilter(n.acks, last)
+	n.snapshots = &snapshotStore{SnapshotStore: n.cfg.Stores.Snapshots, log: n.log, committed: n.committed}
 	log := &configurationLog{boundedLog: n.log}
-	n.raft, err = raft.NewRaft(n.raftConfig(), n.stateMachine(), log, n.cfg.Stores.Stable, configurationSnapshots{n.cfg.Stores.Snapshots, n.committed}, addressGuard{n.filter, log})
+	n.raft, err = raft.NewRaft(n.raftConfig(), n.stateMachine(), log, n.cfg.Stores.Stable, n.snapshots, addressGuard{n.filter, log})
 	if err != nil {
 		return errors.Join(fmt.Errorf("start raft: %w", err), n.filter.Close())
 	}
-	n.filter.start(n.admitCandidate)
+	close(n.started)
+	n.filter.start(n.rewriteRequest, n.receiveSnapshot)
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/raftnet/peer"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
@@ -169,9 +170,24 @@ func (n *dataDir) readStorage() error {
 	return n.readSnapshots()
 }
 
+// correctPosition sets the index and term of s to those of the last entry that it contains, which can be
+// later than its name says. If it cannot be read, that is reported when it is restored.
+func (n *dataDir) correctPosition(s *storage.Snapshot) {
+	file, err := os.Open(n.path(snapshotsDir, s.ID, snapshotFile))
+	if err != nil {
+		return
+	}
+	defer func() { _ = file.Close() }()
+	if index, term, err := fsm.SnapshotPosition(file); err == nil && s.Damage == nil && index > s.Index {
+		s.Index, s.Term = index, term
+	}
+}
+
 func (n *dataDir) readSnapshots() error {
 	n.UnfinishedSnapshots = append(n.UnfinishedSnapshots, n.report.Unfinished...)
-	for _, s := range n.report.Snapshots {
+	for i := range n.report.Snapshots {
+		s := &n.report.Snapshots[i]
+		n.correctPosition(s)
 		n.Snapshots = append(n.Snapshots, SnapshotReport{
 			Name: s.ID, Index: s.Index, Term: s.Term, Bytes: s.Size, Created: s.Created.UTC(), Usable: s.Damage == nil,
 		})

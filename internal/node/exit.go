@@ -15,7 +15,8 @@ import (
 // The exit codes of a node's process beyond those that every program has, so that
 // whoever starts it again knows whether that helps.
 const (
-	// ExitStorage: a write, an fsync or a read has failed. A start verifies everything.
+	// ExitStorage: a write, an fsync or a read has failed, or the state file is corrupt. A start
+	// verifies everything, and rebuilds the state file.
 	ExitStorage = 10
 	// ExitHung: the disk hung.
 	ExitHung = 11
@@ -34,6 +35,7 @@ const (
 func ExitCode(err error) int {
 	var (
 		failed    *storage.Error
+		state     *fsm.CorruptStateError
 		hang      *storage.HangError
 		corrupt   *storage.CorruptError
 		gap       *storage.GapError
@@ -49,7 +51,7 @@ func ExitCode(err error) int {
 		return ExitRemoved
 	case errors.As(err, &hang):
 		return ExitHung
-	case errors.As(err, &failed), errors.Is(err, syscall.ENOSPC): // the latter from the state file
+	case errors.As(err, &failed), errors.As(err, &state), errors.Is(err, syscall.ENOSPC): // the latter from the state file
 		return ExitStorage
 	case errors.As(err, &corrupt), errors.As(err, &gap), errors.As(err, &earlier):
 		return ExitDamaged

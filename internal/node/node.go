@@ -223,7 +223,7 @@ func (n *Node) warnOfOtherSettings(founded fsm.Settings) {
 func (n *Node) openState(context.Context) (err error) {
 	n.stores, err = n.parts.OpenStores(storage.Config{
 		Dir: n.cfg.DataDir, Free: n.parts.FreeSpace, Log: n.cfg.LogStore, Begun: n.identity.Joined, Logger: n.parts.Logger.Named("disk"), Registry: n.parts.Registry,
-		OnFailure: n.parts.Exit, End: n.parts.Exit, Leads: n.elected,
+		OnFailure: n.parts.Exit, End: n.parts.Exit, Leads: n.elected, VerifySnapshot: fsm.VerifySnapshot,
 	})
 	if err != nil {
 		return err
@@ -232,10 +232,18 @@ func (n *Node) openState(context.Context) (err error) {
 		return err
 	}
 	n.state, err = fsm.Open(fsm.Config{
-		Dir: filepath.Join(n.cfg.DataDir, "state"), Logger: n.parts.Logger.Named("state"), OnFailure: n.fail, EntryVersion: n.parts.EntryVersion, EventLog: n.parts.EventLog,
+		Dir: filepath.Join(n.cfg.DataDir, "state"), Logger: n.parts.Logger.Named("state"), OnFailure: n.stateFailed, EntryVersion: n.parts.EntryVersion, EventLog: n.parts.EventLog,
 		Limits: n.parts.StateLimits, Yield: n.parts.Yield,
 	})
 	return err
+}
+
+// stateFailed stops the node because its state machine has failed.
+func (n *Node) stateFailed(err error) {
+	if _, corrupt := errors.AsType[*fsm.CorruptStateError](err); corrupt {
+		err = fmt.Errorf("%w: restart the node, which rebuilds the state from its snapshot and log; if this happens again, check the memory and the disk, and replace the member (leasenode member replace)", err)
+	}
+	n.fail(err)
 }
 
 func (n *Node) raftStores() raftnet.Stores {
@@ -256,7 +264,8 @@ func (n *Node) openConsensus(context.Context) error {
 		Peers:     n.port, Members: n.port,
 		Stores: n.raftStores(), Abstain: n.stores.Full, Clock: n.parts.Clock, TestClock: n.parts.TestClock, Tuning: n.cfg.tuning(n.parts.Tuning),
 		Logger: n.parts.Logger, Metrics: raftnet.NewMetrics(n.parts.Registry),
-		Trace: n.tracing.entries(),
+		Trace:     n.tracing.entries(),
+		OnFailure: func(err error) { n.fail(&storage.Error{Op: "install a snapshot", Dir: n.cfg.DataDir, Err: err}) },
 	})
 	if err != nil {
 		return err

@@ -51,5 +51,17 @@ type streamLayer struct {
 func (s *streamLayer) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(s.port.ctx, timeout)
 	defer cancel()
-	return s.port.Dial(ctx, string(id), PurposeRaft)
+	conn, err := s.port.Dial(ctx, string(id), PurposeRaft)
+	if err != nil {
+		return nil, err
+	}
+	return senderConn{conn}, nil
+}
+
+func (s *streamLayer) Accept() (net.Conn, error) {
+	conn, err := s.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return &receiverConn{Conn: conn}, nil
 }

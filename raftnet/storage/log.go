@@ -46,8 +46,8 @@ func (l *logStore) GetLog(index uint64, log *raft.Log) error {
 func (l *logStore) StoreLog(log *raft.Log) error { return l.StoreLogs([]*raft.Log{log}) }
 
 // StoreLogs appends entries, all or none, and returns when they are durable. While the disk is
-// full, it returns a [*FullError] with nothing changed. Any other error has tripped the
-// fail-stop.
+// full, it returns a [*FullError] with nothing changed, except for a single configuration entry.
+// Any other error has tripped the fail-stop.
 func (l *logStore) StoreLogs(logs []*raft.Log) error {
 	if len(logs) == 0 {
 		return nil
@@ -62,8 +62,12 @@ func (l *logStore) StoreLogs(logs []*raft.Log) error {
 	if err != nil {
 		return j.failStop.trip(opAppend, err)
 	}
-	if err := l.admit(c, next); err != nil {
-		return err
+	// A leader stores a configuration by itself, and adopts it even if that fails. So it is written
+	// to the reserve, or the node stops.
+	if configuration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration; !configuration {
+		if err := l.admit(c, next); err != nil {
+			return err
+		}
 	}
 	if err := j.write(c, next); err != nil {
 		return err

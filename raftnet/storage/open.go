@@ -2,6 +2,7 @@ package storage
 
 import (
 	"errors"
+	"io"
 	"sync"
 	"time"
 
@@ -36,6 +37,10 @@ type Config struct {
 	// Leads reports whether the node is raft's leader, even if it has not opened its term yet.
 	// It is called ten times a second and must not block.
 	Leads func() bool
+
+	// VerifySnapshot, if set, checks the content of each new snapshot, read back from its file. If
+	// it returns an error the snapshot is deleted, so it replaces neither the log nor an older one.
+	VerifySnapshot func(io.Reader) error
 
 	// Free returns the free bytes on the disk of dir. If it is nil, the system's value is used.
 	Free func(dir string) (uint64, error)

@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -29,6 +30,7 @@ type snapshotStore struct {
 	space    *freeSpace
 	logger   hclog.Logger
 	metrics  *metrics
+	verify   func(io.Reader) error // may be nil
 	// newest is the newest usable snapshot, nil if there is none.
 	newest atomic.Pointer[Snapshot]
 
@@ -51,7 +53,7 @@ func openSnapshots(cfg Config, s *Stores) (*snapshotStore, error) {
 	}
 	store := &snapshotStore{
 		inner: inner, dir: filepath.Join(cfg.Dir, snapshotsDir), log: s.store, failStop: s.failStop, space: s.space, logger: cfg.Logger,
-		metrics: s.metrics, writing: map[string]bool{}, damaged: map[string]bool{},
+		metrics: s.metrics, verify: cfg.VerifySnapshot, writing: map[string]bool{}, damaged: map[string]bool{},
 	}
 	store.sweepLocked()
 	return store, nil
@@ -94,6 +96,9 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.mu.Lock()
+	found = slices.DeleteFunc(found, func(f Snapshot) bool { return s.writing[f.ID] }) // not complete yet
+	s.mu.Unlock()
 	var usable []*raft.SnapshotMeta
 	for i := range found {
 		verifySnapshot(s.dir, &found[i])
@@ -236,8 +241,8 @@ func (k *sink) Close() error {
 		if err := k.inner.Close(); err != nil {
 			return k.store.check(err)
 		}
-		if err := writeSum(folder); err != nil {
-			return k.store.check(err)
+		if err := k.store.complete(folder); err != nil {
+			return errors.Join(k.store.check(err), os.RemoveAll(folder))
 		}
 		if err := k.store.log.setSnapshotIndex(k.index); err != nil {
 			return err
@@ -250,6 +255,20 @@ func (k *sink) Close() error {
 		}
 		return nil
 	})
+}
+
+// complete verifies the snapshot in folder, and makes it usable.
+func (s *snapshotStore) complete(folder string) error {
+	if s.verify != nil {
+		state, err := os.Open(filepath.Join(folder, stateFile))
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(s.verify(state), state.Close()); err != nil {
+			return fmt.Errorf("verify %s: %w", state.Name(), err)
+		}
+	}
+	return writeSum(folder)
 }
 
 // Cancel discards the snapshot. After Close it does nothing.

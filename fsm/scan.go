@@ -1,0 +1,93 @@
+package fsm
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"runtime/debug"
+
+	"go.etcd.io/bbolt"
+)
+
+// CheckIntegrity reads the whole state file, and recomputes the digest and the counts from the stored
+// records. It uses constant memory, and entries are applied meanwhile. On a mismatch it stops the FSM
+// and returns a [*CorruptStateError]. Other errors: [ErrClosed], and that of ctx.
+//
+// Snapshots, backups and compactions make the same checks.
+func (f *FSM) CheckIntegrity(ctx context.Context) error {
+	return f.scan(func(tx *bbolt.Tx, _ meta) error {
+		return scanState(tx, discard{}, func(byte, []byte) error { return ctx.Err() })
+	})
+}
+
+// scan is [FSM.read] for a view of the whole state, and stops the FSM if the state is corrupt.
+//
+// When the state file outgrows its address space, applying waits for all open transactions. So view
+// may wait for the local disk, but never for raft, a peer or a client.
+func (f *FSM) scan(view func(tx *bbolt.Tx, m meta) error) error {
+	if err := f.failure(); err != nil {
+		return err
+	}
+	err := f.read(func(tx *bbolt.Tx, m meta) (err error) {
+		// bbolt has no checksums on data pages, and panics on corrupt ones.
+		defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+		defer func() {
+			if fault := recover(); fault != nil {
+				err = &CorruptStateError{Where: "a page", Problem: fmt.Sprint(fault)}
+			}
+		}()
+		if !bytes.Equal(bucket(tx, metaBucket).Get([]byte(metaKey)), appendMeta(nil, m)) {
+			return &CorruptStateError{Where: "meta", Problem: fmt.Sprintf("it is not that of the applied index %d", m.index)}
+		}
+		return view(tx, m)
+	})
+	if _, corrupt := errors.AsType[*CorruptStateError](err); corrupt {
+		return f.change(func() error { return err })
+	}
+	return err
+}
+
+// scanState turns the state of tx into the frames of a snapshot. Each frame passes the checks of a
+// snapshot's reader before into and emit receive it, so whatever is written can be read back.
+func scanState(tx *bbolt.Tx, into loader, emit func(kind byte, payload []byte) error) error {
+	c := &checker{into: into, corrupt: func(format string, args ...any) error {
+		return &CorruptStateError{Where: "the state file", Problem: fmt.Sprintf(format, args...)}
+	}}
+	frame := func(kind byte, payload []byte) error {
+		if len(payload) > maxFrameBytes {
+			return c.corrupt("a value of %d bytes", len(payload))
+		}
+		if err := c.take(kind, payload); err != nil {
+			return err
+		}
+		return emit(kind, payload)
+	}
+	if err := frame(frameMeta, bucket(tx, metaBucket).Get([]byte(metaKey))); err != nil {
+		return err
+	}
+	var counts, payload []byte
+	for _, kind := range []byte{frameRecord, frameLifecycle, frameRenewals} {
+		err := bucket(tx, bucketOf(kind)).ForEach(func(key, value []byte) error {
+			payload = payload[:0]
+			if kind == frameRecord { // the keys of the others have a fixed length
+				payload = binary.AppendUvarint(payload, uint64(len(key)))
+			}
+			payload = append(append(payload, key...), value...)
+			return frame(kind, payload)
+		})
+		if err != nil {
+			return err
+		}
+		counts = binary.AppendUvarint(counts, c.counts[kind])
+	}
+	return frame(frameEnd, counts)
+}
+
+// discard is a [loader] that keeps nothing.
+type discard struct{}
+
+func (discard) meta(meta) error { return nil }
+
+func (discard) put(byte, []byte, []byte) error { return nil }

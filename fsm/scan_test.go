@@ -1,0 +1,73 @@
+package fsm_test
+
+import (
+	"errors"
+	"io"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Every read of the whole state notices records that do not match the digest, and stops the node.
+func TestCorruptionStopsTheNode(t *testing.T) {
+	faults := map[string]func(*machine) error{
+		"lost record": func(m *machine) error { return m.Overwrite(fsm.Records, "k", nil) },
+		"lost meta":   func(m *machine) error { return m.Overwrite("meta", "meta", nil) },
+		"old record": func(m *machine) error {
+			old, err := m.StoredValue("k")
+			m.must(renew("k", "x", 1, 2*time.Hour))
+			return errors.Join(err, m.Overwrite(fsm.Records, "k", old))
+		},
+	}
+	scans := map[string]func(*machine) error{
+		"check":      func(m *machine) error { return m.CheckIntegrity(t.Context()) },
+		"compaction": func(m *machine) error { return m.Compact(t.Context()) },
+		"backup":     func(m *machine) error { return m.WriteBackup(io.Discard, fsm.BackupInfo{}) },
+		"snapshot": func(m *machine) error {
+			var to sink
+			err := m.persist(&to)
+			if to.closed || !to.cancelled {
+				m.t.Error("the snapshot was not cancelled")
+			}
+			return err
+		},
+	}
+	for fault, corrupt := range faults {
+		for name, scan := range scans {
+			t.Run(fault+"/"+name, func(t *testing.T) {
+				m := compactable(t, nil, func(*machine) {})
+				if err := errors.Join(m.CheckIntegrity(t.Context()), corrupt(m)); err != nil {
+					t.Fatal(err)
+				}
+				err := scan(m)
+				if _, ok := errors.AsType[*fsm.CorruptStateError](err); !ok {
+					t.Fatalf("got %v", err)
+				}
+				checkStopped(t, m, nil)
+			})
+		}
+	}
+}
+
+// The index value of an entry has the owner of each key that it retires.
+func TestAnEntryFullOfRetiresCanBeReadBack(t *testing.T) {
+	m := openMachine(t, fsm.Settings{})
+	var keys []string
+	for range 9 {
+		var grants []lease.Mutation
+		for range 1000 {
+			keys = append(keys, strconv.Itoa(len(keys)))
+			grants = append(grants, acquire(keys[len(keys)-1], strings.Repeat("o", lease.MaxOwnerBytes), "", time.Second))
+		}
+		m.do(grants...)
+	}
+	m.since = time.Minute
+	retireAll(m, keys)
+	if m.restored().lastDigest() != m.lastDigest() {
+		t.Error("the restored state differs")
+	}
+}

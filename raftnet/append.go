@@ -1,0 +1,30 @@
+package raftnet
+
+import "github.com/hashicorp/raft"
+
+// rewriteRequest returns an incoming request as raft is to see it.
+func (n *Node) rewriteRequest(request any) any {
+	if r, ok := request.(*raft.AppendEntriesRequest); ok && !isHeartbeat(r) {
+		return n.rewriteAppend(*r)
+	}
+	return n.admitCandidate(request)
+}
+
+// rewriteAppend corrects two deviations of hashicorp/raft from the Raft paper (figure 2, section 7).
+func (n *Node) rewriteAppend(r raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
+	// raft commits up to the end of its own log. But entries beyond this request may be left from
+	// an older leader, and may never have been committed.
+	last := r.PrevLogEntry + uint64(len(r.Entries))
+	r.LeaderCommitIndex = min(r.LeaderCommitIndex, last)
+
+	// raft rejects a request whose previous entry is only in a snapshot, and the leader then sends
+	// the same snapshot forever. Applied entries are committed, so they match those of any leader
+	// whose term raft accepts.
+	applied := n.raft.AppliedIndex()
+	first, err := n.log.FirstIndex()
+	if compacted := err == nil && (first == 0 || r.PrevLogEntry < first); compacted && r.PrevLogEntry <= applied {
+		r.Entries = r.Entries[min(applied, last)-r.PrevLogEntry:]
+		r.PrevLogEntry, r.PrevLogTerm = 0, 0
+	}
+	return &r
+}

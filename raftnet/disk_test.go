@@ -1,0 +1,154 @@
+package raftnet_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet"
+)
+
+// diskCluster is a cluster of three nodes on real stores.
+type diskCluster struct {
+	*cluster
+	full map[raft.ServerID]*atomic.Bool
+}
+
+func withDisks(t *testing.T, change func(*raftnet.Config), test func(*testing.T, diskCluster)) {
+	bubble.Test(t, func(t *testing.T) {
+		c := diskCluster{full: map[raft.ServerID]*atomic.Bool{}}
+		c.cluster = openChanged(t, 3, func(cfg *raftnet.Config) {
+			stores, full := openStores(t)
+			c.full[raft.ServerID(cfg.ID)] = full
+			useStores(t, cfg, stores)
+			if change != nil {
+				change(cfg)
+			}
+		})
+		defer c.close()
+		test(t, c)
+	})
+}
+
+// fill fills the disk of m, and lets simulated time pass until its stores have noticed.
+func (c diskCluster) fill(m *member) {
+	c.full[m.id].Store(true)
+	time.Sleep(time.Second)
+}
+
+func (c diskCluster) grant(leader *member, keys int) {
+	for range keys {
+		_, err := leader.do(acquire(fmt.Sprint(leader.fsm.Keys()), "o", lease.MinTTL))
+		must(c.t, err)
+	}
+}
+
+func TestALeaderWithAFullDiskStoresAConfiguration(t *testing.T) {
+	withDisks(t, nil, func(t *testing.T, c diskCluster) {
+		leader := c.leader()
+		c.fill(leader)
+		others := c.others(leader)
+		err := raftnet.Raft(leader.Node).RemoveServer(others[0].id, 0, 0).Error()
+		if err != nil || !slices.Equal(leader.Members(), others[1].Members()) {
+			t.Errorf("the leader has the members %v, and a follower %v: %v", leader.Members(), others[1].Members(), err)
+		}
+	})
+}
+
+func TestMemberChangesDoNotRelyOnAFullDisk(t *testing.T) {
+	withDisks(t, nil, func(t *testing.T, c diskCluster) {
+		leader := c.leader()
+		full, healthy := c.others(leader)[0], c.others(leader)[1]
+		c.fill(full)
+		rejected := func(action lease.MemberAction, m *member) {
+			err := leader.ChangeMember(t.Context(), lease.MemberChange{Action: action, ID: string(m.id)})
+			if _, ok := errors.AsType[*lease.MemberError](err); !ok {
+				t.Fatalf("%s: %v", action, err)
+			}
+		}
+		rejected(lease.MemberTransfer, full)
+		rejected(lease.MemberRemove, healthy)
+		rejected(lease.MemberDemote, healthy)
+		must(t, leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberDemote, ID: string(full.id)}))
+		c.full[full.id].Store(false)
+		time.Sleep(2 * time.Second) // it catches up
+		c.fill(full)
+		rejected(lease.MemberPromote, full)
+		c.grant(leader, 1)
+	})
+}
+
+// resendDetector fails the test if a request begins before the index floor.
+type resendDetector struct {
+	raftnet.Transport
+	t     *testing.T
+	floor *atomic.Uint64
+}
+
+func (d resendDetector) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if len(args.Entries) > 0 && args.PrevLogEntry < d.floor.Load() {
+		d.t.Errorf("the leader has stepped back to entry %d", args.PrevLogEntry)
+	}
+	return d.Transport.AppendEntries(id, target, args, resp)
+}
+
+func TestAFullDiskIsNotALogMismatch(t *testing.T) {
+	var floor atomic.Uint64
+	withDisks(t, func(cfg *raftnet.Config) { cfg.Transport = resendDetector{cfg.Transport, t, &floor} }, func(_ *testing.T, c diskCluster) {
+		leader := c.leader()
+		c.fill(c.others(leader)[0])
+		floor.Store(leader.fsm.AppliedIndex())
+		c.grant(leader, 1)
+		time.Sleep(5 * time.Second)
+		floor.Store(0)
+	})
+}
+
+// losingSnapshots hides the snapshots that exist when lose is called, as if they were corrupt.
+type losingSnapshots struct {
+	raft.SnapshotStore
+	lost sync.Map
+}
+
+func (s *losingSnapshots) List() ([]*raft.SnapshotMeta, error) {
+	all, err := s.SnapshotStore.List()
+	return slices.DeleteFunc(all, func(m *raft.SnapshotMeta) bool { _, lost := s.lost.Load(m.ID); return lost }), err
+}
+
+func (s *losingSnapshots) lose(t *testing.T) {
+	all, err := s.List()
+	if len(all) == 0 {
+		t.Fatalf("there is no snapshot: %v", err)
+	}
+	for _, m := range all {
+		s.lost.Store(m.ID, true)
+	}
+}
+
+func TestALeaderReplacesACorruptSnapshot(t *testing.T) {
+	snapshots := map[string]*losingSnapshots{}
+	withDisks(t, func(cfg *raftnet.Config) {
+		snapshots[cfg.ID] = &losingSnapshots{SnapshotStore: cfg.Stores.Snapshots}
+		cfg.Stores.Snapshots, cfg.Tuning.SnapshotEntries, cfg.Tuning.TrailingEntries, cfg.Tuning.SnapshotInterval = snapshots[cfg.ID], 10, 1, time.Second
+	}, func(t *testing.T, c diskCluster) {
+		leader := c.leader()
+		behind := c.others(leader)[0]
+		c.isolate(behind)
+		c.grant(leader, 10)
+		time.Sleep(5 * time.Second)
+		snapshots[string(leader.id)].lose(t)
+		c.heal()
+		time.Sleep(10 * time.Second)
+		if got := behind.fsm.Keys(); got != 10 {
+			t.Errorf("the follower has %d of 10 keys", got)
+		}
+	})
+}

@@ -1,0 +1,292 @@
+package raftnet_test
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/memdir"
+	"github.com/leasenode/leasenode/raftnet"
+	"github.com/leasenode/leasenode/raftnet/peer"
+	"github.com/leasenode/leasenode/raftnet/storage"
+)
+
+// follower is one node of three, on real stores. The test plays its leaders.
+type follower struct {
+	*member
+	t        *testing.T
+	stores   *storage.Stores
+	leader   *raft.InmemTransport
+	failures chan error
+}
+
+func withFollower(t *testing.T, test func(t *testing.T, f *follower)) {
+	bubble.Test(t, func(t *testing.T) {
+		f := &follower{t: t, failures: make(chan error, 1)}
+		f.stores, _ = openStores(t)
+		c := &cluster{t: t, peers: newFakePeers(), change: func(cfg *raftnet.Config) {
+			useStores(t, cfg, f.stores)
+			cfg.Peers, cfg.Tuning.Heartbeat, cfg.Tuning.SnapshotEntries = nil, time.Hour, 20
+			cfg.OnFailure = func(err error) { f.failures <- err }
+		}}
+		_, own := raft.NewInmemTransport("n0")
+		_, f.leader = raft.NewInmemTransportWithTimeout("n1", time.Minute)
+		f.leader.Connect("n0", own)
+		var table peer.Table
+		for _, id := range []string{"n0", "n1", "n2"} {
+			table = append(table, peer.Member{ID: id, Addr: id, Incarnation: id})
+		}
+		f.member = c.openMember(table, "n0", own)
+		c.members = append(c.members, f.member)
+		defer c.close()
+		test(t, f)
+	})
+}
+
+// openStores opens real stores on a disk that is full while the returned flag is set.
+func openStores(t *testing.T) (*storage.Stores, *atomic.Bool) {
+	full, fail := &atomic.Bool{}, func(err error) { t.Error(err) }
+	stores, err := storage.Open(storage.Config{
+		Dir: memdir.New(t), Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(), OnFailure: fail, End: fail,
+		Leads: func() bool { return false }, VerifySnapshot: fsm.VerifySnapshot,
+		Free: func(string) (uint64, error) {
+			if full.Load() {
+				return 10 << 20, nil
+			}
+			return 1 << 30, nil
+		},
+	})
+	must(t, err)
+	t.Cleanup(func() { must(t, stores.Close()) })
+	return stores, full
+}
+
+// useStores replaces the bootstrapped stores of cfg.
+func useStores(t *testing.T, cfg *raftnet.Config, stores *storage.Stores) {
+	var first raft.Log
+	must(t, cfg.Stores.Logs.GetLog(1, &first))
+	must(t, errors.Join(stores.Logs.StoreLog(&first), stores.Stable.SetUint64([]byte("CurrentTerm"), 1)))
+	cfg.Stores, cfg.Abstain = raftnet.Stores{Logs: stores.Logs, Stable: stores.Stable, Snapshots: stores.Snapshots}, stores.Full
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func fromLeader() raft.RPCHeader {
+	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("n1"), Addr: []byte("n1")}
+}
+
+func votersOf(ids ...raft.ServerID) []byte {
+	var c raft.Configuration
+	for _, id := range ids {
+		c.Servers = append(c.Servers, raft.Server{ID: id, Address: raft.ServerAddress(id)})
+	}
+	return raft.EncodeConfiguration(c)
+}
+
+// leaderLog is the log of a leader. Element i is the entry at index i.
+type leaderLog []*raft.Log
+
+func newLeaderLog() leaderLog { return leaderLog{{}, {Index: 1, Term: 1}} }
+
+// through returns a copy of l with entries of term up to index last.
+func (l leaderLog) through(last, term uint64) leaderLog {
+	l = slices.Clone(l)
+	for i := uint64(len(l)); i <= last; i++ {
+		l = append(l, &raft.Log{Index: i, Term: term, Data: fsm.EncodeOpening(fsm.Opening{Wall: time.Now()})})
+	}
+	return l
+}
+
+func (l leaderLog) term() uint64 { return l[len(l)-1].Term }
+
+// replicate sends the entries first to last, which the follower has to accept.
+func (f *follower) replicate(l leaderLog, first, last, commit uint64) {
+	f.t.Helper()
+	var response raft.AppendEntriesResponse
+	must(f.t, f.leader.AppendEntries("n0", "n0", &raft.AppendEntriesRequest{
+		RPCHeader: fromLeader(), Term: l.term(), PrevLogEntry: first - 1, PrevLogTerm: l[first-1].Term, Entries: l[first : last+1], LeaderCommitIndex: commit,
+	}, &response))
+	if !response.Success {
+		f.t.Fatalf("entries %d to %d were rejected", first, last)
+	}
+}
+
+// snapshotOf returns the leader's snapshot at index.
+func (f *follower) snapshotOf(l leaderLog, index uint64) (*raft.InstallSnapshotRequest, []byte) {
+	state, err := fsm.Open(fsm.Config{Dir: f.t.TempDir()})
+	must(f.t, err)
+	defer state.Close()
+	state.ApplyBatch(l[2 : index+1])
+	snapshot, err := state.Snapshot()
+	must(f.t, err)
+	var sink bufferSink
+	must(f.t, snapshot.Persist(&sink))
+	return &raft.InstallSnapshotRequest{
+		RPCHeader: fromLeader(), SnapshotVersion: raft.SnapshotVersionMax, Term: l.term(), LastLogIndex: index, LastLogTerm: l[index].Term,
+		Configuration: votersOf("n0", "n1", "n2"), ConfigurationIndex: 1, Size: int64(len(sink.data)),
+	}, sink.data
+}
+
+type bufferSink struct {
+	raft.DiscardSnapshotSink
+	data []byte
+}
+
+func (s *bufferSink) Write(b []byte) (int, error) {
+	s.data = append(s.data, b...)
+	return len(b), nil
+}
+
+func (f *follower) send(request *raft.InstallSnapshotRequest, data io.Reader) error {
+	var response raft.InstallSnapshotResponse
+	if err := f.leader.InstallSnapshot("n0", "n0", request, &response, data); err != nil || response.Success {
+		return err
+	}
+	return errors.New("the snapshot was rejected")
+}
+
+func (f *follower) install(l leaderLog, index uint64) {
+	f.t.Helper()
+	request, data := f.snapshotOf(l, index)
+	must(f.t, f.send(request, bytes.NewReader(data)))
+}
+
+func (f *follower) wantApplied(index uint64) {
+	f.t.Helper()
+	synctest.Wait()
+	if got := f.fsm.AppliedIndex(); got != index {
+		f.t.Errorf("applied index %d, want %d", got, index)
+	}
+}
+
+func (f *follower) wantSnapshots(n int) {
+	f.t.Helper()
+	if got, err := f.stores.Snapshots.List(); err != nil || len(got) != n {
+		f.t.Errorf("%d snapshots, want %d: %v", len(got), n, err)
+	}
+}
+
+func TestAFollowerCommitsOnlyWhatARequestHasMatched(t *testing.T) {
+	withFollower(t, func(_ *testing.T, f *follower) {
+		common := newLeaderLog().through(3, 2)
+		f.replicate(common.through(6, 2), 2, 6, 2)
+		f.replicate(common.through(9, 3), 2, 3, 9)
+		f.wantApplied(3)
+	})
+}
+
+func TestEntriesAtTheSnapshotBoundaryCanBeRetried(t *testing.T) {
+	withFollower(t, func(_ *testing.T, f *follower) {
+		log := newLeaderLog().through(9, 2)
+		f.install(log, 5)
+		f.replicate(log, 6, 7, 5)
+		f.replicate(log, 6, 8, 5)
+		f.replicate(log, 2, 3, 9)
+		f.wantApplied(5)
+		f.replicate(log, 4, 9, 9)
+		f.wantApplied(9)
+	})
+}
+
+func TestASnapshotReplacesAConflictingLog(t *testing.T) {
+	for _, end := range []uint64{5, 6, 8} { // before, at and after the snapshot
+		withFollower(t, func(t *testing.T, f *follower) {
+			common := newLeaderLog().through(3, 2)
+			f.replicate(common.through(end, 2), 2, end, 3)
+			log := common.through(9, 3)
+			f.install(log, 6)
+			if err := f.stores.Logs.GetLog(4, &raft.Log{}); !errors.Is(err, raft.ErrLogNotFound) {
+				t.Errorf("log up to %d: an entry that was never committed remains below the snapshot: %v", end, err)
+			}
+			f.replicate(log, 7, 6, 9)
+			f.wantApplied(6)
+			f.replicate(log, 7, 9, 9)
+			f.wantApplied(9)
+		})
+	}
+}
+
+func TestALateSnapshotUndoesNothing(t *testing.T) {
+	withFollower(t, func(t *testing.T, f *follower) {
+		log := newLeaderLog().through(9, 2)
+		log[8].Type, log[8].Data = raft.LogConfiguration, votersOf("n0", "n1")
+		f.replicate(log, 2, 9, 5)
+		f.install(log, 3)
+		f.wantApplied(5)
+		f.install(log, 7)
+		f.wantApplied(7)
+		if members := f.Members(); len(members) != 2 {
+			t.Errorf("the configuration after the snapshot is lost: %v", members)
+		}
+	})
+}
+
+func TestAFollowerVotesWhileATransferIsStalled(t *testing.T) {
+	withFollower(t, func(t *testing.T, f *follower) {
+		request, data := f.snapshotOf(newLeaderLog().through(9, 2), 5)
+		reader, writer := io.Pipe()
+		sent := make(chan error)
+		go func() { sent <- f.send(request, reader) }()
+		_, _ = writer.Write(data[:10])
+		var vote raft.RequestVoteResponse
+		err := f.leader.RequestVote("n0", "n0", &raft.RequestVoteRequest{RPCHeader: fromLeader(), Term: 3, LastLogIndex: 9, LastLogTerm: 2}, &vote)
+		if err != nil || !vote.Granted {
+			t.Errorf("no vote: %v", err)
+		}
+		_, _ = writer.Write(data[10:])
+		must(t, writer.Close())
+		if <-sent == nil {
+			t.Error("the snapshot of a deposed leader was installed")
+		}
+		f.wantSnapshots(0)
+	})
+}
+
+func TestACorruptSnapshotReplacesNothing(t *testing.T) {
+	withFollower(t, func(t *testing.T, f *follower) {
+		log := newLeaderLog().through(9, 2)
+		f.replicate(log, 2, 3, 2)
+		request, data := f.snapshotOf(log, 5)
+		data[len(data)/2]++
+		if _, corrupt := errors.AsType[*fsm.CorruptSnapshotError](f.send(request, bytes.NewReader(data))); !corrupt {
+			t.Error("it was not rejected as corrupt")
+		}
+		f.wantSnapshots(0)
+		f.replicate(log, 4, 9, 9)
+		f.wantApplied(9)
+	})
+}
+
+func TestAStoredSnapshotThatCannotBeRestoredStopsTheNode(t *testing.T) {
+	withFollower(t, func(t *testing.T, f *follower) {
+		request, data := f.snapshotOf(newLeaderLog().through(9, 2), 5)
+		must(t, f.fsm.Close())
+		if f.send(request, bytes.NewReader(data)) == nil || len(f.failures) != 1 {
+			t.Error("the node continues")
+		}
+	})
+}
+
+func TestUncommittedEntriesDoNotRepeatASnapshot(t *testing.T) {
+	withFollower(t, func(_ *testing.T, f *follower) {
+		f.replicate(newLeaderLog().through(50, 2), 2, 50, 5)
+		time.Sleep(2 * raftnet.DefaultTuning().SnapshotInterval)
+		f.wantSnapshots(1)
+	})
+}

@@ -1,0 +1,125 @@
+package raftnet
+
+import (
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/hashicorp/raft"
+)
+
+// receiveSnapshot handles an InstallSnapshot request on a goroutine of its own.
+//
+// raft would read the snapshot on its main loop, and neither vote nor campaign while the sender is
+// slow or frozen. So it is written to the snapshot store here, and raft sees the request only when
+// the transfer is complete.
+func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotRequest) {
+	success, err := n.installSnapshot(request, rpc.Reader)
+	// The transport would parse unread data as the next request. If this fails, so does that read.
+	_, _ = io.Copy(io.Discard, rpc.Reader)
+	if err != nil && n.ctx.Err() == nil {
+		n.cfg.Logger.Warn("cannot install the leader's snapshot", "index", request.LastLogIndex, "error", err)
+	}
+	rpc.Respond(&raft.InstallSnapshotResponse{Term: n.raft.CurrentTerm(), Success: success}, err)
+}
+
+// installSnapshot reports whether this node has all entries of the snapshot afterwards.
+func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Reader) (success bool, err error) {
+	unlock, err := n.lockSnapshots()
+	if err != nil {
+		return false, err
+	}
+	defer unlock()
+	err = n.filter.exclusively(func() (err error) {
+		success, err = n.fastForward(request)
+		return err
+	})
+	if success || err != nil || request.Term < n.raft.CurrentTerm() {
+		return success, err
+	}
+	sink, err := n.cfg.Stores.Snapshots.Create(request.SnapshotVersion, request.LastLogIndex, request.LastLogTerm,
+		raft.DecodeConfiguration(request.Configuration), request.ConfigurationIndex, n.cfg.Transport)
+	if err != nil {
+		return false, err
+	}
+	received := &receivedSnapshot{SnapshotSink: sink}
+	defer func() {
+		if !received.closed {
+			_ = sink.Cancel() // the store deletes what is left at the next start
+		}
+	}()
+	if _, err := io.CopyN(sink, currentTermReader{data, n.raft, request.Term}, request.Size); err != nil {
+		return false, fmt.Errorf("receive the snapshot: %w", err)
+	}
+	err = n.filter.exclusively(func() (err error) {
+		if success, err = n.fastForward(request); !success && err == nil { // the log may have grown
+			success, err = n.restoreSnapshot(request, received)
+		}
+		return err
+	})
+	return success, err
+}
+
+// fastForward reports whether this node already has the last entry of the snapshot, and commits up to
+// it if so. Such a snapshot must not be installed: raft would move the state back, and forget the
+// configuration entries that follow the snapshot in its log.
+func (n *Node) fastForward(request *raft.InstallSnapshotRequest) (bool, error) {
+	result := n.filter.call(raft.RPC{Command: n.rewriteAppend(raft.AppendEntriesRequest{
+		RPCHeader: request.RPCHeader, Term: request.Term,
+		PrevLogEntry: request.LastLogIndex, PrevLogTerm: request.LastLogTerm, LeaderCommitIndex: request.LastLogIndex,
+	})})
+	response, ok := result.Response.(*raft.AppendEntriesResponse)
+	return ok && response.Success, result.Error
+}
+
+// restoreSnapshot passes a completely received snapshot to raft.
+func (n *Node) restoreSnapshot(request *raft.InstallSnapshotRequest, received *receivedSnapshot) (bool, error) {
+	n.snapshots.received.Store(received)
+	defer n.snapshots.received.Store(nil)
+	result := n.filter.call(raft.RPC{Command: request, Reader: io.LimitReader(placeholder{}, request.Size)})
+	if result.Error != nil && received.closed && n.ctx.Err() == nil {
+		// The stores have moved on to the snapshot, and raft has not. Only a restart reconciles
+		// them, so raft gets no further requests.
+		n.cfg.OnFailure(result.Error)
+		<-n.ctx.Done()
+	}
+	response, ok := result.Response.(*raft.InstallSnapshotResponse)
+	return ok && response.Success, result.Error
+}
+
+// receivedSnapshot is a sink that has its content already. What raft copies into it is a [placeholder].
+type receivedSnapshot struct {
+	raft.SnapshotSink
+	// closed is set once the snapshot is durable.
+	closed bool
+}
+
+func (*receivedSnapshot) Write(b []byte) (int, error) { return len(b), nil }
+
+func (s *receivedSnapshot) Close() error {
+	err := s.SnapshotSink.Close()
+	s.closed = err == nil
+	return err
+}
+
+// placeholder is an endless source of arbitrary bytes.
+type placeholder struct{}
+
+func (placeholder) Read(b []byte) (int, error) { return len(b), nil }
+
+var errStaleTerm = errors.New("the sender is no longer the leader")
+
+// currentTermReader fails once a later term has begun, so that the slow transfer of a deposed leader
+// does not delay that of its successor.
+type currentTermReader struct {
+	io.Reader
+	raft *raft.Raft
+	term uint64
+}
+
+func (r currentTermReader) Read(b []byte) (int, error) {
+	if r.term < r.raft.CurrentTerm() {
+		return 0, errStaleTerm
+	}
+	return r.Reader.Read(b)
+}

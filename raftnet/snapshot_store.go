@@ -1,0 +1,76 @@
+package raftnet
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
+)
+
+// snapshotStore wraps the snapshot store for raft.
+type snapshotStore struct {
+	raft.SnapshotStore
+	log       raft.LogStore
+	committed *committedConfiguration
+	// received is the snapshot that raft is installing, nil otherwise.
+	received atomic.Pointer[receivedSnapshot]
+	// newest is the index of the last snapshot that this process has taken or opened. lost is set
+	// when that turns out to be unusable.
+	newest atomic.Uint64
+	lost   atomic.Bool
+}
+
+// Create implements raft.SnapshotStore.
+func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration, configurationIndex uint64, transport raft.Transport) (raft.SnapshotSink, error) {
+	if received := s.received.Load(); received != nil {
+		return received, nil
+	}
+	return s.SnapshotStore.Create(version, index, term, configuration, configurationIndex, transport)
+}
+
+// List returns only the newest usable snapshot. If raft cannot restore one at startup, it tries the
+// next, without checking that the log continues from there.
+func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
+	newest := s.newest.Load()
+	usable, err := s.SnapshotStore.List()
+	if err != nil {
+		return nil, err
+	}
+	if newest > 0 && (len(usable) == 0 || usable[0].Index < newest) {
+		s.lost.Store(true)
+	}
+	return usable[:min(1, len(usable))], nil
+}
+
+// Open implements raft.SnapshotStore. raft calls it before each restore.
+func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	meta, content, err := s.SnapshotStore.Open(id)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := s.deleteSuperseded(meta); err != nil {
+		return nil, nil, errors.Join(fmt.Errorf("delete the entries before snapshot %s: %w", id, err), content.Close())
+	}
+	s.committed.set(meta.ConfigurationIndex, meta.Configuration)
+	s.newest.Store(meta.Index)
+	return meta, content, nil
+}
+
+// deleteSuperseded deletes the log up to a snapshot, unless the log has the snapshot's last entry
+// (Raft paper, figure 13). raft would keep those entries although they may never have been committed,
+// and send them to followers as a leader. Later entries stay, since raft remembers its last index. It
+// replaces them like any other conflicting entries.
+func (s *snapshotStore) deleteSuperseded(meta *raft.SnapshotMeta) error {
+	first, err := s.log.FirstIndex()
+	if err != nil || first == 0 || first > meta.Index {
+		return err
+	}
+	var entry raft.Log
+	err = s.log.GetLog(meta.Index, &entry)
+	if errors.Is(err, raft.ErrLogNotFound) || err == nil && entry.Term != meta.Term {
+		return s.log.DeleteRange(first, meta.Index)
+	}
+	return err
+}
