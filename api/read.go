@@ -157,7 +157,7 @@ func (s *leaseServer) History(ctx context.Context, req *leasepb.HistoryRequest) 
 		view, err = s.node.Backend().History(query.History{Key: r.Key, Prefix: r.Prefix, After: after, Limit: r.PageSize, MaxBytes: maxPageBytes})
 		return readResult{}, err
 	}
-	response, err := route(ctx, s, routedCall[*leasepb.HistoryRequest, *leasepb.HistoryResponse]{
+	return route(ctx, s, routedCall[*leasepb.HistoryRequest, *leasepb.HistoryResponse]{
 		operation: wire.OperationName{Name: "history", Key: cmp.Or(r.Key, r.Prefix)}, consistency: r.Consistency, request: req, remote: leasepb.LeaseServiceClient.History,
 		local: func(ctx context.Context) (*leasepb.HistoryResponse, error) {
 			if _, err := s.read(ctx, r.Consistency, find); err != nil {
@@ -172,8 +172,4 @@ func (s *leaseServer) History(ctx context.Context, req *leasepb.HistoryRequest) 
 			return response, nil
 		},
 	})
-	if err == nil {
-		wire.KeepSelected(response, r)
-	}
-	return response, err
 }

@@ -162,28 +162,6 @@ func TestLeasesThatEndAllTheTimeDoNotHoldAPageUp(t *testing.T) {
 	}
 }
 
-// An earlier leader knows no prefix, and answers a follower with the history of all keys.
-func TestNobodyGetsTheHistoryOfOtherKeys(t *testing.T) {
-	n := startLeader(t)
-	n.locked(func() { // which does not look at the prefix either
-		n.entries = []lease.HistoryEntry{{Index: 1, Key: "a/1"}, {Index: 2, Key: "b/1"}, {Index: 3, Key: "a/2"}}
-	})
-	for want, req := range map[string]*leasepb.HistoryRequest{
-		"1 3 ":   {Prefix: []byte("a/")},
-		"2 3 ":   {FromIndex: 2},
-		"1 2 3 ": {},
-	} {
-		page, err := n.leases.History(within(t), req)
-		got := ""
-		for _, e := range page.GetEntries() {
-			got += fmt.Sprint(e.GetIndex(), " ")
-		}
-		if err != nil || got != want {
-			t.Errorf("%v: got %q, %v, want %q", req, got, err, want)
-		}
-	}
-}
-
 func TestHistoryInPages(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {

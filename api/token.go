@@ -29,11 +29,7 @@ func listTokenOwner(r lease.ListRequest) tokenOwner {
 }
 
 func historyTokenOwner(r lease.HistoryRequest) tokenOwner {
-	owner := "history\x00" + r.Key
-	if r.Prefix != "" || r.FromIndex > 0 { // without them it is as in earlier programs
-		owner += fmt.Sprintf("\x00%d\x00%s", r.FromIndex, r.Prefix)
-	}
-	return tokenOwner(owner)
+	return tokenOwner(fmt.Sprintf("history\x00%s\x00%d\x00%s", r.Key, r.FromIndex, r.Prefix))
 }
 
 func (o tokenOwner) sum(position []byte) []byte {

@@ -53,7 +53,7 @@ func (n Node) leaderIndex(ctx context.Context) (uint64, error) {
 		return 0, fmt.Errorf("node %q knows no leader: %w", n.ID, lease.ErrUnavailable)
 	}
 	state := n.peerStatus(ctx, leader.ID, &peerpb.StateRequest{Confirm: true})
-	if state.GetRole() != string(RoleLeader) { // an earlier program proves nothing
+	if state.GetRole() != string(RoleLeader) {
 		return 0, fmt.Errorf("node %q cannot get the commit index from the leader %q: %w", n.ID, leader.ID, lease.ErrUnavailable)
 	}
 	return state.GetAppliedIndex(), nil

@@ -73,9 +73,6 @@ func applyEntry(base records, m meta, e entry) (effects, error) {
 		if err != nil {
 			return effects{meta: m, response: err}, nil
 		}
-		if !m.isAdmin() && changed.EntryVersion >= AdminVersion {
-			m.longestTTL = min(max(0, m.latestEnd.Sub(m.now)), lease.MaxTTL)
-		}
 		m.settings = changed
 		return effects{meta: m, response: changed}, nil
 	}
@@ -199,9 +196,6 @@ func (s step) renew() (lease.Outcome, error) {
 	ttl := s.mutation.TTL // of the answer, too: more time may remain, but it never exceeds the request
 	end := s.batch.meta.now.Add(ttl)
 	longer := end > s.record.LeaseUntil
-	if !longer && !s.batch.meta.settings.keepsAllRenewals() {
-		return s.unchanged(ttl), nil
-	}
 	s.record.LeaseUntil = max(s.record.LeaseUntil, end)
 	outcome, err := s.changed(ttl)
 	outcome.Answer.Changed = longer
@@ -264,8 +258,6 @@ func (s step) changed(remaining time.Duration) (lease.Outcome, error) {
 	if err := s.batch.write(s.before, change{op: o.op, position: o.position, after: after}); err != nil {
 		return lease.Outcome{}, err
 	}
-	if m := &s.batch.meta; m.isAdmin() {
-		m.longestTTL = max(m.longestTTL, s.mutation.TTL)
-	}
+	s.batch.meta.longestTTL = max(s.batch.meta.longestTTL, s.mutation.TTL)
 	return lease.Outcome{Answer: lease.Answer{Record: s.record, Now: s.batch.meta.now, Remaining: remaining, Changed: true}}, nil
 }

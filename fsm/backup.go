@@ -82,7 +82,7 @@ type Backup struct {
 	// LowestEpoch and HighestEpoch are those of all records; 0 without any. BaseEpoch is the
 	// epoch after which keys without a record began.
 	LowestEpoch, HighestEpoch, BaseEpoch uint64
-	// LongestTTL is the longest ttl that was ever granted, as far as the state knows.
+	// LongestTTL is the longest ttl that was ever granted.
 	LongestTTL time.Duration
 	Settings   Settings
 }
@@ -156,9 +156,6 @@ func (l *backupLoader) read(r *frameReader) error {
 	}
 	b := &l.backup
 	b.Digest, b.Now, b.Keys, b.BaseEpoch, b.LongestTTL, b.Settings = m.digest(), m.now, m.keys, m.base, m.longestTTL, m.settings
-	if !m.isAdmin() { // what is left of the leases is all that it knows
-		b.LongestTTL = min(max(0, m.latestEnd.Sub(m.now)), lease.MaxTTL)
-	}
 	return nil
 }
 

@@ -42,7 +42,7 @@ func readBackup(t testing.TB, data []byte) (fsm.Backup, []lease.Record) {
 }
 
 func TestABackupHasTheWholeState(t *testing.T) {
-	m := eventfulOf(t, 2)
+	m := administered(t)
 	b, records := readBackup(t, m.backup())
 	now, _ := m.Clock()
 	settings, _ := m.Settings()
@@ -59,19 +59,11 @@ func TestABackupHasTheWholeState(t *testing.T) {
 	}
 }
 
-// Of a state from before entry version 2, the longest ttl is what is left of its leases.
-func TestABackupOfAnEarlierVersion(t *testing.T) {
-	b, _ := readBackup(t, eventful(t).backup())
-	if b.LongestTTL != 2*time.Hour || b.BaseEpoch != 0 || b.Settings.EntryVersion != 1 {
-		t.Errorf("%+v", b)
-	}
-}
-
 // Every later version has to read the backups of this one.
 func TestGoldenBackupsAreRead(t *testing.T) {
 	const path = "testdata/backup-1"
 	if *update { // not by others: what gzip makes of the same bytes may change
-		if err := os.WriteFile(path, eventfulOf(t, 2).backup(), 0o644); err != nil {
+		if err := os.WriteFile(path, administered(t).backup(), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -80,14 +72,14 @@ func TestGoldenBackupsAreRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	b, records := readBackup(t, data)
-	want, wantRecords := readBackup(t, eventfulOf(t, 2).backup())
+	want, wantRecords := readBackup(t, administered(t).backup())
 	if !reflect.DeepEqual(b, want) || !reflect.DeepEqual(records, wantRecords) {
 		t.Errorf("got %+v with %v, want %+v with %v", b, records, want, wantRecords)
 	}
 }
 
 func TestDamagedBackupsAreRefused(t *testing.T) {
-	good := eventfulOf(t, 2).backup()
+	good := administered(t).backup()
 	read := func(data []byte) error {
 		_, err := fsm.ReadBackup(bytes.NewReader(data), func(lease.Record) error { return nil })
 		return err

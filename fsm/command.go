@@ -28,22 +28,25 @@ import (
 // request-id, name, value and by are bytes with their length before them; everything else is a
 // uvarint; reading and wall are nanoseconds. An opening has all settings of its entry version,
 // in the order of [Settings]; changes have their numbers, from 0.
-//
-// Version 2 has added evict, retire and restore, and the setting retire-after-ms. Version 3 has the
-// format of version 2, and a rule of its own: see [RenewalVersion].
 
 // EntryVersion is the highest version of log entries that this program supports. All programs
 // apply an entry of a version in the same way. A program with other limits, for example of
 // keys, needs a later version.
 const EntryVersion = 3
 
-// AdminVersion is the version of entries from which on keys can be retired, owners evicted, and
-// backups restored.
-const AdminVersion = 2
+// MinEntryVersion is the lowest supported version of log entries. No release wrote a lower one.
+const MinEntryVersion = 3
 
-// RenewalVersion is the version of entries from which on every granted renewal is in the history of
-// its key, and an event. Before, a renewal that did not make the lease longer left nothing.
-const RenewalVersion = 3
+// OperationVersion returns the first entry version that has op. For an unknown operation it is
+// higher than every version.
+func OperationVersion(op lease.Op) uint64 {
+	switch op {
+	case lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire:
+		return MinEntryVersion
+	default:
+		return math.MaxUint64
+	}
+}
 
 const (
 	// MaxEntryBytes is the maximum total size of the mutations in one log entry, as
@@ -107,15 +110,15 @@ func EncodeOpening(o Opening) []byte {
 // version.
 func RaiseEntryVersion(to uint64) map[string]uint64 { return map[string]uint64{entryVersionName: to} }
 
-// SetEntryVersion sets the version of an encoded entry, which is 1 otherwise. Later versions only
-// add to the format.
+// SetEntryVersion sets the version of an encoded entry, which is [MinEntryVersion] otherwise.
+// Later versions only add to the format.
 func SetEntryVersion(entry []byte, version uint64) { entry[0] = byte(version) }
 
 // EncodeChanges returns a log entry that changes settings, by name. It panics if there is no
 // such setting: such an entry would stop every node. The bounds of the values are checked when
 // the entry is applied.
 func EncodeChanges(changes map[string]uint64) []byte {
-	b := binary.AppendUvarint([]byte{1, kindChanges}, uint64(len(changes)))
+	b := binary.AppendUvarint([]byte{MinEntryVersion, kindChanges}, uint64(len(changes)))
 	found := 0
 	for number, f := range (&Settings{}).fields() {
 		if value, ok := changes[f.name]; ok {
@@ -142,7 +145,7 @@ func EncodeBatch(s Stamp, bodies [][]byte) []byte {
 	if size > MaxEntryBytes || uint64(s.Reading) > maxInstant {
 		panic(fmt.Sprintf("fsm: a batch of %d bytes (at most %d) with reading %d (0 to %d)", size, MaxEntryBytes, s.Reading, maxInstant))
 	}
-	b := appendStamp(append(make([]byte, 0, maxHeaderBytes+size), 1, kindBatch), s)
+	b := appendStamp(append(make([]byte, 0, maxHeaderBytes+size), MinEntryVersion, kindBatch), s)
 	b = binary.AppendUvarint(b, uint64(len(bodies)))
 	for _, body := range bodies {
 		b = append(b, body...)

@@ -32,7 +32,7 @@ func decodeEntry(data []byte, latest uint64) (entry, error) {
 func decodeAny(data []byte, latest uint64) (entry, error) {
 	r := &reader{in: string(data)}
 	version := uint64(r.byte())
-	if r.bad == nil && (version < 1 || version > latest) {
+	if r.bad == nil && (version < MinEntryVersion || version > latest) {
 		return entry{}, &UnknownEntryError{What: "version", Number: version}
 	}
 	e := entry{kind: r.byte()}
@@ -48,7 +48,7 @@ func decodeAny(data []byte, latest uint64) (entry, error) {
 		if err := r.changes(&e, version); err != nil {
 			return entry{}, err
 		}
-	case e.kind == kindRestore && version >= AdminVersion:
+	case e.kind == kindRestore:
 		e.stamp = r.stamp()
 		e.restore = r.restoreStep()
 	default:
@@ -106,11 +106,7 @@ func (r *reader) batch(e *entry, version uint64) error {
 
 func (r *reader) mutation(m *lease.Mutation, version uint64) error {
 	m.Op = lease.Op(r.byte())
-	last := lease.OpForget
-	if version >= AdminVersion {
-		last = lease.OpRetire
-	}
-	if r.bad == nil && (m.Op < lease.OpAcquire || m.Op > last) {
+	if r.bad == nil && OperationVersion(m.Op) > version {
 		return &UnknownEntryError{What: "operation", Number: uint64(m.Op)}
 	}
 	m.Key = r.text()
@@ -156,9 +152,12 @@ func (r *reader) attributes() map[string]string {
 func (r *reader) settings() Settings {
 	var s Settings
 	for _, f := range s.fields() { // the entry version comes before the settings that depend on it
-		if f.since <= max(1, s.EntryVersion) {
+		if f.since <= max(MinEntryVersion, s.EntryVersion) {
 			*f.value = r.uvarint()
 		}
+	}
+	if r.bad == nil && s.EntryVersion < MinEntryVersion {
+		r.fail(preRelease(s.EntryVersion))
 	}
 	if err := s.Validate(); r.bad == nil && err != nil {
 		r.fail(err.Error())

@@ -20,28 +20,20 @@ func entries() map[string][]byte {
 	full := acquire("orgs/a", "host-1/é", "request-1", 10*time.Second)
 	full.Attributes = map[string]string{"version": "1.2", "addr": "10.0.0.1:80", "empty": ""}
 	return map[string][]byte{
-		"entry-opening": fsm.EncodeOpening(fsm.Opening{Wall: began, Settings: fsm.Settings{EntryVersion: 1}}),
-		"entry-changes": fsm.EncodeChanges(map[string]uint64{"max-keys": 300, "max-ttl-ms": 60_000}),
-		"entry-tick":    batch(someStamp),
-		"entry-acquire": batch(someStamp, full),
-		"entry-renew":   batch(someStamp, renew("k", "x", 300, time.Minute)),
-		"entry-release": batch(someStamp, release("k", "x", math.MaxUint64)),
-		"entry-forget":  batch(someStamp, forget("k", "x", 1)),
-		"entry-batch":   batch(someStamp, acquire("k", "x", "", lease.MinTTL), release("k", "x", 1), acquire("k", "x", "r", -1)),
-		// Since version 2.
-		"entry-opening-2":       fsm.EncodeOpening(fsm.Opening{Wall: began, Settings: fsm.Settings{EntryVersion: 2, RetireAfter: 100_000_000}}),
-		"entry-changes-2":       later(fsm.EncodeChanges(map[string]uint64{"retire-after-ms": 100_000_000})),
-		"entry-evict":           later(batch(someStamp, evict("k", 300, lease.EvictNow, "ops"))),
-		"entry-retire":          later(batch(someStamp, retire("k", lease.RetireIdle, ""))),
+		"entry-opening":         fsm.EncodeOpening(fsm.Opening{Wall: began, Settings: fsm.Settings{RetireAfter: 100_000_000}}),
+		"entry-changes":         fsm.EncodeChanges(map[string]uint64{"max-keys": 300, "max-ttl-ms": 60_000, "retire-after-ms": 100_000_000}),
+		"entry-tick":            batch(someStamp),
+		"entry-acquire":         batch(someStamp, full),
+		"entry-renew":           batch(someStamp, renew("k", "x", 300, time.Minute)),
+		"entry-release":         batch(someStamp, release("k", "x", math.MaxUint64)),
+		"entry-forget":          batch(someStamp, forget("k", "x", 1)),
+		"entry-batch":           batch(someStamp, acquire("k", "x", "", lease.MinTTL), release("k", "x", 1), acquire("k", "x", "r", -1)),
+		"entry-evict":           batch(someStamp, evict("k", 300, lease.EvictNow, "ops")),
+		"entry-retire":          batch(someStamp, retire("k", lease.RetireIdle, "")),
 		"entry-restore-begin":   fsm.EncodeRestore(someStamp, fsm.EncodeRestoreStep(restoreSteps()[0])),
 		"entry-restore-records": fsm.EncodeRestore(someStamp, fsm.EncodeRestoreStep(restoreSteps()[1])),
 		"entry-restore-finish":  fsm.EncodeRestore(someStamp, fsm.EncodeRestoreStep(restoreSteps()[2])),
 	}
-}
-
-func later(entry []byte) []byte {
-	fsm.SetEntryVersion(entry, 2)
-	return entry
 }
 
 func TestEntriesAreWrittenAsTheyAlwaysWere(t *testing.T) {
@@ -55,7 +47,7 @@ func TestEntriesAreWrittenAsTheyAlwaysWere(t *testing.T) {
 }
 
 func TestEntriesDecodeToWhatWasEncoded(t *testing.T) {
-	opening := fsm.Opening{Wall: began, Settings: fsm.Settings{MaxKeys: 1, HistoryGrants: 2, HistoryRenewals: 3, HistoryOperations: 4, MaxTTL: 500, EntryVersion: 2, RetireAfter: 3_600_000}}
+	opening := fsm.Opening{Wall: began, Settings: fsm.Settings{MaxKeys: 1, HistoryGrants: 2, HistoryRenewals: 3, HistoryOperations: 4, MaxTTL: 500, EntryVersion: 3, RetireAfter: 3_600_000}}
 	if got, err := fsm.DecodeOpening(fsm.EncodeOpening(opening)); err != nil || got != opening {
 		t.Errorf("got %v, %v; want %v", got, err, opening)
 	}
@@ -67,7 +59,7 @@ func TestEntriesDecodeToWhatWasEncoded(t *testing.T) {
 		t.Errorf("got %v, %v, %v; want %v, %v", stamp, got, err, someStamp, mutations)
 	}
 	mutations = []lease.Mutation{evict("k", 7, lease.EvictNow, "ops"), retire("k", lease.RetireWithFloor, "é"), evict("", 0, 99, "")}
-	if _, got, err := fsm.DecodeBatch(later(batch(someStamp, mutations...))); err != nil || !reflect.DeepEqual(got, mutations) {
+	if _, got, err := fsm.DecodeBatch(batch(someStamp, mutations...)); err != nil || !reflect.DeepEqual(got, mutations) {
 		t.Errorf("got %v, %v; want %v", got, err, mutations)
 	}
 }
@@ -99,9 +91,9 @@ func TestEntriesThatAreNotUnderstood(t *testing.T) {
 	op := bytes.Index(good, fsm.EncodeMutation(renew("k", "x", 1, time.Second)))
 	for name, data := range map[string][]byte{
 		"version":   changed(0, fsm.EntryVersion+1),
-		"kind":      changed(1, 4),
-		"setting":   {1, 3, 1, 6, 0},
-		"operation": changed(op, 5),
+		"kind":      changed(1, 5),
+		"setting":   {3, 3, 1, 7, 0},
+		"operation": changed(op, 7),
 	} {
 		_, err := fsm.Reencode(data)
 		var unknown *fsm.UnknownEntryError
@@ -111,22 +103,33 @@ func TestEntriesThatAreNotUnderstood(t *testing.T) {
 	}
 }
 
+func TestPreReleaseEntriesAreRejected(t *testing.T) {
+	for version := range uint64(fsm.MinEntryVersion) {
+		entry := batch(someStamp)
+		fsm.SetEntryVersion(entry, version)
+		_, err := fsm.Reencode(entry)
+		if unknown, ok := errors.AsType[*fsm.UnknownEntryError](err); !ok || unknown.Number != version || !strings.Contains(err.Error(), "pre-release") {
+			t.Errorf("version %d: %v", version, err)
+		}
+	}
+}
+
 func TestCorruptEntriesAreRefused(t *testing.T) {
 	good := batch(someStamp, acquire("key", "x", "r", time.Second))
 	corrupt := map[string][]byte{
 		"empty":              {},
 		"trailing":           append(bytes.Clone(good), 0),
-		"too long":           append([]byte{1, 2, 0, 0, 0, 1}, make([]byte, fsm.MaxEntryBytes+1)...),
-		"many mutations":     {1, 2, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f},
-		"long number":        {1, 2, 0x80, 0, 0, 0, 0},
-		"number of 65 bits":  {1, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0},
-		"overlong number":    append([]byte{1, 2}, bytes.Repeat([]byte{0xff}, 11)...),
-		"reading":            append([]byte{1, 2}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0, 0, 0),
-		"wall":               append([]byte{1, 2, 0, 0}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0),
-		"settings of 0":      {1, 1, 0, 0, 1, 1, 1, 100, 1},
-		"settings reverse":   {1, 3, 2, 1, 5, 0, 5},
-		"attributes reverse": {1, 2, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'b', 0, 1, 'a', 0},
-		"attributes twice":   {1, 2, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'a', 0, 1, 'a', 0},
+		"too long":           append([]byte{3, 2, 0, 0, 0, 1}, make([]byte, fsm.MaxEntryBytes+1)...),
+		"many mutations":     {3, 2, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f},
+		"long number":        {3, 2, 0x80, 0, 0, 0, 0},
+		"number of 65 bits":  {3, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0},
+		"overlong number":    append([]byte{3, 2}, bytes.Repeat([]byte{0xff}, 11)...),
+		"reading":            append([]byte{3, 2}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0, 0, 0),
+		"wall":               append([]byte{3, 2, 0, 0}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0),
+		"settings of 0":      {3, 1, 0, 0, 1, 1, 1, 100, 3, 0},
+		"settings reverse":   {3, 3, 2, 1, 5, 0, 5},
+		"attributes reverse": {3, 2, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'b', 0, 1, 'a', 0},
+		"attributes twice":   {3, 2, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'a', 0, 1, 'a', 0},
 	}
 	for n := range good {
 		corrupt["cut at "+string(rune('a'+n))] = good[:n]

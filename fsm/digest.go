@@ -61,15 +61,10 @@ func recordHash(buffer []byte, key string, value []byte) (hashSum, []byte) {
 // digest returns the digest of the state that m belongs to. It covers neither the term, which
 // is the log's, nor the index of operations, which follows from the records.
 func (m meta) digest() query.Digest {
-	b := make([]byte, 0, 256)
-	if m.isAdmin() {
-		b = m.appendAdmin(append(b, "leasenode state 2\n"...))
-	} else {
-		b = append(b, "leasenode state 1\n"...)
-	}
+	b := m.appendRecovery(append(make([]byte, 0, 256), "leasenode state 2\n"...))
 	words := []uint64{m.index, uint64(m.now), uint64(m.latestEnd), m.keys}
 	for _, f := range m.settings.fields() {
-		if f.since == 1 || m.isAdmin() {
+		if f.since <= m.settings.EntryVersion {
 			words = append(words, *f.value)
 		}
 	}

@@ -19,8 +19,8 @@ func (e *TermError) Error() string {
 	return fmt.Sprintf("the entry has the timestamp of term %d and the log term %d: not applied", e.Entry, e.Log)
 }
 
-// UnknownEntryError means that this program does not support a log entry. A newer program has
-// probably written it.
+// UnknownEntryError means that this program does not support a log entry. A newer binary
+// probably wrote it, or a pre-release one if its version is below [MinEntryVersion].
 type UnknownEntryError struct {
 	What   string // "version", "kind", "operation" or "setting"
 	Number uint64
@@ -29,7 +29,20 @@ type UnknownEntryError struct {
 }
 
 func (e *UnknownEntryError) Error() string {
+	if e.PreRelease() {
+		return preRelease(e.Number)
+	}
 	return fmt.Sprintf("the entry has %s %d, which this program does not support (entry version up to %d): run a newer leasenode", e.What, e.Number, e.Latest)
+}
+
+// PreRelease reports whether the entry is too old, so that a newer binary would not help.
+func (e *UnknownEntryError) PreRelease() bool {
+	return e.What == "version" && e.Number < MinEntryVersion
+}
+
+// preRelease explains why data of an entry version below [MinEntryVersion] is rejected.
+func preRelease(version uint64) string {
+	return fmt.Sprintf("entry version %d is an unsupported pre-release format (the minimum is %d): create a new cluster with empty data directories", version, MinEntryVersion)
 }
 
 // CorruptEntryError means that a log entry is damaged: no version writes such an entry.

@@ -31,7 +31,7 @@ func TestLimitsOfEntryVersionsArePermanent(t *testing.T) {
 			}
 		}},
 	}
-	for version := uint64(1); version <= fsm.EntryVersion; version++ {
+	for version := uint64(fsm.MinEntryVersion); version <= fsm.EntryVersion; version++ {
 		m := openMachine(t, fsm.Settings{EntryVersion: version})
 		for _, limit := range limits {
 			apply := func(n int) error {

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"encoding/binary"
+	"fmt"
 	"math"
 	"time"
 
@@ -11,13 +12,14 @@ import (
 // The format of the meta value, in the state file and in snapshots:
 //
 //	meta    = version index term opened now latest-end keys settings references references sum
-//	          [ base longest-ttl restore ]
+//	          base longest-ttl restore
 //	restore = id last keys hold-off finished held-until
 //
 // version, opened and finished (0 or 1) are a byte, sum is four big-endian words, id and last are
 // bytes with their length before them, and everything else is a uvarint. There are settings only
-// if opened is 1. Version 2 has the part in brackets, and is that of states whose entry version
-// is 2 or later.
+// if opened is 1.
+
+const metaVersion = 2
 
 // meta is the whole state except for the records and the indexes of operations.
 type meta struct {
@@ -36,23 +38,15 @@ type meta struct {
 	// sum is over all records.
 	sum hashSum
 	// base is the epoch after which keys without a record begin: no key that was retired had a
-	// higher one. Invariant: it never goes back. Like all that follows it is 0 before version 2.
+	// higher one. Invariant: it never goes back.
 	base uint64
-	// longestTTL is the longest ttl that was ever granted. Of leases from before version 2 it
-	// has what was left of them then.
+	// longestTTL is the longest ttl that was ever granted.
 	longestTTL time.Duration
 	restore    restoreState
 }
 
-// isAdmin reports whether the state has what entry version 2 has added.
-func (m meta) isAdmin() bool { return m.opened && m.settings.EntryVersion >= AdminVersion }
-
 func appendMeta(b []byte, m meta) []byte {
-	version := byte(1)
-	if m.isAdmin() {
-		version = 2
-	}
-	b = append(b, version)
+	b = append(b, metaVersion)
 	b = binary.AppendUvarint(b, m.index)
 	b = binary.AppendUvarint(b, m.term)
 	b = appendBool(b, m.opened)
@@ -68,14 +62,11 @@ func appendMeta(b []byte, m meta) []byte {
 	for _, word := range m.sum {
 		b = binary.BigEndian.AppendUint64(b, word)
 	}
-	if m.isAdmin() {
-		b = m.appendAdmin(b)
-	}
-	return b
+	return m.appendRecovery(b)
 }
 
-// appendAdmin appends what entry version 2 has added.
-func (m meta) appendAdmin(b []byte) []byte {
+// appendRecovery appends the base epoch, the longest ttl and the state of a restore.
+func (m meta) appendRecovery(b []byte) []byte {
 	b = binary.AppendUvarint(b, m.base)
 	b = binary.AppendUvarint(b, uint64(m.longestTTL))
 	r := m.restore
@@ -91,9 +82,8 @@ func (m meta) appendAdmin(b []byte) []byte {
 // decodeMeta is the inverse of appendMeta.
 func decodeMeta(value string) (meta, *fault) {
 	r := &reader{in: value}
-	version := r.byte()
-	if version != 1 && version != 2 {
-		r.fail("meta of an unknown version")
+	if version := r.byte(); version != metaVersion {
+		r.fail(fmt.Sprintf("unsupported meta version %d, expected %d", version, metaVersion))
 	}
 	m := meta{index: r.uvarint(), term: r.uvarint(), opened: r.bool()}
 	m.now = lease.Instant(r.atMost(maxInstant, "the cluster clock"))
@@ -108,15 +98,10 @@ func decodeMeta(value string) (meta, *fault) {
 	for i := range m.sum {
 		m.sum[i] = r.fixed64()
 	}
-	if m.isAdmin() != (version == 2) {
-		r.fail("meta whose version is not that of its settings")
-	}
-	if version == 2 {
-		m.base = r.atMost(MaxBase, "the base epoch")
-		m.longestTTL = time.Duration(r.atMost(uint64(lease.MaxTTL), "the longest ttl"))
-		m.restore = restoreState{
-			id: r.text(), last: r.text(), keys: r.uvarint(), holdOff: time.Duration(r.atMost(uint64(MaxHoldOff), "the hold-off")), finished: r.bool(), heldUntil: lease.Instant(r.atMost(math.MaxInt64, "the end of the hold-off")),
-		}
+	m.base = r.atMost(MaxBase, "the base epoch")
+	m.longestTTL = time.Duration(r.atMost(uint64(lease.MaxTTL), "the longest ttl"))
+	m.restore = restoreState{
+		id: r.text(), last: r.text(), keys: r.uvarint(), holdOff: time.Duration(r.atMost(uint64(MaxHoldOff), "the hold-off")), finished: r.bool(), heldUntil: lease.Instant(r.atMost(math.MaxInt64, "the end of the hold-off")),
 	}
 	return m, r.end()
 }

@@ -10,13 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// eventful returns a machine with a key that has seen everything.
-func eventful(t testing.TB) *machine { return eventfulOf(t, 1) }
-
-// eventfulOf is eventful in a cluster of that entry version. From version 2 on it also has a
-// key whose owner was evicted, and one that was retired.
-func eventfulOf(t testing.TB, version uint64) *machine {
-	m := openMachine(t, fsm.Settings{EntryVersion: version})
+// eventful returns a machine with a key that has seen every operation of an owner.
+func eventful(t testing.TB) *machine {
+	m := openMachine(t, fsm.Settings{})
 	full := acquire("k", "x", "r1", time.Second)
 	full.Attributes = map[string]string{"version": "2", "addr": "h:1"}
 	m.do(full, forget("k", "x", 1), renew("k", "x", 1, 2*time.Second))
@@ -26,12 +22,16 @@ func eventfulOf(t testing.TB, version uint64) *machine {
 	m.do(full)
 	m.since += time.Millisecond
 	m.do(renew("k", "x", 3, time.Second), renew("j", "x", 1, 2*time.Hour))
-	if version >= fsm.AdminVersion {
-		m.do(acquire("gone", "x", "", time.Second), release("gone", "x", 1), retire("gone", lease.RetireFree, "ops"),
-			evict("j", 1, lease.EvictAtEnd, "ops"), acquire("new", "x", "", time.Second), evict("k", 3, lease.EvictNow, ""))
-		m.since += time.Second
-		m.do(acquire("k", "z", "r4", time.Second))
-	}
+	return m
+}
+
+// administered is eventful, followed by evictions and a retired key.
+func administered(t testing.TB) *machine {
+	m := eventful(t)
+	m.do(acquire("gone", "x", "", time.Second), release("gone", "x", 1), retire("gone", lease.RetireFree, "ops"),
+		evict("j", 1, lease.EvictAtEnd, "ops"), acquire("new", "x", "", time.Second), evict("k", 3, lease.EvictNow, ""))
+	m.since += time.Second
+	m.do(acquire("k", "z", "r4", time.Second))
 	return m
 }
 
@@ -43,7 +43,7 @@ func TestRecordsAreWrittenAsTheyAlwaysWere(t *testing.T) {
 	}
 	golden(t, "record", value)
 	for name, key := range map[string]string{"record-evicted": "j", "record-with-eviction": "k"} {
-		value, err := eventfulOf(t, 2).StoredValue(key)
+		value, err := administered(t).StoredValue(key)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -84,7 +84,7 @@ func TestCorruptRecordsAreRefused(t *testing.T) {
 func FuzzRecord(f *testing.F) {
 	m := eventful(f)
 	for _, key := range []string{"k", "j"} {
-		for _, m := range []*machine{m, eventfulOf(f, 2)} {
+		for _, m := range []*machine{m, administered(f)} {
 			value, err := m.StoredValue(key)
 			if err != nil {
 				f.Fatal(err)

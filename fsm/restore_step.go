@@ -101,7 +101,7 @@ func DecodeRestoreStep(data []byte) (RestoreStep, error) {
 
 // EncodeRestore returns a log entry with an encoded step, which [DecodeRestoreStep] has accepted.
 func EncodeRestore(s Stamp, step []byte) []byte {
-	return append(appendStamp([]byte{AdminVersion, kindRestore}, s), step...)
+	return append(appendStamp([]byte{MinEntryVersion, kindRestore}, s), step...)
 }
 
 func (r *reader) restoreStep() RestoreStep {

@@ -34,7 +34,7 @@ type Settings struct {
 	EntryVersion uint64 `json:"entry_version"`
 	// RetireAfter is how long the lease of a key has to be over before the leader retires the
 	// key, in milliseconds; 0 for never. It is at least an hour and at least MaxTTL: request ids
-	// are forgotten with the key. Since entry version 2: a data directory from before has none.
+	// are forgotten with the key.
 	RetireAfter uint64 `json:"retire_after_ms,omitzero"`
 }
 
@@ -50,13 +50,13 @@ type setting struct {
 // order, so new ones must come last.
 func (s *Settings) fields() []setting {
 	return []setting{
-		{"max-keys", &s.MaxKeys, 1, maxCount, 1},
-		{"history-grants", &s.HistoryGrants, 1, MaxHistoryPerKey, 1},
-		{"history-renewals", &s.HistoryRenewals, 1, MaxHistoryPerKey, 1},
-		{"history-operations", &s.HistoryOperations, 1, maxCount, 1},
-		{"max-ttl-ms", &s.MaxTTL, uint64(lease.MinTTL.Milliseconds()), uint64(lease.MaxTTL.Milliseconds()), 1},
-		{entryVersionName, &s.EntryVersion, 1, math.MaxUint8, 1},
-		{retireAfterName, &s.RetireAfter, 0, uint64(maxRetireAfter.Milliseconds()), AdminVersion},
+		{"max-keys", &s.MaxKeys, 1, maxCount, MinEntryVersion},
+		{"history-grants", &s.HistoryGrants, 1, MaxHistoryPerKey, MinEntryVersion},
+		{"history-renewals", &s.HistoryRenewals, 1, MaxHistoryPerKey, MinEntryVersion},
+		{"history-operations", &s.HistoryOperations, 1, maxCount, MinEntryVersion},
+		{"max-ttl-ms", &s.MaxTTL, uint64(lease.MinTTL.Milliseconds()), uint64(lease.MaxTTL.Milliseconds()), MinEntryVersion},
+		{entryVersionName, &s.EntryVersion, MinEntryVersion, math.MaxUint8, MinEntryVersion},
+		{retireAfterName, &s.RetireAfter, 0, uint64(maxRetireAfter.Milliseconds()), MinEntryVersion},
 	}
 }
 
@@ -77,6 +77,17 @@ func (s Settings) ByName() map[string]uint64 {
 	return named
 }
 
+// SettingVersion returns the first entry version that has the named setting, or 0 if there is no
+// such setting.
+func SettingVersion(name string) uint64 {
+	for _, f := range (&Settings{}).fields() {
+		if f.name == name {
+			return f.since
+		}
+	}
+	return 0
+}
+
 // With returns s with the given changes, by name. It returns an [*lease.InvalidError] if a
 // setting does not exist or a value is out of bounds.
 func (s Settings) With(changes map[string]uint64) (Settings, error) {
@@ -90,9 +101,6 @@ func (s Settings) With(changes map[string]uint64) (Settings, error) {
 		value, changed := changes[f.name]
 		if !changed {
 			continue
-		}
-		if f.since > s.EntryVersion {
-			return Settings{}, &lease.NotSupportedError{What: "the setting " + f.name}
 		}
 		if f.name == entryVersionName {
 			f.min = s.EntryVersion
@@ -110,9 +118,6 @@ func (s Settings) With(changes map[string]uint64) (Settings, error) {
 
 // RetireIdle returns RetireAfter as a duration.
 func (s Settings) RetireIdle() time.Duration { return time.Duration(s.RetireAfter) * time.Millisecond }
-
-// keepsAllRenewals reports whether a renewal that does not make a lease longer is in the history, too.
-func (s Settings) keepsAllRenewals() bool { return s.EntryVersion >= RenewalVersion }
 
 func (s Settings) retiresLateEnough() bool {
 	return s.RetireAfter == 0 || s.RetireAfter >= max(uint64(minRetireAfter.Milliseconds()), s.MaxTTL)

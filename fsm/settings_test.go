@@ -20,6 +20,7 @@ func TestEverySettingIsComparedAndBounded(t *testing.T) {
 	}
 	names := map[string]bool{}
 	own.RetireAfter = own.MaxTTL + 1
+	own.EntryVersion++
 	for i := range reflect.TypeFor[fsm.Settings]().NumField() {
 		field := reflect.TypeFor[fsm.Settings]().Field(i)
 		others, none := own, own

@@ -22,7 +22,7 @@ import (
 
 func TestSnapshotsAreWrittenAsTheyAlwaysWere(t *testing.T) {
 	golden(t, "snapshot", eventful(t).snapshot())
-	golden(t, "snapshot-2", eventfulOf(t, 2).snapshot())
+	golden(t, "snapshot-administered", administered(t).snapshot())
 }
 
 func TestAnOldSnapshotIsRestored(t *testing.T) {
@@ -84,7 +84,7 @@ func TestADamagedSnapshotIsRefusedAndTheStateKept(t *testing.T) {
 }
 
 func TestEveryFlippedBitOfASnapshotIsFound(t *testing.T) {
-	good := eventfulOf(t, 2).snapshot()
+	good := administered(t).snapshot()
 	if err := fsm.CheckSnapshot(bytes.NewReader(good)); err != nil {
 		t.Fatal(err)
 	}
@@ -254,8 +254,8 @@ func TestASnapshotNeverLacksEntriesOfItsIndex(t *testing.T) {
 }
 
 func FuzzSnapshot(f *testing.F) {
-	for version := uint64(1); version <= fsm.EntryVersion; version++ {
-		good := eventfulOf(f, version).snapshot()
+	for _, m := range []*machine{eventful(f), administered(f)} {
+		good := m.snapshot()
 		f.Add(good[:len(good)-sha256.Size])
 	}
 	empty := newMachine(f).snapshot()

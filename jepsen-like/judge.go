@@ -6,7 +6,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"time"
 
@@ -23,7 +22,6 @@ const (
 	optionBroken   = "broken"
 	optionWorkload = "workload"
 	optionRecovery = "recovery"
-	optionVersion  = "entry version"
 	optionLeftOut  = "left out"
 	optionRunning  = "endpoints" // of a cluster that ran already
 )
@@ -43,9 +41,6 @@ func optionsFor(run history.Run) check.Options {
 	o := check.Options{Skip: map[string]string{}}
 	if bound, err := time.ParseDuration(run.Info.Options[optionRecovery]); err == nil {
 		o.Recovery = bound
-	}
-	if version, err := strconv.ParseUint(run.Info.Options[optionVersion], 10, 64); err == nil {
-		o.EntryVersion = version
 	}
 	o.Shared = run.Info.Options[optionRunning] != ""
 	if len(run.Watched) == 0 {

@@ -12,7 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/nemesis"
 	"github.com/leasenode/leasenode/jepsen-like/workload"
@@ -37,8 +36,6 @@ type chaosRun struct {
 	warned   []string // what was amiss and is no violation
 	ended    bool     // before its time
 	loaded   bool     // there is something to judge
-
-	entryVersion uint64 // of a cluster that an earlier program has founded; else 0
 }
 
 // result is what came of a run.
@@ -77,9 +74,6 @@ func (t *chaosRun) info(began time.Time) history.Info {
 	}
 	if t.broken != "" {
 		info.Options[optionBroken] = t.broken
-	}
-	if t.entryVersion > 0 {
-		info.Options[optionVersion] = fmt.Sprint(t.entryVersion)
 	}
 	if len(t.left) > 0 {
 		info.Options[optionLeftOut] = leftOut(t.left)
@@ -124,11 +118,6 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	if err := t.await(ctx); err != nil {
 		return err
 	}
-	if t.earlier != "" {
-		if t.entryVersion, err = entryVersion(ctx, sys.endpoints()); err != nil {
-			return fmt.Errorf("ask for the version of log entries: %w", err)
-		}
-	}
 	closeWatched, err := t.startWatchers(sys.endpoints())
 	if err != nil {
 		return err
@@ -148,19 +137,6 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	// What was found out until here is judged, also after Ctrl-C.
 	t.recordFinalState(context.WithoutCancel(ctx), sys.endpoints())
 	return failed
-}
-
-// entryVersion returns the version of log entries that a cluster writes. What its history has to
-// have depends on that.
-func entryVersion(ctx context.Context, endpoints []string) (uint64, error) {
-	c, err := client.Dial(endpoints)
-	if err != nil {
-		return 0, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
-	defer cancel()
-	settings, err := c.Settings(ctx)
-	return settings["entry-version"], errors.Join(err, c.Close())
 }
 
 // dialNodes connects to each node by itself.

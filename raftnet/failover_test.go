@@ -181,7 +181,7 @@ func TestOneRefusalIsNotEnough(t *testing.T) {
 func TestABlackHoleIsLeftToTheTimeout(t *testing.T) {
 	for name, err := range map[string]error{
 		"silent": errHole, "resets": syscall.ECONNRESET,
-		"an earlier version": &peer.RefusedError{Reason: "the purpose is not known here"},
+		"a rejected handshake": &peer.RefusedError{Reason: "the purpose is not known here"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {

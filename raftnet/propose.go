@@ -30,10 +30,8 @@ const inFlightEntries = 2
 func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	bodies := make([][]byte, len(mutations))
 	for i, m := range mutations {
-		if m.Op >= lease.OpEvict {
-			if err := n.supports(m.Op.String()); err != nil {
-				return nil, err
-			}
+		if err := n.supports(m.Op.String(), fsm.OperationVersion(m.Op)); err != nil {
+			return nil, err
 		}
 		bodies[i] = fsm.EncodeMutation(m)
 	}

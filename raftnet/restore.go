@@ -9,20 +9,6 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// supports returns a [*lease.NotSupportedError] if the cluster does not write the entries yet that
-// operators need, to do what.
-func (n *Node) supports(what string) error {
-	settings, ok := n.cfg.FSM.Settings()
-	if !ok || settings.EntryVersion >= fsm.AdminVersion {
-		return nil
-	}
-	err := &lease.NotSupportedError{What: what}
-	if n.cfg.Members != nil {
-		err.Members = n.cfg.Members.Outdated(fsm.AdminVersion)
-	}
-	return err
-}
-
 // Restore commits one step of a restore from a backup, as [fsm.EncodeRestoreStep] has encoded it.
 // A step can be repeated after an unknown outcome. Errors: [*lease.InvalidError],
 // [*lease.RestoreError], [*lease.NotSupportedError], and those of [Node.Propose].
@@ -33,9 +19,6 @@ func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress,
 	l := n.current()
 	if l == nil {
 		return lease.RestoreProgress{}, n.notLeader()
-	}
-	if err := n.supports("a restore from a backup"); err != nil {
-		return lease.RestoreProgress{}, err
 	}
 	stamp := fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()), Term: l.term, Wall: n.cfg.Clock.Wall()}
 	future := n.applyEntry(fsm.EncodeRestore(stamp, step))

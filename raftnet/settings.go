@@ -2,7 +2,6 @@ package raftnet
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -24,11 +23,13 @@ func (n *Node) ChangeSettings(ctx context.Context, changes map[string]uint64) (f
 	if err == nil && changed.EntryVersion != current.EntryVersion {
 		err = &lease.InvalidError{Field: "entry-version", Problem: "cannot be set", Limit: "left to the cluster, which raises it when all members support a later one"}
 	}
-	if unsupported, ok := errors.AsType[*lease.NotSupportedError](err); ok {
-		err = n.supports(unsupported.What)
-	}
 	if err != nil {
 		return fsm.Settings{}, err
+	}
+	for name := range changes {
+		if err := n.supports("the setting "+name, fsm.SettingVersion(name)); err != nil {
+			return fsm.Settings{}, err
+		}
 	}
 	return n.applyChanges(ctx, changes)
 }
@@ -46,6 +47,26 @@ func (n *Node) applyChanges(ctx context.Context, changes map[string]uint64) (fsm
 	default:
 		return fsm.Settings{}, fmt.Errorf("%w: the state machine returned %v", lease.ErrOutcomeUnknown, response)
 	}
+}
+
+// supports returns a [*lease.NotSupportedError] for what, unless the cluster writes entries of
+// at least that version. The version never decreases, so a nil result stays valid while a
+// mutation is queued.
+func (n *Node) supports(what string, version uint64) error {
+	if version <= fsm.MinEntryVersion {
+		return nil
+	}
+	if !n.Leads() { // until the term is opened, the settings may be missing or stale
+		return n.notLeader()
+	}
+	if settings, _ := n.cfg.FSM.Settings(); settings.EntryVersion >= version {
+		return nil
+	}
+	err := &lease.NotSupportedError{What: what}
+	if n.cfg.Members != nil {
+		err.Members = n.cfg.Members.Outdated(version)
+	}
+	return err
 }
 
 // applyEntry passes an entry to raft, in the version that the cluster currently writes.

@@ -2,7 +2,6 @@ package wire
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -71,14 +70,6 @@ func HistoryPageFromProto(p *leasepb.HistoryResponse) (lease.HistoryPage, error)
 		})
 	}
 	return page, nil
-}
-
-// KeepSelected removes the entries that r does not ask for. An earlier program, which knows neither
-// prefixes nor indexes, gives the history of all keys, and the client may have no right to that.
-func KeepSelected(p *leasepb.HistoryResponse, r lease.HistoryRequest) {
-	p.Entries = slices.DeleteFunc(p.Entries, func(e *leasepb.HistoryEntry) bool {
-		return !r.Selects(lease.HistoryEntry{Key: string(e.GetKey()), Index: e.GetIndex()})
-	})
 }
 
 func opFromProto(name string) lease.Op {

@@ -275,7 +275,6 @@ func (c *Client) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 	if err != nil {
 		return lease.HistoryPage{}, err
 	}
-	wire.KeepSelected(resp, req)
 	page, err := wire.HistoryPageFromProto(resp)
 	return page, r.malformed(err)
 }

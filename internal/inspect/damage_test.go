@@ -13,7 +13,6 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
-	"go.etcd.io/bbolt"
 
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
@@ -67,12 +66,7 @@ func (s stopped) checkDamage(t *testing.T) {
 				b = bytes.Replace(b, []byte(`"format": 3`), []byte(`"format": 7`), 1)
 				return resealed(b)
 			})
-		}, Problem{Kind: Damaged, Part: PartIdentity, File: "identity.json", Message: "newer leasenode"}, "complete"},
-		{
-			"a log of an earlier format", earlierLog,
-			Problem{Kind: Damaged, Part: PartLog, File: storage.LogFile, Message: "found a new cluster"},
-			"partial",
-		},
+		}, Problem{Kind: Damaged, Part: PartIdentity, File: "identity.json", Message: "has format 7"}, "complete"},
 		{
 			"no identity", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, "identity.json")) },
 			Problem{Kind: Damaged, Part: PartIdentity, File: "identity.json", Message: "missing"},
@@ -148,7 +142,8 @@ func (s stopped) checkContent(t *testing.T) {
 		want                  Problem
 	}{
 		{name: "a newer entry", entry: "\x63", want: Problem{Kind: Newer, Part: PartState, File: storage.LogFile, Message: "run a newer leasenode"}},
-		{name: "no entry", entry: "\x01\x02\xff", want: Problem{Kind: Damaged, Part: PartState, File: storage.LogFile, Message: "corrupt"}},
+		{name: "a pre-release entry", entry: "\x02\x02", want: Problem{Kind: Damaged, Part: PartState, File: storage.LogFile, Message: "pre-release"}},
+		{name: "no entry", entry: "\x03\x02\xff", want: Problem{Kind: Damaged, Part: PartState, File: storage.LogFile, Message: "corrupt"}},
 		{name: "a newer snapshot", snapshot: "LEASENOD\x63", want: Problem{Kind: Newer, Part: PartSnapshot, File: snapshotFile, Message: "run a newer leasenode"}},
 		{name: "no snapshot", snapshot: "nonsense, all of it", want: Problem{Kind: Damaged, Part: PartSnapshot, File: snapshotFile, Message: "corrupt"}},
 	} {
@@ -185,25 +180,4 @@ func resealed(content []byte) []byte {
 	empty := open.ReplaceAll(bytes.TrimSuffix(content, []byte("\n")), []byte(`"checksum": ""`))
 	sum := sha256.Sum256(empty)
 	return append(open.ReplaceAll(empty, fmt.Appendf(nil, `"checksum": "%x"`, sum)), '\n')
-}
-
-// earlierLog replaces the log by one of the format before raft-boltdb.
-func earlierLog(t *testing.T, dir string) {
-	t.Helper()
-	path := filepath.Join(dir, storage.LogFile)
-	remove(t, path)
-	db, err := bbolt.Open(path, 0o600, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	err = db.Update(func(tx *bbolt.Tx) error {
-		head, err := tx.CreateBucket([]byte("head"))
-		if err != nil {
-			return err
-		}
-		return head.Put([]byte("head"), []byte("of another format"))
-	})
-	if err := errors.Join(err, db.Close()); err != nil {
-		t.Fatal(err)
-	}
 }

@@ -96,8 +96,6 @@ func (n *dataDir) addDamage(part string, err error) error {
 	p := Problem{Kind: Damaged, Part: part, Message: err.Error()}
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
 		p.File, p.Place, p.Index = corrupt.File, corrupt.Place, corrupt.Index
-	} else if earlier, ok := errors.AsType[*storage.EarlierFormatError](err); ok {
-		p.File, p.Place = earlier.File, "its format"
 	} else if gap, ok := errors.AsType[*storage.GapError](err); ok {
 		p.File, p.Place, p.Index = n.logPath(), fmt.Sprintf("entry %d", gap.From), gap.From
 	} else {

@@ -162,11 +162,11 @@ func (r *replay) stopAt(entry *raft.Log, err error) error {
 	p := Problem{Kind: Damaged, Part: PartState, File: r.node.logPath(), Place: fmt.Sprintf("entry %d", entry.Index), Index: entry.Index}
 	_, malformed := errors.AsType[*fsm.CorruptEntryError](err)
 	_, broken := errors.AsType[*fsm.InvariantError](err)
-	_, newer := errors.AsType[*fsm.UnknownEntryError](err)
+	unknown, unsupported := errors.AsType[*fsm.UnknownEntryError](err)
 	switch {
-	case newer:
+	case unsupported && !unknown.PreRelease():
 		p.Kind = Newer
-	case !malformed && !broken:
+	case !unsupported && !malformed && !broken:
 		return err
 	}
 	p.Message = fmt.Sprintf("%s has an entry that stops a node: %v", p.File, err)

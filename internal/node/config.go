@@ -139,7 +139,7 @@ func ParsePeers(list string) ([]Peer, error) {
 // settings returns the bounds of the state of a cluster that c founds.
 func (c Config) settings() fsm.Settings {
 	settings := fsm.DefaultSettings()
-	if c.HoldVersion > 0 {
+	if c.HoldVersion >= fsm.MinEntryVersion {
 		settings.EntryVersion = min(settings.EntryVersion, c.HoldVersion)
 	}
 	if c.MaxKeys > 0 {
@@ -192,6 +192,9 @@ func (c Config) Validate() error {
 		if bound.value > bound.most {
 			faults = append(faults, fmt.Errorf("%s: is %d: it must be 1 to %d", bound.flag, bound.value, bound.most))
 		}
+	}
+	if c.HoldVersion > 0 && c.HoldVersion < fsm.MinEntryVersion {
+		faults = append(faults, fmt.Errorf("hold-version: is %d: it must be at least %d, or 0 for no limit", c.HoldVersion, fsm.MinEntryVersion))
 	}
 	faults = append(faults, c.TLS.Validate("tls-"), c.PeerTLS.Validate("peer-tls-"))
 	if c.PeerTLSMode != "" && c.PeerTLSMode != PeerTLSRequire && c.PeerTLSMode != PeerTLSAllow {

@@ -23,8 +23,7 @@ const (
 	// ExitDiverged: the state differs from the other nodes', or an entry is not
 	// understood or breaks a rule. A start would end the same way.
 	ExitDiverged = 12
-	// ExitDamaged: the data directory is damaged, or its log is of a format that is not
-	// read any more. A start would end the same way.
+	// ExitDamaged: the data directory is damaged. A start would end the same way.
 	ExitDamaged = 13
 	// ExitRemoved: the node was removed from its cluster. A start would end the same way.
 	ExitRemoved = 14
@@ -39,7 +38,6 @@ func ExitCode(err error) int {
 		hang      *storage.HangError
 		corrupt   *storage.CorruptError
 		gap       *storage.GapError
-		earlier   *storage.EarlierFormatError
 		diverged  *DivergedError
 		unknown   *fsm.UnknownEntryError
 		malformed *fsm.CorruptEntryError
@@ -53,7 +51,7 @@ func ExitCode(err error) int {
 		return ExitHung
 	case errors.As(err, &failed), errors.As(err, &state), errors.Is(err, syscall.ENOSPC): // the latter from the state file
 		return ExitStorage
-	case errors.As(err, &corrupt), errors.As(err, &gap), errors.As(err, &earlier):
+	case errors.As(err, &corrupt), errors.As(err, &gap):
 		return ExitDamaged
 	case errors.As(err, &diverged), errors.As(err, &unknown), errors.As(err, &malformed), errors.As(err, &broken):
 		return ExitDiverged

@@ -57,7 +57,7 @@ func TestGoldenDirectoriesOpen(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			want := content{Settings: map[string]uint64{"retire-after-ms": 0}} // which later versions have added
+			var want content
 			if err := json.Unmarshal(raw, &want); err != nil {
 				t.Fatal(err)
 			}

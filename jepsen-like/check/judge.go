@@ -23,8 +23,6 @@ type Options struct {
 	// KeptGrants and KeptRenewals are how much history the cluster keeps of a key; 0 is
 	// 16 and 8.
 	KeptGrants, KeptRenewals int
-	// EntryVersion is the version of log entries that the cluster writes; 0 is the latest.
-	EntryVersion uint64
 	// Recovery is the time within which every node has to serve after the last fault
 	// has healed; 0 is no bound but that it does.
 	Recovery time.Duration
@@ -45,9 +43,6 @@ func (o Options) withDefaults() Options {
 	}
 	if o.KeptRenewals == 0 {
 		o.KeptRenewals = 8
-	}
-	if o.EntryVersion == 0 {
-		o.EntryVersion = renewalVersion
 	}
 	return o
 }

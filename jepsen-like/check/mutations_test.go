@@ -27,7 +27,7 @@ var (
 
 // A history in which one line was changed by hand, in any field and any plausible way, is
 // no history of a cluster that keeps its promises, or the change says why it may be one.
-// The histories are of simulations with 3 nodes, of 5 s, by their seeds, when log entries had version 2.
+// The histories are of simulations with 3 nodes, of 5 s, by their seeds.
 func TestEveryHistoryMutationIsCaught(t *testing.T) {
 	paths, err := filepath.Glob(filepath.Join("testdata", "simulated-*.jsonl"))
 	if *historyPath != "" {
@@ -119,7 +119,7 @@ func readHistoryFile(t *testing.T, path string) *historyFile {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h := &historyFile{path: path, options: check.Options{Rate: 0.01, Recovery: 30 * time.Second, EntryVersion: 2}}
+	h := &historyFile{path: path, options: check.Options{Rate: 0.01, Recovery: 30 * time.Second}}
 	for raw := range bytes.Lines(data) {
 		one, err := history.Read(bytes.NewReader(raw))
 		if err != nil {

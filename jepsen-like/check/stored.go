@@ -28,7 +28,7 @@ func storedHistory(s *subject, f *checkResult) {
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
 		h := storedOf{checkResult: f, subject: s, key: key, entries: byKey[key], acknowledged: map[act][]history.Op{}}
 		for _, op := range s.ops[key] {
-			if s.leavesEntry(op) {
+			if leavesEntry(op) {
 				a := actOf(op)
 				h.acknowledged[a] = append(h.acknowledged[a], op)
 			}
@@ -41,13 +41,9 @@ func storedHistory(s *subject, f *checkResult) {
 	}
 }
 
-// renewalVersion is the version of log entries from which on a renewal that makes no lease longer is
-// in the history, and an event.
-const renewalVersion = 3
-
 // leavesEntry reports whether the history has to have op: a change, or any granted renewal.
-func (s *subject) leavesEntry(op history.Op) bool {
-	return changed(op) || op.Kind == history.Renew && op.Outcome == history.OK && s.options.EntryVersion >= renewalVersion
+func leavesEntry(op history.Op) bool {
+	return changed(op) || op.Kind == history.Renew && op.Outcome == history.OK
 }
 
 func anyChanged(ops []history.Op) bool {
@@ -157,7 +153,7 @@ func (h storedOf) missing() {
 	}
 	for _, op := range h.subject.ops[h.key] {
 		a := actOf(op)
-		if !h.subject.leavesEntry(op) {
+		if !leavesEntry(op) {
 			continue
 		}
 		if stored[a] > 0 {

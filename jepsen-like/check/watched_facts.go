@@ -60,7 +60,7 @@ func gatherFacts(s *subject) facts {
 		k.ofKey[e.Key] = h
 	}
 	for _, op := range s.run.Ops {
-		if s.leavesEntry(op) {
+		if leavesEntry(op) {
 			k.acknowledged[factOfOp(op)]++
 		}
 	}
@@ -95,7 +95,7 @@ func (k facts) compare(s *stretch, f *checkResult) {
 	}
 	for _, op := range k.subject.run.Ops {
 		inside := op.Now.Millis() > s.began.Millis() && op.Now.Millis() < s.ended.Millis()
-		if !k.subject.leavesEntry(op) || !inside || op.Kind == history.Renew && !s.renewals {
+		if !leavesEntry(op) || !inside || op.Kind == history.Renew && !s.renewals {
 			continue
 		}
 		of := factOfOp(op)

@@ -33,8 +33,9 @@ type nodeHost struct {
 	drift   float64       // of the clock, when nothing is done to it
 	disk    faults.DiskState
 	stopped bool
-	removed bool // the cluster has removed the node that has this disk
-	moves   bool // it has another peer address at each restart
+	removed bool   // the cluster has removed the node that has this disk
+	moves   bool   // it has another peer address at each restart
+	version uint64 // highest supported entry version; 0 for that of this binary
 	starts  int
 	process *process // the running process, nil if none
 	dir     string
@@ -171,6 +172,8 @@ func (proc *process) parts() node.Parts {
 		},
 		Tuning:   m.tuning,
 		Registry: proc.registry,
+
+		EntryVersion: m.version,
 	}
 	return p
 }

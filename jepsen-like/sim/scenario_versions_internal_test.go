@@ -2,20 +2,36 @@ package sim
 
 import (
 	"context"
-	"errors"
-	"slices"
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// earlier has a node announce the first version of log entries, and updated that of this program.
-func earlier(m *nodeHost) { m.config.HoldVersion = 1 }
-func updated(m *nodeHost) { m.config.HoldVersion = 0 }
+// nextVersion is a synthetic entry version with the format of the current one.
+const nextVersion = fsm.EntryVersion + 1
 
-// What needs a later version is refused until the last member supports it, even a learner.
+// earlier makes a node support the current entry version, and updated the next one.
+func earlier(m *nodeHost) { m.version = fsm.EntryVersion }
+func updated(m *nodeHost) { m.version = nextVersion }
+
+// entryVersion returns the entry version that the cluster writes.
+func entryVersion(t *testing.T, s *stage) (version uint64) {
+	t.Helper()
+	err := s.call(func(ctx context.Context, c *client.Client) error {
+		settings, err := c.Settings(ctx)
+		version = settings["entry-version"]
+		return err
+	})
+	if err != nil {
+		t.Error(err)
+	}
+	return version
+}
+
+// The version is not raised until the last member supports it, even a learner.
 func TestALearnerWithAnEarlierProgram(t *testing.T) {
 	old := func(c *Cluster) {
 		foundedBy(1)(c)
@@ -24,32 +40,35 @@ func TestALearnerWithAnEarlierProgram(t *testing.T) {
 			m.tuning.VersionDelay = time.Second
 		}
 	}
-	evict := func(ctx context.Context, c *client.Client) error {
-		_, err := c.Evict(ctx, lease.EvictRequest{Key: "k", Epoch: 1, Mode: lease.EvictAtEnd})
-		return err
-	}
 	play(t, 2, old, func(s *stage) {
 		s.addLearners(1)
 		s.granted(0, "k", "o", time.Hour)
 		s.restart(0, updated)
 		time.Sleep(5 * time.Second)
-		err := s.call(evict)
-		if refusal, ok := errors.AsType[*lease.NotSupportedError](err); !ok || !slices.Equal(refusal.Members, []string{"n2"}) {
-			s.caught("an entry that a member does not support", "evict: %v", err)
+		if version := entryVersion(t, s); version == nextVersion {
+			s.caught("an entry that a member does not support", "the version is %d", version)
 			return
 		}
 		s.restart(1, updated)
 		time.Sleep(5 * time.Second)
-		if err := s.call(evict); err != nil {
-			t.Errorf("after the update: %v", err)
+		if version := entryVersion(t, s); version != nextVersion {
+			t.Errorf("version %d after the upgrade", version)
 		}
 	})
 }
 
 // A node that would stop at the first entry is not added, and no member is removed for it.
 func TestANewNodeWithAnEarlierProgram(t *testing.T) {
-	play(t, 4, foundedBy(3), func(s *stage) {
+	upgraded := func(c *Cluster) {
+		foundedBy(3)(c)
+		for _, m := range c.machines {
+			updated(m)
+			m.tuning.VersionDelay = time.Second
+		}
+	}
+	play(t, 4, upgraded, func(s *stage) {
 		s.leader()
+		time.Sleep(5 * time.Second)
 		s.restart(2, func(m *nodeHost) { m.wipeLocked(); earlier(m) })
 		s.restart(3, earlier)
 		s.refused(lease.MemberAdd, 3, "update its program")
@@ -79,15 +98,8 @@ func TestAMemberIsRolledBackWhileTheVersionIsDue(t *testing.T) {
 			time.Sleep(down)
 			s.restart(1, earlier)
 		}
-		err := s.call(func(ctx context.Context, c *client.Client) error {
-			settings, err := c.Settings(ctx)
-			if version := settings["entry-version"]; version > 1 {
-				s.caught("an entry that a member does not support", "the version is %d", version)
-			}
-			return err
-		})
-		if err != nil {
-			t.Error(err)
+		if version := entryVersion(t, s); version == nextVersion {
+			s.caught("an entry that a member does not support", "the version is %d", version)
 		}
 	})
 }

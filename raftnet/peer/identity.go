@@ -159,11 +159,8 @@ func ReadIdentity(dir string) (*Identity, error) {
 	if err := json.Unmarshal(raw, identity); err != nil {
 		return nil, damaged(err.Error())
 	}
-	switch {
-	case identity.Format > identityFormat:
-		return nil, fmt.Errorf("%s has format %d, this program supports %d: use a newer leasenode", path, identity.Format, identityFormat)
-	case identity.Format < identityFormat:
-		return nil, fmt.Errorf("%s has format %d, from before the first release; this program supports %d: found a new cluster in empty directories", path, identity.Format, identityFormat)
+	if identity.Format != identityFormat {
+		return nil, fmt.Errorf("%s has format %d, this binary supports %d: use the leasenode version that wrote it", path, identity.Format, identityFormat)
 	}
 	// The file has to have exactly the bytes that encode returns.
 	if written, err := identity.encode(); err != nil || !bytes.Equal(written, raw) {

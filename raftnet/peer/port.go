@@ -211,9 +211,7 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 			return nil, answer, errors.Join(err, conn.Close())
 		}
 		err = &RefusedError{ID: id, Reason: "it refuses this node: " + answer.Refusal}
-		if handshake.Purpose != PurposeProbe { // earlier versions refuse it, which is harmless
-			p.logRefusal(id, answer.Refusal)
-		}
+		p.logRefusal(id, answer.Refusal)
 	}
 	if err == nil && handshake.Purpose != PurposeIdentify {
 		err = p.authenticateAs(id, answer)

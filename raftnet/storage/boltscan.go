@@ -15,12 +15,6 @@ const (
 	boltConf = "conf"
 )
 
-// The buckets of a file that was written before the log moved to raft-boltdb.
-const (
-	earlierHead = "head"
-	earlierLog  = "log"
-)
-
 // boltScan reads and verifies a raft.db, one entry at a time.
 //
 // The metadata record has the number of the transaction that wrote it. That has to be the
@@ -87,10 +81,7 @@ func newestTransaction(path string) (uint64, error) {
 }
 
 func (s *boltScan) visit(bucket string, key, value []byte) error {
-	switch {
-	case bucket == earlierHead || bucket == earlierLog:
-		return &EarlierFormatError{File: s.path}
-	case bucket != boltLogs || len(key) != 8:
+	if bucket != boltLogs || len(key) != 8 {
 		return s.corrupt("its buckets", fmt.Sprintf("unexpected key in bucket %q", bucket))
 	}
 	index := binary.BigEndian.Uint64(key)

@@ -45,8 +45,6 @@
 //   - Both meta pages have to be valid. bbolt would fall back to the older one, and so to an
 //     earlier vote. A crash does not damage a meta page, since it is within one sector.
 //
-// A raft.db that leasenode wrote before it used raft-boltdb is an error ([*EarlierFormatError]).
-//
 // # The folder wal
 //
 // The log and the vote are in append-only files of package wal. A write is one record, with one

@@ -26,17 +26,6 @@ func (e *CorruptError) Error() string {
 	return fmt.Sprintf("%s is damaged at %s: %s: %s", e.File, e.Place, e.Problem, wayOut)
 }
 
-// EarlierFormatError means that a file has an earlier format that this program does not
-// support. The file was not changed.
-type EarlierFormatError struct {
-	// File is the path of the file.
-	File string
-}
-
-func (e *EarlierFormatError) Error() string {
-	return fmt.Sprintf("%s has the log format of an earlier leasenode, which is not supported: run this node with the leasenode that wrote it, or found a new cluster in empty data directories", e.File)
-}
-
 // KindError means that a directory has a log of another kind than the configured one. Nothing was
 // changed.
 type KindError struct {

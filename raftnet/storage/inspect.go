@@ -19,8 +19,7 @@ type Report struct {
 	// VerifiedTerm is the term of the entry at Verified.
 	VerifiedTerm uint64
 	// Log is nil if the log and the vote are intact. Otherwise it is a [*CorruptError] with the
-	// first damaged entry or page, or an [*EarlierFormatError]. If the metadata record cannot
-	// be read, the fields above are 0.
+	// first damaged entry or page. If the metadata record cannot be read, the fields above are 0.
 	Log error
 	// Covered is the index of the newest snapshot that was ever finished.
 	Covered uint64
@@ -39,8 +38,7 @@ func Inspect(dir string) (*Report, error) {
 	report := &Report{}
 	img, err := scanLog(dir)
 	_, damaged := errors.AsType[*CorruptError](err)
-	_, earlier := errors.AsType[*EarlierFormatError](err)
-	if err != nil && !damaged && !earlier {
+	if err != nil && !damaged {
 		return nil, err
 	}
 	report.Log = err

@@ -1,7 +1,6 @@
 package storage_test
 
 import (
-	"encoding/binary"
 	"errors"
 	"io/fs"
 	"os"
@@ -10,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
-	"go.etcd.io/bbolt"
 
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
@@ -128,32 +126,4 @@ func TestKindsOfLogs(t *testing.T) {
 			t.Errorf("a log that is missing: %v", err)
 		}
 	}
-}
-
-// A raft.db as leasenode made it before it used raft-boltdb has the buckets head and log.
-func TestAnEarlierLogIsRefused(t *testing.T) {
-	dir := t.TempDir()
-	db, err := bbolt.Open(filepath.Join(dir, storage.LogFile), 0o600, &bbolt.Options{NoFreelistSync: true, FreelistType: bbolt.FreelistMapType})
-	must(t, err)
-	for n := range uint64(3) {
-		must(t, db.Update(func(tx *bbolt.Tx) error {
-			head, err1 := tx.CreateBucketIfNotExists([]byte("head"))
-			log, err2 := tx.CreateBucketIfNotExists([]byte("log"))
-			must(t, errors.Join(err1, err2))
-			return errors.Join(head.Put([]byte("head"), make([]byte, 60)), log.Put(binary.BigEndian.AppendUint64(nil, n+1), make([]byte, 50)))
-		}))
-	}
-	must(t, db.Close())
-	had := tree(t, dir)
-	inspected := inspect(t, dir).Log
-	cfg := config(t, dir)
-	cfg.Begun = true
-	_, opened := storage.Open(cfg)
-	for what, err := range map[string]error{"opened": opened, "inspected": inspected} {
-		earlier, ok := errors.AsType[*storage.EarlierFormatError](err)
-		if !ok || earlier.File != filepath.Join(dir, storage.LogFile) || !strings.Contains(err.Error(), earlier.File) || !strings.Contains(err.Error(), "found a new cluster") {
-			t.Errorf("%s: %v", what, err)
-		}
-	}
-	checkUnchanged(t, dir, had)
 }

@@ -92,10 +92,9 @@ type Stores struct {
 }
 
 // Open verifies and opens the storage in a directory. It returns an error, with nothing
-// changed, if the log is damaged ([*CorruptError]), has an earlier format
-// ([*EarlierFormatError]) or has another kind than the configured one ([*KindError]), or if
-// there is a gap between the snapshots and the log ([*GapError]). A damaged snapshot is skipped
-// if the one before it and the log have all entries.
+// changed, if the log is damaged ([*CorruptError]) or has another kind than the configured one
+// ([*KindError]), or if there is a gap between the snapshots and the log ([*GapError]). A damaged
+// snapshot is skipped if the one before it and the log have all entries.
 func Open(cfg Config) (*Stores, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err

@@ -36,8 +36,8 @@ func versions() []Mutant {
 	return []Mutant{
 		{
 			Name: "later-entries-not-refused", Rule: "what needs a later version of entries is refused",
-			Edits: []Edit{{"raftnet/restore.go", "if !ok || settings.EntryVersion >= fsm.AdminVersion {", "if !ok || settings.EntryVersion > 0 {"}},
-			Test:  "TestALearnerWithAnEarlierProgram",
+			Edits:   []Edit{{"raftnet/settings.go", "settings.EntryVersion >= version {", "settings.EntryVersion > 0 {"}},
+			Package: "./raftnet", Test: "TestUnsupportedOperationIsRejected",
 		},
 		{
 			Name: "version-raised-without-learners", Rule: "the version of entries is raised only when learners support it too",

@@ -46,7 +46,7 @@ func rules() []Mutant {
 		},
 		{
 			Name: "renewal-leaves-no-trace", Rule: "a renewal that does not make the lease longer is in the history",
-			Edits: []Edit{{file, "if !longer && !s.batch.meta.settings.keepsAllRenewals() {", "if !longer {"}},
+			Edits: []Edit{{file, "longer := end > s.record.LeaseUntil", "longer := end > s.record.LeaseUntil\n\tif !longer {\n\t\treturn s.unchanged(ttl), nil\n\t}"}},
 			Test:  Seeds,
 		},
 	}
