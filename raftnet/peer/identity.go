@@ -249,6 +249,9 @@ func (i *Identity) update(m Membership) error {
 		return nil
 	}
 	return i.change(func() {
+		if m.Index <= i.Membership.Index { // a concurrent call has stored a newer one
+			return
+		}
 		i.Membership = m
 		maps.DeleteFunc(i.LastStarts, func(id string, _ LastStart) bool { _, member := m.byServerID(id); return !member })
 	})
@@ -281,11 +284,18 @@ func (i *Identity) setLastStart(id string, s LastStart) error {
 	})
 }
 
+// change applies and stores a change. If that fails, the membership and the last starts are reverted:
+// a retry would otherwise find nothing left to store.
 func (i *Identity) change(change func()) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
+	membership, starts := i.Membership, maps.Clone(i.LastStarts)
 	change()
-	return i.save()
+	err := i.save()
+	if err != nil {
+		i.Membership, i.LastStarts = membership, starts
+	}
+	return err
 }
 
 func (i *Identity) save() error {

@@ -1,0 +1,27 @@
+package peer
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestAFailedWriteOfTheIdentityIsRetried(t *testing.T) {
+	dir := t.TempDir()
+	identity, err := OpenIdentity(dir, "n1")
+	obstacle := filepath.Join(dir, IdentityFile+".new")
+	if err := errors.Join(err, os.Mkdir(obstacle, 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	members, start := Found(Table{{ID: "n1"}, {ID: "n2"}}), LastStart{StartCount: 2}
+	if identity.update(members) == nil || identity.setLastStart("n2", start) == nil {
+		t.Fatal("a write has not failed")
+	}
+	if err := errors.Join(os.Remove(obstacle), identity.update(members), identity.setLastStart("n2", start)); err != nil {
+		t.Fatal(err)
+	}
+	if stored, err := ReadIdentity(dir); err != nil || !stored.Membership.Exists() || stored.LastStarts["n2"] != start {
+		t.Errorf("the file has %+v: %v", stored, err)
+	}
+}
