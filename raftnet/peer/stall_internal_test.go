@@ -38,7 +38,7 @@ func TestASenderClosesOnlyStalledRequests(t *testing.T) {
 		dialed, receiver := net.Pipe()
 		go func() {
 			for range 3 {
-				time.Sleep(stallTimeout - time.Millisecond)
+				time.Sleep(16 * time.Second) // a third of a full send buffer drains at 85 KiB/s
 				_, _ = io.CopyN(io.Discard, receiver, progressBytes)
 			}
 		}()
