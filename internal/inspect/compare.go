@@ -150,12 +150,15 @@ func (c *comparison) latestCommon(low, high uint64) uint64 {
 }
 
 // checkCommitted adds problems if the nodes' entries at low, the start of their overlap,
-// differ in their term. That entry is committed: a snapshot has it, or it is the first.
+// differ in their term. Only nodes that have committed their entry count: a deposed leader can
+// have another one.
 func (c *comparison) checkCommitted(low uint64) {
-	if len(c.termsAt(low)) < 2 {
+	committed := &comparison{nodes: maps.Clone(c.nodes)}
+	maps.DeleteFunc(committed.nodes, func(_ string, n *dataDir) bool { return !n.hasCommitted(low) })
+	if len(committed.termsAt(low)) < 2 {
 		return
 	}
-	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
+	for _, name := range slices.Sorted(maps.Keys(committed.nodes)) {
 		n := c.nodes[name]
 		term, _ := n.termAt(low)
 		n.addProblemOnce(Problem{
@@ -163,6 +166,11 @@ func (c *comparison) checkCommitted(low uint64) {
 			Message: fmt.Sprintf("entry %d of %s has term %d, but another node has another term there, although it was committed: %s", low, n.Dir, term, contradictionAdvice),
 		})
 	}
+}
+
+// hasCommitted reports whether the entry at index is in a snapshot of n, or is the first.
+func (n *dataDir) hasCommitted(index uint64) bool {
+	return index == 1 || slices.ContainsFunc(n.Snapshots, func(s SnapshotReport) bool { return s.Usable && s.Index >= index })
 }
 
 const contradictionAdvice = "keep the directories for examination, and do not start them until the cause is known"

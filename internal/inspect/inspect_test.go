@@ -110,6 +110,7 @@ func TestCheck(t *testing.T) {
 	t.Run("logs in files", func(t *testing.T) { s.checkWAL(t) })
 	t.Run("content", func(t *testing.T) { s.checkContent(t) })
 	t.Run("several nodes", func(t *testing.T) { s.checkSeveral(t) })
+	t.Run("superseded entries", func(t *testing.T) { s.checkSuperseded(t) })
 	t.Run("in use", func(t *testing.T) { s.checkInUse(t) })
 }
 

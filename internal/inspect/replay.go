@@ -53,6 +53,9 @@ type replay struct {
 	snapshot, upTo uint64
 	// stopped says that an entry could not be applied.
 	stopped bool
+	// superseded is set if the entries after the snapshot have an earlier term. They were never
+	// committed, and stay in the log until the leader replaces them.
+	superseded bool
 }
 
 // newReplay begins with the newest usable snapshot up to limit that the log continues. It
@@ -102,6 +105,10 @@ func (r *replay) restore(s storage.Snapshot) (bool, error) {
 		p.Kind = Newer
 	} else {
 		r.snapshot, r.upTo = s.Index, s.Index
+		if l := r.node.log; l != nil {
+			term, ok := l.termAt(s.Index + 1)
+			r.superseded = ok && term < s.Term
+		}
 		return err == nil, err
 	}
 	p.Message = fmt.Sprintf("%s is intact, but cannot be used: %v", path, err)
@@ -119,7 +126,7 @@ func (r *replay) close() error {
 // advance applies the log up to index, or until an entry cannot be applied.
 func (r *replay) advance(ctx context.Context, index uint64) error {
 	l := r.node.log
-	if l == nil || r.stopped {
+	if l == nil || r.stopped || r.superseded {
 		return nil
 	}
 	return l.forEach(ctx, r.upTo+1, min(index, l.last), func(entries []*raft.Log) error {
