@@ -152,3 +152,21 @@ func TestALeaderReplacesACorruptSnapshot(t *testing.T) {
 		}
 	})
 }
+
+func TestAMemberChangeAtADeposedLeaderCanBeRetried(t *testing.T) {
+	withDisks(t, nil, func(t *testing.T, c diskCluster) {
+		leader := c.leader()
+		others := c.others(leader)
+		// All nodes are healthy, and an election begins at the same time as the change.
+		release := c.net.hold(link{leader.id, others[0].id}, link{leader.id, others[1].id})
+		go func() {
+			c.leader(leader)
+			release()
+		}()
+		err := leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberRemove, ID: string(others[0].id)})
+		if !errors.Is(err, lease.ErrUnavailable) {
+			t.Errorf("got %v, want a retryable error", err)
+		}
+		c.leader(leader)
+	})
+}

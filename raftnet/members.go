@@ -201,7 +201,7 @@ func (n *Node) storing(ctx context.Context, ids ...raft.ServerID) ([]string, err
 		}
 		return len(names) >= len(alive)
 	})
-	if n.cfg.Abstain() { // its own disk is full
+	if n.cfg.Abstain() || !n.Elected() || n.Term() != l.term { // the others are not at fault
 		return nil, n.notLeader()
 	}
 	return names, nil
