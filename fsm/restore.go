@@ -13,6 +13,8 @@ import (
 // a file of its own, and uses it only after everything was read and checked. Readers that began
 // before continue to see the old state. On an error the state is unchanged. Errors:
 // [*CorruptSnapshotError], [*UnknownSnapshotError] for a newer format.
+//
+// A snapshot that is older than one restored before is verified and ignored (see [FSM.Snapshot]).
 func (f *FSM) Restore(source io.ReadCloser) error {
 	f.writeMu.Lock()
 	defer f.writeMu.Unlock()
@@ -41,6 +43,11 @@ func (f *FSM) restore(source io.Reader) error {
 	if err != nil {
 		f.endUse(next)
 		return fmt.Errorf("restoring a snapshot: %w", err)
+	}
+	if m.index < f.restoredIndex {
+		// The previous snapshot had entries beyond its raft index, and beyond this snapshot.
+		f.endUse(next)
+		return nil
 	}
 	var old *stateFile
 	f.applied.replace(m, func() { old = f.swap(next) })

@@ -9,3 +9,6 @@ func Raft(n *Node) *raft.Raft { return n.raft }
 func NewAckTracker(t Transport) Transport {
 	return newAckTracker(t, func() bool { return false }, DefaultLimits().AppendBytes)
 }
+
+// Cancel begins to stop n, as Close does before it shuts raft down.
+func Cancel(n *Node) { n.stop() }

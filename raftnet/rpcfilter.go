@@ -56,9 +56,12 @@ func (f *rpcFilter) start(rewrite func(request any) any, receive func(raft.RPC, 
 // Consumer implements raft.Transport.
 func (f *rpcFilter) Consumer() <-chan raft.RPC { return f.out }
 
+// halt stops the filter. If a task calls it, nothing is forwarded after that task. Idempotent.
+func (f *rpcFilter) halt() { f.closing.Do(func() { close(f.stop) }) }
+
 // Close stops the filter and closes the transport. Idempotent.
 func (f *rpcFilter) Close() error {
-	f.closing.Do(func() { close(f.stop) })
+	f.halt()
 	defer f.joined.Wait() // closing the transport ends the transfers of snapshots
 	return f.ackTracker.Close()
 }
@@ -114,6 +117,11 @@ func (f *rpcFilter) pumpLoop() {
 			f.forward(rpc)
 		case task := <-f.tasks:
 			task()
+			select {
+			case <-f.stop: // takes priority over pending requests
+				return
+			default:
+			}
 		}
 	}
 }

@@ -77,11 +77,13 @@ func (n *Node) restoreSnapshot(request *raft.InstallSnapshotRequest, received *r
 	n.snapshots.received.Store(received)
 	defer n.snapshots.received.Store(nil)
 	result := n.filter.call(raft.RPC{Command: request, Reader: io.LimitReader(placeholder{}, request.Size)})
-	if result.Error != nil && received.closed && n.ctx.Err() == nil {
+	if result.Error != nil && received.closed {
 		// The stores have moved on to the snapshot, and raft has not. Only a restart reconciles
 		// them, so raft gets no further requests.
-		n.cfg.OnFailure(result.Error)
-		<-n.ctx.Done()
+		n.filter.halt()
+		if n.ctx.Err() == nil {
+			n.cfg.OnFailure(result.Error)
+		}
 	}
 	response, ok := result.Response.(*raft.InstallSnapshotResponse)
 	return ok && response.Success, result.Error

@@ -1,0 +1,46 @@
+package raftnet_test
+
+import (
+	"bytes"
+	"testing"
+	"testing/synctest"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/raftnet"
+)
+
+func TestASnapshotDoesNotMoveTheStateBack(t *testing.T) {
+	withFollower(t, func(t *testing.T, f *follower) {
+		log := newLeaderLog().through(9, 2)
+		request, data := f.snapshotOf(log, 9)
+		request.LastLogIndex = 5 // the leader applied more entries before it wrote the snapshot
+		must(t, f.send(request, bytes.NewReader(data)))
+		f.wantApplied(9)
+		log = log.through(11, 3)
+		f.install(log, 7)
+		f.wantApplied(9)
+		f.replicate(log, 8, 11, 11)
+		f.wantApplied(11)
+	})
+}
+
+func TestRaftGetsNoRequestAfterAFailedRestore(t *testing.T) {
+	withFollower(t, func(t *testing.T, f *follower) {
+		log := newLeaderLog().through(9, 2)
+		f.replicate(log, 2, 4, 2)
+		request, data := f.snapshotOf(log, 6)
+		must(t, f.fsm.Close())
+		go func() { _ = f.send(request, bytes.NewReader(data)) }()
+		<-f.failures
+		raftnet.Cancel(f.Node)
+		synctest.Wait()
+		// Entries 3 and 4 are deleted, so raft would panic when it commits them.
+		err := f.leader.AppendEntries("n0", "n0", &raft.AppendEntriesRequest{
+			RPCHeader: fromLeader(), Term: 3, PrevLogEntry: 4, PrevLogTerm: 2, Entries: log[5:], LeaderCommitIndex: 9,
+		}, &raft.AppendEntriesResponse{})
+		if err == nil {
+			t.Error("raft has responded")
+		}
+	})
+}
