@@ -97,17 +97,20 @@ func (f *FSM) rebuild(ctx context.Context, c *compaction) (swapped bool, err err
 	c.meta, err = f.load(c.file.db, func(into loader) (m meta, err error) {
 		err = f.scan(func(tx *bbolt.Tx, read meta) error {
 			m = read
-			return scanState(tx, into, func(byte, []byte) error { return ctx.Err() })
+			return scanState(tx, into, func(byte, []byte) error { return context.Cause(ctx) })
 		})
 		return m, err
 	})
 	for err == nil {
 		f.yield()
+		if ctx.Err() != nil {
+			return false, context.Cause(ctx)
+		}
 		var entries []*raft.Log
 		if entries, swapped, err = f.trySwap(c); len(entries) == 0 {
 			break
 		}
-		err = errors.Join(f.replay(c, entries), ctx.Err())
+		err = f.replay(c, entries)
 	}
 	return swapped, err
 }

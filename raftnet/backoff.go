@@ -40,7 +40,6 @@ func newBackoffLimiter(n *Node) *backoffLimiter {
 // A peer that rejects a request without a log mismatch cannot store it: its disk is full. raft would
 // step back through the log all the same, until it sends a snapshot. So the request is retried here.
 func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	<-l.node.started
 	if isHeartbeat(args) {
 		err := l.Transport.AppendEntries(id, target, args, resp)
 		if err == nil {
@@ -48,8 +47,7 @@ func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddre
 		}
 		return err
 	}
-	// raft may have read this request from the log while a newer leader was replacing its end.
-	if l.node.raft.CurrentTerm() != args.Term {
+	if l.isStale(args.Term) {
 		return errStaleTerm
 	}
 	for {
@@ -80,6 +78,9 @@ func isHeartbeat(args *raft.AppendEntriesRequest) bool {
 
 // InstallSnapshot implements raft.Transport. raft keeps the snapshot's file open until it returns.
 func (l *backoffLimiter) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	if l.isStale(args.Term) {
+		return errStaleTerm
+	}
 	err := l.Transport.InstallSnapshot(id, target, args, resp, data)
 	if err != nil && l.countFailure(id) {
 		l.awaitPeer(id, args.Term)
@@ -134,10 +135,16 @@ func (l *backoffLimiter) awaitPeer(id raft.ServerID, term uint64) {
 	})
 }
 
+// isStale reports whether a later term has begun. raft may then have read its request from stores
+// that the next leader was changing.
+func (l *backoffLimiter) isStale(term uint64) bool {
+	<-l.node.started
+	return l.node.Term() != term
+}
+
 // replicatesTo reports whether this node is the leader of the term, and id is a member.
 func (l *backoffLimiter) replicatesTo(id raft.ServerID, term uint64) bool {
 	n := l.node
-	<-n.started
-	return n.ctx.Err() == nil && n.Elected() && n.Term() == term &&
+	return n.ctx.Err() == nil && !l.isStale(term) && n.Elected() &&
 		slices.ContainsFunc(n.Members(), func(m ConfiguredMember) bool { return m.ID == string(id) })
 }

@@ -1,6 +1,10 @@
 package raftnet
 
-import "time"
+import (
+	"context"
+	"errors"
+	"time"
+)
 
 const (
 	// maintenanceRest is the least ratio of the pause after an integrity check to its duration. It
@@ -8,13 +12,15 @@ const (
 	maintenanceRest = 100
 	// maxMaintenancePause limits that pause: the process may have been suspended during the check.
 	maxMaintenancePause = 2 * time.Hour
-	// compactionBackoff multiplies the pause after a failed compaction.
+	// compactionBackoff is after how many integrity checks a failed compaction is retried.
 	compactionBackoff = 5
+	// diskPoll is how often a compaction checks whether the disk is full.
+	diskPoll = 20 * time.Millisecond
 )
 
 // maintenanceLoop checks the integrity of the state file, and compacts it when that is due.
 func (n *Node) maintenanceLoop() {
-	for pause := n.cfg.Tuning.MaintenanceInterval; ; {
+	for pause, skip := n.cfg.Tuning.MaintenanceInterval, 0; ; {
 		select {
 		case <-n.ctx.Done():
 			return
@@ -26,12 +32,24 @@ func (n *Node) maintenanceLoop() {
 		}
 		n.cfg.Metrics.integrityChecks.Observe(time.Since(began).Seconds())
 		pause = min(max(n.cfg.Tuning.MaintenanceInterval, maintenanceRest*time.Since(began)), maxMaintenancePause)
-		if n.cfg.Abstain() { // the disk has no space for a second state file
+		if skip = max(0, skip-1); skip > 0 || n.cfg.Abstain() {
 			continue
 		}
-		if err := n.cfg.FSM.Compact(n.ctx); err != nil && n.ctx.Err() == nil {
-			pause *= compactionBackoff
-			n.cfg.Logger.Warn("compaction failed; the state file keeps its size", "retry_in", pause, "error", err)
+		if err := n.compact(); err != nil && n.ctx.Err() == nil {
+			skip = compactionBackoff
+			n.cfg.Logger.Warn("compaction failed; the state file keeps its size", "retry_in", compactionBackoff*pause, "error", err)
 		}
 	}
+}
+
+// compact compacts the state file if that is due. It gives up when the copy reaches the reserve of the disk.
+func (n *Node) compact() error {
+	ctx, cancel := context.WithCancelCause(n.ctx)
+	defer cancel(nil)
+	n.joined.Go(func() {
+		if n.pollUntil(ctx, diskPoll, n.cfg.Abstain) {
+			cancel(errors.New("the disk has no space for a second state file"))
+		}
+	})
+	return n.cfg.FSM.Compact(ctx)
 }

@@ -18,6 +18,7 @@ type logStore struct {
 	store *store
 	guard *guardedBackend
 	space *freeSpace
+	leads func() bool
 	// replacing is set after entries were deleted at the end. The entries that replace them
 	// must not be refused for lack of space: raft would continue as if the old ones still
 	// existed. Protected by store.writing.
@@ -46,7 +47,7 @@ func (l *logStore) GetLog(index uint64, log *raft.Log) error {
 func (l *logStore) StoreLog(log *raft.Log) error { return l.StoreLogs([]*raft.Log{log}) }
 
 // StoreLogs appends entries, all or none, and returns when they are durable. While the disk is
-// full, it returns a [*FullError] with nothing changed, except for a single configuration entry.
+// full, it returns a [*FullError] with nothing changed, except for a leader's configuration entry.
 // Any other error has tripped the fail-stop.
 func (l *logStore) StoreLogs(logs []*raft.Log) error {
 	if len(logs) == 0 {
@@ -64,7 +65,7 @@ func (l *logStore) StoreLogs(logs []*raft.Log) error {
 	}
 	// A leader stores a configuration by itself, and adopts it even if that fails. So it is written
 	// to the reserve, or the node stops.
-	if configuration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration; !configuration {
+	if configuration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration && l.leads(); !configuration {
 		if err := l.admit(c, next); err != nil {
 			return err
 		}

@@ -129,7 +129,7 @@ func (s *Stores) openLog(cfg Config) error {
 	s.guard = &guardedBackend{inner: o.backend, preallocate: o.preallocate, path: path, failStop: s.failStop, watchdog: s.watchdog}
 	s.store = &store{backend: s.guard, path: path, bytes: o.bytes, failStop: s.failStop}
 	s.store.newest.Store(o.scan.metadata)
-	s.Logs = &logStore{store: s.store, guard: s.guard, space: s.space}
+	s.Logs = &logStore{store: s.store, guard: s.guard, space: s.space, leads: cfg.Leads}
 	s.Stable = &stableStore{store: s.store}
 	return nil
 }
