@@ -3,6 +3,7 @@ package holder
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
@@ -23,6 +24,8 @@ type Lease struct {
 	holder *Holder
 	key    string
 	epoch  uint64
+
+	generation atomic.Uint64
 
 	mu       sync.Mutex
 	requests sequencer
@@ -65,6 +68,14 @@ func (l *Lease) Owner() string { return l.holder.config.Owner }
 // Epoch returns the fencing token. Pass it to every resource that must not have two writers, and
 // make the resource refuse a lower token than it has seen: package guard does.
 func (l *Lease) Epoch() uint64 { return l.epoch }
+
+// NextGeneration increments the generation of the lease and returns it. Generations order the
+// successive users of one lease within this process, as epochs order owners. Each Open of package
+// statestore starts one, and its State is valid only until the next.
+func (l *Lease) NextGeneration() uint64 { return l.generation.Add(1) }
+
+// Generation returns the latest result of [Lease.NextGeneration], or 0 before the first call.
+func (l *Lease) Generation() uint64 { return l.generation.Load() }
 
 // ForgottenAtEpoch returns the forgotten floor: state of the key that was written at this epoch
 // or a lower one counts as erased. It is as of the latest answer to a renewal or a [Lease.Forget].

@@ -6,11 +6,14 @@
 // An image is the whole state as bytes. Each is an object of its own, which is never overwritten, and
 // has the epoch of its owner in its name. An owner that begins puts an opening first, which names the
 // image from which it continues. So an upload of a former owner that arrives later, however late, is
-// never restored. A function that runs again under the same lease opens the state again, and then what
-// its earlier run still uploads is not restored either.
+// never restored.
 //
-//	orders_2f7/00000000000000000004/00000000000000000000   the opening of the owner at epoch 4
-//	orders_2f7/00000000000000000004/00000000000000000001   its first image
+// A function that runs again under the same lease opens the state again. Each [Open] starts a generation
+// ([holder.Lease.NextGeneration]) that follows the epoch in the name, so it supersedes the previous one
+// just as a new owner does. No two writers share a name.
+//
+//	orders_2f7/00000000000000000004/00000000000000000001/00000000000000000000   the first opening at epoch 4
+//	orders_2f7/00000000000000000004/00000000000000000001/00000000000000000001   its first image
 //
 // # What is promised
 //
@@ -21,7 +24,7 @@
 //     an image which that owner published.
 //
 // The first rests on [holder.Lease.Check], and so on its one assumption about clocks. The others hold
-// whatever the clocks say.
+// whatever the clocks say. In all three, a later Open under the same lease counts as a later owner.
 //
 // # What is not
 //

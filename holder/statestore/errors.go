@@ -9,9 +9,9 @@ import (
 // under it is forgotten too: release the lease, and acquire the key again.
 var ErrForgotten = errors.New("the state was forgotten under this lease: release it, and acquire the key again")
 
-// SupersededError says that the store has objects of a later epoch than that of the lease. A newer owner
-// has the key: stop. Or the objects are those of another cluster, or of one that was founded anew
-// without its backup: then use another folder or bucket.
+// SupersededError says that the store has objects of another owner, at the lease's epoch or a later one.
+// A newer owner has the key: stop. Or the objects are those of another cluster, or of one that was founded
+// anew without its backup: then use another folder or bucket.
 type SupersededError struct {
 	Key          string
 	Epoch, Newer uint64
@@ -35,11 +35,12 @@ func (e *DamagedError) Error() string {
 // ConflictError says that the state was opened again under the same lease, as by a later run of a function.
 // This [State] has ended.
 type ConflictError struct {
-	Object string // what is in the way
+	// Generation is that of this State, and Newer that of the lease: see [holder.Lease.Generation].
+	Generation, Newer uint64
 }
 
 func (e *ConflictError) Error() string {
-	return fmt.Sprintf("the state was opened again under the same lease, which has put %s: stop, or open it again", e.Object)
+	return fmt.Sprintf("the state was opened again under the same lease (generation %d replaces %d): stop, or open it again", e.Newer, e.Generation)
 }
 
 // Outcome says what became of an image that is not certainly published.
@@ -53,7 +54,8 @@ const (
 	// begins with it. Stop, and acquire the key again.
 	LeaseEnded Outcome = "published, but the lease ended meanwhile"
 	// Unknown: the store has not said whether it has the image. As long as the lease is held, another
-	// call settles it: it publishes an image that comes after this one.
+	// call settles it: it publishes an image that comes after this one. With a [*ConflictError], the
+	// state was opened again during the upload, and that Open may have restored the image.
 	Unknown Outcome = "outcome unknown"
 )
 

@@ -1,10 +1,10 @@
 package statestore
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"strconv"
 	"strings"
 )
 
@@ -30,28 +30,25 @@ func folderOf(key string) string {
 	return folder[:kept] + "__" + hex.EncodeToString(hash[:])
 }
 
-// ref names an object of a key. Number 0 is the opening of the epoch, the others are its images in
-// order.
-type ref struct{ epoch, number uint64 }
+// ref names an object of a key. Each call of Open has its own generation within the epoch. Number 0 is
+// the opening of the generation, and the others are its images in order.
+type ref struct{ epoch, generation, number uint64 }
 
 // none is no object: epochs begin at 1.
 var none = ref{}
 
 func (r ref) before(other ref) bool {
-	return r.epoch < other.epoch || r.epoch == other.epoch && r.number < other.number
+	return cmp.Or(cmp.Compare(r.epoch, other.epoch), cmp.Compare(r.generation, other.generation), cmp.Compare(r.number, other.number)) < 0
 }
 
-// digits is the length of the numbers in names, which sort like the numbers.
-const digits = 20
-
-func (r ref) String() string { return fmt.Sprintf("%0*d/%0*d", digits, r.epoch, digits, r.number) }
+// String pads the numbers, so that names sort like refs.
+func (r ref) String() string {
+	return fmt.Sprintf("%020d/%020d/%020d", r.epoch, r.generation, r.number)
+}
 
 // parseRef is the inverse of String.
 func parseRef(s string) (ref, bool) {
-	epoch, number, _ := strings.Cut(s, "/")
 	var r ref
-	var err1, err2 error
-	r.epoch, err1 = strconv.ParseUint(epoch, 10, 64)
-	r.number, err2 = strconv.ParseUint(number, 10, 64)
-	return r, err1 == nil && err2 == nil && r.epoch > 0 && r.String() == s
+	_, err := fmt.Sscanf(s, "%d/%d/%d", &r.epoch, &r.generation, &r.number)
+	return r, err == nil && r.epoch > 0 && r.String() == s
 }

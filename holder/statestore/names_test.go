@@ -26,8 +26,8 @@ func TestNamesOfObjects(t *testing.T) {
 			t.Errorf("%.20q is in %s, want %s", key, got, want)
 		}
 	}
-	r := ref{math.MaxUint64, 7}
-	if got := r.String(); got != "18446744073709551615/00000000000000000007" {
+	r := ref{math.MaxUint64, 2, 7}
+	if got := r.String(); got != "18446744073709551615/00000000000000000002/00000000000000000007" {
 		t.Error(got)
 	}
 }
@@ -48,8 +48,8 @@ func TestEachKeyHasAFolderOfItsOwn(t *testing.T) {
 
 func TestNumbersInNames(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		a := ref{rapid.Uint64Min(1).Draw(t, "epoch"), rapid.Uint64().Draw(t, "number")}
-		b := ref{rapid.Uint64Min(1).Draw(t, "epoch"), rapid.Uint64().Draw(t, "number")}
+		a := ref{rapid.Uint64Min(1).Draw(t, "epoch"), rapid.Uint64().Draw(t, "generation"), rapid.Uint64().Draw(t, "number")}
+		b := ref{rapid.Uint64Min(1).Draw(t, "epoch"), rapid.Uint64().Draw(t, "generation"), rapid.Uint64().Draw(t, "number")}
 		if got, ok := parseRef(a.String()); !ok || got != a {
 			t.Errorf("%s is read as %v", a, got)
 		}
@@ -57,7 +57,8 @@ func TestNumbersInNames(t *testing.T) {
 			t.Errorf("%s and %s sort otherwise than their numbers", a, b)
 		}
 	})
-	for _, s := range []string{"", "1/1", "00000000000000000001", "00000000000000000001/", "00000000000000000000/00000000000000000001", "00000000000000000001/0000000000000000000x", "00000000000000000001/00000000000000000001/1", "99999999999999999999/00000000000000000001"} {
+	const one, rest = "00000000000000000001", "/00000000000000000001/00000000000000000001"
+	for _, s := range []string{"", "1/1/1", one, one + "/" + one, one + rest + "/1", one + rest + "x", "00000000000000000000" + rest, "99999999999999999999" + rest} {
 		if got, ok := parseRef(s); ok {
 			t.Errorf("%q is read as %v", s, got)
 		}
@@ -66,8 +67,8 @@ func TestNumbersInNames(t *testing.T) {
 
 // Objects of this format are read for ever.
 func TestTheFormatOfObjects(t *testing.T) {
-	h := heading{Key: "orders/7", Owner: "r1", Attempt: "X-1", Openings: []uint64{0, 3}, From: "00000000000000000001/00000000000000000002"}
-	const want = `{"leasenode_state":1,"key":"orders/7","owner":"r1","attempt":"X-1","openings":[0,3],"from":"00000000000000000001/00000000000000000002","bytes":9,"sha256":"99b6542cfb69cc694a262655c51967190379170ba3a92a00febaf3c324a5c004"}` + "\nthe\nstate"
+	h := heading{Key: "orders/7", Owner: "r1", Attempt: "X-1", From: "00000000000000000001/00000000000000000001/00000000000000000002"}
+	const want = `{"leasenode_state":1,"key":"orders/7","owner":"r1","attempt":"X-1","from":"00000000000000000001/00000000000000000001/00000000000000000002","bytes":9,"sha256":"99b6542cfb69cc694a262655c51967190379170ba3a92a00febaf3c324a5c004"}` + "\nthe\nstate"
 	object, err := encode(h, []byte("the\nstate"))
 	if err != nil || string(object) != want {
 		t.Errorf("%s\n%v", object, err)

@@ -20,9 +20,6 @@ type heading struct {
 	Owner string `json:"owner"`
 	// Attempt names the call that has put the object: no other call has the same.
 	Attempt string `json:"attempt"`
-	// Openings are the numbers of the openings in this epoch, up to this object. An opening has its own
-	// number at the end.
-	Openings []uint64 `json:"openings"`
 	// From names, in an opening, the image with which the owner begins; empty if there is none.
 	From string `json:"from,omitempty"`
 	// Bytes and SHA256 are of what follows.

@@ -43,25 +43,6 @@ func TestAnUploadArrivesDuringARestore(t *testing.T) {
 	}
 }
 
-// What a restore has listed can be gone when it is fetched: the next listing has what replaced it.
-func TestAnImageIsSweptDuringARestore(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
-		l := w.acquire("r")
-		first := w.open(l, "-")
-		w.publish(first, "a")
-		store := &hookedStore{ObjectStore: w.objects, beforeGet: func() {
-			w.publish(first, "b")
-			if err := first.Sweep(t.Context()); err != nil {
-				t.Error(err)
-			}
-		}}
-		_, image, err := statestore.Open(t.Context(), store, l)
-		if err != nil || string(image) != "b" {
-			t.Errorf("got %q, %v", image, err)
-		}
-	})
-}
-
 // hookedStore calls beforeGet once.
 type hookedStore struct {
 	statestore.ObjectStore
@@ -74,22 +55,6 @@ func (s *hookedStore) Get(ctx context.Context, name string) ([]byte, error) {
 		hook()
 	}
 	return s.ObjectStore.Get(ctx, name)
-}
-
-// Of two that open the state under one lease at once, the slower one begins with what the faster one has
-// published.
-func TestTheStateIsOpenedTwiceAtOnce(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
-		l := w.acquire("r1")
-		w.publish(w.open(l, "-"), "a")
-		w.release(l)
-		l = w.acquire("r2")
-		w.objects.SlowPuts(openings, func(context.Context) {
-			w.objects.SlowPuts(nil, nil)
-			w.publish(w.open(l, "a"), "b")
-		})
-		w.publish(w.open(l, "b"), "c")
-	})
 }
 
 func TestTheLeaseEndsDuringARestore(t *testing.T) {
@@ -183,7 +148,7 @@ func TestForgottenStateIsNotRestored(t *testing.T) {
 }
 
 func TestNothingDamagedIsRestored(t *testing.T) {
-	image := folder + "00000000000000000001/00000000000000000001"
+	image := folder + "00000000000000000001/00000000000000000001/00000000000000000001"
 	edit := func(change func([]byte) []byte) func(*testing.T, *statestoretest.Memory) {
 		return func(t *testing.T, m *statestoretest.Memory) {
 			object, err := m.Get(t.Context(), image)

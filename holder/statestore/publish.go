@@ -1,10 +1,12 @@
 package statestore
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/leasenode/leasenode/holder"
 )
@@ -15,17 +17,14 @@ type State struct {
 	objects ObjectStore
 	lease   *holder.Lease
 	folder  string // in front of all names
-	session string // names this State
+	opening ref    // has the epoch and generation of this State
 
 	turn chan struct{} // has a value while somebody uses what follows
 	// newest is the newest image that is certainly there, or none.
 	newest ref
-	// next is the number of the next image. Every lower one of this epoch is taken, or was.
-	next uint64
-	// unsure says that an upload under next has not been answered: it may be there, or have been.
-	unsure   bool
-	openings []uint64
-	attempts int
+	// last names the latest upload. Invariant: a name is used for one object only, whatever the outcome,
+	// so it does not matter that a sweep frees names.
+	last ref
 }
 
 // Publish puts an image of the whole state, which later owners begin with. It returns nil if that is
@@ -44,89 +43,72 @@ func (s *State) Publish(ctx context.Context, image []byte) error {
 		return refuse(NotPublished, err)
 	}
 	defer s.unlock()
-	if err := s.usable(); err != nil {
+	if err := cmp.Or(s.usable(), s.current()); err != nil {
 		return refuse(NotPublished, err)
 	}
-	if outcome, err := s.put(ctx, image); err != nil {
+	s.last.number++
+	if outcome, err := s.put(ctx, s.heading(), image); err != nil {
 		return refuse(outcome, err)
 	}
-	if err := s.usable(); errors.Is(err, ErrForgotten) {
+	s.newest = s.last
+	// The generation is read last: an Open before the state was forgotten may have restored the image.
+	switch err, conflict := s.usable(), s.current(); {
+	case conflict != nil:
+		return refuse(Unknown, conflict)
+	case errors.Is(err, ErrForgotten):
 		return refuse(NotPublished, err)
-	} else if err != nil {
+	case err != nil:
 		return refuse(LeaseEnded, err)
 	}
 	return nil
 }
 
-// putTries is how often one call of Publish asks the store to put its image.
-const putTries = 3
+// putAttempts limits how often one object is sent to the store.
+const putAttempts = 3
 
-// put puts an image under the next free number. A try whose outcome is unknown is repeated under the
-// same number, of which the store accepts one at most.
-func (s *State) put(ctx context.Context, image []byte) (Outcome, error) {
-	s.attempts++
-	h := s.heading()
+// put stores an object under s.last, and retries while the outcome is unknown.
+func (s *State) put(ctx context.Context, h heading, image []byte) (Outcome, error) {
 	object, err := encode(h, image)
 	if err != nil {
 		return NotPublished, err
 	}
-	outcome := NotPublished
-	for range putTries {
-		target := ref{s.lease.Epoch(), s.next}
-		err = s.objects.PutIfAbsent(ctx, s.name(target), object)
+	name, outcome := s.name(s.last), NotPublished
+	for range putAttempts {
+		err = s.objects.PutIfAbsent(ctx, name, object)
 		switch {
 		case err == nil:
-			return s.confirm(ctx, target)
+			return "", nil
 		case errors.Is(err, ErrUnavailable):
 			return outcome, err
-		case !errors.Is(err, ErrExists):
-			outcome, s.unsure = Unknown, true
+		}
+		outcome = Unknown // also after ErrExists: the store may have retried
+		if !errors.Is(err, ErrExists) {
 			continue
 		}
-		found, _, getErr := s.get(ctx, target)
-		if _, missing := errors.AsType[changedError](getErr); missing {
-			outcome, s.unsure = Unknown, true // it was there, perhaps this one, and is not any more
-			continue
-		}
-		if getErr != nil {
-			return Unknown, getErr
-		}
-		if !strings.HasPrefix(found.Attempt, s.session) {
-			return NotPublished, &ConflictError{Object: s.name(target)}
-		}
-		s.took(target) // by an upload of this State, whose answer was lost
-		if found.Attempt == h.Attempt {
+		switch found, getErr := s.objects.Get(ctx, name); {
+		case errors.Is(getErr, ErrNotFound):
+			err = fmt.Errorf("%s existed and is now missing: %w", name, ErrOutcomeUnknown)
+		case getErr != nil:
+			return outcome, getErr
+		case bytes.Equal(found, object):
 			return "", nil
+		default:
+			return outcome, &SupersededError{Key: s.lease.Key(), Epoch: s.last.epoch, Newer: s.last.epoch}
 		}
 	}
 	return outcome, err
 }
 
-// confirm is called when an image was put. If an earlier upload under its number may have been there, a
-// later State may have swept that, and the name was free again: then there is something after it.
-func (s *State) confirm(ctx context.Context, target ref) (Outcome, error) {
-	if s.unsure {
-		refs, err := s.list(ctx)
-		if err != nil {
-			return Unknown, err
-		}
-		for _, r := range refs {
-			if r.epoch == target.epoch && target.before(r) {
-				return NotPublished, &ConflictError{Object: s.name(r)}
-			}
-		}
-	}
-	s.took(target)
-	return "", nil
+func (s *State) heading() heading {
+	return heading{Key: s.lease.Key(), Owner: s.lease.Owner(), Attempt: rand.Text()}
 }
 
-// took notes that an image of this State is there.
-func (s *State) took(target ref) { s.newest, s.next, s.unsure = target, target.number+1, false }
-
-func (s *State) heading() heading {
-	return heading{
-		Key: s.lease.Key(), Owner: s.lease.Owner(), Attempt: fmt.Sprintf("%s-%d", s.session, s.attempts), Openings: s.openings,
+// current returns a [*ConflictError] if the state has been opened again under the same lease.
+func (s *State) current() error {
+	if newer := s.lease.Generation(); newer != s.opening.generation {
+		return &ConflictError{Generation: s.opening.generation, Newer: newer}
 	}
+	return nil
 }
 
 func (s *State) name(r ref) string { return s.folder + r.String() }

@@ -135,13 +135,12 @@ func TestAnUploadThatIsGivenUp(t *testing.T) {
 			wantOutcome(t, s.Publish(t.Context(), []byte(image)), statestore.Unknown, statestore.ErrOutcomeUnknown)
 		}
 		late.match = regexp.MustCompile(`^$`)
-		late.arrive(t, 1) // a
 		w.publish(s, "c")
 		w.objects.BeforeNextList(func(context.Context) { t.Error("it still looks for the upload") })
 		w.publish(s, "d")
 		w.objects.BeforeNextList(nil)
-		late.arrive(t, 0)
-		if got := w.names(); got != "1/0 1/1 1/2 1/3" {
+		late.arrive(t, 2)
+		if got := w.names(); got != "1/0 1/1 1/2 1/3 1/4" {
 			t.Errorf("the store has %s", got)
 		}
 		w.release(l)
@@ -223,11 +222,11 @@ func TestTwoStatesOfOneLease(t *testing.T) {
 		}
 		refused("b")
 		w.publish(second, "c")
-		w.sweep(second, "1/0 1/2 1/3")
+		w.sweep(second, "1.2/0 1.2/1")
 		refused("d")
 		third := w.open(l, "c")
 		w.publish(third, "e")
-		w.sweep(third, "1/0 1/2 1/4 1/5")
+		w.sweep(third, "1.3/0 1.3/1")
 		refused("f")
 		w.release(l)
 		w.open(w.acquire("next"), "e")
@@ -249,7 +248,7 @@ func TestAnEarlierStateIsNotFooledByASweep(t *testing.T) {
 		late.match = regexp.MustCompile(`^$`)
 		second := w.open(l, "a")
 		w.publish(second, "b")
-		w.sweep(second, "1/0 1/2 1/3")
+		w.sweep(second, "1.2/0 1.2/1")
 		if err := first.Publish(t.Context(), []byte("c")); !errors.As(err, new(*statestore.ConflictError)) {
 			t.Errorf("got %v", err)
 		}

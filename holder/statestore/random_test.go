@@ -24,17 +24,21 @@ import (
 // More of it: go test ./holder/statestore -run Random -args -seeds 10000
 var seeds = flag.Int("seeds", 0, "how many random runs there are; 0 for 200, and 5 under -short")
 
+func seedCount() int {
+	switch {
+	case *seeds > 0:
+		return *seeds
+	case testing.Short():
+		return 5
+	}
+	return 200
+}
+
 // Replicas take turns with a key for some minutes, on stores that delay, fail, lose answers, and have
 // uploads and deletions arrive long after they were given up. Every second run has slow clocks, too: the
 // replicas hold their leases longer than the cluster thinks.
 func TestRandomRuns(t *testing.T) {
-	n := *seeds
-	switch {
-	case n == 0 && testing.Short():
-		n = 5
-	case n == 0:
-		n = 200
-	}
+	n := seedCount()
 	var total counts
 	for seed := range n {
 		bubble.Test(t, func(t *testing.T) {

@@ -14,14 +14,14 @@ import (
 //
 // It renews the lease first. The answer proves, whatever the clocks say, that every later owner lists
 // the objects after the newest image was there. So deletions that arrive late do no harm. If the lease
-// is lost, nothing is deleted.
+// is lost, or the state was opened again ([*ConflictError]), nothing is deleted.
 func (s *State) Sweep(ctx context.Context) error {
 	if err := s.lock(ctx); err != nil {
 		return err
 	}
 	newest := s.newest
 	s.unlock()
-	if err := s.lease.Renew(ctx); err != nil {
+	if err := s.confirm(ctx); err != nil {
 		return fmt.Errorf("nothing was swept: %w", err)
 	}
 	refs, err := s.list(ctx)
@@ -37,16 +37,12 @@ func (s *State) Sweep(ctx context.Context) error {
 }
 
 // sweepable returns prefixes that cover the objects that nobody needs any more, and no other, now or later.
-// Needed are newest and what comes after it in this epoch or a later one, and the openings of this epoch,
-// which hold their names against earlier States.
+// Needed are newest, the opening of this State, and everything after both.
 func (s *State) sweepable(refs []ref, newest ref) []string {
 	epoch := s.lease.Epoch()
-	kept := []ref{newest}
-	for _, number := range s.openings {
-		kept = append(kept, ref{epoch, number})
-	}
+	kept := []ref{newest, s.opening}
 	needed := func(r ref) bool {
-		return slices.Contains(kept, r) || r.epoch >= epoch && newest.before(r)
+		return slices.Contains(kept, r) || s.opening.before(r) && newest.before(r)
 	}
 	if s.lease.ForgottenAtEpoch() >= epoch {
 		next := ref{epoch: epoch + 1}

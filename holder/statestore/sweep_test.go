@@ -54,7 +54,7 @@ func TestASweepLeavesWhatARestoreNeeds(t *testing.T) {
 // A sweep may stop anywhere. An owner that opens the state then has the newest image, and the next
 // sweep deletes the rest.
 func TestASweepThatFailsHalfWay(t *testing.T) {
-	for deletions := range 4 {
+	for deletions := range 5 {
 		for name, fail := range map[string]func(w *world){
 			"failed":      func(w *world) { w.objects.FailNextDelete() },
 			"lost answer": func(w *world) { w.objects.LoseNextAnswer(anything, statestore.ErrUnavailable) },
@@ -81,7 +81,7 @@ func TestASweepThatFailsHalfWay(t *testing.T) {
 					if err != nil {
 						t.Fatal(err)
 					}
-					if err := s.Sweep(t.Context()); (err == nil) != (deletions == 3) || err != nil && !errors.Is(err, statestore.ErrUnavailable) {
+					if err := s.Sweep(t.Context()); (err == nil) != (deletions == 4) || err != nil && !errors.Is(err, statestore.ErrUnavailable) {
 						t.Errorf("swept: %v", err)
 					}
 					w.release(l)
@@ -162,8 +162,8 @@ func TestManyRunsUnderOneLease(t *testing.T) {
 				}
 			}
 		}
-		if n := len(strings.Fields(w.names())); n != 101 {
-			t.Errorf("the last sweep has left %d objects, want 100 openings and an image", n)
+		if n := len(strings.Fields(w.names())); n != 2 {
+			t.Errorf("the last sweep has left %d objects, want an opening and an image", n)
 		}
 	})
 }

@@ -2,6 +2,7 @@ package statestore_test
 
 import (
 	"context"
+	"fmt"
 	"regexp"
 	"strings"
 	"testing"
@@ -112,7 +113,7 @@ func (w *world) release(l *holder.Lease) {
 	}
 }
 
-// names returns the objects as epoch/number, without zeros in front.
+// names returns the objects as epoch/number, or as epoch.generation/number after a reopen.
 func (w *world) names() string {
 	w.t.Helper()
 	names, err := w.memory.List(context.Background(), "")
@@ -120,8 +121,14 @@ func (w *world) names() string {
 		w.t.Fatal(err)
 	}
 	for i, name := range names {
-		epoch, number, _ := strings.Cut(strings.TrimPrefix(name, folder), "/")
-		names[i] = strings.TrimLeft(epoch, "0") + "/" + strings.TrimLeft(number[:len(number)-1], "0") + number[len(number)-1:]
+		var epoch, generation, number int
+		if _, err := fmt.Sscanf(name, folder+"%d/%d/%d", &epoch, &generation, &number); err != nil {
+			w.t.Fatal(err)
+		}
+		names[i] = fmt.Sprintf("%d/%d", epoch, number)
+		if generation > 1 {
+			names[i] = fmt.Sprintf("%d.%d/%d", epoch, generation, number)
+		}
 	}
 	return strings.Join(names, " ")
 }

@@ -11,12 +11,12 @@ func states() []Mutant {
 	return []Mutant{
 		{
 			Name: "state-without-an-opening", Rule: "an owner that begins fixes with which image, before anything that arrives later",
-			Edits:   []Edit{{open, "if err := s.putOpening(ctx, opening, begin.from); err != nil {", "if false {"}},
+			Edits:   []Edit{{open, "if _, err := s.put(ctx, h, nil); err != nil {", "if false {"}},
 			Package: pkg, Test: "TestRandomRuns",
 		},
 		{
 			Name: "state-opened-unconfirmed", Rule: "an owner begins only if it had the lease when its opening was there",
-			Edits:   []Edit{{open, "err = l.Renew(ctx)", "err = l.Check()"}},
+			Edits:   []Edit{{open, "return image, s.confirm(ctx)", "return image, s.lease.Check()"}},
 			Package: pkg, Test: "TestAFormerOwnerOpensNothing",
 		},
 		{
@@ -31,27 +31,27 @@ func states() []Mutant {
 		},
 		{
 			Name: "state-unknown-is-not-published", Rule: "an upload without an answer may arrive",
-			Edits:   []Edit{{publish, "case !errors.Is(err, ErrExists):\n\t\t\toutcome, s.unsure = Unknown, true\n", "case !errors.Is(err, ErrExists):\n"}},
+			Edits:   []Edit{{publish, "outcome = Unknown", "outcome = NotPublished"}},
 			Package: pkg, Test: "TestRandomRuns",
 		},
 		{
 			Name: "state-of-an-earlier-run", Rule: "what an earlier run publishes under the same lease does not count",
-			Edits:   []Edit{{publish, "if !strings.HasPrefix(found.Attempt, s.session) {", "if !strings.HasPrefix(found.Attempt, \"\") {"}},
+			Edits:   []Edit{{publish, "newer != s.opening.generation {", "false {"}},
 			Package: pkg, Test: "TestTwoStatesOfOneLease",
 		},
 		{
-			Name: "state-under-a-swept-name", Rule: "an image under a name that may have been swept counts only if nothing comes after it",
-			Edits:   []Edit{{publish, "if s.unsure {", "if false {"}},
-			Package: pkg, Test: "TestAnEarlierStateIsNotFooledByASweep",
+			Name: "state-reopened-during-an-upload", Rule: "an image counts only if the state was not opened again before it was stored",
+			Edits:   []Edit{{publish, "case conflict != nil:", "case false:"}},
+			Package: pkg, Test: "TestRandomInterleavingsUnderOneLease",
 		},
 		{
 			Name: "state-swept-unconfirmed", Rule: "a sweep deletes only if later owners are known to see the newest image",
-			Edits:   []Edit{{sweep, "s.lease.Renew(ctx)", "s.lease.Check()"}},
+			Edits:   []Edit{{sweep, "s.confirm(ctx)", "s.lease.Check()"}},
 			Package: pkg, Test: "TestAFormerOwnerSweepsNothing",
 		},
 		{
 			Name: "state-swept-with-the-rest", Rule: "a sweep leaves the newest image, also of an earlier epoch",
-			Edits:   []Edit{{sweep, "kept := []ref{newest}", "kept := []ref{}"}},
+			Edits:   []Edit{{sweep, "kept := []ref{newest, s.opening}", "kept := []ref{s.opening}"}},
 			Package: pkg, Test: "TestRandomRuns",
 		},
 	}

@@ -1,0 +1,219 @@
+package statestore_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/statestore"
+)
+
+// Several workers open, publish and sweep concurrently under one lease, and keep using a State
+// after it has failed. The lease changes hands once, while requests are still in flight.
+func TestRandomInterleavingsUnderOneLease(t *testing.T) {
+	var acked, rejected, unknown int
+	for seed := range seedCount() {
+		inWorld(t, func(t *testing.T, w *world) {
+			r := &interleaving{t: t, store: &reorderingStore{inner: w.memory, rng: rand.New(rand.NewPCG(uint64(seed), 0))}}
+			for range 2 {
+				l := w.acquire("r")
+				var workers sync.WaitGroup
+				for worker := range 2 + seed%2 {
+					workers.Go(func() {
+						for run := range 4 {
+							r.run(l, fmt.Sprintf("e%d.w%d.r%d", l.Epoch(), worker, run))
+						}
+					})
+				}
+				workers.Wait()
+				w.release(l)
+			}
+			r.store.late.Wait()
+			_, image, err := statestore.Open(t.Context(), w.memory, w.acquire("last"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			r.check(string(image))
+			acked, rejected, unknown = acked+len(r.acked), rejected+len(r.rejected), unknown+r.unknown
+		})
+		if t.Failed() {
+			t.Fatalf("seed %d", seed)
+		}
+	}
+	if acked == 0 || rejected == 0 || unknown == 0 {
+		t.Errorf("an outcome never occurred: %d acknowledged, %d rejected, %d unknown", acked, rejected, unknown)
+	}
+}
+
+// interleaving records one run. Each image appends a unique change to the previous one, so the
+// ancestors of an image are its prefixes.
+type interleaving struct {
+	t     *testing.T
+	store *reorderingStore
+
+	mu                        sync.Mutex
+	acked, rejected, restored []string
+	unknown                   int
+}
+
+// run opens the state and uses it for a while.
+func (r *interleaving) run(l *holder.Lease, name string) {
+	r.store.delay()
+	state, image := r.open(l)
+	if state == nil {
+		return
+	}
+	var sweeps sync.WaitGroup
+	defer sweeps.Wait()
+	for step := range r.store.intN(12) {
+		r.store.delay()
+		next := fmt.Sprintf("%s%s.%d ", image, name, step)
+		if r.record(next, state.Publish(r.t.Context(), []byte(next))) {
+			image = next
+		}
+		if r.store.intN(2) == 0 {
+			sweeps.Go(func() { _ = state.Sweep(r.t.Context()) })
+		}
+	}
+}
+
+// open returns a nil State if Open fails.
+func (r *interleaving) open(l *holder.Lease) (*statestore.State, string) {
+	state, image, err := statestore.Open(r.t.Context(), r.store, l)
+	if errors.As(err, new(*statestore.DamagedError)) || errors.As(err, new(*statestore.SupersededError)) {
+		r.t.Errorf("open: %v", err)
+	}
+	if err != nil {
+		return nil, ""
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.restored = append(r.restored, string(image))
+	r.wantAncestors(string(image), "acknowledged", r.acked)
+	return state, string(image)
+}
+
+// record stores the result of Publish, and reports whether the image may be restored.
+func (r *interleaving) record(image string, err error) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	failed, ok := errors.AsType[*statestore.PublishError](err)
+	switch {
+	case err == nil:
+		r.acked = append(r.acked, image)
+	case ok && failed.Outcome == statestore.NotPublished:
+		r.rejected = append(r.rejected, image)
+		return false
+	default:
+		r.unknown++
+	}
+	return true
+}
+
+// check verifies the three guarantees of the package against the image of the last owner.
+func (r *interleaving) check(final string) {
+	r.wantAncestors(final, "acknowledged", r.acked)
+	r.wantAncestors(final, "restored", r.restored)
+	for _, image := range r.rejected {
+		if strings.HasPrefix(final, image) {
+			r.t.Errorf("%q was reported as not published, and restored", image)
+		}
+	}
+}
+
+func (r *interleaving) wantAncestors(image, kind string, ancestors []string) {
+	for _, ancestor := range ancestors {
+		if !strings.HasPrefix(image, ancestor) {
+			r.t.Errorf("Open returned %q, which lacks the %s image %q", image, kind, ancestor)
+			return
+		}
+	}
+}
+
+// reorderingStore is as weak as the contract of ObjectStore allows: it retries internally, applies
+// requests after they have failed, and neither lists nor deletes atomically.
+type reorderingStore struct {
+	inner statestore.ObjectStore
+	late  sync.WaitGroup
+
+	mu  sync.Mutex
+	rng *rand.Rand
+}
+
+func (s *reorderingStore) intN(n int) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.rng.IntN(n)
+}
+
+// delay is usually short, and sometimes long enough for another worker to complete many calls.
+func (s *reorderingStore) delay() {
+	limit := time.Millisecond
+	if s.intN(12) == 0 {
+		limit = 200 * time.Millisecond
+	}
+	advance(time.Duration(s.intN(int(limit))))
+}
+
+func (s *reorderingStore) mutate(apply func() error) error {
+	s.delay()
+	defer s.delay()
+	switch s.intN(12) {
+	case 0:
+		return statestore.ErrUnavailable
+	case 1:
+		_ = apply()
+		return statestore.ErrOutcomeUnknown
+	case 2:
+		after := time.Duration(s.intN(int(300 * time.Millisecond)))
+		s.late.Go(func() {
+			advance(after)
+			_ = apply()
+		})
+		return statestore.ErrOutcomeUnknown
+	case 3:
+		_ = apply()
+		s.delay()
+	}
+	return apply()
+}
+
+func (s *reorderingStore) PutIfAbsent(ctx context.Context, name string, object []byte) error {
+	object = slices.Clone(object)
+	return s.mutate(func() error { return s.inner.PutIfAbsent(ctx, name, object) })
+}
+
+func (s *reorderingStore) DeletePrefix(ctx context.Context, prefix string) error {
+	return s.mutate(func() error {
+		names, err := s.inner.List(ctx, prefix)
+		for _, name := range names {
+			s.delay()
+			err = errors.Join(err, s.inner.DeletePrefix(ctx, name))
+		}
+		return err
+	})
+}
+
+func (s *reorderingStore) Get(ctx context.Context, name string) ([]byte, error) {
+	s.delay()
+	if s.intN(8) == 0 {
+		return nil, statestore.ErrUnavailable
+	}
+	return s.inner.Get(ctx, name)
+}
+
+// List omits every object that is put or deleted during the call.
+func (s *reorderingStore) List(ctx context.Context, prefix string) ([]string, error) {
+	s.delay()
+	before, err1 := s.inner.List(ctx, prefix)
+	s.delay()
+	after, err2 := s.inner.List(ctx, prefix)
+	return slices.DeleteFunc(before, func(name string) bool { return !slices.Contains(after, name) }), errors.Join(err1, err2)
+}

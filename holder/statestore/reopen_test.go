@@ -1,0 +1,101 @@
+package statestore_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/leasenode/leasenode/holder/statestore"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func wantConflict(t *testing.T, err error) {
+	t.Helper()
+	if !errors.As(err, new(*statestore.ConflictError)) {
+		t.Errorf("got %v, want a ConflictError", err)
+	}
+}
+
+func TestOlderStateEndsWhenOpenBegins(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		l := w.acquire("r")
+		old := w.open(l, "-")
+		w.publish(old, "a")
+		w.objects.SlowPuts(openings, func(ctx context.Context) {
+			w.objects.SlowPuts(nil, nil)
+			err := old.Publish(ctx, []byte("b"))
+			wantOutcome(t, err, statestore.NotPublished, nil)
+			wantConflict(t, err)
+			wantConflict(t, old.Sweep(ctx))
+		})
+		w.publish(w.open(l, "a"), "c")
+		w.release(l)
+		w.open(w.acquire("next"), "c")
+	})
+}
+
+func TestLaterOfTwoConcurrentOpensWins(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		l := w.acquire("r")
+		w.objects.SlowPuts(openings, func(context.Context) {
+			w.objects.SlowPuts(nil, nil)
+			w.publish(w.open(l, "-"), "a")
+		})
+		_, _, err := statestore.Open(t.Context(), w.objects, l)
+		wantConflict(t, err)
+		w.open(l, "a")
+	})
+}
+
+// The response to a put is lost, and the image is restored and swept before Publish can verify it.
+func TestRestoredImageIsNotReportedAsUnpublished(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		l := w.acquire("r")
+		store := &hookedStore{ObjectStore: w.objects}
+		old, _, err := statestore.Open(t.Context(), store, l)
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.objects.LoseNextAnswer(images, statestore.ErrOutcomeUnknown)
+		store.beforeGet = func() {
+			reopened := w.open(l, "a")
+			w.publish(reopened, "b")
+			w.sweep(reopened, "1.2/0 1.2/1")
+		}
+		err = old.Publish(t.Context(), []byte("a"))
+		wantOutcome(t, err, statestore.Unknown, nil)
+		wantConflict(t, err)
+		w.release(l)
+		w.open(w.acquire("next"), "b")
+	})
+}
+
+func TestImageSweptByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		old, _ := w.acquirePaused()
+		w.publish(w.open(old, "-"), "a")
+		store := &hookedStore{ObjectStore: w.objects, beforeGet: func() {
+			advance(ttl)
+			next := w.open(w.acquire("next"), "a")
+			w.publish(next, "b")
+			w.sweep(next, "2/0 2/1")
+		}}
+		if _, _, err := statestore.Open(t.Context(), store, old); lease.CodeOf(err) != lease.CodeLost {
+			t.Errorf("got %v", err)
+		}
+	})
+}
+
+// Another cluster that shares the store can have the same epoch and generation.
+func TestForeignObjectIsNotMistakenForOwnUpload(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		other := &world{t: t, leases: newLeases(), objects: w.objects}
+		w.objects.SlowPuts(openings, func(context.Context) {
+			w.objects.SlowPuts(nil, nil)
+			other.open(other.acquire("r"), "-")
+		})
+		if _, _, err := statestore.Open(t.Context(), w.objects, w.acquire("r")); !errors.As(err, new(*statestore.SupersededError)) {
+			t.Errorf("got %v", err)
+		}
+	})
+}
