@@ -69,8 +69,7 @@ type replica struct {
 // startPython starts an example as an owner of a key. modules is the folder of what it imports.
 func startPython(t *testing.T, example, modules, owner string, nodes []string) *replica {
 	t.Helper()
-	cmd := command(t, "python3", []string{"-c", "import time; time.clock_gettime"}, append([]string{example, "jobs/leader", owner}, nodes...)...)
-	cmd.Env = append(os.Environ(), "PYTHONPATH="+modules+string(os.PathListSeparator)+os.Getenv("PYTHONPATH"), "PYTHONDONTWRITEBYTECODE=1")
+	cmd := python(t, modules, append([]string{example, "jobs/leader", owner}, nodes...)...)
 	cmd.Stderr = os.Stderr
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -147,18 +146,40 @@ func TestPythonExample(t *testing.T) {
 	checkElection(t, cluster, func(owner string) *replica { return startPython(t, "python/leader.py", "python", owner, nodes) })
 }
 
-// The example over gRPC needs the packages that it names, and the module that its first lines make.
-func TestPythonHolder(t *testing.T) {
-	if testing.Short() {
-		t.Skip("TestPythonExample shows as much of the cluster, for less")
-	}
-	t.Parallel()
+// pythonModules generates the modules that holder.py imports, and returns their directory. It skips
+// the test if a package named in holder.py is missing.
+func pythonModules(t *testing.T) string {
+	t.Helper()
 	modules := t.TempDir()
 	compile := command(t, "python3", []string{"-c", "import grpc, grpc_tools.protoc, google.rpc.error_details_pb2"},
 		"-m", "grpc_tools.protoc", "-I", "../api/leasepb", "--python_out="+modules, "--grpc_python_out="+modules, "lease.proto")
 	if out, err := compile.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
+	return modules
+}
+
+// python returns a command that runs Python with the directory modules on its import path.
+func python(t *testing.T, modules string, args ...string) *exec.Cmd {
+	t.Helper()
+	cmd := command(t, "python3", []string{"-c", "import time; time.clock_gettime"}, args...)
+	cmd.Env = append(os.Environ(), "PYTHONPATH="+modules+string(os.PathListSeparator)+os.Getenv("PYTHONPATH"), "PYTHONDONTWRITEBYTECODE=1")
+	return cmd
+}
+
+func TestPythonHolderIgnoresAbandonedRequests(t *testing.T) {
+	t.Parallel()
+	if out, err := python(t, pythonModules(t), "python/holder_test.py").CombinedOutput(); err != nil {
+		t.Errorf("%v\n%s", err, out)
+	}
+}
+
+func TestPythonHolder(t *testing.T) {
+	if testing.Short() {
+		t.Skip("TestPythonExample shows as much of the cluster, for less")
+	}
+	t.Parallel()
+	modules := pythonModules(t)
 	cluster := clustertest.Start(t, programs.Leasenode(t), 3)
 	checkElection(t, cluster, func(owner string) *replica {
 		return startPython(t, "python/holder.py", modules, owner, cluster.Endpoints())

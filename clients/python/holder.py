@@ -169,6 +169,8 @@ def acquire(cluster, key, owner, ttl):
             poll = results.get(timeout=max(0, due - now()))
         except queue.Empty:
             continue
+        if poll.request_id != request.request_id:  # abandoned: its grant was released or lost
+            continue
         if not poll.call.exception():
             lease = Lease(cluster, poll.call.result().answer, poll.sent, ttl)
             if lease.held():
@@ -183,8 +185,7 @@ def acquire(cluster, key, owner, ttl):
         if failed.reason == "LEASE_HELD":
             failures = 0
         elif failed.reason == "LEASE_LOST":  # granted, the answer lost, and over: nobody held it
-            if poll.request_id == request.request_id:
-                request.request_id, due = b"", 0
+            request.request_id, due = b"", 0
         elif failed.reason not in PASSING:
             raise failed
         elif poll is polls[-1]:  # or else there is a newer one

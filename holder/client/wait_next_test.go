@@ -136,3 +136,29 @@ func TestAWaitLearnsWhoHoldsSoonAfterAFailure(t *testing.T) {
 		})
 	}
 }
+
+// The response with a grant is delayed until another poll has reported that the lease is lost.
+func TestWaitIgnoresGrantForAbandonedRequestID(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		store := liveStore(t)
+		releaseFirst(t, store)
+		nodes, c := startInBubble(t, 1, store)
+		nodes[0].fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
+			switch n {
+			case 1:
+				defer time.Sleep(100 * time.Millisecond)
+			case 2:
+				if _, err := store.Release(ctx, lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 2}); err != nil {
+					t.Error(err)
+				}
+			default:
+				time.Sleep(200 * time.Millisecond)
+			}
+			return serve()
+		}
+		granted, err := c.Acquire(within(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second})
+		if err != nil || granted.Record.Epoch != 3 {
+			t.Errorf("got epoch %d, %v, want epoch 3", granted.Record.Epoch, err)
+		}
+	})
+}

@@ -64,7 +64,7 @@ export class Transport {
     /** Makes one try at a node. */
     async send(node, request, signal) {
         const text = request.body && JSON.stringify(request.body);
-        const headers = await this.#headers(text === undefined ? {} : { 'content-type': 'application/json' });
+        const headers = await this.#headers(text === undefined ? {} : { 'content-type': 'application/json' }, signal);
         if (signal.aborted) {
             throw new UnavailableError(`${request.operation}: it was not sent: ${describe(signal.reason)}`, signal.reason);
         }
@@ -79,9 +79,9 @@ export class Transport {
             throw error instanceof LeaseError ? error : unanswered(`${request.operation} at ${node}`, request.mutates, error);
         }
     }
-    async #headers(headers) {
+    async #headers(headers, signal) {
         try {
-            const token = await this.#token();
+            const token = await unlessAborted(Promise.resolve(this.#token()), signal);
             return token === '' ? headers : { ...headers, authorization: `Bearer ${token}` };
         }
         catch (error) {
@@ -90,7 +90,7 @@ export class Transport {
     }
     /** Opens a stream of events. The caller reads it, and ends it with `signal`. */
     async open(node, path, headers, signal) {
-        const response = await this.#fetch(node + path, { headers: await this.#headers(headers), signal, cache: 'no-store', redirect: 'error' });
+        const response = await this.#fetch(node + path, { headers: await this.#headers(headers, signal), signal, cache: 'no-store', redirect: 'error' });
         if (response.status !== 200 || !response.body) {
             await successOf(response);
             throw new UnavailableError(`${node} does not answer with events`);

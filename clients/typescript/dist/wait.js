@@ -87,18 +87,21 @@ export class Wait {
         this.#inFlight++;
         try {
             const granted = await this.#transport.send(node, request, limit.signal);
-            this.#settle?.resolve(granted);
+            this.#inFlight--;
+            if (number >= this.#attempt) { // a grant for an abandoned request ID has already ended
+                this.#settle?.resolve(granted);
+            }
         }
         catch (error) {
             this.#inFlight--;
             if (this.#settle && number >= this.#attempt) {
                 this.#failed(error, { number, node, early: performance.now() - began < ms / 2 });
             }
-            this.#endIfOver();
         }
         finally {
             limit.end();
         }
+        this.#endIfOver();
     }
     #failed(error, poll) {
         if (error instanceof HeldError) {

@@ -88,7 +88,7 @@ export class Transport {
   /** Makes one try at a node. */
   async send<T>(node: string, request: Request<T>, signal: AbortSignal): Promise<T> {
     const text = request.body && JSON.stringify(request.body);
-    const headers = await this.#headers(text === undefined ? {} : { 'content-type': 'application/json' });
+    const headers = await this.#headers(text === undefined ? {} : { 'content-type': 'application/json' }, signal);
     if (signal.aborted) {
       throw new UnavailableError(`${request.operation}: it was not sent: ${describe(signal.reason)}`, signal.reason);
     }
@@ -103,9 +103,9 @@ export class Transport {
     }
   }
 
-  async #headers(headers: Record<string, string>): Promise<Record<string, string>> {
+  async #headers(headers: Record<string, string>, signal: AbortSignal): Promise<Record<string, string>> {
     try {
-      const token = await this.#token();
+      const token = await unlessAborted(Promise.resolve(this.#token()), signal);
       return token === '' ? headers : { ...headers, authorization: `Bearer ${token}` };
     } catch (error) {
       throw new UnavailableError(`nothing was sent, since there is no token: ${describe(error)}`, error);
@@ -114,7 +114,7 @@ export class Transport {
 
   /** Opens a stream of events. The caller reads it, and ends it with `signal`. */
   async open(node: string, path: string, headers: Record<string, string>, signal: AbortSignal): Promise<ReadableStream<Uint8Array>> {
-    const response = await this.#fetch(node + path, { headers: await this.#headers(headers), signal, cache: 'no-store', redirect: 'error' });
+    const response = await this.#fetch(node + path, { headers: await this.#headers(headers, signal), signal, cache: 'no-store', redirect: 'error' });
     if (response.status !== 200 || !response.body) {
       await successOf(response);
       throw new UnavailableError(`${node} does not answer with events`);
