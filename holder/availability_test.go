@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
@@ -36,6 +37,7 @@ func logTo(b *logBuffer) *slog.Logger { return slog.New(slog.NewTextHandler(b, n
 // says holds that the log has that many lines with the words.
 func says(t *testing.T, log *logBuffer, times int, words string) {
 	t.Helper()
+	synctest.Wait() // for queued records
 	if got := strings.Count(log.String(), words); got != times {
 		t.Errorf("the log says %d times %q, want %d:\n%s", got, words, times, log)
 	}

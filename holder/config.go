@@ -39,6 +39,10 @@ type Config struct {
 	// many leases are fenced, as in an outage, the first has a line, and there is one with
 	// counts when none is fenced any more; the others are at debug level. Nil for no log;
 	// [slog.Default] for that of the program.
+	//
+	// Records pass through a bounded queue, so a blocked logger never delays fencing or renewals.
+	// When the queue is full, records are dropped and a warning reports how many. [Holder.Close]
+	// and [Holder.Shutdown] flush it.
 	Logger *slog.Logger
 	// OnChange is called with each change of each lease, one at a time, in order, on a goroutine
 	// of the holder's own. It blocks only later calls. If it hangs until more than 10,000
@@ -85,9 +89,6 @@ func (c Config) withDefaults() Config {
 	c.Attributes = maps.Clone(c.Attributes)
 	if c.Clock == nil {
 		c.Clock = NewClock()
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	return c
 }

@@ -5,13 +5,15 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/logqueue"
 )
 
 // fencedLeases logs the changes of leases. A single change has a line. When many leases are
 // fenced together, as in an outage, there is one line at the beginning and one with counts at
 // the end; the lines of single leases are at debug level then. It is safe for concurrent use.
 type fencedLeases struct {
-	log *slog.Logger
+	log logqueue.Logger
 
 	mu     sync.Mutex
 	fenced int // leases that are fenced now and can resume

@@ -3,12 +3,12 @@ package holder
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	mathrand "math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/logqueue"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -17,14 +17,14 @@ import (
 // many in one request, and stops being their owner in time. Its methods are safe for concurrent
 // use. One holder is enough for a process, however many keys it owns.
 //
-// It has one goroutine, another one if there is a callback, and one for each request in
-// progress. An idle lease has none.
+// It has one goroutine, another one if there is a callback, one while log records are queued, and
+// one for each request in progress. An idle lease has none.
 type Holder struct {
 	store  lease.Store
 	config Config
 	timing timing
 	clock  lease.Clock
-	log    *slog.Logger
+	log    logqueue.Logger
 	fenced fencedLeases
 	counts counts
 	// untimed says that the store does not report when an answered try was sent. Its waits are
@@ -69,12 +69,12 @@ func New(store lease.Store, config Config) (*Holder, error) {
 	config = config.withDefaults()
 	h := &Holder{
 		store: store, config: config, timing: timing{ttl: config.TTL, margin: config.Margin},
-		clock: config.Clock, log: config.Logger, changes: startChanges(config.OnChange),
+		clock: config.Clock, log: logqueue.New(config.Logger), changes: startChanges(config.OnChange),
 		wake: make(chan struct{}, 1), stop: make(chan struct{}), leases: map[*Lease]struct{}{},
 		working: map[*Lease]struct{}{}, returned: make(chan struct{}, 1), late: map[*Lease]error{},
 	}
-	h.availability.Log = config.Logger
-	h.fenced.log = config.Logger
+	h.availability.Log = h.log
+	h.fenced.log = h.log
 	h.open, h.cancelOpen = context.WithCancel(context.Background())
 	h.lifetime, h.cancelLifetime = context.WithCancel(context.Background())
 	h.joined.Go(h.renewLoop)
@@ -86,8 +86,15 @@ func New(store lease.Store, config Config) (*Holder, error) {
 // [Holder.Run] still does, when its work has returned.
 //
 // It returns when all goroutines of the holder have ended, and waits neither for the store nor
-// for works. Another call does nothing.
+// for works. The exception is a blocked [Config.Logger], which it waits for only for a second.
+// Another call only flushes the log.
 func (h *Holder) Close() {
+	h.close()
+	h.log.Flush()
+}
+
+// close is Close without flushing the log.
+func (h *Holder) close() {
 	h.mu.Lock()
 	var held []*Lease
 	for l := range h.leases {

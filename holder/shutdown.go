@@ -26,7 +26,8 @@ var errWorking = fmt.Errorf("its work is still running: %w", lease.ErrUnavailabl
 // Shutdown waits for works as long as ctx lasts, and tries to release each lease until ctx ends
 // or nothing is left of the lease. The leases that were not released are in a
 // [*NotReleasedError]; they expire. If ctx ends before all calls to acquire have returned, the
-// error is [lease.ErrOutcomeUnknown].
+// error is [lease.ErrOutcomeUnknown]. Finally it flushes the log for up to a second, even if ctx
+// has ended.
 //
 // A second call waits for the first, or until its own ctx ends, and returns the same. After
 // [Holder.Close] there is nothing to release, and Shutdown returns nil: Close has logged how
@@ -77,7 +78,8 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 	}
 	maps.Copy(left, h.stillHeld(ctx))
 	unanswered := h.unanswered(ctx)
-	h.Close()
+	h.close()
+	defer h.log.Flush()
 	if len(left) == 0 && unanswered != nil {
 		h.log.Warn("shut down before all calls to acquire were answered", "released", released, "error", unanswered)
 		return fmt.Errorf("shut down: %w", unanswered)

@@ -339,11 +339,13 @@ func TestManyLeasesInAnOutageHaveFewLines(t *testing.T) {
 				h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 				leases := testsize.Pick(200, 30)
 				many(t, h, leases)
+				synctest.Wait() // for the log
 				log.Reset()
 				w.faulty.Cut()
 				time.Sleep(c.outage)
 				w.faulty.Heal()
 				time.Sleep(ttl)
+				synctest.Wait()
 				stats, text := h.Stats(), log.String()
 				want(t, "fenced", stats.Fenced, uint64(leases))
 				over := fmt.Sprintf("fenced=%d held_again=%d lost=%d given_up=0", leases, stats.Resumed, stats.Lost)

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -18,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/holder/internal/logqueue/logtest"
 	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -46,6 +48,7 @@ func logTo(b *logBuffer) *slog.Logger { return slog.New(slog.NewTextHandler(b, n
 // says holds that the log has that many lines with the words.
 func says(t *testing.T, log *logBuffer, times int, words string) {
 	t.Helper()
+	synctest.Wait() // for queued records
 	if got := strings.Count(log.String(), words); got != times {
 		t.Errorf("the log says %d times %q, want %d:\n%s", got, words, times, log)
 	}
@@ -139,8 +142,31 @@ func TestAWatchThatNobodyAnswersIsToldOf(t *testing.T) {
 		defer cancel()
 		for range c.Observe(ctx, aKey) {
 		}
+		synctest.Wait()
 		if n := strings.Count(log.String(), complaint); n < 3 || n > 4 || strings.Count(log.String(), "asked="+aName) != n {
 			t.Errorf("the log says it %d times:\n%s", n, &log)
 		}
 	}, client.WithLogger(logTo(&log)))
+}
+
+func TestBlockedLoggerDoesNotDelayCalls(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		c, err := client.Dial([]string{aName}, client.WithLogger(slog.New(logtest.Blocked(t.Context()))),
+			client.WithDialer(func(context.Context, string) (net.Conn, error) { return nil, errors.New("connection refused") }))
+		succeed(t, "dial", err)
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		returned := make(chan error, 1)
+		go func() {
+			_, err := c.Get(ctx, lease.GetRequest{Key: aKey})
+			returned <- err
+		}()
+		select {
+		case err := <-returned:
+			wantCode(t, "get", err, lease.CodeUnavailable)
+		case <-time.After(21 * time.Second):
+			t.Error("the call outlasts its context")
+		}
+		succeed(t, "close", c.Close())
+	})
 }

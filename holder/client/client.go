@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/holder/internal/logqueue"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -50,7 +51,11 @@ func WithClock(clock lease.Clock) Option { return func(c *conns) { c.clock = clo
 // with the addresses and the latest error. It repeats the warning rarely, and logs when a node
 // serves again. For a watch or an observation this is the only sign of an outage. A Holder logs
 // its own calls: give the client a logger if it is used for others as well.
-func WithLogger(logger *slog.Logger) Option { return func(c *conns) { c.availability.Log = logger } }
+//
+// Records pass through a bounded queue, so a blocked logger never delays a call.
+func WithLogger(logger *slog.Logger) Option {
+	return func(c *conns) { c.availability.Log = logqueue.New(logger) }
+}
 
 // WithTraceparent has the nodes trace the calls of the client. With each call they get what
 // traceparent returns for its context: the header of that name of W3C Trace Context, which says
@@ -81,7 +86,7 @@ func Dial(endpoints []string, options ...Option) (*Client, error) {
 	return &Client{conns: c}, nil
 }
 
-// Close closes the connections. Calls in progress fail.
+// Close closes the connections, and flushes the log for up to a second. Calls in progress fail.
 func (c *Client) Close() error { return c.conns.close() }
 
 // Acquire implements [lease.Store]. All tries of a call have one request id: that of the

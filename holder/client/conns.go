@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"slices"
 	"strconv"
@@ -20,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/api/callstream"
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/internal/clock"
+	"github.com/leasenode/leasenode/holder/internal/logqueue"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
@@ -84,7 +84,7 @@ type target struct {
 func newConns(endpoints []string, options []Option) (*conns, error) {
 	c := &conns{endpoints: endpoints, open: map[string]*callstream.Conn{}, long: map[string][]*longConn{}, backoffs: map[string]addressBackoff{}, learnedAt: time.Now()}
 	c.lifetime, c.end = context.WithCancel(context.Background())
-	c.availability.Log = slog.New(slog.DiscardHandler)
+	c.availability.Log = logqueue.New(nil)
 	c.clock = clock.New()
 	for _, option := range options {
 		option(c)
@@ -256,6 +256,7 @@ func (c *conns) avoidedLocked(addr string) bool { return time.Now().Before(c.bac
 
 func (c *conns) close() error {
 	c.end()
+	defer c.availability.Log.Flush()
 	defer c.learning.Wait()
 	c.mu.Lock()
 	defer c.mu.Unlock()

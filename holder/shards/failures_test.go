@@ -3,10 +3,12 @@ package shards_test
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"testing"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/internal/logqueue/logtest"
 	"github.com/leasenode/leasenode/holder/shards"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -148,6 +150,25 @@ func TestRunAgain(t *testing.T) {
 		}
 		if n := s.begun(); n != 40 {
 			t.Errorf("%d works have begun", n)
+		}
+	})
+}
+
+func TestBlockedLoggerDoesNotDelayMovesOrFencing(t *testing.T) {
+	inService(t, func(t *testing.T, s *service) {
+		blocked := s.start("r1", func(c *shards.Config) { c.Holder.Logger = slog.New(logtest.Blocked(t.Context())) })
+		time.Sleep(settled)
+		s.want("r1:20")
+		s.start("r2")
+		time.Sleep(settled)
+		s.want("r1:10 r2:10")
+		blocked.store.Cut()
+		time.Sleep(ttl + settled)
+		s.want("r2:20")
+		blocked.store.Heal()
+		time.Sleep(ttl)
+		if err := blocked.stop(); err != nil {
+			t.Error(err)
 		}
 	})
 }

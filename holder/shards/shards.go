@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/internal/logqueue"
 	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -52,14 +52,18 @@ var errRuns = errors.New("run shards: already running")
 // back, many in one request, for which it takes at most 3 s, also while the store cannot be
 // reached. It returns nil then; or a [*holder.NotReleasedError] with what could not be given
 // back, which ends by itself. A work that does not return has its lease renewed, and Run
-// waits for it. If a work panics, its lease is released and the panic goes on.
+// waits for it. If a work panics, its lease is released and the panic goes on. A blocked
+// logger delays the return by another second.
 func (s *Shards) Run(ctx context.Context) error {
-	h, err := holder.New(s.store, s.config.Holder)
+	config := s.config.Holder
+	log := logqueue.New(config.Logger)
+	config.Logger = log.Logger // the holder shares the queue, and flushes it in Close
+	h, err := holder.New(s.store, config)
 	if err != nil {
 		return fmt.Errorf("run shards: %w", err)
 	}
 	defer h.Close()
-	r := newReplica(s, h)
+	r := newReplica(s, h, log)
 	if !s.begin(r) {
 		return errRuns
 	}
@@ -94,7 +98,7 @@ type replica struct {
 	store  Store
 	keys   keySet
 	holder *holder.Holder
-	log    *slog.Logger
+	log    logqueue.Logger
 
 	wake    chan struct{}  // has a token if there may be something to do for shareLoop
 	asking  chan struct{}  // has a token for each key that the store has not answered about
@@ -118,11 +122,7 @@ type replica struct {
 // replica is in the queue already.
 const maxAsking = 64
 
-func newReplica(s *Shards, h *holder.Holder) *replica {
-	log := s.config.Holder.Logger
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
+func newReplica(s *Shards, h *holder.Holder, log logqueue.Logger) *replica {
 	return &replica{
 		config: s.config, store: s.store, keys: s.keys, holder: h, log: log,
 		wake: make(chan struct{}, 1), asking: make(chan struct{}, maxAsking),

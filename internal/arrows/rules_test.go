@@ -47,12 +47,13 @@ func rows() []row {
 
 		{packages: "holder", may: []string{"internal/timerheap", "internal/wakeup", "holder/internal/...", "lease"}},
 		{packages: "holder/client", may: []string{"internal/tlsfiles", "api/callstream", "api/leasepb", "api/wire", "holder/internal/...", "lease"}},
-		{packages: "holder/internal/...", may: []string{"lease"}},
+		{packages: "holder/internal/...", may: []string{"holder/internal/logqueue", "lease"}},
+		{packages: "holder/internal/logqueue/logtest", support: true},
 		{packages: "holder/e2e"}, // tests only
 		{packages: "holder/guard", may: []string{"holder", "lease"}},
 		{packages: "holder/guard/...", may: []string{"holder/guard", "lease"}},
 		{packages: "holder/guard/guardtest", may: []string{"holder/guard/...", "lease"}, support: true},
-		{packages: "holder/shards", may: []string{"internal/wakeup", "holder", "lease"}},
+		{packages: "holder/shards", may: []string{"internal/wakeup", "holder", "holder/internal/logqueue", "lease"}},
 		{packages: "holder/statestore", may: []string{"holder", "lease"}},
 		{packages: "holder/statestore/statestoretest", may: []string{"holder/statestore"}, support: true},
 

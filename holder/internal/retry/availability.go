@@ -1,12 +1,13 @@
 package retry
 
 import (
-	"log/slog"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/logqueue"
 )
 
 const (
@@ -22,8 +23,8 @@ const (
 // Availability logs when a store has not been available for a while, and when it is again. It
 // looks only at tries, and has no timer. Its methods are safe for concurrent use.
 type Availability struct {
-	Log      *slog.Logger // set before the first use
-	troubled atomic.Bool  // a try has failed since the last that was served
+	Log      logqueue.Logger // set before the first use
+	troubled atomic.Bool     // a try has failed since the last that was served
 
 	mu     sync.Mutex
 	began  time.Time     // the first such try
