@@ -143,7 +143,7 @@ type Peers interface {
 }
 
 // Node configures the servers of one node. Credentials, Access, Backup, Watch,
-// AnswerBudget, OnMismatch and Trace are optional.
+// AnswerBudget, OnMismatch, Stalled and Trace are optional.
 type Node struct {
 	// ID is the node's name, APIAddr the address that clients are told.
 	ID      string
@@ -179,6 +179,10 @@ type Node struct {
 	// OnMismatch is told that the state of a peer differs from this node's at a log index. It
 	// is called by several goroutines and must not block.
 	OnMismatch func(peer string, index uint64)
+	// Stalled reports whether the node is behind and has applied nothing for several seconds. Such a
+	// node is neither ready nor healthy, and serves no watches. It is called by several goroutines
+	// and must not block.
+	Stalled func() bool
 	// Trace, if set, is the outermost interceptor of the unary calls of both servers, and of
 	// calls on call streams. It traces them.
 	Trace grpc.UnaryServerInterceptor
@@ -193,6 +197,8 @@ func (n Node) Serves() bool {
 	leader := n.Backend().Leader()
 	return leader.ID != "" && leader.ID != n.ID
 }
+
+func (n Node) isStalled() bool { return n.Stalled != nil && n.Stalled() }
 
 // roleOf returns the role of m as this node sees it.
 func (n Node) roleOf(m Member) Role {

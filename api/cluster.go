@@ -67,7 +67,7 @@ func (n Node) status() *peerpb.StateResponse {
 		ApiAddr:      n.APIAddr,
 		WebAddr:      n.WebAddr,
 		Role:         string(n.roleOf(own)),
-		Healthy:      n.Serves(),
+		Healthy:      n.Serves() && !n.isStalled(),
 		Term:         n.Backend().Term(),
 		AppliedIndex: n.Backend().AppliedIndex(),
 		Version:      n.Version,
@@ -168,8 +168,8 @@ func (n Node) peerStatus(ctx context.Context, id string, request *peerpb.StateRe
 }
 
 // healthyOf returns the states of the members that are healthy, in their places, and nil
-// in all others'. What a member says of itself is whether it can serve; that it is behind,
-// only the others can tell.
+// in all others'. What a member says of itself is whether it can serve and is not stalled;
+// how far it is behind, only the others can tell.
 func healthyOf(states []*peerpb.StateResponse) []*peerpb.StateResponse {
 	var furthest uint64 // that any has applied: it was committed
 	for _, state := range states {

@@ -22,10 +22,12 @@ const healthInterval = 100 * time.Millisecond
 //   - ClusterService is SERVING while the node is up, since it needs no leader.
 //   - LeaseService is SERVING while the node can serve linearizable requests: it leads an
 //     opened term, or knows another node that leads. That includes a node that is still
-//     applying its log after a start, since it forwards requests.
+//     applying its log after a start, or is stalled, since it forwards requests. It excludes
+//     a stalled leader.
 //   - The whole server ("") is SERVING while the node is ready: LeaseService is, and the node
 //     has applied, since its start, what the cluster had committed. So whoever restarts nodes
-//     one by one, and waits for each to be ready, never has two that lack entries.
+//     one by one, and waits for each to be ready, never has two that lack entries. A stalled
+//     node (see [Node].Stalled) is not ready.
 //
 // Before Start and after Close, everything is NOT_SERVING.
 type Health struct {
@@ -84,7 +86,8 @@ func (h *Health) checkLoop() {
 }
 
 func (h *Health) check() {
-	h.server.SetServingStatus(leasepb.LeaseService_ServiceDesc.ServiceName, servingIf(h.node.Serves()))
+	stalledLeader := h.node.isStalled() && h.node.Backend().Leads()
+	h.server.SetServingStatus(leasepb.LeaseService_ServiceDesc.ServiceName, servingIf(h.node.Serves() && !stalledLeader))
 	h.server.SetServingStatus("", servingIf(h.NotReady() == nil))
 }
 
@@ -97,6 +100,7 @@ func servingIf(serving bool) healthpb.HealthCheckResponse_ServingStatus {
 
 var (
 	errNoLeader   = errors.New("no leader is known")
+	errStalled    = errors.New("stalled: the node is not applying committed entries")
 	errCatchingUp = errors.New("catching up: the node has not applied yet what the cluster had committed")
 )
 
@@ -107,6 +111,8 @@ func (h *Health) NotReady() error {
 		return errNoLeader
 	case !h.caughtUp.Load():
 		return errCatchingUp
+	case h.node.isStalled():
+		return errStalled
 	default:
 		return nil
 	}

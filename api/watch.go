@@ -35,7 +35,7 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 
 // watched returns n as its watches see it.
 func (n Node) watched() watch.Node {
-	return watch.Node{ID: n.ID, Backend: func() watch.Backend { return n.Backend() }, Serves: n.Serves, LeaderIndex: n.leaderIndex}
+	return watch.Node{ID: n.ID, Backend: func() watch.Backend { return n.Backend() }, Serves: n.Serves, Stalled: n.isStalled, LeaderIndex: n.leaderIndex}
 }
 
 // leaderIndex has the leader prove that it leads, and returns what it has applied.

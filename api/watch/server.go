@@ -20,7 +20,8 @@ import (
 // Options configure the watches of a node. A zero field has its default.
 type Options struct {
 	// ProgressInterval is the longest time without a message: then a watch sends its
-	// position. A watch ends at the second such moment in a row without a known leader.
+	// position. A watch ends at the second such moment in a row without a known leader, and at
+	// the first at which its node is stalled.
 	// Default: 4 s, so that the 5 s that clients are promised hold.
 	ProgressInterval time.Duration
 	// SendTimeout limits the time that a client takes to read a message, and the time that a
@@ -69,6 +70,8 @@ type Node struct {
 	Backend func() Backend
 	// Serves reports whether the node leads or knows a leader.
 	Serves func() bool
+	// Stalled reports whether the node is behind and has applied nothing for several seconds.
+	Stalled func() bool
 	// LeaderIndex returns the last log entry that the leader, possibly this node, has applied:
 	// no less than what was acknowledged before the call. The leader has to prove that it leads:
 	// one that was deposed would have a position refused that others have seen. Without an

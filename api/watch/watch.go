@@ -63,7 +63,19 @@ func (w *watch) position(index uint64) lease.Position {
 // last returns the last position that was sent, or index 0 of this cluster.
 func (w *watch) last() lease.Position { return w.position(w.sent.Index) }
 
+// checkStalled returns [lease.ErrUnavailable] if the node is stalled. It may still hear from the leader,
+// but a progress message would make the client believe that nothing has changed.
+func (w *watch) checkStalled() error {
+	if w.node.Stalled() {
+		return fmt.Errorf("node %q is stalled: it is not applying committed entries, use another node: %w", w.node.ID, lease.ErrUnavailable)
+	}
+	return nil
+}
+
 func (w *watch) run(ctx context.Context) error {
+	if err := w.checkStalled(); err != nil {
+		return err
+	}
 	index, err := w.begin(ctx)
 	if err != nil {
 		return err
@@ -102,6 +114,9 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, last time.Tim
 	defer timer.Stop()
 	leaderless := 0 // intervals in a row that ended without a known leader
 	for {
+		if err := w.checkStalled(); err != nil {
+			return err
+		}
 		// Without a leader a new stream does not begin with a progress message: its client
 		// would take that as a sign that the cluster serves.
 		due := time.Since(last) >= interval && (!last.IsZero() || w.node.Serves())
