@@ -1,24 +1,23 @@
 package node
 
 import (
-	"bytes"
-	"context"
 	"encoding/hex"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/leasenode/leasenode/api"
+	"github.com/hashicorp/go-hclog"
+
 	"github.com/leasenode/leasenode/api/peerpb"
 )
 
-// digestCheckInterval is how often a node compares its state's digest with the others'.
-const digestCheckInterval = time.Second
+// tieRounds is the number of consecutive checks after which a tie is logged, and logged again. A
+// shorter tie only means that a voter has not applied the entry yet.
+const tieRounds = 5
 
-// DivergedError says that this node's state differs from that of the others at the
-// same log index. Such a node must not go on: what it grants could differ too.
+// DivergedError reports that a quorum of the voters agrees on a state other than this node's at the
+// same log index. The node must stop, because it could grant a key twice.
 type DivergedError struct {
 	Index uint64
 	// Digests are by node, in hex.
@@ -28,113 +27,78 @@ type DivergedError struct {
 }
 
 func (e *DivergedError) Error() string {
+	return fmt.Sprintf("the state of node %q has diverged from that of a quorum at index %d (%s): the node stops, because it could grant a key twice; "+
+		`to recover, move its data directory aside for examination, start the node with an empty one, and run "leasenode member replace %s"`,
+		e.Own, e.Index, formatDigests(e.Digests), e.Own)
+}
+
+func formatDigests(digests map[string]string) string {
 	var parts []string
-	for _, id := range slices.Sorted(maps.Keys(e.Digests)) {
-		parts = append(parts, id+"="+e.Digests[id])
+	for _, id := range slices.Sorted(maps.Keys(digests)) {
+		parts = append(parts, id+"="+digests[id])
 	}
-	return fmt.Sprintf("the state of node %q differs from that of a majority at index %d (%s): the node stops, because it could grant a key twice; keep its directory for examination, and restart it once the cause is known", e.Own, e.Index, strings.Join(parts, " "))
+	return strings.Join(parts, " ")
 }
 
-// digestCheckLoop compares digests until ctx ends, and returns the first divergence.
-func digestCheckLoop(ctx context.Context, n api.Node, metrics *metrics) error {
-	ticker := time.NewTicker(digestCheckInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-ticker.C:
-		}
-		var compared []api.Member
-		voters, learner := 0, false
-		for _, m := range n.Backend().Members() {
-			switch {
-			case m.Role == api.RoleVoter:
-				compared = append(compared, m)
-				voters++
-			case m.ID == n.ID:
-				compared = append(compared, m)
-				learner = true
-			}
-		}
-		metrics.expect(n.ID, compared)
-		compare := checkVoter
-		if learner {
-			compare = checkLearner
-		}
-		if err := compare(n.ID, voters, n.CollectStatus(ctx, compared)); err != nil {
-			return err
-		}
-	}
+// digestChecker compares the state of the node own, a voter or a learner, with that of the voters.
+type digestChecker struct {
+	own    string
+	logger hclog.Logger
+	ties   int // consecutive checks that found a tie
 }
 
-// checkLearner returns a [*DivergedError] if own, which has no say in what is right, differs
-// from a majority of the voters. The other states are theirs.
-func checkLearner(own string, voters int, states []*peerpb.StateResponse) error {
-	for index, digests := range digestsByIndex(states) {
-		counts := map[string]int{}
-		for id, sum := range digests {
-			if id != own {
-				counts[string(sum)]++
-			}
+// check returns a [*DivergedError] if a quorum of the voters agrees against this node at any index.
+// A mismatch without a quorum is a tie, and is only logged: this node may be the correct one, even
+// if all voters have responded.
+func (c *digestChecker) check(voters []string, states []*peerpb.StateResponse) error {
+	at := digestsByIndex(states)
+	var tied []uint64
+	for _, index := range slices.Sorted(maps.Keys(at)) {
+		own, known := at[index][c.own]
+		if !known {
+			continue
 		}
-		for sum, count := range counts {
-			if digests[own] != nil && count > voters/2 && sum != string(digests[own]) {
-				return diverged(own, index, digests)
-			}
+		with, against := countVotes(own, voters, at[index])
+		switch quorum := len(voters)/2 + 1; {
+		case against >= quorum:
+			return &DivergedError{Index: index, Digests: at[index], Own: c.own}
+		case against > 0 && with < quorum:
+			tied = append(tied, index)
 		}
+	}
+	if len(tied) == 0 {
+		c.ties = 0
+	} else if c.ties++; c.ties%tieRounds == 0 {
+		c.logger.Error("nodes have diverged and no quorum agrees on the state, so a key could be granted twice; "+
+			`start the voters that are down, or, if all are up, stop them and compare their directories with "leasenode check"`,
+			"index", tied[0], "digests", formatDigests(at[tied[0]]))
 	}
 	return nil
 }
 
-// digestsByIndex returns the digests by log index and node.
-func digestsByIndex(states []*peerpb.StateResponse) map[uint64]map[string][]byte {
-	at := map[uint64]map[string][]byte{}
+// countVotes returns how many voters have the digest own, and how many have the most common other one.
+func countVotes(own string, voters []string, digests map[string]string) (with, against int) {
+	votes := map[string]int{}
+	for _, id := range voters {
+		if sum, known := digests[id]; known {
+			if votes[sum]++; sum != own {
+				against = max(against, votes[sum])
+			}
+		}
+	}
+	return votes[own], against
+}
+
+// digestsByIndex returns the digests in hex, by log index and node.
+func digestsByIndex(states []*peerpb.StateResponse) map[uint64]map[string]string {
+	at := map[uint64]map[string]string{}
 	for _, state := range states {
 		for _, digest := range state.GetDigests() {
 			if at[digest.GetIndex()] == nil {
-				at[digest.GetIndex()] = map[string][]byte{}
+				at[digest.GetIndex()] = map[string]string{}
 			}
-			at[digest.GetIndex()][state.GetId()] = digest.GetSum()
+			at[digest.GetIndex()][state.GetId()] = hex.EncodeToString(digest.GetSum())
 		}
 	}
 	return at
-}
-
-// checkVoter returns a [*DivergedError] if own has to stop. It looks at each log index of
-// which own and enough others to make a majority have told a digest: there, own's
-// digest must be the one that most have, and one that a majority can still have.
-func checkVoter(own string, voters int, states []*peerpb.StateResponse) error {
-	at := digestsByIndex(states)
-	majority := voters/2 + 1
-	for _, index := range slices.Sorted(maps.Keys(at)) {
-		digests := at[index]
-		if digests[own] == nil || len(digests) < majority {
-			continue
-		}
-		with, against := 0, map[string]int{}
-		for _, sum := range digests {
-			if bytes.Equal(sum, digests[own]) {
-				with++
-			} else {
-				against[string(sum)]++
-			}
-		}
-		rival := 0
-		for _, count := range against {
-			rival = max(rival, count)
-		}
-		if unknown := voters - len(digests); with <= rival || with+unknown < majority {
-			return diverged(own, index, digests)
-		}
-	}
-	return nil
-}
-
-func diverged(own string, index uint64, digests map[string][]byte) error {
-	e := &DivergedError{Index: index, Digests: map[string]string{}, Own: own}
-	for id, sum := range digests {
-		e.Digests[id] = hex.EncodeToString(sum)
-	}
-	return e
 }

@@ -55,8 +55,8 @@ func (m *metrics) expect(own string, members []api.Member) {
 	}
 }
 
-// mismatch counts that the state of peer differs from this node's at a log index. Whoever
-// differs from a majority stops: see [digestCheckLoop].
+// mismatch counts that the state of peer differs from this node's at a log index. The
+// [digestChecker] decides which node stops.
 func (m *metrics) mismatch(peer string, index uint64) {
 	m.mismatches.WithLabelValues(peer).Inc()
 	m.logger.Error("the state of a peer differs from this node's at the same log index", "peer", peer, "index", index)

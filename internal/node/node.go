@@ -283,10 +283,11 @@ func (n *Node) openConsensus(context.Context) error {
 func (n *Node) serve(context.Context) error {
 	waits := starting{n.cfg.ID, n.port, n.cfg.Cluster, &n.joining}
 	n.backend.Store(&api.Backend{Consensus: waits, State: waits})
+	stalls := &stallDetector{applied: func() uint64 { return n.backend.Load().AppliedIndex() }, logger: n.parts.Logger}
 	parts := api.Node{
 		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, WebAddr: toldWebAddr(n.listeners.web, n.cfg.APIAddr), Version: n.cfg.Version, TestClock: n.parts.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
 		Peers: n.peers, Logger: n.parts.Logger.Named("api"), Refusals: api.NewRefusalLog(), Calls: api.NewCallBudget(n.cfg.callBytes()),
-		Credentials: insecure.NewCredentials(), Trace: n.tracing.calls(),
+		Credentials: insecure.NewCredentials(), Trace: n.tracing.calls(), Stalled: stalls.stalled,
 	}
 	var anonymous func() bool
 	if n.cfg.Policy != "" {
@@ -324,11 +325,7 @@ func (n *Node) serve(context.Context) error {
 		n.serveUntilStopped("peer", func() error { return between.Serve(n.port.Listener(peer.PurposeCall)) })
 	})
 	n.health.Start()
-	n.joined.Go(func() {
-		if err := digestCheckLoop(n.ctx, parts, metrics); err != nil {
-			n.fail(err)
-		}
-	})
+	n.joined.Go(func() { n.monitorLoop(parts, stalls, metrics) })
 	n.serveHTTP(parts)
 	return nil
 }

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"net"
+	"time"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/raftnet/peer"
@@ -41,6 +42,9 @@ type Parts struct {
 	// NewTransport returns what carries raft's messages over the peer port.
 	NewTransport func(port *peer.Port, logger hclog.Logger) raftnet.Transport
 	Tuning       raftnet.Tuning
+	// MonitorInterval is how often the node compares its applied index and its digests with the
+	// voters'; 0 for one second. Five intervals without progress make a node that is behind stalled.
+	MonitorInterval time.Duration
 	// Wrap, if set, returns what the servers, the health and the digest check of this node get in
 	// place of its part in the consensus and its state, once it has both, to make them lie.
 	// What it returns has to be safe for concurrent use, and is not closed.

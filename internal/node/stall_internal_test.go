@@ -1,0 +1,34 @@
+package node
+
+import (
+	"testing"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+func TestStallDetector(t *testing.T) {
+	// One character for each round: the node's applied index, the highest index that it sees
+	// committed, and "S" if it is stalled afterwards.
+	for _, c := range []struct{ name, applied, committed, want string }{
+		{"idle", "1111111111", "1111111111", ".........."},
+		{"stuck", "1111111111", "2222222222", "....SSSSSS"},
+		{"stuck before the first entry", "000000", "111111", "....SS"},
+		{"slow", "111122223333", "999999999999", "............"},
+		{"idle time does not count", "1111111111", "1111122222", ".........S"},
+		{"the peers stop responding", "111111", "200000", "....SS"},
+		{"recovers and stalls again", "1111122222", "9999999999", "....S....S"},
+	} {
+		var applied uint64
+		d := stallDetector{applied: func() uint64 { return applied }, logger: hclog.NewNullLogger()}
+		for i, want := range c.want {
+			applied = uint64(c.applied[i] - '0')
+			d.check(func(index uint64) bool { return uint64(c.committed[i]-'0') > index })
+			if d.stalled() != (want == 'S') {
+				t.Errorf("%s, round %d: stalled = %v", c.name, i+1, d.stalled())
+			}
+		}
+		if applied++; d.stalled() {
+			t.Errorf("%s: still stalled after applying an entry", c.name)
+		}
+	}
+}
