@@ -18,18 +18,23 @@ const (
 	// callOverhead is the approximate memory of a call without its request: a goroutine with its
 	// stack, and gRPC's data.
 	callOverhead = 16 << 10
+	// elementOverhead is the approximate memory of an empty element of a batch.
+	elementOverhead = 128
 	// requestCopies is how often a request is in memory while it is handled.
 	requestCopies = 2
 	// shortShare is the part of a budget for calls that do not wait for a key, above all
 	// renewals: a quarter. The rest is for calls that wait, above all for a key.
 	shortShare = 4
+	// queuedShare is the memory for requests that wait for admission, as a fraction of the budget. It
+	// is in addition to the other shares, so a client that fills it takes nothing from renewals.
+	queuedShare = 8
 )
 
 // CallBudget limits the memory for the calls in progress on one node, including those that
 // other nodes have forwarded. A call beyond it is refused with a [*lease.ExhaustedError] before
 // anything is done. It is safe for concurrent use.
 type CallBudget struct {
-	short, waiting budgetShare
+	short, waiting, queued budgetShare
 }
 
 // budgetShare is a part of a budget.
@@ -48,6 +53,7 @@ func NewCallBudget(bytes uint64) *CallBudget {
 	b := &CallBudget{}
 	b.short.limit = int64(bytes / shortShare)
 	b.waiting.limit = int64(bytes) - b.short.limit
+	b.queued.limit = int64(bytes / queuedShare)
 	return b
 }
 
@@ -56,7 +62,7 @@ func (b *CallBudget) register(registry prometheus.Registerer) error {
 	err := registry.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "leasenode_call_bytes",
 		Help: "Estimated bytes in use by calls in progress on this node, including calls forwarded to it.",
-	}, func() float64 { return float64(b.short.used.Load() + b.waiting.used.Load()) }))
+	}, func() float64 { return float64(b.short.used.Load() + b.waiting.used.Load() + b.queued.used.Load()) }))
 	if err != nil {
 		return fmt.Errorf("register the metric of calls in progress: %w", err)
 	}
@@ -74,6 +80,12 @@ func (s *budgetShare) reserve(bytes, limit int64) error {
 
 func callBytes(req proto.Message) int64 { return int64(callOverhead + requestCopies*proto.Size(req)) }
 
+// decodedBytes estimates the memory of req, which is nil if it could not be decoded.
+func decodedBytes(req any) int {
+	m, _ := req.(proto.Message)
+	return proto.Size(m) + batched(req)*elementOverhead
+}
+
 // wait counts a call that waits for its own client, until done is called. It can use as much as new
 // acquires that wait for a key.
 func (b *CallBudget) wait(req proto.Message) (done func(), err error) {
@@ -82,6 +94,14 @@ func (b *CallBudget) wait(req proto.Message) (done func(), err error) {
 		return nil, err
 	}
 	return func() { b.waiting.used.Add(-bytes) }, nil
+}
+
+// queue counts a request that waits for admission, until done is called.
+func (b *CallBudget) queue(bytes int) (done func(), err error) {
+	if err := b.queued.reserve(int64(bytes), b.queued.limit); err != nil {
+		return nil, err
+	}
+	return func() { b.queued.used.Add(-int64(bytes)) }, nil
 }
 
 // intercept is an interceptor that counts each call against the budget until it is answered.

@@ -32,7 +32,7 @@ type callStreamServer struct {
 // newCallStreamServer returns a server for streams with at most maxCalls calls in progress.
 func newCallStreamServer(service *leaseServer, intercept grpc.UnaryServerInterceptor, maxCalls int) *callStreamServer {
 	s := &callStreamServer{service: service, methods: map[leasepb.Method]grpc.MethodHandler{}, intercept: intercept, codec: newCodec()}
-	s.Server = callstream.NewServer(s.handle, maxCalls, unreadOf)
+	s.Server = callstream.NewServer(callstream.Config{Handle: s.handle, MaxCalls: maxCalls, UnreadOf: unreadOf, Queue: s.queue})
 	names := map[string]leasepb.Method{
 		leasepb.LeaseService_Acquire_FullMethodName: leasepb.Method_METHOD_ACQUIRE,
 		leasepb.LeaseService_Renew_FullMethodName:   leasepb.Method_METHOD_RENEW,
@@ -87,6 +87,19 @@ func (s *callStreamServer) Stream(stream grpc.BidiStreamingServer[leasepb.CallBa
 	return s.Server.Stream(stream)
 }
 
+// queue is [callstream.Config].Queue. Other nodes are exempt: they read their replies, and one
+// client must not be able to end a stream that carries the calls of all.
+func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), err error) {
+	if connOf(ctx) == nil {
+		return func() {}, nil
+	}
+	if done, err = s.service.node.Calls.queue(bytes); err != nil {
+		// EXHAUSTED would claim that the calls in progress were not done, so err is not wrapped.
+		return nil, fmt.Errorf("%w: call stream closed: %v", lease.ErrOutcomeUnknown, err)
+	}
+	return done, nil
+}
+
 // handle is the [callstream.Handler].
 func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
 	handle, ok := s.methods[call.GetMethod()]
@@ -105,6 +118,7 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 // the stream.
 func (s *callStreamServer) decode(call *leasepb.Call, e *envelope) error {
 	if size := len(call.GetRequest()); size > wire.MaxStreamCallBytes {
+		call.Request = nil // the rejection may wait for the client's turn
 		e.err = &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("has %d bytes", size), Limit: fmt.Sprintf("%d on a stream", wire.MaxStreamCallBytes)}
 		return nil
 	}

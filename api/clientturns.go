@@ -58,6 +58,8 @@ type clientTurns struct {
 	listings *turns.Turns
 	// handshakes are for new connections, whose client is known by its address only.
 	handshakes *turns.Turns
+	// budget counts large requests while they wait.
+	budget *CallBudget
 
 	mu sync.Mutex
 	// latest is the client that has called last, and alternated when two calls in a row were of
@@ -68,8 +70,8 @@ type clientTurns struct {
 
 // newClientTurns returns the turns for both servers of a node. leads reports whether it is the
 // leader: a client that is alone at another node need not be alone.
-func newClientTurns(leads func() bool) *clientTurns {
-	c := &clientTurns{}
+func newClientTurns(leads func() bool, budget *CallBudget) *clientTurns {
+	c := &clientTurns{budget: budget}
 	constantly := func(most int) *turns.Turns {
 		return turns.New(turns.Limits{Work: func() int { return most }, Waiting: clientWaiting})
 	}
@@ -172,7 +174,16 @@ func (c *clientTurns) unary(ctx context.Context, req any, info *grpc.UnaryServer
 			kind = c.renewals
 		}
 	}
+	// Small requests are limited by their number only, so that other clients cannot cause their rejection.
+	dequeue := func() {}
+	if bytes := decodedBytes(req); bytes > callOverhead && kind.WouldWait(conn.client, weight) {
+		var err error
+		if dequeue, err = c.budget.queue(bytes); err != nil {
+			return nil, err
+		}
+	}
 	done, err := kind.Take(ctx, conn.client, weight)
+	dequeue()
 	if err != nil {
 		return nil, err
 	}

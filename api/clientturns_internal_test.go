@@ -11,7 +11,7 @@ import (
 
 func TestPagesOfAClientThatFloodsHavePauses(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		c := newClientTurns(func() bool { return false })
+		c := newClientTurns(func() bool { return false }, NewCallBudget(1<<30))
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		for range clientCalls + throttledWaiting {

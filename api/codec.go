@@ -12,7 +12,9 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/leasenode/leasenode/api/callstream"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/peerpb"
 	"github.com/leasenode/leasenode/api/sendbudget"
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/lease"
@@ -57,7 +59,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, into any) error {
 		e.err = wire.ErrRequestTooLarge()
 		return nil
 	}
-	if err := checkEncodedBatch(data, e.request); err != nil {
+	if err := checkRepeated(data, e.request); err != nil {
 		e.err = err
 		return nil
 	}
@@ -67,40 +69,59 @@ func (c codec) Unmarshal(data mem.BufferSlice, into any) error {
 	return nil
 }
 
-// checkEncodedBatch refuses a batch of too many requests before it is decoded: each has 2 bytes in
-// the message at least, and some 100 in memory after that.
-func checkEncodedBatch(data mem.BufferSlice, request any) error {
-	var field string
-	var limit int
+// repeatedField is a repeated field or a map of a request, with the limit on its elements.
+type repeatedField struct {
+	name   string
+	number protowire.Number
+	limit  int
+}
+
+// maxElements limits the fields that have no limit of their own. Valid requests have far fewer.
+const maxElements = 256
+
+func repeatedFieldOf(request any) (repeatedField, bool) {
 	switch request.(type) {
+	case *leasepb.AcquireRequest:
+		return repeatedField{"attributes", 5, lease.MaxAttributes}, true
 	case *leasepb.BatchRenewRequest:
-		field, limit = "renewals", lease.MaxBatchRenew
+		return repeatedField{"renewals", 1, lease.MaxBatchRenew}, true
 	case *leasepb.BatchReleaseRequest:
-		field, limit = "releases", lease.MaxBatchRelease
+		return repeatedField{"releases", 1, lease.MaxBatchRelease}, true
 	case *leasepb.RetireRequest:
-		field, limit = "keys", lease.MaxBatchRetire
+		return repeatedField{"keys", 1, lease.MaxBatchRetire}, true
+	case *leasepb.CallBatch:
+		return repeatedField{"calls", 1, callstream.MaxBatchCalls}, true
+	case *leasepb.ChangeSettingsRequest:
+		return repeatedField{"settings", 1, maxElements}, true
+	case *peerpb.StateRequest:
+		return repeatedField{"digests", 2, maxElements}, true
 	default:
+		return repeatedField{}, false
+	}
+}
+
+// checkRepeated rejects a request with too many elements before it is decoded: an element of 2
+// bytes takes over 100 in memory.
+func checkRepeated(data mem.BufferSlice, request any) error {
+	field, ok := repeatedFieldOf(request)
+	if !ok || data.Len() <= 2*field.limit {
 		return nil
 	}
-	if data.Len() <= 2*limit {
-		return nil
-	}
+	buffer := data.MaterializeToBuffer(mem.DefaultBufferPool())
+	defer buffer.Free()
 	n := 0
-	for rest := data.Materialize(); len(rest) > 0; {
+	for rest := buffer.ReadOnlyData(); len(rest) > 0; {
 		number, _, size := protowire.ConsumeField(rest)
 		if size < 0 {
-			return nil // decoding it says what is wrong
+			break // decoding fails here too, but only after allocating the elements so far
 		}
-		if number == batchedField {
+		if number == field.number {
 			n++
 		}
 		rest = rest[size:]
 	}
-	return checkBatch(field, n, limit)
+	return checkBatch(field.name, n, field.limit)
 }
-
-// batchedField is the number of the field that has the requests of a batch.
-const batchedField = 1
 
 // register registers service with methods that take envelopes.
 func register(server *grpc.Server, desc *grpc.ServiceDesc, service any) {

@@ -71,7 +71,7 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 	if err := n.Calls.register(registry); err != nil {
 		return nil, err
 	}
-	a, turns := newAuthorizer(n), newClientTurns(func() bool { return n.Backend().Leads() })
+	a, turns := newAuthorizer(n), newClientTurns(func() bool { return n.Backend().Leads() }, n.Calls)
 	if err := turns.register(registry); err != nil {
 		return nil, err
 	}

@@ -23,26 +23,34 @@ const (
 	maxTimeout = 24 * time.Hour
 	// maxIdleWorkers is the number of goroutines of a stream that may wait for its next calls.
 	maxIdleWorkers = 128
+	// decodedCallBytes is the approximate memory of an empty decoded call.
+	decodedCallBytes = 136
 )
 
 // Handler answers a call, within its deadline if it has one. Its error should be a status. It
 // has to be safe for concurrent use.
 type Handler func(ctx context.Context, call *leasepb.Call) (proto.Message, error)
 
+// Config configures a [Server]. Its functions receive the context of a stream.
+type Config struct {
+	Handle Handler
+	// MaxCalls limits the calls in progress on one stream. Further calls wait in gRPC's flow control.
+	MaxCalls int
+	// UnreadOf returns what counts the replies of a stream; nil if nothing does.
+	UnreadOf func(ctx context.Context) Unread
+	// Queue accounts for the memory of a batch that has to wait, until done is called. An error
+	// ends the stream.
+	Queue func(ctx context.Context, bytes int) (done func(), err error)
+}
+
 // Server implements CallStreamService. It is safe for concurrent use.
 type Server struct {
 	leasepb.UnimplementedCallStreamServiceServer
-	handle   Handler
-	maxCalls int
-	unreadOf func(ctx context.Context) Unread
+	cfg Config
 }
 
-// NewServer returns a server that handles at most maxCalls calls of one stream at the same
-// time. Further calls wait in gRPC's flow control. unreadOf returns what counts the replies of the
-// stream with that context; nil if nothing does.
-func NewServer(handle Handler, maxCalls int, unreadOf func(ctx context.Context) Unread) *Server {
-	return &Server{handle: handle, maxCalls: maxCalls, unreadOf: unreadOf}
-}
+// NewServer returns a server with that configuration.
+func NewServer(cfg Config) *Server { return &Server{cfg: cfg} }
 
 // Stream implements leasepb.CallStreamServiceServer. When it returns, all calls of the stream
 // have ended.
@@ -63,10 +71,26 @@ func (s *Server) Stream(under grpc.BidiStreamingServer[leasepb.CallBatch, leasep
 		if err != nil {
 			return err
 		}
-		for _, call := range message.GetCalls() {
-			calls.receive(ctx, call)
+		if err := s.receiveBatch(ctx, calls, message); err != nil {
+			return err
 		}
 	}
+}
+
+// receiveBatch starts the calls of batch. If there are not enough slots, batch stays in memory for as
+// long as the client reads no replies.
+func (s *Server) receiveBatch(ctx context.Context, calls *serverCalls, batch *leasepb.CallBatch) error {
+	if n := len(batch.GetCalls()); n > cap(calls.replies.slots)-len(calls.replies.slots) {
+		done, err := s.cfg.Queue(ctx, proto.Size(batch)+n*decodedCallBytes)
+		if err != nil {
+			return err
+		}
+		defer done()
+	}
+	for _, call := range batch.GetCalls() {
+		calls.receive(ctx, call)
+	}
+	return nil
 }
 
 // serverCalls are the calls in progress of one stream.
@@ -85,7 +109,7 @@ type serverCalls struct {
 
 func (s *Server) newCalls(ctx context.Context) *serverCalls {
 	return &serverCalls{
-		handle: s.handle, replies: &replyQueue{wake: make(chan struct{}, 1), slots: make(chan struct{}, s.maxCalls), unread: s.unreadOf(ctx)},
+		handle: s.cfg.Handle, replies: &replyQueue{wake: make(chan struct{}, 1), slots: make(chan struct{}, s.cfg.MaxCalls), unread: s.cfg.UnreadOf(ctx)},
 		work: make(chan job), cancels: map[uint64]context.CancelFunc{},
 	}
 }
@@ -124,6 +148,9 @@ func (c *serverCalls) receive(ctx context.Context, call *leasepb.Call) {
 func (c *serverCalls) newJob(ctx context.Context, call *leasepb.Call) job {
 	j := job{call: call}
 	ctx = wire.WithReceivedTraceparent(ctx, call.GetTraceparent())
+	// No budget counts these two, and a client can make them large.
+	call.Traceparent = nil
+	call.ProtoReflect().SetUnknown(nil)
 	if ms := call.GetTimeoutMs(); ms > 0 { // limited, since it could overflow
 		j.ctx, j.cancel = context.WithTimeout(ctx, time.Duration(min(ms, maxTimeout.Milliseconds()))*time.Millisecond)
 	} else {

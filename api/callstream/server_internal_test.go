@@ -18,7 +18,7 @@ import (
 // forget when its context has ended, and fails a release with a text that is not UTF-8.
 func scripted(t *testing.T) (*serverCalls, context.Context) {
 	ctx, cancel := context.WithCancel(t.Context())
-	c := NewServer(func(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
+	c := NewServer(Config{Handle: func(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
 		switch call.GetMethod() {
 		case leasepb.Method_METHOD_RENEW:
 			return &leasepb.RenewResponse{Answer: &leasepb.Answer{NowMs: 1}}, nil
@@ -28,7 +28,7 @@ func scripted(t *testing.T) (*serverCalls, context.Context) {
 		default:
 			return nil, status.Error(codes.Aborted, "\xff")
 		}
-	}, 100, func(context.Context) Unread { return nil }).newCalls(ctx)
+	}, MaxCalls: 100, UnreadOf: func(context.Context) Unread { return nil }}).newCalls(ctx)
 	t.Cleanup(func() { cancel(); c.workers.Wait() })
 	return c, ctx
 }

@@ -22,9 +22,8 @@ import (
 const (
 	// maxBatchBytes is the size at which a message takes no further call.
 	maxBatchBytes = 64 << 10
-	// maxCancels limits the cancellations in one message. Together with its calls they are far
-	// smaller than the largest request that a server reads.
-	maxCancels = 4096
+	// MaxBatchCalls limits the calls in one message, including cancellations.
+	MaxBatchCalls = 1000
 	// idleTime is how long a stream without calls is kept. A client that calls rarely should not
 	// cost the server a stream with its goroutines.
 	idleTime = 2 * time.Second
@@ -226,14 +225,14 @@ func (s *stream) next() *leasepb.CallBatch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var message leasepb.CallBatch
-	n := min(len(s.cancels), maxCancels)
+	n := min(len(s.cancels), MaxBatchCalls)
 	for _, id := range s.cancels[:n] {
 		message.Calls = append(message.Calls, &leasepb.Call{Id: id, Cancel: true})
 	}
 	s.cancels = slices.Delete(s.cancels, 0, n)
 	size, taken := 0, 0
 	for _, call := range s.queue {
-		if size > maxBatchBytes {
+		if size > maxBatchBytes || len(message.Calls) == MaxBatchCalls {
 			break
 		}
 		taken++

@@ -46,7 +46,7 @@ func TestCallsThatAreGivenUpTakeUpNoRoom(t *testing.T) {
 func TestAMessageTakesFewCallsBack(t *testing.T) {
 	s := noStream()
 	defer s.cancel()
-	const n = 3 * maxCancels / 2
+	const n = 3 * MaxBatchCalls / 2
 	var calls []*pending
 	for range n {
 		calls = append(calls, newPending())
@@ -59,7 +59,7 @@ func TestAMessageTakesFewCallsBack(t *testing.T) {
 	}
 	told := map[uint64]bool{}
 	for m := s.next(); m != nil; m = s.next() {
-		if len(m.GetCalls()) > maxCancels {
+		if len(m.GetCalls()) > MaxBatchCalls {
 			t.Errorf("a message takes %d calls back", len(m.GetCalls()))
 		}
 		for _, call := range m.GetCalls() {
@@ -132,4 +132,17 @@ func TestCloseIsDoneWhenAllStreamsAre(t *testing.T) {
 		close(slow.end)
 		<-closed
 	})
+}
+
+func TestSmallCallsAreSplitIntoBatches(t *testing.T) {
+	s := noStream()
+	defer s.cancel()
+	for range MaxBatchCalls + 1 {
+		s.add(&pending{})
+	}
+	for _, want := range []int{MaxBatchCalls, 1, 0} {
+		if got := len(s.next().GetCalls()); got != want {
+			t.Errorf("a batch of %d calls, want %d", got, want)
+		}
+	}
 }

@@ -253,7 +253,7 @@ func (MemberAction) EnumDescriptor() ([]byte, []int) {
 	return file_leasepb_lease_proto_rawDescGZIP(), []int{2}
 }
 
-// CallBatch is one or more calls, at most 1 MiB.
+// CallBatch is 1 to 1000 calls, at most 1 MiB.
 type CallBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Calls         []*Call                `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`

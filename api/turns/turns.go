@@ -74,6 +74,14 @@ func (t *Turns) Take(ctx context.Context, name string, weight int) (done func(),
 	}
 }
 
+// WouldWait reports whether [Turns.Take] would have to wait now.
+func (t *Turns) WouldWait(name string, weight int) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c := t.clients[name]
+	return c != nil && (len(c.waiting) > 0 || !t.fitsLocked(c, weight))
+}
+
 // Waiting returns how much work of the client of that name waits for its turn.
 func (t *Turns) Waiting(name string) int {
 	t.mu.Lock()

@@ -1,0 +1,52 @@
+package api
+
+import (
+	"bytes"
+	"errors"
+	"testing"
+
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/peerpb"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestEveryRepeatedFieldIsLimitedBeforeDecoding(t *testing.T) {
+	for _, file := range []protoreflect.FileDescriptor{leasepb.File_leasepb_lease_proto, peerpb.File_peerpb_peer_proto} {
+		for s := range file.Services().Len() {
+			methods := file.Services().Get(s).Methods()
+			for m := range methods.Len() {
+				fields := methods.Get(m).Input().Fields()
+				for f := range fields.Len() {
+					if field := fields.Get(f); field.Cardinality() == protoreflect.Repeated {
+						checkLimited(t, field)
+					}
+				}
+			}
+		}
+	}
+}
+
+func checkLimited(t *testing.T, field protoreflect.FieldDescriptor) {
+	t.Helper()
+	kind, err := protoregistry.GlobalTypes.FindMessageByName(field.ContainingMessage().FullName())
+	if err != nil {
+		t.Fatal(err)
+	}
+	many := bytes.Repeat(append(protowire.AppendTag(nil, field.Number(), protowire.BytesType), 0), 1001)
+	for name, data := range map[string][]byte{"well-formed": many, "malformed at the end": append(many, 0xff)} {
+		request := kind.New().Interface()
+		e := envelope{request: request}
+		if err := newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(data)}, &e); err != nil {
+			t.Fatal(err)
+		}
+		if invalid, ok := errors.AsType[*lease.InvalidError](e.err); !ok || invalid.Field != string(field.Name()) || proto.Size(request) > 0 {
+			t.Errorf("%s, %s: %d bytes decoded, %v", field.FullName(), name, proto.Size(request), e.err)
+		}
+	}
+}
