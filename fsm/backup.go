@@ -84,7 +84,9 @@ type Backup struct {
 	LowestEpoch, HighestEpoch, BaseEpoch uint64
 	// LongestTTL is the longest ttl that was ever granted.
 	LongestTTL time.Duration
-	Settings   Settings
+	// HoldOff is what remained of the hold-off, if the cluster was itself restored from a backup.
+	HoldOff  time.Duration
+	Settings Settings
 }
 
 // CorruptBackupError means that a file is not a backup, or is damaged or truncated.
@@ -156,6 +158,7 @@ func (l *backupLoader) read(r *frameReader) error {
 	}
 	b := &l.backup
 	b.Digest, b.Now, b.Keys, b.BaseEpoch, b.LongestTTL, b.Settings = m.digest(), m.now, m.keys, m.base, m.longestTTL, m.settings
+	b.HoldOff, _ = m.restoring()
 	return nil
 }
 

@@ -190,17 +190,19 @@ was.
 All keys come back, free. Their epochs, and those of all other keys, continue above the
 present time in microseconds. So no fencing token of the old cluster is granted again, not
 even one that it granted after the backup, and none of a cluster that was restored before.
+If --jump ever moved epochs ahead of the clock, use it in every later restore.
 
 The new cluster then grants nothing for the hold-off: processes that own keys of the old
 cluster stop meanwhile, at the end of their leases. By default that is the longest ttl
 that the old cluster had granted before the backup, and at least a minute. A longer one
 that it granted for the first time after the backup is not covered: there only the token
-protects. Until the hold-off is over, an acquire is refused with the time that is left.`,
+protects. Until the hold-off is over, an acquire is refused with the time that is left.
+If the backup was saved during a hold-off, the default also covers the rest of that.`,
 		Example: `  leasenode backup restore leasenode.backup
   leasenode backup restore leasenode.backup --no-holders-left`,
 		Args: arguments{what: "FILE", min: 1, max: 1}.check,
 	}
-	cmd.Flags().Uint64Var(&jump, "jump", 0, "begin the epochs that much above the highest one of the backup, in place of that: more than any cluster has granted one key since")
+	cmd.Flags().Uint64Var(&jump, "jump", 0, "continue epochs at least this far above the highest one of the backup; once epochs are ahead of the clock, every later restore needs it")
 	cmd.Flags().DurationVar(&holdOff, "hold-off", 0, "how long the new cluster grants nothing (default: the longest ttl of the old one, at least 1m)")
 	cmd.Flags().BoolVar(&nobodyLeft, "no-holders-left", false, "grant leases at once: no process that owned a key of the old cluster runs any more")
 	cmd.MarkFlagsMutuallyExclusive("hold-off", "no-holders-left")

@@ -12,9 +12,6 @@ import (
 )
 
 const (
-	// margin is how much higher all epochs begin than those of a backup, at least. One key is granted
-	// that often only in weeks.
-	margin = 1_000_000_000
 	// MinHoldOff is the shortest default of the hold-off.
 	MinHoldOff = time.Minute
 	// stepBytes is the approximate size of a step. A larger one would delay the other entries.
@@ -24,14 +21,13 @@ const (
 
 // Options say how to restore a backup.
 type Options struct {
-	// Jump is by how much all epochs begin higher than the highest one of the backup. 0 stands for
-	// the default: they begin at Now in microseconds since 1970. No key is granted a million times
-	// a second, so they are also above those of any cluster that was restored before, be it from
-	// the same backup.
+	// Epochs continue above Now in microseconds since 1970. No key is granted a million times a
+	// second, so that orders all restores, unless epochs were ever ahead of the clock. In that case
+	// Jump is required: epochs then continue at least that far above the highest one of the backup.
 	Jump uint64
 	Now  time.Time
 	// HoldOff is how long nothing is granted after the restore. nil for the default: the longest
-	// ttl that was ever granted, and at least [MinHoldOff].
+	// of any ttl ever granted, the backup's remaining hold-off, and [MinHoldOff].
 	HoldOff *time.Duration
 }
 
@@ -61,7 +57,7 @@ func Prepare(path string, o Options) (*Restore, error) {
 }
 
 func plan(b fsm.Backup, o Options) (*fsm.RestoreBegin, error) {
-	begin := &fsm.RestoreBegin{LongestTTL: b.LongestTTL, Keys: b.Keys, Settings: b.Settings, HoldOff: max(b.LongestTTL, MinHoldOff)}
+	begin := &fsm.RestoreBegin{LongestTTL: b.LongestTTL, Keys: b.Keys, Settings: b.Settings, HoldOff: max(b.LongestTTL, b.HoldOff, MinHoldOff)}
 	if o.HoldOff != nil {
 		begin.HoldOff = *o.HoldOff
 	}
@@ -73,18 +69,19 @@ func plan(b fsm.Backup, o Options) (*fsm.RestoreBegin, error) {
 	switch most := fsm.MaxBase/2 - min(highest, fsm.MaxBase/2); {
 	case o.Jump > most:
 		return nil, &lease.InvalidError{Field: "--jump", Problem: fmt.Sprintf("is %d", o.Jump), Limit: fmt.Sprintf("at most %d for this backup, so that epochs are left", most)}
-	case o.Jump > 0:
-		begin.BaseEpoch = highest + o.Jump
+	case o.Jump > 0: // the operator vouches for it
 	case o.Now.Before(b.Created):
 		return nil, &lease.InvalidError{Field: "--jump", Problem: fmt.Sprintf("cannot follow from the clock of this machine, which is at %s, before the backup was made", o.Now.UTC().Format(time.RFC3339)), Limit: "given, or the clock set"}
-	case highest >= uint64(b.Created.UnixMicro()): // ahead of the time, as after a jump that was given
-		// With the time since the backup, so that a second restore of it begins higher than the first.
-		begin.BaseEpoch = highest + margin + uint64(o.Now.Sub(b.Created).Microseconds())
-	default:
-		begin.BaseEpoch = uint64(o.Now.UnixMicro())
+	case highest >= clockEpoch(b.Created):
+		// The backup cannot tell where another restore, perhaps of another backup, continued.
+		return nil, &lease.InvalidError{Field: "--jump", Problem: fmt.Sprintf("is required, because the highest epoch of the backup, %d, was ahead of the clock", highest), Limit: "large enough to exceed every epoch granted since, including by other restored clusters"}
 	}
+	begin.BaseEpoch = max(highest+o.Jump, clockEpoch(o.Now))
 	return begin, nil
 }
+
+// clockEpoch returns t in microseconds since 1970.
+func clockEpoch(t time.Time) uint64 { return uint64(max(0, t.UnixMicro())) }
 
 // Cluster is the cluster into which a backup is restored.
 type Cluster interface {

@@ -62,7 +62,7 @@ func operators() []Mutant {
 		},
 		{
 			Name: "restored-without-the-time", Rule: "a backup that is restored again gives no epoch of the cluster that was restored before",
-			Edits: []Edit{{"internal/backup/restore.go", "begin.BaseEpoch = uint64(o.Now.UnixMicro())", "begin.BaseEpoch = highest + margin"}},
+			Edits: []Edit{{"internal/backup/restore.go", "begin.BaseEpoch = max(highest+o.Jump, clockEpoch(o.Now))", "begin.BaseEpoch = highest + 1_000_000_000"}},
 			Test:  "TestADisaster",
 		},
 		{
