@@ -18,6 +18,16 @@ type entry struct {
 	changes   map[string]uint64 // of kindChanges
 }
 
+// PrepareEntry sets the version of an encoded entry to the one that the cluster writes, or to
+// [MinEntryVersion] while that is unknown. It returns an error if the entry does not decode at that
+// version. Such an entry must not be proposed: it would stop every node, again at each restart.
+func (f *FSM) PrepareEntry(entry []byte) error {
+	settings, _ := f.Settings()
+	SetEntryVersion(entry, max(settings.EntryVersion, MinEntryVersion))
+	_, err := decodeEntry(entry, f.latest)
+	return err
+}
+
 // decodeEntry is the inverse of the functions that encode entries. It returns an
 // [*UnknownEntryError] or a [*CorruptEntryError] for anything that they would not return. It
 // does not alias data. latest is the highest supported version.
@@ -57,10 +67,22 @@ func decodeAny(data []byte, latest uint64) (entry, error) {
 	if f := r.end(); f != nil {
 		return entry{}, &CorruptEntryError{Offset: f.offset, Problem: f.problem}
 	}
+	if e.settingsVersion() > version {
+		return entry{}, &UnknownEntryError{What: "version", Number: e.settingsVersion()}
+	}
 	if raised := e.changes[entryVersionName]; raised > latest {
 		return entry{}, &UnknownEntryError{What: "version", Number: raised}
 	}
 	return e, nil
+}
+
+// settingsVersion returns the entry version of the settings in e, which determines their
+// encoding, or 0 if e has none.
+func (e entry) settingsVersion() uint64 {
+	if e.restore.Begin != nil {
+		return e.restore.Begin.Settings.EntryVersion
+	}
+	return e.opening.Settings.EntryVersion
 }
 
 func (r *reader) changes(e *entry, version uint64) error {

@@ -147,9 +147,10 @@ func (s Settings) Differences(others Settings) []SettingDifference {
 // its whole history again.
 const MaxHistoryPerKey = 1024
 
-// DefaultSettings returns the default settings.
+// DefaultSettings returns the default settings. Their entry version is the lowest one: every
+// opening entry carries them, and a new leader proposes it before it knows the cluster's version.
 func DefaultSettings() Settings {
-	return Settings{MaxKeys: 10_000_000, HistoryGrants: 16, HistoryRenewals: 8, HistoryOperations: 1_000_000, MaxTTL: uint64(lease.MaxTTL.Milliseconds()), EntryVersion: EntryVersion}
+	return Settings{MaxKeys: 10_000_000, HistoryGrants: 16, HistoryRenewals: 8, HistoryOperations: 1_000_000, MaxTTL: uint64(lease.MaxTTL.Milliseconds()), EntryVersion: MinEntryVersion}
 }
 
 // Validate returns an error with the first field that is out of bounds, or nil.

@@ -157,7 +157,11 @@ func (n *Node) proposeEntry() {
 	stamp := fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()), Term: l.term, Wall: n.cfg.Clock.Wall()}
 	number := n.entries.Add(1)
 	began := n.cfg.Clock.Monotonic()
-	future := n.applyEntry(fsm.EncodeBatch(stamp, bodies))
+	future, err := n.applyEntry(fsm.EncodeBatch(stamp, bodies))
+	if err != nil {
+		finishAll(items, err)
+		return
+	}
 	n.lastBatchSize = len(items)
 	n.inFlight.Add(1)
 	n.joined.Go(func() {

@@ -13,15 +13,24 @@ import (
 // A step can be repeated after an unknown outcome. Errors: [*lease.InvalidError],
 // [*lease.RestoreError], [*lease.NotSupportedError], and those of [Node.Propose].
 func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
-	if _, err := fsm.DecodeRestoreStep(step); err != nil { // it would stop every node
+	decoded, err := fsm.DecodeRestoreStep(step)
+	if err != nil {
 		return lease.RestoreProgress{}, err
 	}
 	l := n.current()
 	if l == nil {
 		return lease.RestoreProgress{}, n.notLeader()
 	}
+	if decoded.Begin != nil {
+		if err := n.supports("restoring this backup", decoded.Begin.Settings.EntryVersion); err != nil {
+			return lease.RestoreProgress{}, err
+		}
+	}
 	stamp := fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()), Term: l.term, Wall: n.cfg.Clock.Wall()}
-	future := n.applyEntry(fsm.EncodeRestore(stamp, step))
+	future, err := n.applyEntry(fsm.EncodeRestore(stamp, step))
+	if err != nil {
+		return lease.RestoreProgress{}, err
+	}
 	if err := n.await(ctx, future); err != nil {
 		return lease.RestoreProgress{}, classifyError(err, future)
 	}

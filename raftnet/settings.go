@@ -35,7 +35,10 @@ func (n *Node) ChangeSettings(ctx context.Context, changes map[string]uint64) (f
 }
 
 func (n *Node) applyChanges(ctx context.Context, changes map[string]uint64) (fsm.Settings, error) {
-	future := n.applyEntry(fsm.EncodeChanges(changes))
+	future, err := n.applyEntry(fsm.EncodeChanges(changes))
+	if err != nil {
+		return fsm.Settings{}, err
+	}
 	if err := n.await(ctx, future); err != nil {
 		return fsm.Settings{}, classifyError(err, future)
 	}
@@ -69,12 +72,14 @@ func (n *Node) supports(what string, version uint64) error {
 	return err
 }
 
-// applyEntry passes an entry to raft, in the version that the cluster currently writes.
-func (n *Node) applyEntry(entry []byte) raft.ApplyFuture {
-	if settings, ok := n.cfg.FSM.Settings(); ok {
-		fsm.SetEntryVersion(entry, settings.EntryVersion)
+// applyEntry passes an entry to raft, in the version that the cluster currently writes. If members
+// could not decode it, it is not proposed, and the error is [lease.ErrUnavailable]. That indicates a
+// bug, such as a missing call of supports.
+func (n *Node) applyEntry(entry []byte) (raft.ApplyFuture, error) {
+	if err := n.cfg.FSM.PrepareEntry(entry); err != nil {
+		return nil, fmt.Errorf("%w: members could not decode the log entry: %w", lease.ErrUnavailable, err)
 	}
-	return n.raft.Apply(entry, enqueueTimeout)
+	return n.raft.Apply(entry, enqueueTimeout), nil
 }
 
 // updateEntryVersion makes the cluster write a later version of entries once all members have
@@ -87,6 +92,12 @@ func (n *Node) updateEntryVersion(since versionSince) versionSince {
 	}
 	settings, _ := n.cfg.FSM.Settings()
 	if supported <= settings.EntryVersion || time.Since(since.at) < n.cfg.Tuning.VersionDelay {
+		return since
+	}
+	select {
+	case n.changing <- struct{}{}:
+		defer func() { <-n.changing }()
+	default: // a node that is being added was checked against the current version
 		return since
 	}
 	var ids []raft.ServerID

@@ -56,7 +56,10 @@ func (n *Node) stepDown() {
 // cluster clock would run ahead by the time that the entry took.
 func (n *Node) openTerm() error {
 	entry := fsm.EncodeOpening(fsm.Opening{Wall: n.cfg.Clock.Wall(), Settings: n.cfg.Settings})
-	future := n.applyEntry(entry)
+	future, err := n.applyEntry(entry)
+	if err != nil {
+		return err
+	}
 	ctx, cancel := context.WithCancel(n.ctx)
 	defer cancel()
 	if err := n.await(ctx, future); err != nil {

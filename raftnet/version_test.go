@@ -2,15 +2,31 @@ package raftnet_test
 
 import (
 	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/jepsen-like/sim/mutants"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet"
 )
 
 func TestUnsupportedOperationIsRejected(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, _ *cluster, l *member, followers []*member) {
+		settings := fsm.DefaultSettings()
+		settings.EntryVersion = fsm.EntryVersion + 1
+		_, err := l.Restore(t.Context(), fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "r", Begin: &fsm.RestoreBegin{BaseEpoch: 1, Settings: settings}}))
+		if _, ok := errors.AsType[*lease.NotSupportedError](err); !ok {
+			t.Fatalf("restoring a backup of a newer version: %v", err)
+		}
 		mutations := []lease.Mutation{{Op: lease.OpRestore + 1, Key: "k"}}
-		_, err := l.Propose(t.Context(), mutations)
+		_, err = l.Propose(t.Context(), mutations)
 		if _, ok := errors.AsType[*lease.NotSupportedError](err); !ok {
 			t.Errorf("leader: %v", err)
 		}
@@ -18,4 +34,48 @@ func TestUnsupportedOperationIsRejected(t *testing.T) {
 			t.Errorf("follower, whose settings may be stale: %v", err)
 		}
 	})
+}
+
+// The opening entry carries the settings, so those of a newer version make it undecodable.
+func TestUndecodableEntryIsNotProposed(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		c := openChanged(t, 1, func(cfg *raftnet.Config) { cfg.Settings.EntryVersion = fsm.EntryVersion + 1 })
+		defer c.close()
+		time.Sleep(5 * time.Second)
+		// The cluster fails the test if the state machine receives the entry.
+		if m := c.members[0]; !m.Elected() || m.Leads() {
+			t.Errorf("elected: %v, term opened: %v", m.Elected(), m.Leads())
+		}
+	})
+}
+
+// TestNextEntryVersion builds this package with a synthetic next entry version, which introduces
+// evict and the setting retire-after-ms, and runs the tests in testdata/nextversion_test.go.
+func TestNextEntryVersion(t *testing.T) {
+	tests, err := os.ReadFile("testdata/nextversion_test.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	self, err := os.ReadFile("version_test.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	root, err := filepath.Abs("..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	const constant, lookup = "const EntryVersion = %d", "func OperationVersion(op lease.Op) uint64 {"
+	overlay, err := mutants.Mutant{Name: "next-version", Edits: []mutants.Edit{
+		{File: "fsm/command.go", Old: fmt.Sprintf(constant, fsm.EntryVersion), New: fmt.Sprintf(constant, fsm.EntryVersion+1)},
+		{File: "fsm/command.go", Old: lookup, New: lookup + "if op == lease.OpEvict { return EntryVersion }"},
+		{File: "fsm/settings.go", Old: "maxRetireAfter.Milliseconds()), MinEntryVersion", New: "maxRetireAfter.Milliseconds()), EntryVersion"},
+		{File: "raftnet/version_test.go", Old: string(self), New: string(tests)},
+	}}.Overlay(root, t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.CommandContext(t.Context(), "go", "test", "-overlay", overlay, "-vet=off", "-count=1", "-v", "-run=^TestNextVersion", ".").CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "--- PASS") {
+		t.Fatalf("%v\n%s", err, out)
+	}
 }

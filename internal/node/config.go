@@ -139,9 +139,6 @@ func ParsePeers(list string) ([]Peer, error) {
 // settings returns the bounds of the state of a cluster that c founds.
 func (c Config) settings() fsm.Settings {
 	settings := fsm.DefaultSettings()
-	if c.HoldVersion >= fsm.MinEntryVersion {
-		settings.EntryVersion = min(settings.EntryVersion, c.HoldVersion)
-	}
 	if c.MaxKeys > 0 {
 		settings.MaxKeys = c.MaxKeys
 	}

@@ -212,9 +212,6 @@ func (n *Node) found(ctx context.Context) (peer.Membership, error) {
 
 func (n *Node) warnOfOtherSettings(founded fsm.Settings) {
 	for _, d := range n.cfg.settings().Differences(founded) {
-		if d.Name == "entry-version" { // no flag: it differs after each update
-			continue
-		}
 		n.parts.Logger.Warn("a flag differs from the value that the cluster was founded with; it is ignored after founding",
 			"flag", "--"+d.Name, "value", d.Own, "founded_with", d.Others)
 	}

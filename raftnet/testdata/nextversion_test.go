@@ -1,0 +1,150 @@
+package raftnet_test
+
+// TestNextEntryVersion runs these tests in a build where evict and retire-after-ms need
+// fsm.EntryVersion.
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet"
+	"github.com/leasenode/leasenode/raftnet/peer"
+)
+
+// upgrading is a directory in which n2 holds back the next version until upgraded is set, and a
+// node with the old binary asks to join.
+type upgrading struct {
+	joining
+	upgraded atomic.Bool
+}
+
+func (u *upgrading) EntryVersion() uint64 {
+	if u.upgraded.Load() {
+		return fsm.EntryVersion
+	}
+	return fsm.EntryVersion - 1
+}
+
+func (*upgrading) Outdated(uint64) []string { return []string{"n2"} }
+
+func (*upgrading) Pending() []peer.PendingNode {
+	return []peer.PendingNode{{ID: "old", Incarnation: "old", PeerAddr: "old", EntryVersion: fsm.EntryVersion - 1}}
+}
+
+func (u *upgrading) configure(cfg *raftnet.Config) {
+	cfg.Members, cfg.Tuning.VersionDelay = u, time.Second
+}
+
+// upgrade gives the leader enough time to raise the version.
+func (u *upgrading) upgrade() {
+	u.upgraded.Store(true)
+	time.Sleep(5 * time.Second)
+}
+
+// useNextVersion attempts everything that needs the next version.
+func useNextVersion(m *member) map[string]error {
+	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
+	defer cancel()
+	settings := fsm.DefaultSettings()
+	settings.EntryVersion = fsm.EntryVersion
+	errs := map[string]error{}
+	_, errs["restore"] = m.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "r", Begin: &fsm.RestoreBegin{BaseEpoch: 1, Settings: settings}}))
+	_, errs["setting"] = m.ChangeSettings(ctx, map[string]uint64{"retire-after-ms": 0})
+	_, errs["evict"] = m.Propose(ctx, []lease.Mutation{{Op: lease.OpEvict, Key: "k", Epoch: 1, Mode: lease.EvictNow}})
+	return errs
+}
+
+func TestNextVersionWaitsForAllMembers(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var u upgrading
+		c := openChanged(t, 3, u.configure)
+		defer c.close()
+		l := c.leader()
+		for what, err := range useNextVersion(l) {
+			if e, ok := errors.AsType[*lease.NotSupportedError](err); !ok || !slices.Equal(e.Members, []string{"n2"}) {
+				t.Errorf("%s before the upgrade: %v", what, err)
+			}
+		}
+		u.upgrade()
+		c.isolate(l) // the next opening entry must not lower the version
+		defer c.heal()
+		for what, err := range useNextVersion(c.leader(l)) {
+			if err != nil {
+				t.Errorf("%s after the upgrade: %v", what, err)
+			}
+		}
+	})
+}
+
+func TestNextVersionIsUnavailableUntilSettingsAreLoaded(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var resume func()
+		c := openChanged(t, 1, func(cfg *raftnet.Config) { resume = cfg.Stores.Logs.(*slowLog).hang() })
+		defer c.close()
+		time.Sleep(5 * time.Second)
+		m := c.members[0]
+		if _, loaded := m.fsm.Settings(); loaded || !m.Elected() {
+			t.Errorf("settings loaded: %v, elected: %v", loaded, m.Elected())
+		}
+		for what, err := range useNextVersion(m) {
+			if !errors.Is(err, lease.ErrUnavailable) {
+				t.Errorf("%s: %v", what, err)
+			}
+		}
+		resume()
+		c.leader()
+	})
+}
+
+func TestNextVersionIsNotRaisedWhileANodeIsAdded(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var u upgrading
+		c := openChanged(t, 1, u.configure)
+		defer c.close()
+		l := c.leader()
+		u.reach = func() error {
+			u.upgrade()
+			if s, _ := l.fsm.Settings(); s.EntryVersion == fsm.EntryVersion {
+				t.Error("the version was raised after the new node passed the check")
+			}
+			u.upgraded.Store(false)
+			return nil
+		}
+		if err := l.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberAdd, ID: "old"}); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// The default hold-off of a restore is the longest ttl, not what remained of it.
+func TestNextVersionKeepsTheLongestTTL(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var u upgrading
+		c := openChanged(t, 1, u.configure)
+		defer c.close()
+		l := c.leader()
+		if _, err := l.do(acquire("k", "o", time.Hour)); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(5 * time.Second)
+		for _, version := range []uint64{fsm.EntryVersion - 1, fsm.EntryVersion} {
+			var saved bytes.Buffer
+			if err := l.fsm.WriteBackup(&saved, fsm.BackupInfo{}); err != nil {
+				t.Fatal(err)
+			}
+			b, err := fsm.ReadBackup(&saved, func(lease.Record) error { return nil })
+			if err != nil || b.Settings.EntryVersion != version || b.LongestTTL != time.Hour {
+				t.Errorf("backup at version %d: %+v, %v", version, b, err)
+			}
+			u.upgrade()
+		}
+	})
+}
