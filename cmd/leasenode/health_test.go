@@ -37,11 +37,11 @@ func TestHealth(t *testing.T) {
 		aliveText, problems string
 	}{
 		{"ready:1", exitDone, exitDone, "yes yes", `""`},
-		{"behind:1", exitDone, exitUnavailable, "yes no", `"it is catching up"`},
-		{"alone:1", exitDone, exitUnavailable, "yes no", `"it knows no leader"`},
+		{"behind:1", exitDone, exitUnavailable, "yes no", `"it is catching up or stalled"`},
+		{"alone:1", exitDone, exitUnavailable, "yes no", `"it knows no leader, or is a stalled leader"`},
 		{"down:1", exitUnavailable, exitUnavailable, "no no", `"unavailable, retry (refused)"`},
 		{"ready:1,down:1", exitUnavailable, exitUnavailable, "yes yes", `""`},
-		{"alone:1,ready:1", exitDone, exitUnavailable, "yes no", `"it knows no leader"`},
+		{"alone:1,ready:1", exitDone, exitUnavailable, "yes no", `"it knows no leader, or is a stalled leader"`},
 	} {
 		table := nodes.run("health", "--endpoints", c.endpoints)
 		check(t, c.endpoints+": alive", table.code, c.alive)

@@ -180,7 +180,7 @@ func TestStatusOfANodeThatCatchesUp(t *testing.T) {
 	for got, want := range map[string]string{
 		behind("n1", all[:2]): "n3    follower  catching up  0 ",
 		behind("", nil):       "n3    follower  no leader  0 ",
-		views{"h1:1": seen("n1", all, all[:2])}.run("status", "--endpoints", "h1:1").stdout: "n3    follower  no leader  7 ",
+		views{"h1:1": seen("n1", all, all[:2])}.run("status", "--endpoints", "h1:1").stdout: "n3    follower  not serving  7 ",
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in\n%s", want, got)

@@ -126,7 +126,7 @@ func healthText(s client.Status, m client.Member) string {
 		return "down"
 	case s.Leader != "" && s.Lagging(m):
 		return "catching up"
-	case m.ID == s.Leader:
+	case s.Leader != "":
 		return "not serving"
 	default:
 		return "no leader"

@@ -36,7 +36,8 @@ func start(t *testing.T, n int, mode string) *scene {
 	s.Cluster = nodetest.New(t, len(s.disks), func(i int, _ *node.Config, parts *node.Parts) {
 		parts.OpenStores = s.disks[i].Open
 		parts.Exit = func(error) {} // a node that hangs here is the test's to close
-		if mode != "" {
+		// A node stops only if a quorum agrees against it, so only the last one drops entries.
+		if mode != "" && (mode != faulty.DropsEntry || i == n-1) {
 			if err := faulty.Break(parts, mode); err != nil {
 				t.Error(err)
 			}

@@ -165,7 +165,11 @@ func (s *scene) acquireMany(n int) {
 }
 
 func stopsItself(s *scene) bool {
-	s.acquireMany(150)
+	for last := len(s.Peers) - 1; s.leader() == last; { // only a follower drops entries
+		s.Stop(last)
+		s.Start(last)
+	}
+	s.acquireMany(300)
 	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		for i := range s.Peers {
 			n := s.Node(i)
