@@ -187,7 +187,10 @@ func (n *Node) storing(ctx context.Context, ids ...raft.ServerID) ([]string, err
 	}
 	before := n.raft.LastIndex()
 	// The entry need not be committed: the change may be what restores the quorum.
-	n.applyEntry(fsm.EncodeBatch(fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()), Term: l.term, Wall: n.cfg.Clock.Wall()}, nil))
+	stamp := fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()), Term: l.term, Wall: n.cfg.Clock.Wall()}
+	if _, err := n.applyEntry(fsm.EncodeBatch(stamp, nil)); err != nil {
+		return nil, err
+	}
 	alive := n.responding(ctx, ids...)
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Tuning.Heartbeat)
 	defer cancel()
