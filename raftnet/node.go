@@ -129,6 +129,8 @@ type Node struct {
 	reads     *pendingReads
 	// paused keeps batchLoop from proposing while the leadership is being transferred.
 	paused atomic.Bool
+	// disputed is the index given to SetDisputed.
+	disputed atomic.Uint64
 
 	// started is closed once the field raft is set. raft's goroutines start before that.
 	started chan struct{}

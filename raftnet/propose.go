@@ -140,7 +140,7 @@ func (n *Node) mayPipeline() bool {
 
 // proposeEntry packs one entry and passes it to raft.
 func (n *Node) proposeEntry() {
-	items := n.nextItems()
+	items := n.rejectIfDisputed(n.nextItems())
 	l := n.current()
 	if len(items) == 0 || l == nil {
 		finishAll(items, n.notLeader())

@@ -44,15 +44,19 @@ func formatDigests(digests map[string]string) string {
 type digestChecker struct {
 	own    string
 	logger hclog.Logger
-	ties   int // consecutive checks that found a tie
+	// tiedAt is the index of an unresolved tie, or 0, and tied has the digests there. Only a quorum
+	// that agrees with this node at that index or a later one resolves it: the dissenting voter may be
+	// correct even if it no longer responds.
+	tiedAt uint64
+	tied   map[string]string
+	ties   int // consecutive checks that ended with a tie
 }
 
 // check returns a [*DivergedError] if a quorum of the voters agrees against this node at any index.
-// A mismatch without a quorum is a tie, and is only logged: this node may be the correct one, even
+// A mismatch without a quorum is a tie, and sets tiedAt: this node may be the correct one, even
 // if all voters have responded.
 func (c *digestChecker) check(voters []string, states []*peerpb.StateResponse) error {
 	at := digestsByIndex(states)
-	var tied []uint64
 	for _, index := range slices.Sorted(maps.Keys(at)) {
 		own, known := at[index][c.own]
 		if !known {
@@ -62,16 +66,18 @@ func (c *digestChecker) check(voters []string, states []*peerpb.StateResponse) e
 		switch quorum := len(voters)/2 + 1; {
 		case against >= quorum:
 			return &DivergedError{Index: index, Digests: at[index], Own: c.own}
-		case against > 0 && with < quorum:
-			tied = append(tied, index)
+		case with >= quorum && index >= c.tiedAt:
+			c.tiedAt, c.tied = 0, nil
+		case against > 0 && c.tiedAt == 0:
+			c.tiedAt, c.tied = index, at[index]
 		}
 	}
-	if len(tied) == 0 {
+	if c.tiedAt == 0 {
 		c.ties = 0
 	} else if c.ties++; c.ties%tieRounds == 0 {
-		c.logger.Error("nodes have diverged and no quorum agrees on the state, so a key could be granted twice; "+
+		c.logger.Error("nodes have diverged and no quorum agrees on the state, so this node rejects mutations while it leads; "+
 			`start the voters that are down, or, if all are up, stop them and compare their directories with "leasenode check"`,
-			"index", tied[0], "digests", formatDigests(at[tied[0]]))
+			"index", c.tiedAt, "digests", formatDigests(c.tied))
 	}
 	return nil
 }

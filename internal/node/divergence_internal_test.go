@@ -57,3 +57,33 @@ func TestDigestChecker(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAQuorumResolvesATie(t *testing.T) {
+	checker := digestChecker{own: "0", logger: hclog.NewNullLogger()}
+	for _, round := range []struct {
+		name    string
+		digests [3]string // for each voter, one letter per index from 1, or "-" for none
+		tiedAt  uint64
+	}{
+		{"one against one", [3]string{"aa", "ab", ""}, 2},
+		{"the dissenter does not respond", [3]string{"aa", "", ""}, 2},
+		{"a quorum agrees before the tie", [3]string{"aa", "", "a"}, 2},
+		{"a quorum agrees at the tie", [3]string{"aa", "ab", "aa"}, 0},
+		{"another tie", [3]string{"aaa", "abb", "aa"}, 3},
+		{"a quorum agrees after the tie", [3]string{"aaaa", "abbb", "---a"}, 0},
+	} {
+		var states []*peerpb.StateResponse
+		for id, sums := range round.digests {
+			state := &peerpb.StateResponse{Id: strconv.Itoa(id)}
+			for i, sum := range []byte(sums) {
+				if sum != '-' {
+					state.Digests = append(state.Digests, &peerpb.Digest{Index: uint64(i + 1), Sum: []byte{sum}})
+				}
+			}
+			states = append(states, state)
+		}
+		if err := checker.check([]string{"0", "1", "2"}, states); err != nil || checker.tiedAt != round.tiedAt {
+			t.Fatalf("%s: tied at %d, want %d; error %v", round.name, checker.tiedAt, round.tiedAt, err)
+		}
+	}
+}

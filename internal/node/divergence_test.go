@@ -3,11 +3,13 @@ package node_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // monitorOften shortens the rounds of the nodes' checks. Call it before they start.
@@ -19,7 +21,7 @@ func (c *cluster) monitorOften() {
 	}
 }
 
-func TestTieStopsNoNodeUntilAThirdBreaksIt(t *testing.T) {
+func TestTieStopsGrantsButNoNodeUntilAThirdBreaksIt(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	o := observe(c, nil)
@@ -38,6 +40,16 @@ func TestTieStopsNoNodeUntilAThirdBreaksIt(t *testing.T) {
 			return strings.Contains(o.logs[id].String(), "no quorum agrees") && o.count(t, id, "leasenode_digest_mismatches_total", c.Peers[other].ID) > 0
 		})
 	}
+	client := c.dial()
+	c.eventually("the leader rejects an acquire", func(ctx context.Context) bool {
+		ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond) // the client retries until then
+		defer cancel()
+		_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "during", Owner: "owner", TTL: time.Hour})
+		if err == nil {
+			t.Fatal("a key was granted during the tie")
+		}
+		return errors.Is(err, lease.ErrUnavailable) && strings.Contains(err.Error(), "no quorum has confirmed")
+	})
 
 	c.Start(third)
 	if err := c.stopped(diverged); node.ExitCode(err) != node.ExitDiverged || !strings.Contains(err.Error(), "member replace "+c.Peers[diverged].ID) {

@@ -40,6 +40,9 @@ func (n *Node) monitorLoop(self api.Node, stalls *stallDetector, metrics *metric
 			n.fail(err)
 			return
 		}
+		if r := n.raft.Load(); r != nil {
+			r.SetDisputed(digests.tiedAt)
+		}
 		stalls.check(func(applied uint64) bool { return n.isBehind(applied, states) })
 	}
 }
