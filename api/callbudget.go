@@ -26,7 +26,7 @@ const (
 	// renewals: a quarter. The rest is for calls that wait, above all for a key.
 	shortShare = 4
 	// queuedShare is the memory for requests that wait for admission, as a fraction of the budget. It
-	// is in addition to the other shares, so a client that fills it takes nothing from renewals.
+	// is in addition to the other shares, so a client that fills it takes nothing from admitted calls.
 	queuedShare = 8
 )
 
