@@ -142,7 +142,7 @@ type Peers interface {
 	Conn(id string) (grpc.ClientConnInterface, error)
 }
 
-// Node configures the servers of one node. Credentials, Access, Backup, Watch,
+// Node configures the servers of one node. Credentials, Access, Backup, Watch, Limits,
 // AnswerBudget, OnMismatch, Stalled and Trace are optional.
 type Node struct {
 	// ID is the node's name, APIAddr the address that clients are told.
@@ -173,6 +173,8 @@ type Node struct {
 	Backup func(ctx context.Context, send func(io.Reader) error) error
 	// Watch has the times of watches and the size of the send budget.
 	Watch watch.Options
+	// Limits are the sizes of pages and of the parts of a backup.
+	Limits Limits
 	// AnswerBudget is how many bytes of answers clients may leave unread, watches and pages aside.
 	// Default: 64 MiB.
 	AnswerBudget int

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hashicorp/go-hclog"
+
 	"github.com/leasenode/leasenode/api/access"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
@@ -23,10 +24,6 @@ func (o clusterOperation) String() string { return string(o) }
 
 // catchUpTimeout is how long a backup waits for its node to reach the leader's index.
 const catchUpTimeout = 5 * time.Second
-
-// backupPartBytes is the size of a part of a backup. gRPC keeps about as much for a client that
-// does not read.
-const backupPartBytes = 64 << 10
 
 // Backup implements leasepb.ClusterServiceServer. Each node of the API port serves it.
 func (s *clusterServer) Backup(_ *leasepb.BackupRequest, stream grpc.ServerStreamingServer[leasepb.BackupResponse]) error {
@@ -45,7 +42,7 @@ func (s *clusterServer) Backup(_ *leasepb.BackupRequest, stream grpc.ServerStrea
 		return fmt.Errorf("backup: %w", err)
 	}
 	err := s.node.Backup(ctx, func(file io.Reader) error {
-		part := make([]byte, backupPartBytes)
+		part := make([]byte, s.node.Limits.withDefaults().BackupPartBytes)
 		for {
 			n, err := io.ReadFull(file, part)
 			if n > 0 {

@@ -11,14 +11,6 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-const (
-	// maxPageBytes is the size at which a page ends early.
-	maxPageBytes = 2 << 20
-	// maxPageExamined limits the keys that a page examines, so that a listing with few hits
-	// does not hold the read transaction for long.
-	maxPageExamined = 20_000
-)
-
 // maxTicks limits how often one read writes the clock to the log. Once is enough, unless
 // further leases of a page expire meanwhile.
 const maxTicks = 2
@@ -117,10 +109,11 @@ func (s *leaseServer) List(ctx context.Context, req *leasepb.ListRequest) (*leas
 		return nil, err
 	}
 	var view query.ListView
+	limits := s.node.Limits.withDefaults()
 	find := func() (result readResult, err error) {
 		view, err = s.node.Backend().List(query.List{
 			Prefix: r.Prefix, After: after, Selection: r.Selection,
-			Limit: r.PageSize, MaxBytes: maxPageBytes, MaxExamined: maxPageExamined,
+			Limit: r.PageSize, MaxBytes: limits.PageBytes, MaxExamined: limits.PageExamined,
 		})
 		return readResult{records: view.Records, asOf: view.Now}, err
 	}
@@ -154,7 +147,7 @@ func (s *leaseServer) History(ctx context.Context, req *leasepb.HistoryRequest) 
 	}
 	var view query.HistoryView
 	find := func() (result readResult, err error) {
-		view, err = s.node.Backend().History(query.History{Key: r.Key, Prefix: r.Prefix, After: after, Limit: r.PageSize, MaxBytes: maxPageBytes})
+		view, err = s.node.Backend().History(query.History{Key: r.Key, Prefix: r.Prefix, After: after, Limit: r.PageSize, MaxBytes: s.node.Limits.withDefaults().PageBytes})
 		return readResult{}, err
 	}
 	return route(ctx, s, routedCall[*leasepb.HistoryRequest, *leasepb.HistoryResponse]{

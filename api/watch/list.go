@@ -11,13 +11,6 @@ import (
 )
 
 const (
-	// A page of a listing has at most listRecords records, and listBytes of keys, owners and
-	// attributes. Each client that stops within a listing keeps so much in memory.
-	listRecords = 250
-	listBytes   = 24 << 10
-	// listExamined limits the keys that a page examines, so that a listing with few hits does
-	// not hold the read transaction for long.
-	listExamined = 20_000
 	// maxRecordBytes is the largest size of the texts of one record, recordOverhead that of its
 	// other fields.
 	maxRecordBytes = lease.MaxKeyBytes + lease.MaxOwnerBytes + lease.MaxAttributeBytes
@@ -42,7 +35,8 @@ type listing struct {
 // and a position in the event log for it. If the event log no longer has the changes, the
 // listing fails at the next page.
 func (w *watch) list(ctx context.Context) (uint64, error) {
-	l := &listing{watch: w, query: query.List{Prefix: w.request.Prefix, Selection: w.request.Selection, Limit: listRecords, MaxBytes: listBytes, MaxExamined: listExamined}}
+	o := w.server.options
+	l := &listing{watch: w, query: query.List{Prefix: w.request.Prefix, Selection: w.request.Selection, Limit: o.ListRecords, MaxBytes: o.ListBytes, MaxExamined: o.ListExamined}}
 	if w.request.Key != "" { // the first key with that prefix
 		l.query.Prefix, l.query.Limit, l.query.MaxBytes = w.request.Key, 1, maxRecordBytes
 	}
@@ -81,7 +75,7 @@ type pageEnd struct {
 // sendPage reads the next page and sends it.
 func (l *listing) sendPage(ctx context.Context) (pageEnd, error) {
 	w := l.watch
-	bytes := messageBytes(l.query.MaxBytes + l.query.Limit*recordOverhead)
+	bytes := messageBytes(max(l.query.MaxBytes, maxRecordBytes) + l.query.Limit*recordOverhead)
 	r, err := w.reserve(ctx, bytes, bytes)
 	if err != nil {
 		return pageEnd{}, err

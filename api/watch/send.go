@@ -12,9 +12,6 @@ const (
 	// envelopeBytes is the largest size of a message without its records and events: the
 	// position and the leader.
 	envelopeBytes = 1 << 10
-	// batchBytes is the usual reservation for a message of events. A log entry whose events
-	// need more gets more.
-	batchBytes = 128 << 10
 	// readerBytes is the size after which a client has certainly read some of what it got: the
 	// window of a stream is 64 KiB, unless the client asks for more.
 	readerBytes = 128 << 10

@@ -31,6 +31,16 @@ type Options struct {
 	// connection can use an eighth of it. Default: 64 MiB, enough for 2,000 clients that have
 	// stopped within a listing.
 	SendBudget int
+	// A page of a listing has at most ListRecords records, and ListBytes of keys, owners and
+	// attributes unless a single record is larger. Each client that stops within a listing keeps
+	// that much in memory. Default: 250 and 24 KiB.
+	ListRecords, ListBytes int
+	// ListExamined limits the keys that a page examines, so that a listing with few hits does not
+	// hold the read transaction for long. Default: 20,000.
+	ListExamined int
+	// BatchBytes is the usual reservation for a message of events. A log entry whose events need
+	// more gets more. Default: 128 KiB.
+	BatchBytes int
 }
 
 // WithDefaults returns o with the defaults in place of zero fields.
@@ -39,6 +49,10 @@ func (o Options) WithDefaults() Options {
 		ProgressInterval: cmp.Or(o.ProgressInterval, 4*time.Second),
 		SendTimeout:      cmp.Or(o.SendTimeout, 30*time.Second),
 		SendBudget:       cmp.Or(o.SendBudget, 64<<20),
+		ListRecords:      cmp.Or(o.ListRecords, 250),
+		ListBytes:        cmp.Or(o.ListBytes, 24<<10),
+		ListExamined:     cmp.Or(o.ListExamined, 20_000),
+		BatchBytes:       cmp.Or(o.BatchBytes, 128<<10),
 	}
 }
 

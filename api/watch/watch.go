@@ -203,7 +203,7 @@ func (w *watch) next(ctx context.Context, watcher query.Watcher) (*reservation, 
 			return nil, query.Batch{}, err
 		}
 		needed := messageBytes(over.Bytes)
-		if r, err = w.reserve(ctx, needed, max(batchBytes, needed)); err != nil {
+		if r, err = w.reserve(ctx, needed, max(w.server.options.BatchBytes, needed)); err != nil {
 			return nil, query.Batch{}, err
 		}
 	}

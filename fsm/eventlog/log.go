@@ -1,6 +1,7 @@
 package eventlog
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,7 +20,7 @@ type State interface {
 	Records(keys []string) (records []lease.Record, index uint64, err error)
 }
 
-// Bounds limit what a [Log] keeps in memory. 0 stands for the default.
+// Bounds limit what a [Log] keeps in memory and handles at a time. 0 stands for the default.
 type Bounds struct {
 	// Events and Bytes limit the kept renewals, and separately all other events.
 	// Default: 250,000 and 32 MiB.
@@ -29,19 +30,28 @@ type Bounds struct {
 	QueueBytes int
 	// Watchers is the maximum number of concurrent watchers. Default: 20,000.
 	Watchers int
+	// A group of events is published when it has GroupEvents or GroupBytes. Expired leases are
+	// processed GroupEvents at a time, too. Default: 1,000 and 1 MiB.
+	GroupEvents, GroupBytes int
+	// A batch ends after the log entry with which it reaches TargetEvents or TargetBytes.
+	// Default: 1,000 and 256 KiB.
+	TargetEvents, TargetBytes int
+	// A batch ends within a log entry at BatchEvents or BatchBytes. Default: 10,000 and 1 MiB, twice
+	// the mutations of the largest entry, so that its grants and releases arrive together.
+	BatchEvents, BatchBytes int
+	// Examined is how many events a watcher examines before it releases the lock. Default: 4,096.
+	Examined int
 }
 
 func (b Bounds) withDefaults() Bounds {
-	for _, bound := range []struct {
-		is   *int
-		or   int
-		unit int
-	}{{&b.Events, 250, 1000}, {&b.Bytes, 32, 1 << 20}, {&b.QueueBytes, 64, 1 << 20}, {&b.Watchers, 20, 1000}} {
-		if *bound.is == 0 {
-			*bound.is = bound.or * bound.unit
-		}
+	return Bounds{
+		Events: cmp.Or(b.Events, 250_000), Bytes: cmp.Or(b.Bytes, 32<<20),
+		QueueBytes: cmp.Or(b.QueueBytes, 64<<20), Watchers: cmp.Or(b.Watchers, 20_000),
+		GroupEvents: cmp.Or(b.GroupEvents, 1000), GroupBytes: cmp.Or(b.GroupBytes, 1<<20),
+		TargetEvents: cmp.Or(b.TargetEvents, 1000), TargetBytes: cmp.Or(b.TargetBytes, 256<<10),
+		BatchEvents: cmp.Or(b.BatchEvents, 10_000), BatchBytes: cmp.Or(b.BatchBytes, 1<<20),
+		Examined: cmp.Or(b.Examined, 4096),
 	}
-	return b
 }
 
 // The classes of events. Renewals are many, so they have a ring of their own.

@@ -5,19 +5,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-const (
-	// A group is published when it has maxGroupEvents or maxGroupBytes. Expired leases are
-	// processed maxGroupEvents at a time, too.
-	maxGroupEvents = 1000
-	maxGroupBytes  = 1 << 20
-)
-
 // process makes the events of e: first the leases that its clock has expired, then its
 // changes.
 func (l *Log) process(e AppliedEntry) error {
 	p := entryProcessor{log: l, entry: e}
 	for {
-		expired := l.expiries.popExpired(e.Now, maxGroupEvents)
+		expired := l.expiries.popExpired(e.Now, l.bounds.GroupEvents)
 		if len(expired) == 0 {
 			break
 		}
@@ -66,7 +59,7 @@ func (p *entryProcessor) add(kind lease.EventKind, c RecordChange) {
 	g := p.groups[class]
 	g.events = append(g.events, made)
 	p.events++
-	if p.bytes += made.bytes(); p.events >= maxGroupEvents || p.bytes >= maxGroupBytes {
+	if p.bytes += made.bytes(); p.events >= p.log.bounds.GroupEvents || p.bytes >= p.log.bounds.GroupBytes {
 		p.publish()
 	}
 }

@@ -5,16 +5,6 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-const (
-	// A batch ends after the log entry with which it reaches targetEvents or targetBytes.
-	targetEvents, targetBytes = 1000, 256 << 10
-	// It ends within a log entry at maxBatchEvents or maxBatchBytes. That is twice what an
-	// entry can have of mutations, so what one entry grants and releases comes together.
-	maxBatchEvents, maxBatchBytes = 10_000, 1 << 20
-	// maxExamined is how many events are examined before the lock is released.
-	maxExamined = 4096
-)
-
 // batchReader reads one batch for a watcher.
 type batchReader struct {
 	watcher  *watcher
@@ -51,7 +41,7 @@ func (r *batchReader) readSome() (done bool, err error) {
 	if w.selection.Renewals {
 		c[renewals] = l.rings[renewals].after(w.position)
 	}
-	for range maxExamined {
+	for range l.bounds.Examined {
 		g, e, ok := c.next()
 		if !ok {
 			w.waitLocked()
@@ -76,10 +66,14 @@ func (r *batchReader) readSome() (done bool, err error) {
 }
 
 func (r *batchReader) reachedTarget() bool {
-	return len(r.picked) > 0 && r.bytes >= r.maxBytes || len(r.picked) >= targetEvents || r.bytes >= targetBytes
+	b := &r.watcher.log.bounds
+	return len(r.picked) > 0 && r.bytes >= r.maxBytes || len(r.picked) >= b.TargetEvents || r.bytes >= b.TargetBytes
 }
 
-func (r *batchReader) full() bool { return len(r.picked) >= maxBatchEvents || r.bytes >= maxBatchBytes }
+func (r *batchReader) full() bool {
+	b := &r.watcher.log.bounds
+	return len(r.picked) >= b.BatchEvents || r.bytes >= b.BatchBytes
+}
 
 // endAtHeadLocked ends the batch of a watcher that has read everything.
 func (r *batchReader) endAtHeadLocked() {

@@ -57,7 +57,7 @@ func rows() []row {
 		{packages: "holder/statestore", may: []string{"holder", "lease"}},
 		{packages: "holder/statestore/statestoretest", may: []string{"holder/statestore"}, support: true},
 
-		{packages: "internal/node", may: []string{"internal/tlsfiles", "api", "api/access", "api/web", "api/webpage", "api/callstream", "api/leasepb", "api/peerpb", "api/wire", "raftnet", "raftnet/peer", "raftnet/storage", "fsm", "fsm/eventlog", "fsm/query", "lease"}},
+		{packages: "internal/node", may: []string{"internal/tlsfiles", "api", "api/access", "api/watch", "api/web", "api/webpage", "api/callstream", "api/leasepb", "api/peerpb", "api/wire", "raftnet", "raftnet/peer", "raftnet/storage", "fsm", "fsm/eventlog", "fsm/query", "lease"}},
 		// raftnet/storage is for the flags of serve alone: see the test of that.
 		{packages: "cmd/leasenode", may: []string{"internal/audit", "internal/backup", "internal/certs", "internal/tlsfiles", "internal/devcluster", "internal/inspect", "internal/lockrun", "internal/node", "internal/parentpipe", "internal/quote", "holder", "holder/client", "lease", "lease/leasetest", "lease/tenant", "raftnet/storage"}},
 

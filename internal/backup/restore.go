@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -13,9 +14,7 @@ import (
 
 const (
 	// MinHoldOff is the shortest default of the hold-off.
-	MinHoldOff = time.Minute
-	// stepBytes is the approximate size of a step. A larger one would delay the other entries.
-	stepBytes      = 256 << 10
+	MinHoldOff     = time.Minute
 	recordOverhead = 32
 )
 
@@ -29,6 +28,9 @@ type Options struct {
 	// HoldOff is how long nothing is granted after the restore. nil for the default: the longest
 	// of any ttl ever granted, the backup's remaining hold-off, and [MinHoldOff].
 	HoldOff *time.Duration
+	// StepBytes is the approximate size of a step; 0 means 256 KiB. A larger one would delay the
+	// other entries.
+	StepBytes int
 }
 
 // Restore is a restore of one backup.
@@ -36,10 +38,11 @@ type Restore struct {
 	// Keys is the number of keys in the backup.
 	Keys uint64
 
-	path   string
-	backup fsm.Backup
-	begin  *fsm.RestoreBegin
-	id     string
+	path      string
+	backup    fsm.Backup
+	begin     *fsm.RestoreBegin
+	id        string
+	stepBytes int
 }
 
 // Prepare reads the backup at path, and plans how to restore it. It returns an
@@ -53,7 +56,7 @@ func Prepare(path string, o Options) (*Restore, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Restore{Keys: b.Keys, path: path, backup: b, begin: begin, id: restoreID(b, o)}, nil
+	return &Restore{Keys: b.Keys, path: path, backup: b, begin: begin, id: restoreID(b, o), stepBytes: cmp.Or(o.StepBytes, 256<<10)}, nil
 }
 
 func plan(b fsm.Backup, o Options) (*fsm.RestoreBegin, error) {
@@ -93,7 +96,7 @@ type Cluster interface {
 // an error it can be called again, also in another process, and goes on where it was. Errors: a
 // [*lease.RestoreError], [lease.ErrUnavailable], [lease.ErrOutcomeUnknown], and those of reading the file.
 func (r *Restore) Run(ctx context.Context, c Cluster, report func(lease.RestoreProgress)) (lease.RestoreProgress, error) {
-	s := sender{ctx: ctx, cluster: c, id: r.id, report: report}
+	s := sender{ctx: ctx, cluster: c, id: r.id, stepBytes: r.stepBytes, report: report}
 	if err := s.send(fsm.RestoreStep{Begin: r.begin}); err != nil || s.progress.Finished {
 		return s.progress, err
 	}
@@ -123,11 +126,12 @@ func restoreID(b fsm.Backup, o Options) string {
 
 // sender sends the steps of a restore.
 type sender struct {
-	ctx      context.Context
-	cluster  Cluster
-	id       string
-	report   func(lease.RestoreProgress)
-	progress lease.RestoreProgress
+	ctx       context.Context
+	cluster   Cluster
+	id        string
+	stepBytes int
+	report    func(lease.RestoreProgress)
+	progress  lease.RestoreProgress
 	// next are the records of the next step, and bytes is their approximate size.
 	next  []lease.Record
 	bytes int
@@ -154,7 +158,7 @@ func (r *sender) add(record lease.Record) error {
 		size += len(name) + len(value) + recordOverhead
 	}
 	r.next = append(r.next, record)
-	if r.bytes += size; r.bytes >= stepBytes {
+	if r.bytes += size; r.bytes >= r.stepBytes {
 		return r.flush()
 	}
 	return nil

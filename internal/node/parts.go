@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
@@ -57,6 +58,9 @@ type Parts struct {
 	// StateLimits and Yield are Limits and Yield of [fsm.Config].
 	StateLimits fsm.Limits
 	Yield       func()
+	// APILimits and Watch are Limits and Watch of [api.Node].
+	APILimits api.Limits
+	Watch     watch.Options
 	// Registry takes the node's metrics, and is what its HTTP address serves.
 	Registry *prometheus.Registry
 }
