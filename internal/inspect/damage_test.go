@@ -11,9 +11,11 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -145,6 +147,7 @@ func (s stopped) checkContent(t *testing.T) {
 		{name: "a pre-release entry", entry: "\x02\x02", want: Problem{Kind: Damaged, Part: PartState, File: storage.LogFile, Message: "pre-release"}},
 		{name: "no entry", entry: "\x03\x02\xff", want: Problem{Kind: Damaged, Part: PartState, File: storage.LogFile, Message: "corrupt"}},
 		{name: "a newer snapshot", snapshot: "LEASENOD\x63", want: Problem{Kind: Newer, Part: PartSnapshot, File: snapshotFile, Message: "run a newer leasenode"}},
+		{name: "a snapshot of newer entries", snapshot: upgradedSnapshot(t), want: Problem{Kind: Newer, Part: PartSnapshot, File: snapshotFile, Message: "run a newer leasenode"}},
 		{name: "no snapshot", snapshot: "nonsense, all of it", want: Problem{Kind: Damaged, Part: PartSnapshot, File: snapshotFile, Message: "corrupt"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -173,6 +176,37 @@ func (s stopped) checkContent(t *testing.T) {
 		})
 	}
 }
+
+// upgradedSnapshot returns a snapshot of a cluster that writes the next entry version.
+func upgradedSnapshot(t *testing.T) string {
+	t.Helper()
+	const next = fsm.EntryVersion + 1
+	state, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EntryVersion: next})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer state.Close()
+	state.ApplyBatch([]*raft.Log{
+		{Index: 1, Term: 1, Data: fsm.EncodeOpening(fsm.Opening{Wall: time.Now(), Settings: fsm.DefaultSettings()})},
+		{Index: 2, Term: 1, Data: fsm.EncodeChanges(fsm.RaiseEntryVersion(next))},
+	})
+	var sink textSink
+	snapshot, err := state.Snapshot()
+	if err == nil {
+		err = snapshot.Persist(&sink)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return sink.text.String()
+}
+
+type textSink struct {
+	raft.DiscardSnapshotSink
+	text strings.Builder
+}
+
+func (s *textSink) Write(b []byte) (int, error) { return s.text.Write(b) }
 
 // resealed returns the content of an identity file with a valid checksum.
 func resealed(content []byte) []byte {

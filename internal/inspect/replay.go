@@ -99,9 +99,10 @@ func (r *replay) restore(s storage.Snapshot) (bool, error) {
 	}
 	err = r.state.Restore(file)
 	p := Problem{Kind: Damaged, Part: PartSnapshot, File: path, Place: "its content", Index: s.Index}
+	_, newerEntries := errors.AsType[*fsm.UnknownEntryError](err)
 	if corrupt, ok := errors.AsType[*fsm.CorruptSnapshotError](err); ok {
 		p.Place = fmt.Sprintf("offset %d", corrupt.Offset)
-	} else if _, ok := errors.AsType[*fsm.UnknownSnapshotError](err); ok {
+	} else if _, ok := errors.AsType[*fsm.UnknownSnapshotError](err); ok || newerEntries {
 		p.Kind = Newer
 	} else {
 		r.snapshot, r.upTo = s.Index, s.Index
