@@ -86,15 +86,15 @@ func (o *Operator) Remove(ctx context.Context, node string) {
 }
 
 func (o *Operator) applyAction(ctx context.Context, action lease.MemberAction, node string) {
-	o.changing <- struct{}{}
-	defer o.done()
-	if !o.takeVote(node) {
-		return
-	}
+	// Before the wait for another change, which may last until after Restore.
 	o.mu.Lock()
 	o.held[node] = true
 	o.mu.Unlock()
-	o.change(ctx, action, node)
+	o.changing <- struct{}{}
+	defer o.done()
+	if o.takeVote(node) {
+		o.change(ctx, action, node)
+	}
 }
 
 // Lead makes a node the leader.
@@ -134,6 +134,11 @@ func (o *Operator) repair(ctx context.Context) {
 	members := map[string]bool{}
 	for _, m := range status.Members {
 		members[m.ID] = true
+		if m.Role == "learner" { // a request that timed out can arrive after the next promotion
+			o.mu.Lock()
+			o.voters[m.ID] = false
+			o.mu.Unlock()
+		}
 	}
 	for _, p := range status.Pending {
 		action := lease.MemberAdd
