@@ -123,7 +123,15 @@ func TestLearnersConfirmNoRead(t *testing.T) {
 // no fifth is made.
 func TestAPromotionThatIsNotCommitted(t *testing.T) {
 	var starved atomic.Bool
-	play(t, 5, func(c *Cluster) { foundedBy(3)(c); onlyHeartbeats(c, &starved) }, func(s *stage) {
+	starveVoters := func(c *Cluster) { // a learner that stores no entries is not promoted
+		foundedBy(3)(c)
+		for _, m := range c.machines {
+			m.filter = func(msg message) bool {
+				return msg.heartbeat || !starved.Load() || strings.Contains(string(msg.to), "@")
+			}
+		}
+	}
+	play(t, 5, starveVoters, func(s *stage) {
 		s.addLearners(3, 4)
 		leader := s.leader()
 		starved.Store(true)
