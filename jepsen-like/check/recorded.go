@@ -73,7 +73,7 @@ func operations(run history.Run, f *checkResult) {
 			f.violation(by(fmt.Sprintf("there are two operations %d", op.ID), other, op))
 		}
 		ids[op.ID], highest = op, max(highest, op.ID)
-		if before, known := last[op.Client]; known && op.Call < before.Return {
+		if before, known := last[op.Client]; known && op.Call < before.Return && !sameBatch(before, op) {
 			f.violation(by(fmt.Sprintf("%q has two operations out at once, %d and %d", op.Client, before.ID, op.ID), before, op))
 		}
 		last[op.Client] = op
@@ -85,6 +85,11 @@ func operations(run history.Run, f *checkResult) {
 	if missing := highest - len(ids); missing > 0 {
 		f.unknown("%d operations are missing", missing)
 	}
+}
+
+// sameBatch reports whether a and b are two keys of one retire call.
+func sameBatch(a, b history.Op) bool {
+	return a.Kind.Op() == lease.OpRetire && a.Kind == b.Kind && a.Key != b.Key && a.Call == b.Call && a.Return == b.Return
 }
 
 // misshapen says what op cannot be; "" if it can be all that it is.

@@ -32,7 +32,7 @@ const (
 func Administer(ctx context.Context, o AdministerOptions) {
 	random := rand.New(rand.NewPCG(o.Seed, 0x61646d696e000000))
 	a := asker{now: o.Now, timeout: administerTimeout, sink: o.Sink}
-	for sleep(ctx, time.Duration(random.Int64N(int64(2*administerPause)))) {
+	for sleep(ctx, around(random, administerPause)) {
 		key, to, chance := o.Keys[random.IntN(len(o.Keys))], o.Endpoints[random.IntN(len(o.Endpoints))], random.IntN(2)
 		look, cancel := context.WithTimeout(ctx, administerTimeout)
 		answer, err := to.Store.Get(look, lease.GetRequest{Key: key})

@@ -29,7 +29,9 @@ type ClientOptions struct {
 	// Rotate is how often the clients turn to fresh keys, so that no key has so many
 	// operations that nobody can check them any more; 0 for never.
 	Rotate time.Duration
-	Sink   OpSink
+	// Omit are kinds of operations that are replaced by reads.
+	Omit []history.Kind
+	Sink OpSink
 }
 
 const (

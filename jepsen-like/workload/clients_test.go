@@ -147,7 +147,7 @@ func TestOutcomes(t *testing.T) {
 		{&lease.HeldError{Record: record, Remaining: time.Second}, history.Held},
 		{fmt.Errorf("at n1: %w", &lease.LostError{Record: record, Remaining: time.Second}), history.Lost},
 		{&lease.InvalidError{}, history.Invalid},
-		{&lease.ExhaustedError{}, history.Exhausted},
+		{&lease.ExhaustedError{Key: "k"}, history.Exhausted},
 		{lease.ErrUnavailable, history.Unavailable},
 		{lease.ErrOutcomeUnknown, history.Unknown},
 		{errors.New("something else"), history.Unknown},

@@ -2,6 +2,8 @@ package workload
 
 import (
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/history"
@@ -40,7 +42,7 @@ var weights = []struct {
 
 func (c *caller) draw() drawn {
 	d := drawn{
-		pause:    time.Duration(c.random.Int64N(int64(2 * c.Pause))),
+		pause:    around(c.random, c.Pause),
 		kind:     kindAt(c.random.IntN(100)),
 		key:      c.random.IntN(max(1, c.Keys)),
 		ttl:      300*time.Millisecond + time.Duration(c.random.IntN(1200))*time.Millisecond,
@@ -69,7 +71,7 @@ func kindAt(chance int) history.Kind {
 func (c *caller) next(d drawn) (history.Op, Endpoint) {
 	to := c.Endpoints[d.endpoint]
 	op := history.Op{Client: c.name, Kind: d.kind, Key: c.keyName(d.key)}
-	if !to.admits(d.kind) {
+	if !to.admits(d.kind) || slices.Contains(c.Omit, d.kind) {
 		op.Kind = history.Get
 	}
 	known := c.known[op.Key]
@@ -128,3 +130,10 @@ func (c *caller) keyName(n int) string {
 	}
 	return fmt.Sprintf("%sk%d/%d", c.Prefix, n+1, c.now()/c.Rotate)
 }
+
+// around returns a random duration with that mean.
+func around(random *rand.Rand, mean time.Duration) time.Duration {
+	return time.Duration(random.Int64N(int64(2 * mean)))
+}
+
+func oneOf[T any](random *rand.Rand, values ...T) T { return values[random.IntN(len(values))] }

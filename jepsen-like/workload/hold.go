@@ -86,6 +86,7 @@ type session struct {
 	write   time.Duration // between writes
 	end     int           // how it ends; see leave
 	forgets bool
+	renews  bool          // with each write
 	late    time.Duration // after its end it writes once more, if it does
 
 	holder *holder.Holder
@@ -126,6 +127,9 @@ func (s *session) work(ctx context.Context) error {
 			nextWrite = s.Now() + s.write
 			if err := s.writeNow(); err != nil {
 				return err
+			}
+			if s.renews {
+				_ = s.lease.Renew(ctx) // the next sample shows the result
 			}
 		}
 		if s.held && s.forgets {

@@ -138,6 +138,8 @@ func settle(op *history.Op, answer lease.Answer, err error) {
 		op.Outcome, op.Record, op.Remaining = history.Lost, lost.Record, lost.Remaining
 	case errors.As(err, &invalid):
 		op.Outcome = history.Invalid
+	case errors.As(err, &exhausted) && exhausted.Key == "" && op.Kind != history.Acquire: // the node is overloaded
+		op.Outcome = history.Unavailable
 	case errors.As(err, &exhausted):
 		op.Outcome = history.Exhausted
 	case errors.As(err, &inUse):
