@@ -97,7 +97,7 @@ func rows() []row {
 		{packages: "jepsen-like/nemesis", may: []string{"jepsen-like/faults", "jepsen-like/history"}},
 		{packages: "jepsen-like/proxy", may: []string{"internal/wakeup", "jepsen-like/faults"}},
 		{packages: "jepsen-like/report", may: []string{"jepsen-like/check", "jepsen-like/history", "lease"}},
-		{packages: "jepsen-like/sim", may: append([]string{"internal/wakeup", "holder", "holder/client"}, faultyNode...), support: true},
+		{packages: "jepsen-like/sim", may: append([]string{"api/watch", "api/wire", "internal/backup", "internal/inspect", "internal/wakeup", "holder", "holder/client"}, faultyNode...), support: true},
 		{packages: "jepsen-like/sim/...", may: []string{"jepsen-like/..."}, support: true},
 		// The load is a client's.
 		{packages: "jepsen-like/workload", may: []string{"internal/wakeup", "api/callstream", "jepsen-like/history", "holder", "holder/client", "api/leasepb", "api/wire", "lease"}},

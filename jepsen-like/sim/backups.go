@@ -2,9 +2,13 @@ package sim
 
 import (
 	"bytes"
+	"compress/gzip"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
@@ -18,11 +22,11 @@ const (
 	backupTimeout = 10 * time.Second
 )
 
-// saveBackups saves backups of any node until ctx ends, and records what is in each. It returns an
-// error if a backup that a node has called complete is not intact.
-func (r *runner) saveBackups(ctx context.Context) error {
+// saveBackups saves backups of any node until ctx ends, and records what is in each. A backup that a
+// node reports as complete must be intact.
+func (r *runner) saveBackups(ctx context.Context) {
 	random := rand.New(rand.NewPCG(r.seed, 0x6261636b757073))
-	for n := 1; sleep(ctx, time.Duration(random.Int64N(int64(2*backupPause)))) == nil; n++ {
+	for n := 1; sleep(ctx, upTo(random, 2*backupPause)) == nil; n++ {
 		from, asked := r.clients[random.IntN(len(r.clients))], r.cluster.Now()
 		var file bytes.Buffer
 		timed, cancel := context.WithTimeout(ctx, backupTimeout)
@@ -32,14 +36,46 @@ func (r *runner) saveBackups(ctx context.Context) error {
 			continue // faults are there to prevent it
 		}
 		var records []lease.Record
-		saved, err := fsm.ReadBackup(&file, func(r lease.Record) error {
+		saved, err := fsm.ReadBackup(bytes.NewReader(file.Bytes()), func(r lease.Record) error {
 			records = append(records, r)
 			return nil
 		})
-		if err != nil {
-			return fmt.Errorf("a backup that was answered as complete: %w", err)
+		if r.passes(failedBackup, err) {
+			r.recordBackup(fmt.Sprintf("backup-%d", n), asked, saved, records)
+			r.passes(failedBackup, rejectsCorruption(random, file.Bytes()))
 		}
-		r.recordBackup(fmt.Sprintf("backup-%d", n), asked, saved, records)
+	}
+}
+
+// rejectsCorruption checks that a truncated copy of a backup, and copies with a flipped bit in their
+// content, cannot be read.
+func rejectsCorruption(random *rand.Rand, file []byte) error {
+	unpacked, err := gzip.NewReader(bytes.NewReader(file))
+	if err != nil {
+		return err
+	}
+	content, err := io.ReadAll(unpacked)
+	if err != nil {
+		return err
+	}
+	packer, err := gzip.NewWriterLevel(nil, gzip.NoCompression)
+	if err != nil {
+		return err
+	}
+	copies := [][]byte{file[:random.IntN(len(file))]}
+	for span := len(content); span > 16; span /= 2 { // the start has the most structure
+		corrupt := slices.Clone(content)
+		corrupt[random.IntN(span)] ^= 1 << random.IntN(8)
+		var packed bytes.Buffer
+		packer.Reset(&packed)
+		_, _ = packer.Write(corrupt) // to memory
+		_ = packer.Close()
+		copies = append(copies, packed.Bytes())
+	}
+	for _, corrupt := range copies {
+		if _, err := fsm.ReadBackup(bytes.NewReader(corrupt), func(lease.Record) error { return nil }); err == nil {
+			return errors.New("a corrupt backup was accepted")
+		}
 	}
 	return nil
 }

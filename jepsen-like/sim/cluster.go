@@ -51,6 +51,7 @@ type Cluster struct {
 	began    time.Time
 	network  *network
 	oracle   *logOracle
+	injector injector
 	machines []*nodeHost
 	holders  []*replica
 	// operator changes the members; nil where they do not change.
@@ -85,6 +86,7 @@ func NewCluster(cfg Config) (*Cluster, error) {
 		return nil, fmt.Errorf("make a folder for the nodes: %w", err)
 	}
 	c := &Cluster{options: cfg, seed: cfg.Seed, dir: dir, logger: cfg.Logger, began: time.Now(), network: newNetwork(cfg.Seed), oracle: newLogOracle(), links: map[route]faults.LinkState{}}
+	c.injector.random = newRandom(cfg.Seed, "failpoints")
 	if c.logger == nil {
 		c.logger = hclog.NewNullLogger()
 	}
@@ -94,7 +96,7 @@ func NewCluster(cfg Config) (*Cluster, error) {
 		peers = append(peers, node.Peer{ID: nodeName(i), Addr: peerAddr(i)})
 	}
 	for i := range cfg.Nodes {
-		m := &nodeHost{cluster: c, host: host(i), tuning: cfg.Tuning, drift: drift(random, nodeDrift), config: node.Config{
+		m := &nodeHost{cluster: c, host: host(i), limits: limits{tuning: cfg.Tuning}, drift: drift(random, nodeDrift), config: node.Config{
 			ID: nodeName(i), PeerAddr: peerAddr(i), APIAddr: apiAddr(i), Cluster: peers, DataDir: "set at each start", LogStore: cfg.logOf(i),
 		}}
 		if m.dir, err = os.MkdirTemp(dir, nodeName(i)+"-"); err != nil {
@@ -158,12 +160,16 @@ func (c *Cluster) Close() error {
 	c.mu.Lock()
 	c.closed = true
 	c.mu.Unlock()
-	for _, m := range c.machines {
-		m.kill(m.running(), "killed", "the run is over")
-	}
+	c.killAll("the run is over")
 	c.joined.Wait()
 	c.network.close()
 	return errors.Join(c.failure, os.RemoveAll(c.dir))
+}
+
+func (c *Cluster) killAll(why string) {
+	for _, m := range c.machines {
+		m.kill(m.running(), "killed", why)
+	}
 }
 
 func (c *Cluster) fail(err error) { c.failure = errors.Join(c.failure, err) }
@@ -182,11 +188,14 @@ func (c *Cluster) dialFrom(h host) func(ctx context.Context, addr string) (net.C
 // dial connects a node's process to another.
 func (c *Cluster) dial(ctx context.Context, proc *process, addr string) (net.Conn, error) {
 	conn, err := c.dialFrom(proc.machine.host)(ctx, addr)
-	if err == nil && proc.ctx.Err() != nil { // died meanwhile
+	if err != nil {
+		return nil, err
+	}
+	if proc.ctx.Err() != nil { // died meanwhile
 		_ = conn.Close()
 		return nil, net.ErrClosed
 	}
-	return conn, err
+	return peerConn{conn.(*connEnd), proc}, nil
 }
 
 // Client returns a client of the endpoints given; of all nodes if none are.

@@ -2,12 +2,14 @@ package sim
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/leasenode/leasenode/raftnet/peer"
@@ -19,12 +21,22 @@ import (
 // driveBackend is what is under a node's log, on a drive that hangs or fails when told.
 type driveBackend struct {
 	storage.Backend
-	drive *drive
+	proc *process
 }
 
+// errInjected marks the storage errors that the simulation causes.
+var errInjected = errors.New("injected fault")
+
 func (m *driveBackend) Write(c storage.LogChange) error {
-	m.drive.hang()
-	return m.drive.commit(func() error { return m.Backend.Write(c) })
+	m.proc.drive.hang()
+	point := writeENOSPC
+	if c.Delete != (storage.Range{}) {
+		point = deleteENOSPC
+	}
+	if _, fires := m.proc.fires(point); fires {
+		return fmt.Errorf("%w: %w", errInjected, syscall.ENOSPC)
+	}
+	return m.proc.drive.commit(func() error { return m.Backend.Write(c) })
 }
 
 // drive is the disk of one process of a node.
@@ -32,12 +44,13 @@ type drive struct {
 	// fail is called when a write fails: the process ends.
 	fail func()
 
-	mu      sync.Mutex
-	random  *rand.Rand
-	state   faults.DiskState
-	changed chan struct{} // closed, and replaced, when state changes
-	turn    chan struct{} // held by who writes
-	ended   bool          // the process has: nothing hangs any more
+	mu        sync.Mutex
+	random    *rand.Rand
+	state     faults.DiskState
+	changed   chan struct{} // closed, and replaced, when state changes
+	turn      chan struct{} // held by who writes
+	ended     bool          // the process has: nothing hangs any more
+	fullUntil time.Time     // regardless of state
 
 	// writing is held while the files of the log change.
 	writing sync.Mutex
@@ -147,10 +160,17 @@ func (d *drive) commit(write func() error) error {
 func (d *drive) free(string) (uint64, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.state == faults.DiskFull && !d.ended {
+	if (d.state == faults.DiskFull || time.Now().Before(d.fullUntil)) && !d.ended {
 		return 3 << 20, nil
 	}
 	return 14 << 20, nil
+}
+
+// fillFor makes the disk full for that long.
+func (d *drive) fillFor(length time.Duration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.fullUntil = time.Now().Add(length)
 }
 
 // reserve goes with free.

@@ -4,7 +4,9 @@
 // faults take seconds.
 //
 //   - [Run] does a schedule of faults to a cluster under load and returns what happened;
-//     [Plan] makes the schedule of a seed; [Judge] judges.
+//     [Plan] makes the schedule of a seed; [Judge] judges. The seed also draws the limits of each
+//     node (limits.go), the workloads (profile.go) and faults of single operations (failpoints.go).
+//     Every run ends with the checks in final.go.
 //   - [Cluster] is the cluster, a target of package nemesis, for who wants to go step by
 //     step: the scenarios in the tests of this package do.
 //
@@ -13,9 +15,9 @@
 //
 // In a bubble time stands still while any goroutine waits for a mutex. The product has
 // mutexes that are held while a disk writes; so the simulated disk keeps its time outside
-// of those, and lets one writer in at a time. A part that waits while it holds a mutex
-// which another one wants makes a bubble stand for ever: the timeout of the test then
-// shows who it is.
+// of those, and lets one writer in at a time. A goroutine that sleeps while it holds a mutex
+// or a read transaction that another one waits for stops the bubble forever. TestSeeds reports
+// that as a hang, with all stacks.
 //
 // What is simulated and what is not is in docs/simulation.md.
 package sim

@@ -1,8 +1,8 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/leasenode/leasenode/internal/node"
@@ -15,11 +15,10 @@ import (
 // makes it fast.
 const fastest = 0.1
 
-// Judge judges a run of [Run], with all checks that a run of chaos has to pass, and two
-// more, of what only a simulation sees: that no node has ended because it found its own
-// state or log to be wrong, and that all logs agree.
+// Judge applies to a run of [Run] all checks of chaos, and those that need a view inside the nodes.
 func Judge(run history.Run) check.Verdict {
-	o := check.Options{Rate: nodeDrift, Recovery: recovery, Skip: map[string]string{}}
+	p := drawProfile(uint64(run.Info.Seed))
+	o := check.Options{Rate: nodeDrift, Recovery: recovery, KeptGrants: p.historyGrants, KeptRenewals: p.historyRenewals, Skip: map[string]string{}}
 	for _, fault := range run.Faults {
 		switch nemesis.Kind(fault.Kind) {
 		case nemesis.ClockFast:
@@ -29,49 +28,57 @@ func Judge(run history.Run) check.Verdict {
 		}
 	}
 	v := check.Judge(run, o)
-	v.Checks = append(v.Checks, exits(run), logsMatch(run))
+	for _, c := range []struct{ name, event, promise string }{
+		{"exits", exited, "A node exits only because of an injected fault."},
+		{"logs", differs, "No two nodes write different entries under one index and term."},
+		{"committed", uncommitted, "Every state of a node results from the committed entries."},
+		{"snapshot-loop", snapshotLoop, "A follower makes progress after it has installed a snapshot."},
+		{"catch-up", stuck, "Once faults stop, every node applies all committed entries in time."},
+		{"state", wrongState, "The records and the history of every node equal those of the model."},
+		{"pages", wrongPage, "Paged reads return what was requested, in order."},
+		{"idle", wrongIdle, "The leader retires exactly the idle keys."},
+		{"restart", failedRestart, "Every node restarts from its files."},
+		{"backup", failedBackup, "A backup is intact and restores into a new cluster."},
+	} {
+		v.Checks = append(v.Checks, checkEvents(run, c.event, check.Check{Name: c.name, Promise: c.promise, Of: "events", Status: check.Pass}))
+	}
 	return v
 }
 
-// logsMatch looks for what the log oracle has noticed.
-func logsMatch(run history.Run) check.Check {
-	c := check.Check{Name: "logs", Promise: "No two nodes write different entries under one index and term.", Of: "complaints", Status: check.Pass}
+// checkEvents adds a violation to c for each event of one kind, except for expected exits.
+func checkEvents(run history.Run, what string, c check.Check) check.Check {
 	for _, e := range run.Events {
-		if e.What == differs {
-			c.Status = check.Fail
-			c.Found++
-			c.Violations = append(c.Violations, check.Violation{Check: c.Name, From: e.At, Until: e.At, Text: fmt.Sprintf("in the log of %q %s", e.Node, e.Detail)})
-		}
-	}
-	return c
-}
-
-// exits looks for nodes that ended for a reason that no fault accounts for.
-func exits(run history.Run) check.Check {
-	c := check.Check{Name: "exits", Promise: "No node ends because its state or its log is wrong.", Of: "ends", Status: check.Pass}
-	for _, e := range run.Events {
-		if e.What != exited {
-			continue
-		}
 		c.Looked++
-		if slices.ContainsFunc(accounted, func(code int) bool { return strings.HasPrefix(e.Detail, exitText(code)) }) {
+		if e.What != what || what == exited && expectedExit(e.Detail) {
 			continue
 		}
 		c.Status = check.Fail
-		c.Found++
-		c.Violations = append(c.Violations, check.Violation{Check: c.Name, From: e.At, Until: e.At, Text: fmt.Sprintf("node %q ended: %s", e.Node, e.Detail)})
+		if c.Found++; c.Found <= check.MaxViolations {
+			c.Violations = append(c.Violations, check.Violation{Check: c.Name, From: e.At, Until: e.At, Text: cmp.Or(e.Node, "cluster") + ": " + e.Detail})
+		}
 	}
 	return c
 }
 
-// What happens to nodes, besides being started and killed.
+// The events that [Judge] looks for.
 const (
-	exited  = "exited"
-	differs = "log differs"
+	exited        = "exited"
+	differs       = "log differs"
+	uncommitted   = "state not committed"
+	snapshotLoop  = "snapshot loop"
+	stuck         = "stuck"
+	wrongState    = "wrong state"
+	wrongPage     = "wrong page"
+	wrongIdle     = "wrong idle keys"
+	failedRestart = "restart failed"
+	failedBackup  = "backup failed"
 )
 
-// accounted are the exit codes of a node that was asked to end, or whose disk has failed
-// or hung.
-var accounted = []int{0, node.ExitStorage, node.ExitHung, node.ExitRemoved}
+// expectedExit reports whether a node was stopped or removed, or had an injected disk fault. A node
+// that finds its state corrupt also exits with [node.ExitStorage], so that code is not enough.
+func expectedExit(detail string) bool {
+	has := func(code int) bool { return strings.HasPrefix(detail, exitText(code)) }
+	return has(0) || has(node.ExitHung) || has(node.ExitRemoved) || has(node.ExitStorage) && strings.Contains(detail, errInjected.Error())
+}
 
 func exitText(code int) string { return fmt.Sprintf("exit code %d: ", code) }

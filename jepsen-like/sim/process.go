@@ -13,7 +13,11 @@ import (
 	"github.com/leasenode/leasenode/raftnet/peer"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/fsm"
 
 	"github.com/leasenode/leasenode/internal/node"
 	"github.com/leasenode/leasenode/jepsen-like/faults"
@@ -28,18 +32,22 @@ type nodeHost struct {
 	host    host
 	config  node.Config
 	clock   *clock
-	tuning  raftnet.Tuning
-	filter  messageFilter // of what raft sends, nil for none
-	drift   float64       // of the clock, when nothing is done to it
-	disk    faults.DiskState
-	stopped bool
-	removed bool   // the cluster has removed the node that has this disk
-	moves   bool   // it has another peer address at each restart
-	version uint64 // highest supported entry version; 0 for that of this binary
-	starts  int
-	process *process // the running process, nil if none
-	dir     string
+	limits
+	filter   messageFilter // of what raft sends, nil for none
+	drift    float64       // of the clock, when nothing is done to it
+	disk     faults.DiskState
+	stopped  bool
+	removed  bool   // the cluster has removed the node that has this disk
+	moves    bool   // it has another peer address at each restart
+	version  uint64 // highest supported entry version; 0 for that of this binary
+	upgrades bool   // it supports nextVersion from its first restart
+	starts   int
+	process  *process // the running process, nil if none
+	dir      string
 }
+
+// nextVersion is a synthetic entry version with the format of the current one.
+const nextVersion = fsm.EntryVersion + 1
 
 // process is one run of a node, from its start to its death. A process cannot be
 // killed inside a program; what can be done is that nothing of it is heard or kept any
@@ -56,6 +64,7 @@ type process struct {
 	wake     chan time.Time
 	waking   atomic.Bool
 	leads    atomic.Pointer[func() bool] // set once its storage is open
+	backend  atomic.Pointer[api.Backend] // set once raft runs
 	registry *prometheus.Registry
 }
 
@@ -73,18 +82,21 @@ func (m *nodeHost) start() {
 	if m.moves && m.starts > 0 {
 		m.moveLocked()
 	}
+	if m.upgrades && m.starts > 0 {
+		m.version = nextVersion
+	}
 	m.starts++
 	proc := &process{
 		machine: m, drive: newDrive(c.seed+uint64(m.host)<<32+uint64(m.starts)<<40, faults.DiskHealthy), dir: m.dir,
 		asked: make(chan struct{}, 1), wake: make(chan time.Time, 1), registry: prometheus.NewRegistry(),
 	}
 	proc.ctx, proc.end = context.WithCancel(context.Background())
-	proc.drive.fail = func() { m.kill(proc, exited, exitText(node.ExitStorage)+"a write failed") }
+	proc.drive.fail = func() { m.kill(proc, exited, exitText(node.ExitStorage)+errInjected.Error()) }
 	m.process = proc
 	m.applyDiskLocked()
 	c.event(m, "started", "")
-	config := m.config
-	c.joined.Go(func() { proc.run(config) })
+	config, parts := m.config, proc.parts()
+	c.joined.Go(func() { proc.run(config, parts) })
 }
 
 // moveLocked gives a node that does not run a peer address that it never had.
@@ -95,9 +107,9 @@ func (m *nodeHost) moveLocked() {
 }
 
 // run opens the node and closes it when the process has ended.
-func (proc *process) run(config node.Config) {
+func (proc *process) run(config node.Config, parts node.Parts) {
 	config.DataDir = proc.dir
-	opened, err := node.Open(proc.ctx, config, proc.parts())
+	opened, err := node.Open(proc.ctx, config, parts)
 	if err != nil {
 		if proc.ctx.Err() == nil {
 			proc.machine.kill(proc, exited, proc.ended(err))
@@ -168,9 +180,14 @@ func (proc *process) parts() node.Parts {
 		OpenStores: proc.openStores,
 		Exit:       func(err error) { m.kill(proc, exited, exitText(node.ExitCode(err))+err.Error()) },
 		NewTransport: func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
-			return &transport{peer.NewTransport(port, logger), m.filter}
+			return &transport{Transport: peer.NewTransport(port, logger), proc: proc, filter: m.filter, installed: map[raft.ServerID]installation{}}
 		},
-		Tuning:   m.tuning,
+		Wrap: func(consensus api.Consensus, state api.State) (api.Consensus, api.State) {
+			proc.backend.Store(&api.Backend{Consensus: consensus, State: state})
+			return consensus, state
+		},
+		Yield:  func() { proc.mayPause(pauseCompaction) },
+		Tuning: m.tuning, StateLimits: m.state, EventLog: m.events, APILimits: m.api, Watch: m.watch,
 		Registry: proc.registry,
 
 		EntryVersion: m.version,
@@ -218,6 +235,14 @@ func (m *nodeHost) running() *process {
 	m.cluster.mu.Lock()
 	defer m.cluster.mu.Unlock()
 	return m.process
+}
+
+// backend returns the consensus and the state of m, or nil if raft does not run.
+func (m *nodeHost) backend() *api.Backend {
+	if proc := m.running(); proc != nil {
+		return proc.backend.Load()
+	}
+	return nil
 }
 
 // applyDiskLocked puts the disk of m into the state that it was given, or has it hang

@@ -64,8 +64,8 @@ func (r *replica) now() time.Duration {
 // real returns when, in real time, the replica's clock has a reading.
 func (r *replica) real(reading time.Duration) float64 { return float64(reading) / (1 + r.rate) }
 
-// hold runs the replica until ctx ends.
-func (r *replica) hold(ctx context.Context, o workload.HoldOptions) error {
+// hold runs a workload on the replica until ctx ends.
+func (r *replica) hold(ctx context.Context, o workload.HoldOptions, run func(context.Context, workload.HoldOptions) error) error {
 	client, err := client.Dial(r.cluster.Endpoints(), client.WithDialer(r.cluster.dialFrom(clientHost(1+r.number))))
 	if err != nil {
 		return err
@@ -73,7 +73,7 @@ func (r *replica) hold(ctx context.Context, o workload.HoldOptions) error {
 	defer func() { _ = client.Close() }()
 	o.Store, o.Clock, o.Now = client, r.clock, r.now
 	o.Resource, o.Sink = resource{r, o.Resource}, viewRecorder{r, o.Sink}
-	return workload.Hold(ctx, o)
+	return run(ctx, o)
 }
 
 // resource is what the replica writes to, whenever it is not stopped.

@@ -10,9 +10,6 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// nextVersion is a synthetic entry version with the format of the current one.
-const nextVersion = fsm.EntryVersion + 1
-
 // earlier makes a node support the current entry version, and updated the next one.
 func earlier(m *nodeHost) { m.version = fsm.EntryVersion }
 func updated(m *nodeHost) { m.version = nextVersion }

@@ -1,6 +1,7 @@
 package sim_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"flag"
@@ -11,7 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/hashicorp/go-hclog"
+
 	"github.com/leasenode/leasenode/internal/memdir"
 	"github.com/leasenode/leasenode/jepsen-like/check"
 	"github.com/leasenode/leasenode/jepsen-like/history"
@@ -29,8 +31,9 @@ var (
 	logStore   = flag.String("log-store", "", "how the nodes keep their logs, bolt or wal; empty for what each seed says")
 	length     = flag.Duration("length", 20*time.Second, "how long each seed's schedule is, in simulated time")
 	repeat     = flag.Int("repeat", 10, "how often to run the seed of -seed: the order in which goroutines run is not in the seed")
-	out        = flag.String("out", "", "an existing folder for the history, schedule and report of each seed that fails")
+	out        = flag.String("out", "", "an existing folder for the history, schedule, logs and report of each seed that fails")
 	shrinkTime = flag.Duration("shrink", 0, "look for a smaller schedule that still fails, for as long as this")
+	hangTime   = flag.Duration("hang", time.Minute, "real time without progress of simulated time after which a seed counts as hung")
 	schedule   = flag.String("schedule", "", "a file with a schedule to run, -repeat times, in place of a seed's")
 )
 
@@ -104,11 +107,15 @@ func runOnce(t *testing.T, s nemesis.Schedule, suffix string) {
 		}
 		return
 	}
-	t.Errorf("caught by %s\n%sagain: go test ./jepsen-like/sim -run 'TestSeeds$' -seed %d -nodes %d -length %v",
-		strings.Join(failed(v), ", "), v.Summary(), s.Seed, s.Nodes, *length)
+	t.Errorf("caught by %s\n%s%s", strings.Join(failed(v), ", "), v.Summary(), replay(s))
 	if *shrinkTime > 0 {
 		shrink(t, s, v)
 	}
+}
+
+// replay returns the command that runs a seed again.
+func replay(s nemesis.Schedule) string {
+	return fmt.Sprintf("again: go test ./jepsen-like/sim -run 'TestSeeds$' -seed %d -nodes %d -length %v", s.Seed, s.Nodes, s.Time)
 }
 
 // simulate runs a schedule and judges it; with a folder, it leaves everything there.
@@ -120,16 +127,21 @@ func simulate(t *testing.T, s nemesis.Schedule, dir string) check.Verdict {
 		if err != nil {
 			t.Fatal(err)
 		}
-		o.Out, closeOut = file, file.Close
+		var log bytes.Buffer
+		log.WriteString(sim.Describe(s.Seed, s.Nodes))
+		o.Out, o.Logger = file, hclog.New(&hclog.LoggerOptions{Output: &log, TimeFormat: "04:05.0000"})
+		closeOut = func() error {
+			return errors.Join(file.Close(), os.WriteFile(filepath.Join(dir, "nodes.log"), log.Bytes(), 0o644))
+		}
 	}
 	var run history.Run
 	var failure error
-	bubble.Test(t, func(*testing.T) { run, failure = sim.Run(o) })
+	inBubble(t, o, func() { run, failure = sim.Run(o) })
 	if err := errors.Join(failure, closeOut()); err != nil {
 		t.Errorf("seed %d: %v", s.Seed, err)
 	}
 	v := sim.Judge(run)
-	if dir != "" {
+	if dir != "" && v.Status() != check.Pass {
 		if err := report.Write(dir, run, v); err != nil {
 			t.Error(err)
 		}

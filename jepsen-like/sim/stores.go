@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -13,77 +14,113 @@ import (
 func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
 	proc.leads.Store(&cfg.Leads)
 	cfg.Free, cfg.Reserve, cfg.Wake = proc.drive.free, reserve, proc.wake
-	cfg.Wrap = func(m storage.Backend) storage.Backend { return &driveBackend{m, proc.drive} }
+	cfg.Wrap = func(m storage.Backend) storage.Backend { return &driveBackend{m, proc} }
 	stores, err := storage.Open(cfg)
 	if err != nil {
 		return nil, err
 	}
-	stores.Logs = &logs{stores.Logs, proc.drive, proc.notice}
-	stores.Stable = &stable{stores.Stable, proc.drive}
-	stores.Snapshots = &snapshots{stores.Snapshots, proc.drive}
+	stores.Logs = &logs{stores.Logs, stores.Snapshots, proc}
+	stores.Stable = &stable{stores.Stable, proc}
+	stores.Snapshots = &snapshots{stores.Snapshots, proc}
 	return stores, nil
 }
 
-// The stores as raft gets them: each write takes its time and its turn.
+// The stores as raft gets them: each write takes its time and its turn, and has a failpoint.
 type (
 	logs struct {
 		raft.LogStore
-		drive *drive
-		// notice hears of entries before they are written.
-		notice func([]*raft.Log)
+		snapshots raft.SnapshotStore
+		proc      *process
 	}
 	stable struct {
 		raft.StableStore
-		drive *drive
+		proc *process
 	}
 	snapshots struct {
 		raft.SnapshotStore
-		drive *drive
+		proc *process
 	}
+	// sink never sleeps in Write: its caller has a read transaction, for which apply may wait on a mutex.
 	sink struct {
 		raft.SnapshotSink
-		drive *drive
+		proc *process
 	}
 )
 
 func (s *logs) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
 
 func (s *logs) StoreLogs(entries []*raft.Log) error {
-	s.notice(entries)
-	return s.drive.use(func() error { return s.LogStore.StoreLogs(entries) })
+	if m := s.proc.machine; s.proc.ctx.Err() == nil { // a zombie's log is nobody's
+		if wrong := m.cluster.oracle.note(entries, s.termAt); wrong != "" {
+			m.cluster.event(m, differs, wrong)
+		}
+	}
+	s.proc.sampleDigest()
+	point := fullAtAppend
+	if slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration && e.Index > 1 }) {
+		point = fullAtConfiguration
+	}
+	s.proc.mayFill(point)
+	return s.proc.drive.use(func() error { return s.LogStore.StoreLogs(entries) })
+}
+
+// termAt returns the term of the node's entry at index, or 0 if it has none.
+func (s *logs) termAt(index uint64) uint64 {
+	if all, err := s.snapshots.List(); err == nil && len(all) > 0 && all[0].Index == index {
+		return all[0].Term
+	}
+	var entry raft.Log
+	if err := s.GetLog(index, &entry); err != nil {
+		return 0
+	}
+	return entry.Term
 }
 
 func (s *logs) DeleteRange(low, high uint64) error {
-	return s.drive.use(func() error { return s.LogStore.DeleteRange(low, high) })
+	s.proc.sampleDigest()
+	if last, err := s.LastIndex(); err == nil && high >= last {
+		s.proc.mayFill(fullAtTruncation)
+		defer s.proc.mayCrash(crashAfterTruncation)
+	} else {
+		s.proc.mayPause(pauseSnapshot)
+		s.proc.mayFill(fullAtLogCompaction)
+	}
+	return s.proc.drive.use(func() error { return s.LogStore.DeleteRange(low, high) })
 }
 
 func (s *stable) Set(key, value []byte) error {
-	return s.drive.use(func() error { return s.StableStore.Set(key, value) })
+	return s.write(func() error { return s.StableStore.Set(key, value) })
 }
 
 func (s *stable) SetUint64(key []byte, value uint64) error {
-	return s.drive.use(func() error { return s.StableStore.SetUint64(key, value) })
+	return s.write(func() error { return s.StableStore.SetUint64(key, value) })
+}
+
+func (s *stable) write(set func() error) error {
+	s.proc.mayFill(fullAtVote)
+	err := s.proc.drive.use(set)
+	s.proc.mayCrash(crashAfterVote)
+	if s.proc.ctx.Err() != nil {
+		return nil // raft would panic, but a real process has exited by now
+	}
+	return err
 }
 
 func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration, configurationIndex uint64, trans raft.Transport) (raft.SnapshotSink, error) {
+	s.proc.mayPause(pauseSnapshot)
+	s.proc.mayFill(fullAtSnapshot)
 	inner, err := s.SnapshotStore.Create(version, index, term, configuration, configurationIndex, trans)
 	if err != nil {
 		return nil, err
 	}
-	return &sink{inner, s.drive}, nil
+	s.proc.mayFill(fullInSnapshot)
+	return &sink{inner, s.proc}, nil
 }
 
-func (s *sink) Close() error { return s.drive.use(s.SnapshotSink.Close) }
-
-// notice holds what is about to be written against what others have written.
-func (proc *process) notice(entries []*raft.Log) {
-	if proc.ctx.Err() != nil {
-		return // a zombie's log is nobody's
-	}
-	c := proc.machine.cluster
-	if wrong := c.oracle.note(entries); wrong != "" {
-		c.event(proc.machine, differs, wrong)
-	}
+func (s *sink) Close() error {
+	s.proc.mayPause(pauseSnapshot)
+	defer s.proc.mayCrash(crashAfterSnapshot)
+	return s.proc.drive.use(s.SnapshotSink.Close)
 }
 
 // The watchdog of a node wakes up ten times a second. Here it does so only while its

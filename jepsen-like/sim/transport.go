@@ -1,7 +1,11 @@
 package sim
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
+	"io"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -21,8 +25,23 @@ type messageFilter func(message) bool
 // transport is the real one, of which some messages get lost.
 type transport struct {
 	raftnet.Transport
+	proc   *process
 	filter messageFilter
+
+	mu sync.Mutex
+	// installed has the snapshot that each peer installed last, until the peer accepts entries.
+	installed map[raft.ServerID]installation
 }
+
+// installation counts how often in a row a peer has confirmed one snapshot to the leader of one term.
+type installation struct {
+	term, index uint64
+	count       int
+}
+
+// maxInstallations is the count from which replication is stuck in a loop. The final checks would
+// miss that, since the leader's next snapshot ends the loop, and snapshots are frequent here.
+const maxInstallations = 10
 
 var errLost = errors.New("the message got lost")
 
@@ -42,14 +61,66 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	if err := t.pass(message{to: id, heartbeat: heartbeat}); err != nil {
 		return err
 	}
-	return t.Transport.AppendEntries(id, target, args, resp)
+	if err := t.Transport.AppendEntries(id, target, args, resp); err != nil {
+		return err
+	}
+	if resp.Success && len(args.Entries) > 0 && t.endInstallation(id) {
+		return t.mayLose(loseResponseAfterSnapshot)
+	}
+	return t.mayLose(loseAppendResponse)
+}
+
+func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	if err := t.Transport.InstallSnapshot(id, target, args, resp, data); err != nil {
+		return err
+	}
+	if err := t.mayLose(loseSnapshotResponse); err != nil {
+		return err
+	}
+	if m := t.proc.machine; resp.Success && t.countInstallation(id, args) == maxInstallations {
+		m.cluster.event(m, snapshotLoop, fmt.Sprintf("%s installed its snapshot at index %d %d times in a row", id, args.LastLogIndex, maxInstallations))
+		_ = sleep(t.proc.ctx, recovery) // the run has failed, and the loop is expensive
+	}
+	return nil
+}
+
+func (t *transport) countInstallation(id raft.ServerID, args *raft.InstallSnapshotRequest) int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	last := t.installed[id]
+	if last.term != args.Term || last.index != args.LastLogIndex {
+		last = installation{term: args.Term, index: args.LastLogIndex}
+	}
+	last.count++
+	t.installed[id] = last
+	return last.count
+}
+
+// endInstallation reports whether the peer has just installed a snapshot.
+func (t *transport) endInstallation(id raft.ServerID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	_, ok := t.installed[id]
+	delete(t.installed, id)
+	return ok
+}
+
+// mayLose returns an error instead of a response if f fires.
+func (t *transport) mayLose(f failpoint) error {
+	if _, fires := t.proc.fires(f); fires {
+		return errLost
+	}
+	return nil
 }
 
 func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	if err := t.pass(message{to: id}); err != nil {
 		return err
 	}
-	return t.Transport.RequestVote(id, target, args, resp)
+	if err := t.Transport.RequestVote(id, target, args, resp); err != nil {
+		return err
+	}
+	return t.mayLose(loseVoteResponse)
 }
 
 func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
@@ -57,4 +128,31 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 		return err
 	}
 	return t.Transport.RequestPreVote(id, target, args, resp)
+}
+
+// peerConn is a connection to a peer on which a snapshot can stop halfway. The transport cannot do
+// that, since raft buffers a small snapshot and sends it in one write.
+type peerConn struct {
+	*connEnd
+	proc *process
+}
+
+// snapshotMagic is how a snapshot starts.
+const snapshotMagic = "LEASENOD"
+
+func (c peerConn) Write(b []byte) (int, error) {
+	if !bytes.HasPrefix(b, []byte(snapshotMagic)) {
+		return c.connEnd.Write(b)
+	}
+	half, err := c.connEnd.Write(b[:len(b)/2])
+	if err != nil {
+		return half, err
+	}
+	c.proc.mayPause(pauseTransfer)
+	if _, fires := c.proc.fires(stallTransfer); fires {
+		time.Sleep(lostAfter) // the first half arrives
+		c.out.silence()
+	}
+	rest, err := c.connEnd.Write(b[half:])
+	return half + rest, err
 }

@@ -1,0 +1,121 @@
+package sim
+
+import (
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+)
+
+// failpoint is a fault that hits a single operation. A schedule cannot aim at one: a truncation or
+// a snapshot transfer takes a millisecond, once or twice in a run.
+type failpoint string
+
+const (
+	// The disk fills up just before the operation.
+	fullAtAppend        failpoint = "full-at-append"
+	fullAtConfiguration failpoint = "full-at-configuration"
+	fullAtTruncation    failpoint = "full-at-truncation"
+	fullAtLogCompaction failpoint = "full-at-log-compaction"
+	fullAtVote          failpoint = "full-at-vote"
+	fullAtSnapshot      failpoint = "full-at-snapshot"
+	fullInSnapshot      failpoint = "full-in-snapshot"
+	// A write that passed the check for free space fails with ENOSPC.
+	writeENOSPC  failpoint = "write-enospc"
+	deleteENOSPC failpoint = "delete-enospc"
+	// A peer handles a request, and its response is lost.
+	loseAppendResponse        failpoint = "lose-append-response"
+	loseSnapshotResponse      failpoint = "lose-snapshot-response"
+	loseResponseAfterSnapshot failpoint = "lose-response-after-snapshot"
+	loseVoteResponse          failpoint = "lose-vote-response"
+	// A snapshot transfer stops halfway: for a while, or forever with the connection left open.
+	pauseTransfer failpoint = "pause-transfer"
+	stallTransfer failpoint = "stall-transfer"
+	// A background job pauses between two steps.
+	pauseCompaction failpoint = "pause-compaction"
+	pauseSnapshot   failpoint = "pause-snapshot"
+	// The node crashes between two writes that belong together, and restarts immediately.
+	crashAfterSnapshot   failpoint = "crash-after-snapshot"
+	crashAfterTruncation failpoint = "crash-after-truncation"
+	crashAfterVote       failpoint = "crash-after-vote"
+)
+
+// drawFailpoints enables a random subset. The rarer an operation, the more likely it fails.
+func drawFailpoints(random *rand.Rand) map[failpoint]float64 {
+	enabled := map[failpoint]float64{
+		fullAtAppend: 0.001, fullAtConfiguration: 0.2, fullAtTruncation: 0.7, fullAtLogCompaction: 0.05, fullAtVote: 0.05,
+		fullAtSnapshot: 0.05, fullInSnapshot: 0.05, writeENOSPC: 0.0005, deleteENOSPC: 0.03,
+		loseAppendResponse: 0.02, loseSnapshotResponse: 0.3, loseResponseAfterSnapshot: 0.7, loseVoteResponse: 0.2,
+		pauseTransfer: 0.3, stallTransfer: 0.4, pauseCompaction: 0.8, pauseSnapshot: 0.2,
+	}
+	for _, disabled := range subset(random, 0.6, slices.Sorted(maps.Keys(enabled))...) {
+		delete(enabled, disabled)
+	}
+	enabled[oneOf(random, crashAfterSnapshot, crashAfterTruncation, crashAfterVote)] = oneOf(random, 0, 0, 0.1, 0.4)
+	return enabled
+}
+
+// maxFailpointTime limits how long a pause or a full disk lasts.
+const maxFailpointTime = 3 * time.Second
+
+// injector decides when the failpoints of a cluster fire. It is safe for concurrent use.
+type injector struct {
+	mu     sync.Mutex
+	random *rand.Rand
+	armed  map[failpoint]float64
+}
+
+// arm replaces the enabled failpoints.
+func (i *injector) arm(failpoints map[failpoint]float64) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.armed = failpoints
+}
+
+// draw reports whether f fires now, and for how long.
+func (i *injector) draw(f failpoint) (time.Duration, bool) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if p, ok := i.armed[f]; !ok || i.random.Float64() >= p {
+		return 0, false
+	}
+	return upTo(i.random, oneOf(i.random, maxFailpointTime/100, maxFailpointTime)), true
+}
+
+// fires reports whether f hits the current operation of proc and for how long, and records that.
+func (proc *process) fires(f failpoint) (time.Duration, bool) {
+	c := proc.machine.cluster
+	length, fires := c.injector.draw(f)
+	if !fires || proc.ctx.Err() != nil {
+		return 0, false
+	}
+	c.event(proc.machine, "failpoint", string(f))
+	return length, true
+}
+
+// mayPause sleeps if f fires.
+func (proc *process) mayPause(f failpoint) {
+	if length, fires := proc.fires(f); fires {
+		_ = sleep(proc.ctx, length)
+	}
+}
+
+// mayCrash kills and restarts the node if f fires.
+func (proc *process) mayCrash(f failpoint) {
+	if _, fires := proc.fires(f); fires {
+		proc.machine.kill(proc, "killed", string(f))
+		proc.machine.start()
+	}
+}
+
+// freeSpaceCached is how long the storage relies on its last check of the free space.
+const freeSpaceCached = 250 * time.Millisecond
+
+// mayFill fills the disk if f fires, and returns when the storage will notice.
+func (proc *process) mayFill(f failpoint) {
+	if length, fires := proc.fires(f); fires {
+		proc.drive.fillFor(freeSpaceCached + maxWrite + length)
+		_ = sleep(proc.ctx, freeSpaceCached)
+	}
+}

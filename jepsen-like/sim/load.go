@@ -1,0 +1,104 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/jepsen-like/workload"
+)
+
+// startLoad starts the workloads of the seed. stop returns when they have finished.
+func (r *runner) startLoad() (stop func() error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	ledger := workload.NewLedger(0, r.recorder)
+	var all sync.WaitGroup
+	all.Go(func() { r.ask(ctx) })
+	for f, run := range map[feature]func(context.Context){
+		featureAdminister: r.administer, featureBackups: r.saveBackups, featureChurn: r.churn,
+		featureReads: r.readPages, featureSettings: r.varySettings,
+		featureQueue: func(ctx context.Context) {
+			workload.Queue(ctx, workload.QueueOptions{Seed: r.seed, Key: "q/k1", Client: r.client, Now: r.cluster.Now, Ledger: ledger})
+		},
+	} {
+		if r.profile.has(f) {
+			all.Go(func() { run(ctx) })
+		}
+	}
+	resource := workload.NewMemoryResource(r.cluster.Now)
+	failures := make([]error, r.cluster.Holders())
+	for i := range failures {
+		all.Go(func() { failures[i] = r.hold(ctx, i, ledger, resource) })
+	}
+	return func() error {
+		cancel()
+		all.Wait()
+		ledger.Close()
+		return errors.Join(failures...)
+	}
+}
+
+// ask has clients ask for anything.
+func (r *runner) ask(ctx context.Context) {
+	workload.Clients(ctx, workload.ClientOptions{
+		Seed: r.seed, Clients: r.profile.clients, Keys: clientKeys, Prefix: "c/", Endpoints: r.endpoints,
+		Now: r.cluster.Now, Pause: restTime, Rotate: rotate, Omit: r.profile.omitted, Sink: r.recorder,
+	})
+}
+
+// administer has an operator evict holders, and retire their keys.
+func (r *runner) administer(ctx context.Context) {
+	o := workload.AdministerOptions{Seed: r.seed, Endpoints: r.endpoints, Now: r.cluster.Now, Sink: r.recorder}
+	for i := range holderKeys {
+		o.Keys = append(o.Keys, holderKey(i))
+	}
+	workload.Administer(ctx, o)
+}
+
+func holderKey(i int) string { return fmt.Sprintf("h/k%d", i%holderKeys+1) }
+
+// hold has holder i contend for its key.
+func (r *runner) hold(ctx context.Context, i int, ledger *workload.Ledger, resource workload.Resource) error {
+	name := fmt.Sprintf("h%d", i+1)
+	random := rand.New(rand.NewPCG(r.seed, 0x74746c00+uint64(i)))
+	run := workload.Hold
+	if i < holderKeys && r.profile.has(featureElect) {
+		run = func(ctx context.Context, o workload.HoldOptions) error {
+			return workload.Elect(ctx, o, "h/shared", "h/"+name)
+		}
+	}
+	return r.cluster.holders[i].hold(ctx, workload.HoldOptions{
+		Seed: r.seed + uint64(i)<<32, Name: name, Key: holderKey(i),
+		TTL:      800*time.Millisecond + time.Duration(random.IntN(22))*100*time.Millisecond,
+		Resource: resource, Sink: ledger.Of(name),
+	}, run)
+}
+
+func (r *runner) churn(ctx context.Context) {
+	workload.Churn(ctx, workload.ChurnOptions{
+		Seed: r.seed, Prefix: "b/" + strings.Repeat("x", r.profile.keyPadding), Endpoints: r.endpoints, Now: r.cluster.Now, Sink: r.recorder,
+	})
+}
+
+// varySettings changes settings until ctx ends, sometimes to invalid values.
+func (r *runner) varySettings(ctx context.Context) {
+	random, standard := newRandom(r.seed, "settings"), fsm.DefaultSettings()
+	for sleep(ctx, upTo(random, 3*time.Second)) == nil {
+		changes := map[string]uint64{
+			"history-operations": oneOf(random, 1, 10, 100, standard.HistoryOperations, standard.HistoryOperations),
+			"max-ttl-ms":         oneOf(random, 3000, standard.MaxTTL), // holders stay below both
+			"max-keys":           standard.MaxKeys,
+		}
+		if random.IntN(3) == 0 {
+			changes[oneOf(random, "max-keys", "max-ttl-ms", "retire-after-ms", "unknown")] = 5 // valid only for the first
+		}
+		timed, cancel := context.WithTimeout(ctx, time.Second)
+		_, _ = oneOf(random, r.clients...).ChangeSettings(timed, changes) // the model follows the log
+		cancel()
+	}
+}

@@ -1,0 +1,81 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// listAll reads all pages of a listing. After an error it returns those read so far.
+func listAll(ctx context.Context, c *client.Client, req lease.ListRequest) ([]lease.Record, error) {
+	var records []lease.Record
+	for {
+		page, err := c.List(ctx, req)
+		if err != nil {
+			return records, fmt.Errorf("list the records: %w", err)
+		}
+		for _, answer := range page.Answers {
+			records = append(records, answer.Record)
+		}
+		if req.PageToken = page.NextPageToken; req.PageToken == "" {
+			return records, nil
+		}
+	}
+}
+
+// historyAll is listAll for a history.
+func historyAll(ctx context.Context, c *client.Client, req lease.HistoryRequest) ([]lease.HistoryEntry, error) {
+	var entries []lease.HistoryEntry
+	for {
+		page, err := c.History(ctx, req)
+		if err != nil {
+			return entries, fmt.Errorf("read the history: %w", err)
+		}
+		entries = append(entries, page.Entries...)
+		if req.PageToken = page.NextPageToken; req.PageToken == "" {
+			return entries, nil
+		}
+	}
+}
+
+// readPages reads listings and histories while they change, until ctx ends. Faults may interrupt a
+// read; the pages before that are checked all the same.
+func (r *runner) readPages(ctx context.Context) {
+	random := newRandom(r.seed, "pages")
+	for sleep(ctx, upTo(random, 3*time.Second)) == nil {
+		timed, cancel := context.WithTimeout(ctx, time.Second)
+		r.passes(wrongPage, oneOf(random, checkListing, checkHistory)(timed, oneOf(random, r.clients...), random))
+		cancel()
+	}
+}
+
+func checkListing(ctx context.Context, c *client.Client, random *rand.Rand) error {
+	req := lease.ListRequest{
+		Prefix: oneOf(random, "", "c/", "h/"), Selection: oneOf(random, lease.AllRecords, lease.HeldOnly),
+		Consistency: oneOf(random, lease.Linearizable, lease.Stale), PageSize: oneOf(random, 0, 3),
+	}
+	records, _ := listAll(ctx, c, req)
+	for i, record := range records {
+		if !strings.HasPrefix(record.Key, req.Prefix) || i > 0 && record.Key <= records[i-1].Key {
+			return fmt.Errorf("%+v returned %+v", req, records[max(0, i-1):i+1])
+		}
+	}
+	return nil
+}
+
+func checkHistory(ctx context.Context, c *client.Client, random *rand.Rand) error {
+	req := oneOf(random, lease.HistoryRequest{Key: holderKey(0)}, lease.HistoryRequest{Prefix: "h/"})
+	req.Consistency, req.PageSize = oneOf(random, lease.Linearizable, lease.Stale), oneOf(random, 0, 5)
+	entries, _ := historyAll(ctx, c, req)
+	for i, e := range entries {
+		if !strings.HasPrefix(e.Key, req.Key+req.Prefix) || i > 0 && e.Index < entries[i-1].Index {
+			return fmt.Errorf("%+v returned %+v", req, entries[max(0, i-1):i+1])
+		}
+	}
+	return nil
+}
