@@ -18,6 +18,8 @@ type Mutant struct {
 	Package string
 	// Test is the test that has to fail: in package sim one scenario, or [Seeds].
 	Test string
+	// Check, if set, is the check that a seed has to fail. Other failures do not count.
+	Check string
 }
 
 // Simulation is the package whose tests catch most mutants.

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -21,7 +22,7 @@ import (
 
 var (
 	only = flag.String("only", "", "run only the mutants whose names match this regular expression")
-	most = flag.Int("most", 40, "how many seeds may pass before one has to catch a mutant")
+	most = flag.Int("most", 200, "how many seeds may pass before one has to catch a mutant")
 )
 
 // result is what became of one mutant.
@@ -111,10 +112,18 @@ func try(t *testing.T, root string, m mutants.Mutant) (r result) {
 	}
 	const step = 4
 	for first := 1; first <= *most && !r.caught && r.trouble == nil; first += step {
-		r.run(t, dir, binary, "-test.run=^"+m.Test+"$", fmt.Sprintf("-first=%d", first), fmt.Sprintf("-seeds=%d", step))
+		r.run(t, dir, binary, "-test.run=^"+m.Test+"$", fmt.Sprintf("-first=%d", first), fmt.Sprintf("-seeds=%d", step), "-hang="+hangTime(m))
 		r.after += step
 	}
 	return r
+}
+
+// hangTime returns how long simulated time may stop. Where a hang is expected, waiting is wasted.
+func hangTime(m mutants.Mutant) string {
+	if m.Check == "hang" {
+		return "5s"
+	}
+	return runTimeout.String()
 }
 
 // runTimeout bounds one run of a mutant. One that makes the simulation itself stand
@@ -149,6 +158,9 @@ func (r *result) run(t *testing.T, dir, binary string, args ...string) {
 	found := reason.FindAllStringSubmatch(r.output, -1)
 	switch {
 	case err == nil:
+	case r.mutant.Check != "":
+		r.by = r.mutant.Check
+		r.caught = slices.ContainsFunc(found, func(match []string) bool { return slices.Contains(strings.Split(match[1], ", "), r.by) })
 	case len(found) == 0:
 		r.trouble = errors.New("it failed, but not because anything was caught")
 	default:
