@@ -257,6 +257,13 @@ OUT ?=
 simulate: ## simulate clusters under faults: SEEDS=1000 FIRST=1 NODES=0 TIME=20s LOG= OUT=
 	$(GO) test ./jepsen-like/sim -run 'TestSeeds$$' -timeout 0 -first $(FIRST) -seeds $(SEEDS) -nodes $(NODES) -length $(TIME) $(if $(LOG),-log-store $(LOG)) $(if $(OUT),-out $(abspath $(OUT)))
 
+.PHONY: simulate-coverage
+simulate-coverage: SEEDS = 200
+simulate-coverage: ## print what random seeds cover, per file, and fail if it is too little: SEEDS=200 FIRST=1
+	mkdir -p bin
+	$(GO) test ./jepsen-like/sim -run 'TestSeeds$$' -timeout 0 -coverpkg ./fsm/...,./raftnet/...,./holder,./holder/client -coverprofile bin/simulate.cover -first $(FIRST) -seeds $(SEEDS)
+	$(GO) run ./jepsen-like/sim/coverage < bin/simulate.cover
+
 .PHONY: mutants
 mutants: ## remove each rule in turn; a test must fail for each
 	$(GO) test ./jepsen-like/sim/mutants -run TestMutants -timeout 0 -v

@@ -1,0 +1,100 @@
+// Command coverage prints the statement coverage of the simulation per file and per package, and
+// fails if it is too low. It reads a profile of "go test -coverprofile" from standard input; see
+// "make simulate-coverage" and docs/simulation.md.
+package main
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"text/tabwriter"
+)
+
+const module = "github.com/leasenode/leasenode/"
+
+// The minimum coverage in percent, of the packages fsm, raftnet and holder and of each of their files.
+const (
+	minPackage = 85
+	minFile    = 60
+)
+
+// minimum returns the coverage that a package or a file needs.
+func minimum(name string) int {
+	gated := []string{"fsm", "raftnet", "holder"}
+	switch {
+	case slices.Contains(gated, name):
+		return minPackage
+	case path.Ext(name) == ".go" && slices.Contains(gated, path.Dir(name)) && exemption(name) == "":
+		return minFile
+	default:
+		return 0
+	}
+}
+
+// exemption returns why a file has no minimum, or "". It still counts towards its package.
+func exemption(file string) string {
+	return map[string]string{
+		"fsm/errors.go":        "messages of errors that stop a node",
+		"holder/clock.go":      "the system clock",
+		"raftnet/testclock.go": "only for leasenode dev --test-clock",
+		"raftnet/trace.go":     "tracing",
+	}[file]
+}
+
+func main() {
+	if err := run(os.Stdin, os.Stdout); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+type statements struct{ covered, total int }
+
+func run(profile io.Reader, out io.Writer) error {
+	counts, err := parse(profile)
+	if err != nil {
+		return err
+	}
+	var low []error
+	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	for _, name := range slices.Sorted(maps.Keys(counts)) {
+		s := counts[name]
+		percent := float64(1000*s.covered/s.total) / 10 // rounded down
+		fmt.Fprintf(table, "%s\t%5.1f%%\t%d/%d\t%s\n", name, percent, s.covered, s.total, exemption(name))
+		if percent < float64(minimum(name)) {
+			low = append(low, fmt.Errorf("%s: coverage is %.1f%%, minimum %d%%", name, percent, minimum(name)))
+		}
+	}
+	return errors.Join(append(low, table.Flush())...)
+}
+
+// parse returns the statements of each file and each package in the profile of one test binary.
+func parse(profile io.Reader) (map[string]statements, error) {
+	counts := map[string]statements{}
+	lines := bufio.NewScanner(profile)
+	lines.Scan() // the mode
+	for lines.Scan() {
+		var block string
+		var size, hits int
+		if _, err := fmt.Sscan(lines.Text(), &block, &size, &hits); err != nil {
+			return nil, fmt.Errorf("parse %q: %w", lines.Text(), err)
+		}
+		if size == 0 {
+			continue
+		}
+		file, _, _ := strings.Cut(strings.TrimPrefix(block, module), ":")
+		for _, name := range []string{file, path.Dir(file)} {
+			counts[name] = statements{counts[name].covered + size*min(hits, 1), counts[name].total + size}
+		}
+	}
+	if len(counts) == 0 {
+		return nil, errors.Join(errors.New("the profile is empty"), lines.Err())
+	}
+	return counts, lines.Err()
+}
