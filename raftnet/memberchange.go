@@ -18,17 +18,32 @@ type memberChange struct {
 	lease.MemberChange
 	node    *Node
 	servers []raft.Server
+	index   uint64 // of that configuration
 	// current is the member of that name, nil if there is none.
 	current *raft.Server
 }
 
 func (n *Node) memberChange(c lease.MemberChange) *memberChange {
-	_, configuration := n.committed.get()
-	m := &memberChange{MemberChange: c, node: n, servers: configuration.Servers}
+	index, configuration := n.committed.get()
+	m := &memberChange{MemberChange: c, node: n, servers: configuration.Servers, index: index}
 	if i := slices.IndexFunc(m.servers, func(s raft.Server) bool { return peer.NodeName(string(s.ID)) == c.ID }); i >= 0 {
 		m.current = &m.servers[i]
 	}
 	return m
+}
+
+// alreadyDone acknowledges a change that needs no entry, once the configuration is proven current.
+// This node may have been deposed, or its log may hold an opposite change whose caller timed out. A
+// tick commits only on the leader, and after any such change.
+func (m *memberChange) alreadyDone(ctx context.Context) error {
+	if err := m.node.Tick(ctx); err != nil {
+		// Not wrapped: even if the outcome of the tick is unknown, this request has changed nothing.
+		return fmt.Errorf("%w: cannot confirm the members: %v", lease.ErrUnavailable, err)
+	}
+	if index, _ := m.node.committed.get(); index != m.index {
+		return fmt.Errorf("the members have just changed: %w", lease.ErrUnavailable)
+	}
+	return nil
 }
 
 func (m *memberChange) refuse(format string, args ...any) error {
@@ -72,7 +87,7 @@ func (m *memberChange) add(ctx context.Context) error {
 	case m.current != nil && candidate != nil:
 		return m.refuse("the cluster has a member of that name with another data directory: replace it (leasenode member replace %s), or start the new node under another name", m.ID)
 	case m.current != nil:
-		return nil
+		return m.alreadyDone(ctx)
 	case candidate == nil:
 		return m.refuse("no node of that name asks to join: start it with --id %s --join and the peer address of a member", m.ID)
 	}
@@ -120,7 +135,7 @@ func (m *memberChange) promote(ctx context.Context) error {
 	case m.current == nil:
 		return m.notAMember()
 	case m.current.Suffrage == raft.Voter:
-		return nil
+		return m.alreadyDone(ctx)
 	}
 	alive := m.node.responding(ctx, m.current.ID)
 	matched, last := m.node.matched(m.current.ID), m.node.raft.LastIndex()
@@ -148,7 +163,7 @@ func (m *memberChange) demote(ctx context.Context) error {
 	case m.current == nil:
 		return m.notAMember()
 	case m.current.Suffrage != raft.Voter:
-		return nil
+		return m.alreadyDone(ctx)
 	}
 	if err := m.canLoseVote(ctx); err != nil {
 		return err
@@ -160,7 +175,7 @@ func (m *memberChange) demote(ctx context.Context) error {
 
 func (m *memberChange) remove(ctx context.Context) error {
 	if m.current == nil {
-		return nil
+		return m.alreadyDone(ctx)
 	}
 	return m.removeCurrent(ctx)
 }
@@ -217,7 +232,7 @@ func (m *memberChange) replace(ctx context.Context) error {
 	alive := len(m.node.responding(ctx, m.current.ID)) > 0
 	switch {
 	case candidate == nil && alive:
-		return nil // done by an earlier attempt
+		return m.alreadyDone(ctx)
 	case candidate == nil:
 		return m.refuse("no other node of that name asks to join: start it with an empty data directory and --join")
 	case alive:
@@ -243,7 +258,7 @@ func (m *memberChange) transfer(ctx context.Context) error {
 	case m.current.Suffrage != raft.Voter:
 		return m.refuse("it is a learner: promote it first")
 	case string(m.current.ID) == m.node.cfg.ID:
-		return nil
+		return m.alreadyDone(ctx)
 	}
 	if storing, err := m.node.storing(ctx, m.current.ID); err != nil {
 		return err

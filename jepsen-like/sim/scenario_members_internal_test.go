@@ -140,6 +140,9 @@ func TestAPromotionThatIsNotCommitted(t *testing.T) {
 				t.Errorf("the promotion of %s is acknowledged", nodeName(i))
 			}
 		}
+		if s.tryChange(lease.MemberDemote, 3, apiAddr(leader)) == nil {
+			t.Error("the demotion of n4 is acknowledged, and its promotion can still be committed")
+		}
 		s.hasVoters("n1", "n2", "n3", "n4")
 		s.isolate((leader + 1) % 3)
 		s.isolate(3)
