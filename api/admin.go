@@ -18,7 +18,7 @@ func (s *leaseServer) Evict(ctx context.Context, req *leasepb.EvictRequest) (*le
 		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Evict,
 		local: func(ctx context.Context) (*leasepb.EvictResponse, error) {
 			a, err := s.propose(ctx, m)
-			return &leasepb.EvictResponse{Answer: a, Leader: s.leader()}, err
+			return &leasepb.EvictResponse{Answer: a, Leader: s.confirmedLeader()}, err
 		},
 	})
 }
@@ -40,7 +40,7 @@ func (s *leaseServer) Retire(ctx context.Context, req *leasepb.RetireRequest) (*
 				return nil, err
 			}
 			b.setOutcomes(outcomes)
-			return &leasepb.RetireResponse{Results: b.results, Leader: s.leader()}, nil
+			return &leasepb.RetireResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
 		},
 	})
 }

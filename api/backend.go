@@ -113,6 +113,8 @@ type State interface {
 	// Clock returns the cluster clock and the latest end of any lease so far.
 	Clock() (now, latestEnd lease.Instant)
 	AppliedIndex() uint64
+	// RestoredFrom reports whether a finished restore made this cluster a successor of that one.
+	RestoredFrom(clusterID string) bool
 	// Keys returns the number of keys that have a record.
 	Keys() uint64
 	// Settings returns the settings of the state by their names.

@@ -38,7 +38,7 @@ func (s *leaseServer) routeBatchRenew(ctx context.Context, req *leasepb.BatchRen
 				return nil, err
 			}
 			b.setOutcomes(outcomes)
-			return &leasepb.BatchRenewResponse{Results: b.results, Leader: s.leader()}, nil
+			return &leasepb.BatchRenewResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
 		},
 	})
 }
@@ -72,7 +72,7 @@ func (s *leaseServer) routeBatchRelease(ctx context.Context, req *leasepb.BatchR
 				return nil, err
 			}
 			b.setOutcomes(outcomes)
-			return &leasepb.BatchReleaseResponse{Results: b.results, Leader: s.leader()}, nil
+			return &leasepb.BatchReleaseResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
 		},
 	})
 }

@@ -32,7 +32,7 @@ type callStreamServer struct {
 // newCallStreamServer returns a server for streams with at most maxCalls calls in progress.
 func newCallStreamServer(service *leaseServer, intercept grpc.UnaryServerInterceptor, maxCalls int) *callStreamServer {
 	s := &callStreamServer{service: service, methods: map[leasepb.Method]grpc.MethodHandler{}, intercept: intercept, codec: newCodec()}
-	s.Server = callstream.NewServer(callstream.Config{Handle: s.handle, MaxCalls: maxCalls, UnreadOf: unreadOf, Queue: s.queue})
+	s.Server = callstream.NewServer(callstream.Config{Handle: s.handle, MaxCalls: maxCalls, UnreadOf: unreadOf, Queue: s.queue, ClusterID: clusterGuard{service.node}.id})
 	names := map[string]leasepb.Method{
 		leasepb.LeaseService_Acquire_FullMethodName: leasepb.Method_METHOD_ACQUIRE,
 		leasepb.LeaseService_Renew_FullMethodName:   leasepb.Method_METHOD_RENEW,
@@ -106,6 +106,11 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 	if !ok {
 		invalid := &lease.InvalidError{Field: "method", Problem: "is " + call.GetMethod().String(), Limit: "one that can be called on a stream"}
 		return nil, wire.StatusOf(invalid, s.service.node.Backend().Leader()).Err()
+	}
+	if id := call.GetClusterId(); len(id) > 0 {
+		// No budget counts the ID, so keep only enough to reject one that is too long.
+		ctx = context.WithValue(ctx, expectedClusterKey{}, string(id[:min(len(id), lease.MaxClusterIDBytes+1)]))
+		call.ClusterId = nil
 	}
 	response, err := handle(s.service, ctx, func(into any) error { return s.decode(call, into.(*envelope)) }, s.intercept)
 	if err != nil {

@@ -165,7 +165,9 @@ func (f *fakeNode) Members() []api.Member {
 	return f.members
 }
 
-func (f *fakeNode) Term() uint64      { return 7 }
+func (f *fakeNode) Term() uint64                { return 7 }
+func (f *fakeNode) RestoredFrom(id string) bool { return id == "c-0" }
+
 func (f *fakeNode) ClusterID() string { return "c-1" }
 
 func (f *fakeNode) Get(key string) (query.View, error) {

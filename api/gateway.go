@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"strconv"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/sendbudget"
+	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -106,6 +108,8 @@ type gatewayCall struct {
 	remote net.Addr
 	// headers are those that calls by gRPC have, too.
 	headers metadata.MD
+	// response has the headers of the HTTP response.
+	response http.Header
 	// anonymous says that the client should have shown who it is, and has not.
 	anonymous bool
 	// unread has the encoded answers, which count until the client has read the answer to r.
@@ -113,14 +117,15 @@ type gatewayCall struct {
 }
 
 // Begin returns a context for the calls that r needs, which are made one after the other. The
-// caller has to call end when the answer to r is written.
-func (g *Gateway) Begin(r *http.Request) (ctx context.Context, end func()) {
+// caller has to call end when the answer to r is written. Begin and the calls add headers to response.
+func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Context, end func()) {
 	conn, ok := r.Context().Value(gatewayConnKey{}).(*gatewayConn)
 	if !ok {
 		panic("api: the server of this request does not have Gateway.ConnContext and Gateway.Listener")
 	}
 	client := &clientConn{Conn: conn.Conn, answers: conn.answers, turns: g.clients.turns}
-	call := &gatewayCall{remote: conn.RemoteAddr(), headers: metadata.MD{}}
+	call := &gatewayCall{remote: conn.RemoteAddr(), headers: metadata.MD{}, response: response}
+	g.identify(call, nil)
 	if r.TLS != nil {
 		info := credentials.TLSInfo{State: *r.TLS}
 		client.identity, call.info.AuthInfo = identityIn(info), info
@@ -128,12 +133,22 @@ func (g *Gateway) Begin(r *http.Request) (ctx context.Context, end func()) {
 	}
 	client.client = clientName(client.identity, conn.RemoteAddr())
 	call.info.conn = client
-	for _, name := range []string{"authorization", "traceparent"} {
+	for _, name := range []string{"authorization", "traceparent", wire.ClusterHeader} {
 		if values := r.Header.Values(name); len(values) > 0 {
 			call.headers[name] = values
 		}
 	}
 	return context.WithValue(r.Context(), gatewayCallKey{}, call), call.end
+}
+
+// identify sets the response headers with the cluster ID, and the applied index of message if it has one.
+func (g *Gateway) identify(call *gatewayCall, message any) {
+	if id := g.leases.node.Backend().ClusterID(); id != "" {
+		call.response.Set(wire.ClusterHeader, id)
+	}
+	if index := wire.AppliedIndex(message); index > 0 {
+		call.response.Set(wire.IndexHeader, strconv.FormatUint(index, 10))
+	}
 }
 
 func (c *gatewayCall) end() {
@@ -171,6 +186,7 @@ func (g *Gateway) Invoke(ctx context.Context, method string, request, response a
 	if m.handle == nil {
 		return status.Errorf(codes.Unimplemented, "there is no method %s", method)
 	}
+	defer g.identify(call, response)
 	decode := func(into any) error { call.fill(into.(*envelope), request); return nil }
 	answer, err := m.handle(m.service, call.context(ctx), decode, g.intercept.unary)
 	if err != nil {

@@ -21,10 +21,10 @@ func (s *leaseServer) Acquire(ctx context.Context, req *leasepb.AcquireRequest) 
 		local: func(ctx context.Context) (*leasepb.AcquireResponse, error) {
 			if poll.Wait > 0 {
 				a, err := mutated(s.node.Backend().Wait(ctx, poll))
-				return &leasepb.AcquireResponse{Answer: a, Leader: s.leader()}, err
+				return &leasepb.AcquireResponse{Answer: a, Leader: s.confirmedLeader()}, err
 			}
 			a, err := s.propose(ctx, m)
-			return &leasepb.AcquireResponse{Answer: a, Leader: s.leader()}, err
+			return &leasepb.AcquireResponse{Answer: a, Leader: s.confirmedLeader()}, err
 		},
 	})
 }
@@ -39,7 +39,7 @@ func (s *leaseServer) Renew(ctx context.Context, req *leasepb.RenewRequest) (*le
 		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Renew,
 		local: func(ctx context.Context) (*leasepb.RenewResponse, error) {
 			a, err := s.propose(ctx, m)
-			return &leasepb.RenewResponse{Answer: a, Leader: s.leader()}, err
+			return &leasepb.RenewResponse{Answer: a, Leader: s.confirmedLeader()}, err
 		},
 	})
 }
@@ -55,10 +55,10 @@ func (s *leaseServer) Release(ctx context.Context, req *leasepb.ReleaseRequest) 
 		local: func(ctx context.Context) (*leasepb.ReleaseResponse, error) {
 			if to := string(req.GetTo()); to != "" {
 				a, err := mutated(s.node.Backend().ReleaseTo(ctx, m, to))
-				return &leasepb.ReleaseResponse{Answer: a, Leader: s.leader()}, err
+				return &leasepb.ReleaseResponse{Answer: a, Leader: s.confirmedLeader()}, err
 			}
 			a, err := s.propose(ctx, m)
-			return &leasepb.ReleaseResponse{Answer: a, Leader: s.leader()}, err
+			return &leasepb.ReleaseResponse{Answer: a, Leader: s.confirmedLeader()}, err
 		},
 	})
 }
@@ -73,7 +73,7 @@ func (s *leaseServer) Forget(ctx context.Context, req *leasepb.ForgetRequest) (*
 		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Forget,
 		local: func(ctx context.Context) (*leasepb.ForgetResponse, error) {
 			a, err := s.propose(ctx, m)
-			return &leasepb.ForgetResponse{Answer: a, Leader: s.leader()}, err
+			return &leasepb.ForgetResponse{Answer: a, Leader: s.confirmedLeader()}, err
 		},
 	})
 }

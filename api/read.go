@@ -93,7 +93,7 @@ func (s *leaseServer) Get(ctx context.Context, req *leasepb.GetRequest) (*leasep
 			if err != nil {
 				return nil, err
 			}
-			return &leasepb.GetResponse{Answer: wire.ReadAnswerToProto(result.answers()[0]), Leader: s.leader()}, nil
+			return &leasepb.GetResponse{Answer: wire.ReadAnswerToProto(result.answers()[0]), Leader: s.readLeader(r.Consistency)}, nil
 		},
 	})
 }
@@ -129,7 +129,7 @@ func (s *leaseServer) List(ctx context.Context, req *leasepb.ListRequest) (*leas
 				page.NextPageToken = sealListToken(r, view.Next)
 			}
 			response := wire.ListPageToProto(page)
-			response.Leader = s.leader()
+			response.Leader = s.readLeader(r.Consistency)
 			return response, nil
 		},
 	})
@@ -161,7 +161,7 @@ func (s *leaseServer) History(ctx context.Context, req *leasepb.HistoryRequest) 
 				page.NextPageToken = sealHistoryToken(r, view.Next)
 			}
 			response := wire.HistoryPageToProto(page)
-			response.Leader = s.leader()
+			response.Leader = s.readLeader(r.Consistency)
 			return response, nil
 		},
 	})

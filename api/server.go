@@ -31,7 +31,7 @@ const (
 	// maxStreams limits the calls in progress on a client connection. With maxReadBytes it
 	// bounds the memory for a connection.
 	maxStreams = 1000
-	// maxHeaderBytes limits the headers of a call, of which there are a token and a trace.
+	// maxHeaderBytes limits the headers of a call, of which there are a token, a trace and a cluster ID.
 	maxHeaderBytes = 16 << 10
 	// maxPeerStreams is the same for a connection from another node. It carries the forwarded
 	// calls of all clients of that node, and waiting acquires must not block the others.
@@ -113,7 +113,7 @@ type interceptors struct {
 // streams calls in progress. The guards see a call before it takes up memory. The observers see each
 // call as its client does.
 func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, options []grpc.ServerOption, observers ...observer) (*grpc.Server, interceptors) {
-	guard := errorGuard{node: n}
+	guard, cluster := errorGuard{node: n}, clusterGuard{node: n}
 	var unary []grpc.UnaryServerInterceptor
 	if n.Trace != nil {
 		unary = append(unary, n.Trace)
@@ -122,14 +122,14 @@ func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, opt
 	for _, o := range observers {
 		unary, stream = append(unary, o.unary), append(stream, o.stream)
 	}
-	unary = append(append(unary, guard.status, guard.recover), guards...)
+	unary = append(append(unary, guard.status, guard.recover, cluster.unary), guards...)
 	intercept := interceptors{
 		call:   chainUnary(append(unary, defaultDeadline, n.Calls.reserveAnswer, n.Calls.intercept)),
-		stream: chainStream(append(stream, guard.statusStream, guard.recoverStream, decodeStream)),
+		stream: chainStream(append(stream, guard.statusStream, guard.recoverStream, cluster.stream, decodeStream)),
 	}
 	intercept.unary = chainUnary([]grpc.UnaryServerInterceptor{intercept.call, countAnswers, budgetPages})
 	return grpc.NewServer(append(options,
-		grpc.UnaryInterceptor(intercept.unary),
+		grpc.ChainUnaryInterceptor(cluster.identify, intercept.unary),
 		grpc.StreamInterceptor(intercept.stream),
 		grpc.ForceServerCodecV2(newCodec()),
 		grpc.MaxConcurrentStreams(streams),

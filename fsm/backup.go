@@ -87,6 +87,8 @@ type Backup struct {
 	// HoldOff is what remained of the hold-off, if the cluster was itself restored from a backup.
 	HoldOff  time.Duration
 	Settings Settings
+	// Predecessors are the clusters that the backup's cluster was restored from.
+	Predecessors Predecessors
 }
 
 // CorruptBackupError means that a file is not a backup, or is damaged or truncated.
@@ -159,6 +161,7 @@ func (l *backupLoader) read(r *frameReader) error {
 	b := &l.backup
 	b.Digest, b.Now, b.Keys, b.BaseEpoch, b.LongestTTL, b.Settings = m.digest(), m.now, m.keys, m.base, m.longestTTL, m.settings
 	b.HoldOff, _ = m.restoring()
+	b.Predecessors = m.restore.predecessors
 	return nil
 }
 

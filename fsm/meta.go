@@ -13,10 +13,10 @@ import (
 //
 //	meta    = version index term opened now latest-end keys settings references references sum
 //	          base longest-ttl restore
-//	restore = id last keys hold-off finished held-until
+//	restore = id last keys hold-off finished held-until [predecessors]
 //
-// version, opened and finished (0 or 1) are a byte, sum is four big-endian words, id and last are
-// bytes with their length before them, and everything else is a uvarint. There are settings only
+// version, opened and finished (0 or 1) are a byte, sum is four big-endian words, id, last and
+// predecessors are bytes with their length before them, and everything else is a uvarint. There are settings only
 // if opened is 1.
 
 const metaVersion = 2
@@ -76,7 +76,8 @@ func (m meta) appendRecovery(b []byte) []byte {
 		b = binary.AppendUvarint(b, n)
 	}
 	b = appendBool(b, r.finished)
-	return binary.AppendUvarint(b, uint64(r.heldUntil))
+	b = binary.AppendUvarint(b, uint64(r.heldUntil))
+	return appendPredecessors(b, r.predecessors)
 }
 
 // decodeMeta is the inverse of appendMeta.
@@ -103,5 +104,6 @@ func decodeMeta(value string) (meta, *fault) {
 	m.restore = restoreState{
 		id: r.text(), last: r.text(), keys: r.uvarint(), holdOff: time.Duration(r.atMost(uint64(MaxHoldOff), "the hold-off")), finished: r.bool(), heldUntil: lease.Instant(r.atMost(math.MaxInt64, "the end of the hold-off")),
 	}
+	m.restore.predecessors = r.predecessors()
 	return m, r.end()
 }

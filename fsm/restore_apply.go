@@ -19,6 +19,8 @@ type restoreState struct {
 	holdOff   time.Duration
 	finished  bool
 	heldUntil lease.Instant
+
+	predecessors Predecessors
 }
 
 // restoring reports whether nothing is granted because of a restore, and for how long: 0 if the
@@ -84,7 +86,7 @@ func (b *batchState) beginRestore(s RestoreStep) {
 	m.settings = settings
 	m.base = g.BaseEpoch
 	m.longestTTL = max(m.longestTTL, g.LongestTTL)
-	m.restore = restoreState{id: s.ID, keys: g.Keys, holdOff: g.HoldOff}
+	m.restore = restoreState{id: s.ID, keys: g.Keys, holdOff: g.HoldOff, predecessors: g.Predecessors}
 }
 
 // unexpected returns the first record whose epoch is not below the base epoch.

@@ -12,7 +12,7 @@ import (
 // order of their keys, and finishes. Each step can be repeated, also by another leader.
 //
 //	step    = id ( begin | records | finish )
-//	begin   = 1 base longest-ttl keys hold-off setting...
+//	begin   = 1 base longest-ttl keys hold-off setting... [predecessors]
 //	records = 2 after count ( key owner epoch floor attributes )...
 //	finish  = 3
 //
@@ -56,6 +56,8 @@ type RestoreBegin struct {
 	Settings   Settings
 	// HoldOff is how long nothing is granted after the last step: up to [MaxHoldOff].
 	HoldOff time.Duration
+	// Predecessors are the backup's cluster and its predecessors.
+	Predecessors Predecessors
 }
 
 // EncodeRestoreStep returns the encoded step.
@@ -68,7 +70,7 @@ func EncodeRestoreStep(s RestoreStep) []byte {
 		for _, n := range []uint64{g.BaseEpoch, uint64(g.LongestTTL), g.Keys, uint64(g.HoldOff)} {
 			b = binary.AppendUvarint(b, n)
 		}
-		return appendSettings(b, g.Settings)
+		return appendPredecessors(appendSettings(b, g.Settings), g.Predecessors)
 	case len(s.Records) > 0:
 		b = appendText(append(b, stepRecords), s.After)
 		b = binary.AppendUvarint(b, uint64(len(s.Records)))
@@ -143,6 +145,7 @@ func (r *reader) restoreBegin() *RestoreBegin {
 		r.fail("a restore that begins at epoch 0")
 	}
 	g.Settings = r.settings()
+	g.Predecessors = r.predecessors()
 	return g
 }
 

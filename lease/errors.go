@@ -10,7 +10,7 @@ import (
 // output and in metrics.
 type Code string
 
-// The codes. [CodeFenced] is never on the wire.
+// The codes. [CodeFenced] and [CodeRolledBack] are never on the wire.
 const (
 	CodeHeld           Code = "LEASE_HELD"
 	CodeLost           Code = "LEASE_LOST"
@@ -28,6 +28,8 @@ const (
 	CodeNotSupported   Code = "NOT_SUPPORTED"
 	CodeRestoring      Code = "RESTORING"
 	CodeRestoreRefused Code = "RESTORE_REFUSED"
+	CodeWrongCluster   Code = "WRONG_CLUSTER"
+	CodeRolledBack     Code = "ROLLED_BACK"
 
 	CodeUnauthenticated Code = "UNAUTHENTICATED"
 )
@@ -106,7 +108,7 @@ const (
 	// ReasonExpiredLocally: the holder's own clock has reached its deadline. The lease
 	// may go on at the store, so a renewal that gets through resumes the holder.
 	ReasonExpiredLocally FenceReason = "lease_expired_locally"
-	// ReasonLost: the store says that the lease is over. Final.
+	// ReasonLost: the store says that the lease is over, or was rolled back. Final.
 	ReasonLost FenceReason = "lease_lost"
 	// ReasonReleased: the holder was told to give the lease back, and has stopped. Whether
 	// the store has it back yet, the release says. Final.
@@ -131,6 +133,8 @@ const (
 	CauseExpired FenceCause = "expired"
 	// CauseEvicted: an operator has taken the lease away.
 	CauseEvicted FenceCause = "evicted"
+	// CauseRolledBack: the cluster has lost state that it had acknowledged; see [RolledBackError].
+	CauseRolledBack FenceCause = "rolled_back"
 	// CauseReleased: the holder was told to give the lease back.
 	CauseReleased FenceCause = "released"
 	// CauseClosed: the holder was closed.
@@ -257,8 +261,8 @@ func CodeOf(err error) Code {
 // KeepUnknown returns the error of a mutation that was repeated: earlier is the error of a try, or
 // nil, and latest that of the repetition. That is latest, unless the outcome of the earlier try is
 // unknown and the repetition was turned away for a reason that says nothing about it: UNAVAILABLE,
-// EXHAUSTED, FORBIDDEN, UNAUTHENTICATED, or INVALID for ttl_ms, whose limit is a setting. Then the
-// outcome stays unknown, and only the text has the refusal.
+// EXHAUSTED, FORBIDDEN, UNAUTHENTICATED, WRONG_CLUSTER, or INVALID for ttl_ms, whose limit is a
+// setting. Then the outcome stays unknown, and only the text has the refusal.
 func KeepUnknown(earlier, latest error) error {
 	switch {
 	case CodeOf(earlier) != CodeOutcomeUnknown || !isInconclusive(latest):
@@ -275,7 +279,7 @@ func KeepUnknown(earlier, latest error) error {
 // isInconclusive reports whether the refusal of a repetition leaves open that an earlier try was done.
 func isInconclusive(refusal error) bool {
 	switch CodeOf(refusal) {
-	case CodeUnavailable, CodeExhausted, CodeForbidden, CodeUnauthenticated:
+	case CodeUnavailable, CodeExhausted, CodeForbidden, CodeUnauthenticated, CodeWrongCluster:
 		return true
 	default:
 		invalid, ok := errors.AsType[*InvalidError](refusal)

@@ -60,7 +60,7 @@ func (c *Conn) Invoke(ctx context.Context, name string, request, response any, o
 	if !ok || !decodes || slices.ContainsFunc(options, needsUnary) {
 		return c.under.Invoke(ctx, name, request, response, options...)
 	}
-	err := c.invokeOnStream(ctx, method, message, into)
+	err := c.invokeOnStream(ctx, method, message, into, clusterOption(options))
 	if errors.Is(err, errNoStreams) {
 		return c.under.Invoke(ctx, name, request, response, options...)
 	}
@@ -71,14 +71,15 @@ func (c *Conn) Invoke(ctx context.Context, name string, request, response any, o
 // The option of generated clients, which marks a constant method name, does not matter.
 func needsUnary(option grpc.CallOption) bool {
 	_, static := option.(grpc.StaticMethodCallOption)
-	return !static
+	_, cluster := option.(*ClusterOption)
+	return !static && !cluster
 }
 
 // errNoStreams says that a call was not made, because the server has no call streams.
 var errNoStreams = errors.New("the server has no call streams")
 
-// invokeOnStream makes a call on a stream.
-func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, request, response proto.Message) error {
+// invokeOnStream makes a call on a stream. cluster may be nil.
+func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, request, response proto.Message, cluster *ClusterOption) error {
 	if err := ctx.Err(); err != nil {
 		return wire.Unsent(status.FromContextError(err).Err())
 	}
@@ -89,6 +90,9 @@ func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, reques
 	call := &pending{call: leasepb.Call{Method: method, Request: encoded}, done: make(chan struct{})}
 	if parent := wire.Traceparent(ctx); parent != "" {
 		call.call.Traceparent = []byte(parent)
+	}
+	if cluster != nil {
+		call.call.ClusterId = []byte(cluster.Expected)
 	}
 	if deadline, ok := ctx.Deadline(); ok {
 		// Rounded up: 0 would be no deadline.
@@ -102,6 +106,9 @@ func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, reques
 	case <-call.done:
 	case <-ctx.Done():
 		s.abandon(call, ctx.Err())
+	}
+	if cluster != nil {
+		cluster.Actual = call.reply.GetClusterId()
 	}
 	return call.result(response)
 }

@@ -23,10 +23,11 @@ const maxHeaderBytes = 64 << 10
 //   - requests of more than [wire.MaxRequestBytes] are refused before they are sent
 //   - the failure of a request that certainly was not sent is marked with [wire.Unsent];
 //     without the mark a failed mutation has an unknown outcome
+//   - support for [ClusterOption]
 func DialOptions() []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithStatsHandler(deliveryTracker{}),
-		grpc.WithChainUnaryInterceptor(markUnsent),
+		grpc.WithChainUnaryInterceptor(markUnsent, exchangeClusterID),
 		grpc.WithMaxHeaderListSize(maxHeaderBytes),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(wire.MaxAnswerBytes)),
 		grpc.WithDisableRetry(),

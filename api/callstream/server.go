@@ -24,7 +24,7 @@ const (
 	// maxIdleWorkers is the number of goroutines of a stream that may wait for its next calls.
 	maxIdleWorkers = 128
 	// decodedCallBytes is the approximate memory of an empty decoded call.
-	decodedCallBytes = 136
+	decodedCallBytes = 160
 )
 
 // Handler answers a call, within its deadline if it has one. Its error should be a status. It
@@ -34,6 +34,8 @@ type Handler func(ctx context.Context, call *leasepb.Call) (proto.Message, error
 // Config configures a [Server]. Its functions receive the context of a stream.
 type Config struct {
 	Handle Handler
+	// ClusterID returns the cluster ID for a reply.
+	ClusterID func() string
 	// MaxCalls limits the calls in progress on one stream. Further calls wait in gRPC's flow control.
 	MaxCalls int
 	// UnreadOf returns what counts the replies of a stream; nil if nothing does.
@@ -95,8 +97,9 @@ func (s *Server) receiveBatch(ctx context.Context, calls *serverCalls, batch *le
 
 // serverCalls are the calls in progress of one stream.
 type serverCalls struct {
-	handle  Handler
-	replies *replyQueue
+	handle    Handler
+	clusterID func() string
+	replies   *replyQueue
 	// workers handle calls. Idle workers take the next call from work: a new goroutine for each
 	// call would spend much of its time growing its stack.
 	workers sync.WaitGroup
@@ -110,7 +113,7 @@ type serverCalls struct {
 func (s *Server) newCalls(ctx context.Context) *serverCalls {
 	return &serverCalls{
 		handle: s.cfg.Handle, replies: &replyQueue{wake: make(chan struct{}, 1), slots: make(chan struct{}, s.cfg.MaxCalls), unread: s.cfg.UnreadOf(ctx)},
-		work: make(chan job), cancels: map[uint64]context.CancelFunc{},
+		clusterID: s.cfg.ClusterID, work: make(chan job), cancels: map[uint64]context.CancelFunc{},
 	}
 }
 
@@ -192,6 +195,7 @@ func growStack() {
 func (c *serverCalls) do(j job) {
 	growStack() // each time: the garbage collector shrinks the stacks of idle workers
 	reply := c.reply(j.ctx, j.call)
+	reply.ClusterId = c.clusterID()
 	c.mu.Lock()
 	delete(c.cancels, j.call.GetId()) // before the client may use the id again
 	c.mu.Unlock()

@@ -18,7 +18,7 @@ import (
 // forget when its context has ended, and fails a release with a text that is not UTF-8.
 func scripted(t *testing.T) (*serverCalls, context.Context) {
 	ctx, cancel := context.WithCancel(t.Context())
-	c := NewServer(Config{Handle: func(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
+	c := NewServer(Config{ClusterID: func() string { return "" }, Handle: func(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
 		switch call.GetMethod() {
 		case leasepb.Method_METHOD_RENEW:
 			return &leasepb.RenewResponse{Answer: &leasepb.Answer{NowMs: 1}}, nil

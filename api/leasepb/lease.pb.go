@@ -39,15 +39,23 @@
 //                                                     problem
 //   NOT_SUPPORTED     FAILED_PRECONDITION  -          members have to be updated first; metadata:
 //                                                     what, members
+//   WRONG_CLUSTER     FAILED_PRECONDITION  -          the request is for another cluster, and was
+//                                                     not done; metadata: expected, actual,
+//                                                     successor ("true" if actual was restored
+//                                                     from expected)
 //   MEMBER_CHANGE_REFUSED
 //                     FAILED_PRECONDITION  -          something has to be done first; metadata:
 //                                                     action, member, problem, passing ("true" if
 //                                                     it passes by itself)
 //
 // A mutation that fails without such an ErrorInfo (connection reset, deadline,
-// cancellation) has to be taken for OUTCOME_UNKNOWN. Every failure also carries a
+// cancellation) has to be taken for OUTCOME_UNKNOWN. Every failure but WRONG_CLUSTER also carries a
 // Leader detail if a leader is known. A write or linearizable read may be sent to
 // any node; one that is not the leader passes it on, once.
+//
+// Cluster identity. Responses have the header "leasenode-cluster-id" once the node
+// belongs to a cluster. A client pins the first ID that it receives, sends it in the
+// same header, and discards responses with another ID. See docs/cluster-identity.md.
 //
 // Limits: a request is at most 1 MiB; a call without a deadline is given 30
 // seconds, except for Watch, which lasts until its client ends it.
@@ -312,7 +320,9 @@ type Call struct {
 	Cancel bool `protobuf:"varint,5,opt,name=cancel,proto3" json:"cancel,omitempty"`
 	// The traceparent of W3C Trace Context, as a unary call has it in its headers; empty if
 	// nobody traces the call. More than 128 bytes are ignored.
-	Traceparent   []byte `protobuf:"bytes,6,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	Traceparent []byte `protobuf:"bytes,6,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	// The request header "leasenode-cluster-id" of this call.
+	ClusterId     []byte `protobuf:"bytes,50,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -389,6 +399,13 @@ func (x *Call) GetTraceparent() []byte {
 	return nil
 }
 
+func (x *Call) GetClusterId() []byte {
+	if x != nil {
+		return x.ClusterId
+	}
+	return nil
+}
+
 // ReplyBatch is one or more replies.
 type ReplyBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -441,7 +458,9 @@ type Reply struct {
 	// The encoded response of the method.
 	Response []byte `protobuf:"bytes,2,opt,name=response,proto3" json:"response,omitempty"`
 	// If the call failed, an encoded google.rpc.Status in place of a response.
-	Status        []byte `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
+	Status []byte `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
+	// The response header "leasenode-cluster-id" of this call.
+	ClusterId     string `protobuf:"bytes,50,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -495,6 +514,13 @@ func (x *Reply) GetStatus() []byte {
 		return x.Status
 	}
 	return nil
+}
+
+func (x *Reply) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
 }
 
 // Attribute is a thing that an owner tells about itself: where it can be
@@ -729,9 +755,13 @@ func (x *Answer) GetChanged() bool {
 
 // Leader names the node to talk to, if one is known.
 type Leader struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	ApiAddr       string                 `protobuf:"bytes,2,opt,name=api_addr,json=apiAddr,proto3" json:"api_addr,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Id      string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	ApiAddr string                 `protobuf:"bytes,2,opt,name=api_addr,json=apiAddr,proto3" json:"api_addr,omitempty"`
+	// The leader's applied log index, if a quorum confirmed this response; otherwise 0. If
+	// it is below one that the client received from this cluster before it sent the
+	// request, the cluster was rolled back.
+	AppliedIndex  uint64 `protobuf:"varint,50,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -778,6 +808,13 @@ func (x *Leader) GetApiAddr() string {
 		return x.ApiAddr
 	}
 	return ""
+}
+
+func (x *Leader) GetAppliedIndex() uint64 {
+	if x != nil {
+		return x.AppliedIndex
+	}
+	return 0
 }
 
 // Refusal is the detail of LEASE_HELD and LEASE_LOST: the record in the way.
@@ -4071,7 +4108,7 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"\n" +
 	"\x13leasepb/lease.proto\x12\fleasenode.v1\"5\n" +
 	"\tCallBatch\x12(\n" +
-	"\x05calls\x18\x01 \x03(\v2\x12.leasenode.v1.CallR\x05calls\"\xb7\x01\n" +
+	"\x05calls\x18\x01 \x03(\v2\x12.leasenode.v1.CallR\x05calls\"\xd6\x01\n" +
 	"\x04Call\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12,\n" +
 	"\x06method\x18\x02 \x01(\x0e2\x14.leasenode.v1.MethodR\x06method\x12\x1d\n" +
@@ -4079,14 +4116,18 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"timeout_ms\x18\x03 \x01(\x03R\ttimeoutMs\x12\x18\n" +
 	"\arequest\x18\x04 \x01(\fR\arequest\x12\x16\n" +
 	"\x06cancel\x18\x05 \x01(\bR\x06cancel\x12 \n" +
-	"\vtraceparent\x18\x06 \x01(\fR\vtraceparent\";\n" +
+	"\vtraceparent\x18\x06 \x01(\fR\vtraceparent\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x182 \x01(\fR\tclusterId\";\n" +
 	"\n" +
 	"ReplyBatch\x12-\n" +
-	"\areplies\x18\x01 \x03(\v2\x13.leasenode.v1.ReplyR\areplies\"K\n" +
+	"\areplies\x18\x01 \x03(\v2\x13.leasenode.v1.ReplyR\areplies\"j\n" +
 	"\x05Reply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
 	"\bresponse\x18\x02 \x01(\fR\bresponse\x12\x16\n" +
-	"\x06status\x18\x03 \x01(\fR\x06status\"5\n" +
+	"\x06status\x18\x03 \x01(\fR\x06status\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x182 \x01(\tR\tclusterId\"5\n" +
 	"\tAttribute\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\"\xed\x01\n" +
@@ -4104,10 +4145,11 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"\x06record\x18\x01 \x01(\v2\x14.leasenode.v1.RecordR\x06record\x12\x15\n" +
 	"\x06now_ms\x18\x02 \x01(\x03R\x05nowMs\x12!\n" +
 	"\fremaining_ms\x18\x03 \x01(\x03R\vremainingMs\x12\x18\n" +
-	"\achanged\x18\x04 \x01(\bR\achanged\"3\n" +
+	"\achanged\x18\x04 \x01(\bR\achanged\"X\n" +
 	"\x06Leader\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
-	"\bapi_addr\x18\x02 \x01(\tR\aapiAddr\"p\n" +
+	"\bapi_addr\x18\x02 \x01(\tR\aapiAddr\x12#\n" +
+	"\rapplied_index\x182 \x01(\x04R\fappliedIndex\"p\n" +
 	"\aRefusal\x12,\n" +
 	"\x06record\x18\x01 \x01(\v2\x14.leasenode.v1.RecordR\x06record\x12!\n" +
 	"\fremaining_ms\x18\x02 \x01(\x03R\vremainingMs\x12\x14\n" +

@@ -39,15 +39,23 @@
 //                                                     problem
 //   NOT_SUPPORTED     FAILED_PRECONDITION  -          members have to be updated first; metadata:
 //                                                     what, members
+//   WRONG_CLUSTER     FAILED_PRECONDITION  -          the request is for another cluster, and was
+//                                                     not done; metadata: expected, actual,
+//                                                     successor ("true" if actual was restored
+//                                                     from expected)
 //   MEMBER_CHANGE_REFUSED
 //                     FAILED_PRECONDITION  -          something has to be done first; metadata:
 //                                                     action, member, problem, passing ("true" if
 //                                                     it passes by itself)
 //
 // A mutation that fails without such an ErrorInfo (connection reset, deadline,
-// cancellation) has to be taken for OUTCOME_UNKNOWN. Every failure also carries a
+// cancellation) has to be taken for OUTCOME_UNKNOWN. Every failure but WRONG_CLUSTER also carries a
 // Leader detail if a leader is known. A write or linearizable read may be sent to
 // any node; one that is not the leader passes it on, once.
+//
+// Cluster identity. Responses have the header "leasenode-cluster-id" once the node
+// belongs to a cluster. A client pins the first ID that it receives, sends it in the
+// same header, and discards responses with another ID. See docs/cluster-identity.md.
 //
 // Limits: a request is at most 1 MiB; a call without a deadline is given 30
 // seconds, except for Watch, which lasts until its client ends it.

@@ -21,6 +21,8 @@ func statusOf(reason lease.Code) int {
 		return http.StatusUnauthorized
 	case lease.CodeForbidden:
 		return http.StatusForbidden
+	case lease.CodeWrongCluster:
+		return http.StatusPreconditionFailed
 	case lease.CodeCompacted:
 		return http.StatusGone
 	case lease.CodeExhausted:

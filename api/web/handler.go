@@ -18,8 +18,8 @@ import (
 type Calls interface {
 	grpc.ClientConnInterface
 	// Begin returns a context for the calls that r needs. The caller has to call end when the
-	// answer to r is written.
-	Begin(r *http.Request) (ctx context.Context, end func())
+	// answer to r is written. Begin and the calls add headers to response.
+	Begin(r *http.Request, response http.Header) (ctx context.Context, end func())
 	// Watch watches until ctx or the node ends it. It calls send with each message; an error of
 	// send ends the watch.
 	Watch(ctx context.Context, r *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error) error
@@ -95,12 +95,12 @@ func New(c Config) (*Handler, error) {
 // call serves all requests but watches.
 func (h *Handler) call(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store")
+	ctx, end := h.calls.Begin(r, w.Header())
+	defer end()
 	if err := h.queries.check(r); err != nil {
 		writeFailure(w, r, err)
 		return
 	}
-	ctx, end := h.calls.Begin(r)
-	defer end()
 	r.Header.Del("Grpc-Timeout")           // a client that has no more time closes its connection
 	r.Header.Set("Content-Type", jsonType) // whatever curl calls it
 	h.gateway.ServeHTTP(quietWriter{w}, r.WithContext(ctx))

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/leasenode/leasenode/api/webpb"
+	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -45,9 +46,10 @@ func (o *origins) guard(next http.Handler) http.Handler {
 		header.Add("Vary", "Origin")
 		if slices.Contains(o.trusted, origin) {
 			header.Set("Access-Control-Allow-Origin", origin)
+			header.Set("Access-Control-Expose-Headers", wire.ClusterHeader+", "+wire.IndexHeader)
 			if r.Method == http.MethodOptions { // the browser asks before it calls
 				header.Set("Access-Control-Allow-Methods", "GET, POST")
-				header.Set("Access-Control-Allow-Headers", "Authorization, Content-Type, Last-Event-ID")
+				header.Set("Access-Control-Allow-Headers", "Authorization, Content-Type, Last-Event-ID, "+wire.ClusterHeader)
 				header.Set("Access-Control-Max-Age", "600")
 				w.WriteHeader(http.StatusNoContent)
 				return

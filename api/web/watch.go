@@ -22,13 +22,13 @@ const retryAfter = time.Second
 // watch serves watches as server-sent events.
 func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store")
+	ctx, end := h.calls.Begin(r, w.Header())
+	defer end()
 	asked, err := h.watchRequest(r)
 	if err != nil {
 		writeFailure(w, r, err)
 		return
 	}
-	ctx, end := h.calls.Begin(r)
-	defer end()
 	s := &eventStream{writer: deadlineWriter{w, http.NewResponseController(w)}}
 	if asked.resume != nil {
 		err = h.calls.Watch(ctx, asked.resume, s.send)

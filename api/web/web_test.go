@@ -36,7 +36,7 @@ type fakeCalls struct {
 	begun  int // less those that have ended
 }
 
-func (f *fakeCalls) Begin(r *http.Request) (context.Context, func()) {
+func (f *fakeCalls) Begin(r *http.Request, _ http.Header) (context.Context, func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.begun++

@@ -31,24 +31,27 @@ func (e Effect) unexplained() error {
 
 // Names in the metadata of a failure.
 const (
-	fieldName    = "field"
-	problemName  = "problem"
-	limitName    = "limit"
-	resourceName = "resource"
-	keyName      = "key"
-	ownerName    = "owner"
-	clusterName  = "cluster_id"
-	indexName    = "index"
-	actionName   = "action"
-	memberName   = "member"
-	passingName  = "passing"
-	remainName   = "remaining_ms"
-	whatName     = "what"
-	membersName  = "members"
-	oldestName   = "oldest"
-	identityName = "identity"
-	rightName    = "right"
-	prefixName   = "prefix"
+	fieldName     = "field"
+	problemName   = "problem"
+	limitName     = "limit"
+	resourceName  = "resource"
+	keyName       = "key"
+	ownerName     = "owner"
+	clusterName   = "cluster_id"
+	indexName     = "index"
+	actionName    = "action"
+	memberName    = "member"
+	passingName   = "passing"
+	remainName    = "remaining_ms"
+	whatName      = "what"
+	membersName   = "members"
+	oldestName    = "oldest"
+	identityName  = "identity"
+	rightName     = "right"
+	prefixName    = "prefix"
+	expectedName  = "expected"
+	actualName    = "actual"
+	successorName = "successor"
 )
 
 // FailureToProto converts err to a failure within a successful answer, as batches have them.
@@ -71,6 +74,7 @@ func FailureToProto(err error) *leasepb.Failure {
 		restoring *lease.RestoringError
 		restore   *lease.RestoreError
 		newer     *lease.NotSupportedError
+		wrong     *lease.WrongClusterError
 	)
 	switch {
 	case errors.Is(err, lease.ErrOutcomeUnknown):
@@ -118,6 +122,9 @@ func FailureToProto(err error) *leasepb.Failure {
 	case errors.As(err, &newer):
 		f.Reason = string(lease.CodeNotSupported)
 		f.Metadata = map[string]string{whatName: printable(newer.What), membersName: strings.Join(newer.Members, ",")}
+	case errors.As(err, &wrong):
+		f.Reason = string(lease.CodeWrongCluster)
+		f.Metadata = map[string]string{expectedName: printable(wrong.Expected), actualName: printable(wrong.Actual), successorName: strconv.FormatBool(wrong.Successor)}
 	case errors.Is(err, lease.ErrUnavailable):
 		f.Reason = string(lease.CodeUnavailable)
 	case errors.Is(err, lease.ErrUnauthenticated):
@@ -182,6 +189,9 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 			newer.Members = strings.Split(m[membersName], ",")
 		}
 		return newer
+	case lease.CodeWrongCluster:
+		m := f.GetMetadata()
+		return &lease.WrongClusterError{Expected: m[expectedName], Actual: m[actualName], Successor: m[successorName] == "true"}
 	case lease.CodeUnauthenticated:
 		return &remoteError{text: f.GetMessage(), is: lease.ErrUnauthenticated}
 	case lease.CodeUnavailable:

@@ -80,6 +80,7 @@ func plan(b fsm.Backup, o Options) (*fsm.RestoreBegin, error) {
 		return nil, &lease.InvalidError{Field: "--jump", Problem: fmt.Sprintf("is required, because the highest epoch of the backup, %d, was ahead of the clock", highest), Limit: "large enough to exceed every epoch granted since, including by other restored clusters"}
 	}
 	begin.BaseEpoch = max(highest+o.Jump, clockEpoch(o.Now))
+	begin.Predecessors = b.Predecessors.With(b.ClusterID)
 	return begin, nil
 }
 

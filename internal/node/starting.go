@@ -111,6 +111,7 @@ func (s starting) History(query.History) (query.HistoryView, error) {
 
 func (s starting) Clock() (now, latestEnd lease.Instant) { return 0, 0 }
 func (s starting) AppliedIndex() uint64                  { return 0 }
+func (s starting) RestoredFrom(string) bool              { return false }
 func (s starting) Keys() uint64                          { return 0 }
 func (s starting) MaxKeys() uint64                       { return 0 }
 func (s starting) Digests() []query.Digest               { return nil }

@@ -1,0 +1,55 @@
+package lease
+
+import (
+	"fmt"
+	"strings"
+)
+
+// MaxClusterIDBytes is the maximum length of a cluster ID.
+const MaxClusterIDBytes = 64
+
+// ValidateClusterID returns an [*InvalidError] if id cannot be a cluster ID.
+func ValidateClusterID(id string) error {
+	const alphabet = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_-"
+	if id == "" || len(id) > MaxClusterIDBytes || strings.Trim(id, alphabet) != "" {
+		return &InvalidError{Field: "cluster_id", Problem: fmt.Sprintf("is %.80q", id), Limit: fmt.Sprintf("1 to %d letters, digits, hyphens or underscores", MaxClusterIDBytes)}
+	}
+	return nil
+}
+
+// WrongClusterError rejects a request that reached a node of another cluster. It wraps
+// [ErrUnavailable]: nothing was done, and another endpoint may lead to the expected cluster.
+type WrongClusterError struct {
+	// Expected is the client's cluster ID, and Actual the node's.
+	Expected, Actual string
+	// Successor reports that Actual was restored from Expected, directly or through other restores.
+	Successor bool
+}
+
+func (e *WrongClusterError) Error() string {
+	advice := "check the endpoints; if the cluster was replaced on purpose, restart the client"
+	if e.Successor {
+		advice = "it was restored from that cluster, so retry with the new ID"
+	}
+	return fmt.Sprintf("the node belongs to cluster %s, but the client expects cluster %s: %s", e.Actual, e.Expected, advice)
+}
+
+func (e *WrongClusterError) Unwrap() error { return ErrUnavailable }
+
+// Code returns [CodeWrongCluster].
+func (e *WrongClusterError) Code() Code { return CodeWrongCluster }
+
+// RolledBackError is a client's finding that its cluster has lost acknowledged state, and may grant
+// epochs again. A mutation that fails with it may have been applied.
+type RolledBackError struct {
+	ClusterID string
+	// Seen is a log index that the cluster reported, and Index the lower one that it reported later.
+	Seen, Index uint64
+}
+
+func (e *RolledBackError) Error() string {
+	return fmt.Sprintf("cluster %s was rolled back from log index %d to %d, and may grant epochs twice: save a backup, and restore it into a new cluster", e.ClusterID, e.Seen, e.Index)
+}
+
+// Code returns [CodeRolledBack].
+func (e *RolledBackError) Code() Code { return CodeRolledBack }
