@@ -18,7 +18,7 @@ import (
 //
 // Errors: a [*lease.HeldError], also if this holder has the key already; a [*lease.LostError] if
 // the answer came so late that nothing usable was left of the lease, which was then released;
-// [*lease.InvalidError]; [*lease.ExhaustedError]; and, when ctx has ended,
+// [*lease.InvalidError]; [*lease.ExhaustedError]; [*lease.RolledBackError]; and, when ctx has ended,
 // [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown]. After the latter the key may be granted
 // without an owner that knows it, for up to a ttl.
 func (h *Holder) Acquire(ctx context.Context, key string) (*Lease, error) {
@@ -208,6 +208,11 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 		q.onWaiting(err)
 		if !retry.Sleep(ctx, q.holder.pollPause(restoring.Remaining)) {
 			return err
+		}
+		return nil
+	case lease.CodeOf(err) == lease.CodeRolledBack && q.mode == waitTurn: // until it is restored
+		if !retry.Sleep(ctx, q.holder.pollPause(time.Second)) {
+			return retry.GiveUp(ctx, err, q.unknown)
 		}
 		return nil
 	case lost: // granted, but the answer was lost, and the lease has ended: this holder never held it

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
@@ -152,6 +154,20 @@ func (l *Lease) lostLocked(refusal *lease.LostError) {
 	}
 	l.ended = ended
 	l.endLocked(lease.ReasonLost, cause)
+}
+
+// fenceRolledBack ends all leases. None is released: the cluster may have granted the same epoch again.
+func (h *Holder) fenceRolledBack() {
+	h.mu.Lock()
+	leases := slices.Collect(maps.Keys(h.leases))
+	h.mu.Unlock()
+	for _, l := range leases {
+		l.mu.Lock()
+		if l.endLocked(lease.ReasonLost, lease.CauseRolledBack) {
+			l.ended = true
+		}
+		l.mu.Unlock()
+	}
 }
 
 func asLost(err error) (*lease.LostError, bool) { return errors.AsType[*lease.LostError](err) }

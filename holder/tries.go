@@ -44,8 +44,11 @@ func (t *tryObserver) onTry(err error) {
 	t.count(err)
 }
 
-// finished observes the end of the call.
+// finished observes the end of the call. The caller must hold no mutex.
 func (t *tryObserver) finished(err error) {
+	if lease.CodeOf(err) == lease.CodeRolledBack {
+		t.holder.fenceRolledBack()
+	}
 	if !t.reported || !retry.Unserved(err) { // otherwise onTry has counted it
 		t.count(err)
 	}

@@ -86,7 +86,7 @@ func (e *timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
 // connect connects to the nodes at endpoints, with the certificate of the global flags.
 func (a *app) connect(endpoints []string) (clusterClient, error) {
-	var options []client.Option
+	options := []client.Option{client.WithClusterID(a.clusterID)}
 	if parent, ok := lookup(a.env, "TRACEPARENT"); ok { // as OpenTelemetry has it: the command is part of a trace
 		options = append(options, client.WithTraceparent(func(context.Context) string { return parent }))
 	}

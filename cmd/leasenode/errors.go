@@ -71,7 +71,7 @@ func (e *partlyDoneError) Code() lease.Code { return lease.CodeOutcomeUnknown }
 // asPartlyDone returns the error of a command that has made a change before err. It does not have
 // the reason UNAVAILABLE, which promises that nothing was done.
 func asPartlyDone(err error) error {
-	if lease.CodeOf(err) == lease.CodeUnavailable {
+	if code := lease.CodeOf(err); code == lease.CodeUnavailable || code == lease.CodeWrongCluster {
 		return &partlyDoneError{err}
 	}
 	return err

@@ -50,6 +50,8 @@ type waitingClient struct {
 	timeout time.Duration
 	outage  outageTimer
 	print   func(format string, args ...any)
+	// rejected is the code of the WRONG_CLUSTER or ROLLED_BACK error that was printed last.
+	rejected lease.Code
 }
 
 func (a *app) newWaitingClient(c clusterClient, key string, print func(format string, args ...any)) *waitingClient {
@@ -77,6 +79,13 @@ func (w *waitingClient) Acquire(ctx context.Context, req lease.AcquireRequest) (
 
 // observe is called with the result of each attempt.
 func (w *waitingClient) observe(err error) {
+	if code := lease.CodeOf(err); code == lease.CodeWrongCluster || code == lease.CodeRolledBack {
+		if code != w.rejected {
+			w.rejected = code
+			w.print("%v", err)
+		}
+		return
+	}
 	if isUnanswered(err) {
 		w.outage.start(w.timeout)
 		return

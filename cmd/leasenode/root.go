@@ -29,6 +29,7 @@ type app struct {
 	endpoints []string
 	tls       tlsfiles.Files
 	tokenFile string
+	clusterID string
 	timeout   time.Duration
 	// timeoutGiven says that --timeout was given. Otherwise slow commands, such as dev, have a
 	// default of their own.
@@ -98,6 +99,7 @@ someone, 4 lost or fenced, 5 unavailable or outcome unknown.`,
 	flags.StringVar(&a.tls.Cert, "tls-cert", "", "certificate to show to the other side, PEM; with --tls-key and --tls-ca")
 	flags.StringVar(&a.tls.Key, "tls-key", "", "key of --tls-cert, PEM")
 	flags.StringVar(&a.tls.CA, "tls-ca", "", "certificates of the CAs that sign those of the other side, PEM")
+	flags.StringVar(&a.clusterID, "cluster-id", "", "use only the cluster with this ID, or one restored from it")
 	flags.StringVar(&a.tokenFile, "token-file", "", "file with a token that says who the client is, in place of --tls-cert")
 	flags.DurationVar(&a.timeout, "timeout", 5*time.Second, "maximum time to wait for an answer, not counting --wait")
 	flags.VarP(a.output, "output", "o", "how to print results: table or json")

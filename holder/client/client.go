@@ -21,6 +21,10 @@ import (
 // A call is retried until a node has answered it or its context ends. If a mutation may have
 // been done by then, the error is [lease.ErrOutcomeUnknown]; if it certainly was not,
 // [lease.ErrUnavailable].
+//
+// A client stays with one cluster: see [WithClusterID]. It skips the nodes of other clusters, and
+// returns a [*lease.WrongClusterError] if it finds no others. Once it has detected a rollback, all
+// lease operations fail with a [*lease.RolledBackError] until the cluster is restored.
 type Client struct {
 	conns *conns
 }
@@ -77,7 +81,8 @@ func WithTraceparent(traceparent func(ctx context.Context) string) Option {
 // whatever dial accepts.
 //
 // Dial does not connect: the first call does. It fails only for malformed endpoints, with an
-// [*lease.InvalidError] of the field "endpoints", and for unreadable certificates.
+// [*lease.InvalidError] of the field "endpoints", for a malformed cluster ID, and for unreadable
+// certificates.
 func Dial(endpoints []string, options ...Option) (*Client, error) {
 	c, err := newConns(endpoints, options)
 	if err != nil {

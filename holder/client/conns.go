@@ -36,6 +36,7 @@ type conns struct {
 	credentials  credentials.TransportCredentials
 	token        tokenSource                      // nil without one
 	traceparent  func(ctx context.Context) string // nil if nothing is traced
+	pin          pin
 
 	mu           sync.Mutex
 	open         map[string]*callstream.Conn
@@ -89,7 +90,7 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 	for _, option := range options {
 		option(c)
 	}
-	if err := errors.Join(c.validEndpoints(), c.openCertificates()); err != nil {
+	if err := errors.Join(c.validEndpoints(), c.pin.validate(), c.openCertificates()); err != nil {
 		c.end()
 		return nil, err
 	}
@@ -132,7 +133,7 @@ func (c *conns) connLocked(addr string) (grpc.ClientConnInterface, error) {
 		return nil, errClientClosed
 	}
 	if conn, ok := c.open[addr]; ok {
-		return conn, nil
+		return c.pinned(conn), nil
 	}
 	under, err := c.connect(addr)
 	if err != nil {
@@ -140,8 +141,10 @@ func (c *conns) connLocked(addr string) (grpc.ClientConnInterface, error) {
 	}
 	conn := callstream.Over(under)
 	c.open[addr] = conn
-	return conn, nil
+	return c.pinned(conn), nil
 }
+
+func (c *conns) pinned(conn grpc.ClientConnInterface) pinnedConn { return pinnedConn{conn, &c.pin} }
 
 // connect makes a connection to addr.
 func (c *conns) connect(addr string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
@@ -216,11 +219,11 @@ func (c *conns) noteAnswer(from target, leader wire.Leader) {
 
 // noteFailure records that the node from did not serve a call. If it said so itself, it may
 // have named the leader. If it did not answer, it is avoided for a while, even if others name it
-// as the leader: only the path from here may be broken.
+// as the leader: only the path from here may be broken. So is a node of another cluster.
 func (c *conns) noteFailure(from target, failed error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if wire.Answered(failed) {
+	if wire.Answered(failed) && wrongCluster(failed) == nil {
 		delete(c.backoffs, from.addr)
 	} else if s := c.backoffs[from.addr]; !c.avoidedLocked(from.addr) { // else one of many calls that failed together
 		c.backoffs[from.addr] = addressBackoff{failures: s.failures + 1, until: time.Now().Add(min(firstAvoid<<min(s.failures, 10), maxAvoid))}

@@ -22,7 +22,8 @@ func WithRenewals() ObserveOption { return func(o *observation) { o.renewals = t
 // on the cluster clock. It is for display, and never a right to act.
 //
 // The sequence ends when ctx does, with ctx's error in its last element, or at once with an
-// [*lease.InvalidError]. While no node answers it yields nothing, as while nothing changes: use
+// [*lease.InvalidError], [*lease.WrongClusterError] or [*lease.RolledBackError].
+// While no node answers it yields nothing, as while nothing changes: use
 // [WithLogger] to learn of an outage. After a long outage it continues with the current state,
 // and may have missed changes.
 func (c *Client) Observe(ctx context.Context, key string, options ...ObserveOption) iter.Seq2[lease.Answer, error] {

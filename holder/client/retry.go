@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -174,7 +175,7 @@ func call[R answered](ctx context.Context, c *conns, r rpc[R]) (R, error) {
 			c.noteFailure(target, failed)
 		}
 		last.add(ctx, failed, err)
-		if !retry.Pause(ctx, n) {
+		if last.onlyForeign(c, target.addr, failed) || !retry.Pause(ctx, n) {
 			return none, retry.GiveUp(ctx, last.err, unknown)
 		}
 	}
@@ -185,6 +186,16 @@ func call[R answered](ctx context.Context, c *conns, r rpc[R]) (R, error) {
 type lastError struct {
 	err      error
 	answered bool
+	foreign  []string // addresses at which another cluster has rejected the call
+}
+
+// onlyForeign records a failure at addr, and reports whether all addresses of c lead to other clusters.
+func (t *lastError) onlyForeign(c *conns, addr string, failed error) bool {
+	t.foreign = slices.DeleteFunc(t.foreign, func(a string) bool { return a == addr })
+	if wrongCluster(failed) != nil {
+		t.foreign = append(t.foreign, addr)
+	}
+	return !slices.ContainsFunc(c.addresses(), func(a string) bool { return !slices.Contains(t.foreign, a) })
 }
 
 // add considers err, which explains the failure of a try.
@@ -226,7 +237,7 @@ func callAny[R any](ctx context.Context, c *conns, effect wire.Effect, do func(c
 				return none, lease.KeepUnknown(unknown, err)
 			}
 			last.add(ctx, failed, fmt.Errorf("no answer from any endpoint, last tried %s: %w", addr, err))
-			if ctx.Err() != nil {
+			if ctx.Err() != nil || last.onlyForeign(c, addr, failed) {
 				return none, retry.GiveUp(ctx, last.err, unknown)
 			}
 		}

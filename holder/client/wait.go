@@ -204,14 +204,14 @@ func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 		return err
 	}
 	w.inFlight++
-	r := pollResult{number: w.sent, target: target{addr: addr, conn: conn}, length: length}
+	r := pollResult{number: w.sent, target: target{addr: addr, conn: w.client.conns.pinned(conn)}, length: length}
 	w.polls.Go(func() {
 		defer done()
 		r.began = time.Now()
 		ctx, cancel := pollContext(w.client.conns.traced(lifetime), conn, length)
 		defer cancel()
 		r.sentAt = w.clock.Monotonic()
-		r.resp, r.failed = leasepb.NewLeaseServiceClient(conn).Acquire(ctx, p)
+		r.resp, r.failed = leasepb.NewLeaseServiceClient(r.target.conn).Acquire(ctx, p)
 		if w.client.conns.noteTry(ctx, addr, r.failed) {
 			err := w.rpc().explain(addr, r.failed)
 			r.unserved = err

@@ -40,6 +40,7 @@ var _ lease.Watcher = (*Client)(nil)
 // Nothing is read while the caller handles an update. A caller that was busy for long gets the
 // events that are still kept. If older ones are missing, the watch ends with a
 // [*lease.CompactedError], or with Sync starts a new listing.
+// After a restore it does the same, with an [*lease.InvalidError].
 func (c *Client) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	return c.follow(ctx, req, watchOperation(req))
 }
@@ -141,6 +142,16 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 		}
 		switch lease.CodeOf(err) {
 		case lease.CodeUnavailable, lease.CodeWatchTooSlow:
+		case lease.CodeWrongCluster:
+			// Only a running watch with Sync can continue after a restore, so only that one waits for it.
+			if last.onlyForeign(w.conns, addr, failed) && (served.IsZero() || !w.request.Sync) {
+				return err
+			}
+		case lease.CodeInvalid:
+			if !w.request.Sync || !w.conns.pin.hasReplaced(w.last.ClusterID) {
+				return err
+			}
+			w.last, w.delivered = lease.Position{}, delivered{}
 		case lease.CodeCompacted, lease.CodeExhausted:
 			refused = err
 		default:
@@ -186,7 +197,7 @@ func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield
 	req := w.request
 	req.After = w.last
 	req.Sync = w.request.Sync && w.last == (lease.Position{})
-	stream, err := leasepb.NewLeaseServiceClient(conn).Watch(ctx, wire.WatchToProto(req))
+	stream, err := leasepb.NewLeaseServiceClient(w.conns.pinned(conn)).Watch(ctx, wire.WatchToProto(req))
 	if err != nil {
 		return false, err
 	}

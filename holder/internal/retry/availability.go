@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/logqueue"
+	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -31,6 +32,8 @@ type Availability struct {
 	latest time.Time     // and the latest
 	next   time.Duration // after began comes the next line
 	asked  []string      // since began
+	// rejected has the time of the latest line about another cluster or a rollback.
+	rejected map[lease.Code]time.Time
 }
 
 // Served records a try that was answered by a node that can serve.
@@ -51,11 +54,26 @@ func (a *Availability) clearLocked() {
 	a.asked, a.next = nil, firstOutageLog
 }
 
+// logRejectedLocked logs another cluster or a rollback at once, and then rarely. Both need an
+// operator, even if other endpoints serve.
+func (a *Availability) logRejectedLocked(now time.Time, addr string, err error) {
+	code := lease.CodeOf(err)
+	if code != lease.CodeWrongCluster && code != lease.CodeRolledBack || now.Sub(a.rejected[code]) < maxOutageLog {
+		return
+	}
+	if a.rejected == nil {
+		a.rejected = map[lease.Code]time.Time{}
+	}
+	a.rejected[code] = now
+	a.Log.Warn("cannot use the cluster at this endpoint", "reason", code, "endpoint", addr, "error", err)
+}
+
 // Failed records a try that was not served. addr is empty if it is not known.
 func (a *Availability) Failed(addr string, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	now := time.Now()
+	a.logRejectedLocked(now, addr, err)
 	if !a.troubled.Load() || now.Sub(a.latest) > outageMemory {
 		a.clearLocked()
 		a.began = now

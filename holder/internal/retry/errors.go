@@ -12,7 +12,7 @@ import (
 // that cannot serve.
 func Unserved(err error) bool {
 	code := lease.CodeOf(err)
-	return code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown
+	return code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown || code == lease.CodeWrongCluster || code == lease.CodeRolledBack
 }
 
 // TryError is the error of a try at a node.

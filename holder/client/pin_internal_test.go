@@ -1,0 +1,55 @@
+package client
+
+import (
+	"testing"
+
+	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestPinDiscardsAConcurrentFirstResponseOfAnotherCluster(t *testing.T) {
+	var p pin
+	sent := p.current()
+	if err := p.receive(sent, "a", 5, nil); err != nil {
+		t.Fatal(err)
+	}
+	held := wire.StatusOf(&lease.HeldError{}, wire.Leader{ID: "n1", APIAddr: "foreign:1"}).Err()
+	for _, response := range []error{nil, held} {
+		err := p.receive(sent, "b", 9, response)
+		if lease.CodeOf(wire.FromCall(err, wire.Mutates)) != lease.CodeOutcomeUnknown || wire.LeaderOf(err) != (wire.Leader{}) {
+			t.Errorf("got %v, want an unknown outcome without a leader", err)
+		}
+	}
+	if got := p.current(); got != (pinState{id: "a", index: 5}) {
+		t.Errorf("the pin changed to %+v", got)
+	}
+}
+
+func TestPinDistinguishesReorderingFromRollback(t *testing.T) {
+	var p pin
+	_ = p.receive(p.current(), "a", 5, nil)
+	sent := p.current()
+	for _, index := range []uint64{9, 5, 0} {
+		_ = p.receive(sent, "a", index, nil)
+	}
+	if err := p.current().rolledBack; err != nil {
+		t.Fatal(err)
+	}
+	for _, index := range []uint64{8, 100} {
+		_ = p.receive(p.current(), "a", index, nil)
+		if p.current().rolledBack == nil {
+			t.Errorf("no rollback at index %d", index)
+		}
+	}
+}
+
+func TestPinNeverReturnsToAReplacedCluster(t *testing.T) {
+	p := pin{state: pinState{id: "a", index: 9}}
+	for _, id := range []string{"b", "a"} {
+		sent := p.current()
+		_ = p.receive(sent, id, 0, &lease.WrongClusterError{Expected: sent.id, Actual: id, Successor: true})
+		if got := p.current(); got != (pinState{id: "b"}) {
+			t.Errorf("after a rejection by %s the pin is %+v", id, got)
+		}
+	}
+}
