@@ -169,6 +169,8 @@ type Node struct {
 	Credentials credentials.TransportCredentials
 	// Access decides what clients may do; nil if all may do everything.
 	Access *access.Control
+	// Init creates the cluster, unless it exists.
+	Init func(context.Context, lease.InitRequest) (lease.InitResult, error)
 	// Backup writes a backup of the state of this node, and calls send with it meanwhile. It
 	// returns when both are done. Errors: that of send, and [*lease.ExhaustedError] while another
 	// backup is made.

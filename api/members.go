@@ -54,6 +54,17 @@ func (s *clusterServer) leader() *leasepb.Leader {
 	return wire.LeaderToProto(s.node.Backend().Leader())
 }
 
+// Init implements leasepb.ClusterServiceServer.
+func (s *clusterServer) Init(ctx context.Context, req *leasepb.InitRequest) (*leasepb.InitResponse, error) {
+	ctx, cancel := reserveReplyTime(ctx)
+	defer cancel()
+	result, err := s.node.Init(ctx, lease.InitRequest{EpochFloor: req.GetEpochFloor(), DryRun: req.GetDryRun(), ExpectedID: req.GetExpectedId()})
+	if err != nil {
+		return nil, annotate(clusterOperation("init"), wire.Mutates, err)
+	}
+	return &leasepb.InitResponse{Id: result.ClusterID, Existed: result.Existed}, nil
+}
+
 // ChangeMember implements leasepb.ClusterServiceServer.
 func (s *clusterServer) ChangeMember(ctx context.Context, req *leasepb.ChangeMemberRequest) (*leasepb.ChangeMemberResponse, error) {
 	change, err := wire.MemberChangeFromProto(req)

@@ -85,7 +85,9 @@ func route[Request, Response any](ctx context.Context, s *leaseServer, c routedC
 func (n Node) noLeaderReason() string {
 	why := fmt.Sprintf("node %q knows no leader", n.ID)
 	if awaited := n.Backend().MissingPeers(); len(awaited) > 0 {
-		why = fmt.Sprintf("the cluster is not founded yet: node %q waits for %s", n.ID, strings.Join(awaited, ", "))
+		why = fmt.Sprintf("the cluster is not initialized: node %q waits for %s", n.ID, strings.Join(awaited, ", "))
+	} else if n.Backend().ClusterID() == "" && len(n.Backend().Members()) > 0 {
+		why = fmt.Sprintf(`the cluster is not initialized: node %q waits for "leasenode init"`, n.ID)
 	}
 	for _, in := range n.Backend().Mismatches() {
 		why += "; " + in
@@ -101,7 +103,7 @@ func annotate(operation fmt.Stringer, effect wire.Effect, err error) error {
 	}
 	switch lease.CodeOf(err) {
 	case lease.CodeHeld, lease.CodeLost, lease.CodeInvalid, lease.CodeExhausted, lease.CodeNotWaiting, lease.CodeMemberRefused,
-		lease.CodeKeyInUse, lease.CodeRestoring, lease.CodeRestoreRefused, lease.CodeNotSupported:
+		lease.CodeKeyInUse, lease.CodeRestoring, lease.CodeRestoreRefused, lease.CodeInitRefused, lease.CodeNotSupported:
 		return err
 	case lease.CodeUnavailable, lease.CodeOutcomeUnknown:
 		return fmt.Errorf("%s: %w", operation, err)

@@ -61,6 +61,7 @@ func applyEntry(base records, m meta, e entry) (effects, error) {
 	if e.kind == kindOpening {
 		if !m.opened {
 			m.opened, m.settings = true, e.opening.Settings
+			m.base = e.opening.EpochFloor
 			m.now = lease.Instant(wallNanos(e.opening.Wall))
 		}
 		return effects{meta: m, response: Opened{Term: m.term, Now: m.now}}, nil

@@ -14,7 +14,7 @@ import (
 // The permanent format of log entries:
 //
 //	entry     = version kind ( opening | batch | changes | restore )
-//	opening   = wall setting...                                                     kind 1
+//	opening   = wall setting... [ epoch-floor ]                                     kind 1
 //	batch     = reading term wall count mutation...                                 kind 2
 //	changes   = count ( number setting )...                  ascending by number    kind 3
 //	restore   = reading term wall step                       of a [RestoreStep]     kind 4
@@ -81,6 +81,9 @@ type Opening struct {
 	Wall time.Time
 	// Settings are also used only if the state has none yet. A field of 0 means its default.
 	Settings Settings
+	// EpochFloor becomes the base epoch, also only in the first opening: at most
+	// [lease.MaxEpochFloor]. It is omitted from the entry if it is 0.
+	EpochFloor uint64
 }
 
 // Stamp has the leader's clocks at the time when a batch was complete.
@@ -103,7 +106,11 @@ func EncodeOpening(o Opening) []byte {
 	}
 	b := []byte{byte(s.EntryVersion), kindOpening}
 	b = binary.AppendUvarint(b, wallNanos(o.Wall))
-	return appendSettings(b, s)
+	b = appendSettings(b, s)
+	if o.EpochFloor > 0 {
+		b = binary.AppendUvarint(b, o.EpochFloor)
+	}
+	return b
 }
 
 // RaiseEntryVersion returns the change of settings that makes leaders write entries of a later

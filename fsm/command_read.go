@@ -49,7 +49,7 @@ func decodeAny(data []byte, latest uint64) (entry, error) {
 	switch {
 	case r.bad != nil:
 	case e.kind == kindOpening:
-		e.opening = Opening{Wall: r.wall(), Settings: r.settings()}
+		e.opening = r.opening()
 	case e.kind == kindBatch:
 		if err := r.batch(&e, version); err != nil {
 			return entry{}, err
@@ -188,3 +188,13 @@ func (r *reader) settings() Settings {
 }
 
 func (r *reader) wall() time.Time { return wallTime(r.atMost(maxWall, "the wall time")) }
+
+func (r *reader) opening() Opening {
+	o := Opening{Wall: r.wall(), Settings: r.settings()}
+	if r.left() > 0 {
+		if o.EpochFloor = r.atMost(lease.MaxEpochFloor, "the epoch floor"); o.EpochFloor == 0 {
+			r.fail("an epoch floor of 0 must be omitted")
+		}
+	}
+	return o
+}

@@ -52,7 +52,7 @@ func (b *batchState) restore(s RestoreStep) (any, error) {
 	case m.restore.id != "":
 		return refuse("the cluster was restored from a backup before, and not from this file with these flags: found a new cluster, and restore there")
 	case m.keys > 0 || m.base > 0:
-		return refuse("the cluster has granted leases before, and their epochs could be granted again: found a new cluster, and restore there before anything else")
+		return refuse("the cluster has granted leases before or has an epoch floor, and those epochs could be granted again: initialize a new cluster without --epoch-floor, and restore there before anything else")
 	}
 	switch {
 	case s.Begin != nil && !own:

@@ -30,6 +30,7 @@ const (
 	CodeRestoreRefused Code = "RESTORE_REFUSED"
 	CodeWrongCluster   Code = "WRONG_CLUSTER"
 	CodeRolledBack     Code = "ROLLED_BACK"
+	CodeInitRefused    Code = "INIT_REFUSED"
 
 	CodeUnauthenticated Code = "UNAUTHENTICATED"
 )

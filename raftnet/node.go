@@ -23,7 +23,9 @@ type Config struct {
 	// Settings are the bounds of the cluster's state, from the [peer.Identity]. Only the
 	// cluster's first leader uses them.
 	Settings fsm.Settings
-	FSM      *fsm.FSM
+	// EpochFloor is that of the [peer.Membership]. Only the first leader uses it, too.
+	EpochFloor uint64
+	FSM        *fsm.FSM
 	// Transport carries raft's messages; the node closes it.
 	Transport Transport
 	// Peers, if not nil, are used to detect that the leader's process has ended, so that

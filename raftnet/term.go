@@ -55,7 +55,7 @@ func (n *Node) stepDown() {
 // cluster clock. The monotonic clock is read only after that: with an earlier anchor, the
 // cluster clock would run ahead by the time that the entry took.
 func (n *Node) openTerm() error {
-	entry := fsm.EncodeOpening(fsm.Opening{Wall: n.cfg.Clock.Wall(), Settings: n.cfg.Settings})
+	entry := fsm.EncodeOpening(fsm.Opening{Wall: n.cfg.Clock.Wall(), Settings: n.cfg.Settings, EpochFloor: n.cfg.EpochFloor})
 	future, err := n.applyEntry(entry)
 	if err != nil {
 		return err

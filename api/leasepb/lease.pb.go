@@ -35,6 +35,8 @@
 //   RESTORING         FAILED_PRECONDITION  -          nothing is granted, since the cluster is or
 //                                                     was restored from a backup; metadata: key,
 //                                                     remaining_ms (0 until the backup is loaded)
+//   INIT_REFUSED      FAILED_PRECONDITION  -          no cluster can be initialized here; metadata:
+//                                                     problem
 //   RESTORE_REFUSED   FAILED_PRECONDITION  -          the backup cannot be restored here; metadata:
 //                                                     problem
 //   NOT_SUPPORTED     FAILED_PRECONDITION  -          members have to be updated first; metadata:
@@ -3378,6 +3380,124 @@ func (x *ChangeMemberResponse) GetLeader() *Leader {
 	return nil
 }
 
+type InitRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Every epoch of the new cluster is greater than this: at most 2^60.
+	EpochFloor uint64 `protobuf:"varint,1,opt,name=epoch_floor,json=epochFloor,proto3" json:"epoch_floor,omitempty"`
+	// Change nothing, and report the ID that the cluster has or would have.
+	DryRun bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// The ID from a dry run; optional. It depends on the data directories, so a delayed or retried
+	// request cannot initialize other directories.
+	ExpectedId    string `protobuf:"bytes,3,opt,name=expected_id,json=expectedId,proto3" json:"expected_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InitRequest) Reset() {
+	*x = InitRequest{}
+	mi := &file_leasepb_lease_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InitRequest) ProtoMessage() {}
+
+func (x *InitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_leasepb_lease_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
+func (*InitRequest) Descriptor() ([]byte, []int) {
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *InitRequest) GetEpochFloor() uint64 {
+	if x != nil {
+		return x.EpochFloor
+	}
+	return 0
+}
+
+func (x *InitRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *InitRequest) GetExpectedId() string {
+	if x != nil {
+		return x.ExpectedId
+	}
+	return ""
+}
+
+type InitResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID of the cluster.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The cluster was already initialized, with the same epoch floor.
+	Existed       bool `protobuf:"varint,2,opt,name=existed,proto3" json:"existed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InitResponse) Reset() {
+	*x = InitResponse{}
+	mi := &file_leasepb_lease_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InitResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InitResponse) ProtoMessage() {}
+
+func (x *InitResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_leasepb_lease_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
+func (*InitResponse) Descriptor() ([]byte, []int) {
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *InitResponse) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *InitResponse) GetExisted() bool {
+	if x != nil {
+		return x.Existed
+	}
+	return false
+}
+
 type GetSettingsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -3386,7 +3506,7 @@ type GetSettingsRequest struct {
 
 func (x *GetSettingsRequest) Reset() {
 	*x = GetSettingsRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[46]
+	mi := &file_leasepb_lease_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3398,7 +3518,7 @@ func (x *GetSettingsRequest) String() string {
 func (*GetSettingsRequest) ProtoMessage() {}
 
 func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[46]
+	mi := &file_leasepb_lease_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3411,7 +3531,7 @@ func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*GetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{46}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{48}
 }
 
 type ChangeSettingsRequest struct {
@@ -3425,7 +3545,7 @@ type ChangeSettingsRequest struct {
 
 func (x *ChangeSettingsRequest) Reset() {
 	*x = ChangeSettingsRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[47]
+	mi := &file_leasepb_lease_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3437,7 +3557,7 @@ func (x *ChangeSettingsRequest) String() string {
 func (*ChangeSettingsRequest) ProtoMessage() {}
 
 func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[47]
+	mi := &file_leasepb_lease_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3450,7 +3570,7 @@ func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{47}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ChangeSettingsRequest) GetSettings() map[string]uint64 {
@@ -3471,7 +3591,7 @@ type SettingsResponse struct {
 
 func (x *SettingsResponse) Reset() {
 	*x = SettingsResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[48]
+	mi := &file_leasepb_lease_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3483,7 +3603,7 @@ func (x *SettingsResponse) String() string {
 func (*SettingsResponse) ProtoMessage() {}
 
 func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[48]
+	mi := &file_leasepb_lease_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3496,7 +3616,7 @@ func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsResponse.ProtoReflect.Descriptor instead.
 func (*SettingsResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{48}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SettingsResponse) GetSettings() map[string]uint64 {
@@ -3521,7 +3641,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[49]
+	mi := &file_leasepb_lease_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3533,7 +3653,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[49]
+	mi := &file_leasepb_lease_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3546,7 +3666,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{49}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{51}
 }
 
 type BackupResponse struct {
@@ -3559,7 +3679,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[50]
+	mi := &file_leasepb_lease_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3571,7 +3691,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[50]
+	mi := &file_leasepb_lease_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3584,7 +3704,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{50}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *BackupResponse) GetData() []byte {
@@ -3604,7 +3724,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[51]
+	mi := &file_leasepb_lease_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3616,7 +3736,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[51]
+	mi := &file_leasepb_lease_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3629,7 +3749,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{51}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RestoreRequest) GetStep() []byte {
@@ -3657,7 +3777,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[52]
+	mi := &file_leasepb_lease_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3669,7 +3789,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[52]
+	mi := &file_leasepb_lease_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3682,7 +3802,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{52}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RestoreResponse) GetLastKey() []byte {
@@ -3751,7 +3871,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_leasepb_lease_proto_msgTypes[53]
+	mi := &file_leasepb_lease_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3763,7 +3883,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[53]
+	mi := &file_leasepb_lease_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3776,7 +3896,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{53}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Member) GetId() string {
@@ -3854,7 +3974,7 @@ type RefusalsRequest struct {
 
 func (x *RefusalsRequest) Reset() {
 	*x = RefusalsRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[54]
+	mi := &file_leasepb_lease_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3866,7 +3986,7 @@ func (x *RefusalsRequest) String() string {
 func (*RefusalsRequest) ProtoMessage() {}
 
 func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[54]
+	mi := &file_leasepb_lease_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3879,7 +3999,7 @@ func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusalsRequest.ProtoReflect.Descriptor instead.
 func (*RefusalsRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{54}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RefusalsRequest) GetPrefix() []byte {
@@ -3907,7 +4027,7 @@ type RefusalsResponse struct {
 
 func (x *RefusalsResponse) Reset() {
 	*x = RefusalsResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[55]
+	mi := &file_leasepb_lease_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3919,7 +4039,7 @@ func (x *RefusalsResponse) String() string {
 func (*RefusalsResponse) ProtoMessage() {}
 
 func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[55]
+	mi := &file_leasepb_lease_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3932,7 +4052,7 @@ func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusalsResponse.ProtoReflect.Descriptor instead.
 func (*RefusalsResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{55}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RefusalsResponse) GetRefusals() []*RefusedCall {
@@ -3972,7 +4092,7 @@ type RefusedCall struct {
 
 func (x *RefusedCall) Reset() {
 	*x = RefusedCall{}
-	mi := &file_leasepb_lease_proto_msgTypes[56]
+	mi := &file_leasepb_lease_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3984,7 +4104,7 @@ func (x *RefusedCall) String() string {
 func (*RefusedCall) ProtoMessage() {}
 
 func (x *RefusedCall) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[56]
+	mi := &file_leasepb_lease_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3997,7 +4117,7 @@ func (x *RefusedCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedCall.ProtoReflect.Descriptor instead.
 func (*RefusedCall) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{56}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RefusedCall) GetOp() string {
@@ -4060,7 +4180,7 @@ type ListResponse_Lease struct {
 
 func (x *ListResponse_Lease) Reset() {
 	*x = ListResponse_Lease{}
-	mi := &file_leasepb_lease_proto_msgTypes[58]
+	mi := &file_leasepb_lease_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4072,7 +4192,7 @@ func (x *ListResponse_Lease) String() string {
 func (*ListResponse_Lease) ProtoMessage() {}
 
 func (x *ListResponse_Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[58]
+	mi := &file_leasepb_lease_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4344,7 +4464,16 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\x0e2\x1a.leasenode.v1.MemberActionR\x06action\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\"D\n" +
 	"\x14ChangeMemberResponse\x12,\n" +
-	"\x06leader\x18\x01 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\x14\n" +
+	"\x06leader\x18\x01 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"h\n" +
+	"\vInitRequest\x12\x1f\n" +
+	"\vepoch_floor\x18\x01 \x01(\x04R\n" +
+	"epochFloor\x12\x17\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x1f\n" +
+	"\vexpected_id\x18\x03 \x01(\tR\n" +
+	"expectedId\"8\n" +
+	"\fInitResponse\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
+	"\aexisted\x18\x02 \x01(\bR\aexisted\"\x14\n" +
 	"\x12GetSettingsRequest\"\xa3\x01\n" +
 	"\x15ChangeSettingsRequest\x12M\n" +
 	"\bsettings\x18\x01 \x03(\v21.leasenode.v1.ChangeSettingsRequest.SettingsEntryR\bsettings\x1a;\n" +
@@ -4428,10 +4557,11 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"\x04List\x12\x19.leasenode.v1.ListRequest\x1a\x1a.leasenode.v1.ListResponse\x12F\n" +
 	"\aHistory\x12\x1c.leasenode.v1.HistoryRequest\x1a\x1d.leasenode.v1.HistoryResponse\x12F\n" +
 	"\aWaiters\x12\x1c.leasenode.v1.WaitersRequest\x1a\x1d.leasenode.v1.WaitersResponse\x12B\n" +
-	"\x05Watch\x12\x1a.leasenode.v1.WatchRequest\x1a\x1b.leasenode.v1.WatchResponse0\x012\xae\x04\n" +
+	"\x05Watch\x12\x1a.leasenode.v1.WatchRequest\x1a\x1b.leasenode.v1.WatchResponse0\x012\xed\x04\n" +
 	"\x0eClusterService\x12C\n" +
 	"\x06Status\x12\x1b.leasenode.v1.StatusRequest\x1a\x1c.leasenode.v1.StatusResponse\x12I\n" +
-	"\bRefusals\x12\x1d.leasenode.v1.RefusalsRequest\x1a\x1e.leasenode.v1.RefusalsResponse\x12U\n" +
+	"\bRefusals\x12\x1d.leasenode.v1.RefusalsRequest\x1a\x1e.leasenode.v1.RefusalsResponse\x12=\n" +
+	"\x04Init\x12\x19.leasenode.v1.InitRequest\x1a\x1a.leasenode.v1.InitResponse\x12U\n" +
 	"\fChangeMember\x12!.leasenode.v1.ChangeMemberRequest\x1a\".leasenode.v1.ChangeMemberResponse\x12O\n" +
 	"\vGetSettings\x12 .leasenode.v1.GetSettingsRequest\x1a\x1e.leasenode.v1.SettingsResponse\x12U\n" +
 	"\x0eChangeSettings\x12#.leasenode.v1.ChangeSettingsRequest\x1a\x1e.leasenode.v1.SettingsResponse\x12E\n" +
@@ -4453,7 +4583,7 @@ func file_leasepb_lease_proto_rawDescGZIP() []byte {
 }
 
 var file_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_leasepb_lease_proto_goTypes = []any{
 	(Method)(0),                   // 0: leasenode.v1.Method
 	(Consistency)(0),              // 1: leasenode.v1.Consistency
@@ -4504,22 +4634,24 @@ var file_leasepb_lease_proto_goTypes = []any{
 	(*PendingNode)(nil),           // 46: leasenode.v1.PendingNode
 	(*ChangeMemberRequest)(nil),   // 47: leasenode.v1.ChangeMemberRequest
 	(*ChangeMemberResponse)(nil),  // 48: leasenode.v1.ChangeMemberResponse
-	(*GetSettingsRequest)(nil),    // 49: leasenode.v1.GetSettingsRequest
-	(*ChangeSettingsRequest)(nil), // 50: leasenode.v1.ChangeSettingsRequest
-	(*SettingsResponse)(nil),      // 51: leasenode.v1.SettingsResponse
-	(*BackupRequest)(nil),         // 52: leasenode.v1.BackupRequest
-	(*BackupResponse)(nil),        // 53: leasenode.v1.BackupResponse
-	(*RestoreRequest)(nil),        // 54: leasenode.v1.RestoreRequest
-	(*RestoreResponse)(nil),       // 55: leasenode.v1.RestoreResponse
-	(*Member)(nil),                // 56: leasenode.v1.Member
-	(*RefusalsRequest)(nil),       // 57: leasenode.v1.RefusalsRequest
-	(*RefusalsResponse)(nil),      // 58: leasenode.v1.RefusalsResponse
-	(*RefusedCall)(nil),           // 59: leasenode.v1.RefusedCall
-	nil,                           // 60: leasenode.v1.Failure.MetadataEntry
-	(*ListResponse_Lease)(nil),    // 61: leasenode.v1.ListResponse.Lease
-	nil,                           // 62: leasenode.v1.StatusResponse.DigestsEntry
-	nil,                           // 63: leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	nil,                           // 64: leasenode.v1.SettingsResponse.SettingsEntry
+	(*InitRequest)(nil),           // 49: leasenode.v1.InitRequest
+	(*InitResponse)(nil),          // 50: leasenode.v1.InitResponse
+	(*GetSettingsRequest)(nil),    // 51: leasenode.v1.GetSettingsRequest
+	(*ChangeSettingsRequest)(nil), // 52: leasenode.v1.ChangeSettingsRequest
+	(*SettingsResponse)(nil),      // 53: leasenode.v1.SettingsResponse
+	(*BackupRequest)(nil),         // 54: leasenode.v1.BackupRequest
+	(*BackupResponse)(nil),        // 55: leasenode.v1.BackupResponse
+	(*RestoreRequest)(nil),        // 56: leasenode.v1.RestoreRequest
+	(*RestoreResponse)(nil),       // 57: leasenode.v1.RestoreResponse
+	(*Member)(nil),                // 58: leasenode.v1.Member
+	(*RefusalsRequest)(nil),       // 59: leasenode.v1.RefusalsRequest
+	(*RefusalsResponse)(nil),      // 60: leasenode.v1.RefusalsResponse
+	(*RefusedCall)(nil),           // 61: leasenode.v1.RefusedCall
+	nil,                           // 62: leasenode.v1.Failure.MetadataEntry
+	(*ListResponse_Lease)(nil),    // 63: leasenode.v1.ListResponse.Lease
+	nil,                           // 64: leasenode.v1.StatusResponse.DigestsEntry
+	nil,                           // 65: leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 66: leasenode.v1.SettingsResponse.SettingsEntry
 }
 var file_leasepb_lease_proto_depIdxs = []int32{
 	4,  // 0: leasenode.v1.CallBatch.calls:type_name -> leasenode.v1.Call
@@ -4539,7 +4671,7 @@ var file_leasepb_lease_proto_depIdxs = []int32{
 	9,  // 14: leasenode.v1.MutationResult.answer:type_name -> leasenode.v1.Answer
 	19, // 15: leasenode.v1.MutationResult.failure:type_name -> leasenode.v1.Failure
 	11, // 16: leasenode.v1.Failure.refusal:type_name -> leasenode.v1.Refusal
-	60, // 17: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
+	62, // 17: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
 	9,  // 18: leasenode.v1.ReleaseResponse.answer:type_name -> leasenode.v1.Answer
 	10, // 19: leasenode.v1.ReleaseResponse.leader:type_name -> leasenode.v1.Leader
 	20, // 20: leasenode.v1.BatchReleaseRequest.releases:type_name -> leasenode.v1.ReleaseRequest
@@ -4555,7 +4687,7 @@ var file_leasepb_lease_proto_depIdxs = []int32{
 	9,  // 30: leasenode.v1.GetResponse.answer:type_name -> leasenode.v1.Answer
 	10, // 31: leasenode.v1.GetResponse.leader:type_name -> leasenode.v1.Leader
 	1,  // 32: leasenode.v1.ListRequest.consistency:type_name -> leasenode.v1.Consistency
-	61, // 33: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.ListResponse.Lease
+	63, // 33: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.ListResponse.Lease
 	10, // 34: leasenode.v1.ListResponse.leader:type_name -> leasenode.v1.Leader
 	1,  // 35: leasenode.v1.HistoryRequest.consistency:type_name -> leasenode.v1.Consistency
 	36, // 36: leasenode.v1.HistoryResponse.entries:type_name -> leasenode.v1.HistoryEntry
@@ -4568,16 +4700,16 @@ var file_leasepb_lease_proto_depIdxs = []int32{
 	41, // 43: leasenode.v1.WatchResponse.position:type_name -> leasenode.v1.Position
 	10, // 44: leasenode.v1.WatchResponse.leader:type_name -> leasenode.v1.Leader
 	8,  // 45: leasenode.v1.WatchEvent.record:type_name -> leasenode.v1.Record
-	56, // 46: leasenode.v1.StatusResponse.members:type_name -> leasenode.v1.Member
-	62, // 47: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
+	58, // 46: leasenode.v1.StatusResponse.members:type_name -> leasenode.v1.Member
+	64, // 47: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
 	46, // 48: leasenode.v1.StatusResponse.pending:type_name -> leasenode.v1.PendingNode
 	2,  // 49: leasenode.v1.ChangeMemberRequest.action:type_name -> leasenode.v1.MemberAction
 	10, // 50: leasenode.v1.ChangeMemberResponse.leader:type_name -> leasenode.v1.Leader
-	63, // 51: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	64, // 52: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
+	65, // 51: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	66, // 52: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
 	10, // 53: leasenode.v1.SettingsResponse.leader:type_name -> leasenode.v1.Leader
 	10, // 54: leasenode.v1.RestoreResponse.leader:type_name -> leasenode.v1.Leader
-	59, // 55: leasenode.v1.RefusalsResponse.refusals:type_name -> leasenode.v1.RefusedCall
+	61, // 55: leasenode.v1.RefusalsResponse.refusals:type_name -> leasenode.v1.RefusedCall
 	8,  // 56: leasenode.v1.ListResponse.Lease.record:type_name -> leasenode.v1.Record
 	12, // 57: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
 	14, // 58: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
@@ -4593,36 +4725,38 @@ var file_leasepb_lease_proto_depIdxs = []int32{
 	37, // 68: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
 	40, // 69: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
 	44, // 70: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
-	57, // 71: leasenode.v1.ClusterService.Refusals:input_type -> leasenode.v1.RefusalsRequest
-	47, // 72: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
-	49, // 73: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
-	50, // 74: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
-	52, // 75: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
-	54, // 76: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
-	3,  // 77: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
-	13, // 78: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.AcquireResponse
-	15, // 79: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.RenewResponse
-	17, // 80: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchRenewResponse
-	21, // 81: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.ReleaseResponse
-	23, // 82: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchReleaseResponse
-	25, // 83: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.ForgetResponse
-	27, // 84: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.EvictResponse
-	29, // 85: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.RetireResponse
-	31, // 86: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.GetResponse
-	33, // 87: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
-	35, // 88: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
-	38, // 89: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
-	42, // 90: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
-	45, // 91: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
-	58, // 92: leasenode.v1.ClusterService.Refusals:output_type -> leasenode.v1.RefusalsResponse
-	48, // 93: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
-	51, // 94: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
-	51, // 95: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
-	53, // 96: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
-	55, // 97: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
-	5,  // 98: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
-	78, // [78:99] is the sub-list for method output_type
-	57, // [57:78] is the sub-list for method input_type
+	59, // 71: leasenode.v1.ClusterService.Refusals:input_type -> leasenode.v1.RefusalsRequest
+	49, // 72: leasenode.v1.ClusterService.Init:input_type -> leasenode.v1.InitRequest
+	47, // 73: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
+	51, // 74: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
+	52, // 75: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
+	54, // 76: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
+	56, // 77: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
+	3,  // 78: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
+	13, // 79: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.AcquireResponse
+	15, // 80: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.RenewResponse
+	17, // 81: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchRenewResponse
+	21, // 82: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.ReleaseResponse
+	23, // 83: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchReleaseResponse
+	25, // 84: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.ForgetResponse
+	27, // 85: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.EvictResponse
+	29, // 86: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.RetireResponse
+	31, // 87: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.GetResponse
+	33, // 88: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
+	35, // 89: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
+	38, // 90: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
+	42, // 91: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
+	45, // 92: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
+	60, // 93: leasenode.v1.ClusterService.Refusals:output_type -> leasenode.v1.RefusalsResponse
+	50, // 94: leasenode.v1.ClusterService.Init:output_type -> leasenode.v1.InitResponse
+	48, // 95: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
+	53, // 96: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
+	53, // 97: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
+	55, // 98: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
+	57, // 99: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
+	5,  // 100: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
+	79, // [79:101] is the sub-list for method output_type
+	57, // [57:79] is the sub-list for method input_type
 	57, // [57:57] is the sub-list for extension type_name
 	57, // [57:57] is the sub-list for extension extendee
 	0,  // [0:57] is the sub-list for field type_name
@@ -4643,7 +4777,7 @@ func file_leasepb_lease_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_leasepb_lease_proto_rawDesc), len(file_leasepb_lease_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   62,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

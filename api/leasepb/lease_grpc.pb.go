@@ -35,6 +35,8 @@
 //   RESTORING         FAILED_PRECONDITION  -          nothing is granted, since the cluster is or
 //                                                     was restored from a backup; metadata: key,
 //                                                     remaining_ms (0 until the backup is loaded)
+//   INIT_REFUSED      FAILED_PRECONDITION  -          no cluster can be initialized here; metadata:
+//                                                     problem
 //   RESTORE_REFUSED   FAILED_PRECONDITION  -          the backup cannot be restored here; metadata:
 //                                                     problem
 //   NOT_SUPPORTED     FAILED_PRECONDITION  -          members have to be updated first; metadata:
@@ -793,6 +795,7 @@ var LeaseService_ServiceDesc = grpc.ServiceDesc{
 const (
 	ClusterService_Status_FullMethodName         = "/leasenode.v1.ClusterService/Status"
 	ClusterService_Refusals_FullMethodName       = "/leasenode.v1.ClusterService/Refusals"
+	ClusterService_Init_FullMethodName           = "/leasenode.v1.ClusterService/Init"
 	ClusterService_ChangeMember_FullMethodName   = "/leasenode.v1.ClusterService/ChangeMember"
 	ClusterService_GetSettings_FullMethodName    = "/leasenode.v1.ClusterService/GetSettings"
 	ClusterService_ChangeSettings_FullMethodName = "/leasenode.v1.ClusterService/ChangeSettings"
@@ -812,6 +815,11 @@ type ClusterServiceClient interface {
 	// latest first. Each node keeps the latest 1000 of its own clients in memory, and the asked node
 	// collects them from all members. It needs no leader, and the right to read the prefix.
 	Refusals(ctx context.Context, in *RefusalsRequest, opts ...grpc.CallOption) (*RefusalsResponse, error)
+	// Init creates a cluster of the nodes in the --cluster list of the asked node. All must be
+	// running with empty data directories; until then it fails with UNAVAILABLE. It is safe to retry.
+	// Rejected with INIT_REFUSED if the node waits to join an existing cluster, or if its cluster has
+	// another epoch floor or ID.
+	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
 	// ChangeMember makes one change of the members and returns when it is committed. Repeated,
 	// it finds the change done and succeeds. Refused with MEMBER_CHANGE_REFUSED where something
 	// has to be done first, and with UNAVAILABLE where another try may succeed.
@@ -853,6 +861,16 @@ func (c *clusterServiceClient) Refusals(ctx context.Context, in *RefusalsRequest
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RefusalsResponse)
 	err := c.cc.Invoke(ctx, ClusterService_Refusals_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(InitResponse)
+	err := c.cc.Invoke(ctx, ClusterService_Init_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -930,6 +948,11 @@ type ClusterServiceServer interface {
 	// latest first. Each node keeps the latest 1000 of its own clients in memory, and the asked node
 	// collects them from all members. It needs no leader, and the right to read the prefix.
 	Refusals(context.Context, *RefusalsRequest) (*RefusalsResponse, error)
+	// Init creates a cluster of the nodes in the --cluster list of the asked node. All must be
+	// running with empty data directories; until then it fails with UNAVAILABLE. It is safe to retry.
+	// Rejected with INIT_REFUSED if the node waits to join an existing cluster, or if its cluster has
+	// another epoch floor or ID.
+	Init(context.Context, *InitRequest) (*InitResponse, error)
 	// ChangeMember makes one change of the members and returns when it is committed. Repeated,
 	// it finds the change done and succeeds. Refused with MEMBER_CHANGE_REFUSED where something
 	// has to be done first, and with UNAVAILABLE where another try may succeed.
@@ -962,6 +985,9 @@ func (UnimplementedClusterServiceServer) Status(context.Context, *StatusRequest)
 }
 func (UnimplementedClusterServiceServer) Refusals(context.Context, *RefusalsRequest) (*RefusalsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Refusals not implemented")
+}
+func (UnimplementedClusterServiceServer) Init(context.Context, *InitRequest) (*InitResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Init not implemented")
 }
 func (UnimplementedClusterServiceServer) ChangeMember(context.Context, *ChangeMemberRequest) (*ChangeMemberResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ChangeMember not implemented")
@@ -1031,6 +1057,24 @@ func _ClusterService_Refusals_Handler(srv interface{}, ctx context.Context, dec 
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServiceServer).Refusals(ctx, req.(*RefusalsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_Init_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(InitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).Init(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_Init_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).Init(ctx, req.(*InitRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1132,6 +1176,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Refusals",
 			Handler:    _ClusterService_Refusals_Handler,
+		},
+		{
+			MethodName: "Init",
+			Handler:    _ClusterService_Init_Handler,
 		},
 		{
 			MethodName: "ChangeMember",

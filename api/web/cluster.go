@@ -68,3 +68,11 @@ func (s *webService) ChangeMember(ctx context.Context, r *webpb.ChangeMemberRequ
 	}
 	return &webpb.ChangeMemberResponse{Leader: leaderToWeb(response.GetLeader())}, nil
 }
+
+func (s *webService) Init(ctx context.Context, r *webpb.InitRequest) (*webpb.InitResponse, error) {
+	response, err := s.cluster.Init(ctx, &leasepb.InitRequest{EpochFloor: r.GetEpochFloor(), DryRun: r.GetDryRun(), ExpectedId: r.GetExpectedId()})
+	if err != nil {
+		return nil, err
+	}
+	return &webpb.InitResponse{Id: response.GetId(), Existed: response.GetExisted()}, nil
+}

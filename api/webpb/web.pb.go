@@ -2539,6 +2539,124 @@ func (x *PendingNode) GetApiAddr() string {
 	return ""
 }
 
+type InitRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Every epoch of the new cluster is greater than this: at most 2^60.
+	EpochFloor uint64 `protobuf:"varint,1,opt,name=epoch_floor,proto3" json:"epoch_floor,omitempty"`
+	// Change nothing, and report the ID that the cluster has or would have.
+	DryRun bool `protobuf:"varint,2,opt,name=dry_run,proto3" json:"dry_run,omitempty"`
+	// The ID from a dry run; optional. It depends on the data directories, so a delayed or retried
+	// request cannot initialize other directories.
+	ExpectedId    string `protobuf:"bytes,3,opt,name=expected_id,proto3" json:"expected_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InitRequest) Reset() {
+	*x = InitRequest{}
+	mi := &file_webpb_web_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InitRequest) ProtoMessage() {}
+
+func (x *InitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_webpb_web_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
+func (*InitRequest) Descriptor() ([]byte, []int) {
+	return file_webpb_web_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *InitRequest) GetEpochFloor() uint64 {
+	if x != nil {
+		return x.EpochFloor
+	}
+	return 0
+}
+
+func (x *InitRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *InitRequest) GetExpectedId() string {
+	if x != nil {
+		return x.ExpectedId
+	}
+	return ""
+}
+
+type InitResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID of the cluster.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The cluster was already initialized, with the same epoch floor.
+	Existed       bool `protobuf:"varint,2,opt,name=existed,proto3" json:"existed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InitResponse) Reset() {
+	*x = InitResponse{}
+	mi := &file_webpb_web_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InitResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InitResponse) ProtoMessage() {}
+
+func (x *InitResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_webpb_web_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
+func (*InitResponse) Descriptor() ([]byte, []int) {
+	return file_webpb_web_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *InitResponse) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *InitResponse) GetExisted() bool {
+	if x != nil {
+		return x.Existed
+	}
+	return false
+}
+
 type GetSettingsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2547,7 +2665,7 @@ type GetSettingsRequest struct {
 
 func (x *GetSettingsRequest) Reset() {
 	*x = GetSettingsRequest{}
-	mi := &file_webpb_web_proto_msgTypes[32]
+	mi := &file_webpb_web_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2559,7 +2677,7 @@ func (x *GetSettingsRequest) String() string {
 func (*GetSettingsRequest) ProtoMessage() {}
 
 func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_webpb_web_proto_msgTypes[32]
+	mi := &file_webpb_web_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2572,7 +2690,7 @@ func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*GetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_webpb_web_proto_rawDescGZIP(), []int{32}
+	return file_webpb_web_proto_rawDescGZIP(), []int{34}
 }
 
 type ChangeSettingsRequest struct {
@@ -2585,7 +2703,7 @@ type ChangeSettingsRequest struct {
 
 func (x *ChangeSettingsRequest) Reset() {
 	*x = ChangeSettingsRequest{}
-	mi := &file_webpb_web_proto_msgTypes[33]
+	mi := &file_webpb_web_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2597,7 +2715,7 @@ func (x *ChangeSettingsRequest) String() string {
 func (*ChangeSettingsRequest) ProtoMessage() {}
 
 func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_webpb_web_proto_msgTypes[33]
+	mi := &file_webpb_web_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2610,7 +2728,7 @@ func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_webpb_web_proto_rawDescGZIP(), []int{33}
+	return file_webpb_web_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ChangeSettingsRequest) GetSettings() map[string]uint64 {
@@ -2632,7 +2750,7 @@ type SettingsResponse struct {
 
 func (x *SettingsResponse) Reset() {
 	*x = SettingsResponse{}
-	mi := &file_webpb_web_proto_msgTypes[34]
+	mi := &file_webpb_web_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2644,7 +2762,7 @@ func (x *SettingsResponse) String() string {
 func (*SettingsResponse) ProtoMessage() {}
 
 func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_webpb_web_proto_msgTypes[34]
+	mi := &file_webpb_web_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2657,7 +2775,7 @@ func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsResponse.ProtoReflect.Descriptor instead.
 func (*SettingsResponse) Descriptor() ([]byte, []int) {
-	return file_webpb_web_proto_rawDescGZIP(), []int{34}
+	return file_webpb_web_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SettingsResponse) GetSettings() map[string]uint64 {
@@ -2686,7 +2804,7 @@ type ChangeMemberRequest struct {
 
 func (x *ChangeMemberRequest) Reset() {
 	*x = ChangeMemberRequest{}
-	mi := &file_webpb_web_proto_msgTypes[35]
+	mi := &file_webpb_web_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2698,7 +2816,7 @@ func (x *ChangeMemberRequest) String() string {
 func (*ChangeMemberRequest) ProtoMessage() {}
 
 func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_webpb_web_proto_msgTypes[35]
+	mi := &file_webpb_web_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2711,7 +2829,7 @@ func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMemberRequest) Descriptor() ([]byte, []int) {
-	return file_webpb_web_proto_rawDescGZIP(), []int{35}
+	return file_webpb_web_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ChangeMemberRequest) GetAction() string {
@@ -2738,7 +2856,7 @@ type ChangeMemberResponse struct {
 
 func (x *ChangeMemberResponse) Reset() {
 	*x = ChangeMemberResponse{}
-	mi := &file_webpb_web_proto_msgTypes[36]
+	mi := &file_webpb_web_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2750,7 +2868,7 @@ func (x *ChangeMemberResponse) String() string {
 func (*ChangeMemberResponse) ProtoMessage() {}
 
 func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_webpb_web_proto_msgTypes[36]
+	mi := &file_webpb_web_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2763,7 +2881,7 @@ func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMemberResponse) Descriptor() ([]byte, []int) {
-	return file_webpb_web_proto_rawDescGZIP(), []int{36}
+	return file_webpb_web_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ChangeMemberResponse) GetLeader() *Leader {
@@ -2785,7 +2903,7 @@ type RefusalsRequest struct {
 
 func (x *RefusalsRequest) Reset() {
 	*x = RefusalsRequest{}
-	mi := &file_webpb_web_proto_msgTypes[37]
+	mi := &file_webpb_web_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2797,7 +2915,7 @@ func (x *RefusalsRequest) String() string {
 func (*RefusalsRequest) ProtoMessage() {}
 
 func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_webpb_web_proto_msgTypes[37]
+	mi := &file_webpb_web_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2810,7 +2928,7 @@ func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusalsRequest.ProtoReflect.Descriptor instead.
 func (*RefusalsRequest) Descriptor() ([]byte, []int) {
-	return file_webpb_web_proto_rawDescGZIP(), []int{37}
+	return file_webpb_web_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RefusalsRequest) GetPrefix() string {
@@ -2838,7 +2956,7 @@ type RefusalsResponse struct {
 
 func (x *RefusalsResponse) Reset() {
 	*x = RefusalsResponse{}
-	mi := &file_webpb_web_proto_msgTypes[38]
+	mi := &file_webpb_web_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2850,7 +2968,7 @@ func (x *RefusalsResponse) String() string {
 func (*RefusalsResponse) ProtoMessage() {}
 
 func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_webpb_web_proto_msgTypes[38]
+	mi := &file_webpb_web_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2863,7 +2981,7 @@ func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusalsResponse.ProtoReflect.Descriptor instead.
 func (*RefusalsResponse) Descriptor() ([]byte, []int) {
-	return file_webpb_web_proto_rawDescGZIP(), []int{38}
+	return file_webpb_web_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RefusalsResponse) GetRefusals() []*RefusedCall {
@@ -2903,7 +3021,7 @@ type RefusedCall struct {
 
 func (x *RefusedCall) Reset() {
 	*x = RefusedCall{}
-	mi := &file_webpb_web_proto_msgTypes[39]
+	mi := &file_webpb_web_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2915,7 +3033,7 @@ func (x *RefusedCall) String() string {
 func (*RefusedCall) ProtoMessage() {}
 
 func (x *RefusedCall) ProtoReflect() protoreflect.Message {
-	mi := &file_webpb_web_proto_msgTypes[39]
+	mi := &file_webpb_web_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2928,7 +3046,7 @@ func (x *RefusedCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedCall.ProtoReflect.Descriptor instead.
 func (*RefusedCall) Descriptor() ([]byte, []int) {
-	return file_webpb_web_proto_rawDescGZIP(), []int{39}
+	return file_webpb_web_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RefusedCall) GetOp() string {
@@ -3210,7 +3328,14 @@ const file_webpb_web_proto_rawDesc = "" +
 	"\vPendingNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\tpeer_addr\x12\x1a\n" +
-	"\bapi_addr\x18\x03 \x01(\tR\bapi_addr\"\x14\n" +
+	"\bapi_addr\x18\x03 \x01(\tR\bapi_addr\"k\n" +
+	"\vInitRequest\x12 \n" +
+	"\vepoch_floor\x18\x01 \x01(\x04R\vepoch_floor\x12\x18\n" +
+	"\adry_run\x18\x02 \x01(\bR\adry_run\x12 \n" +
+	"\vexpected_id\x18\x03 \x01(\tR\vexpected_id\"8\n" +
+	"\fInitResponse\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
+	"\aexisted\x18\x02 \x01(\bR\aexisted\"\x14\n" +
 	"\x12GetSettingsRequest\"\xad\x01\n" +
 	"\x15ChangeSettingsRequest\x12W\n" +
 	"\bsettings\x18\x01 \x03(\v25.leasenode.web.v1.ChangeSettingsRequest.SettingsEntryB\x04\xe2A\x01\x02R\bsettings\x1a;\n" +
@@ -3241,7 +3366,7 @@ const file_webpb_web_proto_rawDesc = "" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05count\x18\x05 \x01(\x01R\x05count\x12\x12\n" +
 	"\x04node\x18\x06 \x01(\tR\x04node\x12\x1c\n" +
-	"\twall_time\x18\a \x01(\tR\twall_time2\xba\x0e\n" +
+	"\twall_time\x18\a \x01(\tR\twall_time2\x96\x0f\n" +
 	"\n" +
 	"WebService\x12]\n" +
 	"\aAcquire\x12 .leasenode.web.v1.AcquireRequest\x1a\x18.leasenode.web.v1.Answer\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/acquire\x12W\n" +
@@ -3266,7 +3391,8 @@ const file_webpb_web_proto_rawDesc = "" +
 	"/v1/status\x12g\n" +
 	"\bRefusals\x12!.leasenode.web.v1.RefusalsRequest\x1a\".leasenode.web.v1.RefusalsResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/refusals\x12m\n" +
 	"\vGetSettings\x12$.leasenode.web.v1.GetSettingsRequest\x1a\".leasenode.web.v1.SettingsResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/settings\x12v\n" +
-	"\x0eChangeSettings\x12'.leasenode.web.v1.ChangeSettingsRequest\x1a\".leasenode.web.v1.SettingsResponse\"\x17\x82\xd3\xe4\x93\x02\x11:\x01*\"\f/v1/settings\x12u\n" +
+	"\x0eChangeSettings\x12'.leasenode.web.v1.ChangeSettingsRequest\x1a\".leasenode.web.v1.SettingsResponse\"\x17\x82\xd3\xe4\x93\x02\x11:\x01*\"\f/v1/settings\x12Z\n" +
+	"\x04Init\x12\x1d.leasenode.web.v1.InitRequest\x1a\x1e.leasenode.web.v1.InitResponse\"\x13\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/init\x12u\n" +
 	"\fChangeMember\x12%.leasenode.web.v1.ChangeMemberRequest\x1a&.leasenode.web.v1.ChangeMemberResponse\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/membersB*Z(github.com/leasenode/leasenode/api/webpbb\x06proto3"
 
 var (
@@ -3281,7 +3407,7 @@ func file_webpb_web_proto_rawDescGZIP() []byte {
 	return file_webpb_web_proto_rawDescData
 }
 
-var file_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_webpb_web_proto_goTypes = []any{
 	(*Lease)(nil),                 // 0: leasenode.web.v1.Lease
 	(*Leader)(nil),                // 1: leasenode.web.v1.Leader
@@ -3315,32 +3441,34 @@ var file_webpb_web_proto_goTypes = []any{
 	(*StatusResponse)(nil),        // 29: leasenode.web.v1.StatusResponse
 	(*Member)(nil),                // 30: leasenode.web.v1.Member
 	(*PendingNode)(nil),           // 31: leasenode.web.v1.PendingNode
-	(*GetSettingsRequest)(nil),    // 32: leasenode.web.v1.GetSettingsRequest
-	(*ChangeSettingsRequest)(nil), // 33: leasenode.web.v1.ChangeSettingsRequest
-	(*SettingsResponse)(nil),      // 34: leasenode.web.v1.SettingsResponse
-	(*ChangeMemberRequest)(nil),   // 35: leasenode.web.v1.ChangeMemberRequest
-	(*ChangeMemberResponse)(nil),  // 36: leasenode.web.v1.ChangeMemberResponse
-	(*RefusalsRequest)(nil),       // 37: leasenode.web.v1.RefusalsRequest
-	(*RefusalsResponse)(nil),      // 38: leasenode.web.v1.RefusalsResponse
-	(*RefusedCall)(nil),           // 39: leasenode.web.v1.RefusedCall
-	nil,                           // 40: leasenode.web.v1.Lease.AttributesEntry
-	nil,                           // 41: leasenode.web.v1.Answer.AttributesEntry
-	nil,                           // 42: leasenode.web.v1.Failure.MetadataEntry
-	nil,                           // 43: leasenode.web.v1.AcquireRequest.AttributesEntry
-	nil,                           // 44: leasenode.web.v1.Record.AttributesEntry
-	nil,                           // 45: leasenode.web.v1.StatusResponse.DigestsEntry
-	nil,                           // 46: leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
-	nil,                           // 47: leasenode.web.v1.SettingsResponse.SettingsEntry
+	(*InitRequest)(nil),           // 32: leasenode.web.v1.InitRequest
+	(*InitResponse)(nil),          // 33: leasenode.web.v1.InitResponse
+	(*GetSettingsRequest)(nil),    // 34: leasenode.web.v1.GetSettingsRequest
+	(*ChangeSettingsRequest)(nil), // 35: leasenode.web.v1.ChangeSettingsRequest
+	(*SettingsResponse)(nil),      // 36: leasenode.web.v1.SettingsResponse
+	(*ChangeMemberRequest)(nil),   // 37: leasenode.web.v1.ChangeMemberRequest
+	(*ChangeMemberResponse)(nil),  // 38: leasenode.web.v1.ChangeMemberResponse
+	(*RefusalsRequest)(nil),       // 39: leasenode.web.v1.RefusalsRequest
+	(*RefusalsResponse)(nil),      // 40: leasenode.web.v1.RefusalsResponse
+	(*RefusedCall)(nil),           // 41: leasenode.web.v1.RefusedCall
+	nil,                           // 42: leasenode.web.v1.Lease.AttributesEntry
+	nil,                           // 43: leasenode.web.v1.Answer.AttributesEntry
+	nil,                           // 44: leasenode.web.v1.Failure.MetadataEntry
+	nil,                           // 45: leasenode.web.v1.AcquireRequest.AttributesEntry
+	nil,                           // 46: leasenode.web.v1.Record.AttributesEntry
+	nil,                           // 47: leasenode.web.v1.StatusResponse.DigestsEntry
+	nil,                           // 48: leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 49: leasenode.web.v1.SettingsResponse.SettingsEntry
 }
 var file_webpb_web_proto_depIdxs = []int32{
-	40, // 0: leasenode.web.v1.Lease.attributes:type_name -> leasenode.web.v1.Lease.AttributesEntry
-	41, // 1: leasenode.web.v1.Answer.attributes:type_name -> leasenode.web.v1.Answer.AttributesEntry
+	42, // 0: leasenode.web.v1.Lease.attributes:type_name -> leasenode.web.v1.Lease.AttributesEntry
+	43, // 1: leasenode.web.v1.Answer.attributes:type_name -> leasenode.web.v1.Answer.AttributesEntry
 	1,  // 2: leasenode.web.v1.Answer.leader:type_name -> leasenode.web.v1.Leader
 	0,  // 3: leasenode.web.v1.Failure.record:type_name -> leasenode.web.v1.Lease
-	42, // 4: leasenode.web.v1.Failure.metadata:type_name -> leasenode.web.v1.Failure.MetadataEntry
+	44, // 4: leasenode.web.v1.Failure.metadata:type_name -> leasenode.web.v1.Failure.MetadataEntry
 	3,  // 5: leasenode.web.v1.ErrorResponse.error:type_name -> leasenode.web.v1.Failure
 	1,  // 6: leasenode.web.v1.ErrorResponse.leader:type_name -> leasenode.web.v1.Leader
-	43, // 7: leasenode.web.v1.AcquireRequest.attributes:type_name -> leasenode.web.v1.AcquireRequest.AttributesEntry
+	45, // 7: leasenode.web.v1.AcquireRequest.attributes:type_name -> leasenode.web.v1.AcquireRequest.AttributesEntry
 	6,  // 8: leasenode.web.v1.RenewBatchRequest.renewals:type_name -> leasenode.web.v1.RenewRequest
 	8,  // 9: leasenode.web.v1.ReleaseBatchRequest.releases:type_name -> leasenode.web.v1.ReleaseRequest
 	14, // 10: leasenode.web.v1.BatchResponse.results:type_name -> leasenode.web.v1.BatchResult
@@ -3355,16 +3483,16 @@ var file_webpb_web_proto_depIdxs = []int32{
 	1,  // 19: leasenode.web.v1.WaitersResponse.leader:type_name -> leasenode.web.v1.Leader
 	26, // 20: leasenode.web.v1.WatchMessage.records:type_name -> leasenode.web.v1.Record
 	27, // 21: leasenode.web.v1.WatchMessage.events:type_name -> leasenode.web.v1.WatchEvent
-	44, // 22: leasenode.web.v1.Record.attributes:type_name -> leasenode.web.v1.Record.AttributesEntry
+	46, // 22: leasenode.web.v1.Record.attributes:type_name -> leasenode.web.v1.Record.AttributesEntry
 	26, // 23: leasenode.web.v1.WatchEvent.record:type_name -> leasenode.web.v1.Record
 	30, // 24: leasenode.web.v1.StatusResponse.members:type_name -> leasenode.web.v1.Member
-	45, // 25: leasenode.web.v1.StatusResponse.digests:type_name -> leasenode.web.v1.StatusResponse.DigestsEntry
+	47, // 25: leasenode.web.v1.StatusResponse.digests:type_name -> leasenode.web.v1.StatusResponse.DigestsEntry
 	31, // 26: leasenode.web.v1.StatusResponse.pending:type_name -> leasenode.web.v1.PendingNode
-	46, // 27: leasenode.web.v1.ChangeSettingsRequest.settings:type_name -> leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
-	47, // 28: leasenode.web.v1.SettingsResponse.settings:type_name -> leasenode.web.v1.SettingsResponse.SettingsEntry
+	48, // 27: leasenode.web.v1.ChangeSettingsRequest.settings:type_name -> leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
+	49, // 28: leasenode.web.v1.SettingsResponse.settings:type_name -> leasenode.web.v1.SettingsResponse.SettingsEntry
 	1,  // 29: leasenode.web.v1.SettingsResponse.leader:type_name -> leasenode.web.v1.Leader
 	1,  // 30: leasenode.web.v1.ChangeMemberResponse.leader:type_name -> leasenode.web.v1.Leader
-	39, // 31: leasenode.web.v1.RefusalsResponse.refusals:type_name -> leasenode.web.v1.RefusedCall
+	41, // 31: leasenode.web.v1.RefusalsResponse.refusals:type_name -> leasenode.web.v1.RefusedCall
 	5,  // 32: leasenode.web.v1.WebService.Acquire:input_type -> leasenode.web.v1.AcquireRequest
 	6,  // 33: leasenode.web.v1.WebService.Renew:input_type -> leasenode.web.v1.RenewRequest
 	7,  // 34: leasenode.web.v1.WebService.RenewBatch:input_type -> leasenode.web.v1.RenewBatchRequest
@@ -3379,30 +3507,32 @@ var file_webpb_web_proto_depIdxs = []int32{
 	21, // 43: leasenode.web.v1.WebService.Waiters:input_type -> leasenode.web.v1.WaitersRequest
 	24, // 44: leasenode.web.v1.WebService.Watch:input_type -> leasenode.web.v1.WatchRequest
 	28, // 45: leasenode.web.v1.WebService.Status:input_type -> leasenode.web.v1.StatusRequest
-	37, // 46: leasenode.web.v1.WebService.Refusals:input_type -> leasenode.web.v1.RefusalsRequest
-	32, // 47: leasenode.web.v1.WebService.GetSettings:input_type -> leasenode.web.v1.GetSettingsRequest
-	33, // 48: leasenode.web.v1.WebService.ChangeSettings:input_type -> leasenode.web.v1.ChangeSettingsRequest
-	35, // 49: leasenode.web.v1.WebService.ChangeMember:input_type -> leasenode.web.v1.ChangeMemberRequest
-	2,  // 50: leasenode.web.v1.WebService.Acquire:output_type -> leasenode.web.v1.Answer
-	2,  // 51: leasenode.web.v1.WebService.Renew:output_type -> leasenode.web.v1.Answer
-	13, // 52: leasenode.web.v1.WebService.RenewBatch:output_type -> leasenode.web.v1.BatchResponse
-	2,  // 53: leasenode.web.v1.WebService.Release:output_type -> leasenode.web.v1.Answer
-	13, // 54: leasenode.web.v1.WebService.ReleaseBatch:output_type -> leasenode.web.v1.BatchResponse
-	2,  // 55: leasenode.web.v1.WebService.Forget:output_type -> leasenode.web.v1.Answer
-	2,  // 56: leasenode.web.v1.WebService.Evict:output_type -> leasenode.web.v1.Answer
-	13, // 57: leasenode.web.v1.WebService.Retire:output_type -> leasenode.web.v1.BatchResponse
-	2,  // 58: leasenode.web.v1.WebService.GetLease:output_type -> leasenode.web.v1.Answer
-	17, // 59: leasenode.web.v1.WebService.ListLeases:output_type -> leasenode.web.v1.ListLeasesResponse
-	19, // 60: leasenode.web.v1.WebService.History:output_type -> leasenode.web.v1.HistoryResponse
-	22, // 61: leasenode.web.v1.WebService.Waiters:output_type -> leasenode.web.v1.WaitersResponse
-	25, // 62: leasenode.web.v1.WebService.Watch:output_type -> leasenode.web.v1.WatchMessage
-	29, // 63: leasenode.web.v1.WebService.Status:output_type -> leasenode.web.v1.StatusResponse
-	38, // 64: leasenode.web.v1.WebService.Refusals:output_type -> leasenode.web.v1.RefusalsResponse
-	34, // 65: leasenode.web.v1.WebService.GetSettings:output_type -> leasenode.web.v1.SettingsResponse
-	34, // 66: leasenode.web.v1.WebService.ChangeSettings:output_type -> leasenode.web.v1.SettingsResponse
-	36, // 67: leasenode.web.v1.WebService.ChangeMember:output_type -> leasenode.web.v1.ChangeMemberResponse
-	50, // [50:68] is the sub-list for method output_type
-	32, // [32:50] is the sub-list for method input_type
+	39, // 46: leasenode.web.v1.WebService.Refusals:input_type -> leasenode.web.v1.RefusalsRequest
+	34, // 47: leasenode.web.v1.WebService.GetSettings:input_type -> leasenode.web.v1.GetSettingsRequest
+	35, // 48: leasenode.web.v1.WebService.ChangeSettings:input_type -> leasenode.web.v1.ChangeSettingsRequest
+	32, // 49: leasenode.web.v1.WebService.Init:input_type -> leasenode.web.v1.InitRequest
+	37, // 50: leasenode.web.v1.WebService.ChangeMember:input_type -> leasenode.web.v1.ChangeMemberRequest
+	2,  // 51: leasenode.web.v1.WebService.Acquire:output_type -> leasenode.web.v1.Answer
+	2,  // 52: leasenode.web.v1.WebService.Renew:output_type -> leasenode.web.v1.Answer
+	13, // 53: leasenode.web.v1.WebService.RenewBatch:output_type -> leasenode.web.v1.BatchResponse
+	2,  // 54: leasenode.web.v1.WebService.Release:output_type -> leasenode.web.v1.Answer
+	13, // 55: leasenode.web.v1.WebService.ReleaseBatch:output_type -> leasenode.web.v1.BatchResponse
+	2,  // 56: leasenode.web.v1.WebService.Forget:output_type -> leasenode.web.v1.Answer
+	2,  // 57: leasenode.web.v1.WebService.Evict:output_type -> leasenode.web.v1.Answer
+	13, // 58: leasenode.web.v1.WebService.Retire:output_type -> leasenode.web.v1.BatchResponse
+	2,  // 59: leasenode.web.v1.WebService.GetLease:output_type -> leasenode.web.v1.Answer
+	17, // 60: leasenode.web.v1.WebService.ListLeases:output_type -> leasenode.web.v1.ListLeasesResponse
+	19, // 61: leasenode.web.v1.WebService.History:output_type -> leasenode.web.v1.HistoryResponse
+	22, // 62: leasenode.web.v1.WebService.Waiters:output_type -> leasenode.web.v1.WaitersResponse
+	25, // 63: leasenode.web.v1.WebService.Watch:output_type -> leasenode.web.v1.WatchMessage
+	29, // 64: leasenode.web.v1.WebService.Status:output_type -> leasenode.web.v1.StatusResponse
+	40, // 65: leasenode.web.v1.WebService.Refusals:output_type -> leasenode.web.v1.RefusalsResponse
+	36, // 66: leasenode.web.v1.WebService.GetSettings:output_type -> leasenode.web.v1.SettingsResponse
+	36, // 67: leasenode.web.v1.WebService.ChangeSettings:output_type -> leasenode.web.v1.SettingsResponse
+	33, // 68: leasenode.web.v1.WebService.Init:output_type -> leasenode.web.v1.InitResponse
+	38, // 69: leasenode.web.v1.WebService.ChangeMember:output_type -> leasenode.web.v1.ChangeMemberResponse
+	51, // [51:70] is the sub-list for method output_type
+	32, // [32:51] is the sub-list for method input_type
 	32, // [32:32] is the sub-list for extension type_name
 	32, // [32:32] is the sub-list for extension extendee
 	0,  // [0:32] is the sub-list for field type_name
@@ -3423,7 +3553,7 @@ func file_webpb_web_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_webpb_web_proto_rawDesc), len(file_webpb_web_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   48,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -47,6 +47,7 @@ const (
 	WebService_Refusals_FullMethodName       = "/leasenode.web.v1.WebService/Refusals"
 	WebService_GetSettings_FullMethodName    = "/leasenode.web.v1.WebService/GetSettings"
 	WebService_ChangeSettings_FullMethodName = "/leasenode.web.v1.WebService/ChangeSettings"
+	WebService_Init_FullMethodName           = "/leasenode.web.v1.WebService/Init"
 	WebService_ChangeMember_FullMethodName   = "/leasenode.web.v1.WebService/ChangeMember"
 )
 
@@ -116,6 +117,8 @@ type WebServiceClient interface {
 	GetSettings(ctx context.Context, in *GetSettingsRequest, opts ...grpc.CallOption) (*SettingsResponse, error)
 	// Changes settings of the cluster.
 	ChangeSettings(ctx context.Context, in *ChangeSettingsRequest, opts ...grpc.CallOption) (*SettingsResponse, error)
+	// Creates a cluster of the nodes in the --cluster list of this node. Safe to retry.
+	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
 	// Makes one change of the members of the cluster.
 	ChangeMember(ctx context.Context, in *ChangeMemberRequest, opts ...grpc.CallOption) (*ChangeMemberResponse, error)
 }
@@ -307,6 +310,16 @@ func (c *webServiceClient) ChangeSettings(ctx context.Context, in *ChangeSetting
 	return out, nil
 }
 
+func (c *webServiceClient) Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(InitResponse)
+	err := c.cc.Invoke(ctx, WebService_Init_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *webServiceClient) ChangeMember(ctx context.Context, in *ChangeMemberRequest, opts ...grpc.CallOption) (*ChangeMemberResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ChangeMemberResponse)
@@ -383,6 +396,8 @@ type WebServiceServer interface {
 	GetSettings(context.Context, *GetSettingsRequest) (*SettingsResponse, error)
 	// Changes settings of the cluster.
 	ChangeSettings(context.Context, *ChangeSettingsRequest) (*SettingsResponse, error)
+	// Creates a cluster of the nodes in the --cluster list of this node. Safe to retry.
+	Init(context.Context, *InitRequest) (*InitResponse, error)
 	// Makes one change of the members of the cluster.
 	ChangeMember(context.Context, *ChangeMemberRequest) (*ChangeMemberResponse, error)
 	mustEmbedUnimplementedWebServiceServer()
@@ -445,6 +460,9 @@ func (UnimplementedWebServiceServer) GetSettings(context.Context, *GetSettingsRe
 }
 func (UnimplementedWebServiceServer) ChangeSettings(context.Context, *ChangeSettingsRequest) (*SettingsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ChangeSettings not implemented")
+}
+func (UnimplementedWebServiceServer) Init(context.Context, *InitRequest) (*InitResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Init not implemented")
 }
 func (UnimplementedWebServiceServer) ChangeMember(context.Context, *ChangeMemberRequest) (*ChangeMemberResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ChangeMember not implemented")
@@ -769,6 +787,24 @@ func _WebService_ChangeSettings_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _WebService_Init_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(InitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(WebServiceServer).Init(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: WebService_Init_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(WebServiceServer).Init(ctx, req.(*InitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _WebService_ChangeMember_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ChangeMemberRequest)
 	if err := dec(in); err != nil {
@@ -857,6 +893,10 @@ var WebService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ChangeSettings",
 			Handler:    _WebService_ChangeSettings_Handler,
+		},
+		{
+			MethodName: "Init",
+			Handler:    _WebService_Init_Handler,
 		},
 		{
 			MethodName: "ChangeMember",

@@ -37,7 +37,7 @@ func TestReasonsAreThoseOfTheDocument(t *testing.T) {
 		lease.ErrUnavailable, lease.ErrOutcomeUnknown, lease.ErrUnauthenticated,
 		&lease.HeldError{}, &lease.LostError{}, &lease.InvalidError{}, &lease.ExhaustedError{Key: "k"}, &lease.NotWaitingError{},
 		&lease.CompactedError{}, &lease.TooSlowError{}, &lease.MemberError{}, &lease.ForbiddenError{}, &lease.InUseError{},
-		&lease.RestoringError{}, &lease.RestoreError{}, &lease.NotSupportedError{},
+		&lease.RestoringError{}, &lease.RestoreError{}, &lease.InitError{}, &lease.NotSupportedError{},
 	} {
 		st := wire.StatusOf(err, wire.Leader{})
 		info := st.Details()[0].(*errdetails.ErrorInfo)

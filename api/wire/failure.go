@@ -73,6 +73,7 @@ func FailureToProto(err error) *leasepb.Failure {
 		inUse     *lease.InUseError
 		restoring *lease.RestoringError
 		restore   *lease.RestoreError
+		initial   *lease.InitError
 		newer     *lease.NotSupportedError
 		wrong     *lease.WrongClusterError
 	)
@@ -116,6 +117,9 @@ func FailureToProto(err error) *leasepb.Failure {
 	case errors.As(err, &restoring):
 		f.Reason = string(lease.CodeRestoring)
 		f.Metadata = map[string]string{keyName: printable(restoring.Key), remainName: strconv.FormatInt(millisUp(restoring.Remaining), 10)}
+	case errors.As(err, &initial):
+		f.Reason = string(lease.CodeInitRefused)
+		f.Metadata = map[string]string{problemName: printable(initial.Problem)}
 	case errors.As(err, &restore):
 		f.Reason = string(lease.CodeRestoreRefused)
 		f.Metadata = map[string]string{problemName: printable(restore.Problem)}
@@ -180,6 +184,8 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 		if ms, err := strconv.ParseInt(m[remainName], 10, 64); err == nil && ms >= 0 && ms <= maxMillis {
 			return &lease.RestoringError{Key: m[keyName], Remaining: time.Duration(ms) * time.Millisecond}
 		}
+	case lease.CodeInitRefused:
+		return &lease.InitError{Problem: f.GetMetadata()[problemName]}
 	case lease.CodeRestoreRefused:
 		return &lease.RestoreError{Problem: f.GetMetadata()[problemName]}
 	case lease.CodeNotSupported:

@@ -151,6 +151,7 @@ func goldenFailures() []golden {
 		failure("a key in use", &lease.InUseError{Key: "k", Problem: "somebody waits for it"}),
 		failure("a restore in progress", &lease.RestoringError{Key: "k"}),
 		failure("a hold-off", &lease.RestoringError{Key: "k", Remaining: time.Minute}),
+		failure("a refused init", &lease.InitError{Problem: "it has another floor"}),
 		failure("a refused restore", &lease.RestoreError{Problem: "it has granted leases before"}),
 		failure("not supported yet", &lease.NotSupportedError{What: "evict", Members: []string{"n1", "n2"}}),
 		failure("supported soon", &lease.NotSupportedError{What: "evict"}),

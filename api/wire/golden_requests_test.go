@@ -91,6 +91,8 @@ func goldenReads() []golden {
 		message("waiters", must(wire.WaitersToProto(waiters)), wire.WaitersFromProto, waiters),
 		unread("refusals", &leasepb.RefusalsRequest{Prefix: []byte("p"), PageSize: 7}),
 		unread("status", &leasepb.StatusRequest{}),
+		unread("init", &leasepb.InitRequest{EpochFloor: 1 << 40, DryRun: true, ExpectedId: "c1"}),
+		unread("init is done", &leasepb.InitResponse{Id: "c1", Existed: true}),
 		unread("get settings", &leasepb.GetSettingsRequest{}),
 		unread("change settings", &leasepb.ChangeSettingsRequest{Settings: map[string]uint64{"max-keys": 1 << 40}}),
 		message("a change of the members", wire.MemberChangeToProto(change), wire.MemberChangeFromProto, change),

@@ -50,7 +50,7 @@ func StatusOf(err error, leader Leader) *status.Status {
 
 func grpcCode(err error, reason lease.Code) codes.Code {
 	switch reason {
-	case lease.CodeHeld, lease.CodeNotWaiting, lease.CodeMemberRefused, lease.CodeKeyInUse, lease.CodeRestoring, lease.CodeRestoreRefused, lease.CodeNotSupported, lease.CodeWrongCluster:
+	case lease.CodeHeld, lease.CodeNotWaiting, lease.CodeMemberRefused, lease.CodeKeyInUse, lease.CodeRestoring, lease.CodeRestoreRefused, lease.CodeInitRefused, lease.CodeNotSupported, lease.CodeWrongCluster:
 		return codes.FailedPrecondition
 	case lease.CodeLost, lease.CodeWatchTooSlow:
 		return codes.Aborted

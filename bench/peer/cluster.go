@@ -46,6 +46,8 @@ type Cluster struct {
 	// probe looks at a member by its client address; an error means that it does not
 	// serve now.
 	probe func(ctx context.Context, addr string) (role, error)
+	// initialize runs once after the first start; nil if the system needs no such step.
+	initialize func(context.Context) error
 
 	mu        sync.Mutex
 	processes []*proccluster.Process
@@ -87,6 +89,11 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 			return nil, errors.Join(err, c.Close())
 		}
 		c.processes[i] = p
+	}
+	if c.initialize != nil {
+		if err := c.initialize(ctx); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
 	}
 	if err := c.AwaitReady(ctx); err != nil {
 		return nil, errors.Join(err, c.Close())

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/proccluster"
@@ -58,8 +59,19 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 		c.metrics = append(c.metrics, c.url(n.HTTPAddr)+"/metrics")
 		c.commands = append(c.commands, places[i].command("leasenode", binary, n.ServeArgs(proccluster.ClusterFlag(nodes), flags...)...))
 	}
-	c.nodes = nodes
+	c.nodes, c.initialize = nodes, c.initLeasenode
 	return c.start(ctx)
+}
+
+func (c *Cluster) initLeasenode(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	operator, err := c.Target().Leasenode()
+	if err != nil {
+		return err
+	}
+	_, err = operator.Init(ctx, 0)
+	return errors.Join(err, operator.Close())
 }
 
 // StartPending starts one more node of leasenode, which asks to join, with more flags of serve.

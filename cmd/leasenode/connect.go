@@ -24,6 +24,8 @@ type clusterClient interface {
 	Health(ctx context.Context) (client.Health, error)
 	// Waiters returns a page of the wait queue of a key.
 	Waiters(ctx context.Context, req lease.WaitersRequest) (lease.WaitersPage, error)
+	// Init creates the cluster, unless it exists.
+	Init(ctx context.Context, epochFloor uint64) (lease.InitResult, error)
 	// ChangeMember makes one change of the members.
 	ChangeMember(ctx context.Context, change lease.MemberChange) error
 	// Evict takes a lease away from its owner.

@@ -63,6 +63,10 @@ func (f fakeCluster) Restore(context.Context, []byte) (lease.RestoreProgress, er
 	return lease.RestoreProgress{}, nil
 }
 
+func (f fakeCluster) Init(context.Context, uint64) (lease.InitResult, error) {
+	return lease.InitResult{ClusterID: "c1"}, nil
+}
+
 func (f fakeCluster) ChangeMember(context.Context, lease.MemberChange) error { return nil }
 
 // Waiters returns pages of two.

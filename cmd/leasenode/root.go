@@ -107,7 +107,7 @@ someone, 4 lost or fenced, 5 unavailable or outcome unknown.`,
 	root.Version = buildVersion().text()
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.AddCommand(
-		a.devCommand(), a.serveCommand(),
+		a.devCommand(), a.serveCommand(), a.initCommand(),
 		a.acquireCommand(), a.renewCommand(), a.releaseCommand(), a.forgetCommand(),
 		a.getCommand(), a.listCommand(), a.historyCommand(), a.waitersCommand(), a.watchCommand(), a.auditCommand(),
 		a.lockCommand(), a.guardCommand(), a.tenantCommand(), a.devNodeCommand(),

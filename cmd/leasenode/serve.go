@@ -58,9 +58,11 @@ func (a *app) serveCommand() *cobra.Command {
 transfers leadership to another node and stops; a second signal stops it at once.
 
 Start all nodes with the same --cluster, a list of all nodes including this one, and
-the same --max-keys. The cluster is founded when all nodes are up for the first time;
-later starts only compare --max-keys. --data-dir holds the identity and the log of the
-node: if it is lost, the node waits until "leasenode member replace" lets it in again.
+the same --max-keys. Then create the cluster, once, with "leasenode init": a node never
+does that itself, and is not ready until then.
+
+--data-dir holds the identity and the log of the node: if it is lost, the node waits
+until "leasenode member replace" lets it in again.
 
 To add a node to a cluster that exists, start it with --join in place of --cluster, and
 add it with "leasenode member add".

@@ -27,7 +27,7 @@ of a node; all nodes must have the same digest at the same index. The column DIG
 the index in the line "state", which can be lower than APPLIED.
 
 Exit codes: 0 if a leader serves; 5 if none does, as during an election or while the
-cluster is being founded, with the result on standard output; 5 with an error if no node
+cluster is not initialized, with the result on standard output; 5 with an error if no node
 answers.`,
 		Example: `  leasenode status
   leasenode status -o json | jq -r .leader`,
@@ -184,7 +184,9 @@ func leaderText(v view) string {
 	}
 	switch {
 	case len(v.Awaited) > 0:
-		return "none yet: the cluster is founded when all its nodes have connected; " + awaitedText(v.Status)
+		return "none yet: the cluster can be initialized when all its nodes have connected; " + awaitedText(v.Status)
+	case awaitsInit(v.Status):
+		return `none yet: the nodes have no data; if this is a new cluster, run "leasenode init"`
 	case v.hasLeader():
 		return v.Leader
 	case v.Leader != "" && hasAnswered(v.leader()):
@@ -199,6 +201,9 @@ func leaderText(v view) string {
 		return fmt.Sprintf("none: %d of %d nodes answer; nothing can be granted until a majority answers", answer, all)
 	}
 }
+
+// awaitsInit reports whether the asked node belongs to no cluster yet.
+func awaitsInit(s client.Status) bool { return s.ClusterID == "" }
 
 // awaitedText says what the founding of a cluster waits for. A node that the asked node awaits
 // may run, and wait for others itself.
@@ -228,7 +233,7 @@ func keysText(s client.Status) string {
 
 func memberRow(s client.Status, m client.Member) []string {
 	role, applied := "-", "-"
-	if hasAnswered(m) && len(s.Awaited) == 0 {
+	if hasAnswered(m) && !awaitsInit(s) {
 		role, applied = orDash(m.Role), strconv.FormatUint(m.AppliedIndex, 10)
 	}
 	return []string{m.ID, role, healthText(s, m), applied, orDash(shortDigest(s.Digests[m.ID])), orDash(m.APIAddr), m.PeerAddr}

@@ -58,6 +58,10 @@ func (c viewCluster) Restore(context.Context, []byte) (lease.RestoreProgress, er
 	return lease.RestoreProgress{}, nil
 }
 
+func (c viewCluster) Init(context.Context, uint64) (lease.InitResult, error) {
+	return lease.InitResult{ClusterID: "c1"}, nil
+}
+
 func (c viewCluster) ChangeMember(context.Context, lease.MemberChange) error { return nil }
 
 func (c viewCluster) Waiters(context.Context, lease.WaitersRequest) (lease.WaitersPage, error) {

@@ -67,7 +67,7 @@ func (a *app) askCluster(ctx context.Context, c clusterClient) (view, error) {
 		if v.hasLeader() {
 			return v, nil
 		}
-		if first.from == "" && len(first.Awaited) == 0 {
+		if first.from == "" && !awaitsInit(first.Status) {
 			first = v
 		}
 		first.addAddresses(v)
@@ -78,7 +78,7 @@ func (a *app) askCluster(ctx context.Context, c clusterClient) (view, error) {
 // addAddresses adds the API address of the node that other is from. During the founding, a
 // node knows only its own.
 func (v *view) addAddresses(other view) {
-	if len(v.Awaited) == 0 || len(other.Awaited) == 0 {
+	if !awaitsInit(v.Status) || !awaitsInit(other.Status) {
 		return
 	}
 	for _, m := range other.Members {
@@ -118,9 +118,9 @@ func healthText(s client.Status, m client.Member) string {
 	switch {
 	case m.Healthy:
 		return "yes"
-	case len(s.Awaited) > 0 && (hasAnswered(m) || !slices.Contains(s.Awaited, m.ID)):
+	case awaitsInit(s) && (hasAnswered(m) || !slices.Contains(s.Awaited, m.ID)):
 		return "founding"
-	case len(s.Awaited) > 0:
+	case awaitsInit(s):
 		return "awaited"
 	case !hasAnswered(m):
 		return "down"

@@ -83,7 +83,7 @@ func TestANodeThatWaitsForOthers(t *testing.T) {
 	needEngine(t)
 	c := startNode(t, "--tmpfs", dataDir+":uid=65532", "--memory", "200m", "--env", "LEASENODE_CLUSTER=n1=n1:7101,n2=n2:7101,n3=n3:7101")
 	c.logs(t, "limit_mib=200 gomemlimit_mib=180 calls_mib=100")
-	c.logs(t, `the cluster is not founded yet: waiting_for="n2, n3"`)
+	c.logs(t, `the cluster is not initialized: waiting_for="n2, n3"`)
 	c.eventually(t, "it is healthy", func() bool { return c.inspect(t, "Health.Status") == "healthy" })
 	docker(t, "stop", c.id)
 	if code := c.inspect(t, "ExitCode"); code != "0" {
@@ -103,7 +103,7 @@ func TestNamesThatComeLateAndMove(t *testing.T) {
 			"--env", "LEASENODE_CLUSTER=n1=n1:7101,n2=n2:7101,n3=n3:7101")
 	}
 	n1 := start("n1")
-	n1.logs(t, "the cluster is not founded yet")
+	n1.logs(t, "the cluster is not initialized")
 	n2, n3 := start("n2"), start("n3")
 	awaitReady(t, n1, n2, n3)
 

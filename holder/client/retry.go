@@ -214,11 +214,16 @@ func Answered(err error) bool { return wire.Told(err) }
 // callAny calls do at the endpoints in their order, round after round, until one has answered or
 // ctx ends. do must be safe to repeat.
 func callAny[R any](ctx context.Context, c *conns, effect wire.Effect, do func(context.Context, grpc.ClientConnInterface) (R, error)) (R, error) {
+	return callAmong(ctx, c, c.addresses, effect, do)
+}
+
+// callAmong is callAny for the given addresses.
+func callAmong[R any](ctx context.Context, c *conns, addresses func() []string, effect wire.Effect, do func(context.Context, grpc.ClientConnInterface) (R, error)) (R, error) {
 	var none R
 	var last lastError
 	var unknown error // of the latest try with an unknown outcome
 	for n := 0; ; n++ {
-		for _, addr := range c.addresses() {
+		for _, addr := range addresses() {
 			conn, err := c.conn(addr)
 			if err != nil {
 				return none, retry.GiveUp(ctx, err, unknown)

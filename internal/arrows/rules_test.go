@@ -28,7 +28,7 @@ func rows() []row {
 		{packages: "fsm/query", may: []string{"lease"}},
 		{packages: "raftnet", may: []string{"internal/timerheap", "internal/wakeup", "raftnet/failover", "raftnet/peer", "raftnet/storage", "fsm", "fsm/query", "lease"}},
 		{packages: "raftnet/failover", may: []string{"internal/wakeup", "raftnet/peer"}},
-		{packages: "raftnet/peer", may: []string{"internal/wakeup", "internal/tlsfiles", "raftnet/storage", "fsm"}},
+		{packages: "raftnet/peer", may: []string{"internal/wakeup", "internal/tlsfiles", "raftnet/storage", "fsm", "lease"}},
 		{packages: "raftnet/storage", may: []string{"raftnet/storage/wal"}},
 		{packages: "raftnet/storage/wal", may: []string{"internal/wakeup"}},
 
@@ -73,7 +73,7 @@ func rows() []row {
 		{packages: "deploy/containertest"}, // tests only
 		{packages: "clients"},              // tests only
 
-		{packages: "internal/nodetest", may: []string{"internal/node", "internal/portblock/...", "holder/client", "raftnet", "raftnet/peer"}, support: true},
+		{packages: "internal/nodetest", may: []string{"internal/node", "internal/portblock/...", "holder/client", "lease", "raftnet", "raftnet/peer"}, support: true},
 		{packages: "internal/portblock"},
 		{packages: "internal/proccluster", may: []string{"internal/parentpipe"}},
 		{packages: "internal/proccluster/clustertest", may: []string{"internal/polltest", "internal/portblock/...", "internal/proccluster", "holder/client", "lease"}, support: true},

@@ -102,7 +102,7 @@ func TestWipedBetweenTheHelloAndTheFounding(t *testing.T) {
 		})
 	}
 	awaits("n3")
-	c.logged(0, "the cluster is not founded yet")
+	c.logged(0, "the cluster is not initialized")
 	// A call that has a try without an answer in time is rightly unknown, whatever the node would have said.
 	c.Eventually("an acquire is certainly not done", func(ctx context.Context) bool {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
@@ -118,6 +118,7 @@ func TestWipedBetweenTheHelloAndTheFounding(t *testing.T) {
 	c.wipe(1)
 	c.Start(1)
 	c.Start(2)
+	c.Init()
 	c.AwaitServing()
 	if status, err := c.Dial(0).Status(t.Context()); err != nil || len(status.Awaited) != 0 {
 		t.Errorf("after the founding: %+v, %v", status, err)
@@ -142,6 +143,7 @@ func TestClustersRefuseEachOther(t *testing.T) {
 		first.Kill(i)
 	}
 	second.StartAll()
+	second.Init()
 	second.AwaitServing()
 	second.Kill(0)
 	first.Nodes[0].APIAddr = second.Nodes[0].APIAddr

@@ -25,6 +25,7 @@ func TestAScriptReplacesAllNodesFiveTimes(t *testing.T) {
 	for k := range size {
 		c.Start(k)
 	}
+	c.Init(0, 1, 2)
 	c.AwaitServing()
 	c.Command = func(k int) proccluster.Command {
 		newest := c.Nodes[(k+len(c.Nodes)-1)%len(c.Nodes)]

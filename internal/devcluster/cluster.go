@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/proccluster"
+	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -132,8 +133,11 @@ func (c *cluster) awaitReady(ctx context.Context) (client.Status, error) {
 	}
 	defer func() { _ = asked.Close() }()
 	for {
+		if err := c.tryInit(ctx, asked); err != nil {
+			return client.Status{}, err
+		}
 		status, err := askStatus(ctx, asked)
-		if err == nil && status.Leader != "" && c.allReady(status) {
+		if err == nil && c.cfg.Plan.initialized && status.Leader != "" && c.allReady(status) {
 			return status, nil
 		}
 		select {
@@ -150,6 +154,24 @@ func (c *cluster) awaitReady(ctx context.Context) (client.Status, error) {
 		case <-time.After(statusPause):
 		}
 	}
+}
+
+// tryInit makes one attempt to initialize the cluster, unless that was ever done in this directory.
+// It returns an error only if a retry is useless.
+func (c *cluster) tryInit(ctx context.Context, nodes Client) error {
+	if c.cfg.Plan.initialized {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	switch _, err := nodes.Init(ctx, 0); {
+	case errors.Is(err, lease.ErrUnavailable), errors.Is(err, lease.ErrOutcomeUnknown):
+		return nil
+	case err != nil:
+		return err
+	}
+	c.cfg.Plan.initialized = true
+	return c.folder.saveLayout(c.cfg.Plan)
 }
 
 func askStatus(ctx context.Context, c Client) (client.Status, error) {

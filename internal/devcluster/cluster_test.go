@@ -33,10 +33,15 @@ func (c *fakeClient) Get(context.Context, lease.GetRequest) (lease.Answer, error
 	return lease.Answer{}, lease.ErrUnavailable
 }
 
+func (c *fakeClient) Init(context.Context, uint64) (lease.InitResult, error) {
+	return lease.InitResult{}, &lease.InitError{Problem: "dev must not initialize a directory twice"}
+}
+
 func (c *fakeClient) Close() error { return nil }
 
 func configWith(statuses ...client.Status) Config {
 	return Config{
+		Plan:         Plan{initialized: true},
 		StartTimeout: time.Minute,
 		Dial:         func([]string) (Client, error) { return &fakeClient{statuses}, nil },
 		OnReady:      func(Ready) error { return nil },

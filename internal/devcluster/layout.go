@@ -35,6 +35,8 @@ type layout struct {
 	// members any more.
 	Added   int      `json:"added,omitempty"`
 	Removed []string `json:"removed,omitempty"`
+	// Initialized prevents a second init after nodes have lost their data.
+	Initialized bool `json:"initialized,omitempty"`
 }
 
 // readLayout returns the layout in a folder, and false if there is none.
@@ -95,7 +97,11 @@ func (f *folder) save(plan Plan) error {
 			return err
 		}
 	}
-	return f.write(layoutFile, layout{Nodes: plan.Nodes, PeerPort: plan.PeerPort, Added: plan.added, Removed: plan.removed})
+	return f.saveLayout(plan)
+}
+
+func (f *folder) saveLayout(plan Plan) error {
+	return f.write(layoutFile, layout{Nodes: plan.Nodes, PeerPort: plan.PeerPort, Added: plan.added, Removed: plan.removed, Initialized: plan.initialized})
 }
 
 // write replaces a file atomically. Only its owner can read it.

@@ -51,6 +51,8 @@ type Plan struct {
 	// added and removed are what has changed since the founding: see layout.
 	added   int
 	removed []string
+	// initialized is set once the cluster in Dir has been created.
+	initialized bool
 }
 
 // PlanError says that the flags of "leasenode dev" have to be others.

@@ -32,8 +32,9 @@ type Config struct {
 	RemovedCode int
 }
 
-// Client asks nodes how the cluster is, and what time it is there.
+// Client initializes the cluster, and asks nodes how it is, and what time it is there.
 type Client interface {
+	Init(ctx context.Context, epochFloor uint64) (lease.InitResult, error)
 	Status(ctx context.Context) (client.Status, error)
 	Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error)
 	Close() error
@@ -68,7 +69,7 @@ func (e *UnavailableError) Code() lease.Code { return lease.CodeUnavailable }
 func Run(ctx context.Context, cfg Config) (err error) {
 	plan := cfg.Plan
 	if founded, _, err := readLayout(plan.Dir); err == nil { // openFolder reports an error
-		plan.added, plan.removed = founded.Added, founded.Removed
+		plan.added, plan.removed, plan.initialized = founded.Added, founded.Removed, founded.Initialized
 	}
 	plan.placeWeb(ctx)
 	if err := plan.validate(); err != nil {

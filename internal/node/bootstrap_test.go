@@ -208,12 +208,12 @@ func TestASmallDiskFoundsNoCluster(t *testing.T) {
 	if !ok || small.Needed != 80<<20 || !strings.Contains(err.Error(), "a new node needs 80 MiB of free disk space, and the disk of ") {
 		t.Fatalf("got %v", err)
 	}
-	if said := o.logs["n1"].String(); strings.Contains(said, "founded") {
+	if said := o.logs["n1"].String(); strings.Contains(said, "initialized") {
 		t.Errorf("it says %s", said)
 	}
 	free = 80 << 20
 	c.Start(0)
-	if said := o.logs["n1"].String(); !strings.Contains(said, "the cluster is founded") {
+	if said := o.logs["n1"].String(); !strings.Contains(said, "the cluster is initialized") {
 		t.Errorf("it says %s", said)
 	}
 }

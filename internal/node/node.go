@@ -63,20 +63,45 @@ type Node struct {
 
 type listeners struct{ peer, api, http, web net.Listener }
 
-// Open starts a node and returns when it takes part in its cluster; for a new cluster,
-// when all its nodes have met, which ctx bounds. On an error nothing is left running.
+// Open is [Start] followed by [Node.Enter]. On an error nothing is left running.
 func Open(ctx context.Context, cfg Config, parts Parts) (*Node, error) {
+	n, err := Start(ctx, cfg, parts)
+	if err == nil {
+		err = n.Enter(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return n, nil
+}
+
+// Start returns a node that responds on its ports, but takes no part in a cluster yet. On an error
+// nothing is left running.
+func Start(ctx context.Context, cfg Config, parts Parts) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
 	n := &Node{cfg: cfg, parts: parts, done: make(chan struct{})}
 	n.ctx, n.stop = context.WithCancel(context.Background())
-	for _, step := range []func(context.Context) error{n.openTestClock, n.openDirectory, n.listen, n.openPort, n.openTracing, n.serve, n.join, n.openState, n.openConsensus} {
-		if err := step(ctx); err != nil {
-			return nil, errors.Join(err, n.Err(), n.Close())
-		}
+	if err := n.runSteps(ctx, n.openTestClock, n.openDirectory, n.listen, n.openPort, n.openTracing, n.serve); err != nil {
+		return nil, err
 	}
 	return n, nil
+}
+
+// Enter returns when the node takes part in its cluster. With an empty data directory it waits,
+// until ctx ends, for [Node.Init] on a founder or to be added. Call it once. An error closes the node.
+func (n *Node) Enter(ctx context.Context) error {
+	return n.runSteps(ctx, n.join, n.openState, n.openConsensus)
+}
+
+func (n *Node) runSteps(ctx context.Context, steps ...func(context.Context) error) error {
+	for _, step := range steps {
+		if err := step(ctx); err != nil {
+			return errors.Join(err, n.Err(), n.Close())
+		}
+	}
+	return nil
 }
 
 // openDirectory takes the directory. On a full disk it waits for space, rather than to
@@ -186,7 +211,7 @@ func (n *Node) enter(ctx context.Context) (peer.Membership, string, error) {
 		members, err := n.found(ctx)
 		replaced, ok := errors.AsType[*peer.ReplacedError](err)
 		if !ok {
-			return members, "the cluster is founded", err
+			return members, "the cluster is initialized", err
 		}
 		n.joining.Store(true)
 		defer n.joining.Store(false)
@@ -197,17 +222,6 @@ func (n *Node) enter(ctx context.Context) (peer.Membership, string, error) {
 	defer n.joining.Store(false)
 	members, err := peer.Join(ctx, n.port, n.cfg.Join)
 	return members, added, err
-}
-
-func (n *Node) found(ctx context.Context) (peer.Membership, error) {
-	if err := n.cfg.validFounders(); err != nil {
-		return peer.Membership{}, err
-	}
-	list := map[string]string{}
-	for _, p := range n.cfg.Cluster {
-		list[p.ID] = p.Addr
-	}
-	return peer.Bootstrap(ctx, n.port, peer.BootstrapConfig{List: list, Settings: n.cfg.settings()})
 }
 
 func (n *Node) warnOfOtherSettings(founded fsm.Settings) {
@@ -256,7 +270,7 @@ func (n *Node) elected() bool {
 // openConsensus takes part in the cluster, and serves from it from then on.
 func (n *Node) openConsensus(context.Context) error {
 	r, err := raftnet.Open(raftnet.Config{
-		ID: n.identity.ServerID(), Settings: n.identity.Settings, FSM: n.state,
+		ID: n.identity.ServerID(), Settings: n.identity.Settings, EpochFloor: n.identity.Current().EpochFloor, FSM: n.state,
 		Transport: n.parts.NewTransport(n.port, n.parts.Logger.Named("transport")),
 		Peers:     n.port, Members: n.port,
 		Stores: n.raftStores(), Abstain: n.stores.Full, Clock: n.parts.Clock, TestClock: n.parts.TestClock, Tuning: n.cfg.tuning(n.parts.Tuning),
@@ -278,7 +292,7 @@ func (n *Node) openConsensus(context.Context) error {
 
 // serve answers from the start on: a node that waits for its cluster says so.
 func (n *Node) serve(context.Context) error {
-	waits := starting{n.cfg.ID, n.port, n.cfg.Cluster, &n.joining}
+	waits := starting{n.cfg.ID, n.identity, n.port, n.cfg.Cluster, &n.joining}
 	n.backend.Store(&api.Backend{Consensus: waits, State: waits})
 	stalls := &stallDetector{applied: func() uint64 { return n.backend.Load().AppliedIndex() }, logger: n.parts.Logger}
 	parts := api.Node{
@@ -305,7 +319,7 @@ func (n *Node) serve(context.Context) error {
 	if err != nil {
 		return err
 	}
-	parts.Backup = backups.save
+	parts.Backup, parts.Init = backups.save, n.Init
 	parts.OnMismatch = metrics.mismatch
 	n.health = api.NewHealth(parts)
 	public, err := api.NewPublicServer(parts, n.health, n.parts.Registry)

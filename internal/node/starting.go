@@ -17,6 +17,7 @@ import (
 // [lease.ErrUnavailable].
 type starting struct {
 	id       string
+	identity *peer.Identity
 	port     *peer.Port
 	founders []Peer
 	joining  *atomic.Bool
@@ -32,7 +33,10 @@ func (s starting) unavailable() error {
 		return fmt.Errorf("node %q %s: %w", s.id, s.whatJoins(), lease.ErrUnavailable)
 	}
 	if awaited := s.port.MissingPeers(); len(awaited) > 0 {
-		return fmt.Errorf("the cluster is not founded yet: node %q waits for %s: %w", s.id, strings.Join(awaited, ", "), lease.ErrUnavailable)
+		return fmt.Errorf("the cluster is not initialized: node %q waits for %s: %w", s.id, strings.Join(awaited, ", "), lease.ErrUnavailable)
+	}
+	if s.ClusterID() == "" {
+		return fmt.Errorf(`the cluster is not initialized: node %q waits for "leasenode init": %w`, s.id, lease.ErrUnavailable)
 	}
 	return fmt.Errorf("node %q is starting: %w", s.id, lease.ErrUnavailable)
 }
@@ -97,7 +101,7 @@ func (s starting) Reading() (lease.Instant, bool)          { return 0, false }
 func (s starting) Leads() bool                             { return false }
 func (s starting) Leader() api.Leader                      { return api.Leader{} }
 func (s starting) Term() uint64                            { return 0 }
-func (s starting) ClusterID() string                       { return "" }
+func (s starting) ClusterID() string                       { return s.identity.ClusterID() }
 
 func (s starting) Get(string) (query.View, error) { return query.View{}, s.unavailable() }
 

@@ -84,6 +84,9 @@ func startProcess(t *testing.T) *process {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+	if out, err := exec.Command(*nodeBinary, "init", "--endpoints", addrs[1], "--timeout", "1m").CombinedOutput(); err != nil {
+		t.Fatalf("init: %v: %s", err, out)
+	}
 	return &process{t: t, addr: addrs[1], pid: cmd.Process.Pid}
 }
 

@@ -10,6 +10,7 @@ import (
 	"net"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/leasenode/leasenode/internal/node"
 	"github.com/leasenode/leasenode/internal/portblock"
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -35,11 +37,15 @@ type Cluster struct {
 	APIs  []string
 	// Founders is how many of Peers bootstrap the cluster. The others join it.
 	Founders int
+	// ManualInit leaves init to the test. Otherwise the cluster is initialized once, when all
+	// founders run for the first time.
+	ManualInit bool
 	// IgnoreCloseErrors is for nodes whose disks are made to fail.
 	IgnoreCloseErrors bool
 
-	t         testing.TB
-	configure func(i int, cfg *node.Config, parts *node.Parts)
+	t           testing.TB
+	configure   func(i int, cfg *node.Config, parts *node.Parts)
+	initialized atomic.Bool
 
 	mu         sync.Mutex
 	ports      *portblock.Block
@@ -114,7 +120,38 @@ func (c *Cluster) Open(ctx context.Context, i int) (*node.Node, error) {
 	}
 	c.configure(i, &cfg, &parts)
 	c.noteTransport(i, &parts)
-	return node.Open(ctx, cfg, parts)
+	n, err := node.Start(ctx, cfg, parts)
+	if err != nil {
+		return nil, err
+	}
+	if i == 0 && !c.ManualInit && !c.initialized.Load() {
+		defer initInBackground(ctx, n)()
+	}
+	if err := n.Enter(ctx); err != nil {
+		return nil, err
+	}
+	c.initialized.Store(true)
+	return n, nil
+}
+
+// initInBackground retries Init until it succeeds or stop is called. It bypasses the API, whose
+// credentials only the test knows.
+func initInBackground(ctx context.Context, n *node.Node) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() {
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(20 * time.Millisecond):
+			}
+			if _, err := n.Init(ctx, lease.InitRequest{}); err == nil {
+				return
+			}
+		}
+	})
+	return func() { cancel(); running.Wait() }
 }
 
 // TryStart opens node i, which runs until [Cluster.Stop] or [Cluster.Close].

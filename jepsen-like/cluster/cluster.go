@@ -96,7 +96,7 @@ type Cluster struct {
 
 var _ faults.Target = (*Cluster)(nil)
 
-// Open starts a cluster and returns when its processes run; [Cluster.Ready] waits until
+// Open starts a cluster and returns when it is initialized; [Cluster.Ready] waits until
 // they serve. On an error nothing is left running.
 func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 	if err := cfg.validate(); err != nil {
@@ -115,6 +115,9 @@ func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 		if err := c.Start(i); err != nil {
 			return nil, errors.Join(err, c.Close())
 		}
+	}
+	if err := c.initialize(ctx); err != nil {
+		return nil, errors.Join(fmt.Errorf("initialize the cluster: %w", err), c.Close())
 	}
 	return c, nil
 }

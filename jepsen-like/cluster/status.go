@@ -141,3 +141,34 @@ func (c *Cluster) Digests(ctx context.Context) []history.Digest {
 	}
 	return digests
 }
+
+// initTimeout is how long the nodes may take to start on a busy machine.
+const initTimeout = 90 * time.Second
+
+// initialize creates the cluster. If a node has exited, it leaves the report to [Cluster.Ready].
+func (c *Cluster) initialize(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, initTimeout)
+	defer cancel()
+	var endpoints []string
+	for _, m := range c.members {
+		endpoints = append(endpoints, m.api)
+	}
+	operator, err := client.Dial(endpoints, client.WithFixedEndpoints())
+	if err != nil {
+		return err
+	}
+	defer operator.Close()
+	for {
+		for _, m := range c.members {
+			if m.running() == nil {
+				return nil
+			}
+		}
+		attempt, cancel := context.WithTimeout(ctx, askTimeout)
+		_, err := operator.Init(attempt, 0)
+		cancel()
+		if ctx.Err() != nil || !errors.Is(err, lease.ErrUnavailable) && !errors.Is(err, lease.ErrOutcomeUnknown) {
+			return err
+		}
+	}
+}

@@ -55,8 +55,9 @@ type Cluster struct {
 	machines []*nodeHost
 	holders  []*replica
 	// operator changes the members; nil where they do not change.
-	operator *workload.Operator
-	joined   sync.WaitGroup
+	operator   *workload.Operator
+	joined     sync.WaitGroup
+	firstStart sync.Once
 
 	mu      sync.Mutex
 	closed  bool
@@ -147,11 +148,29 @@ func (c *Cluster) Endpoints() []string {
 	return endpoints
 }
 
-// StartAll starts all nodes.
+// StartAll starts all nodes. The first call also initializes the cluster.
 func (c *Cluster) StartAll() {
 	for _, m := range c.machines {
 		m.start()
 	}
+	c.firstStart.Do(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), endTimeout)
+		defer cancel()
+		err := c.Init(ctx)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.fail(err)
+	})
+}
+
+// Init does what "leasenode init" does with the endpoints given; with all nodes if none are.
+func (c *Cluster) Init(ctx context.Context, endpoints ...string) error {
+	operator, err := c.Client(endpoints...)
+	if err != nil {
+		return err
+	}
+	_, err = operator.Init(ctx, 0)
+	return errors.Join(err, operator.Close())
 }
 
 // Close ends all nodes and returns when nothing of them runs any more. It returns what

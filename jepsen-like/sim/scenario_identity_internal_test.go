@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"context"
 	"os"
 	"testing"
 	"time"
@@ -72,6 +73,9 @@ func TestAWipedMajority(t *testing.T) {
 		s.wipe(0)
 		s.wipe(1)
 		_, _ = s.Start(0), s.Start(1)
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		defer cancel()
+		_ = s.Init(ctx, apiAddr(0), apiAddr(1)) // a mistake, which must have no effect
 		s.grantsAgain("k", latest, 0, 1)
 	})
 }

@@ -21,6 +21,7 @@ func (p *Port) admit(h Handshake) error {
 	case p.listeners[h.Purpose] == nil && h.Purpose != PurposeProbe:
 		return &RefusedError{ID: h.ID, Reason: fmt.Sprintf("the connection purpose %q is unknown", h.Purpose)}
 	case !p.membership().Exists():
+		p.noteCaller(h)
 		return &RefusedError{ID: h.ID, Reason: "this node does not belong to a cluster yet"}
 	}
 	if h.StartCount > p.cfg.Identity.lastStart(p.membership().ServerID(h.ID, h.Incarnation)).StartCount {

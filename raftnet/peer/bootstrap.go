@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,12 +27,14 @@ type BootstrapView struct {
 	// Settings are the settings of the state from this node's flags or, if it belongs to a
 	// cluster, those of the cluster's bootstrap.
 	Settings fsm.Settings `json:"settings"`
+	// Approval forwards an init request to the deciding node.
+	Approval *Approval `json:"approval,omitempty"`
 }
 
-// bootstrapper bootstraps a cluster together with those of the other listed nodes. It is done
-// only when each node has exchanged handshakes with every other one, all without data, with the
-// same list, settings and incarnations. Each node then writes the member table and the
-// settings, and only then starts raft.
+// bootstrapper exchanges handshakes with the other listed nodes until an operator initializes
+// the cluster. That is possible only when each node has met every other one, all without data, with
+// the same list, settings and incarnations. One node decides and stores the membership; the others
+// then adopt it from a founder, and store it before they start raft.
 //
 // So the settings do not depend on the first leader. A node whose disk is wiped later has another
 // incarnation. And even a majority of wiped nodes cannot bootstrap a second cluster while one
@@ -42,6 +45,7 @@ type bootstrapper struct {
 	settings fsm.Settings      // from this node's flags
 	logger   hclog.Logger
 	changed  chan struct{} // one pending signal
+	finished chan struct{} // closed when Bootstrap returns
 
 	mu         sync.Mutex
 	handshaken map[string]string
@@ -67,14 +71,15 @@ type BootstrapConfig struct {
 // bootstrapRetry is the interval between two rounds of handshakes during a bootstrap.
 const bootstrapRetry = 200 * time.Millisecond
 
-// Bootstrap bootstraps a cluster with the nodes in founders.List, of which this node is one. It
+// Bootstrap waits until [Port.Init] is called on one of founders.List, which includes this node. It
 // writes the membership and the settings to the identity, and returns the membership. While nodes
 // are missing, or have another list or other settings, it logs that and retries until ctx ends:
 // the operator may restart them with the right flags. If the cluster already exists with this
-// node, its settings stay, whatever founders has. If the cluster knows another data directory of
-// this node's name, the error is a [*ReplacedError].
+// node, its settings stay, whatever founders has. If the node has to join an existing cluster
+// instead, the error is a [*ReplacedError].
 func Bootstrap(ctx context.Context, port *Port, founders BootstrapConfig) (Membership, error) {
 	f := newBootstrapper(port.cfg.Identity, founders, port.cfg.Logger)
+	defer close(f.finished)
 	port.mu.Lock()
 	port.bootstrapping = f
 	port.mu.Unlock()
@@ -90,13 +95,13 @@ func Bootstrap(ctx context.Context, port *Port, founders BootstrapConfig) (Membe
 			return members, f.identity.Join(members, settings)
 		}
 		f.dialAll(ctx, port)
-		if waiting := strings.Join(f.missing(), ", "); waiting != logged && waiting != "" {
-			f.logger.Info("the cluster is not founded yet", "waiting_for", waiting)
+		if waiting := f.waitingFor(); waiting != logged {
+			f.logger.Info("the cluster is not initialized", "waiting_for", waiting)
 			logged = waiting
 		}
 		select {
 		case <-ctx.Done():
-			return Membership{}, fmt.Errorf("found the cluster: waiting for %s: %w", strings.Join(append(f.missing(), f.listMismatches()...), "; "), context.Cause(ctx))
+			return Membership{}, fmt.Errorf("initialize the cluster: waiting for %s: %w", f.withMismatches(f.waitingFor()), context.Cause(ctx))
 		case <-f.changed:
 		case <-time.After(bootstrapRetry):
 		}
@@ -105,13 +110,14 @@ func Bootstrap(ctx context.Context, port *Port, founders BootstrapConfig) (Membe
 
 func newBootstrapper(identity *Identity, founders BootstrapConfig, logger hclog.Logger) *bootstrapper {
 	return &bootstrapper{
-		identity: identity, list: founders.List, settings: founders.Settings, logger: logger, changed: make(chan struct{}, 1),
+		identity: identity, list: founders.List, settings: founders.Settings, logger: logger, changed: make(chan struct{}, 1), finished: make(chan struct{}),
 		handshaken: map[string]string{identity.ID: identity.Incarnation}, views: map[string]BootstrapView{},
 		warnings: map[string]string{}, mismatches: map[string]string{},
 	}
 }
 
-// dialAll exchanges handshakes with all other listed nodes.
+// dialAll exchanges handshakes with all other listed nodes. One that does not respond counts as
+// missing again: it may come back with another data directory.
 func (f *bootstrapper) dialAll(ctx context.Context, port *Port) {
 	var dials sync.WaitGroup
 	for id := range f.list {
@@ -123,8 +129,12 @@ func (f *bootstrapper) dialAll(ctx context.Context, port *Port) {
 			defer cancel()
 			conn, _, err := port.dial(ctx, id, PurposeBootstrap)
 			if err == nil {
-				err = conn.Close()
+				_ = conn.Close() // the handshake is all that was needed
+				return
 			}
+			f.mu.Lock()
+			delete(f.views, id)
+			f.mu.Unlock()
 			if _, refused := errors.AsType[*RefusedError](err); refused {
 				f.warn(id, "a node refuses to found the cluster with this node", "error", err)
 			}
@@ -135,7 +145,7 @@ func (f *bootstrapper) dialAll(ctx context.Context, port *Port) {
 
 // receive handles the handshake of another node.
 func (f *bootstrapper) receive(h Handshake) {
-	if h.Bootstrap == nil {
+	if h.Bootstrap == nil && h.Membership == nil {
 		return
 	}
 	f.mu.Lock()
@@ -156,6 +166,9 @@ func (f *bootstrapper) receive(h Handshake) {
 		delete(f.warnings, h.ID)
 		delete(f.mismatches, h.ID)
 		f.recordLocked(h)
+		if h.Bootstrap.Approval != nil {
+			f.decideLocked(*h.Bootstrap.Approval)
+		}
 	}
 	if f.members.Exists() || f.fault != nil {
 		f.signal()
@@ -164,13 +177,11 @@ func (f *bootstrapper) receive(h Handshake) {
 
 // recordLocked stores the view of a node with the same list and settings.
 func (f *bootstrapper) recordLocked(h Handshake) {
-	if f.handshaken[h.ID] == h.Incarnation && maps.Equal(f.views[h.ID].Handshaken, h.Bootstrap.Handshaken) {
-		return
+	if f.handshaken[h.ID] != h.Incarnation {
+		f.signal()
 	}
 	f.handshaken[h.ID] = h.Incarnation
 	f.views[h.ID] = *h.Bootstrap
-	f.decideLocked()
-	f.signal()
 }
 
 // signal makes the next round of handshakes start at once. It is called only if something has
@@ -195,26 +206,32 @@ func (f *bootstrapper) warnLocked(id, text string, details ...any) {
 	f.logger.Warn(text, append([]any{"node", id}, details...)...)
 }
 
-// adoptLocked adopts an existing cluster that has this node as a member: this node had stopped
-// before it wrote the membership. Any other existing cluster is an error.
+// adoptLocked handles the handshake of a member of an existing cluster. Only a founder adopts the
+// membership, and only from a listed founder. Any other node that the cluster knows by name has to
+// join it.
 func (f *bootstrapper) adoptLocked(h Handshake) {
-	members := *h.Membership
+	members, founders := *h.Membership, Found(h.Membership.Founders)
 	own, listed := members.Members.Member(f.identity.ID)
-	_, founder := members.Founders.Member(f.identity.ID)
+	first, founder := members.Founders.Member(f.identity.ID)
+	fromFounder := f.list[h.ID] != "" && founders.Has(h.ID, h.Incarnation)
 	switch {
 	case h.Cluster != members.ClusterID():
 		f.warnLocked(h.ID, "a peer sent the members of another cluster")
-	case listed && own.Incarnation == f.identity.Incarnation:
-		f.members, f.founded = members, h.Bootstrap.Settings
+	case fromFounder && own.Incarnation == first.Incarnation && own.Incarnation == f.identity.Incarnation:
+		if h.Bootstrap != nil { // otherwise the next round fetches the settings
+			f.members, f.founded = members, h.Bootstrap.Settings
+		}
 	case listed || founder:
 		f.fault = &ReplacedError{ID: f.identity.ID, Members: members}
+	case f.list[h.ID] == "" || h.Bootstrap == nil:
+		f.warnLocked(h.ID, "a member of an unrelated cluster dials this node", "cluster", h.Cluster)
 	default:
 		f.fault = fmt.Errorf("node %q is already in the cluster %s, which %q is not a member of: correct --cluster; to add this node to that cluster, start it with --join in place of --cluster; to found another cluster, use new data directories", h.ID, members.ClusterID(), f.identity.ID)
 	}
 }
 
 // ReplacedError means that the cluster exists, and that its member of this node's name has, or
-// had, another data directory.
+// had, another data directory, or that no founder can confirm this one. The node has to [Rejoin].
 type ReplacedError struct {
 	ID      string
 	Members Membership
@@ -222,19 +239,6 @@ type ReplacedError struct {
 
 func (e *ReplacedError) Error() string {
 	return fmt.Sprintf("the cluster %s knows another data directory of %q: restore that one or, if it is lost, replace the member (leasenode member replace %s)", e.Members.ClusterID(), e.ID, e.ID)
-}
-
-// decideLocked completes the bootstrap if all nodes have exchanged handshakes with all others.
-func (f *bootstrapper) decideLocked() {
-	if len(f.handshaken) != len(f.list) {
-		return
-	}
-	for id := range f.list {
-		if id != f.identity.ID && !maps.Equal(f.views[id].Handshaken, f.handshaken) {
-			return
-		}
-	}
-	f.members, f.founded = Found(f.newTable()), f.settings
 }
 
 func (f *bootstrapper) newTable() Table {
@@ -249,9 +253,6 @@ func (f *bootstrapper) newTable() Table {
 func (f *bootstrapper) outcome() (Membership, fsm.Settings, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !f.members.Exists() && f.fault == nil {
-		f.decideLocked()
-	}
 	return f.members, f.founded, f.fault
 }
 
@@ -274,6 +275,10 @@ func (f *bootstrapper) listed() []string {
 func (f *bootstrapper) missing() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	return f.missingLocked()
+}
+
+func (f *bootstrapper) missingLocked() []string {
 	var ids []string
 	for id := range f.list {
 		if id != f.identity.ID && !maps.Equal(f.views[id].Handshaken, f.handshaken) {
@@ -282,4 +287,13 @@ func (f *bootstrapper) missing() []string {
 	}
 	slices.Sort(ids)
 	return ids
+}
+
+// waitingFor describes what the bootstrap needs next.
+func (f *bootstrapper) waitingFor() string {
+	return cmp.Or(strings.Join(f.missing(), ", "), "leasenode init")
+}
+
+func (f *bootstrapper) withMismatches(text string) string {
+	return strings.Join(append([]string{text}, f.listMismatches()...), "; ")
 }

@@ -23,6 +23,7 @@ func TestAHandshakeBeforeOtherSettingsDoesNotCount(t *testing.T) {
 		others(&again)
 		f.receive(again)
 		f.receive(handshake("n3"))
+		f.decideLocked(Approval{ClusterID: f.newTable().ClusterID()})
 		members, _, err := f.outcome()
 		if err != nil {
 			t.Error(err)
@@ -37,5 +38,19 @@ func TestAHandshakeBeforeOtherSettingsDoesNotCount(t *testing.T) {
 	}
 	if decided(func(h *Handshake) { h.Bootstrap.List = h.Bootstrap.List[:2] }) {
 		t.Error("a cluster is bootstrapped with a node that has another list")
+	}
+}
+
+func TestOnlyAnApprovalOfTheseDirectoriesBootstraps(t *testing.T) {
+	open := func(incarnation string) *bootstrapper {
+		return newBootstrapper(&Identity{ID: "n1", Incarnation: incarnation}, BootstrapConfig{List: map[string]string{"n1": "a:1"}}, hclog.NewNullLogger())
+	}
+	approval := Approval{ClusterID: open("original").newTable().ClusterID()}
+	for incarnation, want := range map[string]bool{"original": true, "wiped": false} {
+		f := open(incarnation)
+		f.decideLocked(approval)
+		if members, _, _ := f.outcome(); members.Exists() != want {
+			t.Errorf("the %s directory has the membership %+v", incarnation, members)
+		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/peer"
 )
 
@@ -27,8 +28,15 @@ func (ps *testPeers) found(ctx context.Context, who ...*testPeer) (members []pee
 			done <- struct{}{}
 		}()
 	}
-	for range who {
-		<-done
+	for left := len(who); left > 0; {
+		select {
+		case <-done:
+			left--
+		case <-time.After(50 * time.Millisecond):
+			if port := who[len(who)-1].port; len(port.MissingPeers()) == 0 {
+				_, _ = port.Init(ctx, lease.InitRequest{}) // the bootstraps report the outcome
+			}
+		}
 	}
 	return members, errs
 }

@@ -12,6 +12,8 @@ type Membership struct {
 	// Founders are the members at the bootstrap. The cluster's id is their hash, so they never
 	// change.
 	Founders Table `json:"founders"`
+	// EpochFloor is the one that the cluster was initialized with. It never changes either.
+	EpochFloor uint64 `json:"epoch_floor,omitempty"`
 	// Index is the index of the log entry with the configuration.
 	Index   uint64 `json:"index"`
 	Members Table  `json:"members"`
@@ -70,7 +72,7 @@ func (m Membership) byServerID(id string) (Member, bool) {
 
 // Next returns the membership with the configuration of the log entry at index.
 func (m Membership) Next(index uint64, configuration raft.Configuration) Membership {
-	next := Membership{Founders: m.Founders, Index: index}
+	next := Membership{Founders: m.Founders, EpochFloor: m.EpochFloor, Index: index}
 	for _, server := range configuration.Servers {
 		name, incarnation, joined := strings.Cut(string(server.ID), incarnationMark)
 		if !joined {

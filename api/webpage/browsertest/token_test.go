@@ -52,9 +52,10 @@ func TestATokenShowsWhatItMay(t *testing.T) {
 	c.Flags = func(int) []string {
 		return []string{"--web-addr", addr, "--policy", file, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
 	}
+	clientCert, clientKey := certs.Paths(dir, "test")
+	c.Options = []client.Option{client.WithTLS(client.TLSFiles{Cert: clientCert, Key: clientKey, CA: ca})}
 	c.StartAll()
-	cert, key = certs.Paths(dir, "test")
-	holder, err := client.Dial(c.Endpoints(), client.WithTLS(client.TLSFiles{Cert: cert, Key: key, CA: ca}))
+	holder, err := client.Dial(c.Endpoints(), c.Options...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -45,6 +45,9 @@ export class Cluster {
     cluster.nodes = [1, 2, 3].map((k) => ({ id: `n${k}`, peer: `127.0.0.1:${ports + 3 * k}`, api: `127.0.0.1:${ports + 3 * k + 1}`, web: `127.0.0.1:${ports + 3 * k + 2}` }));
     cluster.links = new Links(cluster.nodes, ports + 20);
     cluster.nodes.forEach((node) => cluster.run(node));
+    for (const endpoint of cluster.endpoints) {
+      await eventually('the cluster is initialized', () => fetch(`${endpoint}/v1/init`, { method: 'POST', body: '{}' }).then((r) => r.json()).then(({ id }) => id, () => undefined));
+    }
     await cluster.client({ timeoutMs: patienceMs }).get('any');
     return cluster;
   }

@@ -5,6 +5,7 @@ package clustertest
 import (
 	"context"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -110,11 +111,27 @@ func (c *Cluster) Start(node int) *proccluster.Process {
 	return run
 }
 
-// StartAll starts all nodes.
+// StartAll starts all nodes. If none has run before, it also initializes the cluster.
 func (c *Cluster) StartAll() {
 	c.T.Helper()
+	first := !slices.ContainsFunc(c.runs, func(run *proccluster.Process) bool { return run != nil })
 	for node := range c.Nodes {
 		c.Start(node)
+	}
+	if first {
+		c.Init()
+	}
+}
+
+// Init initializes a cluster of nodes, or of all if none is given.
+func (c *Cluster) Init(nodes ...int) {
+	c.T.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	defer cancel()
+	client := c.Dial(nodes...)
+	defer func() { _ = client.Close() }()
+	if _, err := client.Init(ctx, 0); err != nil {
+		c.T.Fatal(err)
 	}
 }
 

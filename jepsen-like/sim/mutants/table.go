@@ -119,15 +119,14 @@ func identities() []Mutant {
 				{admission, "case h.StartCount < seen.StartCount:", "case false && h.StartCount < seen.StartCount:"},
 				{admission, "case h.StartCount == seen.StartCount && h.ProcessNonce != seen.ProcessNonce:", "case false && h.ProcessNonce != seen.ProcessNonce:"},
 				{admission, "case h.Lineage.contradicts(h.StartCount, seen):", "case false && h.Lineage.contradicts(h.StartCount, seen):"},
-				{bootstrap, "case listed && own.Incarnation == f.identity.Incarnation:", "case listed && own.Incarnation != \"\":"},
+				{bootstrap, "&& own.Incarnation == f.identity.Incarnation:", "&& own.Incarnation != \"\":"},
 			},
 			Test: "TestAWipedNodeComesBack",
 		},
 		{
 			Name: "founded-by-a-majority", Rule: "a cluster is founded only when all have met all",
 			Edits: []Edit{
-				{bootstrap, "if len(f.handshaken) != len(f.list) {", "if 2*len(f.handshaken) <= len(f.list) {"},
-				{bootstrap, "if id != f.identity.ID && !maps.Equal(f.views[id].Handshaken, f.handshaken) {\n\t\t\treturn", "if f.handshaken[id] != \"\" && id != f.identity.ID && !maps.Equal(f.views[id].Handshaken, f.handshaken) {\n\t\t\treturn"},
+				{bootstrap, "\tslices.Sort(ids)\n", "\tif 2*len(ids) < len(f.list) {\n\t\treturn nil\n\t}\n"},
 			},
 			Test: "TestAWipedMajority",
 		},

@@ -1,0 +1,50 @@
+package client
+
+import (
+	"context"
+	"fmt"
+
+	"google.golang.org/grpc"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Init creates a cluster whose epochs are all greater than epochFloor, and returns when the node at
+// each endpoint belongs to it. It is safe to retry. Never call it automatically on nodes that may
+// have lost their data: the new cluster would grant the epochs of the old one again.
+//
+// It first waits for every endpoint. If they are not all founders or members of the same cluster, or
+// if that cluster exists with another floor, it changes nothing and returns a [*lease.InitError].
+// If ctx ends, the errors are those of [Client.ChangeMember].
+func (c *Client) Init(ctx context.Context, epochFloor uint64) (lease.InitResult, error) {
+	var result lease.InitResult
+	endpoints := c.conns.endpoints
+	for i, addr := range endpoints {
+		p, err := c.initAt(ctx, addr, wire.Reads, &leasepb.InitRequest{EpochFloor: epochFloor, DryRun: true})
+		if err != nil {
+			return lease.InitResult{}, err
+		}
+		if i > 0 && p.GetId() != result.ClusterID {
+			return lease.InitResult{}, &lease.InitError{Problem: fmt.Sprintf("the nodes at %s and %s belong to different clusters, %s and %s: check the endpoints, and replace a member that has lost its data", endpoints[0], addr, result.ClusterID, p.GetId())}
+		}
+		result = lease.InitResult{ClusterID: p.GetId(), Existed: result.Existed || p.GetExisted()}
+	}
+	for i, addr := range endpoints {
+		_, err := c.initAt(ctx, addr, wire.Mutates, &leasepb.InitRequest{EpochFloor: epochFloor, ExpectedId: result.ClusterID})
+		if err != nil && i > 0 {
+			err = lease.KeepUnknown(fmt.Errorf("cluster %s is initialized, but %s has not confirmed it: %w", result.ClusterID, addr, lease.ErrOutcomeUnknown), err)
+		}
+		if err != nil {
+			return lease.InitResult{}, err
+		}
+	}
+	return result, nil
+}
+
+func (c *Client) initAt(ctx context.Context, addr string, effect wire.Effect, req *leasepb.InitRequest) (*leasepb.InitResponse, error) {
+	return callAmong(ctx, c.conns, func() []string { return []string{addr} }, effect, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.InitResponse, error) {
+		return leasepb.NewClusterServiceClient(conn).Init(ctx, req)
+	})
+}

@@ -1,0 +1,44 @@
+package lease
+
+import "fmt"
+
+// MaxEpochFloor is the highest [InitRequest.EpochFloor]. It leaves room for the epoch jumps of
+// later restores.
+const MaxEpochFloor = 1 << 60
+
+// InitRequest asks a node to create a cluster with the other nodes in its --cluster list.
+type InitRequest struct {
+	// EpochFloor makes every epoch of the new cluster greater than it: 0 to [MaxEpochFloor].
+	EpochFloor uint64
+	// DryRun checks the request and reports the ID that the cluster has or would have.
+	DryRun bool
+	// ExpectedID, if not empty, is the ID from a dry run. The ID depends on the data directories,
+	// so a delayed or retried request cannot initialize other directories.
+	ExpectedID string
+}
+
+// Validate returns an [*InvalidError] if r is out of bounds.
+func (r InitRequest) Validate() error {
+	if r.EpochFloor > MaxEpochFloor {
+		return &InvalidError{Field: "epoch_floor", Problem: fmt.Sprintf("is %d", r.EpochFloor), Limit: fmt.Sprintf("at most %d", uint64(MaxEpochFloor))}
+	}
+	return nil
+}
+
+// InitResult is the response to an [InitRequest].
+type InitResult struct {
+	ClusterID string
+	// Existed reports that the cluster was already initialized, with the same epoch floor.
+	Existed bool
+}
+
+// InitError rejects the initialization of a cluster.
+type InitError struct {
+	// Problem says why, and what to do instead.
+	Problem string
+}
+
+func (e *InitError) Error() string { return "cannot initialize a cluster: " + e.Problem }
+
+// Code returns [CodeInitRefused].
+func (e *InitError) Code() Code { return CodeInitRefused }
