@@ -55,7 +55,7 @@ that tests reach the end of a lease, to the millisecond, without waiting.`,
 	flags.IntVar(&plan.HTTPPort, "http-port", 0, "port of the first node for metrics, health and profiles; 0 for none")
 	flags.IntVar(&plan.WebPort, "web-port", 7401, "port of the first node for clients by HTTP; others if it is not set and in use; 0 for none")
 	flags.StringVar(&plan.OTLPEndpoint, "otlp-endpoint", "", otlpEndpointUsage)
-	flags.Uint64Var(&plan.MaxKeys, "max-keys", node.DefaultMaxKeys(), "maximum number of keys when the cluster is founded; later: leasenode settings")
+	flags.Uint64Var(&plan.MaxKeys, "max-keys", node.DefaultMaxKeys(), "maximum number of keys when the cluster is initialized; later: leasenode settings")
 	flags.BoolVar(&plan.TLS, "tls", false, "have nodes and clients show certificates, which are made in DATA-DIR/certs")
 	flags.BoolVar(&plan.TestClock, "test-clock", false, "have the cluster clock stand still until \"leasenode dev advance\": for tests")
 	flags.Var(logStore, "log-store", "how the nodes keep their logs: bolt or wal; see serve")

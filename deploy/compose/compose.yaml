@@ -31,6 +31,7 @@ x-replica: &replica
   security_opt: ["no-new-privileges:true"]
   restart: unless-stopped
   depends_on:
+    init: {condition: service_completed_successfully}
     n1: {condition: service_healthy}
     n2: {condition: service_healthy}
     n3: {condition: service_healthy}
@@ -51,6 +52,17 @@ services:
     <<: *node
     environment: {<<: *node-environment, LEASENODE_ID: n3, LEASENODE_PEER_ADDR: n3:7101, LEASENODE_API_ADDR: n3:7201}
     volumes: [n3:/var/lib/leasenode]
+
+  # Creates the cluster if all three volumes are empty, and fails if only some are. This suits a
+  # demo: in production, run init once by hand, so that losing all volumes cannot repeat epochs.
+  init:
+    image: leasenode
+    pull_policy: never
+    networks: [cluster]
+    command: [init, --timeout=2m]
+    environment: *endpoints
+    healthcheck: {disable: true}
+    depends_on: [n1, n2, n3]
 
   replica-1: {<<: *replica, environment: {<<: *endpoints, REPLICA: replica-1}}
   replica-2: {<<: *replica, environment: {<<: *endpoints, REPLICA: replica-2}}

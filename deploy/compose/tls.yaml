@@ -25,6 +25,7 @@ services:
   replica-3: *client
   replica-4: *client
   replica-5: *client
+  init: *client
   cli: *client
 
   # docker compose run --rm certs init

@@ -32,6 +32,7 @@ func TestMain(m *testing.M) {
 type service struct {
 	Environment map[string]string `yaml:"environment"`
 	Volumes     []string          `yaml:"volumes"`
+	Command     []string          `yaml:"command"`
 }
 
 // services returns the services of files, of which each adds to those before.
@@ -50,7 +51,7 @@ func services(t *testing.T, files ...string) map[string]service {
 			t.Fatalf("%s: %v", file, err)
 		}
 		for name, s := range parsed.Services {
-			merged := service{maps.Clone(all[name].Environment), slices.Concat(all[name].Volumes, s.Volumes)}
+			merged := service{maps.Clone(all[name].Environment), slices.Concat(all[name].Volumes, s.Volumes), slices.Concat(all[name].Command, s.Command)}
 			if merged.Environment == nil {
 				merged.Environment = map[string]string{}
 			}
@@ -105,7 +106,12 @@ func TestTheCertificatesOfTheTour(t *testing.T) {
 		}
 		return proccluster.Command{Path: c.Program, Args: args}
 	}
-	c.StartAll()
+	for node := range c.Nodes {
+		c.Start(node)
+	}
+	if err := leasenode(environment("init", "LEASENODE_ENDPOINTS="+strings.Join(c.Endpoints(), ",")), all["init"].Command...); err != nil {
+		t.Fatal(err)
+	}
 	for _, n := range c.Nodes {
 		var err error
 		c.Eventually(n.ID+" is healthy", func(context.Context) bool {

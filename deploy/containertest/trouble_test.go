@@ -27,6 +27,11 @@ func startNode(t *testing.T, more ...string) container {
 	return c
 }
 
+func (c container) initCluster(t *testing.T) {
+	t.Helper()
+	docker(t, "exec", c.id, "/leasenode", "init", "--timeout", patience.String())
+}
+
 // logs waits until the node has written text.
 func (c container) logs(t *testing.T, text string) {
 	t.Helper()
@@ -59,6 +64,7 @@ func TestVolumes(t *testing.T) {
 	used := docker(t, "volume", "create")
 	t.Cleanup(func() { docker(t, "volume", "rm", used) })
 	other := startNode(t, "--volume", used+":"+dataDir)
+	other.initCluster(t)
 	other.logs(t, "became leader")
 	docker(t, "stop", other.id)
 	for name, c := range map[string]struct {
@@ -105,6 +111,7 @@ func TestNamesThatComeLateAndMove(t *testing.T) {
 	n1 := start("n1")
 	n1.logs(t, "the cluster is not initialized")
 	n2, n3 := start("n2"), start("n3")
+	n1.initCluster(t)
 	awaitReady(t, n1, n2, n3)
 
 	before := n2.address(t)

@@ -39,6 +39,7 @@ func TestDisasters(t *testing.T) {
 		p.run(oneDisk)
 	}
 
+	initialize := p.take("Found the new cluster")[0]
 	for _, disaster := range []string{"All disks are lost", "Most disks are lost", "The wrong backup was restored", "There is no backup"} {
 		t.Log(disaster)
 		c.KillAll()
@@ -47,10 +48,13 @@ func TestDisasters(t *testing.T) {
 			c.Nodes[k].DataDir = t.TempDir()
 		}
 		usual := c.Endpoints()
-		c.serveAt(p.hidden)
+		c.startAt(p.hidden)
+		p.shell(initialize)
+		c.AwaitServing()
 		p.run(disaster)
 		c.KillAll()
-		c.serveAt(usual)
+		c.startAt(usual)
+		c.AwaitServing()
 		r.ownAll(1) // after the hold-off
 		r.ownAll(keys)
 	}
@@ -60,14 +64,13 @@ func TestDisasters(t *testing.T) {
 	}
 }
 
-// serveAt starts all nodes with client addresses, and returns when they serve.
-func (c *cluster) serveAt(addrs []string) {
+// startAt starts all nodes with client addresses.
+func (c *cluster) startAt(addrs []string) {
 	c.T.Helper()
 	for k, addr := range addrs {
 		c.Nodes[k].APIAddr = addr
 	}
 	c.StartAll()
-	c.AwaitServing()
 }
 
 // replicas own keys, one after the other, and write to a resource under each lease.

@@ -1,7 +1,7 @@
 # Number of nodes: 1, 3 or 5. A cluster of three survives the loss of one, of five the loss of
 # two. README.md says how to change it.
 replicas: 3
-# Set it once the cluster is founded, and before you raise "replicas": a new pod then asks to be
+# Set it once the cluster is initialized, and before you raise "replicas": a new pod then asks to be
 # let in.
 join: false
 
@@ -18,7 +18,7 @@ fullnameOverride: ""
 # DNS domain of the Kubernetes cluster. The addresses of the nodes end in it.
 clusterDomain: cluster.local
 
-# Maximum number of keys when the cluster is founded. Later: leasenode settings set max-keys=N.
+# Maximum number of keys when the cluster is initialized. Later: leasenode settings set max-keys=N.
 maxKeys: 10000000
 
 # More flags of "leasenode serve", as in docs/flags.md: ["--log-store=wal"].

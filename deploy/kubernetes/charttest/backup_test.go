@@ -20,7 +20,7 @@ var withTLS = values{"issuerRef": values{"name": "ca"}}
 func TestBackupsAreSavedAndRestored(t *testing.T) {
 	claim := t.TempDir()
 	first := newMachine(t, values{"replicas": 1, "tls": withTLS})
-	first.start(t, 0).await(t, first.container.ReadinessProbe.HTTPGet.Path)
+	first.startSingle(t)
 	first.exec(t, 0, "acquire", "orders/7", "--owner=worker-1")
 	saving := only[*batch.CronJob](t, objects(t, "leasenode", values{"tls": withTLS, "backup": values{"enabled": true, "keep": 1}}))
 	for range 2 {
@@ -32,7 +32,7 @@ func TestBackupsAreSavedAndRestored(t *testing.T) {
 	}
 
 	second := newMachine(t, values{"replicas": 1, "tls": withTLS})
-	second.start(t, 0).await(t, second.container.ReadinessProbe.HTTPGet.Path)
+	second.startSingle(t)
 	restoring := only[*batch.Job](t, objects(t, "leasenode", values{"tls": withTLS, "backup": values{
 		"claimName": "old", "restore": saved[0].Name(), "restoreArgs": []any{"--no-holders-left"},
 	}}))

@@ -19,7 +19,7 @@ import (
 )
 
 // TestPodsFoundACluster runs the pods of the chart as processes, with their arguments, their
-// environment and their probes: alone they live and are not ready, together they are. A command
+// environment and their probes: they are live at once, and ready only after init. A command
 // in a pod reaches its node.
 func TestPodsFoundACluster(t *testing.T) {
 	for name, v := range map[string]values{
@@ -29,15 +29,16 @@ func TestPodsFoundACluster(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m := newMachine(t, v)
 			live, ready := m.container.LivenessProbe.HTTPGet.Path, m.container.ReadinessProbe.HTTPGet.Path
-			early := []*process{m.start(t, 0), m.start(t, 1)}
-			for _, p := range early {
+			pods := []*process{m.start(t, 0), m.start(t, 1), m.start(t, 2)}
+			for _, p := range pods {
 				p.await(t, m.container.StartupProbe.HTTPGet.Path)
 				p.await(t, live)
 				if code := p.get(ready); code != http.StatusServiceUnavailable {
 					t.Errorf("without a cluster, %s is answered with %d", ready, code)
 				}
 			}
-			for _, p := range append(early, m.start(t, 2)) {
+			m.exec(t, 0, "init", "--timeout", "2m")
+			for _, p := range pods {
 				p.await(t, ready)
 			}
 			m.exec(t, 0, "status")
@@ -48,7 +49,7 @@ func TestPodsFoundACluster(t *testing.T) {
 // TestAPodJoins holds that a cluster grows by a pod that is added to the set, and to the members.
 func TestAPodJoins(t *testing.T) {
 	m := newMachine(t, values{"replicas": 1})
-	m.start(t, 0).await(t, m.container.ReadinessProbe.HTTPGet.Path)
+	m.startSingle(t)
 	m.change(t, values{"replicas": 3, "join": true})
 	joined := m.start(t, 1)
 	joined.await(t, m.container.LivenessProbe.HTTPGet.Path)
@@ -116,6 +117,14 @@ func (m *machine) start(t *testing.T, ordinal int) *process {
 	}
 	args = append(args, "--dial="+strings.Join(dial, ","), "--api-addr="+m.addrs["api"][ordinal])
 	return start(t, url+m.addrs[probe.Port.String()][ordinal], args, env)
+}
+
+// startSingle starts and initializes a cluster of one pod, and waits until it is ready.
+func (m *machine) startSingle(t *testing.T) {
+	t.Helper()
+	pod := m.start(t, 0)
+	m.exec(t, 0, "init", "--timeout", "2m")
+	pod.await(t, m.container.ReadinessProbe.HTTPGet.Path)
 }
 
 // exec runs a command of leasenode in a pod.

@@ -135,7 +135,7 @@ func startUnit(t *testing.T, scheme string, env []string) {
 // TestTheBackupUnitSavesABackup runs its command with the environment file of a node.
 func TestTheBackupUnitSavesABackup(t *testing.T) {
 	m := newMachine(t, values{"replicas": 1})
-	m.start(t, 0).await(t, m.container.ReadinessProbe.HTTPGet.Path)
+	m.startSingle(t)
 	backups := t.TempDir()
 	command := strings.ReplaceAll(setting(t, backupUnit, "ExecStart"), "/var/lib/"+setting(t, backupUnit, "StateDirectory"), backups)
 	if !strings.Contains(read(t, environmentFile), "\nLEASENODE_API_ADDR=") {

@@ -104,7 +104,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: leasenode-peers
-  # A cluster is founded when all its nodes have met: none becomes ready before the others run.
+  # "leasenode init" needs all nodes running, and none becomes ready before it.
   podManagementPolicy: Parallel
   # One pod at a time, and the next when the one before has caught up (/readyz).
   updateStrategy:

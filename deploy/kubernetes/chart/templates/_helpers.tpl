@@ -26,7 +26,7 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 {{ include "leasenode.name" . }}-peers.$(POD_NAMESPACE).svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
-{{/* How a pod comes to its cluster: --cluster founds one, and --join asks to be let into one. */}}
+{{/* How a pod comes to its cluster: --cluster waits for init, and --join asks to be let into one. */}}
 {{- define "leasenode.members" -}}
 {{- $name := include "leasenode.name" . -}}
 {{- $domain := include "leasenode.domain" . -}}

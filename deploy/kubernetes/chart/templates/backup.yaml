@@ -108,7 +108,7 @@ spec:
 {{- end }}
 {{- with .Values.backup.restore }}
 ---
-# It is tried again until the new cluster is founded, and can be repeated.
+# It is tried again until the new cluster is initialized, and can be repeated.
 apiVersion: batch/v1
 kind: Job
 metadata:
