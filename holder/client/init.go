@@ -22,7 +22,7 @@ func (c *Client) Init(ctx context.Context, epochFloor uint64) (lease.InitResult,
 	var result lease.InitResult
 	endpoints := c.conns.endpoints
 	for i, addr := range endpoints {
-		p, err := c.initAt(ctx, addr, wire.Reads, &leasepb.InitRequest{EpochFloor: epochFloor, DryRun: true})
+		p, err := c.initAt(ctx, addr, wire.Reads, &leasepb.InitRequest{EpochFloor: epochFloor, DryRun: true, ExpectedId: c.conns.pin.current().id})
 		if err != nil {
 			return lease.InitResult{}, err
 		}
@@ -45,6 +45,10 @@ func (c *Client) Init(ctx context.Context, epochFloor uint64) (lease.InitResult,
 
 func (c *Client) initAt(ctx context.Context, addr string, effect wire.Effect, req *leasepb.InitRequest) (*leasepb.InitResponse, error) {
 	return callAmong(ctx, c.conns, func() []string { return []string{addr} }, effect, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.InitResponse, error) {
+		// An empty node rejects pinned requests. The expected ID takes the place of the pin.
+		if pinned, ok := conn.(pinnedConn); ok {
+			conn = pinned.conn
+		}
 		return leasepb.NewClusterServiceClient(conn).Init(ctx, req)
 	})
 }

@@ -66,14 +66,16 @@ func TestInitChecksAllEndpointsFirst(t *testing.T) {
 	empty, other := newCluster(t, 1), newCluster(t, 1)
 	empty.startEmpty(0)
 	other.Start(0)
-	mixed, err := client.Dial([]string{empty.APIs[0], other.APIs[0]})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = mixed.Close() }()
 	ctx := empty.within(time.Minute)
-	if _, err := mixed.Init(ctx, 0); lease.CodeOf(err) != lease.CodeInitRefused {
-		t.Errorf("mixed endpoints: %v", err)
+	for _, endpoints := range [][]string{{empty.APIs[0], other.APIs[0]}, {other.APIs[0], empty.APIs[0]}} {
+		mixed, err := client.Dial(endpoints)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = mixed.Close() })
+		if _, err := mixed.Init(ctx, 0); lease.CodeOf(err) != lease.CodeInitRefused {
+			t.Errorf("endpoints %v: %v", endpoints, err)
+		}
 	}
 	if result, err := empty.dial().Init(ctx, 0); err != nil || result.Existed {
 		t.Errorf("the empty node by itself: %+v, %v", result, err)

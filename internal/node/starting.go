@@ -35,7 +35,7 @@ func (s starting) unavailable() error {
 	if awaited := s.port.MissingPeers(); len(awaited) > 0 {
 		return fmt.Errorf("the cluster is not initialized: node %q waits for %s: %w", s.id, strings.Join(awaited, ", "), lease.ErrUnavailable)
 	}
-	if s.ClusterID() == "" {
+	if s.identity.ClusterID() == "" {
 		return fmt.Errorf(`the cluster is not initialized: node %q waits for "leasenode init": %w`, s.id, lease.ErrUnavailable)
 	}
 	return fmt.Errorf("node %q is starting: %w", s.id, lease.ErrUnavailable)
@@ -46,8 +46,9 @@ func (s starting) whatJoins() string {
 	return fmt.Sprintf("waits to be added to its cluster (leasenode member add %s, or replace if the cluster has a member of that name)", s.id)
 }
 
+// Members returns the founders, but only while the node waits for init.
 func (s starting) Members() []api.Member {
-	if s.joining.Load() {
+	if s.joining.Load() || s.identity.ClusterID() != "" {
 		return nil
 	}
 	var members []api.Member
@@ -101,7 +102,7 @@ func (s starting) Reading() (lease.Instant, bool)          { return 0, false }
 func (s starting) Leads() bool                             { return false }
 func (s starting) Leader() api.Leader                      { return api.Leader{} }
 func (s starting) Term() uint64                            { return 0 }
-func (s starting) ClusterID() string                       { return s.identity.ClusterID() }
+func (s starting) ClusterID() string                       { return "" }
 
 func (s starting) Get(string) (query.View, error) { return query.View{}, s.unavailable() }
 
