@@ -122,9 +122,6 @@ func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, er
 	if current != nil {
 		s.record = current.record
 	}
-	if limit := time.Duration(b.meta.settings.MaxTTL) * time.Millisecond; m.TTL > limit {
-		return lease.Outcome{Err: &lease.InvalidError{Field: "ttl_ms", Problem: fmt.Sprintf("is %d", m.TTL.Milliseconds()), Limit: fmt.Sprintf("at most %d in this cluster (leasenode settings)", limit.Milliseconds())}}, nil
-	}
 	switch m.Op {
 	case lease.OpEvict:
 		return s.evict()
@@ -172,6 +169,8 @@ func (s step) acquire() (lease.Outcome, error) {
 	}
 	remaining, restoring := s.batch.meta.restoring()
 	switch {
+	case m.TTL > s.batch.meta.settings.maxTTL():
+		return s.ttlTooLong(), nil
 	case !over:
 		return lease.Outcome{Err: &lease.HeldError{Record: s.record, Remaining: s.record.RemainingAt(now)}}, nil
 	case restoring:
@@ -195,6 +194,11 @@ func (s step) renew() (lease.Outcome, error) {
 		return s.lost(), nil
 	}
 	ttl := s.mutation.TTL // of the answer, too: more time may remain, but it never exceeds the request
+	// A lease keeps its TTL when the limit is lowered. Capping it would fence the holder, whose
+	// renewal interval and safety margin can both exceed the new limit.
+	if ttl > s.batch.meta.settings.maxTTL() && ttl > s.before.ttl() {
+		return s.ttlTooLong(), nil
+	}
 	end := s.batch.meta.now.Add(ttl)
 	longer := end > s.record.LeaseUntil
 	s.record.LeaseUntil = max(s.record.LeaseUntil, end)
@@ -233,6 +237,14 @@ func (s step) current() bool {
 
 func (s step) lost() lease.Outcome {
 	return lease.Outcome{Err: &lease.LostError{Record: s.record, Remaining: s.record.RemainingAt(s.batch.meta.now)}}
+}
+
+func (s step) ttlTooLong() lease.Outcome {
+	return lease.Outcome{Err: &lease.InvalidError{
+		Field:   "ttl_ms",
+		Problem: fmt.Sprintf("is %d", s.mutation.TTL.Milliseconds()),
+		Limit:   fmt.Sprintf("at most %d in this cluster (leasenode settings)", s.batch.meta.settings.MaxTTL),
+	}}
 }
 
 // unchanged answers a mutation that has nothing to change.

@@ -1,6 +1,9 @@
 package fsm
 
 import (
+	"slices"
+	"time"
+
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -33,6 +36,17 @@ func (s *stored) isKnownRequest(owner, requestID string) bool {
 		}
 	}
 	return false
+}
+
+// ttl returns the TTL of a held lease: the time that it had left after its latest acquire or
+// renewal, which the history always keeps.
+func (s *stored) ttl() time.Duration {
+	for _, o := range slices.Backward(s.history) {
+		if o.op == lease.OpAcquire || o.op == lease.OpRenew {
+			return s.record.LeaseUntil.Sub(o.at)
+		}
+	}
+	return 0
 }
 
 // at returns the operation at position, if the history still has it.

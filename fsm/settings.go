@@ -27,7 +27,8 @@ type Settings struct {
 	// other operations, so that renewals do not evict grants. Log entries are removed as a
 	// whole, and the latest one is always kept.
 	HistoryOperations uint64 `json:"history_operations"`
-	// MaxTTL is the maximum ttl in milliseconds: 100 to 86400000.
+	// MaxTTL is the maximum ttl in milliseconds: 100 to 86400000. A lease that is already
+	// held with a longer one can still be renewed with it.
 	MaxTTL uint64 `json:"max_ttl_ms"`
 	// EntryVersion is the version of the entries that leaders write. The cluster raises it when
 	// all members support a later one. It never decreases.
@@ -115,6 +116,8 @@ func (s Settings) With(changes map[string]uint64) (Settings, error) {
 	}
 	return s, nil
 }
+
+func (s Settings) maxTTL() time.Duration { return time.Duration(s.MaxTTL) * time.Millisecond }
 
 // RetireIdle returns RetireAfter as a duration.
 func (s Settings) RetireIdle() time.Duration { return time.Duration(s.RetireAfter) * time.Millisecond }

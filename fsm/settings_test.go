@@ -103,3 +103,40 @@ func TestOperationsAreTrimmedInSteps(t *testing.T) {
 		}
 	}
 }
+
+func TestHeldLeaseKeepsItsTTLUnderALowerLimit(t *testing.T) {
+	m := openMachine(t, fsm.Settings{})
+	first := acquire("k", "o", "first", time.Hour)
+	m.must(first)
+	m.must(acquire("short", "o", "", time.Second))
+	m.log(fsm.EncodeChanges(map[string]uint64{"max-ttl-ms": 60_000, "history-grants": 1, "history-renewals": 1}))
+	rejected := func(mutation lease.Mutation, want lease.Code) {
+		t.Helper()
+		if err := m.do(mutation)[0].Err; lease.CodeOf(err) != want {
+			t.Errorf("%+v: got %v, want %s", mutation, err, want)
+		}
+	}
+	rejected(renew("short", "o", 1, time.Hour), lease.CodeInvalid)
+	m.must(renew("short", "o", 1, time.Minute))
+
+	m.since += time.Minute
+	m.must(forget("k", "o", 1))
+	for range 3 {
+		m = m.restored()
+		m.since += 40*time.Minute + time.Nanosecond
+		rejected(renew("k", "o", 1, time.Hour+time.Millisecond), lease.CodeInvalid)
+		if got := m.must(renew("k", "o", 1, time.Hour)); got.Remaining != time.Hour {
+			t.Errorf("renewal: %+v", got)
+		}
+		if got := m.must(first); got.Changed || got.Record.Epoch != 1 {
+			t.Errorf("retried acquire: %+v", got)
+		}
+	}
+
+	m.must(release("k", "o", 1))
+	rejected(first, lease.CodeLost)
+	rejected(renew("k", "o", 1, time.Hour), lease.CodeLost)
+	rejected(acquire("k", "o", "second", time.Hour), lease.CodeInvalid)
+	m.must(acquire("k", "o", "third", time.Minute))
+	rejected(renew("k", "o", 2, time.Hour), lease.CodeInvalid)
+}

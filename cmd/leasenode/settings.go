@@ -28,7 +28,8 @@ func (a *app) settingsCommand() *cobra.Command {
                       never, else at least 1h and max-ttl-ms; also retire-after-ms=720h
   entry-version       version of the log entries; the cluster raises it by itself
 
-What exists beyond a lower limit stays, and does not grow.`,
+What exists beyond a lower limit stays, and does not grow. A held lease keeps its TTL when
+max-ttl-ms is lowered, but new and waiting acquires above the limit are rejected.`,
 		Example: "  leasenode settings get\n  leasenode settings set max-keys=20000000",
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
