@@ -21,7 +21,10 @@ func (l *Lease) deadlineLocked() time.Duration { return l.holder.timing.deadline
 func (l *Lease) checkLocked() *lease.FencedError {
 	if l.fence == nil && l.holder.clock.Monotonic() >= l.deadlineLocked() {
 		cause := lease.CauseExpired
-		if l.failing || l.requests.busy {
+		switch {
+		case l.rejection != nil:
+			cause = lease.CauseRejected
+		case l.failing || l.requests.busy:
 			cause = lease.CauseUnreachable
 		}
 		l.fenceLocked(lease.ReasonExpiredLocally, cause)
@@ -32,6 +35,9 @@ func (l *Lease) checkLocked() *lease.FencedError {
 // fenceLocked records that the lease is not held, and cancels its context.
 func (l *Lease) fenceLocked(reason lease.FenceReason, cause lease.FenceCause) {
 	l.fence = &lease.FencedError{Reason: reason, Cause: cause, Key: l.key, Epoch: l.epoch}
+	if cause == lease.CauseRejected {
+		l.fence.Rejection = l.rejection
+	}
 	if l.cancel != nil {
 		l.cancel(l.fence)
 	}
@@ -69,7 +75,7 @@ func (l *Lease) awaitable() (*lease.FencedError, chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	fence := l.checkLocked()
-	if fence == nil || fence.Reason != lease.ReasonExpiredLocally || l.refused {
+	if fence == nil || fence.Reason != lease.ReasonExpiredLocally || l.rejection != nil {
 		return fence, nil
 	}
 	if l.changed == nil {
@@ -101,7 +107,7 @@ func (l *Lease) noteEndedLocked() {
 // told that the lease is held must be told of any gap.
 func (l *Lease) renewedLocked(p renewalAck) {
 	l.checkLocked()
-	l.failing, l.refused = false, false
+	l.failing, l.rejection = false, nil
 	l.end = max(l.end, p.end())
 	now := l.holder.clock.Monotonic()
 	if l.fence != nil && l.fence.Reason == lease.ReasonExpiredLocally && now < l.deadlineLocked() {
@@ -127,8 +133,9 @@ func (l *Lease) setDueLocked(from, pause time.Duration) {
 
 // failedLocked handles a renewal that failed with err. The lease may still be valid.
 func (l *Lease) failedLocked(err error) {
-	l.failing, l.refused = true, !retry.Unserved(err) && lease.CodeOf(err) != ""
-	if l.refused {
+	l.failing, l.rejection = true, nil
+	if !retry.Unserved(err) && lease.CodeOf(err) != "" {
+		l.rejection = err
 		l.changedLocked()
 	}
 	now, t := l.holder.clock.Monotonic(), l.holder.timing

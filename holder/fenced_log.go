@@ -44,6 +44,9 @@ func (f *fencedLeases) logChange(l *Lease, state State) {
 	about := []any{"key", l.key, "epoch", l.epoch}
 	if l.fence != nil {
 		about = append(about, "cause", l.fence.Cause)
+		if l.fence.Rejection != nil {
+			about = append(about, "rejection", l.fence.Rejection)
+		}
 	}
 	f.log.Log(context.Background(), level, string(state), about...)
 }

@@ -37,9 +37,10 @@ type Lease struct {
 	// ended says that the store no longer has the lease, so there is nothing to release.
 	// Invariant: fence is then set, permanently.
 	ended bool
-	// failing says that no renewal has been answered since the last successful one. refused says
-	// that the latest one was answered with an error that does not end the lease.
-	failing, refused bool
+	// failing says that no renewal has been answered since the last successful one.
+	failing bool
+	// rejection is the error of the latest renewal, if the store rejected it without ending the lease.
+	rejection error
 	// quiet says that the lease has no log lines of its own at info level. counted says that it
 	// is among the fenced leases that the log counts.
 	quiet, counted bool

@@ -164,6 +164,18 @@ func TestALossIsSignalledOnceAtTheDeadlineWithItsReason(t *testing.T) {
 	})
 }
 
+func TestFenceNamesTheLastRejection(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		l := w.hold("r1", w.replica())
+		rejection := &lease.InvalidError{Field: "ttl_ms", Problem: "is too long", Limit: "shorter"}
+		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: rejection})
+		wantCode(t, "renew", l.Renew(t.Context()), lease.CodeInvalid)
+		w.advance(window)
+		want(t, "fence", fence(l.Check()), "lease_expired_locally, rejected")
+		want(t, "the message has the rejection", strings.Contains(l.Check().Error(), rejection.Error()), true)
+	})
+}
+
 func TestTheCausesOfALossDiffer(t *testing.T) {
 	renew := func(w *world, l *holder.Lease) { _ = l.Renew(w.t.Context()) }
 	for name, c := range map[string]struct {
@@ -181,6 +193,13 @@ func TestTheCausesOfALossDiffer(t *testing.T) {
 			renew(w, l)
 			w.advance(window)
 		}, "lease_expired_locally, expired"},
+		"the store rejected a renewal, then went away": {func(w *world, l *holder.Lease) {
+			w.faulty.FailNext(leasetest.Renew, leasetest.Fault{Err: &lease.InvalidError{}})
+			renew(w, l)
+			w.faulty.Cut()
+			renew(w, l)
+			w.advance(window)
+		}, "lease_expired_locally, unreachable"},
 		"the process was stopped": {func(w *world, _ *holder.Lease) { w.advance(window) }, "lease_expired_locally, expired"},
 		"the store ended it": {func(w *world, l *holder.Lease) {
 			w.advance(ttl)

@@ -126,6 +126,9 @@ type FenceCause string
 const (
 	// CauseUnreachable: renewals were tried, and the store did not answer in time.
 	CauseUnreachable FenceCause = "unreachable"
+	// CauseRejected: the store rejected the last renewal without ending the lease, for example
+	// because the client lost its permission. [FencedError.Rejection] has the error.
+	CauseRejected FenceCause = "rejected"
 	// CauseSuperseded: the store has granted the key again.
 	CauseSuperseded FenceCause = "superseded"
 	// CauseExpired: time ran out though no renewal is known to have failed, as in a
@@ -149,6 +152,17 @@ type FencedError struct {
 	Cause  FenceCause
 	Key    string
 	Epoch  uint64
+	// Rejection is the error of the last renewal if Cause is [CauseRejected]. It is not wrapped,
+	// because it is not the outcome of the call that returns this error.
+	Rejection error
+}
+
+// Why returns the reason, the cause and the rejection, if any, for use in messages.
+func (e *FencedError) Why() string {
+	if e.Rejection != nil {
+		return fmt.Sprintf("%s, %s: %v", e.Reason, e.Cause, e.Rejection)
+	}
+	return fmt.Sprintf("%s, %s", e.Reason, e.Cause)
 }
 
 func (e *FencedError) Error() string {
@@ -161,7 +175,7 @@ func (e *FencedError) Error() string {
 	case ReasonExpiredLocally:
 		next = "wait for a renewal, or acquire it again"
 	}
-	return fmt.Sprintf("fenced from %q at epoch %d (%s, %s): stop, and %s", e.Key, e.Epoch, e.Reason, e.Cause, next)
+	return fmt.Sprintf("fenced from %q at epoch %d (%s): stop, and %s", e.Key, e.Epoch, e.Why(), next)
 }
 
 // Code returns [CodeFenced].

@@ -72,7 +72,7 @@ export declare class InvalidError extends LeaseError {
  */
 export type FenceReason = 'lease_expired_locally' | 'lease_lost' | 'lease_released' | 'holder_closed';
 /** What brought the end about. */
-export type FenceCause = 'unreachable' | 'superseded' | 'expired' | 'evicted' | 'released' | 'closed';
+export type FenceCause = 'unreachable' | 'rejected' | 'superseded' | 'expired' | 'evicted' | 'released' | 'closed';
 /** This process is not the owner, or cannot know that it is: it has to stop. */
 export declare class FencedError extends LeaseError {
     readonly key: string;

@@ -136,7 +136,7 @@ export class Holder {
         await lease.release({ timeoutMs: releaseMs }).catch(() => { }); // it runs out
         const thrown = outcome.status === 'rejected' ? outcome.reason : undefined;
         if (fence && fence.fenceCause !== 'released') {
-            throw new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, thrown === fence ? undefined : thrown);
+            throw new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, (thrown === fence ? undefined : thrown) ?? fence.cause);
         }
         if (outcome.status === 'rejected') {
             throw thrown;

@@ -1,5 +1,5 @@
 import { checkNames } from './check.js';
-import { FencedError, LeaseError, LostError, OutcomeUnknownError, UnavailableError } from './errors.js';
+import { FencedError, isUnserved, LeaseError, LostError, OutcomeUnknownError, UnavailableError } from './errors.js';
 import { Limit, settled } from './limit.js';
 /** Session is the mechanics of a {@link Lease}. */
 export class Session {
@@ -15,6 +15,8 @@ export class Session {
     #ended = false;
     /** No renewal has succeeded since one failed. */
     #failing = false;
+    /** The error of the latest renewal, if the cluster rejected it without ending the lease. */
+    #rejection;
     #floor;
     /** When the next renewal is due. It can go from `early` on, together with others. */
     #due = 0;
@@ -112,7 +114,8 @@ export class Session {
     /** Reads the clock, fences the lease if its deadline has passed, and returns why it is not held. */
     fence() {
         if (!this.#fence && this.#now() >= this.#deadline) {
-            this.#setFence('lease_expired_locally', this.#failing || this.#requests > 0 ? 'unreachable' : 'expired');
+            const unanswered = this.#failing || this.#requests > 0;
+            this.#setFence('lease_expired_locally', this.#rejection ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#rejection);
         }
         return this.#fence;
     }
@@ -148,6 +151,7 @@ export class Session {
             return outcome;
         }
         const { timing } = this.#host;
+        this.#rejection = outcome instanceof LeaseError && !isUnserved(outcome) ? outcome : undefined;
         if (outcome instanceof LeaseError || outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
             this.#failing = true;
             this.#setDue(this.#now(), timing.pause(timing.left(this.#end, this.#now())));
@@ -170,8 +174,8 @@ export class Session {
         this.#due = from + spread;
         this.#early = this.#due - spread / 10;
     }
-    #setFence(reason, why) {
-        this.#fence = new FencedError(this.key, this.epoch, reason, why);
+    #setFence(reason, why, cause) {
+        this.#fence = new FencedError(this.key, this.epoch, reason, why, cause);
         this.#controller?.abort(this.#fence);
     }
     #lost({ record }) {

@@ -1,6 +1,6 @@
 import type { Client } from './client.js';
 import { checkNames } from './check.js';
-import { FencedError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, type FenceCause, type FenceReason } from './errors.js';
+import { FencedError, isUnserved, LeaseError, LostError, OutcomeUnknownError, UnavailableError, type FenceCause, type FenceReason } from './errors.js';
 import { Limit, settled } from './limit.js';
 import type { Timing } from './timing.js';
 import type { Answer, CallOptions, LeaseName, RenewBatchOptions } from './types.js';
@@ -74,6 +74,8 @@ export class Session implements Lease {
   #ended = false;
   /** No renewal has succeeded since one failed. */
   #failing = false;
+  /** The error of the latest renewal, if the cluster rejected it without ending the lease. */
+  #rejection: LeaseError | undefined;
   #floor: bigint;
   /** When the next renewal is due. It can go from `early` on, together with others. */
   #due = 0;
@@ -183,7 +185,8 @@ export class Session implements Lease {
   /** Reads the clock, fences the lease if its deadline has passed, and returns why it is not held. */
   fence(): FencedError | undefined {
     if (!this.#fence && this.#now() >= this.#deadline) {
-      this.#setFence('lease_expired_locally', this.#failing || this.#requests > 0 ? 'unreachable' : 'expired');
+      const unanswered = this.#failing || this.#requests > 0;
+      this.#setFence('lease_expired_locally', this.#rejection ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#rejection);
     }
     return this.#fence;
   }
@@ -224,6 +227,7 @@ export class Session implements Lease {
       return outcome;
     }
     const { timing } = this.#host;
+    this.#rejection = outcome instanceof LeaseError && !isUnserved(outcome) ? outcome : undefined;
     if (outcome instanceof LeaseError || outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
       this.#failing = true;
       this.#setDue(this.#now(), timing.pause(timing.left(this.#end, this.#now())));
@@ -250,8 +254,8 @@ export class Session implements Lease {
     this.#early = this.#due - spread / 10;
   }
 
-  #setFence(reason: FenceReason, why: FenceCause): void {
-    this.#fence = new FencedError(this.key, this.epoch, reason, why);
+  #setFence(reason: FenceReason, why: FenceCause, cause?: LeaseError): void {
+    this.#fence = new FencedError(this.key, this.epoch, reason, why, cause);
     this.#controller?.abort(this.#fence);
   }
 

@@ -3,7 +3,7 @@
 
 import assert from 'node:assert/strict';
 import test, { after, before } from 'node:test';
-import { FencedError, HeldError, Holder, LostError, UnavailableError } from 'leasenode';
+import { FencedError, HeldError, Holder, LeaseError, LostError, UnavailableError } from 'leasenode';
 import { Cluster, ManualClock, Network, eventually, patienceMs } from './cluster.js';
 
 const ttlMs = 10_000;
@@ -120,6 +120,17 @@ test('in an outage it stops at its deadline, and a renewal that gets through res
   assert.equal(lease.held, true, 'the epoch has not changed, so nobody else was the owner');
   assert.equal(first.aborted, true);
   assert.equal(lease.signal.aborted, false);
+});
+
+test('the fence names a rejected renewal', async () => {
+  const clock = new ManualClock();
+  const { holder, client } = replica('r1', { clock });
+  const lease = await holder.acquire('rejected');
+  const rejection = new LeaseError('FORBIDDEN', 'the policy has changed');
+  client.renewBatch = async () => [rejection];
+  await assert.rejects(lease.renew(), rejection);
+  clock.ms += windowMs;
+  assert.throws(() => lease.check(), { fenceCause: 'rejected', cause: rejection });
 });
 
 test('a renewal after the end of the lease finds it lost, for good', async () => {
