@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"io"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"google.golang.org/grpc"
@@ -121,6 +122,9 @@ type State interface {
 	Settings() map[string]uint64
 	// MaxKeys returns the limit of keys; 0 while it is not known yet.
 	MaxKeys() uint64
+	// Restoring reports whether acquires are rejected because of a restore. holdOff is the time
+	// left, or 0 while the restore is unfinished.
+	Restoring() (holdOff time.Duration, restoring bool)
 	// Digests returns the kept digests, in the order of their indexes.
 	Digests() []query.Digest
 	// EventLog returns the events of this state; nil if there is none yet.

@@ -99,6 +99,7 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 	}
 	states := s.node.CollectStatus(ctx, members)
 	now, _ := s.node.Backend().Clock()
+	holdOff, restoring := s.node.Backend().Restoring()
 	response := &leasepb.StatusResponse{
 		ClusterId: s.node.Backend().ClusterID(),
 		Leader:    s.node.Backend().Leader().ID,
@@ -111,6 +112,8 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 
 		EntryVersion: s.node.Backend().Settings()[entryVersionSetting],
 		TestClock:    s.node.TestClock,
+		Restoring:    restoring,
+		HoldOffMs:    (holdOff + time.Millisecond - 1).Milliseconds(), // rounded up: 0 means unfinished
 	}
 	healthy := healthyOf(states)
 	for i, m := range members {

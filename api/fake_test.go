@@ -228,6 +228,8 @@ func (f *fakeNode) Keys() uint64 { return 3 }
 
 func (f *fakeNode) MaxKeys() uint64 { return 10_000_000 }
 
+func (f *fakeNode) Restoring() (time.Duration, bool) { return 0, false }
+
 func (f *fakeNode) AppliedIndex() uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()

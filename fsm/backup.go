@@ -82,7 +82,8 @@ type Backup struct {
 	// LowestEpoch and HighestEpoch are those of all records; 0 without any. BaseEpoch is the
 	// epoch after which keys without a record began.
 	LowestEpoch, HighestEpoch, BaseEpoch uint64
-	// LongestTTL is the longest ttl that was ever granted.
+	// LongestTTL is the longest TTL that holders may still use: the longest ever granted, capped
+	// at the max-ttl-ms setting, or that of a held lease if it is longer.
 	LongestTTL time.Duration
 	// HoldOff is what remained of the hold-off, if the cluster was itself restored from a backup.
 	HoldOff  time.Duration
@@ -159,7 +160,8 @@ func (l *backupLoader) read(r *frameReader) error {
 		return err
 	}
 	b := &l.backup
-	b.Digest, b.Now, b.Keys, b.BaseEpoch, b.LongestTTL, b.Settings = m.digest(), m.now, m.keys, m.base, m.longestTTL, m.settings
+	b.Digest, b.Now, b.Keys, b.BaseEpoch, b.Settings = m.digest(), m.now, m.keys, m.base, m.settings
+	b.LongestTTL = max(b.LongestTTL, min(m.longestTTL, m.settings.maxTTL()))
 	b.HoldOff, _ = m.restoring()
 	b.Predecessors = m.restore.predecessors
 	return nil
@@ -190,6 +192,12 @@ func (l *backupLoader) put(kind byte, key, value []byte) error {
 	b.HighestEpoch = max(b.HighestEpoch, record.Epoch)
 	if !record.ExpiredAt(l.now) {
 		b.Held++
+		// The whole TTL counts, not the time left: the lease can be renewed after the backup.
+		held, err := decodeRecord(record.Key, string(value))
+		if err != nil {
+			return err
+		}
+		b.LongestTTL = max(b.LongestTTL, held.ttl())
 	}
 	return l.each(record)
 }

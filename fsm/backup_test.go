@@ -138,3 +138,22 @@ func TestDamagedBackupsAreRefused(t *testing.T) {
 		good[i] ^= 1
 	}
 }
+
+func TestLongestTTLFollowsTheLimitAndHeldLeases(t *testing.T) {
+	m := openMachine(t, fsm.Settings{})
+	expect := func(when string, want time.Duration) {
+		t.Helper()
+		if b, _ := readBackup(t, m.backup()); b.LongestTTL != want {
+			t.Errorf("%s: got %v, want %v", when, b.LongestTTL, want)
+		}
+	}
+	m.must(acquire("held", "o", "", time.Hour))
+	m.must(acquire("released", "o", "", 10*time.Hour))
+	m.since = 50 * time.Minute
+	m.must(release("released", "o", 1))
+	expect("the released lease could be granted again", 10*time.Hour)
+	m.log(fsm.EncodeChanges(map[string]uint64{"max-ttl-ms": 60_000}))
+	expect("the held lease could be renewed", time.Hour)
+	m.must(release("held", "o", 1))
+	expect("no lease exceeds the limit", time.Minute)
+}

@@ -36,9 +36,18 @@ func (m meta) restoring() (time.Duration, bool) {
 	}
 }
 
+// Restoring reports whether acquires are rejected because of a restore, as of the last applied
+// entry. holdOff is the time left, or 0 while the restore is unfinished.
+func (f *FSM) Restoring() (holdOff time.Duration, restoring bool) {
+	return f.applied.latest().restoring()
+}
+
 // restore applies a step. It returns a [lease.RestoreProgress] or an [*lease.RestoreError].
 func (b *batchState) restore(s RestoreStep) (any, error) {
 	m := &b.meta
+	if s.EndHoldOff {
+		return m.endHoldOff(), nil
+	}
 	refuse := func(format string, args ...any) (any, error) {
 		return &lease.RestoreError{Problem: fmt.Sprintf(format, args...)}, nil
 	}
@@ -75,8 +84,24 @@ func (b *batchState) restore(s RestoreStep) (any, error) {
 		m.restore.heldUntil = m.now.Add(m.restore.holdOff)
 		m.latestEnd = max(m.latestEnd, m.restore.heldUntil) // so that the clock goes on meanwhile
 	}
+	return m.restoreProgress(), nil
+}
+
+// endHoldOff returns a [lease.RestoreProgress] or an [*lease.RestoreError]. It is idempotent.
+func (m *meta) endHoldOff() any {
+	switch {
+	case m.restore.id == "":
+		return &lease.RestoreError{Problem: "no restore has begun in this cluster, so there is no hold-off to end"}
+	case !m.restore.finished:
+		return &lease.RestoreError{Problem: "the restore is unfinished; repeat it with the same file and flags before you end the hold-off"}
+	}
+	m.restore.heldUntil = min(m.restore.heldUntil, m.now)
+	return m.restoreProgress()
+}
+
+func (m meta) restoreProgress() lease.RestoreProgress {
 	remaining, _ := m.restoring()
-	return lease.RestoreProgress{LastKey: m.restore.last, Keys: m.keys, BaseEpoch: m.base, Finished: m.restore.finished, HoldOff: remaining}, nil
+	return lease.RestoreProgress{LastKey: m.restore.last, Keys: m.keys, BaseEpoch: m.base, Finished: m.restore.finished, HoldOff: remaining}
 }
 
 func (b *batchState) beginRestore(s RestoreStep) {

@@ -11,18 +11,20 @@ import (
 // A restore from a backup goes through the log, in steps: it begins, brings the records in the
 // order of their keys, and finishes. Each step can be repeated, also by another leader.
 //
-//	step    = id ( begin | records | finish )
+//	step    = id ( begin | records | finish | end )
 //	begin   = 1 base longest-ttl keys hold-off setting... [predecessors]
 //	records = 2 after count ( key owner epoch floor attributes )...
 //	finish  = 3
+//	end     = 4                  ends the hold-off; its id is empty
 //
-// 1 to 3 are a byte, longest-ttl and hold-off are nanoseconds, and everything is encoded as in
+// 1 to 4 are a byte, longest-ttl and hold-off are nanoseconds, and everything is encoded as in
 // the other log entries.
 
 const (
-	stepBegin   = 1
-	stepRecords = 2
-	stepFinish  = 3
+	stepBegin      = 1
+	stepRecords    = 2
+	stepFinish     = 3
+	stepEndHoldOff = 4
 )
 
 const (
@@ -42,7 +44,9 @@ type RestoreStep struct {
 	// of the record before them, empty for the first.
 	Records []lease.Record
 	After   string
-	// Without Begin and Records, the step finishes the restore.
+	// EndHoldOff ends the hold-off of a finished restore. Such a step has no other field, not even ID.
+	EndHoldOff bool
+	// With only an ID, the step finishes the restore.
 }
 
 // RestoreBegin describes the backup, and how it is restored.
@@ -64,6 +68,8 @@ type RestoreBegin struct {
 func EncodeRestoreStep(s RestoreStep) []byte {
 	b := appendText(nil, s.ID)
 	switch {
+	case s.EndHoldOff:
+		return append(b, stepEndHoldOff)
 	case s.Begin != nil:
 		g := s.Begin
 		b = append(b, stepBegin)
@@ -108,10 +114,14 @@ func EncodeRestore(s Stamp, step []byte) []byte {
 
 func (r *reader) restoreStep() RestoreStep {
 	s := RestoreStep{ID: r.text()}
+	kind := r.byte()
+	if kind == stepEndHoldOff && s.ID == "" {
+		return RestoreStep{EndHoldOff: true}
+	}
 	if len(s.ID) < 1 || len(s.ID) > lease.MaxRequestIDBytes {
 		r.fail(fmt.Sprintf("a restore with an id of %d bytes", len(s.ID)))
 	}
-	switch kind := r.byte(); kind {
+	switch kind {
 	case stepBegin:
 		s.Begin = r.restoreBegin()
 	case stepRecords:

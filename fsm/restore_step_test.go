@@ -115,6 +115,30 @@ func TestRestoreInSteps(t *testing.T) {
 	}
 }
 
+func TestEndHoldOff(t *testing.T) {
+	m, end := openMachine(t, fsm.Settings{}), fsm.RestoreStep{EndHoldOff: true}
+	steps := restoreSteps()
+	for i, s := range steps {
+		if _, rejected := m.step(end).(*lease.RestoreError); !rejected {
+			t.Errorf("accepted after %d steps", i)
+		}
+		if left, restoring := m.Restoring(); left != 0 || restoring != (i > 0) {
+			t.Errorf("after %d steps: %v, %v", i, left, restoring)
+		}
+		m.mustStep(s)
+	}
+	if left, restoring := m.Restoring(); left != time.Minute || !restoring {
+		t.Errorf("after the restore: %v, %v", left, restoring)
+	}
+	// Repeating the request or the restore does not start the hold-off again.
+	for _, s := range append([]fsm.RestoreStep{end, end}, steps...) {
+		if got := m.mustStep(s); !got.Finished || got.HoldOff != 0 {
+			t.Errorf("%+v: %+v", s, got)
+		}
+	}
+	m.restored().must(acquire("a", "z", "", time.Hour))
+}
+
 func TestRestoresThatAreRefused(t *testing.T) {
 	steps := restoreSteps()
 	refuse := func(m *machine, s fsm.RestoreStep, text string) {

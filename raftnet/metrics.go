@@ -108,6 +108,16 @@ func (m *Metrics) registerGauges(n *Node) {
 		settings, _ := n.cfg.FSM.Settings()
 		return float64(settings.MaxKeys)
 	})
+	gauge("leasenode_restoring", "1 while acquires are rejected because a restore is unfinished or its hold-off is running, else 0.", func() float64 {
+		if _, restoring := n.cfg.FSM.Restoring(); restoring {
+			return 1
+		}
+		return 0
+	})
+	gauge("leasenode_hold_off_remaining_seconds", "Time left of the hold-off after a restore; 0 if there is none, or the restore is unfinished.", func() float64 {
+		holdOff, _ := n.cfg.FSM.Restoring()
+		return holdOff.Seconds()
+	})
 	gauge("leasenode_log_data_bytes", "Bytes of entries in the raft log.", func() float64 {
 		bytes, _ := n.log.after(0)
 		return float64(bytes)

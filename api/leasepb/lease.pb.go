@@ -3089,7 +3089,11 @@ type StatusResponse struct {
 	EntryVersion uint64 `protobuf:"varint,13,opt,name=entry_version,json=entryVersion,proto3" json:"entry_version,omitempty"`
 	// The cluster clock stands still until a test moves it, as under "leasenode dev --test-clock":
 	// leases protect nothing here.
-	TestClock     bool `protobuf:"varint,14,opt,name=test_clock,json=testClock,proto3" json:"test_clock,omitempty"`
+	TestClock bool `protobuf:"varint,14,opt,name=test_clock,json=testClock,proto3" json:"test_clock,omitempty"`
+	// Acquires are rejected with RESTORING: a restore is unfinished, or its hold-off is running.
+	Restoring bool `protobuf:"varint,60,opt,name=restoring,proto3" json:"restoring,omitempty"`
+	// The time left of the hold-off at now_ms; 0 while the restore is unfinished.
+	HoldOffMs     int64 `protobuf:"varint,61,opt,name=hold_off_ms,json=holdOffMs,proto3" json:"hold_off_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3220,6 +3224,20 @@ func (x *StatusResponse) GetTestClock() bool {
 		return x.TestClock
 	}
 	return false
+}
+
+func (x *StatusResponse) GetRestoring() bool {
+	if x != nil {
+		return x.Restoring
+	}
+	return false
+}
+
+func (x *StatusResponse) GetHoldOffMs() int64 {
+	if x != nil {
+		return x.HoldOffMs
+	}
+	return 0
 }
 
 // PendingNode is a node that asks to become a member, and takes part in nothing.
@@ -4434,7 +4452,7 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"\fwall_time_ms\x18\x05 \x01(\x03R\n" +
 	"wallTimeMs\x12\x0e\n" +
 	"\x02by\x18\x06 \x01(\fR\x02by\"\x0f\n" +
-	"\rStatusRequest\"\xa2\x04\n" +
+	"\rStatusRequest\"\xe0\x04\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -4452,7 +4470,9 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"\apending\x18\f \x03(\v2\x19.leasenode.v1.PendingNodeR\apending\x12#\n" +
 	"\rentry_version\x18\r \x01(\x04R\fentryVersion\x12\x1d\n" +
 	"\n" +
-	"test_clock\x18\x0e \x01(\bR\ttestClock\x1a:\n" +
+	"test_clock\x18\x0e \x01(\bR\ttestClock\x12\x1c\n" +
+	"\trestoring\x18< \x01(\bR\trestoring\x12\x1e\n" +
+	"\vhold_off_ms\x18= \x01(\x03R\tholdOffMs\x1a:\n" +
 	"\fDigestsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"U\n" +

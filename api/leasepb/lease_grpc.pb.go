@@ -836,6 +836,7 @@ type ClusterServiceClient interface {
 	// Restore takes one step of a restore from a backup, in a cluster that has never granted
 	// anything. "leasenode backup restore" makes the steps of a file. Each can be repeated; the
 	// response says where to go on. Refused with RESTORE_REFUSED.
+	// "leasenode backup end-hold-off" also sends a step.
 	Restore(ctx context.Context, in *RestoreRequest, opts ...grpc.CallOption) (*RestoreResponse, error)
 }
 
@@ -969,6 +970,7 @@ type ClusterServiceServer interface {
 	// Restore takes one step of a restore from a backup, in a cluster that has never granted
 	// anything. "leasenode backup restore" makes the steps of a file. Each can be repeated; the
 	// response says where to go on. Refused with RESTORE_REFUSED.
+	// "leasenode backup end-hold-off" also sends a step.
 	Restore(context.Context, *RestoreRequest) (*RestoreResponse, error)
 	mustEmbedUnimplementedClusterServiceServer()
 }

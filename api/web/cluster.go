@@ -18,6 +18,7 @@ func (s *webService) Status(ctx context.Context, _ *webpb.StatusRequest) (*webpb
 		ClusterId: status.GetClusterId(), Leader: status.GetLeader(), Term: status.GetTerm(), DigestIndex: status.GetDigestIndex(), Digests: status.GetDigests(),
 		NowMs: float64(status.GetNowMs()), Keys: float64(status.GetKeys()), MaxKeys: float64(status.GetMaxKeys()), Awaited: status.GetAwaited(), Differs: status.GetDiffers(),
 		EntryVersion: status.GetEntryVersion(), TestClock: status.GetTestClock(),
+		Restoring: status.GetRestoring(), HoldOffMs: float64(status.GetHoldOffMs()),
 	}
 	for _, m := range status.GetMembers() {
 		response.Members = append(response.Members, &webpb.Member{

@@ -2233,7 +2233,11 @@ type StatusResponse struct {
 	EntryVersion uint64 `protobuf:"varint,13,opt,name=entry_version,proto3" json:"entry_version,omitempty"`
 	// The cluster clock stands still until a test moves it, as under "leasenode dev --test-clock":
 	// leases protect nothing here.
-	TestClock     bool `protobuf:"varint,14,opt,name=test_clock,proto3" json:"test_clock,omitempty"`
+	TestClock bool `protobuf:"varint,14,opt,name=test_clock,proto3" json:"test_clock,omitempty"`
+	// Acquires are rejected with RESTORING: a restore is unfinished, or its hold-off is running.
+	Restoring bool `protobuf:"varint,60,opt,name=restoring,proto3" json:"restoring,omitempty"`
+	// The time left of the hold-off at now_ms; 0 while the restore is unfinished.
+	HoldOffMs     float64 `protobuf:"fixed64,61,opt,name=hold_off_ms,proto3" json:"hold_off_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2364,6 +2368,20 @@ func (x *StatusResponse) GetTestClock() bool {
 		return x.TestClock
 	}
 	return false
+}
+
+func (x *StatusResponse) GetRestoring() bool {
+	if x != nil {
+		return x.Restoring
+	}
+	return false
+}
+
+func (x *StatusResponse) GetHoldOffMs() float64 {
+	if x != nil {
+		return x.HoldOffMs
+	}
+	return 0
 }
 
 type Member struct {
@@ -3291,7 +3309,7 @@ const file_webpb_web_proto_rawDesc = "" +
 	"\x05at_ms\x18\x04 \x01(\x01R\x05at_ms\x12\x1c\n" +
 	"\twall_time\x18\x05 \x01(\tR\twall_time\x12\x0e\n" +
 	"\x02by\x18\x06 \x01(\tR\x02by\"\x0f\n" +
-	"\rStatusRequest\"\xb4\x04\n" +
+	"\rStatusRequest\"\xf4\x04\n" +
 	"\x0eStatusResponse\x12\x1e\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\n" +
@@ -3311,7 +3329,9 @@ const file_webpb_web_proto_rawDesc = "" +
 	"\rentry_version\x18\r \x01(\x04R\rentry_version\x12\x1e\n" +
 	"\n" +
 	"test_clock\x18\x0e \x01(\bR\n" +
-	"test_clock\x1a:\n" +
+	"test_clock\x12\x1c\n" +
+	"\trestoring\x18< \x01(\bR\trestoring\x12 \n" +
+	"\vhold_off_ms\x18= \x01(\x01R\vhold_off_ms\x1a:\n" +
 	"\fDigestsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf4\x01\n" +

@@ -28,7 +28,7 @@ documentation on backups says what to do when disks are lost.`,
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.backupSaveCommand(), a.backupInspectCommand(), a.backupRestoreCommand())
+	cmd.AddCommand(a.backupSaveCommand(), a.backupInspectCommand(), a.backupRestoreCommand(), a.backupEndHoldOffCommand())
 	return cmd
 }
 
@@ -197,7 +197,9 @@ cluster stop meanwhile, at the end of their leases. By default that is the longe
 that the old cluster had granted before the backup, and at least a minute. A longer one
 that it granted for the first time after the backup is not covered: there only the token
 protects. Until the hold-off is over, an acquire is refused with the time that is left.
-If the backup was saved during a hold-off, the default also covers the rest of that.`,
+If the backup was saved during a hold-off, the default also covers the rest of that.
+A TTL above the backup's max-ttl-ms counts only if its lease was still held.
+"leasenode status" shows the time left, and "leasenode backup end-hold-off" ends it.`,
 		Example: `  leasenode backup restore leasenode.backup
   leasenode backup restore leasenode.backup --no-holders-left`,
 		Args: arguments{what: "FILE", min: 1, max: 1}.check,

@@ -26,6 +26,9 @@ It works without a leader and while nodes are down. The digest is a checksum of 
 of a node; all nodes must have the same digest at the same index. The column DIGEST is of
 the index in the line "state", which can be lower than APPLIED.
 
+The line "restore" appears while a restore or its hold-off keeps the cluster from granting
+leases. It does not affect the exit code.
+
 Exit codes: 0 if a leader serves; 5 if none does, as during an election or while the
 cluster is not initialized, with the result on standard output; 5 with an error if no node
 answers.`,
@@ -67,6 +70,9 @@ type statusJSON struct {
 	EntryVersion uint64 `json:"entry_version,omitempty"`
 	// TestClock is there only if it is true.
 	TestClock bool `json:"test_clock,omitempty"`
+	// Restoring is there during a restore and its hold-off, HoldOffMS during the hold-off.
+	Restoring bool  `json:"restoring,omitempty"`
+	HoldOffMS int64 `json:"hold_off_ms,omitempty"`
 	// Awaited is there until the cluster is founded, and Differs while the settings of its
 	// founders differ.
 	Awaited []string `json:"awaited,omitempty"`
@@ -89,6 +95,7 @@ func statusOf(s client.Status) statusJSON {
 		ClusterID: s.ClusterID, Leader: s.Leader, Term: s.Term, Members: []memberJSON{},
 		DigestIndex: s.DigestIndex, Digests: map[string]string{}, NowMS: s.Now.Millis(), Awaited: s.Awaited,
 		Differs: s.Differs, Keys: s.Keys, EntryVersion: s.EntryVersion, TestClock: s.TestClock,
+		Restoring: s.Restoring, HoldOffMS: s.HoldOff.Milliseconds(),
 	}
 	if s.MaxKeys > 0 {
 		result.MaxKeys = &s.MaxKeys
@@ -117,6 +124,9 @@ func printStatus(w io.Writer, v view) {
 	if s.EntryVersion > 0 {
 		about = append(about, []string{"version", versionsText(s)})
 	}
+	if s.Restoring {
+		about = append(about, []string{"restore", restoreText(s)})
+	}
 	if s.TestClock {
 		about = append(about, []string{"clock", fmt.Sprintf("a test clock, which stands still at %d ms: leases protect nothing here", s.Now.Millis())})
 	}
@@ -133,6 +143,14 @@ func printStatus(w io.Writer, v view) {
 	if text := policiesText(s); text != "" {
 		fmt.Fprintf(w, "\n%s\n", text)
 	}
+}
+
+// restoreText says why a restored cluster rejects acquires.
+func restoreText(s client.Status) string {
+	if s.HoldOff == 0 {
+		return `unfinished: no leases are granted; if "leasenode backup restore" was interrupted, repeat it`
+	}
+	return fmt.Sprintf(`hold-off: no leases are granted for another %s; see "leasenode backup end-hold-off --help"`, length(s.HoldOff))
 }
 
 // versionsText returns the versions of the programs, by member if they differ, and that of the log

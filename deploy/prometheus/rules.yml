@@ -68,6 +68,15 @@ groups:
           summary: 'The latest backup of cluster {{ $labels.cluster }} is {{ $value | humanizeDuration }} old'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebackupold
 
+      # Only the leader counts: a partitioned follower does not see the hold-off end.
+      - alert: LeasenodeRestoring
+        expr: max by (cluster) (leasenode_hold_off_remaining_seconds and leasenode_restoring == 1 and leasenode_is_leader == 1)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Cluster {{ $labels.cluster }} grants no leases: {{ if gt $value 0.0 }}the hold-off after a restore ends in {{ $value | humanizeDuration }}{{ else }}a restore is unfinished{{ end }}'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenoderestoring
+
   - name: leasenode-nodes
     rules:
       - alert: LeasenodeDown

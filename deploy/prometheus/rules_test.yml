@@ -594,3 +594,40 @@ tests:
             exp_annotations:
               summary: 'The latest backup of cluster c is 1d 2h 30m 0s old'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebackupold
+
+  - name: a restore stalls, finishes, and its hold-off is ended while n2 is partitioned
+    interval: 1m
+    input_series:
+      - series: 'leasenode_is_leader{job="leasenode",cluster="c",instance="n1"}'
+        values: '1x30'
+      - series: 'leasenode_is_leader{job="leasenode",cluster="c",instance="n2"}'
+        values: '0x30'
+      - series: 'leasenode_restoring{job="leasenode",cluster="c",instance="n1"}'
+        values: '1x19 0x10'
+      - series: 'leasenode_restoring{job="leasenode",cluster="c",instance="n2"}'
+        values: '1x30'
+      - series: 'leasenode_hold_off_remaining_seconds{job="leasenode",cluster="c",instance="n1"}'
+        values: '0x9 3600-60x9 0x10'
+      - series: 'leasenode_hold_off_remaining_seconds{job="leasenode",cluster="c",instance="n2"}'
+        values: '0x9 3600x20'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LeasenodeRestoring
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: LeasenodeRestoring
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: c}
+            exp_annotations:
+              summary: 'Cluster c grants no leases: a restore is unfinished'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenoderestoring
+      - eval_time: 15m
+        alertname: LeasenodeRestoring
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: c}
+            exp_annotations:
+              summary: 'Cluster c grants no leases: the hold-off after a restore ends in 55m 0s'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenoderestoring
+      - eval_time: 22m
+        alertname: LeasenodeRestoring
+        exp_alerts: []

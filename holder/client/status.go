@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -40,6 +41,10 @@ type Status struct {
 	// TestClock says that the cluster clock stands still until a test moves it, as under
 	// "leasenode dev --test-clock": leases protect nothing there.
 	TestClock bool
+	// Restoring says that acquires are rejected because of a restore from a backup. HoldOff is
+	// the time left, or 0 while the restore is unfinished.
+	Restoring bool
+	HoldOff   time.Duration
 	// Pending are nodes that ask to become members. Of each, ID, PeerAddr and APIAddr are
 	// known.
 	Pending []Member
@@ -86,6 +91,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		DigestIndex: p.GetDigestIndex(), Digests: p.GetDigests(), Now: lease.InstantOfMillis(p.GetNowMs()), Awaited: p.GetAwaited(),
 		Differs: p.GetDiffers(), Keys: p.GetKeys(), MaxKeys: p.GetMaxKeys(), EntryVersion: p.GetEntryVersion(),
 		TestClock: p.GetTestClock(),
+		Restoring: p.GetRestoring(), HoldOff: time.Duration(p.GetHoldOffMs()) * time.Millisecond,
 	}
 	for _, m := range p.GetMembers() {
 		status.Members = append(status.Members, Member{

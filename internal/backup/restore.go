@@ -26,7 +26,7 @@ type Options struct {
 	Jump uint64
 	Now  time.Time
 	// HoldOff is how long nothing is granted after the restore. nil for the default: the longest
-	// of any ttl ever granted, the backup's remaining hold-off, and [MinHoldOff].
+	// of [fsm.Backup.LongestTTL], the backup's remaining hold-off, and [MinHoldOff].
 	HoldOff *time.Duration
 	// StepBytes is the approximate size of a step; 0 means 256 KiB. A larger one would delay the
 	// other entries.
@@ -112,6 +112,12 @@ func (r *Restore) Run(ctx context.Context, c Cluster, report func(lease.RestoreP
 		err = s.send(fsm.RestoreStep{})
 	}
 	return s.progress, err
+}
+
+// EndHoldOff makes a restored cluster grant leases at once. It is safe to retry. The error is a
+// [*lease.RestoreError] if no restore has finished in the cluster.
+func EndHoldOff(ctx context.Context, c Cluster) (lease.RestoreProgress, error) {
+	return c.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{EndHoldOff: true}))
 }
 
 // restoreID returns the id of a restore, which is the same for the same backup and options. If it has

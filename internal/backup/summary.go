@@ -24,7 +24,7 @@ type Summary struct {
 	// began.
 	HighestEpoch uint64 `json:"highest_epoch"`
 	BaseEpoch    uint64 `json:"base_epoch"`
-	// LongestTTLMS is the longest ttl that was ever granted.
+	// LongestTTLMS is [fsm.Backup.LongestTTL].
 	LongestTTLMS int64             `json:"longest_ttl_ms"`
 	Settings     map[string]uint64 `json:"settings"`
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/fsm/query"
@@ -118,6 +119,7 @@ func (s starting) Clock() (now, latestEnd lease.Instant) { return 0, 0 }
 func (s starting) AppliedIndex() uint64                  { return 0 }
 func (s starting) RestoredFrom(string) bool              { return false }
 func (s starting) Keys() uint64                          { return 0 }
+func (s starting) Restoring() (time.Duration, bool)      { return 0, false }
 func (s starting) MaxKeys() uint64                       { return 0 }
 func (s starting) Digests() []query.Digest               { return nil }
 func (s starting) EventLog() api.EventLog                { return nil }

@@ -167,6 +167,7 @@ class App {
     const pause = this.#statusError !== null || this.#status.leader === '' ? 1000 : STATUS_MS[this.#viewName] ?? STATUS_MS.other;
     this.#statusTimer = setTimeout(() => { if (!document.hidden) this.#readStatus(); }, pause);
     this.#showSummary();
+    this.#showRestore();
     byId('summary').classList.toggle('old', this.#statusError !== null);
     this.#updateSoon();
   }
@@ -193,6 +194,19 @@ class App {
       h('span', {}, leader === '' ? 'no leader' : `${leader} leads`),
       h('span', { class: 'keys' }, counted(keys, 'key')),
     ]);
+  }
+
+  /** Warns, in every view, that a restore keeps the cluster from granting leases. */
+  #showRestore() {
+    if (this.#status === null) return;
+    const { restoring, hold_off_ms: left } = this.#status;
+    const banner = byId('restore');
+    replaceIfChanged(banner, JSON.stringify([restoring, left > 0]), () => {
+      if (!restoring) return [];
+      if (left === 0) return ['No leases are granted: a restore is unfinished. If it was interrupted, repeat ', h('code', {}, 'leasenode backup restore'), '.'];
+      return ['No leases are granted: the hold-off after a restore ends in ', h('span', { 'aria-live': 'off' }), '. To end it early, see ', h('code', {}, 'leasenode backup end-hold-off --help'), '.'];
+    });
+    if (left > 0) setText(banner.querySelector('span'), duration(left));
   }
 
   /** Why what is shown is old; '' if it is not. */
