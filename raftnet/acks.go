@@ -152,7 +152,7 @@ func (t *ackTracker) confirmed(b readBarrier, self raft.ServerID, voters []raft.
 // because the peer has restarted: raft itself does not retry within an election. Both are safe
 // to repeat. A node that abstains requests no votes, and so is not elected.
 
-var errAbstains = errors.New("this node abstains from elections: it cannot write its log")
+var errAbstains = errors.New("this node abstains from elections: its disk is full, or its log lacks committed entries")
 
 // RequestVote asks for a vote.
 func (t *ackTracker) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {

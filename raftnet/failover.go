@@ -11,7 +11,7 @@ import (
 // newFailureDetector returns the failure detector of n, which answers queries at once.
 func (n *Node) newFailureDetector() *failover.Detector {
 	return failover.New(failover.Config{
-		ID: n.cfg.ID, Node: failoverNode{n}, Peers: n.cfg.Peers, Abstain: n.cfg.Abstain, SlowWrite: n.latency.p99,
+		ID: n.cfg.ID, Node: failoverNode{n}, Peers: n.cfg.Peers, Abstain: n.abstains, SlowWrite: n.latency.p99,
 		Heartbeat: n.cfg.Tuning.Heartbeat, Count: n.cfg.Metrics.probed, Logger: n.cfg.Logger,
 	})
 }

@@ -38,6 +38,9 @@ type Config struct {
 	// Abstain reports whether the node must not stand for election now, because it cannot
 	// write its log. It must not block.
 	Abstain func() bool
+	// Committed is an index that a member knows to be committed. The node does not stand for
+	// election before its log reaches it: it could win only if a quorum has lost entries.
+	Committed uint64
 	// OnFailure is called when a snapshot from the leader was stored but cannot be restored. The node
 	// must then be closed, and can be restarted. It must not block.
 	OnFailure func(error)
@@ -173,7 +176,7 @@ func Open(cfg Config) (*Node, error) {
 		committed: newCommittedConfiguration(), changing: make(chan struct{}, 1), snapshotting: make(chan struct{}, 1), started: make(chan struct{}),
 	}
 	n.ctx, n.stop = context.WithCancel(context.Background())
-	n.acks = newAckTracker(newBackoffLimiter(n), cfg.Abstain, cfg.Tuning.AppendBytes)
+	n.acks = newAckTracker(newBackoffLimiter(n), n.abstains, cfg.Tuning.AppendBytes)
 	n.waits = newWaitQueues(n.ctx, n.queue, cfg.Metrics)
 	n.waits.now, n.waits.clusterNow = cfg.Clock.Monotonic, n.Reading
 	if err := n.startRaft(); err != nil {
@@ -289,6 +292,12 @@ func (n *Node) waitAnswers() {
 	case <-time.After(stopWait):
 		n.cfg.Logger.Warn("raft left requests unanswered at shutdown")
 	}
+}
+
+// abstains reports whether this node must not stand for election now.
+func (n *Node) abstains() bool {
+	<-n.started
+	return n.cfg.Abstain() || n.raft.LastIndex() < n.cfg.Committed
 }
 
 // Elected reports whether this node is raft's leader, even if it has not opened its term yet.

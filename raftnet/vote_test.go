@@ -2,6 +2,7 @@ package raftnet_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -35,6 +36,18 @@ func TestVotesForUnknownCandidates(t *testing.T) {
 			if err := transport.RequestVote(voter.id, "voter", &request, &response); err != nil || response.Granted != test.granted {
 				t.Errorf("%s: granted is %v (%v)", test.candidate, response.Granted, err)
 			}
+		}
+	})
+}
+
+// Only a quorum that was rolled back can elect a node that lacks committed entries.
+func TestANodeThatLacksCommittedEntriesIsNotElected(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		c := openChanged(t, 3, func(cfg *raftnet.Config) { cfg.Committed = 2 })
+		defer c.close()
+		time.Sleep(time.Minute)
+		if leader := c.members[0].Leader(); leader != "" {
+			t.Errorf("%s was elected", leader)
 		}
 	})
 }

@@ -39,6 +39,9 @@ func compareIdentities(nodes []*dataDir) {
 		if witness.identity == nil {
 			continue
 		}
+		if rollback := witness.identity.RolledBack; rollback != nil {
+			witness.addProblemOnce(Problem{Kind: Differs, Part: PartIdentity, File: witness.path(peer.IdentityFile), Place: "its content", Message: rollback.Error()})
+		}
 		for _, n := range nodes {
 			switch {
 			case n.identity != nil && n != witness && (n.identity.ClusterID() == "" || n.identity.ClusterID() == witness.identity.ClusterID()):
@@ -54,18 +57,14 @@ func compareIdentities(nodes []*dataDir) {
 func (n *dataDir) compareIdentity(witness *dataDir) {
 	p := Problem{Kind: Differs, Part: PartIdentity, File: n.path(peer.IdentityFile), Place: "its content"}
 	member, listed := witness.identity.Current().Members.Member(n.identity.ID)
-	seen := witness.identity.LastStarts[n.identity.ServerID()]
+	evidence := n.identity.Lacks(witness.identity.LastStarts[n.identity.ServerID()])
 	switch {
 	case listed && member.Incarnation != n.identity.Incarnation && n.identity.ClusterID() == "":
 		p.Message = fmt.Sprintf("%s is a new directory, but the cluster of the others has another directory of %s: restore that one or, if it is lost, start the new one and replace the member (leasenode member replace %s)", n.Dir, n.ID, n.ID)
 	case listed && member.Incarnation != n.identity.Incarnation:
 		p.Message = fmt.Sprintf("%s is not the directory of %s that its cluster has as a member: restore that one or, if it is lost, replace the member (leasenode member replace %s)", n.Dir, n.ID, n.ID)
-	case seen.StartCount > n.identity.StartCount:
-		p.Message = fmt.Sprintf("%s is an older copy: it was started %d times, but %s has seen start %d of the node; restore the newest", n.Dir, n.identity.StartCount, witness.ID, seen.StartCount)
-	case seen.StartCount == n.identity.StartCount && seen.ProcessNonce != n.identity.ProcessNonce:
-		p.Message = fmt.Sprintf("%s is one of two copies that were both started: %s has seen the other", n.Dir, witness.ID)
-	case n.identity.LeftBehind(seen):
-		p.Message = fmt.Sprintf("%s is an older copy that was started since: %s has seen a start %d of the node that it does not have; restore the newest", n.Dir, witness.ID, seen.StartCount)
+	case evidence != "":
+		p.Message = fmt.Sprintf("%s is an older copy, according to %s: %s; restore the newest, or see docs/rollback.md", n.Dir, witness.ID, evidence)
 	default:
 		return
 	}

@@ -27,6 +27,8 @@ const (
 	ExitDamaged = 13
 	// ExitRemoved: the node was removed from its cluster. A start would end the same way.
 	ExitRemoved = 14
+	// ExitRolledBack: the data directory is an outdated copy. A start would end the same way.
+	ExitRolledBack = 15
 )
 
 // ExitCode returns the code with which a process ends because of err; 1 if it has none
@@ -42,11 +44,14 @@ func ExitCode(err error) int {
 		unknown   *fsm.UnknownEntryError
 		malformed *fsm.CorruptEntryError
 		broken    *fsm.InvariantError
+		rollback  *peer.RolledBackError
 		removed   *peer.RemovedError
 	)
 	switch {
 	case errors.As(err, &removed):
 		return ExitRemoved
+	case errors.As(err, &rollback):
+		return ExitRolledBack
 	case errors.As(err, &hang):
 		return ExitHung
 	case errors.As(err, &failed), errors.As(err, &state), errors.Is(err, syscall.ENOSPC): // the latter from the state file

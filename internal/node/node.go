@@ -98,7 +98,10 @@ func (n *Node) Enter(ctx context.Context) error {
 func (n *Node) runSteps(ctx context.Context, steps ...func(context.Context) error) error {
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
-			return errors.Join(err, n.Err(), n.Close())
+			if cause := n.Err(); !errors.Is(err, cause) {
+				err = errors.Join(err, cause)
+			}
+			return errors.Join(err, n.Close())
 		}
 	}
 	return nil
@@ -156,10 +159,30 @@ func (n *Node) openPort(context.Context) error {
 	n.peers = newPeerConns()
 	n.port = peer.OpenPort(peer.PortConfig{
 		Identity: identity, APIAddr: n.cfg.APIAddr, PeerAddr: n.cfg.PeerAddr, EntryVersion: n.toldVersion(), Security: n.peerSecurity(), Listener: n.listeners.peer,
-		TestClock: n.parts.TestClock, Dial: n.dialPeer, AddrOf: dialAddrs(n.cfg.Dial), Removed: n.fail, Logger: n.parts.Logger.Named("port"),
+		TestClock: n.parts.TestClock, Dial: n.dialPeer, AddrOf: dialAddrs(n.cfg.Dial), Expelled: n.fail,
+		Seeds: n.seeds(), Applied: n.appliedIndex, Logger: n.parts.Logger.Named("port"),
 	})
 	n.peers.dial = n.port.DialMember
 	return nil
+}
+
+// seeds returns the peer addresses of the flags.
+func (n *Node) seeds() []peer.Member {
+	var seeds []peer.Member
+	for _, p := range n.cfg.Cluster {
+		seeds = append(seeds, peer.Member{ID: p.ID, Addr: p.Addr})
+	}
+	for _, addr := range n.cfg.Join {
+		seeds = append(seeds, peer.Member{Addr: addr})
+	}
+	return seeds
+}
+
+func (n *Node) appliedIndex() uint64 {
+	if n.raft.Load() == nil {
+		return 0
+	}
+	return n.state.AppliedIndex()
 }
 
 // toldVersion is the highest version of log entries that this node lets the cluster write.
@@ -268,11 +291,15 @@ func (n *Node) elected() bool {
 }
 
 // openConsensus takes part in the cluster, and serves from it from then on.
-func (n *Node) openConsensus(context.Context) error {
+func (n *Node) openConsensus(ctx context.Context) error {
+	committed, err := n.port.Contact(ctx)
+	if err := cmp.Or(err, context.Cause(ctx)); err != nil {
+		return err
+	}
 	r, err := raftnet.Open(raftnet.Config{
 		ID: n.identity.ServerID(), Settings: n.identity.Settings, EpochFloor: n.identity.Current().EpochFloor, FSM: n.state,
 		Transport: n.parts.NewTransport(n.port, n.parts.Logger.Named("transport")),
-		Peers:     n.port, Members: n.port,
+		Peers:     n.port, Members: n.port, Committed: committed,
 		Stores: n.raftStores(), Abstain: n.stores.Full, Clock: n.parts.Clock, TestClock: n.parts.TestClock, Tuning: n.cfg.tuning(n.parts.Tuning),
 		Logger: n.parts.Logger, Metrics: raftnet.NewMetrics(n.parts.Registry),
 		Trace:     n.tracing.entries(),

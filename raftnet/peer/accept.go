@@ -69,9 +69,11 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 	if err == nil && handshake.Purpose == PurposeRaft {
 		p.sources.record(handshake.ID, conn.RemoteAddr())
 	}
-	answer := p.newHandshake(handshake.Purpose)
+	answer := p.answerTo(handshake)
 	if refused, ok := errors.AsType[*RefusedError](err); ok {
 		answer.Refusal = refused.Reason
+	} else if err != nil {
+		answer.Refusal = "this node cannot take part: " + err.Error()
 	}
 	if err == nil && handshake.Purpose == PurposeProbe && handshake.Query != nil {
 		answer.Report = p.answerQuery(*handshake.Query)
@@ -83,6 +85,21 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 		return handshake, err
 	}
 	return handshake, conn.SetDeadline(time.Time{})
+}
+
+// answerTo returns this node's handshake, without what the sender of h has no need to know.
+func (p *Port) answerTo(h Handshake) Handshake {
+	answer := p.newHandshake(h.Purpose)
+	switch {
+	case answer.Membership == nil:
+	case h.Purpose == PurposeJoin:
+		answer.Seen, answer.Issued = nil, p.cfg.Identity.vouchFor(h, *answer.Membership)
+	case h.Purpose == PurposeBootstrap:
+		answer.Seen = nil
+	case h.Membership == nil || h.Membership.ClusterID() != answer.Cluster: // it has never been a member
+		answer.Seen, answer.Membership = nil, nil
+	}
+	return answer
 }
 
 func (p *Port) track(conn net.Conn) bool {

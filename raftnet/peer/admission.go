@@ -49,8 +49,8 @@ func (p *Port) checkSingleProcess(h Handshake) error {
 }
 
 // authenticate returns an error if the node that sent h is not a member with a current data
-// directory, and stores h otherwise. If h has a newer membership, this node adopts that first: it
-// may be the one that added the node.
+// directory, and stores h otherwise. Nothing in h has any effect before its sender is known to be a
+// member, by this node's own membership or by a [Voucher].
 func (p *Port) authenticate(h Handshake) error {
 	if !p.membership().Exists() {
 		p.mu.Lock()
@@ -63,15 +63,30 @@ func (p *Port) authenticate(h Handshake) error {
 	if h.Purpose == PurposeBootstrap && h.Cluster == "" {
 		return nil // the answer has the membership, by which the other node decides
 	}
-	if err := p.adopt(h.Membership); err != nil {
-		return err
-	}
 	members := p.membership()
+	if !members.Has(h.ID, h.Incarnation) && members.precedes(h.Membership) && members.vouches(h) {
+		members = *h.Membership
+	}
 	id := members.ServerID(h.ID, h.Incarnation)
 	if reason := rejectReason(h, members, p.cfg.Identity.lastStart(id)); reason != "" {
 		return &RefusedError{ID: h.ID, Reason: reason}
 	}
-	start := LastStart{StartCount: h.StartCount, ProcessNonce: h.ProcessNonce}
+	if h.ID == p.cfg.Identity.ID && h.Incarnation == p.cfg.Identity.Incarnation {
+		return &RefusedError{ID: h.ID, Reason: "it is this node itself, or runs on a copy of its data directory"}
+	}
+	if err := p.adopt(h.Membership); err != nil {
+		return err
+	}
+	if !p.membership().Has(h.ID, h.Incarnation) {
+		return &RefusedError{ID: h.ID, Reason: "it has been removed from the cluster"}
+	}
+	if err := p.cfg.Identity.Usable(); err != nil {
+		return err
+	}
+	if err := p.checkRollback(h); err != nil {
+		return err
+	}
+	start := LastStart{StartCount: h.StartCount, ProcessNonce: h.ProcessNonce, Progress: h.Progress}
 	if err := p.cfg.Identity.setLastStart(id, start); err != nil {
 		return err
 	}
@@ -106,14 +121,8 @@ func rejectReason(h Handshake, members Membership, seen LastStart) string {
 		return fmt.Sprintf("it is not a member of the cluster, which has %s", strings.Join(members.Members.Names(), ", "))
 	case h.Incarnation != member.Incarnation:
 		return fmt.Sprintf("its data directory is not that of the member %q: it was wiped or replaced; restore the original, or replace the member (leasenode member replace %s)", h.ID, h.ID)
-	case h.StartCount < seen.StartCount:
-		return fmt.Sprintf("a later start of it was seen (start %d, this is start %d): its data directory is an older copy, or another process uses a newer one; use the newest directory, in one process only", seen.StartCount, h.StartCount)
-	case h.StartCount == seen.StartCount && h.ProcessNonce != seen.ProcessNonce:
-		return "another process uses a copy of its data directory: stop one of the two permanently"
-	case h.Lineage.contradicts(h.StartCount, seen):
-		return fmt.Sprintf("its data directory is a copy from before start %d of it, which was seen, and has been started since: use the newest directory or, if that is lost, replace the member (leasenode member replace %s)", seen.StartCount, h.ID)
 	default:
-		return ""
+		return h.lacks(seen)
 	}
 }
 
@@ -125,11 +134,10 @@ func (p *Port) membership() Membership {
 	return p.members
 }
 
-// adopt stores a membership that another node has sent, if it is a newer one of this node's
+// adopt stores a membership that a member has sent, if it is a newer one of this node's
 // cluster. Nodes send only committed ones.
 func (p *Port) adopt(m *Membership) error {
-	own := p.membership()
-	if m == nil || m.Index <= own.Index || m.ClusterID() != own.ClusterID() {
+	if !p.membership().precedes(m) {
 		return nil
 	}
 	return p.SetMembership(*m)
@@ -137,7 +145,7 @@ func (p *Port) adopt(m *Membership) error {
 
 // SetMembership makes the port admit nodes by m, a committed membership, if it is newer than the
 // current one. m is stored durably before it is used or sent to others. Connections of nodes that
-// are no longer members are closed. If this node is no longer a member, [PortConfig.Removed] is
+// are no longer members are closed. If this node is no longer a member, [PortConfig.Expelled] is
 // called.
 func (p *Port) SetMembership(m Membership) error {
 	if err := p.cfg.Identity.update(m); err != nil {
@@ -155,14 +163,24 @@ func (p *Port) SetMembership(m Membership) error {
 		}
 	}
 	p.mu.Unlock()
-	for _, l := range p.listeners {
-		l.closeWhere(func(id string) bool { _, ok := m.byServerID(id); return !ok })
-	}
-	id := p.cfg.Identity
-	if !m.Has(id.ID, id.Incarnation) && p.cfg.Removed != nil {
-		p.cfg.Removed(&RemovedError{ID: id.ID, ClusterID: m.ClusterID(), Index: m.Index})
+	p.closeConnections(func(id string) bool { _, ok := m.byServerID(id); return !ok })
+	if err := p.cfg.Identity.Usable(); err != nil {
+		p.expel(err)
 	}
 	return nil
+}
+
+// closeConnections closes the connections from the nodes whose raft id matches.
+func (p *Port) closeConnections(matches func(id string) bool) {
+	for _, l := range p.listeners {
+		l.closeWhere(matches)
+	}
+}
+
+func (p *Port) expel(cause error) {
+	if p.cfg.Expelled != nil {
+		p.cfg.Expelled(cause)
+	}
 }
 
 // Moved returns the members whose own peer address differs from that in the membership, by raft

@@ -41,7 +41,7 @@ func (p *connTracker) newStart(id string, start LastStart) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for c := range p.open[id] {
-		if c.start != start {
+		if c.start.StartCount != start.StartCount || c.start.ProcessNonce != start.ProcessNonce {
 			p.untrackLocked(c)
 		}
 	}

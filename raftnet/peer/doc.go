@@ -2,9 +2,9 @@
 // of a cluster, the handshake and admission on the peer port, and raft's transport over it.
 //
 // Every connection between nodes begins with a handshake of both sides. Each side rejects a node
-// that is not a member, that has another incarnation (a wiped disk), that has an earlier start
-// count than was seen (an older copy of the directory), or that has another process nonce with
-// the same start count (a second process on a copy). So no member can vote twice in a term. Only
+// that is not a member, that has another incarnation (a wiped disk), or whose history lacks what was
+// seen of it (a rolled-back or copied directory; see rollback.go). A member that was added recently
+// proves that with a [Voucher]. So no member can vote twice in a term. Only
 // TLS authenticates the handshake; see [Security]. Without it, anyone who reaches the port and
 // knows the members can forge one.
 //

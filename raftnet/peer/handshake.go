@@ -39,6 +39,15 @@ type Handshake struct {
 	Lineage      Lineage `json:"lineage,omitempty"`
 	Purpose      Purpose `json:"purpose"`
 	APIAddr      string  `json:"api_addr"`
+	// Progress, Resumed and Vouchers are those of the node's [Identity], and Seen is its LastStarts.
+	Progress uint64               `json:"progress,omitempty"`
+	Resumed  []uint64             `json:"resumed,omitempty"`
+	Vouchers []Voucher            `json:"vouchers,omitempty"`
+	Seen     map[string]LastStart `json:"seen,omitempty"`
+	// Committed is the highest log index that the node knows to be committed.
+	Committed uint64 `json:"committed,omitempty"`
+	// Issued, in the answer to PurposeJoin, are the vouchers for a node that has been added.
+	Issued []Voucher `json:"issued,omitempty"`
 	// PeerAddr is the address at which other nodes reach this one.
 	PeerAddr string `json:"peer_addr,omitempty"`
 	// Membership is the newest one that the node knows; nil before it belongs to a cluster.

@@ -2,6 +2,7 @@ package peer
 
 import (
 	"bytes"
+	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
@@ -63,17 +64,25 @@ type Identity struct {
 	Format int `json:"format"`
 	// ID is the node's name.
 	ID string `json:"id"`
-	// Incarnation identifies the directory. It is random, and made when the directory is created.
-	Incarnation string `json:"incarnation"`
+	// Incarnation identifies the directory. It is the hash of the public half of Key, which is
+	// generated when the directory is created, and signs a [Voucher].
+	Incarnation string             `json:"incarnation"`
+	Key         ed25519.PrivateKey `json:"key"`
+	// Vouchers prove the membership of a node that is not an initial member.
+	Vouchers []Voucher `json:"vouchers,omitempty"`
 	// StartCount counts the starts of a process on the directory. ProcessNonce is random, and
 	// identifies the latest start. With them, other nodes recognize connections of an earlier
-	// process, an older copy of the directory, and a second process on a copy. They cannot
-	// recognize a copy that was made during the latest start and then replaces the directory:
-	// only the node itself knows what it has written since.
+	// process, an older copy of the directory, and a second process on a copy.
 	StartCount   uint64 `json:"starts"`
 	ProcessNonce string `json:"boot"`
 	// Lineage tells an old copy of the directory, however often it was started since.
 	Lineage Lineage `json:"lineage,omitempty"`
+	// Progress is the applied index at the latest checkpoint. Resumed has its value at each of the
+	// latest starts, the newest last. They reveal a copy that was made while the node ran.
+	Progress uint64   `json:"progress,omitempty"`
+	Resumed  []uint64 `json:"resumed,omitempty"`
+	// RolledBack is set once the directory is known to be an outdated copy.
+	RolledBack *RolledBackError `json:"rolled_back,omitempty"`
 	// Membership is the newest one that is known; empty until the node belongs to a cluster.
 	Membership Membership `json:"membership,omitzero"`
 	// Settings are the bounds of the state that the founders agreed on. The first leader
@@ -88,7 +97,10 @@ type Identity struct {
 	Checksum string `json:"checksum"`
 
 	path string
-	mu   sync.Mutex
+	// writing is held while the file is replaced, and is acquired before mu.
+	writing sync.Mutex
+	mu      sync.Mutex
+	unsaved bool // LastStarts has progress that the file lacks
 }
 
 // RemovedError means that the node of a data directory was removed from its cluster.
@@ -107,17 +119,19 @@ func (e *RemovedError) Error() string {
 type LastStart struct {
 	StartCount   uint64 `json:"starts"`
 	ProcessNonce string `json:"boot"`
+	// Progress is the highest [Identity].Progress that the node has reported in that start.
+	Progress uint64 `json:"progress,omitempty"`
 }
 
 const (
 	// IdentityFile is the file in a data directory that has the [Identity].
 	IdentityFile   = "identity.json"
-	identityFormat = 3 // 2 had the founders only
+	identityFormat = 4
 )
 
 // OpenIdentity reads the identity in dir, or creates one if dir has none, and increments its
-// start count. It returns an error if the file is damaged, belongs to another node, or has a
-// newer format.
+// start count. It returns an error if the file is damaged, belongs to another node, has another
+// format, or is not [Identity.Usable].
 func OpenIdentity(dir, id string) (*Identity, error) {
 	identity, err := ReadIdentity(dir)
 	switch {
@@ -125,16 +139,21 @@ func OpenIdentity(dir, id string) (*Identity, error) {
 		if err := refuseLeftovers(dir); err != nil {
 			return nil, err
 		}
-		identity = &Identity{Format: identityFormat, ID: id, Incarnation: rand.Text(), path: filepath.Join(dir, IdentityFile)}
+		public, key, err := ed25519.GenerateKey(nil)
+		if err != nil {
+			return nil, fmt.Errorf("generate the key of this node: %w", err)
+		}
+		identity = &Identity{Format: identityFormat, ID: id, Incarnation: incarnationOf(public), Key: key, path: filepath.Join(dir, IdentityFile)}
 	case err != nil:
 		return nil, err
 	}
 	if identity.ID != id {
 		return nil, fmt.Errorf("%s belongs to node %q, not %q: use a separate directory for each node", dir, identity.ID, id)
 	}
-	if identity.removed() {
-		return nil, &RemovedError{ID: id, ClusterID: identity.ClusterID(), Index: identity.Membership.Index}
+	if err := identity.Usable(); err != nil {
+		return nil, err
 	}
+	identity.Resumed = append(identity.Resumed[max(0, len(identity.Resumed)+1-maxResumed):], identity.Progress)
 	identity.StartCount++
 	identity.ProcessNonce = rand.Text()
 	identity.Lineage = identity.Lineage.with(identity.ProcessNonce)
@@ -231,10 +250,17 @@ func (i *Identity) Current() Membership {
 	return i.Membership
 }
 
-// removed reports whether the node was a member, and no longer is.
-func (i *Identity) removed() bool {
-	m := i.Current()
-	return m.Exists() && !m.Has(i.ID, i.Incarnation)
+// Usable returns a [*RemovedError] or a [*RolledBackError] if no node may run on the directory.
+func (i *Identity) Usable() error {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if m := i.Membership; m.Exists() && !m.Has(i.ID, i.Incarnation) {
+		return &RemovedError{ID: i.ID, ClusterID: m.ClusterID(), Index: m.Index}
+	}
+	if i.RolledBack != nil {
+		return i.RolledBack
+	}
+	return nil
 }
 
 // Join durably stores the membership of the cluster that the node belongs to, and the settings of
@@ -271,7 +297,7 @@ func (i *Identity) lastStart(id string) LastStart {
 
 // setLastStart durably stores the latest start of node id, if it is new.
 func (i *Identity) setLastStart(id string, s LastStart) error {
-	if i.lastStart(id) == s {
+	if i.noteProgress(id, s) {
 		return nil
 	}
 	return i.change(func() {
@@ -287,6 +313,8 @@ func (i *Identity) setLastStart(id string, s LastStart) error {
 // change applies and stores a change. If that fails, the membership and the last starts are reverted:
 // a retry would otherwise find nothing left to store.
 func (i *Identity) change(change func()) error {
+	i.writing.Lock()
+	defer i.writing.Unlock()
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	membership, starts := i.Membership, maps.Clone(i.LastStarts)

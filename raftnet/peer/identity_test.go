@@ -28,10 +28,10 @@ func TestIdentityRefuses(t *testing.T) {
 	path := filepath.Join(dir, "identity.json")
 	for _, c := range []struct{ name, id, content, want string }{
 		{"another node", "n2", "", `belongs to node "n1"`},
-		{"a newer format", "n1", seal(`{"format": 4, "id": "n1", "new": "x", "checksum": ""}`), "has format 4"},
-		{"a newer format that is damaged", "n1", strings.Replace(seal(`{"format": 4, "id": "n1", "new": "x", "checksum": ""}`), "x", "y", 1), "damaged"},
+		{"a newer format", "n1", seal(`{"format": 5, "id": "n1", "new": "x", "checksum": ""}`), "has format 5"},
+		{"a newer format that is damaged", "n1", strings.Replace(seal(`{"format": 5, "id": "n1", "new": "x", "checksum": ""}`), "x", "y", 1), "damaged"},
 		{"an earlier format", "n1", seal(`{"format": 1, "id": "n1", "checksum": ""}`), "has format 1"},
-		{"other white space", "n1", seal(`{"format": 3,"id": "n1", "incarnation": "x", "starts": 1, "boot": "b", "checksum": ""}`), "damaged"},
+		{"other white space", "n1", seal(`{"format": 4,"id": "n1", "incarnation": "x", "starts": 1, "boot": "b", "checksum": ""}`), "damaged"},
 		{"no checksum", "n1", `{"format":2,"id":"n1","incarnation":"x","starts":1}`, "damaged"},
 		{"damage", "n1", `{"format":2,`, "damaged"},
 		{"no incarnation", "n1", `{"format":2,"id":"n1"}`, "damaged"},

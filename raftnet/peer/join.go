@@ -125,6 +125,7 @@ type joiner struct {
 	mu       sync.Mutex
 	cluster  string // of the first answer
 	accepted *Membership
+	vouchers []Voucher
 	settings fsm.Settings
 	logged   map[string]string // the last message that was logged, by address
 }
@@ -148,6 +149,10 @@ func Join(ctx context.Context, port *Port, addrs []string) (Membership, error) {
 	for {
 		j.askAll(ctx)
 		if m := j.accepted; m != nil {
+			identity := port.cfg.Identity
+			if err := identity.change(func() { identity.Vouchers = j.vouchers }); err != nil {
+				return Membership{}, err
+			}
 			return *m, port.cfg.Identity.Join(*m, j.settings)
 		}
 		select {
@@ -189,8 +194,8 @@ func (j *joiner) receive(addr string, h Handshake) {
 		j.cluster = h.Cluster
 	}
 	other := j.cluster != h.Cluster || h.Membership.ClusterID() != h.Cluster
-	if !other && h.Membership.Has(own.ID, own.Incarnation) && (j.accepted == nil || j.accepted.Index < h.Membership.Index) {
-		j.accepted = h.Membership
+	if !other && len(h.Issued) > 0 && h.Membership.Has(own.ID, own.Incarnation) && (j.accepted == nil || j.accepted.Index < h.Membership.Index) {
+		j.accepted, j.vouchers = h.Membership, h.Issued
 		if h.Bootstrap != nil {
 			j.settings = h.Bootstrap.Settings
 		}

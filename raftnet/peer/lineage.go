@@ -31,7 +31,3 @@ func (l Lineage) contradicts(count uint64, seen LastStart) bool {
 	at := (marks - 1 - (count - seen.StartCount)) * markBytes
 	return string(l[at:at+markBytes]) != mark(seen.ProcessNonce)
 }
-
-// LeftBehind reports whether the directory is a copy that does not have the start seen of the
-// node, though it was started as often, or more often.
-func (i *Identity) LeftBehind(seen LastStart) bool { return i.Lineage.contradicts(i.StartCount, seen) }

@@ -37,9 +37,10 @@ func TestAnOldCopyIsRefusedHoweverOftenItIsStarted(t *testing.T) {
 	}
 	for start := range 5 {
 		var refused *peer.RefusedError
-		if err := meet(old); !errors.As(err, &refused) || !strings.Contains(err.Error(), "copy") {
+		if err := meet(copyDir(t, old)); !errors.As(err, &refused) || !strings.Contains(err.Error(), "copy") {
 			t.Errorf("start %d of the copy: %v", start+1, err)
 		}
+		ps.open("n2", old).close() // without meeting a member, which would mark it
 	}
 	if err := meet(dir); err != nil {
 		t.Errorf("the directory itself, after its copy: %v", err)

@@ -30,6 +30,11 @@ func Found(founders Table) Membership {
 // Exists reports whether there is a cluster.
 func (m Membership) Exists() bool { return len(m.Founders) > 0 }
 
+// precedes reports whether next, which may be nil, is a newer membership of the same cluster.
+func (m Membership) precedes(next *Membership) bool {
+	return next != nil && next.Index > m.Index && next.ClusterID() == m.ClusterID()
+}
+
 // ClusterID returns the id of the cluster, "" if there is none.
 func (m Membership) ClusterID() string {
 	if !m.Exists() {

@@ -34,16 +34,22 @@ type PortConfig struct {
 	// AddrOf returns the address at which to dial the node of that name, if it is not the node's
 	// own peer address. May be nil.
 	AddrOf func(name string) (string, bool)
-	// Removed is called when this node is no longer a member. It must not block. May be nil.
-	Removed func(error)
-	Logger  hclog.Logger
+	// Seeds are addresses at which to look for members that cannot be reached at their known
+	// ones. Only ID, which may be empty, and Addr are used.
+	Seeds []Member
+	// Applied returns the applied index of this node. It must not block. May be nil.
+	Applied func() uint64
+	// Expelled is called with the error of [Identity.Usable] when this node must stop. It must not
+	// block. May be nil.
+	Expelled func(error)
+	Logger   hclog.Logger
 }
 
 // Port has all connections between this node and its peers, over a single port: a network fault
 // affects either all of them or none. Each connection begins with a handshake of both sides, and
 // each side admits the other by the membership in its own identity file; the package comment has
 // the rules. A handshake has the sender's membership, and the side with the older one adopts the
-// newer one first. Nodes are identified by raft ids, see [Membership.ServerID]. Safe for
+// newer one, if the sender is a member. Nodes are identified by raft ids, see [Membership.ServerID]. Safe for
 // concurrent use.
 type Port struct {
 	cfg       PortConfig
@@ -83,12 +89,11 @@ func OpenPort(cfg PortConfig) *Port {
 	return p
 }
 
-// Serve admits the connections of members, and tells them if this node has moved.
+// Serve admits the connections of members.
 func (p *Port) Serve(m Membership) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.members, p.bootstrapping = m, nil
-	p.joined.Go(p.announceLoop)
 }
 
 // Listener returns the listener for the connections of a purpose, [PurposeRaft] or [PurposeCall].
@@ -207,8 +212,8 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 		return nil, answer, err
 	}
 	if answer.Refusal != "" {
-		if err := p.adopt(answer.Membership); err != nil { // a newer membership may be the reason
-			return nil, answer, errors.Join(err, conn.Close())
+		if p.membership().Exists() {
+			_ = p.authenticate(answer) // the reason may be that this node was removed or rolled back
 		}
 		err = &RefusedError{ID: id, Reason: "it refuses this node: " + answer.Refusal}
 		p.logRefusal(id, answer.Refusal)
@@ -256,7 +261,9 @@ func (p *Port) exchange(ctx context.Context, conn net.Conn, handshake Handshake)
 
 func (p *Port) newHandshake(purpose Purpose) Handshake {
 	id := p.cfg.Identity
-	h := Handshake{ID: id.ID, Incarnation: id.Incarnation, StartCount: id.StartCount, ProcessNonce: id.ProcessNonce, Lineage: id.Lineage, Purpose: purpose, APIAddr: p.cfg.APIAddr, PeerAddr: p.cfg.PeerAddr, EntryVersion: p.cfg.EntryVersion, TestClock: p.cfg.TestClock}
+	h := id.handshake()
+	h.Purpose, h.APIAddr, h.PeerAddr, h.EntryVersion, h.TestClock = purpose, p.cfg.APIAddr, p.cfg.PeerAddr, p.cfg.EntryVersion, p.cfg.TestClock
+	h.Committed = max(h.Progress, p.applied())
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.members.Exists() {

@@ -3,6 +3,7 @@ package peer
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -124,13 +125,19 @@ func (p *Port) secure(conn net.Conn) (net.Conn, error) {
 	return conn, nil
 }
 
-// checkName returns an error if the other side of conn has a certificate without the name id.
+// checkName returns an error if the other side of conn has a certificate that is not that of the node id.
 func checkName(conn net.Conn, id string) error {
 	secured, ok := conn.(*tls.Conn)
 	if !ok {
 		return nil
 	}
-	certificate := secured.ConnectionState().PeerCertificates[0]
+	return checkCertificate(secured.ConnectionState().PeerCertificates[0], id)
+}
+
+func checkCertificate(certificate *x509.Certificate, id string) error {
+	if usages := certificate.ExtKeyUsage; len(usages) > 0 && !slices.Contains(usages, x509.ExtKeyUsageServerAuth) && !slices.Contains(usages, x509.ExtKeyUsageAny) {
+		return &RefusedError{ID: id, Reason: "its certificate is a client certificate: a node needs the extended key usages serverAuth and clientAuth"}
+	}
 	names := slices.Clone(certificate.DNSNames)
 	for _, uri := range certificate.URIs {
 		names = append(names, path.Base(uri.Path))

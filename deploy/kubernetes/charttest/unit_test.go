@@ -75,7 +75,7 @@ func TestTheUnitsAreValid(t *testing.T) {
 
 // TestTheUnitRestartsWhatARestartHelps holds it to the exit codes of a node.
 func TestTheUnitRestartsWhatARestartHelps(t *testing.T) {
-	if got, want := setting(t, nodeUnit, "RestartPreventExitStatus"), fmt.Sprint(node.ExitDiverged, node.ExitDamaged, node.ExitRemoved); got != want {
+	if got, want := setting(t, nodeUnit, "RestartPreventExitStatus"), fmt.Sprint(node.ExitDiverged, node.ExitDamaged, node.ExitRemoved, node.ExitRolledBack); got != want {
 		t.Errorf("RestartPreventExitStatus is %s, want %s", got, want)
 	}
 }

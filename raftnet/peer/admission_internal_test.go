@@ -1,0 +1,141 @@
+package peer
+
+import (
+	"crypto/x509"
+	"errors"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// offlinePort returns the port of a node in dir, which can neither accept nor dial.
+func offlinePort(t *testing.T, dir, id string) *Port {
+	t.Helper()
+	identity, err := OpenIdentity(dir, id)
+	must(t, err)
+	listener := newMuxListener(&net.TCPAddr{})
+	p := OpenPort(PortConfig{Identity: identity, Listener: listener, Logger: hclog.NewNullLogger()})
+	t.Cleanup(func() { _ = p.Close() })
+	p.Serve(identity.Current())
+	return p
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func dirOf(p *Port) string { return filepath.Dir(p.cfg.Identity.path) }
+
+func tableOf(ports ...*Port) (table Table) {
+	for _, p := range ports {
+		table = append(table, Member{ID: p.cfg.Identity.ID, Incarnation: p.cfg.Identity.Incarnation})
+	}
+	return table
+}
+
+func offlinePair(t *testing.T) (n1, n2 *Port) {
+	n1, n2 = offlinePort(t, t.TempDir(), "n1"), offlinePort(t, t.TempDir(), "n2")
+	m := Found(tableOf(n1, n2))
+	must(t, errors.Join(n1.SetMembership(m), n2.SetMembership(m)))
+	return n1, n2
+}
+
+// sponsor adds a node to the cluster of p. No other member learns of it.
+func sponsor(t *testing.T, p *Port, id string) *Port {
+	added, m := offlinePort(t, t.TempDir(), id), p.membership()
+	if issued := p.answerTo(added.newHandshake(PurposeJoin)).Issued; issued != nil {
+		t.Error("a pending node has received a voucher")
+	}
+	m.Index, m.Members = m.Index+1, append(tableOf(added), m.Members...)
+	must(t, errors.Join(p.SetMembership(m), added.SetMembership(m)))
+	added.cfg.Identity.Vouchers = p.answerTo(added.newHandshake(PurposeJoin)).Issued
+	return added
+}
+
+func TestALaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
+	lagging, n2 := offlinePair(t)
+	n3 := sponsor(t, n2, "n3")
+	n4 := sponsor(t, n3, "n4")
+	for name, forge := range map[string]func(*Handshake){
+		"no vouchers":       func(h *Handshake) { h.Vouchers = nil },
+		"a broken chain":    func(h *Handshake) { h.Vouchers = h.Vouchers[1:] },
+		"those of another":  func(h *Handshake) { h.Vouchers = h.Vouchers[:1] },
+		"a wrong signature": func(h *Handshake) { h.Vouchers[0].Index++ },
+		"a malformed key":   func(h *Handshake) { h.Vouchers[1].SponsorKey = nil },
+	} {
+		h := n4.newHandshake(PurposeRaft)
+		h.Vouchers, h.Seen = slices.Clone(h.Vouchers), map[string]LastStart{"n1": {StartCount: 99}}
+		forge(&h)
+		if err := lagging.authenticate(h); err == nil || lagging.membership().Index != 1 || lagging.cfg.Identity.Usable() != nil {
+			t.Fatalf("%s: the handshake had an effect: %v", name, err)
+		}
+	}
+	must(t, lagging.authenticate(n4.newHandshake(PurposeRaft)))
+	m := lagging.membership()
+	if len(m.Members) != 4 {
+		t.Fatalf("the members are %v", m.Members.Names())
+	}
+
+	m.Index, m.Members = m.Index+1, tableOf(lagging, n2, n3)
+	must(t, lagging.SetMembership(m))
+	h := n4.newHandshake(PurposeRaft)
+	h.Membership.Index = 1000
+	if err := lagging.authenticate(h); err == nil || lagging.membership().Index != m.Index {
+		t.Errorf("a removed member has added itself again: %v", err)
+	}
+}
+
+func TestAStrangerIsNotToldTheMembership(t *testing.T) {
+	n1, _ := offlinePair(t)
+	if answer := n1.answerTo(Handshake{ID: "x", Purpose: PurposeIdentify, Cluster: n1.membership().ClusterID()}); answer.Membership != nil {
+		t.Error("the response has the membership")
+	}
+}
+
+func TestACopyOfARunningNodeIsProvedOutdated(t *testing.T) {
+	witness, n2 := offlinePair(t)
+	must(t, n2.cfg.Identity.checkpoint(10))
+	delayed, copied := n2.newHandshake(PurposeProbe), t.TempDir()
+	must(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
+	must(t, witness.authenticate(delayed))
+	must(t, n2.cfg.Identity.checkpoint(20))
+	must(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
+	must(t, witness.authenticate(delayed))
+	must(t, witness.cfg.Identity.checkpoint(0))
+	witness = offlinePort(t, dirOf(witness), "n1")
+
+	// Neither further progress nor a restart hides the rollback.
+	must(t, offlinePort(t, copied, "n2").cfg.Identity.checkpoint(30))
+	outdated := offlinePort(t, copied, "n2")
+	if witness.authenticate(outdated.newHandshake(PurposeRaft)) == nil {
+		t.Error("the witness admits the copy")
+	}
+	proved := outdated.authenticate(witness.newHandshake(PurposeRaft))
+	_, restarted := OpenIdentity(copied, "n2")
+	for _, err := range []error{proved, restarted} {
+		if _, ok := errors.AsType[*RolledBackError](err); !ok {
+			t.Errorf("got %v", err)
+		}
+	}
+
+	n2 = offlinePort(t, dirOf(n2), "n2")
+	must(t, n2.authenticate(witness.newHandshake(PurposeRaft)))
+	must(t, witness.authenticate(n2.newHandshake(PurposeRaft)))
+}
+
+func TestAClientCertificateIsNotANode(t *testing.T) {
+	certificate := &x509.Certificate{URIs: []*url.URL{{Path: "/workers/n2"}}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	if checkCertificate(certificate, "n2") == nil {
+		t.Error("it was accepted")
+	}
+	certificate.ExtKeyUsage = append(certificate.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
+	must(t, checkCertificate(certificate, "n2"))
+}

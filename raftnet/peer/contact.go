@@ -1,0 +1,140 @@
+package peer
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// contactInterval is how often a node stores its progress and reports it to the members. A rollback
+// by less than about twice as long can go undetected.
+const contactInterval = time.Second
+
+// Contact exchanges handshakes with all members, and waits for each at most the handshake timeout. A
+// node calls it after [Port.Serve] and before it votes. It returns the highest index that a member
+// knows to be committed, or a [*RolledBackError].
+//
+// Until the port is closed it then repeats the exchange whenever it has news for a member: that this
+// process has started, where it listens, or how far it has come.
+func (p *Port) Contact(ctx context.Context) (committed uint64, err error) {
+	c := &contacts{port: p, reported: map[string]uint64{}, busy: map[string]bool{}}
+	c.contactAll(ctx)
+	c.joined.Wait()
+	p.joined.Go(c.loop)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, h := range p.peers {
+		committed = max(committed, h.Committed)
+	}
+	return committed, p.cfg.Identity.Usable()
+}
+
+// contacts keeps the members informed. An unreachable one does not delay the others.
+type contacts struct {
+	port   *Port
+	joined sync.WaitGroup
+
+	mu sync.Mutex
+	// reported is the progress that each member has received from this process, by raft id.
+	reported map[string]uint64
+	// busy has the raft ids and addresses with an exchange in progress.
+	busy map[string]bool
+}
+
+func (c *contacts) loop() {
+	p := c.port
+	defer c.joined.Wait()
+	for p.ctx.Err() == nil {
+		select {
+		case <-p.ctx.Done(): // store what the members have reported last
+		case <-time.After(contactInterval):
+		}
+		if err := p.cfg.Identity.checkpoint(p.applied()); err != nil {
+			p.warnOnce(p.cfg.PeerAddr, "cannot store the progress of this node, by which a rollback is detected: "+err.Error())
+		}
+		if p.ctx.Err() == nil {
+			c.contactAll(p.ctx)
+		}
+	}
+}
+
+// contactAll starts the exchanges that are due.
+func (c *contacts) contactAll(ctx context.Context) {
+	p := c.port
+	members, progress := p.membership(), p.cfg.Identity.progress()
+	own, _ := members.Members.Member(p.cfg.Identity.ID)
+	moved := p.cfg.PeerAddr != "" && own.Addr != p.cfg.PeerAddr // a member that restarts forgets that
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, m := range members.Members {
+		id := members.ServerID(m.ID, m.Incarnation)
+		reported, reached := c.reported[id]
+		if m.ID == own.ID || reached && reported == progress && !moved {
+			continue
+		}
+		c.startLocked(id, func() { c.contact(ctx, id, progress) })
+		if !reached {
+			for _, addr := range p.otherAddrs(id) {
+				c.startLocked(addr, func() { p.discover(ctx, addr) })
+			}
+		}
+	}
+}
+
+func (c *contacts) startLocked(target string, exchange func()) {
+	if c.busy[target] {
+		return
+	}
+	c.busy[target] = true
+	c.joined.Go(func() {
+		exchange()
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.busy, target)
+	})
+}
+
+func (c *contacts) contact(ctx context.Context, id string, progress uint64) {
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	conn, err := c.port.Dial(ctx, id, PurposeProbe)
+	if err == nil {
+		_ = conn.Close()
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.reported[id] = progress; err != nil {
+		delete(c.reported, id)
+	}
+}
+
+// otherAddrs returns the configured addresses at which member id may be, besides its known one.
+func (p *Port) otherAddrs(id string) []string {
+	known, _ := p.addrOf(id)
+	var addrs []string
+	for _, seed := range p.cfg.Seeds {
+		addr := p.overridden(NodeName(id), seed.Addr)
+		// A name that is not a member's may be that of a node that was added while this one was down.
+		_, member := p.membership().Members.Member(seed.ID)
+		if (seed.ID == NodeName(id) || !member) && addr != known && addr != p.cfg.PeerAddr {
+			addrs = append(addrs, addr)
+		}
+	}
+	return addrs
+}
+
+// discover exchanges handshakes with whichever node is at addr. If that is a member, both learn each
+// other's address.
+func (p *Port) discover(ctx context.Context, addr string) {
+	if answer, err := p.ask(ctx, addr, PurposeProbe); err == nil {
+		_ = p.authenticate(answer) // a node that is rejected is not the one that was looked for
+	}
+}
+
+// applied returns the index of the last entry that this node has applied.
+func (p *Port) applied() uint64 {
+	if p.cfg.Applied == nil {
+		return 0
+	}
+	return p.cfg.Applied()
+}

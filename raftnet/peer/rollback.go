@@ -1,0 +1,133 @@
+package peer
+
+import (
+	"fmt"
+	"maps"
+)
+
+// A data directory that was restored from a copy has forgotten votes and acknowledged entries. Only the
+// other members can notice. Each directory therefore has a history: its starts (see [Lineage]), and
+// within a start its progress, the applied index. A node reports only what it has stored, and members
+// remember the latest report. A directory whose history lacks that report has gone back in time.
+
+// maxResumed is for how many of the latest starts the progress at which they began is kept.
+const maxResumed = 100
+
+// RolledBackError means that a member has proved this node's data directory to be an outdated copy.
+// It is stored in the directory, which cannot be started again.
+type RolledBackError struct {
+	ID string `json:"id"`
+	// Witness is the name of the member, Evidence what it has seen.
+	Witness  string `json:"witness"`
+	Evidence string `json:"evidence"`
+}
+
+func (e *RolledBackError) Error() string {
+	return fmt.Sprintf("the data directory of node %q was rolled back, as member %q has proved: %s. It could repeat epochs, and cannot be used again. "+
+		"If a quorum of the members is intact, start this node with an empty directory and run \"leasenode member replace %s\". "+
+		"Otherwise restore a backup into a new cluster (leasenode backup restore); see docs/rollback.md", e.ID, e.Witness, e.Evidence, e.ID)
+}
+
+// lacks returns why the history of the directory that sent h cannot include seen; "" if it can.
+func (h Handshake) lacks(seen LastStart) string {
+	later := h.StartCount - seen.StartCount // starts since the one that was seen
+	switch {
+	case h.StartCount < seen.StartCount:
+		return fmt.Sprintf("a later start of it was seen (start %d, this is start %d), so it runs on an older copy", seen.StartCount, h.StartCount)
+	case later == 0 && h.ProcessNonce != seen.ProcessNonce, h.Lineage.contradicts(h.StartCount, seen):
+		return fmt.Sprintf("its start %d was seen on another copy of its data directory", seen.StartCount)
+	case later == 0 || later > uint64(len(h.Resumed)):
+		return ""
+	}
+	if resumed := h.Resumed[uint64(len(h.Resumed))-later]; resumed < seen.Progress {
+		return fmt.Sprintf("it had reached log index %d, and was then started on a copy from index %d", seen.Progress, resumed)
+	}
+	return ""
+}
+
+// Lacks returns why the history of the directory cannot include what a member has seen of it; "" if
+// it can.
+func (i *Identity) Lacks(seen LastStart) string {
+	own := i.handshake()
+	// Only the directory's owner can check this: a peer may be looking at a delayed handshake.
+	if seen.ProcessNonce == own.ProcessNonce && seen.Progress > own.Progress {
+		return fmt.Sprintf("it had reached log index %d, and this copy is from index %d", seen.Progress, own.Progress)
+	}
+	return own.lacks(seen)
+}
+
+// checkRollback stops this node for good if h, from an authenticated member, proves a rollback.
+func (p *Port) checkRollback(h Handshake) error {
+	identity := p.cfg.Identity
+	seen, known := h.Seen[identity.ServerID()]
+	evidence := identity.Lacks(seen)
+	if !known || evidence == "" {
+		return nil
+	}
+	rollback := &RolledBackError{ID: identity.ID, Witness: h.ID, Evidence: evidence}
+	p.closeConnections(func(string) bool { return true }) // stop voting before the write, which may be slow
+	if err := identity.change(func() { identity.RolledBack = rollback }); err != nil {
+		p.cfg.Logger.Error("cannot mark the data directory as rolled back; do not start it again", "error", err)
+	}
+	p.expel(rollback)
+	return rollback
+}
+
+// handshake returns the part of a handshake that comes from the identity.
+func (i *Identity) handshake() Handshake {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return Handshake{
+		ID: i.ID, Incarnation: i.Incarnation, StartCount: i.StartCount, ProcessNonce: i.ProcessNonce, Lineage: i.Lineage,
+		Progress: i.Progress, Resumed: i.Resumed, Seen: maps.Clone(i.LastStarts), Vouchers: i.Vouchers,
+	}
+}
+
+func (i *Identity) progress() uint64 {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.Progress
+}
+
+// noteProgress records the progress of member id for the next checkpoint. It reports false if the start
+// is not the known one.
+func (i *Identity) noteProgress(id string, s LastStart) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	known, ok := i.LastStarts[id]
+	if !ok || known.ProcessNonce != s.ProcessNonce {
+		return false
+	}
+	if s.Progress > known.Progress {
+		i.LastStarts[id], i.unsaved = s, true
+	}
+	return true
+}
+
+// checkpoint stores the progress of this node and of the members, if any has changed. Readers do not
+// wait for the disk, and see this node's progress only once it is durable.
+func (i *Identity) checkpoint(applied uint64) error {
+	i.writing.Lock()
+	defer i.writing.Unlock()
+	i.mu.Lock()
+	stored, progress := i.Progress, max(i.Progress, applied)
+	if !i.unsaved && progress == stored {
+		i.mu.Unlock()
+		return nil
+	}
+	i.Progress = progress
+	raw, err := i.encode()
+	i.Progress, i.unsaved = stored, false
+	i.mu.Unlock()
+	if err == nil {
+		err = replaceFile(i.path, raw)
+	}
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if err != nil {
+		i.unsaved = true
+		return err
+	}
+	i.Progress = progress
+	return nil
+}

@@ -1,0 +1,65 @@
+package peer
+
+import (
+	"crypto/ed25519"
+	"crypto/sha256"
+	"encoding/base32"
+	"fmt"
+	"slices"
+)
+
+// Voucher is a member's signed statement that another node was a member at a log index.
+//
+// A node believes only members that it knows. But one that was down may need a newer member for a
+// quorum, while all the members that it knows are gone. So a joining node receives a voucher from a
+// member, its sponsor, together with the sponsor's own vouchers: a chain that reaches back to an
+// initial member. An incarnation is the hash of a public key, so a membership is enough to verify it.
+type Voucher struct {
+	Sponsor    string            `json:"sponsor"`
+	SponsorKey ed25519.PublicKey `json:"sponsor_key"`
+	// ID and Incarnation are those of the new member.
+	ID          string `json:"id"`
+	Incarnation string `json:"incarnation"`
+	// Index is that of a committed membership with both nodes.
+	Index     uint64 `json:"index"`
+	Signature []byte `json:"signature"`
+}
+
+// maxVouchers limits a chain, which every handshake carries. The oldest vouchers are dropped.
+const maxVouchers = 16
+
+// incarnationOf returns the incarnation of the data directory with that key.
+func incarnationOf(key ed25519.PublicKey) string {
+	sum := sha256.Sum256(key)
+	return base32.StdEncoding.WithPadding(base32.NoPadding).EncodeToString(sum[:16])
+}
+
+// statement returns what the sponsor signs.
+func (v Voucher) statement(clusterID string) []byte {
+	return fmt.Appendf(nil, "leasenode voucher %q %q %q %d", clusterID, v.ID, v.Incarnation, v.Index)
+}
+
+// vouchFor returns the chain for the node that sent h; nil unless both nodes are members in m.
+func (i *Identity) vouchFor(h Handshake, m Membership) []Voucher {
+	if !m.Has(h.ID, h.Incarnation) || !m.Has(i.ID, i.Incarnation) {
+		return nil
+	}
+	v := Voucher{Sponsor: i.ID, SponsorKey: i.Key.Public().(ed25519.PublicKey), ID: h.ID, Incarnation: h.Incarnation, Index: m.Index}
+	v.Signature = ed25519.Sign(i.Key, v.statement(m.ClusterID()))
+	chain := append(slices.Clone(i.handshake().Vouchers), v)
+	return chain[max(0, len(chain)-maxVouchers):]
+}
+
+// vouches reports whether the vouchers in h prove that its sender became a member after m. Those of a
+// removed member prove nothing, since they are older than its removal.
+func (m Membership) vouches(h Handshake) bool {
+	var proved Member // by the previous voucher
+	for _, v := range h.Vouchers[:min(len(h.Vouchers), maxVouchers)] {
+		sponsor := Member{ID: v.Sponsor, Incarnation: incarnationOf(v.SponsorKey)}
+		trusted := m.Has(sponsor.ID, sponsor.Incarnation) || sponsor == proved
+		if trusted && v.Index > m.Index && len(v.SponsorKey) == ed25519.PublicKeySize && ed25519.Verify(v.SponsorKey, v.statement(m.ClusterID()), v.Signature) {
+			proved = Member{ID: v.ID, Incarnation: v.Incarnation}
+		}
+	}
+	return proved.ID != "" && proved == Member{ID: h.ID, Incarnation: h.Incarnation}
+}
