@@ -64,12 +64,14 @@ func (c *contacts) contactAll(ctx context.Context) {
 	members, progress := p.membership(), p.cfg.Identity.progress()
 	own, _ := members.Members.Member(p.cfg.Identity.ID)
 	moved := p.cfg.PeerAddr != "" && own.Addr != p.cfg.PeerAddr // a member that restarts forgets that
+	// Nobody else tells a node that is removed before it has received the entry that added it.
+	behind := progress < members.Index
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, m := range members.Members {
 		id := members.ServerID(m.ID, m.Incarnation)
 		reported, reached := c.reported[id]
-		if m.ID == own.ID || reached && reported == progress && !moved {
+		if m.ID == own.ID || reached && reported == progress && !moved && !behind {
 			continue
 		}
 		c.startLocked(id, func() { c.contact(ctx, id, progress) })

@@ -20,6 +20,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 
+	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
 )
 
@@ -250,4 +251,17 @@ func TestTheTransportHasNoPipeline(t *testing.T) {
 	if _, err := transport.AppendEntriesPipeline("n2", "n2"); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
 		t.Errorf("a pipeline: %v", err)
 	}
+}
+
+func TestANodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
+	ps := newPeers(t, "n1", "n2")
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	ps.mustFound(n1, n2)
+	_, err := n2.port.Contact(t.Context())
+	m := n1.identity.Current()
+	m.Index, m.Members = m.Index+1, m.Members[:1]
+	if err := errors.Join(err, n1.port.SetMembership(m)); err != nil {
+		t.Fatal(err)
+	}
+	polltest.Eventually(t, time.Minute, "n2 knows that it was removed", func() bool { return n2.identity.Usable() != nil })
 }
