@@ -209,7 +209,7 @@ func (m *memberChange) canLoseVote(ctx context.Context) error {
 	case err != nil:
 		return err
 	case len(alive) <= len(left)/2:
-		return m.refuse("of the %d voters that would be left only %d store new entries (%s), which is no majority: start the others first, or check their disks", len(left), len(alive), strings.Join(alive, ", "))
+		return m.refuse("of the %d voters that would be left only %d can store new entries (%s), which is no majority: start the others first, or check their disks", len(left), len(alive), strings.Join(alive, ", "))
 	case string(m.current.ID) != m.node.cfg.ID:
 		return nil
 	}

@@ -28,7 +28,7 @@ type DivergedError struct {
 
 func (e *DivergedError) Error() string {
 	return fmt.Sprintf("the state of node %q has diverged from that of a quorum at index %d (%s): the node stops, because it could grant a key twice; "+
-		`to recover, move its data directory aside for examination, start the node with an empty one, and run "leasenode member replace %s"`,
+		`restart it once, which rebuilds its state file; if it diverges again, move its data directory aside for examination, start the node with an empty one, and run "leasenode member replace %s"`,
 		e.Own, e.Index, formatDigests(e.Digests), e.Own)
 }
 
