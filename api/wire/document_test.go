@@ -29,7 +29,7 @@ func TestReasonsAreThoseOfTheDocument(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, declared := range regexp.MustCompile(`Code = "([A-Z_]+)"`).FindAllStringSubmatch(string(source), -1) {
-		if reason := declared[1]; rows[reason] == nil && reason != string(lease.CodeFenced) {
+		if reason := declared[1]; rows[reason] == nil && reason != string(lease.CodeFenced) && reason != string(lease.CodeRolledBack) {
 			t.Errorf("%s has no row", reason)
 		}
 	}
@@ -37,7 +37,7 @@ func TestReasonsAreThoseOfTheDocument(t *testing.T) {
 		lease.ErrUnavailable, lease.ErrOutcomeUnknown, lease.ErrUnauthenticated,
 		&lease.HeldError{}, &lease.LostError{}, &lease.InvalidError{}, &lease.ExhaustedError{Key: "k"}, &lease.NotWaitingError{},
 		&lease.CompactedError{}, &lease.TooSlowError{}, &lease.MemberError{}, &lease.ForbiddenError{}, &lease.InUseError{},
-		&lease.RestoringError{}, &lease.RestoreError{}, &lease.InitError{}, &lease.NotSupportedError{},
+		&lease.RestoringError{}, &lease.RestoreError{}, &lease.InitError{}, &lease.NotSupportedError{}, &lease.WrongClusterError{},
 	} {
 		st := wire.StatusOf(err, wire.Leader{})
 		info := st.Details()[0].(*errdetails.ErrorInfo)

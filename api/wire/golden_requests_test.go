@@ -100,6 +100,9 @@ func goldenReads() []golden {
 			{Id: 300, Method: leasepb.Method_METHOD_RENEW, TimeoutMs: 2000, Request: []byte("request")},
 			{Id: 299, Cancel: true},
 		}}),
+		unread("call with a cluster ID", &leasepb.Call{Id: 1, ClusterId: []byte("c1")}),
+		unread("reply with a cluster ID", &leasepb.Reply{Id: 1, ClusterId: "c1"}),
+		unread("leader with an applied index", &leasepb.Leader{Id: "n1", AppliedIndex: 7}),
 		unread("a call that is traced", &leasepb.CallBatch{Calls: []*leasepb.Call{
 			{Id: 1, Method: leasepb.Method_METHOD_GET, Request: []byte("request"), Traceparent: []byte("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")},
 		}}),
