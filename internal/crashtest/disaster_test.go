@@ -55,6 +55,9 @@ func TestDisasters(t *testing.T) {
 		c.KillAll()
 		c.startAt(usual)
 		c.AwaitServing()
+		if disaster == "The wrong backup was restored" || disaster == "There is no backup" {
+			r.restart() // the new cluster does not descend from theirs
+		}
 		r.ownAll(1) // after the hold-off
 		r.ownAll(keys)
 	}
@@ -76,7 +79,7 @@ func (c *cluster) startAt(addrs []string) {
 // replicas own keys, one after the other, and write to a resource under each lease.
 type replicas struct {
 	*cluster
-	client *client.Client
+	client atomic.Pointer[client.Client]
 	keys   atomic.Int64 // how many keys they ask for
 
 	mu   sync.Mutex
@@ -86,7 +89,8 @@ type replicas struct {
 // startReplicas starts replicas, which go on until the test ends.
 func startReplicas(c *cluster) *replicas {
 	workers := testsize.Pick(32, 8)
-	r := &replicas{cluster: c, client: c.Dial(), seen: map[string]uint64{}}
+	r := &replicas{cluster: c, seen: map[string]uint64{}}
+	r.restart()
 	ctx, stop := context.WithCancel(context.Background())
 	var done sync.WaitGroup
 	for w := range workers {
@@ -106,17 +110,21 @@ func startReplicas(c *cluster) *replicas {
 	return r
 }
 
+// restart makes the replicas forget their cluster.
+func (r *replicas) restart() { r.client.Store(r.Dial()) }
+
 // own acquires a key, writes, and releases it.
 func (r *replicas) own(ctx context.Context, key, owner string) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	answer, err := r.client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Second})
+	store := r.client.Load()
+	answer, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Second})
 	if err == nil {
 		r.write(key, answer.Record.Epoch)
-		_, err = r.client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: owner, Epoch: answer.Record.Epoch})
+		_, err = store.Release(ctx, lease.ReleaseRequest{Key: key, Owner: owner, Epoch: answer.Record.Epoch})
 	}
 	switch code := lease.CodeOf(err); code {
-	case "", lease.CodeHeld, lease.CodeLost, lease.CodeUnavailable, lease.CodeOutcomeUnknown, lease.CodeRestoring:
+	case "", lease.CodeHeld, lease.CodeLost, lease.CodeUnavailable, lease.CodeOutcomeUnknown, lease.CodeRestoring, lease.CodeWrongCluster:
 	default:
 		r.T.Errorf("%s: %v", key, err)
 	}
