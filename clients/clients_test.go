@@ -167,7 +167,7 @@ func python(t *testing.T, modules string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-func TestPythonHolderIgnoresAbandonedRequests(t *testing.T) {
+func TestPythonHolderWithoutACluster(t *testing.T) {
 	t.Parallel()
 	if out, err := python(t, pythonModules(t), "python/holder_test.py").CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)

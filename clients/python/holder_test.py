@@ -25,13 +25,67 @@ class LeaseLost(grpc.RpcError):
         return [("grpc-status-details-bin", status.SerializeToString())]
 
 
+class Call(Future):
+    """A call that a node of a cluster responds to."""
+
+    def __init__(self, cluster_id="A"):
+        super().__init__()
+        self.initial_metadata = lambda: [(holder.CLUSTER_ID, cluster_id)]
+
+
+class Identity(unittest.TestCase):
+    def setUp(self):
+        self.cluster, self.stub = holder.Cluster(["node"]), mock.Mock()
+        self.cluster.pick = lambda use: ("node", self.stub)
+
+    def send(self, cluster_id, index):
+        """Sends an acquire. The client sees its response when the test calls result."""
+        call, response = Call(cluster_id), grant(1, 600_000)
+        response.leader.applied_index = index
+        call.set_result(response)
+        self.stub.Acquire.future.return_value = self.stub.Get.future.return_value = call
+        return holder.Attempt(self.cluster, "calls", "Acquire", pb.AcquireRequest(), 1)
+
+    def test_first_response_wins(self):
+        first, second = self.send("A", 1), self.send("B", 9)
+        first.result()
+        self.assertRaisesRegex(holder.Failed, "OUTCOME_UNKNOWN", second.result)
+        self.send("A", 2).result()
+
+    def test_reordered_responses_are_not_a_rollback(self):
+        early, late = self.send("A", 1), self.send("A", 2)
+        late.result()
+        early.result()
+
+    def test_rollback_fences_and_lasts_until_a_restore(self):
+        granted = self.send("A", 9)
+        lease = holder.Lease(granted, granted.result().answer, 600)
+        self.addCleanup(lease.over.set)
+        self.assertTrue(lease.held())
+        for index in 8, 10:
+            self.assertRaisesRegex(holder.Failed, "ROLLED_BACK", self.send("A", index).result)
+            self.assertFalse(lease.held())
+        self.assertEqual(self.stub.Acquire.future.call_count, 2)
+        self.assertTrue(self.cluster.follow("A", "B", "true"))
+        self.send("B", 1).result()
+        self.assertFalse(lease.held())
+
+    def test_never_returns_to_a_replaced_cluster(self):
+        self.send("A", 1).result()
+        late = self.send("A", 2)
+        self.assertFalse(self.cluster.follow("A", "B", "false"))
+        self.assertTrue(self.cluster.follow("A", "B", "true"))
+        self.assertFalse(self.cluster.follow("B", "A", "true"))
+        self.assertRaisesRegex(holder.Failed, "OUTCOME_UNKNOWN", late.result)
+
+
 class AbandonedRequestID(unittest.TestCase):
     def acquire(self, abandon):
         """Two polls share a request ID. abandon completes one, and then the other is granted epoch 1."""
         polls, ids = [], []
 
-        def poll(request, timeout):
-            polls.append(Future())
+        def poll(request, timeout, metadata):
+            polls.append(Call())
             ids.append(request.request_id)
             if len(polls) == 2:
                 abandon(polls[0])
@@ -40,9 +94,9 @@ class AbandonedRequestID(unittest.TestCase):
                 polls[-1].set_result(grant(2, 100))
             return polls[-1]
 
-        cluster, stub = mock.Mock(), mock.Mock()
+        cluster, stub = holder.Cluster(["node"]), mock.Mock()
         stub.Acquire.future = poll
-        cluster.pick.return_value = "node", stub
+        cluster.pick, cluster.call = lambda use: ("node", stub), mock.Mock()
         # The clock advances only far enough for the second poll, so no grant expires on a slow machine.
         with mock.patch.object(holder, "now", lambda: 0.02 if polls else 0):
             lease = holder.acquire(cluster, "key", "owner", 0.1)

@@ -2,11 +2,13 @@
 
     python3 leader.py orders/leader worker-1 http://127.0.0.1:7401 http://127.0.0.1:7402
 """
-import http.client, itertools, json, sys, time, urllib.error, urllib.request, uuid
+import http.client, itertools, json, os, sys, time, urllib.error, urllib.request, uuid
 
 KEY, OWNER, *NODES = sys.argv[1:]
 TTL, MARGIN = 10.0, 2.0  # In seconds. The margin has to cover one step of the work.
 nodes = itertools.cycle(NODES)  # Any node will do: it passes on to the leader of the cluster.
+cluster = os.environ.get("LEASENODE_CLUSTER_ID", "")  # By default, the first one that responds.
+highest, rolled_back, replaced = 0, "", set()
 
 
 def now():
@@ -14,11 +16,31 @@ def now():
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
+def check_cluster(headers, error):
+    """Pins the cluster, follows a restore (never back), and detects a rollback."""
+    global cluster, highest, rolled_back
+    cluster = cluster or headers.get("Leasenode-Cluster-Id", "")
+    if error.get("reason") == "WRONG_CLUSTER":
+        if error["metadata"]["successor"] == "true" and error["metadata"]["actual"] not in replaced:
+            replaced.add(cluster)
+            cluster, highest, rolled_back = error["metadata"]["actual"], 0, ""
+        print(error["message"], file=sys.stderr)
+    index = int(headers.get("Leasenode-Index", highest))
+    if index < highest:  # Trap: it can repeat epochs, even after its index has caught up.
+        rolled_back = f"cluster {cluster} went back from log index {highest} to {index}: restore it"
+        print(rolled_back, file=sys.stderr)
+    highest = index
+
+
 def call(operation, **request):
     """Returns the epoch and until when to act on it, or the reason why not and 0."""
     sent = now()  # Trap: the lease counts from the sending, and not from the answer.
     body = json.dumps({"key": KEY, "owner": OWNER, **request}).encode()
+    if rolled_back:  # Change nothing there. Only find out whether a restore has replaced it.
+        operation, body = "status", None
     post = urllib.request.Request(f"{next(nodes)}/v1/{operation}", body, {"Content-Type": "application/json"})
+    if cluster:  # Trap: an address can lead to another cluster, which grants the same epochs.
+        post.add_header("Leasenode-Cluster-Id", cluster)
     try:
         try:
             response = urllib.request.urlopen(post, timeout=3)
@@ -26,11 +48,14 @@ def call(operation, **request):
             response = refusal
         with response:
             answer = json.load(response)
+        check_cluster(response.headers, answer.get("error", {}))
+        if rolled_back:
+            return "ROLLED_BACK", 0
         if "error" in answer:
             return answer["error"]["reason"], 0
         # Trap: a repeated request gets what is left of the lease, and not the whole ttl.
         return answer["epoch"], sent + answer["remaining_ms"] / 1000 - MARGIN
-    except (OSError, ValueError, KeyError, TypeError, http.client.HTTPException):
+    except (OSError, ValueError, KeyError, TypeError, AttributeError, http.client.HTTPException):
         return "OUTCOME_UNKNOWN", 0  # Trap: no answer, or that of a proxy. It may have been done.
 
 
@@ -64,9 +89,9 @@ while True:
         while now() < until:  # Trap: look at the clock before each step. A timer may be late.
             work(epoch)
             if until - now() < (TTL - MARGIN) * 2 / 3:
-                # Trap: a renewal that fails ends nothing before its time. LEASE_LOST does.
+                # Trap: a renewal that fails ends nothing before its time. These two do.
                 reason, later = call("renew", epoch=epoch, ttl_ms=int(TTL * 1000))
-                until = 0 if reason == "LEASE_LOST" else max(until, later)
+                until = 0 if reason in ("LEASE_LOST", "ROLLED_BACK") else max(until, later)
         print(f"{OWNER} has stopped", flush=True)
     finally:
         call("release", epoch=epoch)  # Trap: only when the work has stopped.

@@ -4,6 +4,7 @@ export declare function checkNames<T extends object>(options: T, known: readonly
 export declare function checkText(field: string, value: unknown, most: number): string;
 export declare function checkKey(key: unknown): string;
 export declare function checkOwner(owner: unknown): string;
+export declare function checkClusterId(id: unknown): string;
 /** Returns an epoch as it is sent. Numbers are refused: they are not exact beyond 2^53. */
 export declare function checkEpoch(epoch: unknown): string;
 /** Returns a whole number of milliseconds. */

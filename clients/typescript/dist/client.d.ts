@@ -1,9 +1,16 @@
 import { type Clock } from './clock.js';
-import { LeaseError, type HeldError } from './errors.js';
+import { LeaseError, type HeldError, type RolledBackError, type WrongClusterError } from './errors.js';
 import { type Fetch } from './transport.js';
 import type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchMessage } from './types.js';
 /** Options of a {@link Client}. */
 export interface ClientOptions {
+    /** The cluster to use, as shown by `leasenode status`. By default, the first one that responds. */
+    clusterId?: string | undefined;
+    /**
+     * Is called for each attempt that fails because a node belongs to another cluster or the cluster was
+     * rolled back. Log it: waits, renewals and watches may keep retrying until an operator intervenes.
+     */
+    onClusterError?: (error: WrongClusterError | RolledBackError, endpoint: string) => void;
     /** How long a call may take, with all its tries; 10 s by default. */
     timeoutMs?: number;
     /** Shows the nodes who this is, if they want to know. A function is called for each try. */
@@ -71,6 +78,13 @@ export declare class Client {
     readonly clock: Clock;
     /** Takes the addresses of nodes, in any order: `http://10.0.0.1:7401`. It does not connect. */
     constructor(endpoints: readonly string[], options?: ClientOptions);
+    /** The ID of the pinned cluster; empty until it is known. It changes only when the client follows a restore. */
+    get clusterId(): string;
+    /**
+     * Is aborted with a {@link RolledBackError} when the client detects a rollback. Once the client has
+     * followed a restore, this is a new signal.
+     */
+    get rolledBack(): AbortSignal;
     /** Acquires a key. If it is held, throws a {@link HeldError}, or waits in line with `waitMs`. */
     acquire(options: AcquireOptions): Promise<Answer>;
     /** Renews a lease: it then lasts `ttlMs` from now. */

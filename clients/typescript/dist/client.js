@@ -1,7 +1,8 @@
-import { checkAttributes, checkEpoch, checkKey, checkNames, checkOwner, checkTTL, checkText, checkTimeout } from './check.js';
+import { checkAttributes, checkClusterId, checkEpoch, checkKey, checkNames, checkOwner, checkTTL, checkText, checkTimeout } from './check.js';
 import { systemClock } from './clock.js';
 import * as convert from './convert.js';
 import { InvalidError, LeaseError } from './errors.js';
+import { Identity } from './identity.js';
 import { Limit } from './limit.js';
 import { Transport, keepUnknown } from './transport.js';
 import { Wait } from './wait.js';
@@ -22,16 +23,25 @@ export class Client {
     #timeoutMs;
     /** Takes the addresses of nodes, in any order: `http://10.0.0.1:7401`. It does not connect. */
     constructor(endpoints, options = {}) {
-        checkNames(options, ['timeoutMs', 'token', 'fetch', 'clock']);
-        const { token = '' } = options;
+        checkNames(options, ['clusterId', 'onClusterError', 'timeoutMs', 'token', 'fetch', 'clock']);
+        const { token = '', clusterId, onClusterError = () => { } } = options;
         this.#timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? 10_000);
         this.clock = options.clock ?? systemClock();
         this.#transport = new Transport(endpoints, {
+            identity: new Identity(clusterId === undefined ? '' : checkClusterId(clusterId)),
+            onClusterError,
             clock: this.clock,
             fetch: options.fetch ?? ((url, init) => fetch(url, init)),
             token: typeof token === 'string' ? () => token : token,
         });
     }
+    /** The ID of the pinned cluster; empty until it is known. It changes only when the client follows a restore. */
+    get clusterId() { return this.#transport.identity.id; }
+    /**
+     * Is aborted with a {@link RolledBackError} when the client detects a rollback. Once the client has
+     * followed a restore, this is a new signal.
+     */
+    get rolledBack() { return this.#transport.identity.rolledBack; }
     /** Acquires a key. If it is held, throws a {@link HeldError}, or waits in line with `waitMs`. */
     async acquire(options) {
         checkNames(options, ['key', 'owner', 'ttlMs', 'requestId', 'attributes', 'waitMs', 'onWaiting', ...callOptions]);

@@ -1,6 +1,6 @@
 // From the JSON of the cluster. What is not as expected throws: the caller knows whether the
 // outcome is unknown then.
-import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError } from './errors.js';
+import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError } from './errors.js';
 /** An object of JSON, with a typed way to each of its fields. */
 export class Fields {
     #object;
@@ -104,6 +104,10 @@ export function failure(f) {
         case 'INVALID': {
             const { field = 'request', problem = message, limit = 'as the HTTP interface describes it' } = f.texts('metadata');
             return new InvalidError(field, problem, limit);
+        }
+        case 'WRONG_CLUSTER': {
+            const metadata = f.object('metadata');
+            return new WrongClusterError(metadata.text('expected'), metadata.text('actual'), metadata.text('successor') === 'true');
         }
         default:
             return new LeaseError(reason, message, { metadata: f.texts('metadata') });

@@ -1,6 +1,6 @@
 import type { LeaseRecord } from './types.js';
 /** Why something was not done. The names are stable. */
-export type Reason = 'LEASE_HELD' | 'LEASE_LOST' | 'FENCED' | 'UNAVAILABLE' | 'OUTCOME_UNKNOWN' | 'INVALID' | 'EXHAUSTED' | 'NOT_WAITING' | 'RESTORING' | 'NOT_SUPPORTED' | 'UNAUTHENTICATED' | 'FORBIDDEN' | 'COMPACTED' | 'WATCH_TOO_SLOW';
+export type Reason = 'LEASE_HELD' | 'LEASE_LOST' | 'FENCED' | 'UNAVAILABLE' | 'OUTCOME_UNKNOWN' | 'INVALID' | 'EXHAUSTED' | 'NOT_WAITING' | 'RESTORING' | 'NOT_SUPPORTED' | 'UNAUTHENTICATED' | 'FORBIDDEN' | 'COMPACTED' | 'WATCH_TOO_SLOW' | 'WRONG_CLUSTER' | 'ROLLED_BACK';
 /** The error of everything here. `reason` says what it is. */
 export declare class LeaseError extends Error {
     readonly name: string;
@@ -66,13 +66,49 @@ export declare class InvalidError extends LeaseError {
     /** The option at fault. */
     field: string, problem: string, limit: string);
 }
+/** The node belongs to a different cluster than the client. Nothing was done. */
+export declare class WrongClusterError extends LeaseError {
+    /** The cluster ID of the client. */
+    readonly expected: string;
+    /** The cluster ID of the node. */
+    readonly actual: string;
+    /** The node's cluster was restored from the expected one. */
+    readonly successor: boolean;
+    readonly name = "WrongClusterError";
+    readonly reason: 'WRONG_CLUSTER';
+    constructor(
+    /** The cluster ID of the client. */
+    expected: string, 
+    /** The cluster ID of the node. */
+    actual: string, 
+    /** The node's cluster was restored from the expected one. */
+    successor?: boolean, cause?: unknown);
+}
+/**
+ * The cluster has lost changes that it acknowledged, so it may grant an epoch twice. The client stops
+ * using it until a restore replaces it. A change that fails with this error may have been applied.
+ */
+export declare class RolledBackError extends LeaseError {
+    readonly clusterId: string;
+    /** The log index that the cluster reported earlier. */
+    readonly seen: bigint;
+    /** The lower index that it reported afterwards. */
+    readonly index: bigint;
+    readonly name = "RolledBackError";
+    readonly reason: 'ROLLED_BACK';
+    constructor(clusterId: string, 
+    /** The log index that the cluster reported earlier. */
+    seen: bigint, 
+    /** The lower index that it reported afterwards. */
+    index: bigint);
+}
 /**
  * How a lease has ended. After "lease_expired_locally" it can be held again, if a renewal gets
  * through; the others are final.
  */
 export type FenceReason = 'lease_expired_locally' | 'lease_lost' | 'lease_released' | 'holder_closed';
 /** What brought the end about. */
-export type FenceCause = 'unreachable' | 'rejected' | 'superseded' | 'expired' | 'evicted' | 'released' | 'closed';
+export type FenceCause = 'unreachable' | 'rejected' | 'superseded' | 'expired' | 'evicted' | 'rolled_back' | 'released' | 'closed';
 /** This process is not the owner, or cannot know that it is: it has to stop. */
 export declare class FencedError extends LeaseError {
     readonly key: string;
@@ -84,4 +120,4 @@ export declare class FencedError extends LeaseError {
     constructor(key: string, epoch: bigint, fenceReason: FenceReason, fenceCause: FenceCause, cause?: unknown);
 }
 /** Reports whether a try with this error was not served: another may be, here or elsewhere. */
-export declare function isUnserved(error: unknown): error is UnavailableError | OutcomeUnknownError;
+export declare function isUnserved(error: unknown): error is UnavailableError | OutcomeUnknownError | WrongClusterError;

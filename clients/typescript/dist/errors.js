@@ -69,6 +69,47 @@ export class InvalidError extends LeaseError {
         this.field = field;
     }
 }
+/** The node belongs to a different cluster than the client. Nothing was done. */
+export class WrongClusterError extends LeaseError {
+    expected;
+    actual;
+    successor;
+    name = 'WrongClusterError';
+    constructor(
+    /** The cluster ID of the client. */
+    expected, 
+    /** The cluster ID of the node. */
+    actual, 
+    /** The node's cluster was restored from the expected one. */
+    successor = false, cause) {
+        super('WRONG_CLUSTER', `expected cluster ${expected}, but the node belongs to cluster ${actual}: check the endpoints`, {
+            cause, metadata: { expected, actual, successor: String(successor) },
+        });
+        this.expected = expected;
+        this.actual = actual;
+        this.successor = successor;
+    }
+}
+/**
+ * The cluster has lost changes that it acknowledged, so it may grant an epoch twice. The client stops
+ * using it until a restore replaces it. A change that fails with this error may have been applied.
+ */
+export class RolledBackError extends LeaseError {
+    clusterId;
+    seen;
+    index;
+    name = 'RolledBackError';
+    constructor(clusterId, 
+    /** The log index that the cluster reported earlier. */
+    seen, 
+    /** The lower index that it reported afterwards. */
+    index) {
+        super('ROLLED_BACK', `cluster ${clusterId} was rolled back from log index ${seen} to ${index} and may repeat epochs: replace it with "leasenode backup restore"`);
+        this.clusterId = clusterId;
+        this.seen = seen;
+        this.index = index;
+    }
+}
 /** This process is not the owner, or cannot know that it is: it has to stop. */
 export class FencedError extends LeaseError {
     key;
@@ -86,5 +127,5 @@ export class FencedError extends LeaseError {
 }
 /** Reports whether a try with this error was not served: another may be, here or elsewhere. */
 export function isUnserved(error) {
-    return error instanceof UnavailableError || error instanceof OutcomeUnknownError;
+    return error instanceof UnavailableError || error instanceof OutcomeUnknownError || error instanceof WrongClusterError;
 }

@@ -47,7 +47,8 @@ export declare class Holder {
      * and with `options.signal`. Then it has to stop soon: the margin is all the time there is.
      *
      * Returns what `work` returns, if the lease was held to the end. Otherwise it throws the
-     * FencedError, with what `work` has thrown as its cause. To go on, call it again.
+     * FencedError, with what `work` has thrown as its cause. To go on, call it again. After a rollback
+     * it waits until a restore has replaced the cluster.
      */
     run<T>(key: string, work: Work<T>, options?: WaitForOptions): Promise<T>;
     /**

@@ -1,12 +1,14 @@
 import { checkAttributes, checkNames, checkOwner, checkTTL, checkTimeout } from './check.js';
-import { FencedError, InvalidError, LostError, UnavailableError } from './errors.js';
+import { FencedError, InvalidError, LostError, RolledBackError, UnavailableError } from './errors.js';
 import { Session, renewAll } from './lease.js';
-import { Limit, settled } from './limit.js';
+import { Limit, jitter, settled, sleep } from './limit.js';
 import { Timing } from './timing.js';
 /** How long it may take to give a lease back after its work. */
 const releaseMs = 3000;
 /** Timers stand still while a machine sleeps: the clock is looked at this often. */
 const maxSleepMs = 1000;
+/** How often `run` checks whether a restore has replaced a rolled-back cluster. */
+const restorePollMs = 500;
 const maxBatch = 1000;
 /**
  * A holder owns keys: it renews its leases, and knows by its own clock when this process has to
@@ -61,13 +63,14 @@ export class Holder {
      * and with `options.signal`. Then it has to stop soon: the margin is all the time there is.
      *
      * Returns what `work` returns, if the lease was held to the end. Otherwise it throws the
-     * FencedError, with what `work` has thrown as its cause. To go on, call it again.
+     * FencedError, with what `work` has thrown as its cause. To go on, call it again. After a rollback
+     * it waits until a restore has replaced the cluster.
      */
     async run(key, work, options = {}) {
         if (typeof work !== 'function') {
             throw new InvalidError('work', `is of type ${typeof work}`, 'a function');
         }
-        const lease = await this.waitFor(key, options);
+        const lease = await this.#campaign(key, options);
         const run = this.#work(lease, work, options.signal);
         this.#runs.set(lease, run);
         try {
@@ -106,6 +109,25 @@ export class Holder {
         }
         clearTimeout(this.#timer);
     }
+    /** Like `waitFor`, but keeps waiting while the cluster is rolled back. */
+    async #campaign(key, options) {
+        const limit = new Limit(checkTimeout('waitMs', options.waitMs ?? Infinity), options.signal, this.#stopping.signal);
+        try {
+            for (let rest = options;; rest = { ...options, waitMs: limit.leftMs }) {
+                try {
+                    return await this.waitFor(key, rest);
+                }
+                catch (error) {
+                    if (!(error instanceof RolledBackError) || !(await sleep(jitter(restorePollMs), limit.signal))) {
+                        throw error;
+                    }
+                }
+            }
+        }
+        finally {
+            limit.end();
+        }
+    }
     async #acquire(key, options) {
         const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
         try {
@@ -136,7 +158,7 @@ export class Holder {
         await lease.release({ timeoutMs: releaseMs }).catch(() => { }); // it runs out
         const thrown = outcome.status === 'rejected' ? outcome.reason : undefined;
         if (fence && fence.fenceCause !== 'released') {
-            throw new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, (thrown === fence ? undefined : thrown) ?? fence.cause);
+            throw new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, thrown === fence ? fence.cause : thrown ?? fence.cause);
         }
         if (outcome.status === 'rejected') {
             throw thrown;

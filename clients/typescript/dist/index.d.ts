@@ -8,5 +8,5 @@ export { Holder, type HolderOptions, type WaitForOptions, type Work } from './ho
 export type { Lease } from './lease.js';
 export type { Clock } from './clock.js';
 export type { Fetch } from './transport.js';
-export { FencedError, HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, type FenceCause, type FenceReason, type Reason, } from './errors.js';
+export { FencedError, HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, RolledBackError, UnavailableError, WrongClusterError, type FenceCause, type FenceReason, type Reason, } from './errors.js';
 export type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchEvent, WatchMessage, WatchRecord, } from './types.js';

@@ -5,4 +5,4 @@
  */
 export { Client } from './client.js';
 export { Holder } from './holder.js';
-export { FencedError, HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, } from './errors.js';
+export { FencedError, HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, RolledBackError, UnavailableError, WrongClusterError, } from './errors.js';

@@ -82,7 +82,7 @@ export declare class Session implements Lease {
     get wakeAt(): number;
     /** Whether a renewal can be sent now. */
     isDue(now: number): boolean;
-    /** Reads the clock, fences the lease if its deadline has passed, and returns why it is not held. */
+    /** Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not held. */
     fence(): FencedError | undefined;
     /** Ends the lease here, for good. */
     stop(reason: FenceReason, why: FenceCause): void;

@@ -1,6 +1,6 @@
 import { checkNames } from './check.js';
 import { FencedError, isUnserved, LeaseError, LostError, OutcomeUnknownError, UnavailableError } from './errors.js';
-import { Limit, settled } from './limit.js';
+import { Limit, onAbort, settled } from './limit.js';
 /** Session is the mechanics of a {@link Lease}. */
 export class Session {
     key;
@@ -13,10 +13,10 @@ export class Session {
     #fence;
     /** The cluster does not have the lease any more, so there is nothing to release. */
     #ended = false;
-    /** No renewal has succeeded since one failed. */
-    #failing = false;
-    /** The error of the latest renewal, if the cluster rejected it without ending the lease. */
-    #rejection;
+    /** The error of the latest renewal, if it failed. */
+    #failure;
+    #rolledBack;
+    #unsubscribe;
     #floor;
     /** When the next renewal is due. It can go from `early` on, together with others. */
     #due = 0;
@@ -33,6 +33,8 @@ export class Session {
         this.#floor = granted.forgottenAtEpoch;
         this.#end = this.#endOf(granted);
         this.#setDue(granted.sentAt, host.timing.interval);
+        this.#rolledBack = host.client.rolledBack;
+        this.#unsubscribe = onAbort(this.#rolledBack, () => this.fence());
     }
     get forgottenAtEpoch() { return this.#floor; }
     get held() { return this.fence() === undefined; }
@@ -111,21 +113,23 @@ export class Session {
     }
     /** Whether a renewal can be sent now. */
     isDue(now) { return this.#requests === 0 && now >= this.#early; }
-    /** Reads the clock, fences the lease if its deadline has passed, and returns why it is not held. */
+    /** Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not held. */
     fence() {
-        if (!this.#fence && this.#now() >= this.#deadline) {
-            const unanswered = this.#failing || this.#requests > 0;
-            this.#setFence('lease_expired_locally', this.#rejection ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#rejection);
+        if (this.#rolledBack.aborted) {
+            this.#ended = true; // a release could end another grant of the same epoch
+            this.#finish('lease_lost', 'rolled_back', this.#rolledBack.reason);
+        }
+        else if (!this.#fence && this.#now() >= this.#deadline) {
+            const rejected = this.#failure && !isUnserved(this.#failure);
+            const unanswered = this.#failure || this.#requests > 0;
+            this.#setFence('lease_expired_locally', rejected ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#failure);
         }
         return this.#fence;
     }
     /** Ends the lease here, for good. */
     stop(reason, why) {
-        const fence = this.fence();
-        if (!fence || fence.fenceReason === 'lease_expired_locally') {
-            this.#setFence(reason, why);
-            this.#host.ended(this);
-        }
+        this.fence();
+        this.#finish(reason, why);
     }
     /** Resolves when all requests of earlier calls have been answered. */
     idle() { return this.#last; }
@@ -151,13 +155,12 @@ export class Session {
             return outcome;
         }
         const { timing } = this.#host;
-        this.#rejection = outcome instanceof LeaseError && !isUnserved(outcome) ? outcome : undefined;
         if (outcome instanceof LeaseError || outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
-            this.#failing = true;
+            this.#failure = outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the answer is about another grant`);
             this.#setDue(this.#now(), timing.pause(timing.left(this.#end, this.#now())));
-            return outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the answer is about another grant`);
+            return this.#failure;
         }
-        this.#failing = false;
+        this.#failure = undefined;
         this.#end = Math.max(this.#end, this.#endOf(outcome));
         this.#setDue(outcome.sentAt, timing.interval);
         if (this.#fence?.fenceReason === 'lease_expired_locally' && this.#now() < this.#deadline) {
@@ -173,6 +176,14 @@ export class Session {
         const spread = pause * (0.9 + Math.random() / 5); // so that not all holders come at once
         this.#due = from + spread;
         this.#early = this.#due - spread / 10;
+    }
+    /** Sets a final fence, unless there is one. */
+    #finish(reason, why, cause) {
+        if (!this.#fence || this.#fence.fenceReason === 'lease_expired_locally') {
+            this.#unsubscribe();
+            this.#setFence(reason, why, cause);
+            this.#host.ended(this);
+        }
     }
     #setFence(reason, why, cause) {
         this.#fence = new FencedError(this.key, this.epoch, reason, why, cause);

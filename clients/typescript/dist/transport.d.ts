@@ -1,6 +1,7 @@
 import type { Clock } from './clock.js';
 import { Fields } from './convert.js';
-import { LeaseError } from './errors.js';
+import { LeaseError, WrongClusterError, type RolledBackError } from './errors.js';
+import { type Identity } from './identity.js';
 import { Limit } from './limit.js';
 /** The `fetch` of the platform, or one that does the same. */
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
@@ -20,15 +21,26 @@ export interface Request<T> {
     /** Has to be safe to call again. */
     read: (answer: Fields, sentAt: number) => T;
 }
+interface TransportOptions {
+    identity: Identity;
+    onClusterError: (error: WrongClusterError | RolledBackError, node: string) => void;
+    clock: Clock;
+    fetch: Fetch;
+    token: () => string | Promise<string>;
+}
+/** A successful response whose body has not been read yet. */
+interface Accepted {
+    response: Response;
+    sentAt: number;
+    /** Throws if the response must be discarded. Call it after each read: the cluster may have been replaced meanwhile. */
+    verify: () => void;
+}
 /** Transport sends requests to the nodes. It stays with a node as long as that serves. */
 export declare class Transport {
     #private;
     readonly clock: Clock;
-    constructor(endpoints: readonly string[], options: {
-        clock: Clock;
-        fetch: Fetch;
-        token: () => string | Promise<string>;
-    });
+    readonly identity: Identity;
+    constructor(endpoints: readonly string[], options: TransportOptions);
     /** The node for the next try. Any will do: it passes on to the leader what is for that. */
     get node(): string;
     /** Goes on to the next node, unless another call has done so since it tried `node`. */
@@ -42,7 +54,11 @@ export declare class Transport {
     /** Makes one try at a node. */
     send<T>(node: string, request: Request<T>, signal: AbortSignal): Promise<T>;
     /** Opens a stream of events. The caller reads it, and ends it with `signal`. */
-    open(node: string, path: string, headers: Record<string, string>, signal: AbortSignal): Promise<ReadableStream<Uint8Array>>;
+    open(node: string, path: string, headers: Record<string, string>, signal: AbortSignal): Promise<{
+        body: ReadableStream<Uint8Array>;
+        verify: Accepted['verify'];
+    }>;
 }
 /** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
 export declare function keepUnknown(request: Request<unknown>, refusal: LeaseError): LeaseError;
+export {};

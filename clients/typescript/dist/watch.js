@@ -5,7 +5,7 @@ import { Limit, jitter, onAbort, sleep, unlessAborted } from './limit.js';
 /** A message comes at least every 5 s: after this time the connection is dead. */
 const maxSilenceMs = 12_000;
 /** Failures that pass, at this node or another. */
-const passing = new Set(['UNAVAILABLE', 'OUTCOME_UNKNOWN', 'EXHAUSTED', 'WATCH_TOO_SLOW']);
+const passing = new Set(['UNAVAILABLE', 'OUTCOME_UNKNOWN', 'EXHAUSTED', 'WATCH_TOO_SLOW', 'WRONG_CLUSTER']);
 /** Watches keys, at one node after the other. */
 export async function* watch(transport, options) {
     const { signal } = options;
@@ -42,7 +42,7 @@ async function* messages(transport, c) {
     let reader;
     try {
         const headers = c.position === '' ? {} : { 'last-event-id': c.position };
-        const body = await inTime(c, transport.open(c.node, c.path, headers, c.connection.signal));
+        const { body, verify } = await inTime(c, transport.open(c.node, c.path, headers, c.connection.signal));
         reader = body.getReader();
         const events = new EventParser();
         for (;;) {
@@ -51,6 +51,7 @@ async function* messages(transport, c) {
                 throw new UnavailableError(`${c.node} has ended the watch`);
             }
             for (const event of events.add(value)) {
+                verify();
                 const data = new Fields(JSON.parse(event.data));
                 if (event.type === 'failure') {
                     throw failure(data.object('error'));

@@ -45,6 +45,13 @@ export function checkOwner(owner: unknown): string {
   return text;
 }
 
+export function checkClusterId(id: unknown): string {
+  if (typeof id !== 'string' || !/^[\w-]{1,64}$/.test(id)) {
+    throw new InvalidError('clusterId', `is ${show(id)}`, '1 to 64 letters, digits, "_" or "-", as shown by "leasenode status"');
+  }
+  return id;
+}
+
 const maxEpoch = 2n ** 63n - 1n;
 
 /** Returns an epoch as it is sent. Numbers are refused: they are not exact beyond 2^53. */

@@ -1,7 +1,8 @@
-import { checkAttributes, checkEpoch, checkKey, checkNames, checkOwner, checkTTL, checkText, checkTimeout } from './check.js';
+import { checkAttributes, checkClusterId, checkEpoch, checkKey, checkNames, checkOwner, checkTTL, checkText, checkTimeout } from './check.js';
 import { systemClock, type Clock } from './clock.js';
 import * as convert from './convert.js';
-import { InvalidError, LeaseError, type HeldError } from './errors.js';
+import { InvalidError, LeaseError, type HeldError, type RolledBackError, type WrongClusterError } from './errors.js';
+import { Identity } from './identity.js';
 import { Limit } from './limit.js';
 import { Transport, keepUnknown, type Fetch, type Request } from './transport.js';
 import type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchMessage } from './types.js';
@@ -10,6 +11,13 @@ import { watch } from './watch.js';
 
 /** Options of a {@link Client}. */
 export interface ClientOptions {
+  /** The cluster to use, as shown by `leasenode status`. By default, the first one that responds. */
+  clusterId?: string | undefined;
+  /**
+   * Is called for each attempt that fails because a node belongs to another cluster or the cluster was
+   * rolled back. Log it: waits, renewals and watches may keep retrying until an operator intervenes.
+   */
+  onClusterError?: (error: WrongClusterError | RolledBackError, endpoint: string) => void;
   /** How long a call may take, with all its tries; 10 s by default. */
   timeoutMs?: number;
   /** Shows the nodes who this is, if they want to know. A function is called for each try. */
@@ -86,16 +94,27 @@ export class Client {
 
   /** Takes the addresses of nodes, in any order: `http://10.0.0.1:7401`. It does not connect. */
   constructor(endpoints: readonly string[], options: ClientOptions = {}) {
-    checkNames(options, ['timeoutMs', 'token', 'fetch', 'clock']);
-    const { token = '' } = options;
+    checkNames(options, ['clusterId', 'onClusterError', 'timeoutMs', 'token', 'fetch', 'clock']);
+    const { token = '', clusterId, onClusterError = () => {} } = options;
     this.#timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? 10_000);
     this.clock = options.clock ?? systemClock();
     this.#transport = new Transport(endpoints, {
+      identity: new Identity(clusterId === undefined ? '' : checkClusterId(clusterId)),
+      onClusterError,
       clock: this.clock,
       fetch: options.fetch ?? ((url, init) => fetch(url, init)),
       token: typeof token === 'string' ? () => token : token,
     });
   }
+
+  /** The ID of the pinned cluster; empty until it is known. It changes only when the client follows a restore. */
+  get clusterId(): string { return this.#transport.identity.id; }
+
+  /**
+   * Is aborted with a {@link RolledBackError} when the client detects a rollback. Once the client has
+   * followed a restore, this is a new signal.
+   */
+  get rolledBack(): AbortSignal { return this.#transport.identity.rolledBack; }
 
   /** Acquires a key. If it is held, throws a {@link HeldError}, or waits in line with `waitMs`. */
   async acquire(options: AcquireOptions): Promise<Answer> {

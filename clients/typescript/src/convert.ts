@@ -1,7 +1,7 @@
 // From the JSON of the cluster. What is not as expected throws: the caller knows whether the
 // outcome is unknown then.
 
-import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError } from './errors.js';
+import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError } from './errors.js';
 import type { Answer, HistoryEntry, LeaseRecord, Page, Waiter, WatchEvent, WatchMessage, WatchRecord } from './types.js';
 
 /** An object of JSON, with a typed way to each of its fields. */
@@ -123,6 +123,10 @@ export function failure(f: Fields): LeaseError {
     case 'INVALID': {
       const { field = 'request', problem = message, limit = 'as the HTTP interface describes it' } = f.texts('metadata');
       return new InvalidError(field, problem, limit);
+    }
+    case 'WRONG_CLUSTER': {
+      const metadata = f.object('metadata');
+      return new WrongClusterError(metadata.text('expected'), metadata.text('actual'), metadata.text('successor') === 'true');
     }
     default:
       return new LeaseError(reason, message, { metadata: f.texts('metadata') });

@@ -4,7 +4,7 @@ import type { LeaseRecord } from './types.js';
 export type Reason =
   | 'LEASE_HELD' | 'LEASE_LOST' | 'FENCED' | 'UNAVAILABLE' | 'OUTCOME_UNKNOWN' | 'INVALID'
   | 'EXHAUSTED' | 'NOT_WAITING' | 'RESTORING' | 'NOT_SUPPORTED' | 'UNAUTHENTICATED' | 'FORBIDDEN'
-  | 'COMPACTED' | 'WATCH_TOO_SLOW';
+  | 'COMPACTED' | 'WATCH_TOO_SLOW' | 'WRONG_CLUSTER' | 'ROLLED_BACK';
 
 /** The error of everything here. `reason` says what it is. */
 export class LeaseError extends Error {
@@ -94,6 +94,45 @@ export class InvalidError extends LeaseError {
   }
 }
 
+/** The node belongs to a different cluster than the client. Nothing was done. */
+export class WrongClusterError extends LeaseError {
+  override readonly name = 'WrongClusterError';
+  declare readonly reason: 'WRONG_CLUSTER';
+
+  constructor(
+    /** The cluster ID of the client. */
+    readonly expected: string,
+    /** The cluster ID of the node. */
+    readonly actual: string,
+    /** The node's cluster was restored from the expected one. */
+    readonly successor = false,
+    cause?: unknown,
+  ) {
+    super('WRONG_CLUSTER', `expected cluster ${expected}, but the node belongs to cluster ${actual}: check the endpoints`, {
+      cause, metadata: { expected, actual, successor: String(successor) },
+    });
+  }
+}
+
+/**
+ * The cluster has lost changes that it acknowledged, so it may grant an epoch twice. The client stops
+ * using it until a restore replaces it. A change that fails with this error may have been applied.
+ */
+export class RolledBackError extends LeaseError {
+  override readonly name = 'RolledBackError';
+  declare readonly reason: 'ROLLED_BACK';
+
+  constructor(
+    readonly clusterId: string,
+    /** The log index that the cluster reported earlier. */
+    readonly seen: bigint,
+    /** The lower index that it reported afterwards. */
+    readonly index: bigint,
+  ) {
+    super('ROLLED_BACK', `cluster ${clusterId} was rolled back from log index ${seen} to ${index} and may repeat epochs: replace it with "leasenode backup restore"`);
+  }
+}
+
 /**
  * How a lease has ended. After "lease_expired_locally" it can be held again, if a renewal gets
  * through; the others are final.
@@ -101,7 +140,7 @@ export class InvalidError extends LeaseError {
 export type FenceReason = 'lease_expired_locally' | 'lease_lost' | 'lease_released' | 'holder_closed';
 
 /** What brought the end about. */
-export type FenceCause = 'unreachable' | 'rejected' | 'superseded' | 'expired' | 'evicted' | 'released' | 'closed';
+export type FenceCause = 'unreachable' | 'rejected' | 'superseded' | 'expired' | 'evicted' | 'rolled_back' | 'released' | 'closed';
 
 /** This process is not the owner, or cannot know that it is: it has to stop. */
 export class FencedError extends LeaseError {
@@ -120,6 +159,6 @@ export class FencedError extends LeaseError {
 }
 
 /** Reports whether a try with this error was not served: another may be, here or elsewhere. */
-export function isUnserved(error: unknown): error is UnavailableError | OutcomeUnknownError {
-  return error instanceof UnavailableError || error instanceof OutcomeUnknownError;
+export function isUnserved(error: unknown): error is UnavailableError | OutcomeUnknownError | WrongClusterError {
+  return error instanceof UnavailableError || error instanceof OutcomeUnknownError || error instanceof WrongClusterError;
 }

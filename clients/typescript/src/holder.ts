@@ -1,8 +1,8 @@
 import { checkAttributes, checkNames, checkOwner, checkTTL, checkTimeout } from './check.js';
 import type { Client } from './client.js';
-import { FencedError, InvalidError, LostError, UnavailableError, type HeldError, type LeaseError } from './errors.js';
+import { FencedError, InvalidError, LostError, RolledBackError, UnavailableError, type HeldError, type LeaseError } from './errors.js';
 import { Session, renewAll, type Lease } from './lease.js';
-import { Limit, settled } from './limit.js';
+import { Limit, jitter, settled, sleep } from './limit.js';
 import { Timing } from './timing.js';
 import type { CallOptions } from './types.js';
 
@@ -41,6 +41,8 @@ export type Work<T> = (signal: AbortSignal, lease: Lease) => T | Promise<T>;
 const releaseMs = 3000;
 /** Timers stand still while a machine sleeps: the clock is looked at this often. */
 const maxSleepMs = 1000;
+/** How often `run` checks whether a restore has replaced a rolled-back cluster. */
+const restorePollMs = 500;
 const maxBatch = 1000;
 
 /**
@@ -99,13 +101,14 @@ export class Holder {
    * and with `options.signal`. Then it has to stop soon: the margin is all the time there is.
    *
    * Returns what `work` returns, if the lease was held to the end. Otherwise it throws the
-   * FencedError, with what `work` has thrown as its cause. To go on, call it again.
+   * FencedError, with what `work` has thrown as its cause. To go on, call it again. After a rollback
+   * it waits until a restore has replaced the cluster.
    */
   async run<T>(key: string, work: Work<T>, options: WaitForOptions = {}): Promise<T> {
     if (typeof work !== 'function') {
       throw new InvalidError('work', `is of type ${typeof work}`, 'a function');
     }
-    const lease = await this.waitFor(key, options);
+    const lease = await this.#campaign(key, options);
     const run = this.#work(lease, work, options.signal);
     this.#runs.set(lease, run);
     try {
@@ -145,6 +148,24 @@ export class Holder {
     clearTimeout(this.#timer);
   }
 
+  /** Like `waitFor`, but keeps waiting while the cluster is rolled back. */
+  async #campaign(key: string, options: WaitForOptions): Promise<Lease> {
+    const limit = new Limit(checkTimeout('waitMs', options.waitMs ?? Infinity), options.signal, this.#stopping.signal);
+    try {
+      for (let rest = options; ; rest = { ...options, waitMs: limit.leftMs }) {
+        try {
+          return await this.waitFor(key, rest);
+        } catch (error) {
+          if (!(error instanceof RolledBackError) || !(await sleep(jitter(restorePollMs), limit.signal))) {
+            throw error;
+          }
+        }
+      }
+    } finally {
+      limit.end();
+    }
+  }
+
   async #acquire(key: string, options: CallOptions & WaitForOptions): Promise<Session> {
     const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
     try {
@@ -175,7 +196,7 @@ export class Holder {
     await lease.release({ timeoutMs: releaseMs }).catch(() => {}); // it runs out
     const thrown: unknown = outcome.status === 'rejected' ? outcome.reason : undefined;
     if (fence && fence.fenceCause !== 'released') {
-      throw new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, (thrown === fence ? undefined : thrown) ?? fence.cause);
+      throw new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, thrown === fence ? fence.cause : thrown ?? fence.cause);
     }
     if (outcome.status === 'rejected') {
       throw thrown;

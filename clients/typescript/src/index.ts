@@ -9,7 +9,7 @@ export type { Lease } from './lease.js';
 export type { Clock } from './clock.js';
 export type { Fetch } from './transport.js';
 export {
-  FencedError, HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError,
+  FencedError, HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, RolledBackError, UnavailableError, WrongClusterError,
   type FenceCause, type FenceReason, type Reason,
 } from './errors.js';
 export type {

@@ -1,7 +1,7 @@
 import type { Client } from './client.js';
 import { checkNames } from './check.js';
 import { FencedError, isUnserved, LeaseError, LostError, OutcomeUnknownError, UnavailableError, type FenceCause, type FenceReason } from './errors.js';
-import { Limit, settled } from './limit.js';
+import { Limit, onAbort, settled } from './limit.js';
 import type { Timing } from './timing.js';
 import type { Answer, CallOptions, LeaseName, RenewBatchOptions } from './types.js';
 
@@ -72,10 +72,10 @@ export class Session implements Lease {
   #fence: FencedError | undefined;
   /** The cluster does not have the lease any more, so there is nothing to release. */
   #ended = false;
-  /** No renewal has succeeded since one failed. */
-  #failing = false;
-  /** The error of the latest renewal, if the cluster rejected it without ending the lease. */
-  #rejection: LeaseError | undefined;
+  /** The error of the latest renewal, if it failed. */
+  #failure: LeaseError | undefined;
+  readonly #rolledBack: AbortSignal;
+  readonly #unsubscribe: () => void;
   #floor: bigint;
   /** When the next renewal is due. It can go from `early` on, together with others. */
   #due = 0;
@@ -93,6 +93,8 @@ export class Session implements Lease {
     this.#floor = granted.forgottenAtEpoch;
     this.#end = this.#endOf(granted);
     this.#setDue(granted.sentAt, host.timing.interval);
+    this.#rolledBack = host.client.rolledBack;
+    this.#unsubscribe = onAbort(this.#rolledBack, () => this.fence());
   }
 
   get forgottenAtEpoch(): bigint { return this.#floor; }
@@ -182,22 +184,23 @@ export class Session implements Lease {
   /** Whether a renewal can be sent now. */
   isDue(now: number): boolean { return this.#requests === 0 && now >= this.#early; }
 
-  /** Reads the clock, fences the lease if its deadline has passed, and returns why it is not held. */
+  /** Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not held. */
   fence(): FencedError | undefined {
-    if (!this.#fence && this.#now() >= this.#deadline) {
-      const unanswered = this.#failing || this.#requests > 0;
-      this.#setFence('lease_expired_locally', this.#rejection ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#rejection);
+    if (this.#rolledBack.aborted) {
+      this.#ended = true; // a release could end another grant of the same epoch
+      this.#finish('lease_lost', 'rolled_back', this.#rolledBack.reason);
+    } else if (!this.#fence && this.#now() >= this.#deadline) {
+      const rejected = this.#failure && !isUnserved(this.#failure);
+      const unanswered = this.#failure || this.#requests > 0;
+      this.#setFence('lease_expired_locally', rejected ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#failure);
     }
     return this.#fence;
   }
 
   /** Ends the lease here, for good. */
   stop(reason: FenceReason, why: FenceCause): void {
-    const fence = this.fence();
-    if (!fence || fence.fenceReason === 'lease_expired_locally') {
-      this.#setFence(reason, why);
-      this.#host.ended(this);
-    }
+    this.fence();
+    this.#finish(reason, why);
   }
 
   /** Resolves when all requests of earlier calls have been answered. */
@@ -227,13 +230,12 @@ export class Session implements Lease {
       return outcome;
     }
     const { timing } = this.#host;
-    this.#rejection = outcome instanceof LeaseError && !isUnserved(outcome) ? outcome : undefined;
     if (outcome instanceof LeaseError || outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
-      this.#failing = true;
+      this.#failure = outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the answer is about another grant`);
       this.#setDue(this.#now(), timing.pause(timing.left(this.#end, this.#now())));
-      return outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the answer is about another grant`);
+      return this.#failure;
     }
-    this.#failing = false;
+    this.#failure = undefined;
     this.#end = Math.max(this.#end, this.#endOf(outcome));
     this.#setDue(outcome.sentAt, timing.interval);
     if (this.#fence?.fenceReason === 'lease_expired_locally' && this.#now() < this.#deadline) {
@@ -254,7 +256,16 @@ export class Session implements Lease {
     this.#early = this.#due - spread / 10;
   }
 
-  #setFence(reason: FenceReason, why: FenceCause, cause?: LeaseError): void {
+  /** Sets a final fence, unless there is one. */
+  #finish(reason: FenceReason, why: FenceCause, cause?: unknown): void {
+    if (!this.#fence || this.#fence.fenceReason === 'lease_expired_locally') {
+      this.#unsubscribe();
+      this.#setFence(reason, why, cause);
+      this.#host.ended(this);
+    }
+  }
+
+  #setFence(reason: FenceReason, why: FenceCause, cause: unknown): void {
     this.#fence = new FencedError(this.key, this.epoch, reason, why, cause);
     this.#controller?.abort(this.#fence);
   }

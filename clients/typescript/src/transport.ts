@@ -1,6 +1,7 @@
 import type { Clock } from './clock.js';
 import { Fields, failure } from './convert.js';
-import { InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
+import { InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError, isUnserved, type RolledBackError } from './errors.js';
+import { clusterIdHeader, type Identity } from './identity.js';
 import { Limit, jitter, sleep, unlessAborted } from './limit.js';
 
 /** The `fetch` of the platform, or one that does the same. */
@@ -23,6 +24,22 @@ export interface Request<T> {
   read: (answer: Fields, sentAt: number) => T;
 }
 
+interface TransportOptions {
+  identity: Identity;
+  onClusterError: (error: WrongClusterError | RolledBackError, node: string) => void;
+  clock: Clock;
+  fetch: Fetch;
+  token: () => string | Promise<string>;
+}
+
+/** A successful response whose body has not been read yet. */
+interface Accepted {
+  response: Response;
+  sentAt: number;
+  /** Throws if the response must be discarded. Call it after each read: the cluster may have been replaced meanwhile. */
+  verify: () => void;
+}
+
 /** A try that takes longer is made again at another node. */
 const maxTryMs = 2000;
 /** The shortest try that is worth making. */
@@ -31,12 +48,16 @@ const minTryMs = 50;
 /** Transport sends requests to the nodes. It stays with a node as long as that serves. */
 export class Transport {
   readonly clock: Clock;
+  readonly identity: Identity;
+  readonly #onClusterError: TransportOptions['onClusterError'];
   readonly #endpoints: string[];
   readonly #fetch: Fetch;
   readonly #token: () => string | Promise<string>;
   #current: number;
 
-  constructor(endpoints: readonly string[], options: { clock: Clock; fetch: Fetch; token: () => string | Promise<string> }) {
+  constructor(endpoints: readonly string[], options: TransportOptions) {
+    this.identity = options.identity;
+    this.#onClusterError = options.onClusterError;
     this.clock = options.clock;
     this.#fetch = options.fetch;
     this.#token = options.token;
@@ -61,6 +82,7 @@ export class Transport {
    */
   async call<T>(request: Request<T>, limit: Limit, renew: () => boolean = () => false): Promise<T> {
     let latest: LeaseError | undefined;
+    const foreign = new Map<string, WrongClusterError>();
     for (let tries = 0; ; tries++) {
       const node = this.node;
       const bounded = new Limit(Math.min(maxTryMs, Math.max(minTryMs, limit.leftMs / 3, request.tryTimeoutMs ?? 0)), limit.signal);
@@ -71,6 +93,14 @@ export class Transport {
           this.leave(node);
           latest = error;
           request.unknown = error instanceof OutcomeUnknownError ? error : request.unknown;
+          if (error instanceof WrongClusterError) {
+            foreign.set(node, error);
+          } else {
+            foreign.delete(node);
+          }
+          if (this.#endpoints.every((endpoint) => foreign.get(endpoint)?.expected === this.identity.id)) {
+            throw keepUnknown(request, error);
+          }
         } else if (request.unknown && error instanceof LostError && renew()) {
           request.unknown = undefined;
         } else {
@@ -80,27 +110,91 @@ export class Transport {
         bounded.end();
       }
       if (!(await pause(tries, limit))) {
-        throw givenUp(request, limit, request.unknown ?? latest!);
+        const mismatch = [...foreign.values()].find(({ expected }) => expected === this.identity.id);
+        throw givenUp(request, limit, mismatch ? keepUnknown(request, mismatch) : request.unknown ?? latest!);
       }
     }
   }
 
   /** Makes one try at a node. */
   async send<T>(node: string, request: Request<T>, signal: AbortSignal): Promise<T> {
-    const text = request.body && JSON.stringify(request.body);
-    const headers = await this.#headers(text === undefined ? {} : { 'content-type': 'application/json' }, signal);
-    if (signal.aborted) {
-      throw new UnavailableError(`${request.operation}: it was not sent: ${describe(signal.reason)}`, signal.reason);
-    }
-    const sentAt = this.clock(); // not after the sending: the lease counts from here
     try {
-      const response = await this.#fetch(node + request.path, {
-        method: text === undefined ? 'GET' : 'POST', headers, body: text ?? null, signal, cache: 'no-store', redirect: 'error',
-      });
-      return request.read(await unlessAborted(successOf(response), signal), sentAt);
+      if (this.identity.rolledBack.aborted) {
+        await this.#findSuccessor(node, signal);
+      }
+      const { response, sentAt, verify } = await this.#exchange(node, request, request.body ? { 'content-type': 'application/json' } : {}, signal);
+      const body = await unlessAborted(bodyOf(response), signal);
+      verify();
+      return request.read(body, sentAt);
     } catch (error) {
       throw error instanceof LeaseError ? error : unanswered(`${request.operation} at ${node}`, request.mutates, error);
     }
+  }
+
+  /** Opens a stream of events. The caller reads it, and ends it with `signal`. */
+  async open(node: string, path: string, headers: Record<string, string>, signal: AbortSignal): Promise<{ body: ReadableStream<Uint8Array>; verify: Accepted['verify'] }> {
+    if (this.identity.rolledBack.aborted) {
+      await this.#findSuccessor(node, signal);
+    }
+    const { response: { body }, verify } = await this.#exchange(node, { operation: 'watch', path, mutates: false }, headers, signal);
+    if (!body) {
+      throw new UnavailableError(`${node} does not answer with events`);
+    }
+    return { body, verify };
+  }
+
+  /** After a rollback, throws unless `node` belongs to a restored cluster. It finds out with a read, which cannot repeat an epoch. */
+  async #findSuccessor(node: string, signal: AbortSignal): Promise<void> {
+    await this.#exchange(node, { operation: 'status', path: '/v1/status', mutates: false }, {}, signal)
+      .then(({ response }) => unlessAborted(response.text(), signal)).catch(() => {}); // only the effect on the pin matters
+    const error = this.identity.rolledBack.reason as RolledBackError | undefined;
+    if (error) {
+      this.leave(node);
+      throw this.#report(error, node);
+    }
+  }
+
+  /** Sends a request with the pinned cluster ID, and throws if the node rejects it. */
+  async #exchange(node: string, request: Omit<Request<never>, 'read'>, extra: Record<string, string>, signal: AbortSignal): Promise<Accepted> {
+    const body = request.body ? JSON.stringify(request.body) : null;
+    const headers = await this.#headers(extra, signal);
+    if (signal.aborted) {
+      throw new UnavailableError(`${request.operation}: it was not sent: ${describe(signal.reason)}`, signal.reason);
+    }
+    if (request.mutates) {
+      this.identity.rolledBack.throwIfAborted(); // detected while waiting for the token
+    }
+    const sent = this.identity.expectation;
+    const sentAt = this.clock(); // not after the sending: the lease counts from here
+    const response = await this.#fetch(node + request.path, {
+      method: body === null ? 'GET' : 'POST', headers: sent.id === '' ? headers : { ...headers, [clusterIdHeader]: sent.id },
+      body, signal, cache: 'no-store', redirect: 'error',
+    });
+    const verify = (): void => {
+      const error = this.identity.observe(response.headers, sent);
+      if (error) {
+        this.#report(error, node);
+        throw error instanceof WrongClusterError && request.mutates
+          ? new OutcomeUnknownError(`${request.operation} at ${node}: discarded the response: ${error.message}`, error)
+          : error;
+      }
+    };
+    if (response.ok) {
+      return { response, sentAt, verify };
+    }
+    const rejection = failure((await unlessAborted(bodyOf(response), signal)).object('error'));
+    if (rejection instanceof WrongClusterError) {
+      throw this.identity.follow(rejection)
+        ? new UnavailableError(`${request.operation}: a restore has replaced cluster ${rejection.expected} with ${rejection.actual}`)
+        : this.#report(rejection, node);
+    }
+    verify();
+    throw rejection;
+  }
+
+  #report(error: WrongClusterError | RolledBackError, node: string): LeaseError {
+    queueMicrotask(() => this.#onClusterError(error, node)); // an exception there must not change the outcome
+    return error;
   }
 
   async #headers(headers: Record<string, string>, signal: AbortSignal): Promise<Record<string, string>> {
@@ -110,16 +204,6 @@ export class Transport {
     } catch (error) {
       throw new UnavailableError(`nothing was sent, since there is no token: ${describe(error)}`, error);
     }
-  }
-
-  /** Opens a stream of events. The caller reads it, and ends it with `signal`. */
-  async open(node: string, path: string, headers: Record<string, string>, signal: AbortSignal): Promise<ReadableStream<Uint8Array>> {
-    const response = await this.#fetch(node + path, { headers: await this.#headers(headers, signal), signal, cache: 'no-store', redirect: 'error' });
-    if (response.status !== 200 || !response.body) {
-      await successOf(response);
-      throw new UnavailableError(`${node} does not answer with events`);
-    }
-    return response.body;
   }
 }
 
@@ -136,8 +220,8 @@ function checkEndpoints(endpoints: readonly string[]): string[] {
   });
 }
 
-/** Returns what a node has answered, or throws why it refuses. */
-async function successOf(response: Response): Promise<Fields> {
+/** Reads the body of a response, and throws if it does not come from a node. */
+async function bodyOf(response: Response): Promise<Fields> {
   const text = await response.text();
   let body: Fields;
   try {
@@ -145,13 +229,10 @@ async function successOf(response: Response): Promise<Fields> {
   } catch {
     throw new NotANode(response.status);
   }
-  if (response.ok) {
-    return body;
-  }
-  if (!body.has('error')) {
+  if (!response.ok && !body.has('error')) {
     throw new NotANode(response.status);
   }
-  throw failure(body.object('error'));
+  return body;
 }
 
 /** The answer of something else than a node, such as a proxy in front of it. */
@@ -196,7 +277,7 @@ async function pause(tries: number, limit: Limit): Promise<boolean> {
 }
 
 /** Reasons for which a repetition is turned away, and which say nothing about an earlier try. */
-const inconclusive = new Set(['UNAVAILABLE', 'EXHAUSTED', 'FORBIDDEN', 'UNAUTHENTICATED']);
+const inconclusive = new Set(['UNAVAILABLE', 'EXHAUSTED', 'FORBIDDEN', 'UNAUTHENTICATED', 'WRONG_CLUSTER']);
 
 /** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
 export function keepUnknown(request: Request<unknown>, refusal: LeaseError): LeaseError {
@@ -213,6 +294,9 @@ function requestIdOf(request: Request<unknown>): string | undefined {
 function givenUp(request: Request<unknown>, limit: Limit, error: LeaseError): LeaseError {
   const text = `${error.message}; given up${limit.signal.aborted ? '' : ', since there is no time for another try'}`;
   const cause = limit.signal.aborted ? limit.signal.reason : error.cause;
+  if (error instanceof WrongClusterError) {
+    return new WrongClusterError(error.expected, error.actual, error.successor, cause);
+  }
   return error instanceof OutcomeUnknownError
     ? new OutcomeUnknownError(text, cause, requestIdOf(request))
     : new UnavailableError(text, cause);

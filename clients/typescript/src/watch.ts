@@ -9,7 +9,7 @@ import type { WatchMessage } from './types.js';
 const maxSilenceMs = 12_000;
 
 /** Failures that pass, at this node or another. */
-const passing = new Set(['UNAVAILABLE', 'OUTCOME_UNKNOWN', 'EXHAUSTED', 'WATCH_TOO_SLOW']);
+const passing = new Set(['UNAVAILABLE', 'OUTCOME_UNKNOWN', 'EXHAUSTED', 'WATCH_TOO_SLOW', 'WRONG_CLUSTER']);
 
 /** Watches keys, at one node after the other. */
 export async function* watch(transport: Transport, options: WatchOptions): AsyncGenerator<WatchMessage, void> {
@@ -54,7 +54,7 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
   let reader: ReadableStreamDefaultReader<Uint8Array> | undefined;
   try {
     const headers: Record<string, string> = c.position === '' ? {} : { 'last-event-id': c.position };
-    const body = await inTime(c, transport.open(c.node, c.path, headers, c.connection.signal));
+    const { body, verify } = await inTime(c, transport.open(c.node, c.path, headers, c.connection.signal));
     reader = body.getReader();
     const events = new EventParser();
     for (;;) {
@@ -63,6 +63,7 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
         throw new UnavailableError(`${c.node} has ended the watch`);
       }
       for (const event of events.add(value)) {
+        verify();
         const data = new Fields(JSON.parse(event.data));
         if (event.type === 'failure') {
           throw failure(data.object('error'));

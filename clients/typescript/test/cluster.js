@@ -1,7 +1,7 @@
 // A cluster of real processes for the tests. LEASENODE_PROGRAM names the program; "make build"
 // puts one where it is looked for without that.
 
-import { spawn } from 'node:child_process';
+import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { existsSync, mkdtempSync, openSync, closeSync, rmSync } from 'node:fs';
 import { connect, createServer } from 'node:net';
@@ -9,9 +9,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
+import { promisify } from 'node:util';
 import { Client } from 'leasenode';
 
 const program = process.env.LEASENODE_PROGRAM ?? fileURLToPath(new URL('../../../bin/leasenode', import.meta.url));
+const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('LEASENODE_')));
 
 /** How long processes may take for anything, on a busy machine. */
 export const patienceMs = 60_000;
@@ -68,12 +70,15 @@ export class Cluster {
 
   get endpoints() { return this.nodes.map((node) => `http://${node.web}`); }
   client(options) { return new Client(this.endpoints, options); }
+  dataDir(node) { return join(this.#dir, node.id); }
+
+  /** Runs a leasenode command against the cluster. */
+  command(...args) { return promisify(execFile)(program, [...args, '--endpoints', this.nodes.map(({ api }) => api).join(',')], { env }); }
 
   run(node) {
     const log = openSync(join(this.#dir, `${node.id}.log`), 'a');
-    const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('LEASENODE_')));
     node.process = spawn(program, [
-      'serve', '--id', node.id, '--data-dir', join(this.#dir, node.id), '--peer-addr', node.peer, '--api-addr', node.api, '--web-addr', node.web,
+      'serve', '--id', node.id, '--data-dir', this.dataDir(node), '--peer-addr', node.peer, '--api-addr', node.api, '--web-addr', node.web,
       '--cluster', this.nodes.map(({ id, peer }) => `${id}=${peer}`).join(','), '--dial', this.links.from(node), ...this.#flags,
     ], { env: { ...env, LEASENODE_PARENT_PIPE_FD: '3' }, stdio: ['ignore', log, log, 'pipe'] }); // it ends with this process
     closeSync(log);
@@ -203,7 +208,7 @@ export class Network {
       if (this.deaf) {
         throw new TypeError('the answer was lost by the test');
       }
-      return new Response(text, { status: response.status });
+      return new Response(text, { status: response.status, headers: response.headers });
     } finally {
       this.pending.delete(init.signal);
     }

@@ -26,6 +26,7 @@ test('a misspelt option is an error, and nothing is sent', async () => {
   await invalid(() => client.list({ held_only: true }), 'held_only');
   await invalid(() => client.watch({ keys: 'k' }), 'keys');
   await invalid(() => new Client(['http://a:1'], { timeout: 1 }), 'timeout');
+  await invalid(() => new Client(['http://a:1'], { clusterId: 'a b' }), 'clusterId');
   await invalid(() => new Holder(client, { owner: 'o', ttlMs: 1000, margin: 10 }), 'margin');
   assert.deepEqual(sent, []);
 });

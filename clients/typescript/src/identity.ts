@@ -1,0 +1,61 @@
+import { RolledBackError, WrongClusterError } from './errors.js';
+
+export const clusterIdHeader = 'leasenode-cluster-id';
+const indexHeader = 'leasenode-index';
+
+/** What a client knew about its cluster when it sent a request. */
+export interface Expectation {
+  readonly id: string;
+  readonly index: bigint;
+}
+
+/** Identity pins a client to one cluster, and detects when that cluster goes back in time. */
+export class Identity {
+  #id: string;
+  /** The highest log index that the pinned cluster has reported. */
+  #index = 0n;
+  #rolledBack = new AbortController();
+  /** The clusters that a restore has replaced. */
+  readonly #replaced = new Set<string>();
+
+  /** With an empty ID, the first response decides. */
+  constructor(id: string) { this.#id = id; }
+
+  get id(): string { return this.#id; }
+  get rolledBack(): AbortSignal { return this.#rolledBack.signal; }
+
+  /** Read it before sending: responses to concurrent requests can arrive in any order. */
+  get expectation(): Expectation { return { id: this.#id, index: this.#index }; }
+
+  /** Follows a restore if `rejection` announces one. Reports whether its sender is in the pinned cluster now. */
+  follow(rejection: WrongClusterError): boolean {
+    if (rejection.successor && rejection.expected === this.#id && !this.#replaced.has(rejection.actual)) {
+      this.#replaced.add(this.#id);
+      this.#id = rejection.actual;
+      this.#index = 0n;
+      if (this.rolledBack.aborted) {
+        this.#rolledBack = new AbortController();
+      }
+    }
+    return rejection.actual === this.#id;
+  }
+
+  /** Records the headers of a response. Returns an error if the response must be discarded. */
+  observe(headers: Headers, sent: Expectation): WrongClusterError | RolledBackError | undefined {
+    const id = headers.get(clusterIdHeader) ?? sent.id;
+    this.#id ||= id;
+    if (id !== '' && id !== this.#id) {
+      return new WrongClusterError(this.#id, id);
+    }
+    const digits = headers.get(indexHeader) ?? '';
+    if (/^\d+$/.test(digits)) {
+      const index = BigInt(digits);
+      if (index < sent.index) {
+        this.#rolledBack.abort(new RolledBackError(id, sent.index, index));
+      } else if (index > this.#index) {
+        this.#index = index;
+      }
+    }
+    return this.rolledBack.reason as RolledBackError | undefined;
+  }
+}
