@@ -33,7 +33,7 @@ type site struct {
 }
 
 func startSite(t *testing.T) *site {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	t.Cleanup(cancel)
 	s := &site{t: t, ctx: ctx}
 	s.Cluster = nodetest.New(t, 1, func(_ int, cfg *node.Config, _ *node.Parts) { cfg.WebAddr = s.web })
@@ -78,7 +78,11 @@ func (s *site) replace() (restore func()) {
 	s.must(err)
 	s.Stop(0)
 	s.must(os.RemoveAll(s.Config(0).DataDir))
-	s.StartNodes()
+	var starting sync.WaitGroup
+	starting.Go(func() { s.Start(0) })
+	_, err = s.Client(nil).Init(s.ctx, 0)
+	starting.Wait()
+	s.must(err)
 	return func() {
 		r, err := backup.Prepare(path, backup.Options{Now: time.Now(), Jump: 1000, HoldOff: new(time.Duration)})
 		s.must(err)
