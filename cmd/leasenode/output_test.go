@@ -51,6 +51,7 @@ func TestDeceptive(t *testing.T) {
 			{"tenant", "key", "acme", d},
 			{"tenant", "path", "acme", knownTenant, "--root", d},
 			{"waiters", key},
+			{"init"},
 			{"status"},
 			{"health"},
 			{"settings", "set", "s" + d + "=1"},

@@ -226,6 +226,10 @@ func TestStatusWhileFounding(t *testing.T) {
 			t.Errorf("met but not asked: no %q in\n%s", want, got)
 		}
 	}
+	got = views{"h1:1": of("n1"), "h2:1": of("n2")}.run("status", "--endpoints", endpoints).stdout
+	if !strings.Contains(got, `run "leasenode init"`) {
+		t.Errorf("all have met:\n%s", got)
+	}
 	unlike := of("n1", "n2")
 	unlike.Differs = []string{"--max-keys is 5 at n1 and 10 at n2"}
 	got = views{"h1:1": unlike, "h2:1": of("n2", "n1")}.run("status", "--endpoints", endpoints).stdout

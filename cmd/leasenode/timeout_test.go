@@ -72,7 +72,7 @@ func timedCommands() []string {
 		"get k", "get k --stale", "waiters k", "list", "list --held --stale", "history", "history k --stale",
 		"member list", "member add n4", "member add n4 --learner", "member replace n3", "member remove n3", "member promote n3", "member demote n3", "member transfer n3", "member transfer",
 		"evict k --epoch 1", "retire k", "retire --prefix k", "backup save " + os.DevNull, "backup save -",
-		"settings get", "settings set max-keys=5",
+		"init", "settings get", "settings set max-keys=5",
 		"conformance", "status", "watch", "watch --key k", "watch --sync", "audit", "audit --follow", "audit k --after c:1",
 		"lock k -- true", "lock k --wait 0s -- true", "lock k --wait 200ms -- true",
 		"bench", "bench --op renew", "bench --op release", "bench --op get --stale", "bench --op acquire --count 1000000 --clients 2",
