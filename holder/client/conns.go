@@ -144,7 +144,7 @@ func (c *conns) connLocked(addr string) (grpc.ClientConnInterface, error) {
 	return c.pinned(conn), nil
 }
 
-func (c *conns) pinned(conn grpc.ClientConnInterface) pinnedConn { return pinnedConn{conn, &c.pin} }
+func (c *conns) pinned(conn grpc.ClientConnInterface) pinnedConn { return pinnedConn{conn, c} }
 
 // connect makes a connection to addr.
 func (c *conns) connect(addr string, options ...grpc.DialOption) (*grpc.ClientConn, error) {

@@ -99,29 +99,41 @@ func wrongCluster(failed error) *lease.WrongClusterError {
 // pinnedConn is a connection that only returns responses of the pinned cluster. All calls of a
 // client go through one, so leader hints and members never come from another cluster.
 type pinnedConn struct {
-	conn grpc.ClientConnInterface
-	pin  *pin
+	conn  grpc.ClientConnInterface
+	conns *conns
 }
 
 // rolledBack returns the [*lease.RolledBackError] that prohibits method, or nil. Cluster
 // administration stays available for the recovery.
 func (c pinnedConn) rolledBack(method string) error {
-	if err := c.pin.current().rolledBack; err != nil && strings.HasPrefix(method, "/"+leasepb.LeaseService_ServiceDesc.ServiceName+"/") {
+	if err := c.conns.pin.current().rolledBack; err != nil && strings.HasPrefix(method, "/"+leasepb.LeaseService_ServiceDesc.ServiceName+"/") {
 		return err
 	}
 	return nil
 }
 
-// admit returns an error if method must not be sent. After a rollback it sends a health check
-// instead, which finds a successor without asking the old cluster for more grants.
+// admit returns an error if method must not be sent. A rollback is reported even if no node
+// responds, so that every holder that shares the client fences its leases.
 func (c pinnedConn) admit(ctx context.Context, method string) error {
 	if c.rolledBack(method) == nil {
 		return nil
 	}
-	if _, err := healthpb.NewHealthClient(c).List(ctx, &healthpb.HealthListRequest{}); err != nil {
-		return wire.Unsent(err) // so that the next endpoint is tried
-	}
+	c.conns.findSuccessor(ctx)
 	return c.rolledBack(method)
+}
+
+// findSuccessor sends a health check, which cannot repeat an epoch, to every address. The
+// rejection by a restored cluster moves the pin.
+func (c *conns) findSuccessor(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, maxTry/2) // leaves time for the attempt itself
+	defer cancel()
+	var checks sync.WaitGroup
+	for _, addr := range c.addresses() {
+		if conn, err := c.conn(addr); err == nil {
+			checks.Go(func() { _, _ = healthpb.NewHealthClient(conn).List(ctx, &healthpb.HealthListRequest{}) })
+		}
+	}
+	checks.Wait()
 }
 
 // Invoke implements [grpc.ClientConnInterface].
@@ -129,10 +141,10 @@ func (c pinnedConn) Invoke(ctx context.Context, method string, request, response
 	if err := c.admit(ctx, method); err != nil {
 		return err
 	}
-	sent := c.pin.current()
+	sent := c.conns.pin.current()
 	cluster := &callstream.ClusterOption{Expected: sent.id}
 	err := c.conn.Invoke(ctx, method, request, response, append(options, cluster)...)
-	err = c.pin.receive(sent, cluster.Actual, wire.AppliedIndex(response), err)
+	err = c.conns.pin.receive(sent, cluster.Actual, wire.AppliedIndex(response), err)
 	return cmp.Or(c.rolledBack(method), err)
 }
 
@@ -141,7 +153,7 @@ func (c pinnedConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method
 	if err := c.admit(ctx, method); err != nil {
 		return nil, err
 	}
-	sent := c.pin.current()
+	sent := c.conns.pin.current()
 	stream, err := c.conn.NewStream(wire.WithClusterID(ctx, sent.id), desc, method, options...)
 	if err != nil {
 		return nil, err
@@ -161,6 +173,6 @@ type pinnedStream struct {
 func (s pinnedStream) RecvMsg(message any) error {
 	err := s.ClientStream.RecvMsg(message)
 	header, _ := s.Header() // err has any failure
-	err = s.conn.pin.receive(s.sent, wire.ClusterIDOf(header), 0, err)
+	err = s.conn.conns.pin.receive(s.sent, wire.ClusterIDOf(header), 0, err)
 	return cmp.Or(s.conn.rolledBack(s.method), err)
 }

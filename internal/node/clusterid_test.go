@@ -71,24 +71,31 @@ func (s *site) revert(snapshot string) {
 	s.Start(0)
 }
 
-// replace saves a backup, starts a new cluster, and returns a function that restores the backup.
-func (s *site) replace() (restore func()) {
-	path := filepath.Join(s.t.TempDir(), "backup")
+func (s *site) backup() (path string) {
+	path = filepath.Join(s.t.TempDir(), "backup")
 	_, err := backup.Save(path, func(w io.Writer) error { return s.Client(nil).Backup(s.ctx, w) })
 	s.must(err)
+	return path
+}
+
+func (s *site) restore(path string) {
+	r, err := backup.Prepare(path, backup.Options{Now: time.Now(), Jump: 1000, HoldOff: new(time.Duration)})
+	s.must(err)
+	_, err = r.Run(s.ctx, s.Client(nil), func(lease.RestoreProgress) {})
+	s.must(err)
+}
+
+// replace saves a backup, starts a new cluster, and returns a function that restores the backup.
+func (s *site) replace() (restore func()) {
+	path := s.backup()
 	s.Stop(0)
 	s.must(os.RemoveAll(s.Config(0).DataDir))
 	var starting sync.WaitGroup
 	starting.Go(func() { s.Start(0) })
-	_, err = s.Client(nil).Init(s.ctx, 0)
+	_, err := s.Client(nil).Init(s.ctx, 0)
 	starting.Wait()
 	s.must(err)
-	return func() {
-		r, err := backup.Prepare(path, backup.Options{Now: time.Now(), Jump: 1000, HoldOff: new(time.Duration)})
-		s.must(err)
-		_, err = r.Run(s.ctx, s.Client(nil), func(lease.RestoreProgress) {})
-		s.must(err)
-	}
+	return func() { s.restore(path) }
 }
 
 func (s *site) acquire(c *client.Client, key string) error {
@@ -238,4 +245,39 @@ func TestHolderFencesAllLeasesAfterARollback(t *testing.T) {
 	s.must(s.acquire(s.Client(nil), "unsent")) // the cluster still serves others
 	s.replace()()
 	awaitRestored()
+}
+
+func TestRollbackOutlastsAnOutageAndEndsAtAnyEndpoint(t *testing.T) {
+	t.Parallel()
+	old, successor := startSite(t), startSite(t)
+	c, err := client.Dial([]string{old.APIs[0], successor.APIs[0]}, client.WithClusterID(old.id()))
+	old.must(err)
+	defer c.Close()
+	h, _ := old.holder(c)
+	held, err := h.Acquire(old.ctx, "k")
+	old.must(err)
+	snapshot := old.snapshot()
+	for range 100 { // more entries than the ticks after the restart
+		old.must(held.Renew(old.ctx))
+	}
+	old.revert(snapshot)
+	if err := old.get(c); lease.CodeOf(err) != lease.CodeRolledBack { // the holder does not see this call
+		t.Fatalf("got %v, want ROLLED_BACK", err)
+	}
+
+	old.Stop(0)
+	ctx, cancel := context.WithTimeout(old.ctx, 5*time.Second)
+	defer cancel()
+	if err := held.Renew(ctx); held.Check() == nil {
+		t.Errorf("the lease is still held after a renewal that returned %v", err)
+	}
+
+	old.Start(0)
+	_, err = c.Status(old.ctx) // reconnects
+	old.must(err)
+	if err := old.get(c); lease.CodeOf(err) != lease.CodeRolledBack {
+		t.Fatalf("after the restart: got %v, want ROLLED_BACK", err)
+	}
+	successor.restore(old.backup())
+	polltest.Eventually(t, 15*time.Second, "the client to follow while the old cluster runs", func() bool { return old.get(c) == nil })
 }
