@@ -38,9 +38,10 @@ type Config struct {
 	// Abstain reports whether the node must not stand for election now, because it cannot
 	// write its log. It must not block.
 	Abstain func() bool
-	// Committed is an index that a member knows to be committed. The node does not stand for
-	// election before its log reaches it: it could win only if a quorum has lost entries.
-	Committed uint64
+	// Committed returns an index that a member knows to be committed. The node does not stand for
+	// election before its log reaches it: it could win only if a quorum has lost entries. It must not
+	// block. May be nil.
+	Committed func() uint64
 	// OnFailure is called when a snapshot from the leader was stored but cannot be restored. The node
 	// must then be closed, and can be restarted. It must not block.
 	OnFailure func(error)
@@ -297,7 +298,7 @@ func (n *Node) waitAnswers() {
 // abstains reports whether this node must not stand for election now.
 func (n *Node) abstains() bool {
 	<-n.started
-	return n.cfg.Abstain() || n.raft.LastIndex() < n.cfg.Committed
+	return n.cfg.Abstain() || n.cfg.Committed != nil && n.raft.LastIndex() < n.cfg.Committed()
 }
 
 // Elected reports whether this node is raft's leader, even if it has not opened its term yet.

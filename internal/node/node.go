@@ -292,14 +292,13 @@ func (n *Node) elected() bool {
 
 // openConsensus takes part in the cluster, and serves from it from then on.
 func (n *Node) openConsensus(ctx context.Context) error {
-	committed, err := n.port.Contact(ctx)
-	if err := cmp.Or(err, context.Cause(ctx)); err != nil {
+	if err := cmp.Or(n.port.Contact(ctx), context.Cause(ctx)); err != nil {
 		return err
 	}
 	r, err := raftnet.Open(raftnet.Config{
 		ID: n.identity.ServerID(), Settings: n.identity.Settings, EpochFloor: n.identity.Current().EpochFloor, FSM: n.state,
 		Transport: n.parts.NewTransport(n.port, n.parts.Logger.Named("transport")),
-		Peers:     n.port, Members: n.port, Committed: committed,
+		Peers:     n.port, Members: n.port, Committed: n.port.Committed,
 		Stores: n.raftStores(), Abstain: n.stores.Full, Clock: n.parts.Clock, TestClock: n.parts.TestClock, Tuning: n.cfg.tuning(n.parts.Tuning),
 		Logger: n.parts.Logger, Metrics: raftnet.NewMetrics(n.parts.Registry),
 		Trace:     n.tracing.entries(),

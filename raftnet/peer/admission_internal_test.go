@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
@@ -129,6 +130,47 @@ func TestACopyOfARunningNodeIsProvedOutdated(t *testing.T) {
 	n2 = offlinePort(t, dirOf(n2), "n2")
 	must(t, n2.authenticate(witness.newHandshake(PurposeRaft)))
 	must(t, witness.authenticate(n2.newHandshake(PurposeRaft)))
+}
+
+func TestACrashLoopDoesNotHideARollback(t *testing.T) {
+	h := Handshake{StartCount: 2 * maxResumed, Resumed: slices.Repeat([]uint64{10}, maxResumed)}
+	if h.lacks(LastStart{StartCount: 1, Progress: 11}) == "" {
+		t.Error("the copy is accepted")
+	}
+	if evidence := h.lacks(LastStart{StartCount: 1, Progress: 10}); evidence != "" {
+		t.Errorf("an intact directory is rejected: %s", evidence)
+	}
+}
+
+func TestARolledBackNodeRejectsPeersWhileItsDiskIsSlow(t *testing.T) {
+	n1, n2 := offlinePair(t)
+	plain, proof := n1.newHandshake(PurposeRaft), n1.newHandshake(PurposeRaft)
+	proof.Seen = map[string]LastStart{"n2": {StartCount: 9}}
+	must(t, n2.authenticate(plain))
+	var joined sync.WaitGroup
+	defer joined.Wait()
+	local, remote := net.Pipe()
+	joined.Go(func() { n2.listeners[PurposeRaft].deliver("n1", local) })
+	_, err := n2.Listener(PurposeRaft).Accept()
+	must(t, err)
+
+	n2.cfg.Identity.writing.Lock() // a checkpoint waits for the disk
+	defer n2.cfg.Identity.writing.Unlock()
+	joined.Go(func() { _ = n2.authenticate(proof) })
+	_, _ = remote.Read(make([]byte, 1)) // until n2 closes the connection
+	if n2.authenticate(plain) == nil {
+		t.Error("the peer can reconnect")
+	}
+}
+
+func TestTheCommittedIndexOfALateMemberCounts(t *testing.T) {
+	n1, late := offlinePair(t)
+	must(t, n1.Contact(t.Context()))
+	must(t, late.cfg.Identity.checkpoint(7))
+	must(t, n1.authenticate(late.newHandshake(PurposeProbe)))
+	if got := n1.Committed(); got != 7 {
+		t.Errorf("got index %d, want 7", got)
+	}
 }
 
 func TestAClientCertificateIsNotANode(t *testing.T) {

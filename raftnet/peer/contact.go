@@ -11,22 +11,26 @@ import (
 const contactInterval = time.Second
 
 // Contact exchanges handshakes with all members, and waits for each at most the handshake timeout. A
-// node calls it after [Port.Serve] and before it votes. It returns the highest index that a member
-// knows to be committed, or a [*RolledBackError].
+// node calls it after [Port.Serve] and before it votes. It returns the error of [Identity.Usable].
 //
 // Until the port is closed it then repeats the exchange whenever it has news for a member: that this
 // process has started, where it listens, or how far it has come.
-func (p *Port) Contact(ctx context.Context) (committed uint64, err error) {
+func (p *Port) Contact(ctx context.Context) error {
 	c := &contacts{port: p, reported: map[string]uint64{}, busy: map[string]bool{}}
 	c.contactAll(ctx)
 	c.joined.Wait()
 	p.joined.Go(c.loop)
+	return p.cfg.Identity.Usable()
+}
+
+// Committed returns the highest index that another member has reported as committed.
+func (p *Port) Committed() (committed uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, h := range p.peers {
 		committed = max(committed, h.Committed)
 	}
-	return committed, p.cfg.Identity.Usable()
+	return committed
 }
 
 // contacts keeps the members informed. An unreachable one does not delay the others.

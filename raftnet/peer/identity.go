@@ -100,7 +100,7 @@ type Identity struct {
 	// writing is held while the file is replaced, and is acquired before mu.
 	writing sync.Mutex
 	mu      sync.Mutex
-	unsaved bool // LastStarts has progress that the file lacks
+	unsaved bool // the file lacks RolledBack, or progress in LastStarts
 }
 
 // RemovedError means that the node of a data directory was removed from its cluster.

@@ -257,7 +257,7 @@ func TestANodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
 	ps.mustFound(n1, n2)
-	_, err := n2.port.Contact(t.Context())
+	err := n2.port.Contact(t.Context())
 	m := n1.identity.Current()
 	m.Index, m.Members = m.Index+1, m.Members[:1]
 	if err := errors.Join(err, n1.port.SetMembership(m)); err != nil {

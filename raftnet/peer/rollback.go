@@ -36,10 +36,12 @@ func (h Handshake) lacks(seen LastStart) string {
 		return fmt.Sprintf("a later start of it was seen (start %d, this is start %d), so it runs on an older copy", seen.StartCount, h.StartCount)
 	case later == 0 && h.ProcessNonce != seen.ProcessNonce, h.Lineage.contradicts(h.StartCount, seen):
 		return fmt.Sprintf("its start %d was seen on another copy of its data directory", seen.StartCount)
-	case later == 0 || later > uint64(len(h.Resumed)):
+	case later == 0 || len(h.Resumed) == 0:
 		return ""
 	}
-	if resumed := h.Resumed[uint64(len(h.Resumed))-later]; resumed < seen.Progress {
+	// Progress never decreases, so the oldest value that is kept is an upper bound for earlier ones.
+	kept := uint64(len(h.Resumed))
+	if resumed := h.Resumed[kept-min(later, kept)]; resumed < seen.Progress {
 		return fmt.Sprintf("it had reached log index %d, and was then started on a copy from index %d", seen.Progress, resumed)
 	}
 	return ""
@@ -65,8 +67,12 @@ func (p *Port) checkRollback(h Handshake) error {
 		return nil
 	}
 	rollback := &RolledBackError{ID: identity.ID, Witness: h.ID, Evidence: evidence}
-	p.closeConnections(func(string) bool { return true }) // stop voting before the write, which may be slow
-	if err := identity.change(func() { identity.RolledBack = rollback }); err != nil {
+	// Stop voting before the write, which may be slow. The mark keeps peers from reconnecting.
+	identity.mu.Lock()
+	identity.RolledBack, identity.unsaved = rollback, true
+	identity.mu.Unlock()
+	p.closeConnections(func(string) bool { return true })
+	if err := identity.checkpoint(0); err != nil {
 		p.cfg.Logger.Error("cannot mark the data directory as rolled back; do not start it again", "error", err)
 	}
 	p.expel(rollback)
