@@ -255,7 +255,7 @@ OUT ?=
 
 .PHONY: simulate
 simulate: ## simulate clusters under faults: SEEDS=1000 FIRST=1 NODES=0 TIME=20s LOG= OUT=
-	$(GO) test ./jepsen-like/sim -run 'TestSeeds$$' -timeout 0 -first $(FIRST) -seeds $(SEEDS) -nodes $(NODES) -length $(TIME) $(if $(LOG),-log-store $(LOG)) $(if $(OUT),-out $(abspath $(OUT)))
+	$(GO) test ./jepsen-like/sim -run 'TestSeeds$$|TestOperatorFaults' -timeout 0 -first $(FIRST) -seeds $(SEEDS) -nodes $(NODES) -length $(TIME) $(if $(LOG),-log-store $(LOG)) $(if $(OUT),-out $(abspath $(OUT)))
 
 .PHONY: simulate-coverage
 simulate-coverage: SEEDS = 200

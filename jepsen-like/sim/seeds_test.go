@@ -56,19 +56,33 @@ func TestSeeds(t *testing.T) {
 	case *oneSeed != 0:
 		again(t, plan(*oneSeed))
 	default:
-		first, n := *firstSeed, *seeds
-		switch {
-		case n == 0 && testing.Short():
-			first, n = shortSeed, 1
-		case n == 0:
-			n = defaultSeeds
-		}
-		for seed := first; seed < first+n; seed++ {
-			t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-				t.Parallel()
-				runOnce(t, plan(seed), "")
-			})
-		}
+		eachSeed(t, shortSeed, defaultSeeds, func(t *testing.T, seed uint64) { runOnce(t, plan(seed), "") })
+	}
+}
+
+// shortOperatorSeed rolls back a majority to copies of running nodes.
+const shortOperatorSeed = 6
+
+// TestOperatorFaults wipes, rolls back and initializes nodes again while holders run.
+func TestOperatorFaults(t *testing.T) {
+	eachSeed(t, shortOperatorSeed, defaultSeeds/5, sim.RunOperatorFault)
+}
+
+// eachSeed runs the seeds of -first and -seeds in parallel. The default is count seeds, or under
+// -short the seed short.
+func eachSeed(t *testing.T, short, count uint64, run func(*testing.T, uint64)) {
+	first, n := *firstSeed, *seeds
+	switch {
+	case n == 0 && testing.Short():
+		first, n = short, 1
+	case n == 0:
+		n = count
+	}
+	for seed := first; seed < first+n; seed++ {
+		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
+			t.Parallel()
+			run(t, seed)
+		})
 	}
 }
 

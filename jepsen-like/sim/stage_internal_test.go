@@ -40,8 +40,15 @@ func play(t *testing.T, n int, change func(*Cluster), act func(*stage)) {
 // playOn is play with nodes that keep their logs in that way.
 func playOn(t *testing.T, log storage.LogKind, n int, change func(*Cluster), act func(*stage)) {
 	t.Helper()
+	playWith(t, Config{Seed: uint64(n), Nodes: n, Log: log, Holders: 2}, change, act)
+}
+
+// playWith is play with a configuration, to which it adds the tuning and the directory.
+func playWith(t *testing.T, cfg Config, change func(*Cluster), act func(*stage)) {
+	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		c, err := NewCluster(Config{Seed: uint64(n), Nodes: n, Log: log, Holders: 2, Tuning: raftnet.DefaultTuning(), Dir: memdir.New(t)})
+		cfg.Tuning, cfg.Dir = raftnet.DefaultTuning(), memdir.New(t)
+		c, err := NewCluster(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,5 +1,8 @@
 package mutants
 
+// OperatorFaults is the test of operator faults, which takes seeds as [Seeds] does.
+const OperatorFaults = "TestOperatorFaults"
+
 // members are mutants of how the members change.
 func members() []Mutant {
 	return []Mutant{
@@ -12,6 +15,11 @@ func members() []Mutant {
 			Name: "membership-not-stored", Rule: "a membership is on the disk before it is used",
 			Edits: []Edit{{"raftnet/peer/admission.go", "err := p.cfg.Identity.update(m);", "err := error(nil);"}},
 			Test:  "TestARemovedNodeComesBack",
+		},
+		{
+			Name: "progress-not-compared", Rule: "a node stops if a member has seen an index that its directory lacks",
+			Edits: []Edit{{"raftnet/peer/rollback.go", "resumed < seen.Progress {", "false {"}},
+			Test:  OperatorFaults,
 		},
 		{
 			Name: "promoted-without-its-entry", Rule: "a learner gets no vote before it has the entry that added it",

@@ -106,7 +106,7 @@ func try(t *testing.T, root string, m mutants.Mutant) (r result) {
 	case m.Package != "": // its tests read files of their package, and must not write there
 		r.run(t, filepath.Join(root, m.Package), binary, "-test.run=^"+m.Test+"$", "-rapid.nofailfile")
 		return r
-	case m.Test != mutants.Seeds:
+	case m.Test != mutants.Seeds && m.Test != mutants.OperatorFaults:
 		r.run(t, dir, binary, "-test.run=^"+m.Test+"$")
 		return r
 	}
