@@ -12,8 +12,8 @@ import (
 // consensus is this node's part in the consensus as api wants it.
 type consensus struct {
 	*raftnet.Node
-	identity *peer.Identity
-	port     *peer.Port
+	clusterID string
+	port      *peer.Port
 }
 
 var _ api.Consensus = consensus{}
@@ -28,7 +28,7 @@ func (c consensus) Leader() api.Leader {
 }
 
 // ClusterID implements [api.Consensus].
-func (c consensus) ClusterID() string { return c.identity.ClusterID() }
+func (c consensus) ClusterID() string { return c.clusterID }
 
 // Members implements [api.Consensus].
 func (c consensus) Members() []api.Member {

@@ -308,7 +308,7 @@ func (n *Node) openConsensus(ctx context.Context) error {
 		return err
 	}
 	n.raft.Store(r)
-	backend := api.Backend{Consensus: consensus{r, n.identity, n.port}, State: state{n.state}}
+	backend := api.Backend{Consensus: consensus{r, n.identity.ClusterID(), n.port}, State: state{n.state}}
 	if n.parts.Wrap != nil {
 		backend.Consensus, backend.State = n.parts.Wrap(backend.Consensus, backend.State)
 	}

@@ -46,7 +46,7 @@ func (r *runner) restoreBackup() (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, next.close()) }()
-	next.cluster.began = r.cluster.began // both write to one history
+	next.cluster.began = r.cluster.began      // both write to one history
 	for _, m := range next.cluster.machines { // the backup may need the upgraded version
 		m.version, m.tuning.VersionDelay = r.cluster.machines[0].version, time.Millisecond
 	}
