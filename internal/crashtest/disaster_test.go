@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,57 +15,112 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestDisasters runs the commands of docs/backup.md, each after its disaster. Replicas ask for their
-// keys all the time, at the same addresses. The resource to which they write refuses nothing of a
-// new cluster, and accepts nothing of the one before.
+// TestDisasters runs the documented recovery procedures, each after its disaster, with the commands
+// from the Markdown files. A command block that no procedure runs fails the test.
 func TestDisasters(t *testing.T) {
 	t.Parallel()
-	const oneDisk = "One disk is lost"
-	keys := testsize.Pick(5000, 16)
-	c := startCluster(t, 3)
-	p := readRunbook(t, c)
-	r := startReplicas(c)
+	blocks := readRecoveryCommands(t)
+	unclaimed := maps.Clone(blocks)
+	for _, p := range []struct {
+		name     string
+		run      func(*cluster, *runbook)
+		short    bool // whether it runs under -short
+		sections []string
+	}{
+		{"restores", recoverByRestores, true, []string{docSave, docAllDisks, docMostDisks, docWrong, docNoBackup, docInit, docLetIn, docHoldOff, docLook}},
+		{"lost disk", recoverLostDisk, false, []string{docOneDisk}},
+		{"epoch floor", recoverWithEpochFloor, false, []string{docFloor}},
+		{"rolled-back minority", recoverRolledBackMinority, false, []string{docMinority}},
+		{"rolled-back majority", recoverRolledBackMajority, true, []string{docMostDisks}},
+		{"new addresses", recoverAtNewAddresses, true, []string{docMove}},
+		{"corrupt state file", recoverCorruptState, false, []string{docCorruption}},
+		{"diverged node", recoverDivergedNode, false, []string{docDiverged, docReplace}},
+	} {
+		maps.DeleteFunc(unclaimed, func(section string, _ []string) bool { return slices.Contains(p.sections, section) })
+		t.Run(p.name, func(t *testing.T) {
+			if testing.Short() && !p.short {
+				t.Skip("runs without -short")
+			}
+			t.Parallel()
+			c := startCluster(t, 3)
+			b := newRunbook(c, blocks, p.sections)
+			p.run(c, b)
+			if len(b.unused) > 0 {
+				t.Errorf("the commands of %q did not run", b.unused)
+			}
+		})
+	}
+	for section := range unclaimed {
+		t.Errorf("docs/%s has commands that no test runs", section)
+	}
+}
 
+// recoverByRestores loses one cluster after another. Replicas ask for their keys all the time, at the
+// same addresses, and their tokens must keep increasing.
+func recoverByRestores(c *cluster, b *runbook) {
+	keys := testsize.Pick(5000, 16)
+	r := startReplicas(c)
 	r.ownAll(keys / 2)
-	p.run("Backup and disaster")
+	b.run(docSave)
 	r.ownAll(keys) // half of them are in no backup
 
-	if testing.Short() { // TestALostDiskIsReplaced has the same
-		p.take(oneDisk)
-	} else {
-		c.Kill(2)
-		c.Nodes[2].DataDir = t.TempDir()
-		c.Start(2)
-		c.awaitPending()
-		p.run(oneDisk)
+	c.KillAll()
+	steps := b.take(docAllDisks, 2)
+	b.shell(steps[0])
+	b.restore(steps[1])
+	if testing.Short() { // otherwise wait for the hold-off, this once
+		b.run(docHoldOff)
 	}
+	r.ownAll(1)
+	r.ownAll(keys)
 
-	initialize := p.take("Found the new cluster")[0]
-	for _, disaster := range []string{"All disks are lost", "Most disks are lost", "The wrong backup was restored", "There is no backup"} {
-		t.Log(disaster)
+	b.restoreFromNode(0)
+	b.run(docHoldOff)
+	r.ownAll(keys)
+
+	for _, section := range []string{docWrong, docNoBackup} {
 		c.KillAll()
-		p.dataDir = c.Nodes[0].DataDir // that of the others is gone
-		for k := range c.Nodes {
-			c.Nodes[k].DataDir = t.TempDir()
-		}
-		usual := c.Endpoints()
-		c.startAt(p.hidden)
-		p.shell(initialize)
-		c.AwaitServing()
-		p.run(disaster)
-		c.KillAll()
-		c.startAt(usual)
-		c.AwaitServing()
-		if disaster == "The wrong backup was restored" || disaster == "There is no backup" {
-			r.restart() // the new cluster does not descend from theirs
-		}
-		r.ownAll(1) // after the hold-off
+		b.restore(b.take(section, 1)[0])
+		r.restart() // the new cluster does not descend from theirs
+		b.run(docHoldOff)
 		r.ownAll(keys)
 	}
-	p.look()
-	for section := range p.sections {
-		t.Errorf("docs/backup.md has commands in the section %q, which this test does not run", section)
+	b.look()
+}
+
+// restoreFromNode stops all nodes, and restores the state of one into a new cluster.
+func (b *runbook) restoreFromNode(node int) {
+	b.t.Helper()
+	b.c.KillAll()
+	b.dataDir = b.c.Nodes[node].DataDir
+	steps := b.take(docMostDisks, 2)
+	b.shell(steps[0])
+	b.restore(steps[1])
+}
+
+// restore creates a new cluster of the stopped nodes, runs script, and lets the clients in. It returns
+// during the hold-off.
+func (b *runbook) restore(script string) {
+	b.t.Helper()
+	c := b.c
+	for k := range c.Nodes {
+		c.wipe(k)
 	}
+	usual := c.Endpoints()
+	c.startAt(b.hidden)
+	b.shell(b.take(docInit, 1)[0] + script)
+	c.KillAll()
+	c.startAt(usual)
+	client := c.Dial()
+	c.Eventually("the hold-off rejects an acquire", func(ctx context.Context) bool {
+		_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "early", Owner: "early", TTL: time.Second})
+		if err == nil {
+			b.t.Fatal("a key was granted right after the restore")
+		}
+		return lease.CodeOf(err) == lease.CodeRestoring
+	})
+	b.pin()
+	b.run(docLetIn)
 }
 
 // startAt starts all nodes with client addresses.
@@ -110,18 +166,18 @@ func startReplicas(c *cluster) *replicas {
 	return r
 }
 
-// restart makes the replicas forget their cluster.
+// restart gives the replicas a client that has not pinned a cluster.
 func (r *replicas) restart() { r.client.Store(r.Dial()) }
 
 // own acquires a key, writes, and releases it.
 func (r *replicas) own(ctx context.Context, key, owner string) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	store := r.client.Load()
-	answer, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Second})
+	client := r.client.Load()
+	answer, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Second})
 	if err == nil {
 		r.write(key, answer.Record.Epoch)
-		_, err = store.Release(ctx, lease.ReleaseRequest{Key: key, Owner: owner, Epoch: answer.Record.Epoch})
+		_, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: owner, Epoch: answer.Record.Epoch})
 	}
 	switch code := lease.CodeOf(err); code {
 	case "", lease.CodeHeld, lease.CodeLost, lease.CodeUnavailable, lease.CodeOutcomeUnknown, lease.CodeRestoring, lease.CodeWrongCluster:

@@ -11,9 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/node"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/raftnet/peer"
 )
 
 // wipe empties the directory of node i, which does not run.
@@ -196,77 +194,6 @@ func TestACopyBesideTheFirst(t *testing.T) {
 	second.logged(0, "stop one of the two")
 	c.checkKept(acked)
 	c.AwaitAgreement()
-}
-
-// An older copy in the place of a directory is refused by those who met a later start.
-func TestAnOlderCopyInPlace(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	c.Kill(2)
-	older := c.copyOf(2)
-	c.Start(2)
-	c.AwaitAgreement()
-	c.Kill(2)
-	l := c.startLoad("meanwhile", 4)
-	l.waitFor(20)
-	acked := l.end()
-	c.Nodes[2].DataDir = older
-	c.Start(2)
-	c.exitsRolledBack(2)
-	c.checkKept(acked)
-}
-
-func (c *cluster) exitsRolledBack(i int) {
-	c.T.Helper()
-	if code, log := c.AwaitExit(i); code != node.ExitRolledBack || !strings.Contains(log, "leasenode backup restore") {
-		c.T.Errorf("n%d has exited with code %d:\n%s", i+1, code, tail(log, 1000))
-	}
-}
-
-func TestARolledBackMajorityStaysStopped(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	var copies []string
-	for i := range 2 {
-		c.Kill(i)
-	}
-	for i := range 2 {
-		copies = append(copies, c.copyOf(i))
-		c.Start(i)
-	}
-	c.Eventually("n3 has seen both restarts", func(context.Context) bool {
-		witness, err := peer.ReadIdentity(c.Nodes[2].DataDir)
-		return err == nil && witness.LastStarts["n1"].StartCount > 1 && witness.LastStarts["n2"].StartCount > 1
-	})
-	for i, dir := range copies {
-		c.Kill(i)
-		c.Nodes[i].DataDir = dir
-	}
-	for range 2 { // the second time without the witness
-		c.Start(0)
-		c.Start(1)
-		c.exitsRolledBack(0)
-		c.exitsRolledBack(1)
-		c.Kill(2)
-	}
-}
-
-func TestAllPeerAddressesChangeAtOnce(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	l := c.startLoad("before", 4)
-	l.waitFor(20)
-	acked := l.end()
-	for i := range 3 {
-		c.Kill(i)
-		addr := c.FreeAddr()
-		c.Peers, c.Nodes[i].PeerAddr = strings.Replace(c.Peers, c.Nodes[i].PeerAddr, addr, 1), addr
-	}
-	for i := range 3 {
-		c.Start(i)
-	}
-	c.AwaitServing()
-	c.checkKept(acked)
 }
 
 // The members change after the founding, and the list does not.
