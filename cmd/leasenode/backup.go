@@ -185,7 +185,8 @@ func (a *app) backupRestoreCommand() *cobra.Command {
 		Short: "Restore a backup into a new cluster",
 		Long: `Restore a backup into a new cluster that has never granted anything; any other is refused.
 If the command is interrupted, repeat it with the same file and flags: it goes on where it
-was.
+was. Stop all nodes of the old cluster first: a restore does not stop them. Do not pass the
+old ID in --cluster-id or LEASENODE_CLUSTER_ID.
 
 All keys come back, free. Their epochs, and those of all other keys, continue above the
 present time in microseconds. So no fencing token of the old cluster is granted again, not
