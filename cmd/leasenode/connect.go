@@ -88,7 +88,12 @@ func (e *timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
 // connect connects to the nodes at endpoints, with the certificate of the global flags.
 func (a *app) connect(endpoints []string) (clusterClient, error) {
-	options := []client.Option{client.WithClusterID(a.clusterID)}
+	return a.connectTo(a.clusterID, endpoints)
+}
+
+// connectTo is connect for the cluster with an ID; "" for the first that responds.
+func (a *app) connectTo(clusterID string, endpoints []string) (clusterClient, error) {
+	options := []client.Option{client.WithClusterID(clusterID)}
 	if parent, ok := lookup(a.env, "TRACEPARENT"); ok { // as OpenTelemetry has it: the command is part of a trace
 		options = append(options, client.WithTraceparent(func(context.Context) string { return parent }))
 	}
