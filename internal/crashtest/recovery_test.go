@@ -37,7 +37,7 @@ func recoverWithEpochFloor(c *cluster, b *runbook) {
 }
 
 func recoverRolledBackMinority(c *cluster, b *runbook) {
-	outdated := c.outdatedCopy(n3, 0)
+	outdated := c.outdatedCopy(n3, 0, 1)
 	c.Kill(n3)
 	acked := c.grantSome()
 	current := c.Nodes[n3].DataDir
@@ -141,17 +141,19 @@ func (c *cluster) exits(i, code int, text string) {
 	}
 }
 
-// outdatedCopy restarts node i, and returns a copy of its directory that witness can prove outdated.
-func (c *cluster) outdatedCopy(i, witness int) (dir string) {
+// outdatedCopy restarts node i, and returns a copy of its directory that each witness can prove outdated.
+func (c *cluster) outdatedCopy(i int, witnesses ...int) (dir string) {
 	c.T.Helper()
 	c.AwaitAgreement()
 	c.Kill(i)
 	dir = c.copyOf(i)
 	c.Start(i)
-	c.Eventually("the witness has seen the restart", func(context.Context) bool {
-		identity, err := peer.ReadIdentity(c.Nodes[witness].DataDir)
-		return err == nil && identity.LastStarts[c.Nodes[i].ID].StartCount > 1
-	})
+	for _, witness := range witnesses {
+		c.Eventually("the witness has seen the restart", func(context.Context) bool {
+			identity, err := peer.ReadIdentity(c.Nodes[witness].DataDir)
+			return err == nil && identity.LastStarts[c.Nodes[i].ID].StartCount > 1
+		})
+	}
 	return dir
 }
 
