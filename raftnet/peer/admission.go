@@ -7,6 +7,8 @@ import (
 	"strings"
 )
 
+const noClusterYet = "this node does not belong to a cluster yet"
+
 // admit returns an error if a connection from another node is rejected.
 func (p *Port) admit(h Handshake) error {
 	switch {
@@ -22,7 +24,7 @@ func (p *Port) admit(h Handshake) error {
 		return &RefusedError{ID: h.ID, Reason: fmt.Sprintf("the connection purpose %q is unknown", h.Purpose)}
 	case !p.membership().Exists():
 		p.noteCaller(h)
-		return &RefusedError{ID: h.ID, Reason: "this node does not belong to a cluster yet"}
+		return &RefusedError{ID: h.ID, Reason: noClusterYet}
 	}
 	if h.StartCount > p.cfg.Identity.lastStart(p.membership().ServerID(h.ID, h.Incarnation)).StartCount {
 		if err := p.checkSingleProcess(h); err != nil {

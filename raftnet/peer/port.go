@@ -216,7 +216,9 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 			_ = p.authenticate(answer) // the reason may be that this node was removed or rolled back
 		}
 		err = &RefusedError{ID: id, Reason: "it refuses this node: " + answer.Refusal}
-		p.logRefusal(id, answer.Refusal)
+		if answer.Refusal != noClusterYet { // normal during init and member add
+			p.logRefusal(id, answer.Refusal)
+		}
 	}
 	if err == nil && handshake.Purpose != PurposeIdentify {
 		err = p.authenticateAs(id, answer)
