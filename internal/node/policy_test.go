@@ -270,6 +270,7 @@ func webCalls() []webCall {
 		{"status", "/v1/status", ""},
 		{"change settings", "/v1/settings", `{"settings": {"max-keys": "1000"}}`},
 		{"change members", "/v1/members", `{"action": "promote", "id": "n9"}`},
+		{"change members", "/v1/init", `{}`},
 	}
 }
 
