@@ -150,13 +150,16 @@ func (c *Cluster) Endpoints() []string {
 
 // StartAll starts all nodes. The first call also initializes the cluster.
 func (c *Cluster) StartAll() {
+	var initial []string
 	for _, m := range c.machines {
-		m.start()
+		if m.start(); len(m.config.Join) == 0 {
+			initial = append(initial, m.config.APIAddr)
+		}
 	}
 	c.firstStart.Do(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), endTimeout)
 		defer cancel()
-		err := c.Init(ctx)
+		err := c.Init(ctx, initial...)
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.fail(err)
