@@ -65,7 +65,7 @@ func (s stopped) checkDamage(t *testing.T) {
 		}, Problem{Kind: Damaged, Part: PartIdentity, File: "identity.json", Message: "is damaged"}, "complete"},
 		{"an identity of a newer format", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
-				b = bytes.Replace(b, []byte(`"format": 3`), []byte(`"format": 7`), 1)
+				b = bytes.Replace(b, []byte(`"format": 4`), []byte(`"format": 7`), 1)
 				return resealed(b)
 			})
 		}, Problem{Kind: Damaged, Part: PartIdentity, File: "identity.json", Message: "has format 7"}, "complete"},
