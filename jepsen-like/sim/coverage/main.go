@@ -42,6 +42,7 @@ func exemption(file string) string {
 	return map[string]string{
 		"fsm/errors.go":        "messages of errors that stop a node",
 		"holder/clock.go":      "the system clock",
+		"raftnet/disputed.go":  "only after states have diverged",
 		"raftnet/testclock.go": "only for leasenode dev --test-clock",
 		"raftnet/trace.go":     "tracing",
 	}[file]
