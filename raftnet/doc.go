@@ -8,7 +8,7 @@
 // It does not know the client API (package api). Clock, listener, dialer and stores are
 // passed in, so that a simulation can replace them.
 //
-// Three things differ from the usual use of hashicorp/raft, because that is unsafe or stalls:
+// Where the usual use of hashicorp/raft is unsafe or stalls, this package differs. For example:
 //
 //   - The heartbeat fast path is off. It changes a node's term on the connection's
 //     goroutine; a leader that is paused at that moment stamps its next entry with the
@@ -19,7 +19,7 @@
 //     sent before it was called. Here it only triggers heartbeats, and the transport
 //     counts the answers (see [Node.ConfirmLeadership]).
 //
-// docs/design.md lists the smaller corrections, under "What raft is kept from doing".
+// docs/design.md lists all corrections, under "What raft is kept from doing".
 //
 // Start reading at [Node], then propose.go and batch.go for the path of a mutation.
 package raftnet

@@ -21,7 +21,7 @@ const (
 	// ExitHung: the disk hung.
 	ExitHung = 11
 	// ExitDiverged: the state differs from the other nodes', or an entry is not
-	// understood or breaks a rule. A start would end the same way.
+	// understood or breaks a rule. A restart helps only if the state file alone was corrupt.
 	ExitDiverged = 12
 	// ExitDamaged: the data directory is damaged. A start would end the same way.
 	ExitDamaged = 13

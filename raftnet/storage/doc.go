@@ -10,7 +10,7 @@
 // successful although pages are lost, and bbolt can show a transaction whose commit has failed.
 // A vote is one value in one write. If the disk hangs, the process ends (see [Config].End). If
 // it is full, writes that need more space are refused before anything is changed
-// ([*FullError]).
+// ([*FullError]), except for a leader's configuration entry, which uses the reserve.
 //
 // There are two formats for the log and the vote, see [Config].Log. They make the same promises
 // with one exception, in the last section. The format is chosen when the log is created.
