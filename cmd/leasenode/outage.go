@@ -80,6 +80,7 @@ func (w *waitingClient) Acquire(ctx context.Context, req lease.AcquireRequest) (
 // observe is called with the result of each attempt.
 func (w *waitingClient) observe(err error) {
 	if code := lease.CodeOf(err); code == lease.CodeWrongCluster || code == lease.CodeRolledBack {
+		w.outage.stop() // a rejection is a response
 		if code != w.rejected {
 			w.rejected = code
 			w.print("%v", err)

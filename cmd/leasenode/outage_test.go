@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // TestWaitersAreToldOfAnOutage holds that a waiting command reports an outage that is
@@ -40,6 +41,20 @@ func TestWaitersAreToldOfAnOutage(t *testing.T) {
 				t.Fatal(err)
 			}
 			check(t, "lock", stderr.String(), want)
+		})
+	}
+}
+
+func TestRejectionIsNotAnOutage(t *testing.T) {
+	for _, rejection := range []error{&lease.WrongClusterError{}, &lease.RolledBackError{}} {
+		bubble.Test(t, func(t *testing.T) {
+			var stderr syncBuffer
+			a := &app{process: process{stderr: &stderr}, timeout: time.Second}
+			waiter := a.newWaitingClient(nil, "k", a.notice)
+			waiter.observe(lease.ErrUnavailable)
+			waiter.observe(rejection)
+			time.Sleep(time.Minute)
+			check(t, "messages", stderr.String(), rejection.Error()+"\n")
 		})
 	}
 }
