@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasenode/leasenode/holder/internal/logqueue"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/logqueue"
 	"github.com/leasenode/leasenode/lease"
 )
 

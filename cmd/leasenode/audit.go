@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/internal/audit"
+	"github.com/leasenode/leasenode/internal/lockrun"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -45,7 +47,12 @@ follows, marked as "recovered".`,
 		if err := lease.ValidatePrefix(o.prefix); err != nil {
 			return err
 		}
-		return a.audit(ctx, o)
+		a.queueDiagnostics(a.printDropped)
+		err := a.audit(ctx, o)
+		if o.file == "" && errors.Is(err, syscall.EPIPE) { // as in "audit | head"
+			return &exitError{code: lockrun.SignalCode(syscall.SIGPIPE)}
+		}
+		return err
 	})
 	return cmd
 }

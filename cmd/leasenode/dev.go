@@ -5,16 +5,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os/signal"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/internal/devcluster"
+	"github.com/leasenode/leasenode/internal/logqueue"
 	"github.com/leasenode/leasenode/internal/node"
 	"github.com/leasenode/leasenode/internal/quote"
 )
@@ -75,8 +78,20 @@ that tests reach the end of a lease, to the millisecond, without waiting.`,
 // otlpEndpointUsage describes --otlp-endpoint.
 const otlpEndpointUsage = "OpenTelemetry collector to send traces to, as http://host:4317 (OTLP over gRPC)"
 
-// dev runs a cluster until ctx ends.
+// dev runs a cluster until ctx ends or its terminal hangs up.
 func (a *app) dev(ctx context.Context, plan devcluster.Plan) error {
+	a.queueDiagnostics(a.printDropped)
+	stdout := logqueue.NewWriter(a.stdout, a.printDropped)
+	defer func(direct io.Writer) {
+		stdout.Flush()
+		a.stdout = direct
+	}(a.stdout)
+	a.stdout = stdout
+	if !signal.Ignored(syscall.SIGHUP) { // as it is under nohup
+		var stop func()
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer stop()
+	}
 	if plan.TLS {
 		a.tls = plan.ClientTLS()
 	}

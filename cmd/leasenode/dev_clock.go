@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/internal/devcluster"
@@ -79,7 +78,7 @@ Internal: used by dev of the same version.`,
 		Args:    noArguments,
 	}
 	options.define(cmd)
-	cmd.RunE = a.serveAction(cmd, options, func(ctx context.Context, config node.Config, logger hclog.Logger) (err error) {
+	cmd.RunE = a.serveAction(cmd, options, func(ctx context.Context, config node.Config, parts node.Parts) (err error) {
 		if _, ok := lookup(a.env, parentpipe.Env); !ok {
 			return usagef(`only "leasenode dev --test-clock" runs this command`)
 		}
@@ -92,12 +91,11 @@ Internal: used by dev of the same version.`,
 		defer func() { err = errors.Join(err, in.Close()) }()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		parts := node.SystemParts(logger)
 		parts.TestClock = true
 		return serve(ctx, config, parts, func(n *node.Node) {
 			serving.Go(func() {
 				if err := devcluster.ServeClock(ctx, in, a.stdout, n.AdvanceClock); err != nil && ctx.Err() == nil {
-					logger.Error("the test clock cannot be moved any more", "error", err)
+					parts.Logger.Error("the test clock cannot be moved any more", "error", err)
 				}
 			})
 		})

@@ -70,6 +70,7 @@ for cron, only problems.`,
 		if r.key, r.command, err = splitAtDash(cmd.ArgsLenAtDash(), args); err != nil {
 			return err
 		}
+		a.queueDiagnostics(a.printDropped)
 		return r.result(r.run(cmd.Context()))
 	}
 	return cmd
@@ -98,8 +99,6 @@ type lockCall struct {
 	wait    time.Duration
 	noLimit bool // there is no --wait
 	quiet   bool // only problems are shown
-
-	mu sync.Mutex // for whole lines on standard error
 }
 
 // margin is how long before the end of the lease the command is asked to stop, and grace how
@@ -117,8 +116,6 @@ func (r *lockCall) printProgress(format string, args ...any) {
 
 // print shows the user a line, with a prefix since the command may print too.
 func (r *lockCall) print(format string, args ...any) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	r.app.notice("leasenode: "+format, args...)
 }
 

@@ -38,13 +38,14 @@ func main() {
 	// the second ends the process immediately.
 	context.AfterFunc(ctx, stop)
 	os.Exit(run(ctx, process{
-		name:   os.Args[0],
-		args:   os.Args[1:],
-		env:    os.Environ(),
-		stdin:  os.Stdin,
-		stdout: os.Stdout,
-		stderr: os.Stderr,
-		zone:   time.Local,
-		dial:   dialCluster,
+		name:     os.Args[0],
+		args:     os.Args[1:],
+		env:      os.Environ(),
+		stdin:    os.Stdin,
+		stdout:   os.Stdout,
+		stderr:   os.Stderr,
+		zone:     time.Local,
+		dial:     dialCluster,
+		redirect: redirectProcess,
 	}))
 }

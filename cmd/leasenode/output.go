@@ -74,7 +74,11 @@ func (a *app) show(v any, table func(w io.Writer)) error {
 
 // notice shows the user a line on standard error, apart from the result.
 func (a *app) notice(format string, args ...any) {
-	fmt.Fprint(a.stderr, quote.Escape(fmt.Sprintf(format, args...))+"\n")
+	w := a.stderr
+	if a.diagnostics != nil {
+		w = a.diagnostics
+	}
+	fmt.Fprint(w, quote.Escape(fmt.Sprintf(format, args...))+"\n")
 }
 
 // columns writes rows of cells as aligned columns. The writer must not fail.

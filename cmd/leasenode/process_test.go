@@ -53,10 +53,17 @@ type program struct {
 // does not serve by HTTP: it would look for free ports, and so may others at the same moment.
 func launch(t *testing.T, args ...string) *program {
 	t.Helper()
+	return launchWith(t, func(*exec.Cmd) {}, args...)
+}
+
+// launchWith is launch with a change to the command before it starts.
+func launchWith(t *testing.T, change func(*exec.Cmd), args ...string) *program {
+	t.Helper()
 	p := &program{cmd: exec.Command(programs.Leasenode(t), args...), ended: make(chan struct{})}
 	p.cmd.Stdout, p.cmd.Stderr = &p.stdout, &p.stderr
 	p.cmd.Env = append(os.Environ(), "LEASENODE_WEB_PORT=0")
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // as a shell starts it
+	change(p.cmd)
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

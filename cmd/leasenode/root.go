@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/internal/logqueue"
 	"github.com/leasenode/leasenode/internal/tlsfiles"
 )
 
@@ -21,6 +22,9 @@ type process struct {
 	stdout, stderr io.Writer
 	zone           *time.Location // of times in tables
 	dial           dialFunc
+	// redirect applies the process-wide part of [app.queueDiagnostics]. It is nil if the run does not
+	// own the process.
+	redirect func(io.Writer)
 }
 
 // app is one run of the program, with the global flags.
@@ -42,6 +46,8 @@ type app struct {
 	// endpointsTyped says that --endpoints was on the command line, and not in the environment.
 	// Suggested commands then need it too.
 	endpointsTyped bool
+	// diagnostics queues messages for stderr. It is nil for short commands, which write directly.
+	diagnostics *logqueue.Writer
 }
 
 // defaultEndpoints are those of "leasenode dev" without flags.
@@ -50,6 +56,7 @@ const defaultEndpoints = "127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203"
 // run executes a command line and returns the exit code. When ctx ends, it stops cleanly.
 func run(ctx context.Context, p process) int {
 	a := &app{process: p, output: newChoice("table", "json")}
+	defer a.flushDiagnostics()
 	root := a.rootCommand()
 	root.SetArgs(p.args)
 	root.SetOut(p.stdout)

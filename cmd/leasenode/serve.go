@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/go-hclog"
@@ -56,6 +59,7 @@ func (a *app) serveCommand() *cobra.Command {
 		Short: "Run one node of a cluster",
 		Long: `Run one node of a cluster in the foreground until it gets SIGTERM or SIGINT. It then
 transfers leadership to another node and stops; a second signal stops it at once.
+SIGHUP reloads the certificates and the policy.
 
 Start all nodes with the same --cluster, a list of all nodes including this one, and
 the same --max-keys. Then create the cluster, once, with "leasenode init": a node never
@@ -78,14 +82,14 @@ addresses, set --peer-listen and --api-listen.`,
 		Args: noArguments,
 	}
 	options.define(cmd)
-	cmd.RunE = a.serveAction(cmd, options, func(ctx context.Context, config node.Config, logger hclog.Logger) error {
-		return serve(ctx, config, node.SystemParts(logger), func(*node.Node) {})
+	cmd.RunE = a.serveAction(cmd, options, func(ctx context.Context, config node.Config, parts node.Parts) error {
+		return serve(ctx, config, parts, func(*node.Node) {})
 	})
 	return cmd
 }
 
-// serveAction returns a RunE that calls run with the configuration of a node and its logger.
-func (a *app) serveAction(cmd *cobra.Command, options *serveOptions, run func(context.Context, node.Config, hclog.Logger) error) func(*cobra.Command, []string) error {
+// serveAction returns a RunE that calls run with the configuration of a node and its parts.
+func (a *app) serveAction(cmd *cobra.Command, options *serveOptions, run func(context.Context, node.Config, node.Parts) error) func(*cobra.Command, []string) error {
 	return a.action(func(ctx context.Context, _ []string) error {
 		options.config.TLS, options.config.Version = a.tls, release
 		config, err := options.parse()
@@ -97,14 +101,18 @@ func (a *app) serveAction(cmd *cobra.Command, options *serveOptions, run func(co
 			return err
 		}
 		defer end()
-		logger := a.logger(options)
+		parts := a.nodeParts(options)
+		reload := make(chan os.Signal, 1)
+		signal.Notify(reload, syscall.SIGHUP)
+		defer signal.Stop(reload)
+		parts.Reload = reload
 		if !cmd.Flags().Changed("calls-mib") {
 			config.CallsMiB = 0
 		}
-		if limit := memoryLimit(memlimit.FromCgroup, logger); limit > 0 {
-			fitMemory(a.env, &config, limit, logger)
+		if limit := memoryLimit(memlimit.FromCgroup, parts.Logger); limit > 0 {
+			fitMemory(a.env, &config, limit, parts.Logger)
 		}
-		return run(ctx, config, logger)
+		return run(ctx, config, parts)
 	})
 }
 
@@ -160,11 +168,27 @@ func (o *serveOptions) parse() (node.Config, error) {
 	return o.config, nil
 }
 
-func (a *app) logger(o *serveOptions) hclog.Logger {
+// nodeParts returns the parts of a node that never waits for standard error.
+func (a *app) nodeParts(o *serveOptions) node.Parts {
+	direct := o.logger(a.stderr)
+	a.queueDiagnostics(func(dropped int) {
+		direct.Error("dropped log lines because standard error is too slow", "dropped", dropped)
+	})
+	parts := node.SystemParts(o.logger(a.diagnostics))
+	parts.DroppedLogLines = a.diagnostics.Dropped
+	exit := parts.Exit
+	parts.Exit = func(err error) {
+		a.flushDiagnostics()
+		exit(err)
+	}
+	return parts
+}
+
+func (o *serveOptions) logger(w io.Writer) hclog.Logger {
 	return hclog.New(&hclog.LoggerOptions{
 		Name:       o.config.ID,
 		Level:      hclog.LevelFromString(o.logLevel.value),
-		Output:     a.stderr,
+		Output:     w,
 		JSONFormat: o.logFormat.value == "json",
 	})
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
-	"github.com/leasenode/leasenode/holder/internal/logqueue"
+	"github.com/leasenode/leasenode/internal/logqueue"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -19,8 +19,8 @@ import (
 	"github.com/leasenode/leasenode/api/callstream"
 	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/internal/clock"
-	"github.com/leasenode/leasenode/holder/internal/logqueue"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/logqueue"
 	"github.com/leasenode/leasenode/internal/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 )

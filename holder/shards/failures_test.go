@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/holder/internal/logqueue/logtest"
 	"github.com/leasenode/leasenode/holder/shards"
+	"github.com/leasenode/leasenode/internal/logqueue/logtest"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/holder/internal/logqueue"
+	"github.com/leasenode/leasenode/internal/logqueue"
 	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )

@@ -45,21 +45,20 @@ func rows() []row {
 		{packages: "api/wire", may: []string{"api/leasepb", "lease"}},
 		{packages: "api/callstream", may: []string{"internal/wakeup", "api/leasepb", "api/wire"}},
 
-		{packages: "holder", may: []string{"internal/timerheap", "internal/wakeup", "holder/internal/...", "lease"}},
-		{packages: "holder/client", may: []string{"internal/tlsfiles", "api/callstream", "api/leasepb", "api/wire", "holder/internal/...", "lease"}},
-		{packages: "holder/internal/...", may: []string{"holder/internal/logqueue", "lease"}},
-		{packages: "holder/internal/logqueue/logtest", support: true},
+		{packages: "holder", may: []string{"internal/logqueue", "internal/timerheap", "internal/wakeup", "holder/internal/...", "lease"}},
+		{packages: "holder/client", may: []string{"internal/logqueue", "internal/tlsfiles", "api/callstream", "api/leasepb", "api/wire", "holder/internal/...", "lease"}},
+		{packages: "holder/internal/...", may: []string{"internal/logqueue", "lease"}},
 		{packages: "holder/e2e"}, // tests only
 		{packages: "holder/guard", may: []string{"holder", "lease"}},
 		{packages: "holder/guard/...", may: []string{"holder/guard", "lease"}},
 		{packages: "holder/guard/guardtest", may: []string{"holder/guard/...", "lease"}, support: true},
-		{packages: "holder/shards", may: []string{"internal/wakeup", "holder", "holder/internal/logqueue", "lease"}},
+		{packages: "holder/shards", may: []string{"internal/wakeup", "holder", "internal/logqueue", "lease"}},
 		{packages: "holder/statestore", may: []string{"holder", "lease"}},
 		{packages: "holder/statestore/statestoretest", may: []string{"holder/statestore"}, support: true},
 
 		{packages: "internal/node", may: []string{"internal/tlsfiles", "api", "api/access", "api/watch", "api/web", "api/webpage", "api/callstream", "api/leasepb", "api/peerpb", "api/wire", "raftnet", "raftnet/peer", "raftnet/storage", "fsm", "fsm/eventlog", "fsm/query", "lease"}},
 		// raftnet/storage is for the flags of serve alone: see the test of that.
-		{packages: "cmd/leasenode", may: []string{"internal/audit", "internal/backup", "internal/certs", "internal/tlsfiles", "internal/devcluster", "internal/inspect", "internal/lockrun", "internal/node", "internal/parentpipe", "internal/quote", "holder", "holder/client", "lease", "lease/leasetest", "lease/tenant", "raftnet/storage"}},
+		{packages: "cmd/leasenode", may: []string{"internal/audit", "internal/backup", "internal/certs", "internal/tlsfiles", "internal/devcluster", "internal/inspect", "internal/lockrun", "internal/logqueue", "internal/node", "internal/parentpipe", "internal/quote", "holder", "holder/client", "lease", "lease/leasetest", "lease/tenant", "raftnet/storage"}},
 
 		{packages: "internal/audit", may: []string{"internal/quote", "lease"}},
 		{packages: "internal/backup", may: []string{"fsm", "lease"}},
@@ -77,6 +76,7 @@ func rows() []row {
 		{packages: "internal/portblock"},
 		{packages: "internal/proccluster", may: []string{"internal/parentpipe"}},
 		{packages: "internal/proccluster/clustertest", may: []string{"internal/polltest", "internal/portblock/...", "internal/proccluster", "holder/client", "lease"}, support: true},
+		{packages: "internal/logqueue"},
 		{packages: "internal/quote"},
 		{packages: "internal/wakeup"},
 		{packages: "internal/timerheap"},

@@ -28,7 +28,7 @@ type Command struct {
 	Margin, Grace time.Duration
 	// Name is how this program was started. The guard gets it as its name.
 	Name string
-	// Print shows the user what goes wrong.
+	// Print shows the user what goes wrong. It must not block.
 	Print func(format string, args ...any)
 }
 

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"fmt"
 
 	"github.com/hashicorp/go-hclog"
@@ -60,4 +61,17 @@ func (m *metrics) expect(own string, members []api.Member) {
 func (m *metrics) mismatch(peer string, index uint64) {
 	m.mismatches.WithLabelValues(peer).Inc()
 	m.logger.Error("the state of a peer differs from this node's at the same log index", "peer", peer, "index", index)
+}
+
+// registerLogMetric exports [Parts].DroppedLogLines.
+func (n *Node) registerLogMetric(context.Context) error {
+	return n.parts.Registry.Register(prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "leasenode_log_lines_dropped_total",
+		Help: "Log lines lost because standard error was too slow or could not be written.",
+	}, func() float64 {
+		if n.parts.DroppedLogLines == nil {
+			return 0
+		}
+		return float64(n.parts.DroppedLogLines())
+	}))
 }

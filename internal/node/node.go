@@ -44,6 +44,7 @@ type Node struct {
 	peers                          *peerConns
 	health                         *api.Health
 	tracing                        *tracing
+	policy                         *policyFile // nil without a policy
 	// joining says that the node waits to be added to a cluster.
 	joining atomic.Bool
 	servers []*grpc.Server
@@ -83,9 +84,10 @@ func Start(ctx context.Context, cfg Config, parts Parts) (*Node, error) {
 	}
 	n := &Node{cfg: cfg, parts: parts, done: make(chan struct{})}
 	n.ctx, n.stop = context.WithCancel(context.Background())
-	if err := n.runSteps(ctx, n.openTestClock, n.openDirectory, n.listen, n.openPort, n.openTracing, n.serve); err != nil {
+	if err := n.runSteps(ctx, n.registerLogMetric, n.openTestClock, n.openDirectory, n.listen, n.openPort, n.openTracing, n.serve); err != nil {
 		return nil, err
 	}
+	n.joined.Go(n.reloadLoop)
 	return n, nil
 }
 

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"net"
+	"os"
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
@@ -29,6 +30,10 @@ type Parts struct {
 	// it a node uses addresses of the loopback interface only.
 	TestClock bool
 	Logger    hclog.Logger
+	// DroppedLogLines returns how many lines Logger has lost; nil if it loses none.
+	DroppedLogLines func() uint64
+	// Reload makes the node read its certificates and its policy again. It may be nil.
+	Reload <-chan os.Signal
 	// Listen opens a listener on host:port.
 	Listen func(addr string) (net.Listener, error)
 	// Dial connects to a peer at host:port.

@@ -2,10 +2,11 @@ package node
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"os"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/leasenode/leasenode/api/access"
 )
@@ -13,7 +14,7 @@ import (
 // policyInterval is how often the file of the policy is read.
 const policyInterval = time.Second
 
-// openPolicy reads the policy, and has it read again when its file changes.
+// openPolicy reads the policy, which reloadLoop keeps up to date.
 func (n *Node) openPolicy() (*access.Control, error) {
 	text, err := os.ReadFile(n.cfg.Policy)
 	if err != nil {
@@ -23,37 +24,34 @@ func (n *Node) openPolicy() (*access.Control, error) {
 	if err != nil {
 		return nil, fmt.Errorf("the policy %s cannot be used: %w", n.cfg.Policy, err)
 	}
-	control := access.NewControl(policy)
-	n.joined.Go(func() { n.reloadPolicy(n.ctx, control, text) })
-	return control, nil
+	n.policy = &policyFile{path: n.cfg.Policy, logger: n.parts.Logger, control: access.NewControl(policy), text: text}
+	return n.policy.control, nil
 }
 
-// reloadPolicy puts each new content of the file in force; text is the present one. One that
-// cannot be used leaves the policy as it is.
-func (n *Node) reloadPolicy(ctx context.Context, control *access.Control, text []byte) {
-	ticker := time.NewTicker(policyInterval)
-	defer ticker.Stop()
-	unreadable := false
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
-		changed, err := os.ReadFile(n.cfg.Policy)
-		if err != nil && !unreadable { // said once
-			n.parts.Logger.Error("the policy stays as it was", "error", err)
-		}
-		if unreadable = err != nil; unreadable || bytes.Equal(changed, text) {
-			continue
-		}
-		text = changed
-		policy, err := access.Parse(text)
-		if err != nil {
-			n.parts.Logger.Error("the policy stays as it was", "file", n.cfg.Policy, "error", err)
-			continue
-		}
-		control.Replace(policy)
-		n.parts.Logger.Info("another policy is in force", "policy", policy.Hash())
+// policyFile is the source of the policy. After the start only reloadLoop uses it.
+type policyFile struct {
+	path       string
+	logger     hclog.Logger
+	control    *access.Control
+	text       []byte // the content that was read last
+	unreadable bool   // the last read failed, which is logged once
+}
+
+// reload applies the file if its content has changed. An invalid file leaves the policy as it is.
+func (p *policyFile) reload() {
+	text, err := os.ReadFile(p.path)
+	if err != nil && !p.unreadable {
+		p.logger.Error("the policy stays as it was", "error", err)
 	}
+	if p.unreadable = err != nil; p.unreadable || bytes.Equal(text, p.text) {
+		return
+	}
+	p.text = text
+	policy, err := access.Parse(text)
+	if err != nil {
+		p.logger.Error("the policy stays as it was", "file", p.path, "error", err)
+		return
+	}
+	p.control.Replace(policy)
+	p.logger.Info("another policy is in force", "policy", policy.Hash())
 }

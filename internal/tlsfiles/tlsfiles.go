@@ -63,6 +63,7 @@ type Source struct {
 	mu      sync.Mutex
 	checked time.Time
 	seen    [3]stamp
+	stale   bool // the last read failed
 	current material
 	conns   map[connID]*revocableConn
 }
@@ -132,18 +133,32 @@ func (s *Source) latest() material {
 		return s.current
 	}
 	s.checked = time.Now()
-	stamps := s.stamps()
-	if stamps == s.seen {
-		return s.current
+	if stamps := s.stamps(); stamps != s.seen {
+		s.seen, s.stale = stamps, false
+		s.readLocked()
+	} else if s.stale { // the cause may have been a permission, or a lack of file descriptors
+		s.readLocked()
 	}
-	s.seen = stamps
-	changed, err := read(s.files)
-	if err != nil { // they may be in the middle of a change: the next one is read again
-		s.failed(fmt.Errorf("certificates have changed and cannot be used; those from before stay: %w", err))
-		return s.current
-	}
-	s.current = changed
 	return s.current
+}
+
+// Reload reads the files now, even if their sizes and modification times are unchanged.
+func (s *Source) Reload() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.seen, s.stale = s.stamps(), false
+	s.readLocked()
+}
+
+// readLocked replaces the material if the files are valid. It does not report a failed retry.
+func (s *Source) readLocked() {
+	changed, err := read(s.files)
+	if err == nil {
+		s.current = changed
+	} else if !s.stale {
+		s.failed(fmt.Errorf("certificates have changed and cannot be used; those from before stay: %w", err))
+	}
+	s.stale = err != nil
 }
 
 // Expires returns when this side's certificate expires.

@@ -1,10 +1,10 @@
-// Package logqueue decouples log calls from the application's handler, which may block
-// indefinitely, for example on a full pipe. Fencing and renewals must never wait for it.
+// Package logqueue decouples log calls from their destination, which may block indefinitely, for
+// example on a full pipe. Fencing, renewals and consensus must never wait for it.
 //
 // Records are delivered in order, with the time and source of the original call. Delivery is not
 // guaranteed: when the queue is full, records are dropped and a warning reports how many.
 //
-// Only holder and its subpackages may import it.
+// [Logger] wraps an application's slog handler, and [Writer] the output of this program.
 package logqueue
 
 import (
@@ -18,7 +18,8 @@ const (
 	// maxLevelBytes limits the queued records of one level. Each level has its own limit, so that a
 	// debug record for each of many leases cannot displace a warning.
 	maxLevelBytes = 4 << 20
-	// recordBytes approximates the size of a queued record, excluding its text.
+	// recordBytes approximates the size of a queued record, excluding its text. It also limits the
+	// number of records, to about 10,000.
 	recordBytes = 400
 	// flushTimeout is how long Flush waits for the handler.
 	flushTimeout = time.Second
@@ -34,7 +35,7 @@ type Logger struct {
 // New returns a logger that queues records for target, or discards them if target is nil. If target
 // already has a queue, the two share it.
 func New(target *slog.Logger) Logger {
-	q := &queue{bytes: map[slog.Level]int{}, newest: map[slog.Level]*entry{}}
+	q := newQueue()
 	if target == nil || target.Handler() == slog.DiscardHandler {
 		return Logger{slog.New(slog.DiscardHandler), q}
 	}
@@ -47,10 +48,12 @@ func New(target *slog.Logger) Logger {
 // Flush waits until the queue is empty, for at most a second. A blocked handler cannot be
 // interrupted: after a timeout, delivery continues in the background, and further calls return
 // immediately until it has caught up. The logger remains usable.
-func (l Logger) Flush() {
-	l.queue.mu.Lock()
-	d := l.queue.delivery
-	l.queue.mu.Unlock()
+func (l Logger) Flush() { l.queue.flush() }
+
+func (q *queue) flush() {
+	q.mu.Lock()
+	d := q.delivery
+	q.mu.Unlock()
 	if d == nil {
 		return
 	}
@@ -74,8 +77,20 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 	for a := range r.Attrs {
 		size += len(a.Key) + len(a.Value.String())
 	}
-	h.queue.push(&entry{ctx: context.WithoutCancel(ctx), target: h.target, record: r.Clone(), size: size})
+	ctx, r = context.WithoutCancel(ctx), r.Clone()
+	h.queue.push(&entry{level: r.Level, size: size, deliver: func(dropped int) { h.deliver(ctx, r, dropped) }})
 	return nil
+}
+
+func (h handler) deliver(ctx context.Context, r slog.Record, dropped int) {
+	if !h.target.Enabled(ctx, r.Level) {
+		return
+	}
+	_ = h.target.Handle(ctx, r) // slog.Logger ignores the error too
+	if dropped > 0 {
+		slog.New(h.target).Log(ctx, max(slog.LevelWarn, r.Level), "dropped log records because the logger is too slow",
+			"dropped", dropped, "dropped_level", r.Level)
+	}
 }
 
 func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
@@ -86,24 +101,12 @@ func (h handler) WithGroup(name string) slog.Handler {
 	return handler{h.target.WithGroup(name), h.queue}
 }
 
-// entry is a queued call of a handler.
+// entry is a queued record.
 type entry struct {
-	ctx     context.Context
-	target  slog.Handler
-	record  slog.Record
+	level   slog.Level
 	size    int
 	dropped int // records of the same level that were dropped after this one
-}
-
-func (e *entry) deliver() {
-	if !e.target.Enabled(e.ctx, e.record.Level) {
-		return
-	}
-	_ = e.target.Handle(e.ctx, e.record) // slog.Logger ignores the error too
-	if e.dropped > 0 {
-		slog.New(e.target).Log(e.ctx, max(slog.LevelWarn, e.record.Level), "dropped log records because the logger is too slow",
-			"dropped", e.dropped, "dropped_level", e.record.Level)
-	}
+	deliver func(dropped int)
 }
 
 type queue struct {
@@ -123,13 +126,17 @@ type delivery struct {
 	deadline time.Time // set by the first Flush
 }
 
-func (q *queue) push(e *entry) {
+func newQueue() *queue {
+	return &queue{bytes: map[slog.Level]int{}, newest: map[slog.Level]*entry{}}
+}
+
+func (q *queue) push(e *entry) (queued bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	level := e.record.Level
+	level := e.level
 	if q.bytes[level] >= maxLevelBytes {
 		q.newest[level].dropped++
-		return
+		return false
 	}
 	q.entries = append(q.entries, e)
 	q.bytes[level] += e.size
@@ -138,11 +145,12 @@ func (q *queue) push(e *entry) {
 		q.delivery = &delivery{done: make(chan struct{})}
 		go q.deliverLoop()
 	}
+	return true
 }
 
 func (q *queue) deliverLoop() {
 	for e := q.pop(); e != nil; e = q.pop() {
-		e.deliver()
+		e.deliver(e.dropped)
 	}
 }
 
@@ -158,6 +166,6 @@ func (q *queue) pop() *entry {
 	}
 	e := q.entries[0]
 	q.entries[0], q.entries = nil, q.entries[1:]
-	q.bytes[e.record.Level] -= e.size
+	q.bytes[e.level] -= e.size
 	return e
 }

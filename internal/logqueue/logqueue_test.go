@@ -9,9 +9,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/leasenode/leasenode/holder/internal/logqueue"
-	"github.com/leasenode/leasenode/holder/internal/logqueue/logtest"
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/logqueue"
+	"github.com/leasenode/leasenode/internal/logqueue/logtest"
 )
 
 // pipe blocks writes until open is closed.

@@ -1,0 +1,63 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"log"
+	"os"
+	"os/signal"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/go-logr/stdr"
+	"go.opentelemetry.io/otel"
+	"google.golang.org/grpc/grpclog"
+
+	"github.com/leasenode/leasenode/internal/logqueue"
+)
+
+// queueDiagnostics makes a long-running command independent of the reader of standard error, which
+// may stall or exit. Call it once, before starting goroutines; run flushes the queue.
+func (a *app) queueDiagnostics(report func(dropped int)) {
+	a.diagnostics = logqueue.NewWriter(a.stderr, report)
+	if a.redirect != nil {
+		a.redirect(a.diagnostics)
+	}
+}
+
+// printDropped marks a gap in queued output. It bypasses the queue.
+func (a *app) printDropped(dropped int) {
+	fmt.Fprintf(a.stderr, "leasenode: dropped %d lines because the output is too slow\n", dropped)
+}
+
+func (a *app) flushDiagnostics() {
+	if a.diagnostics != nil {
+		a.diagnostics.Flush()
+	}
+}
+
+// redirectProcess sends the global logs of libraries to w, and turns a broken standard output or
+// error into a write error.
+func redirectProcess(w io.Writer) {
+	// Caught rather than ignored, which child processes would inherit.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	log.SetOutput(w)
+	otel.SetLogger(stdr.New(log.Default()))
+	grpclog.SetLoggerV2(grpcLogger(w))
+}
+
+// grpcLogger takes its level from the same environment variables as gRPC's default logger.
+func grpcLogger(w io.Writer) grpclog.LoggerV2 {
+	infos, warnings, errs := io.Discard, io.Discard, io.Discard // each also receives the higher levels
+	switch strings.ToLower(os.Getenv("GRPC_GO_LOG_SEVERITY_LEVEL")) {
+	case "info":
+		infos = w
+	case "warning":
+		warnings = w
+	case "error", "":
+		errs = w
+	}
+	verbosity, _ := strconv.Atoi(os.Getenv("GRPC_GO_LOG_VERBOSITY_LEVEL")) // 0 if unset or invalid
+	return grpclog.NewLoggerV2WithVerbosity(infos, warnings, errs, verbosity)
+}

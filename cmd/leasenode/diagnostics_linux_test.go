@@ -1,0 +1,150 @@
+package main
+
+import (
+	"crypto/rand"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/leasenode/leasenode/internal/certs"
+	"github.com/leasenode/leasenode/internal/devcluster"
+	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/portblock"
+	"github.com/leasenode/leasenode/internal/portblock/porttest"
+)
+
+func openPipe(t *testing.T) (r, w *os.File) {
+	t.Helper()
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _ = r.Close(), w.Close() })
+	return r, w
+}
+
+func fullPipe(t *testing.T) *os.File {
+	t.Helper()
+	_, w := openPipe(t)
+	size, err := unix.FcntlInt(w.Fd(), unix.F_GETPIPE_SZ, 0)
+	if err == nil {
+		_, err = w.Write(make([]byte, size))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return w
+}
+
+func brokenPipe(t *testing.T) *os.File {
+	t.Helper()
+	r, w := openPipe(t)
+	_ = r.Close()
+	return w
+}
+
+// forUnreadPipes runs test with a change that sends all output, including that of libraries, to a
+// full pipe, and to one without a reader.
+func forUnreadPipes(t *testing.T, test func(t *testing.T, unread func(*exec.Cmd))) {
+	for name, pipe := range map[string]func(*testing.T) *os.File{"full": fullPipe, "broken": brokenPipe} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, func(cmd *exec.Cmd) {
+				cmd.Stdout, cmd.Stderr = pipe(t), pipe(t)
+				cmd.Env = append(cmd.Env, "GRPC_GO_LOG_SEVERITY_LEVEL=info", "OTEL_EXPORTER_OTLP_TIMEOUT=invalid", "OTEL_TRACES_SAMPLER=invalid")
+			})
+		})
+	}
+}
+
+func TestServeWithUnreadOutput(t *testing.T) {
+	t.Parallel()
+	forUnreadPipes(t, func(t *testing.T, unread func(*exec.Cmd)) {
+		d := &devCluster{nodes: 1, api: porttest.Row(t, 3)}
+		peer := portblock.Addr(d.api + 1)
+		p := launchWith(t, unread, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", d.endpoints(),
+			"--peer-addr", peer, "--cluster", "n1="+peer, "--otlp-endpoint", "http://"+portblock.Addr(d.api+2))
+		d.must(t, new(any), "init")
+		p.signal(t, syscall.SIGHUP)
+		d.must(t, new(any), "acquire", "k", "--owner", "o")
+		p.terminate(t)
+		check(t, "exit code", p.finish(t).code, exitDone)
+	})
+}
+
+func TestDevWithUnreadOutput(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for two flushes")
+	}
+	t.Parallel()
+	forUnreadPipes(t, func(t *testing.T, unread func(*exec.Cmd)) {
+		d := &devCluster{dir: t.TempDir(), nodes: 1, api: porttest.Row(t, 2*devcluster.MaxNodes)}
+		p := launchWith(t, unread, "dev", "--nodes", "1", "--data-dir", d.dir,
+			"--api-port", strconv.Itoa(d.api), "--peer-port", strconv.Itoa(d.api+devcluster.MaxNodes))
+		d.must(t, new(any), "acquire", "k", "--owner", "o")
+		d.must(t, new(any), "dev", "restart", "n1", "--data-dir", d.dir)
+		p.signal(t, syscall.SIGHUP)
+		check(t, "exit code", p.finish(t).code, exitDone)
+	})
+}
+
+func TestClientsWithUnreadOutput(t *testing.T) {
+	t.Parallel()
+	d := startDev(t, 1)
+	forUnreadPipes(t, func(t *testing.T, unread func(*exec.Cmd)) {
+		audit := launchWith(t, unread, "audit", "--endpoints", d.endpoints(), "--file", filepath.Join(t.TempDir(), "trail"))
+		lock := launchWith(t, unread, "lock", t.Name(), "--endpoints", d.endpoints(), "--", "sh", "-c", "exit 7")
+		check(t, "audit", audit.finish(t).code, exitDone)
+		check(t, "lock", lock.finish(t).code, 7)
+		d.free(t, t.Name())
+	})
+	head := func(cmd *exec.Cmd) { cmd.Stdout = brokenPipe(t) }
+	check(t, "status | head", launchWith(t, head, "status", "--endpoints", d.endpoints()).finish(t), outcome{code: -1})
+	audit := launchWith(t, head, "audit", "--follow", "--endpoints", d.endpoints())
+	polltest.Eventually(t, patience, "audit exits", func() bool {
+		d.client(t, "acquire", rand.Text(), "--owner", "o")
+		return gone(audit.cmd.Process.Pid)
+	})
+	check(t, "audit | head", audit.finish(t), outcome{code: 141})
+}
+
+func TestLostLogLinesAreCounted(t *testing.T) {
+	a := &app{process: process{stderr: brokenPipe(t)}}
+	parts := a.nodeParts(newServeOptions())
+	polltest.Eventually(t, patience, "a line is counted", func() bool {
+		parts.Logger.Info("lost")
+		return parts.DroppedLogLines() > 0
+	})
+	a.flushDiagnostics()
+}
+
+func TestHangupReloadsCertificates(t *testing.T) {
+	t.Parallel()
+	dir, port, now := t.TempDir(), porttest.Row(t, 2), time.Now()
+	ca, peer := filepath.Join(dir, certs.CAFile), portblock.Addr(port+1)
+	cert, key := certs.Paths(dir, "n1")
+	if err := errors.Join(certs.CreateCA(dir, now), certs.Issue(dir, certs.Request{Name: "n1"}, now)); err != nil {
+		t.Fatal(err)
+	}
+	p := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", portblock.Addr(port),
+		"--peer-addr", peer, "--cluster", "n1="+peer, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca)
+	logs := func(text string, times int) {
+		polltest.Eventually(t, patience, "the node logs "+text, func() bool { return strings.Count(p.stderr.String(), text) >= times })
+	}
+	logs("neither encrypted", 1) // about peers, after it has read the files
+	if err := os.Remove(ca); err != nil {
+		t.Fatal(err)
+	}
+	for i := range 2 { // without a signal, it reports the change only once
+		p.signal(t, syscall.SIGHUP)
+		logs("a certificate was not replaced", i+1)
+	}
+}
