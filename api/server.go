@@ -138,7 +138,7 @@ func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, opt
 		grpc.MaxSendMsgSize(wire.MaxAnswerBytes),
 		grpc.ConnectionTimeout(connectTimeout),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPingInterval, PermitWithoutStream: true}),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
 		grpc.WaitForHandlers(true),
 	)...), intercept
 }

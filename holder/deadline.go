@@ -39,6 +39,10 @@ func (t timing) window() time.Duration { return t.ttl - t.margin }
 // the margin leaves less.
 func (t timing) interval() time.Duration { return min(t.ttl/3, t.window()/2) }
 
+// overlap is the time from a renewal that has no response yet to the next. Waiting for the response
+// would limit the tolerable latency to half of the window.
+func (t timing) overlap() time.Duration { return t.interval() / 2 }
+
 // left returns how much time there is at now to save a lease: until its deadline; after that
 // until its end, since a renewal can still resume it; and after its end a whole window, since
 // there is no hurry.
@@ -60,16 +64,9 @@ func (t timing) release(end, now time.Duration) time.Duration {
 }
 
 const (
-	minRenewTry   = 50 * time.Millisecond
 	minRenewPause = 20 * time.Millisecond
 	maxRenewPause = time.Second
 )
-
-// try is the timeout of one renewal: a third of the time left, so that three tries fit even if
-// none is answered.
-func (t timing) try(left time.Duration) time.Duration {
-	return max(left/3, min(minRenewTry, t.window()/10))
-}
 
 // pause is the time between a failed renewal and the next. It is shorter near the deadline.
 func (t timing) pause(left time.Duration) time.Duration {

@@ -24,7 +24,7 @@ func (l *Lease) checkLocked() *lease.FencedError {
 		switch {
 		case l.rejection != nil:
 			cause = lease.CauseRejected
-		case l.failing || l.requests.busy:
+		case l.started > l.succeeded || l.requests.busy:
 			cause = lease.CauseUnreachable
 		}
 		l.fenceLocked(lease.ReasonExpiredLocally, cause)
@@ -105,9 +105,10 @@ func (l *Lease) noteEndedLocked() {
 
 // renewedLocked handles a successful renewal. It checks the deadline first: a caller that was
 // told that the lease is held must be told of any gap.
-func (l *Lease) renewedLocked(p renewalAck) {
+func (l *Lease) renewedLocked(number uint64, p renewalAck) {
 	l.checkLocked()
-	l.failing, l.rejection = false, nil
+	l.succeeded = max(l.succeeded, number)
+	l.rejection = nil
 	l.end = max(l.end, p.end())
 	now := l.holder.clock.Monotonic()
 	if l.fence != nil && l.fence.Reason == lease.ReasonExpiredLocally && now < l.deadlineLocked() {
@@ -116,7 +117,9 @@ func (l *Lease) renewedLocked(p renewalAck) {
 		l.holder.counts.resumed.Add(1)
 		l.holder.noteChange(l)
 	}
-	l.setDueLocked(p.sent, l.holder.timing.interval())
+	if number == l.started {
+		l.setDueLocked(p.sent, l.holder.timing.interval())
+	}
 }
 
 // setDueLocked schedules the next automatic renewal about pause after from. There is none if the
@@ -132,14 +135,19 @@ func (l *Lease) setDueLocked(from, pause time.Duration) {
 }
 
 // failedLocked handles a renewal that failed with err. The lease may still be valid.
-func (l *Lease) failedLocked(err error) {
-	l.failing, l.rejection = true, nil
+func (l *Lease) failedLocked(number uint64, err error) {
+	if number < l.succeeded {
+		return
+	}
+	l.rejection = nil
 	if !retry.Unserved(err) && lease.CodeOf(err) != "" {
 		l.rejection = err
 		l.changedLocked()
 	}
-	now, t := l.holder.clock.Monotonic(), l.holder.timing
-	l.setDueLocked(now, t.pause(t.left(l.end, now)))
+	if number == l.started {
+		now, t := l.holder.clock.Monotonic(), l.holder.timing
+		l.setDueLocked(now, t.pause(t.left(l.end, now)))
+	}
 }
 
 // lostLocked handles the refusal of the store, which no longer has this lease. If it was evicted, the
@@ -153,7 +161,7 @@ func (l *Lease) lostLocked(refusal *lease.LostError) {
 		cause = lease.CauseEvicted
 	}
 	ended := cause != lease.CauseEvicted || refusal.Remaining == 0
-	if !l.ended && l.fence != nil && l.fence.Reason != lease.ReasonExpiredLocally { // given up or evicted before
+	if l.fence != nil && l.fence.Reason != lease.ReasonExpiredLocally { // given up or lost before
 		if ended {
 			l.noteEndedLocked()
 		}
@@ -181,7 +189,7 @@ func asLost(err error) (*lease.LostError, bool) { return errors.AsType[*lease.Lo
 
 // applyRenewal handles the outcome of a renewal by a call that began at began, and returns its
 // error.
-func (l *Lease) applyRenewal(began time.Duration, outcome lease.Outcome) error {
+func (l *Lease) applyRenewal(number uint64, began time.Duration, outcome lease.Outcome) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	answer, err := outcome.Answer, outcome.Err
@@ -193,14 +201,15 @@ func (l *Lease) applyRenewal(began time.Duration, outcome lease.Outcome) error {
 	case err == nil:
 		l.holder.counts.renewed.Add(1)
 		l.floor = max(l.floor, answer.Record.ForgottenAtEpoch) // by an operator, or by a Forget without an answer
-		l.renewedLocked(l.holder.ackOf(began, answer))
+		l.renewedLocked(number, l.holder.ackOf(began, answer))
 	case isLost:
 		l.lostLocked(lost)
 	default:
 		if l.holder.lifetime.Err() == nil { // Close cancels renewals, and none is retried
 			l.holder.counts.failed.Add(1)
 		}
-		l.failedLocked(err)
+		l.failedLocked(number, err)
 	}
+	l.scheduleLocked()
 	return err
 }

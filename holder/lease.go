@@ -37,8 +37,9 @@ type Lease struct {
 	// ended says that the store no longer has the lease, so there is nothing to release.
 	// Invariant: fence is then set, permanently.
 	ended bool
-	// failing says that no renewal has been answered since the last successful one.
-	failing bool
+	// started and succeeded are the numbers of the latest renewal and the latest successful one.
+	// Renewals overlap, and end in any order.
+	started, succeeded uint64
 	// rejection is the error of the latest renewal, if the store rejected it without ending the lease.
 	rejection error
 	// quiet says that the lease has no log lines of its own at info level. counted says that it
@@ -136,7 +137,7 @@ func (l *Lease) Context() context.Context {
 }
 
 // Renew renews the lease now. You need it only if [Config.Renewal] is [Manual]. It waits for
-// earlier requests of this lease, and makes one try, with a third of the time left as its timeout.
+// earlier calls on this lease, and calls the store once, for at most the TTL less the margin.
 // If that fails without a refusal, the lease continues until its deadline. Automatic renewals
 // retry; with manual ones, call Renew again.
 //
@@ -161,7 +162,7 @@ func (l *Lease) Renew(ctx context.Context) error {
 }
 
 // Forget raises the forgotten floor of the key to this lease's epoch: for every later owner,
-// what was written for the key so far counts as erased. It makes one try, like [Lease.Renew],
+// what was written for the key so far counts as erased. It calls the store once, like [Lease.Renew],
 // and can be repeated.
 //
 // Errors: a [*lease.FencedError] if the lease is not held; otherwise as [Lease.Renew]. If the outcome
@@ -216,7 +217,7 @@ func (l *Lease) Release(ctx context.Context) error {
 func (l *Lease) finishRequest() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.finishRequestLocked()
+	l.requests.finishLocked()
 }
 
 // Ended reports whether the store no longer has the lease, as far as the holder knows. A lease that

@@ -55,7 +55,7 @@ func (l *Lease) notReleased(err error) NotReleased {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	remaining := max(0, l.end-l.holder.clock.Monotonic())
-	if l.failing || l.requests.busy {
+	if l.started > l.succeeded || l.requests.busy {
 		remaining = l.holder.timing.ttl
 	}
 	return NotReleased{Key: l.key, Epoch: l.epoch, Remaining: remaining, Err: err}

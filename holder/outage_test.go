@@ -33,7 +33,7 @@ func TestAnswersThatAllTakeTooLongEndTheLeaseInTime(t *testing.T) {
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 5*time.Second, time.Second })
 		l := acquire(t, h, aKey)
 		start := time.Now()
-		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: 2 * time.Second})
+		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: 5 * time.Second})
 		<-l.Context().Done()
 		want(t, "held for", time.Since(start), 4*time.Second)
 		time.Sleep(time.Second)

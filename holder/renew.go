@@ -1,7 +1,6 @@
 package holder
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,29 +36,37 @@ func (h *Holder) renewLoop() {
 func (h *Holder) renewDue() {
 	var due []renewal
 	for _, l := range h.takeDue(h.clock.Monotonic()) {
-		if bound, ok := l.prepareRenewal(); ok {
-			due = append(due, renewal{l, bound})
+		if r, ok := l.prepareRenewal(); ok {
+			due = append(due, r)
 		}
 	}
-	for _, batch := range inBatches(due) {
+	for batch := range slices.Chunk(due, lease.MaxBatchRenew) {
 		h.joined.Go(func() { h.renewBatch(batch) })
 	}
 }
 
-// prepareRenewal fences the lease if its deadline has passed. If an automatic renewal is due, it
-// starts that request, and returns true with the timeout of the try. While another request is in
-// progress, the renewal waits: the end of that request schedules it.
-func (l *Lease) prepareRenewal() (bound time.Duration, due bool) {
+// prepareRenewal fences the lease if its deadline has passed, and starts an automatic renewal if
+// one is due. That waits for no other request: the store accepts renewals in any order.
+func (l *Lease) prepareRenewal() (r renewal, due bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	fence := l.checkLocked()
 	if fence != nil && fence.Reason != lease.ReasonExpiredLocally {
-		return 0, false
+		return renewal{}, false
 	}
-	now := l.holder.clock.Monotonic()
-	due = now >= l.early && l.requests.tryStartLocked()
+	if l.holder.clock.Monotonic() < l.early {
+		l.scheduleLocked()
+		return renewal{}, false
+	}
+	return l.startRenewalLocked(), true
+}
+
+// startRenewalLocked numbers a renewal, and schedules the next in case this one is slow.
+func (l *Lease) startRenewalLocked() renewal {
+	l.started++
+	l.setDueLocked(l.holder.clock.Monotonic(), l.holder.timing.overlap())
 	l.scheduleLocked()
-	return l.boundLocked(now), due
+	return renewal{l, l.started}
 }
 
 // setRenewal changes who renews the lease. Automatic renewals begin at once.
@@ -74,49 +81,19 @@ func (l *Lease) setRenewal(r Renewal) {
 	l.scheduleLocked()
 }
 
-// boundLocked returns the timeout of one try for this lease.
-func (l *Lease) boundLocked(now time.Duration) time.Duration {
-	t := l.holder.timing
-	return t.try(t.left(l.end, now))
-}
-
-// renewal is a started renewal of a lease, with the timeout of its try.
+// renewal is a started renewal of a lease.
 type renewal struct {
-	lease *Lease
-	bound time.Duration
-}
-
-// inBatches divides renewals into requests. A request has at most [lease.MaxBatchRenew] of them,
-// and no timeout is more than twice the shortest one: a lease that is about to end must not cut
-// the others short.
-func inBatches(due []renewal) [][]renewal {
-	slices.SortFunc(due, func(a, b renewal) int { return cmp.Compare(a.bound, b.bound) })
-	var batches [][]renewal
-	for len(due) > 0 {
-		n := 1
-		for n < len(due) && n < lease.MaxBatchRenew && due[n].bound <= 2*due[0].bound {
-			n++
-		}
-		batches = append(batches, due[:n])
-		due = due[n:]
-	}
-	return batches
+	lease  *Lease
+	number uint64
 }
 
 // renewBatch renews the leases of batch in one request.
 func (h *Holder) renewBatch(batch []renewal) {
-	ctx, cancel := context.WithTimeout(h.lifetime, batch[0].bound)
-	defer cancel()
-	leases := make([]*Lease, len(batch))
-	for i, r := range batch {
-		leases[i] = r.lease
-	}
 	var failures []error
-	for i, err := range h.renew(ctx, leases, batch[0].bound) {
+	for _, err := range h.renew(h.lifetime, batch) {
 		if _, lost := asLost(err); err != nil && !lost {
 			failures = append(failures, err)
 		}
-		leases[i].finishRequest()
 	}
 	if len(failures) > 0 && h.lifetime.Err() == nil {
 		level := slog.LevelDebug // outages have lines of their own
@@ -127,21 +104,22 @@ func (h *Holder) renewBatch(batch []renewal) {
 	}
 }
 
-// renew renews leases in one request, and returns an error or nil for each. The caller has
-// started their requests. tryTimeout is [lease.RenewRequest.TryTimeout].
-func (h *Holder) renew(ctx context.Context, leases []*Lease, tryTimeout time.Duration) []error {
-	reqs := make([]lease.RenewRequest, len(leases))
-	for i, l := range leases {
-		reqs[i] = lease.RenewRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch, TTL: h.timing.ttl, Clock: h.clock, TryTimeout: tryTimeout}
+// renew sends batch in one request, and returns an error or nil for each renewal.
+func (h *Holder) renew(ctx context.Context, batch []renewal) []error {
+	ctx, cancel := h.bounded(ctx)
+	defer cancel()
+	reqs := make([]lease.RenewRequest, len(batch))
+	for i, r := range batch {
+		reqs[i] = lease.RenewRequest{Key: r.lease.key, Owner: h.config.Owner, Epoch: r.lease.epoch, TTL: h.timing.ttl, Clock: h.clock}
 	}
 	t := h.newTryObserver(nil)
 	reqs[0].OnTry = t.onTry
 	began := h.clock.Monotonic()
 	outcomes := h.sendRenewals(ctx, reqs)
 	t.finished(outcomes[0].Err)
-	errs := make([]error, len(leases))
-	for i, l := range leases {
-		errs[i] = l.applyRenewal(began, outcomes[i])
+	errs := make([]error, len(batch))
+	for i, r := range batch {
+		errs[i] = r.lease.applyRenewal(r.number, began, outcomes[i])
 	}
 	return errs
 }
@@ -169,23 +147,23 @@ func eachOutcome(n int, outcomes []lease.Outcome, err error) []lease.Outcome {
 	return outcomes
 }
 
-// bounded returns ctx with the timeout of one try for l.
-func (h *Holder) bounded(ctx context.Context, l *Lease) (context.Context, context.CancelFunc) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return context.WithTimeout(ctx, l.boundLocked(h.clock.Monotonic()))
+// bounded returns ctx with the timeout of a request for a lease. Until then, the success of a
+// renewal extends or resumes the lease.
+func (h *Holder) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, h.timing.window())
 }
 
 // renewOne renews l. The caller has started the request.
 func (h *Holder) renewOne(ctx context.Context, l *Lease) error {
-	ctx, cancel := h.bounded(ctx, l)
-	defer cancel()
-	return h.renew(ctx, []*Lease{l}, 0)[0] // the holder does not repeat it, so the store may
+	l.mu.Lock()
+	r := l.startRenewalLocked()
+	l.mu.Unlock()
+	return h.renew(ctx, []renewal{r})[0]
 }
 
 // forgetOne raises the forgotten floor of l. The caller has started the request.
 func (h *Holder) forgetOne(ctx context.Context, l *Lease) error {
-	ctx, cancel := h.bounded(ctx, l)
+	ctx, cancel := h.bounded(ctx)
 	defer cancel()
 	t := h.newTryObserver(nil)
 	answer, err := h.store.Forget(ctx, lease.ForgetRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch})
@@ -201,6 +179,7 @@ func (h *Holder) forgetOne(ctx context.Context, l *Lease) error {
 		l.lostLocked(lost)
 	case errors.Is(err, lease.ErrOutcomeUnknown):
 		l.setDueLocked(h.clock.Monotonic(), 0) // the answer to a renewal has the floor
+		l.scheduleLocked()
 	}
 	return err
 }

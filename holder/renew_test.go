@@ -3,26 +3,48 @@ package holder_test
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// While a caller's own request is out, the automatic renewal waits for its end and then
-// comes, if it is still due.
-func TestTheAutomaticRenewalTakesItsTurnToo(t *testing.T) {
+func TestASlowRequestDoesNotDelayRenewals(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		l := w.hold("r1", lease.NewSystemClock())
-		w.faulty.FailAll(leasetest.Forget, leasetest.Fault{DelayAfter: 1500 * time.Millisecond})
-		time.Sleep(ttl/3 - time.Second)
-		succeed(t, "forget, during which a renewal falls due", l.Forget(t.Context()))
-		synctest.Wait()
-		want(t, "renewals", w.faulty.Calls(leasetest.Renew), 1)
-		want(t, "remaining", l.Remaining(), window)
-		want(t, "most requests at once", w.faulty.Peak(), 1)
+		held := l.Context()
+		w.faulty.FailAll(leasetest.Forget, leasetest.Fault{DelayAfter: window - time.Second})
+		time.Sleep(ttl / 4)
+		succeed(t, "forget", l.Forget(t.Context()))
+		succeed(t, "held", context.Cause(held))
 	})
+}
+
+func TestSlowRenewalsOverlap(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		held := w.hold("r1", lease.NewSystemClock()).Context()
+		for _, latency := range []time.Duration{ttl * 43 / 100, ttl * 60 / 100} { // sudden, then sustained
+			w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: latency})
+			time.Sleep(10 * ttl)
+			succeed(t, latency.String(), context.Cause(held))
+		}
+	})
+}
+
+func TestALateRenewalDoesNotUndoARelease(t *testing.T) {
+	for _, fault := range []leasetest.Fault{{DelayBefore: ttl / 2}, {DelayAfter: ttl / 2}} {
+		inLiveWorld(t, func(t *testing.T, w *world) {
+			l := w.hold("r1", lease.NewSystemClock())
+			w.faulty.FailAll(leasetest.Renew, fault)
+			time.Sleep(ttl * 4 / 10)
+			start := time.Now()
+			succeed(t, "release", l.Release(t.Context()))
+			want(t, "release took", time.Since(start), 0)
+			time.Sleep(ttl / 2)
+			want(t, "fence", fence(l.Check()), "lease_released, released")
+			want(t, "ended", l.Ended(), true)
+		})
+	}
 }
 
 func TestOneTryIsBounded(t *testing.T) {
@@ -33,7 +55,7 @@ func TestOneTryIsBounded(t *testing.T) {
 			w.faulty.FailNext(method, leasetest.Fault{DelayAfter: time.Hour})
 			start := time.Now()
 			wantCode(t, string(method), call(context.Background()), lease.CodeOutcomeUnknown)
-			want(t, string(method)+" took", time.Since(start), window/3)
+			want(t, string(method)+" took", time.Since(start), window)
 		}
 	})
 }

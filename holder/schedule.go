@@ -17,12 +17,9 @@ type scheduleEntry = timerheap.Timer[time.Duration, *Lease]
 type schedule = timerheap.Heap[time.Duration, *Lease]
 
 // scheduleLocked schedules the next check of the lease: when its renewal is due, or at its
-// deadline. The caller holds the lease's mutex, and the lease has not ended.
+// deadline. The caller holds the lease's mutex.
 func (l *Lease) scheduleLocked() {
-	at := never
-	if !l.requests.busy {
-		at = l.due
-	}
+	at := l.due
 	if l.fence == nil {
 		at = min(at, l.deadlineLocked())
 	}

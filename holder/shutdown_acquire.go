@@ -38,7 +38,7 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) {
 		}
 	}
 	note(errReleasing)
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(releaseGrace, h.timing.try(h.timing.ttl)))
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(releaseGrace, h.timing.ttl))
 	defer cancel()
 	failed := h.releaseOne(ctx, l)
 	if _, lost := asLost(failed); lost {

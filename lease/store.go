@@ -104,7 +104,7 @@ type AcquireRequest struct {
 	Clock Clock
 	// OnTry is called for each try of the call that does not end it: with a [*HeldError]
 	// each time that the attempt is found in line, and with an error of the code
-	// UNAVAILABLE or OUTCOME_UNKNOWN if nobody served the try. The calls come one at a
+	// UNAVAILABLE or OUTCOME_UNKNOWN if nobody served the try, or has yet after seconds. The calls come one at a
 	// time, they hold up the call that they are about, and none comes after it has
 	// returned. May be nil.
 	OnTry func(error)
@@ -125,10 +125,6 @@ type RenewRequest struct {
 	// to each of its requests.
 	Clock Clock
 	OnTry func(error)
-	// TryTimeout is how long a store that divides the time of a call among several tries waits for
-	// the answer to one, within its own bounds; 0 leaves that to the store. It is for callers that
-	// have divided their time already, and call again. A batch has the longest of its requests.
-	TryTimeout time.Duration
 }
 
 // Mutation returns r as a mutation.

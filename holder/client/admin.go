@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"time"
 
 	"google.golang.org/grpc"
 
@@ -19,10 +18,10 @@ import (
 // the latest lease of the key has another epoch, and those of a [lease.Store]. It can be repeated.
 func (c *Client) Evict(ctx context.Context, req lease.EvictRequest) (lease.Answer, error) {
 	p := wire.EvictToProto(req)
-	return mutate(ctx, c, rpc[*leasepb.EvictResponse]{
+	return mutate(ctx, c, &rpc[*leasepb.EvictResponse]{
 		operation: operationOf(lease.OpEvict, req.Key),
-		do:        func(ctx context.Context, s service) (*leasepb.EvictResponse, error) { return s.Evict(ctx, p) },
-	}, new(time.Duration))
+		do:        method(service.Evict, p),
+	}, nil)
 }
 
 // Retire removes the records of keys that nobody uses, and returns an outcome for each; see
@@ -30,9 +29,9 @@ func (c *Client) Evict(ctx context.Context, req lease.EvictRequest) (lease.Answe
 // a [*lease.HeldError] or a [*lease.InUseError]. The call can be repeated.
 func (c *Client) Retire(ctx context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {
 	p := wire.RetireToProto(req)
-	return mutateBatch(ctx, c, rpc[*leasepb.RetireResponse]{
+	return mutateBatch(ctx, c, &rpc[*leasepb.RetireResponse]{
 		operation: wire.BatchOperation{Name: "retire", Leases: len(req.Keys)},
-		do:        func(ctx context.Context, s service) (*leasepb.RetireResponse, error) { return s.Retire(ctx, p) },
+		do:        method(service.Retire, p),
 	}, len(req.Keys))
 }
 
@@ -58,14 +57,20 @@ func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 // backupFrom writes the backup of the node at addr. It reports whether it has begun to write, and
 // adds a failure of the node to last.
 func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last *lastError) (started bool, err error) {
-	conn, err := c.conns.conn(addr)
+	conn, err := c.conns.longConn(addr)
 	if err != nil {
 		last.add(ctx, err, err)
 		return false, err
 	}
+	defer c.conns.releaseLongConn(conn)
 	ctx, cancel := context.WithCancel(c.conns.traced(ctx))
 	defer cancel()
-	stream, err := leasepb.NewClusterServiceClient(conn).Backup(ctx, &leasepb.BackupRequest{})
+	if !c.conns.connectsSoon(ctx, conn) { // it continues to connect, for the next round
+		err := fmt.Errorf("backup from %s: %w", addr, wire.FromCall(errOverdue, wire.Reads))
+		last.add(ctx, errOverdue, err)
+		return false, err
+	}
+	stream, err := leasepb.NewClusterServiceClient(c.conns.pinned(conn)).Backup(ctx, &leasepb.BackupRequest{})
 	for err == nil {
 		var part *leasepb.BackupResponse
 		if part, err = stream.Recv(); err == nil {
@@ -78,6 +83,7 @@ func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last 
 	if errors.Is(err, io.EOF) {
 		return true, nil
 	}
+	c.conns.retire(conn)
 	explained := fmt.Errorf("backup from %s: %w", addr, wire.FromCall(err, wire.Reads))
 	last.add(ctx, err, explained)
 	return started, explained
@@ -88,7 +94,7 @@ func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last 
 // [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown] if the step was not answered within ctx; it
 // can be repeated.
 func (c *Client) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
-	p, err := callAny(ctx, c.conns, wire.Mutates, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.RestoreResponse, error) {
+	p, err := administer(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.RestoreResponse, error) {
 		return leasepb.NewClusterServiceClient(conn).Restore(ctx, &leasepb.RestoreRequest{Step: step})
 	})
 	if err != nil {

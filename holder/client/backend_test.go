@@ -117,6 +117,9 @@ func (b *backend) count() int {
 }
 
 func (b *backend) intercept(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	if _, lookup := req.(*leasepb.StatusRequest); lookup { // clients send these in the background
+		return handle(ctx, req)
+	}
 	b.mu.Lock()
 	b.calls++
 	if r, ok := req.(*leasepb.AcquireRequest); ok {

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"log/slog"
 	"net"
-	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
@@ -18,7 +17,8 @@ import (
 // Client is a connection to a cluster. It implements [lease.Store] and [lease.Watcher]. Its
 // methods are safe for concurrent use.
 //
-// A call is retried until a node has answered it or its context ends. If a mutation may have
+// A call is retried until a node has answered it or its context ends. A slow attempt stays open
+// while another goes to the next node, and the first success wins. If a mutation may have
 // been done by then, the error is [lease.ErrOutcomeUnknown]; if it certainly was not,
 // [lease.ErrUnavailable].
 //
@@ -129,22 +129,18 @@ func (c *Client) acquire(ctx context.Context, a acquireAttempt) (lease.Answer, e
 	if err != nil {
 		return lease.Answer{}, err
 	}
-	var sent time.Duration
-	r := rpc[*leasepb.AcquireResponse]{
+	r := &rpc[*leasepb.AcquireResponse]{
 		operation: operationOf(lease.OpAcquire, req.Key), onTry: req.OnTry, unknown: a.unknown,
-		do: func(ctx context.Context, s service) (*leasepb.AcquireResponse, error) {
-			sent = reading(req.Clock)
-			return s.Acquire(ctx, p)
-		},
+		do: method(service.Acquire, p),
 	}
-	if a.ownRequestID {
-		r.newRequestID = func(refusal error) bool {
-			p.RequestId = []byte(rand.Text())
-			_, lost := errors.AsType[*lease.LostError](refusal)
-			return lost
+	for {
+		before := r.unknown
+		answer, err := mutate(ctx, c, r, req.Clock)
+		if lease.CodeOf(err) != lease.CodeLost || !a.ownRequestID || a.unknown == nil && errors.Is(before, r.unknown) {
+			return answer, err
 		}
+		p.RequestId, a.unknown = []byte(rand.Text()), nil
 	}
-	return mutate(ctx, c, r, &sent)
 }
 
 // Renew implements [lease.Store].
@@ -153,32 +149,28 @@ func (c *Client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answe
 	if err != nil {
 		return lease.Answer{}, err
 	}
-	var sent time.Duration
-	return mutate(ctx, c, rpc[*leasepb.RenewResponse]{
-		operation: operationOf(lease.OpRenew, req.Key), onTry: req.OnTry, minTry: req.TryTimeout,
-		do: func(ctx context.Context, s service) (*leasepb.RenewResponse, error) {
-			sent = reading(req.Clock)
-			return s.Renew(ctx, p)
-		},
-	}, &sent)
+	return mutate(ctx, c, &rpc[*leasepb.RenewResponse]{
+		operation: operationOf(lease.OpRenew, req.Key), onTry: req.OnTry,
+		do: method(service.Renew, p),
+	}, req.Clock)
 }
 
 // Release implements [lease.Store].
 func (c *Client) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
 	p := wire.ReleaseToProto(req)
-	return mutate(ctx, c, rpc[*leasepb.ReleaseResponse]{
+	return mutate(ctx, c, &rpc[*leasepb.ReleaseResponse]{
 		operation: operationOf(lease.OpRelease, req.Key),
-		do:        func(ctx context.Context, s service) (*leasepb.ReleaseResponse, error) { return s.Release(ctx, p) },
-	}, new(time.Duration))
+		do:        method(service.Release, p),
+	}, nil)
 }
 
 // Forget implements [lease.Store].
 func (c *Client) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error) {
 	p := wire.ForgetToProto(req)
-	return mutate(ctx, c, rpc[*leasepb.ForgetResponse]{
+	return mutate(ctx, c, &rpc[*leasepb.ForgetResponse]{
 		operation: operationOf(lease.OpForget, req.Key),
-		do:        func(ctx context.Context, s service) (*leasepb.ForgetResponse, error) { return s.Forget(ctx, p) },
-	}, new(time.Duration))
+		do:        method(service.Forget, p),
+	}, nil)
 }
 
 // BatchRenew implements [lease.Store]. The batch is retried only if the call failed as a
@@ -186,22 +178,15 @@ func (c *Client) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Ans
 func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	p := &leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, len(reqs))}
 	invalid := make([]error, len(reqs))
-	var minTry time.Duration
 	for i, req := range reqs {
-		minTry = max(minTry, req.TryTimeout)
 		p.Renewals[i], invalid[i] = wire.RenewToProto(req)
 		if invalid[i] != nil { // what cannot be encoded keeps its index
 			p.Renewals[i] = &leasepb.RenewRequest{}
 		}
 	}
-	var sent []time.Duration
-	outcomes, err := mutateBatch(ctx, c, rpc[*leasepb.BatchRenewResponse]{
+	outcomes, err := mutateBatch(ctx, c, &rpc[*leasepb.BatchRenewResponse]{
 		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
-		minTry:    minTry,
-		do: func(ctx context.Context, s service) (*leasepb.BatchRenewResponse, error) {
-			sent = readings(reqs)
-			return s.BatchRenew(ctx, p)
-		},
+		do:        method(service.BatchRenew, p),
 		onTry: func(err error) {
 			for _, req := range reqs {
 				if req.OnTry != nil {
@@ -209,16 +194,13 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 				}
 			}
 		},
-	}, len(reqs))
+	}, len(reqs), reqs...)
 	if err != nil {
 		return nil, err
 	}
 	for i, err := range invalid {
 		if err != nil {
 			outcomes[i] = lease.Outcome{Err: err}
-		}
-		if outcomes[i].Err == nil {
-			outcomes[i].Answer.SentAt = sent[i]
 		}
 	}
 	return outcomes, nil
@@ -230,20 +212,18 @@ func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 	for i, req := range reqs {
 		p.Releases[i] = wire.ReleaseToProto(req)
 	}
-	return mutateBatch(ctx, c, rpc[*leasepb.BatchReleaseResponse]{
+	return mutateBatch(ctx, c, &rpc[*leasepb.BatchReleaseResponse]{
 		operation: wire.BatchOperation{Name: "release", Leases: len(reqs)},
-		do: func(ctx context.Context, s service) (*leasepb.BatchReleaseResponse, error) {
-			return s.BatchRelease(ctx, p)
-		},
+		do:        method(service.BatchRelease, p),
 	}, len(reqs))
 }
 
 // Get implements [lease.Store].
 func (c *Client) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
 	p := wire.GetToProto(req)
-	r := rpc[*leasepb.GetResponse]{
+	r := &rpc[*leasepb.GetResponse]{
 		operation: wire.OperationName{Name: "get", Key: req.Key},
-		do:        func(ctx context.Context, s service) (*leasepb.GetResponse, error) { return s.Get(ctx, p) },
+		do:        method(service.Get, p),
 	}
 	resp, err := read(ctx, c, req.Consistency, r)
 	if err != nil {
@@ -259,9 +239,9 @@ func (c *Client) List(ctx context.Context, req lease.ListRequest) (lease.ListPag
 	if err != nil {
 		return lease.ListPage{}, err
 	}
-	r := rpc[*leasepb.ListResponse]{
+	r := &rpc[*leasepb.ListResponse]{
 		operation: wire.OperationName{Name: "list", Key: req.Prefix},
-		do:        func(ctx context.Context, s service) (*leasepb.ListResponse, error) { return s.List(ctx, p) },
+		do:        method(service.List, p),
 	}
 	resp, err := read(ctx, c, req.Consistency, r)
 	if err != nil {
@@ -277,9 +257,9 @@ func (c *Client) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 	if err != nil {
 		return lease.HistoryPage{}, err
 	}
-	r := rpc[*leasepb.HistoryResponse]{
+	r := &rpc[*leasepb.HistoryResponse]{
 		operation: wire.OperationName{Name: "history", Key: cmp.Or(req.Key, req.Prefix)},
-		do:        func(ctx context.Context, s service) (*leasepb.HistoryResponse, error) { return s.History(ctx, p) },
+		do:        method(service.History, p),
 	}
 	resp, err := read(ctx, c, req.Consistency, r)
 	if err != nil {

@@ -37,9 +37,11 @@ type conns struct {
 	token        tokenSource                      // nil without one
 	traceparent  func(ctx context.Context) string // nil if nothing is traced
 	pin          pin
+	hedges       hedgePolicy
 
 	mu           sync.Mutex
-	open         map[string]*callstream.Conn
+	open         map[string]*link       // the current link of each address
+	links        map[*link]struct{}     // also those on trial or draining
 	long         map[string][]*longConn // by address
 	leader       string                 // the leader's address as last reported, or ""
 	nextEndpoint int                    // the endpoint to try while no leader is known
@@ -51,9 +53,9 @@ type conns struct {
 	members   map[string]string
 	learnedAt time.Time
 
-	lifetime context.Context // ends with close
-	end      context.CancelFunc
-	learning sync.WaitGroup
+	lifetime   context.Context // ends with close
+	end        context.CancelFunc
+	background sync.WaitGroup
 }
 
 // addressBackoff is the state of an address that has not answered lately.
@@ -76,14 +78,8 @@ const (
 // errClientClosed is the error of calls after Close.
 var errClientClosed = fmt.Errorf("the client is closed: %w", lease.ErrUnavailable)
 
-// target is a node to try.
-type target struct {
-	addr string
-	conn grpc.ClientConnInterface
-}
-
 func newConns(endpoints []string, options []Option) (*conns, error) {
-	c := &conns{endpoints: endpoints, open: map[string]*callstream.Conn{}, long: map[string][]*longConn{}, backoffs: map[string]addressBackoff{}, learnedAt: time.Now()}
+	c := &conns{endpoints: endpoints, open: map[string]*link{}, links: map[*link]struct{}{}, long: map[string][]*longConn{}, backoffs: map[string]addressBackoff{}}
 	c.lifetime, c.end = context.WithCancel(context.Background())
 	c.availability.Log = logqueue.New(nil)
 	c.clock = clock.New()
@@ -95,7 +91,7 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 		return nil, err
 	}
 	for _, addr := range endpoints {
-		if _, err := c.conn(addr); err != nil {
+		if _, err := c.linkLocked(addr); err != nil {
 			return nil, errors.Join(err, c.close())
 		}
 	}
@@ -121,29 +117,6 @@ func (c *conns) validEndpoints() error {
 	return nil
 }
 
-// conn returns the connection to addr, and makes it if there is none.
-func (c *conns) conn(addr string) (grpc.ClientConnInterface, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.connLocked(addr)
-}
-
-func (c *conns) connLocked(addr string) (grpc.ClientConnInterface, error) {
-	if c.closed {
-		return nil, errClientClosed
-	}
-	if conn, ok := c.open[addr]; ok {
-		return c.pinned(conn), nil
-	}
-	under, err := c.connect(addr)
-	if err != nil {
-		return nil, err
-	}
-	conn := callstream.Over(under)
-	c.open[addr] = conn
-	return c.pinned(conn), nil
-}
-
 func (c *conns) pinned(conn grpc.ClientConnInterface) pinnedConn { return pinnedConn{conn, c} }
 
 // connect makes a connection to addr.
@@ -157,11 +130,14 @@ func (c *conns) connect(addr string, options ...grpc.DialOption) (*grpc.ClientCo
 	}
 	conn, err := grpc.NewClient(resolver+addr, append(options,
 		grpc.WithTransportCredentials(c.credentials),
-		// A peer that disappears silently is noticed within 13 s, also on an idle connection.
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second, PermitWithoutStream: true}),
+		// A new connection to a name with several addresses must be able to reach another node.
+		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig":[{"pick_first":{"shuffleAddressList":true}}]}`),
+		// A peer that disappears silently is noticed within 20 s, also on an idle connection.
+		// Calls do not wait for this or for the connect timeout, so both can allow for a slow network.
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second, PermitWithoutStream: true}),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
-			MinConnectTimeout: 2 * time.Second,
+			MinConnectTimeout: 20 * time.Second,
 		}),
 	)...)
 	if err != nil {
@@ -178,16 +154,7 @@ func (c *conns) traced(ctx context.Context) context.Context {
 	return wire.WithTraceparent(ctx, c.traceparent(ctx))
 }
 
-// pick returns the node for the next try: the leader if it is known. It fails only when the
-// client is closed.
-func (c *conns) pick() (target, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	addr := c.pickLocked()
-	conn, err := c.connLocked(addr)
-	return target{addr: addr, conn: conn}, err
-}
-
+// pickLocked returns the address at which a call starts: the leader if it is known.
 func (c *conns) pickLocked() string {
 	if c.leader != "" {
 		return c.leader
@@ -207,34 +174,34 @@ func (c *conns) endpointLocked() string {
 }
 
 // noteAnswer records that the node from has answered, and the leader that it named.
-func (c *conns) noteAnswer(from target, leader wire.Leader) {
-	defer c.learnMembers(from.addr)
+func (c *conns) noteAnswer(from string, leader wire.Leader) {
+	defer c.learnMembers(from)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.backoffs, from.addr)
+	delete(c.backoffs, from)
 	if c.fixed || !c.useAsLeaderLocked(leader.APIAddr) {
-		c.leader = from.addr // it serves: stay with it
+		c.leader = from // it serves: stay with it
 	}
 }
 
 // noteFailure records that the node from did not serve a call. If it said so itself, it may
 // have named the leader. If it did not answer, it is avoided for a while, even if others name it
 // as the leader: only the path from here may be broken. So is a node of another cluster.
-func (c *conns) noteFailure(from target, failed error) {
+func (c *conns) noteFailure(from string, failed error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if wire.Answered(failed) && wrongCluster(failed) == nil {
-		delete(c.backoffs, from.addr)
-	} else if s := c.backoffs[from.addr]; !c.avoidedLocked(from.addr) { // else one of many calls that failed together
-		c.backoffs[from.addr] = addressBackoff{failures: s.failures + 1, until: time.Now().Add(min(firstAvoid<<min(s.failures, 10), maxAvoid))}
+		delete(c.backoffs, from)
+	} else {
+		c.avoidLocked(from)
 	}
-	if i := slices.Index(c.addressesLocked(), from.addr); i >= 0 {
+	if i := slices.Index(c.addressesLocked(), from); i >= 0 {
 		c.nextEndpoint = i + 1
 	}
-	if c.leader == from.addr {
+	if c.leader == from {
 		c.leader = ""
 	}
-	if named := wire.LeaderOf(failed).APIAddr; !c.fixed && named != from.addr {
+	if named := wire.LeaderOf(failed).APIAddr; !c.fixed && named != from {
 		c.useAsLeaderLocked(named)
 	}
 }
@@ -248,7 +215,7 @@ func (c *conns) useAsLeaderLocked(addr string) bool {
 	if _, open := c.open[addr]; !open && len(c.open) >= len(c.endpoints)+maxLearned {
 		return false
 	}
-	if _, err := c.connLocked(addr); err != nil {
+	if _, err := c.linkLocked(addr); err != nil {
 		return false
 	}
 	c.leader = addr
@@ -257,23 +224,29 @@ func (c *conns) useAsLeaderLocked(addr string) bool {
 
 func (c *conns) avoidedLocked(addr string) bool { return time.Now().Before(c.backoffs[addr].until) }
 
+// avoidLocked makes new calls start elsewhere for a while. Calls that fail together count once.
+func (c *conns) avoidLocked(addr string) {
+	if s := c.backoffs[addr]; !c.avoidedLocked(addr) {
+		c.backoffs[addr] = addressBackoff{failures: s.failures + 1, until: time.Now().Add(min(firstAvoid<<min(s.failures, 10), maxAvoid))}
+	}
+}
+
 func (c *conns) close() error {
 	c.end()
 	defer c.availability.Log.Flush()
-	defer c.learning.Wait()
+	defer c.background.Wait()
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.closed = true
+	links, long := c.links, c.long
+	c.closed, c.open, c.links, c.long = true, nil, nil, nil
+	c.mu.Unlock()
 	var err error
-	for addr, conn := range c.open {
-		err = errors.Join(err, conn.Close())
-		delete(c.open, addr)
+	for l := range links {
+		err = errors.Join(err, l.conn.Close())
 	}
-	for addr, conns := range c.long {
+	for _, conns := range long {
 		for _, l := range conns {
-			err = errors.Join(err, l.conn.Close())
+			err = errors.Join(err, l.Close())
 		}
-		delete(c.long, addr)
 	}
 	return err
 }

@@ -8,7 +8,6 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/wire"
 )
 
 // Health is how one node is: see [Client.Health].
@@ -23,7 +22,7 @@ type Health struct {
 // Health asks a node how it is: of several endpoints the first that answers. An answer means
 // that the node is up, and needs no leader. It says nothing about the other nodes.
 func (c *Client) Health(ctx context.Context) (Health, error) {
-	all, err := callAny(ctx, c.conns, wire.Reads, func(ctx context.Context, conn grpc.ClientConnInterface) (*healthpb.HealthListResponse, error) {
+	all, err := readAny(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*healthpb.HealthListResponse, error) {
 		return healthpb.NewHealthClient(conn).List(ctx, &healthpb.HealthListRequest{})
 	})
 	if err != nil {

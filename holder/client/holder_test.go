@@ -76,7 +76,7 @@ func hangOnce(b *backend) {
 
 // A client tries on by itself. The lease counts from the try that was answered.
 func TestALeaseCountsFromTheTryThatWasAnswered(t *testing.T) {
-	const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, time.Second
+	const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
 	nodes, _ := startCluster(t, 1)
 	client := dial(t, nodes[0])
 	h := newHolder(t, client, holder.Config{Owner: "r1", TTL: ttl})
@@ -84,7 +84,7 @@ func TestALeaseCountsFromTheTryThatWasAnswered(t *testing.T) {
 	start := time.Now()
 	l := acquire(t, h, aKey)
 	if took := time.Since(start); took < firstTry {
-		t.Fatalf("answered after %v: no try was given up", took)
+		t.Fatalf("answered after %v: not by a hedge", took)
 	}
 	if left := l.Remaining(); left < window-firstTry/2 {
 		t.Errorf("%v left of %v: counted from the first try", left, window)
@@ -112,7 +112,7 @@ func (s silent) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer
 // What does not say when it was sent may try as it likes, so that the lease counts from the
 // call.
 func TestALeaseFromAStoreThatDoesNotSayCountsFromTheCall(t *testing.T) {
-	const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, time.Second
+	const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
 	nodes, _ := startCluster(t, 1)
 	h := newHolder(t, silent{dial(t, nodes[0])}, holder.Config{Owner: "r1", TTL: ttl})
 	hangOnce(nodes[0])
@@ -128,7 +128,7 @@ func TestALeaseFromAStoreThatDoesNotSayCountsFromTheCall(t *testing.T) {
 
 // What stands between a holder and its client passes on what the client says.
 func TestALeaseThroughAnotherStoreCountsFromTheTryThatWasAnswered(t *testing.T) {
-	const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, time.Second
+	const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
 	nodes, _ := startCluster(t, 1)
 	h := newHolder(t, leasetest.NewFaulty(dial(t, nodes[0])), holder.Config{Owner: "r1", TTL: ttl})
 	hangOnce(nodes[0])
@@ -159,9 +159,7 @@ func TestALeaseIsKeptThroughAnotherNode(t *testing.T) {
 	succeed(t, "check", l.Check())
 }
 
-// If both the holder and its client took a third of the time, an answer that needs more than a
-// twentieth of the ttl would never be waited for.
-func TestARenewalGetsAThirdOfTheTimeLeft(t *testing.T) {
+func TestASlowRenewalIsNotAbandoned(t *testing.T) {
 	t.Parallel()
 	for _, leases := range []int{1, 20} { // by Renew, and by BatchRenew
 		nodes, _ := startCluster(t, 1)
@@ -181,8 +179,8 @@ func TestARenewalGetsAThirdOfTheTimeLeft(t *testing.T) {
 		})
 		const left = 4200 * time.Millisecond
 		clock.Advance(ttl - margin - left)
-		polltest.Eventually(t, 20*time.Second, "a try arrives with more than a ninth of the time left", func() bool {
-			return time.Duration(timeout.Load()) > left/8
+		polltest.Eventually(t, 20*time.Second, "an attempt arrives that lasts beyond the deadline", func() bool {
+			return time.Duration(timeout.Load()) > left
 		})
 	}
 }

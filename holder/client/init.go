@@ -44,11 +44,12 @@ func (c *Client) Init(ctx context.Context, epochFloor uint64) (lease.InitResult,
 }
 
 func (c *Client) initAt(ctx context.Context, addr string, effect wire.Effect, req *leasepb.InitRequest) (*leasepb.InitResponse, error) {
-	return callAmong(ctx, c.conns, func() []string { return []string{addr} }, effect, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.InitResponse, error) {
+	do := func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.InitResponse, error) {
 		// An empty node rejects pinned requests. The expected ID takes the place of the pin.
 		if pinned, ok := conn.(pinnedConn); ok {
 			conn = pinned.conn
 		}
 		return leasepb.NewClusterServiceClient(conn).Init(ctx, req)
-	})
+	}
+	return call(ctx, c.conns, &rpc[*leasepb.InitResponse]{effect: effect, among: func() []string { return []string{addr} }, do: do})
 }

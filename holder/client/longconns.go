@@ -13,68 +13,88 @@ import (
 // of calls on a connection at a time, and the others wait. So long calls do not share a
 // connection with renewals.
 type longConn struct {
-	conn  *grpc.ClientConn
-	calls int // in progress
+	*grpc.ClientConn
+	addr    string
+	created time.Time
+	calls   int  // in progress
+	retired bool // it takes no new calls
 }
 
-// longConn returns a connection to addr for one long call. Call release after it.
-func (c *conns) longConn(addr string) (conn *grpc.ClientConn, release func(), err error) {
+// longConn returns a connection to addr for one long call. Call releaseLongConn after it.
+func (c *conns) longConn(addr string) (*longConn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.longConnLocked(addr)
 }
 
-func (c *conns) longConnLocked(addr string) (conn *grpc.ClientConn, release func(), err error) {
+// pickForPoll is longConn for the leader, if it is known.
+func (c *conns) pickForPoll() (*longConn, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.longConnLocked(c.pickLocked())
+}
+
+func (c *conns) longConnLocked(addr string) (*longConn, error) {
 	if c.closed {
-		return nil, nil, errClientClosed
+		return nil, errClientClosed
 	}
-	i := slices.IndexFunc(c.long[addr], func(l *longConn) bool { return l.calls < maxLongCalls })
+	i := slices.IndexFunc(c.long[addr], func(l *longConn) bool { return !l.retired && l.calls < maxLongCalls })
 	if i < 0 {
 		conn, err := c.connect(addr)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		i = len(c.long[addr])
-		c.long[addr] = append(c.long[addr], &longConn{conn: conn})
+		c.long[addr] = append(c.long[addr], &longConn{ClientConn: conn, addr: addr, created: time.Now()})
 	}
 	l := c.long[addr][i]
 	l.calls++
-	return l.conn, func() { c.releaseLongConn(addr, l) }, nil
+	return l, nil
 }
 
 // releaseLongConn ends one call of l, and closes l if it was the last one. The first connection
-// to an address stays open.
-func (c *conns) releaseLongConn(addr string, l *longConn) {
+// to an address that is not retired stays open.
+func (c *conns) releaseLongConn(l *longConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	l.calls--
-	if i := slices.Index(c.long[addr], l); i > 0 && l.calls == 0 {
-		c.long[addr] = slices.Delete(c.long[addr], i, i+1)
-		_ = l.conn.Close() // it has no calls
+	all := c.long[l.addr]
+	kept := slices.IndexFunc(all, func(l *longConn) bool { return !l.retired })
+	if i := slices.Index(all, l); i != kept && l.calls == 0 {
+		c.long[l.addr] = slices.Delete(all, i, i+1)
+		c.background.Go(func() { _ = l.Close() }) // it can block on a dead peer
 	}
 }
 
-// pickForPoll is pick for a poll. Call done after the poll.
-func (c *conns) pickForPoll() (addr string, conn *grpc.ClientConn, done func(), err error) {
+// retire makes later calls use a new connection, which may reach another node, unless l is new
+// itself. The caller has a call on l that was not served.
+func (c *conns) retire(l *longConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	addr = c.pickLocked()
-	conn, done, err = c.longConnLocked(addr)
-	return addr, conn, done, err
+	l.retired = time.Since(l.created) >= c.redialAfterLocked()
 }
 
-// pollContext waits until conn is connected or has failed, and returns the context of a poll that
-// stays in the queue for length. Beyond that, a poll has the share of the caller's time that any try
-// has. If connecting uses that up, the context has ended: the poll fails as one that was not sent.
-func pollContext(ctx context.Context, conn *grpc.ClientConn, length time.Duration) (context.Context, context.CancelFunc) {
-	end := time.Now().Add(tryTimeout(ctx))
-	connecting, cancel := context.WithDeadline(ctx, end)
-	for state := conn.GetState(); state == connectivity.Idle || state == connectivity.Connecting; state = conn.GetState() {
-		conn.Connect()
-		if !conn.WaitForStateChange(connecting, state) {
-			return connecting, cancel
+// reinstate undoes retire for a connection that was only slow.
+func (c *conns) reinstate(l *longConn) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	l.retired = false
+}
+
+// connectsSoon is awaitConnected for at most a hedge delay.
+func (c *conns) connectsSoon(ctx context.Context, l *longConn) bool {
+	ctx, cancel := context.WithTimeout(ctx, c.hedges.delay(ctx, patientHedgeDelay))
+	defer cancel()
+	return l.awaitConnected(ctx)
+}
+
+// awaitConnected waits until l is connected or has failed. It returns false if ctx ends first.
+func (l *longConn) awaitConnected(ctx context.Context) bool {
+	for state := l.GetState(); state == connectivity.Idle || state == connectivity.Connecting; state = l.GetState() {
+		l.Connect()
+		if !l.WaitForStateChange(ctx, state) {
+			return false
 		}
 	}
-	cancel()
-	return context.WithDeadline(ctx, end.Add(length))
+	return true
 }

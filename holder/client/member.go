@@ -23,7 +23,7 @@ func (c *Client) ChangeMember(ctx context.Context, change lease.MemberChange) er
 			return fmt.Errorf("%s: %w", change, err)
 		}
 	}
-	_, err := callAny(ctx, c.conns, wire.Mutates, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.ChangeMemberResponse, error) {
+	_, err := administer(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.ChangeMemberResponse, error) {
 		return leasepb.NewClusterServiceClient(conn).ChangeMember(ctx, wire.MemberChangeToProto(change))
 	})
 	switch {
@@ -37,7 +37,7 @@ func (c *Client) ChangeMember(ctx context.Context, change lease.MemberChange) er
 
 // Settings returns the settings of the cluster by their names, as docs/operations.md has them.
 func (c *Client) Settings(ctx context.Context) (map[string]uint64, error) {
-	p, err := callAny(ctx, c.conns, wire.Reads, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.SettingsResponse, error) {
+	p, err := readAny(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.SettingsResponse, error) {
 		return leasepb.NewClusterServiceClient(conn).GetSettings(ctx, &leasepb.GetSettingsRequest{})
 	})
 	return p.GetSettings(), err
@@ -47,7 +47,7 @@ func (c *Client) Settings(ctx context.Context) (map[string]uint64, error) {
 // all settings. An [*lease.InvalidError] names what cannot be. If ctx ends, the errors are those
 // of [Client.ChangeMember].
 func (c *Client) ChangeSettings(ctx context.Context, changes map[string]uint64) (map[string]uint64, error) {
-	p, err := callAny(ctx, c.conns, wire.Mutates, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.SettingsResponse, error) {
+	p, err := administer(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.SettingsResponse, error) {
 		return leasepb.NewClusterServiceClient(conn).ChangeSettings(ctx, &leasepb.ChangeSettingsRequest{Settings: changes})
 	})
 	return p.GetSettings(), err

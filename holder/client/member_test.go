@@ -66,20 +66,13 @@ func TestAChangeOfTheClusterThatMayBeDoneIsUnknown(t *testing.T) {
 func TestARemovedNodeIsAskedNoMore(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 2, nil)
-		for _, n := range nodes {
-			n.set(func() {
-				n.fault = func(_ context.Context, call int, _ serveCall) (any, error) {
-					if n == nodes[0] && call == 2 { // the removal
-						return &leasepb.ChangeMemberResponse{}, nil
-					}
-					return &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "a", ApiAddr: nodes[0].addr}}}, nil
-				}
-			})
-		}
+		nodes[0].set(func() {
+			nodes[0].fault = func(context.Context, int, serveCall) (any, error) { return &leasepb.ChangeMemberResponse{}, nil }
+		})
 		succeed(t, "remove", c.ChangeMember(within(t, long), lease.MemberChange{Action: lease.MemberRemove, ID: "a"}))
-		_, err := c.Status(within(t, long))
-		if err != nil || nodes[1].count() != 1 {
-			t.Errorf("the node that is left got %d calls: %v", nodes[1].count(), err)
+		status, err := c.Status(within(t, long))
+		if err != nil || status.Members[0].ID != "b" {
+			t.Errorf("got %+v, %v", status, err)
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/wire"
 )
 
 // membersInterval is how often a client that is in use asks for the members.
@@ -13,7 +14,7 @@ const membersInterval = 30 * time.Second
 
 // learnMembers asks the node at addr, which has just answered, for the members, unless that was
 // done lately. With their addresses the client finds the cluster also after all nodes at its
-// endpoints were replaced.
+// endpoints were replaced. A failed lookup is retried like any call, until the next is due.
 func (c *conns) learnMembers(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -21,15 +22,11 @@ func (c *conns) learnMembers(addr string) {
 		return
 	}
 	c.learnedAt = time.Now()
-	conn, err := c.connLocked(addr)
-	if err != nil {
-		return
-	}
-	c.learning.Go(func() {
-		ctx, cancel := context.WithTimeout(c.lifetime, maxTry)
+	c.background.Go(func() {
+		ctx, cancel := context.WithTimeout(c.lifetime, membersInterval)
 		defer cancel()
-		// After an error, the next answer has the client ask again.
-		if status, err := leasepb.NewClusterServiceClient(conn).Status(ctx, &leasepb.StatusRequest{}); err == nil {
+		among := func() []string { return append([]string{addr}, c.addresses()...) }
+		if status, err := call(ctx, c, &rpc[*leasepb.StatusResponse]{effect: wire.Reads, among: among, do: askStatus, quiet: true}); err == nil {
 			c.setMembers(status.GetMembers())
 		}
 	})
@@ -40,7 +37,7 @@ func (c *conns) learnMembersNow(ctx context.Context) error {
 	if c.fixed {
 		return nil
 	}
-	status, err := c.status(ctx)
+	status, err := readAny(ctx, c, askStatus)
 	if err == nil {
 		c.setMembers(status.GetMembers())
 	}

@@ -6,7 +6,6 @@ import (
 	"net"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -23,10 +22,14 @@ import (
 type member struct {
 	*backend
 	members []*leasepb.Member
+	asked   atomic.Bool
 }
 
-// Status implements leasepb.ClusterServiceServer.
+// Status implements leasepb.ClusterServiceServer. The first call fails.
 func (m *member) Status(context.Context, *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
+	if !m.asked.Swap(true) {
+		return nil, lease.ErrUnavailable
+	}
 	return &leasepb.StatusResponse{Members: m.members}, nil
 }
 
@@ -41,7 +44,7 @@ func TestClientFindsTheClusterAfterItsEndpointsAreGone(t *testing.T) {
 				servers := map[string]*grpc.Server{}
 				nodes := map[string]*bufconn.Listener{before: bufconn.Listen(1 << 16), after: bufconn.Listen(1 << 16)}
 				for addr, listener := range nodes {
-					m := &member{&backend{id: addr, store: store}, []*leasepb.Member{{Id: "n1", ApiAddr: before}, {Id: "n2", ApiAddr: after}}}
+					m := &member{backend: &backend{id: addr, store: store}, members: []*leasepb.Member{{Id: "n1", ApiAddr: before}, {Id: "n2", ApiAddr: after}}}
 					m.leader.ID, m.leader.APIAddr = addr, addr
 					server := grpc.NewServer(grpc.UnaryInterceptor(m.intercept), grpc.WaitForHandlers(true))
 					servers[addr] = server
@@ -67,9 +70,7 @@ func TestClientFindsTheClusterAfterItsEndpointsAreGone(t *testing.T) {
 					return err
 				}
 				succeed(t, "get", get())
-				time.Sleep(time.Minute)
-				succeed(t, "get", get())
-				synctest.Wait() // the client has learned the members
+				time.Sleep(100 * time.Millisecond) // the client has learned the members
 
 				gone.Store(true)
 				servers[before].Stop()

@@ -10,7 +10,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
 	"github.com/leasenode/leasenode/api/callstream"
@@ -125,12 +124,15 @@ func (c pinnedConn) admit(ctx context.Context, method string) error {
 // findSuccessor sends a health check, which cannot repeat an epoch, to every address. The
 // rejection by a restored cluster moves the pin.
 func (c *conns) findSuccessor(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, maxTry/2) // leaves time for the attempt itself
+	ctx, cancel := context.WithTimeout(ctx, c.hedges.delay(ctx, patientHedgeDelay)) // leaves time for the attempt itself
 	defer cancel()
 	var checks sync.WaitGroup
 	for _, addr := range c.addresses() {
-		if conn, err := c.conn(addr); err == nil {
-			checks.Go(func() { _, _ = healthpb.NewHealthClient(conn).List(ctx, &healthpb.HealthListRequest{}) })
+		if conn, err := c.longConn(addr); err == nil {
+			checks.Go(func() {
+				defer c.releaseLongConn(conn)
+				probe(ctx, c.pinned(conn))
+			})
 		}
 	}
 	checks.Wait()

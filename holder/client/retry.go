@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
@@ -15,32 +17,32 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// maxTry bounds one try, so that a node that does not answer does not use up the caller's time.
-// A try's share is a third of the time left, and at least [retry.MinTry].
-const maxTry = 2 * time.Second
+// attemptFunc makes one attempt. Several may run concurrently.
+type attemptFunc[R any] = func(context.Context, grpc.ClientConnInterface) (R, error)
 
 type service = leasepb.LeaseServiceClient
 
-// answered is the response of any method.
-type answered interface {
-	GetLeader() *leasepb.Leader
+// method returns the attempts that send request to a method of the lease service.
+func method[P, R any](m func(service, context.Context, P, ...grpc.CallOption) (R, error), request P) attemptFunc[R] {
+	return func(ctx context.Context, conn grpc.ClientConnInterface) (R, error) {
+		return m(leasepb.NewLeaseServiceClient(conn), ctx, request)
+	}
 }
 
-// rpc is one call of a method. It may take several tries.
-type rpc[R answered] struct {
-	// operation says in errors what was asked for.
+// rpc is one call of a method. It must be safe to repeat: a read, or a mutation whose duplicates
+// find it done.
+type rpc[R any] struct {
+	// operation says in errors what was asked for. It is not used with among.
 	operation fmt.Stringer
 	effect    wire.Effect
-	// do makes one try.
-	do func(context.Context, service) (R, error)
-	// newRequestID is called for a refusal after a try whose outcome is unknown. If it returns
-	// true, do has a new request id, and the call continues. May be nil.
-	newRequestID func(refusal error) bool
-	// onTry is called with the error of each try that was not served. May be nil.
+	do        attemptFunc[R]
+	// among returns the addresses to ask, in order. It is nil for a call to the leader.
+	among func() []string
+	// onTry is called for each attempt that was not served, or stays silent. May be nil.
 	onTry func(error)
-	// minTry gives each try more than its share of the time left, up to maxTry. May be 0.
-	minTry time.Duration
-	// unknown is the error of a try before this call whose outcome is unknown. May be nil.
+	// quiet keeps the call out of the outage log.
+	quiet bool
+	// unknown is the error of the latest attempt whose outcome is unknown. May be nil.
 	unknown error
 }
 
@@ -50,7 +52,7 @@ func operationOf(op lease.Op, key string) wire.OperationName {
 
 // malformed returns the error for an answer that cannot be decoded, because of err. It returns
 // nil for nil.
-func (r rpc[R]) malformed(err error) error {
+func (r *rpc[R]) malformed(err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -63,23 +65,52 @@ func (r rpc[R]) malformed(err error) error {
 
 // explain returns the error for a failed try at addr. Errors that a server has sent name the
 // operation themselves.
-func (r rpc[R]) explain(addr string, failed error) error {
+func (r *rpc[R]) explain(addr string, failed error) error {
 	err := wire.FromCall(failed, r.effect)
-	if wire.Answered(failed) || lease.CodeOf(failed) != "" {
+	switch {
+	case r.among != nil && errors.Is(err, lease.ErrUnavailable), r.among != nil && errors.Is(err, lease.ErrOutcomeUnknown):
+		return fmt.Errorf("no answer from any endpoint, last tried %s: %w", addr, err)
+	case r.among != nil, wire.Answered(failed), lease.CodeOf(failed) != "":
 		return err
 	}
 	return fmt.Errorf("%s at %s: %w", r.operation, addr, err)
 }
 
-// mutate makes the call r, a mutation. Each try sets sent to its sending time. Tries are
-// sequential, so sent belongs to the answered try when the call returns.
+// answered is a response that names the leader.
+type answered interface{ GetLeader() *leasepb.Leader }
+
+// timed is a response with the send time of its attempt.
+type timed[R answered, T any] struct {
+	resp R
+	sent T
+}
+
+func (t timed[R, T]) GetLeader() *leasepb.Leader { return t.resp.GetLeader() }
+
+// callTimed makes the call r, a mutation. It calls now before each attempt, and returns the result
+// for the attempt that was served.
+func callTimed[R answered, T any](ctx context.Context, c *Client, r *rpc[R], now func() T) (R, T, error) {
+	r.effect = wire.Mutates
+	outer := rpc[timed[R, T]]{
+		operation: r.operation, effect: r.effect, onTry: r.onTry, unknown: r.unknown,
+		do: func(ctx context.Context, conn grpc.ClientConnInterface) (timed[R, T], error) {
+			sent := now()
+			resp, err := r.do(ctx, conn)
+			return timed[R, T]{resp, sent}, err
+		},
+	}
+	t, err := call(ctx, c.conns, &outer)
+	r.unknown = outer.unknown
+	return t.resp, t.sent, err
+}
+
+// mutate makes the call r, a mutation. clock measures [lease.Answer.SentAt], and may be nil.
 func mutate[R interface {
 	answered
 	GetAnswer() *leasepb.Answer
-}](ctx context.Context, c *Client, r rpc[R], sent *time.Duration,
+}](ctx context.Context, c *Client, r *rpc[R], clock lease.Clock,
 ) (lease.Answer, error) {
-	r.effect = wire.Mutates
-	resp, err := call(ctx, c.conns, r)
+	resp, sent, err := callTimed(ctx, c, r, func() time.Duration { return reading(clock) })
 	if err != nil {
 		return lease.Answer{}, err
 	}
@@ -87,35 +118,27 @@ func mutate[R interface {
 	if err != nil {
 		return lease.Answer{}, r.malformed(err)
 	}
-	answer.SentAt = *sent
+	answer.SentAt = sent
 	return answer, nil
 }
 
-// mutateBatch makes the call r, a batch of n mutations, and returns the outcome of each.
+// mutateBatch makes the call r, a batch of n mutations, and returns the outcome of each. If they
+// are renewals, the clocks of those measure [lease.Answer.SentAt].
 func mutateBatch[R interface {
 	answered
 	GetResults() []*leasepb.MutationResult
-}](ctx context.Context, c *Client, r rpc[R], n int,
+}](ctx context.Context, c *Client, r *rpc[R], n int, renewals ...lease.RenewRequest,
 ) ([]lease.Outcome, error) {
-	var unknown error // of the latest try with an unknown outcome
-	observe := r.onTry
-	r.effect = wire.Mutates
-	r.onTry = func(err error) {
-		if errors.Is(err, lease.ErrOutcomeUnknown) {
-			unknown = err
-		}
-		if observe != nil {
-			observe(err)
-		}
-	}
-	resp, err := call(ctx, c.conns, r)
+	resp, sent, err := callTimed(ctx, c, r, func() []time.Duration { return readings(renewals) })
 	if err != nil {
 		return nil, err
 	}
 	outcomes, err := wire.OutcomesFromProto(resp, n)
-	if unknown != nil {
-		for i := range outcomes {
-			outcomes[i].Err = lease.KeepUnknown(unknown, outcomes[i].Err)
+	for i := range outcomes {
+		if o := &outcomes[i]; o.Err != nil {
+			o.Err = lease.KeepUnknown(r.unknown, o.Err)
+		} else if len(sent) > 0 {
+			o.Answer.SentAt = sent[i]
 		}
 	}
 	return outcomes, err
@@ -123,62 +146,16 @@ func mutateBatch[R interface {
 
 // read sends a linearizable read to the leader, like a mutation, and a stale one to the endpoints
 // in their order.
-func read[R answered](ctx context.Context, c *Client, consistency lease.Consistency, r rpc[R]) (R, error) {
+func read[R any](ctx context.Context, c *Client, consistency lease.Consistency, r *rpc[R]) (R, error) {
 	r.effect = wire.Reads
 	if consistency != lease.Stale {
 		return call(ctx, c.conns, r)
 	}
-	resp, err := callAny(ctx, c.conns, wire.Reads, func(ctx context.Context, conn grpc.ClientConnInterface) (R, error) {
-		return r.do(ctx, leasepb.NewLeaseServiceClient(conn))
-	})
+	resp, err := readAny(ctx, c.conns, r.do)
 	if errors.Is(err, lease.ErrUnavailable) {
 		err = fmt.Errorf("%s: %w", r.operation, err)
 	}
 	return resp, err
-}
-
-// call sends r to the leader, or to one endpoint after the other while no leader is known, until
-// it is answered or ctx ends. r must be safe to repeat: a read, or a mutation whose repetition
-// finds it done.
-func call[R answered](ctx context.Context, c *conns, r rpc[R]) (R, error) {
-	var none R
-	var last lastError
-	unknown := r.unknown // of the latest try with an unknown outcome
-	for n := 0; ; n++ {
-		target, err := c.pick()
-		if err != nil {
-			return none, retry.GiveUp(ctx, err, unknown)
-		}
-		began, share := time.Now(), tryTimeout(ctx)
-		tryCtx, cancel := context.WithTimeout(c.traced(ctx), max(share, min(r.minTry, maxTry)))
-		resp, failed := r.do(tryCtx, leasepb.NewLeaseServiceClient(target.conn))
-		unserved := c.noteTry(tryCtx, target.addr, failed)
-		cancel()
-		if failed == nil {
-			c.noteAnswer(target, wire.LeaderFromProto(resp.GetLeader()))
-			return resp, nil
-		}
-		err = r.explain(target.addr, failed)
-		if unserved && r.onTry != nil {
-			r.onTry(&retry.TryError{Addr: target.addr, Err: err})
-		}
-		switch {
-		case errors.Is(err, lease.ErrOutcomeUnknown):
-			unknown = err
-		case errors.Is(err, lease.ErrUnavailable):
-		case unknown != nil && r.newRequestID != nil && r.newRequestID(err):
-		default:
-			c.noteAnswer(target, wire.LeaderOf(failed))
-			return none, lease.KeepUnknown(unknown, err)
-		}
-		if ctx.Err() == nil || time.Since(began) >= share { // otherwise the node had too little time
-			c.noteFailure(target, failed)
-		}
-		last.add(ctx, failed, err)
-		if last.onlyForeign(c, target.addr, failed) || !retry.Pause(ctx, n) {
-			return none, retry.GiveUp(ctx, last.err, unknown)
-		}
-	}
 }
 
 // lastError is the most useful error of several tries: the latest one. An answer of a node takes
@@ -211,54 +188,39 @@ func (t *lastError) add(ctx context.Context, failed, err error) {
 // cluster cannot serve.
 func Answered(err error) bool { return wire.Told(err) }
 
-// callAny calls do at the endpoints in their order, round after round, until one has answered or
-// ctx ends. do must be safe to repeat.
-func callAny[R any](ctx context.Context, c *conns, effect wire.Effect, do func(context.Context, grpc.ClientConnInterface) (R, error)) (R, error) {
-	return callAmong(ctx, c, c.addresses, effect, do)
+// readAny makes a read that any node can serve. It asks the endpoints in their order.
+func readAny[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {
+	return call(ctx, c, &rpc[R]{effect: wire.Reads, among: c.addresses, do: do})
 }
 
-// callAmong is callAny for the given addresses.
-func callAmong[R any](ctx context.Context, c *conns, addresses func() []string, effect wire.Effect, do func(context.Context, grpc.ClientConnInterface) (R, error)) (R, error) {
-	var none R
-	var last lastError
-	var unknown error // of the latest try with an unknown outcome
-	for n := 0; ; n++ {
-		for _, addr := range addresses() {
-			conn, err := c.conn(addr)
-			if err != nil {
-				return none, retry.GiveUp(ctx, err, unknown)
-			}
-			tryCtx, cancel := context.WithTimeout(c.traced(ctx), tryTimeout(ctx))
-			resp, failed := do(tryCtx, conn)
-			c.noteTry(tryCtx, addr, failed)
-			cancel()
-			if failed == nil {
-				return resp, nil
-			}
-			err = wire.FromCall(failed, effect)
-			if errors.Is(err, lease.ErrOutcomeUnknown) {
-				unknown = fmt.Errorf("at %s: %w", addr, err)
-			} else if !errors.Is(err, lease.ErrUnavailable) {
-				return none, lease.KeepUnknown(unknown, err)
-			}
-			last.add(ctx, failed, fmt.Errorf("no answer from any endpoint, last tried %s: %w", addr, err))
-			if ctx.Err() != nil || last.onlyForeign(c, addr, failed) {
-				return none, retry.GiveUp(ctx, last.err, unknown)
-			}
+// administer makes a change that must not be in flight twice, because no epoch keeps a late
+// duplicate from undoing the next change. Only the search for a responsive node is hedged.
+func administer[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {
+	turn := make(chan error, 1) // carries the rejection, once there is one
+	turn <- nil
+	exclusive := func(ctx context.Context, conn grpc.ClientConnInterface) (resp R, failed error) {
+		probe(ctx, conn)
+		select {
+		case failed = <-turn:
+		case <-ctx.Done():
+			return resp, wire.Unsent(status.FromContextError(ctx.Err()).Err())
 		}
-		if !retry.Pause(ctx, n) {
-			return none, retry.GiveUp(ctx, last.err, unknown)
+		if failed == nil {
+			resp, failed = do(ctx, conn)
 		}
+		if retry.Unserved(wire.FromCall(failed, wire.Mutates)) {
+			turn <- nil
+		} else if failed != nil {
+			turn <- failed
+		}
+		return resp, failed
 	}
+	return call(ctx, c, &rpc[R]{effect: wire.Mutates, among: c.addresses, do: exclusive})
 }
 
-// tryTimeout returns how long the next try may take.
-func tryTimeout(ctx context.Context) time.Duration {
-	deadline, ok := ctx.Deadline()
-	if !ok {
-		return maxTry
-	}
-	return min(maxTry, max(retry.MinTry, time.Until(deadline)/3))
+// probe sends a health check, and returns when it has ended in any way.
+func probe(ctx context.Context, conn grpc.ClientConnInterface) {
+	_, _ = healthpb.NewHealthClient(conn).List(ctx, &healthpb.HealthListRequest{})
 }
 
 // noteTry records the end of a try at addr under ctx for the log of outages. It reports whether

@@ -50,7 +50,7 @@ func TestCallsThatFailTogetherAreOneFailure(t *testing.T) {
 		c := &conns{endpoints: []string{"a", "b"}, backoffs: map[string]addressBackoff{}}
 		for _, want := range []time.Duration{firstAvoid, 2 * firstAvoid, 4 * firstAvoid} {
 			for range 16 {
-				c.noteFailure(target{addr: "a"}, errors.New("connection reset"))
+				c.noteFailure("a", errors.New("connection reset"))
 			}
 			time.Sleep(want - time.Millisecond)
 			if !c.avoidedLocked("a") {

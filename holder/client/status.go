@@ -8,7 +8,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -82,7 +81,7 @@ func (s Status) Lagging(m Member) bool {
 // Status describes the cluster as the first node that answers sees it: the endpoints are asked in
 // their order, and then the members that the client has learned. It needs no leader.
 func (c *Client) Status(ctx context.Context) (Status, error) {
-	p, err := c.conns.status(ctx)
+	p, err := readAny(ctx, c.conns, askStatus)
 	if err != nil {
 		return Status{}, fmt.Errorf("status: %w", err)
 	}
@@ -105,8 +104,6 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	return status, nil
 }
 
-func (c *conns) status(ctx context.Context) (*leasepb.StatusResponse, error) {
-	return callAny(ctx, c, wire.Reads, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.StatusResponse, error) {
-		return leasepb.NewClusterServiceClient(conn).Status(ctx, &leasepb.StatusRequest{})
-	})
+func askStatus(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.StatusResponse, error) {
+	return leasepb.NewClusterServiceClient(conn).Status(ctx, &leasepb.StatusRequest{})
 }

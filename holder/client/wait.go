@@ -43,7 +43,7 @@ type wait struct {
 	sent     int    // the number of the latest poll
 	sentTo   string // its address
 	attempt  int    // the first poll under the present request id
-	inFlight int    // polls without a result
+	inFlight int    // polls without a result that are not overdue
 	failures int
 	begins   bool // the next poll is a first one
 	held     *lease.HeldError
@@ -53,21 +53,8 @@ type wait struct {
 }
 
 // rpc describes the polls for errors.
-func (w *wait) rpc() rpc[*leasepb.AcquireResponse] {
-	return rpc[*leasepb.AcquireResponse]{operation: operationOf(lease.OpAcquire, w.req.Key), effect: wire.Mutates}
-}
-
-// pollResult is the result of a poll.
-type pollResult struct {
-	number int
-	target target
-	length time.Duration
-	began  time.Time
-	sentAt time.Duration
-	resp   *leasepb.AcquireResponse
-	failed error
-	// unserved is its error if it had its time and was not served.
-	unserved error
+func (w *wait) rpc() *rpc[*leasepb.AcquireResponse] {
+	return &rpc[*leasepb.AcquireResponse]{operation: operationOf(lease.OpAcquire, w.req.Key), effect: wire.Mutates}
 }
 
 // wait is Acquire with a Wait. If nobody has said who has the key when the wait is over, it makes
@@ -137,7 +124,9 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Answer, error) {
 			}
 			next.Reset(pause)
 		case r := <-w.results:
-			w.inFlight--
+			if !r.late {
+				w.inFlight--
+			}
 			if r.number >= w.attempt { // otherwise of an earlier request id
 				answer, err, done := w.handleResult(ctx, r)
 				if done {
@@ -171,7 +160,7 @@ func (w *wait) nextLength(ctx context.Context) time.Duration {
 // store that keeps the poll that arrived last, or by another caller with the same request id.
 // Leaders keep the newest, so the polls of one wait cannot replace each other for ever.
 func (w *wait) scheduleNext(next *time.Timer, r pollResult) {
-	stranded := r.unserved != nil && r.target.addr == w.sentTo // the newest poll is at a node that does not serve
+	stranded := r.unserved != nil && r.conn.addr == w.sentTo // the newest poll is at a node that does not serve
 	switch {
 	case r.number < w.sent && w.sent >= w.attempt && !stranded: // a newer poll is in flight, or has set the time
 	case w.failures > 0:
@@ -192,34 +181,24 @@ func (w *wait) timedOut() error {
 
 // sendPoll sends the next poll.
 func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
-	addr, conn, done, err := w.client.conns.pickForPoll()
+	conn, err := w.client.conns.pickForPoll()
 	if err != nil {
 		return err
 	}
-	w.sent, w.sentTo = w.sent+1, addr
+	w.sent, w.sentTo = w.sent+1, conn.addr
 	m := w.req.Mutation()
 	p, err := wire.PollToProto(lease.Poll{Mutation: m, Wait: length, Waited: min(time.Since(w.began), lease.MaxWait)})
 	if err != nil {
-		done()
+		w.client.conns.releaseLongConn(conn)
 		return err
 	}
 	w.inFlight++
-	r := pollResult{number: w.sent, target: target{addr: addr, conn: w.client.conns.pinned(conn)}, length: length}
+	r := pollResult{number: w.sent, conn: conn, length: length, began: time.Now()}
+	timeout := length + min(max(m.TTL, minPollTimeout), maxPollTimeout)
 	w.polls.Go(func() {
-		defer done()
-		r.began = time.Now()
-		ctx, cancel := pollContext(w.client.conns.traced(lifetime), conn, length)
-		defer cancel()
-		r.sentAt = w.clock.Monotonic()
-		r.resp, r.failed = leasepb.NewLeaseServiceClient(r.target.conn).Acquire(ctx, p)
-		if w.client.conns.noteTry(ctx, addr, r.failed) {
-			err := w.rpc().explain(addr, r.failed)
-			r.unserved = err
-			w.unserved.Store(&err)
-		}
-		select {
-		case w.results <- r:
-		case <-lifetime.Done(): // the wait has ended
+		defer w.client.conns.releaseLongConn(conn)
+		if w.connect(lifetime, r) {
+			w.runPoll(lifetime, r, p, timeout)
 		}
 	})
 	return nil
@@ -230,7 +209,7 @@ func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Answer, err error, done bool) {
 	a, conns := w.rpc(), w.client.conns
 	if r.failed == nil {
-		conns.noteAnswer(r.target, wire.LeaderFromProto(r.resp.GetLeader()))
+		conns.noteAnswer(r.conn.addr, wire.LeaderFromProto(r.resp.GetLeader()))
 		answer, err = wire.AnswerFromProto(r.resp.GetAnswer())
 		if err != nil {
 			return answer, a.malformed(err), true
@@ -238,9 +217,9 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 		answer.SentAt = r.sentAt
 		return answer, nil, true
 	}
-	err = a.explain(r.target.addr, r.failed)
+	err = a.explain(r.conn.addr, r.failed)
 	if r.unserved != nil {
-		w.notify(&retry.TryError{Addr: r.target.addr, Err: r.unserved})
+		w.notify(&retry.TryError{Addr: r.conn.addr, Err: r.unserved})
 	}
 	var held *lease.HeldError
 	_, lost := errors.AsType[*lease.LostError](err)
@@ -248,7 +227,7 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 	_, restoring := errors.AsType[*lease.RestoringError](err)
 	switch {
 	case errors.As(err, &held):
-		conns.noteAnswer(r.target, wire.LeaderOf(r.failed))
+		conns.noteAnswer(r.conn.addr, wire.LeaderOf(r.failed))
 		w.failures, w.unknown, w.held = 0, nil, held
 		w.notify(held)
 		return lease.Answer{}, nil, false
@@ -264,9 +243,9 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 		w.unknown = err
 		fallthrough
 	case errors.Is(err, lease.ErrUnavailable):
-		conns.noteFailure(r.target, r.failed)
+		conns.noteFailure(r.conn.addr, r.failed)
 	default:
-		conns.noteAnswer(r.target, wire.LeaderOf(r.failed))
+		conns.noteAnswer(r.conn.addr, wire.LeaderOf(r.failed))
 		if w.unknown == nil && w.held != nil && w.inFlight > 0 {
 			w.unknown = fmt.Errorf("%s: another poll was still in the queue: %w", a.operation, lease.ErrOutcomeUnknown)
 		}

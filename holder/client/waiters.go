@@ -16,9 +16,9 @@ func (c *Client) Waiters(ctx context.Context, req lease.WaitersRequest) (lease.W
 	if err != nil {
 		return lease.WaitersPage{}, err
 	}
-	r := rpc[*leasepb.WaitersResponse]{
+	r := &rpc[*leasepb.WaitersResponse]{
 		operation: wire.OperationName{Name: "waiters", Key: req.Key},
-		do:        func(ctx context.Context, s service) (*leasepb.WaitersResponse, error) { return s.Waiters(ctx, p) },
+		do:        method(service.Waiters, p),
 	}
 	resp, err := read(ctx, c, lease.Linearizable, r)
 	if err != nil {

@@ -180,11 +180,11 @@ func (w *watch) explain(addr string, failed error) error {
 // read reads from the node at addr until that fails. It reports whether a message has come,
 // for which it waits for at most wait.
 func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield func(lease.WatchUpdate, error) bool) (begun bool, failed error) {
-	conn, release, err := w.conns.longConn(addr)
+	conn, err := w.conns.longConn(addr)
 	if err != nil {
 		return false, err
 	}
-	defer release()
+	defer w.conns.releaseLongConn(conn)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	idle := time.AfterFunc(wait, func() { cancel(errIdle) })
@@ -192,6 +192,9 @@ func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield
 	defer func() { // the stream itself reports a cancelled context
 		if failed != nil && errors.Is(context.Cause(ctx), errIdle) {
 			failed = errIdle
+		}
+		if errors.Is(failed, errIdle) || ctx.Err() == nil && !errors.Is(failed, errStopped) && retry.Unserved(wire.FromCall(failed, wire.Reads)) {
+			w.conns.retire(conn)
 		}
 	}()
 	req := w.request

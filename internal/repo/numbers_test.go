@@ -59,7 +59,7 @@ func constantIn(t *testing.T, file, name string) (found constant.Value) {
 }
 
 // TestNumbersOfDocumentsAreThoseOfTheCode holds the rows of tables that end in a number and a link to
-// its constant: | a try | 2 s | [`maxTry`](../holder/client/retry.go) |.
+// its constant: | a poll | 10 s | [`MaxPoll`](../lease/wait.go) |.
 func TestNumbersOfDocumentsAreThoseOfTheCode(t *testing.T) {
 	row := regexp.MustCompile("(?m)\\| ([\\d,]+) ?(\\w*) \\| \\[`(\\w+)`\\]\\((\\S+\\.go)\\) \\|$")
 	seen := 0

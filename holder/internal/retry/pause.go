@@ -2,6 +2,7 @@ package retry
 
 import (
 	"context"
+	"math"
 	"math/rand/v2"
 	"time"
 )
@@ -9,41 +10,44 @@ import (
 const (
 	// MinTry is the shortest try that is worth making.
 	MinTry = 50 * time.Millisecond
-	// MaxPause is the longest pause between two tries of a call. The first quickTries pauses are
-	// at most quickPause, since a leader whose process ends is replaced within tens of
-	// milliseconds.
-	MaxPause   = 500 * time.Millisecond
-	firstPause = 5 * time.Millisecond
-	quickPause = 10 * time.Millisecond
-	quickTries = 6
+	// MaxPause is the longest pause between two attempts of a call. Pauses grow slowly, so that
+	// they add only a fraction to an outage: a leader is replaced within 20 to 300 ms.
+	MaxPause    = 500 * time.Millisecond
+	firstPause  = 5 * time.Millisecond
+	pauseGrowth = 1.2
 )
 
-// Pause waits before try n+1, and returns false if ctx ends first. It has jitter, so that
-// clients that failed together do not return together.
-//
-// It leaves at least [MinTry] before the deadline of ctx for a last try. If there is less, it
-// waits for the end of ctx: the outcome of a try without time for an answer would be unknown.
-func Pause(ctx context.Context, n int) bool {
-	wait := jitter(maxPauseFor(n))
+// TimeLeft returns the time until the deadline of ctx: 0 after it, and the maximum without one.
+func TimeLeft(ctx context.Context) time.Duration {
 	if deadline, ok := ctx.Deadline(); ok {
-		switch left := time.Until(deadline) - MinTry; {
-		case left < firstPause:
-			<-ctx.Done()
-			return false
-		case left < wait:
-			wait = left
-		}
+		return max(0, time.Until(deadline))
 	}
-	return Sleep(ctx, wait)
+	return math.MaxInt64
 }
 
-// maxPauseFor returns the longest pause before try n+1. After the quick tries it doubles each
-// time.
-func maxPauseFor(n int) time.Duration {
-	if n < quickTries {
-		return min(quickPause, firstPause<<n)
+// NextPause returns the pause before attempt n+1. It has jitter, so that clients that failed
+// together do not return together.
+//
+// It leaves at least [MinTry] before the deadline of ctx for a last attempt. If there is less, it
+// returns false: the outcome of an attempt without time for a response would be unknown.
+func NextPause(ctx context.Context, n int) (time.Duration, bool) {
+	left := TimeLeft(ctx) - MinTry
+	return min(left, jitter(maxPauseFor(n))), left >= firstPause
+}
+
+// Pause waits for [NextPause]. If there is no time for another attempt, it waits for the end of ctx.
+// It returns false if ctx has ended.
+func Pause(ctx context.Context, n int) bool {
+	wait, ok := NextPause(ctx, n)
+	if !ok {
+		<-ctx.Done()
 	}
-	return min(MaxPause, quickPause<<min(n-quickTries+1, 10))
+	return ok && Sleep(ctx, wait)
+}
+
+// maxPauseFor returns the longest pause before attempt n+1.
+func maxPauseFor(n int) time.Duration {
+	return time.Duration(min(float64(MaxPause), float64(firstPause)*math.Pow(pauseGrowth, float64(n))))
 }
 
 // Backoff returns the pause after so many failures. It doubles with each, up to limit, and has

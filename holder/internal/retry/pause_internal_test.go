@@ -8,10 +8,13 @@ import (
 // The pauses are short while a leader that died is being replaced, and grow from then on:
 // clients must not press a cluster that has no leader.
 func TestPausesAreShortFirstAndGrow(t *testing.T) {
-	for n, want := range []time.Duration{5, 10, 10, 10, 10, 10, 20, 40, 80, 160, 320, 500, 500} {
-		if got := maxPauseFor(n); got != want*time.Millisecond {
-			t.Errorf("before try %d: %v, want %v ms", n+2, got, int64(want))
+	var elapsed time.Duration
+	for n := 0; maxPauseFor(n) < MaxPause; n++ {
+		pause := maxPauseFor(n)
+		if elapsed > 3*time.Second || pause > firstPause+elapsed/4 {
+			t.Fatalf("a pause of %v after %v", pause, elapsed)
 		}
+		elapsed += pause
 	}
 	for n := range 1000 {
 		if got := maxPauseFor(n); got <= 0 || got > MaxPause {

@@ -1,0 +1,249 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	// maxOpenAttempts limits the concurrent attempts of one call.
+	maxOpenAttempts = 8
+	// silenceInterval is how often an attempt without a response is reported.
+	silenceInterval = 2 * time.Second
+)
+
+// errOverdue describes an attempt that is still open.
+var errOverdue = status.Error(codes.DeadlineExceeded, "no response yet")
+
+// attempt is one request to one node.
+type attempt struct {
+	link     *link
+	began    time.Time
+	reported time.Duration // its age when its silence was last reported
+	overdue  bool
+}
+
+// attemptResult is how an attempt ended.
+type attemptResult[R any] struct {
+	*attempt
+	resp   R
+	failed error
+}
+
+// exchange is the state of one call. One goroutine at a time owns it, so callbacks are sequential.
+type exchange[R any] struct {
+	rpc[R]
+	route
+	conns   *conns
+	cancel  context.CancelFunc // ends all attempts
+	results chan attemptResult[R]
+
+	failures int
+	last     lastError
+
+	served bool // resp is valid
+	resp   R
+	// rejection is a node's definite error. Once it is set, no attempt starts.
+	rejection error
+}
+
+// call sends r until a node serves it or ctx ends. It retries attempts that fail, and hedges those
+// that are slow: see docs/retries.md. It returns after all attempts have, and updates r.unknown.
+func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
+	attempts, cancel := context.WithCancel(ctx)
+	defer cancel()
+	x := &exchange[R]{rpc: *r, route: route{among: r.among, began: time.Now()}, conns: c, cancel: cancel, results: make(chan attemptResult[R], 1)}
+	first, err := c.begin(&x.route)
+	if err != nil {
+		return resp, retry.GiveUp(ctx, err, r.unknown)
+	}
+	// The first attempt runs on the caller's goroutine. Only if it is slow does another take over.
+	done := make(chan struct{})
+	slow := time.AfterFunc(x.hedgeDelay(ctx), func() {
+		defer close(done)
+		x.run(attempts, x.advance(attempts))
+	})
+	result := x.send(attempts, first)
+	if slow.Stop() {
+		x.run(attempts, x.receive(attempts, result))
+	} else {
+		x.results <- result
+		<-done
+	}
+	r.unknown = x.unknown
+	switch {
+	case x.served:
+		return x.resp, nil
+	case x.rejection != nil:
+		return resp, lease.KeepUnknown(x.unknown, x.rejection)
+	default:
+		return resp, retry.GiveUp(ctx, x.last.err, x.unknown)
+	}
+}
+
+// The steps of a call return the time until the next step, or one of these.
+const (
+	finished  time.Duration = -1
+	unchanged time.Duration = -2
+)
+
+// run continues the call until it has an outcome, and then joins the open attempts.
+func (x *exchange[R]) run(ctx context.Context, wait time.Duration) {
+	var next <-chan time.Time
+	for wait != finished {
+		if wait != unchanged {
+			next = time.After(wait)
+		}
+		select {
+		case result := <-x.results:
+			wait = x.receive(ctx, result)
+		case <-next:
+			wait = x.advance(ctx)
+		case <-ctx.Done():
+			wait = finished
+		}
+	}
+	x.cancel()
+	for len(x.open) > 0 {
+		x.receive(ctx, <-x.results)
+	}
+}
+
+func (x *exchange[R]) send(ctx context.Context, a *attempt) attemptResult[R] {
+	resp, failed := x.do(x.conns.traced(ctx), x.conns.pinned(a.link.conn))
+	return attemptResult[R]{a, resp, failed}
+}
+
+func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
+	if x.toLeader() {
+		return x.conns.hedges.delay(ctx, minHedgeDelay)
+	}
+	return x.conns.hedges.delay(ctx, patientHedgeDelay)
+}
+
+// advance starts a retry or a hedge, if one is possible.
+func (x *exchange[R]) advance(ctx context.Context) time.Duration {
+	if x.rejection != nil {
+		if lease.CodeOf(lease.KeepUnknown(lease.ErrOutcomeUnknown, x.rejection)) == lease.CodeOutcomeUnknown {
+			return unchanged // only the open attempts can tell the outcome
+		}
+		return finished
+	}
+	x.delay = x.hedgeDelay(ctx)
+	x.noteOverdue(ctx)
+	// An attempt without time for a response would only make the outcome unknown.
+	if ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinTry/2 || len(x.open) == maxOpenAttempts {
+		return x.delay
+	}
+	a, err := x.conns.begin(&x.route)
+	if err != nil {
+		x.last.err = err
+		return finished
+	}
+	if a != nil {
+		go func() { x.results <- x.send(ctx, a) }()
+	}
+	return x.delay
+}
+
+// noteOverdue records the open attempts that are overdue, and reports those that stay silent.
+func (x *exchange[R]) noteOverdue(ctx context.Context) {
+	for _, a := range x.open {
+		age := time.Since(a.began)
+		if age >= x.delay {
+			a.overdue = true
+			x.conns.suspect(a.link)
+		}
+		if age-a.reported >= silenceInterval {
+			a.reported = age
+			x.report(ctx, a.link.addr, errOverdue)
+		}
+	}
+}
+
+// report passes the result of an attempt to the outage log, and to onTry if it was not served.
+func (x *exchange[R]) report(ctx context.Context, addr string, failed error) {
+	if !x.quiet && x.conns.noteTry(ctx, addr, failed) && x.onTry != nil {
+		x.onTry(&retry.TryError{Addr: addr, Err: x.explain(addr, failed)})
+	}
+}
+
+// receive handles the end of an attempt.
+func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Duration {
+	defer x.conns.release(r.link)
+	x.open = slices.DeleteFunc(x.open, func(a *attempt) bool { return a == r.attempt })
+	x.report(ctx, r.link.addr, r.failed)
+	if r.failed == nil {
+		if !x.served {
+			x.served, x.resp = true, r.resp
+			x.conns.noteServed(&x.route, r.attempt, leaderIn(r.resp))
+		} else if x.effect == wire.Mutates && x.unknown == nil { // the response is discarded
+			x.unknown = x.explain(r.link.addr, errOverdue)
+		}
+		return finished
+	}
+	err := x.explain(r.link.addr, r.failed)
+	switch {
+	case errors.Is(err, lease.ErrOutcomeUnknown):
+		x.unknown = err
+	case !errors.Is(err, lease.ErrUnavailable):
+		return x.rejected(ctx, r, err)
+	}
+	switch {
+	case x.served, x.rejection != nil && len(x.open) == 0:
+		return finished
+	case x.rejection != nil:
+		return unchanged
+	}
+	return x.unserved(ctx, r, err)
+}
+
+// rejected handles a definite error. Another attempt of a mutation may have caused it, or may still
+// succeed, so the open ones get the time that this one took.
+func (x *exchange[R]) rejected(ctx context.Context, r attemptResult[R], err error) time.Duration {
+	x.conns.noteServed(&x.route, r.attempt, wire.LeaderOf(r.failed))
+	x.rejection = err
+	if len(x.open) == 0 || x.effect == wire.Reads && lease.CodeOf(err) != lease.CodeExhausted {
+		return finished
+	}
+	return time.Since(r.began) + x.hedgeDelay(ctx)
+}
+
+// unserved handles an attempt that must be retried.
+func (x *exchange[R]) unserved(ctx context.Context, r attemptResult[R], err error) time.Duration {
+	if ctx.Err() == nil || r.overdue { // otherwise the node had too little time
+		x.conns.suspect(r.link)
+		if x.toLeader() {
+			x.conns.noteFailure(r.link.addr, r.failed)
+		}
+	}
+	x.last.add(ctx, r.failed, err)
+	if x.last.onlyForeign(x.conns, r.link.addr, r.failed) {
+		return finished
+	}
+	x.retrying = true
+	x.failures++
+	pause, ok := retry.NextPause(ctx, x.failures-1)
+	if !ok {
+		return retry.TimeLeft(ctx)
+	}
+	return pause
+}
+
+// leaderIn returns the leader that a response names, if any.
+func leaderIn(resp any) wire.Leader {
+	if named, ok := resp.(interface{ GetLeader() *leasepb.Leader }); ok {
+		return wire.LeaderFromProto(named.GetLeader())
+	}
+	return wire.Leader{}
+}

@@ -1,0 +1,71 @@
+package client
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+)
+
+const (
+	// minHedgeDelay and maxHedgeDelay bound the hedge delay. firstHedgeDelay applies before the
+	// first response, and leaves time to connect.
+	minHedgeDelay   = 100 * time.Millisecond
+	firstHedgeDelay = 250 * time.Millisecond
+	maxHedgeDelay   = 5 * time.Second
+	// patientHedgeDelay is the minimum for polls and for calls that any node can serve. The latency
+	// of lease operations says little about them.
+	patientHedgeDelay = time.Second
+
+	// The hedge budget is a token bucket, as in gRPC's proposal A6. It also refills with time,
+	// because a client whose node is dead has no successes.
+	hedgeBurst      = 10
+	hedgesPerCall   = 0.1
+	hedgesPerSecond = 1
+)
+
+// hedgePolicy decides when a client sends a further attempt while one is open. It is safe for
+// concurrent use.
+type hedgePolicy struct {
+	mu                 sync.Mutex
+	measured           bool
+	latency, deviation time.Duration // smoothed as in RFC 6298
+	spent              float64       // tokens missing from the bucket
+	refilled           time.Time
+}
+
+// observe records the latency of an attempt that was served.
+func (p *hedgePolicy) observe(latency time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.measured = true
+	p.deviation += ((latency - p.latency).Abs() - p.deviation) / 4
+	p.latency += (latency - p.latency) / 8
+	p.spent = max(0, p.spent-hedgesPerCall)
+}
+
+// delay returns after how long an attempt is overdue. It is at least floor, unless that would leave
+// too little of ctx for further attempts.
+func (p *hedgePolicy) delay(ctx context.Context, floor time.Duration) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delay := firstHedgeDelay
+	if p.measured {
+		delay = min(p.latency+4*p.deviation, maxHedgeDelay)
+	}
+	return min(max(delay, floor), max(retry.MinTry, retry.TimeLeft(ctx)/3))
+}
+
+// spend takes a token for a hedge, and reports whether there was one.
+func (p *hedgePolicy) spend() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	p.spent, p.refilled = max(0, p.spent-now.Sub(p.refilled).Seconds()*hedgesPerSecond), now
+	if p.spent+1 > hedgeBurst {
+		return false
+	}
+	p.spent++
+	return true
+}

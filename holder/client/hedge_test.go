@@ -1,0 +1,222 @@
+package client_test
+
+import (
+	"context"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+// delayResponses makes nodes apply requests at once, and respond after d.
+func delayResponses(d time.Duration, nodes ...*backend) {
+	for _, b := range nodes {
+		b.set(func() {
+			b.fault = func(ctx context.Context, _ int, serve serveCall) (any, error) {
+				resp, err := serve()
+				if !retry.Sleep(ctx, d) {
+					return nil, ctx.Err()
+				}
+				return resp, err
+			}
+		})
+	}
+}
+
+func rejectWith(err error, nodes ...*backend) {
+	for _, b := range nodes {
+		b.set(func() {
+			b.fault = func(context.Context, int, serveCall) (any, error) {
+				return nil, wire.StatusOf(err, wire.Leader{}).Err()
+			}
+		})
+	}
+}
+
+func timeGet(t *testing.T, c *client.Client) time.Duration {
+	t.Helper()
+	start := time.Now()
+	if _, err := c.Get(within(t, long), lease.GetRequest{Key: "k"}); err != nil {
+		t.Error(err)
+	}
+	return time.Since(start)
+}
+
+func totalCalls(nodes []*backend) (n int) {
+	for _, b := range nodes {
+		n += b.count()
+	}
+	return n
+}
+
+// withWarmClient runs test with three nodes and a client that has made one call.
+func withWarmClient(t *testing.T, test func(*testing.T, []*backend, *client.Client)) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 3, leasetest.NewMemory(lease.NewSystemClock()))
+		timeGet(t, c)
+		test(t, nodes, c)
+	})
+}
+
+func TestTheLeaseCountsFromTheWinningAttempt(t *testing.T) {
+	for name, tc := range map[string]struct{ others, wait, sent time.Duration }{
+		"slow first attempt": {others: 4 * time.Second},
+		"overdue poll":       {others: 4 * time.Second, wait: time.Minute},
+		"hedge":              {others: time.Second, sent: 100 * time.Millisecond},
+	} {
+		withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
+			delayResponses(4*time.Second, nodes[0])
+			delayResponses(tc.others, nodes[1:]...)
+			clock := lease.NewSystemClock()
+			start := clock.Monotonic()
+			a, err := c.Acquire(within(t, 5*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: tc.wait, Clock: clock})
+			if err != nil || a.SentAt-start != tc.sent || a.SentAt+a.Remaining > start+time.Minute || a.Record.Epoch != 1 {
+				t.Errorf("%s: began at %v, got %+v, %v", name, start, a, err)
+			}
+		})
+	}
+}
+
+func TestCallsLeaveASilentNodeBeyondTheBudget(t *testing.T) {
+	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
+		delayResponses(time.Hour, nodes[0])
+		var calls sync.WaitGroup
+		for range 100 {
+			calls.Go(func() {
+				if took := timeGet(t, c); took > 200*time.Millisecond {
+					t.Errorf("a call took %v", took)
+				}
+			})
+		}
+		calls.Wait()
+		if took := timeGet(t, c); took > 0 {
+			t.Errorf("a new call took %v", took)
+		}
+	})
+}
+
+func TestHedgesHaveABudgetThatRefills(t *testing.T) {
+	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
+		delayResponses(time.Hour, nodes...)
+		var calls sync.WaitGroup
+		for range 100 {
+			calls.Go(func() { timeGet(t, c) })
+		}
+		time.Sleep(time.Second)
+		if hedges := totalCalls(nodes) - 101; hedges != 10 {
+			t.Errorf("%d hedges", hedges)
+		}
+		delayResponses(0, nodes[1:]...)
+		calls.Wait()
+	})
+}
+
+func TestTheHedgeDelayAdapts(t *testing.T) {
+	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
+		delayResponses(2*time.Second, nodes...)
+		timeGet(t, c)
+		before := totalCalls(nodes)
+		for range 10 {
+			timeGet(t, c)
+		}
+		if n := totalCalls(nodes) - before; n != 10 {
+			t.Errorf("%d attempts for 10 calls", n)
+		}
+	})
+}
+
+func TestARejectedHedgeDoesNotHideAnOpenAttempt(t *testing.T) {
+	full, held := &lease.ExhaustedError{Resource: "calls", Limit: 1}, &lease.HeldError{Record: lease.Record{Key: "k"}}
+	for _, tc := range []struct {
+		rejection error
+		first     time.Duration
+		want      lease.Code
+	}{
+		{full, 3 * time.Second, ""},
+		{full, time.Hour, lease.CodeOutcomeUnknown},
+		{held, 150 * time.Millisecond, ""},
+		{held, time.Hour, lease.CodeHeld},
+	} {
+		withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
+			delayResponses(tc.first, nodes[0])
+			rejectWith(tc.rejection, nodes[1:]...)
+			if _, err := c.Acquire(within(t, long), acquireK); lease.CodeOf(err) != tc.want {
+				t.Errorf("%+v: got %v", tc, err)
+			}
+		})
+	}
+}
+
+func (b *backend) ChangeSettings(context.Context, *leasepb.ChangeSettingsRequest) (*leasepb.SettingsResponse, error) {
+	return &leasepb.SettingsResponse{}, nil
+}
+
+func TestAdministrationIsNotDuplicated(t *testing.T) {
+	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
+		delayResponses(10*time.Second, nodes...)
+		_, err := c.ChangeSettings(within(t, long), nil)
+		if n := totalCalls(nodes) - 1; err != nil || n != 1 {
+			t.Errorf("%d attempts: %v", n, err)
+		}
+	})
+}
+
+func TestANewConnectionReachesAnotherNodeBehindOneAddress(t *testing.T) {
+	for name, fail := range map[string]func(*backend){
+		"silent":    func(b *backend) { delayResponses(time.Hour, b) },
+		"no leader": func(b *backend) { rejectWith(lease.ErrUnavailable, b) },
+	} {
+		for _, wait := range []time.Duration{0, time.Minute} {
+			bubble.Test(t, func(t *testing.T) {
+				store := leasetest.NewMemory(lease.NewSystemClock())
+				bad, good := bufconn.Listen(1<<16), bufconn.Listen(1<<16)
+				fail(serveNode(t, bad, &backend{store: store}))
+				serveNode(t, good, &backend{store: store})
+				start := time.Now()
+				var dials atomic.Int32
+				c, err := client.Dial([]string{"balancer"}, client.WithFixedEndpoints(), client.WithDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+					if dials.Add(1); time.Since(start) < 2*time.Second {
+						return bad.DialContext(ctx)
+					}
+					return good.DialContext(ctx)
+				}))
+				succeed(t, "dial", err)
+				defer func() { _ = c.Close() }()
+				for _, key := range []string{"a", "b", "c", "d", "e"} {
+					acquired(t, c, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute, Wait: wait})
+				}
+				if took := time.Since(start); took > 4*time.Second || dials.Load() > 6 {
+					t.Errorf("%s, wait %v: %d connections in %v", name, wait, dials.Load(), took)
+				}
+			})
+		}
+	}
+}
+
+func TestSlowConnectingIsNotAbandoned(t *testing.T) {
+	for _, wait := range []time.Duration{0, time.Minute} {
+		bubble.Test(t, func(t *testing.T) {
+			l := bufconn.Listen(1 << 16)
+			serveNode(t, l, &backend{store: leasetest.NewMemory(lease.NewSystemClock())})
+			c, err := client.Dial([]string{"far"}, client.WithDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+				retry.Sleep(ctx, 6*time.Second)
+				return l.DialContext(ctx)
+			}))
+			succeed(t, "dial", err)
+			defer func() { _ = c.Close() }()
+			_, err = c.Acquire(within(t, 8*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
+			succeed(t, "acquire", err)
+		})
+	}
+}

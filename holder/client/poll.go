@@ -1,0 +1,87 @@
+package client
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/grpc/connectivity"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/holder/internal/retry"
+)
+
+// After its time in the queue, a poll stays open for a TTL within these bounds. A later grant would
+// have expired on arrival.
+const (
+	minPollTimeout = 2 * time.Second
+	maxPollTimeout = 30 * time.Second
+)
+
+// pollResult is the result of a poll.
+type pollResult struct {
+	number int
+	conn   *longConn
+	length time.Duration
+	began  time.Time
+	sentAt time.Duration
+	resp   *leasepb.AcquireResponse
+	failed error
+	// unserved is its error if it had its time and was not served.
+	unserved error
+	// late marks the second result of a poll that was reported as overdue.
+	late bool
+}
+
+// connect waits for the connection of r, and reports whether to send the poll. If connecting is slow,
+// the poll fails as not sent, but connecting continues for the sake of later polls.
+func (w *wait) connect(ctx context.Context, r pollResult) bool {
+	c := w.client.conns
+	if c.connectsSoon(ctx, r.conn) {
+		return true
+	}
+	r.failed = wire.Unsent(errOverdue)
+	w.deliver(ctx, r)
+	if r.conn.awaitConnected(ctx) && r.conn.GetState() == connectivity.Ready {
+		c.reinstate(r.conn)
+	}
+	return false
+}
+
+// runPoll sends a poll and delivers its result. An overdue poll is reported as failed, so that the
+// next goes elsewhere, but it stays open: it may carry the grant.
+func (w *wait) runPoll(ctx context.Context, r pollResult, p *leasepb.AcquireRequest, timeout time.Duration) {
+	c, overdue, reported := w.client.conns, r, make(chan struct{})
+	overdue.failed = errOverdue
+	slow := time.AfterFunc(r.length+c.hedges.delay(ctx, patientHedgeDelay), func() {
+		defer close(reported)
+		w.deliver(ctx, overdue)
+	})
+	open, cancel := context.WithTimeout(c.traced(ctx), timeout)
+	defer cancel()
+	r.sentAt = w.clock.Monotonic()
+	r.resp, r.failed = leasepb.NewLeaseServiceClient(c.pinned(r.conn)).Acquire(open, p)
+	if r.late = !slow.Stop(); r.late {
+		<-reported
+		if retry.Unserved(wire.FromCall(r.failed, wire.Mutates)) {
+			return
+		}
+		c.reinstate(r.conn)
+		c.hedges.observe(time.Since(r.began) - r.length)
+	}
+	w.deliver(ctx, r)
+}
+
+// deliver passes r to the wait, unless that has ended.
+func (w *wait) deliver(ctx context.Context, r pollResult) {
+	if c := w.client.conns; c.noteTry(ctx, r.conn.addr, r.failed) {
+		err := w.rpc().explain(r.conn.addr, r.failed)
+		r.unserved = err
+		w.unserved.Store(&err)
+		c.retire(r.conn)
+	}
+	select {
+	case w.results <- r:
+	case <-ctx.Done():
+	}
+}

@@ -1,0 +1,179 @@
+package client
+
+import (
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/api/callstream"
+	"github.com/leasenode/leasenode/api/wire"
+)
+
+// redialInterval limits the rate of extra connections, over all addresses of a client.
+const redialInterval = 500 * time.Millisecond
+
+// link is a connection for short calls. An address is not a node: behind a load balancer or a DNS
+// name, a new connection may reach another. The mutex of conns guards the mutable fields.
+type link struct {
+	addr string
+	conn *callstream.Conn
+
+	attempts int // in progress
+	// suspected is since when attempts have failed or been overdue, with none served; or zero.
+	// Dialing a replacement restarts it.
+	suspected time.Time
+	// silent says that another link has served a call that this one was asked first.
+	silent bool
+}
+
+// route is where one call has sent its attempts.
+type route struct {
+	among    func() []string // as in rpc
+	began    time.Time
+	open     []*attempt
+	tried    []string      // addresses, the most recent last
+	retrying bool          // the next attempt replaces one that failed
+	delay    time.Duration // the current hedge delay
+}
+
+func (r *route) toLeader() bool { return r.among == nil }
+
+// begin adds an attempt to r. It returns nil if r has open attempts and no other node or no hedge
+// budget is left. Release the link after the attempt.
+func (c *conns) begin(r *route) (*attempt, error) {
+	addrs := c.candidates(r)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, addr := range addrs {
+		l, err := c.linkLocked(addr)
+		if err != nil {
+			return nil, err
+		}
+		redial := slices.Contains(r.tried, addr) && !l.suspected.IsZero() && time.Since(l.suspected) >= max(c.redialAfterLocked(), r.delay)
+		if !redial && slices.ContainsFunc(r.open, func(a *attempt) bool { return a.link == l }) {
+			continue
+		}
+		// Leaving a silent node adds no load to those that work.
+		hedge := !r.retrying && slices.ContainsFunc(r.open, func(a *attempt) bool { return !a.link.silent })
+		if hedge && !c.hedges.spend() {
+			break
+		}
+		if redial {
+			l.suspected = time.Now()
+			if l, err = c.newLinkLocked(addr); err != nil {
+				return nil, err
+			}
+		}
+		l.attempts++
+		a := &attempt{link: l, began: time.Now()}
+		r.open, r.retrying = append(r.open, a), false
+		r.tried = append(slices.DeleteFunc(r.tried, func(tried string) bool { return tried == addr }), addr)
+		return a, nil
+	}
+	return nil, nil
+}
+
+// candidates returns the addresses for the next attempt of r, the best first: the leader, and then
+// the least recently tried.
+func (c *conns) candidates(r *route) []string {
+	byLastAttempt := func(addrs []string) []string {
+		return slices.SortedStableFunc(slices.Values(addrs), func(a, b string) int {
+			return slices.Index(r.tried, a) - slices.Index(r.tried, b)
+		})
+	}
+	if !r.toLeader() {
+		return byLastAttempt(r.among())
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(r.tried) == 0 {
+		return []string{c.pickLocked()}
+	}
+	addrs := byLastAttempt(c.addressesLocked())
+	if r.retrying && time.Since(r.began) < c.redialAfterLocked() {
+		// A retry at a dead node would cost a hedge delay. Later, it may be the only one that is back.
+		addrs = append(slices.DeleteFunc(slices.Clone(addrs), c.avoidedLocked), addrs...)
+	}
+	if c.leader != "" && !slices.ContainsFunc(r.open, func(a *attempt) bool { return a.link.addr == c.leader }) {
+		return slices.Insert(addrs, 0, c.leader)
+	}
+	return addrs
+}
+
+// redialAfterLocked returns the minimum time between extra connections to one address.
+func (c *conns) redialAfterLocked() time.Duration {
+	return redialInterval * time.Duration(len(c.addressesLocked()))
+}
+
+// linkLocked returns the current link to addr, and creates it if there is none.
+func (c *conns) linkLocked(addr string) (*link, error) {
+	if c.closed {
+		return nil, errClientClosed
+	}
+	if l, ok := c.open[addr]; ok {
+		return l, nil
+	}
+	l, err := c.newLinkLocked(addr)
+	if err == nil {
+		c.open[addr] = l
+	}
+	return l, err
+}
+
+func (c *conns) newLinkLocked(addr string) (*link, error) {
+	conn, err := c.connect(addr)
+	if err != nil {
+		return nil, err
+	}
+	l := &link{addr: addr, conn: callstream.Over(conn)}
+	c.links[l] = struct{}{}
+	return l, nil
+}
+
+// release ends one attempt on l.
+func (c *conns) release(l *link) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	l.attempts--
+	c.closeUnusedLocked(l)
+}
+
+// closeUnusedLocked closes l if it is neither current nor in use.
+func (c *conns) closeUnusedLocked(l *link) {
+	if l.attempts == 0 && !c.closed && c.open[l.addr] != l {
+		delete(c.links, l)
+		c.background.Go(func() { _ = l.conn.Close() }) // it can block on a dead peer
+	}
+}
+
+// suspect records that an attempt on l has failed or is overdue.
+func (c *conns) suspect(l *link) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if l.suspected.IsZero() {
+		l.suspected = time.Now()
+	}
+}
+
+// noteServed records that a node has served the attempt a of r, and the leader that it named.
+func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
+	c.mu.Lock()
+	l := a.link
+	if old := c.open[l.addr]; old != l && !c.closed && !old.suspected.IsZero() {
+		c.open[l.addr] = l
+		c.closeUnusedLocked(old)
+	}
+	if !r.toLeader() { // a node that is cut off from the leader serves these, too
+		c.mu.Unlock()
+		return
+	}
+	l.suspected, l.silent = time.Time{}, false
+	for _, other := range r.open {
+		if other.began.Before(a.began) && !other.link.suspected.IsZero() {
+			other.link.silent = true
+			c.avoidLocked(other.link.addr)
+		}
+	}
+	c.mu.Unlock()
+	c.hedges.observe(time.Since(a.began))
+	c.noteAnswer(l.addr, leader)
+}
