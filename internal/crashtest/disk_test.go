@@ -61,8 +61,8 @@ func TestAStoppedNodeGoesOn(t *testing.T) {
 		status, err := c.Dial((stopped+1)%3, (stopped+2)%3).Status(ctx)
 		return err == nil && status.Leader != "" && status.Leader != fmt.Sprintf("n%d", stopped+1)
 	})
-	rest := time.NewTimer(time.Until(began.Add(time.Duration(testsize.Pick(35, 5)) * time.Second))) // a follower's, and a leader's
-	<-rest.C                                                                                        // the stop itself is what is tested
+	rest := time.NewTimer(time.Until(began.Add(time.Duration(testsize.Pick(65, 1)) * time.Second)))
+	<-rest.C // the stop itself is what is tested
 	c.Signal(stopped, syscall.SIGCONT)
 	c.AwaitAgreement()
 	c.checkKept(l.end())

@@ -8,6 +8,7 @@ import (
 	"os/signal"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -50,6 +51,7 @@ func serveFaulty(args []string) int {
 	}()
 	parts := node.SystemParts(hclog.New(&hclog.LoggerOptions{Name: args[0], Output: os.Stderr}))
 	parts.OpenStores = func(cfg storage.Config) (*storage.Stores, error) {
+		cfg.Wake = time.Tick(10 * time.Millisecond) // the watchdog's minute takes 6 s
 		cfg.Wrap = func(m storage.Backend) storage.Backend { return faultyBackend{m, &hangs, &fails} }
 		return storage.Open(cfg)
 	}

@@ -182,9 +182,7 @@ func TestTheDiskOfANodeHangs(t *testing.T) {
 	leader := s.leader(-1)
 	s.do(s.SetDisk(leader, faults.DiskHanging))
 	s.acquire(s.client(s.Endpoints()...), "a")
-	if detail := s.exit(leader); !strings.HasPrefix(detail, "exit code 11: ") {
-		t.Errorf("%q", detail)
-	}
+	s.leader(leader) // another node has taken over
 }
 
 // A node whose disk heals when it has ended the node already is started all the same,

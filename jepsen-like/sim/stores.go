@@ -124,10 +124,10 @@ func (s *sink) Close() error {
 }
 
 // The watchdog of a node wakes up ten times a second. Here it does so only while its
-// disk may hang, and for as long after as it looks back.
+// disk may hang, and a little longer.
 const (
 	wakeInterval = 100 * time.Millisecond
-	wakesAfter   = 60
+	wakesAfter   = 2
 )
 
 // wakeLoop wakes the watchdog of proc until its disk has been well for a while.

@@ -3,7 +3,6 @@ package storage
 import (
 	"errors"
 	"fmt"
-	"time"
 )
 
 // wayOut says what to do about a directory that has lost data.
@@ -97,23 +96,10 @@ func (e *GapError) Error() string {
 type HangError struct {
 	// Op is the operation that hangs.
 	Op string
-	// Busy is how much of the last Of the storage calls took.
-	Busy, Of time.Duration
-	// Role is the node's role at that time.
-	Role RaftRole
 }
 
-// RaftRole is the role of a node. A leader with a hanging disk stops earlier than a follower.
-type RaftRole string
-
-// The roles.
-const (
-	RoleLeader   RaftRole = "leader"
-	RoleFollower RaftRole = "follower"
-)
-
 func (e *HangError) Error() string {
-	return fmt.Sprintf("the disk hangs (%s), for %v of the last %v: this node, a %s, stops so that the others can take over", e.Op, e.Busy, e.Of, e.Role)
+	return fmt.Sprintf("the disk hangs: an operation (%s) has not completed in %v", e.Op, hangTimeout)
 }
 
 // ErrClosed is returned by every call after Close.

@@ -26,7 +26,7 @@ func newMetrics(registry prometheus.Registerer) *metrics {
 	m := &metrics{
 		registry: registry,
 		calls: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "leasenode_storage_op_seconds", Help: "Duration of raft log and vote storage operations, by op.", Buckets: prometheus.ExponentialBuckets(0.00005, 2, 18), // to 6.6 s: a hang ends the node
+			Name: "leasenode_storage_op_seconds", Help: "Duration of raft log and vote storage operations, by op.", Buckets: prometheus.ExponentialBuckets(0.00005, 2, 18), // to 6.6 s
 		}, []string{"op"}),
 		hangs:    counter("leasenode_storage_hangs_total", "1 once the disk has hung for so long that the node stops."),
 		failures: counter("leasenode_storage_failures_total", "1 once a write, fsync or read has failed; the node then stops."),

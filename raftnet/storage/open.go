@@ -35,7 +35,7 @@ type Config struct {
 	// logged, if that was possible.
 	End func(error)
 	// Leads reports whether the node is raft's leader, even if it has not opened its term yet.
-	// It is called ten times a second and for each configuration entry, and must not block.
+	// It is called for each configuration entry, and must not block.
 	Leads func() bool
 
 	// VerifySnapshot, if set, checks the content of each new snapshot, read back from its file. If

@@ -7,40 +7,41 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// watchdog ends the process when the disk hangs. A leader with a hanging disk still sends
-// heartbeats, so its followers start no election. But it commits nothing, and cannot transfer
-// the leadership.
-//
-// A wake-up is busy if a call is in progress that was already in progress at the previous
-// wake-up. Shorter calls never count, however many there are: a busy disk does not hang.
+// The watchdog counts wake-ups instead of reading a clock, so that a stopped process or a suspended
+// machine does not look like a hung disk.
+const (
+	wakeInterval = 100 * time.Millisecond
+	hangTimeout  = time.Minute
+)
+
+// watchdog ends the process when a single call has been in progress for hangTimeout. A disk that
+// completes calls is not hung, however slow it is: a restart would not help, and all nodes may
+// share the cause.
 //
 // Calls for the log and the vote are watched, but not those for snapshots: these take long on a
 // healthy disk too, and if the disk hangs, so do the others.
 type watchdog struct {
-	leads   func() bool
 	end     func(error)
 	logger  hclog.Logger
 	metrics *metrics
 
-	mu     sync.Mutex
-	calls  map[*diskCall]struct{}
-	lastOp string
-	meter  hangMeter
+	mu    sync.Mutex
+	calls map[*diskCall]struct{}
 }
 
 // diskCall is a call in progress.
 type diskCall struct {
 	op    string
 	began time.Time
-	// seen is set if the call was in progress at a wake-up.
-	seen bool
+	// age is wakeInterval for each wake-up during the call.
+	age time.Duration
 }
 
 // logTimeout bounds the wait for logging the reason before the process ends.
 const logTimeout = 200 * time.Millisecond
 
 func newWatchdog(cfg Config, m *metrics) *watchdog {
-	return &watchdog{leads: cfg.Leads, end: cfg.End, logger: cfg.Logger, metrics: m, calls: map[*diskCall]struct{}{}}
+	return &watchdog{end: cfg.End, logger: cfg.Logger, metrics: m, calls: map[*diskCall]struct{}{}}
 }
 
 // begin is called at the start of an operation, and the returned function at its end.
@@ -80,21 +81,14 @@ func (w *watchdog) watchLoop(wake <-chan time.Time, stop <-chan struct{}) {
 
 // check does one wake-up, and returns an error if the disk hangs.
 func (w *watchdog) check() *HangError {
-	role := RoleFollower
-	if w.leads() {
-		role = RoleLeader
-	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	busy := false
 	for c := range w.calls {
-		if c.seen {
-			busy, w.lastOp = true, c.op
+		if c.age += wakeInterval; c.age > hangTimeout {
+			return &HangError{Op: c.op}
 		}
-		c.seen = true
 	}
-	w.meter.wake(busy)
-	return w.meter.hangs(role, w.lastOp)
+	return nil
 }
 
 // fire ends the process. It logs the reason in a goroutine and waits only briefly for that: the

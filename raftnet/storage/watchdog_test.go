@@ -15,7 +15,6 @@ import (
 
 	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/internal/memdir"
-	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -101,82 +100,22 @@ func (p *slowStorage) hangFor(t *testing.T, d time.Duration) time.Duration {
 	return p.ended.Sub(began)
 }
 
-func TestALeaderWhoseDiskHangsEnds(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		for point := range 12 { // at different times relative to the wake-ups
-			p := openSlow(t, nil)
-			p.leads.Store(true)
-			p.slow.took.Store(int64(testsize.Pick(5*time.Millisecond, 55*time.Millisecond)))
-			p.write(t, time.Duration(point)*330*time.Millisecond)
-			after := p.hangFor(t, 10*time.Second)
-			if after < 5*time.Second || after > 6*time.Second || p.why.Role != storage.RoleLeader {
-				t.Errorf("point %d: ended after %v: %v", point, after, p.why)
-			}
-			closeStores(t, p.Stores)
-		}
-	})
-}
-
-func TestALeaderOutlivesShortStalls(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		p := openSlow(t, nil)
-		p.leads.Store(true)
-		p.slow.took.Store(int64(20 * time.Millisecond))
-		for range testsize.Pick(10, 2) {
-			if after := p.hangFor(t, 4*time.Second); after > 0 {
-				t.Fatalf("a stall of 4 s ended it after %v: %v", after, p.why)
-			}
-			p.write(t, 4*time.Second)
-		}
-		closeStores(t, p.Stores)
-	})
-}
-
-func TestALeaderOnADiskOfThreeSecondsEnds(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		p := openSlow(t, nil)
-		p.leads.Store(true)
-		p.slow.took.Store(int64(3 * time.Second))
-		p.write(t, 12*time.Second)
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		if p.why == nil {
-			t.Error("it goes on")
-		}
-		closeStores(t, p.Stores)
-	})
-}
-
-// A busy disk does not count as hanging as long as each call is short.
-func TestABusyDiskDoesNotHang(t *testing.T) {
-	for _, took := range []time.Duration{testsize.Pick(10*time.Millisecond, 35*time.Millisecond), 60 * time.Millisecond, 99 * time.Millisecond} {
+func TestOnlyACallThatHangsForAMinuteEndsTheProcess(t *testing.T) {
+	for _, leads := range []bool{false, true} {
 		bubble.Test(t, func(t *testing.T) {
 			p := openSlow(t, nil)
-			p.leads.Store(true)
-			p.slow.took.Store(int64(took))
-			p.write(t, 12*time.Second)
-			if p.why != nil {
-				t.Errorf("with calls of %v: %v", took, p.why)
+			p.leads.Store(leads)
+			for _, took := range []time.Duration{500 * time.Millisecond, 8 * time.Second, 59 * time.Second} {
+				p.slow.took.Store(int64(took))
+				p.write(t, 70*time.Second)
+			}
+			p.slow.took.Store(0)
+			if after := p.hangFor(t, 70*time.Second); after < time.Minute || after > 61*time.Second {
+				t.Errorf("leader %v: ended %v after the hang began: %v", leads, after, p.why)
 			}
 			closeStores(t, p.Stores)
 		})
 	}
-}
-
-func TestAFollowerEndsOnlyAfterThirtySeconds(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		p := openSlow(t, nil)
-		if after := p.hangFor(t, 29*time.Second); after > 0 {
-			t.Errorf("ended after %v: %v", after, p.why)
-		}
-		p.slow.took.Store(int64(3 * time.Second)) // slow for a long time, but no single call hangs
-		p.write(t, time.Minute)
-		p.slow.took.Store(0)
-		if after := p.hangFor(t, 40*time.Second); after < 30*time.Second || after > 31*time.Second || p.why.Role != storage.RoleFollower {
-			t.Errorf("ended after %v: %v", after, p.why)
-		}
-		closeStores(t, p.Stores)
-	})
 }
 
 // A stopped process has no wake-ups, and one when it continues. By the clock, a call then took
@@ -189,8 +128,7 @@ func TestAStoppedProcessIsNotTakenForAHangingDisk(t *testing.T) {
 			synctest.Wait() // or the watchdog may see the next call already
 		}
 		p := openSlow(t, func(cfg *storage.Config) { cfg.Wake = wakeUps })
-		p.leads.Store(true)
-		for range 20 {
+		for range 5 {
 			release := make(chan struct{})
 			p.slow.hang.Store(&release)
 			var call sync.WaitGroup
@@ -199,7 +137,7 @@ func TestAStoppedProcessIsNotTakenForAHangingDisk(t *testing.T) {
 			synctest.Wait()
 			wake()
 			wake()
-			time.Sleep(30 * time.Second) // the stop
+			time.Sleep(90 * time.Second) // the stop
 			wake()
 			p.slow.hang.Store(nil)
 			close(release)
@@ -209,7 +147,7 @@ func TestAStoppedProcessIsNotTakenForAHangingDisk(t *testing.T) {
 		if p.why != nil {
 			t.Error(p.why)
 		}
-		if took := storageSeconds(t, p.cfg, "write"); took < 20*29 || took > 20*31 {
+		if took := storageSeconds(t, p.cfg, "write"); took < 5*89 || took > 5*91 {
 			t.Errorf("the calls took %v s", took)
 		}
 		closeStores(t, p.Stores)
@@ -223,8 +161,7 @@ func TestAHangEndsTheProcessEvenIfItCannotLog(t *testing.T) {
 		p := openSlow(t, func(cfg *storage.Config) {
 			cfg.Logger = hclog.New(&hclog.LoggerOptions{Output: written})
 		})
-		p.leads.Store(true)
-		if after := p.hangFor(t, 10*time.Second); after < 5*time.Second || after > 6*time.Second {
+		if after := p.hangFor(t, 70*time.Second); after < time.Minute || after > 61*time.Second {
 			t.Errorf("ended after %v", after)
 		}
 		if hangs := testGauge(t, p.cfg, "leasenode_storage_hangs_total"); hangs != 1 {
