@@ -149,7 +149,7 @@ type Peers interface {
 }
 
 // Node configures the servers of one node. Credentials, Access, Backup, Watch, Limits,
-// AnswerBudget, OnMismatch, Stalled and Trace are optional.
+// AnswerBudget, OnMismatch, LeaderChanged, Stalled and Trace are optional.
 type Node struct {
 	// ID is the node's name, APIAddr the address that clients are told.
 	ID      string
@@ -189,6 +189,9 @@ type Node struct {
 	// OnMismatch is told that the state of a peer differs from this node's at a log index. It
 	// is called by several goroutines and must not block.
 	OnMismatch func(peer string, index uint64)
+	// LeaderChanged receives a signal when the result of [Consensus.Leader] changes. Without it, a
+	// change is noticed within 100 ms.
+	LeaderChanged <-chan struct{}
 	// Stalled reports whether the node is behind and has applied nothing for several seconds. Such a
 	// node is neither ready nor healthy, and serves no watches. It is called by several goroutines
 	// and must not block.

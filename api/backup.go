@@ -23,7 +23,7 @@ type clusterOperation string
 func (o clusterOperation) String() string { return string(o) }
 
 // catchUpTimeout is how long a backup waits for its node to reach the leader's index.
-const catchUpTimeout = 5 * time.Second
+const catchUpTimeout = 10 * time.Second
 
 // Backup implements leasepb.ClusterServiceServer. Each node of the API port serves it.
 func (s *clusterServer) Backup(_ *leasepb.BackupRequest, stream grpc.ServerStreamingServer[leasepb.BackupResponse]) error {

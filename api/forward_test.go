@@ -247,6 +247,19 @@ func TestForwardedCallsEndWhenAnotherLeads(t *testing.T) {
 	}
 }
 
+func TestAForwardedReadMovesToTheNewLeader(t *testing.T) {
+	leader, follower := startPair(t)
+	reached := hangCalls(leader)
+	go func() {
+		<-reached
+		follower.locked(func() { follower.leads, follower.leader = true, api.Leader{ID: "n2"} })
+	}()
+	got, err := follower.leases.Get(within(t), &leasepb.GetRequest{Key: []byte("k")})
+	if err != nil || got.GetLeader().GetId() != "n2" {
+		t.Errorf("got %v, %v", got, err)
+	}
+}
+
 func TestWhatCouldNotBeSentIsNotDone(t *testing.T) {
 	n := start(t, "n2")
 	n.locked(func() { n.leader, n.peers["n1"] = api.Leader{ID: "n1"}, connect(t, "127.0.0.1:1") })

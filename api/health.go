@@ -33,6 +33,7 @@ const healthInterval = 100 * time.Millisecond
 type Health struct {
 	node     Node
 	server   *health.Server
+	leaders  *leaderTracker
 	caughtUp atomic.Bool
 
 	start  sync.Once
@@ -43,7 +44,7 @@ type Health struct {
 
 // NewHealth returns the health of n. The caller has to Start and Close it.
 func NewHealth(n Node) *Health {
-	h := &Health{node: n, server: health.NewServer()}
+	h := &Health{node: n, server: health.NewServer(), leaders: newLeaderTracker(func() string { return n.Backend().Leader().ID })}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	for _, service := range []string{"", leasepb.LeaseService_ServiceDesc.ServiceName, leasepb.ClusterService_ServiceDesc.ServiceName} {
 		h.server.SetServingStatus(service, healthpb.HealthCheckResponse_NOT_SERVING)
@@ -76,8 +77,10 @@ func (h *Health) checkLoop() {
 	ticker := time.NewTicker(healthInterval)
 	defer ticker.Stop()
 	for {
+		h.leaders.observe()
 		h.check()
 		select {
+		case <-h.node.LeaderChanged:
 		case <-ticker.C:
 		case <-h.ctx.Done():
 			return

@@ -14,7 +14,7 @@ import (
 
 const (
 	// pageReadTime is how long a client may take to begin to read a page while others wait for
-	// the send budget. A client of ours gives up the call before, which frees the page.
+	// the send budget.
 	pageReadTime = 2 * time.Second
 	// maxRecordBytes is the largest size of the texts of one record, and recordOverhead that of
 	// its other fields. pageOverhead is that of a page's other fields.

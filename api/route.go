@@ -32,9 +32,9 @@ type leaseServer struct {
 	mode forwardMode
 	// watches serves watches; nil on the peer port.
 	watches    *watch.Server
-	forwarded  *forwardedCalls
-	authorizer *authorizer  // nil if clients may do everything
-	turns      *clientTurns // nil on the peer port
+	leaders    *leaderTracker // nil on the peer port
+	authorizer *authorizer    // nil if clients may do everything
+	turns      *clientTurns   // nil on the peer port
 }
 
 // routedCall is a request that this node or the leader answers.
@@ -55,17 +55,31 @@ func operationOf(m lease.Mutation) wire.OperationName {
 	return wire.OperationName{Name: m.Op.String(), Key: m.Key}
 }
 
-// route answers c on this node if it can, and otherwise forwards it to the leader. If this node
-// loses the leadership meanwhile, c.local fails, and nothing was done.
+// route answers c on this node if it can, and otherwise forwards it to the leader. If the leader
+// changes meanwhile, a read or an unsent mutation goes to the new one. A mutation that was sent has
+// an unknown outcome, which a second attempt's rejection would hide.
 func route[Request, Response any](ctx context.Context, s *leaseServer, c routedCall[Request, Response]) (Response, error) {
+	for {
+		response, err := routeOnce(ctx, s, c)
+		if !errors.Is(err, errLeaderChanged) || lease.CodeOf(err) != lease.CodeUnavailable {
+			return response, err
+		}
+	}
+}
+
+func routeOnce[Request, Response any](ctx context.Context, s *leaseServer, c routedCall[Request, Response]) (Response, error) {
 	var none Response
 	if err := ctx.Err(); err != nil {
 		return none, fmt.Errorf("%s: cancelled before it started: %w (%w)", c.operation, lease.ErrUnavailable, err)
 	}
-	leader := s.node.Backend().Leader()
+	local := c.consistency == lease.Stale || s.node.Backend().Leads()
+	leader := leaderView{id: s.node.Backend().Leader().ID}
+	if !local && s.mode == forwarding {
+		leader = s.leaders.await(ctx)
+	}
 	// An elected node that has not opened its term yet is about to. A call that waits for that
 	// is done sooner than one that is refused and tried again.
-	if c.consistency == lease.Stale || s.node.Backend().Leads() || leader.ID == s.node.ID {
+	if local || leader.id == s.node.ID {
 		response, err := c.local(ctx)
 		if err != nil {
 			return none, annotate(c.operation, c.effect, err)
@@ -73,12 +87,12 @@ func route[Request, Response any](ctx context.Context, s *leaseServer, c routedC
 		return response, nil
 	}
 	switch {
-	case leader.ID == "":
+	case leader.id == "":
 		return none, fmt.Errorf("%s: %s: %w", c.operation, s.node.noLeaderReason(), lease.ErrUnavailable)
 	case s.mode == localOnly:
 		return none, fmt.Errorf("%s: node %q is not the leader: %w", c.operation, s.node.ID, lease.ErrUnavailable)
 	}
-	return forward(ctx, s, c, leader.ID)
+	return forward(ctx, s, c, leader)
 }
 
 // noLeaderReason returns the reason why this node knows no leader.

@@ -26,6 +26,9 @@ const (
 	defaultTimeout = 30 * time.Second
 	// minPingInterval is how often a client may ping. leasenode clients do it every 10 s.
 	minPingInterval = 5 * time.Second
+	// pingTimeout is how long a client may take to acknowledge a ping or data. It allows for a round
+	// trip of 3 s with a retransmission.
+	pingTimeout = 10 * time.Second
 	// connectTimeout limits the handshake of a connection.
 	connectTimeout = 10 * time.Second
 	// maxStreams limits the calls in progress on a client connection. With maxReadBytes it
@@ -77,7 +80,7 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 	}
 	clients := connCredentials{n.credentials(), budget, answers, turns, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}}
 	server, intercept := newServer(n, maxStreams, []grpc.UnaryServerInterceptor{turns.unary, a.unary}, []grpc.ServerOption{grpc.Creds(clients)}, observer{logger: n.Logger, metrics: m, refusals: n.Refusals, isStopping: h.isClosing})
-	service := &leaseServer{node: n, mode: forwarding, authorizer: a, turns: turns, watches: watches, forwarded: newForwardedCalls(func() string { return n.Backend().Leader().ID })}
+	service := &leaseServer{node: n, mode: forwarding, authorizer: a, turns: turns, watches: watches, leaders: h.leaders}
 	register(server, &leasepb.LeaseService_ServiceDesc, service)
 	register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams))
 	cluster := &clusterServer{node: n, authorizer: a}
@@ -138,7 +141,7 @@ func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, opt
 		grpc.MaxSendMsgSize(wire.MaxAnswerBytes),
 		grpc.ConnectionTimeout(connectTimeout),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPingInterval, PermitWithoutStream: true}),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
 	)...), intercept
 }

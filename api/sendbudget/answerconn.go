@@ -15,7 +15,7 @@ import (
 )
 
 // stuckAfter is how long a client may take no answer before its large answers are refused instead
-// of waiting for the earlier ones. A client of ours gives up a call before.
+// of waiting for the earlier ones.
 const stuckAfter = 2 * time.Second
 
 // AnswerConn is a client connection with its unread answers.

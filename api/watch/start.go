@@ -10,7 +10,7 @@ import (
 
 const (
 	// catchUpTimeout is how long a watch waits for its node to reach the leader's index.
-	catchUpTimeout = 5 * time.Second
+	catchUpTimeout = 10 * time.Second
 	// A position that the leader has not reached either is refused after futureTries
 	// questions to the leader, futurePause apart.
 	futureTries = 5

@@ -10,7 +10,7 @@ import (
 )
 
 // statusTimeout limits how long the other endpoints have to answer when the first node knows
-// no leader that serves.
+// no leader that serves. The time that the first node took is added, for slow networks.
 const statusTimeout = 2 * time.Second
 
 // view is the cluster as one node sees it.
@@ -38,12 +38,13 @@ func (v view) leader() client.Member {
 // cut off from the others: then askCluster asks all endpoints at once, and prefers a node that
 // knows one.
 func (a *app) askCluster(ctx context.Context, c clusterClient) (view, error) {
+	began := time.Now()
 	status, err := c.Status(ctx)
 	first := view{Status: status}
 	if err != nil || first.hasLeader() {
 		return first, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout+time.Since(began))
 	defer cancel()
 	// Buffered for all answers, since nothing receives before the last.
 	answers := make(chan view, len(a.endpoints))

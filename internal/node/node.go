@@ -45,6 +45,8 @@ type Node struct {
 	health                         *api.Health
 	tracing                        *tracing
 	policy                         *policyFile // nil without a policy
+	// leaderChanged carries raft's signal to the API, which starts first.
+	leaderChanged chan struct{}
 	// joining says that the node waits to be added to a cluster.
 	joining atomic.Bool
 	servers []*grpc.Server
@@ -82,7 +84,7 @@ func Start(ctx context.Context, cfg Config, parts Parts) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	n := &Node{cfg: cfg, parts: parts, done: make(chan struct{})}
+	n := &Node{cfg: cfg, parts: parts, done: make(chan struct{}), leaderChanged: make(chan struct{}, 1)}
 	n.ctx, n.stop = context.WithCancel(context.Background())
 	if err := n.runSteps(ctx, n.registerLogMetric, n.openTestClock, n.openDirectory, n.listen, n.openPort, n.openTracing, n.serve); err != nil {
 		return nil, err
@@ -309,6 +311,7 @@ func (n *Node) openConsensus(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	r.NotifyLeaderChange(n.leaderChanged)
 	n.raft.Store(r)
 	backend := api.Backend{Consensus: consensus{r, n.identity.ClusterID(), n.port}, State: state{n.state}}
 	if n.parts.Wrap != nil {
@@ -326,7 +329,7 @@ func (n *Node) serve(context.Context) error {
 	parts := api.Node{
 		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, WebAddr: toldWebAddr(n.listeners.web, n.cfg.APIAddr), Version: n.cfg.Version, TestClock: n.parts.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
 		Peers: n.peers, Logger: n.parts.Logger.Named("api"), Refusals: api.NewRefusalLog(), Calls: api.NewCallBudget(n.cfg.callBytes()),
-		Credentials: insecure.NewCredentials(), Trace: n.tracing.calls(), Stalled: stalls.stalled, Limits: n.parts.APILimits, Watch: n.parts.Watch,
+		Credentials: insecure.NewCredentials(), Trace: n.tracing.calls(), LeaderChanged: n.leaderChanged, Stalled: stalls.stalled, Limits: n.parts.APILimits, Watch: n.parts.Watch,
 	}
 	var anonymous func() bool
 	if n.cfg.Policy != "" {

@@ -47,14 +47,14 @@ func (p *peerConns) Conn(id string) (grpc.ClientConnInterface, error) {
 		grpc.WithContextDialer(func(ctx context.Context, id string) (net.Conn, error) {
 			return p.dial(ctx, id, peer.PurposeCall)
 		}),
-		// A connection that has gone silent is given up within 13 s: the system alone would
+		// A connection that has gone silent is given up within 15 s: the system alone would
 		// keep it for many minutes, and all that is passed on would wait in it.
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second, PermitWithoutStream: true}),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true}),
 		// A node that comes back is found again fast. (ClientConn.ResetConnectBackoff would
 		// be faster still, but reads a map of gRPC's without its lock.)
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 300 * time.Millisecond},
-			MinConnectTimeout: 2 * time.Second,
+			MinConnectTimeout: 10 * time.Second, // the handshakes take four round trips
 		}),
 	)...)
 	if err != nil {

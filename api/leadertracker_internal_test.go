@@ -1,0 +1,68 @@
+package api
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/bubble"
+)
+
+// electorate is a follower's consensus, whose leader the test sets.
+type electorate struct {
+	Consensus
+	leader  atomic.Value
+	changed chan struct{}
+}
+
+func (e *electorate) Leads() bool    { return false }
+func (e *electorate) Leader() Leader { return Leader{ID: e.leader.Load().(string)} }
+func (e *electorate) elect(id string) {
+	e.leader.Store(id)
+	e.changed <- struct{}{}
+}
+
+func TestCallsWaitForAnElectionButNotForAnOutage(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		e := &electorate{changed: make(chan struct{}, 1)}
+		e.elect("")
+		h := NewHealth(Node{ID: "n3", Backend: func() Backend { return Backend{Consensus: e} }, LeaderChanged: e.changed})
+		h.wg.Go(h.checkLoop)
+		defer h.Close()
+		await := func(what string, timeout time.Duration, id string, want time.Duration) leaderView {
+			t.Helper()
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			began := time.Now()
+			view := h.leaders.await(ctx)
+			if took := time.Since(began); view.id != id || took != want {
+				t.Errorf("%s: leader %q after %v, want %q after %v", what, view.id, took, id, want)
+			}
+			synctest.Wait()
+			return view
+		}
+		await("before the first leader", time.Minute, "", 0)
+		e.elect("n1")
+		first := await("with a leader", time.Minute, "n1", 0)
+
+		e.elect("")
+		await("with a short deadline", 20*time.Millisecond, "", 10*time.Millisecond)
+		if first.tenure.Err() != nil {
+			t.Error("forwarded calls ended before there was a successor to name")
+		}
+		time.AfterFunc(33*time.Millisecond, func() { e.elect("n2") })
+		second := await("during an election", time.Minute, "n2", 33*time.Millisecond)
+		if first.tenure.Err() == nil || second.tenure.Err() != nil {
+			t.Errorf("the old tenure: %v; the new one: %v", first.tenure.Err(), second.tenure.Err())
+		}
+
+		e.elect("")
+		await("at the start of an outage", time.Minute, "", electionWait)
+		await("later in the outage", time.Minute, "", 0)
+		if second.tenure.Err() == nil {
+			t.Error("forwarded calls still wait for a lost leader")
+		}
+	})
+}
