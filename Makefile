@@ -153,6 +153,12 @@ bench-peers: build ## measure beside etcd and ZooKeeper, into bench/RESULTS.md
 	cd bench && $(GO) build -trimpath -o ../bin/bench-peers .
 	cd bench && ../bin/bench-peers --leasenode ../bin/leasenode $(ARGS)
 
+# Needs Linux 5.19, iproute2, and root or user namespaces. ARGS=--help lists the options.
+.PHONY: bench-gray
+bench-gray: build ## compare with etcd on slow disks, slow links and silent leaders, into bench/GRAY.md
+	cd bench && $(GO) build -trimpath -o ../bin/bench-gray ./gray
+	cd bench && ../bin/bench-gray --leasenode ../bin/leasenode --out GRAY.md $(ARGS)
+
 # PART is churn, leases or learner; ARGS as in docs/growth.md.
 PART ?= churn
 .PHONY: growth

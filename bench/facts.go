@@ -13,11 +13,10 @@ import (
 
 // facts are what to know of the run.
 func (b *benchmark) facts(syncTimes []time.Duration) []report.Fact {
-	m := proc.ThisMachine()
 	facts := []report.Fact{
 		{Name: "when", Text: b.began.UTC().Format("2006-01-02 15:04 UTC") + ", " + time.Since(b.began).Round(time.Second).String() + " long"},
 		{Name: "command", Text: "`" + b.config.command + "`"},
-		{Name: "machine", Text: fmt.Sprintf("%s, %d cores, %d MiB of memory, %s", m.CPU, m.Cores, m.MemoryMB, m.Kernel)},
+		{Name: "machine", Text: proc.ThisMachine().String()},
 		{Name: "fdatasync of 4 KiB", Text: fmt.Sprintf("p50 %v, p99 %v before the run",
 			measure.Quantile(syncTimes, 0.5).Round(time.Microsecond), measure.Quantile(syncTimes, 0.99).Round(time.Microsecond))},
 	}

@@ -28,8 +28,10 @@ func Version() string { return version.Version }
 type Member struct {
 	Name    string
 	DataDir string
-	// ClientAddr and PeerAddr are where it listens: host:port.
+	// ClientAddr and PeerAddr are advertised: host:port.
 	ClientAddr, PeerAddr string
+	// ClientListen and PeerListen are where it listens: host:port.
+	ClientListen, PeerListen string
 	// Cluster lists all members: name=URL, separated by commas.
 	Cluster string
 	// TLS, if set, is for mutual TLS with clients and between members.
@@ -41,6 +43,7 @@ func (m Member) Args() []string {
 	return []string{
 		Command, "--name", m.Name, "--data-dir", m.DataDir,
 		"--client-addr", m.ClientAddr, "--peer-addr", m.PeerAddr, "--cluster", m.Cluster,
+		"--client-listen", m.ClientListen, "--peer-listen", m.PeerListen,
 		"--tls-cert", m.TLS.Cert, "--tls-key", m.TLS.Key, "--tls-ca", m.TLS.CA,
 	}
 }
@@ -69,8 +72,10 @@ func parse(args []string) (Member, error) {
 	flags := flag.NewFlagSet(Command, flag.ContinueOnError)
 	flags.StringVar(&m.Name, "name", "", "the member's name")
 	flags.StringVar(&m.DataDir, "data-dir", "", "its folder")
-	flags.StringVar(&m.ClientAddr, "client-addr", "", "where it listens for clients, host:port")
-	flags.StringVar(&m.PeerAddr, "peer-addr", "", "where it listens for other members, host:port")
+	flags.StringVar(&m.ClientAddr, "client-addr", "", "the address that it advertises to clients")
+	flags.StringVar(&m.ClientListen, "client-listen", "", "where it listens for clients, host:port")
+	flags.StringVar(&m.PeerAddr, "peer-addr", "", "the address that it advertises to other members")
+	flags.StringVar(&m.PeerListen, "peer-listen", "", "where it listens for other members, host:port")
 	flags.StringVar(&m.Cluster, "cluster", "", "all members, name=URL")
 	flags.StringVar(&m.TLS.Cert, "tls-cert", "", "its certificate; empty for no TLS")
 	flags.StringVar(&m.TLS.Key, "tls-key", "", "the key of the certificate")
@@ -98,8 +103,8 @@ func (m Member) config() *embed.Config {
 		// On a TLS port that it shares with HTTP, etcd serves gRPC through net/http, which is slower.
 		config.ListenClientHttpUrls = []url.URL{{Scheme: "https", Host: "127.0.0.1:0"}}
 	}
-	config.ListenClientUrls, config.AdvertiseClientUrls = []url.URL{client}, []url.URL{client}
-	config.ListenPeerUrls, config.AdvertisePeerUrls = []url.URL{peer}, []url.URL{peer}
+	config.ListenClientUrls, config.AdvertiseClientUrls = []url.URL{{Scheme: client.Scheme, Host: m.ClientListen}}, []url.URL{client}
+	config.ListenPeerUrls, config.AdvertisePeerUrls = []url.URL{{Scheme: peer.Scheme, Host: m.PeerListen}}, []url.URL{peer}
 	config.InitialCluster = m.Cluster
 	return config
 }

@@ -42,6 +42,7 @@ type Cluster struct {
 	nodes         []proccluster.Node // of leasenode only
 	tls           tlsfiles.Files     // of members and clients; empty without TLS
 	commands      []proccluster.Command
+	hosts         []Host // nil on the loopback interface
 	ports         *portblock.Block
 	// probe looks at a member by its client address; an error means that it does not
 	// serve now.
@@ -83,8 +84,8 @@ func (c *Cluster) Metrics() []string { return c.metrics }
 // fails, none is left running.
 func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 	c.processes = make([]*proccluster.Process, len(c.commands))
-	for i, command := range c.commands {
-		p, err := proccluster.Start(command)
+	for i := range c.commands {
+		p, err := c.startMember(i)
 		if err != nil {
 			return nil, errors.Join(err, c.Close())
 		}
@@ -99,6 +100,20 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
+}
+
+func (c *Cluster) startMember(member int) (*proccluster.Process, error) {
+	if c.hosts != nil {
+		return c.hosts[member].Start(c.commands[member])
+	}
+	return proccluster.Start(c.commands[member])
+}
+
+// Process returns the latest process of a member.
+func (c *Cluster) Process(member int) *proccluster.Process {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.processes[member]
 }
 
 // Pids are the process ids of the members.
@@ -143,7 +158,7 @@ func (c *Cluster) Kill(member int) error {
 func (c *Cluster) Restart(member int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p, err := proccluster.Start(c.commands[member])
+	p, err := c.startMember(member)
 	if err != nil {
 		return err
 	}

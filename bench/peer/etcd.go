@@ -31,6 +31,7 @@ func StartEtcd(ctx context.Context, home Home) (*Cluster, error) {
 		c.commands = append(c.commands, m.command("etcd member", self, etcdmember.Member{
 			Name: m.name, DataDir: filepath.Join(m.dir, "data"),
 			ClientAddr: m.client, PeerAddr: m.peer, Cluster: strings.Join(list, ","), TLS: c.tls,
+			ClientListen: m.clientListen, PeerListen: m.peerListen,
 		}.Args()...))
 	}
 	return c.start(ctx)

@@ -17,7 +17,19 @@ import (
 type Home struct {
 	// Dir is a folder on the storage that is measured.
 	Dir string
-	tls tlsfiles.Files
+	// Hosts has one host for each member of etcd or leasenode. If it is nil, the members run on
+	// the loopback interface.
+	Hosts []Host
+	tls   tlsfiles.Files
+}
+
+// Host is the environment of one member, such as a network namespace.
+type Host struct {
+	// ClientAddr and PeerAddr are advertised. They lead to ClientListen and PeerListen.
+	ClientAddr, PeerAddr     string
+	ClientListen, PeerListen string
+	// Start starts a process on the host.
+	Start func(proccluster.Command) (*proccluster.Process, error)
 }
 
 // WithTLS returns a home inside h whose clusters of etcd and leasenode use mutual TLS, with clients
@@ -45,6 +57,8 @@ type member struct {
 	// client, peer and election are addresses. What needs no election has its metrics
 	// there, or nothing.
 	client, peer, election string
+	// clientListen and peerListen differ from client and peer behind a proxy.
+	clientListen, peerListen string
 }
 
 // newCluster returns a cluster that has not started, with a place for each of its members.
@@ -54,7 +68,7 @@ func (h Home) newCluster(system string) (*Cluster, []member, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("make a cluster of %s: %w", system, err)
 	}
-	c := &Cluster{name: system, ports: ports, tls: h.tls}
+	c := &Cluster{name: system, ports: ports, tls: h.tls, hosts: h.Hosts}
 	places, err := h.members(system, ports)
 	if err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("make a cluster of %s: %w", system, err), c.Close())
@@ -77,7 +91,14 @@ func (h Home) members(system string, ports *portblock.Block) ([]member, error) {
 		if err != nil {
 			return nil, err
 		}
-		places = append(places, member{name: name, dir: dir, client: addrs[0], peer: addrs[1], election: addrs[2]})
+		host := Host{ClientAddr: addrs[0], ClientListen: addrs[0], PeerAddr: addrs[1], PeerListen: addrs[1]}
+		if h.Hosts != nil {
+			host = h.Hosts[i]
+		}
+		places = append(places, member{
+			name: name, dir: dir, client: host.ClientAddr, peer: host.PeerAddr, election: addrs[2],
+			clientListen: host.ClientListen, peerListen: host.PeerListen,
+		})
 	}
 	return places, nil
 }

@@ -57,7 +57,8 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 		c.addrs = append(c.addrs, n.APIAddr)
 		c.data = append(c.data, n.DataDir)
 		c.metrics = append(c.metrics, c.url(n.HTTPAddr)+"/metrics")
-		c.commands = append(c.commands, places[i].command("leasenode", binary, n.ServeArgs(proccluster.ClusterFlag(nodes), flags...)...))
+		args := append(n.ServeArgs(proccluster.ClusterFlag(nodes), flags...), "--api-listen", places[i].clientListen, "--peer-listen", places[i].peerListen)
+		c.commands = append(c.commands, places[i].command("leasenode", binary, args...))
 	}
 	c.nodes, c.initialize = nodes, c.initLeasenode
 	return c.start(ctx)

@@ -21,6 +21,10 @@ type Machine struct {
 	Kernel   string
 }
 
+func (m Machine) String() string {
+	return fmt.Sprintf("%s, %d cores, %d MiB of memory, %s", m.CPU, m.Cores, m.MemoryMB, m.Kernel)
+}
+
 // ThisMachine describes the machine as far as it can be told.
 func ThisMachine() Machine {
 	m := Machine{CPU: "unknown", Cores: runtime.NumCPU(), Kernel: "unknown"}

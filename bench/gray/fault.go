@@ -1,0 +1,112 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+	"time"
+)
+
+type kind string
+
+const (
+	healthy      kind = "healthy"
+	clientRTT    kind = "client-rtt"
+	peerRTT      kind = "peer-rtt"
+	fsyncAll     kind = "fsync-all"
+	fsyncLeader  kind = "fsync-leader"
+	stallAll     kind = "stall-all"
+	leaderOff    kind = "leader-off"
+	leaderFrozen kind = "leader-frozen"
+	leaderCut    kind = "leader-cut"
+	leaderKilled kind = "leader-killed"
+	busy         kind = "busy"
+)
+
+const defaultFaults = "healthy,client-rtt=1s,client-rtt=1.8s,peer-rtt=600ms,fsync-all=200ms,fsync-all=500ms," +
+	"leader-off,leader-frozen,leader-cut,leader-killed,fsync-leader=80ms,stall-all=8s,busy"
+
+const busyPerCore = 8
+
+type fault struct {
+	Kind  kind
+	Delay time.Duration
+}
+
+// spec describes a kind of fault.
+type spec struct {
+	title    string
+	hasDelay bool
+	// disk is set if the fault needs control over fsync.
+	disk bool
+	// failover is set if the leader does not come back.
+	failover bool
+	target   target
+}
+
+func (f fault) spec() spec {
+	return map[kind]spec{
+		healthy:      {title: "healthy", target: undisturbed(0)},
+		clientRTT:    {title: "client round trip", hasDelay: true, target: undisturbed(1)},
+		peerRTT:      {title: "peer round trip", hasDelay: true, target: undisturbed(1)},
+		fsyncAll:     {title: "fsync on all nodes", hasDelay: true, disk: true, target: undisturbed(1)},
+		fsyncLeader:  {title: "fsync on the leader", hasDelay: true, disk: true, target: latencyRecovers(10 * time.Second)},
+		stallAll:     {title: "all disks stall for", hasDelay: true, disk: true, target: ownersReturn(2 * time.Second)},
+		leaderOff:    {title: "leader powered off", failover: true, target: gapRatio(0.5)},
+		leaderFrozen: {title: "leader frozen", failover: true, target: gapRatio(0.5)},
+		leaderCut:    {title: "leader cut off from its peers", failover: true, target: gapRatio(0.5)},
+		leaderKilled: {title: "leader killed with SIGKILL", failover: true, target: gapRatio(0.05)},
+		busy:         {title: fmt.Sprint(busyPerCore, " busy processes per core"), target: undisturbed(0)},
+	}[f.Kind]
+}
+
+// parseFault parses "kind" or "kind=delay".
+func parseFault(text string) (fault, error) {
+	name, delay, given := strings.Cut(text, "=")
+	f := fault{Kind: kind(name)}
+	switch s := f.spec(); {
+	case s.title == "":
+		return f, fmt.Errorf("unknown fault %q; the defaults are %s", name, defaultFaults)
+	case s.hasDelay:
+		var err error
+		if f.Delay, err = time.ParseDuration(delay); err != nil || f.Delay <= 0 {
+			return f, fmt.Errorf("%s needs a positive delay, as in %[1]s=200ms", name)
+		}
+	case given:
+		return f, fmt.Errorf("%s takes no delay", name)
+	}
+	return f, nil
+}
+
+func (f fault) String() string {
+	if f.Delay > 0 {
+		return fmt.Sprint(f.spec().title, " ", f.Delay)
+	}
+	return f.spec().title
+}
+
+// duration is how long the fault is observed by default.
+func (f fault) duration(ttl time.Duration) time.Duration {
+	switch {
+	case f.Kind == busy:
+		return 5 * time.Minute
+	case f.Kind == stallAll || f.spec().failover:
+		return ttl
+	}
+	return max(25*time.Second, ttl*5/2)
+}
+
+// interval is the default time between writes, and so the resolution of a gap.
+func (f fault) interval() time.Duration {
+	if f.Kind == leaderKilled {
+		return 2 * time.Millisecond // the target is about 60 ms
+	}
+	return 20 * time.Millisecond
+}
+
+// repeat is the default number of trials. Election timeouts are random, so one says little.
+func (f fault) repeat() int {
+	if f.spec().failover {
+		return 5
+	}
+	return 1
+}

@@ -1,0 +1,117 @@
+package main
+
+import (
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const ms = time.Millisecond
+
+func TestFlags(t *testing.T) {
+	for line, want := range map[string]int{"": 29, "--faults peer-rtt=900ms,leader-off --repeat 2": 4} {
+		c, err := parse(strings.Fields(line), io.Discard)
+		if _, rounds := plan(c); err != nil || len(rounds) != want {
+			t.Errorf("%q: %d rounds, %v; want %d", line, len(rounds), err, want)
+		}
+	}
+	for _, line := range []string{"--faults x", "--faults peer-rtt", "--faults busy=1s", "--systems x", "--ttl 1500ms", "--parallel 0"} {
+		if _, err := parse(strings.Fields(line), io.Discard); err == nil {
+			t.Errorf("%q is accepted", line)
+		}
+	}
+}
+
+func TestGapAndRecovery(t *testing.T) {
+	for name, c := range map[string]struct {
+		latencies      []time.Duration // for each second; the fault begins after the first
+		gap, recovered time.Duration
+	}{
+		"outage":            {[]time.Duration{ms, never, ms}, 1100 * ms, 2 * time.Second},
+		"outage to the end": {[]time.Duration{ms, never, never}, 2099 * ms, never},
+		"handover":          {[]time.Duration{ms, 81 * ms, 81 * ms, 2 * ms}, 180 * ms, 3 * time.Second},
+		"one fast second":   {[]time.Duration{ms, ms, 3 * ms, 3 * ms}, 102 * ms, never},
+	} {
+		var all writes
+		start := time.Now()
+		at := start
+		for _, latency := range c.latencies {
+			for range 10 {
+				all, at = append(all, write{at, latency}), at.Add(100*ms)
+			}
+		}
+		if r := all.result(span{start.Add(time.Second), at}); r.Gap != c.gap || r.Recovered != c.recovered {
+			t.Errorf("%s: gap %v, recovered %v; want %v, %v", name, r.Gap, r.Recovered, c.gap, c.recovered)
+		}
+	}
+}
+
+func TestTargets(t *testing.T) {
+	for _, c := range []struct {
+		kind    kind
+		results []result
+		want    verdict
+	}{
+		{peerRTT, []result{{Succeeded: 1, Elections: 1}}, met},
+		{peerRTT, []result{{Succeeded: 1, Elections: 2}}, missed},
+		{peerRTT, []result{{Stopped: 1}, {Succeeded: 1}}, missed},
+		{peerRTT, []result{{Succeeded: 1, Exits: 1}}, missed},
+		{peerRTT, []result{{Sent: 1}}, missed},
+		{busy, []result{{Succeeded: 1, Elections: 1}}, missed},
+		{leaderOff, []result{{Gap: 500 * ms}}, met},
+		{leaderOff, []result{{Gap: ms}, {Gap: 501 * ms}, {Gap: ms}}, missed},
+		{leaderKilled, []result{{Gap: 51 * ms}}, missed},
+		{fsyncLeader, []result{{Recovered: 10 * time.Second}}, met},
+		{fsyncLeader, []result{{Recovered: never}}, missed},
+		{stallAll, []result{{Stopped: 20, OwnersBack: 2 * time.Second}}, met},
+		{stallAll, []result{{OwnersBack: 2001 * ms}}, missed},
+		{stallAll, []result{{Exits: 1}}, missed},
+	} {
+		f := fault{Kind: c.kind}
+		text, err := table([]*row{
+			{fault: f, system: "wal", results: c.results},
+			{fault: f, system: etcd, results: []result{{Gap: time.Second, Exits: 1}}},
+		})
+		if !strings.Contains(text, "| "+string(c.want)) || (err == nil) != (c.want == met) {
+			t.Errorf("want %s, got %v:\n%s", c.want, err, text)
+		}
+	}
+}
+
+func TestFailedTrialFailsTheRun(t *testing.T) {
+	if _, err := table([]*row{{fault: fault{Kind: healthy}, system: etcd, err: io.EOF}}); !errors.Is(err, io.EOF) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestDiskDelaysSyncs(t *testing.T) {
+	host := startThread()
+	defer host.close()
+	d, err := openDisk(host)
+	if err != nil {
+		t.Skip(err)
+	}
+	defer d.close()
+	file, err := os.Create(filepath.Join(t.TempDir(), "log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = file.Close() }()
+	const delay = 100 * ms
+	start := time.Now()
+	d.stall(start.Add(delay))
+	if err := host.do(file.Sync); err != nil || time.Since(start) < delay {
+		t.Errorf("stalled fsync: %v after %v", err, time.Since(start))
+	}
+	start = time.Now()
+	d.setDelay(delay)
+	if err := host.do(func() error { return unix.Fdatasync(int(file.Fd())) }); err != nil || time.Since(start) < delay {
+		t.Errorf("slow fdatasync: %v after %v", err, time.Since(start))
+	}
+}

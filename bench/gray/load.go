@@ -1,0 +1,135 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/measure"
+)
+
+// never is the time until something that did not happen, such as the success of a failed write.
+const never = time.Duration(math.MaxInt64)
+
+func writeTimeout(ttl time.Duration) time.Duration { return max(5*time.Second, ttl/2) }
+
+type write struct {
+	sent    time.Time
+	latency time.Duration
+}
+
+type writes []write
+
+// writeUntil starts a write at every interval, without waiting for earlier ones, until stop is
+// closed. It returns when all have ended.
+func (t trial) writeUntil(ctx context.Context, s session, stop <-chan struct{}) writes {
+	var all writes
+	var mu sync.Mutex
+	var running sync.WaitGroup
+	ticker := time.NewTicker(t.Interval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-stop:
+			running.Wait()
+			return all
+		case <-ticker.C:
+		}
+		running.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, writeTimeout(t.TTL))
+			defer cancel()
+			w := write{sent: time.Now(), latency: never}
+			if s.write(ctx, rand.Text()) == nil {
+				w.latency = time.Since(w.sent)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			all = append(all, w)
+		})
+	}
+}
+
+// span is a half-open interval of time.
+type span struct{ from, to time.Time }
+
+func (ws writes) sentIn(s span) writes {
+	return slices.DeleteFunc(slices.Clone(ws), func(w write) bool { return w.sent.Before(s.from) || !w.sent.Before(s.to) })
+}
+
+func (ws writes) succeeded() writes {
+	return slices.DeleteFunc(slices.Clone(ws), func(w write) bool { return w.latency == never })
+}
+
+// median counts failed writes as infinitely slow.
+func (ws writes) median() time.Duration {
+	if len(ws) == 0 {
+		return never
+	}
+	var latencies []time.Duration
+	for _, w := range ws {
+		latencies = append(latencies, w.latency)
+	}
+	return measure.Quantile(latencies, 0.5)
+}
+
+// longestGap includes a gap that began before s, and one that is still open at its end.
+func (ws writes) longestGap(s span) time.Duration {
+	times := []time.Time{s.to}
+	for _, w := range ws.succeeded() {
+		if done := w.sent.Add(w.latency); done.Before(s.to) {
+			times = append(times, done)
+		}
+	}
+	return measure.LongestGap(times, s.from)
+}
+
+// recovery returns the end of the first second of s in which the median latency is within limit,
+// provided that the median from there on is, too.
+func (ws writes) recovery(s span, limit time.Duration) time.Duration {
+	for from := s.from; from.Before(s.to); from = from.Add(time.Second) {
+		to := from.Add(time.Second)
+		if ws.sentIn(span{from, to}).median() <= limit && ws.sentIn(span{from, s.to}).median() <= limit {
+			return to.Sub(s.from)
+		}
+	}
+	return never
+}
+
+// owners records when owners start and stop working.
+type owners struct {
+	mu        sync.Mutex
+	working   int
+	lastStart time.Time
+	stopped   map[string]bool
+}
+
+func (o *owners) work(key string, lost <-chan struct{}) {
+	o.mu.Lock()
+	o.working++
+	o.lastStart = time.Now()
+	o.mu.Unlock()
+	<-lost
+	o.mu.Lock()
+	o.working--
+	o.stopped[key] = true
+	o.mu.Unlock()
+}
+
+func (o *owners) everStopped() int {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return len(o.stopped)
+}
+
+// allWorkingAfter returns how long after t the last owner started, or never if one is not working.
+func (o *owners) allWorkingAfter(t time.Time) time.Duration {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.working < ownerCount {
+		return never
+	}
+	return max(0, o.lastStart.Sub(t))
+}

@@ -1,0 +1,178 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"sync"
+	"syscall"
+
+	"github.com/leasenode/leasenode/internal/proccluster"
+)
+
+// trialCommand is the first argument of the child process that runs a trial. The second is the
+// trial as JSON. The child prints a newline when it is ready, injects the fault when its input
+// is closed, and prints the result as JSON.
+const trialCommand = "trial"
+
+type job struct {
+	trial trial
+	row   *row
+}
+
+// plan returns the rows, and a round of jobs, one per system, for each repetition of each fault.
+// The systems take turns, so that other load on the machine affects them alike.
+func plan(c config) (rows []*row, rounds [][]job) {
+	for _, f := range c.faults {
+		first := len(rows)
+		for _, system := range c.systems {
+			rows = append(rows, &row{fault: f, system: system})
+		}
+		for range cmp.Or(c.repeat, f.repeat()) {
+			var round []job
+			for _, r := range rows[first:] {
+				round = append(round, job{row: r, trial: trial{
+					Fault: f, System: r.system, Leasenode: c.leasenode, TTL: c.ttl,
+					Duration: cmp.Or(c.duration, f.duration(c.ttl)), Interval: cmp.Or(c.interval, f.interval()),
+					Dir: filepath.Join(c.dir, fmt.Sprintf("%02d-%s-%s", len(rounds)+1, f.Kind, r.system)),
+				}})
+			}
+			rounds = append(rounds, round)
+		}
+	}
+	return rows, rounds
+}
+
+type scheduler struct {
+	keep bool
+	mu   sync.Mutex // guards the rows
+}
+
+func measureAll(ctx context.Context, c config) []*row {
+	rows, rounds := plan(c)
+	s := scheduler{keep: c.keep}
+	slots := make(chan struct{}, c.parallel)
+	var running sync.WaitGroup
+	var busyRounds [][]job
+	for _, round := range rounds {
+		if round[0].trial.Fault.Kind == busy {
+			busyRounds = append(busyRounds, round)
+			continue
+		}
+		for _, j := range round {
+			slots <- struct{}{}
+			running.Go(func() {
+				s.run(ctx, j, func() error { return nil })
+				<-slots
+			})
+		}
+	}
+	running.Wait()
+	for _, round := range busyRounds {
+		s.runBusy(ctx, round)
+	}
+	return rows
+}
+
+// runBusy runs the jobs at once, and starts one set of busy processes when all are ready.
+func (s *scheduler) runBusy(ctx context.Context, jobs []job) {
+	var running, preparing sync.WaitGroup
+	var spinners []*proccluster.Process
+	spin := sync.OnceValue(func() error {
+		preparing.Wait()
+		for range busyPerCore * runtime.NumCPU() {
+			p, err := proccluster.Start(proccluster.Command{Name: "busy process", Path: "sh", Args: []string{"-c", "while :; do :; done"}, Log: os.DevNull})
+			if err != nil {
+				return err
+			}
+			spinners = append(spinners, p)
+		}
+		return nil
+	})
+	preparing.Add(len(jobs))
+	for _, j := range jobs {
+		running.Go(func() {
+			prepared := sync.OnceFunc(preparing.Done)
+			defer prepared()
+			s.run(ctx, j, func() error {
+				prepared()
+				return spin()
+			})
+		})
+	}
+	running.Wait()
+	for _, p := range spinners {
+		_ = p.Kill() // at the latest, it dies with this process
+	}
+}
+
+func (s *scheduler) run(ctx context.Context, j job, ready func() error) {
+	r, err := spawnTrial(ctx, j.trial, ready)
+	if !s.keep {
+		_ = os.RemoveAll(j.trial.Dir) // retried at exit
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	name := filepath.Base(j.trial.Dir)
+	if err != nil {
+		j.row.err = fmt.Errorf("trial %s: %w", name, err)
+		return
+	}
+	j.row.results = append(j.row.results, r)
+	fmt.Fprintf(os.Stderr, "%s: %v at %s, leader %s: stopped %d, exits %d, elections %d, writes %d/%d, latency %s, gap %s\n",
+		name, j.trial.Fault, r.Injected.Format("15:04:05.000"), r.Leader, r.Stopped, r.Exits, r.Elections, r.Succeeded, r.Sent, format(r.Latency), format(r.Gap))
+}
+
+// spawnTrial runs t in a new network namespace, and calls ready just before the fault.
+func spawnTrial(ctx context.Context, t trial, ready func() error) (r result, err error) {
+	encoded, err := json.Marshal(t)
+	if err != nil {
+		return r, err
+	}
+	cmd := exec.CommandContext(ctx, "/proc/self/exe", trialCommand, string(encoded))
+	cmd.Stderr = os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
+	if os.Geteuid() != 0 {
+		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
+		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
+		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
+	}
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		return r, err
+	}
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		return r, err
+	}
+	if err := cmd.Start(); err != nil {
+		return r, fmt.Errorf("start a process in a new network namespace: %w", err)
+	}
+	if _, err = out.Read(make([]byte, 1)); err == nil {
+		err = errors.Join(ready(), in.Close(), json.NewDecoder(out).Decode(&r))
+	}
+	return r, cmp.Or(cmd.Wait(), err)
+}
+
+// serveTrial is the child process of [spawnTrial].
+func serveTrial(ctx context.Context, encoded string) error {
+	var t trial
+	if err := json.Unmarshal([]byte(encoded), &t); err != nil {
+		return err
+	}
+	r, err := t.run(ctx, func() {
+		fmt.Println()
+		_, _ = io.Copy(io.Discard, os.Stdin)
+	})
+	if err != nil {
+		return fmt.Errorf("%s: %w", filepath.Base(t.Dir), err)
+	}
+	return json.NewEncoder(os.Stdout).Encode(r)
+}

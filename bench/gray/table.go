@@ -1,0 +1,117 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/measure"
+	"github.com/leasenode/leasenode/bench/proc"
+)
+
+// row has the trials of one system under one fault.
+type row struct {
+	fault   fault
+	system  string
+	results []result
+	// err is set if a trial could not be completed.
+	err error
+}
+
+// summary has the total of the writes, and the worst of every other figure.
+type summary struct {
+	result
+	medianGap time.Duration
+}
+
+func summarize(results []result) summary {
+	var s summary
+	var gaps []float64
+	for _, r := range results {
+		s.Sent, s.Succeeded = s.Sent+r.Sent, s.Succeeded+r.Succeeded
+		s.Stopped, s.Exits, s.Elections = max(s.Stopped, r.Stopped), max(s.Exits, r.Exits), max(s.Elections, r.Elections)
+		s.Baseline, s.Latency, s.Gap = max(s.Baseline, r.Baseline), max(s.Latency, r.Latency), max(s.Gap, r.Gap)
+		s.Recovered, s.OwnersBack = max(s.Recovered, r.Recovered), max(s.OwnersBack, r.OwnersBack)
+		gaps = append(gaps, float64(r.Gap))
+	}
+	s.medianGap = time.Duration(measure.Median(gaps))
+	return s
+}
+
+func heading(c config, rows []*row) string {
+	var versions []string
+	for _, r := range rows {
+		if len(r.results) > 0 && !slices.Contains(versions, r.results[0].Version) {
+			versions = append(versions, r.results[0].Version)
+		}
+	}
+	return fmt.Sprintf(`# Gray failures
+
+- Command: %#q, %s
+- Machine: %s
+- Versions: %s
+
+Three nodes with default settings, and %d owners with a TTL of %v. A write acquires a new key (etcd:
+puts one), and fails after %v. The gap is the longest time without a successful write. Elections are
+the increase of the Raft term. With several trials, the gap is the median, writes are the total, and
+the other figures are the worst.
+
+`, c.command, time.Now().UTC().Format(time.DateOnly), proc.ThisMachine(), strings.Join(versions, "; "), ownerCount, c.ttl, writeTimeout(c.ttl))
+}
+
+// table renders the rows as Markdown. The error lists missed targets and failed trials.
+func table(rows []*row) (string, error) {
+	var b strings.Builder
+	var failures []error
+	b.WriteString("| condition | system | owners stopped | node exits | elections | writes succeeded | median latency | gap | target | result |\n")
+	b.WriteString(strings.Repeat("| --- ", 10) + "|\n")
+	for i, r := range rows {
+		target := r.fault.spec().target
+		title, goal := r.fault.String(), target.text
+		if i > 0 && rows[i-1].fault == r.fault {
+			title, goal = "", ""
+		}
+		if r.err != nil {
+			fmt.Fprintf(&b, "| %s | %s | | | | | | | %s | **trial failed** |\n", title, r.system, goal)
+			failures = append(failures, fmt.Errorf("%v, %s: %w", r.fault, r.system, r.err))
+			continue
+		}
+		s := summarize(r.results)
+		v, outcome := target.judge(s, reference(rows, r))
+		if r.system != etcd {
+			outcome = strings.TrimSuffix(string(v)+": "+outcome, ": ")
+			if v == missed {
+				failures = append(failures, fmt.Errorf("%v, %s: missed the target: %s", r.fault, r.system, target.text))
+			}
+		}
+		gap := format(s.medianGap)
+		if len(r.results) > 1 {
+			gap += fmt.Sprintf(" (worst of %d: %s)", len(r.results), format(s.Gap))
+		}
+		fmt.Fprintf(&b, "| %s | %s | %d | %d | %d | %d %% | %s | %s | %s | %s |\n",
+			title, r.system, s.Stopped, s.Exits, s.Elections, 100*s.Succeeded/max(s.Sent, 1), format(s.Latency), gap, goal, outcome)
+	}
+	return b.String(), errors.Join(failures...)
+}
+
+// reference returns the summary of etcd with which to compare a row, or nil.
+func reference(rows []*row, of *row) *summary {
+	for _, r := range rows {
+		if r != of && r.fault == of.fault && r.system == etcd && r.err == nil {
+			return new(summarize(r.results))
+		}
+	}
+	return nil
+}
+
+func format(d time.Duration) string {
+	switch {
+	case d == never:
+		return "∞"
+	case d >= time.Second:
+		return fmt.Sprintf("%.2f s", d.Seconds())
+	}
+	return fmt.Sprintf("%.1f ms", d.Seconds()*1000)
+}

@@ -1,0 +1,71 @@
+package main
+
+import (
+	"fmt"
+	"time"
+)
+
+type verdict string
+
+const (
+	met    verdict = "met"
+	missed verdict = "**missed**"
+	// unjudged is for a target relative to etcd, if etcd was not measured.
+	unjudged verdict = "not compared"
+)
+
+func metIf(ok bool) verdict {
+	if ok {
+		return met
+	}
+	return missed
+}
+
+// target is what leasenode must achieve under a fault.
+type target struct {
+	text string
+	// judge also returns the figure that decides, unless it has a column. The reference is etcd's
+	// summary, or nil.
+	judge func(s summary, reference *summary) (verdict, string)
+}
+
+func undisturbed(elections uint64) target {
+	return target{
+		text: fmt.Sprintf("no owner stops, no node exits, elections ≤ %d", elections),
+		judge: func(s summary, _ *summary) (verdict, string) {
+			return metIf(s.Stopped == 0 && s.Exits == 0 && s.Elections <= elections && s.Succeeded > 0), ""
+		},
+	}
+}
+
+// gapRatio compares median with median, and worst with worst.
+func gapRatio(limit float64) target {
+	return target{
+		text: fmt.Sprintf("gap ≤ %v of etcd's", limit),
+		judge: func(s summary, reference *summary) (verdict, string) {
+			if reference == nil {
+				return unjudged, ""
+			}
+			median, worst := float64(s.medianGap)/float64(reference.medianGap), float64(s.Gap)/float64(reference.Gap)
+			return metIf(max(median, worst) <= limit), fmt.Sprintf("%.3f (worst %.3f)", median, worst)
+		},
+	}
+}
+
+func latencyRecovers(limit time.Duration) target {
+	return target{
+		text: fmt.Sprintf("latency ≤ 2 × healthy within %v", limit),
+		judge: func(s summary, _ *summary) (verdict, string) {
+			return metIf(s.Recovered <= limit), fmt.Sprintf("%s (healthy: %s)", format(s.Recovered), format(s.Baseline))
+		},
+	}
+}
+
+func ownersReturn(limit time.Duration) target {
+	return target{
+		text: fmt.Sprintf("no node exits, owners back within %v", limit),
+		judge: func(s summary, _ *summary) (verdict, string) {
+			return metIf(s.Exits == 0 && s.OwnersBack <= limit), format(s.OwnersBack)
+		},
+	}
+}

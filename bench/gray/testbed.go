@@ -1,0 +1,172 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os/exec"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/leasenode/leasenode/bench/peer"
+	"github.com/leasenode/leasenode/internal/proccluster"
+	"github.com/leasenode/leasenode/jepsen-like/faults"
+	"github.com/leasenode/leasenode/jepsen-like/proxy"
+)
+
+const (
+	nodeCount = 3
+	// bridgeIP is the address of the clients and the proxies.
+	bridgeIP = "10.77.0.254"
+)
+
+func nodeIP(node int) string { return fmt.Sprint("10.77.0.", node+1) }
+
+// testbed is three hosts on a bridge. It has proxies and disks only if its fault needs them.
+// Proxies add the network delay because not every kernel has netem; they do not delay the TCP
+// handshake.
+type testbed struct {
+	fault   fault
+	hosts   []peer.Host
+	threads []*thread
+	disks   []*disk
+	proxies []*proxy.Proxy
+	link    *proxy.Link
+}
+
+func openTestbed(f fault) (*testbed, error) {
+	b := &testbed{fault: f, link: proxy.NewLink()}
+	if err := ip("link set lo up; link add br0 type bridge; addr add %s/24 dev br0; link set br0 up", bridgeIP); err != nil {
+		return nil, err
+	}
+	for node := range nodeCount {
+		if err := b.addHost(node); err != nil {
+			b.close()
+			return nil, err
+		}
+	}
+	return b, nil
+}
+
+// ip runs commands of ip(8), separated by semicolons, in the namespace of the calling thread.
+func ip(format string, args ...any) error {
+	script := fmt.Sprintf(format, args...)
+	cmd := exec.Command("ip", "-batch", "-")
+	cmd.Stdin = strings.NewReader(strings.ReplaceAll(script, ";", "\n") + "\n")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("ip %s: %w: %s", script, err, out)
+	}
+	return nil
+}
+
+// plugIn moves t to a new network namespace, and connects that to the bridge.
+func plugIn(t *thread, node int) error {
+	var id int
+	if err := t.do(func() error {
+		id = unix.Gettid()
+		return unix.Unshare(unix.CLONE_NEWNET)
+	}); err != nil {
+		return fmt.Errorf("create a network namespace: %w", err)
+	}
+	if err := ip("link add v%d type veth peer name eth0 netns %d; link set v%[1]d master br0 up", node, id); err != nil {
+		return err
+	}
+	return t.do(func() error { return ip("link set lo up; addr add %s/24 dev eth0; link set eth0 up", nodeIP(node)) })
+}
+
+func (b *testbed) addHost(node int) (err error) {
+	t := startThread()
+	b.threads = append(b.threads, t)
+	if err := plugIn(t, node); err != nil {
+		return err
+	}
+	h := peer.Host{ClientListen: nodeIP(node) + ":7201", PeerListen: nodeIP(node) + ":7101"}
+	h.ClientAddr, h.PeerAddr = h.ClientListen, h.PeerListen
+	h.Start = func(c proccluster.Command) (p *proccluster.Process, err error) {
+		err = t.do(func() (err error) {
+			p, err = proccluster.Start(c)
+			return err
+		})
+		return p, err
+	}
+	switch {
+	case b.fault.Kind == clientRTT:
+		h.ClientAddr, err = b.addProxy(h.ClientListen)
+	case b.fault.Kind == peerRTT:
+		h.PeerAddr, err = b.addProxy(h.PeerListen)
+	case b.fault.spec().disk:
+		var d *disk
+		if d, err = openDisk(t); err == nil {
+			b.disks = append(b.disks, d)
+		}
+	}
+	b.hosts = append(b.hosts, h)
+	return err
+}
+
+func (b *testbed) addProxy(target string) (string, error) {
+	p, err := proxy.Open(proxy.Config{Listen: fmt.Sprint(bridgeIP, ":", 7001+len(b.proxies)), Target: target, Forth: b.link, Back: b.link})
+	if err != nil {
+		return "", err
+	}
+	b.proxies = append(b.proxies, p)
+	return p.Addr(), nil
+}
+
+// inject starts the fault. Busy processes are started by the parent process.
+func (b *testbed) inject(cluster *peer.Cluster, leader int) error {
+	switch delay := b.fault.Delay; b.fault.Kind {
+	case clientRTT, peerRTT:
+		b.link.Set(faults.LinkState{Delay: delay / 2})
+	case fsyncAll:
+		for _, d := range b.disks {
+			d.setDelay(delay)
+		}
+	case fsyncLeader:
+		b.disks[leader].setDelay(delay)
+	case stallAll:
+		for _, d := range b.disks {
+			d.stall(time.Now().Add(delay))
+		}
+	case leaderOff:
+		return errors.Join(ip("link set v%d nomaster", leader), cluster.Kill(leader))
+	case leaderFrozen:
+		return cluster.Process(leader).Signal(unix.SIGSTOP)
+	case leaderKilled:
+		return cluster.Kill(leader)
+	case leaderCut:
+		x, y := (leader+1)%nodeCount, (leader+2)%nodeCount
+		return errors.Join(b.drop(leader, x, y), b.drop(x, leader), b.drop(y, leader))
+	}
+	return nil
+}
+
+// drop sends a node's packets for other nodes to an unused MAC address. Unlike a blackhole route,
+// this reports no error to the sender.
+func (b *testbed) drop(from int, to ...int) error {
+	var script strings.Builder
+	for _, node := range to {
+		fmt.Fprintf(&script, "neigh replace %s lladdr 02:00:00:00:00:01 dev eth0 nud permanent;", nodeIP(node))
+	}
+	return b.threads[from].do(func() error { return ip("%s", script.String()) })
+}
+
+func (b *testbed) removeDelays() {
+	b.link.Set(faults.LinkState{})
+	for _, d := range b.disks {
+		d.setDelay(0)
+	}
+}
+
+func (b *testbed) close() {
+	for _, p := range b.proxies {
+		p.Close()
+	}
+	for _, d := range b.disks {
+		d.close()
+	}
+	for _, t := range b.threads {
+		t.close()
+	}
+}

@@ -1,0 +1,240 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/client"
+	"github.com/leasenode/leasenode/bench/peer"
+	"github.com/leasenode/leasenode/internal/proccluster"
+)
+
+const (
+	ownerCount = 20
+	retryPause = 20 * time.Millisecond
+	// stepTimeout limits each step before and after the measurement.
+	stepTimeout = 30 * time.Second
+	// baselineTime is how long latency is measured before the fault.
+	baselineTime = time.Second
+)
+
+// trial is one fault on one new cluster.
+type trial struct {
+	Fault                   fault
+	System, Leasenode, Dir  string
+	TTL, Duration, Interval time.Duration
+}
+
+type result struct {
+	Version string
+	// Leader and Injected help to read the logs.
+	Leader   string
+	Injected time.Time
+	// Stopped counts the owners that stopped at least once, Exits the nodes that exited by themselves.
+	Stopped, Exits int
+	// Elections is the increase of the term: at least the number of leader changes.
+	Elections       uint64
+	Sent, Succeeded int
+	// Baseline and Latency are the median latency before and during the fault.
+	Baseline, Latency time.Duration
+	Gap               time.Duration
+	// Recovered is the time from the fault until latency is at most twice the baseline.
+	Recovered time.Duration
+	// OwnersBack is the time from the end of a stall until all owners work.
+	OwnersBack time.Duration
+}
+
+// runner is a trial in progress.
+type runner struct {
+	trial
+	testbed *testbed
+	cluster *peer.Cluster
+	log     *slog.Logger
+	owners  owners
+	owning  sync.WaitGroup
+}
+
+// run runs the trial in this process's network namespace, and calls ready just before the fault.
+func (t trial) run(ctx context.Context, ready func()) (_ result, err error) {
+	r := &runner{trial: t, owners: owners{stopped: map[string]bool{}}}
+	if r.testbed, err = openTestbed(t.Fault); err != nil {
+		return result{}, err
+	}
+	defer r.testbed.close()
+	home := peer.Home{Dir: t.Dir, Hosts: r.testbed.hosts}
+	if t.System == etcd {
+		r.cluster, err = peer.StartEtcd(ctx, home)
+	} else {
+		r.cluster, err = peer.StartLeasenode(ctx, home, peer.Leasenode{Binary: t.Leasenode, LogStore: t.System})
+	}
+	if err != nil {
+		return result{}, err
+	}
+	defer func() { err = errors.Join(err, r.cluster.Close()) }()
+	log, err := os.Create(filepath.Join(t.Dir, "owners.log"))
+	if err != nil {
+		return result{}, err
+	}
+	defer func() { _ = log.Close() }()
+	r.log = slog.New(slog.NewTextHandler(log, nil))
+	ctx, cancel := context.WithCancel(ctx)
+	defer r.owning.Wait()
+	defer cancel()
+	if err := r.startOwners(ctx); err != nil {
+		return result{}, err
+	}
+	return r.measure(ctx, ready)
+}
+
+func (r *runner) dial(addrs []string) (session, error) {
+	target := client.Target{Addrs: addrs, EtcdKeepalive: true}
+	if r.System == etcd {
+		c, err := target.Etcd()
+		return etcdSession{Client: c, ttl: r.TTL}, err
+	}
+	c, err := target.Leasenode()
+	return leasenodeSession{Client: c, ttl: r.TTL, log: r.log}, err
+}
+
+// startOwners spreads the owners over one renewal period, so that the fault hits every phase.
+func (r *runner) startOwners(ctx context.Context) error {
+	for i := range ownerCount {
+		s, err := r.dial(r.cluster.Addrs())
+		if err != nil {
+			return err
+		}
+		r.owning.Go(func() {
+			defer func() { _ = s.Close() }()
+			key := fmt.Sprint("owner-", i)
+			err := s.own(ctx, key, func(lost <-chan struct{}) { r.owners.work(key, lost) })
+			if ctx.Err() == nil {
+				fmt.Fprintf(os.Stderr, "%s: %s gave up: %v\n", filepath.Base(r.Dir), key, err)
+			}
+		})
+		peer.Pause(ctx, r.TTL/3/ownerCount)
+	}
+	return retry(ctx, func(context.Context) error {
+		if r.owners.allWorkingAfter(time.Now()) == never {
+			return errors.New("not all owners acquired their leases")
+		}
+		return nil
+	})
+}
+
+func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
+	writer, err := r.dial(r.cluster.Addrs())
+	if err != nil {
+		return result{}, err
+	}
+	defer func() { _ = writer.Close() }()
+	if err := retry(ctx, func(ctx context.Context) error { return writer.write(ctx, "warm-up") }); err != nil {
+		return result{}, fmt.Errorf("write before the fault: %w", err)
+	}
+	var all writes
+	var writing sync.WaitGroup
+	stop := make(chan struct{})
+	writing.Go(func() { all = r.writeUntil(ctx, writer, stop) })
+	stopWrites := sync.OnceFunc(func() {
+		close(stop)
+		writing.Wait()
+	})
+	defer stopWrites()
+	peer.Pause(ctx, baselineTime)
+	leader, term, err := r.leadership(ctx)
+	if err != nil {
+		return result{}, err
+	}
+
+	ready()
+	injected := time.Now()
+	if err := r.testbed.inject(r.cluster, leader); err != nil {
+		return result{}, err
+	}
+	stallEnd := injected
+	if r.Fault.Kind == stallAll {
+		stallEnd = injected.Add(r.Fault.Delay)
+	}
+	observed := span{injected, stallEnd.Add(r.Duration)}
+	if !peer.Pause(ctx, time.Until(observed.to)) {
+		return result{}, ctx.Err()
+	}
+	stopWrites()
+
+	res := all.result(observed)
+	res.Version = r.cluster.Name() + " " + strings.TrimPrefix(r.cluster.Version(), r.cluster.Name()+" ")
+	res.Leader, res.Stopped, res.OwnersBack = proccluster.NodeID(leader), r.owners.everStopped(), r.owners.allWorkingAfter(stallEnd)
+	r.testbed.removeDelays()
+	survivors, exits := r.survivors(leader)
+	last, err := r.term(ctx, survivors)
+	if err != nil {
+		return result{}, fmt.Errorf("%d nodes exited and %d owners stopped: %w", exits, res.Stopped, err)
+	}
+	res.Exits, res.Elections = exits, last-term
+	return res, nil
+}
+
+// result returns the figures that follow from the writes.
+func (ws writes) result(observed span) result {
+	during := ws.sentIn(observed)
+	baseline := ws.sentIn(span{to: observed.from}).succeeded().median()
+	return result{
+		Injected: observed.from, Sent: len(during), Succeeded: len(during.succeeded()),
+		Baseline: baseline, Latency: during.median(), Gap: ws.longestGap(observed), Recovered: during.recovery(observed, 2*baseline),
+	}
+}
+
+// survivors returns the addresses of the nodes that can respond, and how many exited by themselves.
+func (r *runner) survivors(leader int) (addrs []string, exits int) {
+	for node, addr := range r.cluster.Addrs() {
+		switch {
+		case node == leader && (r.Fault.Kind == leaderKilled || r.Fault.Kind == leaderOff):
+		case !r.cluster.Process(node).Running():
+			exits++
+		case node != leader || !r.Fault.spec().failover:
+			addrs = append(addrs, addr)
+		}
+	}
+	return addrs, exits
+}
+
+func (r *runner) leadership(ctx context.Context) (leader int, term uint64, err error) {
+	err = retry(ctx, func(ctx context.Context) error {
+		if term, err = r.term(ctx, r.cluster.Addrs()); err == nil {
+			leader, err = r.cluster.Leader(ctx)
+		}
+		return err
+	})
+	return leader, term, err
+}
+
+func (r *runner) term(ctx context.Context, addrs []string) (term uint64, err error) {
+	s, err := r.dial(addrs)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = s.Close() }()
+	err = retry(ctx, func(ctx context.Context) error {
+		if term, err = s.term(ctx); err != nil {
+			return fmt.Errorf("read the term: %w", err)
+		}
+		return nil
+	})
+	return term, err
+}
+
+func retry(ctx context.Context, attempt func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	for {
+		if err := attempt(ctx); err == nil || !peer.Pause(ctx, retryPause) {
+			return err
+		}
+	}
+}
