@@ -37,8 +37,9 @@ type Config struct {
 	// Logger logs the changes of leases. It also logs a warning when no node has served the
 	// holder's calls for about 5 s, repeats that rarely, and logs when a node serves again. When
 	// many leases are fenced, as in an outage, the first has a line, and there is one with
-	// counts when none is fenced any more; the others are at debug level. Nil for no log;
-	// [slog.Default] for that of the program.
+	// counts when none is fenced any more; the others are at debug level.
+	//
+	// If it is nil, warnings go to [slog.Default]. To log nothing, use [slog.DiscardHandler].
 	//
 	// Records pass through a bounded queue, so a blocked logger never delays fencing or renewals.
 	// When the queue is full, records are dropped and a warning reports how many. [Holder.Close]

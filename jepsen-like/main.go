@@ -16,6 +16,7 @@ package main
 
 import (
 	"context"
+	"log/slog"
 	"os"
 	"os/signal"
 	"syscall"
@@ -30,6 +31,7 @@ const (
 )
 
 func main() {
+	slog.SetDefault(slog.New(slog.DiscardHandler)) // clients would warn of every injected fault
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	// The first signal asks for an orderly end; the second finds the system's own
 	// behaviour restored.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -17,6 +18,7 @@ import (
 
 // TestMain has the test binary be the holder process, too, as the command is.
 func TestMain(m *testing.M) {
+	slog.SetDefault(slog.New(slog.DiscardHandler)) // clients would warn of every injected fault
 	if len(os.Args) > 1 && os.Args[1] == "hold" {
 		main()
 	}

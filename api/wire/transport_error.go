@@ -29,9 +29,11 @@ func transportText(is error, effect Effect, message string) string {
 		{"unknown certificate authority", "the node does not know the CA that signed the client's certificate"},
 		{"signed by unknown authority", "the client does not know the CA that signed the node's certificate"},
 		{"tls: expired certificate", "the client's certificate has expired, or the node's clock is wrong"},
-		{"reading server preface", "the node may require TLS: give the client a certificate"},
+		{"looked like an HTTP/1.1 header", "the endpoint responds with HTTP/1.1: use the node's --api-addr, not its web or metrics port"},
 		{"does not look like a TLS handshake", "the node uses no TLS"},
 		{"tls: certificate required", "the node requires a certificate"},
+		// Both a peer port and a TLS port close the connection without a response.
+		{"reading server preface", "the endpoint may be a peer port instead of the node's --api-addr, or the node may require TLS"},
 	} {
 		if strings.Contains(why, mismatch.sign) {
 			why += "; " + mismatch.hint

@@ -34,3 +34,15 @@ func TestAnExpiredCertificateIsNotCalledMissing(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestPrefaceErrorsNameTheLikelyMistake(t *testing.T) {
+	for reason, want := range map[string]string{
+		"http2: frame too large, note that the frame header looked like an HTTP/1.1 header": "web or metrics port",
+		"connection reset by peer":                "peer port",
+		"remote error: tls: certificate required": "requires a certificate",
+	} {
+		if got := transportText(lease.ErrUnavailable, Reads, "error reading server preface: "+reason); !strings.Contains(got, want) {
+			t.Errorf("got %q, want the hint %q", got, want)
+		}
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"net"
 	"strconv"
 	"strings"
@@ -45,7 +46,8 @@ type clusterClient interface {
 type dialFunc func(endpoints []string, options ...client.Option) (clusterClient, error)
 
 func dialCluster(endpoints []string, options ...client.Option) (clusterClient, error) {
-	client, err := client.Dial(endpoints, options...)
+	quiet := client.WithLogger(slog.New(slog.DiscardHandler)) // commands report outages themselves
+	client, err := client.Dial(endpoints, append([]client.Option{quiet}, options...)...)
 	if invalid, ok := errors.AsType[*lease.InvalidError](err); err != nil && (!ok || invalid.Field != "endpoints") {
 		return nil, &usageError{err}
 	}

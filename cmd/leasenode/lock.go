@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"slices"
 	"strconv"
@@ -151,7 +152,7 @@ func (r *lockCall) run(ctx context.Context) error {
 	defer ignore()
 	return r.app.withCluster(func(c clusterClient) error {
 		waiter := r.app.newWaitingClient(c, r.key, r.print)
-		h, err := holder.New(waiter, holder.Config{Owner: r.owner, TTL: r.ttl, Margin: r.margin()})
+		h, err := holder.New(waiter, holder.Config{Owner: r.owner, TTL: r.ttl, Margin: r.margin(), Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			return err
 		}

@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"log/slog"
 	"net"
 	"sync"
 	"testing"
@@ -18,7 +19,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	slog.SetDefault(slog.New(slog.DiscardHandler)) // clients would warn of every injected fault
+	goleak.VerifyTestMain(m)
+}
 
 // serveCall makes the answer that a node would give.
 type serveCall func() (any, error)

@@ -51,10 +51,12 @@ func WithDialer(dial func(ctx context.Context, addr string) (net.Conn, error)) O
 // on while the machine sleeps.
 func WithClock(clock lease.Clock) Option { return func(c *conns) { c.clock = clock } }
 
-// WithLogger makes the client log a warning when no node has served its calls for about 5 s,
-// with the addresses and the latest error. It repeats the warning rarely, and logs when a node
-// serves again. For a watch or an observation this is the only sign of an outage. A Holder logs
-// its own calls: give the client a logger if it is used for others as well.
+// WithLogger sets the client's logger. By default, warnings go to [slog.Default]. To log nothing,
+// use [slog.DiscardHandler].
+//
+// The client warns when no node has served its calls for about 5 s, with the addresses and the
+// latest error. It repeats the warning rarely, and logs when a node serves again. For a watch or an
+// observation this is the only sign of an outage. A Holder also logs the outages of its own calls.
 //
 // Records pass through a bounded queue, so a blocked logger never delays a call.
 func WithLogger(logger *slog.Logger) Option {

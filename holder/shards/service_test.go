@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -28,7 +29,10 @@ const (
 	settled = 5 * time.Second
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	slog.SetDefault(slog.New(slog.DiscardHandler)) // clients would warn of every injected fault
+	goleak.VerifyTestMain(m)
+}
 
 // service is a store in memory and the replicas that divide keys by it, all in one bubble
 // of testing/synctest.

@@ -10,6 +10,7 @@ package logqueue
 import (
 	"context"
 	"log/slog"
+	"math"
 	"sync"
 	"time"
 )
@@ -32,17 +33,20 @@ type Logger struct {
 	queue *queue
 }
 
-// New returns a logger that queues records for target, or discards them if target is nil. If target
-// already has a queue, the two share it.
+// New returns a logger that queues records for target. If target already has a queue, the two share
+// it. If target is nil, warnings and errors go to the current [slog.Default].
 func New(target *slog.Logger) Logger {
-	q := newQueue()
-	if target == nil || target.Handler() == slog.DiscardHandler {
+	q, level := newQueue(), slog.Level(math.MinInt)
+	if target == nil {
+		target, level = slog.Default().With("library", "leasenode"), slog.LevelWarn
+	}
+	if target.Handler() == slog.DiscardHandler {
 		return Logger{slog.New(slog.DiscardHandler), q}
 	}
 	if h, ok := target.Handler().(handler); ok {
 		return Logger{target, h.queue}
 	}
-	return Logger{slog.New(handler{target.Handler(), q}), q}
+	return Logger{slog.New(handler{target.Handler(), q, level}), q}
 }
 
 // Flush waits until the queue is empty, for at most a second. A blocked handler cannot be
@@ -67,10 +71,11 @@ func (q *queue) flush() {
 type handler struct {
 	target slog.Handler
 	queue  *queue
+	level  slog.Level // the lowest that is queued
 }
 
-// Enabled defers the decision until delivery, because the target's Enabled may block too.
-func (handler) Enabled(context.Context, slog.Level) bool { return true }
+// Enabled does not ask the target before delivery, because its Enabled may block too.
+func (h handler) Enabled(_ context.Context, level slog.Level) bool { return level >= h.level }
 
 func (h handler) Handle(ctx context.Context, r slog.Record) error {
 	size := recordBytes + len(r.Message)
@@ -94,11 +99,11 @@ func (h handler) deliver(ctx context.Context, r slog.Record, dropped int) {
 }
 
 func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return handler{h.target.WithAttrs(attrs), h.queue}
+	return handler{h.target.WithAttrs(attrs), h.queue, h.level}
 }
 
 func (h handler) WithGroup(name string) slog.Handler {
-	return handler{h.target.WithGroup(name), h.queue}
+	return handler{h.target.WithGroup(name), h.queue, h.level}
 }
 
 // entry is a queued record.

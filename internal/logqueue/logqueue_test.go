@@ -69,3 +69,19 @@ func TestFlushWaitsForBlockedHandlerOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestWithoutATargetOnlyWarningsGoToTheDefaultLogger(t *testing.T) {
+	defer slog.SetDefault(slog.Default())
+	bubble.Test(t, func(t *testing.T) {
+		out := &pipe{open: make(chan struct{})}
+		slog.SetDefault(slog.New(slog.NewTextHandler(out, nil)))
+		log := logqueue.New(logqueue.New(nil).With("key", "k"))
+		log.Info("held")
+		log.Warn("fenced")
+		close(out.open)
+		log.Flush()
+		if got := out.text.String(); strings.Contains(got, "held") || !strings.Contains(got, "fenced library=leasenode") {
+			t.Errorf("logged %q, want only the warning", got)
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package sim_test
 
 import (
+	"log/slog"
 	"runtime/debug"
 	"testing"
 
@@ -8,6 +9,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	debug.SetGCPercent(400) // clusters are short-lived, and there is memory
+	debug.SetGCPercent(400)                        // clusters are short-lived, and there is memory
+	slog.SetDefault(slog.New(slog.DiscardHandler)) // clients would warn of every injected fault
 	goleak.VerifyTestMain(m)
 }
