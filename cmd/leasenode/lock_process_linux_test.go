@@ -39,6 +39,8 @@ func TestLock(t *testing.T) {
 			"cannot be executed":   lockNotExecutable,
 			"in a terminal":        lockTerminal,
 			"from the background":  lockForeground,
+			"shared terminal":      lockSharesTerminal,
+			"Ctrl-C in a script":   lockInterruptsScript,
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()

@@ -125,7 +125,45 @@ func lockForeground(t *testing.T, d *devCluster) {
 	s := startScreen(t, `set -m; "$@" & read line; echo script got $line; fg; echo code $?`,
 		programs.Leasenode(t), "lock", "foreground", "--endpoints", d.endpoints(), "--", "sh", "-c", reader)
 	s.enter(t, "", "reading")
+	s.enter(t, "", "sh was stopped by SIGTTIN")
 	s.enter(t, "mine\n", "script got mine")
 	s.enter(t, "yours\n", "command got yours")
 	s.enter(t, "\x03", "code 8")
+}
+
+// lockSharesTerminal runs command lines that read the terminal twice.
+func lockSharesTerminal(t *testing.T, d *devCluster) {
+	const (
+		ask = `read x </dev/tty; echo got $x >&2; `
+		// The command outlives the pager.
+		paged = `while echo; do sleep 0.05; done' | { read _; `
+	)
+	for name, line := range map[string]string{
+		"stdin is a pipe":    `echo | "$@" '` + ask + ask + `'`,
+		"stdin is a file":    `"$@" '` + ask + ask + `' </dev/null`,
+		"tostop":             `stty tostop; "$@" 'echo hello; ` + ask + ask + `' </dev/null`,
+		"pager":              `"$@" '` + paged + ask + ask + `}`,
+		"prompt, then pager": `"$@" '` + ask + paged + ask + `}`,
+		"prompt, then stty":  `"$@" '` + ask + paged + `stty -echo </dev/tty; ` + ask + `}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := startScreen(t, "set -m; "+line+"; read _", programs.Leasenode(t), "lock", name, "--endpoints", d.endpoints(), "--", "sh", "-c")
+			s.enter(t, "one\n", "got one")
+			s.enter(t, "two\n", "got two")
+			s.enter(t, "", "released")
+		})
+	}
+}
+
+func lockInterruptsScript(t *testing.T, d *devCluster) {
+	if _, err := exec.LookPath("bash"); err != nil {
+		t.Skip(err)
+	}
+	for _, command := range []string{`'read _; echo running; exec sleep 600'`, `'echo running; exec sleep 600' </dev/null`} {
+		s := startScreen(t, `trap : INT; bash -c "$@"; echo code $?`, `"$@" `+command+"; echo continued", "bash",
+			programs.Leasenode(t), "lock", "script", "--endpoints", d.endpoints(), "--", "sh", "-c")
+		s.enter(t, "\n", "running")
+		s.enter(t, "\x03", "code 130")
+		d.free(t, "script")
+	}
 }

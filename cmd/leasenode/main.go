@@ -30,6 +30,8 @@ import (
 	"os/signal"
 	"syscall"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/lockrun"
 )
 
 func main() {
@@ -37,7 +39,7 @@ func main() {
 	// The first signal stops the command cleanly. It also restores the default action, so that
 	// the second ends the process immediately.
 	context.AfterFunc(ctx, stop)
-	os.Exit(run(ctx, process{
+	code := run(ctx, process{
 		name:     os.Args[0],
 		args:     os.Args[1:],
 		env:      os.Environ(),
@@ -47,5 +49,9 @@ func main() {
 		zone:     time.Local,
 		dial:     dialCluster,
 		redirect: redirectProcess,
-	}))
+	})
+	if ctx.Err() != nil && code == lockrun.SignalCode(os.Interrupt) {
+		lockrun.RaiseInterrupt()
+	}
+	os.Exit(code)
 }

@@ -23,6 +23,7 @@ const (
 	msgAsk     messageKind = "ask"     // how long is the lease held?
 	msgStarted messageKind = "started" // the command has started; number: its process group
 	msgFailed  messageKind = "failed"  // the command cannot be started; number: exit code, text: reason
+	msgStopped messageKind = "stopped" // the command was stopped, and the guard cannot continue it; number: the signal
 	msgFenced  messageKind = "fenced"  // the command was asked to stop
 	msgKilled  messageKind = "killed"  // the command was killed
 	msgEnded   messageKind = "ended"   // nothing of the command is left; number: its exit code

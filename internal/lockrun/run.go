@@ -50,9 +50,8 @@ func (c Command) Run(l *holder.Lease, signals chan os.Signal) error {
 		return err
 	}
 	defer g.join()
-	// While the command has the terminal, this process writes to it from the background,
-	// which must not stop it.
-	signal.Ignore(syscall.SIGTTOU)
+	jobs := startJobControl()
+	defer jobs.close()
 	signal.Notify(signals, syscall.SIGCONT) // it may have been moved to the foreground
 	overdue := time.NewTimer(24 * time.Hour)
 	overdue.Stop()
@@ -66,7 +65,12 @@ func (c Command) Run(l *holder.Lease, signals chan os.Signal) error {
 			if done, err := g.handle(m); done {
 				return err
 			}
+		case <-jobs.signals:
+			jobs.handle(g.group)
 		case s := <-signals:
+			if s == syscall.SIGCONT {
+				jobs.listen()
+			}
 			if number, ok := s.(syscall.Signal); ok {
 				message{kind: msgSignal, number: int64(number)}.send(g.toGuard)
 			}
@@ -165,6 +169,8 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 		message{kind: msgRemaining, number: int64(remaining)}.send(g.toGuard)
 	case msgStarted:
 		g.group = int(m.number)
+	case msgStopped:
+		g.command.Print("%s was stopped by %s; %q stays held until it continues and exits", name, unix.SignalName(syscall.Signal(m.number)), g.lease.Key())
 	case msgFenced:
 		g.reportFence()
 	case msgKilled:

@@ -26,3 +26,6 @@ func (c Command) Run(*holder.Lease, chan os.Signal) error { return errors.ErrUns
 
 // Run refuses.
 func (g Guard) Run() error { return errors.ErrUnsupported }
+
+// RaiseInterrupt does nothing.
+func RaiseInterrupt() {}

@@ -42,7 +42,12 @@ type supervisor struct {
 	clock     interface{ Monotonic() time.Duration }
 	args, env []string
 
-	terminal  terminal
+	terminal      terminal
+	wantsTerminal bool           // the command gets the foreground as soon as lock has it
+	reportedStop  syscall.Signal // the last one: a CPU limiter stops a process many times a second
+	forwardedInt  bool           // lock has forwarded a SIGINT
+	interrupted   bool           // Ctrl-C has killed the command without reaching the group of lock
+
 	group     int              // process id and group of the command; 0 before its start
 	children  chan childStatus // nil when no child is left
 	exited    bool             // the command has exited
@@ -64,7 +69,7 @@ func (s *supervisor) run() {
 	// Lock forwards signals. They are caught here without effect, and not ignored, since the
 	// command would inherit that.
 	Signals()
-	s.terminal = openTerminal()
+	s.terminal = openTerminal(os.Getppid())
 	adoptOrphans()
 	messages := make(chan message)
 	go receive(s.in, messages) // ends with this process
@@ -98,8 +103,12 @@ func (s *supervisor) handle(m message) {
 	case msgKill:
 		s.deadline.kill()
 	case msgSignal:
-		if syscall.Signal(m.number) == syscall.SIGCONT {
-			s.terminal.give(s.group)
+		switch syscall.Signal(m.number) {
+		case syscall.SIGCONT:
+			s.wantsTerminal = isInteractive()
+			s.offerTerminal()
+		case syscall.SIGINT:
+			s.forwardedInt = true
 		}
 		s.signal(syscall.Signal(m.number))
 	}
@@ -116,19 +125,41 @@ func (s *supervisor) handleChild(c childStatus) {
 	switch {
 	case c.pid != s.group || s.exited || s.group == 0:
 	case c.status.Stopped():
-		if c.status.StopSignal() == syscall.SIGTSTP && s.terminal.given {
-			// Ctrl-Z. The shell knows only lock, and could not continue the command.
-			s.signal(syscall.SIGCONT)
-		}
+		s.handleStop(c.status.StopSignal())
 	case c.status.Exited():
 		s.exited, s.code = true, c.status.ExitStatus()
 	case c.status.Signaled():
 		s.exited, s.code = true, ExitSignal+int(c.status.Signal())
+		s.interrupted = c.status.Signal() == syscall.SIGINT && !s.forwardedInt && s.terminal.foreground() == s.group
 	}
 	if s.exited {
 		s.deadline.exit(s.clock.Monotonic())
 		s.groupGone = s.groupGone || isGroupGone(s.group)
 	}
+}
+
+// handleStop continues a command that the terminal has stopped, if it can have the foreground. That
+// includes Ctrl-Z: the shell knows only lock, and could not continue the command.
+func (s *supervisor) handleStop(sig syscall.Signal) {
+	if sig != syscall.SIGSTOP && s.terminal.foreground() == s.group {
+		s.signal(syscall.SIGCONT)
+		return
+	}
+	s.wantsTerminal = sig == syscall.SIGTTIN || sig == syscall.SIGTTOU
+	if !s.offerTerminal() && sig != s.reportedStop {
+		s.reportedStop = sig
+		message{kind: msgStopped, number: int64(sig)}.send(s.out)
+	}
+}
+
+// offerTerminal gives the command the foreground, if it wants it and lock has it.
+func (s *supervisor) offerTerminal() (given bool) {
+	if !s.wantsTerminal || s.group == 0 || s.groupGone || s.terminal.foreground() != s.terminal.lockGroup {
+		return false
+	}
+	s.wantsTerminal = false
+	s.terminal.give(s.group)
+	return true
 }
 
 // act does what is due, and returns when to call it again.
@@ -146,6 +177,7 @@ func (s *supervisor) act() time.Duration {
 	case doKill:
 		s.kill()
 	}
+	s.offerTerminal() // polled, because the fg of bash sends no SIGCONT to a running job
 	if s.exited && s.children == nil && isGroupGone(s.group) {
 		s.end()
 	}
@@ -177,7 +209,10 @@ func (s *supervisor) kill() {
 
 func (s *supervisor) end() {
 	s.done = true
-	s.terminal.takeBack()
+	s.terminal.reclaim()
+	if s.interrupted { // a script that calls lock must see Ctrl-C too
+		_ = syscall.Kill(-s.terminal.lockGroup, syscall.SIGINT)
+	}
 	message{kind: msgEnded, number: int64(s.code)}.send(s.out)
 }
 
@@ -195,7 +230,7 @@ func (s *supervisor) start() {
 		return
 	}
 	message{kind: msgStarted, number: int64(s.group)}.send(s.out)
-	s.terminal.give(s.group)
+	s.wantsTerminal = isInteractive()
 	s.children = make(chan childStatus)
 	go waitForChildren(s.children)
 }
