@@ -595,6 +595,25 @@ tests:
               summary: 'The latest backup of cluster c is 1d 2h 30m 0s old'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebackupold
 
+  - name: one client leaks connections
+    interval: 1m
+    input_series:
+      - series: 'leasenode_connections{job="leasenode",cluster="c",instance="n1",pool="client"}'
+        values: '300x9 336x10'
+      - series: 'leasenode_max_connections{job="leasenode",cluster="c",instance="n1",pool="client"}'
+        values: '448x20'
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: LeasenodeConnections
+        exp_alerts: []
+      - eval_time: 16m
+        alertname: LeasenodeConnections
+        exp_alerts:
+          - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1, pool: client}
+            exp_annotations:
+              summary: 'Node n1 of cluster c uses 75% of the client connections that its file descriptor limit allows'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodeconnections
+
   - name: a restore stalls, finishes, and its hold-off is ended while n2 is partitioned
     interval: 1m
     input_series:

@@ -2,7 +2,6 @@ package node
 
 import (
 	"net"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -23,31 +22,25 @@ const (
 	refusalTime = 3 * time.Second
 )
 
-// connLimit is a listener that refuses the connections of an address that has too many already, so
-// that it leaves some to others. It closes them some seconds later, up to as many as the address can
-// have, and what is beyond that at once.
+// connLimit is a listener that refuses the connections that its pool does not admit.
 type connLimit struct {
 	net.Listener
-	most    int
+	pool    *connPool
 	refused prometheus.Counter
 	logger  hclog.Logger
 	warn    rate.Sometimes
-
-	mu       sync.Mutex
-	open     map[string]int // by IP address
-	refusals map[string]int // those that are still open
 }
 
 // refusedConnections is the metric of all ports.
 func refusedConnections() *prometheus.CounterVec {
 	return prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "leasenode_connections_refused_total",
-		Help: "Connections closed because their address had too many already, by the port (peer, api, http or web).",
+		Help: "Connections closed because their address or the node had too many already, by the port (peer, api, http or web).",
 	}, []string{"port"})
 }
 
-func newConnLimit(l net.Listener, most int, refused prometheus.Counter, logger hclog.Logger) *connLimit {
-	return &connLimit{Listener: l, most: most, refused: refused, logger: logger, warn: rate.Sometimes{Interval: 10 * time.Second}, open: map[string]int{}, refusals: map[string]int{}}
+func newConnLimit(l net.Listener, pool *connPool, refused prometheus.Counter, logger hclog.Logger) *connLimit {
+	return &connLimit{Listener: l, pool: pool, refused: refused, logger: logger, warn: rate.Sometimes{Interval: 10 * time.Second}}
 }
 
 // Accept implements [net.Listener].
@@ -61,45 +54,27 @@ func (l *connLimit) Accept() (net.Conn, error) {
 		if err != nil { // not of a network, as in a simulation
 			return conn, nil
 		}
-		if l.add(l.open, host) {
-			return &notifyingConn{Conn: conn, closed: sync.OnceFunc(func() { l.remove(l.open, host) })}, nil
+		if release, ok := l.pool.admit(host); ok {
+			return &notifyingConn{Conn: conn, closed: release}, nil
 		}
 		l.refuse(conn, host)
 		l.refused.Inc()
 		l.warn.Do(func() {
-			l.logger.Warn("closing connections: their address has too many already", "address", host, "limit", l.most, "at", l.Addr().String())
+			l.logger.Warn("closing connections: their address or the node has too many already", "address", host, "limit", l.pool.perAddress, "total_limit", l.pool.total, "at", l.Addr().String())
 		})
 	}
 }
 
 func (l *connLimit) refuse(conn net.Conn, host string) {
-	if !l.add(l.refusals, host) {
+	release, ok := l.pool.linger(host)
+	if !ok {
 		_ = conn.Close()
 		return
 	}
 	time.AfterFunc(refusalTime, func() {
-		l.remove(l.refusals, host)
+		release()
 		_ = conn.Close()
 	})
-}
-
-// add counts one more for host, unless it has the most that it can have.
-func (l *connLimit) add(counts map[string]int, host string) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if counts[host] >= l.most {
-		return false
-	}
-	counts[host]++
-	return true
-}
-
-func (l *connLimit) remove(counts map[string]int, host string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if counts[host]--; counts[host] == 0 {
-		delete(counts, host)
-	}
 }
 
 // notifyingConn calls closed before it is closed.

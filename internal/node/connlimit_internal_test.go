@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/internal/bubble"
 )
@@ -51,7 +52,7 @@ func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
 		refused := refusedConnections().WithLabelValues("api")
 		accepted := make(chan net.Conn, 10)
 		go func() {
-			limit := newConnLimit(p, most, refused, hclog.NewNullLogger())
+			limit := newConnLimit(p, newConnPool(connLimits{total: 100, perAddress: most}), refused, hclog.NewNullLogger())
 			for {
 				conn, err := limit.Accept()
 				if err != nil {
@@ -94,5 +95,56 @@ func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
 		}
 		_ = again.Close()
 		time.Sleep(2 * refusalTime)
+	})
+}
+
+func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		ports := map[string]pipes{}
+		n := &Node{cfg: Config{PeerAddr: "peer", APIAddr: "api", WebAddr: "web", HTTPAddr: "http"}, parts: Parts{
+			Descriptors: 1024, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+			Listen: func(addr string) (net.Listener, error) {
+				ports[addr] = pipes{conns: make(chan net.Conn)}
+				return ports[addr], nil
+			},
+		}}
+		if err := n.listen(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		for _, l := range []net.Listener{n.listeners.peer, n.listeners.api, n.listeners.web, n.listeners.http} {
+			go func() {
+				for err := error(nil); err == nil; {
+					_, err = l.Accept()
+				}
+			}()
+		}
+		for _, flood := range []struct {
+			port, host string
+			want       int
+		}{
+			{"web", "10.0.0.1", 336},
+			{"api", "10.0.0.1", 0},
+			{"api", "10.0.0.2", 112},
+			{"web", "10.0.0.3", 0},
+			{"peer", "10.0.0.1", 192},
+			{"peer", "10.0.0.2", 64},
+			{"http", "10.0.0.1", 48},
+			{"http", "10.0.0.2", 16},
+		} {
+			open := 0
+			for range 400 {
+				conn := ports[flood.port].connect(flood.host)
+				synctest.Wait()
+				if conn.SetDeadline(time.Time{}) == nil { // a pipe rejects this once the other end is closed
+					open++
+				}
+			}
+			if open != flood.want {
+				t.Errorf("%+v: %d connections are open", flood, open)
+			}
+		}
+		for _, p := range ports {
+			close(p.conns)
+		}
 	})
 }

@@ -17,6 +17,9 @@ import (
 // httpHeaderTimeout bounds the TLS handshake and the header of a request by HTTP.
 const httpHeaderTimeout = 10 * time.Second
 
+// httpIdleTimeout is how long a connection may wait for its next request.
+const httpIdleTimeout = 2 * time.Minute
+
 // serveHTTP serves metrics, profiles and health checks, with the certificate for clients if the
 // node has one. Who has none reaches the health checks only, since probes have none.
 func (n *Node) serveHTTP(parts api.Node) {
@@ -39,7 +42,7 @@ func (n *Node) secured(ln net.Listener, protocols ...string) net.Listener {
 
 func (n *Node) httpServer(name string, handler http.Handler) *http.Server {
 	return &http.Server{
-		Handler: handler, ReadHeaderTimeout: httpHeaderTimeout,
+		Handler: handler, ReadHeaderTimeout: httpHeaderTimeout, IdleTimeout: httpIdleTimeout,
 		// What it has to say is about clients: failed handshakes and the like.
 		ErrorLog: n.parts.Logger.Named(name).StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}

@@ -124,11 +124,11 @@ func (n *Node) openDirectory(ctx context.Context) (err error) {
 // nothing.
 func (n *Node) listen(context.Context) error {
 	refused := refusedConnections()
-	if err := n.parts.Registry.Register(refused); err != nil {
-		return fmt.Errorf("register the metric of connections: %w", err)
+	pools, err := n.openConnPools()
+	if err := errors.Join(err, n.parts.Registry.Register(refused)); err != nil {
+		return fmt.Errorf("register the metrics of connections: %w", err)
 	}
-	ofClients := int(cmp.Or(n.cfg.ClientConnections, DefaultClientConnections))
-	open := func(port, addr, fallback string, most int, ln *net.Listener) error {
+	open := func(port, addr, fallback string, pool *connPool, ln *net.Listener) error {
 		if addr == "" {
 			addr = fallback
 		}
@@ -139,14 +139,14 @@ func (n *Node) listen(context.Context) error {
 		if err != nil {
 			return fmt.Errorf("%s-addr: %w: stop the process that uses the port, or choose another port", port, err)
 		}
-		*ln = newConnLimit(opened, most, refused.WithLabelValues(port), n.parts.Logger)
+		*ln = newConnLimit(opened, pool, refused.WithLabelValues(port), n.parts.Logger)
 		return nil
 	}
 	return errors.Join(
-		open("peer", n.cfg.PeerListen, n.cfg.PeerAddr, peerConnections, &n.listeners.peer),
-		open("api", n.cfg.APIListen, n.cfg.APIAddr, ofClients, &n.listeners.api),
-		open("http", n.cfg.HTTPAddr, "", ofClients, &n.listeners.http),
-		open("web", n.cfg.WebAddr, "", ofClients, &n.listeners.web),
+		open("peer", n.cfg.PeerListen, n.cfg.PeerAddr, pools.peer, &n.listeners.peer),
+		open("api", n.cfg.APIListen, n.cfg.APIAddr, pools.client, &n.listeners.api),
+		open("http", n.cfg.HTTPAddr, "", pools.http, &n.listeners.http),
+		open("web", n.cfg.WebAddr, "", pools.client, &n.listeners.web),
 	)
 }
 

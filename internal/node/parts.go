@@ -34,6 +34,8 @@ type Parts struct {
 	DroppedLogLines func() uint64
 	// Reload makes the node read its certificates and its policy again. It may be nil.
 	Reload <-chan os.Signal
+	// Descriptors is how many file descriptors the node may use; 0 for no limit.
+	Descriptors int
 	// Listen opens a listener on host:port.
 	Listen func(addr string) (net.Listener, error)
 	// Dial connects to a peer at host:port.
@@ -79,6 +81,7 @@ func SystemParts(logger hclog.Logger) Parts {
 	return Parts{
 		Clock:        lease.NewSystemClock(),
 		Logger:       logger,
+		Descriptors:  descriptorLimit(),
 		Listen:       func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
 		Dial:         func(ctx context.Context, addr string) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", addr) },
 		OpenStores:   storage.Open,

@@ -14,8 +14,6 @@ import (
 )
 
 const (
-	// webIdleTimeout is how long a connection may wait for its next request.
-	webIdleTimeout = 2 * time.Minute
 	// webHeaderBytes is enough for the longest valid URL.
 	webHeaderBytes = 16 << 10
 	// webStopTimeout is how long clients may take to read the last answers of a node that stops.
@@ -40,7 +38,7 @@ func (n *Node) serveWeb(gateway *api.Gateway) error {
 	}
 	listener := n.secured(gateway.Listener(n.listeners.web), "h2", "http/1.1")
 	server := n.httpServer("web", handler)
-	server.IdleTimeout, server.MaxHeaderBytes, server.ConnContext = webIdleTimeout, webHeaderBytes, gateway.ConnContext
+	server.MaxHeaderBytes, server.ConnContext = webHeaderBytes, gateway.ConnContext
 	n.web = &webServer{server, handler}
 	n.joined.Go(func() { n.serveUntilStopped("web", func() error { return n.web.Serve(listener) }) })
 	return nil

@@ -206,6 +206,15 @@ groups:
           summary: '{{ $value | humanize }} attempts wait for keys of cluster {{ $labels.cluster }}, at its leader {{ $labels.instance }}'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodewaiters
 
+      # One address can use at most 75% of a pool.
+      - alert: LeasenodeConnections
+        expr: leasenode_connections / leasenode_max_connections > 0.7
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} uses {{ $value | humanizePercentage }} of the {{ $labels.pool }} connections that its file descriptor limit allows'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodeconnections
+
       - alert: LeasenodeLimitReached
         expr: sum by (cluster, instance, method) (rate(leasenode_requests_total{code="EXHAUSTED"}[5m])) > 0
         for: 5m

@@ -1,0 +1,95 @@
+package node
+
+import (
+	"cmp"
+	"errors"
+	"sync"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+const (
+	// minDescriptors is the lowest limit whose reserves are enough for a cluster of nine nodes.
+	minDescriptors = 1000
+	// maxDescriptors stands for no limit.
+	maxDescriptors = 1 << 30
+)
+
+// connPools divide the file descriptors of the process, so that a flood on one port leaves enough
+// for the others, and for files and outgoing connections.
+type connPools struct{ client, peer, http *connPool }
+
+func (n *Node) openConnPools() (connPools, error) {
+	limit := cmp.Or(n.parts.Descriptors, maxDescriptors)
+	reserved, peer, http := limit/4, min(limit/4, 4096), min(limit/16, 4096)
+	perClient := int(cmp.Or(n.cfg.ClientConnections, DefaultClientConnections))
+	p := connPools{
+		client: newConnPool(connLimits{total: limit - reserved - peer - http, perAddress: perClient}),
+		peer:   newConnPool(connLimits{total: peer, perAddress: peerConnections}),
+		http:   newConnPool(connLimits{total: http, perAddress: perClient}),
+	}
+	n.parts.Logger.Info("connection limits", "file_descriptors", limit, "client", p.client.total, "client_per_address", p.client.perAddress, "peer", peer, "http", http)
+	if limit < minDescriptors {
+		n.parts.Logger.Warn("the file descriptor limit is too low: raise it (ulimit -Hn)", "limit", limit, "minimum", minDescriptors)
+	}
+	r := n.parts.Registry
+	return p, errors.Join(p.client.register(r, "client"), p.peer.register(r, "peer"), p.http.register(r, "http"))
+}
+
+type connLimits struct{ total, perAddress int }
+
+// connPool counts the incoming connections of one or more ports. It is safe for concurrent use.
+type connPool struct {
+	connLimits
+
+	mu       sync.Mutex
+	used     int            // Invariant: the sum of open and refusals, at most total.
+	open     map[string]int // by IP address
+	refusals map[string]int // refused connections that are still open
+}
+
+func newConnPool(limits connLimits) *connPool {
+	limits.perAddress = min(limits.perAddress, limits.total-limits.total/4) // one address cannot lock out all others
+	return &connPool{connLimits: limits, open: map[string]int{}, refusals: map[string]int{}}
+}
+
+// admit counts a connection from host until release, which is idempotent, is called.
+func (p *connPool) admit(host string) (release func(), ok bool) { return p.add(p.open, host, p.total) }
+
+// linger is admit for a refused connection, which stays open only while descriptors are plentiful.
+func (p *connPool) linger(host string) (release func(), ok bool) {
+	return p.add(p.refusals, host, p.total/2)
+}
+
+func (p *connPool) add(counts map[string]int, host string, total int) (release func(), ok bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.used >= total || counts[host] >= p.perAddress {
+		return nil, false
+	}
+	p.used++
+	counts[host]++
+	return sync.OnceFunc(func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.used--
+		if counts[host]--; counts[host] == 0 {
+			delete(counts, host)
+		}
+	}), true
+}
+
+func (p *connPool) register(registry prometheus.Registerer, pool string) error {
+	gauge := func(name, help string, value *int) error {
+		opts := prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: prometheus.Labels{"pool": pool}}
+		return registry.Register(prometheus.NewGaugeFunc(opts, func() float64 {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			return float64(*value)
+		}))
+	}
+	return errors.Join(
+		gauge("leasenode_connections", "Open incoming connections, by pool (client, peer or http).", &p.used),
+		gauge("leasenode_max_connections", "Limit of incoming connections, derived from the file descriptor limit, by pool.", &p.total),
+	)
+}
