@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -146,5 +147,32 @@ func TestHangupReloadsCertificates(t *testing.T) {
 	for i := range 2 { // without a signal, it reports the change only once
 		p.signal(t, syscall.SIGHUP)
 		logs("a certificate was not replaced", i+1)
+	}
+}
+
+func TestStorageFailureEndsNode(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a flush")
+	}
+	t.Parallel()
+	fail := func(t *testing.T, change func(*exec.Cmd)) string {
+		d := &devCluster{nodes: 1, api: porttest.Row(t, 2)}
+		peer := portblock.Addr(d.api + 1)
+		p := launchWith(t, change, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", d.endpoints(), "--peer-addr", peer, "--cluster", "n1="+peer)
+		d.must(t, new(any), "init")
+		d.must(t, new(any), "acquire", "before", "--owner", "o")
+		if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_FSIZE, &unix.Rlimit{}, nil); err != nil {
+			t.Fatal(err)
+		}
+		launch(t, "acquire", "after", "--owner", "o", "--endpoints", d.endpoints(), "--timeout", "30s")
+		got := p.finish(t)
+		if got.code <= 0 {
+			t.Errorf("exit code %d, want a failure", got.code)
+		}
+		return got.stderr
+	}
+	forUnreadPipes(t, func(t *testing.T, unread func(*exec.Cmd)) { fail(t, unread) })
+	if log := fail(t, func(*exec.Cmd) {}); !regexp.MustCompile(`(?m)^leasenode: .*file too large`).MatchString(log) {
+		t.Error("the final message is missing")
 	}
 }
