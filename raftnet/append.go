@@ -2,10 +2,13 @@ package raftnet
 
 import "github.com/hashicorp/raft"
 
-// rewriteRequest returns an incoming request as raft is to see it.
+// rewriteRequest returns an incoming request as raft is to see it, and prepares raft for it.
 func (n *Node) rewriteRequest(request any) any {
 	if r, ok := request.(*raft.AppendEntriesRequest); ok && !isHeartbeat(r) {
 		return n.rewriteAppend(*r)
+	}
+	if _, ok := request.(*raft.TimeoutNowRequest); ok {
+		n.endCandidacy()
 	}
 	return n.admitCandidate(request)
 }

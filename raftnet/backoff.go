@@ -27,12 +27,10 @@ type backoffLimiter struct {
 
 	mu       sync.Mutex
 	failures map[raft.ServerID]int // in a row
-	// answered has the peers that have answered a heartbeat since their latest failure.
-	answered map[raft.ServerID]bool
 }
 
 func newBackoffLimiter(n *Node) *backoffLimiter {
-	return &backoffLimiter{Transport: n.cfg.Transport, node: n, failures: map[raft.ServerID]int{}, answered: map[raft.ServerID]bool{}}
+	return &backoffLimiter{Transport: n.cfg.Transport, node: n, failures: map[raft.ServerID]int{}}
 }
 
 // AppendEntries implements raft.Transport.
@@ -41,11 +39,7 @@ func newBackoffLimiter(n *Node) *backoffLimiter {
 // step back through the log all the same, until it sends a snapshot. So the request is retried here.
 func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if isHeartbeat(args) {
-		err := l.Transport.AppendEntries(id, target, args, resp)
-		if err == nil {
-			l.recordAnswer(id)
-		}
-		return err
+		return l.Transport.AppendEntries(id, target, args, resp)
 	}
 	if l.isStale(args.Term) {
 		return errStaleTerm
@@ -93,7 +87,6 @@ func (l *backoffLimiter) countFailure(id raft.ServerID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.failures[id]++
-	delete(l.answered, id)
 	return l.failures[id] >= maxReplicationFailures
 }
 
@@ -103,35 +96,27 @@ func (l *backoffLimiter) clearFailures(id raft.ServerID) {
 	delete(l.failures, id)
 }
 
-func (l *backoffLimiter) recordAnswer(id raft.ServerID) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.answered[id] = true
-}
+const (
+	// fullDiskRetry is how often entries are offered to a peer that cannot store them.
+	fullDiskRetry = 500 * time.Millisecond
+	peerPoll      = 50 * time.Millisecond
+)
 
-func (l *backoffLimiter) hasAnswered(id raft.ServerID) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.answered[id]
-}
-
-// pause waits as long as raft does at most after a heartbeat that has failed.
 func (l *backoffLimiter) pause() {
 	select {
-	case <-time.After(l.node.cfg.Tuning.Heartbeat / 2):
+	case <-time.After(fullDiskRetry):
 	case <-l.node.ctx.Done():
 	}
 }
 
-// awaitPeer returns when a peer has answered a heartbeat again, when this node no longer
+// awaitPeer returns when a peer has responded to a ping again, when this node no longer
 // replicates to it in the term, or when this node stops.
-//
-// A refusal in a later term is an answer too. raft ignores the term in the answer to a heartbeat:
-// the leader steps down only when it replicates, and until then the peer follows nobody.
 func (l *backoffLimiter) awaitPeer(id raft.ServerID, term uint64) {
-	n := l.node
-	n.pollUntil(n.ctx, n.cfg.Tuning.Heartbeat/10, func() bool { // as often as raft sends heartbeats
-		return l.hasAnswered(id) || !l.replicatesTo(id, term)
+	n, failedAt := l.node, time.Now()
+	n.pollUntil(n.ctx, peerPoll, func() bool {
+		p := n.detector.Peers()[string(id)]
+		// A stalled peer responds to pings, but would let the next request time out as well.
+		return p.PingedAt.After(failedAt) && p.Stalled < time.Since(failedAt) || !l.replicatesTo(id, term)
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -28,20 +29,29 @@ import (
 type link struct{ from, to raft.ServerID }
 
 type network struct {
-	mu   sync.Mutex
-	cut  map[link]bool
-	held map[link]chan struct{}
+	mu    sync.Mutex
+	cut   map[link]bool
+	held  map[link]chan struct{}
+	delay map[link]time.Duration
+	// These carry the pings.
+	ports   map[raft.ServerID]*pingPort
+	conns   map[link]net.Conn
+	refused map[link]bool
 }
 
 func newNetwork() *network {
-	return &network{cut: map[link]bool{}, held: map[link]chan struct{}{}}
+	return &network{
+		cut: map[link]bool{}, held: map[link]chan struct{}{}, delay: map[link]time.Duration{},
+		ports: map[raft.ServerID]*pingPort{}, conns: map[link]net.Conn{}, refused: map[link]bool{},
+	}
 }
 
 // pass waits while the link holds messages, and then reports whether it delivers them.
 func (n *network) pass(l link) bool {
 	n.mu.Lock()
-	held := n.held[l]
+	held, delay := n.held[l], n.delay[l]
 	n.mu.Unlock()
+	time.Sleep(delay)
 	if held != nil {
 		<-held
 	}
@@ -110,20 +120,32 @@ func (t *memTransport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, a
 	return t.over(id, func() error { return t.InmemTransport.TimeoutNow(id, target, args, resp) })
 }
 
-// slowLog is a log whose writes can be made to hang.
+// slowLog is a log whose writes can be made slow, or to hang.
 type slowLog struct {
 	raft.LogStore
-	mu   sync.Mutex
-	gate chan struct{}
+	raft.StableStore
+	delay atomic.Int64
+	mu    sync.Mutex
+	gate  chan struct{}
 }
 
-func (s *slowLog) StoreLogs(logs []*raft.Log) error {
+func (s *slowLog) wait() {
 	s.mu.Lock()
 	gate := s.gate
 	s.mu.Unlock()
 	if gate != nil {
 		<-gate
 	}
+	time.Sleep(time.Duration(s.delay.Load()))
+}
+
+func (s *slowLog) SetUint64(key []byte, value uint64) error {
+	s.wait()
+	return s.StableStore.SetUint64(key, value)
+}
+
+func (s *slowLog) StoreLogs(logs []*raft.Log) error {
+	s.wait()
 	return s.LogStore.StoreLogs(logs)
 }
 
@@ -156,7 +178,6 @@ type member struct {
 type cluster struct {
 	t       *testing.T
 	net     *network
-	peers   *fakePeers
 	members []*member
 	change  func(*raftnet.Config) // of each member; may be nil
 }
@@ -170,13 +191,13 @@ func openCluster(t *testing.T, n int) *cluster {
 // openChanged is openCluster with another configuration.
 func openChanged(t *testing.T, n int, change func(*raftnet.Config)) *cluster {
 	t.Helper()
-	c := &cluster{t: t, net: newNetwork(), peers: newFakePeers(), change: change}
+	c := &cluster{t: t, net: newNetwork(), change: change}
 	var table peer.Table
 	transports := make([]*memTransport, n)
 	for i := range n {
 		id := fmt.Sprintf("n%d", i)
 		table = append(table, peer.Member{ID: id, Addr: id, Incarnation: id})
-		_, inner := raft.NewInmemTransport(raft.ServerAddress(id))
+		_, inner := raft.NewInmemTransportWithTimeout(raft.ServerAddress(id), peer.DefaultTimeout)
 		transports[i] = &memTransport{InmemTransport: inner, id: raft.ServerID(id), net: c.net}
 	}
 	for _, a := range transports {
@@ -205,8 +226,8 @@ func (c *cluster) openMember(table peer.Table, id string, transport raftnet.Tran
 		t.Fatal(err)
 	}
 	store := raft.NewInmemStore()
-	log := &slowLog{LogStore: store}
-	stores := raftnet.Stores{Logs: log, Stable: store, Snapshots: raft.NewInmemSnapshotStore()}
+	log := &slowLog{LogStore: store, StableStore: store}
+	stores := raftnet.Stores{Logs: log, Stable: log, Snapshots: raft.NewInmemSnapshotStore()}
 	if err := raftnet.Begin(identity, stores); err != nil {
 		t.Fatal(err)
 	}
@@ -216,7 +237,7 @@ func (c *cluster) openMember(table peer.Table, id string, transport raftnet.Tran
 	}
 	m := &member{id: raft.ServerID(id), fsm: state, log: log, abstains: &atomic.Bool{}, registry: prometheus.NewRegistry(), net: transport}
 	config := raftnet.Config{
-		ID: id, Settings: fsm.DefaultSettings(), FSM: state, Transport: transport, Peers: c.peers.view(m.id), Stores: stores, Abstain: m.abstains.Load, Clock: lease.NewSystemClock(),
+		ID: id, Settings: fsm.DefaultSettings(), FSM: state, Transport: transport, Peers: c.net.listen(m.id), Stores: stores, Abstain: m.abstains.Load, Clock: lease.NewSystemClock(),
 		Tuning: raftnet.DefaultTuning(), Logger: hclog.NewNullLogger(), Metrics: raftnet.NewMetrics(m.registry),
 		OnFailure: func(err error) { t.Errorf("%s: %v", id, err) },
 	}
@@ -284,6 +305,8 @@ func (c *cluster) heal() {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
 	clear(c.net.cut)
+	clear(c.net.refused)
+	clear(c.net.delay)
 }
 
 // do proposes one mutation at m.

@@ -48,6 +48,7 @@ type configurationFSM struct {
 	// delivered is the index of the last entry that raft has passed. The state can be further:
 	// see [fsm.FSM.Snapshot].
 	delivered *atomic.Uint64
+	applies   *stopwatch
 }
 
 var _ raft.BatchingFSM = configurationFSM{}
@@ -57,6 +58,8 @@ func (f configurationFSM) Apply(entry *raft.Log) any { return f.ApplyBatch([]*ra
 
 // ApplyBatch implements raft.BatchingFSM.
 func (f configurationFSM) ApplyBatch(entries []*raft.Log) []any {
+	f.applies.start()
+	defer f.applies.stop()
 	for _, entry := range entries {
 		f.delivered.Store(entry.Index)
 		if entry.Type == raft.LogConfiguration {

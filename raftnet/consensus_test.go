@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet"
 )
 
 func TestAcknowledgedGrantsSurviveTheLeader(t *testing.T) {
@@ -133,7 +134,7 @@ func TestEveryWaitEnds(t *testing.T) {
 		if err != nil || !errors.Is(outcomes[0].Err, lease.ErrOutcomeUnknown) {
 			t.Errorf("without a quorum: %v, %v", outcomes, err)
 		}
-		if took := time.Since(began); took > 5*time.Second {
+		if took := time.Since(began); took > raftnet.DefaultTuning().ElectionTimeout+time.Second {
 			t.Errorf("it took %v", took)
 		}
 		c.heal()

@@ -8,34 +8,45 @@ import (
 	"github.com/leasenode/leasenode/raftnet/failover"
 )
 
-// newFailureDetector returns the failure detector of n, which answers queries at once.
 func (n *Node) newFailureDetector() *failover.Detector {
 	return failover.New(failover.Config{
-		ID: n.cfg.ID, Node: failoverNode{n}, Peers: n.cfg.Peers, Abstain: n.abstains, SlowWrite: n.latency.p99,
-		Heartbeat: n.cfg.Tuning.Heartbeat, Count: n.cfg.Metrics.probed, Logger: n.cfg.Logger,
+		ID: n.cfg.ID, Node: failoverNode{n}, Peers: n.cfg.Peers, MinSilence: n.cfg.Tuning.MinSilence,
+		Timeout: n.cfg.Tuning.ElectionTimeout, Count: n.cfg.Metrics.failoverEvent, Logger: n.cfg.Logger.Named("failover"),
 	})
 }
 
 // failoverNode is a [Node] as the failure detector sees it.
 type failoverNode struct{ *Node }
 
-// State implements [failover.Node].
-func (n failoverNode) State() raft.RaftState { return n.raft.State() }
+// Status implements [failover.Node].
+func (n failoverNode) Status() failover.Status {
+	_, writing := n.writes.running()
+	return failover.Status{
+		Term: n.Term(), State: n.raft.State(), Leader: n.Leader(), Members: n.raft.GetConfiguration().Configuration().Servers,
+		Abstains: n.abstains(), Writing: writing, Progress: n.progress(),
+	}
+}
 
-// CommitIndex implements [failover.Node].
-func (n failoverNode) CommitIndex() uint64 { return n.raft.CommitIndex() }
+// ProbeDisk implements [failover.Node].
+func (n failoverNode) ProbeDisk() error {
+	return n.stores.SetUint64([]byte("DiskProbe"), uint64(n.writes.recent().Count()))
+}
 
-// Voters implements [failover.Node].
-func (n failoverNode) Voters() []raft.ServerID { return n.voters() }
+// Campaign implements [failover.Node].
+func (n failoverNode) Campaign(allowed func() bool) bool {
+	return n.filter.injectTimeoutNow(n.ctx, allowed)
+}
 
-// Observed implements [failover.Node].
-func (n failoverNode) Observed() failover.Observed { return n.filter.observed() }
-
-// InjectTimeoutNow implements [failover.Node].
-func (n failoverNode) InjectTimeoutNow(forbidden func() string) string {
-	id := raft.ServerID(n.cfg.ID)
-	from := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: n.acks.EncodePeer(id, n.acks.LocalAddr())}
-	return n.filter.injectTimeoutNow(from, forbidden)
+// endCandidacy makes a candidate a follower. raft ignores TimeoutNow on a candidate, which would
+// try again only after the election timeout. A heartbeat that names no leader changes nothing but the
+// state and the term, and a node may always raise its own term.
+func (n *Node) endCandidacy() {
+	// A candidate that has skipped the pre-vote yields only to a later term.
+	for _, term := range []uint64{n.Term(), n.Term() + 1} {
+		if n.raft.State() == raft.Candidate {
+			n.filter.call(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: localHeader(), Term: term}})
+		}
+	}
 }
 
 // LastEntry implements [failover.Node].

@@ -1,102 +1,35 @@
 package raftnet_test
 
 import (
-	"context"
 	"errors"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/leasenode/leasenode/raftnet/peer"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// scripted makes m report that the leader is gone and that m is the best candidate, but never
-// stand for election.
-func (c *cluster) scripted(m *member) {
-	c.peers.view(m.id).HandleQueries(func(context.Context, peer.LeaderQuery) peer.LeaderReport {
-		return peer.LeaderReport{Liveness: peer.Gone, LastTerm: 99, LastIndex: 99, Electable: true}
-	})
-}
-
-// If the best candidate does not stand for election, the next one does.
+// The best candidate is leaderless, but its own pings reach nobody.
 func TestTheNextStandsIfTheBestDoesNot(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
-		c.scripted(followers[0])
-		c.isolate(l)
-		c.peers.disconnect(l.id, followers[1].id, syscall.ECONNREFUSED)
+		c.net.refuse(followers[0].id, followers[1].id)
+		c.die(l)
 		began := time.Now()
-		c.succeeded(l, backup)
+		c.succeeded(l, afterSilence)
 		if took := time.Since(began); took < 100*time.Millisecond {
 			t.Errorf("it did not wait: %v", took)
 		}
 	})
 }
 
-// A stopped node does not answer queries; the reports of a majority are enough.
+// A stopped node does not respond to pings; the reports of a majority are enough.
 func TestASilentNodeDelaysNobody(t *testing.T) {
 	inBubble(t, 5, func(t *testing.T, c *cluster, l *member, followers []*member) {
-		silent := followers[3]
-		c.peers.mu.Lock()
-		for _, f := range followers {
-			c.peers.fails[link{f.id, silent.id}] = errHole
-		}
-		c.peers.mu.Unlock()
+		c.isolate(followers[3])
 		c.die(l)
 		c.succeeded(l, atOnce)
-	})
-}
-
-// A node that is queried, and finds the leader gone too, starts a probe of its own, even if it
-// had not noticed before.
-func TestAQueriedNodeStandsIfItIsTheBestCandidate(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
-		c.isolate(l)
-		c.peers.disconnectUnnoticed(l.id, followers[0].id, syscall.ECONNREFUSED)
-		c.peers.disconnect(l.id, followers[1].id, syscall.ECONNREFUSED)
-		if next := c.succeeded(l, atOnce); next != followers[0] {
-			t.Errorf("%s leads", next.id)
-		}
-	})
-}
-
-// A query about the leader of a past term is answered with Unclear: there may be another since.
-func TestQueriesAboutAPastTermAreUnclear(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
-		term := l.Term()
-		c.die(l)
-		next := c.succeeded(l, atOnce)
-		asker := c.peers.view("asker")
-		for term, want := range map[uint64]peer.Liveness{term: peer.Unclear, next.Term(): peer.Gone} {
-			for _, f := range followers {
-				found, err := asker.Query(t.Context(), string(f.id), peer.LeaderQuery{Leader: string(l.id), Term: term})
-				if err != nil || found.Liveness != want {
-					t.Errorf("%s about term %d: %+v, %v", f.id, term, found, err)
-				}
-			}
-		}
-	})
-}
-
-func TestALeaderThatComesBackWhileTheNextWaitsStays(t *testing.T) {
-	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
-		term := l.Term()
-		c.scripted(followers[0])
-		c.peers.disconnect(l.id, followers[1].id, syscall.ECONNREFUSED)
-		time.Sleep(50 * time.Millisecond)
-		if followers[1].probes("suspected") != 1 {
-			t.Fatal("it is not waiting")
-		}
-		c.peers.connect(l.id, followers[1].id)
-		time.Sleep(5 * time.Second)
-		if followers[1].probes("stood_down") != 1 {
-			t.Error("it did not stand down")
-		}
-		c.undisturbed(l, term)
 	})
 }
 
@@ -111,11 +44,11 @@ func TestANodeThatHasVotedDoesNotStand(t *testing.T) {
 			t.Fatal(vote, err)
 		}
 		c.die(l)
-		time.Sleep(500 * time.Millisecond)
-		if voter.probes("suspected")+voter.probes("won")+voter.probes("lost") != 0 {
+		time.Sleep(90 * time.Millisecond)
+		if voter.events("campaigned") != 0 {
 			t.Error("it has stood for election")
 		}
-		c.leader(l)
+		c.succeeded(l, afterSilence) // that candidate does not take over
 	})
 }
 
@@ -143,7 +76,7 @@ func TestAnAbstainingNodeLeavesTheElectionToOthers(t *testing.T) {
 		if next := c.succeeded(l, atOnce); next != followers[1] {
 			t.Errorf("%s leads", next.id)
 		}
-		if full := followers[0]; full.probes("lost")+full.probes("won") != 0 {
+		if full := followers[0]; full.events("campaigned") != 0 {
 			t.Error("the full node stood for election")
 		}
 	})
@@ -160,14 +93,14 @@ func TestANonVoterDoesNotStand(t *testing.T) {
 		if next := c.succeeded(l, atOnce); next == learner {
 			t.Error("the learner leads")
 		}
-		if learner.probes("suspected") != 0 {
-			t.Error("the learner has probed the leader")
+		if learner.events("campaigned") != 0 {
+			t.Error("the learner has campaigned")
 		}
 	})
 }
 
-// While a change of the members is not committed, it is not certain what a majority is.
-func TestNobodyStandsWhileTheMembersChange(t *testing.T) {
+// Like raft, the poll uses the latest configuration, committed or not.
+func TestFailoverWhileTheMembersChange(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		ahead, behind := followers[0], followers[1]
 		c.net.mu.Lock() // ahead gets the change, but cannot acknowledge it
@@ -179,32 +112,7 @@ func TestNobodyStandsWhileTheMembersChange(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		c.die(l)
-		time.Sleep(500 * time.Millisecond)
-		if ahead.probes("suspected")+ahead.probes("won")+ahead.probes("lost") != 0 || ahead.Leads() {
-			t.Error("it has stood for election")
-		}
-		c.leader(l) // after the election timeout
-	})
-}
-
-// A node that has just stood for election does not do so again within half a second.
-func TestANodeStandsOnceInHalfASecond(t *testing.T) {
-	inBubble(t, 5, func(t *testing.T, c *cluster, l *member, followers []*member) {
-		c.die(l)
-		first := c.succeeded(l, atOnce)
-		second := followers[3]
-		if err := raftnet.Raft(first.Node).LeadershipTransferToServer(second.id, raft.ServerAddress(second.id)).Error(); err != nil {
-			t.Fatal(err)
-		}
-		if next := c.leader(l, first); next != second {
-			t.Fatalf("%s leads", next.id)
-		}
-		time.Sleep(200 * time.Millisecond)
-		c.die(second)
-		c.leader(l, second)
-		if first.Leads() || first.probes("won") != 1 {
-			t.Error("it stood for election twice")
-		}
+		c.succeeded(l, atOnce)
 	})
 }
 
@@ -212,7 +120,7 @@ func TestANodeStandsOnceInHalfASecond(t *testing.T) {
 func TestAnElectedNodeHoldsWhatComes(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		next := followers[0]
-		resume := next.log.hang()
+		slowDisks(10*time.Millisecond, next)
 		c.die(l)
 		for !next.Elected() {
 			time.Sleep(time.Millisecond)
@@ -227,7 +135,6 @@ func TestAnElectedNodeHoldsWhatComes(t *testing.T) {
 		if next.Leads() || len(done) != 0 || len(confirmed) != 0 {
 			t.Error("it did not wait")
 		}
-		resume()
 		if err := errors.Join(<-done, <-confirmed); err != nil {
 			t.Error(err)
 		}

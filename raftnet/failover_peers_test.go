@@ -2,146 +2,131 @@ package raftnet_test
 
 import (
 	"context"
-	"errors"
-	"fmt"
+	"net"
 	"sync"
 	"syscall"
 	"time"
 
-	"github.com/leasenode/leasenode/raftnet/failover"
-	"github.com/leasenode/leasenode/raftnet/peer"
-
 	"github.com/hashicorp/raft"
 )
 
-// fakePeers implements [failover.Peers] for the nodes of a bubble. A test decides which
-// connections are lost and which queries fail; at first, none do.
-type fakePeers struct {
-	mu      sync.Mutex
-	broken  map[link]bool  // no raft connection
-	fails   map[link]error // the errors of queries
-	answers map[raft.ServerID]func(context.Context, peer.LeaderQuery) peer.LeaderReport
-	lost    map[raft.ServerID]chan struct{}
-	asked   map[link]int
+// pingPort implements [failover.Peers] over the links of a network.
+type pingPort struct {
+	net      *network
+	id       raft.ServerID
+	accepted chan net.Conn
+	closed   chan struct{}
+	closing  sync.Once
 }
 
-func newFakePeers() *fakePeers {
-	return &fakePeers{
-		broken: map[link]bool{}, fails: map[link]error{}, lost: map[raft.ServerID]chan struct{}{},
-		answers: map[raft.ServerID]func(context.Context, peer.LeaderQuery) peer.LeaderReport{}, asked: map[link]int{},
-	}
+func (n *network) listen(id raft.ServerID) *pingPort {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.ports[id] = &pingPort{net: n, id: id, accepted: make(chan net.Conn), closed: make(chan struct{})}
+	return n.ports[id]
 }
 
-// disconnect closes the raft connections from one node to another. Queries in the other
-// direction fail with err; nil if they succeed.
-func (s *fakePeers) disconnect(from, to raft.ServerID, err error) {
-	s.disconnectUnnoticed(from, to, err)
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (p *pingPort) Accept() (net.Conn, error) {
 	select {
-	case s.lost[to] <- struct{}{}:
-	default:
+	case conn := <-p.accepted:
+		return conn, nil
+	case <-p.closed:
+		return nil, net.ErrClosed
 	}
 }
 
-// disconnectUnnoticed is disconnect without the signal of Lost.
-func (s *fakePeers) disconnectUnnoticed(from, to raft.ServerID, err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.broken[link{from, to}] = true
-	s.fails[link{to, from}] = err
+func (p *pingPort) Close() error {
+	p.closing.Do(func() { close(p.closed) })
+	return nil
 }
 
-// connect undoes disconnect.
-func (s *fakePeers) connect(from, to raft.ServerID) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.broken, link{from, to})
-	delete(s.fails, link{to, from})
+func (p *pingPort) Addr() net.Addr { return nil }
+
+func (p *pingPort) Dial(_ context.Context, id string) (net.Conn, error) {
+	l := link{p.id, raft.ServerID(id)}
+	client, server := net.Pipe()
+	p.net.mu.Lock()
+	target, refused := p.net.ports[l.to], p.net.refused[l]
+	p.net.conns[l] = client
+	p.net.mu.Unlock()
+	if target == nil || refused {
+		return nil, syscall.ECONNREFUSED
+	}
+	select {
+	case target.accepted <- &pingConn{Conn: server, port: target, caller: p.id}:
+		return client, nil
+	case <-target.closed:
+		return nil, syscall.ECONNREFUSED
+	}
 }
 
-// askedBy returns how many queries id has sent to nodes other than about.
-func (s *fakePeers) askedBy(id, about raft.ServerID) (count int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for l, n := range s.asked {
-		if l.from == id && l.to != about {
-			count += n
+// pingConn is the accepting side of a connection. Like TCP, it delivers when a cut link is restored.
+type pingConn struct {
+	net.Conn
+	port   *pingPort
+	caller raft.ServerID
+}
+
+func (c *pingConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if err == nil {
+		c.travel(link{c.caller, c.port.id})
+	}
+	return n, err
+}
+
+func (c *pingConn) Write(b []byte) (int, error) {
+	c.travel(link{c.port.id, c.caller})
+	return c.Conn.Write(b)
+}
+
+func (c *pingConn) travel(l link) {
+	for !c.port.net.pass(l) {
+		select {
+		case <-time.After(50 * time.Millisecond):
+		case <-c.port.closed:
+			return
 		}
 	}
-	return count
 }
 
-// view returns the peers as node id sees them.
-func (s *fakePeers) view(id raft.ServerID) failover.Peers {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.lost[id] = make(chan struct{}, 1)
-	return peerView{s, id}
-}
-
-type peerView struct {
-	*fakePeers
-	id raft.ServerID
-}
-
-func (n peerView) Connected(id string) bool {
+// reset closes the connection over which from pings to.
+func (n *network) reset(from, to raft.ServerID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return !n.broken[link{raft.ServerID(id), n.id}]
+	_ = n.conns[link{from, to}].Close()
 }
 
-func (n peerView) Lost() <-chan struct{} {
+// refuse is reset, and also refuses new connections.
+func (n *network) refuse(from, to raft.ServerID) {
 	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.lost[n.id]
-}
-
-var errHole = errors.New("no answer")
-
-func (n peerView) Query(ctx context.Context, id string, q peer.LeaderQuery) (peer.LeaderReport, error) {
-	l := link{n.id, raft.ServerID(id)}
-	n.mu.Lock()
-	n.asked[l]++
-	err, answer := n.fails[l], n.answers[l.to]
+	n.refused[link{from, to}] = true
 	n.mu.Unlock()
-	time.Sleep(time.Millisecond)
-	switch {
-	case errors.Is(err, errHole):
-		<-ctx.Done()
-		return peer.LeaderReport{}, ctx.Err()
-	case err != nil:
-		return peer.LeaderReport{}, fmt.Errorf("dial: %w", err)
-	case answer == nil:
-		return peer.LeaderReport{Liveness: peer.Gone}, nil
-	default:
-		return answer(ctx, q), nil
-	}
+	n.reset(from, to)
 }
 
-func (n peerView) HandleQueries(f func(context.Context, peer.LeaderQuery) peer.LeaderReport) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.answers[n.id] = f
-}
-
-// die simulates the end of m's process: its connections close, and its port refuses new ones.
+// die simulates the exit of m's process: its connections close, and its port refuses new ones.
 func (c *cluster) die(m *member) {
 	c.isolate(m)
-	for _, o := range c.members {
-		if o != m {
-			c.peers.disconnect(m.id, o.id, syscall.ECONNREFUSED)
-		}
+	for _, o := range c.others(m) {
+		c.net.refuse(o.id, m.id)
 	}
 }
 
-// unplug simulates a machine without a network: m does not answer, and its connections stay
-// open.
-func (c *cluster) unplug(m *member) {
-	c.isolate(m)
-	for _, o := range c.members {
-		c.peers.mu.Lock()
-		c.peers.fails[link{o.id, m.id}] = errHole
-		c.peers.mu.Unlock()
+// sever cuts the link from one node to another.
+func (c *cluster) sever(from, to *member) {
+	c.net.mu.Lock()
+	defer c.net.mu.Unlock()
+	c.net.cut[link{from.id, to.id}] = true
+}
+
+// setRoundTrip delays all links of the given members.
+func (c *cluster) setRoundTrip(d time.Duration, members ...*member) {
+	c.net.mu.Lock()
+	defer c.net.mu.Unlock()
+	for _, m := range members {
+		for _, o := range c.others(m) {
+			c.net.delay[link{m.id, o.id}], c.net.delay[link{o.id, m.id}] = d/2, d/2
+		}
 	}
 }

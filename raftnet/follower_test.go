@@ -35,9 +35,9 @@ func withFollower(t *testing.T, test func(t *testing.T, f *follower)) {
 	bubble.Test(t, func(t *testing.T) {
 		f := &follower{t: t, failures: make(chan error, 1)}
 		f.stores, _ = openStores(t)
-		c := &cluster{t: t, peers: newFakePeers(), change: func(cfg *raftnet.Config) {
+		c := &cluster{t: t, net: newNetwork(), change: func(cfg *raftnet.Config) {
 			useStores(t, cfg, f.stores)
-			cfg.Peers, cfg.Tuning.Heartbeat, cfg.Tuning.SnapshotEntries = nil, time.Hour, 20
+			cfg.Tuning.ElectionTimeout, cfg.Tuning.SnapshotEntries = time.Hour, 20
 			cfg.OnFailure = func(err error) { f.failures <- err }
 		}}
 		_, own := raft.NewInmemTransport("n0")

@@ -103,7 +103,7 @@ func (m *memberChange) addLearner(ctx context.Context, p *peer.PendingNode) erro
 	}
 	id := m.node.cfg.Members.ServerID(p.ID, p.Incarnation)
 	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
-		return m.node.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(p.PeerAddr), before, enqueueTimeout)
+		return m.node.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(p.PeerAddr), before, m.node.roundTimeout())
 	})
 }
 
@@ -154,7 +154,7 @@ func (m *memberChange) promote(ctx context.Context) error {
 		return m.notYet("it does not store new entries: check its disk")
 	}
 	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
-		return m.node.raft.AddVoter(m.current.ID, m.current.Address, before, enqueueTimeout)
+		return m.node.raft.AddVoter(m.current.ID, m.current.Address, before, m.node.roundTimeout())
 	})
 }
 
@@ -169,7 +169,7 @@ func (m *memberChange) demote(ctx context.Context) error {
 		return err
 	}
 	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
-		return m.node.raft.DemoteVoter(m.current.ID, before, enqueueTimeout)
+		return m.node.raft.DemoteVoter(m.current.ID, before, m.node.roundTimeout())
 	})
 }
 
@@ -187,7 +187,7 @@ func (m *memberChange) removeCurrent(ctx context.Context) error {
 		}
 	}
 	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
-		return m.node.raft.RemoveServer(m.current.ID, before, enqueueTimeout)
+		return m.node.raft.RemoveServer(m.current.ID, before, m.node.roundTimeout())
 	})
 }
 

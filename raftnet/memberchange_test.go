@@ -93,7 +93,7 @@ func TestAReplacementThatIsHalfDoneIsUnknown(t *testing.T) {
 		"the new node is gone": func(*cluster, *member) error { return errCut },
 		"the leader is deposed": func(c *cluster, leader *member) error {
 			c.isolate(leader)
-			time.Sleep(3 * raftnet.DefaultTuning().Heartbeat)
+			time.Sleep(3 * raftnet.DefaultTuning().ElectionTimeout)
 			return nil
 		},
 	} {

@@ -75,16 +75,16 @@ func (n *Node) membersLoop() {
 // updateAddresses puts the new addresses of members that have moved into the configuration.
 func (n *Node) updateAddresses() {
 	for id, addr := range n.cfg.Members.Moved() {
-		ctx, cancel := context.WithTimeout(n.ctx, enqueueTimeout)
+		ctx, cancel := context.WithTimeout(n.ctx, n.roundTimeout())
 		err := n.changeConfiguration(ctx, func(before uint64, servers []raft.Server) raft.IndexFuture {
 			i := slices.IndexFunc(servers, func(s raft.Server) bool { return string(s.ID) == id })
 			switch {
 			case i < 0:
 				return nil
 			case servers[i].Suffrage == raft.Voter:
-				return n.raft.AddVoter(raft.ServerID(id), raft.ServerAddress(addr), before, enqueueTimeout)
+				return n.raft.AddVoter(raft.ServerID(id), raft.ServerAddress(addr), before, n.roundTimeout())
 			default:
-				return n.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(addr), before, enqueueTimeout)
+				return n.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(addr), before, n.roundTimeout())
 			}
 		})
 		cancel()
@@ -159,10 +159,10 @@ func (n *Node) ChangeMember(ctx context.Context, c lease.MemberChange) error {
 func (n *Node) matched(id raft.ServerID) uint64 { return n.acks.matched(id, n.raft.CurrentTerm()) }
 
 // responding returns the names of the given members that answer a request sent after the
-// call; this node always does. It waits up to an election timeout for the others: an earlier
+// call; this node always does. It waits up to roundTimeout for the others: an earlier
 // response does not show that a member is alive now.
 func (n *Node) responding(ctx context.Context, ids ...raft.ServerID) []string {
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.Tuning.Heartbeat)
+	ctx, cancel := context.WithTimeout(ctx, n.roundTimeout(ids...))
 	defer cancel()
 	barrier := readBarrier{term: n.raft.CurrentTerm(), after: n.acks.sent.Load()}
 	var names []string
@@ -192,7 +192,7 @@ func (n *Node) storing(ctx context.Context, ids ...raft.ServerID) ([]string, err
 		return nil, err
 	}
 	alive := n.responding(ctx, ids...)
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.Tuning.Heartbeat)
+	ctx, cancel := context.WithTimeout(ctx, n.roundTimeout(ids...))
 	defer cancel()
 	var names []string
 	n.pollUntil(ctx, transferPoll, func() bool {
@@ -210,12 +210,13 @@ func (n *Node) storing(ctx context.Context, ids ...raft.ServerID) ([]string, err
 	return names, nil
 }
 
-// bestFollower returns the other voter whose log is the most complete, "" if there is none.
+// bestFollower returns the voter with the most complete log among those that could lead, "" if there is none.
 func (n *Node) bestFollower() raft.ServerID {
 	var best raft.ServerID
-	highest := uint64(0)
+	highest, peers := uint64(0), n.detector.Peers()
 	for _, id := range n.voters() {
-		if matched := n.matched(id); string(id) != n.cfg.ID && matched >= highest {
+		p := peers[string(id)]
+		if matched := n.matched(id); p.Responsive && p.Electable && matched >= highest {
 			best, highest = id, matched
 		}
 	}

@@ -15,7 +15,7 @@ type Metrics struct {
 	mutations       prometheus.Histogram
 	commit          prometheus.Histogram
 	rounds          prometheus.Counter
-	probes          *prometheus.CounterVec
+	failovers       *prometheus.CounterVec
 	handovers       *prometheus.CounterVec
 	retired         prometheus.Counter
 	integrityChecks prometheus.Histogram
@@ -36,9 +36,9 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 			Name: "leasenode_commit_seconds", Help: "Time from proposing a log entry to applying it, of applied entries.", Buckets: prometheus.ExponentialBuckets(0.00025, 2, 16),
 		}),
 		rounds: prometheus.NewCounter(prometheus.CounterOpts{Name: "leasenode_read_index_rounds_total", Help: "ReadIndex rounds: a majority confirmed this node's leadership for linearizable reads."}),
-		probes: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "leasenode_failover_probes_total", Help: "Leader failure probes, by result.",
-		}, []string{"result"}),
+		failovers: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "leasenode_failover_events_total", Help: "Decisions of the failure detector: suspected, recovered, campaigned or handed_over.",
+		}, []string{"event"}),
 	}
 	m.handovers = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "leasenode_handovers_total", Help: "Grants delivered to waiting acquires, by what freed the key: release, expiry, or named (a release to a named owner).",
@@ -49,8 +49,8 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	m.integrityChecks = prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name: "leasenode_integrity_check_seconds", Help: "Duration of the periodic integrity checks of the state file that have passed.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 9),
 	})
-	for _, result := range failover.Results() {
-		m.probes.WithLabelValues(string(result))
+	for _, event := range []failover.Event{failover.Suspected, failover.Recovered, failover.Campaigned, handedOver} {
+		m.failovers.WithLabelValues(string(event))
 	}
 	for _, outcome := range []entryOutcome{entryApplied, entryNotDone, entryUnknown} {
 		m.entries.WithLabelValues(string(outcome))
@@ -58,7 +58,7 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	for _, why := range []grantCause{causeRelease, causeExpiry, causeNamed} {
 		m.handovers.WithLabelValues(string(why))
 	}
-	registry.MustRegister(m.entries, m.mutations, m.commit, m.rounds, m.probes, m.handovers, m.retired, m.integrityChecks)
+	registry.MustRegister(m.entries, m.mutations, m.commit, m.rounds, m.failovers, m.handovers, m.retired, m.integrityChecks)
 	return m
 }
 
@@ -85,7 +85,10 @@ func (m *Metrics) entry(outcome entryOutcome, mutations int, took time.Duration)
 
 func (m *Metrics) confirmed() { m.rounds.Inc() }
 
-func (m *Metrics) probed(result failover.ProbeResult) { m.probes.WithLabelValues(string(result)).Inc() }
+// handedOver is the event of a slow leader that starts a leadership transfer.
+const handedOver failover.Event = "handed_over"
+
+func (m *Metrics) failoverEvent(e failover.Event) { m.failovers.WithLabelValues(string(e)).Inc() }
 
 func (m *Metrics) grantedToWaiter(why grantCause) { m.handovers.WithLabelValues(string(why)).Inc() }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/failover"
+	"github.com/leasenode/leasenode/raftnet/peer"
 )
 
 // Config has the settings and the dependencies of a [Node].
@@ -28,8 +29,7 @@ type Config struct {
 	FSM        *fsm.FSM
 	// Transport carries raft's messages; the node closes it.
 	Transport Transport
-	// Peers, if not nil, are used to detect that the leader's process has ended, so that
-	// another node takes over before the election timeout. [peer.Port] implements it.
+	// Peers carries the pings of the failure detector; see [peer.Port.Pings].
 	Peers failover.Peers
 	// Members has the addresses and versions of members; nil if they never change.
 	Members Directory
@@ -69,14 +69,15 @@ type Stores struct {
 	SnapshotBytes func() uint64
 }
 
-// Tuning has the timeouts of raft, and the bounds of the log. A shorter election timeout means
-// shorter outages when a leader's machine fails, but unnecessary elections when a disk or a
-// link stalls.
+// Tuning has the timeouts of consensus, and the limits of the log. Safety depends on none of them.
 type Tuning struct {
-	// Heartbeat is the election timeout: how long a follower waits for its leader before it
-	// stands for election, and a candidate for votes. It must exceed the longest stall of a
-	// disk, since heartbeats wait for writes.
-	Heartbeat time.Duration
+	// ElectionTimeout is how long raft lets a follower wait for its leader, a candidate for votes,
+	// and a leader for a quorum. It is a backstop for the failure detector. raft's heartbeats
+	// wait for writes, so it should exceed the slowest write plus a round trip.
+	ElectionTimeout time.Duration
+	// MinSilence is the shortest time for which a leader has to miss pings to be replaced. The
+	// failure detector raises it on slow links and busy machines.
+	MinSilence time.Duration
 	// Tick is how often the leader logs its clock while leases run and nothing else is
 	// written. A failover extends leases by at most this and the time without a leader.
 	Tick time.Duration
@@ -104,10 +105,17 @@ type Tuning struct {
 // DefaultTuning suits nodes on one network.
 func DefaultTuning() Tuning {
 	return Tuning{
-		Heartbeat: time.Second, Tick: time.Second,
+		ElectionTimeout: peer.DefaultTimeout, MinSilence: 300 * time.Millisecond, Tick: time.Second,
 		SnapshotEntries: 8192, SnapshotBytes: 64 << 20, SnapshotInterval: 30 * time.Second,
 		TrailingEntries: 10240, TrailingBytes: 64 << 20, VersionDelay: time.Minute, Limits: DefaultLimits(),
 	}
+}
+
+// WithElectionTimeout returns t with another election timeout, and MinSilence scaled in proportion.
+func (t Tuning) WithElectionTimeout(timeout time.Duration) Tuning {
+	t.MinSilence = time.Duration(float64(t.MinSilence) * (float64(timeout) / float64(t.ElectionTimeout)))
+	t.ElectionTimeout = timeout
+	return t
 }
 
 // stopWait bounds how long Close waits for raft to answer pending requests.
@@ -115,14 +123,14 @@ const stopWait = 2 * time.Second
 
 // Node is one node of the raft group. All methods are safe for concurrent use.
 type Node struct {
-	cfg     Config
-	raft    *raft.Raft
-	acks    *ackTracker
-	filter  *rpcFilter
-	log     *boundedLog
-	latency *latencyLog
-	queue   *proposalQueue
-	waits   *waitQueues
+	cfg    Config
+	raft   *raft.Raft
+	acks   *ackTracker
+	filter *rpcFilter
+	log    *boundedLog
+	stores timedStores
+	queue  *proposalQueue
+	waits  *waitQueues
 	// carryOver has planned items that did not fit into the latest entry, for the next one.
 	// Only batchLoop uses it.
 	carryOver []*item
@@ -137,6 +145,11 @@ type Node struct {
 	paused atomic.Bool
 	// disputed is the index given to SetDisputed.
 	disputed atomic.Uint64
+
+	detector *failover.Detector
+	// These time the writes to the stores, the batches of the state machine, raft's main loop, and
+	// the entries that this node proposes.
+	writes, applies, mainLoop, commits stopwatch
 
 	// started is closed once the field raft is set. raft's goroutines start before that.
 	started chan struct{}
@@ -180,6 +193,7 @@ func Open(cfg Config) (*Node, error) {
 	n.acks = newAckTracker(newBackoffLimiter(n), n.abstains, cfg.Tuning.AppendBytes)
 	n.waits = newWaitQueues(n.ctx, n.queue, cfg.Metrics)
 	n.waits.now, n.waits.clusterNow = cfg.Clock.Monotonic, n.Reading
+	n.detector = n.newFailureDetector()
 	if err := n.startRaft(); err != nil {
 		n.stop()
 		return nil, err
@@ -196,10 +210,9 @@ func Open(cfg Config) (*Node, error) {
 	if cfg.Members != nil {
 		n.joined.Go(n.membersLoop)
 	}
-	if cfg.Peers != nil {
-		detector := n.newFailureDetector()
-		n.joined.Go(func() { detector.Run(n.ctx) })
-	}
+	n.joined.Go(n.watchMainLoop)
+	n.joined.Go(n.handoverLoop)
+	n.joined.Go(func() { n.detector.Run(n.ctx) })
 	return n, nil
 }
 
@@ -207,9 +220,9 @@ func (n *Node) raftConfig() *raft.Config {
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(n.cfg.ID)
 	conf.Logger = n.cfg.Logger.Named("raft")
-	conf.HeartbeatTimeout = n.cfg.Tuning.Heartbeat
-	conf.ElectionTimeout = n.cfg.Tuning.Heartbeat
-	conf.LeaderLeaseTimeout = n.cfg.Tuning.Heartbeat / 2
+	conf.HeartbeatTimeout = n.cfg.Tuning.ElectionTimeout
+	conf.ElectionTimeout = n.cfg.Tuning.ElectionTimeout
+	conf.LeaderLeaseTimeout = n.cfg.Tuning.ElectionTimeout
 	conf.MaxAppendEntries = n.cfg.Tuning.AppendEntries
 	conf.BatchApplyCh = true
 	conf.TrailingLogs = n.cfg.Tuning.TrailingEntries
@@ -238,7 +251,7 @@ func (n *Node) Close() error {
 // drain closes the queue to new requests and waits until all earlier ones have an outcome. It
 // queues a last tick for that: when the tick is done, so is everything before it.
 func (n *Node) drain() {
-	ctx, cancel := context.WithTimeout(n.ctx, stopWait)
+	ctx, cancel := context.WithTimeout(n.ctx, max(stopWait, n.roundTimeout()))
 	defer cancel()
 	n.waits.close(fmt.Errorf("this node is stopping: %w", lease.ErrUnavailable))
 	last := newCall(ctx, [][]byte{nil})
@@ -258,9 +271,7 @@ func (n *Node) transferLeadership() {
 	if n.raft.State() != raft.Leader || len(n.Members()) == 1 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(n.ctx, n.cfg.Tuning.Heartbeat+stopWait)
-	defer cancel()
-	if err := n.await(ctx, n.raft.LeadershipTransfer()); err != nil {
+	if err := n.transferTo(n.ctx, n.bestFollower()); err != nil {
 		n.cfg.Logger.Warn("leadership transfer failed; the other nodes elect a leader", "error", err)
 	}
 }

@@ -169,7 +169,12 @@ func (n *Node) proposeEntry() {
 			n.inFlight.Add(-1)
 			wakeup.Signal(n.entryDone)
 		}()
-		n.cfg.Metrics.entry(n.awaitEntry(number, items, future), len(bodies), n.cfg.Clock.Monotonic()-began)
+		outcome := n.awaitEntry(number, items, future)
+		took := n.cfg.Clock.Monotonic() - began
+		n.cfg.Metrics.entry(outcome, len(bodies), took)
+		if outcome == entryApplied {
+			n.commits.record(took)
+		}
 	})
 }
 

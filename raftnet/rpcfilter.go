@@ -1,16 +1,14 @@
 package raftnet
 
 import (
+	"context"
 	"sync"
-	"time"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/leasenode/leasenode/raftnet/failover"
 )
 
-// rpcFilter wraps raft's transport. All incoming requests pass through it. It records which
-// leader they name, and can inject a TimeoutNow request from this node.
+// rpcFilter wraps raft's transport. All incoming requests pass through it. It can also
+// inject a TimeoutNow request from this node.
 type rpcFilter struct {
 	*ackTracker
 	out     chan raft.RPC
@@ -21,29 +19,14 @@ type rpcFilter struct {
 	stop    chan struct{}
 	closing sync.Once
 	joined  sync.WaitGroup
-
-	mu   sync.Mutex
-	last failover.Observed
 }
 
-// injection is a TimeoutNow request for this node's raft.
-type injection struct {
-	from raft.RPCHeader
-	// forbidden returns the reason why that must not be done, "" if it can be done.
-	forbidden func() string
-}
+// injectAttempts limits how often an injection starts over because another request came in.
+const injectAttempts = 10
 
-const (
-	// injectTimeout bounds the wait for raft's main loop.
-	injectTimeout = 50 * time.Millisecond
-	// injectTries bounds how often an injection starts over because another request came in.
-	injectTries = 10
-)
-
-// newRPCFilter returns a filter that forwards nothing yet. members is the index of the last entry in
-// the log: entries up to it may change the members without being committed.
-func newRPCFilter(acks *ackTracker, members uint64) *rpcFilter {
-	return &rpcFilter{ackTracker: acks, out: make(chan raft.RPC), tasks: make(chan func()), stop: make(chan struct{}), last: failover.Observed{ConfigurationIndex: members}}
+// newRPCFilter returns a filter that forwards nothing yet.
+func newRPCFilter(acks *ackTracker) *rpcFilter {
+	return &rpcFilter{ackTracker: acks, out: make(chan raft.RPC), tasks: make(chan func()), stop: make(chan struct{})}
 }
 
 // start begins to forward requests, each as rewrite returns it. Snapshots go to receive instead,
@@ -64,24 +47,6 @@ func (f *rpcFilter) Close() error {
 	f.halt()
 	defer f.joined.Wait() // closing the transport ends the transfers of snapshots
 	return f.ackTracker.Close()
-}
-
-// observed returns what the incoming requests have shown.
-func (f *rpcFilter) observed() failover.Observed {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.last
-}
-
-// injectTimeoutNow makes raft start an election at once, without a pre-vote, unless forbidden
-// returns a reason. It returns "" if raft has received the request, or else the reason why not.
-func (f *rpcFilter) injectTimeoutNow(from raft.RPCHeader, forbidden func() string) string {
-	reason := "this node is stopping"
-	_ = f.exclusively(func() error {
-		reason = f.inject(f.ackTracker.Consumer(), injection{from: from, forbidden: forbidden})
-		return nil
-	})
-	return reason
 }
 
 // exclusively runs task while no incoming requests are forwarded.
@@ -127,7 +92,6 @@ func (f *rpcFilter) pumpLoop() {
 }
 
 func (f *rpcFilter) forward(rpc raft.RPC) {
-	f.observe(rpc)
 	if request, ok := rpc.Command.(*raft.InstallSnapshotRequest); ok {
 		f.joined.Go(func() { f.receive(rpc, request) })
 		return
@@ -139,59 +103,24 @@ func (f *rpcFilter) forward(rpc raft.RPC) {
 	}
 }
 
-func (f *rpcFilter) observe(rpc raft.RPC) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	switch c := rpc.Command.(type) {
-	case *raft.AppendEntriesRequest:
-		f.leaderLocked(failover.LeaderOfTerm{ID: string(c.ID), Term: c.Term})
-		for _, e := range c.Entries {
-			if e.Type == raft.LogConfiguration {
-				f.last.ConfigurationIndex = max(f.last.ConfigurationIndex, e.Index)
+// injectTimeoutNow makes raft start an election without a pre-vote if allowed returns true, and
+// reports whether it did. raft obeys TimeoutNow even if it has just voted for another node. So
+// allowed is called when raft has processed all earlier requests, and nothing is forwarded between
+// that and the injection.
+func (f *rpcFilter) injectTimeoutNow(ctx context.Context, allowed func() bool) (injected bool) {
+	_ = f.exclusively(func() error {
+		for range injectAttempts {
+			if !f.drain(ctx) || !allowed() {
+				break
+			}
+			if !f.forwardPending(f.ackTracker.Consumer()) {
+				injected = f.call(raft.RPC{Command: f.rewrite(&raft.TimeoutNowRequest{RPCHeader: localHeader()})}).Error == nil
+				break
 			}
 		}
-	case *raft.InstallSnapshotRequest:
-		f.leaderLocked(failover.LeaderOfTerm{ID: string(c.ID), Term: c.Term})
-	}
-}
-
-func (f *rpcFilter) leaderLocked(l failover.LeaderOfTerm) {
-	if l.Term >= f.last.Leader.Term {
-		f.last.Leader = l
-	}
-}
-
-// inject is the only place that sends TimeoutNow to this node's raft. raft starts an election
-// in any state, even if it has just voted for another node. So the conditions are checked when
-// raft has processed all earlier requests, votes above all, and nothing is forwarded between
-// the check and the injection.
-func (f *rpcFilter) inject(in <-chan raft.RPC, o injection) string {
-	timeout := time.NewTimer(injectTimeout)
-	defer timeout.Stop()
-	for range injectTries {
-		if f.forwardPending(in) {
-			continue
-		}
-		if reason := f.drain(o.from, timeout.C); reason != "" {
-			return reason
-		}
-		if reason := o.forbidden(); reason != "" {
-			return reason
-		}
-		if f.forwardPending(in) {
-			continue
-		}
-		now := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: o.from}, RespChan: make(chan raft.RPCResponse, 1)}
-		select {
-		case f.out <- now:
-			return ""
-		case <-timeout.C:
-			return "raft is busy"
-		case <-f.stop:
-			return "this node is stopping"
-		}
-	}
-	return "too many requests come in"
+		return nil
+	})
+	return injected
 }
 
 // forwardPending forwards one waiting request, and reports whether there was one.
@@ -205,24 +134,18 @@ func (f *rpcFilter) forwardPending(in <-chan raft.RPC) bool {
 	}
 }
 
-// drain returns "" when raft has processed all earlier requests, or else the reason why not.
-// raft processes them in order, so it sends a request of term 0, which has no effect, and waits
-// for the answer.
-func (f *rpcFilter) drain(from raft.RPCHeader, timeout <-chan time.Time) string {
-	answered := make(chan raft.RPCResponse, 1)
+// drain returns true when raft has processed all earlier requests, and false if ctx ends first. raft
+// processes them in order, so drain sends a request of term 0, which has no effect.
+func (f *rpcFilter) drain(ctx context.Context) bool {
+	response := make(chan raft.RPCResponse, 1)
 	select {
-	case f.out <- raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: from}, RespChan: answered}:
-	case <-timeout:
-		return "raft is busy"
-	case <-f.stop:
-		return "this node is stopping"
-	}
-	select {
-	case <-answered:
-		return ""
-	case <-timeout:
-		return "raft is busy"
-	case <-f.stop:
-		return "this node is stopping"
+	case f.out <- raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: localHeader()}, RespChan: response}:
+		<-response
+		return true
+	case <-ctx.Done():
+		return false
 	}
 }
+
+// localHeader is the header of a request that a node passes to its own raft.
+func localHeader() raft.RPCHeader { return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax} }

@@ -104,7 +104,7 @@ func (n *Node) updateEntryVersion(since versionSince) versionSince {
 	for _, m := range n.Members() {
 		ids = append(ids, raft.ServerID(m.ID))
 	}
-	ctx, cancel := context.WithTimeout(n.ctx, n.cfg.Tuning.Heartbeat+enqueueTimeout)
+	ctx, cancel := context.WithTimeout(n.ctx, n.roundTimeout()+enqueueTimeout)
 	defer cancel()
 	// The process that answers may have been started meanwhile, with an earlier program.
 	if len(n.responding(ctx, ids...)) < len(ids) || n.cfg.Members.EntryVersion() != supported {

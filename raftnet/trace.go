@@ -48,7 +48,7 @@ func (f timedFSM) ApplyBatch(logs []*raft.Log) []any {
 
 // stateMachine returns the state machine to which raft applies entries.
 func (n *Node) stateMachine() raft.FSM {
-	machine := configurationFSM{n.cfg.FSM, n.committed, &n.delivered}
+	machine := configurationFSM{n.cfg.FSM, n.committed, &n.delivered, &n.applies}
 	if n.cfg.Trace == nil {
 		return machine
 	}

@@ -21,8 +21,8 @@ var errMayBeElected = errors.New("was told to stand for election, and may still 
 
 // transferTo transfers the leadership to a voter, and returns when this node is no longer the
 // leader. No entry is proposed meanwhile, so that the voter's log can become complete. Queued
-// requests fail as not done when the leader changes. If it does not change within an election
-// timeout, this node proposes them. raft's own transfer is used only when the node stops: if
+// requests fail as not done when the leader changes. If it does not change within
+// roundTimeout, this node proposes them. raft's own transfer is not used: if
 // it is interrupted, it can leave a leader that refuses every entry.
 //
 // Its errors have no code: what they mean for a request depends on the request.
@@ -31,7 +31,7 @@ func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 		return errors.New("no other voter can take over the leadership")
 	}
 	name := peer.NodeName(string(id))
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.Tuning.Heartbeat)
+	ctx, cancel := context.WithTimeout(ctx, n.roundTimeout(id))
 	defer cancel()
 	n.paused.Store(true)
 	defer func() {
@@ -42,6 +42,9 @@ func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 		return n.inFlight.Load() == 0 && n.matched(id) >= n.raft.LastIndex() || n.raft.State() != raft.Leader
 	}) {
 		return fmt.Errorf("the leadership was not transferred to %q: it does not catch up", name)
+	}
+	if n.raft.State() != raft.Leader {
+		return fmt.Errorf("the leadership was lost before the transfer to %q", name) // TimeoutNow would depose the successor
 	}
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.cfg.ID), Addr: n.acks.EncodePeer(raft.ServerID(n.cfg.ID), n.acks.LocalAddr())}
 	if err := n.acks.TimeoutNow(id, raft.ServerAddress(id), &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{}); err != nil {

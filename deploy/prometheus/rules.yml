@@ -115,12 +115,12 @@ groups:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is {{ $value | humanize }} log entries behind where the others were a minute ago'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebehind
 
-      # Connections to a living leader that break, by the failure detector.
+      # False alarms of the failure detector.
       - alert: LeasenodePeerConnections
-        expr: sum by (cluster, instance) (increase(leasenode_failover_probes_total{result=~"alive|unclear|denied|lost"}[1h])) > 10
+        expr: sum by (cluster, instance) (increase(leasenode_failover_events_total{event="recovered"}[1h])) > 10
         labels: {severity: warning}
         annotations:
-          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has lost its connections to a leader that still ran, by {{ $value | printf "%.0f" }} probes in an hour'
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has suspected a leader that then recovered {{ $value | printf "%.0f" }} times in an hour'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodepeerconnections
 
       # Where certificates live for days or hours, take a part of that.

@@ -306,11 +306,11 @@ tests:
   - name: connections to the leader break
     interval: 1m
     input_series:
-      - series: 'leasenode_failover_probes_total{job="leasenode",cluster="c",instance="n2",result="alive"}'
+      - series: 'leasenode_failover_events_total{job="leasenode",cluster="c",instance="n2",event="recovered"}'
         values: '0+1x20'
-      - series: 'leasenode_failover_probes_total{job="leasenode",cluster="c",instance="n2",result="won"}'
+      - series: 'leasenode_failover_events_total{job="leasenode",cluster="c",instance="n2",event="campaigned"}'
         values: '0+1x20'
-      - series: 'leasenode_failover_probes_total{job="leasenode",cluster="c",instance="n3",result="stood_down"}'
+      - series: 'leasenode_failover_events_total{job="leasenode",cluster="c",instance="n3",event="suspected"}'
         values: '0+1x20'
     alert_rule_test:
       - eval_time: 3m
@@ -321,7 +321,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, instance: n2}
             exp_annotations:
-              summary: 'Node n2 of cluster c has lost its connections to a leader that still ran, by 20 probes in an hour'
+              summary: 'Node n2 of cluster c has suspected a leader that then recovered 20 times in an hour'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodepeerconnections
 
   - name: a certificate expires in less than a week, another in more

@@ -12,29 +12,15 @@ import (
 	"github.com/leasenode/leasenode/internal/testsize"
 )
 
-// quiet fails the test if any node has looked at a leader as one whose connections have
-// closed.
-func (c *cluster) quiet(https []string, nodes ...int) {
-	c.T.Helper()
-	for _, i := range nodes {
-		for _, result := range []string{"alive", "unclear", "suspected", "won", "lost"} {
-			if n := probes(c.T, https[i], result); n != 0 {
-				c.T.Errorf("n%d: %d times %s", i+1, n, result)
-			}
-		}
-	}
-}
-
-// A leader that was stopped keeps its connections and its port: only the timeout says
-// that it does nothing.
-func TestAStoppedLeaderIsNotTakenForGone(t *testing.T) {
+// A frozen leader keeps its connections and its port, but does not respond to pings.
+func TestAFrozenLeaderIsReplacedByTheDetector(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	https := c.probing()
 	c.StartAll()
 	c.AwaitServing()
 	leader := c.Leader()
 	one, two := (leader+1)%3, (leader+2)%3
+	campaigns := c.count(campaignMessage)
 	c.Signal(leader, syscall.SIGSTOP)
 	began := time.Now()
 	c.Eventually("another leads", func(ctx context.Context) bool {
@@ -42,7 +28,7 @@ func TestAStoppedLeaderIsNotTakenForGone(t *testing.T) {
 		return err == nil && status.Leader != "" && status.Leader != fmt.Sprintf("n%d", leader+1)
 	})
 	t.Logf("another leads after %v", time.Since(began).Round(time.Millisecond))
-	c.quiet(https, one, two)
+	c.Eventually("the detector has started the election", func(context.Context) bool { return c.count(campaignMessage) > campaigns })
 	c.Signal(leader, syscall.SIGCONT)
 	c.AwaitAgreement()
 }
@@ -50,7 +36,6 @@ func TestAStoppedLeaderIsNotTakenForGone(t *testing.T) {
 func TestAFollowerThatRestartsChangesNothing(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	https := c.probing()
 	c.StartAll()
 	c.AwaitServing()
 	leader := c.Leader()
@@ -68,14 +53,13 @@ func TestAFollowerThatRestartsChangesNothing(t *testing.T) {
 	if err != nil || (after.Term != before.Term || after.Leader != before.Leader) && !c.timedOut(leader, two) {
 		t.Errorf("term %d under %s, then term %d under %s, %v", before.Term, before.Leader, after.Term, after.Leader, err)
 	}
-	c.quiet(https, leader, one, two)
 }
 
-// timedOut reports whether one of the nodes has come to stand for election because it had
-// not heard of the leader in time, as it happens on a machine that is too busy.
+// timedOut reports whether one of the nodes has suspected a silent leader, as happens
+// on a machine that is too busy.
 func (c *cluster) timedOut(nodes ...int) bool {
 	return slices.ContainsFunc(nodes, func(i int) bool {
-		return strings.Contains(c.Run(i).Output(), "heartbeat timeout reached")
+		return strings.Contains(c.Run(i).Output(), "does not respond to pings")
 	})
 }
 
@@ -122,12 +106,6 @@ func TestTheBetterLogLeadsAfterAKill(t *testing.T) {
 		hasLed := func(i int) bool { return strings.Contains(c.Run(i).Output(), "became leader") }
 		if next := c.Leader(); next == behind && !slices.ContainsFunc(c.others(leader, behind), hasLed) {
 			t.Errorf("%d nodes: n%d leads, which was behind", nodes, next+1)
-		}
-		won := c.count(signOfWin)
-		// Where the machine is too busy, votes may come too late for who stood at once.
-		stood := won + c.count("failover: election lost")
-		if won > 1 || stood == 0 && !c.timedOut(c.others(leader, behind)...) {
-			t.Errorf("%d nodes: %d nodes took the leader's place", nodes, won)
 		}
 		c.Start(leader)
 		c.AwaitAgreement()

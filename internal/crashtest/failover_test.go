@@ -18,9 +18,7 @@ import (
 
 var failovers = flag.Int("failovers", 0, "how often TestFailover ends a leader; 0 for 4, and once under -short")
 
-const (
-	signOfWin = "this node is elected leader"
-)
+const campaignMessage = "a quorum has no working leader"
 
 // count returns how often text stands in the logs of the nodes, those of their earlier
 // processes included.
@@ -43,12 +41,6 @@ func (c *cluster) probing() (https []string) {
 		https = append(https, c.Nodes[i].HTTPAddr)
 	}
 	return https
-}
-
-// probes returns how often the investigations of a node have come to result.
-func probes(t *testing.T, httpAddr, result string) int {
-	t.Helper()
-	return int(metric(t, httpAddr, fmt.Sprintf("leasenode_failover_probes_total{result=%q}", result)))
 }
 
 // writers write all the time, through clients with default settings, and note when they
@@ -141,17 +133,18 @@ func TestFailover(t *testing.T) {
 				n = testsize.Pick(4, 1)
 			}
 			var gaps []time.Duration
+			initial := c.count(campaignMessage)
 			// A machine that is too busy may let a timeout be faster now and then, but not
 			// as a rule.
-			unusual := func() bool { return how.signal == syscall.SIGKILL && c.count(signOfWin) < (n+1)/2 }
+			unusual := func() bool { return how.signal == syscall.SIGKILL && c.count(campaignMessage)-initial < (n+1)/2 }
 			for len(gaps) < n || unusual() && len(gaps) < n+10 {
 				gaps = append(gaps, c.failover(w, how.signal))
 				c.AwaitAgreement()
 			}
 			report(t, how.name, gaps)
-			t.Logf("%d leaders were replaced without a timeout", c.count(signOfWin))
+			t.Logf("%d leaders were replaced without a timeout", c.count(campaignMessage)-initial)
 			if unusual() {
-				t.Errorf("of %d leaders that were killed only %d were replaced without a timeout", len(gaps), c.count(signOfWin))
+				t.Errorf("of %d leaders that were killed only %d were replaced without a timeout", len(gaps), c.count(campaignMessage)-initial)
 			}
 		})
 	}

@@ -8,11 +8,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
+	"github.com/leasenode/leasenode/raftnet/peer"
 	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
@@ -76,6 +78,9 @@ type Config struct {
 	// HoldVersion, if not 0, keeps the cluster from writing log entries of a later version
 	// while this node is a member, so that one can go back to an earlier program.
 	HoldVersion uint64
+	// ElectionTimeout scales all timeouts between nodes: see [raftnet.Tuning]. It is between
+	// 1 s and 1 min, or 0 for the default.
+	ElectionTimeout time.Duration
 	// TLS are the certificate and the key that this node shows to clients, and the CAs of
 	// theirs. Without it clients are not asked who they are.
 	TLS tlsfiles.Files
@@ -145,8 +150,14 @@ func (c Config) settings() fsm.Settings {
 	return settings
 }
 
-// tuning returns t with what c says of the log.
+// DefaultElectionTimeout is the default of [Config].ElectionTimeout.
+const DefaultElectionTimeout = peer.DefaultTimeout
+
+// tuning returns t with what c says of the log and the timeouts.
 func (c Config) tuning(t raftnet.Tuning) raftnet.Tuning {
+	if c.ElectionTimeout > 0 {
+		t = t.WithElectionTimeout(c.ElectionTimeout)
+	}
 	if c.SnapshotMiB > 0 {
 		t.SnapshotBytes = c.SnapshotMiB << 20
 	}
@@ -189,6 +200,9 @@ func (c Config) Validate() error {
 		if bound.value > bound.most {
 			faults = append(faults, fmt.Errorf("%s: is %d: it must be 1 to %d", bound.flag, bound.value, bound.most))
 		}
+	}
+	if c.ElectionTimeout != 0 && (c.ElectionTimeout < time.Second || c.ElectionTimeout > time.Minute) {
+		faults = append(faults, fmt.Errorf("election-timeout: is %v: it must be between 1s and 1m", c.ElectionTimeout))
 	}
 	if c.HoldVersion > 0 && c.HoldVersion < fsm.MinEntryVersion {
 		faults = append(faults, fmt.Errorf("hold-version: is %d: it must be at least %d, or 0 for no limit", c.HoldVersion, fsm.MinEntryVersion))

@@ -14,7 +14,6 @@ import (
 	"github.com/leasenode/leasenode/internal/node"
 	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/raftnet"
 	"github.com/leasenode/leasenode/raftnet/peer"
 )
 
@@ -129,8 +128,6 @@ func TestANodeIsAddedPromotedAndLeads(t *testing.T) {
 func TestALostDiskIsReplaced(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	// The leader waits an election timeout for the lost node, which has to fit into a client's try.
-	c.change = func(_ *node.Config, parts *node.Parts) { parts.Tuning = raftnet.DefaultTuning() }
 	c.startAll()
 	client := c.dial(0, 1)
 	c.acquire("before")

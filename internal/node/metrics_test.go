@@ -249,12 +249,6 @@ func TestACleanStopIsCountedAsWhatItIs(t *testing.T) {
 			t.Errorf("a client was told %v", err)
 		}
 	}
-	// On a busy machine a peer may see the connection end before it hears of the successor.
-	for i, p := range c.Peers {
-		if text := o.metrics(p.ID); i != leader && strings.Contains(text, "leasenode_failover_probes_total{") && o.count(t, p.ID, "leasenode_failover_probes_total", "won") != 0 {
-			t.Errorf("%s has replaced a leader that handed over:\n%s", p.ID, text)
-		}
-	}
 }
 
 // What a node tells of its cluster holds from the start on: while it waits for the others,

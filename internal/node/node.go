@@ -164,7 +164,7 @@ func (n *Node) openPort(context.Context) error {
 	n.port = peer.OpenPort(peer.PortConfig{
 		Identity: identity, APIAddr: n.cfg.APIAddr, PeerAddr: n.cfg.PeerAddr, EntryVersion: n.toldVersion(), Security: n.peerSecurity(), Listener: n.listeners.peer,
 		TestClock: n.parts.TestClock, Dial: n.dialPeer, AddrOf: dialAddrs(n.cfg.Dial), Expelled: n.fail,
-		Seeds: n.seeds(), Applied: n.appliedIndex, Logger: n.parts.Logger.Named("port"),
+		Timeout: n.cfg.ElectionTimeout, Seeds: n.seeds(), Applied: n.appliedIndex, Logger: n.parts.Logger.Named("port"),
 	})
 	n.peers.dial = n.port.DialMember
 	return nil
@@ -302,7 +302,7 @@ func (n *Node) openConsensus(ctx context.Context) error {
 	r, err := raftnet.Open(raftnet.Config{
 		ID: n.identity.ServerID(), Settings: n.identity.Settings, EpochFloor: n.identity.Current().EpochFloor, FSM: n.state,
 		Transport: n.parts.NewTransport(n.port, n.parts.Logger.Named("transport")),
-		Peers:     n.port, Members: n.port, Committed: n.port.Committed,
+		Peers:     n.port.Pings(), Members: n.port, Committed: n.port.Committed,
 		Stores: n.raftStores(), Abstain: n.stores.Full, Clock: n.parts.Clock, TestClock: n.parts.TestClock, Tuning: n.cfg.tuning(n.parts.Tuning),
 		Logger: n.parts.Logger, Metrics: raftnet.NewMetrics(n.parts.Registry),
 		Trace:     n.tracing.entries(),

@@ -21,7 +21,6 @@ import (
 	"github.com/leasenode/leasenode/internal/portblock"
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/raftnet"
 )
 
 // startTimeout is how long a node may take to start on a busy machine.
@@ -47,11 +46,10 @@ type Cluster struct {
 	configure   func(i int, cfg *node.Config, parts *node.Parts)
 	initialized atomic.Bool
 
-	mu         sync.Mutex
-	ports      *portblock.Block
-	listeners  map[string]net.Listener   // reserved, and not yet taken by a node
-	nodes      map[string]*node.Node     // by id
-	transports map[int]raftnet.Transport // of the latest start of each node
+	mu        sync.Mutex
+	ports     *portblock.Block
+	listeners map[string]net.Listener // reserved, and not yet taken by a node
+	nodes     map[string]*node.Node   // by id
 }
 
 // New returns a cluster of n nodes, n1 and so on, none of them started. Each time before node i
@@ -60,7 +58,7 @@ func New(t testing.TB, n int, configure func(i int, cfg *node.Config, parts *nod
 	t.Helper()
 	c := &Cluster{
 		Dir: t.TempDir(), Founders: n, t: t, configure: configure, ports: porttest.Claim(t),
-		listeners: map[string]net.Listener{}, nodes: map[string]*node.Node{}, transports: map[int]raftnet.Transport{},
+		listeners: map[string]net.Listener{}, nodes: map[string]*node.Node{},
 	}
 	t.Cleanup(c.Close)
 	for i := range n {
@@ -115,11 +113,10 @@ func (c *Cluster) Config(i int) node.Config {
 func (c *Cluster) Open(ctx context.Context, i int) (*node.Node, error) {
 	cfg, parts := c.Config(i), node.SystemParts(hclog.NewNullLogger())
 	parts.Listen = c.listen
-	if c.Founders > 1 { // nobody could tell a single one to stand for election
-		parts.Tuning.Heartbeat = electionTimeout
-	}
+	// A leader stays until the test stops it. The nodes of many tests share the threads of one process,
+	// where on a busy machine a response can wait for a second.
+	parts.Tuning.MinSilence = parts.Tuning.ElectionTimeout
 	c.configure(i, &cfg, &parts)
-	c.noteTransport(i, &parts)
 	n, err := node.Start(ctx, cfg, parts)
 	if err != nil {
 		return nil, err
@@ -184,7 +181,6 @@ func (c *Cluster) StartNodes() {
 	if c.t.Failed() {
 		c.t.FailNow()
 	}
-	c.elect()
 }
 
 // Node returns node i; nil before its start and after [Cluster.Stop].

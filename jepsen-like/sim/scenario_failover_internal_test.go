@@ -19,7 +19,7 @@ func (s *stage) settled() (leader int, term float64) {
 	return leader, term
 }
 
-// The leader's process ends: nobody waits for a timeout, which is a second.
+// The leader's process ends: nobody waits for a timeout.
 func TestALeaderThatDiesIsReplacedAtOnce(t *testing.T) {
 	for _, n := range []int{3, 5} {
 		play(t, n, nil, func(s *stage) {
@@ -48,9 +48,7 @@ func (s *stage) quietFor(d time.Duration, term float64) {
 	}
 }
 
-// A leader that is stopped, or that the network loses, may be back at any time: that takes
-// the timeout, as ever, and ends.
-func TestALeaderThatIsSilentIsNotReplacedEarly(t *testing.T) {
+func TestASilentLeaderIsReplacedWithinHalfASecond(t *testing.T) {
 	for _, silence := range []func(*stage, int){
 		func(s *stage, leader int) { _ = s.Stop(leader) },
 		(*stage).isolate,
@@ -59,10 +57,10 @@ func TestALeaderThatIsSilentIsNotReplacedEarly(t *testing.T) {
 		play(t, 3, nil, func(s *stage) {
 			leader, term := s.settled()
 			silence(s, leader)
-			s.quietFor(800*time.Millisecond, term)
+			s.quietFor(200*time.Millisecond, term)
 			silenced := time.Now()
 			s.leader(leader)
-			if took := time.Since(silenced); took > 10*time.Second {
+			if took := time.Since(silenced); took > 300*time.Millisecond {
 				s.t.Errorf("it took %v more until another led", took)
 			}
 		})

@@ -13,7 +13,7 @@ import (
 
 // unaware has the first node never find out by itself that it leads no longer, as one that
 // was stopped in that moment.
-func unaware(c *Cluster) { c.machines[0].tuning.Heartbeat = time.Hour }
+func unaware(c *Cluster) { c.machines[0].tuning.ElectionTimeout = time.Hour }
 
 // firstLeads makes the first node the leader. That does not stand for election itself.
 func (s *stage) firstLeads() {

@@ -138,6 +138,7 @@ func TestAVoterElectsAMemberThatItDoesNotKnow(t *testing.T) {
 	for name, known := range map[string][]int{"at all": nil, "as a voter": {3}} {
 		t.Run(name, func(t *testing.T) {
 			play(t, 4, foundedBy(3), func(s *stage) {
+				s.restart(3, func(m *nodeHost) { m.config.Join = []string{peerAddr(1)} })
 				s.addLearners(known...)
 				s.sees(0, "k", s.grants("k", 1))
 				_ = s.Kill(0)

@@ -2,287 +2,262 @@ package failover
 
 import (
 	"context"
-	"errors"
-	"io"
-	"slices"
-	"syscall"
+	"net"
+	"sync"
 	"time"
-
-	"github.com/leasenode/leasenode/raftnet/peer"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
-// Node is the part of this node's raft that the detector needs. All methods are safe for
-// concurrent use.
+// Node is the part of this node that the detector needs. All methods are safe for concurrent use,
+// and only the last two may block.
 type Node interface {
-	State() raft.RaftState
-	Term() uint64
-	CommitIndex() uint64
-	// Leader returns the id of the leader that raft knows, "" if it knows none.
-	Leader() string
-	// Voters returns the voters of the latest configuration, committed or not.
-	Voters() []raft.ServerID
+	Status() Status
 	// LastEntry returns the term and the index of the last entry in the log.
 	LastEntry() (term, index uint64)
-	// Observed returns what the requests from other nodes have shown.
-	Observed() Observed
-	// InjectTimeoutNow makes raft start an election at once, without a pre-vote. It calls
-	// forbidden when raft has processed all earlier requests. If that returns a reason, there
-	// is no election. InjectTimeoutNow returns "" if raft has received the request, or else the
-	// reason why not.
-	InjectTimeoutNow(forbidden func() string) string
+	// ProbeDisk makes one durable write.
+	ProbeDisk() error
+	// Campaign starts an election without a pre-vote, and reports whether it did. It calls allowed when
+	// raft has processed all earlier requests, and does nothing if that returns false.
+	Campaign(allowed func() bool) bool
 }
 
-// Observed is what the requests from other nodes have shown.
-type Observed struct {
-	// Leader is the leader of the latest term in which a leader has sent a request.
-	Leader LeaderOfTerm
-	// ConfigurationIndex is the index of the latest entry that changes the members.
-	ConfigurationIndex uint64
+// Status is the current state of this node.
+type Status struct {
+	State raft.RaftState
+	Term  uint64
+	// Leader is the ID of the leader that raft knows, or "".
+	Leader string
+	// Members is the latest configuration, committed or not.
+	Members []raft.Server
+	// Abstains means that the node must not campaign.
+	Abstains bool
+	// Writing means that a write to the log or of a vote is in progress.
+	Writing bool
+	Progress
 }
 
-// LeaderOfTerm is a node that is, or was, the leader of a term.
-type LeaderOfTerm struct {
-	ID   string
-	Term uint64
-}
-
-// Peers has the state of the connections with other nodes, and sends queries to them. [peer.Port]
-// implements it, and a simulation has its own. All methods are safe for concurrent use.
+// Peers provides the authenticated connections for pings. The detector closes the listener.
 type Peers interface {
-	// Connected reports whether node id, in its latest start, has a raft connection to
-	// this node.
-	Connected(id string) bool
-	// Lost gets a signal, never more than one pending, when a node's last raft connection to
-	// this node has closed.
-	Lost() <-chan struct{}
-	// Query sends a query to node id. If its process has ended, the error is ECONNREFUSED.
-	Query(ctx context.Context, id string, q peer.LeaderQuery) (peer.LeaderReport, error)
-	// HandleQueries sets the handler of queries from other nodes. f has to return soon after
-	// ctx has ended. Without a handler, this node answers that it is not the leader and that
-	// it does not know the state of others.
-	HandleQueries(f func(ctx context.Context, q peer.LeaderQuery) peer.LeaderReport)
+	net.Listener
+	// Dial connects to the listener of the member with that raft ID.
+	Dial(ctx context.Context, id string) (net.Conn, error)
 }
 
-var _ Peers = (*peer.Port)(nil)
-
-// Config has the dependencies of a [Detector].
+// Config has the settings and the dependencies of a [Detector].
 type Config struct {
-	// ID is this node's raft id.
+	// ID is this node's raft ID.
 	ID    string
 	Node  Node
 	Peers Peers
-	// Abstain reports whether this node must not stand for election now. It must not block.
-	Abstain func() bool
-	// SlowWrite returns how long a slow write of this node's log takes.
-	SlowWrite func() time.Duration
-	// Heartbeat bounds the wait for the result of an election in which this node stands.
-	Heartbeat time.Duration
-	// Count, if not nil, is called with each result.
-	Count  func(ProbeResult)
+	// MinSilence is the lowest threshold for a silent leader.
+	MinSilence time.Duration
+	// Timeout is raft's election timeout. It limits a ping, and the wait for an election.
+	Timeout time.Duration
+	// Count is called with each event. It must not block.
+	Count  func(Event)
 	Logger hclog.Logger
 }
 
-// Detector makes this node stand for election as soon as the leader's process has ended, instead
-// of after raft's election timeout. When a process ends, its connections close and its port
-// refuses new ones. A slow network, or a busy or stopped process, causes neither.
-type Detector struct {
-	cfg Config
-	// suspectSoon gets a signal when this node has answered a query, and found the leader gone.
-	suspectSoon chan struct{}
-
-	// stoodAt is when this node last stood for election. Only Run writes it.
-	stoodAt time.Time
-}
-
 const (
-	// A leader is suspected after minRefusals refused connections, refusalGap apart: a process
-	// that is starting refuses them too, for a moment. After a reset the dial is repeated, up to
-	// maxResets times.
-	minRefusals = 2
-	refusalGap  = 2 * time.Millisecond
-	maxResets   = 10
-	// queryTimeout bounds a query. It exceeds probeTimeout, because the other node probes the
-	// leader before it answers. queryGrace is how long to wait for the other answers once a
-	// majority agrees.
-	queryTimeout = 150 * time.Millisecond
-	probeTimeout = 100 * time.Millisecond
-	queryGrace   = 20 * time.Millisecond
-	// Other nodes may notice the failure a little later, so the polls are repeated every
-	// pollInterval for up to pollTimeout.
-	pollInterval = 5 * time.Millisecond
-	pollTimeout  = 100 * time.Millisecond
-	// suspectAgain is the time until the next probe of a leader that is not connected, but was
-	// not found gone.
-	suspectAgain = 500 * time.Millisecond
-	// standInterval is the shortest time between two elections in which this node stands.
-	standInterval = 500 * time.Millisecond
-	// A candidate of rank n waits n times rankWait, or n times rankWrites slow writes if that is
-	// longer: an election takes several consecutive writes.
-	rankWait   = 100 * time.Millisecond
-	rankWrites = 10
-	// resultPoll is how often the result of an election is checked.
-	resultPoll = 2 * time.Millisecond
+	// The leader is pinged every pingInterval, and so is every member while there is none. Otherwise
+	// members are pinged every idleInterval.
+	pingInterval = 50 * time.Millisecond
+	idleInterval = 200 * time.Millisecond
+	// The other nodes notice a failure at about the same time. So a node that has just become
+	// leaderless polls them every pollInterval, for pollBurst.
+	pollInterval = 2 * time.Millisecond
+	pollBurst    = 60 * time.Millisecond
+	// peakFactor is the ratio of a threshold to the longest recent delay.
+	peakFactor = 4
+	// stallFactor is the ratio of the lowest threshold for a stall to Config.MinSilence.
+	stallFactor = 5
 )
 
-// New returns a detector that answers the queries of peers. Call Run to start it.
-func New(cfg Config) *Detector {
-	d := &Detector{cfg: cfg, suspectSoon: make(chan struct{}, 1)}
-	cfg.Peers.HandleQueries(d.report)
-	return d
+// Detector pings the members, and campaigns when a quorum has no working leader. It is safe for
+// concurrent use.
+type Detector struct {
+	cfg    Config
+	joined sync.WaitGroup
+	// changed wakes Run; campaign and probe wake actLoop.
+	changed, campaign, probe chan struct{}
+
+	mu      sync.Mutex
+	links   map[string]*link
+	verdict verdict
+	// schedulingDelay is how late Run was woken; ownStall is this node's Progress.Stalled.
+	schedulingDelay, ownStall peak
+	probedAt                  time.Time // when the latest successful ProbeDisk began
+	// electionAt is when this node last campaigned or saw a new term. elections counts the terms
+	// since it last had a working leader.
+	electionAt time.Time
+	elections  int
+	// agreedAt is since when a quorum would vote for this node; zero if it would not.
+	agreedAt time.Time
 }
 
-// Run watches the leader until ctx ends.
+// New returns a detector. Call [Detector.Run] to start it.
+func New(cfg Config) *Detector {
+	return &Detector{
+		cfg: cfg, links: map[string]*link{},
+		changed: make(chan struct{}, 1), campaign: make(chan struct{}, 1), probe: make(chan struct{}, 1),
+	}
+}
+
+// Run runs the detector until ctx ends, and returns when all its goroutines have exited.
 func (d *Detector) Run(ctx context.Context) {
-	var again <-chan time.Time
+	defer d.joined.Wait()
+	defer d.cfg.Peers.Close()
+	d.mu.Lock()
+	d.verdict.term = d.cfg.Node.Status().Term // the term at startup is not a new election
+	d.mu.Unlock()
+	d.joined.Go(func() { d.acceptLoop(ctx) })
+	d.joined.Go(func() { d.actLoop(ctx) })
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for due := time.Now(); ; timer.Reset(time.Until(due)) {
+		select {
+		case <-ctx.Done():
+			return
+		case <-d.changed:
+		case <-timer.C:
+		}
+		due = d.step(ctx, due)
+	}
+}
+
+// step updates the verdict and sends the pings. It was due at the given time or later, and returns when
+// it is due again.
+func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
+	d.mu.Lock()
+	status, now := d.cfg.Node.Status(), time.Now()
+	d.discountLocked(now.Sub(due))
+	d.ownStall.add(status.Stalled)
+	d.updateLinksLocked(ctx, status.Members)
+	before := d.verdict
+	d.updateVerdictLocked(status)
+	after := d.verdict
+	if d.mayCampaignLocked(status) {
+		wakeup.Signal(d.campaign)
+	}
+	next := d.pingLocked(now)
+	d.mu.Unlock()
+	d.logChange(before, after)
+	return next
+}
+
+// discountLocked accounts for a time in which this process did not run. That is not the fault of
+// the members, and whatever caused it may delay them as well.
+func (d *Detector) discountLocked(late time.Duration) {
+	d.addDelayLocked(&d.schedulingDelay, late)
+	if late < pingInterval {
+		return
+	}
+	for _, l := range d.links {
+		if !l.waitingSince.IsZero() {
+			l.waitingSince = l.waitingSince.Add(late)
+		}
+	}
+}
+
+// addDelayLocked raises a peak. One sample at most doubles the threshold: every false alarm backs it
+// off, but a single long pause does not disable the detector.
+func (d *Detector) addDelayLocked(p *peak, delay time.Duration) {
+	p.add(min(delay, 2*max(p.get(), d.cfg.MinSilence/peakFactor)))
+}
+
+// thresholdLocked returns the silence after which a member is considered failed.
+func (d *Detector) thresholdLocked(l *link) time.Duration {
+	return max(d.cfg.MinSilence, peakFactor*max(l.roundTrips.Median(), l.peak.get(), d.schedulingDelay.get()))
+}
+
+// responsiveLocked reports whether the report of l is current.
+func (d *Detector) responsiveLocked(l *link) bool {
+	return !l.sentAt.IsZero() && !d.failedLocked(l)
+}
+
+func (d *Detector) failedLocked(l *link) bool {
+	return l.failures >= maxFailures || l.silence() >= d.thresholdLocked(l)
+}
+
+func (d *Detector) updateLinksLocked(ctx context.Context, members []raft.Server) {
+	for id, l := range d.links {
+		if _, member := suffrage(members, id); !member {
+			l.stop()
+			delete(d.links, id)
+		}
+	}
+	for _, m := range members {
+		if id := string(m.ID); id != d.cfg.ID && d.links[id] == nil {
+			ctx, stop := context.WithCancel(ctx)
+			l := &link{id: id, due: make(chan struct{}, 1), stop: stop}
+			d.links[id] = l
+			d.joined.Go(func() { d.pingLoop(ctx, l) })
+		}
+	}
+}
+
+// pingLocked starts the pings that are due, and returns the time of the next round.
+func (d *Detector) pingLocked(now time.Time) time.Time {
+	round := pingInterval
+	if d.verdict.leaderless() && now.Sub(d.verdict.leaderlessAt) < pollBurst {
+		round = pollInterval
+	}
+	for _, l := range d.links {
+		interval := idleInterval
+		switch {
+		case d.verdict.leaderless() && l.failures == 0:
+			interval = round
+		case d.verdict.leaderless() || l.id == d.verdict.leader:
+			interval = pingInterval
+		}
+		if now.Sub(l.dueAt) < interval {
+			continue
+		}
+		if l.dueAt = now; l.waitingSince.IsZero() {
+			l.waitingSince = now
+		}
+		wakeup.Signal(l.due)
+	}
+	return now.Add(round)
+}
+
+// actLoop does what may block on raft or the disk.
+func (d *Detector) actLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
-			d.cfg.Peers.HandleQueries(nil)
 			return
-		case <-d.cfg.Peers.Lost():
-		case <-d.suspectSoon:
-		case <-again:
-		}
-		again = nil
-		if d.suspect(ctx) == tryAgain {
-			again = time.After(suspectAgain)
+		case <-d.probe:
+			d.probeDisk()
+		case <-d.campaign:
+			d.tryCampaign()
 		}
 	}
 }
 
-// nextStep is what Run does after a suspicion.
-type nextStep uint8
-
-const (
-	finished nextStep = iota // wait for the next signal
-	tryAgain                 // suspect the leader again after suspectAgain
-)
-
-// suspect finds out whether the leader is gone. If so, it waits for better candidates to be
-// elected, and then stands for election.
-func (d *Detector) suspect(ctx context.Context) nextStep {
-	s := d.cfg.Node.Observed().Leader
-	if d.forbidden(s) != "" {
-		return finished
+func (d *Detector) probeDisk() {
+	began := time.Now()
+	err := d.cfg.Node.ProbeDisk()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if err == nil { // the store reports its own failure
+		d.probedAt = began
 	}
-	switch d.probe(ctx, s) {
-	case peer.Alive:
-		d.record(s, ResultAlive, "")
-		return tryAgain
-	case peer.Gone:
-	default:
-		d.record(s, ResultUnclear, "")
-		return tryAgain
-	}
-	d.record(s, ResultSuspected, "")
-	for waited := false; ; waited = true {
-		rank, agreed := d.pollPeers(ctx, s)
-		if !agreed {
-			d.record(s, ResultDenied, "")
-			return tryAgain
-		}
-		if rank == 0 || waited {
-			return d.stand(ctx, s)
-		}
-		sleepFor(ctx, time.Duration(rank)*max(rankWait, rankWrites*d.cfg.SlowWrite()))
-		if reason := d.forbidden(s); reason != "" {
-			d.record(s, ResultStoodDown, reason)
-			return finished
-		}
-	}
-}
-
-// stand starts an election, and waits for its result.
-func (d *Detector) stand(ctx context.Context, s LeaderOfTerm) nextStep {
-	if reason := d.cfg.Node.InjectTimeoutNow(func() string { return d.forbidden(s) }); reason != "" {
-		d.record(s, ResultStoodDown, reason)
-		return tryAgain
-	}
-	d.stoodAt = time.Now()
-	deadline := time.Now().Add(d.cfg.Heartbeat)
-	for ctx.Err() == nil && time.Now().Before(deadline) {
-		if d.cfg.Node.State() == raft.Leader {
-			d.record(s, ResultWon, "")
-			return finished
-		}
-		if d.cfg.Node.Observed().Leader.Term > s.Term {
-			break
-		}
-		sleepFor(ctx, resultPoll)
-	}
-	d.record(s, ResultLost, "")
-	return finished
-}
-
-// forbidden returns the reason why this node must not stand for election to replace s, "" if it
-// can. [Node.InjectTimeoutNow] calls it again right before raft gets the request. A node stands
-// at most once in a term, since the election begins a new one.
-func (d *Detector) forbidden(s LeaderOfTerm) string {
-	n, observed := d.cfg.Node, d.cfg.Node.Observed()
-	switch {
-	case s.ID == "" || observed.Leader != s || n.Term() != s.Term || n.Leader() != s.ID:
-		return "it is no longer the leader, or this node has voted in a newer term"
-	case n.State() != raft.Follower:
-		return "this node is not a follower"
-	case !d.votes():
-		return "this node has no vote"
-	case n.CommitIndex() < observed.ConfigurationIndex:
-		return "the members are being changed"
-	case d.cfg.Peers.Connected(s.ID):
-		return "it is connected again"
-	case !d.stoodAt.IsZero() && time.Since(d.stoodAt) < standInterval:
-		return "this node has just stood for election"
-	case d.cfg.Abstain():
-		return "this node cannot write its log now"
-	default:
-		return ""
-	}
-}
-
-// probe dials s. The leader is gone if it refuses connections repeatedly, or if a process answers
-// that is not the leader.
-func (d *Detector) probe(ctx context.Context, s LeaderOfTerm) peer.Liveness {
-	refused, broken := 0, 0
-	for refused < minRefusals && broken < maxResets {
-		if refused+broken > 0 {
-			sleepFor(ctx, refusalGap)
-		}
-		report, err := d.query(ctx, s.ID, s, probeTimeout)
-		switch {
-		case err == nil:
-			return report.Liveness
-		case errors.Is(err, syscall.ECONNREFUSED):
-			refused++
-		case errors.Is(err, io.EOF), errors.Is(err, syscall.EPIPE), errors.Is(err, syscall.ECONNRESET):
-			refused = 0
-			broken++
-		default:
-			return peer.Unclear
-		}
-	}
-	if refused == minRefusals {
-		return peer.Gone
-	}
-	return peer.Unclear
-}
-
-func (d *Detector) query(ctx context.Context, id string, s LeaderOfTerm, timeout time.Duration) (peer.LeaderReport, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	return d.cfg.Peers.Query(ctx, id, peer.LeaderQuery{Leader: s.ID, Term: s.Term})
-}
-
-// votes reports whether this node has a vote in the latest configuration.
-func (d *Detector) votes() bool {
-	return slices.Contains(d.cfg.Node.Voters(), raft.ServerID(d.cfg.ID))
-}
-
-func sleepFor(ctx context.Context, d time.Duration) {
 	select {
-	case <-ctx.Done():
-	case <-time.After(d):
+	case <-d.probe: // requested again while this one ran
+	default:
 	}
+}
+
+func suffrage(members []raft.Server, id string) (voter, member bool) {
+	for _, m := range members {
+		if string(m.ID) == id {
+			return m.Suffrage == raft.Voter, true
+		}
+	}
+	return false, false
 }

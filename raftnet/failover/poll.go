@@ -2,116 +2,121 @@ package failover
 
 import (
 	"cmp"
-	"context"
-	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/wakeup"
-	"github.com/leasenode/leasenode/raftnet/peer"
-
 	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/wakeup"
 )
 
-// pollPeers queries the other voters until a majority of all, this node included, agrees that s
-// is gone. rank is the number of better candidates among those that agree.
-func (d *Detector) pollPeers(ctx context.Context, s LeaderOfTerm) (rank int, agreed bool) {
-	for began := time.Now(); ; sleepFor(ctx, pollInterval) {
-		voters := d.cfg.Node.Voters()
-		rank, agree := d.pollOnce(ctx, s, voters)
-		if agree > len(voters)/2 {
-			return rank, true
-		}
-		if ctx.Err() != nil || time.Since(began) > pollTimeout || d.cfg.Peers.Connected(s.ID) {
-			return 0, false
-		}
-	}
+const (
+	// pollGrace is how long a candidate waits for the remaining voters once a quorum agrees.
+	pollGrace = 20 * time.Millisecond
+	// electionSteps is the most consecutive writes, or round trips, that an election takes.
+	electionSteps = 5
+)
+
+// tally is the result of a poll. It counts voters, including this node.
+type tally struct {
+	voters int
+	// votes are leaderless, and would vote for this node.
+	votes int
+	// better are leaderless, and better candidates: by their logs, and then by their IDs.
+	better int
+	// undecided have not failed, but are not known to be leaderless.
+	undecided int
+	// successor means that another node has taken over, or is doing so.
+	successor bool
 }
 
-// candidateRank orders the candidates: by the last entry of their logs, as votes do, then by id.
-type candidateRank struct {
-	id        string
-	lastTerm  uint64
-	lastIndex uint64
-}
-
-func (r candidateRank) better(than candidateRank) bool {
-	order := cmp.Or(cmp.Compare(than.lastTerm, r.lastTerm), cmp.Compare(than.lastIndex, r.lastIndex), cmp.Compare(r.id, than.id))
-	return order < 0
-}
-
-// pollOnce queries all other voters once. When a majority agrees, it waits only queryGrace for
-// the other answers, so that a stopped node does not delay the election.
-func (d *Detector) pollOnce(ctx context.Context, s LeaderOfTerm, voters []raft.ServerID) (rank, agree int) {
-	ctx, cancel := context.WithCancel(ctx)
-	type answer struct {
-		id string
-		peer.LeaderReport
-	}
-	answers := make(chan answer, len(voters))
-	var queries sync.WaitGroup
-	defer func() { cancel(); queries.Wait() }()
-	waiting := 0
-	for _, id := range voters {
-		if string(id) == d.cfg.ID || string(id) == s.ID {
+// tallyLocked evaluates the responses to the pings that were sent since this node became leaderless.
+func (d *Detector) tallyLocked(s Status) tally {
+	t := tally{voters: 1, votes: 1}
+	lastTerm, lastIndex := d.cfg.Node.LastEntry()
+	for _, l := range d.links {
+		if voter, _ := suffrage(s.Members, l.id); !voter {
 			continue
 		}
-		waiting++
-		queries.Go(func() {
-			report, err := d.query(ctx, string(id), s, queryTimeout)
-			if err != nil {
-				report = peer.LeaderReport{Liveness: peer.Unclear}
+		t.voters++
+		switch r := l.report; {
+		case d.failedLocked(l):
+		case r.Electable && r.Term >= s.Term && (r.Leads || r.Campaigning):
+			t.successor = true
+		case !r.Leaderless || l.sentAt.Before(d.verdict.leaderlessAt):
+			t.undecided++
+		default:
+			ahead := cmp.Or(cmp.Compare(r.LastTerm, lastTerm), cmp.Compare(r.LastIndex, lastIndex))
+			if ahead <= 0 {
+				t.votes++
 			}
-			answers <- answer{string(id), report}
-		})
-	}
-	var enough <-chan time.Time
-	agree = 1
-	own := d.ownRank()
-	for ; waiting > 0; waiting-- {
-		if agree > len(voters)/2 && enough == nil {
-			enough = time.After(queryGrace)
-		}
-		select {
-		case a := <-answers:
-			if a.Liveness != peer.Gone {
-				continue
+			if r.Electable && cmp.Or(ahead, cmp.Compare(d.cfg.ID, l.id)) > 0 {
+				t.better++
 			}
-			agree++
-			if a.Electable && (candidateRank{a.id, a.LastTerm, a.LastIndex}).better(own) {
-				rank++
-			}
-		case <-enough:
-			return rank, agree
 		}
 	}
-	return rank, agree
+	return t
 }
 
-// report answers a peer's query.
-func (d *Detector) report(ctx context.Context, q peer.LeaderQuery) peer.LeaderReport {
-	n := d.cfg.Node
-	if q.Leader == d.cfg.ID {
-		if n.State() == raft.Leader {
-			return peer.LeaderReport{Liveness: peer.Alive}
-		}
-		return peer.LeaderReport{Liveness: peer.Gone}
+// mayCampaignLocked reports whether a quorum would vote for this node, and better candidates have had
+// their turn.
+func (d *Detector) mayCampaignLocked(s Status) bool {
+	var t tally
+	if d.readyToVoteLocked(s) && d.electable(s) {
+		t = d.tallyLocked(s)
 	}
-	liveness := peer.Unclear
-	switch {
-	case n.Term() > q.Term: // the query is outdated
-	case d.cfg.Peers.Connected(q.Leader):
-		liveness = peer.Alive
-	default:
-		liveness = d.probe(ctx, LeaderOfTerm{ID: q.Leader, Term: q.Term})
+	if t.successor || t.votes <= t.voters/2 {
+		d.agreedAt = time.Time{}
+		return false
 	}
-	if liveness == peer.Gone {
-		wakeup.Signal(d.suspectSoon)
+	if d.agreedAt.IsZero() {
+		d.agreedAt = time.Now()
 	}
-	own := d.ownRank()
-	return peer.LeaderReport{Liveness: liveness, LastTerm: own.lastTerm, LastIndex: own.lastIndex, Electable: d.votes() && !d.cfg.Abstain()}
+	wait := time.Duration(t.better) * d.electionTimeLocked()
+	if t.undecided > 0 {
+		wait += pollGrace + d.quorumRoundTripLocked(s)
+	}
+	return time.Since(d.agreedAt) >= wait
 }
 
-func (d *Detector) ownRank() candidateRank {
-	term, index := d.cfg.Node.LastEntry()
-	return candidateRank{id: d.cfg.ID, lastTerm: term, lastIndex: index}
+// readyToVoteLocked reports whether this node is leaderless, with a log that is not about to grow.
+func (d *Detector) readyToVoteLocked(s Status) bool {
+	return d.verdict.leaderless() && d.verdict.about(s) && !s.Writing
+}
+
+func (d *Detector) electable(s Status) bool {
+	voter, _ := suffrage(s.Members, d.cfg.ID)
+	return voter && !s.Abstains && s.Stalled < d.minStall()
+}
+
+// electionTimeLocked returns how long an election may take. It grows with each one that fails.
+func (d *Detector) electionTimeLocked() time.Duration {
+	slowest := d.schedulingDelay.get()
+	for _, l := range d.links {
+		if d.responsiveLocked(l) && l.report.Stalled < d.minStall() {
+			slowest = max(slowest, l.roundTrips.Median()+l.report.WriteLatency)
+		}
+	}
+	return min(d.cfg.Timeout, (2*pingInterval+electionSteps*slowest)*time.Duration(max(1, d.elections)))
+}
+
+// electingLocked reports whether the latest election may still produce a leader.
+func (d *Detector) electingLocked() bool { return time.Since(d.electionAt) < d.electionTimeLocked() }
+
+func (d *Detector) tryCampaign() {
+	var status Status
+	allowed := func() bool {
+		status = d.cfg.Node.Status()
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		return status.State != raft.Leader && d.mayCampaignLocked(status)
+	}
+	if !allowed() || !d.cfg.Node.Campaign(allowed) {
+		return
+	}
+	d.mu.Lock()
+	d.electionAt, d.verdict.reason = time.Now(), ""
+	d.mu.Unlock()
+	wakeup.Signal(d.changed)
+	d.cfg.Count(Campaigned)
+	d.cfg.Logger.Info("a quorum has no working leader; starting an election", "previous_term", status.Term)
 }

@@ -35,7 +35,7 @@ func (p *Port) serveConn(conn net.Conn) {
 		_ = conn.Close()
 		return
 	}
-	_ = conn.SetDeadline(time.Now().Add(handshakeTimeout))
+	_ = conn.SetDeadline(time.Now().Add(p.handshakeTimeout()))
 	plain := conn
 	var handshake Handshake
 	conn, err := p.secure(conn)
@@ -44,9 +44,6 @@ func (p *Port) serveConn(conn net.Conn) {
 	}
 	p.untrack(plain)
 	id := p.membership().ServerID(handshake.ID, handshake.Incarnation)
-	if err == nil && handshake.Purpose == PurposeRaft {
-		conn = p.connections.track(id, handshake, conn)
-	}
 	if listener := p.listeners[handshake.Purpose]; err == nil && listener != nil && listener.deliver(id, conn) {
 		return
 	}
@@ -74,9 +71,6 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 		answer.Refusal = refused.Reason
 	} else if err != nil {
 		answer.Refusal = "this node cannot take part: " + err.Error()
-	}
-	if err == nil && handshake.Purpose == PurposeProbe && handshake.Query != nil {
-		answer.Report = p.answerQuery(*handshake.Query)
 	}
 	if werr := writeHandshake(conn, answer); werr != nil {
 		return handshake, errors.Join(err, werr)

@@ -37,7 +37,7 @@ func (p *Port) admit(h Handshake) error {
 // checkSingleProcess dials the address of a node that connects with a new start count. If another
 // process with the same data directory answers, it returns an error: one of the two uses a copy.
 func (p *Port) checkSingleProcess(h Handshake) error {
-	ctx, cancel := context.WithTimeout(p.ctx, handshakeTimeout/3)
+	ctx, cancel := context.WithTimeout(p.ctx, p.handshakeTimeout()/3)
 	defer cancel()
 	conn, answer, err := p.dial(ctx, p.membership().ServerID(h.ID, h.Incarnation), PurposeIdentify)
 	if err != nil {
@@ -92,7 +92,6 @@ func (p *Port) authenticate(h Handshake) error {
 	if err := p.cfg.Identity.setLastStart(id, start); err != nil {
 		return err
 	}
-	p.connections.newStart(id, start)
 	p.mu.Lock()
 	p.peers[id] = h
 	p.mu.Unlock()

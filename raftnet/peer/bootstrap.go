@@ -125,7 +125,7 @@ func (f *bootstrapper) dialAll(ctx context.Context, port *Port) {
 			continue
 		}
 		dials.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+			ctx, cancel := context.WithTimeout(ctx, port.handshakeTimeout())
 			defer cancel()
 			conn, _, err := port.dial(ctx, id, PurposeBootstrap)
 			if err == nil {

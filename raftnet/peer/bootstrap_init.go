@@ -42,7 +42,7 @@ func (p *Port) Init(ctx context.Context, req lease.InitRequest) (lease.InitResul
 		return result, err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, p.handshakeTimeout())
 	defer cancel()
 	f.approve(ctx, p, Approval{ClusterID: result.ClusterID, EpochFloor: req.EpochFloor})
 	select {

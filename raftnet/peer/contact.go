@@ -101,7 +101,7 @@ func (c *contacts) startLocked(target string, exchange func()) {
 }
 
 func (c *contacts) contact(ctx context.Context, id string, progress uint64) {
-	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.port.handshakeTimeout())
 	defer cancel()
 	conn, err := c.port.Dial(ctx, id, PurposeProbe)
 	if err == nil {

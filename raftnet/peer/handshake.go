@@ -17,12 +17,14 @@ const (
 	PurposeRaft Purpose = "raft"
 	// PurposeCall carries gRPC: calls forwarded to the leader, and the status of members.
 	PurposeCall Purpose = "call"
+	// PurposePing carries the pings of the failure detector.
+	PurposePing Purpose = "ping"
 	// PurposeBootstrap ends after the handshake, which nodes use to bootstrap a cluster.
 	PurposeBootstrap Purpose = "found"
 	// PurposeIdentify ends after the handshake, which shows the identity of the node at an
 	// address.
 	PurposeIdentify Purpose = "who"
-	// PurposeProbe ends after the handshake, which has a [LeaderQuery] and its answer.
+	// PurposeProbe ends after the handshake, with which members report their progress.
 	PurposeProbe Purpose = "probe"
 	// PurposeJoin ends after the handshake, with which a node asks to become a member.
 	PurposeJoin Purpose = "join"
@@ -58,9 +60,6 @@ type Handshake struct {
 	TestClock bool `json:"test_clock,omitempty"`
 	// Bootstrap is the node's state of the bootstrap.
 	Bootstrap *BootstrapView `json:"founding,omitempty"`
-	// Query is set with PurposeProbe. Report, in the answer, is the result.
-	Query  *LeaderQuery  `json:"question,omitempty"`
-	Report *LeaderReport `json:"finding,omitempty"`
 	// Refusal, in an answer, is the reason why the connection is refused.
 	Refusal string `json:"refusal,omitempty"`
 }

@@ -36,7 +36,7 @@ func FuzzHandshake(f *testing.F) {
 	for _, change := range []func(*Handshake){
 		func(*Handshake) {},
 		func(h *Handshake) { h.ID = "n3" },
-		func(h *Handshake) { h.Purpose, h.Query = PurposeProbe, &LeaderQuery{} },
+		func(h *Handshake) { h.Purpose = PurposeProbe },
 		func(h *Handshake) { h.Purpose = PurposeJoin },
 		func(h *Handshake) { h.Purpose, h.Cluster, h.Bootstrap = PurposeBootstrap, "", &BootstrapView{} },
 		func(h *Handshake) { h.Membership = &members },

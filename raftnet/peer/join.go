@@ -105,7 +105,7 @@ func (p *Port) SetConfiguration(index uint64, configuration raft.Configuration) 
 
 // ask exchanges handshakes with the node at addr, and returns its answer.
 func (p *Port) ask(ctx context.Context, addr string, purpose Purpose) (Handshake, error) {
-	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, p.handshakeTimeout())
 	defer cancel()
 	conn, err := p.connect(ctx, addr)
 	if err != nil {

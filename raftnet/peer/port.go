@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,7 +43,9 @@ type PortConfig struct {
 	// Expelled is called with the error of [Identity.Usable] when this node must stop. It must not
 	// block. May be nil.
 	Expelled func(error)
-	Logger   hclog.Logger
+	// Timeout limits a request of raft; a handshake gets three fifths of it. 0 means [DefaultTimeout].
+	Timeout time.Duration
+	Logger  hclog.Logger
 }
 
 // Port has all connections between this node and its peers, over a single port: a network fault
@@ -57,9 +60,8 @@ type Port struct {
 	stop      context.CancelFunc
 	joined    sync.WaitGroup
 	listeners map[Purpose]*muxListener
-	// connections tracks the raft connections from peers, sources the hosts they come from.
-	connections *connTracker
-	sources     *sourceHosts
+	// sources tracks the hosts that raft connections come from.
+	sources *sourceHosts
 
 	mu            sync.Mutex
 	peers         map[string]Handshake // the latest handshake of each peer, by raft id
@@ -69,20 +71,23 @@ type Port struct {
 	warned        map[string]string // the latest warning about the peer at an address
 	handshaking   map[net.Conn]struct{}
 	// refusals are the latest reasons why other nodes have refused this one.
-	refusals     map[string]string
-	queryHandler func(context.Context, LeaderQuery) LeaderReport // see [Port.HandleQueries]
+	refusals map[string]string
 }
+
+// DefaultTimeout is the default of [PortConfig].Timeout, and of raft's election timeout.
+const DefaultTimeout = 5 * time.Second
 
 // handshakeTimeout bounds a handshake. It is long enough for a loaded machine, and short enough
 // that silent connections do not accumulate.
-const handshakeTimeout = 3 * time.Second
+func (p *Port) handshakeTimeout() time.Duration { return p.cfg.Timeout * 3 / 5 }
 
 // OpenPort starts to listen. Until [Port.Serve] is called, it answers only the handshakes of a
 // bootstrap.
 func OpenPort(cfg PortConfig) *Port {
-	p := &Port{cfg: cfg, peers: map[string]Handshake{}, pending: map[string]pendingNode{}, warned: map[string]string{}, listeners: map[Purpose]*muxListener{}, handshaking: map[net.Conn]struct{}{}, refusals: map[string]string{}, connections: newConnTracker(), sources: newSourceHosts()}
+	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
+	p := &Port{cfg: cfg, peers: map[string]Handshake{}, pending: map[string]pendingNode{}, warned: map[string]string{}, listeners: map[Purpose]*muxListener{}, handshaking: map[net.Conn]struct{}{}, refusals: map[string]string{}, sources: newSourceHosts()}
 	p.ctx, p.stop = context.WithCancel(context.Background())
-	for _, purpose := range []Purpose{PurposeRaft, PurposeCall} {
+	for _, purpose := range []Purpose{PurposeRaft, PurposeCall, PurposePing} {
 		p.listeners[purpose] = newMuxListener(cfg.Listener.Addr())
 	}
 	p.joined.Go(p.acceptLoop)
@@ -96,7 +101,7 @@ func (p *Port) Serve(m Membership) {
 	p.members, p.bootstrapping = m, nil
 }
 
-// Listener returns the listener for the connections of a purpose, [PurposeRaft] or [PurposeCall].
+// Listener returns the listener for the connections of a purpose, [PurposeRaft], [PurposeCall] or [PurposePing].
 // After it is closed, later connections are closed at once.
 func (p *Port) Listener(purpose Purpose) net.Listener { return p.listeners[purpose] }
 
@@ -247,7 +252,7 @@ func (p *Port) logRefusal(id, reason string) {
 func (p *Port) exchange(ctx context.Context, conn net.Conn, handshake Handshake) (Handshake, error) {
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	_ = conn.SetDeadline(time.Now().Add(handshakeTimeout))
+	_ = conn.SetDeadline(time.Now().Add(p.handshakeTimeout()))
 	if err := writeHandshake(conn, handshake); err != nil {
 		return Handshake{}, fmt.Errorf("send the handshake: %w", err)
 	}

@@ -9,10 +9,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// rpcTimeout bounds an RPC between nodes, and so how long lost packets can block the goroutine
-// that replicates to one peer.
-const rpcTimeout = 3 * time.Second
-
 // NewTransport returns raft's transport over port. It dials nodes by id, so their addresses are
 // resolved again each time. Closing the transport closes the port's raft connections.
 func NewTransport(port *Port, logger hclog.Logger) *Transport {
@@ -20,7 +16,7 @@ func NewTransport(port *Port, logger hclog.Logger) *Transport {
 		ServerAddressProvider: idAddresses{},
 		Stream:                &streamLayer{Listener: port.Listener(PurposeRaft), port: port},
 		MaxPool:               3,
-		Timeout:               rpcTimeout,
+		Timeout:               port.cfg.Timeout,
 		// With two or more, replication to a follower that lags can stop permanently.
 		MaxRPCsInFlight: 1,
 		Logger:          logger,

@@ -87,7 +87,10 @@ func TestNextVersionWaitsForAllMembers(t *testing.T) {
 func TestNextVersionIsUnavailableUntilSettingsAreLoaded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var resume func()
-		c := openChanged(t, 1, func(cfg *raftnet.Config) { resume = cfg.Stores.Logs.(*slowLog).hang() })
+		c := openChanged(t, 1, func(cfg *raftnet.Config) {
+			log := cfg.Stores.Logs.(*slowLog)
+			cfg.Stores.Stable, resume = log.StableStore, log.hang() // votes do not hang
+		})
 		defer c.close()
 		time.Sleep(5 * time.Second)
 		m := c.members[0]

@@ -47,7 +47,7 @@ func failovers() []Mutant {
 	return []Mutant{
 		{
 			Name: "suspicion-is-enough", Rule: "a leader is gone only if a majority finds it gone, not a single node",
-			Edits: []Edit{{"raftnet/failover/detector.go", "rank, agreed := d.pollPeers(ctx, s)", "rank, agreed := 0, true"}},
+			Edits: []Edit{{"raftnet/failover/poll.go", "t.votes <= t.voters/2 {", "t.votes == 0 || s.Leader == \"\" && t.votes <= t.voters/2 {"}},
 			Test:  "TestOneLinkThatRefuses",
 		},
 	}

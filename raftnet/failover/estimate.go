@@ -1,0 +1,52 @@
+package failover
+
+import (
+	"math"
+	"slices"
+	"time"
+)
+
+// Window holds the latest three samples of a duration: enough to ignore an outlier, and few enough
+// to follow a change when each sample takes seconds. The zero value is empty. It is not safe for
+// concurrent use.
+type Window struct {
+	samples [3]time.Duration
+	count   int
+}
+
+// Add records a sample.
+func (w *Window) Add(d time.Duration) {
+	w.samples[w.count%len(w.samples)] = d
+	w.count++
+}
+
+// Count returns the number of samples that were ever added.
+func (w Window) Count() int { return w.count }
+
+// Min returns the lowest sample, or 0 until the window is full.
+func (w Window) Min() time.Duration { return slices.Min(w.samples[:]) }
+
+// Median returns the median sample, or 0 if there is none.
+func (w Window) Median() time.Duration {
+	n := min(w.count, len(w.samples))
+	slices.Sort(w.samples[:n])
+	return w.samples[n/2]
+}
+
+const peakHalfLife = 30 * time.Second
+
+// peak is a maximum that decays exponentially.
+type peak struct {
+	value time.Duration
+	at    time.Time
+}
+
+func (p *peak) get() time.Duration {
+	return time.Duration(float64(p.value) * math.Exp2(-time.Since(p.at).Seconds()/peakHalfLife.Seconds()))
+}
+
+func (p *peak) add(d time.Duration) {
+	if d > p.get() {
+		p.value, p.at = d, time.Now()
+	}
+}

@@ -1,0 +1,99 @@
+package raftnet
+
+import (
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/raftnet/failover"
+	"github.com/leasenode/leasenode/raftnet/peer"
+)
+
+const (
+	handoverPoll = 200 * time.Millisecond
+	// A voter is clearly healthier if it is handoverFactor times as fast, by a margin. The margin for
+	// links is larger, because the load on any leader lengthens its round trips.
+	handoverFactor = 3
+	diskMargin     = 5 * time.Millisecond
+	linkMargin     = 100 * time.Millisecond
+	// It has to stay so for handoverAfter times Tuning.MinSilence, and for handoverWrites writes of the leader.
+	handoverAfter  = 10
+	handoverWrites = 2
+	// handoverBackoff is the time between two handovers by one node. It limits the harm if what
+	// makes a node slow is being the leader.
+	handoverBackoff = 30 * time.Second
+)
+
+// advantage is the moment since which a voter has been clearly healthier than this leader.
+type advantage struct {
+	since  time.Time
+	writes int    // of the leader until then
+	index  uint64 // the leader's last one then
+}
+
+// handoverLoop transfers the leadership while this node is slow and a voter is not. A leader that is
+// too stalled for that is deposed by its followers: see package failover.
+func (n *Node) handoverLoop() {
+	var advantages map[string]advantage
+	var attemptedAt time.Time
+	n.pollUntil(n.ctx, handoverPoll, func() bool {
+		advantages = n.healthierVoters(advantages)
+		for id, a := range advantages {
+			lasting := time.Since(a.since) >= handoverAfter*n.cfg.Tuning.MinSilence && n.writes.recent().Count() >= a.writes+handoverWrites
+			if lasting && n.matched(raft.ServerID(id)) > a.index && time.Since(attemptedAt) >= handoverBackoff {
+				n.handOver(id)
+				attemptedAt = time.Now()
+			}
+		}
+		return false
+	})
+}
+
+// healthierVoters returns the voters that are clearly healthier now, given those of the previous check.
+func (n *Node) healthierVoters(previous map[string]advantage) map[string]advantage {
+	if !n.Leads() {
+		return nil
+	}
+	own, writes := n.detector.Report(), n.writes.recent()
+	// When all disks become slow, the leader writes first. Its fastest write errs on the side of staying.
+	own.WriteLatency = writes.Min()
+	current := map[string]advantage{}
+	for id, p := range n.detector.Peers() {
+		if !clearlyHealthier(p, own) {
+			continue
+		}
+		a, ok := previous[id]
+		if !ok {
+			a = advantage{since: time.Now(), writes: writes.Count(), index: n.raft.LastIndex()}
+		}
+		current[id] = a
+	}
+	return current
+}
+
+func clearlyHealthier(p failover.Peer, own failover.Report) bool {
+	// The round trip to the peer includes this node's scheduling delay, which also inflates its writes.
+	disk := own.WriteLatency > handoverFactor*(p.WriteLatency+max(p.RoundTrip, p.QuorumRoundTrip))+diskMargin
+	link := own.WriteLatency+own.QuorumRoundTrip > handoverFactor*(p.WriteLatency+p.QuorumRoundTrip)+linkMargin
+	return p.Responsive && p.Electable && (disk || link)
+}
+
+func (n *Node) handOver(id string) {
+	select {
+	case n.changing <- struct{}{}:
+		defer func() { <-n.changing }()
+	case <-n.ctx.Done():
+		return
+	}
+	own, other := n.detector.Report(), n.detector.Peers()[id]
+	if !own.Leads || !other.Electable { // after a membership change
+		return
+	}
+	n.cfg.Metrics.failoverEvent(handedOver)
+	n.cfg.Logger.Warn("this leader is slow; transferring leadership to a healthier voter", "to", peer.NodeName(id),
+		"write_latency", own.WriteLatency, "quorum_round_trip", own.QuorumRoundTrip,
+		"its_write_latency", other.WriteLatency, "its_quorum_round_trip", other.QuorumRoundTrip)
+	if err := n.transferTo(n.ctx, raft.ServerID(id)); err != nil {
+		n.cfg.Logger.Warn("leadership transfer failed", "error", err)
+	}
+}

@@ -1,0 +1,152 @@
+package raftnet_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/raftnet"
+)
+
+// write commits one entry after another at the current leader for d, and returns the last latency.
+func (c *cluster) write(d time.Duration) (latency time.Duration) {
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
+		began := time.Now()
+		_, _ = c.leader().do(acquire(fmt.Sprint(began), "o", time.Hour)) // may fail in a handover
+		latency = time.Since(began)
+	}
+	return latency
+}
+
+func slowDisks(d time.Duration, members ...*member) {
+	for _, m := range members {
+		m.log.delay.Store(int64(d))
+	}
+}
+
+func TestUniformSlownessCausesNoElection(t *testing.T) {
+	for _, d := range []time.Duration{200 * time.Millisecond, 600 * time.Millisecond, 2 * time.Second} {
+		for name, slow := range map[string]func(*cluster, time.Duration){
+			"links": func(c *cluster, d time.Duration) { c.setRoundTrip(d, c.members...) },
+			"disks": func(c *cluster, d time.Duration) { slowDisks(d, c.members...) },
+		} {
+			t.Run(fmt.Sprint(name, d), func(t *testing.T) {
+				inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+					term := l.Term()
+					slow(c, d)
+					c.write(20 * time.Second)
+					if h := followers[0].Health(); h.CommitLatency < d || max(h.WriteLatency, h.Peers[string(l.id)].RoundTrip) != d {
+						t.Errorf("health: %+v", h)
+					}
+					slow(c, 0)
+					c.write(5 * time.Second)
+					c.undisturbed(l, term)
+
+					slow(c, d)
+					c.write(5 * d)
+					c.die(l)
+					if next := c.succeeded(l, 12*d); next.Term() != term+1 {
+						t.Errorf("a slow election took %d terms", next.Term()-term)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestASlowLeaderHandsOverOnce(t *testing.T) {
+	for name, slow := range map[string]func(*cluster, *member){
+		"disk 20ms":  func(_ *cluster, l *member) { slowDisks(20*time.Millisecond, l) },
+		"disk 1s":    func(_ *cluster, l *member) { slowDisks(time.Second, l) },
+		"disk 3s":    func(_ *cluster, l *member) { slowDisks(3*time.Second, l) },
+		"link 200ms": func(c *cluster, l *member) { c.setRoundTrip(200*time.Millisecond, l) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+				term := l.Term()
+				slow(c, l)
+				if latency := c.write(10 * time.Second); latency > time.Millisecond {
+					t.Errorf("a write still takes %v", latency)
+				}
+				c.write(10 * time.Second)
+				if next := c.leader(); next == l || next.Term() != term+1 {
+					t.Errorf("%s leads term %d after %s in term %d", next.id, next.Term(), l.id, term)
+				}
+			})
+		})
+	}
+}
+
+func TestASlowLeaderStaysWithoutAHealthierVoter(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+		term := l.Term()
+		slowDisks(100*time.Millisecond, l)
+		slowDisks(50*time.Millisecond, followers[0])
+		followers[1].abstains.Store(true)
+		c.write(20 * time.Second)
+		c.undisturbed(l, term)
+	})
+}
+
+func TestALeaderWithAHungDiskIsDeposed(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+		defer l.log.hang()()
+		c.succeeded(l, 3*time.Second) // the next tick hangs
+		if stalled := l.Health().Stalled; stalled < time.Second {
+			t.Errorf("stalled for %v", stalled)
+		}
+	})
+}
+
+// Raft's heartbeats continue while its main loop is blocked, here by an observer.
+func TestALeaderWithABlockedMainLoopIsDeposed(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+		blocked := make(chan struct{})
+		defer close(blocked)
+		raftnet.Raft(l.Node).RegisterObserver(raft.NewObserver(nil, false, func(*raft.Observation) bool { <-blocked; return false }))
+		raftnet.Raft(l.Node).AddNonvoter("n9", "n9", 0, 0)
+		c.succeeded(l, 2*time.Second)
+	})
+}
+
+func TestWritesResumeRightAfterAllDisksHaveStalled(t *testing.T) {
+	for _, leaderFirst := range []bool{true, false} {
+		inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+			resume := []func(){followers[0].log.hang(), followers[1].log.hang()}
+			if !leaderFirst {
+				time.Sleep(time.Second) // the followers hang in a tick, so the leader loses its quorum
+			}
+			resume = append(resume, l.log.hang())
+			time.Sleep(8 * time.Second)
+			for _, r := range resume {
+				r()
+			}
+			began := time.Now()
+			for _, err := l.do(acquire("k", "o", time.Hour)); err != nil; {
+				_, err = c.leader().do(acquire("retry", "o", time.Hour))
+			}
+			if took := time.Since(began); took > 500*time.Millisecond {
+				t.Errorf("leader first: %v: the first write took %v", leaderFirst, took)
+			}
+		})
+	}
+}
+
+// Delays below the threshold raise it, so that longer ones are no alarm. It then decays.
+func TestTheThresholdFollowsTheRoundTrips(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+		term := l.Term()
+		for _, pause := range []time.Duration{250, 500, 900} {
+			release := c.net.hold(link{l.id, followers[0].id}, link{l.id, followers[1].id})
+			time.Sleep(pause * time.Millisecond)
+			release()
+			time.Sleep(time.Second)
+		}
+		c.undisturbed(l, term)
+		time.Sleep(90 * time.Second)
+		c.isolate(l)
+		c.succeeded(l, afterSilence)
+	})
+}
