@@ -26,6 +26,7 @@ const (
 	msgStopped messageKind = "stopped" // the command was stopped, and the guard cannot continue it; number: the signal
 	msgFenced  messageKind = "fenced"  // the command was asked to stop
 	msgKilled  messageKind = "killed"  // the command was killed
+	msgCtrlC   messageKind = "ctrl-c"  // Ctrl-C has killed the command without reaching the group of lock
 	msgEnded   messageKind = "ended"   // nothing of the command is left; number: its exit code
 )
 

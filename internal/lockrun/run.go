@@ -171,6 +171,8 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 		g.group = int(m.number)
 	case msgStopped:
 		g.command.Print("%s was stopped by %s; %q stays held until it continues and exits", name, unix.SignalName(syscall.Signal(m.number)), g.lease.Key())
+	case msgCtrlC:
+		_ = syscall.Kill(0, syscall.SIGINT) // a script that calls lock must see it too
 	case msgFenced:
 		g.reportFence()
 	case msgKilled:

@@ -210,8 +210,8 @@ func (s *supervisor) kill() {
 func (s *supervisor) end() {
 	s.done = true
 	s.terminal.reclaim()
-	if s.interrupted { // a script that calls lock must see Ctrl-C too
-		_ = syscall.Kill(-s.terminal.lockGroup, syscall.SIGINT)
+	if s.interrupted {
+		message{kind: msgCtrlC}.send(s.out)
 	}
 	message{kind: msgEnded, number: int64(s.code)}.send(s.out)
 }

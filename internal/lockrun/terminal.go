@@ -47,7 +47,12 @@ func (t terminal) foreground() int {
 // stop the caller, so call it only after the child process has started.
 func (t terminal) give(group int) {
 	signal.Ignore(syscall.SIGTTOU)
-	if unix.IoctlSetPointerInt(t.fd, unix.TIOCSPGRP, group) == nil { // it fails after a hangup
+	if unix.IoctlSetPointerInt(t.fd, unix.TIOCSPGRP, group) != nil {
+		return // it has hung up
+	}
+	if own, _ := unix.Getpgid(0); group == own {
+		_ = syscall.Kill(0, syscall.SIGCONT)
+	} else if group > 1 { // lock can be in group 1 in a container, and -1 means every process
 		_ = syscall.Kill(-group, syscall.SIGCONT)
 	}
 }
@@ -112,7 +117,7 @@ func (j jobControl) close() {
 func RaiseInterrupt() {
 	t := openTerminal(os.Getpid())
 	defer t.close()
-	if t.foreground() == t.lockGroup {
+	if t.foreground() == t.lockGroup && os.Getpid() != 1 { // process 1 cannot be killed that way
 		signal.Reset(syscall.SIGINT)
 		_ = syscall.Kill(os.Getpid(), syscall.SIGINT)
 		time.Sleep(time.Second) // another thread may handle the signal
