@@ -149,7 +149,7 @@ type Peers interface {
 }
 
 // Node configures the servers of one node. Credentials, Access, Backup, Watch, Limits,
-// AnswerBudget, OnMismatch, LeaderChanged, Stalled and Trace are optional.
+// AnswerBudget, OnMismatch, LeaderChanged, Condition, Stalled and Trace are optional.
 type Node struct {
 	// ID is the node's name, APIAddr the address that clients are told.
 	ID      string
@@ -192,9 +192,11 @@ type Node struct {
 	// LeaderChanged receives a signal when the result of [Consensus.Leader] changes. Without it, a
 	// change is noticed within 100 ms.
 	LeaderChanged <-chan struct{}
-	// Stalled reports whether the node is behind and has applied nothing for several seconds. Such a
-	// node is neither ready nor healthy, and serves no watches. It is called by several goroutines
-	// and must not block.
+	// Condition returns the node's current condition. A node with a problem is neither ready nor
+	// healthy. It is called by several goroutines and must not block.
+	Condition func() Condition
+	// Stalled reports whether the node's problem is that it has made no progress for several seconds.
+	// Such a node serves no watches. It is called for each message of a watch and must not block.
 	Stalled func() bool
 	// Trace, if set, is the outermost interceptor of the unary calls of both servers, and of
 	// calls on call streams. It traces them.

@@ -17,9 +17,6 @@ import (
 // entryVersionSetting is the name of the setting with the version of log entries.
 const entryVersionSetting = "entry-version"
 
-// stateTimeout is how long a member may take to report its status.
-const stateTimeout = 500 * time.Millisecond
-
 // peerServer is PeerService.
 type peerServer struct {
 	peerpb.UnimplementedPeerServiceServer
@@ -62,6 +59,7 @@ func (n Node) status() *peerpb.StateResponse {
 	if i := slices.IndexFunc(members, func(m Member) bool { return m.ID == n.ID }); i >= 0 {
 		own = members[i]
 	}
+	condition := n.condition()
 	state := &peerpb.StateResponse{
 		Id:           n.ID,
 		ApiAddr:      n.APIAddr,
@@ -71,6 +69,13 @@ func (n Node) status() *peerpb.StateResponse {
 		Term:         n.Backend().Term(),
 		AppliedIndex: n.Backend().AppliedIndex(),
 		Version:      n.Version,
+
+		Problem:        condition.Problem,
+		WriteLatencyMs: condition.WriteLatency.Milliseconds(),
+		RoundTripMs:    map[string]int64{},
+	}
+	for id, d := range condition.RoundTrips {
+		state.RoundTripMs[id] = d.Milliseconds()
 	}
 	if n.Access != nil {
 		state.Policy = n.Access.Policy().Hash()
@@ -91,7 +96,7 @@ type clusterServer struct {
 
 // Status implements leasepb.ClusterServiceServer. Roles are as this node sees them,
 // so that there is one leader at most; a member that does not answer in time, or
-// under another name, or has not applied what the others had committed, is not healthy.
+// under another name, reports a problem, or has not applied what the others had committed, is not healthy.
 func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
 	members := s.node.Backend().Members()
 	if len(members) == 0 { // it is no member yet: another node knows more
@@ -100,6 +105,7 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 	states := s.node.CollectStatus(ctx, members)
 	now, _ := s.node.Backend().Clock()
 	holdOff, restoring := s.node.Backend().Restoring()
+	condition := s.node.condition()
 	response := &leasepb.StatusResponse{
 		ClusterId: s.node.Backend().ClusterID(),
 		Leader:    s.node.Backend().Leader().ID,
@@ -114,8 +120,12 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 		TestClock:    s.node.TestClock,
 		Restoring:    restoring,
 		HoldOffMs:    (holdOff + time.Millisecond - 1).Milliseconds(), // rounded up: 0 means unfinished
+
+		CommitLatencyMs: (condition.CommitLatency + time.Millisecond - 1).Milliseconds(),
+		SafeTtlMs:       condition.safeTTL().Milliseconds(),
+		Slow:            slowParts(states),
 	}
-	healthy := healthyOf(states)
+	current := upToDate(states)
 	for i, m := range members {
 		response.Members = append(response.Members, &leasepb.Member{
 			Id:           m.ID,
@@ -123,13 +133,14 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 			ApiAddr:      states[i].GetApiAddr(),
 			WebAddr:      states[i].GetWebAddr(),
 			Role:         string(s.node.roleOf(m)),
-			Healthy:      healthy[i] != nil,
+			Healthy:      current[i] != nil && states[i].GetProblem() == "",
+			Problem:      states[i].GetProblem(),
 			AppliedIndex: states[i].GetAppliedIndex(),
 			Policy:       states[i].GetPolicy(),
 			Version:      states[i].GetVersion(),
 		})
 	}
-	response.DigestIndex, response.Digests = commonDigests(healthy)
+	response.DigestIndex, response.Digests = commonDigests(current)
 	for _, p := range s.node.Backend().Pending() {
 		response.Pending = append(response.Pending, &leasepb.PendingNode{Id: p.ID, PeerAddr: p.PeerAddr, ApiAddr: p.APIAddr})
 	}
@@ -140,7 +151,7 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 // member that does not answer in time. It tells them the digests of this node's state, those
 // that it returns itself.
 func (n Node) CollectStatus(ctx context.Context, members []Member) []*peerpb.StateResponse {
-	ctx, cancel := context.WithTimeout(ctx, stateTimeout)
+	ctx, cancel := context.WithTimeout(ctx, n.condition().peerTimeout())
 	defer cancel()
 	own := n.status()
 	request := &peerpb.StateRequest{Id: n.ID, Digests: own.GetDigests()}
@@ -170,24 +181,23 @@ func (n Node) peerStatus(ctx context.Context, id string, request *peerpb.StateRe
 	return state
 }
 
-// healthyOf returns the states of the members that are healthy, in their places, and nil
-// in all others'. What a member says of itself is whether it can serve and is not stalled;
-// how far it is behind, only the others can tell.
-func healthyOf(states []*peerpb.StateResponse) []*peerpb.StateResponse {
+// upToDate returns states with nil in place of the members that are stalled, lagging or without a
+// leader. It keeps those with other problems, so that a status shows the digests of a dispute.
+func upToDate(states []*peerpb.StateResponse) []*peerpb.StateResponse {
 	var furthest uint64 // that any has applied: it was committed
 	for _, state := range states {
 		furthest = max(furthest, state.GetAppliedIndex())
 	}
-	healthy := make([]*peerpb.StateResponse, len(states))
+	current := make([]*peerpb.StateResponse, len(states))
 	for i, state := range states {
 		if state.GetHealthy() && !lease.Lagging(state.GetAppliedIndex(), furthest) {
-			healthy[i] = state
+			current[i] = state
 		}
 	}
-	return healthy
+	return current
 }
 
-// commonDigests returns the highest index whose digest all healthy members have,
+// commonDigests returns the highest index whose digest all up-to-date members have,
 // and their digests there in hex; 0 and none if there is no such index. States that are
 // nil are no members'.
 func commonDigests(states []*peerpb.StateResponse) (uint64, map[string]string) {

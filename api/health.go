@@ -7,11 +7,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/peerpb"
+	"github.com/leasenode/leasenode/api/wire"
 )
 
 // healthInterval is how often the health is checked: a small part of an election.
@@ -26,8 +29,8 @@ const healthInterval = 100 * time.Millisecond
 //     a stalled leader.
 //   - The whole server ("") is SERVING while the node is ready: LeaseService is, and the node
 //     has applied, since its start, what the cluster had committed. So whoever restarts nodes
-//     one by one, and waits for each to be ready, never has two that lack entries. A stalled
-//     node (see [Node].Stalled) is not ready.
+//     one by one, and waits for each to be ready, never has two that lack entries. A node with
+//     a problem (see [Condition]) is not ready.
 //
 // Before Start and after Close, everything is NOT_SERVING.
 type Health struct {
@@ -103,22 +106,35 @@ func servingIf(serving bool) healthpb.HealthCheckResponse_ServingStatus {
 
 var (
 	errNoLeader   = errors.New("no leader is known")
-	errStalled    = errors.New("stalled: the node is not applying committed entries")
 	errCatchingUp = errors.New("catching up: the node has not applied yet what the cluster had committed")
 )
 
 // NotReady returns why the node is not ready, or nil if it is.
 func (h *Health) NotReady() error {
-	switch {
+	switch problem := h.node.condition().Problem; {
+	case problem != "":
+		return errors.New(problem)
 	case !h.node.Serves():
 		return errNoLeader
 	case !h.caughtUp.Load():
 		return errCatchingUp
-	case h.node.isStalled():
-		return errStalled
 	default:
 		return nil
 	}
+}
+
+// healthServer adds the reason why the node is not ready, for which grpc.health.v1 has no field.
+type healthServer struct {
+	*health.Server
+	notReady func() error
+}
+
+// List implements healthpb.HealthServer.
+func (s healthServer) List(ctx context.Context, req *healthpb.HealthListRequest) (*healthpb.HealthListResponse, error) {
+	if err := s.notReady(); err != nil {
+		_ = grpc.SetTrailer(ctx, metadata.Pairs(wire.NotReadyTrailer, err.Error())) // fails only if the client is gone
+	}
+	return s.Server.List(ctx, req)
 }
 
 // catchUpLoop ends when the node has applied what a leader had applied after the node started.
@@ -154,7 +170,7 @@ func (h *Health) leaderIndex() uint64 {
 	if leader == "" || leader == h.node.ID {
 		return 0
 	}
-	ctx, cancel := context.WithTimeout(h.ctx, stateTimeout)
+	ctx, cancel := context.WithTimeout(h.ctx, h.node.condition().peerTimeout())
 	defer cancel()
 	state := h.node.peerStatus(ctx, leader, &peerpb.StateRequest{})
 	if state.GetRole() != string(RoleLeader) || !state.GetHealthy() {

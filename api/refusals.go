@@ -51,7 +51,7 @@ func (s *clusterServer) Refusals(ctx context.Context, req *leasepb.RefusalsReque
 
 // collectRefusals returns the refusals of the other members, and who has not answered in time.
 func (n Node) collectRefusals(ctx context.Context, req *leasepb.RefusalsRequest) *leasepb.RefusalsResponse {
-	ctx, cancel := context.WithTimeout(ctx, stateTimeout)
+	ctx, cancel := context.WithTimeout(ctx, n.condition().peerTimeout())
 	defer cancel()
 	others := slices.DeleteFunc(slices.Clone(n.Backend().Members()), func(m Member) bool { return m.ID == n.ID })
 	answers := make([]*leasepb.RefusalsResponse, len(others))

@@ -85,7 +85,7 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 	register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams))
 	cluster := &clusterServer{node: n, authorizer: a}
 	register(server, &leasepb.ClusterService_ServiceDesc, cluster)
-	healthpb.RegisterHealthServer(server, h.server)
+	healthpb.RegisterHealthServer(server, healthServer{h.server, h.NotReady})
 	reflection.Register(server)
 	return &PublicServer{Server: server, Gateway: newGateway(clients, intercept, service, cluster)}, nil
 }

@@ -40,7 +40,7 @@ func (n Node) watched() watch.Node {
 
 // leaderIndex has the leader prove that it leads, and returns what it has applied.
 func (n Node) leaderIndex(ctx context.Context) (uint64, error) {
-	ctx, cancel := context.WithTimeout(ctx, stateTimeout)
+	ctx, cancel := context.WithTimeout(ctx, n.condition().readIndexTimeout())
 	defer cancel()
 	if n.Backend().Leads() {
 		if err := n.Backend().ConfirmLeadership(ctx); err != nil {

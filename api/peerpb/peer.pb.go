@@ -10,11 +10,12 @@
 package peerpb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -94,7 +95,7 @@ type StateResponse struct {
 	ApiAddr string                 `protobuf:"bytes,2,opt,name=api_addr,json=apiAddr,proto3" json:"api_addr,omitempty"`
 	// "leader", "follower" or "learner".
 	Role string `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
-	// The node can serve what is sent to it.
+	// The node knows a leader and is not stalled, so its digests are recent.
 	Healthy      bool   `protobuf:"varint,4,opt,name=healthy,proto3" json:"healthy,omitempty"`
 	Term         uint64 `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`
 	AppliedIndex uint64 `protobuf:"varint,6,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
@@ -105,9 +106,14 @@ type StateResponse struct {
 	// The version of its program.
 	Version string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
 	// Where it serves the HTTP interface, as in leasenode.v1.Member.
-	WebAddr       string `protobuf:"bytes,10,opt,name=web_addr,json=webAddr,proto3" json:"web_addr,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	WebAddr string `protobuf:"bytes,10,opt,name=web_addr,json=webAddr,proto3" json:"web_addr,omitempty"`
+	// As in leasenode.v1.Member.
+	Problem string `protobuf:"bytes,11,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The typical duration of a recent log write, and of a ping to each responsive member.
+	WriteLatencyMs int64            `protobuf:"varint,12,opt,name=write_latency_ms,json=writeLatencyMs,proto3" json:"write_latency_ms,omitempty"`
+	RoundTripMs    map[string]int64 `protobuf:"bytes,13,rep,name=round_trip_ms,json=roundTripMs,proto3" json:"round_trip_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *StateResponse) Reset() {
@@ -210,6 +216,27 @@ func (x *StateResponse) GetWebAddr() string {
 	return ""
 }
 
+func (x *StateResponse) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *StateResponse) GetWriteLatencyMs() int64 {
+	if x != nil {
+		return x.WriteLatencyMs
+	}
+	return 0
+}
+
+func (x *StateResponse) GetRoundTripMs() map[string]int64 {
+	if x != nil {
+		return x.RoundTripMs
+	}
+	return nil
+}
+
 // Digest is the digest of the state after the entry at index was applied.
 type Digest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -271,7 +298,7 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\fStateRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x123\n" +
 	"\adigests\x18\x02 \x03(\v2\x19.leasenode.peer.v1.DigestR\adigests\x12\x18\n" +
-	"\aconfirm\x18\x03 \x01(\bR\aconfirm\"\xa3\x02\n" +
+	"\aconfirm\x18\x03 \x01(\bR\aconfirm\"\xfe\x03\n" +
 	"\rStateResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
 	"\bapi_addr\x18\x02 \x01(\tR\aapiAddr\x12\x12\n" +
@@ -283,7 +310,13 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\x06policy\x18\b \x01(\tR\x06policy\x12\x18\n" +
 	"\aversion\x18\t \x01(\tR\aversion\x12\x19\n" +
 	"\bweb_addr\x18\n" +
-	" \x01(\tR\awebAddr\"0\n" +
+	" \x01(\tR\awebAddr\x12\x18\n" +
+	"\aproblem\x18\v \x01(\tR\aproblem\x12(\n" +
+	"\x10write_latency_ms\x18\f \x01(\x03R\x0ewriteLatencyMs\x12U\n" +
+	"\rround_trip_ms\x18\r \x03(\v21.leasenode.peer.v1.StateResponse.RoundTripMsEntryR\vroundTripMs\x1a>\n" +
+	"\x10RoundTripMsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"0\n" +
 	"\x06Digest\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x10\n" +
 	"\x03sum\x18\x02 \x01(\fR\x03sum2Y\n" +
@@ -302,22 +335,27 @@ func file_peerpb_peer_proto_rawDescGZIP() []byte {
 	return file_peerpb_peer_proto_rawDescData
 }
 
-var file_peerpb_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
-var file_peerpb_peer_proto_goTypes = []any{
-	(*StateRequest)(nil),  // 0: leasenode.peer.v1.StateRequest
-	(*StateResponse)(nil), // 1: leasenode.peer.v1.StateResponse
-	(*Digest)(nil),        // 2: leasenode.peer.v1.Digest
-}
+var (
+	file_peerpb_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+	file_peerpb_peer_proto_goTypes  = []any{
+		(*StateRequest)(nil),  // 0: leasenode.peer.v1.StateRequest
+		(*StateResponse)(nil), // 1: leasenode.peer.v1.StateResponse
+		(*Digest)(nil),        // 2: leasenode.peer.v1.Digest
+		nil,                   // 3: leasenode.peer.v1.StateResponse.RoundTripMsEntry
+	}
+)
+
 var file_peerpb_peer_proto_depIdxs = []int32{
 	2, // 0: leasenode.peer.v1.StateRequest.digests:type_name -> leasenode.peer.v1.Digest
 	2, // 1: leasenode.peer.v1.StateResponse.digests:type_name -> leasenode.peer.v1.Digest
-	0, // 2: leasenode.peer.v1.PeerService.State:input_type -> leasenode.peer.v1.StateRequest
-	1, // 3: leasenode.peer.v1.PeerService.State:output_type -> leasenode.peer.v1.StateResponse
-	3, // [3:4] is the sub-list for method output_type
-	2, // [2:3] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	3, // 2: leasenode.peer.v1.StateResponse.round_trip_ms:type_name -> leasenode.peer.v1.StateResponse.RoundTripMsEntry
+	0, // 3: leasenode.peer.v1.PeerService.State:input_type -> leasenode.peer.v1.StateRequest
+	1, // 4: leasenode.peer.v1.PeerService.State:output_type -> leasenode.peer.v1.StateResponse
+	4, // [4:5] is the sub-list for method output_type
+	3, // [3:4] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_peerpb_peer_proto_init() }
@@ -331,7 +369,7 @@ func file_peerpb_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peerpb_peer_proto_rawDesc), len(file_peerpb_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,11 +19,12 @@ func (s *webService) Status(ctx context.Context, _ *webpb.StatusRequest) (*webpb
 		NowMs: float64(status.GetNowMs()), Keys: float64(status.GetKeys()), MaxKeys: float64(status.GetMaxKeys()), Awaited: status.GetAwaited(), Differs: status.GetDiffers(),
 		EntryVersion: status.GetEntryVersion(), TestClock: status.GetTestClock(),
 		Restoring: status.GetRestoring(), HoldOffMs: float64(status.GetHoldOffMs()),
+		CommitLatencyMs: float64(status.GetCommitLatencyMs()), SafeTtlMs: float64(status.GetSafeTtlMs()), Slow: status.GetSlow(),
 	}
 	for _, m := range status.GetMembers() {
 		response.Members = append(response.Members, &webpb.Member{
 			Id: m.GetId(), PeerAddr: m.GetPeerAddr(), ApiAddr: m.GetApiAddr(), Role: m.GetRole(), Healthy: m.GetHealthy(), AppliedIndex: m.GetAppliedIndex(), Policy: m.GetPolicy(), Version: m.GetVersion(),
-			WebAddr: m.GetWebAddr(),
+			WebAddr: m.GetWebAddr(), Problem: m.GetProblem(),
 		})
 	}
 	for _, p := range status.GetPending() {

@@ -18,12 +18,13 @@
 package webpb
 
 import (
-	_ "google.golang.org/genproto/googleapis/api/annotations"
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	_ "google.golang.org/genproto/googleapis/api/annotations"
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -2237,7 +2238,13 @@ type StatusResponse struct {
 	// Acquires are rejected with RESTORING: a restore is unfinished, or its hold-off is running.
 	Restoring bool `protobuf:"varint,60,opt,name=restoring,proto3" json:"restoring,omitempty"`
 	// The time left of the hold-off at now_ms; 0 while the restore is unfinished.
-	HoldOffMs     float64 `protobuf:"fixed64,61,opt,name=hold_off_ms,proto3" json:"hold_off_ms,omitempty"`
+	HoldOffMs float64 `protobuf:"fixed64,61,opt,name=hold_off_ms,proto3" json:"hold_off_ms,omitempty"`
+	// The leader's typical recent time from proposing an entry to applying it, rounded up; 0 if unknown.
+	CommitLatencyMs float64 `protobuf:"fixed64,15,opt,name=commit_latency_ms,proto3" json:"commit_latency_ms,omitempty"`
+	// The shortest TTL that a nearby holder keeps at that latency; 0 if unknown.
+	SafeTtlMs float64 `protobuf:"fixed64,16,opt,name=safe_ttl_ms,proto3" json:"safe_ttl_ms,omitempty"`
+	// The slow disks and links, for people to read.
+	Slow          []string `protobuf:"bytes,17,rep,name=slow,proto3" json:"slow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2384,6 +2391,27 @@ func (x *StatusResponse) GetHoldOffMs() float64 {
 	return 0
 }
 
+func (x *StatusResponse) GetCommitLatencyMs() float64 {
+	if x != nil {
+		return x.CommitLatencyMs
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetSafeTtlMs() float64 {
+	if x != nil {
+		return x.SafeTtlMs
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetSlow() []string {
+	if x != nil {
+		return x.Slow
+	}
+	return nil
+}
+
 type Member struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -2399,7 +2427,10 @@ type Member struct {
 	// The version of its program; empty if the member could not be asked.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
 	// Where it serves this interface; empty if it does not, or could not be asked.
-	WebAddr       string `protobuf:"bytes,9,opt,name=web_addr,proto3" json:"web_addr,omitempty"`
+	WebAddr string `protobuf:"bytes,9,opt,name=web_addr,proto3" json:"web_addr,omitempty"`
+	// What keeps the member from serving, such as a full disk, for people to read. Empty if it
+	// reports no fault of its own, or could not be asked.
+	Problem       string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2493,6 +2524,13 @@ func (x *Member) GetVersion() string {
 func (x *Member) GetWebAddr() string {
 	if x != nil {
 		return x.WebAddr
+	}
+	return ""
+}
+
+func (x *Member) GetProblem() string {
+	if x != nil {
+		return x.Problem
 	}
 	return ""
 }
@@ -3309,7 +3347,7 @@ const file_webpb_web_proto_rawDesc = "" +
 	"\x05at_ms\x18\x04 \x01(\x01R\x05at_ms\x12\x1c\n" +
 	"\twall_time\x18\x05 \x01(\tR\twall_time\x12\x0e\n" +
 	"\x02by\x18\x06 \x01(\tR\x02by\"\x0f\n" +
-	"\rStatusRequest\"\xf4\x04\n" +
+	"\rStatusRequest\"\xd8\x05\n" +
 	"\x0eStatusResponse\x12\x1e\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\n" +
@@ -3331,10 +3369,13 @@ const file_webpb_web_proto_rawDesc = "" +
 	"test_clock\x18\x0e \x01(\bR\n" +
 	"test_clock\x12\x1c\n" +
 	"\trestoring\x18< \x01(\bR\trestoring\x12 \n" +
-	"\vhold_off_ms\x18= \x01(\x01R\vhold_off_ms\x1a:\n" +
+	"\vhold_off_ms\x18= \x01(\x01R\vhold_off_ms\x12,\n" +
+	"\x11commit_latency_ms\x18\x0f \x01(\x01R\x11commit_latency_ms\x12 \n" +
+	"\vsafe_ttl_ms\x18\x10 \x01(\x01R\vsafe_ttl_ms\x12\x12\n" +
+	"\x04slow\x18\x11 \x03(\tR\x04slow\x1a:\n" +
 	"\fDigestsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf4\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8e\x02\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\tpeer_addr\x12\x1a\n" +
@@ -3344,7 +3385,9 @@ const file_webpb_web_proto_rawDesc = "" +
 	"\rapplied_index\x18\x06 \x01(\x04R\rapplied_index\x12\x16\n" +
 	"\x06policy\x18\a \x01(\tR\x06policy\x12\x18\n" +
 	"\aversion\x18\b \x01(\tR\aversion\x12\x1a\n" +
-	"\bweb_addr\x18\t \x01(\tR\bweb_addr\"W\n" +
+	"\bweb_addr\x18\t \x01(\tR\bweb_addr\x12\x18\n" +
+	"\aproblem\x18\n" +
+	" \x01(\tR\aproblem\"W\n" +
 	"\vPendingNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\tpeer_addr\x12\x1a\n" +
@@ -3427,59 +3470,62 @@ func file_webpb_web_proto_rawDescGZIP() []byte {
 	return file_webpb_web_proto_rawDescData
 }
 
-var file_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
-var file_webpb_web_proto_goTypes = []any{
-	(*Lease)(nil),                 // 0: leasenode.web.v1.Lease
-	(*Leader)(nil),                // 1: leasenode.web.v1.Leader
-	(*Answer)(nil),                // 2: leasenode.web.v1.Answer
-	(*Failure)(nil),               // 3: leasenode.web.v1.Failure
-	(*ErrorResponse)(nil),         // 4: leasenode.web.v1.ErrorResponse
-	(*AcquireRequest)(nil),        // 5: leasenode.web.v1.AcquireRequest
-	(*RenewRequest)(nil),          // 6: leasenode.web.v1.RenewRequest
-	(*RenewBatchRequest)(nil),     // 7: leasenode.web.v1.RenewBatchRequest
-	(*ReleaseRequest)(nil),        // 8: leasenode.web.v1.ReleaseRequest
-	(*ReleaseBatchRequest)(nil),   // 9: leasenode.web.v1.ReleaseBatchRequest
-	(*ForgetRequest)(nil),         // 10: leasenode.web.v1.ForgetRequest
-	(*EvictRequest)(nil),          // 11: leasenode.web.v1.EvictRequest
-	(*RetireRequest)(nil),         // 12: leasenode.web.v1.RetireRequest
-	(*BatchResponse)(nil),         // 13: leasenode.web.v1.BatchResponse
-	(*BatchResult)(nil),           // 14: leasenode.web.v1.BatchResult
-	(*GetLeaseRequest)(nil),       // 15: leasenode.web.v1.GetLeaseRequest
-	(*ListLeasesRequest)(nil),     // 16: leasenode.web.v1.ListLeasesRequest
-	(*ListLeasesResponse)(nil),    // 17: leasenode.web.v1.ListLeasesResponse
-	(*HistoryRequest)(nil),        // 18: leasenode.web.v1.HistoryRequest
-	(*HistoryResponse)(nil),       // 19: leasenode.web.v1.HistoryResponse
-	(*HistoryEntry)(nil),          // 20: leasenode.web.v1.HistoryEntry
-	(*WaitersRequest)(nil),        // 21: leasenode.web.v1.WaitersRequest
-	(*WaitersResponse)(nil),       // 22: leasenode.web.v1.WaitersResponse
-	(*Waiter)(nil),                // 23: leasenode.web.v1.Waiter
-	(*WatchRequest)(nil),          // 24: leasenode.web.v1.WatchRequest
-	(*WatchMessage)(nil),          // 25: leasenode.web.v1.WatchMessage
-	(*Record)(nil),                // 26: leasenode.web.v1.Record
-	(*WatchEvent)(nil),            // 27: leasenode.web.v1.WatchEvent
-	(*StatusRequest)(nil),         // 28: leasenode.web.v1.StatusRequest
-	(*StatusResponse)(nil),        // 29: leasenode.web.v1.StatusResponse
-	(*Member)(nil),                // 30: leasenode.web.v1.Member
-	(*PendingNode)(nil),           // 31: leasenode.web.v1.PendingNode
-	(*InitRequest)(nil),           // 32: leasenode.web.v1.InitRequest
-	(*InitResponse)(nil),          // 33: leasenode.web.v1.InitResponse
-	(*GetSettingsRequest)(nil),    // 34: leasenode.web.v1.GetSettingsRequest
-	(*ChangeSettingsRequest)(nil), // 35: leasenode.web.v1.ChangeSettingsRequest
-	(*SettingsResponse)(nil),      // 36: leasenode.web.v1.SettingsResponse
-	(*ChangeMemberRequest)(nil),   // 37: leasenode.web.v1.ChangeMemberRequest
-	(*ChangeMemberResponse)(nil),  // 38: leasenode.web.v1.ChangeMemberResponse
-	(*RefusalsRequest)(nil),       // 39: leasenode.web.v1.RefusalsRequest
-	(*RefusalsResponse)(nil),      // 40: leasenode.web.v1.RefusalsResponse
-	(*RefusedCall)(nil),           // 41: leasenode.web.v1.RefusedCall
-	nil,                           // 42: leasenode.web.v1.Lease.AttributesEntry
-	nil,                           // 43: leasenode.web.v1.Answer.AttributesEntry
-	nil,                           // 44: leasenode.web.v1.Failure.MetadataEntry
-	nil,                           // 45: leasenode.web.v1.AcquireRequest.AttributesEntry
-	nil,                           // 46: leasenode.web.v1.Record.AttributesEntry
-	nil,                           // 47: leasenode.web.v1.StatusResponse.DigestsEntry
-	nil,                           // 48: leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
-	nil,                           // 49: leasenode.web.v1.SettingsResponse.SettingsEntry
-}
+var (
+	file_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+	file_webpb_web_proto_goTypes  = []any{
+		(*Lease)(nil),                 // 0: leasenode.web.v1.Lease
+		(*Leader)(nil),                // 1: leasenode.web.v1.Leader
+		(*Answer)(nil),                // 2: leasenode.web.v1.Answer
+		(*Failure)(nil),               // 3: leasenode.web.v1.Failure
+		(*ErrorResponse)(nil),         // 4: leasenode.web.v1.ErrorResponse
+		(*AcquireRequest)(nil),        // 5: leasenode.web.v1.AcquireRequest
+		(*RenewRequest)(nil),          // 6: leasenode.web.v1.RenewRequest
+		(*RenewBatchRequest)(nil),     // 7: leasenode.web.v1.RenewBatchRequest
+		(*ReleaseRequest)(nil),        // 8: leasenode.web.v1.ReleaseRequest
+		(*ReleaseBatchRequest)(nil),   // 9: leasenode.web.v1.ReleaseBatchRequest
+		(*ForgetRequest)(nil),         // 10: leasenode.web.v1.ForgetRequest
+		(*EvictRequest)(nil),          // 11: leasenode.web.v1.EvictRequest
+		(*RetireRequest)(nil),         // 12: leasenode.web.v1.RetireRequest
+		(*BatchResponse)(nil),         // 13: leasenode.web.v1.BatchResponse
+		(*BatchResult)(nil),           // 14: leasenode.web.v1.BatchResult
+		(*GetLeaseRequest)(nil),       // 15: leasenode.web.v1.GetLeaseRequest
+		(*ListLeasesRequest)(nil),     // 16: leasenode.web.v1.ListLeasesRequest
+		(*ListLeasesResponse)(nil),    // 17: leasenode.web.v1.ListLeasesResponse
+		(*HistoryRequest)(nil),        // 18: leasenode.web.v1.HistoryRequest
+		(*HistoryResponse)(nil),       // 19: leasenode.web.v1.HistoryResponse
+		(*HistoryEntry)(nil),          // 20: leasenode.web.v1.HistoryEntry
+		(*WaitersRequest)(nil),        // 21: leasenode.web.v1.WaitersRequest
+		(*WaitersResponse)(nil),       // 22: leasenode.web.v1.WaitersResponse
+		(*Waiter)(nil),                // 23: leasenode.web.v1.Waiter
+		(*WatchRequest)(nil),          // 24: leasenode.web.v1.WatchRequest
+		(*WatchMessage)(nil),          // 25: leasenode.web.v1.WatchMessage
+		(*Record)(nil),                // 26: leasenode.web.v1.Record
+		(*WatchEvent)(nil),            // 27: leasenode.web.v1.WatchEvent
+		(*StatusRequest)(nil),         // 28: leasenode.web.v1.StatusRequest
+		(*StatusResponse)(nil),        // 29: leasenode.web.v1.StatusResponse
+		(*Member)(nil),                // 30: leasenode.web.v1.Member
+		(*PendingNode)(nil),           // 31: leasenode.web.v1.PendingNode
+		(*InitRequest)(nil),           // 32: leasenode.web.v1.InitRequest
+		(*InitResponse)(nil),          // 33: leasenode.web.v1.InitResponse
+		(*GetSettingsRequest)(nil),    // 34: leasenode.web.v1.GetSettingsRequest
+		(*ChangeSettingsRequest)(nil), // 35: leasenode.web.v1.ChangeSettingsRequest
+		(*SettingsResponse)(nil),      // 36: leasenode.web.v1.SettingsResponse
+		(*ChangeMemberRequest)(nil),   // 37: leasenode.web.v1.ChangeMemberRequest
+		(*ChangeMemberResponse)(nil),  // 38: leasenode.web.v1.ChangeMemberResponse
+		(*RefusalsRequest)(nil),       // 39: leasenode.web.v1.RefusalsRequest
+		(*RefusalsResponse)(nil),      // 40: leasenode.web.v1.RefusalsResponse
+		(*RefusedCall)(nil),           // 41: leasenode.web.v1.RefusedCall
+		nil,                           // 42: leasenode.web.v1.Lease.AttributesEntry
+		nil,                           // 43: leasenode.web.v1.Answer.AttributesEntry
+		nil,                           // 44: leasenode.web.v1.Failure.MetadataEntry
+		nil,                           // 45: leasenode.web.v1.AcquireRequest.AttributesEntry
+		nil,                           // 46: leasenode.web.v1.Record.AttributesEntry
+		nil,                           // 47: leasenode.web.v1.StatusResponse.DigestsEntry
+		nil,                           // 48: leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
+		nil,                           // 49: leasenode.web.v1.SettingsResponse.SettingsEntry
+	}
+)
+
 var file_webpb_web_proto_depIdxs = []int32{
 	42, // 0: leasenode.web.v1.Lease.attributes:type_name -> leasenode.web.v1.Lease.AttributesEntry
 	43, // 1: leasenode.web.v1.Answer.attributes:type_name -> leasenode.web.v1.Answer.AttributesEntry

@@ -11,6 +11,8 @@ import (
 const (
 	// ClusterHeader has the expected cluster ID in a request, and the node's in a response.
 	ClusterHeader = "leasenode-cluster-id"
+	// NotReadyTrailer says why the node is not ready, in a response to grpc.health.v1.Health/List.
+	NotReadyTrailer = "leasenode-not-ready"
 	// IndexHeader has the [AppliedIndex] of an HTTP response.
 	IndexHeader = "leasenode-index"
 )

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"strings"
@@ -19,9 +20,9 @@ func (a *app) healthCommand() *cobra.Command {
 		Long: `Check whether each node of --endpoints is alive: it answers. This needs neither a leader
 nor the other nodes, so a probe that restarts nodes can rely on it.
 
-With --ready, check whether each is also ready: it leads or knows the leader, is not
-stalled, and has applied since its start what the cluster had committed. Use it to decide
-whether a node gets requests, and whether the next one can be restarted.
+With --ready, check whether each is also ready: it is in contact with a leader, has disk
+space, and keeps up with the cluster. PROBLEM says why it is not. Use it to decide whether
+a node gets requests, and whether the next one can be restarted.
 
 For a probe, name the node's own address only, and give the probe as much time as
 --timeout.
@@ -75,10 +76,8 @@ func (a *app) askHealth(ctx context.Context) []nodeHealthJSON {
 			switch {
 			case err != nil:
 				nodes[i].Problem = strings.TrimPrefix((&readError{err}).Error(), "health: ")
-			case !health.Serves:
-				nodes[i].Problem = "it knows no leader, or is a stalled leader"
 			case !health.Ready:
-				nodes[i].Problem = "it is catching up or stalled"
+				nodes[i].Problem = cmp.Or(health.Problem, "not ready")
 			}
 		})
 	}

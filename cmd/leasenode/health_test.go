@@ -30,18 +30,18 @@ func (h healths) run(args ...string) outcome {
 // TestHealth holds that alive is who answers, and that readiness counts only if asked for: a
 // probe that restarts a node must not do so because others are down.
 func TestHealth(t *testing.T) {
-	nodes := healths{"ready:1": {Serves: true, Ready: true}, "behind:1": {Serves: true}, "alone:1": {}}
+	nodes := healths{"ready:1": {Serves: true, Ready: true}, "behind:1": {Serves: true, Problem: "catching up"}, "alone:1": {}}
 	for _, c := range []struct {
 		endpoints           string
 		alive, alsoReady    int
 		aliveText, problems string
 	}{
 		{"ready:1", exitDone, exitDone, "yes yes", `""`},
-		{"behind:1", exitDone, exitUnavailable, "yes no", `"it is catching up or stalled"`},
-		{"alone:1", exitDone, exitUnavailable, "yes no", `"it knows no leader, or is a stalled leader"`},
+		{"behind:1", exitDone, exitUnavailable, "yes no", `"catching up"`},
+		{"alone:1", exitDone, exitUnavailable, "yes no", `"not ready"`},
 		{"down:1", exitUnavailable, exitUnavailable, "no no", `"unavailable, retry (refused)"`},
 		{"ready:1,down:1", exitUnavailable, exitUnavailable, "yes yes", `""`},
-		{"alone:1,ready:1", exitDone, exitUnavailable, "yes no", `"it knows no leader, or is a stalled leader"`},
+		{"alone:1,ready:1", exitDone, exitUnavailable, "yes no", `"not ready"`},
 	} {
 		table := nodes.run("health", "--endpoints", c.endpoints)
 		check(t, c.endpoints+": alive", table.code, c.alive)

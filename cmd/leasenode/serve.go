@@ -191,6 +191,7 @@ func (o *serveOptions) logger(w io.Writer) hclog.Logger {
 		Level:      hclog.LevelFromString(o.logLevel.value),
 		Output:     w,
 		JSONFormat: o.logFormat.value == "json",
+		Exclude:    excludeRepeats(),
 	})
 }
 

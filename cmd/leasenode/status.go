@@ -26,6 +26,9 @@ It works without a leader and while nodes are down. The digest is a checksum of 
 of a node; all nodes must have the same digest at the same index. The column DIGEST is of
 the index in the line "state", which can be lower than APPLIED.
 
+The line "latency" has the shortest ttl that a nearby holder keeps at the current commit
+latency. "slow" names a slow disk or link, and "problem" says why a node is not ready.
+
 The line "restore" appears while a restore or its hold-off keeps the cluster from granting
 leases. It does not affect the exit code.
 
@@ -73,6 +76,10 @@ type statusJSON struct {
 	// Restoring is there during a restore and its hold-off, HoldOffMS during the hold-off.
 	Restoring bool  `json:"restoring,omitempty"`
 	HoldOffMS int64 `json:"hold_off_ms,omitempty"`
+	// CommitLatencyMS and SafeTTLMS are there when they are known, Slow if a disk or link is slow.
+	CommitLatencyMS int64    `json:"commit_latency_ms,omitempty"`
+	SafeTTLMS       int64    `json:"safe_ttl_ms,omitempty"`
+	Slow            []string `json:"slow,omitempty"`
 	// Awaited is there until the cluster is founded, and Differs while the settings of its
 	// founders differ.
 	Awaited []string `json:"awaited,omitempty"`
@@ -85,6 +92,7 @@ type memberJSON struct {
 	APIAddr      string `json:"api_addr"`
 	Role         string `json:"role"`
 	Healthy      bool   `json:"healthy"`
+	Problem      string `json:"problem,omitempty"`
 	AppliedIndex uint64 `json:"applied_index"`
 	Policy       string `json:"policy,omitempty"`
 	Version      string `json:"version,omitempty"`
@@ -96,13 +104,14 @@ func statusOf(s client.Status) statusJSON {
 		DigestIndex: s.DigestIndex, Digests: map[string]string{}, NowMS: s.Now.Millis(), Awaited: s.Awaited,
 		Differs: s.Differs, Keys: s.Keys, EntryVersion: s.EntryVersion, TestClock: s.TestClock,
 		Restoring: s.Restoring, HoldOffMS: s.HoldOff.Milliseconds(),
+		CommitLatencyMS: s.CommitLatency.Milliseconds(), SafeTTLMS: s.SafeTTL.Milliseconds(), Slow: s.Slow,
 	}
 	if s.MaxKeys > 0 {
 		result.MaxKeys = &s.MaxKeys
 	}
 	for _, m := range s.Members {
 		result.Members = append(result.Members, memberJSON{
-			ID: m.ID, PeerAddr: m.PeerAddr, APIAddr: m.APIAddr,
+			ID: m.ID, PeerAddr: m.PeerAddr, APIAddr: m.APIAddr, Problem: m.Problem,
 			Role: m.Role, Healthy: m.Healthy, AppliedIndex: m.AppliedIndex, Policy: m.Policy, Version: m.Version,
 		})
 	}
@@ -130,7 +139,7 @@ func printStatus(w io.Writer, v view) {
 	if s.TestClock {
 		about = append(about, []string{"clock", fmt.Sprintf("a test clock, which stands still at %d ms: leases protect nothing here", s.Now.Millis())})
 	}
-	columns(w, about)
+	columns(w, append(about, conditionRows(s)...))
 	fmt.Fprintln(w)
 	rows := [][]string{{"NODE", "ROLE", "HEALTHY", "APPLIED", "DIGEST", "CLIENT ADDRESS", "PEER ADDRESS"}}
 	for _, m := range s.Members {
@@ -207,6 +216,8 @@ func leaderText(v view) string {
 		return `none yet: the nodes have no data; if this is a new cluster, run "leasenode init"`
 	case v.hasLeader():
 		return v.Leader
+	case v.leader().Problem != "":
+		return v.Leader + ", which is not ready"
 	case v.Leader != "" && hasAnswered(v.leader()):
 		return fmt.Sprintf("%s, which does not serve: an election is in progress", v.Leader)
 	case v.Leader != "" && answer > all/2:

@@ -192,6 +192,24 @@ func TestStatusOfANodeThatCatchesUp(t *testing.T) {
 	}
 }
 
+func TestStatusShowsLatencyAndProblems(t *testing.T) {
+	all := []string{"n1", "n2", "n3"}
+	status := seen("n1", all, all[:2])
+	status.CommitLatency, status.SafeTTL, status.Slow = time.Second, 6300*time.Millisecond, []string{"disk of n2"}
+	status.Members[2].Problem = "disk full: details"
+	got := views{"h1:1": status}.run("status", "--endpoints", "h1:1").stdout + views{"h1:1": status}.run("status", "--endpoints", "h1:1", "-o", "json").stdout
+	for _, want := range []string{
+		"latency  a commit takes 1s; the shortest safe ttl is 6.3s\nslow     disk of n2\nproblem  n3: disk full: details\n",
+		"n3    follower  disk full  7 ",
+		`"commit_latency_ms":1000,"safe_ttl_ms":6300,"slow":["disk of n2"]`,
+		`"problem":"disk full: details"`,
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("no %q in\n%s", want, got)
+		}
+	}
+}
+
 func TestBadEndpoints(t *testing.T) {
 	for _, bad := range []string{"foo", "http://127.0.0.1:1", "", "h:0", "h:x", ":1", "a:1,,b:1", "a:1, b:1"} {
 		for _, command := range []string{"get k", "status", "acquire k --owner o", "bench"} {

@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -125,6 +127,9 @@ func healthText(s client.Status, m client.Member) string {
 		return "awaited"
 	case !hasAnswered(m):
 		return "down"
+	case m.Problem != "":
+		summary, _, _ := strings.Cut(m.Problem, ":")
+		return summary
 	case s.Leader != "" && s.Lagging(m):
 		return "catching up"
 	case s.Leader != "":
@@ -132,4 +137,20 @@ func healthText(s client.Status, m client.Member) string {
 	default:
 		return "no leader"
 	}
+}
+
+// conditionRows returns the lines of a status about latency and faults.
+func conditionRows(s client.Status) (rows [][]string) {
+	if s.SafeTTL > 0 {
+		rows = append(rows, []string{"latency", fmt.Sprintf("a commit takes %s; the shortest safe ttl is %s", length(s.CommitLatency), length(s.SafeTTL))})
+	}
+	for _, part := range s.Slow {
+		rows = append(rows, []string{"slow", part})
+	}
+	for _, m := range s.Members {
+		if m.Problem != "" {
+			rows = append(rows, []string{"problem", m.ID + ": " + m.Problem})
+		}
+	}
+	return rows
 }

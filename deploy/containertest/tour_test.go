@@ -75,6 +75,7 @@ func blocksOf(t *testing.T) []block {
 // of columns, and the order of lines.
 func shape(text string) string {
 	for _, r := range []struct{ pattern, by string }{
+		{`(?m)^(latency|slow|problem) .*\n`, ""}, // they depend on timing
 		{`\b[0-9a-f]{12,32}\b`, "ID"}, {`\bn[1-3]\b`, "NODE"}, {`[0-9]+`, "0"}, {`[ \t\r]+`, " "}, {`(?m) $`, ""},
 	} {
 		text = regexp.MustCompile(r.pattern).ReplaceAllString(text, r.by)

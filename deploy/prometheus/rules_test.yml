@@ -614,6 +614,43 @@ tests:
               summary: 'Node n1 of cluster c uses 75% of the client connections that its file descriptor limit allows'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodeconnections
 
+  - name: n1 is not ready and has a slow link, and n2 knows no leader
+    interval: 1m
+    input_series:
+      - series: 'leasenode_ready{job="leasenode",cluster="c",instance="n1"}'
+        values: '0x20'
+      - series: 'leasenode_ready{job="leasenode",cluster="c",instance="n2"}'
+        values: '0x20'
+      - series: 'leasenode_has_leader{job="leasenode",cluster="c",instance="n1"}'
+        values: '1x20'
+      - series: 'leasenode_has_leader{job="leasenode",cluster="c",instance="n2"}'
+        values: '0x20'
+      - series: 'leasenode_peer_round_trip_seconds{job="leasenode",cluster="c",instance="n1",peer="n2"}'
+        values: '0.6x20'
+      - series: 'leasenode_peer_round_trip_seconds{job="leasenode",cluster="c",instance="n1",peer="n3"}'
+        values: '0.08x20'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LeasenodeNotReady
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: LeasenodeNotReady
+        exp_alerts:
+          - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1}
+            exp_annotations:
+              summary: 'Node n1 of cluster c knows a leader but is not ready'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodenotready
+      - eval_time: 9m
+        alertname: LeasenodeLinkSlow
+        exp_alerts: []
+      - eval_time: 11m
+        alertname: LeasenodeLinkSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1, peer: n2}
+            exp_annotations:
+              summary: 'A round trip from node n1 of cluster c to n2 takes 600ms'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodelinkslow
+
   - name: a restore stalls, finishes, and its hold-off is ended while n2 is partitioned
     interval: 1m
     input_series:

@@ -44,6 +44,12 @@ type Status struct {
 	// the time left, or 0 while the restore is unfinished.
 	Restoring bool
 	HoldOff   time.Duration
+	// CommitLatency is the leader's typical recent time from proposing an entry to applying it.
+	// SafeTTL is the shortest TTL that a holder keeps at that latency; add 2.5 times the holder's
+	// round trip to the cluster. Both are 0 if unknown.
+	CommitLatency, SafeTTL time.Duration
+	// Slow describes the slow disks and links, for people to read.
+	Slow []string
 	// Pending are nodes that ask to become members. Of each, ID, PeerAddr and APIAddr are
 	// known.
 	Pending []Member
@@ -60,6 +66,8 @@ type Member struct {
 	// Healthy says that the member answered, can serve, and has applied what the cluster
 	// had committed.
 	Healthy bool
+	// Problem is the fault that the member reports, such as a full disk, for people to read.
+	Problem string
 	// AppliedIndex is the last log entry that the member has applied.
 	AppliedIndex uint64
 	// Policy identifies the text of the member's policy; empty without one.
@@ -89,12 +97,13 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		ClusterID: p.GetClusterId(), Leader: p.GetLeader(), Term: p.GetTerm(),
 		DigestIndex: p.GetDigestIndex(), Digests: p.GetDigests(), Now: lease.InstantOfMillis(p.GetNowMs()), Awaited: p.GetAwaited(),
 		Differs: p.GetDiffers(), Keys: p.GetKeys(), MaxKeys: p.GetMaxKeys(), EntryVersion: p.GetEntryVersion(),
-		TestClock: p.GetTestClock(),
+		TestClock: p.GetTestClock(), Slow: p.GetSlow(),
+		CommitLatency: time.Duration(p.GetCommitLatencyMs()) * time.Millisecond, SafeTTL: time.Duration(p.GetSafeTtlMs()) * time.Millisecond,
 		Restoring: p.GetRestoring(), HoldOff: time.Duration(p.GetHoldOffMs()) * time.Millisecond,
 	}
 	for _, m := range p.GetMembers() {
 		status.Members = append(status.Members, Member{
-			ID: m.GetId(), PeerAddr: m.GetPeerAddr(), APIAddr: m.GetApiAddr(), Role: m.GetRole(),
+			ID: m.GetId(), PeerAddr: m.GetPeerAddr(), APIAddr: m.GetApiAddr(), Role: m.GetRole(), Problem: m.GetProblem(),
 			Healthy: m.GetHealthy(), AppliedIndex: m.GetAppliedIndex(), Policy: m.GetPolicy(), Version: m.GetVersion(),
 		})
 	}

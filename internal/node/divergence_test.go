@@ -41,6 +41,10 @@ func TestTieStopsGrantsButNoNodeUntilAThirdBreaksIt(t *testing.T) {
 		})
 	}
 	client := c.dial()
+	c.eventually("the status shows the dispute and both digests", func(ctx context.Context) bool {
+		s, err := client.Status(ctx)
+		return err == nil && !s.Members[correct].Healthy && strings.HasPrefix(s.Members[correct].Problem, "state disputed") && len(s.Digests) == 2
+	})
 	c.eventually("the leader rejects an acquire", func(ctx context.Context) bool {
 		ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond) // the client retries until then
 		defer cancel()

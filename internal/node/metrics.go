@@ -25,12 +25,19 @@ func newMetrics(logger hclog.Logger) *metrics {
 }
 
 // register adds the metrics to the registry; the gauges read from n.
-func (m *metrics) register(registry prometheus.Registerer, n api.Node) error {
+func (m *metrics) register(registry prometheus.Registerer, n api.Node, health *api.Health) error {
 	gauge := func(name, help string, value func() float64) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value)
 	}
 	for _, c := range []prometheus.Collector{
 		m.mismatches,
+		roundTripCollector{n.Condition, prometheus.NewDesc("leasenode_peer_round_trip_seconds", "Typical duration of a recent ping to each member that responds, by peer.", []string{"peer"}, nil)},
+		gauge("leasenode_ready", "1 while this node is ready, as in /readyz, else 0.", func() float64 {
+			if health.NotReady() == nil {
+				return 1
+			}
+			return 0
+		}),
 		gauge("leasenode_has_leader", "1 while this node leads or knows the leader, and so can serve, else 0.", func() float64 {
 			if n.Serves() {
 				return 1
@@ -74,4 +81,20 @@ func (n *Node) registerLogMetric(context.Context) error {
 		}
 		return float64(n.parts.DroppedLogLines())
 	}))
+}
+
+// roundTripCollector has a series for each member that responds, so that none outlives its member.
+type roundTripCollector struct {
+	condition func() api.Condition
+	desc      *prometheus.Desc
+}
+
+// Describe implements [prometheus.Collector].
+func (c roundTripCollector) Describe(descs chan<- *prometheus.Desc) { descs <- c.desc }
+
+// Collect implements [prometheus.Collector].
+func (c roundTripCollector) Collect(metrics chan<- prometheus.Metric) {
+	for id, d := range c.condition().RoundTrips {
+		metrics <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, d.Seconds(), id)
+	}
 }

@@ -2,11 +2,9 @@ package node
 
 import (
 	"cmp"
-	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/api"
-	"github.com/leasenode/leasenode/api/peerpb"
 )
 
 // defaultMonitorInterval is the default of [Parts].MonitorInterval.
@@ -14,10 +12,12 @@ const defaultMonitorInterval = time.Second
 
 // monitorLoop compares this node with the voters until the node closes or has diverged. One request
 // to each voter per round serves both the stall check and the digest check.
-func (n *Node) monitorLoop(self api.Node, stalls *stallDetector, metrics *metrics) {
-	ticker := time.NewTicker(cmp.Or(n.parts.MonitorInterval, defaultMonitorInterval))
+func (n *Node) monitorLoop(self api.Node, metrics *metrics) {
+	interval := cmp.Or(n.parts.MonitorInterval, defaultMonitorInterval)
+	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	digests := digestChecker{own: self.ID, logger: n.parts.Logger}
+	problem := ""
 	for {
 		select {
 		case <-n.ctx.Done():
@@ -40,20 +40,32 @@ func (n *Node) monitorLoop(self api.Node, stalls *stallDetector, metrics *metric
 			n.fail(err)
 			return
 		}
-		if r := n.raft.Load(); r != nil {
-			r.SetDisputed(digests.tiedAt)
+		r := n.raft.Load()
+		if r == nil { // still starting, and not serving anyway
+			continue
 		}
-		stalls.check(func(applied uint64) bool { return n.isBehind(applied, states) })
+		r.SetDisputed(digests.tiedAt)
+		n.disputed.Store(digests.ties >= tieRounds)
+		h := r.Health()
+		n.stalls.blocked.Store(h.Stalled > stallRounds*interval+h.CommitLatency)
+		var furthest uint64
+		for _, s := range states {
+			furthest = max(furthest, s.GetAppliedIndex())
+		}
+		n.stalls.check(furthest)
+		problem = n.logProblem(problem)
 	}
 }
 
-// isBehind reports whether an entry after applied is known to be committed. Only the peers show that
-// if this node cannot store entries, and only the local log if no node applies them.
-func (n *Node) isBehind(applied uint64, states []*peerpb.StateResponse) bool {
-	r := n.raft.Load()
-	if r == nil { // still starting, and not serving anyway
-		return false
+// logProblem returns the node's problem, and logs it if it differs from the previous one.
+func (n *Node) logProblem(previous string) string {
+	problem := n.condition().Problem
+	switch problem {
+	case previous:
+	case "":
+		n.parts.Logger.Info("a readiness problem has ended", "problem", previous)
+	default:
+		n.parts.Logger.Warn("this node is not ready", "problem", problem)
 	}
-	ahead := func(s *peerpb.StateResponse) bool { return s.GetAppliedIndex() > applied }
-	return slices.ContainsFunc(states, ahead) || r.CommittedAfter(applied)
+	return problem
 }

@@ -45,6 +45,9 @@ type Node struct {
 	health                         *api.Health
 	tracing                        *tracing
 	policy                         *policyFile // nil without a policy
+	stalls                         stallDetector
+	// disputed is set while a tie between digests persists.
+	disputed atomic.Bool
 	// leaderChanged carries raft's signal to the API, which starts first.
 	leaderChanged chan struct{}
 	// joining says that the node waits to be added to a cluster.
@@ -325,11 +328,12 @@ func (n *Node) openConsensus(ctx context.Context) error {
 func (n *Node) serve(context.Context) error {
 	waits := starting{n.cfg.ID, n.identity, n.port, n.cfg.Cluster, &n.joining}
 	n.backend.Store(&api.Backend{Consensus: waits, State: waits})
-	stalls := &stallDetector{applied: func() uint64 { return n.backend.Load().AppliedIndex() }, logger: n.parts.Logger}
+	n.stalls.applied = n.appliedIndex
 	parts := api.Node{
 		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, WebAddr: toldWebAddr(n.listeners.web, n.cfg.APIAddr), Version: n.cfg.Version, TestClock: n.parts.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
 		Peers: n.peers, Logger: n.parts.Logger.Named("api"), Refusals: api.NewRefusalLog(), Calls: api.NewCallBudget(n.cfg.callBytes()),
-		Credentials: insecure.NewCredentials(), Trace: n.tracing.calls(), LeaderChanged: n.leaderChanged, Stalled: stalls.stalled, Limits: n.parts.APILimits, Watch: n.parts.Watch,
+		Credentials: insecure.NewCredentials(), Trace: n.tracing.calls(), LeaderChanged: n.leaderChanged, Condition: n.condition, Stalled: n.stalls.stalled,
+		Limits: n.parts.APILimits, Watch: n.parts.Watch,
 	}
 	var anonymous func() bool
 	if n.cfg.Policy != "" {
@@ -342,8 +346,9 @@ func (n *Node) serve(context.Context) error {
 	if n.certificates != nil {
 		parts.Credentials = credentials.NewTLS(n.certificates.Server(anonymous, "h2"))
 	}
+	n.health = api.NewHealth(parts)
 	metrics := newMetrics(n.parts.Logger)
-	if err := metrics.register(n.parts.Registry, parts); err != nil {
+	if err := metrics.register(n.parts.Registry, parts, n.health); err != nil {
 		return err
 	}
 	backups, err := openBackups(n)
@@ -352,7 +357,6 @@ func (n *Node) serve(context.Context) error {
 	}
 	parts.Backup, parts.Init = backups.save, n.Init
 	parts.OnMismatch = metrics.mismatch
-	n.health = api.NewHealth(parts)
 	public, err := api.NewPublicServer(parts, n.health, n.parts.Registry)
 	if err != nil {
 		return fmt.Errorf("start the API: %w", err)
@@ -367,7 +371,7 @@ func (n *Node) serve(context.Context) error {
 		n.serveUntilStopped("peer", func() error { return between.Serve(n.port.Listener(peer.PurposeCall)) })
 	})
 	n.health.Start()
-	n.joined.Go(func() { n.monitorLoop(parts, stalls, metrics) })
+	n.joined.Go(func() { n.monitorLoop(parts, metrics) })
 	n.serveHTTP(parts)
 	return nil
 }

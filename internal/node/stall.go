@@ -3,7 +3,7 @@ package node
 import (
 	"sync/atomic"
 
-	"github.com/hashicorp/go-hclog"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // stallRounds is the number of consecutive checks that must find a node behind at the same index
@@ -11,42 +11,53 @@ import (
 // catch up.
 const stallRounds = 5
 
+// lagRounds is the number of checks that a node has to approach an index that others have applied.
+// Comparing with their current index would make readiness depend on the load.
+const lagRounds = 10
+
 // stallDetector detects that a node is behind and applies nothing. How far it is behind does not
 // matter: a slow node is not stalled, and one missing entry can be a change of owner.
 type stallDetector struct {
 	applied func() uint64
-	logger  hclog.Logger
 
 	// index is the applied index at the last check, and rounds the number of checks that found the
 	// node behind there. Only check uses them.
 	index  uint64
 	rounds int
+	// committed has the highest index known to be committed at each recent check, oldest first.
+	committed [lagRounds]uint64
+	// lagging is set while the node is far behind the oldest of them.
+	lagging atomic.Bool
+	// blocked is set while one operation of the node makes no progress. Peers cannot show that if it
+	// is the leader, or if all nodes are blocked.
+	blocked atomic.Bool
 	// stalledAt is the applied index at which the node has stalled, or nil.
 	stalledAt atomic.Pointer[uint64]
 }
 
-// check runs one round. isBehind reports whether an entry after the given index is committed.
-func (d *stallDetector) check(isBehind func(applied uint64) bool) {
+// check runs one round. furthest is the highest index that a peer has applied.
+func (d *stallDetector) check(furthest uint64) {
 	applied := d.applied()
 	if applied != d.index {
 		d.index, d.rounds = applied, 0
-		if d.stalledAt.Swap(nil) != nil {
-			d.logger.Info("this node is applying entries again", "applied_index", applied)
-		}
+		d.stalledAt.Store(nil)
 	}
 	// A committed entry stays committed, even if the peer that reported it no longer responds.
-	if d.rounds == 0 && !isBehind(applied) {
+	furthest = max(furthest, d.committed[lagRounds-1])
+	d.lagging.Store(lease.Lagging(applied, d.committed[0]))
+	copy(d.committed[:], d.committed[1:])
+	d.committed[lagRounds-1] = furthest
+	if applied >= furthest {
 		return
 	}
 	if d.rounds++; d.rounds == stallRounds {
 		d.stalledAt.Store(&applied)
-		d.logger.Warn("this node is stalled: it is not applying committed entries, so it is not ready and serves no watches", "applied_index", applied)
 	}
 }
 
-// stalled reports whether the node is stalled. A stall ends with the next applied entry, without
-// waiting for a check. It is safe for concurrent use.
+// stalled reports whether the node is stalled. Unless it is blocked, a stall ends with the next
+// applied entry, without waiting for a check. It is safe for concurrent use.
 func (d *stallDetector) stalled() bool {
 	at := d.stalledAt.Load()
-	return at != nil && *at == d.applied()
+	return d.blocked.Load() || at != nil && *at == d.applied()
 }

@@ -2,8 +2,6 @@ package node
 
 import (
 	"testing"
-
-	"github.com/hashicorp/go-hclog"
 )
 
 func TestStallDetector(t *testing.T) {
@@ -19,16 +17,31 @@ func TestStallDetector(t *testing.T) {
 		{"recovers and stalls again", "1111122222", "9999999999", "....S....S"},
 	} {
 		var applied uint64
-		d := stallDetector{applied: func() uint64 { return applied }, logger: hclog.NewNullLogger()}
+		d := stallDetector{applied: func() uint64 { return applied }}
 		for i, want := range c.want {
 			applied = uint64(c.applied[i] - '0')
-			d.check(func(index uint64) bool { return uint64(c.committed[i]-'0') > index })
+			d.check(uint64(c.committed[i] - '0'))
 			if d.stalled() != (want == 'S') {
 				t.Errorf("%s, round %d: stalled = %v", c.name, i+1, d.stalled())
 			}
 		}
 		if applied++; d.stalled() {
 			t.Errorf("%s: still stalled after applying an entry", c.name)
+		}
+	}
+}
+
+func TestLagIsMeasuredInTimeAndNotInLoad(t *testing.T) {
+	const perRound = 50_000
+	for behind, want := range map[uint64]bool{0: false, lagRounds - 1: false, lagRounds + 1: true} {
+		var applied uint64
+		d := stallDetector{applied: func() uint64 { return applied }}
+		for range 2 * lagRounds {
+			applied += perRound
+			d.check(applied + behind*perRound)
+		}
+		if d.lagging.Load() != want || d.stalled() {
+			t.Errorf("%d rounds behind: lagging %v, stalled %v", behind, d.lagging.Load(), d.stalled())
 		}
 	}
 }

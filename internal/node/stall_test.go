@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -12,10 +13,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
 // awaitHealth waits until node i reports want, and the status agrees on whether it is ready.
@@ -27,7 +28,7 @@ func (c *cluster) awaitHealth(i int, want client.Health) {
 			return false
 		}
 		s, err := own.Status(ctx)
-		return err == nil && s.Members[i].Healthy == want.Ready
+		return err == nil && s.Members[i].Healthy == want.Ready && s.Members[i].Problem == want.Problem
 	})
 }
 
@@ -76,7 +77,7 @@ func TestFollowerWithAFullDiskIsStalledUntilItHasSpace(t *testing.T) {
 	}
 	wantStalled("the open watch", err)
 	wantStalled("a resumed watch", watch())
-	c.awaitHealth(follower, client.Health{Serves: true}) // it still forwards requests
+	c.awaitHealth(follower, client.Health{Serves: true, Problem: "disk full: the node cannot append to its log"}) // it still forwards requests
 	c.awaitHealth(leader, client.Health{Serves: true, Ready: true})
 
 	full.Store("")
@@ -84,31 +85,55 @@ func TestFollowerWithAFullDiskIsStalledUntilItHasSpace(t *testing.T) {
 	c.eventually("the watch resumes", func(context.Context) bool { return watch() == nil })
 }
 
-// stuckState reports the applied index at, unless that is 0.
-type stuckState struct {
-	api.State
-	at atomic.Uint64
+// gatedDisk is a disk whose writes wait while gate is locked.
+type gatedDisk struct {
+	storage.Backend
+	gate *sync.Mutex
 }
 
-func (s *stuckState) AppliedIndex() uint64 { return cmp.Or(s.at.Load(), s.State.AppliedIndex()) }
+func (d gatedDisk) Write(c storage.LogChange) error {
+	d.gate.Lock()
+	defer d.gate.Unlock()
+	return d.Backend.Write(c)
+}
 
 // No peer is ahead of the leader here, as when all nodes hang at the same entry.
-func TestLeaderThatDoesNotApplyIsStalled(t *testing.T) {
+func TestBlockedLeaderIsNotReady(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
-	var state stuckState
+	var gate sync.Mutex
 	c.change = func(_ *node.Config, parts *node.Parts) {
-		parts.Wrap = func(consensus api.Consensus, inner api.State) (api.Consensus, api.State) {
-			state.State = inner
-			return consensus, &state
+		parts.OpenStores = func(cfg storage.Config) (*storage.Stores, error) {
+			cfg.Wrap = func(b storage.Backend) storage.Backend { return gatedDisk{b, &gate} }
+			return storage.Open(cfg)
 		}
 	}
 	c.monitorOften()
 	c.startAll()
+	c.acquire("k") // while it is held, the leader keeps writing its clock
+	gate.Lock()
+	open := sync.OnceFunc(gate.Unlock)
+	defer open()
+	c.awaitHealth(0, client.Health{Problem: "stalled: a log write, raft or the state machine is blocked"})
+	if s, err := c.dial().Status(c.within(time.Minute)); err != nil || len(s.Slow) != 1 || s.SafeTTL <= s.CommitLatency {
+		t.Errorf("the status lacks the slow disk or the safe TTL: %+v, %v", s, err)
+	}
+	open()
 	c.awaitHealth(0, client.Health{Serves: true, Ready: true})
-	state.at.Store(state.AppliedIndex())
-	c.acquire("k")
-	c.awaitHealth(0, client.Health{})
-	state.at.Store(0)
-	c.awaitHealth(0, client.Health{Serves: true, Ready: true})
+}
+
+func TestLeaderWithoutAQuorumIsNotReadyBeforeRaftNotices(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for 2 s of silence")
+	}
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.change = func(_ *node.Config, parts *node.Parts) { parts.Tuning.ElectionTimeout = time.Minute }
+	c.startAll()
+	leader := c.leader()
+	c.Stop((leader + 1) % 3)
+	c.Stop((leader + 2) % 3)
+	c.awaitHealth(leader, client.Health{Serves: true, Problem: "no contact: a quorum of the voters does not respond"})
+	c.Start((leader + 1) % 3)
+	c.awaitHealth(leader, client.Health{Serves: true, Ready: true})
 }

@@ -176,10 +176,10 @@ class App {
   #compare(before, { leader, term, members }) {
     const tell = (text) => this.#news.push({ text, until: performance.now() + NEWS_MS });
     if (leader !== '' && leader !== before.leader) tell(`${leader} leads the cluster now (term ${term}).`);
-    for (const { id, healthy } of members) {
+    for (const { id, healthy, problem } of members) {
       const old = before.members.find((m) => m.id === id);
       if (old === undefined) tell(`${id} is a member now.`);
-      else if (old.healthy !== healthy) tell(healthy ? `${id} answers again.` : `${id} does not answer.`);
+      else if (old.healthy !== healthy) tell(healthy ? `${id} answers again.` : `${id} ${problem ? `is not ready (${problem})` : 'does not answer'}.`);
     }
     for (const { id } of before.members) if (!members.some((m) => m.id === id)) tell(`${id} is no member any more.`);
   }

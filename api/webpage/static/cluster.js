@@ -63,6 +63,7 @@ export class ClusterView {
       ['Can lose', spare < 0 ? 'no majority' : `${spare} more ${spare === 1 ? 'node' : 'nodes'}`, `${voters.filter((m) => m.healthy).length} of ${voters.length} voters answer`, spare < 1 && voters.length > 1],
       ['States', agree ? 'agree' : 'DIFFER', digests.length > 0 ? `${digests.length} compared at entry ${count(BigInt(status.digest_index))}` : 'not compared yet', !agree],
       ['Keys', count(status.keys), status.max_keys > 0 ? `of ${count(status.max_keys)}` : '', status.max_keys > 0 && status.keys > status.max_keys * 0.9],
+      ['Shortest safe TTL', status.safe_ttl_ms > 0 ? `${status.safe_ttl_ms / 1000} s` : 'unknown', status.slow.length > 0 ? `slow ${status.slow.join('; ')}` : 'no slow disk or link', status.slow.length > 0],
       ['Cluster clock', new Date(status.now_ms).toISOString().slice(11, 19), 'stands still without a leader', false],
     ];
     replaceIfChanged(this.#facts, JSON.stringify(facts), () => facts.map(([name, value, detail, isBad]) => h('div', { class: isBad ? 'bad' : '' }, h('dt', {}, name), h('dd', {}, value), h('dd', { class: 'note' }, detail))));
@@ -73,7 +74,7 @@ export class ClusterView {
     const hasPolicy = status.members.some((m) => m.policy !== '');
     const rows = status.members.map((m) => {
       const behind = newest - BigInt(m.applied_index);
-      return { m, cells: [m.id, m.role, m.healthy ? 'answers' : 'does not answer', m.healthy ? `${count(BigInt(m.applied_index))}${behind > 100n ? `, ${count(behind)} behind` : ''}` : '', (status.digests[m.id] ?? '').slice(0, 8), m.api_addr, m.peer_addr, m.version, ...(hasPolicy ? [m.policy] : [])] };
+      return { m, cells: [m.id, m.role, m.healthy ? 'answers' : m.problem || 'does not answer', m.healthy ? `${count(BigInt(m.applied_index))}${behind > 100n ? `, ${count(behind)} behind` : ''}` : '', (status.digests[m.id] ?? '').slice(0, 8), m.api_addr, m.peer_addr, m.version, ...(hasPolicy ? [m.policy] : [])] };
     });
     const titles = ['Node', 'Role', 'Health', 'Applied entry', 'Digest', 'Clients at', 'Peers at', 'Version', ...(hasPolicy ? ['Policy'] : [])];
     replaceIfChanged(this.#members, JSON.stringify(rows), () => [h('table', { class: 'members' },
@@ -95,7 +96,7 @@ export class ClusterView {
     const member = status.members.find((m) => m.id === id);
     const changes = member === undefined ? [] : changesOf(member, status);
     if (changes.length === 0) changes.push({ label: 'Nothing can be changed', detail: 'It is the only node.', confirm: 'Well', act: async () => {} });
-    ask(`Change ${id}`, member?.healthy ? `${id} is ${member.role === 'leader' ? 'the' : 'a'} ${member.role}, and answers.` : `${id} does not answer.`, changes.map((change) => ({ act: this.#act(change.action, id), ...change })), this.#refresh);
+    ask(`Change ${id}`, member?.healthy ? `${id} is ${member.role === 'leader' ? 'the' : 'a'} ${member.role}, and answers.` : member?.problem || `${id} does not answer.`, changes.map((change) => ({ act: this.#act(change.action, id), ...change })), this.#refresh);
   }
 
   #letIn({ id, peer_addr: address }) {

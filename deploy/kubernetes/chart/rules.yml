@@ -104,6 +104,22 @@ groups:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has started {{ $value | humanize }} times in 15 minutes'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenoderestarts
 
+      - alert: LeasenodeNotReady
+        expr: leasenode_ready == 0 and leasenode_has_leader == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} knows a leader but is not ready'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodenotready
+
+      - alert: LeasenodeLinkSlow
+        expr: leasenode_peer_round_trip_seconds > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A round trip from node {{ $labels.instance }} of cluster {{ $labels.cluster }} to {{ $labels.peer }} takes {{ $value | humanizeDuration }}'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodelinkslow
+
       # Compared with where the others were a minute ago: nodes are not scraped at one time.
       - alert: LeasenodeBehind
         expr: |

@@ -1,0 +1,77 @@
+package api
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/leasenode/leasenode/api/peerpb"
+)
+
+// Condition is what a node has measured about itself and its links. Durations are typical recent
+// values, and 0 if unknown.
+type Condition struct {
+	// Problem says why the node cannot serve although it may know a leader; empty if it can.
+	Problem string
+	// WriteLatency is the duration of a log write on this node.
+	WriteLatency time.Duration
+	// CommitLatency is the leader's time from proposing an entry to applying it.
+	CommitLatency time.Duration
+	// RoundTrips has the duration of a ping to each member that responds, by ID.
+	RoundTrips map[string]time.Duration
+}
+
+func (n Node) condition() Condition {
+	if n.Condition == nil {
+		return Condition{}
+	}
+	return n.Condition()
+}
+
+// peerTimeout returns how long to wait for a response that a member gives from memory. It follows
+// the links, so that a dead member delays a status little and a distant one is not reported as down.
+func (c Condition) peerTimeout() time.Duration {
+	var slowest time.Duration
+	for _, d := range c.RoundTrips {
+		slowest = max(slowest, d)
+	}
+	return 500*time.Millisecond + 2*slowest
+}
+
+// readIndexTimeout returns how long to wait for the leader to confirm its leadership. That takes up
+// to two rounds of heartbeats, which queue behind log writes.
+func (c Condition) readIndexTimeout() time.Duration { return 2 * (c.peerTimeout() + c.CommitLatency) }
+
+// safeTTL returns the shortest TTL that a holder with the default margin keeps, or 0 if unknown. An
+// acquire and the first renewal must both complete within 4/5 of the TTL. Each may wait for the
+// previous commit, for its own, and for a failover.
+func (c Condition) safeTTL() time.Duration {
+	const failover, step = 500 * time.Millisecond, 100 * time.Millisecond
+	if c.CommitLatency == 0 {
+		return 0
+	}
+	call := 2*c.CommitLatency + failover
+	return (2 * call * 5 / 4).Truncate(step) + step
+}
+
+// The latencies from which a status names a disk or a link.
+const (
+	slowWriteMs     = 50
+	slowRoundTripMs = 100
+)
+
+// slowParts describes the slow disks and links of the members. A state is nil for a member that has
+// not responded.
+func slowParts(states []*peerpb.StateResponse) []string {
+	var slow []string
+	for i, a := range states {
+		if ms := a.GetWriteLatencyMs(); ms >= slowWriteMs {
+			slow = append(slow, fmt.Sprintf("disk of %s: a log write takes %d ms", a.GetId(), ms))
+		}
+		for _, b := range states[i+1:] {
+			if ms := max(a.GetRoundTripMs()[b.GetId()], b.GetRoundTripMs()[a.GetId()]); ms >= slowRoundTripMs {
+				slow = append(slow, fmt.Sprintf("link between %s and %s: a round trip takes %d ms", a.GetId(), b.GetId(), ms))
+			}
+		}
+	}
+	return slow
+}

@@ -1,0 +1,45 @@
+package api_test
+
+import (
+	"context"
+	"slices"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/leasenode/leasenode/api"
+)
+
+// distantConn fails the calls that do not allow for its round trip.
+type distantConn struct {
+	grpc.ClientConnInterface
+	roundTrip time.Duration
+}
+
+func (c distantConn) Invoke(ctx context.Context, method string, req, resp any, options ...grpc.CallOption) error {
+	if deadline, _ := ctx.Deadline(); time.Until(deadline) < c.roundTrip {
+		return context.DeadlineExceeded
+	}
+	return c.ClientConnInterface.Invoke(ctx, method, req, resp, options...)
+}
+
+func TestASlowClusterIsReadyAndItsStatusNamesTheCause(t *testing.T) {
+	const roundTrip = 1500 * time.Millisecond
+	leader := startLeader(t)
+	follower := startWith(t, "n2", func(f *fakeNode, n *api.Node) {
+		f.leader, f.peers["n1"] = api.Leader{ID: "n1"}, distantConn{leader.peer, roundTrip}
+		n.Condition = func() api.Condition {
+			return api.Condition{WriteLatency: time.Second, CommitLatency: 3 * time.Second, RoundTrips: map[string]time.Duration{"n1": roundTrip}}
+		}
+	})
+	awaitReady(t, follower)
+	s := clusterStatus(t, follower)
+	if !s.GetMembers()[0].GetHealthy() || !s.GetMembers()[1].GetHealthy() || s.GetCommitLatencyMs() != 3000 || s.GetSafeTtlMs() != 16_300 {
+		t.Errorf("got %v", s)
+	}
+	want := []string{"link between n1 and n2: a round trip takes 1500 ms", "disk of n2: a log write takes 1000 ms"}
+	if !slices.Equal(s.GetSlow(), want) {
+		t.Errorf("got %q, want %q", s.GetSlow(), want)
+	}
+}

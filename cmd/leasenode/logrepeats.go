@@ -1,0 +1,24 @@
+package main
+
+import (
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"golang.org/x/time/rate"
+)
+
+// excludeRepeats returns a log filter for the messages that raft repeats at every retry while a
+// follower's disk is full. It passes three of each, and then one a minute.
+func excludeRepeats() func(hclog.Level, string, ...any) bool {
+	limits := map[string]*rate.Limiter{}
+	for _, message := range []string{
+		"failed to append to logs", "clearing log suffix", "failed to clear log suffix", // on the follower
+		"appendEntries rejected, sending older logs", // on the leader
+	} {
+		limits[message] = rate.NewLimiter(rate.Every(time.Minute), 3)
+	}
+	return func(_ hclog.Level, message string, _ ...any) bool {
+		limit := limits[message]
+		return limit != nil && !limit.Allow()
+	}
+}
