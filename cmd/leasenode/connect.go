@@ -69,6 +69,10 @@ func (a *app) checkEndpoints() error {
 	return nil
 }
 
+// defaultTimeout allows for connecting and calling at a round trip of 3 s (four of them with TLS), or
+// for two commits of 6 s.
+const defaultTimeout = 15 * time.Second
+
 // within returns a context that ends after --timeout plus more.
 func (a *app) within(ctx context.Context, more time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeoutCause(ctx, a.timeout+more, &timeoutError{a.timeout})

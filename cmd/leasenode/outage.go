@@ -44,7 +44,7 @@ func (t *outageTimer) stop() (reported bool) {
 }
 
 // waitingClient is a client that waits for a key. Since it retries for as long as the command
-// waits, it reports when no node has served it for --timeout.
+// waits, it reports when no node has served it for 5 s, or for --timeout if that is given.
 type waitingClient struct {
 	clusterClient
 	timeout time.Duration
@@ -55,9 +55,9 @@ type waitingClient struct {
 }
 
 func (a *app) newWaitingClient(c clusterClient, key string, print func(format string, args ...any)) *waitingClient {
-	w := &waitingClient{clusterClient: c, timeout: a.timeout, print: print}
+	w := &waitingClient{clusterClient: c, timeout: a.timeoutOr(5 * time.Second), print: print}
 	w.outage.report = func() {
-		print("waiting for %q: the cluster has not answered for %s (asked %s)", key, length(a.timeout), strings.Join(a.endpoints, ", "))
+		print("waiting for %q: the cluster has not answered for %s (asked %s)", key, length(w.timeout), strings.Join(a.endpoints, ", "))
 	}
 	return w
 }

@@ -108,7 +108,7 @@ someone, 4 lost or fenced, 5 unavailable or outcome unknown.`,
 	flags.StringVar(&a.tls.CA, "tls-ca", "", "certificates of the CAs that sign those of the other side, PEM")
 	flags.StringVar(&a.clusterID, "cluster-id", "", "use only the cluster with this ID, or one restored from it")
 	flags.StringVar(&a.tokenFile, "token-file", "", "file with a token that says who the client is, in place of --tls-cert")
-	flags.DurationVar(&a.timeout, "timeout", 5*time.Second, "maximum time to wait for an answer, not counting --wait")
+	flags.DurationVar(&a.timeout, "timeout", defaultTimeout, "maximum time to wait for an answer, not counting --wait")
 	flags.VarP(a.output, "output", "o", "how to print results: table or json")
 	root.SetFlagErrorFunc(flagError)
 	root.Version = buildVersion().text()

@@ -12,7 +12,7 @@ x-node: &node
   restart: unless-stopped
   # Compose waits for nodes that are ready, and restarts none for not being so.
   healthcheck:
-    test: [CMD, /leasenode, health, --ready]
+    test: [CMD, /leasenode, health, --ready, --timeout=5s]
     interval: 2s
     timeout: 6s
     start_period: 2m

@@ -26,7 +26,7 @@ USER 65532:65532
 ENTRYPOINT ["/leasenode"]
 CMD ["serve"]
 # Whether the node is alive, not whether it is ready: some restart what is unhealthy.
-HEALTHCHECK --interval=10s --timeout=6s CMD ["/leasenode", "health"]
+HEALTHCHECK --interval=10s --timeout=6s CMD ["/leasenode", "health", "--timeout=5s"]
 
 # The files that "make image" has made are the build's context.
 FROM base AS prebuilt
