@@ -25,7 +25,7 @@ import (
 func TestLeasenodeHolds(t *testing.T) {
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--time", testsize.Pick("15s", "6s"), "--seed", "11", "--intensity", "1")
-	r.expect(t, exitPass, "PASS", "  pass     watched", "left out: kill-snapshot, clock-fast, ", "disk-hanging, which nobody can do to leasenode from outside", "again:  go run ./jepsen-like --chaosnode", "--seed 11", "recovery: ")
+	r.expect(t, exitPass, "PASS", "  pass     watched", "left out: kill-snapshot, clock-fast, ", "stalled-disks, which nobody can do to leasenode from outside", "again:  go run ./jepsen-like --chaosnode", "--seed 11", "recovery: ")
 	for _, name := range []string{historyFile, scheduleFile, "report.html", "nodes/n1.log", "nodes/n3.log", "holders/h3.log"} {
 		if info, err := os.Stat(filepath.Join(r.dir, name)); err != nil || info.Size() == 0 && !strings.HasPrefix(name, "holders") {
 			t.Errorf("%s: %v", name, err)
@@ -81,6 +81,13 @@ func TestClocksAndDisksNeedOurOwnNode(t *testing.T) {
 	t.Parallel()
 	chaosWith(t, t.Context(), "--time", "12s", "--seed", "4", "--faults", "clock,disk", "--intensity", "1").
 		expect(t, exitPass, "3 nodes of chaosnode", "PASS")
+}
+
+func TestSlowClusterStaysAvailable(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	chaosWith(t, t.Context(), "--time", "15s", "--seed", "1", "--faults", "slow").
+		expect(t, exitPass, "3 nodes of chaosnode", "  pass     slow")
 }
 
 func TestNodesAreKilledInTheMiddleOfSnapshots(t *testing.T) {

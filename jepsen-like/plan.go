@@ -42,7 +42,7 @@ func (c *runConfig) chooseNode(kinds []nemesis.Kind) {
 // impossible returns the kinds that cannot be done to leasenode from outside.
 func (c *runConfig) impossible(kinds []nemesis.Kind) []nemesis.Kind {
 	return slices.DeleteFunc(slices.Clone(kinds), func(kind nemesis.Kind) bool {
-		switch nemesis.GroupOf(kind) {
+		switch nemesis.EffectOf(kind) {
 		case nemesis.Clock:
 			return false
 		case nemesis.Disk:

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/nemesis"
 	"github.com/leasenode/leasenode/jepsen-like/workload"
@@ -220,6 +221,12 @@ func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 			workload.Administer(load, workload.AdministerOptions{Seed: t.seed, Keys: t.keysOf(0), Endpoints: t.each, Now: t.now, Sink: t.counters})
 		})
 	}
+	all.Go(func() {
+		workload.Canary(load, workload.CanaryOptions{
+			Dial:   func() (*client.Client, error) { return client.Dial(sys.endpoints()) },
+			Prefix: t.prefix + "canary/", TTL: workload.CanaryTTL, Length: t.schedule.SlowUntil(), Now: t.now, Sink: t.counters,
+		})
+	})
 	all.Go(func() { t.watchDigests(load, sys.endpoints()) })
 	all.Go(func() { sys.administer(load) })
 	all.Go(func() {

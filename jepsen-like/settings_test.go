@@ -82,7 +82,7 @@ func TestTheSameSeedGivesTheSameSchedule(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, kind := range schedule.Kinds() {
-		if group := nemesis.GroupOf(kind); group == nemesis.Clock || group == nemesis.Disk || kind == nemesis.KillSnapshot {
+		if group := nemesis.EffectOf(kind); group == nemesis.Clock || group == nemesis.Disk || kind == nemesis.KillSnapshot {
 			t.Errorf("all has %s, which cannot be done to leasenode", kind)
 		}
 	}
@@ -113,7 +113,7 @@ func TestHelpNamesEveryFault(t *testing.T) {
 		if !strings.Contains(help.stdout, string(about.Kind)) {
 			t.Errorf("--help does not name %s", about.Kind)
 		}
-		special := about.Group == nemesis.Clock || about.Group == nemesis.Disk || about.Kind == nemesis.KillSnapshot
+		special := about.Group == nemesis.Clock || nemesis.EffectOf(about.Kind) == nemesis.Disk || about.Kind == nemesis.KillSnapshot
 		if marked := strings.Contains(help.stdout, about.Text+" *\n"); marked != (special && !about.Explicit) {
 			t.Errorf("--help marks %s: %v", about.Kind, marked)
 		}
@@ -140,7 +140,7 @@ func TestABuildIsAnnounced(t *testing.T) {
 
 func TestWhichProgramIsTaken(t *testing.T) {
 	for line, want := range map[string]string{
-		"":                                  "leasenode, left out 9",
+		"":                                  "leasenode, left out 11",
 		"--faults process":                  "leasenode, left out 1",
 		"--faults kill,pause":               "leasenode, left out 0",
 		"--faults process --node chaosnode": "chaosnode, left out 0",
@@ -148,7 +148,7 @@ func TestWhichProgramIsTaken(t *testing.T) {
 		"--faults kill-snapshot":            "chaosnode, left out 0",
 		"--faults process,kill-snapshot":    "chaosnode, left out 0",
 		"--faults kill,disk":                "chaosnode, left out 0",
-		"--mount":                           "leasenode, left out 8",
+		"--mount":                           "leasenode, left out 10",
 		"--broken stale-reads":              "chaosnode, left out 0",
 	} {
 		s := settings{}

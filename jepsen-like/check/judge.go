@@ -143,6 +143,7 @@ func Judge(run history.Run, o Options) Verdict {
 		{"watched", "Watchers are told exactly what happened, in order: each change once, and each end of a lease by time.", "events", watched},
 		{"clock", "The cluster clock never goes back and never runs faster than time; no lease ends early.", "instants", clock},
 		{"liveness", "After the last fault has healed every node serves.", "recoveries", liveness},
+		{"slow", "While disks and links are only slow, no owner is fenced, no node exits, writes succeed, and elections are few.", "faults", slow},
 	} {
 		f := &checkResult{Check{Name: c.name, Promise: c.promise, Of: c.of, Status: Pass}}
 		if reason, skip := s.options.Skip[c.name]; skip {

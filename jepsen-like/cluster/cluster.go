@@ -282,6 +282,7 @@ func (c Controls) Possible(kinds []nemesis.Kind) []nemesis.Kind {
 		nemesis.DiskIsFull: faults.DiskFull, nemesis.DiskFails: faults.DiskFailing,
 		nemesis.DiskIsReadOnly: faults.DiskReadOnly, nemesis.DiskIsSlow: faults.DiskSlow,
 		nemesis.DiskIsHanging: faults.DiskHanging, nemesis.KillSnapshot: faults.DiskDeadly,
+		nemesis.SlowDisks: faults.DiskSlow, nemesis.StalledDisks: faults.DiskHanging,
 	}
 	return slices.DeleteFunc(slices.Clone(kinds), func(kind nemesis.Kind) bool {
 		if disk, needed := disks[kind]; needed {

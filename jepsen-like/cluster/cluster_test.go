@@ -192,7 +192,7 @@ func TestWhatARealNodeCannotTake(t *testing.T) {
 	all, err := nemesis.Parse([]string{"all"})
 	s.do(err)
 	for _, kind := range s.Controls().Possible(all) {
-		if group := nemesis.GroupOf(kind); group == nemesis.Clock || group == nemesis.Disk {
+		if group := nemesis.EffectOf(kind); group == nemesis.Clock || group == nemesis.Disk {
 			t.Errorf("%s is possible", kind)
 		}
 	}

@@ -5,6 +5,7 @@ package faults
 
 import (
 	"context"
+	"strings"
 	"time"
 )
 
@@ -100,3 +101,14 @@ const (
 	// DiskDeadly kills the node, as kill -9 does, in the middle of its next snapshot.
 	DiskDeadly DiskState = "deadly"
 )
+
+const delayedPrefix = "delayed "
+
+// DiskDelayed returns the state in which each write takes exactly delay longer.
+func DiskDelayed(delay time.Duration) DiskState { return DiskState(delayedPrefix + delay.String()) }
+
+// Delay returns the delay of a [DiskDelayed] state, and 0 for any other.
+func (s DiskState) Delay() time.Duration {
+	delay, _ := time.ParseDuration(strings.TrimPrefix(string(s), delayedPrefix))
+	return delay
+}

@@ -202,6 +202,17 @@ type NodeEvent struct {
 	Detail string `json:"detail,omitempty"`
 }
 
+// Canary is the Node of the events of the workload that observes a slow cluster.
+const Canary = "canary"
+
+// The events of [Canary].
+const (
+	CanaryFenced   = "fenced"
+	CanaryFailed   = "request failed"
+	CanaryElection = "election" // one for each new term
+	CanaryFinished = "finished" // until then, there were only tolerable delays
+)
+
 // Digest is what one node told of its state after one log entry.
 type Digest struct {
 	Node  string `json:"node"`

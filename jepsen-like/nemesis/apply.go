@@ -131,7 +131,11 @@ func detail(step Step) string {
 		Every string             `json:"every,omitempty"`
 		Link  *faults.LinkState  `json:"link,omitempty"`
 		Clock *faults.ClockState `json:"clock,omitempty"`
+		Disk  faults.DiskState   `json:"disk,omitempty"`
 	}{}
+	if step.Disk.Delay() > 0 {
+		parts.Disk = step.Disk
+	}
 	if step.Every > 0 {
 		parts.Every = step.Every.String()
 	}

@@ -41,7 +41,7 @@ func newTargetState(nodes, holders int) *targetState {
 
 // add adds what a step does, to the nodes that it turned out to be about.
 func (ts *targetState) add(step Step, nodes []int) {
-	switch GroupOf(step.Kind) {
+	switch EffectOf(step.Kind) {
 	case Partition:
 		ts.cut(func(from, to int) bool { return cuts(step.Kind, nodes, from, to) })
 	case Network:
@@ -99,7 +99,7 @@ func memberState(kind Kind) faults.MemberState {
 }
 
 func (ts *targetState) worsen(step Step, nodes []int) {
-	for _, node := range nodes {
+	for _, node := range ts.orAll(nodes) {
 		ts.disks[node] = worse(ts.disks[node], step.Disk)
 	}
 }
@@ -188,7 +188,16 @@ func larger(a, b float64) float64 {
 // worse returns the state of a disk that has two faults.
 func worse(a, b faults.DiskState) faults.DiskState {
 	order := []faults.DiskState{faults.DiskHealthy, faults.DiskSlow, faults.DiskDeadly, faults.DiskFull, faults.DiskReadOnly, faults.DiskFailing, faults.DiskHanging}
-	if slices.Index(order, a) > slices.Index(order, b) {
+	if a.Delay() > 0 && b.Delay() > 0 {
+		return faults.DiskDelayed(a.Delay() + b.Delay())
+	}
+	rank := func(s faults.DiskState) int {
+		if s.Delay() > 0 {
+			s = faults.DiskSlow
+		}
+		return slices.Index(order, s)
+	}
+	if rank(a) > rank(b) {
 		return a
 	}
 	return b

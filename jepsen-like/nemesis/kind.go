@@ -22,6 +22,7 @@ const (
 	Clock     Group = "clock"     // nodes' clocks are wrong
 	Disk      Group = "disk"      // nodes' disks are
 	Members   Group = "members"   // nodes get another part in the cluster
+	Slow      Group = "slow"      // delays that the cluster must tolerate without an outage
 )
 
 // The kinds. Those that speak of the leader take whoever leads when they begin.
@@ -74,6 +75,11 @@ const (
 	RemoveMember   Kind = "remove-member"
 	DemoteMember   Kind = "demote-member"
 	TransferMember Kind = "transfer-member"
+
+	SlowPeers    Kind = "slow-peers"
+	SlowClients  Kind = "slow-clients"
+	SlowDisks    Kind = "slow-disks"
+	StalledDisks Kind = "stalled-disks"
 )
 
 // About describes a kind to people.
@@ -138,6 +144,11 @@ func Kinds() []About {
 		{Kind: RemoveMember, Group: Members, Text: "a node is removed from the cluster, and added again with an empty disk"},
 		{Kind: DemoteMember, Group: Members, Text: "a node loses its vote, and gets it back"},
 		{Kind: TransferMember, Group: Members, Text: "a node is made the leader"},
+
+		{Kind: SlowPeers, Group: Slow, Text: "peer round trips of a node, the leader or all take up to 600 ms"},
+		{Kind: SlowClients, Group: Slow, Text: "client round trips to a node, the leader or all take up to 1.8 s"},
+		{Kind: SlowDisks, Group: Slow, Text: "log writes of a node, the leader or all take up to 500 ms"},
+		{Kind: StalledDisks, Group: Slow, Text: "the disks of a node, the leader or all stall for up to 3 s"},
 	}
 }
 
@@ -190,7 +201,7 @@ func inOrder(kinds []Kind) []Kind {
 }
 
 func groupNames() string {
-	return strings.Join([]string{string(Partition), string(Network), string(Client), string(Process), string(Pause), string(Clock), string(Disk), string(Members)}, ", ")
+	return strings.Join([]string{string(Partition), string(Network), string(Client), string(Process), string(Pause), string(Clock), string(Disk), string(Members), string(Slow)}, ", ")
 }
 
 func kindNames() string {

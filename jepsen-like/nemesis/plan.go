@@ -41,11 +41,16 @@ func Plan(o Options) Schedule {
 	s := Schedule{Seed: o.Seed, Nodes: o.Nodes, Holders: o.Holders, Time: o.Time, Steps: []Step{}}
 	p := planner{Options: o, random: rand.New(rand.NewPCG(o.Seed, 0x6e656d6573697300))}
 	phases := max(1, int((o.Time+o.PhaseTime/2)/o.PhaseTime))
+	slow, slowPhases := p.splitSlow(phases)
 	for i := range phases {
 		from, until := o.Time*time.Duration(i)/time.Duration(phases), o.Time*time.Duration(i+1)/time.Duration(phases)
 		phase := Phase{From: from, Heal: from + (until-from)*2/3, Until: until}
 		s.Phases = append(s.Phases, phase)
-		s.Steps = append(s.Steps, p.phase(phase)...)
+		if i < slowPhases {
+			s.Steps = append(s.Steps, slow.slowPhase(phase)...)
+		} else {
+			s.Steps = append(s.Steps, p.phase(phase)...)
+		}
 	}
 	s.sort()
 	return s

@@ -98,10 +98,10 @@ func TestDisksOfAPlan(t *testing.T) {
 	}
 }
 
-func TestAMinuteOrTwoSeesEveryKind(t *testing.T) {
-	plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 5, Holders: 2, Time: 3 * time.Minute, Kinds: all(t)})
+func TestFiveMinutesSeeEveryKind(t *testing.T) {
+	plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 5, Holders: 2, Time: 5 * time.Minute, Kinds: all(t)})
 	if got, want := plan.Kinds(), all(t); !slices.Equal(got, want) {
-		t.Errorf("three minutes have %v, not all of %v", got, want)
+		t.Errorf("five minutes have %v, not all of %v", got, want)
 	}
 	if plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 3, Time: time.Minute}); len(plan.Steps) != 0 || len(plan.Phases) != 4 {
 		t.Errorf("a plan without faults has %d steps and %d phases", len(plan.Steps), len(plan.Phases))
@@ -156,6 +156,21 @@ func TestAScheduleThatCannotBeIsRefused(t *testing.T) {
 		_, err := nemesis.Decode([]byte(head + step + "]}"))
 		if fault != "" && (err == nil || !strings.Contains(err.Error(), fault)) {
 			t.Errorf("%s: %v", step, err)
+		}
+	}
+}
+
+func TestSlowFaultsComeFirstAndAlone(t *testing.T) {
+	for seed := range uint64(20) {
+		plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: 3, Time: time.Minute, Kinds: all(t)})
+		until := plan.SlowUntil()
+		if until < plan.Phases[1].From || until > plan.Phases[1].Heal {
+			t.Errorf("seed %d: only slow faults until %v, want for the first phase", seed, until)
+		}
+		for _, step := range plan.Steps {
+			if slow := nemesis.GroupOf(step.Kind) == nemesis.Slow; slow != (step.End() <= until) {
+				t.Errorf("seed %d: only slow faults until %v, but there is %+v", seed, until, step)
+			}
 		}
 	}
 }

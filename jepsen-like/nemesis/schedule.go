@@ -116,7 +116,7 @@ func (s Schedule) validateStep(step Step) error {
 		return fmt.Errorf("it comes and goes every %v: that is too often", step.Every)
 	case step.Kind == PauseHolder && (step.Holder < 0 || step.Holder >= s.Holders):
 		return fmt.Errorf("there is no holder %d of %d", step.Holder, s.Holders)
-	case needsNode(step.Kind) && len(step.Nodes) == 0:
+	case (needsNode(step.Kind) || step.Leader) && len(step.Nodes) == 0:
 		return errors.New("it names no node")
 	case !s.inPhase(step):
 		return errors.New("it is outside the time of faults of every phase")
@@ -137,7 +137,7 @@ func (s Schedule) inPhase(step Step) bool {
 // stands for all.
 func needsNode(kind Kind) bool {
 	switch GroupOf(kind) {
-	case Network, Client, Clock:
+	case Network, Client, Clock, Slow:
 		return false
 	default:
 		return kind != PauseHolder && kind != KillAll

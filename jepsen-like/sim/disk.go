@@ -118,7 +118,7 @@ func (d *drive) times() (before, after time.Duration) {
 	if d.state == faults.DiskSlow {
 		most += slowWrite
 	}
-	all := minWrite + time.Duration(d.random.Int64N(int64(most-minWrite)))
+	all := d.state.Delay() + minWrite + time.Duration(d.random.Int64N(int64(most-minWrite)))
 	before = time.Duration(d.random.Int64N(int64(all)))
 	return before, all - before
 }

@@ -28,6 +28,12 @@ func drawLimits(seed uint64, node int) limits {
 		state:  drawStateLimits(newRandom(seed, "state "+name)),
 		events: drawEventBounds(newRandom(seed, "events "+name)),
 	}
+	if isSlowSeed(seed) {
+		// Tiny batches and log tails cannot keep up with the load over a slow link.
+		t := raftnet.DefaultTuning()
+		t.MaintenanceInterval, t.VersionDelay = l.tuning.MaintenanceInterval, l.tuning.VersionDelay
+		l.tuning = t
+	}
 	lower(newRandom(seed, "all nodes"), &l.state.TrimEntries, 2, 20)
 	random := newRandom(seed, "api "+name)
 	lower(random, &l.api.PageBytes, 200, 2<<10)

@@ -45,14 +45,23 @@ type profile struct {
 
 func drawProfile(seed uint64) profile {
 	random := newRandom(seed, "profile")
-	return profile{
+	p := profile{
 		features:      subset(random, 0.5, featureAdminister, featureBackups, featureChurn, featureElect, featureIdle, featureQueue, featureReads, featureSettings, featureUpgrade),
 		omitted:       subset(random, 0.25, history.Renew, history.Release, history.Forget, history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor, history.GetStale),
 		failpoints:    drawFailpoints(random),
 		historyGrants: oneOf(random, 1, 3, 16), historyRenewals: oneOf(random, 1, 2, 8),
 		keyPadding: oneOf(random, 0, maxKeyPadding), clients: oneOf(random, 2, 3, 5),
 	}
+	if isSlowSeed(seed) {
+		p.failpoints = nil
+		p.features = slices.DeleteFunc(p.features, func(f feature) bool { return f == featureSettings })
+	}
+	return p
 }
+
+// isSlowSeed reports whether a seed has only the faults of [nemesis.Slow]. The cluster must then stay
+// available, so the seed has no failpoints, and no settings or limits that reject requests.
+func isSlowSeed(seed uint64) bool { return seed%11 == 0 }
 
 const maxKeyPadding = 200
 
@@ -75,6 +84,7 @@ func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	if err != nil {
 		panic(err) // all is always known
 	}
+	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return (nemesis.GroupOf(k) == nemesis.Slow) != isSlowSeed(seed) })
 	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return k == nemesis.KillSnapshot || k == nemesis.DiskIsReadOnly })
 	if seed%2 == 0 {
 		kinds = nemesis.Possible(kinds, nemesis.Clock)

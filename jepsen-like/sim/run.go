@@ -148,6 +148,14 @@ func (r *runner) run(s nemesis.Schedule) error {
 	ctx, stop := context.WithCancel(context.Background())
 	var operating sync.WaitGroup
 	operating.Go(func() { c.operator.Run(ctx) })
+	if isSlowSeed(r.seed) {
+		operating.Go(func() {
+			workload.Canary(ctx, workload.CanaryOptions{
+				Dial: func() (*client.Client, error) { return c.Client() }, Clock: newClock(0),
+				Prefix: "canary/", TTL: workload.CanaryTTL, Length: s.SlowUntil(), Now: c.Now, Sink: r.recorder,
+			})
+		})
+	}
 	defer operating.Wait()
 	defer stop()
 	stopLoad := r.startLoad()

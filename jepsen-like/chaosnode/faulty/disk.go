@@ -46,7 +46,7 @@ func (d *Disk) Set(state faults.DiskState) error {
 	known := []faults.DiskState{
 		faults.DiskHealthy, faults.DiskFull, faults.DiskFailing, faults.DiskReadOnly, faults.DiskSlow, faults.DiskHanging, faults.DiskDeadly,
 	}
-	if !slices.Contains(known, state) {
+	if !slices.Contains(known, state) && state.Delay() <= 0 {
 		return fmt.Errorf("there is no state %q of a disk", state)
 	}
 	d.mu.Lock()
@@ -105,6 +105,7 @@ func (m faultyBackend) Write(c storage.LogChange) error {
 		case faults.DiskHanging:
 			<-changed
 		default: // a full disk is seen before anything is written, and votes still fit
+			time.Sleep(state.Delay())
 			return m.Backend.Write(c)
 		}
 	}

@@ -1,0 +1,43 @@
+package check
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/leasenode/leasenode/jepsen-like/history"
+)
+
+// electionsPerFault allows one leader change, with a split vote.
+const electionsPerFault = 2
+
+// slow checks the beginning of a run, during which the canary ran and the only faults were delays
+// that its TTL allows.
+func slow(s *subject, f *checkResult) {
+	last := slices.IndexFunc(s.run.Events, func(e history.NodeEvent) bool {
+		return e.Node == history.Canary && e.What == history.CanaryFinished
+	})
+	if last < 0 {
+		f.Status = Skipped
+		f.note("the run did not begin with slow faults")
+		return
+	}
+	until := s.run.Events[last].At
+	for _, fault := range s.run.Faults {
+		if fault.From < until {
+			f.Looked++
+		}
+	}
+	elections := 0
+	for _, e := range s.run.Events {
+		switch {
+		case e.At >= until:
+		case e.Node == history.Canary && e.What == history.CanaryElection:
+			elections++
+		case e.Node == history.Canary, e.What == "exited" && slices.Contains(s.run.Info.Nodes, e.Node):
+			f.violation(Violation{From: e.At, Until: e.At, Text: fmt.Sprintf("%s: %s, although the cluster was only slow: %s", e.Node, e.What, e.Detail)})
+		}
+	}
+	if limit := electionsPerFault * f.Looked; elections > limit {
+		f.violation(Violation{Until: until, Text: fmt.Sprintf("%d elections while the cluster was only slow; the limit is %d", elections, limit)})
+	}
+}
