@@ -41,7 +41,7 @@ func (a *app) promote(ctx context.Context, c clusterClient, id string) error {
 	}
 	progress := catchingUp{app: a, id: id}
 	for {
-		look, cancel := context.WithTimeout(ctx, statusTimeout)
+		look, cancel := a.within(ctx, 0)
 		status, err := c.Status(look)
 		cancel()
 		if err == nil && progress.done(status) {
