@@ -10,6 +10,7 @@ import (
 
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -87,7 +88,8 @@ func startInBubble(t *testing.T, n int, store lease.Store) ([]*backend, *client.
 // serveNode serves b on l until the test ends.
 func serveNode(t *testing.T, l net.Listener, b *backend) *backend {
 	b.leader = wire.Leader{ID: b.id, APIAddr: b.addr}
-	b.server = grpc.NewServer(grpc.UnaryInterceptor(b.intercept), grpc.WaitForHandlers(true), grpc.MaxConcurrentStreams(maxStreams))
+	b.server = grpc.NewServer(grpc.UnaryInterceptor(b.intercept), grpc.WaitForHandlers(true), grpc.MaxConcurrentStreams(maxStreams),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}))
 	leasepb.RegisterLeaseServiceServer(b.server, b)
 	leasepb.RegisterClusterServiceServer(b.server, b)
 	served := make(chan struct{})

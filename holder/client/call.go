@@ -134,7 +134,7 @@ func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 // advance starts a retry or a hedge, if one is possible.
 func (x *exchange[R]) advance(ctx context.Context) time.Duration {
 	if x.rejection != nil {
-		if lease.CodeOf(lease.KeepUnknown(lease.ErrOutcomeUnknown, x.rejection)) == lease.CodeOutcomeUnknown {
+		if inconclusive(x.rejection) {
 			return unchanged // only the open attempts can tell the outcome
 		}
 		return finished
@@ -211,12 +211,24 @@ func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Dura
 // rejected handles a definite error. Another attempt of a mutation may have caused it, or may still
 // succeed, so the open ones get the time that this one took.
 func (x *exchange[R]) rejected(ctx context.Context, r attemptResult[R], err error) time.Duration {
-	x.conns.noteServed(&x.route, r.attempt, wire.LeaderOf(r.failed))
-	x.rejection = err
-	if len(x.open) == 0 || x.effect == wire.Reads && lease.CodeOf(err) != lease.CodeExhausted {
+	overloaded := lease.CodeOf(err) == lease.CodeExhausted
+	if !overloaded { // shedding load is quick, and must not lead to more hedges
+		x.conns.noteServed(&x.route, r.attempt, wire.LeaderOf(r.failed))
+	} else if x.toLeader() {
+		x.conns.noteAnswer(r.link.addr, wire.LeaderOf(r.failed))
+	}
+	if x.rejection == nil || !inconclusive(err) {
+		x.rejection = err
+	}
+	if len(x.open) == 0 || x.effect == wire.Reads && !overloaded {
 		return finished
 	}
 	return time.Since(r.began) + x.hedgeDelay(ctx)
+}
+
+// inconclusive reports whether a rejection says nothing about the other attempts of its call.
+func inconclusive(rejection error) bool {
+	return errors.Is(lease.KeepUnknown(lease.ErrOutcomeUnknown, rejection), lease.ErrOutcomeUnknown)
 }
 
 // unserved handles an attempt that must be retried.

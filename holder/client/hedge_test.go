@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/bubble"
@@ -122,6 +123,21 @@ func TestHedgesHaveABudgetThatRefills(t *testing.T) {
 	})
 }
 
+func TestLoadSheddingEarnsNoHedges(t *testing.T) {
+	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
+		delayResponses(950*time.Millisecond, nodes[0])
+		rejectWith(&lease.ExhaustedError{Resource: "calls", Limit: 1}, nodes[1:]...)
+		var calls sync.WaitGroup
+		for range 100 {
+			calls.Go(func() { timeGet(t, c) })
+		}
+		calls.Wait()
+		if hedges := totalCalls(nodes[1:]); hedges != 10 {
+			t.Errorf("%d hedges", hedges)
+		}
+	})
+}
+
 func TestTheHedgeDelayAdapts(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		delayResponses(2*time.Second, nodes...)
@@ -218,5 +234,45 @@ func TestSlowConnectingIsNotAbandoned(t *testing.T) {
 			_, err = c.Acquire(within(t, 8*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
 			succeed(t, "acquire", err)
 		})
+	}
+}
+
+func TestOwnersAreBackSoonAfterAStall(t *testing.T) {
+	for _, stall := range []time.Duration{8 * time.Second, 25 * time.Second} {
+		for _, applied := range []bool{false, true} { // whether only the responses stall
+			withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
+				h := newHolder(t, c, holder.Config{Owner: "o", TTL: ttl, Clock: lease.NewSystemClock()})
+				var working atomic.Int32
+				work := func(ctx context.Context, _ *holder.Lease) error {
+					working.Add(1)
+					defer working.Add(-1)
+					<-ctx.Done()
+					return nil
+				}
+				var runs sync.WaitGroup
+				defer runs.Wait()
+				defer h.Close()
+				for _, key := range "abcdefgh" {
+					runs.Go(func() { _ = h.Run(t.Context(), string(key), work, holder.WithReacquire()) })
+					time.Sleep(ttl / 24)
+				}
+				end := time.Now().Add(stall)
+				for _, b := range nodes {
+					b.set(func() {
+						b.fault = func(_ context.Context, _ int, serve serveCall) (any, error) {
+							if !applied {
+								time.Sleep(time.Until(end))
+							}
+							defer time.Sleep(time.Until(end))
+							return serve()
+						}
+					})
+				}
+				time.Sleep(stall + 500*time.Millisecond)
+				if n := working.Load(); n != 8 {
+					t.Errorf("stall of %v, applied %v: %d of 8 owners are back", stall, applied, n)
+				}
+			})
+		}
 	}
 }
