@@ -60,6 +60,7 @@ class Cluster:
 
     def __init__(self, addresses, cluster_id=""):
         self.pin, self.replaced = Pin(cluster_id), set()
+        self.latency = 0  # of the latest successful call
         self.addresses, self.leader, self.lock = addresses, "", threading.Lock()
         self.stubs, self.silent = {}, {}  # silent: until when to avoid an address, and how long next time
 
@@ -93,13 +94,16 @@ class Cluster:
 
     def call(self, method, request, seconds):
         """Tries a call until it is answered. Returns the answer, and when that try was sent."""
-        end = now() + seconds
+        end, timeout = now() + seconds, max(min(2, seconds / 3), 2 * self.latency)
         for failures in itertools.count(1):
-            attempt = Attempt(self, "calls", method, request, max(0.05, min(2, (end - now()) / 3)))
+            attempt = Attempt(self, "calls", method, request, max(0.05, min(timeout, end - now())))
             pause = pause_after(failures)
             try:
-                return attempt.result().answer, attempt.sent
+                answer = attempt.result().answer
+                self.latency = now() - attempt.sent
+                return answer, attempt.sent
             except Failed as failed:
+                timeout = max(timeout, 2 * (now() - attempt.sent))  # the cluster may only be slow
                 if failed.reason not in PASSING or now() + pause > end:
                     raise
             time.sleep(pause)
@@ -234,7 +238,7 @@ def acquire(cluster, key, owner, ttl):
             request.wait_ms = int(1000 * min(ttl / 4, 10))
             request.waited_ms = int(1000 * min(600, now() - began))
             due = now() + request.wait_ms / 1000 * 0.75
-            poll = Attempt(cluster, "polls", "Acquire", request, request.wait_ms / 1000 + 2)
+            poll = Attempt(cluster, "polls", "Acquire", request, request.wait_ms / 1000 + min(30, 2 + failures))
             poll.call.add_done_callback(lambda _, done=(poll, request.request_id): results.put(done))
             polls = [p for p in polls if not p.call.done()] + [poll]
         try:

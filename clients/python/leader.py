@@ -9,6 +9,7 @@ TTL, MARGIN = 10.0, 2.0  # In seconds. The margin has to cover one step of the w
 nodes = itertools.cycle(NODES)  # Any node will do: it passes on to the leader of the cluster.
 cluster = os.environ.get("LEASENODE_CLUSTER_ID", "")  # By default, the first one that responds.
 highest, rolled_back, replaced = 0, "", set()
+timeout = 2.0
 
 
 def now():
@@ -34,6 +35,7 @@ def check_cluster(headers, error):
 
 def call(operation, **request):
     """Returns the epoch and until when to act on it, or the reason why not and 0."""
+    global timeout
     sent = now()  # Trap: the lease counts from the sending, and not from the answer.
     body = json.dumps({"key": KEY, "owner": OWNER, **request}).encode()
     if rolled_back:  # Change nothing there. Only find out whether a restore has replaced it.
@@ -43,11 +45,13 @@ def call(operation, **request):
         post.add_header("Leasenode-Cluster-Id", cluster)
     try:
         try:
-            response = urllib.request.urlopen(post, timeout=3)
+            response = urllib.request.urlopen(post, timeout=timeout + request.get("wait_ms", 0) / 1000)
         except urllib.error.HTTPError as refusal:
             response = refusal
         with response:
             answer = json.load(response)
+        if "wait_ms" not in request:
+            timeout = max(2.0, min(TTL, 2 * (now() - sent)))
         check_cluster(response.headers, answer.get("error", {}))
         if rolled_back:
             return "ROLLED_BACK", 0
@@ -56,6 +60,8 @@ def call(operation, **request):
         # Trap: a repeated request gets what is left of the lease, and not the whole ttl.
         return answer["epoch"], sent + answer["remaining_ms"] / 1000 - MARGIN
     except (OSError, ValueError, KeyError, TypeError, AttributeError, http.client.HTTPException):
+        if now() - sent >= timeout:  # Trap: with a fixed timeout, a slow cluster never succeeds.
+            timeout = min(TTL, 2 * timeout)
         return "OUTCOME_UNKNOWN", 0  # Trap: no answer, or that of a proxy. It may have been done.
 
 
