@@ -8,9 +8,14 @@ export interface ClientOptions {
     clusterId?: string | undefined;
     /**
      * Is called for each attempt that fails because a node belongs to another cluster or the cluster was
-     * rolled back. Log it: waits, renewals and watches may keep retrying until an operator intervenes.
+     * rolled back. Waits, renewals and watches may keep retrying until an operator intervenes.
      */
     onClusterError?: (error: WrongClusterError | RolledBackError, endpoint: string) => void;
+    /**
+     * Receives a warning when no node has served a request for about 5 s, or a node belongs to another or a
+     * rolled-back cluster. Warnings are repeated rarely. By default they go to stderr, or the browser's console.
+     */
+    onWarning?: (message: string) => void;
     /** How long a call may take, with all its tries; 10 s by default. */
     timeoutMs?: number;
     /** Shows the nodes who this is, if they want to know. A function is called for each try. */
@@ -66,7 +71,7 @@ export interface WatchOptions {
     signal?: AbortSignal;
 }
 /**
- * A client of a cluster. Each call goes to one node after the other until it is answered, or its
+ * A client of a cluster. Each call is retried and hedged across the nodes until it is served, or its
  * time is over. The error says which: "UNAVAILABLE" if it was certainly not done, and
  * "OUTCOME_UNKNOWN" if it may have been.
  *

@@ -1,16 +1,17 @@
+import { call, keepUnknown } from './call.js';
 import { checkAttributes, checkClusterId, checkEpoch, checkKey, checkNames, checkOwner, checkTTL, checkText, checkTimeout } from './check.js';
 import { systemClock } from './clock.js';
 import * as convert from './convert.js';
 import { InvalidError, LeaseError } from './errors.js';
 import { Identity } from './identity.js';
 import { Limit } from './limit.js';
-import { Transport, keepUnknown } from './transport.js';
+import { Transport } from './transport.js';
 import { Wait } from './wait.js';
 import { watch } from './watch.js';
 const callOptions = ['signal', 'timeoutMs'];
 const leaseName = ['key', 'owner', 'epoch'];
 /**
- * A client of a cluster. Each call goes to one node after the other until it is answered, or its
+ * A client of a cluster. Each call is retried and hedged across the nodes until it is served, or its
  * time is over. The error says which: "UNAVAILABLE" if it was certainly not done, and
  * "OUTCOME_UNKNOWN" if it may have been.
  *
@@ -23,13 +24,14 @@ export class Client {
     #timeoutMs;
     /** Takes the addresses of nodes, in any order: `http://10.0.0.1:7401`. It does not connect. */
     constructor(endpoints, options = {}) {
-        checkNames(options, ['clusterId', 'onClusterError', 'timeoutMs', 'token', 'fetch', 'clock']);
+        checkNames(options, ['clusterId', 'onClusterError', 'onWarning', 'timeoutMs', 'token', 'fetch', 'clock']);
         const { token = '', clusterId, onClusterError = () => { } } = options;
         this.#timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? 10_000);
         this.clock = options.clock ?? systemClock();
         this.#transport = new Transport(endpoints, {
             identity: new Identity(clusterId === undefined ? '' : checkClusterId(clusterId)),
             onClusterError,
+            onWarning: options.onWarning,
             clock: this.clock,
             fetch: options.fetch ?? ((url, init) => fetch(url, init)),
             token: typeof token === 'string' ? () => token : token,
@@ -76,7 +78,7 @@ export class Client {
     /** Renews up to 1000 leases in one request. There is an answer or an error for each, in order. */
     renewBatch(renewals, options = {}) {
         return this.#checked(() => {
-            checkNames(options, [...callOptions, 'tryTimeoutMs']);
+            checkNames(options, [...callOptions, 'onDelay']);
             const all = checkBatch('renewals', renewals).map((one) => {
                 checkNames(one, [...leaseName, 'ttlMs']);
                 return renewal(one);
@@ -157,14 +159,14 @@ export class Client {
         return watch(this.#transport, options);
     }
     /** Makes of an error in what was asked for a rejected promise. */
-    async #checked(call) { return call(); }
+    async #checked(run) { return run(); }
     #change(operation, body) {
         return { operation: `${operation} ${JSON.stringify(body['key'])}`, path: `/v1/${operation}`, body, mutates: true };
     }
     async #batch(operation, body, size, options) {
         const request = {
             operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, body, mutates: true,
-            tryTimeoutMs: options.tryTimeoutMs === undefined ? 0 : checkTimeout('tryTimeoutMs', options.tryTimeoutMs),
+            onDelay: options.onDelay,
             read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
         };
         const outcomes = await this.#call(request, options);
@@ -176,7 +178,7 @@ export class Client {
     async #call(request, options, renew) {
         const limit = new Limit(checkTimeout('timeoutMs', options.timeoutMs ?? this.#timeoutMs), options.signal);
         try {
-            return await this.#transport.call(request, limit, renew);
+            return await call(this.#transport, request, limit, renew);
         }
         finally {
             limit.end();

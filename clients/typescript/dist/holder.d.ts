@@ -16,7 +16,7 @@ export interface HolderOptions {
     marginMs?: number;
     /** What others can read about this process, such as its address. */
     attributes?: Record<string, string>;
-    /** Is called when a request to renew leases has failed. It is tried again, until they are over. */
+    /** Is called when a renewal has failed, and at least every 2 s while no node serves it. Renewals continue until the leases end. */
     onRenewalError?: (error: LeaseError, leases: Lease[]) => void;
 }
 /** Options of a wait for a key. */

@@ -1,14 +1,13 @@
 import { checkAttributes, checkNames, checkOwner, checkTTL, checkTimeout } from './check.js';
 import { FencedError, InvalidError, LostError, RolledBackError, UnavailableError } from './errors.js';
 import { Session, renewAll } from './lease.js';
-import { Limit, jitter, settled, sleep } from './limit.js';
+import { Limit, settled, sleep } from './limit.js';
+import { backoff } from './retry.js';
 import { Timing } from './timing.js';
 /** How long it may take to give a lease back after its work. */
 const releaseMs = 3000;
 /** Timers stand still while a machine sleeps: the clock is looked at this often. */
 const maxSleepMs = 1000;
-/** How often `run` checks whether a restore has replaced a rolled-back cluster. */
-const restorePollMs = 500;
 const maxBatch = 1000;
 /**
  * A holder owns keys: it renews its leases, and knows by its own clock when this process has to
@@ -17,7 +16,7 @@ const maxBatch = 1000;
 export class Holder {
     #client;
     #options;
-    #timing;
+    #host;
     #sessions = new Set();
     /** The works of `run`, by their leases. */
     #runs = new Map();
@@ -36,7 +35,7 @@ export class Holder {
         }
         this.#client = client;
         this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
-        this.#timing = new Timing(ttlMs, marginMs);
+        this.#host = { client, timing: new Timing(ttlMs, marginMs), wake: (s) => this.#wake(s), ended: (s) => this.#sessions.delete(s) };
     }
     /** Acquires a key, or throws a HeldError at once if it is held, also if this holder has it. */
     async acquire(key, options = {}) {
@@ -90,7 +89,7 @@ export class Holder {
         this.#stopping.abort(new UnavailableError('the holder is shutting down'));
         const leases = [...this.#sessions];
         // A work that does not end still acts for its key: that is not released.
-        const released = batches(leases.filter((lease) => !this.#runs.has(lease)), () => true).map((batch) => this.#release(batch, limit));
+        const released = batches(leases.filter((lease) => !this.#runs.has(lease))).map((batch) => this.#release(batch, limit));
         try {
             await settled(Promise.allSettled([...released, ...this.#runs.values()]), limit.signal);
             return leases.filter((lease) => !lease.ended);
@@ -113,12 +112,12 @@ export class Holder {
     async #campaign(key, options) {
         const limit = new Limit(checkTimeout('waitMs', options.waitMs ?? Infinity), options.signal, this.#stopping.signal);
         try {
-            for (let rest = options;; rest = { ...options, waitMs: limit.leftMs }) {
+            for (let rest = options, failures = 0;; rest = { ...options, waitMs: limit.leftMs }) {
                 try {
                     return await this.waitFor(key, rest);
                 }
                 catch (error) {
-                    if (!(error instanceof RolledBackError) || !(await sleep(jitter(restorePollMs), limit.signal))) {
+                    if (!(error instanceof RolledBackError) || !(await sleep(backoff(failures++), limit.signal))) {
                         throw error;
                     }
                 }
@@ -133,9 +132,7 @@ export class Holder {
         try {
             const { owner, ttlMs, attributes = {} } = this.#options;
             const granted = await this.#client.acquire({ ...options, key, owner, ttlMs, attributes, signal: limit.signal });
-            const session = new Session({
-                client: this.#client, timing: this.#timing, wake: (s) => this.#wake(s), ended: (s) => this.#sessions.delete(s),
-            }, granted);
+            const session = new Session(this.#host, granted);
             if (session.held && !this.#stopping.signal.aborted) {
                 this.#sessions.add(session);
                 this.#wake(session);
@@ -191,30 +188,18 @@ export class Holder {
             }
         }
         this.#wakesAt = Infinity;
-        due.sort((a, b) => a.tryMs - b.tryMs);
-        // A lease that is about to end must not cut the others short.
-        for (const batch of batches(due, (first, other) => other.tryMs <= 2 * first.tryMs)) {
-            void this.#renew(batch);
+        for (const batch of batches(due)) {
+            void renewAll(this.#host, batch, { signal: this.#closing.signal }, (error, failed) => this.#report(error, failed));
         }
         due.forEach((session) => { next = Math.min(next, session.wakeAt); });
         if (this.#sessions.size > 0) {
             this.#sleepUntil(next);
         }
     }
-    async #renew(batch) {
-        const timeoutMs = batch[0].tryMs;
-        const ends = batch.map((session) => session.begin());
-        const outcomes = await renewAll(this.#client, batch, { timeoutMs, tryTimeoutMs: timeoutMs, signal: this.#closing.signal });
-        const errors = batch.map((session, i) => session.renewed(outcomes[i]));
-        ends.forEach((end) => end());
-        const failed = new Map();
-        errors.forEach((error, i) => {
-            if (error && !(error instanceof LostError)) {
-                failed.set(error, failed.get(error) ?? []).get(error).push(batch[i]);
-            }
-        });
-        if (!this.#closing.signal.aborted) {
-            failed.forEach((leases, error) => this.#options.onRenewalError?.(error, leases));
+    #report(error, failed) {
+        const leases = failed.filter((session) => this.#sessions.has(session));
+        if (leases.length > 0) {
+            this.#options.onRenewalError?.(error, leases);
         }
     }
     async #release(batch, limit) {
@@ -224,17 +209,7 @@ export class Holder {
         outcomes.forEach((outcome, i) => batch[i].released(outcome));
     }
 }
-/** Divides a list into parts of at most 1000, in each of which `fits` is true of the first and the others. */
-function batches(items, fits) {
-    const all = [];
-    for (const item of items) {
-        const last = all.at(-1);
-        if (last && last.length < maxBatch && fits(last[0], item)) {
-            last.push(item);
-        }
-        else {
-            all.push([item]);
-        }
-    }
-    return all;
+/** Splits a list into parts that fit into one request. */
+function batches(items) {
+    return Array.from({ length: Math.ceil(items.length / maxBatch) }, (_, i) => items.slice(i * maxBatch, (i + 1) * maxBatch));
 }

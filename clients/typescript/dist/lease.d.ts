@@ -1,7 +1,7 @@
 import type { Client } from './client.js';
 import { FencedError, LeaseError, type FenceCause, type FenceReason } from './errors.js';
 import type { Timing } from './timing.js';
-import type { Answer, CallOptions, LeaseName, RenewBatchOptions } from './types.js';
+import type { Answer, CallOptions, LeaseName } from './types.js';
 /**
  * A key that this process owns, for as long as `check()` does not throw. It is renewed by itself
  * until it is released or lost.
@@ -33,10 +33,7 @@ export interface Lease {
      * timer: see `check()`. After a lease was resumed there is a new one here.
      */
     readonly signal: AbortSignal;
-    /**
-     * Renews the lease now. That is rarely needed. While leaders change it can throw an
-     * `OutcomeUnknownError` or an `UnavailableError` before its time is over: call it again.
-     */
+    /** Renews the lease now, which is rarely needed. The default timeout is the TTL minus the margin. */
     renew(options?: CallOptions): Promise<void>;
     /** Declares erased what was written for the key so far, for all later owners. */
     forget(options?: CallOptions): Promise<void>;
@@ -74,8 +71,6 @@ export declare class Session implements Lease {
     get renewal(): LeaseName & {
         ttlMs: number;
     };
-    /** How long one request may take. */
-    get tryMs(): number;
     /** Whether the cluster may still have the lease. */
     get ended(): boolean;
     /** When the holder has to look at the lease again. */
@@ -90,10 +85,15 @@ export declare class Session implements Lease {
     idle(): Promise<void>;
     /** Handles the outcome of a release. */
     released(outcome: Answer | LeaseError): void;
-    /** Starts a request. The returned function ends it, and lets the next begin. */
-    begin(): () => void;
-    /** Handles the outcome of a renewal. Returns its error. */
-    renewed(outcome: Answer | LeaseError): LeaseError | undefined;
+    /** Returns the number of a new renewal, and schedules the next in case this one is slow. */
+    startRenewal(): number;
+    /** Records why a renewal has not succeeded, unless a later one has. Reports whether it did. */
+    noteFailure(number: number, error: LeaseError): boolean;
+    /** Handles the outcome of a renewal, in any order. Returns its error. */
+    renewed(number: number, outcome: Answer | LeaseError): LeaseError | undefined;
 }
-/** Renews leases in one request. If that fails as a whole, each has its error. */
-export declare function renewAll(client: Client, sessions: Session[], options: RenewBatchOptions): Promise<(Answer | LeaseError)[]>;
+/**
+ * Renews leases in one request, and returns the error of each, if any. `report` receives errors and
+ * delays, unless the lease is lost or a later renewal has succeeded.
+ */
+export declare function renewAll(host: SessionHost, sessions: Session[], options: CallOptions, report?: (error: LeaseError, sessions: Session[]) => void): Promise<(LeaseError | undefined)[]>;

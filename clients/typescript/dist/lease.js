@@ -22,9 +22,11 @@ export class Session {
     #due = 0;
     #early = 0;
     #controller;
-    /** The requests of a lease go one at a time, in the order of the calls. */
+    /** Calls go one at a time, in order. Automatic renewals neither wait for them nor delay them. */
     #last = Promise.resolve();
-    #requests = 0;
+    /** The numbers of the latest renewal, and of the latest that succeeded. */
+    #started = 0;
+    #succeeded = 0;
     constructor(host, granted) {
         this.#host = host;
         this.key = granted.key;
@@ -60,8 +62,7 @@ export class Session {
         this.#checkFinal();
         await this.#inTurn(async () => {
             this.#checkEnded();
-            const [outcome] = await renewAll(this.#host.client, [this], { timeoutMs: this.tryMs, ...options });
-            const error = this.renewed(outcome);
+            const [error] = await renewAll(this.#host, [this], options);
             if (error) {
                 throw error;
             }
@@ -75,7 +76,7 @@ export class Session {
                 this.check();
             }
             this.#checkEnded();
-            const answer = await this.#host.client.forget({ ...this.name, timeoutMs: this.tryMs, ...options });
+            const answer = await this.#host.client.forget({ ...this.name, timeoutMs: Math.ceil(this.#host.timing.window), ...options });
             this.#floor = answer.forgottenAtEpoch;
         }, options.signal);
     }
@@ -103,16 +104,14 @@ export class Session {
     // For the holder.
     get name() { return { key: this.key, owner: this.owner, epoch: this.epoch }; }
     get renewal() { return { ...this.name, ttlMs: this.#host.timing.ttlMs }; }
-    /** How long one request may take. */
-    get tryMs() { return this.#host.timing.try(this.#host.timing.left(this.#end, this.#now())); }
     /** Whether the cluster may still have the lease. */
     get ended() { return this.#ended; }
     /** When the holder has to look at the lease again. */
     get wakeAt() {
-        return Math.min(this.#requests > 0 ? Infinity : this.#due, this.#fence ? Infinity : this.#deadline);
+        return Math.min(this.#due, this.#fence ? Infinity : this.#deadline);
     }
     /** Whether a renewal can be sent now. */
-    isDue(now) { return this.#requests === 0 && now >= this.#early; }
+    isDue(now) { return now >= this.#early; }
     /** Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not held. */
     fence() {
         if (this.#rolledBack.aborted) {
@@ -121,7 +120,7 @@ export class Session {
         }
         else if (!this.#fence && this.#now() >= this.#deadline) {
             const rejected = this.#failure && !isUnserved(this.#failure);
-            const unanswered = this.#failure || this.#requests > 0;
+            const unanswered = this.#started > this.#succeeded;
             this.#setFence('lease_expired_locally', rejected ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#failure);
         }
         return this.#fence;
@@ -135,19 +134,20 @@ export class Session {
     idle() { return this.#last; }
     /** Handles the outcome of a release. */
     released(outcome) { this.#ended ||= !(outcome instanceof LeaseError) || outcome instanceof LostError; }
-    /** Starts a request. The returned function ends it, and lets the next begin. */
-    begin() {
-        let done;
-        this.#last = new Promise((resolve) => { done = resolve; });
-        this.#requests++;
-        return () => {
-            this.#requests--;
-            done();
-            this.#host.wake(this);
-        };
+    /** Returns the number of a new renewal, and schedules the next in case this one is slow. */
+    startRenewal() {
+        this.#setDue(this.#now(), this.#host.timing.overlap);
+        return ++this.#started;
     }
-    /** Handles the outcome of a renewal. Returns its error. */
-    renewed(outcome) {
+    /** Records why a renewal has not succeeded, unless a later one has. Reports whether it did. */
+    noteFailure(number, error) {
+        if (number > this.#succeeded) {
+            this.#failure = error;
+        }
+        return number > this.#succeeded;
+    }
+    /** Handles the outcome of a renewal, in any order. Returns its error. */
+    renewed(number, outcome) {
         // First the deadline: whoever was told that the lease is held is told of any gap.
         this.fence();
         if (outcome instanceof LostError) {
@@ -156,13 +156,17 @@ export class Session {
         }
         const { timing } = this.#host;
         if (outcome instanceof LeaseError || outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
-            this.#failure = outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the answer is about another grant`);
-            this.#setDue(this.#now(), timing.pause(timing.left(this.#end, this.#now())));
-            return this.#failure;
+            if (number === this.#started) {
+                this.#setDue(this.#now(), timing.pause(timing.left(this.#end, this.#now())));
+            }
+            return outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the answer is about another grant`);
         }
         this.#failure = undefined;
         this.#end = Math.max(this.#end, this.#endOf(outcome));
-        this.#setDue(outcome.sentAt, timing.interval);
+        this.#succeeded = Math.max(this.#succeeded, number);
+        if (number === this.#started) {
+            this.#setDue(outcome.sentAt, timing.interval);
+        }
         if (this.#fence?.fenceReason === 'lease_expired_locally' && this.#now() < this.#deadline) {
             this.#fence = undefined; // the epoch has not changed, so nobody else was the owner
         }
@@ -207,7 +211,8 @@ export class Session {
     /** Sends a request when those of earlier calls have been answered. */
     async #inTurn(send, signal) {
         const turn = this.#last;
-        const end = this.begin();
+        let end;
+        this.#last = new Promise((resolve) => { end = resolve; });
         try {
             if (!(await settled(turn, signal))) {
                 throw new UnavailableError(`${JSON.stringify(this.key)}: an earlier request was not answered in time, and this one was not sent`, signal?.reason);
@@ -225,12 +230,26 @@ export class Session {
         }
     }
 }
-/** Renews leases in one request. If that fails as a whole, each has its error. */
-export async function renewAll(client, sessions, options) {
-    try {
-        return await client.renewBatch(sessions.map((session) => session.renewal), options);
-    }
-    catch (error) {
-        return sessions.map(() => error);
-    }
+/**
+ * Renews leases in one request, and returns the error of each, if any. `report` receives errors and
+ * delays, unless the lease is lost or a later renewal has succeeded.
+ */
+export async function renewAll(host, sessions, options, report) {
+    const numbers = sessions.map((session) => session.startRenewal());
+    const note = (errors) => {
+        const failed = new Map();
+        errors.forEach((error, i) => {
+            if (error && !(error instanceof LostError) && sessions[i].noteFailure(numbers[i], error)) {
+                failed.set(error, failed.get(error) ?? []).get(error).push(sessions[i]);
+            }
+        });
+        failed.forEach((some, error) => report?.(error, some));
+    };
+    const outcomes = await host.client.renewBatch(sessions.map((session) => session.renewal), {
+        timeoutMs: Math.ceil(host.timing.window), ...options, onDelay: (error) => note(sessions.map(() => error)),
+    }).catch((error) => sessions.map(() => error));
+    const errors = sessions.map((session, i) => session.renewed(numbers[i], outcomes[i]));
+    sessions.forEach((session) => host.wake(session));
+    note(errors);
+    return errors;
 }

@@ -21,5 +21,3 @@ export declare function unlessAborted<T>(promise: Promise<T>, signal: AbortSigna
 export declare function sleep(ms: number, signal?: AbortSignal): Promise<boolean>;
 /** Resolves to true when `promise` is settled, and to false as soon as `signal` is aborted. */
 export declare function settled(promise: Promise<unknown>, signal?: AbortSignal): Promise<boolean>;
-/** Returns a random number from half of `ms` to `ms`, so that those who failed together part. */
-export declare function jitter(ms: number): number;

@@ -105,7 +105,3 @@ export async function settled(promise, signal) {
         forget();
     }
 }
-/** Returns a random number from half of `ms` to `ms`, so that those who failed together part. */
-export function jitter(ms) {
-    return ms / 2 + (Math.random() * ms) / 2;
-}

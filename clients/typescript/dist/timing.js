@@ -10,9 +10,10 @@ export class Timing {
     }
     /** When the holder of a lease that may end at `end` has to stop. */
     deadline(end) { return end - this.marginMs; }
-    get #window() { return this.ttlMs - this.marginMs; }
+    /** How long a renewal lets the holder work, and so the timeout of its request. */
+    get window() { return this.ttlMs - this.marginMs; }
     /** The time between renewals that succeed. */
-    get interval() { return Math.min(this.ttlMs / 3, this.#window / 2); }
+    get interval() { return Math.min(this.ttlMs / 3, this.window / 2); }
     /**
      * How much time there is to save a lease: until its deadline; after that until its end, since a
      * renewal can still resume it; and after its end a whole window, since there is no hurry.
@@ -21,12 +22,12 @@ export class Timing {
         if (this.deadline(end) > now) {
             return this.deadline(end) - now;
         }
-        return end > now ? end - now : this.#window;
+        return end > now ? end - now : this.window;
     }
-    /** How long one renewal may take: three fit into the time left even if none is answered. */
-    try(left) { return Math.ceil(Math.max(left / 3, Math.min(50, this.#window / 10))); }
+    /** The time from a renewal without a response to the next. Waiting would limit the tolerable latency to half of the window. */
+    get overlap() { return this.interval / 2; }
     /** The time between a renewal that failed and the next. */
-    pause(left) { return Math.max(Math.min(left / 8, 1000), Math.min(20, this.#window / 32)); }
+    pause(left) { return Math.max(Math.min(left / 8, 1000), Math.min(20, this.window / 32)); }
     /** How long to try to release a lease: as long as something is left of it, and at least once. */
-    release(end, now) { return Math.ceil(Math.max(end - now, Math.min(this.#window / 3, 1000))); }
+    release(end, now) { return Math.ceil(Math.max(end - now, Math.min(this.window / 3, 1000))); }
 }

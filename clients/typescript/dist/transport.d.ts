@@ -1,8 +1,10 @@
 import type { Clock } from './clock.js';
 import { Fields } from './convert.js';
+import { Endpoints } from './endpoints.js';
 import { LeaseError, WrongClusterError, type RolledBackError } from './errors.js';
 import { type Identity } from './identity.js';
-import { Limit } from './limit.js';
+import { HedgePolicy } from './retry.js';
+import { Warnings } from './warnings.js';
 /** The `fetch` of the platform, or one that does the same. */
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
 /** A request of the HTTP interface, and what to make of its answer. */
@@ -14,8 +16,10 @@ export interface Request<T> {
     body?: Record<string, unknown>;
     /** It changes something, so that without an answer its outcome is unknown. */
     mutates: boolean;
-    /** Gives each try more than its third of the time left. */
-    tryTimeoutMs?: number;
+    /** Removes the connection from the pool afterwards. */
+    closeConnection?: boolean;
+    /** Is called at least every 2 s until a node has served the call. */
+    onDelay?: (error: LeaseError) => void;
     /** The error of the latest try whose outcome is unknown. Those who send the request set it. */
     unknown?: LeaseError | undefined;
     /** Has to be safe to call again. */
@@ -24,6 +28,7 @@ export interface Request<T> {
 interface TransportOptions {
     identity: Identity;
     onClusterError: (error: WrongClusterError | RolledBackError, node: string) => void;
+    onWarning: ((message: string) => void) | undefined;
     clock: Clock;
     fetch: Fetch;
     token: () => string | Promise<string>;
@@ -35,23 +40,20 @@ interface Accepted {
     /** Throws if the response must be discarded. Call it after each read: the cluster may have been replaced meanwhile. */
     verify: () => void;
 }
-/** Transport sends requests to the nodes. It stays with a node as long as that serves. */
+/** Transport sends single attempts, and holds the state that calls, waits and watches share. */
 export declare class Transport {
     #private;
     readonly clock: Clock;
     readonly identity: Identity;
+    readonly endpoints: Endpoints;
+    readonly warnings: Warnings;
+    readonly hedges: HedgePolicy;
     constructor(endpoints: readonly string[], options: TransportOptions);
-    /** The node for the next try. Any will do: it passes on to the leader what is for that. */
-    get node(): string;
-    /** Goes on to the next node, unless another call has done so since it tried `node`. */
-    leave(node: string): void;
-    /**
-     * Sends a request until a node has answered it, or `limit` is over. `renew` is called when a
-     * lease is lost that an earlier try may have been granted: if it returns true, the request has
-     * become a new attempt, and is sent again.
-     */
-    call<T>(request: Request<T>, limit: Limit, renew?: () => boolean): Promise<T>;
-    /** Makes one try at a node. */
+    /** Records that `node` has served an attempt. */
+    served(node: string): void;
+    /** Records that `node` has not served an attempt, so that the next goes elsewhere. */
+    failed(node: string, error: LeaseError): void;
+    /** Makes one attempt at a node. It settles as soon as `signal` is aborted. */
     send<T>(node: string, request: Request<T>, signal: AbortSignal): Promise<T>;
     /** Opens a stream of events. The caller reads it, and ends it with `signal`. */
     open(node: string, path: string, headers: Record<string, string>, signal: AbortSignal): Promise<{
@@ -59,6 +61,6 @@ export declare class Transport {
         verify: Accepted['verify'];
     }>;
 }
-/** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
-export declare function keepUnknown(request: Request<unknown>, refusal: LeaseError): LeaseError;
+/** Returns the error for a try that no node has answered. */
+export declare function unanswered({ operation, mutates }: Pick<Request<never>, 'operation' | 'mutates'>, node: string, error: unknown): LeaseError;
 export {};

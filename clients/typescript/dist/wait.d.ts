@@ -5,7 +5,7 @@ interface WaitOptions {
     waitMs: number;
     onWaiting: (held: HeldError) => void;
     signal?: AbortSignal | undefined;
-    /** As in {@link Transport.call}. */
+    /** As in `call`. */
     renew: () => boolean;
 }
 /**

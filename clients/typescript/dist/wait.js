@@ -1,6 +1,8 @@
-import { HeldError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
-import { Limit, jitter, onAbort } from './limit.js';
-import { keepUnknown } from './transport.js';
+import { keepUnknown } from './call.js';
+import { HeldError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
+import { Limit, onAbort } from './limit.js';
+import { backoff, pollHedgeMs } from './retry.js';
+import { unanswered } from './transport.js';
 /** When the second poll is sent: the cluster answers the first one then, and says who has the key. */
 const secondPollMs = 10;
 /** How long the first poll stays in line if the second is late. */
@@ -8,8 +10,9 @@ const firstPollMs = 250;
 const maxPollMs = 10_000;
 /** With less time left, the wait is over. */
 const minPollMs = 5;
-/** How much longer than its time in line a poll may take. */
-const pollGraceMs = 2000;
+/** After its time in the queue, a poll stays open for a TTL within these bounds. A later grant would have expired. */
+const minPollTimeoutMs = 2000;
+const maxPollTimeoutMs = 30_000;
 const maxWaitedMs = 600_000;
 /**
  * Wait is an acquire that waits in line. It sends polls with one request id, each before the one
@@ -27,7 +30,8 @@ export class Wait {
     #sent = 0;
     /** The first poll of the present attempt. */
     #attempt = 1;
-    #inFlight = 0;
+    /** The numbers of the open polls that are not overdue. */
+    #inFlight = new Set();
     #failures = 0;
     #held;
     #latest;
@@ -62,6 +66,7 @@ export class Wait {
             this.#polls.abort(new Error('the wait is over'));
         }
     }
+    get #ttlMs() { return this.#request.body['ttl_ms']; }
     get #leftMs() { return this.#began + this.#options.waitMs - performance.now(); }
     #schedule(ms) {
         clearTimeout(this.#timer);
@@ -69,8 +74,7 @@ export class Wait {
     }
     /** Sends the next poll, if there is time for one. */
     #next() {
-        const ttlMs = this.#request.body['ttl_ms'];
-        const ms = Math.floor(Math.min(this.#sent === 0 ? firstPollMs : maxPollMs, ttlMs / 4, this.#leftMs));
+        const ms = Math.floor(Math.min(this.#sent === 0 ? firstPollMs : maxPollMs, this.#ttlMs / 4, this.#leftMs));
         if (ms <= 0 || (this.#sent > 0 && ms < minPollMs)) {
             this.#endIfOver();
             return;
@@ -79,27 +83,42 @@ export class Wait {
         this.#schedule(this.#sent === 1 ? Math.min(secondPollMs, (ms * 3) / 4) : (ms * 3) / 4);
     }
     async #poll(number, ms) {
-        const node = this.#transport.node;
+        const node = this.#transport.endpoints.current;
         const began = performance.now();
         const waited = Math.min(maxWaitedMs, Math.floor(began - this.#began));
         const request = { ...this.#request, body: { ...this.#request.body, wait_ms: ms, waited_ms: waited } };
-        const limit = new Limit(ms + pollGraceMs, this.#polls.signal);
-        this.#inFlight++;
-        try {
-            const granted = await this.#transport.send(node, request, limit.signal);
-            this.#inFlight--;
-            if (number >= this.#attempt) { // a grant for an abandoned request ID has already ended
-                this.#settle?.resolve(granted);
-            }
+        const limit = new Limit(ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#ttlMs)), this.#polls.signal);
+        const { hedges } = this.#transport;
+        const deliver = (outcome) => this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });
+        // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may carry the grant.
+        const overdue = setTimeout(() => deliver(unanswered(request, node, 'no response yet')), ms + Math.max(pollHedgeMs, hedges.delay()));
+        this.#inFlight.add(number);
+        const outcome = await this.#transport.send(node, request, limit.signal).catch((error) => error);
+        clearTimeout(overdue);
+        limit.end();
+        if (this.#inFlight.has(number)) {
+            deliver(outcome);
         }
-        catch (error) {
-            this.#inFlight--;
-            if (this.#settle && number >= this.#attempt) {
-                this.#failed(error, { number, node, early: performance.now() - began < ms / 2 });
-            }
+        else if (!isUnserved(outcome)) {
+            hedges.observe(performance.now() - began - ms);
+            deliver(outcome);
         }
-        finally {
-            limit.end();
+    }
+    #receive(outcome, poll) {
+        this.#inFlight.delete(poll.number);
+        if (this.#settle && poll.number >= this.#attempt) { // a grant for an abandoned request ID has already ended
+            if (isUnserved(outcome)) {
+                this.#transport.failed(poll.node, outcome);
+            }
+            else {
+                this.#transport.served(poll.node);
+            }
+            if (outcome instanceof LeaseError) {
+                this.#failed(outcome, poll);
+            }
+            else {
+                this.#settle.resolve(outcome);
+            }
         }
         this.#endIfOver();
     }
@@ -121,12 +140,9 @@ export class Wait {
             if (error instanceof OutcomeUnknownError) {
                 this.#request.unknown = error;
             }
-            if (isUnserved(error)) {
-                this.#transport.leave(poll.node);
-            }
         }
         else {
-            if (this.#held && this.#inFlight > 0) {
+            if (this.#held && this.#inFlight.size > 0) {
                 this.#request.unknown ??= new OutcomeUnknownError(`${this.#request.operation}: another poll was still in the queue, and may have been granted`);
             }
             this.#settle?.reject(keepUnknown(this.#request, error));
@@ -140,7 +156,7 @@ export class Wait {
             return; // a newer one is there
         }
         if (this.#failures > 0) {
-            this.#schedule(jitter(Math.min(500, 5 * 2 ** this.#failures)));
+            this.#schedule(backoff(this.#failures - 1));
         }
         else if (poll.early) {
             this.#schedule(secondPollMs);
@@ -161,7 +177,7 @@ export class Wait {
         }
     }
     #endIfOver() {
-        if (this.#inFlight > 0 || this.#leftMs >= minPollMs) {
+        if (this.#inFlight.size > 0 || this.#leftMs >= minPollMs) {
             return;
         }
         if (this.#held && this.#failures === 0) {
@@ -176,7 +192,7 @@ export class Wait {
         const cause = this.#options.signal?.reason;
         const text = `${this.#request.operation}: the wait was cancelled`;
         const latest = this.#latest ? `; the latest try that failed: ${this.#latest.message}` : '';
-        if (!this.#request.unknown && this.#inFlight === 0) {
+        if (!this.#request.unknown && this.#inFlight.size === 0) {
             return new UnavailableError(text + latest, cause);
         }
         const requestId = this.#request.body['request_id'];

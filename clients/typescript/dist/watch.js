@@ -1,7 +1,9 @@
 import { queryOf } from './client.js';
 import { Fields, failure, watchMessage } from './convert.js';
 import { LeaseError, UnavailableError } from './errors.js';
-import { Limit, jitter, onAbort, sleep, unlessAborted } from './limit.js';
+import { Limit, onAbort, sleep, unlessAborted } from './limit.js';
+import { backoff } from './retry.js';
+import { unanswered } from './transport.js';
 /** A message comes at least every 5 s: after this time the connection is dead. */
 const maxSilenceMs = 12_000;
 /** Failures that pass, at this node or another. */
@@ -12,11 +14,12 @@ export async function* watch(transport, options) {
     const path = `/v1/watch${queryOf({ key: options.key, prefix: options.prefix, renewals: options.renewals, sync: options.sync })}`;
     let position = options.after ?? '';
     for (let failures = 0; !signal?.aborted; failures++) {
-        const node = transport.node;
+        const node = transport.endpoints.current;
         const connection = new AbortController();
         try {
             for await (const message of messages(transport, { node, path, position, connection, signal })) {
                 failures = 0;
+                transport.warnings.served(); // a stream says nothing about the pooled connections
                 position = message.reset ? message.position : message.position || position;
                 yield message;
             }
@@ -28,12 +31,12 @@ export async function* watch(transport, options) {
             if (error instanceof LeaseError && !passing.has(error.reason)) {
                 throw error;
             }
+            transport.failed(node, error instanceof LeaseError ? error : unanswered({ operation: 'watch', mutates: false }, node, error));
         }
         finally {
             connection.abort();
         }
-        transport.leave(node);
-        await sleep(jitter(Math.min(2000, 20 * 2 ** Math.min(failures, 10))), signal);
+        await sleep(backoff(failures), signal);
     }
 }
 /** Reads the messages of one connection. */

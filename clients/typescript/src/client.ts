@@ -1,10 +1,11 @@
+import { call, keepUnknown } from './call.js';
 import { checkAttributes, checkClusterId, checkEpoch, checkKey, checkNames, checkOwner, checkTTL, checkText, checkTimeout } from './check.js';
 import { systemClock, type Clock } from './clock.js';
 import * as convert from './convert.js';
 import { InvalidError, LeaseError, type HeldError, type RolledBackError, type WrongClusterError } from './errors.js';
 import { Identity } from './identity.js';
 import { Limit } from './limit.js';
-import { Transport, keepUnknown, type Fetch, type Request } from './transport.js';
+import { Transport, type Fetch, type Request } from './transport.js';
 import type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchMessage } from './types.js';
 import { Wait } from './wait.js';
 import { watch } from './watch.js';
@@ -15,9 +16,14 @@ export interface ClientOptions {
   clusterId?: string | undefined;
   /**
    * Is called for each attempt that fails because a node belongs to another cluster or the cluster was
-   * rolled back. Log it: waits, renewals and watches may keep retrying until an operator intervenes.
+   * rolled back. Waits, renewals and watches may keep retrying until an operator intervenes.
    */
   onClusterError?: (error: WrongClusterError | RolledBackError, endpoint: string) => void;
+  /**
+   * Receives a warning when no node has served a request for about 5 s, or a node belongs to another or a
+   * rolled-back cluster. Warnings are repeated rarely. By default they go to stderr, or the browser's console.
+   */
+  onWarning?: (message: string) => void;
   /** How long a call may take, with all its tries; 10 s by default. */
   timeoutMs?: number;
   /** Shows the nodes who this is, if they want to know. A function is called for each try. */
@@ -80,7 +86,7 @@ const callOptions = ['signal', 'timeoutMs'] as const;
 const leaseName = ['key', 'owner', 'epoch'] as const;
 
 /**
- * A client of a cluster. Each call goes to one node after the other until it is answered, or its
+ * A client of a cluster. Each call is retried and hedged across the nodes until it is served, or its
  * time is over. The error says which: "UNAVAILABLE" if it was certainly not done, and
  * "OUTCOME_UNKNOWN" if it may have been.
  *
@@ -94,13 +100,14 @@ export class Client {
 
   /** Takes the addresses of nodes, in any order: `http://10.0.0.1:7401`. It does not connect. */
   constructor(endpoints: readonly string[], options: ClientOptions = {}) {
-    checkNames(options, ['clusterId', 'onClusterError', 'timeoutMs', 'token', 'fetch', 'clock']);
+    checkNames(options, ['clusterId', 'onClusterError', 'onWarning', 'timeoutMs', 'token', 'fetch', 'clock']);
     const { token = '', clusterId, onClusterError = () => {} } = options;
     this.#timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? 10_000);
     this.clock = options.clock ?? systemClock();
     this.#transport = new Transport(endpoints, {
       identity: new Identity(clusterId === undefined ? '' : checkClusterId(clusterId)),
       onClusterError,
+      onWarning: options.onWarning,
       clock: this.clock,
       fetch: options.fetch ?? ((url, init) => fetch(url, init)),
       token: typeof token === 'string' ? () => token : token,
@@ -152,7 +159,7 @@ export class Client {
   /** Renews up to 1000 leases in one request. There is an answer or an error for each, in order. */
   renewBatch(renewals: readonly (LeaseName & { ttlMs: number })[], options: RenewBatchOptions = {}): Promise<(Answer | LeaseError)[]> {
     return this.#checked(() => {
-      checkNames(options, [...callOptions, 'tryTimeoutMs']);
+      checkNames(options, [...callOptions, 'onDelay']);
       const all = checkBatch('renewals', renewals).map((one) => {
         checkNames(one, [...leaseName, 'ttlMs']);
         return renewal(one);
@@ -242,7 +249,7 @@ export class Client {
   }
 
   /** Makes of an error in what was asked for a rejected promise. */
-  async #checked<T>(call: () => Promise<T>): Promise<T> { return call(); }
+  async #checked<T>(run: () => Promise<T>): Promise<T> { return run(); }
 
   #change(operation: string, body: Record<string, unknown>): Omit<Request<never>, 'read'> {
     return { operation: `${operation} ${JSON.stringify(body['key'])}`, path: `/v1/${operation}`, body, mutates: true };
@@ -251,7 +258,7 @@ export class Client {
   async #batch(operation: string, body: Record<string, unknown>, size: number, options: RenewBatchOptions): Promise<(Answer | LeaseError)[]> {
     const request: Request<(Answer | LeaseError)[]> = {
       operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, body, mutates: true,
-      tryTimeoutMs: options.tryTimeoutMs === undefined ? 0 : checkTimeout('tryTimeoutMs', options.tryTimeoutMs),
+      onDelay: options.onDelay,
       read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
     };
     const outcomes = await this.#call(request, options);
@@ -265,7 +272,7 @@ export class Client {
   async #call<T>(request: Request<T>, options: CallOptions, renew?: () => boolean): Promise<T> {
     const limit = new Limit(checkTimeout('timeoutMs', options.timeoutMs ?? this.#timeoutMs), options.signal);
     try {
-      return await this.#transport.call(request, limit, renew);
+      return await call(this.#transport, request, limit, renew);
     } finally {
       limit.end();
     }

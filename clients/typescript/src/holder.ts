@@ -1,8 +1,9 @@
 import { checkAttributes, checkNames, checkOwner, checkTTL, checkTimeout } from './check.js';
 import type { Client } from './client.js';
 import { FencedError, InvalidError, LostError, RolledBackError, UnavailableError, type HeldError, type LeaseError } from './errors.js';
-import { Session, renewAll, type Lease } from './lease.js';
-import { Limit, jitter, settled, sleep } from './limit.js';
+import { Session, renewAll, type Lease, type SessionHost } from './lease.js';
+import { Limit, settled, sleep } from './limit.js';
+import { backoff } from './retry.js';
 import { Timing } from './timing.js';
 import type { CallOptions } from './types.js';
 
@@ -20,7 +21,7 @@ export interface HolderOptions {
   marginMs?: number;
   /** What others can read about this process, such as its address. */
   attributes?: Record<string, string>;
-  /** Is called when a request to renew leases has failed. It is tried again, until they are over. */
+  /** Is called when a renewal has failed, and at least every 2 s while no node serves it. Renewals continue until the leases end. */
   onRenewalError?: (error: LeaseError, leases: Lease[]) => void;
 }
 
@@ -41,8 +42,6 @@ export type Work<T> = (signal: AbortSignal, lease: Lease) => T | Promise<T>;
 const releaseMs = 3000;
 /** Timers stand still while a machine sleeps: the clock is looked at this often. */
 const maxSleepMs = 1000;
-/** How often `run` checks whether a restore has replaced a rolled-back cluster. */
-const restorePollMs = 500;
 const maxBatch = 1000;
 
 /**
@@ -52,7 +51,7 @@ const maxBatch = 1000;
 export class Holder {
   readonly #client: Client;
   readonly #options: HolderOptions;
-  readonly #timing: Timing;
+  readonly #host: SessionHost;
   readonly #sessions = new Set<Session>();
   /** The works of `run`, by their leases. */
   readonly #runs = new Map<Lease, Promise<unknown>>();
@@ -72,7 +71,7 @@ export class Holder {
     }
     this.#client = client;
     this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
-    this.#timing = new Timing(ttlMs, marginMs);
+    this.#host = { client, timing: new Timing(ttlMs, marginMs), wake: (s) => this.#wake(s), ended: (s) => this.#sessions.delete(s) };
   }
 
   /** Acquires a key, or throws a HeldError at once if it is held, also if this holder has it. */
@@ -128,7 +127,7 @@ export class Holder {
     this.#stopping.abort(new UnavailableError('the holder is shutting down'));
     const leases = [...this.#sessions];
     // A work that does not end still acts for its key: that is not released.
-    const released = batches(leases.filter((lease) => !this.#runs.has(lease)), () => true).map((batch) => this.#release(batch, limit));
+    const released = batches(leases.filter((lease) => !this.#runs.has(lease))).map((batch) => this.#release(batch, limit));
     try {
       await settled(Promise.allSettled([...released, ...this.#runs.values()]), limit.signal);
       return leases.filter((lease) => !lease.ended);
@@ -152,11 +151,11 @@ export class Holder {
   async #campaign(key: string, options: WaitForOptions): Promise<Lease> {
     const limit = new Limit(checkTimeout('waitMs', options.waitMs ?? Infinity), options.signal, this.#stopping.signal);
     try {
-      for (let rest = options; ; rest = { ...options, waitMs: limit.leftMs }) {
+      for (let rest = options, failures = 0; ; rest = { ...options, waitMs: limit.leftMs }) {
         try {
           return await this.waitFor(key, rest);
         } catch (error) {
-          if (!(error instanceof RolledBackError) || !(await sleep(jitter(restorePollMs), limit.signal))) {
+          if (!(error instanceof RolledBackError) || !(await sleep(backoff(failures++), limit.signal))) {
             throw error;
           }
         }
@@ -171,9 +170,7 @@ export class Holder {
     try {
       const { owner, ttlMs, attributes = {} } = this.#options;
       const granted = await this.#client.acquire({ ...options, key, owner, ttlMs, attributes, signal: limit.signal });
-      const session = new Session({
-        client: this.#client, timing: this.#timing, wake: (s) => this.#wake(s), ended: (s) => this.#sessions.delete(s),
-      }, granted);
+      const session = new Session(this.#host, granted);
       if (session.held && !this.#stopping.signal.aborted) {
         this.#sessions.add(session);
         this.#wake(session);
@@ -231,10 +228,8 @@ export class Holder {
       }
     }
     this.#wakesAt = Infinity;
-    due.sort((a, b) => a.tryMs - b.tryMs);
-    // A lease that is about to end must not cut the others short.
-    for (const batch of batches(due, (first, other) => other.tryMs <= 2 * first.tryMs)) {
-      void this.#renew(batch);
+    for (const batch of batches(due)) {
+      void renewAll(this.#host, batch, { signal: this.#closing.signal }, (error, failed) => this.#report(error, failed));
     }
     due.forEach((session) => { next = Math.min(next, session.wakeAt); });
     if (this.#sessions.size > 0) {
@@ -242,20 +237,10 @@ export class Holder {
     }
   }
 
-  async #renew(batch: Session[]): Promise<void> {
-    const timeoutMs = batch[0]!.tryMs;
-    const ends = batch.map((session) => session.begin());
-    const outcomes = await renewAll(this.#client, batch, { timeoutMs, tryTimeoutMs: timeoutMs, signal: this.#closing.signal });
-    const errors = batch.map((session, i) => session.renewed(outcomes[i]!));
-    ends.forEach((end) => end());
-    const failed = new Map<LeaseError, Lease[]>();
-    errors.forEach((error, i) => {
-      if (error && !(error instanceof LostError)) {
-        failed.set(error, failed.get(error) ?? []).get(error)!.push(batch[i]!);
-      }
-    });
-    if (!this.#closing.signal.aborted) {
-      failed.forEach((leases, error) => this.#options.onRenewalError?.(error, leases));
+  #report(error: LeaseError, failed: Session[]): void {
+    const leases = failed.filter((session) => this.#sessions.has(session));
+    if (leases.length > 0) {
+      this.#options.onRenewalError?.(error, leases);
     }
   }
 
@@ -267,16 +252,7 @@ export class Holder {
   }
 }
 
-/** Divides a list into parts of at most 1000, in each of which `fits` is true of the first and the others. */
-function batches<T>(items: T[], fits: (first: T, other: T) => boolean): T[][] {
-  const all: T[][] = [];
-  for (const item of items) {
-    const last = all.at(-1);
-    if (last && last.length < maxBatch && fits(last[0]!, item)) {
-      last.push(item);
-    } else {
-      all.push([item]);
-    }
-  }
-  return all;
+/** Splits a list into parts that fit into one request. */
+function batches<T>(items: T[]): T[][] {
+  return Array.from({ length: Math.ceil(items.length / maxBatch) }, (_, i) => items.slice(i * maxBatch, (i + 1) * maxBatch));
 }

@@ -3,7 +3,7 @@ import { checkNames } from './check.js';
 import { FencedError, isUnserved, LeaseError, LostError, OutcomeUnknownError, UnavailableError, type FenceCause, type FenceReason } from './errors.js';
 import { Limit, onAbort, settled } from './limit.js';
 import type { Timing } from './timing.js';
-import type { Answer, CallOptions, LeaseName, RenewBatchOptions } from './types.js';
+import type { Answer, CallOptions, LeaseName } from './types.js';
 
 /**
  * A key that this process owns, for as long as `check()` does not throw. It is renewed by itself
@@ -36,10 +36,7 @@ export interface Lease {
    * timer: see `check()`. After a lease was resumed there is a new one here.
    */
   readonly signal: AbortSignal;
-  /**
-   * Renews the lease now. That is rarely needed. While leaders change it can throw an
-   * `OutcomeUnknownError` or an `UnavailableError` before its time is over: call it again.
-   */
+  /** Renews the lease now, which is rarely needed. The default timeout is the TTL minus the margin. */
   renew(options?: CallOptions): Promise<void>;
   /** Declares erased what was written for the key so far, for all later owners. */
   forget(options?: CallOptions): Promise<void>;
@@ -81,9 +78,11 @@ export class Session implements Lease {
   #due = 0;
   #early = 0;
   #controller: AbortController | undefined;
-  /** The requests of a lease go one at a time, in the order of the calls. */
+  /** Calls go one at a time, in order. Automatic renewals neither wait for them nor delay them. */
   #last: Promise<void> = Promise.resolve();
-  #requests = 0;
+  /** The numbers of the latest renewal, and of the latest that succeeded. */
+  #started = 0;
+  #succeeded = 0;
 
   constructor(host: SessionHost, granted: Answer) {
     this.#host = host;
@@ -124,8 +123,7 @@ export class Session implements Lease {
     this.#checkFinal();
     await this.#inTurn(async () => {
       this.#checkEnded();
-      const [outcome] = await renewAll(this.#host.client, [this], { timeoutMs: this.tryMs, ...options });
-      const error = this.renewed(outcome!);
+      const [error] = await renewAll(this.#host, [this], options);
       if (error) {
         throw error;
       }
@@ -140,7 +138,7 @@ export class Session implements Lease {
         this.check();
       }
       this.#checkEnded();
-      const answer = await this.#host.client.forget({ ...this.name, timeoutMs: this.tryMs, ...options });
+      const answer = await this.#host.client.forget({ ...this.name, timeoutMs: Math.ceil(this.#host.timing.window), ...options });
       this.#floor = answer.forgottenAtEpoch;
     }, options.signal);
   }
@@ -170,19 +168,16 @@ export class Session implements Lease {
   get name(): LeaseName { return { key: this.key, owner: this.owner, epoch: this.epoch }; }
   get renewal(): LeaseName & { ttlMs: number } { return { ...this.name, ttlMs: this.#host.timing.ttlMs }; }
 
-  /** How long one request may take. */
-  get tryMs(): number { return this.#host.timing.try(this.#host.timing.left(this.#end, this.#now())); }
-
   /** Whether the cluster may still have the lease. */
   get ended(): boolean { return this.#ended; }
 
   /** When the holder has to look at the lease again. */
   get wakeAt(): number {
-    return Math.min(this.#requests > 0 ? Infinity : this.#due, this.#fence ? Infinity : this.#deadline);
+    return Math.min(this.#due, this.#fence ? Infinity : this.#deadline);
   }
 
   /** Whether a renewal can be sent now. */
-  isDue(now: number): boolean { return this.#requests === 0 && now >= this.#early; }
+  isDue(now: number): boolean { return now >= this.#early; }
 
   /** Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not held. */
   fence(): FencedError | undefined {
@@ -191,7 +186,7 @@ export class Session implements Lease {
       this.#finish('lease_lost', 'rolled_back', this.#rolledBack.reason);
     } else if (!this.#fence && this.#now() >= this.#deadline) {
       const rejected = this.#failure && !isUnserved(this.#failure);
-      const unanswered = this.#failure || this.#requests > 0;
+      const unanswered = this.#started > this.#succeeded;
       this.#setFence('lease_expired_locally', rejected ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#failure);
     }
     return this.#fence;
@@ -209,20 +204,22 @@ export class Session implements Lease {
   /** Handles the outcome of a release. */
   released(outcome: Answer | LeaseError): void { this.#ended ||= !(outcome instanceof LeaseError) || outcome instanceof LostError; }
 
-  /** Starts a request. The returned function ends it, and lets the next begin. */
-  begin(): () => void {
-    let done!: () => void;
-    this.#last = new Promise((resolve) => { done = resolve; });
-    this.#requests++;
-    return () => {
-      this.#requests--;
-      done();
-      this.#host.wake(this);
-    };
+  /** Returns the number of a new renewal, and schedules the next in case this one is slow. */
+  startRenewal(): number {
+    this.#setDue(this.#now(), this.#host.timing.overlap);
+    return ++this.#started;
   }
 
-  /** Handles the outcome of a renewal. Returns its error. */
-  renewed(outcome: Answer | LeaseError): LeaseError | undefined {
+  /** Records why a renewal has not succeeded, unless a later one has. Reports whether it did. */
+  noteFailure(number: number, error: LeaseError): boolean {
+    if (number > this.#succeeded) {
+      this.#failure = error;
+    }
+    return number > this.#succeeded;
+  }
+
+  /** Handles the outcome of a renewal, in any order. Returns its error. */
+  renewed(number: number, outcome: Answer | LeaseError): LeaseError | undefined {
     // First the deadline: whoever was told that the lease is held is told of any gap.
     this.fence();
     if (outcome instanceof LostError) {
@@ -231,13 +228,17 @@ export class Session implements Lease {
     }
     const { timing } = this.#host;
     if (outcome instanceof LeaseError || outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
-      this.#failure = outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the answer is about another grant`);
-      this.#setDue(this.#now(), timing.pause(timing.left(this.#end, this.#now())));
-      return this.#failure;
+      if (number === this.#started) {
+        this.#setDue(this.#now(), timing.pause(timing.left(this.#end, this.#now())));
+      }
+      return outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the answer is about another grant`);
     }
     this.#failure = undefined;
     this.#end = Math.max(this.#end, this.#endOf(outcome));
-    this.#setDue(outcome.sentAt, timing.interval);
+    this.#succeeded = Math.max(this.#succeeded, number);
+    if (number === this.#started) {
+      this.#setDue(outcome.sentAt, timing.interval);
+    }
     if (this.#fence?.fenceReason === 'lease_expired_locally' && this.#now() < this.#deadline) {
       this.#fence = undefined; // the epoch has not changed, so nobody else was the owner
     }
@@ -291,7 +292,8 @@ export class Session implements Lease {
   /** Sends a request when those of earlier calls have been answered. */
   async #inTurn(send: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
     const turn = this.#last;
-    const end = this.begin();
+    let end!: () => void;
+    this.#last = new Promise((resolve) => { end = resolve; });
     try {
       if (!(await settled(turn, signal))) {
         throw new UnavailableError(`${JSON.stringify(this.key)}: an earlier request was not answered in time, and this one was not sent`, signal?.reason);
@@ -308,11 +310,28 @@ export class Session implements Lease {
   }
 }
 
-/** Renews leases in one request. If that fails as a whole, each has its error. */
-export async function renewAll(client: Client, sessions: Session[], options: RenewBatchOptions): Promise<(Answer | LeaseError)[]> {
-  try {
-    return await client.renewBatch(sessions.map((session) => session.renewal), options);
-  } catch (error) {
-    return sessions.map(() => error as LeaseError);
-  }
+/**
+ * Renews leases in one request, and returns the error of each, if any. `report` receives errors and
+ * delays, unless the lease is lost or a later renewal has succeeded.
+ */
+export async function renewAll(
+  host: SessionHost, sessions: Session[], options: CallOptions, report?: (error: LeaseError, sessions: Session[]) => void,
+): Promise<(LeaseError | undefined)[]> {
+  const numbers = sessions.map((session) => session.startRenewal());
+  const note = (errors: (LeaseError | undefined)[]): void => {
+    const failed = new Map<LeaseError, Session[]>();
+    errors.forEach((error, i) => {
+      if (error && !(error instanceof LostError) && sessions[i]!.noteFailure(numbers[i]!, error)) {
+        failed.set(error, failed.get(error) ?? []).get(error)!.push(sessions[i]!);
+      }
+    });
+    failed.forEach((some, error) => report?.(error, some));
+  };
+  const outcomes = await host.client.renewBatch(sessions.map((session) => session.renewal), {
+    timeoutMs: Math.ceil(host.timing.window), ...options, onDelay: (error) => note(sessions.map(() => error)),
+  }).catch((error: LeaseError) => sessions.map(() => error));
+  const errors = sessions.map((session, i) => session.renewed(numbers[i]!, outcomes[i]!));
+  sessions.forEach((session) => host.wake(session));
+  note(errors);
+  return errors;
 }

@@ -112,8 +112,3 @@ export async function settled(promise: Promise<unknown>, signal?: AbortSignal): 
     forget();
   }
 }
-
-/** Returns a random number from half of `ms` to `ms`, so that those who failed together part. */
-export function jitter(ms: number): number {
-  return ms / 2 + (Math.random() * ms) / 2;
-}

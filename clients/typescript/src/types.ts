@@ -1,3 +1,5 @@
+import type { LeaseError } from './errors.js';
+
 /** What the cluster keeps of a key. */
 export interface LeaseRecord {
   /** What is owned: 1 to 512 bytes. */
@@ -38,11 +40,8 @@ export interface CallOptions {
 }
 
 export interface RenewBatchOptions extends CallOptions {
-  /**
-   * How long to wait for one node, up to 2 s, if that is more than a third of the time left. It is
-   * for callers that have divided their time already, and call again.
-   */
-  tryTimeoutMs?: number;
+  /** Is called at least every 2 s until a node has served the call, with the reason for the delay. */
+  onDelay?: (error: LeaseError) => void;
 }
 
 /** Names a lease. */

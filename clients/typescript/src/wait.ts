@@ -1,7 +1,8 @@
-import type { LeaseError } from './errors.js';
-import { HeldError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
-import { Limit, jitter, onAbort } from './limit.js';
-import { keepUnknown, type Request, type Transport } from './transport.js';
+import { keepUnknown } from './call.js';
+import { HeldError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
+import { Limit, onAbort } from './limit.js';
+import { backoff, pollHedgeMs } from './retry.js';
+import { unanswered, type Request, type Transport } from './transport.js';
 import type { Answer } from './types.js';
 
 /** When the second poll is sent: the cluster answers the first one then, and says who has the key. */
@@ -11,15 +12,23 @@ const firstPollMs = 250;
 const maxPollMs = 10_000;
 /** With less time left, the wait is over. */
 const minPollMs = 5;
-/** How much longer than its time in line a poll may take. */
-const pollGraceMs = 2000;
+/** After its time in the queue, a poll stays open for a TTL within these bounds. A later grant would have expired. */
+const minPollTimeoutMs = 2000;
+const maxPollTimeoutMs = 30_000;
 const maxWaitedMs = 600_000;
+
+interface Poll {
+  number: number;
+  node: string;
+  /** It ended in the first half of its time in the queue. */
+  early: boolean;
+}
 
 interface WaitOptions {
   waitMs: number;
   onWaiting: (held: HeldError) => void;
   signal?: AbortSignal | undefined;
-  /** As in {@link Transport.call}. */
+  /** As in `call`. */
   renew: () => boolean;
 }
 
@@ -39,7 +48,8 @@ export class Wait {
   #sent = 0;
   /** The first poll of the present attempt. */
   #attempt = 1;
-  #inFlight = 0;
+  /** The numbers of the open polls that are not overdue. */
+  readonly #inFlight = new Set<number>();
   #failures = 0;
   #held: HeldError | undefined;
   #latest: LeaseError | undefined;
@@ -75,6 +85,7 @@ export class Wait {
     }
   }
 
+  get #ttlMs(): number { return this.#request.body!['ttl_ms'] as number; }
   get #leftMs(): number { return this.#began + this.#options.waitMs - performance.now(); }
 
   #schedule(ms: number): void {
@@ -84,8 +95,7 @@ export class Wait {
 
   /** Sends the next poll, if there is time for one. */
   #next(): void {
-    const ttlMs = this.#request.body!['ttl_ms'] as number;
-    const ms = Math.floor(Math.min(this.#sent === 0 ? firstPollMs : maxPollMs, ttlMs / 4, this.#leftMs));
+    const ms = Math.floor(Math.min(this.#sent === 0 ? firstPollMs : maxPollMs, this.#ttlMs / 4, this.#leftMs));
     if (ms <= 0 || (this.#sent > 0 && ms < minPollMs)) {
       this.#endIfOver();
       return;
@@ -95,30 +105,45 @@ export class Wait {
   }
 
   async #poll(number: number, ms: number): Promise<void> {
-    const node = this.#transport.node;
+    const node = this.#transport.endpoints.current;
     const began = performance.now();
     const waited = Math.min(maxWaitedMs, Math.floor(began - this.#began));
     const request = { ...this.#request, body: { ...this.#request.body, wait_ms: ms, waited_ms: waited } };
-    const limit = new Limit(ms + pollGraceMs, this.#polls.signal);
-    this.#inFlight++;
-    try {
-      const granted = await this.#transport.send(node, request, limit.signal);
-      this.#inFlight--;
-      if (number >= this.#attempt) { // a grant for an abandoned request ID has already ended
-        this.#settle?.resolve(granted);
+    const limit = new Limit(ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#ttlMs)), this.#polls.signal);
+    const { hedges } = this.#transport;
+    const deliver = (outcome: Answer | LeaseError): void => this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });
+    // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may carry the grant.
+    const overdue = setTimeout(() => deliver(unanswered(request, node, 'no response yet')), ms + Math.max(pollHedgeMs, hedges.delay()));
+    this.#inFlight.add(number);
+    const outcome = await this.#transport.send(node, request, limit.signal).catch((error: LeaseError) => error);
+    clearTimeout(overdue);
+    limit.end();
+    if (this.#inFlight.has(number)) {
+      deliver(outcome);
+    } else if (!isUnserved(outcome)) {
+      hedges.observe(performance.now() - began - ms);
+      deliver(outcome);
+    }
+  }
+
+  #receive(outcome: Answer | LeaseError, poll: Poll): void {
+    this.#inFlight.delete(poll.number);
+    if (this.#settle && poll.number >= this.#attempt) { // a grant for an abandoned request ID has already ended
+      if (isUnserved(outcome)) {
+        this.#transport.failed(poll.node, outcome);
+      } else {
+        this.#transport.served(poll.node);
       }
-    } catch (error) {
-      this.#inFlight--;
-      if (this.#settle && number >= this.#attempt) {
-        this.#failed(error as LeaseError, { number, node, early: performance.now() - began < ms / 2 });
+      if (outcome instanceof LeaseError) {
+        this.#failed(outcome, poll);
+      } else {
+        this.#settle.resolve(outcome);
       }
-    } finally {
-      limit.end();
     }
     this.#endIfOver();
   }
 
-  #failed(error: LeaseError, poll: { number: number; node: string; early: boolean }): void {
+  #failed(error: LeaseError, poll: Poll): void {
     if (error instanceof HeldError) {
       this.#failures = 0;
       this.#request.unknown = undefined;
@@ -134,11 +159,8 @@ export class Wait {
       if (error instanceof OutcomeUnknownError) {
         this.#request.unknown = error;
       }
-      if (isUnserved(error)) {
-        this.#transport.leave(poll.node);
-      }
     } else {
-      if (this.#held && this.#inFlight > 0) {
+      if (this.#held && this.#inFlight.size > 0) {
         this.#request.unknown ??= new OutcomeUnknownError(`${this.#request.operation}: another poll was still in the queue, and may have been granted`);
       }
       this.#settle?.reject(keepUnknown(this.#request, error));
@@ -148,12 +170,12 @@ export class Wait {
   }
 
   /** Sends the next poll earlier than planned if there may be none in line. */
-  #hasten(poll: { number: number; early: boolean }): void {
+  #hasten(poll: Poll): void {
     if (poll.number < this.#sent && this.#sent >= this.#attempt) {
       return; // a newer one is there
     }
     if (this.#failures > 0) {
-      this.#schedule(jitter(Math.min(500, 5 * 2 ** this.#failures)));
+      this.#schedule(backoff(this.#failures - 1));
     } else if (poll.early) {
       this.#schedule(secondPollMs);
     }
@@ -174,7 +196,7 @@ export class Wait {
   }
 
   #endIfOver(): void {
-    if (this.#inFlight > 0 || this.#leftMs >= minPollMs) {
+    if (this.#inFlight.size > 0 || this.#leftMs >= minPollMs) {
       return;
     }
     if (this.#held && this.#failures === 0) {
@@ -189,7 +211,7 @@ export class Wait {
     const cause: unknown = this.#options.signal?.reason;
     const text = `${this.#request.operation}: the wait was cancelled`;
     const latest = this.#latest ? `; the latest try that failed: ${this.#latest.message}` : '';
-    if (!this.#request.unknown && this.#inFlight === 0) {
+    if (!this.#request.unknown && this.#inFlight.size === 0) {
       return new UnavailableError(text + latest, cause);
     }
     const requestId = this.#request.body!['request_id'] as string;

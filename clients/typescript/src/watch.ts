@@ -1,8 +1,9 @@
 import { queryOf, type WatchOptions } from './client.js';
 import { Fields, failure, watchMessage } from './convert.js';
 import { LeaseError, UnavailableError } from './errors.js';
-import { Limit, jitter, onAbort, sleep, unlessAborted } from './limit.js';
-import type { Transport } from './transport.js';
+import { Limit, onAbort, sleep, unlessAborted } from './limit.js';
+import { backoff } from './retry.js';
+import { unanswered, type Transport } from './transport.js';
 import type { WatchMessage } from './types.js';
 
 /** A message comes at least every 5 s: after this time the connection is dead. */
@@ -17,11 +18,12 @@ export async function* watch(transport: Transport, options: WatchOptions): Async
   const path = `/v1/watch${queryOf({ key: options.key, prefix: options.prefix, renewals: options.renewals, sync: options.sync })}`;
   let position = options.after ?? '';
   for (let failures = 0; !signal?.aborted; failures++) {
-    const node = transport.node;
+    const node = transport.endpoints.current;
     const connection = new AbortController();
     try {
       for await (const message of messages(transport, { node, path, position, connection, signal })) {
         failures = 0;
+        transport.warnings.served(); // a stream says nothing about the pooled connections
         position = message.reset ? message.position : message.position || position;
         yield message;
       }
@@ -32,11 +34,11 @@ export async function* watch(transport: Transport, options: WatchOptions): Async
       if (error instanceof LeaseError && !passing.has(error.reason)) {
         throw error;
       }
+      transport.failed(node, error instanceof LeaseError ? error : unanswered({ operation: 'watch', mutates: false }, node, error));
     } finally {
       connection.abort();
     }
-    transport.leave(node);
-    await sleep(jitter(Math.min(2000, 20 * 2 ** Math.min(failures, 10))), signal);
+    await sleep(backoff(failures), signal);
   }
 }
 

@@ -185,13 +185,15 @@ export class Network {
   deaf = false;
   /** Is called when an answer has come, before the client gets it. */
   onAnswer = () => {};
-  /** Paths of the requests that got through, and how many were on their way at once. */
+  /** Paths of the requests that got through. */
   requests = [];
-  atOnce = 0;
   /** How many renewals were in one request at most. */
   largestBatch = 0;
   /** The signals of the requests that are on their way. */
   pending = new Set();
+
+  /** With a clock, `onAnswer` receives the send time of the request. */
+  constructor(clock) { this.clock = clock; }
 
   fetch = async (url, init) => {
     if (this.down) {
@@ -199,12 +201,12 @@ export class Network {
     }
     this.requests.push(new URL(url).pathname);
     this.largestBatch = Math.max(this.largestBatch, JSON.parse(init.body ?? '{}').renewals?.length ?? 0);
+    const sentAt = this.clock?.now();
     this.pending.add(init.signal);
-    this.atOnce = Math.max(this.atOnce, this.pending.size);
     try {
       const response = await fetch(url, init);
       const text = await response.text();
-      await this.onAnswer();
+      await this.onAnswer(sentAt);
       if (this.deaf) {
         throw new TypeError('the answer was lost by the test');
       }

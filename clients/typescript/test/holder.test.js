@@ -20,7 +20,7 @@ after(async () => {
 
 /** Returns a replica with a network of its own, and a clock that stands still if it is given one. */
 function replica(owner, { ttl = ttlMs, clock, ...options } = {}) {
-  const network = new Network();
+  const network = new Network(clock);
   const client = cluster.client({ fetch: network.fetch, timeoutMs: patienceMs, ...(clock && { clock: clock.now }) });
   const holder = new Holder(client, { owner, ttlMs: ttl, marginMs: ttl / 5, ...options });
   holders.push(holder);
@@ -70,14 +70,13 @@ test('it stops a margin before the end: held one tick before, and not on the tic
 test('the lease counts from the sending of the try that was answered', async () => {
   const clock = new ManualClock();
   const { client, holder, network } = replica('r1', { clock });
-  let answers = 0;
-  network.onAnswer = () => {
-    clock.ms += 1000; // on the way
-    if (++answers === 1) {
+  const began = clock.ms;
+  network.onAnswer = (sentAt) => {
+    clock.ms = Math.max(clock.ms, sentAt + 1000); // on the way
+    if (sentAt === began) {
       throw new TypeError('the answer was lost by the test');
     }
   };
-  const began = clock.ms;
   const answer = await client.acquire({ key: 'sent', owner: 'r1', ttlMs });
   assert.equal(answer.sentAt, began + 1000, 'neither the first try nor the answer');
   assert.deepEqual(await ops('sent'), ['acquire 1'], 'both tries were one attempt');
@@ -109,7 +108,7 @@ test('in an outage it stops at its deadline, and a renewal that gets through res
   const first = lease.signal;
   clock.ms += 5000;
   network.down = true;
-  await assert.rejects(lease.renew(), UnavailableError);
+  await assert.rejects(lease.renew({ timeoutMs: 100 }), UnavailableError);
   assert.equal(lease.held, true, 'a cluster that cannot be reached ends nothing before the deadline');
   clock.ms += 3500;
   assert.equal(fenceOf(lease), 'lease_expired_locally, unreachable');
@@ -206,13 +205,19 @@ test('a lease that was used up on its way is given back, and not held', async ()
 });
 
 test('the requests of a lease go one at a time, in the order of the calls', async () => {
-  const { holder, network } = replica('r1');
+  const { holder, client } = replica('r1', { clock: new ManualClock() });
   const lease = await holder.acquire('order');
-  network.atOnce = 0;
+  const steps = [];
+  for (const method of ['renewBatch', 'release']) {
+    const send = client[method].bind(client);
+    client[method] = (...args) => {
+      steps.push(method);
+      return send(...args).finally(() => steps.push('done'));
+    };
+  }
   const results = await Promise.allSettled([lease.renew(), lease.renew(), lease.release(), lease.renew()]);
   assert.deepEqual(results.map(({ status }) => status), ['fulfilled', 'fulfilled', 'fulfilled', 'rejected']);
-  assert.equal(network.atOnce, 1);
-  assert.deepEqual(await ops('order'), ['acquire 1', 'renew 1', 'renew 1', 'release 1']);
+  assert.deepEqual(steps, ['renewBatch', 'done', 'renewBatch', 'done', 'release', 'done']);
 });
 
 test('the history can be read of a prefix, and from an index on', async () => {
@@ -248,19 +253,6 @@ test('leases are renewed by themselves, those of one holder in one request', asy
   assert.ok(network.largestBatch >= 5, `${network.largestBatch} in one request`);
   assert.deepEqual(await holder.shutdown(), []);
   assert.equal((await cluster.client().list({ prefix: 'many/', heldOnly: true })).items.length, 0);
-});
-
-test('a renewal is waited for until a third of the time left is over', async () => {
-  const clock = new ManualClock();
-  const { holder, network } = replica('r1', { clock });
-  const lease = await holder.acquire('slow');
-  network.onAnswer = async () => {
-    const [signal] = network.pending;
-    await new Promise((resolve) => setTimeout(resolve, 550)); // more than a ninth
-    signal.throwIfAborted();
-  };
-  clock.ms += lease.remainingMs - 4200;
-  await eventually('it is renewed', () => lease.remainingMs > 5000);
 });
 
 test('a stall of the event loop counts as time: the first check after it throws', async () => {

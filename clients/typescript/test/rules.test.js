@@ -115,7 +115,6 @@ test('renewals come every third of the ttl, and faster as the time runs out', ()
   assert.equal(new Timing(10_000, 8000).interval, 1000, 'a small window has two');
   assert.equal(timing.deadline(20_000), 18_000);
   assert.deepEqual([10_000, 18_000, 20_000].map((now) => timing.left(20_000, now)), [8000, 2000, 8000]);
-  assert.deepEqual([6000, 600, 60].map((left) => timing.try(left)), [2000, 200, 50]);
   assert.deepEqual([8000, 800, 8].map((left) => timing.pause(left)), [1000, 100, 20]);
 });
 

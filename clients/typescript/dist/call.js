@@ -1,0 +1,219 @@
+import { InvalidError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError, isUnserved } from './errors.js';
+import { Limit, settled } from './limit.js';
+import { backoff, minAttemptMs } from './retry.js';
+import { unanswered } from './transport.js';
+const maxOpenAttempts = 8;
+/** How often a call that has not been served is reported, at least. */
+const maxReportMs = 2000;
+/**
+ * Sends a request until a node serves it or `limit` ends. It retries attempts that fail, and hedges
+ * those that are slow. `renew` is called when a lease is lost that an earlier attempt may have been
+ * granted: if it returns true, the request has a new ID and is sent again.
+ */
+export async function call(transport, request, limit, renew) {
+    for (;;) {
+        try {
+            return await new Call(transport, request, limit).run();
+        }
+        catch (error) {
+            if (!(request.unknown && error instanceof LostError && renew?.())) {
+                throw error;
+            }
+            request.unknown = undefined;
+        }
+    }
+}
+/** Call is the attempts of one request. They have no timeout of their own, and the first success wins. */
+class Call {
+    #transport;
+    #request;
+    #limit;
+    #reportMs;
+    #began = performance.now();
+    #finished = new AbortController();
+    /** Ends with the limit, or when the call has an outcome. */
+    #attempts;
+    #open = new Map();
+    /** When each endpoint was last tried. */
+    #tried = new Map();
+    #foreign = new Map();
+    #timer;
+    #failures = 0;
+    /** The next attempt replaces one that failed. */
+    #retrying = false;
+    #latest;
+    /** A node's definite error. Once it is set, no attempt starts. */
+    #rejection;
+    #success;
+    constructor(transport, request, limit) {
+        this.#transport = transport;
+        this.#request = request;
+        this.#limit = limit;
+        this.#reportMs = Math.min(maxReportMs, Math.max(minAttemptMs, limit.leftMs / 3)); // before a short lease is fenced
+        this.#attempts = new Limit(Infinity, limit.signal, this.#finished.signal);
+    }
+    async run() {
+        const reports = setInterval(() => this.#report(), this.#reportMs);
+        this.#start(this.#transport.endpoints.current);
+        this.#schedule(this.#hedgeDelay);
+        await settled(new Promise(() => { }), this.#attempts.signal);
+        await Promise.all(this.#open.values()); // cancelled attempts can make the outcome unknown
+        clearInterval(reports);
+        clearTimeout(this.#timer);
+        this.#attempts.end();
+        if (this.#success) {
+            return this.#success.value;
+        }
+        throw this.#rejection ? keepUnknown(this.#request, this.#rejection) : givenUp(this.#request, this.#limit, this.#error);
+    }
+    get #hedgeDelay() { return this.#transport.hedges.delay(this.#limit.leftMs); }
+    /** The most informative error of the attempts that were not served. */
+    get #error() {
+        const mismatch = [...this.#foreign.values()].find(({ expected }) => expected === this.#transport.identity.id);
+        return mismatch ? keepUnknown(this.#request, mismatch) : this.#request.unknown ?? this.#latest;
+    }
+    #finish() { this.#finished.abort('the attempt was cancelled'); }
+    #schedule(ms, step = () => this.#advance()) {
+        clearTimeout(this.#timer);
+        this.#timer = setTimeout(step, Math.ceil(ms));
+    }
+    /** Starts a retry or a hedge, if one is possible. */
+    #advance() {
+        const delay = this.#hedgeDelay;
+        for (const { node, began } of this.#open.keys()) {
+            if (!this.#retrying || performance.now() - began >= delay) {
+                this.#transport.endpoints.overdue(node);
+            }
+        }
+        // Half of the minimum, because timers are late.
+        const node = this.#limit.leftMs >= minAttemptMs / 2 && this.#open.size < maxOpenAttempts ? this.#route(delay) : undefined;
+        if (node) {
+            this.#start(node);
+        }
+        this.#schedule(delay);
+    }
+    /** Returns the endpoint for another attempt, and charges the budget if that is a hedge. */
+    #route(hedgeDelayMs) {
+        const { endpoints, hedges } = this.#transport;
+        const open = [...this.#open.keys()].map(({ node }) => node);
+        const nodes = endpoints.byPreference.sort((a, b) => (this.#tried.get(a) ?? -1) - (this.#tried.get(b) ?? -1));
+        if (this.#retrying && performance.now() - this.#began < endpoints.redialMs) {
+            // A retry at a dead node would cost a hedge delay. Later, it may be the only one that is back.
+            nodes.unshift(...nodes.filter((node) => !endpoints.isSilent(node)));
+        }
+        // With HTTP/1.1, a second attempt at an endpoint takes another connection, which may reach another node.
+        const redialMs = Math.max(endpoints.redialMs, hedgeDelayMs);
+        const next = nodes.find((node) => !open.includes(node) || performance.now() - this.#tried.get(node) >= redialMs);
+        // Leaving a silent node adds no load to those that work.
+        const free = this.#retrying || open.every((node) => node !== next && endpoints.isSilent(node));
+        return next && (free || hedges.spend()) ? next : undefined;
+    }
+    #start(node) {
+        const attempt = { node, began: performance.now() };
+        // Other calls may succeed on other connections to the endpoint, so this one keeps its own time.
+        const closeConnection = this.#retrying && attempt.began - this.#began >= this.#transport.endpoints.redialMs;
+        this.#retrying = false;
+        this.#tried.set(node, attempt.began);
+        const response = this.#transport.send(node, { ...this.#request, closeConnection }, this.#attempts.signal);
+        this.#open.set(attempt, response.then((value) => this.#succeeded(attempt, value), (error) => (isUnserved(error) ? this.#failed(attempt, error) : this.#rejected(attempt, error))));
+    }
+    #served(attempt) {
+        this.#open.delete(attempt);
+        this.#transport.served(attempt.node);
+        this.#transport.hedges.observe(performance.now() - attempt.began);
+        for (const other of this.#open.keys()) {
+            if (other.began < attempt.began) {
+                this.#transport.endpoints.overtaken(other.node, attempt.node);
+            }
+        }
+    }
+    #succeeded(attempt, value) {
+        this.#served(attempt);
+        if (this.#success && this.#request.mutates) { // it may have applied items of a batch that the winner did not
+            this.#request.unknown ??= unanswered(this.#request, attempt.node, 'the response was discarded');
+        }
+        this.#success ??= { value };
+        this.#finish();
+    }
+    /** Another attempt of a mutation may have caused the rejection, or may still succeed. */
+    #rejected(attempt, error) {
+        this.#served(attempt);
+        if (!this.#rejection || isInconclusive(this.#rejection)) {
+            this.#rejection = error;
+        }
+        if (this.#open.size === 0 || (!this.#request.mutates && error.reason !== 'EXHAUSTED')) {
+            this.#finish();
+        }
+        else if (isInconclusive(this.#rejection)) {
+            clearTimeout(this.#timer); // only the open attempts can tell the outcome
+        }
+        else {
+            this.#schedule(performance.now() - attempt.began + this.#hedgeDelay, () => this.#finish());
+        }
+    }
+    #failed(attempt, error) {
+        const { endpoints, identity } = this.#transport;
+        this.#open.delete(attempt);
+        if (error instanceof OutcomeUnknownError) {
+            this.#request.unknown = error;
+        }
+        if (this.#finished.signal.aborted) {
+            return;
+        }
+        this.#latest = error;
+        this.#transport.failed(attempt.node, error);
+        if (error instanceof WrongClusterError) {
+            this.#foreign.set(attempt.node, error);
+        }
+        else {
+            this.#foreign.delete(attempt.node);
+        }
+        const spareMs = this.#limit.leftMs - minAttemptMs;
+        if (endpoints.all.every((node) => this.#foreign.get(node)?.expected === identity.id)) {
+            this.#rejection ??= error;
+            this.#finish();
+        }
+        else if (!this.#rejection && spareMs > 0) {
+            this.#retrying = true;
+            this.#schedule(Math.min(spareMs, backoff(this.#failures++)));
+        }
+        else if (this.#open.size === 0) {
+            this.#finish();
+        }
+    }
+    #report() {
+        let error = this.#error;
+        for (const { node, began } of this.#open.keys()) {
+            if (!error || performance.now() - began >= this.#reportMs) {
+                error = unanswered(this.#request, node, 'no response yet');
+                this.#transport.warnings.failed(node, error);
+            }
+        }
+        this.#request.onDelay?.(error);
+    }
+}
+/** Reasons for which a repetition is turned away, and which say nothing about an earlier try. */
+const inconclusive = new Set(['UNAVAILABLE', 'EXHAUSTED', 'FORBIDDEN', 'UNAUTHENTICATED', 'WRONG_CLUSTER']);
+function isInconclusive(rejection) {
+    const bySetting = rejection instanceof InvalidError && rejection.field === 'ttl_ms'; // the limit may have changed
+    return inconclusive.has(rejection.reason) || bySetting;
+}
+/** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
+export function keepUnknown(request, refusal) {
+    return request.unknown && isInconclusive(refusal)
+        ? new OutcomeUnknownError(`${request.unknown.message}; a repetition was refused: ${refusal.message}`, refusal, requestIdOf(request))
+        : refusal;
+}
+function requestIdOf(request) {
+    return request.body?.['request_id'];
+}
+function givenUp(request, limit, error) {
+    const text = `${error.message}; given up${limit.signal.aborted ? '' : ', since there is no time for another try'}`;
+    const cause = limit.signal.aborted ? limit.signal.reason : error.cause;
+    if (error instanceof WrongClusterError) {
+        return new WrongClusterError(error.expected, error.actual, error.successor, cause);
+    }
+    return error instanceof OutcomeUnknownError
+        ? new OutcomeUnknownError(text, cause, requestIdOf(request))
+        : new UnavailableError(text, cause);
+}

@@ -1,0 +1,51 @@
+// The retry policy of calls, waits, watches and renewals. It follows the Go client: see docs/retries.md.
+/** An attempt with less time than this would only make the outcome unknown. */
+export const minAttemptMs = 50;
+/** The minimum hedge delay of polls. */
+export const pollHedgeMs = 1000;
+const minHedgeMs = 100;
+/** Applies before the first response, and leaves time to connect. */
+const firstHedgeMs = 250;
+const maxHedgeMs = 5000;
+// The hedge budget is a token bucket. It also refills with time, because a client whose node is dead
+// has no successes.
+const hedgeBurst = 10;
+const hedgesPerCall = 0.1;
+const hedgesPerSecond = 1;
+/** Returns the jittered pause before retry `n`, from 0. It grows slowly, so that it adds little to an outage. */
+export function backoff(n) {
+    return (Math.min(500, 5 * 1.2 ** n) * (1 + Math.random())) / 2;
+}
+/** HedgePolicy decides when a client sends a further attempt while one is open. */
+export class HedgePolicy {
+    /** Smoothed as in RFC 6298. */
+    #latency = 0;
+    #deviation = 0;
+    #measured = false;
+    /** Tokens missing from the bucket. */
+    #spent = 0;
+    #refilledAt = 0;
+    /** Records the latency of an attempt that was served. */
+    observe(ms) {
+        this.#measured = true;
+        this.#deviation += (Math.abs(ms - this.#latency) - this.#deviation) / 4;
+        this.#latency += (ms - this.#latency) / 8;
+        this.#spent = Math.max(0, this.#spent - hedgesPerCall);
+    }
+    /** Returns after how long an attempt is overdue. It leaves most of `leftMs` for further attempts. */
+    delay(leftMs = Infinity) {
+        const usual = this.#measured ? this.#latency + 4 * this.#deviation : firstHedgeMs;
+        return Math.min(Math.max(usual, minHedgeMs), maxHedgeMs, Math.max(minAttemptMs, leftMs / 3));
+    }
+    /** Takes a token for a hedge, and reports whether there was one. */
+    spend() {
+        const now = performance.now();
+        this.#spent = Math.max(0, this.#spent - ((now - this.#refilledAt) / 1000) * hedgesPerSecond);
+        this.#refilledAt = now;
+        if (this.#spent + 1 > hedgeBurst) {
+            return false;
+        }
+        this.#spent++;
+        return true;
+    }
+}

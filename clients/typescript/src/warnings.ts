@@ -1,0 +1,66 @@
+import type { LeaseError } from './errors.js';
+
+/** An outage is reported after this time, then whenever its length has doubled, and at least every `maxRepeatMs`. */
+const firstWarningMs = 5000;
+const maxRepeatMs = 600_000;
+/** Failures that are further apart belong to different outages. */
+const outageMemoryMs = 60_000;
+
+/** Warnings reports failures that would otherwise be retried silently. It has no timer. */
+export class Warnings {
+  readonly #warn: (message: string) => void;
+  readonly #rejectedAt = new Map<string, number>();
+  #outage: { began: number; latest: number; nextMs: number } | undefined;
+
+  constructor(warn = defaultOutput()) {
+    this.#warn = (message) => queueMicrotask(() => warn(message)); // an exception there must not change an outcome
+  }
+
+  served(): void { this.#outage = undefined; }
+
+  failed(node: string, error: LeaseError): void {
+    const now = performance.now();
+    if (!this.#outage || now - this.#outage.latest > outageMemoryMs) {
+      this.#outage = { began: now, latest: now, nextMs: firstWarningMs };
+    }
+    this.#outage.latest = now;
+    const lasted = now - this.#outage.began;
+    if (lasted >= this.#outage.nextMs) {
+      this.#outage.nextMs = lasted + Math.min(lasted, maxRepeatMs);
+      this.#warn(`the cluster has been unavailable for ${Math.round(lasted / 1000)} s; retrying. Latest error, from ${node}: ${error.message}`);
+    }
+  }
+
+  /** Reports another cluster or a rollback. Both need an operator, even if other endpoints serve. */
+  rejected(node: string, error: LeaseError): void {
+    const now = performance.now();
+    if (now - (this.#rejectedAt.get(error.reason) ?? -Infinity) >= maxRepeatMs) {
+      this.#rejectedAt.set(error.reason, now);
+      this.#warn(`cannot use the cluster at ${node}: ${error.message}`);
+    }
+  }
+}
+
+interface NodeProcess {
+  stderr?: { fd?: number };
+  getBuiltinModule?: (name: 'node:fs') => { write(fd: number, text: string, done: () => void): void } | undefined;
+}
+
+/**
+ * In Node.js the console can block the event loop, and with it fencing, for example at a paused
+ * terminal. So this writes from the thread pool, and drops warnings while a write is pending.
+ */
+function defaultOutput(): (message: string) => void {
+  const { process } = globalThis as { process?: NodeProcess };
+  let writing = false;
+  return (message) => {
+    const fs = process?.getBuiltinModule?.('node:fs');
+    const fd = process?.stderr?.fd;
+    if (!fs || fd === undefined) {
+      console.warn(`leasenode: ${message}`);
+    } else if (!writing) {
+      writing = true;
+      fs.write(fd, `leasenode: ${message}\n`, () => { writing = false; });
+    }
+  };
+}

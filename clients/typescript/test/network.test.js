@@ -1,0 +1,82 @@
+// Slow links and load balancers in front of real nodes.
+
+import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { once } from 'node:events';
+import { connect, createServer } from 'node:net';
+import test, { after, before } from 'node:test';
+import { promisify } from 'node:util';
+import { Client, Holder } from 'leasenode';
+import { Cluster, eventually, patienceMs } from './cluster.js';
+
+let cluster;
+before(async () => { cluster = await Cluster.start(); });
+after(() => cluster?.stop());
+
+/** Starts a TCP proxy. Changing its `node` affects only new connections, as with a load balancer or DNS. */
+async function startProxy(t, node, roundTripMs = 0) {
+  const proxy = { node };
+  const sockets = [];
+  const later = (step) => setTimeout(step, roundTripMs / 2).unref();
+  const server = createServer((front) => {
+    const back = connect(...proxy.node.web.split(':').reverse());
+    sockets.push(front, back);
+    for (const [from, to] of [[front, back], [back, front]]) {
+      from.on('data', (data) => later(() => to.write(data))).on('close', () => later(() => to.end())).on('error', () => {});
+    }
+  }).listen(0, '127.0.0.1');
+  t.after(() => {
+    server.close();
+    sockets.forEach((socket) => socket.destroy());
+  });
+  await once(server, 'listening');
+  return Object.assign(proxy, { url: `http://127.0.0.1:${server.address().port}` });
+}
+
+test('a holder acquires and renews at a round trip of 2.2 s', async (t) => {
+  const proxies = await Promise.all(cluster.nodes.map((node) => startProxy(t, node, 2200)));
+  const holder = new Holder(new Client(proxies.map(({ url }) => url)), { owner: 'o', ttlMs: 20_000 });
+  t.after(() => holder.close());
+  for (const lease of await Promise.all([holder.acquire('slow/a'), holder.waitFor('slow/b')].map(async (granted) => {
+    await (await granted).renew();
+    return granted;
+  }))) {
+    assert.equal(lease.epoch, 1n);
+    assert.ok(lease.held && lease.remainingMs < 14_000, `${lease.remainingMs} ms remain`);
+  }
+});
+
+test('warnings go to stderr by default', async () => {
+  const script = `
+    import { Client } from '${import.meta.resolve('leasenode')}';
+    await new Client(['${cluster.endpoints[0]}'], { clusterId: 'OTHER' }).get('k').catch(() => {});`;
+  const { stderr } = await promisify(execFile)(process.execPath, ['--input-type=module', '--eval', script]);
+  assert.match(stderr, /^leasenode: cannot use the cluster/);
+});
+
+for (const [fault, inject] of Object.entries({
+  frozen: (t, node) => {
+    node.process.kill('SIGSTOP');
+    t.after(() => node.process.kill('SIGCONT'));
+  },
+  partitioned: async (t, node) => {
+    cluster.links.cut(node);
+    t.after(() => cluster.links.heal());
+    await eventually('it has no leader', async () => !(await (await fetch(`http://${node.web}/v1/status`)).json()).leader);
+  },
+})) {
+  test(`behind a load balancer, a client leaves a ${fault} follower`, async (t) => {
+    const leader = await cluster.leader();
+    const follower = cluster.nodes.find((node) => node !== leader);
+    const balancer = await startProxy(t, follower);
+    const client = new Client([balancer.url], { timeoutMs: patienceMs });
+    const fillPool = () => Promise.all([1, 2, 3].map(() => fetch(`${balancer.url}/openapi.json`).then((response) => response.text())));
+    await fillPool();
+    await inject(t, follower);
+    if (fault === 'partitioned') {
+      await fillPool(); // idle connections may have expired meanwhile
+    }
+    balancer.node = leader;
+    assert.equal((await client.acquire({ key: fault, owner: 'o', ttlMs: patienceMs })).epoch, 1n);
+  });
+}

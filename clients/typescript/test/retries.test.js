@@ -1,0 +1,125 @@
+// The retry policy, in simulated time. These tests need no cluster.
+
+import assert from 'node:assert/strict';
+import test from 'node:test';
+import { Client, Holder } from 'leasenode';
+
+const request = { key: 'k', owner: 'o', ttlMs: 10_000 };
+const record = { key: 'k', owner: 'o', epoch: '1', lease_until_ms: 0, forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 10_000, changed: true };
+const failure = (reason) => ({ error: { reason, message: reason, metadata: {}, record, place: 0 } });
+const never = () => new Promise(() => {});
+const after = (ms, body = { ...record, results: [{ lease: record, changed: true }] }) => new Promise((resolve) => { setTimeout(() => resolve(body), ms); });
+
+/** Returns a client of three nodes. `respond` gets each attempt with its number, and returns the body. */
+function simulate(t, respond) {
+  let now = 0;
+  t.mock.timers.enable({ apis: ['setTimeout', 'setInterval'] });
+  performance.now = () => now;
+  t.after(() => { delete performance.now; });
+  const attempts = [];
+  const warnings = [];
+  const client = new Client(['http://a', 'http://b', 'http://c'], {
+    clock: () => now,
+    onWarning: (message) => warnings.push(message),
+    fetch: async (url, { signal, body }) => {
+      const attempt = { node: new URL(url).host, at: now, signal, ...JSON.parse(body) };
+      const response = await respond(attempts.push(attempt) - 1, attempt);
+      return { ok: !response.error, headers: new Headers(), text: async () => JSON.stringify(response) };
+    },
+  });
+  /** Advances time until `promise` settles. */
+  const run = async (promise) => {
+    let done = false;
+    promise.catch(() => {}).then(() => { done = true; });
+    for (await new Promise(setImmediate); !done; await new Promise(setImmediate)) {
+      assert.ok((now += 10) < 120_000, 'it never settles');
+      t.mock.timers.tick(10);
+    }
+    return promise;
+  };
+  return { client, attempts, warnings, run };
+}
+
+test('a slow attempt stays open, and the lease counts from its own send time', async (t) => {
+  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(9000) : never()));
+  assert.equal((await run(client.acquire(request))).sentAt, 0);
+  assert.equal(attempts.length, 8);
+  assert.equal(new Set(attempts.map((attempt) => attempt.request_id)).size, 1);
+  assert.ok(attempts.every(({ signal }) => signal.aborted));
+});
+
+test('a hedge overtakes a silent node, which the next call avoids', async (t) => {
+  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? never() : after(10)));
+  assert.equal((await run(client.acquire(request))).sentAt, 250);
+  await run(client.get('k'));
+  assert.deepEqual(attempts.map(({ node }) => node === attempts[1].node), [false, true, true]);
+});
+
+test('hedges have a budget, and stop once the latency is known', async (t) => {
+  const { client, attempts, run } = simulate(t, (n) => after(n < 110 ? 900 : 800));
+  await run(Promise.all(Array.from({ length: 100 }, () => client.get('k'))));
+  assert.equal(attempts.length, 110);
+  await run(client.get('k'));
+  assert.equal(attempts.length, 111);
+});
+
+test('leaving a silent node needs no budget', async (t) => {
+  const { client, attempts, run } = simulate(t, (_, { node }) => (node === attempts[0].node ? never() : after(10)));
+  await run(Promise.all(Array.from({ length: 100 }, () => client.get('k', { timeoutMs: 1000 }))));
+});
+
+for (const [rejection, firstMs, outcome] of [
+  ['LEASE_HELD', 300, 'granted'], ['LEASE_HELD', 5000, 'LEASE_HELD'], ['EXHAUSTED', 5000, 'granted'], ['EXHAUSTED', 20_000, 'OUTCOME_UNKNOWN'],
+]) {
+  test(`a hedge gets ${rejection} and the first attempt takes ${firstMs} ms: ${outcome}`, async (t) => {
+    const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(firstMs) : failure(rejection)));
+    assert.equal(await run(client.acquire(request).then(() => 'granted', ({ reason }) => reason)), outcome);
+    assert.equal(attempts.length, 2);
+  });
+}
+
+test('a cancelled attempt leaves the outcome of a batch item unknown', async (t) => {
+  const { client, run } = simulate(t, (n) => (n === 0 ? never() : { results: [failure('EXHAUSTED')] }));
+  assert.equal((await run(client.renewBatch([{ ...request, epoch: 1n }])))[0].reason, 'OUTCOME_UNKNOWN');
+});
+
+test('a wait moves on from an overdue poll, but uses its grant', async (t) => {
+  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(6000) : never()));
+  assert.equal((await run(client.acquire({ ...request, waitMs: Infinity }))).sentAt, 0);
+  assert.notEqual(attempts[2].node, attempts[0].node);
+});
+
+test('overlapping renewals keep a lease at a latency of half the TTL', async (t) => {
+  const { client, run } = simulate(t, (n, { at }) => after(n === 0 ? 10 : Math.min(5000, 3000 + at / 10)));
+  const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
+  const { signal } = await run(holder.acquire('k'));
+  await run(after(60_000));
+  assert.equal(signal.reason, undefined);
+  holder.close();
+});
+
+test('a stuck renewal is reported before the fence, and does not delay the release', async (t) => {
+  const { client, run } = simulate(t, (_, { renewals }) => (renewals ? never() : record));
+  const errors = [];
+  const holder = new Holder(client, { owner: 'o', ttlMs: 10_000, onRenewalError: (error) => errors.push(error) });
+  const lease = await run(holder.acquire('k'));
+  await run(after(6000));
+  assert.match(errors[0].message, /no response yet/);
+  await run(lease.release({ timeoutMs: 100 }));
+  holder.close();
+});
+
+for (const [name, start] of Object.entries({
+  call: (client, signal) => client.get('k', { timeoutMs: Infinity, signal }),
+  wait: (client, signal) => client.acquire({ ...request, waitMs: Infinity, signal }),
+  watch: (client, signal) => client.watch({ key: 'k', signal }).next(),
+})) {
+  test(`a ${name} at the wrong port warns, with growing intervals`, async (t) => {
+    const { client, warnings, run } = simulate(t, () => { throw new TypeError('fetch failed', { cause: { code: 'HPE_INVALID_CONSTANT' } }); });
+    const end = new AbortController();
+    setTimeout(() => end.abort(), 19_000);
+    await run(start(client, end.signal).catch(() => {}));
+    assert.equal(warnings.length, 2);
+    assert.match(warnings[0], /unavailable for [56] s.*--web-addr/);
+  });
+}
