@@ -117,9 +117,11 @@ class Call {
         const response = this.#transport.send(node, { ...this.#request, closeConnection }, this.#attempts.signal);
         this.#open.set(attempt, response.then((value) => this.#succeeded(attempt, value), (error) => (isUnserved(error) ? this.#failed(attempt, error) : this.#rejected(attempt, error))));
     }
-    #served(attempt) {
+    #responded(attempt) {
         this.#open.delete(attempt);
         this.#transport.served(attempt.node);
+    }
+    #measure(attempt) {
         this.#transport.hedges.observe(performance.now() - attempt.began);
         for (const other of this.#open.keys()) {
             if (other.began < attempt.began) {
@@ -128,7 +130,8 @@ class Call {
         }
     }
     #succeeded(attempt, value) {
-        this.#served(attempt);
+        this.#responded(attempt);
+        this.#measure(attempt);
         if (this.#success && this.#request.mutates) { // it may have applied items of a batch that the winner did not
             this.#request.unknown ??= unanswered(this.#request, attempt.node, 'the response was discarded');
         }
@@ -137,11 +140,15 @@ class Call {
     }
     /** Another attempt of a mutation may have caused the rejection, or may still succeed. */
     #rejected(attempt, error) {
-        this.#served(attempt);
-        if (!this.#rejection || isInconclusive(this.#rejection)) {
+        const overloaded = error.reason === 'EXHAUSTED';
+        this.#responded(attempt);
+        if (!overloaded) { // shedding load is quick, and must not lead to more hedges
+            this.#measure(attempt);
+        }
+        if (!this.#rejection || !isInconclusive(error)) {
             this.#rejection = error;
         }
-        if (this.#open.size === 0 || (!this.#request.mutates && error.reason !== 'EXHAUSTED')) {
+        if (this.#open.size === 0 || (!this.#request.mutates && !overloaded)) {
             this.#finish();
         }
         else if (isInconclusive(this.#rejection)) {

@@ -137,9 +137,12 @@ class Call<T> {
     ));
   }
 
-  #served(attempt: Attempt): void {
+  #responded(attempt: Attempt): void {
     this.#open.delete(attempt);
     this.#transport.served(attempt.node);
+  }
+
+  #measure(attempt: Attempt): void {
     this.#transport.hedges.observe(performance.now() - attempt.began);
     for (const other of this.#open.keys()) {
       if (other.began < attempt.began) {
@@ -149,7 +152,8 @@ class Call<T> {
   }
 
   #succeeded(attempt: Attempt, value: T): void {
-    this.#served(attempt);
+    this.#responded(attempt);
+    this.#measure(attempt);
     if (this.#success && this.#request.mutates) { // it may have applied items of a batch that the winner did not
       this.#request.unknown ??= unanswered(this.#request, attempt.node, 'the response was discarded');
     }
@@ -159,11 +163,15 @@ class Call<T> {
 
   /** Another attempt of a mutation may have caused the rejection, or may still succeed. */
   #rejected(attempt: Attempt, error: LeaseError): void {
-    this.#served(attempt);
-    if (!this.#rejection || isInconclusive(this.#rejection)) {
+    const overloaded = error.reason === 'EXHAUSTED';
+    this.#responded(attempt);
+    if (!overloaded) { // shedding load is quick, and must not lead to more hedges
+      this.#measure(attempt);
+    }
+    if (!this.#rejection || !isInconclusive(error)) {
       this.#rejection = error;
     }
-    if (this.#open.size === 0 || (!this.#request.mutates && error.reason !== 'EXHAUSTED')) {
+    if (this.#open.size === 0 || (!this.#request.mutates && !overloaded)) {
       this.#finish();
     } else if (isInconclusive(this.#rejection)) {
       clearTimeout(this.#timer); // only the open attempts can tell the outcome

@@ -63,6 +63,13 @@ test('hedges have a budget, and stop once the latency is known', async (t) => {
   assert.equal(attempts.length, 111);
 });
 
+test('quick EXHAUSTED responses do not shorten the hedge delay', async (t) => {
+  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? failure('EXHAUSTED') : after(200)));
+  await assert.rejects(run(client.get('k')), { reason: 'EXHAUSTED' });
+  await run(client.get('k'));
+  assert.equal(attempts.length, 2);
+});
+
 test('leaving a silent node needs no budget', async (t) => {
   const { client, attempts, run } = simulate(t, (_, { node }) => (node === attempts[0].node ? never() : after(10)));
   await run(Promise.all(Array.from({ length: 100 }, () => client.get('k', { timeoutMs: 1000 }))));
