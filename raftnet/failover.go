@@ -21,9 +21,10 @@ type failoverNode struct{ *Node }
 // Status implements [failover.Node].
 func (n failoverNode) Status() failover.Status {
 	_, writing := n.writes.running()
+	looping, _ := n.mainLoop.running()
 	return failover.Status{
 		Term: n.Term(), State: n.raft.State(), Leader: n.Leader(), Members: n.raft.GetConfiguration().Configuration().Servers,
-		Abstains: n.abstains(), Writing: writing, Progress: n.progress(),
+		Abstains: n.abstains(), Busy: writing || looping >= n.cfg.Tuning.MinSilence, Progress: n.progress(),
 	}
 }
 

@@ -72,8 +72,8 @@ type Stores struct {
 // Tuning has the timeouts of consensus, and the limits of the log. Safety depends on none of them.
 type Tuning struct {
 	// ElectionTimeout is how long raft lets a follower wait for its leader, a candidate for votes,
-	// and a leader for a quorum. It is a backstop for the failure detector. raft's heartbeats
-	// wait for writes, so it should exceed the slowest write plus a round trip.
+	// and a leader for a quorum. It is a backstop for the failure detector. A vote takes two
+	// writes, so it must exceed twice the slowest write plus a round trip.
 	ElectionTimeout time.Duration
 	// MinSilence is the shortest time for which a leader has to miss pings to be replaced. The
 	// failure detector raises it on slow links and busy machines.

@@ -35,8 +35,8 @@ type Status struct {
 	Members []raft.Server
 	// Abstains means that the node must not campaign.
 	Abstains bool
-	// Writing means that a write to the log or of a vote is in progress.
-	Writing bool
+	// Busy means that a write to the log or of a vote is in progress, or that raft's main loop is blocked.
+	Busy bool
 	Progress
 }
 
@@ -102,7 +102,7 @@ type Detector struct {
 // New returns a detector. Call [Detector.Run] to start it.
 func New(cfg Config) *Detector {
 	return &Detector{
-		cfg: cfg, links: map[string]*link{},
+		cfg: cfg, links: map[string]*link{}, ownStall: peak{halfLife: stallHalfLife},
 		changed: make(chan struct{}, 1), campaign: make(chan struct{}, 1), probe: make(chan struct{}, 1),
 	}
 }

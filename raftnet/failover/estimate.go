@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -33,16 +34,22 @@ func (w Window) Median() time.Duration {
 	return w.samples[n/2]
 }
 
-const peakHalfLife = 30 * time.Second
+const (
+	peakHalfLife = 30 * time.Second
+	// A node forgets its own stalls quickly, because raft's timeouts do not replace a stalled leader.
+	// If its disk is still slow, the next probe shows that.
+	stallHalfLife = time.Second
+)
 
 // peak is a maximum that decays exponentially.
 type peak struct {
-	value time.Duration
-	at    time.Time
+	value    time.Duration
+	at       time.Time
+	halfLife time.Duration // 0 means peakHalfLife
 }
 
 func (p *peak) get() time.Duration {
-	return time.Duration(float64(p.value) * math.Exp2(-time.Since(p.at).Seconds()/peakHalfLife.Seconds()))
+	return time.Duration(float64(p.value) * math.Exp2(-time.Since(p.at).Seconds()/cmp.Or(p.halfLife, peakHalfLife).Seconds()))
 }
 
 func (p *peak) add(d time.Duration) {

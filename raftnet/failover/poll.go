@@ -2,6 +2,8 @@ package failover
 
 import (
 	"cmp"
+	"math/bits"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -14,6 +16,8 @@ const (
 	pollGrace = 20 * time.Millisecond
 	// electionSteps is the most consecutive writes, or round trips, that an election takes.
 	electionSteps = 5
+	// slowWrite is the write latency from which a node is a worse candidate.
+	slowWrite = 50 * time.Millisecond
 )
 
 // tally is the result of a poll. It counts voters, including this node.
@@ -21,7 +25,7 @@ type tally struct {
 	voters int
 	// votes are leaderless, and would vote for this node.
 	votes int
-	// better are leaderless, and better candidates: by their logs, and then by their IDs.
+	// better are leaderless, and better candidates: by their logs, then their disks, then their IDs.
 	better int
 	// undecided have not failed, but are not known to be leaderless.
 	undecided int
@@ -49,13 +53,16 @@ func (d *Detector) tallyLocked(s Status) tally {
 			if ahead <= 0 {
 				t.votes++
 			}
-			if r.Electable && cmp.Or(ahead, cmp.Compare(d.cfg.ID, l.id)) > 0 {
+			if r.Electable && cmp.Or(ahead, diskRank(s.Progress)-diskRank(r.Progress), cmp.Compare(d.cfg.ID, l.id)) > 0 {
 				t.better++
 			}
 		}
 	}
 	return t
 }
+
+// diskRank is higher for a slower disk. It is coarse, so that all healthy disks are equal.
+func diskRank(p Progress) int { return bits.Len64(uint64(p.WriteLatency / slowWrite)) }
 
 // mayCampaignLocked reports whether a quorum would vote for this node, and better candidates have had
 // their turn.
@@ -71,7 +78,7 @@ func (d *Detector) mayCampaignLocked(s Status) bool {
 	if d.agreedAt.IsZero() {
 		d.agreedAt = time.Now()
 	}
-	wait := time.Duration(t.better) * d.electionTimeLocked()
+	wait := time.Duration(t.better) * d.electionTimeLocked(s)
 	if t.undecided > 0 {
 		wait += pollGrace + d.quorumRoundTripLocked(s)
 	}
@@ -80,7 +87,7 @@ func (d *Detector) mayCampaignLocked(s Status) bool {
 
 // readyToVoteLocked reports whether this node is leaderless, with a log that is not about to grow.
 func (d *Detector) readyToVoteLocked(s Status) bool {
-	return d.verdict.leaderless() && d.verdict.about(s) && !s.Writing
+	return d.verdict.leaderless() && d.verdict.about(s) && !s.Busy
 }
 
 func (d *Detector) electable(s Status) bool {
@@ -88,19 +95,28 @@ func (d *Detector) electable(s Status) bool {
 	return voter && !s.Abstains && s.Stalled < d.minStall()
 }
 
-// electionTimeLocked returns how long an election may take. It grows with each one that fails.
-func (d *Detector) electionTimeLocked() time.Duration {
-	slowest := d.schedulingDelay.get()
+// electionTimeLocked returns how long an election by the fastest quorum may take. It grows with each
+// one that fails.
+func (d *Detector) electionTimeLocked(s Status) time.Duration {
+	voters, steps := 1, []time.Duration{0}
 	for _, l := range d.links {
+		if voter, _ := suffrage(s.Members, l.id); !voter {
+			continue
+		}
+		voters++
 		if d.responsiveLocked(l) && l.report.Stalled < d.minStall() {
-			slowest = max(slowest, l.roundTrips.Median()+l.report.WriteLatency)
+			steps = append(steps, l.roundTrips.Median()+l.report.WriteLatency)
 		}
 	}
+	slices.Sort(steps)
+	slowest := max(d.schedulingDelay.get(), steps[min(voters/2, len(steps)-1)])
 	return min(d.cfg.Timeout, (2*pingInterval+electionSteps*slowest)*time.Duration(max(1, d.elections)))
 }
 
 // electingLocked reports whether the latest election may still produce a leader.
-func (d *Detector) electingLocked() bool { return time.Since(d.electionAt) < d.electionTimeLocked() }
+func (d *Detector) electingLocked(s Status) bool {
+	return time.Since(d.electionAt) < d.electionTimeLocked(s)
+}
 
 func (d *Detector) tryCampaign() {
 	var status Status

@@ -14,7 +14,7 @@ func (d *Detector) Report() Report {
 	defer d.mu.Unlock()
 	r := Report{
 		Term: s.Term, Leads: s.State == raft.Leader, Electable: d.electable(s), Progress: s.Progress,
-		Campaigning:     s.State == raft.Candidate && s.Leader == "" && (s.Writing || s.Term != d.verdict.term || d.electingLocked()),
+		Campaigning:     s.State == raft.Candidate && s.Leader == "" && (s.Busy || s.Term != d.verdict.term || d.electingLocked(s)),
 		Leaderless:      d.readyToVoteLocked(s),
 		QuorumRoundTrip: d.quorumRoundTripLocked(s),
 	}

@@ -37,7 +37,7 @@ func (d *Detector) updateVerdictLocked(s Status) {
 	}
 	if s.Leader != "" {
 		d.elections = 0
-	} else if s.Writing && d.electingLocked() { // its own term or vote: the election's time starts afterwards
+	} else if s.Busy && d.electingLocked(s) { // its own term or vote: the election's time starts afterwards
 		d.electionAt = now
 	}
 	if !d.verdict.leaderless() {
@@ -49,7 +49,7 @@ func (d *Detector) updateVerdictLocked(s Status) {
 // leaderlessReasonLocked returns why this node has no working leader. It returns "" if it has one, or
 // is about to.
 func (d *Detector) leaderlessReasonLocked(s Status) string {
-	if s.State == raft.Leader || s.Leader == "" && d.electingLocked() {
+	if s.State == raft.Leader || s.Leader == "" && d.electingLocked(s) {
 		return ""
 	}
 	l := d.links[s.Leader]
