@@ -196,7 +196,7 @@ func TestWhatARealNodeCannotTake(t *testing.T) {
 			t.Errorf("%s is possible", kind)
 		}
 	}
-	disks, err := nemesis.Parse([]string{"disk"})
+	disks, err := nemesis.Parse([]string{"disk", "slow-disks", "stalled-disks"})
 	s.do(err)
 	const inSnapshots = 1 // a death in the middle of one is a state of the disk, too
 	if got := len((cluster.Controls{Clocks: true, Pauses: true}).Possible(all)); got != len(all)-len(disks)-inSnapshots {
