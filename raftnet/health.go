@@ -6,6 +6,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/raftnet/failover"
 )
 
@@ -67,6 +68,9 @@ type stopwatch struct {
 	mu     sync.Mutex
 	began  time.Time // zero between operations
 	window failover.Window
+	// took and ended describe the latest completed operation.
+	took  time.Duration
+	ended time.Time
 }
 
 func (s *stopwatch) start() {
@@ -84,7 +88,13 @@ func (s *stopwatch) record(took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.window.Add(took)
-	s.began = time.Time{}
+	s.began, s.took, s.ended = time.Time{}, took, time.Now()
+}
+
+func (s *stopwatch) last() (took time.Duration, ended time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.took, s.ended
 }
 
 // running returns the duration so far of the operation in progress, if there is one.
@@ -108,6 +118,8 @@ type timedStores struct {
 	raft.LogStore
 	raft.StableStore
 	writes *stopwatch
+	// slowDone gets a signal after a write that took at least slowWrite.
+	slowDone chan struct{}
 	// writing is a semaphore of one, because a probe of the disk runs beside raft's main loop.
 	writing chan struct{}
 }
@@ -115,8 +127,13 @@ type timedStores struct {
 func (s timedStores) timed(write func() error) error {
 	s.writing <- struct{}{}
 	s.writes.start()
-	defer func() { s.writes.stop(); <-s.writing }()
-	return write()
+	err := write()
+	s.writes.stop()
+	if took, _ := s.writes.last(); took >= slowWrite {
+		wakeup.Signal(s.slowDone)
+	}
+	<-s.writing
+	return err
 }
 
 func (s timedStores) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }

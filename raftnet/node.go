@@ -134,10 +134,12 @@ type Node struct {
 	// carryOver has planned items that did not fit into the latest entry, for the next one.
 	// Only batchLoop uses it.
 	carryOver []*item
-	// lastBatchSize is the number of items in the latest entry. Only batchLoop uses it.
+	// lastBatchSize is the number of items in the latest entry, proposedAt its time. Only batchLoop
+	// uses them.
 	lastBatchSize int
+	proposedAt    time.Time
 	// inFlight is the number of entries that raft has not answered. entryDone signals
-	// batchLoop when one is answered.
+	// batchLoop when one is answered, and after a slow write.
 	inFlight  atomic.Int32
 	entryDone chan struct{}
 	reads     *pendingReads

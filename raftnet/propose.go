@@ -20,6 +20,9 @@ import (
 // smaller batch is merged with the mutations that arrive next.
 const inFlightEntries = 2
 
+// slowWrite is the duration of a log write from which its timing matters more than the cost of an entry.
+const slowWrite = 50 * time.Millisecond
+
 // Propose commits mutations, which the caller has validated, and returns their outcomes in
 // order. They may go into different entries. If Propose returns an error, none of them was
 // done: this node is not the leader ([lease.ErrUnavailable]), its queue is full
@@ -133,9 +136,14 @@ func (n *Node) mayPipeline() bool {
 		return true
 	case inFlightEntries:
 		return false
-	default:
-		return len(n.carryOver) > 0 || n.queue.length() >= n.lastBatchSize
 	}
+	// raft commits nothing while its main loop writes. So a slow write has to begin together with the
+	// followers' write of the previous entry: any later, and it would delay that entry.
+	running, writing := n.writes.running()
+	if took, ended := n.writes.last(); max(took, running) >= slowWrite {
+		return !writing && ended.After(n.proposedAt) && time.Since(ended) < took/8
+	}
+	return len(n.carryOver) > 0 || n.queue.length() >= n.lastBatchSize
 }
 
 // proposeEntry packs one entry and passes it to raft.
@@ -157,6 +165,7 @@ func (n *Node) proposeEntry() {
 	stamp := fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()), Term: l.term, Wall: n.cfg.Clock.Wall()}
 	number := n.entries.Add(1)
 	began := n.cfg.Clock.Monotonic()
+	n.proposedAt = time.Now()
 	future, err := n.applyEntry(fsm.EncodeBatch(stamp, bodies))
 	if err != nil {
 		finishAll(items, err)

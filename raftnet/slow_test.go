@@ -2,6 +2,8 @@ package raftnet_test
 
 import (
 	"fmt"
+	"math/rand/v2"
+	"sync"
 	"testing"
 	"time"
 
@@ -148,5 +150,27 @@ func TestTheThresholdFollowsTheRoundTrips(t *testing.T) {
 		time.Sleep(90 * time.Second)
 		c.isolate(l)
 		c.succeeded(l, afterSilence)
+	})
+}
+
+// A mutation waits for at most one write, and is then written by the leader and by a follower.
+func TestAMutationTakesAtMostThreeSlowWrites(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+		const write = time.Second
+		c.setRoundTrip(2*time.Millisecond, c.members...)
+		slowDisks(write, c.members...)
+		defer slowDisks(0, c.members...)
+		random := rand.New(rand.NewPCG(1, 2))
+		var calls sync.WaitGroup
+		for i := range 100 {
+			time.Sleep(time.Duration(random.ExpFloat64() * float64(write) / 2))
+			calls.Go(func() {
+				began := time.Now()
+				if _, err := l.do(acquire(fmt.Sprint(i), "o", time.Hour)); err != nil || time.Since(began) > write*13/4 {
+					t.Errorf("mutation %d: %v after %v", i, err, time.Since(began))
+				}
+			})
+		}
+		calls.Wait()
 	})
 }
