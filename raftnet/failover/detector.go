@@ -73,6 +73,8 @@ const (
 	pollBurst    = 60 * time.Millisecond
 	// peakFactor is the ratio of a threshold to the longest recent delay.
 	peakFactor = 4
+	// outageFactor is the ratio to the threshold from which a delay does not raise it.
+	outageFactor = 6
 	// stallFactor is the ratio of the lowest threshold for a stall to Config.MinSilence.
 	stallFactor = 5
 )
@@ -163,10 +165,12 @@ func (d *Detector) discountLocked(late time.Duration) {
 	}
 }
 
-// addDelayLocked raises a peak. One sample at most doubles the threshold: every false alarm backs it
-// off, but a single long pause does not disable the detector.
+// addDelayLocked raises a peak. One sample at most doubles the threshold, so every false alarm backs it
+// off. A delay far beyond the threshold was a real outage, and the next one should be detected as fast.
 func (d *Detector) addDelayLocked(p *peak, delay time.Duration) {
-	p.add(min(delay, 2*max(p.get(), d.cfg.MinSilence/peakFactor)))
+	if threshold := max(peakFactor*p.get(), d.cfg.MinSilence); delay < outageFactor*threshold {
+		p.add(min(delay, 2*threshold/peakFactor))
+	}
 }
 
 // thresholdLocked returns the silence after which a member is considered failed.

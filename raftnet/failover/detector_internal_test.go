@@ -8,18 +8,16 @@ import (
 )
 
 func TestThisNodesOwnPauseIsNotSilence(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		d := New(Config{MinSilence: 300 * time.Millisecond})
-		l := &link{sentAt: time.Now(), waitingSince: time.Now()}
-		d.links["leader"] = l
-		time.Sleep(10 * time.Second)
-		d.discountLocked(10 * time.Second)
-		if threshold := d.thresholdLocked(l); !d.responsiveLocked(l) || threshold != 600*time.Millisecond {
-			t.Errorf("silence %v, threshold %v", l.silence(), threshold)
-		}
-		time.Sleep(600 * time.Millisecond)
-		if d.responsiveLocked(l) {
-			t.Error("one pause has disabled the detector")
-		}
-	})
+	for pause, want := range map[time.Duration]time.Duration{time.Second: 600 * time.Millisecond, time.Minute: 300 * time.Millisecond} {
+		bubble.Test(t, func(t *testing.T) {
+			d := New(Config{MinSilence: 300 * time.Millisecond})
+			l := &link{sentAt: time.Now(), waitingSince: time.Now()}
+			d.links["leader"] = l
+			time.Sleep(pause)
+			d.discountLocked(pause)
+			if threshold := d.thresholdLocked(l); !d.responsiveLocked(l) || threshold != want {
+				t.Errorf("after %v: silence %v, threshold %v", pause, l.silence(), threshold)
+			}
+		})
+	}
 }
