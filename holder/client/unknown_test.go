@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -123,5 +124,38 @@ func TestARequestOfABatchIsNotCalledUndoneAfterALostAnswer(t *testing.T) {
 		if err != nil || lease.CodeOf(outcomes[0].Err) != lease.CodeOutcomeUnknown {
 			t.Errorf("got %+v, %v", outcomes, err)
 		}
+	})
+}
+
+func TestClosingTheClientLeavesTheOutcomeUnknown(t *testing.T) {
+	for _, wait := range []time.Duration{0, time.Minute} {
+		withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
+			delayResponses(time.Hour, nodes...)
+			time.AfterFunc(time.Second, func() { _ = c.Close() })
+			_, err := c.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
+			wantCode(t, "wait "+wait.String(), err, lease.CodeOutcomeUnknown)
+		})
+	}
+}
+
+func TestALateRejectionDoesNotHideTheGrantOfANewerPoll(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		store := liveStore(t)
+		nodes, c := startInBubble(t, 1, store)
+		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
+			switch n {
+			case 1:
+				defer time.Sleep(2 * time.Second)
+				return serve()
+			case 2:
+				_, err := serve()
+				wantCode(t, "the second poll", err, "")
+				return nil, errReset
+			}
+			return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+		}
+		time.AfterFunc(time.Second, func() { releaseFirst(t, store) })
+		_, err := c.Acquire(within(t, 10*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 5 * time.Second})
+		wantCode(t, "the wait", err, lease.CodeOutcomeUnknown)
 	})
 }

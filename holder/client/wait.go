@@ -47,6 +47,8 @@ type wait struct {
 	failures int
 	begins   bool // the next poll is a first one
 	held     *lease.HeldError
+	// unknownPoll is the newest poll with an unknown outcome. Older ones say nothing about it.
+	unknownPoll int
 	// unserved is the error of the latest poll that was not served. Polls set it themselves,
 	// since nobody receives their results once the wait has ended.
 	unserved atomic.Pointer[error]
@@ -116,7 +118,8 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Answer, error) {
 				continue
 			}
 			if err := w.sendPoll(pollCtx, length); err != nil {
-				return lease.Answer{}, err
+				w.noteOpenPolls()
+				return lease.Answer{}, retry.GiveUp(ctx, err, w.unknown)
 			}
 			pause := length * 3 / 4
 			if w.begins {
@@ -173,7 +176,7 @@ func (w *wait) scheduleNext(next *time.Timer, r pollResult) {
 
 // timedOut returns the error of a wait that is over.
 func (w *wait) timedOut() error {
-	if w.held == nil || w.failures > 0 {
+	if w.held == nil || w.failures > 0 || w.unknown != nil {
 		return errWaitTimedOut
 	}
 	return w.held
@@ -228,7 +231,10 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 	switch {
 	case errors.As(err, &held):
 		conns.noteAnswer(r.conn.addr, wire.LeaderOf(r.failed))
-		w.failures, w.unknown, w.held = 0, nil, held
+		w.failures, w.held = 0, held
+		if r.number >= w.unknownPoll {
+			w.unknown = nil
+		}
 		w.notify(held)
 		return lease.Answer{}, nil, false
 	case lost && w.ownRequestID:
@@ -240,19 +246,26 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 	case restoring: // it passes
 		w.notify(err)
 	case errors.Is(err, lease.ErrOutcomeUnknown):
-		w.unknown = err
+		w.unknown, w.unknownPoll = err, max(w.unknownPoll, r.number)
 		fallthrough
 	case errors.Is(err, lease.ErrUnavailable):
 		conns.noteFailure(r.conn.addr, r.failed)
 	default:
 		conns.noteAnswer(r.conn.addr, wire.LeaderOf(r.failed))
-		if w.unknown == nil && w.held != nil && w.inFlight > 0 {
-			w.unknown = fmt.Errorf("%s: another poll was still in the queue: %w", a.operation, lease.ErrOutcomeUnknown)
+		if w.held != nil {
+			w.noteOpenPolls()
 		}
 		return lease.Answer{}, lease.KeepUnknown(w.unknown, err), true
 	}
 	w.failures++
 	return lease.Answer{}, nil, false
+}
+
+// noteOpenPolls makes the outcome unknown if the wait ends with a poll that may be granted.
+func (w *wait) noteOpenPolls() {
+	if w.unknown == nil && w.inFlight > 0 {
+		w.unknown = fmt.Errorf("%s: another poll was still in the queue: %w", w.rpc().operation, lease.ErrOutcomeUnknown)
+	}
 }
 
 // notify reports a try that does not end the call to the caller.

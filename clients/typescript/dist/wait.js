@@ -28,6 +28,10 @@ export class Wait {
     #timer;
     #settle;
     #sent = 0;
+    /** The endpoint of the newest poll. */
+    #sentTo = '';
+    /** The newest poll with an unknown outcome. Older ones say nothing about it. */
+    #unknownPoll = 0;
     /** The first poll of the present attempt. */
     #attempt = 1;
     /** The numbers of the open polls that are not overdue. */
@@ -93,6 +97,7 @@ export class Wait {
         // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may carry the grant.
         const overdue = setTimeout(() => deliver(unanswered(request, node, 'no response yet')), ms + Math.max(pollHedgeMs, hedges.delay()));
         this.#inFlight.add(number);
+        this.#sentTo = node;
         const outcome = await this.#transport.send(node, request, limit.signal).catch((error) => error);
         clearTimeout(overdue);
         limit.end();
@@ -125,7 +130,9 @@ export class Wait {
     #failed(error, poll) {
         if (error instanceof HeldError) {
             this.#failures = 0;
-            this.#request.unknown = undefined;
+            if (poll.number >= this.#unknownPoll) {
+                this.#request.unknown = undefined;
+            }
             this.#tell(error);
         }
         else if (error instanceof LostError && this.#options.renew()) {
@@ -139,6 +146,7 @@ export class Wait {
             this.#latest = error;
             if (error instanceof OutcomeUnknownError) {
                 this.#request.unknown = error;
+                this.#unknownPoll = Math.max(this.#unknownPoll, poll.number);
             }
         }
         else {
@@ -148,11 +156,12 @@ export class Wait {
             this.#settle?.reject(keepUnknown(this.#request, error));
             return;
         }
-        this.#hasten(poll);
+        this.#hasten(poll, error);
     }
     /** Sends the next poll earlier than planned if there may be none in line. */
-    #hasten(poll) {
-        if (poll.number < this.#sent && this.#sent >= this.#attempt) {
+    #hasten(poll, error) {
+        const stranded = isUnserved(error) && poll.node === this.#sentTo; // the newest poll is at a node that does not serve
+        if (poll.number < this.#sent && this.#sent >= this.#attempt && !stranded) {
             return; // a newer one is there
         }
         if (this.#failures > 0) {
@@ -180,7 +189,7 @@ export class Wait {
         if (this.#inFlight.size > 0 || this.#leftMs >= minPollMs) {
             return;
         }
-        if (this.#held && this.#failures === 0) {
+        if (this.#held && this.#failures === 0 && !this.#request.unknown) {
             this.#settle?.reject(this.#held);
         }
         else {

@@ -46,6 +46,10 @@ export class Wait {
   #timer: ReturnType<typeof setTimeout> | undefined;
   #settle: { resolve: (granted: Answer | undefined) => void; reject: (error: unknown) => void } | undefined;
   #sent = 0;
+  /** The endpoint of the newest poll. */
+  #sentTo = '';
+  /** The newest poll with an unknown outcome. Older ones say nothing about it. */
+  #unknownPoll = 0;
   /** The first poll of the present attempt. */
   #attempt = 1;
   /** The numbers of the open polls that are not overdue. */
@@ -115,6 +119,7 @@ export class Wait {
     // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may carry the grant.
     const overdue = setTimeout(() => deliver(unanswered(request, node, 'no response yet')), ms + Math.max(pollHedgeMs, hedges.delay()));
     this.#inFlight.add(number);
+    this.#sentTo = node;
     const outcome = await this.#transport.send(node, request, limit.signal).catch((error: LeaseError) => error);
     clearTimeout(overdue);
     limit.end();
@@ -146,7 +151,9 @@ export class Wait {
   #failed(error: LeaseError, poll: Poll): void {
     if (error instanceof HeldError) {
       this.#failures = 0;
-      this.#request.unknown = undefined;
+      if (poll.number >= this.#unknownPoll) {
+        this.#request.unknown = undefined;
+      }
       this.#tell(error);
     } else if (error instanceof LostError && this.#options.renew()) {
       // A poll was granted, its answer was lost, and the lease is over: nobody has used it.
@@ -158,6 +165,7 @@ export class Wait {
       this.#latest = error;
       if (error instanceof OutcomeUnknownError) {
         this.#request.unknown = error;
+        this.#unknownPoll = Math.max(this.#unknownPoll, poll.number);
       }
     } else {
       if (this.#held && this.#inFlight.size > 0) {
@@ -166,12 +174,13 @@ export class Wait {
       this.#settle?.reject(keepUnknown(this.#request, error));
       return;
     }
-    this.#hasten(poll);
+    this.#hasten(poll, error);
   }
 
   /** Sends the next poll earlier than planned if there may be none in line. */
-  #hasten(poll: Poll): void {
-    if (poll.number < this.#sent && this.#sent >= this.#attempt) {
+  #hasten(poll: Poll, error: LeaseError): void {
+    const stranded = isUnserved(error) && poll.node === this.#sentTo; // the newest poll is at a node that does not serve
+    if (poll.number < this.#sent && this.#sent >= this.#attempt && !stranded) {
       return; // a newer one is there
     }
     if (this.#failures > 0) {
@@ -199,7 +208,7 @@ export class Wait {
     if (this.#inFlight.size > 0 || this.#leftMs >= minPollMs) {
       return;
     }
-    if (this.#held && this.#failures === 0) {
+    if (this.#held && this.#failures === 0 && !this.#request.unknown) {
       this.#settle?.reject(this.#held);
     } else {
       this.#settle?.resolve(undefined);

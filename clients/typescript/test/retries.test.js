@@ -96,6 +96,17 @@ test('a wait moves on from an overdue poll, but uses its grant', async (t) => {
   assert.notEqual(attempts[2].node, attempts[0].node);
 });
 
+test('a wait leaves a silent node although its newest poll is not overdue', async (t) => {
+  const { client, attempts, run } = simulate(t, (_, { node }) => (node === attempts[0].node ? never() : record));
+  const { sentAt } = await run(client.acquire({ ...request, ttlMs: 60_000, waitMs: Infinity }));
+  assert.ok(sentAt < 1500, `${sentAt} ms`);
+});
+
+test('a late rejection does not hide the grant of a newer poll', async (t) => {
+  const { client, run } = simulate(t, (n) => (n === 0 ? after(2000, failure('LEASE_HELD')) : failure(n === 1 ? 'OUTCOME_UNKNOWN' : 'UNAVAILABLE')));
+  await assert.rejects(run(client.acquire({ ...request, waitMs: 5000 })), { reason: 'OUTCOME_UNKNOWN' });
+});
+
 test('overlapping renewals keep a lease at a latency of half the TTL', async (t) => {
   const { client, run } = simulate(t, (n, { at }) => after(n === 0 ? 10 : Math.min(5000, 3000 + at / 10)));
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
