@@ -329,6 +329,23 @@ func TestABatchHasAResultForEachRenewal(t *testing.T) {
 	}
 }
 
+func TestAnUnservedBatchFailsAsAWhole(t *testing.T) {
+	leader, _ := startPair(t)
+	for want, outcomes := range map[lease.Code][]lease.Outcome{
+		lease.CodeUnavailable:    {{Err: lease.ErrUnavailable}, {Err: lease.ErrUnavailable}},
+		lease.CodeOutcomeUnknown: {{Err: lease.ErrOutcomeUnknown}, {Err: lease.ErrOutcomeUnknown}},
+		"":                       {{Err: lease.ErrUnavailable}, {Err: lease.ErrOutcomeUnknown}},
+	} {
+		leader.locked(func() {
+			leader.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) { return outcomes, nil }
+		})
+		_, err := leader.leases.BatchRenew(within(t), &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("a"), renewal("b")}})
+		if lease.CodeOf(wire.FromCall(err, wire.Mutates)) != want {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
 func TestABatchOfReleasesHasAResultForEach(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() {

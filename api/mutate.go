@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
@@ -98,11 +99,17 @@ func mutated(a lease.Answer, err error) (*leasepb.Answer, error) {
 	return wire.MutationAnswerToProto(a), nil
 }
 
-// proposeAll proposes mutations and returns an outcome for each.
+// proposeAll proposes mutations and returns an outcome for each. If all are unavailable, or all
+// unknown, the call fails: a client would take a response for success, and cancel its other attempts.
 func (s *leaseServer) proposeAll(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	outcomes, err := s.node.Backend().Propose(ctx, mutations)
 	if err == nil && len(outcomes) != len(mutations) {
 		err = fmt.Errorf("%d mutations have %d outcomes: %w", len(mutations), len(outcomes), lease.ErrOutcomeUnknown)
+	}
+	for _, code := range []lease.Code{lease.CodeUnavailable, lease.CodeOutcomeUnknown} {
+		if err == nil && len(outcomes) > 0 && !slices.ContainsFunc(outcomes, func(o lease.Outcome) bool { return lease.CodeOf(o.Err) != code }) {
+			return nil, outcomes[0].Err
+		}
 	}
 	return outcomes, err
 }
