@@ -6,7 +6,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/raftnet/failover"
 )
 
@@ -117,9 +116,8 @@ func (s *stopwatch) recent() failover.Window {
 type timedStores struct {
 	raft.LogStore
 	raft.StableStore
-	writes *stopwatch
-	// slowDone gets a signal after a write that took at least slowWrite.
-	slowDone chan struct{}
+	writes  *stopwatch
+	written func() // called after each write
 	// writing is a semaphore of one, because a probe of the disk runs beside raft's main loop.
 	writing chan struct{}
 }
@@ -129,9 +127,7 @@ func (s timedStores) timed(write func() error) error {
 	s.writes.start()
 	err := write()
 	s.writes.stop()
-	if took, _ := s.writes.last(); took >= slowWrite {
-		wakeup.Signal(s.slowDone)
-	}
+	s.written()
 	<-s.writing
 	return err
 }

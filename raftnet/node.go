@@ -139,7 +139,7 @@ type Node struct {
 	lastBatchSize int
 	proposedAt    time.Time
 	// inFlight is the number of entries that raft has not answered. entryDone signals
-	// batchLoop when one is answered, and after a slow write.
+	// batchLoop when one is written or answered.
 	inFlight  atomic.Int32
 	entryDone chan struct{}
 	reads     *pendingReads

@@ -137,13 +137,23 @@ func (n *Node) mayPipeline() bool {
 	case inFlightEntries:
 		return false
 	}
-	// raft commits nothing while its main loop writes. So a slow write has to begin together with the
-	// followers' write of the previous entry: any later, and it would delay that entry.
-	running, writing := n.writes.running()
-	if took, ended := n.writes.last(); max(took, running) >= slowWrite {
-		return !writing && ended.After(n.proposedAt) && time.Since(ended) < took/8
+	switch took, ended := n.writes.last(); {
+	case ended.Before(n.proposedAt): // raft could not take it yet, and the batch can still grow
+		return false
+	case took >= slowWrite:
+		// raft commits nothing while its main loop writes. So a slow write has to begin together with
+		// the followers' write of the previous entry: any later, and it would delay that entry.
+		return ended.After(n.proposedAt) && time.Since(ended) < took/8
+	default:
+		return len(n.carryOver) > 0 || n.queue.length() >= n.lastBatchSize
 	}
-	return len(n.carryOver) > 0 || n.queue.length() >= n.lastBatchSize
+}
+
+// wakeAfterWrite lets batchLoop check whether it can pipeline an entry.
+func (n *Node) wakeAfterWrite() {
+	if n.inFlight.Load() > 0 {
+		wakeup.Signal(n.entryDone)
+	}
 }
 
 // proposeEntry packs one entry and passes it to raft.

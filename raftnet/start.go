@@ -9,7 +9,7 @@ import (
 
 // startRaft starts raft with its stores and its transport.
 func (n *Node) startRaft() error {
-	n.stores = timedStores{LogStore: n.cfg.Stores.Logs, StableStore: n.cfg.Stores.Stable, writes: &n.writes, slowDone: n.entryDone, writing: make(chan struct{}, 1)}
+	n.stores = timedStores{LogStore: n.cfg.Stores.Logs, StableStore: n.cfg.Stores.Stable, writes: &n.writes, written: n.wakeAfterWrite, writing: make(chan struct{}, 1)}
 	var err error
 	if n.log, err = newBoundedLog(n.stores, n.cfg.Tuning.Limits); err != nil {
 		return errors.Join(fmt.Errorf("read the log: %w", err), n.cfg.Transport.Close())
