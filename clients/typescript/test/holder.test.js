@@ -266,7 +266,7 @@ test('a stall of the event loop counts as time: the first check after it throws'
 });
 
 test('run has its work hold the key, and gives it back', async () => {
-  const { holder } = replica('r1');
+  const { holder } = replica('r1', { ttl: patienceMs });
   const result = await holder.run('run', async (signal, lease) => {
     assert.equal(signal.aborted, false);
     await assert.rejects(replica('r2').holder.acquire('run'), HeldError);
