@@ -31,7 +31,7 @@ storage:
   className: ""
 
 # There is no CPU limit on purpose. A process that has used up its quota is stopped for the rest
-# of the period, and a leader that is stopped for half a second loses leadership. A request
+# of the period, and a leader that is stopped for 0.3 s can lose leadership. A request
 # guarantees a share without stopping anybody.
 #
 # The memory limit covers the state, some 200 MiB for watchers and the log, and up to 1 GiB of

@@ -141,8 +141,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Whether the node knows a leader, and has caught up since its start. An election, of
-          # up to 3 s, does not take all pods out of the service.
+          # Whether the node is in contact with a leader, has disk space and keeps up. Three
+          # failures take 6 s, so an election does not take all pods out of the service.
           readinessProbe:
             httpGet:
               path: /readyz
