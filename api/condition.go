@@ -16,6 +16,8 @@ type Condition struct {
 	WriteLatency time.Duration
 	// CommitLatency is the leader's time from proposing an entry to applying it.
 	CommitLatency time.Duration
+	// Failover is the expected time to replace a silent leader.
+	Failover time.Duration
 	// RoundTrips has the duration of a ping to each member that responds, by ID.
 	RoundTrips map[string]time.Duration
 }
@@ -45,11 +47,11 @@ func (c Condition) readIndexTimeout() time.Duration { return 2 * (c.peerTimeout(
 // acquire and the first renewal must both complete within 4/5 of the TTL. Each may wait for the
 // previous commit, for its own, and for a failover.
 func (c Condition) safeTTL() time.Duration {
-	const failover, step = 500 * time.Millisecond, 100 * time.Millisecond
+	const step = 100 * time.Millisecond
 	if c.CommitLatency == 0 {
 		return 0
 	}
-	call := 2*c.CommitLatency + failover
+	call := 2*c.CommitLatency + c.Failover
 	return (2 * call * 5 / 4).Truncate(step) + step
 }
 

@@ -30,12 +30,12 @@ func TestASlowClusterIsReadyAndItsStatusNamesTheCause(t *testing.T) {
 	follower := startWith(t, "n2", func(f *fakeNode, n *api.Node) {
 		f.leader, f.peers["n1"] = api.Leader{ID: "n1"}, distantConn{leader.peer, roundTrip}
 		n.Condition = func() api.Condition {
-			return api.Condition{WriteLatency: time.Second, CommitLatency: 3 * time.Second, RoundTrips: map[string]time.Duration{"n1": roundTrip}}
+			return api.Condition{WriteLatency: time.Second, CommitLatency: 3 * time.Second, Failover: 2 * time.Second, RoundTrips: map[string]time.Duration{"n1": roundTrip}}
 		}
 	})
 	awaitReady(t, follower)
 	s := clusterStatus(t, follower)
-	if !s.GetMembers()[0].GetHealthy() || !s.GetMembers()[1].GetHealthy() || s.GetCommitLatencyMs() != 3000 || s.GetSafeTtlMs() != 16_300 {
+	if !s.GetMembers()[0].GetHealthy() || !s.GetMembers()[1].GetHealthy() || s.GetCommitLatencyMs() != 3000 || s.GetSafeTtlMs() != 20_100 {
 		t.Errorf("got %v", s)
 	}
 	want := []string{"link between n1 and n2: a round trip takes 1500 ms", "disk of n2: a log write takes 1000 ms"}

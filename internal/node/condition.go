@@ -17,6 +17,8 @@ func (n *Node) condition() api.Condition {
 	}
 	h := r.Health()
 	c := api.Condition{WriteLatency: h.WriteLatency, CommitLatency: h.CommitLatency, RoundTrips: map[string]time.Duration{}}
+	// Detection takes 6% of the election timeout. The rest is for the election and the retry.
+	c.Failover = max(n.cfg.ElectionTimeout, DefaultElectionTimeout) / 10
 	for id, p := range h.Peers {
 		if p.RoundTrip > 0 && !isSilent(h, id) {
 			c.RoundTrips[peer.NodeName(id)] = p.RoundTrip
