@@ -40,9 +40,10 @@ type boltStore interface {
 }
 
 // boltOptions returns the options of bbolt. The list of free pages is not written, since it grows
-// with the file: bbolt rebuilds it at each start.
+// with the file: bbolt rebuilds it at each start. The file starts at 1 MiB, because each doubling costs
+// an fsync, and a new log would double every few seconds.
 func boltOptions() *bbolt.Options {
-	return &bbolt.Options{Timeout: time.Second, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType}
+	return &bbolt.Options{Timeout: time.Second, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType, InitialMmapSize: 1 << 20}
 }
 
 // openBolt verifies and opens the file. It writes the metadata record again, since raft-boltdb
