@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/raftnet"
 )
 
 // packTogether blocks the log with as many entries in flight as are allowed. Mutations that
@@ -195,7 +194,7 @@ func TestLatePollsEndWithTheLeadership(t *testing.T) {
 				t.Errorf("%v", got.err)
 			}
 		}
-		if took := time.Since(began); took > raftnet.DefaultTuning().ElectionTimeout+time.Second {
+		if took := time.Since(began); took > 3*time.Second {
 			t.Errorf("answered after %v", took)
 		}
 	})

@@ -148,7 +148,8 @@ type Node struct {
 	// disputed is the index given to SetDisputed.
 	disputed atomic.Uint64
 
-	detector *failover.Detector
+	detector   *failover.Detector
+	quorumLost atomic.Pointer[chan struct{}] // see quorumLoop
 	// These time the writes to the stores, the batches of the state machine, raft's main loop, and
 	// the entries that this node proposes.
 	writes, applies, mainLoop, commits stopwatch
@@ -195,6 +196,7 @@ func Open(cfg Config) (*Node, error) {
 	n.acks = newAckTracker(newBackoffLimiter(n), n.abstains, cfg.Tuning.AppendBytes)
 	n.waits = newWaitQueues(n.ctx, n.queue, cfg.Metrics)
 	n.waits.now, n.waits.clusterNow = cfg.Clock.Monotonic, n.Reading
+	n.quorumLost.Store(new(make(chan struct{})))
 	n.detector = n.newFailureDetector()
 	if err := n.startRaft(); err != nil {
 		n.stop()
@@ -214,6 +216,7 @@ func Open(cfg Config) (*Node, error) {
 	}
 	n.joined.Go(n.watchMainLoop)
 	n.joined.Go(n.handoverLoop)
+	n.joined.Go(n.quorumLoop)
 	n.joined.Go(func() { n.detector.Run(n.ctx) })
 	return n, nil
 }

@@ -37,7 +37,7 @@ type poll struct {
 //
 // Of two polls, the later is the one with the larger Waited, or if that is equal the one that
 // arrived later. An earlier poll that arrives after a later one waits too, and takes over if
-// the later one ends first. When this node loses the leadership, polls that are not in an entry
+// the later one ends first. When this node loses the leadership or its quorum, polls that are not in an entry
 // end with [lease.ErrUnavailable]. Too many waiters, or too many polls of one attempt, are an
 // [*lease.ExhaustedError].
 //
@@ -46,6 +46,12 @@ type poll struct {
 func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Answer, error) {
 	if !n.Leads() {
 		return lease.Answer{}, n.notLeader()
+	}
+	quorumLost := *n.quorumLost.Load()
+	select {
+	case <-quorumLost:
+		return lease.Answer{}, n.noQuorum()
+	default:
 	}
 	p, err := n.waits.join(ctx, lp)
 	if err != nil {
@@ -57,7 +63,13 @@ func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Answer, error) {
 		for {
 			select {
 			case <-p.done:
+				if _, held := errors.AsType[*lease.HeldError](p.outcome.Err); held && quorumLost == nil {
+					return lease.Outcome{Err: n.noQuorum()} // the key may be free at a successor
+				}
 				return p.outcome
+			case <-quorumLost:
+				quorumLost = nil
+				n.waits.pollExpired(p)
 			case <-timer.C:
 				n.waits.pollExpired(p)
 			case <-ctx.Done():

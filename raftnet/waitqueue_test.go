@@ -11,7 +11,6 @@ import (
 
 	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/raftnet"
 )
 
 // The first waiter gets the key first, in the same entry as the release.
@@ -183,7 +182,7 @@ func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 				t.Errorf("%v", got.err)
 			}
 		}
-		if took := time.Since(began); took > raftnet.DefaultTuning().ElectionTimeout+time.Second {
+		if took := time.Since(began); took > 3*time.Second {
 			t.Errorf("answered after %v", took)
 		}
 		next := c.leader(l)
