@@ -1,0 +1,28 @@
+// Package flow names the clients between which a node shares its capacity, like the flows of
+// Kubernetes' API Priority and Fairness. A flow is an authenticated identity, or else a source address.
+// The node's own work has the empty name.
+package flow
+
+import (
+	"context"
+	"strings"
+)
+
+// AddressPrefix begins the name of a flow that is a source address.
+const AddressPrefix = "@"
+
+type key struct{}
+
+// With returns a context for work on behalf of the named flow.
+func With(ctx context.Context, name string) context.Context {
+	return context.WithValue(ctx, key{}, name)
+}
+
+// Of returns the name of the flow of ctx.
+func Of(ctx context.Context) string {
+	name, _ := ctx.Value(key{}).(string)
+	return name
+}
+
+// IsIdentity reports whether the named flow is an authenticated identity.
+func IsIdentity(name string) bool { return name != "" && !strings.HasPrefix(name, AddressPrefix) }
