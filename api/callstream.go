@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/sendbudget"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -112,6 +113,10 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 		ctx = context.WithValue(ctx, expectedClusterKey{}, string(id[:min(len(id), lease.MaxClusterIDBytes+1)]))
 		call.ClusterId = nil
 	}
+	if s.service.mode == localOnly {
+		ctx = flow.With(ctx, string(call.GetFlow()))
+	}
+	call.Flow = nil // no budget counts it
 	response, err := handle(s.service, ctx, func(into any) error { return s.decode(call, into.(*envelope)) }, s.intercept)
 	if err != nil {
 		return nil, err

@@ -3,8 +3,6 @@ package api
 import (
 	"context"
 	"fmt"
-	"net"
-	"net/netip"
 	"runtime"
 	"strings"
 	"sync"
@@ -202,19 +200,4 @@ func atMost(d time.Duration, done func()) func() {
 			done()
 		}
 	}
-}
-
-// clientName returns the name under which a client has its turns: whom its certificate names, if
-// it has one, and its address. An IPv6 client has a whole network of addresses.
-func clientName(identity string, addr net.Addr) string {
-	host := addr.String()
-	if from, err := netip.ParseAddrPort(host); err == nil {
-		bits := 32
-		if from.Addr().Unmap().Is6() {
-			bits = 64
-		}
-		network, _ := from.Addr().Unmap().Prefix(bits) // cannot fail: the address has these bits
-		host = network.String()
-	}
-	return identity + "@" + host
 }

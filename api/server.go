@@ -125,10 +125,10 @@ func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, opt
 	for _, o := range observers {
 		unary, stream = append(unary, o.unary), append(stream, o.stream)
 	}
-	unary = append(append(unary, guard.status, guard.recover, cluster.unary), guards...)
+	unary = append(append(unary, guard.status, guard.recover, n.flowUnary, cluster.unary), guards...)
 	intercept := interceptors{
 		call:   chainUnary(append(unary, defaultDeadline, n.Calls.reserveAnswer, n.Calls.intercept)),
-		stream: chainStream(append(stream, guard.statusStream, guard.recoverStream, cluster.stream, decodeStream)),
+		stream: chainStream(append(stream, guard.statusStream, guard.recoverStream, cluster.stream, n.flowStream, decodeStream)),
 	}
 	intercept.unary = chainUnary([]grpc.UnaryServerInterceptor{intercept.call, countAnswers, budgetPages})
 	return grpc.NewServer(append(options,

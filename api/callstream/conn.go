@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/flow"
 )
 
 // unaryPeriod is how long calls stay unary after a server had no call streams. Later the address
@@ -87,7 +88,7 @@ func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, reques
 	if err != nil {
 		return wire.Unsent(status.Errorf(codes.Internal, "encode the request: %v", err))
 	}
-	call := &pending{call: leasepb.Call{Method: method, Request: encoded}, done: make(chan struct{})}
+	call := &pending{call: leasepb.Call{Method: method, Request: encoded, Flow: []byte(flow.Of(ctx))}, done: make(chan struct{})}
 	if parent := wire.Traceparent(ctx); parent != "" {
 		call.call.Traceparent = []byte(parent)
 	}

@@ -27,7 +27,7 @@ const maxHeaderBytes = 64 << 10
 func DialOptions() []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithStatsHandler(deliveryTracker{}),
-		grpc.WithChainUnaryInterceptor(markUnsent, exchangeClusterID),
+		grpc.WithChainUnaryInterceptor(markUnsent, exchangeClusterID, sendFlow),
 		grpc.WithMaxHeaderListSize(maxHeaderBytes),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(wire.MaxAnswerBytes)),
 		grpc.WithDisableRetry(),

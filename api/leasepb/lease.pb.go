@@ -71,12 +71,11 @@
 package leasepb
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -324,6 +323,8 @@ type Call struct {
 	// The traceparent of W3C Trace Context, as a unary call has it in its headers; empty if
 	// nobody traces the call. More than 128 bytes are ignored.
 	Traceparent []byte `protobuf:"bytes,6,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	// The identity or address of the client for which a node forwards the call. Ignored on the API port.
+	Flow []byte `protobuf:"bytes,7,opt,name=flow,proto3" json:"flow,omitempty"`
 	// The request header "leasenode-cluster-id" of this call.
 	ClusterId     []byte `protobuf:"bytes,50,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -398,6 +399,13 @@ func (x *Call) GetCancel() bool {
 func (x *Call) GetTraceparent() []byte {
 	if x != nil {
 		return x.Traceparent
+	}
+	return nil
+}
+
+func (x *Call) GetFlow() []byte {
+	if x != nil {
+		return x.Flow
 	}
 	return nil
 }
@@ -4284,7 +4292,7 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"\n" +
 	"\x13leasepb/lease.proto\x12\fleasenode.v1\"5\n" +
 	"\tCallBatch\x12(\n" +
-	"\x05calls\x18\x01 \x03(\v2\x12.leasenode.v1.CallR\x05calls\"\xd6\x01\n" +
+	"\x05calls\x18\x01 \x03(\v2\x12.leasenode.v1.CallR\x05calls\"\xea\x01\n" +
 	"\x04Call\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12,\n" +
 	"\x06method\x18\x02 \x01(\x0e2\x14.leasenode.v1.MethodR\x06method\x12\x1d\n" +
@@ -4292,7 +4300,8 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"timeout_ms\x18\x03 \x01(\x03R\ttimeoutMs\x12\x18\n" +
 	"\arequest\x18\x04 \x01(\fR\arequest\x12\x16\n" +
 	"\x06cancel\x18\x05 \x01(\bR\x06cancel\x12 \n" +
-	"\vtraceparent\x18\x06 \x01(\fR\vtraceparent\x12\x1d\n" +
+	"\vtraceparent\x18\x06 \x01(\fR\vtraceparent\x12\x12\n" +
+	"\x04flow\x18\a \x01(\fR\x04flow\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x182 \x01(\fR\tclusterId\";\n" +
 	"\n" +
@@ -4645,80 +4654,77 @@ func file_leasepb_lease_proto_rawDescGZIP() []byte {
 	return file_leasepb_lease_proto_rawDescData
 }
 
-var (
-	file_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-	file_leasepb_lease_proto_msgTypes  = make([]protoimpl.MessageInfo, 64)
-	file_leasepb_lease_proto_goTypes   = []any{
-		Method(0),                     // 0: leasenode.v1.Method
-		Consistency(0),                // 1: leasenode.v1.Consistency
-		MemberAction(0),               // 2: leasenode.v1.MemberAction
-		(*CallBatch)(nil),             // 3: leasenode.v1.CallBatch
-		(*Call)(nil),                  // 4: leasenode.v1.Call
-		(*ReplyBatch)(nil),            // 5: leasenode.v1.ReplyBatch
-		(*Reply)(nil),                 // 6: leasenode.v1.Reply
-		(*Attribute)(nil),             // 7: leasenode.v1.Attribute
-		(*Record)(nil),                // 8: leasenode.v1.Record
-		(*Answer)(nil),                // 9: leasenode.v1.Answer
-		(*Leader)(nil),                // 10: leasenode.v1.Leader
-		(*Refusal)(nil),               // 11: leasenode.v1.Refusal
-		(*AcquireRequest)(nil),        // 12: leasenode.v1.AcquireRequest
-		(*AcquireResponse)(nil),       // 13: leasenode.v1.AcquireResponse
-		(*RenewRequest)(nil),          // 14: leasenode.v1.RenewRequest
-		(*RenewResponse)(nil),         // 15: leasenode.v1.RenewResponse
-		(*BatchRenewRequest)(nil),     // 16: leasenode.v1.BatchRenewRequest
-		(*BatchRenewResponse)(nil),    // 17: leasenode.v1.BatchRenewResponse
-		(*MutationResult)(nil),        // 18: leasenode.v1.MutationResult
-		(*Failure)(nil),               // 19: leasenode.v1.Failure
-		(*ReleaseRequest)(nil),        // 20: leasenode.v1.ReleaseRequest
-		(*ReleaseResponse)(nil),       // 21: leasenode.v1.ReleaseResponse
-		(*BatchReleaseRequest)(nil),   // 22: leasenode.v1.BatchReleaseRequest
-		(*BatchReleaseResponse)(nil),  // 23: leasenode.v1.BatchReleaseResponse
-		(*ForgetRequest)(nil),         // 24: leasenode.v1.ForgetRequest
-		(*ForgetResponse)(nil),        // 25: leasenode.v1.ForgetResponse
-		(*EvictRequest)(nil),          // 26: leasenode.v1.EvictRequest
-		(*EvictResponse)(nil),         // 27: leasenode.v1.EvictResponse
-		(*RetireRequest)(nil),         // 28: leasenode.v1.RetireRequest
-		(*RetireResponse)(nil),        // 29: leasenode.v1.RetireResponse
-		(*GetRequest)(nil),            // 30: leasenode.v1.GetRequest
-		(*GetResponse)(nil),           // 31: leasenode.v1.GetResponse
-		(*ListRequest)(nil),           // 32: leasenode.v1.ListRequest
-		(*ListResponse)(nil),          // 33: leasenode.v1.ListResponse
-		(*HistoryRequest)(nil),        // 34: leasenode.v1.HistoryRequest
-		(*HistoryResponse)(nil),       // 35: leasenode.v1.HistoryResponse
-		(*HistoryEntry)(nil),          // 36: leasenode.v1.HistoryEntry
-		(*WaitersRequest)(nil),        // 37: leasenode.v1.WaitersRequest
-		(*WaitersResponse)(nil),       // 38: leasenode.v1.WaitersResponse
-		(*Waiter)(nil),                // 39: leasenode.v1.Waiter
-		(*WatchRequest)(nil),          // 40: leasenode.v1.WatchRequest
-		(*Position)(nil),              // 41: leasenode.v1.Position
-		(*WatchResponse)(nil),         // 42: leasenode.v1.WatchResponse
-		(*WatchEvent)(nil),            // 43: leasenode.v1.WatchEvent
-		(*StatusRequest)(nil),         // 44: leasenode.v1.StatusRequest
-		(*StatusResponse)(nil),        // 45: leasenode.v1.StatusResponse
-		(*PendingNode)(nil),           // 46: leasenode.v1.PendingNode
-		(*ChangeMemberRequest)(nil),   // 47: leasenode.v1.ChangeMemberRequest
-		(*ChangeMemberResponse)(nil),  // 48: leasenode.v1.ChangeMemberResponse
-		(*InitRequest)(nil),           // 49: leasenode.v1.InitRequest
-		(*InitResponse)(nil),          // 50: leasenode.v1.InitResponse
-		(*GetSettingsRequest)(nil),    // 51: leasenode.v1.GetSettingsRequest
-		(*ChangeSettingsRequest)(nil), // 52: leasenode.v1.ChangeSettingsRequest
-		(*SettingsResponse)(nil),      // 53: leasenode.v1.SettingsResponse
-		(*BackupRequest)(nil),         // 54: leasenode.v1.BackupRequest
-		(*BackupResponse)(nil),        // 55: leasenode.v1.BackupResponse
-		(*RestoreRequest)(nil),        // 56: leasenode.v1.RestoreRequest
-		(*RestoreResponse)(nil),       // 57: leasenode.v1.RestoreResponse
-		(*Member)(nil),                // 58: leasenode.v1.Member
-		(*RefusalsRequest)(nil),       // 59: leasenode.v1.RefusalsRequest
-		(*RefusalsResponse)(nil),      // 60: leasenode.v1.RefusalsResponse
-		(*RefusedCall)(nil),           // 61: leasenode.v1.RefusedCall
-		nil,                           // 62: leasenode.v1.Failure.MetadataEntry
-		(*ListResponse_Lease)(nil),    // 63: leasenode.v1.ListResponse.Lease
-		nil,                           // 64: leasenode.v1.StatusResponse.DigestsEntry
-		nil,                           // 65: leasenode.v1.ChangeSettingsRequest.SettingsEntry
-		nil,                           // 66: leasenode.v1.SettingsResponse.SettingsEntry
-	}
-)
-
+var file_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_leasepb_lease_proto_goTypes = []any{
+	(Method)(0),                   // 0: leasenode.v1.Method
+	(Consistency)(0),              // 1: leasenode.v1.Consistency
+	(MemberAction)(0),             // 2: leasenode.v1.MemberAction
+	(*CallBatch)(nil),             // 3: leasenode.v1.CallBatch
+	(*Call)(nil),                  // 4: leasenode.v1.Call
+	(*ReplyBatch)(nil),            // 5: leasenode.v1.ReplyBatch
+	(*Reply)(nil),                 // 6: leasenode.v1.Reply
+	(*Attribute)(nil),             // 7: leasenode.v1.Attribute
+	(*Record)(nil),                // 8: leasenode.v1.Record
+	(*Answer)(nil),                // 9: leasenode.v1.Answer
+	(*Leader)(nil),                // 10: leasenode.v1.Leader
+	(*Refusal)(nil),               // 11: leasenode.v1.Refusal
+	(*AcquireRequest)(nil),        // 12: leasenode.v1.AcquireRequest
+	(*AcquireResponse)(nil),       // 13: leasenode.v1.AcquireResponse
+	(*RenewRequest)(nil),          // 14: leasenode.v1.RenewRequest
+	(*RenewResponse)(nil),         // 15: leasenode.v1.RenewResponse
+	(*BatchRenewRequest)(nil),     // 16: leasenode.v1.BatchRenewRequest
+	(*BatchRenewResponse)(nil),    // 17: leasenode.v1.BatchRenewResponse
+	(*MutationResult)(nil),        // 18: leasenode.v1.MutationResult
+	(*Failure)(nil),               // 19: leasenode.v1.Failure
+	(*ReleaseRequest)(nil),        // 20: leasenode.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),       // 21: leasenode.v1.ReleaseResponse
+	(*BatchReleaseRequest)(nil),   // 22: leasenode.v1.BatchReleaseRequest
+	(*BatchReleaseResponse)(nil),  // 23: leasenode.v1.BatchReleaseResponse
+	(*ForgetRequest)(nil),         // 24: leasenode.v1.ForgetRequest
+	(*ForgetResponse)(nil),        // 25: leasenode.v1.ForgetResponse
+	(*EvictRequest)(nil),          // 26: leasenode.v1.EvictRequest
+	(*EvictResponse)(nil),         // 27: leasenode.v1.EvictResponse
+	(*RetireRequest)(nil),         // 28: leasenode.v1.RetireRequest
+	(*RetireResponse)(nil),        // 29: leasenode.v1.RetireResponse
+	(*GetRequest)(nil),            // 30: leasenode.v1.GetRequest
+	(*GetResponse)(nil),           // 31: leasenode.v1.GetResponse
+	(*ListRequest)(nil),           // 32: leasenode.v1.ListRequest
+	(*ListResponse)(nil),          // 33: leasenode.v1.ListResponse
+	(*HistoryRequest)(nil),        // 34: leasenode.v1.HistoryRequest
+	(*HistoryResponse)(nil),       // 35: leasenode.v1.HistoryResponse
+	(*HistoryEntry)(nil),          // 36: leasenode.v1.HistoryEntry
+	(*WaitersRequest)(nil),        // 37: leasenode.v1.WaitersRequest
+	(*WaitersResponse)(nil),       // 38: leasenode.v1.WaitersResponse
+	(*Waiter)(nil),                // 39: leasenode.v1.Waiter
+	(*WatchRequest)(nil),          // 40: leasenode.v1.WatchRequest
+	(*Position)(nil),              // 41: leasenode.v1.Position
+	(*WatchResponse)(nil),         // 42: leasenode.v1.WatchResponse
+	(*WatchEvent)(nil),            // 43: leasenode.v1.WatchEvent
+	(*StatusRequest)(nil),         // 44: leasenode.v1.StatusRequest
+	(*StatusResponse)(nil),        // 45: leasenode.v1.StatusResponse
+	(*PendingNode)(nil),           // 46: leasenode.v1.PendingNode
+	(*ChangeMemberRequest)(nil),   // 47: leasenode.v1.ChangeMemberRequest
+	(*ChangeMemberResponse)(nil),  // 48: leasenode.v1.ChangeMemberResponse
+	(*InitRequest)(nil),           // 49: leasenode.v1.InitRequest
+	(*InitResponse)(nil),          // 50: leasenode.v1.InitResponse
+	(*GetSettingsRequest)(nil),    // 51: leasenode.v1.GetSettingsRequest
+	(*ChangeSettingsRequest)(nil), // 52: leasenode.v1.ChangeSettingsRequest
+	(*SettingsResponse)(nil),      // 53: leasenode.v1.SettingsResponse
+	(*BackupRequest)(nil),         // 54: leasenode.v1.BackupRequest
+	(*BackupResponse)(nil),        // 55: leasenode.v1.BackupResponse
+	(*RestoreRequest)(nil),        // 56: leasenode.v1.RestoreRequest
+	(*RestoreResponse)(nil),       // 57: leasenode.v1.RestoreResponse
+	(*Member)(nil),                // 58: leasenode.v1.Member
+	(*RefusalsRequest)(nil),       // 59: leasenode.v1.RefusalsRequest
+	(*RefusalsResponse)(nil),      // 60: leasenode.v1.RefusalsResponse
+	(*RefusedCall)(nil),           // 61: leasenode.v1.RefusedCall
+	nil,                           // 62: leasenode.v1.Failure.MetadataEntry
+	(*ListResponse_Lease)(nil),    // 63: leasenode.v1.ListResponse.Lease
+	nil,                           // 64: leasenode.v1.StatusResponse.DigestsEntry
+	nil,                           // 65: leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 66: leasenode.v1.SettingsResponse.SettingsEntry
+}
 var file_leasepb_lease_proto_depIdxs = []int32{
 	4,  // 0: leasenode.v1.CallBatch.calls:type_name -> leasenode.v1.Call
 	0,  // 1: leasenode.v1.Call.method:type_name -> leasenode.v1.Method

@@ -82,7 +82,7 @@ func TestWhatAnEmbedderLinks(t *testing.T) {
 	if len(linked) < 10 {
 		t.Fatalf("%q", linked)
 	}
-	ours := []string{"internal/wakeup", "internal/timerheap", "internal/tlsfiles", "holder", "holder/client", "holder/internal/clock", "internal/logqueue", "holder/internal/retry", "lease", "api/callstream", "api/leasepb", "api/wire"}
+	ours := []string{"internal/flow", "internal/wakeup", "internal/timerheap", "internal/tlsfiles", "holder", "holder/client", "holder/internal/clock", "internal/logqueue", "holder/internal/retry", "lease", "api/callstream", "api/leasepb", "api/wire"}
 	for _, pkg := range linked {
 		if name, own := strings.CutPrefix(pkg, module); own && !slices.Contains(ours, name) {
 			t.Errorf("it links %s of ours", name)

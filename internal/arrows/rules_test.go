@@ -32,7 +32,7 @@ func rows() []row {
 		{packages: "raftnet/storage", may: []string{"raftnet/storage/wal"}},
 		{packages: "raftnet/storage/wal", may: []string{"internal/wakeup"}},
 
-		{packages: "api", may: []string{"api/access", "api/callstream", "api/leasepb", "api/peerpb", "api/sendbudget", "api/turns", "api/watch", "api/wire", "fsm/query", "lease"}},
+		{packages: "api", may: []string{"internal/flow", "api/access", "api/callstream", "api/leasepb", "api/peerpb", "api/sendbudget", "api/turns", "api/watch", "api/wire", "fsm/query", "lease"}},
 		{packages: "api/web", may: []string{"internal/quote", "api/leasepb", "api/webpb", "api/wire", "lease"}},
 		{packages: "api/watch", may: []string{"api/leasepb", "api/sendbudget", "api/wire", "fsm/query", "lease"}},
 		{packages: "api/access", may: []string{"lease"}},
@@ -43,7 +43,7 @@ func rows() []row {
 		{packages: "api/webpb"},
 		{packages: "api/peerpb"},
 		{packages: "api/wire", may: []string{"api/leasepb", "lease"}},
-		{packages: "api/callstream", may: []string{"internal/wakeup", "api/leasepb", "api/wire"}},
+		{packages: "api/callstream", may: []string{"internal/flow", "internal/wakeup", "api/leasepb", "api/wire"}},
 
 		{packages: "holder", may: []string{"internal/logqueue", "internal/timerheap", "internal/wakeup", "holder/internal/...", "lease"}},
 		{packages: "holder/client", may: []string{"internal/logqueue", "internal/tlsfiles", "api/callstream", "api/leasepb", "api/wire", "holder/internal/...", "lease"}},
