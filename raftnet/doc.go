@@ -21,5 +21,5 @@
 //
 // docs/design.md lists all corrections, under "What raft is kept from doing".
 //
-// Start reading at [Node], then propose.go and batch.go for the path of a mutation.
+// Start reading at [Node], then propose.go and queue.go for the path of a mutation.
 package raftnet

@@ -260,8 +260,8 @@ func (n *Node) drain() {
 	defer cancel()
 	n.waits.close(fmt.Errorf("this node is stopping: %w", lease.ErrUnavailable))
 	last := newCall(ctx, [][]byte{nil})
-	n.queue.closeWith(last)
-	if n.raft.State() != raft.Leader {
+	last.priority = priorityLast
+	if n.queue.add(last) != nil || n.raft.State() != raft.Leader {
 		return
 	}
 	select {

@@ -28,6 +28,8 @@ const slowWrite = 50 * time.Millisecond
 // done: this node is not the leader ([lease.ErrUnavailable]), its queue is full
 // ([*lease.ExhaustedError]), or a member does not support them ([*lease.NotSupportedError]).
 //
+// Renewals are proposed first, and the flows of the callers (see [flow.With]) take turns.
+//
 // When ctx ends, mutations that are not in an entry yet are certainly not done. The outcome of
 // the other unfinished ones is [lease.ErrOutcomeUnknown].
 func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
@@ -39,8 +41,11 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 		bodies[i] = fsm.EncodeMutation(m)
 	}
 	c := newCall(ctx, bodies)
+	c.priority = priorityRenewal
 	for i := range mutations {
-		c.items[i].mutation = &mutations[i]
+		if c.items[i].mutation = &mutations[i]; mutations[i].Op != lease.OpRenew {
+			c.priority = priorityNormal
+		}
 	}
 	return n.propose(ctx, c)
 }
@@ -202,7 +207,7 @@ func (n *Node) proposeEntry() {
 func (n *Node) nextItems() []*item {
 	items := n.carryOver
 	if len(items) == 0 {
-		items = n.queue.takeBatch(n.cfg.Tuning.BatchBytes)
+		items = n.waits.takeBatch(n.cfg.Tuning.BatchBytes)
 		if n.waits.needPlan(items) {
 			items = n.waits.plan(items, n.cfg.FSM.Get)
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -25,8 +26,8 @@ import (
 //     each acquire in an entry belongs to one poll, and only that poll gets its outcome.
 //   - A grant that was delivered to no call is released, but only if no call can learn of it
 //     any more. A later poll, or another acquire with the same request id, could. So these are
-//     recorded under mu before they are queued, and the release is queued under mu too: any
-//     later acquire comes after it in the log, and finds the lease released.
+//     recorded under mu before they are in an entry, and the release is queued under mu too, with
+//     priorityFirst: any later acquire comes after it in the log, and finds the lease released.
 //
 // Polls of one attempt overlap, and can arrive in another order than they were sent. The newest
 // by its Waited is tried, since clients cancel the older ones first. A poll that arrives late
@@ -78,6 +79,7 @@ type attemptName struct{ owner, requestID string }
 type waiter struct {
 	queue  *waitQueue // nil when this node is no longer the leader
 	name   attemptName
+	flow   string
 	since  time.Duration // when the attempt began to wait, on the monotonic clock
 	number uint64
 	queued bool // whether it has a position in queue.order
@@ -140,7 +142,7 @@ func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
 	if !qs.leading {
 		return nil, fmt.Errorf("this node is not the leader: %w", lease.ErrUnavailable)
 	}
-	w, err := qs.waiterFor(lp)
+	w, err := qs.waiterFor(flow.Of(ctx), lp)
 	if err != nil {
 		return nil, err
 	}
@@ -158,7 +160,7 @@ func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
 }
 
 // waiterFor returns the waiter of the poll. A new one is queued by how long it has waited.
-func (qs *waitQueues) waiterFor(lp lease.Poll) (*waiter, error) {
+func (qs *waitQueues) waiterFor(from string, lp lease.Poll) (*waiter, error) {
 	m := lp.Mutation
 	q := qs.keys[m.Key]
 	name := attemptName{m.Owner, m.RequestID}
@@ -180,15 +182,25 @@ func (qs *waitQueues) waiterFor(lp lease.Poll) (*waiter, error) {
 		qs.keys[m.Key] = q
 	}
 	qs.number++
-	w := &waiter{queue: q, name: name, since: qs.now() - lp.Waited, number: qs.number}
+	w := &waiter{queue: q, name: name, flow: from, since: qs.now() - lp.Waited, number: qs.number}
 	q.waiters[name] = w
 	qs.count.Add(1)
 	qs.insert(w)
 	return w, nil
 }
 
-// insert gives w its position in the queue.
+// insert gives w its position in the queue. The client has supplied w.since, so w overtakes no
+// other identity. Without authentication any client can evict a lease, and they are all believed.
 func (qs *waitQueues) insert(w *waiter) {
+	for _, other := range slices.Backward(w.queue.order) {
+		if other.since < w.since {
+			break
+		}
+		if other.flow != w.flow && flow.IsIdentity(other.flow) {
+			w.since = other.since + 1
+			break
+		}
+	}
 	w.queued = true
 	at, _ := w.queue.find(w)
 	w.queue.order = slices.Insert(w.queue.order, at, w)
@@ -243,7 +255,7 @@ func (qs *waitQueues) forgetIfDone(w *waiter) {
 	if w.grant != nil && !w.delivered && !w.plainAcquire {
 		m := lease.Mutation{Op: lease.OpRelease, Key: w.grant.Key, Owner: w.grant.Owner, Epoch: w.grant.Epoch}
 		c := newCall(qs.nodeCtx, [][]byte{fsm.EncodeMutation(m)})
-		c.items[0].mutation = &m
+		c.items[0].mutation, c.priority = &m, priorityFirst
 		_ = qs.queue.add(c) // if the queue is full, the lease expires
 	}
 	if len(q.waiters) == 0 {

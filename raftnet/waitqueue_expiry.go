@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/internal/timerheap"
 	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
@@ -100,7 +101,11 @@ func (qs *waitQueues) wakeDue() time.Duration {
 			return deadline.Sub(now)
 		}
 		q.waking = true
-		c := newCall(qs.nodeCtx, [][]byte{nil})
+		ctx := qs.nodeCtx
+		if p := q.head(""); p != nil { // plan replaces the item with that acquire
+			ctx = flow.With(ctx, p.waiter.flow)
+		}
+		c := newCall(ctx, [][]byte{nil})
 		c.items[0].mutation, c.items[0].wake = &lease.Mutation{Key: q.key}, true
 		if err := qs.queue.add(c); err != nil {
 			q.waking = false

@@ -33,28 +33,38 @@ func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (leas
 	return outcomes[0].Answer, outcomes[0].Err
 }
 
-// enqueue queues c. If c has an acquire with the owner and the request id of a waiter, it marks
-// that waiter, because the caller can learn of the waiter's grant.
+// enqueue queues c, and marks the waiters whose grants its caller can learn of.
 func (qs *waitQueues) enqueue(c *call) error {
-	named := false
-	for i := range c.items {
-		m := c.items[i].mutation
-		named = named || m != nil && m.Op == lease.OpAcquire && m.RequestID != ""
-	}
-	if !named {
+	if c.priority == priorityRenewal {
 		return qs.queue.add(c)
 	}
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	for i := range c.items {
-		m := c.items[i].mutation
-		if q := qs.keys[m.Key]; q != nil && m.Op == lease.OpAcquire {
-			if w := q.waiters[attemptName{m.Owner, m.RequestID}]; w != nil {
-				w.plainAcquire = true
-			}
-		}
+		qs.markWaiter(&c.items[i])
 	}
 	return qs.queue.add(c)
+}
+
+// takeBatch takes the items of the next entry from the proposal queue. It marks waiters again: one of
+// another flow may have joined after an acquire was queued, and overtaken it.
+func (qs *waitQueues) takeBatch(maxBytes int) []*item {
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	items := qs.queue.takeBatch(maxBytes)
+	for _, it := range items {
+		qs.markWaiter(it)
+	}
+	return items
+}
+
+// markWaiter marks the waiter that has the owner and the request id of an acquire that does not wait.
+func (qs *waitQueues) markWaiter(it *item) {
+	if m := it.mutation; it.poll == nil && m != nil && m.Op == lease.OpAcquire && m.RequestID != "" && qs.keys[m.Key] != nil {
+		if w := qs.keys[m.Key].waiters[attemptName{m.Owner, m.RequestID}]; w != nil {
+			w.plainAcquire = true
+		}
+	}
 }
 
 // needPlan reports whether items have to go through plan: there are waiters, a release names

@@ -181,7 +181,7 @@ func (w *queueSim) release(c *simClient, to string) {
 
 // pack packs the queued items into an entry.
 func (w *queueSim) pack() {
-	items := w.queue.takeBatch(fsm.MaxEntryBytes)
+	items := w.queues.takeBatch(fsm.MaxEntryBytes)
 	if w.queues.needPlan(items) {
 		items = w.queues.plan(items, func(string) (query.View, error) {
 			return query.View{Record: w.state.record, Now: w.reading()}, nil

@@ -1,0 +1,210 @@
+package raftnet
+
+import (
+	"fmt"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/flow"
+	"github.com/leasenode/leasenode/internal/wakeup"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// priority is the order in which queued items are proposed.
+type priority uint8
+
+const (
+	priorityNormal priority = iota
+	priorityRenewal
+	// priorityFirst precedes everything that is queued later. Safety depends on that: see [waitQueues].
+	priorityFirst
+	// priorityLast follows everything else, and closes the queue.
+	priorityLast
+	priorities
+)
+
+const (
+	// maxEntryItems limits how long one entry takes to apply, and so how long a renewal waits behind it.
+	maxEntryItems = 4096
+	// Renewals leave one normalShare of an entry to other mutations. Anybody can send renewals,
+	// also of leases that they do not hold.
+	normalShare = 16
+	// In its turn, a flow adds turnCost to an entry. An item costs its size plus itemCost.
+	turnCost = 4 << 10
+	itemCost = 256
+)
+
+// proposalQueue has the items that wait to be packed: by priority, then in turns between flows
+// (deficit round robin), then in order of arrival.
+type proposalQueue struct {
+	// added gets a signal, never more than one pending.
+	added    chan struct{}
+	maxBytes int
+
+	mu sync.Mutex
+	// lanes and turns have the lanes with items, by name and in the order of their turns.
+	lanes        map[laneName]*lane
+	turns        [priorities][]*lane
+	count, bytes int
+	closed       bool
+	// urgent is how many items do not linger. lingerUntil is the earliest lingerUntil of the
+	// others; that of a dropped item still counts, so that the item that replaces it waits no
+	// longer than it would have.
+	urgent      int
+	lingerUntil time.Time
+}
+
+type laneName struct {
+	priority priority
+	flow     string
+}
+
+// lane has the items of one flow with one priority.
+type lane struct {
+	name  laneName
+	items []*item
+	bytes int
+	spent int // of its turn
+}
+
+func newProposalQueue(maxBytes int) *proposalQueue {
+	return &proposalQueue{maxBytes: maxBytes, added: make(chan struct{}, 1), lanes: map[laneName]*lane{}}
+}
+
+// add queues all items of c, or none. A lane may use no more than is free, so the largest is
+// rejected first and always leaves space for others.
+func (q *proposalQueue) add(c *call) error {
+	name, size := laneName{c.priority, flow.Of(c.ctx)}, 0
+	for i := range c.items {
+		size += len(c.items[i].body)
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.closed {
+		return fmt.Errorf("this node is stopping: %w", lease.ErrUnavailable)
+	}
+	l := q.lanes[name]
+	if l == nil {
+		l = &lane{name: name}
+	}
+	if size > 0 && l.bytes+size > q.maxBytes-q.bytes {
+		return &lease.ExhaustedError{Resource: "bytes of waiting requests", Limit: uint64(q.maxBytes)}
+	}
+	if len(l.items) == 0 {
+		q.lanes[name], q.turns[c.priority] = l, append(q.turns[c.priority], l)
+	}
+	for i := range c.items {
+		l.items = append(l.items, &c.items[i])
+	}
+	l.bytes, q.bytes, q.count = l.bytes+size, q.bytes+size, q.count+len(c.items)
+	switch {
+	case c.lingerUntil.IsZero():
+		q.urgent += len(c.items)
+	case q.lingerUntil.IsZero() || c.lingerUntil.Before(q.lingerUntil):
+		q.lingerUntil = c.lingerUntil
+	}
+	q.closed = c.priority == priorityLast
+	wakeup.Signal(q.added)
+	return nil
+}
+
+// batch is the content of an entry that is being packed.
+type batch struct {
+	items              []*item
+	bytes              int
+	maxItems, maxBytes int
+}
+
+func (b *batch) fits(it *item) bool {
+	return len(b.items) == 0 || len(b.items) < b.maxItems && b.bytes+len(it.body) <= b.maxBytes
+}
+
+// takeBatch removes the next items, of at most maxBytes together, and marks them packed. Items
+// whose callers have stopped waiting are dropped.
+func (q *proposalQueue) takeBatch(maxBytes int) []*item {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	b := batch{maxItems: maxEntryItems - maxEntryItems/normalShare, maxBytes: maxBytes - maxBytes/normalShare}
+	if !q.fillLocked(&b, priorityFirst) {
+		return b.items
+	}
+	q.fillLocked(&b, priorityRenewal)
+	b.maxItems, b.maxBytes = maxEntryItems, maxBytes
+	if q.fillLocked(&b, priorityNormal) && q.fillLocked(&b, priorityRenewal) {
+		q.fillLocked(&b, priorityLast)
+	}
+	return b.items
+}
+
+// fillLocked moves items of one priority to b, and reports whether all of them fit.
+func (q *proposalQueue) fillLocked(b *batch, p priority) bool {
+	for len(q.turns[p]) > 0 {
+		l := q.turns[p][0]
+		for len(l.items) > 0 && l.spent < turnCost {
+			it := l.items[0]
+			if !b.fits(it) {
+				return false
+			}
+			q.popLocked(l)
+			if it.call.ctx.Err() == nil && it.state.CompareAndSwap(waiting, packed) {
+				b.items, b.bytes = append(b.items, it), b.bytes+len(it.body)
+				l.spent += len(it.body) + itemCost
+			}
+		}
+		q.turns[p][0], q.turns[p] = nil, q.turns[p][1:]
+		if l.spent -= turnCost; len(l.items) > 0 {
+			q.turns[p] = append(q.turns[p], l)
+		} else {
+			delete(q.lanes, l.name)
+		}
+	}
+	return true
+}
+
+func (q *proposalQueue) popLocked(l *lane) {
+	it := l.items[0]
+	l.items[0], l.items = nil, l.items[1:]
+	l.bytes, q.bytes, q.count = l.bytes-len(it.body), q.bytes-len(it.body), q.count-1
+	if it.call.lingerUntil.IsZero() {
+		q.urgent--
+	}
+	if q.count == 0 {
+		q.lingerUntil = time.Time{}
+	}
+}
+
+// length returns the number of queued items.
+func (q *proposalQueue) length() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.count
+}
+
+// size returns the bytes of the queued items.
+func (q *proposalQueue) size() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.bytes
+}
+
+// failAll fails all queued items with err. They are certainly not done.
+func (q *proposalQueue) failAll(err error) {
+	all := batch{maxItems: math.MaxInt, maxBytes: math.MaxInt}
+	q.mu.Lock()
+	for p := range priorities {
+		q.fillLocked(&all, p)
+	}
+	q.mu.Unlock()
+	finishAll(all.items, err)
+}
+
+// lingerLeft returns how much longer the queued items linger, and whether there are any.
+func (q *proposalQueue) lingerLeft() (left time.Duration, queued bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.urgent > 0 || q.count == 0 {
+		return 0, q.urgent > 0
+	}
+	return time.Until(q.lingerUntil), true
+}

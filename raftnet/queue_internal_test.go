@@ -1,0 +1,125 @@
+package raftnet
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/flow"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func callOf(name laneName, items, size int) *call {
+	c := newCall(flow.With(context.Background(), name.flow), slices.Repeat([][]byte{make([]byte, size)}, items))
+	c.priority = name.priority
+	return c
+}
+
+// nextEntry queues calls, and returns how many items of each are in the next entry.
+func nextEntry(t *testing.T, calls ...*call) []int {
+	t.Helper()
+	q, counts := newProposalQueue(DefaultLimits().QueueBytes), make([]int, len(calls))
+	for _, c := range calls {
+		if err := q.add(c); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, it := range q.takeBatch(fsm.MaxEntryBytes) {
+		counts[slices.Index(calls, it.call)]++
+	}
+	return counts
+}
+
+func TestAFloodDelaysOtherFlowsByOneEntryAtMost(t *testing.T) {
+	for _, flood := range []priority{priorityNormal, priorityRenewal} {
+		for _, victim := range []priority{priorityNormal, priorityRenewal} {
+			for _, size := range []int{20, 4000} {
+				if got := nextEntry(t, callOf(laneName{flood, "a"}, 8000, size), callOf(laneName{victim, "b"}, 200, 40)); got[1] != 200 {
+					t.Errorf("priority %d behind priority %d of %d bytes: %v", victim, flood, size, got)
+				}
+			}
+		}
+	}
+}
+
+func TestPriorities(t *testing.T) {
+	many := func(p priority) *call { return callOf(laneName{p, "a"}, 5000, 20) }
+	if got := nextEntry(t, many(priorityNormal), many(priorityRenewal), callOf(laneName{priorityLast, ""}, 1, 0)); !slices.Equal(got, []int{256, 3840, 0}) {
+		t.Errorf("normal, renewals, last: %v", got)
+	}
+	if got := nextEntry(t, many(priorityFirst), many(priorityNormal), many(priorityRenewal)); got[1]+got[2] != 0 {
+		t.Errorf("first, normal, renewals: %v", got)
+	}
+}
+
+func TestAFloodLeavesSpaceInTheQueue(t *testing.T) {
+	q := newProposalQueue(1 << 20)
+	for _, name := range []laneName{{priorityNormal, "a"}, {priorityRenewal, "a"}, {priorityNormal, "b"}} {
+		added := 0
+		for lease.CodeOf(q.add(callOf(name, 1, 1000))) != lease.CodeExhausted {
+			added++
+		}
+		if added < 100 || q.size() > 1<<20 {
+			t.Errorf("%v: %d calls, %d bytes in all", name, added, q.size())
+		}
+	}
+}
+
+// orderOf lets each flow join the queue of one key, with a longer Waited than those before it.
+func orderOf(t *testing.T, flows ...string) (order string) {
+	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
+	qs.now = func() time.Duration { return 0 }
+	qs.open()
+	for i, name := range flows {
+		m := lease.AcquireRequest{Key: "k", Owner: strconv.Itoa(i), TTL: time.Second}.Mutation()
+		if _, err := qs.join(flow.With(t.Context(), name), lease.Poll{Mutation: m, Wait: time.Second, Waited: time.Duration(i) * time.Minute}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, w := range qs.keys["k"].order {
+		order += w.name.owner
+	}
+	return order
+}
+
+func TestWaitedOvertakesNoOtherIdentity(t *testing.T) {
+	if got := orderOf(t, "a", "a", "b", "a"); got != "1023" {
+		t.Errorf("identities: %s", got)
+	}
+	if got := orderOf(t, "@1", "@2"); got != "10" {
+		t.Errorf("addresses: %s", got)
+	}
+}
+
+// The release of an undelivered grant must precede a later acquire that would find that grant,
+// although the two are of different flows.
+func TestAnUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
+	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
+	w := &waiter{grant: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}
+	w.queue = &waitQueue{key: "k", waiters: map[attemptName]*waiter{{}: w}}
+	_ = qs.queue.add(callOf(laneName{priorityNormal, "a"}, 1, 20)) // its flow has the next turn
+	qs.forgetIfDone(w)
+	later := callOf(laneName{priorityNormal, "a"}, 1, 20)
+	_ = qs.queue.add(later)
+	if items := qs.queue.takeBatch(fsm.MaxEntryBytes); len(items) != 3 || items[2].call != later {
+		t.Error("the acquire has overtaken the release")
+	}
+}
+
+// An acquire that was queued before its waiter existed can still follow it in the log.
+func TestAnOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
+	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
+	plain := callOf(laneName{priorityNormal, "a"}, 1, 20)
+	plain.items[0].mutation = &lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", RequestID: "r"}
+	_ = qs.queue.add(plain)
+	w := &waiter{name: attemptName{"o", "r"}, grant: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}
+	w.queue = &waitQueue{key: "k", waiters: map[attemptName]*waiter{w.name: w}}
+	qs.keys["k"] = w.queue
+	qs.takeBatch(fsm.MaxEntryBytes)
+	if qs.forgetIfDone(w); qs.queue.length() != 0 {
+		t.Error("a grant is released although a caller is about to learn of it")
+	}
+}
