@@ -1,78 +1,91 @@
 package access
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
-
-	"go.yaml.in/yaml/v3"
 )
 
 // MaxPolicyBytes limits the text of a policy.
 const MaxPolicyBytes = 1 << 20
 
-// document is the form of the file.
+// document is the schema of the file, as [decodeStrict] reads it.
 type document struct {
-	Rules []struct {
-		Identities []string `yaml:"identities"`
-		Rights     []Right  `yaml:"rights"`
-		Keys       []string `yaml:"keys"`
-		Owner      string   `yaml:"owner"`
-	} `yaml:"rules"`
-	Tokens []struct {
-		Identity string `yaml:"identity"`
-		SHA256   string `yaml:"sha256"`
-	} `yaml:"tokens"`
+	Rules  []ruleEntry  `yaml:"rules"`
+	Tokens []tokenEntry `yaml:"tokens"`
 }
 
-// Parse reads a policy. Its errors name the line of what is wrong.
+type ruleEntry struct {
+	Line       line
+	Identities []pattern `yaml:"identities"`
+	Rights     []Right   `yaml:"rights"`
+	Keys       []pattern `yaml:"keys"`
+	Owner      string    `yaml:"owner"`
+}
+
+type tokenEntry struct {
+	Line     line
+	Identity string `yaml:"identity"`
+	SHA256   string `yaml:"sha256"`
+}
+
+// Parse reads a policy. It rejects one that is malformed or ambiguous, and names the line.
 func Parse(text []byte) (*Policy, error) {
 	if len(text) > MaxPolicyBytes {
 		return nil, fmt.Errorf("the policy has %d bytes: it must be at most %d", len(text), MaxPolicyBytes)
 	}
 	var parsed document
-	decoder := yaml.NewDecoder(bytes.NewReader(text))
-	decoder.KnownFields(true)
-	if err := decoder.Decode(&parsed); err != nil && !errors.Is(err, io.EOF) {
+	err := decodeStrict(text, &parsed)
+	if err != nil {
 		return nil, err
 	}
-	if len(parsed.Rules) == 0 {
-		return nil, errors.New("the policy has no rules, which would refuse everybody: list them under \"rules\"")
-	}
 	sum := sha256.Sum256(text)
-	p := &Policy{hash: hex.EncodeToString(sum[:])[:12], tokens: map[[sha256.Size]byte]string{}}
-	for i, t := range parsed.Tokens {
-		hash, err := hex.DecodeString(t.SHA256)
-		if err != nil || len(hash) != sha256.Size || t.Identity == "" {
-			return nil, fmt.Errorf("line %d: a token needs an identity and a sha256, which is 64 hex digits: \"leasenode cert token\" makes both", linesOf("tokens", text)[i])
-		}
-		p.tokens[[sha256.Size]byte(hash)] = t.Identity
+	p := &Policy{hash: hex.EncodeToString(sum[:])[:12]}
+	if p.rules, err = parseRules(parsed.Rules); err != nil {
+		return nil, err
 	}
-	lines := linesOf("rules", text)
-	for i, r := range parsed.Rules {
-		rule := rule{rights: r.Rights, identities: patterns(r.Identities), keys: patterns(r.Keys), owner: r.Owner}
-		if err := rule.validate(); err != nil {
-			if i < len(lines) { // a rule that is merged in ("<<") is not found
-				err = fmt.Errorf("line %d: %w", lines[i], err)
-			}
-			return nil, err
-		}
-		p.rules = append(p.rules, rule)
+	if p.tokens, err = parseTokens(parsed.Tokens); err != nil {
+		return nil, err
 	}
 	return p, nil
 }
 
-func patterns(texts []string) []pattern {
-	var all []pattern
-	for _, text := range texts {
-		all = append(all, pattern(text))
+func parseTokens(entries []tokenEntry) (map[[sha256.Size]byte]string, error) {
+	identities, lines := map[[sha256.Size]byte]string{}, map[[sha256.Size]byte]line{}
+	for _, e := range entries {
+		decoded, err := hex.DecodeString(e.SHA256)
+		if err != nil || len(decoded) != sha256.Size || e.Identity == "" {
+			return nil, e.Line.errorf(`a token needs an identity and a sha256 of 64 hex digits: "leasenode cert token" prints both`)
+		}
+		hash := [sha256.Size]byte(decoded)
+		// These are what printf and echo produce from an unset variable.
+		if hash == sha256.Sum256(nil) || hash == sha256.Sum256([]byte("\n")) {
+			return nil, e.Line.errorf("the sha256 is that of an empty token")
+		}
+		if first, duplicate := lines[hash]; duplicate {
+			return nil, e.Line.errorf("the token on line %d has the same sha256", first)
+		}
+		identities[hash], lines[hash] = e.Identity, e.Line
 	}
-	return all
+	return identities, nil
+}
+
+func parseRules(entries []ruleEntry) ([]rule, error) {
+	if len(entries) == 0 {
+		return nil, errors.New(`the policy has no rules, which would deny every request: list them under "rules"`)
+	}
+	var rules []rule
+	for _, e := range entries {
+		r := rule{line: e.Line, identities: e.Identities, rights: e.Rights, keys: e.Keys, owner: e.Owner}
+		if err := r.validate(); err != nil {
+			return nil, e.Line.errorf("%w", err)
+		}
+		rules = append(rules, r)
+	}
+	return rules, nil
 }
 
 func (r rule) validate() error {
@@ -89,36 +102,24 @@ func (r rule) validate() error {
 		if !slices.Contains(rights(), right) {
 			return fmt.Errorf("the right %q is unknown: it must be one of %v", right, rights())
 		}
-	}
-	for _, p := range slices.Concat(r.identities, r.keys, []pattern{pattern(strings.ReplaceAll(r.owner, identityName, "i"))}) {
-		if strings.Contains(strings.TrimSuffix(string(p), "*"), "*") {
-			return fmt.Errorf("%q has a \"*\" that is not at its end: a pattern is a text, or the beginning of texts with a \"*\" behind it", string(p))
+		if !right.needsKeys() && len(r.keys) > 0 && !slices.Contains(r.keys, "*") {
+			return fmt.Errorf(`the right %q applies to the whole cluster, and keys cannot limit it: grant it in a separate rule without keys`, right)
 		}
 	}
-	if slices.Contains(r.identities, "") || slices.Contains(r.keys, "") {
-		return errors.New("the rule has an empty pattern: \"*\" stands for all")
+	if r.owner != "" && !slices.Contains(r.rights, Hold) && !slices.Contains(r.rights, Forget) {
+		return fmt.Errorf("the owner has no effect: it limits only the rights %q and %q", Hold, Forget)
+	}
+	for _, p := range slices.Concat(r.identities, r.keys, []pattern{pattern(r.owner)}) {
+		if err := p.validate(); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
-// linesOf returns the lines on which the items of a list begin. text is valid YAML.
-func linesOf(name string, text []byte) []int {
-	var root yaml.Node
-	if yaml.Unmarshal(text, &root) != nil || len(root.Content) == 0 {
-		return nil
+func (p pattern) validate() error {
+	if strings.Contains(strings.TrimSuffix(string(p), "*"), "*") {
+		return fmt.Errorf(`%q has a "*" that is not at its end: a pattern is an exact name, or a prefix followed by "*"`, string(p))
 	}
-	var lines []int
-	top := root.Content[0].Content
-	for i := 0; i+1 < len(top); i += 2 {
-		if top[i].Value == name {
-			list := top[i+1]
-			if list.Alias != nil {
-				list = list.Alias
-			}
-			for _, item := range list.Content {
-				lines = append(lines, item.Line)
-			}
-		}
-	}
-	return lines
+	return nil
 }

@@ -122,6 +122,7 @@ func (p *Policy) Check(c Credentials, n Need) error {
 
 // rule grants rights to some identities.
 type rule struct {
+	line       line
 	identities []pattern
 	rights     []Right
 	keys       []pattern

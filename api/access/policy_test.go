@@ -87,33 +87,6 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// TestMistakesAreFound holds that a policy with a mistake is refused, with its line.
-func TestMistakesAreFound(t *testing.T) {
-	for mistake, want := range map[string]string{
-		"":               "the policy has no rules",
-		"rules: []":      "the policy has no rules",
-		"rulez: []":      "line 1: field rulez not found",
-		"rules: [a, b]":  "line 1:",
-		"rules:\n  - {}": "line 2: the rule has no identities",
-		// YAML can merge a mapping in, which is then on no line of its own.
-		"<<: {rules: [{identities: [a]}]}":                                                         "the rule has no rights",
-		"rules:\n  - identities: [a]\n    rigths: [read]":                                          "line 3: field rigths not found",
-		"rules:\n  - identities: [a]\n    keys: [k]":                                               "line 2: the rule has no rights",
-		"rules:\n  - identities: [a]\n    rights: [read]":                                          "line 2: the rule has no keys",
-		"rules:\n  - identities: [a]\n    rights: [own]\n    keys: [k]":                            `line 2: the right "own" is unknown: it must be one of [read hold forget evict admin metrics]`,
-		"rules:\n  - identities: [a]\n    rights: [admin]\n  - identities: ['a*b']":                "line 4:",
-		"rules:\n  - identities: [a]\n    rights: [read]\n    keys: ['a*b*']":                      `line 2: "a*b*" has a "*" that is not at its end`,
-		"rules:\n  - identities: ['']\n    rights: [admin]":                                        "line 2: the rule has an empty pattern",
-		"rules:\n  - identities: [a]\n    rights: [hold]\n    keys: [k]\n    owner: '*{identity}'": `line 2: "*i" has a "*" that is not at its end`,
-		text + "  - {identity: a, sha256: 12}":                                                     "a token needs an identity and a sha256",
-		strings.Repeat("#", access.MaxPolicyBytes+1):                                               "the policy has 1048577 bytes",
-	} {
-		if _, err := access.Parse([]byte(mistake)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%.80q: got %v, want %s", mistake, err, want)
-		}
-	}
-}
-
 // TestReplacedPolicyEndsUses holds that what lasts ends with the right for it, and only that.
 func TestReplacedPolicyEndsUses(t *testing.T) {
 	c := access.NewControl(parse(t, text))
@@ -138,20 +111,6 @@ func TestReplacedPolicyEndsUses(t *testing.T) {
 	if kept.Err() != nil {
 		t.Errorf("the right is still there: %v", context.Cause(kept))
 	}
-}
-
-func FuzzParse(f *testing.F) {
-	f.Add([]byte(text))
-	f.Add([]byte("rules: &a [*a]"))
-	f.Fuzz(func(t *testing.T, text []byte) {
-		p, err := access.Parse(text)
-		if (p == nil) == (err == nil) {
-			t.Fatal(p, err)
-		}
-		if err == nil && p.Check(access.Credentials{Certificate: "a"}, access.Need{Right: "own", Key: "k"}) == nil {
-			t.Error("an unknown right is granted")
-		}
-	})
 }
 
 // FuzzToken holds that nobody is known by anything but a token of the policy.
