@@ -33,24 +33,15 @@ func countAnswers(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle 
 
 // reserveAnswer is an interceptor that begins a batch when the connection has room for its answer.
 // Without it a client that does not read could keep 5 MiB in memory for each of a thousand
-// batches. Those that wait take nothing from the share of other clients' renewals.
-func (b *CallBudget) reserveAnswer(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+// batches.
+func reserveAnswer(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	n, conn := batched(req), connOf(ctx)
 	if n == 0 || conn == nil {
 		return handle(ctx, req)
 	}
-	bytes := n * (maxRecordBytes + recordOverhead)
-	release, ok := conn.answers.TryReserve(bytes)
-	if !ok {
-		done, err := b.wait(req.(proto.Message))
-		if err != nil {
-			return nil, err
-		}
-		release, err = conn.answers.Reserve(ctx, bytes)
-		done()
-		if err != nil {
-			return nil, err
-		}
+	release, err := conn.answers.Reserve(ctx, n*(maxRecordBytes+recordOverhead))
+	if err != nil {
+		return nil, err
 	}
 	defer release()
 	return handle(ctx, req)

@@ -230,10 +230,10 @@ func TestABatchWaitsForItsOwnClientOnly(t *testing.T) {
 func TestBatchesThatWaitLeaveRoomForOthers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
-			f.propose, f.answerBudget, f.callBudget = grantLarge, 10<<20, 4<<20 // 1 MiB is for calls that do not wait
+			f.propose, f.answerBudget, f.callBudget = grantLarge, 10<<20, 8<<20 // 2 MiB are for renewals
 		})
 		_, conn := n.client()
-		for range testsize.Pick(200, 110) { // each counts as 40 KiB
+		for range testsize.Pick(200, 110) { // each counts as 170 KiB
 			if _, err := sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)}); err != nil {
 				t.Fatal(err)
 			}
@@ -274,7 +274,7 @@ func TestListingsThatWaitLeaveRoomForOthers(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		if used := gauge(t, n.running, "leasenode_call_bytes"); used > 40*16<<10 { // some 32 calls
+		if used := gauge(t, n.running, "leasenode_call_bytes"); used > 3<<20 {
 			t.Errorf("%.0f bytes are in use by listings that wait", used)
 		}
 		other, _ := n.client()

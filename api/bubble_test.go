@@ -29,7 +29,8 @@ func startInBubble(t *testing.T, bounds eventlog.Bounds, times watch.Options, ch
 	f.eventLog = eventlog.Open(eventLogState{f}, bounds)
 	change(f)
 	node := api.Node{ID: f.id, APIAddr: "n1:7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Refusals: api.NewRefusalLog(), Calls: api.NewCallBudget(cmp.Or(f.callBudget, 1<<30)), Watch: times, AnswerBudget: f.answerBudget}
-	n := &bubbled{running: &running{fakeNode: f, registry: prometheus.NewRegistry()}, t: t, listener: bufconn.Listen(256 << 10)}
+	node.Access = f.access
+	n := &bubbled{node: node, running: &running{fakeNode: f, registry: prometheus.NewRegistry()}, t: t, listener: bufconn.Listen(256 << 10)}
 	server, err := api.NewPublicServer(node, api.NewHealth(node), n.registry)
 	if err != nil {
 		t.Fatal(err)
@@ -61,6 +62,7 @@ func (c addressedConn) RemoteAddr() net.Addr { return &c.from }
 
 type bubbled struct {
 	*running
+	node     api.Node
 	t        *testing.T
 	listener *bufconn.Listener
 }

@@ -3,14 +3,13 @@ package api
 import (
 	"context"
 	"fmt"
-	"strings"
-	"sync/atomic"
+	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -22,39 +21,37 @@ const (
 	elementOverhead = 128
 	// requestCopies is how often a request is in memory while it is handled.
 	requestCopies = 2
-	// shortShare is the part of a budget for calls that do not wait for a key, above all
-	// renewals: a quarter. The rest is for calls that wait, above all for a key.
-	shortShare = 4
-	// queuedShare is the memory for requests that wait for admission, as a fraction of the budget. It
-	// is in addition to the other shares, so a client that fills it takes nothing from admitted calls.
-	queuedShare = 8
+	// renewalShare is the part of a budget for renewals and releases: a quarter.
+	renewalShare = 4
+	// flowFactor limits a flow to that many times the free bytes of a share, so four fifths if it is
+	// alone. As a share fills up, the largest flow is rejected first. Switches share their buffers like
+	// this: Choudhury and Hahne, "Dynamic queue length thresholds".
+	flowFactor = 4
 )
 
-// CallBudget limits the memory for the calls in progress on one node, including those that
-// other nodes have forwarded. A call beyond it is refused with a [*lease.ExhaustedError] before
-// anything is done. It is safe for concurrent use.
+// CallBudget limits the memory for the calls on one node, including queued and forwarded ones, and
+// shares it between flows. A call beyond it is rejected with a [*lease.ExhaustedError] before its
+// request is decoded. It is safe for concurrent use.
 type CallBudget struct {
-	short, waiting, queued budgetShare
+	renewals, others budgetShare
 }
 
 // budgetShare is a part of a budget.
 type budgetShare struct {
 	limit int64
-	used  atomic.Int64
+
+	mu    sync.Mutex
+	used  int64
+	flows map[string]int64 // Invariant: the values are positive, and their sum is used.
 }
 
-// NewCallBudget returns a budget of that many bytes: a quarter for calls that do not wait for a
-// key, the rest for waiting acquires.
-//
-// A waiting acquire sends its next poll before the previous one is answered, so it counts twice
-// for a moment. So new acquires may use only half of the share: otherwise they could cause the
-// refusal of a poll, and its acquire would lose its position in the queue.
+// NewCallBudget returns a budget of that many bytes: a quarter for renewals and releases, the rest
+// for other calls.
 func NewCallBudget(bytes uint64) *CallBudget {
-	b := &CallBudget{}
-	b.short.limit = int64(bytes / shortShare)
-	b.waiting.limit = int64(bytes) - b.short.limit
-	b.queued.limit = int64(bytes / queuedShare)
-	return b
+	return &CallBudget{
+		renewals: budgetShare{limit: int64(bytes / renewalShare), flows: map[string]int64{}},
+		others:   budgetShare{limit: int64(bytes - bytes/renewalShare), flows: map[string]int64{}},
+	}
 }
 
 // register registers the gauge of bytes in use.
@@ -62,65 +59,80 @@ func (b *CallBudget) register(registry prometheus.Registerer) error {
 	err := registry.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "leasenode_call_bytes",
 		Help: "Estimated bytes in use by calls in progress on this node, including calls forwarded to it.",
-	}, func() float64 { return float64(b.short.used.Load() + b.waiting.used.Load() + b.queued.used.Load()) }))
+	}, func() float64 { return float64(b.renewals.total() + b.others.total()) }))
 	if err != nil {
 		return fmt.Errorf("register the metric of calls in progress: %w", err)
 	}
 	return nil
 }
 
-// reserve reserves that many bytes, unless more than limit would be in use.
-func (s *budgetShare) reserve(bytes, limit int64) error {
-	if s.used.Add(bytes) > limit {
-		s.used.Add(-bytes)
-		return &lease.ExhaustedError{Resource: "bytes for calls of this kind at this node", Limit: uint64(limit)}
-	}
-	return nil
+// callBytes estimates the memory of a call from the encoded size of its request, and the number of
+// its repeated elements.
+func callBytes(size, elements int) int {
+	return callOverhead + requestCopies*size + elements*elementOverhead
 }
 
-func callBytes(req proto.Message) int64 { return int64(callOverhead + requestCopies*proto.Size(req)) }
-
-// decodedBytes estimates the memory of req, which is nil if it could not be decoded.
-func decodedBytes(req any) int {
-	m, _ := req.(proto.Message)
-	return proto.Size(m) + batched(req)*elementOverhead
+// isRenewal reports whether method is one that the holders of leases depend on.
+func isRenewal(method string) bool {
+	switch method {
+	case leasepb.LeaseService_Renew_FullMethodName, leasepb.LeaseService_BatchRenew_FullMethodName,
+		leasepb.LeaseService_Release_FullMethodName, leasepb.LeaseService_BatchRelease_FullMethodName:
+		return true
+	}
+	return false
 }
 
-// wait counts a call that waits for its own client, until done is called. It can use as much as new
-// acquires that wait for a key.
-func (b *CallBudget) wait(req proto.Message) (done func(), err error) {
-	bytes := callBytes(req)
-	if err := b.waiting.reserve(bytes, b.waiting.limit/2); err != nil {
-		return nil, err
+func (b *CallBudget) shareOf(method string) *budgetShare {
+	if isRenewal(method) {
+		return &b.renewals
 	}
-	return func() { b.waiting.used.Add(-bytes) }, nil
+	return &b.others
 }
 
-// queue counts a request that waits for admission, until done is called.
-func (b *CallBudget) queue(bytes int) (done func(), err error) {
-	if err := b.queued.reserve(int64(bytes), b.queued.limit); err != nil {
-		return nil, err
+// reserve counts bytes against the flow of ctx, until release is called.
+func (s *budgetShare) reserve(ctx context.Context, bytes int) (release func(), err error) {
+	name, n := flow.Of(ctx), int64(bytes)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.flows[name] > flowFactor*(s.limit-s.used-n) {
+		connOf(ctx).noteRejection()
+		return nil, &lease.ExhaustedError{Resource: "bytes for calls of this kind, shared between the clients of this node", Limit: uint64(s.limit)}
 	}
-	return func() { b.queued.used.Add(-int64(bytes)) }, nil
+	s.used += n
+	s.flows[name] += n
+	return func() { s.release(name, n) }, nil
 }
 
-// intercept is an interceptor that counts each call against the budget until it is answered.
-func (b *CallBudget) intercept(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	m, ok := req.(proto.Message)
-	if !ok || !strings.HasPrefix(info.FullMethod, ourServices) {
-		return handle(ctx, req)
+func (s *budgetShare) release(name string, bytes int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.used -= bytes
+	if s.flows[name] -= bytes; s.flows[name] == 0 {
+		delete(s.flows, name)
 	}
-	from, limit := &b.short, b.short.limit
-	if acquire, ok := req.(*leasepb.AcquireRequest); ok && acquire.GetWaitMs() > 0 {
-		from, limit = &b.waiting, b.waiting.limit
-		if acquire.GetWaitedMs() == 0 {
-			limit /= 2
+}
+
+func (s *budgetShare) total() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.used
+}
+
+func (s *budgetShare) usedBy(name string) int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.flows[name]
+}
+
+// limitNewWaiters is an interceptor that keeps half of a flow's maximum for its existing waiters,
+// whose polls overlap: a rejected poll loses its position. It only protects a flow from itself, so a
+// false waited_ms gains nothing over other flows.
+func (b *CallBudget) limitNewWaiters(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	if r, ok := req.(*leasepb.AcquireRequest); ok && r.GetWaitMs() > 0 && r.GetWaitedMs() == 0 {
+		if limit := b.others.limit * flowFactor / (flowFactor + 1) / 2; b.others.usedBy(flow.Of(ctx)) > limit {
+			connOf(ctx).noteRejection()
+			return nil, &lease.ExhaustedError{Resource: "bytes for waiting acquires of one client at this node", Limit: uint64(limit)}
 		}
 	}
-	bytes := callBytes(m)
-	if err := from.reserve(bytes, limit); err != nil {
-		return nil, err
-	}
-	defer from.used.Add(-bytes)
 	return handle(ctx, req)
 }

@@ -1,13 +1,16 @@
 package api_test
 
 import (
+	"context"
 	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/watch"
@@ -16,12 +19,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// One client has all its slots and turns in use, and sends large requests until the 9 MiB for queued
-// requests are full.
+// A message on a full call stream counts while it waits. Beyond the budget, the stream ends.
 func TestQueuedRequestsCountAgainstTheBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const size, fit, metric = 1_000_000, 9, "leasenode_call_bytes"
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 72 << 20 })
+		const size, metric = 1_000_000, "leasenode_call_bytes"
+		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 96 << 20 })
 		h := hold(n.running)
 		_, n.public = n.client()
 		stream := openCallStream(t, n.running)
@@ -50,16 +52,13 @@ func TestQueuedRequestsCountAgainstTheBudget(t *testing.T) {
 		}
 		wantQueued(0)
 
-		errs := make(chan error, fit+1)
-		for range fit + 1 {
-			go func() {
-				errs <- second(leasepb.NewLeaseServiceClient(n.public).Renew(t.Context(), &leasepb.RenewRequest{Key: make([]byte, size)}))
-			}()
+		// Each counts twice. After them the flow has more than four times what is free of 72 MiB.
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		for range 30 {
+			go func() { _, _ = leasepb.NewLeaseServiceClient(n.public).Acquire(ctx, paddedAcquire(size)) }()
 		}
-		wantQueued(fit)
-		if err := <-errs; status.Code(err) != codes.ResourceExhausted {
-			t.Errorf("a request beyond the budget: %v", err)
-		}
+		wantQueued(60)
 
 		send(padded)
 		var err error
@@ -69,9 +68,52 @@ func TestQueuedRequestsCountAgainstTheBudget(t *testing.T) {
 		if status.Code(err) == codes.ResourceExhausted || !strings.Contains(err.Error(), lease.ErrOutcomeUnknown.Error()) {
 			t.Errorf("a stream with calls in progress ended with: %v", err)
 		}
-		synctest.Wait()
+		cancel()
+		time.Sleep(time.Second) // the connection is throttled
 		if used := gauge(t, n.running, metric); used != 0 {
 			t.Errorf("%.0f bytes are still counted", used)
+		}
+	})
+}
+
+// paddedAcquire returns a valid request with an unknown field of that size.
+func paddedAcquire(size int) *leasepb.AcquireRequest {
+	r := &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 10_000}
+	r.ProtoReflect().SetUnknown(protowire.AppendBytes(protowire.AppendTag(nil, 1000, protowire.BytesType), make([]byte, size)))
+	return r
+}
+
+func TestTheLargestFlowIsRejectedFirst(t *testing.T) {
+	for name, call := range map[string]tenantCall{"acquire": acquireCall, "poll": pollCall, "renew": renewCall} {
+		onBothPorts(t, name, 4<<20, func(t *testing.T, n *tenants) {
+			if got := n.start("noisy", 300, call); got < 40 || got > 160 || int(n.rejected.Load()) != 300-got {
+				t.Errorf("%d calls are in progress, and %d were rejected", got, n.rejected.Load())
+			}
+			if n.start("noisy", 1, call) != 0 {
+				t.Error("another replica got more memory")
+			}
+			if n.start("quiet", 5, call) != 5 {
+				t.Error("another identity was rejected")
+			}
+			if name != "renew" && n.start("noisy", 5, renewCall) != 5 {
+				t.Error("a flow's acquires took the memory of its renewals")
+			}
+		})
+	}
+}
+
+func TestOnlyAConnectionWithRejectedCallsIsThrottled(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 128 << 10 })
+		for size, want := range map[int]bool{1: false, 50 << 10: true} {
+			client, _ := n.client()
+			began := time.Now()
+			for range 10 {
+				_, _ = client.Acquire(t.Context(), paddedAcquire(size))
+			}
+			if took := time.Since(began); (took > 0) != want {
+				t.Errorf("requests of %d bytes took %v", size, took)
+			}
 		}
 	})
 }

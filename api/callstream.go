@@ -41,7 +41,7 @@ func newCallStreamServer(service *leaseServer, intercept grpc.UnaryServerInterce
 		leasepb.LeaseService_Forget_FullMethodName:  leasepb.Method_METHOD_FORGET,
 		leasepb.LeaseService_Get_FullMethodName:     leasepb.Method_METHOD_GET,
 	}
-	desc := enveloped(&leasepb.LeaseService_ServiceDesc)
+	desc := service.node.enveloped(&leasepb.LeaseService_ServiceDesc)
 	for _, m := range desc.Methods {
 		if method, ok := names["/"+desc.ServiceName+"/"+m.MethodName]; ok {
 			s.methods[method] = m.Handler
@@ -94,7 +94,7 @@ func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), e
 	if connOf(ctx) == nil {
 		return func() {}, nil
 	}
-	if done, err = s.service.node.Calls.queue(bytes); err != nil {
+	if done, err = s.service.node.Calls.others.reserve(ctx, bytes); err != nil {
 		// EXHAUSTED would claim that the calls in progress were not done, so err is not wrapped.
 		return nil, fmt.Errorf("%w: call stream closed: %v", lease.ErrOutcomeUnknown, err)
 	}
@@ -128,7 +128,6 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 // the stream.
 func (s *callStreamServer) decode(call *leasepb.Call, e *envelope) error {
 	if size := len(call.GetRequest()); size > wire.MaxStreamCallBytes {
-		call.Request = nil // the rejection may wait for the client's turn
 		e.err = &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("has %d bytes", size), Limit: fmt.Sprintf("%d on a stream", wire.MaxStreamCallBytes)}
 		return nil
 	}

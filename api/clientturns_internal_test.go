@@ -11,10 +11,10 @@ import (
 
 func TestPagesOfAClientThatFloodsHavePauses(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		c := newClientTurns(func() bool { return false }, NewCallBudget(1<<30))
+		c := newClientTurns()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		for range clientCalls + throttledWaiting {
+		for range clientListings + throttledWaiting {
 			go func() { _, _ = c.listings.Take(ctx, "flooding", 1) }()
 		}
 		synctest.Wait()

@@ -2,117 +2,172 @@ package api_test
 
 import (
 	"context"
-	"strings"
+	"crypto/sha256"
+	"fmt"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/api/access"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestAClientThatFloodsANodeWaitsForItself has one client with a thousand acquires next to another
-// one, which is served at once.
+// tenants is a leader that commits nothing, with the identities "noisy" and "quiet".
+type tenants struct {
+	*bubbled
+	*holding
+	park     chan struct{} // each value parks a poll
+	rejected atomic.Int64
+}
+
+func startTenants(t *testing.T, budget uint64) *tenants {
+	policy, err := access.Parse(fmt.Appendf(nil, `
+tokens: [{identity: noisy, sha256: %x}, {identity: quiet, sha256: %x}]
+rules: [{identities: [noisy, quiet], rights: [hold], keys: ["k*"]}]
+`, sha256.Sum256([]byte("noisy")), sha256.Sum256([]byte("quiet"))))
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := &tenants{park: make(chan struct{})}
+	n.bubbled = startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+		f.callBudget, f.access = budget, access.NewControl(policy)
+		f.wait = func(ctx context.Context, _ lease.Poll) (lease.Answer, error) {
+			n.begun <- struct{}{}
+			select {
+			case <-n.park:
+				flow.Park(ctx)
+			case <-ctx.Done():
+			}
+			<-ctx.Done()
+			return lease.Answer{}, ctx.Err()
+		}
+	})
+	n.holding = hold(n.running)
+	return n
+}
+
+// onBothPorts runs test with direct calls, and with forwarded ones.
+func onBothPorts(t *testing.T, name string, budget uint64, test func(*testing.T, *tenants)) {
+	t.Run(name+"/direct", func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) { test(t, startTenants(t, budget)) })
+	})
+	t.Run(name+"/forwarded", func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
+			n := startTenants(t, budget)
+			synctest.Wait() // the public server has read n.listener
+			n.listener = bufconn.Listen(256 << 10)
+			server := api.NewPeerServer(n.node)
+			go func() { _ = server.Serve(n.listener) }()
+			defer server.Stop()
+			test(t, n)
+		})
+	})
+}
+
+// start sends calls from a new address, and returns how many reach the backend within 3 s.
+func (n *tenants) start(identity string, calls int, call tenantCall) int {
+	ctx := metadata.AppendToOutgoingContext(flow.With(n.t.Context(), identity), "authorization", "Bearer "+identity)
+	client, _ := n.client()
+	before := len(n.begun)
+	for range calls {
+		go func() {
+			if status.Code(call(ctx, client)) == codes.ResourceExhausted {
+				n.rejected.Add(1)
+			}
+		}()
+	}
+	time.Sleep(3 * time.Second)
+	synctest.Wait()
+	return len(n.begun) - before
+}
+
+type tenantCall func(context.Context, leasepb.LeaseServiceClient) error
+
+func acquireCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
+	return second(c.Acquire(ctx, paddedAcquire(0)))
+}
+
+func pollCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
+	return second(c.Acquire(ctx, &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 10_000, RequestId: []byte("r"), WaitMs: 100, WaitedMs: 600_000}))
+}
+
+func renewCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
+	return second(c.Renew(ctx, renewal("k")))
+}
+
 func TestAClientThatFloodsANodeWaitsForItself(t *testing.T) {
+	onBothPorts(t, "acquire", 0, func(t *testing.T, n *tenants) {
+		if got := n.start("noisy", 600, acquireCall) + n.start("noisy", 600, acquireCall); got != 1000 {
+			t.Errorf("two replicas have %d calls in progress, want 1000", got)
+		}
+		if n.start("quiet", 300, acquireCall) != 300 {
+			t.Error("another identity has to wait")
+		}
+		if n.start("noisy", 1, renewCall)+n.start("noisy", 1, pollCall) != 2 {
+			t.Error("renewals or polls wait for the acquires of their flow")
+		}
+	})
+}
+
+func TestAPollHoldsItsSlotUntilItIsParked(t *testing.T) {
+	onBothPorts(t, "poll", 0, func(t *testing.T, n *tenants) {
+		if got := n.start("noisy", 505, pollCall) + n.start("noisy", 505, pollCall); got != 1000 {
+			t.Errorf("%d polls are in progress, want 1000", got)
+		}
+		n.park <- struct{}{}
+		synctest.Wait()
+		if got := len(n.begun); got != 1001 {
+			t.Errorf("%d polls have begun after one was parked", got)
+		}
+		if n.start("noisy", 1, renewCall) != 1 {
+			t.Error("a renewal waits for polls")
+		}
+	})
+}
+
+func TestBatchesDoNotQueueBehindThoseOfAnotherFlow(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const calls, served = 1000, 32
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
-		h := hold(n.running)
-		flood, _ := n.client()
-		other, _ := n.client()
-		ended := make(chan error, calls+1)
-		renew := func() {
-			_, err := other.Renew(t.Context(), renewal("k"))
-			ended <- err
-		}
-		go renew()
-		synctest.Wait()
-		<-h.begun
-		for range calls {
-			go func() {
-				_, err := flood.Acquire(t.Context(), &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000, Attributes: pairs(1, "n", strings.Repeat("v", 2000))})
-				ended <- err
-			}()
-		}
-		synctest.Wait()
-		if got := len(h.begun); got != served {
-			t.Errorf("%d calls of the client are served next to another one, want %d", got, served)
-		}
-		// What is not read takes up nothing at the node.
-		if waiting := gauge(t, n.running, "leasenode_throttled_calls"); waiting < 100 || waiting > calls/2 {
-			t.Errorf("%v calls wait at the node", waiting)
-		}
-		go renew()
-		synctest.Wait()
-		if got := len(h.begun); got != served+1 {
-			t.Error("the other client has to wait")
-		}
-		time.Sleep(time.Minute / 4) // in which nobody else calls
-		close(h.let)
-		for range calls + 2 {
-			if err := <-ended; err != nil {
-				t.Error(err)
+		batch := func(size int) tenantCall {
+			return func(ctx context.Context, c leasepb.LeaseServiceClient) error {
+				return second(c.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: many(size)}))
 			}
 		}
+		n := startTenants(t, 0)
+		if noisy, quiet := n.start("noisy", 20, batch(1000)), n.start("quiet", 1, batch(50)); noisy != 13 || quiet != 1 {
+			t.Errorf("%d and %d batches are in progress, want 13 and 1", noisy, quiet)
+		}
 	})
 }
 
-// TestAClientThatWaitsKeepsItsPlace holds that the next poll of an acquire that waits for its key does
-// not wait for other calls of its client.
-func TestAClientThatWaitsKeepsItsPlace(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
-			f.wait = func(context.Context, lease.Poll) (lease.Answer, error) { return lease.Answer{}, nil }
-		})
-		h := hold(n.running)
-		client, _ := n.client()
-		other, _ := n.client()
-		acquire := &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 10_000}
-		begin := func(from leasepb.LeaseServiceClient, r *leasepb.AcquireRequest) <-chan error {
-			ended := make(chan error, 1)
-			go func() { _, err := from.Acquire(t.Context(), r); ended <- err }()
-			return ended
+func TestAFlowIsForwardedAndCannotBeForged(t *testing.T) {
+	leader, follower := startPair(t)
+	flows := make(chan string, 1)
+	leader.locked(func() {
+		leader.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
+			flows <- flow.Of(ctx)
+			return make([]lease.Outcome, len(ms)), nil
 		}
-		begin(other, acquire)
-		synctest.Wait()
-		for range 50 {
-			begin(client, acquire)
-		}
-		synctest.Wait()
-		if gauge(t, n.running, "leasenode_throttled_calls") == 0 {
-			t.Fatal("no call of the client waits for its turn")
-		}
-		poll := begin(client, &leasepb.AcquireRequest{Key: []byte("q"), Owner: []byte("o"), TtlMs: 10_000, RequestId: []byte("r"), WaitMs: 100, WaitedMs: 100})
-		synctest.Wait()
-		select {
-		case <-poll:
-		default:
-			t.Error("the next poll waits for its turn")
-		}
-		close(h.let)
 	})
-}
-
-// TestAClientThatIsAloneHasTheLeaderForItself holds that the bound costs nothing where it is for
-// nobody.
-func TestAClientThatIsAloneHasTheLeaderForItself(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		const calls = 500
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
-		h := hold(n.running)
-		client, _ := n.client()
-		for range calls {
-			go func() {
-				_, _ = client.Acquire(t.Context(), &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000})
-			}()
+	for _, n := range []*running{leader, follower} {
+		for _, method := range []string{"Renew", "BatchRenew"} { // on a call stream, and unary
+			if _, err := calls()[method](flow.With(within(t), "forged"), n.leases); err != nil {
+				t.Fatal(err)
+			}
+			if got := <-flows; got != "@127.0.0.1/32" {
+				t.Errorf("%s at %s has the flow %q", method, n.id, got)
+			}
 		}
-		time.Sleep(2 * time.Second)
-		if got := len(h.begun); got != calls {
-			t.Errorf("%d of %d calls are served", got, calls)
-		}
-		close(h.let)
-	})
+	}
 }

@@ -34,6 +34,8 @@ type envelope struct {
 	request any
 	// err is why request was not decoded; nil if it was.
 	err error
+	// reserve accounts for the memory of the call. It is nil for the messages of a stream.
+	reserve func(bytes int) error
 }
 
 // codec is gRPC's codec for protobuf, with envelopes and messages of the send budget.
@@ -59,7 +61,11 @@ func (c codec) Unmarshal(data mem.BufferSlice, into any) error {
 		e.err = wire.ErrRequestTooLarge()
 		return nil
 	}
-	if err := checkRepeated(data, e.request); err != nil {
+	elements, err := countRepeated(data, e.request)
+	if err == nil && e.reserve != nil {
+		err = e.reserve(callBytes(data.Len(), elements))
+	}
+	if err != nil {
 		e.err = err
 		return nil
 	}
@@ -100,12 +106,12 @@ func repeatedFieldOf(request any) (repeatedField, bool) {
 	}
 }
 
-// checkRepeated rejects a request with too many elements before it is decoded: an element of 2
+// countRepeated counts the elements of an encoded request, and rejects too many: an element of 2
 // bytes takes over 100 in memory.
-func checkRepeated(data mem.BufferSlice, request any) error {
+func countRepeated(data mem.BufferSlice, request any) (int, error) {
 	field, ok := repeatedFieldOf(request)
-	if !ok || data.Len() <= 2*field.limit {
-		return nil
+	if !ok {
+		return 0, nil
 	}
 	buffer := data.MaterializeToBuffer(mem.DefaultBufferPool())
 	defer buffer.Free()
@@ -120,31 +126,41 @@ func checkRepeated(data mem.BufferSlice, request any) error {
 		}
 		rest = rest[size:]
 	}
-	return checkBatch(field.name, n, field.limit)
+	return n, checkBatch(field.name, n, field.limit)
 }
 
 // register registers service with methods that take envelopes.
-func register(server *grpc.Server, desc *grpc.ServiceDesc, service any) {
-	server.RegisterService(enveloped(desc), service)
+func (n Node) register(server *grpc.Server, desc *grpc.ServiceDesc, service any) {
+	server.RegisterService(n.enveloped(desc), service)
 }
 
 // enveloped returns desc with methods that take envelopes.
-func enveloped(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
+func (n Node) enveloped(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 	ours := *desc
 	ours.Methods = slices.Clone(desc.Methods)
 	for i := range ours.Methods {
 		m := &ours.Methods[i]
-		m.Handler = decodeEnvelope(m.Handler, "/"+desc.ServiceName+"/"+m.MethodName)
+		m.Handler = n.decodeEnvelope(m.Handler, "/"+desc.ServiceName+"/"+m.MethodName)
 	}
 	return &ours
 }
 
-// decodeEnvelope returns a handler that takes its request out of an envelope. A request that
-// was not decoded goes through the interceptors too, so it is counted and refused with a
-// reason.
-func decodeEnvelope(handle grpc.MethodHandler, method string) grpc.MethodHandler {
+// decodeEnvelope returns a handler that sets the flow of a call, reserves its memory, and takes its
+// request out of an envelope. A request that was not decoded goes through the interceptors too, so
+// it is counted and rejected with a reason.
+func (n Node) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.MethodHandler {
 	return func(service any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
-		var e envelope
+		ctx = n.withFlow(ctx)
+		var release func()
+		defer func() {
+			if release != nil {
+				release()
+			}
+		}()
+		e := envelope{reserve: func(bytes int) (err error) {
+			release, err = n.Calls.shareOf(method).reserve(ctx, bytes)
+			return err
+		}}
 		answer, err := handle(service, ctx, func(request any) error {
 			e.request = request
 			if err := decode(&e); err != nil {

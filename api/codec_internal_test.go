@@ -50,3 +50,18 @@ func checkLimited(t *testing.T, field protoreflect.FieldDescriptor) {
 		}
 	}
 }
+
+func TestMemoryIsReservedBeforeDecoding(t *testing.T) {
+	request, reserved := &leasepb.BatchRenewRequest{}, 0
+	e := envelope{request: request, reserve: func(bytes int) error {
+		reserved = bytes
+		return &lease.ExhaustedError{}
+	}}
+	emptyRenewals := bytes.Repeat([]byte{0x0a, 0}, 1000)
+	if err := newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(emptyRenewals)}, &e); err != nil {
+		t.Fatal(err)
+	}
+	if e.err == nil || len(request.GetRenewals()) > 0 || reserved < 100_000 {
+		t.Errorf("%d bytes reserved, %d renewals decoded: %v", reserved, len(request.GetRenewals()), e.err)
+	}
+}

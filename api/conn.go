@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/time/rate"
@@ -20,14 +21,37 @@ type clientConn struct {
 	answers *sendbudget.AnswerConn
 	// identity is whom the client's certificate names; "" without one.
 	identity string
-	// client is under which name the client has its turns.
+	// client is the flow of calls without a token.
 	client      string
 	callStreams atomic.Int32
 	turns       *clientTurns
+	// rejections counts the calls rejected for overload since the last read.
+	rejections atomic.Int64
 }
 
-// Read implements [net.Conn].
-func (c *clientConn) Read(b []byte) (int, error) { return c.Conn.Read(c.turns.throttle(c.client, b)) }
+const (
+	// rejectionPause is how long a connection is not read for each call rejected for overload, up to
+	// throttledTime. The next read is limited to throttledBytes.
+	rejectionPause = 10 * time.Millisecond
+	throttledBytes = 1 << 10
+)
+
+// Read implements [net.Conn]. It slows down a client that would keep the node busy with rejecting
+// calls. The other connections of its flow are unaffected.
+func (c *clientConn) Read(b []byte) (int, error) {
+	if n := c.rejections.Swap(0); n > 0 {
+		time.Sleep(min(time.Duration(n)*rejectionPause, throttledTime))
+		b = b[:min(len(b), throttledBytes)]
+	}
+	return c.Conn.Read(b)
+}
+
+// noteRejection records that a call was rejected for overload. c is nil on the peer port.
+func (c *clientConn) noteRejection() {
+	if c != nil {
+		c.rejections.Add(1)
+	}
+}
 
 // isEvicted reports whether this node has closed the connection, and not its client. An
 // unknown connection, nil, is not evicted.

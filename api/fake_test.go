@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/api/access"
 	"github.com/leasenode/leasenode/api/callstream"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
@@ -58,8 +59,9 @@ type fakeNode struct {
 	peers map[string]grpc.ClientConnInterface
 	asked []string // the peers to which a connection was wanted
 
-	answerBudget int    // in bytes; 0 for the default
-	callBudget   uint64 // in bytes; 0 for 1 GiB, in a bubble
+	answerBudget int             // in bytes; 0 for the default
+	access       *access.Control // in a bubble
+	callBudget   uint64          // in bytes; 0 for 1 GiB, in a bubble
 }
 
 // locked runs change with the node's lock held.

@@ -28,10 +28,6 @@ func (n Node) withFlow(ctx context.Context) context.Context {
 	return flow.With(ctx, conn.client)
 }
 
-func (n Node) flowUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	return handle(n.withFlow(ctx), req)
-}
-
 // flowStream is an interceptor that sets the flow of a stream.
 func (n Node) flowStream(service any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	return handle(service, streamInFlow{stream, n.withFlow(stream.Context())})

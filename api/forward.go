@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -18,6 +19,7 @@ func forward[Request, Response any](ctx context.Context, s *leaseServer, c route
 	if err != nil {
 		return none, fmt.Errorf("%s: node %q cannot reach the leader %q: %w (%w)", c.operation, s.node.ID, leader.id, lease.ErrUnavailable, err)
 	}
+	flow.Park(ctx) // a waiting acquire takes a slot at the leader, which knows when it is parked
 	ctx, cancel := reserveReplyTime(ctx)
 	defer cancel()
 	defer context.AfterFunc(leader.tenure, cancel)()

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"strconv"
+	"strings"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -47,7 +48,7 @@ type gatewayMethod struct {
 func newGateway(clients connCredentials, intercept interceptors, leases *leaseServer, cluster *clusterServer) *Gateway {
 	g := &Gateway{clients: clients, intercept: intercept, leases: leases, methods: map[string]gatewayMethod{}}
 	add := func(desc *grpc.ServiceDesc, service any) {
-		for _, m := range enveloped(desc).Methods {
+		for _, m := range leases.node.enveloped(desc).Methods {
 			g.methods["/"+desc.ServiceName+"/"+m.MethodName] = gatewayMethod{service, m.Handler}
 		}
 	}
@@ -141,6 +142,18 @@ func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Cont
 	return context.WithValue(r.Context(), gatewayCallKey{}, call), call.end
 }
 
+// ReserveBody counts bytes of the body of r against the [CallBudget], until release is called.
+func (g *Gateway) ReserveBody(r *http.Request, bytes int) (release func(), err error) {
+	ctx, end := g.Begin(r, http.Header{})
+	defer end()
+	n := g.leases.node
+	share := &n.Calls.others
+	if strings.HasPrefix(r.URL.Path, "/v1/renew") || strings.HasPrefix(r.URL.Path, "/v1/release") {
+		share = &n.Calls.renewals
+	}
+	return share.reserve(n.withFlow(callOf(ctx).context(ctx)), bytes)
+}
+
 // identify sets the response headers with the cluster ID, and the applied index of message if it has one.
 func (g *Gateway) identify(call *gatewayCall, message any) {
 	if id := g.leases.node.Backend().ClusterID(); id != "" {
@@ -168,6 +181,11 @@ func (c *gatewayCall) fill(e *envelope, request any) {
 	if c.anonymous {
 		e.err = lease.ErrUnauthenticated
 		return
+	}
+	if e.reserve != nil {
+		if e.err = e.reserve(callBytes(proto.Size(request.(proto.Message)), batched(request))); e.err != nil {
+			return
+		}
 	}
 	proto.Merge(e.request.(proto.Message), request.(proto.Message))
 }

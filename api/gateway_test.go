@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"bufio"
 	"context"
 	"fmt"
 	"io"
@@ -132,4 +133,17 @@ func TestTracesGoOnByHTTP(t *testing.T) {
 	if traced != parent {
 		t.Errorf("the call is of the trace %q", traced)
 	}
+}
+
+func TestAnHTTPBodyCountsBeforeItIsDecoded(t *testing.T) {
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) { n.Calls = api.NewCallBudget(256 << 10) })
+	addr := serveByHTTP(t, n)
+	// The body fits into three quarters of the budget, but not into the renewals' quarter.
+	for head, want := range map[string]string{"POST /v1/renew": "429", "POST /v1/acquire": "400"} {
+		line, err := bufio.NewReader(askUnread(t, addr, head, strings.Repeat("x", 40<<10))).ReadString('\n')
+		if !strings.Contains(line, want) {
+			t.Errorf("%s: got %q, %v, want %s", head, line, err, want)
+		}
+	}
+	polltest.Eventually(t, 20*time.Second, "the memory is released", func() bool { return gauge(t, n, "leasenode_call_bytes") == 0 })
 }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/sendbudget"
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -43,7 +44,7 @@ func budgetPages(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle g
 			r.Release()
 		}
 	}()
-	done, err := conn.turns.takePage(ctx, conn.client)
+	done, err := conn.turns.takePage(ctx, flow.Of(ctx))
 	if err != nil {
 		return nil, err
 	}

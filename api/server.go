@@ -18,7 +18,6 @@ import (
 	"github.com/leasenode/leasenode/api/sendbudget"
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/api/wire"
-	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -36,11 +35,9 @@ const (
 	maxStreams = 1000
 	// maxHeaderBytes limits the headers of a call, of which there are a token, a trace and a cluster ID.
 	maxHeaderBytes = 16 << 10
-	// maxPeerStreams is the same for a connection from another node. It carries the forwarded
-	// calls of all clients of that node, and waiting acquires must not block the others.
-	maxPeerStreams = lease.MaxWaiters + maxPeerStreamCalls
-	// maxPeerStreamCalls limits the calls in progress on a call stream of another node.
-	maxPeerStreamCalls = 10 * maxStreams
+	// maxPeerCalls is the same for a connection or call stream of another node. These carry the calls
+	// of all flows, so the limit is out of reach: the [CallBudget] bounds them, and does so fairly.
+	maxPeerCalls = 1 << 30
 )
 
 // PublicServer is the server of the API port. Stop waits for the calls in progress. GracefulStop
@@ -74,17 +71,17 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 	if err := n.Calls.register(registry); err != nil {
 		return nil, err
 	}
-	a, turns := newAuthorizer(n), newClientTurns(func() bool { return n.Backend().Leads() }, n.Calls)
+	a, turns := newAuthorizer(n), newClientTurns()
 	if err := turns.register(registry); err != nil {
 		return nil, err
 	}
 	clients := connCredentials{n.credentials(), budget, answers, turns, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}}
 	server, intercept := newServer(n, maxStreams, []grpc.UnaryServerInterceptor{turns.unary, a.unary}, []grpc.ServerOption{grpc.Creds(clients)}, observer{logger: n.Logger, metrics: m, refusals: n.Refusals, isStopping: h.isClosing})
 	service := &leaseServer{node: n, mode: forwarding, authorizer: a, turns: turns, watches: watches, leaders: h.leaders}
-	register(server, &leasepb.LeaseService_ServiceDesc, service)
-	register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams))
+	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
+	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams))
 	cluster := &clusterServer{node: n, authorizer: a}
-	register(server, &leasepb.ClusterService_ServiceDesc, cluster)
+	n.register(server, &leasepb.ClusterService_ServiceDesc, cluster)
 	healthpb.RegisterHealthServer(server, healthServer{h.server, h.NotReady})
 	reflection.Register(server)
 	return &PublicServer{Server: server, Gateway: newGateway(clients, intercept, service, cluster)}, nil
@@ -96,12 +93,12 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 func NewPeerServer(n Node) *grpc.Server {
 	// The node that forwards a call has authorized it.
 	audit := forwardedAudit{n.Logger.Named("audit")}
-	server, intercept := newServer(n, maxPeerStreams, []grpc.UnaryServerInterceptor{audit.unary}, nil)
+	server, intercept := newServer(n, maxPeerCalls, []grpc.UnaryServerInterceptor{newClientTurns().unary, audit.unary}, nil)
 	service := &leaseServer{node: n, mode: localOnly}
-	register(server, &leasepb.LeaseService_ServiceDesc, service)
-	register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxPeerStreamCalls))
-	register(server, &leasepb.ClusterService_ServiceDesc, &clusterServer{node: n, mode: localOnly})
-	register(server, &peerpb.PeerService_ServiceDesc, &peerServer{node: n})
+	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
+	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxPeerCalls))
+	n.register(server, &leasepb.ClusterService_ServiceDesc, &clusterServer{node: n, mode: localOnly})
+	n.register(server, &peerpb.PeerService_ServiceDesc, &peerServer{node: n})
 	return server
 }
 
@@ -113,7 +110,7 @@ type interceptors struct {
 }
 
 // newServer returns a server without services, and its interceptors. A connection has at most
-// streams calls in progress. The guards see a call before it takes up memory. The observers see each
+// streams calls in progress. The guards see a call before its handler. The observers see each
 // call as its client does.
 func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, options []grpc.ServerOption, observers ...observer) (*grpc.Server, interceptors) {
 	guard, cluster := errorGuard{node: n}, clusterGuard{node: n}
@@ -125,9 +122,9 @@ func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, opt
 	for _, o := range observers {
 		unary, stream = append(unary, o.unary), append(stream, o.stream)
 	}
-	unary = append(append(unary, guard.status, guard.recover, n.flowUnary, cluster.unary), guards...)
+	unary = append(append(unary, guard.status, guard.recover, cluster.unary, n.Calls.limitNewWaiters), guards...)
 	intercept := interceptors{
-		call:   chainUnary(append(unary, defaultDeadline, n.Calls.reserveAnswer, n.Calls.intercept)),
+		call:   chainUnary(append(unary, defaultDeadline, reserveAnswer)),
 		stream: chainStream(append(stream, guard.statusStream, guard.recoverStream, cluster.stream, n.flowStream, decodeStream)),
 	}
 	intercept.unary = chainUnary([]grpc.UnaryServerInterceptor{intercept.call, countAnswers, budgetPages})

@@ -10,6 +10,7 @@ import (
 	"github.com/leasenode/leasenode/api/peerpb"
 	"github.com/leasenode/leasenode/api/watch"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -23,13 +24,13 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 	if s.watches == nil || conn == nil {
 		return fmt.Errorf("watch: node %q does not serve watches on this port: %w", s.node.ID, lease.ErrUnavailable)
 	}
-	begun, err := s.turns.calls.Take(stream.Context(), conn.client, 1)
+	begun, err := s.turns.calls.Take(stream.Context(), flow.Of(stream.Context()), 1)
 	if err != nil {
 		return err
 	}
 	defer atMost(queueTime, begun)()
 	return s.authorizer.watch(r, stream, func(stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
-		return s.watches.Watch(r, stream, watch.Caller{Conn: conn.Conn, Turn: func(ctx context.Context) (func(), error) { return s.turns.takePage(ctx, conn.client) }})
+		return s.watches.Watch(r, stream, watch.Caller{Conn: conn.Conn, Turn: func(ctx context.Context) (func(), error) { return s.turns.takePage(ctx, flow.Of(stream.Context())) }})
 	})
 }
 

@@ -156,7 +156,17 @@ func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
 	qs.addPoll(p)
 	qs.tryNext(w)
 	qs.schedule(w.queue)
+	w.parkIfIdle()
 	return p, nil
+}
+
+// parkIfIdle returns the concurrency slots of the polls of w, unless an acquire is in flight.
+func (w *waiter) parkIfIdle() {
+	if w.inFlight == 0 {
+		for _, p := range w.polls {
+			flow.Park(p.ctx)
+		}
+	}
 }
 
 // waiterFor returns the waiter of the poll. A new one is queued by how long it has waited.

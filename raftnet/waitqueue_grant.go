@@ -210,6 +210,7 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 	}
 	qs.tryNext(w)
 	qs.forgetIfDone(w)
+	w.parkIfIdle()
 }
 
 // deliverGrant answers the poll of the item, and no other, with a grant that was made or found.

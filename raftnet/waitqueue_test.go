@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -293,6 +295,22 @@ func TestAnEntryWithWaitersIsNotTooLarge(t *testing.T) {
 		for range n {
 			if err := <-granted; err != nil {
 				t.Error(err)
+			}
+		}
+	})
+}
+
+// A first poll is parked when its acquire has been applied, the next one at once.
+func TestAPollIsParkedAfterItsAcquireIsApplied(t *testing.T) {
+	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
+		want := l.fsm.AppliedIndex() + 1
+		m := lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"}.Mutation()
+		for i := range 2 {
+			var parkedAt atomic.Uint64
+			ctx := flow.OnPark(t.Context(), func() { parkedAt.CompareAndSwap(0, l.fsm.AppliedIndex()) })
+			_, err := l.Wait(ctx, lease.Poll{Mutation: m, Wait: 100 * time.Millisecond, Waited: time.Minute})
+			if got := parkedAt.Load(); got < want {
+				t.Errorf("poll %d was parked at index %d, want %d: %v", i, got, want, err)
 			}
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -54,27 +55,13 @@ func (c *AnswerConn) forgetLocked() {
 	delete(c.budget.unreadConns, c)
 }
 
-// TryReserve reserves room for a large answer, before anything is done for it. There are two limits,
+// Reserve reserves room for a large answer, before anything is done for it. There are two limits,
 // both of the size of the budget: one for the answers that the node makes at the same time, and one
 // for those that the client of c has not read, with those that are being made for it. What other
 // clients have not read does not matter.
 //
-// The caller has to call release when the answer counts, or when there is none. TryReserve reports
-// false if there is no room, or others wait for it.
-func (c *AnswerConn) TryReserve(bytes int) (release func(), ok bool) {
-	c.budget.mu.Lock()
-	defer c.budget.mu.Unlock()
-	if !c.room.tryTake(bytes) {
-		return nil, false
-	}
-	if !c.budget.making.tryTake(bytes) {
-		c.room.add(-bytes)
-		return nil, false
-	}
-	return func() { c.release(bytes) }, true
-}
-
-// Reserve is like TryReserve, and waits for room while the client reads. Calls are served in turn.
+// The caller has to call release when the answer counts, or when there is none. Reserve waits
+// for room while the client reads. The flow with the least reserved goes first.
 //
 // Errors: a [*lease.ExhaustedError] if the client has taken no answer for 2 s, and
 // [lease.ErrUnavailable] if ctx ends.
@@ -86,24 +73,24 @@ func (c *AnswerConn) Reserve(ctx context.Context, bytes int) (release func(), er
 	if err := b.await(ctx, &b.making, bytes, func(time.Time) time.Duration { return stuckAfter }); err != nil {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		c.room.add(-bytes)
+		c.room.release(flow.Of(ctx), bytes)
 		return nil, err
 	}
-	return func() { c.release(bytes) }, nil
+	return func() { c.release(flow.Of(ctx), bytes) }, nil
 }
 
-func (c *AnswerConn) release(bytes int) {
+func (c *AnswerConn) release(name string, bytes int) {
 	c.budget.mu.Lock()
 	defer c.budget.mu.Unlock()
-	c.budget.making.add(-bytes)
-	c.room.add(-bytes)
+	c.budget.making.release(name, bytes)
+	c.room.release(name, bytes)
 }
 
 // await returns when there are bytes of room in r, with the errors of [AnswerConn.Reserve]. stuckIn
 // returns how long it is still worth to wait.
 func (b *AnswerBudget) await(ctx context.Context, r *room, bytes int, stuckIn func(now time.Time) time.Duration) error {
 	b.mu.Lock()
-	w := r.join(bytes)
+	w := r.join(flow.Of(ctx), bytes)
 	b.mu.Unlock()
 	err := b.awaitDone(ctx, w, stuckIn)
 	if err != nil {

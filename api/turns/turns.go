@@ -22,9 +22,9 @@ type Turns struct {
 
 // Limits are for each client.
 type Limits struct {
-	// Work returns the largest sum of the weights of what is in progress. Something is always in
-	// progress, whatever its weight. It is called often, and must not block.
-	Work func() int
+	// Work is the largest sum of the weights of what is in progress. Something is always in
+	// progress, whatever its weight.
+	Work int
 	// Waiting is how much may wait for its turn. More is refused.
 	Waiting int
 }
@@ -74,13 +74,6 @@ func (t *Turns) Take(ctx context.Context, name string, weight int) (done func(),
 	}
 }
 
-// WouldWait reports whether [Turns.Take] would have to wait now.
-func (t *Turns) WouldWait(name string, weight int) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	c := t.clients[name]
-	return c != nil && (len(c.waiting) > 0 || !t.fitsLocked(c, weight))
-}
 
 // Waiting returns how much work of the client of that name waits for its turn.
 func (t *Turns) Waiting(name string) int {
@@ -105,7 +98,7 @@ func (t *Turns) AllWaiting() int {
 
 // fitsLocked reports whether c may have work of that weight in progress, too.
 func (t *Turns) fitsLocked(c *client, weight int) bool {
-	return c.inProgress == 0 || c.inProgress+weight <= t.limits.Work()
+	return c.inProgress == 0 || c.inProgress+weight <= t.limits.Work
 }
 
 func (t *Turns) done(name string, weight int) {

@@ -19,7 +19,7 @@ const (
 )
 
 func newTurns() *turns.Turns {
-	return turns.New(turns.Limits{Work: func() int { return work }, Waiting: waiting})
+	return turns.New(turns.Limits{Work: work, Waiting: waiting})
 }
 
 // take fails the test if the client has to wait.

@@ -16,11 +16,8 @@ import (
 const (
 	// readTimeout is how long a client may take to send a request.
 	readTimeout = 10 * time.Second
-	// smallBody is the size up to which a body never waits for others: nearly all batches are
-	// smaller.
-	smallBody = 256 << 10
-	// maxLargeBodies is how many larger ones there are at the same time.
-	maxLargeBodies = 64
+	// chunkBytes is how much of a body is read before it is accounted for.
+	chunkBytes = 16 << 10
 )
 
 // body is the body of a request, in memory. It carries the error of its decoder past the gateway,
@@ -42,13 +39,8 @@ func (e tooLargeError) Unwrap() error { return e.error }
 // wait for the rest of what nobody reads, for as long as the client wants, and would not notice that
 // the client has gone.
 type bodies struct {
-	next http.Handler
-	// large has a token for each large body.
-	large chan struct{}
-}
-
-func newBodies(next http.Handler) *bodies {
-	return &bodies{next: next, large: make(chan struct{}, maxLargeBodies)}
+	next  http.Handler
+	calls Calls
 }
 
 // ServeHTTP implements [http.Handler].
@@ -74,21 +66,27 @@ func (b *bodies) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // read returns the body of r. The caller has to call release when it is needed no longer.
 func (b *bodies) read(r *http.Request) (data []byte, release func(), err error) {
-	release = func() {}
-	data, err = io.ReadAll(io.LimitReader(r.Body, smallBody))
-	if err == nil && len(data) == smallBody {
-		timer := time.NewTimer(readTimeout)
-		defer timer.Stop()
-		select {
-		case b.large <- struct{}{}:
-			release = func() { <-b.large }
-		case <-timer.C:
-			return nil, release, &lease.ExhaustedError{Resource: "large requests at this node", Limit: maxLargeBodies}
+	var buffer bytes.Buffer
+	var releases []func()
+	release = func() {
+		for _, done := range releases {
+			done()
 		}
-		var rest []byte
-		rest, err = io.ReadAll(io.LimitReader(r.Body, wire.MaxRequestBytes+1-smallBody))
-		data = append(data, rest...)
 	}
+	for err == nil && buffer.Len() <= wire.MaxRequestBytes {
+		var n int64
+		if n, err = io.CopyN(&buffer, r.Body, chunkBytes); n > 0 {
+			done, err := b.calls.ReserveBody(r, 2*int(n)) // the buffer grows by doubling
+			if err != nil {
+				return nil, release, err
+			}
+			releases = append(releases, done)
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	data = buffer.Bytes()
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		err = &lease.InvalidError{Field: "request", Problem: "is incomplete", Limit: fmt.Sprintf("sent within %v", readTimeout)}

@@ -20,6 +20,8 @@ type Calls interface {
 	// Begin returns a context for the calls that r needs. The caller has to call end when the
 	// answer to r is written. Begin and the calls add headers to response.
 	Begin(r *http.Request, response http.Header) (ctx context.Context, end func())
+	// ReserveBody accounts for bytes of the body of r, until release is called.
+	ReserveBody(r *http.Request, bytes int) (release func(), err error)
 	// Watch watches until ctx or the node ends it. It calls send with each message; an error of
 	// send ends the watch.
 	Watch(ctx context.Context, r *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error) error
@@ -88,7 +90,7 @@ func New(c Config) (*Handler, error) {
 	if c.Page != nil {
 		mux.Handle("/", c.Page)
 	}
-	h.all = newBodies(origins.guard(h.requests.counted(mux)))
+	h.all = &bodies{next: origins.guard(h.requests.counted(mux)), calls: c.Calls}
 	return h, nil
 }
 

@@ -85,10 +85,9 @@ func TestSlowClients(t *testing.T) {
 			if w, f := serve(handler, "/v1/renew", `{"key": "k"}`); w.Code != http.StatusOK {
 				t.Errorf("a small request: %d, %+v", w.Code, f)
 			}
-			time.Sleep(9 * time.Second)
 			began := time.Now()
 			w, f := serve(handler, "/v1/renew", strings.Repeat(" ", 300_000)+"{}")
-			if took := time.Since(began); w.Code != http.StatusOK || took != time.Second { // then the others are given up
+			if took := time.Since(began); w.Code != http.StatusOK || took != 0 {
 				t.Errorf("a large one that is whole, after %v: %d, %+v", took, w.Code, f)
 			}
 		})

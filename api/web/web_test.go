@@ -47,6 +47,8 @@ func (f *fakeCalls) Begin(r *http.Request, _ http.Header) (context.Context, func
 	}
 }
 
+func (*fakeCalls) ReserveBody(*http.Request, int) (func(), error) { return func() {}, nil }
+
 func (f *fakeCalls) Invoke(_ context.Context, _ string, request, response any, _ ...grpc.CallOption) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

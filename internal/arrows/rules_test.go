@@ -36,7 +36,7 @@ func rows() []row {
 		{packages: "api/web", may: []string{"internal/quote", "api/leasepb", "api/webpb", "api/wire", "lease"}},
 		{packages: "api/watch", may: []string{"api/leasepb", "api/sendbudget", "api/wire", "fsm/query", "lease"}},
 		{packages: "api/access", may: []string{"lease"}},
-		{packages: "api/sendbudget", may: []string{"lease"}},
+		{packages: "api/sendbudget", may: []string{"internal/flow", "lease"}},
 		{packages: "api/turns", may: []string{"lease"}},
 		{packages: "api/leasepb"},
 		{packages: "api/webpage"},

@@ -26,3 +26,17 @@ func Of(ctx context.Context) string {
 
 // IsIdentity reports whether the named flow is an authenticated identity.
 func IsIdentity(name string) bool { return name != "" && !strings.HasPrefix(name, AddressPrefix) }
+
+type parkKey struct{}
+
+// OnPark returns a context for which [Park] calls release, which must be idempotent and not block.
+func OnPark(ctx context.Context, release func()) context.Context {
+	return context.WithValue(ctx, parkKey{}, release)
+}
+
+// Park reports that the call of ctx only waits from now on, so its flow can start another one.
+func Park(ctx context.Context) {
+	if release, ok := ctx.Value(parkKey{}).(func()); ok {
+		release()
+	}
+}

@@ -16,7 +16,7 @@ import (
 // and to a follower: some are refused, and renewals have room all the same.
 func TestWaitersAreBoundedInBytes(t *testing.T) {
 	t.Parallel()
-	const waiters = 60 // each counts as 16 KiB and more, of 384 KiB
+	const waiters = 60 // each counts as 16 KiB and more, of 307 KiB
 	c := newCluster(t, 3)
 	seen := observe(c, nil)
 	inner := c.change
@@ -44,14 +44,14 @@ func TestWaitersAreBoundedInBytes(t *testing.T) {
 					defer pause.Stop()
 					for ctx.Err() == nil {
 						_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute, Wait: time.Minute})
-						if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok && exhausted.Limit == 384<<10 {
+						if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok && exhausted.Limit == 768<<10*2/5 {
 							refused.Add(1)
 						}
 						<-pause.C
 					}
 				})
 			}
-			c.eventually("the room is taken", func(context.Context) bool { return refused.Load() > 0 && used(at) > 350<<10 })
+			c.eventually("the room is taken", func(context.Context) bool { return refused.Load() > 0 && used(at) > 280<<10 })
 			if got := used(at); got > 1<<20 {
 				t.Errorf("%v bytes are taken up, the bound is 1 MiB", got)
 			}

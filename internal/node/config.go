@@ -62,7 +62,7 @@ type Config struct {
 	// their place, up to four times what is set.
 	SnapshotMiB, LogTailMiB uint64
 	// CallsMiB is how many MiB the calls that the node answers at the same time may take
-	// up, 1 to [MaxCallsMiB], three quarters of it those that wait for a key. A call counts
+	// up, 1 to [MaxCallsMiB], a quarter of it renewals and releases. A call counts
 	// as 16 KiB and twice its request, and a waiter takes two calls now and then. What goes
 	// beyond it is refused as exhausted.
 	// With too little, waiters are refused; with too much, many of them can use up the
