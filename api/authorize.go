@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/x509"
+	"errors"
 	"strings"
 	"time"
 	"unicode"
@@ -208,6 +209,10 @@ func (a *authorizer) watch(r lease.WatchRequest, stream grpc.ServerStreamingServ
 	return err
 }
 
+// staleStreamGrace is how long a call stream may outlive its JWT. Its calls are rejected meanwhile,
+// so the client moves to a new stream without losing the calls in progress on the connection.
+const staleStreamGrace = 30 * time.Second
+
 // whileKnown closes conn once the policy no longer knows its client, as when its token was
 // replaced: the client then connects with the new one. The caller has to call release.
 func (a *authorizer) whileKnown(ctx context.Context, conn *clientConn) (release func(), err error) {
@@ -219,12 +224,20 @@ func (a *authorizer) whileKnown(ctx context.Context, conn *clientConn) (release 
 		a.logRefusal(err)
 		return nil, err
 	}
+	released := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
+		if errors.Is(context.Cause(ctx), access.ErrStaleToken) {
+			select {
+			case <-released:
+				return
+			case <-time.After(staleStreamGrace):
+			}
+		}
 		if lease.CodeOf(context.Cause(ctx)) != "" {
 			_ = conn.Close() // it may have ended already
 		}
 	})
-	return func() { stop(); done() }, nil
+	return func() { stop(); close(released); done() }, nil
 }
 
 type streamWithContext struct {

@@ -26,6 +26,8 @@ func (g HTTPGuard) Restrict(right access.Right, next http.Handler) http.Handler 
 		case lease.CodeUnauthenticated:
 			w.Header().Set("WWW-Authenticate", "Bearer")
 			http.Error(w, err.Error(), http.StatusUnauthorized)
+		case lease.CodeUnavailable:
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		default:
 			http.Error(w, err.Error(), http.StatusForbidden)
 		}

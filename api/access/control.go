@@ -2,7 +2,12 @@ package access
 
 import (
 	"context"
+	"fmt"
+	"maps"
+	"slices"
 	"sync"
+
+	"github.com/leasenode/leasenode/lease"
 )
 
 // Control has the policy in force, which can be replaced. It is safe for concurrent use.
@@ -32,30 +37,53 @@ func (c *Control) Policy() *Policy {
 // Replace puts another policy in force. What lasts and is no longer allowed ends.
 func (c *Control) Replace(p *Policy) {
 	c.mu.Lock()
-	defer c.mu.Unlock()
 	c.policy = p
-	for u := range c.uses {
+	c.mu.Unlock()
+	c.recheck(func(Credentials) bool { return true })
+}
+
+// ErrStaleToken ends a use whose JWT was valid when it began. It is [lease.ErrUnavailable], because
+// the client should have a newer token by now.
+var ErrStaleToken = fmt.Errorf("the token has expired or is no longer trusted; send the current one: %w", lease.ErrUnavailable)
+
+// EndStale ends the uses whose JWT has expired or whose key was withdrawn. Call it periodically.
+func (c *Control) EndStale() { c.recheck(Credentials.isJWT) }
+
+// recheck checks without the mutex, which every call needs: it may verify many signatures.
+func (c *Control) recheck(selected func(Credentials) bool) {
+	c.mu.Lock()
+	p, uses := c.policy, slices.Collect(maps.Keys(c.uses))
+	c.mu.Unlock()
+	for _, u := range uses {
+		if !selected(u.client) {
+			continue
+		}
 		if err := p.Check(u.client, u.need); err != nil {
+			if u.client.isJWT() && lease.CodeOf(err) != lease.CodeForbidden {
+				err = ErrStaleToken
+			}
 			u.cancel(err)
 		}
 	}
 }
 
 // While returns a context that ends when the policy no longer grants n to client, with the error
-// of [Policy.Check] as its cause. The caller has to call release.
+// of [Policy.Check] or [ErrStaleToken] as its cause. The caller has to call release.
 func (c *Control) While(ctx context.Context, client Credentials, n Need) (_ context.Context, release func(), err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if err := c.policy.Check(client, n); err != nil {
-		return nil, nil, err
-	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	u := &use{client, n, cancel}
-	c.uses[u] = struct{}{}
-	return ctx, func() {
+	c.mu.Lock()
+	c.uses[u] = struct{}{} // before the check, so that no new policy is missed
+	c.mu.Unlock()
+	release = func() {
 		cancel(nil)
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		delete(c.uses, u)
-	}, nil
+	}
+	if err := c.Policy().Check(client, n); err != nil {
+		release()
+		return nil, nil, err
+	}
+	return ctx, release, nil
 }

@@ -14,8 +14,9 @@ const MaxPolicyBytes = 1 << 20
 
 // document is the schema of the file, as [decodeStrict] reads it.
 type document struct {
-	Rules  []ruleEntry  `yaml:"rules"`
-	Tokens []tokenEntry `yaml:"tokens"`
+	Rules   []ruleEntry   `yaml:"rules"`
+	Tokens  []tokenEntry  `yaml:"tokens"`
+	Issuers []issuerEntry `yaml:"issuers"`
 }
 
 type ruleEntry struct {
@@ -45,6 +46,9 @@ func Parse(text []byte) (*Policy, error) {
 	sum := sha256.Sum256(text)
 	p := &Policy{hash: hex.EncodeToString(sum[:])[:12]}
 	if p.rules, err = parseRules(parsed.Rules); err != nil {
+		return nil, err
+	}
+	if p.issuers, err = parseIssuers(parsed.Issuers, p.rules); err != nil {
 		return nil, err
 	}
 	if p.tokens, err = parseTokens(parsed.Tokens); err != nil {

@@ -60,6 +60,7 @@ type Credentials struct {
 	// Certificate is whom the certificate names; empty without one.
 	Certificate string
 	Token       string
+	resolved    string // see [Policy.Resolve]
 }
 
 // Need is what a call needs. The zero Need is to be known to the policy.
@@ -78,7 +79,9 @@ type Need struct {
 type Policy struct {
 	rules []rule
 	// tokens are the identities by the hashes of their tokens.
-	tokens map[[sha256.Size]byte]string
+	tokens   map[[sha256.Size]byte]string
+	issuers  []Issuer
+	verifier Verifier // nil rejects all JWTs
 	// hash identifies the text of the policy.
 	hash string
 }
@@ -87,25 +90,20 @@ type Policy struct {
 func (p *Policy) Hash() string { return p.hash }
 
 // HasTokens reports whether there are clients without a certificate.
-func (p *Policy) HasTokens() bool { return len(p.tokens) > 0 }
+func (p *Policy) HasTokens() bool { return len(p.tokens) > 0 || len(p.issuers) > 0 }
 
 // Identity returns who c is; empty if the policy does not know.
 func (p *Policy) Identity(c Credentials) string {
-	if c.Certificate != "" {
-		return c.Certificate
-	}
-	return p.tokens[sha256.Sum256([]byte(c.Token))]
+	identity, _ := p.authenticate(c)
+	return identity
 }
 
 // Check returns a [*lease.ForbiddenError] unless the policy grants n to c, and
-// [lease.ErrUnauthenticated] if it does not know c.
+// [lease.ErrUnauthenticated] if it does not know c. A JWT can fail with any error of the [Verifier].
 func (p *Policy) Check(c Credentials, n Need) error {
-	identity := p.Identity(c)
-	switch {
-	case identity == "":
-		return lease.ErrUnauthenticated
-	case n == Need{}:
-		return nil
+	identity, err := p.authenticate(c)
+	if err != nil || n == (Need{}) {
+		return err
 	}
 	forbidden := &lease.ForbiddenError{Identity: identity, Right: string(n.Right), Key: n.Key, Prefix: n.Prefix}
 	for _, r := range p.rules {

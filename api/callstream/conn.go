@@ -62,7 +62,8 @@ func (c *Conn) Invoke(ctx context.Context, name string, request, response any, o
 		return c.under.Invoke(ctx, name, request, response, options...)
 	}
 	err := c.invokeOnStream(ctx, method, message, into, clusterOption(options))
-	if errors.Is(err, errNoStreams) {
+	// A stream has the token with which it was opened. A unary call sends the current one.
+	if errors.Is(err, errNoStreams) || status.Code(err) == codes.Unauthenticated {
 		return c.under.Invoke(ctx, name, request, response, options...)
 	}
 	return err
@@ -111,7 +112,11 @@ func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, reques
 	if cluster != nil {
 		cluster.Actual = call.reply.GetClusterId()
 	}
-	return call.result(response)
+	err = call.result(response)
+	if status.Code(err) == codes.Unauthenticated {
+		c.detach(s, err) // it finishes its calls, and ends when it is idle
+	}
+	return err
 }
 
 // enqueue adds call to the present stream, or opens one.

@@ -56,7 +56,7 @@ func rows() []row {
 		{packages: "holder/statestore", may: []string{"holder", "lease"}},
 		{packages: "holder/statestore/statestoretest", may: []string{"holder/statestore"}, support: true},
 
-		{packages: "internal/node", may: []string{"internal/tlsfiles", "api", "api/access", "api/watch", "api/web", "api/webpage", "api/callstream", "api/leasepb", "api/peerpb", "api/wire", "raftnet", "raftnet/peer", "raftnet/storage", "fsm", "fsm/eventlog", "fsm/query", "lease"}},
+		{packages: "internal/node", may: []string{"internal/jwtauth", "internal/tlsfiles", "api", "api/access", "api/watch", "api/web", "api/webpage", "api/callstream", "api/leasepb", "api/peerpb", "api/wire", "raftnet", "raftnet/peer", "raftnet/storage", "fsm", "fsm/eventlog", "fsm/query", "lease"}},
 		// raftnet/storage is for the flags of serve alone: see the test of that.
 		{packages: "cmd/leasenode", may: []string{"internal/audit", "internal/backup", "internal/certs", "internal/tlsfiles", "internal/devcluster", "internal/inspect", "internal/lockrun", "internal/logqueue", "internal/node", "internal/parentpipe", "internal/quote", "holder", "holder/client", "lease", "lease/leasetest", "lease/tenant", "raftnet/storage"}},
 
@@ -78,6 +78,7 @@ func rows() []row {
 		{packages: "internal/proccluster/clustertest", may: []string{"internal/polltest", "internal/portblock/...", "internal/proccluster", "holder/client", "lease"}, support: true},
 		{packages: "internal/logqueue"},
 		{packages: "internal/flow"},
+		{packages: "internal/jwtauth", may: []string{"api/access", "internal/flow", "internal/wakeup", "lease"}},
 		{packages: "internal/quote"},
 		{packages: "internal/wakeup"},
 		{packages: "internal/timerheap"},
@@ -124,7 +125,7 @@ func consensus() []string {
 // embedded is what a program that owns keys does not get from the holder, the logger of
 // nodes among it.
 func embedded() []string {
-	return append([]string{"github.com/prometheus", "github.com/spf13", "github.com/hashicorp/go-hclog", "github.com/fatih/color", "github.com/mattn/go-isatty", "go.opentelemetry.io", "testing", "flag"}, consensus()...)
+	return append([]string{"github.com/coreos/go-oidc", "github.com/go-jose", "github.com/prometheus", "github.com/spf13", "github.com/hashicorp/go-hclog", "github.com/fatih/color", "github.com/mattn/go-isatty", "go.opentelemetry.io", "testing", "flag"}, consensus()...)
 }
 
 // bans are about the code of others. Of ours, rows say enough.

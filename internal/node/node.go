@@ -21,6 +21,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/jwtauth"
 	"github.com/leasenode/leasenode/internal/tlsfiles"
 	"github.com/leasenode/leasenode/raftnet"
 	"github.com/leasenode/leasenode/raftnet/storage"
@@ -45,6 +46,7 @@ type Node struct {
 	health                         *api.Health
 	tracing                        *tracing
 	policy                         *policyFile // nil without a policy
+	issuers                        *jwtauth.Issuers
 	stalls                         stallDetector
 	// disputed is set while a tie between digests persists.
 	disputed atomic.Bool
@@ -89,7 +91,7 @@ func Start(ctx context.Context, cfg Config, parts Parts) (*Node, error) {
 	}
 	n := &Node{cfg: cfg, parts: parts, done: make(chan struct{}), leaderChanged: make(chan struct{}, 1)}
 	n.ctx, n.stop = context.WithCancel(context.Background())
-	if err := n.runSteps(ctx, n.registerLogMetric, n.openTestClock, n.openDirectory, n.listen, n.openPort, n.openTracing, n.serve); err != nil {
+	if err := n.runSteps(ctx, n.registerLogMetric, n.openTestClock, n.openDirectory, n.listen, n.openPort, n.openTracing, n.openIssuers, n.serve); err != nil {
 		return nil, err
 	}
 	n.joined.Go(n.reloadLoop)
@@ -437,6 +439,9 @@ func (n *Node) shutDown() error {
 		errs = append(errs, n.port.Close())
 	}
 	n.joined.Wait()
+	if n.issuers != nil {
+		n.issuers.Close()
+	}
 	errs = append(errs, n.tracing.close())
 	if n.state != nil {
 		errs = append(errs, n.state.Close())

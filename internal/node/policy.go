@@ -2,17 +2,25 @@ package node
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/leasenode/leasenode/api/access"
+	"github.com/leasenode/leasenode/internal/jwtauth"
 )
 
 // policyInterval is how often the file of the policy is read.
 const policyInterval = time.Second
+
+func (n *Node) openIssuers(context.Context) (err error) {
+	n.issuers, err = jwtauth.New(filepath.Join(n.cfg.DataDir, "issuer-keys"), n.parts.Logger.Named("jwt"), n.parts.Registry)
+	return err
+}
 
 // openPolicy reads the policy, which reloadLoop keeps up to date.
 func (n *Node) openPolicy() (*access.Control, error) {
@@ -24,7 +32,7 @@ func (n *Node) openPolicy() (*access.Control, error) {
 	if err != nil {
 		return nil, fmt.Errorf("the policy %s cannot be used: %w", n.cfg.Policy, err)
 	}
-	n.policy = &policyFile{path: n.cfg.Policy, logger: n.parts.Logger, control: access.NewControl(policy), text: text}
+	n.policy = &policyFile{path: n.cfg.Policy, logger: n.parts.Logger, issuers: n.issuers, control: access.NewControl(n.issuers.Apply(policy)), text: text}
 	return n.policy.control, nil
 }
 
@@ -33,6 +41,7 @@ type policyFile struct {
 	path       string
 	logger     hclog.Logger
 	control    *access.Control
+	issuers    *jwtauth.Issuers
 	text       []byte // the content that was read last
 	unreadable bool   // the last read failed, which is logged once
 }
@@ -52,6 +61,6 @@ func (p *policyFile) reload() {
 		p.logger.Error("the policy stays as it was", "file", p.path, "error", err)
 		return
 	}
-	p.control.Replace(policy)
+	p.control.Replace(p.issuers.Apply(policy))
 	p.logger.Info("another policy is in force", "policy", policy.Hash())
 }

@@ -19,6 +19,7 @@ func (n *Node) reloadLoop() {
 			return
 		case <-poll:
 			n.policy.reload()
+			n.policy.control.EndStale()
 		case <-n.parts.Reload:
 			n.reload()
 		}

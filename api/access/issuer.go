@@ -1,0 +1,126 @@
+package access
+
+import (
+	"crypto/sha256"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// maxIssuers limits the issuers of a policy. A node polls each of them.
+const maxIssuers = 32
+
+// Issuer is an issuer of JWTs that a policy trusts.
+type Issuer struct {
+	KeySource
+	// Audience must be in the "aud" claim of a token.
+	Audience string
+	// IdentityPrefix, followed by the "sub" claim, is the identity of a token.
+	IdentityPrefix string
+}
+
+// KeySource says where the public keys of an issuer are.
+type KeySource struct {
+	// URL is the "iss" claim, and the base of OpenID Connect discovery.
+	URL string
+	// JWKSFile replaces discovery unless it is empty.
+	JWKSFile string
+	// CAFile and TokenFile are the optional CAs and bearer token for discovery.
+	CAFile, TokenFile string
+}
+
+// Verifier verifies the JWTs of a policy's issuers. It must be safe for concurrent use.
+type Verifier interface {
+	// Verify returns the identity of the token with that SHA-256, without waiting for I/O. The error
+	// is [lease.ErrUnauthenticated], or [lease.ErrUnavailable] if the key may yet be fetched.
+	Verify(token string, digest [sha256.Size]byte) (identity string, err error)
+}
+
+// Issuers returns the issuers that the policy trusts.
+func (p *Policy) Issuers() []Issuer { return slices.Clone(p.issuers) }
+
+// WithVerifier returns a copy of the policy that accepts the JWTs that v accepts.
+func (p *Policy) WithVerifier(v Verifier) *Policy {
+	verifying := *p
+	verifying.verifier = v
+	return &verifying
+}
+
+// Resolve returns c with its current identity, so that the checks of one batch hash a token once.
+// The result does not expire: do not keep it.
+func (p *Policy) Resolve(c Credentials) Credentials {
+	c.resolved = p.Identity(c)
+	return c
+}
+
+func (p *Policy) authenticate(c Credentials) (identity string, err error) {
+	switch {
+	case c.resolved != "":
+		return c.resolved, nil
+	case c.Certificate != "":
+		return c.Certificate, nil
+	}
+	digest := sha256.Sum256([]byte(c.Token))
+	if identity, ok := p.tokens[digest]; ok {
+		return identity, nil
+	}
+	if p.verifier == nil || !c.isJWT() {
+		return "", lease.ErrUnauthenticated
+	}
+	return p.verifier.Verify(c.Token, digest)
+}
+
+func (c Credentials) isJWT() bool { return strings.Count(c.Token, ".") == 2 }
+
+type issuerEntry struct {
+	Line           line
+	Issuer         string `yaml:"issuer"`
+	Audience       string `yaml:"audience"`
+	JWKSFile       string `yaml:"jwks_file"`
+	CAFile         string `yaml:"ca_file"`
+	TokenFile      string `yaml:"token_file"`
+	IdentityPrefix string `yaml:"identity_prefix"`
+}
+
+func parseIssuers(entries []issuerEntry, rules []rule) ([]Issuer, error) {
+	var issuers []Issuer
+	for i, e := range entries {
+		if err := e.validate(entries[:i]); err != nil {
+			return nil, err
+		}
+		source := KeySource{URL: e.Issuer, JWKSFile: e.JWKSFile, CAFile: e.CAFile, TokenFile: e.TokenFile}
+		issuers = append(issuers, Issuer{KeySource: source, Audience: e.Audience, IdentityPrefix: e.IdentityPrefix})
+	}
+	for _, r := range rules {
+		if len(issuers) > 0 && slices.Contains(r.identities, "*") {
+			return nil, r.line.errorf(`the identity "*" would include everyone who can get a token from an issuer: name a prefix, such as "system:serviceaccount:*"`)
+		}
+	}
+	return issuers, nil
+}
+
+func (e issuerEntry) validate(earlier []issuerEntry) error {
+	u, err := url.Parse(e.Issuer)
+	discoverable := err == nil && u.Scheme == "https" && u.Host != "" && u.User == nil && !strings.ContainsAny(e.Issuer, "?#")
+	switch {
+	case len(earlier) == maxIssuers:
+		return e.Line.errorf("a policy can have at most %d issuers", maxIssuers)
+	case e.Issuer == "" || e.Audience == "":
+		return e.Line.errorf(`an issuer needs "issuer" and "audience"`)
+	case e.JWKSFile == "" && !discoverable:
+		return e.Line.errorf("without a jwks_file, the issuer must be an https URL with no user, query or fragment")
+	case e.JWKSFile != "" && (e.CAFile != "" || e.TokenFile != ""):
+		return e.Line.errorf("ca_file and token_file have no effect with a jwks_file")
+	}
+	for _, other := range earlier {
+		if other.Issuer == e.Issuer {
+			return e.Line.errorf("the issuer is already listed on line %d", other.Line)
+		}
+		if strings.HasPrefix(e.IdentityPrefix, other.IdentityPrefix) || strings.HasPrefix(other.IdentityPrefix, e.IdentityPrefix) {
+			return e.Line.errorf("the issuer on line %d could claim the same identities: give each an identity_prefix that does not begin with the other's", other.Line)
+		}
+	}
+	return nil
+}

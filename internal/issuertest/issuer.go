@@ -1,0 +1,133 @@
+// Package issuertest is a fake OpenID Connect issuer for tests. Like a Kubernetes API server, it has
+// its own CA and requires a bearer token for discovery.
+package issuertest
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/go-jose/go-jose/v4"
+	"github.com/go-jose/go-jose/v4/jwt"
+)
+
+// DiscoveryToken is the bearer token that the issuer requires.
+const DiscoveryToken = "discovery-s3cret"
+
+// Issuer signs tokens and serves its key. It is safe for concurrent use.
+type Issuer struct {
+	URL string
+	// Policy is the "issuers" section of a policy that trusts the issuer.
+	Policy string
+	// Hangs leaves requests without a response. Fails responds with an error that quotes their token.
+	Hangs, Fails atomic.Bool
+	// Fetches counts the requests for the key.
+	Fetches atomic.Int64
+
+	t   testing.TB
+	key atomic.Pointer[jose.JSONWebKey]
+}
+
+// Start starts an issuer, which stops with the test.
+func Start(t testing.TB) *Issuer {
+	i := &Issuer{t: t}
+	i.Rotate()
+	server := httptest.NewTLSServer(http.HandlerFunc(i.serve))
+	t.Cleanup(func() { server.CloseClientConnections(); server.Close() })
+	i.URL = server.URL
+	ca, token := filepath.Join(t.TempDir(), "ca.pem"), filepath.Join(t.TempDir(), "token")
+	i.check(os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
+	i.check(os.WriteFile(token, []byte(DiscoveryToken+"\n"), 0o600))
+	i.Policy = fmt.Sprintf("issuers:\n  - {issuer: %q, audience: leasenode, ca_file: %q, token_file: %q}\n", i.URL, ca, token)
+	return i
+}
+
+func (i *Issuer) check(err error) {
+	if err != nil {
+		i.t.Error(err)
+	}
+}
+
+func (i *Issuer) serve(w http.ResponseWriter, r *http.Request) {
+	switch authorization := r.Header.Get("Authorization"); {
+	case i.Hangs.Load():
+		<-r.Context().Done()
+	case i.Fails.Load() || authorization != "Bearer "+DiscoveryToken:
+		http.Error(w, authorization, http.StatusForbidden)
+	case r.URL.Path == "/keys":
+		i.Fetches.Add(1)
+		_, _ = w.Write(i.JWKS())
+	default:
+		_, _ = fmt.Fprintf(w, `{"issuer": "https://%s", "jwks_uri": "https://%[1]s/keys"}`, r.Host)
+	}
+}
+
+// Rotate withdraws the key and generates another.
+func (i *Issuer) Rotate() {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	i.check(err)
+	i.key.Store(&jose.JSONWebKey{Key: key, KeyID: rand.Text()})
+}
+
+// Key returns the current private key.
+func (i *Issuer) Key() jose.JSONWebKey { return *i.key.Load() }
+
+// JWKS returns the current public key as a key set.
+func (i *Issuer) JWKS() []byte {
+	text, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{i.key.Load().Public()}})
+	i.check(err)
+	return text
+}
+
+// Claims returns valid claims. The expiry is rounded down to a second.
+func (i *Issuer) Claims(subject string, lifetime time.Duration) jwt.Claims {
+	return jwt.Claims{Issuer: i.URL, Subject: subject, Audience: jwt.Audience{"leasenode"}, Expiry: jwt.NewNumericDate(time.Now().Add(lifetime))}
+}
+
+// Token returns a valid token.
+func (i *Issuer) Token(subject string, lifetime time.Duration) string {
+	return i.Sign(i.Claims(subject, lifetime), jose.ES256, i.Key())
+}
+
+// Sign returns a token with any claims and key.
+func (i *Issuer) Sign(claims jwt.Claims, algorithm jose.SignatureAlgorithm, key jose.JSONWebKey) string {
+	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: algorithm, Key: key}, nil)
+	i.check(err)
+	token, err := jwt.Signed(signer).Claims(claims).Serialize()
+	i.check(err)
+	return token
+}
+
+// Project returns a file whose token is replaced five times per lifetime until the test ends.
+func (i *Issuer) Project(subject string, lifetime time.Duration) (path string) {
+	path = filepath.Join(i.t.TempDir(), "token")
+	replace := func() {
+		i.check(os.WriteFile(path+".new", []byte(i.Token(subject, lifetime)), 0o600))
+		i.check(os.Rename(path+".new", path))
+	}
+	replace()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for {
+			select {
+			case <-i.t.Context().Done():
+				return
+			case <-time.After(lifetime / 5):
+				replace()
+			}
+		}
+	}()
+	i.t.Cleanup(func() { <-done })
+	return path
+}
