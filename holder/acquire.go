@@ -14,6 +14,7 @@ import (
 
 // Acquire acquires key. If the key is held, it returns a [*lease.HeldError] at once;
 // [Holder.Await] waits instead. While the store cannot be reached, it retries until ctx ends.
+// It also retries a [*lease.ExhaustedError] that has a RetryAfter, after that time.
 // All tries have one request id, so that the key is granted only once.
 //
 // Errors: a [*lease.HeldError], also if this holder has the key already; a [*lease.LostError] if
@@ -212,6 +213,14 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 		return nil
 	case lease.CodeOf(err) == lease.CodeRolledBack && q.mode == waitTurn: // until it is restored
 		if !retry.Sleep(ctx, q.holder.pollPause(time.Second)) {
+			return retry.GiveUp(ctx, err, q.unknown)
+		}
+		return nil
+	case lease.RetryAfter(err) > 0:
+		if errors.Is(err, lease.ErrOutcomeUnknown) {
+			q.unknown = err
+		}
+		if !retry.Sleep(ctx, retry.Requested(err)) {
 			return retry.GiveUp(ctx, err, q.unknown)
 		}
 		return nil

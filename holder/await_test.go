@@ -135,3 +135,20 @@ func TestAGrantWithoutAnAnswerIsNotCalledUndone(t *testing.T) {
 		})
 	}
 }
+
+func TestAcquireHonoursRetryAfter(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		h, began := w.holder("r1", lease.NewSystemClock()), time.Now()
+		limited := &lease.ExhaustedError{RetryAfter: time.Minute}
+		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: limited})
+		_, err := h.Acquire(t.Context(), aKey)
+		if took := time.Since(began); err != nil || took < time.Minute || took > 90*time.Second {
+			t.Errorf("got %v after %v", err, took)
+		}
+		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.KeepUnknown(lease.ErrOutcomeUnknown, limited)})
+		w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{Err: limited})
+		defer time.AfterFunc(2*time.Minute, h.Close).Stop()
+		_, err = h.Acquire(t.Context(), "other")
+		wantCode(t, "limited after a lost response", err, lease.CodeOutcomeUnknown)
+	})
+}

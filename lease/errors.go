@@ -203,13 +203,26 @@ type ExhaustedError struct {
 	Limit uint64
 	// Key is the key that was asked for; may be empty.
 	Key string
+	// Quota names the quota of the access policy that was exceeded; empty for other limits.
+	Quota Quota
+	// RetryAfter is the minimum time to wait before a retry; add jitter. It is 0 if waiting is not
+	// known to help, as with a limit on keys.
+	RetryAfter time.Duration
 }
 
 func (e *ExhaustedError) Error() string {
-	if e.Key == "" {
-		return fmt.Sprintf("no more %s: the limit is %d", e.Resource, e.Limit)
+	text := "no more " + e.Resource
+	if e.Key != "" {
+		text += fmt.Sprintf(" for %q", e.Key)
 	}
-	return fmt.Sprintf("no more %s for %q: the limit is %d", e.Resource, e.Key, e.Limit)
+	text += fmt.Sprintf(": the limit is %d", e.Limit)
+	if e.Quota != "" {
+		text += fmt.Sprintf(" (quota %q)", e.Quota)
+	}
+	if e.RetryAfter > 0 {
+		text += fmt.Sprintf("; retry after %v", e.RetryAfter)
+	}
+	return text
 }
 
 // Code returns [CodeExhausted].

@@ -121,6 +121,9 @@ type Mutation struct {
 	RequestID string
 	// Attributes go with an acquire. Read only.
 	Attributes map[string]string
+	// Quota limits an acquire whose key has its prefix; nil for none. The leader sets it from its
+	// policy, and clients cannot send it. Read only.
+	Quota *PrefixQuota
 	// Mode says how to evict or to retire.
 	Mode Mode
 	// By is who evicts or retires, for the history.

@@ -17,7 +17,8 @@ const (
 	PollTTLs = 4
 
 	// MaxWaitersPerKey and MaxWaiters are how many attempts may be in line for one key,
-	// and for all keys together. More are refused with an [*ExhaustedError].
+	// and for all keys together. More are refused with an [*ExhaustedError]. One client gets at
+	// most half of what the others leave of MaxWaiters.
 	MaxWaitersPerKey = 10_000
 	MaxWaiters       = 100_000
 )
@@ -40,6 +41,9 @@ type Poll struct {
 	// other leaders: 0 to [MaxWait]. It decides the place in a line that does not know
 	// the request id.
 	Waited time.Duration
+	// WaiterQuota limits the waiters of the caller's identity; 0 for no limit. The leader sets it
+	// from its policy, and clients cannot send it.
+	WaiterQuota int
 }
 
 // Validate checks p against the limits and returns an [*InvalidError] that names the

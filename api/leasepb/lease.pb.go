@@ -17,7 +17,8 @@
 //   INVALID           INVALID_ARGUMENT     -          outside a limit; metadata: field,
 //                                                     problem, limit
 //   EXHAUSTED         RESOURCE_EXHAUSTED   -          a limit of the cluster; metadata: resource,
-//                                                     limit, key
+//                                                     limit, key, quota, retry_after_ms (also
+//                                                     as google.rpc.RetryInfo)
 //   NOT_WAITING       FAILED_PRECONDITION  -          who was to get the key does not wait for it,
 //                                                     and it was not released; metadata: key,
 //                                                     owner

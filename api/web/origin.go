@@ -46,7 +46,7 @@ func (o *origins) guard(next http.Handler) http.Handler {
 		header.Add("Vary", "Origin")
 		if slices.Contains(o.trusted, origin) {
 			header.Set("Access-Control-Allow-Origin", origin)
-			header.Set("Access-Control-Expose-Headers", wire.ClusterHeader+", "+wire.IndexHeader)
+			header.Set("Access-Control-Expose-Headers", wire.ClusterHeader+", "+wire.IndexHeader+", Retry-After")
 			if r.Method == http.MethodOptions { // the browser asks before it calls
 				header.Set("Access-Control-Allow-Methods", "GET, POST")
 				header.Set("Access-Control-Allow-Headers", "Authorization, Content-Type, Last-Event-ID, "+wire.ClusterHeader)

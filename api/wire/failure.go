@@ -35,6 +35,8 @@ const (
 	problemName   = "problem"
 	limitName     = "limit"
 	resourceName  = "resource"
+	quotaName     = "quota"
+	retryName     = "retry_after_ms"
 	keyName       = "key"
 	ownerName     = "owner"
 	clusterName   = "cluster_id"
@@ -94,6 +96,12 @@ func FailureToProto(err error) *leasepb.Failure {
 		f.Metadata = map[string]string{resourceName: printable(exhausted.Resource), limitName: strconv.FormatUint(exhausted.Limit, 10)}
 		if exhausted.Key != "" {
 			f.Metadata[keyName] = printable(exhausted.Key)
+		}
+		if exhausted.Quota != "" {
+			f.Metadata[quotaName] = printable(string(exhausted.Quota))
+		}
+		if exhausted.RetryAfter > 0 {
+			f.Metadata[retryName] = strconv.FormatInt(millisUp(exhausted.RetryAfter), 10)
 		}
 	case errors.As(err, &waits):
 		f.Reason = string(lease.CodeNotWaiting)
@@ -156,7 +164,7 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 	case lease.CodeExhausted:
 		m := f.GetMetadata()
 		if limit, err := strconv.ParseUint(m[limitName], 10, 64); err == nil {
-			return &lease.ExhaustedError{Resource: m[resourceName], Limit: limit, Key: m[keyName]}
+			return &lease.ExhaustedError{Resource: m[resourceName], Limit: limit, Key: m[keyName], Quota: lease.Quota(m[quotaName]), RetryAfter: RetryAfter(m)}
 		}
 	case lease.CodeNotWaiting:
 		m := f.GetMetadata()
@@ -206,6 +214,15 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 		return &remoteError{text: f.GetMessage(), is: effect.unexplained()}
 	}
 	return fmt.Errorf("%s %q: %w", f.GetReason(), f.GetMessage(), effect.unexplained())
+}
+
+// RetryAfter returns the retry delay in the metadata of a failure, or 0 if it has no valid one.
+func RetryAfter(metadata map[string]string) time.Duration {
+	ms, err := strconv.ParseUint(metadata[retryName], 10, 32)
+	if err != nil {
+		return 0
+	}
+	return time.Duration(ms) * time.Millisecond
 }
 
 func positionToMetadata(p lease.Position) map[string]string {

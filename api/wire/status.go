@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/protoadapt"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/lease"
@@ -33,6 +34,9 @@ func StatusOf(err error, leader Leader) *status.Status {
 	var details []protoadapt.MessageV1
 	if f.GetReason() != "" {
 		details = append(details, &errdetails.ErrorInfo{Reason: f.GetReason(), Domain: Domain, Metadata: f.GetMetadata()})
+	}
+	if delay := RetryAfter(f.GetMetadata()); delay > 0 {
+		details = append(details, &errdetails.RetryInfo{RetryDelay: durationpb.New(delay)})
 	}
 	if f.GetRefusal() != nil {
 		details = append(details, f.GetRefusal())

@@ -212,10 +212,12 @@ type failureJSON struct {
 	Record  *recordJSON `json:"record"`
 	// RequestID is there only if the outcome of an acquire is unknown.
 	RequestID string `json:"request_id,omitempty"`
+	// RetryAfterMs is there only if the cluster has said when to retry.
+	RetryAfterMs int64 `json:"retry_after_ms,omitempty"`
 }
 
 func failureOf(err error, message string) failureJSON {
-	f := failureJSON{Reason: string(lease.CodeOf(err)), Message: message}
+	f := failureJSON{Reason: string(lease.CodeOf(err)), Message: message, RetryAfterMs: lease.RetryAfter(err).Milliseconds()}
 	if f.Reason == "" {
 		f.Reason = reasonFailed
 	}

@@ -220,7 +220,7 @@ func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingC
 	if r.noLimit {
 		// A call with a deadline comes first: it shares --timeout among the nodes.
 		l, err := h.Acquire(answering, r.key)
-		if code := lease.CodeOf(err); code != lease.CodeHeld && code != lease.CodeRestoring && code != lease.CodeLost {
+		if code := lease.CodeOf(err); code != lease.CodeHeld && code != lease.CodeRestoring && code != lease.CodeLost && lease.RetryAfter(err) == 0 {
 			return l, asUnknownOutcome(err)
 		}
 		return r.waitInLine(ctx, h)

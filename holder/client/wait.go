@@ -47,6 +47,8 @@ type wait struct {
 	failures int
 	begins   bool // the next poll is a first one
 	held     *lease.HeldError
+	// throttled is the result of the latest poll if that has a retry delay.
+	throttled error
 	// unknownPoll is the newest poll with an unknown outcome. Older ones say nothing about it.
 	unknownPoll int
 	// unserved is the error of the latest poll that was not served. Polls set it themselves,
@@ -166,6 +168,9 @@ func (w *wait) scheduleNext(next *time.Timer, r pollResult) {
 	stranded := r.unserved != nil && r.conn.addr == w.sentTo // the newest poll is at a node that does not serve
 	switch {
 	case r.number < w.sent && w.sent >= w.attempt && !stranded: // a newer poll is in flight, or has set the time
+	case w.throttled != nil:
+		w.begins = true
+		next.Reset(min(retry.Requested(w.throttled), time.Until(w.end)))
 	case w.failures > 0:
 		w.begins = true
 		next.Reset(retry.Backoff(w.failures, retry.MaxPause))
@@ -226,8 +231,9 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 	}
 	var held *lease.HeldError
 	_, lost := errors.AsType[*lease.LostError](err)
-	_, exhausted := errors.AsType[*lease.ExhaustedError](err)
+	limit, exhausted := errors.AsType[*lease.ExhaustedError](err)
 	_, restoring := errors.AsType[*lease.RestoringError](err)
+	w.throttled = nil
 	switch {
 	case errors.As(err, &held):
 		conns.noteAnswer(r.conn.addr, wire.LeaderOf(r.failed))
@@ -241,6 +247,12 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 		// A poll was granted, its answer was lost, and the lease has ended: the caller never held
 		// it. The wait continues under a new id, at the position that its length gives it.
 		w.req.RequestID, w.attempt, w.unknown = rand.Text(), w.sent+1, nil
+	case exhausted && limit.RetryAfter > 0:
+		w.throttled = err
+		w.notify(err)
+	case exhausted && limit.Quota != "":
+		// Waiting does not help, but an open poll may be granted. The last call tells the outcome.
+		w.end = time.Now()
 	case exhausted && r.number > w.attempt:
 		// The queue was full for a moment, and has an earlier poll of this wait.
 	case restoring: // it passes
@@ -289,6 +301,8 @@ func (w *wait) cancelled(ctx context.Context) error {
 		return err
 	case w.held != nil && w.failures == 0:
 		return fmt.Errorf("%w: %w", w.held, cause)
+	case w.throttled != nil:
+		return retry.GiveUp(ctx, w.throttled, nil)
 	case latest != nil && errors.Is(*latest, lease.ErrUnavailable):
 		return retry.GiveUp(ctx, *latest, nil)
 	default:

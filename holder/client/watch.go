@@ -32,7 +32,7 @@ var _ lease.Watcher = (*Client)(nil)
 // Watch implements [lease.Watcher]. It reads from any endpoint. When that node fails or ends the
 // watch, it resumes at the next one, from its position. It retries until ctx ends, and then
 // returns ctx's error with its cause. The error is also [lease.ErrUnavailable] if no node has
-// served the watch within the last second.
+// served the watch within the last second. A watch that is over quota is retried when the node says.
 //
 // While nothing happens, an update without events or records comes every few seconds, with the
 // position. While no node answers, none comes: see [WithLogger].
@@ -153,7 +153,9 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 			}
 			w.last, w.delivered = lease.Position{}, delivered{}
 		case lease.CodeCompacted, lease.CodeExhausted:
-			refused = err
+			if lease.RetryAfter(err) == 0 {
+				refused = err
+			}
 		default:
 			return err
 		}
@@ -164,7 +166,7 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 			}
 			w.last, w.delivered, refused = lease.Position{}, delivered{}, nil
 		}
-		retry.Sleep(ctx, retry.Backoff(failures, maxWatchPause))
+		retry.Sleep(ctx, max(retry.Backoff(failures, maxWatchPause), retry.Requested(err)))
 	}
 }
 

@@ -12,6 +12,8 @@ export declare class LeaseError extends Error {
         cause?: unknown;
         metadata?: Record<string, string>;
     });
+    /** The minimum time to wait before retrying after `EXHAUSTED`; 0 if waiting is not known to help. */
+    get retryAfterMs(): number;
 }
 /** Somebody has an unexpired lease of the key; it may be the same owner. */
 export declare class HeldError extends LeaseError {

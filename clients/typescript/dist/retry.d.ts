@@ -4,6 +4,10 @@ export declare const minAttemptMs = 50;
 export declare const pollHedgeMs = 1000;
 /** Returns the jittered pause before retry `n`, from 0. It grows slowly, so that it adds little to an outage. */
 export declare function backoff(n: number): number;
+/** Returns the pause that the server has requested, or 0. Jitter adds up to half. */
+export declare function requestedPause(error: {
+    retryAfterMs: number;
+}): number;
 /** HedgePolicy decides when a client sends a further attempt while one is open. */
 export declare class HedgePolicy {
     #private;

@@ -16,6 +16,10 @@ const hedgesPerSecond = 1;
 export function backoff(n) {
     return (Math.min(500, 5 * 1.2 ** n) * (1 + Math.random())) / 2;
 }
+/** Returns the pause that the server has requested, or 0. Jitter adds up to half. */
+export function requestedPause(error) {
+    return error.retryAfterMs * (1 + Math.random() / 2);
+}
 /** HedgePolicy decides when a client sends a further attempt while one is open. */
 export class HedgePolicy {
     /** Smoothed as in RFC 6298. */

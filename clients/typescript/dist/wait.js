@@ -1,7 +1,7 @@
 import { keepUnknown } from './call.js';
 import { HeldError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
 import { Limit, onAbort } from './limit.js';
-import { backoff, pollHedgeMs } from './retry.js';
+import { backoff, pollHedgeMs, requestedPause } from './retry.js';
 import { unanswered } from './transport.js';
 /** When the second poll is sent: the cluster answers the first one then, and says who has the key. */
 const secondPollMs = 10;
@@ -37,6 +37,8 @@ export class Wait {
     /** The numbers of the open polls that are not overdue. */
     #inFlight = new Set();
     #failures = 0;
+    /** A quota was exceeded for which waiting does not help. */
+    #overQuota = false;
     #held;
     #latest;
     constructor(transport, request, options) {
@@ -71,7 +73,7 @@ export class Wait {
         }
     }
     get #ttlMs() { return this.#request.body['ttl_ms']; }
-    get #leftMs() { return this.#began + this.#options.waitMs - performance.now(); }
+    get #leftMs() { return this.#overQuota ? 0 : this.#began + this.#options.waitMs - performance.now(); }
     #schedule(ms) {
         clearTimeout(this.#timer);
         this.#timer = setTimeout(() => this.#next(), ms);
@@ -141,7 +143,11 @@ export class Wait {
             this.#request.unknown = undefined;
             this.#failures++;
         }
-        else if (isUnserved(error) || error.reason === 'RESTORING' || (error.reason === 'EXHAUSTED' && poll.number > this.#attempt)) {
+        else if (error.metadata['quota'] && error.retryAfterMs === 0) {
+            this.#overQuota = true; // an open poll may be granted: the last request tells the outcome
+            this.#failures++;
+        }
+        else if (isUnserved(error) || error.retryAfterMs > 0 || error.reason === 'RESTORING' || (error.reason === 'EXHAUSTED' && poll.number > this.#attempt)) {
             this.#failures++;
             this.#latest = error;
             if (error instanceof OutcomeUnknownError) {
@@ -164,7 +170,10 @@ export class Wait {
         if (poll.number < this.#sent && this.#sent >= this.#attempt && !stranded) {
             return; // a newer one is there
         }
-        if (this.#failures > 0) {
+        if (error.retryAfterMs > 0) {
+            this.#schedule(Math.max(0, Math.min(requestedPause(error), this.#leftMs)));
+        }
+        else if (this.#failures > 0) {
             this.#schedule(backoff(this.#failures - 1));
         }
         else if (poll.early) {

@@ -19,6 +19,11 @@ export class LeaseError extends Error {
     this.reason = reason;
     this.metadata = options?.metadata ?? {};
   }
+
+  /** The minimum time to wait before retrying after `EXHAUSTED`; 0 if waiting is not known to help. */
+  get retryAfterMs(): number {
+    return Math.max(0, Number(this.metadata['retry_after_ms']) || 0);
+  }
 }
 
 /** Somebody has an unexpired lease of the key; it may be the same owner. */

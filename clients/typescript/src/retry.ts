@@ -20,6 +20,11 @@ export function backoff(n: number): number {
   return (Math.min(500, 5 * 1.2 ** n) * (1 + Math.random())) / 2;
 }
 
+/** Returns the pause that the server has requested, or 0. Jitter adds up to half. */
+export function requestedPause(error: { retryAfterMs: number }): number {
+  return error.retryAfterMs * (1 + Math.random() / 2);
+}
+
 /** HedgePolicy decides when a client sends a further attempt while one is open. */
 export class HedgePolicy {
   /** Smoothed as in RFC 6298. */

@@ -1,7 +1,7 @@
 import { keepUnknown } from './call.js';
 import { HeldError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
 import { Limit, onAbort } from './limit.js';
-import { backoff, pollHedgeMs } from './retry.js';
+import { backoff, pollHedgeMs, requestedPause } from './retry.js';
 import { unanswered, type Request, type Transport } from './transport.js';
 import type { Answer } from './types.js';
 
@@ -55,6 +55,8 @@ export class Wait {
   /** The numbers of the open polls that are not overdue. */
   readonly #inFlight = new Set<number>();
   #failures = 0;
+  /** A quota was exceeded for which waiting does not help. */
+  #overQuota = false;
   #held: HeldError | undefined;
   #latest: LeaseError | undefined;
 
@@ -90,7 +92,7 @@ export class Wait {
   }
 
   get #ttlMs(): number { return this.#request.body!['ttl_ms'] as number; }
-  get #leftMs(): number { return this.#began + this.#options.waitMs - performance.now(); }
+  get #leftMs(): number { return this.#overQuota ? 0 : this.#began + this.#options.waitMs - performance.now(); }
 
   #schedule(ms: number): void {
     clearTimeout(this.#timer);
@@ -160,7 +162,10 @@ export class Wait {
       this.#attempt = this.#sent + 1;
       this.#request.unknown = undefined;
       this.#failures++;
-    } else if (isUnserved(error) || error.reason === 'RESTORING' || (error.reason === 'EXHAUSTED' && poll.number > this.#attempt)) {
+    } else if (error.metadata['quota'] && error.retryAfterMs === 0) {
+      this.#overQuota = true; // an open poll may be granted: the last request tells the outcome
+      this.#failures++;
+    } else if (isUnserved(error) || error.retryAfterMs > 0 || error.reason === 'RESTORING' || (error.reason === 'EXHAUSTED' && poll.number > this.#attempt)) {
       this.#failures++;
       this.#latest = error;
       if (error instanceof OutcomeUnknownError) {
@@ -183,7 +188,9 @@ export class Wait {
     if (poll.number < this.#sent && this.#sent >= this.#attempt && !stranded) {
       return; // a newer one is there
     }
-    if (this.#failures > 0) {
+    if (error.retryAfterMs > 0) {
+      this.#schedule(Math.max(0, Math.min(requestedPause(error), this.#leftMs)));
+    } else if (this.#failures > 0) {
       this.#schedule(backoff(this.#failures - 1));
     } else if (poll.early) {
       this.#schedule(secondPollMs);

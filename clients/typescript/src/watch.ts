@@ -2,7 +2,7 @@ import { queryOf, type WatchOptions } from './client.js';
 import { Fields, failure, watchMessage } from './convert.js';
 import { LeaseError, UnavailableError } from './errors.js';
 import { Limit, onAbort, sleep, unlessAborted } from './limit.js';
-import { backoff } from './retry.js';
+import { backoff, requestedPause } from './retry.js';
 import { unanswered, type Transport } from './transport.js';
 import type { WatchMessage } from './types.js';
 
@@ -20,6 +20,7 @@ export async function* watch(transport: Transport, options: WatchOptions): Async
   for (let failures = 0; !signal?.aborted; failures++) {
     const node = transport.endpoints.current;
     const connection = new AbortController();
+    let requested = 0;
     try {
       for await (const message of messages(transport, { node, path, position, connection, signal })) {
         failures = 0;
@@ -34,11 +35,12 @@ export async function* watch(transport: Transport, options: WatchOptions): Async
       if (error instanceof LeaseError && !passing.has(error.reason)) {
         throw error;
       }
+      requested = error instanceof LeaseError ? requestedPause(error) : 0;
       transport.failed(node, error instanceof LeaseError ? error : unanswered({ operation: 'watch', mutates: false }, node, error));
     } finally {
       connection.abort();
     }
-    await sleep(backoff(failures), signal);
+    await sleep(Math.max(backoff(failures), requested), signal);
   }
 }
 

@@ -141,3 +141,17 @@ for (const [name, start] of Object.entries({
     assert.match(warnings[0], /unavailable for [56] s.*--web-addr/);
   });
 }
+
+const overQuota = (metadata) => ({ error: { ...failure('EXHAUSTED').error, metadata } });
+
+test('a wait pauses for the retry delay', async (t) => {
+  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? overQuota({ quota: 'waiters', retry_after_ms: '2000' }) : record));
+  await run(client.acquire({ ...request, waitMs: 60_000 }));
+  assert.ok(attempts[1].at >= 2000 && attempts[1].at <= 3010, `retried at ${attempts[1].at}`);
+});
+
+test('a key quota ends a wait, unless an open poll is granted', async (t) => {
+  const { client, run } = simulate(t, (n) => (n === 1 ? after(100) : after(20, overQuota({ quota: 'keys' }))));
+  await run(client.acquire({ ...request, waitMs: 600_000 }));
+  await assert.rejects(run(client.acquire({ ...request, waitMs: 600_000 })), { reason: 'EXHAUSTED', retryAfterMs: 0 });
+});

@@ -5,6 +5,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"time"
+
+	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -58,6 +60,15 @@ func Backoff(failures int, limit time.Duration) time.Duration {
 
 // jitter returns a random duration between half of most and most.
 func jitter(most time.Duration) time.Duration { return most/2 + rand.N(most/2) }
+
+// Requested returns the pause that the server has requested with err, or 0. Jitter adds up to half.
+func Requested(err error) time.Duration {
+	d := lease.RetryAfter(err)
+	if d <= 0 {
+		return 0
+	}
+	return d + rand.N(d/2+1)
+}
 
 // Sleep returns true after d, or false if ctx ends first.
 func Sleep(ctx context.Context, d time.Duration) bool {

@@ -1,0 +1,46 @@
+package client_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestWaitHonoursRetryAfter(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 1, liveStore(t))
+		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
+			if n == 1 {
+				return nil, wire.StatusOf(&lease.ExhaustedError{RetryAfter: 2 * time.Second}, wire.Leader{}).Err()
+			}
+			return serve()
+		}
+		began := time.Now()
+		acquired(t, c, lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: time.Minute})
+		if took := time.Since(began); took < 2*time.Second || took > 3100*time.Millisecond {
+			t.Errorf("retried after %v", took)
+		}
+	})
+}
+
+func TestKeyQuotaEndsWaitUnlessOpenPollIsGranted(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 1, liveStore(t))
+		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
+			time.Sleep(50 * time.Millisecond)
+			if n == 2 {
+				return serve()
+			}
+			return nil, wire.StatusOf(&lease.ExhaustedError{Quota: lease.QuotaKeys}, wire.Leader{}).Err()
+		}
+		began, req := time.Now(), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: time.Minute}
+		acquired(t, c, req)
+		if _, err := c.Acquire(t.Context(), req); lease.CodeOf(err) != lease.CodeExhausted || time.Since(began) > time.Second {
+			t.Errorf("got %v after %v", err, time.Since(began))
+		}
+	})
+}
