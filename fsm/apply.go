@@ -16,6 +16,8 @@ import (
 type records interface {
 	// record returns the stored record of key, or nil if it was never granted.
 	record(key string) (*stored, error)
+	// countKeys returns the number of records whose key has prefix.
+	countKeys(prefix string) int
 }
 
 // Opened is the response to an opening entry.
@@ -107,6 +109,7 @@ type batchState struct {
 	wall    uint64
 	latest  map[string]*stored // records changed by this batch, nil for removed ones; never iterated
 	changes []change
+	counts  prefixCounts
 }
 
 // mutate applies m. A refusal is an outcome; an error must stop the node.
@@ -166,6 +169,9 @@ func (s step) acquire() (lease.Outcome, error) {
 		if s.before.isKnownRequest(m.Owner, m.RequestID) {
 			return s.lost(), nil
 		}
+	}
+	if err := s.overQuota(); err != nil {
+		return lease.Outcome{Err: err}, nil
 	}
 	remaining, restoring := s.batch.meta.restoring()
 	switch {

@@ -18,15 +18,16 @@ import (
 //	batch     = reading term wall count mutation...                                 kind 2
 //	changes   = count ( number setting )...                  ascending by number    kind 3
 //	restore   = reading term wall step                       of a [RestoreStep]     kind 4
-//	mutation  = op key ( owner ( ttl request-id attributes | epoch ttl | epoch )
+//	mutation  = [ quota ] op key ( owner ( ttl request-id attributes | epoch ttl | epoch )
 //	                             acquire                     renew       release, forget
 //	                   | epoch mode by | mode by )
 //	                     evict           retire
+//	quota     = 0x80 prefix keys attribute-bytes            before an acquire only
 //	attributes = count ( name value )...                    ascending by name
 //
 // version, kind, op and mode are a byte each; ttl is a zigzag varint of nanoseconds; key, owner,
-// request-id, name, value and by are bytes with their length before them; everything else is a
-// uvarint; reading and wall are nanoseconds. An opening has all settings of its entry version,
+// request-id, name, value, prefix and by are bytes with their length before them; the rest are
+// uvarints; reading and wall are nanoseconds. An opening has all settings of its entry version,
 // in the order of [Settings]; changes have their numbers, from 0.
 
 // EntryVersion is the highest version of log entries that this program supports. All programs
@@ -62,6 +63,9 @@ const (
 	kindChanges = 3
 	kindRestore = 4
 )
+
+// quotaMarker begins a quota. No operation has this number.
+const quotaMarker = 0x80
 
 // maxInstant is low enough that adding the longest ttl never overflows. maxWall is in the year
 // 2116; a cluster clock that starts there can run for as long again.
@@ -171,6 +175,11 @@ func appendStamp(b []byte, s Stamp) []byte {
 // of m are checked when the entry is applied.
 func EncodeMutation(m lease.Mutation) []byte {
 	b := make([]byte, 0, 32+len(m.Key)+len(m.Owner)+len(m.RequestID))
+	if q := m.Quota; q != nil && m.Op == lease.OpAcquire {
+		b = appendText(append(b, quotaMarker), q.Prefix)
+		b = binary.AppendUvarint(b, q.Keys)
+		b = binary.AppendUvarint(b, q.AttributeBytes)
+	}
 	b = append(b, byte(m.Op))
 	b = appendText(b, m.Key)
 	switch m.Op {

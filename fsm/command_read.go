@@ -128,6 +128,12 @@ func (r *reader) batch(e *entry, version uint64) error {
 
 func (r *reader) mutation(m *lease.Mutation, version uint64) error {
 	m.Op = lease.Op(r.byte())
+	if m.Op == quotaMarker {
+		m.Quota = &lease.PrefixQuota{Prefix: r.text(), Keys: r.uvarint(), AttributeBytes: r.uvarint()}
+		if m.Op = lease.Op(r.byte()); m.Op != lease.OpAcquire {
+			r.fail("a quota without an acquire")
+		}
+	}
 	if r.bad == nil && OperationVersion(m.Op) > version {
 		return &UnknownEntryError{What: "operation", Number: uint64(m.Op)}
 	}

@@ -24,6 +24,7 @@ func entries() map[string][]byte {
 		"entry-changes":         fsm.EncodeChanges(map[string]uint64{"max-keys": 300, "max-ttl-ms": 60_000, "retire-after-ms": 100_000_000}),
 		"entry-tick":            batch(someStamp),
 		"entry-acquire":         batch(someStamp, full),
+		"entry-quota":           batch(someStamp, acquireWithin("a/k", lease.PrefixQuota{Prefix: "a/", Keys: 300, AttributeBytes: 5})),
 		"entry-renew":           batch(someStamp, renew("k", "x", 300, time.Minute)),
 		"entry-release":         batch(someStamp, release("k", "x", math.MaxUint64)),
 		"entry-forget":          batch(someStamp, forget("k", "x", 1)),

@@ -45,6 +45,8 @@ type stateFile struct {
 	db    *bbolt.DB
 	path  string
 	users atomic.Int64
+	// counts include the changes in the write buffer.
+	counts prefixCounts
 }
 
 // createStateFile creates the empty state file number n in dir, with one user.

@@ -33,6 +33,7 @@ func (b *batchState) write(before *stored, c change) error {
 		b.meta.latestEnd = max(b.meta.latestEnd, c.after.record.LeaseUntil)
 	}
 	b.latest[c.key()] = c.after
+	b.counts.update(c)
 	b.changes = append(b.changes, c)
 	return nil
 }

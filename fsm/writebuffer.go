@@ -25,6 +25,7 @@ type writeBuffer struct {
 	tx      *bbolt.Tx
 	records *bbolt.Bucket
 	indexes [2]*bbolt.Bucket
+	counts  *prefixCounts
 	loaded  map[string]*bufferedRecord
 	// bytes is the approximate memory that the loaded records keep alive: their texts share
 	// the memory of the entries.
@@ -68,7 +69,7 @@ func (f *FSM) newWriteBuffer(s *stateFile, m meta) (*writeBuffer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("beginning a transaction: %w", err)
 	}
-	b := &writeBuffer{latest: f.latest, limits: f.limits, tx: tx, records: bucket(tx, recordsBucket), loaded: map[string]*bufferedRecord{}, meta: m}
+	b := &writeBuffer{latest: f.latest, limits: f.limits, tx: tx, counts: &s.counts, records: bucket(tx, recordsBucket), loaded: map[string]*bufferedRecord{}, meta: m}
 	for which := range b.indexes {
 		b.indexes[which] = bucket(tx, indexBucket(which))
 		// Keys are appended only, so pages can be full.
@@ -166,6 +167,7 @@ func (b *writeBuffer) applyEffects(e effects, size int) error {
 		if err != nil {
 			return err
 		}
+		b.counts.update(c)
 		entry.Changes[i] = c.event()
 		// The event's texts share the memory of the log entry and of the previous value.
 		entry.Bytes += len(r.value)

@@ -1,0 +1,132 @@
+package fsm
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"strings"
+	"sync"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// An acquire carries its quota in the log entry, so all nodes decide alike whatever their policy
+// files say. The key counts are derived from the records: they are not in snapshots or digests.
+
+// overQuota returns the rejection of an acquire that exceeds its quota, or nil.
+func (s step) overQuota() error {
+	m, q := s.mutation, s.mutation.Quota
+	if q == nil {
+		return nil
+	}
+	size := 0
+	for name, value := range m.Attributes {
+		size += len(name) + len(value)
+	}
+	switch {
+	case q.AttributeBytes > 0 && uint64(size) > q.AttributeBytes:
+		return &lease.ExhaustedError{Quota: lease.QuotaAttributeBytes, Resource: "bytes of attributes", Limit: q.AttributeBytes, Key: m.Key}
+	case q.Keys > 0 && s.before == nil && uint64(s.batch.countKeys(q.Prefix)) >= q.Keys:
+		return &lease.ExhaustedError{Quota: lease.QuotaKeys, Resource: fmt.Sprintf("keys under %q", q.Prefix), Limit: q.Keys, Key: m.Key}
+	}
+	return nil
+}
+
+// countKeys includes the changes of the batch so far.
+func (b *batchState) countKeys(prefix string) int {
+	return b.counts.get(prefix, func() int {
+		n := b.base.countKeys(prefix)
+		for _, c := range b.changes {
+			if strings.HasPrefix(c.key(), prefix) {
+				n += c.keyDelta()
+			}
+		}
+		return n
+	})
+}
+
+// countKeys implements [records]. It scans a prefix once for each state file.
+func (b *writeBuffer) countKeys(prefix string) int {
+	return b.counts.get(prefix, func() (n int) {
+		cursor, start := b.records.Cursor(), []byte(prefix)
+		for key, _ := cursor.Seek(start); key != nil && bytes.HasPrefix(key, start); key, _ = cursor.Next() {
+			n++
+		}
+		for key, r := range b.loaded {
+			if !strings.HasPrefix(key, prefix) {
+				continue
+			}
+			if b.records.Get([]byte(key)) != nil {
+				n--
+			}
+			if r.current != nil {
+				n++
+			}
+		}
+		return n
+	})
+}
+
+// QuotaKeys returns the number of keys under each prefix whose key quota was checked since the
+// state file was created.
+func (f *FSM) QuotaKeys() map[string]int {
+	s, err := f.use()
+	if err != nil {
+		return nil
+	}
+	defer f.endUse(s)
+	s.counts.mu.Lock()
+	defer s.counts.mu.Unlock()
+	return maps.Clone(s.counts.keys)
+}
+
+// keyDelta returns by how much c changes the number of keys.
+func (c change) keyDelta() int {
+	switch {
+	case c.before == nil:
+		return 1
+	case c.after == nil:
+		return -1
+	}
+	return 0
+}
+
+// prefixCounts caches the number of keys under prefixes. Invariant: update has seen every change
+// since a prefix was counted. It has one writer, which reads without mu.
+type prefixCounts struct {
+	mu      sync.Mutex
+	keys    map[string]int
+	longest int // of the prefixes
+}
+
+// get returns the number of keys under prefix. It calls count if that is not cached.
+func (p *prefixCounts) get(prefix string, count func() int) int {
+	if n, ok := p.keys[prefix]; ok {
+		return n
+	}
+	n := count()
+	p.set(prefix, n)
+	return n
+}
+
+func (p *prefixCounts) update(c change) {
+	key, delta := c.key(), c.keyDelta()
+	if delta == 0 {
+		return
+	}
+	for end := range min(len(key), p.longest) + 1 {
+		if n, ok := p.keys[key[:end]]; ok {
+			p.set(key[:end], n+delta)
+		}
+	}
+}
+
+func (p *prefixCounts) set(prefix string, n int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.keys == nil {
+		p.keys = map[string]int{}
+	}
+	p.keys[strings.Clone(prefix)] = n // prefix shares the memory of a log entry
+	p.longest = max(p.longest, len(prefix))
+}

@@ -1,0 +1,90 @@
+package fsm_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func acquireWithin(key string, q lease.PrefixQuota) lease.Mutation {
+	m := acquire(key, "o", "", time.Second)
+	m.Quota = &q
+	return m
+}
+
+// The quotas differ between entries, as they do under leaders with different policies.
+func TestKeyQuotaIsExact(t *testing.T) {
+	limits := fsm.DefaultLimits()
+	limits.CompactBytes, limits.CompactRatio = 1, 1<<40
+	mutation := rapid.Custom(func(t *rapid.T) lease.Mutation {
+		key := rapid.StringMatching("[ab]{2,3}").Draw(t, "key")
+		if rapid.Bool().Draw(t, "retire") {
+			return retire(key, lease.RetireFree, "")
+		}
+		return acquireWithin(key, lease.PrefixQuota{Prefix: key[:rapid.IntRange(0, 2).Draw(t, "prefix")], Keys: rapid.Uint64Range(0, 4).Draw(t, "limit")})
+	})
+	outer := t
+	rapid.Check(t, func(t *rapid.T) {
+		m, keys := newMachineWith(outer, fsm.Config{Limits: limits}), map[string]bool{}
+		defer m.Close()
+		m.log(fsm.EncodeOpening(fsm.Opening{Wall: began}))
+		for range 10 {
+			m.since += 48 * time.Hour
+			mutations := rapid.SliceOfN(mutation, 1, 8).Draw(t, "batch")
+			for i, outcome := range m.do(mutations...) {
+				key, q := mutations[i].Key, mutations[i].Quota
+				want := q != nil && q.Keys > 0 && !keys[key] && keysUnder(keys, q.Prefix) >= int(q.Keys)
+				if (lease.CodeOf(outcome.Err) == lease.CodeExhausted) != want {
+					t.Fatalf("%q with quota %v and keys %v: %v", key, q, keys, outcome.Err)
+				}
+				if outcome.Err == nil {
+					keys[key] = q != nil
+				}
+			}
+			for prefix, n := range m.QuotaKeys() {
+				if n != keysUnder(keys, prefix) {
+					t.Fatalf("counted %d keys under %q in %v", n, prefix, keys)
+				}
+			}
+			var err error
+			switch rapid.IntRange(0, 7).Draw(t, "event") {
+			case 1:
+				m.snapshot() // flushes the write buffer
+			case 2:
+				err = m.restore(m.snapshot())
+			case 3:
+				err = m.Compact(t.Context())
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+	})
+}
+
+func keysUnder(keys map[string]bool, prefix string) (n int) {
+	for key, exists := range keys {
+		if exists && strings.HasPrefix(key, prefix) {
+			n++
+		}
+	}
+	return n
+}
+
+func TestLoweredQuotaDoesNotRejectRetry(t *testing.T) {
+	m := openMachine(t, fsm.Settings{})
+	a := acquireWithin("a/1", lease.PrefixQuota{Prefix: "a/", Keys: 1, AttributeBytes: 4})
+	a.RequestID, a.Attributes = "r", map[string]string{"ab": "cd"}
+	m.must(a)
+	a.Quota.AttributeBytes--
+	m.must(a)
+	a.RequestID, m.since = "next", time.Minute
+	if err := m.do(a)[0].Err; lease.CodeOf(err) != lease.CodeExhausted {
+		t.Errorf("attributes over quota: %v", err)
+	}
+}
