@@ -16,15 +16,15 @@ func (s *leaseServer) Acquire(ctx context.Context, req *leasepb.AcquireRequest) 
 	if err != nil {
 		return nil, err
 	}
-	m := poll.Mutation
 	return route(ctx, s, routedCall[*leasepb.AcquireRequest, *leasepb.AcquireResponse]{
-		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Acquire,
+		operation: operationOf(poll.Mutation), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Acquire,
 		local: func(ctx context.Context) (*leasepb.AcquireResponse, error) {
+			poll := s.node.withQuotas(ctx, poll)
 			if poll.Wait > 0 {
 				a, err := mutated(s.node.Backend().Wait(ctx, poll))
 				return &leasepb.AcquireResponse{Answer: a, Leader: s.confirmedLeader()}, err
 			}
-			a, err := s.propose(ctx, m)
+			a, err := s.propose(ctx, poll.Mutation)
 			return &leasepb.AcquireResponse{Answer: a, Leader: s.confirmedLeader()}, err
 		},
 	})

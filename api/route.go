@@ -34,6 +34,7 @@ type leaseServer struct {
 	watches    *watch.Server
 	leaders    *leaderTracker // nil on the peer port
 	authorizer *authorizer    // nil if clients may do everything
+	quotas     quotaGuard     // zero on the peer port
 	turns      *clientTurns   // nil on the peer port
 }
 

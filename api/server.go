@@ -75,9 +75,13 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 	if err := turns.register(registry); err != nil {
 		return nil, err
 	}
+	quotas, err := newQuotaGuard(n, registry)
+	if err != nil {
+		return nil, err
+	}
 	clients := connCredentials{n.credentials(), budget, answers, turns, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}}
-	server, intercept := newServer(n, maxStreams, []grpc.UnaryServerInterceptor{turns.unary, a.unary}, []grpc.ServerOption{grpc.Creds(clients)}, observer{logger: n.Logger, metrics: m, refusals: n.Refusals, isStopping: h.isClosing})
-	service := &leaseServer{node: n, mode: forwarding, authorizer: a, turns: turns, watches: watches, leaders: h.leaders}
+	server, intercept := newServer(n, maxStreams, []grpc.UnaryServerInterceptor{quotas.unary, turns.unary, a.unary}, []grpc.ServerOption{grpc.Creds(clients)}, observer{logger: n.Logger, metrics: m, refusals: n.Refusals, isStopping: h.isClosing})
+	service := &leaseServer{node: n, mode: forwarding, authorizer: a, quotas: quotas, turns: turns, watches: watches, leaders: h.leaders}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
 	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams))
 	cluster := &clusterServer{node: n, authorizer: a}

@@ -24,6 +24,11 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 	if s.watches == nil || conn == nil {
 		return fmt.Errorf("watch: node %q does not serve watches on this port: %w", s.node.ID, lease.ErrUnavailable)
 	}
+	done, err := s.quotas.watch(stream.Context())
+	if err != nil {
+		return err
+	}
+	defer done()
 	begun, err := s.turns.calls.Take(stream.Context(), flow.Of(stream.Context()), 1)
 	if err != nil {
 		return err

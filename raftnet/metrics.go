@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasenode/leasenode/internal/topgauge"
 	"github.com/leasenode/leasenode/raftnet/failover"
 )
 
@@ -138,6 +139,10 @@ func (m *Metrics) registerGauges(n *Node) {
 		return float64(entries)
 	})
 	gauge("leasenode_waiters", "Acquires waiting for a key on this node; 0 on followers.", func() float64 { return float64(n.waits.count.Load()) })
+	m.gauges = append(m.gauges,
+		topgauge.New(prometheus.GaugeOpts{Name: "leasenode_quota_waiters", Help: "Waiters on the leader, for the identities or addresses with the most."}, "identity", n.waits.waitersByFlow),
+		topgauge.New(prometheus.GaugeOpts{Name: "leasenode_quota_keys", Help: "Keys under the largest prefixes with a key quota."}, "prefix", n.cfg.FSM.QuotaKeys),
+	)
 	m.registry.MustRegister(m.gauges...)
 }
 

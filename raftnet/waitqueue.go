@@ -50,6 +50,7 @@ type waitQueues struct {
 	leading   bool // whether this node is the leader
 	keys      map[string]*waitQueue
 	absent    map[*waiter]time.Duration // waiters without a poll, and when they lose their position
+	byFlow    map[string]int            // the number of waiters of each flow that has any
 	deadlines deadlineHeap
 	number    uint64 // of the latest waiter
 	// now and clusterNow read the monotonic and the cluster clock.
@@ -101,7 +102,7 @@ type waiter struct {
 const noDeadline = lease.Instant(1<<63 - 1)
 
 func newWaitQueues(nodeCtx context.Context, q *proposalQueue, m *Metrics) *waitQueues {
-	return &waitQueues{queue: q, nodeCtx: nodeCtx, metrics: m, wake: make(chan struct{}, 1), keys: map[string]*waitQueue{}, absent: map[*waiter]time.Duration{}}
+	return &waitQueues{queue: q, nodeCtx: nodeCtx, metrics: m, wake: make(chan struct{}, 1), byFlow: map[string]int{}, keys: map[string]*waitQueue{}, absent: map[*waiter]time.Duration{}}
 }
 
 // open lets waiters join. It is called when this node has opened its term as the leader.
@@ -132,6 +133,7 @@ func (qs *waitQueues) close(err error) {
 	}
 	qs.keys, qs.absent, qs.deadlines = map[string]*waitQueue{}, map[*waiter]time.Duration{}, deadlineHeap{}
 	qs.count.Store(0)
+	clear(qs.byFlow)
 }
 
 // join adds a poll. The caller has to wait for it, and to end it with pollExpired or
@@ -182,12 +184,10 @@ func (qs *waitQueues) waiterFor(from string, lp lease.Poll) (*waiter, error) {
 		}
 		return w, nil
 	}
-	switch {
-	case qs.count.Load() >= lease.MaxWaiters:
-		return nil, &lease.ExhaustedError{Resource: "waiters", Limit: lease.MaxWaiters}
-	case q != nil && len(q.waiters) >= lease.MaxWaitersPerKey:
-		return nil, &lease.ExhaustedError{Resource: "waiters for one key", Limit: lease.MaxWaitersPerKey, Key: m.Key}
-	case q == nil:
+	if err := qs.checkLimits(from, lp); err != nil {
+		return nil, err
+	}
+	if q == nil {
 		q = &waitQueue{key: m.Key, waiters: map[attemptName]*waiter{}, deadline: noDeadline}
 		qs.keys[m.Key] = q
 	}
@@ -195,6 +195,7 @@ func (qs *waitQueues) waiterFor(from string, lp lease.Poll) (*waiter, error) {
 	w := &waiter{queue: q, name: name, flow: from, since: qs.now() - lp.Waited, number: qs.number}
 	q.waiters[name] = w
 	qs.count.Add(1)
+	qs.byFlow[from]++
 	qs.insert(w)
 	return w, nil
 }
@@ -262,6 +263,9 @@ func (qs *waitQueues) forgetIfDone(w *waiter) {
 	}
 	delete(q.waiters, w.name)
 	qs.count.Add(-1)
+	if qs.byFlow[w.flow]--; qs.byFlow[w.flow] == 0 {
+		delete(qs.byFlow, w.flow)
+	}
 	if w.grant != nil && !w.delivered && !w.plainAcquire {
 		m := lease.Mutation{Op: lease.OpRelease, Key: w.grant.Key, Owner: w.grant.Owner, Epoch: w.grant.Epoch}
 		c := newCall(qs.nodeCtx, [][]byte{fsm.EncodeMutation(m)})

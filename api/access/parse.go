@@ -17,6 +17,7 @@ type document struct {
 	Rules   []ruleEntry   `yaml:"rules"`
 	Tokens  []tokenEntry  `yaml:"tokens"`
 	Issuers []issuerEntry `yaml:"issuers"`
+	Quotas  []quotaEntry  `yaml:"quotas"`
 }
 
 type ruleEntry struct {
@@ -49,6 +50,9 @@ func Parse(text []byte) (*Policy, error) {
 		return nil, err
 	}
 	if p.issuers, err = parseIssuers(parsed.Issuers, p.rules); err != nil {
+		return nil, err
+	}
+	if p.quotas, err = parseQuotas(parsed.Quotas); err != nil {
 		return nil, err
 	}
 	if p.tokens, err = parseTokens(parsed.Tokens); err != nil {

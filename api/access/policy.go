@@ -77,7 +77,8 @@ type Need struct {
 
 // Policy says who may do what. It never changes.
 type Policy struct {
-	rules []rule
+	rules  []rule
+	quotas quotas
 	// tokens are the identities by the hashes of their tokens.
 	tokens   map[[sha256.Size]byte]string
 	issuers  []Issuer

@@ -1,0 +1,139 @@
+package access
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// IdentityQuota has the limits of one identity. A limit of 0 is no limit.
+type IdentityQuota struct {
+	// RequestsPerSecond and Burst are the refill rate and the size of a token bucket.
+	RequestsPerSecond, Burst int
+	Waiters, Watches         int
+}
+
+// IdentityQuota takes each limit from the most specific pattern that matches identity and sets it.
+func (p *Policy) IdentityQuota(identity string) IdentityQuota {
+	var q IdentityQuota
+	for _, e := range p.quotas.identities {
+		if e.pattern.matches(identity) {
+			q.RequestsPerSecond, q.Burst = cmp.Or(q.RequestsPerSecond, e.RequestsPerSecond), cmp.Or(q.Burst, e.Burst)
+			q.Waiters, q.Watches = cmp.Or(q.Waiters, e.Waiters), cmp.Or(q.Watches, e.Watches)
+		}
+	}
+	return q
+}
+
+// PrefixQuota returns the quota that covers key, or nil. The caller must not change it.
+func (p *Policy) PrefixQuota(key string) *lease.PrefixQuota {
+	for _, q := range p.quotas.prefixes {
+		if strings.HasPrefix(key, q.Prefix) {
+			return q
+		}
+	}
+	return nil
+}
+
+type quotas struct {
+	identities []patternQuota       // the most specific first
+	prefixes   []*lease.PrefixQuota // they do not overlap
+}
+
+type patternQuota struct {
+	pattern pattern
+	IdentityQuota
+}
+
+// specificity ranks patterns that match the same name: the name itself, then longer prefixes.
+func (p pattern) specificity() int {
+	if prefix, ok := strings.CutSuffix(string(p), "*"); ok {
+		return len(prefix)
+	}
+	return len(p) + 1
+}
+
+type quotaEntry struct {
+	Line              line
+	Identities        []pattern `yaml:"identities"`
+	RequestsPerSecond *int      `yaml:"requests_per_second"`
+	Burst             *int      `yaml:"burst"`
+	Waiters           *int      `yaml:"waiters"`
+	Watches           *int      `yaml:"watches"`
+	Prefix            string    `yaml:"prefix"`
+	Keys              *int      `yaml:"keys"`
+	AttributeBytes    *int      `yaml:"attribute_bytes"`
+}
+
+func parseQuotas(entries []quotaEntry) (quotas, error) {
+	var q quotas
+	for _, e := range entries {
+		if err := q.add(e); err != nil {
+			return quotas{}, e.Line.errorf("%w", err)
+		}
+	}
+	slices.SortFunc(q.identities, func(a, b patternQuota) int { return b.pattern.specificity() - a.pattern.specificity() })
+	return q, nil
+}
+
+func (q *quotas) add(e quotaEntry) error {
+	for _, limit := range []*int{e.RequestsPerSecond, e.Burst, e.Waiters, e.Watches, e.Keys, e.AttributeBytes} {
+		if limit != nil && *limit < 1 {
+			return fmt.Errorf("the quota has a limit of %d: it must be at least 1", *limit)
+		}
+	}
+	perIdentity, perPrefix := cmp.Or(e.RequestsPerSecond, e.Waiters, e.Watches) != nil, cmp.Or(e.Keys, e.AttributeBytes) != nil
+	switch {
+	case e.Burst != nil && e.RequestsPerSecond == nil:
+		return errors.New("the quota has a burst without requests_per_second")
+	case perIdentity == perPrefix || perIdentity != (len(e.Identities) > 0) || perPrefix != (e.Prefix != ""):
+		return errors.New("a quota has either identities with requests_per_second, waiters or watches, or a prefix with keys or attribute_bytes")
+	case perPrefix:
+		return q.addPrefix(e)
+	default:
+		return q.addIdentities(e)
+	}
+}
+
+func (q *quotas) addIdentities(e quotaEntry) error {
+	for _, p := range e.Identities {
+		if err := p.validate(); err != nil {
+			return err
+		}
+		if slices.ContainsFunc(q.identities, func(other patternQuota) bool { return other.pattern == p }) {
+			return fmt.Errorf("%q already has a quota", string(p))
+		}
+		q.identities = append(q.identities, patternQuota{p, IdentityQuota{
+			RequestsPerSecond: orZero(e.RequestsPerSecond), Burst: orZero(cmp.Or(e.Burst, e.RequestsPerSecond)),
+			Waiters: orZero(e.Waiters), Watches: orZero(e.Watches),
+		}})
+	}
+	return nil
+}
+
+func (q *quotas) addPrefix(e quotaEntry) error {
+	if strings.Contains(e.Prefix, "*") || strings.Contains(e.Prefix, identityName) {
+		return fmt.Errorf(`the prefix %q must be literal, without "*" or %q`, e.Prefix, identityName)
+	}
+	if err := lease.ValidateKey(e.Prefix); err != nil {
+		return fmt.Errorf("no key can have the prefix: %w", err)
+	}
+	for _, other := range q.prefixes {
+		if strings.HasPrefix(e.Prefix, other.Prefix) || strings.HasPrefix(other.Prefix, e.Prefix) {
+			return fmt.Errorf("the prefix %q overlaps %q: a key can have only one quota", e.Prefix, other.Prefix)
+		}
+	}
+	q.prefixes = append(q.prefixes, &lease.PrefixQuota{Prefix: e.Prefix, Keys: uint64(orZero(e.Keys)), AttributeBytes: uint64(orZero(e.AttributeBytes))})
+	return nil
+}
+
+func orZero(limit *int) int {
+	if limit == nil {
+		return 0
+	}
+	return *limit
+}
