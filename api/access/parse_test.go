@@ -12,8 +12,9 @@ import (
 // invalidPolicies returns policies, each with a part of its error.
 func invalidPolicies() []struct{ text, want string } {
 	const (
-		begun = "rules:\n  - identities: [a]\n"
-		hold  = begun + "    rights: [hold]\n    keys: [k]\n"
+		begun  = "rules:\n  - identities: [a]\n"
+		issuer = "issuers:\n  - {issuer: 'https://a', audience: l, identity_prefix: a}\n"
+		hold   = begun + "    rights: [hold]\n    keys: [k]\n"
 	)
 	token := func(identity, secret string) string {
 		return fmt.Sprintf("  - {identity: %s, sha256: %x}\n", identity, sha256.Sum256([]byte(secret)))
@@ -54,6 +55,13 @@ func invalidPolicies() []struct{ text, want string } {
 		{hold + "---\n    owner: a", "line 5: the policy must be one YAML document"},
 		{hold + "...\n    owner: a", "line "},
 		{hold + "<<:\n  tokens: [{identity: a, sha256: abc}]", "line 5: anchors, aliases and merge keys"},
+		{hold + "issuers: [{issuer: 'https://a'}]", `line 5: an issuer needs "issuer" and "audience"`},
+		{hold + "issuers: [{issuer: 'http://a', audience: l}]", "line 5: without a jwks_file, the issuer must be an https URL"},
+		{hold + "issuers: [{issuer: a, audience: l, jwks_file: f, ca_file: c}]", "line 5: ca_file and token_file have no effect"},
+		{hold + issuer + "  - {issuer: 'https://a', audience: m}", "line 7: the issuer is already listed on line 6"},
+		{hold + issuer + "  - {issuer: 'https://b', audience: l}", "line 7: the issuer on line 6 could claim the same identities"},
+		{hold + issuer + "  - {issuer: 'https://b', audience: l, identity_prefix: ab}", "line 7: the issuer on line 6 could claim"},
+		{"rules: [{identities: ['*'], rights: [admin]}]\n" + issuer, `line 1: the identity "*" would include everyone`},
 		{hold + "tokens: [{identity: a, sha256: 12}]", "line 5: a token needs an identity and a sha256"},
 		{hold + "tokens:\n" + token("a", ""), "line 6: the sha256 is that of an empty token"},
 		{hold + "tokens:\n" + token("a", "\n"), "line 6: the sha256 is that of an empty token"},

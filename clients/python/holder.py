@@ -8,8 +8,9 @@ The rules that it keeps, and why, are in docs/clients.md. In this folder:
 
 With "watch" in place of worker-1 it tells what happens to the keys that begin with orders/7.
 It uses the cluster named by LEASENODE_CLUSTER_ID, or else the first one that responds.
+LEASENODE_TLS_CA enables TLS, and LEASENODE_TOKEN_FILE then names the file with a token.
 """
-import itertools, logging, os, queue, random, signal, sys, threading, time, uuid
+import itertools, logging, os, pathlib, queue, random, signal, sys, threading, time, uuid
 
 import grpc
 import lease_pb2 as pb
@@ -55,6 +56,18 @@ class Pin:
         self.rolled_back = ""  # describes the rollback; never cleared, even if the index catches up
 
 
+def connect(address):
+    ca, token = os.environ.get("LEASENODE_TLS_CA"), os.environ.get("LEASENODE_TOKEN_FILE")
+    if not ca:
+        return grpc.insecure_channel(address, list(CHANNEL.items()))
+    credentials = grpc.ssl_channel_credentials(pathlib.Path(ca).read_bytes())
+    if token:
+        def authorize(_, send):  # Tokens expire, so each call reads the file.
+            send([("authorization", f"Bearer {pathlib.Path(token).read_text().strip()}")], None)
+        credentials = grpc.composite_channel_credentials(credentials, grpc.metadata_call_credentials(authorize))
+    return grpc.secure_channel(address, credentials, list(CHANNEL.items()))
+
+
 class Cluster:
     """The nodes, and which one to ask next: the leader, unless it has not answered lately."""
 
@@ -70,8 +83,7 @@ class Cluster:
             known = [self.leader, *self.addresses] if self.leader else self.addresses
             address = next((a for a in known if self.silent.get(a, (0, 1))[0] <= now()), known[0])
             if (address, use) not in self.stubs:
-                channel = grpc.insecure_channel(address, list(CHANNEL.items()))  # secure_channel for TLS
-                self.stubs[address, use] = LeaseServiceStub(channel)
+                self.stubs[address, use] = LeaseServiceStub(connect(address))
             return address, self.stubs[address, use]
 
     def note(self, address, leader, answered=True):

@@ -2,14 +2,14 @@
 
     python3 leader.py orders/leader worker-1 http://127.0.0.1:7401 http://127.0.0.1:7402
 """
-import http.client, itertools, json, os, sys, time, urllib.error, urllib.request, uuid
+import http.client, itertools, json, os, ssl, sys, time, urllib.error, urllib.request, uuid
 
 KEY, OWNER, *NODES = sys.argv[1:]
 TTL, MARGIN = 10.0, 2.0  # In seconds. The margin has to cover one step of the work.
 nodes = itertools.cycle(NODES)  # Any node will do: it passes on to the leader of the cluster.
 cluster = os.environ.get("LEASENODE_CLUSTER_ID", "")  # By default, the first one that responds.
 highest, rolled_back, replaced = 0, "", set()
-timeout = 2.0
+timeout, tls = 2.0, ssl.create_default_context(cafile=os.environ.get("LEASENODE_TLS_CA"))
 
 
 def now():
@@ -43,9 +43,12 @@ def call(operation, **request):
     post = urllib.request.Request(f"{next(nodes)}/v1/{operation}", body, {"Content-Type": "application/json"})
     if cluster:  # Trap: an address can lead to another cluster, which grants the same epochs.
         post.add_header("Leasenode-Cluster-Id", cluster)
+    if post.type == "https" and (path := os.environ.get("LEASENODE_TOKEN_FILE")):
+        with open(path) as token:  # Trap: tokens expire, so read the file for each call.
+            post.add_unredirected_header("Authorization", f"Bearer {token.read().strip()}")
     try:
         try:
-            response = urllib.request.urlopen(post, timeout=timeout + request.get("wait_ms", 0) / 1000)
+            response = urllib.request.urlopen(post, context=tls, timeout=timeout + request.get("wait_ms", 0) / 1000)
         except urllib.error.HTTPError as refusal:
             response = refusal
         with response:

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/certs"
+	"github.com/leasenode/leasenode/internal/issuertest"
 	"github.com/leasenode/leasenode/internal/node"
 )
 
@@ -61,7 +62,8 @@ func TestPagesAreForThoseWhoMaySeeThem(t *testing.T) {
 	a := newAuthority(t)
 	c := secureCluster(t, a, 1)
 	addr, path := c.Reserve(), filepath.Join(t.TempDir(), "policy.yaml")
-	write(t, path, []byte(policy+fmt.Sprintf("  - identities: [prometheus]\n    rights: [metrics]\ntokens:\n  - identity: prometheus\n    sha256: %x\n", sha256.Sum256([]byte("secret")))))
+	issuer := issuertest.Start(t)
+	write(t, path, []byte(issuer.Policy+policy+fmt.Sprintf("  - identities: [prometheus]\n    rights: [metrics]\ntokens:\n  - identity: prometheus\n    sha256: %x\n", sha256.Sum256([]byte("secret")))))
 	secured := c.change
 	with := func(scheme, policy string) {
 		c.Stop(0)
@@ -90,6 +92,14 @@ func TestPagesAreForThoseWhoMaySeeThem(t *testing.T) {
 	expect(visitor{}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
 	expect(visitor{token: "other"}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
 	expect(visitor{token: "secret"}, map[string]int{metrics: http.StatusOK, profile: http.StatusForbidden})
+	c.eventually("a JWT is accepted", func(context.Context) bool {
+		code, _ := a.visit(visitor{token: issuer.Token("prometheus", time.Hour)}, "https://"+addr+metrics)
+		return code == http.StatusOK
+	})
+	expect(visitor{token: issuer.Token("prometheus", -time.Hour)}, map[string]int{metrics: http.StatusUnauthorized})
+	issuer.Hangs.Store(true)
+	issuer.Rotate()
+	expect(visitor{token: issuer.Token("prometheus", time.Hour)}, map[string]int{metrics: http.StatusServiceUnavailable})
 	expect(visitor{name: "prometheus"}, map[string]int{metrics: http.StatusOK, profile: http.StatusForbidden})
 	expect(visitor{name: "reader"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusForbidden})
 	expect(visitor{name: "reader", token: "secret"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusForbidden})
