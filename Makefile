@@ -45,11 +45,15 @@ test: test-programs ## run the tests that every change has to pass, in minutes; 
 test-long: test-programs ## run every test at full length: many seeds, mutants, crashes; ARGS="-run X"
 	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -vet=off -p $(TEST_PACKAGES) -timeout 40m $(ARGS) ./...
 
-# HOLDERS=500 is for a machine that does nothing else.
-HOLDERS ?= 50
+# FLOOD=watch selects one kind of request.
+FLOOD_TEST = LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test ./internal/crashtest -run 'TestAFlood/$(FLOOD)' -count=1 -v -timeout 10m
 .PHONY: test-flood
-test-flood: test-programs ## have one client flood a cluster beside HOLDERS=50 holders of others
-	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test ./internal/crashtest -run TestAFlood -count=1 -v -timeout 10m -flood $(HOLDERS)
+test-flood: test-programs ## flood a cluster with each kind of request while another identity holds leases (Linux)
+	$(FLOOD_TEST) -flood 5s
+
+.PHONY: bench-flood
+bench-flood: test-programs ## measure the renewal latency of that identity with and without each flood (Linux)
+	$(FLOOD_TEST) -flood 10s -flood-baseline 3s
 
 # What "leasenode version" shows, also where the go command does not look into git itself
 # (-buildvcs=false). The date is the commit's, so that the same source makes the same

@@ -31,8 +31,8 @@ func TestMain(m *testing.M) {
 	if os.Getenv(nodeEnv) != "" {
 		os.Exit(serveFaulty(os.Args[1:]))
 	}
-	if targets := os.Getenv(floodEnv); targets != "" {
-		os.Exit(runFlood(targets))
+	if spec := os.Getenv(floodEnv); spec != "" {
+		os.Exit(runFlood(spec))
 	}
 	proctest.DefaultSignals()
 	code := m.Run()

@@ -45,6 +45,13 @@ func (a authority) options() []client.Option {
 	return []client.Option{client.WithTLS(client.TLSFiles{Cert: cert, Key: key, CA: a.path(certs.CAFile)})}
 }
 
+// flags are those of a node that uses its certificate of a on both ports.
+func (a authority) flags(id string) []string {
+	cert, key := certs.Paths(a.dir, id)
+	ca := a.path(certs.CAFile)
+	return []string{"--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
+}
+
 // replace puts the text of files, one after the other, in place of a file of a.
 func (a authority) replace(file string, by ...string) {
 	a.t.Helper()
@@ -153,11 +160,7 @@ func TestBothCAsAreReplacedWhileLeasesAreRenewed(t *testing.T) {
 	used := c.newAuthority() // the files that all are given
 	used.copyFrom(former)
 	c.Options = used.options()
-	c.Flags = func(node int) []string {
-		cert, key := certs.Paths(used.dir, c.Nodes[node].ID)
-		ca := used.path(certs.CAFile)
-		return []string{"--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
-	}
+	c.Flags = func(node int) []string { return used.flags(c.Nodes[node].ID) }
 	c.StartAll()
 	c.AwaitServing()
 	r := c.startRenewals(testsize.Pick(32, 3))
