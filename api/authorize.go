@@ -51,13 +51,13 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 		if err := cmp.Or(checkRenewals(r), a.check(client, access.Need{})); err != nil {
 			return nil, err
 		}
-		allowed, refused := allowedOf(a, client, r.GetRenewals())
+		allowed, refused := allowedOf(ctx, a, client, r.GetRenewals())
 		return handle(refused.attachTo(ctx), &leasepb.BatchRenewRequest{Renewals: allowed})
 	case *leasepb.BatchReleaseRequest:
 		if err := cmp.Or(checkReleases(r), a.check(client, access.Need{})); err != nil {
 			return nil, err
 		}
-		allowed, refused := allowedOf(a, client, r.GetReleases())
+		allowed, refused := allowedOf(ctx, a, client, r.GetReleases())
 		return handle(refused.attachTo(ctx), &leasepb.BatchReleaseRequest{Releases: allowed})
 	}
 	a.nameActor(client, request)

@@ -13,11 +13,11 @@ type refusals map[int]*leasepb.MutationResult
 
 // allowedOf returns the requests of a batch that are allowed. One that is not must not stop the
 // others: a holder renews all its leases with one batch.
-func allowedOf[R holdingRequest](a *authorizer, client access.Credentials, requests []R) (allowed []R, refused refusals) {
+func allowedOf[R holdingRequest](ctx context.Context, a *authorizer, client access.Credentials, requests []R) (allowed []R, refused refusals) {
 	client, refused = a.control.Policy().Resolve(client), refusals{}
 	for i, r := range requests {
 		if err := a.check(client, holding(r)); err != nil {
-			a.recent.record(r, lease.CodeOf(err))
+			a.recent.record(ctx, r, lease.CodeOf(err))
 			refused[i] = failed(err)
 		} else {
 			allowed = append(allowed, r)

@@ -16,7 +16,7 @@ func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewReq
 	if err != nil {
 		return nil, err
 	}
-	recordBatch(s, req.GetRenewals(), response.GetResults())
+	recordBatch(ctx, s, req.GetRenewals(), response.GetResults())
 	response.Results = refusalsOf(ctx).insertInto(response.GetResults())
 	return response, nil
 }
@@ -50,7 +50,7 @@ func (s *leaseServer) BatchRelease(ctx context.Context, req *leasepb.BatchReleas
 	if err != nil {
 		return nil, err
 	}
-	recordBatch(s, req.GetReleases(), response.GetResults())
+	recordBatch(ctx, s, req.GetReleases(), response.GetResults())
 	response.Results = refusalsOf(ctx).insertInto(response.GetResults())
 	return response, nil
 }

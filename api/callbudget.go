@@ -129,10 +129,27 @@ func (s *budgetShare) usedBy(name string) int64 {
 // false waited_ms gains nothing over other flows.
 func (b *CallBudget) limitNewWaiters(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	if r, ok := req.(*leasepb.AcquireRequest); ok && r.GetWaitMs() > 0 && r.GetWaitedMs() == 0 {
-		if limit := b.others.limit * flowFactor / (flowFactor + 1) / 2; b.others.usedBy(flow.Of(ctx)) > limit {
-			connOf(ctx).noteRejection()
-			return nil, &lease.ExhaustedError{Resource: "bytes for waiting acquires of one client at this node", Limit: uint64(limit)}
+		if err := b.checkHalf(ctx, "waiting acquires"); err != nil {
+			return nil, err
 		}
 	}
 	return handle(ctx, req)
+}
+
+// reserveWatch counts a watch with a request of that size as a call, until release is called. Watches
+// last, so they leave half of a flow's maximum to its other calls.
+func (b *CallBudget) reserveWatch(ctx context.Context, size int) (release func(), err error) {
+	if err := b.checkHalf(ctx, "watches"); err != nil {
+		return nil, err
+	}
+	return b.others.reserve(ctx, callBytes(size, 0))
+}
+
+// checkHalf rejects a call of the named kind if its flow uses more than half of its maximum.
+func (b *CallBudget) checkHalf(ctx context.Context, kind string) error {
+	if limit := b.others.limit * flowFactor / (flowFactor + 1) / 2; b.others.usedBy(flow.Of(ctx)) > limit {
+		connOf(ctx).noteRejection()
+		return &lease.ExhaustedError{Resource: "bytes for " + kind + " of one client at this node", Limit: uint64(limit)}
+	}
+	return nil
 }

@@ -32,8 +32,6 @@ const (
 	throttledPageFactor = 9
 	// renewalsPerCall is how many requests of a batch count as one call.
 	renewalsPerCall = 32
-	// clientHandshakes is how many TLS handshakes there are with one address at the same time.
-	clientHandshakes = 64
 	// queueTime is how long a new watch counts as a call. After that it costs next to nothing.
 	queueTime = 20 * time.Millisecond
 )
@@ -54,9 +52,10 @@ type clientTurns struct {
 
 func newClientTurns() *clientTurns {
 	each := func(most int) *turns.Turns { return turns.New(turns.Limits{Work: most, Waiting: clientWaiting}) }
+	processors := max(1, runtime.GOMAXPROCS(0)/2)
 	return &clientTurns{
 		calls: each(clientCalls), renewals: each(clientCalls), polls: each(clientCalls),
-		pages: each(max(1, runtime.GOMAXPROCS(0)/2)), listings: each(clientListings), handshakes: each(clientHandshakes),
+		pages: each(processors), listings: each(clientListings), handshakes: each(processors),
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 type clientConn struct {
 	*sendbudget.Conn
 	answers *sendbudget.AnswerConn
+	owner   *connOwner
 	// identity is whom the client's certificate names; "" without one.
 	identity string
 	// client is the flow of calls without a token.
@@ -76,18 +77,11 @@ type connInfo struct {
 
 // ServerHandshake implements [credentials.TransportCredentials].
 func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	raw, err := c.awaitFirst(raw)
+	begun, err := c.awaitFirst(raw)
 	if err != nil {
 		return nil, nil, err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), connectTimeout)
-	defer cancel()
-	done, err := c.turns.handshakes.Take(ctx, clientName("", raw.RemoteAddr()), 1)
-	if err != nil {
-		return nil, nil, err
-	}
-	defer done()
-	conn, info, err := c.TransportCredentials.ServerHandshake(raw)
+	conn, info, err := c.handshake(begun)
 	if err != nil {
 		c.mismatches.Do(func() {
 			c.logger.Warn("the TLS handshake with a client failed", "client", raw.RemoteAddr().String(), "error", err)
@@ -97,6 +91,8 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	identity, answers := identityIn(info), c.answers.Wrap(conn)
 	name := clientName(identity, raw.RemoteAddr())
 	client := &clientConn{Conn: c.budget.Wrap(answers, name), answers: answers, identity: identity, client: name, turns: c.turns}
+	client.owner = &connOwner{raw: raw, budget: client.Conn}
+	client.owner.identify(name)
 	return client, connInfo{info, client}, nil
 }
 

@@ -22,6 +22,7 @@ func (n Node) withFlow(ctx context.Context) context.Context {
 	}
 	if n.Access != nil {
 		if identity := n.Access.Policy().Identity(clientOf(ctx)); identity != "" {
+			conn.owner.identify(identity)
 			return flow.With(ctx, identity)
 		}
 	}

@@ -62,6 +62,7 @@ func newGateway(clients connCredentials, intercept interceptors, leases *leaseSe
 type gatewayConn struct {
 	*sendbudget.Conn
 	answers *sendbudget.AnswerConn
+	owner   *connOwner
 }
 
 // sendBufferBytes is what the system keeps of an answer that is not read. It would take some MiB, and
@@ -83,7 +84,8 @@ func (l gatewayListener) Accept() (net.Conn, error) {
 		_ = buffered.SetWriteBuffer(sendBufferBytes) // a connection that has ended says so later
 	}
 	answers := l.clients.answers.Wrap(raw)
-	return &gatewayConn{l.clients.budget.Wrap(answers, clientName("", raw.RemoteAddr())), answers}, nil
+	conn := l.clients.budget.Wrap(answers, clientName("", raw.RemoteAddr()))
+	return &gatewayConn{conn, answers, &connOwner{raw: raw, budget: conn}}, nil
 }
 
 // Listener returns ln with connections that count against the budgets of the node. TLS belongs on
@@ -124,7 +126,7 @@ func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Cont
 	if !ok {
 		panic("api: the server of this request does not have Gateway.ConnContext and Gateway.Listener")
 	}
-	client := &clientConn{Conn: conn.Conn, answers: conn.answers, turns: g.clients.turns}
+	client := &clientConn{Conn: conn.Conn, answers: conn.answers, owner: conn.owner, turns: g.clients.turns}
 	call := &gatewayCall{remote: conn.RemoteAddr(), headers: metadata.MD{}, response: response}
 	g.identify(call, nil)
 	if r.TLS != nil {
@@ -133,6 +135,7 @@ func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Cont
 		call.anonymous = len(r.TLS.PeerCertificates) == 0 && g.leases.authorizer == nil // else the policy decides
 	}
 	client.client = clientName(client.identity, conn.RemoteAddr())
+	conn.owner.identify(client.client)
 	call.info.conn = client
 	for _, name := range []string{"authorization", "traceparent", wire.ClusterHeader} {
 		if values := r.Header.Values(name); len(values) > 0 {

@@ -107,7 +107,7 @@ func (o observer) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo
 	code := o.codeOf(ctx, began, err)
 	o.metrics.observe(info.FullMethod, code, req, took)
 	if err != nil {
-		o.refusals.record(req, lease.Code(code))
+		o.refusals.record(ctx, req, lease.Code(code))
 	}
 	if err != nil && o.logger.IsDebug() {
 		o.logger.Debug("request failed", "method", info.FullMethod, "took", took, "error", err)

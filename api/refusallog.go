@@ -1,12 +1,16 @@
 package api
 
 import (
+	"cmp"
 	"container/list"
+	"context"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -14,17 +18,19 @@ import (
 const maxRefusals = 1000
 
 // RefusalLog keeps the calls of holders that a node has refused lately. Calls that succeed never
-// touch it. It is safe for concurrent use.
+// touch it. When it is full, the flow with the most entries loses its oldest. It is safe for concurrent use.
 type RefusalLog struct {
 	mu sync.Mutex
-	// entries has a *refusalEntry for each call in byCall, the latest first.
-	entries list.List
-	byCall  map[refusedCall]*list.Element
+	// flows has a *refusalEntry for each call in byCall, the latest first. No list is empty.
+	flows    map[string]*list.List
+	recorded uint64
+	byCall   map[refusedCall]*list.Element
 }
 
 // refusedCall is what repetitions have in common. They share an entry, so that a client that
 // retries in a loop does not push out the others.
 type refusedCall struct {
+	flow       string
 	op         lease.Op
 	key, owner string
 	reason     lease.Code
@@ -34,29 +40,53 @@ type refusalEntry struct {
 	refusedCall
 	count  int64
 	latest time.Time
+	order  uint64 // of the latest repetition
 }
 
 // NewRefusalLog returns an empty log.
-func NewRefusalLog() *RefusalLog { return &RefusalLog{byCall: map[refusedCall]*list.Element{}} }
+func NewRefusalLog() *RefusalLog {
+	return &RefusalLog{flows: map[string]*list.List{}, byCall: map[refusedCall]*list.Element{}}
+}
 
 // record keeps a request that has failed, if that is a refusal of a holder.
-func (l *RefusalLog) record(request any, reason lease.Code) {
+func (l *RefusalLog) record(ctx context.Context, request any, reason lease.Code) {
 	call, ok := refusedCallOf(request, reason)
 	if !ok {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	call.flow = flow.Of(ctx)
 	element := l.byCall[call]
 	if element == nil {
-		element = l.entries.PushFront(&refusalEntry{refusedCall: call})
+		if len(l.byCall) == maxRefusals {
+			l.evictLocked()
+		}
+		if l.flows[call.flow] == nil {
+			l.flows[call.flow] = list.New()
+		}
+		element = l.flows[call.flow].PushFront(&refusalEntry{refusedCall: call})
 		l.byCall[call] = element
 	}
-	l.entries.MoveToFront(element)
+	l.flows[call.flow].MoveToFront(element)
+	l.recorded++
 	entry := element.Value.(*refusalEntry)
-	entry.count, entry.latest = entry.count+1, time.Now()
-	if l.entries.Len() > maxRefusals {
-		delete(l.byCall, l.entries.Remove(l.entries.Back()).(*refusalEntry).refusedCall)
+	entry.count, entry.latest, entry.order = entry.count+1, time.Now(), l.recorded
+}
+
+// evictLocked removes the oldest entry of the largest flows.
+func (l *RefusalLog) evictLocked() {
+	oldest := func(entries *list.List) uint64 { return entries.Back().Value.(*refusalEntry).order }
+	var largest *list.List
+	for _, entries := range l.flows {
+		if largest == nil || entries.Len() > largest.Len() || entries.Len() == largest.Len() && oldest(entries) < oldest(largest) {
+			largest = entries
+		}
+	}
+	call := largest.Remove(largest.Back()).(*refusalEntry).refusedCall
+	delete(l.byCall, call)
+	if largest.Len() == 0 {
+		delete(l.flows, call.flow)
 	}
 }
 
@@ -94,10 +124,11 @@ func (l *RefusalLog) latest(prefix string, limit int) []refusalEntry {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var found []refusalEntry
-	for element := l.entries.Front(); element != nil && len(found) < limit; element = element.Next() {
+	for _, element := range l.byCall {
 		if entry := element.Value.(*refusalEntry); strings.HasPrefix(entry.key, prefix) {
 			found = append(found, *entry)
 		}
 	}
-	return found
+	slices.SortFunc(found, func(a, b refusalEntry) int { return cmp.Compare(b.order, a.order) })
+	return found[:min(limit, len(found))]
 }

@@ -12,13 +12,13 @@ import (
 
 // recordBatch keeps the refusals among the results of a batch, unless another node has forwarded
 // it: that node keeps them.
-func recordBatch[R holdingRequest](s *leaseServer, requests []R, results []*leasepb.MutationResult) {
+func recordBatch[R holdingRequest](ctx context.Context, s *leaseServer, requests []R, results []*leasepb.MutationResult) {
 	if s.mode == localOnly {
 		return
 	}
 	for i, result := range results {
 		if failure := result.GetFailure(); failure != nil {
-			s.node.Refusals.record(requests[i], lease.Code(failure.GetReason()))
+			s.node.Refusals.record(ctx, requests[i], lease.Code(failure.GetReason()))
 		}
 	}
 }

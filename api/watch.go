@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/peerpb"
@@ -29,6 +30,11 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 		return err
 	}
 	defer done()
+	release, err := s.node.Calls.reserveWatch(stream.Context(), proto.Size(req))
+	if err != nil {
+		return err
+	}
+	defer release()
 	begun, err := s.turns.calls.Take(stream.Context(), flow.Of(stream.Context()), 1)
 	if err != nil {
 		return err

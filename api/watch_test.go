@@ -323,7 +323,7 @@ func TestListingIsOneState(t *testing.T) {
 }
 
 func TestWatchesAreRefused(t *testing.T) {
-	n := startWatched(t, eventlog.Bounds{Events: 10, Watchers: 1}, watch.Options{})
+	n := startWatched(t, eventlog.Bounds{Events: 10}, watch.Options{})
 	for i := range 30 {
 		n.happen(granted(fmt.Sprint(i), nil))
 	}
@@ -352,8 +352,6 @@ func TestWatchesAreRefused(t *testing.T) {
 	if got := take(t, n.watch(t, &leasepb.WatchRequest{After: wire.PositionToProto(position(20))})); len(got.Events) != 10 {
 		t.Errorf("after the oldest: %+v", got)
 	}
-	_, err := n.watch(t, &leasepb.WatchRequest{}).Recv()
-	wantCode(t, err, wire.Reads, lease.CodeExhausted)
 	if got := counted(t, n, "LeaseService/Watch", "COMPACTED"); got != 1 {
 		t.Errorf("counted %v", got)
 	}

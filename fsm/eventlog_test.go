@@ -12,13 +12,14 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"pgregory.net/rapid"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
-	"pgregory.net/rapid"
 )
 
 // eventModel is a second, minimal implementation of the events of a log.
@@ -262,7 +263,7 @@ func TestManyLeasesEndAtOneInstant(t *testing.T) {
 // TestTooSlowWatchersEnd fills the ring past a watcher. Watchers that begin again, or at the
 // oldest index, get all events that are kept.
 func TestTooSlowWatchersEnd(t *testing.T) {
-	f, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EventLog: eventlog.Bounds{Events: 100, Watchers: 4}})
+	f, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EventLog: eventlog.Bounds{Events: 100}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -307,10 +308,6 @@ func TestTooSlowWatchersEnd(t *testing.T) {
 	again := watchEvents(t, m, query.KeyFilter{}, gone.Oldest)
 	if err := again.readTo(m.index); err != nil || len(again.events) != 100 {
 		t.Errorf("%d events, %v", len(again.events), err)
-	}
-	var exhausted *lease.ExhaustedError
-	if _, err := f.EventLog().Watch(query.KeyFilter{}, m.index); !errors.As(err, &exhausted) {
-		t.Errorf("a watcher too many: %v", err)
 	}
 }
 

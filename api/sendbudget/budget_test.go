@@ -182,3 +182,17 @@ func TestAWaiterGivesUpAfterItsTimeout(t *testing.T) {
 		}
 	})
 }
+
+func TestAnIdentifiedConnectionLeavesTheShareOfItsAddress(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		all := connsOf(t, "@a", "@a", "@a", "@a", "@a", "flooder")
+		fill(t, all[:4])
+		for _, c := range all[:4] {
+			c.SetClient("flooder")
+		}
+		fill(t, all[4:5])
+		if _, err := all[5].Reserve(t.Context(), large(sendbudget.Reader)); err == nil {
+			t.Error("the identity got more than its share")
+		}
+	})
+}

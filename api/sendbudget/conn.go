@@ -11,11 +11,11 @@ import (
 // Conn is a client connection with the reservations for its messages.
 type Conn struct {
 	net.Conn
-	client  string
 	budget  *Budget
 	evicted atomic.Bool
 
 	// What follows is guarded by budget.mu.
+	client       string
 	used         int // the sum of the reservations
 	reservations map[*Reservation]struct{}
 	waiters      [priorities][]*pendingRequest
@@ -31,6 +31,17 @@ func (c *Conn) Close() error {
 	}
 	c.budget.serveLocked()
 	return err
+}
+
+// SetClient makes the messages of c, including pending ones, count for the client of that name.
+func (c *Conn) SetClient(client string) {
+	c.budget.mu.Lock()
+	defer c.budget.mu.Unlock()
+	used := c.used
+	c.useLocked(-used)
+	c.client = client
+	c.useLocked(used)
+	c.budget.serveLocked()
 }
 
 // Evicted reports whether the budget has closed the connection, and not its client.

@@ -70,7 +70,7 @@ type Backend interface {
 // EventLog has the events of applied log entries. All methods are safe for concurrent use.
 type EventLog interface {
 	// Watch returns a watcher of the events after the log entry at index after, which may be
-	// in the future. Errors: [*query.GoneError], [*lease.ExhaustedError], [query.ErrClosed].
+	// in the future. Errors: [*query.GoneError], [query.ErrClosed].
 	Watch(selection query.KeyFilter, after uint64) (query.Watcher, error)
 	// Head returns the last log entry whose events are all here.
 	Head() query.Head

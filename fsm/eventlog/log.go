@@ -28,8 +28,6 @@ type Bounds struct {
 	// QueueBytes limits the applied entries that are not processed yet. Beyond it the log
 	// drops all events and resynchronizes with the state. Default: 64 MiB.
 	QueueBytes int
-	// Watchers is the maximum number of concurrent watchers. Default: 20,000.
-	Watchers int
 	// A group of events is published when it has GroupEvents or GroupBytes. Expired leases are
 	// processed GroupEvents at a time, too. Default: 1,000 and 1 MiB.
 	GroupEvents, GroupBytes int
@@ -46,7 +44,7 @@ type Bounds struct {
 func (b Bounds) withDefaults() Bounds {
 	return Bounds{
 		Events: cmp.Or(b.Events, 250_000), Bytes: cmp.Or(b.Bytes, 32<<20),
-		QueueBytes: cmp.Or(b.QueueBytes, 64<<20), Watchers: cmp.Or(b.Watchers, 20_000),
+		QueueBytes:  cmp.Or(b.QueueBytes, 64<<20),
 		GroupEvents: cmp.Or(b.GroupEvents, 1000), GroupBytes: cmp.Or(b.GroupBytes, 1<<20),
 		TargetEvents: cmp.Or(b.TargetEvents, 1000), TargetBytes: cmp.Or(b.TargetBytes, 256<<10),
 		BatchEvents: cmp.Or(b.BatchEvents, 10_000), BatchBytes: cmp.Or(b.BatchBytes, 1<<20),
@@ -85,7 +83,6 @@ type Log struct {
 	// resynced is where the last resynchronization ended.
 	resynced      position
 	subscriptions subscriptionIndex
-	watchers      int
 	held          int // leases that had not ended at head
 	// headMoved is closed when head moves; nil if no goroutine waits for that.
 	headMoved chan struct{}
@@ -129,13 +126,6 @@ func (l *Log) Head() query.Head {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.head
-}
-
-// Watchers returns the number of open watchers.
-func (l *Log) Watchers() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.watchers
 }
 
 // Held returns how many leases had not ended at the head.

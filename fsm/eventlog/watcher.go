@@ -22,7 +22,7 @@ type watcher struct {
 }
 
 // Watch returns a watcher of the events after the log entry at index after, which may be in
-// the future. Errors: [*query.GoneError], [*lease.ExhaustedError], [query.ErrClosed].
+// the future. Errors: [*query.GoneError], [query.ErrClosed].
 func (l *Log) Watch(selection query.KeyFilter, after uint64) (query.Watcher, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -30,12 +30,9 @@ func (l *Log) Watch(selection query.KeyFilter, after uint64) (query.Watcher, err
 	switch evicted := l.evictedLocked(selection); {
 	case l.err != nil:
 		return nil, l.err
-	case l.watchers >= l.bounds.Watchers:
-		return nil, &lease.ExhaustedError{Resource: "watchers on this node", Limit: uint64(l.bounds.Watchers)}
 	case w.position.before(evicted):
 		return nil, &query.GoneError{Oldest: evicted.index}
 	}
-	l.watchers++
 	w.subs = l.subscriptions.subscribe(selection)
 	return w, nil
 }
@@ -58,7 +55,6 @@ func (w *watcher) Close() {
 		w.waitsIn.remove(w)
 	}
 	l.subscriptions.unsubscribe(w.selection)
-	l.watchers--
 }
 
 // Ready implements [query.Watcher].

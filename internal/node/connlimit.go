@@ -2,11 +2,14 @@ package node
 
 import (
 	"net"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
+
+	"github.com/leasenode/leasenode/api"
 )
 
 const (
@@ -35,7 +38,7 @@ type connLimit struct {
 func refusedConnections() *prometheus.CounterVec {
 	return prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "leasenode_connections_refused_total",
-		Help: "Connections closed because their address or the node had too many already, by the port (peer, api, http or web).",
+		Help: "Connections closed because their address, their identity or the node had too many already, by the port (peer, api, http or web).",
 	}, []string{"port"})
 }
 
@@ -55,7 +58,7 @@ func (l *connLimit) Accept() (net.Conn, error) {
 			return conn, nil
 		}
 		if release, ok := l.pool.admit(host); ok {
-			return &notifyingConn{Conn: conn, closed: release}, nil
+			return &pooledConn{notifyingConn: notifyingConn{conn, release}, limit: l, host: host}, nil
 		}
 		l.refuse(conn, host)
 		l.refused.Inc()
@@ -77,6 +80,44 @@ func (l *connLimit) refuse(conn net.Conn, host string) {
 	})
 }
 
+// pooledConn is a connection that a pool has admitted.
+type pooledConn struct {
+	notifyingConn
+	limit *connLimit
+	host  string
+
+	mu              sync.Mutex
+	isClosed        bool
+	releaseIdentity func() // nil while no identity is counted
+}
+
+// Admit implements [api.LimitedConn].
+func (c *pooledConn) Admit(identity string) (ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isClosed {
+		return false
+	}
+	l := c.limit
+	if c.releaseIdentity, ok = l.pool.admitIdentity(identityAt{identity, c.host}); !ok {
+		l.refused.Inc()
+		l.warn.Do(func() {
+			l.logger.Warn("closing connections: their identity has too many already", "identity", identity, "address", c.host, "limit", shareOf(l.pool.perAddress), "total_limit", shareOf(l.pool.total))
+		})
+	}
+	return ok
+}
+
+func (c *pooledConn) Close() error {
+	c.mu.Lock()
+	if c.releaseIdentity != nil {
+		c.releaseIdentity()
+	}
+	c.isClosed, c.releaseIdentity = true, nil
+	c.mu.Unlock()
+	return c.notifyingConn.Close()
+}
+
 // notifyingConn calls closed before it is closed.
 type notifyingConn struct {
 	net.Conn
@@ -89,6 +130,12 @@ func (c *notifyingConn) SetWriteBuffer(bytes int) error {
 		return tcp.SetWriteBuffer(bytes)
 	}
 	return nil
+}
+
+// Admit implements [api.LimitedConn] by asking the wrapped connection.
+func (c *notifyingConn) Admit(identity string) bool {
+	limited, ok := c.Conn.(api.LimitedConn)
+	return !ok || limited.Admit(identity)
 }
 
 func (c *notifyingConn) Close() error {

@@ -148,3 +148,37 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 		}
 	})
 }
+
+func TestOneIdentityCannotTakeAllConnections(t *testing.T) {
+	p := pipes{conns: make(chan net.Conn, 1)}
+	pool := newConnPool(connLimits{total: 12, perAddress: 8})
+	limit := newConnLimit(p, pool, refusedConnections().WithLabelValues("api"), hclog.NewNullLogger())
+	var open []net.Conn
+	for _, c := range []struct {
+		identity, host string
+		attempts, want int
+	}{{"a", "10.0.0.1", 10, 6}, {"a", "10.0.0.2", 10, 3}, {"b", "10.0.0.1", 2, 2}} {
+		before := len(open)
+		for range c.attempts {
+			p.connect(c.host)
+			accepted, err := limit.Accept()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if conn := (&notifyingConn{accepted, func() {}}); conn.Admit(c.identity) {
+				open = append(open, conn)
+			} else {
+				_ = conn.Close()
+			}
+		}
+		if got := len(open) - before; got != c.want {
+			t.Fatalf("%+v: %d are admitted", c, got)
+		}
+	}
+	for _, conn := range open {
+		_, _ = conn.Close(), conn.Close()
+	}
+	if len(pool.identities) > 0 {
+		t.Errorf("closed connections still count: %v", pool.identities)
+	}
+}

@@ -46,11 +46,19 @@ type connPool struct {
 	used     int            // Invariant: the sum of open and refusals, at most total.
 	open     map[string]int // by IP address
 	refusals map[string]int // refused connections that are still open
+	// identities has the authenticated connections among the open ones.
+	identities map[identityAt]int
 }
 
+// identityAt is an identity at one IP address, or at all if host is empty.
+type identityAt struct{ identity, host string }
+
+// shareOf returns how much of a limit one address or identity can use, so that it cannot lock out all others.
+func shareOf(limit int) int { return limit - limit/4 }
+
 func newConnPool(limits connLimits) *connPool {
-	limits.perAddress = min(limits.perAddress, limits.total-limits.total/4) // one address cannot lock out all others
-	return &connPool{connLimits: limits, open: map[string]int{}, refusals: map[string]int{}}
+	limits.perAddress = min(limits.perAddress, shareOf(limits.total))
+	return &connPool{connLimits: limits, open: map[string]int{}, refusals: map[string]int{}, identities: map[identityAt]int{}}
 }
 
 // admit counts a connection from host until release, which is idempotent, is called.
@@ -77,6 +85,27 @@ func (p *connPool) add(counts map[string]int, host string, total int) (release f
 			delete(counts, host)
 		}
 	}), true
+}
+
+// admitIdentity counts an admitted connection against its identity until release is called, once.
+func (p *connPool) admitIdentity(here identityAt) (release func(), ok bool) {
+	anywhere := identityAt{identity: here.identity}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.identities[here] >= shareOf(p.perAddress) || p.identities[anywhere] >= shareOf(p.total) {
+		return nil, false
+	}
+	p.identities[here]++
+	p.identities[anywhere]++
+	return func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		for _, key := range []identityAt{here, anywhere} {
+			if p.identities[key]--; p.identities[key] == 0 {
+				delete(p.identities, key)
+			}
+		}
+	}, true
 }
 
 func (p *connPool) register(registry prometheus.Registerer, pool string) error {

@@ -1,0 +1,37 @@
+package api
+
+import (
+	"net"
+	"sync"
+
+	"github.com/leasenode/leasenode/api/sendbudget"
+	"github.com/leasenode/leasenode/internal/flow"
+)
+
+// LimitedConn is a connection from a listener that limits the connections of each identity.
+type LimitedConn interface {
+	// Admit counts the connection against identity until it is closed, or reports false if the
+	// identity has too many. It is called at most once.
+	Admit(identity string) bool
+}
+
+// connOwner attributes a connection to the first identity that authenticates on it. With a token, or
+// over HTTP, that is known only at the first call.
+type connOwner struct {
+	raw    net.Conn
+	budget *sendbudget.Conn
+	once   sync.Once
+}
+
+// identify records that the named flow uses the connection. It closes a connection that is not admitted.
+func (o *connOwner) identify(name string) {
+	if !flow.IsIdentity(name) {
+		return
+	}
+	o.once.Do(func() {
+		o.budget.SetClient(name)
+		if limited, ok := o.raw.(LimitedConn); ok && !limited.Admit(name) {
+			_ = o.raw.Close()
+		}
+	})
+}

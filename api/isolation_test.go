@@ -1,0 +1,89 @@
+package api_test
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/credentials"
+
+	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/watch"
+	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/fsm/eventlog"
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestOneFlowCannotTakeAllWatches(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 1 << 20 })
+		flooder, _ := n.client()
+		other, _ := n.client()
+		open := func(client leasepb.LeaseServiceClient) (context.CancelFunc, error) {
+			stream, cancel := n.begin(client, &leasepb.WatchRequest{})
+			_, err := stream.Recv()
+			return cancel, err
+		}
+		closeFirst, err := open(flooder)
+		for i := 0; i < 64 && err == nil; i++ {
+			_, err = open(flooder)
+		}
+		wantCode(t, err, wire.Reads, lease.CodeExhausted)
+		if _, err := open(other); err != nil {
+			t.Errorf("another flow: %v", err)
+		}
+		closeFirst()
+		time.Sleep(time.Second) // the node pauses after a rejection
+		synctest.Wait()
+		if _, err := open(flooder); err != nil {
+			t.Errorf("after a watch has ended: %v", err)
+		}
+	})
+}
+
+func TestOneFlowCannotFlushTheRefusalsOfAnother(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
+		loseAll(n.running)
+		flooder, _ := n.client()
+		other, conn := n.client()
+		_, _ = other.Renew(t.Context(), renewal("other"))
+		batch := &leasepb.BatchRenewRequest{}
+		for i := range lease.MaxBatchRenew {
+			batch.Renewals = append(batch.Renewals, renewal(fmt.Sprint(i)))
+		}
+		if _, err := flooder.BatchRenew(t.Context(), batch); err != nil {
+			t.Fatal(err)
+		}
+		got, err := leasepb.NewClusterServiceClient(conn).Refusals(t.Context(), &leasepb.RefusalsRequest{Prefix: []byte("other")})
+		if err != nil || len(got.GetRefusals()) != 1 {
+			t.Errorf("got %v, %v", got, err)
+		}
+	})
+}
+
+func TestStalledHandshakesDoNotBlockTheirAddress(t *testing.T) {
+	source := nodeCertificate(t)
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) { n.Credentials = credentials.NewTLS(source.Server(nil, "h2")) })
+	addr := strings.TrimPrefix(n.public.Target(), "passthrough:///")
+	for range 100 {
+		conn, err := net.Dial("tcp", addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		_, _ = conn.Write([]byte{0x16})
+	}
+	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: 8 * time.Second}, "tcp", addr, source.Client()) // the others time out after 10 s
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = conn.Close()
+}
