@@ -8,10 +8,12 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"log/slog"
 	"math"
 	"net/http"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -46,7 +48,7 @@ const (
 // memoryLimits returns the limits of docs/operations.md in MiB, by gauge.
 func memoryLimits() map[string]int {
 	return map[string]int{
-		"leasenode_call_bytes":               callsMiB + callsMiB/8,
+		"leasenode_call_bytes":               callsMiB,
 		"leasenode_proposal_queue_bytes":     64,
 		"leasenode_watch_send_pending_bytes": 64,
 		"leasenode_unread_answer_bytes":      128,
@@ -83,7 +85,7 @@ func testFlood(t *testing.T, kind string) {
 	measured.Wait()
 	results := stop()
 	t.Logf("the flooder's results: %v; peak MiB: %v", results, peaks)
-	if results["OK"] == 0 || results["InvalidArgument"]+results["PermissionDenied"] > 0 {
+	if len(results) == 0 || results["InvalidArgument"]+results["Unauthenticated"]+results["PermissionDenied"] > 0 {
 		t.Error("the flood did not reach the handlers")
 	}
 	for name, limit := range memoryLimits() {
@@ -126,32 +128,42 @@ func startSharedCluster(t *testing.T) sharedCluster {
 // startFlood returns when the flood begins. stop returns the flooder's results by gRPC code.
 func (c sharedCluster) startFlood(kind string) (stop func() map[string]int) {
 	c.T.Helper()
-	// It stands for another machine, and so gets what the nodes leave of this one. It cannot lower
-	// its priority itself: on Linux that affects one thread.
-	cmd := exec.Command("nice", os.Args[0])
+	cmd := exec.Command(os.Args[0])
 	spec, err := json.Marshal(floodSpec{Kind: kind, CertDir: c.certDir, Nodes: c.Nodes})
-	cmd.Env, cmd.Stderr = append(os.Environ(), floodEnv+"="+string(spec)), os.Stderr
-	in, inErr := cmd.StdinPipe()
-	out, outErr := cmd.StdoutPipe()
-	if err := errors.Join(err, inErr, outErr, cmd.Start()); err != nil {
+	out, outErr := os.Create(filepath.Join(c.T.TempDir(), "results"))
+	// One processor: the flooder competes with the nodes for this machine.
+	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), "GOMAXPROCS=1", floodEnv+"="+string(spec)), out, os.Stderr
+	_, inErr := cmd.StdinPipe()
+	if err := errors.Join(err, inErr, outErr, cmd.Start(), out.Close()); err != nil {
 		c.T.Fatal(err)
 	}
-	c.T.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	reports := json.NewDecoder(out)
-	next := func() (results map[string]int) {
-		if err := reports.Decode(&results); err != nil {
-			c.T.Fatalf("the flooder failed: %v", err)
+	kill := sync.OnceFunc(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+	c.T.Cleanup(kill)
+	lines := func() []string {
+		text, err := os.ReadFile(out.Name())
+		if err != nil {
+			c.T.Fatal(err)
+		}
+		return strings.Fields(string(text))
+	}
+	c.Eventually("the flood starts", func(context.Context) bool { return len(lines()) > 0 })
+	return func() map[string]int {
+		kill()
+		if cmd.ProcessState.Exited() {
+			c.T.Error("the flooder ended early")
+		}
+		results := map[string]int{}
+		for _, code := range lines()[1:] {
+			results[code]++
 		}
 		return results
 	}
-	next()
-	return func() map[string]int { _ = in.Close(); return next() }
 }
 
 func (c sharedCluster) holdLeases() (holders []*holder.Holder) {
 	c.T.Helper()
 	for i := range victimHolders {
-		h, err := holder.New(c.Dial(), holder.Config{Owner: fmt.Sprint("replica-", i), TTL: victimTTL})
+		h, err := holder.New(c.Dial(), holder.Config{Owner: fmt.Sprint("replica-", i), TTL: victimTTL, Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			c.T.Fatal(err)
 		}

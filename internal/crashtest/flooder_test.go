@@ -50,35 +50,21 @@ type flooder struct {
 	tls        *tls.Config
 	attributes []*leasepb.Attribute
 	batch      *leasepb.BatchRenewRequest
-
-	mu      sync.Mutex
-	results map[string]int // by gRPC code
 }
 
-// runFlood floods until its input ends. It prints its results when it starts and when it stops.
-// The exit of the process ends its goroutines.
+// runFlood floods until its input ends. It prints a line when it starts, and then the gRPC code
+// of each result. The exit of the process ends its goroutines.
 func runFlood(spec string) int {
-	f := &flooder{results: map[string]int{}, attributes: []*leasepb.Attribute{{Name: []byte("a"), Value: []byte(strings.Repeat("x", 4000))}}}
+	f := &flooder{attributes: []*leasepb.Attribute{{Name: []byte("a"), Value: []byte(strings.Repeat("x", 4000))}}}
 	if err := f.start(spec); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	_, _ = io.Copy(io.Discard, os.Stdin)
-	f.report()
 	return 0
 }
 
-func (f *flooder) report() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	_ = json.NewEncoder(os.Stdout).Encode(f.results)
-}
-
-func (f *flooder) count(err error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.results[status.Code(err).String()]++
-}
+func printCode(err error) { fmt.Println(status.Code(err)) }
 
 func tlsConfig(dir, identity string) (*tls.Config, error) {
 	pair, pairErr := tls.LoadX509KeyPair(certs.Paths(dir, identity))
@@ -117,14 +103,14 @@ func (f *flooder) start(spec string) (err error) {
 	if err := f.acquireKeys(stubs); err != nil {
 		return err
 	}
-	f.report()
+	fmt.Println("started")
 	if f.Kind == "connect" {
 		for _, n := range f.Nodes {
 			f.connect(n)
 		}
 		return nil
 	}
-	repeat(floodCalls*len(stubs), func(i int) { f.count(f.call(stubs[i%len(stubs)], i/len(stubs))) })
+	repeat(floodCalls*len(stubs), func(i int) { printCode(f.call(stubs[i%len(stubs)], i/len(stubs))) })
 	return nil
 }
 
@@ -141,7 +127,7 @@ func repeat(n int, do func(i int)) {
 
 // dial returns a connection on which the node has responded.
 func (f *flooder) dial(addr string) (*grpc.ClientConn, error) {
-	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(credentials.NewTLS(f.tls)), grpc.WithInitialWindowSize(64<<10))
+	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(credentials.NewTLS(f.tls)), grpc.WithDefaultCallOptions(grpc.WaitForReady(f.Kind != "connect")))
 	if err != nil {
 		return nil, err
 	}
@@ -185,6 +171,7 @@ func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) 
 		_, err = stub.Acquire(ctx, acquire)
 	case "wait": // for free and held keys, with and without the claim to have waited
 		acquire.WaitMs, acquire.WaitedMs = lease.MaxPoll.Milliseconds(), int64(caller%2)*lease.MaxWait.Milliseconds()
+		acquire.TtlMs = lease.PollTTLs * acquire.WaitMs
 		if caller%4 < 2 {
 			acquire.Key = floodKey(rand.N(floodKeys))
 		}
@@ -215,7 +202,7 @@ func (f *flooder) watch(ctx context.Context, stub leasepb.LeaseServiceClient, ca
 	}
 	for err == nil {
 		if _, err = stream.Recv(); err == nil {
-			f.count(nil)
+			printCode(nil)
 		}
 	}
 	return err
@@ -225,7 +212,7 @@ func (f *flooder) watch(ctx context.Context, stub leasepb.LeaseServiceClient, ca
 func (f *flooder) connect(n proccluster.Node) {
 	repeat(32, func(int) { // keeps all that it gets, and never stops asking for more
 		_, err := f.dial(n.APIAddr)
-		f.count(err)
+		printCode(err)
 	})
 	repeat(80, func(int) { stall(n.APIAddr) })
 	repeat(addressConns, func(int) { stall(n.PeerAddr) })
