@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/api/access"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/internal/issuertest"
 	"github.com/leasenode/leasenode/internal/jwtauth"
 	"github.com/leasenode/leasenode/internal/polltest"
@@ -120,7 +121,7 @@ func TestEachIssuerHasItsOwnKeysAndPrefix(t *testing.T) {
 
 func TestKeyFileIsReloaded(t *testing.T) {
 	issuer := issuertest.Start(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		path, section := withFile(t, issuer.URL, issuer.JWKS())
 		p, registry := trusting(t, section)
 		replace := func(text []byte) {
