@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/access"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -270,14 +271,14 @@ func identityIn(info credentials.AuthInfo) string {
 	return identityOf(secured.State.PeerCertificates[0])
 }
 
-// identityOf returns an empty identity, which nobody has, for a name that could pose as a URI, or
-// that is no text: it would not fit into a message.
+// identityOf returns an empty identity, which nobody has, for a name that could pose as a URI or
+// an address, or that is no text: it would not fit into a message.
 func identityOf(certificate *x509.Certificate) string {
 	if len(certificate.URIs) > 0 {
 		return certificate.URIs[0].String()
 	}
 	name := certificate.Subject.CommonName
-	if strings.Contains(name, "://") || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) {
+	if strings.Contains(name, "://") || !flow.IsIdentity(name) || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) {
 		return ""
 	}
 	return name

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/leasenode/leasenode/internal/flow"
 )
 
 // MaxPolicyBytes limits the text of a policy.
@@ -67,6 +69,9 @@ func parseTokens(entries []tokenEntry) (map[[sha256.Size]byte]string, error) {
 		decoded, err := hex.DecodeString(e.SHA256)
 		if err != nil || len(decoded) != sha256.Size || e.Identity == "" {
 			return nil, e.Line.errorf(`a token needs an identity and a sha256 of 64 hex digits: "leasenode cert token" prints both`)
+		}
+		if !flow.IsIdentity(e.Identity) {
+			return nil, e.Line.errorf("an identity must not begin with %q, which is reserved for addresses", flow.AddressPrefix)
 		}
 		hash := [sha256.Size]byte(decoded)
 		// These are what printf and echo produce from an unset variable.

@@ -63,6 +63,7 @@ func invalidPolicies() []struct{ text, want string } {
 		{hold + issuer + "  - {issuer: 'https://b', audience: l, identity_prefix: ab}", "line 7: the issuer on line 6 could claim"},
 		{"rules: [{identities: ['*'], rights: [admin]}]\n" + issuer, `line 1: the identity "*" would include everyone`},
 		{hold + "tokens: [{identity: a, sha256: 12}]", "line 5: a token needs an identity and a sha256"},
+		{hold + "tokens:\n" + token("'@a'", "t"), "line 6: an identity must not begin with"},
 		{hold + "tokens:\n" + token("a", ""), "line 6: the sha256 is that of an empty token"},
 		{hold + "tokens:\n" + token("a", "\n"), "line 6: the sha256 is that of an empty token"},
 		{hold + "tokens:\n" + token("a", "t") + token("b", "t"), "line 7: the token on line 6 has the same sha256"},

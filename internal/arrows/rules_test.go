@@ -35,7 +35,7 @@ func rows() []row {
 		{packages: "api", may: []string{"internal/flow", "api/access", "api/callstream", "api/leasepb", "api/peerpb", "api/quota", "api/sendbudget", "api/turns", "api/watch", "api/wire", "fsm/query", "lease"}},
 		{packages: "api/web", may: []string{"internal/quote", "api/leasepb", "api/webpb", "api/wire", "lease"}},
 		{packages: "api/watch", may: []string{"api/leasepb", "api/sendbudget", "api/wire", "fsm/query", "lease"}},
-		{packages: "api/access", may: []string{"lease"}},
+		{packages: "api/access", may: []string{"internal/flow", "lease"}},
 		{packages: "api/sendbudget", may: []string{"internal/flow", "lease"}},
 		{packages: "api/turns", may: []string{"lease"}},
 		{packages: "api/leasepb"},
