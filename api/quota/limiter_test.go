@@ -3,13 +3,13 @@ package quota_test
 import (
 	"strconv"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/api/access"
 	"github.com/leasenode/leasenode/api/quota"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -28,7 +28,7 @@ func drain(request func() error) (n int, err error) {
 }
 
 func TestRate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		q := access.IdentityQuota{RequestsPerSecond: 10}
 		l := limiter(&q)
 		for _, q.Burst = range []int{5, 5, 20} {
@@ -42,7 +42,7 @@ func TestRate(t *testing.T) {
 }
 
 func TestOverlappingPollsAreFreeUnlessTheyFlood(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		l, previous := limiter(&access.IdentityQuota{RequestsPerSecond: 1, Burst: 1}), func() {}
 		poll := func() error {
 			done, err := l.Poll(quota.Waiter{Identity: "a"})
