@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/turns"
@@ -32,6 +33,9 @@ const (
 	throttledPageFactor = 9
 	// renewalsPerCall is how many requests of a batch count as one call.
 	renewalsPerCall = 32
+	// acquireBytesPerCall is how many bytes of an acquire count as one call. Large acquires would
+	// otherwise fill every log entry, and a renewal waits for the entries in flight.
+	acquireBytesPerCall = 128
 	// queueTime is how long a new watch counts as a call. After that it costs next to nothing.
 	queueTime = 20 * time.Millisecond
 )
@@ -96,7 +100,7 @@ func (c *clientTurns) unary(ctx context.Context, req any, info *grpc.UnaryServer
 		return handle(ctx, req)
 	}
 	kind := c.kindOf(info.FullMethod, req)
-	done, err := kind.Take(ctx, name, 1+batched(req)/renewalsPerCall)
+	done, err := kind.Take(ctx, name, weightOf(req))
 	if err != nil {
 		connOf(ctx).noteRejection()
 		return nil, err
@@ -107,6 +111,14 @@ func (c *clientTurns) unary(ctx context.Context, req any, info *grpc.UnaryServer
 	}
 	defer done()
 	return handle(ctx, req)
+}
+
+// weightOf returns how many slots req takes.
+func weightOf(req any) int {
+	if r, ok := req.(*leasepb.AcquireRequest); ok {
+		return 1 + proto.Size(r)/acquireBytesPerCall
+	}
+	return 1 + batched(req)/renewalsPerCall
 }
 
 func (c *clientTurns) kindOf(method string, req any) *turns.Turns {

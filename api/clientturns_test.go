@@ -171,3 +171,14 @@ func TestAFlowIsForwardedAndCannotBeForged(t *testing.T) {
 		}
 	}
 }
+
+func TestLargeAcquiresTakeMoreSlots(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		large := func(ctx context.Context, c leasepb.LeaseServiceClient) error {
+			return second(c.Acquire(ctx, paddedAcquire(4000)))
+		}
+		if got := startTenants(t, 0).start("noisy", 50, large); got != 31 {
+			t.Errorf("%d acquires are in progress, want 31", got)
+		}
+	})
+}
