@@ -198,6 +198,7 @@ func (n *Node) proposeEntry() {
 		n.cfg.Metrics.entry(outcome, len(bodies), took)
 		if outcome == entryApplied {
 			n.commits.record(took)
+			n.adaptEntries(len(items))
 		}
 	})
 }

@@ -25,8 +25,6 @@ const (
 )
 
 const (
-	// maxEntryItems limits how long one entry takes to apply, and so how long a renewal waits behind it.
-	maxEntryItems = 4096
 	// Renewals leave one normalShare of an entry to other mutations. Anybody can send renewals,
 	// also of leases that they do not hold.
 	normalShare = 16
@@ -48,6 +46,7 @@ type proposalQueue struct {
 	turns        [priorities][]*lane
 	count, bytes int
 	closed       bool
+	maxItems     int // of an entry; see [entryCost.itemLimit]
 	// urgent is how many items do not linger. lingerUntil is the earliest lingerUntil of the
 	// others; that of a dropped item still counts, so that the item that replaces it waits no
 	// longer than it would have.
@@ -69,7 +68,7 @@ type lane struct {
 }
 
 func newProposalQueue(maxBytes int) *proposalQueue {
-	return &proposalQueue{maxBytes: maxBytes, added: make(chan struct{}, 1), lanes: map[laneName]*lane{}}
+	return &proposalQueue{maxBytes: maxBytes, maxItems: maxEntryItems, added: make(chan struct{}, 1), lanes: map[laneName]*lane{}}
 }
 
 // add queues all items of c, or none. A lane may use no more than is free, so the largest is
@@ -125,12 +124,12 @@ func (b *batch) fits(it *item) bool {
 func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	b := batch{maxItems: maxEntryItems - maxEntryItems/normalShare, maxBytes: maxBytes - maxBytes/normalShare}
+	b := batch{maxItems: q.maxItems - q.maxItems/normalShare, maxBytes: maxBytes - maxBytes/normalShare}
 	if !q.fillLocked(&b, priorityFirst) {
 		return b.items
 	}
 	q.fillLocked(&b, priorityRenewal)
-	b.maxItems, b.maxBytes = maxEntryItems, maxBytes
+	b.maxItems, b.maxBytes = q.maxItems, maxBytes
 	if q.fillLocked(&b, priorityNormal) && q.fillLocked(&b, priorityRenewal) {
 		q.fillLocked(&b, priorityLast)
 	}

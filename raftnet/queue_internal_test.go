@@ -123,3 +123,26 @@ func TestAnOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 		t.Error("a grant is released although a caller is about to learn of it")
 	}
 }
+
+func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
+	const ms = time.Millisecond
+	for cost, want := range map[entryCost]int{
+		{items: 1, apply: 5 * ms}:                       initialEntryItems,
+		{items: 1000}:                                   2000,
+		{items: 4000, apply: 10 * ms}:                   maxEntryItems,
+		{items: 1000, apply: 40 * ms}:                   500,
+		{items: 1000, apply: time.Second}:               minEntryItems,
+		{items: 4000, apply: 200 * ms, write: 100 * ms}: maxEntryItems,
+	} {
+		n := &Node{queue: newProposalQueue(1 << 20)}
+		n.applies.record(cost.apply)
+		n.writes.record(cost.write)
+		n.adaptEntries(cost.items)
+		if err := n.queue.add(callOf(laneName{priorityRenewal, "a"}, 5000, 20)); err != nil {
+			t.Fatal(err)
+		}
+		if got := len(n.queue.takeBatch(fsm.MaxEntryBytes)); got != want {
+			t.Errorf("after %+v: %d items, want %d", cost, got, want)
+		}
+	}
+}

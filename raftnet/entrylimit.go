@@ -1,0 +1,39 @@
+package raftnet
+
+import "time"
+
+const (
+	minEntryItems, maxEntryItems = 256, 4096
+	// initialEntryItems is the limit while the cost of the items is unknown. It fits one full batch.
+	initialEntryItems = 1280
+	// An entry should be applied within applyTarget, or on a slow disk within applyWrites log writes.
+	applyTarget = 20 * time.Millisecond
+	applyWrites = 4
+)
+
+// entryCost describes the latest applied entry.
+type entryCost struct {
+	items        int
+	apply, write time.Duration
+}
+
+// itemLimit returns how many items the next entry may have. A renewal waits for the entries in flight,
+// and their size does not tell for how long: a small mutation can rewrite a large record.
+func (c entryCost) itemLimit() int {
+	if c.items < minEntryItems/2 { // its time was mostly overhead
+		return initialEntryItems
+	}
+	fit := int64(c.items) * int64(max(applyTarget, applyWrites*c.write)) / int64(max(c.apply, 1))
+	most := min(max(initialEntryItems, 2*c.items), maxEntryItems)
+	return int(max(minEntryItems, min(fit, int64(most))))
+}
+
+// adaptEntries sets the limit for the next entries, after one with that many items was applied.
+func (n *Node) adaptEntries(items int) {
+	cost := entryCost{items: items}
+	cost.apply, _ = n.applies.last()
+	cost.write, _ = n.writes.last()
+	n.queue.mu.Lock()
+	defer n.queue.mu.Unlock()
+	n.queue.maxItems = cost.itemLimit()
+}
