@@ -52,13 +52,15 @@ type clientTurns struct {
 	listings *turns.Turns
 	// handshakes are for new connections, whose client is known by its address only.
 	handshakes *turns.Turns
+	// reads are for [clientTurns.yield].
+	reads *turns.Turns
 }
 
 func newClientTurns() *clientTurns {
 	each := func(most int) *turns.Turns { return turns.New(turns.Limits{Work: most, Waiting: clientWaiting}) }
 	processors := max(1, runtime.GOMAXPROCS(0)/2)
 	return &clientTurns{
-		calls: each(clientCalls), renewals: each(clientCalls), polls: each(clientCalls),
+		calls: each(clientCalls), renewals: each(clientCalls), polls: each(clientCalls), reads: each(processors),
 		pages: each(processors), listings: each(clientListings), handshakes: each(processors),
 	}
 }
@@ -91,6 +93,16 @@ func (c *clientTurns) takePage(ctx context.Context, client string) (done func(),
 	}
 	began, end := time.Now(), done
 	return func() { time.AfterFunc(min(throttledPageFactor*time.Since(began), throttledTime), end) }, nil
+}
+
+// yield lets runnable goroutines go before a connection of the flow starts more calls. gRPC starts a
+// goroutine for each call that it reads, and the Go scheduler knows no flows: without this, a burst on
+// many connections puts thousands of them ahead of raft and other flows. An idle node does not wait.
+func (c *clientTurns) yield(name string) {
+	if done, err := c.reads.Take(context.Background(), name, 1); err == nil {
+		defer done()
+	}
+	runtime.Gosched()
 }
 
 // unary is an interceptor that has each call wait for its client's turn.

@@ -35,6 +35,8 @@ const (
 	// throttledTime. The next read is limited to throttledBytes.
 	rejectionPause = 10 * time.Millisecond
 	throttledBytes = 1 << 10
+	// pacedBytes is how much a flow reads before it yields.
+	pacedBytes = 4 << 10
 )
 
 // Read implements [net.Conn]. It slows down a client that would keep the node busy with rejecting
@@ -44,7 +46,11 @@ func (c *clientConn) Read(b []byte) (int, error) {
 		time.Sleep(min(time.Duration(n)*rejectionPause, throttledTime))
 		b = b[:min(len(b), throttledBytes)]
 	}
-	return c.Conn.Read(b)
+	n, err := c.Conn.Read(b[:min(len(b), pacedBytes)])
+	if n > throttledBytes {
+		c.turns.yield(c.Client())
+	}
+	return n, err
 }
 
 // noteRejection records that a call was rejected for overload. c is nil on the peer port.

@@ -33,6 +33,13 @@ func (c *Conn) Close() error {
 	return err
 }
 
+// Client returns the name of the client for which the messages of c count.
+func (c *Conn) Client() string {
+	c.budget.mu.Lock()
+	defer c.budget.mu.Unlock()
+	return c.client
+}
+
 // SetClient makes the messages of c, including pending ones, count for the client of that name.
 func (c *Conn) SetClient(client string) {
 	c.budget.mu.Lock()

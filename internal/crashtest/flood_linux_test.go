@@ -85,7 +85,8 @@ func testFlood(t *testing.T, kind string) {
 	measured.Wait()
 	results := stop()
 	t.Logf("the flooder's results: %v; peak MiB: %v", results, peaks)
-	if len(results) == 0 || results["InvalidArgument"]+results["Unauthenticated"]+results["PermissionDenied"] > 0 {
+	// A node may serve a flood so slowly that no response is complete yet.
+	if len(results) == 0 && peaks["leasenode_call_bytes"] < callsMiB/16 || results["InvalidArgument"]+results["Unauthenticated"]+results["PermissionDenied"] > 0 {
 		t.Error("the flood did not reach the handlers")
 	}
 	for name, limit := range memoryLimits() {

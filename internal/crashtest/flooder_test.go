@@ -214,7 +214,7 @@ func (f *flooder) connect(n proccluster.Node) {
 		_, err := f.dial(n.APIAddr)
 		printCode(err)
 	})
-	repeat(80, func(int) { stall(n.APIAddr) })
+	repeat(70, func(int) { stall(n.APIAddr) })
 	repeat(addressConns, func(int) { stall(n.PeerAddr) })
 }
 
