@@ -36,7 +36,7 @@ const (
 	// floodKeys is how many leases the flooder holds before it starts.
 	floodKeys = 1000
 	// addressConns is --client-connections.
-	addressConns = 600
+	addressConns = 240
 )
 
 type floodSpec struct {
@@ -208,14 +208,15 @@ func (f *flooder) watch(ctx context.Context, stub leasepb.LeaseServiceClient, ca
 	return err
 }
 
-// connect floods the ports of a node with connections.
+// connect floods the ports of a node with connections. Its unauthenticated ones on the API port stay below
+// the limit of the address: a node cannot tell them from those of the victim.
 func (f *flooder) connect(n proccluster.Node) {
-	repeat(32, func(int) { // keeps all that it gets, and never stops asking for more
+	repeat(16, func(int) { // keeps all that it gets, and never stops asking for more
 		_, err := f.dial(n.APIAddr)
 		printCode(err)
 	})
-	repeat(70, func(int) { stall(n.APIAddr) })
-	repeat(addressConns, func(int) { stall(n.PeerAddr) })
+	repeat(16, func(int) { stall(n.APIAddr) })
+	repeat(600, func(int) { stall(n.PeerAddr) })
 }
 
 // stall sends the first byte of a TLS handshake, and waits until the node closes the connection.
