@@ -26,7 +26,10 @@ func (a *app) certCommand() *cobra.Command {
 		Long: `Make a small CA, and certificates for nodes and clients, if you have no PKI of your own.
 Whoever has ca-key.pem can make certificates: keep it off the nodes. Certificates of nodes
 and clients are valid for a year; nodes and clients read the files again when you replace
-them.`,
+them.
+
+Keys and tokens are never overwritten. Repeating "cert node" or "cert client" renews the
+certificate with the same key. To replace the key too, remove NAME-key.pem first.`,
 		Example: `  leasenode cert init
   leasenode cert node n1 10.0.0.1 n1.example.com
   leasenode cert client worker-1`,
@@ -71,7 +74,7 @@ func (a *app) newToken(dir, identity string) error {
 	}
 	token := rand.Text()
 	path := filepath.Join(dir, identity+".token")
-	if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(path, []byte(token+"\n"), 0o600)); err != nil {
+	if err := errors.Join(os.MkdirAll(dir, 0o700), certs.WriteSecret(path, []byte(token+"\n"))); err != nil {
 		return fmt.Errorf("write the token: %w", err)
 	}
 	sum := sha256.Sum256([]byte(token))
@@ -107,8 +110,10 @@ func (a *app) issue(dir string, r certs.Request) error {
 	if err := validFileName(r.Name); err != nil {
 		return err
 	}
-	if err := certs.Issue(dir, r, time.Now()); err != nil {
+	if err := certs.Issue(dir, r, time.Now()); errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("%w; a CA is made by \"%s\"", err, a.commandLine("cert", "init", "--dir", dir))
+	} else if err != nil {
+		return err
 	}
 	cert, key := certs.Paths(dir, r.Name)
 	return a.showFiles(certJSON{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)})

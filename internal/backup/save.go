@@ -13,6 +13,7 @@ import (
 
 // Save writes a backup to the file at path, verifies it, and describes it. The file appears when it
 // is complete and on disk; one that was there is replaced then. A device or a pipe is written to.
+// A PEM file is never replaced, since it may be the only copy of a private key.
 func Save(path string, write func(io.Writer) error) (Summary, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		to, err := os.OpenFile(path, os.O_WRONLY, 0)
@@ -22,7 +23,21 @@ func Save(path string, write func(io.Writer) error) (Summary, error) {
 		s, err := Verify(to, write)
 		return s, errors.Join(err, to.Close())
 	}
+	if isPEM(path) {
+		return Summary{}, fmt.Errorf("%s contains a key or a certificate: save the backup to another file", path)
+	}
 	return save(filepath.Dir(path), write, func(Summary) string { return path })
+}
+
+func isPEM(path string) bool {
+	const begin = "-----BEGIN "
+	file, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = file.Close() }() // it was only read
+	head, err := io.ReadAll(io.LimitReader(file, int64(len(begin))))
+	return err == nil && string(head) == begin
 }
 
 // save writes a backup in dir, and gives it the path that place returns when it is complete.

@@ -6,15 +6,11 @@ package certs
 
 import (
 	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
-	"errors"
 	"fmt"
-	"io/fs"
-	"math/big"
 	"net"
 	"os"
 	"path/filepath"
@@ -37,8 +33,10 @@ const (
 
 // CreateCA makes a CA in dir, which is made if need be, and must not have one.
 func CreateCA(dir string, now time.Time) error {
-	if _, err := os.Stat(filepath.Join(dir, CAKeyFile)); !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%s has a CA already: name another folder, or remove it", dir)
+	for _, name := range []string{CAKeyFile, CAFile} {
+		if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
+			return fmt.Errorf("%s already has a CA (%s): use another directory", dir, name)
+		}
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -47,7 +45,11 @@ func CreateCA(dir string, now time.Time) error {
 		Subject: pkix.Name{CommonName: "leasenode CA"}, IsCA: true, BasicConstraintsValid: true,
 		NotBefore: now.Add(-backdated), NotAfter: now.Add(CALifetime), KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
-	return create(template, nil, filepath.Join(dir, CAFile), filepath.Join(dir, CAKeyFile))
+	key, err := createKey(filepath.Join(dir, CAKeyFile))
+	if err != nil {
+		return err
+	}
+	return (&signer{template, key}).sign(template, &key.PublicKey, filepath.Join(dir, CAFile))
 }
 
 // Request asks for a certificate.
@@ -59,7 +61,8 @@ type Request struct {
 }
 
 // Issue has the CA in dir sign a certificate, and writes it and its key there, as NAME.pem
-// and NAME-key.pem. Ones of the same name are replaced.
+// and NAME-key.pem. A certificate of the same name and kind is renewed, and keeps its key
+// unless the key file was removed. No other file is ever replaced.
 func Issue(dir string, r Request, now time.Time) error {
 	authority, err := readCA(dir)
 	if err != nil {
@@ -80,8 +83,12 @@ func Issue(dir string, r Request, now time.Time) error {
 			template.DNSNames = append(template.DNSNames, host)
 		}
 	}
-	cert, key := Paths(dir, r.Name)
-	return create(template, authority, cert, key)
+	key, err := keyFor(dir, r)
+	if err != nil {
+		return err
+	}
+	cert, _ := Paths(dir, r.Name)
+	return authority.sign(template, &key.PublicKey, cert)
 }
 
 // Paths returns the files of the certificate and the key of a name.
@@ -120,38 +127,13 @@ func readPEM[T any](path string, parse func([]byte) (T, error)) (T, error) {
 	return parse(block.Bytes)
 }
 
-// create makes a key and a certificate for it, signed by authority or, without one, by
-// itself, and writes both.
-func create(template *x509.Certificate, authority *signer, certPath, keyPath string) error {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+// sign writes a certificate for key to path, atomically.
+func (s *signer) sign(template *x509.Certificate, key *ecdsa.PublicKey, path string) error {
+	cert, err := x509.CreateCertificate(rand.Reader, template, s.certificate, key, s.key)
 	if err != nil {
 		return err
 	}
-	if authority == nil {
-		authority = &signer{template, key}
-	}
-	if template.SerialNumber, err = rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127)); err != nil {
-		return err
-	}
-	cert, err := x509.CreateCertificate(rand.Reader, template, authority.certificate, &key.PublicKey, authority.key)
-	if err != nil {
-		return err
-	}
-	private, err := x509.MarshalECPrivateKey(key)
-	if err != nil {
-		return err
-	}
-	// The key first: who sees a new certificate finds the key that belongs to it.
-	return errors.Join(
-		writePEM(keyPath, "EC PRIVATE KEY", private, 0o600),
-		writePEM(certPath, "CERTIFICATE", cert, 0o644),
-	)
-}
-
-// writePEM replaces a file as a whole.
-func writePEM(path, kind string, content []byte, mode os.FileMode) error {
-	text := pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: content})
-	if err := os.WriteFile(path+".new", text, mode); err != nil {
+	if err := os.WriteFile(path+".new", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o644); err != nil {
 		return err
 	}
 	return os.Rename(path+".new", path)

@@ -1,0 +1,82 @@
+package certs
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+)
+
+// keyFor returns the key of the certificate that r renews, or creates one.
+func keyFor(dir string, r Request) (*ecdsa.PrivateKey, error) {
+	if err := checkName(dir, r.Name); err != nil {
+		return nil, err
+	}
+	certPath, keyPath := Paths(dir, r.Name)
+	old, err := readPEM(certPath, x509.ParseCertificate)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return createKey(keyPath)
+	case err != nil:
+		return nil, fmt.Errorf("read the certificate to renew, %s: %w", certPath, err)
+	case old.Subject.CommonName != r.Name || slices.Contains(old.ExtKeyUsage, x509.ExtKeyUsageServerAuth) != (len(r.Hosts) > 0):
+		return nil, fmt.Errorf("%s is a certificate of another name or kind (node or client): choose another name", certPath)
+	}
+	key, err := readPEM(keyPath, x509.ParseECPrivateKey)
+	if errors.Is(err, fs.ErrNotExist) {
+		return createKey(keyPath)
+	} else if err != nil {
+		return nil, fmt.Errorf("read the key %s: %w", keyPath, err)
+	}
+	return key, nil
+}
+
+// checkName rejects a name whose files could be those of another name. It ignores case, as some
+// file systems do.
+func checkName(dir, name string) error {
+	file := name + ".pem"
+	if strings.EqualFold(file, CAFile) || strings.HasSuffix(strings.ToLower(name), "-key") {
+		return fmt.Errorf(`the name %q is reserved: it must not be "ca" or end in "-key"`, name)
+	}
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if e.Name() != file && strings.EqualFold(e.Name(), file) {
+			return fmt.Errorf("%s differs from %s only in case: choose another name", file, e.Name())
+		}
+	}
+	return err
+}
+
+func createKey(path string) (*ecdsa.PrivateKey, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, err
+	}
+	der, err := x509.MarshalECPrivateKey(key)
+	if err != nil {
+		return nil, err
+	}
+	return key, WriteSecret(path, pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der}))
+}
+
+// WriteSecret creates a file that only its owner can read. It fails if the file exists.
+func WriteSecret(path string, secret []byte) error {
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("%s already exists: to replace it, remove it first", path)
+	} else if err != nil {
+		return err
+	}
+	_, err = file.Write(secret)
+	if err = errors.Join(err, file.Close()); err != nil {
+		return errors.Join(err, os.Remove(path))
+	}
+	return nil
+}
