@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
@@ -33,6 +34,8 @@ type Config struct {
 	// Origins are those whose pages may call the interface in a browser, besides the node's own:
 	// "https://leases.example.org".
 	Origins []string
+	// Hosts are the names of the node, in addition to those of Origins: see [RestrictHosts].
+	Hosts []string
 	// Page serves all paths that are not of the interface; nil for none.
 	Page http.Handler
 }
@@ -90,7 +93,7 @@ func New(c Config) (*Handler, error) {
 	if c.Page != nil {
 		mux.Handle("/", c.Page)
 	}
-	h.all = &bodies{next: origins.guard(h.requests.counted(mux)), calls: c.Calls}
+	h.all = &bodies{next: origins.guard(RestrictHosts(slices.Concat(c.Hosts, origins.hosts), h.requests.counted(mux))), calls: c.Calls}
 	return h, nil
 }
 

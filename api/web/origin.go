@@ -2,12 +2,9 @@ package web
 
 import (
 	"fmt"
-	"net"
 	"net/http"
-	"net/netip"
 	"net/url"
 	"slices"
-	"strings"
 
 	"github.com/leasenode/leasenode/api/webpb"
 	"github.com/leasenode/leasenode/api/wire"
@@ -55,35 +52,14 @@ func (o *origins) guard(next http.Handler) http.Handler {
 				return
 			}
 		}
-		switch {
-		case o.changes.Check(r) != nil:
-			refuseOrigin(w, fmt.Sprintf("pages of %.200q may not make changes", origin), origin)
-		case o.isDisguised(r):
-			refuseOrigin(w, fmt.Sprintf("this node is on your own machine, and is asked as %.200q, as by a page that poses as it", r.Host), "http://"+r.Host)
-		default:
-			next.ServeHTTP(w, r)
+		if o.changes.Check(r) != nil {
+			writeForbidden(w, fmt.Sprintf("pages of %.200q may not make changes: to allow it, start the nodes with --web-origin %.200s", origin, origin), map[string]string{"origin": origin})
+			return
 		}
+		next.ServeHTTP(w, r)
 	})
 }
 
-// isDisguised reports whether r reaches a node without TLS on the machine of its client under a name
-// that could be anybody's. A page can have its own name lead to 127.0.0.1, and then is of the same
-// origin as the node.
-func (o *origins) isDisguised(r *http.Request) bool {
-	local, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
-	if r.TLS != nil || !ok || !local.IP.IsLoopback() {
-		return false
-	}
-	host := r.Host
-	if name, _, err := net.SplitHostPort(host); err == nil {
-		host = name
-	}
-	_, err := netip.ParseAddr(strings.Trim(host, "[]"))
-	return err != nil && host != "localhost" && !strings.HasSuffix(host, ".localhost") && !slices.Contains(o.hosts, host)
-}
-
-func refuseOrigin(w http.ResponseWriter, problem, origin string) {
-	writeResponse(w, http.StatusForbidden, &webpb.ErrorResponse{Error: &webpb.Failure{
-		Reason: string(lease.CodeForbidden), Message: fmt.Sprintf("%s: if that is right, start the nodes with --web-origin %.200s", problem, origin), Metadata: map[string]string{"origin": origin},
-	}})
+func writeForbidden(w http.ResponseWriter, message string, metadata map[string]string) {
+	writeResponse(w, http.StatusForbidden, &webpb.ErrorResponse{Error: &webpb.Failure{Reason: string(lease.CodeForbidden), Message: message, Metadata: metadata}})
 }

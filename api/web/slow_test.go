@@ -55,7 +55,7 @@ func TestSlowClients(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				client := dial(t, newHandler(t, &fakeCalls{}))
 				began := time.Now()
-				if _, err := io.WriteString(client, begin+" HTTP/1.1\r\nHost: n1\r\nContent-Length: 20\r\n\r\n{"); err != nil {
+				if _, err := io.WriteString(client, begin+" HTTP/1.1\r\nHost: localhost\r\nContent-Length: 20\r\n\r\n{"); err != nil {
 					t.Fatal(err)
 				}
 				answer, err := http.ReadResponse(bufio.NewReader(client), nil)
@@ -73,7 +73,7 @@ func TestSlowClients(t *testing.T) {
 	t.Run("send large bodies, and do not end them", func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			handler := newHandler(t, &fakeCalls{})
-			part := "POST /v1/renew HTTP/1.1\r\nHost: n1\r\nContent-Length: 1000000\r\n\r\n" + strings.Repeat(" ", 300_000)
+			part := "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000\r\n\r\n" + strings.Repeat(" ", 300_000)
 			for range 64 {
 				if _, err := io.WriteString(dial(t, handler), part); err != nil {
 					t.Fatal(err)
@@ -98,7 +98,7 @@ func TestSlowClients(t *testing.T) {
 			answers := bufio.NewReader(client)
 			for range 2 {
 				go func() { // the server asks for the body before it answers
-					_, _ = io.WriteString(client, "POST /v1/renew HTTP/1.1\r\nHost: n1\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n{}")
+					_, _ = io.WriteString(client, "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n{}")
 				}()
 				for _, code := range []int{http.StatusContinue, http.StatusOK} {
 					answer, err := http.ReadResponse(answers, nil)
@@ -119,7 +119,7 @@ func TestSlowClients(t *testing.T) {
 			}
 			calls := &fakeCalls{response: page}
 			client := dial(t, newHandler(t, calls))
-			if _, err := io.WriteString(client, "GET /v1/leases HTTP/1.1\r\nHost: n1\r\n\r\n"); err != nil {
+			if _, err := io.WriteString(client, "GET /v1/leases HTTP/1.1\r\nHost: localhost\r\n\r\n"); err != nil {
 				t.Fatal(err)
 			}
 			unread := func() int { synctest.Wait(); calls.mu.Lock(); defer calls.mu.Unlock(); return calls.begun }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -76,7 +75,7 @@ func (f *fakeCalls) Watch(ctx context.Context, r *leasepb.WatchRequest, send fun
 
 func newHandler(t *testing.T, calls *fakeCalls, origins ...string) *web.Handler {
 	t.Helper()
-	handler, err := web.New(web.Config{Calls: calls, Origins: origins})
+	handler, err := web.New(web.Config{Calls: calls, Origins: origins, Hosts: []string{"example.com"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -212,28 +211,25 @@ func TestOrigins(t *testing.T) {
 	header := func(name, value string) func(*http.Request) {
 		return func(r *http.Request) { r.Header.Set(name, value) }
 	}
-	local := func(host string) func(*http.Request) {
-		return func(r *http.Request) {
-			r.Host = host
-			*r = *r.WithContext(context.WithValue(r.Context(), http.LocalAddrContextKey, &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 7401}))
-		}
+	host := func(host string) func(*http.Request) {
+		return func(r *http.Request) { r.Host = host }
 	}
 	for name, c := range map[string]struct {
 		change []func(*http.Request)
 		code   int
 		shared string // Access-Control-Allow-Origin
 	}{
-		"no browser":                         {nil, http.StatusOK, ""},
-		"a page of the node":                 {[]func(*http.Request){header("Sec-Fetch-Site", "same-origin"), header("Origin", "https://example.com")}, http.StatusOK, ""},
-		"a page of another":                  {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
-		"one of an old browser":              {[]func(*http.Request){header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
-		"one that hides its origin":          {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "null")}, http.StatusForbidden, ""},
-		"a trusted page":                     {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", trusted)}, http.StatusOK, trusted},
-		"one that leads its name to a node":  {[]func(*http.Request){local("evil.example:7401"), header("Sec-Fetch-Site", "same-origin")}, http.StatusForbidden, ""},
-		"a node at localhost":                {[]func(*http.Request){local("localhost:7401")}, http.StatusOK, ""},
-		"a node at 127.0.0.1":                {[]func(*http.Request){local("127.0.0.1:7401")}, http.StatusOK, ""},
-		"a node at ::1":                      {[]func(*http.Request){local("[::1]:7401")}, http.StatusOK, ""},
-		"a proxy on the machine of the node": {[]func(*http.Request){local("leases.example.org")}, http.StatusOK, ""},
+		"no browser":                        {nil, http.StatusOK, ""},
+		"a page of the node":                {[]func(*http.Request){header("Sec-Fetch-Site", "same-origin"), header("Origin", "https://example.com")}, http.StatusOK, ""},
+		"a page of another":                 {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
+		"one of an old browser":             {[]func(*http.Request){header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
+		"one that hides its origin":         {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "null")}, http.StatusForbidden, ""},
+		"a trusted page":                    {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", trusted)}, http.StatusOK, trusted},
+		"one that leads its name to a node": {[]func(*http.Request){host("evil.example:7401"), header("Sec-Fetch-Site", "same-origin")}, http.StatusForbidden, ""},
+		"a node at localhost":               {[]func(*http.Request){host("localhost:7401")}, http.StatusOK, ""},
+		"a node at 127.0.0.1":               {[]func(*http.Request){host("127.0.0.1:7401")}, http.StatusOK, ""},
+		"a node at ::1":                     {[]func(*http.Request){host("[::1]:7401")}, http.StatusOK, ""},
+		"the host of a trusted origin":      {[]func(*http.Request){host("leases.example.org")}, http.StatusOK, ""},
 	} {
 		w, f := serve(handler, "/v1/release", `{"key": "k"}`, c.change...)
 		if w.Code != c.code || w.Header().Get("Access-Control-Allow-Origin") != c.shared {

@@ -130,6 +130,7 @@ func (o *serveOptions) define(cmd *cobra.Command) {
 	flags.StringVar(&o.config.HTTPAddr, "http-addr", "", "address to serve metrics, health and profiles on, host:port; empty for none")
 	flags.StringVar(&o.config.WebAddr, "web-addr", "", "address to serve the HTTP interface for clients on, host:port; empty for none")
 	flags.StringSliceVar(&o.config.WebOrigins, "web-origin", nil, "origins whose pages may call the HTTP interface in a browser: https://leases.example.org")
+	flags.StringSliceVar(&o.config.AllowedHosts, "allowed-hosts", nil, "host names that --web-addr and --http-addr accept without TLS, besides IP addresses, localhost and the hosts of this node's addresses")
 	flags.StringVar(&o.config.OTLPEndpoint, "otlp-endpoint", "", otlpEndpointUsage)
 	flags.Uint64Var(&o.config.MaxKeys, "max-keys", node.DefaultMaxKeys(), "maximum number of keys when the cluster is initialized, the same at all nodes; later: leasenode settings")
 	flags.Var(o.logStore, "log-store", "how to keep the log: bolt, or wal, which is faster; fixed by the first start: a log of the other kind is refused; if empty as it is, and bolt at first")

@@ -29,6 +29,7 @@ scrape_configs:
     # or, if they have a policy, to who has a token: leasenode cert token prometheus
     # authorization:
     #   credentials_file: prometheus.token
+    # Without TLS, a target must be an IP address, the host of --api-addr, or in --allowed-hosts.
     static_configs:
       - targets: [n1:7301]
         labels: {cluster: main, instance: n1}

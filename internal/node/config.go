@@ -38,6 +38,9 @@ type Config struct {
 	// pages may call it in a browser, besides the node's own.
 	WebAddr    string
 	WebOrigins []string
+	// AllowedHosts are the names under which HTTPAddr and WebAddr serve without TLS, in addition
+	// to IP addresses, localhost and the hosts of the addresses above.
+	AllowedHosts []string
 	// Cluster lists all the nodes that found the cluster, this one included. It is
 	// read at founding only.
 	Cluster []Peer
@@ -167,6 +170,11 @@ func (c Config) tuning(t raftnet.Tuning) raftnet.Tuning {
 	return t
 }
 
+// hosts returns the names of the node, some with a port.
+func (c Config) hosts() []string {
+	return append([]string{c.PeerAddr, c.APIAddr, c.PeerListen, c.APIListen, c.HTTPAddr, c.WebAddr}, c.AllowedHosts...)
+}
+
 // callBytes returns how many bytes the calls of the node may take up.
 func (c Config) callBytes() uint64 {
 	if c.CallsMiB == 0 {
@@ -184,6 +192,11 @@ func (c Config) Validate() error {
 	for _, listen := range []struct{ flag, addr string }{{"peer-listen", c.PeerListen}, {"api-listen", c.APIListen}, {"http-addr", c.HTTPAddr}, {"web-addr", c.WebAddr}} {
 		if listen.addr != "" {
 			faults = append(faults, validListen(listen.flag, listen.addr))
+		}
+	}
+	for _, host := range c.AllowedHosts {
+		if host == "" || strings.ContainsAny(host, "*/ ") {
+			faults = append(faults, fmt.Errorf("allowed-hosts: %q must be a host name, without a scheme or a wildcard", host))
 		}
 	}
 	if err := c.settings().Validate(); err != nil {

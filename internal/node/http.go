@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/access"
+	"github.com/leasenode/leasenode/api/web"
 )
 
 // httpHeaderTimeout bounds the TLS handshake and the header of a request by HTTP.
@@ -52,7 +53,10 @@ func (n *Node) httpServer(name string, handler http.Handler) *http.Server {
 // process runs, /readyz that this node is ready, or why it is not.
 func (n *Node) httpHandler(guard api.HTTPGuard) http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", guard.Restrict(access.Metrics, promhttp.HandlerFor(n.parts.Registry, promhttp.HandlerOpts{})))
+	restrict := func(right access.Right, next http.Handler) http.Handler {
+		return web.RestrictHosts(n.cfg.hosts(), guard.Restrict(right, next))
+	}
+	mux.Handle("GET /metrics", restrict(access.Metrics, promhttp.HandlerFor(n.parts.Registry, promhttp.HandlerOpts{})))
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "ok\n") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		if err := n.health.NotReady(); err != nil {
@@ -61,7 +65,7 @@ func (n *Node) httpHandler(guard api.HTTPGuard) http.Handler {
 		}
 		writeText(w, http.StatusOK, "ok\n")
 	})
-	mux.Handle("GET /debug/pprof/", guard.Restrict(access.Admin, profiles()))
+	mux.Handle("GET /debug/pprof/", restrict(access.Admin, profiles()))
 	return mux
 }
 

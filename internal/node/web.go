@@ -32,7 +32,7 @@ func (n *Node) serveWeb(gateway *api.Gateway) error {
 	if n.listeners.web == nil {
 		return nil
 	}
-	handler, err := web.New(web.Config{Calls: gateway, Origins: n.cfg.WebOrigins, Page: webpage.New()})
+	handler, err := web.New(web.Config{Calls: gateway, Origins: n.cfg.WebOrigins, Hosts: n.cfg.hosts(), Page: webpage.New()})
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,33 @@
+package web
+
+import (
+	"fmt"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// RestrictHosts protects next from DNS rebinding, in which a web page points its own name at a node
+// and so shares the node's origin. Without TLS, it responds with 403 unless the Host header is an IP
+// address, localhost or one of hosts. Ports are ignored. With TLS, the browser checks the name.
+func RestrictHosts(hosts []string, next http.Handler) http.Handler {
+	allowed := []string{"localhost", ""} // browsers always send a host
+	for _, host := range hosts {
+		allowed = append(allowed, hostname(host))
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		host := hostname(r.Host)
+		if _, err := netip.ParseAddr(host); err == nil || r.TLS != nil || slices.Contains(allowed, host) || strings.HasSuffix(host, ".localhost") {
+			next.ServeHTTP(w, r)
+			return
+		}
+		writeForbidden(w, fmt.Sprintf("the host %.200q is not allowed: if it is a name of this node, add it to --allowed-hosts", host), map[string]string{"host": host})
+	})
+}
+
+// hostname returns the canonical name in a host or host:port.
+func hostname(host string) string {
+	return strings.ToLower(strings.TrimSuffix((&url.URL{Host: host}).Hostname(), "."))
+}
