@@ -173,6 +173,8 @@ type Node struct {
 	Credentials credentials.TransportCredentials
 	// Access decides what clients may do; nil if all may do everything.
 	Access *access.Control
+	// Unauthenticated names the ports that are open to anyone on the network, for status.
+	Unauthenticated []string
 	// Init creates the cluster, unless it exists.
 	Init func(context.Context, lease.InitRequest) (lease.InitResult, error)
 	// Backup writes a backup of the state of this node, and calls send with it meanwhile. It

@@ -70,9 +70,10 @@ func (n Node) status() *peerpb.StateResponse {
 		AppliedIndex: n.Backend().AppliedIndex(),
 		Version:      n.Version,
 
-		Problem:        condition.Problem,
-		WriteLatencyMs: condition.WriteLatency.Milliseconds(),
-		RoundTripMs:    map[string]int64{},
+		Problem:         condition.Problem,
+		Unauthenticated: n.Unauthenticated,
+		WriteLatencyMs:  condition.WriteLatency.Milliseconds(),
+		RoundTripMs:     map[string]int64{},
 	}
 	for id, d := range condition.RoundTrips {
 		state.RoundTripMs[id] = d.Milliseconds()
@@ -138,6 +139,8 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 			AppliedIndex: states[i].GetAppliedIndex(),
 			Policy:       states[i].GetPolicy(),
 			Version:      states[i].GetVersion(),
+
+			Unauthenticated: states[i].GetUnauthenticated(),
 		})
 	}
 	response.DigestIndex, response.Digests = commonDigests(current)

@@ -10,11 +10,12 @@
 package peerpb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -111,8 +112,10 @@ type StateResponse struct {
 	// The typical duration of a recent log write, and of a ping to each responsive member.
 	WriteLatencyMs int64            `protobuf:"varint,12,opt,name=write_latency_ms,json=writeLatencyMs,proto3" json:"write_latency_ms,omitempty"`
 	RoundTripMs    map[string]int64 `protobuf:"bytes,13,rep,name=round_trip_ms,json=roundTripMs,proto3" json:"round_trip_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// As in leasenode.v1.Member.
+	Unauthenticated []string `protobuf:"bytes,14,rep,name=unauthenticated,proto3" json:"unauthenticated,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *StateResponse) Reset() {
@@ -236,6 +239,13 @@ func (x *StateResponse) GetRoundTripMs() map[string]int64 {
 	return nil
 }
 
+func (x *StateResponse) GetUnauthenticated() []string {
+	if x != nil {
+		return x.Unauthenticated
+	}
+	return nil
+}
+
 // Digest is the digest of the state after the entry at index was applied.
 type Digest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -297,7 +307,7 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\fStateRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x123\n" +
 	"\adigests\x18\x02 \x03(\v2\x19.leasenode.peer.v1.DigestR\adigests\x12\x18\n" +
-	"\aconfirm\x18\x03 \x01(\bR\aconfirm\"\xfe\x03\n" +
+	"\aconfirm\x18\x03 \x01(\bR\aconfirm\"\xa8\x04\n" +
 	"\rStateResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
 	"\bapi_addr\x18\x02 \x01(\tR\aapiAddr\x12\x12\n" +
@@ -312,7 +322,8 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	" \x01(\tR\awebAddr\x12\x18\n" +
 	"\aproblem\x18\v \x01(\tR\aproblem\x12(\n" +
 	"\x10write_latency_ms\x18\f \x01(\x03R\x0ewriteLatencyMs\x12U\n" +
-	"\rround_trip_ms\x18\r \x03(\v21.leasenode.peer.v1.StateResponse.RoundTripMsEntryR\vroundTripMs\x1a>\n" +
+	"\rround_trip_ms\x18\r \x03(\v21.leasenode.peer.v1.StateResponse.RoundTripMsEntryR\vroundTripMs\x12(\n" +
+	"\x0funauthenticated\x18\x0e \x03(\tR\x0funauthenticated\x1a>\n" +
 	"\x10RoundTripMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"0\n" +
@@ -334,13 +345,16 @@ func file_peerpb_peer_proto_rawDescGZIP() []byte {
 	return file_peerpb_peer_proto_rawDescData
 }
 
-var file_peerpb_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
-var file_peerpb_peer_proto_goTypes = []any{
-	(*StateRequest)(nil),  // 0: leasenode.peer.v1.StateRequest
-	(*StateResponse)(nil), // 1: leasenode.peer.v1.StateResponse
-	(*Digest)(nil),        // 2: leasenode.peer.v1.Digest
-	nil,                   // 3: leasenode.peer.v1.StateResponse.RoundTripMsEntry
-}
+var (
+	file_peerpb_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+	file_peerpb_peer_proto_goTypes  = []any{
+		(*StateRequest)(nil),  // 0: leasenode.peer.v1.StateRequest
+		(*StateResponse)(nil), // 1: leasenode.peer.v1.StateResponse
+		(*Digest)(nil),        // 2: leasenode.peer.v1.Digest
+		nil,                   // 3: leasenode.peer.v1.StateResponse.RoundTripMsEntry
+	}
+)
+
 var file_peerpb_peer_proto_depIdxs = []int32{
 	2, // 0: leasenode.peer.v1.StateRequest.digests:type_name -> leasenode.peer.v1.Digest
 	2, // 1: leasenode.peer.v1.StateResponse.digests:type_name -> leasenode.peer.v1.Digest

@@ -24,7 +24,8 @@ func (s *webService) Status(ctx context.Context, _ *webpb.StatusRequest) (*webpb
 	for _, m := range status.GetMembers() {
 		response.Members = append(response.Members, &webpb.Member{
 			Id: m.GetId(), PeerAddr: m.GetPeerAddr(), ApiAddr: m.GetApiAddr(), Role: m.GetRole(), Healthy: m.GetHealthy(), AppliedIndex: m.GetAppliedIndex(), Policy: m.GetPolicy(), Version: m.GetVersion(),
-			WebAddr: m.GetWebAddr(), Problem: m.GetProblem(),
+			Unauthenticated: m.GetUnauthenticated(),
+			WebAddr:         m.GetWebAddr(), Problem: m.GetProblem(),
 		})
 	}
 	for _, p := range status.GetPending() {

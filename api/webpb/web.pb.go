@@ -18,12 +18,13 @@
 package webpb
 
 import (
-	_ "google.golang.org/genproto/googleapis/api/annotations"
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	_ "google.golang.org/genproto/googleapis/api/annotations"
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -2429,9 +2430,12 @@ type Member struct {
 	WebAddr string `protobuf:"bytes,9,opt,name=web_addr,proto3" json:"web_addr,omitempty"`
 	// What keeps the member from serving, such as a full disk, for people to read. Empty if it
 	// reports no fault of its own, or could not be asked.
-	Problem       string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Problem string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The ports at which it accepts unauthenticated connections on a non-loopback address:
+	// "api", "peer", "web" or "http".
+	Unauthenticated []string `protobuf:"bytes,11,rep,name=unauthenticated,proto3" json:"unauthenticated,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
@@ -2532,6 +2536,13 @@ func (x *Member) GetProblem() string {
 		return x.Problem
 	}
 	return ""
+}
+
+func (x *Member) GetUnauthenticated() []string {
+	if x != nil {
+		return x.Unauthenticated
+	}
+	return nil
 }
 
 type PendingNode struct {
@@ -3374,7 +3385,7 @@ const file_webpb_web_proto_rawDesc = "" +
 	"\x04slow\x18\x11 \x03(\tR\x04slow\x1a:\n" +
 	"\fDigestsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8e\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb8\x02\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\tpeer_addr\x12\x1a\n" +
@@ -3386,7 +3397,8 @@ const file_webpb_web_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\tR\aversion\x12\x1a\n" +
 	"\bweb_addr\x18\t \x01(\tR\bweb_addr\x12\x18\n" +
 	"\aproblem\x18\n" +
-	" \x01(\tR\aproblem\"W\n" +
+	" \x01(\tR\aproblem\x12(\n" +
+	"\x0funauthenticated\x18\v \x03(\tR\x0funauthenticated\"W\n" +
 	"\vPendingNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\tpeer_addr\x12\x1a\n" +
@@ -3469,59 +3481,62 @@ func file_webpb_web_proto_rawDescGZIP() []byte {
 	return file_webpb_web_proto_rawDescData
 }
 
-var file_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
-var file_webpb_web_proto_goTypes = []any{
-	(*Lease)(nil),                 // 0: leasenode.web.v1.Lease
-	(*Leader)(nil),                // 1: leasenode.web.v1.Leader
-	(*Answer)(nil),                // 2: leasenode.web.v1.Answer
-	(*Failure)(nil),               // 3: leasenode.web.v1.Failure
-	(*ErrorResponse)(nil),         // 4: leasenode.web.v1.ErrorResponse
-	(*AcquireRequest)(nil),        // 5: leasenode.web.v1.AcquireRequest
-	(*RenewRequest)(nil),          // 6: leasenode.web.v1.RenewRequest
-	(*RenewBatchRequest)(nil),     // 7: leasenode.web.v1.RenewBatchRequest
-	(*ReleaseRequest)(nil),        // 8: leasenode.web.v1.ReleaseRequest
-	(*ReleaseBatchRequest)(nil),   // 9: leasenode.web.v1.ReleaseBatchRequest
-	(*ForgetRequest)(nil),         // 10: leasenode.web.v1.ForgetRequest
-	(*EvictRequest)(nil),          // 11: leasenode.web.v1.EvictRequest
-	(*RetireRequest)(nil),         // 12: leasenode.web.v1.RetireRequest
-	(*BatchResponse)(nil),         // 13: leasenode.web.v1.BatchResponse
-	(*BatchResult)(nil),           // 14: leasenode.web.v1.BatchResult
-	(*GetLeaseRequest)(nil),       // 15: leasenode.web.v1.GetLeaseRequest
-	(*ListLeasesRequest)(nil),     // 16: leasenode.web.v1.ListLeasesRequest
-	(*ListLeasesResponse)(nil),    // 17: leasenode.web.v1.ListLeasesResponse
-	(*HistoryRequest)(nil),        // 18: leasenode.web.v1.HistoryRequest
-	(*HistoryResponse)(nil),       // 19: leasenode.web.v1.HistoryResponse
-	(*HistoryEntry)(nil),          // 20: leasenode.web.v1.HistoryEntry
-	(*WaitersRequest)(nil),        // 21: leasenode.web.v1.WaitersRequest
-	(*WaitersResponse)(nil),       // 22: leasenode.web.v1.WaitersResponse
-	(*Waiter)(nil),                // 23: leasenode.web.v1.Waiter
-	(*WatchRequest)(nil),          // 24: leasenode.web.v1.WatchRequest
-	(*WatchMessage)(nil),          // 25: leasenode.web.v1.WatchMessage
-	(*Record)(nil),                // 26: leasenode.web.v1.Record
-	(*WatchEvent)(nil),            // 27: leasenode.web.v1.WatchEvent
-	(*StatusRequest)(nil),         // 28: leasenode.web.v1.StatusRequest
-	(*StatusResponse)(nil),        // 29: leasenode.web.v1.StatusResponse
-	(*Member)(nil),                // 30: leasenode.web.v1.Member
-	(*PendingNode)(nil),           // 31: leasenode.web.v1.PendingNode
-	(*InitRequest)(nil),           // 32: leasenode.web.v1.InitRequest
-	(*InitResponse)(nil),          // 33: leasenode.web.v1.InitResponse
-	(*GetSettingsRequest)(nil),    // 34: leasenode.web.v1.GetSettingsRequest
-	(*ChangeSettingsRequest)(nil), // 35: leasenode.web.v1.ChangeSettingsRequest
-	(*SettingsResponse)(nil),      // 36: leasenode.web.v1.SettingsResponse
-	(*ChangeMemberRequest)(nil),   // 37: leasenode.web.v1.ChangeMemberRequest
-	(*ChangeMemberResponse)(nil),  // 38: leasenode.web.v1.ChangeMemberResponse
-	(*RefusalsRequest)(nil),       // 39: leasenode.web.v1.RefusalsRequest
-	(*RefusalsResponse)(nil),      // 40: leasenode.web.v1.RefusalsResponse
-	(*RefusedCall)(nil),           // 41: leasenode.web.v1.RefusedCall
-	nil,                           // 42: leasenode.web.v1.Lease.AttributesEntry
-	nil,                           // 43: leasenode.web.v1.Answer.AttributesEntry
-	nil,                           // 44: leasenode.web.v1.Failure.MetadataEntry
-	nil,                           // 45: leasenode.web.v1.AcquireRequest.AttributesEntry
-	nil,                           // 46: leasenode.web.v1.Record.AttributesEntry
-	nil,                           // 47: leasenode.web.v1.StatusResponse.DigestsEntry
-	nil,                           // 48: leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
-	nil,                           // 49: leasenode.web.v1.SettingsResponse.SettingsEntry
-}
+var (
+	file_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+	file_webpb_web_proto_goTypes  = []any{
+		(*Lease)(nil),                 // 0: leasenode.web.v1.Lease
+		(*Leader)(nil),                // 1: leasenode.web.v1.Leader
+		(*Answer)(nil),                // 2: leasenode.web.v1.Answer
+		(*Failure)(nil),               // 3: leasenode.web.v1.Failure
+		(*ErrorResponse)(nil),         // 4: leasenode.web.v1.ErrorResponse
+		(*AcquireRequest)(nil),        // 5: leasenode.web.v1.AcquireRequest
+		(*RenewRequest)(nil),          // 6: leasenode.web.v1.RenewRequest
+		(*RenewBatchRequest)(nil),     // 7: leasenode.web.v1.RenewBatchRequest
+		(*ReleaseRequest)(nil),        // 8: leasenode.web.v1.ReleaseRequest
+		(*ReleaseBatchRequest)(nil),   // 9: leasenode.web.v1.ReleaseBatchRequest
+		(*ForgetRequest)(nil),         // 10: leasenode.web.v1.ForgetRequest
+		(*EvictRequest)(nil),          // 11: leasenode.web.v1.EvictRequest
+		(*RetireRequest)(nil),         // 12: leasenode.web.v1.RetireRequest
+		(*BatchResponse)(nil),         // 13: leasenode.web.v1.BatchResponse
+		(*BatchResult)(nil),           // 14: leasenode.web.v1.BatchResult
+		(*GetLeaseRequest)(nil),       // 15: leasenode.web.v1.GetLeaseRequest
+		(*ListLeasesRequest)(nil),     // 16: leasenode.web.v1.ListLeasesRequest
+		(*ListLeasesResponse)(nil),    // 17: leasenode.web.v1.ListLeasesResponse
+		(*HistoryRequest)(nil),        // 18: leasenode.web.v1.HistoryRequest
+		(*HistoryResponse)(nil),       // 19: leasenode.web.v1.HistoryResponse
+		(*HistoryEntry)(nil),          // 20: leasenode.web.v1.HistoryEntry
+		(*WaitersRequest)(nil),        // 21: leasenode.web.v1.WaitersRequest
+		(*WaitersResponse)(nil),       // 22: leasenode.web.v1.WaitersResponse
+		(*Waiter)(nil),                // 23: leasenode.web.v1.Waiter
+		(*WatchRequest)(nil),          // 24: leasenode.web.v1.WatchRequest
+		(*WatchMessage)(nil),          // 25: leasenode.web.v1.WatchMessage
+		(*Record)(nil),                // 26: leasenode.web.v1.Record
+		(*WatchEvent)(nil),            // 27: leasenode.web.v1.WatchEvent
+		(*StatusRequest)(nil),         // 28: leasenode.web.v1.StatusRequest
+		(*StatusResponse)(nil),        // 29: leasenode.web.v1.StatusResponse
+		(*Member)(nil),                // 30: leasenode.web.v1.Member
+		(*PendingNode)(nil),           // 31: leasenode.web.v1.PendingNode
+		(*InitRequest)(nil),           // 32: leasenode.web.v1.InitRequest
+		(*InitResponse)(nil),          // 33: leasenode.web.v1.InitResponse
+		(*GetSettingsRequest)(nil),    // 34: leasenode.web.v1.GetSettingsRequest
+		(*ChangeSettingsRequest)(nil), // 35: leasenode.web.v1.ChangeSettingsRequest
+		(*SettingsResponse)(nil),      // 36: leasenode.web.v1.SettingsResponse
+		(*ChangeMemberRequest)(nil),   // 37: leasenode.web.v1.ChangeMemberRequest
+		(*ChangeMemberResponse)(nil),  // 38: leasenode.web.v1.ChangeMemberResponse
+		(*RefusalsRequest)(nil),       // 39: leasenode.web.v1.RefusalsRequest
+		(*RefusalsResponse)(nil),      // 40: leasenode.web.v1.RefusalsResponse
+		(*RefusedCall)(nil),           // 41: leasenode.web.v1.RefusedCall
+		nil,                           // 42: leasenode.web.v1.Lease.AttributesEntry
+		nil,                           // 43: leasenode.web.v1.Answer.AttributesEntry
+		nil,                           // 44: leasenode.web.v1.Failure.MetadataEntry
+		nil,                           // 45: leasenode.web.v1.AcquireRequest.AttributesEntry
+		nil,                           // 46: leasenode.web.v1.Record.AttributesEntry
+		nil,                           // 47: leasenode.web.v1.StatusResponse.DigestsEntry
+		nil,                           // 48: leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
+		nil,                           // 49: leasenode.web.v1.SettingsResponse.SettingsEntry
+	}
+)
+
 var file_webpb_web_proto_depIdxs = []int32{
 	42, // 0: leasenode.web.v1.Lease.attributes:type_name -> leasenode.web.v1.Lease.AttributesEntry
 	43, // 1: leasenode.web.v1.Answer.attributes:type_name -> leasenode.web.v1.Answer.AttributesEntry

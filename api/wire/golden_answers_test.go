@@ -118,6 +118,7 @@ func goldenStatuses() []golden {
 	changed := unread("a change of the members is done", &leasepb.ChangeMemberResponse{Leader: &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}})
 	settings := unread("settings", &leasepb.SettingsResponse{Settings: map[string]uint64{"max-keys": 1 << 40}, Leader: &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}})
 	policed := unread("the status of a node with a policy", &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", Policy: "0123456789ab"}}})
+	exposed := unread("the status of a node without authentication", &leasepb.StatusResponse{Members: []*leasepb.Member{{Id: "n1", Unauthenticated: []string{"api"}}}})
 	versions := unread("the status with versions", &leasepb.StatusResponse{EntryVersion: 2, Members: []*leasepb.Member{{Id: "n1", Version: "0.2.0"}}})
 	stopped := unread("the status of a node with a test clock", &leasepb.StatusResponse{TestClock: true})
 	restored := unread("the status during a hold-off", &leasepb.StatusResponse{Restoring: true, HoldOffMs: 60_000})
@@ -128,7 +129,7 @@ func goldenStatuses() []golden {
 	refused := unread("what was refused", &leasepb.RefusalsResponse{Missing: []string{"n3"}, Refusals: []*leasepb.RefusedCall{
 		{Op: "renew", Key: []byte("k"), Owner: []byte("o"), Reason: "LEASE_LOST", Count: 3, Node: "n1", WallTimeMs: 1_764_000_000_123},
 	}})
-	return []golden{refused, founding, joining, changed, settings, policed, versions, stopped, restored, web, slow, unread("the status", &leasepb.StatusResponse{
+	return []golden{refused, founding, joining, changed, settings, policed, exposed, versions, stopped, restored, web, slow, unread("the status", &leasepb.StatusResponse{
 		ClusterId: "0123456789abcdef", Leader: "n2", Term: 7, DigestIndex: 1 << 40, Digests: map[string]string{"n2": "00ff"}, NowMs: 1_764_000_000_123, Awaited: []string{"n3"},
 		Members: []*leasepb.Member{{Id: "n2", PeerAddr: "127.0.0.1:7302", ApiAddr: "127.0.0.1:7202", Role: "leader", Healthy: true, AppliedIndex: 1 << 40}},
 	})}

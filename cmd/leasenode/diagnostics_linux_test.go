@@ -136,11 +136,11 @@ func TestHangupReloadsCertificates(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", portblock.Addr(port),
-		"--peer-addr", peer, "--cluster", "n1="+peer, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca)
+		"--peer-addr", peer, "--cluster", "n1="+peer, "--peer-listen", ":"+strconv.Itoa(port+1), "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca)
 	logs := func(text string, times int) {
 		polltest.Eventually(t, patience, "the node logs "+text, func() bool { return strings.Count(p.stderr.String(), text) >= times })
 	}
-	logs("neither encrypted", 1) // about peers, after it has read the files
+	logs("ports=peer", 1) // the warning about authentication, after it has read the files
 	if err := os.Remove(ca); err != nil {
 		t.Fatal(err)
 	}

@@ -28,6 +28,7 @@ the index in the line "state", which can be lower than APPLIED.
 
 The line "latency" has the shortest ttl that a nearby holder keeps at the current commit
 latency. "slow" names a slow disk or link, and "problem" says why a node is not ready.
+"warning" names the ports that a node serves without TLS on a non-loopback address.
 
 The line "restore" appears while a restore or its hold-off keeps the cluster from granting
 leases. It does not affect the exit code.
@@ -96,6 +97,8 @@ type memberJSON struct {
 	AppliedIndex uint64 `json:"applied_index"`
 	Policy       string `json:"policy,omitempty"`
 	Version      string `json:"version,omitempty"`
+
+	Unauthenticated []string `json:"unauthenticated,omitempty"`
 }
 
 func statusOf(s client.Status) statusJSON {
@@ -113,6 +116,7 @@ func statusOf(s client.Status) statusJSON {
 		result.Members = append(result.Members, memberJSON{
 			ID: m.ID, PeerAddr: m.PeerAddr, APIAddr: m.APIAddr, Problem: m.Problem,
 			Role: m.Role, Healthy: m.Healthy, AppliedIndex: m.AppliedIndex, Policy: m.Policy, Version: m.Version,
+			Unauthenticated: m.Unauthenticated,
 		})
 	}
 	for id, digest := range s.Digests {
@@ -138,6 +142,11 @@ func printStatus(w io.Writer, v view) {
 	}
 	if s.TestClock {
 		about = append(about, []string{"clock", fmt.Sprintf("a test clock, which stands still at %d ms: leases protect nothing here", s.Now.Millis())})
+	}
+	for _, m := range s.Members {
+		if len(m.Unauthenticated) > 0 {
+			about = append(about, []string{"warning", fmt.Sprintf("%s accepts unauthenticated connections from the network (%s)", m.ID, strings.Join(m.Unauthenticated, ", "))})
+		}
 	}
 	columns(w, append(about, conditionRows(s)...))
 	fmt.Fprintln(w)

@@ -72,6 +72,9 @@ type Member struct {
 	AppliedIndex uint64
 	// Policy identifies the text of the member's policy; empty without one.
 	Policy string
+	// Unauthenticated lists the ports at which the member accepts unauthenticated connections on
+	// a non-loopback address: "api", "peer", "web" or "http".
+	Unauthenticated []string
 	// Version is the version of the member's program; empty if the member could not be asked.
 	Version string
 }
@@ -105,6 +108,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		status.Members = append(status.Members, Member{
 			ID: m.GetId(), PeerAddr: m.GetPeerAddr(), APIAddr: m.GetApiAddr(), Role: m.GetRole(), Problem: m.GetProblem(),
 			Healthy: m.GetHealthy(), AppliedIndex: m.GetAppliedIndex(), Policy: m.GetPolicy(), Version: m.GetVersion(),
+			Unauthenticated: m.GetUnauthenticated(),
 		})
 	}
 	for _, m := range p.GetPending() {

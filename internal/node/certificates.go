@@ -22,7 +22,6 @@ const (
 
 // openCertificates reads the certificates that the node is to have.
 func (n *Node) openCertificates() error {
-	var open []string
 	failed := func(err error) { n.parts.Logger.Error("a certificate was not replaced", "error", err) }
 	for _, c := range []struct {
 		use   string
@@ -34,7 +33,6 @@ func (n *Node) openCertificates() error {
 		{"peers", n.cfg.PeerTLS, &n.peerCertificates, []*net.Listener{&n.listeners.peer}},
 	} {
 		if !c.files.Set() {
-			open = append(open, c.use)
 			continue
 		}
 		source, err := tlsfiles.Open(c.files, failed)
@@ -49,10 +47,33 @@ func (n *Node) openCertificates() error {
 		n.joined.Go(func() { n.warnOfExpiry(n.ctx, c.use, source) })
 		n.closeRevoked(c.use, source, c.ports)
 	}
-	if len(open) > 0 {
-		n.parts.Logger.Warn("connections are neither encrypted nor authenticated: keep the ports on a network that you trust", "with", strings.Join(open, " and "))
+	if ports := n.unauthenticatedPorts(); len(ports) > 0 {
+		n.parts.Logger.Warn("accepting unauthenticated connections on a non-loopback address: require TLS, or restrict access to the network", "ports", strings.Join(ports, ","))
 	}
 	return nil
+}
+
+// unauthenticatedPorts returns the ports that do not require TLS and listen on a non-loopback address.
+func (n *Node) unauthenticatedPorts() []string {
+	var ports []string
+	for _, port := range []struct {
+		name     string
+		listener net.Listener
+		secure   bool
+	}{
+		{"api", n.listeners.api, n.cfg.TLS.Set()},
+		{"peer", n.listeners.peer, n.cfg.PeerTLS.Set() && n.cfg.PeerTLSMode != PeerTLSAllow},
+		{"web", n.listeners.web, n.cfg.TLS.Set()},
+		{"http", n.listeners.http, n.cfg.TLS.Set()},
+	} {
+		if port.listener == nil || port.secure {
+			continue
+		}
+		if addr, ok := port.listener.Addr().(*net.TCPAddr); !ok || !addr.IP.IsLoopback() {
+			ports = append(ports, port.name)
+		}
+	}
+	return ports
 }
 
 // closeRevoked has the connections to ports, which do not serve yet, end when their CA is taken out.

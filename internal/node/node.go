@@ -335,7 +335,7 @@ func (n *Node) serve(context.Context) error {
 		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, WebAddr: toldWebAddr(n.listeners.web, n.cfg.APIAddr), Version: n.cfg.Version, TestClock: n.parts.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
 		Peers: n.peers, Logger: n.parts.Logger.Named("api"), Refusals: api.NewRefusalLog(), Calls: api.NewCallBudget(n.cfg.callBytes()),
 		Credentials: insecure.NewCredentials(), Trace: n.tracing.calls(), LeaderChanged: n.leaderChanged, Condition: n.condition, Stalled: n.stalls.stalled,
-		Limits: n.parts.APILimits, Watch: n.parts.Watch,
+		Limits: n.parts.APILimits, Watch: n.parts.Watch, Unauthenticated: n.unauthenticatedPorts(),
 	}
 	var anonymous func() bool
 	if n.cfg.Policy != "" {

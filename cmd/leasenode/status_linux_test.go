@@ -1,0 +1,24 @@
+package main
+
+import (
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/portblock"
+	"github.com/leasenode/leasenode/internal/portblock/porttest"
+)
+
+// The peer port is on loopback, so only the API port is reported.
+func TestUnauthenticatedPortIsReported(t *testing.T) {
+	t.Parallel()
+	port := porttest.Row(t, 2)
+	api, peer := portblock.Addr(port), portblock.Addr(port+1)
+	p := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", api, "--api-listen", ":"+strconv.Itoa(port), "--peer-addr", peer, "--cluster", "n1="+peer)
+	polltest.Eventually(t, patience, "the node warns", func() bool { return strings.Contains(p.stderr.String(), "ports=api\n") })
+	for format, want := range map[string]string{"table": "n1 accepts unauthenticated connections from the network (api)", "json": `"unauthenticated":["api"]`} {
+		status := launch(t, "status", "--endpoints", api, "-o", format)
+		polltest.Eventually(t, patience, "status prints "+want, func() bool { return strings.Contains(status.stdout.String(), want) })
+	}
+}
