@@ -343,6 +343,25 @@ tests:
               summary: 'The certificate that node n1 of cluster c shows to peers expires in 2d 23h 40m 0s'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodecertificate
 
+  - name: a policy stays invalid, and a certificate was invalid for a moment
+    interval: 1m
+    input_series:
+      - series: 'leasenode_config_reload_failed{job="leasenode",cluster="c",instance="n1",config="policy"}'
+        values: '0 1x10'
+      - series: 'leasenode_config_reload_failed{job="leasenode",cluster="c",instance="n1",config="tls_peers"}'
+        values: '0 1 1 0x8'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: LeasenodeReloadFailed
+        exp_alerts: []
+      - eval_time: 8m
+        alertname: LeasenodeReloadFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1, config: policy}
+            exp_annotations:
+              summary: 'Node n1 of cluster c cannot reload its configuration (policy)'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodereloadfailed
+
   - name: a disk is full, and another was for a moment
     interval: 1m
     input_series:

@@ -40,6 +40,7 @@ func (n *Node) openCertificates() error {
 			return fmt.Errorf("certificates for %s: %w", c.use, err)
 		}
 		*c.to = source
+		n.registerReloadMetric("tls_"+c.use, source.Stale)
 		n.parts.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "leasenode_certificate_expiry_timestamp_seconds", Help: "When this node's certificate expires, in seconds since 1970, by whom it is shown to.",
 			ConstLabels: prometheus.Labels{"to": c.use},

@@ -3,6 +3,8 @@ package node
 import (
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/leasenode/leasenode/internal/tlsfiles"
 )
 
@@ -18,7 +20,7 @@ func (n *Node) reloadLoop() {
 		case <-n.ctx.Done():
 			return
 		case <-poll:
-			n.policy.reload()
+			n.policy.poll()
 			n.policy.control.EndStale()
 		case <-n.parts.Reload:
 			n.reload()
@@ -36,4 +38,16 @@ func (n *Node) reload() {
 	if n.policy != nil {
 		n.policy.reload()
 	}
+}
+
+func (n *Node) registerReloadMetric(config string, failed func() bool) {
+	n.parts.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "leasenode_config_reload_failed", Help: "1 while the policy or TLS files are unreadable or invalid, and the previous ones stay in use.",
+		ConstLabels: prometheus.Labels{"config": config},
+	}, func() float64 {
+		if failed() {
+			return 1
+		}
+		return 0
+	}))
 }

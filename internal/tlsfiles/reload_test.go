@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -44,8 +45,13 @@ func TestFailedReloadIsRetried(t *testing.T) {
 		}
 		write(valid)
 		time.Sleep(time.Second)
-		if source.Client().RootCAs == first {
+		if source.Client().RootCAs == first || source.Stale() {
 			t.Error("the repaired file was not read")
+		}
+		write(slices.Concat(valid, valid[:len(valid)/2]))
+		time.Sleep(time.Second)
+		if !source.Stale() {
+			t.Error("a truncated bundle was used")
 		}
 	})
 }

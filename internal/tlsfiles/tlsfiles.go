@@ -7,8 +7,10 @@
 package tlsfiles
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -112,7 +114,20 @@ func read(files Files) (material, error) {
 	if !authorities.AppendCertsFromPEM(text) {
 		return material{}, fmt.Errorf("%s has no certificate of a CA (PEM)", files.CA)
 	}
+	if !wholePEM(text) {
+		return material{}, fmt.Errorf("%s has a truncated or corrupt PEM block", files.CA)
+	}
 	return material{certificate, authorities}, nil
+}
+
+// wholePEM reports whether every block in text can be decoded. crypto/x509 skips those that cannot,
+// so a half-written bundle would revoke a CA.
+func wholePEM(text []byte) bool {
+	begun := bytes.Count(append([]byte("\n"), text...), []byte("\n-----BEGIN"))
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		begun--
+	}
+	return begun == 0
 }
 
 func (s *Source) stamps() [3]stamp {
@@ -159,6 +174,14 @@ func (s *Source) readLocked() {
 		s.failed(fmt.Errorf("certificates have changed and cannot be used; those from before stay: %w", err))
 	}
 	s.stale = err != nil
+}
+
+// Stale reports whether the files are unusable, so that their previous content is still in use.
+func (s *Source) Stale() bool {
+	s.latest()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.stale
 }
 
 // Expires returns when this side's certificate expires.

@@ -148,6 +148,14 @@ groups:
           summary: 'The certificate that node {{ $labels.instance }} of cluster {{ $labels.cluster }} shows to {{ $labels.to }} expires in {{ $value | humanizeDuration }}'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodecertificate
 
+      - alert: LeasenodeReloadFailed
+        expr: leasenode_config_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot reload its configuration ({{ $labels.config }})'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodereloadfailed
+
   - name: leasenode-disks
     rules:
       - alert: LeasenodeDiskFull
