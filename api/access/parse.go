@@ -112,14 +112,14 @@ func (r rule) validate() error {
 		return errors.New("the rule has no keys: name keys, or \"*\" for all")
 	}
 	for _, right := range r.rights {
-		if !slices.Contains(rights(), right) {
-			return fmt.Errorf("the right %q is unknown: it must be one of %v", right, rights())
+		if err := right.Validate(); err != nil {
+			return err
 		}
 		if !right.needsKeys() && len(r.keys) > 0 && !slices.Contains(r.keys, "*") {
 			return fmt.Errorf(`the right %q applies to the whole cluster, and keys cannot limit it: grant it in a separate rule without keys`, right)
 		}
 	}
-	if r.owner != "" && !slices.Contains(r.rights, Hold) && !slices.Contains(r.rights, Forget) {
+	if r.owner != "" && !slices.ContainsFunc(r.rights, Right.hasOwner) {
 		return fmt.Errorf("the owner has no effect: it limits only the rights %q and %q", Hold, Forget)
 	}
 	for _, p := range slices.Concat(r.identities, r.keys, []pattern{pattern(r.owner)}) {

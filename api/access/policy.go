@@ -24,6 +24,7 @@ package access
 
 import (
 	"crypto/sha256"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -54,6 +55,17 @@ func rights() []Right { return []Right{Read, Hold, Forget, Evict, Admin, Metrics
 
 // needsKeys reports whether r is for some keys, and not for the whole cluster.
 func (r Right) needsKeys() bool { return r != Admin && r != Metrics }
+
+// hasOwner reports whether requests that need r name an owner.
+func (r Right) hasOwner() bool { return r == Hold || r == Forget }
+
+// Validate returns an error if r is unknown.
+func (r Right) Validate() error {
+	if !slices.Contains(rights(), r) {
+		return fmt.Errorf("the right %q is unknown: it must be one of %v", r, rights())
+	}
+	return nil
+}
 
 // Credentials are what a client has shown: a certificate, or else a token.
 type Credentials struct {
@@ -106,17 +118,34 @@ func (p *Policy) Check(c Credentials, n Need) error {
 	if err != nil || n == (Need{}) {
 		return err
 	}
+	_, err = p.Explain(identity, n)
+	return err
+}
+
+// Match describes the rule that allows a request.
+type Match struct {
+	// Line is where the rule begins in the file.
+	Line int
+	// Owner is the rule's owner pattern; empty if it does not limit the requested right.
+	Owner string
+}
+
+// Explain returns the first rule that grants n to identity, or a [*lease.ForbiddenError].
+func (p *Policy) Explain(identity string, n Need) (Match, error) {
 	forbidden := &lease.ForbiddenError{Identity: identity, Right: string(n.Right), Key: n.Key, Prefix: n.Prefix}
 	for _, r := range p.rules {
 		if !r.grants(identity, n) {
 			continue
 		}
+		if !n.Right.hasOwner() {
+			return Match{Line: int(r.line)}, nil
+		}
 		if r.ownerAllowed(identity, n.Owner) {
-			return nil
+			return Match{Line: int(r.line), Owner: r.owner}, nil
 		}
 		forbidden.Owner = n.Owner
 	}
-	return forbidden
+	return Match{}, forbidden
 }
 
 // rule grants rights to some identities.

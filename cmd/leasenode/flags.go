@@ -79,7 +79,13 @@ func applyEnvironment(cmd *cobra.Command, env []string) error {
 	var fault error
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		value, ok := lookup(env, envName(f.Name))
-		if !ok || f.Changed || fault != nil || !fromEnvironment(cmd, f.Name) {
+		if f.Changed || fault != nil || !fromEnvironment(cmd, f.Name) {
+			return
+		}
+		if !ok {
+			if isSecurityFlag(f.Name) && slices.Contains(env, envName(f.Name)+"=") {
+				fault = usagef("the environment variable %s is empty: give it a value, or unset it to run without --%s", envName(f.Name), f.Name)
+			}
 			return
 		}
 		if err := cmd.Flags().Set(f.Name, value); err != nil {
@@ -87,6 +93,12 @@ func applyEnvironment(cmd *cobra.Command, env []string) error {
 		}
 	})
 	return fault
+}
+
+// isSecurityFlag reports whether omitting a flag turns a protection off, which an empty environment
+// variable must not do silently.
+func isSecurityFlag(name string) bool {
+	return slices.Contains([]string{"policy", "token-file", "tls-cert", "tls-key", "tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-ca"}, name)
 }
 
 // canBeEmpty are the flags with a meaning for an empty value, which their help describes.

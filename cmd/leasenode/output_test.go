@@ -28,6 +28,7 @@ func TestDeceptive(t *testing.T) {
 		mine := []string{"--owner", owner, "--epoch", "1"}
 		for _, args := range [][]string{
 			{"get", key},
+			{"policy", "check", key},
 			{"acquire", key, "--owner", owner, "--attr", "a" + d + "=" + d},
 			{"acquire", key, "--owner", "p" + d},
 			{"acquire", key, "--owner", "p" + d, "--wait", "1ms"},

@@ -119,7 +119,7 @@ someone, 4 lost or fenced, 5 unavailable or outcome unknown.`,
 		a.getCommand(), a.listCommand(), a.historyCommand(), a.waitersCommand(), a.watchCommand(), a.auditCommand(),
 		a.lockCommand(), a.guardCommand(), a.tenantCommand(), a.devNodeCommand(),
 		a.evictCommand(), a.retireCommand(), a.backupCommand(),
-		a.statusCommand(), a.memberCommand(), a.settingsCommand(), a.healthCommand(), a.checkCommand(), a.conformanceCommand(), a.certCommand(), a.benchCommand(), a.versionCommand(),
+		a.statusCommand(), a.memberCommand(), a.settingsCommand(), a.healthCommand(), a.checkCommand(), a.conformanceCommand(), a.certCommand(), a.policyCommand(), a.benchCommand(), a.versionCommand(),
 	)
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	describeFlags(root)

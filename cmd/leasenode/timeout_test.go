@@ -92,7 +92,7 @@ func TestTimeout(t *testing.T) {
 		case "dev": // below
 		case "health": // says which nodes do not answer: TestHealthTimeout
 		case "serve", "dev-node": // are nodes: they run until they are stopped
-		case "guard", "check", "cert", "tenant", "version": // ask nobody
+		case "guard", "check", "cert", "policy", "tenant", "version": // ask nobody
 		default:
 			if !known {
 				t.Errorf("%s is in no line of this test", command.Name())

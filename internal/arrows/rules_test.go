@@ -59,7 +59,7 @@ func rows() []row {
 
 		{packages: "internal/node", may: []string{"internal/jwtauth", "internal/tlsfiles", "api", "api/access", "api/watch", "api/web", "api/webpage", "api/callstream", "api/leasepb", "api/peerpb", "api/wire", "raftnet", "raftnet/peer", "raftnet/storage", "fsm", "fsm/eventlog", "fsm/query", "lease"}},
 		// raftnet/storage is for the flags of serve alone: see the test of that.
-		{packages: "cmd/leasenode", may: []string{"internal/audit", "internal/backup", "internal/certs", "internal/tlsfiles", "internal/devcluster", "internal/inspect", "internal/lockrun", "internal/logqueue", "internal/node", "internal/parentpipe", "internal/quote", "holder", "holder/client", "lease", "lease/leasetest", "lease/tenant", "raftnet/storage"}},
+		{packages: "cmd/leasenode", may: []string{"api/access", "internal/audit", "internal/backup", "internal/certs", "internal/tlsfiles", "internal/devcluster", "internal/inspect", "internal/lockrun", "internal/logqueue", "internal/node", "internal/parentpipe", "internal/quote", "holder", "holder/client", "lease", "lease/leasetest", "lease/tenant", "raftnet/storage"}},
 
 		{packages: "internal/audit", may: []string{"internal/quote", "lease"}},
 		{packages: "internal/backup", may: []string{"fsm", "lease"}},

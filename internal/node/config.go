@@ -227,6 +227,9 @@ func (c Config) Validate() error {
 	if c.Policy != "" && (!c.TLS.Set() || !c.PeerTLS.Set()) {
 		faults = append(faults, errors.New("policy: is given without certificates, by which clients and nodes are known: give --tls-cert and --peer-tls-cert, too"))
 	}
+	if c.Policy != "" && c.PeerTLSMode == PeerTLSAllow {
+		faults = append(faults, errors.New("policy: cannot be enforced with --peer-tls-mode allow, which lets anyone act as a node: finish the migration to TLS first"))
+	}
 	if err := ValidateCollector(c.OTLPEndpoint); err != nil {
 		faults = append(faults, fmt.Errorf("otlp-endpoint: %w", err))
 	}

@@ -1,0 +1,105 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasenode/leasenode/api/access"
+)
+
+// exitDenied tells a valid policy that denies a request from an invalid policy.
+const exitDenied = 3
+
+func (a *app) policyCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "policy", Short: "Check access policies", Example: "  leasenode policy check policy.yaml", Args: noArguments,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(a.policyCheckCommand())
+	return cmd
+}
+
+// policyQuery is the request that "policy check" evaluates; zero for none.
+type policyQuery struct{ identity, right, key, prefix, owner string }
+
+func (a *app) policyCheckCommand() *cobra.Command {
+	var q policyQuery
+	cmd := &cobra.Command{
+		Use:   "check FILE",
+		Short: "Validate a policy file, or test what it allows",
+		Long: `Validate a policy file offline, and print the hash that nodes report for it.
+
+With --identity and --right, print whether the policy allows that request, and by
+which rule. Without --key or --prefix, the request is for all keys.
+
+Exit codes: 0 valid and allowed, 1 invalid or unreadable, 2 usage, 3 valid but denied.`,
+		Example: `  leasenode policy check policy.yaml
+  leasenode policy check policy.yaml --identity worker-1 --right hold --key orders/7`,
+		Args: arguments{what: "FILE", min: 1, max: 1}.check,
+		RunE: a.action(func(_ context.Context, args []string) error { return a.checkPolicy(args[0], q) }),
+	}
+	flags := cmd.Flags()
+	flags.StringVar(&q.identity, "identity", "", "identity that makes the request")
+	flags.StringVar(&q.right, "right", "", "right that the request needs: read, hold, forget, evict, admin or metrics")
+	flags.StringVar(&q.key, "key", "", "key of the request")
+	flags.StringVar(&q.prefix, "prefix", "", "test all keys with this prefix, as list and watch do")
+	flags.StringVar(&q.owner, "owner", "", "owner that the request names, for hold and forget")
+	return cmd
+}
+
+func (q policyQuery) validate() error {
+	switch {
+	case q == policyQuery{}:
+		return nil
+	case q.identity == "" || q.right == "":
+		return errors.New("testing a request needs --identity and --right")
+	case q.key != "" && q.prefix != "":
+		return errors.New("give either --key or --prefix")
+	}
+	return access.Right(q.right).Validate()
+}
+
+type policyJSON struct {
+	Policy  string `json:"policy"`
+	Allowed *bool  `json:"allowed,omitempty"`
+	Line    int    `json:"line,omitempty"`
+	Owner   string `json:"owner,omitempty"`
+}
+
+func (a *app) checkPolicy(path string, q policyQuery) error {
+	if err := q.validate(); err != nil {
+		return &usageError{err}
+	}
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return fmt.Errorf("read the policy: %w", err)
+	}
+	policy, err := access.Parse(text)
+	if err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	if q == (policyQuery{}) {
+		return a.show(policyJSON{Policy: policy.Hash()}, func(w io.Writer) { fmt.Fprintf(w, "policy %s is valid\n", policy.Hash()) })
+	}
+	match, denied := policy.Explain(q.identity, access.Need{Right: access.Right(q.right), Key: cmp.Or(q.key, q.prefix), Prefix: q.key == "", Owner: q.owner})
+	err = a.show(policyJSON{Policy: policy.Hash(), Allowed: new(denied == nil), Line: match.Line, Owner: match.Owner}, func(w io.Writer) {
+		switch {
+		case denied != nil:
+			fmt.Fprintf(w, "denied: %v\n", denied)
+		case match.Owner != "":
+			fmt.Fprintf(w, "allowed by the rule on line %d, which requires the owner %q\n", match.Line, match.Owner)
+		default:
+			fmt.Fprintf(w, "allowed by the rule on line %d\n", match.Line)
+		}
+	})
+	if err == nil && denied != nil {
+		return &exitError{code: exitDenied}
+	}
+	return err
+}

@@ -1,0 +1,55 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestPolicyCheck(t *testing.T) {
+	const valid = `rules:
+  - {identities: [root], rights: [admin]}
+  - {identities: [w], rights: [read, hold], keys: ["jobs/*"], owner: "{identity}"}
+`
+	for _, c := range []struct {
+		text, args string
+		code       int
+		want       string
+	}{
+		{valid, "", exitDone, "is valid"},
+		{`{"rules": [{"identities": ["root"], "rights": ["admin"]}]}`, "", exitDone, "is valid"},
+		{valid + "tokens:", "", exitFailed, `line 4: "tokens" is empty`},
+		{valid, "--identity root --right admin", exitDone, "line 2\n"},
+		{valid, "--identity w --right read --prefix jobs/", exitDone, "line 3\n"},
+		{valid, "--identity w --right hold --key jobs/1", exitDone, `line 3, which requires the owner "{identity}"`},
+		{valid, "--identity w --right hold --key jobs/1 --owner w -o json", exitDone, `"allowed":true,"line":3`},
+		{valid, "--identity w --right hold --key jobs/1 --owner x", exitDenied, `as owner "x"`},
+		{valid, "--identity w --right read -o json", exitDenied, `"allowed":false`},
+		{valid, "--identity w --right own", exitUsage, "is unknown"},
+		{valid, "--identity w --right read --key k --prefix p", exitUsage, "either"},
+		{valid, "--key k", exitUsage, "needs --identity and --right"},
+	} {
+		path := filepath.Join(t.TempDir(), "policy.yaml")
+		check(t, "write", os.WriteFile(path, []byte(c.text), 0o600), nil)
+		got := invocation{}.run(append([]string{"policy", "check", path}, strings.Fields(c.args)...)...)
+		if got.code != c.code || !strings.Contains(got.stdout+got.stderr, c.want) {
+			t.Errorf("%s: got %+v, want %d and %q", c.args, got, c.code, c.want)
+		}
+	}
+}
+
+func TestServeRejectsIneffectiveSecuritySettings(t *testing.T) {
+	for env, want := range map[string]string{
+		"LEASENODE_POLICY=":                                "LEASENODE_POLICY is empty",
+		"LEASENODE_TLS_CERT=":                              "LEASENODE_TLS_CERT is empty",
+		"LEASENODE_PEER_TLS_CA=":                           "LEASENODE_PEER_TLS_CA is empty",
+		"LEASENODE_ALLOWED_HOSTS=*":                        "must be a host name",
+		"LEASENODE_POLICY=p LEASENODE_PEER_TLS_MODE=allow": "cannot be enforced",
+	} {
+		got := invocation{env: strings.Fields(env)}.run("serve", "--id", "n1", "--data-dir", t.TempDir(), "--peer-addr", "h:1", "--api-addr", "h:2")
+		if got.code != exitUsage || !strings.Contains(got.stderr, want) {
+			t.Errorf("%s: got %+v, want %q", env, got, want)
+		}
+	}
+}
