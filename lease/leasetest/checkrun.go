@@ -259,6 +259,10 @@ type expectedRecord struct {
 func (t *checkRun) shows(answer lease.Answer, want expectedRecord) {
 	r := answer.Record
 	left := max(0, time.Duration(r.LeaseUntil.Millis()-answer.Now.Millis())*time.Millisecond)
-	equal(t, "state", expectedRecord{r.Owner, r.Epoch, t.near(left, want.left), r.ForgottenAtEpoch}, want)
+	got := expectedRecord{r.Owner, r.Epoch, t.near(left, want.left), r.ForgottenAtEpoch}
+	if got.left > want.left && got == (expectedRecord{want.owner, want.epoch, got.left, want.floor}) {
+		t.repeatedf("want state %v, got %v", want, got) // a duplicate of a renewal may have arrived late
+	}
+	equal(t, "state", got, want)
 	equal(t, "remaining", t.near(answer.Remaining, want.left), want.left)
 }

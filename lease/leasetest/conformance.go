@@ -33,9 +33,9 @@ type Subject struct {
 	// Retries says that Store tries a call again by itself when the answer is late or
 	// lost, as a client of a store that is far does. A mutation may then be answered as a
 	// repetition of itself: as one that changed nothing, or, for a release to somebody
-	// who waits, as lost; and a renewal may be in the history more than once. A check that
-	// comes upon that begins again, a few times at most: a store that always answers so does
-	// not pass.
+	// who waits, as lost; and a renewal may be in the history more than once, or extend the
+	// lease again after its call has returned. A check that comes upon that begins again, a few
+	// times at most: a store that always answers so does not pass.
 	Retries bool
 	// Kept is how much history the store keeps of a key; the zero value stands for
 	// [KeptGrants] and [KeptRenewals].

@@ -103,6 +103,31 @@ func TestACallThatWasTriedAgainIsNoFault(t *testing.T) {
 	}
 }
 
+// A hedge can be applied after its call has returned and the clock has advanced.
+func TestLateDuplicateOfARenewalIsNoFault(t *testing.T) {
+	checks := leasetest.Checks()
+	check := checks[slices.IndexFunc(checks, func(c leasetest.Check) bool { return c.Name == "a batch has at most 1000 renewals" })]
+	for _, retries := range []bool{true, false} {
+		bubble.Test(t, func(t *testing.T) {
+			s := subject(healthy)
+			inner, duplicated := s.Store, false
+			s.Retries, s.Store = retries, leasetest.Override{
+				Store: inner,
+				OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
+					if !duplicated {
+						duplicated = true
+						_, _ = inner.Renew(ctx, lease.RenewRequest{Key: req.Key, Owner: "a", Epoch: 1, TTL: 10 * time.Second})
+					}
+					return inner.Get(ctx, req)
+				},
+			}
+			if err := check.Against(t.Context(), s); (err == nil) != retries {
+				t.Errorf("Retries is %v: got %v", retries, err)
+			}
+		})
+	}
+}
+
 // A store that answers every call as a repetition is wrong, however far it is.
 func TestCallsAreNotAlwaysTriedAgain(t *testing.T) {
 	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
