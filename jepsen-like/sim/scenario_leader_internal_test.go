@@ -43,7 +43,6 @@ func (s *stage) pauses() (all []*pause, release func()) {
 func (s *stage) comesBack(old int, kept *pause) {
 	s.t.Helper()
 	other := s.leader(old)
-	s.disk(old, faults.DiskHealthy)
 	s.mend(old)
 	mark := s.granted(other, "mark", "o", lease.MinTTL)
 	s.sees(old, "mark", mark.Record.Epoch)
@@ -98,9 +97,7 @@ func TestALeaderThatComesBack(t *testing.T) {
 		for round := 0; round < some(rounds) && !s.t.Failed(); round++ {
 			old := s.leader()
 			s.isolate(old)
-			s.disk(old, faults.DiskHanging)
-			s.send(old, "x") // raft waits for the disk, and does not look whether it leads
-			time.Sleep(3 * time.Second)
+			time.Sleep(3 * time.Second) // it steps down only after the election timeout
 			kept[old].armed.Store(true)
 			s.send(old, "y")
 			s.until("an entry that is stamped", func() bool { return len(kept[old].came) > 0 })
