@@ -41,6 +41,8 @@ const (
   - {identities: [client], rights: [admin, metrics], keys: ["*"]}
   - {identities: [flooder], rights: [hold, read], keys: ["flooder/*"]}
 `
+	// memoryMiB is the sum in docs/operations.md: calls, watchers and the log, unread responses, batches.
+	memoryMiB = callsMiB + 200 + 128 + 3*64
 	// rss is the resident memory of a node without mapped files.
 	rss = "rss"
 )
@@ -52,7 +54,7 @@ func memoryLimits() map[string]int {
 		"leasenode_proposal_queue_bytes":     64,
 		"leasenode_watch_send_pending_bytes": 64,
 		"leasenode_unread_answer_bytes":      128,
-		rss:                                  512,
+		rss:                                  memoryMiB,
 	}
 }
 
@@ -112,6 +114,7 @@ func startSharedCluster(t *testing.T) sharedCluster {
 	t.Helper()
 	c := newCluster(t, 3)
 	c.probing()
+	t.Setenv("GOMEMLIMIT", fmt.Sprint(memoryMiB*9/10, "MiB")) // as in a container with that limit
 	a := c.newAuthority()
 	config, err := tlsConfig(a.dir, "client")
 	if err := errors.Join(err, certs.Issue(a.dir, certs.Request{Name: "flooder"}, time.Now()), os.WriteFile(a.path("policy.yaml"), []byte(floodPolicy), 0o600)); err != nil {
@@ -133,7 +136,7 @@ func (c sharedCluster) startFlood(kind string) (stop func() map[string]int) {
 	spec, err := json.Marshal(floodSpec{Kind: kind, CertDir: c.certDir, Nodes: c.Nodes})
 	out, outErr := os.Create(filepath.Join(c.T.TempDir(), "results"))
 	// One processor: the flooder competes with the nodes for this machine.
-	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), "GOMAXPROCS=1", floodEnv+"="+string(spec)), out, os.Stderr
+	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), "GOMAXPROCS=1", "GOMEMLIMIT=off", floodEnv+"="+string(spec)), out, os.Stderr
 	_, inErr := cmd.StdinPipe()
 	if err := errors.Join(err, inErr, outErr, cmd.Start(), out.Close()); err != nil {
 		c.T.Fatal(err)
