@@ -31,8 +31,9 @@ const (
 	// throttledPageFactor is how many times as long as a page of such a client took its next one
 	// waits, up to throttledTime.
 	throttledPageFactor = 9
-	// renewalsPerCall is how many requests of a batch count as one call.
-	renewalsPerCall = 32
+	// renewalsPerCall is how many requests of a batch count as one call. A flow has 7 full batches in
+	// progress, whose results can take 5 MiB each. Nothing else limits those of forwarded batches.
+	renewalsPerCall = 8
 	// acquireBytesPerCall is how many bytes of an acquire count as one call. Large acquires would
 	// otherwise fill every log entry, and a renewal waits for the entries in flight.
 	acquireBytesPerCall = 128

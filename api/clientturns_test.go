@@ -24,7 +24,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// tenants is a leader that commits nothing, with the identities "noisy" and "quiet".
+// tenants is a leader that commits nothing, with the identities "noisy", "loud" and "quiet".
 type tenants struct {
 	*bubbled
 	*holding
@@ -34,9 +34,9 @@ type tenants struct {
 
 func startTenants(t *testing.T, budget uint64) *tenants {
 	policy, err := access.Parse(fmt.Appendf(nil, `
-tokens: [{identity: noisy, sha256: %x}, {identity: quiet, sha256: %x}]
-rules: [{identities: [noisy, quiet], rights: [hold], keys: ["k*"]}]
-`, sha256.Sum256([]byte("noisy")), sha256.Sum256([]byte("quiet"))))
+tokens: [{identity: noisy, sha256: %x}, {identity: quiet, sha256: %x}, {identity: loud, sha256: %x}]
+rules: [{identities: [noisy, quiet, loud], rights: [hold], keys: ["k*"]}]
+`, sha256.Sum256([]byte("noisy")), sha256.Sum256([]byte("quiet")), sha256.Sum256([]byte("loud"))))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,7 +145,7 @@ func TestBatchesDoNotQueueBehindThoseOfAnotherFlow(t *testing.T) {
 			}
 		}
 		n := startTenants(t, 0)
-		if noisy, quiet := n.start("noisy", 20, batch(1000)), n.start("quiet", 1, batch(50)); noisy != 13 || quiet != 1 {
+		if noisy, quiet := n.start("noisy", 20, batch(1000))+n.start("loud", 20, batch(1000)), n.start("quiet", 1, batch(50)); noisy != 13 || quiet != 1 {
 			t.Errorf("%d and %d batches are in progress, want 13 and 1", noisy, quiet)
 		}
 	})
