@@ -223,7 +223,7 @@ verify-tenants: test-programs ## vet, lint and test the example of a service
 
 .PHONY: manifests
 manifests: ## write the plain Kubernetes manifests from the Helm chart
-	cd deploy/kubernetes/charttest && $(GO) test -run TestManifestsAreWhatTheChartMakes -update .
+	cd deploy/kubernetes/charttest && $(GO) test -run 'TestManifestsAre|TestTheAlertsAre' -update .
 
 # By itself: Helm's library takes minutes to compile the first time.
 .PHONY: verify-deploy

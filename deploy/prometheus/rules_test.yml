@@ -613,6 +613,16 @@ tests:
             exp_annotations:
               summary: 'The latest backup of cluster c is 1d 2h 30m 0s old'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebackupold
+      - eval_time: 26h
+        alertname: LeasenodeBackupMissing
+        exp_alerts: []
+      - eval_time: 27h30m
+        alertname: LeasenodeBackupMissing
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: d}
+            exp_annotations:
+              summary: 'Cluster d has run for 26 hours without a backup'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebackupmissing
 
   - name: one client leaks connections
     interval: 1m

@@ -59,7 +59,7 @@ groups:
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodedigestmismatch
 
       # The newest backup of any node, also of one that is down since. A cluster that never had one
-      # is silent. 26 hours: a backup a day does not always take the same time.
+      # has the next alert. 26 hours: a backup a day does not always take the same time.
       - alert: LeasenodeBackupOld
         expr: time() - (max by (cluster) (max_over_time(leasenode_backup_timestamp_seconds[26h])) > 0) > 26 * 3600
         for: 15m
@@ -67,6 +67,15 @@ groups:
         annotations:
           summary: 'The latest backup of cluster {{ $labels.cluster }} is {{ $value | humanizeDuration }} old'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebackupold
+
+      # The offset shows that the cluster ran 26 hours ago. Unlike "for: 26h", it survives restarts.
+      - alert: LeasenodeBackupMissing
+        expr: max by (cluster) (max_over_time(leasenode_backup_timestamp_seconds[26h])) == 0 and on (cluster) leasenode_backup_timestamp_seconds offset 26h
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Cluster {{ $labels.cluster }} has run for 26 hours without a backup'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebackupmissing
 
       # Only the leader counts: a partitioned follower does not see the hold-off end.
       - alert: LeasenodeRestoring
