@@ -74,12 +74,18 @@ func TestTheCertificatesOfTheTour(t *testing.T) {
 		}
 		return nil
 	}
-	for _, args := range [][]string{{"init"}, {"node", "n1", "n1", "127.0.0.1"}, {"node", "n2", "n2", "127.0.0.1"}, {"node", "n3", "n3", "127.0.0.1"}, {"client", "replica"}} {
+	peer := "--dir=" + filepath.Join(dir, "peer")
+	commands := [][]string{{"init"}, {"init", peer}, {"client", "replica"}, {"client", "admin"}}
+	for _, node := range []string{"n1", "n2", "n3"} {
+		commands = append(commands, []string{"node", node, node, "127.0.0.1"}, []string{"node", node, node, peer})
+	}
+	for _, args := range commands {
 		if err := leasenode(nil, append([]string{"cert", "--dir", dir}, args...)...); err != nil {
 			t.Fatal(err)
 		}
 	}
 	all := services(t, "compose.yaml", "tls.yaml")
+	mounts := strings.NewReplacer("/certs", dir, "/etc/leasenode", filepath.Join(root, "deploy/compose"))
 	environment := func(name string, more ...string) []string {
 		if !slices.Contains(all[name].Volumes, "certs:/certs:ro") {
 			t.Errorf("%s has no certificates", name)
@@ -87,7 +93,7 @@ func TestTheCertificatesOfTheTour(t *testing.T) {
 		env := more
 		for variable, value := range all[name].Environment {
 			if !slices.ContainsFunc(more, func(m string) bool { return strings.HasPrefix(m, variable+"=") }) {
-				env = append(env, variable+"="+strings.ReplaceAll(value, "/certs", dir))
+				env = append(env, variable+"="+mounts.Replace(value))
 			}
 		}
 		return env
@@ -123,6 +129,10 @@ func TestTheCertificatesOfTheTour(t *testing.T) {
 		if err := leasenode(environment(name, "LEASENODE_ENDPOINTS="+strings.Join(c.Endpoints(), ",")), "status"); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
+	}
+	replica := environment("replica-1", "LEASENODE_ENDPOINTS="+c.Endpoints()[0])
+	if err := leasenode(replica, "list"); err == nil {
+		t.Error("a replica can list all keys")
 	}
 	if err := leasenode(nil, "status", "--endpoints", c.Endpoints()[0]); err == nil {
 		t.Error("a client without a certificate is served")
