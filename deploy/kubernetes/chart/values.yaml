@@ -61,12 +61,30 @@ podSecurityContext:
   seccompProfile:
     type: RuntimeDefault
 
-# Certificates for both ports: docs/tls.md. Either cert-manager makes one, if you name an issuer that
-# has a CA ({name: my-ca, kind: ClusterIssuer}), or you name a secret with tls.crt, tls.key and
-# ca.crt. Its certificate has the names that templates/certificate.yaml lists.
+# Required to run without TLS. Anyone who reaches a node can then take every lease.
+allowUnauthenticated: false
+
+# TLS on all ports, and a policy.
 tls:
+  enabled: false
+  # false: you create the secrets that README.md lists.
+  certManager: true
+  # The issuer for the client port ({name: my-ca, kind: Issuer}). Anyone who can use it can choose
+  # any identity. Empty: a CA for this release. Peers always have their own CA.
   issuerRef: {}
-  secretName: ""
+  # Only while turning TLS on in a running cluster: accept peers without TLS, and apply no policy.
+  migrating: false
+
+# The policy of docs/access.md. The chart adds rules for its admin, backup and metrics identities.
+policy: {}
+
+# Accept service-account tokens, with keys from the API server. If your issuer is hosted elsewhere
+# (EKS, GKE, AKS), list it in policy.issuers instead.
+serviceAccountLogin:
+  enabled: false
+  # See: kubectl get --raw /.well-known/openid-configuration
+  issuer: https://kubernetes.default.svc.cluster.local
+  audience: leasenode
 
 # The policy admits only nodes of the cluster to the port between nodes. "clients" and "metrics" are
 # lists of NetworkPolicyPeer that bound who reaches the other two ports; empty: everybody.
@@ -96,8 +114,6 @@ serviceMonitor:
   enabled: false
   labels: {}
   interval: 15s
-  # With TLS: a secret with tls.crt and tls.key, which Prometheus shows to the nodes.
-  clientSecret: ""
 
 # The alerts of docs/alerts.md, which need the labels that the monitor sets.
 prometheusRule:

@@ -14,15 +14,13 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 )
 
-var withTLS = values{"issuerRef": values{"name": "ca"}}
-
 // TestBackupsAreSavedAndRestored runs the pods of both jobs as processes, each with a cluster.
 func TestBackupsAreSavedAndRestored(t *testing.T) {
 	claim := t.TempDir()
-	first := newMachine(t, values{"replicas": 1, "tls": withTLS})
+	first := newMachine(t, values{"replicas": 1, "tls": values{"enabled": true}, "backup": values{"enabled": true, "keep": 1}})
 	first.startSingle(t)
 	first.exec(t, 0, "acquire", "orders/7", "--owner=worker-1")
-	saving := only[*batch.CronJob](t, objects(t, "leasenode", values{"tls": withTLS, "backup": values{"enabled": true, "keep": 1}}))
+	saving := only[*batch.CronJob](t, first.objects)
 	for range 2 {
 		first.runJob(t, saving.Spec.JobTemplate.Spec.Template, claim)
 	}
@@ -31,12 +29,11 @@ func TestBackupsAreSavedAndRestored(t *testing.T) {
 		t.Fatalf("there are %v, %v", saved, err)
 	}
 
-	second := newMachine(t, values{"replicas": 1, "tls": withTLS})
-	second.startSingle(t)
-	restoring := only[*batch.Job](t, objects(t, "leasenode", values{"tls": withTLS, "backup": values{
+	second := newMachine(t, values{"replicas": 1, "tls": values{"enabled": true}, "backup": values{
 		"claimName": "old", "restore": saved[0].Name(), "restoreArgs": []any{"--no-holders-left"},
-	}}))
-	second.runJob(t, restoring.Spec.Template, claim)
+	}})
+	second.startSingle(t)
+	second.runJob(t, only[*batch.Job](t, second.objects).Spec.Template, claim)
 	second.exec(t, 0, "acquire", "orders/7", "--owner=worker-2")
 }
 
@@ -45,7 +42,7 @@ func (m *machine) runJob(t *testing.T, pod core.PodTemplateSpec, claim string) {
 	t.Helper()
 	checkRestricted(t, pod)
 	container := pod.Spec.Containers[0]
-	places := strings.NewReplacer(container.VolumeMounts[0].MountPath, claim, "/etc/leasenode/tls", m.secrets, m.name+":7201", m.addrs["api"][0])
+	places := strings.NewReplacer(container.VolumeMounts[0].MountPath, claim, configDir, m.mount(t, pod.Spec), m.name+":7201", m.addrs["api"][0])
 	cmd := exec.CommandContext(t.Context(), programs.Leasenode(t))
 	for _, arg := range container.Args {
 		cmd.Args = append(cmd.Args, places.Replace(arg))

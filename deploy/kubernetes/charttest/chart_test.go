@@ -25,7 +25,7 @@ import (
 var update = flag.Bool("update", false, "write the manifests again")
 
 func TestTheChartHasNoLint(t *testing.T) {
-	for _, message := range lint.RunAll(chartDir, values{}, "default").Messages {
+	for _, message := range lint.RunAll(chartDir, secure(), "default").Messages {
 		if message.Severity > support.InfoSev {
 			t.Error(message)
 		}
@@ -43,7 +43,7 @@ func TestManifestsAreWhatTheChartMakes(t *testing.T) {
 		values values
 		only   string // the template that the file is made of, if it is one
 	}{
-		"leasenode.yaml": {head: "# A cluster of three nodes"},
+		"leasenode.yaml": {head: "# A cluster of three nodes WITHOUT AUTHENTICATION"},
 		"backup.yaml":    {head: "# A backup of that cluster each night", values: values{"backup": values{"enabled": true}}, only: "backup.yaml"},
 	} {
 		files, err := render("leasenode", m.values)
@@ -147,12 +147,9 @@ func TestTheMonitorFindsEveryPodOnce(t *testing.T) {
 // TestTheMonitorHasWhatTheNodesWant holds that Prometheus speaks TLS if the pods do, and shows the
 // certificate that it was given, and not that of the nodes.
 func TestTheMonitorHasWhatTheNodesWant(t *testing.T) {
-	secured := values{
-		"tls":            values{"secretName": "nodes"},
-		"serviceMonitor": values{"enabled": true, "clientSecret": "prometheus"},
-	}
-	endpoint := only[*monitoring.ServiceMonitor](t, objects(t, "leasenode", secured)).Spec.Endpoints[0]
-	if endpoint.Scheme == nil || *endpoint.Scheme != "https" || endpoint.TLSConfig.CA.Secret.Name != "nodes" || endpoint.TLSConfig.Cert.Secret.Name != "prometheus" || endpoint.TLSConfig.KeySecret.Name != "prometheus" {
+	const secret = "leasenode-metrics-tls"
+	endpoint := only[*monitoring.ServiceMonitor](t, objects(t, "leasenode", secure())).Spec.Endpoints[0]
+	if endpoint.Scheme == nil || *endpoint.Scheme != "https" || endpoint.TLSConfig.CA.Secret.Name != secret || endpoint.TLSConfig.Cert.Secret.Name != secret || endpoint.TLSConfig.KeySecret.Name != secret {
 		t.Errorf("%+v", endpoint)
 	}
 	if endpoint := only[*monitoring.ServiceMonitor](t, objects(t, "leasenode", everything)).Spec.Endpoints[0]; endpoint.Scheme != nil {
@@ -163,10 +160,15 @@ func TestTheMonitorHasWhatTheNodesWant(t *testing.T) {
 // TestValuesThatCannotWorkAreRefused holds that a mistake is told before anything is installed.
 func TestValuesThatCannotWorkAreRefused(t *testing.T) {
 	for name, v := range map[string]values{
-		"an even number of nodes":      {"replicas": 2},
-		"a name that the chart lacks":  {"replica": 5},
-		"a number as a tag":            {"image": values{"tag": 0.1}},
-		"a setting of TLS that is not": {"tls": values{"secret": "s"}},
+		"no choice of authentication":    {"tls": values{}},
+		"a migration without opting out": {"tls": values{"enabled": true, "migrating": true}},
+		"a policy without TLS":           {"policy": secure()["policy"]},
+		"service accounts without TLS":   {"serviceAccountLogin": values{"enabled": true}},
+		"an issuer without TLS":          {"allowUnauthenticated": true, "tls": values{"issuerRef": values{"name": "ca"}}},
+		"an even number of nodes":        {"replicas": 2},
+		"a name that the chart lacks":    {"replica": 5},
+		"a number as a tag":              {"image": values{"tag": 0.1}},
+		"a setting of TLS that is not":   {"tls": values{"secret": "s"}},
 	} {
 		if _, err := render("leasenode", v); err == nil {
 			t.Errorf("%s is accepted", name)

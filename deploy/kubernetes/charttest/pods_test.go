@@ -1,19 +1,14 @@
 package charttest
 
 import (
-	"errors"
 	"fmt"
 	"net/http"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
 	apps "k8s.io/api/apps/v1"
 	core "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime"
 
 	"github.com/leasenode/leasenode/internal/portblock/porttest"
 )
@@ -23,8 +18,9 @@ import (
 // in a pod reaches its node.
 func TestPodsFoundACluster(t *testing.T) {
 	for name, v := range map[string]values{
-		"without TLS": {},
-		"with TLS":    {"tls": values{"issuerRef": values{"name": "ca", "kind": "ClusterIssuer"}}},
+		"without TLS":    {},
+		"migrating":      {"allowUnauthenticated": true, "tls": values{"enabled": true, "migrating": true}},
+		"with an issuer": {"tls": values{"enabled": true, "issuerRef": values{"name": "ca", "kind": "ClusterIssuer"}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newMachine(t, v)
@@ -62,7 +58,9 @@ type machine struct {
 	name      string
 	container core.Container
 	addrs     map[string][]string // of each pod, by port
-	secrets   string              // the folder with what the secret has
+	objects   []runtime.Object
+	secrets   map[string]files // by name
+	api       *apiServer       // nil unless pods need a service-account token
 }
 
 const pods = 3
@@ -83,15 +81,13 @@ func (m *machine) change(t *testing.T, v values) {
 	all := objects(t, "leasenode", v)
 	set := only[*apps.StatefulSet](t, all)
 	m.name, m.container = set.Name, set.Spec.Template.Spec.Containers[0]
-	if len(set.Spec.Template.Spec.Volumes) > 0 {
-		m.secrets = issue(t, only[*unstructured.Unstructured](t, all))
-	}
+	m.objects, m.secrets = all, issue(t, all)
 }
 
 // start does for a pod what the kubelet does, and the DNS of the cluster.
 func (m *machine) start(t *testing.T, ordinal int) *process {
 	t.Helper()
-	replace := []string{"/var/lib/leasenode", t.TempDir()}
+	replace := []string{"/var/lib/leasenode", t.TempDir(), configDir, m.mountNode(t)}
 	for _, port := range m.container.Ports {
 		replace = append(replace, fmt.Sprintf("=:%d", port.ContainerPort), "="+m.addrs[port.Name][ordinal])
 	}
@@ -130,11 +126,7 @@ func (m *machine) startSingle(t *testing.T) {
 // exec runs a command of leasenode in a pod.
 func (m *machine) exec(t *testing.T, ordinal int, args ...string) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), programs.Leasenode(t), args...)
-	cmd.Env = append(m.environment(t, ordinal), "LEASENODE_ENDPOINTS="+m.addrs["api"][ordinal])
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Errorf("%q: %v\n%s", args, err, out)
-	}
+	mustRun(t, append(m.environment(t, ordinal), "LEASENODE_ENDPOINTS="+m.addrs["api"][ordinal]), args...)
 }
 
 // environment returns the variables of a pod, as the kubelet makes them.
@@ -142,8 +134,9 @@ func (m *machine) environment(t *testing.T, ordinal int) []string {
 	t.Helper()
 	fields := map[string]string{"metadata.name": fmt.Sprintf("%s-%d", m.name, ordinal), "metadata.namespace": "default"}
 	var env []string
+	config := m.mountNode(t)
 	for _, v := range m.container.Env {
-		value := strings.ReplaceAll(v.Value, "/etc/leasenode/tls", m.secrets)
+		value := strings.ReplaceAll(expand(v.Value, env), configDir, config)
 		if v.ValueFrom != nil {
 			value = fields[v.ValueFrom.FieldRef.FieldPath]
 		}
@@ -162,27 +155,4 @@ func expand(text string, env []string) string {
 		text = strings.ReplaceAll(text, "$("+name+")", value)
 	}
 	return text
-}
-
-// issue does for a certificate what cert-manager does, and returns the folder with the files.
-func issue(t *testing.T, certificate *unstructured.Unstructured) string {
-	t.Helper()
-	names, _, err := unstructured.NestedStringSlice(certificate.Object, "spec", "dnsNames")
-	ips, _, err2 := unstructured.NestedStringSlice(certificate.Object, "spec", "ipAddresses")
-	if err := errors.Join(err, err2); err != nil {
-		t.Fatal(err)
-	}
-	dir := t.TempDir()
-	for _, args := range [][]string{{"init"}, slices.Concat([]string{"node"}, names, ips)} {
-		cmd := exec.CommandContext(t.Context(), programs.Leasenode(t), append([]string{"cert", "--dir", dir}, args...)...)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%q: %v\n%s", cmd.Args, err, out)
-		}
-	}
-	for from, to := range map[string]string{"ca.pem": "ca.crt", names[0] + ".pem": "tls.crt", names[0] + "-key.pem": "tls.key"} {
-		if err := os.Rename(filepath.Join(dir, from), filepath.Join(dir, to)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return dir
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"net/http"
 	"os/exec"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -57,5 +58,48 @@ func (p *process) await(t *testing.T, path string) {
 		if time.Now().After(deadline) {
 			t.Fatalf("%s%s is still answered with %d", p.url, path, p.get(path))
 		}
+	}
+}
+
+// run runs a leasenode command with only env in its environment, and returns its output.
+func run(t *testing.T, env []string, args ...string) (string, error) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), programs.Leasenode(t), args...)
+	cmd.Env = append([]string{"LEASENODE_TIMEOUT=1m"}, env...)
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+func mustRun(t *testing.T, env []string, args ...string) {
+	t.Helper()
+	if out, err := run(t, env, args...); err != nil {
+		t.Fatalf("%q: %v\n%s", args, err, out)
+	}
+}
+
+// mustFail requires a command to fail with reason in its output.
+func mustFail(t *testing.T, reason string, env []string, args ...string) {
+	t.Helper()
+	if out, err := run(t, env, args...); err == nil || !strings.Contains(strings.ToLower(out), reason) {
+		t.Errorf("%q: want %q, got %v\n%s", args, reason, err, out)
+	}
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// eventually retries try until it succeeds.
+func eventually(t *testing.T, try func() error) {
+	t.Helper()
+	deadline := time.Now().Add(3 * time.Minute)
+	for err := try(); err != nil; err = try() {
+		if time.Now().After(deadline) {
+			t.Fatal(err)
+		}
+		time.Sleep(100 * time.Millisecond)
 	}
 }

@@ -33,11 +33,17 @@ const chartDir = "../chart"
 
 type values = map[string]any
 
-// render returns the documents that the chart makes of v for a release, by file.
+// render returns the documents that the chart makes of v for a release, by file. If v does not
+// mention TLS, it opts out of authentication.
 func render(release string, v values) (map[string]string, error) {
 	chart, err := loader.LoadDir(chartDir)
 	if err != nil {
 		return nil, err
+	}
+	if v["tls"] == nil {
+		given := v
+		v = values{"allowUnauthenticated": true}
+		maps.Copy(v, given)
 	}
 	options := common.ReleaseOptions{Name: release, Namespace: "default", Revision: 1, IsInstall: true}
 	all, err := util.ToRenderValues(chart, v, options, common.DefaultCapabilities)
@@ -63,7 +69,7 @@ func objects(t *testing.T, release string, v values) []runtime.Object {
 		}
 		for _, document := range documents(t, files[name]) {
 			var into runtime.Object // nil for what the scheme has
-			if strings.Contains(document, "\napiVersion: cert-manager.io/") {
+			if strings.Contains(document, "apiVersion: cert-manager.io/") {
 				into = &unstructured.Unstructured{}
 			}
 			object, _, err := decoder.Decode([]byte(document), nil, into)

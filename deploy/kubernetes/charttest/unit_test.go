@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/leasenode/leasenode/internal/node"
@@ -19,6 +20,7 @@ const (
 	backupUnit      = unitDir + "/leasenode-backup.service"
 	environmentFile = unitDir + "/leasenode.env"
 	tlsFile         = unitDir + "/leasenode-tls.conf"
+	backupTLSFile   = unitDir + "/leasenode-backup-tls.conf"
 	program         = "/usr/local/bin/leasenode"
 )
 
@@ -70,6 +72,7 @@ func TestTheUnitsAreValid(t *testing.T) {
 	}
 	verify()
 	install(tlsFile, filepath.Base(nodeUnit)+".d/tls.conf")
+	install(backupTLSFile, filepath.Base(backupUnit)+".d/tls.conf")
 	verify()
 }
 
@@ -80,70 +83,82 @@ func TestTheUnitRestartsWhatARestartHelps(t *testing.T) {
 	}
 }
 
-// TestTheUnitStartsANode runs the command of the unit with its environment file, without and with
-// certificates.
-func TestTheUnitStartsANode(t *testing.T) {
-	t.Run("without TLS", func(t *testing.T) { startUnit(t, "http://", nil) })
-	t.Run("with TLS", func(t *testing.T) { startUnit(t, "https://", credentials(t)) })
+// unitHost runs the commands of the units, with a directory in place of the root.
+type unitHost struct {
+	root, api, http string
+	places          *strings.Replacer
 }
 
-// credentials does what systemd does for the drop-in, and returns its environment.
-func credentials(t *testing.T) []string {
+func newUnitHost(t *testing.T) unitHost {
 	t.Helper()
-	installed, given := t.TempDir(), t.TempDir()
-	for _, args := range [][]string{{"init"}, {"node", "n1", "10.0.0.1", "127.0.0.1"}} {
-		if out, err := exec.CommandContext(t.Context(), programs.Leasenode(t), append([]string{"cert", "--dir", installed}, args...)...).CombinedOutput(); err != nil {
-			t.Fatalf("%q: %v\n%s", args, err, out)
-		}
-	}
-	made := map[string]string{"node.pem": "n1.pem", "node-key.pem": "n1-key.pem", "ca.pem": "ca.pem"}
-	var env []string
-	for line := range strings.Lines(read(t, tlsFile)) {
-		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
-		switch name {
-		case "LoadCredential":
-			id, path, _ := strings.Cut(value, ":")
-			if err := os.Rename(filepath.Join(installed, made[filepath.Base(path)]), filepath.Join(given, id)); err != nil {
-				t.Fatal(err)
+	root, addrs := t.TempDir(), porttest.Addrs(t, 3)
+	return unitHost{root, addrs[0], addrs[1], strings.NewReplacer(
+		configDir, root, "/var/lib", root, "%d", root+"/credentials", ",n2=10.0.0.2:7101,n3=10.0.0.3:7101", "",
+		"10.0.0.1:7201", addrs[0], "127.0.0.1:7301", addrs[1], "10.0.0.1:7101", addrs[2])}
+}
+
+// prepare does what systemd does before it starts a unit.
+func (h unitHost) prepare(t *testing.T, unit string, dropIns ...string) (args, env []string) {
+	t.Helper()
+	check(t, os.Mkdir(filepath.Join(h.root, setting(t, unit, "StateDirectory")), 0o700))
+	for _, file := range append(dropIns, environmentFile) {
+		for line := range strings.Lines(h.places.Replace(read(t, file))) {
+			line = strings.TrimPrefix(strings.TrimSpace(line), "Environment=")
+			if credential, ok := strings.CutPrefix(line, "LoadCredential="); ok {
+				name, path, _ := strings.Cut(credential, ":")
+				files{name: read(t, path)}.write(t, h.root+"/credentials")
+			} else if strings.HasPrefix(line, "LEASENODE_") {
+				env = append(env, line)
 			}
-		case "Environment":
-			env = append(env, strings.ReplaceAll(value, "%d", given))
 		}
 	}
-	return env
+	command := os.Expand(setting(t, unit, "ExecStart"), func(name string) string { return setting(t, environmentFile, name) })
+	return strings.Fields(h.places.Replace(strings.TrimPrefix(command, program))), env
 }
 
-func startUnit(t *testing.T, scheme string, env []string) {
+func (h unitHost) install(t *testing.T, dir, name string, secret files) {
 	t.Helper()
-	addrs := porttest.Addrs(t, 5)
-	env = append(env,
-		"LEASENODE_PEER_LISTEN="+addrs[0], "LEASENODE_API_LISTEN="+addrs[1],
-		fmt.Sprintf("LEASENODE_DIAL=n1=%s,n2=%s,n3=%s", addrs[0], addrs[2], addrs[3]))
-	for line := range strings.Lines(read(t, environmentFile)) {
-		line = strings.TrimSpace(line)
-		if name, _, ok := strings.Cut(line, "="); ok && name != "LEASENODE_HTTP_ADDR" && !strings.HasPrefix(line, "#") {
-			env = append(env, line)
-		}
-	}
-	command := strings.Fields(strings.ReplaceAll(setting(t, nodeUnit, "ExecStart"), "/var/lib/leasenode", t.TempDir()))
-	if command[0] != program {
-		t.Errorf("the unit starts %s", command[0])
-	}
-	start(t, scheme+addrs[4], append(command[1:], "--http-addr="+addrs[4]), env).await(t, "/livez")
+	files{"ca.pem": secret["ca.crt"], name + ".pem": secret["tls.crt"], name + "-key.pem": secret["tls.key"]}.write(t, filepath.Join(h.root, dir))
 }
 
-// TestTheBackupUnitSavesABackup runs its command with the environment file of a node.
-func TestTheBackupUnitSavesABackup(t *testing.T) {
-	m := newMachine(t, values{"replicas": 1})
-	m.startSingle(t)
-	backups := t.TempDir()
-	command := strings.ReplaceAll(setting(t, backupUnit, "ExecStart"), "/var/lib/"+setting(t, backupUnit, "StateDirectory"), backups)
-	if !strings.Contains(read(t, environmentFile), "\nLEASENODE_API_ADDR=") {
-		t.Error("the environment file has no LEASENODE_API_ADDR")
+func (h unitHost) backUp(t *testing.T, dropIns ...string) {
+	t.Helper()
+	args, env := h.prepare(t, backupUnit, dropIns...)
+	mustRun(t, env, args...)
+	if saved, err := os.ReadDir(h.root + "/leasenode-backups"); err != nil || len(saved) != 1 {
+		t.Errorf("backups: %v, %v", saved, err)
 	}
-	args := strings.Fields(strings.ReplaceAll(command, "${LEASENODE_API_ADDR}", m.addrs["api"][0]))
-	m.exec(t, 0, args[1:]...)
-	if saved, err := os.ReadDir(backups); err != nil || len(saved) != 1 {
-		t.Errorf("there are %v, %v", saved, err)
-	}
+}
+
+func TestUnitsWithoutTLS(t *testing.T) {
+	h := newUnitHost(t)
+	args, env := h.prepare(t, nodeUnit)
+	node := start(t, "http://"+h.http, args, env)
+	mustRun(t, nil, "init", "--endpoints", h.api)
+	node.await(t, "/readyz")
+	h.backUp(t)
+}
+
+func TestSecureUnitsBackUpAndReload(t *testing.T) {
+	h, ca, policy := newUnitHost(t), newAuthority(t), read(t, unitDir+"/policy.yaml")
+	h.install(t, "tls/server", "node", ca.sign(t, "node", "n1", "127.0.0.1"))
+	h.install(t, "tls/peer", "node", newAuthority(t).sign(t, "node", "n1", "127.0.0.1"))
+	h.install(t, "backup", "backup", ca.sign(t, "client", "backup"))
+	files{"policy.yaml": policy}.write(t, h.root)
+	args, env := h.prepare(t, nodeUnit, tlsFile)
+	node := start(t, "https://"+h.http, args, env)
+	mustRun(t, clientEnv(t, ca.sign(t, "client", "admin"), h.api), "init")
+	node.await(t, "/readyz")
+	h.backUp(t, backupTLSFile)
+	mustFail(t, "does not have the right", clientEnv(t, ca.sign(t, "client", "worker"), h.api), "list")
+
+	ca = newAuthority(t)
+	h.install(t, "tls/server", "node", ca.sign(t, "node", "n1", "127.0.0.1"))
+	files{"policy.yaml": policy + `  - {identities: [worker], rights: [read], keys: ["*"]}`}.write(t, h.root)
+	check(t, node.cmd.Process.Signal(syscall.SIGHUP))
+	worker := clientEnv(t, ca.sign(t, "client", "worker"), h.api)
+	eventually(t, func() error {
+		_, err := run(t, worker, "list")
+		return err
+	})
 }

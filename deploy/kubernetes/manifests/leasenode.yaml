@@ -1,4 +1,4 @@
-# A cluster of three nodes, as the Helm chart beside it makes it. "make manifests" writes this
+# A cluster of three nodes WITHOUT AUTHENTICATION, as the Helm chart beside it makes it. "make manifests" writes this
 # file: change the chart instead.
 ---
 apiVersion: networking.k8s.io/v1
@@ -120,7 +120,7 @@ spec:
         app.kubernetes.io/instance: leasenode
         app.kubernetes.io/version: "0.1.0"
     spec:
-      # It talks to no API of Kubernetes, and takes LEASENODE_ variables for its own flags.
+      # It needs no Kubernetes permissions, and takes LEASENODE_ variables for its own flags.
       automountServiceAccountToken: false
       enableServiceLinks: false
       # At SIGTERM a leader transfers leadership before it stops, so there is no preStop hook.
@@ -177,6 +177,8 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            - name: LEASENODE_ALLOWED_HOSTS
+              value: leasenode,leasenode.$(POD_NAMESPACE),leasenode.$(POD_NAMESPACE).svc,leasenode.$(POD_NAMESPACE).svc.cluster.local
           ports:
             - name: peer
               containerPort: 7101

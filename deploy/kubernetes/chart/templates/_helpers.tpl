@@ -36,12 +36,3 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 {{- if $i }},{{ end }}{{ if not $join }}{{ $name }}-{{ $i }}={{ end }}{{ $name }}-{{ $i }}.{{ $domain }}:7101
 {{- end -}}
 {{- end -}}
-
-{{/* The secret with the certificate; empty without TLS. */}}
-{{- define "leasenode.tlsSecret" -}}
-{{- if .Values.tls.secretName -}}
-{{ .Values.tls.secretName }}
-{{- else if .Values.tls.issuerRef -}}
-{{ include "leasenode.name" . }}-tls
-{{- end -}}
-{{- end -}}

@@ -4,7 +4,7 @@
 
 {{/* A pod that runs a command of "leasenode backup" with the claim at /backups. */}}
 {{- define "leasenode.backupPod" -}}
-{{- $tls := include "leasenode.tlsSecret" .root -}}
+{{- $tls := .root.Values.tls.enabled -}}
 metadata:
   labels:
     {{- include "leasenode.backupSelector" .root | nindent 4 }}
@@ -64,7 +64,7 @@ spec:
     {{- if $tls }}
     - name: tls
       secret:
-        secretName: {{ $tls }}
+        secretName: {{ include "leasenode.name" .root }}-backup-tls
         defaultMode: 0440
     {{- end }}
 {{- end -}}

@@ -19,23 +19,21 @@ spec:
   endpoints:
     - port: http
       interval: {{ .Values.serviceMonitor.interval }}
-      {{- if include "leasenode.tlsSecret" . }}
+      {{- if .Values.tls.enabled }}
       scheme: https
       tlsConfig:
         serverName: {{ include "leasenode.name" . }}
         ca:
           secret:
-            name: {{ include "leasenode.tlsSecret" . }}
+            name: {{ include "leasenode.name" . }}-metrics-tls
             key: ca.crt
-        {{- with .Values.serviceMonitor.clientSecret }}
         cert:
           secret:
-            name: {{ . }}
+            name: {{ include "leasenode.name" . }}-metrics-tls
             key: tls.crt
         keySecret:
-          name: {{ . }}
+          name: {{ include "leasenode.name" . }}-metrics-tls
           key: tls.key
-        {{- end }}
       {{- end }}
       relabelings:
         - targetLabel: cluster

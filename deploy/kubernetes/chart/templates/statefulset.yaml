@@ -24,7 +24,10 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      # It talks to no API of Kubernetes, and takes LEASENODE_ variables for its own flags.
+      {{- if .Values.serviceAccountLogin.enabled }}
+      serviceAccountName: {{ include "leasenode.name" . }}
+      {{- end }}
+      # It needs no Kubernetes permissions, and takes LEASENODE_ variables for its own flags.
       automountServiceAccountToken: false
       enableServiceLinks: false
       # At SIGTERM a leader transfers leadership before it stops, so there is no preStop hook.
@@ -89,6 +92,14 @@ spec:
             - {{ include "leasenode.members" . }}
             - --max-keys={{ int64 .Values.maxKeys }}
             - --log-format=json
+            {{- if .Values.tls.enabled }}
+            {{- range $flag, $dir := dict "tls" "server" "peer-tls" "peer" }}
+            - --{{ $flag }}-cert=/etc/leasenode/{{ $dir }}/tls.crt
+            - --{{ $flag }}-key=/etc/leasenode/{{ $dir }}/tls.key
+            - --{{ $flag }}-ca=/etc/leasenode/{{ $dir }}/ca.crt
+            {{- end }}
+            - {{ ternary "--peer-tls-mode=allow" "--policy=/etc/leasenode/policy/policy.yaml" .Values.tls.migrating }}
+            {{- end }}
             {{- range .Values.extraArgs }}
             - {{ . | quote }}
             {{- end }}
@@ -101,16 +112,18 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
-            {{- if include "leasenode.tlsSecret" . }}
-            # Client commands that run in the pod take these, too.
-            {{- range list "LEASENODE_TLS" "LEASENODE_PEER_TLS" }}
-            - name: {{ . }}_CERT
-              value: /etc/leasenode/tls/tls.crt
-            - name: {{ . }}_KEY
-              value: /etc/leasenode/tls/tls.key
-            - name: {{ . }}_CA
-              value: /etc/leasenode/tls/ca.crt
-            {{- end }}
+            {{- if .Values.tls.enabled }}
+            # The identity of "kubectl exec" commands, such as init. The node's flags override it.
+            - name: LEASENODE_TLS_CERT
+              value: /etc/leasenode/admin/tls.crt
+            - name: LEASENODE_TLS_KEY
+              value: /etc/leasenode/admin/tls.key
+            - name: LEASENODE_TLS_CA
+              value: /etc/leasenode/admin/ca.crt
+            {{- else }}
+            {{- $service := printf "%s.$(POD_NAMESPACE)" (include "leasenode.name" .) }}
+            - name: LEASENODE_ALLOWED_HOSTS
+              value: {{ include "leasenode.name" . }},{{ $service }},{{ $service }}.svc,{{ $service }}.svc.{{ .Values.clusterDomain }}
             {{- end }}
           ports:
             - name: peer
@@ -124,7 +137,7 @@ spec:
             httpGet:
               path: /livez
               port: http
-              {{- if include "leasenode.tlsSecret" . }}
+              {{- if .Values.tls.enabled }}
               scheme: HTTPS
               {{- end }}
             periodSeconds: 2
@@ -135,7 +148,7 @@ spec:
             httpGet:
               path: /livez
               port: http
-              {{- if include "leasenode.tlsSecret" . }}
+              {{- if .Values.tls.enabled }}
               scheme: HTTPS
               {{- end }}
             periodSeconds: 10
@@ -147,7 +160,7 @@ spec:
             httpGet:
               path: /readyz
               port: http
-              {{- if include "leasenode.tlsSecret" . }}
+              {{- if .Values.tls.enabled }}
               scheme: HTTPS
               {{- end }}
             periodSeconds: 3
@@ -164,16 +177,32 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/leasenode
-            {{- if include "leasenode.tlsSecret" . }}
-            - name: tls
-              mountPath: /etc/leasenode/tls
+            {{- if .Values.tls.enabled }}
+            {{- range compact (list "server" "peer" "admin" "policy" (ternary "discovery" "" .Values.serviceAccountLogin.enabled)) }}
+            - name: {{ . }}
+              mountPath: /etc/leasenode/{{ . }}
               readOnly: true
-      volumes:
-        - name: tls
-          secret:
-            secretName: {{ include "leasenode.tlsSecret" . }}
-            defaultMode: 0440
             {{- end }}
+      volumes:
+        {{- range list "server" "peer" "admin" }}
+        - name: {{ . }}
+          secret:
+            secretName: {{ include "leasenode.name" $ }}-{{ . }}-tls
+            defaultMode: 0440
+        {{- end }}
+        - name: policy
+          configMap:
+            name: {{ include "leasenode.name" . }}-policy
+        {{- if .Values.serviceAccountLogin.enabled }}
+        - name: discovery
+          projected:
+            sources:
+              - serviceAccountToken:
+                  path: token
+              - configMap:
+                  name: kube-root-ca.crt
+        {{- end }}
+      {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
