@@ -146,3 +146,34 @@ func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 		}
 	}
 }
+
+// Another flow's release can overtake the queued item of a poll, and hand the key to that poll.
+func TestAWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
+	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
+	qs.now = func() time.Duration { return 0 }
+	qs.clusterNow = func() (lease.Instant, bool) { return 0, true }
+	qs.open()
+	ctx, endCalls := context.WithCancel(flow.With(t.Context(), "a"))
+	m := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second, RequestID: "r"}.Mutation()
+	for range 2 {
+		if _, err := qs.join(ctx, lease.Poll{Mutation: m, Wait: time.Second}); err != nil {
+			t.Fatal(err)
+		}
+		_ = qs.queue.add(callOf(laneName{priorityNormal, "a"}, 2*maxEntryItems, 20))
+	}
+	release := callOf(laneName{priorityNormal, "b"}, 1, 20)
+	release.items[0].mutation = &lease.Mutation{Op: lease.OpRelease, Key: "k"}
+	_ = qs.enqueue(release)
+	for _, it := range qs.plan(qs.takeBatch(fsm.MaxEntryBytes), nil) {
+		if it.cause == causeRelease {
+			it.finish(lease.Outcome{})
+		} else {
+			it.finish(lease.Outcome{Err: &lease.HeldError{}})
+		}
+	}
+	endCalls()
+	qs.queue.failAll(lease.ErrUnavailable)
+	if left := qs.waitersByFlow(); len(left) != 0 {
+		t.Errorf("waiters left: %v", left)
+	}
+}

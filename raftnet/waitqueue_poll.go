@@ -202,6 +202,7 @@ func (qs *waitQueues) withdraw(p *poll) bool {
 // answer sets the outcome of p. If that was the last poll of a waiter, the waiter keeps its
 // position for as long as the poll could wait.
 func (qs *waitQueues) answer(p *poll, outcome lease.Outcome) {
+	qs.withdraw(p) // the queue would drop its item without an outcome, once its call has ended
 	p.answered, p.outcome = true, outcome
 	close(p.done)
 	w := p.waiter
