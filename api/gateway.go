@@ -21,6 +21,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/sendbudget"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -154,7 +155,13 @@ func (g *Gateway) ReserveBody(r *http.Request, bytes int) (release func(), err e
 	if strings.HasPrefix(r.URL.Path, "/v1/renew") || strings.HasPrefix(r.URL.Path, "/v1/release") {
 		share = &n.Calls.renewals
 	}
-	return share.reserve(n.withFlow(callOf(ctx).context(ctx)), bytes)
+	call := callOf(ctx)
+	ctx = n.withFlow(call.context(ctx))
+	if call.anonymous || n.Access != nil && !flow.IsIdentity(flow.Of(ctx)) {
+		// These share one flow: a few addresses could otherwise fill the share with incomplete bodies.
+		ctx = flow.With(ctx, flow.AddressPrefix)
+	}
+	return share.reserve(ctx, bytes)
 }
 
 // identify sets the response headers with the cluster ID, and the applied index of message if it has one.

@@ -3,10 +3,12 @@ package api_test
 import (
 	"bufio"
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/api/access"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/web"
 	"github.com/leasenode/leasenode/api/wire"
@@ -146,4 +149,40 @@ func TestAnHTTPBodyCountsBeforeItIsDecoded(t *testing.T) {
 		}
 	}
 	polltest.Eventually(t, 20*time.Second, "the memory is released", func() bool { return gauge(t, n, "leasenode_call_bytes") == 0 })
+}
+
+// fromAddress is a listener that accepts one connection, from ip.
+type fromAddress struct {
+	net.Conn
+	ip net.IP
+}
+
+func (f fromAddress) Accept() (net.Conn, error) { return f, nil }
+func (f fromAddress) Addr() net.Addr            { return f.LocalAddr() }
+func (f fromAddress) RemoteAddr() net.Addr      { return &net.TCPAddr{IP: f.ip, Port: 1} }
+
+func TestUnauthenticatedBodiesLeaveMemoryForRenewals(t *testing.T) {
+	policy, err := access.Parse(fmt.Appendf(nil, "rules: [{identities: [bob], rights: [hold], keys: ['*']}]\ntokens: [{identity: bob, sha256: %x}]", sha256.Sum256([]byte("secret"))))
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) { n.Access = access.NewControl(policy) })
+	renewalFrom := func(host byte) *http.Request {
+		raw, _ := net.Pipe()
+		conn, _ := n.gateway.Listener(fromAddress{raw, net.IPv4(192, 0, 2, host)}).Accept()
+		t.Cleanup(func() { _ = conn.Close() })
+		return httptest.NewRequestWithContext(n.gateway.ConnContext(t.Context(), conn), http.MethodPost, "/v1/renew", nil)
+	}
+	for host := range byte(7) { // each sends parts of bodies, and never the rest
+		for r := renewalFrom(host); ; {
+			if _, err := n.gateway.ReserveBody(r, 32<<10); err != nil {
+				break
+			}
+		}
+	}
+	r := renewalFrom(100)
+	r.Header.Set("Authorization", "Bearer secret")
+	if _, err := n.gateway.ReserveBody(r, 16<<10); err != nil {
+		t.Errorf("an authenticated renewal: %v", err)
+	}
 }
