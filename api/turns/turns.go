@@ -74,7 +74,6 @@ func (t *Turns) Take(ctx context.Context, name string, weight int) (done func(),
 	}
 }
 
-
 // Waiting returns how much work of the client of that name waits for its turn.
 func (t *Turns) Waiting(name string) int {
 	t.mu.Lock()
