@@ -8,9 +8,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/faults"
 )
 
-// acquireLate has holder 1 acquire a key, whose answers are held for a while, and cuts it
+// acquireLate has holder 1 acquire a key, while a fault affects its responses, and cuts it
 // off as soon as it has the lease.
-func (s *stage) acquireLate(h *holder.Holder, key string, held time.Duration) *holder.Lease {
+func (s *stage) acquireLate(h *holder.Holder, key string, fault faults.LinkState, length time.Duration) *holder.Lease {
 	s.t.Helper()
 	for _, warm := range []string{"warm", "warmer"} { // connects to the leader
 		ctx, cancel := within(time.Minute)
@@ -19,8 +19,8 @@ func (s *stage) acquireLate(h *holder.Holder, key string, held time.Duration) *h
 		}
 		cancel()
 	}
-	s.toHolder(0, faults.LinkState{Cut: true})
-	timer := time.AfterFunc(held, func() { s.toHolder(0, faults.LinkState{}) })
+	s.toHolder(0, fault)
+	timer := time.AfterFunc(length, func() { s.toHolder(0, faults.LinkState{}) })
 	defer timer.Stop()
 	ctx, cancel := within(time.Minute)
 	defer cancel()
@@ -57,7 +57,7 @@ func TestAnAnswerThatComesLate(t *testing.T) {
 		const ttl = 3 * time.Second
 		h, shut := s.holder(0, ttl)
 		defer shut()
-		s.next("k", s.acquireLate(h, "k", 900*time.Millisecond), ttl)
+		s.next("k", s.acquireLate(h, "k", faults.LinkState{Cut: true}, 900*time.Millisecond), ttl)
 	})
 }
 
@@ -66,9 +66,11 @@ func TestAnAnswerThatComesLate(t *testing.T) {
 func TestAnAcquireThatIsAnsweredTheSecondTime(t *testing.T) {
 	play(t, 3, nil, func(s *stage) {
 		s.leader()
-		const ttl = 3 * time.Second
+		const ttl = 10 * time.Second
 		h, shut := s.holder(0, ttl)
 		defer shut()
-		s.next("k", s.acquireLate(h, "k", 1300*time.Millisecond), ttl)
+		// Delaying the response is not enough: the first attempt would stay open and receive it.
+		lost := faults.LinkState{Delay: 50 * time.Millisecond, ResetEvery: 40 * time.Millisecond}
+		s.next("k", s.acquireLate(h, "k", lost, ttl/3), ttl)
 	})
 }

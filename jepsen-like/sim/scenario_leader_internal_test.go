@@ -97,11 +97,14 @@ func TestALeaderThatComesBack(t *testing.T) {
 		for round := 0; round < some(rounds) && !s.t.Failed(); round++ {
 			old := s.leader()
 			s.isolate(old)
-			time.Sleep(3 * time.Second) // it steps down only after the election timeout
+			s.isolate((old + 1) % 3)    // without a successor, the cluster clock falls behind old's
+			time.Sleep(3 * time.Second) // old steps down only after the election timeout
 			kept[old].armed.Store(true)
 			s.send(old, "y")
 			s.until("an entry that is stamped", func() bool { return len(kept[old].came) > 0 })
 			<-kept[old].came
+			s.SetLink((old+1)%3, (old+2)%3, faults.LinkState{})
+			s.SetLink((old+2)%3, (old+1)%3, faults.LinkState{})
 			s.comesBack(old, kept[old])
 		}
 	})
