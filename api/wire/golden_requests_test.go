@@ -101,6 +101,7 @@ func goldenReads() []golden {
 			{Id: 299, Cancel: true},
 		}}),
 		unread("call with a cluster ID", &leasepb.Call{Id: 1, ClusterId: []byte("c1")}),
+		unread("forwarded call with a flow", &leasepb.Call{Id: 1, Flow: []byte("a")}),
 		unread("reply with a cluster ID", &leasepb.Reply{Id: 1, ClusterId: "c1"}),
 		unread("leader with an applied index", &leasepb.Leader{Id: "n1", AppliedIndex: 7}),
 		unread("a call that is traced", &leasepb.CallBatch{Calls: []*leasepb.Call{
