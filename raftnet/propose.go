@@ -212,6 +212,8 @@ func (n *Node) nextItems() []*item {
 		if n.waits.needPlan(items) {
 			items = n.waits.plan(items, n.cfg.FSM.Get)
 		}
+	} else { // they can fill many entries
+		items = n.queue.renewalsBefore(items, n.cfg.Tuning.BatchBytes/2)
 	}
 	n.carryOver = nil
 	size := 0

@@ -136,6 +136,16 @@ func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 	return b.items
 }
 
+// renewalsBefore returns packed items, preceded by the queued renewals that fit into maxBytes together
+// with the first of them.
+func (q *proposalQueue) renewalsBefore(items []*item, maxBytes int) []*item {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	b := batch{items: items[:1:1], bytes: len(items[0].body), maxItems: q.maxItems, maxBytes: maxBytes}
+	q.fillLocked(&b, priorityRenewal)
+	return append(b.items[1:], items...)
+}
+
 // fillLocked moves items of one priority to b, and reports whether all of them fit.
 func (q *proposalQueue) fillLocked(b *batch, p priority) bool {
 	for len(q.turns[p]) > 0 {

@@ -177,3 +177,15 @@ func TestAWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 		t.Errorf("waiters left: %v", left)
 	}
 }
+
+func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
+	n := &Node{cfg: Config{Tuning: DefaultTuning()}, queue: newProposalQueue(1 << 20)}
+	waiters, renewal := callOf(laneName{}, 1000, 4000), callOf(laneName{priorityRenewal, "b"}, 1, 40)
+	for i := range waiters.items {
+		n.carryOver = append(n.carryOver, &waiters.items[i])
+	}
+	_ = n.queue.add(renewal)
+	if items := n.nextItems(); items[0].call != renewal || items[1] != &waiters.items[0] || len(items)+len(n.carryOver) != 1001 {
+		t.Errorf("the renewal is not first, or items are lost: %d and %d", len(items), len(n.carryOver))
+	}
+}
