@@ -122,6 +122,9 @@ func (r rule) validate() error {
 	if r.owner != "" && !slices.ContainsFunc(r.rights, Right.hasOwner) {
 		return fmt.Errorf("the owner has no effect: it limits only the rights %q and %q", Hold, Forget)
 	}
+	if slices.ContainsFunc(r.keys, func(p pattern) bool { return strings.Contains(string(p), identityName) }) {
+		return fmt.Errorf("%s is not expanded in keys: write a rule for each identity", identityName)
+	}
 	for _, p := range slices.Concat(r.identities, r.keys, []pattern{pattern(r.owner)}) {
 		if err := p.validate(); err != nil {
 			return err

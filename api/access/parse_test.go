@@ -35,6 +35,7 @@ func invalidPolicies() []struct{ text, want string } {
 		{begun + "    rights: [read]", "line 2: the rule has no keys"},
 		{begun + "    rights: [read]\n    keys: ['']", `line 4: an item of "keys" is empty`},
 		{begun + "    rights: [own]\n    keys: [k]", `line 2: the right "own" is unknown: it must be one of [read hold forget evict admin metrics]`},
+		{begun + "    rights: [read]\n    keys: ['{identity}/*']", `line 2: {identity} is not expanded in keys`},
 		{begun + "    rights: [read]\n    keys: ['a*b*']", `line 2: "a*b*" has a "*" that is not at its end`},
 		{begun + "    rights: [read, admin]\n    keys: ['w/*']", `line 2: the right "admin" applies to the whole cluster`},
 		{begun + "    rights: [evict]\n    keys: [k]\n    owner: a", "line 2: the owner has no effect"},

@@ -50,6 +50,23 @@ func parseKeys(text []byte) (*keySet, error) {
 	return set, nil
 }
 
+// CheckKeyFiles returns an error if a jwks_file of the policy is missing or invalid.
+func CheckKeyFiles(policy *access.Policy) error {
+	for _, issuer := range policy.Issuers() {
+		if issuer.JWKSFile == "" {
+			continue
+		}
+		text, err := os.ReadFile(issuer.JWKSFile)
+		if err == nil {
+			_, err = parseKeys(text)
+		}
+		if err != nil {
+			return fmt.Errorf("jwks_file of %s: %w", issuer.URL, err)
+		}
+	}
+	return nil
+}
+
 // source has the keys of one issuer.
 type source struct {
 	access.KeySource

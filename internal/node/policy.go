@@ -79,14 +79,20 @@ func (p *policyFile) read() (text []byte, ok bool) {
 
 // apply replaces the policy if text is new and valid.
 func (p *policyFile) apply(text []byte) {
-	if bytes.Equal(text, p.text) {
+	unchanged := bytes.Equal(text, p.text)
+	if unchanged && !p.invalid.Load() { // a missing key file may have appeared
 		return
 	}
 	p.text = text
 	policy, err := access.Parse(text)
+	if err == nil { // without keys, all holders of that issuer would be fenced
+		err = jwtauth.CheckKeyFiles(policy)
+	}
 	p.invalid.Store(err != nil)
 	if err != nil {
-		p.logger.Error("the policy is invalid; keeping the previous one", "file", p.path, "error", err)
+		if !unchanged {
+			p.logger.Error("the policy is invalid; keeping the previous one", "file", p.path, "error", err)
+		}
 		return
 	}
 	p.control.Replace(p.issuers.Apply(policy))

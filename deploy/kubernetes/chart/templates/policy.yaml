@@ -22,8 +22,11 @@
 {{- end -}}
 {{- $_ := set $policy "rules" $rules -}}
 {{- if $login.enabled -}}
+{{- if $policy.issuers -}}
+{{- fail "serviceAccountLogin cannot be combined with policy.issuers" -}}
+{{- end -}}
 {{- $issuer := dict "issuer" $login.issuer "audience" $login.audience "ca_file" "/etc/leasenode/discovery/ca.crt" "token_file" "/etc/leasenode/discovery/token" -}}
-{{- $_ := set $policy "issuers" (append (default list $policy.issuers) $issuer) -}}
+{{- $_ := set $policy "issuers" (list $issuer) -}}
 # Needs no role: every service account can read the keys of the issuer.
 apiVersion: v1
 kind: ServiceAccount
