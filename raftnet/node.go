@@ -246,7 +246,11 @@ func (n *Node) Close() error {
 		n.transferLeadership()
 		n.stop()
 		n.joined.Wait()
-		n.waitAnswers()
+		if n.Elected() && !n.quorumResponds() { // only the shutdown ends its entries
+			defer n.waitAnswers()
+		} else {
+			n.waitAnswers()
+		}
 		err = n.raft.Shutdown().Error()
 		n.cfg.Metrics.unregisterGauges()
 	})
@@ -266,6 +270,7 @@ func (n *Node) drain() {
 	}
 	select {
 	case <-last.done:
+	case <-*n.quorumLost.Load():
 	case <-ctx.Done():
 	}
 }

@@ -174,3 +174,13 @@ func TestAMutationTakesAtMostThreeSlowWrites(t *testing.T) {
 		calls.Wait()
 	})
 }
+
+func TestALeaderWithoutAQuorumClosesPromptly(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+		c.isolate(l)
+		began := time.Now()
+		if err := l.Close(); err != nil || time.Since(began) > 1500*time.Millisecond {
+			t.Errorf("%v after %v", err, time.Since(began))
+		}
+	})
+}
