@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -223,7 +224,7 @@ func TestStatusIsThatOfTheFirstThatAnswers(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := client.Member{ID: "b", PeerAddr: "p:1", APIAddr: nodes[1].addr, Role: "leader", Healthy: true, AppliedIndex: 9}
-	if s.ClusterID != "c" || s.Leader != "a" || s.Term != 3 || s.Now != lease.InstantOfMillis(5) || s.DigestIndex != 8 || s.Digests["b"] != "ff" || len(s.Members) != 1 || s.Members[0] != want {
+	if s.ClusterID != "c" || s.Leader != "a" || s.Term != 3 || s.Now != lease.InstantOfMillis(5) || s.DigestIndex != 8 || s.Digests["b"] != "ff" || len(s.Members) != 1 || !reflect.DeepEqual(s.Members[0], want) {
 		t.Errorf("got %+v", s)
 	}
 }
