@@ -269,6 +269,12 @@ func TestShutdownHandsAllOverAndSaysWhatItCannot(t *testing.T) {
 	}
 	c.signalAll(syscall.SIGSTOP)
 	defer c.signalAll(syscall.SIGCONT)
+	c.Eventually("the signal has stopped the nodes", func(ctx context.Context) bool {
+		ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+		defer cancel()
+		_, err := c.client.Get(ctx, lease.GetRequest{Key: "k"})
+		return err != nil
+	})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	began := time.Now()
