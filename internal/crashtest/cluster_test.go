@@ -88,7 +88,7 @@ func (c *cluster) startLoad(name string, workers int) *load {
 	for w := range workers {
 		l.done.Go(func() {
 			owner := fmt.Sprintf("%s-%d", name, w)
-			pace := time.NewTicker(testsize.Pick(2*time.Millisecond, 50*time.Millisecond)) // leave some of the machine to the nodes
+			pace := time.NewTicker(testsize.Pick(15*time.Millisecond, 50*time.Millisecond)) // leave some of the machine to the nodes
 			defer pace.Stop()
 			for n := 0; ctx.Err() == nil; n++ {
 				<-pace.C

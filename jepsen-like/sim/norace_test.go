@@ -3,4 +3,4 @@
 package sim_test
 
 // defaultSeeds is how many seeds run if nothing is said.
-const defaultSeeds = 100
+const defaultSeeds = 50

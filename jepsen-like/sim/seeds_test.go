@@ -65,7 +65,7 @@ const shortOperatorSeed = 6
 
 // TestOperatorFaults wipes, rolls back and initializes nodes again while holders run.
 func TestOperatorFaults(t *testing.T) {
-	eachSeed(t, shortOperatorSeed, defaultSeeds/5, sim.RunOperatorFault)
+	eachSeed(t, shortOperatorSeed, defaultSeeds*2/5, sim.RunOperatorFault)
 }
 
 // eachSeed runs the seeds of -first and -seeds in parallel. The default is count seeds, or under
