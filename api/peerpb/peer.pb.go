@@ -10,12 +10,11 @@
 package peerpb
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -345,16 +344,13 @@ func file_peerpb_peer_proto_rawDescGZIP() []byte {
 	return file_peerpb_peer_proto_rawDescData
 }
 
-var (
-	file_peerpb_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
-	file_peerpb_peer_proto_goTypes  = []any{
-		(*StateRequest)(nil),  // 0: leasenode.peer.v1.StateRequest
-		(*StateResponse)(nil), // 1: leasenode.peer.v1.StateResponse
-		(*Digest)(nil),        // 2: leasenode.peer.v1.Digest
-		nil,                   // 3: leasenode.peer.v1.StateResponse.RoundTripMsEntry
-	}
-)
-
+var file_peerpb_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_peerpb_peer_proto_goTypes = []any{
+	(*StateRequest)(nil),  // 0: leasenode.peer.v1.StateRequest
+	(*StateResponse)(nil), // 1: leasenode.peer.v1.StateResponse
+	(*Digest)(nil),        // 2: leasenode.peer.v1.Digest
+	nil,                   // 3: leasenode.peer.v1.StateResponse.RoundTripMsEntry
+}
 var file_peerpb_peer_proto_depIdxs = []int32{
 	2, // 0: leasenode.peer.v1.StateRequest.digests:type_name -> leasenode.peer.v1.Digest
 	2, // 1: leasenode.peer.v1.StateResponse.digests:type_name -> leasenode.peer.v1.Digest

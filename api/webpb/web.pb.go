@@ -18,13 +18,12 @@
 package webpb
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -3481,62 +3480,59 @@ func file_webpb_web_proto_rawDescGZIP() []byte {
 	return file_webpb_web_proto_rawDescData
 }
 
-var (
-	file_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
-	file_webpb_web_proto_goTypes  = []any{
-		(*Lease)(nil),                 // 0: leasenode.web.v1.Lease
-		(*Leader)(nil),                // 1: leasenode.web.v1.Leader
-		(*Answer)(nil),                // 2: leasenode.web.v1.Answer
-		(*Failure)(nil),               // 3: leasenode.web.v1.Failure
-		(*ErrorResponse)(nil),         // 4: leasenode.web.v1.ErrorResponse
-		(*AcquireRequest)(nil),        // 5: leasenode.web.v1.AcquireRequest
-		(*RenewRequest)(nil),          // 6: leasenode.web.v1.RenewRequest
-		(*RenewBatchRequest)(nil),     // 7: leasenode.web.v1.RenewBatchRequest
-		(*ReleaseRequest)(nil),        // 8: leasenode.web.v1.ReleaseRequest
-		(*ReleaseBatchRequest)(nil),   // 9: leasenode.web.v1.ReleaseBatchRequest
-		(*ForgetRequest)(nil),         // 10: leasenode.web.v1.ForgetRequest
-		(*EvictRequest)(nil),          // 11: leasenode.web.v1.EvictRequest
-		(*RetireRequest)(nil),         // 12: leasenode.web.v1.RetireRequest
-		(*BatchResponse)(nil),         // 13: leasenode.web.v1.BatchResponse
-		(*BatchResult)(nil),           // 14: leasenode.web.v1.BatchResult
-		(*GetLeaseRequest)(nil),       // 15: leasenode.web.v1.GetLeaseRequest
-		(*ListLeasesRequest)(nil),     // 16: leasenode.web.v1.ListLeasesRequest
-		(*ListLeasesResponse)(nil),    // 17: leasenode.web.v1.ListLeasesResponse
-		(*HistoryRequest)(nil),        // 18: leasenode.web.v1.HistoryRequest
-		(*HistoryResponse)(nil),       // 19: leasenode.web.v1.HistoryResponse
-		(*HistoryEntry)(nil),          // 20: leasenode.web.v1.HistoryEntry
-		(*WaitersRequest)(nil),        // 21: leasenode.web.v1.WaitersRequest
-		(*WaitersResponse)(nil),       // 22: leasenode.web.v1.WaitersResponse
-		(*Waiter)(nil),                // 23: leasenode.web.v1.Waiter
-		(*WatchRequest)(nil),          // 24: leasenode.web.v1.WatchRequest
-		(*WatchMessage)(nil),          // 25: leasenode.web.v1.WatchMessage
-		(*Record)(nil),                // 26: leasenode.web.v1.Record
-		(*WatchEvent)(nil),            // 27: leasenode.web.v1.WatchEvent
-		(*StatusRequest)(nil),         // 28: leasenode.web.v1.StatusRequest
-		(*StatusResponse)(nil),        // 29: leasenode.web.v1.StatusResponse
-		(*Member)(nil),                // 30: leasenode.web.v1.Member
-		(*PendingNode)(nil),           // 31: leasenode.web.v1.PendingNode
-		(*InitRequest)(nil),           // 32: leasenode.web.v1.InitRequest
-		(*InitResponse)(nil),          // 33: leasenode.web.v1.InitResponse
-		(*GetSettingsRequest)(nil),    // 34: leasenode.web.v1.GetSettingsRequest
-		(*ChangeSettingsRequest)(nil), // 35: leasenode.web.v1.ChangeSettingsRequest
-		(*SettingsResponse)(nil),      // 36: leasenode.web.v1.SettingsResponse
-		(*ChangeMemberRequest)(nil),   // 37: leasenode.web.v1.ChangeMemberRequest
-		(*ChangeMemberResponse)(nil),  // 38: leasenode.web.v1.ChangeMemberResponse
-		(*RefusalsRequest)(nil),       // 39: leasenode.web.v1.RefusalsRequest
-		(*RefusalsResponse)(nil),      // 40: leasenode.web.v1.RefusalsResponse
-		(*RefusedCall)(nil),           // 41: leasenode.web.v1.RefusedCall
-		nil,                           // 42: leasenode.web.v1.Lease.AttributesEntry
-		nil,                           // 43: leasenode.web.v1.Answer.AttributesEntry
-		nil,                           // 44: leasenode.web.v1.Failure.MetadataEntry
-		nil,                           // 45: leasenode.web.v1.AcquireRequest.AttributesEntry
-		nil,                           // 46: leasenode.web.v1.Record.AttributesEntry
-		nil,                           // 47: leasenode.web.v1.StatusResponse.DigestsEntry
-		nil,                           // 48: leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
-		nil,                           // 49: leasenode.web.v1.SettingsResponse.SettingsEntry
-	}
-)
-
+var file_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_webpb_web_proto_goTypes = []any{
+	(*Lease)(nil),                 // 0: leasenode.web.v1.Lease
+	(*Leader)(nil),                // 1: leasenode.web.v1.Leader
+	(*Answer)(nil),                // 2: leasenode.web.v1.Answer
+	(*Failure)(nil),               // 3: leasenode.web.v1.Failure
+	(*ErrorResponse)(nil),         // 4: leasenode.web.v1.ErrorResponse
+	(*AcquireRequest)(nil),        // 5: leasenode.web.v1.AcquireRequest
+	(*RenewRequest)(nil),          // 6: leasenode.web.v1.RenewRequest
+	(*RenewBatchRequest)(nil),     // 7: leasenode.web.v1.RenewBatchRequest
+	(*ReleaseRequest)(nil),        // 8: leasenode.web.v1.ReleaseRequest
+	(*ReleaseBatchRequest)(nil),   // 9: leasenode.web.v1.ReleaseBatchRequest
+	(*ForgetRequest)(nil),         // 10: leasenode.web.v1.ForgetRequest
+	(*EvictRequest)(nil),          // 11: leasenode.web.v1.EvictRequest
+	(*RetireRequest)(nil),         // 12: leasenode.web.v1.RetireRequest
+	(*BatchResponse)(nil),         // 13: leasenode.web.v1.BatchResponse
+	(*BatchResult)(nil),           // 14: leasenode.web.v1.BatchResult
+	(*GetLeaseRequest)(nil),       // 15: leasenode.web.v1.GetLeaseRequest
+	(*ListLeasesRequest)(nil),     // 16: leasenode.web.v1.ListLeasesRequest
+	(*ListLeasesResponse)(nil),    // 17: leasenode.web.v1.ListLeasesResponse
+	(*HistoryRequest)(nil),        // 18: leasenode.web.v1.HistoryRequest
+	(*HistoryResponse)(nil),       // 19: leasenode.web.v1.HistoryResponse
+	(*HistoryEntry)(nil),          // 20: leasenode.web.v1.HistoryEntry
+	(*WaitersRequest)(nil),        // 21: leasenode.web.v1.WaitersRequest
+	(*WaitersResponse)(nil),       // 22: leasenode.web.v1.WaitersResponse
+	(*Waiter)(nil),                // 23: leasenode.web.v1.Waiter
+	(*WatchRequest)(nil),          // 24: leasenode.web.v1.WatchRequest
+	(*WatchMessage)(nil),          // 25: leasenode.web.v1.WatchMessage
+	(*Record)(nil),                // 26: leasenode.web.v1.Record
+	(*WatchEvent)(nil),            // 27: leasenode.web.v1.WatchEvent
+	(*StatusRequest)(nil),         // 28: leasenode.web.v1.StatusRequest
+	(*StatusResponse)(nil),        // 29: leasenode.web.v1.StatusResponse
+	(*Member)(nil),                // 30: leasenode.web.v1.Member
+	(*PendingNode)(nil),           // 31: leasenode.web.v1.PendingNode
+	(*InitRequest)(nil),           // 32: leasenode.web.v1.InitRequest
+	(*InitResponse)(nil),          // 33: leasenode.web.v1.InitResponse
+	(*GetSettingsRequest)(nil),    // 34: leasenode.web.v1.GetSettingsRequest
+	(*ChangeSettingsRequest)(nil), // 35: leasenode.web.v1.ChangeSettingsRequest
+	(*SettingsResponse)(nil),      // 36: leasenode.web.v1.SettingsResponse
+	(*ChangeMemberRequest)(nil),   // 37: leasenode.web.v1.ChangeMemberRequest
+	(*ChangeMemberResponse)(nil),  // 38: leasenode.web.v1.ChangeMemberResponse
+	(*RefusalsRequest)(nil),       // 39: leasenode.web.v1.RefusalsRequest
+	(*RefusalsResponse)(nil),      // 40: leasenode.web.v1.RefusalsResponse
+	(*RefusedCall)(nil),           // 41: leasenode.web.v1.RefusedCall
+	nil,                           // 42: leasenode.web.v1.Lease.AttributesEntry
+	nil,                           // 43: leasenode.web.v1.Answer.AttributesEntry
+	nil,                           // 44: leasenode.web.v1.Failure.MetadataEntry
+	nil,                           // 45: leasenode.web.v1.AcquireRequest.AttributesEntry
+	nil,                           // 46: leasenode.web.v1.Record.AttributesEntry
+	nil,                           // 47: leasenode.web.v1.StatusResponse.DigestsEntry
+	nil,                           // 48: leasenode.web.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 49: leasenode.web.v1.SettingsResponse.SettingsEntry
+}
 var file_webpb_web_proto_depIdxs = []int32{
 	42, // 0: leasenode.web.v1.Lease.attributes:type_name -> leasenode.web.v1.Lease.AttributesEntry
 	43, // 1: leasenode.web.v1.Answer.attributes:type_name -> leasenode.web.v1.Answer.AttributesEntry
