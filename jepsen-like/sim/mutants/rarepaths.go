@@ -22,7 +22,8 @@ func rarePaths() []Mutant {
 		{
 			Name: "snapshot-does-not-match", Rule: "the entries in a follower's snapshot count as matching",
 			Edits: []Edit{{"raftnet/append.go", "compacted && r.PrevLogEntry <= applied", "compacted && false"}},
-			Test:  Seeds, Check: "snapshot-loop",
+			// Seeds reach this too rarely: a request has to be retried at the boundary of a snapshot.
+			Package: "./raftnet", Test: "TestEntriesAtTheSnapshotBoundaryCanBeRetried",
 		},
 		{
 			Name: "transfer-never-times-out", Rule: "a snapshot transfer without progress is aborted",

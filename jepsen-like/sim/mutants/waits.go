@@ -36,8 +36,8 @@ func waits() []Mutant {
 		},
 		{
 			Name: "given-back-though-claimed", Rule: "a grant that another acquire can learn of is not released",
-			Edits: []Edit{{queue, "w.grant != nil && !w.delivered && !w.plainAcquire", "w.grant != nil && !w.delivered"}},
-			Test:  "TestAGrantThatAnAcquireIsToldOf",
+			Edits:   []Edit{{queue, "w.grant != nil && !w.delivered && !w.plainAcquire", "w.grant != nil && !w.delivered"}},
+			Package: "./raftnet", Test: "TestAnOvertakenAcquireKeepsItsWaitersGrant",
 		},
 	}
 }
