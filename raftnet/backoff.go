@@ -44,6 +44,12 @@ func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddre
 	if l.isStale(args.Term) {
 		return errStaleTerm
 	}
+	if l.node.ctx.Err() != nil {
+		// A leader that shuts down leaves futures unanswered, and one that steps down does not. This
+		// response makes it step down, without a write or a change of its term.
+		*resp = raft.AppendEntriesResponse{Term: args.Term + 1}
+		return nil
+	}
 	for {
 		if err := l.Transport.AppendEntries(id, target, args, resp); err != nil {
 			if l.countFailure(id) {

@@ -246,11 +246,7 @@ func (n *Node) Close() error {
 		n.transferLeadership()
 		n.stop()
 		n.joined.Wait()
-		if n.Elected() && !n.quorumResponds() { // only the shutdown ends its entries
-			defer n.waitAnswers()
-		} else {
-			n.waitAnswers()
-		}
+		n.waitAnswers()
 		err = n.raft.Shutdown().Error()
 		n.cfg.Metrics.unregisterGauges()
 	})
@@ -302,7 +298,8 @@ func (n *Node) await(ctx context.Context, future raft.Future) error {
 	}
 }
 
-// waitAnswers waits until raft has answered all futures, but at most stopWait.
+// waitAnswers waits until raft has answered all futures. A leader without a quorum does so when it
+// steps down, after the election timeout at the latest.
 func (n *Node) waitAnswers() {
 	done := make(chan struct{})
 	go func() {
@@ -311,7 +308,7 @@ func (n *Node) waitAnswers() {
 	}()
 	select {
 	case <-done:
-	case <-time.After(stopWait):
+	case <-time.After(n.cfg.Tuning.ElectionTimeout + stopWait):
 		n.cfg.Logger.Warn("raft left requests unanswered at shutdown")
 	}
 }
