@@ -45,6 +45,9 @@ func command(t *testing.T, program string, check []string, args ...string) *exec
 }
 
 func TestTypeScript(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes long; make test-long runs it")
+	}
 	t.Parallel()
 	files, err := filepath.Glob("typescript/test/*.test.js")
 	if err != nil || len(files) == 0 {

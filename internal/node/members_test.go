@@ -223,6 +223,9 @@ func TestRefusedChangesOfMembers(t *testing.T) {
 
 // A member that is started at another address says so, and is reached there by all.
 func TestAMemberMoves(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes long; make test-long runs it")
+	}
 	t.Parallel()
 	c := startCluster(t, 3)
 	client := c.dial()
@@ -242,6 +245,9 @@ func TestAMemberMoves(t *testing.T) {
 
 // Settings change for all nodes at once, and stay.
 func TestSettingsChangeWhileTheClusterServes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes long; make test-long runs it")
+	}
 	t.Parallel()
 	c := startCluster(t, 3)
 	follower := (c.leader() + 1) % 3
@@ -282,6 +288,9 @@ func TestSettingsChangeWhileTheClusterServes(t *testing.T) {
 // A cluster writes a later version of entries when all members support it, and earlier
 // programs cannot come back then.
 func TestALaterVersionOfEntries(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes long; make test-long runs it")
+	}
 	t.Parallel()
 	const earlier, later = fsm.EntryVersion, fsm.EntryVersion + 1
 	c := newCluster(t, 3)

@@ -49,6 +49,9 @@ func (w *writer) run(ctx context.Context, c *client.Client) {
 // All three nodes of a cluster are replaced by others, one after the other, while it is
 // written to: every call succeeds, and no grant is lost.
 func TestAllNodesAreReplacedUnderLoad(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes long; make test-long runs it")
+	}
 	t.Parallel()
 	c := startCluster(t, 3)
 	var all []string

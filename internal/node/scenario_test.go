@@ -42,6 +42,9 @@ func TestRetriedAcquireIsGrantedOnce(t *testing.T) {
 // every node, a snapshot that is loaded at start, one that is sent to a node that was
 // away.
 func TestEpochGoesOnByEveryRoad(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes long; make test-long runs it")
+	}
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.change = func(_ *node.Config, parts *node.Parts) {
