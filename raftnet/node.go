@@ -118,7 +118,7 @@ func (t Tuning) WithElectionTimeout(timeout time.Duration) Tuning {
 	return t
 }
 
-// stopWait bounds how long Close waits for raft to answer pending requests.
+// stopWait is the least time that Close allows raft for pending requests.
 const stopWait = 2 * time.Second
 
 // Node is one node of the raft group. All methods are safe for concurrent use.

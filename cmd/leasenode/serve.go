@@ -138,7 +138,7 @@ func (o *serveOptions) define(cmd *cobra.Command) {
 	flags.Uint64Var(&o.config.LogTailMiB, "log-tail-mib", node.DefaultLogMiB, "MiB of log entries to keep after a snapshot, for lagging followers")
 	flags.Uint64Var(&o.config.CallsMiB, "calls-mib", node.DefaultCallsMiB, "MiB of memory for calls in progress, a quarter of it for renewals and releases; unless set, at most half of the memory limit of the cgroup")
 	flags.Uint64Var(&o.config.ClientConnections, "client-connections", node.DefaultClientConnections, "maximum number of connections of clients with the same IP address: raise it if a router or a load balancer hides their addresses")
-	flags.DurationVar(&o.config.ElectionTimeout, "election-timeout", node.DefaultElectionTimeout, "Raft's election timeout, 1s to 1m, which scales all timeouts between nodes; a silent leader is replaced after 6% of it at the earliest. Raise it on all nodes if round trips or log writes take seconds")
+	flags.DurationVar(&o.config.ElectionTimeout, "election-timeout", node.DefaultElectionTimeout, "Raft's election timeout, 1s to 1m, which scales the request and handshake timeouts between nodes; a silent leader is replaced after 6% of it at the earliest. Raise it on all nodes if round trips or log writes take seconds")
 	flags.Uint64Var(&o.config.HoldVersion, "hold-version", 0, "highest version of log entries that the cluster may write while this node is a member, so that you can go back to an earlier program; 0 for no limit")
 	flags.StringVar(&o.config.PeerTLS.Cert, "peer-tls-cert", "", "certificate to show to peers, PEM, which names this node; with --peer-tls-key and --peer-tls-ca")
 	flags.StringVar(&o.config.PeerTLS.Key, "peer-tls-key", "", "key of --peer-tls-cert, PEM")

@@ -81,7 +81,7 @@ type Config struct {
 	// HoldVersion, if not 0, keeps the cluster from writing log entries of a later version
 	// while this node is a member, so that one can go back to an earlier program.
 	HoldVersion uint64
-	// ElectionTimeout scales all timeouts between nodes: see [raftnet.Tuning]. It is between
+	// ElectionTimeout scales the request and handshake timeouts between nodes: see [raftnet.Tuning]. It is between
 	// 1 s and 1 min, or 0 for the default.
 	ElectionTimeout time.Duration
 	// TLS are the certificate and the key that this node shows to clients, and the CAs of
