@@ -167,7 +167,6 @@ func (h *Holder) addHeld(l *Lease, p renewalAck) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.end = p.end()
-	l.setDueLocked(p.sent, h.timing.interval())
 	if h.clock.Monotonic() >= l.deadlineLocked() {
 		record := lease.Record{Key: l.key, Owner: l.Owner(), Epoch: l.epoch, ForgottenAtEpoch: l.floor}
 		return fmt.Errorf("%w: %w", errTooLate, &lease.LostError{Record: record})
@@ -177,11 +176,12 @@ func (h *Holder) addHeld(l *Lease, p renewalAck) error {
 		h.mu.Unlock()
 		return fmt.Errorf("%w: %w", errClosed, lease.ErrUnavailable)
 	}
-	h.leases[l] = struct{}{}
+	h.addLocked(l, p.sent)
 	h.mu.Unlock()
 	h.counts.acquired.Add(1)
 	h.noteChange(l)
-	l.scheduleLocked()
+	l.watchDeadlineLocked()
+	l.renewByLocked(p.sent + h.timing.maxInterval())
 	return nil
 }
 

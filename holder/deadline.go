@@ -35,13 +35,16 @@ func (t timing) hardDeadline(end time.Duration) time.Duration { return end - t.m
 // window is how long a new lease can be used.
 func (t timing) window() time.Duration { return t.ttl - t.margin }
 
-// interval is the time between successful renewals: a third of the ttl, or half of the window if
+// interval is the time between rounds of renewals: a third of the ttl, or half of the window if
 // the margin leaves less.
 func (t timing) interval() time.Duration { return min(t.ttl/3, t.window()/2) }
 
+// maxInterval is the interval with the most jitter.
+func (t timing) maxInterval() time.Duration { return t.interval() + t.interval()/10 }
+
 // overlap is the time from a renewal that has no response yet to the next. Waiting for the response
 // would limit the tolerable latency to half of the window.
-func (t timing) overlap() time.Duration { return t.interval() / 2 }
+func (t timing) overlap() time.Duration { return (t.maxInterval() + 1) / 2 }
 
 // left returns how much time there is at now to save a lease: until its deadline; after that
 // until its end, since a renewal can still resume it; and after its end a whole window, since
@@ -72,3 +75,6 @@ const (
 func (t timing) pause(left time.Duration) time.Duration {
 	return max(min(left/8, maxRenewPause), min(minRenewPause, t.window()/32))
 }
+
+// bulkPause is the shortest pause after a failed bulk request.
+func (t timing) bulkPause() time.Duration { return min(t.interval()/8, maxRenewPause) }

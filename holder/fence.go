@@ -24,7 +24,7 @@ func (l *Lease) checkLocked() *lease.FencedError {
 		switch {
 		case l.rejection != nil:
 			cause = lease.CauseRejected
-		case l.started > l.succeeded || l.requests.busy:
+		case l.started > l.succeeded || l.queued || l.requests.busy:
 			cause = lease.CauseUnreachable
 		}
 		l.fenceLocked(lease.ReasonExpiredLocally, cause)
@@ -110,28 +110,16 @@ func (l *Lease) renewedLocked(number uint64, p renewalAck) {
 	l.succeeded = max(l.succeeded, number)
 	l.rejection = nil
 	l.end = max(l.end, p.end())
-	now := l.holder.clock.Monotonic()
-	if l.fence != nil && l.fence.Reason == lease.ReasonExpiredLocally && now < l.deadlineLocked() {
+	if l.fence != nil && l.fence.Reason == lease.ReasonExpiredLocally && l.holder.clock.Monotonic() < l.deadlineLocked() {
 		l.fence = nil
+		l.watchDeadlineLocked()
 		l.changedLocked()
 		l.holder.counts.resumed.Add(1)
 		l.holder.noteChange(l)
 	}
 	if number == l.started {
-		l.setDueLocked(p.sent, l.holder.timing.interval())
+		l.renewByLocked(p.sent + l.holder.timing.maxInterval())
 	}
-}
-
-// setDueLocked schedules the next automatic renewal about pause after from. There is none if the
-// owner renews the lease.
-func (l *Lease) setDueLocked(from, pause time.Duration) {
-	if l.renewal == Manual {
-		l.due, l.early = never, never
-		return
-	}
-	pause = spread(pause)
-	l.due = from + pause
-	l.early = l.due - pause/10
 }
 
 // failedLocked handles a renewal that failed with err. The lease may still be valid.
@@ -146,7 +134,11 @@ func (l *Lease) failedLocked(number uint64, err error) {
 	}
 	if number == l.started {
 		now, t := l.holder.clock.Monotonic(), l.holder.timing
-		l.setDueLocked(now, t.pause(t.left(l.end, now)))
+		pause := t.pause(t.left(l.end, now))
+		if l.inBulk {
+			pause = max(pause, t.bulkPause())
+		}
+		l.renewByLocked(now + pause)
 	}
 }
 
@@ -210,6 +202,8 @@ func (l *Lease) applyRenewal(number uint64, began time.Duration, outcome lease.O
 		}
 		l.failedLocked(number, err)
 	}
-	l.scheduleLocked()
+	if number == l.started {
+		l.inBulk = false
+	}
 	return err
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // Holder owns leases on behalf of this process. It acquires them, renews them in the background,
-// many in one request, and stops being their owner in time. Its methods are safe for concurrent
+// all together, and stops being their owner in time. Its methods are safe for concurrent
 // use. One holder is enough for a process, however many keys it owns.
 //
 // It has one goroutine, another one if there is a callback, one while log records are queued, and
@@ -35,6 +35,7 @@ type Holder struct {
 
 	changes        *changes
 	wake           chan struct{}   // has a token if the schedule has an earlier check
+	bulkRequests   chan struct{}   // has a token for each that is open
 	stop           chan struct{}   // closed by Close
 	open           context.Context // until Shutdown or Close: for waiting calls and works
 	cancelOpen     context.CancelFunc
@@ -45,8 +46,7 @@ type Holder struct {
 	mu       sync.Mutex
 	leases   map[*Lease]struct{} // those that have not ended
 	schedule schedule
-	armed    time.Duration // until when the loop sleeps; 0 while it is awake
-	refusing bool          // since Shutdown or Close
+	refusing bool // since Shutdown or Close
 	closed   bool
 	shutdown *shutdown // nil before Shutdown
 	// working are the leases that have a work of Run. returned has a token when a work, or a
@@ -71,7 +71,8 @@ func New(store lease.Store, config Config) (*Holder, error) {
 		store: store, config: config, timing: timing{ttl: config.TTL, margin: config.Margin},
 		clock: config.Clock, log: logqueue.New(config.Logger), changes: startChanges(config.OnChange),
 		wake: make(chan struct{}, 1), stop: make(chan struct{}), leases: map[*Lease]struct{}{},
-		working: map[*Lease]struct{}{}, returned: make(chan struct{}, 1), late: map[*Lease]error{},
+		bulkRequests: make(chan struct{}, maxBulkRequests),
+		working:      map[*Lease]struct{}{}, returned: make(chan struct{}, 1), late: map[*Lease]error{},
 	}
 	h.availability.Log = h.log
 	h.fenced.log = h.log
@@ -154,6 +155,5 @@ func (h *Holder) noteChange(l *Lease) {
 	h.changes.add(Change{Lease: l, State: state, Fence: l.fence})
 }
 
-// spread returns d, changed by up to a tenth, so that leases that were acquired together are not
-// always renewed together.
+// spread returns d, changed by up to a tenth, so that holders that started together drift apart.
 func spread(d time.Duration) time.Duration { return d - d/10 + mathrand.N(d/10*2+1) }

@@ -46,16 +46,16 @@ type Lease struct {
 	// is among the fenced leases that the log counts.
 	quiet, counted bool
 	floor          uint64
-	// due is when the next automatic renewal is sent. It may be sent from early on, together
-	// with others.
-	due, early time.Duration
+	// queued says that an automatic renewal waits to be sent. inBulk says that the latest renewal is
+	// in an open bulk request.
+	queued, inBulk bool
 	// renewal is that of the config, except while [Holder.Run] waits to hold a lease again.
 	renewal Renewal
 	ctx     context.Context // made at the first call of Context
 	cancel  context.CancelCauseFunc
 	changed chan struct{} // closed when fence changes; nil if nobody waits for that
 
-	scheduled scheduleEntry // of the holder's schedule, under its mutex
+	deadlineTimer, extraTimer leaseTimer // of the holder's schedule, under its mutex
 	// reported says that OnChange gets, or got, a change of the lease. unreported says that it gets
 	// none. Both are under the mutex of the holder's changes.
 	reported, unreported bool

@@ -1,6 +1,7 @@
 package holder
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +17,11 @@ import (
 // sleeps, and the holder's clock does not.
 const maxSleep = time.Second
 
-// renewLoop checks each lease when its renewal is due or its deadline has come.
+// maxBulkRequests limits the open bulk requests of a holder, and so its share of a node's memory
+// for calls: about 8 MiB with short keys.
+const maxBulkRequests = 32
+
+// renewLoop fences leases at their deadlines, and starts the renewals that are due.
 func (h *Holder) renewLoop() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -27,68 +32,114 @@ func (h *Holder) renewLoop() {
 		case <-h.wake:
 		case <-timer.C:
 		}
-		h.renewDue()
+		now := h.clock.Monotonic()
+		for l := h.takeDeadline(now); l != nil; l = h.takeDeadline(now) {
+			l.checkDeadline()
+		}
+		if due := h.takeDue(now); len(due) > 0 {
+			h.joined.Go(func() { h.renewAll(due) })
+		}
 		timer.Reset(min(maxSleep, max(0, h.arm()-h.clock.Monotonic())))
 	}
 }
 
-// renewDue sends the renewals that are due.
-func (h *Holder) renewDue() {
-	var due []renewal
-	for _, l := range h.takeDue(h.clock.Monotonic()) {
-		if r, ok := l.prepareRenewal(); ok {
-			due = append(due, r)
-		}
-	}
-	for batch := range slices.Chunk(due, lease.MaxBatchRenew) {
-		h.joined.Go(func() { h.renewBatch(batch) })
-	}
-}
-
-// prepareRenewal fences the lease if its deadline has passed, and starts an automatic renewal if
-// one is due. That waits for no other request: the store accepts renewals in any order.
-func (l *Lease) prepareRenewal() (r renewal, due bool) {
+// checkDeadline fences the lease if its deadline has passed, and otherwise schedules the next check.
+func (l *Lease) checkDeadline() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	fence := l.checkLocked()
-	if fence != nil && fence.Reason != lease.ReasonExpiredLocally {
-		return renewal{}, false
+	if l.checkLocked() == nil {
+		l.watchDeadlineLocked()
 	}
-	if l.holder.clock.Monotonic() < l.early {
-		l.scheduleLocked()
-		return renewal{}, false
-	}
-	return l.startRenewalLocked(), true
 }
 
-// startRenewalLocked numbers a renewal, and schedules the next in case this one is slow.
-func (l *Lease) startRenewalLocked() renewal {
+// renewal is one renewal of a lease.
+type renewal struct {
+	lease  *Lease
+	end    time.Duration // of the lease when the renewal was queued
+	number uint64        // set when it starts
+}
+
+// renewAll renews leases in as few requests as possible, the most urgent first. It does not wait
+// for their earlier renewals: the store accepts them in any order.
+func (h *Holder) renewAll(leases []*Lease) {
+	queue := make([]renewal, 0, len(leases))
+	for _, l := range leases {
+		if end, ok := l.queueRenewal(); ok {
+			queue = append(queue, renewal{lease: l, end: end})
+		}
+	}
+	slices.SortFunc(queue, func(a, b renewal) int { return cmp.Compare(a.end, b.end) })
+	for batch := range slices.Chunk(queue, lease.MaxBatchRenew) {
+		if !retry.Bulk(len(batch)) {
+			h.joined.Go(func() { h.renewBatch(batch) })
+			continue
+		}
+		h.bulkRequests <- struct{}{} // Close cancels the open ones
+		h.joined.Go(func() {
+			defer func() { <-h.bulkRequests }()
+			h.renewBatch(batch)
+		})
+	}
+}
+
+// automaticLocked reports whether the holder renews the lease.
+func (l *Lease) automaticLocked() bool {
+	return l.renewal != Manual && (l.fence == nil || l.fence.Reason == lease.ReasonExpiredLocally)
+}
+
+// queueRenewal returns the end of the lease, and whether the caller must renew it. Bulk renewals of a
+// fenced lease do not overlap, or all of them would reach the cluster at the end of an outage.
+func (l *Lease) queueRenewal() (end time.Duration, ok bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.queued || !l.automaticLocked() || l.fence != nil && l.inBulk {
+		return 0, false
+	}
+	l.queued = true
+	return l.end, true
+}
+
+// startQueued starts the renewals of batch, and drops those that are no longer needed.
+func (h *Holder) startQueued(batch []renewal) []renewal {
+	started, now := batch[:0], h.clock.Monotonic()
+	for _, r := range batch {
+		l := r.lease
+		l.mu.Lock()
+		if l.queued = false; l.automaticLocked() {
+			started = append(started, l.startRenewalLocked(now, len(batch)))
+		}
+		l.mu.Unlock()
+	}
+	return started
+}
+
+// startRenewalLocked numbers a renewal, and schedules the next in case this one is slow. That of a
+// bulk request waits for the next round: it would double the load on a busy leader.
+func (l *Lease) startRenewalLocked(now time.Duration, batchSize int) renewal {
 	l.started++
-	l.setDueLocked(l.holder.clock.Monotonic(), l.holder.timing.overlap())
-	l.scheduleLocked()
-	return renewal{l, l.started}
+	if l.inBulk = retry.Bulk(batchSize); l.inBulk {
+		l.renewByLocked(never)
+	} else {
+		l.renewByLocked(now + l.holder.timing.overlap())
+	}
+	return renewal{lease: l, number: l.started}
 }
 
 // setRenewal changes who renews the lease. Automatic renewals begin at once.
 func (l *Lease) setRenewal(r Renewal) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.renewal == r {
-		return
+	if l.renewal != r {
+		l.renewal = r
+		l.renewByLocked(l.holder.clock.Monotonic())
 	}
-	l.renewal = r
-	l.setDueLocked(l.holder.clock.Monotonic(), 0)
-	l.scheduleLocked()
-}
-
-// renewal is a started renewal of a lease.
-type renewal struct {
-	lease  *Lease
-	number uint64
 }
 
 // renewBatch renews the leases of batch in one request.
 func (h *Holder) renewBatch(batch []renewal) {
+	if batch = h.startQueued(batch); len(batch) == 0 {
+		return
+	}
 	var failures []error
 	for _, err := range h.renew(h.lifetime, batch) {
 		if _, lost := asLost(err); err != nil && !lost {
@@ -156,7 +207,7 @@ func (h *Holder) bounded(ctx context.Context) (context.Context, context.CancelFu
 // renewOne renews l. The caller has started the request.
 func (h *Holder) renewOne(ctx context.Context, l *Lease) error {
 	l.mu.Lock()
-	r := l.startRenewalLocked()
+	r := l.startRenewalLocked(h.clock.Monotonic(), 1)
 	l.mu.Unlock()
 	return h.renew(ctx, []renewal{r})[0]
 }
@@ -178,8 +229,7 @@ func (h *Holder) forgetOne(ctx context.Context, l *Lease) error {
 	case isLost:
 		l.lostLocked(lost)
 	case errors.Is(err, lease.ErrOutcomeUnknown):
-		l.setDueLocked(h.clock.Monotonic(), 0) // the answer to a renewal has the floor
-		l.scheduleLocked()
+		l.renewByLocked(h.clock.Monotonic()) // the answer to a renewal has the floor
 	}
 	return err
 }

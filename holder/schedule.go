@@ -1,6 +1,8 @@
 package holder
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/timerheap"
@@ -10,70 +12,113 @@ import (
 // never is a time that does not come.
 const never = time.Duration(1<<63 - 1)
 
-// scheduleEntry is a lease's entry in the schedule.
-type scheduleEntry = timerheap.Timer[time.Duration, *Lease]
+type leaseTimer = timerheap.Timer[time.Duration, *Lease]
 
-// schedule is a heap of leases by the time of their next check.
-type schedule = timerheap.Heap[time.Duration, *Lease]
-
-// scheduleLocked schedules the next check of the lease: when its renewal is due, or at its
-// deadline. The caller holds the lease's mutex.
-func (l *Lease) scheduleLocked() {
-	at := l.due
-	if l.fence == nil {
-		at = min(at, l.deadlineLocked())
-	}
-	l.holder.reschedule(l, at)
+// schedule says when the holder's loop has work. The holder's mutex guards it.
+type schedule struct {
+	// round is when all leases are renewed next. It does not depend on responses, so an outage
+	// neither synchronises holders nor separates the leases of one.
+	round time.Duration
+	// extras has the leases that cannot wait for that round. It is normally empty.
+	extras timerheap.Heap[time.Duration, *Lease]
+	// deadlines has the leases that are held, at or before their deadline: a renewal does not
+	// update it.
+	deadlines timerheap.Heap[time.Duration, *Lease]
+	armed     time.Duration // until when the loop sleeps
 }
 
-// reschedule sets the time of the next check of l. It does nothing for a lease that was removed.
-func (h *Holder) reschedule(l *Lease, at time.Duration) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if _, known := h.leases[l]; !known {
-		return
-	}
-	h.schedule.Set(&l.scheduled, l, at)
-	if at < h.armed {
+// wakeByLocked makes the loop run no later than at.
+func (h *Holder) wakeByLocked(at time.Duration) {
+	if at < h.schedule.armed {
 		wakeup.Signal(h.wake)
 	}
 }
 
-// remove ends the checks of l.
+// addLocked adds l, whose acquire was sent at sent. The first lease starts the rounds.
+func (h *Holder) addLocked(l *Lease, sent time.Duration) {
+	if len(h.leases) == 0 {
+		h.schedule.round = sent + spread(h.timing.interval())
+		h.wakeByLocked(h.schedule.round)
+	}
+	h.leases[l] = struct{}{}
+}
+
+// remove ends the renewals and checks of l.
 func (h *Holder) remove(l *Lease) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.leases, l)
-	h.schedule.Remove(&l.scheduled)
+	h.schedule.extras.Remove(&l.extraTimer)
+	h.schedule.deadlines.Remove(&l.deadlineTimer)
 }
 
-// takeDue removes and returns the leases whose check is due at now. If there are any, it adds
-// those that are due soon after, so that their renewals share a request. The check of a lease
-// schedules it again.
-func (h *Holder) takeDue(now time.Duration) []*Lease {
+// watchDeadlineLocked schedules a check at the deadline of the lease, which is held.
+func (l *Lease) watchDeadlineLocked() {
+	h, at := l.holder, l.deadlineLocked()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.armed = 0 // being awake
-	l, at, ok := h.schedule.First()
+	h.schedule.deadlines.Set(&l.deadlineTimer, l, at)
+	h.wakeByLocked(at)
+}
+
+// renewByLocked sets the latest time for the next automatic renewal.
+func (l *Lease) renewByLocked(at time.Duration) {
+	h := l.holder
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if at >= h.schedule.round || !l.automaticLocked() {
+		h.schedule.extras.Remove(&l.extraTimer)
+		return
+	}
+	h.schedule.extras.Set(&l.extraTimer, l, at)
+	h.wakeByLocked(at)
+}
+
+// takeDeadline removes and returns a lease whose deadline may have passed at now, or nil.
+func (h *Holder) takeDeadline(now time.Duration) *Lease {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	l, at, ok := h.schedule.deadlines.First()
 	if !ok || at > now {
 		return nil
 	}
-	var due []*Lease
-	for soon := now + h.timing.interval()/8; ok && at <= soon; l, at, ok = h.schedule.First() {
-		h.schedule.Remove(&l.scheduled)
-		due = append(due, l)
-	}
-	return due
+	h.schedule.deadlines.Remove(&l.deadlineTimer)
+	return l
 }
 
-// arm returns the time of the next check. From then on reschedule wakes the loop for an earlier
-// one.
+// takeDue returns the leases to renew at now: all, if a round is due. An extra renewal shares its
+// request with those that are due soon after it.
+func (h *Holder) takeDue(now time.Duration) (due []*Lease) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s := &h.schedule
+	if l, at, ok := s.extras.First(); ok && at <= now {
+		for soon := now + h.timing.interval()/8; ok && at <= soon; l, at, ok = s.extras.First() {
+			s.extras.Remove(&l.extraTimer)
+			due = append(due, l)
+		}
+	}
+	if now < s.round {
+		return due
+	}
+	s.round = now + spread(h.timing.interval())
+	return slices.AppendSeq(make([]*Lease, 0, len(h.leases)), maps.Keys(h.leases))
+}
+
+// arm returns when the loop has work next. From then on, earlier work wakes it.
 func (h *Holder) arm() time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.armed = never
-	if _, at, ok := h.schedule.First(); ok {
-		h.armed = at
+	s := &h.schedule
+	s.armed = never
+	if len(h.leases) > 0 {
+		s.armed = s.round
 	}
-	return h.armed
+	if _, at, ok := s.extras.First(); ok {
+		s.armed = min(s.armed, at)
+	}
+	if _, at, ok := s.deadlines.First(); ok {
+		s.armed = min(s.armed, at)
+	}
+	return s.armed
 }

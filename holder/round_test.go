@@ -1,0 +1,123 @@
+package holder_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+// wantRequests fails if h sends more than limit requests within d.
+func wantRequests(t *testing.T, h *holder.Holder, d time.Duration, limit uint64) {
+	t.Helper()
+	before := h.Stats().Requests
+	time.Sleep(d)
+	if got := h.Stats().Requests - before; got > limit {
+		t.Errorf("%d requests in %v, want at most %d", got, d, limit)
+	}
+}
+
+func TestLeasesShareRounds(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		h := w.holder("r1", lease.NewSystemClock())
+		for i := range 20 {
+			l := acquire(t, h, fmt.Sprint(i))
+			w.faulty.FailNext(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
+			wantCode(t, "renew", l.Renew(t.Context()), lease.CodeUnavailable)
+			time.Sleep(ttl / 7)
+		}
+		wantRequests(t, h, 3*ttl, 10)
+		want(t, "fenced", h.Stats().Fenced, 0)
+	})
+}
+
+func TestALateGrantDoesNotWaitForTheRound(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		h := w.holder("r1", lease.NewSystemClock())
+		acquire(t, h, "first")
+		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: window - time.Millisecond})
+		held := acquire(t, h, "late").Context()
+		time.Sleep(ttl)
+		succeed(t, "held", context.Cause(held))
+	})
+}
+
+func TestAnOutageDoesNotSynchroniseHolders(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		const holders = 40
+		for i := range holders {
+			acquire(t, w.holder("r1", lease.NewSystemClock()), fmt.Sprint(i))
+			time.Sleep(ttl / 3 / holders)
+		}
+		w.faulty.Cut()
+		time.Sleep(4 * time.Second)
+		w.faulty.Heal()
+		time.Sleep(time.Second)
+		for range 10 {
+			before := w.faulty.Calls(leasetest.Renew)
+			time.Sleep(ttl / 20)
+			if n := w.faulty.Calls(leasetest.Renew) - before; n > holders/2 {
+				t.Errorf("%d of %d holders renew together", n, holders)
+			}
+		}
+	})
+}
+
+func TestBulkRenewalsDoNotAmplifyAnOverload(t *testing.T) {
+	for name, c := range map[string]struct {
+		fault            leasetest.Fault
+		requests, fenced uint64
+	}{
+		"slow":     {leasetest.Fault{DelayAfter: ttl * 43 / 100}, 10, 0},
+		"silent":   {leasetest.Fault{DelayBefore: time.Hour}, 5, 101},
+		"rejected": {leasetest.Fault{Err: &lease.ExhaustedError{}}, 50, 101},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inLiveWorld(t, func(t *testing.T, w *world) {
+				h := w.holder("r1", lease.NewSystemClock())
+				acquireMany(t, h, 101)
+				w.faulty.FailAll(leasetest.BatchRenew, c.fault)
+				wantRequests(t, h, 3*ttl, c.requests)
+				want(t, "fenced", h.Stats().Fenced, c.fenced)
+			})
+		})
+	}
+}
+
+// pausedStore grants and renews everything, like a cluster whose clock is paused.
+type pausedStore struct{ lease.Store }
+
+func (pausedStore) Acquire(_ context.Context, r lease.AcquireRequest) (lease.Answer, error) {
+	return lease.Answer{Record: lease.Record{Key: r.Key, Owner: r.Owner, Epoch: 1}, Remaining: r.TTL}, nil
+}
+
+func (pausedStore) BatchRenew(_ context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
+	outcomes := make([]lease.Outcome, len(reqs))
+	for i, r := range reqs {
+		outcomes[i].Answer = lease.Answer{Record: lease.Record{Key: r.Key, Owner: r.Owner, Epoch: 1}, Remaining: r.TTL}
+	}
+	return outcomes, nil
+}
+
+func TestALargeHolderLimitsItsRequestsAndResumes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs many leases")
+	}
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		const n = 40 * lease.MaxBatchRenew
+		w.faulty = leasetest.NewFaulty(pausedStore{})
+		h := w.holder("r1", lease.NewSystemClock())
+		acquireMany(t, h, n)
+		w.faulty.FailAll(leasetest.BatchRenew, leasetest.Fault{DelayBefore: time.Hour})
+		wantRequests(t, h, ttl, 32)
+		want(t, "fenced", h.Stats().Fenced, n)
+		time.Sleep(ttl / 2)
+		w.faulty.FailAll(leasetest.BatchRenew, leasetest.Fault{})
+		time.Sleep(ttl)
+		want(t, "resumed", h.Stats().Resumed, n)
+	})
+}
