@@ -163,6 +163,12 @@ bench-gray: build ## compare with etcd on slow disks, slow links and silent lead
 	cd bench && $(GO) build -trimpath -o ../bin/bench-gray ./gray
 	cd bench && ../bin/bench-gray --leasenode ../bin/leasenode --out GRAY.md $(ARGS)
 
+# Needs Linux. ARGS=--help lists the options.
+.PHONY: bench-fleet
+bench-fleet: build ## compare with etcd the cost of keeping many leases alive, into bench/FLEET.md
+	cd bench && $(GO) build -trimpath -o ../bin/bench-fleet ./fleet
+	cd bench && ../bin/bench-fleet --leasenode ../bin/leasenode --out FLEET.md $(ARGS)
+
 # PART is churn, leases or learner; ARGS as in docs/growth.md.
 PART ?= churn
 .PHONY: growth

@@ -4,12 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
-	"net/http"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"syscall"
 
 	"github.com/leasenode/leasenode/bench/peer"
@@ -58,7 +54,7 @@ const mib = 1 << 20
 // footprintOf measures the node with that data directory and those metrics.
 func footprintOf(ctx context.Context, dir, metrics string) (footprint, error) {
 	var f footprint
-	values, err := scrape(ctx, metrics)
+	values, err := peer.Scrape(ctx, metrics)
 	if err != nil {
 		return f, err
 	}
@@ -77,31 +73,6 @@ func footprintOf(ctx context.Context, dir, metrics string) (footprint, error) {
 		}
 	}
 	return f, nil
-}
-
-// scrape reads the metrics that have no labels.
-func scrape(ctx context.Context, url string) (map[string]float64, error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
-	if err != nil {
-		return nil, fmt.Errorf("read metrics: %w", err)
-	}
-	response, err := http.DefaultClient.Do(request)
-	if err != nil {
-		return nil, fmt.Errorf("read metrics: %w", err)
-	}
-	defer func() { _ = response.Body.Close() }() // it was read
-	text, err := io.ReadAll(response.Body)
-	if err != nil {
-		return nil, fmt.Errorf("read metrics of %s: %w", url, err)
-	}
-	values := map[string]float64{}
-	for line := range strings.Lines(string(text)) {
-		name, value, ok := strings.Cut(strings.TrimSpace(line), " ")
-		if v, err := strconv.ParseFloat(value, 64); ok && err == nil {
-			values[name] = v
-		}
-	}
-	return values, nil
 }
 
 // diskBytes is what a file, or all files in a folder, take up. Files come and go

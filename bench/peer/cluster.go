@@ -175,7 +175,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 		if failed == nil {
 			return nil
 		}
-		if err := c.ended(); err != nil {
+		if err := c.Ended(); err != nil {
 			return err
 		}
 		if !Pause(ctx, probePause) {
@@ -202,8 +202,8 @@ func (c *Cluster) ready(ctx context.Context) error {
 	return nil
 }
 
-// ended returns why a member has ended, or nil.
-func (c *Cluster) ended() error {
+// Ended returns why a member has ended, or nil.
+func (c *Cluster) Ended() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, p := range c.processes {

@@ -62,17 +62,35 @@ func OwnCPU() (time.Duration, error) {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano()), nil
 }
 
-// ResidentBytes returns how much memory a process has resident.
-func ResidentBytes(pid int) (int64, error) {
+// Memory is the resident memory of a process, in bytes.
+type Memory struct {
+	// Resident includes Anonymous and File, the mapped pages of files.
+	Resident, Anonymous, File int64
+	// Peak is the highest Resident since the process began.
+	Peak int64
+}
+
+// MemoryOf reads the resident memory of a process.
+func MemoryOf(pid int) (Memory, error) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
-		return 0, fmt.Errorf("read the memory of process %d: %w", pid, err)
+		return Memory{}, fmt.Errorf("read the memory of process %d: %w", pid, err)
 	}
-	kib, err := parseField(string(status), "VmRSS:")
-	if err != nil {
-		return 0, fmt.Errorf("read the memory of process %d: %w", pid, err)
+	var m Memory
+	for name, bytes := range map[string]*int64{"VmRSS:": &m.Resident, "RssAnon:": &m.Anonymous, "RssFile:": &m.File, "VmHWM:": &m.Peak} {
+		kib, err := parseField(string(status), name)
+		if err != nil {
+			return Memory{}, fmt.Errorf("read the memory of process %d: %w", pid, err)
+		}
+		*bytes = kib << 10
 	}
-	return kib << 10, nil
+	return m, nil
+}
+
+// ResidentBytes returns how much memory a process has resident.
+func ResidentBytes(pid int) (int64, error) {
+	m, err := MemoryOf(pid)
+	return m.Resident, err
 }
 
 // parseCPU reads user and system time from /proc/PID/stat, in which the name of the

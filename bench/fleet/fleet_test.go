@@ -1,0 +1,117 @@
+package main
+
+import (
+	"errors"
+	"io"
+	"os"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/etcdmember"
+	"github.com/leasenode/leasenode/bench/peer"
+	"github.com/leasenode/leasenode/bench/proc"
+	"github.com/leasenode/leasenode/internal/proctest"
+)
+
+var programs proctest.Programs
+
+func TestMain(m *testing.M) {
+	if etcdmember.IsMember(os.Args[1:]) {
+		main()
+	}
+	code := m.Run()
+	_ = programs.Remove()
+	os.Exit(code)
+}
+
+func TestInvalidFlags(t *testing.T) {
+	for _, line := range []string{"x", "--scenarios x", "--systems etcd", "--ttl 1500ms", "--lease-scale 0"} {
+		if _, err := parse(strings.Fields(line), io.Discard); err == nil {
+			t.Errorf("%q is accepted", line)
+		}
+	}
+}
+
+func TestTargets(t *testing.T) {
+	of := func(name, system string, last sample) result {
+		last.at = time.Second
+		s := series{{memory: proc.Memory{Resident: 100}}, last}
+		return result{scenario: scenario{name: name}, system: system, samples: s, window: s}
+	}
+	using := func(cpu time.Duration, written int64) sample {
+		return sample{nodes: [nodes]proc.Usage{{CPU: cpu}, {Written: written}}}
+	}
+	base := of(small, leasenode, using(time.Second, 2e6))
+	for want, all := range map[string]results{
+		"0.500 | ≤ 0.5 | met":      {base, of(small, etcdPerKey, using(2*time.Second, 0))},
+		"≤ 0.5 | not compared":     {base},
+		"2 | ≤ 1.3 | **missed":     {base, of(padded, leasenode, using(2*time.Second, 0))},
+		"3 | ≤ 2 | **missed":       {of(small, leasenode, using(0, 3e6))},
+		"351 | ≤ 350 | **missed":   {of(large, leasenode, sample{memory: proc.Memory{Peak: 351 * mib}})},
+		"1 | ≤ 0 | **missed":       {of(endurance, leasenode, sample{fences: 1})},
+		"0 | ≥ 1 | **missed":       {of(overload, leasenode, sample{})},
+		"1.200 | ≤ 1.1 | **missed": {of(overload, leasenode, sample{memory: proc.Memory{Resident: 120}})},
+		"window | ≤ 0 | **missed":  {{scenario: scenario{name: endurance}, system: leasenode, err: errNoSnapshot}},
+	} {
+		if text, err := targetTable(all); !strings.Contains(text, want) || (err != nil) != strings.Contains(want, "missed") {
+			t.Errorf("want %q, got %v and\n%s%s", want, err, text, measurements(all))
+		}
+	}
+}
+
+func TestCapacity(t *testing.T) {
+	for _, c := range []struct {
+		rejections, fences, offered int64
+		err                         error
+	}{{1, 0, 6000, nil}, {0, 0, 1e6, errNoCapacity}, {1, 50, 1e6, errCollapsed}} {
+		synctest.Test(t, func(t *testing.T) {
+			tr := trial{config: config{ttl: 10 * time.Second, fillTimeout: time.Minute, progress: io.Discard}}
+			f := &tr.fleet
+			f.offered.Store(1e6)
+			go func() {
+				for peer.Pause(t.Context(), time.Second) {
+					f.held.Store(min(f.held.Load()+100, 3000))
+					f.rejections.Add(c.rejections)
+					f.fences.Add(c.fences)
+				}
+			}()
+			if err := tr.exceedCapacity(t.Context()); !errors.Is(err, c.err) || f.offered.Load() != c.offered {
+				t.Errorf("%+v: offered %d, %v", c, f.offered.Load(), err)
+			}
+		})
+	}
+}
+
+func TestTrials(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts clusters")
+	}
+	for line, want := range map[string]struct {
+		held, fences int64
+		err          error
+	}{
+		"--scenarios 10k-4kb --systems etcd-per-key":            {held: 10},
+		"--scenarios outage --systems etcd-per-holder --ttl 5s": {held: 100, fences: 100},
+		"--scenarios outage --systems leasenode --ttl 5s":       {held: 100, fences: 100},
+		// The snapshot is checked last, and so few leases cause none.
+		"--scenarios 200k": {held: 200, err: errNoSnapshot},
+	} {
+		t.Run(line, func(t *testing.T) {
+			t.Parallel()
+			c, err := parse(strings.Fields(line+" --holders 3 --callers 8 --lease-scale 0.001 --time-scale 0.005"), t.Output())
+			if err != nil {
+				t.Fatal(err)
+			}
+			c.dir, c.leasenode = t.TempDir(), programs.Leasenode(t)
+			r := measureAll(t.Context(), c)[0]
+			if !errors.Is(r.err, want.err) {
+				t.Fatalf("got %v, want %v", r.err, want.err)
+			}
+			if s := r.samples.summary(); s.held != want.held || s.fences < want.fences || s.memory.Anonymous == 0 {
+				t.Errorf("got %+v, want %+v", s, want)
+			}
+		})
+	}
+}

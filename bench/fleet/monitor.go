@@ -1,0 +1,141 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/peer"
+	"github.com/leasenode/leasenode/bench/proc"
+)
+
+const (
+	nodes = 3
+	mib   = 1 << 20
+	// progressInterval is also that of scrapes, which cost the nodes CPU time.
+	progressInterval = 5 * time.Second
+)
+
+// sample is the state of a trial at one time. Counters are totals since its start.
+type sample struct {
+	at                                time.Duration
+	offered, held, fences, rejections int64
+	nodes                             [nodes]proc.Usage
+	load                              proc.Usage
+	// memory and saturation are the highest of any node. Saturation is negative if unknown.
+	memory     proc.Memory
+	saturation float64
+}
+
+func maxMemory(a, b proc.Memory) proc.Memory {
+	return proc.Memory{Resident: max(a.Resident, b.Resident), Anonymous: max(a.Anonymous, b.Anonymous), File: max(a.File, b.File), Peak: max(a.Peak, b.Peak)}
+}
+
+// series is consecutive samples, at least one.
+type series []sample
+
+// summary is the last sample of a series, with the peaks of memory and saturation, and mean rates.
+type summary struct {
+	sample
+	duration         time.Duration
+	cores, loadCores float64
+	// written is the MB/s of the node that wrote most.
+	written float64
+}
+
+func (s series) summary() summary {
+	first, last := s[0], s[len(s)-1]
+	sum := summary{sample: last, duration: last.at - first.at}
+	seconds := sum.duration.Seconds()
+	sum.loadCores = last.load.Minus(first.load).CPU.Seconds() / seconds
+	for i := range nodes {
+		used := last.nodes[i].Minus(first.nodes[i])
+		sum.cores += used.CPU.Seconds() / seconds
+		sum.written = max(sum.written, float64(used.Written)/1e6/seconds)
+	}
+	for _, one := range s[1:] {
+		sum.memory, sum.saturation = maxMemory(sum.memory, one.memory), max(sum.saturation, one.saturation)
+	}
+	return sum
+}
+
+// monitor samples a cluster and its load.
+type monitor struct {
+	cluster *peer.Cluster
+	fleet   *fleet
+	began   time.Time
+
+	mu         sync.Mutex
+	samples    series
+	usage      map[int]proc.Usage // the latest of each process id, so that totals survive a restart
+	saturation float64
+}
+
+func newMonitor(cluster *peer.Cluster, f *fleet) *monitor {
+	m := &monitor{cluster: cluster, fleet: f, began: time.Now(), usage: map[int]proc.Usage{}, saturation: -1}
+	m.sample()
+	return m
+}
+
+// sample takes a sample and returns all so far.
+func (m *monitor) sample() series {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var s sample
+	if len(m.samples) > 0 {
+		s = m.samples[len(m.samples)-1]
+	}
+	s.at, s.saturation, s.memory = time.Since(m.began), m.saturation, proc.Memory{}
+	s.offered, s.held = m.fleet.offered.Load(), m.fleet.held.Load()
+	s.fences, s.rejections = m.fleet.fences.Load(), m.fleet.rejections.Load()
+	s.load = s.load.Plus(m.usedLocked(os.Getpid()))
+	for i, pid := range m.cluster.Pids() {
+		s.nodes[i] = s.nodes[i].Plus(m.usedLocked(pid))
+		if memory, err := proc.MemoryOf(pid); err == nil {
+			s.memory = maxMemory(s.memory, memory)
+		}
+	}
+	m.samples = append(m.samples, s)
+	return m.samples
+}
+
+// usedLocked returns what a process has used since the last call: nothing if it was killed.
+func (m *monitor) usedLocked(pid int) proc.Usage {
+	before := m.usage[pid]
+	if now, err := proc.UsageOf(pid); err == nil {
+		m.usage[pid] = now
+	}
+	return m.usage[pid].Minus(before)
+}
+
+func (m *monitor) sampleLoop(ctx context.Context) {
+	for peer.Pause(ctx, time.Second) {
+		m.sample()
+	}
+}
+
+func (m *monitor) progressLoop(ctx context.Context, w io.Writer, name string) {
+	for first := 0; peer.Pause(ctx, progressInterval-time.Since(m.began)%progressInterval); {
+		saturation := -1.0
+		for _, url := range m.cluster.Metrics() {
+			bounded, cancel := context.WithTimeout(ctx, progressInterval/nodes)
+			values, _ := peer.Scrape(bounded, url) // the node may be down
+			cancel()
+			if v, ok := values["leasenode_saturation_ratio"]; ok {
+				saturation = max(saturation, v)
+			}
+		}
+		m.mu.Lock()
+		m.saturation = saturation
+		m.mu.Unlock()
+		all := m.sample()
+		s := all[first:].summary()
+		first = len(all) - 1
+		fmt.Fprintf(w, "%s %3.0fs: held %d, fences %d, rejections %d, saturation %s, RSS %d MiB (anonymous %d, file %d), cores %.2f + load %.2f, %.1f MB/s\n",
+			name, s.at.Seconds(), s.held, s.fences, s.rejections, formatSaturation(saturation),
+			s.memory.Resident/mib, s.memory.Anonymous/mib, s.memory.File/mib, s.cores, s.loadCores, s.written)
+	}
+}

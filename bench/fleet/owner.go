@@ -1,0 +1,194 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func (t *trial) newOwner(name string) (owner, error) {
+	padding := strings.Repeat("x", t.scenario.attributeBytes)
+	if t.system != leasenode {
+		c, err := t.cluster.Target().Etcd()
+		if err != nil {
+			return nil, err
+		}
+		return &etcdOwner{client: c, fleet: &t.fleet, ttl: t.ttl, value: name + padding, perHolder: t.system == etcdPerHolder}, nil
+	}
+	c, err := t.cluster.Target().Leasenode()
+	if err != nil {
+		return nil, err
+	}
+	o := &leasenodeOwner{Client: c, fleet: &t.fleet, held: map[*holder.Lease]bool{}}
+	config := holder.Config{Owner: name, TTL: t.ttl, OnChange: o.onChange, Logger: slog.New(slog.DiscardHandler)}
+	if padding != "" {
+		config.Attributes = map[string]string{"padding": padding}
+	}
+	if o.holder, err = holder.New(o, config); err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	return o, nil
+}
+
+// leasenodeOwner is also the store of its holder, to see the rejections that the holder retries.
+type leasenodeOwner struct {
+	*client.Client
+	fleet  *fleet
+	holder *holder.Holder
+	held   map[*holder.Lease]bool // used only by onChange
+}
+
+func (o *leasenodeOwner) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+	answer, err := o.Client.Acquire(ctx, req)
+	if lease.RetryAfter(err) > 0 {
+		o.fleet.rejections.Add(1)
+	}
+	return answer, err
+}
+
+func (o *leasenodeOwner) acquire(ctx context.Context, key string) error {
+	_, err := o.holder.Acquire(ctx, key)
+	return err
+}
+
+func (o *leasenodeOwner) onChange(c holder.Change) {
+	switch held := c.Fence == nil; {
+	case held && !o.held[c.Lease]:
+		o.held[c.Lease] = true
+		o.fleet.held.Add(1)
+	case !held && o.held[c.Lease]:
+		delete(o.held, c.Lease)
+		o.fleet.fenced()
+	}
+	if c.State == holder.StateLost {
+		o.fleet.requeue(claim{o, c.Lease.Key()})
+	}
+}
+
+func (o *leasenodeOwner) Close() error {
+	o.holder.Close()
+	return o.Client.Close()
+}
+
+// etcdOwner holds a key until the KeepAlive channel of its lease closes.
+type etcdOwner struct {
+	client    *clientv3.Client
+	fleet     *fleet
+	ttl       time.Duration
+	value     string
+	perHolder bool
+	watchers  sync.WaitGroup
+
+	mu     sync.Mutex
+	shared *etcdLease
+}
+
+// etcdLease is guarded by the mutex of its owner, except for the id.
+type etcdLease struct {
+	id    clientv3.LeaseID
+	keys  []string
+	ended bool
+}
+
+func (o *etcdOwner) acquire(ctx context.Context, key string) (err error) {
+	defer func() {
+		if errors.Is(err, rpctypes.ErrTooManyRequests) {
+			o.fleet.rejections.Add(1)
+		}
+	}()
+	ctx, cancel := context.WithTimeout(ctx, o.ttl)
+	defer cancel()
+	l, err := o.lease(ctx)
+	if err != nil {
+		return err
+	}
+	// The second condition takes the key over from an earlier lease of this owner.
+	for _, free := range []clientv3.Cmp{
+		clientv3.Compare(clientv3.CreateRevision(key), "=", 0), clientv3.Compare(clientv3.Value(key), "=", o.value),
+	} {
+		response, err := o.client.Txn(ctx).If(free).Then(clientv3.OpPut(key, o.value, clientv3.WithLease(l.id))).Commit()
+		if err != nil {
+			return err
+		}
+		if response.Succeeded {
+			return o.attach(l, key)
+		}
+	}
+	return fmt.Errorf("%s changed during the acquire", key)
+}
+
+// lease returns the lease for another key. A lease without keys is left to expire.
+func (o *etcdOwner) lease(ctx context.Context) (*etcdLease, error) {
+	o.mu.Lock()
+	l := o.shared
+	o.mu.Unlock()
+	if l != nil {
+		return l, nil
+	}
+	granted, err := o.client.Grant(ctx, int64(o.ttl/time.Second))
+	if err != nil {
+		return nil, err
+	}
+	l = &etcdLease{id: granted.ID}
+	if !o.perHolder {
+		return l, nil
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.shared == nil {
+		o.shared = l
+		o.watchers.Go(func() { o.keepAlive(l) })
+	}
+	return o.shared, nil
+}
+
+func (o *etcdOwner) attach(l *etcdLease, key string) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if l.ended {
+		return rpctypes.ErrLeaseNotFound
+	}
+	l.keys = append(l.keys, key)
+	o.fleet.held.Add(1)
+	if !o.perHolder {
+		o.watchers.Go(func() { o.keepAlive(l) })
+	}
+	return nil
+}
+
+// keepAlive returns when the lease is lost or the client is closed.
+func (o *etcdOwner) keepAlive(l *etcdLease) {
+	// A context that can be cancelled would cost the client another goroutine per lease.
+	if responses, err := o.client.KeepAlive(context.Background(), l.id); err == nil {
+		for open := true; open; {
+			select {
+			case _, open = <-responses:
+			case <-o.client.Ctx().Done():
+				return
+			}
+		}
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	l.ended, o.shared = true, nil
+	for _, key := range l.keys {
+		o.fleet.fenced()
+		o.fleet.requeue(claim{o, key})
+	}
+}
+
+func (o *etcdOwner) Close() error {
+	defer o.watchers.Wait()
+	return o.client.Close()
+}

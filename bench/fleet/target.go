@@ -1,0 +1,88 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+)
+
+type results []result
+
+// find returns nil for a trial that was not run.
+func (all results) find(scenario, system string) *result {
+	for i, r := range all {
+		if r.scenario.name == scenario && r.system == system {
+			return &all[i]
+		}
+	}
+	return nil
+}
+
+// target is a limit on a figure of leasenode. The figure is NaN if its reference is missing.
+type target struct {
+	scenario, text string
+	figure         func(*result) float64
+	min, max       float64
+}
+
+func targets(all results) []target {
+	cpuRatio := func(reference *result) func(*result) float64 {
+		return func(r *result) float64 {
+			if reference == nil || reference.err != nil {
+				return math.NaN()
+			}
+			return r.window.summary().cores / reference.window.summary().cores
+		}
+	}
+	written := func(r *result) float64 { return r.window.summary().written }
+	memory := func(r *result) float64 { return float64(r.samples.summary().memory.Peak) / mib }
+	fences := func(r *result) float64 { return float64(r.samples.summary().fences) }
+	rejections := func(r *result) float64 { return float64(r.window.summary().rejections - r.window[0].rejections) }
+	growth := func(r *result) float64 {
+		half := len(r.window) / 2
+		return float64(r.window[half:].summary().memory.Resident) / float64(r.window[:half].summary().memory.Resident)
+	}
+	return []target{
+		{small, "CPU, relative to etcd with a lease per key", cpuRatio(all.find(small, etcdPerKey)), 0, 0.5},
+		{small, "MB/s written per node", written, 0, 2},
+		{padded, "CPU, relative to leases without attributes", cpuRatio(all.find(small, leasenode)), 0, 1.3},
+		{large, "peak RSS per node, MiB", memory, 0, 350},
+		{endurance, "fences through a snapshot, a full list and a killed leader", fences, 0, 0},
+		{overload, "acquires rejected with twice the capacity offered", rejections, 1, math.Inf(1)},
+		{overload, "fences", fences, 0, 0},
+		{overload, "peak RSS in the second half of the window, relative to the first", growth, 0, 1.1},
+		{outage, "TTLs until all leases are held again", func(r *result) float64 { return r.recovery }, 0, 2},
+	}
+}
+
+// targetTable judges the scenarios that were run. The error lists the missed targets.
+func targetTable(all results) (string, error) {
+	var b strings.Builder
+	var missed []error
+	b.WriteString("## Targets\n\n| scenario | figure | measured | target | result |\n| --- | --- | --- | --- | --- |\n")
+	for _, t := range targets(all) {
+		r := all.find(t.scenario, leasenode)
+		if r == nil {
+			continue
+		}
+		measured, verdict, goal := "", "met", fmt.Sprint("≤ ", t.max)
+		if t.min > 0 {
+			goal = fmt.Sprint("≥ ", t.min)
+		}
+		ok := r.err == nil
+		if !ok {
+			measured = oneLine(r.err.Error())
+		} else if v := t.figure(r); math.IsNaN(v) {
+			verdict = "not compared"
+		} else {
+			measured, ok = strings.TrimSuffix(fmt.Sprintf("%.3f", v), ".000"), t.min <= v && v <= t.max
+		}
+		if !ok {
+			verdict = "**missed**"
+			missed = append(missed, fmt.Errorf("%s: missed the target: %s %s", t.scenario, t.text, goal))
+		}
+		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", t.scenario, t.text, measured, goal, verdict)
+	}
+	return b.String(), errors.Join(missed...)
+}

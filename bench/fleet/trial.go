@@ -1,0 +1,126 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"runtime/debug"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/peer"
+)
+
+// result is the outcome of a trial.
+type result struct {
+	scenario        scenario
+	system, version string
+	// err is why the trial did not complete its scenario.
+	err   error
+	notes []string
+	// samples cover the whole trial; window is the measured part of them.
+	samples, window series
+	// recovery is the time from the end of an outage until all leases were held, in TTLs.
+	recovery float64
+}
+
+// trial runs one scenario on one system.
+type trial struct {
+	config
+	result
+	cluster *peer.Cluster
+	fleet   fleet
+	monitor *monitor
+}
+
+func (t *trial) name() string { return t.scenario.name + "." + t.system }
+
+func (t *trial) note(format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	t.notes = append(t.notes, text)
+	fmt.Fprintf(t.progress, "%s: %s\n", t.name(), text)
+}
+
+func (t *trial) run(ctx context.Context) error {
+	debug.FreeOSMemory() // the garbage of the previous trial is not this one's cost
+	dir, err := os.MkdirTemp(t.dir, "run-"+t.name()+"-")
+	if err != nil {
+		return err
+	}
+	if t.keep {
+		fmt.Fprintln(t.progress, "logs are in", dir)
+	} else {
+		defer func() { _ = os.RemoveAll(dir) }()
+	}
+	if t.system == leasenode {
+		t.cluster, err = peer.StartLeasenode(ctx, peer.Home{Dir: dir}, peer.Leasenode{Binary: t.leasenode})
+	} else {
+		t.cluster, err = peer.StartEtcd(ctx, peer.Home{Dir: dir})
+	}
+	if err != nil {
+		return err
+	}
+	defer func() { _ = t.cluster.Close() }()
+	t.version = t.cluster.Name() + " " + strings.TrimPrefix(t.cluster.Version(), "leasenode ")
+	for i := range t.holders {
+		o, err := t.newOwner(fmt.Sprint("o", i))
+		if err != nil {
+			return err
+		}
+		defer func() { _ = o.Close() }()
+		t.fleet.owners = append(t.fleet.owners, o)
+	}
+	t.fleet.offered.Store(max(1, int64(float64(t.scenario.leases)*t.leaseScale)))
+	t.monitor = newMonitor(t.cluster, &t.fleet)
+
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	wg.Go(func() { t.fleet.run(ctx, t.callers) })
+	wg.Go(func() { t.monitor.sampleLoop(ctx) })
+	wg.Go(func() { t.monitor.progressLoop(ctx, t.progress, t.name()) })
+	return errors.Join(t.measure(ctx), t.cluster.Ended())
+}
+
+// measure runs the scenario. If the leases cannot be acquired, the window is that attempt.
+func (t *trial) measure(ctx context.Context) error {
+	first := 0
+	defer func() {
+		t.samples = t.monitor.sample()
+		t.window = t.samples[first:]
+	}()
+	if err := t.scenario.prepare(t, ctx); err != nil {
+		return err
+	}
+	window := t.scenario.window
+	if t.system != leasenode {
+		window = min(window, etcdWindow)
+	}
+	window = t.scaled(window)
+	if t.profiles != "" && t.system == leasenode {
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() {
+			if err := t.profile(ctx, window); err != nil {
+				fmt.Fprintln(t.progress, "some profiles are missing:", err)
+			}
+		})
+	}
+	first = len(t.monitor.sample()) - 1
+	return t.scenario.observe(t, ctx, window)
+}
+
+// await reports whether done became true within the timeout.
+func await(ctx context.Context, timeout time.Duration, done func() bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for !done() {
+		if !peer.Pause(ctx, pollInterval) {
+			return false
+		}
+	}
+	return true
+}
