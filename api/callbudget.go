@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
@@ -27,6 +28,9 @@ const (
 	// alone. As a share fills up, the largest flow is rejected first. Switches share their buffers like
 	// this: Choudhury and Hahne, "Dynamic queue length thresholds".
 	flowFactor = 4
+	// busyRetryAfter is the retry delay of a call for which there is no room now. Without one, holders
+	// that all acquire again after an outage would give up. Renewals get none: they cannot wait.
+	busyRetryAfter = time.Second
 )
 
 // CallBudget limits the memory for the calls on one node, including queued and forwarded ones, and
@@ -38,7 +42,8 @@ type CallBudget struct {
 
 // budgetShare is a part of a budget.
 type budgetShare struct {
-	limit int64
+	limit      int64
+	retryAfter time.Duration
 
 	mu    sync.Mutex
 	used  int64
@@ -50,7 +55,7 @@ type budgetShare struct {
 func NewCallBudget(bytes uint64) *CallBudget {
 	return &CallBudget{
 		renewals: budgetShare{limit: int64(bytes / renewalShare), flows: map[string]int64{}},
-		others:   budgetShare{limit: int64(bytes - bytes/renewalShare), flows: map[string]int64{}},
+		others:   budgetShare{limit: int64(bytes - bytes/renewalShare), retryAfter: busyRetryAfter, flows: map[string]int64{}},
 	}
 }
 
@@ -96,7 +101,7 @@ func (s *budgetShare) reserve(ctx context.Context, bytes int) (release func(), e
 	defer s.mu.Unlock()
 	if s.flows[name] > flowFactor*(s.limit-s.used-n) {
 		connOf(ctx).noteRejection()
-		return nil, &lease.ExhaustedError{Resource: "bytes for calls of this kind, shared between the clients of this node", Limit: uint64(s.limit)}
+		return nil, &lease.ExhaustedError{Resource: "bytes for calls of this kind, shared between the clients of this node", Limit: uint64(s.limit), RetryAfter: s.retryAfter}
 	}
 	s.used += n
 	s.flows[name] += n
@@ -149,7 +154,7 @@ func (b *CallBudget) reserveWatch(ctx context.Context, size int) (release func()
 func (b *CallBudget) checkHalf(ctx context.Context, kind string) error {
 	if limit := b.others.limit * flowFactor / (flowFactor + 1) / 2; b.others.usedBy(flow.Of(ctx)) > limit {
 		connOf(ctx).noteRejection()
-		return &lease.ExhaustedError{Resource: "bytes for " + kind + " of one client at this node", Limit: uint64(limit)}
+		return &lease.ExhaustedError{Resource: "bytes for " + kind + " of one client at this node", Limit: uint64(limit), RetryAfter: busyRetryAfter}
 	}
 	return nil
 }

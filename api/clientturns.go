@@ -58,11 +58,14 @@ type clientTurns struct {
 }
 
 func newClientTurns() *clientTurns {
-	each := func(most int) *turns.Turns { return turns.New(turns.Limits{Work: most, Waiting: clientWaiting}) }
+	each := func(most int) *turns.Turns {
+		return turns.New(turns.Limits{Work: most, Waiting: clientWaiting, RetryAfter: busyRetryAfter})
+	}
 	processors := max(1, runtime.GOMAXPROCS(0)/2)
 	return &clientTurns{
-		calls: each(clientCalls), renewals: each(clientCalls), polls: each(clientCalls), reads: each(processors),
+		calls: each(clientCalls), polls: each(clientCalls), reads: each(processors),
 		pages: each(processors), listings: each(clientListings), handshakes: each(processors),
+		renewals: turns.New(turns.Limits{Work: clientCalls, Waiting: clientWaiting}),
 	}
 }
 
@@ -113,6 +116,9 @@ func (c *clientTurns) unary(ctx context.Context, req any, info *grpc.UnaryServer
 		return handle(ctx, req)
 	}
 	kind := c.kindOf(info.FullMethod, req)
+	if kind == c.renewals {
+		ctx = flow.WithArrival(ctx)
+	}
 	done, err := kind.Take(ctx, name, weightOf(req))
 	if err != nil {
 		connOf(ctx).noteRejection()

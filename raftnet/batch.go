@@ -14,6 +14,9 @@ type call struct {
 	ctx      context.Context // the caller's: items that are not packed when it ends are dropped
 	items    []item
 	priority priority
+	// arrived is when renewals reached this node, and ttl the TTL of the first.
+	arrived time.Time
+	ttl     time.Duration
 	// lingerUntil is how long the items wait for an entry that is made for other items. Then
 	// they get one of their own. With the zero time they do not wait.
 	lingerUntil time.Time

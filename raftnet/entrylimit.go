@@ -23,17 +23,25 @@ func (c entryCost) itemLimit() int {
 	if c.items < minEntryItems/2 { // its time was mostly overhead
 		return initialEntryItems
 	}
-	fit := int64(c.items) * int64(max(applyTarget, applyWrites*c.write)) / int64(max(c.apply, 1))
-	most := min(max(initialEntryItems, 2*c.items), maxEntryItems)
-	return int(max(minEntryItems, min(fit, int64(most))))
+	return min(c.capacity(), max(initialEntryItems, 2*c.items))
 }
 
+// capacity returns how many items of this cost an entry can have.
+func (c entryCost) capacity() int {
+	fit := int64(c.items) * int64(max(applyTarget, applyWrites*c.write)) / int64(max(c.apply, 1))
+	return int(max(minEntryItems, min(fit, maxEntryItems)))
+}
+
+// fill returns the share of its capacity that the entry used.
+func (c entryCost) fill() float64 { return float64(c.items) / float64(c.capacity()) }
+
 // adaptEntries sets the limit for the next entries, after one with that many items was applied.
-func (n *Node) adaptEntries(items int) {
+func (n *Node) adaptEntries(items int) entryCost {
 	cost := entryCost{items: items}
 	cost.apply, _ = n.applies.last()
 	cost.write, _ = n.writes.last()
 	n.queue.mu.Lock()
 	defer n.queue.mu.Unlock()
 	n.queue.maxItems = cost.itemLimit()
+	return cost
 }

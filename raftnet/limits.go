@@ -25,6 +25,9 @@ type Limits struct {
 	BatchBytes int
 	// QueueBytes limits the mutations that wait to be proposed.
 	QueueBytes int
+	// RenewalLoad is the share of the leader's capacity that renewals may use before it rejects new
+	// leases. The rest is headroom for snapshots and failovers.
+	RenewalLoad float64
 	// PromotionLag is how many entries a learner may lag behind the leader when it is promoted.
 	PromotionLag uint64
 	// MaintenanceInterval is the shortest interval at which a node checks and compacts its state
@@ -39,7 +42,7 @@ type Limits struct {
 func DefaultLimits() Limits {
 	return Limits{
 		AppendEntries: 64, AppendBytes: 4 << 20, CacheEntries: 256, CacheBytes: 16 << 20,
-		BatchBytes: fsm.MaxEntryBytes, QueueBytes: 64 << 20, PromotionLag: 1000,
+		BatchBytes: fsm.MaxEntryBytes, QueueBytes: 64 << 20, RenewalLoad: 0.6, PromotionLag: 1000,
 		MaintenanceInterval: time.Minute, RetireKeys: 256, RetireExamined: 4096,
 	}
 }

@@ -18,6 +18,7 @@ type Metrics struct {
 	rounds          prometheus.Counter
 	failovers       *prometheus.CounterVec
 	handovers       *prometheus.CounterVec
+	rejected        prometheus.Counter
 	retired         prometheus.Counter
 	integrityChecks prometheus.Histogram
 	gauges          []prometheus.Collector
@@ -47,6 +48,9 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	m.retired = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "leasenode_retired_keys_total", Help: "Keys that this node, as the leader, has retired after the time of the setting retire-after-ms.",
 	})
+	m.rejected = prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "leasenode_admission_rejections_total", Help: "Acquires that this node, as the leader, rejected because the cluster was saturated.",
+	})
 	m.integrityChecks = prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name: "leasenode_integrity_check_seconds", Help: "Duration of the periodic integrity checks of the state file that have passed.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 9),
 	})
@@ -59,7 +63,7 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	for _, why := range []grantCause{causeRelease, causeExpiry, causeNamed} {
 		m.handovers.WithLabelValues(string(why))
 	}
-	registry.MustRegister(m.entries, m.mutations, m.commit, m.rounds, m.failovers, m.handovers, m.retired, m.integrityChecks)
+	registry.MustRegister(m.entries, m.mutations, m.commit, m.rounds, m.failovers, m.handovers, m.retired, m.rejected, m.integrityChecks)
 	return m
 }
 
@@ -103,6 +107,12 @@ func (m *Metrics) registerGauges(n *Node) {
 			return 1
 		}
 		return 0
+	})
+	gauge("leasenode_saturation_ratio", "Load of renewals relative to the level at which acquires of new leases are rejected; 0 on followers.", func() float64 {
+		if !n.Leads() {
+			return 0
+		}
+		return n.load.saturation()
 	})
 	gauge("leasenode_term", "Current raft term.", func() float64 { return float64(n.Term()) })
 	gauge("leasenode_applied_index", "Index of the last applied log entry.", func() float64 { return float64(n.cfg.FSM.AppliedIndex()) })

@@ -131,6 +131,9 @@ type Node struct {
 	stores timedStores
 	queue  *proposalQueue
 	waits  *waitQueues
+	// load and retries are for admit.
+	load    *renewalLoad
+	retries retrySchedule
 	// carryOver has planned items that did not fit into the latest entry, for the next one.
 	// Only batchLoop uses it.
 	carryOver []*item
@@ -188,7 +191,7 @@ type Node struct {
 // Open starts the node. If it fails, it closes the transport.
 func Open(cfg Config) (*Node, error) {
 	n := &Node{
-		cfg: cfg, queue: newProposalQueue(cfg.Tuning.QueueBytes), reads: newPendingReads(),
+		cfg: cfg, queue: newProposalQueue(cfg.Tuning.QueueBytes), reads: newPendingReads(), load: newRenewalLoad(cfg.Tuning.RenewalLoad),
 		reopenTerm: make(chan struct{}, 1), leadershipChanged: make(chan struct{}, 1), entryDone: make(chan struct{}, 1), clockAdvanced: make(chan struct{}, 1),
 		committed: newCommittedConfiguration(), changing: make(chan struct{}, 1), snapshotting: make(chan struct{}, 1), started: make(chan struct{}),
 	}

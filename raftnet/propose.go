@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/flow"
 	"github.com/leasenode/leasenode/internal/wakeup"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/peer"
@@ -25,7 +26,7 @@ const slowWrite = 50 * time.Millisecond
 
 // Propose commits mutations, which the caller has validated, and returns their outcomes in
 // order. They may go into different entries. If Propose returns an error, none of them was
-// done: this node is not the leader ([lease.ErrUnavailable]), its queue is full
+// done: this node is not the leader ([lease.ErrUnavailable]), it is saturated or its queue is full
 // ([*lease.ExhaustedError]), or a member does not support them ([*lease.NotSupportedError]).
 //
 // Renewals are proposed first, and the flows of the callers (see [flow.With]) take turns.
@@ -35,8 +36,15 @@ const slowWrite = 50 * time.Millisecond
 func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	bodies := make([][]byte, len(mutations))
 	for i, m := range mutations {
-		if err := n.supports(m.Op.String(), fsm.OperationVersion(m.Op)); err != nil {
-			return nil, err
+		if i == 0 || m.Op != mutations[i-1].Op {
+			if err := n.supports(m.Op.String(), fsm.OperationVersion(m.Op)); err != nil {
+				return nil, err
+			}
+		}
+		if m.Op == lease.OpAcquire {
+			if err := n.admit(ctx, m.Key); err != nil {
+				return nil, err
+			}
 		}
 		bodies[i] = fsm.EncodeMutation(m)
 	}
@@ -46,6 +54,9 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 		if c.items[i].mutation = &mutations[i]; mutations[i].Op != lease.OpRenew {
 			c.priority = priorityNormal
 		}
+	}
+	if len(mutations) > 0 {
+		c.arrived, c.ttl = flow.Arrival(ctx), mutations[0].TTL
 	}
 	return n.propose(ctx, c)
 }
@@ -198,7 +209,8 @@ func (n *Node) proposeEntry() {
 		n.cfg.Metrics.entry(outcome, len(bodies), took)
 		if outcome == entryApplied {
 			n.commits.record(took)
-			n.adaptEntries(len(items))
+			cost := n.adaptEntries(len(items))
+			n.load.record(items, cost.fill(), max(took, n.commits.recent().Median()))
 		}
 	})
 }

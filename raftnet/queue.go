@@ -87,6 +87,11 @@ func (q *proposalQueue) add(c *call) error {
 	if l == nil {
 		l = &lane{name: name}
 	}
+	// While nothing is proposed, each retry would add to the attempts that it replaces. One item
+	// stays, because a lane that has a turn is never empty.
+	for c.priority == priorityRenewal && len(l.items) > 1 && l.items[0].call.ctx.Err() != nil {
+		q.popLocked(l)
+	}
 	if size > 0 && l.bytes+size > q.maxBytes-q.bytes {
 		return &lease.ExhaustedError{Resource: "bytes of waiting requests", Limit: uint64(q.maxBytes)}
 	}

@@ -53,6 +53,9 @@ func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Answer, error) {
 		return lease.Answer{}, n.noQuorum()
 	default:
 	}
+	if err := n.admit(ctx, lp.Mutation.Key); err != nil {
+		return lease.Answer{}, err
+	}
 	p, err := n.waits.join(ctx, lp)
 	if err != nil {
 		return lease.Answer{}, err

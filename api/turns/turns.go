@@ -8,6 +8,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/leasenode/leasenode/lease"
 )
@@ -27,6 +28,8 @@ type Limits struct {
 	Work int
 	// Waiting is how much may wait for its turn. More is refused.
 	Waiting int
+	// RetryAfter is the retry delay for work beyond that.
+	RetryAfter time.Duration
 }
 
 type client struct {
@@ -60,7 +63,7 @@ func (t *Turns) Take(ctx context.Context, name string, weight int) (done func(),
 	}
 	if len(c.waiting) >= t.limits.Waiting {
 		t.mu.Unlock()
-		return nil, &lease.ExhaustedError{Resource: "calls of one client that wait for their turn at this node", Limit: uint64(t.limits.Waiting)}
+		return nil, &lease.ExhaustedError{Resource: "calls of one client that wait for their turn at this node", Limit: uint64(t.limits.Waiting), RetryAfter: t.limits.RetryAfter}
 	}
 	w := &turnRequest{weight, make(chan struct{})}
 	c.waiting = append(c.waiting, w)

@@ -222,6 +222,14 @@ groups:
 
   - name: leasenode-limits
     rules:
+      - alert: LeasenodeSaturation
+        expr: max by (cluster) (avg_over_time(leasenode_saturation_ratio[2m])) > 0.7
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Cluster {{ $labels.cluster }} is {{ $value | humanizePercentage }} saturated: at 100%, new leases are rejected'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodesaturation
+
       - alert: LeasenodeKeys
         expr: max by (cluster) (leasenode_keys) / (max by (cluster) (leasenode_max_keys) > 0) > 0.8
         for: 10m

@@ -716,3 +716,22 @@ tests:
       - eval_time: 22m
         alertname: LeasenodeRestoring
         exp_alerts: []
+
+  - name: saturation alerts before acquires are rejected, but not for a spike
+    interval: 1m
+    input_series:
+      - series: 'leasenode_saturation_ratio{job="leasenode",cluster="c",instance="n1"}'
+        values: '0.5x4 1.6 0.5x3 0.75x10'
+      - series: 'leasenode_saturation_ratio{job="leasenode",cluster="c",instance="n2"}'
+        values: '0x20'
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: LeasenodeSaturation
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: LeasenodeSaturation
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: c}
+            exp_annotations:
+              summary: 'Cluster c is 75% saturated: at 100%, new leases are rejected'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodesaturation

@@ -6,6 +6,7 @@ package flow
 import (
 	"context"
 	"strings"
+	"time"
 )
 
 // AddressPrefix begins the name of a flow that is a source address.
@@ -39,4 +40,19 @@ func Park(ctx context.Context) {
 	if release, ok := ctx.Value(parkKey{}).(func()); ok {
 		release()
 	}
+}
+
+type arrivalKey struct{}
+
+// WithArrival returns a context for a call that arrives now, and may have to wait for its turn.
+func WithArrival(ctx context.Context) context.Context {
+	return context.WithValue(ctx, arrivalKey{}, time.Now())
+}
+
+// Arrival returns the time of [WithArrival], or else the current time.
+func Arrival(ctx context.Context) time.Time {
+	if at, ok := ctx.Value(arrivalKey{}).(time.Time); ok {
+		return at
+	}
+	return time.Now()
 }

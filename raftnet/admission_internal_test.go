@@ -1,0 +1,82 @@
+package raftnet
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// loadOf returns the load after 10 s of full entries, each with one item of each lane.
+func loadOf(lanes ...laneName) *renewalLoad {
+	l := newRenewalLoad(DefaultLimits().RenewalLoad)
+	for range 200 {
+		var items []*item
+		for _, name := range lanes {
+			c := callOf(name, 1, 1)
+			c.arrived = time.Now()
+			items = append(items, &c.items[0])
+		}
+		time.Sleep(50 * time.Millisecond)
+		l.record(items, 1, 50*time.Millisecond)
+	}
+	return l
+}
+
+func TestWhoseLoadClosesAdmission(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		flood := laneName{priorityRenewal, "flood"}
+		if l := loadOf(flood); l.saturationFor("flood") < 1 || l.saturationFor("other") >= 1 {
+			t.Errorf("one flood: %.2f for itself, %.2f for others", l.saturationFor("flood"), l.saturationFor("other"))
+		}
+		if s := loadOf(flood, laneName{priorityNormal, "acquires"}).saturation(); s >= 1 {
+			t.Errorf("entries that are full because of acquires: %.2f", s)
+		}
+		var fleet []laneName
+		for i := range 20 {
+			fleet = append(fleet, laneName{priorityRenewal, fmt.Sprint(i)})
+		}
+		l := loadOf(fleet...)
+		if s := l.saturationFor("newcomer"); s < 1 {
+			t.Errorf("many flows: %.2f for a newcomer", s)
+		}
+		time.Sleep(time.Minute)
+		if s := l.saturation(); s > 0.1 || len(l.flows) > 0 {
+			t.Errorf("after a minute without load: %.2f, with %d flows", s, len(l.flows))
+		}
+	})
+}
+
+func TestRetryDelaysGrowWithTheRejectedCallers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s retrySchedule
+		for callers, want := range map[int]time.Duration{100: time.Second, 20_000: 10 * time.Second, 100_000: maxRetryAfter} {
+			var got time.Duration
+			for range callers {
+				got = s.next()
+			}
+			if got != want {
+				t.Errorf("the last of %d callers waits %v, want %v", callers, got, want)
+			}
+			time.Sleep(got)
+		}
+	})
+}
+
+func TestAbandonedRenewalsDoNotPileUpInAStall(t *testing.T) {
+	q := newProposalQueue(1000)
+	for attempt := range 100 {
+		c := callOf(laneName{priority: priorityRenewal}, 10, 10)
+		ctx, cancel := context.WithCancel(c.ctx)
+		c.ctx = ctx
+		err := q.add(c)
+		cancel()
+		if err != nil {
+			t.Fatalf("attempt %d: %v", attempt, err)
+		}
+	}
+	if items := q.takeBatch(1000); len(items) > 0 || q.size() > 0 {
+		t.Errorf("%d items are proposed, and %d bytes are left", len(items), q.size())
+	}
+}

@@ -1,0 +1,116 @@
+package raftnet_test
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/flow"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func (m *member) saturation(t *testing.T) float64 {
+	t.Helper()
+	return m.metric(t, "leasenode_saturation_ratio", "").GetGauge().GetValue()
+}
+
+// renewals are batches that are sent every 100 ms, and wait for delay before they are proposed.
+type renewals struct {
+	size  int
+	delay time.Duration
+}
+
+// sendUntil sends batches until done returns true, or for 5 s.
+func (r renewals) sendUntil(l *member, done func() bool) {
+	batch := slices.Repeat([]lease.Mutation{{Op: lease.OpRenew, Key: "r", Owner: "o", Epoch: 1, TTL: time.Second}}, r.size)
+	var all sync.WaitGroup
+	defer all.Wait()
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	for ; ctx.Err() == nil && !done(); time.Sleep(100 * time.Millisecond) {
+		all.Go(func() {
+			ctx := flow.WithArrival(ctx)
+			time.Sleep(r.delay)
+			_, _ = l.Propose(ctx, batch)
+		})
+	}
+}
+
+func (m *member) rejects(t *testing.T, key string) {
+	t.Helper()
+	if _, err := m.do(acquire(key, "new", time.Hour)); lease.RetryAfter(err) < time.Second {
+		t.Errorf("acquire %q at saturation %.2f: %v, want a rejection with a retry delay", key, m.saturation(t), err)
+	}
+}
+
+func TestASaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+		granted := acquire("k", "first", time.Hour)
+		granted.RequestID = "id"
+		l.must(t, granted)
+		l.must(t, acquire("old", "o", time.Second))
+		time.Sleep(11 * time.Second)
+		l.must(t, acquire("recent", "o", time.Second))
+		late := renewals{size: 1, delay: 100 * time.Millisecond}
+		late.sendUntil(l, func() bool { return l.saturation(t) > 1.2 })
+
+		entries := l.entries(t, "applied")
+		l.rejects(t, "new")
+		l.rejects(t, "old")
+		if _, err := l.Wait(t.Context(), lease.Poll{Mutation: acquire("new", "o", time.Hour), Wait: time.Second}); lease.RetryAfter(err) == 0 {
+			t.Errorf("wait for a free key: %v", err)
+		}
+		if n := l.metric(t, "leasenode_admission_rejections_total", "").GetCounter().GetValue(); n != 3 || l.entries(t, "applied") > entries+1 {
+			t.Errorf("%v rejections took %d entries", n, l.entries(t, "applied")-entries)
+		}
+		if a := l.must(t, granted); a.Record.Epoch != 1 {
+			t.Errorf("the retry of a granted acquire: %+v", a)
+		}
+		l.must(t, acquire("recent", "successor", time.Second))
+		if _, err := l.Propose(flow.With(t.Context(), "other"), []lease.Mutation{acquire("other", "o", time.Hour)}); err != nil {
+			t.Errorf("another flow: %v", err)
+		}
+
+		late.sendUntil(l, func() bool { return false })
+		l.rejects(t, "recent")
+		waiter := l.poll("waiter", time.Second, 0)
+		l.must(t, release("first", 1))
+		waiter.granted(t, "waiter", 2)
+
+		time.Sleep(4 * time.Second) // a dip
+		l.rejects(t, "new")
+		time.Sleep(8 * time.Second)
+		l.must(t, acquire("new", "o", time.Hour))
+	})
+}
+
+func TestSlownessSaturatesOnlyUnderLoad(t *testing.T) {
+	disks := func(c *cluster) { slowDisks(500*time.Millisecond, c.members...) }
+	stall := func(c *cluster) {
+		for _, m := range c.others(c.leader()) {
+			time.AfterFunc(3*time.Second, m.log.hang())
+		}
+	}
+	for name, tc := range map[string]struct {
+		slow      func(*cluster)
+		size      int
+		saturates bool
+	}{
+		"disks":            {slow: disks, size: 20},
+		"links":            {slow: func(c *cluster) { c.setRoundTrip(600*time.Millisecond, c.members...) }, size: 20},
+		"stall":            {slow: stall, size: 20},
+		"disks under load": {slow: disks, size: 1000, saturates: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+				tc.slow(c)
+				renewals{size: tc.size}.sendUntil(l, func() bool { return l.saturation(t) > 1.05 })
+				if s := l.saturation(t); tc.saturates && s < 1 || !tc.saturates && s > 0.7 {
+					t.Errorf("the saturation is %.2f", s)
+				}
+			})
+		})
+	}
+}

@@ -1,0 +1,125 @@
+package raftnet
+
+import (
+	"math"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/flow"
+)
+
+const (
+	// loadWindow is the time constant of the average load.
+	loadWindow = 2 * time.Second
+	// peakWindow is the time constant with which a peak of that average fades. A lease that is
+	// admitted in a dip stays, so without it the load would ratchet up.
+	peakWindow = 20 * time.Second
+	// loadInterval is the shortest time between two updates of the peaks.
+	loadInterval = 100 * time.Millisecond
+	// maxEntryTime limits the weight of one entry, so that a stall is not taken for load.
+	maxEntryTime = time.Second
+	// otherCost is the approximate cost of any other mutation, in renewals.
+	otherCost = 4
+	// A renewal is late if it takes normalCommits commits plus one lateShare of its TTL, or plus
+	// minLate if that is more.
+	normalCommits = 4
+	lateShare     = 10
+	minLate       = 100 * time.Millisecond
+)
+
+// renewalLoad measures the share of the leader's capacity that renewals use: the time spent on each
+// entry, weighted by how full of renewals it was, or by how late they were if that is more.
+//
+// Time alone would not do, because a slow disk is always busy with nearly empty entries. Lateness alone
+// rises only when no headroom is left, but it reveals bottlenecks ahead of the proposal queue.
+//
+// It is safe for concurrent use.
+type renewalLoad struct {
+	limit float64 // [Limits].RenewalLoad
+
+	mu               sync.Mutex
+	flows            map[string]float64 // the average load of each flow
+	applied, updated time.Time          // of the latest entry, and of the peaks
+	// peak is that of all flows. In sharedPeak, the heaviest flow counts as at most half of the limit,
+	// so that it cannot saturate the cluster for the others.
+	peak, sharedPeak float64
+	heaviest         string
+}
+
+func newRenewalLoad(limit float64) *renewalLoad {
+	return &renewalLoad{limit: limit, flows: map[string]float64{}}
+}
+
+// record adds an entry that was just applied. fill is [entryCost.fill], and commit the commit latency.
+func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) {
+	renewals, cost := map[*call]int{}, 0
+	for _, it := range items {
+		if it.call.priority == priorityRenewal {
+			renewals[it.call]++
+			cost++
+		} else {
+			cost += otherCost
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := time.Now()
+	l.updateLocked(now)
+	var busy time.Duration
+	for c := range renewals {
+		busy = max(busy, now.Sub(c.arrived))
+	}
+	weight := (1 - decay(min(busy, now.Sub(l.applied), maxEntryTime), loadWindow)) / float64(cost)
+	l.applied = now
+	for c, count := range renewals {
+		delay := now.Sub(c.arrived) - normalCommits*commit
+		late := float64(delay) / float64(max(c.ttl/lateShare, minLate))
+		l.flows[flow.Of(c.ctx)] += weight * float64(count) * min(1, max(fill, late))
+	}
+}
+
+// updateLocked ages the averages and the peaks.
+func (l *renewalLoad) updateLocked(now time.Time) {
+	elapsed := now.Sub(l.updated)
+	if elapsed < loadInterval {
+		return
+	}
+	l.updated = now
+	var total, most float64
+	kept := decay(elapsed, loadWindow)
+	for name, load := range l.flows {
+		if total += load; load > most {
+			most, l.heaviest = load, name
+		}
+		const negligible = 1e-9
+		if l.flows[name] = load * kept; load*kept < negligible {
+			delete(l.flows, name)
+		}
+	}
+	kept = decay(elapsed, peakWindow)
+	l.peak = kept * max(l.peak, total)
+	l.sharedPeak = kept * max(l.sharedPeak, total-most+min(most, l.limit/2))
+}
+
+func decay(elapsed, window time.Duration) float64 {
+	return math.Exp(-float64(elapsed) / float64(window))
+}
+
+// saturation returns the load as a multiple of the limit.
+func (l *renewalLoad) saturation() float64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.updateLocked(time.Now())
+	return l.peak / l.limit
+}
+
+// saturationFor returns the saturation that applies to the acquires of a flow.
+func (l *renewalLoad) saturationFor(name string) float64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.updateLocked(time.Now())
+	if name == l.heaviest {
+		return l.peak / l.limit
+	}
+	return l.sharedPeak / l.limit
+}
