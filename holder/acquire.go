@@ -14,7 +14,7 @@ import (
 
 // Acquire acquires key. If the key is held, it returns a [*lease.HeldError] at once;
 // [Holder.Await] waits instead. While the store cannot be reached, it retries until ctx ends.
-// It also retries a [*lease.ExhaustedError] that has a RetryAfter, after that time.
+// It also retries a [*lease.ExhaustedError] that has a RetryAfter, no sooner than that.
 // All tries have one request id, so that the key is granted only once.
 //
 // Errors: a [*lease.HeldError], also if this holder has the key already; a [*lease.LostError] if
@@ -108,6 +108,7 @@ type acquisition struct {
 	req     lease.AcquireRequest
 	since   time.Time
 	asked   time.Time // when the latest call began
+	paced   bool      // it was told to retry later, and not admitted since
 	failed  int       // failures in a row
 	unknown error     // of the latest call with an unknown outcome
 }
@@ -129,6 +130,10 @@ func (q *acquisition) ask(ctx context.Context) (*Lease, error) {
 	answer, err := h.store.Acquire(bounded, q.req)
 	cancel()
 	t.finished(err)
+	if q.paced && (err == nil || lease.CodeOf(err) == lease.CodeHeld) {
+		q.paced = false
+		h.pacer.Admitted()
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -220,7 +225,8 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 		if errors.Is(err, lease.ErrOutcomeUnknown) {
 			q.unknown = err
 		}
-		if !retry.Sleep(ctx, retry.Requested(err)) {
+		q.paced = true
+		if !q.holder.pacer.Wait(ctx, err) {
 			return retry.GiveUp(ctx, err, q.unknown)
 		}
 		return nil

@@ -32,6 +32,7 @@ type Holder struct {
 	untimed atomic.Bool
 	// availability logs whether the store serves the calls of this holder.
 	availability retry.Availability
+	pacer        *retry.Pacer
 
 	changes        *changes
 	wake           chan struct{}   // has a token if the schedule has an earlier check
@@ -71,8 +72,8 @@ func New(store lease.Store, config Config) (*Holder, error) {
 		store: store, config: config, timing: timing{ttl: config.TTL, margin: config.Margin},
 		clock: config.Clock, log: logqueue.New(config.Logger), changes: startChanges(config.OnChange),
 		wake: make(chan struct{}, 1), stop: make(chan struct{}), leases: map[*Lease]struct{}{},
-		bulkRequests: make(chan struct{}, maxBulkRequests),
-		working:      map[*Lease]struct{}{}, returned: make(chan struct{}, 1), late: map[*Lease]error{},
+		bulkRequests: make(chan struct{}, maxBulkRequests), pacer: retry.NewPacer(),
+		working: map[*Lease]struct{}{}, returned: make(chan struct{}, 1), late: map[*Lease]error{},
 	}
 	h.availability.Log = h.log
 	h.fenced.log = h.log

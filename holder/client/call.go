@@ -18,6 +18,8 @@ import (
 const (
 	// maxOpenAttempts limits the concurrent attempts of one call.
 	maxOpenAttempts = 8
+	// bulkSkippedPauses makes the pauses of a bulk call start at 77 ms.
+	bulkSkippedPauses = 15
 	// silenceInterval is how often an attempt without a response is reported.
 	silenceInterval = 2 * time.Second
 )
@@ -62,7 +64,10 @@ type exchange[R any] struct {
 func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
-	x := &exchange[R]{rpc: *r, route: route{among: r.among, began: time.Now()}, conns: c, cancel: cancel, results: make(chan attemptResult[R], 1)}
+	x := &exchange[R]{rpc: *r, route: route{among: r.among, hedgeCost: 1, began: time.Now()}, conns: c, cancel: cancel, results: make(chan attemptResult[R], 1)}
+	if r.bulk {
+		x.hedgeCost, x.failures = bulkHedgeCost, bulkSkippedPauses
+	}
 	first, err := c.begin(&x.route)
 	if err != nil {
 		return resp, retry.GiveUp(ctx, err, r.unknown)
@@ -125,7 +130,7 @@ func (x *exchange[R]) send(ctx context.Context, a *attempt) attemptResult[R] {
 }
 
 func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
-	if x.toLeader() {
+	if x.toLeader() && !x.bulk {
 		return x.conns.hedges.delay(ctx, minHedgeDelay)
 	}
 	return x.conns.hedges.delay(ctx, patientHedgeDelay)

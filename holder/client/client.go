@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/logqueue"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -189,6 +190,7 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 	outcomes, err := mutateBatch(ctx, c, &rpc[*leasepb.BatchRenewResponse]{
 		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
 		do:        method(service.BatchRenew, p),
+		bulk:      retry.Bulk(len(reqs)),
 		onTry: func(err error) {
 			for _, req := range reqs {
 				if req.OnTry != nil {

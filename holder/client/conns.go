@@ -38,6 +38,7 @@ type conns struct {
 	traceparent  func(ctx context.Context) string // nil if nothing is traced
 	pin          pin
 	hedges       hedgePolicy
+	pacer        *retry.Pacer // for waits
 
 	mu           sync.Mutex
 	open         map[string]*link       // the current link of each address
@@ -79,7 +80,7 @@ const (
 var errClientClosed = fmt.Errorf("the client is closed: %w", lease.ErrUnavailable)
 
 func newConns(endpoints []string, options []Option) (*conns, error) {
-	c := &conns{endpoints: endpoints, open: map[string]*link{}, links: map[*link]struct{}{}, long: map[string][]*longConn{}, backoffs: map[string]addressBackoff{}}
+	c := &conns{pacer: retry.NewPacer(), endpoints: endpoints, open: map[string]*link{}, links: map[*link]struct{}{}, long: map[string][]*longConn{}, backoffs: map[string]addressBackoff{}}
 	c.lifetime, c.end = context.WithCancel(context.Background())
 	c.availability.Log = logqueue.New(nil)
 	c.clock = clock.New()

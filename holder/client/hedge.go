@@ -14,8 +14,8 @@ const (
 	minHedgeDelay   = 100 * time.Millisecond
 	firstHedgeDelay = 250 * time.Millisecond
 	maxHedgeDelay   = 5 * time.Second
-	// patientHedgeDelay is the minimum for polls and for calls that any node can serve. The latency
-	// of lease operations says little about them.
+	// patientHedgeDelay is the minimum for polls, bulk calls and calls that any node can serve. The
+	// latency of other lease operations says little about them.
 	patientHedgeDelay = time.Second
 
 	// The hedge budget is a token bucket, as in gRPC's proposal A6. It also refills with time,
@@ -23,6 +23,8 @@ const (
 	hedgeBurst      = 10
 	hedgesPerCall   = 0.1
 	hedgesPerSecond = 1
+	// bulkHedgeCost is in tokens. Bulk calls are so few that one token each would hedge them all.
+	bulkHedgeCost = 5
 )
 
 // hedgePolicy decides when a client sends a further attempt while one is open. It is safe for
@@ -57,15 +59,15 @@ func (p *hedgePolicy) delay(ctx context.Context, floor time.Duration) time.Durat
 	return min(max(delay, floor), max(retry.MinTry, retry.TimeLeft(ctx)/3))
 }
 
-// spend takes a token for a hedge, and reports whether there was one.
-func (p *hedgePolicy) spend() bool {
+// spend takes the tokens for a hedge, and reports whether there were enough.
+func (p *hedgePolicy) spend(tokens float64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
 	p.spent, p.refilled = max(0, p.spent-now.Sub(p.refilled).Seconds()*hedgesPerSecond), now
-	if p.spent+1 > hedgeBurst {
+	if p.spent+tokens > hedgeBurst {
 		return false
 	}
-	p.spent++
+	p.spent += tokens
 	return true
 }

@@ -85,3 +85,11 @@ func (w *wait) deliver(ctx context.Context, r pollResult) {
 	case <-ctx.Done():
 	}
 }
+
+// noteAdmitted records that a poll was granted or queued.
+func (w *wait) noteAdmitted() {
+	if w.paced {
+		w.paced = false
+		w.client.conns.pacer.Admitted()
+	}
+}

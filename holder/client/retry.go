@@ -40,6 +40,8 @@ type rpc[R any] struct {
 	among func() []string
 	// onTry is called for each attempt that was not served, or stays silent. May be nil.
 	onTry func(error)
+	// bulk makes hedges and retries rarer: see [retry.Bulk].
+	bulk bool
 	// quiet keeps the call out of the outage log.
 	quiet bool
 	// unknown is the error of the latest attempt whose outcome is unknown. May be nil.
@@ -92,7 +94,7 @@ func (t timed[R, T]) GetLeader() *leasepb.Leader { return t.resp.GetLeader() }
 func callTimed[R answered, T any](ctx context.Context, c *Client, r *rpc[R], now func() T) (R, T, error) {
 	r.effect = wire.Mutates
 	outer := rpc[timed[R, T]]{
-		operation: r.operation, effect: r.effect, onTry: r.onTry, unknown: r.unknown,
+		operation: r.operation, effect: r.effect, onTry: r.onTry, bulk: r.bulk, unknown: r.unknown,
 		do: func(ctx context.Context, conn grpc.ClientConnInterface) (timed[R, T], error) {
 			sent := now()
 			resp, err := r.do(ctx, conn)

@@ -27,12 +27,13 @@ type link struct {
 
 // route is where one call has sent its attempts.
 type route struct {
-	among    func() []string // as in rpc
-	began    time.Time
-	open     []*attempt
-	tried    []string      // addresses, the most recent last
-	retrying bool          // the next attempt replaces one that failed
-	delay    time.Duration // the current hedge delay
+	among     func() []string // as in rpc
+	hedgeCost float64         // in tokens
+	began     time.Time
+	open      []*attempt
+	tried     []string      // addresses, the most recent last
+	retrying  bool          // the next attempt replaces one that failed
+	delay     time.Duration // the current hedge delay
 }
 
 func (r *route) toLeader() bool { return r.among == nil }
@@ -54,7 +55,7 @@ func (c *conns) begin(r *route) (*attempt, error) {
 		}
 		// Leaving a silent node adds no load to those that work.
 		hedge := !r.retrying && slices.ContainsFunc(r.open, func(a *attempt) bool { return !a.link.silent })
-		if hedge && !c.hedges.spend() {
+		if hedge && !c.hedges.spend(r.hedgeCost) {
 			break
 		}
 		if redial {

@@ -49,6 +49,7 @@ type wait struct {
 	held     *lease.HeldError
 	// throttled is the result of the latest poll if that has a retry delay.
 	throttled error
+	paced     bool // a poll was throttled, and none was admitted since
 	// unknownPoll is the newest poll with an unknown outcome. Older ones say nothing about it.
 	unknownPoll int
 	// unserved is the error of the latest poll that was not served. Polls set it themselves,
@@ -137,7 +138,7 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Answer, error) {
 				if done {
 					return answer, err
 				}
-				w.scheduleNext(next, r)
+				w.scheduleNext(pollCtx, next, r)
 			}
 			if w.inFlight == 0 && time.Until(w.end) < minPoll { // the timer may have fired before
 				return lease.Answer{}, w.timedOut()
@@ -164,13 +165,19 @@ func (w *wait) nextLength(ctx context.Context) time.Duration {
 // planned if there may be no poll at the leader. A newest poll that ends early was replaced: by a
 // store that keeps the poll that arrived last, or by another caller with the same request id.
 // Leaders keep the newest, so the polls of one wait cannot replace each other for ever.
-func (w *wait) scheduleNext(next *time.Timer, r pollResult) {
+func (w *wait) scheduleNext(ctx context.Context, next *time.Timer, r pollResult) {
 	stranded := r.unserved != nil && r.conn.addr == w.sentTo // the newest poll is at a node that does not serve
 	switch {
 	case r.number < w.sent && w.sent >= w.attempt && !stranded: // a newer poll is in flight, or has set the time
 	case w.throttled != nil:
-		w.begins = true
-		next.Reset(min(retry.Requested(w.throttled), time.Until(w.end)))
+		w.begins, w.paced = true, true
+		next.Reset(time.Until(w.end))
+		rejection := w.throttled
+		w.polls.Go(func() { // meanwhile an older poll may be granted
+			if w.client.conns.pacer.Wait(ctx, rejection) {
+				next.Reset(0)
+			}
+		})
 	case w.failures > 0:
 		w.begins = true
 		next.Reset(retry.Backoff(w.failures, retry.MaxPause))
@@ -217,6 +224,7 @@ func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Answer, err error, done bool) {
 	a, conns := w.rpc(), w.client.conns
 	if r.failed == nil {
+		w.noteAdmitted()
 		conns.noteAnswer(r.conn.addr, wire.LeaderFromProto(r.resp.GetLeader()))
 		answer, err = wire.AnswerFromProto(r.resp.GetAnswer())
 		if err != nil {
@@ -237,6 +245,7 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 	switch {
 	case errors.As(err, &held):
 		conns.noteAnswer(r.conn.addr, wire.LeaderOf(r.failed))
+		w.noteAdmitted()
 		w.failures, w.held = 0, held
 		if r.number >= w.unknownPoll {
 			w.unknown = nil

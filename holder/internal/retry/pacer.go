@@ -1,0 +1,65 @@
+package retry
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+const minSpacing, maxSpacing = time.Millisecond, time.Second
+
+// Pacer spaces the retries of acquires that an overloaded cluster has rejected, so that their rate
+// does not grow with the number of keys. Each rejection doubles the spacing, and each admitted retry
+// halves it. It is safe for concurrent use.
+type Pacer struct {
+	turn chan time.Time // has the time of the latest retry, unless a caller waits for the next
+
+	mu      sync.Mutex
+	spacing time.Duration
+}
+
+// NewPacer returns a pacer that has seen no rejection.
+func NewPacer() *Pacer {
+	p := &Pacer{turn: make(chan time.Time, 1)}
+	p.turn <- time.Time{}
+	return p
+}
+
+// Wait returns true when it is time to retry after rejection, or false if ctx ends first. A quota
+// may concern one key only, so its rejections wait only for the [Requested] pause.
+func (p *Pacer) Wait(ctx context.Context, rejection error) bool {
+	if limit, ok := errors.AsType[*lease.ExhaustedError](rejection); ok && limit.Quota != "" {
+		return Sleep(ctx, Requested(rejection))
+	}
+	p.mu.Lock()
+	p.spacing = min(max(2*p.spacing, minSpacing), maxSpacing)
+	p.mu.Unlock()
+	return Sleep(ctx, Requested(rejection)) && p.awaitTurn(ctx)
+}
+
+func (p *Pacer) awaitTurn(ctx context.Context) bool {
+	select {
+	case latest := <-p.turn:
+		p.mu.Lock()
+		next := latest.Add(p.spacing)
+		p.mu.Unlock()
+		ok := Sleep(ctx, time.Until(next))
+		if ok {
+			latest = time.Now()
+		}
+		p.turn <- latest
+		return ok
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// Admitted records that a retry was granted, or found its key held.
+func (p *Pacer) Admitted() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.spacing /= 2
+}
