@@ -25,7 +25,7 @@ const pendingBytes = "leasenode_watch_send_pending_bytes"
 func large(round, n int) (changes []eventlog.RecordChange) {
 	for i := range n {
 		c := granted(fmt.Sprintf("k/%03d", i), map[string]string{"a": strings.Repeat("x", 4000)})
-		c.Before, c.After.Epoch = c.After, uint64(round)
+		c.Before, c.After.Epoch = new(*c.After), uint64(round)
 		changes = append(changes, c)
 	}
 	return changes

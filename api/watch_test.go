@@ -64,7 +64,7 @@ func (f *fakeNode) happen(changes ...eventlog.RecordChange) uint64 {
 		if !found {
 			f.records = slices.Insert(f.records, at, lease.Record{})
 		}
-		f.records[at] = c.After
+		f.records[at] = *c.After
 		if c.Op == lease.OpRetire {
 			f.records = slices.Delete(f.records, at, at+1)
 		}
@@ -74,7 +74,7 @@ func (f *fakeNode) happen(changes ...eventlog.RecordChange) uint64 {
 }
 
 func granted(key string, attributes map[string]string) eventlog.RecordChange {
-	return eventlog.RecordChange{Op: lease.OpAcquire, Before: lease.Record{Key: key}, After: lease.Record{Key: key, Owner: "o", Epoch: 1, LeaseUntil: at(1_000_000_000), Attributes: attributes}}
+	return eventlog.RecordChange{Op: lease.OpAcquire, After: &lease.Record{Key: key, Owner: "o", Epoch: 1, LeaseUntil: at(1_000_000_000), Attributes: attributes}}
 }
 
 func (n *running) watch(t *testing.T, req *leasepb.WatchRequest) grpc.ServerStreamingClient[leasepb.WatchResponse] {
@@ -131,7 +131,7 @@ func TestWatchTellsItsPositionAtOnceAndWhenNothingHappens(t *testing.T) {
 		t.Errorf("began with %+v", u)
 	}
 	n.happen(granted("k", map[string]string{"a": "b"}))
-	if u := take(t, stream); u.Position != position(2) || len(u.Events) != 1 || !reflect.DeepEqual(u.Events[0].Record, granted("k", map[string]string{"a": "b"}).After) {
+	if u := take(t, stream); u.Position != position(2) || len(u.Events) != 1 || !reflect.DeepEqual(u.Events[0].Record, *granted("k", map[string]string{"a": "b"}).After) {
 		t.Errorf("got %+v", u)
 	}
 	n.happen()
@@ -270,7 +270,7 @@ func TestListingIsOneState(t *testing.T) {
 			pages++
 			again := func(key string, epoch uint64) eventlog.RecordChange {
 				c := granted(key, nil)
-				c.Before, c.After.Epoch = c.After, epoch
+				c.Before, c.After.Epoch = new(*c.After), epoch
 				if key == "k/0000" {
 					c.Op = lease.OpRenew
 				}
@@ -303,7 +303,7 @@ func TestListingIsOneState(t *testing.T) {
 	// The last page was of the state before the change that followed it.
 	want := map[string]lease.Record{}
 	for _, c := range changes {
-		want[c.After.Key] = c.After
+		want[c.After.Key] = *c.After
 	}
 	want["k/0001"] = lease.Record{Key: "k/0001"} // retired since it was listed
 	for i := 1; i < pages; i++ {
@@ -312,7 +312,7 @@ func TestListingIsOneState(t *testing.T) {
 			r.Epoch = uint64(i + 1)
 			want[key] = r
 		}
-		want[fmt.Sprintf("k/0000/%d", i)] = granted(fmt.Sprintf("k/0000/%d", i), nil).After
+		want[fmt.Sprintf("k/0000/%d", i)] = *granted(fmt.Sprintf("k/0000/%d", i), nil).After
 	}
 	if u.Position != position(uint64(pages)) || !maps.EqualFunc(records, want, func(a, b lease.Record) bool { return reflect.DeepEqual(a, b) }) {
 		t.Errorf("at %v: %d records, want %d", u.Position, len(records), len(want))

@@ -4,8 +4,9 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/leasenode/leasenode/fsm/query"
 	"go.etcd.io/bbolt"
+
+	"github.com/leasenode/leasenode/fsm/query"
 )
 
 // appliedView lets readers see applied entries that are not in the state file yet, and
@@ -19,24 +20,28 @@ type appliedView struct {
 	values map[string][]byte
 }
 
-// publish makes an applied batch visible.
-func (v *appliedView) publish(m meta, b appliedBatch) {
+// publish makes records and m visible. It calls update, which changes the renewal buffer, under the
+// lock.
+func (v *appliedView) publish(m meta, changed []*bufferedRecord, update func()) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.meta = m
-	for _, d := range b.digests {
-		v.kept.add(d)
+	if m.index > v.meta.index {
+		v.kept.add(m.digest())
 	}
-	for _, r := range b.changed {
+	v.meta = m
+	for _, r := range changed {
 		v.values[r.key] = r.value
 	}
+	update()
 }
 
-// committed drops the values, since the state file has them.
-func (v *appliedView) committed() {
+// committed drops the values, since the state file has them. It calls use, which may swap the
+// state file, under the lock.
+func (v *appliedView) committed(use func()) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.values = make(map[string][]byte, len(v.values))
+	use()
 }
 
 // replace replaces the state by that of m. It calls use, which swaps the state file, under
@@ -72,8 +77,9 @@ func (f *FSM) lookUp(keys []string, found func(i int, value []byte) error) (meta
 	}
 	defer f.endUse(s)
 	m, values, buffered := f.applied.meta, make([][]byte, len(keys)), make([]bool, len(keys))
-	missing := 0
+	partial, missing := make([]*stored, len(keys)), 0
 	for i, key := range keys {
+		partial[i] = s.renewals.get(key)
 		if values[i], buffered[i] = f.applied.values[key]; !buffered[i] {
 			missing++
 		}
@@ -95,7 +101,7 @@ func (f *FSM) lookUp(keys []string, found func(i int, value []byte) error) (meta
 		if !buffered[i] {
 			values[i] = bucket(tx, recordsBucket).Get([]byte(key))
 		}
-		if err := found(i, values[i]); err != nil {
+		if err := found(i, overlayValue(values[i], partial[i])); err != nil {
 			return meta{}, err
 		}
 	}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -16,6 +17,8 @@ import (
 type records interface {
 	// record returns the stored record of key, or nil if it was never granted.
 	record(key string) (*stored, error)
+	// partial returns the partial record of key if there is one, which is enough for a renewal.
+	partial(key string) *stored
 	// countKeys returns the number of records whose key has prefix.
 	countKeys(prefix string) int
 }
@@ -42,7 +45,7 @@ type effects struct {
 }
 
 // change is one granted operation. before is nil if the key had no record, and after if it has
-// none any more.
+// none any more. For a renewal after is partial, and before can be.
 type change struct {
 	op            lease.Op
 	position      query.OpPosition
@@ -86,7 +89,7 @@ func applyEntry(base records, m meta, e entry) (effects, error) {
 		return effects{}, &InvariantError{Problem: "a batch before the first opening, when there is no clock"}
 	}
 	m.now = max(m.now, e.stamp.Reading)
-	b := &batchState{base: base, meta: m, wall: wallNanos(e.stamp.Wall), latest: make(map[string]*stored, len(e.mutations))}
+	b := newBatchState(base, m, e)
 	if e.kind == kindRestore {
 		response, err := b.restore(e.restore)
 		return effects{meta: b.meta, wall: b.wall, changes: b.changes, response: response}, err
@@ -108,8 +111,22 @@ type batchState struct {
 	meta    meta
 	wall    uint64
 	latest  map[string]*stored // records changed by this batch, nil for removed ones; never iterated
+	renewed map[string]*stored // partial records that overlay latest and base; never iterated
 	changes []change
 	counts  prefixCounts
+}
+
+func newBatchState(base records, m meta, e entry) *batchState {
+	renewals := 0
+	for i := range e.mutations {
+		if e.mutations[i].Op == lease.OpRenew {
+			renewals++
+		}
+	}
+	return &batchState{
+		base: base, meta: m, wall: wallNanos(e.stamp.Wall), changes: make([]change, 0, len(e.mutations)),
+		latest: make(map[string]*stored, len(e.mutations)-renewals), renewed: make(map[string]*stored, renewals),
+	}
 }
 
 // mutate applies m. A refusal is an outcome; an error must stop the node.
@@ -117,7 +134,7 @@ func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, er
 	if err := m.Validate(); err != nil {
 		return lease.Outcome{Err: err}, nil
 	}
-	current, err := b.record(m.Key)
+	current, err := b.recordFor(m)
 	if err != nil {
 		return lease.Outcome{}, err
 	}
@@ -133,7 +150,13 @@ func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, er
 	case lease.OpAcquire:
 		return s.acquire()
 	case lease.OpRenew:
-		return s.renew()
+		outcome, err := s.renew()
+		if lost, ok := errors.AsType[*lease.LostError](outcome.Err); ok && current.isPartial() {
+			if current, err = b.record(m.Key); err == nil {
+				lost.Record = current.record // with the attributes
+			}
+		}
+		return outcome, err
 	case lease.OpRelease:
 		return s.release()
 	default:
@@ -141,11 +164,30 @@ func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, er
 	}
 }
 
+// record returns the full record of key, or nil.
 func (b *batchState) record(key string) (*stored, error) {
-	if s, ok := b.latest[key]; ok {
-		return s, nil
+	s, ok := b.latest[key]
+	if !ok {
+		var err error
+		if s, err = b.base.record(key); err != nil {
+			return nil, err
+		}
 	}
-	return b.base.record(key)
+	return overlay(s, b.renewed[key])
+}
+
+// recordFor returns the record to which m applies. For a renewal it can be partial.
+func (b *batchState) recordFor(m lease.Mutation) (*stored, error) {
+	if m.Op == lease.OpRenew {
+		s := b.renewed[m.Key]
+		if _, changed := b.latest[m.Key]; s == nil && !changed {
+			s = b.base.partial(m.Key)
+		}
+		if s != nil {
+			return s, nil
+		}
+	}
+	return b.record(m.Key)
 }
 
 // step is the application of one valid mutation to the current record of its key.
@@ -260,23 +302,17 @@ func (s step) unchanged(remaining time.Duration) lease.Outcome {
 
 // changed writes the step's record, with the operation in its history, and answers with it.
 func (s step) changed(remaining time.Duration) (lease.Outcome, error) {
-	requestID := s.mutation.RequestID
-	var history []operation
-	if s.before != nil {
-		history = s.before.history
-		if s.mutation.Op != lease.OpAcquire {
-			requestID = s.before.requestID
-		}
-	}
 	o := s.batch.operation(s.mutation.Op, s.ordinal, s.record)
-	o.by = s.mutation.By
-	if o.op == lease.OpAcquire {
-		o.requestID = requestID
+	o.by, o.requestID = s.mutation.By, s.mutation.RequestID
+	var after *stored
+	if o.op == lease.OpRenew {
+		after = s.before.renewed(s.record, o.moment, s.batch.meta.settings)
+	} else {
+		after = s.before.extended(s.record, o, s.batch.meta.settings)
 	}
-	after := &stored{record: s.record, requestID: requestID, history: extendHistory(history, o, s.batch.meta.settings)}
 	if err := s.batch.write(s.before, change{op: o.op, position: o.position, after: after}); err != nil {
 		return lease.Outcome{}, err
 	}
 	s.batch.meta.longestTTL = max(s.batch.meta.longestTTL, s.mutation.TTL)
-	return lease.Outcome{Answer: lease.Answer{Record: s.record, Now: s.batch.meta.now, Remaining: remaining, Changed: true}}, nil
+	return lease.Outcome{Answer: lease.Answer{Record: after.record, Now: s.batch.meta.now, Remaining: remaining, Changed: true}}, nil
 }

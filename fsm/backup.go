@@ -10,8 +10,6 @@ import (
 	"io"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -25,7 +23,7 @@ import (
 
 const (
 	backupMagic   = "LEASEBAK"
-	backupVersion = 1
+	backupVersion = 2
 	frameInfo     = 0
 )
 
@@ -46,15 +44,15 @@ func (f *FSM) WriteBackup(w io.Writer, info BackupInfo) error {
 	if err != nil {
 		return fmt.Errorf("describing the backup: %w", err)
 	}
-	return f.scan(func(tx *bbolt.Tx, m meta) error {
-		if m.restore.id != "" && !m.restore.finished {
+	return f.scan(func(tx *readTx) error {
+		if r := tx.meta.restore; r.id != "" && !r.finished {
 			return &lease.RestoringError{}
 		}
 		return writeBackup(w, tx, about)
 	})
 }
 
-func writeBackup(w io.Writer, tx *bbolt.Tx, about []byte) error {
+func writeBackup(w io.Writer, tx *readTx, about []byte) error {
 	packed, err := gzip.NewWriterLevel(w, gzip.BestSpeed)
 	if err != nil {
 		return fmt.Errorf("compressing the backup: %w", err)

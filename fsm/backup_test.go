@@ -61,7 +61,7 @@ func TestABackupHasTheWholeState(t *testing.T) {
 
 // Every later version has to read the backups of this one.
 func TestGoldenBackupsAreRead(t *testing.T) {
-	const path = "testdata/backup-1"
+	const path = "testdata/backup-2"
 	if *update { // not by others: what gzip makes of the same bytes may change
 		if err := os.WriteFile(path, administered(t).backup(), 0o644); err != nil {
 			t.Fatal(err)
@@ -121,7 +121,7 @@ func TestDamagedBackupsAreRefused(t *testing.T) {
 		content[i] ^= 4
 	}
 	content[len("LEASEBAK")]++
-	if unknown, ok := errors.AsType[*fsm.UnknownSnapshotError](read(pack(content))); !ok || unknown.Version != 2 {
+	if unknown, ok := errors.AsType[*fsm.UnknownSnapshotError](read(pack(content))); !ok || unknown.Version != 3 {
 		t.Errorf("a newer one: %v", unknown)
 	}
 	refuse("a snapshot", pack(eventful(t).snapshot()))

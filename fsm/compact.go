@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/hashicorp/raft"
-	"go.etcd.io/bbolt"
 )
 
 // A bbolt file never shrinks. After many keys have been retired, the state file is rebuilt the way
@@ -95,8 +94,8 @@ func (f *FSM) beginCompaction(size int64) (*compaction, error) {
 // an error, if the FSM has restored a snapshot or was closed meanwhile.
 func (f *FSM) rebuild(ctx context.Context, c *compaction) (swapped bool, err error) {
 	c.meta, err = f.load(c.file.db, func(into loader) (m meta, err error) {
-		err = f.scan(func(tx *bbolt.Tx, read meta) error {
-			m = read
+		err = f.scan(func(tx *readTx) error {
+			m = tx.meta
 			return scanState(tx, into, func(byte, []byte) error { return context.Cause(ctx) })
 		})
 		return m, err
@@ -135,10 +134,11 @@ func (f *FSM) trySwap(c *compaction) (entries []*raft.Log, swapped bool, err err
 	if current := f.applied.latest(); c.meta != current {
 		return nil, false, fmt.Errorf("the new file, at index %d, differs from the state at index %d", c.meta.index, current.index)
 	}
-	if err := f.release(f.swap(c.file)); err != nil {
+	var old *stateFile
+	f.applied.committed(func() { old = f.swap(c.file) })
+	if err := f.release(old); err != nil {
 		f.logger.Warn("cannot delete an old state file", "error", err)
 	}
-	f.applied.committed()
 	f.removedBytes = c.removedBytes
 	return nil, true, nil
 }
@@ -148,12 +148,12 @@ func (f *FSM) replay(c *compaction, entries []*raft.Log) error {
 	// The backlog began before the state was copied.
 	entries = entriesAfter(entries, c.meta.index)
 	for len(entries) > 0 {
-		b, err := f.newWriteBuffer(c.file, c.meta)
+		b, err := f.newWriteBuffer(c.file, &appliedView{meta: c.meta, values: map[string][]byte{}})
 		if err != nil {
 			return err
 		}
 		for ; err == nil && len(entries) > 0 && !b.full(); entries = entries[1:] {
-			_, err = b.apply(entries[0])
+			_, _, err = b.apply(entries[0])
 		}
 		if err == nil {
 			err = b.commit()

@@ -5,12 +5,16 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/lease"
 )
 
-// The digest of the state contains an additive multiset hash of all records: the SHA-256
-// hashes of the records, added as four words of 64 bits, each modulo 2^64. A changed record
-// costs a subtraction and an addition, and the order of the records does not matter.
+// The digest of the state contains an additive multiset hash of all records, in four words of 64
+// bits, each modulo 2^64. A record contributes the SHA-256 of its grant section, and to the first word
+// an XXH64 for the end of its lease and for each renewal. So a renewal updates the sum in constant
+// time, and the order of the records does not matter.
 //
 // The construction is AdHash (Bellare and Micciancio, "A New Paradigm for Collision-Free
 // Hashing: Incrementality at Reduced Cost", EUROCRYPT 1997), applied to multisets as in
@@ -46,16 +50,55 @@ func (s *hashSum) subtract(m hashSum) {
 	}
 }
 
-// recordHash returns the SHA-256 of the key's length as a uvarint, the key, and the record's
+// grantHash returns the SHA-256 of the key's length as a uvarint, the key, and the grant section of
 // value. It reuses the memory of buffer, which may be nil, and returns it for the next call.
-func recordHash(buffer []byte, key string, value []byte) (hashSum, []byte) {
-	buffer = append(appendText(buffer[:0], key), value...)
+func grantHash(buffer []byte, key string, value []byte) (hashSum, []byte) {
+	buffer = append(appendText(buffer[:0], key), grantSection(value)...)
 	sum := sha256.Sum256(buffer)
 	var s hashSum
 	for i := range s {
 		s[i] = binary.BigEndian.Uint64(sum[8*i:])
 	}
 	return s, buffer
+}
+
+// addRecord adds all parts of r, whose encoding is value. It uses buffer as grantHash does.
+func (s *hashSum) addRecord(buffer []byte, r *stored, value []byte) []byte {
+	hash, buffer := grantHash(buffer, r.record.Key, value)
+	s.add(hash)
+	s.updateRenewals(change{after: r})
+	return buffer
+}
+
+// updateRenewals accounts for what c changes outside the grant section.
+func (s *hashSum) updateRenewals(c change) {
+	key := xxhash.Sum64String(c.key())
+	var removed, added []moment
+	if c.before != nil {
+		removed = c.before.renewals
+		s[0] -= moment{at: c.before.record.LeaseUntil}.hash(key)
+	}
+	if c.after != nil {
+		added = c.after.renewals
+		s[0] += moment{at: c.after.record.LeaseUntil}.hash(key)
+	}
+	if c.op == lease.OpRenew { // all others are in both
+		removed, added = removed[:len(removed)+1-len(added)], added[len(added)-1:]
+	}
+	for _, m := range removed {
+		s[0] -= m.hash(key)
+	}
+	for _, m := range added {
+		s[0] += m.hash(key)
+	}
+}
+
+func (m moment) hash(key uint64) uint64 {
+	var b [5 * 8]byte
+	for i, word := range [...]uint64{key, m.position.Index, uint64(m.position.Ordinal), uint64(m.at), m.wall} {
+		binary.LittleEndian.PutUint64(b[8*i:], word)
+	}
+	return xxhash.Sum64(b[:])
 }
 
 // digest returns the digest of the state that m belongs to. It covers neither the term, which

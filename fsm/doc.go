@@ -23,9 +23,10 @@
 //
 // # Layout
 //
-// A record's value has the record, the request id of its grant and the key's bounded history,
-// so a renewal costs one write in the B+ tree. The history of all keys, in log order, is an
-// index to which each log entry appends once.
+// A record's value has the record, the request id of its grant and the key's bounded history.
+// Renewals do not rewrite it: they collect in a write-back cache (renewalbuffer.go) that readers
+// overlay on the state file. The history of all keys, in log order, is an index to which
+// each log entry appends once.
 //
 // Packages raftnet and internal/node import it. It imports lease, fsm/query, which has the
 // types of views, and fsm/eventlog, which keeps the events of applied entries. Start reading at

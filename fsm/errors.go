@@ -89,6 +89,9 @@ func (e *InvariantError) Error() string {
 type UnknownSnapshotError struct{ Version uint64 }
 
 func (e *UnknownSnapshotError) Error() string {
+	if e.Version < snapshotVersion {
+		return fmt.Sprintf("it has format version %d, which only pre-release builds wrote", e.Version)
+	}
 	return fmt.Sprintf("it has format version %d, and this program supports up to %d: run a newer leasenode", e.Version, snapshotVersion)
 }
 

@@ -55,18 +55,21 @@ func ReencodeRecord(key, value string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return appendRecord(nil, s), nil
+	return encodeValue(s, appendGrant(nil, s)), nil
 }
 
-// StoredValue returns the value of key's record in the state file.
+// StoredValue returns the value of key's record.
 func (f *FSM) StoredValue(key string) (value []byte, err error) {
-	s, tx, _, err := f.begin()
-	if err != nil {
-		return nil, err
-	}
-	defer f.endUse(s)
-	defer tx.Rollback()
-	return append(value, bucket(tx, recordsBucket).Get([]byte(key))...), nil
+	err = f.read(func(tx *readTx) error {
+		value = append(value, tx.value(key)...)
+		return nil
+	})
+	return value, err
+}
+
+// BufferedRenewals returns the number of partial records and their size.
+func (f *FSM) BufferedRenewals() (leases, bytes int) {
+	return len(f.file.renewals.slots), f.file.renewals.bytes
 }
 
 // BreakStateFile makes the state file fail whatever is written to it from now on.
@@ -109,15 +112,14 @@ func (f *FSM) Plant(record lease.Record, grantedAt uint64) error {
 	}
 	defer tx.Rollback()
 	s := &stored{record: record}
-	s.history = []operation{{op: lease.OpAcquire, position: query.OpPosition{Index: grantedAt}, epoch: record.Epoch, owner: record.Owner}}
-	value := appendRecord(nil, s)
-	hash, _ := recordHash(nil, record.Key, value)
-	m.sum.add(hash)
+	s.history = []operation{{op: lease.OpAcquire, moment: moment{position: query.OpPosition{Index: grantedAt}}, epoch: record.Epoch, owner: record.Owner}}
+	value := encodeValue(s, appendGrant(nil, s))
+	m.sum.addRecord(nil, s, value)
 	m.keys++
 	if err := errors.Join(bucket(tx, recordsBucket).Put([]byte(record.Key), value), putMeta(tx, m), tx.Commit()); err != nil {
 		return err
 	}
-	f.applied.publish(m, appliedBatch{})
+	f.applied.publish(m, nil, func() {})
 	return nil
 }
 
@@ -136,7 +138,7 @@ func WriteOver(before, after lease.Record, op lease.Op) error {
 		}
 		return &stored{record: r}
 	}
-	b := &batchState{latest: map[string]*stored{}}
+	b := newBatchState(nil, meta{}, entry{})
 	return b.write(wrap(before), change{op: op, after: wrap(after)})
 }
 

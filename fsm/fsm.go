@@ -176,7 +176,7 @@ func (f *FSM) Apply(log *raft.Log) any { return f.ApplyBatch([]*raft.Log{log})[0
 // all entries of the call are. After [FSM.Close] the response is [ErrClosed].
 //
 // The changes go into the write buffer. They reach the state file when the buffer is full, and
-// before the file is read as a whole.
+// before the file is read as a whole. Renewals go into the renewal buffer instead.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	var responses []any
 	err := f.change(func() (err error) {
@@ -224,26 +224,22 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.beginBatch()
 	fresh := entriesAfter(logs, f.restoredIndex)
 	responses := make([]any, len(logs)-len(fresh), len(logs))
+	events := make([]eventlog.AppliedEntry, 0, len(fresh))
 	var stop error
 	for _, log := range fresh {
-		var response any
-		if response, stop = b.apply(log); stop != nil {
-			stop = fmt.Errorf("applying log entry %d of term %d: %w", log.Index, log.Term, stop)
+		response, applied, err := b.apply(log)
+		if err != nil {
+			stop = fmt.Errorf("applying log entry %d of term %d: %w", log.Index, log.Term, err)
 			break
 		}
-		responses = append(responses, response)
+		responses, events = append(responses, response), append(events, applied)
 	}
+	f.eventLog.Add(events)
 	if b.failed {
 		return nil, stop
 	}
-	if len(b.entries) == 0 {
-		return responses, stop
-	}
-	f.applied.publish(b.meta, b.appliedBatch)
-	f.eventLog.Add(b.entries)
 	if f.backlog != nil {
 		f.backlog.add(fresh)
 	}
@@ -274,7 +270,7 @@ func (f *FSM) openBuffer() (*writeBuffer, error) {
 		return nil, err
 	}
 	defer f.endUse(s)
-	f.buffer, err = f.newWriteBuffer(s, f.applied.latest())
+	f.buffer, err = f.newWriteBuffer(s, &f.applied)
 	return f.buffer, err
 }
 
@@ -293,7 +289,7 @@ func (f *FSM) flushLocked() error {
 	}
 	f.removedBytes += b.removedBytes
 	f.buffer = nil
-	f.applied.committed()
+	f.applied.committed(func() {})
 	return nil
 }
 

@@ -8,24 +8,67 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// extendHistory returns a copy of history with o appended. Beyond HistoryRenewals it drops
-// the oldest renewal, beyond HistoryGrants the oldest grant with all operations of its
-// epoch.
-func extendHistory(history []operation, o operation, s Settings) []operation {
-	grown := append(make([]operation, 0, len(history)+1), history...)
-	grown = append(grown, o)
-	if o.op == lease.OpAcquire {
-		for countGrants(grown) > s.HistoryGrants { // only the first can be another grant
-			grown = grown[indexOf(grown[1:], lease.OpAcquire)+1:]
+// extended returns record with the history of s, which may be nil, and o, which is not a renewal.
+// Beyond HistoryGrants it drops the oldest grant with all operations of its epoch.
+func (s *stored) extended(record lease.Record, o operation, settings Settings) *stored {
+	next := &stored{}
+	if s != nil {
+		*next = *s
+	}
+	next.record, next.history = record, slices.Concat(next.history, []operation{o})
+	if o.op != lease.OpAcquire {
+		return next
+	}
+	next.requestID = o.requestID
+	for countGrants(next.history) > settings.HistoryGrants {
+		next.history = next.history[slices.IndexFunc(next.history[1:], operation.grants)+1:]
+	}
+	for len(next.renewals) > 0 && next.renewals[0].position.Before(next.history[0].position) {
+		next.renewals = next.renewals[1:]
+	}
+	return next
+}
+
+// renewed returns the partial record after a renewal of s, in amortized constant time. Beyond
+// HistoryRenewals it drops the oldest renewal. The result can share the array of s, which is safe
+// because no version of a record has two successors.
+func (s *stored) renewed(record lease.Record, at moment, settings Settings) *stored {
+	if !s.isPartial() {
+		// The strings would keep a whole value or log entry alive.
+		text := record.Key + record.Owner
+		record.Key, record.Owner, record.Attributes = text[:len(record.Key)], text[len(record.Key):], nil
+	}
+	kept := s.renewals[max(0, len(s.renewals)+1-int(settings.HistoryRenewals)):]
+	if len(kept) == cap(kept) {
+		kept = append(make([]moment, 0, renewalsCapacity(len(kept)+1)), kept...)
+	}
+	return &stored{record: record, renewals: append(kept, at)}
+}
+
+// renewalsCapacity returns the size of the array for n renewals.
+func renewalsCapacity(n int) int { return n + n/4 }
+
+// operations yields the history merged with the renewals, in log order.
+func (s *stored) operations(yield func(operation) bool) {
+	renewals := s.renewals
+	for i, o := range s.history {
+		if !yield(o) {
+			return
+		}
+		for len(renewals) > 0 && (i == len(s.history)-1 || renewals[0].position.Before(s.history[i+1].position)) {
+			if !yield(operation{op: lease.OpRenew, moment: renewals[0], epoch: o.epoch, owner: o.owner}) {
+				return
+			}
+			renewals = renewals[1:]
 		}
 	}
-	if o.op == lease.OpRenew {
-		for countOf(grown, lease.OpRenew) > s.HistoryRenewals {
-			oldest := indexOf(grown, lease.OpRenew)
-			grown = append(grown[:oldest], grown[oldest+1:]...)
-		}
+}
+
+// latest returns the last operation.
+func (s *stored) latest() (last operation) {
+	for last = range s.operations {
 	}
-	return grown
+	return last
 }
 
 // isKnownRequest reports whether the history has a grant to owner for requestID.
@@ -41,17 +84,21 @@ func (s *stored) isKnownRequest(owner, requestID string) bool {
 // ttl returns the TTL of a held lease: the time that it had left after its latest acquire or
 // renewal, which the history always keeps.
 func (s *stored) ttl() time.Duration {
-	for _, o := range slices.Backward(s.history) {
-		if o.op == lease.OpAcquire || o.op == lease.OpRenew {
-			return s.record.LeaseUntil.Sub(o.at)
+	var extended lease.Instant
+	if n := len(s.renewals); n > 0 {
+		extended = s.renewals[n-1].at
+	}
+	for _, o := range s.history {
+		if o.grants() {
+			extended = max(extended, o.at)
 		}
 	}
-	return 0
+	return s.record.LeaseUntil.Sub(extended)
 }
 
 // at returns the operation at position, if the history still has it.
 func (s *stored) at(position query.OpPosition) (operation, bool) {
-	for _, o := range s.history {
+	for o := range s.operations {
 		if o.position == position {
 			return o, true
 		}
@@ -73,24 +120,4 @@ func countGrants(history []operation) uint64 {
 		}
 	}
 	return n
-}
-
-func countOf(history []operation, op lease.Op) uint64 {
-	var n uint64
-	for _, o := range history {
-		if o.op == op {
-			n++
-		}
-	}
-	return n
-}
-
-// indexOf returns the index of the first op in history, or -1.
-func indexOf(history []operation, op lease.Op) int {
-	for i, o := range history {
-		if o.op == op {
-			return i
-		}
-	}
-	return -1
 }

@@ -11,13 +11,17 @@ import (
 
 // The permanent format of a record's value, stored under its key:
 //
-//	value      = state epoch lease-until floor owner request-id attributes history
+//	value      = lease-until grant-length grant count moment...        one moment for each renewal
+//	grant      = state epoch floor owner request-id attributes history
 //	history    = grants operations operation...
-//	operation  = op index-delta ordinal at-delta wall-delta [ owner request-id ] [ by ]
+//	operation  = op moment [ by ] [ owner request-id ]                 all but renewals
+//	moment     = index-delta ordinal at-delta wall-delta
+//
+// A renewal changes nothing in the grant section.
 //
 // state and op are a byte, wall-delta is a zigzag varint, the texts and attributes are as in log
-// entries, everything else is a uvarint. Deltas are relative to the previous operation, the
-// first ones to 0. A grant is an acquire, or the restore from a backup with which a history can
+// entries, everything else is a uvarint. Deltas are relative to the previous moment of a list,
+// the first ones to 0. A grant is an acquire, or the restore from a backup with which a history can
 // begin. Each grant has its owner and request id, except for the last one, which is the record's
 // own. An evict has by. Epochs are not written: the last grant has the record's epoch, and each
 // earlier one has one less.
@@ -28,30 +32,45 @@ const (
 	recordEvicted = 2 // its latest lease was evicted
 )
 
-// minOperationBytes is the length of the shortest operation.
-const minOperationBytes = 5
+// The lengths of the shortest moment and operation.
+const (
+	minMomentBytes    = 4
+	minOperationBytes = 1 + minMomentBytes
+)
 
 // stored is the stored record of a key that was granted at least once. It is immutable: a
 // change creates another.
+//
+// The result of a renewal is a partial record: it has no attributes, requestID or history. See
+// [renewalBuffer].
 type stored struct {
 	record lease.Record
 	// requestID is that of the current grant; empty for none.
 	requestID string
-	// history has the kept operations of the key, in log order. Invariants: it begins with a
-	// grant; the last grant is the current one; each grant has the next epoch; the operations
-	// after a grant have its epoch; a restore comes first.
+	// history has the kept operations of the key other than renewals, in log order. Invariants:
+	// it begins with a grant; the last grant is the current one; each grant has the next epoch;
+	// the operations after a grant have its epoch; a restore comes first.
 	history []operation
+	// renewals are the kept renewals, in log order. Invariant: all are later than history[0].
+	renewals []moment
 }
 
-// operation is an operation in the history of a key.
-type operation struct {
-	op lease.Op
+func (s *stored) isPartial() bool { return s != nil && s.history == nil }
+
+// moment says when an operation was applied.
+type moment struct {
 	// position is its position in the log. Invariant: ascending.
 	position query.OpPosition
 	// at is the cluster clock at that position. Invariant: never descending.
 	at lease.Instant
 	// wall is the leader's wall time, in nanoseconds.
-	wall  uint64
+	wall uint64
+}
+
+// operation is an operation in the history of a key.
+type operation struct {
+	moment
+	op    lease.Op
 	epoch uint64
 	owner string
 	// requestID is of acquires only.
@@ -63,15 +82,46 @@ type operation struct {
 // grants reports whether o has begun an epoch.
 func (o operation) grants() bool { return o.op == lease.OpAcquire || o.op == lease.OpRestore }
 
-// appendRecord appends the value of s.
-func appendRecord(b []byte, s *stored) []byte {
+// encodeValue returns the value with an encoded grant section, and the end and the renewals of s.
+func encodeValue(s *stored, grant []byte) []byte {
+	const typicalMomentBytes = 16
+	b := make([]byte, 0, len(grant)+(2+len(s.renewals))*typicalMomentBytes)
+	b = binary.AppendUvarint(b, uint64(s.record.LeaseUntil))
+	b = append(binary.AppendUvarint(b, uint64(len(grant))), grant...)
+	b = binary.AppendUvarint(b, uint64(len(s.renewals)))
+	var before moment
+	for _, m := range s.renewals {
+		b, before = appendMoment(b, before, m), m
+	}
+	return b
+}
+
+// grantSection returns that part of a value, or nil if the value is corrupt.
+func grantSection(value []byte) []byte {
+	r := &reader{in: string(value[:min(len(value), 2*binary.MaxVarintLen64)])}
+	r.uvarint()
+	n := r.uvarint()
+	if r.bad != nil || n > uint64(len(value)-r.off) {
+		return nil
+	}
+	return value[r.off:][:n]
+}
+
+func appendMoment(b []byte, before, m moment) []byte {
+	b = binary.AppendUvarint(b, m.position.Index-before.position.Index)
+	b = binary.AppendUvarint(b, uint64(m.position.Ordinal))
+	b = binary.AppendUvarint(b, uint64(m.at-before.at))
+	return binary.AppendVarint(b, int64(m.wall)-int64(before.wall))
+}
+
+// appendGrant appends the grant section of s.
+func appendGrant(b []byte, s *stored) []byte {
 	state := byte(recordPlain)
 	if s.record.Evicted {
 		state = recordEvicted
 	}
 	b = append(b, state)
 	b = binary.AppendUvarint(b, s.record.Epoch)
-	b = binary.AppendUvarint(b, uint64(s.record.LeaseUntil))
 	b = binary.AppendUvarint(b, s.record.ForgottenAtEpoch)
 	b = appendText(b, s.record.Owner)
 	b = appendText(b, s.requestID)
@@ -83,14 +133,9 @@ func appendHistory(b []byte, history []operation) []byte {
 	grants := countGrants(history)
 	b = binary.AppendUvarint(b, grants)
 	b = binary.AppendUvarint(b, uint64(len(history)))
-	var before operation
+	var before moment
 	for _, o := range history {
-		b = append(b, byte(o.op))
-		b = binary.AppendUvarint(b, o.position.Index-before.position.Index)
-		b = binary.AppendUvarint(b, uint64(o.position.Ordinal))
-		b = binary.AppendUvarint(b, uint64(o.at-before.at))
-		b = binary.AppendVarint(b, int64(o.wall)-int64(before.wall))
-		before = o
+		b, before = appendMoment(append(b, byte(o.op)), before, o.moment), o.moment
 		if o.op == lease.OpEvict {
 			b = appendText(b, o.by)
 		}
@@ -105,14 +150,21 @@ func appendHistory(b []byte, history []operation) []byte {
 	return b
 }
 
-// decodeRecord is the inverse of appendRecord. It returns a [*CorruptStateError] for anything
+// decodeRecord is the inverse of encodeValue. It returns a [*CorruptStateError] for anything
 // else. The result shares the memory of value.
 func decodeRecord(key, value string) (*stored, error) {
 	r := &reader{in: value}
 	s := &stored{record: lease.Record{Key: key}}
-	r.numbers(&s.record)
+	grantEnd := r.numbers(&s.record)
 	s.requestID = r.ownerAndAttributes(&s.record)
 	s.history = r.history(s)
+	if r.off != grantEnd {
+		r.fail("a grant section of the wrong length")
+	}
+	s.renewals = r.renewals()
+	if r.bad == nil && len(s.renewals) > 0 && !s.history[0].position.Before(s.renewals[0].position) {
+		r.fail("a renewal before the first grant")
+	}
 	if f := r.end(); f != nil {
 		return nil, corruptRecord(key, f)
 	}
@@ -135,22 +187,33 @@ func corruptRecord(key string, f *fault) error {
 	return &CorruptStateError{Where: fmt.Sprintf("%q", key), Offset: f.offset, Problem: f.problem}
 }
 
-// maxNumbersBytes is the maximum size of the part that numbers reads.
-const maxNumbersBytes = 1 + 3*binary.MaxVarintLen64
+// decodeNumbers decodes only the beginning of a value, which says whether the lease has expired. The
+// record has no owner or attributes.
+func decodeNumbers(key string, value []byte) (lease.Record, error) {
+	record := lease.Record{Key: key}
+	r := &reader{in: string(value[:min(len(value), 1+4*binary.MaxVarintLen64)])}
+	if r.numbers(&record); r.bad != nil {
+		return lease.Record{}, corruptRecord(key, r.bad)
+	}
+	return record, nil
+}
 
-// numbers reads the first part of a value, which says whether the lease is over.
-func (r *reader) numbers(record *lease.Record) {
+// numbers reads a value up to the owner, and returns the offset at which the grant section ends.
+func (r *reader) numbers(record *lease.Record) (grantEnd int) {
+	record.LeaseUntil = lease.Instant(r.atMost(math.MaxInt64, "the end of the lease"))
+	grantEnd = int(r.atMost(maxFrameBytes, "the length of the grant section"))
+	grantEnd += r.off
 	state := r.byte()
 	if r.bad == nil && state != recordPlain && state != recordEvicted {
 		r.fail(fmt.Sprintf("a record of state %d", state))
 	}
 	record.Evicted = state == recordEvicted
 	record.Epoch = r.atMost(lease.MaxEpoch, "the epoch")
-	record.LeaseUntil = lease.Instant(r.atMost(math.MaxInt64, "the end of the lease"))
 	record.ForgottenAtEpoch = r.atMost(record.Epoch, "the forgotten floor")
 	if record.Epoch == 0 {
 		r.fail("a record without a grant")
 	}
+	return grantEnd
 }
 
 // ownerAndAttributes reads the part after numbers, and returns the request id.
@@ -193,12 +256,30 @@ func (r *reader) history(s *stored) []operation {
 // operation reads one operation, with the owner of the previous one.
 func (r *reader) operation(before operation) operation {
 	o := operation{op: lease.Op(r.byte()), epoch: before.epoch, owner: before.owner}
-	if o.op < lease.OpAcquire || o.op > lease.OpRestore || o.op == lease.OpRetire {
+	if o.op < lease.OpAcquire || o.op > lease.OpRestore || o.op == lease.OpRetire || o.op == lease.OpRenew {
 		r.fail(fmt.Sprintf("operation %d", o.op))
 	}
 	if o.grants() {
 		o.epoch++
 	}
+	o.moment = r.moment(before.moment)
+	if o.op == lease.OpEvict {
+		o.by = r.text()
+	}
+	return o
+}
+
+func (r *reader) renewals() []moment {
+	renewals := make([]moment, r.count(minMomentBytes, "the number of renewals"))
+	var before moment
+	for i := range renewals {
+		renewals[i] = r.moment(before)
+		before = renewals[i]
+	}
+	return renewals
+}
+
+func (r *reader) moment(before moment) (o moment) {
 	o.position.Index = before.position.Index + r.atMost(math.MaxUint64-before.position.Index, "the log index")
 	o.position.Ordinal = uint32(r.atMost(math.MaxUint32, "the ordinal"))
 	if !before.position.Before(o.position) {
@@ -210,8 +291,5 @@ func (r *reader) operation(before operation) operation {
 		r.fail("a wall time that is out of bounds")
 	}
 	o.wall = uint64(wall)
-	if o.op == lease.OpEvict {
-		o.by = r.text()
-	}
 	return o
 }

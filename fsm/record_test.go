@@ -62,13 +62,13 @@ func TestCorruptRecordsAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Epoch 2 with one grant, but the number of grants says 2, or 1.
-	other := []byte{1, 2, 0, 0, 1, 'x', 0, 0, 2, 1, 1, 1, 0, 0, 0, 1, 'x', 0}
+	other := []byte{0, 14, 1, 2, 0, 1, 'x', 0, 0, 2, 1, 1, 1, 0, 0, 0, 0}
 	broken := [][]byte{append(bytes.Clone(value), 0), other}
-	other[8] = 1
-	if _, err := fsm.ReencodeRecord("k", string(other[:15])); err != nil {
+	other[9] = 1
+	if _, err := fsm.ReencodeRecord("k", string(other)); err != nil {
 		t.Fatal(err)
 	}
-	other[8] = 2
+	other[9] = 2
 	for n := range value {
 		broken = append(broken, value[:n])
 	}

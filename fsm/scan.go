@@ -7,8 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
-
-	"go.etcd.io/bbolt"
 )
 
 // CheckIntegrity reads the whole state file, and recomputes the digest and the counts from the stored
@@ -17,7 +15,7 @@ import (
 //
 // Snapshots, backups and compactions make the same checks.
 func (f *FSM) CheckIntegrity(ctx context.Context) error {
-	return f.scan(func(tx *bbolt.Tx, _ meta) error {
+	return f.scan(func(tx *readTx) error {
 		return scanState(tx, discard{}, func(byte, []byte) error { return ctx.Err() })
 	})
 }
@@ -26,11 +24,11 @@ func (f *FSM) CheckIntegrity(ctx context.Context) error {
 //
 // When the state file outgrows its address space, applying waits for all open transactions. So view
 // may wait for the local disk, but never for raft, a peer or a client.
-func (f *FSM) scan(view func(tx *bbolt.Tx, m meta) error) error {
+func (f *FSM) scan(view func(tx *readTx) error) error {
 	if err := f.failure(); err != nil {
 		return err
 	}
-	err := f.read(func(tx *bbolt.Tx, m meta) (err error) {
+	err := f.read(func(tx *readTx) (err error) {
 		// bbolt has no checksums on data pages, and panics on corrupt ones.
 		defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 		defer func() {
@@ -38,10 +36,10 @@ func (f *FSM) scan(view func(tx *bbolt.Tx, m meta) error) error {
 				err = &CorruptStateError{Where: "a page", Problem: fmt.Sprint(fault)}
 			}
 		}()
-		if !bytes.Equal(bucket(tx, metaBucket).Get([]byte(metaKey)), appendMeta(nil, m)) {
-			return &CorruptStateError{Where: "meta", Problem: fmt.Sprintf("it is not that of the applied index %d", m.index)}
+		if !bytes.Equal(bucket(tx.file, metaBucket).Get([]byte(metaKey)), appendMeta(nil, tx.meta)) {
+			return &CorruptStateError{Where: "meta", Problem: fmt.Sprintf("it is not that of the applied index %d", tx.meta.index)}
 		}
-		return view(tx, m)
+		return view(tx)
 	})
 	if _, corrupt := errors.AsType[*CorruptStateError](err); corrupt {
 		return f.change(func() error { return err })
@@ -51,7 +49,7 @@ func (f *FSM) scan(view func(tx *bbolt.Tx, m meta) error) error {
 
 // scanState turns the state of tx into the frames of a snapshot. Each frame passes the checks of a
 // snapshot's reader before into and emit receive it, so whatever is written can be read back.
-func scanState(tx *bbolt.Tx, into loader, emit func(kind byte, payload []byte) error) error {
+func scanState(tx *readTx, into loader, emit func(kind byte, payload []byte) error) error {
 	c := &checker{into: into, corrupt: func(format string, args ...any) error {
 		return &CorruptStateError{Where: "the state file", Problem: fmt.Sprintf(format, args...)}
 	}}
@@ -64,15 +62,16 @@ func scanState(tx *bbolt.Tx, into loader, emit func(kind byte, payload []byte) e
 		}
 		return emit(kind, payload)
 	}
-	if err := frame(frameMeta, bucket(tx, metaBucket).Get([]byte(metaKey))); err != nil {
+	if err := frame(frameMeta, bucket(tx.file, metaBucket).Get([]byte(metaKey))); err != nil {
 		return err
 	}
 	var counts, payload []byte
 	for _, kind := range []byte{frameRecord, frameLifecycle, frameRenewals} {
-		err := bucket(tx, bucketOf(kind)).ForEach(func(key, value []byte) error {
+		err := bucket(tx.file, bucketOf(kind)).ForEach(func(key, value []byte) error {
 			payload = payload[:0]
 			if kind == frameRecord { // the keys of the others have a fixed length
 				payload = binary.AppendUvarint(payload, uint64(len(key)))
+				value = overlayValue(value, tx.renewals.get(string(key)))
 			}
 			payload = append(append(payload, key...), value...)
 			return frame(kind, payload)

@@ -10,7 +10,6 @@ import (
 	"io"
 
 	"github.com/hashicorp/raft"
-	"go.etcd.io/bbolt"
 
 	"github.com/leasenode/leasenode/lease"
 )
@@ -31,7 +30,7 @@ import (
 
 const (
 	snapshotMagic   = "LEASENOD"
-	snapshotVersion = 1
+	snapshotVersion = 2
 )
 
 const (
@@ -74,9 +73,9 @@ type snapshot struct {
 // Persist verifies the state, writes it to sink and closes the sink. On an error it cancels the sink.
 // A [*CorruptStateError] also stops the FSM.
 func (s snapshot) Persist(sink raft.SnapshotSink) error {
-	err := s.fsm.scan(func(tx *bbolt.Tx, m meta) error {
-		if m.index < s.index {
-			return fmt.Errorf("the state at index %d was replaced by an older one, at %d", s.index, m.index)
+	err := s.fsm.scan(func(tx *readTx) error {
+		if tx.meta.index < s.index {
+			return fmt.Errorf("the state at index %d was replaced by an older one, at %d", s.index, tx.meta.index)
 		}
 		return writeSnapshot(sink, tx)
 	})
@@ -93,7 +92,7 @@ func (s snapshot) Persist(sink raft.SnapshotSink) error {
 func (snapshot) Release() {}
 
 // writeSnapshot writes the state of tx.
-func writeSnapshot(to io.Writer, tx *bbolt.Tx) error {
+func writeSnapshot(to io.Writer, tx *readTx) error {
 	w := newFrameWriter(to)
 	w.header(snapshotMagic, snapshotVersion)
 	return w.state(tx)
@@ -105,7 +104,7 @@ func (w *frameWriter) header(magic string, version uint64) {
 }
 
 // state writes the frames of the state of tx, and the checksum.
-func (w *frameWriter) state(tx *bbolt.Tx) error {
+func (w *frameWriter) state(tx *readTx) error {
 	err := scanState(tx, discard{}, func(kind byte, payload []byte) error {
 		w.frame(kind, payload)
 		return w.err

@@ -257,9 +257,7 @@ func (c *checker) record(payload []byte) error {
 		return c.corrupt("in the record that ends here: %v", err)
 	}
 	value := payload[r.off:]
-	var hash hashSum
-	hash, c.buffer = recordHash(c.buffer, key, value)
-	c.sum.add(hash)
+	c.buffer = c.sum.addRecord(c.buffer, s, value)
 	return c.accept(payload[r.off-len(key):r.off], value)
 }
 
@@ -273,13 +271,13 @@ func (m meta) admits(s *stored) error {
 	if err := grant.Validate(); err != nil {
 		return err
 	}
-	latest := s.history[len(s.history)-1]
+	latest := s.latest()
 	switch {
 	case s.record.LeaseUntil > m.latestEnd:
 		return &InvariantError{Key: s.record.Key, Problem: "it ends after the latest end"}
 	case latest.position.Index > m.index || latest.at > m.now:
 		return &InvariantError{Key: s.record.Key, Problem: "its history is later than the state"}
-	case countOf(s.history, lease.OpAcquire) > MaxHistoryPerKey || countOf(s.history, lease.OpRenew) > MaxHistoryPerKey: // the settings may have been higher
+	case len(s.renewals) > MaxHistoryPerKey: // the settings may have been higher
 		return &InvariantError{Key: s.record.Key, Problem: "its history is longer than the bounds"}
 	}
 	return nil

@@ -128,7 +128,7 @@ func TestASnapshotOfANewerVersionIsRefused(t *testing.T) {
 	data := eventful(t).snapshot()
 	data[8]++
 	var unknown *fsm.UnknownSnapshotError
-	if err := newMachine(t).restore(resum(data)); !errors.As(err, &unknown) || unknown.Version != 2 {
+	if err := newMachine(t).restore(resum(data)); !errors.As(err, &unknown) || unknown.Version != 3 {
 		t.Errorf("got %v", err)
 	}
 }

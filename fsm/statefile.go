@@ -47,6 +47,8 @@ type stateFile struct {
 	users atomic.Int64
 	// counts include the changes in the write buffer.
 	counts prefixCounts
+	// renewals is changed under both FSM.writeMu and appliedView.mu once the file is in use.
+	renewals renewalBuffer
 }
 
 // createStateFile creates the empty state file number n in dir, with one user.
@@ -64,7 +66,7 @@ func createStateFile(dir string, n int, limits Limits) (*stateFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("creating the state file %s: %w", path, err)
 	}
-	s := &stateFile{db: db, path: path}
+	s := &stateFile{db: db, path: path, renewals: newRenewalBuffer()}
 	s.users.Store(1)
 	err = db.Update(func(tx *bbolt.Tx) error {
 		for _, name := range []string{metaBucket, recordsBucket, indexBucket(lifecycle), indexBucket(renewals)} {
@@ -146,7 +148,7 @@ func decodeReferences(value string) ([]reference, *fault) {
 		if ordinal >= retiredFlag {
 			references[i].retired = &operation{
 				op: lease.OpRetire, epoch: r.uvarint(), owner: r.text(), by: r.text(),
-				at: lease.Instant(r.atMost(math.MaxInt64, "the cluster time")), wall: r.atMost(maxWall, "the wall time"),
+				moment: moment{at: lease.Instant(r.atMost(math.MaxInt64, "the cluster time")), wall: r.atMost(maxWall, "the wall time")},
 			}
 		}
 		if i > 0 && references[i].ordinal <= references[i-1].ordinal {

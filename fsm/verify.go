@@ -6,8 +6,6 @@ import (
 	"math"
 	"slices"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -34,7 +32,8 @@ type Census struct {
 // stop the FSM. Memory stays constant.
 func (f *FSM) Verify() (Census, error) {
 	var census Census
-	err := f.read(func(tx *bbolt.Tx, m meta) error {
+	err := f.read(func(tx *readTx) error {
+		m := tx.meta
 		v := &verifier{tx: tx, meta: m}
 		v.census = Census{Digest: m.digest(), Now: m.now, BaseEpoch: m.base}
 		if err := v.verify(); err != nil {
@@ -48,7 +47,7 @@ func (f *FSM) Verify() (Census, error) {
 
 // verifier recomputes the incremental values of meta.
 type verifier struct {
-	tx     *bbolt.Tx
+	tx     *readTx
 	meta   meta
 	census Census
 	sum    hashSum
@@ -56,8 +55,10 @@ type verifier struct {
 }
 
 func (v *verifier) verify() error {
-	if err := bucket(v.tx, recordsBucket).ForEach(v.record); err != nil {
-		return err
+	for key, value := range v.tx.records("") {
+		if err := v.record(key, value); err != nil {
+			return err
+		}
 	}
 	for which := range v.meta.references {
 		if err := v.index(which); err != nil {
@@ -73,8 +74,8 @@ func (v *verifier) verify() error {
 	return nil
 }
 
-func (v *verifier) record(key, value []byte) error {
-	s, err := decodeRecord(string(key), string(value))
+func (v *verifier) record(key string, value []byte) error {
+	s, err := decodeRecord(key, string(value))
 	if err != nil {
 		return err
 	}
@@ -92,18 +93,16 @@ func (v *verifier) record(key, value []byte) error {
 	if !s.record.ExpiredAt(v.meta.now) {
 		v.census.Held++
 	}
-	var hash hashSum
-	hash, v.buffer = recordHash(v.buffer, s.record.Key, value)
-	v.sum.add(hash)
+	v.buffer = v.sum.addRecord(v.buffer, s, value)
 	return nil
 }
 
 // contradiction returns the first contradiction between the history and the record, or "". It
 // does not repeat the checks of decodeRecord.
 func (s *stored) contradiction() string {
-	r, latest := s.record, s.history[len(s.history)-1]
+	r, latest := s.record, s.latest()
 	var extended lease.Instant // when the last grant or renewal set the end of the lease
-	for _, o := range s.history {
+	for o := range s.operations {
 		switch o.op {
 		case lease.OpAcquire, lease.OpRenew, lease.OpRestore:
 			extended = o.at
@@ -135,8 +134,8 @@ func (s *stored) wasEvicted() bool {
 
 // index checks one index of operations against the records.
 func (v *verifier) index(which int) error {
-	records, counted := bucket(v.tx, recordsBucket), uint64(0)
-	err := bucket(v.tx, indexBucket(which)).ForEach(func(key, value []byte) error {
+	records, counted := bucket(v.tx.file, recordsBucket), uint64(0)
+	err := bucket(v.tx.file, indexBucket(which)).ForEach(func(key, value []byte) error {
 		references, f := decodeReferences(string(value))
 		if f != nil {
 			return corruptIndex(key, f)

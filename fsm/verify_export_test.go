@@ -17,6 +17,7 @@ func (f *FSM) Overwrite(name, key string, value []byte) error {
 	if err := f.change(f.flushLocked); err != nil {
 		return err
 	}
+	f.file.renewals.remove(key) // it would hide a part of the value
 	tx, err := f.file.db.Begin(true)
 	if err != nil {
 		return err
@@ -35,5 +36,5 @@ func AlterRecord(key string, value []byte, alter func(*lease.Record)) ([]byte, e
 		return nil, err
 	}
 	alter(&s.record)
-	return appendRecord(nil, s), nil
+	return encodeValue(s, appendGrant(nil, s)), nil
 }

@@ -3,7 +3,6 @@ package fsm
 import (
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/lease"
-	"go.etcd.io/bbolt"
 )
 
 // eventLogState implements [eventlog.State].
@@ -14,14 +13,12 @@ var _ eventlog.State = eventLogState{}
 // Leases implements [eventlog.State]. It holds a read transaction, and no more than one
 // record at a time.
 func (s eventLogState) Leases(yield func(key string, end lease.Instant)) (index uint64, now lease.Instant, err error) {
-	err = s.fsm.read(func(tx *bbolt.Tx, m meta) error {
-		index, now = m.index, m.now
-		cursor := bucket(tx, recordsBucket).Cursor()
-		for key, value := cursor.First(); key != nil; key, value = cursor.Next() {
-			record := lease.Record{Key: string(key)}
-			r := &reader{in: string(value[:min(len(value), maxNumbersBytes)])}
-			if r.numbers(&record); r.bad != nil {
-				return corruptRecord(record.Key, r.bad)
+	err = s.fsm.read(func(tx *readTx) error {
+		index, now = tx.meta.index, tx.meta.now
+		for key, value := range tx.records("") {
+			record, err := decodeNumbers(key, value)
+			if err != nil {
+				return err
 			}
 			if !record.ExpiredAt(now) {
 				yield(record.Key, record.LeaseUntil)

@@ -12,7 +12,7 @@ import (
 // History returns a page of history. Errors: [ErrClosed], [*CorruptStateError].
 func (f *FSM) History(q query.History) (query.HistoryView, error) {
 	h := historyPage{prefix: q.Prefix, page: page{limit: q.Limit, bytes: q.MaxBytes}, view: query.HistoryView{Next: q.After}}
-	err := f.read(func(tx *bbolt.Tx, _ meta) error {
+	err := f.read(func(tx *readTx) error {
 		if q.Key == "" {
 			h.examined = f.limits.HistoryExamined
 			return h.fillFromAll(tx)
@@ -35,8 +35,8 @@ type historyPage struct {
 	prefix string
 }
 
-func find(tx *bbolt.Tx, key string) (*stored, error) {
-	value := bucket(tx, recordsBucket).Get([]byte(key))
+func find(tx *readTx, key string) (*stored, error) {
+	value := tx.value(key)
 	if value == nil {
 		return nil, nil
 	}
@@ -45,7 +45,7 @@ func find(tx *bbolt.Tx, key string) (*stored, error) {
 
 func (h *historyPage) fillFromKey(s *stored) {
 	after := h.view.Next
-	for _, o := range s.history {
+	for o := range s.operations {
 		if !after.Before(o.position) {
 			continue
 		}
@@ -67,9 +67,9 @@ func (h *historyPage) add(key string, o operation) bool {
 }
 
 // fillFromAll merges the two indexes and looks up the operations in the histories of their keys.
-func (h *historyPage) fillFromAll(tx *bbolt.Tx) error {
+func (h *historyPage) fillFromAll(tx *readTx) error {
 	found := map[string]*stored{}
-	merged, err := newMergedHistory(tx, h.view.Next)
+	merged, err := newMergedHistory(tx.file, h.view.Next)
 	for err == nil {
 		position, ref, ok, failed := merged.next()
 		if failed != nil || !ok {

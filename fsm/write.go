@@ -11,10 +11,8 @@ import (
 
 // operation returns an operation of this entry for a history.
 func (b *batchState) operation(op lease.Op, ordinal uint32, r lease.Record) operation {
-	return operation{
-		op: op, position: query.OpPosition{Index: b.meta.index, Ordinal: ordinal},
-		at: b.meta.now, wall: b.wall, epoch: r.Epoch, owner: r.Owner,
-	}
+	at := moment{position: query.OpPosition{Index: b.meta.index, Ordinal: ordinal}, at: b.meta.now, wall: b.wall}
+	return operation{op: op, moment: at, epoch: r.Epoch, owner: r.Owner}
 }
 
 // write is the only function that changes a record. It refuses forbidden changes with an
@@ -32,7 +30,12 @@ func (b *batchState) write(before *stored, c change) error {
 	} else {
 		b.meta.latestEnd = max(b.meta.latestEnd, c.after.record.LeaseUntil)
 	}
-	b.latest[c.key()] = c.after
+	if c.after.isPartial() {
+		b.renewed[c.key()] = c.after
+	} else {
+		b.latest[c.key()] = c.after
+		delete(b.renewed, c.key())
+	}
 	b.counts.update(c)
 	b.changes = append(b.changes, c)
 	return nil

@@ -10,7 +10,6 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/leasenode/leasenode/fsm/eventlog"
-	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -32,21 +31,19 @@ type writeBuffer struct {
 	bytes int
 	// removedBytes is the size of the records that were removed.
 	removedBytes int64
-	// unsummed are the records that have changed since meta's sum was updated.
-	unsummed []*bufferedRecord
-	meta     meta
-	scratch  []byte
-	appliedBatch
+	// entries is the number of applied entries, each of which can add to the indexes.
+	entries int
+	// changed are the records that were set since the last call of publish.
+	changed    []*bufferedRecord
+	meta       meta
+	scratch    []byte
+	references []reference // scratch
+	renewals   *renewalBuffer
+	// view is where applied entries become visible.
+	view *appliedView
 	// failed says that an entry was applied in part, or that a commit failed: nothing may be
 	// committed from then on.
 	failed bool
-}
-
-// appliedBatch is the result of one call of [FSM.ApplyBatch].
-type appliedBatch struct {
-	changed []*bufferedRecord
-	digests []query.Digest
-	entries []eventlog.AppliedEntry // for the event log
 }
 
 // bufferedRecord is a record that an entry has read or changed.
@@ -54,22 +51,24 @@ type bufferedRecord struct {
 	key     string
 	current *stored // nil if there is none
 	// value is the encoded record as meta's sum counts it; nil if it is not part of the sum.
-	// It is immutable. hash is its hash, if hashed.
-	value    []byte
-	hash     hashSum
-	hashed   bool
-	dirty    bool // differs from the state file
-	inBatch  bool // is in appliedBatch.changed
-	unsummed bool // is in writeBuffer.unsummed
+	// It is immutable. hash is that of its grant section, if hashed.
+	value   []byte
+	hash    hashSum
+	hashed  bool
+	dirty   bool // differs from the state file
+	changed bool // is in writeBuffer.changed
 }
 
-// newWriteBuffer begins a write transaction on s, whose meta is m.
-func (f *FSM) newWriteBuffer(s *stateFile, m meta) (*writeBuffer, error) {
+// newWriteBuffer begins a write transaction on s, whose state is that of view.
+func (f *FSM) newWriteBuffer(s *stateFile, view *appliedView) (*writeBuffer, error) {
 	tx, err := s.db.Begin(true)
 	if err != nil {
 		return nil, fmt.Errorf("beginning a transaction: %w", err)
 	}
-	b := &writeBuffer{latest: f.latest, limits: f.limits, tx: tx, counts: &s.counts, records: bucket(tx, recordsBucket), loaded: map[string]*bufferedRecord{}, meta: m}
+	b := &writeBuffer{
+		latest: f.latest, limits: f.limits, tx: tx, counts: &s.counts, renewals: &s.renewals, view: view,
+		records: bucket(tx, recordsBucket), loaded: map[string]*bufferedRecord{}, meta: view.latest(),
+	}
 	for which := range b.indexes {
 		b.indexes[which] = bucket(tx, indexBucket(which))
 		// Keys are appended only, so pages can be full.
@@ -80,15 +79,7 @@ func (f *FSM) newWriteBuffer(s *stateFile, m meta) (*writeBuffer, error) {
 
 // full reports whether the buffer has to be flushed.
 func (b *writeBuffer) full() bool {
-	return len(b.loaded) >= b.limits.BufferRecords || b.bytes >= b.limits.BufferBytes
-}
-
-// beginBatch starts a new appliedBatch.
-func (b *writeBuffer) beginBatch() {
-	for _, r := range b.changed {
-		r.inBatch = false
-	}
-	b.appliedBatch = appliedBatch{changed: b.changed[:0], digests: b.digests[:0]}
+	return max(len(b.loaded), b.entries) >= b.limits.BufferRecords || b.bytes >= b.limits.BufferBytes
 }
 
 // record implements [records].
@@ -97,7 +88,19 @@ func (b *writeBuffer) record(key string) (*stored, error) {
 	if err != nil {
 		return nil, err
 	}
-	return r.current, nil
+	return overlay(r.current, b.partial(key))
+}
+
+// partial implements [records].
+func (b *writeBuffer) partial(key string) *stored { return b.renewals.get(key) }
+
+// set replaces a loaded record by s, or removes it if s is nil.
+func (b *writeBuffer) set(r *bufferedRecord, s *stored) {
+	r.current, r.dirty = s, true
+	if !r.changed {
+		r.changed = true
+		b.changed = append(b.changed, r)
+	}
 }
 
 func (b *writeBuffer) load(key string) (*bufferedRecord, error) {
@@ -126,78 +129,69 @@ func (b *writeBuffer) nextMeta(index, term uint64) (meta, error) {
 	return m, nil
 }
 
-// apply applies one log entry and returns its response. After an error the buffer is
-// unchanged, unless it has failed.
-func (b *writeBuffer) apply(log *raft.Log) (any, error) {
-	m, err := b.nextMeta(log.Index, log.Term)
+// apply applies one log entry, publishes it, and returns its response and its events. After an error
+// the buffer is unchanged, unless it has failed.
+func (b *writeBuffer) apply(log *raft.Log) (response any, events eventlog.AppliedEntry, err error) {
+	e, err := b.effectsOf(log)
 	if err != nil {
-		return nil, err
+		return nil, events, err
 	}
-	if log.Type != raft.LogCommand {
-		b.meta = m
-		b.keepDigest()
-		b.entries = append(b.entries, eventlog.AppliedEntry{Index: m.index, Now: m.now})
-		return nil, nil
+	if events, err = b.applyEffects(e, len(log.Data)); err != nil {
+		b.failed = true
+		return nil, events, err
+	}
+	return e.response, events, nil
+}
+
+func (b *writeBuffer) effectsOf(log *raft.Log) (effects, error) {
+	m, err := b.nextMeta(log.Index, log.Term)
+	if err != nil || log.Type != raft.LogCommand {
+		return effects{meta: m}, err
 	}
 	e, err := decodeEntry(log.Data, b.latest)
 	if err != nil {
-		return nil, err
+		return effects{}, err
 	}
-	done, err := applyEntry(b, m, e)
-	if err != nil {
-		return nil, err
-	}
-	if err := b.applyEffects(done, len(log.Data)); err != nil {
-		b.failed = true
-		return nil, err
-	}
-	b.keepDigest()
-	return done.response, nil
+	return applyEntry(b, m, e)
 }
 
 // applyEffects adds the effects of an entry of size bytes. An error is one of the state
 // file.
-func (b *writeBuffer) applyEffects(e effects, size int) error {
+func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, error) {
+	entry := eventEntry(e, size)
+	if err := b.evictRenewals(e.changes); err != nil {
+		return entry, err
+	}
 	b.meta = e.meta
 	b.bytes += size
-	entry := eventEntry(e, size)
-	var references [2][]reference
+	b.entries++
 	for i, c := range e.changes {
+		b.meta.sum.updateRenewals(c)
+		entry.Changes[i] = c.event()
+		if c.op == lease.OpRenew {
+			continue
+		}
 		r, err := b.load(c.key())
 		if err != nil {
-			return err
+			return entry, err
 		}
 		b.counts.update(c)
-		entry.Changes[i] = c.event()
 		// The event's texts share the memory of the log entry and of the previous value.
 		entry.Bytes += len(r.value)
-		r.current, r.dirty = c.after, true
-		if !r.inBatch {
-			r.inBatch = true
-			b.changed = append(b.changed, r)
-		}
-		if !r.unsummed {
-			r.unsummed = true
-			b.unsummed = append(b.unsummed, r)
-		}
-		which := lifecycle
-		if c.op == lease.OpRenew {
-			which = renewals
-		}
-		references[which] = append(references[which], reference{ordinal: c.position.Ordinal, key: r.key, retired: c.retired})
+		b.set(r, c.after)
 	}
-	for which, refs := range references {
-		if err := b.indexOperations(which, refs); err != nil {
-			return err
+	for which := range b.indexes {
+		if err := b.indexOperations(which, e.changes); err != nil {
+			return entry, err
 		}
 	}
-	b.entries = append(b.entries, entry)
-	return nil
+	b.publish(e.changes)
+	return entry, nil
 }
 
 // eventEntry returns e for the event log, with zero changes to be filled in.
 func eventEntry(e effects, size int) eventlog.AppliedEntry {
-	entry := eventlog.AppliedEntry{Index: e.meta.index, Now: e.meta.now, Wall: e.wall, Bytes: size + len(e.changes)*int(unsafe.Sizeof(eventlog.RecordChange{}))}
+	entry := eventlog.AppliedEntry{Index: e.meta.index, Now: e.meta.now, Wall: e.wall, Bytes: size + len(e.changes)*int(unsafe.Sizeof(eventlog.RecordChange{})+unsafe.Sizeof(stored{}))}
 	if len(e.changes) > 0 {
 		entry.Changes = make([]eventlog.RecordChange, len(e.changes))
 	}
@@ -206,26 +200,38 @@ func eventEntry(e effects, size int) eventlog.AppliedEntry {
 
 // event returns c for the event log. A retired key has its last record on both sides.
 func (c change) event() eventlog.RecordChange {
+	if c.op == lease.OpRenew {
+		return eventlog.RecordChange{Op: c.op, After: &c.after.record}
+	}
+	// Copies, which keep no history alive.
 	e := eventlog.RecordChange{Op: c.op}
 	if c.before != nil {
-		e.Before = c.before.record
+		e.Before = new(c.before.record)
 	}
 	if c.after == nil {
 		e.After, e.By = e.Before, c.retired.by
 		return e
 	}
-	e.After, e.By = c.after.record, c.after.history[len(c.after.history)-1].by
+	e.After, e.By = new(c.after.record), c.after.history[len(c.after.history)-1].by
 	return e
 }
 
 // indexOperations adds the operations of an entry to an index, and removes the oldest
 // entries beyond the allowed number of operations, but never this one.
-func (b *writeBuffer) indexOperations(which int, references []reference) error {
+func (b *writeBuffer) indexOperations(which int, changes []change) error {
+	references := b.references[:0]
+	for _, c := range changes {
+		if (c.op == lease.OpRenew) == (which == renewals) {
+			references = append(references, reference{ordinal: c.position.Ordinal, key: c.key(), retired: c.retired})
+		}
+	}
+	b.references = references
 	if len(references) == 0 {
 		return nil
 	}
 	index, n := b.indexes[which], &b.meta.references[which]
-	if err := index.Put(indexKey(b.meta.index), appendReferences(nil, references)); err != nil {
+	b.scratch = appendReferences(b.scratch[:0], references)
+	if err := index.Put(indexKey(b.meta.index), slices.Clone(b.scratch)); err != nil {
 		return fmt.Errorf("writing the operations of log index %d: %w", b.meta.index, err)
 	}
 	*n += uint64(len(references))
@@ -245,36 +251,32 @@ func (b *writeBuffer) indexOperations(which int, references []reference) error {
 	return nil
 }
 
-// keepDigest records the digest after an entry. It is called after each one, so that the kept
-// digests do not depend on how entries are batched.
-func (b *writeBuffer) keepDigest() {
-	b.updateSum()
-	b.digests = append(b.digests, b.meta.digest())
-}
-
-// updateSum brings meta's sum up to date with the changed records.
-func (b *writeBuffer) updateSum() {
-	for _, r := range b.unsummed {
+// publish encodes the records that were set and adds them to meta's sum. It then makes them visible,
+// atomically with meta and with what changes do to the renewal buffer.
+func (b *writeBuffer) publish(changes []change) {
+	for _, r := range b.changed {
 		if r.value != nil {
 			if !r.hashed {
-				r.hash, b.scratch = recordHash(b.scratch, r.key, r.value)
+				r.hash, b.scratch = grantHash(b.scratch, r.key, r.value)
 			}
 			b.meta.sum.subtract(r.hash)
 		}
 		b.bytes -= len(r.value)
-		r.unsummed = false
+		r.changed = false
 		if r.current == nil { // retired
 			b.removedBytes += int64(len(r.key) + len(r.value))
 			r.value, r.hashed = nil, false
 			continue
 		}
-		r.value = appendRecord(make([]byte, 0, len(r.value)+64), r.current)
+		b.scratch = appendGrant(b.scratch[:0], r.current)
+		r.value = encodeValue(r.current, b.scratch)
 		b.bytes += len(r.value)
-		r.hash, b.scratch = recordHash(b.scratch, r.key, r.value)
+		r.hash, b.scratch = grantHash(b.scratch, r.key, r.value)
 		r.hashed = true
 		b.meta.sum.add(r.hash)
 	}
-	b.unsummed = b.unsummed[:0]
+	b.view.publish(b.meta, b.changed, func() { b.renewals.update(changes) })
+	b.changed = b.changed[:0]
 }
 
 // commit writes all changed records and meta, and ends the transaction.

@@ -52,7 +52,8 @@ type Record struct {
 	// Unless it was ended at once, it lasts until LeaseUntil, so that exclusion holds.
 	Evicted bool
 	// Attributes say where the owner can be reached, which version it runs, and
-	// the like. They belong to the current grant. Read only.
+	// the like. They belong to the current grant and never change within its epoch, so the
+	// result of a successful renewal and a [Renewed] event omit them. Read only.
 	Attributes map[string]string
 }
 

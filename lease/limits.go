@@ -216,5 +216,10 @@ func tooLong(field string, n, limit int) error {
 
 // plain reports whether s is valid UTF-8 without control characters (Unicode Cc).
 func plain(s string) bool {
-	return utf8.ValidString(s) && strings.IndexFunc(s, unicode.IsControl) < 0
+	for i := range len(s) {
+		if s[i] < ' ' || s[i] > '~' { // printable ASCII needs no decoding
+			return utf8.ValidString(s[i:]) && !strings.ContainsFunc(s[i:], unicode.IsControl)
+		}
+	}
+	return true
 }

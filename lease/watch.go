@@ -118,7 +118,7 @@ type EventKind uint8
 const (
 	// Acquired: the key was granted, at a new epoch.
 	Acquired EventKind = 1
-	// Renewed: its lease was renewed. Its end may be the one from before.
+	// Renewed: its lease was renewed. Its end may be unchanged. The record has no attributes.
 	Renewed EventKind = 2
 	// Released: its owner gave it back.
 	Released EventKind = 3

@@ -11,7 +11,7 @@
 // Applying an entry never waits: it appends to a queue. The goroutine of the log and those of
 // the watchers do the rest. A watcher is a position in the shared rings and has no queue of
 // its own. One that falls too far behind gets [query.ErrTooSlow]. All memory is bounded,
-// except for the expiry index: some 32 bytes and the key for each unexpired lease.
+// except for the expiry index: about 100 bytes and the key for each unexpired lease.
 //
 // # Limitations
 //

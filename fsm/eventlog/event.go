@@ -29,20 +29,15 @@ const eventBytes = int(unsafe.Sizeof(event{}))
 // newEvent returns the event number order of a log entry, which tells of c.After.
 func newEvent(kind lease.EventKind, order uint32, c RecordChange) event {
 	r := c.After
-	size := len(r.Key) + len(r.Owner) + len(c.By)
-	for name, value := range r.Attributes {
-		size += len(name) + len(value) + 2*binary.MaxVarintLen16
-	}
-	text := make([]byte, 0, size)
-	text = append(append(append(text, r.Key...), r.Owner...), c.By...)
+	var attributes []byte
 	if len(r.Attributes) > 0 {
 		for _, name := range slices.Sorted(maps.Keys(r.Attributes)) {
-			text = appendText(appendText(text, name), r.Attributes[name])
+			attributes = appendText(appendText(attributes, name), r.Attributes[name])
 		}
 	}
 	return event{
 		kind: kind, evicted: r.Evicted, order: order, until: r.LeaseUntil, epoch: r.Epoch, floor: r.ForgottenAtEpoch,
-		text: string(text), key: uint16(len(r.Key)), owner: uint16(len(r.Owner)), by: uint16(len(c.By)),
+		text: r.Key + r.Owner + c.By + string(attributes), key: uint16(len(r.Key)), owner: uint16(len(r.Owner)), by: uint16(len(c.By)),
 	}
 }
 

@@ -1,61 +1,89 @@
 package eventlog
 
 import (
+	"slices"
 	"strings"
 
-	"github.com/leasenode/leasenode/lease"
 	"github.com/tidwall/btree"
+
+	"github.com/leasenode/leasenode/lease"
 )
 
-// expiryIndex has the ends of all unexpired leases, ordered by end and key. It is not safe
-// for concurrent use.
-type expiryIndex struct{ tree *btree.BTreeG[expiry] }
+// expiryIndex has the ends of all unexpired leases. Leases that are renewed together end together,
+// so only the distinct ends are kept in order, and a renewal compares no keys. It is not safe for
+// concurrent use.
+type expiryIndex struct {
+	leases map[string]*expiry
+	ends   *btree.Map[lease.Instant, *cohort]
+}
+
+// cohort has the leases that end at the same instant, in no order. It is never empty.
+type cohort struct {
+	at     lease.Instant
+	leases []*expiry
+}
 
 type expiry struct {
-	at  lease.Instant
-	key string // a copy: it keeps no log entry alive
+	key    string // a copy: it keeps no log entry alive
+	cohort *cohort
+	index  int // in cohort.leases
 }
 
 func newExpiryIndex() expiryIndex {
-	return expiryIndex{btree.NewBTreeGOptions(func(a, b expiry) bool {
-		return a.at < b.at || a.at == b.at && a.key < b.key
-	}, btree.Options{NoLocks: true})}
+	return expiryIndex{leases: map[string]*expiry{}, ends: &btree.Map[lease.Instant, *cohort]{}}
 }
 
-// add adds the end of a lease whose key is not in the index.
-func (x expiryIndex) add(key string, at lease.Instant) { x.tree.Set(expiry{at, strings.Clone(key)}) }
-
-// update replaces the end of before by that of after, if after is unexpired at now.
-func (x expiryIndex) update(before, after lease.Record, now lease.Instant) {
-	if before.LeaseUntil == after.LeaseUntil && before.Epoch == after.Epoch {
-		return
+// set sets the end of the lease of key.
+func (x expiryIndex) set(key string, at lease.Instant) {
+	e := x.leases[key]
+	if e == nil {
+		e = &expiry{key: strings.Clone(key)}
+		x.leases[e.key] = e
+	} else {
+		x.leave(e)
 	}
-	key := ""
-	if before.Epoch > 0 {
-		if old, ok := x.tree.Delete(expiry{before.LeaseUntil, before.Key}); ok {
-			key = old.key
-		}
+	c, ok := x.ends.Get(at)
+	if !ok {
+		c = &cohort{at: at}
+		x.ends.Set(at, c)
 	}
-	if after.ExpiredAt(now) {
-		return
-	}
-	if key == "" {
-		key = strings.Clone(after.Key)
-	}
-	x.tree.Set(expiry{after.LeaseUntil, key})
+	e.cohort, e.index = c, len(c.leases)
+	c.leases = append(c.leases, e)
 }
 
-// popExpired removes the leases that have expired at now and returns their keys, in the
-// order of their ends, at most limit.
-func (x expiryIndex) popExpired(now lease.Instant, limit int) []string {
-	var keys []string
-	for len(keys) < limit {
-		first, ok := x.tree.Min()
-		if !ok || first.at > now {
-			break
+// leave removes e from its cohort.
+func (x expiryIndex) leave(e *expiry) {
+	c, last := e.cohort, len(e.cohort.leases)-1
+	c.leases[e.index] = c.leases[last]
+	c.leases[e.index].index = e.index
+	switch c.leases = slices.Delete(c.leases, last, last+1); {
+	case last == 0:
+		x.ends.Delete(c.at)
+	case last < cap(c.leases)/8:
+		c.leases = slices.Clone(c.leases)
+	}
+}
+
+// update follows a change of a record.
+func (x expiryIndex) update(after lease.Record, now lease.Instant) {
+	if !after.ExpiredAt(now) {
+		x.set(after.Key, after.LeaseUntil)
+	} else if e := x.leases[after.Key]; e != nil {
+		x.leave(e)
+		delete(x.leases, e.key)
+	}
+}
+
+// popExpired removes the leases that have expired at now, and returns their keys, ordered by end and
+// key.
+func (x expiryIndex) popExpired(now lease.Instant) (keys []string) {
+	for at, c, ok := x.ends.Min(); ok && at <= now; at, c, ok = x.ends.Min() {
+		x.ends.PopMin()
+		for _, e := range c.leases {
+			keys = append(keys, e.key)
+			delete(x.leases, e.key)
 		}
-		x.tree.PopMin()
-		keys = append(keys, first.key)
+		slices.Sort(keys[len(keys)-len(c.leases):])
 	}
 	return keys
 }

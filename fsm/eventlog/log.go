@@ -230,7 +230,7 @@ func (l *Log) processNext() (processed bool, err error) {
 func (l *Log) resync() error {
 	l.queue.revalidate()
 	l.expiries = newExpiryIndex()
-	index, now, err := l.state.Leases(l.expiries.add)
+	index, now, err := l.state.Leases(l.expiries.set)
 	if err != nil {
 		return err
 	}
@@ -241,7 +241,7 @@ func (l *Log) resync() error {
 	for class := range l.rings {
 		l.rings[class].clear(index)
 	}
-	l.held = l.expiries.tree.Len()
+	l.held = len(l.expiries.leases)
 	l.head, l.tail, l.resynced = query.Head{Index: index, Now: now}, endOf(index), endOf(index)
 	l.notifyHeadLocked()
 	return nil

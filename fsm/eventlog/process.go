@@ -1,6 +1,8 @@
 package eventlog
 
 import (
+	"slices"
+
 	"github.com/leasenode/leasenode/fsm/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -9,22 +11,18 @@ import (
 // changes.
 func (l *Log) process(e AppliedEntry) error {
 	p := entryProcessor{log: l, entry: e}
-	for {
-		expired := l.expiries.popExpired(e.Now, l.bounds.GroupEvents)
-		if len(expired) == 0 {
-			break
-		}
+	for expired := range slices.Chunk(l.expiries.popExpired(e.Now), l.bounds.GroupEvents) {
 		records, err := p.recordsBefore(expired)
 		if err != nil {
 			return err
 		}
-		for _, r := range records {
-			p.add(lease.Expired, RecordChange{After: r})
+		for i := range records {
+			p.add(lease.Expired, RecordChange{After: &records[i]})
 		}
 	}
 	for i := range e.Changes {
 		c := &e.Changes[i]
-		l.expiries.update(c.Before, c.After, e.Now)
+		l.expiries.update(*c.After, e.Now)
 		p.add(lease.EventOf(c.Op), *c)
 	}
 	p.finish()
@@ -79,7 +77,7 @@ func (p *entryProcessor) finish() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p.publishLocked()
-	l.held = l.expiries.tree.Len()
+	l.held = len(l.expiries.leases)
 	l.head, l.tail = query.Head{Index: p.entry.Index, Now: p.entry.Now}, endOf(p.entry.Index)
 	l.subscriptions.wakePartial()
 	l.notifyHeadLocked()
@@ -138,8 +136,8 @@ func (p *entryProcessor) recordsBefore(keys []string) ([]lease.Record, error) {
 func (p *entryProcessor) noteBefore(e AppliedEntry) {
 	for i := range e.Changes {
 		c := &e.Changes[i]
-		if _, known := p.before[c.After.Key]; !known {
-			p.before[c.After.Key] = c.Before
+		if _, known := p.before[c.After.Key]; !known && c.Before != nil {
+			p.before[c.After.Key] = *c.Before
 		}
 	}
 }

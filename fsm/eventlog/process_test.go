@@ -62,7 +62,7 @@ func TestAShortEntryIsReadAtOnce(t *testing.T) {
 		}
 		r := lease.Record{Key: fmt.Sprint("k", i), Owner: "o", Epoch: 1, LeaseUntil: 1 << 60}
 		before := lease.Record{Key: r.Key}
-		log.Add([]eventlog.AppliedEntry{{Index: i + 1, Now: lease.Instant(i), Changes: []eventlog.RecordChange{{Op: lease.OpAcquire, Before: before, After: r}, {Op: lease.OpForget, Before: r, After: r}}}})
+		log.Add([]eventlog.AppliedEntry{{Index: i + 1, Now: lease.Instant(i), Changes: []eventlog.RecordChange{{Op: lease.OpAcquire, Before: &before, After: &r}, {Op: lease.OpForget, Before: &r, After: &r}}}})
 	}
 	readers.Wait()
 }

@@ -25,8 +25,9 @@ type AppliedEntry struct {
 // RecordChange is one granted operation.
 type RecordChange struct {
 	Op lease.Op
-	// Before has epoch 0 if the key was never granted.
-	Before, After lease.Record
+	// Before is nil for a new key and for a renewal, neither of which follows an expiry. After has
+	// no attributes for a renewal. Both are read only.
+	Before, After *lease.Record
 	// By is who evicted the owner or retired the key; empty for other operations, or if it is
 	// not known.
 	By string

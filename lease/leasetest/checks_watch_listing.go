@@ -96,6 +96,10 @@ func followsTheListing(t *checkRun) {
 	want := t.listed(lease.AllRecords)
 	t.last(t.key("k"))
 	for _, e := range w.events() {
+		if e.Kind == lease.Renewed {
+			t.attributes(lease.Answer{Record: e.Record}, nil)
+			e.Record.Attributes = l.records[e.Record.Key].Attributes
+		}
 		l.records[e.Record.Key] = e.Record
 	}
 	t.sameRecords(l, want)

@@ -176,6 +176,9 @@ func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 		m.events.changed(s, m.index, mutation.Op, before.record, after.record)
 	}
 	answer := answerAt(after.record, s.now)
+	if mutation.Op == lease.OpRenew {
+		answer.Record.Attributes = nil
+	}
 	answer.Changed = changed
 	if mutation.TTL > 0 {
 		answer.Remaining = min(answer.Remaining, mutation.TTL)

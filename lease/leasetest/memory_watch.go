@@ -152,6 +152,9 @@ func wanted(req lease.WatchRequest, events []lease.Event) (wanted []lease.Event)
 			continue
 		}
 		e.Record.Attributes = maps.Clone(e.Record.Attributes)
+		if e.Kind == lease.Renewed {
+			e.Record.Attributes = nil
+		}
 		wanted = append(wanted, e)
 	}
 	return wanted

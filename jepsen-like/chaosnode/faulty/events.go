@@ -78,7 +78,7 @@ func (o *otherEvents) copyFrom(right api.EventLog, from query.Watcher, records *
 			}
 			last := &entries[len(entries)-1]
 			for range times {
-				last.Changes = append(last.Changes, eventlog.RecordChange{Op: opOf(e.Kind), Before: records.of(e.Record.Key), After: e.Record})
+				last.Changes = append(last.Changes, eventlog.RecordChange{Op: opOf(e.Kind), Before: new(records.of(e.Record.Key)), After: &e.Record})
 				records.addEvent(e)
 			}
 		}
