@@ -151,6 +151,27 @@ func TestADeadlineEndsACall(t *testing.T) {
 	})
 }
 
+func TestTimeInTheSendQueueCountsAgainstTheTimeout(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := &script{stream: func(s *script, stream bidi) error {
+			time.Sleep(time.Second) // the window of the stream fills up
+			return answers(s, stream)
+		}}
+		_, conn := runInBubble(t, s)
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		var callers sync.WaitGroup
+		for range 400 {
+			callers.Go(func() { _, _ = renew(ctx, conn, strings.Repeat("k", 4000)) })
+		}
+		callers.Wait()
+		sent := s.sent()
+		if ms := sent[len(sent)-1][0].GetTimeoutMs(); ms != 2000 {
+			t.Errorf("the last call has a timeout of %d ms, want 2000", ms)
+		}
+	})
+}
+
 func TestACancelledCallIsTakenBack(t *testing.T) {
 	s := &script{stream: silent}
 	conn := run(t, s)

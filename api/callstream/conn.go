@@ -96,10 +96,7 @@ func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, reques
 	if cluster != nil {
 		call.call.ClusterId = []byte(cluster.Expected)
 	}
-	if deadline, ok := ctx.Deadline(); ok {
-		// Rounded up: 0 would be no deadline.
-		call.call.TimeoutMs = max(1, int64((time.Until(deadline)+time.Millisecond-1)/time.Millisecond))
-	}
+	call.deadline, _ = ctx.Deadline()
 	s, err := c.enqueue(call)
 	if err != nil {
 		return err

@@ -1,6 +1,8 @@
 package callstream
 
 import (
+	"time"
+
 	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -11,7 +13,8 @@ import (
 
 // pending is a call that is not answered yet.
 type pending struct {
-	call leasepb.Call
+	deadline time.Time // zero for none; it becomes a timeout when the call is sent
+	call     leasepb.Call
 	// sent says that the call was handed to gRPC. Guarded by the mutex of its stream.
 	sent bool
 

@@ -89,8 +89,9 @@ func (s *Server) receiveBatch(ctx context.Context, calls *serverCalls, batch *le
 		}
 		defer done()
 	}
+	arrived := time.Now()
 	for _, call := range batch.GetCalls() {
-		calls.receive(ctx, call)
+		calls.receive(ctx, call, arrived)
 	}
 	return nil
 }
@@ -125,8 +126,8 @@ type job struct {
 }
 
 // receive starts call when there is a slot for it. If call is a cancellation, it cancels the
-// call of that id.
-func (c *serverCalls) receive(ctx context.Context, call *leasepb.Call) {
+// call of that id. The wait for a slot counts against the timeout.
+func (c *serverCalls) receive(ctx context.Context, call *leasepb.Call, arrived time.Time) {
 	if call.GetCancel() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -140,7 +141,7 @@ func (c *serverCalls) receive(ctx context.Context, call *leasepb.Call) {
 	case <-ctx.Done():
 		return
 	}
-	j := c.newJob(ctx, call)
+	j := c.newJob(ctx, call, arrived)
 	select {
 	case c.work <- j:
 	default:
@@ -148,14 +149,14 @@ func (c *serverCalls) receive(ctx context.Context, call *leasepb.Call) {
 	}
 }
 
-func (c *serverCalls) newJob(ctx context.Context, call *leasepb.Call) job {
+func (c *serverCalls) newJob(ctx context.Context, call *leasepb.Call, arrived time.Time) job {
 	j := job{call: call}
 	ctx = wire.WithReceivedTraceparent(ctx, call.GetTraceparent())
 	// No budget counts these two, and a client can make them large.
 	call.Traceparent = nil
 	call.ProtoReflect().SetUnknown(nil)
 	if ms := call.GetTimeoutMs(); ms > 0 { // limited, since it could overflow
-		j.ctx, j.cancel = context.WithTimeout(ctx, time.Duration(min(ms, maxTimeout.Milliseconds()))*time.Millisecond)
+		j.ctx, j.cancel = context.WithDeadline(ctx, arrived.Add(time.Duration(min(ms, maxTimeout.Milliseconds()))*time.Millisecond))
 	} else {
 		j.ctx, j.cancel = context.WithCancel(ctx)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc/codes"
@@ -55,12 +56,12 @@ func TestAnIDCanBeUsedAgainOnceItIsAnswered(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) { // time stands still, so no call ends by its deadline
 		c, ctx := scripted(t)
 		for id := range uint64(3000) {
-			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_RENEW})
+			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_RENEW}, time.Now())
 			if reply := nextReply(c); reply.GetId() != id || len(reply.GetResponse()) == 0 {
 				t.Fatalf("got %v", reply)
 			}
-			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_FORGET, TimeoutMs: 3_600_000})
-			c.receive(ctx, &leasepb.Call{Id: id, Cancel: true})
+			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_FORGET, TimeoutMs: 3_600_000}, time.Now())
+			c.receive(ctx, &leasepb.Call{Id: id, Cancel: true}, time.Now())
 			var failed spb.Status
 			if err := proto.Unmarshal(nextReply(c).GetStatus(), &failed); err != nil || codes.Code(failed.GetCode()) == codes.DeadlineExceeded {
 				t.Fatalf("call %d was not cancelled: %v, %v", id, &failed, err)
@@ -76,7 +77,7 @@ func TestAnIDCanBeUsedAgainOnceItIsAnswered(t *testing.T) {
 // TestAFailureIsNeverEmpty since an empty status would be a success.
 func TestAFailureIsNeverEmpty(t *testing.T) {
 	c, ctx := scripted(t)
-	c.receive(ctx, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RELEASE})
+	c.receive(ctx, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RELEASE}, time.Now())
 	reply := nextReply(c)
 	var failed spb.Status
 	if err := proto.Unmarshal(reply.GetStatus(), &failed); err != nil || codes.Code(failed.GetCode()) != codes.Aborted || failed.GetMessage() != "\uFFFD" {

@@ -241,6 +241,10 @@ func (s *stream) next() *leasepb.CallBatch {
 			continue
 		}
 		call.sent = true
+		if !call.deadline.IsZero() {
+			// Rounded up: 0 would be no deadline.
+			call.call.TimeoutMs = max(1, int64((time.Until(call.deadline)+time.Millisecond-1)/time.Millisecond))
+		}
 		size += proto.Size(&call.call)
 		message.Calls = append(message.Calls, &call.call)
 	}

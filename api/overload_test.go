@@ -1,0 +1,128 @@
+package api_test
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/watch"
+	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/fsm/eventlog"
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/flow"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// After a failover, all renewals of a fleet behind one address arrive at once.
+func TestABurstOfRenewalsWaitsAndIsNotRejected(t *testing.T) {
+	batches := 200
+	if testing.Short() {
+		batches = 21
+	}
+	bubble.Test(t, func(t *testing.T) {
+		const commit = 50 * time.Millisecond
+		began := time.Now()
+		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+			f.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
+				if hidden := flow.Arrival(ctx).Sub(began); hidden >= commit {
+					t.Errorf("admission control does not see %v of waiting", hidden)
+				}
+				time.Sleep(commit)
+				return make([]lease.Outcome, len(ms)), nil
+			}
+		})
+		client, _ := n.client()
+		request := &leasepb.BatchRenewRequest{Renewals: many(lease.MaxBatchRenew)}
+		var all sync.WaitGroup
+		for range batches {
+			all.Go(func() {
+				if _, err := client.BatchRenew(t.Context(), request); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		all.Wait()
+		if perSecond := float64(batches*lease.MaxBatchRenew) / time.Since(began).Seconds(); perSecond < 120_000 {
+			t.Errorf("%.0f renewals per second with commits of %v", perSecond, commit)
+		}
+	})
+}
+
+func TestAnAcquireBeyondTheBudgetHasARetryDelay(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		client, _ := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 128 << 10 }).client()
+		waiting := paddedAcquire(20 << 10)
+		waiting.WaitMs = 100
+		for _, request := range []*leasepb.AcquireRequest{paddedAcquire(50 << 10), waiting} {
+			if _, err := client.Acquire(t.Context(), request); lease.RetryAfter(wire.FromCall(err, wire.Mutates)) == 0 {
+				t.Errorf("got %v", err)
+			}
+		}
+		time.Sleep(time.Second) // the connection is throttled
+	})
+}
+
+func TestACallThatExpiresOnAFullStreamIsNotProposed(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+			f.propose = func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) {
+				<-ctx.Done()
+				return nil, lease.ErrUnavailable
+			}
+		})
+		_, n.public = n.client()
+		stream := openCallStream(t, n.running)
+		call := &leasepb.Call{Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t), TimeoutMs: 1000}
+		for _, count := range []int{1000, 10} {
+			if err := stream.Send(&leasepb.CallBatch{Calls: slices.Repeat([]*leasepb.Call{call}, count)}); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+		}
+		for replies := 0; replies < 1010; {
+			batch, err := stream.Recv()
+			if err != nil {
+				t.Fatal(err)
+			}
+			replies += len(batch.GetReplies())
+		}
+		if len(n.proposed) != 1000 {
+			t.Errorf("%d calls were proposed, want those that had a slot in time", len(n.proposed))
+		}
+	})
+}
+
+// The proposal queue drops a mutation whose context has ended.
+func TestGivingUpReachesTheLeader(t *testing.T) {
+	leader, follower := startPair(t)
+	proposed := make(chan context.Context, 1)
+	leader.mu.Lock()
+	leader.propose = func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) {
+		proposed <- ctx
+		<-ctx.Done()
+		return nil, lease.ErrUnavailable
+	}
+	leader.mu.Unlock()
+	check := func(how string, giveUp func()) {
+		ctx := <-proposed
+		giveUp()
+		select {
+		case <-ctx.Done():
+		case <-time.After(10 * time.Second):
+			t.Errorf("%s: the call goes on", how)
+		}
+	}
+	for _, n := range []*running{leader, follower} {
+		for _, method := range []string{"Acquire", "BatchRenew"} {
+			ctx, cancel := context.WithCancel(t.Context())
+			go func() { _, _ = calls()[method](ctx, n.leases) }()
+			check(method+" at "+n.id, cancel)
+		}
+		conn := askUnread(t, serveByHTTP(t, n), "POST /v1/acquire", `{"key":"k","owner":"o","ttl_ms":1000}`)
+		check("HTTP at "+n.id, func() { _ = conn.Close() })
+	}
+}
