@@ -28,6 +28,9 @@ func drawLimits(seed uint64, node int) limits {
 		state:  drawStateLimits(newRandom(seed, "state "+name)),
 		events: drawEventBounds(newRandom(seed, "events "+name)),
 	}
+	if isSaturatedSeed(seed) {
+		l.tuning.RenewalLoad = oneOf(newRandom(seed, "load "+name), 1e-5, 3e-5)
+	}
 	if isSlowSeed(seed) {
 		// Tiny batches and log tails cannot keep up with the load over a slow link.
 		t := raftnet.DefaultTuning()

@@ -63,6 +63,12 @@ func drawProfile(seed uint64) profile {
 // available, so the seed has no failpoints, and no settings or limits that reject requests.
 func isSlowSeed(seed uint64) bool { return seed%11 == 0 }
 
+// isSaturatedSeed reports whether a few renewals saturate the leader. Such seeds are rare, because
+// rejected acquires exercise nothing else, and they have no check that needs new leases.
+func isSaturatedSeed(seed uint64) bool {
+	return newRandom(seed, "saturation").IntN(3) == 0 && !isSlowSeed(seed) && !drawProfile(seed).has(featureIdle)
+}
+
 const maxKeyPadding = 200
 
 func (p profile) has(f feature) bool { return slices.Contains(p.features, f) }

@@ -199,6 +199,7 @@ func (r *runner) healed(ctx context.Context, healed time.Duration) {
 	r.cluster.injector.arm(nil)
 	workload.Probe(ctx, workload.ProbeOptions{
 		Endpoints: r.endpoints, Prefix: "probe/", Now: r.cluster.Now, Healed: healed, Bound: recovery, Sink: r.recorder,
+		Saturates: isSaturatedSeed(r.seed),
 	})
 	r.digests(ctx)
 }

@@ -21,7 +21,9 @@ type ProbeOptions struct {
 	Healed time.Duration
 	// Bound is how long to try, counted from Healed.
 	Bound time.Duration
-	Sink  interface {
+	// Saturates says that the cluster may reject new leases. The write is then a release.
+	Saturates bool
+	Sink      interface {
 		OpSink
 		AddRecovery(history.Recovery)
 	}
@@ -51,6 +53,9 @@ func (o ProbeOptions) probe(ctx context.Context, to Endpoint) {
 		write := read
 		write.Kind, write.Owner, write.TTL = history.Acquire, name, lease.MinTTL
 		write.RequestID = fmt.Sprintf("%s-%d-%d", name, o.Healed, n)
+		if o.Saturates {
+			write = history.Op{Client: name, Kind: history.Release, Key: read.Key, Owner: name, Epoch: 1}
+		}
 		if served(a.askWithin(ctx, to, read)) && served(a.askWithin(ctx, to, write)) {
 			o.Sink.AddRecovery(history.Recovery{Node: to.Node, Healed: o.Healed, Served: o.Now()})
 			return

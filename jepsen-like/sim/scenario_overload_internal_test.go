@@ -1,0 +1,50 @@
+package sim
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
+	t.Parallel()
+	tiny := func(c *Cluster) {
+		for _, m := range c.machines {
+			m.limits.tuning.RenewalLoad = 2e-5
+		}
+	}
+	play(t, 3, tiny, func(s *stage) {
+		s.leader()
+		h, shut := s.holder(0, time.Second)
+		defer shut()
+		acquire := func(key int, timeout time.Duration) (*holder.Lease, error) {
+			ctx, cancel := within(timeout)
+			defer cancel()
+			return h.Acquire(ctx, fmt.Sprint("k", key))
+		}
+		var held []*holder.Lease
+		for ; ; time.Sleep(100 * time.Millisecond) {
+			l, err := acquire(len(held), 3*time.Second)
+			if lease.RetryAfter(err) > 0 {
+				break
+			}
+			if held = append(held, l); err != nil || len(held) > 200 {
+				s.t.Fatalf("no rejection after %d leases: %v", len(held), err)
+			}
+		}
+		for _, l := range held {
+			if err := l.Check(); err != nil {
+				s.t.Errorf("a held lease was fenced: %v", err)
+			}
+			if err := l.Release(s.t.Context()); err != nil {
+				s.t.Error(err)
+			}
+		}
+		if _, err := acquire(len(held), time.Minute); err != nil {
+			s.t.Errorf("without load: %v", err)
+		}
+	})
+}
