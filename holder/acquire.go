@@ -141,7 +141,7 @@ func (q *acquisition) ask(ctx context.Context) (*Lease, error) {
 	if q.req.Wait > 0 && answer.SentAt == 0 {
 		h.untimed.Store(true)
 	}
-	return h.granted(ctx, answer.Record, h.ackOf(began, answer))
+	return h.granted(ctx, answer.Record, h.ackOf(callTimes{began, h.clock.Monotonic()}, answer))
 }
 
 // maxWait returns how long one call may wait.

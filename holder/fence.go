@@ -18,8 +18,12 @@ func (l *Lease) deadlineLocked() time.Duration { return l.holder.timing.deadline
 
 // checkLocked reads the clock, fences the lease if its deadline has passed, and returns why it
 // is not held, or nil.
-func (l *Lease) checkLocked() *lease.FencedError {
-	if l.fence == nil && l.holder.clock.Monotonic() >= l.deadlineLocked() {
+func (l *Lease) checkLocked() *lease.FencedError { return l.checkAtLocked(l.holder.clock.Monotonic()) }
+
+// checkAtLocked is checkLocked with a reading that many leases share, because each is a system call.
+// Its nil does not prove that the lease is still held.
+func (l *Lease) checkAtLocked(now time.Duration) *lease.FencedError {
+	if l.fence == nil && now >= l.deadlineLocked() {
 		cause := lease.CauseExpired
 		switch {
 		case l.rejection != nil:
@@ -105,8 +109,8 @@ func (l *Lease) noteEndedLocked() {
 
 // renewedLocked handles a successful renewal. It checks the deadline first: a caller that was
 // told that the lease is held must be told of any gap.
-func (l *Lease) renewedLocked(number uint64, p renewalAck) {
-	l.checkLocked()
+func (l *Lease) renewedLocked(number uint64, p renewalAck, returned time.Duration) {
+	l.checkAtLocked(returned)
 	l.succeeded = max(l.succeeded, number)
 	l.rejection = nil
 	l.end = max(l.end, p.end())
@@ -179,9 +183,8 @@ func (h *Holder) fenceRolledBack() {
 
 func asLost(err error) (*lease.LostError, bool) { return errors.AsType[*lease.LostError](err) }
 
-// applyRenewal handles the outcome of a renewal by a call that began at began, and returns its
-// error.
-func (l *Lease) applyRenewal(number uint64, began time.Duration, outcome lease.Outcome) error {
+// applyRenewal handles the outcome of a renewal, and returns its error.
+func (l *Lease) applyRenewal(number uint64, call callTimes, outcome lease.Outcome) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	answer, err := outcome.Answer, outcome.Err
@@ -193,7 +196,7 @@ func (l *Lease) applyRenewal(number uint64, began time.Duration, outcome lease.O
 	case err == nil:
 		l.holder.counts.renewed.Add(1)
 		l.floor = max(l.floor, answer.Record.ForgottenAtEpoch) // by an operator, or by a Forget without an answer
-		l.renewedLocked(number, l.holder.ackOf(began, answer))
+		l.renewedLocked(number, l.holder.ackOf(call, answer), call.returned)
 	case isLost:
 		l.lostLocked(lost)
 	default:

@@ -34,7 +34,7 @@ func (h *Holder) renewLoop() {
 		}
 		now := h.clock.Monotonic()
 		for l := h.takeDeadline(now); l != nil; l = h.takeDeadline(now) {
-			l.checkDeadline()
+			l.checkDeadline(now)
 		}
 		if due := h.takeDue(now); len(due) > 0 {
 			h.joined.Go(func() { h.renewAll(due) })
@@ -44,10 +44,10 @@ func (h *Holder) renewLoop() {
 }
 
 // checkDeadline fences the lease if its deadline has passed, and otherwise schedules the next check.
-func (l *Lease) checkDeadline() {
+func (l *Lease) checkDeadline(now time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.checkLocked() == nil {
+	if l.checkAtLocked(now) == nil {
 		l.watchDeadlineLocked()
 	}
 }
@@ -168,9 +168,10 @@ func (h *Holder) renew(ctx context.Context, batch []renewal) []error {
 	began := h.clock.Monotonic()
 	outcomes := h.sendRenewals(ctx, reqs)
 	t.finished(outcomes[0].Err)
+	call := callTimes{began, h.clock.Monotonic()}
 	errs := make([]error, len(batch))
 	for i, r := range batch {
-		errs[i] = r.lease.applyRenewal(r.number, began, outcomes[i])
+		errs[i] = r.lease.applyRenewal(r.number, call, outcomes[i])
 	}
 	return errs
 }

@@ -10,15 +10,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// ackOf returns what answer proves to the caller of a call that began at began. The lease counts
+// callTimes are the readings of the clock before and after a call of the store.
+type callTimes struct{ began, returned time.Duration }
+
+// ackOf returns what answer proves to the caller. The lease counts
 // from the sending of the answered try.
 //
 // A store may not say when that was, or name a time that is still to come. Then the lease counts
 // from the beginning of the call. That is never later than the truth, so the holder may stop too
 // early, and never too late.
-func (h *Holder) ackOf(began time.Duration, answer lease.Answer) renewalAck {
-	sent := began
-	if answer.SentAt != 0 && answer.SentAt <= h.clock.Monotonic() {
+func (h *Holder) ackOf(call callTimes, answer lease.Answer) renewalAck {
+	sent := call.began
+	if answer.SentAt != 0 && answer.SentAt <= call.returned {
 		sent = answer.SentAt
 	}
 	return renewalAck{sent: sent, remaining: min(answer.Remaining, h.timing.ttl)}

@@ -19,17 +19,16 @@ func reading(clock lease.Clock) time.Duration {
 // share a reading.
 func readings(reqs []lease.RenewRequest) []time.Duration {
 	all := make([]time.Duration, len(reqs))
+	var shared lease.Clock // that of the previous request, if comparing it cannot panic
 	for i, req := range reqs {
-		if i > 0 && sameClock(req.Clock, reqs[i-1].Clock) {
+		if shared != nil && req.Clock == shared {
 			all[i] = all[i-1]
 			continue
 		}
-		all[i] = reading(req.Clock)
+		all[i], shared = reading(req.Clock), nil
+		if reflect.ValueOf(req.Clock).Comparable() {
+			shared = req.Clock
+		}
 	}
 	return all
-}
-
-// sameClock reports whether a and b are certainly the same clock.
-func sameClock(a, b lease.Clock) bool {
-	return a != nil && b != nil && reflect.ValueOf(a).Comparable() && a == b
 }
