@@ -604,7 +604,8 @@ type Record struct {
 	LeaseUntilMs int64 `protobuf:"varint,4,opt,name=lease_until_ms,json=leaseUntilMs,proto3" json:"lease_until_ms,omitempty"`
 	// The forgotten floor; 0 if there is none.
 	ForgottenAtEpoch uint64 `protobuf:"varint,5,opt,name=forgotten_at_epoch,json=forgottenAtEpoch,proto3" json:"forgotten_at_epoch,omitempty"`
-	// In the order of their names.
+	// In the order of their names. They do not change within an epoch, so a renewal omits them: in
+	// its result, in its event, and in the record that it repeats in the listing of a watch.
 	Attributes []*Attribute `protobuf:"bytes,6,rep,name=attributes,proto3" json:"attributes,omitempty"`
 	// The latest lease was taken away from its owner, and cannot be renewed.
 	Evicted       bool `protobuf:"varint,7,opt,name=evicted,proto3" json:"evicted,omitempty"`

@@ -1997,7 +1997,8 @@ type Record struct {
 	ForgottenAtEpoch uint64 `protobuf:"varint,5,opt,name=forgotten_at_epoch,proto3" json:"forgotten_at_epoch,omitempty"`
 	// As in Lease.
 	Evicted bool `protobuf:"varint,6,opt,name=evicted,proto3" json:"evicted,omitempty"`
-	// As in Lease.
+	// As in Lease. Empty in a "renewed" event, and in a record that a listing repeats after a renewal:
+	// keep those of the same epoch.
 	Attributes    map[string]string `protobuf:"bytes,7,rep,name=attributes,proto3" json:"attributes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -69,6 +69,7 @@ type WebServiceClient interface {
 	// Renews a lease.
 	//
 	// Moves the end of the lease to ttl_ms from now. Refused with LEASE_LOST if the lease is over.
+	// The response has no attributes.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*Answer, error)
 	// Renews up to 1000 leases.
 	RenewBatch(ctx context.Context, in *RenewBatchRequest, opts ...grpc.CallOption) (*BatchResponse, error)
@@ -348,6 +349,7 @@ type WebServiceServer interface {
 	// Renews a lease.
 	//
 	// Moves the end of the lease to ttl_ms from now. Refused with LEASE_LOST if the lease is over.
+	// The response has no attributes.
 	Renew(context.Context, *RenewRequest) (*Answer, error)
 	// Renews up to 1000 leases.
 	RenewBatch(context.Context, *RenewBatchRequest) (*BatchResponse, error)

@@ -79,6 +79,9 @@ func (o *observation) apply(u lease.WatchUpdate) (answers []lease.Answer) {
 		notify(o.listed, u.Now)
 	}
 	for _, e := range u.Events {
+		if e.Kind == lease.Renewed && o.last != nil && o.last.Record.Epoch == e.Record.Epoch {
+			e.Record.Attributes = o.last.Record.Attributes
+		}
 		notify(e.Record, e.At)
 	}
 	return answers

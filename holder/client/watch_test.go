@@ -333,3 +333,23 @@ func TestObserveTellsEachOwnerOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestRenewalsKeepTheAttributesOfTheirEpoch(t *testing.T) {
+	_, c := startWatchNodes(t, func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
+		send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "a", Epoch: 1, Attributes: map[string]string{"addr": "x"}}}})
+		send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "a", Epoch: 1}}, Synced: true, Position: placeAt(1)})
+		send(lease.WatchUpdate{Position: placeAt(4), Events: []lease.Event{
+			eventAt(2, lease.Renewed, "a", 1, 200), eventAt(3, lease.Acquired, "b", 2, 300), eventAt(4, lease.Renewed, "b", 2, 400),
+		}})
+		return nil
+	})
+	want := []string{"x", "x", "", ""}
+	for answer, err := range c.Observe(watchContext(t), "k", client.WithRenewals()) {
+		if err != nil || answer.Record.Attributes["addr"] != want[0] {
+			t.Fatalf("got %+v, %v; want the address %q", answer, err, want[0])
+		}
+		if want = want[1:]; len(want) == 0 {
+			break
+		}
+	}
+}

@@ -37,6 +37,7 @@ func TestManyLeases(t *testing.T) {
 	granting.Wait()
 	p := open(t, c.urls[c.follower()], desk())
 	p.awaitText(".count", "for the time left, give a prefix")
+	p.awaitText(".count", fmt.Sprintf("%d,%03d leases", *leases/1000, *leases%1000))
 	p.awaitText(".by-key", "sensors/000000")
 	p.do("go to the table", chromedp.Focus(".by-key"))
 	p.press(kb.End)
@@ -51,6 +52,19 @@ func TestManyLeases(t *testing.T) {
 	c.release(taken)
 	p.awaitText(".row.free", "worker-1")
 	p.measure()
+}
+
+func TestARenewalKeepsTheAttributes(t *testing.T) {
+	c := start(t)
+	c.acquire(lease.AcquireRequest{Key: "renewed", Owner: "o", TTL: time.Hour, Attributes: map[string]string{"zone": "a"}})
+	p := open(t, c.urls[c.follower()], desk())
+	p.awaitText(".by-key", "zone=a")
+	if _, err := c.c.Renew(t.Context(), lease.RenewRequest{Key: "renewed", Owner: "o", Epoch: 1, TTL: time.Hour}); err != nil {
+		t.Fatal(err)
+	}
+	c.acquire(lease.AcquireRequest{Key: "later", Owner: "o", TTL: time.Hour})
+	p.awaitText(".by-key", "later")
+	p.awaitText(".by-key", "zone=a")
 }
 
 // measure logs what a person waits for. It depends on the machine, so nothing is held to it.

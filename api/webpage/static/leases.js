@@ -1,4 +1,5 @@
 // What the cluster has told about its leases, and how old that is.
+import { get } from './api.js';
 import { Rows } from './rows.js';
 import { Watch } from './watch.js';
 
@@ -7,6 +8,9 @@ export const STALE_MS = 7000;
 
 /** With more leases than this, renewals are not watched: they would be most of the traffic. */
 const MAX_RENEWED = 20_000;
+
+/** The pause before a page of leases is requested again. */
+const RETRY_MS = 2000;
 
 /** No more leases than this are kept. */
 export const MAX_LEASES = 250_000;
@@ -53,15 +57,18 @@ export class Leases {
   position = '';
   #rows = new Rows();
   #next = null; // a listing that is to replace rows
+  #changed = null; // while pages are read: the keys that had an event
+  #prefix;
   #watch;
   #handlers;
 
   constructor({ prefix = '', key = '', withFree }, handlers) {
     this.#handlers = handlers;
+    this.#prefix = prefix;
     this.withFree = withFree;
     this.#watch = new Watch({ prefix, key, sync: true, renewals: true, held_only: !withFree }, {
       onMessage: (message, isCurrent) => this.#take(message, isCurrent),
-      onInterrupted: (error) => { this.interruption = error; handlers.onChange(); },
+      onInterrupted: (error) => this.#interrupt(error),
     });
   }
 
@@ -71,38 +78,92 @@ export class Leases {
 
   restart() { this.#watch.restart(); }
 
-  close() { this.#watch.close(); }
+  close() {
+    this.#changed = null;
+    this.#watch.close();
+  }
+
+  /**
+   * Starts again without renewals, and reads the leases in pages. The listing of a watch would
+   * repeat every lease that is renewed meanwhile, and start over when it falls behind.
+   */
+  #watchMany() {
+    this.close();
+    this.hasRenewals = false;
+    this.#next = new Rows();
+    let hasBegun = false;
+    this.#watch = new Watch({ prefix: this.#prefix }, {
+      onMessage: (message, isCurrent) => {
+        if (!hasBegun) this.#readPages();
+        hasBegun = true;
+        this.#take(message, isCurrent);
+      },
+      onInterrupted: (error) => {
+        this.#interrupt(error);
+        if (error?.reason === 'COMPACTED') this.#watchMany();
+      },
+    });
+  }
+
+  /** Lists the leases while the watch runs. An event takes precedence over a page, which may be older. */
+  async #readPages() {
+    const changed = this.#changed = new Set();
+    const request = { prefix: this.#prefix, held_only: !this.withFree, page_size: 1000, page_token: '' };
+    while (changed === this.#changed) {
+      const page = await get('v1/leases', request).catch((error) => {
+        this.#interrupt(error);
+        return new Promise((resolve) => { setTimeout(resolve, RETRY_MS); });
+      });
+      if (page === undefined || changed !== this.#changed) continue;
+      for (const lease of page.leases.filter(({ key }) => !changed.has(key))) {
+        this.#put(this.#next, lease, page.now_ms);
+        const row = this.#next.get(lease.key);
+        if (row !== undefined && lease.remaining_ms === 0) row.endedAt = -Infinity;
+      }
+      request.page_token = page.next_page_token;
+      if (request.page_token === '' || this.#next.size >= MAX_LEASES) {
+        this.#finishListing();
+        this.#handlers.onChange();
+      }
+    }
+  }
+
+  #interrupt(error) {
+    this.interruption = error;
+    this.#handlers.onChange();
+  }
 
   #take(message, isCurrent) {
     if (message.reset && this.isListed) this.#next = new Rows(); // what is shown stays until then
     const rows = this.#next ?? this.#rows;
     for (const record of message.records) this.#put(rows, record, message.now_ms);
     for (const event of message.events) {
+      this.#changed?.add(event.record.key);
       event.before = rows.get(event.record.key)?.owner;
       if (event.event === 'retired') rows.delete(event.record.key);
       else this.#put(rows, event.record, event.at_ms, event.event);
     }
-    if (message.synced) this.#finishListing(message);
+    if (message.synced) {
+      for (const row of rows.inOrder()) { // no event follows for what ended meanwhile
+        if (row.until <= message.now_ms) row.endedAt ??= -Infinity;
+      }
+      this.#finishListing();
+    }
     if (message.position !== '') this.position = message.position;
     if (isCurrent && message.now_ms > 0) {
       this.clock.set(message.now_ms);
       this.interruption = undefined;
     }
     if (message.events.length > 0) this.#handlers.onEvents(message.events);
+    if (this.hasRenewals && rows.size > MAX_RENEWED) this.#watchMany();
     this.#handlers.onChange();
   }
 
-  #finishListing(message) {
+  #finishListing() {
     this.#rows = this.#next ?? this.#rows;
     this.#next = null;
+    this.#changed = null;
     this.isListed = true;
-    for (const row of this.#rows.inOrder()) { // no event follows for what ended meanwhile
-      if (row.until <= message.now_ms) row.endedAt ??= -Infinity;
-    }
-    if (this.hasRenewals && this.#rows.size > MAX_RENEWED) {
-      this.hasRenewals = false;
-      this.#watch.restart({ renewals: false });
-    }
   }
 
   /** Keeps a record as it was at an instant of the cluster clock; event is undefined in a listing. */
@@ -116,7 +177,8 @@ export class Leases {
     const isOver = event === 'released' || event === 'expired' || (event !== undefined && record.lease_until_ms <= atMs);
     rows.set(record.key, {
       owner: record.owner, epoch: record.epoch, until: record.lease_until_ms,
-      evicted: record.evicted, attributes: record.attributes,
+      evicted: record.evicted,
+      attributes: old?.epoch === record.epoch && Object.keys(record.attributes).length === 0 ? old.attributes : record.attributes, // a renewal has none
       ttl: event === 'acquired' || event === 'renewed' ? record.lease_until_ms - atMs : old?.ttl ?? 0,
       endedAt: isOver ? performance.now() : undefined,
       grantedAt: event === 'acquired' ? performance.now() : old?.grantedAt,

@@ -15,7 +15,7 @@ export interface LeaseRecord {
     forgottenAtEpoch: bigint;
     /** The lease was taken away from its owner, and cannot be renewed. */
     evicted: boolean;
-    /** What the owner tells about itself. */
+    /** What the owner tells about itself. Empty in the result of a renewal and in a "renewed" event. */
     attributes: Record<string, string>;
 }
 /** The answer to a call about one key. */
