@@ -53,7 +53,7 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 			return nil, err
 		}
 		allowed, refused := allowedOf(ctx, a, client, r.GetRenewals())
-		return handle(refused.attachTo(ctx), &leasepb.BatchRenewRequest{Renewals: allowed})
+		return handle(refused.attachTo(ctx), &leasepb.BatchRenewRequest{Renewals: allowed, Compact: r.GetCompact() && len(refused) == 0})
 	case *leasepb.BatchReleaseRequest:
 		if err := cmp.Or(checkReleases(r), a.check(client, access.Need{})); err != nil {
 			return nil, err

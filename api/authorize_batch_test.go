@@ -35,7 +35,7 @@ func TestPartlyForbiddenBatchHasAllResults(t *testing.T) {
 	ctx, n := startWithPolicy(t)
 	client := leasepb.NewLeaseServiceClient(n.public)
 	for _, size := range []int{1, 2, 100} {
-		renew, release := &leasepb.BatchRenewRequest{}, &leasepb.BatchReleaseRequest{}
+		renew, release := &leasepb.BatchRenewRequest{Compact: true}, &leasepb.BatchReleaseRequest{}
 		for i := range size {
 			r := renewal(fmt.Sprint("orders/", i))
 			if i == 0 {
@@ -50,6 +50,18 @@ func TestPartlyForbiddenBatchHasAllResults(t *testing.T) {
 			if len(results) != size || results[0].GetFailure().GetReason() != string(lease.CodeForbidden) {
 				t.Errorf("%d requests have %d results, or the first is not forbidden: %v, %v", size, len(results), renewErr, releaseErr)
 			}
+		}
+	}
+}
+
+func TestABatchIsCompactOnlyIfAllOfItSucceeds(t *testing.T) {
+	ctx, n := startWithPolicy(t)
+	req := &leasepb.BatchRenewRequest{Compact: true, Renewals: []*leasepb.RenewRequest{renewal("orders/1"), renewal("orders/2")}}
+	for ttl, compact := range map[int64]int{1000: 2, 1: 0} {
+		req.Renewals[0].TtlMs = ttl
+		resp, err := leasepb.NewLeaseServiceClient(n.public).BatchRenew(ctx, req)
+		if err != nil || len(resp.GetRenewed().GetRemainingMs()) != compact || len(resp.GetResults()) != 2-compact {
+			t.Errorf("ttl %d: %v, %v", ttl, resp, err)
 		}
 	}
 }

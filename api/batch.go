@@ -37,8 +37,15 @@ func (s *leaseServer) routeBatchRenew(ctx context.Context, req *leasepb.BatchRen
 			if err != nil {
 				return nil, err
 			}
-			b.setOutcomes(outcomes)
-			return &leasepb.BatchRenewResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
+			response := &leasepb.BatchRenewResponse{Leader: s.batchLeader(outcomes)}
+			if req.GetCompact() && len(outcomes) == n {
+				response.Renewed = wire.RenewedToProto(outcomes)
+			}
+			if response.Renewed == nil {
+				b.setOutcomes(outcomes)
+				response.Results = b.results
+			}
+			return response, nil
 		},
 	})
 }

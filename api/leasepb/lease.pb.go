@@ -1170,7 +1170,9 @@ func (x *RenewResponse) GetLeader() *Leader {
 type BatchRenewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 1000.
-	Renewals      []*RenewRequest `protobuf:"bytes,1,rep,name=renewals,proto3" json:"renewals,omitempty"`
+	Renewals []*RenewRequest `protobuf:"bytes,1,rep,name=renewals,proto3" json:"renewals,omitempty"`
+	// The client accepts a response with renewed instead of results, which is cheaper for both sides.
+	Compact       bool `protobuf:"varint,2,opt,name=compact,proto3" json:"compact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1212,11 +1214,20 @@ func (x *BatchRenewRequest) GetRenewals() []*RenewRequest {
 	return nil
 }
 
+func (x *BatchRenewRequest) GetCompact() bool {
+	if x != nil {
+		return x.Compact
+	}
+	return false
+}
+
 type BatchRenewResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One for each renewal, in order.
-	Results       []*MutationResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	Leader        *Leader           `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
+	// One for each renewal, in order, unless renewed is set.
+	Results []*MutationResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	Leader  *Leader           `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
+	// Set only if the request has compact, and every renewal succeeded.
+	Renewed       *RenewedBatch `protobuf:"bytes,3,opt,name=renewed,proto3" json:"renewed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1265,6 +1276,91 @@ func (x *BatchRenewResponse) GetLeader() *Leader {
 	return nil
 }
 
+func (x *BatchRenewResponse) GetRenewed() *RenewedBatch {
+	if x != nil {
+		return x.Renewed
+	}
+	return nil
+}
+
+// RenewedBatch has the fields of Answer and Record that are not in the request. Each has one
+// element for each renewal, in order.
+type RenewedBatch struct {
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	LeaseUntilMs     []int64                `protobuf:"varint,1,rep,packed,name=lease_until_ms,json=leaseUntilMs,proto3" json:"lease_until_ms,omitempty"`
+	ForgottenAtEpoch []uint64               `protobuf:"varint,2,rep,packed,name=forgotten_at_epoch,json=forgottenAtEpoch,proto3" json:"forgotten_at_epoch,omitempty"`
+	NowMs            []int64                `protobuf:"varint,3,rep,packed,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	RemainingMs      []int64                `protobuf:"varint,4,rep,packed,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
+	Changed          []bool                 `protobuf:"varint,5,rep,packed,name=changed,proto3" json:"changed,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *RenewedBatch) Reset() {
+	*x = RenewedBatch{}
+	mi := &file_leasepb_lease_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewedBatch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewedBatch) ProtoMessage() {}
+
+func (x *RenewedBatch) ProtoReflect() protoreflect.Message {
+	mi := &file_leasepb_lease_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewedBatch.ProtoReflect.Descriptor instead.
+func (*RenewedBatch) Descriptor() ([]byte, []int) {
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *RenewedBatch) GetLeaseUntilMs() []int64 {
+	if x != nil {
+		return x.LeaseUntilMs
+	}
+	return nil
+}
+
+func (x *RenewedBatch) GetForgottenAtEpoch() []uint64 {
+	if x != nil {
+		return x.ForgottenAtEpoch
+	}
+	return nil
+}
+
+func (x *RenewedBatch) GetNowMs() []int64 {
+	if x != nil {
+		return x.NowMs
+	}
+	return nil
+}
+
+func (x *RenewedBatch) GetRemainingMs() []int64 {
+	if x != nil {
+		return x.RemainingMs
+	}
+	return nil
+}
+
+func (x *RenewedBatch) GetChanged() []bool {
+	if x != nil {
+		return x.Changed
+	}
+	return nil
+}
+
 // MutationResult is what became of one operation of a batch.
 type MutationResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1279,7 +1375,7 @@ type MutationResult struct {
 
 func (x *MutationResult) Reset() {
 	*x = MutationResult{}
-	mi := &file_leasepb_lease_proto_msgTypes[15]
+	mi := &file_leasepb_lease_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1291,7 +1387,7 @@ func (x *MutationResult) String() string {
 func (*MutationResult) ProtoMessage() {}
 
 func (x *MutationResult) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[15]
+	mi := &file_leasepb_lease_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1304,7 +1400,7 @@ func (x *MutationResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MutationResult.ProtoReflect.Descriptor instead.
 func (*MutationResult) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{15}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MutationResult) GetResult() isMutationResult_Result {
@@ -1365,7 +1461,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_leasepb_lease_proto_msgTypes[16]
+	mi := &file_leasepb_lease_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1377,7 +1473,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[16]
+	mi := &file_leasepb_lease_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1390,7 +1486,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{16}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Failure) GetReason() string {
@@ -1435,7 +1531,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[17]
+	mi := &file_leasepb_lease_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1447,7 +1543,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[17]
+	mi := &file_leasepb_lease_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1460,7 +1556,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{17}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReleaseRequest) GetKey() []byte {
@@ -1501,7 +1597,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[18]
+	mi := &file_leasepb_lease_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1513,7 +1609,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[18]
+	mi := &file_leasepb_lease_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1526,7 +1622,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{18}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ReleaseResponse) GetAnswer() *Answer {
@@ -1553,7 +1649,7 @@ type BatchReleaseRequest struct {
 
 func (x *BatchReleaseRequest) Reset() {
 	*x = BatchReleaseRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[19]
+	mi := &file_leasepb_lease_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1565,7 +1661,7 @@ func (x *BatchReleaseRequest) String() string {
 func (*BatchReleaseRequest) ProtoMessage() {}
 
 func (x *BatchReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[19]
+	mi := &file_leasepb_lease_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1578,7 +1674,7 @@ func (x *BatchReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReleaseRequest.ProtoReflect.Descriptor instead.
 func (*BatchReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{19}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *BatchReleaseRequest) GetReleases() []*ReleaseRequest {
@@ -1599,7 +1695,7 @@ type BatchReleaseResponse struct {
 
 func (x *BatchReleaseResponse) Reset() {
 	*x = BatchReleaseResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[20]
+	mi := &file_leasepb_lease_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1611,7 +1707,7 @@ func (x *BatchReleaseResponse) String() string {
 func (*BatchReleaseResponse) ProtoMessage() {}
 
 func (x *BatchReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[20]
+	mi := &file_leasepb_lease_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1624,7 +1720,7 @@ func (x *BatchReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReleaseResponse.ProtoReflect.Descriptor instead.
 func (*BatchReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{20}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *BatchReleaseResponse) GetResults() []*MutationResult {
@@ -1652,7 +1748,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[21]
+	mi := &file_leasepb_lease_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1664,7 +1760,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[21]
+	mi := &file_leasepb_lease_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1677,7 +1773,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{21}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ForgetRequest) GetKey() []byte {
@@ -1711,7 +1807,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[22]
+	mi := &file_leasepb_lease_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1723,7 +1819,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[22]
+	mi := &file_leasepb_lease_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1736,7 +1832,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{22}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ForgetResponse) GetAnswer() *Answer {
@@ -1769,7 +1865,7 @@ type EvictRequest struct {
 
 func (x *EvictRequest) Reset() {
 	*x = EvictRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[23]
+	mi := &file_leasepb_lease_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1781,7 +1877,7 @@ func (x *EvictRequest) String() string {
 func (*EvictRequest) ProtoMessage() {}
 
 func (x *EvictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[23]
+	mi := &file_leasepb_lease_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1794,7 +1890,7 @@ func (x *EvictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictRequest.ProtoReflect.Descriptor instead.
 func (*EvictRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{23}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *EvictRequest) GetKey() []byte {
@@ -1835,7 +1931,7 @@ type EvictResponse struct {
 
 func (x *EvictResponse) Reset() {
 	*x = EvictResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[24]
+	mi := &file_leasepb_lease_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1847,7 +1943,7 @@ func (x *EvictResponse) String() string {
 func (*EvictResponse) ProtoMessage() {}
 
 func (x *EvictResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[24]
+	mi := &file_leasepb_lease_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1860,7 +1956,7 @@ func (x *EvictResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictResponse.ProtoReflect.Descriptor instead.
 func (*EvictResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{24}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *EvictResponse) GetAnswer() *Answer {
@@ -1891,7 +1987,7 @@ type RetireRequest struct {
 
 func (x *RetireRequest) Reset() {
 	*x = RetireRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[25]
+	mi := &file_leasepb_lease_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1903,7 +1999,7 @@ func (x *RetireRequest) String() string {
 func (*RetireRequest) ProtoMessage() {}
 
 func (x *RetireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[25]
+	mi := &file_leasepb_lease_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1916,7 +2012,7 @@ func (x *RetireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireRequest.ProtoReflect.Descriptor instead.
 func (*RetireRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{25}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RetireRequest) GetKeys() [][]byte {
@@ -1952,7 +2048,7 @@ type RetireResponse struct {
 
 func (x *RetireResponse) Reset() {
 	*x = RetireResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[26]
+	mi := &file_leasepb_lease_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1964,7 +2060,7 @@ func (x *RetireResponse) String() string {
 func (*RetireResponse) ProtoMessage() {}
 
 func (x *RetireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[26]
+	mi := &file_leasepb_lease_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1977,7 +2073,7 @@ func (x *RetireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireResponse.ProtoReflect.Descriptor instead.
 func (*RetireResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{26}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RetireResponse) GetResults() []*MutationResult {
@@ -2004,7 +2100,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[27]
+	mi := &file_leasepb_lease_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2112,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[27]
+	mi := &file_leasepb_lease_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2125,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{27}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetRequest) GetKey() []byte {
@@ -2056,7 +2152,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[28]
+	mi := &file_leasepb_lease_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2068,7 +2164,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[28]
+	mi := &file_leasepb_lease_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2081,7 +2177,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{28}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetResponse) GetAnswer() *Answer {
@@ -2115,7 +2211,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[29]
+	mi := &file_leasepb_lease_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2127,7 +2223,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[29]
+	mi := &file_leasepb_lease_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2140,7 +2236,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{29}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListRequest) GetPrefix() []byte {
@@ -2191,7 +2287,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[30]
+	mi := &file_leasepb_lease_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2203,7 +2299,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[30]
+	mi := &file_leasepb_lease_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2216,7 +2312,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{30}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListResponse) GetLeases() []*ListResponse_Lease {
@@ -2266,7 +2362,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[31]
+	mi := &file_leasepb_lease_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2278,7 +2374,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[31]
+	mi := &file_leasepb_lease_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2291,7 +2387,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{31}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *HistoryRequest) GetKey() []byte {
@@ -2348,7 +2444,7 @@ type HistoryResponse struct {
 
 func (x *HistoryResponse) Reset() {
 	*x = HistoryResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[32]
+	mi := &file_leasepb_lease_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2360,7 +2456,7 @@ func (x *HistoryResponse) String() string {
 func (*HistoryResponse) ProtoMessage() {}
 
 func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[32]
+	mi := &file_leasepb_lease_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2373,7 +2469,7 @@ func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryResponse.ProtoReflect.Descriptor instead.
 func (*HistoryResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{32}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HistoryResponse) GetEntries() []*HistoryEntry {
@@ -2420,7 +2516,7 @@ type HistoryEntry struct {
 
 func (x *HistoryEntry) Reset() {
 	*x = HistoryEntry{}
-	mi := &file_leasepb_lease_proto_msgTypes[33]
+	mi := &file_leasepb_lease_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2432,7 +2528,7 @@ func (x *HistoryEntry) String() string {
 func (*HistoryEntry) ProtoMessage() {}
 
 func (x *HistoryEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[33]
+	mi := &file_leasepb_lease_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2445,7 +2541,7 @@ func (x *HistoryEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryEntry.ProtoReflect.Descriptor instead.
 func (*HistoryEntry) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{33}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HistoryEntry) GetIndex() uint64 {
@@ -2518,7 +2614,7 @@ type WaitersRequest struct {
 
 func (x *WaitersRequest) Reset() {
 	*x = WaitersRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[34]
+	mi := &file_leasepb_lease_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2530,7 +2626,7 @@ func (x *WaitersRequest) String() string {
 func (*WaitersRequest) ProtoMessage() {}
 
 func (x *WaitersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[34]
+	mi := &file_leasepb_lease_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2543,7 +2639,7 @@ func (x *WaitersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitersRequest.ProtoReflect.Descriptor instead.
 func (*WaitersRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{34}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *WaitersRequest) GetKey() []byte {
@@ -2579,7 +2675,7 @@ type WaitersResponse struct {
 
 func (x *WaitersResponse) Reset() {
 	*x = WaitersResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[35]
+	mi := &file_leasepb_lease_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2591,7 +2687,7 @@ func (x *WaitersResponse) String() string {
 func (*WaitersResponse) ProtoMessage() {}
 
 func (x *WaitersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[35]
+	mi := &file_leasepb_lease_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2604,7 +2700,7 @@ func (x *WaitersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitersResponse.ProtoReflect.Descriptor instead.
 func (*WaitersResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{35}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *WaitersResponse) GetWaiters() []*Waiter {
@@ -2645,7 +2741,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_leasepb_lease_proto_msgTypes[36]
+	mi := &file_leasepb_lease_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2657,7 +2753,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[36]
+	mi := &file_leasepb_lease_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2670,7 +2766,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{36}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Waiter) GetPosition() int32 {
@@ -2723,7 +2819,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[37]
+	mi := &file_leasepb_lease_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2735,7 +2831,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[37]
+	mi := &file_leasepb_lease_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2748,7 +2844,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{37}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *WatchRequest) GetKey() []byte {
@@ -2805,7 +2901,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_leasepb_lease_proto_msgTypes[38]
+	mi := &file_leasepb_lease_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2817,7 +2913,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[38]
+	mi := &file_leasepb_lease_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2830,7 +2926,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{38}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Position) GetClusterId() []byte {
@@ -2869,7 +2965,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[39]
+	mi := &file_leasepb_lease_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2881,7 +2977,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[39]
+	mi := &file_leasepb_lease_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2894,7 +2990,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{39}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *WatchResponse) GetEvents() []*WatchEvent {
@@ -2964,7 +3060,7 @@ type WatchEvent struct {
 
 func (x *WatchEvent) Reset() {
 	*x = WatchEvent{}
-	mi := &file_leasepb_lease_proto_msgTypes[40]
+	mi := &file_leasepb_lease_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2976,7 +3072,7 @@ func (x *WatchEvent) String() string {
 func (*WatchEvent) ProtoMessage() {}
 
 func (x *WatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[40]
+	mi := &file_leasepb_lease_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2989,7 +3085,7 @@ func (x *WatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEvent.ProtoReflect.Descriptor instead.
 func (*WatchEvent) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{40}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *WatchEvent) GetEvent() string {
@@ -3042,7 +3138,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[41]
+	mi := &file_leasepb_lease_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3054,7 +3150,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[41]
+	mi := &file_leasepb_lease_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3067,7 +3163,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{41}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{42}
 }
 
 type StatusResponse struct {
@@ -3117,7 +3213,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[42]
+	mi := &file_leasepb_lease_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3129,7 +3225,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[42]
+	mi := &file_leasepb_lease_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3142,7 +3238,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{42}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -3290,7 +3386,7 @@ type PendingNode struct {
 
 func (x *PendingNode) Reset() {
 	*x = PendingNode{}
-	mi := &file_leasepb_lease_proto_msgTypes[43]
+	mi := &file_leasepb_lease_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3302,7 +3398,7 @@ func (x *PendingNode) String() string {
 func (*PendingNode) ProtoMessage() {}
 
 func (x *PendingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[43]
+	mi := &file_leasepb_lease_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3315,7 +3411,7 @@ func (x *PendingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingNode.ProtoReflect.Descriptor instead.
 func (*PendingNode) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{43}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PendingNode) GetId() string {
@@ -3350,7 +3446,7 @@ type ChangeMemberRequest struct {
 
 func (x *ChangeMemberRequest) Reset() {
 	*x = ChangeMemberRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[44]
+	mi := &file_leasepb_lease_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3362,7 +3458,7 @@ func (x *ChangeMemberRequest) String() string {
 func (*ChangeMemberRequest) ProtoMessage() {}
 
 func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[44]
+	mi := &file_leasepb_lease_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3375,7 +3471,7 @@ func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMemberRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{44}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ChangeMemberRequest) GetAction() MemberAction {
@@ -3401,7 +3497,7 @@ type ChangeMemberResponse struct {
 
 func (x *ChangeMemberResponse) Reset() {
 	*x = ChangeMemberResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[45]
+	mi := &file_leasepb_lease_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3413,7 +3509,7 @@ func (x *ChangeMemberResponse) String() string {
 func (*ChangeMemberResponse) ProtoMessage() {}
 
 func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[45]
+	mi := &file_leasepb_lease_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3426,7 +3522,7 @@ func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMemberResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{45}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ChangeMemberResponse) GetLeader() *Leader {
@@ -3451,7 +3547,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[46]
+	mi := &file_leasepb_lease_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3463,7 +3559,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[46]
+	mi := &file_leasepb_lease_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3476,7 +3572,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{46}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *InitRequest) GetEpochFloor() uint64 {
@@ -3512,7 +3608,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[47]
+	mi := &file_leasepb_lease_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3524,7 +3620,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[47]
+	mi := &file_leasepb_lease_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3537,7 +3633,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{47}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *InitResponse) GetId() string {
@@ -3562,7 +3658,7 @@ type GetSettingsRequest struct {
 
 func (x *GetSettingsRequest) Reset() {
 	*x = GetSettingsRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[48]
+	mi := &file_leasepb_lease_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3574,7 +3670,7 @@ func (x *GetSettingsRequest) String() string {
 func (*GetSettingsRequest) ProtoMessage() {}
 
 func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[48]
+	mi := &file_leasepb_lease_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3587,7 +3683,7 @@ func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*GetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{48}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{49}
 }
 
 type ChangeSettingsRequest struct {
@@ -3601,7 +3697,7 @@ type ChangeSettingsRequest struct {
 
 func (x *ChangeSettingsRequest) Reset() {
 	*x = ChangeSettingsRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[49]
+	mi := &file_leasepb_lease_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3613,7 +3709,7 @@ func (x *ChangeSettingsRequest) String() string {
 func (*ChangeSettingsRequest) ProtoMessage() {}
 
 func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[49]
+	mi := &file_leasepb_lease_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3626,7 +3722,7 @@ func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{49}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ChangeSettingsRequest) GetSettings() map[string]uint64 {
@@ -3647,7 +3743,7 @@ type SettingsResponse struct {
 
 func (x *SettingsResponse) Reset() {
 	*x = SettingsResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[50]
+	mi := &file_leasepb_lease_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3659,7 +3755,7 @@ func (x *SettingsResponse) String() string {
 func (*SettingsResponse) ProtoMessage() {}
 
 func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[50]
+	mi := &file_leasepb_lease_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3672,7 +3768,7 @@ func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsResponse.ProtoReflect.Descriptor instead.
 func (*SettingsResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{50}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SettingsResponse) GetSettings() map[string]uint64 {
@@ -3697,7 +3793,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[51]
+	mi := &file_leasepb_lease_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3709,7 +3805,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[51]
+	mi := &file_leasepb_lease_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3722,7 +3818,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{51}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{52}
 }
 
 type BackupResponse struct {
@@ -3735,7 +3831,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[52]
+	mi := &file_leasepb_lease_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3747,7 +3843,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[52]
+	mi := &file_leasepb_lease_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3760,7 +3856,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{52}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *BackupResponse) GetData() []byte {
@@ -3780,7 +3876,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[53]
+	mi := &file_leasepb_lease_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3792,7 +3888,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[53]
+	mi := &file_leasepb_lease_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3805,7 +3901,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{53}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RestoreRequest) GetStep() []byte {
@@ -3833,7 +3929,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[54]
+	mi := &file_leasepb_lease_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3845,7 +3941,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[54]
+	mi := &file_leasepb_lease_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3858,7 +3954,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{54}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RestoreResponse) GetLastKey() []byte {
@@ -3933,7 +4029,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_leasepb_lease_proto_msgTypes[55]
+	mi := &file_leasepb_lease_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3945,7 +4041,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[55]
+	mi := &file_leasepb_lease_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3958,7 +4054,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{55}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Member) GetId() string {
@@ -4050,7 +4146,7 @@ type RefusalsRequest struct {
 
 func (x *RefusalsRequest) Reset() {
 	*x = RefusalsRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[56]
+	mi := &file_leasepb_lease_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4062,7 +4158,7 @@ func (x *RefusalsRequest) String() string {
 func (*RefusalsRequest) ProtoMessage() {}
 
 func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[56]
+	mi := &file_leasepb_lease_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4075,7 +4171,7 @@ func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusalsRequest.ProtoReflect.Descriptor instead.
 func (*RefusalsRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{56}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RefusalsRequest) GetPrefix() []byte {
@@ -4103,7 +4199,7 @@ type RefusalsResponse struct {
 
 func (x *RefusalsResponse) Reset() {
 	*x = RefusalsResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[57]
+	mi := &file_leasepb_lease_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4115,7 +4211,7 @@ func (x *RefusalsResponse) String() string {
 func (*RefusalsResponse) ProtoMessage() {}
 
 func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[57]
+	mi := &file_leasepb_lease_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4128,7 +4224,7 @@ func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusalsResponse.ProtoReflect.Descriptor instead.
 func (*RefusalsResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{57}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RefusalsResponse) GetRefusals() []*RefusedCall {
@@ -4168,7 +4264,7 @@ type RefusedCall struct {
 
 func (x *RefusedCall) Reset() {
 	*x = RefusedCall{}
-	mi := &file_leasepb_lease_proto_msgTypes[58]
+	mi := &file_leasepb_lease_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4180,7 +4276,7 @@ func (x *RefusedCall) String() string {
 func (*RefusedCall) ProtoMessage() {}
 
 func (x *RefusedCall) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[58]
+	mi := &file_leasepb_lease_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4193,7 +4289,7 @@ func (x *RefusedCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedCall.ProtoReflect.Descriptor instead.
 func (*RefusedCall) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{58}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RefusedCall) GetOp() string {
@@ -4256,7 +4352,7 @@ type ListResponse_Lease struct {
 
 func (x *ListResponse_Lease) Reset() {
 	*x = ListResponse_Lease{}
-	mi := &file_leasepb_lease_proto_msgTypes[60]
+	mi := &file_leasepb_lease_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4268,7 +4364,7 @@ func (x *ListResponse_Lease) String() string {
 func (*ListResponse_Lease) ProtoMessage() {}
 
 func (x *ListResponse_Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[60]
+	mi := &file_leasepb_lease_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4281,7 +4377,7 @@ func (x *ListResponse_Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse_Lease.ProtoReflect.Descriptor instead.
 func (*ListResponse_Lease) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{30, 0}
+	return file_leasepb_lease_proto_rawDescGZIP(), []int{31, 0}
 }
 
 func (x *ListResponse_Lease) GetRecord() *Record {
@@ -4372,12 +4468,20 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x04 \x01(\x03R\x05ttlMs\"k\n" +
 	"\rRenewResponse\x12,\n" +
 	"\x06answer\x18\x01 \x01(\v2\x14.leasenode.v1.AnswerR\x06answer\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"K\n" +
+	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"e\n" +
 	"\x11BatchRenewRequest\x126\n" +
-	"\brenewals\x18\x01 \x03(\v2\x1a.leasenode.v1.RenewRequestR\brenewals\"z\n" +
+	"\brenewals\x18\x01 \x03(\v2\x1a.leasenode.v1.RenewRequestR\brenewals\x12\x18\n" +
+	"\acompact\x18\x02 \x01(\bR\acompact\"\xb0\x01\n" +
 	"\x12BatchRenewResponse\x126\n" +
 	"\aresults\x18\x01 \x03(\v2\x1c.leasenode.v1.MutationResultR\aresults\x12,\n" +
-	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"}\n" +
+	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\x124\n" +
+	"\arenewed\x18\x03 \x01(\v2\x1a.leasenode.v1.RenewedBatchR\arenewed\"\xb6\x01\n" +
+	"\fRenewedBatch\x12$\n" +
+	"\x0elease_until_ms\x18\x01 \x03(\x03R\fleaseUntilMs\x12,\n" +
+	"\x12forgotten_at_epoch\x18\x02 \x03(\x04R\x10forgottenAtEpoch\x12\x15\n" +
+	"\x06now_ms\x18\x03 \x03(\x03R\x05nowMs\x12!\n" +
+	"\fremaining_ms\x18\x04 \x03(\x03R\vremainingMs\x12\x18\n" +
+	"\achanged\x18\x05 \x03(\bR\achanged\"}\n" +
 	"\x0eMutationResult\x12.\n" +
 	"\x06answer\x18\x01 \x01(\v2\x14.leasenode.v1.AnswerH\x00R\x06answer\x121\n" +
 	"\afailure\x18\x02 \x01(\v2\x15.leasenode.v1.FailureH\x00R\afailureB\b\n" +
@@ -4668,7 +4772,7 @@ func file_leasepb_lease_proto_rawDescGZIP() []byte {
 }
 
 var file_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_leasepb_lease_proto_goTypes = []any{
 	(Method)(0),                   // 0: leasenode.v1.Method
 	(Consistency)(0),              // 1: leasenode.v1.Consistency
@@ -4688,55 +4792,56 @@ var file_leasepb_lease_proto_goTypes = []any{
 	(*RenewResponse)(nil),         // 15: leasenode.v1.RenewResponse
 	(*BatchRenewRequest)(nil),     // 16: leasenode.v1.BatchRenewRequest
 	(*BatchRenewResponse)(nil),    // 17: leasenode.v1.BatchRenewResponse
-	(*MutationResult)(nil),        // 18: leasenode.v1.MutationResult
-	(*Failure)(nil),               // 19: leasenode.v1.Failure
-	(*ReleaseRequest)(nil),        // 20: leasenode.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),       // 21: leasenode.v1.ReleaseResponse
-	(*BatchReleaseRequest)(nil),   // 22: leasenode.v1.BatchReleaseRequest
-	(*BatchReleaseResponse)(nil),  // 23: leasenode.v1.BatchReleaseResponse
-	(*ForgetRequest)(nil),         // 24: leasenode.v1.ForgetRequest
-	(*ForgetResponse)(nil),        // 25: leasenode.v1.ForgetResponse
-	(*EvictRequest)(nil),          // 26: leasenode.v1.EvictRequest
-	(*EvictResponse)(nil),         // 27: leasenode.v1.EvictResponse
-	(*RetireRequest)(nil),         // 28: leasenode.v1.RetireRequest
-	(*RetireResponse)(nil),        // 29: leasenode.v1.RetireResponse
-	(*GetRequest)(nil),            // 30: leasenode.v1.GetRequest
-	(*GetResponse)(nil),           // 31: leasenode.v1.GetResponse
-	(*ListRequest)(nil),           // 32: leasenode.v1.ListRequest
-	(*ListResponse)(nil),          // 33: leasenode.v1.ListResponse
-	(*HistoryRequest)(nil),        // 34: leasenode.v1.HistoryRequest
-	(*HistoryResponse)(nil),       // 35: leasenode.v1.HistoryResponse
-	(*HistoryEntry)(nil),          // 36: leasenode.v1.HistoryEntry
-	(*WaitersRequest)(nil),        // 37: leasenode.v1.WaitersRequest
-	(*WaitersResponse)(nil),       // 38: leasenode.v1.WaitersResponse
-	(*Waiter)(nil),                // 39: leasenode.v1.Waiter
-	(*WatchRequest)(nil),          // 40: leasenode.v1.WatchRequest
-	(*Position)(nil),              // 41: leasenode.v1.Position
-	(*WatchResponse)(nil),         // 42: leasenode.v1.WatchResponse
-	(*WatchEvent)(nil),            // 43: leasenode.v1.WatchEvent
-	(*StatusRequest)(nil),         // 44: leasenode.v1.StatusRequest
-	(*StatusResponse)(nil),        // 45: leasenode.v1.StatusResponse
-	(*PendingNode)(nil),           // 46: leasenode.v1.PendingNode
-	(*ChangeMemberRequest)(nil),   // 47: leasenode.v1.ChangeMemberRequest
-	(*ChangeMemberResponse)(nil),  // 48: leasenode.v1.ChangeMemberResponse
-	(*InitRequest)(nil),           // 49: leasenode.v1.InitRequest
-	(*InitResponse)(nil),          // 50: leasenode.v1.InitResponse
-	(*GetSettingsRequest)(nil),    // 51: leasenode.v1.GetSettingsRequest
-	(*ChangeSettingsRequest)(nil), // 52: leasenode.v1.ChangeSettingsRequest
-	(*SettingsResponse)(nil),      // 53: leasenode.v1.SettingsResponse
-	(*BackupRequest)(nil),         // 54: leasenode.v1.BackupRequest
-	(*BackupResponse)(nil),        // 55: leasenode.v1.BackupResponse
-	(*RestoreRequest)(nil),        // 56: leasenode.v1.RestoreRequest
-	(*RestoreResponse)(nil),       // 57: leasenode.v1.RestoreResponse
-	(*Member)(nil),                // 58: leasenode.v1.Member
-	(*RefusalsRequest)(nil),       // 59: leasenode.v1.RefusalsRequest
-	(*RefusalsResponse)(nil),      // 60: leasenode.v1.RefusalsResponse
-	(*RefusedCall)(nil),           // 61: leasenode.v1.RefusedCall
-	nil,                           // 62: leasenode.v1.Failure.MetadataEntry
-	(*ListResponse_Lease)(nil),    // 63: leasenode.v1.ListResponse.Lease
-	nil,                           // 64: leasenode.v1.StatusResponse.DigestsEntry
-	nil,                           // 65: leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	nil,                           // 66: leasenode.v1.SettingsResponse.SettingsEntry
+	(*RenewedBatch)(nil),          // 18: leasenode.v1.RenewedBatch
+	(*MutationResult)(nil),        // 19: leasenode.v1.MutationResult
+	(*Failure)(nil),               // 20: leasenode.v1.Failure
+	(*ReleaseRequest)(nil),        // 21: leasenode.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),       // 22: leasenode.v1.ReleaseResponse
+	(*BatchReleaseRequest)(nil),   // 23: leasenode.v1.BatchReleaseRequest
+	(*BatchReleaseResponse)(nil),  // 24: leasenode.v1.BatchReleaseResponse
+	(*ForgetRequest)(nil),         // 25: leasenode.v1.ForgetRequest
+	(*ForgetResponse)(nil),        // 26: leasenode.v1.ForgetResponse
+	(*EvictRequest)(nil),          // 27: leasenode.v1.EvictRequest
+	(*EvictResponse)(nil),         // 28: leasenode.v1.EvictResponse
+	(*RetireRequest)(nil),         // 29: leasenode.v1.RetireRequest
+	(*RetireResponse)(nil),        // 30: leasenode.v1.RetireResponse
+	(*GetRequest)(nil),            // 31: leasenode.v1.GetRequest
+	(*GetResponse)(nil),           // 32: leasenode.v1.GetResponse
+	(*ListRequest)(nil),           // 33: leasenode.v1.ListRequest
+	(*ListResponse)(nil),          // 34: leasenode.v1.ListResponse
+	(*HistoryRequest)(nil),        // 35: leasenode.v1.HistoryRequest
+	(*HistoryResponse)(nil),       // 36: leasenode.v1.HistoryResponse
+	(*HistoryEntry)(nil),          // 37: leasenode.v1.HistoryEntry
+	(*WaitersRequest)(nil),        // 38: leasenode.v1.WaitersRequest
+	(*WaitersResponse)(nil),       // 39: leasenode.v1.WaitersResponse
+	(*Waiter)(nil),                // 40: leasenode.v1.Waiter
+	(*WatchRequest)(nil),          // 41: leasenode.v1.WatchRequest
+	(*Position)(nil),              // 42: leasenode.v1.Position
+	(*WatchResponse)(nil),         // 43: leasenode.v1.WatchResponse
+	(*WatchEvent)(nil),            // 44: leasenode.v1.WatchEvent
+	(*StatusRequest)(nil),         // 45: leasenode.v1.StatusRequest
+	(*StatusResponse)(nil),        // 46: leasenode.v1.StatusResponse
+	(*PendingNode)(nil),           // 47: leasenode.v1.PendingNode
+	(*ChangeMemberRequest)(nil),   // 48: leasenode.v1.ChangeMemberRequest
+	(*ChangeMemberResponse)(nil),  // 49: leasenode.v1.ChangeMemberResponse
+	(*InitRequest)(nil),           // 50: leasenode.v1.InitRequest
+	(*InitResponse)(nil),          // 51: leasenode.v1.InitResponse
+	(*GetSettingsRequest)(nil),    // 52: leasenode.v1.GetSettingsRequest
+	(*ChangeSettingsRequest)(nil), // 53: leasenode.v1.ChangeSettingsRequest
+	(*SettingsResponse)(nil),      // 54: leasenode.v1.SettingsResponse
+	(*BackupRequest)(nil),         // 55: leasenode.v1.BackupRequest
+	(*BackupResponse)(nil),        // 56: leasenode.v1.BackupResponse
+	(*RestoreRequest)(nil),        // 57: leasenode.v1.RestoreRequest
+	(*RestoreResponse)(nil),       // 58: leasenode.v1.RestoreResponse
+	(*Member)(nil),                // 59: leasenode.v1.Member
+	(*RefusalsRequest)(nil),       // 60: leasenode.v1.RefusalsRequest
+	(*RefusalsResponse)(nil),      // 61: leasenode.v1.RefusalsResponse
+	(*RefusedCall)(nil),           // 62: leasenode.v1.RefusedCall
+	nil,                           // 63: leasenode.v1.Failure.MetadataEntry
+	(*ListResponse_Lease)(nil),    // 64: leasenode.v1.ListResponse.Lease
+	nil,                           // 65: leasenode.v1.StatusResponse.DigestsEntry
+	nil,                           // 66: leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 67: leasenode.v1.SettingsResponse.SettingsEntry
 }
 var file_leasepb_lease_proto_depIdxs = []int32{
 	4,  // 0: leasenode.v1.CallBatch.calls:type_name -> leasenode.v1.Call
@@ -4751,100 +4856,101 @@ var file_leasepb_lease_proto_depIdxs = []int32{
 	9,  // 9: leasenode.v1.RenewResponse.answer:type_name -> leasenode.v1.Answer
 	10, // 10: leasenode.v1.RenewResponse.leader:type_name -> leasenode.v1.Leader
 	14, // 11: leasenode.v1.BatchRenewRequest.renewals:type_name -> leasenode.v1.RenewRequest
-	18, // 12: leasenode.v1.BatchRenewResponse.results:type_name -> leasenode.v1.MutationResult
+	19, // 12: leasenode.v1.BatchRenewResponse.results:type_name -> leasenode.v1.MutationResult
 	10, // 13: leasenode.v1.BatchRenewResponse.leader:type_name -> leasenode.v1.Leader
-	9,  // 14: leasenode.v1.MutationResult.answer:type_name -> leasenode.v1.Answer
-	19, // 15: leasenode.v1.MutationResult.failure:type_name -> leasenode.v1.Failure
-	11, // 16: leasenode.v1.Failure.refusal:type_name -> leasenode.v1.Refusal
-	62, // 17: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
-	9,  // 18: leasenode.v1.ReleaseResponse.answer:type_name -> leasenode.v1.Answer
-	10, // 19: leasenode.v1.ReleaseResponse.leader:type_name -> leasenode.v1.Leader
-	20, // 20: leasenode.v1.BatchReleaseRequest.releases:type_name -> leasenode.v1.ReleaseRequest
-	18, // 21: leasenode.v1.BatchReleaseResponse.results:type_name -> leasenode.v1.MutationResult
-	10, // 22: leasenode.v1.BatchReleaseResponse.leader:type_name -> leasenode.v1.Leader
-	9,  // 23: leasenode.v1.ForgetResponse.answer:type_name -> leasenode.v1.Answer
-	10, // 24: leasenode.v1.ForgetResponse.leader:type_name -> leasenode.v1.Leader
-	9,  // 25: leasenode.v1.EvictResponse.answer:type_name -> leasenode.v1.Answer
-	10, // 26: leasenode.v1.EvictResponse.leader:type_name -> leasenode.v1.Leader
-	18, // 27: leasenode.v1.RetireResponse.results:type_name -> leasenode.v1.MutationResult
-	10, // 28: leasenode.v1.RetireResponse.leader:type_name -> leasenode.v1.Leader
-	1,  // 29: leasenode.v1.GetRequest.consistency:type_name -> leasenode.v1.Consistency
-	9,  // 30: leasenode.v1.GetResponse.answer:type_name -> leasenode.v1.Answer
-	10, // 31: leasenode.v1.GetResponse.leader:type_name -> leasenode.v1.Leader
-	1,  // 32: leasenode.v1.ListRequest.consistency:type_name -> leasenode.v1.Consistency
-	63, // 33: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.ListResponse.Lease
-	10, // 34: leasenode.v1.ListResponse.leader:type_name -> leasenode.v1.Leader
-	1,  // 35: leasenode.v1.HistoryRequest.consistency:type_name -> leasenode.v1.Consistency
-	36, // 36: leasenode.v1.HistoryResponse.entries:type_name -> leasenode.v1.HistoryEntry
-	10, // 37: leasenode.v1.HistoryResponse.leader:type_name -> leasenode.v1.Leader
-	39, // 38: leasenode.v1.WaitersResponse.waiters:type_name -> leasenode.v1.Waiter
-	10, // 39: leasenode.v1.WaitersResponse.leader:type_name -> leasenode.v1.Leader
-	41, // 40: leasenode.v1.WatchRequest.after:type_name -> leasenode.v1.Position
-	43, // 41: leasenode.v1.WatchResponse.events:type_name -> leasenode.v1.WatchEvent
-	8,  // 42: leasenode.v1.WatchResponse.records:type_name -> leasenode.v1.Record
-	41, // 43: leasenode.v1.WatchResponse.position:type_name -> leasenode.v1.Position
-	10, // 44: leasenode.v1.WatchResponse.leader:type_name -> leasenode.v1.Leader
-	8,  // 45: leasenode.v1.WatchEvent.record:type_name -> leasenode.v1.Record
-	58, // 46: leasenode.v1.StatusResponse.members:type_name -> leasenode.v1.Member
-	64, // 47: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
-	46, // 48: leasenode.v1.StatusResponse.pending:type_name -> leasenode.v1.PendingNode
-	2,  // 49: leasenode.v1.ChangeMemberRequest.action:type_name -> leasenode.v1.MemberAction
-	10, // 50: leasenode.v1.ChangeMemberResponse.leader:type_name -> leasenode.v1.Leader
-	65, // 51: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	66, // 52: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
-	10, // 53: leasenode.v1.SettingsResponse.leader:type_name -> leasenode.v1.Leader
-	10, // 54: leasenode.v1.RestoreResponse.leader:type_name -> leasenode.v1.Leader
-	61, // 55: leasenode.v1.RefusalsResponse.refusals:type_name -> leasenode.v1.RefusedCall
-	8,  // 56: leasenode.v1.ListResponse.Lease.record:type_name -> leasenode.v1.Record
-	12, // 57: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
-	14, // 58: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
-	16, // 59: leasenode.v1.LeaseService.BatchRenew:input_type -> leasenode.v1.BatchRenewRequest
-	20, // 60: leasenode.v1.LeaseService.Release:input_type -> leasenode.v1.ReleaseRequest
-	22, // 61: leasenode.v1.LeaseService.BatchRelease:input_type -> leasenode.v1.BatchReleaseRequest
-	24, // 62: leasenode.v1.LeaseService.Forget:input_type -> leasenode.v1.ForgetRequest
-	26, // 63: leasenode.v1.LeaseService.Evict:input_type -> leasenode.v1.EvictRequest
-	28, // 64: leasenode.v1.LeaseService.Retire:input_type -> leasenode.v1.RetireRequest
-	30, // 65: leasenode.v1.LeaseService.Get:input_type -> leasenode.v1.GetRequest
-	32, // 66: leasenode.v1.LeaseService.List:input_type -> leasenode.v1.ListRequest
-	34, // 67: leasenode.v1.LeaseService.History:input_type -> leasenode.v1.HistoryRequest
-	37, // 68: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
-	40, // 69: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
-	44, // 70: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
-	59, // 71: leasenode.v1.ClusterService.Refusals:input_type -> leasenode.v1.RefusalsRequest
-	49, // 72: leasenode.v1.ClusterService.Init:input_type -> leasenode.v1.InitRequest
-	47, // 73: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
-	51, // 74: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
-	52, // 75: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
-	54, // 76: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
-	56, // 77: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
-	3,  // 78: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
-	13, // 79: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.AcquireResponse
-	15, // 80: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.RenewResponse
-	17, // 81: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchRenewResponse
-	21, // 82: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.ReleaseResponse
-	23, // 83: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchReleaseResponse
-	25, // 84: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.ForgetResponse
-	27, // 85: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.EvictResponse
-	29, // 86: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.RetireResponse
-	31, // 87: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.GetResponse
-	33, // 88: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
-	35, // 89: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
-	38, // 90: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
-	42, // 91: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
-	45, // 92: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
-	60, // 93: leasenode.v1.ClusterService.Refusals:output_type -> leasenode.v1.RefusalsResponse
-	50, // 94: leasenode.v1.ClusterService.Init:output_type -> leasenode.v1.InitResponse
-	48, // 95: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
-	53, // 96: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
-	53, // 97: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
-	55, // 98: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
-	57, // 99: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
-	5,  // 100: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
-	79, // [79:101] is the sub-list for method output_type
-	57, // [57:79] is the sub-list for method input_type
-	57, // [57:57] is the sub-list for extension type_name
-	57, // [57:57] is the sub-list for extension extendee
-	0,  // [0:57] is the sub-list for field type_name
+	18, // 14: leasenode.v1.BatchRenewResponse.renewed:type_name -> leasenode.v1.RenewedBatch
+	9,  // 15: leasenode.v1.MutationResult.answer:type_name -> leasenode.v1.Answer
+	20, // 16: leasenode.v1.MutationResult.failure:type_name -> leasenode.v1.Failure
+	11, // 17: leasenode.v1.Failure.refusal:type_name -> leasenode.v1.Refusal
+	63, // 18: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
+	9,  // 19: leasenode.v1.ReleaseResponse.answer:type_name -> leasenode.v1.Answer
+	10, // 20: leasenode.v1.ReleaseResponse.leader:type_name -> leasenode.v1.Leader
+	21, // 21: leasenode.v1.BatchReleaseRequest.releases:type_name -> leasenode.v1.ReleaseRequest
+	19, // 22: leasenode.v1.BatchReleaseResponse.results:type_name -> leasenode.v1.MutationResult
+	10, // 23: leasenode.v1.BatchReleaseResponse.leader:type_name -> leasenode.v1.Leader
+	9,  // 24: leasenode.v1.ForgetResponse.answer:type_name -> leasenode.v1.Answer
+	10, // 25: leasenode.v1.ForgetResponse.leader:type_name -> leasenode.v1.Leader
+	9,  // 26: leasenode.v1.EvictResponse.answer:type_name -> leasenode.v1.Answer
+	10, // 27: leasenode.v1.EvictResponse.leader:type_name -> leasenode.v1.Leader
+	19, // 28: leasenode.v1.RetireResponse.results:type_name -> leasenode.v1.MutationResult
+	10, // 29: leasenode.v1.RetireResponse.leader:type_name -> leasenode.v1.Leader
+	1,  // 30: leasenode.v1.GetRequest.consistency:type_name -> leasenode.v1.Consistency
+	9,  // 31: leasenode.v1.GetResponse.answer:type_name -> leasenode.v1.Answer
+	10, // 32: leasenode.v1.GetResponse.leader:type_name -> leasenode.v1.Leader
+	1,  // 33: leasenode.v1.ListRequest.consistency:type_name -> leasenode.v1.Consistency
+	64, // 34: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.ListResponse.Lease
+	10, // 35: leasenode.v1.ListResponse.leader:type_name -> leasenode.v1.Leader
+	1,  // 36: leasenode.v1.HistoryRequest.consistency:type_name -> leasenode.v1.Consistency
+	37, // 37: leasenode.v1.HistoryResponse.entries:type_name -> leasenode.v1.HistoryEntry
+	10, // 38: leasenode.v1.HistoryResponse.leader:type_name -> leasenode.v1.Leader
+	40, // 39: leasenode.v1.WaitersResponse.waiters:type_name -> leasenode.v1.Waiter
+	10, // 40: leasenode.v1.WaitersResponse.leader:type_name -> leasenode.v1.Leader
+	42, // 41: leasenode.v1.WatchRequest.after:type_name -> leasenode.v1.Position
+	44, // 42: leasenode.v1.WatchResponse.events:type_name -> leasenode.v1.WatchEvent
+	8,  // 43: leasenode.v1.WatchResponse.records:type_name -> leasenode.v1.Record
+	42, // 44: leasenode.v1.WatchResponse.position:type_name -> leasenode.v1.Position
+	10, // 45: leasenode.v1.WatchResponse.leader:type_name -> leasenode.v1.Leader
+	8,  // 46: leasenode.v1.WatchEvent.record:type_name -> leasenode.v1.Record
+	59, // 47: leasenode.v1.StatusResponse.members:type_name -> leasenode.v1.Member
+	65, // 48: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
+	47, // 49: leasenode.v1.StatusResponse.pending:type_name -> leasenode.v1.PendingNode
+	2,  // 50: leasenode.v1.ChangeMemberRequest.action:type_name -> leasenode.v1.MemberAction
+	10, // 51: leasenode.v1.ChangeMemberResponse.leader:type_name -> leasenode.v1.Leader
+	66, // 52: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	67, // 53: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
+	10, // 54: leasenode.v1.SettingsResponse.leader:type_name -> leasenode.v1.Leader
+	10, // 55: leasenode.v1.RestoreResponse.leader:type_name -> leasenode.v1.Leader
+	62, // 56: leasenode.v1.RefusalsResponse.refusals:type_name -> leasenode.v1.RefusedCall
+	8,  // 57: leasenode.v1.ListResponse.Lease.record:type_name -> leasenode.v1.Record
+	12, // 58: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
+	14, // 59: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
+	16, // 60: leasenode.v1.LeaseService.BatchRenew:input_type -> leasenode.v1.BatchRenewRequest
+	21, // 61: leasenode.v1.LeaseService.Release:input_type -> leasenode.v1.ReleaseRequest
+	23, // 62: leasenode.v1.LeaseService.BatchRelease:input_type -> leasenode.v1.BatchReleaseRequest
+	25, // 63: leasenode.v1.LeaseService.Forget:input_type -> leasenode.v1.ForgetRequest
+	27, // 64: leasenode.v1.LeaseService.Evict:input_type -> leasenode.v1.EvictRequest
+	29, // 65: leasenode.v1.LeaseService.Retire:input_type -> leasenode.v1.RetireRequest
+	31, // 66: leasenode.v1.LeaseService.Get:input_type -> leasenode.v1.GetRequest
+	33, // 67: leasenode.v1.LeaseService.List:input_type -> leasenode.v1.ListRequest
+	35, // 68: leasenode.v1.LeaseService.History:input_type -> leasenode.v1.HistoryRequest
+	38, // 69: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
+	41, // 70: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
+	45, // 71: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
+	60, // 72: leasenode.v1.ClusterService.Refusals:input_type -> leasenode.v1.RefusalsRequest
+	50, // 73: leasenode.v1.ClusterService.Init:input_type -> leasenode.v1.InitRequest
+	48, // 74: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
+	52, // 75: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
+	53, // 76: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
+	55, // 77: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
+	57, // 78: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
+	3,  // 79: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
+	13, // 80: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.AcquireResponse
+	15, // 81: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.RenewResponse
+	17, // 82: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchRenewResponse
+	22, // 83: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.ReleaseResponse
+	24, // 84: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchReleaseResponse
+	26, // 85: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.ForgetResponse
+	28, // 86: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.EvictResponse
+	30, // 87: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.RetireResponse
+	32, // 88: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.GetResponse
+	34, // 89: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
+	36, // 90: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
+	39, // 91: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
+	43, // 92: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
+	46, // 93: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
+	61, // 94: leasenode.v1.ClusterService.Refusals:output_type -> leasenode.v1.RefusalsResponse
+	51, // 95: leasenode.v1.ClusterService.Init:output_type -> leasenode.v1.InitResponse
+	49, // 96: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
+	54, // 97: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
+	54, // 98: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
+	56, // 99: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
+	58, // 100: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
+	5,  // 101: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
+	80, // [80:102] is the sub-list for method output_type
+	58, // [58:80] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_leasepb_lease_proto_init() }
@@ -4852,7 +4958,7 @@ func file_leasepb_lease_proto_init() {
 	if File_leasepb_lease_proto != nil {
 		return
 	}
-	file_leasepb_lease_proto_msgTypes[15].OneofWrappers = []any{
+	file_leasepb_lease_proto_msgTypes[16].OneofWrappers = []any{
 		(*MutationResult_Answer)(nil),
 		(*MutationResult_Failure)(nil),
 	}
@@ -4862,7 +4968,7 @@ func file_leasepb_lease_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_leasepb_lease_proto_rawDesc), len(file_leasepb_lease_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   64,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

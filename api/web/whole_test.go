@@ -137,6 +137,9 @@ func TestNothingIsLeftOut(t *testing.T) {
 		request := calls.called[0]
 		whole := proto.Clone(request)
 		fill(whole.ProtoReflect())
+		if r, ok := whole.(*leasepb.BatchRenewRequest); ok {
+			r.Compact = false // an encoding for gRPC only
+		}
 		if !proto.Equal(request, whole) {
 			t.Errorf("%s: the call has %v of %v", c.path, request, whole)
 		}

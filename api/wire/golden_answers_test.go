@@ -57,6 +57,7 @@ func goldenAnswers() []golden {
 		message("renewed, many", &leasepb.BatchRenewResponse{Results: results, Leader: by}, func(p *leasepb.BatchRenewResponse) ([]lease.Outcome, error) {
 			return wire.OutcomesFromProto(p, len(outcomes))
 		}, outcomes),
+		unread("renewed, compact", &leasepb.BatchRenewResponse{Renewed: wire.RenewedToProto([]lease.Outcome{{Answer: goldenAnswer}})}),
 		message("released", &leasepb.ReleaseResponse{Answer: mutated, Leader: by}, answerOf[*leasepb.ReleaseResponse], fromLeader{goldenAnswer, leader}),
 		message("released, many", &leasepb.BatchReleaseResponse{Results: results, Leader: by}, func(p *leasepb.BatchReleaseResponse) ([]lease.Outcome, error) {
 			return wire.OutcomesFromProto(p, len(outcomes))

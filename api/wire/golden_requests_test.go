@@ -39,6 +39,7 @@ func goldenMutations() []golden {
 		message("acquire, bare", must(wire.AcquireToProto(lease.AcquireRequest{Key: "k", Owner: "o", TTL: lease.MinTTL})), wire.PollFromProto, lease.Poll{Mutation: lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", TTL: lease.MinTTL}}),
 		message("renew", must(wire.RenewToProto(renew)), wire.RenewFromProto, renew.Mutation()),
 		unread("renew, many", &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{must(wire.RenewToProto(renew)), must(wire.RenewToProto(renew))}}),
+		unread("renew, compact", &leasepb.BatchRenewRequest{Compact: true}),
 		message("release", wire.ReleaseToProto(release), readRelease, release),
 		message("release to a waiter", wire.ReleaseToProto(releaseTo), readRelease, releaseTo),
 		unread("release, many", &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{wire.ReleaseToProto(release), wire.ReleaseToProto(release)}}),

@@ -179,7 +179,7 @@ func (c *Client) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Ans
 // BatchRenew implements [lease.Store]. The batch is retried only if the call failed as a
 // whole. The caller handles the failures of single renewals.
 func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
-	p := &leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, len(reqs))}
+	p := &leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, len(reqs)), Compact: true}
 	invalid := make([]error, len(reqs))
 	for i, req := range reqs {
 		p.Renewals[i], invalid[i] = wire.RenewToProto(req)
@@ -198,7 +198,9 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 				}
 			}
 		},
-	}, len(reqs), reqs...)
+	}, func(p *leasepb.BatchRenewResponse) ([]lease.Outcome, error) {
+		return wire.RenewalsFromProto(p, reqs)
+	}, reqs...)
 	if err != nil {
 		return nil, err
 	}
@@ -219,7 +221,9 @@ func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 	return mutateBatch(ctx, c, &rpc[*leasepb.BatchReleaseResponse]{
 		operation: wire.BatchOperation{Name: "release", Leases: len(reqs)},
 		do:        method(service.BatchRelease, p),
-	}, len(reqs))
+	}, func(p *leasepb.BatchReleaseResponse) ([]lease.Outcome, error) {
+		return wire.OutcomesFromProto(p, len(reqs))
+	})
 }
 
 // Get implements [lease.Store].

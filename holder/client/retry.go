@@ -124,18 +124,14 @@ func mutate[R interface {
 	return answer, nil
 }
 
-// mutateBatch makes the call r, a batch of n mutations, and returns the outcome of each. If they
+// mutateBatch makes the call r, a batch of mutations, and returns the outcome of each. If they
 // are renewals, the clocks of those measure [lease.Answer.SentAt].
-func mutateBatch[R interface {
-	answered
-	GetResults() []*leasepb.MutationResult
-}](ctx context.Context, c *Client, r *rpc[R], n int, renewals ...lease.RenewRequest,
-) ([]lease.Outcome, error) {
+func mutateBatch[R answered](ctx context.Context, c *Client, r *rpc[R], decode func(R) ([]lease.Outcome, error), renewals ...lease.RenewRequest) ([]lease.Outcome, error) {
 	resp, sent, err := callTimed(ctx, c, r, func() []time.Duration { return readings(renewals) })
 	if err != nil {
 		return nil, err
 	}
-	outcomes, err := wire.OutcomesFromProto(resp, n)
+	outcomes, err := decode(resp)
 	for i := range outcomes {
 		if o := &outcomes[i]; o.Err != nil {
 			o.Err = lease.KeepUnknown(r.unknown, o.Err)

@@ -155,3 +155,12 @@ test('a key quota ends a wait, unless an open poll is granted', async (t) => {
   await run(client.acquire({ ...request, waitMs: 600_000 }));
   await assert.rejects(run(client.acquire({ ...request, waitMs: 600_000 })), { reason: 'EXHAUSTED', retryAfterMs: 0 });
 });
+
+test('a record that a listing repeats keeps the attributes of its epoch', async () => {
+  const records = [{ ...record, attributes: { a: 'b' } }, record, { ...record, epoch: '2' }];
+  const data = JSON.stringify({ reset: true, records, synced: true, events: [], position: 'c:1', now_ms: 1 });
+  const fetch = async () => new Response(`data: ${data}\n\n`, { headers: { 'content-type': 'text/event-stream' } });
+  const watch = new Client(['http://a'], { fetch }).watch({ key: 'k', sync: true });
+  assert.deepEqual((await watch.next()).value.records.map((r) => r.attributes.a), ['b', 'b', undefined]);
+  await watch.return();
+});
