@@ -6,12 +6,12 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/etcdmember"
 	"github.com/leasenode/leasenode/bench/peer"
 	"github.com/leasenode/leasenode/bench/proc"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/internal/proctest"
 )
 
@@ -66,7 +66,7 @@ func TestCapacity(t *testing.T) {
 		rejections, fences, offered int64
 		err                         error
 	}{{1, 0, 6000, nil}, {0, 0, 1e6, errNoCapacity}, {1, 50, 1e6, errCollapsed}} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			tr := trial{config: config{ttl: 10 * time.Second, fillTimeout: time.Minute, progress: io.Discard}}
 			f := &tr.fleet
 			f.offered.Store(1e6)
