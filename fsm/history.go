@@ -64,6 +64,18 @@ func (s *stored) operations(yield func(operation) bool) {
 	}
 }
 
+// inOrder reports whether the positions of all operations ascend, and their times never descend.
+func (s *stored) inOrder() bool {
+	var before moment
+	for o := range s.operations {
+		if !before.position.Before(o.position) || o.at < before.at {
+			return false
+		}
+		before = o.moment
+	}
+	return true
+}
+
 // latest returns the last operation.
 func (s *stored) latest() (last operation) {
 	for last = range s.operations {

@@ -162,8 +162,8 @@ func decodeRecord(key, value string) (*stored, error) {
 		r.fail("a grant section of the wrong length")
 	}
 	s.renewals = r.renewals()
-	if r.bad == nil && len(s.renewals) > 0 && !s.history[0].position.Before(s.renewals[0].position) {
-		r.fail("a renewal before the first grant")
+	if r.bad == nil && !s.inOrder() {
+		r.fail("a renewal that is out of order with the other operations")
 	}
 	if f := r.end(); f != nil {
 		return nil, corruptRecord(key, f)

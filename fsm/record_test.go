@@ -81,6 +81,28 @@ func TestCorruptRecordsAreRefused(t *testing.T) {
 	}
 }
 
+func TestRenewalsMustBeInOrderWithOtherOperations(t *testing.T) {
+	for name, c := range map[string]struct {
+		index, at byte
+		corrupt   bool
+	}{
+		"between":                   {3, 15, false},
+		"last":                      {5, 20, false},
+		"before the grant":          {1, 10, true},
+		"position of the grant":     {2, 10, true},
+		"position of the forget":    {4, 20, true},
+		"earlier than the previous": {3, 9, true},
+		"later than the next":       {3, 21, true},
+	} {
+		// An acquire at index 2 and time 10, a forget at index 4 and time 20, and the renewal.
+		value := []byte{99, 19, 1, 1, 1, 1, 'x', 0, 0, 1, 2, byte(lease.OpAcquire), 2, 0, 10, 0, byte(lease.OpForget), 2, 0, 10, 0, 1, c.index, 0, c.at, 0}
+		_, err := fsm.ReencodeRecord("k", string(value))
+		if _, corrupt := errors.AsType[*fsm.CorruptStateError](err); corrupt != c.corrupt {
+			t.Errorf("%s: got %v, want corrupt: %v", name, err, c.corrupt)
+		}
+	}
+}
+
 func FuzzRecord(f *testing.F) {
 	m := eventful(f)
 	for _, key := range []string{"k", "j"} {

@@ -144,7 +144,11 @@ func TestSnapshotNeitherFlushesNorBlocksRenewals(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	to := &applyingSink{apply: func() { m.renewFleet(1) }}
+	to := &applyingSink{apply: func() {
+		m.renewFleet(1)
+		// This removes keys from the buffer, and moves others to their slots.
+		m.do(mutationsFor(fleetLeases/2, func(i int) lease.Mutation { return forget(benchKey(2*i), "x", 1) })...)
+	}}
 	if err := s.Persist(to); err != nil || !bytes.Equal(to.Bytes(), want) {
 		t.Errorf("later renewals have changed the snapshot; error: %v", err)
 	}
