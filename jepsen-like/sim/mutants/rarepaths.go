@@ -7,6 +7,7 @@ func rarePaths() []Mutant {
 		{
 			Name: "compaction-loses-writes", Rule: "a compacted state file has the entries that were applied during the copy",
 			Edits: []Edit{
+				{"fsm/compact.go", "import (", `import ("go.etcd.io/bbolt"`},
 				{"fsm/compact.go", "f.replay(c, c.backlog.entries)", "c.file.db.Update(func(tx *bbolt.Tx) error { c.meta = f.applied.latest(); return putMeta(tx, c.meta) })"},
 			},
 			Test: Seeds, Check: "exits",
