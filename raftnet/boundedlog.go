@@ -98,7 +98,8 @@ func (l *boundedLog) cacheLocked(entry *raft.Log) {
 	if n := len(l.newest); n > 0 && entry.Index != l.newest[n-1].Index+1 {
 		l.newest, l.cached = nil, 0
 	}
-	l.newest, l.cached = append(l.newest, entry), l.cached+sizeOfEntry(entry)
+	// On the leader, entry points into raft's future, and would keep the much larger response alive.
+	l.newest, l.cached = append(l.newest, new(*entry)), l.cached+sizeOfEntry(entry)
 	for len(l.newest) > l.limits.CacheEntries || l.cached > l.limits.CacheBytes {
 		l.cached -= sizeOfEntry(l.newest[0])
 		l.newest[0] = nil // the array is kept for some time

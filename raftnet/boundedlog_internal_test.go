@@ -168,3 +168,15 @@ func TestAMessageToAFollowerIsBoundedInBytes(t *testing.T) {
 		}
 	}
 }
+
+// On the leader, an entry is a part of raft's future, which also has the response.
+func TestLogCacheDoesNotRetainFutures(t *testing.T) {
+	l, err := newBoundedLog(raft.NewInmemStore(), DefaultLimits())
+	if err != nil {
+		t.Fatal(err)
+	}
+	entry := &raft.Log{Index: 1}
+	if err := l.StoreLog(entry); err != nil || l.newest[0] == entry {
+		t.Errorf("the cache points to the caller's entry; error: %v", err)
+	}
+}
