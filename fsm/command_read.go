@@ -3,6 +3,7 @@ package fsm
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
@@ -24,28 +25,33 @@ type entry struct {
 func (f *FSM) PrepareEntry(entry []byte) error {
 	settings, _ := f.Settings()
 	SetEntryVersion(entry, max(settings.EntryVersion, MinEntryVersion))
-	_, err := decodeEntry(entry, f.latest)
+	f.prepareMu.Lock()
+	defer f.prepareMu.Unlock()
+	e, err := decodeEntry(entry, f.latest, f.prepared)
+	clear(e.mutations)
+	f.prepared = e.mutations
 	return err
 }
 
 // decodeEntry is the inverse of the functions that encode entries. It returns an
 // [*UnknownEntryError] or a [*CorruptEntryError] for anything that they would not return. It
-// does not alias data. latest is the highest supported version.
-func decodeEntry(data []byte, latest uint64) (entry, error) {
-	e, err := decodeAny(data, latest)
+// does not alias data. latest is the highest supported version. The mutations reuse the array of
+// scratch, which may be nil.
+func decodeEntry(data []byte, latest uint64, scratch []lease.Mutation) (entry, error) {
+	e, err := decodeAny(data, latest, scratch)
 	if unknown, ok := errors.AsType[*UnknownEntryError](err); ok {
 		unknown.Latest = latest
 	}
 	return e, err
 }
 
-func decodeAny(data []byte, latest uint64) (entry, error) {
+func decodeAny(data []byte, latest uint64, scratch []lease.Mutation) (entry, error) {
 	r := &reader{in: string(data)}
 	version := uint64(r.byte())
 	if r.bad == nil && (version < MinEntryVersion || version > latest) {
 		return entry{}, &UnknownEntryError{What: "version", Number: version}
 	}
-	e := entry{kind: r.byte()}
+	e := entry{kind: r.byte(), mutations: scratch[:0]}
 	switch {
 	case r.bad != nil:
 	case e.kind == kindOpening:
@@ -117,7 +123,8 @@ func (r *reader) batch(e *entry, version uint64) error {
 		r.fail(fmt.Sprintf("%d bytes of mutations, at most %d", r.left(), MaxEntryBytes))
 		return nil
 	}
-	e.mutations = make([]lease.Mutation, n)
+	e.mutations = slices.Grow(e.mutations, n)[:n]
+	clear(e.mutations)
 	for i := range e.mutations {
 		if err := r.mutation(&e.mutations[i], version); err != nil {
 			return err

@@ -32,7 +32,8 @@ func (b *backlog) add(entries []*raft.Log) {
 			b.entries, b.left = nil, -1
 			return
 		}
-		b.entries, b.pending, b.left = append(b.entries, entry), b.pending+size, b.left-size
+		// A copy: on the leader, entry points into raft's future, which has the response.
+		b.entries, b.pending, b.left = append(b.entries, new(*entry)), b.pending+size, b.left-size
 	}
 }
 
@@ -95,7 +96,7 @@ func (f *FSM) beginCompaction(size int64) (*compaction, error) {
 func (f *FSM) rebuild(ctx context.Context, c *compaction) (swapped bool, err error) {
 	c.meta, err = f.load(c.file.db, func(into loader) (m meta, err error) {
 		err = f.scan(func(tx *readTx) error {
-			m = tx.meta
+			m, tx.pace = tx.meta, func() {} // it has to outrun the backlog
 			return scanState(tx, into, func(byte, []byte) error { return context.Cause(ctx) })
 		})
 		return m, err

@@ -13,7 +13,7 @@ import (
 
 // Reencode returns what an accepted log entry encodes to.
 func Reencode(data []byte) ([]byte, error) {
-	e, err := decodeEntry(data, EntryVersion)
+	e, err := decodeEntry(data, EntryVersion, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -39,13 +39,13 @@ func versioned(entry, as []byte) []byte {
 
 // DecodeOpening returns the opening in an entry.
 func DecodeOpening(data []byte) (Opening, error) {
-	e, err := decodeEntry(data, EntryVersion)
+	e, err := decodeEntry(data, EntryVersion, nil)
 	return e.opening, err
 }
 
 // DecodeBatch returns the batch in an entry.
 func DecodeBatch(data []byte) (Stamp, []lease.Mutation, error) {
-	e, err := decodeEntry(data, EntryVersion)
+	e, err := decodeEntry(data, EntryVersion, nil)
 	return e.stamp, e.mutations, err
 }
 

@@ -73,6 +73,10 @@ type FSM struct {
 
 	applied appliedView
 
+	// prepareMu guards prepared, the scratch space of PrepareEntry.
+	prepareMu sync.Mutex
+	prepared  []lease.Mutation
+
 	eventLog *eventlog.Log
 }
 

@@ -13,6 +13,8 @@ type readTx struct {
 	file     *bbolt.Tx
 	renewals renewalView
 	meta     meta
+	// pace is called between the frames of a scan.
+	pace func()
 }
 
 // value returns the encoded record of key, or nil. It is valid until the transaction ends.

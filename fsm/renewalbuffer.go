@@ -28,6 +28,8 @@ type renewalBuffer struct {
 	bytes      int
 	// hand is the slot after which the next search for evictable records begins.
 	hand int
+	// expected is the slot after the one that find returned last.
+	expected int
 }
 
 // renewalView maps keys to partial records. Invariant: n records are in the slots 0 to n-1.
@@ -71,12 +73,23 @@ func (r *renewalBuffer) get(key string) *stored {
 	return nil
 }
 
+// find returns the slot of key, for the goroutine that applies entries. Holders renew in the same order
+// each time, so trying the next slot first usually saves a lookup and its cache misses.
+func (r *renewalBuffer) find(key string) (slot int, ok bool) {
+	slot, ok = r.expected, true
+	if slot >= len(r.slots) || r.current.at(slot).record.Key != key {
+		slot, ok = r.slots[key]
+	}
+	r.expected = slot + 1
+	return slot, ok
+}
+
 // update follows changes, in order.
 func (r *renewalBuffer) update(changes []change) {
 	for _, c := range changes {
 		if !c.after.isPartial() {
 			r.remove(c.key())
-		} else if slot, ok := r.slots[c.key()]; ok {
+		} else if slot, ok := r.find(c.key()); ok {
 			r.store(slot, c.after)
 		} else {
 			r.assign(len(r.slots), c.after)

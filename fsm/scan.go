@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"time"
 )
 
 // CheckIntegrity reads the whole state file, and recomputes the digest and the counts from the stored
@@ -39,12 +40,30 @@ func (f *FSM) scan(view func(tx *readTx) error) error {
 		if !bytes.Equal(bucket(tx.file, metaBucket).Get([]byte(metaKey)), appendMeta(nil, tx.meta)) {
 			return &CorruptStateError{Where: "meta", Problem: fmt.Sprintf("it is not that of the applied index %d", tx.meta.index)}
 		}
+		tx.pace = f.newPacer()
 		return view(tx)
 	})
 	if _, corrupt := errors.AsType[*CorruptStateError](err); corrupt {
 		return f.change(func() error { return err })
 	}
 	return err
+}
+
+// newPacer returns a function that limits a scan to a third of a processor while entries are being
+// applied. All nodes scan at about the same time, and renewals have deadlines.
+func (f *FSM) newPacer() func() {
+	const frames, maxPause = 1024, 50 * time.Millisecond
+	n, resumed, index := 0, time.Now(), f.AppliedIndex()
+	return func() {
+		if n++; n%frames != 0 {
+			return
+		}
+		if applied := f.AppliedIndex(); applied != index {
+			index = applied
+			time.Sleep(min(2*time.Since(resumed), maxPause))
+		}
+		resumed = time.Now()
+	}
 }
 
 // scanState turns the state of tx into the frames of a snapshot. Each frame passes the checks of a
@@ -60,6 +79,7 @@ func scanState(tx *readTx, into loader, emit func(kind byte, payload []byte) err
 		if err := c.take(kind, payload); err != nil {
 			return err
 		}
+		tx.pace()
 		return emit(kind, payload)
 	}
 	if err := frame(frameMeta, bucket(tx.file, metaBucket).Get([]byte(metaKey))); err != nil {

@@ -37,7 +37,8 @@ type writeBuffer struct {
 	changed    []*bufferedRecord
 	meta       meta
 	scratch    []byte
-	references []reference // scratch
+	references []reference      // scratch
+	mutations  []lease.Mutation // scratch
 	renewals   *renewalBuffer
 	// view is where applied entries become visible.
 	view *appliedView
@@ -92,7 +93,12 @@ func (b *writeBuffer) record(key string) (*stored, error) {
 }
 
 // partial implements [records].
-func (b *writeBuffer) partial(key string) *stored { return b.renewals.get(key) }
+func (b *writeBuffer) partial(key string) *stored {
+	if slot, ok := b.renewals.find(key); ok {
+		return b.renewals.current.at(slot)
+	}
+	return nil
+}
 
 // set replaces a loaded record by s, or removes it if s is nil.
 func (b *writeBuffer) set(r *bufferedRecord, s *stored) {
@@ -148,10 +154,11 @@ func (b *writeBuffer) effectsOf(log *raft.Log) (effects, error) {
 	if err != nil || log.Type != raft.LogCommand {
 		return effects{meta: m}, err
 	}
-	e, err := decodeEntry(log.Data, b.latest)
+	e, err := decodeEntry(log.Data, b.latest, b.mutations)
 	if err != nil {
 		return effects{}, err
 	}
+	b.mutations = e.mutations
 	return applyEntry(b, m, e)
 }
 

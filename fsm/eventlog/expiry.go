@@ -14,28 +14,32 @@ import (
 // concurrent use.
 type expiryIndex struct {
 	leases map[string]*expiry
-	ends   *btree.Map[lease.Instant, *cohort]
+	ends   btree.Map[lease.Instant, *cohort]
+	// expected followed the lease that was set last. Holders renew in the same order each time, so
+	// it usually saves a lookup and its cache misses. It is nil or in leases.
+	expected *expiry
 }
 
-// cohort has the leases that end at the same instant, in no order. It is never empty.
+// cohort is a linked list of the leases that end at the same instant. It is never empty.
 type cohort struct {
-	at     lease.Instant
-	leases []*expiry
+	at   lease.Instant
+	last *expiry
 }
 
 type expiry struct {
-	key    string // a copy: it keeps no log entry alive
-	cohort *cohort
-	index  int // in cohort.leases
+	key            string // a copy: it keeps no log entry alive
+	cohort         *cohort
+	previous, next *expiry
 }
 
-func newExpiryIndex() expiryIndex {
-	return expiryIndex{leases: map[string]*expiry{}, ends: &btree.Map[lease.Instant, *cohort]{}}
-}
+func newExpiryIndex() *expiryIndex { return &expiryIndex{leases: map[string]*expiry{}} }
 
 // set sets the end of the lease of key.
-func (x expiryIndex) set(key string, at lease.Instant) {
-	e := x.leases[key]
+func (x *expiryIndex) set(key string, at lease.Instant) {
+	e := x.expected
+	if e == nil || e.key != key {
+		e = x.leases[key]
+	}
 	if e == nil {
 		e = &expiry{key: strings.Clone(key)}
 		x.leases[e.key] = e
@@ -43,29 +47,30 @@ func (x expiryIndex) set(key string, at lease.Instant) {
 		x.leave(e)
 	}
 	c, ok := x.ends.Get(at)
-	if !ok {
+	if ok {
+		c.last.next = e
+	} else {
 		c = &cohort{at: at}
 		x.ends.Set(at, c)
 	}
-	e.cohort, e.index = c, len(c.leases)
-	c.leases = append(c.leases, e)
+	e.cohort, e.previous, e.next, c.last = c, c.last, nil, e
 }
 
 // leave removes e from its cohort.
-func (x expiryIndex) leave(e *expiry) {
-	c, last := e.cohort, len(e.cohort.leases)-1
-	c.leases[e.index] = c.leases[last]
-	c.leases[e.index].index = e.index
-	switch c.leases = slices.Delete(c.leases, last, last+1); {
-	case last == 0:
-		x.ends.Delete(c.at)
-	case last < cap(c.leases)/8:
-		c.leases = slices.Clone(c.leases)
+func (x *expiryIndex) leave(e *expiry) {
+	x.expected = e.next
+	if e.previous != nil {
+		e.previous.next = e.next
+	}
+	if e.next != nil {
+		e.next.previous = e.previous
+	} else if e.cohort.last = e.previous; e.previous == nil {
+		x.ends.Delete(e.cohort.at)
 	}
 }
 
 // update follows a change of a record.
-func (x expiryIndex) update(after lease.Record, now lease.Instant) {
+func (x *expiryIndex) update(after lease.Record, now lease.Instant) {
 	if !after.ExpiredAt(now) {
 		x.set(after.Key, after.LeaseUntil)
 	} else if e := x.leases[after.Key]; e != nil {
@@ -76,14 +81,16 @@ func (x expiryIndex) update(after lease.Record, now lease.Instant) {
 
 // popExpired removes the leases that have expired at now, and returns their keys, ordered by end and
 // key.
-func (x expiryIndex) popExpired(now lease.Instant) (keys []string) {
+func (x *expiryIndex) popExpired(now lease.Instant) (keys []string) {
 	for at, c, ok := x.ends.Min(); ok && at <= now; at, c, ok = x.ends.Min() {
 		x.ends.PopMin()
-		for _, e := range c.leases {
+		x.expected = nil
+		first := len(keys)
+		for e := c.last; e != nil; e = e.previous {
 			keys = append(keys, e.key)
 			delete(x.leases, e.key)
 		}
-		slices.Sort(keys[len(keys)-len(c.leases):])
+		slices.Sort(keys[first:])
 	}
 	return keys
 }

@@ -71,8 +71,10 @@ type Log struct {
 
 	// expiries and syncedIndex belong to processLoop. Entries up to syncedIndex are part of
 	// expiries already.
-	expiries    expiryIndex
+	expiries    *expiryIndex
 	syncedIndex uint64
+	// scratch is where processLoop builds groups, so that each is allocated once, at its final size.
+	scratch [2][]event
 
 	mu    sync.Mutex
 	rings [2]ring

@@ -50,7 +50,7 @@ func (p *entryProcessor) add(kind lease.EventKind, c RecordChange) {
 		class = renewals
 	}
 	if p.groups[class] == nil {
-		p.groups[class] = &group{index: p.entry.Index, now: p.entry.Now, wall: p.entry.Wall}
+		p.groups[class] = &group{index: p.entry.Index, now: p.entry.Now, wall: p.entry.Wall, events: p.log.scratch[class]}
 	}
 	p.order++
 	made := newEvent(kind, p.order, c)
@@ -93,6 +93,9 @@ func (p *entryProcessor) publishLocked() {
 		if g == nil {
 			continue
 		}
+		made := g.events
+		g.events, l.scratch[class] = slices.Clone(made), made[:0]
+		clear(made)
 		l.rings[class].add(g)
 		for i := range g.events {
 			l.subscriptions.wake(class, g.events[i].keyText(), read)
