@@ -4,8 +4,9 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 // loadOf returns the load after 10 s of full entries, each with one item of each lane.
@@ -25,7 +26,7 @@ func loadOf(lanes ...laneName) *renewalLoad {
 }
 
 func TestWhoseLoadClosesAdmission(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		flood := laneName{priorityRenewal, "flood"}
 		if l := loadOf(flood); l.saturationFor("flood") < 1 || l.saturationFor("other") >= 1 {
 			t.Errorf("one flood: %.2f for itself, %.2f for others", l.saturationFor("flood"), l.saturationFor("other"))
@@ -49,7 +50,7 @@ func TestWhoseLoadClosesAdmission(t *testing.T) {
 }
 
 func TestRetryDelaysGrowWithTheRejectedCallers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var s retrySchedule
 		for callers, want := range map[int]time.Duration{100: time.Second, 20_000: 10 * time.Second, 100_000: maxRetryAfter} {
 			var got time.Duration
