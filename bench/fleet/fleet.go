@@ -33,6 +33,8 @@ type fleet struct {
 	// fences counts the times that a key stopped being held; rejections, the acquires that were
 	// rejected because of load.
 	fences, rejections atomic.Int64
+	// excused is the number of fences that do not count towards a collapse.
+	excused atomic.Int64
 	// failure is the latest error of an acquire.
 	failure atomic.Pointer[error]
 
@@ -96,4 +98,4 @@ func (f *fleet) fenced() {
 func (f *fleet) full() bool { return f.held.Load() >= f.offered.Load() }
 
 // collapsed reports whether the fences exceed a tenth of the keys that are held.
-func (f *fleet) collapsed() bool { return f.fences.Load() > f.held.Load()/10 }
+func (f *fleet) collapsed() bool { return f.fences.Load()-f.excused.Load() > f.held.Load()/10 }

@@ -35,7 +35,7 @@ const (
 
 type config struct {
 	scenarios, systems            []string
-	holders, callers              int
+	holders, callers, etcdWriters int
 	ttl, fillTimeout              time.Duration
 	leaseScale, timeScale         float64
 	keep                          bool
@@ -108,8 +108,9 @@ func parse(args []string, stderr io.Writer) (config, error) {
 	subsetFlag(flags, "systems", &c.systems)
 	flags.IntVar(&c.holders, "holders", 100, "the number of holders, each with its own client")
 	flags.IntVar(&c.callers, "callers", 1000, "the limit on concurrent acquires, including those that wait to retry")
+	flags.IntVar(&c.etcdWriters, "etcd-writers", 32, "the limit on concurrent writes to etcd, whose keepalives wait for them")
 	flags.DurationVar(&c.ttl, "ttl", 10*time.Second, "the TTL, in whole seconds")
-	flags.DurationVar(&c.fillTimeout, "fill-timeout", 3*time.Minute, "the time limit for acquiring the leases or finding the capacity")
+	flags.DurationVar(&c.fillTimeout, "fill-timeout", 3*time.Minute, "the time limit for acquiring the leases or finding the capacity; half of it for etcd")
 	flags.Float64Var(&c.leaseScale, "lease-scale", 1, "multiply the numbers of leases by this")
 	flags.Float64Var(&c.timeScale, "time-scale", 1, "multiply the warm-up and the measured windows by this; the outage always lasts 1.5 TTLs")
 	flags.StringVar(&c.profiles, "profiles", "", "save CPU and heap profiles of leasenode and the load in this directory")
@@ -124,8 +125,8 @@ func parse(args []string, stderr io.Writer) (config, error) {
 		return c, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	case c.ttl <= 0 || c.ttl%time.Second != 0:
 		return c, fmt.Errorf("--ttl is %v: etcd needs a positive number of whole seconds", c.ttl)
-	case c.holders <= 0 || c.callers <= 0 || c.fillTimeout <= 0 || c.leaseScale <= 0 || c.timeScale <= 0:
-		return c, errors.New("--holders, --callers, --fill-timeout, --lease-scale and --time-scale must be positive")
+	case c.holders <= 0 || c.callers <= 0 || c.etcdWriters <= 0 || c.fillTimeout <= 0 || c.leaseScale <= 0 || c.timeScale <= 0:
+		return c, errors.New("--holders, --callers, --etcd-writers, --fill-timeout, --lease-scale and --time-scale must be positive")
 	}
 	return c, nil
 }

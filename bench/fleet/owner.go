@@ -24,7 +24,7 @@ func (t *trial) newOwner(name string) (owner, error) {
 		if err != nil {
 			return nil, err
 		}
-		return &etcdOwner{client: c, fleet: &t.fleet, ttl: t.ttl, value: name + padding, perHolder: t.system == etcdPerHolder}, nil
+		return &etcdOwner{client: c, fleet: &t.fleet, writers: t.writers, ttl: t.ttl, value: name + padding, perHolder: t.system == etcdPerHolder}, nil
 	}
 	c, err := t.cluster.Target().Leasenode()
 	if err != nil {
@@ -88,17 +88,20 @@ type etcdOwner struct {
 	ttl       time.Duration
 	value     string
 	perHolder bool
+	writers   chan struct{}
 	watchers  sync.WaitGroup
 
 	mu     sync.Mutex
 	shared *etcdLease
 }
 
-// etcdLease is guarded by the mutex of its owner, except for the id.
+// etcdLease is a lease with its keys. The mutex of its owner guards keys and ended.
 type etcdLease struct {
 	id    clientv3.LeaseID
 	keys  []string
 	ended bool
+	// confirmed is closed when the first keepalive has succeeded or failed.
+	confirmed chan struct{}
 }
 
 func (o *etcdOwner) acquire(ctx context.Context, key string) (err error) {
@@ -107,6 +110,9 @@ func (o *etcdOwner) acquire(ctx context.Context, key string) (err error) {
 			o.fleet.rejections.Add(1)
 		}
 	}()
+	o.writers <- struct{}{}
+	written := sync.OnceFunc(func() { <-o.writers })
+	defer written()
 	ctx, cancel := context.WithTimeout(ctx, o.ttl)
 	defer cancel()
 	l, err := o.lease(ctx)
@@ -122,7 +128,14 @@ func (o *etcdOwner) acquire(ctx context.Context, key string) (err error) {
 			return err
 		}
 		if response.Succeeded {
-			return o.attach(l, key)
+			written()
+			err := o.attach(l, key)
+			// Writes delay etcd's keepalives. Without this wait, a burst of acquires starves them.
+			select {
+			case <-l.confirmed:
+			case <-ctx.Done():
+			}
+			return err
 		}
 	}
 	return fmt.Errorf("%s changed during the acquire", key)
@@ -140,7 +153,7 @@ func (o *etcdOwner) lease(ctx context.Context) (*etcdLease, error) {
 	if err != nil {
 		return nil, err
 	}
-	l = &etcdLease{id: granted.ID}
+	l = &etcdLease{id: granted.ID, confirmed: make(chan struct{})}
 	if !o.perHolder {
 		return l, nil
 	}
@@ -169,11 +182,14 @@ func (o *etcdOwner) attach(l *etcdLease, key string) error {
 
 // keepAlive returns when the lease is lost or the client is closed.
 func (o *etcdOwner) keepAlive(l *etcdLease) {
+	confirm := sync.OnceFunc(func() { close(l.confirmed) })
+	defer confirm()
 	// A context that can be cancelled would cost the client another goroutine per lease.
 	if responses, err := o.client.KeepAlive(context.Background(), l.id); err == nil {
 		for open := true; open; {
 			select {
 			case _, open = <-responses:
+				confirm()
 			case <-o.client.Ctx().Done():
 				return
 			}

@@ -60,7 +60,15 @@ func scenarios() []scenario {
 // fill waits until all leases are held, and for the warm-up.
 func (t *trial) fill(ctx context.Context) error {
 	began := time.Now()
-	if !await(ctx, t.fillTimeout, func() bool { return t.fleet.full() || t.fleet.collapsed() }) {
+	timeout, done := t.fillTimeout, func() bool { return t.fleet.full() || t.fleet.collapsed() }
+	if t.system != leasenode {
+		// etcd is the reference for the steady state, so it may lose leases on the way there.
+		timeout, done = timeout/2, func() bool {
+			t.fleet.excused.Store(t.fleet.fences.Load())
+			return t.fleet.full()
+		}
+	}
+	if !await(ctx, timeout, done) {
 		if err := t.fleet.failure.Load(); err != nil {
 			t.note("last error: %v", *err)
 		}

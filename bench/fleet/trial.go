@@ -33,6 +33,8 @@ type trial struct {
 	cluster *peer.Cluster
 	fleet   fleet
 	monitor *monitor
+	// writers limits the concurrent writes to etcd.
+	writers chan struct{}
 }
 
 func (t *trial) name() string { return t.scenario.name + "." + t.system }
@@ -57,6 +59,7 @@ func (t *trial) run(ctx context.Context) error {
 	if t.system == leasenode {
 		t.cluster, err = peer.StartLeasenode(ctx, peer.Home{Dir: dir}, peer.Leasenode{Binary: t.leasenode})
 	} else {
+		t.writers = make(chan struct{}, t.etcdWriters)
 		t.cluster, err = peer.StartEtcd(ctx, peer.Home{Dir: dir})
 	}
 	if err != nil {
