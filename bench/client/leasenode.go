@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/leasenode/leasenode/bench/measure"
 	"github.com/leasenode/leasenode/holder/client"
@@ -143,7 +144,20 @@ func impatient(call measure.Call) measure.Call {
 
 // prepare acquires n keys with so many callers.
 func (l *Leasenode) prepare(ctx context.Context, callers, n int) ([]lease.Record, error) {
-	return prepared(ctx, callers, n, l.acquire)
+	return prepared(ctx, callers, n, func(ctx context.Context, caller int) (lease.Record, error) {
+		for {
+			record, err := l.acquire(ctx, caller)
+			delay := lease.RetryAfter(err)
+			if delay == 0 {
+				return record, err
+			}
+			select { // an earlier workload has saturated the cluster
+			case <-time.After(delay):
+			case <-ctx.Done():
+				return record, err
+			}
+		}
+	})
 }
 
 // prepared makes n items with so many callers; the caller of item i is i modulo callers.
