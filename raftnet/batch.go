@@ -13,6 +13,7 @@ import (
 type call struct {
 	ctx      context.Context // the caller's: items that are not packed when it ends are dropped
 	items    []item
+	outcomes []lease.Outcome
 	priority priority
 	// arrived is when renewals reached this node, and ttl the TTL of the first.
 	arrived time.Time
@@ -29,7 +30,7 @@ type item struct {
 	call    *call
 	body    []byte
 	state   atomic.Int32
-	outcome lease.Outcome // set before state is finished
+	outcome *lease.Outcome // in call.outcomes; set before state is finished
 
 	mutation *lease.Mutation // what body encodes
 	to       string          // the owner that a release names as the next; empty for the first waiter
@@ -48,9 +49,9 @@ const (
 )
 
 func newCall(ctx context.Context, bodies [][]byte) *call {
-	c := &call{ctx: ctx, items: make([]item, len(bodies)), done: make(chan struct{})}
+	c := &call{ctx: ctx, items: make([]item, len(bodies)), outcomes: make([]lease.Outcome, len(bodies)), done: make(chan struct{})}
 	for i, body := range bodies {
-		c.items[i].call, c.items[i].body = c, body
+		c.items[i].call, c.items[i].body, c.items[i].outcome = c, body, &c.outcomes[i]
 	}
 	c.left.Store(int64(len(bodies)))
 	return c
@@ -63,20 +64,28 @@ func (it *item) finish(outcome lease.Outcome) {
 		it.poll.queues.setOutcome(it, outcome)
 		return
 	}
-	it.outcome = outcome
+	*it.outcome = outcome
 	it.state.Store(finished)
 	if it.call.left.Add(-1) == 0 {
 		close(it.call.done)
 	}
 }
 
-// abandon returns the outcome for a caller that stops waiting because of cause.
-func (it *item) abandon(cause error) lease.Outcome {
-	if it.state.CompareAndSwap(waiting, dropped) {
-		return lease.Outcome{Err: fmt.Errorf("%w: it was not proposed yet: %w", lease.ErrUnavailable, cause)}
+// abandon returns the outcomes for a caller that stops waiting because of cause. They are a copy,
+// because packed items still get theirs.
+func (c *call) abandon(cause error) []lease.Outcome {
+	notDone := fmt.Errorf("%w: it was not proposed yet: %w", lease.ErrUnavailable, cause)
+	unknown := fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, cause)
+	outcomes := make([]lease.Outcome, len(c.items))
+	for i := range c.items {
+		switch it := &c.items[i]; {
+		case it.state.CompareAndSwap(waiting, dropped):
+			outcomes[i].Err = notDone
+		case it.state.Load() == finished:
+			outcomes[i] = *it.outcome
+		default:
+			outcomes[i].Err = unknown
+		}
 	}
-	if it.state.Load() == finished {
-		return it.outcome
-	}
-	return lease.Outcome{Err: fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, cause)}
+	return outcomes
 }

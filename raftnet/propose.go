@@ -80,23 +80,14 @@ func (n *Node) propose(ctx context.Context, c *call) ([]lease.Outcome, error) {
 	if err := n.waits.enqueue(c); err != nil {
 		return nil, err
 	}
-	outcomes := make([]lease.Outcome, len(c.items))
-	var cause error
 	select {
 	case <-c.done:
-		for i := range c.items {
-			outcomes[i] = c.items[i].outcome
-		}
-		return outcomes, nil
+		return c.outcomes, nil
 	case <-ctx.Done():
-		cause = context.Cause(ctx)
+		return c.abandon(context.Cause(ctx)), nil
 	case <-n.ctx.Done():
-		cause = errors.New("this node is stopping")
+		return c.abandon(errors.New("this node is stopping")), nil
 	}
-	for i := range c.items {
-		outcomes[i] = c.items[i].abandon(cause)
-	}
-	return outcomes, nil
 }
 
 func (n *Node) notLeader() error {

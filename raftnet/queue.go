@@ -3,6 +3,7 @@ package raftnet
 import (
 	"fmt"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -98,6 +99,7 @@ func (q *proposalQueue) add(c *call) error {
 	if len(l.items) == 0 {
 		q.lanes[name], q.turns[c.priority] = l, append(q.turns[c.priority], l)
 	}
+	l.items = slices.Grow(l.items, len(c.items))
 	for i := range c.items {
 		l.items = append(l.items, &c.items[i])
 	}
@@ -130,6 +132,7 @@ func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	b := batch{maxItems: q.maxItems - q.maxItems/normalShare, maxBytes: maxBytes - maxBytes/normalShare}
+	b.items = make([]*item, 0, min(q.count, q.maxItems))
 	if !q.fillLocked(&b, priorityFirst) {
 		return b.items
 	}
@@ -155,13 +158,15 @@ func (q *proposalQueue) renewalsBefore(items []*item, maxBytes int) []*item {
 func (q *proposalQueue) fillLocked(b *batch, p priority) bool {
 	for len(q.turns[p]) > 0 {
 		l := q.turns[p][0]
+		var live *call // checked once per turn, because a context has many layers
 		for len(l.items) > 0 && l.spent < turnCost {
 			it := l.items[0]
 			if !b.fits(it) {
 				return false
 			}
 			q.popLocked(l)
-			if it.call.ctx.Err() == nil && it.state.CompareAndSwap(waiting, packed) {
+			if (it.call == live || it.call.ctx.Err() == nil) && it.state.CompareAndSwap(waiting, packed) {
+				live = it.call
 				b.items, b.bytes = append(b.items, it), b.bytes+len(it.body)
 				l.spent += len(it.body) + itemCost
 			}
