@@ -1,7 +1,6 @@
 package holder
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -52,23 +51,16 @@ func (l *Lease) checkDeadline(now time.Duration) {
 	}
 }
 
-// renewal is one renewal of a lease.
+// renewal is a started renewal of a lease.
 type renewal struct {
 	lease  *Lease
-	end    time.Duration // of the lease when the renewal was queued
-	number uint64        // set when it starts
+	number uint64
 }
 
-// renewAll renews leases in as few requests as possible, the most urgent first. It does not wait
-// for their earlier renewals: the store accepts them in any order.
+// renewAll renews leases in as few requests as possible. It does not wait for their earlier
+// renewals: the store accepts them in any order.
 func (h *Holder) renewAll(leases []*Lease) {
-	queue := make([]renewal, 0, len(leases))
-	for _, l := range leases {
-		if end, ok := l.queueRenewal(); ok {
-			queue = append(queue, renewal{lease: l, end: end})
-		}
-	}
-	slices.SortFunc(queue, func(a, b renewal) int { return cmp.Compare(a.end, b.end) })
+	queue := slices.DeleteFunc(leases, func(l *Lease) bool { return !l.queueRenewal() })
 	for batch := range slices.Chunk(queue, lease.MaxBatchRenew) {
 		if !retry.Bulk(len(batch)) {
 			h.joined.Go(func() { h.renewBatch(batch) })
@@ -87,23 +79,22 @@ func (l *Lease) automaticLocked() bool {
 	return l.renewal != Manual && (l.fence == nil || l.fence.Reason == lease.ReasonExpiredLocally)
 }
 
-// queueRenewal returns the end of the lease, and whether the caller must renew it. Bulk renewals of a
+// queueRenewal reports whether the caller must renew the lease. Bulk renewals of a
 // fenced lease do not overlap, or all of them would reach the cluster at the end of an outage.
-func (l *Lease) queueRenewal() (end time.Duration, ok bool) {
+func (l *Lease) queueRenewal() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.queued || !l.automaticLocked() || l.fence != nil && l.inBulk {
-		return 0, false
+		return false
 	}
 	l.queued = true
-	return l.end, true
+	return true
 }
 
 // startQueued starts the renewals of batch, and drops those that are no longer needed.
-func (h *Holder) startQueued(batch []renewal) []renewal {
-	started, now := batch[:0], h.clock.Monotonic()
-	for _, r := range batch {
-		l := r.lease
+func (h *Holder) startQueued(batch []*Lease) []renewal {
+	started, now := make([]renewal, 0, len(batch)), h.clock.Monotonic()
+	for _, l := range batch {
 		l.mu.Lock()
 		if l.queued = false; l.automaticLocked() {
 			started = append(started, l.startRenewalLocked(now, len(batch)))
@@ -135,9 +126,10 @@ func (l *Lease) setRenewal(r Renewal) {
 	}
 }
 
-// renewBatch renews the leases of batch in one request.
-func (h *Holder) renewBatch(batch []renewal) {
-	if batch = h.startQueued(batch); len(batch) == 0 {
+// renewBatch renews the queued leases in one request.
+func (h *Holder) renewBatch(queued []*Lease) {
+	batch := h.startQueued(queued)
+	if len(batch) == 0 {
 		return
 	}
 	var failures []error

@@ -121,3 +121,19 @@ func TestALargeHolderLimitsItsRequestsAndResumes(t *testing.T) {
 		want(t, "resumed", h.Stats().Resumed, n)
 	})
 }
+
+func TestRoundsKeepTheOrderOfGrants(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		var keys notes
+		store := &renewals{Store: w.faulty, perKey: map[string]int{}, respond: func(r lease.RenewRequest) error {
+			keys.add(r.Key)
+			return nil
+		}}
+		h := newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
+		for _, l := range acquireMany(t, h, 20)[2:18] {
+			succeed(t, "release", l.Release(t.Context()))
+		}
+		time.Sleep(ttl / 2)
+		want(t, "round", keys.String(), "shard/0; shard/1; shard/18; shard/19")
+	})
+}

@@ -1,7 +1,6 @@
 package holder
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -19,6 +18,9 @@ type schedule struct {
 	// round is when all leases are renewed next. It does not depend on responses, so an outage
 	// neither synchronises holders nor separates the leases of one.
 	round time.Duration
+	// order has the leases in the order of their grants, and some that were removed. With a stable
+	// order, each lease of a long round is renewed at even intervals.
+	order []*Lease
 	// extras has the leases that cannot wait for that round. It is normally empty.
 	extras timerheap.Heap[time.Duration, *Lease]
 	// deadlines has the leases that are held, at or before their deadline: a renewal does not
@@ -41,6 +43,7 @@ func (h *Holder) addLocked(l *Lease, sent time.Duration) {
 		h.wakeByLocked(h.schedule.round)
 	}
 	h.leases[l] = struct{}{}
+	h.schedule.order = append(h.schedule.order, l)
 }
 
 // remove ends the renewals and checks of l.
@@ -48,6 +51,12 @@ func (h *Holder) remove(l *Lease) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.leases, l)
+	if len(h.schedule.order) > 2*len(h.leases) {
+		h.schedule.order = slices.DeleteFunc(h.schedule.order, func(l *Lease) bool {
+			_, known := h.leases[l]
+			return !known
+		})
+	}
 	h.schedule.extras.Remove(&l.extraTimer)
 	h.schedule.deadlines.Remove(&l.deadlineTimer)
 }
@@ -102,7 +111,7 @@ func (h *Holder) takeDue(now time.Duration) (due []*Lease) {
 		return due
 	}
 	s.round = now + spread(h.timing.interval())
-	return slices.AppendSeq(make([]*Lease, 0, len(h.leases)), maps.Keys(h.leases))
+	return slices.Clone(s.order)
 }
 
 // arm returns when the loop has work next. From then on, earlier work wakes it.
