@@ -64,9 +64,9 @@ type exchange[R any] struct {
 func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
-	x := &exchange[R]{rpc: *r, route: route{among: r.among, hedgeCost: 1, began: time.Now()}, conns: c, cancel: cancel, results: make(chan attemptResult[R], 1)}
+	x := &exchange[R]{rpc: *r, route: route{among: r.among, follows: r.bulk, began: time.Now()}, conns: c, cancel: cancel, results: make(chan attemptResult[R], 1)}
 	if r.bulk {
-		x.hedgeCost, x.failures = bulkHedgeCost, bulkSkippedPauses
+		x.failures = bulkSkippedPauses
 	}
 	first, err := c.begin(&x.route)
 	if err != nil {
@@ -130,7 +130,7 @@ func (x *exchange[R]) send(ctx context.Context, a *attempt) attemptResult[R] {
 }
 
 func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
-	if x.toLeader() && !x.bulk {
+	if x.toLeader() {
 		return x.conns.hedges.delay(ctx, minHedgeDelay)
 	}
 	return x.conns.hedges.delay(ctx, patientHedgeDelay)

@@ -187,6 +187,9 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 			p.Renewals[i] = &leasepb.RenewRequest{}
 		}
 	}
+	if retry.Bulk(len(reqs)) {
+		defer c.startCanary(ctx, p.Renewals[0])()
+	}
 	outcomes, err := mutateBatch(ctx, c, &rpc[*leasepb.BatchRenewResponse]{
 		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
 		do:        method(service.BatchRenew, p),

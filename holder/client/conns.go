@@ -47,6 +47,7 @@ type conns struct {
 	leader       string                 // the leader's address as last reported, or ""
 	nextEndpoint int                    // the endpoint to try while no leader is known
 	backoffs     map[string]addressBackoff
+	lastServed   *attempt // of the calls to the leader; may be nil
 	closed       bool
 	// known are the endpoints and the addresses of other members; nil until those are learned.
 	// It is replaced, and never changed. members are the addresses by id.

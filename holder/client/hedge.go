@@ -5,7 +5,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -14,8 +17,8 @@ const (
 	minHedgeDelay   = 100 * time.Millisecond
 	firstHedgeDelay = 250 * time.Millisecond
 	maxHedgeDelay   = 5 * time.Second
-	// patientHedgeDelay is the minimum for polls, bulk calls and calls that any node can serve. The
-	// latency of other lease operations says little about them.
+	// patientHedgeDelay is the minimum for polls and for calls that any node can serve. The latency
+	// of lease operations says little about them.
 	patientHedgeDelay = time.Second
 
 	// The hedge budget is a token bucket, as in gRPC's proposal A6. It also refills with time,
@@ -23,8 +26,6 @@ const (
 	hedgeBurst      = 10
 	hedgesPerCall   = 0.1
 	hedgesPerSecond = 1
-	// bulkHedgeCost is in tokens. Bulk calls are so few that one token each would hedge them all.
-	bulkHedgeCost = 5
 )
 
 // hedgePolicy decides when a client sends a further attempt while one is open. It is safe for
@@ -59,15 +60,34 @@ func (p *hedgePolicy) delay(ctx context.Context, floor time.Duration) time.Durat
 	return min(max(delay, floor), max(retry.MinTry, retry.TimeLeft(ctx)/3))
 }
 
-// spend takes the tokens for a hedge, and reports whether there were enough.
-func (p *hedgePolicy) spend(tokens float64) bool {
+// spend takes a token for a hedge, and reports whether there was one.
+func (p *hedgePolicy) spend() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
 	p.spent, p.refilled = max(0, p.spent-now.Sub(p.refilled).Seconds()*hedgesPerSecond), now
-	if p.spent+tokens > hedgeBurst {
+	if p.spent+1 > hedgeBurst {
 		return false
 	}
-	p.spent += tokens
+	p.spent++
 	return true
+}
+
+// startCanary repeats one renewal of a bulk call while that is overdue. The canary is hedged in its
+// place, and shows cheaply whether another node would do better. If the leader is only busy, none does.
+func (c *Client) startCanary(ctx context.Context, p *leasepb.RenewRequest) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var joined sync.WaitGroup
+	joined.Go(func() {
+		for retry.Sleep(ctx, c.conns.hedges.delay(ctx, firstHedgeDelay)) {
+			_, _ = call(ctx, c.conns, &rpc[*leasepb.RenewResponse]{
+				operation: operationOf(lease.OpRenew, string(p.GetKey())), effect: wire.Mutates, quiet: true,
+				do: method(service.Renew, p),
+			})
+		}
+	})
+	return func() {
+		cancel()
+		joined.Wait()
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -50,25 +51,34 @@ func TestRejectedAcquiresBackOffTogether(t *testing.T) {
 	}
 }
 
+// countingClock counts its readings. A client makes one for each attempt of a batch.
+type countingClock struct {
+	lease.Clock
+	readings atomic.Int64
+}
+
+func (c *countingClock) Monotonic() time.Duration {
+	c.readings.Add(1)
+	return c.Clock.Monotonic()
+}
+
 func TestBulkRenewalsAreRarelyRepeated(t *testing.T) {
-	batch := slices.Repeat([]lease.RenewRequest{{Key: "k", Owner: "o", Epoch: 1, TTL: time.Minute}}, 101)
 	for name, tc := range map[string]struct {
 		fault    func([]*backend)
-		attempts int // for 4 calls
+		attempts int64
+		took     time.Duration
 	}{
-		"busy":        {func(n []*backend) { delayResponses(900*time.Millisecond, n...) }, 4},
-		"slow":        {func(n []*backend) { delayResponses(3*time.Second, n...) }, 6},
-		"unavailable": {func(n []*backend) { rejectWith(lease.ErrUnavailable, n...) }, 4 * 22},
+		"busy":        {func(n []*backend) { delayResponses(3*time.Second, n...) }, 1, 3 * time.Second},
+		"frozen":      {func(n []*backend) { delayResponses(time.Hour, n[0]) }, 2, 500 * time.Millisecond},
+		"unavailable": {func(n []*backend) { rejectWith(lease.ErrUnavailable, n...) }, 23, 4 * time.Second},
 	} {
 		withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 			tc.fault(nodes)
-			var calls sync.WaitGroup
-			for range 4 {
-				calls.Go(func() { _, _ = c.BatchRenew(within(t, 4*time.Second), batch) })
-			}
-			calls.Wait()
-			if n := totalCalls(nodes) - 1; n < 4 || n > tc.attempts {
-				t.Errorf("%s: %d attempts, want 4 to %d", name, n, tc.attempts)
+			clock, began := &countingClock{Clock: lease.NewSystemClock()}, time.Now()
+			batch := slices.Repeat([]lease.RenewRequest{{Key: "k", Owner: "o", Epoch: 1, TTL: time.Minute, Clock: clock}}, 101)
+			_, err := c.BatchRenew(within(t, 4*time.Second), batch)
+			if n := clock.readings.Load(); n > tc.attempts || time.Since(began) > tc.took || (err != nil) != (name == "unavailable") {
+				t.Errorf("%s: %d attempts in %v: %v", name, n, time.Since(began), err)
 			}
 		})
 	}

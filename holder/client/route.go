@@ -27,13 +27,14 @@ type link struct {
 
 // route is where one call has sent its attempts.
 type route struct {
-	among     func() []string // as in rpc
-	hedgeCost float64         // in tokens
-	began     time.Time
-	open      []*attempt
-	tried     []string      // addresses, the most recent last
-	retrying  bool          // the next attempt replaces one that failed
-	delay     time.Duration // the current hedge delay
+	among    func() []string // as in rpc
+	began    time.Time
+	open     []*attempt
+	tried    []string      // addresses, the most recent last
+	retrying bool          // the next attempt replaces one that failed
+	delay    time.Duration // the current hedge delay
+	// follows says that the call has no hedge budget: it is hedged only after other calls have moved.
+	follows bool
 }
 
 func (r *route) toLeader() bool { return r.among == nil }
@@ -55,7 +56,7 @@ func (c *conns) begin(r *route) (*attempt, error) {
 		}
 		// Leaving a silent node adds no load to those that work.
 		hedge := !r.retrying && slices.ContainsFunc(r.open, func(a *attempt) bool { return !a.link.silent })
-		if hedge && !c.hedges.spend(r.hedgeCost) {
+		if hedge && !c.mayHedgeLocked(r) {
 			break
 		}
 		if redial {
@@ -71,6 +72,16 @@ func (c *conns) begin(r *route) (*attempt, error) {
 		return a, nil
 	}
 	return nil, nil
+}
+
+// mayHedgeLocked reports whether r, which has open attempts, may add another.
+func (c *conns) mayHedgeLocked(r *route) bool {
+	if !r.follows {
+		return c.hedges.spend()
+	}
+	return c.lastServed != nil && !slices.ContainsFunc(r.open, func(a *attempt) bool {
+		return a.link == c.lastServed.link || a.began.After(c.lastServed.began)
+	})
 }
 
 // candidates returns the addresses for the next attempt of r, the best first: the leader, and then
@@ -167,7 +178,7 @@ func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
 		c.mu.Unlock()
 		return
 	}
-	l.suspected, l.silent = time.Time{}, false
+	l.suspected, l.silent, c.lastServed = time.Time{}, false, a
 	for _, other := range r.open {
 		if other.began.Before(a.began) && !other.link.suspected.IsZero() {
 			other.link.silent = true
