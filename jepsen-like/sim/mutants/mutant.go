@@ -38,21 +38,34 @@ type Edit struct {
 // Overlay writes the changed files of m into dir, and a file for the go command's
 // -overlay that puts them in place of those under root; it returns the latter's path.
 func (m Mutant) Overlay(root, dir string) (string, error) {
+	changed, err := m.apply(root)
+	if err != nil {
+		return "", err
+	}
+	return writeOverlay(changed, root, dir)
+}
+
+// apply returns the edited text of each file that m changes.
+func (m Mutant) apply(root string) (map[string]string, error) {
 	changed := map[string]string{}
 	for _, e := range m.Edits {
 		text, known := changed[e.File]
 		if !known {
 			raw, err := os.ReadFile(filepath.Join(root, e.File))
 			if err != nil {
-				return "", err
+				return nil, err
 			}
 			text = string(raw)
 		}
 		if n := strings.Count(text, e.Old); n != 1 {
-			return "", fmt.Errorf("mutant %s is out of date: its text is %d times in %s, and has to be there once:\n%s", m.Name, n, e.File, e.Old)
+			return nil, fmt.Errorf("mutant %s is out of date: its text is %d times in %s, and has to be there once:\n%s", m.Name, n, e.File, e.Old)
 		}
 		changed[e.File] = strings.Replace(text, e.Old, e.New, 1)
 	}
+	return changed, nil
+}
+
+func writeOverlay(changed map[string]string, root, dir string) (string, error) {
 	replace := map[string]string{}
 	for file, text := range changed {
 		path := filepath.Join(dir, strings.ReplaceAll(file, "/", "_"))

@@ -2,6 +2,7 @@ package mutants_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -10,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -37,10 +39,6 @@ type result struct {
 	trouble error
 }
 
-// atOnce is how many mutants are tried at once: compiling one goes along with running
-// another.
-const atOnce = 2
-
 // TestMutants compiles each mutant and has simulation catch it.
 func TestMutants(t *testing.T) {
 	if testing.Short() {
@@ -51,18 +49,34 @@ func TestMutants(t *testing.T) {
 		t.Fatal(err)
 	}
 	table := mutants.Table()
+	combined, separate, err := mutants.Combine(table, root, t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	type program struct{ overlay, pkg string }
+	builds := map[program]func() (string, error){}
 	results := make([]result, len(table))
 	var joined sync.WaitGroup
-	turns := make(chan struct{}, atOnce)
+	turns := make(chan struct{}, runtime.GOMAXPROCS(0))
 	for i, m := range table {
 		results[i].mutant = m
 		if !wanted(m) {
 			continue
 		}
+		p := program{combined, cmp.Or(m.Package, mutants.Simulation)}
+		if slices.Contains(separate, m.Name) {
+			if p.overlay, results[i].trouble = m.Overlay(root, t.TempDir()); results[i].trouble != nil {
+				continue
+			}
+		}
+		if builds[p] == nil {
+			builds[p] = sync.OnceValues(func() (string, error) { return compile(t, root, p.overlay, p.pkg) })
+		}
+		build := builds[p]
 		joined.Go(func() {
 			turns <- struct{}{}
 			defer func() { <-turns }()
-			results[i] = try(t, root, m)
+			results[i] = try(t, root, m, build)
 		})
 	}
 	joined.Wait()
@@ -79,24 +93,25 @@ func TestMutants(t *testing.T) {
 
 func wanted(m mutants.Mutant) bool { return regexp.MustCompile(*only).MatchString(m.Name) }
 
-// try compiles a mutant and runs the test that has to catch it.
-func try(t *testing.T, root string, m mutants.Mutant) (r result) {
-	r.mutant = m
-	dir := t.TempDir()
-	overlay, err := m.Overlay(root, dir)
-	if err != nil {
-		r.trouble = err
-		return r
-	}
-	began := time.Now()
-	binary, from := filepath.Join(dir, "caught.test"), m.Package
-	if from == "" {
-		from = mutants.Simulation
-	}
-	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", overlay, "-o", binary, from)
+// compile builds the tests of pkg with an overlay, and returns the path of the binary.
+func compile(t *testing.T, root, overlay, pkg string) (string, error) {
+	binary := filepath.Join(t.TempDir(), "caught.test")
+	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", overlay, "-o", binary, pkg)
 	build.Dir = root
 	if out, err := build.CombinedOutput(); err != nil {
-		r.trouble, r.output = fmt.Errorf("it does not compile: %w", err), string(out)
+		return "", fmt.Errorf("it does not compile: %w\n%s", err, out)
+	}
+	return binary, nil
+}
+
+// try compiles a mutant and runs the test that has to catch it.
+func try(t *testing.T, root string, m mutants.Mutant, build func() (string, error)) (r result) {
+	r.mutant = m
+	dir := t.TempDir()
+	began := time.Now()
+	binary, err := build()
+	if err != nil {
+		r.trouble = err
 		return r
 	}
 	r.built = time.Since(began)
@@ -142,6 +157,7 @@ func (r *result) run(t *testing.T, dir, binary string, args ...string) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Dir = dir
+	cmd.Env = append(cmd.Environ(), mutants.Selector+"="+r.mutant.Name)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	err := cmd.Run()
@@ -175,7 +191,7 @@ func printed(results []result) string {
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "mutant\tcaught by\tin\tcompiled in\tran for")
 	for _, r := range results {
-		if r.built == 0 {
+		if r.ran == 0 {
 			continue
 		}
 		in := r.mutant.Test
