@@ -99,7 +99,7 @@ func (a *app) connect(endpoints []string) (clusterClient, error) {
 
 // connectTo is connect for the cluster with an ID; "" for the first that responds.
 func (a *app) connectTo(clusterID string, endpoints []string) (clusterClient, error) {
-	options := []client.Option{client.WithClusterID(clusterID)}
+	options := []client.Option{client.WithClusterID(clusterID), client.WithHedgeDelay(a.hedgeDelay)}
 	if parent, ok := lookup(a.env, "TRACEPARENT"); ok { // as OpenTelemetry has it: the command is part of a trace
 		options = append(options, client.WithTraceparent(func(context.Context) string { return parent }))
 	}

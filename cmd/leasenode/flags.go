@@ -18,7 +18,7 @@ const envPrefix = "LEASENODE_"
 // for that lease only. Nor is it for test clocks: nobody gets one without asking for it.
 func fromEnvironment(cmd *cobra.Command, flag string) bool {
 	switch flag {
-	case "endpoints", "cluster-id", "timeout", "output", "tls-cert", "tls-key", "tls-ca", "token-file":
+	case "endpoints", "cluster-id", "timeout", "hedge-delay", "output", "tls-cert", "tls-key", "tls-ca", "token-file":
 		return true
 	case "help", "version", "to", "test-clock":
 		return false

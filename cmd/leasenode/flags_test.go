@@ -88,7 +88,7 @@ func TestHelpNamesEnvironment(t *testing.T) {
 	}
 	visit(a.rootCommand())
 	want := map[string][]string{
-		"leasenode":       {"cluster-id", "endpoints", "output", "timeout", "tls-ca", "tls-cert", "tls-key", "token-file"},
+		"leasenode":       {"cluster-id", "endpoints", "hedge-delay", "output", "timeout", "tls-ca", "tls-cert", "tls-key", "token-file"},
 		"leasenode dev":   {"api-port", "data-dir", "http-port", "log-level", "log-store", "max-keys", "nodes", "otlp-endpoint", "peer-port", "tls", "web-port"},
 		"leasenode serve": {"allowed-hosts", "api-addr", "api-listen", "calls-mib", "client-connections", "cluster", "data-dir", "dial", "election-timeout", "hold-version", "http-addr", "id", "join", "log-format", "log-level", "log-store", "log-tail-mib", "max-keys", "otlp-endpoint", "peer-addr", "peer-listen", "peer-tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-mode", "policy", "snapshot-mib", "web-addr", "web-origin"},
 	}

@@ -30,11 +30,12 @@ type process struct {
 // app is one run of the program, with the global flags.
 type app struct {
 	process
-	endpoints []string
-	tls       tlsfiles.Files
-	tokenFile string
-	clusterID string
-	timeout   time.Duration
+	endpoints  []string
+	tls        tlsfiles.Files
+	tokenFile  string
+	hedgeDelay time.Duration
+	clusterID  string
+	timeout    time.Duration
 	// timeoutGiven says that --timeout was given. Otherwise slow commands, such as dev, have a
 	// default of their own.
 	timeoutGiven bool
@@ -109,6 +110,7 @@ someone, 4 lost or fenced, 5 unavailable or outcome unknown.`,
 	flags.StringVar(&a.clusterID, "cluster-id", "", "use only the cluster with this ID, or one restored from it")
 	flags.StringVar(&a.tokenFile, "token-file", "", "file with a token that says who the client is, in place of --tls-cert")
 	flags.DurationVar(&a.timeout, "timeout", defaultTimeout, "maximum time to wait for an answer, not counting --wait")
+	flags.DurationVar(&a.hedgeDelay, "hedge-delay", 0, "minimum time to wait for a response before also asking another node (default: adaptive, from 100ms)")
 	flags.VarP(a.output, "output", "o", "how to print results: table or json")
 	root.SetFlagErrorFunc(flagError)
 	root.Version = buildVersion().text()
@@ -136,6 +138,9 @@ func (a *app) prepare(cmd *cobra.Command, _ []string) error {
 		return err
 	}
 	a.timeoutGiven = cmd.Flags().Changed("timeout")
+	if a.hedgeDelay < 0 {
+		return usagef("--hedge-delay is %v: it must not be negative", a.hedgeDelay)
+	}
 	if a.timeout <= 0 {
 		return usagef("--timeout is %v: it must be longer than 0", a.timeout)
 	}

@@ -65,7 +65,7 @@ func startNode(t *testing.T, id string, store lease.Store) *backend {
 // startInBubble runs n nodes on store, the first of which leads, and returns a client of them.
 // They are connected in memory, for a synctest bubble: there no deadline passes because the
 // machine is busy.
-func startInBubble(t *testing.T, n int, store lease.Store) ([]*backend, *client.Client) {
+func startInBubble(t *testing.T, n int, store lease.Store, options ...client.Option) ([]*backend, *client.Client) {
 	t.Helper()
 	var nodes []*backend
 	var addrs []string
@@ -77,9 +77,9 @@ func startInBubble(t *testing.T, n int, store lease.Store) ([]*backend, *client.
 		nodes = append(nodes, serveNode(t, listeners[addr], &backend{id: id, addr: addr, store: store}))
 		nodes[i].leader = nodes[0].leader
 	}
-	c, err := client.Dial(addrs, client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+	c, err := client.Dial(addrs, append(options, client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		return listeners[addr].DialContext(ctx)
-	}))
+	}))...)
 	succeed(t, "dial", err)
 	t.Cleanup(func() { _ = c.Close() })
 	return nodes, c
@@ -265,9 +265,12 @@ func dial(t *testing.T, nodes ...*backend) *client.Client {
 	return dialAddrs(t, addrs...)
 }
 
+// rarelyHedge is for clients in real time: on a busy machine, hedges would change the counts of calls.
+func rarelyHedge() client.Option { return client.WithHedgeDelay(5 * time.Second) }
+
 func dialAddrs(t *testing.T, addrs ...string) *client.Client {
 	t.Helper()
-	client, err := client.Dial(addrs)
+	client, err := client.Dial(addrs, rarelyHedge())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -131,9 +131,9 @@ func (x *exchange[R]) send(ctx context.Context, a *attempt) attemptResult[R] {
 
 func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 	if x.toLeader() {
-		return x.conns.hedges.delay(ctx, minHedgeDelay)
+		return x.conns.hedges.delay(ctx, max(minHedgeDelay, x.conns.hedgeDelay))
 	}
-	return x.conns.hedges.delay(ctx, patientHedgeDelay)
+	return x.conns.hedges.delay(ctx, max(patientHedgeDelay, x.conns.hedgeDelay))
 }
 
 // advance starts a retry or a hedge, if one is possible.

@@ -102,7 +102,7 @@ func TestARefusalNamesTheLeaderToo(t *testing.T) {
 
 func TestItStaysWithItsEndpointsIfTold(t *testing.T) {
 	nodes, _ := startCluster(t, 2)
-	c, err := client.Dial([]string{nodes[1].addr}, client.WithFixedEndpoints())
+	c, err := client.Dial([]string{nodes[1].addr}, rarelyHedge(), client.WithFixedEndpoints())
 	if err != nil {
 		t.Fatal(err)
 	}

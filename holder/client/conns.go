@@ -38,7 +38,8 @@ type conns struct {
 	traceparent  func(ctx context.Context) string // nil if nothing is traced
 	pin          pin
 	hedges       hedgePolicy
-	pacer        *retry.Pacer // for waits
+	pacer        *retry.Pacer  // for waits
+	hedgeDelay   time.Duration // see WithHedgeDelay
 
 	mu           sync.Mutex
 	open         map[string]*link       // the current link of each address

@@ -22,7 +22,7 @@ func TestItDialsAsItIsTold(t *testing.T) {
 	leader.set(func() { leader.leader.APIAddr = "leader.invalid:2" })
 	var mu sync.Mutex
 	var dialed []string
-	c, err := client.Dial([]string{"follower.invalid:1"}, client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+	c, err := client.Dial([]string{"follower.invalid:1"}, rarelyHedge(), client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		mu.Lock()
 		dialed = append(dialed, addr)
 		mu.Unlock()

@@ -101,7 +101,7 @@ func TestErrorsOfTheWayBeginWithWhatWasDone(t *testing.T) {
 	if err := closed.Close(); err != nil {
 		t.Fatal(err)
 	}
-	c, err := client.Dial([]string{addr})
+	c, err := client.Dial([]string{addr}, rarelyHedge())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -28,6 +28,12 @@ const (
 	hedgesPerSecond = 1
 )
 
+// WithHedgeDelay makes a call wait at least d for a response before it sends a further attempt, but
+// no more than a third of its remaining time. A longer delay means fewer duplicate requests, and a
+// slower reaction to a silent node. Failed attempts are still retried at once. Values below the
+// default of 100 ms have no effect.
+func WithHedgeDelay(d time.Duration) Option { return func(c *conns) { c.hedgeDelay = d } }
+
 // hedgePolicy decides when a client sends a further attempt while one is open. It is safe for
 // concurrent use.
 type hedgePolicy struct {

@@ -138,6 +138,16 @@ func TestLoadSheddingEarnsNoHedges(t *testing.T) {
 	})
 }
 
+func TestWithHedgeDelayPostponesHedges(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 3, leasetest.NewMemory(lease.NewSystemClock()), client.WithHedgeDelay(2*time.Second))
+		delayResponses(time.Hour, nodes[0])
+		if took := timeGet(t, c); took != 2*time.Second {
+			t.Errorf("the call took %v", took)
+		}
+	})
+}
+
 func TestTheHedgeDelayAdapts(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		delayResponses(2*time.Second, nodes...)

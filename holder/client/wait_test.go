@@ -260,7 +260,7 @@ func TestWhatRemainsAfterAWaitIsCountedOnTheClientsClock(t *testing.T) {
 			if wait == long {
 				time.AfterFunc(50*time.Millisecond, func() { releaseFirst(t, store) })
 			}
-			client, err := client.Dial([]string{node.addr}, client.WithClock(clock))
+			client, err := client.Dial([]string{node.addr}, rarelyHedge(), client.WithClock(clock))
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -62,7 +62,7 @@ func startWatchNodes(t *testing.T, serve ...func(req lease.WatchRequest, send fu
 		t.Cleanup(func() { server.Stop(); <-served })
 		nodes, endpoints = append(nodes, n), append(endpoints, n.addr)
 	}
-	client, err := client.Dial(endpoints)
+	client, err := client.Dial(endpoints, rarelyHedge())
 	if err != nil {
 		t.Fatal(err)
 	}
