@@ -54,7 +54,7 @@ func stoppedCluster(t *testing.T) stopped {
 // fill acquires and releases keys until there are enough snapshots.
 func (s *stopped) fill(t *testing.T, apis []string) {
 	t.Helper()
-	client, err := client.Dial(apis)
+	client, err := nodetest.Dial(apis)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/leasenode/leasenode/api/callstream"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/nodetest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -25,7 +26,7 @@ func TestMemoryOfUnreadAnswers(t *testing.T) {
 	}
 	const leases, connections, each = lease.MaxBatchRenew, 10, 40 // 1.6 GB of answers
 	p := startProcess(t)
-	c, err := client.Dial([]string{p.addr})
+	c, err := nodetest.Dial([]string{p.addr})
 	if err != nil {
 		t.Fatal(err)
 	}

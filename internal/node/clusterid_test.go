@@ -153,7 +153,7 @@ func TestAnotherClusterRejectsEveryTransport(t *testing.T) {
 		}
 	}
 
-	mixed, err := client.Dial([]string{other.APIs[0], own.APIs[0]}, client.WithClusterID(want.Expected))
+	mixed, err := nodetest.Dial([]string{other.APIs[0], own.APIs[0]}, client.WithClusterID(want.Expected))
 	own.must(err)
 	defer mixed.Close()
 	own.must(own.acquire(mixed, "k"))
@@ -250,7 +250,7 @@ func TestHolderFencesAllLeasesAfterARollback(t *testing.T) {
 func TestRollbackOutlastsAnOutageAndEndsAtAnyEndpoint(t *testing.T) {
 	t.Parallel()
 	old, successor := startSite(t), startSite(t)
-	c, err := client.Dial([]string{old.APIs[0], successor.APIs[0]}, client.WithClusterID(old.id()))
+	c, err := nodetest.Dial([]string{old.APIs[0], successor.APIs[0]}, client.WithClusterID(old.id()))
 	old.must(err)
 	defer c.Close()
 	h, _ := old.holder(c)

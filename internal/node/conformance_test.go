@@ -11,6 +11,7 @@ import (
 	"github.com/leasenode/leasenode/fsm/eventlog"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/nodetest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -116,7 +117,7 @@ func (c *cluster) follow() *client.Client {
 // only returns a client that only knows node i, and does not follow its advice.
 func (c *cluster) only(i int) *client.Client {
 	c.t.Helper()
-	client, err := client.Dial([]string{c.APIs[i]}, client.WithFixedEndpoints())
+	client, err := nodetest.Dial([]string{c.APIs[i]}, client.WithFixedEndpoints())
 	if err != nil {
 		c.t.Fatal(err)
 	}

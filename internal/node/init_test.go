@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/nodetest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -68,7 +68,7 @@ func TestInitChecksAllEndpointsFirst(t *testing.T) {
 	other.Start(0)
 	ctx := empty.within(time.Minute)
 	for _, endpoints := range [][]string{{empty.APIs[0], other.APIs[0]}, {other.APIs[0], empty.APIs[0]}} {
-		mixed, err := client.Dial(endpoints)
+		mixed, err := nodetest.Dial(endpoints)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/certs"
 	"github.com/leasenode/leasenode/internal/issuertest"
+	"github.com/leasenode/leasenode/internal/nodetest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -33,7 +34,7 @@ func startWithIssuer(t *testing.T, issuer *issuertest.Issuer, nodes int) *police
 
 func (c *policedCluster) withToken(token client.Option) *client.Client {
 	c.t.Helper()
-	dialed, err := client.Dial(c.APIs, client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), token)
+	dialed, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), token)
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/certs"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/nodetest"
 	"github.com/leasenode/leasenode/internal/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -94,7 +95,7 @@ func (c *policedCluster) as(identity string, i int) *client.Client {
 // with is as for any certificate.
 func (c *policedCluster) with(files tlsfiles.Files, i int) *client.Client {
 	c.t.Helper()
-	dialed, err := client.Dial([]string{c.APIs[i]}, client.WithFixedEndpoints(), client.WithTLS(client.TLSFiles(files)))
+	dialed, err := nodetest.Dial([]string{c.APIs[i]}, client.WithFixedEndpoints(), client.WithTLS(client.TLSFiles(files)))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -583,7 +584,7 @@ func TestTokensAreReplaced(t *testing.T) {
 		return fmt.Sprintf("%s\ntokens:\n  - identity: worker-1\n    sha256: %x\n", policy, sha256.Sum256([]byte(token)))
 	}
 	c.write(withToken("s3cret-1"))
-	worker, err := client.Dial(c.APIs, client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithTokenFile(path))
+	worker, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithTokenFile(path))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -618,7 +619,7 @@ func TestTokensAreReplaced(t *testing.T) {
 	if log := c.log.String(); strings.Contains(log, "s3cret") || !strings.Contains(log, "a client was refused") {
 		t.Errorf("the log has a token, or no refusal:\n%s", log)
 	}
-	if _, err := client.Dial(c.APIs, client.WithTokenFile(path)); lease.CodeOf(err) != lease.CodeInvalid {
+	if _, err := nodetest.Dial(c.APIs, client.WithTokenFile(path)); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Errorf("a token without TLS: %v", err)
 	}
 }

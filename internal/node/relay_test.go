@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/nodetest"
 )
 
 // relay is a server between clients and a node, which passes on what both say, or lies.
@@ -37,7 +38,7 @@ func (c *cluster) relayed(r relay) *client.Client {
 			c.t.Error(err)
 		}
 	})
-	relayed, err := client.Dial([]string{listener.Addr().String()}, client.WithFixedEndpoints())
+	relayed, err := nodetest.Dial([]string{listener.Addr().String()}, client.WithFixedEndpoints())
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/certs"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/nodetest"
 	"github.com/leasenode/leasenode/internal/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -87,7 +88,7 @@ func TestOnlyThoseWithACertificateGetIn(t *testing.T) {
 		"a certificate of another CA":      {client.WithTLS(client.TLSFiles(mixed))},
 		"nodes of a CA that is not theirs": {client.WithTLS(client.TLSFiles(foreign))},
 	} {
-		stranger, err := client.Dial(c.APIs, options...)
+		stranger, err := nodetest.Dial(c.APIs, options...)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -96,7 +97,7 @@ func TestOnlyThoseWithACertificateGetIn(t *testing.T) {
 		}
 		_ = stranger.Close()
 	}
-	if _, err := client.Dial(c.APIs, client.WithTLS(client.TLSFiles{Cert: foreign.Cert})); lease.CodeOf(err) != lease.CodeInvalid {
+	if _, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles{Cert: foreign.Cert})); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Errorf("a certificate without a key: %v", err)
 	}
 }
@@ -168,7 +169,7 @@ func TestCertificatesAreReadAgain(t *testing.T) {
 	a, next := newAuthority(t), newAuthority(t)
 	c := secureCluster(t, a, 1)
 	c.startAll()
-	later, err := client.Dial(c.APIs, client.WithTLS(client.TLSFiles(next.files("client", "127.0.0.1"))))
+	later, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles(next.files("client", "127.0.0.1"))))
 	if err != nil {
 		t.Fatal(err)
 	}

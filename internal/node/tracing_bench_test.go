@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/nodetest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -32,7 +33,7 @@ func BenchmarkAcquire(b *testing.B) {
 			if c.parent != "" {
 				options = append(options, client.WithTraceparent(func(context.Context) string { return c.parent }))
 			}
-			store, err := client.Dial(nodes.APIs, options...)
+			store, err := nodetest.Dial(nodes.APIs, options...)
 			if err != nil {
 				b.Fatal(err)
 			}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/nodetest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -118,7 +119,7 @@ func TestANodeStopsWithoutItsCollector(t *testing.T) {
 		parts.Logger = hclog.New(&hclog.LoggerOptions{Output: &log})
 	}
 	c.startAll()
-	traced, err := client.Dial(c.APIs, client.WithTraceparent(func(context.Context) string { return sampled }))
+	traced, err := nodetest.Dial(c.APIs, client.WithTraceparent(func(context.Context) string { return sampled }))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -151,7 +152,7 @@ func TestAnAcquireIsOneTrace(t *testing.T) {
 				t.Fatal(err)
 			}
 			provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(exporter))
-			client, err := client.Dial([]string{c.APIs[follower]}, client.WithFixedEndpoints(), client.WithTraceparent(func(ctx context.Context) string {
+			client, err := nodetest.Dial([]string{c.APIs[follower]}, client.WithFixedEndpoints(), client.WithTraceparent(func(ctx context.Context) string {
 				carrier := propagation.MapCarrier{}
 				propagation.TraceContext{}.Inject(ctx, carrier)
 				return carrier["traceparent"]

@@ -15,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/nodetest"
 	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -247,7 +248,7 @@ func TestAWaiterThatGoesLeavesTheQueue(t *testing.T) {
 	if _, err := other.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Minute}); err != nil {
 		t.Fatal(err)
 	}
-	gone, err := client.Dial([]string{c.APIs[(c.leader()+1)%3]}, client.WithFixedEndpoints())
+	gone, err := nodetest.Dial([]string{c.APIs[(c.leader()+1)%3]}, client.WithFixedEndpoints())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/leasenode/leasenode/api/callstream"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/nodetest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -35,7 +36,7 @@ func TestMemoryOfUnreadWatches(t *testing.T) {
 	}
 	const leases = 200_000
 	p := startProcess(t)
-	client, err := client.Dial([]string{p.addr})
+	client, err := nodetest.Dial([]string{p.addr})
 	if err != nil {
 		t.Fatal(err)
 	}

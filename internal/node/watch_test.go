@@ -34,8 +34,9 @@ func TestEveryNodeTellsTheSameFromEveryPosition(t *testing.T) {
 	whole := c.mustWatchTo(c.dial(0), req, end.Index)
 	events := until(whole.events, end.Index)
 	c.checkHistory(events, start.Index, append(keysOf("a", 5), keysOf("b", 5)...))
-	if n := count(events, lease.Expired); n != 10 || len(events) != 60 {
-		t.Errorf("%d events, and %d of them ends", len(events), n)
+	// A renewal is the only mutation that has another event when it is retried.
+	if n, renewals := count(events, lease.Expired), count(events, lease.Renewed); n != 10 || renewals < 10 || len(events) != 50+renewals {
+		t.Errorf("%d events, %d expiries, %d renewals", len(events), n, renewals)
 	}
 	if r := events[0].Record; r.Attributes["addr"] != "h:1" || events[0].Kind != lease.Acquired {
 		t.Errorf("the first is %+v", events[0])

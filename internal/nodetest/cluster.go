@@ -234,10 +234,16 @@ func (c *Cluster) Client(nodes []int, options ...client.Option) *client.Client {
 			endpoints = append(endpoints, c.APIs[i])
 		}
 	}
-	dialed, err := client.Dial(endpoints, options...)
+	dialed, err := Dial(endpoints, options...)
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	c.t.Cleanup(func() { _ = dialed.Close() })
 	return dialed
+}
+
+// Dial is [client.Dial] with a long hedge delay. On a busy machine, the default would duplicate
+// requests, and so the events, log entries, metrics and spans that tests count.
+func Dial(endpoints []string, options ...client.Option) (*client.Client, error) {
+	return client.Dial(endpoints, append([]client.Option{client.WithHedgeDelay(10 * time.Second)}, options...)...)
 }
