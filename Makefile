@@ -32,18 +32,35 @@ PARALLEL_TESTS = $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
 # at the end.
 SLOW_PACKAGES = ./raftnet ./raftnet/storage ./jepsen-like/sim ./internal/node
 
+# Packages that the race detector would only slow down: they compute on files or histories, or test
+# other programs. The concurrent search of jepsen-like/check runs under it in the simulation.
+PLAIN_PACKAGES = ./clients ./deploy/containertest ./internal/inspect ./internal/arrows ./internal/proctest \
+	./internal/repo $(addprefix ./jepsen-like/,check model report sim/coverage sim/mutants)
+RACE_PACKAGES = $(filter-out $(shell $(GO) list $(PLAIN_PACKAGES)),$(shell $(GO) list $(SLOW_PACKAGES) ./...))
+
+# No debug information, which "go test" discards; pointer checks in our code only; and no
+# instrumentation in bbolt, whose mutexes the detector still sees. The last match applies.
+RACE_FLAGS = $(if $(RACE),$(RACE) -gcflags='all=-dwarf=false -d=checkptr=0' -gcflags='./...=-dwarf=false' \
+	-gcflags='go.etcd.io/bbolt/...=-race=false')
+SHORT_TEST = LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -short -vet=off -p $(TEST_PACKAGES) -parallel $(PARALLEL_TESTS) -timeout 15m
+
 # Tests that take long leave out, or shorten, under -short what another test, or fewer
 # repetitions, show as well. vet is left to "make verify".
 .PHONY: test
-# The race detector would sleep for a second at the end of every process.
-test: export GORACE ?= atexit_sleep_ms=0
+# The race detector would sleep for a second at the end of every process, and remap its shadow memory
+# for every large allocation.
+test: export GORACE ?= atexit_sleep_ms=0 clear_shadow_mmap_threshold=67108864
 test: test-programs ## run the tests that every change has to pass, in minutes; ARGS="-run X"
-	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -short -vet=off $(RACE) -p $(TEST_PACKAGES) -parallel $(PARALLEL_TESTS) -timeout 15m $(ARGS) $(SLOW_PACKAGES) ./...
+	@$(SHORT_TEST) $(ARGS) $(PLAIN_PACKAGES)
+	@$(SHORT_TEST) $(RACE_FLAGS) $(ARGS) $(RACE_PACKAGES)
+
+# The slowest packages at full length, which start first.
+LONG_PACKAGES = ./internal/crashtest ./jepsen-like/sim/mutants ./internal/node ./clients ./jepsen-like/sim ./raftnet/storage ./raftnet
 
 # Without the race detector: what is long looks for rare faults, and finds more of them so.
 .PHONY: test-long
 test-long: test-programs ## run every test at full length: many seeds, mutants, crashes; ARGS="-run X"
-	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -vet=off -p $(TEST_PACKAGES) -timeout 40m $(ARGS) ./...
+	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -vet=off -p $(TEST_PACKAGES) -timeout 40m $(ARGS) $(LONG_PACKAGES) ./...
 
 # FLOOD=watch selects one kind of request.
 FLOOD_TEST = LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test ./internal/crashtest -run 'TestAFlood/$(FLOOD)' -count=1 -v -timeout 10m

@@ -228,7 +228,7 @@ func TestLockSharesItsTimeoutAmongTheNodes(t *testing.T) {
 func TestLockWaitsOnceTheClusterHasAnswered(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
-		if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Hour}); err != nil {
+		if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute}); err != nil {
 			t.Fatal(err)
 		}
 		var stderr syncBuffer

@@ -64,6 +64,9 @@ func TestReleaseIsTheNewestOfTheChangelog(t *testing.T) {
 // TestMakeNotesTheCommit builds a program with the same variables by the Makefile,
 // which prints them.
 func TestMakeNotesTheCommit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compiles the standard library again, with -trimpath")
+	}
 	for _, tool := range []string{"make", "git"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Skipf("there is no %s here", tool)

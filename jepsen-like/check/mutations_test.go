@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/check"
 	"github.com/leasenode/leasenode/jepsen-like/history"
 )
@@ -52,7 +53,7 @@ func TestEveryHistoryMutationIsCaught(t *testing.T) {
 		}
 	}
 	t.Logf("%d kinds of mutations pass at times, %d without a reason", len(passed), unseen)
-	if *historyPath != "" || *mutationFilter != "" || mutateEvery > 1 {
+	if *historyPath != "" || *mutationFilter != "" || testing.Short() {
 		return
 	}
 	for _, e := range exceptions {
@@ -73,7 +74,7 @@ func (h *historyFile) tryMutations(t *testing.T, passed map[string][]string) {
 			continue
 		}
 		told++
-		if told%mutateEvery != 0 && *mutationFilter == "" {
+		if told%testsize.Pick(1, 150) != 0 && *mutationFilter == "" {
 			continue
 		}
 		for _, m := range spread(mutations[name], *placesPerMutation) {
