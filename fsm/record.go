@@ -85,7 +85,10 @@ func (o operation) grants() bool { return o.op == lease.OpAcquire || o.op == lea
 // encodeValue returns the value with an encoded grant section, and the end and the renewals of s.
 func encodeValue(s *stored, grant []byte) []byte {
 	const typicalMomentBytes = 16
-	b := make([]byte, 0, len(grant)+(2+len(s.renewals))*typicalMomentBytes)
+	return appendValue(make([]byte, 0, len(grant)+(2+len(s.renewals))*typicalMomentBytes), s, grant)
+}
+
+func appendValue(b []byte, s *stored, grant []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(s.record.LeaseUntil))
 	b = append(binary.AppendUvarint(b, uint64(len(grant))), grant...)
 	b = binary.AppendUvarint(b, uint64(len(s.renewals)))

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"unsafe"
@@ -195,4 +196,38 @@ func overlayValue(value []byte, partial *stored) []byte {
 		return value
 	}
 	return encodeValue(partial, grantSection(value))
+}
+
+// packedRenewals is a [renewalView] for a scan. Within one round of renewals, a view keeps a second
+// copy of the whole buffer alive. This takes a quarter of that, and has few pointers.
+type packedRenewals struct {
+	index  *btree.Map[string, int]
+	values [][]byte // by slot, with empty grant sections
+}
+
+// pack returns the content of v, which must not be used afterwards.
+func (v *renewalView) pack() packedRenewals {
+	p := packedRenewals{index: v.index, values: make([][]byte, v.index.Len())}
+	var value, arena []byte
+	for slot := range p.values {
+		if value = appendValue(value[:0], v.at(slot), nil); len(value) > cap(arena)-len(arena) {
+			arena = make([]byte, 0, len(value)+32<<10)
+		}
+		arena = append(arena, value...)
+		p.values[slot] = arena[len(arena)-len(value):]
+	}
+	*v = renewalView{}
+	return p
+}
+
+// appendValue appends what [overlayValue] would return.
+func (p packedRenewals) appendValue(b, key, value []byte) []byte {
+	slot, ok := p.index.Get(string(key))
+	if !ok {
+		return append(b, value...)
+	}
+	packed, grant := p.values[slot], grantSection(value)
+	_, n := binary.Uvarint(packed)
+	b = binary.AppendUvarint(append(b, packed[:n]...), uint64(len(grant)))
+	return append(append(b, grant...), packed[n+1:]...)
 }

@@ -68,6 +68,7 @@ func (f *FSM) newPacer() func() {
 
 // scanState turns the state of tx into the frames of a snapshot. Each frame passes the checks of a
 // snapshot's reader before into and emit receive it, so whatever is written can be read back.
+// It must be the last use of tx.
 func scanState(tx *readTx, into loader, emit func(kind byte, payload []byte) error) error {
 	c := &checker{into: into, corrupt: func(format string, args ...any) error {
 		return &CorruptStateError{Where: "the state file", Problem: fmt.Sprintf(format, args...)}
@@ -86,14 +87,15 @@ func scanState(tx *readTx, into loader, emit func(kind byte, payload []byte) err
 		return err
 	}
 	var counts, payload []byte
+	renewals := tx.renewals.pack()
 	for _, kind := range []byte{frameRecord, frameLifecycle, frameRenewals} {
 		err := bucket(tx.file, bucketOf(kind)).ForEach(func(key, value []byte) error {
-			payload = payload[:0]
-			if kind == frameRecord { // the keys of the others have a fixed length
-				payload = binary.AppendUvarint(payload, uint64(len(key)))
-				value = overlayValue(value, tx.renewals.get(string(key)))
+			if kind == frameRecord {
+				payload = append(binary.AppendUvarint(payload[:0], uint64(len(key))), key...)
+				payload = renewals.appendValue(payload, key, value)
+			} else { // the keys have a fixed length
+				payload = append(append(payload[:0], key...), value...)
 			}
-			payload = append(append(payload, key...), value...)
 			return frame(kind, payload)
 		})
 		if err != nil {

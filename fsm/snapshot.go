@@ -2,13 +2,13 @@ package fsm
 
 import (
 	"bufio"
-	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash"
 	"io"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/lease"
@@ -19,7 +19,7 @@ import (
 //	snapshot = magic version frame... sum
 //	frame    = kind length payload
 //
-// magic is 8 bytes, version a uvarint, kind a byte, length a uvarint, and sum the SHA-256 of
+// magic is 8 bytes, version a uvarint, kind a byte, length a uvarint, and sum the big-endian XXH64 of
 // everything before it. Nothing follows it. Frames are in the order of their kinds:
 //
 //	1 meta       the meta value; the first frame
@@ -136,7 +136,7 @@ type frameWriter struct {
 }
 
 func newFrameWriter(to io.Writer) *frameWriter {
-	sum := sha256.New()
+	sum := xxhash.New()
 	return &frameWriter{to: to, out: bufio.NewWriterSize(io.MultiWriter(to, sum), 64<<10), sum: sum}
 }
 

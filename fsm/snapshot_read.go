@@ -3,12 +3,13 @@ package fsm
 import (
 	"bufio"
 	"bytes"
-	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash"
 	"io"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/leasenode/leasenode/lease"
 )
@@ -84,7 +85,7 @@ type frameReader struct {
 }
 
 func newFrameReader(source io.Reader) *frameReader {
-	return &frameReader{in: bufio.NewReaderSize(source, 64<<10), sum: sha256.New()}
+	return &frameReader{in: bufio.NewReaderSize(source, 64<<10), sum: xxhash.New()}
 }
 
 // corrupt returns an error at the next byte.

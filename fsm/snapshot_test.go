@@ -2,7 +2,6 @@ package fsm_test
 
 import (
 	"bytes"
-	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -13,6 +12,8 @@ import (
 	"testing"
 	"testing/iotest"
 	"time"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/hashicorp/raft"
 
@@ -48,8 +49,8 @@ func TestAnOldSnapshotIsRestored(t *testing.T) {
 
 // resum gives data, whose content was changed, a checksum that fits.
 func resum(data []byte) []byte {
-	sum := sha256.Sum256(data[:len(data)-sha256.Size])
-	return append(bytes.Clone(data[:len(data)-sha256.Size]), sum[:]...)
+	sum := checksum(data[:len(data)-checksumBytes])
+	return append(bytes.Clone(data[:len(data)-checksumBytes]), sum...)
 }
 
 func TestADamagedSnapshotIsRefusedAndTheStateKept(t *testing.T) {
@@ -256,14 +257,14 @@ func TestASnapshotNeverLacksEntriesOfItsIndex(t *testing.T) {
 func FuzzSnapshot(f *testing.F) {
 	for _, m := range []*machine{eventful(f), administered(f)} {
 		good := m.snapshot()
-		f.Add(good[:len(good)-sha256.Size])
+		f.Add(good[:len(good)-checksumBytes])
 	}
 	empty := newMachine(f).snapshot()
-	f.Add(empty[:len(empty)-sha256.Size])
+	f.Add(empty[:len(empty)-checksumBytes])
 	f.Fuzz(func(t *testing.T, content []byte) {
 		// The checksum always fits, so that what is behind it is reached.
-		sum := sha256.Sum256(content)
-		data := append(bytes.Clone(content), sum[:]...)
+		sum := checksum(content)
+		data := append(bytes.Clone(content), sum...)
 		err := fsm.CheckSnapshot(bytes.NewReader(data))
 		var unknown *fsm.UnknownSnapshotError
 		var corrupt *fsm.CorruptSnapshotError
@@ -286,7 +287,7 @@ func FuzzSnapshot(f *testing.F) {
 // frames returns the frames of a snapshot, from its first to its last.
 func frames(t *testing.T, snapshot []byte) [][]byte {
 	var all [][]byte
-	rest := snapshot[9 : len(snapshot)-sha256.Size]
+	rest := snapshot[9 : len(snapshot)-checksumBytes]
 	for len(rest) > 0 {
 		n, width := binary.Uvarint(rest[1:])
 		end := 1 + width + int(n)
@@ -305,7 +306,7 @@ func TestFramesOutOfOrderAreRefused(t *testing.T) {
 	all := frames(t, good)
 	join := func(frames ...[]byte) []byte {
 		content := slices.Concat(append([][]byte{header}, frames...)...)
-		return resum(append(content, make([]byte, sha256.Size)...))
+		return resum(append(content, make([]byte, checksumBytes)...))
 	}
 	if err := fsm.CheckSnapshot(bytes.NewReader(join(all...))); err != nil {
 		t.Fatal(err)
@@ -337,3 +338,7 @@ func TestFramesOutOfOrderAreRefused(t *testing.T) {
 		}
 	}
 }
+
+const checksumBytes = 8
+
+func checksum(data []byte) []byte { return binary.BigEndian.AppendUint64(nil, xxhash.Sum64(data)) }

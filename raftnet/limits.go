@@ -41,7 +41,7 @@ type Limits struct {
 // DefaultLimits returns the limits of a production node.
 func DefaultLimits() Limits {
 	return Limits{
-		AppendEntries: 64, AppendBytes: 4 << 20, CacheEntries: 256, CacheBytes: 16 << 20,
+		AppendEntries: 64, AppendBytes: 4 << 20, CacheEntries: 256, CacheBytes: 8 << 20,
 		BatchBytes: fsm.MaxEntryBytes, QueueBytes: 64 << 20, RenewalLoad: 0.6, PromotionLag: 1000,
 		MaintenanceInterval: time.Minute, RetireKeys: 256, RetireExamined: 4096,
 	}

@@ -20,18 +20,24 @@ const (
 
 // maintenanceLoop checks the integrity of the state file, and compacts it when that is due.
 func (n *Node) maintenanceLoop() {
+	snapshot := n.snapshotIndex()
 	for pause, skip := n.cfg.Tuning.MaintenanceInterval, 0; ; {
 		select {
 		case <-n.ctx.Done():
 			return
 		case <-time.After(pause):
 		}
-		began := time.Now()
-		if err := n.cfg.FSM.CheckIntegrity(n.ctx); err != nil {
-			return // the node is stopping, or the state machine has reported its failure
+		// A snapshot makes the same checks.
+		if newest := n.snapshotIndex(); newest != snapshot || len(n.snapshotting) > 0 {
+			snapshot = newest
+		} else {
+			began := time.Now()
+			if err := n.cfg.FSM.CheckIntegrity(n.ctx); err != nil {
+				return // the node is stopping, or the state machine has reported its failure
+			}
+			n.cfg.Metrics.integrityChecks.Observe(time.Since(began).Seconds())
+			pause = min(max(n.cfg.Tuning.MaintenanceInterval, maintenanceRest*time.Since(began)), maxMaintenancePause)
 		}
-		n.cfg.Metrics.integrityChecks.Observe(time.Since(began).Seconds())
-		pause = min(max(n.cfg.Tuning.MaintenanceInterval, maintenanceRest*time.Since(began)), maxMaintenancePause)
 		if skip = max(0, skip-1); skip > 0 || n.cfg.Abstain() {
 			continue
 		}

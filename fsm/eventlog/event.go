@@ -4,60 +4,80 @@ import (
 	"encoding/binary"
 	"maps"
 	"slices"
-	"unsafe"
+	"strings"
 
 	"github.com/leasenode/leasenode/lease"
 )
 
-// event is a kept event, with all its texts in one allocation.
+// event is a kept event, whose text is in its group. It has no pointers, so the garbage
+// collector does not scan the rings.
 type event struct {
 	until lease.Instant
 	epoch uint64
 	floor uint64
-	// text has the key, the owner, who has evicted or retired, and the attributes: names and
+	// The text has the key, the owner, who has evicted or retired, and the attributes: names and
 	// values, sorted by name, each after its length as a uvarint.
-	text           string
+	offset, length uint32
 	order          uint32 // its number in its log entry
 	key, owner, by uint16 // lengths
 	kind           lease.EventKind
 	evicted        bool
 }
 
-// eventBytes is the size of an event without its texts.
-const eventBytes = int(unsafe.Sizeof(event{}))
+// eventBytes is the size that an event counts for without its texts, in memory and in a batch.
+const eventBytes = 56
 
-// newEvent returns the event number order of a log entry, which tells of c.After.
-func newEvent(kind lease.EventKind, order uint32, c RecordChange) event {
-	r := c.After
-	var attributes []byte
+// groupBuilder collects the events of a group, so that the group is allocated once, at its final size.
+type groupBuilder struct {
+	events []event
+	text   []byte
+}
+
+// add adds the event number order of a log entry, which reports c.After, and returns its size.
+func (b *groupBuilder) add(kind lease.EventKind, order uint32, c RecordChange) int {
+	r, offset := c.After, len(b.text)
+	b.text = append(append(append(b.text, r.Key...), r.Owner...), c.By...)
 	if len(r.Attributes) > 0 {
 		for _, name := range slices.Sorted(maps.Keys(r.Attributes)) {
-			attributes = appendText(appendText(attributes, name), r.Attributes[name])
+			b.text = appendText(appendText(b.text, name), r.Attributes[name])
 		}
 	}
-	return event{
+	e := event{
 		kind: kind, evicted: r.Evicted, order: order, until: r.LeaseUntil, epoch: r.Epoch, floor: r.ForgottenAtEpoch,
-		text: r.Key + r.Owner + c.By + string(attributes), key: uint16(len(r.Key)), owner: uint16(len(r.Owner)), by: uint16(len(c.By)),
+		offset: uint32(offset), length: uint32(len(b.text) - offset), key: uint16(len(r.Key)), owner: uint16(len(r.Owner)), by: uint16(len(c.By)),
 	}
+	b.events = append(b.events, e)
+	return e.bytes()
+}
+
+// take empties b, and returns its events as a group of entry, or nil if there are none.
+func (b *groupBuilder) take(entry AppliedEntry) *group {
+	if len(b.events) == 0 {
+		return nil
+	}
+	g := &group{index: entry.Index, now: entry.Now, wall: entry.Wall, events: slices.Clone(b.events), text: string(b.text)}
+	b.events, b.text = b.events[:0], b.text[:0]
+	return g
 }
 
 func appendText(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-func (e *event) keyText() string { return e.text[:e.key] }
+func (e *event) keyText(g *group) string { return g.text[e.offset:][:e.key] }
 
-func (e *event) byText() string { return e.text[int(e.key)+int(e.owner):][:e.by] }
+func (e *event) byText(g *group) string { return g.text[e.offset:][int(e.key)+int(e.owner):][:e.by] }
 
-func (e *event) bytes() int { return eventBytes + len(e.text) }
+func (e *event) bytes() int { return eventBytes + int(e.length) }
 
-// record returns the record in e. Its texts share e's memory.
-func (e *event) record() lease.Record {
+// record returns the record in e. Its texts are copies, so a slow watcher keeps no group alive.
+func (e *event) record(g *group) lease.Record {
+	text := strings.Clone(g.text[e.offset:][:e.length])
 	r := lease.Record{
-		Key: e.text[:e.key], Owner: e.text[e.key:][:e.owner],
+		Key: text[:e.key], Owner: text[e.key:][:e.owner],
 		Epoch: e.epoch, LeaseUntil: e.until, ForgottenAtEpoch: e.floor, Evicted: e.evicted,
 	}
-	rest := e.text[int(e.key)+int(e.owner)+int(e.by):]
+	rest := text[int(e.key)+int(e.owner)+int(e.by):]
 	for rest != "" {
 		var name, value string
 		name, rest = cutText(rest)

@@ -73,8 +73,8 @@ type Log struct {
 	// expiries already.
 	expiries    *expiryIndex
 	syncedIndex uint64
-	// scratch is where processLoop builds groups, so that each is allocated once, at its final size.
-	scratch [2][]event
+	// builders belong to processLoop too.
+	builders [2]groupBuilder
 
 	mu    sync.Mutex
 	rings [2]ring
@@ -231,7 +231,7 @@ func (l *Log) processNext() (processed bool, err error) {
 // resync drops all events and reads the expiry index from the state again.
 func (l *Log) resync() error {
 	l.queue.revalidate()
-	l.expiries = newExpiryIndex()
+	l.expiries, l.builders = newExpiryIndex(), [2]groupBuilder{}
 	index, now, err := l.state.Leases(l.expiries.set)
 	if err != nil {
 		return err

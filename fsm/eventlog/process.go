@@ -34,8 +34,7 @@ type entryProcessor struct {
 	log    *Log
 	entry  AppliedEntry
 	order  uint32 // of the last event, from 1
-	groups [2]*group
-	events int // in groups
+	events int    // in the log's builders
 	bytes  int
 	// before has the records as they were before the entry, of all keys that it or a later
 	// entry up to beforeIndex has changed.
@@ -49,15 +48,9 @@ func (p *entryProcessor) add(kind lease.EventKind, c RecordChange) {
 	if kind == lease.Renewed {
 		class = renewals
 	}
-	if p.groups[class] == nil {
-		p.groups[class] = &group{index: p.entry.Index, now: p.entry.Now, wall: p.entry.Wall, events: p.log.scratch[class]}
-	}
 	p.order++
-	made := newEvent(kind, p.order, c)
-	g := p.groups[class]
-	g.events = append(g.events, made)
 	p.events++
-	if p.bytes += made.bytes(); p.events >= p.log.bounds.GroupEvents || p.bytes >= p.log.bounds.GroupBytes {
+	if p.bytes += p.log.builders[class].add(kind, p.order, c); p.events >= p.log.bounds.GroupEvents || p.bytes >= p.log.bounds.GroupBytes {
 		p.publish()
 	}
 }
@@ -89,21 +82,19 @@ func (p *entryProcessor) publishLocked() {
 	}
 	l := p.log
 	read := position{p.entry.Index, p.order - uint32(p.events)}
-	for class, g := range p.groups {
+	for class := range l.builders {
+		g := l.builders[class].take(p.entry)
 		if g == nil {
 			continue
 		}
-		made := g.events
-		g.events, l.scratch[class] = slices.Clone(made), made[:0]
-		clear(made)
 		l.rings[class].add(g)
 		for i := range g.events {
-			l.subscriptions.wake(class, g.events[i].keyText(), read)
+			l.subscriptions.wake(class, g.events[i].keyText(g), read)
 		}
 	}
 	l.tail = position{p.entry.Index, p.order}
 	l.subscriptions.wakePartial()
-	p.groups, p.events, p.bytes = [2]*group{}, 0, 0
+	p.events, p.bytes = 0, 0
 }
 
 // recordsBefore returns the records of keys as they were before the entry. The state may be

@@ -53,7 +53,7 @@ func (r *batchReader) readSome() (done bool, err error) {
 			return true, nil
 		}
 		w.position, r.now = position{g.index, e.order}, g.now
-		if !w.selection.Has(e.keyText()) {
+		if !w.selection.Has(e.keyText(g)) {
 			continue
 		}
 		r.picked = append(r.picked, pickedEvent{g, e})

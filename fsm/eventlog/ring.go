@@ -29,6 +29,7 @@ type group struct {
 	now    lease.Instant
 	wall   uint64
 	events []event // not empty; ascending by order
+	text   string  // of all events
 }
 
 func (g *group) last() position { return position{g.index, g.events[len(g.events)-1].order} }

@@ -1,6 +1,7 @@
 package eventlog
 
 import (
+	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/fsm/query"
@@ -96,7 +97,7 @@ func (w *watcher) NextWithin(maxBytes int) (query.Batch, error) {
 	}
 	for _, p := range r.picked {
 		r.batch.Events = append(r.batch.Events, lease.Event{
-			Kind: p.event.kind, Record: p.event.record(), By: p.event.byText(), Index: p.group.index, At: p.group.now, Wall: time.Unix(0, int64(p.group.wall)).UTC(),
+			Kind: p.event.kind, Record: p.event.record(p.group), By: strings.Clone(p.event.byText(p.group)), Index: p.group.index, At: p.group.now, Wall: time.Unix(0, int64(p.group.wall)).UTC(),
 		})
 	}
 	return r.batch, nil
