@@ -36,7 +36,7 @@ const (
 // A leader hands an entry to raft in the moment in which the first heartbeat of its
 // successor arrives. The entry must not get into the log under the successor's term.
 func TestAHeartbeatInTheMidst(t *testing.T) {
-	var through atomic.Int32
+	var through, heartbeats atomic.Int32
 	recorder := history.NewRecorder(nil)
 	arrange := func(c *Cluster) {
 		c.options.Recorder = recorder
@@ -47,6 +47,9 @@ func TestAHeartbeatInTheMidst(t *testing.T) {
 				case nothing:
 					return i != 0 && sent.to != "n1"
 				case heartbeatsToTheFirst:
+					if sent.to == "n1" && sent.heartbeat {
+						heartbeats.Add(1)
+					}
 					return i != 0 && (sent.to != "n1" || sent.heartbeat)
 				default:
 					return true
@@ -68,7 +71,8 @@ func TestAHeartbeatInTheMidst(t *testing.T) {
 		s.send(0, "k")
 		s.until("an entry that is stamped", func() bool { return len(kept[0].came) > 0 })
 		through.Store(heartbeatsToTheFirst)
-		time.Sleep(time.Second)
+		s.until("a heartbeat of the successor", func() bool { return heartbeats.Load() > 0 })
+		time.Sleep(20 * time.Millisecond) // short: anything that wakes the leader loop ends it
 		kept[0].gone <- struct{}{}
 		time.Sleep(time.Second)
 		through.Store(everything)

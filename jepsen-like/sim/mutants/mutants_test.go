@@ -122,7 +122,8 @@ func try(t *testing.T, root string, m mutants.Mutant, build func() (string, erro
 		r.run(t, filepath.Join(root, m.Package), binary, "-test.run=^"+m.Test+"$", "-rapid.nofailfile")
 		return r
 	case m.Test != mutants.Seeds && m.Test != mutants.OperatorFaults:
-		r.run(t, dir, binary, "-test.run=^"+m.Test+"$")
+		// raft randomizes its timers, so one run of a scenario can miss its moment.
+		r.run(t, dir, binary, "-test.run=^"+m.Test+"$", "-test.count=5", "-test.failfast")
 		return r
 	}
 	const step = 4
