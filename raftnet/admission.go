@@ -12,9 +12,6 @@ import (
 const (
 	// takeoverTime is how long after the end of a lease its successor counts as no new load.
 	takeoverTime = 10 * time.Second
-	// shedSaturation is the saturation from which such successors are rejected too: the cluster has
-	// more leases than it can renew, and has to lose some.
-	shedSaturation = 1.5
 	// Rejected callers are told to return retrySpacing apart, within these bounds.
 	retrySpacing                 = 500 * time.Microsecond
 	minRetryAfter, maxRetryAfter = time.Second, 30 * time.Second
@@ -25,8 +22,7 @@ const (
 // The acquire of a held key adds none, so the retry of a granted acquire gets its grant. A rejection
 // says nothing about an earlier attempt that is still in flight: see [lease.KeepUnknown].
 func (n *Node) admit(ctx context.Context, key string) error {
-	saturation := n.load.saturationFor(flow.Of(ctx))
-	if saturation < 1 {
+	if n.load.saturationFor(flow.Of(ctx)) < 1 {
 		return nil
 	}
 	now, leads := n.Reading()
@@ -35,7 +31,7 @@ func (n *Node) admit(ctx context.Context, key string) error {
 	}
 	view, err := n.cfg.FSM.Get(key)
 	r := view.Record
-	takeover := r.Epoch > 0 && now.Sub(r.LeaseUntil) < takeoverTime && saturation < shedSaturation
+	takeover := r.Epoch > 0 && now.Sub(r.LeaseUntil) < takeoverTime && !n.load.fallsBehind()
 	if adds := err == nil && r.ExpiredAt(now) && !takeover; !adds {
 		return nil
 	}

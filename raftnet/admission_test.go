@@ -22,12 +22,12 @@ type renewals struct {
 	delay time.Duration
 }
 
-// sendUntil sends batches until done returns true, or for 5 s.
+// sendUntil sends batches until done returns true, or for 8 s.
 func (r renewals) sendUntil(l *member, done func() bool) {
 	batch := slices.Repeat([]lease.Mutation{{Op: lease.OpRenew, Key: "r", Owner: "o", Epoch: 1, TTL: time.Second}}, r.size)
 	var all sync.WaitGroup
 	defer all.Wait()
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Second)
 	defer cancel()
 	for ; ctx.Err() == nil && !done(); time.Sleep(100 * time.Millisecond) {
 		all.Go(func() {
@@ -54,7 +54,7 @@ func TestASaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 		time.Sleep(11 * time.Second)
 		l.must(t, acquire("recent", "o", time.Second))
 		late := renewals{size: 1, delay: 100 * time.Millisecond}
-		late.sendUntil(l, func() bool { return l.saturation(t) > 1.2 })
+		late.sendUntil(l, func() bool { return false })
 
 		entries := l.entries(t, "applied")
 		l.rejects(t, "new")
@@ -73,15 +73,16 @@ func TestASaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 			t.Errorf("another flow: %v", err)
 		}
 
+		late.delay *= 3
 		late.sendUntil(l, func() bool { return false })
 		l.rejects(t, "recent")
 		waiter := l.poll("waiter", time.Second, 0)
 		l.must(t, release("first", 1))
 		waiter.granted(t, "waiter", 2)
 
-		time.Sleep(4 * time.Second) // a dip
+		time.Sleep(2 * time.Second) // a dip
 		l.rejects(t, "new")
-		time.Sleep(8 * time.Second)
+		time.Sleep(10 * time.Second)
 		l.must(t, acquire("new", "o", time.Hour))
 	})
 }

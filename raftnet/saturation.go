@@ -25,6 +25,8 @@ const (
 	normalCommits = 4
 	lateShare     = 10
 	minLate       = 100 * time.Millisecond
+	// It is overdue if it is overdueFactor times as late.
+	overdueFactor = 2
 )
 
 // renewalLoad measures the share of the leader's capacity that renewals use: the time spent on each
@@ -44,6 +46,7 @@ type renewalLoad struct {
 	// so that it cannot saturate the cluster for the others.
 	peak, sharedPeak float64
 	heaviest         string
+	overdue          float64 // the average share of time spent on overdue renewals
 }
 
 func newRenewalLoad(limit float64) *renewalLoad {
@@ -75,6 +78,9 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 		delay := now.Sub(c.arrived) - normalCommits*commit
 		late := float64(delay) / float64(max(c.ttl/lateShare, minLate))
 		l.flows[flow.Of(c.ctx)] += weight * float64(count) * min(1, max(fill, late))
+		if late >= overdueFactor {
+			l.overdue += weight * float64(count)
+		}
 	}
 }
 
@@ -87,6 +93,7 @@ func (l *renewalLoad) updateLocked(now time.Time) {
 	l.updated = now
 	var total, most float64
 	kept := decay(elapsed, loadWindow)
+	l.overdue *= kept
 	for name, load := range l.flows {
 		if total += load; load > most {
 			most, l.heaviest = load, name
@@ -122,4 +129,13 @@ func (l *renewalLoad) saturationFor(name string) float64 {
 		return l.peak / l.limit
 	}
 	return l.sharedPeak / l.limit
+}
+
+// fallsBehind reports whether most renewals are overdue. The cluster then has more leases than it can
+// renew, and has to lose some. The load cannot tell: it reaches its maximum during a mere snapshot.
+func (l *renewalLoad) fallsBehind() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.updateLocked(time.Now())
+	return l.overdue > 0.5
 }
