@@ -13,16 +13,20 @@ import (
 func loadOf(lanes ...laneName) *renewalLoad {
 	l := newRenewalLoad(DefaultLimits().RenewalLoad)
 	for range 200 {
-		var items []*item
-		for _, name := range lanes {
-			c := callOf(name, 1, 1)
-			c.arrived = time.Now()
-			items = append(items, &c.items[0])
-		}
-		time.Sleep(50 * time.Millisecond)
-		l.record(items, 1, 50*time.Millisecond)
+		recordEntry(l, 1, lanes...)
 	}
 	return l
+}
+
+func recordEntry(l *renewalLoad, fill float64, lanes ...laneName) {
+	var items []*item
+	for _, name := range lanes {
+		c := callOf(name, 1, 1)
+		c.arrived = time.Now()
+		items = append(items, &c.items[0])
+	}
+	time.Sleep(50 * time.Millisecond)
+	l.record(items, fill, 50*time.Millisecond)
 }
 
 func TestWhoseLoadClosesAdmission(t *testing.T) {
@@ -80,4 +84,23 @@ func TestAbandonedRenewalsDoNotPileUpInAStall(t *testing.T) {
 	if items := q.takeBatch(1000); len(items) > 0 || q.size() > 0 {
 		t.Errorf("%d items are proposed, and %d bytes are left", len(items), q.size())
 	}
+}
+
+func TestAFlowDoesNotInheritThePeakOfAnother(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		l := loadOf(laneName{priorityRenewal, "flood"})
+		other := laneName{priorityRenewal, "other"}
+		for range 200 {
+			recordEntry(l, 0.2, other)
+			if s := l.saturationFor("other"); s >= 1 {
+				t.Fatalf("a light flow after a flood: %.2f", s)
+			}
+		}
+		for range 100 {
+			recordEntry(l, 1, other)
+		}
+		if s := l.saturationFor("other"); s < 1 {
+			t.Errorf("the next flood: %.2f", s)
+		}
+	})
 }

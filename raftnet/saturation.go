@@ -92,16 +92,21 @@ func (l *renewalLoad) updateLocked(now time.Time) {
 	}
 	l.updated = now
 	var total, most float64
+	var heaviest string
 	kept := decay(elapsed, loadWindow)
 	l.overdue *= kept
 	for name, load := range l.flows {
 		if total += load; load > most {
-			most, l.heaviest = load, name
+			most, heaviest = load, name
 		}
 		const negligible = 1e-9
 		if l.flows[name] = load * kept; load*kept < negligible {
 			delete(l.flows, name)
 		}
+	}
+	// A peak outlasts its cause. It must not pass to a light flow that is merely the heaviest one left.
+	if total >= l.peak || most >= l.limit {
+		l.heaviest = heaviest
 	}
 	kept = decay(elapsed, peakWindow)
 	l.peak = kept * max(l.peak, total)
