@@ -111,7 +111,8 @@ type batch struct {
 
 // newBatch converts each request of a batch with read.
 func newBatch[P any](requests []P, read func(P) (lease.Mutation, error)) *batch {
-	b := &batch{results: make([]*leasepb.MutationResult, len(requests))}
+	n := len(requests)
+	b := &batch{results: make([]*leasepb.MutationResult, n), valid: make([]lease.Mutation, 0, n), positions: make([]int, 0, n)}
 	for i, r := range requests {
 		m, err := read(r)
 		if err != nil {
