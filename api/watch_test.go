@@ -256,9 +256,9 @@ func gauge(t *testing.T, n *running, name string) float64 {
 }
 
 // TestListingIsOneState has records change between the pages of a listing: behind, at
-// and before where the listing stands.
+// and before where the listing stands. The event log keeps the changes of only a few pages.
 func TestListingIsOneState(t *testing.T) {
-	n := startWatched(t, eventlog.Bounds{}, watch.Options{})
+	n := startWatched(t, eventlog.Bounds{Events: 16}, watch.Options{})
 	var changes []eventlog.RecordChange
 	for i := range 2500 {
 		changes = append(changes, granted(fmt.Sprintf("k/%04d", i), nil))

@@ -28,8 +28,9 @@ type listing struct {
 // list sends the records that the request selects, and returns the index of their state.
 //
 // It reads and sends one page after the other. Each page is of a different state, since the
-// client may take its time. So the changes between the first and the last page are sent again
-// at the end, from the event log: with them the listing is the state of the last page.
+// client may take its time. So each page is followed by the changes to the keys listed so far, from
+// the event log: with them the listing is the state of the last page. They cannot wait until the
+// end, because a large cluster keeps only a few seconds of renewals.
 //
 // A listing can take any time, if the client takes each page in time: the node keeps one page
 // and a position in the event log for it. If the event log no longer has the changes, the
@@ -46,13 +47,12 @@ func (w *watch) list(ctx context.Context) (uint64, error) {
 		if err != nil || end.synced {
 			return end.index, err
 		}
-		if !end.last {
-			continue
-		}
-		if err := l.sendChanges(ctx, end.index); err != nil {
+		if err := l.sendChanges(ctx, end); err != nil {
 			return 0, err
 		}
-		return end.index, l.sendSynced(ctx, end)
+		if end.last {
+			return end.index, l.sendSynced(ctx, end)
+		}
 	}
 }
 
@@ -128,9 +128,9 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 	return u, end, err
 }
 
-// sendChanges sends the records that have changed since the first page, up to index.
-func (l *listing) sendChanges(ctx context.Context, index uint64) error {
-	w := l.watch
+// sendChanges sends the records that have changed up to the page, or later unless it is the last.
+func (l *listing) sendChanges(ctx context.Context, page pageEnd) error {
+	w, index := l.watch, page.index
 	if err := w.await(ctx, index); err != nil {
 		return err
 	}
@@ -142,7 +142,8 @@ func (l *listing) sendChanges(ctx context.Context, index uint64) error {
 		u := lease.WatchUpdate{}
 		for _, e := range batch.Events {
 			switch {
-			case e.Index > index || e.Kind == lease.Expired:
+			case page.last && e.Index > index || e.Kind == lease.Expired:
+			case !page.last && e.Record.Key > l.query.After: // a later page has it
 			case e.Kind == lease.Retired: // takes the record back
 				u.Records = append(u.Records, lease.Record{Key: e.Record.Key})
 			default:
