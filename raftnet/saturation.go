@@ -23,10 +23,11 @@ const (
 	// A renewal is late if it takes normalCommits commits plus one lateShare of its TTL, or plus
 	// minLate if that is more.
 	normalCommits = 4
-	lateShare     = 10
+	lateShare     = 20
 	minLate       = 100 * time.Millisecond
-	// It is overdue if it is overdueFactor times as late.
-	overdueFactor = 2
+	// It is overdue by the same rule with these values.
+	overdueShare = 5
+	minOverdue   = 200 * time.Millisecond
 )
 
 // renewalLoad measures the share of the leader's capacity that renewals use: the time spent on each
@@ -74,12 +75,21 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	}
 	weight := (1 - decay(min(busy, now.Sub(l.applied), maxEntryTime), loadWindow)) / float64(cost)
 	l.applied = now
+	var latest float64
 	for c, count := range renewals {
 		delay := now.Sub(c.arrived) - normalCommits*commit
 		late := float64(delay) / float64(max(c.ttl/lateShare, minLate))
 		l.flows[flow.Of(c.ctx)] += weight * float64(count) * min(1, max(fill, late))
-		if late >= overdueFactor {
+		if delay >= max(c.ttl/overdueShare, minOverdue) {
 			l.overdue += weight * float64(count)
+		}
+		latest = max(latest, min(1, late))
+	}
+	// Other mutations are load as far as renewals are late. Otherwise a surge of acquires would
+	// dilute the very signal that has to stop it.
+	for _, it := range items {
+		if latest > 0 && it.call.priority != priorityRenewal {
+			l.flows[flow.Of(it.call.ctx)] += weight * otherCost * latest
 		}
 	}
 }
