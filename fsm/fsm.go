@@ -72,6 +72,8 @@ type FSM struct {
 	file   *stateFile
 
 	applied appliedView
+	// renewed counts the applied renewals.
+	renewed atomic.Uint64
 
 	// prepareMu guards prepared, the scratch space of PrepareEntry.
 	prepareMu sync.Mutex
@@ -239,6 +241,7 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 			break
 		}
 		responses, events = append(responses, response), append(events, applied)
+		f.renewed.Add(countRenewals(applied.Changes))
 	}
 	f.eventLog.Add(events)
 	if b.failed {
@@ -253,6 +256,15 @@ func (f *FSM) applyBatch(logs []*raft.Log) ([]any, error) {
 		}
 	}
 	return responses, stop
+}
+
+func countRenewals(changes []eventlog.RecordChange) (n uint64) {
+	for _, c := range changes {
+		if c.Op == lease.OpRenew {
+			n++
+		}
+	}
+	return n
 }
 
 // entriesAfter returns entries without the leading ones up to index.

@@ -49,20 +49,23 @@ func (f *FSM) scan(view func(tx *readTx) error) error {
 	return err
 }
 
-// newPacer returns a function that limits a scan to a third of a processor while entries are being
-// applied. All nodes scan at about the same time, and renewals have deadlines.
+// newPacer returns a function that slows a scan down in proportion to the rate of renewals. All nodes
+// scan at about the same time, and renewals have deadlines. Other writes do not count, because they
+// grow the state file for as long as the scan lasts.
 func (f *FSM) newPacer() func() {
-	const frames, maxPause = 1024, 50 * time.Millisecond
-	n, resumed, index := 0, time.Now(), f.AppliedIndex()
+	const (
+		slice = 5 * time.Millisecond
+		// The scan pauses for one slice per renewalsPerPause a second, and for at most maxPauses.
+		renewalsPerPause, maxPauses = 5000, 8
+	)
+	began, before := time.Now(), f.renewed.Load()
+	due := slice
 	return func() {
-		if n++; n%frames != 0 {
-			return
+		if elapsed := time.Since(began); elapsed >= due {
+			rate := float64(f.renewed.Load()-before) / elapsed.Seconds()
+			time.Sleep(slice * time.Duration(min(rate/renewalsPerPause, maxPauses)))
+			due = time.Since(began) + slice
 		}
-		if applied := f.AppliedIndex(); applied != index {
-			index = applied
-			time.Sleep(min(2*time.Since(resumed), maxPause))
-		}
-		resumed = time.Now()
 	}
 }
 
