@@ -16,6 +16,9 @@ func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewReq
 	if err != nil {
 		return nil, err
 	}
+	if response.GetRenewed() != nil {
+		connOf(ctx).noteRenewed(req.GetRenewals())
+	}
 	recordBatch(ctx, s, req.GetRenewals(), response.GetResults())
 	response.Results = refusalsOf(ctx).insertInto(response.GetResults())
 	return response, nil

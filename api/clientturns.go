@@ -44,6 +44,9 @@ const (
 // clientTurns are the turns of the flows on one port, so that none of them delays the others.
 type clientTurns struct {
 	calls, renewals *turns.Turns
+	// batches are for batches of renewals. A single renewal does not wait behind them: clients take
+	// its delay for a failed node, and send their batches again through another one.
+	batches *turns.Turns
 	// polls are for waiting acquires until they are parked.
 	polls *turns.Turns
 	// pages are for what takes a processor for long: pages of listings, histories and watches.
@@ -66,6 +69,7 @@ func newClientTurns() *clientTurns {
 		calls: each(clientCalls), polls: each(clientCalls), reads: each(processors),
 		pages: each(processors), listings: each(clientListings), handshakes: each(processors),
 		renewals: turns.New(turns.Limits{Work: clientCalls, Waiting: clientWaiting}),
+		batches:  turns.New(turns.Limits{Work: clientCalls, Waiting: clientWaiting}),
 	}
 }
 
@@ -75,7 +79,7 @@ func (c *clientTurns) register(registry prometheus.Registerer) error {
 		Name: "leasenode_throttled_calls",
 		Help: "Calls on this node that wait since their client has many in progress already.",
 	}, func() float64 {
-		return float64(c.calls.AllWaiting() + c.polls.AllWaiting() + c.renewals.AllWaiting() + c.pages.AllWaiting() + c.listings.AllWaiting())
+		return float64(c.calls.AllWaiting() + c.polls.AllWaiting() + c.renewals.AllWaiting() + c.batches.AllWaiting() + c.pages.AllWaiting() + c.listings.AllWaiting())
 	}))
 	if err != nil {
 		return fmt.Errorf("register the metric of throttled calls: %w", err)
@@ -116,7 +120,7 @@ func (c *clientTurns) unary(ctx context.Context, req any, info *grpc.UnaryServer
 		return handle(ctx, req)
 	}
 	kind := c.kindOf(info.FullMethod, req)
-	if kind == c.renewals {
+	if isRenewal(info.FullMethod) {
 		ctx = flow.WithArrival(ctx)
 	}
 	done, err := kind.Take(ctx, name, weightOf(req))
@@ -141,6 +145,9 @@ func weightOf(req any) int {
 }
 
 func (c *clientTurns) kindOf(method string, req any) *turns.Turns {
+	if _, ok := req.(*leasepb.BatchRenewRequest); ok {
+		return c.batches
+	}
 	if isRenewal(method) {
 		return c.renewals
 	}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/api/sendbudget"
 )
 
@@ -28,6 +29,8 @@ type clientConn struct {
 	turns       *clientTurns
 	// rejections counts the calls rejected for overload since the last read.
 	rejections atomic.Int64
+	// credit is how many bytes may be read without yielding.
+	credit atomic.Int64
 }
 
 const (
@@ -37,6 +40,8 @@ const (
 	throttledBytes = 1 << 10
 	// pacedBytes is how much a flow reads before it yields.
 	pacedBytes = 4 << 10
+	// maxCredit covers a few full batches of renewals.
+	maxCredit = 128 << 10
 )
 
 // Read implements [net.Conn]. It slows down a client that would keep the node busy with rejecting
@@ -47,10 +52,28 @@ func (c *clientConn) Read(b []byte) (int, error) {
 		b = b[:min(len(b), throttledBytes)]
 	}
 	n, err := c.Conn.Read(b[:min(len(b), pacedBytes)])
-	if n > throttledBytes {
+	if n > throttledBytes && !c.spendCredit(n) {
 		c.turns.yield(c.Client())
 	}
 	return n, err
+}
+
+func (c *clientConn) spendCredit(n int) bool {
+	return c.credit.Load() >= int64(n) && c.credit.Add(-int64(n)) >= 0
+}
+
+// noteRenewed lets the next round of a successful batch be read without yielding. It starts only one
+// call, and on a busy node, a yield for each part of it added seconds. c is nil on the peer port.
+func (c *clientConn) noteRenewed(renewals []*leasepb.RenewRequest) {
+	if c == nil || c.credit.Load() >= maxCredit {
+		return
+	}
+	const overhead = 20 // of a renewal on the wire
+	size := 0
+	for _, r := range renewals {
+		size += len(r.GetKey()) + len(r.GetOwner()) + overhead
+	}
+	c.credit.Add(int64(min(size, maxCredit)))
 }
 
 // noteRejection records that a call was rejected for overload. c is nil on the peer port.
