@@ -67,7 +67,7 @@ func TestCapacity(t *testing.T) {
 		err                         error
 	}{{1, 0, 6000, nil}, {0, 0, 1e6, errNoCapacity}, {1, 50, 1e6, errCollapsed}} {
 		bubble.Test(t, func(t *testing.T) {
-			tr := trial{config: config{ttl: 10 * time.Second, fillTimeout: time.Minute, progress: io.Discard}}
+			tr := trial{config: config{ttl: 10 * time.Second, fillTimeout: 2 * time.Minute, progress: io.Discard}}
 			f := &tr.fleet
 			f.offered.Store(1e6)
 			go func() {

@@ -26,7 +26,7 @@ func (t *trial) newOwner(name string) (owner, error) {
 		}
 		return &etcdOwner{client: c, fleet: &t.fleet, writers: t.writers, ttl: t.ttl, value: name + padding, perHolder: t.system == etcdPerHolder}, nil
 	}
-	c, err := t.cluster.Target().Leasenode()
+	c, err := t.cluster.Target().Leasenode(client.WithLogger(slog.New(slog.DiscardHandler)))
 	if err != nil {
 		return nil, err
 	}

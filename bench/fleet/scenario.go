@@ -63,7 +63,7 @@ func (t *trial) fill(ctx context.Context) error {
 	timeout, done := t.fillTimeout, func() bool { return t.fleet.full() || t.fleet.collapsed() }
 	if t.system != leasenode {
 		// etcd is the reference for the steady state, so it may lose leases on the way there.
-		timeout, done = timeout/2, func() bool {
+		timeout, done = timeout/4, func() bool {
 			t.fleet.excused.Store(t.fleet.fences.Load())
 			return t.fleet.full()
 		}
@@ -89,12 +89,12 @@ func (t *trial) hold(ctx context.Context, d time.Duration) error {
 	return ctx.Err()
 }
 
-// exceedCapacity waits for a TTL in which acquires are rejected and the held leases grow by less
+// exceedCapacity waits for two TTLs in which acquires are rejected and the held leases grow by less
 // than 2 %, and then offers twice their number.
 func (t *trial) exceedCapacity(ctx context.Context) error {
 	for began := time.Now(); time.Since(began) < t.fillTimeout && !t.fleet.full(); {
 		held, rejections := t.fleet.held.Load(), t.fleet.rejections.Load()
-		if err := t.hold(ctx, t.ttl); err != nil {
+		if err := t.hold(ctx, 2*t.ttl); err != nil {
 			return err
 		}
 		if now := t.fleet.held.Load(); now < held+held/50 && t.fleet.rejections.Load() > rejections {
