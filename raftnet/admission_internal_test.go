@@ -119,3 +119,18 @@ func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 		}
 	})
 }
+
+func TestABusyLeaderPacksFewAcquires(t *testing.T) {
+	for saturation, want := range map[float64]int{0: 1000, throttleSaturation: minNormalItems} {
+		q := newProposalQueue(1 << 20)
+		q.maxNormal = entryCost{}.normalLimit(saturation)
+		for _, p := range []priority{priorityNormal, priorityRenewal} {
+			if err := q.add(callOf(laneName{priority: p}, 1000, 1)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := len(q.takeBatch(1<<20)) - 1000; got != want {
+			t.Errorf("at saturation %v, an entry has %d acquires besides the renewals, want %d", saturation, got, want)
+		}
+	}
+}

@@ -82,7 +82,7 @@ func TestASaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 
 		time.Sleep(2 * time.Second) // a dip
 		l.rejects(t, "new")
-		time.Sleep(10 * time.Second)
+		time.Sleep(25 * time.Second)
 		l.must(t, acquire("new", "o", time.Hour))
 	})
 }

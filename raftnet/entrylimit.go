@@ -9,6 +9,8 @@ const (
 	// An entry should be applied within applyTarget, or on a slow disk within applyWrites log writes.
 	applyTarget = 20 * time.Millisecond
 	applyWrites = 4
+	// From throttleSaturation on, an entry has minNormalItems other than renewals.
+	throttleSaturation, minNormalItems = 0.4, 32
 )
 
 // entryCost describes the latest applied entry.
@@ -32,6 +34,14 @@ func (c entryCost) capacity() int {
 	return int(max(minEntryItems, min(fit, maxEntryItems)))
 }
 
+// normalLimit returns how many items of priorityNormal the next entry may have. Across the cluster, an
+// acquire costs as much as 20 renewals, so a thousand at once would stall a busy cluster for a second.
+// A slow disk leaves time for more.
+func (c entryCost) normalLimit(saturation float64) int {
+	least := minNormalItems * int(max(1, c.write/applyTarget))
+	return max(least, int(maxEntryItems*(1-saturation/throttleSaturation)))
+}
+
 // fill returns the share of its capacity that the entry used.
 func (c entryCost) fill() float64 { return float64(c.items) / float64(c.capacity()) }
 
@@ -40,8 +50,9 @@ func (n *Node) adaptEntries(items int) entryCost {
 	cost := entryCost{items: items}
 	cost.apply, _ = n.applies.last()
 	cost.write, _ = n.writes.last()
+	normal := cost.normalLimit(n.load.saturation())
 	n.queue.mu.Lock()
 	defer n.queue.mu.Unlock()
-	n.queue.maxItems = cost.itemLimit()
+	n.queue.maxItems, n.queue.maxNormal = cost.itemLimit(), normal
 	return cost
 }

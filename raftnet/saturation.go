@@ -25,7 +25,10 @@ const (
 	normalCommits = 4
 	lateShare     = 20
 	minLate       = 100 * time.Millisecond
-	// It is overdue by the same rule with these values.
+	// maxLate is the highest weight of late renewals. It exceeds 1, so that admission closes
+	// well within loadWindow.
+	maxLate = 2
+	// A renewal is overdue by the same rule with these values.
 	overdueShare = 5
 	minOverdue   = 200 * time.Millisecond
 )
@@ -79,11 +82,11 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	for c, count := range renewals {
 		delay := now.Sub(c.arrived) - normalCommits*commit
 		late := float64(delay) / float64(max(c.ttl/lateShare, minLate))
-		l.flows[flow.Of(c.ctx)] += weight * float64(count) * min(1, max(fill, late))
+		l.flows[flow.Of(c.ctx)] += weight * float64(count) * max(min(1, fill), min(maxLate, late))
 		if delay >= max(c.ttl/overdueShare, minOverdue) {
 			l.overdue += weight * float64(count)
 		}
-		latest = max(latest, min(1, late))
+		latest = max(latest, min(maxLate, late))
 	}
 	// Other mutations are load as far as renewals are late. Otherwise a surge of acquires would
 	// dilute the very signal that has to stop it.
