@@ -56,7 +56,7 @@ func (f *FSM) newPacer() func() {
 	const (
 		slice = 5 * time.Millisecond
 		// The scan pauses for one slice per renewalsPerPause a second, and for at most maxPauses.
-		renewalsPerPause, maxPauses = 5000, 8
+		renewalsPerPause, maxPauses = 3000, 12
 	)
 	began, before := time.Now(), f.renewed.Load()
 	due := slice

@@ -10,7 +10,7 @@ const (
 	applyTarget = 20 * time.Millisecond
 	applyWrites = 4
 	// From throttleSaturation on, an entry has minNormalItems other than renewals.
-	throttleSaturation, minNormalItems = 0.4, 32
+	throttleSaturation, minNormalItems = 0.5, 32
 )
 
 // entryCost describes the latest applied entry.

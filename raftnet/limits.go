@@ -42,7 +42,7 @@ type Limits struct {
 func DefaultLimits() Limits {
 	return Limits{
 		AppendEntries: 64, AppendBytes: 4 << 20, CacheEntries: 256, CacheBytes: 8 << 20,
-		BatchBytes: fsm.MaxEntryBytes, QueueBytes: 64 << 20, RenewalLoad: 0.8, PromotionLag: 1000,
+		BatchBytes: fsm.MaxEntryBytes, QueueBytes: 64 << 20, RenewalLoad: 0.55, PromotionLag: 1000,
 		MaintenanceInterval: time.Minute, RetireKeys: 256, RetireExamined: 4096,
 	}
 }

@@ -46,7 +46,7 @@ func measurements(all results) string {
 		b.WriteString(r.row())
 	}
 	if r := all.find(overload, leasenode); r != nil {
-		b.WriteString("\n## Overload over time\n\nThe capacity is the number of leases held after a TTL with rejections and less than 2 % of growth.\n\n" +
+		b.WriteString("\n## Overload over time\n\nThe capacity is the number of leases held after two TTLs with rejections and less than 2 % of growth.\n\n" +
 			"| time | held | fences | rejections | saturation | RSS, MiB | anonymous | file |\n" + strings.Repeat("| --- ", 8) + "|\n")
 		const step = 10 * time.Second
 		for i, s := range r.samples {
