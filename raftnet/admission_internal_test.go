@@ -109,10 +109,10 @@ func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits().RenewalLoad)
 		for range 100 {
-			renewal, acquire := callOf(laneName{priorityRenewal, "owner"}, 1, 1), callOf(laneName{priorityNormal, "surge"}, 1, 1)
+			renewal, acquire := callOf(laneName{priorityRenewal, "owner"}, 1, 1), callOf(laneName{priorityNormal, "surge"}, 2, 1)
 			renewal.arrived, renewal.ttl = time.Now().Add(-time.Second), 10*time.Second
 			time.Sleep(50 * time.Millisecond)
-			l.record([]*item{&renewal.items[0], &acquire.items[0]}, 1, 50*time.Millisecond)
+			l.record([]*item{&renewal.items[0], &acquire.items[0], &acquire.items[1]}, 1, 50*time.Millisecond)
 		}
 		if surge, owner := l.saturationFor("surge"), l.saturationFor("owner"); surge < 1 || owner >= 1 {
 			t.Errorf("%.2f for the surge, %.2f for the owner", surge, owner)
