@@ -1,7 +1,7 @@
 // What has happened: which keys went from one owner to another, and all other events.
 import { h, setText } from './dom.js';
 import { counted, span, timeOfDay } from './format.js';
-import { choice, keyCell } from './leasesview.js';
+import { choice, keyCell, nameCell } from './leasesview.js';
 import { go, route } from './route.js';
 import { Table } from './table.js';
 import { Watch } from './watch.js';
@@ -79,7 +79,7 @@ export class ActivityView {
       { name: 'time', title: 'Time', fill: (cell, event) => setText(cell, timeOfDay(event.wallTime)) },
       { name: 'key', title: 'Key', ...keyCell },
       { name: 'event', title: 'Event', fill: (cell, event) => setText(cell, event.from === null ? names[event.event] ?? event.event : 'handed over') },
-      { name: 'owner', title: 'Owner', fill: (cell, event) => setText(cell, event.from === null ? event.owner : `${event.from} → ${event.owner}`) },
+      { name: 'owner', title: 'Owner', ...nameCell((event) => (event.from === null ? event.owner : `${event.from} → ${event.owner}`)) },
       { name: 'epoch', title: 'Epoch', fill: (cell, event) => setText(cell, event.epoch) },
       { name: 'how', title: 'Without owner', fill: (cell, event) => setText(cell, event.gap === null ? '' : `${span(event.gap)}, ${event.how}`) },
     ],

@@ -85,7 +85,7 @@ export class Leases {
 
   /**
    * Starts again without renewals, and reads the leases in pages. The listing of a watch would
-   * repeat every lease that is renewed meanwhile, and start over when it falls behind.
+   * repeat every lease that is renewed meanwhile.
    */
   #watchMany() {
     this.close();
@@ -182,6 +182,8 @@ export class Leases {
       ttl: event === 'acquired' || event === 'renewed' ? record.lease_until_ms - atMs : old?.ttl ?? 0,
       endedAt: isOver ? performance.now() : undefined,
       grantedAt: event === 'acquired' ? performance.now() : old?.grantedAt,
+      isRenewed: event === 'renewed',
+      longest: undefined,
       text: event === 'renewed' ? old?.text : undefined,
     });
   }

@@ -8,36 +8,55 @@ import { Table } from './table.js';
 /** Whose owner has missed a renewal: holders renew when a third of the ttl has passed. */
 const SOON = 1 / 2;
 
-/** A lease that is not renewed from here is over soon, whatever its ttl. */
+/** A lease without a renewal so far is over soon from here, whatever its TTL. */
 const SOON_MS = 3000;
 
 function isSoon(leases, row) {
   const left = leases.left(row);
-  return row.endedAt === undefined && left !== null && (row.evicted || left < Math.max(row.ttl * SOON, SOON_MS));
+  return row.endedAt === undefined && left !== null && (row.evicted || left < Math.max(row.ttl * SOON, row.isRenewed ? 0 : SOON_MS));
 }
 
-/** Prepares a cell for a key: what is before the last slash is less prominent. */
-export const keyCell = {
-  make: (cell) => cell.append(h('span', { class: 'folder' }), h('span', {})),
-  fill(cell, { key }) {
-    const cut = key.lastIndexOf('/', key.length - 2) + 1;
-    setText(cell.firstChild, key.slice(0, cut));
-    setText(cell.lastChild, key.slice(cut));
+/** The most characters at the end of a name that stay visible. */
+const TAIL = 14;
+
+/** A cell that shortens a long name in the middle, since keys and owners usually differ at the end. */
+export const nameCell = (read) => ({
+  make(cell) {
+    cell.classList.add('name');
+    cell.append(h('span', {}), h('span', {}));
   },
-};
+  fill(cell, row) {
+    const name = read(row);
+    if (cell.title === name) return;
+    const tail = [...name].slice(-TAIL).join('');
+    cell.title = name;
+    cell.style.setProperty('--tail', `${tail.length}ch`);
+    setText(cell.firstChild, name.slice(0, name.length - tail.length));
+    setText(cell.lastChild, tail);
+  },
+});
+
+export const keyCell = nameCell((row) => row.key);
 
 const bar = () => h('span', { class: 'bar', 'aria-hidden': 'true' }, h('i'));
 
 const setBar = (element, share) => { element.firstChild.style.transform = `scaleX(${share.toFixed(2)})`; };
 
-/** Prepares a cell for the time that a lease has left, with a bar of the share of its ttl. */
+/**
+ * A cell for the time left. While renewals arrive on time, it is steady and shows the TTL, so that only
+ * the leases that are running out move.
+ */
 const leftCell = (leases) => ({
   make: (cell) => cell.append(bar(), h('span', {})),
   fill(cell, row) {
     const left = leases().left(row);
-    const share = left === null ? 1 : Math.min(left / Math.max(row.ttl, left, 1), 1);
-    setBar(cell.firstChild, share);
+    const renewing = row.isRenewed && row.endedAt === undefined && !isSoon(leases(), row);
+    // A listing has no TTL, so the bar then starts from the time left when it was first drawn.
+    row.longest = Math.max(row.longest ?? 1, row.ttl, left);
+    cell.firstChild.hidden = left === null;
+    setBar(cell.firstChild, renewing ? 1 : Math.max(left, 0) / row.longest);
     let text = left === null ? 'held' : duration(left);
+    if (renewing) text = `renewing ${duration(row.ttl)}`;
     if (row.endedAt !== undefined) text = 'free';
     else if (row.evicted) text = `evicted, ${text}`;
     setText(cell.lastChild, text);
@@ -159,7 +178,7 @@ export class LeasesView {
       },
       columns: [
         { name: 'key', title: 'Key', ...keyCell },
-        { name: 'owner', title: 'Owner', ...textCell((row) => row.owner) },
+        { name: 'owner', title: 'Owner', ...nameCell((row) => row.owner) },
         { name: 'epoch', title: 'Epoch', ...textCell((row) => row.epoch) },
         { name: 'left', title: 'Time left', ...leftCell(this.#leases) },
         { name: 'attributes', title: 'Attributes', ...textCell((row) => attributesText(row.attributes)) },
@@ -171,7 +190,7 @@ export class LeasesView {
     return new Table({
       label: `Leases by ${grouping.title.toLowerCase()}`, kind: 'by-group', open: (group) => go(grouping.open(group)),
       columns: [
-        { name: 'group', title: grouping.title, ...textCell((group) => group.id) },
+        { name: 'group', title: grouping.title, ...nameCell((group) => group.id) },
         { name: 'number', title: 'Leases', ...textCell((group) => count(group.leases)) },
         { name: 'share', title: 'Compared', make: (cell) => cell.append(bar()), fill: (cell, group) => setBar(cell.firstChild, group.share) },
         { name: 'number others', title: grouping.other[0], ...textCell((group) => count(group.others.size)) },

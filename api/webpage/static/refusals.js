@@ -2,7 +2,7 @@
 import { get, Refusal } from './api.js';
 import { h, setText } from './dom.js';
 import { count, counted, timeOfDay } from './format.js';
-import { keyCell } from './leasesview.js';
+import { keyCell, nameCell } from './leasesview.js';
 import { go, route } from './route.js';
 import { Table } from './table.js';
 
@@ -25,7 +25,7 @@ export class RefusalsView {
     columns: [
       { name: 'time', title: 'Latest', fill: (cell, row) => setText(cell, timeOfDay(row.wall_time)) },
       { name: 'key', title: 'Key', ...keyCell },
-      { name: 'owner', title: 'Asked by', fill: (cell, row) => setText(cell, row.owner) },
+      { name: 'owner', title: 'Asked by', ...nameCell((row) => row.owner) },
       { name: 'event', title: 'Refusal', fill: (cell, row) => setText(cell, describe(row)) },
       { name: 'via', title: 'Node', fill: (cell, row) => setText(cell, row.node) },
     ],
