@@ -21,9 +21,9 @@ import (
 // the answer came so late that nothing usable was left of the lease, which was then released;
 // [*lease.InvalidError]; [*lease.ExhaustedError]; [*lease.RolledBackError]; and, when ctx has ended,
 // [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown]. After the latter the key may be granted
-// without an owner that knows it, for up to a ttl.
-func (h *Holder) Acquire(ctx context.Context, key string) (*Lease, error) {
-	return h.acquire(ctx, key, takeRefusal, waitOptions{})
+// without an owner that knows it, for up to a ttl, or the duration of [WithAtLeast].
+func (h *Holder) Acquire(ctx context.Context, key string, options ...AcquireOption) (*Lease, error) {
+	return h.acquireForCaller(ctx, key, takeRefusal, options)
 }
 
 // Await is Acquire for a key that may be held: it waits in the queue, first come, first served,
@@ -33,27 +33,20 @@ func (h *Holder) Acquire(ctx context.Context, key string) (*Lease, error) {
 // When ctx ends and the key was certainly not granted, the error is a [*lease.HeldError] with ctx's
 // cause, or [lease.ErrUnavailable] during an outage. Otherwise it is [lease.ErrOutcomeUnknown], and
 // the cluster releases the key if it was.
-func (h *Holder) Await(ctx context.Context, key string, options ...AwaitOption) (*Lease, error) {
-	var o waitOptions
+func (h *Holder) Await(ctx context.Context, key string, options ...AcquireOption) (*Lease, error) {
+	return h.acquireForCaller(ctx, key, waitTurn, options)
+}
+
+func (h *Holder) acquireForCaller(ctx context.Context, key string, mode acquireMode, options []AcquireOption) (*Lease, error) {
+	var o acquireOptions
 	for _, option := range options {
 		option(&o)
 	}
-	return h.acquire(ctx, key, waitTurn, o)
-}
-
-// AwaitOption configures [Holder.Await]. It is a [RunOption], too.
-type AwaitOption func(*waitOptions)
-
-func (o AwaitOption) apply(r *runner) { o(&r.wait) }
-
-type waitOptions struct{ notify func(lease.HeldError) }
-
-// WithWaitObserver calls notify with who has the key while a call waits for it: once when that is
-// known, and again whenever the owner, the epoch or the position in the queue changes. The calls
-// come one at a time and block the waiting call. None comes after that has returned, or while
-// the work of [Holder.Run] runs.
-func WithWaitObserver(notify func(lease.HeldError)) AwaitOption {
-	return func(o *waitOptions) { o.notify = notify }
+	l, err := h.acquire(ctx, key, mode, o)
+	if err == nil {
+		l.keepFor(o.atLeast)
+	}
+	return l, err
 }
 
 // acquireMode says what to do if the key is held.
@@ -69,8 +62,8 @@ const (
 // A client retries and waits by itself, within one call. Other stores need not. So what a store
 // gives up is asked again here, under the same request id, and a wait that ends too early
 // continues.
-func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o waitOptions) (*Lease, error) {
-	if err := lease.ValidateKey(key); err != nil {
+func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o acquireOptions) (*Lease, error) {
+	if err := o.validate(key); err != nil {
 		return nil, err
 	}
 	defer h.startAcquiring()()
@@ -84,7 +77,7 @@ func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o wa
 		waiting = lease.WaitObserver(o.notify)
 	}
 	q := acquisition{holder: h, mode: mode, onWaiting: waiting, since: time.Now(), req: lease.AcquireRequest{
-		Key: key, Owner: h.config.Owner, TTL: h.timing.ttl, Attributes: h.config.Attributes,
+		Key: key, Owner: h.config.Owner, TTL: max(h.timing.ttl, o.atLeast), Attributes: h.config.Attributes,
 		RequestID: rand.Text(), Clock: h.clock,
 	}}
 	for {
@@ -125,7 +118,7 @@ func (q *acquisition) ask(ctx context.Context) (*Lease, error) {
 		t.onTry(err)
 		q.onWaiting(err)
 	}
-	bounded, cancel := context.WithTimeout(ctx, q.req.TTL+q.req.Wait)
+	bounded, cancel := context.WithTimeout(ctx, h.timing.ttl+q.req.Wait)
 	began := h.clock.Monotonic()
 	answer, err := h.store.Acquire(bounded, q.req)
 	cancel()
@@ -141,7 +134,11 @@ func (q *acquisition) ask(ctx context.Context) (*Lease, error) {
 	if q.req.Wait > 0 && answer.SentAt == 0 {
 		h.untimed.Store(true)
 	}
-	return h.granted(ctx, answer.Record, h.ackOf(callTimes{began, h.clock.Monotonic()}, answer))
+	returned := h.clock.Monotonic()
+	ack := h.ackOf(callTimes{began, returned}, answer)
+	// The length of a poll follows the requested TTL, so with WithAtLeast it can exceed the holder's.
+	ack.remaining = min(answer.Remaining, q.req.TTL, returned-ack.sent+h.timing.ttl)
+	return h.granted(ctx, answer.Record, ack)
 }
 
 // maxWait returns how long one call may wait.

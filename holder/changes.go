@@ -17,7 +17,7 @@ const (
 	StateFenced    State = "fenced"    // at the local deadline: see [lease.ReasonExpiredLocally]
 	StateLost      State = "lost"      // see [lease.ReasonLost]
 	StateReleasing State = "releasing" // it has stopped here, and the store may have it yet: see [lease.ReasonReleased]
-	StateReleased  State = "released"  // the store has it back, or has ended it before
+	StateReleased  State = "released"  // the store has it back, has ended it before, or keeps it for [WithAtLeast]
 	StateClosed    State = "closed"    // by [Holder.Close]; the store has it until its end: see [lease.ReasonClosed]
 )
 

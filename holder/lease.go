@@ -31,10 +31,12 @@ type Lease struct {
 	requests sequencer
 	// end is when the store may end the lease. It never goes back.
 	end time.Duration
+	// keepUntil is when the minimum of [WithAtLeast] has certainly passed, or 0.
+	keepUntil time.Duration
 	// fence says why the lease is not held. It is nil while it is. Invariant: once its reason is
 	// not [lease.ReasonExpiredLocally], it does not change.
 	fence *lease.FencedError
-	// ended says that the store no longer has the lease, so there is nothing to release.
+	// ended says that there is nothing to release: the store no longer has the lease, or must keep it.
 	// Invariant: fence is then set, permanently.
 	ended bool
 	// started and succeeded are the numbers of the latest renewal and the latest successful one.
@@ -193,6 +195,8 @@ func (l *Lease) Forget(ctx context.Context) error {
 // store cannot be reached before ctx ends, or within what is left of the lease, it returns
 // [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown]. Another call retries. Otherwise the lease
 // expires, later by the time for which the store has no leader.
+//
+// Before the minimum of [WithAtLeast] has passed, Release returns nil without calling the store.
 func (l *Lease) Release(ctx context.Context) error {
 	l.mu.Lock()
 	l.endLocked(lease.ReasonReleased, lease.CauseReleased)
@@ -205,7 +209,7 @@ func (l *Lease) Release(ctx context.Context) error {
 		return err
 	}
 	defer l.finishRequest()
-	if l.hasEnded() {
+	if l.hasEnded() || l.leaveToExpire() {
 		return nil
 	}
 	if err := l.holder.releaseOne(ctx, l); !l.noteReleased(err) {
@@ -222,6 +226,7 @@ func (l *Lease) finishRequest() {
 
 // Ended reports whether the store no longer has the lease, as far as the holder knows. A lease that
 // was evicted can go on there: release it when the work has stopped, so that others need not wait.
+// It is also true for a lease that was left to expire because of [WithAtLeast].
 func (l *Lease) Ended() bool { return l.hasEnded() }
 
 func (l *Lease) hasEnded() bool {

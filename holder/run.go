@@ -45,7 +45,7 @@ type runner struct {
 	holder         *Holder
 	reacquire      bool
 	onHardDeadline func(*Lease)
-	wait           waitOptions
+	acquire        acquireOptions
 }
 
 // Run acquires key, waiting for it as long as ctx allows, runs work under the lease, and
@@ -71,13 +71,14 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 	ctx, cancel := h.whileOpen(ctx)
 	defer cancel()
 	for {
-		l, err := h.acquire(ctx, key, waitTurn, r.wait)
+		l, err := h.acquire(ctx, key, waitTurn, r.acquire)
 		if err != nil {
-			return fmt.Errorf("run: %w", h.stoppedWaiting(ctx, key, err))
+			return fmt.Errorf("run: %w", r.stoppedWaiting(ctx, key, err))
 		}
 		if !h.startWork(l) {
 			return fmt.Errorf("run: acquire %q: %w: %w", key, lease.ErrUnavailable, errClosed)
 		}
+		l.keepFor(r.acquire.atLeast)
 		fence, err := r.runUntilLost(ctx, l, work)
 		switch {
 		case fence == nil:
@@ -95,11 +96,11 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 // stoppedWaiting returns the error of Run for err, with which a wait for key under ctx has
 // ended. If the caller has cancelled the wait, the error says so first: the outcome is unknown
 // only for a grant at that moment, and the caller need not act on it.
-func (h *Holder) stoppedWaiting(ctx context.Context, key string, err error) error {
+func (r runner) stoppedWaiting(ctx context.Context, key string, err error) error {
 	if ctx.Err() == nil || !errors.Is(err, lease.ErrOutcomeUnknown) {
 		return err
 	}
-	stopped := &stoppedError{key: key, cause: context.Cause(ctx), ttl: h.timing.ttl, err: err}
+	stopped := &stoppedError{key: key, cause: context.Cause(ctx), ttl: max(r.holder.timing.ttl, r.acquire.atLeast), err: err}
 	if late, ok := errors.AsType[*retry.LateError](err); ok {
 		stopped.latest = late.Latest
 	}

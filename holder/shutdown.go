@@ -186,6 +186,7 @@ func (h *Holder) endWork(l *Lease) bool {
 // releaseAll releases leases that have ended here. It returns those that it could not release,
 // and why.
 func (h *Holder) releaseAll(ctx context.Context, leases []*Lease) map[*Lease]error {
+	leases = slices.DeleteFunc(slices.Clone(leases), (*Lease).leaveToExpire)
 	var longest time.Duration
 	for _, l := range leases {
 		longest = max(longest, l.releaseTime())

@@ -1,0 +1,74 @@
+package holder_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestAtLeastOutlivesTheHolder(t *testing.T) {
+	for name, end := range map[string]func(*holder.Holder, *holder.Lease) error{
+		"release":  func(_ *holder.Holder, l *holder.Lease) error { return l.Release(context.Background()) },
+		"shutdown": func(h *holder.Holder, _ *holder.Lease) error { return h.Shutdown(context.Background()) },
+		"crash":    func(h *holder.Holder, _ *holder.Lease) error { h.Close(); return nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inLiveWorld(t, func(t *testing.T, w *world) {
+				h := w.holder("a", lease.NewSystemClock())
+				l, err := h.Acquire(t.Context(), aKey, holder.WithAtLeast(time.Minute))
+				succeed(t, "acquire", err)
+				want(t, "time to the deadline", l.Remaining(), window)
+				time.Sleep(20 * time.Second)
+				succeed(t, name, end(h, l))
+				want(t, "held", l.Held(), false)
+				want(t, "remaining", w.record().Remaining, 40*time.Second)
+				time.Sleep(41 * time.Second)
+				want(t, "remaining afterwards", w.record().Remaining, 0)
+			})
+		})
+	}
+}
+
+func TestRunReleasesOnlyAfterAtLeast(t *testing.T) {
+	for took, kept := range map[time.Duration]bool{0: true, 60500 * time.Millisecond: true, 61 * time.Second: false} {
+		inLiveWorld(t, func(t *testing.T, w *world) {
+			succeed(t, "run", w.holder("a", lease.NewSystemClock()).Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
+				time.Sleep(took)
+				return l.Release(ctx)
+			}, holder.WithAtLeast(time.Minute)))
+			want(t, "kept after "+took.String(), w.record().Remaining > 0, kept)
+		})
+	}
+}
+
+// longPoll grants a key a whole TTL of the holder after the request was sent.
+type longPoll struct{ lease.Store }
+
+func (s longPoll) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+	time.Sleep(ttl)
+	req.Clock = nil
+	return s.Store.Acquire(ctx, req)
+}
+
+func TestAtLeastAcceptsTheGrantOfALongPoll(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		h := newHolder(t, longPoll{w.memory}, holder.Config{Owner: "a", TTL: ttl, Clock: lease.NewSystemClock()})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		l, err := h.Await(ctx, aKey, holder.WithAtLeast(time.Hour))
+		succeed(t, "await", err)
+		want(t, "time to the deadline", l.Remaining(), window)
+	})
+}
+
+func TestAtLeastLimits(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		for _, d := range []time.Duration{-time.Second, time.Microsecond, 25 * time.Hour} {
+			_, err := w.holder("a", lease.NewSystemClock()).Acquire(t.Context(), aKey, holder.WithAtLeast(d))
+			wantCode(t, d.String(), err, lease.CodeInvalid)
+		}
+	})
+}

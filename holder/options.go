@@ -1,0 +1,73 @@
+package holder
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// AcquireOption configures [Holder.Acquire] and [Holder.Await]. It is a [RunOption], too.
+type AcquireOption func(*acquireOptions)
+
+func (o AcquireOption) apply(r *runner) { o(&r.acquire) }
+
+type acquireOptions struct {
+	notify  func(lease.HeldError)
+	atLeast time.Duration
+}
+
+// WithWaitObserver calls notify with who has the key while a call waits for it: once when that is
+// known, and again whenever the owner, the epoch or the position in the queue changes. The calls
+// come one at a time and block the waiting call. None comes after that has returned, or while
+// the work of [Holder.Run] runs.
+func WithWaitObserver(notify func(lease.HeldError)) AcquireOption {
+	return func(o *acquireOptions) { o.notify = notify }
+}
+
+// WithAtLeast keeps the key taken for at least d after the grant, even if the lease is released
+// or the process crashes. With [Holder.Acquire], it makes a job that several hosts start at about
+// the same time run once. [Holder.Await] and [Holder.Run] wait, so each caller gets its turn, at
+// least d after the previous one.
+//
+// d is whole milliseconds from 0 to 24 h, and at most the cluster's max-ttl-ms; otherwise the call
+// returns a [*lease.InvalidError]. The grant has a TTL of d if that is longer than [Config.TTL].
+// Renewals and fencing still use Config.TTL. Until d plus 1% has passed, [Lease.Release] and
+// [Holder.Shutdown] only end the lease locally, and leave it to expire at the store.
+func WithAtLeast(d time.Duration) AcquireOption {
+	return func(o *acquireOptions) { o.atLeast = d }
+}
+
+func (o acquireOptions) validate(key string) error {
+	faults := []error{lease.ValidateKey(key)}
+	if o.atLeast < 0 || o.atLeast > lease.MaxTTL || o.atLeast%time.Millisecond != 0 {
+		faults = append(faults, &lease.InvalidError{
+			Field: "at_least", Problem: fmt.Sprintf("is %v", o.atLeast),
+			Limit: fmt.Sprintf("whole milliseconds from 0 to %v", lease.MaxTTL),
+		})
+	}
+	return errors.Join(faults...)
+}
+
+// keepFor prevents a release at the store for d, plus 1% for clock drift. It is called when the
+// application gets the lease, so that a grant that nobody has used is released as usual.
+func (l *Lease) keepFor(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if d > 0 {
+		l.keepUntil = l.holder.clock.Monotonic() + d + d/100
+	}
+}
+
+// leaveToExpire completes the release of a lease that must stay at the store, and reports whether
+// l is one. The caller has ended l locally.
+func (l *Lease) leaveToExpire() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.keepUntil == 0 || l.holder.clock.Monotonic() >= l.keepUntil {
+		return false
+	}
+	l.noteEndedLocked()
+	return true
+}
