@@ -1,4 +1,4 @@
-import { type LeaseError } from './errors.js';
+import { LeaseError } from './errors.js';
 import { Limit } from './limit.js';
 import { type Request, type Transport } from './transport.js';
 /**
@@ -7,5 +7,7 @@ import { type Request, type Transport } from './transport.js';
  * granted: if it returns true, the request has a new ID and is sent again.
  */
 export declare function call<T>(transport: Transport, request: Request<T>, limit: Limit, renew?: () => boolean): Promise<T>;
+/** Like `call`, for an acquire. It also retries rejections that have a retry delay. */
+export declare function pacedCall<T>(transport: Transport, request: Request<T>, limit: Limit, renew?: () => boolean): Promise<T>;
 /** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
 export declare function keepUnknown(request: Request<unknown>, refusal: LeaseError): LeaseError;

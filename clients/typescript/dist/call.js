@@ -1,4 +1,4 @@
-import { InvalidError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError, isUnserved } from './errors.js';
+import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError, isUnserved } from './errors.js';
 import { Limit, settled } from './limit.js';
 import { backoff, minAttemptMs } from './retry.js';
 import { unanswered } from './transport.js';
@@ -20,6 +20,22 @@ export async function call(transport, request, limit, renew) {
                 throw error;
             }
             request.unknown = undefined;
+        }
+    }
+}
+/** Like `call`, for an acquire. It also retries rejections that have a retry delay. */
+export async function pacedCall(transport, request, limit, renew) {
+    for (let retried = false;; retried = true) {
+        const [outcome] = await Promise.allSettled([call(transport, request, limit, renew)]);
+        if (retried && (outcome.status === 'fulfilled' || outcome.reason instanceof HeldError)) {
+            transport.pacer.admitted();
+        }
+        if (outcome.status === 'fulfilled') {
+            return outcome.value;
+        }
+        const rejection = outcome.reason instanceof OutcomeUnknownError ? outcome.reason.cause : outcome.reason;
+        if (!(rejection instanceof LeaseError && rejection.retryAfterMs > 0 && await transport.pacer.wait(rejection, limit.signal))) {
+            throw outcome.reason;
         }
     }
 }

@@ -9,6 +9,7 @@ export declare function checkClusterId(id: unknown): string;
 export declare function checkEpoch(epoch: unknown): string;
 /** Returns a whole number of milliseconds. */
 export declare function checkMs(field: string, value: unknown, least: number, most: number): number;
+export declare const maxTTLMs = 86400000;
 export declare function checkTTL(ttlMs: unknown): number;
 /** Returns how long something may take: what timers can do, or Infinity. */
 export declare function checkTimeout(field: string, value: unknown): number;

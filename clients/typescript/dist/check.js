@@ -59,8 +59,9 @@ export function checkMs(field, value, least, most) {
     }
     return value;
 }
+export const maxTTLMs = 86_400_000;
 export function checkTTL(ttlMs) {
-    return checkMs('ttlMs', ttlMs, 100, 86_400_000);
+    return checkMs('ttlMs', ttlMs, 100, maxTTLMs);
 }
 /** Returns how long something may take: what timers can do, or Infinity. */
 export function checkTimeout(field, value) {

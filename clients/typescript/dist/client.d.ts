@@ -12,8 +12,9 @@ export interface ClientOptions {
      */
     onClusterError?: (error: WrongClusterError | RolledBackError, endpoint: string) => void;
     /**
-     * Receives a warning when no node has served a request for about 5 s, or a node belongs to another or a
-     * rolled-back cluster. Warnings are repeated rarely. By default they go to stderr, or the browser's console.
+     * Receives a warning when no node has served a request for about 5 s, a node belongs to another or a
+     * rolled-back cluster, a renewal is rejected, or a lease is fenced or lost.
+     * Warnings are repeated rarely. By default they go to stderr, or the browser's console.
      */
     onWarning?: (message: string) => void;
     /** How long a call may take, with all its tries; 10 s by default. */
@@ -31,6 +32,10 @@ export interface AcquireOptions extends CallOptions {
     owner: string;
     /** How long the lease lasts without a renewal: 100 to 86,400,000. */
     ttlMs: number;
+    /** Lengthens the grant to this time, if that is more than `ttlMs`: at most 86,400,000. */
+    atLeastMs?: number;
+    /** Retry `EXHAUSTED` errors that have a retry delay, until the timeout. A wait always retries them. */
+    retryExhausted?: boolean;
     /**
      * Names the attempt, so that another call with it is the same attempt: 1 to 64 bytes. It is a
      * secret: who knows it can take the lease. The tries of one call always have the same.

@@ -1,5 +1,5 @@
-import { call, keepUnknown } from './call.js';
-import { checkAttributes, checkClusterId, checkEpoch, checkKey, checkNames, checkOwner, checkTTL, checkText, checkTimeout } from './check.js';
+import { call, keepUnknown, pacedCall } from './call.js';
+import { checkAttributes, checkClusterId, checkEpoch, checkKey, checkMs, checkNames, checkOwner, checkTTL, checkText, checkTimeout, maxTTLMs } from './check.js';
 import { systemClock } from './clock.js';
 import * as convert from './convert.js';
 import { InvalidError, LeaseError } from './errors.js';
@@ -44,12 +44,14 @@ export class Client {
      * followed a restore, this is a new signal.
      */
     get rolledBack() { return this.#transport.identity.rolledBack; }
+    /** @internal */
+    get warnings() { return this.#transport.warnings; }
     /** Acquires a key. If it is held, throws a {@link HeldError}, or waits in line with `waitMs`. */
     async acquire(options) {
-        checkNames(options, ['key', 'owner', 'ttlMs', 'requestId', 'attributes', 'waitMs', 'onWaiting', ...callOptions]);
-        const { requestId, attributes = {}, waitMs = 0, onWaiting = () => { }, signal } = options;
+        checkNames(options, ['key', 'owner', 'ttlMs', 'atLeastMs', 'retryExhausted', 'requestId', 'attributes', 'waitMs', 'onWaiting', ...callOptions]);
+        const { requestId, ttlMs, atLeastMs = 0, attributes = {}, waitMs = 0, onWaiting = () => { }, signal } = options;
         const body = {
-            key: checkKey(options.key), owner: checkOwner(options.owner), ttl_ms: checkTTL(options.ttlMs),
+            key: checkKey(options.key), owner: checkOwner(options.owner), ttl_ms: Math.max(checkTTL(ttlMs), checkMs('atLeastMs', atLeastMs, 0, maxTTLMs)),
             request_id: requestId === undefined ? newRequestId() : checkText('requestId', requestId, 64), attributes: checkAttributes(attributes),
         };
         const request = { ...this.#change('acquire', body), read: convert.answer };
@@ -61,12 +63,12 @@ export class Client {
             return requestId === undefined;
         };
         if (checkTimeout('waitMs', waitMs) > 0) {
-            const granted = await new Wait(this.#transport, request, { waitMs, onWaiting, signal, renew }).run();
+            const granted = await new Wait(this.#transport, request, { ttlMs, waitMs, onWaiting, signal, renew }).run();
             if (granted) {
                 return granted;
             }
         }
-        return this.#call(request, options, renew);
+        return this.#call(request, options, renew, options.retryExhausted && waitMs === 0 ? pacedCall : call);
     }
     /** Renews a lease: it then lasts `ttlMs` from now. */
     renew(options) {
@@ -175,10 +177,10 @@ export class Client {
     #read(operation, path, query, options, read) {
         return this.#call({ operation, path: `${path}${queryOf(query)}`, mutates: false, read }, options);
     }
-    async #call(request, options, renew) {
+    async #call(request, options, renew, send = call) {
         const limit = new Limit(checkTimeout('timeoutMs', options.timeoutMs ?? this.#timeoutMs), options.signal);
         try {
-            return await call(this.#transport, request, limit, renew);
+            return await send(this.#transport, request, limit, renew);
         }
         finally {
             limit.end();

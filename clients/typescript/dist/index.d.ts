@@ -4,7 +4,7 @@
  * @module
  */
 export { Client, type AcquireOptions, type ClientOptions, type ListOptions, type WatchOptions } from './client.js';
-export { Holder, type HolderOptions, type WaitForOptions, type Work } from './holder.js';
+export { Holder, type HolderOptions, type HoldOptions, type RunOptions, type WaitForOptions, type Work } from './holder.js';
 export type { Lease } from './lease.js';
 export type { Clock } from './clock.js';
 export type { Fetch } from './transport.js';

@@ -7,7 +7,7 @@ export declare class Timing {
     deadline(end: number): number;
     /** How long a renewal lets the holder work, and so the timeout of its request. */
     get window(): number;
-    /** The time between renewals that succeed. */
+    /** The time between rounds of renewals. */
     get interval(): number;
     /**
      * How much time there is to save a lease: until its deadline; after that until its end, since a
@@ -16,6 +16,10 @@ export declare class Timing {
     left(end: number, now: number): number;
     /** The time from a renewal without a response to the next. Waiting would limit the tolerable latency to half of the window. */
     get overlap(): number;
+    /** The interval with the most jitter. */
+    get maxInterval(): number;
+    /** The shortest pause after a failed bulk request. */
+    get bulkPause(): number;
     /** The time between a renewal that failed and the next. */
     pause(left: number): number;
     /** How long to try to release a lease: as long as something is left of it, and at least once. */

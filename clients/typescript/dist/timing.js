@@ -12,7 +12,7 @@ export class Timing {
     deadline(end) { return end - this.marginMs; }
     /** How long a renewal lets the holder work, and so the timeout of its request. */
     get window() { return this.ttlMs - this.marginMs; }
-    /** The time between renewals that succeed. */
+    /** The time between rounds of renewals. */
     get interval() { return Math.min(this.ttlMs / 3, this.window / 2); }
     /**
      * How much time there is to save a lease: until its deadline; after that until its end, since a
@@ -25,7 +25,11 @@ export class Timing {
         return end > now ? end - now : this.window;
     }
     /** The time from a renewal without a response to the next. Waiting would limit the tolerable latency to half of the window. */
-    get overlap() { return this.interval / 2; }
+    get overlap() { return this.maxInterval / 2; }
+    /** The interval with the most jitter. */
+    get maxInterval() { return this.interval + this.interval / 10; }
+    /** The shortest pause after a failed bulk request. */
+    get bulkPause() { return Math.min(this.interval / 8, 1000); }
     /** The time between a renewal that failed and the next. */
     pause(left) { return Math.max(Math.min(left / 8, 1000), Math.min(20, this.window / 32)); }
     /** How long to try to release a lease: as long as something is left of it, and at least once. */

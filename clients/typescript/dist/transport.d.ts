@@ -3,6 +3,7 @@ import { Fields } from './convert.js';
 import { Endpoints } from './endpoints.js';
 import { LeaseError, WrongClusterError, type RolledBackError } from './errors.js';
 import { type Identity } from './identity.js';
+import { Pacer } from './pacer.js';
 import { HedgePolicy } from './retry.js';
 import { Warnings } from './warnings.js';
 /** The `fetch` of the platform, or one that does the same. */
@@ -48,6 +49,7 @@ export declare class Transport {
     readonly endpoints: Endpoints;
     readonly warnings: Warnings;
     readonly hedges: HedgePolicy;
+    readonly pacer: Pacer;
     constructor(endpoints: readonly string[], options: TransportOptions);
     /** Records that `node` has served an attempt. */
     served(node: string): void;

@@ -3,6 +3,7 @@ import { Endpoints } from './endpoints.js';
 import { LeaseError, OutcomeUnknownError, UnavailableError, WrongClusterError } from './errors.js';
 import { clusterIdHeader } from './identity.js';
 import { unlessAborted } from './limit.js';
+import { Pacer } from './pacer.js';
 import { HedgePolicy } from './retry.js';
 import { Warnings } from './warnings.js';
 /** Transport sends single attempts, and holds the state that calls, waits and watches share. */
@@ -12,6 +13,7 @@ export class Transport {
     endpoints;
     warnings;
     hedges = new HedgePolicy();
+    pacer = new Pacer();
     #onClusterError;
     #fetch;
     #token;

@@ -2,6 +2,8 @@ import { HeldError } from './errors.js';
 import { type Request, type Transport } from './transport.js';
 import type { Answer } from './types.js';
 interface WaitOptions {
+    /** How long the caller can use a grant. The request may ask for more. */
+    ttlMs: number;
     waitMs: number;
     onWaiting: (held: HeldError) => void;
     signal?: AbortSignal | undefined;

@@ -1,7 +1,7 @@
 import { keepUnknown } from './call.js';
 import { HeldError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
 import { Limit, onAbort } from './limit.js';
-import { backoff, pollHedgeMs, requestedPause } from './retry.js';
+import { backoff, pollHedgeMs } from './retry.js';
 import { unanswered } from './transport.js';
 /** When the second poll is sent: the cluster answers the first one then, and says who has the key. */
 const secondPollMs = 10;
@@ -39,6 +39,8 @@ export class Wait {
     #failures = 0;
     /** A quota was exceeded for which waiting does not help. */
     #overQuota = false;
+    /** No poll has been admitted since the latest rejection with a retry delay. */
+    #paced = false;
     #held;
     #latest;
     constructor(transport, request, options) {
@@ -72,7 +74,6 @@ export class Wait {
             this.#polls.abort(new Error('the wait is over'));
         }
     }
-    get #ttlMs() { return this.#request.body['ttl_ms']; }
     get #leftMs() { return this.#overQuota ? 0 : this.#began + this.#options.waitMs - performance.now(); }
     #schedule(ms) {
         clearTimeout(this.#timer);
@@ -80,7 +81,7 @@ export class Wait {
     }
     /** Sends the next poll, if there is time for one. */
     #next() {
-        const ms = Math.floor(Math.min(this.#sent === 0 ? firstPollMs : maxPollMs, this.#ttlMs / 4, this.#leftMs));
+        const ms = Math.floor(Math.min(this.#sent === 0 ? firstPollMs : maxPollMs, this.#options.ttlMs / 4, this.#leftMs));
         if (ms <= 0 || (this.#sent > 0 && ms < minPollMs)) {
             this.#endIfOver();
             return;
@@ -93,7 +94,7 @@ export class Wait {
         const began = performance.now();
         const waited = Math.min(maxWaitedMs, Math.floor(began - this.#began));
         const request = { ...this.#request, body: { ...this.#request.body, wait_ms: ms, waited_ms: waited } };
-        const limit = new Limit(ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#ttlMs)), this.#polls.signal);
+        const limit = new Limit(ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs)), this.#polls.signal);
         const { hedges } = this.#transport;
         const deliver = (outcome) => this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });
         // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may carry the grant.
@@ -119,6 +120,10 @@ export class Wait {
             }
             else {
                 this.#transport.served(poll.node);
+            }
+            if (this.#paced && (outcome instanceof HeldError || !(outcome instanceof LeaseError))) {
+                this.#paced = false;
+                this.#transport.pacer.admitted();
             }
             if (outcome instanceof LeaseError) {
                 this.#failed(outcome, poll);
@@ -171,13 +176,24 @@ export class Wait {
             return; // a newer one is there
         }
         if (error.retryAfterMs > 0) {
-            this.#schedule(Math.max(0, Math.min(requestedPause(error), this.#leftMs)));
+            void this.#pace(error);
         }
         else if (this.#failures > 0) {
             this.#schedule(backoff(this.#failures - 1));
         }
         else if (poll.early) {
             this.#schedule(secondPollMs);
+        }
+    }
+    async #pace(rejection) {
+        clearTimeout(this.#timer);
+        this.#paced = true;
+        const sent = this.#sent;
+        const limit = new Limit(Math.max(0, this.#leftMs), this.#polls.signal);
+        await this.#transport.pacer.wait(rejection, limit.signal);
+        limit.end();
+        if (this.#settle && this.#sent === sent) {
+            this.#next();
         }
     }
     #tell(held) {

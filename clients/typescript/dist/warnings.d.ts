@@ -1,4 +1,4 @@
-import type { LeaseError } from './errors.js';
+import type { FencedError, LeaseError } from './errors.js';
 /** Warnings reports failures that would otherwise be retried silently. It has no timer. */
 export declare class Warnings {
     #private;
@@ -7,4 +7,6 @@ export declare class Warnings {
     failed(node: string, error: LeaseError): void;
     /** Reports another cluster or a rollback. Both need an operator, even if other endpoints serve. */
     rejected(node: string, error: LeaseError): void;
+    fenced(fence: FencedError): void;
+    renewalRejected(key: string, error: LeaseError): void;
 }

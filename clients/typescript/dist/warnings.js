@@ -3,10 +3,13 @@ const firstWarningMs = 5000;
 const maxRepeatMs = 600_000;
 /** Failures that are further apart belong to different outages. */
 const outageMemoryMs = 60_000;
+/** An outage affects all leases at once. One warning of each kind in this time is enough. */
+const leaseRepeatMs = 10_000;
+const maxQueuedChars = 65_536;
 /** Warnings reports failures that would otherwise be retried silently. It has no timer. */
 export class Warnings {
     #warn;
-    #rejectedAt = new Map();
+    #warnedAt = new Map();
     #outage;
     constructor(warn = defaultOutput()) {
         this.#warn = (message) => queueMicrotask(() => warn(message)); // an exception there must not change an outcome
@@ -26,29 +29,42 @@ export class Warnings {
     }
     /** Reports another cluster or a rollback. Both need an operator, even if other endpoints serve. */
     rejected(node, error) {
+        this.#limited(error.reason, maxRepeatMs, `cannot use the cluster at ${node}: ${error.message}`);
+    }
+    fenced(fence) {
+        this.#limited(fence.fenceReason, leaseRepeatMs, fence.message + (fence.cause instanceof Error ? `. Latest error: ${fence.cause.message}` : ''));
+    }
+    renewalRejected(key, error) {
+        this.#limited('renewal', leaseRepeatMs, `cannot renew ${JSON.stringify(key)}; retrying: ${error.message}`);
+    }
+    #limited(kind, repeatMs, message) {
         const now = performance.now();
-        if (now - (this.#rejectedAt.get(error.reason) ?? -Infinity) >= maxRepeatMs) {
-            this.#rejectedAt.set(error.reason, now);
-            this.#warn(`cannot use the cluster at ${node}: ${error.message}`);
+        if (now - (this.#warnedAt.get(kind) ?? -Infinity) >= repeatMs) {
+            this.#warnedAt.set(kind, now);
+            this.#warn(message);
         }
     }
 }
 /**
  * In Node.js the console can block the event loop, and with it fencing, for example at a paused
- * terminal. So this writes from the thread pool, and drops warnings while a write is pending.
+ * terminal. So this writes from the thread pool, and drops warnings when its queue is full.
  */
 function defaultOutput() {
     const { process } = globalThis;
-    let writing = false;
+    let written = Promise.resolve();
+    let queuedChars = 0;
     return (message) => {
         const fs = process?.getBuiltinModule?.('node:fs');
         const fd = process?.stderr?.fd;
         if (!fs || fd === undefined) {
             console.warn(`leasenode: ${message}`);
         }
-        else if (!writing) {
-            writing = true;
-            fs.write(fd, `leasenode: ${message}\n`, () => { writing = false; });
+        else if (queuedChars < maxQueuedChars) {
+            queuedChars += message.length;
+            written = written.then(async () => {
+                await new Promise((done) => { fs.write(fd, `leasenode: ${message}\n`, done); });
+                queuedChars -= message.length;
+            });
         }
     };
 }

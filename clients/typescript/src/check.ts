@@ -70,8 +70,10 @@ export function checkMs(field: string, value: unknown, least: number, most: numb
   return value;
 }
 
+export const maxTTLMs = 86_400_000;
+
 export function checkTTL(ttlMs: unknown): number {
-  return checkMs('ttlMs', ttlMs, 100, 86_400_000);
+  return checkMs('ttlMs', ttlMs, 100, maxTTLMs);
 }
 
 /** Returns how long something may take: what timers can do, or Infinity. */

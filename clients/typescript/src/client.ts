@@ -1,5 +1,5 @@
-import { call, keepUnknown } from './call.js';
-import { checkAttributes, checkClusterId, checkEpoch, checkKey, checkNames, checkOwner, checkTTL, checkText, checkTimeout } from './check.js';
+import { call, keepUnknown, pacedCall } from './call.js';
+import { checkAttributes, checkClusterId, checkEpoch, checkKey, checkMs, checkNames, checkOwner, checkTTL, checkText, checkTimeout, maxTTLMs } from './check.js';
 import { systemClock, type Clock } from './clock.js';
 import * as convert from './convert.js';
 import { InvalidError, LeaseError, type HeldError, type RolledBackError, type WrongClusterError } from './errors.js';
@@ -8,6 +8,7 @@ import { Limit } from './limit.js';
 import { Transport, type Fetch, type Request } from './transport.js';
 import type { Answer, CallOptions, HistoryEntry, LeaseName, LeaseRecord, Page, RenewBatchOptions, Waiter, WatchMessage } from './types.js';
 import { Wait } from './wait.js';
+import type { Warnings } from './warnings.js';
 import { watch } from './watch.js';
 
 /** Options of a {@link Client}. */
@@ -20,8 +21,9 @@ export interface ClientOptions {
    */
   onClusterError?: (error: WrongClusterError | RolledBackError, endpoint: string) => void;
   /**
-   * Receives a warning when no node has served a request for about 5 s, or a node belongs to another or a
-   * rolled-back cluster. Warnings are repeated rarely. By default they go to stderr, or the browser's console.
+   * Receives a warning when no node has served a request for about 5 s, a node belongs to another or a
+   * rolled-back cluster, a renewal is rejected, or a lease is fenced or lost.
+   * Warnings are repeated rarely. By default they go to stderr, or the browser's console.
    */
   onWarning?: (message: string) => void;
   /** How long a call may take, with all its tries; 10 s by default. */
@@ -40,6 +42,10 @@ export interface AcquireOptions extends CallOptions {
   owner: string;
   /** How long the lease lasts without a renewal: 100 to 86,400,000. */
   ttlMs: number;
+  /** Lengthens the grant to this time, if that is more than `ttlMs`: at most 86,400,000. */
+  atLeastMs?: number;
+  /** Retry `EXHAUSTED` errors that have a retry delay, until the timeout. A wait always retries them. */
+  retryExhausted?: boolean;
   /**
    * Names the attempt, so that another call with it is the same attempt: 1 to 64 bytes. It is a
    * secret: who knows it can take the lease. The tries of one call always have the same.
@@ -123,12 +129,15 @@ export class Client {
    */
   get rolledBack(): AbortSignal { return this.#transport.identity.rolledBack; }
 
+  /** @internal */
+  get warnings(): Warnings { return this.#transport.warnings; }
+
   /** Acquires a key. If it is held, throws a {@link HeldError}, or waits in line with `waitMs`. */
   async acquire(options: AcquireOptions): Promise<Answer> {
-    checkNames(options, ['key', 'owner', 'ttlMs', 'requestId', 'attributes', 'waitMs', 'onWaiting', ...callOptions]);
-    const { requestId, attributes = {}, waitMs = 0, onWaiting = () => {}, signal } = options;
+    checkNames(options, ['key', 'owner', 'ttlMs', 'atLeastMs', 'retryExhausted', 'requestId', 'attributes', 'waitMs', 'onWaiting', ...callOptions]);
+    const { requestId, ttlMs, atLeastMs = 0, attributes = {}, waitMs = 0, onWaiting = () => {}, signal } = options;
     const body = {
-      key: checkKey(options.key), owner: checkOwner(options.owner), ttl_ms: checkTTL(options.ttlMs),
+      key: checkKey(options.key), owner: checkOwner(options.owner), ttl_ms: Math.max(checkTTL(ttlMs), checkMs('atLeastMs', atLeastMs, 0, maxTTLMs)),
       request_id: requestId === undefined ? newRequestId() : checkText('requestId', requestId, 64), attributes: checkAttributes(attributes),
     };
     const request = { ...this.#change('acquire', body), read: convert.answer };
@@ -140,12 +149,12 @@ export class Client {
       return requestId === undefined;
     };
     if (checkTimeout('waitMs', waitMs) > 0) {
-      const granted = await new Wait(this.#transport, request, { waitMs, onWaiting, signal, renew }).run();
+      const granted = await new Wait(this.#transport, request, { ttlMs, waitMs, onWaiting, signal, renew }).run();
       if (granted) {
         return granted;
       }
     }
-    return this.#call(request, options, renew);
+    return this.#call(request, options, renew, options.retryExhausted && waitMs === 0 ? pacedCall : call);
   }
 
   /** Renews a lease: it then lasts `ttlMs` from now. */
@@ -269,10 +278,10 @@ export class Client {
     return this.#call({ operation, path: `${path}${queryOf(query)}`, mutates: false, read }, options);
   }
 
-  async #call<T>(request: Request<T>, options: CallOptions, renew?: () => boolean): Promise<T> {
+  async #call<T>(request: Request<T>, options: CallOptions, renew?: () => boolean, send = call): Promise<T> {
     const limit = new Limit(checkTimeout('timeoutMs', options.timeoutMs ?? this.#timeoutMs), options.signal);
     try {
-      return await call(this.#transport, request, limit, renew);
+      return await send(this.#transport, request, limit, renew);
     } finally {
       limit.end();
     }

@@ -1,9 +1,11 @@
 import { checkAttributes, checkNames, checkOwner, checkTTL, checkTimeout } from './check.js';
 import type { Client } from './client.js';
-import { FencedError, InvalidError, LostError, RolledBackError, UnavailableError, type HeldError, type LeaseError } from './errors.js';
-import { Session, renewAll, type Lease, type SessionHost } from './lease.js';
+import { FencedError, InvalidError, LostError, RolledBackError, UnavailableError, isUnserved, type HeldError, type LeaseError } from './errors.js';
+import type { Lease } from './lease.js';
 import { Limit, settled, sleep } from './limit.js';
 import { backoff } from './retry.js';
+import { Schedule } from './schedule.js';
+import { Session, renewAll, type SessionHost } from './session.js';
 import { Timing } from './timing.js';
 import type { CallOptions } from './types.js';
 
@@ -25,8 +27,17 @@ export interface HolderOptions {
   onRenewalError?: (error: LeaseError, leases: Lease[]) => void;
 }
 
+/** Options of every call that acquires a key. */
+export interface HoldOptions {
+  /**
+   * Keeps the key taken for at least this long after the grant, even if this process releases it or crashes:
+   * at most the cluster's maximum TTL. An earlier release or shutdown only stops the renewals, and the lease expires.
+   */
+  atLeastMs?: number;
+}
+
 /** Options of a wait for a key. */
-export interface WaitForOptions {
+export interface WaitForOptions extends HoldOptions {
   /** Ends the wait, or the work. */
   signal?: AbortSignal;
   /** How long to wait; without an end by default. */
@@ -35,14 +46,22 @@ export interface WaitForOptions {
   onWaiting?: (held: HeldError) => void;
 }
 
+/** Options of {@link Holder.run}. */
+export interface RunOptions extends WaitForOptions {
+  /**
+   * Run the work again after a fence, once it has returned: at the same epoch if a renewal resumes the
+   * lease, and otherwise after another wait for the key. The result or error of the fenced work is discarded.
+   */
+  reacquire?: boolean;
+}
+
 /** What {@link Holder.run} runs while it holds a lease. */
 export type Work<T> = (signal: AbortSignal, lease: Lease) => T | Promise<T>;
 
 /** How long it may take to give a lease back after its work. */
 const releaseMs = 3000;
-/** Timers stand still while a machine sleeps: the clock is looked at this often. */
-const maxSleepMs = 1000;
 const maxBatch = 1000;
+const waitOptions = ['signal', 'waitMs', 'onWaiting', 'atLeastMs'] as const;
 
 /**
  * A holder owns keys: it renews its leases, and knows by its own clock when this process has to
@@ -52,14 +71,15 @@ export class Holder {
   readonly #client: Client;
   readonly #options: HolderOptions;
   readonly #host: SessionHost;
-  readonly #sessions = new Set<Session>();
+  readonly #schedule: Schedule;
   /** The works of `run`, by their leases. */
   readonly #runs = new Map<Lease, Promise<unknown>>();
   /** Ends the works of `run`, and what waits for a key. */
   readonly #stopping = new AbortController();
   readonly #closing = new AbortController();
-  #timer: ReturnType<typeof setTimeout> | undefined;
-  #wakesAt = Infinity;
+  /** Open acquires. Each releases a grant that arrives during a shutdown. */
+  readonly #acquires = new Set<Promise<unknown>>();
+  #shutdown: Promise<Lease[]> | undefined;
 
   constructor(client: Client, options: HolderOptions) {
     checkNames(options, ['owner', 'ttlMs', 'marginMs', 'attributes', 'onRenewalError']);
@@ -71,18 +91,96 @@ export class Holder {
     }
     this.#client = client;
     this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
-    this.#host = { client, timing: new Timing(ttlMs, marginMs), wake: (s) => this.#wake(s), ended: (s) => this.#sessions.delete(s) };
+    const timing = new Timing(ttlMs, marginMs);
+    this.#schedule = new Schedule(client.clock, timing, (due) => this.#renew(due));
+    this.#host = { client, timing, wake: (s) => this.#schedule.wake(s), ended: (s) => this.#schedule.remove(s) };
   }
 
-  /** Acquires a key, or throws a HeldError at once if it is held, also if this holder has it. */
-  async acquire(key: string, options: CallOptions = {}): Promise<Lease> {
-    checkNames(options, ['signal', 'timeoutMs']);
+  /** Acquires a key, or throws a HeldError at once if it is held, also if this holder has it. It retries overload rejections until its timeout. */
+  async acquire(key: string, options: CallOptions & HoldOptions = {}): Promise<Lease> {
+    checkNames(options, ['signal', 'timeoutMs', 'atLeastMs']);
     return this.#acquire(key, options);
   }
 
   /** Waits in line for a key, first come, first served, and acquires it. */
   async waitFor(key: string, options: WaitForOptions = {}): Promise<Lease> {
-    checkNames(options, ['signal', 'waitMs', 'onWaiting']);
+    checkNames(options, waitOptions);
+    return this.#waitFor(key, options);
+  }
+
+  /**
+   * Waits for a key, runs `work` as its owner, and releases the key when that has ended: leader
+   * election in one call. The signal that `work` gets is aborted when the lease is not held any more,
+   * and with `options.signal`. Then it has to stop soon: the margin is all the time there is.
+   *
+   * Returns what `work` returns, if the lease was held to the end. Otherwise it throws the
+   * FencedError, with what `work` has thrown as its cause. To continue, set `reacquire`. After a rollback
+   * it waits until a restore has replaced the cluster.
+   */
+  async run<T>(key: string, work: Work<T>, options: RunOptions = {}): Promise<T> {
+    if (typeof work !== 'function') {
+      throw new InvalidError('work', `is of type ${typeof work}`, 'a function');
+    }
+    checkNames(options, [...waitOptions, 'reacquire']);
+    const { reacquire = false, ...wait } = options;
+    const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
+    try {
+      for (;;) {
+        const lease = await this.#campaign(key, wait);
+        const run = hold(lease, work, { stop: limit.signal, resume: reacquire });
+        this.#runs.set(lease, run);
+        const outcome = await run.finally(() => this.#runs.delete(lease));
+        if (!(outcome instanceof FencedError)) {
+          return outcome.value;
+        }
+        if (!reacquire || limit.signal.aborted) {
+          throw outcome;
+        }
+      }
+    } finally {
+      limit.end();
+    }
+  }
+
+  /**
+   * Ends the works of `run` and waits for them, releases all leases, and closes the holder. Returns
+   * those that the cluster may still have, since it could not be reached in time: they run out.
+   * A second call returns the result of the first.
+   */
+  async shutdown(options: CallOptions = {}): Promise<Lease[]> {
+    checkNames(options, ['signal', 'timeoutMs']);
+    const timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? 10_000);
+    this.#shutdown ??= this.#drain(new Limit(timeoutMs, options.signal));
+    return this.#shutdown;
+  }
+
+  /** Closes the holder and releases nothing: others wait until the leases are over. */
+  close(): void {
+    this.#stopping.abort(new UnavailableError('the holder is closed'));
+    this.#closing.abort(new UnavailableError('the holder is closed'));
+    for (const session of this.#schedule.sessions) {
+      session.stop('holder_closed', 'closed');
+    }
+  }
+
+  async #drain(limit: Limit): Promise<Lease[]> {
+    this.#stopping.abort(new UnavailableError('the holder is shutting down'));
+    const leases = [...this.#schedule.sessions];
+    const kept = new Set(leases.filter((lease) => lease.kept));
+    // A work that does not end still acts for its key: that is not released.
+    const idle = leases.filter((lease) => !this.#runs.has(lease));
+    idle.forEach((lease) => lease.stop('lease_released', 'released'));
+    const released = batches(idle.filter((lease) => !kept.has(lease))).map((batch) => this.#release(batch, limit));
+    try {
+      await settled(Promise.allSettled([...released, ...this.#runs.values(), ...this.#acquires]), limit.signal);
+      return leases.filter((lease) => !lease.ended && !kept.has(lease));
+    } finally {
+      limit.end();
+      this.close();
+    }
+  }
+
+  async #waitFor(key: string, options: WaitForOptions): Promise<Session> {
     for (;;) {
       try {
         return await this.#acquire(key, { waitMs: Infinity, ...options });
@@ -94,66 +192,13 @@ export class Holder {
     }
   }
 
-  /**
-   * Waits for a key, runs `work` as its owner, and releases the key when that has ended: leader
-   * election in one call. The signal that `work` gets is aborted when the lease is not held any more,
-   * and with `options.signal`. Then it has to stop soon: the margin is all the time there is.
-   *
-   * Returns what `work` returns, if the lease was held to the end. Otherwise it throws the
-   * FencedError, with what `work` has thrown as its cause. To go on, call it again. After a rollback
-   * it waits until a restore has replaced the cluster.
-   */
-  async run<T>(key: string, work: Work<T>, options: WaitForOptions = {}): Promise<T> {
-    if (typeof work !== 'function') {
-      throw new InvalidError('work', `is of type ${typeof work}`, 'a function');
-    }
-    const lease = await this.#campaign(key, options);
-    const run = this.#work(lease, work, options.signal);
-    this.#runs.set(lease, run);
-    try {
-      return await run;
-    } finally {
-      this.#runs.delete(lease);
-    }
-  }
-
-  /**
-   * Ends the works of `run` and waits for them, releases all leases, and closes the holder. Returns
-   * those that the cluster may still have, since it could not be reached in time: they run out.
-   */
-  async shutdown(options: CallOptions = {}): Promise<Lease[]> {
-    checkNames(options, ['signal', 'timeoutMs']);
-    const limit = new Limit(checkTimeout('timeoutMs', options.timeoutMs ?? 10_000), options.signal);
-    this.#stopping.abort(new UnavailableError('the holder is shutting down'));
-    const leases = [...this.#sessions];
-    // A work that does not end still acts for its key: that is not released.
-    const released = batches(leases.filter((lease) => !this.#runs.has(lease))).map((batch) => this.#release(batch, limit));
-    try {
-      await settled(Promise.allSettled([...released, ...this.#runs.values()]), limit.signal);
-      return leases.filter((lease) => !lease.ended);
-    } finally {
-      limit.end();
-      this.close();
-    }
-  }
-
-  /** Closes the holder and releases nothing: others wait until the leases are over. */
-  close(): void {
-    this.#stopping.abort(new UnavailableError('the holder is closed'));
-    this.#closing.abort(new UnavailableError('the holder is closed'));
-    for (const session of this.#sessions) {
-      session.stop('holder_closed', 'closed');
-    }
-    clearTimeout(this.#timer);
-  }
-
   /** Like `waitFor`, but keeps waiting while the cluster is rolled back. */
-  async #campaign(key: string, options: WaitForOptions): Promise<Lease> {
+  async #campaign(key: string, options: WaitForOptions): Promise<Session> {
     const limit = new Limit(checkTimeout('waitMs', options.waitMs ?? Infinity), options.signal, this.#stopping.signal);
     try {
       for (let rest = options, failures = 0; ; rest = { ...options, waitMs: limit.leftMs }) {
         try {
-          return await this.waitFor(key, rest);
+          return await this.#waitFor(key, rest);
         } catch (error) {
           if (!(error instanceof RolledBackError) || !(await sleep(backoff(failures++), limit.signal))) {
             throw error;
@@ -165,15 +210,21 @@ export class Holder {
     }
   }
 
-  async #acquire(key: string, options: CallOptions & WaitForOptions): Promise<Session> {
+  #acquire(key: string, options: CallOptions & WaitForOptions): Promise<Session> {
+    const acquire = this.#open(key, options).finally(() => this.#acquires.delete(acquire));
+    this.#acquires.add(acquire);
+    return acquire;
+  }
+
+  async #open(key: string, options: CallOptions & WaitForOptions): Promise<Session> {
     const limit = new Limit(Infinity, options.signal, this.#stopping.signal);
     try {
       const { owner, ttlMs, attributes = {} } = this.#options;
-      const granted = await this.#client.acquire({ ...options, key, owner, ttlMs, attributes, signal: limit.signal });
+      const granted = await this.#client.acquire({ ...options, key, owner, ttlMs, attributes, retryExhausted: true, signal: limit.signal });
       const session = new Session(this.#host, granted);
       if (session.held && !this.#stopping.signal.aborted) {
-        this.#sessions.add(session);
-        this.#wake(session);
+        session.keepFor(options.atLeastMs ?? 0);
+        this.#schedule.add(session, granted.sentAt);
         return session;
       }
       await session.release({ timeoutMs: releaseMs }).catch(() => {}); // it runs out
@@ -183,73 +234,59 @@ export class Holder {
     }
   }
 
-  async #work<T>(lease: Lease, work: Work<T>, signal: AbortSignal | undefined): Promise<T> {
-    const held = lease.signal;
-    const limit = new Limit(Infinity, held, signal, this.#stopping.signal);
-    const [outcome] = await Promise.allSettled([(async () => work(limit.signal, lease))()]);
-    limit.end();
-    void lease.held; // aborts the signal if its timer is late
-    const fence = held.reason as FencedError | undefined;
-    await lease.release({ timeoutMs: releaseMs }).catch(() => {}); // it runs out
-    const thrown: unknown = outcome.status === 'rejected' ? outcome.reason : undefined;
-    if (fence && fence.fenceCause !== 'released') {
-      throw new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, thrown === fence ? fence.cause : thrown ?? fence.cause);
-    }
-    if (outcome.status === 'rejected') {
-      throw thrown;
-    }
-    return outcome.value;
-  }
-
-  /** Looks at the leases no later than the session has to be. */
-  #wake(session: Session): void {
-    if (this.#sessions.has(session) && session.wakeAt < this.#wakesAt) {
-      this.#sleepUntil(session.wakeAt);
-    }
-  }
-
-  #sleepUntil(at: number): void {
-    clearTimeout(this.#timer);
-    this.#wakesAt = at;
-    this.#timer = setTimeout(() => this.#look(), Math.ceil(Math.min(maxSleepMs, Math.max(0, at - this.#client.clock()))));
-  }
-
-  /** Fences the leases whose deadline has passed, and sends the renewals that are due. */
-  #look(): void {
-    const now = this.#client.clock();
-    const due: Session[] = [];
-    let next = Infinity;
-    for (const session of this.#sessions) {
-      session.fence();
-      if (session.isDue(now)) {
-        due.push(session);
-      } else {
-        next = Math.min(next, session.wakeAt);
-      }
-    }
-    this.#wakesAt = Infinity;
+  #renew(due: Session[]): void {
     for (const batch of batches(due)) {
       void renewAll(this.#host, batch, { signal: this.#closing.signal }, (error, failed) => this.#report(error, failed));
-    }
-    due.forEach((session) => { next = Math.min(next, session.wakeAt); });
-    if (this.#sessions.size > 0) {
-      this.#sleepUntil(next);
     }
   }
 
   #report(error: LeaseError, failed: Session[]): void {
-    const leases = failed.filter((session) => this.#sessions.has(session));
+    const leases = failed.filter((session) => this.#schedule.sessions.has(session));
     if (leases.length > 0) {
+      if (!isUnserved(error)) { // outages have their own warning
+        this.#client.warnings.renewalRejected(leases[0]!.key, error);
+      }
       this.#options.onRenewalError?.(error, leases);
     }
   }
 
   async #release(batch: Session[], limit: Limit): Promise<void> {
-    batch.forEach((session) => session.stop('lease_released', 'released'));
     await Promise.all(batch.map((session) => session.idle()));
     const outcomes = await this.#client.releaseBatch(batch.map((session) => session.name), { timeoutMs: Math.ceil(limit.leftMs), signal: limit.signal }).catch(() => []);
     outcomes.forEach((outcome, i) => batch[i]!.released(outcome));
   }
+}
+
+/** Runs `work`, with `resume` again whenever the lease is resumed, and releases the lease. */
+async function hold<T>(lease: Session, work: Work<T>, { stop, resume }: { stop: AbortSignal; resume: boolean }): Promise<{ value: T } | FencedError> {
+  try {
+    for (;;) {
+      const outcome = await workOnce(lease, work, stop);
+      if (!(outcome instanceof FencedError && resume && await lease.resumed(stop))) {
+        return outcome;
+      }
+    }
+  } finally {
+    await lease.release({ timeoutMs: releaseMs }).catch(() => {}); // it runs out
+  }
+}
+
+/** Returns the fence instead of throwing it, because `work` may throw that of another lease. */
+async function workOnce<T>(lease: Lease, work: Work<T>, stop: AbortSignal): Promise<{ value: T } | FencedError> {
+  const held = lease.signal;
+  const limit = new Limit(Infinity, held, stop);
+  const [outcome] = await Promise.allSettled([(async () => work(limit.signal, lease))()]);
+  limit.end();
+  void lease.held; // aborts the signal if its timer is late
+  const fence = held.reason as FencedError | undefined;
+  const thrown: unknown = outcome.status === 'rejected' ? outcome.reason : undefined;
+  if (fence && fence.fenceCause !== 'released') {
+    return new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, thrown === fence ? fence.cause : thrown ?? fence.cause);
+  }
+  if (outcome.status === 'rejected') {
+    throw thrown;
+  }
+  return outcome;
 }
 
 /** Splits a list into parts that fit into one request. */

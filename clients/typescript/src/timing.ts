@@ -11,7 +11,7 @@ export class Timing {
   /** How long a renewal lets the holder work, and so the timeout of its request. */
   get window(): number { return this.ttlMs - this.marginMs; }
 
-  /** The time between renewals that succeed. */
+  /** The time between rounds of renewals. */
   get interval(): number { return Math.min(this.ttlMs / 3, this.window / 2); }
 
   /**
@@ -26,7 +26,13 @@ export class Timing {
   }
 
   /** The time from a renewal without a response to the next. Waiting would limit the tolerable latency to half of the window. */
-  get overlap(): number { return this.interval / 2; }
+  get overlap(): number { return this.maxInterval / 2; }
+
+  /** The interval with the most jitter. */
+  get maxInterval(): number { return this.interval + this.interval / 10; }
+
+  /** The shortest pause after a failed bulk request. */
+  get bulkPause(): number { return Math.min(this.interval / 8, 1000); }
 
   /** The time between a renewal that failed and the next. */
   pause(left: number): number { return Math.max(Math.min(left / 8, 1000), Math.min(20, this.window / 32)); }

@@ -4,6 +4,7 @@ import { Endpoints } from './endpoints.js';
 import { LeaseError, OutcomeUnknownError, UnavailableError, WrongClusterError, type RolledBackError } from './errors.js';
 import { clusterIdHeader, type Identity } from './identity.js';
 import { unlessAborted } from './limit.js';
+import { Pacer } from './pacer.js';
 import { HedgePolicy } from './retry.js';
 import { Warnings } from './warnings.js';
 
@@ -53,6 +54,7 @@ export class Transport {
   readonly endpoints: Endpoints;
   readonly warnings: Warnings;
   readonly hedges = new HedgePolicy();
+  readonly pacer = new Pacer();
   readonly #onClusterError: TransportOptions['onClusterError'];
   readonly #fetch: Fetch;
   readonly #token: () => string | Promise<string>;

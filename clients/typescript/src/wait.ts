@@ -1,7 +1,7 @@
 import { keepUnknown } from './call.js';
 import { HeldError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, isUnserved } from './errors.js';
 import { Limit, onAbort } from './limit.js';
-import { backoff, pollHedgeMs, requestedPause } from './retry.js';
+import { backoff, pollHedgeMs } from './retry.js';
 import { unanswered, type Request, type Transport } from './transport.js';
 import type { Answer } from './types.js';
 
@@ -25,6 +25,8 @@ interface Poll {
 }
 
 interface WaitOptions {
+  /** How long the caller can use a grant. The request may ask for more. */
+  ttlMs: number;
   waitMs: number;
   onWaiting: (held: HeldError) => void;
   signal?: AbortSignal | undefined;
@@ -57,6 +59,8 @@ export class Wait {
   #failures = 0;
   /** A quota was exceeded for which waiting does not help. */
   #overQuota = false;
+  /** No poll has been admitted since the latest rejection with a retry delay. */
+  #paced = false;
   #held: HeldError | undefined;
   #latest: LeaseError | undefined;
 
@@ -91,7 +95,6 @@ export class Wait {
     }
   }
 
-  get #ttlMs(): number { return this.#request.body!['ttl_ms'] as number; }
   get #leftMs(): number { return this.#overQuota ? 0 : this.#began + this.#options.waitMs - performance.now(); }
 
   #schedule(ms: number): void {
@@ -101,7 +104,7 @@ export class Wait {
 
   /** Sends the next poll, if there is time for one. */
   #next(): void {
-    const ms = Math.floor(Math.min(this.#sent === 0 ? firstPollMs : maxPollMs, this.#ttlMs / 4, this.#leftMs));
+    const ms = Math.floor(Math.min(this.#sent === 0 ? firstPollMs : maxPollMs, this.#options.ttlMs / 4, this.#leftMs));
     if (ms <= 0 || (this.#sent > 0 && ms < minPollMs)) {
       this.#endIfOver();
       return;
@@ -115,7 +118,7 @@ export class Wait {
     const began = performance.now();
     const waited = Math.min(maxWaitedMs, Math.floor(began - this.#began));
     const request = { ...this.#request, body: { ...this.#request.body, wait_ms: ms, waited_ms: waited } };
-    const limit = new Limit(ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#ttlMs)), this.#polls.signal);
+    const limit = new Limit(ms + Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs)), this.#polls.signal);
     const { hedges } = this.#transport;
     const deliver = (outcome: Answer | LeaseError): void => this.#receive(outcome, { number, node, early: performance.now() - began < ms / 2 });
     // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may carry the grant.
@@ -140,6 +143,10 @@ export class Wait {
         this.#transport.failed(poll.node, outcome);
       } else {
         this.#transport.served(poll.node);
+      }
+      if (this.#paced && (outcome instanceof HeldError || !(outcome instanceof LeaseError))) {
+        this.#paced = false;
+        this.#transport.pacer.admitted();
       }
       if (outcome instanceof LeaseError) {
         this.#failed(outcome, poll);
@@ -189,11 +196,23 @@ export class Wait {
       return; // a newer one is there
     }
     if (error.retryAfterMs > 0) {
-      this.#schedule(Math.max(0, Math.min(requestedPause(error), this.#leftMs)));
+      void this.#pace(error);
     } else if (this.#failures > 0) {
       this.#schedule(backoff(this.#failures - 1));
     } else if (poll.early) {
       this.#schedule(secondPollMs);
+    }
+  }
+
+  async #pace(rejection: LeaseError): Promise<void> {
+    clearTimeout(this.#timer);
+    this.#paced = true;
+    const sent = this.#sent;
+    const limit = new Limit(Math.max(0, this.#leftMs), this.#polls.signal);
+    await this.#transport.pacer.wait(rejection, limit.signal);
+    limit.end();
+    if (this.#settle && this.#sent === sent) {
+      this.#next();
     }
   }
 

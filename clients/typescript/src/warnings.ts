@@ -1,15 +1,18 @@
-import type { LeaseError } from './errors.js';
+import type { FencedError, LeaseError } from './errors.js';
 
 /** An outage is reported after this time, then whenever its length has doubled, and at least every `maxRepeatMs`. */
 const firstWarningMs = 5000;
 const maxRepeatMs = 600_000;
 /** Failures that are further apart belong to different outages. */
 const outageMemoryMs = 60_000;
+/** An outage affects all leases at once. One warning of each kind in this time is enough. */
+const leaseRepeatMs = 10_000;
+const maxQueuedChars = 65_536;
 
 /** Warnings reports failures that would otherwise be retried silently. It has no timer. */
 export class Warnings {
   readonly #warn: (message: string) => void;
-  readonly #rejectedAt = new Map<string, number>();
+  readonly #warnedAt = new Map<string, number>();
   #outage: { began: number; latest: number; nextMs: number } | undefined;
 
   constructor(warn = defaultOutput()) {
@@ -33,10 +36,22 @@ export class Warnings {
 
   /** Reports another cluster or a rollback. Both need an operator, even if other endpoints serve. */
   rejected(node: string, error: LeaseError): void {
+    this.#limited(error.reason, maxRepeatMs, `cannot use the cluster at ${node}: ${error.message}`);
+  }
+
+  fenced(fence: FencedError): void {
+    this.#limited(fence.fenceReason, leaseRepeatMs, fence.message + (fence.cause instanceof Error ? `. Latest error: ${fence.cause.message}` : ''));
+  }
+
+  renewalRejected(key: string, error: LeaseError): void {
+    this.#limited('renewal', leaseRepeatMs, `cannot renew ${JSON.stringify(key)}; retrying: ${error.message}`);
+  }
+
+  #limited(kind: string, repeatMs: number, message: string): void {
     const now = performance.now();
-    if (now - (this.#rejectedAt.get(error.reason) ?? -Infinity) >= maxRepeatMs) {
-      this.#rejectedAt.set(error.reason, now);
-      this.#warn(`cannot use the cluster at ${node}: ${error.message}`);
+    if (now - (this.#warnedAt.get(kind) ?? -Infinity) >= repeatMs) {
+      this.#warnedAt.set(kind, now);
+      this.#warn(message);
     }
   }
 }
@@ -48,19 +63,23 @@ interface NodeProcess {
 
 /**
  * In Node.js the console can block the event loop, and with it fencing, for example at a paused
- * terminal. So this writes from the thread pool, and drops warnings while a write is pending.
+ * terminal. So this writes from the thread pool, and drops warnings when its queue is full.
  */
 function defaultOutput(): (message: string) => void {
   const { process } = globalThis as { process?: NodeProcess };
-  let writing = false;
+  let written = Promise.resolve();
+  let queuedChars = 0;
   return (message) => {
     const fs = process?.getBuiltinModule?.('node:fs');
     const fd = process?.stderr?.fd;
     if (!fs || fd === undefined) {
       console.warn(`leasenode: ${message}`);
-    } else if (!writing) {
-      writing = true;
-      fs.write(fd, `leasenode: ${message}\n`, () => { writing = false; });
+    } else if (queuedChars < maxQueuedChars) {
+      queuedChars += message.length;
+      written = written.then(async () => {
+        await new Promise<void>((done) => { fs.write(fd, `leasenode: ${message}\n`, done); });
+        queuedChars -= message.length;
+      });
     }
   };
 }

@@ -187,8 +187,6 @@ export class Network {
   onAnswer = () => {};
   /** Paths of the requests that got through. */
   requests = [];
-  /** How many renewals were in one request at most. */
-  largestBatch = 0;
   /** The signals of the requests that are on their way. */
   pending = new Set();
 
@@ -200,7 +198,6 @@ export class Network {
       throw new TypeError('fetch failed', { cause: Object.assign(new Error('connection refused by the test'), { syscall: 'connect' }) });
     }
     this.requests.push(new URL(url).pathname);
-    this.largestBatch = Math.max(this.largestBatch, JSON.parse(init.body ?? '{}').renewals?.length ?? 0);
     const sentAt = this.clock?.now();
     this.pending.add(init.signal);
     try {

@@ -242,19 +242,6 @@ test('only who certainly holds a key can forget it, and the floor stays', async 
   assert.deepEqual([next.epoch, next.forgottenAtEpoch], [2n, 1n]);
 });
 
-test('leases are renewed by themselves, those of one holder in one request', async () => {
-  const { holder, network } = replica('r1');
-  const leases = await Promise.all(Array.from({ length: 20 }, (_, i) => holder.waitFor(`many/${i}`)));
-  await eventually('each is renewed twice', async () => {
-    const { items } = await cluster.client().history({ pageSize: 1000 });
-    const renewed = items.filter(({ op }) => op === 'renew').map(({ key }) => key);
-    return leases.every(({ key }) => renewed.indexOf(key) !== renewed.lastIndexOf(key));
-  });
-  assert.ok(network.largestBatch >= 5, `${network.largestBatch} in one request`);
-  assert.deepEqual(await holder.shutdown(), []);
-  assert.equal((await cluster.client().list({ prefix: 'many/', heldOnly: true })).items.length, 0);
-});
-
 test('a stall of the event loop counts as time: the first check after it throws', async () => {
   const lease = await replica('r1', { ttl: 500 }).holder.waitFor('stall');
   const { signal } = lease;

@@ -156,6 +156,49 @@ test('a key quota ends a wait, unless an open poll is granted', async (t) => {
   await assert.rejects(run(client.acquire({ ...request, waitMs: 600_000 })), { reason: 'EXHAUSTED', retryAfterMs: 0 });
 });
 
+for (const method of ['acquire', 'waitFor']) {
+  test(`${method} paces its retries during an overload, and keeps its request ID`, async (t) => {
+    const { client, attempts, run } = simulate(t, (_, { at }) => (at < 5000 ? overQuota({ retry_after_ms: '100' }) : record));
+    const holder = new Holder(client, { owner: 'o', ttlMs: 600_000, marginMs: 1000 });
+    await run(Promise.all(Array.from({ length: 50 }, (_, i) => holder[method](`k${i}`))));
+    assert.ok(attempts.length <= 106, `${attempts.length} attempts`);
+    assert.equal(new Set(attempts.map((attempt) => attempt.request_id)).size, 50);
+    holder.close();
+  });
+}
+
+test('a slow bulk request is overlapped only by rounds, and not after the fence', async (t) => {
+  const { client, warnings, run } = simulate(t, () => record);
+  const batches = [];
+  client.renewBatch = (batch) => { batches.push(batch.length); return never(); };
+  const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
+  await run(Promise.all(Array.from({ length: 1200 }, () => holder.acquire('k'))));
+  await run(after(15_000));
+  assert.deepEqual(batches, [1000, 200, 1000, 200]);
+  assert.equal(warnings.length, 1);
+  assert.match(warnings[0], /"k" is not held/);
+  holder.close();
+});
+
+test('a rejected renewal warns, and successful ones only raise the forgotten floor', async (t) => {
+  const result = (n) => (n === 1 ? failure('FORBIDDEN') : { lease: { ...record, forgotten_at_epoch: n === 2 ? '1' : '0' }, changed: true });
+  const { client, warnings, run } = simulate(t, (n) => ({ ...record, results: [result(n)] }));
+  const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
+  const lease = await run(holder.acquire('k'));
+  await run(after(12_000));
+  assert.equal(lease.forgottenAtEpoch, 1n);
+  assert.deepEqual(warnings, ['cannot renew "k"; retrying: FORBIDDEN']);
+  holder.close();
+});
+
+test('atLeastMs lengthens the grant, but neither polls nor the local deadline', async (t) => {
+  const { client, attempts, run } = simulate(t, (n) => (n === 0 ? never() : { ...record, remaining_ms: 60_000 }));
+  const lease = await run(new Holder(client, { owner: 'o', ttlMs: 1000 }).waitFor('k', { atLeastMs: 60_000 }));
+  assert.deepEqual([attempts[1].ttl_ms, attempts[1].wait_ms, lease.remainingMs], [60_000, 250, 800]);
+  await run(lease.release());
+  assert.deepEqual([attempts.length, lease.held], [2, false]);
+});
+
 test('a record that a listing repeats keeps the attributes of its epoch', async () => {
   const records = [{ ...record, attributes: { a: 'b' } }, record, { ...record, epoch: '2' }];
   const data = JSON.stringify({ reset: true, records, synced: true, events: [], position: 'c:1', now_ms: 1 });

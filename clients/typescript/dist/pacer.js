@@ -1,0 +1,26 @@
+import { settled, sleep } from './limit.js';
+import { requestedPause } from './retry.js';
+const minSpacingMs = 1;
+const maxSpacingMs = 1000;
+/** Pacer spaces the retries of acquires that an overloaded cluster has rejected, so that their rate does not grow with the number of keys. */
+export class Pacer {
+    #spacingMs = 0;
+    #retriedAt = -Infinity;
+    #queue = Promise.resolve();
+    /** Resolves to true when it is time to retry, or to false when `signal` is aborted. */
+    async wait(rejection, signal) {
+        if (rejection.metadata['quota'] || rejection.metadata['key']) { // not a sign of overload
+            return sleep(requestedPause(rejection), signal);
+        }
+        this.#spacingMs = Math.min(Math.max(2 * this.#spacingMs, minSpacingMs), maxSpacingMs);
+        await sleep(requestedPause(rejection), signal);
+        this.#queue = this.#queue.then(async () => {
+            if (await sleep(Math.max(0, this.#retriedAt + this.#spacingMs - performance.now()), signal)) {
+                this.#retriedAt = performance.now();
+            }
+        });
+        return settled(this.#queue, signal);
+    }
+    /** Records that a retry was granted, or found its key held. */
+    admitted() { this.#spacingMs /= 2; }
+}

@@ -1,0 +1,288 @@
+import { checkNames } from './check.js';
+import { FencedError, isUnserved, LeaseError, LostError, OutcomeUnknownError, UnavailableError } from './errors.js';
+import { Limit, onAbort, settled } from './limit.js';
+/** A request with more renewals is a bulk request: see docs/retries.md. */
+const maxSmallBatch = 100;
+/** How much faster than the cluster clock the holder's clock may run. */
+const maxDrift = 0.01;
+/** Session is the mechanics of a {@link Lease}. */
+export class Session {
+    key;
+    owner;
+    epoch;
+    #host;
+    /** When the cluster may end the lease. It never goes back. */
+    #end;
+    /** Why the lease is not held. Once it is final, it does not change. */
+    #fence;
+    /** The cluster does not have the lease any more, so there is nothing to release. */
+    #ended = false;
+    /** The error of the latest renewal, if it failed. */
+    #failure;
+    #rolledBack;
+    #unsubscribe;
+    #floor;
+    #renewBy;
+    /** The latest renewal is in an open bulk request. */
+    #inBulk = false;
+    /** Before this time, a release is only local. */
+    #keepUntil = -Infinity;
+    /** Wakes the caller of `resumed`. */
+    #changed;
+    #controller;
+    /** Calls go one at a time, in order. Automatic renewals neither wait for them nor delay them. */
+    #last = Promise.resolve();
+    /** The numbers of the latest renewal, and of the latest that succeeded. */
+    #started = 0;
+    #succeeded = 0;
+    constructor(host, granted) {
+        this.#host = host;
+        this.key = granted.key;
+        this.owner = granted.owner;
+        this.epoch = granted.epoch;
+        this.#floor = granted.forgottenAtEpoch;
+        this.#end = this.#endOf(granted);
+        this.#renewBy = granted.sentAt + host.timing.maxInterval;
+        this.#rolledBack = host.client.rolledBack;
+        this.#unsubscribe = onAbort(this.#rolledBack, () => this.fence());
+    }
+    get forgottenAtEpoch() { return this.#floor; }
+    get held() { return this.fence() === undefined; }
+    get remainingMs() { return this.held ? Math.max(0, Math.floor(this.#deadline - this.#now())) : 0; }
+    check() {
+        const fence = this.fence();
+        if (fence) {
+            throw fence;
+        }
+    }
+    get signal() {
+        const fence = this.fence();
+        if (!this.#controller || (!fence && this.#controller.signal.aborted)) {
+            this.#controller = new AbortController();
+            if (fence) {
+                this.#controller.abort(fence);
+            }
+        }
+        return this.#controller.signal;
+    }
+    async renew(options = {}) {
+        checkNames(options, ['signal', 'timeoutMs']);
+        this.#checkFinal();
+        await this.#inTurn(async () => {
+            this.#checkEnded();
+            const [error] = await renewAll(this.#host, [this], options);
+            if (error) {
+                throw error;
+            }
+        }, options.signal);
+    }
+    async forget(options = {}) {
+        checkNames(options, ['signal', 'timeoutMs']);
+        this.check();
+        await this.#inTurn(async () => {
+            if (this.#now() >= this.#deadline) {
+                this.check();
+            }
+            this.#checkEnded();
+            const answer = await this.#host.client.forget({ ...this.name, timeoutMs: Math.ceil(this.#host.timing.window), ...options });
+            this.#raiseFloor(answer);
+        }, options.signal);
+    }
+    async release(options = {}) {
+        checkNames(options, ['signal', 'timeoutMs']);
+        this.stop('lease_released', 'released');
+        if (this.kept) {
+            return;
+        }
+        const limit = new Limit(options.timeoutMs ?? this.#host.timing.release(this.#end, this.#now()), options.signal);
+        try {
+            await this.#inTurn(async () => {
+                if (!this.#ended) {
+                    await this.#host.client.release({ ...this.name, timeoutMs: Math.ceil(limit.leftMs), signal: limit.signal });
+                    this.#ended = true;
+                }
+            }, limit.signal);
+        }
+        catch (error) {
+            if (!(error instanceof LostError)) { // which says that it had ended before
+                throw error;
+            }
+        }
+        finally {
+            limit.end();
+        }
+    }
+    // For the holder.
+    get name() { return { key: this.key, owner: this.owner, epoch: this.epoch }; }
+    get renewal() { return { ...this.name, ttlMs: this.#host.timing.ttlMs }; }
+    /** Whether the cluster no longer has the lease. */
+    get ended() { return this.#ended; }
+    /** When the holder has to look at the lease again. */
+    get wakeAt() {
+        return Math.min(this.#renewBy, this.#fence ? Infinity : this.#deadline);
+    }
+    /** The latest time for the next renewal. A round usually comes first. */
+    get renewBy() { return this.#renewBy; }
+    /** Bulk renewals of a fenced lease do not overlap, or all would reach the cluster at the end of an outage. */
+    get joinsRound() { return !(this.#fence && this.#inBulk); }
+    /** Whether the minimum duration of the grant may not have passed yet. */
+    get kept() { return this.#now() < this.#keepUntil; }
+    keepFor(ms) { this.#keepUntil = this.#now() + ms * (1 + maxDrift); }
+    /** Resolves to true once the lease is held, and to false if it ends or `signal` is aborted. */
+    async resumed(signal) {
+        while (this.fence()?.fenceReason === 'lease_expired_locally' && !signal.aborted) {
+            await settled(new Promise((resolve) => { this.#changed = resolve; }), signal);
+        }
+        return this.held && !signal.aborted;
+    }
+    /** Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not held. */
+    fence() {
+        if (this.#rolledBack.aborted) {
+            this.#ended = true; // a release could end another grant of the same epoch
+            this.#finish('lease_lost', 'rolled_back', this.#rolledBack.reason);
+        }
+        else if (!this.#fence && this.#now() >= this.#deadline) {
+            const rejected = this.#failure && !isUnserved(this.#failure);
+            const unanswered = this.#started > this.#succeeded;
+            this.#setFence('lease_expired_locally', rejected ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#failure);
+        }
+        return this.#fence;
+    }
+    /** Ends the lease here, for good. */
+    stop(reason, why) {
+        this.fence();
+        this.#finish(reason, why);
+    }
+    /** Resolves when all requests of earlier calls have been answered. */
+    idle() { return this.#last; }
+    /** Handles the outcome of a release. */
+    released(outcome) { this.#ended ||= !(outcome instanceof LeaseError) || outcome instanceof LostError; }
+    /** Returns the number of a new renewal, and schedules the next in case this one is slow. */
+    startRenewal(batchSize) {
+        this.#inBulk = batchSize > maxSmallBatch;
+        this.#renewBy = this.#inBulk ? Infinity : this.#now() + this.#host.timing.overlap;
+        return ++this.#started;
+    }
+    /** Records why a renewal has not succeeded, unless a later one has. Reports whether it did. */
+    noteFailure(number, error) {
+        if (number > this.#succeeded) {
+            this.#failure = error;
+        }
+        return number > this.#succeeded;
+    }
+    /** Handles the outcome of a renewal, in any order. Returns its error. */
+    renewed(number, outcome) {
+        // First the deadline: whoever was told that the lease is held is told of any gap.
+        this.fence();
+        if (outcome instanceof LostError) {
+            this.#lost(outcome);
+            return outcome;
+        }
+        const { timing } = this.#host;
+        if (outcome instanceof LeaseError || outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
+            if (number === this.#started) {
+                this.#renewBy = this.#now() + Math.max(timing.pause(timing.left(this.#end, this.#now())), this.#inBulk ? timing.bulkPause : 0);
+                this.#inBulk = false;
+            }
+            return outcome instanceof LeaseError ? outcome : new OutcomeUnknownError(`renew ${JSON.stringify(this.key)}: the answer is about another grant`);
+        }
+        this.#failure = undefined;
+        this.#raiseFloor(outcome);
+        this.#end = Math.max(this.#end, this.#endOf(outcome));
+        this.#succeeded = Math.max(this.#succeeded, number);
+        if (number === this.#started) {
+            this.#renewBy = outcome.sentAt + timing.maxInterval;
+            this.#inBulk = false;
+        }
+        if (this.#fence?.fenceReason === 'lease_expired_locally' && this.#now() < this.#deadline) {
+            this.#fence = undefined; // the epoch has not changed, so nobody else was the owner
+            this.#changed?.();
+        }
+        return undefined;
+    }
+    get #deadline() { return this.#host.timing.deadline(this.#end); }
+    #now() { return this.#host.client.clock(); }
+    /** Counts from the sending of the answered try, and never more than was asked for. */
+    #endOf(answer) { return answer.sentAt + Math.min(answer.remainingMs, this.#host.timing.ttlMs); }
+    #raiseFloor({ forgottenAtEpoch }) {
+        if (forgottenAtEpoch > this.#floor) { // responses arrive in any order
+            this.#floor = forgottenAtEpoch;
+        }
+    }
+    /** Sets a final fence, unless there is one. */
+    #finish(reason, why, cause) {
+        if (!this.#fence || this.#fence.fenceReason === 'lease_expired_locally') {
+            this.#unsubscribe();
+            this.#setFence(reason, why, cause);
+            this.#host.ended(this);
+        }
+    }
+    #setFence(reason, why, cause) {
+        this.#fence = new FencedError(this.key, this.epoch, reason, why, cause);
+        if (reason === 'lease_expired_locally' || reason === 'lease_lost') {
+            this.#host.client.warnings.fenced(this.#fence);
+        }
+        this.#changed?.();
+        this.#controller?.abort(this.#fence);
+    }
+    #lost({ record }) {
+        // An evicted lease blocks the key until it expires or is released.
+        this.#ended ||= !(record.evicted && record.epoch === this.epoch && record.remainingMs > 0);
+        this.stop('lease_lost', record.epoch !== this.epoch ? 'superseded' : record.evicted ? 'evicted' : 'expired');
+    }
+    #checkFinal() {
+        const fence = this.fence();
+        if (fence && fence.fenceReason !== 'lease_expired_locally') {
+            throw fence;
+        }
+    }
+    #checkEnded() {
+        if (this.#ended) {
+            throw this.#fence;
+        }
+    }
+    /** Sends a request when those of earlier calls have been answered. */
+    async #inTurn(send, signal) {
+        const turn = this.#last;
+        let end;
+        this.#last = new Promise((resolve) => { end = resolve; });
+        try {
+            if (!(await settled(turn, signal))) {
+                throw new UnavailableError(`${JSON.stringify(this.key)}: an earlier request was not answered in time, and this one was not sent`, signal?.reason);
+            }
+            await send();
+        }
+        catch (error) {
+            if (error instanceof LostError) {
+                this.#lost(error);
+            }
+            throw error;
+        }
+        finally {
+            void turn.then(end);
+        }
+    }
+}
+/**
+ * Renews leases in one request, and returns the error of each, if any. `report` receives errors and
+ * delays, unless the lease is lost or a later renewal has succeeded.
+ */
+export async function renewAll(host, sessions, options, report) {
+    const numbers = sessions.map((session) => session.startRenewal(sessions.length));
+    const note = (errors) => {
+        const failed = new Map();
+        errors.forEach((error, i) => {
+            if (error && !(error instanceof LostError) && sessions[i].noteFailure(numbers[i], error)) {
+                failed.set(error, failed.get(error) ?? []).get(error).push(sessions[i]);
+            }
+        });
+        failed.forEach((some, error) => report?.(error, some));
+    };
+    const outcomes = await host.client.renewBatch(sessions.map((session) => session.renewal), {
+        timeoutMs: Math.ceil(host.timing.window), ...options, onDelay: (error) => note(sessions.map(() => error)),
+    }).catch((error) => sessions.map(() => error));
+    const errors = sessions.map((session, i) => session.renewed(numbers[i], outcomes[i]));
+    sessions.forEach((session) => host.wake(session));
+    note(errors);
+    return errors;
+}
