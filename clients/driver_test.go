@@ -1,0 +1,219 @@
+//go:build unix
+
+package clients_test
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/proccluster/clustertest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// A language has a driver: a program that takes a driverConfig as its last argument and creates one
+// holder with default logging. It executes each driverRequest on stdin concurrently, prints
+// driverEvents, and exits at the end of stdin. All are JSON, one per line.
+type language struct {
+	name    string
+	grpc    bool
+	command func(t *testing.T) *exec.Cmd
+}
+
+func languages() []language {
+	return []language{
+		{name: "Go", grpc: true, command: func(t *testing.T) *exec.Cmd {
+			return exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestGoDriver$")
+		}},
+		{name: "TypeScript", command: func(t *testing.T) *exec.Cmd { return nodeCommand(t, "typescript/test/driver.js") }},
+	}
+}
+
+func nodeCommand(t *testing.T, args ...string) *exec.Cmd {
+	t.Helper()
+	return command(t, "node", []string{"--eval", "process.getBuiltinModule('node:os')"}, args...)
+}
+
+type driverConfig struct {
+	Endpoints []string `json:"endpoints"`
+	Owner     string   `json:"owner"`
+	TTLMs     int64    `json:"ttl_ms"`
+	ClusterID string   `json:"cluster_id"`
+}
+
+type driverRequest struct {
+	// Op is acquire, release, shutdown, or run, which reacquires and works until it is fenced.
+	Op        string `json:"op"`
+	Key       string `json:"key"`
+	AtLeastMs int64  `json:"at_least_ms"`
+}
+
+type driverEvent struct {
+	// Event is acquired, released, shutdown, error, or started and stopped for the work of a run.
+	Event  string `json:"event"`
+	Key    string `json:"key"`
+	Epoch  uint64 `json:"epoch,string"`
+	Reason string `json:"reason"`
+}
+
+// driver is a running driver program.
+type driver struct {
+	t        *testing.T
+	process  *os.Process
+	requests *json.Encoder
+	stdout   *os.File
+	events   *json.Decoder
+	logPath  string
+}
+
+// start runs the driver until the test ends, with the addresses of all nodes of clusters.
+func (l language) start(t *testing.T, config driverConfig, clusters ...*clustertest.Cluster) *driver {
+	t.Helper()
+	config.Owner = l.name
+	for _, cluster := range clusters {
+		for _, node := range cluster.Nodes {
+			endpoint := "http://" + node.WebAddr
+			if l.grpc {
+				endpoint = node.APIAddr
+			}
+			config.Endpoints = append(config.Endpoints, endpoint)
+		}
+	}
+	argument, err := json.Marshal(config)
+	noError(t, err)
+	cmd := l.command(t)
+	cmd.Args = append(cmd.Args, string(argument))
+	log, err := os.Create(filepath.Join(t.TempDir(), "stderr"))
+	noError(t, err)
+	defer log.Close()
+	stdout, writer, err := os.Pipe()
+	noError(t, err)
+	defer writer.Close()
+	cmd.Stdout, cmd.Stderr = writer, log
+	stdin, err := cmd.StdinPipe()
+	noError(t, err)
+	noError(t, cmd.Start())
+	d := &driver{t: t, process: cmd.Process, requests: json.NewEncoder(stdin), stdout: stdout, events: json.NewDecoder(stdout), logPath: log.Name()}
+	t.Cleanup(func() {
+		_ = cmd.Wait() // killed by the test's context
+		_ = stdout.Close()
+		if t.Failed() {
+			t.Log(d.log())
+		}
+	})
+	return d
+}
+
+func (d *driver) send(request driverRequest) {
+	d.t.Helper()
+	noError(d.t, d.requests.Encode(request))
+}
+
+// expect returns the next event, and fails unless it has the name.
+func (d *driver) expect(name string) (event driverEvent) {
+	d.t.Helper()
+	noError(d.t, d.stdout.SetReadDeadline(time.Now().Add(clustertest.Patience)))
+	if err := d.events.Decode(&event); err != nil || event.Event != name {
+		d.t.Fatalf("got event %+v (error %v), want %s", event, err, name)
+	}
+	return event
+}
+
+// do sends request and expects an event.
+func (d *driver) do(request driverRequest, event string) driverEvent {
+	d.t.Helper()
+	d.send(request)
+	return d.expect(event)
+}
+
+func (d *driver) log() string {
+	d.t.Helper()
+	text, err := os.ReadFile(d.logPath)
+	noError(d.t, err)
+	return string(text)
+}
+
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestGoDriver is the main function of the Go driver.
+func TestGoDriver(t *testing.T) {
+	if flag.NArg() == 0 {
+		t.Skip("runs as a subprocess of TestScenarios")
+	}
+	var config driverConfig
+	noError(t, json.Unmarshal([]byte(flag.Arg(0)), &config))
+	c, err := client.Dial(config.Endpoints, client.WithClusterID(config.ClusterID))
+	noError(t, err)
+	defer c.Close()
+	h, err := holder.New(c, holder.Config{Owner: config.Owner, TTL: time.Duration(config.TTLMs) * time.Millisecond})
+	noError(t, err)
+	defer h.Close()
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	d := &goDriver{holder: h}
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		var request driverRequest
+		noError(t, json.Unmarshal(lines.Bytes(), &request))
+		running.Go(func() {
+			if err := d.execute(t.Context(), request); err != nil {
+				d.emit(driverEvent{Event: "error", Key: request.Key, Reason: string(lease.CodeOf(err))})
+			}
+		})
+	}
+}
+
+type goDriver struct {
+	holder *holder.Holder
+	leases sync.Map
+}
+
+func (*goDriver) emit(event driverEvent) { _ = json.NewEncoder(os.Stdout).Encode(event) }
+
+func (d *goDriver) execute(ctx context.Context, request driverRequest) error {
+	call, cancel := context.WithTimeout(ctx, 10*time.Second) // the default of the other languages
+	defer cancel()
+	switch key := request.Key; request.Op {
+	case "acquire":
+		l, err := d.holder.Acquire(call, key, holder.WithAtLeast(time.Duration(request.AtLeastMs)*time.Millisecond))
+		if err != nil {
+			return err
+		}
+		d.leases.Store(key, l)
+		d.emit(driverEvent{Event: "acquired", Key: key, Epoch: l.Epoch()})
+	case "release":
+		l, _ := d.leases.Load(key)
+		if err := l.(*holder.Lease).Release(call); err != nil {
+			return err
+		}
+		d.emit(driverEvent{Event: "released", Key: key})
+	case "run":
+		err := d.holder.Run(ctx, key, func(ctx context.Context, l *holder.Lease) error {
+			d.emit(driverEvent{Event: "started", Key: key, Epoch: l.Epoch()})
+			<-ctx.Done()
+			d.emit(driverEvent{Event: "stopped", Key: key})
+			return nil
+		}, holder.WithReacquire())
+		fmt.Fprintln(os.Stderr, "run returned:", err)
+	case "shutdown":
+		if err := d.holder.Shutdown(call); err != nil {
+			return err
+		}
+		d.emit(driverEvent{Event: "shutdown"})
+	}
+	return nil
+}

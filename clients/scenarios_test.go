@@ -1,0 +1,254 @@
+//go:build unix
+
+package clients_test
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/proccluster/clustertest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	scenarioKey = "jobs/leader"
+	// scenarioTTLMs is for leases that must be renewed or fenced. It survives a stall of 5 s.
+	scenarioTTLMs = 12_000
+	// scenarioLongTTLMs outlasts a scenario, so only a release frees the key.
+	scenarioLongTTLMs = 600_000
+)
+
+// TestScenarios checks that the holders of all languages behave alike on real nodes.
+func TestScenarios(t *testing.T) {
+	t.Parallel()
+	for _, s := range []struct {
+		name  string
+		run   func(*testing.T, language)
+		quick bool
+	}{
+		{"release and shutdown", scenarioShutdown, true},
+		{"at least", scenarioAtLeast, false},
+		{"rounds", scenarioRounds, false},
+		{"frozen holder", scenarioFrozenHolder, false},
+		{"eviction", scenarioEviction, false},
+		{"outage", scenarioOutage, false},
+		{"frozen nodes", scenarioFrozenNodes, false},
+		{"wrong cluster", scenarioWrongCluster, false},
+		{"rollback and restore", scenarioRollback, false},
+	} {
+		t.Run(s.name, func(t *testing.T) {
+			if testing.Short() && !s.quick {
+				t.Skip("slow; make test-clients runs it")
+			}
+			t.Parallel()
+			var all sync.WaitGroup // they mostly wait, so they share one slot of -parallel
+			for _, l := range languages() {
+				all.Go(func() { t.Run(l.name, func(t *testing.T) { s.run(t, l) }) })
+			}
+			all.Wait()
+		})
+	}
+}
+
+func scenarioCluster(t *testing.T, nodes int) *clustertest.Cluster {
+	t.Helper()
+	cluster := clustertest.New(t, programs.Leasenode(t), nodes)
+	for i := range cluster.Nodes {
+		cluster.Nodes[i].WebAddr = cluster.FreeAddr()
+	}
+	cluster.StartAll()
+	cluster.AwaitServing()
+	return cluster
+}
+
+func wantEqual[T comparable](t *testing.T, what string, got, want T) {
+	t.Helper()
+	if got != want {
+		t.Fatalf("%s: got %v, want %v", what, got, want)
+	}
+}
+
+func remaining(t *testing.T, c *client.Client, key string) time.Duration {
+	t.Helper()
+	answer, err := c.Get(t.Context(), lease.GetRequest{Key: key})
+	noError(t, err)
+	return answer.Remaining
+}
+
+func scenarioShutdown(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 1)
+	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
+	acquire := driverRequest{Op: "acquire", Key: "plain"}
+	wantEqual(t, "epoch", d.do(acquire, "acquired").Epoch, 1)
+	wantEqual(t, "second acquire", d.do(acquire, "error").Reason, "LEASE_HELD")
+	d.do(driverRequest{Op: "release", Key: "plain"}, "released")
+	wantEqual(t, "epoch after the release", d.do(acquire, "acquired").Epoch, 2)
+	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+	d.do(driverRequest{Op: "shutdown"}, "stopped")
+	d.expect("shutdown")
+	for _, key := range []string{"plain", scenarioKey} {
+		wantEqual(t, "remaining time of "+key, remaining(t, c, key), 0)
+	}
+}
+
+func scenarioAtLeast(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 1)
+	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: 60_000}, cluster)
+	d.do(driverRequest{Op: "acquire", Key: "passed", AtLeastMs: 1}, "acquired")
+	granted := remaining(t, c, "passed")
+	cluster.Eventually("the minimum has passed", func(context.Context) bool { return remaining(t, c, "passed") < granted-50*time.Millisecond })
+	d.do(driverRequest{Op: "release", Key: "passed"}, "released")
+	wantEqual(t, "remaining time after the minimum", remaining(t, c, "passed"), 0)
+
+	kept := []string{"released", "shut-down"}
+	for _, key := range kept {
+		d.do(driverRequest{Op: "acquire", Key: key, AtLeastMs: scenarioLongTTLMs}, "acquired")
+	}
+	d.do(driverRequest{Op: "release", Key: "released"}, "released")
+	d.do(driverRequest{Op: "shutdown"}, "shutdown")
+	for _, key := range kept {
+		wantEqual(t, key+" outlasts the TTL", remaining(t, c, key) > time.Minute, true)
+	}
+}
+
+func scenarioRounds(t *testing.T, l language) {
+	const keys = 20
+	cluster := scenarioCluster(t, 1)
+	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	for i := range keys {
+		d.do(driverRequest{Op: "acquire", Key: strconv.Itoa(i)}, "acquired")
+		time.Sleep(100 * time.Millisecond) // separate timers would be far apart
+	}
+	cluster.Eventually("one log entry renews all keys", func(ctx context.Context) bool {
+		page, err := c.History(ctx, lease.HistoryRequest{PageSize: lease.MaxPageSize})
+		renewals := map[uint64]int{}
+		for _, entry := range page.Entries {
+			if renewals[entry.Index]++; renewals[entry.Index] == keys {
+				return err == nil && entry.Op == lease.OpRenew
+			}
+		}
+		return false
+	})
+}
+
+func scenarioFrozenHolder(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 1)
+	config, run := driverConfig{TTLMs: scenarioTTLMs}, driverRequest{Op: "run", Key: scenarioKey}
+	first, second := l.start(t, config, cluster), l.start(t, config, cluster)
+	first.do(run, "started")
+	noError(t, first.process.Signal(syscall.SIGSTOP))
+	wantEqual(t, "epoch of the successor", second.do(run, "started").Epoch, 2)
+	noError(t, first.process.Signal(syscall.SIGCONT))
+	first.expect("stopped")
+	cluster.Eventually("a warning names the key", func(context.Context) bool { return strings.Contains(first.log(), scenarioKey) })
+	second.do(driverRequest{Op: "shutdown"}, "stopped")
+	wantEqual(t, "epoch after reacquiring", first.expect("started").Epoch, 3)
+}
+
+// The holder releases an evicted lease once the work has stopped.
+func scenarioEviction(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 1)
+	c, d := cluster.Dial(), l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+	_, err := c.Renew(t.Context(), lease.RenewRequest{Key: scenarioKey, Owner: l.name, Epoch: 1, TTL: time.Hour}) // so that it does not expire
+	noError(t, err)
+	_, err = c.Evict(t.Context(), lease.EvictRequest{Key: scenarioKey, Epoch: 1, Mode: lease.EvictAtEnd})
+	noError(t, err)
+	d.expect("stopped")
+	wantEqual(t, "epoch after reacquiring", d.expect("started").Epoch, 2)
+}
+
+// The cluster clock stops during an outage, so the lease is resumed.
+func scenarioOutage(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 1)
+	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+	cluster.KillAll()
+	d.expect("stopped")
+	cluster.Eventually("a warning names the endpoint", func(context.Context) bool {
+		return strings.Contains(d.log(), cluster.Nodes[0].APIAddr) || strings.Contains(d.log(), cluster.Nodes[0].WebAddr)
+	})
+	cluster.StartAll()
+	wantEqual(t, "epoch after the outage", d.expect("started").Epoch, 1)
+}
+
+// Each node is frozen in turn, so the client has to leave the one it uses within a call.
+func scenarioFrozenNodes(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 3)
+	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
+	d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "acquired")
+	for node := range cluster.Nodes {
+		cluster.Signal(node, syscall.SIGSTOP)
+		cluster.AwaitServing()
+		wantEqual(t, "epoch", d.do(driverRequest{Op: "acquire", Key: strconv.Itoa(node)}, "acquired").Epoch, 1)
+		cluster.Signal(node, syscall.SIGCONT)
+	}
+}
+
+func scenarioWrongCluster(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 1)
+	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs, ClusterID: "OTHER"}, cluster)
+	d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "error") // the reason is OUTCOME_UNKNOWN if a timeout interrupts an attempt
+	cluster.Eventually("a warning names the expected cluster", func(context.Context) bool { return strings.Contains(d.log(), "OTHER") })
+	wantEqual(t, "remaining time", remaining(t, cluster.Dial(), scenarioKey), 0)
+}
+
+// A holder with the addresses of two clusters pins the first that responds, does not use the epoch
+// that it repeats after a rollback, and follows a restore into the second.
+func scenarioRollback(t *testing.T, l language) {
+	old, other, snapshot := scenarioCluster(t, 1), scenarioCluster(t, 1), t.TempDir()
+	other.KillAll()
+	old.KillAll()
+	noError(t, os.CopyFS(snapshot, os.DirFS(old.Nodes[0].DataDir)))
+	old.StartAll()
+	old.AwaitServing()
+	c := old.Dial()
+	for i := range 100 { // enough that the index does not catch up during the test
+		_, err := c.Acquire(t.Context(), lease.AcquireRequest{Key: strconv.Itoa(i), Owner: "o", TTL: time.Hour})
+		noError(t, err)
+	}
+	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, old, other)
+	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+
+	other.StartAll()
+	other.AwaitServing()
+	old.KillAll()
+	old.Nodes[0].DataDir = snapshot
+	old.StartAll()
+	old.AwaitServing()
+	d.expect("stopped")
+	old.Eventually("a warning reports the rollback", func(context.Context) bool { return strings.Contains(d.log(), "rolled") })
+
+	backup := filepath.Join(t.TempDir(), "backup")
+	for _, args := range [][]string{
+		{"backup", "save", backup, "--endpoints", old.Nodes[0].APIAddr},
+		{"backup", "restore", backup, "--no-holders-left", "--endpoints", other.Nodes[0].APIAddr}, // fails if it has granted anything
+	} {
+		outputIn(t, ".", exec.CommandContext(t.Context(), old.Program, args...))
+	}
+	old.KillAll()
+	if epoch := d.expect("started").Epoch; epoch < 1e15 {
+		t.Errorf("got epoch %d, want one of the restored cluster", epoch)
+	}
+}
+
+// outputIn runs cmd in dir and returns its stdout.
+func outputIn(t *testing.T, dir string, cmd *exec.Cmd) string {
+	t.Helper()
+	var stderr strings.Builder
+	cmd.Dir, cmd.Stderr = dir, &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("%v: %v\n%s%s", cmd.Args, err, out, &stderr)
+	}
+	return string(out)
+}
