@@ -72,8 +72,8 @@ func TestFailuresBetweenAnswersAreNoOutage(t *testing.T) {
 			time.Sleep(time.Second)
 			succeed(t, "renew", l.Renew(t.Context()))
 		}
-		says(t, &log, 0, "does not answer")
-		says(t, &log, 0, "serves again")
+		says(t, &log, 0, complaint)
+		says(t, &log, 0, "available again")
 		h.Close()
 	})
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
@@ -38,6 +36,9 @@ func (l *Lease) checkAtLocked(now time.Duration) *lease.FencedError {
 
 // fenceLocked records that the lease is not held, and cancels its context.
 func (l *Lease) fenceLocked(reason lease.FenceReason, cause lease.FenceCause) {
+	if l.fence == nil && (reason == lease.ReasonExpiredLocally || reason == lease.ReasonLost) {
+		l.holder.recorder.observeFence(cause)
+	}
 	l.fence = &lease.FencedError{Reason: reason, Cause: cause, Key: l.key, Epoch: l.epoch}
 	if cause == lease.CauseRejected {
 		l.fence.Rejection = l.rejection
@@ -169,10 +170,7 @@ func (l *Lease) lostLocked(refusal *lease.LostError) {
 
 // fenceRolledBack ends all leases. None is released: the cluster may have granted the same epoch again.
 func (h *Holder) fenceRolledBack() {
-	h.mu.Lock()
-	leases := slices.Collect(maps.Keys(h.leases))
-	h.mu.Unlock()
-	for _, l := range leases {
+	for _, l := range h.liveLeases() {
 		l.mu.Lock()
 		if l.endLocked(lease.ReasonLost, lease.CauseRolledBack) {
 			l.ended = true

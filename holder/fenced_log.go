@@ -13,7 +13,8 @@ import (
 // fenced together, as in an outage, there is one line at the beginning and one with counts at
 // the end; the lines of single leases are at debug level then. It is safe for concurrent use.
 type fencedLeases struct {
-	log logqueue.Logger
+	log    logqueue.Logger
+	losses warnLimiter
 
 	mu     sync.Mutex
 	fenced int // leases that are fenced now and can resume
@@ -30,7 +31,9 @@ func (f *fencedLeases) logChange(l *Lease, state State) {
 	case StateFenced:
 		level = f.enter(l)
 	case StateLost:
-		level = slog.LevelWarn
+		if !l.counted && !l.quiet && f.losses.allow(lossWarnInterval) {
+			level = slog.LevelWarn
+		}
 		fallthrough
 	case StateHeld, StateReleasing, StateClosed:
 		if l.counted {

@@ -33,6 +33,8 @@ type Holder struct {
 	// availability logs whether the store serves the calls of this holder.
 	availability retry.Availability
 	pacer        *retry.Pacer
+	recorder     recorder
+	rejections   warnLimiter
 
 	changes        *changes
 	wake           chan struct{}   // has a token if the schedule has an earlier check

@@ -140,7 +140,7 @@ func (h *Holder) renewBatch(queued []*Lease) {
 	}
 	if len(failures) > 0 && h.lifetime.Err() == nil {
 		level := slog.LevelDebug // outages have lines of their own
-		if !retry.Unserved(failures[0]) {
+		if !retry.Unserved(failures[0]) && h.rejections.allow(rejectionWarnInterval) {
 			level = slog.LevelWarn
 		}
 		h.log.Log(context.Background(), level, "renewals failed, and will be tried again", "failed", len(failures), "of", len(batch), "error", failures[0])
@@ -161,6 +161,7 @@ func (h *Holder) renew(ctx context.Context, batch []renewal) []error {
 	outcomes := h.sendRenewals(ctx, reqs)
 	t.finished(outcomes[0].Err)
 	call := callTimes{began, h.clock.Monotonic()}
+	h.recorder.observeRenewal(call.returned - began)
 	errs := make([]error, len(batch))
 	for i, r := range batch {
 		errs[i] = r.lease.applyRenewal(r.number, call, outcomes[i])

@@ -33,7 +33,7 @@ func violations(g graph, ours func(string) bool) []string {
 				continue
 			}
 			for _, dep := range reached(g, pkg) {
-				if !ours(dep) && slices.ContainsFunc(b.forbidden, func(f string) bool { return within(dep, f) }) {
+				if !ours(dep) && slices.ContainsFunc(b.forbidden, func(f string) bool { return f != r.exempt && within(dep, f) }) {
 					found = append(found, fmt.Sprintf("%s has %s in its program: %s", pkg, dep, b.why))
 				}
 			}

@@ -8,6 +8,7 @@ const module = "github.com/leasenode/leasenode/"
 type row struct {
 	packages string
 	may      []string // patterns, too
+	exempt   string   // a module to which bans do not apply
 	support  bool     // of tests: it may import testing, and no product package may import it
 }
 
@@ -53,6 +54,7 @@ func rows() []row {
 		{packages: "holder/guard", may: []string{"holder", "lease"}},
 		{packages: "holder/guard/...", may: []string{"holder/guard", "lease"}},
 		{packages: "holder/guard/guardtest", may: []string{"holder/guard/...", "lease"}, support: true},
+		{packages: "holder/holdermetrics", may: []string{"holder", "lease"}, exempt: "github.com/prometheus"},
 		{packages: "holder/shards", may: []string{"internal/wakeup", "holder", "internal/logqueue", "lease"}},
 		{packages: "holder/statestore", may: []string{"holder", "lease"}},
 		{packages: "holder/statestore/statestoretest", may: []string{"holder/statestore"}, support: true},
@@ -73,6 +75,7 @@ func rows() []row {
 		{packages: "deploy/containertest"}, // tests only
 		{packages: "clients"},              // tests only
 
+		{packages: "testcluster", may: []string{"internal/node", "internal/nodetest", "internal/polltest", "holder/client", "lease"}, support: true},
 		{packages: "internal/nodetest", may: []string{"internal/node", "internal/portblock/...", "holder/client", "lease", "raftnet", "raftnet/peer"}, support: true},
 		{packages: "internal/portblock"},
 		{packages: "internal/proccluster", may: []string{"internal/parentpipe"}},

@@ -1,0 +1,85 @@
+package holdermetrics_test
+
+import (
+	"context"
+	"log/slog"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/holdermetrics"
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// scrape returns the exposition of h, which must contain the samples and only documented metrics.
+func scrape(t *testing.T, h *holder.Holder, samples ...string) string {
+	t.Helper()
+	registry, response := prometheus.NewPedanticRegistry(), httptest.NewRecorder()
+	registry.MustRegister(holdermetrics.NewCollector(h))
+	promhttp.HandlerFor(registry, promhttp.HandlerOpts{}).ServeHTTP(response, httptest.NewRequest("GET", "/", nil))
+	text := response.Body.String()
+	for _, sample := range samples {
+		if !strings.Contains(text, "\nleasenode_holder_"+sample+"\n") {
+			t.Errorf("no %s in:\n%s", sample, text)
+		}
+	}
+	readme, err := os.ReadFile("README.md")
+	must(t, err)
+	for _, name := range regexp.MustCompile(`# TYPE (\w+)`).FindAllStringSubmatch(text, -1) {
+		if !strings.Contains(string(readme), "`"+name[1]+"`") {
+			t.Errorf("%s is not documented", name[1])
+		}
+	}
+	return text
+}
+
+func TestCollectorFollowsLeases(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		clock := lease.NewSystemClock()
+		store := leasetest.NewFaulty(leasetest.NewMemory(clock))
+		slow := leasetest.Override{Store: store, OnRenew: func(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
+			time.Sleep(time.Second)
+			return store.Renew(ctx, req)
+		}}
+		h, err := holder.New(slow, holder.Config{Owner: "o", TTL: 10 * time.Second, Clock: clock, Renewal: holder.Manual, Logger: slog.New(slog.DiscardHandler)})
+		must(t, err)
+		defer h.Close()
+		if text := scrape(t, h, "leases_held 0", `fences_total{cause="evicted"} 0`); strings.Contains(text, "time_to_deadline") {
+			t.Error("a holder without leases reports a deadline")
+		}
+
+		_, err = h.Acquire(t.Context(), "idle")
+		must(t, err)
+		time.Sleep(2 * time.Second)
+		l, err := h.Acquire(t.Context(), "renewed")
+		must(t, err)
+		must(t, l.Renew(t.Context()))
+		scrape(t, h, "leases_held 2", "time_to_deadline_seconds 5", "renewals_total 1", "renewal_duration_seconds_sum 1",
+			`renewal_duration_seconds_bucket{le="0.512"} 0`, `renewal_duration_seconds_bucket{le="1.024"} 1`)
+
+		store.Cut()
+		_ = l.Renew(t.Context())
+		time.Sleep(time.Minute)
+		scrape(t, h, "leases_held 0", "failures_total 1", `fences_total{cause="unreachable"} 1`, `fences_total{cause="expired"} 1`)
+
+		store.Heal()
+		_ = l.Renew(t.Context())
+		scrape(t, h, "leases_lost_total 1", `fences_total{cause="expired"} 1`, "renewal_duration_seconds_count 3")
+	})
+}

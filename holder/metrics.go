@@ -1,0 +1,95 @@
+package holder
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Metrics is a snapshot of a holder for monitoring. Package holdermetrics exports it to Prometheus.
+type Metrics struct {
+	// Held is the number of leases that are held. Unlike [Stats.Leases], it excludes fenced ones.
+	Held int
+	// MinRemaining is the shortest [Lease.Remaining] of those leases, or 0 if there are none.
+	MinRemaining time.Duration
+	// Fences counts, by cause, how often a held lease reached its deadline or was lost. A lease
+	// that is lost while fenced does not count again.
+	Fences map[lease.FenceCause]uint64
+	// RenewalLatency has the duration of each renewal request, including retries and failures.
+	// A batch is one request.
+	RenewalLatency Histogram
+}
+
+// Histogram is a distribution of durations.
+type Histogram struct {
+	Count uint64
+	Sum   time.Duration
+	// Buckets maps an upper bound to the number of durations that did not exceed it.
+	Buckets map[time.Duration]uint64
+}
+
+// Metrics returns a snapshot. Unlike [Holder.Stats], it takes time linear in the number of leases.
+func (h *Holder) Metrics() Metrics {
+	var m Metrics
+	for _, l := range h.liveLeases() {
+		if left := l.Remaining(); left > 0 {
+			if m.Held++; m.Held == 1 || left < m.MinRemaining {
+				m.MinRemaining = left
+			}
+		}
+	}
+	m.Fences, m.RenewalLatency = h.recorder.snapshot()
+	return m
+}
+
+// liveLeases returns the leases that have not ended.
+func (h *Holder) liveLeases() []*Lease {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Collect(maps.Keys(h.leases))
+}
+
+// recorder accumulates the cumulative part of [Metrics]. It is safe for concurrent use.
+type recorder struct {
+	mu      sync.Mutex
+	fences  map[lease.FenceCause]uint64
+	count   uint64
+	sum     time.Duration
+	buckets [15]uint64 // 1 ms to 16 s
+}
+
+func bucketBound(i int) time.Duration { return time.Millisecond << i }
+
+func (r *recorder) observeFence(cause lease.FenceCause) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.fences == nil {
+		r.fences = map[lease.FenceCause]uint64{}
+	}
+	r.fences[cause]++
+}
+
+func (r *recorder) observeRenewal(latency time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.count++
+	r.sum += latency
+	for i := range r.buckets {
+		if latency <= bucketBound(i) {
+			r.buckets[i]++
+		}
+	}
+}
+
+func (r *recorder) snapshot() (map[lease.FenceCause]uint64, Histogram) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	latency := Histogram{Count: r.count, Sum: r.sum, Buckets: map[time.Duration]uint64{}}
+	for i, n := range r.buckets {
+		latency.Buckets[bucketBound(i)] = n
+	}
+	return maps.Clone(r.fences), latency
+}

@@ -1,0 +1,79 @@
+package holder_test
+
+import (
+	"context"
+	"log"
+	"log/slog"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+)
+
+// captureDefaultLog replaces the default logger, so the test must not be parallel.
+func captureDefaultLog(t *testing.T) *logBuffer {
+	logger, output, flags := slog.Default(), log.Writer(), log.Flags()
+	t.Cleanup(func() {
+		slog.SetDefault(logger)
+		log.SetOutput(output)
+		log.SetFlags(flags)
+	})
+	var logged logBuffer
+	slog.SetDefault(logTo(&logged))
+	return &logged
+}
+
+func TestOutageWarnsByDefault(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		logged := captureDefaultLog(t)
+		h := w.holder("r1", lease.NewSystemClock())
+		for i := range 10 {
+			acquire(t, h, strconv.Itoa(i))
+		}
+		time.Sleep(ttl)
+		says(t, logged, 0, "level=")
+		w.faulty.Cut()
+		time.Sleep(ttl)
+		says(t, logged, 1, complaint)
+		says(t, logged, 1, "WARN msg=fenced")
+		time.Sleep(time.Minute)
+		says(t, logged, 4, complaint) // after 5, 10, 20 and 40 s
+		w.faulty.Heal()
+		time.Sleep(ttl)
+		says(t, logged, 1, "lost=10")
+		says(t, logged, 6, "level=")
+	})
+}
+
+func TestRejectedRenewalsWarnOnceAMinute(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		logged := captureDefaultLog(t)
+		store := leasetest.Override{Store: w.memory, OnRenew: func(context.Context, lease.RenewRequest) (lease.Answer, error) {
+			return lease.Answer{}, &lease.InvalidError{Field: "ttl"}
+		}}
+		acquire(t, newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()}), aKey)
+		for minutes := 1; minutes <= 2; minutes++ {
+			time.Sleep(time.Minute)
+			says(t, logged, minutes, `WARN msg="renewals failed`)
+		}
+	})
+}
+
+func TestLeasesLostTogetherWarnOnce(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		logged := captureDefaultLog(t)
+		h := w.holder("r1", lease.NewSystemClock())
+		for round := 1; round <= 2; round++ {
+			for i := range 10 {
+				l := acquire(t, h, strconv.Itoa(i))
+				_, err := w.memory.Release(t.Context(), lease.ReleaseRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch()})
+				succeed(t, "release", err)
+			}
+			time.Sleep(ttl)
+			says(t, logged, round, "WARN msg=lost")
+		}
+	})
+}
