@@ -47,14 +47,15 @@ that tests reach the end of a lease, to the millisecond, without waiting.`,
   leasenode dev --nodes 5 --data-dir /tmp/five --api-port 8201 --peer-port 8101
   kill -9 $(cat leasenode-data/n2/node.pid); leasenode status
   leasenode dev restart n2
+  leasenode dev --api-port 0 --data-dir /tmp/test -o json
   leasenode dev --test-clock`,
 		Args: onlyCommands,
 	}
 	cmd.PersistentFlags().StringVar(&plan.Dir, "data-dir", "leasenode-data", "data directory of the cluster")
 	flags := cmd.Flags()
 	flags.IntVar(&plan.Nodes, "nodes", 3, "number of nodes: 1, 3, 5, 7 or 9")
-	flags.IntVar(&plan.APIPort, "api-port", 7201, "client port of the first node")
-	flags.IntVar(&plan.PeerPort, "peer-port", 7101, "peer port of the first node")
+	flags.IntVar(&plan.APIPort, "api-port", 7201, "client port of the first node; 0 for free ports, also for peers and web unless those are set")
+	flags.IntVar(&plan.PeerPort, "peer-port", 7101, "peer port of the first node; 0 for free ports, which the data directory then keeps")
 	flags.IntVar(&plan.HTTPPort, "http-port", 0, "port of the first node for metrics, health and profiles; 0 for none")
 	flags.IntVar(&plan.WebPort, "web-port", 7401, "port of the first node for clients by HTTP; others if it is not set and in use; 0 for none")
 	flags.StringVar(&plan.OTLPEndpoint, "otlp-endpoint", "", otlpEndpointUsage)
@@ -66,6 +67,9 @@ that tests reach the end of a lease, to the millisecond, without waiting.`,
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		plan.LogLevel, plan.LogStore = logLevel.value, logStore.value
 		plan.WebPortMoves = !flags.Changed("web-port")
+		if plan.APIPort == 0 && !flags.Changed("peer-port") {
+			plan.PeerPort = 0
+		}
 		if err := node.ValidateCollector(plan.OTLPEndpoint); err != nil {
 			return usagef("--otlp-endpoint: %w", err)
 		}
@@ -109,8 +113,9 @@ func (a *app) dev(ctx context.Context, plan devcluster.Plan) error {
 }
 
 type devJSON struct {
-	Leader string        `json:"leader"`
-	Nodes  []devNodeJSON `json:"nodes"`
+	Leader    string        `json:"leader"`
+	Endpoints []string      `json:"endpoints"`
+	Nodes     []devNodeJSON `json:"nodes"`
 }
 
 type devNodeJSON struct {
@@ -135,9 +140,8 @@ func (a *app) printReady(plan devcluster.Plan, ready devcluster.Ready) error {
 		head = append(head, "HTTP ADDRESS")
 	}
 	rows := [][]string{append(head, "PROCESS", "LOG")}
-	var endpoints []string
 	for _, n := range ready.Nodes {
-		endpoints = append(endpoints, n.APIAddr)
+		result.Endpoints = append(result.Endpoints, n.APIAddr)
 		result.Nodes = append(result.Nodes, devNodeJSON{ID: n.ID, APIAddr: n.APIAddr, PeerAddr: n.PeerAddr, PID: n.PID, Log: n.Log, HTTPAddr: n.HTTPAddr, WebAddr: n.WebAddr})
 		row := []string{"  " + n.ID, n.Role, n.APIAddr}
 		for _, addr := range []string{n.WebAddr, n.HTTPAddr} {
@@ -164,7 +168,7 @@ func (a *app) printReady(plan devcluster.Plan, ready devcluster.Ready) error {
 		if plan.TLS {
 			fmt.Fprintf(w, "  export LEASENODE_TLS_CERT=%s LEASENODE_TLS_KEY=%s LEASENODE_TLS_CA=%s\n", quote.ShellWord(a.tls.Cert), quote.ShellWord(a.tls.Key), quote.ShellWord(a.tls.CA))
 		}
-		for _, words := range firstCommands(endpoints) {
+		for _, words := range firstCommands(result.Endpoints) {
 			fmt.Fprintf(w, "  %s\n", a.commandLine(words...))
 		}
 		fmt.Fprintf(w, "\nCtrl-C stops the cluster. Its data stays in %s.\n", plan.Dir)

@@ -329,3 +329,25 @@ func TestMakeRunPassesArguments(t *testing.T) {
 		t.Errorf("%v: %s", err, out)
 	}
 }
+
+func TestDevChoosesFreePorts(t *testing.T) {
+	t.Parallel()
+	for _, owner := range []string{"a", "b"} { // the first cluster keeps running
+		d := &devCluster{dir: t.TempDir(), nodes: 1}
+		d.args = []string{"dev", "--nodes", "1", "--data-dir", d.dir, "--api-port", "0", "-o", "json"}
+		d.start(t)
+		got := launch(t, "acquire", "k", "--owner", owner, "--ttl", "1h", "--endpoints", strings.Join(d.ready.Endpoints, ",")).finish(t)
+		check(t, "acquire "+got.stderr, got.code, exitDone)
+
+	}
+}
+
+func TestDevWithPortZeroKeepsItsPeerPorts(t *testing.T) {
+	t.Parallel()
+	d := startDev(t, 1)
+	before := d.ready.Nodes[0].PeerAddr
+	d.stopsCleanly(t, d.terminate)
+	d.args = append(d.args, "--api-port", "0", "--peer-port", "0")
+	d.start(t)
+	check(t, "peer address", d.ready.Nodes[0].PeerAddr, before)
+}

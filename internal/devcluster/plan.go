@@ -1,6 +1,7 @@
 package devcluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -30,10 +31,11 @@ type Plan struct {
 	// Dir has a directory for each node.
 	Dir string
 	// APIPort, PeerPort and HTTPPort are the ports of the first node. The k-th node has the
-	// k-th port from there. Without an HTTPPort, nodes do not serve HTTP.
+	// k-th port from there. Without an HTTPPort, nodes do not serve HTTP. If APIPort or PeerPort
+	// is 0, Run chooses free ports.
 	APIPort, PeerPort, HTTPPort int
 	// WebPort is the same for the HTTP interface of clients, 0 for none. With WebPortMoves, Run
-	// takes other ports if these are in use.
+	// takes other ports if these are in use or APIPort is 0.
 	WebPort      int
 	WebPortMoves bool
 	// MaxKeys, LogLevel and LogStore are flags of "leasenode serve". An empty LogStore keeps
@@ -132,6 +134,25 @@ func (p Plan) checkPorts(ctx context.Context) error {
 	}
 	text := strings.Join(flags, " ")
 	return fmt.Errorf("%w; stop the process that uses it, or choose other ports: %s (with make: make run ARGS=%s)", fault, text, quote.ShellWord(text))
+}
+
+// choosePorts replaces ports that are 0 with ports of block.
+func (p *Plan) choosePorts(block *portblock.Block) error {
+	const rangeSize = 4 * MaxNodes // leaves room for nodes that are added later
+	ranges := []*int{&p.PeerPort, &p.APIPort}
+	if p.APIPort == 0 && p.WebPortMoves {
+		p.WebPort, p.WebPortMoves = 0, false
+		ranges = append(ranges, &p.WebPort)
+	}
+	for _, port := range ranges {
+		// Skip a range even if the port is set: an earlier run may have chosen it from this block.
+		first, err := block.Row(rangeSize)
+		if err != nil {
+			return err
+		}
+		*port = cmp.Or(*port, first)
+	}
+	return nil
 }
 
 // placeWeb moves the ports of the HTTP interface if they may move, and are in use or in the way of

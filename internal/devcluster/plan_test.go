@@ -67,3 +67,15 @@ func TestWebPortsMove(t *testing.T) {
 		}
 	}
 }
+
+func TestPortZeroMovesOnlyTheDefaultWebPort(t *testing.T) {
+	for _, isDefault := range []bool{true, false} {
+		plan := Plan{Nodes: MaxNodes, Dir: "data", WebPort: 7401, WebPortMoves: isDefault}
+		if err := plan.choosePorts(porttest.Claim(t)); err != nil {
+			t.Fatal(err)
+		}
+		if err := plan.validate(); err != nil || (plan.WebPort > 7401) != isDefault {
+			t.Errorf("default web port: %t; got %+v, %v", isDefault, plan, err)
+		}
+	}
+}

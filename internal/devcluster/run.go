@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/portblock"
 	"github.com/leasenode/leasenode/internal/proccluster"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -70,6 +71,19 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	plan := cfg.Plan
 	if founded, _, err := readLayout(plan.Dir); err == nil { // openFolder reports an error
 		plan.added, plan.removed, plan.initialized = founded.Added, founded.Removed, founded.Initialized
+		if plan.PeerPort == 0 {
+			plan.PeerPort = founded.PeerPort
+		}
+	}
+	if plan.APIPort == 0 || plan.PeerPort == 0 {
+		block, err := portblock.Claim()
+		if err != nil {
+			return err
+		}
+		defer func() { _ = block.Close() }()
+		if err := plan.choosePorts(block); err != nil {
+			return err
+		}
 	}
 	plan.placeWeb(ctx)
 	if err := plan.validate(); err != nil {
