@@ -1,0 +1,90 @@
+// Package testcluster runs a real leasenode cluster inside a test process:
+//
+//	cluster := testcluster.New(t, 1)
+//	h, err := holder.New(cluster.Client(), holder.Config{Owner: "a", TTL: 10 * time.Second})
+//
+// Nodes use free loopback ports, a temporary directory and real time, and need no credentials.
+// The package links the whole server, so import it from tests only. In a testing/synctest bubble,
+// use the in-memory store of package leasetest instead.
+package testcluster
+
+import (
+	"context"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/nodetest"
+	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	maxNodes = 9
+	// readyTimeout allows for a heavily loaded machine.
+	readyTimeout = time.Minute
+)
+
+// Cluster is a running cluster whose nodes are numbered from 0. Its methods report errors by
+// failing the test, so call them from the test's goroutine.
+type Cluster struct {
+	t      testing.TB
+	nodes  *nodetest.Cluster
+	client *client.Client
+}
+
+// New starts a cluster of 1 to 9 nodes, and returns when it serves requests. The cluster stops and
+// its data is removed when the test ends. Parallel tests can each have their own.
+func New(t testing.TB, nodes int) *Cluster {
+	t.Helper()
+	if nodes < 1 || nodes > maxNodes {
+		t.Fatalf("testcluster: nodes is %d: it must be 1 to %d", nodes, maxNodes)
+	}
+	c := &Cluster{t: t, nodes: nodetest.New(t, nodes, func(int, *node.Config, *node.Parts) {})}
+	c.nodes.StartNodes()
+	c.client = c.Client()
+	c.Leader()
+	return c
+}
+
+// Endpoints returns the gRPC address of each node, as host:port. Restarts do not change them.
+func (c *Cluster) Endpoints() []string { return slices.Clone(c.nodes.APIs) }
+
+// Client returns a new client for all nodes, which is closed when the test ends. Its hedge delay
+// defaults to 10 s, so that a slow machine does not cause duplicate requests.
+func (c *Cluster) Client(options ...client.Option) *client.Client {
+	c.t.Helper()
+	return c.nodes.Client(nil, options...)
+}
+
+// Leader waits up to a minute until the cluster serves requests, and returns the leader's number.
+func (c *Cluster) Leader() int {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
+	defer cancel()
+	var leader int
+	polltest.Eventually(c.t, readyTimeout, "the test cluster has a leader", func() bool {
+		status, err := c.client.Status(ctx)
+		leader = slices.IndexFunc(c.nodes.Peers, func(p node.Peer) bool { return p.ID == status.Leader })
+		return err == nil && leader >= 0 && c.nodes.Node(leader) != nil
+	})
+	if _, err := c.client.List(ctx, lease.ListRequest{PageSize: 1}); err != nil {
+		c.t.Fatalf("testcluster: %v", err)
+	}
+	return leader
+}
+
+// Stop shuts node i down gracefully, if it is running. Stop a majority to cause an outage.
+func (c *Cluster) Stop(i int) {
+	c.t.Helper()
+	c.nodes.Stop(i)
+}
+
+// Restart stops node i if it is running, and starts it with its data. It does not wait for a leader.
+func (c *Cluster) Restart(i int) {
+	c.t.Helper()
+	c.nodes.Stop(i)
+	c.nodes.Start(i)
+}

@@ -1,0 +1,63 @@
+package testcluster_test
+
+import (
+	"context"
+	"strconv"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/testcluster"
+)
+
+func TestLeaseSurvivesRestarts(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	cluster := testcluster.New(t, 3)
+	c := cluster.Client()
+	if _, err := c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "a", TTL: time.Hour}); err != nil {
+		t.Fatal(err)
+	}
+	first := cluster.Leader()
+	cluster.Stop(first)
+	second := cluster.Leader()
+	if second == first {
+		t.Fatalf("node %d is stopped, but is the leader", first)
+	}
+	cluster.Restart(first)
+	cluster.Stop(second) // the quorum now needs the restarted node
+	if got, err := c.Get(ctx, lease.GetRequest{Key: "k"}); err != nil || got.Record.Owner != "a" {
+		t.Errorf("after the restart: %+v, %v", got, err)
+	}
+}
+
+func TestClustersAreIndependent(t *testing.T) {
+	t.Parallel()
+	for _, owner := range []string{"a", "b"} {
+		c, err := client.Dial(testcluster.New(t, 1).Endpoints())
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = c.Close() })
+		if _, err := c.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: owner, TTL: time.Hour}); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// TestMain checks that clusters stop with their tests.
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+func BenchmarkNew(b *testing.B) {
+	for _, nodes := range []int{1, 3} {
+		b.Run(strconv.Itoa(nodes), func(b *testing.B) {
+			for b.Loop() {
+				testcluster.New(b, nodes)
+			}
+		})
+	}
+}
