@@ -256,10 +256,16 @@ verify-deploy: ## vet, lint and test the Helm chart, the manifests and the syste
 	cd deploy/kubernetes/charttest && $(GO) mod tidy -diff
 	cd deploy/kubernetes/charttest && $(GO) test ./...
 
+# HOLDER is the language of the holders under test. Those in Go are built into the harness.
+HOLDER = go
+CHAOS_go =
+CHAOS_typescript = --workload-command "node $(CURDIR)/clients/typescript/test/judged.js"
+CHAOS_python = --workload-command "python3 $(CURDIR)/clients/python/judged.py"
 .PHONY: chaos
-chaos: ## do to a cluster what the world will do, and judge it; ARGS="--nodes 5 --seed 7"
+chaos: ## do to a cluster what the world will do, and judge it; HOLDER=go|typescript|python ARGS="--nodes 5 --seed 7"
+	$(if $(filter go typescript python,$(HOLDER)),,$(error HOLDER must be go, typescript or python))
 	@echo "building the harness; the first time, this takes about a minute" >&2
-	$(GO) run ./jepsen-like $(ARGS)
+	$(GO) run ./jepsen-like $(CHAOS_$(HOLDER)) $(ARGS)
 
 # JUDGED=--misses-pauses has it break its promise.
 JUDGED ?=

@@ -1,7 +1,7 @@
 // A program that the chaos harness can judge (see docs/chaos.md): it owns a key by the holder, and
 // tells on its standard output until when it is certain to. In a clone:
 //
-//     go run ./jepsen-like --workload-command 'node clients/typescript/test/judged.js'
+//     make chaos HOLDER=typescript
 //
 // A number of milliseconds as its argument has it believe for so much longer, which is a fault that
 // the harness has to notice.

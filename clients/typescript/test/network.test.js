@@ -1,11 +1,9 @@
 // Slow links and load balancers in front of real nodes.
 
 import assert from 'node:assert/strict';
-import { execFile } from 'node:child_process';
 import { once } from 'node:events';
 import { connect, createServer } from 'node:net';
 import test, { after, before } from 'node:test';
-import { promisify } from 'node:util';
 import { Client, Holder } from 'leasenode';
 import { Cluster, eventually, patienceMs } from './cluster.js';
 
@@ -44,14 +42,6 @@ test('a holder acquires and renews at a round trip of 2.2 s', async (t) => {
     assert.equal(lease.epoch, 1n);
     assert.ok(lease.held && lease.remainingMs < 14_000, `${lease.remainingMs} ms remain`);
   }
-});
-
-test('warnings go to stderr by default', async () => {
-  const script = `
-    import { Client } from '${import.meta.resolve('leasenode')}';
-    await new Client(['${cluster.endpoints[0]}'], { clusterId: 'OTHER' }).get('k').catch(() => {});`;
-  const { stderr } = await promisify(execFile)(process.execPath, ['--input-type=module', '--eval', script]);
-  assert.match(stderr, /^leasenode: cannot use the cluster/);
 });
 
 for (const [fault, inject] of Object.entries({

@@ -1,0 +1,72 @@
+//go:build unix
+
+package clients_test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// quickStarts returns the code blocks of a page that start with prefix, with addr in place of local addresses.
+func quickStarts(t *testing.T, page, prefix, addr string) (blocks [][]byte) {
+	t.Helper()
+	text, err := os.ReadFile(page)
+	noError(t, err)
+	text = regexp.MustCompile(`127\.0\.0\.1:\d+`).ReplaceAll(text, []byte(addr))
+	for _, match := range regexp.MustCompile("(?s)```\\w+\n("+prefix+".*?)```").FindAllSubmatch(text, -1) {
+		blocks = append(blocks, match[1])
+	}
+	if len(blocks) == 0 {
+		t.Fatalf("%s has no program", page)
+	}
+	return blocks
+}
+
+func TestGoQuickStart(t *testing.T) {
+	if testing.Short() {
+		t.Skip("builds another module")
+	}
+	t.Parallel()
+	project, cluster := t.TempDir(), scenarioCluster(t, 1)
+	root, err := filepath.Abs("..")
+	noError(t, err)
+	sums, err := os.ReadFile("../go.sum") // so that the module cache is enough
+	noError(t, err)
+	const module = "github.com/leasenode/leasenode"
+	for name, content := range map[string][]byte{
+		"go.mod":  fmt.Appendf(nil, "module quickstart\ngo 1.26\nrequire %s v0.0.0\nreplace %[1]s => %q\n", module, root),
+		"go.sum":  sums,
+		"main.go": quickStarts(t, "../docs/holder.md", "package main", cluster.Nodes[0].APIAddr)[0],
+	} {
+		noError(t, os.WriteFile(filepath.Join(project, name), content, 0o600))
+	}
+	cmd := exec.CommandContext(t.Context(), "go", "run", "-mod=mod", ".")
+	cmd.Env = append(os.Environ(), "GOWORK=off")
+	wantEqual(t, "output", outputIn(t, project, cmd), "first at epoch 1\nsecond at epoch 1\n")
+}
+
+func TestTypeScriptQuickStart(t *testing.T) {
+	if testing.Short() {
+		t.Skip("packs and installs the package")
+	}
+	t.Parallel()
+	project := t.TempDir()
+	npm := func(dir string, args ...string) string {
+		args = append(args, "--offline", "--silent", "--no-audit", "--ignore-scripts", "--cache", t.TempDir())
+		return strings.TrimSpace(outputIn(t, dir, command(t, "npm", []string{"--version"}, args...)))
+	}
+	tarball := npm("typescript", "pack", "--pack-destination", project)
+	npm(project, "install", "--prefix", project, "./"+tarball)
+	var output strings.Builder
+	for _, program := range quickStarts(t, "typescript/README.md", "import", scenarioCluster(t, 1).Nodes[0].WebAddr) {
+		noError(t, os.WriteFile(filepath.Join(project, "main.mjs"), program, 0o600))
+		output.WriteString(outputIn(t, project, nodeCommand(t, "main.mjs")))
+	}
+	got := regexp.MustCompile(`\d+ ms`).ReplaceAllString(output.String(), "N ms")
+	wantEqual(t, "output", got, "first at epoch 1\nsecond at epoch 1\nepoch 1, for another N ms\n")
+}
