@@ -1,3 +1,4 @@
+var _a;
 import { HeldError, InvalidError, LeaseError, LostError, OutcomeUnknownError, UnavailableError, WrongClusterError, isUnserved } from './errors.js';
 import { Limit, settled } from './limit.js';
 import { backoff, minAttemptMs } from './retry.js';
@@ -5,6 +6,8 @@ import { unanswered } from './transport.js';
 const maxOpenAttempts = 8;
 /** How often a call that has not been served is reported, at least. */
 const maxReportMs = 2000;
+/** Bulk requests skip the shortest pauses, and start at 77 ms. */
+const bulkBackoffSteps = 15;
 /**
  * Sends a request until a node serves it or `limit` ends. It retries attempts that fail, and hedges
  * those that are slow. `renew` is called when a lease is lost that an earlier attempt may have been
@@ -61,6 +64,7 @@ class Call {
     /** A node's definite error. Once it is set, no attempt starts. */
     #rejection;
     #success;
+    #probing;
     constructor(transport, request, limit) {
         this.#transport = transport;
         this.#request = request;
@@ -68,12 +72,13 @@ class Call {
         this.#reportMs = Math.min(maxReportMs, Math.max(minAttemptMs, limit.leftMs / 3)); // before a short lease is fenced
         this.#attempts = new Limit(Infinity, limit.signal, this.#finished.signal);
     }
-    async run() {
+    async run(first = this.#transport.endpoints.current) {
         const reports = setInterval(() => this.#report(), this.#reportMs);
-        this.#start(this.#transport.endpoints.current);
+        this.#start(first);
         this.#schedule(this.#hedgeDelay);
         await settled(new Promise(() => { }), this.#attempts.signal);
         await Promise.all(this.#open.values()); // cancelled attempts can make the outcome unknown
+        await this.#probing;
         clearInterval(reports);
         clearTimeout(this.#timer);
         this.#attempts.end();
@@ -96,6 +101,11 @@ class Call {
     /** Starts a retry or a hedge, if one is possible. */
     #advance() {
         const delay = this.#hedgeDelay;
+        if (this.#request.probe && this.#open.size > 0) {
+            this.#probing ??= this.#probe(this.#request.probe).finally(() => { this.#probing = undefined; });
+            this.#schedule(delay);
+            return;
+        }
         for (const { node, began } of this.#open.keys()) {
             if (!this.#retrying || performance.now() - began >= delay) {
                 this.#transport.endpoints.overdue(node);
@@ -107,6 +117,18 @@ class Call {
             this.#start(node);
         }
         this.#schedule(delay);
+    }
+    /** Sends a small request after an overdue bulk request. The bulk request follows only if another endpoint serves it. */
+    async #probe(body) {
+        const open = () => [...this.#open.keys()].map(({ node }) => node);
+        const { operation, path, mutates } = this.#request;
+        const request = { operation, path, mutates, body, read: () => { } };
+        const probe = new _a(this.#transport, request, this.#attempts);
+        const node = await probe.run(open().at(-1)).then(() => probe.#success.node, () => undefined);
+        this.#request.unknown ??= node ? unanswered(this.#request, node, 'only the first item was served') : request.unknown;
+        if (node && !open().includes(node) && this.#open.size < maxOpenAttempts && !this.#rejection && !this.#attempts.signal.aborted) {
+            this.#start(node);
+        }
     }
     /** Returns the endpoint for another attempt, and charges the budget if that is a hedge. */
     #route(hedgeDelayMs) {
@@ -151,7 +173,7 @@ class Call {
         if (this.#success && this.#request.mutates) { // it may have applied items of a batch that the winner did not
             this.#request.unknown ??= unanswered(this.#request, attempt.node, 'the response was discarded');
         }
-        this.#success ??= { value };
+        this.#success ??= { value, node: attempt.node };
         this.#finish();
     }
     /** Another attempt of a mutation may have caused the rejection, or may still succeed. */
@@ -198,7 +220,7 @@ class Call {
         }
         else if (!this.#rejection && spareMs > 0) {
             this.#retrying = true;
-            this.#schedule(Math.min(spareMs, backoff(this.#failures++)));
+            this.#schedule(Math.min(spareMs, backoff(this.#failures++ + (this.#request.probe ? bulkBackoffSteps : 0))));
         }
         else if (this.#open.size === 0) {
             this.#finish();
@@ -215,6 +237,7 @@ class Call {
         this.#request.onDelay?.(error);
     }
 }
+_a = Call;
 /** Reasons for which a repetition is turned away, and which say nothing about an earlier try. */
 const inconclusive = new Set(['UNAVAILABLE', 'EXHAUSTED', 'FORBIDDEN', 'UNAUTHENTICATED', 'WRONG_CLUSTER']);
 function isInconclusive(rejection) {

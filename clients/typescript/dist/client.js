@@ -1,3 +1,4 @@
+import { isBulk } from './batch.js';
 import { call, keepUnknown, pacedCall } from './call.js';
 import { checkAttributes, checkClusterId, checkEpoch, checkKey, checkMs, checkNames, checkOwner, checkTTL, checkText, checkTimeout, maxTTLMs } from './check.js';
 import { systemClock } from './clock.js';
@@ -85,7 +86,7 @@ export class Client {
                 checkNames(one, [...leaseName, 'ttlMs']);
                 return renewal(one);
             });
-            return this.#batch('renew', { renewals: all }, all.length, options);
+            return this.#batch('renew', { body: { renewals: all }, probe: isBulk(all.length) ? { renewals: all.slice(0, 1) } : undefined }, all.length, options);
         });
     }
     /**
@@ -107,7 +108,7 @@ export class Client {
                 checkNames(one, leaseName);
                 return name(one);
             });
-            return this.#batch('release', { releases: all }, all.length, options);
+            return this.#batch('release', { body: { releases: all } }, all.length, options);
         });
     }
     /** Declares the state of a key erased that was written up to this epoch. It cannot be undone. */
@@ -165,9 +166,9 @@ export class Client {
     #change(operation, body) {
         return { operation: `${operation} ${JSON.stringify(body['key'])}`, path: `/v1/${operation}`, body, mutates: true };
     }
-    async #batch(operation, body, size, options) {
+    async #batch(operation, bodies, size, options) {
         const request = {
-            operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, body, mutates: true,
+            operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, ...bodies, mutates: true,
             onDelay: options.onDelay,
             read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
         };

@@ -1,3 +1,4 @@
+import { batches } from './batch.js';
 import { checkAttributes, checkNames, checkOwner, checkTTL, checkTimeout } from './check.js';
 import { FencedError, InvalidError, LostError, RolledBackError, UnavailableError, isUnserved } from './errors.js';
 import { Limit, settled, sleep } from './limit.js';
@@ -7,7 +8,6 @@ import { Session, renewAll } from './session.js';
 import { Timing } from './timing.js';
 /** How long it may take to give a lease back after its work. */
 const releaseMs = 3000;
-const maxBatch = 1000;
 const waitOptions = ['signal', 'waitMs', 'onWaiting', 'atLeastMs'];
 /**
  * A holder owns keys: it renews its leases, and knows by its own clock when this process has to
@@ -37,7 +37,7 @@ export class Holder {
         this.#client = client;
         this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
         const timing = new Timing(ttlMs, marginMs);
-        this.#schedule = new Schedule(client.clock, timing, (due) => this.#renew(due));
+        this.#schedule = new Schedule(client.clock, timing, (batch) => this.#renew(batch));
         this.#host = { client, timing, wake: (s) => this.#schedule.wake(s), ended: (s) => this.#schedule.remove(s) };
     }
     /** Acquires a key, or throws a HeldError at once if it is held, also if this holder has it. It retries overload rejections until its timeout. */
@@ -110,7 +110,7 @@ export class Holder {
         // A work that does not end still acts for its key: that is not released.
         const idle = leases.filter((lease) => !this.#runs.has(lease));
         idle.forEach((lease) => lease.stop('lease_released', 'released'));
-        const released = batches(idle.filter((lease) => !kept.has(lease))).map((batch) => this.#release(batch, limit));
+        const released = [...batches(idle.filter((lease) => !kept.has(lease)))].map((batch) => this.#release(batch, limit));
         try {
             await settled(Promise.allSettled([...released, ...this.#runs.values(), ...this.#acquires]), limit.signal);
             return leases.filter((lease) => !lease.ended && !kept.has(lease));
@@ -174,10 +174,8 @@ export class Holder {
             limit.end();
         }
     }
-    #renew(due) {
-        for (const batch of batches(due)) {
-            void renewAll(this.#host, batch, { signal: this.#closing.signal }, (error, failed) => this.#report(error, failed));
-        }
+    #renew(batch) {
+        return renewAll(this.#host, batch, { signal: this.#closing.signal }, (error, failed) => this.#report(error, failed));
     }
     #report(error, failed) {
         const leases = failed.filter((session) => this.#schedule.sessions.has(session));
@@ -224,8 +222,4 @@ async function workOnce(lease, work, stop) {
         throw thrown;
     }
     return outcome;
-}
-/** Splits a list into parts that fit into one request. */
-function batches(items) {
-    return Array.from({ length: Math.ceil(items.length / maxBatch) }, (_, i) => items.slice(i * maxBatch, (i + 1) * maxBatch));
 }

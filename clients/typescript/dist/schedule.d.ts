@@ -6,8 +6,8 @@ export declare class Schedule {
     #private;
     readonly clock: Clock;
     readonly timing: Timing;
-    readonly renew: (due: Session[]) => void;
-    constructor(clock: Clock, timing: Timing, renew: (due: Session[]) => void);
+    readonly renew: (batch: Session[]) => Promise<unknown>;
+    constructor(clock: Clock, timing: Timing, renew: (batch: Session[]) => Promise<unknown>);
     get sessions(): ReadonlySet<Session>;
     /** Adds a lease whose acquire was sent at `sentAt`. The first lease starts the rounds. */
     add(session: Session, sentAt: number): void;

@@ -1,11 +1,17 @@
+import { batches, isBulk } from './batch.js';
 /** Timers stop while a machine sleeps, so the clock is read at least this often. */
 const maxSleepMs = 1000;
+/** Limits a holder's share of a node's memory for calls. */
+const maxOpenBulk = 32;
 /** Schedule fences a holder's leases at their deadlines and renews them in rounds: see docs/retries.md. */
 export class Schedule {
     clock;
     timing;
     renew;
     #sessions = new Set();
+    /** Leases that are due and wait for an open bulk request to end. */
+    #queue = new Set();
+    #openBulk = 0;
     /** The time of the next round. It does not depend on responses, so an outage does not synchronise holders. */
     #round = 0;
     #timer;
@@ -26,6 +32,7 @@ export class Schedule {
     }
     remove(session) {
         this.#sessions.delete(session);
+        this.#queue.delete(session);
         if (this.#sessions.size === 0) { // let the process exit
             clearTimeout(this.#timer);
             this.#wakesAt = Infinity;
@@ -43,9 +50,27 @@ export class Schedule {
     #planRound(from) { this.#round = from + this.timing.interval * (0.9 + Math.random() / 5); }
     #tick() {
         this.#sessions.forEach((session) => session.fence());
-        this.renew(this.#takeDue(this.clock()));
+        for (const session of this.#takeDue(this.clock())) {
+            session.queueRenewal();
+            this.#queue.add(session);
+        }
+        this.#send();
         this.#wakesAt = Infinity;
         this.#sessions.forEach((session) => this.wake(session));
+    }
+    #send() {
+        for (const batch of batches(this.#queue)) {
+            const slots = isBulk(batch.length) ? 1 : 0;
+            if (this.#openBulk + slots > maxOpenBulk) {
+                return;
+            }
+            this.#openBulk += slots;
+            batch.forEach((session) => this.#queue.delete(session));
+            void this.renew(batch).finally(() => {
+                this.#openBulk -= slots;
+                this.#send();
+            });
+        }
     }
     #takeDue(now) {
         const all = [...this.#sessions];

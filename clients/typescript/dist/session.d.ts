@@ -52,6 +52,8 @@ export declare class Session implements Lease {
     idle(): Promise<void>;
     /** Handles the outcome of a release. */
     released(outcome: Answer | LeaseError): void;
+    /** Records that a renewal waits to be sent. */
+    queueRenewal(): void;
     /** Returns the number of a new renewal, and schedules the next in case this one is slow. */
     startRenewal(batchSize: number): number;
     /** Records why a renewal has not succeeded, unless a later one has. Reports whether it did. */

@@ -1,8 +1,7 @@
+import { isBulk } from './batch.js';
 import { checkNames } from './check.js';
 import { FencedError, isUnserved, LeaseError, LostError, OutcomeUnknownError, UnavailableError } from './errors.js';
 import { Limit, onAbort, settled } from './limit.js';
-/** A request with more renewals is a bulk request: see docs/retries.md. */
-const maxSmallBatch = 100;
 /** How much faster than the cluster clock the holder's clock may run. */
 const maxDrift = 0.01;
 /** Session is the mechanics of a {@link Lease}. */
@@ -157,9 +156,11 @@ export class Session {
     idle() { return this.#last; }
     /** Handles the outcome of a release. */
     released(outcome) { this.#ended ||= !(outcome instanceof LeaseError) || outcome instanceof LostError; }
+    /** Records that a renewal waits to be sent. */
+    queueRenewal() { this.#renewBy = Infinity; }
     /** Returns the number of a new renewal, and schedules the next in case this one is slow. */
     startRenewal(batchSize) {
-        this.#inBulk = batchSize > maxSmallBatch;
+        this.#inBulk = isBulk(batchSize);
         this.#renewBy = this.#inBulk ? Infinity : this.#now() + this.#host.timing.overlap;
         return ++this.#started;
     }

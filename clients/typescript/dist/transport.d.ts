@@ -17,6 +17,8 @@ export interface Request<T> {
     body?: Record<string, unknown>;
     /** It changes something, so that without an answer its outcome is unknown. */
     mutates: boolean;
+    /** The body that is hedged in place of that of a bulk request. */
+    probe?: Record<string, unknown> | undefined;
     /** Removes the connection from the pool afterwards. */
     closeConnection?: boolean;
     /** Is called at least every 2 s until a node has served the call. */

@@ -1,3 +1,4 @@
+import { isBulk } from './batch.js';
 import { call, keepUnknown, pacedCall } from './call.js';
 import { checkAttributes, checkClusterId, checkEpoch, checkKey, checkMs, checkNames, checkOwner, checkTTL, checkText, checkTimeout, maxTTLMs } from './check.js';
 import { systemClock, type Clock } from './clock.js';
@@ -173,7 +174,7 @@ export class Client {
         checkNames(one, [...leaseName, 'ttlMs']);
         return renewal(one);
       });
-      return this.#batch('renew', { renewals: all }, all.length, options);
+      return this.#batch('renew', { body: { renewals: all }, probe: isBulk(all.length) ? { renewals: all.slice(0, 1) } : undefined }, all.length, options);
     });
   }
 
@@ -197,7 +198,7 @@ export class Client {
         checkNames(one, leaseName);
         return name(one);
       });
-      return this.#batch('release', { releases: all }, all.length, options);
+      return this.#batch('release', { body: { releases: all } }, all.length, options);
     });
   }
 
@@ -264,9 +265,9 @@ export class Client {
     return { operation: `${operation} ${JSON.stringify(body['key'])}`, path: `/v1/${operation}`, body, mutates: true };
   }
 
-  async #batch(operation: string, body: Record<string, unknown>, size: number, options: RenewBatchOptions): Promise<(Answer | LeaseError)[]> {
+  async #batch(operation: string, bodies: Pick<Request<never>, 'body' | 'probe'>, size: number, options: RenewBatchOptions): Promise<(Answer | LeaseError)[]> {
     const request: Request<(Answer | LeaseError)[]> = {
-      operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, body, mutates: true,
+      operation: `${operation} ${size} leases`, path: `/v1/${operation}-batch`, ...bodies, mutates: true,
       onDelay: options.onDelay,
       read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
     };

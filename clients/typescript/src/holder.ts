@@ -1,3 +1,4 @@
+import { batches } from './batch.js';
 import { checkAttributes, checkNames, checkOwner, checkTTL, checkTimeout } from './check.js';
 import type { Client } from './client.js';
 import { FencedError, InvalidError, LostError, RolledBackError, UnavailableError, isUnserved, type HeldError, type LeaseError } from './errors.js';
@@ -60,7 +61,6 @@ export type Work<T> = (signal: AbortSignal, lease: Lease) => T | Promise<T>;
 
 /** How long it may take to give a lease back after its work. */
 const releaseMs = 3000;
-const maxBatch = 1000;
 const waitOptions = ['signal', 'waitMs', 'onWaiting', 'atLeastMs'] as const;
 
 /**
@@ -92,7 +92,7 @@ export class Holder {
     this.#client = client;
     this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
     const timing = new Timing(ttlMs, marginMs);
-    this.#schedule = new Schedule(client.clock, timing, (due) => this.#renew(due));
+    this.#schedule = new Schedule(client.clock, timing, (batch) => this.#renew(batch));
     this.#host = { client, timing, wake: (s) => this.#schedule.wake(s), ended: (s) => this.#schedule.remove(s) };
   }
 
@@ -170,7 +170,7 @@ export class Holder {
     // A work that does not end still acts for its key: that is not released.
     const idle = leases.filter((lease) => !this.#runs.has(lease));
     idle.forEach((lease) => lease.stop('lease_released', 'released'));
-    const released = batches(idle.filter((lease) => !kept.has(lease))).map((batch) => this.#release(batch, limit));
+    const released = [...batches(idle.filter((lease) => !kept.has(lease)))].map((batch) => this.#release(batch, limit));
     try {
       await settled(Promise.allSettled([...released, ...this.#runs.values(), ...this.#acquires]), limit.signal);
       return leases.filter((lease) => !lease.ended && !kept.has(lease));
@@ -234,10 +234,8 @@ export class Holder {
     }
   }
 
-  #renew(due: Session[]): void {
-    for (const batch of batches(due)) {
-      void renewAll(this.#host, batch, { signal: this.#closing.signal }, (error, failed) => this.#report(error, failed));
-    }
+  #renew(batch: Session[]): Promise<unknown> {
+    return renewAll(this.#host, batch, { signal: this.#closing.signal }, (error, failed) => this.#report(error, failed));
   }
 
   #report(error: LeaseError, failed: Session[]): void {
@@ -287,9 +285,4 @@ async function workOnce<T>(lease: Lease, work: Work<T>, stop: AbortSignal): Prom
     throw thrown;
   }
   return outcome;
-}
-
-/** Splits a list into parts that fit into one request. */
-function batches<T>(items: T[]): T[][] {
-  return Array.from({ length: Math.ceil(items.length / maxBatch) }, (_, i) => items.slice(i * maxBatch, (i + 1) * maxBatch));
 }

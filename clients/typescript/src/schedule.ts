@@ -1,19 +1,25 @@
+import { batches, isBulk } from './batch.js';
 import type { Clock } from './clock.js';
 import type { Session } from './session.js';
 import type { Timing } from './timing.js';
 
 /** Timers stop while a machine sleeps, so the clock is read at least this often. */
 const maxSleepMs = 1000;
+/** Limits a holder's share of a node's memory for calls. */
+const maxOpenBulk = 32;
 
 /** Schedule fences a holder's leases at their deadlines and renews them in rounds: see docs/retries.md. */
 export class Schedule {
   readonly #sessions = new Set<Session>();
+  /** Leases that are due and wait for an open bulk request to end. */
+  readonly #queue = new Set<Session>();
+  #openBulk = 0;
   /** The time of the next round. It does not depend on responses, so an outage does not synchronise holders. */
   #round = 0;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #wakesAt = Infinity;
 
-  constructor(readonly clock: Clock, readonly timing: Timing, readonly renew: (due: Session[]) => void) {}
+  constructor(readonly clock: Clock, readonly timing: Timing, readonly renew: (batch: Session[]) => Promise<unknown>) {}
 
   get sessions(): ReadonlySet<Session> { return this.#sessions; }
 
@@ -28,6 +34,7 @@ export class Schedule {
 
   remove(session: Session): void {
     this.#sessions.delete(session);
+    this.#queue.delete(session);
     if (this.#sessions.size === 0) { // let the process exit
       clearTimeout(this.#timer);
       this.#wakesAt = Infinity;
@@ -48,9 +55,28 @@ export class Schedule {
 
   #tick(): void {
     this.#sessions.forEach((session) => session.fence());
-    this.renew(this.#takeDue(this.clock()));
+    for (const session of this.#takeDue(this.clock())) {
+      session.queueRenewal();
+      this.#queue.add(session);
+    }
+    this.#send();
     this.#wakesAt = Infinity;
     this.#sessions.forEach((session) => this.wake(session));
+  }
+
+  #send(): void {
+    for (const batch of batches(this.#queue)) {
+      const slots = isBulk(batch.length) ? 1 : 0;
+      if (this.#openBulk + slots > maxOpenBulk) {
+        return;
+      }
+      this.#openBulk += slots;
+      batch.forEach((session) => this.#queue.delete(session));
+      void this.renew(batch).finally(() => {
+        this.#openBulk -= slots;
+        this.#send();
+      });
+    }
   }
 
   #takeDue(now: number): Session[] {

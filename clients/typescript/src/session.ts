@@ -1,3 +1,4 @@
+import { isBulk } from './batch.js';
 import type { Client } from './client.js';
 import { checkNames } from './check.js';
 import { FencedError, isUnserved, LeaseError, LostError, OutcomeUnknownError, UnavailableError, type FenceCause, type FenceReason } from './errors.js';
@@ -6,8 +7,6 @@ import { Limit, onAbort, settled } from './limit.js';
 import type { Timing } from './timing.js';
 import type { Answer, CallOptions, LeaseName } from './types.js';
 
-/** A request with more renewals is a bulk request: see docs/retries.md. */
-const maxSmallBatch = 100;
 /** How much faster than the cluster clock the holder's clock may run. */
 const maxDrift = 0.01;
 
@@ -191,9 +190,12 @@ export class Session implements Lease {
   /** Handles the outcome of a release. */
   released(outcome: Answer | LeaseError): void { this.#ended ||= !(outcome instanceof LeaseError) || outcome instanceof LostError; }
 
+  /** Records that a renewal waits to be sent. */
+  queueRenewal(): void { this.#renewBy = Infinity; }
+
   /** Returns the number of a new renewal, and schedules the next in case this one is slow. */
   startRenewal(batchSize: number): number {
-    this.#inBulk = batchSize > maxSmallBatch;
+    this.#inBulk = isBulk(batchSize);
     this.#renewBy = this.#inBulk ? Infinity : this.#now() + this.#host.timing.overlap;
     return ++this.#started;
   }

@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { Client, Holder } from 'leasenode';
+import { Schedule } from '../dist/schedule.js';
 
 const request = { key: 'k', owner: 'o', ttlMs: 10_000 };
 const record = { key: 'k', owner: 'o', epoch: '1', lease_until_ms: 0, forgotten_at_epoch: '0', evicted: false, attributes: {}, remaining_ms: 10_000, changed: true };
@@ -172,12 +173,36 @@ test('a slow bulk request is overlapped only by rounds, and not after the fence'
   const batches = [];
   client.renewBatch = (batch) => { batches.push(batch.length); return never(); };
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
-  await run(Promise.all(Array.from({ length: 1200 }, () => holder.acquire('k'))));
+  await run(Promise.all(Array.from({ length: 101 }, () => holder.acquire('k'))));
   await run(after(15_000));
-  assert.deepEqual(batches, [1000, 200, 1000, 200]);
+  assert.deepEqual(batches, [101, 101]);
   assert.equal(warnings.length, 1);
   assert.match(warnings[0], /"k" is not held/);
   holder.close();
+});
+
+for (const [state, copies] of [['busy', 1], ['silent', 2]]) {
+  test(`a bulk request to a ${state} node is sent ${copies} time(s)`, async (t) => {
+    const { client, attempts, run } = simulate(t, (_, { node, renewals }) => (state === 'silent' && node === attempts[0].node
+      ? never()
+      : after(10 * renewals.length, { results: renewals.map(() => ({ lease: record, changed: true })) })));
+    await run(client.renewBatch(Array(200).fill({ ...request, epoch: 1n })));
+    assert.equal(attempts.filter(({ renewals }) => renewals.length > 1).length, copies);
+  });
+}
+
+test('batches fit into 1 MiB, and at most 32 are open', async (t) => {
+  const { client, run } = simulate(t, never);
+  const open = [];
+  const schedule = new Schedule(client.clock, { interval: 100 }, (batch) => new Promise((resolve) => { open.push({ batch, resolve }); }));
+  const session = { key: 'k'.repeat(8000), owner: 'o', wakeAt: Infinity, joinsRound: true, fence() {}, queueRenewal() {} };
+  for (let i = 0; i < 4000; i++) schedule.add({ ...session }, 0);
+  await run(after(120));
+  assert.equal(open.length, 32);
+  assert.ok(JSON.stringify(open[0].batch).length < 2 ** 20);
+  open[0].resolve();
+  await run(after(10));
+  assert.equal(open.length, 33);
 });
 
 test('a rejected renewal warns, and successful ones only raise the forgotten floor', async (t) => {
