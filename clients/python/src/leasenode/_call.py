@@ -1,0 +1,117 @@
+"""Retries and hedging; see docs/retries.md."""
+
+import asyncio
+import math
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from ._clock import MAX_SLEEP, now
+from ._errors import UNSERVED, LeaseError, is_conclusive
+from ._retry import backoff
+from ._runtime import cancel_all
+from ._transport import Request, Response, Transport
+
+MAX_OPEN_ATTEMPTS = 8
+MIN_ATTEMPT = 0.05
+
+Task = asyncio.Task[Response | LeaseError]
+
+
+async def completed(tasks: Collection[Task], until: float) -> list[Task]:
+    """Waits for a task to finish, at most until the given time. Returns the finished ones in order."""
+    timeout = min(MAX_SLEEP, max(0, until - now()))
+    if tasks:
+        await asyncio.wait(tasks, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+    else:
+        await asyncio.sleep(timeout)
+    return [task for task in tasks if task.done()]
+
+
+@dataclass
+class Attempt:
+    url: str
+    began: float
+
+
+class Call:
+    """The attempts of one request. They stay open until the call ends, and the first success wins."""
+
+    def __init__(self, transport: Transport, request: Request, timeout: float) -> None:
+        self._transport, self._endpoints, self._request = transport, transport.endpoints, request
+        self._began = self._next = now()
+        self._end = self._began + timeout
+        self._open: dict[Task, Attempt] = {}
+        self._tried: dict[str, float] = {}
+        self._foreign: set[str] = set()
+        self._failures = 0
+        self._retrying = True  # the next attempt is not a hedge
+        self._latest = request.unanswered(self._endpoints.order[0], "no response")
+        self._rejection: LeaseError | None = None  # once set, no attempt starts
+
+    async def run(self) -> Response:
+        try:
+            while now() < self._end and (self._open or not self._rejection):
+                if now() >= self._next:
+                    self._advance()
+                for task in await completed(self._open, min(self._next, self._end)):
+                    attempt, outcome = self._open.pop(task), task.result()
+                    if isinstance(outcome, Response):
+                        self._measure(attempt)
+                        return outcome
+                    self._failed(attempt, outcome)
+            self._request.unknown |= bool(self._open)
+            raise self._request.outcome(self._rejection or self._latest)
+        finally:
+            await cancel_all(self._open)
+
+    def _advance(self) -> None:
+        left = self._end - now()
+        delay = max(MIN_ATTEMPT, min(self._transport.hedges.delay, left / 3))
+        self._next = now() + delay
+        for attempt in self._open.values():
+            if now() - attempt.began >= delay:
+                self._endpoints.failed(attempt.url, self._request.unanswered(attempt.url, "no response yet"))
+        if len(self._open) >= MAX_OPEN_ATTEMPTS or (self._tried and left < MIN_ATTEMPT):
+            return
+        if url := self._route():
+            probe = self._request.probe if self._open else None
+            self._retrying, self._tried[url] = False, now()
+            self._open[asyncio.create_task(self._send(url, probe))] = Attempt(url, now())
+
+    def _route(self) -> str | None:
+        """Returns the endpoint for another attempt, and charges the budget if that is a hedge."""
+        silent, redial = self._endpoints.silent, self._endpoints.redial
+        busy = {attempt.url for attempt in self._open.values()}
+        avoided = silent if now() - self._began < redial else set()
+        for url in sorted(self._endpoints.order, key=lambda u: (u in avoided, self._tried.get(u, -math.inf))):
+            # A second attempt at an endpoint takes another connection, which may reach another node.
+            if url not in busy or now() - self._tried[url] >= redial:
+                free = self._retrying or busy <= silent - {url}
+                return url if free or self._transport.hedges.spend() else None
+        return None
+
+    async def _send(self, url: str, probe: Request | None) -> Response | LeaseError:
+        if probe and isinstance(outcome := await self._transport.send(url, probe), LeaseError):
+            return outcome
+        return await self._transport.send(url, self._request)
+
+    def _measure(self, winner: Attempt) -> None:
+        self._transport.hedges.observe(now() - winner.began)
+        self._endpoints.silent |= {a.url for a in self._open.values() if a.began < winner.began} - {winner.url}
+
+    def _failed(self, attempt: Attempt, error: LeaseError) -> None:
+        self._request.unknown |= error.reason == "OUTCOME_UNKNOWN"
+        self._latest = error
+        if error.reason == "WRONG_CLUSTER":
+            self._foreign.add(attempt.url)
+        else:
+            self._foreign.discard(attempt.url)
+        if is_conclusive(error):  # an open attempt may have caused it, and may still succeed
+            self._measure(attempt)
+            self._rejection = error
+            self._end = min(self._end, now() + (now() - attempt.began) + self._transport.hedges.delay)
+        elif error.reason not in UNSERVED or len(self._foreign) == len(self._endpoints.order):
+            self._rejection = self._rejection or error
+        self._next = math.inf if self._rejection else now() + backoff(self._failures, error)
+        self._failures += 1
+        self._retrying = True

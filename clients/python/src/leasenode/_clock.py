@@ -1,0 +1,21 @@
+"""now() returns seconds on a clock that cannot be set and that counts suspend."""
+
+import sys
+import time
+
+# Timers stop during suspend, so no wait for a deadline is longer than this.
+MAX_SLEEP = 1.0
+
+if sys.platform == "win32":
+    import ctypes
+
+    _ticks = ctypes.WINFUNCTYPE(ctypes.c_uint64)(("GetTickCount64", ctypes.windll.kernel32))
+
+    def now() -> float:
+        return float(_ticks()) / 1000
+
+else:
+
+    def now() -> float:
+        # macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC counts suspend.
+        return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))

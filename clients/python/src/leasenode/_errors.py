@@ -1,0 +1,74 @@
+from collections.abc import Mapping
+
+from ._records import JSON, Record, parse_record
+
+# Another node, or a later attempt, may serve the request.
+UNSERVED = frozenset({"UNAVAILABLE", "OUTCOME_UNKNOWN", "WRONG_CLUSTER"})
+
+
+class LeaseError(Exception):
+    """The base of all errors. docs/clients.md lists the reasons and their metadata.
+
+    UNAVAILABLE means that the request was not applied, and OUTCOME_UNKNOWN that it may have been.
+    """
+
+    def __init__(self, reason: str, message: str, metadata: Mapping[str, str] | None = None) -> None:
+        super().__init__(f"{reason}: {message}")
+        self.reason = reason
+        self.metadata = metadata or {}
+
+    @property
+    def retry_after(self) -> float:
+        """Seconds to wait after EXHAUSTED; 0 if waiting is not known to help."""
+        return int(self.metadata.get("retry_after_ms", 0)) / 1000
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # Process pools pickle errors, and by default would pass args to the constructor.
+        return Exception.__new__, (type(self), *self.args), self.__dict__
+
+
+class HeldError(LeaseError):
+    """The key is held, possibly by the same owner. record describes that lease."""
+
+    def __init__(self, message: str, record: Record) -> None:
+        super().__init__("LEASE_HELD", message)
+        self.record = record
+
+
+class FencedError(LeaseError):
+    """This process does not hold the lease.
+
+    fence_reason is lease_expired_locally, lease_lost, lease_released or holder_closed.
+    """
+
+    def __init__(self, fence_reason: str, message: str) -> None:
+        super().__init__("FENCED", f"{message} ({fence_reason})")
+        self.fence_reason = fence_reason
+
+
+class ClosedError(LeaseError):
+    """The client or holder is closed, is shutting down, or was inherited through fork.
+
+    An interrupted acquire may still be granted. That lease expires unused.
+    """
+
+    def __init__(self, message: str) -> None:
+        super().__init__("CLOSED", message)
+
+
+def require(valid: object, field: str, limit: str) -> None:
+    if not valid:
+        raise LeaseError("INVALID", f"{field} must be {limit}", {"field": field, "limit": limit})
+
+
+def parse_error(data: JSON) -> LeaseError:
+    if data["reason"] == "LEASE_HELD":
+        return HeldError(data["message"], parse_record(data["record"]))
+    return LeaseError(data["reason"], data["message"], data["metadata"])
+
+
+def is_conclusive(error: LeaseError) -> bool:
+    """Reports whether error also settles the outcome of earlier attempts."""
+    if error.reason == "INVALID":
+        return error.metadata.get("field") != "ttl_ms"  # that limit is a setting
+    return error.reason in ("LEASE_HELD", "LEASE_LOST", "RESTORING", "ROLLED_BACK")

@@ -1,0 +1,51 @@
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+JSON = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Record:
+    """The state of a key as the cluster reported it. It is never permission to act."""
+
+    key: str
+    owner: str
+    epoch: int
+    """0 if the key was never granted."""
+    remaining: float
+    """Seconds until the lease ends; 0 if the key is free."""
+    forgotten_at_epoch: int
+    evicted: bool
+    attributes: Mapping[str, str]
+    """Empty in renewal events."""
+
+
+@dataclass(frozen=True)
+class Event:
+    """A change to a key. docs/watch.md lists the values of event."""
+
+    event: str
+    record: Record
+    index: int
+
+
+@dataclass(frozen=True)
+class WatchMessage:
+    """Part of a listing, events, or a heartbeat with neither."""
+
+    reset: bool
+    """A listing begins: discard what you know."""
+    records: list[Record]
+    synced: bool
+    """The listing is complete."""
+    events: list[Event]
+
+
+def parse_record(data: JSON, now_ms: int | None = None) -> Record:
+    """Watches send now_ms in place of each record's remaining_ms."""
+    remaining_ms = data["remaining_ms"] if now_ms is None else data["lease_until_ms"] - now_ms
+    return Record(
+        data["key"], data["owner"], int(data["epoch"]), max(0, remaining_ms) / 1000,
+        int(data["forgotten_at_epoch"]), data["evicted"], data["attributes"],
+    )

@@ -1,0 +1,209 @@
+"""Batched renewal and release; see "Renewals" in docs/retries.md."""
+
+import asyncio
+import contextlib
+import json
+import math
+import random
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+
+from ._call import Call
+from ._clock import MAX_SLEEP, now
+from ._errors import LeaseError, parse_error
+from ._grant import CLOSED, EXPIRED, LOST, RELEASED, Grant, Timing
+from ._records import JSON, Record, parse_record
+from ._retry import Throttle
+from ._runtime import cancel_all
+from ._transport import Request, Results, Transport
+
+MAX_BATCH = 1000
+MAX_BATCH_BYTES = 900_000  # leaves room for ttl_ms within a request of 1 MiB
+BULK = 100
+MAX_OPEN_BULK = 32
+WARNING_INTERVAL = 10.0
+
+
+def batches(grants: list[Grant]) -> Iterator[list[Grant]]:
+    batch: list[Grant] = []
+    total = 0
+    for grant in grants:
+        size = len(json.dumps(grant.name))
+        if len(batch) == MAX_BATCH or total + size > MAX_BATCH_BYTES:
+            yield batch
+            batch, total = [], 0
+        batch.append(grant)
+        total += size
+    if batch:
+        yield batch
+
+
+def batch_parser(size: int) -> Callable[[JSON], Results]:
+    def parse(data: JSON) -> Results:
+        if len(data["results"]) != size:
+            raise ValueError(f"a batch of {size} has {len(data['results'])} results")
+        return [parse_error(r["error"]) if r.get("error") else parse_record(r["lease"]) for r in data["results"]]
+
+    return parse
+
+
+class Renewer:
+    """Keeps the leases of a holder, and signals their fences. It runs on the client's loop."""
+
+    def __init__(self, transport: Transport, timing: Timing) -> None:
+        self.grants: set[Grant] = set()
+        self._transport, self._timing = transport, timing
+        self._task: asyncio.Task[None] | None = None
+        self._requests: set[asyncio.Task[None]] = set()
+        self._bulk = asyncio.Semaphore(MAX_OPEN_BULK)
+        self._round = self._wake_at = math.inf
+        self._wake = asyncio.Event()
+        self._scanned = asyncio.Event()
+        self._warn_failed = Throttle(transport.runtime.warn, WARNING_INTERVAL)
+        self._warn_fenced = Throttle(transport.runtime.warn, WARNING_INTERVAL)
+
+    def add(self, grant: Grant) -> None:
+        if not self.grants:
+            self._schedule_round()
+        self.grants.add(grant)
+        self._task = self._task or asyncio.create_task(self._renew_loop())
+        if min(self._round, self._due(grant)) < self._wake_at:
+            self._wake.set()
+
+    async def resumed(self, grant: Grant) -> bool:
+        """Waits until a fenced lease is held again, or has ended."""
+        while grant in self.grants and grant.fence():
+            await self._scanned.wait()
+        return grant in self.grants
+
+    async def release(self, grants: list[Grant], timeout: float) -> None:
+        """Fences the leases and releases them. Raises the first failure."""
+        for grant in grants:
+            grant.end(RELEASED, "it was released")
+            self._drop(grant)
+            grant.settled |= now() < grant.keep_until or bool(grant.pin.rollback)
+        requests = (self._release(batch, timeout) for batch in batches([g for g in grants if not g.settled]))
+        for error in await asyncio.gather(*requests, return_exceptions=True):
+            if error:
+                raise error
+
+    async def close(self) -> None:
+        self._drop_all()
+        await cancel_all([self._task] if self._task else [])
+
+    async def _release(self, batch: list[Grant], timeout: float) -> LeaseError | None:
+        request = Request("release-batch", {"releases": [g.name for g in batch]}, parse=batch_parser(len(batch)))
+        error = None
+        for grant, result in zip(batch, (await Call(self._transport, request, timeout).run()).results):
+            if isinstance(result, Record) or result.reason == "LEASE_LOST":
+                grant.settled = True
+            else:
+                error = request.outcome(result)
+        return error
+
+    def _drop(self, grant: Grant) -> None:
+        self.grants.discard(grant)
+        grant.signal()
+
+    def _drop_all(self) -> None:
+        for grant in list(self.grants):
+            grant.end(CLOSED, "the holder is closed")
+            self._drop(grant)
+
+    def _schedule_round(self) -> None:
+        self._round = now() + self._timing.interval * random.uniform(0.9, 1.1)
+
+    def _due(self, grant: Grant) -> float:
+        """Returns when the lease needs an extra renewal, unless a round comes first."""
+        return grant.retry_at or grant.deadline - self._timing.window + 1.1 * self._timing.interval
+
+    async def _renew_loop(self) -> None:
+        self._transport.identity.on_rollback.add(self._wake.set)
+        try:
+            while True:
+                self._wake.clear()
+                self._signal_fences()
+                self._send_due()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(self._wake_at - now()):
+                        await self._wake.wait()
+        finally:
+            self._transport.identity.on_rollback.discard(self._wake.set)
+            self._drop_all()
+            await cancel_all(self._requests)
+
+    def _signal_fences(self) -> None:
+        lost = []
+        for grant in list(self.grants):
+            if not (fence := grant.fence()):
+                continue
+            if fence.fence_reason == LOST:
+                lost.append(fence)
+            if fence.fence_reason != EXPIRED:
+                self._drop(grant)
+            elif not grant.stop.done():
+                grant.signal()
+                self._warn_fenced(str(fence))
+        if lost:
+            self._transport.runtime.warn(f"lost {len(lost)} lease(s): {lost[0]}")
+        self._scanned.set()
+        self._scanned.clear()
+
+    def _send_due(self) -> None:
+        at = now()
+        due = [grant for grant in self.grants if at >= min(self._round, self._due(grant))]
+        if at >= self._round:
+            self._schedule_round()
+        for batch in batches(due):
+            for grant in batch:
+                grant.retry_at = math.inf if len(batch) > BULK else at + 0.55 * self._timing.interval
+            task = asyncio.create_task(self._renew(batch))
+            self._requests.add(task)
+            task.add_done_callback(self._requests.discard)
+        deadlines = (grant.deadline for grant in self.grants if not grant.stop.done())
+        self._wake_at = min(at + MAX_SLEEP, self._round, *map(self._due, self.grants), *deadlines)
+
+    def _request(self, batch: list[Grant]) -> Request:
+        body = {"renewals": [grant.name | {"ttl_ms": round(self._timing.ttl * 1000)} for grant in batch]}
+        probe = self._request(batch[:1]) if len(batch) > BULK else None
+        return Request("renew-batch", body, parse=batch_parser(len(batch)), probe=probe)
+
+    async def _renew(self, batch: list[Grant]) -> None:
+        call = Call(self._transport, self._request(batch), self._timing.window)
+        try:
+            async with contextlib.AsyncExitStack() as slot:
+                if len(batch) > BULK:
+                    await slot.enter_async_context(self._bulk)
+                response = await call.run()
+        except LeaseError as error:
+            self._failed(batch, error)
+        else:
+            for grant, result in zip(batch, response.results):
+                if isinstance(result, Record):
+                    self._extend(grant, result, response.sent)
+                elif result.reason == "LEASE_LOST":
+                    grant.end(LOST, str(result))
+                    grant.settled = True
+                else:
+                    self._failed([grant], result)
+        self._wake.set()
+
+    def _extend(self, grant: Grant, record: Record, sent: float) -> None:
+        own = grant.record
+        if (record.key, record.owner, record.epoch) != (own.key, own.owner, own.epoch):
+            return
+        deadline = max(grant.deadline, self._timing.deadline(sent, record))
+        if fence := grant.fence():
+            grant.signal()  # the timer may be late
+            if fence.fence_reason == EXPIRED and now() < deadline:
+                grant.stop = Future()
+        grant.deadline, grant.retry_at = deadline, None
+
+    def _failed(self, batch: list[Grant], error: LeaseError) -> None:
+        pause = max(0.02, min(1, self._timing.interval / 8))
+        # Aligned to a grid, so that leases that fail together are retried together.
+        retry_at = math.ceil((now() + max(pause, error.retry_after)) / pause) * pause
+        for grant in batch:
+            if grant in self.grants and grant.retry_at:
+                grant.retry_at = retry_at
+                self._warn_failed(f"cannot renew {grant.record.key!r}: {error}")

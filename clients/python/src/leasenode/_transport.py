@@ -1,0 +1,164 @@
+"""Single HTTP attempts."""
+
+import asyncio
+import contextlib
+import json
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, field
+from ssl import SSLContext
+
+import aiohttp
+
+from ._clock import now
+from ._errors import UNSERVED, LeaseError, is_conclusive, parse_error
+from ._identity import CLUSTER_ID, Identity, Pin
+from ._records import JSON, Record, parse_record
+from ._retry import Endpoints, Hedges
+from ._runtime import Runtime
+
+MAX_RESPONSE_BYTES = 16 << 20
+CONNECT_TIMEOUT = 20.0
+
+Results = list[Record | LeaseError]
+
+
+@dataclass
+class Request:
+    path: str
+    body: JSON | None = None  # only mutations have one
+    query: dict[str, str] = field(default_factory=dict)
+    headers: dict[str, str] = field(default_factory=dict)
+    parse: Callable[[JSON], Results] = field(default=lambda data: [parse_record(data)])
+    probe: "Request | None" = None  # a small request that must succeed before a hedge is sent
+    unknown: bool = False  # an attempt may have been applied
+
+    def unanswered(self, url: str, problem: str) -> LeaseError:
+        return LeaseError("OUTCOME_UNKNOWN" if self.body else "UNAVAILABLE", f"{self.path} at {url}: {problem}")
+
+    def outcome(self, error: LeaseError) -> LeaseError:
+        """Returns the error for the caller, given that of the last attempt."""
+        if self.body and self.unknown and error.reason != "OUTCOME_UNKNOWN" and not is_conclusive(error):
+            return LeaseError("OUTCOME_UNKNOWN", f"an earlier attempt may have been applied; then {error}")
+        return error
+
+
+@dataclass
+class Response:
+    results: Results
+    sent: float
+    pin: Pin
+
+    @property
+    def record(self) -> Record:
+        result = self.results[0]
+        assert isinstance(result, Record)  # only batches have errors among their results
+        return result
+
+
+@dataclass
+class Stream:
+    content: aiohttp.StreamReader
+    sent: float
+    verify: Callable[[], None]  # call after each read: the cluster may have been replaced
+
+
+async def read_json(content: aiohttp.StreamReader) -> JSON:
+    body = bytearray()
+    while chunk := await content.readany():
+        body += chunk
+        if len(body) > MAX_RESPONSE_BYTES:
+            raise ValueError(f"the response exceeds {MAX_RESPONSE_BYTES} bytes")
+    return dict(json.loads(body))
+
+
+@dataclass
+class Transport:
+    """The state that calls, waits and watches share. Callers set the deadlines."""
+
+    runtime: Runtime
+    endpoints: Endpoints
+    identity: Identity
+    ssl: SSLContext | None
+    token: str | Callable[[], str] = field(repr=False)
+    hedges: Hedges = field(default_factory=Hedges)
+    _session: aiohttp.ClientSession | None = None
+    _token_call: asyncio.Future[str] | None = field(default=None, repr=False)
+
+    async def send(self, url: str, request: Request) -> Response | LeaseError:
+        try:
+            async with self.open(url, request) as stream:
+                data = await read_json(stream.content)
+                stream.verify()
+                response = Response(request.parse(data), stream.sent, self.identity.pin)
+        except LeaseError as error:
+            if error.reason in UNSERVED or error.reason == "ROLLED_BACK":
+                self.endpoints.failed(url, error)
+            else:
+                self.endpoints.served(url)
+            return error
+        self.endpoints.served(url)
+        return response
+
+    @contextlib.asynccontextmanager
+    async def open(self, url: str, request: Request) -> AsyncIterator[Stream]:
+        """Sends a request. Every failure, including one in the block, becomes a LeaseError."""
+        headers = request.headers | await self._authorization()
+        pin, floor = self.identity.pin, self.identity.pin.index
+        if pin.rollback:  # change nothing there; only look for a restored cluster
+            request = Request("status")
+        if pin.id:
+            headers[CLUSTER_ID] = pin.id
+        if self.endpoints.is_stale(url):
+            headers["Connection"] = "close"
+        sent = now()
+        try:
+            async with self._connect().request(
+                "POST" if request.body else "GET", f"{url}/v1/{request.path}",
+                params=request.query, json=request.body, headers=headers, allow_redirects=False,
+            ) as response:
+                stream = Stream(response.content, sent, lambda: self.identity.verify(response.headers, pin, floor))
+                if response.status != 200:
+                    raise await self._rejection(stream, response.status)
+                stream.verify()
+                yield stream
+        except aiohttp.ClientConnectorError as error:
+            raise LeaseError("UNAVAILABLE", f"{request.path} at {url}: {error}") from error
+        except LeaseError:
+            raise
+        except Exception as error:  # not repr(error), which can include the token
+            raise request.unanswered(url, f"{type(error).__name__}: {error}") from error
+
+    async def _rejection(self, stream: Stream, status: int) -> LeaseError:
+        try:
+            error = parse_error((await read_json(stream.content))["error"])
+        except (ValueError, KeyError, TypeError):
+            raise ValueError(f"HTTP status {status} is not from a node: is this its --web-addr?") from None
+        if error.reason != "WRONG_CLUSTER":
+            stream.verify()
+        elif self.identity.follow(error.metadata):
+            return LeaseError("UNAVAILABLE", "a restore has replaced the cluster")
+        return error
+
+    def _connect(self) -> aiohttp.ClientSession:
+        if self._session is None:
+            # With a connection limit, renewals would queue behind polls and watches.
+            options: JSON = {"ssl": self.ssl} if self.ssl else {}
+            self._session = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(limit=0, use_dns_cache=False, **options),
+                timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT),
+                cookie_jar=aiohttp.DummyCookieJar(),
+                json_serialize=lambda body: json.dumps(body, ensure_ascii=False),
+            )
+            self.runtime.resources.push_async_callback(self._session.close)
+        return self._session
+
+    async def _authorization(self) -> dict[str, str]:
+        token = self.token
+        if not isinstance(token, str):
+            if self._token_call is None or self._token_call.done():
+                self._token_call = asyncio.get_running_loop().run_in_executor(None, token)
+            try:
+                token = (await asyncio.shield(self._token_call)).strip()
+            except Exception as error:
+                raise LeaseError("UNAVAILABLE", f"cannot get a token: {error}") from error
+        return {"Authorization": f"Bearer {token.strip()}"} if token else {}

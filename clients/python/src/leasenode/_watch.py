@@ -1,0 +1,105 @@
+import asyncio
+import json
+from collections.abc import AsyncGenerator, Generator
+
+from ._errors import UNSERVED, LeaseError, parse_error
+from ._records import JSON, Event, WatchMessage, parse_record
+from ._retry import backoff
+from ._transport import MAX_RESPONSE_BYTES, Request, Transport
+
+MAX_SILENCE = 12.0  # nodes send a message at least every 5 s
+
+
+class Watch:
+    """Yields WatchMessage with `for` or `async for`. Leaving the loop ends the watch."""
+
+    def __init__(self, transport: Transport, query: dict[str, str]) -> None:
+        self._transport, self._query = transport, query
+
+    def __iter__(self) -> Generator[WatchMessage, None, None]:
+        reader, runtime = Reader(self._transport, self._query), self._transport.runtime
+        running = runtime.submit(reader.run)
+        try:
+            while True:
+                yield runtime.call(reader.next)
+        finally:
+            if not runtime.forked:
+                running.cancel()
+
+    async def __aiter__(self) -> AsyncGenerator[WatchMessage, None]:
+        reader, runtime = Reader(self._transport, self._query), self._transport.runtime
+        running = runtime.submit(reader.run)
+        try:
+            while True:
+                yield await runtime.call_async(reader.next)
+        finally:
+            if not runtime.forked:
+                running.cancel()
+
+
+class Reader:
+    """Reads server-sent events, and resumes at another node after a failure."""
+
+    def __init__(self, transport: Transport, query: dict[str, str]) -> None:
+        self._transport = transport
+        self._request = Request("watch", query=query)
+        self._messages: asyncio.Queue[WatchMessage | LeaseError] = asyncio.Queue(1)
+        self._listed: dict[tuple[str, str], JSON] = {}
+        self._failures = 0
+
+    async def next(self) -> WatchMessage:
+        message = await self._messages.get()
+        if isinstance(message, LeaseError):
+            raise message
+        return message
+
+    async def run(self) -> None:
+        while True:
+            url = self._transport.endpoints.order[0]
+            try:
+                await self._read(url)
+                error = self._request.unanswered(url, "the stream ended")
+            except TimeoutError:
+                error = self._request.unanswered(url, "the stream is silent")
+            except LeaseError as failure:
+                error = failure
+            self._transport.endpoints.failed(url, error)
+            if error.reason not in UNSERVED | {"EXHAUSTED", "WATCH_TOO_SLOW"}:
+                return await self._messages.put(error)
+            await asyncio.sleep(backoff(self._failures, error))
+            self._failures += 1
+
+    async def _read(self, url: str) -> None:
+        async with asyncio.timeout(MAX_SILENCE) as silence, self._transport.open(url, self._request) as stream:
+            rest = b""
+            while chunk := await stream.content.readany():
+                silence.reschedule(None)  # a slow consumer is not a silent node
+                *lines, rest = (rest + chunk).split(b"\n")
+                if len(rest) > MAX_RESPONSE_BYTES:
+                    raise ValueError(f"a message exceeds {MAX_RESPONSE_BYTES} bytes")
+                for line in lines:
+                    if line.startswith(b"data:"):
+                        stream.verify()
+                        message = self._accept(json.loads(line.removeprefix(b"data:")))
+                        if self._failures:
+                            self._failures = 0
+                            self._transport.endpoints.served(url)
+                        await self._messages.put(message)
+                silence.reschedule(asyncio.get_running_loop().time() + MAX_SILENCE)
+
+    def _accept(self, data: JSON) -> WatchMessage:
+        if "error" in data:
+            raise parse_error(data["error"])
+        if data["reset"]:
+            self._request.headers.clear()
+            self._listed.clear()
+        for record in data["records"]:  # a lease renewed during a listing is repeated without attributes
+            name = record["key"], record["epoch"]
+            record["attributes"] = self._listed[name] = record["attributes"] or self._listed.get(name, {})
+        if data["synced"]:
+            self._listed.clear()
+        records = [parse_record(record, data["now_ms"]) for record in data["records"]]
+        events = [Event(e["event"], parse_record(e["record"], data["now_ms"]), int(e["index"])) for e in data["events"]]
+        if data["position"]:
+            self._request.headers["Last-Event-ID"] = data["position"]
+        return WatchMessage(data["reset"], records, data["synced"], events)
