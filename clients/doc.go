@@ -1,4 +1,4 @@
-// Package clients has no code in Go, only tests of what is here for other languages: the package
-// for TypeScript and JavaScript, and the examples in Python. Each is skipped where its language is
-// not installed.
+// Package clients contains only tests: those of the TypeScript and Python packages, and the
+// scenarios that all holders share. A test is skipped if its tools are not installed, unless
+// LEASENODE_REQUIRE_TOOLS is set.
 package clients

@@ -36,6 +36,7 @@ func languages() []language {
 			return exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestGoDriver$")
 		}},
 		{name: "TypeScript", command: func(t *testing.T) *exec.Cmd { return nodeCommand(t, "typescript/test/driver.js") }},
+		{name: "Python", command: func(t *testing.T) *exec.Cmd { return python(t, nil, "python/tests/driver.py") }},
 	}
 }
 

@@ -25,6 +25,16 @@ for (const end = Date.now() + 12000; Date.now() < end; await new Promise((next) 
 process.exit(0);
 `
 
+// pythonHolds holds a lease for 12 s, and fails if it is fenced.
+const pythonHolds = `
+import os, pathlib, ssl, sys, leasenode
+tls = ssl.create_default_context(cafile=os.environ["LEASENODE_TLS_CA"])
+token = pathlib.Path(os.environ["LEASENODE_TOKEN_FILE"]).read_text
+with leasenode.Client(sys.argv[1:], ssl=tls, token=token) as client:
+    with leasenode.Holder(client, owner="w1").lock("jobs/leader") as lease:
+        lease.wait(12)
+`
+
 func TestClientsRereadTheirToken(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for several tokens to expire")
@@ -41,8 +51,8 @@ func TestClientsRereadTheirToken(t *testing.T) {
 		t.Fatal(err)
 	}
 	token := issuer.Project("w1", lifetime)
-	// run starts a node and passes its addresses to use.
-	run := func(name string, use func(t *testing.T, api, web string)) {
+	// run starts a node and passes its URL to use.
+	run := func(name string, use func(t *testing.T, web string)) {
 		t.Run(name, func(t *testing.T) {
 			cluster := startSingleNode(t) // initialized without TLS
 			cluster.KillAll()
@@ -53,25 +63,11 @@ func TestClientsRereadTheirToken(t *testing.T) {
 			t.Setenv("LEASENODE_TOKEN_FILE", token)
 			t.Setenv("LEASENODE_TLS_CA", ca)
 			t.Setenv("NODE_EXTRA_CA_CERTS", ca)
-			use(t, cluster.Endpoints()[0], "https://"+cluster.Nodes[0].WebAddr)
+			use(t, "https://"+cluster.Nodes[0].WebAddr)
 		})
 	}
-	keepsWorking := func(r *replica) {
-		const working = "w1 works at epoch 1"
-		r.await(working)
-		for end := time.Now().Add(3 * lifetime); time.Now().Before(end); {
-			if line := r.next(); line != working {
-				r.t.Fatal(line)
-			}
-		}
-	}
-	run("leader.py", func(t *testing.T, _, web string) {
-		keepsWorking(startPython(t, "python/leader.py", "python", "w1", []string{web}))
-	})
-	run("holder.py", func(t *testing.T, api, _ string) {
-		keepsWorking(startPython(t, "python/holder.py", pythonModules(t), "w1", []string{api}))
-	})
-	run("TypeScript", func(t *testing.T, _, web string) {
+	run("Python", func(t *testing.T, web string) { output(t, python(t, nil, "-c", pythonHolds, web)) })
+	run("TypeScript", func(t *testing.T, web string) {
 		if out, err := command(t, "node", []string{"--eval", "URL.canParse('')"}, "--input-type=module", "--eval", typeScriptCalls, web).CombinedOutput(); err != nil {
 			t.Errorf("%v\n%s", err, out)
 		}

@@ -106,6 +106,7 @@ class Core:
     async def _acquire(self, claim: Claim) -> Grant:
         if claim.grant and await self.renewer.resumed(claim.grant):
             return claim.grant
+        await self._release(claim)  # an evicted lease blocks the key until it is released or expires
         claim.grant, claim.delivered = None, False
         began = now()
         while True:

@@ -183,7 +183,6 @@ class Renewer:
                     self._extend(grant, result, response.sent)
                 elif result.reason == "LEASE_LOST":
                     grant.end(LOST, str(result))
-                    grant.settled = True
                 else:
                     self._failed([grant], result)
         self._wake.set()

@@ -22,13 +22,17 @@ CONNECT_TIMEOUT = 20.0
 Results = list[Record | LeaseError]
 
 
+def parse_single(data: JSON) -> Results:
+    return [parse_record(data)]
+
+
 @dataclass
 class Request:
     path: str
     body: JSON | None = None  # only mutations have one
     query: dict[str, str] = field(default_factory=dict)
     headers: dict[str, str] = field(default_factory=dict)
-    parse: Callable[[JSON], Results] = field(default=lambda data: [parse_record(data)])
+    parse: Callable[[JSON], Results] = parse_single
     probe: "Request | None" = None  # a small request that must succeed before a hedge is sent
     unknown: bool = False  # an attempt may have been applied
 

@@ -1,0 +1,123 @@
+"""Test fixtures. TestPython in clients/ starts the nodes and names them in the environment."""
+
+import contextlib
+import faulthandler
+import http.client
+import http.server
+import json
+import logging
+import os
+import threading
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from unittest import mock
+
+import leasenode
+
+URL = os.environ["NODE_URL"]
+PATIENCE = 60
+TTL = 600  # only suspend makes a renewal due or a deadline pass
+
+
+def eventually(condition):
+    end = time.monotonic() + PATIENCE
+    while not condition():
+        assert time.monotonic() < end, "the condition was not met in time"
+        time.sleep(0.01)
+
+
+@dataclass
+class Reply:
+    status: int
+    headers: dict
+    body: dict
+
+
+def rejection(reason, **metadata):
+    return Reply(409, {}, {"error": {"reason": reason, "message": "injected", "metadata": metadata}})
+
+
+class Exchange(http.server.BaseHTTPRequestHandler):
+    """A request to a proxy. The proxy's intercept function returns a Reply, or None to disconnect."""
+
+    def upstream(self):
+        connection = http.client.HTTPConnection(self.server.target.removeprefix("http://"), timeout=PATIENCE)
+        connection.request(self.command, self.path, self.raw, dict(self.headers) | {"Connection": "close"})
+        return connection.getresponse()
+
+    def forward(self):
+        with self.upstream() as response:
+            return Reply(response.status, dict(response.headers), json.load(response))
+
+    def begin(self, status, headers):
+        self.send_response(status)
+        for name, value in headers.items():
+            if name.startswith("Leasenode"):
+                self.send_header(name, value)
+        self.end_headers()
+
+    def do_POST(self):
+        self.raw = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.body = json.loads(self.raw or "{}")
+        self.server.seen.append(self)
+        with contextlib.suppress(ConnectionError):
+            if reply := self.server.intercept(self):
+                self.begin(reply.status, reply.headers)
+                self.wfile.write(json.dumps(reply.body).encode())
+
+    do_GET = do_POST
+
+    def log_message(self, *_):
+        pass
+
+
+class Case(unittest.TestCase):
+    """Has a holder that reaches a real node through a proxy, and a rival that reaches it directly."""
+
+    def setUp(self):
+        faulthandler.dump_traceback_later(3 * PATIENCE, exit=True)
+        self.key, self.suspended, self.warnings = f"{self.id()}/{time.time_ns()}", 0, []
+        real, counting = time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+        self.enterContext(mock.patch("time.clock_gettime", lambda c: real(c) + self.suspended * (c == counting)))
+        self.handler = logging.Handler()
+        self.handler.emit = lambda record: self.warnings.append(record.getMessage())
+        self.enterContext(mock.patch.object(logging.getLogger("leasenode"), "handlers", [self.handler]))
+        self.threads = self.enterContext(ThreadPoolExecutor())
+        self.proxy = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Exchange)
+        self.proxy.intercept, self.proxy.seen, self.proxy.target = Exchange.forward, [], URL
+        self.threads.submit(self.proxy.serve_forever, 0.02)
+        self.addCleanup(self.proxy.server_close)
+        self.addCleanup(self.proxy.shutdown)
+        self.proxy_url = f"http://127.0.0.1:{self.proxy.server_port}"
+        self.client, self.direct = self.connect(self.proxy_url), self.connect(URL)
+        self.holder = leasenode.Holder(self.client, owner="me", ttl=TTL, attributes={"addr": "here"})
+        self.rival = leasenode.Holder(self.direct, owner="rival", ttl=TTL)
+        self.gate = threading.Event()
+        self.addCleanup(self.gate.set)
+
+    def connect(self, *urls, timeout=10 * TTL, **options):
+        return self.enterContext(leasenode.Client(urls, timeout=timeout, **options))
+
+    def suspend(self, seconds):
+        """Advances the lease clock, but neither timers nor the node's clock."""
+        self.suspended += seconds
+
+    def disconnect(self):
+        self.proxy.intercept = lambda _: None
+
+    def taken(self):
+        return self.direct.get(self.key).remaining > 0
+
+    def await_free(self):
+        eventually(lambda: not self.taken())
+
+    def await_warning(self, text):
+        eventually(lambda: any(text in warning for warning in self.warnings))
+
+    @contextlib.contextmanager
+    def fails(self, reason):
+        with self.assertRaises(leasenode.LeaseError) as caught:
+            yield caught
+        self.assertEqual(caught.exception.reason, reason, caught.exception)

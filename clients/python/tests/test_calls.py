@@ -1,0 +1,168 @@
+import asyncio
+import math
+import os
+import subprocess
+import tempfile
+import unittest
+
+import leasenode
+from leasenode._identity import CLUSTER_ID, Identity
+from support import TTL, URL, Case, Exchange, Reply, eventually, rejection
+
+
+class CallTest(Case):
+    def test_lost_response_is_one_grant(self):
+        def lose(exchange):
+            exchange.forward()
+            self.proxy.intercept = Exchange.forward
+
+        self.proxy.intercept = lose
+        self.assertEqual(self.holder.acquire(self.key).epoch, 1)
+
+    def test_lease_counts_from_the_send(self):
+        def delay(exchange):
+            reply = exchange.forward()
+            self.suspend(100)
+            return reply
+
+        self.proxy.intercept = lambda x: delay(x) if x is self.proxy.seen[0] else None
+        self.assertLessEqual(self.holder.acquire(self.key).remaining, TTL * 0.8 - 100)
+
+    def test_slow_attempt_is_hedged(self):
+        self.proxy.intercept = lambda _: self.gate.wait() and None
+        self.assertEqual(self.connect(self.proxy_url, URL).get(self.key).epoch, 0)
+
+    def test_rejection_leaves_an_earlier_attempt_unknown(self):
+        self.proxy.intercept = lambda x: None if x is self.proxy.seen[0] else rejection("FORBIDDEN")
+        with self.fails("OUTCOME_UNKNOWN"):
+            self.holder.acquire(self.key)
+
+    def test_retries_after_the_requested_delay(self):
+        busy = rejection("EXHAUSTED", retry_after_ms="10")
+        self.proxy.intercept = lambda x: busy if x is self.proxy.seen[0] else x.forward()
+        self.assertTrue(self.holder.acquire(self.key).held)
+
+    def test_timeout_covers_the_token_callback(self):
+        with self.fails("UNAVAILABLE"):
+            self.connect("https://127.0.0.1:1", token=self.gate.wait, timeout=0.1).get(self.key)
+
+    def check_abandoned(self, spoil):
+        """Two polls share a grant. One response is spoiled, and the other arrives afterwards."""
+
+        def intercept(exchange):
+            first = self.proxy.seen[0]
+            if "request_id" not in exchange.body:
+                return exchange.forward()
+            if exchange.body["request_id"] != first.body["request_id"]:
+                self.gate.set()
+                return Reply(200, {}, first.grant | {"epoch": "2"})
+            reply = exchange.forward()
+            if exchange is not first:
+                return self.gate.wait() and reply
+            first.grant = reply.body
+            eventually(lambda: len(self.proxy.seen) > 1)
+            return spoil(reply)
+
+        self.proxy.intercept = intercept
+        self.assertEqual(self.holder.acquire(self.key, wait=math.inf).epoch, 2)
+
+    def test_late_grant_abandons_its_request_id(self):
+        self.check_abandoned(lambda reply: Reply(200, {}, reply.body | {"remaining_ms": 1}))
+        self.await_free()
+
+    def test_lost_grant_abandons_its_request_id(self):
+        self.check_abandoned(lambda _: rejection("LEASE_LOST"))
+
+    def test_rollback_fences_all_leases_and_stops_mutations(self):
+        def roll_back(exchange):
+            reply = exchange.forward()
+            reply.headers["Leasenode-Index"] = "1"
+            return reply
+
+        lease = self.holder.acquire(self.key)
+        for self.proxy.intercept in roll_back, Exchange.forward:
+            with self.fails("ROLLED_BACK"):
+                self.client.get(self.key)
+            self.assertFalse(lease.held)
+        lease.release()
+        self.assertTrue(self.taken())
+        with self.fails("ROLLED_BACK"):
+            self.holder.acquire(self.key + "/new")
+        self.assertEqual(self.direct.get(self.key + "/new").epoch, 0)
+
+
+def one_message(exchange):
+    """Forwards a watch, and disconnects after a listing or an event."""
+    with exchange.upstream() as response:
+        exchange.begin(response.status, response.headers)
+        for line in response:
+            exchange.wfile.write(line)
+            if line.startswith(b"data:") and (b'"synced":true' in line or b'"event":' in line):
+                return
+
+
+class WatchTest(Case):
+    def test_resumes_after_its_position(self):
+        self.proxy.intercept = one_message
+        lease = self.rival.acquire(self.key)
+
+        async def main():
+            messages = aiter(self.client.watch(key=self.key))
+            self.assertEqual([record.owner for record in (await anext(messages)).records], ["rival"])
+            await lease.release_async()
+            async for message in messages:
+                self.assertFalse(message.reset)
+                if message.events:
+                    return message.events[0].record
+
+        self.assertEqual(asyncio.run(main()).remaining, 0)
+
+    def test_lists_again_after_a_restore(self):
+        def backup(action, node, *flags):
+            command = [os.environ["LEASENODE_PROGRAM"], "backup", action, path, "--endpoints", os.environ[node], *flags]
+            subprocess.run(command, check=True)
+
+        def forward_once(exchange):
+            self.disconnect()
+            one_message(exchange)
+
+        path = self.enterContext(tempfile.TemporaryDirectory()) + "/backup"
+        self.proxy.intercept = forward_once
+        messages = iter(self.client.watch(key=self.key))
+        self.assertTrue(next(messages).reset)
+        old = self.client.cluster_id
+        backup("save", "NODE_API")
+        backup("restore", "EMPTY_NODE_API", "--no-holders-left")
+        self.proxy.target, self.proxy.intercept = os.environ["EMPTY_NODE_URL"], one_message
+        self.assertTrue(next(messages).reset)
+        self.assertNotEqual(self.client.cluster_id, old)
+
+
+class IdentityTest(unittest.TestCase):
+    def setUp(self):
+        self.identity = Identity("")
+
+    def send(self, cluster_id, index):
+        """Returns a function that delivers the response."""
+        pin, floor = self.identity.pin, self.identity.pin.index
+        return lambda: self.identity.verify({CLUSTER_ID: cluster_id, "Leasenode-Index": str(index)}, pin, floor)
+
+    def test_first_response_wins(self):
+        first, second = self.send("A", 1), self.send("B", 9)
+        first()
+        self.assertRaises(ValueError, second)
+        self.send("A", 2)()
+
+    def test_reordered_responses_are_not_a_rollback(self):
+        early, late = self.send("A", 1), self.send("A", 2)
+        late()
+        early()
+        self.assertRaises(leasenode.LeaseError, self.send("A", 1))
+
+    def test_never_returns_to_a_replaced_cluster(self):
+        self.send("A", 1)()
+        late = self.send("A", 2)
+        self.assertFalse(self.identity.follow({"expected": "A", "actual": "B", "successor": "false"}))
+        self.assertTrue(self.identity.follow({"expected": "A", "actual": "B", "successor": "true"}))
+        self.assertFalse(self.identity.follow({"expected": "B", "actual": "A", "successor": "true"}))
+        self.assertRaises(ValueError, late)

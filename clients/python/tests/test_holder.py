@@ -1,0 +1,145 @@
+import asyncio
+import math
+import pickle
+import queue
+import subprocess
+import sys
+import threading
+
+import leasenode
+from support import PATIENCE, TTL, URL, Case, Exchange, Reply, eventually, rejection
+
+FORK = """
+import gc, os, sys, leasenode
+def main(url, key):
+    with leasenode.Client([url], timeout=60) as client, leasenode.Holder(client, owner="parent", ttl=600) as holder:
+        with holder.lock(key) as lease:
+            if os.fork() == 0:
+                assert not lease.held and lease.remaining == 0 and lease.wait()
+                lease.release()
+                try:
+                    holder.acquire(key + "/inherited")
+                    sys.exit("acquired through the parent's client")
+                except leasenode.ClosedError:
+                    pass
+                with leasenode.Client([url], timeout=60) as own:
+                    return leasenode.Holder(own, owner="child").acquire(key + "/own").release()
+            assert os.wait()[1] == 0
+            assert lease.held and client.get(key).remaining > 0
+main(*sys.argv[1:])
+gc.collect()
+"""
+
+
+class HolderTest(Case):
+    def test_held_error_names_the_owner(self):
+        with self.holder.lock(self.key):
+            for wait in 0, 0.3:
+                with self.fails("LEASE_HELD") as caught:
+                    self.rival.acquire(self.key, wait=wait)
+        copy = pickle.loads(pickle.dumps(caught.exception))
+        self.assertEqual((str(copy), copy.record.attributes), (str(caught.exception), {"addr": "here"}))
+        self.await_free()
+
+    def test_invalid_arguments(self):
+        for call in (
+            lambda: leasenode.Client(URL),
+            lambda: leasenode.Client([URL], token="secret"),
+            lambda: leasenode.Holder(self.client, owner="me", ttl=math.nan),
+            lambda: leasenode.Holder(self.client, owner="me", ttl=1, margin=1),
+            lambda: self.holder.lock(self.key, at_least=-1),
+            lambda: self.holder.run(self.key, asyncio.sleep),
+            lambda: self.holder.acquire("\n", wait=math.inf),
+        ):
+            with self.fails("INVALID"):
+                call()
+
+    def test_suspend_fences_at_the_next_check(self):
+        with self.fails("FENCED"), self.holder.lock(self.key) as lease:
+            self.proxy.intercept = lambda x: None if "renew" in x.path else x.forward()
+            self.suspend(TTL * 0.8)
+            self.assertRaises(leasenode.FencedError, lease.check)
+        self.await_warning("not renewed in time")
+
+    def test_renews_while_the_logger_and_the_event_loop_are_blocked(self):
+        logging = threading.Event()
+        self.handler.emit = lambda _: (logging.set(), self.gate.wait())
+
+        async def main():
+            lease = await self.holder.acquire_async(self.key)
+            self.proxy.intercept = lambda _: rejection("FORBIDDEN")
+            self.suspend(TTL / 2)
+            self.assertTrue(logging.wait(PATIENCE))
+            self.assertTrue(lease.held)
+            self.proxy.intercept = Exchange.forward
+            eventually(lambda: lease.remaining > TTL / 2)
+
+        asyncio.run(main())
+
+    def test_lost_lease_cancels_an_async_block(self):
+        async def main():
+            with self.fails("FENCED") as caught:
+                async with self.holder.lock(self.key):
+                    self.proxy.intercept = lambda _: Reply(200, {}, {"results": [rejection("LEASE_LOST").body]})
+                    self.suspend(TTL / 2)
+                    await asyncio.Event().wait()
+            self.assertEqual(caught.exception.fence_reason, "lease_lost")
+            self.assertEqual(asyncio.current_task().cancelling(), 0)
+
+        asyncio.run(main())
+        self.await_warning("lease_lost")
+
+    def test_cancelled_acquire_releases_an_undelivered_grant(self):
+        async def main():
+            task = asyncio.create_task(self.holder.acquire_async(self.key, at_least=TTL))
+            await asyncio.sleep(0)
+            eventually(lambda: self.holder._core.renewer.grants)
+            task.cancel()
+            await asyncio.wait([task])
+
+        asyncio.run(main())
+        self.await_free()
+
+    def test_run_resumes_at_the_same_epoch(self):
+        epochs = queue.Queue()
+        work = lambda lease: (epochs.put(lease.epoch), lease.wait())
+        running = self.threads.submit(self.holder.run, self.key, work, reacquire=True)
+        self.assertEqual(epochs.get(), 1)
+        self.suspend(TTL)
+        self.assertEqual(epochs.get(), 1)
+        self.holder.shutdown(PATIENCE)
+        running.result()
+        self.await_free()
+
+    def test_shutdown_does_not_release_under_running_work(self):
+        with self.fails("FENCED"), self.holder.lock(self.key) as lease:
+            waiter = self.threads.submit(self.holder.acquire, self.key, wait=math.inf)
+            self.assertEqual([record.key for record in self.holder.shutdown(0.1)], [self.key])
+            self.assertIsInstance(waiter.exception(), leasenode.ClosedError)
+            self.assertFalse(lease.held)
+            self.assertTrue(self.taken())
+
+    def test_close_fences_and_releases_nothing(self):
+        lease = self.holder.acquire(self.key)
+        waiter = self.threads.submit(self.holder.acquire, self.key, wait=math.inf)
+        eventually(lambda: "wait_ms" in self.proxy.seen[-1].body)
+        self.client.close()
+        self.assertIsInstance(waiter.exception(), leasenode.ClosedError)
+        self.assertFalse(lease.held)
+        self.assertTrue(self.taken())
+
+    def test_at_least_outlasts_the_release(self):
+        with self.holder.lock(self.key, at_least=10 * TTL) as lease:
+            self.assertLessEqual(lease.remaining, TTL * 0.8)
+        self.assertFalse(lease.held)
+        self.assertGreater(self.direct.get(self.key).remaining, 9 * TTL)
+
+    def test_release_after_at_least(self):
+        with self.holder.lock(self.key, at_least=100):
+            self.suspend(101)
+        self.await_free()
+
+    def test_forked_child_holds_and_releases_nothing(self):
+        done = subprocess.run([sys.executable, "-c", FORK, URL, self.key], capture_output=True, text=True)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertNotIn("Unclosed", done.stderr)

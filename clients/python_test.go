@@ -1,0 +1,144 @@
+//go:build unix
+
+package clients_test
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/leasenode/leasenode/internal/proccluster/clustertest"
+)
+
+// python returns a command of the first interpreter that has aiohttp and the modules, with the
+// package's source on its import path.
+func python(t *testing.T, modules []string, args ...string) *exec.Cmd {
+	t.Helper()
+	path, err := exec.CommandContext(t.Context(), "python/tests/find-python", modules...).CombinedOutput()
+	if err != nil {
+		missingTool(t, "%v: %s", err, path)
+	}
+	source, err := filepath.Abs("python/src")
+	noError(t, err)
+	cmd := groupCommand(t, strings.TrimSpace(string(path)), args...)
+	cmd.Env = append(os.Environ(), "PYTHONPATH="+source, "PYTHONDONTWRITEBYTECODE=1")
+	return cmd
+}
+
+func output(t *testing.T, cmd *exec.Cmd) string {
+	t.Helper()
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %v\n%s", cmd, err, out)
+	}
+	return string(out)
+}
+
+func startSingleNode(t *testing.T) *clustertest.Cluster {
+	t.Helper()
+	cluster := clustertest.New(t, programs.Leasenode(t), 1)
+	cluster.Nodes[0].WebAddr = cluster.FreeAddr()
+	cluster.StartAll()
+	cluster.AwaitServing()
+	return cluster
+}
+
+func webURL(cluster *clustertest.Cluster) string { return "http://" + cluster.Nodes[0].WebAddr }
+
+func longParallel(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("takes long; make test-long runs it")
+	}
+	t.Parallel()
+}
+
+func TestPython(t *testing.T) {
+	longParallel(t)
+	cmd := python(t, nil, "-m", "unittest", "discover", "-v", "-s", "python/tests")
+	cmd.Env = append(cmd.Env, "LEASENODE_PROGRAM="+programs.Leasenode(t))
+	for _, name := range []string{"NODE", "EMPTY_NODE"} {
+		cluster := startSingleNode(t)
+		cmd.Env = append(cmd.Env, name+"_URL="+webURL(cluster), name+"_API="+cluster.Nodes[0].APIAddr)
+	}
+	t.Log(output(t, cmd))
+}
+
+func TestPythonTypes(t *testing.T) {
+	longParallel(t)
+	output(t, python(t, []string{"mypy", "psycopg"}, "-m", "mypy", "--strict", "--cache-dir", os.DevNull,
+		"python/src/leasenode", "python/tests/driver.py", "python/tests/chaos.py", "../examples/postgres-worker/worker.py"))
+}
+
+func TestPythonQuickStart(t *testing.T) {
+	longParallel(t)
+	project := t.TempDir()
+	output(t, python(t, []string{"build", "packaging", "pip", "setuptools", "wheel"}, "python/tests/install_wheel.py", filepath.Join(project, "venv")))
+	readme, err := os.ReadFile("python/README.md")
+	noError(t, err)
+	blocks := regexp.MustCompile("(?s)```python\n(.*?)```").FindAllStringSubmatch(string(readme), -1)
+	if len(blocks) == 0 {
+		t.Fatal("the README has no quick start")
+	}
+	url := webURL(startSingleNode(t))
+	for i, block := range blocks {
+		noError(t, os.WriteFile(filepath.Join(project, "main.py"), []byte(strings.ReplaceAll(block[1], "http://127.0.0.1:7401", url)), 0o600))
+		cmd := groupCommand(t, filepath.Join(project, "venv/bin/python"), "-I", "main.py")
+		cmd.Dir = project
+		if got, want := output(t, cmd), "holding orders/7 at epoch "+strconv.Itoa(i+1)+"\n"; !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestPythonPostgresWorker(t *testing.T) {
+	longParallel(t)
+	cmd := python(t, []string{"psycopg"}, "../examples/postgres-worker/worker_test.py")
+	cluster := startSingleNode(t)
+	cmd.Env = append(cmd.Env, "LEASENODE_WEB_ENDPOINTS="+webURL(cluster), "DATABASE_URL="+startPostgres(t, cluster))
+	output(t, cmd)
+}
+
+// startPostgres runs a server on a Unix socket until the test ends, and returns its DSN.
+func startPostgres(t *testing.T, cluster *clustertest.Cluster) string {
+	t.Helper()
+	initdb, err := exec.LookPath("initdb")
+	if debian, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb"); len(debian) > 0 {
+		initdb = debian[0]
+	} else if err != nil {
+		missingTool(t, "PostgreSQL is not installed: %v", err)
+	}
+	dir, err := os.MkdirTemp("/tmp", "postgres") // short enough for a socket, and accessible to another user
+	noError(t, err)
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	var credential *syscall.Credential
+	if os.Geteuid() == 0 { // PostgreSQL does not run as root
+		nobody, err := user.Lookup("nobody")
+		noError(t, err)
+		id, err := strconv.Atoi(nobody.Uid)
+		noError(t, err)
+		noError(t, os.Chown(dir, id, id))
+		credential = &syscall.Credential{Uid: uint32(id), Gid: uint32(id)}
+	}
+	tool := func(name string, args ...string) *exec.Cmd {
+		cmd := groupCommand(t, filepath.Join(filepath.Dir(initdb), name), args...)
+		cmd.Dir, cmd.SysProcAttr.Credential = dir, credential
+		return cmd
+	}
+	output(t, tool("initdb", "-D", dir, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"))
+	server := tool("postgres", "-D", dir, "-k", dir, "-h", "", "-F")
+	server.Stderr = t.Output()
+	server.Cancel = func() error { return server.Process.Signal(syscall.SIGQUIT) } // frees its shared memory
+	noError(t, server.Start())
+	t.Cleanup(func() { _ = server.Wait() })
+	dsn := "user=postgres dbname=postgres host=" + dir
+	cluster.Eventually("PostgreSQL accepts connections", func(context.Context) bool { return tool("pg_isready", "-d", dsn).Run() == nil })
+	return dsn
+}
