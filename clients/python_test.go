@@ -32,24 +32,6 @@ func python(t *testing.T, modules []string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-func output(t *testing.T, cmd *exec.Cmd) string {
-	t.Helper()
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		t.Fatalf("%v: %v\n%s", cmd, err, out)
-	}
-	return string(out)
-}
-
-func startSingleNode(t *testing.T) *clustertest.Cluster {
-	t.Helper()
-	cluster := clustertest.New(t, programs.Leasenode(t), 1)
-	cluster.Nodes[0].WebAddr = cluster.FreeAddr()
-	cluster.StartAll()
-	cluster.AwaitServing()
-	return cluster
-}
-
 func webURL(cluster *clustertest.Cluster) string { return "http://" + cluster.Nodes[0].WebAddr }
 
 func longParallel(t *testing.T) {
@@ -65,34 +47,33 @@ func TestPython(t *testing.T) {
 	cmd := python(t, nil, "-m", "unittest", "discover", "-v", "-s", "python/tests")
 	cmd.Env = append(cmd.Env, "LEASENODE_PROGRAM="+programs.Leasenode(t))
 	for _, name := range []string{"NODE", "EMPTY_NODE"} {
-		cluster := startSingleNode(t)
+		cluster := scenarioCluster(t, 1)
 		cmd.Env = append(cmd.Env, name+"_URL="+webURL(cluster), name+"_API="+cluster.Nodes[0].APIAddr)
 	}
-	t.Log(output(t, cmd))
+	outputIn(t, ".", cmd)
 }
 
 func TestPythonTypes(t *testing.T) {
 	longParallel(t)
-	output(t, python(t, []string{"mypy", "psycopg"}, "-m", "mypy", "--strict", "--cache-dir", os.DevNull,
+	outputIn(t, ".", python(t, []string{"mypy", "psycopg"}, "-m", "mypy", "--strict", "--cache-dir", os.DevNull,
 		"python/src/leasenode", "python/tests/driver.py", "python/tests/chaos.py", "../examples/postgres-worker/worker.py"))
 }
 
 func TestPythonQuickStart(t *testing.T) {
 	longParallel(t)
 	project := t.TempDir()
-	output(t, python(t, []string{"build", "packaging", "pip", "setuptools", "wheel"}, "python/tests/install_wheel.py", filepath.Join(project, "venv")))
+	outputIn(t, ".", python(t, []string{"build", "packaging", "pip", "setuptools", "wheel"}, "python/tests/install_wheel.py", filepath.Join(project, "venv")))
 	readme, err := os.ReadFile("python/README.md")
 	noError(t, err)
 	blocks := regexp.MustCompile("(?s)```python\n(.*?)```").FindAllStringSubmatch(string(readme), -1)
 	if len(blocks) == 0 {
 		t.Fatal("the README has no quick start")
 	}
-	url := webURL(startSingleNode(t))
+	url := webURL(scenarioCluster(t, 1))
 	for i, block := range blocks {
 		noError(t, os.WriteFile(filepath.Join(project, "main.py"), []byte(strings.ReplaceAll(block[1], "http://127.0.0.1:7401", url)), 0o600))
 		cmd := groupCommand(t, filepath.Join(project, "venv/bin/python"), "-I", "main.py")
-		cmd.Dir = project
-		if got, want := output(t, cmd), "holding orders/7 at epoch "+strconv.Itoa(i+1)+"\n"; !strings.Contains(got, want) {
+		if got, want := outputIn(t, project, cmd), "holding orders/7 at epoch "+strconv.Itoa(i+1)+"\n"; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
@@ -101,9 +82,9 @@ func TestPythonQuickStart(t *testing.T) {
 func TestPythonPostgresWorker(t *testing.T) {
 	longParallel(t)
 	cmd := python(t, []string{"psycopg"}, "../examples/postgres-worker/worker_test.py")
-	cluster := startSingleNode(t)
+	cluster := scenarioCluster(t, 1)
 	cmd.Env = append(cmd.Env, "LEASENODE_WEB_ENDPOINTS="+webURL(cluster), "DATABASE_URL="+startPostgres(t, cluster))
-	output(t, cmd)
+	outputIn(t, ".", cmd)
 }
 
 // startPostgres runs a server on a Unix socket until the test ends, and returns its DSN.
@@ -132,7 +113,7 @@ func startPostgres(t *testing.T, cluster *clustertest.Cluster) string {
 		cmd.Dir, cmd.SysProcAttr.Credential = dir, credential
 		return cmd
 	}
-	output(t, tool("initdb", "-D", dir, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"))
+	outputIn(t, dir, tool("initdb", "-D", dir, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"))
 	server := tool("postgres", "-D", dir, "-k", dir, "-h", "", "-F")
 	server.Stderr = t.Output()
 	server.Cancel = func() error { return server.Process.Signal(syscall.SIGQUIT) } // frees its shared memory

@@ -54,7 +54,7 @@ func TestClientsRereadTheirToken(t *testing.T) {
 	// run starts a node and passes its URL to use.
 	run := func(name string, use func(t *testing.T, web string)) {
 		t.Run(name, func(t *testing.T) {
-			cluster := startSingleNode(t) // initialized without TLS
+			cluster := scenarioCluster(t, 1) // initialized without TLS
 			cluster.KillAll()
 			cluster.Flags = func(int) []string {
 				return []string{"--policy", policy, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
@@ -66,7 +66,7 @@ func TestClientsRereadTheirToken(t *testing.T) {
 			use(t, "https://"+cluster.Nodes[0].WebAddr)
 		})
 	}
-	run("Python", func(t *testing.T, web string) { output(t, python(t, nil, "-c", pythonHolds, web)) })
+	run("Python", func(t *testing.T, web string) { outputIn(t, ".", python(t, nil, "-c", pythonHolds, web)) })
 	run("TypeScript", func(t *testing.T, web string) {
 		if out, err := command(t, "node", []string{"--eval", "URL.canParse('')"}, "--input-type=module", "--eval", typeScriptCalls, web).CombinedOutput(); err != nil {
 			t.Errorf("%v\n%s", err, out)
