@@ -72,14 +72,24 @@ func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o ac
 	if ctx.Err() != nil {
 		return nil, fmt.Errorf("acquire %q: %w: %w", key, lease.ErrUnavailable, context.Cause(ctx))
 	}
+	if o.slots != nil {
+		return h.acquireSlot(ctx, key, mode, o)
+	}
+	return h.newAcquisition(key, mode, o).run(ctx)
+}
+
+func (h *Holder) newAcquisition(key string, mode acquireMode, o acquireOptions) *acquisition {
 	waiting := func(error) {}
 	if o.notify != nil {
 		waiting = lease.WaitObserver(o.notify)
 	}
-	q := acquisition{holder: h, mode: mode, onWaiting: waiting, since: time.Now(), req: lease.AcquireRequest{
+	return &acquisition{holder: h, accept: h.addHeld, mode: mode, onWaiting: waiting, since: time.Now(), req: lease.AcquireRequest{
 		Key: key, Owner: h.config.Owner, TTL: max(h.timing.ttl, o.atLeast), Attributes: h.config.Attributes,
 		RequestID: rand.Text(), Clock: h.clock,
 	}}
+}
+
+func (q *acquisition) run(ctx context.Context) (*Lease, error) {
 	for {
 		l, err := q.ask(ctx)
 		if err == nil {
@@ -91,10 +101,12 @@ func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o ac
 	}
 }
 
-// acquisition is one call of Acquire or Await.
+// acquisition is the attempt of one call to acquire one key.
 type acquisition struct {
 	holder *Holder
 	mode   acquireMode
+	// accept makes a grant a held lease. If it fails, the grant is released.
+	accept func(*Lease, renewalAck) error
 	// onWaiting is called with the error of each try that does not end the wait.
 	onWaiting func(error)
 	// req is the request of the next call. The key is granted once for each request id.
@@ -138,7 +150,7 @@ func (q *acquisition) ask(ctx context.Context) (*Lease, error) {
 	ack := h.ackOf(callTimes{began, returned}, answer)
 	// The length of a poll follows the requested TTL, so with WithAtLeast it can exceed the holder's.
 	ack.remaining = min(answer.Remaining, q.req.TTL, returned-ack.sent+h.timing.ttl)
-	return h.granted(ctx, answer.Record, ack)
+	return q.granted(ctx, answer.Record, ack)
 }
 
 // maxWait returns how long one call may wait.
@@ -149,15 +161,18 @@ func (h *Holder) maxWait() time.Duration {
 	return lease.MaxWait
 }
 
-// granted returns the lease that the store has granted. If nothing usable is left of it, or the
-// holder is closed, it releases the lease.
-func (h *Holder) granted(ctx context.Context, r lease.Record, a renewalAck) (*Lease, error) {
-	l := &Lease{holder: h, key: r.Key, epoch: r.Epoch, floor: r.ForgottenAtEpoch, renewal: h.config.Renewal}
-	err := h.addHeld(l, a)
+func (h *Holder) newLease(r lease.Record) *Lease {
+	return &Lease{holder: h, key: r.Key, epoch: r.Epoch, floor: r.ForgottenAtEpoch, renewal: h.config.Renewal}
+}
+
+// granted returns the lease that the store has granted, or releases it if it is not accepted.
+func (q *acquisition) granted(ctx context.Context, r lease.Record, a renewalAck) (*Lease, error) {
+	l := q.holder.newLease(r)
+	err := q.accept(l, a)
 	if err == nil {
 		return l, nil
 	}
-	h.releaseLate(ctx, l)
+	q.holder.releaseLate(ctx, l)
 	return nil, fmt.Errorf("acquire %q: %w", l.key, err)
 }
 

@@ -24,6 +24,7 @@ type Lease struct {
 	holder *Holder
 	key    string
 	epoch  uint64
+	slot   int
 
 	generation atomic.Uint64
 

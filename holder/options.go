@@ -16,6 +16,7 @@ func (o AcquireOption) apply(r *runner) { o(&r.acquire) }
 type acquireOptions struct {
 	notify  func(lease.HeldError)
 	atLeast time.Duration
+	slots   *int // nil for a plain key
 }
 
 // WithWaitObserver calls notify with who has the key while a call waits for it: once when that is
@@ -46,6 +47,13 @@ func (o acquireOptions) validate(key string) error {
 			Field: "at_least", Problem: fmt.Sprintf("is %v", o.atLeast),
 			Limit: fmt.Sprintf("whole milliseconds from 0 to %v", lease.MaxTTL),
 		})
+	}
+	switch {
+	case o.slots == nil:
+	case *o.slots < 1 || *o.slots > MaxSlots:
+		faults = append(faults, &lease.InvalidError{Field: "slots", Problem: fmt.Sprintf("is %d", *o.slots), Limit: fmt.Sprintf("1 to %d", MaxSlots)})
+	case faults[0] == nil:
+		faults[0] = lease.ValidateKey(slotKey(key, *o.slots-1))
 	}
 	return errors.Join(faults...)
 }

@@ -28,8 +28,8 @@ func (h *Holder) startAcquiring() (end func()) {
 // answered yet.
 var errReleasing = fmt.Errorf("it was granted during the shutdown, and its release is not answered yet: %w", lease.ErrUnavailable)
 
-// releaseLate releases l, which was granted too late for its caller.
-func (h *Holder) releaseLate(ctx context.Context, l *Lease) {
+// releaseLate releases l, which was granted too late for its caller, and reports success.
+func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	note := func(failed error) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
@@ -48,6 +48,7 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) {
 	if failed != nil {
 		h.log.Warn("cannot release a lease that was granted too late; it expires", "key", l.key, "epoch", l.epoch, "error", failed)
 	}
+	return failed == nil
 }
 
 // unanswered returns an error if a call to acquire may be granted a lease after Shutdown has

@@ -83,7 +83,7 @@ type notRunError struct{ err error }
 
 func (e *notRunError) Error() string {
 	return strings.ReplaceAll(e.err.Error(), lease.ErrOutcomeUnknown.Error(), "outcome unknown") +
-		"; the command was not run, but the key may stay taken for up to --ttl"
+		"; the command was not run, but the key may stay taken for up to --ttl or --at-least"
 }
 func (e *notRunError) Unwrap() error { return e.err }
 

@@ -9,7 +9,6 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -27,6 +26,10 @@ func (a *app) lockCommand() *cobra.Command {
 		Long: `Wait in line (FIFO) for the key, acquire it, run COMMAND while the lease is held, and
 release the key when COMMAND exits. COMMAND gets LEASENODE_KEY and LEASENODE_EPOCH in its
 environment: make the resource that it writes to refuse a lower epoch.
+
+With --at-least, the key stays taken for that long after the grant, even after lock has
+exited, so a job that several hosts start runs once. With --slots N, up to N commands run
+at a time, each under one of the keys KEY/0 to KEY/N-1, with LEASENODE_SLOT set.
 
 lock renews the lease while COMMAND runs. If renewals fail until a fifth of --ttl before
 the end of the lease, COMMAND is fenced: its process group gets SIGTERM, and SIGKILL if
@@ -55,7 +58,8 @@ key was held until --wait ended; 126 if COMMAND cannot be executed, 127 if it do
 exist; 2 usage, 5 unavailable. Progress is written to standard error; with --quiet, as
 for cron, only problems.`,
 		Example: `  leasenode lock backup -- pg_dump -f /backup/db.sql db
-  leasenode lock nightly --quiet --wait 0s -- ./nightly.sh    in the crontab of every machine
+  leasenode lock nightly --at-least 5m --skip-if-held --quiet -- ./nightly.sh    in every crontab
+  leasenode lock encode --slots 3 -- ./encode.sh    at most three at a time
   leasenode lock deploy --wait 0s -- ./deploy.sh    exit code 3 if somebody deploys now
   leasenode lock leader/web --ttl 30s -- sh -c 'serve --fencing-token "$LEASENODE_EPOCH"'`,
 	}
@@ -64,9 +68,16 @@ for cron, only problems.`,
 	flags.DurationVar(&r.ttl, "ttl", defaultTTL, "duration of the lease unless renewed: 100ms to 24h")
 	flags.DurationVar(&r.wait, "wait", 0, "maximum time to wait for the key, and at least --timeout for the cluster to answer (default: no limit once the cluster has answered)")
 	flags.BoolVar(&r.quiet, "quiet", false, "write to standard error only if something goes wrong; the exit code alone says that the key was held")
+	flags.DurationVar(&r.atLeast, "at-least", 0, "keep the key taken for this long after the grant, up to 24h; changes the default of --wait to 0s")
+	flags.BoolVar(&r.skipIfHeld, "skip-if-held", false, "exit silently with 0 instead of 3 if the key is held; changes the default of --wait to 0s")
+	flags.IntVar(&r.slots, "slots", 0, fmt.Sprintf("acquire one of this many keys KEY/0, KEY/1, ...: 1 to %d (default: KEY itself)", holder.MaxSlots))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		a.running = true
-		r.noLimit = !cmd.Flags().Changed("wait")
+		r.noLimit = !flags.Changed("wait") && r.atLeast == 0 && !r.skipIfHeld
+		r.options = []holder.AcquireOption{holder.WithAtLeast(r.atLeast)}
+		if flags.Changed("slots") {
+			r.options = append(r.options, holder.WithSlots(r.slots))
+		}
 		var err error
 		if r.key, r.command, err = splitAtDash(cmd.ArgsLenAtDash(), args); err != nil {
 			return err
@@ -98,8 +109,13 @@ type lockCall struct {
 	owner   string
 	ttl     time.Duration
 	wait    time.Duration
-	noLimit bool // there is no --wait
+	noLimit bool // on waiting
 	quiet   bool // only problems are shown
+
+	atLeast    time.Duration
+	slots      int
+	skipIfHeld bool
+	options    []holder.AcquireOption
 }
 
 // margin is how long before the end of the lease the command is asked to stop, and grace how
@@ -125,6 +141,9 @@ func (r *lockCall) print(format string, args ...any) {
 func (r *lockCall) result(err error) error {
 	if exit, ok := errors.AsType[*lockrun.ExitError](err); ok {
 		return &exitError{code: exit.Code, err: exit.Err}
+	}
+	if r.skipIfHeld && lease.CodeOf(err) == lease.CodeHeld {
+		return nil
 	}
 	if !r.quiet || lease.CodeOf(err) != lease.CodeHeld {
 		return err
@@ -161,7 +180,7 @@ func (r *lockCall) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		r.printProgress("acquired %q at epoch %d", r.key, l.Epoch())
+		r.printProgress("acquired %q at epoch %d", l.Key(), l.Epoch())
 		err = r.commandFor(l).Run(l, signals)
 		r.release(ctx, l)
 		return err
@@ -170,7 +189,10 @@ func (r *lockCall) run(ctx context.Context) error {
 
 func (r *lockCall) commandFor(l *holder.Lease) lockrun.Command {
 	p := r.app.process
-	env := append(slices.Clone(p.env), envName("key")+"="+r.key, envName("epoch")+"="+strconv.FormatUint(l.Epoch(), 10))
+	env := append(slices.Clone(p.env), envName("key")+"="+l.Key(), envName("epoch")+"="+strconv.FormatUint(l.Epoch(), 10))
+	if r.slots > 0 {
+		env = append(env, envName("slot")+"="+strconv.Itoa(l.Slot()))
+	}
 	return lockrun.Command{
 		Args: r.command, Env: env, Stdin: p.stdin, Stdout: p.stdout, Stderr: p.stderr,
 		Margin: r.margin(), Grace: r.grace(), Name: p.name, Print: r.print,
@@ -183,85 +205,4 @@ func uniqueOwner() string {
 		host = "unknown" // it only helps people
 	}
 	return fmt.Sprintf("%s:%d:%s", host, os.Getpid(), rand.Text()[:8])
-}
-
-// await acquires the key. It gives up after --wait, or on a signal.
-func (r *lockCall) await(ctx context.Context, h *holder.Holder, waiter *waitingClient, signals chan os.Signal) (*holder.Lease, error) {
-	waiting, cancel := context.WithCancel(ctx)
-	defer cancel()
-	var caught os.Signal
-	var joined sync.WaitGroup
-	joined.Go(func() {
-		select {
-		case caught = <-signals:
-			cancel()
-		case <-waiting.Done():
-		}
-	})
-	l, err := r.queue(waiting, h, waiter)
-	cancel()
-	joined.Wait()
-	if caught == nil {
-		return l, asNotRun(err)
-	}
-	if l != nil {
-		r.release(ctx, l)
-	}
-	return nil, &exitError{code: lockrun.SignalCode(caught), err: fmt.Errorf("%v while waiting for %q", caught, r.key)}
-}
-
-// queue waits in line for the key. Even with a shorter --wait, the cluster has --timeout to
-// answer. Without --wait, it has that for its first answer, and waiting has no limit then.
-func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingClient) (*holder.Lease, error) {
-	began := time.Now()
-	defer waiter.outage.stop()
-	answering, cancel := context.WithDeadlineCause(ctx, began.Add(r.app.timeout), &timeoutError{r.app.timeout})
-	defer cancel()
-	if r.noLimit {
-		// A call with a deadline comes first: it shares --timeout among the nodes.
-		l, err := h.Acquire(answering, r.key)
-		if code := lease.CodeOf(err); code != lease.CodeHeld && code != lease.CodeRestoring && code != lease.CodeLost && lease.RetryAfter(err) == 0 {
-			return l, asUnknownOutcome(err)
-		}
-		return r.waitInLine(ctx, h)
-	}
-	var waited error
-	if r.wait > 0 {
-		inLine, cancel := context.WithDeadlineCause(ctx, began.Add(r.wait), fmt.Errorf("--wait %s is over", brief(r.wait)))
-		defer cancel()
-		l, err := r.waitInLine(inLine, h)
-		if !isUnanswered(err) || ctx.Err() != nil || time.Since(began) >= r.app.timeout {
-			return l, err
-		}
-		waited = err
-	}
-	l, err := h.Acquire(answering, r.key)
-	return l, lease.KeepUnknown(waited, asUnknownOutcome(err))
-}
-
-// waitInLine waits for the key until ctx ends, and shows who has it.
-func (r *lockCall) waitInLine(ctx context.Context, h *holder.Holder) (*holder.Lease, error) {
-	l, err := h.Await(ctx, r.key, holder.WithWaitObserver(func(held lease.HeldError) {
-		r.printProgress("waiting for %q, %s", r.key, queuePosition(held))
-	}))
-	return l, asUnknownOutcome(err)
-}
-
-// release releases the lease, which nothing needs any more. If it fails, the next owner has
-// to wait for the end of the lease.
-func (r *lockCall) release(ctx context.Context, l *holder.Lease) {
-	timeout, left := r.app.timeout, r.ttl
-	if fence, ok := errors.AsType[*lease.FencedError](l.Check()); ok {
-		if fence.Reason == lease.ReasonLost {
-			return
-		}
-		timeout, left = min(timeout, r.grace()), r.margin()
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	if err := l.Release(ctx); err != nil {
-		r.print("cannot release %q: %v; its lease expires after at most %s in which the cluster is available", r.key, err, length(left))
-		return
-	}
-	r.printProgress("released %q", r.key)
 }

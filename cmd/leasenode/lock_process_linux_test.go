@@ -24,6 +24,7 @@ func TestLock(t *testing.T) {
 		for name, test := range map[string]func(*testing.T, *devCluster){
 			"passes on":            lockPassesOn,
 			"one at a time":        lockOneAtATime,
+			"slots":                lockSlots,
 			"quiet":                lockQuiet,
 			"killed":               lockKilled,
 			"guard killed":         lockGuardKilled,

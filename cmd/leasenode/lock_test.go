@@ -30,6 +30,9 @@ func TestLockRefuses(t *testing.T) {
 		{"-- k true", exitUsage, "after -- a COMMAND"},
 		{"k extra -- true", exitUsage, "after -- a COMMAND"},
 		{"k --wait -1s -- true", exitUsage, "--wait is -1s"},
+		{"k --slots 0 -- true", exitUsage, "slots"},
+		{"k --at-least 25h -- true", exitUsage, "25h"},
+		{"taken --at-least 1m -- true", exitHeld, `held by "other"`},
 		{"k --ttl 1ms -- true", exitUsage, "ttl"},
 		{"k --owner=\u00a0 -- true", exitUsage, "owner"},
 		{"k -- no-such-command", lockrun.ExitNotFound, `cannot run "no-such-command"`},
@@ -81,6 +84,30 @@ func TestLockQuietWhenHeld(t *testing.T) {
 			t.Errorf("%s: what goes wrong is not told: %+v", args, got)
 		}
 	}
+}
+
+func TestLockSkipsOnlyAHeldKey(t *testing.T) {
+	store, _ := stillStore()
+	if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL}); err != nil {
+		t.Fatal(err)
+	}
+	faulty := leasetest.NewFaulty(store)
+	i := invocation{cluster: fakeCluster{Store: faulty}}
+	check(t, "held", i.run("lock", "taken", "--skip-if-held", "--", "true"), outcome{exitDone, "", ""})
+	for _, fault := range []leasetest.Fault{{Err: lease.ErrUnavailable}, {LoseAnswer: true}} {
+		faulty.FailAll(leasetest.Acquire, fault)
+		check(t, "outage", i.run("lock", "taken", "--skip-if-held", "--timeout", "50ms", "--", "true").code, exitUnavailable)
+	}
+}
+
+func TestLockDoesNotSkipForItsOwnGrant(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		store := storeInBubble(t)
+		store.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
+		a := &app{process: process{stderr: &syncBuffer{}}, timeout: 5 * time.Second}
+		_, err := awaitLock(t, &lockCall{app: a, key: "free", owner: "o", wait: time.Second}, fakeCluster{Store: store})
+		check(t, "code", lease.CodeOf(err), lease.CodeOutcomeUnknown)
+	})
 }
 
 // awaitLock has r acquire its key at c. It runs no command, so it works in a bubble.

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
@@ -12,7 +13,9 @@ import (
 // Otherwise the user could not distinguish an outage from a cluster in which nothing happens.
 // It is for one goroutine at a time.
 type outageTimer struct {
-	report   func()
+	report func()
+
+	mu       sync.Mutex
 	timer    *time.Timer   // nil while it is stopped
 	reported chan struct{} // closed after report has returned
 }
@@ -20,6 +23,8 @@ type outageTimer struct {
 // start calls report after a duration, unless stop is called before. It does nothing if the
 // timer runs already.
 func (t *outageTimer) start(after time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	if t.timer != nil {
 		return
 	}
@@ -33,6 +38,8 @@ func (t *outageTimer) start(after time.Duration) {
 
 // stop returns whether an outage was reported. A report in progress is finished first.
 func (t *outageTimer) stop() (reported bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	if t.timer == nil {
 		return false
 	}
@@ -50,6 +57,8 @@ type waitingClient struct {
 	timeout time.Duration
 	outage  outageTimer
 	print   func(format string, args ...any)
+
+	mu sync.Mutex // lock --slots waits for several keys at once
 	// rejected is the code of the WRONG_CLUSTER or ROLLED_BACK error that was printed last.
 	rejected lease.Code
 }
@@ -81,8 +90,11 @@ func (w *waitingClient) Acquire(ctx context.Context, req lease.AcquireRequest) (
 func (w *waitingClient) observe(err error) {
 	if code := lease.CodeOf(err); code == lease.CodeWrongCluster || code == lease.CodeRolledBack {
 		w.outage.stop() // a rejection is a response
-		if code != w.rejected {
-			w.rejected = code
+		w.mu.Lock()
+		changed := code != w.rejected
+		w.rejected = code
+		w.mu.Unlock()
+		if changed {
 			w.print("%v", err)
 		}
 		return

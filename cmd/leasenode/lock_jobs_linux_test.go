@@ -1,0 +1,76 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/quote"
+)
+
+// TestLockRunsAJobOncePerRound starts a short job on three hosts. The test clock ends each round.
+func TestLockRunsAJobOncePerRound(t *testing.T) {
+	if testing.Short() {
+		t.Skip("each round takes 2 s")
+	}
+	t.Parallel()
+	d := startStopped(t, 3)
+	for round := range 3 {
+		var hosts []*locked
+		for host := range 3 {
+			if host > 0 {
+				time.Sleep(time.Second) // the skew of the hosts' clocks
+			}
+			if round == 1 && host == 1 {
+				d.kill(t, d.leader(t))
+			}
+			if host == 2 {
+				hosts[0].finish(t)
+				hosts[1].finish(t)
+				d.advance(t, "1m") // past --ttl
+			}
+			hosts = append(hosts, d.lock(t, "job", "sleep 0.01; echo ran", "--at-least", "10m", "--skip-if-held", "--quiet", "--timeout", "30s"))
+		}
+		var output strings.Builder
+		for _, host := range hosts {
+			got := host.ends(t, exitDone)
+			output.WriteString(got.stdout + got.stderr)
+		}
+		check(t, fmt.Sprint("output of round ", round), output.String(), "ran\n")
+		d.advance(t, "10m")
+	}
+}
+
+// lockSlots has twelve contenders share three slots. mkdir fails if a slot is in use.
+func lockSlots(t *testing.T, d *devCluster) {
+	if testing.Short() {
+		t.Skip("starts dozens of processes")
+	}
+	dir := t.TempDir()
+	script := "cd " + quote.ShellWord(dir) + `
+case $LEASENODE_KEY:$LEASENODE_SLOT in pool/0:0|pool/1:1|pool/2:2) ;; *) exit 8; esac
+mkdir slot$LEASENODE_SLOT || exit 9
+until [ -e go ]; do sleep 0.1; done
+sleep 0.05; rmdir slot$LEASENODE_SLOT`
+	var all []*locked
+	for range 12 {
+		all = append(all, d.lock(t, "pool", script, "--slots", "3", "--ttl", "20s", "--timeout", "30s"))
+	}
+	for _, l := range all {
+		l.says(t, `"pool/`) // acquired, or waiting
+	}
+	polltest.Eventually(t, patience, "three slots are in use", func() bool {
+		used, err := os.ReadDir(dir)
+		return err == nil && len(used) == 3
+	})
+	if err := os.WriteFile(filepath.Join(dir, "go"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, l := range all {
+		l.ends(t, exitDone)
+	}
+}

@@ -1,0 +1,163 @@
+package holder
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// MaxSlots is the limit of [WithSlots]. A waiting call is a waiter for every slot.
+const MaxSlots = 64
+
+// WithSlots makes the key a semaphore: the call acquires one of the n keys KEY/0 to KEY/n-1, each
+// with its own epoch. [Lease.Key] and [Lease.Slot] say which. n is 1 to [MaxSlots]; otherwise the
+// call returns a [*lease.InvalidError]. If callers disagree on n, the largest is the limit.
+//
+// The call tries the slots in order. If each is held, [Holder.Acquire] returns the
+// [*lease.HeldError] of one of them, and [Holder.Await] and [Holder.Run] wait for whichever becomes
+// free first. With [WithReacquire], the work may continue in another slot. [WithWaitObserver]
+// reports on every slot.
+//
+// Before it returns, the call releases any other slot that it was, or may have been, granted, even
+// with [WithAtLeast]. In an outage that takes up to 6 s, even if ctx has ended; then the slot is
+// left to expire.
+func WithSlots(n int) AcquireOption { return func(o *acquireOptions) { o.slots = &n } }
+
+// Slot returns the number of the slot, from 0. It is 0 for a lease acquired without [WithSlots].
+func (l *Lease) Slot() int { return l.slot }
+
+func slotKey(key string, slot int) string { return key + "/" + strconv.Itoa(slot) }
+
+// errSurplus says that a slot was granted after another one.
+var errSurplus = errors.New("another slot was granted first")
+
+// slotRace is one call with [WithSlots].
+type slotRace struct {
+	holder *Holder
+	slots  []*acquisition
+
+	mu  sync.Mutex
+	won *Lease
+}
+
+func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, o acquireOptions) (*Lease, error) {
+	if notify := o.notify; notify != nil {
+		turn := make(chan struct{}, 1)
+		o.notify = func(held lease.HeldError) {
+			turn <- struct{}{}
+			defer func() { <-turn }()
+			notify(held)
+		}
+	}
+	r := &slotRace{holder: h}
+	for slot := range *o.slots {
+		q := h.newAcquisition(slotKey(key, slot), takeRefusal, o)
+		q.accept = func(l *Lease, ack renewalAck) error { return r.accept(l, slot, ack) }
+		r.slots = append(r.slots, q)
+	}
+	err := r.tryEach(ctx)
+	switch lease.CodeOf(err) {
+	case lease.CodeHeld, lease.CodeLost, lease.CodeRestoring, lease.CodeRolledBack:
+		if mode == waitTurn && ctx.Err() == nil {
+			err = r.awaitAny(ctx)
+		}
+	}
+	if r.won == nil {
+		return nil, err
+	}
+	return r.won, nil
+}
+
+// accept holds the first usable grant, and rejects the others.
+func (r *slotRace) accept(l *Lease, slot int, ack renewalAck) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.won != nil {
+		return errSurplus
+	}
+	l.slot = slot
+	err := r.holder.addHeld(l, ack)
+	if err == nil {
+		r.won = l
+	}
+	return err
+}
+
+// tryEach asks for one slot at a time. Asking for all would take every free slot for a moment, and
+// a simultaneous caller would find none.
+func (r *slotRace) tryEach(ctx context.Context) (err error) {
+	for _, q := range r.slots {
+		if _, err = q.run(ctx); lease.CodeOf(err) != lease.CodeHeld {
+			return q.undoUnknown(ctx, err)
+		}
+	}
+	return err
+}
+
+// awaitAny waits in all queues until one wait ends. Its error matters only if no slot was won.
+func (r *slotRace) awaitAny(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	errs := make([]error, len(r.slots))
+	ended := make(chan int, len(r.slots))
+	var joined sync.WaitGroup
+	for slot, q := range r.slots {
+		q.mode = waitTurn
+		joined.Go(func() {
+			_, err := q.run(ctx)
+			ended <- slot
+			errs[slot] = q.undoUnknown(ctx, err)
+		})
+	}
+	first := <-ended
+	cancel()
+	joined.Wait()
+	worst := errs[first]
+	for _, err := range errs {
+		if lease.CodeOf(worst) == lease.CodeHeld || lease.CodeOf(err) == lease.CodeOutcomeUnknown {
+			worst = err
+		}
+	}
+	return worst
+}
+
+// finalWait is the length of the poll that follows a cancelled wait. Unlike a plain acquire, it
+// replaces the earlier poll at a leader that has not seen the cancellation yet.
+const finalWait = 20 * time.Millisecond
+
+// undoUnknown releases what an acquisition that ended with err may have been granted, and returns
+// the error as it is known then. The cluster releases the grant of a cancelled wait by itself only
+// if it has not sent the response yet. Repeating the request id reveals the others.
+func (q *acquisition) undoUnknown(ctx context.Context, err error) error {
+	if !errors.Is(err, lease.ErrOutcomeUnknown) {
+		return err
+	}
+	h, req := q.holder, q.req
+	req.TTL, req.OnTry = h.timing.ttl, nil // a free slot is granted anew, and needs no minimum
+	if req.Wait > 0 {
+		req.Wait, req.Waited = finalWait, min(time.Since(q.since), lease.MaxWait)
+	}
+	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(releaseGrace, q.req.TTL))
+	defer cancel()
+	t := h.newTryObserver(nil)
+	answer, repeated := h.store.Acquire(grace, req)
+	t.finished(repeated)
+	switch code := lease.CodeOf(repeated); {
+	case code == lease.CodeHeld:
+		return retry.GiveUp(ctx, repeated, nil)
+	case repeated == nil:
+		if !h.releaseLate(ctx, h.newLease(answer.Record)) {
+			return err
+		}
+	case code != lease.CodeLost:
+		h.log.Warn("cannot find out whether a slot was granted; if so, it expires", "key", req.Key, "within", q.req.TTL, "error", repeated)
+		return err
+	}
+	return retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w", req.Key, lease.ErrUnavailable), nil)
+}
