@@ -134,7 +134,7 @@ func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 		{items: 1000, apply: time.Second}:               minEntryItems,
 		{items: 4000, apply: 200 * ms, write: 100 * ms}: maxEntryItems,
 	} {
-		n := &Node{queue: newProposalQueue(1 << 20)}
+		n := &Node{load: newRenewalLoad(1), queue: newProposalQueue(1 << 20)}
 		n.applies.record(cost.apply)
 		n.writes.record(cost.write)
 		n.adaptEntries(cost.items)
