@@ -260,7 +260,8 @@ verify-deploy: ## vet, lint and test the Helm chart, the manifests and the syste
 HOLDER = go
 CHAOS_go =
 CHAOS_typescript = --workload-command "node $(CURDIR)/clients/typescript/test/judged.js"
-CHAOS_python = --workload-command "python3 $(CURDIR)/clients/python/judged.py"
+CHAOS_python = --workload-command "env PYTHONPATH=$(CURDIR)/clients/python/src \
+	$(or $(shell clients/python/tests/find-python),$(error HOLDER=python needs Python and aiohttp)) $(CURDIR)/clients/python/tests/chaos.py"
 .PHONY: chaos
 chaos: ## do to a cluster what the world will do, and judge it; HOLDER=go|typescript|python ARGS="--nodes 5 --seed 7"
 	$(if $(filter go typescript python,$(HOLDER)),,$(error HOLDER must be go, typescript or python))

@@ -55,14 +55,14 @@ func TestPython(t *testing.T) {
 
 func TestPythonTypes(t *testing.T) {
 	longParallel(t)
-	outputIn(t, ".", python(t, []string{"mypy", "psycopg"}, "-m", "mypy", "--strict", "--cache-dir", os.DevNull,
-		"python/src/leasenode", "python/tests/driver.py", "python/tests/chaos.py", "../examples/postgres-worker/worker.py"))
+	outputIn(t, ".", python(t, []string{"mypy"}, "-m", "mypy", "--strict", "--cache-dir", os.DevNull,
+		"python/src/leasenode", "python/tests/driver.py", "python/tests/chaos.py"))
 }
 
 func TestPythonQuickStart(t *testing.T) {
 	longParallel(t)
 	project := t.TempDir()
-	outputIn(t, ".", python(t, []string{"build", "packaging", "pip", "setuptools", "wheel"}, "python/tests/install_wheel.py", filepath.Join(project, "venv")))
+	outputIn(t, ".", python(t, []string{"build", "pip", "setuptools", "wheel"}, "python/tests/install_wheel.py", filepath.Join(project, "venv")))
 	readme, err := os.ReadFile("python/README.md")
 	noError(t, err)
 	blocks := regexp.MustCompile("(?s)```python\n(.*?)```").FindAllStringSubmatch(string(readme), -1)

@@ -6,6 +6,7 @@ import fails there.
 
 import importlib.metadata
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,19 +14,16 @@ import tempfile
 import venv
 from pathlib import Path
 
-from packaging.requirements import Requirement
-
 
 def link_dependencies(distribution, site):
-    for requirement in map(Requirement, distribution.requires or []):
-        if requirement.marker and not requirement.marker.evaluate({"extra": ""}):
-            continue
-        dependency = importlib.metadata.distribution(requirement.name)
-        names = (dependency.read_text("top_level.txt") or "").split()
-        for name in {*names, *(file.parts[0] for file in dependency.files or [])}:
-            if not os.path.lexists(site / name):
-                (site / name).symlink_to(dependency.locate_file(name))
-        link_dependencies(dependency, site)
+    # Debian omits requirements from package metadata, so find the indirect ones by importing.
+    for requirement in distribution.requires:
+        importlib.import_module(re.match(r"\w+", requirement)[0])
+    for name, module in list(sys.modules.items()):
+        path = Path(getattr(module, "__file__", None) or "")
+        path = path.parent if path.stem == "__init__" else path
+        if path.parent.name.endswith("-packages") and path.name.split(".")[0] == name:
+            (site / path.name).symlink_to(path)
 
 
 def main(target):

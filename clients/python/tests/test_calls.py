@@ -112,10 +112,10 @@ class WatchTest(Case):
             await lease.release_async()
             async for message in messages:
                 self.assertFalse(message.reset)
-                if message.events:
-                    return message.events[0].record
+                if message.events and not message.events[-1].record.remaining:
+                    return message.events[-1].record
 
-        self.assertEqual(asyncio.run(main()).remaining, 0)
+        self.assertEqual(asyncio.run(main()).key, self.key)
 
     def test_lists_again_after_a_restore(self):
         def backup(action, node, *flags):

@@ -41,7 +41,9 @@ class Grant:
         self.record = response.record
         self.deadline = timing.deadline(response.sent, self.record)
         self.keep_until = now() + at_least * CLOCK_DRIFT  # no release is sent before this
-        self.retry_at: float | None = None  # set while a renewal is open or has failed
+        self.renewal_began = response.sent  # of the newest renewal; only its outcome schedules another
+        self.retry_at: float | None = None  # set while that renewal is open or has failed
+        self.expiry: FencedError | None = None  # the latest missed deadline that any thread has seen
         self.settled = False  # there is nothing left to release
         # Tells the work to stop: with the fence, or None for a shutdown. Replaced when the lease resumes.
         self.stop: Future[FencedError | None] = Future()
@@ -75,4 +77,7 @@ class Grant:
             reason, detail = EXPIRED, "it was not renewed in time"
         else:
             return None
-        return FencedError(reason, f"{self.record.key!r} is not held at epoch {self.record.epoch}: {detail}")
+        fence = FencedError(reason, f"{self.record.key!r} is not held at epoch {self.record.epoch}: {detail}")
+        if reason == EXPIRED:
+            self.expiry = fence
+        return fence

@@ -43,14 +43,16 @@ class Term:
     def __init__(self, lease: Lease) -> None:
         self._grant = lease._grant
         self._runtime = lease._core.runtime
-        self._stop = self._grant.stop
+        self._expiry, self._stop = self._grant.expiry, self._grant.stop
 
     def fence(self) -> FencedError | None:
         """Returns the fence that interrupted the run, even if the lease has since resumed."""
         if self._runtime.forked:
             return None
         fence = (self._stop.result() if self._stop.done() else None) or self._grant.fence()
-        return fence if fence and fence.fence_reason != RELEASED else None
+        if fence and fence.fence_reason != RELEASED:
+            return fence
+        return None if self._grant.expiry is self._expiry else self._grant.expiry
 
     @contextlib.contextmanager
     def checked(self) -> Iterator[None]:

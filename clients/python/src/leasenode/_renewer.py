@@ -156,8 +156,9 @@ class Renewer:
             self._schedule_round()
         for batch in batches(due):
             for grant in batch:
+                grant.renewal_began = at
                 grant.retry_at = math.inf if len(batch) > BULK else at + 0.55 * self._timing.interval
-            task = asyncio.create_task(self._renew(batch))
+            task = asyncio.create_task(self._renew(batch, at))
             self._requests.add(task)
             task.add_done_callback(self._requests.discard)
         deadlines = (grant.deadline for grant in self.grants if not grant.stop.done())
@@ -168,7 +169,7 @@ class Renewer:
         probe = self._request(batch[:1]) if len(batch) > BULK else None
         return Request("renew-batch", body, parse=batch_parser(len(batch)), probe=probe)
 
-    async def _renew(self, batch: list[Grant]) -> None:
+    async def _renew(self, batch: list[Grant], began: float) -> None:
         call = Call(self._transport, self._request(batch), self._timing.window)
         try:
             async with contextlib.AsyncExitStack() as slot:
@@ -176,7 +177,7 @@ class Renewer:
                     await slot.enter_async_context(self._bulk)
                 response = await call.run()
         except LeaseError as error:
-            self._failed(batch, error)
+            self._failed(batch, error, began)
         else:
             for grant, result in zip(batch, response.results):
                 if isinstance(result, Record):
@@ -184,7 +185,7 @@ class Renewer:
                 elif result.reason == "LEASE_LOST":
                     grant.end(LOST, str(result))
                 else:
-                    self._failed([grant], result)
+                    self._failed([grant], result, began)
         self._wake.set()
 
     def _extend(self, grant: Grant, record: Record, sent: float) -> None:
@@ -196,13 +197,16 @@ class Renewer:
             grant.signal()  # the timer may be late
             if fence.fence_reason == EXPIRED and now() < deadline:
                 grant.stop = Future()
-        grant.deadline, grant.retry_at = deadline, None
+        grant.deadline = deadline
+        if sent >= grant.renewal_began:
+            grant.retry_at = None
 
-    def _failed(self, batch: list[Grant], error: LeaseError) -> None:
+    def _failed(self, batch: list[Grant], error: LeaseError, began: float) -> None:
         pause = max(0.02, min(1, self._timing.interval / 8))
         # Aligned to a grid, so that leases that fail together are retried together.
         retry_at = math.ceil((now() + max(pause, error.retry_after)) / pause) * pause
         for grant in batch:
             if grant in self.grants and grant.retry_at:
-                grant.retry_at = retry_at
+                if began == grant.renewal_began:
+                    grant.retry_at = retry_at
                 self._warn_failed(f"cannot renew {grant.record.key!r}: {error}")

@@ -1,0 +1,53 @@
+import asyncio
+import json
+import unittest
+from unittest import mock
+
+from leasenode import Record
+from leasenode._clock import now
+from leasenode._grant import Grant, Timing
+from leasenode._identity import Pin
+from leasenode._lease import Lease
+from leasenode._lock import Term
+from leasenode._renewer import Renewer, batches
+from leasenode._transport import Response
+
+RUNTIME = mock.Mock(forked=False, closed=False)
+
+
+def response(key="key"):
+    return Response([Record(key, "owner", 1, 600, 0, False, {})], now(), Pin("A"))
+
+
+def grant(key="key", timing=Timing(ttl=600, margin=120)):
+    return Grant(RUNTIME, response(key), timing, 0)
+
+
+class RenewerTest(unittest.TestCase):
+    def test_slow_responses_do_not_multiply_renewals(self):
+        timing, began = Timing(ttl=0.15, margin=0.03), now()
+
+        async def main():
+            renewer = Renewer(mock.Mock(), timing)
+            renewer.add(grant(timing=timing))
+            await asyncio.sleep(50 * timing.interval)
+            await renewer.close()
+
+        with mock.patch("leasenode._renewer.Call") as call:
+            call.return_value.run = lambda: asyncio.sleep(1.5 * timing.interval, response())
+            asyncio.run(main())
+        self.assertLess(call.call_count, 3 * (now() - began) / timing.interval)
+
+    def test_batches_fit_in_a_request(self):
+        self.assertEqual([len(batch) for batch in batches([grant()] * 1001)], [1000, 1])
+        for batch in batches([grant('"' * 512)] * 1000):
+            self.assertLess(len(json.dumps([g.name for g in batch])), 1 << 20)
+
+    def test_fence_that_only_the_application_saw_ends_its_term(self):
+        granted = grant()
+        lease = Lease(mock.Mock(runtime=RUNTIME), granted)
+        term = Term(lease)
+        with mock.patch.object(granted, "deadline", now()):
+            self.assertFalse(lease.held)
+        self.assertIsNotNone(term.fence())
+        self.assertIsNone(Term(lease).fence())
