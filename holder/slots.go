@@ -25,8 +25,8 @@ const MaxSlots = 64
 // reports on every slot.
 //
 // Before it returns, the call releases any other slot that it was, or may have been, granted, even
-// with [WithAtLeast]. In an outage that takes up to 6 s, even if ctx has ended; then the slot is
-// left to expire.
+// with [WithAtLeast]. In an outage that takes up to 9 s, even if ctx has ended; then the slot is
+// left to expire. If the chosen slot is fenced meanwhile, it is released too, and the wait restarts.
 func WithSlots(n int) AcquireOption { return func(o *acquireOptions) { o.slots = &n } }
 
 // Slot returns the number of the slot, from 0. It is 0 for a lease acquired without [WithSlots].
@@ -55,6 +55,26 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 			notify(held)
 		}
 	}
+	for {
+		l, err := h.raceForSlot(ctx, key, mode, o)
+		if err != nil || mode != waitTurn || l.Held() {
+			return l, err
+		}
+		// Releasing the other slots outlasted this one, which may have another owner by now.
+		outcome := lease.ErrUnavailable
+		grace, cancel := extended(ctx, releaseGrace)
+		if err := l.Release(grace); err != nil {
+			h.log.Warn("cannot release a slot that was fenced before use; it expires", "key", l.key, "epoch", l.epoch, "error", err)
+			outcome = lease.ErrOutcomeUnknown
+		}
+		cancel()
+		if ctx.Err() != nil {
+			return nil, retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w", key, outcome), nil)
+		}
+	}
+}
+
+func (h *Holder) raceForSlot(ctx context.Context, key string, mode acquireMode, o acquireOptions) (*Lease, error) {
 	r := &slotRace{holder: h}
 	for slot := range *o.slots {
 		q := h.newAcquisition(slotKey(key, slot), takeRefusal, o)

@@ -141,3 +141,17 @@ func TestSlotLimits(t *testing.T) {
 		}
 	})
 }
+
+// The winning slot can end while the call is still releasing the others.
+func TestASlotThatEndedMeanwhileIsNotReturned(t *testing.T) {
+	inLiveWorld(t, func(t *testing.T, w *world) {
+		w.takeSlots(time.Second, time.Second)
+		w.faulty.FailNext(leasetest.Release, leasetest.Fault{DelayAfter: time.Hour})
+		h := newHolder(t, w.faulty, holder.Config{Owner: "a", TTL: 2 * time.Second, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
+		w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{DelayAfter: 100 * time.Millisecond})
+		l, err := h.Await(t.Context(), aKey, holder.WithSlots(2), holder.WithAtLeast(time.Hour))
+		succeed(t, "await", err)
+		succeed(t, "check", l.Check())
+		want(t, "taken", w.takenSlots(), 1)
+	})
+}
