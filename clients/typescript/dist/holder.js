@@ -123,7 +123,7 @@ export class Holder {
     async #waitFor(key, options) {
         for (;;) {
             try {
-                return await this.#acquire(key, { waitMs: Infinity, ...options });
+                return await this.#acquire(key, { ...options, waitMs: options.waitMs ?? Infinity });
             }
             catch (error) {
                 if (!(error instanceof LostError) || options.signal?.aborted) {

@@ -42,7 +42,7 @@ export declare class Session implements Lease {
     /** Whether the minimum duration of the grant may not have passed yet. */
     get kept(): boolean;
     keepFor(ms: number): void;
-    /** Resolves to true once the lease is held, and to false if it ends or `signal` is aborted. */
+    /** Resolves to true once the lease is held, and to false if it ends, its renewal is rejected, or `signal` is aborted. */
     resumed(signal: AbortSignal): Promise<boolean>;
     /** Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not held. */
     fence(): FencedError | undefined;

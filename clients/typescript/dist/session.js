@@ -127,9 +127,9 @@ export class Session {
     /** Whether the minimum duration of the grant may not have passed yet. */
     get kept() { return this.#now() < this.#keepUntil; }
     keepFor(ms) { this.#keepUntil = this.#now() + ms * (1 + maxDrift); }
-    /** Resolves to true once the lease is held, and to false if it ends or `signal` is aborted. */
+    /** Resolves to true once the lease is held, and to false if it ends, its renewal is rejected, or `signal` is aborted. */
     async resumed(signal) {
-        while (this.fence()?.fenceReason === 'lease_expired_locally' && !signal.aborted) {
+        while (this.fence()?.fenceReason === 'lease_expired_locally' && !this.#rejected && !signal.aborted) {
             await settled(new Promise((resolve) => { this.#changed = resolve; }), signal);
         }
         return this.held && !signal.aborted;
@@ -141,9 +141,8 @@ export class Session {
             this.#finish('lease_lost', 'rolled_back', this.#rolledBack.reason);
         }
         else if (!this.#fence && this.#now() >= this.#deadline) {
-            const rejected = this.#failure && !isUnserved(this.#failure);
             const unanswered = this.#started > this.#succeeded;
-            this.#setFence('lease_expired_locally', rejected ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#failure);
+            this.#setFence('lease_expired_locally', this.#rejected ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#failure);
         }
         return this.#fence;
     }
@@ -168,6 +167,7 @@ export class Session {
     noteFailure(number, error) {
         if (number > this.#succeeded) {
             this.#failure = error;
+            this.#changed?.();
         }
         return number > this.#succeeded;
     }
@@ -201,6 +201,7 @@ export class Session {
         }
         return undefined;
     }
+    get #rejected() { return this.#failure !== undefined && !isUnserved(this.#failure); }
     get #deadline() { return this.#host.timing.deadline(this.#end); }
     #now() { return this.#host.client.clock(); }
     /** Counts from the sending of the answered try, and never more than was asked for. */

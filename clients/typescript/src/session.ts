@@ -157,9 +157,9 @@ export class Session implements Lease {
 
   keepFor(ms: number): void { this.#keepUntil = this.#now() + ms * (1 + maxDrift); }
 
-  /** Resolves to true once the lease is held, and to false if it ends or `signal` is aborted. */
+  /** Resolves to true once the lease is held, and to false if it ends, its renewal is rejected, or `signal` is aborted. */
   async resumed(signal: AbortSignal): Promise<boolean> {
-    while (this.fence()?.fenceReason === 'lease_expired_locally' && !signal.aborted) {
+    while (this.fence()?.fenceReason === 'lease_expired_locally' && !this.#rejected && !signal.aborted) {
       await settled(new Promise<void>((resolve) => { this.#changed = resolve; }), signal);
     }
     return this.held && !signal.aborted;
@@ -171,9 +171,8 @@ export class Session implements Lease {
       this.#ended = true; // a release could end another grant of the same epoch
       this.#finish('lease_lost', 'rolled_back', this.#rolledBack.reason);
     } else if (!this.#fence && this.#now() >= this.#deadline) {
-      const rejected = this.#failure && !isUnserved(this.#failure);
       const unanswered = this.#started > this.#succeeded;
-      this.#setFence('lease_expired_locally', rejected ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#failure);
+      this.#setFence('lease_expired_locally', this.#rejected ? 'rejected' : unanswered ? 'unreachable' : 'expired', this.#failure);
     }
     return this.#fence;
   }
@@ -204,6 +203,7 @@ export class Session implements Lease {
   noteFailure(number: number, error: LeaseError): boolean {
     if (number > this.#succeeded) {
       this.#failure = error;
+      this.#changed?.();
     }
     return number > this.#succeeded;
   }
@@ -239,6 +239,7 @@ export class Session implements Lease {
     return undefined;
   }
 
+  get #rejected(): boolean { return this.#failure !== undefined && !isUnserved(this.#failure); }
   get #deadline(): number { return this.#host.timing.deadline(this.#end); }
   #now(): number { return this.#host.client.clock(); }
 

@@ -232,3 +232,16 @@ test('a record that a listing repeats keeps the attributes of its epoch', async 
   assert.deepEqual((await watch.next()).value.records.map((r) => r.attributes.a), ['b', 'b', undefined]);
   await watch.return();
 });
+
+test('run with reacquire fails when the permission for the key is revoked', async (t) => {
+  const { client, run } = simulate(t, (n) => (n === 0 ? record : failure('FORBIDDEN')));
+  const work = (signal) => new Promise((resolve) => { signal.addEventListener('abort', resolve); });
+  await assert.rejects(run(new Holder(client, { owner: 'o', ttlMs: 1000 }).run('k', work, { reacquire: true })), { reason: 'FORBIDDEN' });
+});
+
+test('an undefined waitMs waits without a limit', async (t) => {
+  const { client, run } = simulate(t, (n) => (n === 0 ? failure('LEASE_HELD') : record));
+  const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
+  assert.ok((await run(holder.waitFor('k', { waitMs: undefined }))).held);
+  holder.close();
+});
