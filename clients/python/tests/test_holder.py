@@ -143,3 +143,11 @@ class HolderTest(Case):
         done = subprocess.run([sys.executable, "-c", FORK, URL, self.key], capture_output=True, text=True)
         self.assertEqual(done.returncode, 0, done.stderr)
         self.assertNotIn("Unclosed", done.stderr)
+
+    def test_reacquire_fails_when_the_permission_is_revoked(self):
+        def work(_):
+            self.proxy.intercept = lambda _: rejection("FORBIDDEN")
+            self.suspend(TTL)
+
+        with self.fails("FORBIDDEN"):
+            self.holder.run(self.key, work, reacquire=True)

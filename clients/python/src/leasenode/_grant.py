@@ -44,6 +44,7 @@ class Grant:
         self.renewal_began = response.sent  # of the newest renewal; only its outcome schedules another
         self.retry_at: float | None = None  # set while that renewal is open or has failed
         self.expiry: FencedError | None = None  # the latest missed deadline that any thread has seen
+        self.rejected = False  # the cluster rejected the latest renewal without ending the lease
         self.settled = False  # there is nothing left to release
         # Tells the work to stop: with the fence, or None for a shutdown. Replaced when the lease resumes.
         self.stop: Future[FencedError | None] = Future()

@@ -10,7 +10,7 @@ from concurrent.futures import Future
 
 from ._call import Call
 from ._clock import MAX_SLEEP, now
-from ._errors import LeaseError, parse_error
+from ._errors import UNSERVED, LeaseError, parse_error
 from ._grant import CLOSED, EXPIRED, LOST, RELEASED, Grant, Timing
 from ._records import JSON, Record, parse_record
 from ._retry import Throttle
@@ -71,8 +71,10 @@ class Renewer:
             self._wake.set()
 
     async def resumed(self, grant: Grant) -> bool:
-        """Waits until a fenced lease is held again, or has ended."""
+        """Waits until a fenced lease is held again, has ended, or its renewal is rejected."""
         while grant in self.grants and grant.fence():
+            if grant.rejected:
+                return False
             await self._scanned.wait()
         return grant in self.grants
 
@@ -197,7 +199,7 @@ class Renewer:
             grant.signal()  # the timer may be late
             if fence.fence_reason == EXPIRED and now() < deadline:
                 grant.stop = Future()
-        grant.deadline = deadline
+        grant.deadline, grant.rejected = deadline, False
         if sent >= grant.renewal_began:
             grant.retry_at = None
 
@@ -208,5 +210,5 @@ class Renewer:
         for grant in batch:
             if grant in self.grants and grant.retry_at:
                 if began == grant.renewal_began:
-                    grant.retry_at = retry_at
+                    grant.retry_at, grant.rejected = retry_at, error.reason not in UNSERVED
                 self._warn_failed(f"cannot renew {grant.record.key!r}: {error}")
