@@ -244,6 +244,12 @@ verify-tenants: test-programs ## vet, lint and test the example of a service
 	cd examples/tenants && $(GO) mod tidy -diff
 	cd examples/tenants && LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test $(ARGS) ./...
 
+# By itself: controller-runtime takes minutes to compile the first time.
+.PHONY: verify-recipes
+verify-recipes: ## test the controller-runtime and gocron recipes
+	cd examples/recipes && $(GO) mod tidy -diff
+	cd examples/recipes && $(GO) test -vet=off $(ARGS) ./...
+
 .PHONY: manifests
 manifests: ## write the plain Kubernetes manifests from the Helm chart
 	cd deploy/kubernetes/charttest && $(GO) test -run 'TestManifestsAre|TestTheAlertsAre' -update .
