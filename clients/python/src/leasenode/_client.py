@@ -9,7 +9,7 @@ from ._errors import require
 from ._identity import Identity
 from ._records import Record
 from ._retry import Endpoints
-from ._runtime import Runtime
+from ._runtime import DaemonExecutor, Runtime
 from ._transport import Request, Transport
 from ._watch import Watch
 
@@ -74,7 +74,8 @@ class Client:
 
     async def __aexit__(self, *_: object) -> None:
         if not self._runtime.forked:
-            await asyncio.to_thread(self.close)
+            # The application's executor may be full of calls that only close can end.
+            await asyncio.wrap_future(DaemonExecutor().submit(self.close))
 
     async def _get(self, key: str) -> Record:
         return (await Call(self._transport, Request("lease", query={"key": key}), self._timeout).run()).record

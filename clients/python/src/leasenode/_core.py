@@ -96,7 +96,7 @@ class Core:
             return
         if not claim.delivered:
             grant.keep_until = -math.inf
-        elif (fence := grant.fence()) and fence.fence_reason == EXPIRED and not grant.stop.done():
+        elif (fence := grant.fence()) and fence.fence_reason == EXPIRED and not grant.stop.done:
             self.runtime.warn(str(fence))  # the application noticed before the renewer
         try:
             await self.renewer.release([grant], RELEASE_TIMEOUT)

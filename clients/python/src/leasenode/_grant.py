@@ -1,4 +1,5 @@
-from concurrent.futures import Future
+import contextlib
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from ._clock import now
@@ -34,6 +35,35 @@ class Timing:
         return sent + min(record.remaining, self.ttl) - self.margin
 
 
+class Stop:
+    """Tells the work to stop.
+
+    Future and Event take a lock, which KeyboardInterrupt can leave held. That would block the client's loop.
+    """
+
+    def __init__(self) -> None:
+        self.done = False
+        self.fence: FencedError | None = None  # the first one; a shutdown alone sets none
+        self._listeners: set[Callable[[], None]] = set()
+
+    def signal(self, fence: FencedError | None) -> None:
+        self.fence = self.fence or fence
+        self.done = True
+        for notify in self._listeners.copy():
+            notify()
+
+    @contextlib.contextmanager
+    def notifying(self, notify: Callable[[], None]) -> Iterator[None]:
+        """Calls notify at least once if the signal comes before the end of the block."""
+        self._listeners.add(notify)
+        try:
+            if self.done:
+                notify()
+            yield
+        finally:
+            self._listeners.discard(notify)
+
+
 class Grant:
     """The state of a lease. Any thread may call fence and end; only the client's loop changes the rest."""
 
@@ -46,8 +76,7 @@ class Grant:
         self.expiry: FencedError | None = None  # the latest missed deadline that any thread has seen
         self.rejected = False  # the cluster rejected the latest renewal without ending the lease
         self.settled = False  # there is nothing left to release
-        # Tells the work to stop: with the fence, or None for a shutdown. Replaced when the lease resumes.
-        self.stop: Future[FencedError | None] = Future()
+        self.stop = Stop()  # replaced when the lease resumes
         self.pin = response.pin
         self._runtime = runtime
         self._ended: tuple[str, str] | None = None
@@ -61,8 +90,7 @@ class Grant:
         self._ended = self._ended or (reason, detail)
 
     def signal(self) -> None:
-        if not self.stop.done():
-            self.stop.set_result(self.fence())
+        self.stop.signal(self.fence())
 
     def fence(self) -> FencedError | None:
         """Returns why the lease is not held now. It reads the clock and takes no lock."""

@@ -114,7 +114,7 @@ class Holder:
         still running. They are fenced, and expire. It does nothing once the client is closed.
         """
         with contextlib.suppress(ClosedError):
-            return self._core.runtime.submit(lambda: self._core.shutdown(timeout)).result()
+            return self._core.runtime.finish(lambda: self._core.shutdown(timeout))
         return []
 
     async def shutdown_async(self, timeout: float = 10.0) -> list[Record]:

@@ -1,6 +1,6 @@
-import concurrent.futures
 import contextlib
 import math
+import queue
 
 from ._clock import MAX_SLEEP, now
 from ._core import Core
@@ -52,10 +52,12 @@ class Lease:
     def wait(self, timeout: float = math.inf) -> bool:
         """Blocks until the work must stop, because of a fence or a shutdown. Returns False on timeout."""
         end, stop = now() + timeout, self._grant.stop
-        while self.held and not stop.done() and not self._core.stopping:
+        woken: queue.SimpleQueue[None] = queue.SimpleQueue()
+        while self.held and not stop.done and not self._core.stopping:
             if now() >= end:
                 return False
-            concurrent.futures.wait([stop], min(MAX_SLEEP, self.remaining, end - now()))
+            with stop.notifying(lambda: woken.put(None)), contextlib.suppress(queue.Empty):
+                woken.get(timeout=max(0, min(MAX_SLEEP, self.remaining, end - now())))
         return True
 
     def release(self) -> None:
@@ -66,7 +68,7 @@ class Lease:
         """
         self._grant.end(RELEASED, "it was released")
         with contextlib.suppress(ClosedError):
-            self._core.runtime.call(self._release)
+            self._core.runtime.finish(self._release)
 
     async def release_async(self) -> None:
         """See release."""

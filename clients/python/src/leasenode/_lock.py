@@ -26,7 +26,7 @@ class Caller:
 
     def finish(self) -> None:
         with contextlib.suppress(ClosedError):
-            self._core.runtime.submit(lambda: self._core.finish(self._claim)).result()
+            self._core.runtime.finish(lambda: self._core.finish(self._claim))
 
     async def finish_async(self) -> None:
         with contextlib.suppress(ClosedError):
@@ -49,7 +49,7 @@ class Term:
         """Returns the fence that interrupted the run, even if the lease has since resumed."""
         if self._runtime.forked:
             return None
-        fence = (self._stop.result() if self._stop.done() else None) or self._grant.fence()
+        fence = self._stop.fence or self._grant.fence()
         if fence and fence.fence_reason != RELEASED:
             return fence
         return None if self._grant.expiry is self._expiry else self._grant.expiry
@@ -71,17 +71,16 @@ class Term:
         loop, scope, active = asyncio.get_running_loop(), asyncio.timeout(None), True
 
         def cancel() -> None:
-            if active and (self.fence() or self._stop.result() is None):
+            if active and not scope.expired() and (self.fence() or self._stop.fence is None):
                 scope.reschedule(loop.time())
 
-        def notify(_: object) -> None:
+        def notify() -> None:
             with contextlib.suppress(RuntimeError):  # the application's loop is closed
                 loop.call_soon_threadsafe(cancel)
 
         try:
             async with scope:
-                self._stop.add_done_callback(notify)
-                with self.checked():
+                with self._stop.notifying(notify), self.checked():
                     yield
         except TimeoutError:
             if not scope.expired():

@@ -6,12 +6,11 @@ import json
 import math
 import random
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
 
 from ._call import Call
 from ._clock import MAX_SLEEP, now
 from ._errors import UNSERVED, LeaseError, parse_error
-from ._grant import CLOSED, EXPIRED, LOST, RELEASED, Grant, Timing
+from ._grant import CLOSED, EXPIRED, LOST, RELEASED, Grant, Stop, Timing
 from ._records import JSON, Record, parse_record
 from ._retry import Throttle
 from ._runtime import cancel_all
@@ -143,7 +142,7 @@ class Renewer:
                 lost.append(fence)
             if fence.fence_reason != EXPIRED:
                 self._drop(grant)
-            elif not grant.stop.done():
+            elif not grant.stop.done:
                 grant.signal()
                 self._warn_fenced(str(fence))
         if lost:
@@ -163,7 +162,7 @@ class Renewer:
             task = asyncio.create_task(self._renew(batch, at))
             self._requests.add(task)
             task.add_done_callback(self._requests.discard)
-        deadlines = (grant.deadline for grant in self.grants if not grant.stop.done())
+        deadlines = (grant.deadline for grant in self.grants if not grant.stop.done)
         self._wake_at = min(at + MAX_SLEEP, self._round, *map(self._due, self.grants), *deadlines)
 
     def _request(self, batch: list[Grant]) -> Request:
@@ -198,7 +197,7 @@ class Renewer:
         if fence := grant.fence():
             grant.signal()  # the timer may be late
             if fence.fence_reason == EXPIRED and now() < deadline:
-                grant.stop = Future()
+                grant.stop = Stop()
         grant.deadline, grant.rejected = deadline, False
         if sent >= grant.renewal_began:
             grant.retry_at = None

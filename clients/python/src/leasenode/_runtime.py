@@ -1,4 +1,4 @@
-"""The threads of a client. Application code, including log handlers, never runs on its event loop."""
+"""The threads of a client. Log handlers and token functions never run on its event loop."""
 
 import asyncio
 import concurrent.futures
@@ -6,6 +6,7 @@ import contextlib
 import logging
 import os
 import queue
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
@@ -86,6 +87,8 @@ class Runtime:
 
         if self.forked:
             raise ClosedError("the client belongs to the parent process: create a new one after fork")
+        if sys.is_finalizing():  # daemon threads no longer run
+            raise ClosedError("the interpreter is exiting")
         with self._closing:
             if self.closed:
                 raise ClosedError("the client is closed")
@@ -94,9 +97,13 @@ class Runtime:
     def call(self, work: Callable[[], Awaitable[T]]) -> T:
         future = self.submit(work)
         try:
-            return future.result()
+            return self._result(future)
         finally:
             future.cancel()
+
+    def finish(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Like call, but work continues if the caller is interrupted or cannot wait."""
+        return self._result(self.submit(work))
 
     async def call_async(self, work: Callable[[], Awaitable[T]]) -> T:
         return await asyncio.wrap_future(self.submit(work))
@@ -111,14 +118,21 @@ class Runtime:
             self._warnings.put(message[:MAX_WARNING_LENGTH])
 
     def close(self) -> None:
-        if self.forked:
+        if self.forked or sys.is_finalizing():
             return
         with self._closing:
             if not self.closed:
                 self.closed = True
                 self._loop.call_soon_threadsafe(self._stop.set)
-        self._thread.join()
-        self._logger.join(LOG_FLUSH_TIMEOUT)
+        if threading.current_thread() not in (self._thread, self._logger):
+            self._thread.join()
+            self._logger.join(LOG_FLUSH_TIMEOUT)
+
+    def _result(self, future: Future[T]) -> T:
+        # The garbage collector runs on any thread, and leaves the `with` blocks of abandoned generators.
+        if threading.current_thread() is self._thread:
+            raise ClosedError("a finalizer cannot wait on the client's own thread")
+        return future.result()
 
     def _run(self) -> None:
         self._loop.run_until_complete(self._serve())

@@ -1,0 +1,72 @@
+"""Finalizers, interrupts and exit must not block the client."""
+
+import asyncio
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+from support import PATIENCE, TTL, URL, Case
+
+PRELUDE = f"""
+import gc, itertools, sys, leasenode
+client, key = leasenode.Client([sys.argv[1]]), sys.argv[2]
+holder = leasenode.Holder(client, owner="me", ttl={TTL})
+def rows():
+    with holder.lock(key):
+        yield
+"""
+
+COLLECT = """
+gc.disable()
+cycle = [rows()]
+cycle.append(cycle)
+next(cycle[0])
+del cycle
+client._runtime._loop.call_soon_threadsafe(gc.collect)
+with holder.lock(key):
+    pass
+"""
+
+# Python runs signal handlers after calls to C functions. This interrupts after each in turn.
+INTERRUPT = """
+def interrupt(frame, event, function):
+    if event == "c_return" and next(calls) == target:
+        raise KeyboardInterrupt
+with holder.lock(key) as lease:
+    for target in range(100):
+        calls = itertools.count()
+        try:
+            sys.setprofile(interrupt)
+            lease.wait(0.001)
+            sys.setprofile(None)
+        except KeyboardInterrupt:
+            pass
+"""
+
+
+class InterpreterTest(Case):
+    def execute(self, script):
+        command = [sys.executable, "-c", PRELUDE + script, URL, self.key]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
+        self.assertEqual(done.returncode, 0, done.stderr)
+
+    def test_exit_with_an_open_block(self):
+        self.execute("suspended = rows(); next(suspended)")
+
+    def test_block_collected_on_the_client_thread(self):
+        self.execute(COLLECT)
+
+    def test_interrupt_anywhere_in_wait(self):
+        self.execute(INTERRUPT)
+        self.assertFalse(self.taken())
+
+    def test_close_with_a_full_executor(self):
+        async def main():
+            loop = asyncio.get_running_loop()
+            loop.set_default_executor(ThreadPoolExecutor(1))
+            async with self.client:
+                lease = await self.holder.acquire_async(self.key)
+                stopped = loop.run_in_executor(None, lease.wait, PATIENCE)
+            self.assertTrue(await stopped)
+
+        asyncio.run(main())
