@@ -16,7 +16,9 @@ import (
 
 func TestRejectedAcquiresBackOffTogether(t *testing.T) {
 	for name, acquire := range map[string]func(*holder.Holder, context.Context, string) (*holder.Lease, error){
-		"acquire": (*holder.Holder).Acquire,
+		"acquire": func(h *holder.Holder, ctx context.Context, key string) (*holder.Lease, error) {
+			return h.Acquire(ctx, key)
+		},
 		"await": func(h *holder.Holder, ctx context.Context, key string) (*holder.Lease, error) {
 			return h.Await(ctx, key)
 		},
