@@ -149,7 +149,7 @@ func (q *acquisition) ask(ctx context.Context) (*Lease, error) {
 	returned := h.clock.Monotonic()
 	ack := h.ackOf(callTimes{began, returned}, answer)
 	// The length of a poll follows the requested TTL, so with WithAtLeast it can exceed the holder's.
-	ack.remaining = min(answer.Remaining, q.req.TTL, returned-ack.sent+h.timing.ttl)
+	ack.remaining = min(h.timing.countable(min(answer.Remaining, q.req.TTL)), returned-ack.sent+h.timing.ttl)
 	return q.granted(ctx, answer.Record, ack)
 }
 

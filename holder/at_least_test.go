@@ -72,3 +72,27 @@ func TestAtLeastLimits(t *testing.T) {
 		}
 	})
 }
+
+// lateGrant calls delay between a grant and its response.
+type lateGrant struct {
+	lease.Store
+	delay func()
+}
+
+func (s lateGrant) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+	defer s.delay()
+	return s.Store.Acquire(ctx, req)
+}
+
+func TestAtLeastToleratesDriftDuringALateResponse(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		store := lateGrant{w.memory, func() {
+			w.pass(59 * time.Minute)
+			w.clock.Advance(time.Minute) // the store's clock is 1.7% faster
+			w.hold("b", w.replica())
+		}}
+		h := newHolder(t, store, holder.Config{Owner: "a", TTL: ttl, Clock: w.replica()})
+		_, err := h.Acquire(t.Context(), aKey, holder.WithAtLeast(time.Hour))
+		wantCode(t, "acquire of a key that b holds", err, lease.CodeLost)
+	})
+}

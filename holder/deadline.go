@@ -1,6 +1,9 @@
 package holder
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 // renewalAck is what an answered try proves: the store does not end the lease before remaining has
 // passed since sent. Both are on the holder's clock.
@@ -22,6 +25,13 @@ func (p renewalAck) end() time.Duration { return p.sent + p.remaining }
 type timing struct {
 	ttl    time.Duration
 	margin time.Duration
+}
+
+// countable returns how much of a grant's remaining time the holder can count on. The margin covers
+// the clock drift of one TTL, so any time beyond that is reduced in the same proportion.
+func (t timing) countable(remaining time.Duration) time.Duration {
+	excess := max(0, remaining-t.ttl)
+	return remaining - time.Duration(math.Ceil(float64(excess)*(float64(t.margin)/float64(t.ttl))))
 }
 
 // deadline is when the holder of a lease with that end must stop.
