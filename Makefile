@@ -281,6 +281,15 @@ chaos-tenants: ## the same with the replicas of examples/tenants, killed and sto
 	cd examples/tenants && $(GO) build -o ../../bin/ ./judged
 	$(GO) run ./jepsen-like --workload-command "$(CURDIR)/bin/judged $(JUDGED)" $(ARGS)
 
+# Z3 prints two lines for each check: the expected answer with a name, and its own answer.
+.PHONY: spec-timing
+spec-timing: ## prove with Z3 that a holder stops before the next grant
+	@out=$$(z3 -T:120 docs/spec/timing.smt2) || { echo "$$out"; exit 1; }; echo "$$out" | awk -F : ' \
+		NR % 2 { want = $$1; check = $$0; next } \
+		$$0 == want { print "ok   " check; next } \
+		{ print "FAIL " check ": got " $$0; failed = 1 } \
+		END { exit failed || NR % 2 }'
+
 .PHONY: fuzz
 fuzz: ## fuzz every decoder for a minute each
 	@for pkg in $$($(GO) list ./...); do \

@@ -36,7 +36,8 @@ func WithReacquire() RunOption { return runOption(func(r *runner) { r.reacquire 
 // WithHardDeadline calls overdue if the work has not returned halfway through the margin after
 // the lease's deadline, or when the lease is lost. This is the last moment to end the work by
 // force, for instance by ending the process. It is called at most once for each run of the work,
-// on a goroutine of its own, and Run waits for it.
+// on a goroutine of its own, and Run waits for it. The hard deadline precedes the next grant if clock
+// rates differ by less than half of margin / TTL.
 func WithHardDeadline(overdue func(*Lease)) RunOption {
 	return runOption(func(r *runner) { r.onHardDeadline = overdue })
 }
