@@ -34,7 +34,7 @@ SLOW_PACKAGES = ./raftnet ./raftnet/storage ./jepsen-like/sim ./internal/node
 
 # Packages that the race detector would only slow down: they compute on files or histories, or test
 # other programs. The concurrent search of jepsen-like/check runs under it in the simulation.
-PLAIN_PACKAGES = ./clients ./deploy/containertest ./internal/inspect ./internal/arrows ./internal/proctest \
+PLAIN_PACKAGES = ./clients ./deploy/containertest ./docs/spec ./internal/inspect ./internal/arrows ./internal/proctest \
 	./internal/repo $(addprefix ./jepsen-like/,check model report sim/coverage sim/mutants)
 RACE_PACKAGES = $(filter-out $(shell $(GO) list $(PLAIN_PACKAGES)),$(shell $(GO) list $(SLOW_PACKAGES) ./...))
 
@@ -282,6 +282,10 @@ chaos-tenants: ## the same with the replicas of examples/tenants, killed and sto
 	$(GO) run ./jepsen-like --workload-command "$(CURDIR)/bin/judged $(JUDGED)" $(ARGS)
 
 # Z3 prints two lines for each check: the expected answer with a name, and its own answer.
+.PHONY: spec
+spec: spec-timing ## check the specification in docs/spec; needs z3, spin and gcc
+	@docs/spec/check
+
 .PHONY: spec-timing
 spec-timing: ## prove with Z3 that a holder stops before the next grant
 	@out=$$(z3 -T:120 docs/spec/timing.smt2) || { echo "$$out"; exit 1; }; echo "$$out" | awk -F : ' \

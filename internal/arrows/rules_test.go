@@ -73,6 +73,7 @@ func rows() []row {
 		// What users copy.
 		{packages: "deploy/compose/demo", may: []string{"holder", "holder/client", "holder/shards", "lease"}},
 		{packages: "deploy/containertest"}, // tests only
+		{packages: "docs/spec"},            // tests only
 		{packages: "clients"},              // tests only
 
 		{packages: "testcluster", may: []string{"internal/node", "internal/nodetest", "internal/polltest", "holder/client", "lease"}, support: true},

@@ -119,7 +119,7 @@ func try(t *testing.T, root string, m mutants.Mutant, build func() (string, erro
 	defer func() { r.ran = time.Since(began) }()
 	switch {
 	case m.Package != "": // its tests read files of their package, and must not write there
-		r.run(t, filepath.Join(root, m.Package), binary, "-test.run=^"+m.Test+"$", "-rapid.nofailfile")
+		r.run(t, filepath.Join(root, m.Package), binary, "-test.run=^"+m.Test+"$")
 		return r
 	case m.Test != mutants.Seeds && m.Test != mutants.OperatorFaults:
 		// raft randomizes its timers, so one run of a scenario can miss its moment.
@@ -158,7 +158,7 @@ func (r *result) run(t *testing.T, dir, binary string, args ...string) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Dir = dir
-	cmd.Env = append(cmd.Environ(), mutants.Selector+"="+r.mutant.Name)
+	cmd.Env = append(cmd.Environ(), mutants.Selector+"="+r.mutant.Name, "RAPID_NOFAILFILE=true")
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	err := cmd.Run()

@@ -1,0 +1,177 @@
+package spec_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/backup"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// cluster drives a real state machine, in place of raft and the leader.
+type cluster struct {
+	t           *testing.T
+	fsm         *fsm.FSM
+	index, term uint64
+	reading     lease.Instant // of the leader's clock
+	lag         time.Duration // behind the deposed leader's clock
+	highest     uint64        // the latest epoch granted
+
+	backupPath string
+	restore    *backup.Restore
+	base       uint64 // of the latest restore
+	stepsLeft  int    // before the restore is interrupted
+}
+
+func newCluster(t *testing.T) *cluster {
+	c := &cluster{t: t, backupPath: filepath.Join(t.TempDir(), "backup")}
+	c.start()
+	return c
+}
+
+// start begins with an empty state.
+func (c *cluster) start() {
+	f, err := fsm.Open(fsm.Config{Dir: c.t.TempDir()})
+	must(c.t, err)
+	c.t.Cleanup(func() { must(c.t, f.Close()) })
+	c.fsm = f
+	c.elect()
+}
+
+func (c *cluster) apply(entry []byte) any {
+	c.index++
+	return c.fsm.Apply(&raft.Log{Index: c.index, Term: c.term, Type: raft.LogCommand, Data: entry})
+}
+
+// wall gains a day with each leader, which must not affect any lease.
+func (c *cluster) wall() time.Time { return time.Unix(int64(c.term)*24*60*60, 0) }
+
+func (c *cluster) stamp() fsm.Stamp {
+	return fsm.Stamp{Reading: c.reading, Term: c.term, Wall: c.wall()}
+}
+
+func (c *cluster) tick() { c.reading = c.reading.Add(tick) }
+
+func (c *cluster) elect() {
+	settings := fsm.DefaultSettings()
+	settings.HistoryGrants = history
+	settings.MaxTTL, settings.RetireAfter = uint64(ttl.Milliseconds()), uint64(ttl.Milliseconds())
+	c.term++
+	opened := c.apply(fsm.EncodeOpening(fsm.Opening{Wall: c.wall(), Settings: settings})).(fsm.Opened)
+	c.reading, c.lag = opened.Now, c.reading.Sub(opened.Now)
+}
+
+func (c *cluster) staleEntry() string {
+	response := c.apply(fsm.EncodeBatch(fsm.Stamp{Reading: c.reading.Add(c.lag), Term: c.term - 1}, nil))
+	if _, ok := response.(*fsm.TermError); ok {
+		return "WrongTerm 0"
+	}
+	return noResult
+}
+
+func (c *cluster) stray(op, owner string, epoch uint64, ttl time.Duration) string {
+	if op == "Noop" {
+		c.apply(fsm.EncodeBatch(c.stamp(), nil))
+		return noResult
+	}
+	m := map[string]lease.Mutation{
+		"Acquire":         {Op: lease.OpAcquire, RequestID: fmt.Sprintf("stray-%020d", c.index)},
+		"Renew":           {Op: lease.OpRenew},
+		"Release":         {Op: lease.OpRelease},
+		"Forget":          {Op: lease.OpForget},
+		"Evict":           {Op: lease.OpEvict, Mode: lease.EvictAtEnd},
+		"Retire":          {Op: lease.OpRetire, Mode: lease.RetireFree},
+		"RetireIdle":      {Op: lease.OpRetire, Mode: lease.RetireIdle},
+		"RetireWithFloor": {Op: lease.OpRetire, Mode: lease.RetireWithFloor},
+	}[op]
+	m.Key, m.Owner, m.Epoch, m.TTL = key, owner, epoch, ttl
+	_, result := c.commit(m)
+	return result
+}
+
+// commit applies m, and returns its outcome, also in the model's terms.
+func (c *cluster) commit(m lease.Mutation) (lease.Outcome, string) {
+	response := c.apply(fsm.EncodeBatch(c.stamp(), [][]byte{fsm.EncodeMutation(m)}))
+	outcomes, ok := response.([]lease.Outcome)
+	if !ok {
+		return lease.Outcome{}, fmt.Sprint(response)
+	}
+	o := outcomes[0]
+	result, remaining := "Unchanged", o.Answer.Remaining
+	switch err := o.Err.(type) {
+	case nil:
+		// A renewal that does not extend the lease reports no change, but is written.
+		if o.Answer.Changed || c.lastEntryInHistory() {
+			result = "Written"
+		}
+		if m.Op == lease.OpAcquire {
+			c.highest = o.Answer.Record.Epoch
+		}
+	case *lease.HeldError:
+		result, remaining = "Held", err.Remaining
+	case *lease.LostError:
+		result, remaining = "Lost", err.Remaining
+	case *lease.RestoringError:
+		result, remaining = "Restoring", err.Remaining
+	case *lease.InUseError:
+		result = "InUse"
+	default:
+		result = err.Error()
+	}
+	return o, fmt.Sprintf("%s %v", result, inTicks(remaining))
+}
+
+func (c *cluster) lastEntryInHistory() bool {
+	view, err := c.fsm.History(query.History{Key: key})
+	must(c.t, err)
+	return len(view.Entries) > 0 && view.Entries[len(view.Entries)-1].Index == c.index
+}
+
+// operatorTime is wallClock of cluster.pml.
+func (c *cluster) operatorTime() time.Time { return time.UnixMicro(int64(max(c.highest, c.base) + 1)) }
+
+func (c *cluster) backup() {
+	var b bytes.Buffer
+	must(c.t, c.fsm.WriteBackup(&b, fsm.BackupInfo{ClusterID: fmt.Sprintf("%032x", c.base), Created: c.operatorTime()}))
+	must(c.t, os.WriteFile(c.backupPath, b.Bytes(), 0o600))
+}
+
+func (c *cluster) beginRestore() {
+	var err error
+	c.restore, err = backup.Prepare(c.backupPath, backup.Options{Now: c.operatorTime()})
+	must(c.t, err)
+	c.start()
+	c.runRestore(1)
+}
+
+// runRestore resumes the restore, and interrupts it after that many steps.
+func (c *cluster) runRestore(steps int) {
+	c.stepsLeft = steps
+	_, err := c.restore.Run(c.t.Context(), c, func(p lease.RestoreProgress) { c.base = p.BaseEpoch })
+	if !errors.Is(err, lease.ErrUnavailable) {
+		must(c.t, err)
+	}
+}
+
+// Restore implements [backup.Cluster].
+func (c *cluster) Restore(_ context.Context, step []byte) (lease.RestoreProgress, error) {
+	if c.stepsLeft == 0 {
+		return lease.RestoreProgress{}, lease.ErrUnavailable
+	}
+	c.stepsLeft--
+	response := c.apply(fsm.EncodeRestore(c.stamp(), step))
+	if err, ok := response.(error); ok {
+		return lease.RestoreProgress{}, err
+	}
+	return response.(lease.RestoreProgress), nil
+}

@@ -1,0 +1,140 @@
+package spec_test
+
+import (
+	"cmp"
+	"compress/gzip"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// The constants of lease.pml. A tick is long enough to exceed the minimums of the hold-off and of
+// retire-after-ms.
+const (
+	tick    = time.Hour
+	ttl     = 3 * tick
+	margin  = tick
+	history = 2
+	ours    = "1"
+	key     = "key"
+)
+
+// TestReplay runs behaviors of the model against the real state machine, restore and holders. After
+// each step it compares the result, the record, and each holder's remaining time.
+func TestReplay(t *testing.T) {
+	for i, behavior := range readBehaviors(t) {
+		t.Run(fmt.Sprintf("seed=%d", i+1), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := world{t: t, cluster: newCluster(t), clients: [2]*client{newClient(t), newClient(t)}}
+				lines := strings.Split(behavior, "\n")
+				for n, line := range lines {
+					step, want, _ := strings.Cut(line, " => ")
+					if got := w.perform(step) + " " + w.state(); got != want {
+						t.Fatalf("step %d differs. Model:\n%s\nCode:\n%s => %s", n+1, strings.Join(lines[max(0, n-20):n+1], "\n"), step, got)
+					}
+				}
+			})
+		})
+	}
+}
+
+func readBehaviors(t *testing.T) []string {
+	file, err := os.Open("testdata/behaviors.gz")
+	must(t, err)
+	defer file.Close()
+	reader, err := gzip.NewReader(file)
+	must(t, err)
+	text, err := io.ReadAll(reader)
+	must(t, err)
+	return strings.Split(strings.TrimSpace(string(text)), "\n\n")
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+type world struct {
+	t       *testing.T
+	cluster *cluster
+	clients [2]*client
+}
+
+// noResult is the result of a step that applies no mutation.
+const noResult = "None 0"
+
+// perform executes a step, in the format that lease.pml prints, and returns its result.
+func (w world) perform(line string) string {
+	var step, op, owner string
+	var slot, epoch uint64
+	var ticks time.Duration
+	_, err := fmt.Sscan(line, &step, &slot, &op, &owner, &epoch, &ticks)
+	must(w.t, err)
+	cluster, client, result := w.cluster, w.clients[slot], noResult
+	switch step {
+	case "Tick":
+		cluster.tick()
+		w.tickHolders()
+	case "LeaderTick":
+		cluster.tick()
+	case "HolderTick":
+		w.tickHolders()
+	case "Elect":
+		cluster.elect()
+	case "StaleEntry":
+		result = cluster.staleEntry()
+	case "Send":
+		client.send()
+	case "Deliver":
+		client.response, result = cluster.commit(*client.request.Load())
+	case "Duplicate":
+		_, result = cluster.commit(*client.request.Load())
+	case "Receive":
+		client.receive()
+	case "GiveUp":
+		client.giveUp()
+	case "Stray":
+		result = cluster.stray(op, owner, epoch, ticks*tick)
+	case "Backup":
+		cluster.backup()
+	case "BeginRestore":
+		cluster.beginRestore()
+	case "LoadRecord", "FinishRestore":
+		cluster.runRestore(2) // a resumed restore repeats its first step
+	default:
+		w.t.Fatalf("unknown step %q", step)
+	}
+	return result
+}
+
+func (w world) tickHolders() {
+	for _, c := range w.clients {
+		c.elapsed.Add(int64(tick))
+	}
+}
+
+// state returns the observable state, in the format that lease.pml prints.
+func (w world) state() string {
+	view, err := w.cluster.fsm.Get(key)
+	must(w.t, err)
+	r, a, b := view.Record, w.clients[0], w.clients[1]
+	released := w.cluster.highest > 0 && (a.released[w.cluster.highest] || b.released[w.cluster.highest])
+	return fmt.Sprintf("record %s %d %v %d %d holders %v %v %d",
+		cmp.Or(r.Owner, "0"), r.Epoch, inTicks(r.RemainingAt(view.Now)), bit(r.Evicted), r.ForgottenAtEpoch,
+		inTicks(a.remaining()), inTicks(b.remaining()), bit(released))
+}
+
+func inTicks(d time.Duration) float64 { return float64(d) / float64(tick) }
+
+func bit(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
+}
