@@ -8,8 +8,9 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/bubble"
 )
 
 // The constants of lease.pml. A tick is long enough to exceed the minimums of the hold-off and of
@@ -28,7 +29,7 @@ const (
 func TestReplay(t *testing.T) {
 	for i, behavior := range readBehaviors(t) {
 		t.Run(fmt.Sprintf("seed=%d", i+1), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				w := world{t: t, cluster: newCluster(t), clients: [2]*client{newClient(t), newClient(t)}}
 				lines := strings.Split(behavior, "\n")
 				for n, line := range lines {

@@ -2,6 +2,9 @@ package mutants
 
 import "slices"
 
+// The replay of the model's behaviors is deterministic, and cheaper than a search through seeds.
+const spec, replay = "./docs/spec", "TestReplay"
+
 // Table returns all mutants.
 func Table() []Mutant {
 	return slices.Concat(rules(), renewals(), operators(), leaders(), identities(), members(), versions(), holders(), states(), waits(), failovers(), rarePaths())
@@ -23,8 +26,8 @@ func rules() []Mutant {
 		},
 		{
 			Name: "wall-clock-of-proposer", Rule: "the wall time of an opening counts only where the state has no clock yet",
-			Edits: []Edit{{file, "\t\treturn effects{meta: m, response: Opened{", "\t\tm.now = max(m.now, lease.Instant(wallNanos(e.opening.Wall)))\n\t\treturn effects{meta: m, response: Opened{"}},
-			Test:  Seeds,
+			Edits:   []Edit{{file, "\t\treturn effects{meta: m, response: Opened{", "\t\tm.now = max(m.now, lease.Instant(wallNanos(e.opening.Wall)))\n\t\treturn effects{meta: m, response: Opened{"}},
+			Package: spec, Test: replay,
 		},
 		{
 			Name: "constant-epoch", Rule: "every grant has the next epoch",
@@ -32,22 +35,22 @@ func rules() []Mutant {
 				{file, "s.record.Epoch++", "s.record.Epoch = max(1, s.record.Epoch)"},
 				{"fsm/write.go", "case c.before != nil && record.Epoch == old.Epoch && record.Owner != old.Owner:", "case false:"},
 			},
-			Test: Seeds,
+			Package: spec, Test: replay,
 		},
 		{
 			Name: "renew-for-anyone", Rule: "only the owner renews",
-			Edits: []Edit{{file, "return s.before != nil && s.record.Owner == s.mutation.Owner && s.record.Epoch", "return s.before != nil && s.record.Epoch"}},
-			Test:  Seeds,
+			Edits:   []Edit{{file, "return s.before != nil && s.record.Owner == s.mutation.Owner && s.record.Epoch", "return s.before != nil && s.record.Epoch"}},
+			Package: spec, Test: replay,
 		},
 		{
 			Name: "renew-after-the-end", Rule: "a lease that is over is not renewed",
-			Edits: []Edit{{file, "if !s.current() || s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {", "if !s.current() || s.record.Evicted {"}},
-			Test:  Seeds,
+			Edits:   []Edit{{file, "if !s.current() || s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {", "if !s.current() || s.record.Evicted {"}},
+			Package: spec, Test: replay,
 		},
 		{
 			Name: "renewal-leaves-no-trace", Rule: "a renewal that does not make the lease longer is in the history",
-			Edits: []Edit{{file, "longer := end > s.record.LeaseUntil", "longer := end > s.record.LeaseUntil\n\tif !longer {\n\t\treturn s.unchanged(ttl), nil\n\t}"}},
-			Test:  Seeds,
+			Edits:   []Edit{{file, "longer := end > s.record.LeaseUntil", "longer := end > s.record.LeaseUntil\n\tif !longer {\n\t\treturn s.unchanged(ttl), nil\n\t}"}},
+			Package: spec, Test: replay,
 		},
 	}
 }
@@ -138,17 +141,16 @@ func identities() []Mutant {
 
 // holders are mutants of how a holder counts.
 func holders() []Mutant {
-	const ack = "holder/tries.go"
 	return []Mutant{
 		{
 			Name: "counted-from-the-receipt", Rule: "a holder counts from the send, not from the answer",
-			Edits: []Edit{{ack, "sent = answer.SentAt", "sent = h.clock.Monotonic()"}},
+			Edits: []Edit{{"holder/tries.go", "sent = answer.SentAt", "sent = h.clock.Monotonic()"}},
 			Test:  "TestAnAnswerThatComesLate",
 		},
 		{
 			Name: "counted-without-what-remains", Rule: "a holder counts what the answer says remains, not the ttl that it asked for",
-			Edits: []Edit{{ack, "remaining: min(answer.Remaining, h.timing.ttl)}", "remaining: h.timing.ttl}"}},
-			Test:  "TestAnAcquireThatIsAnsweredTheSecondTime",
+			Edits:   []Edit{{"holder/acquire.go", "min(answer.Remaining, q.req.TTL)", "q.req.TTL"}},
+			Package: spec, Test: replay,
 		},
 	}
 }
