@@ -15,6 +15,7 @@ type call struct {
 	items    []item
 	outcomes []lease.Outcome
 	priority priority
+	term     uint64 // the only term in which the items may be proposed; 0 for any
 	// arrived is when renewals reached this node, and ttl the TTL of the first.
 	arrived time.Time
 	ttl     time.Duration

@@ -1,6 +1,10 @@
 package raftnet
 
-import "github.com/hashicorp/raft"
+import (
+	"context"
+
+	"github.com/hashicorp/raft"
+)
 
 // Raft returns the raft instance of n.
 func Raft(n *Node) *raft.Raft { return n.raft }
@@ -12,3 +16,6 @@ func NewAckTracker(t Transport) Transport {
 
 // Cancel begins to stop n, as Close does before it shuts raft down.
 func Cancel(n *Node) { n.stop() }
+
+// TransferTo transfers the leadership of n to a voter.
+func TransferTo(ctx context.Context, n *Node, id raft.ServerID) error { return n.transferTo(ctx, id) }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -167,6 +168,9 @@ func (n *Node) wakeAfterWrite() {
 func (n *Node) proposeEntry() {
 	items := n.rejectIfDisputed(n.nextItems())
 	l := n.current()
+	if l != nil {
+		items = rejectOtherTerms(items, l.term)
+	}
 	if len(items) == 0 || l == nil {
 		finishAll(items, n.notLeader())
 		return
@@ -227,6 +231,18 @@ func (n *Node) nextItems() []*item {
 		}
 	}
 	return items
+}
+
+// rejectOtherTerms fails the items that are bound to another term, and returns the rest. The queue
+// can outlive a term, if batchLoop does not run while this node is a follower.
+func rejectOtherTerms(items []*item, term uint64) []*item {
+	return slices.DeleteFunc(items, func(it *item) bool {
+		stale := it.call.term != 0 && it.call.term != term
+		if stale {
+			it.finish(lease.Outcome{Err: lease.ErrUnavailable})
+		}
+		return stale
+	})
 }
 
 func finishAll(items []*item, err error) {

@@ -72,7 +72,7 @@ func TestAFloodLeavesSpaceInTheQueue(t *testing.T) {
 func orderOf(t *testing.T, flows ...string) (order string) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	qs.now = func() time.Duration { return 0 }
-	qs.open()
+	qs.open(1)
 	for i, name := range flows {
 		m := lease.AcquireRequest{Key: "k", Owner: strconv.Itoa(i), TTL: time.Second}.Mutation()
 		if _, err := qs.join(flow.With(t.Context(), name), lease.Poll{Mutation: m, Wait: time.Second, Waited: time.Duration(i) * time.Minute}); err != nil {
@@ -152,7 +152,7 @@ func TestAWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	qs.now = func() time.Duration { return 0 }
 	qs.clusterNow = func() (lease.Instant, bool) { return 0, true }
-	qs.open()
+	qs.open(1)
 	ctx, endCalls := context.WithCancel(flow.With(t.Context(), "a"))
 	m := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second, RequestID: "r"}.Mutation()
 	for range 2 {

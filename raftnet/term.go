@@ -75,7 +75,7 @@ func (n *Node) openTerm() error {
 		l = l.stopped()
 	}
 	n.leadership.Store(l)
-	n.waits.open()
+	n.waits.open(opened.Term)
 	n.cfg.Logger.Info("became leader", "term", opened.Term)
 	wakeup.Signal(n.leadershipChanged)
 	wakeup.Signal(n.reads.wake)

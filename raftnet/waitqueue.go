@@ -28,6 +28,7 @@ import (
 //     any more. A later poll, or another acquire with the same request id, could. So these are
 //     recorded under mu before they are in an entry, and the release is queued under mu too, with
 //     priorityFirst: any later acquire comes after it in the log, and finds the lease released.
+//     It is not proposed in a later term, because another leader may have delivered the grant.
 //
 // Polls of one attempt overlap, and can arrive in another order than they were sent. The newest
 // by its Waited is tried, since clients cancel the older ones first. A poll that arrives late
@@ -47,7 +48,7 @@ type waitQueues struct {
 	wake chan struct{}
 
 	mu        sync.Mutex
-	leading   bool // whether this node is the leader
+	term      uint64 // that this node leads, or 0
 	keys      map[string]*waitQueue
 	absent    map[*waiter]time.Duration // waiters without a poll, and when they lose their position
 	byFlow    map[string]int            // the number of waiters of each flow that has any
@@ -106,10 +107,10 @@ func newWaitQueues(nodeCtx context.Context, q *proposalQueue, m *Metrics) *waitQ
 }
 
 // open lets waiters join. It is called when this node has opened its term as the leader.
-func (qs *waitQueues) open() {
+func (qs *waitQueues) open(term uint64) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	qs.leading = true
+	qs.term = term
 }
 
 // close drops all queues, and answers their polls with err. Polls with an item in an entry are
@@ -117,7 +118,7 @@ func (qs *waitQueues) open() {
 func (qs *waitQueues) close(err error) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	qs.leading = false
+	qs.term = 0
 	for _, q := range qs.keys {
 		for _, w := range q.waiters {
 			w.queued = false
@@ -141,7 +142,7 @@ func (qs *waitQueues) close(err error) {
 func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	if !qs.leading {
+	if qs.term == 0 {
 		return nil, fmt.Errorf("this node is not the leader: %w", lease.ErrUnavailable)
 	}
 	w, err := qs.waiterFor(flow.Of(ctx), lp)
@@ -269,7 +270,7 @@ func (qs *waitQueues) forgetIfDone(w *waiter) {
 	if w.grant != nil && !w.delivered && !w.plainAcquire {
 		m := lease.Mutation{Op: lease.OpRelease, Key: w.grant.Key, Owner: w.grant.Owner, Epoch: w.grant.Epoch}
 		c := newCall(qs.nodeCtx, [][]byte{fsm.EncodeMutation(m)})
-		c.items[0].mutation, c.priority = &m, priorityFirst
+		c.items[0].mutation, c.priority, c.term = &m, priorityFirst, qs.term
 		_ = qs.queue.add(c) // if the queue is full, the lease expires
 	}
 	if len(q.waiters) == 0 {

@@ -94,7 +94,7 @@ func newQueueSim(t rapid.TB, clients int) *queueSim {
 	w.queues.metrics = quietMetrics()
 	w.queues.now = func() time.Duration { return w.now }
 	w.queues.clusterNow = func() (lease.Instant, bool) { return w.reading(), true }
-	w.queues.open()
+	w.queues.open(1)
 	for i := range clients {
 		w.clients = append(w.clients, &simClient{name: string(rune('a' + i))})
 		w.renew(w.clients[i])
@@ -276,6 +276,6 @@ func (w *queueSim) change(committed int) {
 		w.settle(e)
 	}
 	w.known[w.state.record.Epoch] = true
-	w.queues.open()
+	w.queues.open(1)
 	w.collect()
 }

@@ -1,0 +1,65 @@
+package raftnet_test
+
+import (
+	"bytes"
+	"runtime/debug"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet"
+)
+
+// stallingClock, once armed, blocks the next goroutine that stamps an entry until resume is closed.
+type stallingClock struct {
+	lease.Clock
+	armed  atomic.Bool
+	resume chan struct{}
+}
+
+func (c *stallingClock) Wall() time.Time {
+	if c.armed.Load() && bytes.Contains(debug.Stack(), []byte("proposeEntry")) && c.armed.Swap(false) {
+		<-c.resume
+	}
+	return c.Clock.Wall()
+}
+
+// Between two terms of one leader, a retry can learn of the grant from another leader.
+func TestAnAbandonedGrantIsNotReleasedInALaterTerm(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		clock := &stallingClock{Clock: lease.NewSystemClock(), resume: make(chan struct{})}
+		c := openChanged(t, 3, func(config *raftnet.Config) { config.Clock = clock })
+		defer c.close()
+		l := c.leader()
+		others := c.others(l)
+		transfer := func(from, to *member) {
+			if err := raftnet.TransferTo(t.Context(), from.Node, to.id); err != nil || c.leader(from) != to {
+				t.Errorf("the transfer to %s failed: %v", to.id, err)
+			}
+		}
+
+		deliver := c.net.hold(link{l.id, others[0].id}, link{l.id, others[1].id})
+		a := l.poll("a", 10*time.Second, 0)
+		a.cancel()
+		<-a.answer
+		clock.armed.Store(true)
+		go func() { _, _ = l.do(acquire("x", "o", heldTTL)) }()
+		synctest.Wait()
+		if clock.armed.Swap(false) {
+			t.Error("the proposer has not stalled")
+		}
+		deliver() // the grant is committed, and its release is queued
+		synctest.Wait()
+
+		transfer(l, others[0])
+		others[0].poll("a", 10*time.Second, 0).granted(t, "a", 1)
+		transfer(others[0], l)
+		close(clock.resume)
+		if got, err := l.do(acquire("k", "b", heldTTL)); lease.CodeOf(err) != lease.CodeHeld {
+			t.Errorf("while a holds the key, b got epoch %d, %v", got.Record.Epoch, err)
+		}
+	})
+}
