@@ -281,11 +281,11 @@ chaos-tenants: ## the same with the replicas of examples/tenants, killed and sto
 	cd examples/tenants && $(GO) build -o ../../bin/ ./judged
 	$(GO) run ./jepsen-like --workload-command "$(CURDIR)/bin/judged $(JUDGED)" $(ARGS)
 
-# Z3 prints two lines for each check: the expected answer with a name, and its own answer.
 .PHONY: spec
 spec: spec-timing ## check the specification in docs/spec; needs z3, spin and gcc
 	@docs/spec/check
 
+# Z3 prints two lines for each check: the expected answer with a name, and its own answer.
 .PHONY: spec-timing
 spec-timing: ## prove with Z3 that a holder stops before the next grant
 	@out=$$(z3 -T:120 docs/spec/timing.smt2) || { echo "$$out"; exit 1; }; echo "$$out" | awk -F : ' \
