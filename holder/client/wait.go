@@ -201,8 +201,12 @@ func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 		return err
 	}
 	w.sent, w.sentTo = w.sent+1, conn.addr
-	m := w.req.Mutation()
-	p, err := wire.PollToProto(lease.Poll{Mutation: m, Wait: length, Waited: min(time.Since(w.began), lease.MaxWait)})
+	m, now := w.req.Mutation(), time.Now()
+	if w.throttled != nil && w.held == nil {
+		// It has not joined the queue, so it must not use the memory that nodes reserve for waiters that have.
+		w.began = now
+	}
+	p, err := wire.PollToProto(lease.Poll{Mutation: m, Wait: length, Waited: min(now.Sub(w.began), lease.MaxWait)})
 	if err != nil {
 		w.client.conns.releaseLongConn(conn)
 		return err

@@ -38,17 +38,14 @@ func TestWaitersAreBoundedInBytes(t *testing.T) {
 			var refused atomic.Int64
 			var waiting sync.WaitGroup
 			client := c.only(at)
+			count := func(err error) {
+				if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok && exhausted.Limit == 768<<10*2/5 {
+					refused.Add(1)
+				}
+			}
 			for range waiters {
-				waiting.Go(func() { // again and again, since more may be refused at first than has to be
-					pause := time.NewTicker(50 * time.Millisecond)
-					defer pause.Stop()
-					for ctx.Err() == nil {
-						_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute, Wait: time.Minute})
-						if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok && exhausted.Limit == 768<<10*2/5 {
-							refused.Add(1)
-						}
-						<-pause.C
-					}
+				waiting.Go(func() { // the client retries a rejection
+					_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute, Wait: time.Minute, OnTry: count})
 				})
 			}
 			c.eventually("the room is taken", func(context.Context) bool { return refused.Load() > 0 && used(at) > 280<<10 })
