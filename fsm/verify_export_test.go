@@ -17,7 +17,8 @@ func (f *FSM) Overwrite(name, key string, value []byte) error {
 	if err := f.change(f.flushLocked); err != nil {
 		return err
 	}
-	f.file.renewals.remove(key) // it would hide a part of the value
+	// Buffered renewals would hide a part of the value.
+	f.applied.publish(f.applied.latest(), nil, func() { f.file.renewals.remove(key) })
 	tx, err := f.file.db.Begin(true)
 	if err != nil {
 		return err
