@@ -1,7 +1,4 @@
 GO ?= go
-CC ?= cc
-# The race detector needs a C compiler; without one the tests run without it.
-RACE := $(shell command -v $(CC) >/dev/null 2>&1 && echo -race)
 TOOL = cd tools && $(GO) tool
 
 .DEFAULT_GOAL := help
@@ -40,18 +37,21 @@ RACE_PACKAGES = $(filter-out $(shell $(GO) list $(PLAIN_PACKAGES)),$(shell $(GO)
 
 # No debug information, which "go test" discards; pointer checks in our code only; and no
 # instrumentation in bbolt, whose mutexes the detector still sees. The last match applies.
-RACE_FLAGS = $(if $(RACE),$(RACE) -gcflags='all=-dwarf=false -d=checkptr=0' -gcflags='./...=-dwarf=false' \
-	-gcflags='go.etcd.io/bbolt/...=-race=false')
+RACE_FLAGS = -race -gcflags='all=-dwarf=false -d=checkptr=0' -gcflags='./...=-dwarf=false' \
+	-gcflags='go.etcd.io/bbolt/...=-race=false'
 SHORT_TEST = LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -short -vet=off -p $(TEST_PACKAGES) -parallel $(PARALLEL_TESTS) -timeout 15m
 
 # Tests that take long leave out, or shorten, under -short what another test, or fewer
 # repetitions, show as well. vet is left to "make verify".
 .PHONY: test
+test: test-programs ## run the tests that every change has to pass, in minutes; ARGS="-run X"
+	@$(SHORT_TEST) $(ARGS) $(SLOW_PACKAGES) ./...
+
+.PHONY: test-race
 # The race detector would sleep for a second at the end of every process, and remap its shadow memory
 # for every large allocation.
-test: export GORACE ?= atexit_sleep_ms=0 clear_shadow_mmap_threshold=67108864
-test: test-programs ## run the tests that every change has to pass, in minutes; ARGS="-run X"
-	@$(SHORT_TEST) $(ARGS) $(PLAIN_PACKAGES)
+test-race: export GORACE ?= atexit_sleep_ms=0 clear_shadow_mmap_threshold=67108864
+test-race: test-programs ## run them with the race detector, which needs a C compiler; ARGS="-run X"
 	@$(SHORT_TEST) $(RACE_FLAGS) $(ARGS) $(RACE_PACKAGES)
 
 # The slowest packages at full length, which start first.
