@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/bubble"
 	"github.com/leasenode/leasenode/internal/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -76,24 +77,25 @@ func hangOnce(b *backend) {
 
 // A client tries on by itself. The lease counts from the try that was answered.
 func TestALeaseCountsFromTheTryThatWasAnswered(t *testing.T) {
-	const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
-	nodes, _ := startCluster(t, 1)
-	client := dial(t, nodes[0])
-	h := newHolder(t, client, holder.Config{Owner: "r1", TTL: ttl})
-	hangOnce(nodes[0])
-	start := time.Now()
-	l := acquire(t, h, aKey)
-	if took := time.Since(start); took < firstTry {
-		t.Fatalf("answered after %v: not by a hedge", took)
-	}
-	if left := l.Remaining(); left < window-firstTry/2 {
-		t.Errorf("%v left of %v: counted from the first try", left, window)
-	}
-	hangOnce(nodes[0])
-	succeed(t, "renew", l.Renew(within(t, time.Minute)))
-	if left := l.Remaining(); left < window-200*time.Millisecond {
-		t.Errorf("%v left of %v after the renewal: counted from the first try", left, window)
-	}
+	bubble.Test(t, func(t *testing.T) {
+		const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
+		nodes, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
+		h := newHolder(t, client, holder.Config{Owner: "r1", TTL: ttl, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
+		hangOnce(nodes[0])
+		start := time.Now()
+		l := acquire(t, h, aKey)
+		if took := time.Since(start); took < firstTry {
+			t.Fatalf("answered after %v: not by a hedge", took)
+		}
+		if left := l.Remaining(); left < window-firstTry/2 {
+			t.Errorf("%v left of %v: counted from the first try", left, window)
+		}
+		hangOnce(nodes[0])
+		succeed(t, "renew", l.Renew(within(t, time.Minute)))
+		if left := l.Remaining(); left < window-200*time.Millisecond {
+			t.Errorf("%v left of %v after the renewal: counted from the first try", left, window)
+		}
+	})
 }
 
 // silent is a store that does not say when what it answers was sent.
@@ -112,18 +114,20 @@ func (s silent) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer
 // What does not say when it was sent may try as it likes, so that the lease counts from the
 // call.
 func TestALeaseFromAStoreThatDoesNotSayCountsFromTheCall(t *testing.T) {
-	const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
-	nodes, _ := startCluster(t, 1)
-	h := newHolder(t, silent{dial(t, nodes[0])}, holder.Config{Owner: "r1", TTL: ttl})
-	hangOnce(nodes[0])
-	l := acquire(t, h, aKey)
-	if left := l.Remaining(); left > window-firstTry {
-		t.Errorf("%v left of %v", left, window)
-	}
-	succeed(t, "a renewal at once", l.Renew(within(t, time.Minute)))
-	if left := l.Remaining(); left < window-firstTry/2 {
-		t.Errorf("%v left of %v after it", left, window)
-	}
+	bubble.Test(t, func(t *testing.T) {
+		const ttl, window, firstTry = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
+		nodes, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
+		h := newHolder(t, silent{client}, holder.Config{Owner: "r1", TTL: ttl, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
+		hangOnce(nodes[0])
+		l := acquire(t, h, aKey)
+		if left := l.Remaining(); left > window-firstTry {
+			t.Errorf("%v left of %v", left, window)
+		}
+		succeed(t, "a renewal at once", l.Renew(within(t, time.Minute)))
+		if left := l.Remaining(); left < window-firstTry/2 {
+			t.Errorf("%v left of %v after it", left, window)
+		}
+	})
 }
 
 // What stands between a holder and its client passes on what the client says.
