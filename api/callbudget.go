@@ -28,7 +28,7 @@ const (
 	// alone. As a share fills up, the largest flow is rejected first. Switches share their buffers like
 	// this: Choudhury and Hahne, "Dynamic queue length thresholds".
 	flowFactor = 4
-	// busyRetryAfter is the retry delay of a call for which there is no room now. Without one, holders
+	// busyRetryAfter is the retry delay of a call that exceeds the memory budget. Without one, holders
 	// that all acquire again after an outage would give up. Renewals get none: they cannot wait.
 	busyRetryAfter = time.Second
 )

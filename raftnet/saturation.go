@@ -150,7 +150,7 @@ func (l *renewalLoad) saturationFor(name string) float64 {
 }
 
 // fallsBehind reports whether most renewals are overdue. The cluster then has more leases than it can
-// renew, and has to lose some. The load cannot tell: it reaches its maximum during a mere snapshot.
+// renew, and has to lose some. The load does not show that: it exceeds the limit during a mere snapshot.
 func (l *renewalLoad) fallsBehind() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
