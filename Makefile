@@ -27,12 +27,12 @@ PARALLEL_TESTS = $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
 
 # Packages that take long and come late in the alphabet. They start first, so that none runs alone
 # at the end.
-SLOW_PACKAGES = ./raftnet ./raftnet/storage ./jepsen-like/sim ./internal/node
+SLOW_PACKAGES = ./raftnet ./internal/consensus/storage ./jepsen-like/internal/sim ./internal/app/node
 
 # Packages that the race detector would only slow down: they compute on files or histories, or test
-# other programs. The concurrent search of jepsen-like/check runs under it in the simulation.
-PLAIN_PACKAGES = ./clients ./deploy/containertest ./docs/spec ./internal/inspect ./internal/arrows ./internal/proctest \
-	./internal/repo $(addprefix ./jepsen-like/,check model report sim/coverage sim/mutants)
+# other programs. The concurrent search of jepsen-like/internal/check runs under it in the simulation.
+PLAIN_PACKAGES = ./clients ./deploy/containertest ./docs/spec ./internal/app/inspect ./internal/test/importrules ./internal/test/proctest \
+	./internal/test/repo $(addprefix ./jepsen-like/,check model report sim/coverage sim/mutants)
 RACE_PACKAGES = $(filter-out $(shell $(GO) list $(PLAIN_PACKAGES)),$(shell $(GO) list $(SLOW_PACKAGES) ./...))
 
 # No debug information, which "go test" discards; pointer checks in our code only; and no
@@ -55,7 +55,7 @@ test-race: test-programs ## run them with the race detector, which needs a C com
 	@$(SHORT_TEST) $(RACE_FLAGS) $(ARGS) $(RACE_PACKAGES)
 
 # The slowest packages at full length, which start first.
-LONG_PACKAGES = ./internal/crashtest ./jepsen-like/sim/mutants ./internal/node ./clients ./jepsen-like/sim ./raftnet/storage ./raftnet
+LONG_PACKAGES = ./internal/test/crashtest ./internal/test/mutants ./internal/app/node ./clients ./jepsen-like/internal/sim ./internal/consensus/storage ./raftnet
 
 # Without the race detector: what is long looks for rare faults, and finds more of them so.
 .PHONY: test-long
@@ -63,7 +63,7 @@ test-long: test-programs ## run every test at full length: many seeds, mutants, 
 	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -vet=off -p $(TEST_PACKAGES) -timeout 40m $(ARGS) $(LONG_PACKAGES) ./...
 
 # FLOOD=watch selects one kind of request.
-FLOOD_TEST = LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test ./internal/crashtest -run 'TestAFlood/$(FLOOD)' -count=1 -v -timeout 10m
+FLOOD_TEST = LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test ./internal/test/crashtest -run 'TestAFlood/$(FLOOD)' -count=1 -v -timeout 10m
 .PHONY: test-flood
 test-flood: test-programs ## flood a cluster with each kind of request while another identity holds leases (Linux)
 	$(FLOOD_TEST) -flood 5s
@@ -153,7 +153,7 @@ format: ## format the code
 
 .PHONY: generate
 generate: ## make the generated code anew
-	cd tools && $(GO) run ./protogen -I ../api -module github.com/leasenode/leasenode -out .. leasepb/lease.proto peerpb/peer.proto webpb/web.proto
+	cd tools && $(GO) run ./protogen -I .. -module github.com/leasenode/leasenode -out .. api/leasepb/lease.proto internal/rpc/peerpb/peer.proto internal/server/webpb/web.proto
 
 # npm keeps the modules beside the package, where git ignores them.
 .PHONY: typescript
@@ -221,11 +221,11 @@ verify-bucket: ## vet, lint and test the module that keeps state in buckets
 # By itself: it takes Node.js for the rules of accessibility, and is skipped without a Chromium.
 .PHONY: verify-web
 verify-web: test-programs ## vet, lint and test the web page in Chromium
-	cd api/webpage/browsertest && npm ci --no-audit --no-fund
-	cd api/webpage/browsertest && $(GO) vet ./...
-	cd api/webpage/browsertest && $(GO) run -modfile=../../../tools/go.mod honnef.co/go/tools/cmd/staticcheck ./...
-	cd api/webpage/browsertest && $(GO) mod tidy -diff
-	cd api/webpage/browsertest && LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -timeout 20m $(ARGS) ./...
+	cd internal/server/webui/browsertest && npm ci --no-audit --no-fund
+	cd internal/server/webui/browsertest && $(GO) vet ./...
+	cd internal/server/webui/browsertest && $(GO) run -modfile=../../../tools/go.mod honnef.co/go/tools/cmd/staticcheck ./...
+	cd internal/server/webui/browsertest && $(GO) mod tidy -diff
+	cd internal/server/webui/browsertest && LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -timeout 20m $(ARGS) ./...
 
 # By itself: it takes the clients of databases and object stores. PostgreSQL, MySQL or MariaDB, and
 # SeaweedFS are started if they are on PATH, and otherwise skipped. ARGS="-bench ." measures.
@@ -314,15 +314,15 @@ OUT ?=
 
 .PHONY: simulate
 simulate: ## simulate clusters under faults: SEEDS=1000 FIRST=1 NODES=0 TIME=20s LOG= OUT=
-	$(GO) test ./jepsen-like/sim -run 'TestSeeds$$|TestOperatorFaults' -timeout 0 -first $(FIRST) -seeds $(SEEDS) -nodes $(NODES) -length $(TIME) $(if $(LOG),-log-store $(LOG)) $(if $(OUT),-out $(abspath $(OUT)))
+	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$|TestOperatorFaults' -timeout 0 -first $(FIRST) -seeds $(SEEDS) -nodes $(NODES) -length $(TIME) $(if $(LOG),-log-store $(LOG)) $(if $(OUT),-out $(abspath $(OUT)))
 
 .PHONY: simulate-coverage
 simulate-coverage: SEEDS = 200
 simulate-coverage: ## print what random seeds cover, per file, and fail if it is too little: SEEDS=200 FIRST=1
 	mkdir -p bin
-	$(GO) test ./jepsen-like/sim -run 'TestSeeds$$' -timeout 0 -coverpkg ./fsm/...,./raftnet/...,./holder,./holder/client -coverprofile bin/simulate.cover -first $(FIRST) -seeds $(SEEDS)
-	$(GO) run ./jepsen-like/sim/coverage < bin/simulate.cover
+	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$' -timeout 0 -coverpkg ./fsm/...,./raftnet/...,./holder,./holder/client -coverprofile bin/simulate.cover -first $(FIRST) -seeds $(SEEDS)
+	$(GO) run ./jepsen-like/internal/sim/coverage < bin/simulate.cover
 
 .PHONY: mutants
 mutants: ## remove each rule in turn; a test must fail for each
-	$(GO) test ./jepsen-like/sim/mutants -run TestMutants -timeout 0 -v
+	$(GO) test ./internal/test/mutants -run TestMutants -timeout 0 -v

@@ -3,8 +3,8 @@ package api
 import (
 	"context"
 
-	"github.com/leasenode/leasenode/api/access"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/lease"
 )
 

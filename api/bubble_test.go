@@ -13,10 +13,10 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/leasenode/leasenode/api"
-	"github.com/leasenode/leasenode/api/callstream"
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/watch"
-	"github.com/leasenode/leasenode/fsm/eventlog"
+	"github.com/leasenode/leasenode/internal/rpc/callstream"
+	"github.com/leasenode/leasenode/internal/server/watch"
+	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/lease"
 )
 

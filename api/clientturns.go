@@ -11,9 +11,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/leasenode/leasenode/api/internal/limiter"
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/turns"
-	"github.com/leasenode/leasenode/internal/flow"
+	"github.com/leasenode/leasenode/internal/base/flow"
 )
 
 const (
@@ -43,33 +43,33 @@ const (
 
 // clientTurns are the turns of the flows on one port, so that none of them delays the others.
 type clientTurns struct {
-	calls, renewals *turns.Turns
+	calls, renewals *limiter.Turns
 	// batches are for batches of renewals. A single renewal does not wait behind them: clients take
 	// its delay for a failed node, and send their batches again through another one.
-	batches *turns.Turns
+	batches *limiter.Turns
 	// polls are for waiting acquires until they are parked.
-	polls *turns.Turns
+	polls *limiter.Turns
 	// pages are for what takes a processor for long: pages of listings, histories and watches.
-	pages *turns.Turns
+	pages *limiter.Turns
 	// listings are for calls that get a page, which first wait for their client to read. Without
 	// turns of their own they would block their flow's other calls.
-	listings *turns.Turns
+	listings *limiter.Turns
 	// handshakes are for new connections, whose client is known by its address only.
-	handshakes *turns.Turns
+	handshakes *limiter.Turns
 	// reads are for [clientTurns.yield].
-	reads *turns.Turns
+	reads *limiter.Turns
 }
 
 func newClientTurns() *clientTurns {
-	each := func(most int) *turns.Turns {
-		return turns.New(turns.Limits{Work: most, Waiting: clientWaiting, RetryAfter: busyRetryAfter})
+	each := func(most int) *limiter.Turns {
+		return limiter.New(limiter.Limits{Work: most, Waiting: clientWaiting, RetryAfter: busyRetryAfter})
 	}
 	processors := max(1, runtime.GOMAXPROCS(0)/2)
 	return &clientTurns{
 		calls: each(clientCalls), polls: each(clientCalls), reads: each(processors),
 		pages: each(processors), listings: each(clientListings), handshakes: each(processors),
-		renewals: turns.New(turns.Limits{Work: clientCalls, Waiting: clientWaiting}),
-		batches:  turns.New(turns.Limits{Work: clientCalls, Waiting: clientWaiting}),
+		renewals: limiter.New(limiter.Limits{Work: clientCalls, Waiting: clientWaiting}),
+		batches:  limiter.New(limiter.Limits{Work: clientCalls, Waiting: clientWaiting}),
 	}
 }
 
@@ -144,7 +144,7 @@ func weightOf(req any) int {
 	return 1 + batched(req)/renewalsPerCall
 }
 
-func (c *clientTurns) kindOf(method string, req any) *turns.Turns {
+func (c *clientTurns) kindOf(method string, req any) *limiter.Turns {
 	if _, ok := req.(*leasepb.BatchRenewRequest); ok {
 		return c.batches
 	}

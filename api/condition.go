@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/leasenode/leasenode/api/peerpb"
+	"github.com/leasenode/leasenode/internal/rpc/peerpb"
 )
 
 // Condition is what a node has measured about itself and its links. Durations are typical recent

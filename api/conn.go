@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/sendbudget"
+	"github.com/leasenode/leasenode/internal/server/sendbudget"
 )
 
 // clientConn is a connection of a client to the API port.

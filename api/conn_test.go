@@ -15,9 +15,9 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/leasenode/leasenode/api"
-	"github.com/leasenode/leasenode/internal/certs"
-	"github.com/leasenode/leasenode/internal/polltest"
-	"github.com/leasenode/leasenode/internal/tlsfiles"
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // nodeCertificate returns a certificate for n1, of a new CA.

@@ -28,6 +28,6 @@
 // and the goroutine. Only [Health] has a goroutine of its own. Requests are logged at
 // debug only, because keys, owners and attributes are user data.
 //
-// internal/node may import it. Start reading at [NewPublicServer]; route.go has the path of a
+// internal/app/node may import it. Start reading at [NewPublicServer]; route.go has the path of a
 // request.
 package api

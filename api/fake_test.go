@@ -17,13 +17,13 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/leasenode/leasenode/api"
-	"github.com/leasenode/leasenode/api/access"
-	"github.com/leasenode/leasenode/api/callstream"
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/wire"
-	"github.com/leasenode/leasenode/fsm/eventlog"
-	"github.com/leasenode/leasenode/fsm/query"
-	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/rpc/callstream"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/access"
+	"github.com/leasenode/leasenode/internal/state/eventlog"
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 

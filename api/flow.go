@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/leasenode/leasenode/api/callstream"
-	"github.com/leasenode/leasenode/internal/flow"
+	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/rpc/callstream"
 )
 
 // withFlow returns ctx with the flow of its call. Only another node may name a flow.

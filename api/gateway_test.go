@@ -16,11 +16,11 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api"
-	"github.com/leasenode/leasenode/api/access"
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/web"
-	"github.com/leasenode/leasenode/api/wire"
-	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/access"
+	"github.com/leasenode/leasenode/internal/server/web"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 

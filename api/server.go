@@ -14,10 +14,10 @@ import (
 	"google.golang.org/grpc/reflection"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/peerpb"
-	"github.com/leasenode/leasenode/api/sendbudget"
-	"github.com/leasenode/leasenode/api/watch"
-	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/rpc/peerpb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/sendbudget"
+	"github.com/leasenode/leasenode/internal/server/watch"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/leasenode/leasenode/api/wire"
-	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
 

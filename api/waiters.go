@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
 // Waiters implements leasepb.LeaseServiceServer. Only the leader knows the queue. It confirms its

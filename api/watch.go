@@ -8,10 +8,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/peerpb"
-	"github.com/leasenode/leasenode/api/watch"
-	"github.com/leasenode/leasenode/api/wire"
-	"github.com/leasenode/leasenode/internal/flow"
+	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/rpc/peerpb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/watch"
 	"github.com/leasenode/leasenode/lease"
 )
 

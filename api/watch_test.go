@@ -18,11 +18,11 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/watch"
-	"github.com/leasenode/leasenode/api/wire"
-	"github.com/leasenode/leasenode/fsm/eventlog"
-	"github.com/leasenode/leasenode/internal/polltest"
-	"github.com/leasenode/leasenode/internal/testsize"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/watch"
+	"github.com/leasenode/leasenode/internal/state/eventlog"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 

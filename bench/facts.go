@@ -5,10 +5,10 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/client"
-	"github.com/leasenode/leasenode/bench/measure"
-	"github.com/leasenode/leasenode/bench/proc"
-	"github.com/leasenode/leasenode/bench/report"
+	"github.com/leasenode/leasenode/bench/internal/client"
+	"github.com/leasenode/leasenode/bench/internal/measure"
+	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
 // facts are what to know of the run.

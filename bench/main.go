@@ -24,7 +24,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/etcdmember"
-	"github.com/leasenode/leasenode/bench/plan"
+	"github.com/leasenode/leasenode/bench/internal/plan"
 )
 
 // config is what the command line says.

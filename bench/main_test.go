@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/plan"
-	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/bench/internal/plan"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // asProgramEnv has the test program be bench-peers itself.

@@ -10,11 +10,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/peer"
-	"github.com/leasenode/leasenode/bench/plan"
-	"github.com/leasenode/leasenode/bench/proc"
-	"github.com/leasenode/leasenode/bench/report"
-	"github.com/leasenode/leasenode/bench/workloads"
+	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/plan"
+	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/workloads"
 )
 
 var errTimeIsUp = errors.New("the time of the run is up")

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/proctest"
+	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
 var programs proctest.Programs

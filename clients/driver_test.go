@@ -17,7 +17,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/proccluster/clustertest"
+	"github.com/leasenode/leasenode/internal/test/clustertest"
 	"github.com/leasenode/leasenode/lease"
 )
 

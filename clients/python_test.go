@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/proccluster/clustertest"
+	"github.com/leasenode/leasenode/internal/test/clustertest"
 )
 
 // python returns a command of the first interpreter that has aiohttp and the modules, with the

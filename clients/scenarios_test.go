@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/proccluster/clustertest"
+	"github.com/leasenode/leasenode/internal/test/clustertest"
 	"github.com/leasenode/leasenode/lease"
 )
 

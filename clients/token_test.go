@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/certs"
-	"github.com/leasenode/leasenode/internal/issuertest"
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/test/issuertest"
 )
 
 // typeScriptCalls calls and watches for 12 s, and fails if either does.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/internal/testsize"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 

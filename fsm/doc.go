@@ -28,8 +28,8 @@
 // overlay on the state file. The history of all keys, in log order, is an index to which
 // each log entry appends once.
 //
-// Packages raftnet and internal/node import it. It imports lease, fsm/query, which has the
-// types of views, and fsm/eventlog, which keeps the events of applied entries. Start reading at
+// Packages raftnet and internal/app/node import it. It imports lease, internal/state/query, which has the
+// types of views, and internal/state/eventlog, which keeps the events of applied entries. Start reading at
 // apply.go, which has the rules of owners; admin.go has those of operators. command.go, record.go
 // and snapshot.go have the three permanent formats, and backup.go that of backups.
 package fsm

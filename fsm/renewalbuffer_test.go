@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/fsm/query"
-	"github.com/leasenode/leasenode/internal/testsize"
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 	"pgregory.net/rapid"
 )

@@ -3,7 +3,7 @@ package fsm
 import (
 	"strings"
 
-	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
 

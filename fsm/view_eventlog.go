@@ -1,7 +1,7 @@
 package fsm
 
 import (
-	"github.com/leasenode/leasenode/fsm/eventlog"
+	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/state/query"
 )
 
 // History returns a page of history. Errors: [ErrClosed], [*CorruptStateError].

@@ -1,7 +1,7 @@
 package fsm
 
 import (
-	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/state/query"
 )
 
 // Idle returns a page of keys whose lease has been over for a while, and that have no forgotten

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/leasenode/leasenode/internal/wakeup"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // maxChanges is how many changes wait for the callback before only the latest of each lease is

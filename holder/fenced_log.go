@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/logqueue"
+	"github.com/leasenode/leasenode/internal/base/logqueue"
 )
 
 // fencedLeases logs the changes of leases. A single change has a line. When many leases are

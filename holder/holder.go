@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
-	"github.com/leasenode/leasenode/internal/logqueue"
+	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/lease"
 )
 

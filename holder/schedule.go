@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/timerheap"
-	"github.com/leasenode/leasenode/internal/wakeup"
+	"github.com/leasenode/leasenode/internal/base/timerheap"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // never is a time that does not come.

@@ -7,8 +7,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/leasenode/leasenode/jepsen-like/chaosnode/faulty"
-	"github.com/leasenode/leasenode/jepsen-like/cluster"
+	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
+	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 )
 
 // findBinary finds the node program, or builds it, which it says on w, and returns what

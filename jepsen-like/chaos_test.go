@@ -15,11 +15,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/polltest"
-	"github.com/leasenode/leasenode/internal/testsize"
-	"github.com/leasenode/leasenode/jepsen-like/chaosnode/faulty"
-	"github.com/leasenode/leasenode/jepsen-like/check"
-	"github.com/leasenode/leasenode/jepsen-like/cluster"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
+	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 )
 
 func TestLeasenodeHolds(t *testing.T) {

@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/chaosnode/control"
 	"github.com/leasenode/leasenode/jepsen-like/history"
-	"github.com/leasenode/leasenode/jepsen-like/report"
+	"github.com/leasenode/leasenode/jepsen-like/internal/control"
+	"github.com/leasenode/leasenode/jepsen-like/internal/report"
 )
 
 // countingRecorder is the recorder of a run that also counts, for the progress line.

@@ -9,10 +9,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/check"
 	"github.com/leasenode/leasenode/jepsen-like/history"
-	"github.com/leasenode/leasenode/jepsen-like/nemesis"
-	"github.com/leasenode/leasenode/jepsen-like/report"
+	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
+	"github.com/leasenode/leasenode/jepsen-like/internal/report"
 )
 
 // The names in the options of a run's [history.Info].

@@ -12,8 +12,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/leasenode/leasenode/internal/memdir"
-	"github.com/leasenode/leasenode/internal/proctest"
+	"github.com/leasenode/leasenode/internal/test/memdir"
+	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
 // TestMain has the test binary be the holder process, too, as the command is.

@@ -4,7 +4,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/leasenode/leasenode/jepsen-like/nemesis"
+	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
 // plan makes or reads the schedule, and chooses the node program that it needs.

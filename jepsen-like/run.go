@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/leasenode/leasenode/jepsen-like/check"
-	"github.com/leasenode/leasenode/jepsen-like/nemesis"
+	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
 // The files of a run's folder.

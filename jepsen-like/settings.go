@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/leasenode/leasenode/jepsen-like/nemesis"
+	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
 // settings are the flags.

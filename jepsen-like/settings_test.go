@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/leasenode/leasenode/jepsen-like/nemesis"
+	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
 func TestUsage(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/jepsen-like/cluster"
-	"github.com/leasenode/leasenode/jepsen-like/faults"
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/workload"
 )
 

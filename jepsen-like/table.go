@@ -5,8 +5,8 @@ import (
 	"io"
 	"strings"
 
-	"github.com/leasenode/leasenode/jepsen-like/check"
-	"github.com/leasenode/leasenode/jepsen-like/nemesis"
+	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
 // row is what runs with one kind of fault had.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // loadOf returns the load after 10 s of full entries, each with one item of each lane.

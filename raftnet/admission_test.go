@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/flow"
+	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -4,11 +4,11 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/leasenode/leasenode/raftnet/peer"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/raftnet/storage"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
 // Begin writes the first entry of the log, the configuration with the founders, if the

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/raftnet/peer"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"

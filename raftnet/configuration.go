@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/internal/wakeup"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // committedConfiguration is the newest committed configuration, with its index, which raft has

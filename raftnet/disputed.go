@@ -3,8 +3,8 @@ package raftnet
 import (
 	"fmt"
 
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/raftnet/peer"
 )
 
 // SetDisputed records that this node's state may be wrong from that log index on; 0 ends the dispute.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/raftnet/failover"
+	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
 func (n *Node) newFailureDetector() *failover.Detector {

@@ -5,8 +5,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/raftnet/failover"
-	"github.com/leasenode/leasenode/raftnet/peer"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/raftnet/failover"
+	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
 // Health describes how fast this node and the other members work.

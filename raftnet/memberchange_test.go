@@ -9,10 +9,10 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
-	"github.com/leasenode/leasenode/raftnet/peer"
 )
 
 // lateTimeoutNow keeps a TimeoutNow for the test to deliver, and returns answer to the sender.

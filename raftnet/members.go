@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/raftnet/peer"
 )
 
 // Directory has what a node knows about the members in addition to raft's configuration.

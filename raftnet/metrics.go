@@ -5,8 +5,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/leasenode/leasenode/internal/topgauge"
-	"github.com/leasenode/leasenode/raftnet/failover"
+	"github.com/leasenode/leasenode/internal/base/topgauge"
+	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
 // Metrics holds the Prometheus metrics of one node's consensus. Use one per node.

@@ -12,9 +12,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/raftnet/failover"
-	"github.com/leasenode/leasenode/raftnet/peer"
+	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
 // Config has the settings and the dependencies of a [Node].

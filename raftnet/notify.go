@@ -3,7 +3,7 @@ package raftnet
 import (
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/internal/wakeup"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // NotifyLeaderChange signals changed, without blocking, whenever the result of [Node.Leader] changes.

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/flow"
-	"github.com/leasenode/leasenode/internal/wakeup"
+	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 

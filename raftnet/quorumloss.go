@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/raftnet/peer"
 )
 
 const quorumPoll = 200 * time.Millisecond

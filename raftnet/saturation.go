@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/flow"
+	"github.com/leasenode/leasenode/internal/base/flow"
 )
 
 const (

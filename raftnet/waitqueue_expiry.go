@@ -4,9 +4,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/flow"
-	"github.com/leasenode/leasenode/internal/timerheap"
-	"github.com/leasenode/leasenode/internal/wakeup"
+	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/base/timerheap"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 

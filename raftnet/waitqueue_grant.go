@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/fsm/query"
+	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/wakeup"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 

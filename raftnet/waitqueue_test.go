@@ -10,8 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/bubble"
-	"github.com/leasenode/leasenode/internal/flow"
+	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -239,7 +239,7 @@ func TestAHandoverCostsOneEntry(t *testing.T) {
 
 func TestTooManyWaiters(t *testing.T) {
 	if testing.Short() {
-		t.Skip("the race detector takes long for so many; internal/node has a test of their bound in bytes")
+		t.Skip("the race detector takes long for so many; internal/app/node has a test of their bound in bytes")
 	}
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		ctx, cancel := context.WithCancel(context.Background())

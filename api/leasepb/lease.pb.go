@@ -67,7 +67,7 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        (unknown)
-// source: leasepb/lease.proto
+// source: api/leasepb/lease.proto
 
 package leasepb
 
@@ -130,11 +130,11 @@ func (x Method) String() string {
 }
 
 func (Method) Descriptor() protoreflect.EnumDescriptor {
-	return file_leasepb_lease_proto_enumTypes[0].Descriptor()
+	return file_api_leasepb_lease_proto_enumTypes[0].Descriptor()
 }
 
 func (Method) Type() protoreflect.EnumType {
-	return &file_leasepb_lease_proto_enumTypes[0]
+	return &file_api_leasepb_lease_proto_enumTypes[0]
 }
 
 func (x Method) Number() protoreflect.EnumNumber {
@@ -143,7 +143,7 @@ func (x Method) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Method.Descriptor instead.
 func (Method) EnumDescriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{0}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{0}
 }
 
 // Consistency is how fresh a read has to be.
@@ -179,11 +179,11 @@ func (x Consistency) String() string {
 }
 
 func (Consistency) Descriptor() protoreflect.EnumDescriptor {
-	return file_leasepb_lease_proto_enumTypes[1].Descriptor()
+	return file_api_leasepb_lease_proto_enumTypes[1].Descriptor()
 }
 
 func (Consistency) Type() protoreflect.EnumType {
-	return &file_leasepb_lease_proto_enumTypes[1]
+	return &file_api_leasepb_lease_proto_enumTypes[1]
 }
 
 func (x Consistency) Number() protoreflect.EnumNumber {
@@ -192,7 +192,7 @@ func (x Consistency) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Consistency.Descriptor instead.
 func (Consistency) EnumDescriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{1}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{1}
 }
 
 // MemberAction is what is done to a member.
@@ -248,11 +248,11 @@ func (x MemberAction) String() string {
 }
 
 func (MemberAction) Descriptor() protoreflect.EnumDescriptor {
-	return file_leasepb_lease_proto_enumTypes[2].Descriptor()
+	return file_api_leasepb_lease_proto_enumTypes[2].Descriptor()
 }
 
 func (MemberAction) Type() protoreflect.EnumType {
-	return &file_leasepb_lease_proto_enumTypes[2]
+	return &file_api_leasepb_lease_proto_enumTypes[2]
 }
 
 func (x MemberAction) Number() protoreflect.EnumNumber {
@@ -261,7 +261,7 @@ func (x MemberAction) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MemberAction.Descriptor instead.
 func (MemberAction) EnumDescriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{2}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{2}
 }
 
 // CallBatch is 1 to 1000 calls, at most 1 MiB.
@@ -274,7 +274,7 @@ type CallBatch struct {
 
 func (x *CallBatch) Reset() {
 	*x = CallBatch{}
-	mi := &file_leasepb_lease_proto_msgTypes[0]
+	mi := &file_api_leasepb_lease_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -286,7 +286,7 @@ func (x *CallBatch) String() string {
 func (*CallBatch) ProtoMessage() {}
 
 func (x *CallBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[0]
+	mi := &file_api_leasepb_lease_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -299,7 +299,7 @@ func (x *CallBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallBatch.ProtoReflect.Descriptor instead.
 func (*CallBatch) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{0}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *CallBatch) GetCalls() []*Call {
@@ -334,7 +334,7 @@ type Call struct {
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_leasepb_lease_proto_msgTypes[1]
+	mi := &file_api_leasepb_lease_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -346,7 +346,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[1]
+	mi := &file_api_leasepb_lease_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -359,7 +359,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{1}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *Call) GetId() uint64 {
@@ -428,7 +428,7 @@ type ReplyBatch struct {
 
 func (x *ReplyBatch) Reset() {
 	*x = ReplyBatch{}
-	mi := &file_leasepb_lease_proto_msgTypes[2]
+	mi := &file_api_leasepb_lease_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -440,7 +440,7 @@ func (x *ReplyBatch) String() string {
 func (*ReplyBatch) ProtoMessage() {}
 
 func (x *ReplyBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[2]
+	mi := &file_api_leasepb_lease_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -453,7 +453,7 @@ func (x *ReplyBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyBatch.ProtoReflect.Descriptor instead.
 func (*ReplyBatch) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{2}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ReplyBatch) GetReplies() []*Reply {
@@ -479,7 +479,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_leasepb_lease_proto_msgTypes[3]
+	mi := &file_api_leasepb_lease_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -491,7 +491,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[3]
+	mi := &file_api_leasepb_lease_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -504,7 +504,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{3}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Reply) GetId() uint64 {
@@ -548,7 +548,7 @@ type Attribute struct {
 
 func (x *Attribute) Reset() {
 	*x = Attribute{}
-	mi := &file_leasepb_lease_proto_msgTypes[4]
+	mi := &file_api_leasepb_lease_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -560,7 +560,7 @@ func (x *Attribute) String() string {
 func (*Attribute) ProtoMessage() {}
 
 func (x *Attribute) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[4]
+	mi := &file_api_leasepb_lease_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -573,7 +573,7 @@ func (x *Attribute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attribute.ProtoReflect.Descriptor instead.
 func (*Attribute) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{4}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Attribute) GetName() []byte {
@@ -615,7 +615,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_leasepb_lease_proto_msgTypes[5]
+	mi := &file_api_leasepb_lease_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -627,7 +627,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[5]
+	mi := &file_api_leasepb_lease_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -640,7 +640,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{5}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Record) GetKey() []byte {
@@ -710,7 +710,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_leasepb_lease_proto_msgTypes[6]
+	mi := &file_api_leasepb_lease_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -722,7 +722,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[6]
+	mi := &file_api_leasepb_lease_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -735,7 +735,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{6}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Answer) GetRecord() *Record {
@@ -781,7 +781,7 @@ type Leader struct {
 
 func (x *Leader) Reset() {
 	*x = Leader{}
-	mi := &file_leasepb_lease_proto_msgTypes[7]
+	mi := &file_api_leasepb_lease_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -793,7 +793,7 @@ func (x *Leader) String() string {
 func (*Leader) ProtoMessage() {}
 
 func (x *Leader) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[7]
+	mi := &file_api_leasepb_lease_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -806,7 +806,7 @@ func (x *Leader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leader.ProtoReflect.Descriptor instead.
 func (*Leader) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{7}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Leader) GetId() string {
@@ -844,7 +844,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_leasepb_lease_proto_msgTypes[8]
+	mi := &file_api_leasepb_lease_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -856,7 +856,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[8]
+	mi := &file_api_leasepb_lease_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -869,7 +869,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{8}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Refusal) GetRecord() *Record {
@@ -916,7 +916,7 @@ type AcquireRequest struct {
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[9]
+	mi := &file_api_leasepb_lease_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -928,7 +928,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[9]
+	mi := &file_api_leasepb_lease_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -941,7 +941,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{9}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AcquireRequest) GetKey() []byte {
@@ -1003,7 +1003,7 @@ type AcquireResponse struct {
 
 func (x *AcquireResponse) Reset() {
 	*x = AcquireResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[10]
+	mi := &file_api_leasepb_lease_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1015,7 +1015,7 @@ func (x *AcquireResponse) String() string {
 func (*AcquireResponse) ProtoMessage() {}
 
 func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[10]
+	mi := &file_api_leasepb_lease_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1028,7 +1028,7 @@ func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
 func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{10}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AcquireResponse) GetAnswer() *Answer {
@@ -1059,7 +1059,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[11]
+	mi := &file_api_leasepb_lease_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1071,7 +1071,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[11]
+	mi := &file_api_leasepb_lease_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1084,7 +1084,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{11}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RenewRequest) GetKey() []byte {
@@ -1125,7 +1125,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[12]
+	mi := &file_api_leasepb_lease_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1137,7 +1137,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[12]
+	mi := &file_api_leasepb_lease_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1150,7 +1150,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{12}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RenewResponse) GetAnswer() *Answer {
@@ -1179,7 +1179,7 @@ type BatchRenewRequest struct {
 
 func (x *BatchRenewRequest) Reset() {
 	*x = BatchRenewRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[13]
+	mi := &file_api_leasepb_lease_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1191,7 +1191,7 @@ func (x *BatchRenewRequest) String() string {
 func (*BatchRenewRequest) ProtoMessage() {}
 
 func (x *BatchRenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[13]
+	mi := &file_api_leasepb_lease_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1204,7 +1204,7 @@ func (x *BatchRenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRenewRequest.ProtoReflect.Descriptor instead.
 func (*BatchRenewRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{13}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BatchRenewRequest) GetRenewals() []*RenewRequest {
@@ -1234,7 +1234,7 @@ type BatchRenewResponse struct {
 
 func (x *BatchRenewResponse) Reset() {
 	*x = BatchRenewResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[14]
+	mi := &file_api_leasepb_lease_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1246,7 +1246,7 @@ func (x *BatchRenewResponse) String() string {
 func (*BatchRenewResponse) ProtoMessage() {}
 
 func (x *BatchRenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[14]
+	mi := &file_api_leasepb_lease_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1259,7 +1259,7 @@ func (x *BatchRenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRenewResponse.ProtoReflect.Descriptor instead.
 func (*BatchRenewResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{14}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *BatchRenewResponse) GetResults() []*MutationResult {
@@ -1298,7 +1298,7 @@ type RenewedBatch struct {
 
 func (x *RenewedBatch) Reset() {
 	*x = RenewedBatch{}
-	mi := &file_leasepb_lease_proto_msgTypes[15]
+	mi := &file_api_leasepb_lease_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1310,7 +1310,7 @@ func (x *RenewedBatch) String() string {
 func (*RenewedBatch) ProtoMessage() {}
 
 func (x *RenewedBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[15]
+	mi := &file_api_leasepb_lease_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1323,7 +1323,7 @@ func (x *RenewedBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewedBatch.ProtoReflect.Descriptor instead.
 func (*RenewedBatch) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{15}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RenewedBatch) GetLeaseUntilMs() []int64 {
@@ -1375,7 +1375,7 @@ type MutationResult struct {
 
 func (x *MutationResult) Reset() {
 	*x = MutationResult{}
-	mi := &file_leasepb_lease_proto_msgTypes[16]
+	mi := &file_api_leasepb_lease_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1387,7 +1387,7 @@ func (x *MutationResult) String() string {
 func (*MutationResult) ProtoMessage() {}
 
 func (x *MutationResult) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[16]
+	mi := &file_api_leasepb_lease_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1400,7 +1400,7 @@ func (x *MutationResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MutationResult.ProtoReflect.Descriptor instead.
 func (*MutationResult) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{16}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MutationResult) GetResult() isMutationResult_Result {
@@ -1461,7 +1461,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_leasepb_lease_proto_msgTypes[17]
+	mi := &file_api_leasepb_lease_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1473,7 +1473,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[17]
+	mi := &file_api_leasepb_lease_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1486,7 +1486,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{17}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Failure) GetReason() string {
@@ -1531,7 +1531,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[18]
+	mi := &file_api_leasepb_lease_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1543,7 +1543,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[18]
+	mi := &file_api_leasepb_lease_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1556,7 +1556,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{18}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReleaseRequest) GetKey() []byte {
@@ -1597,7 +1597,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[19]
+	mi := &file_api_leasepb_lease_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1609,7 +1609,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[19]
+	mi := &file_api_leasepb_lease_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1622,7 +1622,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{19}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ReleaseResponse) GetAnswer() *Answer {
@@ -1649,7 +1649,7 @@ type BatchReleaseRequest struct {
 
 func (x *BatchReleaseRequest) Reset() {
 	*x = BatchReleaseRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[20]
+	mi := &file_api_leasepb_lease_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1661,7 +1661,7 @@ func (x *BatchReleaseRequest) String() string {
 func (*BatchReleaseRequest) ProtoMessage() {}
 
 func (x *BatchReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[20]
+	mi := &file_api_leasepb_lease_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1674,7 +1674,7 @@ func (x *BatchReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReleaseRequest.ProtoReflect.Descriptor instead.
 func (*BatchReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{20}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *BatchReleaseRequest) GetReleases() []*ReleaseRequest {
@@ -1695,7 +1695,7 @@ type BatchReleaseResponse struct {
 
 func (x *BatchReleaseResponse) Reset() {
 	*x = BatchReleaseResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[21]
+	mi := &file_api_leasepb_lease_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1707,7 +1707,7 @@ func (x *BatchReleaseResponse) String() string {
 func (*BatchReleaseResponse) ProtoMessage() {}
 
 func (x *BatchReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[21]
+	mi := &file_api_leasepb_lease_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1720,7 +1720,7 @@ func (x *BatchReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReleaseResponse.ProtoReflect.Descriptor instead.
 func (*BatchReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{21}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *BatchReleaseResponse) GetResults() []*MutationResult {
@@ -1748,7 +1748,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[22]
+	mi := &file_api_leasepb_lease_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1760,7 +1760,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[22]
+	mi := &file_api_leasepb_lease_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1773,7 +1773,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{22}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ForgetRequest) GetKey() []byte {
@@ -1807,7 +1807,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[23]
+	mi := &file_api_leasepb_lease_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1819,7 +1819,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[23]
+	mi := &file_api_leasepb_lease_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1832,7 +1832,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{23}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ForgetResponse) GetAnswer() *Answer {
@@ -1865,7 +1865,7 @@ type EvictRequest struct {
 
 func (x *EvictRequest) Reset() {
 	*x = EvictRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[24]
+	mi := &file_api_leasepb_lease_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1877,7 +1877,7 @@ func (x *EvictRequest) String() string {
 func (*EvictRequest) ProtoMessage() {}
 
 func (x *EvictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[24]
+	mi := &file_api_leasepb_lease_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1890,7 +1890,7 @@ func (x *EvictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictRequest.ProtoReflect.Descriptor instead.
 func (*EvictRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{24}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *EvictRequest) GetKey() []byte {
@@ -1931,7 +1931,7 @@ type EvictResponse struct {
 
 func (x *EvictResponse) Reset() {
 	*x = EvictResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[25]
+	mi := &file_api_leasepb_lease_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1943,7 +1943,7 @@ func (x *EvictResponse) String() string {
 func (*EvictResponse) ProtoMessage() {}
 
 func (x *EvictResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[25]
+	mi := &file_api_leasepb_lease_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1956,7 +1956,7 @@ func (x *EvictResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictResponse.ProtoReflect.Descriptor instead.
 func (*EvictResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{25}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *EvictResponse) GetAnswer() *Answer {
@@ -1987,7 +1987,7 @@ type RetireRequest struct {
 
 func (x *RetireRequest) Reset() {
 	*x = RetireRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[26]
+	mi := &file_api_leasepb_lease_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1999,7 +1999,7 @@ func (x *RetireRequest) String() string {
 func (*RetireRequest) ProtoMessage() {}
 
 func (x *RetireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[26]
+	mi := &file_api_leasepb_lease_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2012,7 +2012,7 @@ func (x *RetireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireRequest.ProtoReflect.Descriptor instead.
 func (*RetireRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{26}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RetireRequest) GetKeys() [][]byte {
@@ -2048,7 +2048,7 @@ type RetireResponse struct {
 
 func (x *RetireResponse) Reset() {
 	*x = RetireResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[27]
+	mi := &file_api_leasepb_lease_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2060,7 +2060,7 @@ func (x *RetireResponse) String() string {
 func (*RetireResponse) ProtoMessage() {}
 
 func (x *RetireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[27]
+	mi := &file_api_leasepb_lease_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2073,7 +2073,7 @@ func (x *RetireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireResponse.ProtoReflect.Descriptor instead.
 func (*RetireResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{27}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RetireResponse) GetResults() []*MutationResult {
@@ -2100,7 +2100,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[28]
+	mi := &file_api_leasepb_lease_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2112,7 +2112,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[28]
+	mi := &file_api_leasepb_lease_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2125,7 +2125,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{28}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetRequest) GetKey() []byte {
@@ -2152,7 +2152,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[29]
+	mi := &file_api_leasepb_lease_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2164,7 +2164,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[29]
+	mi := &file_api_leasepb_lease_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2177,7 +2177,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{29}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetResponse) GetAnswer() *Answer {
@@ -2211,7 +2211,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[30]
+	mi := &file_api_leasepb_lease_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2223,7 +2223,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[30]
+	mi := &file_api_leasepb_lease_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2236,7 +2236,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{30}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListRequest) GetPrefix() []byte {
@@ -2287,7 +2287,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[31]
+	mi := &file_api_leasepb_lease_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2299,7 +2299,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[31]
+	mi := &file_api_leasepb_lease_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2312,7 +2312,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{31}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListResponse) GetLeases() []*ListResponse_Lease {
@@ -2362,7 +2362,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[32]
+	mi := &file_api_leasepb_lease_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2374,7 +2374,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[32]
+	mi := &file_api_leasepb_lease_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2387,7 +2387,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{32}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *HistoryRequest) GetKey() []byte {
@@ -2444,7 +2444,7 @@ type HistoryResponse struct {
 
 func (x *HistoryResponse) Reset() {
 	*x = HistoryResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[33]
+	mi := &file_api_leasepb_lease_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2456,7 +2456,7 @@ func (x *HistoryResponse) String() string {
 func (*HistoryResponse) ProtoMessage() {}
 
 func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[33]
+	mi := &file_api_leasepb_lease_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2469,7 +2469,7 @@ func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryResponse.ProtoReflect.Descriptor instead.
 func (*HistoryResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{33}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HistoryResponse) GetEntries() []*HistoryEntry {
@@ -2516,7 +2516,7 @@ type HistoryEntry struct {
 
 func (x *HistoryEntry) Reset() {
 	*x = HistoryEntry{}
-	mi := &file_leasepb_lease_proto_msgTypes[34]
+	mi := &file_api_leasepb_lease_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2528,7 +2528,7 @@ func (x *HistoryEntry) String() string {
 func (*HistoryEntry) ProtoMessage() {}
 
 func (x *HistoryEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[34]
+	mi := &file_api_leasepb_lease_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2541,7 +2541,7 @@ func (x *HistoryEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryEntry.ProtoReflect.Descriptor instead.
 func (*HistoryEntry) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{34}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HistoryEntry) GetIndex() uint64 {
@@ -2614,7 +2614,7 @@ type WaitersRequest struct {
 
 func (x *WaitersRequest) Reset() {
 	*x = WaitersRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[35]
+	mi := &file_api_leasepb_lease_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2626,7 +2626,7 @@ func (x *WaitersRequest) String() string {
 func (*WaitersRequest) ProtoMessage() {}
 
 func (x *WaitersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[35]
+	mi := &file_api_leasepb_lease_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2639,7 +2639,7 @@ func (x *WaitersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitersRequest.ProtoReflect.Descriptor instead.
 func (*WaitersRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{35}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *WaitersRequest) GetKey() []byte {
@@ -2675,7 +2675,7 @@ type WaitersResponse struct {
 
 func (x *WaitersResponse) Reset() {
 	*x = WaitersResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[36]
+	mi := &file_api_leasepb_lease_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2687,7 +2687,7 @@ func (x *WaitersResponse) String() string {
 func (*WaitersResponse) ProtoMessage() {}
 
 func (x *WaitersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[36]
+	mi := &file_api_leasepb_lease_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2700,7 +2700,7 @@ func (x *WaitersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitersResponse.ProtoReflect.Descriptor instead.
 func (*WaitersResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{36}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *WaitersResponse) GetWaiters() []*Waiter {
@@ -2741,7 +2741,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_leasepb_lease_proto_msgTypes[37]
+	mi := &file_api_leasepb_lease_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +2753,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[37]
+	mi := &file_api_leasepb_lease_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +2766,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{37}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Waiter) GetPosition() int32 {
@@ -2819,7 +2819,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[38]
+	mi := &file_api_leasepb_lease_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2831,7 +2831,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[38]
+	mi := &file_api_leasepb_lease_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2844,7 +2844,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{38}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *WatchRequest) GetKey() []byte {
@@ -2901,7 +2901,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_leasepb_lease_proto_msgTypes[39]
+	mi := &file_api_leasepb_lease_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2913,7 +2913,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[39]
+	mi := &file_api_leasepb_lease_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2926,7 +2926,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{39}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Position) GetClusterId() []byte {
@@ -2965,7 +2965,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[40]
+	mi := &file_api_leasepb_lease_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2977,7 +2977,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[40]
+	mi := &file_api_leasepb_lease_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2990,7 +2990,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{40}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *WatchResponse) GetEvents() []*WatchEvent {
@@ -3060,7 +3060,7 @@ type WatchEvent struct {
 
 func (x *WatchEvent) Reset() {
 	*x = WatchEvent{}
-	mi := &file_leasepb_lease_proto_msgTypes[41]
+	mi := &file_api_leasepb_lease_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3072,7 +3072,7 @@ func (x *WatchEvent) String() string {
 func (*WatchEvent) ProtoMessage() {}
 
 func (x *WatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[41]
+	mi := &file_api_leasepb_lease_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3085,7 +3085,7 @@ func (x *WatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEvent.ProtoReflect.Descriptor instead.
 func (*WatchEvent) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{41}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *WatchEvent) GetEvent() string {
@@ -3138,7 +3138,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[42]
+	mi := &file_api_leasepb_lease_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3150,7 +3150,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[42]
+	mi := &file_api_leasepb_lease_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3163,7 +3163,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{42}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{42}
 }
 
 type StatusResponse struct {
@@ -3213,7 +3213,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[43]
+	mi := &file_api_leasepb_lease_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3225,7 +3225,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[43]
+	mi := &file_api_leasepb_lease_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3238,7 +3238,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{43}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -3386,7 +3386,7 @@ type PendingNode struct {
 
 func (x *PendingNode) Reset() {
 	*x = PendingNode{}
-	mi := &file_leasepb_lease_proto_msgTypes[44]
+	mi := &file_api_leasepb_lease_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3398,7 +3398,7 @@ func (x *PendingNode) String() string {
 func (*PendingNode) ProtoMessage() {}
 
 func (x *PendingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[44]
+	mi := &file_api_leasepb_lease_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3411,7 +3411,7 @@ func (x *PendingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingNode.ProtoReflect.Descriptor instead.
 func (*PendingNode) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{44}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PendingNode) GetId() string {
@@ -3446,7 +3446,7 @@ type ChangeMemberRequest struct {
 
 func (x *ChangeMemberRequest) Reset() {
 	*x = ChangeMemberRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[45]
+	mi := &file_api_leasepb_lease_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3458,7 +3458,7 @@ func (x *ChangeMemberRequest) String() string {
 func (*ChangeMemberRequest) ProtoMessage() {}
 
 func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[45]
+	mi := &file_api_leasepb_lease_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3471,7 +3471,7 @@ func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMemberRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{45}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ChangeMemberRequest) GetAction() MemberAction {
@@ -3497,7 +3497,7 @@ type ChangeMemberResponse struct {
 
 func (x *ChangeMemberResponse) Reset() {
 	*x = ChangeMemberResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[46]
+	mi := &file_api_leasepb_lease_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3509,7 +3509,7 @@ func (x *ChangeMemberResponse) String() string {
 func (*ChangeMemberResponse) ProtoMessage() {}
 
 func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[46]
+	mi := &file_api_leasepb_lease_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3522,7 +3522,7 @@ func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMemberResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{46}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ChangeMemberResponse) GetLeader() *Leader {
@@ -3547,7 +3547,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[47]
+	mi := &file_api_leasepb_lease_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3559,7 +3559,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[47]
+	mi := &file_api_leasepb_lease_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3572,7 +3572,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{47}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *InitRequest) GetEpochFloor() uint64 {
@@ -3608,7 +3608,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[48]
+	mi := &file_api_leasepb_lease_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3620,7 +3620,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[48]
+	mi := &file_api_leasepb_lease_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3633,7 +3633,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{48}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *InitResponse) GetId() string {
@@ -3658,7 +3658,7 @@ type GetSettingsRequest struct {
 
 func (x *GetSettingsRequest) Reset() {
 	*x = GetSettingsRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[49]
+	mi := &file_api_leasepb_lease_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3670,7 +3670,7 @@ func (x *GetSettingsRequest) String() string {
 func (*GetSettingsRequest) ProtoMessage() {}
 
 func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[49]
+	mi := &file_api_leasepb_lease_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3683,7 +3683,7 @@ func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*GetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{49}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{49}
 }
 
 type ChangeSettingsRequest struct {
@@ -3697,7 +3697,7 @@ type ChangeSettingsRequest struct {
 
 func (x *ChangeSettingsRequest) Reset() {
 	*x = ChangeSettingsRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[50]
+	mi := &file_api_leasepb_lease_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3709,7 +3709,7 @@ func (x *ChangeSettingsRequest) String() string {
 func (*ChangeSettingsRequest) ProtoMessage() {}
 
 func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[50]
+	mi := &file_api_leasepb_lease_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3722,7 +3722,7 @@ func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{50}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ChangeSettingsRequest) GetSettings() map[string]uint64 {
@@ -3743,7 +3743,7 @@ type SettingsResponse struct {
 
 func (x *SettingsResponse) Reset() {
 	*x = SettingsResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[51]
+	mi := &file_api_leasepb_lease_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3755,7 +3755,7 @@ func (x *SettingsResponse) String() string {
 func (*SettingsResponse) ProtoMessage() {}
 
 func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[51]
+	mi := &file_api_leasepb_lease_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3768,7 +3768,7 @@ func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsResponse.ProtoReflect.Descriptor instead.
 func (*SettingsResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{51}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SettingsResponse) GetSettings() map[string]uint64 {
@@ -3793,7 +3793,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[52]
+	mi := &file_api_leasepb_lease_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3805,7 +3805,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[52]
+	mi := &file_api_leasepb_lease_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3818,7 +3818,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{52}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{52}
 }
 
 type BackupResponse struct {
@@ -3831,7 +3831,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[53]
+	mi := &file_api_leasepb_lease_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3843,7 +3843,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[53]
+	mi := &file_api_leasepb_lease_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3856,7 +3856,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{53}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *BackupResponse) GetData() []byte {
@@ -3876,7 +3876,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[54]
+	mi := &file_api_leasepb_lease_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3888,7 +3888,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[54]
+	mi := &file_api_leasepb_lease_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3901,7 +3901,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{54}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RestoreRequest) GetStep() []byte {
@@ -3929,7 +3929,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[55]
+	mi := &file_api_leasepb_lease_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3941,7 +3941,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[55]
+	mi := &file_api_leasepb_lease_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3954,7 +3954,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{55}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RestoreResponse) GetLastKey() []byte {
@@ -4029,7 +4029,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_leasepb_lease_proto_msgTypes[56]
+	mi := &file_api_leasepb_lease_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4041,7 +4041,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[56]
+	mi := &file_api_leasepb_lease_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4054,7 +4054,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{56}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Member) GetId() string {
@@ -4146,7 +4146,7 @@ type RefusalsRequest struct {
 
 func (x *RefusalsRequest) Reset() {
 	*x = RefusalsRequest{}
-	mi := &file_leasepb_lease_proto_msgTypes[57]
+	mi := &file_api_leasepb_lease_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4158,7 +4158,7 @@ func (x *RefusalsRequest) String() string {
 func (*RefusalsRequest) ProtoMessage() {}
 
 func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[57]
+	mi := &file_api_leasepb_lease_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4171,7 +4171,7 @@ func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusalsRequest.ProtoReflect.Descriptor instead.
 func (*RefusalsRequest) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{57}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RefusalsRequest) GetPrefix() []byte {
@@ -4199,7 +4199,7 @@ type RefusalsResponse struct {
 
 func (x *RefusalsResponse) Reset() {
 	*x = RefusalsResponse{}
-	mi := &file_leasepb_lease_proto_msgTypes[58]
+	mi := &file_api_leasepb_lease_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4211,7 +4211,7 @@ func (x *RefusalsResponse) String() string {
 func (*RefusalsResponse) ProtoMessage() {}
 
 func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[58]
+	mi := &file_api_leasepb_lease_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4224,7 +4224,7 @@ func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusalsResponse.ProtoReflect.Descriptor instead.
 func (*RefusalsResponse) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{58}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RefusalsResponse) GetRefusals() []*RefusedCall {
@@ -4264,7 +4264,7 @@ type RefusedCall struct {
 
 func (x *RefusedCall) Reset() {
 	*x = RefusedCall{}
-	mi := &file_leasepb_lease_proto_msgTypes[59]
+	mi := &file_api_leasepb_lease_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4276,7 +4276,7 @@ func (x *RefusedCall) String() string {
 func (*RefusedCall) ProtoMessage() {}
 
 func (x *RefusedCall) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[59]
+	mi := &file_api_leasepb_lease_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4289,7 +4289,7 @@ func (x *RefusedCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedCall.ProtoReflect.Descriptor instead.
 func (*RefusedCall) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{59}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RefusedCall) GetOp() string {
@@ -4352,7 +4352,7 @@ type ListResponse_Lease struct {
 
 func (x *ListResponse_Lease) Reset() {
 	*x = ListResponse_Lease{}
-	mi := &file_leasepb_lease_proto_msgTypes[61]
+	mi := &file_api_leasepb_lease_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4364,7 +4364,7 @@ func (x *ListResponse_Lease) String() string {
 func (*ListResponse_Lease) ProtoMessage() {}
 
 func (x *ListResponse_Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_leasepb_lease_proto_msgTypes[61]
+	mi := &file_api_leasepb_lease_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4377,7 +4377,7 @@ func (x *ListResponse_Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse_Lease.ProtoReflect.Descriptor instead.
 func (*ListResponse_Lease) Descriptor() ([]byte, []int) {
-	return file_leasepb_lease_proto_rawDescGZIP(), []int{31, 0}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{31, 0}
 }
 
 func (x *ListResponse_Lease) GetRecord() *Record {
@@ -4394,11 +4394,11 @@ func (x *ListResponse_Lease) GetRemainingMs() int64 {
 	return 0
 }
 
-var File_leasepb_lease_proto protoreflect.FileDescriptor
+var File_api_leasepb_lease_proto protoreflect.FileDescriptor
 
-const file_leasepb_lease_proto_rawDesc = "" +
+const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\n" +
-	"\x13leasepb/lease.proto\x12\fleasenode.v1\"5\n" +
+	"\x17api/leasepb/lease.proto\x12\fleasenode.v1\"5\n" +
 	"\tCallBatch\x12(\n" +
 	"\x05calls\x18\x01 \x03(\v2\x12.leasenode.v1.CallR\x05calls\"\xea\x01\n" +
 	"\x04Call\x12\x0e\n" +
@@ -4760,20 +4760,20 @@ const file_leasepb_lease_proto_rawDesc = "" +
 	"\x06Stream\x12\x17.leasenode.v1.CallBatch\x1a\x18.leasenode.v1.ReplyBatch(\x010\x01B,Z*github.com/leasenode/leasenode/api/leasepbb\x06proto3"
 
 var (
-	file_leasepb_lease_proto_rawDescOnce sync.Once
-	file_leasepb_lease_proto_rawDescData []byte
+	file_api_leasepb_lease_proto_rawDescOnce sync.Once
+	file_api_leasepb_lease_proto_rawDescData []byte
 )
 
-func file_leasepb_lease_proto_rawDescGZIP() []byte {
-	file_leasepb_lease_proto_rawDescOnce.Do(func() {
-		file_leasepb_lease_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_leasepb_lease_proto_rawDesc), len(file_leasepb_lease_proto_rawDesc)))
+func file_api_leasepb_lease_proto_rawDescGZIP() []byte {
+	file_api_leasepb_lease_proto_rawDescOnce.Do(func() {
+		file_api_leasepb_lease_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_api_leasepb_lease_proto_rawDesc), len(file_api_leasepb_lease_proto_rawDesc)))
 	})
-	return file_leasepb_lease_proto_rawDescData
+	return file_api_leasepb_lease_proto_rawDescData
 }
 
-var file_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
-var file_leasepb_lease_proto_goTypes = []any{
+var file_api_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_api_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_api_leasepb_lease_proto_goTypes = []any{
 	(Method)(0),                   // 0: leasenode.v1.Method
 	(Consistency)(0),              // 1: leasenode.v1.Consistency
 	(MemberAction)(0),             // 2: leasenode.v1.MemberAction
@@ -4843,7 +4843,7 @@ var file_leasepb_lease_proto_goTypes = []any{
 	nil,                           // 66: leasenode.v1.ChangeSettingsRequest.SettingsEntry
 	nil,                           // 67: leasenode.v1.SettingsResponse.SettingsEntry
 }
-var file_leasepb_lease_proto_depIdxs = []int32{
+var file_api_leasepb_lease_proto_depIdxs = []int32{
 	4,  // 0: leasenode.v1.CallBatch.calls:type_name -> leasenode.v1.Call
 	0,  // 1: leasenode.v1.Call.method:type_name -> leasenode.v1.Method
 	6,  // 2: leasenode.v1.ReplyBatch.replies:type_name -> leasenode.v1.Reply
@@ -4953,12 +4953,12 @@ var file_leasepb_lease_proto_depIdxs = []int32{
 	0,  // [0:58] is the sub-list for field type_name
 }
 
-func init() { file_leasepb_lease_proto_init() }
-func file_leasepb_lease_proto_init() {
-	if File_leasepb_lease_proto != nil {
+func init() { file_api_leasepb_lease_proto_init() }
+func file_api_leasepb_lease_proto_init() {
+	if File_api_leasepb_lease_proto != nil {
 		return
 	}
-	file_leasepb_lease_proto_msgTypes[16].OneofWrappers = []any{
+	file_api_leasepb_lease_proto_msgTypes[16].OneofWrappers = []any{
 		(*MutationResult_Answer)(nil),
 		(*MutationResult_Failure)(nil),
 	}
@@ -4966,18 +4966,18 @@ func file_leasepb_lease_proto_init() {
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_leasepb_lease_proto_rawDesc), len(file_leasepb_lease_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_api_leasepb_lease_proto_rawDesc), len(file_api_leasepb_lease_proto_rawDesc)),
 			NumEnums:      3,
 			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   3,
 		},
-		GoTypes:           file_leasepb_lease_proto_goTypes,
-		DependencyIndexes: file_leasepb_lease_proto_depIdxs,
-		EnumInfos:         file_leasepb_lease_proto_enumTypes,
-		MessageInfos:      file_leasepb_lease_proto_msgTypes,
+		GoTypes:           file_api_leasepb_lease_proto_goTypes,
+		DependencyIndexes: file_api_leasepb_lease_proto_depIdxs,
+		EnumInfos:         file_api_leasepb_lease_proto_enumTypes,
+		MessageInfos:      file_api_leasepb_lease_proto_msgTypes,
 	}.Build()
-	File_leasepb_lease_proto = out.File
-	file_leasepb_lease_proto_goTypes = nil
-	file_leasepb_lease_proto_depIdxs = nil
+	File_api_leasepb_lease_proto = out.File
+	file_api_leasepb_lease_proto_goTypes = nil
+	file_api_leasepb_lease_proto_depIdxs = nil
 }

@@ -67,7 +67,7 @@
 // versions:
 // - protoc-gen-go-grpc v1.6.2
 // - protoc             (unknown)
-// source: leasepb/lease.proto
+// source: api/leasepb/lease.proto
 
 package leasepb
 
@@ -790,7 +790,7 @@ var LeaseService_ServiceDesc = grpc.ServiceDesc{
 			ServerStreams: true,
 		},
 	},
-	Metadata: "leasepb/lease.proto",
+	Metadata: "api/leasepb/lease.proto",
 }
 
 const (
@@ -1208,7 +1208,7 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 			ServerStreams: true,
 		},
 	},
-	Metadata: "leasepb/lease.proto",
+	Metadata: "api/leasepb/lease.proto",
 }
 
 const (
@@ -1322,5 +1322,5 @@ var CallStreamService_ServiceDesc = grpc.ServiceDesc{
 			ClientStreams: true,
 		},
 	},
-	Metadata: "leasepb/lease.proto",
+	Metadata: "api/leasepb/lease.proto",
 }

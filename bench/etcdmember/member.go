@@ -15,7 +15,7 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 	"go.etcd.io/etcd/server/v3/embed"
 
-	"github.com/leasenode/leasenode/internal/tlsfiles"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
 // Command is the first argument of a process that is to be a member.

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/etcdmember"
-	"github.com/leasenode/leasenode/bench/peer"
-	"github.com/leasenode/leasenode/bench/proc"
-	"github.com/leasenode/leasenode/internal/bubble"
-	"github.com/leasenode/leasenode/internal/proctest"
+	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
 var programs proctest.Programs

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/peer"
-	"github.com/leasenode/leasenode/bench/proc"
+	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/proc"
 )
 
 const (

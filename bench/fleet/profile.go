@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/peer"
+	"github.com/leasenode/leasenode/bench/internal/peer"
 )
 
 // profile saves CPU profiles of the first half of the window, before any node is killed, and then

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/peer"
+	"github.com/leasenode/leasenode/bench/internal/peer"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/proc"
-	"github.com/leasenode/leasenode/bench/report"
+	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
 const legend = `

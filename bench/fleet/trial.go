@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/peer"
+	"github.com/leasenode/leasenode/bench/internal/peer"
 )
 
 // result is the outcome of a trial.

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/leasenode/leasenode/bench/peer"
+	"github.com/leasenode/leasenode/bench/internal/peer"
 )
 
 // disk delays fsync and fdatasync through seccomp_unotify(2). Unlike ptrace, this does not stop

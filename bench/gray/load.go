@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/measure"
+	"github.com/leasenode/leasenode/bench/internal/measure"
 )
 
 // never is the time until something that did not happen, such as the success of a failed write.

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/leasenode/leasenode/internal/proccluster"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
 )
 
 // trialCommand is the first argument of the child process that runs a trial. The second is the

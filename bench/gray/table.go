@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/measure"
-	"github.com/leasenode/leasenode/bench/proc"
+	"github.com/leasenode/leasenode/bench/internal/measure"
+	"github.com/leasenode/leasenode/bench/internal/proc"
 )
 
 // row has the trials of one system under one fault.

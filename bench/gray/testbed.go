@@ -9,10 +9,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/leasenode/leasenode/bench/peer"
-	"github.com/leasenode/leasenode/internal/proccluster"
-	"github.com/leasenode/leasenode/jepsen-like/faults"
-	"github.com/leasenode/leasenode/jepsen-like/proxy"
+	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/internal/chaos/proxy"
 )
 
 const (

@@ -11,9 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/client"
-	"github.com/leasenode/leasenode/bench/peer"
-	"github.com/leasenode/leasenode/internal/proccluster"
+	"github.com/leasenode/leasenode/bench/internal/client"
+	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
 )
 
 const (

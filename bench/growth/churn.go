@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/peer"
+	"github.com/leasenode/leasenode/bench/internal/peer"
 	"github.com/leasenode/leasenode/holder/client"
 )
 

@@ -1,6 +1,6 @@
 package main
 
-import "github.com/leasenode/leasenode/bench/measure"
+import "github.com/leasenode/leasenode/bench/internal/measure"
 
 // bound says how much more a column may have at the end of a run than at the beginning.
 type bound struct {

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/proctest"
+	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
 // programs are the binaries of leasenode that the tests run.

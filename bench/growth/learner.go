@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/measure"
-	"github.com/leasenode/leasenode/bench/peer"
+	"github.com/leasenode/leasenode/bench/internal/measure"
+	"github.com/leasenode/leasenode/bench/internal/peer"
 	"github.com/leasenode/leasenode/lease"
 )
 

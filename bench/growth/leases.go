@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/measure"
-	"github.com/leasenode/leasenode/bench/peer"
+	"github.com/leasenode/leasenode/bench/internal/measure"
+	"github.com/leasenode/leasenode/bench/internal/peer"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
 )

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/leasenode/leasenode/bench/peer"
-	"github.com/leasenode/leasenode/raftnet/storage"
+	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
 // footprint is what one node takes up. Sizes are MiB, those of folders what they occupy on

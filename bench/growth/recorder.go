@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/measure"
+	"github.com/leasenode/leasenode/bench/internal/measure"
 )
 
 // kind is a kind of operation.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/raftnet/storage"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"

@@ -11,9 +11,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/backup"
-	"github.com/leasenode/leasenode/internal/inspect"
-	"github.com/leasenode/leasenode/internal/quote"
+	"github.com/leasenode/leasenode/internal/app/backup"
+	"github.com/leasenode/leasenode/internal/app/inspect"
+	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/lease"
 )
 

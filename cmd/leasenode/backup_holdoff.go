@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/backup"
+	"github.com/leasenode/leasenode/internal/app/backup"
 )
 
 func (a *app) backupEndHoldOffCommand() *cobra.Command {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/certs"
+	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/certs"
+	"github.com/leasenode/leasenode/internal/base/certs"
 )
 
 func filesIn(t *testing.T, dir string) map[string]string {

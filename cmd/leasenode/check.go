@@ -14,9 +14,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/inspect"
-	"github.com/leasenode/leasenode/internal/node"
-	"github.com/leasenode/leasenode/internal/quote"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
+	"github.com/leasenode/leasenode/internal/app/inspect"
+	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/internal/base/quote"
 )
 
 func (a *app) checkCommand() *cobra.Command {
@@ -52,7 +53,7 @@ directory, cannot be read, or needs a newer leasenode; 2 usage.`,
 }
 
 func (a *app) check(ctx context.Context, args []string) error {
-	result, err := inspect.Dirs(ctx, args)
+	result, err := inspectPaths(ctx, args)
 	if errors.Is(err, fs.ErrPermission) {
 		return fmt.Errorf("%w: run this as the user that runs the node", err)
 	}
@@ -218,4 +219,21 @@ func comparisonRows(c *inspect.Comparison) [][]string {
 		rows = append(rows, []string{"", n.ID, "not compared: " + n.Why})
 	}
 	return rows
+}
+
+// inspectPaths expands the directory of a dev cluster to all its nodes, so that a missing one is
+// reported.
+func inspectPaths(ctx context.Context, paths []string) (inspect.Result, error) {
+	var dirs []string
+	for _, path := range paths {
+		nodes, err := devcluster.NodeDirs(path)
+		if err != nil {
+			return inspect.Result{}, err
+		}
+		if nodes == nil {
+			nodes = []string{path}
+		}
+		dirs = append(dirs, nodes...)
+	}
+	return inspect.Dirs(ctx, dirs)
 }

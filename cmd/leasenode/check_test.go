@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/inspect"
-	"github.com/leasenode/leasenode/internal/node"
-	"github.com/leasenode/leasenode/raftnet/storage"
+	"github.com/leasenode/leasenode/internal/app/inspect"
+	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
 func TestCheckOfWhatIsNoNode(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -85,7 +85,7 @@ func TestConformance(t *testing.T) {
 // epochs do not begin at 1.
 func TestConformanceOfACluster(t *testing.T) {
 	if testing.Short() {
-		t.Skip("TestConformance of internal/node runs the checks on real nodes, too")
+		t.Skip("TestConformance of internal/app/node runs the checks on real nodes, too")
 	}
 	t.Parallel()
 	d := startStopped(t, 3)

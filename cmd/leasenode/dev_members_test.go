@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/devcluster"
-	"github.com/leasenode/leasenode/internal/polltest"
-	"github.com/leasenode/leasenode/internal/portblock/porttest"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
 // TestDevMembers changes the members of a dev cluster, all of whose connections are secured:

@@ -13,13 +13,13 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/devcluster"
-	"github.com/leasenode/leasenode/internal/parentpipe"
-	"github.com/leasenode/leasenode/internal/polltest"
-	"github.com/leasenode/leasenode/internal/portblock"
-	"github.com/leasenode/leasenode/internal/portblock/porttest"
-	"github.com/leasenode/leasenode/internal/proccluster"
-	"github.com/leasenode/leasenode/internal/quote"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
+	"github.com/leasenode/leasenode/internal/base/parentpipe"
+	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/porttest"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -14,7 +14,7 @@ import (
 	"go.opentelemetry.io/otel"
 	"google.golang.org/grpc/grpclog"
 
-	"github.com/leasenode/leasenode/internal/logqueue"
+	"github.com/leasenode/leasenode/internal/base/logqueue"
 )
 
 // queueDiagnostics makes a long-running command independent of the reader of standard error, which

@@ -97,9 +97,9 @@ func defaultText(f *pflag.Flag) string {
 func TestExitCodesAreThoseOfTheDocuments(t *testing.T) {
 	constant := regexp.MustCompile(`(?m)^\s+[eE]xit[A-Z]\w*\s*= (\d+)`)
 	for source, page := range map[string]string{
-		"errors.go":                         "operations.md",
-		"../../internal/node/exit.go":       "operations.md",
-		"../../internal/lockrun/command.go": "lock.md",
+		"errors.go":                       "operations.md",
+		"../../internal/app/node/exit.go": "operations.md",
+		"internal/lockrun/command.go":     "lock.md",
 	} {
 		found := constant.FindAllStringSubmatch(readText(t, source), -1)
 		if len(found) == 0 {
@@ -125,7 +125,7 @@ func TestFieldsAreThoseOfTheDocuments(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	sources = append(sources, "../../internal/inspect/result.go")
+	sources = append(sources, "../../internal/app/inspect/result.go")
 	seen := 0
 	for _, source := range sources {
 		if strings.HasSuffix(source, "_test.go") {

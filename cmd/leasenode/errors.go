@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/devcluster"
-	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/tenant"
 )

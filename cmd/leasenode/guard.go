@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
 )
 
 func (a *app) guardCommand() *cobra.Command {

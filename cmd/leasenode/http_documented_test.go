@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/devcluster"
-	"github.com/leasenode/leasenode/internal/portblock"
-	"github.com/leasenode/leasenode/internal/portblock/porttest"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
+	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
 // changing matches what differs between two runs of the examples: clocks, ids, and who leads.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/lockrun"
 	"github.com/leasenode/leasenode/lease"
 )
 

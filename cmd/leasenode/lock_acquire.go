@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/lockrun"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/polltest"
-	"github.com/leasenode/leasenode/internal/quote"
+	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // TestLockRunsAJobOncePerRound starts a short job on three hosts. The test clock ends each round.

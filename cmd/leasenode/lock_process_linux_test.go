@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/lockrun"
-	"github.com/leasenode/leasenode/internal/polltest"
-	"github.com/leasenode/leasenode/internal/quote"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // TestLock runs real commands under lock on a real cluster, whose nodes are killed in

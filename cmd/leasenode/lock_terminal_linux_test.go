@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // runShell runs a script with arguments and returns its output.

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/bubble"
-	"github.com/leasenode/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )

@@ -18,10 +18,10 @@
 // reach the cluster through the interface in connect.go, which tests replace, and print
 // through output.go and errors.go. What is more than a command is in a package of its own:
 //
-//	internal/node        a node, for serve
-//	internal/devcluster  the nodes of dev
-//	internal/lockrun     the process that lock runs
-//	internal/inspect     the checks of check
+//	internal/app/node        a node, for serve
+//	cmd/leasenode/internal/devcluster  the nodes of dev
+//	cmd/leasenode/internal/lockrun     the process that lock runs
+//	internal/app/inspect     the checks of check
 package main
 
 import (
@@ -31,7 +31,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/lockrun"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/lockrun"
 )
 
 func main() {

@@ -8,7 +8,7 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/leasenode/leasenode/internal/node"
+	"github.com/leasenode/leasenode/internal/app/node"
 )
 
 // memoryLimit returns the memory limit of this process's cgroup, as read returns it, in

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasenode/leasenode/raftnet/peer"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 
 	"golang.org/x/sys/unix"
 )

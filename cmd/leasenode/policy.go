@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/api/access"
+	"github.com/leasenode/leasenode/internal/server/access"
 )
 
 // exitDenied tells a valid policy that denies a request from an invalid policy.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/logqueue"
-	"github.com/leasenode/leasenode/internal/tlsfiles"
+	"github.com/leasenode/leasenode/internal/base/logqueue"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
 // process is what a run of the program gets from its environment.

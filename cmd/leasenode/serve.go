@@ -16,9 +16,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/node"
-	"github.com/leasenode/leasenode/internal/parentpipe"
-	"github.com/leasenode/leasenode/raftnet/storage"
+	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/internal/base/parentpipe"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
 // pidFile is the file in the data directory with the process id, while the node serves.

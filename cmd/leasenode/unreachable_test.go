@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasenode/leasenode/api/wire"
-	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )

@@ -13,9 +13,9 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/leasenode/leasenode/internal/proccluster"
-	"github.com/leasenode/leasenode/internal/proccluster/clustertest"
-	"github.com/leasenode/leasenode/internal/proctest"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/test/clustertest"
+	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
 // programs are those that the tests run.

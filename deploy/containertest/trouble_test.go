@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/polltest"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 const dataDir = "/var/lib/leasenode"

@@ -151,7 +151,7 @@ inline commit() {
   fi
 }
 
-/* Backup and restore (internal/backup/restore.go, fsm/restore_apply.go). */
+/* Backup and restore (internal/app/backup/restore.go, fsm/restore_apply.go). */
 typedef Saved { bool exists; byte owner, epoch, forgotten, top };
 Saved saved;
 

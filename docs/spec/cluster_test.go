@@ -13,8 +13,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/fsm/query"
-	"github.com/leasenode/leasenode/internal/backup"
+	"github.com/leasenode/leasenode/internal/app/backup"
+	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // The constants of lease.pml. A tick is long enough to exceed the minimums of the hold-off and of

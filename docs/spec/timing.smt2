@@ -83,12 +83,12 @@
     (= (grant j) (ite (does i acquire) current (ite (does i regrant) replaced
       (ite (and (does i restore) (= (grant i) current)) restored (grant i)))))
     (= (longest j) (ite (or (does i acquire) (does i renew)) (greater (longest i) (ttl i)) (longest i)))
-    (ite (does i restore) ; internal/backup/restore.go
+    (ite (does i restore) ; internal/app/backup/restore.go
       (>= (until j) (+ (now j) (ite (on hold-off) (longest i) 0.0)))
       (= (until j) (ite (does i acquire) end
         (ite (does i renew) (ite (on never-shorten) (greater (until i) end) end)
         (ite (does i release) (now j) (until i))))))
-    (ite answers ; api/wire/answer.go rounds to milliseconds
+    (ite answers ; internal/rpc/wire/answer.go rounds to milliseconds
       (<= 0.0 (remaining j) (ite (and (does i retry) (on retry-remaining))
         (lesser (ttl i) (+ (- (until i) (now j)) (ite (on round-down) 0.0 0.5))) (ttl i)))
       (= (remaining j) (remaining i)))

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/examples/tenants/service"
-	"github.com/leasenode/leasenode/internal/portblock"
-	"github.com/leasenode/leasenode/internal/proctest"
+	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
 // asCommand has the test binary be the command.

@@ -9,9 +9,9 @@ import (
 	"net"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/internal/retry"
-	"github.com/leasenode/leasenode/internal/logqueue"
+	"github.com/leasenode/leasenode/internal/base/logqueue"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
 // membersInterval is how often a client that is in use asks for the members.

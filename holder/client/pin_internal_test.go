@@ -3,7 +3,7 @@ package client
 import (
 	"testing"
 
-	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
 

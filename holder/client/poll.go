@@ -7,8 +7,8 @@ import (
 	"google.golang.org/grpc/connectivity"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/api/wire"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
 // After its time in the queue, a poll stays open for a TTL within these bounds. A later grant would

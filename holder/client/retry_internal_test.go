@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/api/wire"
-	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/leasenode/leasenode/api/callstream"
-	"github.com/leasenode/leasenode/api/wire"
+	"github.com/leasenode/leasenode/internal/rpc/callstream"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
 // redialInterval limits the rate of extra connections, over all addresses of a client.

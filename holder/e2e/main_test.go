@@ -9,7 +9,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/leasenode/leasenode/internal/proctest"
+	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
 // programs are those that the tests run.

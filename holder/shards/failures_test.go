@@ -9,7 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/shards"
-	"github.com/leasenode/leasenode/internal/logqueue/logtest"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 

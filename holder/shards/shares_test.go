@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/shards"
-	"github.com/leasenode/leasenode/internal/testsize"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 func TestReplicasDivideTheKeysEvenly(t *testing.T) {

@@ -16,11 +16,11 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/leasenode/leasenode/internal/node"
-	"github.com/leasenode/leasenode/jepsen-like/chaosnode/control"
-	"github.com/leasenode/leasenode/jepsen-like/chaosnode/faulty"
+	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/jepsen-like/internal/control"
+	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 	"github.com/leasenode/leasenode/raftnet"
-	"github.com/leasenode/leasenode/raftnet/storage"
 )
 
 const exitUsage = 2

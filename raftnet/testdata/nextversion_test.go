@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
-	"github.com/leasenode/leasenode/raftnet/peer"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
 // upgrading is a directory in which n2 holds back the next version until upgraded is set, and a

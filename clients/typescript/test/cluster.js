@@ -54,7 +54,7 @@ export class Cluster {
     return cluster;
   }
 
-  /** Takes a block of ports as the Go package internal/portblock does: whoever has one listens at its first. */
+  /** Takes a block of ports as the Go package internal/base/portblock does: whoever has one listens at its first. */
   async #claimPorts() {
     for (;;) {
       const port = 10_000 + 150 * Math.floor(Math.random() * 150);

@@ -24,7 +24,7 @@ import (
 	batch "k8s.io/api/batch/v1"
 	core "k8s.io/api/core/v1"
 
-	"github.com/leasenode/leasenode/internal/portblock/porttest"
+	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
 func TestWithAPIServer(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/proctest"
+	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
 // programs are those that the tests run.

@@ -10,7 +10,7 @@ import (
 	core "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 
-	"github.com/leasenode/leasenode/internal/portblock/porttest"
+	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
 // TestPodsFoundACluster runs the pods of the chart as processes, with their arguments, their

@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/node"
-	"github.com/leasenode/leasenode/internal/portblock/porttest"
+	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
 const (

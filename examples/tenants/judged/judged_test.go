@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasenode/leasenode/internal/proctest"
+	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
 func TestMain(m *testing.M) {

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/logqueue"
+	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -18,7 +18,7 @@ import (
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/holder/statestore/bucket"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
-	"github.com/leasenode/leasenode/internal/portblock/porttest"
+	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
 // patience is how long a server may take to start, on a busy machine.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/statestore"
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
-	"github.com/leasenode/leasenode/internal/bubble"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // override is a store of which some methods are others.

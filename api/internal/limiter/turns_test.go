@@ -1,0 +1,123 @@
+package limiter_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"github.com/leasenode/leasenode/api/internal/limiter"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	work    = 4
+	waiting = 3
+)
+
+func newTurns() *limiter.Turns {
+	return limiter.New(limiter.Limits{Work: work, Waiting: waiting})
+}
+
+// take fails the test if the client has to wait.
+func take(t *testing.T, all *limiter.Turns, client string, weight int) (done func()) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	done, err := all.Take(ctx, client, weight)
+	if err != nil {
+		t.Fatalf("%s has to wait: %v", client, err)
+	}
+	return done
+}
+
+func TestAClientWaitsForItselfOnly(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		all := newTurns()
+		var busy []func()
+		for range work {
+			busy = append(busy, take(t, all, "flood", 1))
+		}
+		served := make(chan int, waiting)
+		for i := range waiting {
+			go func() {
+				done, err := all.Take(t.Context(), "flood", 1)
+				if err != nil {
+					t.Error(err)
+				}
+				served <- i
+				defer done()
+			}()
+			synctest.Wait()
+		}
+		if n := all.Waiting("flood"); n != waiting || len(served) > 0 {
+			t.Errorf("%d wait, and %d are served", n, len(served))
+		}
+		if _, err := all.Take(t.Context(), "flood", 1); lease.CodeOf(err) != lease.CodeExhausted {
+			t.Errorf("more may wait: %v", err)
+		}
+		take(t, all, "other", work)()
+		busy[0]()
+		synctest.Wait()
+		if order := []int{<-served, <-served, <-served}; !slices.IsSorted(order) {
+			t.Errorf("served in the order %v", order)
+		}
+	})
+}
+
+// TestHeavyWorkIsServed holds that neither work that is larger than the limit, nor what is behind
+// it, waits for ever.
+func TestHeavyWorkIsServed(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		all := newTurns()
+		small := take(t, all, "c", 1)
+		var served []string
+		for _, w := range []struct {
+			name   string
+			weight int
+		}{{"large", 9 * work}, {"small", 1}} {
+			go func() {
+				done, err := all.Take(t.Context(), "c", w.weight)
+				if err != nil {
+					t.Error(err)
+				}
+				served = append(served, w.name)
+				done()
+			}()
+			synctest.Wait()
+		}
+		if len(served) > 0 {
+			t.Errorf("%v overtakes", served)
+		}
+		small()
+		synctest.Wait()
+		if fmt.Sprint(served) != "[large small]" {
+			t.Errorf("served: %v", served)
+		}
+	})
+}
+
+// TestATurnThatIsGivenUpIsForOthers holds that who waits no longer does not take up anything.
+func TestATurnThatIsGivenUpIsForOthers(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		all := newTurns()
+		busy := take(t, all, "c", work)
+		gone := errors.New("gone")
+		ctx, cancel := context.WithCancelCause(t.Context())
+		ended := make(chan error, 1)
+		go func() {
+			_, err := all.Take(ctx, "c", 1)
+			ended <- err
+		}()
+		synctest.Wait()
+		cancel(gone)
+		if err := <-ended; !errors.Is(err, gone) || !errors.Is(err, lease.ErrUnavailable) {
+			t.Errorf("it ends with %v", err)
+		}
+		busy()
+		take(t, all, "c", work)()
+	})
+}

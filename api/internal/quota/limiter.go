@@ -1,0 +1,139 @@
+// Package quota enforces the quotas that each node counts by itself: the request rate and the
+// watches of an identity. The leader's wait queues enforce the waiter quota, and the state machine
+// enforces those of prefixes. See docs/quotas.md.
+package quota
+
+import (
+	"maps"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/leasenode/leasenode/internal/server/access"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	// retryDelay is the retry delay for a watch, and the longest for a request.
+	retryDelay = time.Second
+	// pollInterval and pollBurst limit the free polls of one waiter. At the shortest TTL, a client
+	// polls every 18 ms.
+	pollInterval = 10 * time.Millisecond
+	pollBurst    = 4
+	// sweepInterval is how often the buckets of idle identities are dropped.
+	sweepInterval = time.Minute
+)
+
+// Limiter tracks the usage of identities. It is safe for concurrent use. Its methods do not block,
+// and fail only with a [*lease.ExhaustedError].
+type Limiter struct {
+	quotaOf func(identity string) access.IdentityQuota
+	*metrics
+
+	mu      sync.Mutex
+	buckets map[string]*rate.Limiter
+	swept   time.Time
+	watches map[string]int
+	waiters map[Waiter]*openPolls
+}
+
+// Waiter identifies the polls of one waiting acquire.
+type Waiter struct{ Identity, Key, Owner, RequestID string }
+
+type openPolls struct {
+	count int
+	free  *rate.Limiter
+}
+
+// NewLimiter returns a limiter that calls quotaOf for each request, so changes apply at once.
+func NewLimiter(quotaOf func(identity string) access.IdentityQuota) *Limiter {
+	l := &Limiter{quotaOf: quotaOf, buckets: map[string]*rate.Limiter{}, watches: map[string]int{}, waiters: map[Waiter]*openPolls{}}
+	l.metrics = newMetrics(func() map[string]int {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return maps.Clone(l.watches)
+	})
+	return l
+}
+
+// Request admits one request.
+func (l *Limiter) Request(identity string) error {
+	q := l.quotaOf(identity)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.chargeLocked(identity, q)
+}
+
+// Poll admits one poll. The caller must call done when it ends. A poll that overlaps another of
+// the same waiter is free: rejecting it would cost the waiter its position.
+func (l *Limiter) Poll(w Waiter) (done func(), err error) {
+	q := l.quotaOf(w.Identity)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	open := l.waiters[w]
+	if open == nil || !open.free.Allow() {
+		if err := l.chargeLocked(w.Identity, q); err != nil {
+			return nil, err
+		}
+	}
+	if open == nil {
+		open = &openPolls{free: rate.NewLimiter(rate.Every(pollInterval), pollBurst)}
+		l.waiters[w] = open
+	}
+	open.count++
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if open.count--; open.count == 0 {
+			delete(l.waiters, w)
+		}
+	}, nil
+}
+
+// Watch admits one watch, which also counts as a request. The caller must call done when it ends.
+func (l *Limiter) Watch(identity string) (done func(), err error) {
+	q := l.quotaOf(identity)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if q.Watches > 0 && l.watches[identity] >= q.Watches {
+		return nil, &lease.ExhaustedError{Quota: lease.QuotaWatches, Resource: "watches of this identity on this node", Limit: uint64(q.Watches), RetryAfter: retryDelay}
+	}
+	if err := l.chargeLocked(identity, q); err != nil {
+		return nil, err
+	}
+	l.watches[identity]++
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if l.watches[identity]--; l.watches[identity] == 0 {
+			delete(l.watches, identity)
+		}
+	}, nil
+}
+
+func (l *Limiter) chargeLocked(identity string, q access.IdentityQuota) error {
+	if q.RequestsPerSecond == 0 || l.bucketLocked(identity, q).Allow() {
+		l.admitted(identity)
+		return nil
+	}
+	// Not the time until the next token: all rejected callers would return to compete for it.
+	refill := retryDelay * time.Duration(min(q.Burst, q.RequestsPerSecond)) / time.Duration(q.RequestsPerSecond)
+	return &lease.ExhaustedError{
+		Quota: lease.QuotaRate, Resource: "requests per second of this identity on this node",
+		Limit: uint64(q.RequestsPerSecond), RetryAfter: max(refill, time.Millisecond),
+	}
+}
+
+func (l *Limiter) bucketLocked(identity string, q access.IdentityQuota) *rate.Limiter {
+	if time.Since(l.swept) >= sweepInterval {
+		l.swept = time.Now()
+		maps.DeleteFunc(l.buckets, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
+	}
+	b := l.buckets[identity]
+	if limit := rate.Limit(q.RequestsPerSecond); b == nil || b.Limit() != limit || b.Burst() != q.Burst {
+		b = rate.NewLimiter(limit, q.Burst)
+		l.buckets[identity] = b
+	}
+	return b
+}

@@ -1,0 +1,96 @@
+package quota_test
+
+import (
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/api/internal/quota"
+	"github.com/leasenode/leasenode/internal/server/access"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func limiter(q *access.IdentityQuota) *quota.Limiter {
+	return quota.NewLimiter(func(string) access.IdentityQuota { return *q })
+}
+
+// drain returns how many requests are admitted at once, and the first rejection.
+func drain(request func() error) (n int, err error) {
+	for ; n < 1000; n++ {
+		if err = request(); err != nil {
+			break
+		}
+	}
+	return n, err
+}
+
+func TestRate(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		q := access.IdentityQuota{RequestsPerSecond: 10}
+		l := limiter(&q)
+		for _, q.Burst = range []int{5, 5, 20} {
+			n, err := drain(func() error { return l.Request("a") })
+			if n != q.Burst || l.Request("b") != nil {
+				t.Fatalf("admitted %d requests of %d, or none of another identity", n, q.Burst)
+			}
+			time.Sleep(lease.RetryAfter(err))
+		}
+	})
+}
+
+func TestOverlappingPollsAreFreeUnlessTheyFlood(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		l, previous := limiter(&access.IdentityQuota{RequestsPerSecond: 1, Burst: 1}), func() {}
+		poll := func() error {
+			done, err := l.Poll(quota.Waiter{Identity: "a"})
+			if err == nil {
+				previous()
+				previous = done
+			}
+			return err
+		}
+		for range 20 {
+			if err := poll(); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(lease.MaxPollFor(lease.MinTTL) * 3 / 4)
+		}
+		if n, _ := drain(poll); n > 4 {
+			t.Errorf("admitted %d polls at once", n)
+		}
+		previous()
+		time.Sleep(100 * time.Millisecond)
+		if poll() == nil {
+			t.Error("a poll is free after the waiter has left")
+		}
+	})
+}
+
+func TestWatchesAreLimitedAndMetricsBounded(t *testing.T) {
+	l, registry := limiter(&access.IdentityQuota{Watches: 1}), prometheus.NewRegistry()
+	if err := l.Register(registry); err != nil {
+		t.Fatal(err)
+	}
+	for i := range 500 {
+		identity := strconv.Itoa(i)
+		done, _ := l.Watch(identity)
+		_, second := l.Watch(identity)
+		l.Observe(identity, second)
+		done()
+		if _, third := l.Watch(identity); lease.RetryAfter(second) == 0 || third != nil {
+			t.Fatalf("over quota: %v; after the first has ended: %v", second, third)
+		}
+	}
+	families, err := registry.Gather()
+	if len(families) != 3 {
+		t.Fatal(len(families), err)
+	}
+	for _, f := range families {
+		if n := len(f.GetMetric()); n > 201 {
+			t.Errorf("%s has %d series", f.GetName(), n)
+		}
+	}
+}

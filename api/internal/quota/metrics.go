@@ -1,0 +1,71 @@
+package quota
+
+import (
+	"errors"
+	"sync"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/internal/base/topgauge"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// maxLabels limits the identities that a counter names. Later ones share otherLabel.
+const (
+	maxLabels  = 200
+	otherLabel = "@other"
+)
+
+type metrics struct {
+	requests, rejections *prometheus.CounterVec
+	openWatches          prometheus.Collector
+	// The sets are separate, so that identities within their quotas do not hide those over them.
+	requesters, rejected labelSet
+}
+
+func newMetrics(watches func() map[string]int) *metrics {
+	return &metrics{
+		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "leasenode_quota_requests_total", Help: "Admitted requests to this node that count against a rate quota, by identity.",
+		}, []string{"identity"}),
+		rejections: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "leasenode_quota_rejections_total", Help: "Requests to this node that exceeded a quota, by identity and quota.",
+		}, []string{"identity", "quota"}),
+		openWatches: topgauge.New(prometheus.GaugeOpts{Name: "leasenode_quota_watches", Help: "Watches on this node, for the identities with the most."}, "identity", watches),
+	}
+}
+
+// Register registers the metrics.
+func (m *metrics) Register(r prometheus.Registerer) error {
+	return errors.Join(r.Register(m.requests), r.Register(m.rejections), r.Register(m.openWatches))
+}
+
+// Observe counts err if it is a rejection by any quota, including those that the leader enforces.
+func (m *metrics) Observe(identity string, err error) {
+	if e, ok := errors.AsType[*lease.ExhaustedError](err); ok && e.Quota != "" {
+		m.rejections.WithLabelValues(m.rejected.label(identity), string(e.Quota)).Inc()
+	}
+}
+
+func (m *metrics) admitted(identity string) {
+	m.requests.WithLabelValues(m.requesters.label(identity)).Inc()
+}
+
+// labelSet has the identities that have a label of their own.
+type labelSet struct {
+	mu   sync.Mutex
+	seen map[string]bool
+}
+
+func (s *labelSet) label(identity string) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.seen[identity] && len(s.seen) >= maxLabels {
+		return otherLabel
+	}
+	if s.seen == nil {
+		s.seen = map[string]bool{}
+	}
+	s.seen[identity] = true
+	return identity
+}

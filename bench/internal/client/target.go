@@ -1,0 +1,49 @@
+package client
+
+import (
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+)
+
+// Target is how a client reaches a system.
+type Target struct {
+	// Addrs are those of members: host:port.
+	Addrs []string
+	// TLS is the certificate of the client; empty for a system without TLS.
+	TLS tlsfiles.Files
+	// EtcdKeepalive makes clients of etcd detect dead connections, as those of leasenode do by
+	// default.
+	EtcdKeepalive bool
+}
+
+// Only returns the target that is the member at addr alone.
+func (t Target) Only(addr string) Target {
+	t.Addrs = []string{addr}
+	return t
+}
+
+// Etcd returns a client of etcd, which the caller has to close.
+func (t Target) Etcd() (*clientv3.Client, error) {
+	config := clientv3.Config{Endpoints: t.Addrs, Logger: zap.NewNop()}
+	if t.EtcdKeepalive {
+		config.DialKeepAliveTime, config.DialKeepAliveTimeout = 10*time.Second, 3*time.Second
+	}
+	if t.TLS.Set() {
+		source, err := tlsfiles.Open(t.TLS, nil)
+		if err != nil {
+			return nil, err
+		}
+		config.TLS = source.Client()
+	}
+	return clientv3.New(config)
+}
+
+// Leasenode returns a client of leasenode, which the caller has to close.
+func (t Target) Leasenode(options ...client.Option) (*client.Client, error) {
+	return client.Dial(t.Addrs, append(options, client.WithTLS(client.TLSFiles(t.TLS)))...)
+}

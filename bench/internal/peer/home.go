@@ -1,0 +1,109 @@
+package peer
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+)
+
+// Home is where clusters are made.
+type Home struct {
+	// Dir is a folder on the storage that is measured.
+	Dir string
+	// Hosts has one host for each member of etcd or leasenode. If it is nil, the members run on
+	// the loopback interface.
+	Hosts []Host
+	tls   tlsfiles.Files
+}
+
+// Host is the environment of one member, such as a network namespace.
+type Host struct {
+	// ClientAddr and PeerAddr are advertised. They lead to ClientListen and PeerListen.
+	ClientAddr, PeerAddr     string
+	ClientListen, PeerListen string
+	// Start starts a process on the host.
+	Start func(proccluster.Command) (*proccluster.Process, error)
+}
+
+// WithTLS returns a home inside h whose clusters of etcd and leasenode use mutual TLS, with clients
+// and between members. One certificate names all members, and serves the clients, too.
+func (h Home) WithTLS() (Home, error) {
+	dir, err := filepath.Abs(filepath.Join(h.Dir, "tls"))
+	if err != nil {
+		return Home{}, err
+	}
+	request := certs.Request{Name: "bench", Hosts: []string{"127.0.0.1"}}
+	for i := range members {
+		request.Hosts = append(request.Hosts, proccluster.NodeID(i))
+	}
+	if err := errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, request, time.Now())); err != nil {
+		return Home{}, fmt.Errorf("make certificates: %w", err)
+	}
+	cert, key := certs.Paths(dir, request.Name)
+	return Home{Dir: dir, tls: tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)}}, nil
+}
+
+// member is the place of one member.
+type member struct {
+	name string
+	dir  string
+	// client, peer and election are addresses. What needs no election has its metrics
+	// there, or nothing.
+	client, peer, election string
+	// clientListen and peerListen differ from client and peer behind a proxy.
+	clientListen, peerListen string
+}
+
+// newCluster returns a cluster that has not started, with a place for each of its members.
+// If it cannot be started, it has to be closed.
+func (h Home) newCluster(system string) (*Cluster, []member, error) {
+	ports, err := portblock.Claim()
+	if err != nil {
+		return nil, nil, fmt.Errorf("make a cluster of %s: %w", system, err)
+	}
+	c := &Cluster{name: system, ports: ports, tls: h.tls, hosts: h.Hosts}
+	places, err := h.members(system, ports)
+	if err != nil {
+		return nil, nil, errors.Join(fmt.Errorf("make a cluster of %s: %w", system, err), c.Close())
+	}
+	return c, places, nil
+}
+
+func (h Home) members(system string, ports *portblock.Block) ([]member, error) {
+	var places []member
+	for i := range members {
+		addrs, err := ports.Addrs(3)
+		if err != nil {
+			return nil, err
+		}
+		name := proccluster.NodeID(i)
+		dir, err := filepath.Abs(filepath.Join(h.Dir, system, name))
+		if err == nil {
+			err = os.MkdirAll(dir, 0o755)
+		}
+		if err != nil {
+			return nil, err
+		}
+		host := Host{ClientAddr: addrs[0], ClientListen: addrs[0], PeerAddr: addrs[1], PeerListen: addrs[1]}
+		if h.Hosts != nil {
+			host = h.Hosts[i]
+		}
+		places = append(places, member{
+			name: name, dir: dir, client: host.ClientAddr, peer: host.PeerAddr, election: addrs[2],
+			clientListen: host.ClientListen, peerListen: host.PeerListen,
+		})
+	}
+	return places, nil
+}
+
+// command returns the command of a member, which works in its folder.
+func (m member) command(name, path string, args ...string) proccluster.Command {
+	return proccluster.Command{Name: name + " " + m.name, Path: path, Args: args, Dir: m.dir, Log: filepath.Join(m.dir, "log")}
+}

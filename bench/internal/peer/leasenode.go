@@ -1,0 +1,125 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// maxKeys is enough for everything a run can acquire.
+const maxKeys = "10000000"
+
+// Leasenode is how nodes of leasenode are run.
+type Leasenode struct {
+	Binary string
+	// LogStore is bolt or wal; empty for what the binary does by itself.
+	LogStore string
+}
+
+// StartLeasenode starts three nodes and returns when they are ready.
+func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, error) {
+	binary, err := filepath.Abs(l.Binary)
+	if err != nil {
+		return nil, fmt.Errorf("start leasenode: %w", err)
+	}
+	version, err := exec.CommandContext(ctx, binary, "version").Output()
+	if err != nil {
+		return nil, fmt.Errorf("ask %s for its version: %w", binary, err)
+	}
+	c, places, err := home.newCluster("leasenode" + l.LogStore)
+	if err != nil {
+		return nil, err
+	}
+	c.name, c.version, c.probe = "leasenode", strings.Join(strings.Fields(string(version)), " "), c.probeLeasenode
+	flags := []string{"--max-keys", maxKeys}
+	if l.LogStore != "" {
+		flags = append(flags, "--log-store", l.LogStore)
+	}
+	if c.tls.Set() {
+		for _, prefix := range []string{"--tls-", "--peer-tls-"} {
+			flags = append(flags, prefix+"cert", c.tls.Cert, prefix+"key", c.tls.Key, prefix+"ca", c.tls.CA)
+		}
+	}
+	var nodes []proccluster.Node
+	for _, m := range places {
+		nodes = append(nodes, proccluster.Node{ID: m.name, DataDir: filepath.Join(m.dir, "data"), PeerAddr: m.peer, APIAddr: m.client, HTTPAddr: m.election})
+	}
+	for i, n := range nodes {
+		c.addrs = append(c.addrs, n.APIAddr)
+		c.data = append(c.data, n.DataDir)
+		c.metrics = append(c.metrics, c.url(n.HTTPAddr)+"/metrics")
+		args := append(n.ServeArgs(proccluster.ClusterFlag(nodes), flags...), "--api-listen", places[i].clientListen, "--peer-listen", places[i].peerListen)
+		c.commands = append(c.commands, places[i].command("leasenode", binary, args...))
+	}
+	c.nodes, c.initialize = nodes, c.initLeasenode
+	return c.start(ctx)
+}
+
+func (c *Cluster) initLeasenode(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	operator, err := c.Target().Leasenode()
+	if err != nil {
+		return err
+	}
+	_, err = operator.Init(ctx, 0)
+	return errors.Join(err, operator.Close())
+}
+
+// StartPending starts one more node of leasenode, which asks to join, with more flags of serve.
+// It does not wait until it does. The node ends with the cluster.
+func (c *Cluster) StartPending(flags ...string) (proccluster.Node, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	addrs, err := c.ports.Addrs(2)
+	if err != nil {
+		return proccluster.Node{}, err
+	}
+	id, first := proccluster.NodeID(len(c.processes)), c.commands[0]
+	place := member{name: id, dir: filepath.Join(filepath.Dir(first.Dir), id)}
+	n := proccluster.Node{ID: id, DataDir: filepath.Join(place.dir, "data"), PeerAddr: addrs[0], APIAddr: addrs[1]}
+	if err := os.Mkdir(place.dir, 0o755); err != nil {
+		return n, err
+	}
+	p, err := proccluster.Start(place.command(c.name, first.Path, n.JoinArgs(c.nodes, flags...)...))
+	if err == nil {
+		c.processes = append(c.processes, p)
+	}
+	return n, err
+}
+
+// probeLeasenode asks for the cluster's status and has the node answer a linearizable
+// read.
+func (c *Cluster) probeLeasenode(ctx context.Context, addr string) (role, error) {
+	client, err := c.Target().Only(addr).Leasenode(client.WithFixedEndpoints())
+	if err != nil {
+		return follows, err
+	}
+	defer func() { _ = client.Close() }()
+	status, err := client.Status(ctx)
+	if err != nil {
+		return follows, err
+	}
+	if _, err := client.Get(ctx, lease.GetRequest{Key: "probe"}); err != nil {
+		return follows, err
+	}
+	for _, m := range status.Members {
+		switch {
+		case m.APIAddr != addr:
+		case !m.Healthy:
+			return follows, errors.New("it is not healthy")
+		case m.ID == status.Leader:
+			return leads, nil
+		}
+	}
+	return follows, nil
+}

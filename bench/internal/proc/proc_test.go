@@ -1,0 +1,73 @@
+package proc_test
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/internal/proc"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+)
+
+func TestUsageIsOfTheProcess(t *testing.T) {
+	dir := t.TempDir()
+	p, err := proccluster.Start(proccluster.Command{Name: "the script", Path: "/bin/sh", Dir: dir, Log: filepath.Join(dir, "log"), Args: []string{"-c", "dd if=/dev/zero of=data bs=65536 count=64 conv=fsync 2>/dev/null; i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done; touch ready; exec sleep 60"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = p.Kill() })
+	polltest.Eventually(t, 20*time.Second, "the shell used CPU time", func() bool {
+		usage, err := proc.UsageOf(p.PID())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return usage.CPU > 0
+	})
+	resident, err := proc.ResidentBytes(p.PID())
+	if err != nil || resident < 100<<10 || resident > 100<<20 {
+		t.Errorf("a shell has %d bytes resident, %v", resident, err)
+	}
+	if err := p.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	if usage, err := proc.UsageOf(p.PID()); err == nil {
+		t.Errorf("a process that is gone uses %+v", usage)
+	}
+}
+
+func TestOwnWritesAreCounted(t *testing.T) {
+	before, err := proc.UsageOf(os.Getpid())
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir, err := os.MkdirTemp(".", "written") // the temporary folder may be in memory
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	times, err := proc.SyncTimes(dir, 16)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(times) != 16 || !slices.IsSorted(times) || times[0] <= 0 {
+		t.Errorf("fdatasync took %v", times)
+	}
+	after, err := proc.UsageOf(os.Getpid())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if written := after.Minus(before).Written; written < 16*4096 {
+		t.Errorf("16 blocks of 4 KiB are %d bytes", written)
+	}
+}
+
+func TestThisMachine(t *testing.T) {
+	m := proc.ThisMachine()
+	if m.Cores < 1 || m.MemoryMB < 1 || m.CPU == "" || !strings.HasPrefix(m.Kernel, "Linux ") {
+		t.Errorf("%+v", m)
+	}
+}

@@ -1,0 +1,228 @@
+package workloads
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/internal/measure"
+	"github.com/leasenode/leasenode/bench/internal/plan"
+	"github.com/leasenode/leasenode/bench/internal/report"
+)
+
+// TimeIsUp stands in the report where there was no time to measure.
+const TimeIsUp = "time was up"
+
+// NotInstalled stands in the report where a system is not there.
+const NotInstalled = "not installed"
+
+// Findings is what came of a part of the run.
+type Findings struct {
+	Goals, Costs []report.Row
+	Faults       []string
+}
+
+// Add takes in what came of another part.
+func (f *Findings) Add(other Findings) {
+	f.Goals = append(f.Goals, other.Goals...)
+	f.Costs = append(f.Costs, other.Costs...)
+	f.Faults = append(f.Faults, other.Faults...)
+}
+
+// Progress is told what happens, in a line of text each time.
+type Progress func(line string)
+
+// Load puts load on clusters. Its goroutines have ended when Run returns.
+type Load struct {
+	clusters  Clusters
+	warming   workload // what warms the systems up
+	workloads []workload
+	opened    *closers
+	progress  Progress
+}
+
+// NewLoad prepares to put load on the clusters. Close has to be called in the end, before
+// they are stopped.
+func NewLoad(clusters Clusters, progress Progress) *Load {
+	opened := &closers{}
+	warming := acquireWorkload(&sessions{clusters: clusters, callers: warmUpCallers, opened: opened})
+	return &Load{clusters: clusters, warming: warming, workloads: table(clusters, opened), opened: opened, progress: progress}
+}
+
+// Close ends all sessions.
+func (l *Load) Close() error { return l.opened.close() }
+
+// Measurements is how many there are in one round.
+func (l *Load) Measurements() int { return measurements(l.workloads) }
+
+// Keep leaves only the workloads whose name is kept. Releases need the acquires of as many
+// clients.
+func (l *Load) Keep(kept func(name string) bool) {
+	l.workloads = slices.DeleteFunc(l.workloads, func(w workload) bool { return !kept(w.name()) })
+}
+
+// Run measures all workloads. When ctx ends it stops, and says what is missing.
+func (l *Load) Run(ctx context.Context, p plan.Plan) Findings {
+	var found Findings
+	l.warmUp(ctx, p)
+	for _, w := range l.workloads {
+		l.progress(w.name())
+		o := outcome{workload: w, samples: map[systemName][]sample{}, notes: map[systemName]string{}}
+		l.runWorkload(ctx, p, &o)
+		found.Add(o.found(l.clusters))
+	}
+	return found
+}
+
+// warmUpCallers is how many callers warm a system up.
+const warmUpCallers = 128
+
+// warmUp has every system acquire keys for its part of the time. What fails here fails
+// again where it is measured, and is told of there.
+func (l *Load) warmUp(ctx context.Context, p plan.Plan) {
+	w := l.warming
+	w.systems = installed(l.clusters, w.systems)
+	l.progress("warm up")
+	p.Warm, p.Window = 0, p.WarmUp/time.Duration(len(w.systems))
+	for _, by := range w.systems {
+		if calls, err := by.prepare(ctx); err == nil {
+			_, _ = l.measure(ctx, p, w, by, calls(1))
+		}
+	}
+}
+
+// outcome is what came of a workload.
+type outcome struct {
+	workload workload
+	samples  map[systemName][]sample
+	// notes say why a system has no samples, or fewer.
+	notes  map[systemName]string
+	faults []string
+}
+
+// fail notes that a system could not be measured: it is left out from there on.
+func (o *outcome) fail(ctx context.Context, s systemName, err error) {
+	if ctx.Err() != nil {
+		o.notes[s] = TimeIsUp
+		return
+	}
+	o.notes[s] = "failed"
+	o.faults = append(o.faults, fmt.Sprintf("%s, %s: %v", o.workload.name(), s, err))
+}
+
+func (l *Load) runWorkload(ctx context.Context, p plan.Plan, o *outcome) {
+	prepared := map[systemName]rounds{}
+	for _, by := range o.workload.systems {
+		calls, err := by.prepare(ctx)
+		if err != nil {
+			o.fail(ctx, by.name, err)
+			continue
+		}
+		prepared[by.name] = calls
+	}
+	for round := range p.Rounds {
+		for _, by := range o.workload.systems {
+			calls := prepared[by.name]
+			if calls == nil || o.notes[by.name] != "" {
+				continue
+			}
+			s, err := l.measure(ctx, p, o.workload, by, calls(p.Rounds-round))
+			if err != nil {
+				o.fail(ctx, by.name, err)
+				continue
+			}
+			o.samples[by.name] = append(o.samples[by.name], s)
+		}
+	}
+	for _, by := range o.workload.systems {
+		o.countFailures(by.name)
+		l.progress(fmt.Sprintf("    %-30s %10.0f/s   p50 %7.2f ms   p99 %7.2f ms %s", by.name,
+			median(o.samples[by.name], rate), median(o.samples[by.name], p50), median(o.samples[by.name], p99), o.notes[by.name]))
+	}
+}
+
+func median(samples []sample, value func(sample) float64) float64 {
+	return measure.Median(values(samples, value))
+}
+
+func values(samples []sample, value func(sample) float64) []float64 {
+	var all []float64
+	for _, s := range samples {
+		all = append(all, value(s))
+	}
+	return all
+}
+
+// measure takes one sample of one system.
+func (l *Load) measure(ctx context.Context, p plan.Plan, w workload, by system, call measure.Call) (sample, error) {
+	cluster := l.clusters.of(by.name)
+	leader, err := cluster.Leader(ctx)
+	if err != nil {
+		return sample{}, err
+	}
+	m := &meter{cluster: cluster, leader: leader}
+	load := measure.Load{Clients: w.clients, Warm: p.Warm + time.Duration(w.warmWindows)*p.Window, Window: p.Window, Units: by.units, End: w.end, AtEdge: m.read}
+	if by.clients > 0 {
+		load.Clients = by.clients
+	}
+	result, err := load.Run(ctx, call)
+	if err != nil {
+		return sample{}, err
+	}
+	if result.Units == 0 && w.end == measure.LetFinish {
+		return sample{}, errors.Join(errors.New("nothing was done"), result.FirstFailure)
+	}
+	s := sample{Result: result}
+	m.addTo(&s)
+	return s, m.err
+}
+
+func (o *outcome) countFailures(s systemName) {
+	failures := 0
+	var first error
+	for _, one := range o.samples[s] {
+		failures += one.Failures
+		if first == nil {
+			first = one.FirstFailure
+		}
+	}
+	if failures > 0 {
+		o.faults = append(o.faults, fmt.Sprintf("%s, %s: %d calls failed, the first: %v", o.workload.name(), s, failures, first))
+	}
+}
+
+// found makes the rows.
+func (o *outcome) found(clusters Clusters) Findings {
+	found := Findings{Faults: o.faults}
+	for _, plan := range o.workload.rows {
+		found.Goals = append(found.Goals, o.row(plan, clusters))
+	}
+	for _, plan := range o.workload.costs {
+		row := o.row(plan, clusters)
+		for system, from := range plan.from { // one figure: a round is too short for its own
+			if samples := o.samples[from]; len(samples) > 0 {
+				row.Figures[system] = []float64{plan.value(sum(samples))}
+			}
+		}
+		found.Costs = append(found.Costs, row)
+	}
+	return found
+}
+
+func (o *outcome) row(plan rowPlan, clusters Clusters) report.Row {
+	row := report.Row{
+		Work: joinNotes(plan.work+", "+clientCount(o.workload.clients), plan.of), Unit: plan.unit, Goals: plan.goals,
+		Figures: map[report.System][]float64{}, Notes: map[report.System]string{},
+	}
+	for _, system := range slices.Sorted(maps.Keys(plan.from)) {
+		from := plan.from[system]
+		row.Figures[system], row.Notes[system] = values(o.samples[from], plan.value), o.notes[from]
+		if clusters.of(from) == nil {
+			row.Notes[system] = NotInstalled
+		}
+	}
+	return row
+}

@@ -1,0 +1,158 @@
+package workloads_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"github.com/leasenode/leasenode/bench/etcdmember"
+	"github.com/leasenode/leasenode/bench/internal/peer"
+	"github.com/leasenode/leasenode/bench/internal/plan"
+	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/workloads"
+	"github.com/leasenode/leasenode/internal/test/proctest"
+)
+
+// programs are the binaries of leasenode that the tests run.
+var programs proctest.Programs
+
+func TestMain(m *testing.M) {
+	if etcdmember.IsMember(os.Args[1:]) {
+		fmt.Fprintln(os.Stderr, etcdmember.Run(os.Args[1:]))
+		os.Exit(1)
+	}
+	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
+		_ = programs.Remove()
+		os.Exit(code)
+	}))
+}
+
+// start starts real clusters of etcd and leasenode.
+func start(t *testing.T, home peer.Home) workloads.Clusters {
+	t.Helper()
+	var clusters workloads.Clusters
+	var err error
+	if clusters.Etcd, err = peer.StartEtcd(t.Context(), home); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { closeCluster(t, clusters.Etcd) })
+	for logStore, into := range map[string]**peer.Cluster{"bolt": &clusters.Leasenode, "wal": &clusters.LeasenodeWAL} {
+		if *into, err = peer.StartLeasenode(t.Context(), home, peer.Leasenode{Binary: programs.Leasenode(t), LogStore: logStore}); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { closeCluster(t, *into) })
+	}
+	return clusters
+}
+
+func closeCluster(t *testing.T, cluster *peer.Cluster) {
+	t.Helper()
+	if err := cluster.Close(); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestEveryPartOfARun is small: what it measures means nothing, but that it can be
+// measured does.
+func TestEveryPartOfARun(t *testing.T) {
+	clusters := start(t, peer.Home{Dir: t.TempDir()})
+	progress := func(line string) { t.Log(line) }
+	t.Run("load", func(t *testing.T) {
+		load := workloads.NewLoad(clusters, progress)
+		defer func() {
+			if err := load.Close(); err != nil {
+				t.Error(err)
+			}
+		}()
+		// More clients than this do nothing at all in a short time on a busy machine.
+		load.Keep(func(name string) bool { return !strings.Contains(name, "512") && !strings.Contains(name, "1000") })
+		found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 200 * time.Millisecond, Warm: 20 * time.Millisecond, Window: 500 * time.Millisecond})
+		check(t, found)
+		if len(found.Costs) == 0 {
+			t.Error("there are no costs")
+		}
+		for _, row := range found.Goals {
+			for _, system := range []report.System{report.Etcd, report.Leasenode} {
+				if len(row.Figures[system]) != 1 {
+					t.Errorf("%s: %d figures of one round for %s", row.Work, len(row.Figures[system]), system)
+				}
+			}
+		}
+	})
+	t.Run("tls", func(t *testing.T) { checkCostOfTLS(t, clusters) })
+	t.Run("failover", func(t *testing.T) {
+		kills := workloads.KillPlan{Max: 1, Until: time.Now().Add(time.Hour)}
+		check(t, workloads.Failover(t.Context(), workloads.Targets(clusters), kills, progress))
+	})
+	t.Run("memory", func(t *testing.T) {
+		check(t, workloads.Memory(t.Context(), workloads.Fills(clusters), workloads.MemoryPlan{Leases: 200, Settle: 10 * time.Millisecond}, progress))
+	})
+}
+
+// checkCostOfTLS starts clusters with TLS next to those without, and wants a ratio of the two.
+func checkCostOfTLS(t *testing.T, clusters workloads.Clusters) {
+	home, err := peer.Home{Dir: t.TempDir()}.WithTLS()
+	if err != nil {
+		t.Fatal(err)
+	}
+	secured := start(t, home)
+	clusters.EtcdTLS, clusters.LeasenodeTLS = secured.Etcd, secured.Leasenode
+	load := workloads.NewTLSLoad(clusters, func(line string) { t.Log(line) })
+	load.Keep(func(name string) bool { return name == "acquire, 1 client" })
+	found := load.Run(t.Context(), plan.Plan{Rounds: 1, WarmUp: 200 * time.Millisecond, Window: 500 * time.Millisecond})
+	if err := load.Close(); err != nil {
+		t.Error(err)
+	}
+	check(t, found)
+	if text := (report.Document{Goals: found.Goals}).Markdown(); strings.Contains(text, string(report.Unmeasured)) {
+		t.Errorf("the goal is not judged:\n%s", text)
+	}
+}
+
+// check wants figures of both systems in every row, and no faults.
+func check(t *testing.T, found workloads.Findings) {
+	t.Helper()
+	for _, fault := range found.Faults {
+		t.Error(fault)
+	}
+	if len(found.Goals) == 0 {
+		t.Error("there are no rows")
+	}
+	for _, row := range append(found.Goals, found.Costs...) {
+		for _, system := range []report.System{report.Etcd, report.Leasenode} {
+			if len(row.Figures[system]) == 0 {
+				t.Errorf("%s: there is no figure of %s", row.Work, system)
+			}
+		}
+	}
+	for _, row := range found.Goals {
+		if note := row.Notes[report.ZooKeeper]; note != "" && note != workloads.NotInstalled {
+			t.Errorf("%s: ZooKeeper does not take part, but: %s", row.Work, note)
+		}
+	}
+}
+
+func TestARunWithoutTimeSaysSo(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	quiet := func(string) {}
+	var found workloads.Findings
+	found.Add(workloads.Failover(ctx, nil, workloads.KillPlan{}, quiet))
+	found.Add(workloads.Memory(ctx, workloads.Fills(workloads.Clusters{}), workloads.MemoryPlan{Leases: 10}, quiet))
+	for _, row := range found.Goals {
+		for _, system := range []report.System{report.Etcd, report.Leasenode} {
+			if row.Notes[system] != workloads.TimeIsUp {
+				t.Errorf("%s, %s: %q", row.Work, system, row.Notes[system])
+			}
+		}
+	}
+	text := report.Document{Goals: found.Goals}.Markdown()
+	if !strings.Contains(text, "not measured") || len(found.Faults) > 0 {
+		t.Errorf("%v\n%s", found.Faults, text)
+	}
+}

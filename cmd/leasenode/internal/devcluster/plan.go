@@ -1,0 +1,267 @@
+package devcluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// MaxNodes is the largest number of nodes at the same time.
+const MaxNodes = 9
+
+// NodeCommand is the command that runs a node with a test clock. It has the flags of "serve".
+const NodeCommand = "dev-node"
+
+// Plan is the cluster to run.
+type Plan struct {
+	// Nodes is odd, and at most MaxNodes.
+	Nodes int
+	// Dir has a directory for each node.
+	Dir string
+	// APIPort, PeerPort and HTTPPort are the ports of the first node. The k-th node has the
+	// k-th port from there. Without an HTTPPort, nodes do not serve HTTP. If APIPort or PeerPort
+	// is 0, Run chooses free ports.
+	APIPort, PeerPort, HTTPPort int
+	// WebPort is the same for the HTTP interface of clients, 0 for none. With WebPortMoves, Run
+	// takes other ports if these are in use or APIPort is 0.
+	WebPort      int
+	WebPortMoves bool
+	// MaxKeys, LogLevel and LogStore are flags of "leasenode serve". An empty LogStore keeps
+	// the log as it is.
+	MaxKeys            uint64
+	LogLevel, LogStore string
+	// OTLPEndpoint is where nodes send traces to; empty for nowhere.
+	OTLPEndpoint string
+	// TLS has nodes and clients show certificates. Run makes them: see [Plan.ClientTLS].
+	TLS bool
+	// TestClock gives the nodes a cluster clock that stands still until [Advance]. They run
+	// NodeCommand in place of "serve", which cannot have such a clock.
+	TestClock bool
+
+	// added and removed are what has changed since the founding: see layout.
+	added   int
+	removed []string
+	// initialized is set once the cluster in Dir has been created.
+	initialized bool
+}
+
+// PlanError says that the flags of "leasenode dev" have to be others.
+type PlanError struct{ problem string }
+
+func (e *PlanError) Error() string { return e.problem }
+
+// Code implements the interface of [lease.CodeOf].
+func (e *PlanError) Code() lease.Code { return lease.CodeInvalid }
+
+func invalidf(format string, args ...any) error {
+	return &PlanError{fmt.Sprintf(format, args...)}
+}
+
+func (p Plan) validate() error {
+	if p.Nodes < 1 || p.Nodes > MaxNodes || p.Nodes%2 == 0 {
+		return invalidf("--nodes is %d: it must be 1, 3, 5, 7 or 9, since an even number survives no more than the odd one below it", p.Nodes)
+	}
+	if p.Dir == "" {
+		return invalidf("--data-dir is empty: name a folder")
+	}
+	usedBy := map[int]string{}
+	for _, r := range p.portRanges() {
+		for port := r.first; port < r.first+p.ports(); port++ {
+			if port < 1 || port > 65535 {
+				return invalidf("--%s is %d: %d nodes need ports up to %d, and they must be 1 to 65535", r.flag, r.first, p.ports(), r.first+p.ports()-1)
+			}
+			if other := usedBy[port]; other != "" {
+				return invalidf("--%s and --%s both come to port %d: set them at least %d apart", other, r.flag, port, p.ports())
+			}
+			usedBy[port] = r.flag
+		}
+	}
+	return nil
+}
+
+// ports returns how many ports a range has: one for each node that there ever was.
+func (p Plan) ports() int { return p.Nodes + p.added }
+
+type portRange struct {
+	flag  string
+	first int
+}
+
+func (p Plan) portRanges() []portRange {
+	ranges := []portRange{{"api-port", p.APIPort}, {"peer-port", p.PeerPort}}
+	if p.HTTPPort != 0 {
+		ranges = append(ranges, portRange{"http-port", p.HTTPPort})
+	}
+	if p.WebPort != 0 {
+		ranges = append(ranges, portRange{"web-port", p.WebPort})
+	}
+	return ranges
+}
+
+// checkPorts returns an error if a port is in use, with flags that avoid all such ports.
+func (p Plan) checkPorts(ctx context.Context) error {
+	var fault error
+	var flags []string
+	other := p
+	for _, r := range p.portRanges() {
+		port, err := p.busyPort(ctx, r.first)
+		if err == nil {
+			continue
+		}
+		if fault == nil {
+			fault = fmt.Errorf("port %d is not available: %w", port, err)
+		}
+		flags = append(flags, "--"+r.flag, other.movePorts(ctx, r.flag))
+		if _, err := os.Stat(filepath.Join(p.Dir, layoutFile)); err == nil && r.flag == "peer-port" {
+			// The nodes of a founded cluster cannot change their peer ports.
+			flags = append(flags, "--data-dir", quote.ShellWord(p.Dir+"-2"))
+		}
+	}
+	if fault == nil {
+		return nil
+	}
+	text := strings.Join(flags, " ")
+	return fmt.Errorf("%w; stop the process that uses it, or choose other ports: %s (with make: make run ARGS=%s)", fault, text, quote.ShellWord(text))
+}
+
+// choosePorts replaces ports that are 0 with ports of block.
+func (p *Plan) choosePorts(block *portblock.Block) error {
+	const rangeSize = 4 * MaxNodes // leaves room for nodes that are added later
+	ranges := []*int{&p.PeerPort, &p.APIPort}
+	if p.APIPort == 0 && p.WebPortMoves {
+		p.WebPort, p.WebPortMoves = 0, false
+		ranges = append(ranges, &p.WebPort)
+	}
+	for _, port := range ranges {
+		// Skip a range even if the port is set: an earlier run may have chosen it from this block.
+		first, err := block.Row(rangeSize)
+		if err != nil {
+			return err
+		}
+		*port = cmp.Or(*port, first)
+	}
+	return nil
+}
+
+// placeWeb moves the ports of the HTTP interface if they may move, and are in use or in the way of
+// others. Nobody has chosen them, so a second cluster must not fail for them.
+func (p *Plan) placeWeb(ctx context.Context) {
+	if p.WebPort == 0 || !p.WebPortMoves {
+		return
+	}
+	if _, err := p.busyPort(ctx, p.WebPort); err != nil || p.validate() != nil {
+		p.movePorts(ctx, "web-port")
+	}
+}
+
+// busyPort returns the first port of a range that cannot be listened on, and why.
+func (p Plan) busyPort(ctx context.Context, first int) (int, error) {
+	for port := first; port < first+p.ports(); port++ {
+		if err := listenable(ctx, port); err != nil {
+			return port, err
+		}
+	}
+	return 0, nil
+}
+
+// listenable returns an error if nobody could listen on port now.
+func listenable(ctx context.Context, port int) error {
+	var config net.ListenConfig
+	listener, err := config.Listen(ctx, "tcp", portblock.Addr(port))
+	if err != nil {
+		return err
+	}
+	return listener.Close()
+}
+
+// movePorts moves the range of a flag to free ports and returns the first, or "PORT" if it
+// found none.
+func (p *Plan) movePorts(ctx context.Context, flag string) string {
+	const step, maxSteps = 100, 20
+	first := map[string]*int{"api-port": &p.APIPort, "peer-port": &p.PeerPort, "http-port": &p.HTTPPort, "web-port": &p.WebPort}[flag]
+	before := *first
+	for range maxSteps {
+		*first += step
+		if p.validate() != nil {
+			continue
+		}
+		if _, err := p.busyPort(ctx, *first); err == nil {
+			return strconv.Itoa(*first)
+		}
+	}
+	*first = before
+	return "PORT"
+}
+
+// nodes returns the nodes of the plan, each with the arguments of its process.
+func (p Plan) nodes() []node {
+	var all []proccluster.Node
+	for k := range p.ports() {
+		id := proccluster.NodeID(k)
+		dir := filepath.Join(p.Dir, id)
+		n := proccluster.Node{ID: id, DataDir: dir, Log: filepath.Join(dir, "node.log"), APIAddr: portblock.Addr(p.APIPort + k), PeerAddr: portblock.Addr(p.PeerPort + k)}
+		if p.HTTPPort != 0 {
+			n.HTTPAddr = portblock.Addr(p.HTTPPort + k)
+		}
+		if p.WebPort != 0 {
+			n.WebAddr = portblock.Addr(p.WebPort + k)
+		}
+		all = append(all, n)
+	}
+	flags := []string{"--max-keys", strconv.FormatUint(p.MaxKeys, 10), "--log-level", p.LogLevel}
+	if p.LogStore != "" {
+		flags = append(flags, "--log-store", p.LogStore)
+	}
+	if p.OTLPEndpoint != "" {
+		flags = append(flags, "--otlp-endpoint", p.OTLPEndpoint)
+	}
+	var result []node
+	for k, n := range all {
+		if slices.Contains(p.removed, n.ID) {
+			continue
+		}
+		flags := slices.Concat(flags, p.tlsFlags(n.ID))
+		args := n.JoinArgs(all[:k], flags...)
+		if k < p.Nodes {
+			args = n.ServeArgs(proccluster.ClusterFlag(all[:p.Nodes]), flags...)
+		}
+		if p.TestClock {
+			args[0] = NodeCommand
+		}
+		result = append(result, node{n, args})
+	}
+	return result
+}
+
+// tlsFlags returns the flags for the certificate of a node.
+func (p Plan) tlsFlags(id string) []string {
+	if !p.TLS {
+		return nil
+	}
+	files := p.certificate(id)
+	return []string{
+		"--tls-cert", files.Cert, "--tls-key", files.Key, "--tls-ca", files.CA,
+		"--peer-tls-cert", files.Cert, "--peer-tls-key", files.Key, "--peer-tls-ca", files.CA,
+	}
+}
+
+// ClientTLS returns the certificate that clients of the cluster can use.
+func (p Plan) ClientTLS() tlsfiles.Files { return p.certificate(clientName) }
+
+// node is a node of a plan.
+type node struct {
+	proccluster.Node
+	args []string // of its process
+}

@@ -1,0 +1,198 @@
+package devcluster
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	// MaxAdvance is how far the test clock can be moved at once.
+	MaxAdvance = 366 * 24 * time.Hour
+	// advanceTimeout is how long nodes may take to move the clock.
+	advanceTimeout = 30 * time.Second
+	// lagTimeout is how long an advance waits for the other nodes when the first has the time.
+	lagTimeout = 500 * time.Millisecond
+	// lastInstant is in the year 2100, and well below what the log can have.
+	lastInstant = lease.Instant(4_102_444_800 * time.Second)
+)
+
+// testClock moves the cluster clock of nodes that have a test clock. It tells each node the target
+// over a pipe to its standard input, which no other process has, and the node answers on its
+// standard output when it has applied that time: see [ServeClock]. Its methods are safe for
+// concurrent use.
+type testClock struct {
+	serving sync.WaitGroup // followLoop of each node
+
+	mu sync.Mutex
+	// target is what the clock is moved to: where it is, unless an advance is not done yet. It
+	// never goes back.
+	target lease.Instant
+	nodes  map[*clockedNode]struct{} // those that run and can be asked
+	// changed is closed, and replaced, when target or a node changes.
+	changed chan struct{}
+}
+
+// clockedNode is one run of a node.
+type clockedNode struct {
+	reached lease.Instant // the latest target that it has applied
+}
+
+func newTestClock() *testClock {
+	return &testClock{nodes: map[*clockedNode]struct{}{}, changed: make(chan struct{})}
+}
+
+// start starts the process of a node, connected to the clock.
+func (t *testClock) start(command proccluster.Command) (*proccluster.Process, error) {
+	theirIn, in, err := os.Pipe()
+	if err != nil {
+		return nil, fmt.Errorf("create a pipe to %s: %w", command.Name, err)
+	}
+	out, theirOut, err := os.Pipe()
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("create a pipe to %s: %w", command.Name, err), theirIn.Close(), in.Close())
+	}
+	command.Stdin, command.Stdout = theirIn, theirOut
+	p, err := proccluster.Start(command)
+	_, _ = theirIn.Close(), theirOut.Close() // the process has its own descriptors
+	if err != nil {
+		return nil, errors.Join(err, in.Close(), out.Close())
+	}
+	t.serving.Go(func() {
+		defer func() { _, _ = in.Close(), out.Close() }()
+		t.followLoop(p, in, bufio.NewScanner(out))
+	})
+	return p, nil
+}
+
+// followLoop tells a node each new target, until its process has ended.
+func (t *testClock) followLoop(p *proccluster.Process, in io.Writer, answers *bufio.Scanner) {
+	n := &clockedNode{}
+	defer t.update(func() { delete(t.nodes, n) })
+	for answers.Scan() { // the first line says that the node can be asked
+		ms, err := strconv.ParseInt(answers.Text(), 10, 64)
+		if err != nil {
+			return // it is about to end
+		}
+		t.update(func() {
+			t.nodes[n] = struct{}{}
+			n.reached = lease.InstantOfMillis(ms)
+		})
+		target, ok := t.next(p, n)
+		if !ok {
+			return
+		}
+		if _, err := fmt.Fprintln(in, target.Millis()); err != nil {
+			return
+		}
+	}
+}
+
+// next waits for a target that n has not reached, and returns false if the process ends before.
+func (t *testClock) next(p *proccluster.Process, n *clockedNode) (lease.Instant, bool) {
+	for {
+		t.mu.Lock()
+		target, changed := t.target, t.changed
+		t.mu.Unlock()
+		if target > n.reached {
+			return target, true
+		}
+		select {
+		case <-changed:
+		case <-p.Done():
+			return 0, false
+		}
+	}
+}
+
+// update makes a change, and wakes those that wait for one.
+func (t *testClock) update(change func()) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	change()
+	close(t.changed)
+	t.changed = make(chan struct{})
+}
+
+// advance moves the target to an instant if that is later, and returns it.
+func (t *testClock) advance(to lease.Instant) (target lease.Instant, err error) {
+	t.update(func() {
+		target = max(t.target, to)
+		if t.target != 0 && target > t.target.Add(MaxAdvance) || target > lastInstant {
+			err = fmt.Errorf("the clock is at %d ms and cannot be moved to %d ms: at most by %v at once, and not beyond the year 2100", t.target.Millis(), target.Millis(), MaxAdvance)
+			return
+		}
+		t.target = target
+	})
+	return target, err
+}
+
+// await returns nil when decisions are made at an instant or later. The other nodes get a moment to
+// apply it, too, for reads and watches that are served by them; one that is stopped is not awaited.
+func (t *testClock) await(ctx context.Context, to lease.Instant) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, advanceTimeout, fmt.Errorf("no node has applied it within %v", advanceTimeout))
+	defer cancel()
+	var late <-chan time.Time
+	for {
+		some, all, changed := t.reached(to)
+		if all {
+			return nil
+		}
+		if some && late == nil {
+			late = time.After(lagTimeout)
+		}
+		select {
+		case <-changed:
+		case <-late:
+			return nil
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// reached reports whether some of the nodes, and whether all, have applied an instant, and returns
+// a channel that is closed when that may have changed.
+func (t *testClock) reached(to lease.Instant) (some, all bool, changed <-chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	all = len(t.nodes) > 0
+	for n := range t.nodes {
+		some = some || n.reached >= to
+		all = all && n.reached >= to
+	}
+	return some, all, t.changed
+}
+
+// ServeClock is a node's side of the test clock. It reads instants from in, one a line, in ms. It
+// calls advance with each, and writes it to out when advance has returned. It returns when in ends
+// or advance fails.
+func ServeClock(ctx context.Context, in io.Reader, out io.Writer, advance func(context.Context, lease.Instant) error) error {
+	if _, err := fmt.Fprintln(out, 0); err != nil {
+		return fmt.Errorf("test clock: %w", err)
+	}
+	lines := bufio.NewScanner(in)
+	for lines.Scan() {
+		ms, err := strconv.ParseInt(strings.TrimSpace(lines.Text()), 10, 64)
+		if err != nil {
+			return fmt.Errorf("test clock: %w", err)
+		}
+		if err := advance(ctx, lease.InstantOfMillis(ms)); err != nil {
+			return fmt.Errorf("test clock: %w", err)
+		}
+		if _, err := fmt.Fprintln(out, ms); err != nil {
+			return fmt.Errorf("test clock: %w", err)
+		}
+	}
+	return nil // the dev that started this node is gone, and the node ends
+}

@@ -1,0 +1,181 @@
+package inspect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/internal/test/nodetest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// patience is how long anything may take on a busy machine.
+const patience = 90 * time.Second
+
+// stopped is the folder of a cluster that has run, with its last status.
+type stopped struct {
+	dir    string
+	status client.Status // shortly before the end, when all had applied the same
+	// keys are the records that were answered last, and held those that are held.
+	keys map[string]lease.Record
+	held map[string]bool
+}
+
+// stoppedCluster runs three nodes in this process until each has two snapshots and a
+// truncated log, and stops them.
+func stoppedCluster(t *testing.T) stopped {
+	t.Helper()
+	c := nodetest.New(t, 3, func(_ int, _ *node.Config, parts *node.Parts) {
+		parts.Tuning.SnapshotEntries, parts.Tuning.SnapshotInterval, parts.Tuning.TrailingEntries = 60, 20*time.Millisecond, 100
+	})
+	c.StartNodes()
+	s := stopped{dir: c.Dir, keys: map[string]lease.Record{}, held: map[string]bool{}}
+	s.fill(t, c.APIs)
+	for i := range c.Peers {
+		c.Stop(i)
+	}
+	return s
+}
+
+// fill acquires and releases keys until there are enough snapshots.
+func (s *stopped) fill(t *testing.T, apis []string) {
+	t.Helper()
+	client, err := nodetest.Dial(apis)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	for i := 0; i < 250 || !s.shortened(t); i++ {
+		key := fmt.Sprintf("orders/%d", i%40)
+		answer, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "worker", TTL: time.Hour})
+		if lease.CodeOf(err) == lease.CodeHeld {
+			answer, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: "worker", Epoch: s.keys[key].Epoch})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.keys[key] = answer.Record
+		if s.held[key] = true; answer.Remaining == 0 {
+			delete(s.held, key)
+		}
+	}
+	for ; !s.agrees(ctx, client); time.Sleep(20 * time.Millisecond) {
+		if ctx.Err() != nil {
+			t.Fatalf("the nodes do not agree: %+v", s.status)
+		}
+	}
+}
+
+// agrees reports whether all nodes have applied the same entries, and sets the status.
+func (s *stopped) agrees(ctx context.Context, client *client.Client) bool {
+	var err error
+	s.status, err = client.Status(ctx)
+	for _, m := range s.status.Members {
+		if m.AppliedIndex != s.status.DigestIndex {
+			return false
+		}
+	}
+	return err == nil && len(s.status.Digests) == 3
+}
+
+// shortened reports whether each node has two snapshots.
+func (s *stopped) shortened(t *testing.T) bool {
+	for k := range 3 {
+		names, err := filepath.Glob(filepath.Join(s.dir, fmt.Sprintf("n%d", k+1), snapshotsDir, "*-*-*", "meta.sum"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(names) < 2 {
+			return false
+		}
+	}
+	return true
+}
+
+// copyOf returns a copy of a folder.
+func copyOf(t *testing.T, dir string) string {
+	t.Helper()
+	to := filepath.Join(t.TempDir(), filepath.Base(dir))
+	if err := os.CopyFS(to, os.DirFS(dir)); err != nil {
+		t.Fatal(err)
+	}
+	return to
+}
+
+// contents returns every file and folder in dir with the checksum of its bytes, its mode and time.
+func contents(t *testing.T, dir string) map[string]string {
+	t.Helper()
+	found := map[string]string{}
+	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		info, err := d.Info()
+		if err != nil {
+			return err
+		}
+		found[path] = info.ModTime().Format(time.RFC3339Nano) + info.Mode().String()
+		if d.Type().IsRegular() {
+			sum, err := checksum(path)
+			found[path] += sum
+			return err
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return found
+}
+
+// checksum returns the length and the CRC-32 of a file.
+func checksum(path string) (string, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	sum := crc32.NewIEEE()
+	n, err := io.Copy(sum, f)
+	return fmt.Sprint(n, sum.Sum32()), err
+}
+
+// tamper changes the log and the snapshots in dir.
+func (s stopped) tamper(t *testing.T, dir string, change func(stores *storage.Stores, last raft.Log) error) {
+	t.Helper()
+	fail := func(err error) { t.Error(err) }
+	stores, err := storage.Open(storage.Config{
+		Dir: dir, Begun: true, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+		OnFailure: fail, End: fail, Leads: func() bool { return false },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var last raft.Log
+	index, err := stores.Logs.LastIndex()
+	if err == nil {
+		err = stores.Logs.GetLog(index, &last)
+	}
+	if err == nil {
+		err = change(stores, last)
+	}
+	if err := errors.Join(err, stores.Close()); err != nil {
+		t.Fatal(err)
+	}
+}

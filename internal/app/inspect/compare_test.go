@@ -1,0 +1,129 @@
+package inspect
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func (s stopped) checkSeveral(t *testing.T) {
+	t.Run("one is gone", func(t *testing.T) {
+		dir := copyOf(t, s.dir)
+		if err := os.WriteFile(filepath.Join(dir, "cluster.json"), []byte(`{"nodes":3,"peer_port":7101}`), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		remove(t, filepath.Join(dir, "n2"))
+		result := checked(t, dir)
+		check(t, "found", verdictOf(result), Damaged)
+		expectProblem(t, result, Problem{Kind: Damaged, Part: PartIdentity, File: "n2/identity.json", Message: "nothing of node n2"})
+		check(t, "compared", len(result.Comparison.Digests), 2)
+	})
+	t.Run("of two clusters", func(t *testing.T) {
+		other := t.TempDir()
+		stranger, err := peer.OpenIdentity(other, "n9")
+		if err == nil {
+			err = stranger.Join(peer.Found(peer.Table{{ID: "n9", Addr: "h:1", Incarnation: stranger.Incarnation}}), fsm.DefaultSettings())
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		result := checked(t, other)
+		if !result.OK || result.Nodes[0].Log != nil || result.Nodes[0].Vote != nil || result.Nodes[0].State != nil {
+			t.Errorf("one that is about to begin: %+v", result)
+		}
+		result = checked(t, filepath.Join(s.dir, "n1"), other)
+		check(t, "found", verdictOf(result), Damaged)
+		expectProblem(t, result, Problem{Kind: Differs, Part: PartIdentity, Message: "of several"})
+	})
+	t.Run("one state differs", func(t *testing.T) {
+		a, b, c := s.withEntry(t, 0, acquireBy("a")), s.withEntry(t, 0, acquireBy("b")), s.withEntry(t, 0, acquireBy("b"))
+		result := checked(t, a, b, c)
+		check(t, "found", verdictOf(result), Damaged)
+		check(t, "differ", fmt.Sprint(result.Comparison.Differ), fmt.Sprint([]string{a}))
+		expectProblem(t, result, Problem{Kind: Differs, Part: PartState, Message: a + " at log entry"})
+		result = checked(t, a, b)
+		check(t, "one against one", len(result.Comparison.Differ), 2)
+	})
+	t.Run("other entries that were never committed", func(t *testing.T) {
+		a, b := s.withEntry(t, 1, acquireBy("a")), s.withEntry(t, 2, acquireBy("b"))
+		result := checked(t, a, b)
+		check(t, "found", verdictOf(result), "")
+		check(t, "compared at", result.Comparison.Index, result.Nodes[0].Log.Last-1)
+	})
+	t.Run("one that is shortest", func(t *testing.T) { s.checkBehind(t) })
+	t.Run("an older copy", func(t *testing.T) {
+		nodes := s.inspectAll(t)
+		nodes[0].identity.StartCount = 0
+		compareIdentities(nodes)
+		expectProblem(t, Result{Problems: nodes[0].problems}, Problem{Kind: Differs, Part: PartIdentity, Message: "an older copy"})
+		check(t, "others", len(nodes[1].problems)+len(nodes[2].problems), 0)
+	})
+}
+
+// withEntry returns a copy of n1 with one more entry, in a term that is higher by
+// later.
+func (s stopped) withEntry(t *testing.T, later uint64, encode func(term uint64) []byte) string {
+	t.Helper()
+	dir := copyOf(t, filepath.Join(s.dir, "n1"))
+	s.tamper(t, dir, func(stores *storage.Stores, last raft.Log) error {
+		term := last.Term + later
+		return stores.Logs.StoreLog(&raft.Log{Index: last.Index + 1, Term: term, Type: raft.LogCommand, Data: encode(term)})
+	})
+	return dir
+}
+
+func acquireBy(owner string) func(term uint64) []byte {
+	return func(term uint64) []byte {
+		mutation := lease.AcquireRequest{Key: "another", Owner: owner, TTL: time.Minute}.Mutation()
+		return fsm.EncodeBatch(fsm.Stamp{Term: term, Wall: time.Unix(1, 0)}, [][]byte{fsm.EncodeMutation(mutation)})
+	}
+}
+
+// checkBehind truncates the log of one node to its newest snapshot, which is the oldest
+// of all nodes. The others are then compared at that entry, or left out if they have no
+// snapshot before it.
+func (s stopped) checkBehind(t *testing.T) {
+	dir := copyOf(t, s.dir)
+	whole := checked(t, dir)
+	shortest := slices.MinFunc(whole.Nodes, func(a, b NodeReport) int { return cmp.Compare(a.Snapshots[0].Index, b.Snapshots[0].Index) })
+	index, compared := shortest.Snapshots[0].Index, 3
+	for _, n := range whole.Nodes {
+		if n.Snapshots[0].Index != index && n.Snapshots[1].Index > index {
+			compared = 2
+		}
+	}
+	s.tamper(t, shortest.Dir, func(stores *storage.Stores, last raft.Log) error { return stores.Logs.DeleteRange(index+1, last.Index) })
+	result := checked(t, dir)
+	check(t, "found", verdictOf(result), "")
+	check(t, "compared", len(result.Comparison.Digests), compared)
+	check(t, "left out", len(result.Comparison.NotCompared), 3-compared)
+	if compared == 3 {
+		check(t, "index", result.Comparison.Index, index)
+	}
+}
+
+// inspectAll reads all nodes.
+func (s stopped) inspectAll(t *testing.T) []*dataDir {
+	t.Helper()
+	var nodes []*dataDir
+	for k := range 3 {
+		n, err := readDataDir(t.Context(), filepath.Join(s.dir, fmt.Sprintf("n%d", k+1)), t.TempDir())
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { check(t, "close", n.close(), nil) })
+		nodes = append(nodes, n)
+	}
+	return nodes
+}

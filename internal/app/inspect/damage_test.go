@@ -1,0 +1,217 @@
+package inspect
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+)
+
+func (s stopped) snapshot(t *testing.T, dir string, which int) string {
+	t.Helper()
+	report, err := storage.Inspect(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return filepath.Join(dir, snapshotsDir, report.Snapshots[which].ID)
+}
+
+func (s stopped) checkDamage(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		change func(t *testing.T, dir string)
+		want   Problem
+		state  string // complete, partial or none
+	}{
+		{"an entry", func(t *testing.T, dir string) {
+			alter(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return bytes.ReplaceAll(b, []byte("orders/3"), []byte("orders/X")) })
+		}, Problem{Kind: Damaged, Part: PartLog, File: storage.LogFile, Message: "restore the directory"}, "partial"},
+		{"a truncated log", func(t *testing.T, dir string) {
+			alter(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return b[:5*4096] })
+		}, Problem{Kind: Damaged, Part: PartLog, File: storage.LogFile, Message: "restore the directory"}, "partial"},
+		{"an empty log", func(t *testing.T, dir string) {
+			alter(t, filepath.Join(dir, storage.LogFile), func([]byte) []byte { return nil })
+		}, Problem{Kind: Damaged, Part: PartLog, File: storage.LogFile, Message: "empty"}, "partial"},
+		{
+			"no log", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, storage.LogFile)) },
+			Problem{Kind: Damaged, Part: PartLog, File: storage.LogFile, Message: "missing"},
+			"none",
+		},
+		{"the newest snapshot damaged", func(t *testing.T, dir string) {
+			alter(t, filepath.Join(s.snapshot(t, dir, 0), snapshotFile), flip(rand.New(rand.NewPCG(1, 1))))
+		}, Problem{Kind: Damaged, Part: PartSnapshot, File: snapshotFile, Message: "skips this snapshot"}, "complete"},
+		{"the newest snapshot without a sum", func(t *testing.T, dir string) {
+			remove(t, filepath.Join(s.snapshot(t, dir, 0), "meta.sum"))
+		}, Problem{Kind: Damaged, Part: PartSnapshot, File: "meta.sum", Message: "skips this snapshot"}, "complete"},
+		{
+			"no snapshots", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, snapshotsDir)) },
+			Problem{Kind: Damaged, Part: PartLog, File: storage.LogFile, Message: "not in a usable snapshot"},
+			"none",
+		},
+		{"a damaged identity", func(t *testing.T, dir string) {
+			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte { return bytes.Replace(b, []byte(`"starts": 1`), []byte(`"starts": 2`), 1) })
+		}, Problem{Kind: Damaged, Part: PartIdentity, File: "identity.json", Message: "is damaged"}, "complete"},
+		{"an identity of a newer format", func(t *testing.T, dir string) {
+			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
+				b = bytes.Replace(b, []byte(`"format": 4`), []byte(`"format": 7`), 1)
+				return resealed(b)
+			})
+		}, Problem{Kind: Damaged, Part: PartIdentity, File: "identity.json", Message: "has format 7"}, "complete"},
+		{
+			"no identity", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, "identity.json")) },
+			Problem{Kind: Damaged, Part: PartIdentity, File: "identity.json", Message: "missing"},
+			"complete",
+		},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			dir := copyOf(t, filepath.Join(s.dir, "n1"))
+			c.change(t, dir)
+			result := checked(t, dir)
+			check(t, "found", verdictOf(result), Damaged)
+			expectProblem(t, result, c.want)
+			state := "none"
+			if st := result.Nodes[0].State; st != nil && st.Complete {
+				state = "complete"
+			} else if st != nil {
+				state = "partial"
+			}
+			check(t, "state", state, c.state)
+		})
+	}
+	t.Run("a snapshot that was never finished", func(t *testing.T) {
+		dir := copyOf(t, filepath.Join(s.dir, "n1"))
+		if err := os.Mkdir(filepath.Join(dir, snapshotsDir, "9-99-1.tmp"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		result := checked(t, dir)
+		check(t, "found", verdictOf(result), "")
+		check(t, "unfinished", len(result.Nodes[0].UnfinishedSnapshots), 1)
+	})
+}
+
+func remove(t *testing.T, path string) {
+	t.Helper()
+	if err := os.RemoveAll(path); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// checkBits flips random bits: each is reported, or has no effect on the result.
+func (s stopped) checkBits(t *testing.T) {
+	original := filepath.Join(s.dir, "n2")
+	whole := checked(t, original)
+	var files []string
+	for path := range contents(t, original) {
+		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() && info.Size() > 0 {
+			files = append(files, strings.TrimPrefix(path, original))
+		}
+	}
+	seeds := uint64(40)
+	if testing.Short() {
+		seeds = uint64(len(files))
+	}
+	for seed := range seeds {
+		r := rand.New(rand.NewPCG(seed, 3))
+		name := files[int(seed)%len(files)]
+		dir := copyOf(t, original)
+		alter(t, filepath.Join(dir, name), flip(r))
+		result := checked(t, dir)
+		if verdictOf(result) == Damaged {
+			continue
+		}
+		if !result.OK || *result.Nodes[0].State != *whole.Nodes[0].State || strings.Contains(name, snapshotsDir) || strings.HasSuffix(name, "identity.json") {
+			t.Errorf("seed %d, a bit of %s: %+v", seed, name, result)
+		}
+	}
+}
+
+// checkContent holds that data with right checksums and wrong content is reported.
+func (s stopped) checkContent(t *testing.T) {
+	for _, c := range []struct {
+		name, entry, snapshot string
+		want                  Problem
+	}{
+		{name: "a newer entry", entry: "\x63", want: Problem{Kind: Newer, Part: PartState, File: storage.LogFile, Message: "run a newer leasenode"}},
+		{name: "a pre-release entry", entry: "\x02\x02", want: Problem{Kind: Damaged, Part: PartState, File: storage.LogFile, Message: "pre-release"}},
+		{name: "no entry", entry: "\x03\x02\xff", want: Problem{Kind: Damaged, Part: PartState, File: storage.LogFile, Message: "corrupt"}},
+		{name: "a newer snapshot", snapshot: "LEASENOD\x63", want: Problem{Kind: Newer, Part: PartSnapshot, File: snapshotFile, Message: "run a newer leasenode"}},
+		{name: "a snapshot of newer entries", snapshot: upgradedSnapshot(t), want: Problem{Kind: Newer, Part: PartSnapshot, File: snapshotFile, Message: "run a newer leasenode"}},
+		{name: "no snapshot", snapshot: "nonsense, all of it", want: Problem{Kind: Damaged, Part: PartSnapshot, File: snapshotFile, Message: "corrupt"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			dir := copyOf(t, filepath.Join(s.dir, "n1"))
+			var index uint64
+			s.tamper(t, dir, func(stores *storage.Stores, last raft.Log) error {
+				index = last.Index
+				if c.entry != "" {
+					return stores.Logs.StoreLog(&raft.Log{Index: last.Index + 1, Term: last.Term, Type: raft.LogCommand, Data: []byte(c.entry)})
+				}
+				_, trans := raft.NewInmemTransport("n1")
+				sink, err := stores.Snapshots.Create(1, last.Index, last.Term, raft.Configuration{}, 1, trans)
+				if err != nil {
+					return err
+				}
+				_, err = sink.Write([]byte(c.snapshot))
+				return errors.Join(err, sink.Close())
+			})
+			result := checked(t, dir)
+			check(t, "found", verdictOf(result), c.want.Kind)
+			check(t, "problems", len(result.Problems), 1)
+			expectProblem(t, result, c.want)
+			if st := result.Nodes[0].State; st == nil || st.UpTo != index || st.Complete != (c.entry == "") {
+				t.Errorf("%+v", st)
+			}
+		})
+	}
+}
+
+// upgradedSnapshot returns a snapshot of a cluster that writes the next entry version.
+func upgradedSnapshot(t *testing.T) string {
+	t.Helper()
+	const next = fsm.EntryVersion + 1
+	state, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EntryVersion: next})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer state.Close()
+	state.ApplyBatch([]*raft.Log{
+		{Index: 1, Term: 1, Data: fsm.EncodeOpening(fsm.Opening{Wall: time.Now(), Settings: fsm.DefaultSettings()})},
+		{Index: 2, Term: 1, Data: fsm.EncodeChanges(fsm.RaiseEntryVersion(next))},
+	})
+	var sink textSink
+	snapshot, err := state.Snapshot()
+	if err == nil {
+		err = snapshot.Persist(&sink)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return sink.text.String()
+}
+
+type textSink struct {
+	raft.DiscardSnapshotSink
+	text strings.Builder
+}
+
+func (s *textSink) Write(b []byte) (int, error) { return s.text.Write(b) }
+
+// resealed returns the content of an identity file with a valid checksum.
+func resealed(content []byte) []byte {
+	open := regexp.MustCompile(`"checksum": "[0-9a-f]*"`)
+	empty := open.ReplaceAll(bytes.TrimSuffix(content, []byte("\n")), []byte(`"checksum": ""`))
+	sum := sha256.Sum256(empty)
+	return append(open.ReplaceAll(empty, fmt.Appendf(nil, `"checksum": "%x"`, sum)), '\n')
+}

@@ -1,0 +1,106 @@
+package inspect
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/gofrs/flock"
+
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+)
+
+// snapshotsDir is the folder of a data directory with the snapshots. Each has its state in
+// snapshotFile.
+const (
+	snapshotsDir = "snapshots"
+	snapshotFile = "state.bin"
+)
+
+// findDataDirs returns the data directories in paths. A path without any is an error.
+func findDataDirs(paths []string) ([]string, error) {
+	var dirs []string
+	for _, path := range paths {
+		found, err := dataDirsIn(path)
+		if err != nil {
+			return nil, err
+		}
+		dirs = append(dirs, found...)
+	}
+	return dirs, nil
+}
+
+func dataDirsIn(dir string) ([]string, error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, fmt.Errorf("check %s: %w", dir, err)
+	}
+	switch found, err := hasData(dir); {
+	case err != nil:
+		return nil, err
+	case found:
+		return []string{dir}, nil
+	}
+	var dirs []string
+	for _, e := range entries {
+		path := filepath.Join(dir, e.Name())
+		found, err := hasData(path)
+		if err != nil {
+			return nil, err
+		}
+		if found {
+			dirs = append(dirs, path)
+		}
+	}
+	if dirs == nil {
+		return nil, fmt.Errorf("%s is not a data directory, nor a folder of data directories: one has %s, %s or %s, and %s", dir, peer.IdentityFile, storage.LogFile, storage.WALDir, snapshotsDir)
+	}
+	return dirs, nil
+}
+
+// hasData reports whether path is a directory with data of a node. It returns an error if
+// that cannot be found out.
+func hasData(path string) (bool, error) {
+	for _, name := range []string{peer.IdentityFile, storage.LogFile, storage.WALDir, snapshotsDir} {
+		switch _, err := os.Stat(filepath.Join(path, name)); {
+		case err == nil:
+			return true, nil
+		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR):
+			return false, fmt.Errorf("look for a node in %s: %w", path, err)
+		}
+	}
+	return false, nil
+}
+
+// lockAll prevents nodes from starting in dirs until release is called. It returns an error
+// if a node is running in one.
+func lockAll(dirs []string) (release func() error, err error) {
+	var locks []*flock.Flock
+	release = func() error {
+		var errs []error
+		for _, lock := range locks {
+			errs = append(errs, lock.Close())
+		}
+		return errors.Join(errs...)
+	}
+	for _, dir := range dirs {
+		// Read-only, so that a missing file is not created. It is missing where no node has
+		// started, and in copies.
+		lock := flock.New(filepath.Join(dir, "lock"), flock.SetFlag(os.O_RDONLY))
+		taken, err := lock.TryRLock()
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			continue
+		case err != nil:
+			return nil, errors.Join(fmt.Errorf("check whether a node runs in %s: %w", dir, err), release())
+		case !taken:
+			return nil, errors.Join(fmt.Errorf("a node is running in %s: stop it first, or check a copy of the directory made while it was stopped", dir), lock.Close(), release())
+		}
+		locks = append(locks, lock)
+	}
+	return release, nil
+}

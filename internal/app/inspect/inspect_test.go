@@ -1,0 +1,190 @@
+package inspect
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/gofrs/flock"
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+)
+
+// checked runs [Dirs], and holds that it changes nothing and leaves nothing behind.
+func checked(t *testing.T, dirs ...string) Result {
+	t.Helper()
+	result, err := tryCheck(t, dirs...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return result
+}
+
+func tryCheck(t *testing.T, dirs ...string) (Result, error) {
+	t.Helper()
+	scratch := t.TempDir()
+	t.Setenv("TMPDIR", scratch)
+	var before []map[string]string
+	for _, dir := range dirs {
+		before = append(before, contents(t, dir))
+	}
+	result, err := Dirs(t.Context(), dirs)
+	for i, dir := range dirs {
+		after := contents(t, dir)
+		for path, was := range before[i] {
+			if after[path] != was {
+				t.Errorf("%s was changed", path)
+			}
+		}
+		if len(after) != len(before[i]) {
+			t.Errorf("%s has %d files, and had %d", dir, len(after), len(before[i]))
+		}
+	}
+	if left, err := os.ReadDir(scratch); err != nil || len(left) > 0 {
+		t.Errorf("left behind: %v, %v", left, err)
+	}
+	return result, err
+}
+
+// verdictOf returns what decides the exit code of "leasenode check": [Damaged] for damage and
+// contradictions, [Newer], or "" for no problem.
+func verdictOf(result Result) string {
+	switch {
+	case result.HasDamage():
+		return Damaged
+	case !result.OK:
+		return Newer
+	default:
+		return ""
+	}
+}
+
+func check(t *testing.T, what string, got, want any) {
+	t.Helper()
+	if got != want {
+		t.Errorf("%s:\n got %v\nwant %v", what, got, want)
+	}
+}
+
+// alter changes the content of a file.
+func alter(t *testing.T, path string, change func([]byte) []byte) {
+	t.Helper()
+	content, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(path, change(content), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func flip(r *rand.Rand) func([]byte) []byte {
+	return func(b []byte) []byte {
+		b[r.IntN(len(b))] ^= 1 << r.IntN(8)
+		return b
+	}
+}
+
+// expectProblem holds that result has a problem like want, in a file with that name.
+func expectProblem(t *testing.T, result Result, want Problem) {
+	t.Helper()
+	for _, p := range result.Problems {
+		if p.Kind == want.Kind && p.Part == want.Part && strings.HasSuffix(p.File, want.File) && strings.Contains(p.Message, want.Message) {
+			return
+		}
+	}
+	t.Errorf("%+v is not among %+v", want, result.Problems)
+}
+
+func TestCheck(t *testing.T) {
+	s := stoppedCluster(t)
+	t.Run("a whole cluster", func(t *testing.T) { s.checkWhole(t) })
+	t.Run("its digest is the cluster's", func(t *testing.T) { s.checkDigest(t) })
+	t.Run("damage", func(t *testing.T) { s.checkDamage(t) })
+	t.Run("bits", func(t *testing.T) { s.checkBits(t) })
+	t.Run("logs in files", func(t *testing.T) { s.checkWAL(t) })
+	t.Run("content", func(t *testing.T) { s.checkContent(t) })
+	t.Run("several nodes", func(t *testing.T) { s.checkSeveral(t) })
+	t.Run("superseded entries", func(t *testing.T) { s.checkSuperseded(t) })
+	t.Run("in use", func(t *testing.T) { s.checkInUse(t) })
+}
+
+func (s stopped) checkWhole(t *testing.T) {
+	result := checked(t, s.dir)
+	if !result.OK || len(result.Problems) > 0 || len(result.Nodes) != 3 {
+		t.Fatalf("%+v", result)
+	}
+	for k, n := range result.Nodes {
+		if n.ID != fmt.Sprintf("n%d", k+1) || n.Identity.ClusterID != s.status.ClusterID || n.Identity.Starts != 1 || len(n.Identity.Founders) != 3 || len(n.Identity.Seen) != 2 {
+			t.Errorf("identity: %+v, %+v", n, n.Identity)
+		}
+		if n.Vote.Term < s.status.Term || !n.Log.OK || n.Log.First < 2 || n.Log.RightUpTo != n.Log.Last {
+			t.Errorf("%+v, %+v", n.Vote, n.Log)
+		}
+		if len(n.Snapshots) != 2 || !n.Snapshots[0].Usable || n.Snapshots[0].Index <= n.Snapshots[1].Index || n.Snapshots[0].Bytes == 0 {
+			t.Errorf("%+v", n.Snapshots)
+		}
+		st := n.State
+		if st == nil || !st.Complete || st.Keys != uint64(len(s.keys)) || st.Held != uint64(len(s.held)) || st.HighestEpoch < 2 || st.UpTo != n.Log.Last || st.SnapshotIndex != n.Snapshots[0].Index {
+			t.Errorf("%+v, want %d keys, %d held", st, len(s.keys), len(s.held))
+		}
+	}
+	c := result.Comparison
+	if c == nil || len(c.Digests) != 3 || len(c.Differ) > 0 || c.Index < s.status.DigestIndex || c.Digests["n1"] != c.Digests["n3"] || c.Digests["n1"] == "" {
+		t.Errorf("%+v", c)
+	}
+}
+
+// checkDigest holds that a replay gives the digest that the cluster has reported.
+func (s stopped) checkDigest(t *testing.T) {
+	n, err := readDataDir(t.Context(), filepath.Join(s.dir, "n1"), t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { check(t, "close", n.close(), nil) }()
+	for _, limit := range []uint64{s.status.DigestIndex, n.report.Snapshots[1].Index} { // from the newest snapshot, and from the one before
+		r, err := n.newReplay(limit)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := r.computeDigest(t.Context(), s.status.DigestIndex); err != nil {
+			t.Fatal(err)
+		}
+		check(t, "digest", n.digest, s.status.Digests["n1"])
+		check(t, "index", n.digestIndex, s.status.DigestIndex)
+		check(t, "close", r.close(), nil)
+	}
+	// raft keeps no-ops from the state machine.
+	dir := copyOf(t, n.Dir)
+	s.tamper(t, dir, func(stores *storage.Stores, last raft.Log) error {
+		return stores.Logs.StoreLog(&raft.Log{Index: last.Index + 1, Term: last.Term, Type: raft.LogNoop})
+	})
+	before := checked(t, n.Dir)
+	after := checked(t, dir)
+	check(t, "up to", after.Nodes[0].State.UpTo, before.Nodes[0].State.UpTo+1)
+	check(t, "digest after a no-op", after.Nodes[0].State.Digest, before.Nodes[0].State.Digest)
+}
+
+func (s stopped) checkInUse(t *testing.T) {
+	lock := flock.New(filepath.Join(s.dir, "n2", "lock"))
+	if taken, err := lock.TryLock(); err != nil || !taken {
+		t.Fatalf("%t, %v", taken, err)
+	}
+	if _, err := tryCheck(t, s.dir); err == nil || !strings.Contains(err.Error(), "a node is running in "+filepath.Join(s.dir, "n2")) {
+		t.Error(err)
+	}
+	// The others were let go again.
+	first := flock.New(filepath.Join(s.dir, "n1", "lock"))
+	taken, err := first.TryLock()
+	if err != nil || !taken {
+		t.Errorf("%t, %v", taken, err)
+	}
+	if err := errors.Join(lock.Close(), first.Close()); err != nil {
+		t.Error(err)
+	}
+}

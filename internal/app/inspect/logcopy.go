@@ -1,0 +1,187 @@
+package inspect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+)
+
+// logCopy is a copy of a node's log. It is opened like the log of a running node, which may
+// write to it.
+type logCopy struct {
+	stores *storage.Stores
+	// first and last are its range, both 0 if it is empty.
+	first, last uint64
+	terms       []termRun
+}
+
+// termRun says that the entries from an index to the next run have a term.
+type termRun struct{ from, term uint64 }
+
+// copyLog copies the log of n, which is intact.
+func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
+	dir := filepath.Join(n.scratch, "log")
+	if err := os.MkdirAll(filepath.Join(dir, snapshotsDir), 0o700); err != nil {
+		return nil, fmt.Errorf("copy the log: %w", err)
+	}
+	if err := copyLogFiles(ctx, n, dir); err != nil {
+		return nil, fmt.Errorf("copy the log: %w", err)
+	}
+	for _, s := range n.report.Snapshots {
+		if s.Damage != nil {
+			continue
+		}
+		if err := linkSnapshot(n.path(snapshotsDir, s.ID), filepath.Join(dir, snapshotsDir, s.ID)); err != nil {
+			return nil, fmt.Errorf("copy the log: %w", err)
+		}
+	}
+	stores, err := storage.Open(storage.Config{
+		Dir: dir, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+		OnFailure: func(error) {}, // the caller of the store gets the error too
+		End:       func(error) {}, Leads: func() bool { return false },
+		Wake: make(chan time.Time), // no watchdog: a disk that hangs harms nobody here
+	})
+	if err != nil {
+		return nil, fmt.Errorf("open the copy of the log: %w", err)
+	}
+	l := &logCopy{stores: stores, first: n.report.First, last: n.report.Last}
+	if err := l.readTerms(ctx); err != nil {
+		return nil, errors.Join(err, l.close())
+	}
+	return l, nil
+}
+
+func copyLogFiles(ctx context.Context, n *dataDir, dir string) error {
+	files, err := storage.LogFiles(n.Dir)
+	if err != nil {
+		return err
+	}
+	for _, name := range files {
+		to := filepath.Join(dir, name)
+		if err := os.MkdirAll(filepath.Dir(to), 0o700); err != nil {
+			return err
+		}
+		if err := copyFile(ctx, n.path(name), to); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (l *logCopy) close() error {
+	if err := l.stores.Close(); err != nil {
+		return fmt.Errorf("close the copy of the log: %w", err)
+	}
+	return nil
+}
+
+// copyFile copies a file to a new one. It stops when ctx ends.
+func copyFile(ctx context.Context, from, to string) (err error) {
+	in, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, in.Close()) }()
+	out, err := os.OpenFile(to, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, out.Close()) }()
+	const chunkBytes = 16 << 20
+	for ctx.Err() == nil {
+		if _, err := io.CopyN(out, in, chunkBytes); errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// linkSnapshot creates a folder with links to the files of a snapshot. Links are enough:
+// package storage never writes to a finished snapshot.
+func linkSnapshot(from, to string) error {
+	absolute, err := filepath.Abs(from)
+	if err != nil {
+		return err
+	}
+	files, err := os.ReadDir(absolute)
+	if err != nil {
+		return err
+	}
+	errs := []error{os.Mkdir(to, 0o700)}
+	for _, f := range files {
+		errs = append(errs, os.Symlink(filepath.Join(absolute, f.Name()), filepath.Join(to, f.Name())))
+	}
+	return errors.Join(errs...)
+}
+
+// Bounds on how much of a log is in memory.
+const (
+	maxChunkEntries = 512
+	maxChunkBytes   = 4 << 20
+)
+
+// forEach calls f with the entries from low to high, in chunks.
+func (l *logCopy) forEach(ctx context.Context, low, high uint64, f func([]*raft.Log) error) error {
+	var chunk []*raft.Log
+	size := 0
+	for i := low; i <= high; i++ {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		entry := new(raft.Log)
+		if err := l.stores.Logs.GetLog(i, entry); err != nil {
+			return fmt.Errorf("read entry %d: %w", i, err)
+		}
+		chunk = append(chunk, entry)
+		size += len(entry.Data)
+		if i < high && len(chunk) < maxChunkEntries && size < maxChunkBytes {
+			continue
+		}
+		if err := f(chunk); err != nil {
+			return err
+		}
+		chunk, size = nil, 0
+	}
+	return nil
+}
+
+func (l *logCopy) readTerms(ctx context.Context) error {
+	if l.last == 0 {
+		return nil
+	}
+	return l.forEach(ctx, l.first, l.last, func(entries []*raft.Log) error {
+		for _, e := range entries {
+			if len(l.terms) == 0 || l.terms[len(l.terms)-1].term != e.Term {
+				l.terms = append(l.terms, termRun{from: e.Index, term: e.Term})
+			}
+		}
+		return nil
+	})
+}
+
+// termAt returns the term of the entry at index; false if the log does not have it.
+func (l *logCopy) termAt(index uint64) (uint64, bool) {
+	if index < l.first || index > l.last || l.last == 0 {
+		return 0, false
+	}
+	term := uint64(0)
+	for _, run := range l.terms {
+		if run.from > index {
+			break
+		}
+		term = run.term
+	}
+	return term, true
+}

@@ -1,0 +1,214 @@
+package inspect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+)
+
+// dataDir is the data directory of a node, with what was found in it.
+type dataDir struct {
+	NodeReport
+	problems []Problem
+	// scratch is a temporary folder, created when it is needed.
+	scratch string
+	// empty says that the directory has no data of a node, or is missing.
+	empty bool
+	// identity is nil if it is missing or damaged, report if there is no log.
+	identity *peer.Identity
+	report   *storage.Report
+	// log is nil if it is damaged, or has a gap to the snapshots.
+	log *logCopy
+	// digest is that of the state at the index at which nodes are compared, "" if the state
+	// cannot be built. It was computed at the entry digestIndex.
+	digest      string
+	digestIndex uint64
+}
+
+// readDataDir reads and verifies everything in dir but the state.
+func readDataDir(ctx context.Context, dir, scratch string) (*dataDir, error) {
+	found, err := hasData(dir)
+	if err != nil {
+		return nil, err
+	}
+	n := &dataDir{scratch: scratch, empty: !found}
+	n.NodeReport = NodeReport{Dir: dir, ID: filepath.Base(dir), Snapshots: []SnapshotReport{}, UnfinishedSnapshots: []string{}}
+	if n.empty {
+		return n, nil
+	}
+	if err := n.readIdentity(); err != nil {
+		return nil, err
+	}
+	if err := n.readStorage(); err != nil {
+		return nil, err
+	}
+	if n.report == nil || n.report.Log != nil || n.report.Gap != nil {
+		return n, nil
+	}
+	n.log, err = copyLog(ctx, n)
+	return n, err
+}
+
+func (n *dataDir) close() error {
+	if n.log == nil {
+		return nil
+	}
+	return n.log.close()
+}
+
+func (n *dataDir) path(names ...string) string {
+	return filepath.Join(append([]string{n.Dir}, names...)...)
+}
+
+// logPath returns where the log is, or would be.
+func (n *dataDir) logPath() string {
+	path, _, err := storage.FindLog(n.Dir)
+	if err != nil {
+		return n.path(storage.LogFile)
+	}
+	return path
+}
+
+func (n *dataDir) addProblem(p Problem) {
+	p.Dir = n.Dir
+	n.problems = append(n.problems, p)
+}
+
+// addProblemOnce adds a problem unless n has it already.
+func (n *dataDir) addProblemOnce(p Problem) {
+	p.Dir = n.Dir
+	if !slices.Contains(n.problems, p) {
+		n.problems = append(n.problems, p)
+	}
+}
+
+// addDamage adds a problem if err reports damaged data, and returns any other error.
+func (n *dataDir) addDamage(part string, err error) error {
+	p := Problem{Kind: Damaged, Part: part, Message: err.Error()}
+	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
+		p.File, p.Place, p.Index = corrupt.File, corrupt.Place, corrupt.Index
+	} else if gap, ok := errors.AsType[*storage.GapError](err); ok {
+		p.File, p.Place, p.Index = n.logPath(), fmt.Sprintf("entry %d", gap.From), gap.From
+	} else {
+		return err
+	}
+	n.addProblem(p)
+	return nil
+}
+
+func (n *dataDir) readIdentity() error {
+	path := n.path(peer.IdentityFile)
+	identity, err := peer.ReadIdentity(n.Dir)
+	var failed *fs.PathError
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		n.addProblem(Problem{
+			Kind: Damaged, Part: PartIdentity, File: path, Place: "its directory",
+			Message: fmt.Sprintf("%s, the identity of this node, is missing: restore it from a copy that is not older or, if there is none, replace the member (leasenode member replace)", path),
+		})
+		return nil
+	case errors.As(err, &failed):
+		return err
+	case err != nil:
+		n.addProblem(Problem{Kind: Damaged, Part: PartIdentity, File: path, Place: "its content", Message: err.Error()})
+		return nil
+	}
+	n.identity, n.ID = identity, identity.ID
+	n.Identity = identityOf(identity)
+	return nil
+}
+
+func identityOf(i *peer.Identity) *IdentityReport {
+	result := &IdentityReport{Incarnation: i.Incarnation, Starts: i.StartCount, ClusterID: i.ClusterID(), Founders: []Founder{}, Seen: []SeenPeer{}}
+	for _, m := range i.Current().Founders {
+		result.Founders = append(result.Founders, Founder{ID: m.ID, PeerAddr: m.Addr, Incarnation: m.Incarnation})
+	}
+	for _, id := range slices.Sorted(maps.Keys(i.LastStarts)) {
+		result.Seen = append(result.Seen, SeenPeer{ID: id, Starts: i.LastStarts[id].StartCount})
+	}
+	return result
+}
+
+// readStorage reads the log, the vote and the snapshots.
+func (n *dataDir) readStorage() error {
+	path := n.logPath()
+	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+		return n.withoutLog(path)
+	}
+	report, err := storage.Inspect(n.Dir)
+	if err != nil {
+		return err
+	}
+	n.report = report
+	n.Log = &LogReport{First: report.First, Last: report.Last, RightUpTo: report.Verified, OK: report.Log == nil}
+	if report.Log == nil || report.Last > 0 || report.Term > 0 {
+		n.Vote = &Vote{Term: report.Term, VotedInTerm: report.VoteTerm, VotedFor: report.VoteCandidate}
+	}
+	faults := []error{report.Log, report.Gap}
+	if n.identity != nil && n.identity.Joined && report.Log == nil && report.Last == 0 && report.Covered == 0 {
+		faults = append(faults, &storage.CorruptError{File: path, Place: "its content", Problem: fmt.Sprintf("it is empty, but %s says that it had entries", peer.IdentityFile)})
+	}
+	for _, err := range faults {
+		if err == nil {
+			continue
+		}
+		if err := n.addDamage(PartLog, err); err != nil {
+			return err
+		}
+	}
+	return n.readSnapshots()
+}
+
+// correctPosition sets the index and term of s to those of the last entry that it contains, which can be
+// later than its name says. If it cannot be read, that is reported when it is restored.
+func (n *dataDir) correctPosition(s *storage.Snapshot) {
+	file, err := os.Open(n.path(snapshotsDir, s.ID, snapshotFile))
+	if err != nil {
+		return
+	}
+	defer func() { _ = file.Close() }()
+	if index, term, err := fsm.SnapshotPosition(file); err == nil && s.Damage == nil && index > s.Index {
+		s.Index, s.Term = index, term
+	}
+}
+
+func (n *dataDir) readSnapshots() error {
+	n.UnfinishedSnapshots = append(n.UnfinishedSnapshots, n.report.Unfinished...)
+	for i := range n.report.Snapshots {
+		s := &n.report.Snapshots[i]
+		n.correctPosition(s)
+		n.Snapshots = append(n.Snapshots, SnapshotReport{
+			Name: s.ID, Index: s.Index, Term: s.Term, Bytes: s.Size, Created: s.Created.UTC(), Usable: s.Damage == nil,
+		})
+		if s.Damage == nil {
+			continue
+		}
+		corrupt, ok := errors.AsType[*storage.CorruptError](s.Damage)
+		if !ok {
+			return s.Damage
+		}
+		n.addProblem(Problem{
+			Kind: Damaged, Part: PartSnapshot, File: corrupt.File, Place: corrupt.Place, Index: s.Index,
+			Message: fmt.Sprintf("%s is damaged at %s: %s; a node that starts here skips this snapshot", corrupt.File, corrupt.Place, corrupt.Problem),
+		})
+	}
+	return nil
+}
+
+// withoutLog adds a problem unless the node may have stopped before it created its log.
+func (n *dataDir) withoutLog(path string) error {
+	_, err := os.Stat(n.path(snapshotsDir))
+	if n.identity != nil && !n.identity.Joined && errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return n.addDamage(PartLog, &storage.CorruptError{File: path, Place: "its directory", Problem: "it is missing"})
+}

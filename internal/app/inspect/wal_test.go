@@ -1,0 +1,109 @@
+package inspect
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+)
+
+// inWAL returns a copy of the cluster with logs of the other kind.
+func (s stopped) inWAL(t *testing.T) string {
+	t.Helper()
+	dir := copyOf(t, s.dir)
+	for _, id := range []string{"n1", "n2", "n3"} {
+		from := openStores(t, filepath.Join(copyOf(t, s.dir), id), storage.LogBolt)
+		if err := os.Remove(filepath.Join(dir, id, storage.LogFile)); err != nil {
+			t.Fatal(err)
+		}
+		to := openStores(t, filepath.Join(dir, id), storage.LogWAL)
+		if err := errors.Join(copyStores(to, from), from.Close(), to.Close()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return dir
+}
+
+func openStores(t *testing.T, dir string, kind storage.LogKind) *storage.Stores {
+	t.Helper()
+	fail := func(err error) { t.Error(err) }
+	stores, err := storage.Open(storage.Config{
+		Dir: dir, Log: kind, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+		OnFailure: fail, End: fail, Leads: func() bool { return false },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return stores
+}
+
+// copyStores copies a log and a vote.
+func copyStores(to, from *storage.Stores) error {
+	first, err1 := from.Logs.FirstIndex()
+	last, err2 := from.Logs.LastIndex()
+	if err := errors.Join(err1, err2); err != nil {
+		return err
+	}
+	for i := first; i <= last; i++ {
+		var log raft.Log
+		if err := errors.Join(from.Logs.GetLog(i, &log), to.Logs.StoreLog(&log)); err != nil {
+			return err
+		}
+	}
+	for _, key := range []string{"CurrentTerm", "LastVoteTerm", "LastVoteCand"} {
+		value, err := from.Stable.Get([]byte(key))
+		if err != nil && err.Error() == "not found" {
+			continue // it has not voted
+		}
+		if err := errors.Join(err, to.Stable.Set([]byte(key), value)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkWAL holds that the result is the same for both kinds of logs.
+func (s stopped) checkWAL(t *testing.T) {
+	dir := s.inWAL(t)
+	whole := checked(t, s.dir)
+	result := checked(t, dir)
+	check(t, "found", verdictOf(result), "")
+	for i, n := range result.Nodes {
+		was := whole.Nodes[i]
+		if *n.Log != *was.Log || *n.Vote != *was.Vote || n.State == nil || n.State.Digest != was.State.Digest {
+			t.Errorf("%s: %+v, %+v, %+v; it was %+v, %+v, %+v", n.ID, n.Log, n.Vote, n.State, was.Log, was.Vote, was.State)
+		}
+	}
+	segment := filepath.Join(storage.WALDir, "00000001.seg")
+	for name, c := range map[string]struct {
+		file   string
+		change func([]byte) []byte
+		want   Problem
+	}{
+		"an entry": {segment, func(b []byte) []byte { return bytes.Replace(b, []byte("orders/3"), []byte("orders/X"), 1) }, Problem{Kind: Damaged, Part: PartLog, File: segment, Message: "restore the directory"}},
+		"the end":  {segment, func(b []byte) []byte { return b[:len(b)/2] }, Problem{Kind: Damaged, Part: PartLog, File: segment, Message: "restore the directory"}},
+		"the mark": {filepath.Join(storage.WALDir, "mark"), func([]byte) []byte { return nil }, Problem{Kind: Damaged, Part: PartLog, File: "mark", Message: "restore the directory"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			damaged := copyOf(t, filepath.Join(dir, "n1"))
+			alter(t, filepath.Join(damaged, c.file), c.change)
+			result := checked(t, damaged)
+			check(t, "found", verdictOf(result), Damaged)
+			expectProblem(t, result, c.want)
+		})
+	}
+	t.Run("no log", func(t *testing.T) {
+		damaged := copyOf(t, filepath.Join(dir, "n1"))
+		remove(t, filepath.Join(damaged, storage.WALDir))
+		result := checked(t, damaged)
+		check(t, "found", verdictOf(result), Damaged)
+		expectProblem(t, result, Problem{Kind: Damaged, Part: PartLog, Message: "missing"})
+	})
+}

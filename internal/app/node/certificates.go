@@ -1,0 +1,139 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+)
+
+const (
+	// expiryInterval is how often certificates are looked at, expiryWarning how long before
+	// its end one is warned of.
+	expiryInterval = 12 * time.Hour
+	expiryWarning  = 7 * 24 * time.Hour
+)
+
+// openCertificates reads the certificates that the node is to have.
+func (n *Node) openCertificates() error {
+	failed := func(err error) { n.parts.Logger.Error("a certificate was not replaced", "error", err) }
+	for _, c := range []struct {
+		use   string
+		files tlsfiles.Files
+		to    **tlsfiles.Source
+		ports []*net.Listener
+	}{
+		{"clients", n.cfg.TLS, &n.certificates, []*net.Listener{&n.listeners.api, &n.listeners.http, &n.listeners.web}},
+		{"peers", n.cfg.PeerTLS, &n.peerCertificates, []*net.Listener{&n.listeners.peer}},
+	} {
+		if !c.files.Set() {
+			continue
+		}
+		source, err := tlsfiles.Open(c.files, failed)
+		if err != nil {
+			return fmt.Errorf("certificates for %s: %w", c.use, err)
+		}
+		*c.to = source
+		n.registerReloadMetric("tls_"+c.use, source.Stale)
+		n.parts.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "leasenode_certificate_expiry_timestamp_seconds", Help: "When this node's certificate expires, in seconds since 1970, by whom it is shown to.",
+			ConstLabels: prometheus.Labels{"to": c.use},
+		}, func() float64 { return float64(source.Expires().Unix()) }))
+		n.joined.Go(func() { n.warnOfExpiry(n.ctx, c.use, source) })
+		n.closeRevoked(c.use, source, c.ports)
+	}
+	if ports := n.unauthenticatedPorts(); len(ports) > 0 {
+		n.parts.Logger.Warn("accepting unauthenticated connections on a non-loopback address: require TLS, or restrict access to the network", "ports", strings.Join(ports, ","))
+	}
+	return nil
+}
+
+// unauthenticatedPorts returns the ports that do not require TLS and listen on a non-loopback address.
+func (n *Node) unauthenticatedPorts() []string {
+	var ports []string
+	for _, port := range []struct {
+		name     string
+		listener net.Listener
+		secure   bool
+	}{
+		{"api", n.listeners.api, n.cfg.TLS.Set()},
+		{"peer", n.listeners.peer, n.cfg.PeerTLS.Set() && n.cfg.PeerTLSMode != PeerTLSAllow},
+		{"web", n.listeners.web, n.cfg.TLS.Set()},
+		{"http", n.listeners.http, n.cfg.TLS.Set()},
+	} {
+		if port.listener == nil || port.secure {
+			continue
+		}
+		if addr, ok := port.listener.Addr().(*net.TCPAddr); !ok || !addr.IP.IsLoopback() {
+			ports = append(ports, port.name)
+		}
+	}
+	return ports
+}
+
+// closeRevoked has the connections to ports, which do not serve yet, end when their CA is taken out.
+func (n *Node) closeRevoked(use string, source *tlsfiles.Source, ports []*net.Listener) {
+	for _, ln := range ports {
+		if *ln != nil {
+			*ln = trackingListener{*ln, source}
+		}
+	}
+	n.joined.Go(func() {
+		source.CloseRevoked(n.ctx, func(connections int) {
+			n.parts.Logger.Warn("closed connections whose CA is no longer trusted", "with", use, "connections", connections)
+		})
+	})
+}
+
+// trackingListener has source track its connections.
+type trackingListener struct {
+	net.Listener
+	source *tlsfiles.Source
+}
+
+// Accept implements [net.Listener].
+func (l trackingListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return &notifyingConn{conn, l.source.Track(conn)}, nil
+}
+
+// dialPeer returns a connection to another node, which ends when the CA of that node is taken out.
+func (n *Node) dialPeer(ctx context.Context, addr string) (net.Conn, error) {
+	conn, err := n.parts.Dial(ctx, addr)
+	if err != nil || n.peerCertificates == nil {
+		return conn, err
+	}
+	return &notifyingConn{conn, n.peerCertificates.Track(conn)}, nil
+}
+
+// warnOfExpiry logs now and then that a certificate is about to expire.
+func (n *Node) warnOfExpiry(ctx context.Context, use string, source *tlsfiles.Source) {
+	ticker := time.NewTicker(expiryInterval)
+	defer ticker.Stop()
+	for {
+		if expires := source.Expires(); time.Until(expires) < expiryWarning {
+			n.parts.Logger.Warn("this node's certificate expires soon: replace its files; a restart is not needed", "with", use, "expires", expires)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+	}
+}
+
+func (n *Node) peerSecurity() *peer.Security {
+	if n.peerCertificates == nil {
+		return nil
+	}
+	return &peer.Security{Source: n.peerCertificates, Required: n.cfg.PeerTLSMode != PeerTLSAllow}
+}

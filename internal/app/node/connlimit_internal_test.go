@@ -1,0 +1,184 @@
+package node
+
+import (
+	"errors"
+	"io"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+// pipes is a listener for connections from addresses that the test names.
+type pipes struct {
+	net.Listener // nil: only what follows is used
+	conns        chan net.Conn
+}
+
+func (p pipes) Accept() (net.Conn, error) {
+	conn, open := <-p.conns
+	if !open {
+		return nil, net.ErrClosed
+	}
+	return conn, nil
+}
+func (p pipes) Addr() net.Addr { return &net.TCPAddr{} }
+
+type pipeFrom struct {
+	net.Conn
+	host string
+}
+
+func (c pipeFrom) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(c.host), Port: 1} }
+
+// connect returns the client's side.
+func (p pipes) connect(host string) net.Conn {
+	client, server := net.Pipe()
+	p.conns <- pipeFrom{server, host}
+	return client
+}
+
+// TestConnectionsOfOneAddressAreLimited holds that an address gets no more than its share until one
+// of its connections is closed, and that others get theirs.
+func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		const most = 2
+		p := pipes{conns: make(chan net.Conn)}
+		refused := refusedConnections().WithLabelValues("api")
+		accepted := make(chan net.Conn, 10)
+		go func() {
+			limit := newConnLimit(p, newConnPool(connLimits{total: 100, perAddress: most}), refused, hclog.NewNullLogger())
+			for {
+				conn, err := limit.Accept()
+				if err != nil {
+					close(accepted)
+					return
+				}
+				accepted <- conn
+			}
+		}()
+		var clients []net.Conn
+		for range most + most + 1 {
+			clients = append(clients, p.connect("10.0.0.1"))
+		}
+		clients = append(clients, p.connect("10.0.0.2"))
+		synctest.Wait()
+		if n := len(accepted); n != most+1 {
+			t.Fatalf("%d connections are accepted", n)
+		}
+		began := time.Now()
+		for _, closed := range []struct {
+			conn  int
+			after time.Duration
+		}{{2 * most, 0}, {most, refusalTime}} {
+			_, err := clients[closed.conn].Read(make([]byte, 1))
+			if took := time.Since(began); !errors.Is(err, io.EOF) || took != closed.after {
+				t.Errorf("connection %d: %v after %v", closed.conn, err, took)
+			}
+		}
+		first := <-accepted
+		_, _ = first.Close(), first.Close() // counts once
+		again := p.connect("10.0.0.1")
+		_ = p.connect("10.0.0.1").Close()
+		synctest.Wait()
+		if n := len(accepted); n != most+1 {
+			t.Errorf("%d connections are open after one was closed", n)
+		}
+		close(p.conns)
+		for conn := range accepted {
+			_ = conn.Close()
+		}
+		_ = again.Close()
+		time.Sleep(2 * refusalTime)
+	})
+}
+
+func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		ports := map[string]pipes{}
+		n := &Node{cfg: Config{PeerAddr: "peer", APIAddr: "api", WebAddr: "web", HTTPAddr: "http"}, parts: Parts{
+			Descriptors: 1024, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+			Listen: func(addr string) (net.Listener, error) {
+				ports[addr] = pipes{conns: make(chan net.Conn)}
+				return ports[addr], nil
+			},
+		}}
+		if err := n.listen(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		for _, l := range []net.Listener{n.listeners.peer, n.listeners.api, n.listeners.web, n.listeners.http} {
+			go func() {
+				for err := error(nil); err == nil; {
+					_, err = l.Accept()
+				}
+			}()
+		}
+		for _, flood := range []struct {
+			port, host string
+			want       int
+		}{
+			{"web", "10.0.0.1", 336},
+			{"api", "10.0.0.1", 0},
+			{"api", "10.0.0.2", 112},
+			{"web", "10.0.0.3", 0},
+			{"peer", "10.0.0.1", 192},
+			{"peer", "10.0.0.2", 64},
+			{"http", "10.0.0.1", 48},
+			{"http", "10.0.0.2", 16},
+		} {
+			open := 0
+			for range 400 {
+				conn := ports[flood.port].connect(flood.host)
+				synctest.Wait()
+				if conn.SetDeadline(time.Time{}) == nil { // a pipe rejects this once the other end is closed
+					open++
+				}
+			}
+			if open != flood.want {
+				t.Errorf("%+v: %d connections are open", flood, open)
+			}
+		}
+		for _, p := range ports {
+			close(p.conns)
+		}
+	})
+}
+
+func TestOneIdentityCannotTakeAllConnections(t *testing.T) {
+	p := pipes{conns: make(chan net.Conn, 1)}
+	pool := newConnPool(connLimits{total: 12, perAddress: 8})
+	limit := newConnLimit(p, pool, refusedConnections().WithLabelValues("api"), hclog.NewNullLogger())
+	var open []net.Conn
+	for _, c := range []struct {
+		identity, host string
+		attempts, want int
+	}{{"a", "10.0.0.1", 10, 6}, {"a", "10.0.0.2", 10, 3}, {"b", "10.0.0.1", 2, 2}} {
+		before := len(open)
+		for range c.attempts {
+			p.connect(c.host)
+			accepted, err := limit.Accept()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if conn := (&notifyingConn{accepted, func() {}}); conn.Admit(c.identity) {
+				open = append(open, conn)
+			} else {
+				_ = conn.Close()
+			}
+		}
+		if got := len(open) - before; got != c.want {
+			t.Fatalf("%+v: %d are admitted", c, got)
+		}
+	}
+	for _, conn := range open {
+		_, _ = conn.Close(), conn.Close()
+	}
+	if len(pool.identities) > 0 {
+		t.Errorf("closed connections still count: %v", pool.identities)
+	}
+}

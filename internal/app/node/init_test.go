@@ -1,0 +1,116 @@
+package node_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/test/nodetest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// startEmpty starts nodes in the background, and leaves init to the test.
+func (c *cluster) startEmpty(nodes ...int) {
+	var starting sync.WaitGroup
+	c.ManualInit = true
+	c.t.Cleanup(starting.Wait)
+	for _, i := range nodes {
+		starting.Go(func() {
+			if err := c.TryStart(c.t.Context(), i); err != nil && !errors.Is(err, context.Canceled) {
+				c.t.Error(err)
+			}
+		})
+	}
+}
+
+func TestConcurrentInitsAgreeOnOneFloor(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.startEmpty(0, 1, 2)
+	ctx := c.within(time.Minute)
+	accepted := make(chan uint64, 3)
+	var inits sync.WaitGroup
+	for i := range 3 {
+		operator, floor := c.dial(i), uint64(1000*(i+1))
+		inits.Go(func() {
+			if _, err := operator.Init(ctx, floor); err == nil {
+				accepted <- floor
+			}
+		})
+	}
+	inits.Wait()
+	if len(accepted) != 1 {
+		t.Fatalf("%d floors were accepted", len(accepted))
+	}
+	floor, all := <-accepted, c.dial()
+	if result, err := all.Init(ctx, floor); err != nil || !result.Existed {
+		t.Errorf("a retry: %+v, %v", result, err)
+	}
+	for other, want := range map[uint64]lease.Code{0: lease.CodeInitRefused, lease.MaxEpochFloor + 1: lease.CodeInvalid} {
+		if _, err := all.Init(ctx, other); lease.CodeOf(err) != want {
+			t.Errorf("floor %d: %v", other, err)
+		}
+	}
+	answer, err := all.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour})
+	if err != nil || answer.Record.Epoch != floor+1 {
+		t.Errorf("with floor %d: %+v, %v", floor, answer, err)
+	}
+}
+
+func TestInitChecksAllEndpointsFirst(t *testing.T) {
+	t.Parallel()
+	empty, other := newCluster(t, 1), newCluster(t, 1)
+	empty.startEmpty(0)
+	other.Start(0)
+	ctx := empty.within(time.Minute)
+	for _, endpoints := range [][]string{{empty.APIs[0], other.APIs[0]}, {other.APIs[0], empty.APIs[0]}} {
+		mixed, err := nodetest.Dial(endpoints)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = mixed.Close() })
+		if _, err := mixed.Init(ctx, 0); lease.CodeOf(err) != lease.CodeInitRefused {
+			t.Errorf("endpoints %v: %v", endpoints, err)
+		}
+	}
+	if result, err := empty.dial().Init(ctx, 0); err != nil || result.Existed {
+		t.Errorf("the empty node by itself: %+v, %v", result, err)
+	}
+}
+
+// The only founder lists nobody else, so it learns of the cluster from the members that dial it.
+func TestInitIsRefusedAtAWipedFounderOfAGrownCluster(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.Founders = 1
+	o := observe(c, nil)
+	c.Start(0)
+	c.startEmpty(1, 2)
+	change := func(at int, action lease.MemberAction, id string) {
+		operator := c.dial(at)
+		c.eventually(string(action)+" "+id, func(ctx context.Context) bool {
+			return operator.ChangeMember(ctx, lease.MemberChange{Action: action, ID: id}) == nil
+		})
+	}
+	for _, action := range []lease.MemberAction{lease.MemberAdd, lease.MemberPromote} {
+		change(0, action, "n2")
+		change(0, action, "n3")
+	}
+	c.Stop(0)
+	if err := os.RemoveAll(c.Config(0).DataDir); err != nil {
+		t.Fatal(err)
+	}
+	c.startEmpty(0)
+	c.eventually("n1 asks to join", func(context.Context) bool {
+		return strings.Contains(o.logs["n1"].String(), "a member of this name with another data directory")
+	})
+	if _, err := c.dial(0).Init(c.within(time.Minute), 0); lease.CodeOf(err) != lease.CodeInitRefused {
+		t.Errorf("init: %v", err)
+	}
+	change(1, lease.MemberReplace, "n1")
+	c.eventually("n1 is a member", func(context.Context) bool { return c.Node(0) != nil })
+}

@@ -1,0 +1,72 @@
+package node
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/leasenode/leasenode/internal/server/access"
+)
+
+func TestPolicyReloadFailsClosed(t *testing.T) {
+	const (
+		anyOwner = "rules:\n- identities: [a]\n  rights: [hold]\n  keys: [k]\n"
+		oneOwner = anyOwner + "  owner: a\n"
+		removed  = ""
+	)
+	n := &Node{cfg: Config{DataDir: t.TempDir(), Policy: filepath.Join(t.TempDir(), "policy.yaml")}, parts: SystemParts(hclog.NewNullLogger())}
+	if err := n.openIssuers(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	defer n.issuers.Close()
+	write := func(text string) {
+		err := os.RemoveAll(n.cfg.Policy)
+		if text != removed {
+			err = os.WriteFile(n.cfg.Policy, []byte(text), 0o600)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	write(oneOwner)
+	control, err := n.openPolicy()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, step := range []struct {
+		name, text string
+		polls      int
+		failed     float64
+		granted    bool
+	}{
+		{"half written", anyOwner, 1, 0, false},
+		{"invalid", anyOwner + "  owner:", 3, 1, false},
+		{"reverted", oneOwner, 2, 0, false},
+		{"removed", removed, 1, 1, false},
+		{"restored", oneOwner, 1, 0, false},
+		{"changed", anyOwner, 2, 0, true},
+	} {
+		write(step.text)
+		for range step.polls {
+			n.policy.poll()
+		}
+		err := control.Policy().Check(access.Credentials{Certificate: "a"}, access.Need{Right: access.Hold, Key: "k", Owner: "b"})
+		if failed := reloadFailed(t, n); failed != step.failed || (err == nil) != step.granted {
+			t.Errorf("%s: the metric is %v, and another owner gets %v", step.name, failed, err)
+		}
+	}
+}
+
+func reloadFailed(t *testing.T, n *Node) float64 {
+	t.Helper()
+	families, err := n.parts.Registry.Gather()
+	for _, f := range families {
+		if f.GetName() == "leasenode_config_reload_failed" {
+			return f.GetMetric()[0].GetGauge().GetValue()
+		}
+	}
+	t.Fatal("the metric is missing:", err)
+	return 0
+}

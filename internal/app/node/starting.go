@@ -1,0 +1,125 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// starting is what a node serves from until it takes part in its cluster: it knows who is
+// to found the cluster and who is awaited, and answers everything else with
+// [lease.ErrUnavailable].
+type starting struct {
+	id       string
+	identity *peer.Identity
+	port     *peer.Port
+	founders []Peer
+	joining  *atomic.Bool
+}
+
+var (
+	_ api.Consensus = starting{}
+	_ api.State     = starting{}
+)
+
+func (s starting) unavailable() error {
+	if s.joining.Load() {
+		return fmt.Errorf("node %q %s: %w", s.id, s.whatJoins(), lease.ErrUnavailable)
+	}
+	if awaited := s.port.MissingPeers(); len(awaited) > 0 {
+		return fmt.Errorf("the cluster is not initialized: node %q waits for %s: %w", s.id, strings.Join(awaited, ", "), lease.ErrUnavailable)
+	}
+	if s.identity.ClusterID() == "" {
+		return fmt.Errorf(`the cluster is not initialized: node %q waits for "leasenode init": %w`, s.id, lease.ErrUnavailable)
+	}
+	return fmt.Errorf("node %q is starting: %w", s.id, lease.ErrUnavailable)
+}
+
+// whatJoins says what a node that asks to join a cluster waits for.
+func (s starting) whatJoins() string {
+	return fmt.Sprintf("waits to be added to its cluster (leasenode member add %s, or replace if the cluster has a member of that name)", s.id)
+}
+
+// Members returns the founders, but only while the node waits for init.
+func (s starting) Members() []api.Member {
+	if s.joining.Load() || s.identity.ClusterID() != "" {
+		return nil
+	}
+	var members []api.Member
+	for _, p := range s.founders {
+		members = append(members, api.Member{ID: p.ID, PeerAddr: p.Addr, Role: api.RoleVoter})
+	}
+	return members
+}
+
+func (s starting) MissingPeers() []string { return s.port.MissingPeers() }
+
+func (s starting) Mismatches() []string {
+	if s.joining.Load() {
+		return []string{"it " + s.whatJoins()}
+	}
+	return s.port.Mismatches()
+}
+
+func (s starting) Pending() []api.PendingNode  { return nil }
+func (s starting) Settings() map[string]uint64 { return nil }
+
+func (s starting) ChangeSettings(context.Context, map[string]uint64) (map[string]uint64, error) {
+	return nil, s.unavailable()
+}
+
+func (s starting) Restore(context.Context, []byte) (lease.RestoreProgress, error) {
+	return lease.RestoreProgress{}, s.unavailable()
+}
+
+func (s starting) ChangeMember(context.Context, lease.MemberChange) error { return s.unavailable() }
+
+func (s starting) Propose(context.Context, []lease.Mutation) ([]lease.Outcome, error) {
+	return nil, s.unavailable()
+}
+
+func (s starting) Wait(context.Context, lease.Poll) (lease.Answer, error) {
+	return lease.Answer{}, s.unavailable()
+}
+
+func (s starting) ReleaseTo(context.Context, lease.Mutation, string) (lease.Answer, error) {
+	return lease.Answer{}, s.unavailable()
+}
+
+func (s starting) Waiters(lease.WaitersRequest) (lease.WaitersPage, error) {
+	return lease.WaitersPage{}, s.unavailable()
+}
+
+func (s starting) ConfirmLeadership(context.Context) error { return s.unavailable() }
+func (s starting) Tick(context.Context) error              { return s.unavailable() }
+func (s starting) Reading() (lease.Instant, bool)          { return 0, false }
+func (s starting) Leads() bool                             { return false }
+func (s starting) Leader() api.Leader                      { return api.Leader{} }
+func (s starting) Term() uint64                            { return 0 }
+func (s starting) ClusterID() string                       { return "" }
+
+func (s starting) Get(string) (query.View, error) { return query.View{}, s.unavailable() }
+
+func (s starting) List(query.List) (query.ListView, error) {
+	return query.ListView{}, s.unavailable()
+}
+
+func (s starting) History(query.History) (query.HistoryView, error) {
+	return query.HistoryView{}, s.unavailable()
+}
+
+func (s starting) Clock() (now, latestEnd lease.Instant) { return 0, 0 }
+func (s starting) AppliedIndex() uint64                  { return 0 }
+func (s starting) RestoredFrom(string) bool              { return false }
+func (s starting) Keys() uint64                          { return 0 }
+func (s starting) Restoring() (time.Duration, bool)      { return 0, false }
+func (s starting) MaxKeys() uint64                       { return 0 }
+func (s starting) Digests() []query.Digest               { return nil }
+func (s starting) EventLog() api.EventLog                { return nil }

@@ -1,0 +1,35 @@
+package logqueue_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/leasenode/leasenode/internal/base/logqueue"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+func TestWriterLimitsLinesAndBytes(t *testing.T) {
+	for line, fit := range map[string]int{"\n": 10460, strings.Repeat("x", 1<<20): 4} {
+		bubble.Test(t, func(t *testing.T) {
+			out := &pipe{open: make(chan struct{})}
+			w := logqueue.NewWriter(out, func(dropped int) { fmt.Fprintln(out, "dropped", dropped) })
+			fmt.Fprintln(w, "first")
+			synctest.Wait()
+			for range fit + 3 {
+				fmt.Fprint(w, line)
+			}
+			if got := w.Dropped(); got != 3 {
+				t.Errorf("dropped %d lines of %d bytes, want 3", got, len(line))
+			}
+			close(out.open)
+			w.Flush()
+			fmt.Fprintln(w, "last")
+			w.Flush()
+			if got, want := out.text.String(), "first\n"+strings.Repeat(line, fit)+"dropped 3\nlast\n"; got != want {
+				t.Errorf("wrong output: got %d bytes, want %d", len(got), len(want))
+			}
+		})
+	}
+}

@@ -1,0 +1,199 @@
+package proccluster
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/parentpipe"
+)
+
+// Command is a program to run.
+type Command struct {
+	// Name names the process in messages.
+	Name string
+	Path string
+	Args []string
+	// Env is the environment; nil for that of this process. The program does not get the
+	// variables that stand for flags: those are of this program.
+	Env []string
+	// Dir is the working directory; "" for that of this process.
+	Dir string
+	// Log is the file to which the output is appended.
+	Log string
+	// Stdin and Stdout are for a program that is controlled by pipes. By default, there is no
+	// input, and the output goes to Log.
+	Stdin, Stdout *os.File
+}
+
+// Process is one run of a program. Its methods are safe for concurrent use.
+type Process struct {
+	command Command
+	cmd     *exec.Cmd
+	// logStart is the offset in the log at which this run begins.
+	logStart atomic.Int64
+	done     chan struct{}
+}
+
+// Start starts a program in a process group of its own: Ctrl-C in the terminal reaches only
+// this process. Whoever calls it has to end the process with [Process.Kill] or
+// [Process.Stop].
+func Start(c Command) (*Process, error) {
+	log, err := os.OpenFile(c.Log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("open the log of %s: %w", c.Name, err)
+	}
+	defer func() { _ = log.Close() }() // the process has its own descriptor
+	end, err := log.Seek(0, io.SeekEnd)
+	if err != nil {
+		return nil, fmt.Errorf("open the log of %s: %w", c.Name, err)
+	}
+	cmd := exec.Command(c.Path, c.Args...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = c.Dir, log, log
+	if c.Stdin != nil {
+		cmd.Stdin = c.Stdin
+	}
+	if c.Stdout != nil {
+		cmd.Stdout = c.Stdout
+	}
+	cmd.Env = withoutFlags(c.Env)
+	cmd.SysProcAttr = attributes()
+	p := &Process{command: c, cmd: cmd, done: make(chan struct{})}
+	p.logStart.Store(end)
+	if err := p.start(); err != nil {
+		return nil, fmt.Errorf("start %s: %w", c.Name, err)
+	}
+	return p, nil
+}
+
+func (p *Process) start() error {
+	parent, err := parentpipe.Attach(p.cmd)
+	switch {
+	case errors.Is(err, errors.ErrUnsupported):
+		parent = nil
+	case err != nil:
+		return err
+	}
+	err = p.cmd.Start()
+	parent.Started()
+	if err != nil {
+		parent.Close()
+		return err
+	}
+	go func() {
+		_ = p.cmd.Wait() // its result is in the process state
+		parent.Close()
+		close(p.done)
+	}()
+	return nil
+}
+
+// withoutFlags returns env without the variables that stand for flags.
+func withoutFlags(env []string) []string {
+	if env == nil {
+		env = os.Environ()
+	}
+	rest := []string{} // not nil, which would stand for the whole environment
+	for _, pair := range env {
+		if !strings.HasPrefix(pair, "LEASENODE_") {
+			rest = append(rest, pair)
+		}
+	}
+	return rest
+}
+
+// PID returns the process id.
+func (p *Process) PID() int { return p.cmd.Process.Pid }
+
+// String names the process in messages.
+func (p *Process) String() string {
+	return p.command.Name + " (process " + strconv.Itoa(p.PID()) + ")"
+}
+
+// Done returns a channel that is closed when the process has ended.
+func (p *Process) Done() <-chan struct{} { return p.done }
+
+// Running reports whether the process has not ended.
+func (p *Process) Running() bool {
+	select {
+	case <-p.done:
+		return false
+	default:
+		return true
+	}
+}
+
+// Signal sends a signal. It is no error if the process has ended.
+func (p *Process) Signal(s os.Signal) error {
+	if err := p.cmd.Process.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		return fmt.Errorf("send %v to %s: %w", s, p, err)
+	}
+	return nil
+}
+
+// Terminate asks the process to stop, with SIGTERM.
+func (p *Process) Terminate() error { return p.Signal(termination) }
+
+// Kill kills the process and returns when it has ended. It can be repeated.
+func (p *Process) Kill() error {
+	if err := p.Signal(os.Kill); err != nil {
+		return err
+	}
+	<-p.done
+	return nil
+}
+
+// Stop asks the process to stop, and returns when it has ended. After timeout, Stop kills the
+// process and returns an error.
+func (p *Process) Stop(timeout time.Duration) error {
+	if err := p.Terminate(); err != nil {
+		return err
+	}
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
+	select {
+	case <-p.done:
+		return nil
+	case <-timer.C:
+		return errors.Join(fmt.Errorf("%s did not stop within %v and was killed; see %s", p.command.Name, timeout, p.command.Log), p.Kill())
+	}
+}
+
+// ExitCode returns the exit code of a process that has ended; -1 if a signal ended it.
+func (p *Process) ExitCode() int { return p.cmd.ProcessState.ExitCode() }
+
+// ExitReason returns how the process has ended and, unless a signal killed it, the last error
+// that it has logged.
+func (p *Process) ExitReason() string {
+	state := p.cmd.ProcessState
+	if status, ok := state.Sys().(syscall.WaitStatus); ok && status.Signaled() {
+		return state.String()
+	}
+	last := ""
+	for line := range strings.Lines(p.output(maxErrorBytes)) {
+		if isError(line) {
+			last = line
+		}
+	}
+	if last != "" {
+		return state.String() + "; its log says: " + strings.TrimSuffix(last, "\n")
+	}
+	return state.String()
+}
+
+// isError reports whether a line of a log has an error.
+func isError(line string) bool {
+	for _, start := range []string{"leasenode: ", "panic: ", "fatal error: "} {
+		if strings.HasPrefix(line, start) {
+			return true
+		}
+	}
+	return strings.Contains(line, "[ERROR]")
+}

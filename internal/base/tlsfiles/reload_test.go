@@ -1,0 +1,57 @@
+package tlsfiles_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+// The file's size and modification time never change, so only Reload and the retry can read it.
+func TestFailedReloadIsRetried(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		dir, now := t.TempDir(), time.Now()
+		ca := filepath.Join(dir, certs.CAFile)
+		if err := certs.CreateCA(dir, now); err != nil {
+			t.Fatal(err)
+		}
+		valid, err := os.ReadFile(ca)
+		if err != nil {
+			t.Fatal(err)
+		}
+		write := func(text []byte) {
+			if err := errors.Join(os.WriteFile(ca, text, 0o600), os.Chtimes(ca, now, now)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		write(valid)
+		failures := 0
+		source, err := tlsfiles.Open(tlsfiles.Files{CA: ca}, func(error) { failures++ })
+		if err != nil {
+			t.Fatal(err)
+		}
+		first := source.Client().RootCAs
+		write(make([]byte, len(valid)))
+		source.Reload()
+		time.Sleep(time.Second)
+		if source.Client().RootCAs != first || failures != 1 {
+			t.Errorf("an invalid file was used, or reported %d times instead of once", failures)
+		}
+		write(valid)
+		time.Sleep(time.Second)
+		if source.Client().RootCAs == first || source.Stale() {
+			t.Error("the repaired file was not read")
+		}
+		write(slices.Concat(valid, valid[:len(valid)/2]))
+		time.Sleep(time.Second)
+		if !source.Stale() {
+			t.Error("a truncated bundle was used")
+		}
+	})
+}

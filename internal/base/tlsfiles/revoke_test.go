@@ -1,0 +1,48 @@
+package tlsfiles_test
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+// A client can hold its certificate back, and send it together with a request.
+func TestACAThatIsTakenOutDuringAHandshakeIsRefused(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		dir, next, now := t.TempDir(), t.TempDir(), time.Now()
+		if err := errors.Join(certs.CreateCA(dir, now), certs.CreateCA(next, now), certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"n1"}}, now)); err != nil {
+			t.Fatal(err)
+		}
+		cert, key := certs.Paths(dir, "n1")
+		ca := filepath.Join(dir, certs.CAFile)
+		source, err := tlsfiles.Open(tlsfiles.Files{Cert: cert, Key: key, CA: ca}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		config := source.Client()
+		config.ServerName = "n1"
+		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			err := errors.Join(os.Rename(filepath.Join(next, certs.CAFile), ca), os.Chtimes(ca, now, now))
+			time.Sleep(2 * time.Second)
+			return &config.Certificates[0], err
+		}
+		near, far := net.Pipe()
+		defer near.Close()
+		go func() { _, _ = io.Copy(io.Discard, tls.Client(far, config)) }()
+		_ = near.SetDeadline(now.Add(time.Minute)) // a pipe has no buffer for the alert
+		err = tls.Server(near, source.Server(nil)).Handshake()
+		if _, ok := errors.AsType[x509.UnknownAuthorityError](err); !ok {
+			t.Errorf("the handshake ends with %v", err)
+		}
+	})
+}

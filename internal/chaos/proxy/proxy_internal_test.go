@@ -1,0 +1,29 @@
+package proxy
+
+import (
+	"syscall"
+	"testing"
+
+	"github.com/leasenode/leasenode/internal/test/porttest"
+)
+
+// The result of a dial may come late, when the proxy knows better.
+func TestTheResultOfAnOldDialIsIgnored(t *testing.T) {
+	// Without its loops: only this test tells it of dials.
+	p := &Proxy{cfg: Config{Listen: porttest.Addrs(t, 1)[0], Forth: NewLink(), Back: NewLink()}, ctx: t.Context(), stop: func() {}}
+	defer p.Close()
+
+	lateRefusal := p.beginDial()
+	p.beginDial()(nil)
+	lateRefusal(syscall.ECONNREFUSED)
+	if p.listener == nil {
+		t.Fatal("an old refusal has closed the listener")
+	}
+
+	lateConnection := p.beginDial()
+	p.beginDial()(syscall.ECONNREFUSED)
+	lateConnection(nil)
+	if p.listener != nil {
+		t.Error("an old connection has opened the listener")
+	}
+}

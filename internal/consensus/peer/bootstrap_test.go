@@ -1,0 +1,256 @@
+package peer_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// found runs a bootstrap on all given peers, and returns the result of each.
+func (ps *testPeers) found(ctx context.Context, who ...*testPeer) (members []peer.Membership, errs []error) {
+	members, errs = make([]peer.Membership, len(who)), make([]error, len(who))
+	done := make(chan struct{})
+	for i, p := range who {
+		go func() {
+			members[i], errs[i] = peer.Bootstrap(ctx, p.port, peer.BootstrapConfig{List: ps.addrs, Settings: cmp.Or(p.settings, fsm.DefaultSettings())})
+			if errs[i] == nil {
+				p.port.Serve(members[i])
+			}
+			done <- struct{}{}
+		}()
+	}
+	for left := len(who); left > 0; {
+		select {
+		case <-done:
+			left--
+		case <-time.After(50 * time.Millisecond):
+			if port := who[len(who)-1].port; len(port.MissingPeers()) == 0 {
+				_, _ = port.Init(ctx, lease.InitRequest{}) // the bootstraps report the outcome
+			}
+		}
+	}
+	return members, errs
+}
+
+func within(t *testing.T, d time.Duration) context.Context {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), d)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+func (ps *testPeers) mustFound(who ...*testPeer) {
+	ps.t.Helper()
+	members, errs := ps.found(within(ps.t, time.Minute), who...)
+	for i := range who {
+		if errs[i] != nil || members[i].ClusterID() != members[0].ClusterID() {
+			ps.t.Fatalf("%s: %v, %v", who[i].identity.ID, members[i], errs[i])
+		}
+	}
+}
+
+func TestThreeNodesFoundOneCluster(t *testing.T) {
+	ps := newPeers(t, "n1", "n2", "n3")
+	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
+	ps.mustFound(all...)
+	for _, p := range all {
+		again, err := peer.OpenIdentity(p.dir, p.identity.ID)
+		if err != nil || again.ClusterID() != all[0].identity.ClusterID() || again.StartCount != 2 {
+			t.Errorf("%s after a restart: %+v, %v", p.identity.ID, again, err)
+		}
+		for id := range ps.addrs {
+			if conn, err := p.port.Dial(within(t, 10*time.Second), id, peer.PurposeCall); id != p.identity.ID {
+				if err != nil {
+					t.Errorf("%s dials %s: %v", p.identity.ID, id, err)
+				} else {
+					_ = conn.Close()
+				}
+			}
+		}
+	}
+	if got := all[0].port.APIAddr("n2"); got != "api-of-n2" {
+		t.Errorf("n1 knows n2's API as %q", got)
+	}
+}
+
+func TestNothingIsFoundedWhileANodeIsMissing(t *testing.T) {
+	ps := newPeers(t, "n1", "n2", "n3")
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	_, errs := ps.found(within(t, time.Second), n1, n2)
+	for _, err := range errs {
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "n3") {
+			t.Errorf("%v", err)
+		}
+	}
+}
+
+func TestWipedNodesCannotFoundASecondCluster(t *testing.T) {
+	ps := newPeers(t, "n1", "n2", "n3")
+	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
+	ps.mustFound(all...)
+	all[0].close()
+	all[1].close()
+	wiped := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())}
+	_, errs := ps.found(within(t, time.Minute), wiped...)
+	for i, err := range errs {
+		if err == nil || !strings.Contains(err.Error(), "another data directory") {
+			t.Errorf("%s: %v", wiped[i].identity.ID, err)
+		}
+	}
+}
+
+func TestANodeThatHadNotWrittenTheTableAdoptsIt(t *testing.T) {
+	ps := newPeers(t, "n1", "n2", "n3")
+	n3 := ps.open("n3", t.TempDir())
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	ps.mustFound(n1, n2, n3)
+	n3.close()
+	// as if n3 had crashed before it wrote the table
+	if err := n3.identity.Join(peer.Membership{}, fsm.Settings{}); err != nil {
+		t.Fatal(err)
+	}
+	n3 = ps.open("n3", n3.dir)
+	if n3.identity.ClusterID() != "" {
+		t.Fatal("the table is still there")
+	}
+	ps.mustFound(n3)
+	if n3.identity.ClusterID() != n1.identity.ClusterID() {
+		t.Errorf("n3 is in cluster %q, n1 in %q", n3.identity.ClusterID(), n1.identity.ClusterID())
+	}
+}
+
+// A cluster keeps the settings of its bootstrap, also on a node that stopped before it wrote them
+// and was restarted with others.
+func TestTheSettingsOfTheBootstrapStay(t *testing.T) {
+	ps := newPeers(t, "n1", "n2", "n3")
+	agreed := fsm.DefaultSettings()
+	agreed.MaxKeys = 20
+	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
+	for _, p := range all {
+		p.settings = agreed
+	}
+	ps.mustFound(all...)
+	n3 := all[2]
+	n3.close()
+	if err := n3.identity.Join(peer.Membership{}, fsm.Settings{}); err != nil {
+		t.Fatal(err)
+	}
+	all[2] = ps.open("n3", n3.dir)
+	all[2].settings.MaxKeys = 5
+	ps.mustFound(all[2])
+	for _, p := range all {
+		if kept, err := peer.ReadIdentity(p.dir); err != nil || kept.Settings != agreed {
+			t.Errorf("%s keeps %+v, %v", p.identity.ID, kept, err)
+		}
+	}
+}
+
+// An earlier handshake with a node does not count after it has restarted with other settings.
+func TestANodeThatComesBackWithOtherSettingsFoundsNothing(t *testing.T) {
+	ps := newPeers(t, "n1", "n2", "n3")
+	n1 := ps.startFounder("n1", t.TempDir(), fsm.DefaultSettings())
+	n2 := ps.startFounder("n2", t.TempDir(), fsm.DefaultSettings())
+	n1.awaitLog(t, "waiting_for=n3") // and no longer for n2
+	if err := n2.stop(); !errors.Is(err, context.Canceled) {
+		t.Fatal(err)
+	}
+	n2.close()
+	other := fsm.DefaultSettings()
+	other.MaxKeys = 5
+	all := []*founder{n1, ps.startFounder("n2", n2.dir, other), ps.startFounder("n3", t.TempDir(), fsm.DefaultSettings())}
+	for _, f := range all {
+		f.awaitLog(t, "5 at n2")
+	}
+	// The error of n1 need not name the difference: a late handshake of the first start of n2 hides it
+	// until the next round.
+	if err := n1.stop(); !errors.Is(err, context.Canceled) {
+		t.Errorf("n1: %v", err)
+	}
+	for _, f := range all[1:] {
+		if err := f.stop(); err == nil || !strings.Contains(err.Error(), "--max-keys is ") || !strings.Contains(err.Error(), "5 at n2") {
+			t.Errorf("%s: %v", f.identity.ID, err)
+		}
+	}
+}
+
+// founder is a peer whose bootstrap runs in the background.
+type founder struct {
+	*testPeer
+	log  *buffer
+	stop func() error // ends the bootstrap, and returns its error
+}
+
+func (ps *testPeers) startFounder(id, dir string, settings fsm.Settings) *founder {
+	log := &buffer{}
+	ps.log = log
+	p := ps.open(id, dir)
+	p.settings = settings
+	ctx, cancel := context.WithCancel(ps.t.Context())
+	var errs []error
+	var running sync.WaitGroup
+	running.Go(func() { _, errs = ps.found(ctx, p) })
+	ps.t.Cleanup(running.Wait)
+	return &founder{testPeer: p, log: log, stop: func() error {
+		cancel()
+		running.Wait()
+		return errs[0]
+	}}
+}
+
+func (f *founder) awaitLog(t *testing.T, text string) {
+	t.Helper()
+	polltest.Eventually(t, time.Minute, f.identity.ID+" logs "+text, func() bool { return strings.Contains(f.log.String(), text) })
+}
+
+// Nodes whose lists differ do not dial each other in a busy loop, and log each difference once.
+func TestDifferingListsFoundNothing(t *testing.T) {
+	for name, others := range map[string]func(addrs map[string]string) map[string]string{
+		"one more": func(addrs map[string]string) map[string]string {
+			return map[string]string{"n1": addrs["n1"], "n2": addrs["n2"], "n3": "127.0.0.1:1"}
+		},
+		"another address": func(addrs map[string]string) map[string]string {
+			return map[string]string{"n1": addrs["n1"], "n2": "localhost" + strings.TrimPrefix(addrs["n2"], "127.0.0.1")}
+		},
+		"not the first": func(addrs map[string]string) map[string]string {
+			return map[string]string{"n2": addrs["n2"], "n3": addrs["n1"]}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var log, otherLog buffer
+			ps := newPeers(t, "n1", "n2")
+			ps.log = &log
+			other := &testPeers{t: t, addrs: others(ps.addrs), log: &otherLog}
+			n1, n2 := ps.open("n1", t.TempDir()), other.openAt("n2", ps.addrs["n2"], t.TempDir())
+			ctx, stop := context.WithCancel(t.Context())
+			began := time.Now()
+			var founding sync.WaitGroup
+			defer founding.Wait()
+			defer stop()
+			for peers, port := range map[*testPeers]*testPeer{ps: n1, other: n2} {
+				founding.Go(func() {
+					if _, errs := peers.found(ctx, port); !errors.Is(errs[0], context.Canceled) {
+						t.Errorf("the founding ended with %v", errs[0])
+					}
+				})
+			}
+			polltest.Eventually(t, time.Minute, "a warning", func() bool { return strings.Contains(log.String()+otherLog.String(), "[WARN]") })
+			<-within(t, 2*time.Second).Done() // the time in which they could repeat themselves
+			if dials, seconds := ps.dials.Load()+other.dials.Load(), time.Since(began).Seconds(); float64(dials) > 30*seconds {
+				t.Errorf("they dialled %d times in %.1f s", dials, seconds)
+			}
+			if text := log.String() + otherLog.String(); strings.Count(text, "[WARN]") > 8 {
+				t.Errorf("they logged:\n%.3000s", text)
+			}
+		})
+	}
+}

@@ -1,0 +1,248 @@
+package peer_test
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+)
+
+// buffer is a log that is read while it is written.
+type buffer struct {
+	mu   sync.Mutex
+	text bytes.Buffer
+}
+
+func (b *buffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(p)
+}
+
+func (b *buffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.String()
+}
+
+// secured returns the certificate of a node, of a CA of its own.
+func secured(t *testing.T, name string) *peer.Security {
+	t.Helper()
+	return issued(t, newCA(t), name)
+}
+
+// newCA returns the folder of a CA.
+func newCA(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	if err := certs.CreateCA(dir, time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// issued returns the certificate of a node, of the CA in dir.
+func issued(t *testing.T, dir, name string) *peer.Security {
+	t.Helper()
+	if err := certs.Issue(dir, certs.Request{Name: name, Hosts: []string{"127.0.0.1"}}, time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	cert, key := certs.Paths(dir, name)
+	source, err := tlsfiles.Open(tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &peer.Security{Source: source, Required: true}
+}
+
+// TestBothSidesSayThatOneUsesNoTLS has a node with a certificate meet one without, which refuse each
+// other.
+func TestBothSidesSayThatOneUsesNoTLS(t *testing.T) {
+	log := &buffer{}
+	ps := newPeers(t, "n1", "n2")
+	ps.log = log
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	ps.mustFound(n1, n2)
+	n1.close()
+	ps.security = map[string]*peer.Security{"n1": secured(t, "n1")}
+	n1 = ps.open("n1", n1.dir)
+	if _, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "the peer uses no TLS, which this node requires") {
+		t.Errorf("the node without TLS: %v", err)
+	}
+	if _, err := n1.port.Dial(within(t, 10*time.Second), "n2", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "uses no TLS: give it a certificate") {
+		t.Errorf("the node with TLS: %v", err)
+	}
+	for _, warning := range []string{"[WARN]  refused a connection between nodes: the peer uses no TLS", "[WARN]  refused a connection between nodes: the peer uses TLS"} {
+		// A node answers first, and logs then.
+		polltest.Eventually(t, time.Minute, "a node logs "+warning, func() bool { return strings.Contains(log.String(), warning) })
+	}
+}
+
+// TestAForgedHandshakeGetsNothing poses as a member with a late start, for each purpose, without the
+// certificate of that member. The answer has nothing about the cluster, and the member is not locked out.
+func TestAForgedHandshakeGetsNothing(t *testing.T) {
+	ps, ca := newPeers(t, "n1", "n2"), newCA(t)
+	ps.security = map[string]*peer.Security{"n1": issued(t, ca, "n1"), "n2": issued(t, ca, "n2")}
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	ps.mustFound(n1, n2)
+	n2.close() // or it would answer in place of the forger
+	forged := peer.Handshake{ID: "n2", Incarnation: n2.identity.Incarnation, Cluster: n2.identity.ClusterID(), StartCount: 1 << 40}
+	for name, config := range map[string]*tls.Config{
+		"no TLS":         nil,
+		"no certificate": {},
+		"another CA":     secured(t, "n2").Source.Client(),
+		"another name":   issued(t, ca, "n9").Source.Client(),
+	} {
+		for _, forged.Purpose = range []peer.Purpose{peer.PurposeRaft, peer.PurposeCall, peer.PurposeBootstrap, peer.PurposeIdentify, peer.PurposeProbe, peer.PurposeJoin} {
+			answer := sendHandshake(t, n1.addr, config, forged)
+			if answer != "" && !strings.Contains(answer, "certificate") || strings.Contains(answer, forged.Cluster) {
+				t.Errorf("%s, %s: %q", name, forged.Purpose, answer)
+			}
+		}
+	}
+	conn, err := ps.open("n2", n2.dir).port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+	if err != nil {
+		t.Fatalf("the member: %v", err)
+	}
+	_ = conn.Close()
+}
+
+// sendHandshake returns all that the port at addr answers to h. config is nil for no TLS.
+func sendHandshake(t *testing.T, addr string, config *tls.Config, h peer.Handshake) string {
+	t.Helper()
+	text, err := json.Marshal(h)
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if config != nil {
+		conn = tls.Client(conn, &tls.Config{Certificates: config.Certificates, InsecureSkipVerify: true})
+	}
+	_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
+	_, _ = conn.Write(append(binary.BigEndian.AppendUint32([]byte("LNP1"), uint32(len(text))), text...))
+	answer, err := io.ReadAll(conn)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Error("the connection stays open")
+	}
+	return string(answer)
+}
+
+// recorded is a connection that keeps what is written to it.
+type recorded struct {
+	net.Conn
+	sent *buffer
+}
+
+func (r recorded) Write(b []byte) (int, error) {
+	_, _ = r.sent.Write(b)
+	return r.Conn.Write(b)
+}
+
+// TestAReplayedHandshakeGetsNothing repeats the first bytes of a peer after that has started again:
+// to a node without TLS, which knows the later start, and to one with TLS.
+func TestAReplayedHandshakeGetsNothing(t *testing.T) {
+	sent := &buffer{}
+	ps := newPeers(t, "n1", "n2")
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	ps.mustFound(n1, n2)
+	n2.close()
+	ps.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+		return recorded{conn, sent}, err
+	}
+	meet := func() {
+		t.Helper()
+		n2 = ps.open("n2", n2.dir)
+		conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = conn.Close()
+		n2.close()
+	}
+	meet()
+	replayed := sent.String()
+	ps.dial = nil
+	meet() // a later start
+	replay := func() string {
+		t.Helper()
+		conn, err := net.Dial("tcp", n1.addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		_, _ = io.WriteString(conn, replayed)
+		_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
+		answer, err := io.ReadAll(conn)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Error("the connection stays open")
+		}
+		return string(answer)
+	}
+	if answer := replay(); !strings.Contains(answer, "a later start of it was seen") {
+		t.Errorf("without TLS: %q", answer)
+	}
+	n1.close()
+	ps.security = map[string]*peer.Security{"n1": secured(t, "n1")}
+	n1 = ps.open("n1", n1.dir)
+	if answer := replay(); !strings.Contains(answer, "requires") || strings.Contains(answer, "membership") {
+		t.Errorf("with TLS: %q", answer)
+	}
+}
+
+// TestSlowHandshakesDelayNobody has many connections that say less than a handshake, or take their
+// time for a large one.
+func TestSlowHandshakesDelayNobody(t *testing.T) {
+	ps := newPeers(t, "n1", "n2")
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	ps.mustFound(n1, n2)
+	head := binary.BigEndian.AppendUint32([]byte("LNP1"), 64<<10) // the largest that there is
+	var slow []net.Conn
+	for _, begun := range []string{"", "L", string(head), string(head) + `{"id":"` + strings.Repeat("n", 60_000), "\x16\x03\x01"} {
+		for range 20 {
+			conn, err := net.Dial("tcp", n1.addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			if _, err := io.WriteString(conn, begun); err != nil {
+				t.Fatal(err)
+			}
+			slow = append(slow, conn)
+		}
+	}
+	conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+	if err != nil {
+		t.Fatalf("a peer next to them: %v", err)
+	}
+	defer conn.Close()
+	for _, c := range slow { // they are given up, and the peer is not
+		_ = c.SetReadDeadline(time.Now().Add(20 * time.Second))
+		if _, err := io.ReadAll(c); errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Fatal("a handshake that does not end is not given up")
+		}
+	}
+	_ = conn.SetReadDeadline(time.Now().Add(10 * time.Millisecond))
+	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("the connection of the peer: %v", err)
+	}
+}

@@ -1,0 +1,363 @@
+package peer
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+)
+
+// Member is a node in the membership.
+type Member struct {
+	ID string `json:"id"`
+	// Addr is the peer address.
+	Addr string `json:"addr"`
+	// Incarnation identifies the member's data directory; see [Identity].
+	Incarnation string `json:"incarnation"`
+	// Learner means that the member has no vote.
+	Learner bool `json:"learner,omitempty"`
+}
+
+// Table is a list of members, sorted by id.
+type Table []Member
+
+// ClusterID returns the id of the cluster with the founders t: the hash of t.
+func (t Table) ClusterID() string {
+	h := sha256.New()
+	for _, m := range t {
+		fmt.Fprintf(h, "%q %q %q\n", m.ID, m.Addr, m.Incarnation)
+	}
+	return hex.EncodeToString(h.Sum(nil)[:16])
+}
+
+// Member returns the member called id.
+func (t Table) Member(id string) (Member, bool) {
+	i := slices.IndexFunc(t, func(m Member) bool { return m.ID == id })
+	if i < 0 {
+		return Member{}, false
+	}
+	return t[i], true
+}
+
+func sortTable(t Table) {
+	slices.SortFunc(t, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
+}
+
+// Identity identifies a data directory and its node. It is stored in one file, which is replaced
+// as a whole and fsynced before a change has any effect. Only the methods write the fields. The
+// methods are safe for concurrent use.
+type Identity struct {
+	Format int `json:"format"`
+	// ID is the node's name.
+	ID string `json:"id"`
+	// Incarnation identifies the directory. It is the hash of the public half of Key, which is
+	// generated when the directory is created, and signs a [Voucher].
+	Incarnation string             `json:"incarnation"`
+	Key         ed25519.PrivateKey `json:"key"`
+	// Vouchers prove the membership of a node that is not an initial member.
+	Vouchers []Voucher `json:"vouchers,omitempty"`
+	// StartCount counts the starts of a process on the directory. ProcessNonce is random, and
+	// identifies the latest start. With them, other nodes recognize connections of an earlier
+	// process, an older copy of the directory, and a second process on a copy.
+	StartCount   uint64 `json:"starts"`
+	ProcessNonce string `json:"boot"`
+	// Lineage tells an old copy of the directory, however often it was started since.
+	Lineage Lineage `json:"lineage,omitempty"`
+	// Progress is the applied index at the latest checkpoint. Resumed has its value at each of the
+	// latest starts, the newest last. They reveal a copy that was made while the node ran.
+	Progress uint64   `json:"progress,omitempty"`
+	Resumed  []uint64 `json:"resumed,omitempty"`
+	// RolledBack is set once the directory is known to be an outdated copy.
+	RolledBack *RolledBackError `json:"rolled_back,omitempty"`
+	// Membership is the newest one that is known; empty until the node belongs to a cluster.
+	Membership Membership `json:"membership,omitzero"`
+	// Settings are the bounds of the state that the founders agreed on. The first leader
+	// proposes them, whatever its flags are.
+	Settings fsm.Settings `json:"settings,omitzero"`
+	// Joined is set once the raft log has its first entry. If it is set and the log is empty,
+	// the log was lost.
+	Joined bool `json:"joined,omitempty"`
+	// LastStarts has the latest known start of each other member, by raft id.
+	LastStarts map[string]LastStart `json:"seen,omitempty"`
+	// Checksum is the SHA-256 of the file with this field empty.
+	Checksum string `json:"checksum"`
+
+	path string
+	// writing is held while the file is replaced, and is acquired before mu.
+	writing sync.Mutex
+	mu      sync.Mutex
+	unsaved bool // the file lacks RolledBack, or progress in LastStarts
+}
+
+// RemovedError means that the node of a data directory was removed from its cluster.
+type RemovedError struct {
+	ID        string
+	ClusterID string
+	// Index is the index of the membership in which the node is missing.
+	Index uint64
+}
+
+func (e *RemovedError) Error() string {
+	return fmt.Sprintf("node %q was removed from the cluster %s (as of log entry %d), and its data directory cannot be used again: to have the node join again, start it with an empty directory and --join", e.ID, e.ClusterID, e.Index)
+}
+
+// LastStart is a start of a node.
+type LastStart struct {
+	StartCount   uint64 `json:"starts"`
+	ProcessNonce string `json:"boot"`
+	// Progress is the highest [Identity].Progress that the node has reported in that start.
+	Progress uint64 `json:"progress,omitempty"`
+}
+
+const (
+	// IdentityFile is the file in a data directory that has the [Identity].
+	IdentityFile   = "identity.json"
+	identityFormat = 4
+)
+
+// OpenIdentity reads the identity in dir, or creates one if dir has none, and increments its
+// start count. It returns an error if the file is damaged, belongs to another node, has another
+// format, or is not [Identity.Usable].
+func OpenIdentity(dir, id string) (*Identity, error) {
+	identity, err := ReadIdentity(dir)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		if err := refuseLeftovers(dir); err != nil {
+			return nil, err
+		}
+		public, key, err := ed25519.GenerateKey(nil)
+		if err != nil {
+			return nil, fmt.Errorf("generate the key of this node: %w", err)
+		}
+		identity = &Identity{Format: identityFormat, ID: id, Incarnation: incarnationOf(public), Key: key, path: filepath.Join(dir, IdentityFile)}
+	case err != nil:
+		return nil, err
+	}
+	if identity.ID != id {
+		return nil, fmt.Errorf("%s belongs to node %q, not %q: use a separate directory for each node", dir, identity.ID, id)
+	}
+	if err := identity.Usable(); err != nil {
+		return nil, err
+	}
+	identity.Resumed = append(identity.Resumed[max(0, len(identity.Resumed)+1-maxResumed):], identity.Progress)
+	identity.StartCount++
+	identity.ProcessNonce = rand.Text()
+	identity.Lineage = identity.Lineage.with(identity.ProcessNonce)
+	return identity, identity.save()
+}
+
+// ReadIdentity reads the identity in dir without changing it. If there is none, the error is
+// [fs.ErrNotExist].
+func ReadIdentity(dir string) (*Identity, error) {
+	path := filepath.Join(dir, IdentityFile)
+	raw, err := os.ReadFile(path)
+	if err != nil {
+		return nil, fmt.Errorf("read the identity of this node: %w", err)
+	}
+	damaged := func(problem string) error {
+		return &storage.CorruptError{File: path, Place: "the file as a whole", Problem: problem}
+	}
+	if !checksumMatches(raw) {
+		return nil, damaged("its checksum is wrong")
+	}
+	identity := &Identity{path: path}
+	if err := json.Unmarshal(raw, identity); err != nil {
+		return nil, damaged(err.Error())
+	}
+	if identity.Format != identityFormat {
+		return nil, fmt.Errorf("%s has format %d, this binary supports %d: use the leasenode version that wrote it", path, identity.Format, identityFormat)
+	}
+	// The file has to have exactly the bytes that encode returns.
+	if written, err := identity.encode(); err != nil || !bytes.Equal(written, raw) {
+		return nil, damaged("it is not as a node writes it")
+	}
+	return identity, nil
+}
+
+// checksumField precedes the checksum in files of all formats.
+const checksumField = `"checksum": "`
+
+// checksumMatches reports whether the checksum in a file matches the rest of the file.
+func checksumMatches(raw []byte) bool {
+	before, rest, found := bytes.Cut(raw, []byte(checksumField))
+	sum, after, ended := bytes.Cut(rest, []byte(`"`))
+	if !found || !ended {
+		return false
+	}
+	body := append(append(bytes.Clone(before), checksumField+`"`...), bytes.TrimSuffix(after, []byte("\n"))...)
+	want := sha256.Sum256(body)
+	return string(sum) == hex.EncodeToString(want[:])
+}
+
+func (i *Identity) encode() ([]byte, error) {
+	i.Checksum = ""
+	body, err := json.MarshalIndent(i, "", "  ")
+	if err != nil {
+		return nil, err
+	}
+	sum := sha256.Sum256(body)
+	i.Checksum = hex.EncodeToString(sum[:])
+	raw, err := json.MarshalIndent(i, "", "  ")
+	return append(raw, '\n'), err
+}
+
+// refuseLeftovers returns an error if a directory has a log or snapshots but no identity. With a
+// log and a new identity, the node could vote twice. With a snapshot it would start from that
+// state, even if it is another cluster's, and replicate it to the others.
+func refuseLeftovers(dir string) error {
+	refuse := func(left string) error {
+		return &storage.CorruptError{File: filepath.Join(dir, IdentityFile), Place: "its directory", Problem: "it is missing, though there is " + left}
+	}
+	if _, _, err := storage.FindLog(dir); !errors.Is(err, fs.ErrNotExist) {
+		return refuse("a log")
+	}
+	switch found, err := storage.HasSnapshots(dir); {
+	case err != nil:
+		return fmt.Errorf("look for snapshots: %w", err)
+	case found:
+		return refuse("a snapshot")
+	}
+	return nil
+}
+
+// ClusterID returns the id of the node's cluster, "" before it belongs to one.
+func (i *Identity) ClusterID() string { return i.Current().ClusterID() }
+
+// ServerID returns the raft id of this node, once it belongs to a cluster.
+func (i *Identity) ServerID() string { return i.Current().ServerID(i.ID, i.Incarnation) }
+
+// Founder reports whether the node took part in the bootstrap of its cluster.
+func (i *Identity) Founder() bool { return i.ServerID() == i.ID }
+
+// Current returns the newest known membership.
+func (i *Identity) Current() Membership {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.Membership
+}
+
+// Usable returns a [*RemovedError] or a [*RolledBackError] if no node may run on the directory.
+func (i *Identity) Usable() error {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if m := i.Membership; m.Exists() && !m.Has(i.ID, i.Incarnation) {
+		return &RemovedError{ID: i.ID, ClusterID: m.ClusterID(), Index: m.Index}
+	}
+	if i.RolledBack != nil {
+		return i.RolledBack
+	}
+	return nil
+}
+
+// Join durably stores the membership of the cluster that the node belongs to, and the settings of
+// its bootstrap.
+func (i *Identity) Join(m Membership, settings fsm.Settings) error {
+	return i.change(func() { i.Membership, i.Settings = m, settings })
+}
+
+// update durably stores m, if it is newer than the current membership.
+func (i *Identity) update(m Membership) error {
+	if m.Index <= i.Current().Index {
+		return nil
+	}
+	return i.change(func() {
+		if m.Index <= i.Membership.Index { // a concurrent call has stored a newer one
+			return
+		}
+		i.Membership = m
+		maps.DeleteFunc(i.LastStarts, func(id string, _ LastStart) bool { _, member := m.byServerID(id); return !member })
+	})
+}
+
+// SetJoined durably records that the log has its first entry.
+func (i *Identity) SetJoined() error {
+	return i.change(func() { i.Joined = true })
+}
+
+// lastStart returns the latest known start of node id.
+func (i *Identity) lastStart(id string) LastStart {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.LastStarts[id]
+}
+
+// setLastStart durably stores the latest start of node id, if it is new.
+func (i *Identity) setLastStart(id string, s LastStart) error {
+	if i.noteProgress(id, s) {
+		return nil
+	}
+	return i.change(func() {
+		if i.LastStarts == nil {
+			i.LastStarts = map[string]LastStart{}
+		}
+		if s.StartCount > i.LastStarts[id].StartCount {
+			i.LastStarts[id] = s
+		}
+	})
+}
+
+// change applies and stores a change. If that fails, the membership and the last starts are reverted:
+// a retry would otherwise find nothing left to store.
+func (i *Identity) change(change func()) error {
+	i.writing.Lock()
+	defer i.writing.Unlock()
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	membership, starts := i.Membership, maps.Clone(i.LastStarts)
+	change()
+	err := i.save()
+	if err != nil {
+		i.Membership, i.LastStarts = membership, starts
+	}
+	return err
+}
+
+func (i *Identity) save() error {
+	raw, err := i.encode()
+	if err == nil {
+		err = replaceFile(i.path, raw)
+	}
+	if err != nil {
+		return fmt.Errorf("write the identity of this node: %w", err)
+	}
+	return nil
+}
+
+// replaceFile replaces the content of the file at path atomically: after a crash, the file has
+// either the old content or the new one.
+func replaceFile(path string, data []byte) error {
+	tmp := path + ".new"
+	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	if err == nil {
+		err = f.Sync()
+	}
+	if err = errors.Join(err, f.Close()); err != nil {
+		return err
+	}
+	if err := os.Rename(tmp, path); err != nil {
+		return err
+	}
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}

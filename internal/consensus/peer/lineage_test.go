@@ -1,0 +1,48 @@
+package peer_test
+
+import (
+	"errors"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+)
+
+// A copy of a directory from before its last start is refused however often it is started:
+// its own starts do not make up for the one that it does not have.
+func TestAnOldCopyIsRefusedHoweverOftenItIsStarted(t *testing.T) {
+	ps := newPeers(t, "n1", "n2")
+	dir, old := t.TempDir(), t.TempDir()
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", dir)
+	ps.mustFound(n1, n2)
+	n2.close()
+	if err := os.CopyFS(old, os.DirFS(dir)); err != nil {
+		t.Fatal(err)
+	}
+	meet := func(dir string) error {
+		n2 := ps.open("n2", dir)
+		defer n2.close()
+		conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+		if err == nil {
+			err = conn.Close()
+		}
+		return err
+	}
+	for range 2 {
+		if err := meet(dir); err != nil {
+			t.Fatalf("the directory itself: %v", err)
+		}
+	}
+	for start := range 5 {
+		var refused *peer.RefusedError
+		if err := meet(copyDir(t, old)); !errors.As(err, &refused) || !strings.Contains(err.Error(), "copy") {
+			t.Errorf("start %d of the copy: %v", start+1, err)
+		}
+		ps.open("n2", old).close() // without meeting a member, which would mark it
+	}
+	if err := meet(dir); err != nil {
+		t.Errorf("the directory itself, after its copy: %v", err)
+	}
+}

@@ -1,0 +1,267 @@
+package peer_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/fsm"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/porttest"
+)
+
+// testPeer is the identity and the port of a node, on loopback, without the rest of a node.
+type testPeer struct {
+	dir      string
+	identity *peer.Identity
+	port     *peer.Port
+	addr     string
+	settings fsm.Settings // for the bootstrap, if not the default
+}
+
+// testPeers opens ports that know each other's addresses.
+type testPeers struct {
+	t     *testing.T
+	addrs map[string]string
+	log   io.Writer    // may be nil
+	dials atomic.Int64 // of all ports together
+	// dial, if not nil, is used by all ports. Then addrs can have names.
+	dial func(ctx context.Context, addr string) (net.Conn, error)
+	// security is that of the ports by the id of their node; none for no TLS.
+	security map[string]*peer.Security
+}
+
+func newPeers(t *testing.T, ids ...string) *testPeers {
+	t.Helper()
+	ps := &testPeers{t: t, addrs: map[string]string{}}
+	addrs := porttest.Addrs(t, len(ids)) // reserved, so that a node can listen there again
+	for i, id := range ids {
+		ps.addrs[id] = addrs[i]
+	}
+	return ps
+}
+
+func listen(t *testing.T, addr string) net.Listener {
+	t.Helper()
+	ln, err := net.Listen("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return ln
+}
+
+func (ps *testPeers) open(id, dir string) *testPeer {
+	ps.t.Helper()
+	return ps.openAt(id, ps.addrs[id], dir)
+}
+
+// openAt opens a port that listens at another address than the one in addrs.
+func (ps *testPeers) openAt(id, listenAddr, dir string) *testPeer {
+	ps.t.Helper()
+	identity, err := peer.OpenIdentity(dir, id)
+	if err != nil {
+		ps.t.Fatal(err)
+	}
+	dial := ps.dial
+	if dial == nil {
+		var dialer net.Dialer
+		dial = func(ctx context.Context, addr string) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", addr) }
+	}
+	port := peer.OpenPort(peer.PortConfig{
+		Identity: identity, APIAddr: "api-of-" + id, Listener: listen(ps.t, listenAddr), Security: ps.security[id],
+		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
+			ps.dials.Add(1)
+			return dial(ctx, addr)
+		},
+		AddrOf: func(id string) (string, bool) { addr, ok := ps.addrs[id]; return addr, ok },
+		Logger: hclog.New(&hclog.LoggerOptions{Output: cmp.Or(ps.log, io.Discard)}),
+	})
+	p := &testPeer{dir: dir, identity: identity, port: port, addr: listenAddr}
+	ps.t.Cleanup(p.close)
+	if identity.ClusterID() != "" {
+		port.Serve(identity.Current())
+	}
+	return p
+}
+
+func (p *testPeer) close() { _ = p.port.Close() }
+
+func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
+	ps := newPeers(t, "n1", "n2", "n3")
+	dirs := map[string]string{"n1": t.TempDir(), "n2": t.TempDir(), "n3": t.TempDir()}
+	all := []*testPeer{ps.open("n1", dirs["n1"]), ps.open("n2", dirs["n2"]), ps.open("n3", dirs["n3"])}
+	ps.mustFound(all...)
+	members := all[0].identity.Current()
+	reopen := func(change func(identity *peer.Identity)) *testPeer {
+		identity, err := peer.OpenIdentity(t.TempDir(), "n3")
+		if err != nil {
+			t.Fatal(err)
+		}
+		identity.Incarnation, identity.StartCount, identity.Membership = all[2].identity.Incarnation, 9, members
+		change(identity)
+		if err := identity.SetJoined(); err != nil {
+			t.Fatal(err)
+		}
+		return &testPeer{identity: identity}
+	}
+	refusals := map[string]func(*peer.Identity){
+		"wiped or replaced": func(i *peer.Identity) { i.Incarnation = "other" },
+		"of cluster": func(i *peer.Identity) {
+			i.Membership.Founders = slices.Clone(members.Founders)
+			i.Membership.Founders[0].Incarnation = "other"
+		},
+		"a later start": func(i *peer.Identity) { i.StartCount = 0 },
+	}
+	met, err := all[0].port.Dial(within(t, 10*time.Second), "n3", peer.PurposeCall)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = met.Close()
+	all[2].close()
+	for want, change := range refusals {
+		stranger := reopen(change)
+		var dialer net.Dialer
+		stranger.port = peer.OpenPort(peer.PortConfig{
+			Identity: stranger.identity, Listener: listen(t, ps.addrs["n3"]), Logger: hclog.NewNullLogger(),
+			Dial: func(ctx context.Context, addr string) (net.Conn, error) {
+				ps.dials.Add(1)
+				return dialer.DialContext(ctx, "tcp", addr)
+			},
+			AddrOf: func(id string) (string, bool) { addr, ok := ps.addrs[id]; return addr, ok },
+		})
+		stranger.port.Serve(stranger.identity.Current())
+		var refused *peer.RefusedError
+		if _, err := all[0].port.Dial(within(t, 10*time.Second), "n3", peer.PurposeRaft); !errors.As(err, &refused) {
+			t.Errorf("%s: a member dials the stranger: %v", want, err)
+		}
+		if _, err := stranger.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &refused) || !strings.Contains(err.Error(), want) && want != "of cluster" {
+			t.Errorf("%s: the stranger dials a member: %v", want, err)
+		}
+		stranger.close()
+	}
+}
+
+func TestPortSurvivesNoise(t *testing.T) {
+	ps := newPeers(t, "n1", "n2")
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	ps.mustFound(n1, n2)
+	silent, err := net.Dial("tcp", n1.addr) // holds its connection open and says nothing
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	for _, noise := range []string{"GET / HTTP/1.1\r\n\r\n", strings.Repeat("\xff", 100), "LNP1\x00\x00\x00\x05hello", "LNP1\xff\xff\xff\xff"} {
+		conn, err := net.Dial("tcp", n1.addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _ = conn.Write([]byte(noise))
+		_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
+		if _, err := io.ReadAll(conn); errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("the connection was not closed after %q", noise)
+		}
+		_ = conn.Close()
+	}
+	conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeCall)
+	if err != nil {
+		t.Fatalf("after the noise: %v", err)
+	}
+	_ = conn.Close()
+}
+
+// A process uses a copy of a running node's directory, at another address. Its peers reach the
+// first process at the known address, and reject the copy.
+func TestACopyOfARunningNodeIsRejected(t *testing.T) {
+	ps := newPeers(t, "n1", "n2", "n3")
+	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
+	ps.mustFound(all...)
+	elsewhere := &testPeers{t: t, addrs: map[string]string{"n1": ps.addrs["n1"], "n2": ps.addrs["n2"], "n3": newPeers(t, "n3").addrs["n3"]}}
+	copied := elsewhere.open("n3", copyDir(t, all[2].dir))
+	var refused *peer.RefusedError
+	if _, err := copied.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &refused) || !strings.Contains(err.Error(), "stop one of the two") {
+		t.Errorf("the copy dials a member: %v", err)
+	}
+	conn, err := all[2].port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+	if err != nil {
+		t.Fatalf("the first dials a member: %v", err)
+	}
+	_ = conn.Close()
+}
+
+// A node that has seen a later start of a peer rejects an older copy of the peer's directory,
+// also after its own restart. It also rejects a second process with the same start count.
+func TestAnOlderCopyIsRefused(t *testing.T) {
+	ps := newPeers(t, "n1", "n2")
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	ps.mustFound(n1, n2)
+	older := copyDir(t, n2.dir)
+	meet := func() {
+		t.Helper()
+		conn, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = conn.Close()
+	}
+	n2.close()
+	n2 = ps.open("n2", n2.dir) // its second start
+	meet()
+	n2.close()
+	n1.close()
+	n1 = ps.open("n1", n1.dir)
+	n2 = ps.open("n2", older) // the second start of the copy
+	if _, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "copy of its data directory") {
+		t.Errorf("the same start of a copy: %v", err)
+	}
+	if _, err := n1.port.Dial(within(t, 10*time.Second), "n2", peer.PurposeRaft); err == nil {
+		t.Error("a member dials the copy")
+	}
+}
+
+func copyDir(t *testing.T, dir string) string {
+	t.Helper()
+	copied := t.TempDir()
+	if err := os.CopyFS(copied, os.DirFS(dir)); err != nil {
+		t.Fatal(err)
+	}
+	return copied
+}
+
+// Pipelined replication can stop for good when a follower falls behind.
+func TestTheTransportHasNoPipeline(t *testing.T) {
+	ps := newPeers(t, "n1", "n2")
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	ps.mustFound(n1, n2)
+	transport := peer.NewTransport(n1.port, hclog.NewNullLogger())
+	defer transport.Close()
+	if _, err := transport.AppendEntriesPipeline("n2", "n2"); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
+		t.Errorf("a pipeline: %v", err)
+	}
+}
+
+func TestANodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
+	ps := newPeers(t, "n1", "n2")
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	ps.mustFound(n1, n2)
+	err := n2.port.Contact(t.Context())
+	m := n1.identity.Current()
+	m.Index, m.Members = m.Index+1, m.Members[:1]
+	if err := errors.Join(err, n1.port.SetMembership(m)); err != nil {
+		t.Fatal(err)
+	}
+	polltest.Eventually(t, time.Minute, "n2 knows that it was removed", func() bool { return n2.identity.Usable() != nil })
+}

@@ -1,0 +1,164 @@
+package peer
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"path"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+)
+
+// Security is the configuration of mutual TLS between nodes.
+type Security struct {
+	// Source has this node's certificate, which has its name, and the CAs of the other nodes'
+	// certificates.
+	Source *tlsfiles.Source
+	// Required rejects peers without TLS. Otherwise they are accepted with a warning, so that a
+	// cluster can be migrated to TLS node by node.
+	Required bool
+}
+
+// tlsRecord is the first byte of a TLS connection. A plain one begins with handshakeMagic.
+const tlsRecord = 0x16
+
+// connect dials addr, with TLS if this node has a certificate.
+func (p *Port) connect(ctx context.Context, addr string) (net.Conn, error) {
+	conn, err := p.cfg.Dial(ctx, addr)
+	if err != nil || p.cfg.Security == nil {
+		return conn, err
+	}
+	secured := tls.Client(conn, p.cfg.Security.Source.Peer(conn))
+	failed := secured.HandshakeContext(ctx)
+	if failed == nil {
+		return secured, nil
+	}
+	_ = conn.Close()
+	if _, plain := errors.AsType[tls.RecordHeaderError](failed); plain && p.cfg.Security.Required {
+		return nil, fmt.Errorf("the node at %s uses no TLS: give it a certificate (--peer-tls-cert): %w", addr, failed)
+	}
+	if p.cfg.Security.Required || !speaksNoTLS(failed) {
+		return nil, fmt.Errorf("secure the connection to %s: %w", addr, failed)
+	}
+	p.warnPlain(addr)
+	return p.cfg.Dial(ctx, addr)
+}
+
+// speaksNoTLS reports whether a TLS handshake may have failed because the other side has no
+// certificate: such a node closes the connection.
+func speaksNoTLS(err error) bool {
+	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
+		return true
+	}
+	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+}
+
+// warnPlain logs that a peer has no TLS.
+func (p *Port) warnPlain(addr string) {
+	p.warnOnce(addr, "a connection between nodes is not encrypted: the peer has no certificate yet")
+}
+
+// maxWarned bounds the addresses of which it is known that something was logged.
+const maxWarned = 1000
+
+// warnOnce logs a warning about the peer at addr, unless it was the latest about it.
+func (p *Port) warnOnce(addr, warning string) {
+	p.mu.Lock()
+	repeated := p.warned[addr] == warning
+	if len(p.warned) >= maxWarned {
+		clear(p.warned)
+	}
+	p.warned[addr] = warning
+	p.mu.Unlock()
+	if !repeated {
+		p.cfg.Logger.Warn(warning, "addr", addr)
+	}
+}
+
+// The reasons to refuse a peer that uses TLS, or does not, as this node does not.
+const (
+	needsNoTLS = "the peer uses TLS, and this node has no certificate: give all nodes one (--peer-tls-cert)"
+	needsTLS   = "the peer uses no TLS, which this node requires: give it a certificate (--peer-tls-cert)"
+)
+
+// refuseMode refuses a peer that uses TLS or not, unlike this node. It answers without TLS, so that
+// the peer can say why, too: a refusal to a handshake, and to a TLS client what is none.
+func (p *Port) refuseMode(conn net.Conn, reason string) error {
+	// What was not read would have the system drop the answer.
+	_, _ = io.ReadAtLeast(conn, make([]byte, maxHandshakeBytes), 6)
+	_ = writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Refusal: reason})
+	host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
+	p.warnOnce(host, "refused a connection between nodes: "+reason)
+	return errors.New(reason)
+}
+
+// secure does the TLS handshake of a connection from a peer, if the peer uses TLS.
+func (p *Port) secure(conn net.Conn) (net.Conn, error) {
+	var first [1]byte
+	if _, err := io.ReadFull(conn, first[:]); err != nil {
+		return conn, fmt.Errorf("read the handshake: %w", err)
+	}
+	conn = &peekedConn{Conn: conn, peeked: first[:]}
+	security := p.cfg.Security
+	switch encrypted := first[0] == tlsRecord; {
+	case encrypted && security == nil:
+		return conn, p.refuseMode(conn, needsNoTLS)
+	case encrypted:
+		secured := tls.Server(conn, security.Source.Server(nil))
+		if err := secured.HandshakeContext(p.ctx); err != nil {
+			return conn, fmt.Errorf("secure the connection: %w", err)
+		}
+		return secured, nil
+	case security != nil && security.Required:
+		return conn, p.refuseMode(conn, needsTLS)
+	case security != nil:
+		host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
+		p.warnPlain(host)
+	}
+	return conn, nil
+}
+
+// checkName returns an error if the other side of conn has a certificate that is not that of the node id.
+func checkName(conn net.Conn, id string) error {
+	secured, ok := conn.(*tls.Conn)
+	if !ok {
+		return nil
+	}
+	return checkCertificate(secured.ConnectionState().PeerCertificates[0], id)
+}
+
+func checkCertificate(certificate *x509.Certificate, id string) error {
+	if usages := certificate.ExtKeyUsage; len(usages) > 0 && !slices.Contains(usages, x509.ExtKeyUsageServerAuth) && !slices.Contains(usages, x509.ExtKeyUsageAny) {
+		return &RefusedError{ID: id, Reason: "its certificate is a client certificate: a node needs the extended key usages serverAuth and clientAuth"}
+	}
+	names := slices.Clone(certificate.DNSNames)
+	for _, uri := range certificate.URIs {
+		names = append(names, path.Base(uri.Path))
+	}
+	if slices.Contains(names, id) {
+		return nil
+	}
+	return &RefusedError{ID: id, Reason: fmt.Sprintf("its certificate is for %q, not for %q: it needs the name of the node as a DNS name, or at the end of a URI", strings.Join(names, ", "), id)}
+}
+
+// peekedConn is a connection whose first bytes were read already. Read returns them again.
+type peekedConn struct {
+	net.Conn
+	peeked []byte
+}
+
+func (c *peekedConn) Read(b []byte) (int, error) {
+	if len(c.peeked) > 0 {
+		n := copy(b, c.peeked)
+		c.peeked = c.peeked[n:]
+		return n, nil
+	}
+	return c.Conn.Read(b)
+}

@@ -1,0 +1,113 @@
+package peer_test
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+)
+
+// hostsFile is a resolver that the test controls. Dialing a name without an address fails with
+// EHOSTUNREACH.
+type hostsFile struct {
+	mu    sync.Mutex
+	addrs map[string]string
+}
+
+func (h *hostsFile) set(name, addr string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.addrs[name] = addr
+}
+
+func (h *hostsFile) dial(ctx context.Context, name string) (net.Conn, error) {
+	h.mu.Lock()
+	addr := h.addrs[name]
+	h.mu.Unlock()
+	if addr == "" {
+		return nil, syscall.EHOSTUNREACH
+	}
+	var dialer net.Dialer
+	return dialer.DialContext(ctx, "tcp", addr)
+}
+
+// meet connects to another node as raft does.
+func (p *testPeer) meet(t *testing.T, id string) error {
+	t.Helper()
+	conn, err := p.port.Dial(within(t, 10*time.Second), id, peer.PurposeRaft)
+	if err == nil {
+		_ = conn.Close()
+	}
+	return err
+}
+
+const (
+	nameOfN1, nameOfN2 = "one.test:1", "two.test:1"
+	sourceOfN2         = "127.0.0.1:1" // the host that it connects from, with the port of its name
+)
+
+// restartElsewhere bootstraps a cluster of n1 and n2, and restarts n2 with another address, which
+// hosts does not have yet.
+func restartElsewhere(t *testing.T) (hosts *hostsFile, n1, n2 *testPeer) {
+	t.Helper()
+	at := newPeers(t, "n1", "n2", "n2 later").addrs
+	hosts = &hostsFile{addrs: map[string]string{nameOfN1: at["n1"], nameOfN2: at["n2"]}}
+	ps := &testPeers{t: t, addrs: map[string]string{"n1": nameOfN1, "n2": nameOfN2}, dial: hosts.dial}
+	n1, n2 = ps.openAt("n1", at["n1"], t.TempDir()), ps.openAt("n2", at["n2"], t.TempDir())
+	ps.mustFound(n1, n2)
+	n2.close()
+	hosts.set(nameOfN2, "")
+	return hosts, n1, ps.openAt("n2", at["n2 later"], n2.dir)
+}
+
+func TestANameIsResolvedAtEachDial(t *testing.T) {
+	hosts, n1, n2 := restartElsewhere(t)
+	hosts.set(nameOfN2, n2.addr)
+	if err := n1.meet(t, "n2"); err != nil {
+		t.Error(err)
+	}
+}
+
+// A DNS cache can return the old address for some time.
+func TestAPeerWithAStaleNameIsDialedWhereItConnectedFrom(t *testing.T) {
+	hosts, n1, n2 := restartElsewhere(t)
+	hosts.set(sourceOfN2, n2.addr)
+	if err := n2.meet(t, "n1"); err != nil {
+		t.Fatal(err)
+	}
+	if err := n1.meet(t, "n2"); err != nil { // n1 has tried the name when n2 connected
+		t.Error(err)
+	}
+
+	hosts.set(sourceOfN2, "")
+	hosts.set(nameOfN2, n2.addr)
+	if err := n1.meet(t, "n2"); err == nil {
+		t.Error("n2 is reached at its old address")
+	}
+	if err := n1.meet(t, "n2"); err != nil {
+		t.Errorf("the name is not tried again: %v", err)
+	}
+}
+
+// If a host refuses connections, the address is right and the peer's process may have ended. The
+// failure detector has to see that, so the peer must not be dialed at another address.
+func TestANameThatLeadsToARefusalIsNotStale(t *testing.T) {
+	hosts, n1, n2 := restartElsewhere(t)
+	hosts.set(sourceOfN2, n2.addr)
+	hosts.set(nameOfN2, n2.addr)
+	if err := n2.meet(t, "n1"); err != nil {
+		t.Fatal(err)
+	}
+	n2.close()
+	hosts.set(sourceOfN2, "")
+	for range 3 {
+		if err := n1.meet(t, "n2"); !errors.Is(err, syscall.ECONNREFUSED) {
+			t.Errorf("n1 dials n2: %v", err)
+		}
+	}
+}

@@ -1,0 +1,380 @@
+package storage_test
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"go.etcd.io/bbolt"
+
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/internal/test/memdir"
+	"github.com/leasenode/leasenode/internal/test/testsize"
+)
+
+// openBetween opens a storage that calls do between the two transactions of each change that
+// deletes entries.
+func openBetween(t *testing.T, dir string, do func()) *storage.Stores {
+	t.Helper()
+	cfg := config(t, dir)
+	cfg.Wrap = func(m storage.Backend) storage.Backend {
+		storage.BeforeDeletion(m, do)
+		return m
+	}
+	return open(t, cfg)
+}
+
+// deletion is a change that deletes entries, on a log of entries 1 to 400 with a snapshot up to
+// 200.
+type deletion struct {
+	do func(t *testing.T, s *storage.Stores)
+	// log has the remaining entries, and next is the index of the next one.
+	log  []*raft.Log
+	next uint64
+}
+
+func deletions() map[string]deletion {
+	cut := func(first, last uint64) func(t *testing.T, s *storage.Stores) {
+		return func(t *testing.T, s *storage.Stores) { must(t, s.Logs.DeleteRange(first, last)) }
+	}
+	return map[string]deletion{
+		"the front": {cut(1, 170), entries(171, 400, 1), 401},
+		"one":       {cut(1, 1), entries(2, 400, 1), 401},
+		"the end":   {cut(250, 400), entries(1, 249, 1), 250},
+		"all":       {cut(1, 400), nil, 201},
+		"all, by a snapshot": {func(t *testing.T, s *storage.Stores) {
+			_, err := takeSnapshot(s, 400, 1, 100)
+			must(t, err)
+			cut(1, 400)(t, s)
+		}, nil, 401},
+		"all, for entries behind a gap": {func(t *testing.T, s *storage.Stores) {
+			_, err := takeSnapshot(s, 1000, 1, 100)
+			must(t, err)
+			must(t, s.Logs.StoreLogs(entries(1001, 1003, 2)))
+		}, entries(1001, 1003, 2), 1004},
+	}
+}
+
+// A change that deletes entries is done when its first transaction is durable, and the next start
+// completes the deletion. Entries that are written at the same indexes later are not deleted.
+func TestACrashBetweenTheTransactionsOfADeletion(t *testing.T) {
+	for name, d := range deletions() {
+		t.Run(name, func(t *testing.T) {
+			dir := memdir.New(t)
+			var between []string
+			s := openBetween(t, dir, func() { between = append(between, crashed(t, dir)) })
+			must(t, s.Logs.StoreLogs(entries(1, 400, 1)))
+			must(t, setTerm(s, 5))
+			must(t, castVote(s, 5, "n2"))
+			_, err := takeSnapshot(s, 200, 1, 100)
+			must(t, err)
+			d.do(t, s)
+			o := original{log: d.log, vote: vote{5, 5, "n2"}}
+			closeStores(t, s)
+			if len(between) != 1 {
+				t.Fatalf("there were %d moments between", len(between))
+			}
+			crash := between[0]
+			last := uint64(0)
+			if len(o.log) > 0 {
+				last = o.log[len(o.log)-1].Index
+			}
+			if r := inspect(t, crash); r.Log != nil || r.Last != last || r.VoteCandidate != "n2" {
+				t.Errorf("it is inspected as %+v", r)
+			}
+			o.checkAgainAndAgain(t, crash, d.next)
+		})
+	}
+}
+
+// checkAgainAndAgain opens a crashed directory, crashes it again, and writes to it.
+func (o *original) checkAgainAndAgain(t *testing.T, dir string, next uint64) {
+	t.Helper()
+	for range 2 { // a crash before anything is written, and one after that
+		if refused, err := o.check(t, crashed(t, dir)); refused || err != nil {
+			t.Fatalf("refused %t, %v", refused, err)
+		}
+		s := open(t, config(t, dir))
+		checkLog(t, s.Logs, o.log)
+		dir = crashed(t, dir)
+		closeStores(t, s)
+	}
+	more := entries(next, next+200, 7) // again where entries were deleted, for some
+	s := open(t, config(t, dir))
+	must(t, s.Logs.StoreLogs(more))
+	closeStores(t, s)
+	o.log = append(o.log[:len(o.log):len(o.log)], more...)
+	if refused, err := o.check(t, dir); refused || err != nil {
+		t.Errorf("after more was written: refused %t, %v", refused, err)
+	}
+}
+
+// raft-boltdb writes a transaction when it opens a file; a crash may come right after.
+func TestACrashWhileTheLogIsOpened(t *testing.T) {
+	o := newOriginal(t)
+	path := filepath.Join(o.dir, storage.LogFile)
+	openOnly := func() {
+		store, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{NoFreelistSync: true}})
+		must(t, err)
+		must(t, store.Close())
+	}
+	for range 3 { // a start each
+		openOnly()
+		if r := inspect(t, o.dir); r.Log != nil || r.Last != 89 {
+			t.Errorf("it is inspected as %+v", r)
+		}
+		if refused, err := o.check(t, o.dir); refused || err != nil {
+			t.Fatalf("refused %t, %v", refused, err)
+		}
+	}
+	// Two such transactions in a row are never written, so that is damage.
+	openOnly()
+	openOnly()
+	if refused, err := o.check(t, o.dir); !refused || err != nil {
+		t.Errorf("after two transactions without a metadata record: refused %t, %v", refused, err)
+	}
+}
+
+// Either all pending entries exist or none, and only deletions and empty transactions have no
+// metadata record.
+func TestATransactionWithoutAMetadataRecordIsRefused(t *testing.T) {
+	dir := memdir.New(t)
+	var between string
+	s := openBetween(t, dir, func() { between = crashed(t, dir) })
+	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	_, err := takeSnapshot(s, 30, 1, 100)
+	must(t, err)
+	whole := crashed(t, dir)
+	must(t, s.Logs.DeleteRange(1, 20))
+	closeStores(t, s)
+	remove := func(first, last uint64) func(b *bbolt.Bucket) error {
+		return func(b *bbolt.Bucket) error {
+			for i := first; i <= last; i++ {
+				must(t, b.Delete(binary.BigEndian.AppendUint64(nil, i)))
+			}
+			return nil
+		}
+	}
+	for name, c := range map[string]struct {
+		dir     string
+		change  func(b *bbolt.Bucket) error
+		refused bool
+	}{
+		"the deletion":          {between, remove(1, 20), false},
+		"a part of it":          {between, remove(1, 19), true},
+		"more than it":          {between, remove(1, 21), true},
+		"something else":        {between, func(b *bbolt.Bucket) error { return b.Put([]byte("12345678"), []byte("x")) }, true},
+		"a deletion not begun":  {whole, remove(1, 20), true},
+		"one after the last":    {whole, remove(40, 40), true},
+		"an entry, put as such": {whole, func(b *bbolt.Bucket) error { return b.Put(binary.BigEndian.AppendUint64(nil, 41), []byte("x")) }, true},
+	} {
+		o := original{log: entries(21, 40, 1)}
+		dir := crashed(t, c.dir)
+		db, err := bbolt.Open(filepath.Join(dir, storage.LogFile), 0o600, &bbolt.Options{NoFreelistSync: true})
+		must(t, err)
+		must(t, db.Update(func(tx *bbolt.Tx) error { return c.change(tx.Bucket([]byte("logs"))) }))
+		must(t, db.Close())
+		if refused, err := o.check(t, dir); refused != c.refused || err != nil {
+			t.Errorf("%s: refused %t, %v", name, refused, err)
+		}
+	}
+}
+
+// A lost write is noticed even if the newest transaction has no metadata record.
+func TestALostWriteAtACrashIsRightOrRefused(t *testing.T) {
+	dir := memdir.New(t)
+	path := filepath.Join(dir, storage.LogFile)
+	read := func() []byte {
+		state, err := os.ReadFile(path)
+		must(t, err)
+		return state
+	}
+	var states [][]byte
+	s := openBetween(t, dir, func() { states = append(states, read()) })
+	m := model{log: entries(1, 60, 1)}
+	must(t, s.Logs.StoreLogs(m.log))
+	r := rand.New(rand.NewPCG(6, 6))
+	for range testsize.Pick(30, 10) {
+		var err error
+		m, err = m.step(r, s)
+		must(t, err)
+		states = append(states, read())
+	}
+	must(t, s.Logs.DeleteRange(m.last(), m.last()))
+	m.log = m.log[:len(m.log)-1]
+	closeStores(t, s)
+	deleted := read()
+	store, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{NoFreelistSync: true}})
+	must(t, err)
+	must(t, store.Close())
+	unchanged := read()
+	o := original{log: m.log, vote: m.vote}
+	for name, last := range map[string][]byte{"between": states[len(states)-1], "deleted": deleted} {
+		refusals := o.checkLostWrites(t, dir, last, states)
+		if refusals < len(states)/2 {
+			t.Errorf("%s: only %d were refused", name, refusals)
+		}
+	}
+	// After a deletion raft-boltdb's transaction is not expected: the metadata record is
+	// written first.
+	must(t, os.WriteFile(path, unchanged, 0o600))
+	if refused, err := o.check(t, dir); !refused || err != nil {
+		t.Errorf("refused %t, %v", refused, err)
+	}
+}
+
+// checkLostWrites replaces each page of last by that of earlier states, and returns how often the
+// result was refused.
+func (o *original) checkLostWrites(t *testing.T, dir string, last []byte, states [][]byte) (refusals int) {
+	t.Helper()
+	const metas = 2
+	for n, state := range states {
+		for at := metas * pageSize; at < min(len(state), len(last)); at += pageSize {
+			if bytes.Equal(state[at:at+pageSize], last[at:at+pageSize]) {
+				continue
+			}
+			lost := append([]byte{}, last...)
+			copy(lost[at:], state[at:at+pageSize])
+			must(t, os.WriteFile(filepath.Join(dir, storage.LogFile), lost, 0o600))
+			refused, err := o.check(t, dir)
+			if err != nil {
+				t.Errorf("page %d of state %d: %v", at/pageSize, n, err)
+			}
+			if refused {
+				refusals++
+			}
+		}
+	}
+	return refusals
+}
+
+// After a failure between the two transactions nothing is written any more, and the change is
+// done.
+func TestAFailureBetweenTheTransactionsOfADeletion(t *testing.T) {
+	dir := t.TempDir()
+	var failed failures
+	var medium storage.Backend
+	cfg := config(t, dir)
+	cfg.OnFailure = failed.onFailure
+	cfg.Wrap = func(m storage.Backend) storage.Backend {
+		medium = m
+		storage.BeforeDeletion(m, func() { panic("page 7 makes no sense") })
+		return m
+	}
+	s, err := storage.Open(cfg)
+	must(t, err)
+	must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+	err = s.Logs.DeleteRange(7, 9)
+	checkTripped(t, s, err, &failed)
+	checkLog(t, open(t, config(t, crashed(t, dir))).Logs, entries(1, 6, 1))
+	if s.Close() == nil {
+		t.Error("a backend that has panicked was closed")
+	}
+	must(t, medium.Close())
+}
+
+// raft-boltdb deletes with a cursor, which skipped entries in some versions of bbolt.
+func TestLongDeletions(t *testing.T) {
+	o := original{dir: memdir.New(t)}
+	first, last := uint64(1), uint64(3000)
+	s := open(t, config(t, o.dir))
+	must(t, s.Logs.StoreLogs(entries(first, last, 1)))
+	r := rand.New(rand.NewPCG(7, 7))
+	for range testsize.Pick(12, 1) {
+		first += 1 + r.Uint64N(200)
+		_, err := takeSnapshot(s, first-1, 1, 10)
+		must(t, err)
+		must(t, s.Logs.DeleteRange(0, first-1))
+		closeStores(t, s)
+		s = open(t, config(t, o.dir))
+		checkLog(t, s.Logs, entries(first, last, 1))
+		low := last - 1 - r.Uint64N(30)
+		must(t, s.Logs.DeleteRange(low, last))
+		last = low - 1
+		closeStores(t, s)
+		s = open(t, config(t, o.dir))
+		checkLog(t, s.Logs, entries(first, last, 1))
+	}
+}
+
+func TestWhatAChangeLeavesToDelete(t *testing.T) {
+	put := func(first, last uint64) []storage.Entry {
+		var all []storage.Entry
+		for i := first; i <= last; i++ {
+			all = append(all, storage.Entry{Index: i})
+		}
+		return all
+	}
+	for _, c := range []struct {
+		deleted, written, want storage.Range
+		refused                bool
+	}{
+		{want: storage.Range{}},
+		{written: storage.Range{First: 5, Last: 6}},
+		{deleted: storage.Range{First: 5, Last: 9}, want: storage.Range{First: 5, Last: 9}},
+		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 20, Last: 21}, want: storage.Range{First: 5, Last: 9}},
+		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 1, Last: 4}, want: storage.Range{First: 5, Last: 9}},
+		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 5, Last: 6}, want: storage.Range{First: 7, Last: 9}},
+		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 8, Last: 12}, want: storage.Range{First: 5, Last: 7}},
+		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 5, Last: 9}},
+		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 4, Last: 10}},
+		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 6, Last: 7}, refused: true},
+	} {
+		change := storage.LogChange{Delete: c.deleted}
+		if c.written.First > 0 {
+			change.Put = put(c.written.First, c.written.Last)
+		}
+		got, err := storage.LeftoverOf(change)
+		if got != c.want || (err != nil) != c.refused {
+			t.Errorf("%v, then %v: %v, %v, want %v", c.deleted, c.written, got, err, c.want)
+		}
+	}
+}
+
+// The same entries have the same encoding, whenever they are written.
+func TestWhatIsStoredDoesNotDependOnTheTime(t *testing.T) {
+	var stored [2]map[string]string
+	for i := range stored {
+		dir := t.TempDir()
+		s := open(t, config(t, dir))
+		must(t, s.Logs.StoreLogs(entries(1, 50, 1)))
+		closeStores(t, s)
+		stored[i] = map[string]string{}
+		db, err := bbolt.Open(filepath.Join(dir, storage.LogFile), 0o600, &bbolt.Options{ReadOnly: true})
+		must(t, err)
+		must(t, db.View(func(tx *bbolt.Tx) error {
+			return tx.Bucket([]byte("logs")).ForEach(func(k, v []byte) error {
+				stored[i][string(k)] = string(v)
+				return nil
+			})
+		}))
+		must(t, db.Close())
+	}
+	if len(stored[0]) != 51 || !maps.Equal(stored[0], stored[1]) {
+		t.Errorf("%d and %d values differ", len(stored[0]), len(stored[1]))
+	}
+}
+
+// A value that raft-boltdb cannot decode is damage, and not a failed read.
+func TestAValueThatCannotBeDecodedIsDamage(t *testing.T) {
+	var failed failures
+	cfg := config(t, t.TempDir())
+	cfg.OnFailure = failed.onFailure
+	cfg.Wrap = func(m storage.Backend) storage.Backend {
+		storage.Undecodable(m)
+		return m
+	}
+	s := open(t, cfg)
+	must(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+	err := s.Logs.GetLog(5, &raft.Log{})
+	if corrupt, ok := errors.AsType[*storage.CorruptError](err); !ok || corrupt.Index != 5 {
+		t.Errorf("%v", err)
+	}
+}

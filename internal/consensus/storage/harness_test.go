@@ -1,0 +1,215 @@
+package storage_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+)
+
+// plenty is enough free space for writes, but not for a ballast file, which tests would have to
+// copy.
+const plenty = 70 << 20
+
+// onEach runs a test on each kind of log.
+func onEach(t *testing.T, test func(t *testing.T)) {
+	t.Helper()
+	for _, kind := range storage.LogKinds() {
+		t.Run(string(kind), test)
+	}
+}
+
+// kindOf returns the kind of log that onEach runs the test on. The name of the test has it.
+func kindOf(t *testing.T) storage.LogKind {
+	for _, kind := range storage.LogKinds() {
+		if slices.Contains(strings.Split(t.Name(), "/"), string(kind)) {
+			return kind
+		}
+	}
+	return storage.LogBolt
+}
+
+// config returns the configuration of a storage in dir with enough space. A failure fails the
+// test.
+func config(t *testing.T, dir string) storage.Config {
+	return storage.Config{
+		Dir: dir, Log: kindOf(t), Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+		OnFailure: func(err error) { t.Errorf("failed: %v", err) },
+		End:       func(err error) { t.Errorf("ended: %v", err) },
+		Leads:     func() bool { return false },
+		Free:      func(string) (uint64, error) { return plenty, nil },
+	}
+}
+
+// open opens a storage and closes it when the test ends.
+func open(t *testing.T, cfg storage.Config) *storage.Stores {
+	t.Helper()
+	s, err := storage.Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { closeStores(t, s) })
+	return s
+}
+
+func closeStores(t *testing.T, s *storage.Stores) {
+	t.Helper()
+	if err := s.Close(); err != nil {
+		t.Error(err)
+	}
+}
+
+// crashed returns a copy of dir as it would be if the process ended now.
+func crashed(t *testing.T, dir string) string {
+	t.Helper()
+	for {
+		to := filepath.Join(t.TempDir(), "copy")
+		err := os.CopyFS(to, os.DirFS(dir))
+		if errors.Is(err, fs.ErrNotExist) { // a new segment was renamed meanwhile
+			must(t, os.RemoveAll(to))
+			continue
+		}
+		must(t, err)
+		return to
+	}
+}
+
+func entry(index, term uint64) *raft.Log {
+	return &raft.Log{Index: index, Term: term, Data: fmt.Appendf(nil, "entry %d of term %d", index, term), AppendedAt: time.Unix(int64(index), 5)}
+}
+
+func entries(first, last, term uint64) []*raft.Log {
+	var logs []*raft.Log
+	for i := first; i <= last; i++ {
+		logs = append(logs, entry(i, term))
+	}
+	return logs
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func sameEntry(a, b *raft.Log) bool {
+	return a.Index == b.Index && a.Term == b.Term && a.Type == b.Type && bytes.Equal(a.Data, b.Data) &&
+		bytes.Equal(a.Extensions, b.Extensions) && a.AppendedAt.Equal(b.AppendedAt)
+}
+
+// checkLog fails the test if the log is not exactly want.
+func checkLog(t *testing.T, logs raft.LogStore, want []*raft.Log) {
+	t.Helper()
+	if err := compareLog(logs, want); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func compareLog(logs raft.LogStore, want []*raft.Log) error {
+	first, err1 := logs.FirstIndex()
+	last, err2 := logs.LastIndex()
+	if err := errors.Join(err1, err2); err != nil {
+		return err
+	}
+	var wantFirst, wantLast uint64
+	if len(want) > 0 {
+		wantFirst, wantLast = want[0].Index, want[len(want)-1].Index
+	}
+	if first != wantFirst || last != wantLast {
+		return fmt.Errorf("the log is %d to %d, want %d to %d", first, last, wantFirst, wantLast)
+	}
+	for _, w := range want {
+		var got raft.Log
+		if err := logs.GetLog(w.Index, &got); err != nil {
+			return fmt.Errorf("entry %d: %w", w.Index, err)
+		}
+		if !sameEntry(&got, w) {
+			return fmt.Errorf("entry %d is %+v, want %+v", w.Index, got, *w)
+		}
+	}
+	for _, outside := range []uint64{wantFirst - 1, wantLast + 1} {
+		if err := logs.GetLog(outside, &raft.Log{}); !errors.Is(err, raft.ErrLogNotFound) {
+			return fmt.Errorf("entry %d outside of the log: %v", outside, err)
+		}
+	}
+	return nil
+}
+
+// vote has the values that raft reads before it votes.
+type vote struct {
+	current, term uint64
+	candidate     string
+}
+
+func readVote(t *testing.T, s *storage.Stores) vote {
+	t.Helper()
+	number := func(key string) uint64 {
+		v, err := s.Stable.GetUint64([]byte(key))
+		if err != nil && err.Error() != "not found" {
+			t.Fatal(err)
+		}
+		return v
+	}
+	candidate, err := s.Stable.Get([]byte("LastVoteCand"))
+	if err != nil && err.Error() != "not found" {
+		t.Fatal(err)
+	}
+	return vote{number("CurrentTerm"), number("LastVoteTerm"), string(candidate)}
+}
+
+func setTerm(s *storage.Stores, term uint64) error {
+	return s.Stable.SetUint64([]byte("CurrentTerm"), term)
+}
+
+// castVote writes a vote as raft does.
+func castVote(s *storage.Stores, term uint64, candidate string) error {
+	if err := s.Stable.SetUint64([]byte("LastVoteTerm"), term); err != nil {
+		return err
+	}
+	return s.Stable.Set([]byte("LastVoteCand"), []byte(candidate))
+}
+
+// takeSnapshot takes a snapshot of size bytes up to index.
+func takeSnapshot(s *storage.Stores, index, term uint64, size int) (string, error) {
+	_, trans := raft.NewInmemTransport("n1")
+	founders := raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}}
+	sink, err := s.Snapshots.Create(1, index, term, founders, 1, trans)
+	if err != nil {
+		return "", err
+	}
+	for part := range slices.Chunk(snapshotState(index, size), 64<<10) {
+		if _, err := sink.Write(part); err != nil {
+			return "", errors.Join(err, sink.Cancel())
+		}
+	}
+	return sink.ID(), sink.Close()
+}
+
+func snapshotState(index uint64, size int) []byte {
+	return bytes.Repeat([]byte{byte(index), 1, 2, 3}, size/4+1)[:size]
+}
+
+// failures is an OnFailure that counts.
+type failures struct {
+	count atomic.Int32
+	err   atomic.Pointer[error]
+}
+
+func (f *failures) onFailure(err error) {
+	f.count.Add(1)
+	f.err.Store(&err)
+}

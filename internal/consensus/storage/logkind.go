@@ -1,0 +1,189 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
+)
+
+// LogKind is the format of a log. The zero value means the format of the existing log, or
+// [LogBolt] for a new one.
+type LogKind string
+
+// The kinds of logs.
+const (
+	// LogBolt is a file of raft-boltdb, [LogFile]: two fsyncs for a write, four for a write that
+	// deletes entries.
+	LogBolt LogKind = "bolt"
+	// LogWAL is a folder of append-only files, [WALDir]: one fdatasync for a write.
+	LogWAL LogKind = "wal"
+)
+
+// LogKinds returns all kinds.
+func LogKinds() []LogKind { return []LogKind{LogBolt, LogWAL} }
+
+// name returns the name of the file or the folder in a data directory.
+func (k LogKind) name() string {
+	if k == LogWAL {
+		return WALDir
+	}
+	return LogFile
+}
+
+// unfinishedLog is the suffix of the name of a log that is being created.
+const unfinishedLog = ".new"
+
+// FindLog returns the path and the kind of the log in a data directory, without changing it. If
+// there is none, the error is [fs.ErrNotExist].
+func FindLog(dir string) (string, LogKind, error) {
+	var found []LogKind
+	for _, kind := range LogKinds() {
+		_, err := os.Stat(filepath.Join(dir, kind.name()))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return "", "", fmt.Errorf("look for the log: %w", err)
+		}
+		if err == nil {
+			found = append(found, kind)
+		}
+	}
+	switch len(found) {
+	case 0:
+		return "", "", fmt.Errorf("the log in %s: %w", dir, fs.ErrNotExist)
+	case 1:
+		return filepath.Join(dir, found[0].name()), found[0], nil
+	default:
+		return "", "", &CorruptError{File: filepath.Join(dir, LogFile), Place: "its directory", Problem: fmt.Sprintf("there is also %s, but a node has one log", WALDir)}
+	}
+}
+
+// findOrMakeLog returns the path and the kind of the log, and creates one if there is none. If
+// the log has another kind than the configured one, it returns a [*KindError].
+func findOrMakeLog(cfg Config) (string, LogKind, error) {
+	for _, kind := range LogKinds() {
+		if err := os.RemoveAll(filepath.Join(cfg.Dir, kind.name()+unfinishedLog)); err != nil {
+			return "", "", fmt.Errorf("remove an unfinished log: %w", err)
+		}
+	}
+	path, kind, err := FindLog(cfg.Dir)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return makeLog(cfg)
+	case err != nil:
+		return "", "", err
+	case cfg.Log != "" && cfg.Log != kind:
+		return "", "", &KindError{Path: path, Kind: kind, Wanted: cfg.Log}
+	default:
+		return path, kind, nil
+	}
+}
+
+// makeLog creates an empty log. It has another name until it is complete, so an incomplete
+// raft.db or wal folder is always damage.
+func makeLog(cfg Config) (string, LogKind, error) {
+	kind := cfg.Log
+	if kind == "" {
+		kind = LogBolt
+	}
+	path := filepath.Join(cfg.Dir, kind.name())
+	if cfg.Begun {
+		return "", "", &CorruptError{File: path, Place: "its directory", Problem: "it is missing"}
+	}
+	build := buildBolt
+	if kind == LogWAL {
+		build = buildWAL
+	}
+	unfinished := path + unfinishedLog
+	err := build(unfinished)
+	if err == nil {
+		err = os.Rename(unfinished, path)
+	}
+	if err == nil {
+		err = syncDir(cfg.Dir)
+	}
+	if err != nil {
+		return "", "", fmt.Errorf("create the log: %w", err)
+	}
+	return path, kind, nil
+}
+
+// LogFiles returns the relative paths of the log's files in a data directory. If they are
+// copied in this order while no entry is written, the copy is consistent: the marker, which can
+// lag behind the segments, comes first.
+func LogFiles(dir string) ([]string, error) {
+	path, kind, err := FindLog(dir)
+	if err != nil {
+		return nil, err
+	}
+	name := filepath.Base(path)
+	if kind == LogBolt {
+		return []string{name}, nil
+	}
+	entries, err := os.ReadDir(path)
+	if err != nil {
+		return nil, fmt.Errorf("list the files of the log: %w", err)
+	}
+	var files []string
+	for _, e := range entries {
+		file := filepath.Join(name, e.Name())
+		if e.Name() == wal.MarkerName { // it is written some time after the segments
+			files = slices.Insert(files, 0, file)
+			continue
+		}
+		files = append(files, file)
+	}
+	return files, nil
+}
+
+// opened is a log that was verified and opened.
+type opened struct {
+	backend Backend
+	path    string
+	scan    *scanResult
+	// preallocate allocates the disk space for a change; nil if the backend cannot do that.
+	preallocate func(LogChange) error
+	// bytes returns the size of the log on disk.
+	bytes func() int64
+}
+
+// openKind verifies and opens the log at path.
+func openKind(path string, kind LogKind) (*opened, error) {
+	if kind == LogWAL {
+		return openWAL(path)
+	}
+	return openBolt(path)
+}
+
+func sizeOf(path string) int64 {
+	info, err := os.Stat(path)
+	if err != nil {
+		return 0
+	}
+	return info.Size()
+}
+
+// scanLog verifies the log in a data directory without changing it.
+func scanLog(dir string) (*scanResult, error) {
+	path, kind, err := FindLog(dir)
+	switch {
+	case err != nil:
+		return &scanResult{}, err
+	case kind == LogWAL:
+		return scanWAL(path)
+	default:
+		scan, err := scanBolt(path)
+		return scan.scanResult, err
+	}
+}
+
+// valid returns an error unless k is a known kind or the zero value.
+func (k LogKind) valid() error {
+	if k != "" && !slices.Contains(LogKinds(), k) {
+		return fmt.Errorf("storage: unknown log store %q", k)
+	}
+	return nil
+}

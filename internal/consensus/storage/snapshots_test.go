@@ -1,0 +1,262 @@
+package storage_test
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+)
+
+// usable returns the indexes of the snapshots that List returns.
+func usable(t *testing.T, s *storage.Stores) []uint64 {
+	t.Helper()
+	metas, err := s.Snapshots.List()
+	must(t, err)
+	var indexes []uint64
+	for _, m := range metas {
+		indexes = append(indexes, m.Index)
+	}
+	return indexes
+}
+
+func wantUsable(t *testing.T, s *storage.Stores, want ...uint64) {
+	t.Helper()
+	if got := usable(t, s); !slices.Equal(got, want) {
+		t.Errorf("%v are usable, want %v", got, want)
+	}
+}
+
+func TestSnapshotsReturnWhatWasStored(t *testing.T) { onEach(t, testSnapshotsReturnWhatWasStored) }
+
+func testSnapshotsReturnWhatWasStored(t *testing.T) {
+	dir := t.TempDir()
+	cfg := config(t, dir)
+	s := open(t, cfg)
+	must(t, s.Logs.StoreLogs(entries(1, 40, 3)))
+	var ids []string
+	for _, index := range []uint64{10, 20, 30} {
+		id, err := takeSnapshot(s, index, 3, 5000)
+		must(t, err)
+		ids = append(ids, id)
+	}
+	wantUsable(t, s, 30, 20)
+	meta, state, err := s.Snapshots.Open(ids[2])
+	must(t, err)
+	content, err := io.ReadAll(state)
+	must(t, errors.Join(err, state.Close()))
+	if !bytes.Equal(content, snapshotState(30, 5000)) || meta.Index != 30 || meta.Term != 3 || meta.Configuration.Servers[0].ID != "n1" || meta.Size != 5000 {
+		t.Errorf("%d bytes, %+v", len(content), meta)
+	}
+	if _, _, err := s.Snapshots.Open(ids[0]); err == nil {
+		t.Error("a removed snapshot opens")
+	}
+	if size := testGauge(t, cfg, "leasenode_snapshot_bytes"); size != 5000 {
+		t.Errorf("its size is reported as %v", size)
+	}
+	wantUsable(t, open(t, config(t, crashed(t, dir))), 30, 20)
+}
+
+func TestAnIncompleteSnapshotIsSkipped(t *testing.T) {
+	onEach(t, testAnIncompleteSnapshotIsSkipped)
+}
+
+func testAnIncompleteSnapshotIsSkipped(t *testing.T) {
+	dir := t.TempDir()
+	s := open(t, config(t, dir))
+	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	_, err := takeSnapshot(s, 10, 1, 5000)
+	must(t, err)
+	_, trans := raft.NewInmemTransport("n1")
+	sink, err := s.Snapshots.Create(1, 20, 1, raft.Configuration{}, 1, trans)
+	must(t, err)
+	_, err = sink.Write(make([]byte, 9000))
+	must(t, err)
+
+	copied := crashed(t, dir) // while it is being written
+	again := open(t, config(t, copied))
+	wantUsable(t, again, 10)
+	noneUnfinished(t, copied)
+	closeStores(t, again)
+	must(t, sink.Close())
+	must(t, sink.Close())
+	must(t, sink.Cancel())
+	wantUsable(t, s, 20, 10)
+
+	// A crash after raft's own last step and before ours.
+	copied = crashed(t, dir)
+	must(t, os.Remove(filepath.Join(copied, "snapshots", sink.ID(), "meta.sum")))
+	again = open(t, config(t, copied))
+	wantUsable(t, again, 10)
+	closeStores(t, again)
+	noneUnfinished(t, dir)
+}
+
+func noneUnfinished(t *testing.T, dir string) {
+	t.Helper()
+	if left, err := filepath.Glob(filepath.Join(dir, "snapshots", "*.tmp")); err != nil || len(left) > 0 {
+		t.Errorf("%v is left, %v", left, err)
+	}
+}
+
+func TestACancelledSnapshotLeavesNothing(t *testing.T) {
+	onEach(t, testACancelledSnapshotLeavesNothing)
+}
+
+func testACancelledSnapshotLeavesNothing(t *testing.T) {
+	cfg := config(t, t.TempDir())
+	s := open(t, cfg)
+	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	_, trans := raft.NewInmemTransport("n1")
+	sink, err := s.Snapshots.Create(1, 20, 1, raft.Configuration{}, 1, trans)
+	must(t, err)
+	must(t, sink.Cancel())
+	if err := sink.Close(); err == nil {
+		t.Error("it can be finished after")
+	}
+	wantUsable(t, s)
+	if left, err := os.ReadDir(filepath.Join(cfg.Dir, "snapshots")); err != nil || len(left) > 0 {
+		t.Errorf("%v is left, %v", left, err)
+	}
+	if failures := testMetric(t, cfg, "leasenode_snapshot_failures_total", "taken"); failures != 1 {
+		t.Errorf("%v failures are counted", failures)
+	}
+}
+
+// An interrupted transfer from the leader does not count as a failure to take a snapshot.
+func TestABrokenTransferIsNoFailureToTakeASnapshot(t *testing.T) {
+	onEach(t, testABrokenTransferIsNoFailureToTakeASnapshot)
+}
+
+func testABrokenTransferIsNoFailureToTakeASnapshot(t *testing.T) {
+	cfg := config(t, t.TempDir())
+	s := open(t, cfg)
+	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	_, trans := raft.NewInmemTransport("n1")
+	sink, err := s.Snapshots.Create(1, 90, 1, raft.Configuration{}, 1, trans)
+	must(t, err)
+	must(t, sink.Cancel())
+	for source, want := range map[string]float64{"taken": 0, "received": 1} {
+		if failures := testMetric(t, cfg, "leasenode_snapshot_failures_total", source); failures != want {
+			t.Errorf("%v failures of those %s are counted", failures, source)
+		}
+	}
+}
+
+// Damaged snapshots do not count as kept when old ones are deleted.
+func TestAGoodSnapshotIsNotRemovedForADamagedOne(t *testing.T) {
+	onEach(t, testAGoodSnapshotIsNotRemovedForADamagedOne)
+}
+
+func testAGoodSnapshotIsNotRemovedForADamagedOne(t *testing.T) {
+	dir := t.TempDir()
+	s := open(t, config(t, dir))
+	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	_, err := takeSnapshot(s, 10, 1, 100)
+	must(t, err)
+	id, err := takeSnapshot(s, 20, 1, 100)
+	must(t, err)
+	closeStores(t, s)
+	must(t, os.Truncate(filepath.Join(dir, "snapshots", id, "state.bin"), 99))
+	s = open(t, config(t, dir))
+	wantUsable(t, s, 10)
+	_, err = takeSnapshot(s, 30, 1, 100)
+	must(t, err)
+	wantUsable(t, s, 30, 10)
+	_, err = takeSnapshot(s, 40, 1, 100)
+	must(t, err)
+	wantUsable(t, s, 40, 30)
+	if left, err := os.ReadDir(filepath.Join(dir, "snapshots")); err != nil || len(left) != 2 {
+		t.Errorf("%v is left, %v", left, err)
+	}
+}
+
+func TestAnOlderSnapshotThanThereIsIsRefused(t *testing.T) {
+	onEach(t, testAnOlderSnapshotThanThereIsIsRefused)
+}
+
+func testAnOlderSnapshotThanThereIsIsRefused(t *testing.T) {
+	s := open(t, config(t, t.TempDir()))
+	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	_, err := takeSnapshot(s, 30, 1, 100)
+	must(t, err)
+	if _, err := takeSnapshot(s, 29, 1, 100); err == nil || s.Err() != nil {
+		t.Errorf("%v, %v", err, s.Err())
+	}
+}
+
+func TestContinuous(t *testing.T) { onEach(t, testContinuous) }
+
+func testContinuous(t *testing.T) {
+	for _, c := range []struct {
+		name     string
+		extent   storage.Contents
+		from, to uint64 // the missing entries, 0 if there are none
+	}{
+		{"new", storage.Contents{}, 0, 0},
+		{"log only", storage.Contents{First: 1, Last: 9}, 0, 0},
+		{"snapshot only", storage.Contents{Snapshot: 9, SnapshotIndex: 9}, 0, 0},
+		{"overlapping", storage.Contents{First: 5, Last: 20, Snapshot: 9, SnapshotIndex: 9}, 0, 0},
+		{"joining", storage.Contents{First: 10, Last: 20, Snapshot: 9, SnapshotIndex: 9}, 0, 0},
+		{"the log is behind", storage.Contents{First: 1, Last: 5, Snapshot: 9, SnapshotIndex: 9}, 0, 0},
+		{"a snapshot not noted", storage.Contents{First: 1, Last: 20, Snapshot: 9}, 0, 0},
+		{"fallen back, the log makes up", storage.Contents{First: 1, Last: 20, Snapshot: 5, SnapshotIndex: 9}, 0, 0},
+		{"fallen back, the log just makes up", storage.Contents{First: 6, Last: 9, Snapshot: 5, SnapshotIndex: 9}, 0, 0},
+		{"no snapshot, the log makes up", storage.Contents{First: 1, Last: 20, SnapshotIndex: 9}, 0, 0},
+		{"a hole", storage.Contents{First: 11, Last: 20, Snapshot: 9, SnapshotIndex: 9}, 10, 10},
+		{"no snapshot", storage.Contents{First: 10, Last: 20, SnapshotIndex: 9}, 1, 9},
+		{"no snapshot and no log", storage.Contents{SnapshotIndex: 9}, 1, 9},
+		{"fallen back to before the log", storage.Contents{First: 10, Last: 20, Snapshot: 5, SnapshotIndex: 9}, 6, 9},
+		{"fallen back, and the log is too short", storage.Contents{First: 3, Last: 7, Snapshot: 5, SnapshotIndex: 9}, 8, 9},
+		{"fallen back, and there is no log", storage.Contents{Snapshot: 5, SnapshotIndex: 9}, 6, 9},
+		{"fallen back, and the log is behind that", storage.Contents{First: 1, Last: 3, Snapshot: 5, SnapshotIndex: 9}, 6, 9},
+	} {
+		err := storage.CheckGap("dir", c.extent)
+		gap, refused := errors.AsType[*storage.GapError](err)
+		if refused != (c.from > 0) || refused && (gap.From != c.from || gap.To != c.to) {
+			t.Errorf("%s: %v", c.name, err)
+		}
+	}
+}
+
+// Without this check, raft would continue with the older state.
+func TestALostSnapshotIsAGap(t *testing.T) { onEach(t, testALostSnapshotIsAGap) }
+
+func testALostSnapshotIsAGap(t *testing.T) {
+	dir := t.TempDir()
+	s := open(t, config(t, dir))
+	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
+	first, err := takeSnapshot(s, 10, 1, 100)
+	must(t, err)
+	second, err := takeSnapshot(s, 30, 1, 100)
+	must(t, err)
+	must(t, s.Logs.DeleteRange(1, 20))
+	closeStores(t, s)
+	for _, c := range []struct {
+		lost     []string
+		from, to uint64
+	}{
+		{[]string{first}, 0, 0},
+		{[]string{second}, 11, 20},
+		{[]string{first, second}, 1, 20},
+	} {
+		copied := crashed(t, dir)
+		for _, id := range c.lost {
+			must(t, os.RemoveAll(filepath.Join(copied, "snapshots", id)))
+		}
+		again, err := storage.Open(config(t, copied))
+		gap, refused := errors.AsType[*storage.GapError](err)
+		if refused != (c.from > 0) || refused && (gap.From != c.from || gap.To != c.to) {
+			t.Errorf("without %v: %v", c.lost, err)
+		}
+		if err == nil {
+			closeStores(t, again)
+		}
+	}
+}

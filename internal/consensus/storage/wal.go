@@ -1,0 +1,197 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"sync"
+
+	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
+)
+
+// WALDir is the folder in a data directory that has the log and the vote, if they are a [LogWAL].
+const WALDir = "wal"
+
+// walBackend is the backend on package wal. Each change is one record.
+type walBackend struct {
+	dir *wal.Dir
+	log *wal.Log
+
+	// calls is read-locked by each call, and locked by Close.
+	calls  sync.RWMutex
+	closed bool
+	// record is the buffer in which changes are encoded.
+	record []byte
+
+	mu    sync.RWMutex
+	index *walIndex
+}
+
+// keptRecord bounds the buffer that is reused for the next change.
+const keptRecord = 1 << 20
+
+// openWAL verifies and opens the log in the folder at path.
+func openWAL(path string) (*opened, error) {
+	dir, err := wal.OpenDir(path)
+	if err != nil {
+		return nil, walInUse(path, err)
+	}
+	index := &walIndex{}
+	view, err := wal.Scan(dir, index.visit)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), dir.Close())
+	}
+	img, err := scanResultOf(path, view, index)
+	if err != nil {
+		return nil, errors.Join(err, view.Close(), dir.Close())
+	}
+	log, err := wal.Open(view)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), dir.Close())
+	}
+	m := &walBackend{dir: dir, log: log, index: index}
+	log.TruncateBefore(index.needed())
+	return &opened{backend: m, path: path, scan: img, preallocate: m.preallocate, bytes: log.Bytes}, nil
+}
+
+func walInUse(path string, err error) error {
+	if errors.Is(err, wal.ErrInUse) {
+		return &inUseError{path}
+	}
+	return fmt.Errorf("open %s: %w", path, err)
+}
+
+// buildWAL creates the folder with an empty log.
+func buildWAL(path string) error {
+	dir, err := wal.MakeDir(path)
+	if err != nil {
+		return err
+	}
+	record, _ := encodeChange(nil, LogChange{Metadata: (&metadata{}).encode()})
+	return wal.Create(dir, record)
+}
+
+// scanWAL reads and verifies the whole log in the folder at path without changing it. No other
+// process can have it open.
+func scanWAL(path string) (*scanResult, error) {
+	dir, err := wal.ViewDir(path)
+	if err != nil {
+		return &scanResult{}, walInUse(path, err)
+	}
+	index := &walIndex{}
+	view, err := wal.Scan(dir, index.visit)
+	if err != nil {
+		return &scanResult{}, errors.Join(fmt.Errorf("read %s: %w", path, err), dir.Close())
+	}
+	img, err := scanResultOf(path, view, index)
+	return img, errors.Join(err, view.Close(), dir.Close())
+}
+
+// scanResultOf verifies the entries of a log whose records were read. The result has the
+// metadata record only if it is certainly the newest one. If damage has destroyed entries, the
+// error names the first of them, since the entries before it are left.
+func scanResultOf(path string, view *wal.ScannedLog, index *walIndex) (*scanResult, error) {
+	img := &scanResult{path: path}
+	var damage *CorruptError
+	if d := view.Damage; d != nil {
+		damage = &CorruptError{File: filepath.Join(path, d.Name), Place: "its folder", Problem: d.Problem}
+		if d.Offset >= 0 {
+			damage.Place = fmt.Sprintf("offset %d", d.Offset)
+		}
+		if !view.Newest {
+			return img, damage
+		}
+	}
+	if err := img.begin(index.metadata); err != nil {
+		return img, err
+	}
+	for i := index.metadata.first; i > 0 && i <= index.metadata.last; i++ {
+		p, ok := index.find(i)
+		if !ok {
+			return img, missing(img, i, damage)
+		}
+		value, err := view.Read(p.at, int(p.length))
+		if err != nil {
+			return img, fmt.Errorf("read entry %d in %s: %w", i, path, err)
+		}
+		if err := img.addEntry(i, value); err != nil {
+			return img, err
+		}
+	}
+	if damage != nil {
+		return img, damage
+	}
+	return img, img.finish()
+}
+
+// missing returns the error for a missing entry, with the place of the damage if there is any.
+func missing(img *scanResult, index uint64, damage *CorruptError) error {
+	c := corruptEntry(img.path, index, fmt.Sprintf("it is missing; the log is %d to %d", img.metadata.first, img.metadata.last))
+	if damage != nil {
+		c.File, c.Problem = damage.File, fmt.Sprintf("%s (%s)", damage.Problem, damage.Place)
+	}
+	return c
+}
+
+// Write writes c as one record, with one pwrite and one fdatasync.
+func (m *walBackend) Write(c LogChange) error {
+	m.calls.RLock()
+	defer m.calls.RUnlock()
+	if m.closed {
+		return ErrClosed
+	}
+	record, starts := encodeChange(m.record[:0], c)
+	if m.record = record; cap(record) > keptRecord {
+		m.record = nil
+	}
+	at, err := m.log.Append(record)
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	m.index.apply(c, at, starts)
+	needed := m.index.needed()
+	m.mu.Unlock()
+	m.log.TruncateBefore(needed)
+	return nil
+}
+
+// preallocate allocates the disk space for c.
+func (m *walBackend) preallocate(c LogChange) error {
+	m.calls.RLock()
+	defer m.calls.RUnlock()
+	if m.closed {
+		return ErrClosed
+	}
+	return m.log.Preallocate(sizeOfChange(c))
+}
+
+func (m *walBackend) Read(index uint64) ([]byte, error) {
+	m.calls.RLock()
+	defer m.calls.RUnlock()
+	if m.closed {
+		return nil, ErrClosed
+	}
+	m.mu.RLock()
+	p, ok := m.index.find(index)
+	m.mu.RUnlock()
+	if !ok {
+		return nil, nil
+	}
+	value, err := m.log.Read(p.at, int(p.length))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil // it was deleted meanwhile
+	}
+	return value, err
+}
+
+func (m *walBackend) Close() error {
+	m.calls.Lock()
+	defer m.calls.Unlock()
+	if m.closed {
+		return nil
+	}
+	m.closed = true
+	return errors.Join(m.log.Close(), m.dir.Close())
+}

@@ -1,0 +1,154 @@
+package wal
+
+import (
+	"errors"
+	"fmt"
+	"syscall"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// rotate switches to the next segment if the current one has no space for that many blocks.
+func (l *Log) rotate(parts uint32) error {
+	if parts <= l.current().blocks-l.block {
+		return nil
+	}
+	l.making.Lock()
+	defer l.making.Unlock()
+	if err := l.makeLocked(parts); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	l.live, l.preallocated = append(l.live, l.preallocated[0]), l.preallocated[1:]
+	l.mu.Unlock()
+	l.block = 1
+	wakeup.Signal(l.prepare)
+	return nil
+}
+
+// Preallocate allocates the disk space for a record of size bytes, and for some short ones
+// after it. If it fails, nothing has changed, and the log can still be used.
+func (l *Log) Preallocate(size int) error {
+	parts := partsFor(size)
+	if parts+reserveBlocks <= l.current().blocks-l.block {
+		return nil
+	}
+	l.making.Lock()
+	defer l.making.Unlock()
+	return l.makeLocked(parts)
+}
+
+// makeLocked creates the next segment, unless there is one with enough space for a record of that
+// many blocks and for some short ones. If the disk has no space for a segment of the usual size,
+// it creates the smallest one that is enough.
+func (l *Log) makeLocked(parts uint32) error {
+	need := 1 + parts + reserveBlocks
+	l.mu.RLock()
+	last := l.live[len(l.live)-1]
+	var next *segment
+	if len(l.preallocated) > 0 {
+		next = l.preallocated[0]
+	}
+	l.mu.RUnlock()
+	if next != nil && next.blocks >= need {
+		return nil
+	}
+	usual := max(need, min(maxBlocks, max(minBlocks, 2*last.blocks)))
+	made, err := makeSegment(l.files, l.id, last.number+1, usual)
+	if least := max(need, minBlocks); errors.Is(err, syscall.ENOSPC) && least < usual {
+		made, err = makeSegment(l.files, l.id, last.number+1, least)
+	}
+	if err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if next == nil {
+		l.preallocated = append(l.preallocated, made)
+		return nil
+	}
+	l.preallocated[0] = made
+	return next.file.Close()
+}
+
+// TruncateBefore allows the log to delete all segments before the given one, except for the
+// current one. prepareLoop deletes them in order.
+func (l *Log) TruncateBefore(before uint32) {
+	if before > l.firstNeeded.Load() {
+		l.firstNeeded.Store(before)
+		wakeup.Signal(l.prepare)
+	}
+}
+
+// prepareLoop preallocates the next segment and deletes old ones. If preallocating fails,
+// rotate or Preallocate tries again.
+func (l *Log) prepareLoop() {
+	for {
+		select {
+		case <-l.stop:
+			return
+		case <-l.prepare:
+		}
+		l.making.Lock()
+		_ = l.makeLocked(0)
+		l.making.Unlock()
+		for l.removeOldest() {
+		}
+	}
+}
+
+// removeOldest deletes the oldest segment if it is not needed, and reports whether there may be
+// more. Each deletion is durable before the next one, so that there is never a gap.
+func (l *Log) removeOldest() bool {
+	l.mu.Lock()
+	g := l.live[0]
+	if len(l.live) == 1 || g.number >= l.firstNeeded.Load() {
+		l.mu.Unlock()
+		return false
+	}
+	l.live = l.live[1:]
+	l.mu.Unlock()
+	err := errors.Join(l.files.Remove(segmentName(g.number)), l.files.Sync(), g.file.Close())
+	if err != nil {
+		_ = l.fail(fmt.Errorf("remove %s: %w", segmentName(g.number), err))
+	}
+	return err == nil
+}
+
+// markerLoop writes the marker at most maxMarkerDelay after a record.
+func (l *Log) markerLoop() {
+	for {
+		select {
+		case <-l.stop:
+			return
+		case <-l.appended:
+		}
+		timer := time.NewTimer(maxMarkerDelay)
+		select {
+		case <-l.stop:
+			timer.Stop()
+			return
+		case <-timer.C:
+		}
+		if err := l.writeMarker(); err != nil {
+			return
+		}
+	}
+}
+
+// writeMarker writes the newest record to the marker file. An error stops the log, as that of
+// an append does.
+func (l *Log) writeMarker() error {
+	if err := l.failed.Load(); err != nil {
+		return nil
+	}
+	_, err := l.markFile.WriteAt(durableMarker{l.id, *l.newest.Load()}.encode(), 0)
+	if err == nil {
+		err = l.markFile.Sync()
+	}
+	if err != nil {
+		return l.fail(fmt.Errorf("write %s: %w", MarkerName, err))
+	}
+	return nil
+}

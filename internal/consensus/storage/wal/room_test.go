@@ -1,0 +1,72 @@
+package wal_test
+
+import (
+	"errors"
+	"syscall"
+	"testing"
+	"testing/synctest"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+// If there is no space for a new segment, Preallocate fails with nothing changed, short records
+// can still be appended, and everything works again when there is space.
+func TestWithoutSpaceOnlyWhatGrowsIsRefused(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		disk := newMemory()
+		l, w := create(t, disk)
+		synctest.Wait() // a segment is ready
+		disk.set(func(m *memory) { m.room = 0 })
+		for {
+			err := l.Preallocate(1000)
+			if errors.Is(err, syscall.ENOSPC) {
+				break
+			}
+			must(t, err)
+			w, _ = w.add(t, l, 1000)
+		}
+		if len(w) < 100 || !errors.Is(l.Preallocate(1000), syscall.ENOSPC) {
+			t.Errorf("%d records had room", len(w))
+		}
+		vote := func() error {
+			p := payload(uint64(len(w)+1), 30)
+			_, err := l.Append(p)
+			if err == nil {
+				w = append(w[:len(w):len(w)], p)
+			}
+			return err
+		}
+		for range 20 {
+			must(t, vote())
+		}
+		disk.set(func(m *memory) { m.room = 100 << 10 }) // not enough for a segment of the usual size
+		must(t, l.Preallocate(1000))
+		for range 200 {
+			w, _ = w.add(t, l, 30)
+			must(t, vote())
+			disk.set(func(m *memory) { m.room = 10 << 20 })
+		}
+		must(t, l.Close())
+		l, err := w.open(disk)
+		must(t, err)
+		must(t, l.Close())
+	})
+}
+
+func TestRoomIsMadeForShortRecordsToo(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		disk := newMemory()
+		l, w := create(t, disk)
+		synctest.Wait()
+		must(t, l.Preallocate(150_000))
+		disk.set(func(m *memory) { m.room = 0 })
+		w, _ = w.add(t, l, 150_000)
+		for range 20 {
+			w, _ = w.add(t, l, 30)
+		}
+		must(t, l.Close())
+		l, err := w.open(disk)
+		must(t, err)
+		must(t, l.Close())
+	})
+}

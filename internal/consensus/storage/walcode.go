@@ -1,0 +1,156 @@
+package storage
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
+)
+
+// A record of the WAL is one change, numbers big-endian: the length of the metadata record 4,
+// the metadata record, the first and the last deleted index 8 and 8, and then for each entry
+// its index 8, its length 4 and its value.
+
+const (
+	changeFixed = 20
+	entryFixed  = 12
+)
+
+// encodeChange appends c to b. starts has the offset of each entry's value in the result.
+func encodeChange(b []byte, c LogChange) (record []byte, starts []uint32) {
+	b = binary.BigEndian.AppendUint32(b, uint32(len(c.Metadata)))
+	b = append(b, c.Metadata...)
+	b = binary.BigEndian.AppendUint64(b, c.Delete.First)
+	b = binary.BigEndian.AppendUint64(b, c.Delete.Last)
+	for _, e := range c.Put {
+		b = binary.BigEndian.AppendUint64(b, e.Index)
+		b = binary.BigEndian.AppendUint32(b, uint32(len(e.Value)))
+		starts = append(starts, uint32(len(b)))
+		b = append(b, e.Value...)
+	}
+	return b, starts
+}
+
+// sizeOfChange returns the number of bytes that encodeChange appends.
+func sizeOfChange(c LogChange) int {
+	size := changeFixed + len(c.Metadata)
+	for _, e := range c.Put {
+		size += entryFixed + len(e.Value)
+	}
+	return size
+}
+
+// decodeChange decodes the change in b, and aliases b.
+func decodeChange(b []byte) (c LogChange, starts []uint32, err error) {
+	errShort := errors.New("the record is truncated")
+	if len(b) < changeFixed || uint64(len(b)-changeFixed) < uint64(binary.BigEndian.Uint32(b)) {
+		return LogChange{}, nil, errShort
+	}
+	size := len(b)
+	end := 4 + int(binary.BigEndian.Uint32(b))
+	c.Metadata, b = b[4:end], b[end:]
+	c.Delete = Range{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])}
+	for b = b[16:]; len(b) > 0; {
+		if len(b) < entryFixed || uint64(len(b)-entryFixed) < uint64(binary.BigEndian.Uint32(b[8:])) {
+			return LogChange{}, nil, errShort
+		}
+		index, end := binary.BigEndian.Uint64(b), entryFixed+int(binary.BigEndian.Uint32(b[8:]))
+		starts = append(starts, uint32(size-len(b)+entryFixed))
+		c.Put = append(c.Put, Entry{index, b[entryFixed:end]})
+		b = b[end:]
+	}
+	return c, starts, nil
+}
+
+// walIndex maps the indexes of entries to their places in the WAL. Not safe for concurrent use.
+type walIndex struct {
+	// base is the index of the entry at places[0]. A place with segment 0 has no entry.
+	base   uint64
+	places []place
+	// metadata is the metadata record of the newest change.
+	metadata *metadata
+	// segment is the segment of the newest change.
+	segment uint32
+}
+
+// place is the place of an entry. It costs 12 bytes for each entry.
+type place struct {
+	at     wal.PayloadPosition
+	length uint32
+}
+
+// visit applies a record that was read.
+func (x *walIndex) visit(r wal.ScannedRecord) error {
+	c, starts, err := decodeChange(r.Payload)
+	if err != nil {
+		return fmt.Errorf("record %d: %w", r.Number, err)
+	}
+	if x.metadata, err = decodeMetadata(c.Metadata); err != nil {
+		return fmt.Errorf("record %d: %w", r.Number, err)
+	}
+	x.apply(c, r.At, starts)
+	return nil
+}
+
+// apply updates the index with a change whose record begins at that position.
+func (x *walIndex) apply(c LogChange, at wal.PayloadPosition, starts []uint32) {
+	x.segment = at.Segment
+	x.remove(c.Delete)
+	for i, e := range c.Put {
+		x.put(e.Index, place{wal.PayloadPosition{Segment: at.Segment, Offset: at.Offset + starts[i]}, uint32(len(e.Value))})
+	}
+}
+
+// end returns the index after the last place.
+func (x *walIndex) end() uint64 { return x.base + uint64(len(x.places)) }
+
+func (x *walIndex) remove(r Range) {
+	if r.First == 0 || len(x.places) == 0 || r.Last < x.base || r.First >= x.end() {
+		return
+	}
+	switch {
+	case r.First <= x.base && r.Last+1 >= x.end():
+		x.places = nil
+	case r.First <= x.base:
+		x.places = x.places[r.Last+1-x.base:]
+		x.base = r.Last + 1
+	case r.Last+1 >= x.end():
+		x.places = x.places[:r.First-x.base]
+	default:
+		clear(x.places[r.First-x.base : r.Last+1-x.base])
+	}
+}
+
+// put stores the place of an entry. If its index is far from the others, which happens only
+// with damaged logs, it replaces them all.
+func (x *walIndex) put(index uint64, p place) {
+	const farthest = 1 << 24
+	switch {
+	case len(x.places) == 0 || index < x.base || index > x.end()+farthest:
+		x.base, x.places = index, append(x.places[:0:0], p)
+	case index < x.end():
+		x.places[index-x.base] = p
+	default:
+		x.places = append(append(x.places, make([]place, index-x.end())...), p)
+	}
+}
+
+// find returns the place of an entry, false if there is none.
+func (x *walIndex) find(index uint64) (place, bool) {
+	if index < x.base || index >= x.end() {
+		return place{}, false
+	}
+	p := x.places[index-x.base]
+	return p, p.at.Segment > 0
+}
+
+// needed returns the first segment that has an entry of the log or the newest change.
+func (x *walIndex) needed() uint32 {
+	for _, p := range x.places {
+		if p.at.Segment > 0 {
+			return min(p.at.Segment, x.segment)
+		}
+	}
+	return x.segment
+}

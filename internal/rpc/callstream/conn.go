@@ -1,0 +1,148 @@
+package callstream
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+)
+
+// unaryPeriod is how long calls stay unary after a server had no call streams. Later the address
+// may be that of another server.
+const unaryPeriod = time.Minute
+
+// Conn is a connection to one server. It is safe for concurrent use.
+type Conn struct {
+	under *grpc.ClientConn
+	// streams counts the streams that have not ended.
+	streams sync.WaitGroup
+
+	mu         sync.Mutex
+	stream     *stream // for new calls; nil if there is none
+	unaryUntil time.Time
+	closed     bool
+}
+
+var _ grpc.ClientConnInterface = (*Conn)(nil)
+
+// Over returns a Conn that uses and owns conn, which has to be made with [DialOptions]. It starts
+// no goroutine.
+func Over(conn *grpc.ClientConn) *Conn { return &Conn{under: conn} }
+
+// Close ends the connection and all calls in progress, and returns when they have ended.
+func (c *Conn) Close() error {
+	c.mu.Lock()
+	c.closed = true
+	c.mu.Unlock()
+	err := c.under.Close() // which ends the streams
+	c.streams.Wait()
+	return err
+}
+
+// NewStream implements [grpc.ClientConnInterface].
+func (c *Conn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
+	return c.under.NewStream(ctx, desc, method, options...)
+}
+
+// Invoke implements [grpc.ClientConnInterface].
+func (c *Conn) Invoke(ctx context.Context, name string, request, response any, options ...grpc.CallOption) error {
+	method, message, ok := methodOf(name, request)
+	into, decodes := response.(proto.Message)
+	if !ok || !decodes || slices.ContainsFunc(options, needsUnary) {
+		return c.under.Invoke(ctx, name, request, response, options...)
+	}
+	err := c.invokeOnStream(ctx, method, message, into, clusterOption(options))
+	// A stream has the token with which it was opened. A unary call sends the current one.
+	if errors.Is(err, errNoStreams) || status.Code(err) == codes.Unauthenticated {
+		return c.under.Invoke(ctx, name, request, response, options...)
+	}
+	return err
+}
+
+// needsUnary reports whether option has no effect on a stream, so that the call has to be unary.
+// The option of generated clients, which marks a constant method name, does not matter.
+func needsUnary(option grpc.CallOption) bool {
+	_, static := option.(grpc.StaticMethodCallOption)
+	_, cluster := option.(*ClusterOption)
+	return !static && !cluster
+}
+
+// errNoStreams says that a call was not made, because the server has no call streams.
+var errNoStreams = errors.New("the server has no call streams")
+
+// invokeOnStream makes a call on a stream. cluster may be nil.
+func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, request, response proto.Message, cluster *ClusterOption) error {
+	if err := ctx.Err(); err != nil {
+		return wire.Unsent(status.FromContextError(err).Err())
+	}
+	encoded, err := proto.Marshal(request)
+	if err != nil {
+		return wire.Unsent(status.Errorf(codes.Internal, "encode the request: %v", err))
+	}
+	call := &pending{call: leasepb.Call{Method: method, Request: encoded, Flow: []byte(flow.Of(ctx))}, done: make(chan struct{})}
+	if parent := wire.Traceparent(ctx); parent != "" {
+		call.call.Traceparent = []byte(parent)
+	}
+	if cluster != nil {
+		call.call.ClusterId = []byte(cluster.Expected)
+	}
+	call.deadline, _ = ctx.Deadline()
+	s, err := c.enqueue(call)
+	if err != nil {
+		return err
+	}
+	select {
+	case <-call.done:
+	case <-ctx.Done():
+		s.abandon(call, ctx.Err())
+	}
+	if cluster != nil {
+		cluster.Actual = call.reply.GetClusterId()
+	}
+	err = call.result(response)
+	if status.Code(err) == codes.Unauthenticated {
+		c.detach(s, err) // it finishes its calls, and ends when it is idle
+	}
+	return err
+}
+
+// enqueue adds call to the present stream, or opens one.
+func (c *Conn) enqueue(call *pending) (*stream, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case c.closed:
+		return nil, wire.Unsent(status.Error(codes.Canceled, "the connection is closed"))
+	case time.Now().Before(c.unaryUntil):
+		return nil, errNoStreams
+	case c.stream != nil && c.stream.add(call):
+		return c.stream, nil
+	}
+	s := newStream(c.detach)
+	s.add(call)
+	c.stream = s
+	c.streams.Go(func() { s.run(leasepb.NewCallStreamServiceClient(c.under)) })
+	return s, nil
+}
+
+// detach is called when s accepts no more calls, with the reason.
+func (c *Conn) detach(s *stream, why error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.stream == s {
+		c.stream = nil
+	}
+	if errors.Is(why, errNoStreams) {
+		c.unaryUntil = time.Now().Add(unaryPeriod)
+	}
+}

@@ -1,0 +1,77 @@
+package callstream
+
+import (
+	"context"
+	"sync/atomic"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/stats"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+)
+
+// maxHeaderBytes holds the largest refusal: a record with the maximum of attributes, as
+// base64 in a trailer.
+const maxHeaderBytes = 64 << 10
+
+// DialOptions returns the options that every connection to a leasenode server needs, also
+// one without call streams:
+//
+//   - answers of up to [wire.MaxAnswerBytes] and refusals of any size
+//   - no retries by gRPC, which does not know what is safe to retry
+//   - requests of more than [wire.MaxRequestBytes] are refused before they are sent
+//   - the failure of a request that certainly was not sent is marked with [wire.Unsent];
+//     without the mark a failed mutation has an unknown outcome
+//   - support for [ClusterOption]
+func DialOptions() []grpc.DialOption {
+	return []grpc.DialOption{
+		grpc.WithStatsHandler(deliveryTracker{}),
+		grpc.WithChainUnaryInterceptor(markUnsent, exchangeClusterID, sendFlow),
+		grpc.WithMaxHeaderListSize(maxHeaderBytes),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(wire.MaxAnswerBytes)),
+		grpc.WithDisableRetry(),
+		grpc.WithDisableServiceConfig(),
+	}
+}
+
+// delivery says how far the request of one call got. It is in the call's context.
+type delivery struct {
+	// started is set once gRPC has handed any part of the request to a connection. From then
+	// on the server may have received it.
+	started atomic.Bool
+}
+
+type deliveryKey struct{}
+
+// markUnsent is a client interceptor that refuses requests that are too large, and marks the
+// failures of requests that were not sent.
+func markUnsent(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	if m, ok := req.(proto.Message); ok && proto.Size(m) > wire.MaxRequestBytes {
+		return wire.ErrRequestTooLarge()
+	}
+	d := &delivery{}
+	err := invoke(context.WithValue(ctx, deliveryKey{}, d), method, req, reply, conn, opts...)
+	if err != nil && !d.started.Load() {
+		return wire.Unsent(err)
+	}
+	return err
+}
+
+// deliveryTracker is a [stats.Handler] that updates the [delivery] of each call.
+type deliveryTracker struct{}
+
+func (deliveryTracker) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context { return ctx }
+
+func (deliveryTracker) HandleRPC(ctx context.Context, event stats.RPCStats) {
+	switch event.(type) {
+	case *stats.OutHeader, *stats.OutPayload:
+		if d, ok := ctx.Value(deliveryKey{}).(*delivery); ok {
+			d.started.Store(true)
+		}
+	}
+}
+
+func (deliveryTracker) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
+
+func (deliveryTracker) HandleConn(context.Context, stats.ConnStats) {}

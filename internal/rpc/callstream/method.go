@@ -1,0 +1,31 @@
+package callstream
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+)
+
+// methodOf returns the method and the message for a call on a stream. It reports false if the call
+// has to be unary.
+func methodOf(name string, request any) (leasepb.Method, proto.Message, bool) {
+	m, ok := request.(proto.Message)
+	if !ok || proto.Size(m) > wire.MaxStreamCallBytes {
+		return 0, nil, false
+	}
+	switch name {
+	case leasepb.LeaseService_Acquire_FullMethodName:
+		r, ok := request.(*leasepb.AcquireRequest)
+		return leasepb.Method_METHOD_ACQUIRE, m, ok && r.GetWaitMs() == 0
+	case leasepb.LeaseService_Renew_FullMethodName:
+		return leasepb.Method_METHOD_RENEW, m, true
+	case leasepb.LeaseService_Release_FullMethodName:
+		return leasepb.Method_METHOD_RELEASE, m, true
+	case leasepb.LeaseService_Forget_FullMethodName:
+		return leasepb.Method_METHOD_FORGET, m, true
+	case leasepb.LeaseService_Get_FullMethodName:
+		return leasepb.Method_METHOD_GET, m, true
+	}
+	return 0, nil, false
+}

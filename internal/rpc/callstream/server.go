@@ -1,0 +1,228 @@
+package callstream
+
+import (
+	"context"
+	"errors"
+	"io"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+)
+
+const (
+	// maxTimeout is the longest time that a call gets.
+	maxTimeout = 24 * time.Hour
+	// maxIdleWorkers is the number of goroutines of a stream that may wait for its next calls.
+	maxIdleWorkers = 128
+	// decodedCallBytes is the approximate memory of an empty decoded call.
+	decodedCallBytes = 160
+)
+
+// Handler answers a call, within its deadline if it has one. Its error should be a status. It
+// has to be safe for concurrent use.
+type Handler func(ctx context.Context, call *leasepb.Call) (proto.Message, error)
+
+// Config configures a [Server]. Its functions receive the context of a stream.
+type Config struct {
+	Handle Handler
+	// ClusterID returns the cluster ID for a reply.
+	ClusterID func() string
+	// MaxCalls limits the calls in progress on one stream. Further calls wait in gRPC's flow control.
+	MaxCalls int
+	// UnreadOf returns what counts the replies of a stream; nil if nothing does.
+	UnreadOf func(ctx context.Context) Unread
+	// Queue accounts for the memory of a batch that has to wait, until done is called. An error
+	// ends the stream.
+	Queue func(ctx context.Context, bytes int) (done func(), err error)
+}
+
+// Server implements CallStreamService. It is safe for concurrent use.
+type Server struct {
+	leasepb.UnimplementedCallStreamServiceServer
+	cfg Config
+}
+
+// NewServer returns a server with that configuration.
+func NewServer(cfg Config) *Server { return &Server{cfg: cfg} }
+
+// Stream implements leasepb.CallStreamServiceServer. When it returns, all calls of the stream
+// have ended.
+func (s *Server) Stream(under grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch]) error {
+	ctx, cancel := context.WithCancel(under.Context())
+	calls := s.newCalls(under.Context())
+	defer calls.replies.drop()
+	var sending sync.WaitGroup
+	sending.Go(func() { calls.replies.sendLoop(ctx, under) })
+	defer sending.Wait()
+	defer calls.workers.Wait()
+	defer cancel()
+	for {
+		message, err := under.Recv()
+		if errors.Is(err, io.EOF) { // the client waits for no replies
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := s.receiveBatch(ctx, calls, message); err != nil {
+			return err
+		}
+	}
+}
+
+// receiveBatch starts the calls of batch. If there are not enough slots, batch stays in memory for as
+// long as the client reads no replies.
+func (s *Server) receiveBatch(ctx context.Context, calls *serverCalls, batch *leasepb.CallBatch) error {
+	if n := len(batch.GetCalls()); n > cap(calls.replies.slots)-len(calls.replies.slots) {
+		done, err := s.cfg.Queue(ctx, proto.Size(batch)+n*decodedCallBytes)
+		if err != nil {
+			return err
+		}
+		defer done()
+	}
+	arrived := time.Now()
+	for _, call := range batch.GetCalls() {
+		calls.receive(ctx, call, arrived)
+	}
+	return nil
+}
+
+// serverCalls are the calls in progress of one stream.
+type serverCalls struct {
+	handle    Handler
+	clusterID func() string
+	replies   *replyQueue
+	// workers handle calls. Idle workers take the next call from work: a new goroutine for each
+	// call would spend much of its time growing its stack.
+	workers sync.WaitGroup
+	work    chan job
+	idle    atomic.Int64 // workers that wait for work, or are about to
+
+	mu      sync.Mutex
+	cancels map[uint64]context.CancelFunc // by id
+}
+
+func (s *Server) newCalls(ctx context.Context) *serverCalls {
+	return &serverCalls{
+		handle: s.cfg.Handle, replies: &replyQueue{wake: make(chan struct{}, 1), slots: make(chan struct{}, s.cfg.MaxCalls), unread: s.cfg.UnreadOf(ctx)},
+		clusterID: s.cfg.ClusterID, work: make(chan job), cancels: map[uint64]context.CancelFunc{},
+	}
+}
+
+// job is a call with its context.
+type job struct {
+	ctx    context.Context
+	cancel context.CancelFunc
+	call   *leasepb.Call
+}
+
+// receive starts call when there is a slot for it. If call is a cancellation, it cancels the
+// call of that id. The wait for a slot counts against the timeout.
+func (c *serverCalls) receive(ctx context.Context, call *leasepb.Call, arrived time.Time) {
+	if call.GetCancel() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if cancel, ok := c.cancels[call.GetId()]; ok {
+			cancel()
+		}
+		return
+	}
+	select {
+	case c.replies.slots <- struct{}{}:
+	case <-ctx.Done():
+		return
+	}
+	j := c.newJob(ctx, call, arrived)
+	select {
+	case c.work <- j:
+	default:
+		c.workers.Go(func() { c.workLoop(ctx, j) })
+	}
+}
+
+func (c *serverCalls) newJob(ctx context.Context, call *leasepb.Call, arrived time.Time) job {
+	j := job{call: call}
+	ctx = wire.WithReceivedTraceparent(ctx, call.GetTraceparent())
+	// No budget counts these two, and a client can make them large.
+	call.Traceparent = nil
+	call.ProtoReflect().SetUnknown(nil)
+	if ms := call.GetTimeoutMs(); ms > 0 { // limited, since it could overflow
+		j.ctx, j.cancel = context.WithDeadline(ctx, arrived.Add(time.Duration(min(ms, maxTimeout.Milliseconds()))*time.Millisecond))
+	} else {
+		j.ctx, j.cancel = context.WithCancel(ctx)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.cancels[call.GetId()] = j.cancel
+	return j
+}
+
+// workLoop handles j and further calls, until the stream ends or enough workers are idle.
+func (c *serverCalls) workLoop(ctx context.Context, j job) {
+	for {
+		c.do(j)
+		if c.idle.Add(1) > maxIdleWorkers {
+			c.idle.Add(-1)
+			return
+		}
+		select {
+		case j = <-c.work:
+			c.idle.Add(-1)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// growStack has the stack grow to the 16 KiB that a call needs, while it has few frames to copy.
+// Left to grow within the interceptors, it takes a fifth of a busy leader's time. CockroachDB's
+// package growstack does the same; see golang/go#18138.
+//
+//go:noinline
+func growStack() {
+	var frame [8 << 10]byte
+	runtime.KeepAlive(&frame)
+}
+
+func (c *serverCalls) do(j job) {
+	growStack() // each time: the garbage collector shrinks the stacks of idle workers
+	reply := c.reply(j.ctx, j.call)
+	reply.ClusterId = c.clusterID()
+	c.mu.Lock()
+	delete(c.cancels, j.call.GetId()) // before the client may use the id again
+	c.mu.Unlock()
+	j.cancel()
+	c.replies.add(reply)
+}
+
+func (c *serverCalls) reply(ctx context.Context, call *leasepb.Call) *leasepb.Reply {
+	response, err := c.handle(ctx, call)
+	if err == nil {
+		var encoded []byte
+		if encoded, err = proto.Marshal(response); err == nil {
+			return &leasepb.Reply{Id: call.GetId(), Response: encoded}
+		}
+	}
+	return &leasepb.Reply{Id: call.GetId(), Status: encodeStatus(status.Convert(err))}
+}
+
+// encodeStatus returns st for a reply. It is never empty: a reply without a status is a
+// success. Text that is not valid UTF-8 is replaced, as gRPC does it.
+func encodeStatus(st *status.Status) []byte {
+	failed := st.Proto()
+	failed.Message = strings.ToValidUTF8(failed.GetMessage(), "\uFFFD")
+	encoded, err := proto.Marshal(failed)
+	if err != nil { // only a detail from elsewhere can do that
+		encoded, _ = proto.Marshal(status.New(st.Code(), "").Proto())
+	}
+	return encoded
+}

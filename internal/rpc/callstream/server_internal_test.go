@@ -1,0 +1,86 @@
+package callstream
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	spb "google.golang.org/genproto/googleapis/rpc/status"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+// scripted are the calls of one stream to a service that answers a renewal at once and a
+// forget when its context has ended, and fails a release with a text that is not UTF-8.
+func scripted(t *testing.T) (*serverCalls, context.Context) {
+	ctx, cancel := context.WithCancel(t.Context())
+	c := NewServer(Config{ClusterID: func() string { return "" }, Handle: func(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
+		switch call.GetMethod() {
+		case leasepb.Method_METHOD_RENEW:
+			return &leasepb.RenewResponse{Answer: &leasepb.Answer{NowMs: 1}}, nil
+		case leasepb.Method_METHOD_FORGET:
+			<-ctx.Done()
+			return nil, ctx.Err()
+		default:
+			return nil, status.Error(codes.Aborted, "\xff")
+		}
+	}, MaxCalls: 100, UnreadOf: func(context.Context) Unread { return nil }}).newCalls(ctx)
+	t.Cleanup(func() { cancel(); c.workers.Wait() })
+	return c, ctx
+}
+
+// nextReply returns the next reply, as if it had been sent.
+func nextReply(c *serverCalls) *leasepb.Reply {
+	for {
+		c.replies.mu.Lock()
+		if len(c.replies.queue) > 0 {
+			defer c.replies.mu.Unlock()
+			reply := c.replies.queue[0]
+			c.replies.queue = c.replies.queue[1:]
+			<-c.replies.slots
+			return reply
+		}
+		c.replies.mu.Unlock()
+		<-c.replies.wake
+	}
+}
+
+// TestAnIDCanBeUsedAgainOnceItIsAnswered cancels the second call of each id: the first does
+// not interfere, and nothing is left of either.
+func TestAnIDCanBeUsedAgainOnceItIsAnswered(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) { // time stands still, so no call ends by its deadline
+		c, ctx := scripted(t)
+		for id := range uint64(3000) {
+			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_RENEW}, time.Now())
+			if reply := nextReply(c); reply.GetId() != id || len(reply.GetResponse()) == 0 {
+				t.Fatalf("got %v", reply)
+			}
+			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_FORGET, TimeoutMs: 3_600_000}, time.Now())
+			c.receive(ctx, &leasepb.Call{Id: id, Cancel: true}, time.Now())
+			var failed spb.Status
+			if err := proto.Unmarshal(nextReply(c).GetStatus(), &failed); err != nil || codes.Code(failed.GetCode()) == codes.DeadlineExceeded {
+				t.Fatalf("call %d was not cancelled: %v, %v", id, &failed, err)
+			}
+		}
+		synctest.Wait()
+		if n := c.idle.Load(); len(c.cancels) != 0 || len(c.replies.slots) != 0 || n > 3 {
+			t.Errorf("no call is left, but %d can be cancelled, %d have a slot, and %d workers wait", len(c.cancels), len(c.replies.slots), n)
+		}
+	})
+}
+
+// TestAFailureIsNeverEmpty since an empty status would be a success.
+func TestAFailureIsNeverEmpty(t *testing.T) {
+	c, ctx := scripted(t)
+	c.receive(ctx, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RELEASE}, time.Now())
+	reply := nextReply(c)
+	var failed spb.Status
+	if err := proto.Unmarshal(reply.GetStatus(), &failed); err != nil || codes.Code(failed.GetCode()) != codes.Aborted || failed.GetMessage() != "\uFFFD" {
+		t.Errorf("got %v, with status %v, %v", reply, &failed, err)
+	}
+}

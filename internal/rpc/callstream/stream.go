@@ -1,0 +1,256 @@
+package callstream
+
+import (
+	"context"
+	"errors"
+	"io"
+	"runtime"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+)
+
+const (
+	// maxBatchBytes is the size at which a message takes no further call.
+	maxBatchBytes = 64 << 10
+	// MaxBatchCalls limits the calls in one message, including cancellations.
+	MaxBatchCalls = 1000
+	// idleTime is how long a stream without calls is kept. A client that calls rarely should not
+	// cost the server a stream with its goroutines.
+	idleTime = 2 * time.Second
+	// endTime is how long the client waits for the server to end a closed stream.
+	endTime = 10 * time.Second
+)
+
+// errIdle ends a stream that is not used.
+var errIdle = errors.New("the stream is idle")
+
+// stream is one call stream. It accepts calls until it ends.
+type stream struct {
+	ctx    context.Context
+	cancel context.CancelFunc
+	// onEnd is called when the stream accepts no more calls, with the reason.
+	onEnd func(*stream, error)
+	// wake has a token when there is something to send.
+	wake chan struct{}
+
+	mu        sync.Mutex
+	ended     bool
+	last      uint64              // the id of the last call
+	calls     map[uint64]*pending // not answered yet, by id
+	queue     []*pending          // not sent yet; may have abandoned calls
+	abandoned int                 // abandoned calls in queue; at most half of it, or a few
+	cancels   []uint64            // ids of sent calls that were cancelled
+	used      bool                // since the last check for idleness
+	replied   bool                // the server has call streams, since it has sent something
+}
+
+func newStream(leave func(*stream, error)) *stream {
+	ctx, cancel := context.WithCancel(context.Background())
+	return &stream{ctx: ctx, cancel: cancel, onEnd: leave, wake: make(chan struct{}, 1), calls: map[uint64]*pending{}}
+}
+
+// add adds call, unless the stream has ended.
+func (s *stream) add(call *pending) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ended {
+		return false
+	}
+	s.last++
+	call.call.Id = s.last
+	s.calls[s.last] = call
+	s.queue = append(s.queue, call)
+	s.used = true
+	wakeup.Signal(s.wake)
+	return true
+}
+
+// abandon ends call because its caller no longer waits, unless it has ended.
+func (s *stream) abandon(call *pending, why error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.calls[call.call.Id] != call {
+		return
+	}
+	switch {
+	case !call.sent:
+		s.abandoned++
+	case errors.Is(why, context.Canceled) && !s.ended: // the server knows the deadline
+		s.cancels = append(s.cancels, call.call.Id)
+		wakeup.Signal(s.wake)
+	}
+	s.failLocked(call, status.FromContextError(why).Err())
+	s.compactLocked()
+}
+
+// compactLocked removes abandoned calls from the queue when they are most of it. Otherwise the
+// queue would grow with each abandoned call while nothing can be sent.
+func (s *stream) compactLocked() {
+	if s.abandoned <= len(s.queue)/2 {
+		return
+	}
+	s.queue = slices.DeleteFunc(s.queue, func(call *pending) bool { return s.calls[call.call.Id] != call })
+	s.abandoned = 0
+}
+
+// failLocked ends call with err, and marks err if the call was not sent.
+func (s *stream) failLocked(call *pending, err error) {
+	if !call.sent && !errors.Is(err, errNoStreams) {
+		err = wire.Unsent(err)
+	}
+	delete(s.calls, call.call.Id)
+	call.err = err
+	close(call.done)
+}
+
+// run sends and receives until the stream has ended.
+func (s *stream) run(service leasepb.CallStreamServiceClient) {
+	defer s.cancel()
+	under, err := service.Stream(s.ctx)
+	if err != nil {
+		s.end(err)
+		return
+	}
+	// This turns off gRPC's transparent retry, which [grpc.WithDisableRetry] leaves on: if a server
+	// turns the stream away, it waits for a new connection, with a mutex that Send needs.
+	_ = under.Context()
+	var receiving sync.WaitGroup
+	receiving.Go(func() { s.end(s.receiveLoop(under)) })
+	s.sendLoop(under)
+	// Nothing more is sent. If the server does not end the stream in time, the client does.
+	left := time.AfterFunc(endTime, s.cancel)
+	defer left.Stop()
+	receiving.Wait()
+}
+
+// end fails all calls that are not answered. It drops the details of the stream's status, which must
+// not be taken for the answer to a call.
+func (s *stream) end(why error) {
+	s.mu.Lock()
+	replied := s.replied
+	s.mu.Unlock()
+	if st := status.Convert(why); st.Code() == codes.Unimplemented && !replied {
+		why = errNoStreams // so that nothing was done
+	} else {
+		why = status.Error(st.Code(), st.Message())
+	}
+	s.onEnd(s, why)
+	s.cancel()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.ended = true
+	for _, call := range s.calls {
+		s.failLocked(call, why)
+	}
+	s.queue, s.cancels, s.abandoned = nil, nil, 0
+}
+
+// receiveLoop receives replies until the stream ends, and returns the reason.
+func (s *stream) receiveLoop(under grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) error {
+	for {
+		replies, err := under.Recv()
+		if errors.Is(err, io.EOF) { // the server may not end a stream with calls in progress
+			return status.Error(codes.Unavailable, "the server ended the stream")
+		}
+		if err != nil {
+			return err
+		}
+		s.receive(replies.GetReplies())
+	}
+}
+
+func (s *stream) receive(replies []*leasepb.Reply) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.replied = true
+	for _, reply := range replies {
+		if call, ok := s.calls[reply.GetId()]; ok { // otherwise it was abandoned
+			delete(s.calls, reply.GetId())
+			call.reply = reply
+			close(call.done)
+		}
+	}
+}
+
+// sendLoop sends calls and cancellations until the stream ends. It closes an idle stream.
+func (s *stream) sendLoop(under grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) {
+	idle := time.NewTimer(idleTime)
+	defer idle.Stop()
+	for {
+		select {
+		case <-s.ctx.Done():
+			return
+		case <-idle.C:
+			if s.closeIdle() {
+				s.onEnd(s, errIdle)
+				_ = under.CloseSend() // it never fails
+				return
+			}
+			idle.Reset(idleTime)
+			continue
+		case <-s.wake:
+		}
+		runtime.Gosched() // lets concurrent callers add their calls
+		for calls := s.next(); calls != nil; calls = s.next() {
+			if err := under.Send(calls); err != nil {
+				return // receiveLoop gets the reason
+			}
+		}
+	}
+}
+
+// closeIdle ends the stream, and reports true, if it had no calls since the last check.
+func (s *stream) closeIdle() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	idle := !s.used && len(s.calls) == 0 && len(s.cancels) == 0
+	s.used = false
+	s.ended = s.ended || idle
+	return idle
+}
+
+// next returns the next message and marks its calls as sent. It returns nil if there is nothing to
+// send.
+func (s *stream) next() *leasepb.CallBatch {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var message leasepb.CallBatch
+	n := min(len(s.cancels), MaxBatchCalls)
+	for _, id := range s.cancels[:n] {
+		message.Calls = append(message.Calls, &leasepb.Call{Id: id, Cancel: true})
+	}
+	s.cancels = slices.Delete(s.cancels, 0, n)
+	size, taken := 0, 0
+	for _, call := range s.queue {
+		if size > maxBatchBytes || len(message.Calls) == MaxBatchCalls {
+			break
+		}
+		taken++
+		if s.calls[call.call.Id] != call { // abandoned
+			s.abandoned--
+			continue
+		}
+		call.sent = true
+		if !call.deadline.IsZero() {
+			// Rounded up: 0 would be no deadline.
+			call.call.TimeoutMs = max(1, int64((time.Until(call.deadline)+time.Millisecond-1)/time.Millisecond))
+		}
+		size += proto.Size(&call.call)
+		message.Calls = append(message.Calls, &call.call)
+	}
+	s.queue = slices.Delete(s.queue, 0, taken)
+	if len(message.Calls) == 0 {
+		return nil
+	}
+	return &message
+}

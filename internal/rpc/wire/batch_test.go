@@ -1,0 +1,34 @@
+package wire_test
+
+import (
+	"errors"
+	"reflect"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestCompactRenewals(t *testing.T) {
+	reqs := []lease.RenewRequest{{Key: "k", Owner: "o", Epoch: 3}}
+	answer := lease.Answer{
+		Record: lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: lease.InstantOfMillis(1500), ForgottenAtEpoch: 2},
+		Now:    lease.InstantOfMillis(500), Remaining: time.Second - 1, Changed: true,
+	}
+	want, _ := wire.AnswerFromProto(wire.MutationAnswerToProto(answer))
+	p := &leasepb.BatchRenewResponse{Renewed: wire.RenewedToProto([]lease.Outcome{{Answer: answer}})}
+	if got, err := wire.RenewalsFromProto(p, reqs); err != nil || !reflect.DeepEqual(got, []lease.Outcome{{Answer: want}}) {
+		t.Errorf("got %+v, %v; want %+v", got, err, want)
+	}
+	for _, remaining := range [][]int64{nil, {-1}, {1, 1}} {
+		p.Renewed.RemainingMs = remaining
+		if _, err := wire.RenewalsFromProto(p, reqs); !errors.Is(err, lease.ErrOutcomeUnknown) {
+			t.Errorf("remaining_ms %v: %v", remaining, err)
+		}
+	}
+	if wire.RenewedToProto([]lease.Outcome{{Answer: answer}, {Err: lease.ErrUnavailable}}) != nil {
+		t.Error("a batch with a failure is compact")
+	}
+}

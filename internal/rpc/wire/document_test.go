@@ -1,0 +1,59 @@
+package wire_test
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"google.golang.org/genproto/googleapis/rpc/code"
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// TestReasonsAreThoseOfTheDocument holds the table of docs/clients.md: each reason has a row with its
+// gRPC code and the names in its metadata.
+func TestReasonsAreThoseOfTheDocument(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/clients.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	rows := map[string][]string{} // by reason: the other cells
+	for _, row := range regexp.MustCompile("(?m)^\\| `([A-Z_]+)` \\| ([A-Z_]+) \\| (.*) \\|$").FindAllStringSubmatch(string(page), -1) {
+		rows[row[1]] = row[2:]
+	}
+	source, err := os.ReadFile("../../../lease/errors.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, declared := range regexp.MustCompile(`Code = "([A-Z_]+)"`).FindAllStringSubmatch(string(source), -1) {
+		if reason := declared[1]; rows[reason] == nil && reason != string(lease.CodeFenced) && reason != string(lease.CodeRolledBack) {
+			t.Errorf("%s has no row", reason)
+		}
+	}
+	for _, err := range []error{
+		lease.ErrUnavailable, lease.ErrOutcomeUnknown, lease.ErrUnauthenticated,
+		&lease.HeldError{}, &lease.LostError{}, &lease.InvalidError{}, &lease.ExhaustedError{Key: "k"}, &lease.NotWaitingError{},
+		&lease.CompactedError{}, &lease.TooSlowError{}, &lease.MemberError{}, &lease.ForbiddenError{}, &lease.InUseError{},
+		&lease.RestoringError{}, &lease.RestoreError{}, &lease.InitError{}, &lease.NotSupportedError{}, &lease.WrongClusterError{},
+	} {
+		st := wire.StatusOf(err, wire.Leader{})
+		info := st.Details()[0].(*errdetails.ErrorInfo)
+		row := rows[info.GetReason()]
+		delete(rows, info.GetReason())
+		if row == nil || row[0] != code.Code_name[int32(st.Code())] {
+			t.Errorf("%s has code %v; its row: %v", info.GetReason(), code.Code_name[int32(st.Code())], row)
+			continue
+		}
+		for name := range info.GetMetadata() {
+			if !strings.Contains(row[1], "`"+name+"`") {
+				t.Errorf("the row of %s does not name %s", info.GetReason(), name)
+			}
+		}
+	}
+	for reason := range rows {
+		t.Errorf("there is no reason %s", reason)
+	}
+}

@@ -1,0 +1,113 @@
+package wire_test
+
+import (
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// goldens are all messages in testdata.
+func goldens() []golden {
+	return slices.Concat(goldenMutations(), goldenAdmin(), goldenReads(), goldenAnswers(), goldenWatches(), goldenStatuses(), goldenFailures())
+}
+
+// must is for what can be written.
+func must[M any](m M, err error) M {
+	if err != nil {
+		panic(err)
+	}
+	return m
+}
+
+func goldenMutations() []golden {
+	acquire := lease.Mutation{Op: lease.OpAcquire, Key: "orgs/é", Owner: "host-1", TTL: 90 * time.Second, RequestID: "request-1", Attributes: map[string]string{"addr": "10.0.0.1:80", "version": "1.2"}}
+	poll := lease.Poll{Mutation: acquire, Wait: 9500 * time.Millisecond, Waited: 41 * time.Second}
+	renew := lease.RenewRequest{Key: "k", Owner: "o", Epoch: lease.MaxEpoch, TTL: lease.MaxTTL}
+	release := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 300}
+	releaseTo := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 300, To: "p"}
+	forget := lease.ForgetRequest{Key: "k", Owner: "o", Epoch: 1}
+	readRelease := func(p *leasepb.ReleaseRequest) (lease.ReleaseRequest, error) {
+		m, err := wire.ReleaseFromProto(p)
+		return lease.ReleaseRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, To: string(p.GetTo())}, err
+	}
+	return []golden{
+		message("acquire", must(wire.AcquireToProto(lease.AcquireRequest{Key: acquire.Key, Owner: acquire.Owner, TTL: acquire.TTL, RequestID: acquire.RequestID, Attributes: acquire.Attributes})), wire.PollFromProto, lease.Poll{Mutation: acquire}),
+		message("acquire, waiting", must(wire.PollToProto(poll)), wire.PollFromProto, poll),
+		message("acquire, bare", must(wire.AcquireToProto(lease.AcquireRequest{Key: "k", Owner: "o", TTL: lease.MinTTL})), wire.PollFromProto, lease.Poll{Mutation: lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", TTL: lease.MinTTL}}),
+		message("renew", must(wire.RenewToProto(renew)), wire.RenewFromProto, renew.Mutation()),
+		unread("renew, many", &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{must(wire.RenewToProto(renew)), must(wire.RenewToProto(renew))}}),
+		unread("renew, compact", &leasepb.BatchRenewRequest{Compact: true}),
+		message("release", wire.ReleaseToProto(release), readRelease, release),
+		message("release to a waiter", wire.ReleaseToProto(releaseTo), readRelease, releaseTo),
+		unread("release, many", &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{wire.ReleaseToProto(release), wire.ReleaseToProto(release)}}),
+		message("forget", wire.ForgetToProto(forget), wire.ForgetFromProto, forget.Mutation()),
+	}
+}
+
+func goldenAdmin() []golden {
+	evict := lease.EvictRequest{Key: "k", Epoch: 300, Mode: lease.EvictNow, By: "ops"}
+	late := lease.EvictRequest{Key: "k", Epoch: 300, Mode: lease.EvictAtEnd}
+	retire := lease.RetireRequest{Keys: []string{"k", "j"}, Mode: lease.RetireWithFloor, By: "ops"}
+	readRetire := func(p *leasepb.RetireRequest) (lease.Mutation, error) { return wire.RetireFromProto(p)(p.GetKeys()[1]) }
+	progress := lease.RestoreProgress{LastKey: "k", Keys: 300, Finished: true, HoldOff: time.Minute}
+	jumped := lease.RestoreProgress{LastKey: "k", Keys: 300, BaseEpoch: 1 << 50}
+	leader := &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}
+	restoring := wire.ProgressToProto(progress)
+	restoring.Leader = leader
+	return []golden{
+		message("evict now", wire.EvictToProto(evict), wire.EvictFromProto, evict.Mutation()),
+		message("evict", wire.EvictToProto(late), wire.EvictFromProto, late.Mutation()),
+		unread("evicted", &leasepb.EvictResponse{Answer: wire.MutationAnswerToProto(lease.Answer{Record: lease.Record{Key: "k", Epoch: 3, Evicted: true}}), Leader: leader}),
+		message("retire", wire.RetireToProto(retire), readRetire, retire.Mutations()[1]),
+		unread("retired", &leasepb.RetireResponse{Results: []*leasepb.MutationResult{{Result: &leasepb.MutationResult_Failure{Failure: wire.FailureToProto(&lease.InUseError{Key: "k"})}}}, Leader: leader}),
+		unread("save a backup", &leasepb.BackupRequest{}),
+		unread("a part of a backup", &leasepb.BackupResponse{Data: []byte("part")}),
+		unread("a step of a restore", &leasepb.RestoreRequest{Step: []byte("step")}),
+		message("progress of a restore, with its epoch", wire.ProgressToProto(jumped), wire.ProgressFromProto, jumped),
+		message("progress of a restore", restoring, wire.ProgressFromProto, progress),
+	}
+}
+
+func goldenReads() []golden {
+	get := lease.GetRequest{Key: "k", Consistency: lease.Stale}
+	list := lease.ListRequest{Prefix: "orgs/\xc3", Selection: lease.HeldOnly, Consistency: lease.Stale, PageSize: 7, PageToken: "token"}
+	history := lease.HistoryRequest{Key: "k", Consistency: lease.Stale, PageSize: 7, PageToken: "token"}
+	prefixed := lease.HistoryRequest{Prefix: "orgs/\xc3", FromIndex: 1 << 40, PageSize: 7}
+	change := lease.MemberChange{Action: lease.MemberReplace, ID: "n3"}
+	waiters := lease.WaitersRequest{Key: "k", Skip: 1000, PageSize: 7}
+	one := lease.WatchRequest{Key: "k", After: lease.Position{ClusterID: "0123456789abcdef", Index: 1 << 40}}
+	many := lease.WatchRequest{Prefix: "orgs/\xc3", Renewals: true, Sync: true, Selection: lease.HeldOnly}
+	return []golden{
+		message("get", wire.GetToProto(get), wire.GetFromProto, get),
+		message("get, linearizable", wire.GetToProto(lease.GetRequest{Key: "k"}), wire.GetFromProto, lease.GetRequest{Key: "k"}),
+		message("list", must(wire.ListToProto(list)), wire.ListFromProto, list),
+		message("history of a prefix", must(wire.HistoryToProto(prefixed)), wire.HistoryFromProto, prefixed),
+		message("history", must(wire.HistoryToProto(history)), wire.HistoryFromProto, history),
+		message("watch a key after a position", wire.WatchToProto(one), wire.WatchFromProto, one),
+		message("watch a prefix with a listing", wire.WatchToProto(many), wire.WatchFromProto, many),
+		message("watch all", wire.WatchToProto(lease.WatchRequest{}), wire.WatchFromProto, lease.WatchRequest{}),
+		message("waiters", must(wire.WaitersToProto(waiters)), wire.WaitersFromProto, waiters),
+		unread("refusals", &leasepb.RefusalsRequest{Prefix: []byte("p"), PageSize: 7}),
+		unread("status", &leasepb.StatusRequest{}),
+		unread("init", &leasepb.InitRequest{EpochFloor: 1 << 40, DryRun: true, ExpectedId: "c1"}),
+		unread("init is done", &leasepb.InitResponse{Id: "c1", Existed: true}),
+		unread("get settings", &leasepb.GetSettingsRequest{}),
+		unread("change settings", &leasepb.ChangeSettingsRequest{Settings: map[string]uint64{"max-keys": 1 << 40}}),
+		message("a change of the members", wire.MemberChangeToProto(change), wire.MemberChangeFromProto, change),
+		unread("a batch of calls", &leasepb.CallBatch{Calls: []*leasepb.Call{
+			{Id: 300, Method: leasepb.Method_METHOD_RENEW, TimeoutMs: 2000, Request: []byte("request")},
+			{Id: 299, Cancel: true},
+		}}),
+		unread("call with a cluster ID", &leasepb.Call{Id: 1, ClusterId: []byte("c1")}),
+		unread("forwarded call with a flow", &leasepb.Call{Id: 1, Flow: []byte("a")}),
+		unread("reply with a cluster ID", &leasepb.Reply{Id: 1, ClusterId: "c1"}),
+		unread("leader with an applied index", &leasepb.Leader{Id: "n1", AppliedIndex: 7}),
+		unread("a call that is traced", &leasepb.CallBatch{Calls: []*leasepb.Call{
+			{Id: 1, Method: leasepb.Method_METHOD_GET, Request: []byte("request"), Traceparent: []byte("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")},
+		}}),
+		unread("a batch of replies", &leasepb.ReplyBatch{Replies: []*leasepb.Reply{{Id: 300, Response: []byte("response")}, {Id: 301, Status: []byte("status")}}}),
+	}
+}

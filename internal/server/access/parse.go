@@ -1,0 +1,141 @@
+package access
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/leasenode/leasenode/internal/base/flow"
+)
+
+// MaxPolicyBytes limits the text of a policy.
+const MaxPolicyBytes = 1 << 20
+
+// document is the schema of the file, as [decodeStrict] reads it.
+type document struct {
+	Rules   []ruleEntry   `yaml:"rules"`
+	Tokens  []tokenEntry  `yaml:"tokens"`
+	Issuers []issuerEntry `yaml:"issuers"`
+	Quotas  []quotaEntry  `yaml:"quotas"`
+}
+
+type ruleEntry struct {
+	Line       line
+	Identities []pattern `yaml:"identities"`
+	Rights     []Right   `yaml:"rights"`
+	Keys       []pattern `yaml:"keys"`
+	Owner      string    `yaml:"owner"`
+}
+
+type tokenEntry struct {
+	Line     line
+	Identity string `yaml:"identity"`
+	SHA256   string `yaml:"sha256"`
+}
+
+// Parse reads a policy. It rejects one that is malformed or ambiguous, and names the line.
+func Parse(text []byte) (*Policy, error) {
+	if len(text) > MaxPolicyBytes {
+		return nil, fmt.Errorf("the policy has %d bytes: it must be at most %d", len(text), MaxPolicyBytes)
+	}
+	var parsed document
+	err := decodeStrict(text, &parsed)
+	if err != nil {
+		return nil, err
+	}
+	sum := sha256.Sum256(text)
+	p := &Policy{hash: hex.EncodeToString(sum[:])[:12]}
+	if p.rules, err = parseRules(parsed.Rules); err != nil {
+		return nil, err
+	}
+	if p.issuers, err = parseIssuers(parsed.Issuers, p.rules); err != nil {
+		return nil, err
+	}
+	if p.quotas, err = parseQuotas(parsed.Quotas); err != nil {
+		return nil, err
+	}
+	if p.tokens, err = parseTokens(parsed.Tokens); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+func parseTokens(entries []tokenEntry) (map[[sha256.Size]byte]string, error) {
+	identities, lines := map[[sha256.Size]byte]string{}, map[[sha256.Size]byte]line{}
+	for _, e := range entries {
+		decoded, err := hex.DecodeString(e.SHA256)
+		if err != nil || len(decoded) != sha256.Size || e.Identity == "" {
+			return nil, e.Line.errorf(`a token needs an identity and a sha256 of 64 hex digits: "leasenode cert token" prints both`)
+		}
+		if !flow.IsIdentity(e.Identity) {
+			return nil, e.Line.errorf("an identity must not begin with %q, which is reserved for addresses", flow.AddressPrefix)
+		}
+		hash := [sha256.Size]byte(decoded)
+		// These are what printf and echo produce from an unset variable.
+		if hash == sha256.Sum256(nil) || hash == sha256.Sum256([]byte("\n")) {
+			return nil, e.Line.errorf("the sha256 is that of an empty token")
+		}
+		if first, duplicate := lines[hash]; duplicate {
+			return nil, e.Line.errorf("the token on line %d has the same sha256", first)
+		}
+		identities[hash], lines[hash] = e.Identity, e.Line
+	}
+	return identities, nil
+}
+
+func parseRules(entries []ruleEntry) ([]rule, error) {
+	if len(entries) == 0 {
+		return nil, errors.New(`the policy has no rules, which would deny every request: list them under "rules"`)
+	}
+	var rules []rule
+	for _, e := range entries {
+		r := rule{line: e.Line, identities: e.Identities, rights: e.Rights, keys: e.Keys, owner: e.Owner}
+		if err := r.validate(); err != nil {
+			return nil, e.Line.errorf("%w", err)
+		}
+		rules = append(rules, r)
+	}
+	return rules, nil
+}
+
+func (r rule) validate() error {
+	needsKeys := slices.ContainsFunc(r.rights, Right.needsKeys)
+	switch {
+	case len(r.identities) == 0:
+		return errors.New("the rule has no identities: name clients, or \"*\" for all")
+	case len(r.rights) == 0:
+		return fmt.Errorf("the rule has no rights: name some of %v", rights())
+	case needsKeys && len(r.keys) == 0:
+		return errors.New("the rule has no keys: name keys, or \"*\" for all")
+	}
+	for _, right := range r.rights {
+		if err := right.Validate(); err != nil {
+			return err
+		}
+		if !right.needsKeys() && len(r.keys) > 0 && !slices.Contains(r.keys, "*") {
+			return fmt.Errorf(`the right %q applies to the whole cluster, and keys cannot limit it: grant it in a separate rule without keys`, right)
+		}
+	}
+	if r.owner != "" && !slices.ContainsFunc(r.rights, Right.hasOwner) {
+		return fmt.Errorf("the owner has no effect: it limits only the rights %q and %q", Hold, Forget)
+	}
+	if slices.ContainsFunc(r.keys, func(p pattern) bool { return strings.Contains(string(p), identityName) }) {
+		return fmt.Errorf("%s is not expanded in keys: write a rule for each identity", identityName)
+	}
+	for _, p := range slices.Concat(r.identities, r.keys, []pattern{pattern(r.owner)}) {
+		if err := p.validate(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p pattern) validate() error {
+	if strings.Contains(strings.TrimSuffix(string(p), "*"), "*") {
+		return fmt.Errorf(`%q has a "*" that is not at its end: a pattern is an exact name, or a prefix followed by "*"`, string(p))
+	}
+	return nil
+}

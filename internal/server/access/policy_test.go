@@ -1,0 +1,127 @@
+package access_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/leasenode/leasenode/internal/server/access"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const text = `
+rules:
+  - identities: ["spiffe://example.org/orders/*"]
+    rights: [hold, read]
+    keys: ["orders/*"]
+  - identities: [worker-1, worker-2]
+    rights: [hold]
+    keys: ["jobs/*", leader]
+    owner: "{identity}/*"
+  - identities: [operator]
+    rights: [admin]
+  - identities: ["*"]
+    rights: [read]
+    keys: [public]
+  - identities: ["*"]
+    rights: [hold]
+    keys: [own]
+    owner: "{identity}"
+tokens:
+  - identity: worker-2
+    sha256: 2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae # of "foo"
+`
+
+func parse(t testing.TB, text string) *access.Policy {
+	t.Helper()
+	p, err := access.Parse([]byte(text))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+func TestCheck(t *testing.T) {
+	p := parse(t, text)
+	for _, c := range []struct {
+		identity string
+		need     access.Need
+		allowed  bool
+	}{
+		{"spiffe://example.org/orders/a", access.Need{Right: access.Hold, Key: "orders/7", Owner: "anybody"}, true},
+		{"spiffe://example.org/orders/a", access.Need{Right: access.Read, Key: "orders/", Prefix: true}, true},
+		{"spiffe://example.org/orders/a", access.Need{Right: access.Read, Key: "orders/7", Prefix: true}, true},
+		{"spiffe://example.org/orders/a", access.Need{Right: access.Read, Key: "order", Prefix: true}, false},
+		{"spiffe://example.org/orders/a", access.Need{Right: access.Read, Prefix: true}, false},
+		{"spiffe://example.org/orders/a", access.Need{Right: access.Forget, Key: "orders/7"}, false},
+		{"spiffe://example.org/orders/a", access.Need{Right: access.Admin}, false},
+		{"spiffe://example.org/orders", access.Need{Right: access.Hold, Key: "orders/7"}, false},
+		{"worker-1", access.Need{Right: access.Hold, Key: "jobs/1", Owner: "worker-1/0"}, true},
+		{"worker-1", access.Need{Right: access.Hold, Key: "leader", Owner: "worker-1/0"}, true},
+		{"worker-1", access.Need{Right: access.Hold, Key: "leaders", Owner: "worker-1/0"}, false},
+		{"worker-1", access.Need{Right: access.Hold, Key: "jobs/1", Owner: "worker-2/0"}, false},
+		{"worker-3", access.Need{Right: access.Hold, Key: "jobs/1", Owner: "worker-3/0"}, false},
+		{"operator", access.Need{Right: access.Admin}, true},
+		{"operator", access.Need{Right: access.Read, Key: "jobs/1"}, false},
+		{"anybody", access.Need{Right: access.Read, Key: "public"}, true},
+		{"anybody", access.Need{Right: access.Read, Key: "public", Prefix: true}, false},
+		{"anybody", access.Need{}, true},
+		{"any*", access.Need{Right: access.Hold, Key: "own", Owner: "any*"}, true},
+		{"any*", access.Need{Right: access.Hold, Key: "own", Owner: "anybody"}, false},
+	} {
+		err := p.Check(access.Credentials{Certificate: c.identity}, c.need)
+		if (err == nil) != c.allowed || err != nil && lease.CodeOf(err) != lease.CodeForbidden {
+			t.Errorf("%s, %+v: %v", c.identity, c.need, err)
+		}
+	}
+	for client, want := range map[access.Credentials]lease.Code{
+		{Token: "foo"}: "", {Token: "bar"}: lease.CodeUnauthenticated, {}: lease.CodeUnauthenticated, {Certificate: "worker-3", Token: "foo"}: lease.CodeForbidden,
+	} {
+		if err := p.Check(client, access.Need{Right: access.Hold, Key: "leader", Owner: "worker-2/0"}); lease.CodeOf(err) != want {
+			t.Errorf("%+v: %v", client, err)
+		}
+	}
+	err := p.Check(access.Credentials{Certificate: "worker-1"}, access.Need{Right: access.Hold, Key: "jobs/1", Owner: "other"})
+	if want := `"worker-1" does not have the right "hold" for "jobs/1" as owner "other": it takes a rule in the policy of the nodes`; err == nil || err.Error() != want {
+		t.Errorf("got %v, want %s", err, want)
+	}
+}
+
+// TestReplacedPolicyEndsUses holds that what lasts ends with the right for it, and only that.
+func TestReplacedPolicyEndsUses(t *testing.T) {
+	c := access.NewControl(parse(t, text))
+	need := access.Need{Right: access.Read, Key: "orders/", Prefix: true}
+	if _, _, err := c.While(t.Context(), access.Credentials{Certificate: "worker-1"}, need); lease.CodeOf(err) != lease.CodeForbidden {
+		t.Errorf("without the right: %v", err)
+	}
+	lost, release, err := c.While(t.Context(), access.Credentials{Certificate: "spiffe://example.org/orders/a"}, need)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer release()
+	kept, releaseKept, err := c.While(t.Context(), access.Credentials{Certificate: "worker-1"}, access.Need{Right: access.Read, Key: "public"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer releaseKept()
+	c.Replace(parse(t, strings.ReplaceAll(text, "orders", "invoices")))
+	if cause := context.Cause(lost); lease.CodeOf(cause) != lease.CodeForbidden {
+		t.Errorf("the right is gone: %v", cause)
+	}
+	if kept.Err() != nil {
+		t.Errorf("the right is still there: %v", context.Cause(kept))
+	}
+}
+
+// FuzzToken holds that nobody is known by anything but a token of the policy.
+func FuzzToken(f *testing.F) {
+	p := parse(f, text)
+	for _, token := range []string{"foo", "", "foo\n", " foo", "2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae", "\xff\x00"} {
+		f.Add(token)
+	}
+	f.Fuzz(func(t *testing.T, token string) {
+		if identity := p.Identity(access.Credentials{Token: token}); (identity == "worker-2") != (token == "foo") || identity != "" && identity != "worker-2" {
+			t.Errorf("%q is known as %q", token, identity)
+		}
+	})
+}

@@ -1,0 +1,107 @@
+package jwtauth
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+
+	"github.com/leasenode/leasenode/internal/server/access"
+)
+
+const (
+	fetchTimeout     = 30 * time.Second
+	maxResponseBytes = 1 << 20
+)
+
+// fetch returns the JWKS of an issuer. It reads all files each time, since they are rotated.
+func fetch(ctx context.Context, from access.KeySource) ([]byte, error) {
+	if from.JWKSFile != "" {
+		return os.ReadFile(from.JWKSFile)
+	}
+	transport, err := newTransport(from)
+	if err != nil {
+		return nil, err
+	}
+	defer transport.base.CloseIdleConnections()
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+	defer cancel()
+	client := &http.Client{Transport: transport}
+	provider, err := oidc.NewProvider(oidc.ClientContext(ctx, client), from.URL)
+	if err != nil {
+		return nil, fmt.Errorf("discovery: %w", err)
+	}
+	var discovered struct {
+		JWKS string `json:"jwks_uri"`
+	}
+	if err := provider.Claims(&discovered); err != nil {
+		return nil, fmt.Errorf("discovery: %w", err)
+	}
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, discovered.JWKS, nil)
+	if err != nil {
+		return nil, fmt.Errorf("jwks_uri: %w", err)
+	}
+	response, err := client.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	return io.ReadAll(response.Body)
+}
+
+// issuerTransport allows only HTTPS, adds the bearer token and limits responses.
+type issuerTransport struct {
+	base  *http.Transport
+	token string
+}
+
+func newTransport(from access.KeySource) (*issuerTransport, error) {
+	t := &issuerTransport{base: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSHandshakeTimeout: fetchTimeout}}
+	if from.CAFile != "" {
+		text, err := os.ReadFile(from.CAFile)
+		if err != nil {
+			return nil, fmt.Errorf("ca_file: %w", err)
+		}
+		t.base.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}
+		if !t.base.TLSClientConfig.RootCAs.AppendCertsFromPEM(text) {
+			return nil, fmt.Errorf("ca_file: %s has no certificate", from.CAFile)
+		}
+	}
+	if from.TokenFile != "" {
+		text, err := os.ReadFile(from.TokenFile)
+		if err != nil {
+			return nil, fmt.Errorf("token_file: %w", err)
+		}
+		t.token = strings.TrimSpace(string(text))
+	}
+	return t, nil
+}
+
+// RoundTrip implements [http.RoundTripper].
+func (t *issuerTransport) RoundTrip(request *http.Request) (*http.Response, error) {
+	if request.URL.Scheme != "https" {
+		return nil, errors.New("keys are fetched only over https")
+	}
+	if redirected := request.Response != nil; t.token != "" && !redirected {
+		request = request.Clone(request.Context())
+		request.Header.Set("Authorization", "Bearer "+t.token)
+	}
+	response, err := t.base.RoundTrip(request)
+	if err != nil {
+		return nil, err
+	}
+	if response.StatusCode >= http.StatusBadRequest {
+		_ = response.Body.Close() // kept out of the log: it may quote the token
+		return nil, fmt.Errorf("HTTP status %d", response.StatusCode)
+	}
+	response.Body = http.MaxBytesReader(nil, response.Body, maxResponseBytes)
+	return response, nil
+}

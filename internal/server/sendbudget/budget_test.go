@@ -1,0 +1,198 @@
+package sendbudget_test
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/internal/server/sendbudget"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	budgetBytes = 1 << 20
+	// largeBytes is half of the share of a connection, and a fourteenth of what large messages
+	// can use together.
+	largeBytes = budgetBytes / 16
+)
+
+// conns returns connections of n clients, with a budget of their own.
+func conns(t *testing.T, n int) []*sendbudget.Conn {
+	t.Helper()
+	clients := make([]string, n)
+	for i := range clients {
+		clients[i] = fmt.Sprint(i)
+	}
+	return connsOf(t, clients...)
+}
+
+// connsOf returns a connection of each of the given clients, with a budget of their own.
+func connsOf(t *testing.T, clients ...string) []*sendbudget.Conn {
+	t.Helper()
+	budget, err := sendbudget.New(budgetBytes, hclog.NewNullLogger(), prometheus.NewRegistry())
+	if err != nil {
+		t.Fatal(err)
+	}
+	conns := make([]*sendbudget.Conn, len(clients))
+	for i, client := range clients {
+		here, there := net.Pipe()
+		conns[i] = budget.Wrap(here, client)
+		t.Cleanup(func() { _, _ = conns[i].Close(), there.Close() })
+	}
+	return conns
+}
+
+func large(p sendbudget.Priority) sendbudget.Request {
+	return sendbudget.Request{MinBytes: largeBytes, MaxBytes: largeBytes, Priority: p, Timeout: time.Minute}
+}
+
+// fill has each connection use its share.
+func fill(t *testing.T, conns []*sendbudget.Conn) []*sendbudget.Reservation {
+	t.Helper()
+	var reservations []*sendbudget.Reservation
+	for _, c := range conns {
+		for range 2 {
+			r, err := c.Reserve(t.Context(), large(sendbudget.Reader))
+			if err != nil {
+				t.Fatal(err)
+			}
+			reservations = append(reservations, r)
+		}
+	}
+	return reservations
+}
+
+func TestWaitersAreServedReadersFirstAndConnectionsInTurn(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		all := conns(t, 10)
+		full, waiting := fill(t, all[:7]), all[7:]
+		served := make(chan string, 4)
+		for _, w := range []struct {
+			name     string
+			conn     *sendbudget.Conn
+			priority sendbudget.Priority
+		}{
+			{"first", waiting[0], sendbudget.Unproven},
+			{"first again", waiting[0], sendbudget.Unproven},
+			{"second", waiting[1], sendbudget.Unproven},
+			{"reader", waiting[2], sendbudget.Reader},
+		} {
+			go func() {
+				if _, err := w.conn.Reserve(t.Context(), large(w.priority)); err != nil {
+					t.Errorf("%s: %v", w.name, err)
+				}
+				served <- w.name
+			}()
+			synctest.Wait()
+		}
+		small := sendbudget.Request{MinBytes: sendbudget.SmallBytes, MaxBytes: sendbudget.SmallBytes, Priority: sendbudget.Unproven}
+		if r, err := waiting[0].Reserve(t.Context(), small); err != nil {
+			t.Errorf("a small message has to wait: %v", err)
+		} else {
+			r.Release()
+		}
+		var order []string
+		for _, r := range full[:4] {
+			r.Release()
+			order = append(order, <-served)
+		}
+		if want := []string{"reader", "first", "second", "first again"}; !slices.Equal(order, want) {
+			t.Errorf("served %q, want %q", order, want)
+		}
+	})
+}
+
+func TestOnlyAConnectionThatDoesNotReadIsClosed(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		all := conns(t, 8)
+		full := fill(t, all[:7])
+		unread := full[0].Message(make([]byte, largeBytes-sendbudget.OverheadBytes), time.Now())
+		if len(unread.Buffers()) != 1 {
+			t.Fatal("the message is not one buffer")
+		}
+		began := time.Now()
+		if _, err := all[7].Reserve(t.Context(), large(sendbudget.Reader)); err != nil {
+			t.Fatal(err)
+		}
+		if took := time.Since(began); took < time.Second || took > 1100*time.Millisecond {
+			t.Errorf("a connection that does not read was closed after %v", took)
+		}
+		<-full[0].Done()
+		for i, c := range all {
+			if c.Evicted() != (i == 0) {
+				t.Errorf("connection %d: closed is %v", i, c.Evicted())
+			}
+		}
+		if !full[0].Evicted() || full[2].Evicted() {
+			t.Error("the wrong messages were given up")
+		}
+	})
+}
+
+// A client with many connections, of which none reads, keeps nobody else waiting, and its own
+// connections that do read get the room of those that do not.
+func TestConnectionsOfOneClientShareAHalf(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		all := connsOf(t, "many", "many", "many", "many", "many", "other")
+		full := fill(t, all[:4])
+		for _, r := range full[1:] { // the first is still being made
+			r.Message(make([]byte, largeBytes-sendbudget.OverheadBytes), time.Now())
+		}
+		for i, want := range []time.Duration{0, time.Second} {
+			began := time.Now()
+			if _, err := all[5-i].Reserve(t.Context(), large(sendbudget.Reader)); err != nil {
+				t.Fatal(err)
+			}
+			if took := time.Since(began); took < want || took > want+100*time.Millisecond {
+				t.Errorf("connection %d waited for %v, want %v", 5-i, took, want)
+			}
+		}
+		closed := 0
+		for _, c := range all {
+			if c.Evicted() {
+				closed++
+			}
+		}
+		if closed != 1 {
+			t.Errorf("%d connections were closed", closed)
+		}
+	})
+}
+
+func TestAWaiterGivesUpAfterItsTimeout(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		all := conns(t, 8)
+		full := fill(t, all[:7])
+		want := large(sendbudget.Reader)
+		want.Timeout = 10 * time.Second
+		if _, err := all[7].Reserve(t.Context(), want); !errors.Is(err, lease.ErrUnavailable) {
+			t.Errorf("got %v", err)
+		}
+		full[0].Release()
+		if _, err := all[7].Reserve(t.Context(), want); err != nil {
+			t.Errorf("with room: %v", err)
+		}
+	})
+}
+
+func TestAnIdentifiedConnectionLeavesTheShareOfItsAddress(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		all := connsOf(t, "@a", "@a", "@a", "@a", "@a", "flooder")
+		fill(t, all[:4])
+		for _, c := range all[:4] {
+			c.SetClient("flooder")
+		}
+		fill(t, all[4:5])
+		if _, err := all[5].Reserve(t.Context(), large(sendbudget.Reader)); err == nil {
+			t.Error("the identity got more than its share")
+		}
+	})
+}

@@ -1,0 +1,163 @@
+package watch
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/sendbudget"
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Options configure the watches of a node. A zero field has its default.
+type Options struct {
+	// ProgressInterval is the longest time without a message: then a watch sends its
+	// position. A watch ends at the second such moment in a row without a known leader, and at
+	// the first at which its node is stalled.
+	// Default: 4 s, so that the 5 s that clients are promised hold.
+	ProgressInterval time.Duration
+	// SendTimeout limits the time that a client takes to read a message, and the time that a
+	// message waits for the send budget. Default: 30 s.
+	SendTimeout time.Duration
+	// SendBudget is the size of the send budget in bytes, which watches share with pages. One
+	// connection can use an eighth of it. Default: 64 MiB, enough for 2,000 clients that have
+	// stopped within a listing.
+	SendBudget int
+	// A page of a listing has at most ListRecords records, and ListBytes of keys, owners and
+	// attributes unless a single record is larger. Each client that stops within a listing keeps
+	// that much in memory. Default: 250 and 24 KiB.
+	ListRecords, ListBytes int
+	// ListExamined limits the keys that a page examines, so that a listing with few hits does not
+	// hold the read transaction for long. Default: 20,000.
+	ListExamined int
+	// BatchBytes is the usual reservation for a message of events. A log entry whose events need
+	// more gets more. Default: 128 KiB.
+	BatchBytes int
+}
+
+// WithDefaults returns o with the defaults in place of zero fields.
+func (o Options) WithDefaults() Options {
+	return Options{
+		ProgressInterval: cmp.Or(o.ProgressInterval, 4*time.Second),
+		SendTimeout:      cmp.Or(o.SendTimeout, 30*time.Second),
+		SendBudget:       cmp.Or(o.SendBudget, 64<<20),
+		ListRecords:      cmp.Or(o.ListRecords, 250),
+		ListBytes:        cmp.Or(o.ListBytes, 24<<10),
+		ListExamined:     cmp.Or(o.ListExamined, 20_000),
+		BatchBytes:       cmp.Or(o.BatchBytes, 128<<10),
+	}
+}
+
+// Backend is the part of a node that watches read. All methods are safe for concurrent use
+// and do not wait.
+type Backend interface {
+	ClusterID() string
+	// Leader returns the leader as this node knows it, possibly itself.
+	Leader() wire.Leader
+	List(q query.List) (query.ListView, error)
+	// EventLog returns the events of the node's state; nil if there is none yet.
+	EventLog() EventLog
+}
+
+// EventLog has the events of applied log entries. All methods are safe for concurrent use.
+type EventLog interface {
+	// Watch returns a watcher of the events after the log entry at index after, which may be
+	// in the future. Errors: [*query.GoneError], [query.ErrClosed].
+	Watch(selection query.KeyFilter, after uint64) (query.Watcher, error)
+	// Head returns the last log entry whose events are all here.
+	Head() query.Head
+	// Await returns when the head has reached index, or with the cause of ctx's end.
+	Await(ctx context.Context, index uint64) error
+}
+
+// Node is the node that serves the watches. All fields are needed.
+type Node struct {
+	ID      string
+	Backend func() Backend
+	// Serves reports whether the node leads or knows a leader.
+	Serves func() bool
+	// Stalled reports whether the node is behind and has applied nothing for several seconds.
+	Stalled func() bool
+	// LeaderIndex returns the last log entry that the leader, possibly this node, has applied:
+	// no less than what was acknowledged before the call. The leader has to prove that it leads:
+	// one that was deposed would have a position refused that others have seen. Without an
+	// answer in time the error is [lease.ErrUnavailable].
+	LeaderIndex func(ctx context.Context) (uint64, error)
+}
+
+// maxEncoding limits the messages that are built at the same time: what they are built from
+// takes some ten times their memory.
+const maxEncoding = 16
+
+// Server serves the watches of one node. It is safe for concurrent use.
+type Server struct {
+	node    Node
+	options Options
+	// encoding has a token for each message that is being built.
+	encoding chan struct{}
+	// leaderIndex shares the questions to the leader between watches.
+	leaderIndex coalescer
+
+	open   prometheus.Gauge
+	events prometheus.Counter
+	slow   prometheus.Counter
+}
+
+// NewServer returns a server that registers its metrics with registry.
+func NewServer(n Node, o Options, registry prometheus.Registerer) (*Server, error) {
+	s := &Server{
+		node: n, options: o.WithDefaults(), encoding: make(chan struct{}, maxEncoding),
+		open: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "leasenode_watchers",
+			Help: "Open watches on this node.",
+		}),
+		events: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "leasenode_watch_events_total",
+			Help: "Events sent to watchers, counted once per watcher.",
+		}),
+		slow: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "leasenode_slow_watchers_total",
+			Help: "Watches ended because their client read too slowly.",
+		}),
+	}
+	for _, c := range []prometheus.Collector{s.open, s.events, s.slow} {
+		if err := registry.Register(c); err != nil {
+			return nil, fmt.Errorf("register the metrics of watches: %w", err)
+		}
+	}
+	return s, nil
+}
+
+// Caller is whose watch it is.
+type Caller struct {
+	// Conn is the connection of the stream, against whose budget the messages count.
+	Conn *sendbudget.Conn
+	// Turn waits until the client may have a message built. The watch calls done soon after.
+	Turn func(ctx context.Context) (done func(), err error)
+}
+
+// Watch serves a valid request until its client or the node ends it.
+func (s *Server) Watch(r lease.WatchRequest, stream grpc.ServerStreamingServer[leasepb.WatchResponse], client Caller) error {
+	w := &watch{
+		server: s, node: s.node, events: s.node.Backend().EventLog(), stream: stream, client: client,
+		request: r, selection: query.KeyFilter{Key: r.Key, Prefix: r.Prefix, Renewals: r.Renewals}, sent: r.After,
+	}
+	if w.events == nil {
+		return fmt.Errorf("%s: node %q does not serve watches: %w", w.operation(), s.node.ID, lease.ErrUnavailable)
+	}
+	s.open.Inc()
+	defer s.open.Dec()
+	err := w.clientError(w.run(stream.Context()))
+	if _, slow := errors.AsType[*lease.TooSlowError](err); slow {
+		s.slow.Inc()
+	}
+	return err
+}

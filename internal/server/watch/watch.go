@@ -1,0 +1,243 @@
+package watch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/sendbudget"
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// watch is one watch. It belongs to the handler's goroutine.
+type watch struct {
+	server *Server
+	node   Node
+	events EventLog
+	stream grpc.ServerStreamingServer[leasepb.WatchResponse]
+	client Caller
+
+	request   lease.WatchRequest
+	selection query.KeyFilter
+	sent      lease.Position // the last position that was sent
+	written   int            // bytes that gRPC has written to the connection
+	start     query.Head     // of a watch from now on
+	// partial is the log entry whose events are sent in part; 0 if there is none.
+	partial uint64
+}
+
+func (w *watch) operation() string {
+	if w.request.Key != "" {
+		return fmt.Sprintf("watch %q", w.request.Key)
+	}
+	return fmt.Sprintf("watch the prefix %q", w.request.Prefix)
+}
+
+// clientError converts the errors of the event log to those of package lease.
+func (w *watch) clientError(err error) error {
+	gone, isGone := errors.AsType[*query.GoneError](err)
+	switch {
+	case isGone && w.request.After != (lease.Position{}):
+		return &lease.CompactedError{After: w.request.After, Oldest: w.position(gone.Oldest)}
+	case errors.Is(err, query.ErrTooSlow):
+		return &lease.TooSlowError{Last: w.last()}
+	case isGone, errors.Is(err, query.ErrRestored), errors.Is(err, query.ErrClosed):
+		return fmt.Errorf("%s: node %q cannot continue it (%w), resume at another node: %w", w.operation(), w.node.ID, err, lease.ErrUnavailable)
+	case errors.Is(err, lease.ErrUnavailable):
+		return fmt.Errorf("%s: %w", w.operation(), err)
+	default:
+		return err
+	}
+}
+
+func (w *watch) position(index uint64) lease.Position {
+	return lease.Position{ClusterID: w.node.Backend().ClusterID(), Index: index}
+}
+
+// last returns the last position that was sent, or index 0 of this cluster.
+func (w *watch) last() lease.Position { return w.position(w.sent.Index) }
+
+// checkStalled returns [lease.ErrUnavailable] if the node is stalled. It may still hear from the leader,
+// but a progress message would make the client believe that nothing has changed.
+func (w *watch) checkStalled() error {
+	if w.node.Stalled() {
+		return fmt.Errorf("node %q is stalled: it is not applying committed entries, use another node: %w", w.node.ID, lease.ErrUnavailable)
+	}
+	return nil
+}
+
+func (w *watch) run(ctx context.Context) error {
+	if err := w.checkStalled(); err != nil {
+		return err
+	}
+	index, err := w.begin(ctx)
+	if err != nil {
+		return err
+	}
+	watcher, err := w.events.Watch(w.selection, index)
+	if err != nil {
+		return err
+	}
+	defer watcher.Close()
+	switch {
+	case w.request.After != (lease.Position{}):
+		return w.follow(ctx, watcher, time.Time{})
+	case !w.request.Sync: // with it, the end of the listing has told the position
+		// The client needs a position before any event: if the stream breaks within the
+		// events of a log entry, it resumes there.
+		if err := w.sendStart(ctx); err != nil {
+			return err
+		}
+	}
+	return w.follow(ctx, watcher, time.Now())
+}
+
+// sendStart sends the position at which the watch begins.
+func (w *watch) sendStart(ctx context.Context) error {
+	r, err := w.reserve(ctx, sendbudget.SmallBytes, sendbudget.SmallBytes)
+	if err != nil {
+		return err
+	}
+	return w.sendBatch(ctx, r, query.Batch{Index: w.start.Index, Now: w.start.Now}, withLeader)
+}
+
+// follow sends what watcher reads. last is when the last message was sent; zero if none was.
+func (w *watch) follow(ctx context.Context, watcher query.Watcher, last time.Time) error {
+	interval := w.server.options.ProgressInterval
+	timer := time.NewTimer(interval)
+	defer timer.Stop()
+	leaderless := 0 // intervals in a row that ended without a known leader
+	for {
+		if err := w.checkStalled(); err != nil {
+			return err
+		}
+		// Without a leader a new stream does not begin with a progress message: its client
+		// would take that as a sign that the cluster serves.
+		due := time.Since(last) >= interval && (!last.IsZero() || w.node.Serves())
+		sent, err := w.sendNext(ctx, watcher, due)
+		if err != nil {
+			return err
+		}
+		if sent != sentNothing {
+			last = time.Now()
+		}
+		if sent == sentEvents {
+			leaderless = 0
+			continue
+		}
+		wait := interval - time.Since(last)
+		if wait <= 0 { // progress is due, but not within the events of a log entry
+			wait = interval
+		}
+		timer.Reset(wait)
+		select {
+		case <-watcher.Ready():
+		case <-timer.C:
+			if leaderless++; w.node.Serves() {
+				leaderless = 0
+			}
+			if leaderless > 1 {
+				return fmt.Errorf("node %q no longer knows a leader: %w", w.node.ID, lease.ErrUnavailable)
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// sentMessage is the kind of message that was sent.
+type sentMessage uint8
+
+const (
+	sentNothing sentMessage = iota
+	sentProgress
+	sentEvents
+)
+
+// sendNext sends the next events of watcher, or else the position if that is due.
+func (w *watch) sendNext(ctx context.Context, watcher query.Watcher, due bool) (sentMessage, error) {
+	r, batch, err := w.next(ctx, watcher)
+	if err != nil {
+		return sentNothing, err
+	}
+	if len(batch.Events) > 0 {
+		return sentEvents, w.sendBatch(ctx, r, batch, leaderField(due))
+	}
+	if completes := !batch.More && batch.Index >= w.partial; !completes || w.partial == 0 && !due {
+		return sentNothing, nil
+	}
+	if r, err = w.reserve(ctx, sendbudget.SmallBytes, sendbudget.SmallBytes); err != nil {
+		return sentNothing, err
+	}
+	return sentProgress, w.sendBatch(ctx, r, batch, leaderField(due))
+}
+
+// next reads the next events of watcher, with a reservation for their message; nil without
+// events. It reads nothing before it has the reservation, so a watch that waits for the send
+// budget is only a position.
+func (w *watch) next(ctx context.Context, watcher query.Watcher) (*reservation, query.Batch, error) {
+	var r *reservation
+	for {
+		allowed := 0 // enough to learn that there are no events, which is usual
+		if r != nil {
+			allowed = r.eventBytes()
+		}
+		batch, err := watcher.NextWithin(allowed)
+		if err == nil && len(batch.Events) > 0 {
+			return r, batch, nil
+		}
+		if r != nil {
+			r.cancel()
+		}
+		if err == nil {
+			return nil, batch, nil
+		}
+		over, isOver := errors.AsType[*query.BudgetError](err)
+		if !isOver {
+			return nil, query.Batch{}, err
+		}
+		needed := messageBytes(over.Bytes)
+		if r, err = w.reserve(ctx, needed, max(w.server.options.BatchBytes, needed)); err != nil {
+			return nil, query.Batch{}, err
+		}
+	}
+}
+
+// leaderField says whether a message names the leader.
+type leaderField bool
+
+const withLeader leaderField = true
+
+// sendBatch sends batch with the reservation r. It does not refer to batch while it waits for
+// the client.
+func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch, leader leaderField) error {
+	events, sent := len(batch.Events), w.sent
+	u := lease.WatchUpdate{Events: batch.Events}
+	if batch.More {
+		w.partial = batch.Events[events-1].Index
+	} else {
+		w.partial, u.Position, u.Now = 0, w.position(batch.Index), batch.Now
+		sent = u.Position
+	}
+	m := wire.UpdateToProto(u)
+	if leader == withLeader {
+		m.Leader = wire.LeaderToProto(w.node.Backend().Leader())
+	}
+	data, err := sendbudget.Encode(m)
+	if err != nil {
+		r.cancel()
+		return err
+	}
+	if err := w.send(ctx, r, data); err != nil {
+		return err
+	}
+	w.server.events.Add(float64(events))
+	w.sent = sent
+	return nil
+}

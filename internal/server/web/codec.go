@@ -1,0 +1,164 @@
+package web
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"unicode/utf8"
+
+	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const jsonType = "application/json"
+
+// jsonCodec is the JSON of the interface.
+type jsonCodec struct{}
+
+var _ runtime.Marshaler = jsonCodec{}
+
+// ContentType implements [runtime.Marshaler].
+func (jsonCodec) ContentType(any) string { return jsonType }
+
+// Marshal implements [runtime.Marshaler]. The answer is one line, with all fields.
+func (jsonCodec) Marshal(v any) ([]byte, error) {
+	m, ok := v.(proto.Message)
+	if !ok {
+		return nil, fmt.Errorf("a %T is no message", v)
+	}
+	data, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(m)
+	if err != nil {
+		return nil, fmt.Errorf("encode an answer: %w", err)
+	}
+	var line bytes.Buffer
+	line.Grow(len(data) + 1)
+	if err := json.Compact(&line, data); err != nil { // protojson has spaces in random places
+		return nil, fmt.Errorf("encode an answer: %w", err)
+	}
+	line.WriteByte('\n')
+	if isASCII(line.Bytes()) {
+		return line.Bytes(), nil
+	}
+	return []byte(quote.EscapeJSON(line.String())), nil // a terminal may show it
+}
+
+func isASCII(text []byte) bool {
+	return !slices.ContainsFunc(text, func(b byte) bool { return b >= utf8.RuneSelf })
+}
+
+// NewEncoder implements [runtime.Marshaler].
+func (c jsonCodec) NewEncoder(w io.Writer) runtime.Encoder {
+	return runtime.EncoderFunc(func(v any) error {
+		data, err := c.Marshal(v)
+		if err == nil {
+			_, err = w.Write(data)
+		}
+		return err
+	})
+}
+
+// NewDecoder implements [runtime.Marshaler].
+func (c jsonCodec) NewDecoder(r io.Reader) runtime.Decoder {
+	return runtime.DecoderFunc(func(v any) error {
+		data, err := io.ReadAll(r)
+		if err != nil {
+			return err
+		}
+		err = c.Unmarshal(data, v)
+		if b, ok := r.(*body); ok {
+			b.refusal = err
+		}
+		return err
+	})
+}
+
+// Unmarshal implements [runtime.Marshaler]. Errors are [*lease.InvalidError].
+func (jsonCodec) Unmarshal(data []byte, v any) error {
+	if err := checkValues(data); err != nil {
+		return err
+	}
+	m := v.(proto.Message)
+	err := protojson.Unmarshal(data, m)
+	if err == nil {
+		return nil
+	}
+	var fields map[string]json.RawMessage
+	if json.Unmarshal(data, &fields) == nil {
+		for _, name := range slices.Sorted(maps.Keys(fields)) {
+			if err := unmarshalField(name, fields[name], m); err != nil {
+				return err
+			}
+		}
+	}
+	return &lease.InvalidError{Field: "request", Problem: "cannot be decoded: " + reasonOf(err), Limit: "a JSON object with the fields that /openapi.json has for it"}
+}
+
+// unmarshalField returns the error, if there is one, of decoding only this field of a request like m.
+func unmarshalField(name string, value json.RawMessage, m proto.Message) error {
+	fields := m.ProtoReflect().Descriptor().Fields()
+	if fields.ByName(protoreflect.Name(name)) == nil {
+		return &lease.InvalidError{Field: name, Problem: "is unknown", Limit: "a field that /openapi.json has for this request"}
+	}
+	one, err := json.Marshal(map[string]json.RawMessage{name: value})
+	if err == nil {
+		err = protojson.Unmarshal(one, m.ProtoReflect().New().Interface())
+	}
+	if err != nil {
+		return &lease.InvalidError{Field: name, Problem: "cannot be decoded: " + reasonOf(err), Limit: "as /openapi.json describes it"}
+	}
+	return nil
+}
+
+// position is what an error of protojson begins with. The space is one of two, at random.
+var position = regexp.MustCompile(`^proto:[ \x{a0}](syntax error )?\(line [0-9]+:[0-9]+\): `)
+
+func reasonOf(err error) string { return position.ReplaceAllString(err.Error(), "") }
+
+const (
+	// maxValues is more than the largest valid batch has. A small request could have a million, each
+	// of which takes much more memory than its text.
+	maxValues = 20000
+	// maxExact is the largest number of which JavaScript knows that it has not rounded it.
+	maxExact = 1<<53 - 1
+)
+
+// checkValues refuses what is not to be decoded: too many values, and numbers that the client may
+// have rounded before it sent them.
+func checkValues(data []byte) error {
+	values := 0
+	for at := 0; at < len(data); at++ {
+		switch c := data[at]; {
+		case c == '"':
+			for at++; at < len(data) && data[at] != '"'; at++ {
+				if data[at] == '\\' {
+					at++
+				}
+			}
+		case c == ',' || c == '{' || c == '[':
+			if values++; values > maxValues {
+				return &lease.InvalidError{Field: "request", Problem: "has too many values", Limit: fmt.Sprintf("of at most %d", maxValues)}
+			}
+		case c >= '0' && c <= '9':
+			end := at
+			for end < len(data) && data[end] >= '0' && data[end] <= '9' {
+				end++
+			}
+			digits := string(data[at:end])
+			if n, err := strconv.ParseUint(digits, 10, 64); err != nil || n > maxExact {
+				return &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("has the number %.40s, which may have been rounded", digits), Limit: "at most 2^53 - 1, or a string of digits"}
+			}
+			at = end - 1
+		}
+	}
+	return nil
+}

@@ -1,0 +1,108 @@
+package web
+
+import (
+	"math"
+	"time"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/server/webpb"
+)
+
+// The functions here change how something is said, and not what: the limits are checked where calls
+// by gRPC are checked, too.
+
+func attributesFromWeb(attributes map[string]string) []*leasepb.Attribute {
+	list := make([]*leasepb.Attribute, 0, len(attributes))
+	for name, value := range attributes {
+		list = append(list, &leasepb.Attribute{Name: []byte(name), Value: []byte(value)})
+	}
+	return list
+}
+
+func attributesToWeb(list []*leasepb.Attribute) map[string]string {
+	attributes := make(map[string]string, len(list))
+	for _, a := range list {
+		attributes[string(a.GetName())] = string(a.GetValue())
+	}
+	return attributes
+}
+
+func leaseToWeb(r *leasepb.Record, remainingMS int64) *webpb.Lease {
+	return &webpb.Lease{
+		Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), LeaseUntilMs: float64(r.GetLeaseUntilMs()),
+		RemainingMs: lengthToWeb(remainingMS), ForgottenAtEpoch: r.GetForgottenAtEpoch(), Evicted: r.GetEvicted(), Attributes: attributesToWeb(r.GetAttributes()),
+	}
+}
+
+func recordToWeb(r *leasepb.Record) *webpb.Record {
+	return &webpb.Record{
+		Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), LeaseUntilMs: float64(r.GetLeaseUntilMs()),
+		ForgottenAtEpoch: r.GetForgottenAtEpoch(), Evicted: r.GetEvicted(), Attributes: attributesToWeb(r.GetAttributes()),
+	}
+}
+
+// lengthToWeb returns a length of time, of which none is longer than a day.
+func lengthToWeb(ms int64) int32 { return int32(min(ms, math.MaxInt32)) }
+
+func leaderToWeb(l *leasepb.Leader) *webpb.Leader {
+	if l == nil {
+		return nil
+	}
+	return &webpb.Leader{Id: l.GetId(), ApiAddr: l.GetApiAddr()}
+}
+
+// keyResponse is what every operation on one key is answered with.
+type keyResponse interface {
+	GetAnswer() *leasepb.Answer
+	GetLeader() *leasepb.Leader
+}
+
+func answerToWeb(response keyResponse, err error) (*webpb.Answer, error) {
+	if err != nil {
+		return nil, err
+	}
+	a := response.GetAnswer()
+	l := leaseToWeb(a.GetRecord(), a.GetRemainingMs())
+	return &webpb.Answer{
+		Key: l.Key, Owner: l.Owner, Epoch: l.Epoch, LeaseUntilMs: l.LeaseUntilMs, RemainingMs: l.RemainingMs,
+		ForgottenAtEpoch: l.ForgottenAtEpoch, Evicted: l.Evicted, Attributes: l.Attributes,
+		NowMs: float64(a.GetNowMs()), Changed: a.GetChanged(), Leader: leaderToWeb(response.GetLeader()),
+	}, nil
+}
+
+// batchAnswered is the response to a batch.
+type batchAnswered interface {
+	GetResults() []*leasepb.MutationResult
+	GetLeader() *leasepb.Leader
+}
+
+func batchToWeb(response batchAnswered, err error) (*webpb.BatchResponse, error) {
+	if err != nil {
+		return nil, err
+	}
+	results := make([]*webpb.BatchResult, len(response.GetResults()))
+	for i, r := range response.GetResults() {
+		if f := r.GetFailure(); f != nil {
+			results[i] = &webpb.BatchResult{Result: &webpb.BatchResult_Error{Error: failureToWeb(f)}}
+			continue
+		}
+		a := r.GetAnswer()
+		results[i] = &webpb.BatchResult{Result: &webpb.BatchResult_Lease{Lease: leaseToWeb(a.GetRecord(), a.GetRemainingMs())}, Changed: a.GetChanged(), NowMs: float64(a.GetNowMs())}
+	}
+	return &webpb.BatchResponse{Results: results, Leader: leaderToWeb(response.GetLeader())}, nil
+}
+
+func consistencyOf(stale bool) leasepb.Consistency {
+	if stale {
+		return leasepb.Consistency_CONSISTENCY_STALE
+	}
+	return leasepb.Consistency_CONSISTENCY_LINEARIZABLE
+}
+
+// wallTime returns a time of day for people; "" if it is not known.
+func wallTime(ms int64) string {
+	if ms == 0 {
+		return ""
+	}
+	return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z07:00")
+}

@@ -1,0 +1,96 @@
+package web
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"strconv"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/webpb"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// statusOf returns the status of an answer with a failure. That of an unknown outcome is the one
+// with which proxies say that they have heard nothing.
+func statusOf(reason lease.Code) int {
+	switch reason {
+	case lease.CodeInvalid:
+		return http.StatusBadRequest
+	case lease.CodeUnauthenticated:
+		return http.StatusUnauthorized
+	case lease.CodeForbidden:
+		return http.StatusForbidden
+	case lease.CodeWrongCluster:
+		return http.StatusPreconditionFailed
+	case lease.CodeCompacted:
+		return http.StatusGone
+	case lease.CodeExhausted:
+		return http.StatusTooManyRequests
+	case lease.CodeUnavailable, lease.CodeWatchTooSlow:
+		return http.StatusServiceUnavailable
+	case lease.CodeOutcomeUnknown:
+		return http.StatusGatewayTimeout
+	default: // somebody holds it, or something else is in the way
+		return http.StatusConflict
+	}
+}
+
+// failureOf returns the failure of the call that r needs.
+func failureOf(r *http.Request, err error) *webpb.ErrorResponse {
+	effect := wire.Mutates
+	if r.Method == http.MethodGet {
+		effect = wire.Reads
+	}
+	leader := wire.LeaderOf(err)
+	if b, ok := r.Body.(*body); ok && b.refusal != nil {
+		err = b.refusal
+	}
+	f := wire.FailureToProto(wire.FromCall(err, effect))
+	return &webpb.ErrorResponse{Error: failureToWeb(f), Leader: leaderToWeb(wire.LeaderToProto(leader))}
+}
+
+func failureToWeb(f *leasepb.Failure) *webpb.Failure {
+	failure := &webpb.Failure{Reason: f.GetReason(), Message: f.GetMessage(), Metadata: f.GetMetadata()}
+	if refusal := f.GetRefusal(); refusal != nil {
+		failure.Record = leaseToWeb(refusal.GetRecord(), refusal.GetRemainingMs())
+		failure.Place = int32(refusal.GetPlace())
+	}
+	return failure
+}
+
+// writeFailure answers r with err.
+func writeFailure(w http.ResponseWriter, r *http.Request, err error) {
+	response := failureOf(r, err)
+	code := statusOf(lease.Code(response.GetError().GetReason()))
+	if _, large := errors.AsType[tooLargeError](err); large {
+		code = http.StatusRequestEntityTooLarge
+	}
+	if code == http.StatusUnauthorized {
+		w.Header().Set("WWW-Authenticate", "Bearer")
+	}
+	if delay := wire.RetryAfter(response.GetError().GetMetadata()); delay > 0 {
+		w.Header().Set("Retry-After", strconv.Itoa(int(math.Ceil(delay.Seconds()))))
+	}
+	writeResponse(w, code, response)
+}
+
+// writeNoCall answers a request for which there is no call: its path is unknown, or another method
+// is for it.
+func writeNoCall(w http.ResponseWriter, r *http.Request, code int) {
+	invalid := &lease.InvalidError{Field: "URL", Problem: fmt.Sprintf("is %.200q with %.20q", r.URL.Path, r.Method), Limit: "a path and method of /openapi.json"}
+	writeResponse(w, code, failureOf(r, invalid))
+}
+
+func writeResponse(w http.ResponseWriter, code int, response *webpb.ErrorResponse) {
+	data, err := jsonCodec{}.Marshal(response)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	w.Header().Set("Content-Type", jsonType)
+	w.WriteHeader(code)
+	_, _ = w.Write(data) // the client is gone
+}

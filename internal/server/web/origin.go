@@ -1,0 +1,65 @@
+package web
+
+import (
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/webpb"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// origins decides which pages may call the interface in a browser. Without it, any page that a user
+// visits could use the user's certificate, or the user's way to a node without certificates.
+type origins struct {
+	trusted []string // as in the header Origin
+	hosts   []string // theirs
+	changes *http.CrossOriginProtection
+}
+
+func newOrigins(trusted []string) (*origins, error) {
+	o := &origins{trusted: trusted, changes: http.NewCrossOriginProtection()}
+	for _, origin := range trusted {
+		at, err := url.Parse(origin)
+		if err == nil {
+			err = o.changes.AddTrustedOrigin(origin)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("web-origin: %q must be like https://leases.example.org: %w", origin, err)
+		}
+		o.hosts = append(o.hosts, at.Hostname())
+	}
+	return o, nil
+}
+
+// guard returns a handler that serves next to pages of the node itself and of trusted origins, and to
+// programs that are no browsers.
+func (o *origins) guard(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		header, origin := w.Header(), r.Header.Get("Origin")
+		header.Set("X-Content-Type-Options", "nosniff")
+		header.Add("Vary", "Origin")
+		if slices.Contains(o.trusted, origin) {
+			header.Set("Access-Control-Allow-Origin", origin)
+			header.Set("Access-Control-Expose-Headers", wire.ClusterHeader+", "+wire.IndexHeader+", Retry-After")
+			if r.Method == http.MethodOptions { // the browser asks before it calls
+				header.Set("Access-Control-Allow-Methods", "GET, POST")
+				header.Set("Access-Control-Allow-Headers", "Authorization, Content-Type, Last-Event-ID, "+wire.ClusterHeader)
+				header.Set("Access-Control-Max-Age", "600")
+				w.WriteHeader(http.StatusNoContent)
+				return
+			}
+		}
+		if o.changes.Check(r) != nil {
+			writeForbidden(w, fmt.Sprintf("pages of %.200q may not make changes: to allow it, start the nodes with --web-origin %.200s", origin, origin), map[string]string{"origin": origin})
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+func writeForbidden(w http.ResponseWriter, message string, metadata map[string]string) {
+	writeResponse(w, http.StatusForbidden, &webpb.ErrorResponse{Error: &webpb.Failure{Reason: string(lease.CodeForbidden), Message: message, Metadata: metadata}})
+}

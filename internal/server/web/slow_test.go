@@ -1,0 +1,136 @@
+package web_test
+
+import (
+	"bufio"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+// pipes is a listener whose connections are in memory, so that they work in a bubble.
+type pipes struct{ conns chan net.Conn }
+
+func (p pipes) Accept() (net.Conn, error) {
+	conn, ok := <-p.conns
+	if !ok {
+		return nil, net.ErrClosed
+	}
+	return conn, nil
+}
+
+func (p pipes) Close() error   { return nil }
+func (p pipes) Addr() net.Addr { return &net.TCPAddr{} }
+
+// dial serves handler on a connection, which it returns. It is for a bubble.
+func dial(t *testing.T, handler http.Handler) net.Conn {
+	t.Helper()
+	p := pipes{make(chan net.Conn, 1)}
+	client, server := net.Pipe()
+	p.conns <- server
+	s := &http.Server{Handler: handler}
+	served := make(chan struct{})
+	go func() { defer close(served); _ = s.Serve(p) }()
+	t.Cleanup(func() {
+		close(p.conns)
+		<-served
+		_ = s.Close()
+		_ = client.Close()
+		time.Sleep(time.Second) // a server closes a connection that had a fault half a second later
+	})
+	return client
+}
+
+// TestSlowClients holds that a client has its time to send a request and to read the answer, and no
+// more.
+func TestSlowClients(t *testing.T) {
+	for _, begin := range []string{"POST /v1/renew", "POST /v1/renew?key=k", "GET /v1/watch", "GET /openapi.json"} {
+		t.Run("sends no body: "+begin, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				client := dial(t, newHandler(t, &fakeCalls{}))
+				began := time.Now()
+				if _, err := io.WriteString(client, begin+" HTTP/1.1\r\nHost: localhost\r\nContent-Length: 20\r\n\r\n{"); err != nil {
+					t.Fatal(err)
+				}
+				answer, err := http.ReadResponse(bufio.NewReader(client), nil)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer answer.Body.Close()
+				text, _ := io.ReadAll(answer.Body)
+				if answer.StatusCode != http.StatusBadRequest || !strings.Contains(string(text), "sent within 10s") || time.Since(began) != 10*time.Second {
+					t.Errorf("after %v: %d, %s", time.Since(began), answer.StatusCode, text)
+				}
+			})
+		})
+	}
+	t.Run("send large bodies, and do not end them", func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
+			handler := newHandler(t, &fakeCalls{})
+			part := "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000\r\n\r\n" + strings.Repeat(" ", 300_000)
+			for range 64 {
+				if _, err := io.WriteString(dial(t, handler), part); err != nil {
+					t.Fatal(err)
+				}
+			}
+			another := dial(t, handler)
+			go func() { _, _ = io.WriteString(another, part) }()
+			synctest.Wait()
+			if w, f := serve(handler, "/v1/renew", `{"key": "k"}`); w.Code != http.StatusOK {
+				t.Errorf("a small request: %d, %+v", w.Code, f)
+			}
+			began := time.Now()
+			w, f := serve(handler, "/v1/renew", strings.Repeat(" ", 300_000)+"{}")
+			if took := time.Since(began); w.Code != http.StatusOK || took != 0 {
+				t.Errorf("a large one that is whole, after %v: %d, %+v", took, w.Code, f)
+			}
+		})
+	})
+	t.Run("asks again after a while", func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
+			client := dial(t, newHandler(t, &fakeCalls{}))
+			answers := bufio.NewReader(client)
+			for range 2 {
+				go func() { // the server asks for the body before it answers
+					_, _ = io.WriteString(client, "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n{}")
+				}()
+				for _, code := range []int{http.StatusContinue, http.StatusOK} {
+					answer, err := http.ReadResponse(answers, nil)
+					if err != nil || answer.StatusCode != code {
+						t.Fatalf("%+v, %v", answer, err)
+					}
+					_, _ = io.Copy(io.Discard, answer.Body)
+				}
+				time.Sleep(time.Minute)
+			}
+		})
+	})
+	t.Run("reads no answer", func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
+			page := &leasepb.ListResponse{}
+			for range 100 {
+				page.Leases = append(page.Leases, &leasepb.ListResponse_Lease{Record: &leasepb.Record{Key: []byte(strings.Repeat("k", 500))}})
+			}
+			calls := &fakeCalls{response: page}
+			client := dial(t, newHandler(t, calls))
+			if _, err := io.WriteString(client, "GET /v1/leases HTTP/1.1\r\nHost: localhost\r\n\r\n"); err != nil {
+				t.Fatal(err)
+			}
+			unread := func() int { synctest.Wait(); calls.mu.Lock(); defer calls.mu.Unlock(); return calls.begun }
+			time.Sleep(29 * time.Second)
+			if unread() != 1 {
+				t.Error("the answer was given up before its time")
+			}
+			time.Sleep(2 * time.Second)
+			if unread() != 0 {
+				t.Error("the answer still waits to be read")
+			}
+		})
+	})
+}

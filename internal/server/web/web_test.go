@@ -1,0 +1,251 @@
+package web_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/web"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// fakeCalls is a node that answers each call with the same response or error, and each watch with
+// what watch does.
+type fakeCalls struct {
+	response proto.Message
+	err      error
+	watch    func(ctx context.Context, r *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error) error
+
+	mu     sync.Mutex
+	called []proto.Message
+	begun  int // less those that have ended
+}
+
+func (f *fakeCalls) Begin(r *http.Request, _ http.Header) (context.Context, func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.begun++
+	return r.Context(), func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.begun--
+	}
+}
+
+func (*fakeCalls) ReserveBody(*http.Request, int) (func(), error) { return func() {}, nil }
+
+func (f *fakeCalls) Invoke(_ context.Context, _ string, request, response any, _ ...grpc.CallOption) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.called = append(f.called, request.(proto.Message))
+	if f.err != nil {
+		return wire.StatusOf(f.err, wire.Leader{ID: "n1", APIAddr: "n1:7201"}).Err()
+	}
+	if f.response != nil {
+		proto.Merge(response.(proto.Message), f.response)
+	}
+	return nil
+}
+
+func (f *fakeCalls) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+	return nil, errors.New("there are no streams")
+}
+
+func (f *fakeCalls) Watch(ctx context.Context, r *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error) error {
+	err := f.watch(ctx, r, send)
+	if lease.CodeOf(err) != "" {
+		return wire.StatusOf(err, wire.Leader{}).Err()
+	}
+	return err
+}
+
+func newHandler(t *testing.T, calls *fakeCalls, origins ...string) *web.Handler {
+	t.Helper()
+	handler, err := web.New(web.Config{Calls: calls, Origins: origins, Hosts: []string{"example.com"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(handler.Close)
+	return handler
+}
+
+// failure is the body of an answer that is none.
+type failure struct {
+	Error struct {
+		Reason, Message string
+		Metadata        map[string]string
+		Record          map[string]any
+		Place           int
+	}
+	Leader map[string]string
+}
+
+// serve answers a request, whose body is sent by POST; without one it is a GET.
+func serve(handler http.Handler, url, body string, change ...func(*http.Request)) (*httptest.ResponseRecorder, failure) {
+	method := http.MethodGet
+	if body != "" {
+		method = http.MethodPost
+	}
+	r := httptest.NewRequest(method, url, strings.NewReader(body))
+	for _, c := range change {
+		c(r)
+	}
+	w := httptest.NewRecorder()
+	handler.ServeHTTP(w, r)
+	var f failure
+	_ = json.Unmarshal(w.Body.Bytes(), &f) // else it is empty
+	return w, f
+}
+
+// TestWhatWouldBeDroppedIsRefused holds that nothing in a request is ignored, rounded or replaced,
+// and that the refusal names the field.
+func TestWhatWouldBeDroppedIsRefused(t *testing.T) {
+	calls := &fakeCalls{}
+	handler := newHandler(t, calls)
+	many := `{"renewals": [` + strings.TrimSuffix(strings.Repeat("{},", 30_000), ",") + `]}`
+	for _, c := range []struct{ url, body, field string }{
+		{"/v1/acquire", `{"key": "k", "requst_id": "r"}`, "requst_id"},
+		{"/v1/acquire", `{"key": "k", "requestId": "r"}`, "requestId"},
+		{"/v1/acquire", `{"key": "k", "key": "l"}`, "request"},
+		{"/v1/acquire", `{"key": 7}`, "key"},
+		{"/v1/acquire", "{\"key\": \"k\xff\"}", "key"},
+		{"/v1/acquire", `{"key": "\ud800"}`, "key"},
+		{"/v1/acquire", `{"ttl_ms": 1.5}`, "ttl_ms"},
+		{"/v1/acquire", `{"ttl_ms": "1x"}`, "ttl_ms"},
+		{"/v1/acquire", `{"ttl_ms": 3000000000}`, "ttl_ms"},
+		{"/v1/acquire", `{"attributes": {"a": 1}}`, "attributes"},
+		{"/v1/acquire", `{} {}`, "request"},
+		{"/v1/acquire", `[]`, "request"},
+		{"/v1/acquire", ` `, "request"},
+		{"/v1/acquire?request_id=r", `{"key": "k"}`, "request_id"},
+		{"/v1/renew", `{"epoch": 9007199254740992}`, "request"},
+		{"/v1/renew", `{"epoch": "-1"}`, "epoch"},
+		{"/v1/renew", `{"epoch": 123456789012345678901234567890}`, "request"},
+		{"/v1/renew-batch", `{"renewals": [{"epoc": "1"}]}`, "renewals"},
+		{"/v1/renew-batch", many, "request"},
+		{"/v1/lease?kye=k", "", "kye"},
+		{"/v1/lease?key=k&key=l", "", "key"},
+		{"/v1/lease?key=k&stale=yes", "", "stale"},
+		{"/v1/leases?page_size=1e3", "", "page_size"},
+		{"/v1/history?prefix=a/&from_index=abc", "", "from_index"},
+		{"/v1/lease?key=%zz", "", "URL"},
+		{"/v1/watch?syn=true", "", "syn"},
+		{"/v1/watch?after=7", "", "after"},
+		{"/v1/nothing", "", "URL"},
+		{"/v1/lease", `{"key": "k"}`, "URL"},
+		{"/v1/acquire", "", "URL"},
+	} {
+		w, f := serve(handler, c.url, c.body)
+		if w.Code < 400 || w.Code > 405 || f.Error.Reason != "INVALID" || f.Error.Metadata["field"] != c.field || !strings.Contains(f.Error.Message, c.field) {
+			t.Errorf("%s %.60q: %d, %+v, want the field %s", c.url, c.body, w.Code, f, c.field)
+		}
+	}
+	if len(calls.called) > 0 || calls.begun != 0 {
+		t.Errorf("calls were made: %v", calls.called)
+	}
+	if _, f := serve(handler, "/v1/renew", `{"key": "a\"1234567890123456789", "epoch": "9223372036854775807", "ttl_ms": "1000"}`); f.Error.Reason != "" {
+		t.Errorf("a request that is right: %+v", f)
+	}
+	if r := calls.called[0].(*leasepb.RenewRequest); r.GetEpoch() != 1<<63-1 || r.GetTtlMs() != 1000 || string(r.GetKey()) != `a"1234567890123456789` {
+		t.Errorf("%v", r)
+	}
+}
+
+// TestFailures holds that each failure has its reason and a status of its kind, and that one which
+// may have been done is never told as one that was not.
+func TestFailures(t *testing.T) {
+	held := lease.Record{Key: "k", Owner: "o", Epoch: 3}
+	for _, c := range []struct {
+		err    error
+		code   int
+		reason lease.Code
+	}{
+		{&lease.HeldError{Record: held, Remaining: 1500 * time.Microsecond, QueuePosition: 4}, http.StatusConflict, lease.CodeHeld},
+		{&lease.LostError{Record: held}, http.StatusConflict, lease.CodeLost},
+		{&lease.ExhaustedError{Resource: "keys", Limit: 5}, http.StatusTooManyRequests, lease.CodeExhausted},
+		{&lease.ForbiddenError{Identity: "i", Right: "hold"}, http.StatusForbidden, lease.CodeForbidden},
+		{lease.ErrUnauthenticated, http.StatusUnauthorized, lease.CodeUnauthenticated},
+		{&lease.InUseError{Key: "k", Problem: "p"}, http.StatusConflict, lease.CodeKeyInUse},
+		{lease.ErrUnavailable, http.StatusServiceUnavailable, lease.CodeUnavailable},
+		{lease.ErrOutcomeUnknown, http.StatusGatewayTimeout, lease.CodeOutcomeUnknown},
+		{errors.New("a bug"), http.StatusGatewayTimeout, lease.CodeOutcomeUnknown},
+		{context.DeadlineExceeded, http.StatusGatewayTimeout, lease.CodeOutcomeUnknown},
+	} {
+		w, f := serve(newHandler(t, &fakeCalls{err: c.err}), "/v1/release", `{"key": "k"}`)
+		if w.Code != c.code || f.Error.Reason != string(c.reason) || f.Leader["id"] != "n1" && c.err != context.DeadlineExceeded {
+			t.Errorf("%v: %d, %+v", c.err, w.Code, f)
+		}
+		if c.reason == lease.CodeHeld && (f.Error.Record["epoch"] != "3" || f.Error.Record["remaining_ms"] != 2.0 || f.Error.Place != 4) {
+			t.Errorf("%+v", f)
+		}
+		if authenticate := w.Header().Get("WWW-Authenticate"); (authenticate == "Bearer") != (w.Code == http.StatusUnauthorized) {
+			t.Errorf("%v: WWW-Authenticate is %q", c.err, authenticate)
+		}
+	}
+	if w, f := serve(newHandler(t, &fakeCalls{err: errors.New("a bug")}), "/v1/lease?key=k", ""); w.Code != http.StatusServiceUnavailable || f.Error.Reason != "UNAVAILABLE" {
+		t.Errorf("a read: %d, %+v", w.Code, f)
+	}
+	if w, f := serve(newHandler(t, &fakeCalls{}), "/v1/release", strings.Repeat(" ", 1<<20+1)); w.Code != http.StatusRequestEntityTooLarge || f.Error.Reason != "EXHAUSTED" {
+		t.Errorf("a request that is too large: %d, %+v", w.Code, f)
+	}
+}
+
+// TestOrigins tells pages that may call a node in a browser from others.
+func TestOrigins(t *testing.T) {
+	const trusted = "https://leases.example.org"
+	handler := newHandler(t, &fakeCalls{response: &leasepb.ReleaseResponse{}}, trusted)
+	header := func(name, value string) func(*http.Request) {
+		return func(r *http.Request) { r.Header.Set(name, value) }
+	}
+	host := func(host string) func(*http.Request) {
+		return func(r *http.Request) { r.Host = host }
+	}
+	for name, c := range map[string]struct {
+		change []func(*http.Request)
+		code   int
+		shared string // Access-Control-Allow-Origin
+	}{
+		"no browser":                        {nil, http.StatusOK, ""},
+		"a page of the node":                {[]func(*http.Request){header("Sec-Fetch-Site", "same-origin"), header("Origin", "https://example.com")}, http.StatusOK, ""},
+		"a page of another":                 {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
+		"one of an old browser":             {[]func(*http.Request){header("Origin", "https://evil.example")}, http.StatusForbidden, ""},
+		"one that hides its origin":         {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "null")}, http.StatusForbidden, ""},
+		"a trusted page":                    {[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", trusted)}, http.StatusOK, trusted},
+		"one that leads its name to a node": {[]func(*http.Request){host("evil.example:7401"), header("Sec-Fetch-Site", "same-origin")}, http.StatusForbidden, ""},
+		"a node at localhost":               {[]func(*http.Request){host("localhost:7401")}, http.StatusOK, ""},
+		"a node at 127.0.0.1":               {[]func(*http.Request){host("127.0.0.1:7401")}, http.StatusOK, ""},
+		"a node at ::1":                     {[]func(*http.Request){host("[::1]:7401")}, http.StatusOK, ""},
+		"the host of a trusted origin":      {[]func(*http.Request){host("leases.example.org")}, http.StatusOK, ""},
+	} {
+		w, f := serve(handler, "/v1/release", `{"key": "k"}`, c.change...)
+		if w.Code != c.code || w.Header().Get("Access-Control-Allow-Origin") != c.shared {
+			t.Errorf("%s: %d, %v, %+v", name, w.Code, w.Header(), f)
+		}
+	}
+	preflight := func(r *http.Request) { r.Method = http.MethodOptions }
+	if w, _ := serve(handler, "/v1/release", "", preflight, header("Origin", trusted)); w.Code != http.StatusNoContent || !strings.Contains(w.Header().Get("Access-Control-Allow-Headers"), "Authorization") {
+		t.Errorf("a trusted page asks: %d, %v", w.Code, w.Header())
+	}
+	if w, _ := serve(handler, "/v1/release", "", preflight, header("Origin", "https://evil.example")); w.Code < 400 || w.Header().Get("Access-Control-Allow-Origin") != "" {
+		t.Errorf("another page asks: %d, %v", w.Code, w.Header())
+	}
+	for _, origin := range []string{"leases.example.org", "https://leases.example.org/page", "*"} {
+		if _, err := web.New(web.Config{Calls: &fakeCalls{}, Origins: []string{origin}}); err == nil || !strings.Contains(err.Error(), origin) {
+			t.Errorf("%q is an origin: %v", origin, err)
+		}
+	}
+}

@@ -1,0 +1,100 @@
+package browsertest
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/test/clustertest"
+	"github.com/leasenode/leasenode/internal/test/proctest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+var programs proctest.Programs
+
+func TestMain(m *testing.M) {
+	code := m.Run()
+	if err := programs.Remove(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		code = max(code, 1)
+	}
+	os.Exit(code)
+}
+
+// cluster is one of three nodes that serve the page.
+type cluster struct {
+	*clustertest.Cluster
+	urls []string // by node
+	c    *client.Client
+}
+
+func start(t *testing.T) cluster {
+	t.Helper()
+	chromium(t) // before a cluster is started for nothing
+	c := cluster{Cluster: clustertest.New(t, programs.Leasenode(t), 3)}
+	addrs := []string{c.FreeAddr(), c.FreeAddr(), c.FreeAddr()}
+	for _, addr := range addrs {
+		c.urls = append(c.urls, "http://"+addr+"/")
+	}
+	c.Flags = func(node int) []string { return []string{"--web-addr", addrs[node]} }
+	c.StartAll()
+	c.AwaitServing()
+	c.c = c.Dial()
+	return c
+}
+
+func containsAll(text string, parts ...string) bool {
+	return !slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(text, part) })
+}
+
+// follower returns a node that does not lead.
+func (c cluster) follower() int { return (c.Leader() + 1) % len(c.Nodes) }
+
+// acquire takes a key that is free.
+func (c cluster) acquire(r lease.AcquireRequest) lease.Record {
+	c.T.Helper()
+	answer, err := c.c.Acquire(c.T.Context(), r)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	return answer.Record
+}
+
+// refuse has an owner ask for a key that is held.
+func (c cluster) refuse(r lease.AcquireRequest) {
+	c.T.Helper()
+	if _, err := c.c.Acquire(c.T.Context(), r); lease.CodeOf(err) != lease.CodeHeld {
+		c.T.Fatalf("%s asks for %s: %v", r.Owner, r.Key, err)
+	}
+}
+
+// release ends a lease.
+func (c cluster) release(r lease.Record) {
+	c.T.Helper()
+	if _, err := c.c.Release(c.T.Context(), lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}); err != nil {
+		c.T.Fatal(err)
+	}
+}
+
+// waits puts an owner in line for a key until the test ends. If it gets the key, it keeps it.
+func (c cluster) waits(key, owner string, ttl time.Duration) {
+	c.T.Helper()
+	ctx, cancel := context.WithCancel(c.T.Context())
+	var waiter sync.WaitGroup
+	c.T.Cleanup(func() { cancel(); waiter.Wait() })
+	waiter.Go(func() {
+		if _, err := c.c.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: ttl, Wait: lease.MaxWait}); err != nil && ctx.Err() == nil {
+			c.T.Errorf("%s waits for %s: %v", owner, key, err)
+		}
+	})
+	c.Eventually(owner+" is in line for "+key, func(ctx context.Context) bool {
+		line, err := c.c.Waiters(ctx, lease.WaitersRequest{Key: key})
+		return err == nil && slices.ContainsFunc(line.Waiters, func(w lease.Waiter) bool { return w.Owner == owner })
+	})
+}

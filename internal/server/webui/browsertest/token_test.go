@@ -1,0 +1,83 @@
+package browsertest
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/test/clustertest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// policy lets a token read some keys, and the certificate of the test do everything.
+const policy = `tokens:
+  - identity: dashboard
+    sha256: %x
+rules:
+  - identities: [dashboard]
+    rights: [read]
+    keys: ["orders/*"]
+  - identities: [test]
+    rights: [read, hold, admin]
+    keys: ["*"]
+`
+
+// TestATokenShowsWhatItMay asks for a token, and then for a prefix that the token may read.
+func TestATokenShowsWhatItMay(t *testing.T) {
+	chromium(t)
+	dir := t.TempDir()
+	if err := certs.CreateCA(dir, time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	for _, r := range []certs.Request{{Name: "n1", Hosts: []string{"127.0.0.1"}}, {Name: "test"}} {
+		if err := certs.Issue(dir, r, time.Now()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	const token = "a token that is long enough to be hard to guess"
+	file := filepath.Join(dir, "policy.yaml")
+	if err := os.WriteFile(file, fmt.Appendf(nil, policy, sha256.Sum256([]byte(token))), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c := clustertest.New(t, programs.Leasenode(t), 1)
+	addr, ca := c.FreeAddr(), filepath.Join(dir, certs.CAFile)
+	cert, key := certs.Paths(dir, "n1")
+	c.Flags = func(int) []string {
+		return []string{"--web-addr", addr, "--policy", file, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
+	}
+	clientCert, clientKey := certs.Paths(dir, "test")
+	c.Options = []client.Option{client.WithTLS(client.TLSFiles{Cert: clientCert, Key: clientKey, CA: ca})}
+	c.StartAll()
+	holder, err := client.Dial(c.Endpoints(), c.Options...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = holder.Close() })
+	if _, err := holder.Acquire(t.Context(), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour}); err != nil {
+		t.Fatal(err)
+	}
+
+	p := open(t, "https://"+addr+"/", desk())
+	p.click("#trouble button", "Give a token…")
+	p.press(token + "\r")
+	p.awaitText("#trouble", "Give a prefix that you may read")
+	p.do("look at the prefix", chromedp.Focus("#prefix"))
+	p.press("orders/\r")
+	p.awaitText(".by-key", "worker-1")
+	p.do("reload", chromedp.Reload())
+	p.awaitText(".by-key", "worker-1")
+	p.click("#views a", "Refusals")
+	p.awaitText(".count", "under orders/")
+	p.click("#views a", "Leases")
+	p.click(".by-key .key", "7")
+	p.click("#story button", "Evict…")
+	p.click("dialog button", "Evict")
+	p.awaitText("dialog .problem", "dashboard")
+}

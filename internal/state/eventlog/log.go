@@ -1,0 +1,261 @@
+package eventlog
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// State is the state that the log entries lead to. All methods are safe for concurrent
+// use. Each reads one consistent state, the one after the entry at index.
+type State interface {
+	// Leases calls yield with the key and the end of every unexpired lease.
+	Leases(yield func(key string, end lease.Instant)) (index uint64, now lease.Instant, err error)
+	// Records returns the records of keys, in order. A missing record has epoch 0.
+	Records(keys []string) (records []lease.Record, index uint64, err error)
+}
+
+// Bounds limit what a [Log] keeps in memory and handles at a time. 0 stands for the default.
+type Bounds struct {
+	// Events and Bytes limit the kept renewals, and separately all other events.
+	// Default: 250,000 and 32 MiB.
+	Events, Bytes int
+	// QueueBytes limits the applied entries that are not processed yet. Beyond it the log
+	// drops all events and resynchronizes with the state. Default: 64 MiB.
+	QueueBytes int
+	// A group of events is published when it has GroupEvents or GroupBytes. Expired leases are
+	// processed GroupEvents at a time, too. Default: 1,000 and 1 MiB.
+	GroupEvents, GroupBytes int
+	// A batch ends after the log entry with which it reaches TargetEvents or TargetBytes.
+	// Default: 1,000 and 256 KiB.
+	TargetEvents, TargetBytes int
+	// A batch ends within a log entry at BatchEvents or BatchBytes. Default: 10,000 and 1 MiB, twice
+	// the mutations of the largest entry, so that its grants and releases arrive together.
+	BatchEvents, BatchBytes int
+	// Examined is how many events a watcher examines before it releases the lock. Default: 4,096.
+	Examined int
+}
+
+func (b Bounds) withDefaults() Bounds {
+	return Bounds{
+		Events: cmp.Or(b.Events, 250_000), Bytes: cmp.Or(b.Bytes, 32<<20),
+		QueueBytes:  cmp.Or(b.QueueBytes, 64<<20),
+		GroupEvents: cmp.Or(b.GroupEvents, 1000), GroupBytes: cmp.Or(b.GroupBytes, 1<<20),
+		TargetEvents: cmp.Or(b.TargetEvents, 1000), TargetBytes: cmp.Or(b.TargetBytes, 256<<10),
+		BatchEvents: cmp.Or(b.BatchEvents, 10_000), BatchBytes: cmp.Or(b.BatchBytes, 1<<20),
+		Examined: cmp.Or(b.Examined, 4096),
+	}
+}
+
+// The classes of events. Renewals are many, so they have a ring of their own.
+const (
+	lifecycle = 0
+	renewals  = 1
+)
+
+// Log keeps the events of applied log entries. [Log.Add] and [Log.Reset] are for the
+// goroutine that applies entries; all other methods are safe for concurrent use.
+type Log struct {
+	state  State
+	bounds Bounds
+	queue  *queue
+
+	ctx    context.Context // the component's lifetime
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+
+	// expiries and syncedIndex belong to processLoop. Entries up to syncedIndex are part of
+	// expiries already.
+	expiries    *expiryIndex
+	syncedIndex uint64
+	// builders belong to processLoop too.
+	builders [2]groupBuilder
+
+	mu    sync.Mutex
+	rings [2]ring
+	// head is the last entry that is processed completely. tail is the end of the rings; it is
+	// ahead of head while a large entry is being processed.
+	head query.Head
+	tail position
+	// resynced is where the last resynchronization ended.
+	resynced      position
+	subscriptions subscriptionIndex
+	held          int // leases that had not ended at head
+	// headMoved is closed when head moves; nil if no goroutine waits for that.
+	headMoved chan struct{}
+	err       error // why there are no more events
+}
+
+// Open returns the log of a state to which no entry was applied yet. The caller has to
+// Close it.
+func Open(state State, bounds Bounds) *Log {
+	bounds = bounds.withDefaults()
+	l := &Log{state: state, bounds: bounds, queue: newQueue(bounds.QueueBytes), expiries: newExpiryIndex(), subscriptions: newSubscriptionIndex()}
+	for class := range l.rings {
+		l.rings[class] = ring{maxEvents: bounds.Events, maxBytes: bounds.Bytes}
+	}
+	l.ctx, l.cancel = context.WithCancel(context.Background())
+	l.wg.Go(l.processLoop)
+	return l
+}
+
+// Close ends all watchers with [query.ErrClosed] and joins the goroutine. It is idempotent.
+// The state must be usable until it returns.
+func (l *Log) Close() {
+	l.cancel()
+	l.queue.close()
+	l.wg.Wait()
+	l.fail(query.ErrClosed)
+}
+
+// Add queues applied entries. It never waits.
+func (l *Log) Add(entries []AppliedEntry) {
+	if len(entries) > 0 {
+		l.queue.add(entries)
+	}
+}
+
+// Reset makes the log resynchronize, since the state was replaced. It never waits.
+func (l *Log) Reset() { l.queue.invalidate() }
+
+// Head returns the last entry whose events are all here.
+func (l *Log) Head() query.Head {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.head
+}
+
+// Held returns how many leases had not ended at the head.
+func (l *Log) Held() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.held
+}
+
+// Bytes returns the approximate memory of the kept events, and of the entries that are not
+// processed yet.
+func (l *Log) Bytes() int {
+	l.queue.mu.Lock()
+	bytes := l.queue.bytes
+	l.queue.mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for i := range l.rings {
+		bytes += l.rings[i].bytes
+	}
+	return bytes
+}
+
+// Await returns when the head has reached index, or with the cause of ctx's end.
+func (l *Log) Await(ctx context.Context, index uint64) error {
+	for {
+		l.mu.Lock()
+		if l.err != nil || l.head.Index >= index {
+			defer l.mu.Unlock()
+			return l.err
+		}
+		if l.headMoved == nil {
+			l.headMoved = make(chan struct{})
+		}
+		moved := l.headMoved
+		l.mu.Unlock()
+		select {
+		case <-moved:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+func (l *Log) notifyHeadLocked() {
+	if l.headMoved != nil {
+		close(l.headMoved)
+		l.headMoved = nil
+	}
+}
+
+// processLoop processes entries until the log is closed or fails.
+func (l *Log) processLoop() {
+	for {
+		select {
+		case <-l.queue.ready:
+		case <-l.ctx.Done():
+			return
+		}
+		for l.ctx.Err() == nil {
+			processed, err := l.processNext()
+			if err != nil {
+				l.queue.close()
+				l.fail(fmt.Errorf("make events of applied entries: %w", err))
+				return
+			}
+			if !processed {
+				break
+			}
+		}
+	}
+}
+
+// errInvalidated means that the queue does not lead to the current state: resync.
+var errInvalidated = errors.New("the queue is invalidated")
+
+// processNext processes one entry or resynchronizes. It reports false if there is nothing
+// to do.
+func (l *Log) processNext() (processed bool, err error) {
+	if l.queue.isInvalidated() {
+		if l.ctx.Err() != nil {
+			return false, nil
+		}
+		return true, l.resync()
+	}
+	e, ok := l.queue.pop()
+	if !ok {
+		return l.queue.isInvalidated() && l.ctx.Err() == nil, nil
+	}
+	if e.Index <= l.syncedIndex {
+		return true, nil
+	}
+	err = l.process(e)
+	if errors.Is(err, errInvalidated) {
+		l.queue.invalidate()
+		return true, nil
+	}
+	return true, err
+}
+
+// resync drops all events and reads the expiry index from the state again.
+func (l *Log) resync() error {
+	l.queue.revalidate()
+	l.expiries, l.builders = newExpiryIndex(), [2]groupBuilder{}
+	index, now, err := l.state.Leases(l.expiries.set)
+	if err != nil {
+		return err
+	}
+	l.syncedIndex = index
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.subscriptions.wakeAll(l.tail)
+	for class := range l.rings {
+		l.rings[class].clear(index)
+	}
+	l.held = len(l.expiries.leases)
+	l.head, l.tail, l.resynced = query.Head{Index: index, Now: now}, endOf(index), endOf(index)
+	l.notifyHeadLocked()
+	return nil
+}
+
+// fail ends all watchers with err, unless they were ended before.
+func (l *Log) fail(err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.err == nil {
+		l.err = err
+	}
+	l.subscriptions.wakeAll(l.tail)
+	l.notifyHeadLocked()
+}

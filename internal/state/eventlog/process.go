@@ -1,0 +1,137 @@
+package eventlog
+
+import (
+	"slices"
+
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// process makes the events of e: first the leases that its clock has expired, then its
+// changes.
+func (l *Log) process(e AppliedEntry) error {
+	p := entryProcessor{log: l, entry: e}
+	for expired := range slices.Chunk(l.expiries.popExpired(e.Now), l.bounds.GroupEvents) {
+		records, err := p.recordsBefore(expired)
+		if err != nil {
+			return err
+		}
+		for i := range records {
+			p.add(lease.Expired, RecordChange{After: &records[i]})
+		}
+	}
+	for i := range e.Changes {
+		c := &e.Changes[i]
+		l.expiries.update(*c.After, e.Now)
+		p.add(lease.EventOf(c.Op), *c)
+	}
+	p.finish()
+	return nil
+}
+
+// entryProcessor makes the events of one log entry.
+type entryProcessor struct {
+	log    *Log
+	entry  AppliedEntry
+	order  uint32 // of the last event, from 1
+	events int    // in the log's builders
+	bytes  int
+	// before has the records as they were before the entry, of all keys that it or a later
+	// entry up to beforeIndex has changed.
+	before      map[string]lease.Record
+	beforeIndex uint64
+}
+
+// add adds an event that tells of c.After.
+func (p *entryProcessor) add(kind lease.EventKind, c RecordChange) {
+	class := lifecycle
+	if kind == lease.Renewed {
+		class = renewals
+	}
+	p.order++
+	p.events++
+	if p.bytes += p.log.builders[class].add(kind, p.order, c); p.events >= p.log.bounds.GroupEvents || p.bytes >= p.log.bounds.GroupBytes {
+		p.publish()
+	}
+}
+
+// publish moves the groups into the rings and wakes their watchers. The entry is not
+// complete yet.
+func (p *entryProcessor) publish() {
+	p.log.mu.Lock()
+	defer p.log.mu.Unlock()
+	p.publishLocked()
+}
+
+// finish publishes the rest and moves the head under one lock, so that no watcher reads a
+// short entry in two parts.
+func (p *entryProcessor) finish() {
+	l := p.log
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p.publishLocked()
+	l.held = len(l.expiries.leases)
+	l.head, l.tail = query.Head{Index: p.entry.Index, Now: p.entry.Now}, endOf(p.entry.Index)
+	l.subscriptions.wakePartial()
+	l.notifyHeadLocked()
+}
+
+func (p *entryProcessor) publishLocked() {
+	if p.events == 0 {
+		return
+	}
+	l := p.log
+	read := position{p.entry.Index, p.order - uint32(p.events)}
+	for class := range l.builders {
+		g := l.builders[class].take(p.entry)
+		if g == nil {
+			continue
+		}
+		l.rings[class].add(g)
+		for i := range g.events {
+			l.subscriptions.wake(class, g.events[i].keyText(g), read)
+		}
+	}
+	l.tail = position{p.entry.Index, p.order}
+	l.subscriptions.wakePartial()
+	p.events, p.bytes = 0, 0
+}
+
+// recordsBefore returns the records of keys as they were before the entry. The state may be
+// ahead of the entry, by queued entries at most; their changes have the earlier records.
+func (p *entryProcessor) recordsBefore(keys []string) ([]lease.Record, error) {
+	if p.before == nil {
+		p.before, p.beforeIndex = map[string]lease.Record{}, p.entry.Index
+		p.noteBefore(p.entry)
+	}
+	records, index, err := p.log.state.Records(keys)
+	if err != nil {
+		return nil, err
+	}
+	waiting, ok := p.log.queue.entriesUpTo(index)
+	if !ok || index < p.entry.Index {
+		return nil, errInvalidated
+	}
+	for _, e := range waiting {
+		if e.Index > p.beforeIndex && e.Index <= index {
+			p.noteBefore(e)
+		}
+	}
+	p.beforeIndex = max(p.beforeIndex, index)
+	for i, key := range keys {
+		if r, changed := p.before[key]; changed {
+			records[i] = r
+		}
+	}
+	return records, nil
+}
+
+// noteBefore adds the keys that e changes to before, unless an earlier entry has.
+func (p *entryProcessor) noteBefore(e AppliedEntry) {
+	for i := range e.Changes {
+		c := &e.Changes[i]
+		if _, known := p.before[c.After.Key]; !known && c.Before != nil {
+			p.before[c.After.Key] = *c.Before
+		}
+	}
+}

@@ -1,0 +1,68 @@
+package eventlog_test
+
+import (
+	"fmt"
+	"math"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/state/eventlog"
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// noState has no leases.
+type noState struct{}
+
+func (noState) Leases(func(string, lease.Instant)) (uint64, lease.Instant, error) { return 0, 0, nil }
+
+func (noState) Records(keys []string) ([]lease.Record, uint64, error) {
+	return make([]lease.Record, len(keys)), 0, nil
+}
+
+// A watcher that an entry wakes reads all of it and its index in one batch. It could not
+// resume after a batch without an index.
+func TestAShortEntryIsReadAtOnce(t *testing.T) {
+	const entries, watchers = 5_000, 4
+	log := eventlog.Open(noState{}, eventlog.Bounds{})
+	defer log.Close()
+	var readers sync.WaitGroup
+	for range watchers {
+		w, err := log.Watch(query.KeyFilter{Prefix: "k"}, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		readers.Go(func() {
+			defer w.Close()
+			deadline := time.After(time.Minute)
+			for {
+				batch, err := w.NextWithin(math.MaxInt)
+				switch {
+				case err != nil || batch.More:
+					t.Errorf("%d events up to %d, more: %v, %v", len(batch.Events), batch.Index, batch.More, err)
+					return
+				case batch.Index >= entries:
+					return
+				case len(batch.Events) > 0:
+					continue
+				}
+				select {
+				case <-w.Ready():
+				case <-deadline:
+					t.Errorf("no more after %d", batch.Index)
+					return
+				}
+			}
+		})
+	}
+	for i := range uint64(entries) {
+		if err := log.Await(t.Context(), i); err != nil { // the readers wait for the next, too
+			t.Fatal(err)
+		}
+		r := lease.Record{Key: fmt.Sprint("k", i), Owner: "o", Epoch: 1, LeaseUntil: 1 << 60}
+		before := lease.Record{Key: r.Key}
+		log.Add([]eventlog.AppliedEntry{{Index: i + 1, Now: lease.Instant(i), Changes: []eventlog.RecordChange{{Op: lease.OpAcquire, Before: &before, After: &r}, {Op: lease.OpForget, Before: &r, After: &r}}}})
+	}
+	readers.Wait()
+}

@@ -1,0 +1,140 @@
+package eventlog
+
+import (
+	"sync"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// AppliedEntry is the effect of one log entry.
+type AppliedEntry struct {
+	// Index is the log index. Invariant: ascending.
+	Index uint64
+	// Now is the cluster clock after it. Invariant: never descending.
+	Now lease.Instant
+	// Wall is the wall clock of its proposer, in nanoseconds since 1970. Invariant: it is
+	// set if the entry can have events.
+	Wall uint64
+	// Changes are the granted operations, in order.
+	Changes []RecordChange
+	// Bytes is the approximate memory that the entry keeps alive.
+	Bytes int
+}
+
+// RecordChange is one granted operation.
+type RecordChange struct {
+	Op lease.Op
+	// Before is nil for a new key and for a renewal, neither of which follows an expiry. After has
+	// no attributes for a renewal. Both are read only.
+	Before, After *lease.Record
+	// By is who evicted the owner or retired the key; empty for other operations, or if it is
+	// not known.
+	By string
+}
+
+// queue has the applied entries that are not processed yet. It is safe for concurrent use.
+// Adding never waits.
+type queue struct {
+	maxBytes int
+
+	mu      sync.Mutex
+	changed sync.Cond // on mu: added, invalidated or closed has changed
+	entries []AppliedEntry
+	first   int // in entries: those before it are processed
+	bytes   int
+	added   uint64 // the index of the last entry ever added
+	// invalidated says that entries are missing, so those that wait are useless: the log has
+	// to resynchronize with the state.
+	invalidated bool
+	closed      bool
+	ready       chan struct{} // has a token if there may be something to process
+}
+
+func newQueue(maxBytes int) *queue {
+	q := &queue{maxBytes: maxBytes, ready: make(chan struct{}, 1)}
+	q.changed.L = &q.mu
+	return q
+}
+
+// add appends entries. Beyond the bound it drops all of them and invalidates the queue.
+func (q *queue) add(entries []AppliedEntry) {
+	q.mu.Lock()
+	for _, e := range entries {
+		q.bytes += e.Bytes
+	}
+	q.added = entries[len(entries)-1].Index
+	if q.bytes > q.maxBytes {
+		q.invalidateLocked()
+	}
+	if !q.invalidated && !q.closed {
+		q.entries = append(q.entries, entries...)
+	}
+	q.changed.Broadcast()
+	q.mu.Unlock()
+	wakeup.Signal(q.ready)
+}
+
+// invalidate drops all entries and makes the log resynchronize.
+func (q *queue) invalidate() {
+	q.mu.Lock()
+	q.invalidateLocked()
+	q.changed.Broadcast()
+	q.mu.Unlock()
+	wakeup.Signal(q.ready)
+}
+
+func (q *queue) invalidateLocked() { q.invalidated, q.entries, q.first, q.bytes = true, nil, 0, 0 }
+
+// pop removes and returns the oldest entry. An invalidated queue has none.
+func (q *queue) pop() (e AppliedEntry, ok bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.invalidated || q.first == len(q.entries) {
+		return AppliedEntry{}, false
+	}
+	e = q.entries[q.first]
+	q.entries[q.first] = AppliedEntry{}
+	q.bytes -= e.Bytes
+	if q.first++; q.first == len(q.entries) {
+		q.entries, q.first = q.entries[:0], 0
+	}
+	return e, true
+}
+
+func (q *queue) isInvalidated() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.invalidated
+}
+
+// revalidate makes the queue valid from here on. The caller reads the state after it, so
+// that no entry is missing between the two.
+func (q *queue) revalidate() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.invalidated = false
+}
+
+// entriesUpTo waits until the entry at index has been added, and returns all entries that
+// wait. It reports false if the queue is invalidated or closed. The slice is valid until the
+// next pop.
+func (q *queue) entriesUpTo(index uint64) (waiting []AppliedEntry, ok bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for q.added < index && !q.invalidated && !q.closed {
+		q.changed.Wait()
+	}
+	if q.invalidated || q.closed {
+		return nil, false
+	}
+	return q.entries[q.first:], true
+}
+
+func (q *queue) close() {
+	q.mu.Lock()
+	q.closed = true
+	q.invalidateLocked()
+	q.changed.Broadcast()
+	q.mu.Unlock()
+}

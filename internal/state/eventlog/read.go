@@ -1,0 +1,114 @@
+package eventlog
+
+import (
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// batchReader reads one batch for a watcher.
+type batchReader struct {
+	watcher  *watcher
+	maxBytes int
+	start    position // of the watcher, before the first event in picked
+	picked   []pickedEvent
+	bytes    int
+	now      lease.Instant // of the last event examined
+	batch    query.Batch
+}
+
+// pickedEvent is an event with its group, both immutable.
+type pickedEvent struct {
+	group *group
+	event *event
+}
+
+// readSome examines a bounded number of events. It reports whether the batch is complete.
+func (r *batchReader) readSome() (done bool, err error) {
+	w, l := r.watcher, r.watcher.log
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := w.checkLocked(); err != nil {
+		return false, err
+	}
+	if w.waitsIn != nil {
+		r.endAtHeadLocked()
+		return true, nil
+	}
+	if len(r.picked) == 0 {
+		r.start = w.position
+	}
+	c := cursor{lifecycle: l.rings[lifecycle].after(w.position)}
+	if w.selection.Renewals {
+		c[renewals] = l.rings[renewals].after(w.position)
+	}
+	for range l.bounds.Examined {
+		g, e, ok := c.next()
+		if !ok {
+			w.waitLocked()
+			r.endAtHeadLocked()
+			return true, nil
+		}
+		if g.index != w.position.index && r.reachedTarget() {
+			r.batch.Index, r.batch.Now = w.position.index, r.now
+			return true, nil
+		}
+		w.position, r.now = position{g.index, e.order}, g.now
+		if !w.selection.Has(e.keyText(g)) {
+			continue
+		}
+		r.picked = append(r.picked, pickedEvent{g, e})
+		if r.bytes += e.bytes(); r.full() {
+			r.batch.More = true
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+func (r *batchReader) reachedTarget() bool {
+	b := &r.watcher.log.bounds
+	return len(r.picked) > 0 && r.bytes >= r.maxBytes || len(r.picked) >= b.TargetEvents || r.bytes >= b.TargetBytes
+}
+
+func (r *batchReader) full() bool {
+	b := &r.watcher.log.bounds
+	return len(r.picked) >= b.BatchEvents || r.bytes >= b.BatchBytes
+}
+
+// endAtHeadLocked ends the batch of a watcher that has read everything.
+func (r *batchReader) endAtHeadLocked() {
+	w, l := r.watcher, r.watcher.log
+	if n := len(r.picked); n > 0 && r.picked[n-1].group.index > l.head.Index {
+		r.batch.More = true
+		return
+	}
+	r.batch.Index, r.batch.Now = l.head.Index, l.head.Now
+	if w.position == endOf(w.position.index) { // it may have begun beyond the head
+		r.batch.Index = max(r.batch.Index, w.position.index)
+	}
+}
+
+// truncate ends the batch after the last log entry with which it has at most maxBytes. The
+// watcher reads the rest again.
+func (r *batchReader) truncate() error {
+	n, bytes, first := 0, 0, 0 // n events are kept; first is the size of the first log entry
+	for i, p := range r.picked {
+		if i > 0 && p.group.index != r.picked[i-1].group.index {
+			n = i
+		}
+		if bytes += p.event.bytes(); bytes > r.maxBytes && n > 0 {
+			break
+		}
+		if n == 0 {
+			first = bytes
+		}
+	}
+	if first > r.maxBytes {
+		r.watcher.rewind(r.start)
+		return &query.BudgetError{Bytes: first}
+	}
+	last := r.picked[n-1].group
+	r.watcher.rewind(endOf(last.index))
+	r.picked, r.batch = r.picked[:n], query.Batch{Index: last.index, Now: last.now}
+	return nil
+}

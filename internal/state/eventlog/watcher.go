@@ -1,0 +1,131 @@
+package eventlog
+
+import (
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// watcher implements [query.Watcher]. It is a position in the rings.
+type watcher struct {
+	log       *Log
+	selection query.KeyFilter
+	ready     chan struct{}
+	subs      *subscribers // of selection
+
+	// position is up to where the watcher has read. While it waits in subs, it has read
+	// everything in the rings, and position may lag. Guarded by log.mu, like what follows.
+	position position
+	waitsIn  *subscribers // nil if it does not wait
+	waitsAt  int          // in waitsIn.waiting
+}
+
+// Watch returns a watcher of the events after the log entry at index after, which may be in
+// the future. Errors: [*query.GoneError], [query.ErrClosed].
+func (l *Log) Watch(selection query.KeyFilter, after uint64) (query.Watcher, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	w := &watcher{log: l, selection: selection, ready: make(chan struct{}, 1), position: endOf(after)}
+	switch evicted := l.evictedLocked(selection); {
+	case l.err != nil:
+		return nil, l.err
+	case w.position.before(evicted):
+		return nil, &query.GoneError{Oldest: evicted.index}
+	}
+	w.subs = l.subscriptions.subscribe(selection)
+	return w, nil
+}
+
+// evictedLocked returns the position up to which events of s are missing.
+func (l *Log) evictedLocked(s query.KeyFilter) position {
+	evicted := l.rings[lifecycle].evicted
+	if renewed := l.rings[renewals].evicted; s.Renewals && evicted.before(renewed) {
+		evicted = renewed
+	}
+	return evicted
+}
+
+// Close implements [query.Watcher].
+func (w *watcher) Close() {
+	l := w.log
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if w.waitsIn != nil {
+		w.waitsIn.remove(w)
+	}
+	l.subscriptions.unsubscribe(w.selection)
+}
+
+// Ready implements [query.Watcher].
+func (w *watcher) Ready() <-chan struct{} { return w.ready }
+
+// Check implements [query.Watcher].
+func (w *watcher) Check() error {
+	w.log.mu.Lock()
+	defer w.log.mu.Unlock()
+	return w.checkLocked()
+}
+
+func (w *watcher) checkLocked() error {
+	switch l := w.log; {
+	case l.err != nil:
+		return l.err
+	case w.waitsIn != nil || !w.position.before(l.evictedLocked(w.selection)):
+		return nil
+	case w.position.before(l.resynced):
+		return query.ErrRestored
+	default:
+		return query.ErrTooSlow
+	}
+}
+
+// NextWithin implements [query.Watcher].
+func (w *watcher) NextWithin(maxBytes int) (query.Batch, error) {
+	r := batchReader{watcher: w, maxBytes: maxBytes}
+	for done := false; !done; {
+		var err error
+		if done, err = r.readSome(); err != nil {
+			return query.Batch{}, err
+		}
+	}
+	if r.bytes > maxBytes {
+		if err := r.truncate(); err != nil {
+			return query.Batch{}, err
+		}
+	}
+	for _, p := range r.picked {
+		r.batch.Events = append(r.batch.Events, lease.Event{
+			Kind: p.event.kind, Record: p.event.record(p.group), By: strings.Clone(p.event.byText(p.group)), Index: p.group.index, At: p.group.now, Wall: time.Unix(0, int64(p.group.wall)).UTC(),
+		})
+	}
+	return r.batch, nil
+}
+
+// waitLocked makes w wait for the next event that concerns it, since it has read everything.
+func (w *watcher) waitLocked() {
+	l := w.log
+	if w.position.before(l.tail) {
+		w.position = l.tail
+	}
+	select { // an earlier wake is about events that are read by now
+	case <-w.ready:
+	default:
+	}
+	if l.head.Index < l.tail.index {
+		l.subscriptions.partial.add(w)
+		return
+	}
+	w.subs.add(w)
+}
+
+// rewind makes w read the events after p again.
+func (w *watcher) rewind(p position) {
+	w.log.mu.Lock()
+	defer w.log.mu.Unlock()
+	if w.waitsIn != nil {
+		w.waitsIn.remove(w)
+	}
+	w.position = p
+}

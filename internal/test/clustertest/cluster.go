@@ -1,0 +1,290 @@
+// Package clustertest runs clusters of real processes for tests. A cluster ends with its
+// test, and a test that fails shows the logs of its nodes.
+package clustertest
+
+import (
+	"context"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/porttest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Patience is how long processes may take for anything, on a busy machine.
+const Patience = 90 * time.Second
+
+// Cluster is a cluster on loopback. Nodes are named by their index; node 0 is called n1. Its
+// methods fail the test if they cannot do their work, and are for the goroutine of the test.
+type Cluster struct {
+	T *testing.T
+	// Program is the path of leasenode.
+	Program string
+	// Nodes, Peers (their --cluster) and Flags (more of serve, nil for none) can be changed
+	// while a node does not run, and apply to its next start.
+	Nodes []proccluster.Node
+	Peers string
+	Flags func(node int) []string
+	// LogStores are the values of --log-store of the nodes, in turns; none for the default.
+	LogStores []string
+	// Options are those of the clients that Dial returns.
+	Options []client.Option
+	// Command, unless it is nil, replaces the command of a node.
+	Command func(node int) proccluster.Command
+
+	ports *portblock.Block
+	runs  []*proccluster.Process // the latest of each node, nil before the first
+}
+
+// New returns a cluster of n nodes that do not run yet.
+func New(t *testing.T, program string, n int) *Cluster {
+	t.Helper()
+	c := &Cluster{T: t, Program: program, ports: porttest.Claim(t), runs: make([]*proccluster.Process, n)}
+	logs := t.TempDir()
+	for k := range n {
+		id := proccluster.NodeID(k)
+		c.Nodes = append(c.Nodes, proccluster.Node{
+			ID: id, DataDir: t.TempDir(), Log: filepath.Join(logs, id+".log"), PeerAddr: c.FreeAddr(), APIAddr: c.FreeAddr(),
+		})
+	}
+	c.Peers = proccluster.ClusterFlag(c.Nodes)
+	t.Cleanup(func() {
+		for k, run := range c.runs {
+			if run != nil && t.Failed() { // before the others end too
+				t.Logf("the end of the log of %s:\n%s", c.Nodes[k].ID, run.LastLines(30))
+			}
+		}
+		for k := range c.runs {
+			c.Kill(k)
+		}
+	})
+	return c
+}
+
+// Start returns a cluster of n nodes that serves.
+func Start(t *testing.T, program string, n int) *Cluster {
+	t.Helper()
+	c := New(t, program, n)
+	c.StartAll()
+	c.AwaitServing()
+	return c
+}
+
+// FreeAddr returns an address that belongs to the cluster.
+func (c *Cluster) FreeAddr() string {
+	c.T.Helper()
+	addrs, err := c.ports.Addrs(1)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	return addrs[0]
+}
+
+// Start starts a node that does not run.
+func (c *Cluster) Start(node int) *proccluster.Process {
+	c.T.Helper()
+	n := c.Nodes[node]
+	var flags []string
+	if kinds := len(c.LogStores); kinds > 0 {
+		flags = append(flags, "--log-store", c.LogStores[node%kinds])
+	}
+	if c.Flags != nil {
+		flags = append(flags, c.Flags(node)...)
+	}
+	command := proccluster.Command{Path: c.Program, Args: n.ServeArgs(c.Peers, flags...)}
+	if c.Command != nil {
+		command = c.Command(node)
+	}
+	command.Name, command.Log = n.ID, n.Log
+	run, err := proccluster.Start(command)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	c.runs[node] = run
+	return run
+}
+
+// StartAll starts all nodes. If none has run before, it also initializes the cluster.
+func (c *Cluster) StartAll() {
+	c.T.Helper()
+	first := !slices.ContainsFunc(c.runs, func(run *proccluster.Process) bool { return run != nil })
+	for node := range c.Nodes {
+		c.Start(node)
+	}
+	if first {
+		c.Init()
+	}
+}
+
+// Init initializes a cluster of nodes, or of all if none is given.
+func (c *Cluster) Init(nodes ...int) {
+	c.T.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	defer cancel()
+	client := c.Dial(nodes...)
+	defer func() { _ = client.Close() }()
+	if _, err := client.Init(ctx, 0); err != nil {
+		c.T.Fatal(err)
+	}
+}
+
+// Restart stops a node, if it runs, starts it, and waits until it is healthy.
+func (c *Cluster) Restart(node int) {
+	c.T.Helper()
+	if err := c.runs[node].Stop(Patience); err != nil {
+		c.T.Fatal(err)
+	}
+	c.Start(node)
+	client := c.Dial(node)
+	c.Eventually(c.Nodes[node].ID+" is healthy", func(ctx context.Context) bool {
+		status, err := client.Status(ctx)
+		if err != nil {
+			return false
+		}
+		for _, m := range status.Members {
+			if m.ID == c.Nodes[node].ID && m.Healthy {
+				return true
+			}
+		}
+		return false
+	})
+}
+
+// Run returns the latest run of a node.
+func (c *Cluster) Run(node int) *proccluster.Process { return c.runs[node] }
+
+// Signal sends a signal to a node.
+func (c *Cluster) Signal(node int, s syscall.Signal) {
+	c.T.Helper()
+	if err := c.runs[node].Signal(s); err != nil {
+		c.T.Fatal(err)
+	}
+}
+
+// Kill kills a node, if it runs, and returns when it has ended.
+func (c *Cluster) Kill(node int) {
+	c.T.Helper()
+	if run := c.runs[node]; run != nil {
+		if err := run.Kill(); err != nil {
+			c.T.Error(err)
+		}
+	}
+}
+
+// KillAll kills all nodes at once.
+func (c *Cluster) KillAll() {
+	c.T.Helper()
+	for node := range c.runs {
+		c.Signal(node, syscall.SIGKILL)
+	}
+	for node := range c.runs {
+		c.Kill(node)
+	}
+}
+
+// AwaitExit waits until a node has ended on its own, and returns its exit code and output.
+func (c *Cluster) AwaitExit(node int) (code int, output string) {
+	c.T.Helper()
+	run := c.runs[node]
+	select {
+	case <-run.Done():
+	case <-time.After(Patience):
+		c.T.Fatalf("%s does not exit:\n%s", run, run.LastLines(30))
+	}
+	return run.ExitCode(), run.Output()
+}
+
+// Endpoints returns the API addresses of nodes, or of all if none is given.
+func (c *Cluster) Endpoints(nodes ...int) []string {
+	var endpoints []string
+	for _, node := range nodes {
+		endpoints = append(endpoints, c.Nodes[node].APIAddr)
+	}
+	if len(nodes) == 0 {
+		for _, n := range c.Nodes {
+			endpoints = append(endpoints, n.APIAddr)
+		}
+	}
+	return endpoints
+}
+
+// Dial returns a client of nodes, or of all if none is given. It is closed with the test.
+func (c *Cluster) Dial(nodes ...int) *client.Client {
+	c.T.Helper()
+	client, err := client.Dial(c.Endpoints(nodes...), c.Options...)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	c.T.Cleanup(func() { _ = client.Close() })
+	return client
+}
+
+// AwaitServing waits until the cluster answers a linearizable read.
+func (c *Cluster) AwaitServing() {
+	c.T.Helper()
+	client := c.Dial()
+	c.Eventually("the cluster serves", func(ctx context.Context) bool { return serves(ctx, client) })
+}
+
+func serves(ctx context.Context, client *client.Client) bool {
+	_, err := client.Get(ctx, lease.GetRequest{Key: "probe"})
+	return err == nil
+}
+
+// Leader waits for a leader that serves, and returns it.
+func (c *Cluster) Leader() int {
+	c.T.Helper()
+	leader := -1
+	client := c.Dial()
+	c.Eventually("a leader serves", func(ctx context.Context) bool {
+		if !serves(ctx, client) {
+			return false
+		}
+		status, err := client.Status(ctx)
+		for node, n := range c.Nodes {
+			if err == nil && n.ID == status.Leader {
+				leader = node
+			}
+		}
+		return leader >= 0
+	})
+	return leader
+}
+
+// AwaitAgreement waits until all nodes are healthy and have reported a digest at the same log
+// index. Different digests fail the test.
+func (c *Cluster) AwaitAgreement() {
+	c.T.Helper()
+	client := c.Dial()
+	c.Eventually("all nodes have the same state", func(ctx context.Context) bool {
+		status, err := client.Status(ctx)
+		if err != nil || len(status.Digests) != len(c.Nodes) {
+			return false
+		}
+		digests := map[string]bool{}
+		for _, digest := range status.Digests {
+			digests[digest] = true
+		}
+		if len(digests) > 1 {
+			c.T.Fatalf("the nodes differ at index %d: %v", status.DigestIndex, status.Digests)
+		}
+		return true
+	})
+}
+
+// Eventually polls until holds returns true. Each call of it has a context of some seconds.
+func (c *Cluster) Eventually(what string, holds func(ctx context.Context) bool) {
+	c.T.Helper()
+	polltest.Eventually(c.T, Patience, what, func() bool {
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		defer cancel()
+		return holds(ctx)
+	})
+}

@@ -1,0 +1,174 @@
+package crashtest_test
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/test/clustertest"
+	"github.com/leasenode/leasenode/internal/test/proctest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// programs are those that the tests run.
+var programs proctest.Programs
+
+// nodeEnv has this test program be a node whose disk can be made to hang, by SIGUSR1,
+// or to fail, by SIGUSR2.
+const nodeEnv = "CRASHTEST_NODE"
+
+var logStore = flag.String("log-store", "", "how all nodes keep their logs, bolt or wal; empty for some in each way")
+
+func TestMain(m *testing.M) {
+	if os.Getenv(nodeEnv) != "" {
+		os.Exit(serveFaulty(os.Args[1:]))
+	}
+	if spec := os.Getenv(floodEnv); spec != "" {
+		os.Exit(runFlood(spec))
+	}
+	proctest.DefaultSignals()
+	code := m.Run()
+	_ = programs.Remove()
+	os.Exit(code)
+}
+
+// cluster is a cluster of processes under test.
+type cluster struct{ *clustertest.Cluster }
+
+// newCluster returns a cluster that does not run yet. Its nodes keep their logs in both ways,
+// in turns, so that every test covers both.
+func newCluster(t *testing.T, n int) *cluster {
+	t.Helper()
+	c := &cluster{clustertest.New(t, programs.Leasenode(t), n)}
+	c.LogStores = []string{"wal", "bolt"}
+	if *logStore != "" {
+		c.LogStores = []string{*logStore}
+	}
+	return c
+}
+
+// startCluster returns a cluster that serves.
+func startCluster(t *testing.T, n int) *cluster {
+	t.Helper()
+	c := newCluster(t, n)
+	c.StartAll()
+	c.AwaitServing()
+	return c
+}
+
+func tail(s string, n int) string { return s[max(0, len(s)-n):] }
+
+// load is what many clients do at once, and what they were told.
+type load struct {
+	t    *testing.T
+	stop context.CancelFunc
+	done sync.WaitGroup
+
+	// granted gets a signal, never more than one pending, after each grant.
+	granted chan struct{}
+
+	mu    sync.Mutex
+	acked map[string]lease.Record // the latest acknowledged grant of each key
+}
+
+// startLoad has workers acquire keys until it is stopped: most of them new ones for
+// good, and one that they hand on.
+func (c *cluster) startLoad(name string, workers int) *load {
+	ctx, cancel := context.WithCancel(context.Background())
+	l := &load{t: c.T, stop: cancel, acked: map[string]lease.Record{}, granted: make(chan struct{}, 1)}
+	client := c.Dial()
+	for w := range workers {
+		l.done.Go(func() {
+			owner := fmt.Sprintf("%s-%d", name, w)
+			pace := time.NewTicker(testsize.Pick(15*time.Millisecond, 50*time.Millisecond)) // leave some of the machine to the nodes
+			defer pace.Stop()
+			for n := 0; ctx.Err() == nil; n++ {
+				<-pace.C
+				key := fmt.Sprintf("%s/%d/%d", name, w, n)
+				if n%4 == 0 {
+					key = fmt.Sprintf("%s/handed-on", name)
+				}
+				l.one(ctx, client, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour})
+			}
+		})
+	}
+	return l
+}
+
+func (l *load) one(ctx context.Context, client *client.Client, req lease.AcquireRequest) {
+	call, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	answer, err := client.Acquire(call, req)
+	_, held := errors.AsType[*lease.HeldError](err)
+	_, lost := errors.AsType[*lease.LostError](err)
+	switch {
+	case err == nil:
+		l.note(answer.Record)
+		if strings.HasSuffix(req.Key, "handed-on") {
+			_, _ = client.Release(call, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: answer.Record.Epoch})
+		}
+	case !held && !lost && !errors.Is(err, lease.ErrOutcomeUnknown) && !errors.Is(err, lease.ErrUnavailable):
+		l.t.Errorf("acquire %q: %v", req.Key, err)
+	}
+}
+
+func (l *load) note(r lease.Record) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if r.Epoch > l.acked[r.Key].Epoch {
+		l.acked[r.Key] = r
+	}
+	select {
+	case l.granted <- struct{}{}:
+	default:
+	}
+}
+
+// waitFor waits until n keys have been granted.
+func (l *load) waitFor(n int) {
+	l.t.Helper()
+	deadline := time.After(90 * time.Second)
+	for {
+		l.mu.Lock()
+		have := len(l.acked)
+		l.mu.Unlock()
+		if have >= n {
+			return
+		}
+		select {
+		case <-l.granted:
+		case <-deadline:
+			l.t.Fatalf("%d grants in 90 s", have)
+		}
+	}
+}
+
+// end stops the load and returns the latest acknowledged grant of each key.
+func (l *load) end() map[string]lease.Record {
+	l.stop()
+	l.done.Wait()
+	return l.acked
+}
+
+// checkKept fails the test for each acknowledged grant that is not there.
+func (c *cluster) checkKept(acked map[string]lease.Record) {
+	c.T.Helper()
+	client := c.Dial()
+	for key, want := range acked {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+		answer, err := client.Get(ctx, lease.GetRequest{Key: key})
+		cancel()
+		got := answer.Record
+		if err != nil || got.Epoch < want.Epoch || got.Epoch == want.Epoch && got.Owner != want.Owner {
+			c.T.Errorf("%q was granted to %q at epoch %d, and is now %q at epoch %d, %v", key, want.Owner, want.Epoch, got.Owner, got.Epoch, err)
+		}
+	}
+}

@@ -1,0 +1,113 @@
+package crashtest_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/test/testsize"
+)
+
+// A frozen leader keeps its connections and its port, but does not respond to pings.
+func TestAFrozenLeaderIsReplacedByTheDetector(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.StartAll()
+	c.AwaitServing()
+	leader := c.Leader()
+	one, two := (leader+1)%3, (leader+2)%3
+	campaigns := c.count(campaignMessage)
+	c.Signal(leader, syscall.SIGSTOP)
+	began := time.Now()
+	c.Eventually("another leads", func(ctx context.Context) bool {
+		status, err := c.Dial(one, two).Status(ctx)
+		return err == nil && status.Leader != "" && status.Leader != fmt.Sprintf("n%d", leader+1)
+	})
+	t.Logf("another leads after %v", time.Since(began).Round(time.Millisecond))
+	c.Eventually("the detector has started the election", func(context.Context) bool { return c.count(campaignMessage) > campaigns })
+	c.Signal(leader, syscall.SIGCONT)
+	c.AwaitAgreement()
+}
+
+func TestAFollowerThatRestartsChangesNothing(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.StartAll()
+	c.AwaitServing()
+	leader := c.Leader()
+	one, two := (leader+1)%3, (leader+2)%3
+	before, err := c.Dial(leader).Status(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 3 {
+		c.Kill(one)
+		c.Start(one)
+		c.AwaitAgreement()
+	}
+	after, err := c.Dial(leader).Status(t.Context())
+	if err != nil || (after.Term != before.Term || after.Leader != before.Leader) && !c.timedOut(leader, two) {
+		t.Errorf("term %d under %s, then term %d under %s, %v", before.Term, before.Leader, after.Term, after.Leader, err)
+	}
+}
+
+// timedOut reports whether one of the nodes has suspected a silent leader, as happens
+// on a machine that is too busy.
+func (c *cluster) timedOut(nodes ...int) bool {
+	return slices.ContainsFunc(nodes, func(i int) bool {
+		return strings.Contains(c.Run(i).Output(), "does not respond to pings")
+	})
+}
+
+// others returns all nodes but some.
+func (c *cluster) others(than ...int) (others []int) {
+	for i := range c.Nodes {
+		if !slices.Contains(than, i) {
+			others = append(others, i)
+		}
+	}
+	return others
+}
+
+// A follower that was stopped for a while is behind when the leader is killed: the one
+// with the better log leads, at once, whatever their names.
+func TestTheBetterLogLeadsAfterAKill(t *testing.T) {
+	t.Parallel()
+	for _, nodes := range testsize.Pick([]int{3, 5}, []int{3}) {
+		c := newCluster(t, nodes)
+		c.StartAll()
+		c.AwaitServing()
+		leader := c.Leader()
+		behind := (leader + 1) % nodes
+		for i := range nodes { // the one that would stand if all logs were equal
+			if i != leader {
+				behind = i
+				break
+			}
+		}
+		stopped := c.Run(behind)
+		if err := stopped.Signal(syscall.SIGSTOP); err != nil {
+			t.Fatal(err)
+		}
+		w := c.startWriters(4)
+		began := time.Now()
+		c.Eventually("writes go on", func(context.Context) bool { return w.successes(began) > 200 })
+		w.end()
+		c.Kill(leader)
+		if err := stopped.Signal(syscall.SIGCONT); err != nil {
+			t.Fatal(err)
+		}
+		c.AwaitServing()
+		// Once another has led it has caught up, and may win an election that a busy machine causes.
+		hasLed := func(i int) bool { return strings.Contains(c.Run(i).Output(), "became leader") }
+		if next := c.Leader(); next == behind && !slices.ContainsFunc(c.others(leader, behind), hasLed) {
+			t.Errorf("%d nodes: n%d leads, which was behind", nodes, next+1)
+		}
+		c.Start(leader)
+		c.AwaitAgreement()
+	}
+}

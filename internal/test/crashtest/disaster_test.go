@@ -1,0 +1,219 @@
+package crashtest_test
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// TestDisasters runs the documented recovery procedures, each after its disaster, with the commands
+// from the Markdown files. A command block that no procedure runs fails the test.
+func TestDisasters(t *testing.T) {
+	t.Parallel()
+	blocks := readRecoveryCommands(t)
+	unclaimed := maps.Clone(blocks)
+	for _, p := range []struct {
+		name     string
+		run      func(*cluster, *runbook)
+		short    bool // whether it runs under -short
+		sections []string
+	}{
+		{"restores", recoverByRestores, true, []string{docSave, docAllDisks, docMostDisks, docWrong, docNoBackup, docInit, docLetIn, docHoldOff, docLook}},
+		{"lost disk", recoverLostDisk, false, []string{docOneDisk}},
+		{"epoch floor", recoverWithEpochFloor, false, []string{docFloor}},
+		{"rolled-back minority", recoverRolledBackMinority, false, []string{docMinority}},
+		{"rolled-back majority", recoverRolledBackMajority, true, []string{docMostDisks}},
+		{"new addresses", recoverAtNewAddresses, true, []string{docMove}},
+		{"corrupt state file", recoverCorruptState, false, []string{docCorruption}},
+		{"diverged node", recoverDivergedNode, false, []string{docDiverged, docReplace}},
+	} {
+		maps.DeleteFunc(unclaimed, func(section string, _ []string) bool { return slices.Contains(p.sections, section) })
+		t.Run(p.name, func(t *testing.T) {
+			if testing.Short() && !p.short {
+				t.Skip("runs without -short")
+			}
+			t.Parallel()
+			c := startCluster(t, 3)
+			b := newRunbook(c, blocks, p.sections)
+			p.run(c, b)
+			if len(b.unused) > 0 {
+				t.Errorf("the commands of %q did not run", b.unused)
+			}
+		})
+	}
+	for section := range unclaimed {
+		t.Errorf("docs/%s has commands that no test runs", section)
+	}
+}
+
+// recoverByRestores loses one cluster after another. Replicas ask for their keys all the time, at the
+// same addresses, and their tokens must keep increasing.
+func recoverByRestores(c *cluster, b *runbook) {
+	keys := testsize.Pick(5000, 16)
+	r := startReplicas(c)
+	r.ownAll(keys / 2)
+	b.run(docSave)
+	r.ownAll(keys) // half of them are in no backup
+
+	c.KillAll()
+	steps := b.take(docAllDisks, 2)
+	b.shell(steps[0])
+	b.restore(steps[1])
+	if testing.Short() { // otherwise wait for the hold-off, this once
+		b.run(docHoldOff)
+	}
+	r.ownAll(1)
+	r.ownAll(keys)
+
+	b.restoreFromNode(0)
+	b.run(docHoldOff)
+	r.ownAll(keys)
+
+	for _, section := range []string{docWrong, docNoBackup} {
+		c.KillAll()
+		b.restore(b.take(section, 1)[0])
+		r.restart() // the new cluster does not descend from theirs
+		b.run(docHoldOff)
+		r.ownAll(keys)
+	}
+	b.look()
+}
+
+// restoreFromNode stops all nodes, and restores the state of one into a new cluster.
+func (b *runbook) restoreFromNode(node int) {
+	b.t.Helper()
+	b.c.KillAll()
+	b.dataDir = b.c.Nodes[node].DataDir
+	steps := b.take(docMostDisks, 2)
+	b.shell(steps[0])
+	b.restore(steps[1])
+}
+
+// restore creates a new cluster of the stopped nodes, runs script, and lets the clients in. It returns
+// during the hold-off.
+func (b *runbook) restore(script string) {
+	b.t.Helper()
+	c := b.c
+	for k := range c.Nodes {
+		c.wipe(k)
+	}
+	usual := c.Endpoints()
+	c.startAt(b.hidden)
+	b.shell(b.take(docInit, 1)[0] + script)
+	c.KillAll()
+	c.startAt(usual)
+	client := c.Dial()
+	c.Eventually("the hold-off rejects an acquire", func(ctx context.Context) bool {
+		_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "early", Owner: "early", TTL: time.Second})
+		if err == nil {
+			b.t.Fatal("a key was granted right after the restore")
+		}
+		return lease.CodeOf(err) == lease.CodeRestoring
+	})
+	b.pin()
+	b.run(docLetIn)
+}
+
+// startAt starts all nodes with client addresses.
+func (c *cluster) startAt(addrs []string) {
+	c.T.Helper()
+	for k, addr := range addrs {
+		c.Nodes[k].APIAddr = addr
+	}
+	c.StartAll()
+}
+
+// replicas own keys, one after the other, and write to a resource under each lease.
+type replicas struct {
+	*cluster
+	client atomic.Pointer[client.Client]
+	keys   atomic.Int64 // how many keys they ask for
+
+	mu   sync.Mutex
+	seen map[string]uint64 // by key, the highest token that the resource has seen
+}
+
+// startReplicas starts replicas, which go on until the test ends.
+func startReplicas(c *cluster) *replicas {
+	workers := testsize.Pick(32, 8)
+	r := &replicas{cluster: c, seen: map[string]uint64{}}
+	r.restart()
+	ctx, stop := context.WithCancel(context.Background())
+	var done sync.WaitGroup
+	for w := range workers {
+		done.Go(func() {
+			pace := time.NewTicker(testsize.Pick(time.Millisecond, 100*time.Millisecond)) // leave some of the machine to the nodes
+			defer pace.Stop()
+			for n := w; ctx.Err() == nil; n += workers {
+				if n >= int(r.keys.Load()) {
+					n = w
+				}
+				<-pace.C
+				r.own(ctx, fmt.Sprintf("orders/%d", n), fmt.Sprintf("replica-%d", w))
+			}
+		})
+	}
+	c.T.Cleanup(func() { stop(); done.Wait() })
+	return r
+}
+
+// restart gives the replicas a client that has not pinned a cluster.
+func (r *replicas) restart() { r.client.Store(r.Dial()) }
+
+// own acquires a key, writes, and releases it.
+func (r *replicas) own(ctx context.Context, key, owner string) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	client := r.client.Load()
+	answer, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Second})
+	if err == nil {
+		r.write(key, answer.Record.Epoch)
+		_, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: owner, Epoch: answer.Record.Epoch})
+	}
+	switch code := lease.CodeOf(err); code {
+	case "", lease.CodeHeld, lease.CodeLost, lease.CodeUnavailable, lease.CodeOutcomeUnknown, lease.CodeRestoring, lease.CodeWrongCluster:
+	default:
+		r.T.Errorf("%s: %v", key, err)
+	}
+}
+
+// write is what the resource does with a write: it refuses a token that is not higher than all that
+// it has seen. Here each grant writes once.
+func (r *replicas) write(key string, token uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if token <= r.seen[key] {
+		r.T.Errorf("%s is granted at epoch %d, and the resource has seen %d", key, token, r.seen[key])
+	}
+	r.seen[key] = max(token, r.seen[key])
+}
+
+// ownAll waits until each of n keys was granted after the call. So the resource then refuses all
+// tokens from before it.
+func (r *replicas) ownAll(n int) {
+	r.T.Helper()
+	r.mu.Lock()
+	before := maps.Clone(r.seen)
+	r.mu.Unlock()
+	r.keys.Store(int64(n))
+	r.Eventually(fmt.Sprintf("%d keys have new owners", n), func(context.Context) bool {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		renewed := 0
+		for key, token := range r.seen {
+			if token > before[key] {
+				renewed++
+			}
+		}
+		return renewed >= n
+	})
+}

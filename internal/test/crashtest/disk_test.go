@@ -1,0 +1,234 @@
+package crashtest_test
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/lease"
+)
+
+var kills = flag.Int("kills", 0, "how often TestKilledAtRandomInstants kills a node; 0 for 60, and 6 under -short")
+
+// A node is killed at a random instant under load, and started again, over and over:
+// after each time all nodes agree, and at the end nothing acknowledged is missing.
+func TestKilledAtRandomInstants(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	l := c.startLoad("load", 8)
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	r := rand.New(rand.NewPCG(seed, 0))
+	most := *kills
+	if most == 0 {
+		most = testsize.Pick(60, 6)
+	}
+	for kill := range most {
+		l.waitFor(20 * (kill + 1))
+		target := r.IntN(3)
+		pause := time.NewTimer(time.Duration(r.IntN(50_000)) * time.Microsecond)
+		<-pause.C // where in a write it is hit is left to chance
+		c.Kill(target)
+		c.Start(target)
+		c.AwaitAgreement()
+	}
+	c.checkKept(l.end())
+	c.AwaitAgreement()
+}
+
+// A node that was stopped for longer than its disk may hang, by SIGSTOP, is not taken by
+// its watchdog for one whose disk hangs: it goes on.
+func TestAStoppedNodeGoesOn(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	stopped := c.Leader()
+	l := c.startLoad("load", 4)
+	l.waitFor(20)
+	c.Signal(stopped, syscall.SIGSTOP)
+	began := time.Now()
+	c.Eventually("another leads", func(ctx context.Context) bool {
+		status, err := c.Dial((stopped+1)%3, (stopped+2)%3).Status(ctx)
+		return err == nil && status.Leader != "" && status.Leader != fmt.Sprintf("n%d", stopped+1)
+	})
+	rest := time.NewTimer(time.Until(began.Add(time.Duration(testsize.Pick(65, 1)) * time.Second)))
+	<-rest.C // the stop itself is what is tested
+	c.Signal(stopped, syscall.SIGCONT)
+	c.AwaitAgreement()
+	c.checkKept(l.end())
+	if run := c.Run(stopped); !run.Running() {
+		t.Errorf("it ended:\n%s", tail(run.Output(), 1000))
+	}
+}
+
+// startFaulty returns a cluster of nodes on disks that can be made to hang or to fail
+// (see TestMain), under load, and the number of its leader.
+func startFaulty(t *testing.T) (*cluster, *load, int) {
+	t.Helper()
+	c := newCluster(t, 3)
+	c.Command = func(i int) proccluster.Command {
+		n := c.Nodes[i]
+		return proccluster.Command{
+			Path: os.Args[0], Args: []string{n.ID, n.DataDir, n.PeerAddr, n.APIAddr, c.Peers, c.LogStores[i%len(c.LogStores)]},
+			Env: append(os.Environ(), nodeEnv+"=1"),
+		}
+	}
+	c.StartAll()
+	c.AwaitServing()
+	l := c.startLoad("load", 4)
+	l.waitFor(20)
+	return c, l, c.Leader()
+}
+
+// A leader whose disk hangs in a write ends itself, with its own exit code, and another
+// leads within seconds.
+func TestALeaderWhoseDiskHangsIsGone(t *testing.T) {
+	t.Parallel()
+	c, l, leader := startFaulty(t)
+	began := time.Now()
+	c.Signal(leader, syscall.SIGUSR1)
+	if code, log := c.AwaitExit(leader); code != node.ExitHung {
+		t.Errorf("it ended with %d:\n%s", code, tail(log, 1000))
+	}
+	t.Logf("gone after %v", time.Since(began).Round(100*time.Millisecond))
+	c.AwaitServing()
+	t.Logf("another serves after %v", time.Since(began).Round(100*time.Millisecond))
+	c.Start(leader)
+	c.AwaitAgreement()
+	c.checkKept(l.end())
+}
+
+// A failed fsync ends the node with its own exit code; what it had acknowledged is kept.
+func TestAFailedWriteEndsTheNode(t *testing.T) {
+	t.Parallel()
+	c, l, leader := startFaulty(t)
+	c.Signal(leader, syscall.SIGUSR2)
+	if code, log := c.AwaitExit(leader); code != node.ExitStorage {
+		t.Errorf("it ended with %d:\n%s", code, tail(log, 1000))
+	}
+	c.AwaitServing()
+	c.Start(leader)
+	c.AwaitAgreement()
+	c.checkKept(l.end())
+}
+
+// The disk of the leader fills up: it says so, steps down, and goes on by itself when
+// there is space again; the others serve all the time, and nothing is lost.
+func TestAFullDisk(t *testing.T) {
+	t.Parallel()
+	small := smallDisk(t, "200m")
+	c := newCluster(t, 3)
+	t.Cleanup(func() { c.Kill(0) }) // before the umount
+	c.Nodes[0].DataDir = filepath.Join(small, "n1")
+	c.StartAll()
+	c.AwaitServing()
+	l := c.startLoad("load", 4)
+	l.waitFor(20)
+	ballast := filepath.Join(small, "ballast")
+	fill(t, ballast, 20<<20)
+	c.logged(0, "full")
+	fill(t, ballast, 0)
+	c.Eventually("another than the full node leads", func(ctx context.Context) bool {
+		status, err := c.Dial(1, 2).Status(ctx)
+		return err == nil && status.Leader != "" && status.Leader != "n1"
+	})
+	l.waitFor(testsize.Pick(200, 100))
+	first := c.Run(0)
+	if !first.Running() {
+		t.Errorf("the full node ended:\n%s", tail(first.Output(), 2000))
+	}
+	c.Kill(0)
+	second := c.Start(0) // a start on a disk that is full to the last byte
+	c.logged(0, "full")
+	if err := os.Remove(ballast); err != nil {
+		t.Fatal(err)
+	}
+	acked := l.end()
+	c.AwaitAgreement()
+	c.checkKept(acked)
+	if !second.Running() {
+		t.Errorf("the node that was started on a full disk ended:\n%s", tail(second.Output(), 2000))
+	}
+}
+
+// smallDisk returns a file system of that size.
+func smallDisk(t *testing.T, size string) string {
+	t.Helper()
+	dir := t.TempDir()
+	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size="+size, "tmpfs", dir).CombinedOutput(); err != nil {
+		t.Skipf("a small file system cannot be mounted here: %v: %s", err, out)
+	}
+	t.Cleanup(func() { _ = exec.Command("umount", "-l", dir).Run() })
+	return dir
+}
+
+// fill writes to a file until no more than left bytes are free in its file system.
+func fill(t *testing.T, path string, left uint64) {
+	t.Helper()
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	for block := make([]byte, 1<<20); ; {
+		var fs syscall.Statfs_t
+		if err := syscall.Statfs(filepath.Dir(path), &fs); err != nil {
+			t.Fatal(err)
+		}
+		if fs.Bavail*uint64(fs.Bsize) <= left {
+			return
+		}
+		if _, err := f.Write(block); errors.Is(err, syscall.ENOSPC) {
+			return
+		} else if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// All disks are full: nothing is granted, nothing ends, and all goes on when there is
+// space again.
+func TestAllDisksFull(t *testing.T) {
+	if testing.Short() {
+		t.Skip("TestBackupsOnFullDisks fills all disks too")
+	}
+	t.Parallel()
+	small := smallDisk(t, "400m")
+	c := newCluster(t, 3)
+	for i := range c.Nodes {
+		t.Cleanup(func() { c.Kill(i) })
+		c.Nodes[i].DataDir = filepath.Join(small, fmt.Sprintf("n%d", i+1))
+	}
+	c.StartAll()
+	c.AwaitServing()
+	l := c.startLoad("load", 4)
+	l.waitFor(50)
+	ballast := filepath.Join(small, "ballast")
+	fill(t, ballast, 20<<20)
+	for i := range c.Nodes {
+		c.logged(i, "full")
+	}
+	fill(t, ballast, 0)
+	c.Eventually("nothing is granted", func(context.Context) bool {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		_, err := c.Dial().Acquire(ctx, lease.AcquireRequest{Key: "full", Owner: "o", TTL: time.Hour})
+		return errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown)
+	})
+	if err := os.Remove(ballast); err != nil {
+		t.Fatal(err)
+	}
+	c.AwaitServing()
+	c.checkKept(l.end())
+	c.AwaitAgreement()
+}

@@ -1,0 +1,179 @@
+package crashtest_test
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/lease"
+)
+
+var failovers = flag.Int("failovers", 0, "how often TestFailover ends a leader; 0 for 4, and once under -short")
+
+const campaignMessage = "a quorum has no working leader"
+
+// count returns how often text stands in the logs of the nodes, those of their earlier
+// processes included.
+func (c *cluster) count(text string) (count int) {
+	c.T.Helper()
+	for _, n := range c.Nodes {
+		log, err := os.ReadFile(n.Log)
+		if err != nil {
+			c.T.Fatal(err)
+		}
+		count += strings.Count(string(log), text)
+	}
+	return count
+}
+
+// probing has the nodes serve their metrics.
+func (c *cluster) probing() (https []string) {
+	for i := range c.Nodes {
+		c.Nodes[i].HTTPAddr = c.FreeAddr()
+		https = append(https, c.Nodes[i].HTTPAddr)
+	}
+	return https
+}
+
+// writers write all the time, through clients with default settings, and note when they
+// succeed.
+type writers struct {
+	stop context.CancelFunc
+	done sync.WaitGroup
+
+	mu        sync.Mutex
+	succeeded []time.Time
+}
+
+func (c *cluster) startWriters(n int) *writers {
+	ctx, cancel := context.WithCancel(context.Background())
+	w := &writers{stop: cancel}
+	client := c.Dial()
+	for i := range n {
+		w.done.Go(func() {
+			pace := time.NewTicker(testsize.Pick(2*time.Millisecond, 20*time.Millisecond)) // leave some of the machine to the nodes
+			defer pace.Stop()
+			for k := 0; ctx.Err() == nil; k++ {
+				<-pace.C
+				call, cancel := context.WithTimeout(ctx, 10*time.Second)
+				_, err := client.Acquire(call, lease.AcquireRequest{Key: fmt.Sprintf("%p/%d/%d", w, i, k), Owner: "o", TTL: time.Hour})
+				cancel()
+				if err == nil {
+					w.mu.Lock()
+					w.succeeded = append(w.succeeded, time.Now())
+					w.mu.Unlock()
+				}
+			}
+		})
+	}
+	return w
+}
+
+// gap returns the longest time without a success since a moment.
+func (w *writers) gap(since time.Time) time.Duration {
+	w.mu.Lock()
+	times := slices.Clone(w.succeeded)
+	w.mu.Unlock()
+	slices.SortFunc(times, time.Time.Compare)
+	longest, last := time.Duration(0), since
+	for _, at := range times {
+		if at.After(since) {
+			longest, last = max(longest, at.Sub(last)), at
+		}
+	}
+	return max(longest, time.Since(last))
+}
+
+// successes returns how many writes have succeeded since a moment.
+func (w *writers) successes(since time.Time) (count int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, at := range w.succeeded {
+		if at.After(since) {
+			count++
+		}
+	}
+	return count
+}
+
+func (w *writers) end() {
+	w.stop()
+	w.done.Wait()
+}
+
+// A leader that is killed is replaced without waiting for a timeout, and one that is
+// ended with SIGTERM hands over.
+func TestFailover(t *testing.T) {
+	for _, how := range []struct {
+		name   string
+		nodes  int
+		signal syscall.Signal
+	}{
+		{"3 nodes, SIGKILL", 3, syscall.SIGKILL},
+		{"5 nodes, SIGKILL", 5, syscall.SIGKILL},
+		{"3 nodes, SIGTERM", 3, syscall.SIGTERM},
+	} {
+		t.Run(how.name, func(t *testing.T) {
+			if testing.Short() && how.nodes == 5 {
+				t.Skip("three nodes do the same")
+			}
+			c := startCluster(t, how.nodes)
+			w := c.startWriters(testsize.Pick(16, 4))
+			defer w.end()
+			n := *failovers
+			if n == 0 {
+				n = testsize.Pick(4, 1)
+			}
+			var gaps []time.Duration
+			initial := c.count(campaignMessage)
+			// A machine that is too busy may let a timeout be faster now and then, but not
+			// as a rule.
+			unusual := func() bool { return how.signal == syscall.SIGKILL && c.count(campaignMessage)-initial < (n+1)/2 }
+			for len(gaps) < n || unusual() && len(gaps) < n+10 {
+				gaps = append(gaps, c.failover(w, how.signal))
+				c.AwaitAgreement()
+			}
+			report(t, how.name, gaps)
+			t.Logf("%d leaders were replaced without a timeout", c.count(campaignMessage)-initial)
+			if unusual() {
+				t.Errorf("of %d leaders that were killed only %d were replaced without a timeout", len(gaps), c.count(campaignMessage)-initial)
+			}
+		})
+	}
+}
+
+// failover ends the leader, measures how long nothing could be written, and starts the
+// node again.
+func (c *cluster) failover(w *writers, signal syscall.Signal) time.Duration {
+	c.T.Helper()
+	leader := c.Leader()
+	steady := time.Now()
+	c.Eventually("writes succeed", func(context.Context) bool { return w.successes(steady) > 100 })
+	began := time.Now()
+	c.Signal(leader, signal)
+	<-c.Run(leader).Done()
+	c.Eventually("writes succeed again", func(context.Context) bool {
+		return time.Since(began) > time.Second && w.successes(began.Add(time.Since(began)/2)) > 100
+	})
+	gap := w.gap(began)
+	c.Start(leader)
+	return gap
+}
+
+// report logs the quantiles of gaps.
+func report(t *testing.T, name string, gaps []time.Duration) {
+	t.Helper()
+	slices.Sort(gaps)
+	at := func(q float64) time.Duration {
+		return gaps[min(len(gaps)-1, int(q*float64(len(gaps))))].Round(100 * time.Microsecond)
+	}
+	t.Logf("%s: no write succeeded for, in %d runs: median %v, p90 %v, worst %v", name, len(gaps), at(0.5), at(0.9), at(1))
+}

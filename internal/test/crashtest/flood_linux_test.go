@@ -1,0 +1,276 @@
+package crashtest_test
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"log/slog"
+	"math"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/lease"
+)
+
+var (
+	floodTime    = flag.Duration("flood", 0, "duration of each flood; 0 skips the floods")
+	baselineTime = flag.Duration("flood-baseline", 0, "how long to measure the victim's latency before each flood")
+)
+
+const (
+	victimHolders, victimLeases = 10, 200
+	victimTTL                   = 3 * time.Second
+	callsMiB                    = 128
+	floodPolicy                 = `rules:
+  - {identities: [client], rights: [hold, read], keys: ["victim/*", probe]}
+  - {identities: [client], rights: [admin, metrics], keys: ["*"]}
+  - {identities: [flooder], rights: [hold, read], keys: ["flooder/*"]}
+`
+	// memoryMiB is the sum in docs/operations.md: calls, watchers and the log, unread responses, batches.
+	memoryMiB = callsMiB + 200 + 128 + 3*64
+	// rss is the resident memory of a node without mapped files.
+	rss = "rss"
+)
+
+// memoryLimits returns the limits of docs/operations.md in MiB, by gauge.
+func memoryLimits() map[string]int {
+	return map[string]int{
+		"leasenode_call_bytes":               callsMiB,
+		"leasenode_proposal_queue_bytes":     64,
+		"leasenode_watch_send_pending_bytes": 64,
+		"leasenode_unread_answer_bytes":      128,
+		rss:                                  memoryMiB,
+	}
+}
+
+// TestAFloodFencesNoOtherIdentity floods all nodes as one identity, without quotas, while another
+// identity at the same address holds short leases.
+func TestAFloodFencesNoOtherIdentity(t *testing.T) {
+	if *floodTime == 0 {
+		t.Skip("a flood starves other tests: make test-flood runs it alone")
+	}
+	for _, kind := range []string{"acquire", "wait", "renew", "batch", "list", "history", "watch", "connect"} {
+		t.Run(kind, func(t *testing.T) { testFlood(t, kind) })
+	}
+}
+
+func testFlood(t *testing.T, kind string) {
+	c := startSharedCluster(t)
+	holders, probe := c.holdLeases(), c.latencyProbe()
+	if *baselineTime > 0 {
+		t.Logf("without the flood: %s", probe(*baselineTime))
+	}
+	stop := c.startFlood(kind)
+	var measured sync.WaitGroup
+	defer measured.Wait()
+	measured.Go(func() { t.Logf("with the flood: %s", probe(*floodTime)) })
+	peaks := map[string]int{}
+	c.sampleMemory(peaks, *floodTime*3/4)
+	newcomer := c.Dial()
+	measured.Go(func() { checkServed(t, newcomer) })
+	c.sampleMemory(peaks, *floodTime/4)
+	measured.Wait()
+	results := stop()
+	t.Logf("the flooder's results: %v; peak MiB: %v", results, peaks)
+	// A node may serve a flood so slowly that no response is complete yet.
+	if len(results) == 0 && peaks["leasenode_call_bytes"] < callsMiB/16 || results["InvalidArgument"]+results["Unauthenticated"]+results["PermissionDenied"] > 0 {
+		t.Error("the flood did not reach the handlers")
+	}
+	for name, limit := range memoryLimits() {
+		if peaks[name] > limit {
+			t.Errorf("%s reached %d MiB, limit %d MiB", name, peaks[name], limit)
+		}
+	}
+	for _, h := range holders {
+		if s := h.Stats(); s.Fenced+s.Lost > 0 {
+			t.Fatalf("a holder was fenced: %+v", s)
+		}
+	}
+}
+
+// sharedCluster has TLS and floodPolicy. Its Dial returns clients of the victim.
+type sharedCluster struct {
+	*cluster
+	certDir string
+	http    *http.Client
+}
+
+func startSharedCluster(t *testing.T) sharedCluster {
+	t.Helper()
+	c := newCluster(t, 3)
+	c.probing()
+	t.Setenv("GOMEMLIMIT", fmt.Sprint(memoryMiB*9/10, "MiB")) // as in a container with that limit
+	a := c.newAuthority()
+	config, err := tlsConfig(a.dir, "client")
+	if err := errors.Join(err, certs.Issue(a.dir, certs.Request{Name: "flooder"}, time.Now()), os.WriteFile(a.path("policy.yaml"), []byte(floodPolicy), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	c.Options = a.options()
+	c.Flags = func(node int) []string {
+		return append(a.flags(c.Nodes[node].ID), "--policy", a.path("policy.yaml"), "--calls-mib", fmt.Sprint(callsMiB), "--client-connections", fmt.Sprint(addressConns))
+	}
+	c.StartAll()
+	c.AwaitServing()
+	return sharedCluster{c, a.dir, &http.Client{Transport: &http.Transport{TLSClientConfig: config, DisableCompression: true}, Timeout: time.Minute}}
+}
+
+// startFlood returns when the flood begins. stop returns the flooder's results by gRPC code.
+func (c sharedCluster) startFlood(kind string) (stop func() map[string]int) {
+	c.T.Helper()
+	cmd := exec.Command(os.Args[0])
+	spec, err := json.Marshal(floodSpec{Kind: kind, CertDir: c.certDir, Nodes: c.Nodes})
+	out, outErr := os.Create(filepath.Join(c.T.TempDir(), "results"))
+	// One processor: the flooder competes with the nodes for this machine.
+	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), "GOMAXPROCS=1", "GOMEMLIMIT=off", floodEnv+"="+string(spec)), out, os.Stderr
+	_, inErr := cmd.StdinPipe()
+	if err := errors.Join(err, inErr, outErr, cmd.Start(), out.Close()); err != nil {
+		c.T.Fatal(err)
+	}
+	kill := sync.OnceFunc(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+	c.T.Cleanup(kill)
+	lines := func() []string {
+		text, err := os.ReadFile(out.Name())
+		if err != nil {
+			c.T.Fatal(err)
+		}
+		return strings.Fields(string(text))
+	}
+	c.Eventually("the flood starts", func(context.Context) bool { return len(lines()) > 0 })
+	return func() map[string]int {
+		kill()
+		if cmd.ProcessState.Exited() {
+			c.T.Error("the flooder ended early")
+		}
+		results := map[string]int{}
+		for _, code := range lines()[1:] {
+			results[code]++
+		}
+		return results
+	}
+}
+
+func (c sharedCluster) holdLeases() (holders []*holder.Holder) {
+	c.T.Helper()
+	for i := range victimHolders {
+		h, err := holder.New(c.Dial(), holder.Config{Owner: fmt.Sprint("replica-", i), TTL: victimTTL, Logger: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			c.T.Fatal(err)
+		}
+		c.T.Cleanup(h.Close)
+		holders = append(holders, h)
+	}
+	var acquired sync.WaitGroup
+	for i := range victimLeases {
+		acquired.Go(func() {
+			if _, err := holders[i%victimHolders].Await(c.T.Context(), fmt.Sprint("victim/", i)); err != nil {
+				c.T.Error(err)
+			}
+		})
+	}
+	acquired.Wait()
+	return holders
+}
+
+// latencyProbe returns a function that renews a lease 100 times a second and summarizes the latency.
+// Renewals do not wait for each other and are timed from when they were due, so stalls count in full.
+func (c sharedCluster) latencyProbe() func(time.Duration) string {
+	c.T.Helper()
+	const key, owner, interval = "victim/latency", "probe", 10 * time.Millisecond
+	store := c.Dial()
+	granted, err := store.Acquire(c.T.Context(), lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour})
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	return func(d time.Duration) string {
+		ctx, cancel := context.WithTimeout(c.T.Context(), d+victimTTL)
+		defer cancel()
+		began, took, errs := time.Now(), make([]time.Duration, d/interval), make([]error, d/interval)
+		var renewed sync.WaitGroup
+		for i := range took {
+			due := began.Add(time.Duration(i) * interval)
+			time.Sleep(time.Until(due))
+			renewed.Go(func() {
+				_, errs[i] = store.Renew(ctx, lease.RenewRequest{Key: key, Owner: owner, Epoch: granted.Record.Epoch, TTL: time.Hour})
+				took[i] = time.Since(due).Round(100 * time.Microsecond)
+			})
+		}
+		renewed.Wait()
+		if err := cmp.Or(errs...); err != nil {
+			c.T.Errorf("a renewal of the victim failed: %v", err)
+		}
+		slices.Sort(took)
+		return fmt.Sprintf("p50 %v, p99 %v", took[len(took)/2], took[len(took)*99/100])
+	}
+}
+
+// checkServed checks that a new client of the victim can connect, acquire, read and watch.
+func checkServed(t *testing.T, store *client.Client) {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*victimTTL)
+	defer cancel()
+	began := time.Now()
+	_, err := store.Acquire(ctx, lease.AcquireRequest{Key: "victim/new", Owner: "new", TTL: victimTTL, Wait: victimTTL})
+	_, listErr := store.List(ctx, lease.ListRequest{Prefix: "victim/"})
+	_, historyErr := store.History(ctx, lease.HistoryRequest{Key: "victim/new"})
+	var watchErr error
+	for _, watchErr = range store.Watch(ctx, lease.WatchRequest{Prefix: "victim/", Sync: true}) {
+		break
+	}
+	if err := errors.Join(err, listErr, historyErr, watchErr); err != nil {
+		t.Errorf("a new client of the victim: %v", err)
+	}
+	t.Logf("a new client took %v", time.Since(began).Round(time.Millisecond))
+}
+
+// sampleMemory raises peaks to the highest values in MiB that any node shows during d.
+func (c sharedCluster) sampleMemory(peaks map[string]int, d time.Duration) {
+	c.T.Helper()
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(min(250*time.Millisecond, time.Until(end))) {
+		for i, n := range c.Nodes {
+			values := c.scrape(n.HTTPAddr)
+			values[rss] = float64(ownKiB(c.T, c.Run(i).PID()) << 10)
+			for name := range memoryLimits() {
+				value, ok := values[name]
+				if !ok {
+					c.T.Fatalf("%s has no metric %s", n.ID, name)
+				}
+				peaks[name] = max(peaks[name], int(math.Ceil(value/(1<<20))))
+			}
+		}
+	}
+}
+
+func (c sharedCluster) scrape(addr string) map[string]float64 {
+	c.T.Helper()
+	resp, err := c.http.Get("https://" + addr + "/metrics")
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	values := map[string]float64{}
+	for line := range strings.SplitSeq(string(body), "\n") {
+		name, text, _ := strings.Cut(line, " ")
+		if value, err := strconv.ParseFloat(text, 64); err == nil {
+			values[name] = value
+		}
+	}
+	return values
+}

@@ -1,0 +1,232 @@
+package crashtest_test
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	// floodEnv turns this test program into a flooder. Its value is a floodSpec in JSON.
+	floodEnv = "CRASHTEST_FLOOD"
+	// A flood has floodConns connections to each node, and floodCalls calls in flight on each.
+	floodConns, floodCalls = 16, 350
+	// floodKeys is how many leases the flooder holds before it starts.
+	floodKeys = 1000
+	// addressConns is --client-connections.
+	addressConns = 240
+)
+
+type floodSpec struct {
+	Kind, CertDir string
+	Nodes         []proccluster.Node
+}
+
+// flooder sends requests without pause or backoff.
+type flooder struct {
+	floodSpec
+	tls        *tls.Config
+	attributes []*leasepb.Attribute
+	batch      *leasepb.BatchRenewRequest
+}
+
+// runFlood floods until its input ends. It prints a line when it starts, and then the gRPC code
+// of each result. The exit of the process ends its goroutines.
+func runFlood(spec string) int {
+	f := &flooder{attributes: []*leasepb.Attribute{{Name: []byte("a"), Value: []byte(strings.Repeat("x", 4000))}}}
+	if err := f.start(spec); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	_, _ = io.Copy(io.Discard, os.Stdin)
+	return 0
+}
+
+func printCode(err error) { fmt.Println(status.Code(err)) }
+
+func tlsConfig(dir, identity string) (*tls.Config, error) {
+	pair, pairErr := tls.LoadX509KeyPair(certs.Paths(dir, identity))
+	ca, err := os.ReadFile(filepath.Join(dir, certs.CAFile))
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(ca)
+	return &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: roots, ServerName: "127.0.0.1"}, errors.Join(pairErr, err)
+}
+
+func (f *flooder) start(spec string) (err error) {
+	if err := json.Unmarshal([]byte(spec), &f.floodSpec); err != nil {
+		return err
+	}
+	if f.tls, err = tlsConfig(f.CertDir, "flooder"); err != nil {
+		return err
+	}
+	// Copying encoded fields is cheaper than encoding them for each call.
+	f.batch = &leasepb.BatchRenewRequest{}
+	for i := range lease.MaxBatchRenew {
+		f.batch.Renewals = append(f.batch.Renewals, floodRenewal(2*i))
+	}
+	encoded, err := proto.Marshal(f.batch)
+	if err != nil {
+		return err
+	}
+	f.batch.Reset()
+	f.batch.ProtoReflect().SetUnknown(encoded)
+	var stubs []leasepb.LeaseServiceClient
+	for i := range floodConns * len(f.Nodes) {
+		conn, err := f.dial(f.Nodes[i%len(f.Nodes)].APIAddr)
+		if err != nil {
+			return err
+		}
+		stubs = append(stubs, leasepb.NewLeaseServiceClient(conn))
+	}
+	if err := f.acquireKeys(stubs); err != nil {
+		return err
+	}
+	fmt.Println("started")
+	if f.Kind == "connect" {
+		for _, n := range f.Nodes {
+			f.connect(n)
+		}
+		return nil
+	}
+	repeat(floodCalls*len(stubs), func(i int) { printCode(f.call(stubs[i%len(stubs)], i/len(stubs))) })
+	return nil
+}
+
+// repeat starts n goroutines that call do with their index forever.
+func repeat(n int, do func(i int)) {
+	for i := range n {
+		go func() {
+			for {
+				do(i)
+			}
+		}()
+	}
+}
+
+// dial returns a connection on which the node has responded.
+func (f *flooder) dial(addr string) (*grpc.ClientConn, error) {
+	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(credentials.NewTLS(f.tls)), grpc.WithDefaultCallOptions(grpc.WaitForReady(f.Kind != "connect")))
+	if err != nil {
+		return nil, err
+	}
+	if _, err := healthpb.NewHealthClient(conn).Check(context.Background(), &healthpb.HealthCheckRequest{}); err != nil {
+		_ = conn.Close()
+		return nil, err
+	}
+	return conn, nil
+}
+
+func floodKey(i int) []byte { return fmt.Append(nil, "flooder/", i) }
+
+// acquireKeys gives the flood leases to renew and wait for, and large pages to read.
+func (f *flooder) acquireKeys(stubs []leasepb.LeaseServiceClient) error {
+	errs := make([]error, len(stubs))
+	var done sync.WaitGroup
+	for i, stub := range stubs {
+		done.Go(func() {
+			for key := i; key < floodKeys && errs[i] == nil; key += len(stubs) {
+				_, errs[i] = stub.Acquire(context.Background(), &leasepb.AcquireRequest{Key: floodKey(key), Owner: []byte("holder"), TtlMs: time.Hour.Milliseconds(), Attributes: f.attributes})
+			}
+		})
+	}
+	done.Wait()
+	return errors.Join(errs...)
+}
+
+// floodRenewal is for a lease that is held only if key is below floodKeys.
+func floodRenewal(key int) *leasepb.RenewRequest {
+	return &leasepb.RenewRequest{Key: floodKey(key), Owner: []byte("holder"), Epoch: 1, TtlMs: time.Hour.Milliseconds()}
+}
+
+// call makes one call. The index of the caller on its connection selects the variant.
+func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	id, prefix, consistency := fmt.Append(nil, rand.Int64()), []byte("flooder/"), leasepb.Consistency(caller%2)
+	acquire := &leasepb.AcquireRequest{Key: floodKey(rand.Int()), Owner: id, RequestId: id, TtlMs: 1000, Attributes: f.attributes}
+	switch f.Kind {
+	case "acquire":
+		_, err = stub.Acquire(ctx, acquire)
+	case "wait": // for free and held keys, with and without the claim to have waited
+		acquire.WaitMs, acquire.WaitedMs = lease.MaxPoll.Milliseconds(), int64(caller%2)*lease.MaxWait.Milliseconds()
+		acquire.TtlMs = lease.PollTTLs * acquire.WaitMs
+		if caller%4 < 2 {
+			acquire.Key = floodKey(rand.N(floodKeys))
+		}
+		_, err = stub.Acquire(ctx, acquire)
+	case "renew":
+		_, err = stub.Renew(ctx, floodRenewal(rand.N(2*floodKeys)))
+	case "batch":
+		_, err = stub.BatchRenew(ctx, f.batch)
+	case "list":
+		_, err = stub.List(ctx, &leasepb.ListRequest{Prefix: prefix, PageSize: lease.MaxPageSize, Consistency: consistency})
+	case "history":
+		_, err = stub.History(ctx, &leasepb.HistoryRequest{Prefix: prefix, PageSize: lease.MaxPageSize, Consistency: consistency})
+	case "watch":
+		if caller == 0 { // events for the others
+			_, err = stub.Acquire(ctx, acquire)
+			break
+		}
+		err = f.watch(ctx, stub, caller)
+	}
+	return err
+}
+
+// watch watches with or without a listing. Some callers never read.
+func (f *flooder) watch(ctx context.Context, stub leasepb.LeaseServiceClient, caller int) error {
+	stream, err := stub.Watch(ctx, &leasepb.WatchRequest{Prefix: []byte("flooder/"), Sync: caller%2 == 0})
+	if err == nil && caller%5 == 0 {
+		<-stream.Context().Done()
+	}
+	for err == nil {
+		if _, err = stream.Recv(); err == nil {
+			printCode(nil)
+		}
+	}
+	return err
+}
+
+// connect floods the ports of a node with connections. Its unauthenticated ones on the API port stay below
+// the limit of the address: a node cannot tell them from those of the victim.
+func (f *flooder) connect(n proccluster.Node) {
+	repeat(16, func(int) { // keeps all that it gets, and never stops asking for more
+		_, err := f.dial(n.APIAddr)
+		printCode(err)
+	})
+	repeat(16, func(int) { stall(n.APIAddr) })
+	repeat(600, func(int) { stall(n.PeerAddr) })
+}
+
+// stall sends the first byte of a TLS handshake, and waits until the node closes the connection.
+func stall(addr string) {
+	conn, err := net.Dial("tcp", addr)
+	if err != nil {
+		time.Sleep(10 * time.Millisecond) // this side has run out of something
+		return
+	}
+	_, _ = conn.Write([]byte{0x16})
+	_, _ = io.Copy(io.Discard, conn)
+	_ = conn.Close()
+}

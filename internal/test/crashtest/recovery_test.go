@@ -1,0 +1,197 @@
+package crashtest_test
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// n3 is the node that fails in the documentation's examples.
+const n3 = 2
+
+func recoverLostDisk(c *cluster, b *runbook) {
+	acked := c.grantSome()
+	c.Kill(n3)
+	b.replace(docOneDisk)
+	c.checkKept(acked)
+}
+
+func recoverWithEpochFloor(c *cluster, b *runbook) {
+	r := startReplicas(c)
+	r.ownAll(32)
+	c.KillAll()
+	for k := range c.Nodes {
+		c.wipe(k)
+	}
+	c.StartAll()
+	b.run(docFloor)
+	r.restart()
+	r.ownAll(32)
+}
+
+func recoverRolledBackMinority(c *cluster, b *runbook) {
+	outdated := c.outdatedCopy(n3, 0, 1)
+	c.Kill(n3)
+	acked := c.grantSome()
+	current := c.Nodes[n3].DataDir
+	c.Nodes[n3].DataDir = outdated
+	c.Start(n3)
+	c.exits(n3, node.ExitRolledBack, "leasenode member replace n3")
+
+	c.Nodes[n3].DataDir = current // the first remedy
+	c.Start(n3)
+	c.AwaitAgreement()
+
+	c.Kill(n3)
+	b.replace(docMinority)
+	c.checkKept(acked)
+}
+
+func recoverRolledBackMajority(c *cluster, b *runbook) {
+	outdated := []string{c.outdatedCopy(0, n3), c.outdatedCopy(1, n3)}
+	r := startReplicas(c)
+	r.ownAll(16)
+	for i, dir := range outdated {
+		c.Kill(i)
+		c.Nodes[i].DataDir = dir
+	}
+	for range 2 { // the second time without the witness
+		c.Start(0)
+		c.Start(1)
+		c.exits(0, node.ExitRolledBack, "leasenode backup restore")
+		c.exits(1, node.ExitRolledBack, "leasenode backup restore")
+		c.Kill(n3)
+	}
+	// A marked directory can be saved too, for when no other is left.
+	b.shell("leasenode backup save " + b.backups + " --from-dir " + outdated[0])
+	b.restoreFromNode(n3)
+	b.run(docHoldOff)
+	r.ownAll(16)
+}
+
+func recoverAtNewAddresses(c *cluster, b *runbook) {
+	acked := c.grantSome()
+	c.KillAll()
+	for k := range c.Nodes {
+		c.Nodes[k].PeerAddr, c.Nodes[k].APIAddr = c.FreeAddr(), c.FreeAddr()
+	}
+	c.Peers = proccluster.ClusterFlag(c.Nodes)
+	c.Start(1)
+	c.Start(2)
+	b.dataDir = c.Nodes[0].DataDir
+	serve := b.command("exec " + b.take(docMove, 1)[0])
+	c.Command = func(int) proccluster.Command {
+		return proccluster.Command{Path: serve.Path, Args: serve.Args[1:], Env: serve.Env}
+	}
+	c.Start(0)
+	c.AwaitAgreement()
+	c.checkKept(acked)
+}
+
+func recoverCorruptState(c *cluster, b *runbook) {
+	b.corruptRecord("k")
+	// A backup verifies the state, which saves waiting for the periodic check.
+	if b.command("leasenode backup save "+b.backups+" --timeout 5s --endpoints "+c.Nodes[n3].APIAddr).Run() == nil {
+		c.T.Error("a corrupt state was saved")
+	}
+	c.exits(n3, node.ExitStorage, "the stored state is corrupt")
+	c.Start(n3)
+	ready := b.take(docCorruption, 1)[0]
+	c.Eventually(ready, func(context.Context) bool { return b.command(ready).Run() == nil })
+	b.shell("leasenode get k --stale --endpoints " + c.Nodes[n3].APIAddr + " | grep owner-of-k")
+}
+
+func recoverDivergedNode(c *cluster, b *runbook) {
+	acked := c.grantSome()
+	diverge := func(key string) {
+		b.corruptRecord(key)
+		b.shell("leasenode release " + key + " --epoch 1 --owner-has-stopped --owner owner-of-" + key) // only n3 rejects it
+		c.exits(n3, node.ExitDiverged, "restart it once")
+	}
+	diverge("first")
+	c.Start(n3)
+	c.AwaitAgreement()
+
+	diverge("second")
+	b.dataDir = c.Nodes[n3].DataDir
+	b.run(docDiverged)
+	b.replace(docReplace)
+	c.checkKept(acked)
+}
+
+// grantSome grants keys, and returns the acknowledged grants.
+func (c *cluster) grantSome() map[string]lease.Record {
+	l := c.startLoad("before", 4)
+	l.waitFor(20)
+	return l.end()
+}
+
+// exits waits until node i has exited with code, and checks that it has logged text.
+func (c *cluster) exits(i, code int, text string) {
+	c.T.Helper()
+	if got, log := c.AwaitExit(i); got != code || !strings.Contains(log, text) {
+		c.T.Fatalf("n%d has exited with code %d, want %d and %q:\n%s", i+1, got, code, text, tail(log, 1000))
+	}
+}
+
+// outdatedCopy restarts node i, and returns a copy of its directory that each witness can prove outdated.
+func (c *cluster) outdatedCopy(i int, witnesses ...int) (dir string) {
+	c.T.Helper()
+	c.AwaitAgreement()
+	c.Kill(i)
+	dir = c.copyOf(i)
+	c.Start(i)
+	for _, witness := range witnesses {
+		c.Eventually("the witness has seen the restart", func(context.Context) bool {
+			identity, err := peer.ReadIdentity(c.Nodes[witness].DataDir)
+			return err == nil && identity.LastStarts[c.Nodes[i].ID].StartCount > 1
+		})
+	}
+	return dir
+}
+
+// replace starts the stopped n3 on an empty directory, and runs section, which must make it a voter.
+func (b *runbook) replace(section string) {
+	b.t.Helper()
+	b.c.wipe(n3)
+	b.c.Start(n3)
+	b.c.awaitPending()
+	b.run(section)
+	b.c.AwaitAgreement()
+	b.c.Kill(0) // the quorum now needs n3
+	b.c.AwaitServing()
+}
+
+// corruptRecord grants key to "owner-of-KEY", and changes that owner in the state file of n3, a follower.
+func (b *runbook) corruptRecord(key string) {
+	b.t.Helper()
+	owner := "owner-of-" + key
+	if b.c.Leader() == n3 {
+		b.shell("leasenode member transfer")
+	}
+	b.shell("leasenode acquire " + key + " --ttl 1h --owner " + owner)
+	b.c.Eventually("n3 has stored the record", func(context.Context) bool { // a listing flushes the write buffer
+		return b.command("leasenode list --stale --endpoints "+b.c.Nodes[n3].APIAddr+" | grep "+owner).Run() == nil
+	})
+	file, err := os.OpenFile(filepath.Join(b.c.Nodes[n3].DataDir, "state", "state-1.db"), os.O_WRONLY, 0)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	defer file.Close()
+	content, err := os.ReadFile(file.Name())
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	for _, at := range regexp.MustCompile(owner).FindAllIndex(content, -1) {
+		if _, err := file.WriteAt([]byte("X"), int64(at[0])); err != nil {
+			b.t.Fatal(err)
+		}
+	}
+}

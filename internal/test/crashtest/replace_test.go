@@ -1,0 +1,96 @@
+package crashtest_test
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// The commands of an operator replace all three nodes, five times over, while 64 clients write.
+// No write fails, and each grant has the next epoch of its key.
+func TestAScriptReplacesAllNodesFiveTimes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("each node has to keep up for 3 s; package node replaces all nodes once")
+	}
+	const size, rounds, writers = 3, 5, 64
+	c := newCluster(t, 2*size) // machines, of which half are in use
+	c.Peers = proccluster.ClusterFlag(c.Nodes[:size])
+	for k := range size {
+		c.Start(k)
+	}
+	c.Init(0, 1, 2)
+	c.AwaitServing()
+	c.Command = func(k int) proccluster.Command {
+		newest := c.Nodes[(k+len(c.Nodes)-1)%len(c.Nodes)]
+		return proccluster.Command{Path: c.Program, Args: c.Nodes[k].JoinArgs([]proccluster.Node{newest}, "--log-store", c.LogStores[k%len(c.LogStores)])}
+	}
+	var writing sync.WaitGroup
+	defer writing.Wait()
+	load, stop := context.WithCancel(t.Context())
+	defer stop()
+	shared := c.Dial()
+	for w := range writers {
+		writing.Go(func() {
+			if err := countEpochs(load, shared, fmt.Sprint("k", w)); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	for i := range rounds * size {
+		c.replaceNode(i % len(c.Nodes))
+	}
+}
+
+// replaceNode replaces a node by a new one on the machine that is half of all machines further.
+func (c *cluster) replaceNode(old int) {
+	c.T.Helper()
+	next := (old + len(c.Nodes)/2) % len(c.Nodes)
+	c.Nodes[next].DataDir = c.T.TempDir()
+	c.Start(next)
+	c.awaitPending()
+	operator := runbook{t: c.T, c: c}
+	operator.shell(fmt.Sprintf("leasenode member add %s --timeout 90s\nleasenode member remove %s --timeout 90s", c.Nodes[next].ID, c.Nodes[old].ID))
+	if code, output := c.AwaitExit(old); code != node.ExitRemoved {
+		c.T.Fatalf("the removed node has exit code %d: %s", code, tail(output, 2000))
+	}
+}
+
+// awaitPending waits until the leader knows that a node asks to join. A follower may know it earlier.
+func (c *cluster) awaitPending() {
+	c.T.Helper()
+	leader := c.Dial(c.Leader())
+	c.Eventually("a node asks the leader to join", func(ctx context.Context) bool {
+		status, err := leader.Status(ctx)
+		return err == nil && len(status.Pending) > 0
+	})
+}
+
+// countEpochs acquires and releases a key until ctx ends, and once more after that.
+func countEpochs(ctx context.Context, c *client.Client, key string) error {
+	pace := time.NewTicker(200 * time.Millisecond) // leave some of the machine to the nodes
+	defer pace.Stop()
+	for epoch, last := uint64(1), false; !last; epoch++ {
+		<-pace.C
+		last = ctx.Err() != nil
+		call, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+		answer, err := c.Acquire(call, lease.AcquireRequest{Key: key, Owner: "writer", TTL: time.Hour})
+		if err == nil {
+			_, err = c.Release(call, lease.ReleaseRequest{Key: key, Owner: "writer", Epoch: answer.Record.Epoch})
+		}
+		cancel()
+		if err != nil {
+			return fmt.Errorf("grant %d of %s: %w", epoch, key, err)
+		}
+		if answer.Record.Epoch != epoch {
+			return fmt.Errorf("grant %d of %s has epoch %d", epoch, key, answer.Record.Epoch)
+		}
+	}
+	return nil
+}

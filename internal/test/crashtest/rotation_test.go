@@ -1,0 +1,199 @@
+package crashtest_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// authority is a CA, with the certificates of all nodes and of one client, in a folder.
+type authority struct {
+	t   *testing.T
+	dir string
+}
+
+func (c *cluster) newAuthority() authority {
+	c.T.Helper()
+	a := authority{c.T, c.T.TempDir()}
+	err := certs.CreateCA(a.dir, time.Now())
+	for _, n := range c.Nodes {
+		err = errors.Join(err, certs.Issue(a.dir, certs.Request{Name: n.ID, Hosts: []string{"127.0.0.1"}}, time.Now()))
+	}
+	if err = errors.Join(err, certs.Issue(a.dir, certs.Request{Name: "client"}, time.Now())); err != nil {
+		c.T.Fatal(err)
+	}
+	return a
+}
+
+func (a authority) path(file string) string { return filepath.Join(a.dir, file) }
+
+// options are those of a client with a certificate of a.
+func (a authority) options() []client.Option {
+	cert, key := certs.Paths(a.dir, "client")
+	return []client.Option{client.WithTLS(client.TLSFiles{Cert: cert, Key: key, CA: a.path(certs.CAFile)})}
+}
+
+// flags are those of a node that uses its certificate of a on both ports.
+func (a authority) flags(id string) []string {
+	cert, key := certs.Paths(a.dir, id)
+	ca := a.path(certs.CAFile)
+	return []string{"--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
+}
+
+// replace puts the text of files, one after the other, in place of a file of a.
+func (a authority) replace(file string, by ...string) {
+	a.t.Helper()
+	var text []byte
+	for _, path := range by {
+		part, err := os.ReadFile(path)
+		if err != nil {
+			a.t.Fatal(err)
+		}
+		text = append(text, part...)
+	}
+	if err := errors.Join(os.WriteFile(a.path("new"), text, 0o600), os.Rename(a.path("new"), a.path(file))); err != nil {
+		a.t.Fatal(err)
+	}
+}
+
+// copyFrom replaces all certificates by those of another CA, which is trusted next to others.
+func (a authority) copyFrom(other authority, others ...string) {
+	a.t.Helper()
+	for _, name := range []string{"n1", "n2", "n3", "client"} {
+		cert, key := certs.Paths("", name)
+		a.replace(key, other.path(key)) // first: the key is read with the certificate
+		a.replace(cert, other.path(cert))
+	}
+	a.replace(certs.CAFile, append(others, other.path(certs.CAFile))...)
+}
+
+// renewals are clients that renew leases all the time, each over connections of its own.
+type renewals struct {
+	stop context.CancelFunc
+	done sync.WaitGroup
+	each []atomic.Int64
+}
+
+func (c *cluster) startRenewals(n int) *renewals {
+	c.T.Helper()
+	ctx, cancel := context.WithCancel(context.Background())
+	r := &renewals{stop: cancel, each: make([]atomic.Int64, n)}
+	c.T.Cleanup(r.end)
+	for i := range n {
+		store := c.Dial()
+		key, owner := fmt.Sprint("k/", i), fmt.Sprint("o-", i)
+		granted, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour, RequestID: key})
+		if err != nil {
+			c.T.Fatal(err)
+		}
+		r.done.Go(func() {
+			pace := time.NewTicker(testsize.Pick(10*time.Millisecond, 100*time.Millisecond)) // leave some of the machine to the nodes
+			defer pace.Stop()
+			for ctx.Err() == nil {
+				<-pace.C
+				call, cancel := context.WithTimeout(ctx, time.Minute)
+				_, err := store.Renew(call, lease.RenewRequest{Key: key, Owner: owner, Epoch: granted.Record.Epoch, TTL: time.Hour})
+				cancel()
+				if err != nil && ctx.Err() == nil {
+					c.T.Errorf("a renewal has failed: %v", err)
+					return
+				}
+				r.each[i].Add(1)
+			}
+		})
+	}
+	return r
+}
+
+func (r *renewals) end() {
+	r.stop()
+	r.done.Wait()
+}
+
+// await waits until each client has renewed its lease twice: one renewal may have begun before.
+func (r *renewals) await(c *cluster) {
+	c.T.Helper()
+	before := make([]int64, len(r.each))
+	for i := range r.each {
+		before[i] = r.each[i].Load()
+	}
+	c.Eventually("all clients renew their leases", func(context.Context) bool {
+		for i := range r.each {
+			if r.each[i].Load() < before[i]+2 {
+				return c.T.Failed()
+			}
+		}
+		return true
+	})
+}
+
+// eachLeads has all nodes lead in turn. A new leader connects to the others.
+func (c *cluster) eachLeads() {
+	c.T.Helper()
+	operator := c.Dial()
+	for _, n := range c.Nodes {
+		c.Eventually(n.ID+" leads", func(ctx context.Context) bool {
+			_ = operator.ChangeMember(ctx, lease.MemberChange{Action: lease.MemberTransfer, ID: n.ID})
+			status, err := operator.Status(ctx)
+			return err == nil && status.Leader == n.ID
+		})
+	}
+}
+
+// TestBothCAsAreReplacedWhileLeasesAreRenewed replaces the CAs and all certificates, of clients and
+// between nodes, by replacing files. No renewal fails. In the end every connection is a new one.
+func TestBothCAsAreReplacedWhileLeasesAreRenewed(t *testing.T) {
+	c := newCluster(t, 3)
+	former, next := c.newAuthority(), c.newAuthority()
+	used := c.newAuthority() // the files that all are given
+	used.copyFrom(former)
+	c.Options = used.options()
+	c.Flags = func(node int) []string { return used.flags(c.Nodes[node].ID) }
+	c.StartAll()
+	c.AwaitServing()
+	r := c.startRenewals(testsize.Pick(32, 3))
+	for _, replace := range []func(){
+		func() { used.replace(certs.CAFile, former.path(certs.CAFile), next.path(certs.CAFile)) },
+		func() { used.copyFrom(next, former.path(certs.CAFile)) },
+		func() { used.replace(certs.CAFile, next.path(certs.CAFile)) },
+	} {
+		replace()
+		time.Sleep(1100 * time.Millisecond) // so long may all use the files from before
+		c.eachLeads()
+		r.await(c)
+	}
+	c.Eventually("the connections of the former CA are closed", func(context.Context) bool {
+		logs := c.Run(0).Output() + c.Run(1).Output() + c.Run(2).Output() // either side may be first
+		return strings.Contains(logs, "no longer trusted: with=clients") && strings.Contains(logs, "no longer trusted: with=peers")
+	})
+	r.await(c)
+	for node := range c.Nodes {
+		c.Restart(node)
+		r.await(c)
+	}
+	r.end()
+	former.replace(certs.CAFile, next.path(certs.CAFile)) // it trusts the nodes, and they do not trust it
+	c.Options = former.options()
+	// A node ends the connection after it has told why. The client may notice the end first.
+	c.Eventually("a client with a certificate of the former CA is told why it is refused", func(ctx context.Context) bool {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_, err := c.Dial().Get(ctx, lease.GetRequest{Key: "k"})
+		if !errors.Is(err, lease.ErrUnavailable) {
+			t.Fatalf("a client with a certificate of the former CA: %v", err)
+		}
+		return strings.Contains(err.Error(), "certificate")
+	})
+}

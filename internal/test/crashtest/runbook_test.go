@@ -1,0 +1,169 @@
+package crashtest_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/leasenode/leasenode/holder/client"
+)
+
+// The sections of the documentation that have recovery commands, as file#heading.
+const (
+	docSave       = "backup.md#Backup and disaster"
+	docOneDisk    = "backup.md#One disk is lost"
+	docMostDisks  = "backup.md#Most disks are lost"
+	docAllDisks   = "backup.md#All disks are lost"
+	docNoBackup   = "backup.md#There is no backup"
+	docFloor      = "backup.md#Start above a known epoch"
+	docInit       = "backup.md#Found the new cluster"
+	docLetIn      = "backup.md#Let the clients in"
+	docHoldOff    = "backup.md#The hold-off"
+	docWrong      = "backup.md#The wrong backup was restored"
+	docLook       = "backup.md#Look into a backup"
+	docMinority   = "rollback.md#Recover from a rolled-back minority"
+	docReplace    = "members.md#Replace a node"
+	docMove       = "members.md#Move a node to another address"
+	docCorruption = "operations.md#Data corruption"
+	docDiverged   = "alerts.md#LeasenodeDigestMismatch"
+)
+
+// readRecoveryCommands returns the command blocks by section: all of the pages about recovery, and
+// those of single sections elsewhere. Every fenced block counts unless it is marked as text.
+func readRecoveryCommands(t *testing.T) map[string][]string {
+	t.Helper()
+	headingOrBlock := regexp.MustCompile("(?ms)^#+ ([^\n]*)$|^ *```([^\n]*)\n(.*?)^ *```$")
+	blocks := map[string][]string{}
+	for _, scope := range []string{"backup.md", "rollback.md", "cluster-identity.md", docReplace, docMove, docCorruption, docDiverged} {
+		file, _, _ := strings.Cut(scope, "#")
+		text, err := os.ReadFile(filepath.Join("../../../docs", file))
+		if err != nil {
+			t.Fatal(err)
+		}
+		section := ""
+		for _, found := range headingOrBlock.FindAllStringSubmatch(string(text), -1) {
+			if found[1] != "" {
+				section = file + "#" + found[1]
+			} else if found[2] != "text" && (scope == file || scope == section) {
+				blocks[section] = append(blocks[section], found[3])
+			}
+		}
+	}
+	return blocks
+}
+
+// runbook runs documented commands on a cluster. It replaces only paths and addresses.
+type runbook struct {
+	t      *testing.T
+	c      *cluster
+	blocks map[string][]string
+	// unused are the sections that the test has yet to run.
+	unused []string
+	// clusterID is the operator's LEASENODE_CLUSTER_ID, which the documentation recommends setting.
+	clusterID string
+	// dataDir, backups and hidden take the places of /var/lib/leasenode, of /backups and of the
+	// addresses at which no replica asks. looked is that of a cluster to look into a backup.
+	dataDir, backups, looked, lookedPeer string
+	hidden                               []string
+}
+
+func newRunbook(c *cluster, blocks map[string][]string, sections []string) *runbook {
+	b := &runbook{t: c.T, c: c, blocks: blocks, unused: slices.Clone(sections), backups: c.T.TempDir(), looked: c.FreeAddr(), lookedPeer: c.FreeAddr()}
+	for range c.Nodes {
+		b.hidden = append(b.hidden, c.FreeAddr())
+	}
+	b.pin()
+	return b
+}
+
+// pin configures the ID of the running cluster.
+func (b *runbook) pin() {
+	b.t.Helper()
+	client := b.c.Dial()
+	b.c.Eventually("the cluster reports its ID", func(ctx context.Context) bool {
+		status, err := client.Status(ctx)
+		b.clusterID = status.ClusterID
+		return err == nil && b.clusterID != ""
+	})
+}
+
+// take returns the n command blocks of a section. The caller must run them all.
+func (b *runbook) take(section string, n int) []string {
+	b.t.Helper()
+	blocks := slices.Clone(b.blocks[section])
+	if len(blocks) != n {
+		b.t.Fatalf("docs/%s has %d command blocks, and the test runs %d", section, len(blocks), n)
+	}
+	b.unused = slices.DeleteFunc(b.unused, func(s string) bool { return s == section })
+	_, lookedPort, _ := strings.Cut(b.looked, ":")
+	_, peerPort, _ := strings.Cut(b.lookedPeer, ":")
+	places := []string{
+		"/var/lib/leasenode", b.dataDir, "/backups", b.backups, "/tmp/look", b.t.TempDir(), "7291", lookedPort, "7191", peerPort,
+	}
+	for k, n := range b.c.Nodes {
+		for _, network := range []string{"10.0.0", "10.1.0"} {
+			host := fmt.Sprintf("%s.%d", network, k+1)
+			places = append(places, host+":7101", n.PeerAddr, host+":7201", n.APIAddr, host+":7299", b.hidden[k])
+		}
+	}
+	for i, block := range blocks {
+		blocks[i] = strings.NewReplacer(places...).Replace(block)
+	}
+	return blocks
+}
+
+// run runs the only command block of a section.
+func (b *runbook) run(section string) {
+	b.t.Helper()
+	b.shell(b.take(section, 1)[0])
+}
+
+func (b *runbook) command(script string) *exec.Cmd {
+	cmd := exec.Command("sh", "-e", "-c", script)
+	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(b.c.Program)+":"+os.Getenv("PATH"),
+		"LEASENODE_ENDPOINTS="+strings.Join(b.c.Endpoints(), ","), "LEASENODE_CLUSTER_ID="+b.clusterID,
+		"LEASENODE_TIMEOUT=1m", "LEASENODE_HEDGE_DELAY=5s") // for a busy machine
+	return cmd
+}
+
+func (b *runbook) shell(script string) {
+	b.t.Helper()
+	out, err := b.command(script).CombinedOutput()
+	b.t.Logf("%s\n%s", script, out)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+// look runs the section in which a cluster of its own shows what is in a backup.
+func (b *runbook) look() {
+	b.t.Helper()
+	blocks := b.take(docLook, 2)
+	dev := b.command("exec " + blocks[0])
+	if err := dev.Start(); err != nil {
+		b.t.Fatal(err)
+	}
+	defer func() {
+		_ = dev.Process.Signal(syscall.SIGTERM)
+		if err := dev.Wait(); err != nil {
+			b.t.Errorf("%s: %v", blocks[0], err)
+		}
+	}()
+	c, err := client.Dial([]string{b.looked})
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	defer c.Close()
+	b.c.Eventually("the cluster that shows a backup serves", func(ctx context.Context) bool {
+		status, err := c.Status(ctx)
+		return err == nil && status.Leader != ""
+	})
+	b.shell(blocks[1])
+}

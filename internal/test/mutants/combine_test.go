@@ -1,0 +1,45 @@
+package mutants_test
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/leasenode/leasenode/internal/test/mutants"
+)
+
+func TestOnlyTheSelectedMutantIsActive(t *testing.T) {
+	const source = `package main
+const base = 10
+func sum() (n int) { defer func() { n += 100 }(); return base + 1 }
+func main() { print(sum()) }
+`
+	root, err := filepath.EvalSymlinks(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, text := range map[string]string{"go.mod": "module example\n", "main.go": source} {
+		if err := os.WriteFile(filepath.Join(root, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	edit := func(from, to string) mutants.Edit { return mutants.Edit{File: "main.go", Old: from, New: to} }
+	overlay, separate, err := mutants.Combine([]mutants.Mutant{
+		{Name: "one", Edits: []mutants.Edit{edit("base + 1", "base + 2")}},
+		{Name: "two", Edits: []mutants.Edit{edit("+= 100", "+= 200"), edit("print(", "print(-")}},
+		{Name: "constant", Edits: []mutants.Edit{edit("base = 10", "base = 20"), edit("print(", "print(-")}},
+	}, root, t.TempDir())
+	if err != nil || !slices.Equal(separate, []string{"constant"}) {
+		t.Fatalf("separate: %q, error: %v", separate, err)
+	}
+	for name, want := range map[string]string{"one": "112", "two": "-211", "constant": "111"} {
+		cmd := exec.CommandContext(t.Context(), "go", "run", "-overlay", overlay, ".")
+		cmd.Dir = root
+		cmd.Env = append(cmd.Environ(), mutants.Selector+"="+name)
+		if got, err := cmd.CombinedOutput(); err != nil || string(got) != want {
+			t.Errorf("%s: got %s, %v; want %s", name, got, err, want)
+		}
+	}
+}

@@ -1,0 +1,61 @@
+package mutants
+
+// OperatorFaults is the test of operator faults, which takes seeds as [Seeds] does.
+const OperatorFaults = "TestOperatorFaults"
+
+// members are mutants of how the members change.
+func members() []Mutant {
+	return []Mutant{
+		{
+			Name: "membership-not-adopted", Rule: "a newer membership in a handshake is adopted",
+			Edits: []Edit{{"internal/consensus/peer/admission.go", "return p.SetMembership(*m)", "return nil"}},
+			Test:  "TestARemovedNodeComesBack",
+		},
+		{
+			Name: "membership-not-stored", Rule: "a membership is on the disk before it is used",
+			Edits: []Edit{{"internal/consensus/peer/admission.go", "err := p.cfg.Identity.update(m);", "err := error(nil);"}},
+			Test:  "TestARemovedNodeComesBack",
+		},
+		{
+			Name: "progress-not-compared", Rule: "a node stops if a member has seen an index that its directory lacks",
+			Edits: []Edit{{"internal/consensus/peer/rollback.go", "resumed < seen.Progress {", "false {"}},
+			Test:  OperatorFaults,
+		},
+		{
+			Name: "promoted-without-its-entry", Rule: "a learner gets no vote before it has the entry that added it",
+			Edits: []Edit{{"raftnet/memberchange.go", "case matched < added:", "case false && matched < added:"}},
+			Test:  "TestALearnerThatDoesNotCatchUp",
+		},
+		{
+			Name: "learners-confirm-reads", Rule: "only voters confirm a read",
+			Edits: []Edit{{"raftnet/readindex.go", "if m.Voter {", "if true {"}},
+			Test:  "TestLearnersConfirmNoRead",
+		},
+		{
+			Name: "committed-voters-confirm-reads", Rule: "the voters of the latest configuration confirm a read, committed or not",
+			Edits: []Edit{{"raftnet/readindex.go", "for _, m := range n.Members() {\n\t\tif m.Voter {", "_, c := n.committed.get()\n\tfor _, m := range c.Servers {\n\t\tif m.Suffrage == raft.Voter {"}},
+			Test:  "TestAPromotionThatIsNotCommitted",
+		},
+	}
+}
+
+// versions are mutants of how different programs work together.
+func versions() []Mutant {
+	return []Mutant{
+		{
+			Name: "later-entries-not-refused", Rule: "what needs a later version of entries is refused",
+			Edits:   []Edit{{"raftnet/settings.go", "settings.EntryVersion >= version {", "settings.EntryVersion > 0 {"}},
+			Package: "./raftnet", Test: "TestUnsupportedOperationIsRejected",
+		},
+		{
+			Name: "version-raised-without-learners", Rule: "the version of entries is raised only when learners support it too",
+			Edits: []Edit{{"internal/consensus/peer/admission.go", "lowest = min(lowest, p.supportedLocked(m))", "if !m.Learner {\n\t\t\tlowest = min(lowest, p.supportedLocked(m))\n\t\t}"}},
+			Test:  "TestALearnerWithAnEarlierProgram",
+		},
+		{
+			Name: "limit-of-the-program", Rule: "the limits of apply are those of the state, not of the program",
+			Edits:   []Edit{{"fsm/apply.go", "keys >= s.batch.meta.settings.MaxKeys:", "keys >= DefaultSettings().MaxKeys:"}},
+			Package: "./fsm", Test: "TestScenarios",
+		},
+	}
+}

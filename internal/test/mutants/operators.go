@@ -1,0 +1,84 @@
+package mutants
+
+// operators are mutants of what operators do: evicting, retiring, and restoring from a backup.
+// Tests of the state machine catch most: they are quicker and surer than a simulation.
+func operators() []Mutant {
+	const (
+		state   = "./fsm"
+		rules   = "fsm/apply.go"
+		admin   = "fsm/admin.go"
+		write   = "fsm/write.go"
+		restore = "fsm/restore_apply.go"
+		texts   = "TestScenarios"
+		steps   = "TestRestoreInSteps"
+	)
+	return []Mutant{
+		{
+			Name: "evicted-lease-is-renewed", Rule: "a lease that was evicted is not renewed",
+			Edits: []Edit{
+				{rules, "s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {", "s.record.ExpiredAt(s.batch.meta.now) {"},
+				{write, "case record.Epoch == old.Epoch && old.Evicted && (", "case false && ("},
+			},
+			Package: state, Test: texts,
+		},
+		{
+			Name: "no-base-at-a-retirement", Rule: "a retired key never gets one of its epochs again",
+			Edits: []Edit{
+				{admin, "\tm.base = max(m.base, s.record.Epoch)\n", ""},
+				{write, " || c.before.record.Epoch > m.base:", ":"},
+			},
+			Package: state, Test: texts,
+		},
+		{
+			Name: "held-key-is-retired", Rule: "apply retires no key whose lease is not over, whatever the leader chose",
+			Edits: []Edit{
+				{admin, "case !s.record.ExpiredAt(now):", "case false:"},
+				{write, " || !c.before.record.ExpiredAt(m.now)", ""},
+			},
+			Package: state, Test: texts,
+		},
+		{
+			Name: "retired-too-early", Rule: "apply retires no key that was used within retire-after, whatever the leader chose",
+			Edits:   []Edit{{admin, "(idle == 0 || now.Sub(s.record.LeaseUntil) < idle)", "idle == 0"}},
+			Package: state, Test: texts,
+		},
+		{
+			Name: "floor-is-retired", Rule: "apply retires no key with a forgotten floor, unless that was asked for",
+			Edits:   []Edit{{admin, "case s.mutation.Mode != lease.RetireWithFloor && s.record.ForgottenAtEpoch > 0:", "case false:"}},
+			Package: state, Test: texts,
+		},
+		{
+			Name: "restored-with-old-epochs", Rule: "after a restore all keys continue above the epochs of the backup",
+			Edits: []Edit{
+				{restore, "\t\tr.Epoch = b.meta.base\n", ""},
+				{write, "(c.before != nil || record.Epoch != m.base)", "c.before != nil"},
+			},
+			Package: state, Test: steps,
+		},
+		{
+			Name: "restored-epochs-not-checked", Rule: "a restore refuses an epoch that is not below all that follow",
+			Edits:   []Edit{{restore, "if r.Epoch >= b.meta.base {", "if false {"}},
+			Package: state, Test: "TestRestoresThatAreRefused",
+		},
+		{
+			Name: "restored-without-the-time", Rule: "a backup that is restored again gives no epoch of the cluster that was restored before",
+			Edits: []Edit{{"internal/app/backup/restore.go", "begin.BaseEpoch = max(highest+o.Jump, clockEpoch(o.Now))", "begin.BaseEpoch = highest + 1_000_000_000"}},
+			Test:  "TestADisaster",
+		},
+		{
+			Name: "no-hold-off", Rule: "nothing is granted after a restore until the holders of the old cluster have stopped",
+			Edits:   []Edit{{restore, "m.restore.heldUntil = m.now.Add(m.restore.holdOff)", "m.restore.heldUntil = m.now"}},
+			Package: state, Test: steps,
+		},
+		{
+			Name: "granted-during-a-restore", Rule: "nothing is granted before the last entry of a restore",
+			Edits:   []Edit{{restore, "case !m.restore.finished:\n\t\treturn 0, true", "case !m.restore.finished:\n\t\treturn 0, false"}},
+			Package: state, Test: steps,
+		},
+		{
+			Name: "restored-over-grants", Rule: "a cluster that has granted anything refuses a restore",
+			Edits:   []Edit{{restore, "case m.keys > 0 || m.base > 0:", "case false:"}},
+			Package: state, Test: "TestRestoresThatAreRefused",
+		},
+	}
+}

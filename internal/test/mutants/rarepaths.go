@@ -1,0 +1,44 @@
+package mutants
+
+// rarePaths are mutants of compaction, replication and snapshots. Each restores a former bug, which
+// random seeds reach only with tiny limits or with failpoints.
+func rarePaths() []Mutant {
+	return []Mutant{
+		{
+			Name: "compaction-loses-writes", Rule: "a compacted state file has the entries that were applied during the copy",
+			Edits: []Edit{
+				{"fsm/compact.go", "import (", `import ("go.etcd.io/bbolt"`},
+				{"fsm/compact.go", "f.replay(c, c.backlog.entries)", "c.file.db.Update(func(tx *bbolt.Tx) error { c.meta = f.applied.latest(); return putMeta(tx, c.meta) })"},
+			},
+			Test: Seeds, Check: "exits",
+		},
+		{
+			Name: "commit-beyond-the-request", Rule: "a follower commits only entries that a request has matched, and a full disk is no log mismatch",
+			Edits: []Edit{
+				{"raftnet/append.go", "r.LeaderCommitIndex = min(r.LeaderCommitIndex, last)", ""},
+				{"raftnet/backoff.go", "if resp.Success || resp.NoRetryBackoff || resp.Term > args.Term {", "if true {"},
+			},
+			Test: Seeds, Check: "committed",
+		},
+		{
+			Name: "snapshot-does-not-match", Rule: "the entries in a follower's snapshot count as matching",
+			Edits: []Edit{{"raftnet/append.go", "compacted && r.PrevLogEntry <= applied", "compacted && false"}},
+			// Seeds reach this too rarely: a request has to be retried at the boundary of a snapshot.
+			Package: "./raftnet", Test: "TestEntriesAtTheSnapshotBoundaryCanBeRetried",
+		},
+		{
+			Name: "transfer-never-times-out", Rule: "a snapshot transfer without progress is aborted",
+			Edits: []Edit{{"internal/consensus/peer/stall.go", "if c.inRequest {", "if false {"}},
+			Test:  Seeds, Check: "catch-up",
+		},
+		{
+			Name: "snapshot-holds-a-transaction", Rule: "a snapshot holds no read transaction while raft waits",
+			Edits: []Edit{
+				{"fsm/snapshot.go", "\tf.endUse(s)\n\treturn snapshot{", "\ttx, _ := s.db.Begin(false)\n\treturn snapshot{release: func() { _ = tx.Rollback(); f.endUse(s) }, "},
+				{"fsm/snapshot.go", "type snapshot struct {", "type snapshot struct {\n\trelease func()"},
+				{"fsm/snapshot.go", "func (snapshot) Release() {}", "func (s snapshot) Release() { s.release() }"},
+			},
+			Test: Seeds, Check: "hang",
+		},
+	}
+}

@@ -1,0 +1,54 @@
+package mutants
+
+// waits are mutants of the wait queues and of handing keys over.
+func waits() []Mutant {
+	const (
+		handover = "raftnet/waitqueue_grant.go"
+		queue    = "raftnet/waitqueue.go"
+		wait     = "holder/client/wait.go"
+		long     = "TestAHandOverThatTakesLong"
+		later    = "TestAGrantThatALaterPollIsToldOf"
+	)
+	return []Mutant{
+		{
+			Name: "latest-poll-is-answered", Rule: "a grant answers only the poll that was in the entry, and no later one",
+			Edits: []Edit{{handover, "\t\tqs.answer(p, outcome)\n\t\tw.delivered = true\n", "\t\tif latest := w.newest(); latest != nil {\n\t\t\tp = latest\n\t\t}\n\t\tqs.answer(p, outcome)\n\t\tw.delivered = true\n"}},
+			Test:  long,
+		},
+		{
+			Name: "wait-counted-from-the-receipt", Rule: "a lease that was waited for counts from the sending of a poll, not from the answer",
+			Edits: []Edit{{wait, "answer.SentAt = r.sentAt", "answer.SentAt = w.clock.Monotonic()"}},
+			Test:  long,
+		},
+		{
+			Name: "wait-counted-from-the-newest-poll", Rule: "a lease that was waited for counts from the sending of the poll that was granted",
+			Edits: []Edit{
+				{wait, "// the number of the latest poll\n", "// the number of the latest poll\n\tnewest time.Duration\n"},
+				{wait, "\tw.inFlight++\n", "\tw.inFlight++\n\tw.newest = w.clock.Monotonic()\n"},
+				{wait, "answer.SentAt = r.sentAt", "answer.SentAt = w.newest"},
+			},
+			Test: long,
+		},
+		{
+			Name: "given-back-though-told", Rule: "a grant that a later poll has learned of is not released",
+			Edits: []Edit{{queue, "w.grant != nil && !w.delivered && !w.plainAcquire", "w.grant != nil && !w.plainAcquire"}},
+			Test:  later,
+		},
+		{
+			Name: "given-back-though-claimed", Rule: "a grant that another acquire can learn of is not released",
+			Edits:   []Edit{{queue, "w.grant != nil && !w.delivered && !w.plainAcquire", "w.grant != nil && !w.delivered"}},
+			Package: "./raftnet", Test: "TestAnOvertakenAcquireKeepsItsWaitersGrant",
+		},
+	}
+}
+
+// failovers are mutants of the failure detector.
+func failovers() []Mutant {
+	return []Mutant{
+		{
+			Name: "suspicion-is-enough", Rule: "a leader is gone only if a majority finds it gone, not a single node",
+			Edits: []Edit{{"raftnet/internal/failover/poll.go", "t.votes <= t.voters/2 {", "t.votes == 0 || s.Leader == \"\" && t.votes <= t.voters/2 {"}},
+			Test:  "TestOneLinkThatRefuses",
+		},
+	}
+}

@@ -1,0 +1,249 @@
+// Package nodetest runs a cluster of real nodes in the process of a test, with real sockets
+// and real files. Package clustertest does the same with one process for each node.
+//
+// It is for tests only. Start reading at [New].
+package nodetest
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/test/porttest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// startTimeout is how long a node may take to start on a busy machine.
+const startTimeout = 90 * time.Second
+
+// Cluster is a cluster whose nodes are numbered from 0. Its methods are safe for concurrent use.
+// A test may change the fields while no method runs.
+type Cluster struct {
+	// Dir has a data directory for each node, named by its id.
+	Dir string
+	// Peers and APIs have the ids and addresses of the nodes.
+	Peers []node.Peer
+	APIs  []string
+	// Founders is how many of Peers bootstrap the cluster. The others join it.
+	Founders int
+	// ManualInit leaves init to the test. Otherwise the cluster is initialized once, when all
+	// founders run for the first time.
+	ManualInit bool
+	// IgnoreCloseErrors is for nodes whose disks are made to fail.
+	IgnoreCloseErrors bool
+
+	t           testing.TB
+	configure   func(i int, cfg *node.Config, parts *node.Parts)
+	initialized atomic.Bool
+
+	mu        sync.Mutex
+	ports     *portblock.Block
+	listeners map[string]net.Listener // reserved, and not yet taken by a node
+	nodes     map[string]*node.Node   // by id
+}
+
+// New returns a cluster of n nodes, n1 and so on, none of them started. Each time before node i
+// opens, configure can change what it opens with. The cluster closes when the test ends.
+func New(t testing.TB, n int, configure func(i int, cfg *node.Config, parts *node.Parts)) *Cluster {
+	t.Helper()
+	c := &Cluster{
+		Dir: t.TempDir(), Founders: n, t: t, configure: configure, ports: porttest.Claim(t),
+		listeners: map[string]net.Listener{}, nodes: map[string]*node.Node{},
+	}
+	t.Cleanup(c.Close)
+	for i := range n {
+		c.Peers = append(c.Peers, node.Peer{ID: fmt.Sprintf("n%d", i+1), Addr: c.Reserve()})
+		c.APIs = append(c.APIs, c.Reserve())
+	}
+	return c
+}
+
+// Reserve returns a loopback address, and keeps it for the first node that listens on it.
+// Nobody else gets it while that node is down.
+func (c *Cluster) Reserve() string {
+	c.t.Helper()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	addrs, err := c.ports.Addrs(1)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	ln, err := net.Listen("tcp", addrs[0])
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.listeners[addrs[0]] = ln
+	return addrs[0]
+}
+
+func (c *Cluster) listen(addr string) (net.Listener, error) {
+	c.mu.Lock()
+	ln := c.listeners[addr]
+	delete(c.listeners, addr)
+	c.mu.Unlock()
+	if ln != nil {
+		return ln, nil
+	}
+	return net.Listen("tcp", addr)
+}
+
+// Config returns the configuration of node i, before the test's changes.
+func (c *Cluster) Config(i int) node.Config {
+	cfg := node.Config{ID: c.Peers[i].ID, DataDir: filepath.Join(c.Dir, c.Peers[i].ID), PeerAddr: c.Peers[i].Addr, APIAddr: c.APIs[i], Cluster: c.Peers[:c.Founders]}
+	if i >= c.Founders {
+		cfg.Cluster = nil
+		for _, p := range c.Peers[:i] {
+			cfg.Join = append(cfg.Join, p.Addr)
+		}
+	}
+	return cfg
+}
+
+// Open opens node i, which the caller has to close.
+func (c *Cluster) Open(ctx context.Context, i int) (*node.Node, error) {
+	cfg, parts := c.Config(i), node.SystemParts(hclog.NewNullLogger())
+	parts.Listen = c.listen
+	// A leader stays until the test stops it. The nodes of many tests share the threads of one process,
+	// where on a busy machine a response can wait for a second.
+	parts.Tuning.MinSilence = parts.Tuning.ElectionTimeout
+	c.configure(i, &cfg, &parts)
+	n, err := node.Start(ctx, cfg, parts)
+	if err != nil {
+		return nil, err
+	}
+	if i == 0 && !c.ManualInit && !c.initialized.Load() {
+		defer initInBackground(ctx, n)()
+	}
+	if err := n.Enter(ctx); err != nil {
+		return nil, err
+	}
+	c.initialized.Store(true)
+	return n, nil
+}
+
+// initInBackground retries Init until it succeeds or stop is called. It bypasses the API, whose
+// credentials only the test knows.
+func initInBackground(ctx context.Context, n *node.Node) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() {
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(20 * time.Millisecond):
+			}
+			if _, err := n.Init(ctx, lease.InitRequest{}); err == nil {
+				return
+			}
+		}
+	})
+	return func() { cancel(); running.Wait() }
+}
+
+// TryStart opens node i, which runs until [Cluster.Stop] or [Cluster.Close].
+func (c *Cluster) TryStart(ctx context.Context, i int) error {
+	n, err := c.Open(ctx, i)
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.nodes[c.Peers[i].ID] = n
+	return nil
+}
+
+// Start starts node i, and marks the test as failed if it cannot.
+func (c *Cluster) Start(i int) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	c.t.Cleanup(cancel)
+	if err := c.TryStart(ctx, i); err != nil {
+		c.t.Errorf("start %s: %v", c.Peers[i].ID, err)
+	}
+}
+
+// StartNodes starts all nodes at once, and ends the test if it has failed. An election has
+// begun then, but there may be no leader yet.
+func (c *Cluster) StartNodes() {
+	c.t.Helper()
+	c.forEach(c.Start)
+	if c.t.Failed() {
+		c.t.FailNow()
+	}
+}
+
+// Node returns node i; nil before its start and after [Cluster.Stop].
+func (c *Cluster) Node(i int) *node.Node {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.nodes[c.Peers[i].ID]
+}
+
+// Stop closes node i, if it was started.
+func (c *Cluster) Stop(i int) {
+	c.t.Helper()
+	c.mu.Lock()
+	n := c.nodes[c.Peers[i].ID]
+	delete(c.nodes, c.Peers[i].ID)
+	c.mu.Unlock()
+	if n == nil {
+		return
+	}
+	if err := n.Close(); err != nil && !c.IgnoreCloseErrors {
+		c.t.Errorf("stop %s: %v", c.Peers[i].ID, err)
+	}
+}
+
+// Close stops all nodes at once, and frees the reserved addresses. Idempotent.
+func (c *Cluster) Close() {
+	c.forEach(c.Stop)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, ln := range c.listeners {
+		_ = ln.Close()
+	}
+}
+
+func (c *Cluster) forEach(do func(i int)) {
+	var done sync.WaitGroup
+	for i := range c.Peers {
+		done.Go(func() { do(i) })
+	}
+	done.Wait()
+}
+
+// Client returns a client of the given nodes, or of all if there are none. It closes when the
+// test ends.
+func (c *Cluster) Client(nodes []int, options ...client.Option) *client.Client {
+	c.t.Helper()
+	endpoints := c.APIs
+	if len(nodes) > 0 {
+		endpoints = nil
+		for _, i := range nodes {
+			endpoints = append(endpoints, c.APIs[i])
+		}
+	}
+	dialed, err := Dial(endpoints, options...)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.t.Cleanup(func() { _ = dialed.Close() })
+	return dialed
+}
+
+// Dial is [client.Dial] with a long hedge delay. On a busy machine, the default would duplicate
+// requests, and so the events, log entries, metrics and spans that tests count.
+func Dial(endpoints []string, options ...client.Option) (*client.Client, error) {
+	return client.Dial(endpoints, append([]client.Option{client.WithHedgeDelay(10 * time.Second)}, options...)...)
+}

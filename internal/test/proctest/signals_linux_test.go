@@ -1,0 +1,52 @@
+package proctest_test
+
+import (
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/leasenode/leasenode/internal/test/proctest"
+)
+
+// ignoringEnv has this test program be one that may have been started with signals
+// ignored, and print which its children ignore.
+const ignoringEnv = "PROCTEST_IGNORING"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(ignoringEnv) != "" {
+		proctest.DefaultSignals()
+		child := exec.Command("grep", "SigIgn", "/proc/self/status")
+		child.Stdout = os.Stdout
+		if err := child.Run(); err != nil {
+			os.Exit(1)
+		}
+		return
+	}
+	os.Exit(m.Run())
+}
+
+func TestChildrenIgnoreNothing(t *testing.T) {
+	for _, ignored := range []string{"HUP", "HUP INT QUIT TERM"} {
+		parent := exec.Command("sh", "-c", `trap "" $IGNORED; exec "$0"`, os.Args[0])
+		parent.Env = append(os.Environ(), ignoringEnv+"=1", "IGNORED="+ignored)
+		out, err := parent.CombinedOutput()
+		if err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		mask, found := strings.CutPrefix(strings.TrimSpace(string(out)), "SigIgn:\t")
+		signals, err := strconv.ParseUint(mask, 16, 64)
+		if !found || err != nil {
+			t.Fatalf("%q: %v", out, err)
+		}
+		// What else this test was started with, as some runners do with those of pthreads,
+		// is nothing that a shell or nohup ignores.
+		for _, s := range []syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM} {
+			if signals&(1<<(s-1)) != 0 {
+				t.Errorf("started with %q ignored, its child ignores %v", ignored, s)
+			}
+		}
+	}
+}

@@ -1,0 +1,150 @@
+package check
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/model"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func epochs(s *subject, f *checkResult) {
+	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
+		e := epochsOf{checkResult: f, subject: s, key: key, grants: s.grants[key]}
+		e.owners(s.ops[key])
+		e.attempts(s.ops[key])
+		e.order(s.ops[key])
+		e.gaps(s.ops[key])
+		e.elsewhere(s.run)
+	}
+}
+
+// epochsOf looks at the epochs of one key.
+type epochsOf struct {
+	*checkResult
+	subject *subject
+	key     string
+	grants  *grants
+}
+
+// owners holds every record that was shown against the first that was of its epoch.
+func (e epochsOf) owners(ops []history.Op) {
+	first := map[uint64]history.Op{}
+	for _, op := range ops {
+		if !answers(op) {
+			continue
+		}
+		e.Looked++
+		epoch := op.Record.Epoch
+		before, known := first[epoch]
+		switch {
+		case !known:
+			first[epoch] = op
+		case before.Record.Owner != op.Record.Owner:
+			e.violation(by(fmt.Sprintf("epoch %d is shown as of two owners: %s; %s", epoch, model.Describe(before), model.Describe(op)), before, op))
+		}
+		if op.Kind == history.Acquire && op.Outcome == history.OK && op.Record.Owner != op.Owner {
+			e.violation(by(fmt.Sprintf("an acquire is answered with another owner's grant: %s", model.Describe(op)), op))
+		}
+	}
+}
+
+// attempts looks for an epoch that two attempts got.
+func (e epochsOf) attempts(ops []history.Op) {
+	got := map[uint64]history.Op{}
+	for _, op := range ops {
+		if op.Kind != history.Acquire || op.Outcome != history.OK {
+			continue
+		}
+		before, known := got[op.Record.Epoch]
+		switch {
+		case !known:
+			got[op.Record.Epoch] = op
+		case before.Changed && op.Changed:
+			e.violation(by(fmt.Sprintf("epoch %d was granted twice: %s; %s", op.Record.Epoch, model.Describe(before), model.Describe(op)), before, op))
+		case before.RequestID != op.RequestID || op.RequestID == "":
+			e.violation(by(fmt.Sprintf("epoch %d went to two attempts: %s; %s", op.Record.Epoch, model.Describe(before), model.Describe(op)), before, op))
+		}
+	}
+}
+
+// order holds every record against those that were shown before it was asked for.
+func (e epochsOf) order(ops []history.Op) {
+	var latest, retired history.Op
+	inOrder(ops, func(op history.Op) {
+		if answers(op) && op.Record.Epoch > latest.Record.Epoch {
+			latest = op
+		}
+		if op.Kind.Op() == lease.OpRetire && changed(op) && op.Record.Epoch > retired.Record.Epoch {
+			retired = op
+		}
+	}, func(op history.Op) {
+		epoch := op.Record.Epoch
+		if answers(op) && epoch > 0 && epoch <= retired.Record.Epoch {
+			e.violation(by(fmt.Sprintf("epoch %d is shown after the key was retired: %s; and after it %s", epoch, model.Describe(retired), model.Describe(op)), retired, op))
+		}
+		gone := epoch == 0 && e.grants.retired(removal{latest.Record.Epoch, anyEpoch}, op.Return, anyRetire...)
+		if answers(op) && epoch < latest.Record.Epoch && !gone {
+			e.violation(by(fmt.Sprintf("the epoch went back from %d to %d: %s; and after it %s", latest.Record.Epoch, op.Record.Epoch, model.Describe(latest), model.Describe(op)), latest, op))
+		}
+	})
+}
+
+// gaps looks for epochs that nobody can have got. Those that a key has left out because it had no
+// record were granted to nobody.
+func (e epochsOf) gaps(ops []history.Op) {
+	before := uint64(0)
+	for _, shown := range slices.Sorted(maps.Keys(e.grants.owner)) {
+		epoch := before + 1
+		if before == 0 || e.grants.retired(removal{before, shown}, ever, anyRetire...) {
+			epoch = max(epoch, e.subject.beginning(shown, before))
+		}
+		for ; epoch < shown; epoch++ {
+			if !e.grants.possible(epoch, "") {
+				e.violation(e.shownFrom(ops, epoch, fmt.Sprintf("epoch %d was granted, but to nobody: no acquire can have got it", epoch)))
+				break // those up to the next that was shown are like it
+			}
+		}
+		if owner := e.grants.owner[shown]; !e.grants.possible(shown, owner) {
+			e.violation(e.shownFrom(ops, shown, fmt.Sprintf("epoch %d was granted to %q, who has no acquire that can have got it", shown, owner)))
+		}
+		before = shown
+	}
+}
+
+// shownFrom puts text to the first operation that shows epoch, or a later one.
+func (e epochsOf) shownFrom(ops []history.Op, epoch uint64, text string) Violation {
+	for _, op := range ops {
+		if answers(op) && op.Record.Epoch >= epoch {
+			return by(text+": "+model.Describe(op), op)
+		}
+	}
+	return Violation{Key: e.key, Text: text}
+}
+
+// elsewhere holds local views and the last record against the grants.
+func (e epochsOf) elsewhere(run history.Run) {
+	holders := map[uint64]string{}
+	for _, b := range run.LocalViews {
+		if b.Key != e.key {
+			continue
+		}
+		v := Violation{Key: b.Key, From: b.From, Until: b.Until}
+		if !e.grants.possible(b.Epoch, "") {
+			v.Text = fmt.Sprintf("holder %q believes in epoch %d, which was not granted", b.Holder, b.Epoch)
+			e.violation(v)
+		}
+		if other, known := holders[b.Epoch]; known && other != b.Holder {
+			v.Text = fmt.Sprintf("holders %q and %q both believe in epoch %d", other, b.Holder, b.Epoch)
+			e.violation(v)
+		}
+		holders[b.Epoch] = b.Holder
+	}
+	for _, r := range run.Records {
+		if owner := e.grants.owner[r.Epoch]; r.Key == e.key && r.Epoch > 0 && owner != r.Owner {
+			e.violation(Violation{Key: r.Key, Text: fmt.Sprintf("epoch %d is %q's in the last record and was %q's before", r.Epoch, r.Owner, owner)})
+		}
+	}
+}

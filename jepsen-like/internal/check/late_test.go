@@ -1,0 +1,29 @@
+package check_test
+
+import (
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
+)
+
+// An answer that comes later says less about the order of operations, so a run that passes still
+// does. Real runs have such answers only now and then, when a link is mended.
+func TestLateAnswersAreNoViolation(t *testing.T) {
+	skip := map[string]string{"watched": "nobody watches", "recorded": "clients go on before a late answer"}
+	for seed := range uint64(testsize.Pick(600, 10)) {
+		run := historytest.Make(historytest.Setup{Seed: seed, Clients: 4, Keys: []string{"a", "b"}, Length: 20 * time.Second, Loss: int(seed % 3), Tries: 1, Operators: true})
+		random := rand.New(rand.NewPCG(seed, 0))
+		for i := range run.Ops {
+			if random.IntN(10) == 0 {
+				run.Ops[i].Return += time.Duration(random.Int64N(int64(4 * time.Second)))
+			}
+		}
+		if v := check.Judge(run, check.Options{Skip: skip}); v.Status() != check.Pass {
+			t.Errorf("seed %d: %s", seed, v.Summary())
+		}
+	}
+}

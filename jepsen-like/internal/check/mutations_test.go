@@ -1,0 +1,204 @@
+package check_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+)
+
+var (
+	historyPath       = flag.String("history", "", "a history.jsonl that passes, to mutate in place of the one in testdata; its exceptions are not looked for")
+	placesPerMutation = flag.Int("each", 1, "how many places of a history to try each mutation at")
+	mutationFilter    = flag.String("lie", "", "only mutations that have this in their name; what passes is told place by place")
+)
+
+// A history in which one line was changed by hand, in any field and any plausible way, is
+// no history of a cluster that keeps its promises, or the change says why it may be one.
+// The histories are of simulations with 3 nodes, of 5 s, by their seeds.
+func TestEveryHistoryMutationIsCaught(t *testing.T) {
+	paths, err := filepath.Glob(filepath.Join("testdata", "simulated-*.jsonl"))
+	if *historyPath != "" {
+		paths = []string{*historyPath}
+	}
+	if err != nil || len(paths) == 0 {
+		t.Fatal("there is no history", err)
+	}
+	passed := map[string][]string{}
+	for _, path := range paths {
+		h := readHistoryFile(t, path)
+		if v := h.judge(t, nil); v.Status() != check.Pass {
+			t.Fatalf("%s, unchanged:\n%s", path, v.Summary())
+		}
+		h.tryMutations(t, passed)
+	}
+	unseen := 0
+	for _, name := range slices.Sorted(maps.Keys(passed)) {
+		if !slices.ContainsFunc(exceptions, func(e exception) bool { return e.covers(name) }) {
+			unseen++
+			t.Errorf("%s: passes at %s", name, strings.Join(passed[name], ", "))
+		}
+	}
+	t.Logf("%d kinds of mutations pass at times, %d without a reason", len(passed), unseen)
+	if *historyPath != "" || *mutationFilter != "" || testing.Short() {
+		return
+	}
+	for _, e := range exceptions {
+		if !slices.ContainsFunc(slices.Collect(maps.Keys(passed)), e.covers) {
+			t.Errorf("%q is an exception, and was seen at all places", e.mutations)
+		}
+	}
+}
+
+// tryMutations tries each mutation at some places, and notes which passed, and where.
+func (h *historyFile) tryMutations(t *testing.T, passed map[string][]string) {
+	var mu sync.Mutex
+	var all sync.WaitGroup
+	mutations, tried, told := h.mutations(), 0, 0
+	free := make(chan struct{}, runtime.GOMAXPROCS(0))
+	for _, name := range slices.Sorted(maps.Keys(mutations)) {
+		if !strings.Contains(name, *mutationFilter) {
+			continue
+		}
+		told++
+		if told%testsize.Pick(1, 150) != 0 && *mutationFilter == "" {
+			continue
+		}
+		for _, m := range spread(mutations[name], *placesPerMutation) {
+			free <- struct{}{}
+			tried++
+			all.Go(func() {
+				defer func() { <-free }()
+				if v := h.judge(t, &m); v.Status() == check.Pass {
+					mu.Lock()
+					defer mu.Unlock()
+					passed[name] = append(passed[name], fmt.Sprintf("%s:%d", filepath.Base(h.path), m.line+1))
+				}
+			})
+		}
+	}
+	all.Wait()
+	t.Logf("%s: %d mutations of %d kinds tried", h.path, tried, len(mutations))
+}
+
+// spread returns n of all, from the first to the last.
+func spread(all []historyMutation, n int) []historyMutation {
+	if len(all) <= n {
+		return all
+	}
+	var some []historyMutation
+	for i := range n {
+		some = append(some, all[(2*i+1)*len(all)/(2*n)])
+	}
+	return some
+}
+
+// historyFile is a history, line by line.
+type historyFile struct {
+	path    string
+	raw     [][]byte
+	lines   []map[string]any
+	read    []history.Run // what each line makes of an empty run
+	options check.Options
+}
+
+func readHistoryFile(t *testing.T, path string) *historyFile {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	h := &historyFile{path: path, options: check.Options{Rate: 0.01, Recovery: 30 * time.Second}}
+	for raw := range bytes.Lines(data) {
+		one, err := history.Read(bytes.NewReader(raw))
+		if err != nil {
+			t.Fatal(err)
+		}
+		h.raw, h.lines, h.read = append(h.raw, raw), append(h.lines, decodeLine(raw)), append(h.read, one)
+	}
+	return h
+}
+
+func decodeLine(raw []byte) map[string]any {
+	decoder := json.NewDecoder(bytes.NewReader(raw))
+	decoder.UseNumber()
+	var l map[string]any
+	if err := decoder.Decode(&l); err != nil {
+		panic(err) // it is a line of a file that was read
+	}
+	return l
+}
+
+// historyMutation changes one line of a history.
+type historyMutation struct {
+	line   int
+	what   string // was changed
+	mutate func(map[string]any)
+	// times is how often the line is there: 0 if it was removed.
+	times int
+}
+
+// judge judges the history with a mutation in it, if there is one. What cannot be read is no
+// pass either.
+func (h *historyFile) judge(t *testing.T, m *historyMutation) check.Verdict {
+	var run history.Run
+	for i, one := range h.read {
+		if m == nil || i != m.line {
+			join(&run, one)
+			continue
+		}
+		for range m.times {
+			one, err := history.Read(bytes.NewReader(m.applyTo(h.raw[i])))
+			if err != nil {
+				return check.Verdict{Checks: []check.Check{{Name: "read", Status: check.Fail}}}
+			}
+			join(&run, one)
+		}
+	}
+	v := check.Judge(run, h.options)
+	if m != nil && *mutationFilter != "" {
+		t.Logf("line %d, %s:\n%s", m.line+1, m.what, v.Summary())
+	}
+	return v
+}
+
+// join adds to a run what another line has, as [history.Read] does.
+func join(run *history.Run, one history.Run) {
+	run.Ops, run.LocalViews, run.Writes = append(run.Ops, one.Ops...), append(run.LocalViews, one.LocalViews...), append(run.Writes, one.Writes...)
+	run.Faults, run.Events, run.Digests = append(run.Faults, one.Faults...), append(run.Events, one.Events...), append(run.Digests, one.Digests...)
+	run.Recoveries, run.Watched = append(run.Recoveries, one.Recoveries...), append(run.Watched, one.Watched...)
+	if one.Stored != nil {
+		run.Stored = one.Stored
+	}
+	if one.Records != nil {
+		run.Records = one.Records
+	}
+	if one.Info.Name != "" {
+		run.Info = one.Info
+	}
+}
+
+func (m *historyMutation) applyTo(raw []byte) []byte {
+	if m.mutate == nil {
+		return raw
+	}
+	changed := decodeLine(raw)
+	m.mutate(changed)
+	data, err := json.Marshal(changed)
+	if err != nil {
+		panic(err) // it was decoded from JSON
+	}
+	return append(data, '\n')
+}

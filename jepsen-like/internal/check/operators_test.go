@@ -1,0 +1,341 @@
+package check_test
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// operatedRun is a run in which nothing is wrong and an operator, "o", takes part. The lease of "a"
+// is evicted and runs out, that of "b" is ended at once while "b" stays certain, and the key is
+// retired with the floor of "c". "a" gets it again, at an epoch above all it had, and so does the
+// key "l", which is new.
+func operatedRun() history.Run {
+	run := goodRun()
+	run.Ops, run.Faults = operatedOps(), nil
+	run.LocalViews = []history.LocalView{
+		{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 800 * ms},
+		{Holder: "b", Key: "k", Epoch: 2, From: 1110 * ms, Until: 1900 * ms},
+		{Holder: "c", Key: "k", Epoch: 3, From: 1410 * ms, Until: 1500 * ms},
+		{Holder: "a", Key: "k", Epoch: 4, From: 1910 * ms, Until: 2200 * ms},
+	}
+	run.Writes = []history.Write{
+		{Seq: 1, Holder: "a", Key: "k", Token: 1, At: 300 * ms, Accepted: true},
+		{Seq: 2, Holder: "c", Key: "k", Token: 3, At: 1420 * ms, Accepted: true},
+		{Seq: 3, Holder: "b", Key: "k", Token: 2, At: 1430 * ms},
+		{Seq: 4, Holder: "a", Key: "k", Token: 4, At: 1920 * ms, Accepted: true},
+	}
+	retire := entry(18, lease.OpRetire, "c", 3, 1705*ms)
+	retire.By = "o"
+	other := entry(20, lease.OpAcquire, "b", 4, 2005*ms)
+	other.Key = "l"
+	run.Stored = []lease.HistoryEntry{retire, entry(19, lease.OpAcquire, "a", 4, 1905*ms), other, entry(21, lease.OpRelease, "a", 4, 2205*ms)}
+	run.Records = []lease.Record{rec("a", 4, 2205*ms, 0), {Key: "l", Owner: "b", Epoch: 4, LeaseUntil: at(3005 * ms)}}
+	run.Recoveries = nil
+	run.Watched = operatedWatched()
+	return run
+}
+
+func evicted(r lease.Record) lease.Record {
+	r.Evicted = true
+	return r
+}
+
+func operatedOps() []history.Op {
+	free, other := lease.Record{Key: "k"}, lease.Record{Key: "l", Owner: "b", Epoch: 4, LeaseUntil: at(3005 * ms)}
+	ops := []history.Op{
+		{Client: "a", Kind: history.Acquire, Call: 0, Record: rec("a", 1, 1005*ms, 0), Remaining: time.Second, Changed: true},
+		{Client: "o", Kind: history.Evict, Epoch: 1, Call: 100 * ms, Record: evicted(rec("a", 1, 1005*ms, 0)), Remaining: 900 * ms, Changed: true},
+		{Client: "a", Kind: history.Renew, Epoch: 1, Call: 200 * ms, Outcome: history.Lost, Record: evicted(rec("a", 1, 1005*ms, 0)), Remaining: 800 * ms},
+		{Client: "b", Kind: history.Acquire, Call: 1100 * ms, Record: rec("b", 2, 2105*ms, 0), Remaining: time.Second, Changed: true},
+		{Client: "o", Kind: history.EvictNow, Epoch: 2, Call: 1300 * ms, Record: evicted(rec("b", 2, 1305*ms, 0)), Changed: true},
+		{Client: "c", Kind: history.Acquire, Call: 1400 * ms, Record: rec("c", 3, 2405*ms, 0), Remaining: time.Second, Changed: true},
+		{Client: "c", Kind: history.Forget, Epoch: 3, Call: 1450 * ms, Record: rec("c", 3, 2405*ms, 3), Remaining: 950 * ms, Changed: true},
+		{Client: "c", Kind: history.Release, Epoch: 3, Call: 1500 * ms, Record: rec("c", 3, 1505*ms, 3), Changed: true},
+		{Client: "o", Kind: history.Retire, Call: 1600 * ms, Outcome: history.InUse, Error: "it has a floor"},
+		{Client: "o", Kind: history.RetireWithFloor, Call: 1700 * ms, Record: rec("c", 3, 1505*ms, 3), Changed: true},
+		{Client: "b", Kind: history.Get, Call: 1800 * ms, Record: free},
+		{Client: "a", Kind: history.Acquire, Call: 1900 * ms, Record: rec("a", 4, 2905*ms, 0), Remaining: time.Second, Changed: true, RequestID: "a2"},
+		{Client: "b", Kind: history.Acquire, Key: "l", Call: 2000 * ms, Record: other, Remaining: time.Second, Changed: true, RequestID: "b2"},
+		{Client: "o", Kind: history.Retire, Call: 2100 * ms, Outcome: history.Held, Record: rec("a", 4, 2905*ms, 0), Remaining: 800 * ms},
+		{Client: "a", Kind: history.Release, Epoch: 4, Call: 2200 * ms, Record: rec("a", 4, 2205*ms, 0), Changed: true},
+		{Client: "b", Kind: history.GetStale, Call: 2300 * ms, Record: evicted(rec("b", 2, 1305*ms, 0)), Now: at(1400 * ms)},
+	}
+	for i := range ops {
+		o := &ops[i]
+		o.ID, o.Tries, o.Return = i+1, 1, o.Call+10*ms
+		if o.Key == "" {
+			o.Key = "k"
+		}
+		if o.Outcome == "" {
+			o.Outcome = history.OK
+		}
+		if o.Outcome == history.OK && o.Now == 0 {
+			o.Now = at(o.Call + 5*ms)
+		}
+		if !o.Kind.Operates() && o.Kind.Op() != 0 {
+			o.Owner = o.Client
+		}
+		if o.Kind == history.Acquire || o.Kind == history.Renew {
+			o.TTL = time.Second
+		}
+		if o.Kind == history.Acquire && o.RequestID == "" {
+			o.RequestID = o.Client + "1"
+		}
+	}
+	return ops
+}
+
+func operatedWatched() []history.Watched {
+	event := func(index uint64, kind lease.EventKind, r lease.Record, clock time.Duration) history.Watched {
+		return history.Watched{
+			Mark: history.WatchTold, Event: kind.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntil: r.LeaseUntil,
+			Floor: r.ForgottenAtEpoch, Evicted: r.Evicted, Index: index, At: at(clock * ms),
+		}
+	}
+	all := []history.Watched{
+		{Mark: history.WatchBegan},
+		{Mark: history.WatchReset, Index: 10, At: at(0)},
+		event(11, lease.Acquired, rec("a", 1, 1005*ms, 0), 5),
+		event(12, lease.Evicted, evicted(rec("a", 1, 1005*ms, 0)), 105),
+		event(13, lease.Expired, evicted(rec("a", 1, 1005*ms, 0)), 1105),
+		event(13, lease.Acquired, rec("b", 2, 2105*ms, 0), 1105),
+		event(14, lease.Evicted, evicted(rec("b", 2, 1305*ms, 0)), 1305),
+		event(15, lease.Acquired, rec("c", 3, 2405*ms, 0), 1405),
+		event(16, lease.Forgotten, rec("c", 3, 2405*ms, 3), 1455),
+		event(17, lease.Released, rec("c", 3, 1505*ms, 3), 1505),
+		event(18, lease.Retired, rec("c", 3, 1505*ms, 3), 1705),
+		event(19, lease.Acquired, rec("a", 4, 2905*ms, 0), 1905),
+		event(20, lease.Acquired, lease.Record{Key: "l", Owner: "b", Epoch: 4, LeaseUntil: at(3005 * ms)}, 2005),
+		event(21, lease.Released, rec("a", 4, 2205*ms, 0), 2205),
+		{Mark: history.WatchReached, Index: 22, At: at(2500 * ms)},
+	}
+	return append(toldTo("w1", all), toldTo("w2", all)...)
+}
+
+// readOfTheNextGrant has "b" read the key once it is granted again, without its floor.
+func readOfTheNextGrant() historyEdit {
+	return op(14, func(o *history.Op) {
+		o.Client, o.Kind, o.Outcome, o.Now = "b", history.Get, history.OK, at(2105*ms)
+	})
+}
+
+func TestARunWithAnOperatorPasses(t *testing.T) {
+	for name, editedHistories := range map[string]historyEdit{
+		"as it is": func(*history.Run) {},
+		"a listing takes back what was retired meanwhile": watch(oneWatcher, func(all []history.Watched) []history.Watched {
+			i := where(all, lease.Acquired, 4)
+			return append([]history.Watched{
+				{Mark: history.WatchBegan},
+				{Mark: history.WatchReset, Index: 18, At: at(1705 * ms)},
+				{Mark: history.WatchListed, Key: "k", Owner: "c", Epoch: 3, LeaseUntil: at(1505 * ms), Floor: 3},
+				{Mark: history.WatchListed, Key: "k"},
+			}, all[i:]...)
+		}),
+		"evicted in the millisecond in which the lease ends": all(op(2, func(o *history.Op) {
+			o.Call, o.Return, o.Now, o.Remaining = 1000*ms, 1010*ms, at(1005*ms), 0
+		}), without(3), func(r *history.Run) {
+			for i := range r.Ops {
+				r.Ops[i].ID = i + 1
+			}
+		}, watch(bothWatches, altered(lease.Evicted, 1, func(w *history.Watched) { w.At = at(1005 * ms) }))),
+		"a retirement is answered after a read of the next grant": all(readOfTheNextGrant(), op(10, func(o *history.Op) { o.Return = 2150 * ms })),
+		"of holders' keys, only what the operator did": func(r *history.Run) {
+			r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return !o.Kind.Operates() })
+			for i := range r.Ops {
+				r.Ops[i].ID = i + 1
+			}
+		},
+	} {
+		run := operatedRun()
+		editedHistories(&run)
+		if v := check.Judge(run, check.Options{}); v.Status() != check.Pass {
+			t.Errorf("%s: %s", name, v.Summary())
+		}
+	}
+}
+
+// In a cluster of others, too, a key may begin after the epochs of theirs that were retired.
+func TestASharedClusterMayHaveRetiredKeys(t *testing.T) {
+	run := operatedRun()
+	of := func(key string) bool { return key != "" && key != "l" }
+	run.Ops = slices.DeleteFunc(run.Ops, func(o history.Op) bool { return of(o.Key) })
+	run.Ops[0].ID = 1
+	run.Stored = slices.DeleteFunc(run.Stored, func(e lease.HistoryEntry) bool { return of(e.Key) })
+	run.Records, run.LocalViews, run.Writes = run.Records[1:], nil, nil
+	watch(bothWatches, func(all []history.Watched) []history.Watched {
+		return slices.DeleteFunc(all, func(w history.Watched) bool { return of(w.Key) })
+	})(&run)
+	if v := check.Judge(run, check.Options{Shared: true}); v.Status() != check.Pass {
+		t.Errorf("shared: %s", v.Summary())
+	}
+	v := check.Judge(run, check.Options{})
+	for _, name := range []string{"linearizable", "epochs", "history", "watched"} {
+		if v.Check(name).Status != check.Fail {
+			t.Errorf("%s is %s in a cluster that nobody else uses", name, v.Check(name).Status)
+		}
+	}
+}
+
+// operatedEdit is a run with an operator that has something wrong, and what has to be told of it.
+type operatedEdit struct {
+	editedHistories historyEdit
+	check, text     string
+}
+
+func TestWhatOperatorsDoIsNoExcuseForMore(t *testing.T) {
+	cases := operatedAnswers()
+	maps.Copy(cases, operatedStore())
+	maps.Copy(cases, operatedEvents())
+	for name, c := range cases {
+		t.Run(name, func(t *testing.T) {
+			run := operatedRun()
+			c.editedHistories(&run)
+			found := check.Judge(run, check.Options{}).Check(c.check)
+			if found.Status != check.Fail || !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) }) {
+				t.Errorf("%s does not tell %q: %+v", c.check, c.text, found)
+			}
+		})
+	}
+}
+
+// operatedAnswers are edits of what clients were told, and holders believed.
+func operatedAnswers() map[string]operatedEdit {
+	const none = "no order is right"
+	return map[string]operatedEdit{
+		"an evicted lease is renewed": {op(3, func(o *history.Op) {
+			o.Outcome, o.Changed, o.Record, o.Now, o.Remaining = history.OK, true, evicted(rec("a", 1, 1205*ms, 0)), at(205*ms), time.Second
+		}), "linearizable", none},
+		"an eviction is not shown":   {op(3, func(o *history.Op) { o.Record.Evicted = false }), "linearizable", none},
+		"evicted at another's epoch": {op(2, func(o *history.Op) { o.Epoch = 2 }), "linearizable", none},
+		"an eviction at once that waits": {op(5, func(o *history.Op) {
+			o.Record.LeaseUntil, o.Remaining = at(2105*ms), 800*ms
+		}), "linearizable", none},
+		"retired while held":                {op(14, func(o *history.Op) { o.Outcome, o.Changed, o.Now = history.OK, true, at(2105*ms) }), "linearizable", none},
+		"retired, and still there":          {op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }), "epochs", "after the key was retired"},
+		"a read misses that it was retired": {op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }), "fresh", "misses a retirement"},
+		"a retired key begins anew":         {op(12, func(o *history.Op) { o.Record.Epoch = 1 }), "linearizable", none},
+		"a retired key leaves out more":     {op(12, func(o *history.Op) { o.Record.Epoch = 9 }), "linearizable", none},
+		"a floor survives":                  {op(12, func(o *history.Op) { o.Record.ForgottenAtEpoch = 3 }), "linearizable", none},
+		"a floor is retired unasked":        {op(10, func(o *history.Op) { o.Kind = history.Retire }), "floor", "with its floor, which nobody asked for"},
+		"a read misses a floor that nobody has retired": {
+			all(readOfTheNextGrant(), op(10, func(o *history.Op) { o.Kind, o.Return = history.Retire, 2150*ms })),
+			"fresh", "misses a floor",
+		},
+		"a floor that nobody set": {
+			all(without(7), op(8, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }), op(10, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 })),
+			"floor", "a floor that nobody can have set",
+		},
+		"two hold, and only the end was evicted": {op(5, func(o *history.Op) { o.Kind = history.Evict }), "exclusion", "two hold for"},
+		"two hold, and another was evicted":      {op(5, func(o *history.Op) { o.Epoch = 1 }), "exclusion", "two hold for"},
+		"two hold, and the later was evicted":    {op(5, func(o *history.Op) { o.Epoch = 3 }), "exclusion", "two hold for"},
+		"two hold before the eviction":           {op(5, func(o *history.Op) { o.Call = 1450 * ms }), "exclusion", "two hold for"},
+		"certain for longer than its lease":      {func(r *history.Run) { r.LocalViews[1].Until = 2400 * ms }, "believed", "longer than any answer"},
+		"certain after an end that runs out":     {func(r *history.Run) { r.LocalViews[0].Until = 1200 * ms }, "believed", "that it had ended"},
+		"the resource takes an evicted token":    {func(r *history.Run) { r.Writes[2].Accepted = true }, "resource", "took token 2"},
+		"a stale read of an eviction by nobody":  {op(16, func(o *history.Op) { o.Record = evicted(rec("c", 3, 2405*ms, 0)); o.Remaining = 1005 * ms }), "stale-reads", "an eviction that nobody asked for"},
+		"an owner who evicts":                    {op(2, func(o *history.Op) { o.Owner = "a" }), "recorded", "does not ask for what"},
+		"an epoch to retire":                     {op(10, func(o *history.Op) { o.Epoch = 3 }), "recorded", "does not ask for what"},
+		"a floor that does not matter":           {op(9, func(o *history.Op) { o.Kind = history.RetireWithFloor }), "floor", "that does not matter"},
+	}
+}
+
+// operatedStore are edits of what the store has in the end.
+func operatedStore() map[string]operatedEdit {
+	return map[string]operatedEdit{
+		"retired by another":           {func(r *history.Run) { r.Stored[0].By = "p" }, "history", "which no operation can have done"},
+		"a retirement is missing":      {func(r *history.Run) { r.Stored = r.Stored[1:] }, "history", "not in the stored history"},
+		"a retirement by nobody":       {without(10), "history", "which no operation can have done"},
+		"a lower epoch after it":       {func(r *history.Run) { r.Stored[1].Epoch = 3 }, "history", "goes on with a grant at a higher epoch"},
+		"a new key leaves out epochs":  {func(r *history.Run) { r.Stored[2].Epoch = 6 }, "history", "where the highest retired epoch was 3"},
+		"a new key has an epoch again": {func(r *history.Run) { r.Stored[2].Epoch = 1 }, "history", "where the highest retired epoch was 3"},
+		"renewed after an eviction": {func(r *history.Run) {
+			evict := entry(20, lease.OpEvict, "a", 4, 2010*ms)
+			r.Stored = slices.Insert(r.Stored, 3, evict, entry(20, lease.OpRenew, "a", 4, 2010*ms))
+		}, "history", "the history has renew"},
+		"a retired record is there": {func(r *history.Run) { r.Records[0] = rec("c", 3, 1505*ms, 3) }, "acknowledged", "acknowledged, but lost"},
+		"a retired record is there, as watchers know": {all(without(10), without(12), without(15), func(r *history.Run) {
+			r.Records[0] = rec("c", 3, 1505*ms, 3)
+		}, watch(bothWatches, func(all []history.Watched) []history.Watched {
+			return slices.DeleteFunc(all, func(w history.Watched) bool { return w.Key == "k" && w.Epoch == 4 })
+		})), "acknowledged", "was told that the key was retired"},
+		"an eviction by nobody is there": {func(r *history.Run) { r.Records[0].Evicted = true }, "acknowledged", "was not told that"},
+	}
+}
+
+// operatedEvents are edits of what watchers were told.
+func operatedEvents() map[string]operatedEdit {
+	told := func(change func([]history.Watched) []history.Watched, text string) operatedEdit {
+		return operatedEdit{watch(bothWatches, change), "watched", text}
+	}
+	after := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) func([]history.Watched) []history.Watched {
+		return func(all []history.Watched) []history.Watched {
+			i := where(all, kind, epoch)
+			w := all[i]
+			change(&w)
+			return slices.Insert(all, i+1, w)
+		}
+	}
+	return map[string]operatedEdit{
+		"an eviction is missing":       told(dropped(lease.Evicted, 1), "was not told what was acknowledged"),
+		"a retirement is missing":      told(dropped(lease.Retired, 3), "was not told what the stored history has"),
+		"an eviction that is not one":  told(altered(lease.Evicted, 1, func(w *history.Watched) { w.Evicted = false }), "the record does not say so"),
+		"an eviction with another end": told(altered(lease.Evicted, 1, func(w *history.Watched) { w.LeaseUntil = at(900 * ms) }), "it was held until"),
+		"evicted twice":                told(after(lease.Evicted, 1, func(w *history.Watched) { w.LeaseUntil++ }), "evicted already"),
+		"renewed after an eviction":    told(after(lease.Evicted, 1, func(w *history.Watched) { w.Event = "renewed" }), "its owner was evicted"),
+		"an end after an end at once":  told(after(lease.Evicted, 2, func(w *history.Watched) { w.Event, w.Index, w.At = "expired", 15, at(1405*ms) }), "ended by an eviction"),
+		"retired while held":           told(after(lease.Acquired, 4, func(w *history.Watched) { w.Event = "retired" }), "was not told that its lease has ended"),
+		"an epoch again":               told(altered(lease.Acquired, 4, func(w *history.Watched) { w.Epoch = 3 }), "the epoch before was 0"),
+		"restored by nobody":           told(altered(lease.Retired, 3, func(w *history.Watched) { w.Event = "restored" }), "nobody has restored a backup"),
+		"granted as evicted":           told(altered(lease.Acquired, 2, func(w *history.Watched) { w.Evicted = true }), "nobody has evicted it yet"),
+		"listed, and not taken back": {all(watch(oneWatcher, func(all []history.Watched) []history.Watched {
+			i := where(all, lease.Acquired, 4)
+			return append([]history.Watched{
+				{Mark: history.WatchBegan},
+				{Mark: history.WatchReset, Index: 18, At: at(1705 * ms)},
+				{Mark: history.WatchListed, Key: "k", Owner: "c", Epoch: 3, LeaseUntil: at(1505 * ms), Floor: 3},
+			}, all[i:]...)
+		}), alsoRenewals), "watched", `was listed "k" at index 18`},
+	}
+}
+
+// alsoRenewals has the second watcher be told renewals, too.
+func alsoRenewals(r *history.Run) {
+	for i := range r.Watched {
+		r.Watched[i].Renewals = true
+	}
+}
+
+// Each rule about operators is missed by somebody if the store leaves it out.
+func TestAStoreWithoutARuleForOperatorsIsCaught(t *testing.T) {
+	const seeds = 12
+	for _, rule := range []historytest.Rule{
+		historytest.NoRenewalOfTheEvicted, historytest.EvictionAtOnceEnds, historytest.EvictionAtEndWaits, historytest.BaseEpoch,
+		historytest.HeldStays, historytest.FloorStays, historytest.RetiredIsGone, historytest.EvictionIsKept,
+	} {
+		t.Run(string(rule), func(t *testing.T) {
+			t.Parallel()
+			for seed := range uint64(seeds) {
+				run := historytest.Make(historytest.Setup{Seed: seed, Clients: 6, Keys: []string{"a", "b"}, Length: 30 * time.Second, Loss: 5, Tries: 1, Operators: true, Without: rule})
+				var by []string
+				for _, c := range check.Judge(run, check.Options{PerKey: 5 * time.Second}).Checks {
+					if c.Status == check.Fail {
+						by = append(by, c.Name)
+					}
+				}
+				if len(by) > 0 {
+					t.Logf("caught with seed %d by %s", seed, strings.Join(by, ", "))
+					return
+				}
+			}
+			t.Errorf("not caught with any of %d seeds", seeds)
+		})
+	}
+}

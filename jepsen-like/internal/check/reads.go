@@ -1,0 +1,84 @@
+package check
+
+import (
+	"fmt"
+
+	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/model"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// fresh holds each linearizable read against what was acknowledged before it began.
+func fresh(s *subject, f *checkResult) {
+	for _, key := range s.keys {
+		b := acknowledgedState{}
+		inOrder(s.ops[key], b.addOp, func(op history.Op) {
+			if op.Kind != history.Get || op.Outcome != history.OK {
+				return
+			}
+			f.Looked++
+			if what, change := b.missedBy(op, s.grants[key]); what != "" {
+				f.violation(by(fmt.Sprintf("a read misses %s that was acknowledged %v before it began: %s; read: %s",
+					what, brief(op.Call-change.Return), model.Describe(change), model.Describe(op)), change, op))
+			}
+		})
+	}
+}
+
+// acknowledgedState is what was acknowledged so far: the changes with the highest epoch, floor,
+// and, of the highest epoch, end; and its release.
+type acknowledgedState struct{ grant, floor, end, release, retired history.Op }
+
+func (b *acknowledgedState) addOp(op history.Op) {
+	r := op.Record
+	if !changed(op) || r.Epoch <= b.retired.Record.Epoch {
+		return
+	}
+	if op.Kind.Op() == lease.OpRetire { // what was before it is gone
+		*b = acknowledgedState{retired: op}
+		return
+	}
+	if r.Epoch > b.grant.Record.Epoch {
+		b.grant, b.end, b.release = op, op, history.Op{}
+	}
+	if r.ForgottenAtEpoch > b.floor.Record.ForgottenAtEpoch {
+		b.floor = op
+	}
+	if r.Epoch < b.grant.Record.Epoch {
+		return
+	}
+	if op.Kind == history.Release || op.Kind == history.EvictNow {
+		b.release = op
+	} else if r.LeaseUntil > b.end.Record.LeaseUntil {
+		b.end = op
+	}
+}
+
+// missedBy says which acknowledged change read does not show; "" if it shows all.
+func (b *acknowledgedState) missedBy(read history.Op, g *grants) (what string, change history.Op) {
+	r := read.Record
+	gone := removal{b.grant.Record.Epoch, anyEpoch}
+	if r.Epoch > 0 {
+		gone.until = r.Epoch
+	}
+	// The floor may be older than the grant, and a retirement between them not yet acknowledged.
+	floorGone := removal{b.floor.Record.ForgottenAtEpoch, gone.until}
+	switch {
+	case r.Epoch > 0 && r.Epoch <= b.retired.Record.Epoch:
+		return "a retirement", b.retired
+	case g.retired(gone, read.Return, anyRetire...):
+		return "", change
+	case r.Epoch < b.grant.Record.Epoch:
+		return "a grant", b.grant
+	case r.ForgottenAtEpoch < b.floor.Record.ForgottenAtEpoch && !g.retired(floorGone, read.Return, history.RetireWithFloor):
+		return "a floor", b.floor
+	case r.Epoch != b.grant.Record.Epoch:
+		return "", change
+	case b.release.ID != 0 && read.Remaining > 0:
+		return "a release", b.release
+	case !asked(g.releases[r.Epoch], read) && r.LeaseUntil < b.end.Record.LeaseUntil:
+		return "a renewal", b.end
+	default:
+		return "", change
+	}
+}

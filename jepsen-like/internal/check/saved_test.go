@@ -1,0 +1,53 @@
+package check_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+)
+
+// backedUp adds a backup that was asked for at a moment.
+func backedUp(asked time.Duration, saved history.Watched, records ...history.Watched) historyEdit {
+	return func(r *history.Run) {
+		saved.Mark = history.WatchSaved
+		for i, w := range append([]history.Watched{{Mark: history.WatchBegan}, saved}, records...) {
+			if w.Watcher, w.Seq, w.When = "backup-1", i+1, asked; w.Mark == "" {
+				w.Mark = history.WatchListed
+			}
+			r.Watched = append(r.Watched, w)
+		}
+	}
+}
+
+// A backup is the state at its index, and has all that was known when it was asked for.
+func TestBackupsAreJudged(t *testing.T) {
+	forgotten := history.Watched{Key: "k", Owner: "c", Epoch: 3, LeaseUntil: at(2405 * ms), Floor: 3}
+	before := forgotten
+	before.Floor = 0
+	after16, after15 := history.Watched{Index: 16, At: at(1455 * ms)}, history.Watched{Index: 15, At: at(1405 * ms)}
+	for name, c := range map[string]struct {
+		editedHistories historyEdit
+		text            string // empty if it passes
+	}{
+		"right":                          {backedUp(1470*ms, after16, forgotten), ""},
+		"asked for before it was known":  {backedUp(1454*ms, after15, before), ""},
+		"of a retired key":               {backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}), ""},
+		"behind what was acknowledged":   {backedUp(1470*ms, after15, before), "lacks what was acknowledged"},
+		"behind what watchers were told": {all(onlyWatched, backedUp(1470*ms, after15, before)), "before it was asked for"},
+		"without a key":                  {backedUp(1470*ms, after16), `was not listed "k" at index 16`},
+		"of another state":               {backedUp(1470*ms, after16, before), `was listed "k" at index 16`},
+		"with a retired key":             {backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}, forgotten), `was listed "k" at index 18`},
+	} {
+		run := operatedRun()
+		c.editedHistories(&run)
+		found := check.Judge(run, check.Options{}).Check("watched")
+		tells := slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) })
+		if c.text == "" && found.Status != check.Pass || c.text != "" && !tells {
+			t.Errorf("%s: %+v, want %q", name, found, c.text)
+		}
+	}
+}

@@ -1,0 +1,220 @@
+package check
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/model"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// storedHistory holds the cluster's own history of each key against the answers.
+func storedHistory(s *subject, f *checkResult) {
+	if len(s.run.Stored) == 0 {
+		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
+			f.unknown("the run has no stored history")
+		}
+		return
+	}
+	byKey := map[string][]lease.HistoryEntry{}
+	for _, e := range s.run.Stored {
+		byKey[e.Key] = append(byKey[e.Key], e)
+		s.alsoOf(e.Key)
+	}
+	s.beginnings(f)
+	held := heldByKey(s.run)
+	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
+		h := storedOf{checkResult: f, subject: s, key: key, entries: byKey[key], acknowledged: map[act][]history.Op{}}
+		for _, op := range s.ops[key] {
+			if leavesEntry(op) {
+				a := actOf(op)
+				h.acknowledged[a] = append(h.acknowledged[a], op)
+			}
+		}
+		f.Looked += len(h.entries)
+		h.order()
+		h.unheld(held[key])
+		h.invented()
+		h.missing()
+	}
+}
+
+// leavesEntry reports whether the history has to have op: a change, or any granted renewal.
+func leavesEntry(op history.Op) bool {
+	return changed(op) || op.Kind == history.Renew && op.Outcome == history.OK
+}
+
+func anyChanged(ops []history.Op) bool {
+	for _, op := range ops {
+		if changed(op) {
+			return true
+		}
+	}
+	return false
+}
+
+// act is what an entry and an acknowledged change have in common.
+type act struct {
+	op    lease.Op
+	owner string
+	epoch uint64
+	by    string // who did it, if it is for operators
+	at    int64  // milliseconds of the cluster clock
+}
+
+func actOf(op history.Op) act {
+	a := act{op: op.Kind.Op(), owner: op.Record.Owner, epoch: op.Record.Epoch, at: op.Now.Millis()}
+	if op.Kind.Operates() {
+		a.by = op.Client
+	}
+	return a
+}
+
+func actOfEntry(e lease.HistoryEntry) act {
+	return act{op: e.Op, owner: e.Owner, epoch: e.Epoch, by: e.By, at: e.At.Millis()}
+}
+
+// storedOf looks at the stored history of one key.
+type storedOf struct {
+	*checkResult
+	subject      *subject
+	key          string
+	entries      []lease.HistoryEntry
+	acknowledged map[act][]history.Op
+}
+
+func (h storedOf) wrong(format string, args ...any) {
+	last := h.subject.run.Info.Length
+	h.violation(Violation{Key: h.key, From: last, Until: last, Text: fmt.Sprintf(format, args...)})
+}
+
+// order holds each entry against the one before it.
+func (h storedOf) order() {
+	for _, e := range h.entries {
+		if e.By != "" && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
+			h.wrong("the history has %s as done by %q, who is no owner", entryText(e), e.By)
+		}
+	}
+	for i, e := range h.entries[min(1, len(h.entries)):] {
+		before := h.entries[i]
+		switch {
+		case e.Index < before.Index || e.At < before.At:
+			h.wrong("the history is not in order: %s comes after %s", entryText(e), entryText(before))
+		case before.Op == lease.OpRetire: // it has removed all before it
+			if e.Epoch <= before.Epoch || e.Op != lease.OpAcquire && e.Op != lease.OpRetire {
+				h.wrong("the history goes from %s to %s: a retired key goes on with a grant at a higher epoch", entryText(before), entryText(e))
+			}
+		case before.Op == lease.OpEvict && e.Op == lease.OpRenew:
+			h.wrong("the history has %s after %s", entryText(e), entryText(before))
+		case e.Op == lease.OpAcquire && e.Epoch != before.Epoch+1:
+			h.wrong("the history goes from %s to %s: an epoch moves by one", entryText(before), entryText(e))
+		case e.Op != lease.OpAcquire && (e.Epoch != before.Epoch || e.Owner != before.Owner):
+			h.wrong("the history has %s in the middle of another's grant, %s", entryText(e), entryText(before))
+		}
+	}
+}
+
+// invented looks for entries that no operation can have made.
+func (h storedOf) invented() {
+	used := map[act]int{}
+	for _, e := range h.entries {
+		if h.subject.grants[h.key].unrecorded && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
+			continue // there is nothing to hold it against
+		}
+		a := actOfEntry(e)
+		used[a]++
+		if used[a] > len(h.acknowledged[a]) && !h.perhapsDone(e) {
+			h.wrong("the history has %s, which no operation can have done", entryText(e))
+		}
+	}
+}
+
+// perhapsDone reports whether an operation that nobody was answered can have made e.
+func (h storedOf) perhapsDone(e lease.HistoryEntry) bool {
+	return slices.ContainsFunc(h.subject.ops[h.key], func(op history.Op) bool {
+		return perhaps(op) && mayBe(op, actOfEntry(e)) && (!op.Kind.Operates() || op.Client == e.By)
+	})
+}
+
+// mayBe reports whether op asks for a.
+func mayBe(op history.Op, a act) bool {
+	return op.Kind.Op() == a.op && (op.Owner == a.owner || op.Kind.Operates()) && (op.Epoch == a.epoch || op.Epoch == 0)
+}
+
+// missing looks for acknowledged changes that the history does not have and should.
+func (h storedOf) missing() {
+	stored := map[act]int{}
+	var latest uint64
+	for _, e := range h.entries {
+		stored[actOfEntry(e)]++
+		latest = max(latest, e.Epoch)
+	}
+	for _, op := range h.subject.ops[h.key] {
+		a := actOf(op)
+		if !leavesEntry(op) {
+			continue
+		}
+		if stored[a] > 0 {
+			stored[a]--
+			continue
+		}
+		if h.trimmed(op, latest) {
+			continue
+		}
+		h.violation(by(fmt.Sprintf("acknowledged, but not in the stored history: %s", model.Describe(op)), op))
+	}
+}
+
+// trimmed reports whether the history may have forgotten op: the key was retired after it, its grant
+// is too long ago, or there are enough later renewals.
+func (h storedOf) trimmed(op history.Op, latest uint64) bool {
+	if op.Kind.Op() == lease.OpRetire {
+		return false // it is kept apart from the key
+	}
+	if slices.ContainsFunc(h.entries, func(e lease.HistoryEntry) bool { return e.Op == lease.OpRetire && e.Epoch >= op.Record.Epoch }) {
+		return true
+	}
+	if op.Record.Epoch+uint64(h.subject.options.KeptGrants) <= latest {
+		return true
+	}
+	if op.Kind != history.Renew {
+		return false
+	}
+	later := 0
+	for _, e := range h.entries {
+		if e.Op == lease.OpRenew && e.At.Millis() >= op.Now.Millis() {
+			later++
+		}
+	}
+	return later >= h.subject.options.KeptRenewals
+}
+
+// beginnings looks for keys without a record that were not granted the epoch after the highest one of
+// all that were retired before.
+func (s *subject) beginnings(f *checkResult) {
+	var base uint64
+	has, grants := map[string]bool{}, map[string]int{}
+	for _, e := range s.run.Stored {
+		if e.Op == lease.OpAcquire {
+			grants[e.Key]++
+		}
+	}
+	for _, e := range s.run.Stored {
+		if e.Op == lease.OpRetire {
+			base, has[e.Key] = max(base, e.Epoch), false
+			continue
+		}
+		whole := grants[e.Key] < s.options.KeptGrants // else its first grant may be forgotten
+		if e.Op == lease.OpAcquire && !has[e.Key] && whole && !s.options.Shared && e.Epoch != base+1 {
+			f.violation(Violation{Key: e.Key, From: s.run.Info.Length, Until: s.run.Info.Length, Text: fmt.Sprintf(
+				"a key without a record was granted epoch %d where the highest retired epoch was %d: %s", e.Epoch, base, entryText(e))})
+		}
+		has[e.Key] = true
+	}
+}
+
+func entryText(e lease.HistoryEntry) string {
+	return fmt.Sprintf("%v of epoch %d by %q (index %d, clock %d ms)", e.Op, e.Epoch, e.Owner, e.Index, e.At.Millis())
+}

@@ -1,0 +1,29 @@
+package check_test
+
+import (
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
+)
+
+// When few answers arrive, whole leases come and go unseen, and the checks have to infer them. Real runs
+// have that only now and then, when a key is first used during an outage.
+func TestLostAnswersAreNoViolation(t *testing.T) {
+	// A search that is cut short finds no violation, so its time can be short.
+	o := check.Options{PerKey: 100 * time.Millisecond, Skip: map[string]string{"watched": "nobody watches"}}
+	for seed := range uint64(testsize.Pick(10_000, 100)) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		run := historytest.Make(historytest.Setup{
+			Seed: seed, Clients: 2 + random.IntN(7), Keys: []string{"a", "b", "c"}[:1+random.IntN(3)],
+			Length: time.Duration(3+random.IntN(10)) * time.Second, Loss: 60 + random.IntN(35),
+			Tries: min(1, random.IntN(6)), Operators: random.IntN(4) > 0, Guessing: true,
+		})
+		if v := check.Judge(run, o); v.Status() == check.Fail {
+			t.Errorf("seed %d: %s", seed, v.Summary())
+		}
+	}
+}

@@ -1,0 +1,264 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/jepsen-like/internal/control"
+)
+
+// member is one node of a cluster, over all its runs.
+type member struct {
+	cluster  *Cluster
+	index    int
+	id       string
+	api      string // where it listens for clients
+	dir, log string
+	args     []string
+	mounted  bool
+
+	// clock and disk are what it was told last. They belong to the goroutine of the
+	// target's methods.
+	clock faults.ClockState
+	disk  faults.DiskState
+	// removed says that the cluster has removed the node that has this disk. Guarded by mu.
+	removed bool
+	// ailed says that the disk was such as ends a node, which may be about to end of it.
+	ailed bool
+	// starts counts its processes.
+	starts int
+
+	mu   sync.Mutex
+	last *process // nil before the first start
+}
+
+// running returns the process if there is one that has not ended.
+func (m *member) running() *process {
+	m.mu.Lock()
+	p := m.last
+	m.mu.Unlock()
+	if p == nil {
+		return nil
+	}
+	select {
+	case <-p.exited:
+		return nil
+	default:
+		return p
+	}
+}
+
+// endTimeout is how long a node that was asked to end may take until it is killed.
+const endTimeout = 15 * time.Second
+
+// ailTime is how long a node may go on whose disk has just ended it: it has last words.
+const ailTime = time.Second
+
+// start starts the node if it does not run. One that is about to end is waited for.
+func (m *member) start() error {
+	if p := m.running(); p != nil {
+		if goesOn, err := m.awaitEnd(p); goesOn || err != nil {
+			return err
+		}
+	}
+	m.ailed = false
+	if err := m.wipeIfRemoved(); err != nil {
+		return err
+	}
+	if err := m.markStart(); err != nil {
+		return err
+	}
+	binary, version := m.program()
+	m.starts++
+	command := proccluster.Command{Name: m.id, Path: binary, Args: m.args, Log: m.log}
+	p, err := launch(command, m.cluster.cfg.Program, func(e control.Event) { m.cluster.recordEvent(m, e.What, e.Detail) })
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	m.last = p
+	m.mu.Unlock()
+	m.cluster.recordEvent(m, "started", version)
+	go m.watch(p)
+	if m.clock == (faults.ClockState{}) && m.disk == faults.DiskHealthy || p.commands == nil {
+		return nil
+	}
+	return p.sendCommand(control.Command{Clock: &m.clock, Disk: &m.disk})
+}
+
+// program returns the binary of the next start and, if there are two, which one it is.
+func (m *member) program() (binary, version string) {
+	switch cfg := m.cluster.cfg; {
+	case cfg.Earlier == "":
+		return cfg.Binary, ""
+	case m.index == 0 || m.starts%2 == 0:
+		return cfg.Earlier, "the earlier program"
+	default:
+		return cfg.Binary, "the later program"
+	}
+}
+
+// markStart writes to the log that a run begins.
+func (m *member) markStart() error {
+	log, err := os.OpenFile(m.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(log, "---- %s is started, %v into the run\n", m.id, m.cluster.cfg.Now().Round(time.Millisecond))
+	return errors.Join(err, log.Close())
+}
+
+// awaitEnd waits for the end of a process that was asked to end, or may be about to. It
+// reports whether it goes on instead.
+func (m *member) awaitEnd(p *process) (goesOn bool, err error) {
+	wait := time.Duration(0)
+	switch {
+	case p.terminating:
+		wait = endTimeout
+	case m.ailed && !p.stopped:
+		wait = ailTime
+	}
+	m.ailed = false
+	select {
+	case <-p.exited:
+		return false, nil
+	case <-time.After(wait):
+	}
+	if !p.terminating {
+		return true, nil
+	}
+	return false, p.kill()
+}
+
+// watch waits for the end of a process. Whoever waits for p.exited waits for watch.
+func (m *member) watch(p *process) {
+	<-p.Done()
+	m.cluster.network.down(m.index)
+	switch fate := p.lastHeard(); {
+	case p.wasKilled():
+	case fate != "":
+		m.cluster.recordEvent(m, control.Killed, fate)
+	default:
+		m.mu.Lock()
+		m.removed = p.ExitCode() == exitRemoved
+		m.mu.Unlock()
+		m.cluster.recordEvent(m, "exited", fmt.Sprintf("exit code %d: %s", p.ExitCode(), p.LastLines(lastWords)))
+	}
+	close(p.exited)
+}
+
+// lastWords is how many lines of a log say why a node has exited.
+const lastWords = 3
+
+// lastLines returns the end of what the latest run has written.
+func (m *member) lastLines() string {
+	m.mu.Lock()
+	p := m.last
+	m.mu.Unlock()
+	return p.LastLines(lastWords)
+}
+
+func (m *member) kill() error {
+	p := m.running()
+	if p == nil {
+		return nil
+	}
+	if err := p.kill(); err != nil {
+		return err
+	}
+	m.cluster.recordEvent(m, "killed", "")
+	return nil
+}
+
+func (m *member) terminate() error {
+	p := m.running()
+	if p == nil {
+		return nil
+	}
+	p.terminating = true
+	return p.Terminate()
+}
+
+func (m *member) setClock(state faults.ClockState) error {
+	if m.cluster.cfg.Program != Chaosnode {
+		return errors.New("the clock of a real node is the machine's: run chaosnode")
+	}
+	m.clock = faults.ClockState{Rate: state.Rate} // a jump is made once
+	if p := m.running(); p != nil {
+		return p.sendCommand(control.Command{Clock: &state})
+	}
+	return nil
+}
+
+func (m *member) setDisk(state faults.DiskState) error {
+	switch {
+	case m.cluster.cfg.Program == Chaosnode:
+		m.ailed = m.ailed || slices.Contains([]faults.DiskState{faults.DiskFailing, faults.DiskReadOnly, faults.DiskHanging}, m.disk)
+		m.disk = state
+		if p := m.running(); p != nil {
+			return p.sendCommand(control.Command{Disk: &state})
+		}
+		return nil
+	case state == faults.DiskHealthy && !m.mounted:
+		return nil
+	case m.mounted && (state == faults.DiskHealthy || state == faults.DiskFull):
+		return m.fill(state)
+	default:
+		return fmt.Errorf("the disk of a real node cannot be made %s here: run chaosnode", state)
+	}
+}
+
+// fillPause is between two MiB that go: a node looks four times a second how much is left,
+// and one whose disk goes from roomy to its last byte between two looks has to end.
+const fillPause = 10 * time.Millisecond
+
+// fill makes the disk that the node has for itself full, or not.
+func (m *member) fill(state faults.DiskState) error {
+	filler := filepath.Join(m.dir, "filler")
+	if state == faults.DiskHealthy {
+		if err := os.Remove(filler); !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		return nil
+	}
+	f, err := os.Create(filler)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for zeros := make([]byte, 1<<20); ; time.Sleep(fillPause) {
+		if _, err := f.Write(zeros); err != nil {
+			if noSpace(err) {
+				return nil
+			}
+			return err
+		}
+	}
+}
+
+// close ends the node for good.
+func (m *member) close() error {
+	var errs []error
+	if p := m.running(); p != nil {
+		errs = append(errs, p.kill())
+	}
+	m.mu.Lock()
+	last := m.last
+	m.mu.Unlock()
+	if last != nil {
+		<-last.exited
+		last.joined.Wait()
+	}
+	if m.mounted {
+		errs = append(errs, unmount(m.dir))
+	}
+	return errors.Join(errs...)
+}

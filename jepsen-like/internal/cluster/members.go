@@ -1,0 +1,72 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/jepsen-like/workload"
+)
+
+// exitRemoved is the exit code of a node that was removed from its cluster.
+const exitRemoved = 14
+
+// SetOperator has the operator change the members from now on.
+func (c *Cluster) SetOperator(o *workload.Operator) { c.operator = o }
+
+// SetMember implements [faults.Target].
+func (c *Cluster) SetMember(node int, state faults.MemberState) error {
+	m := c.members[node]
+	if c.operator == nil {
+		return errors.New("nobody changes the members of this cluster")
+	}
+	change := func(do func(context.Context, string)) error {
+		c.changes.Go(func() { do(c.changing, m.id) })
+		return nil
+	}
+	switch state {
+	case faults.MemberLost:
+		if !c.operator.LoseDisk(m.id) {
+			return nil
+		}
+		c.recordEvent(m, "wiped", "")
+		return m.wipe()
+	case faults.MemberRemoved:
+		return change(c.operator.Remove)
+	case faults.MemberDemoted:
+		return change(c.operator.Demote)
+	case faults.MemberLeads:
+		return change(c.operator.Lead)
+	default:
+		c.operator.Restore(m.id)
+		return nil
+	}
+}
+
+// wipeIfRemoved gives a node that was removed from the cluster an empty disk: it could not
+// start with what it has.
+func (m *member) wipeIfRemoved() error {
+	m.mu.Lock()
+	removed := m.removed
+	m.removed = false
+	m.mu.Unlock()
+	if !removed {
+		return nil
+	}
+	return m.wipe()
+}
+
+// wipe gives a node that does not run an empty disk. The folder itself may be a mount.
+func (m *member) wipe() error {
+	files, err := os.ReadDir(m.dir)
+	if err != nil {
+		return fmt.Errorf("empty the disk of %s: %w", m.id, err)
+	}
+	for _, file := range files {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(m.dir, file.Name())))
+	}
+	return err
+}

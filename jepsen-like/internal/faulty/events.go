@@ -1,0 +1,147 @@
+package faulty
+
+import (
+	"context"
+	"errors"
+	"math"
+	"sync"
+
+	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/state/eventlog"
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// changeEvery says that one change in so many is reported wrongly.
+const changeEvery = 12
+
+// otherEvents has watchers read from an event log of its own. It copies the real one, but
+// repeats every changeEvery-th change, or omits it, as times says.
+type otherEvents struct {
+	api.State
+	times int
+
+	mu  sync.Mutex
+	log *eventlog.Log
+}
+
+func newEvents(times int) func(honest) (api.Consensus, api.State) {
+	return func(h honest) (api.Consensus, api.State) {
+		return h.Consensus, &otherEvents{State: h.state, times: times}
+	}
+}
+
+// EventLog returns the wrong event log, which is closed with the real one.
+func (o *otherEvents) EventLog() api.EventLog {
+	right := o.State.EventLog()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.log != nil {
+		return o.log
+	}
+	all := query.KeyFilter{Renewals: true}
+	watcher, err := right.Watch(all, 0)
+	if gone, isGone := errors.AsType[*query.GoneError](err); isGone {
+		watcher, err = right.Watch(all, gone.Oldest)
+	}
+	if err != nil {
+		return nil
+	}
+	records := &lastRecords{latest: map[string]lease.Record{}}
+	o.log = eventlog.Open(records, eventlog.Bounds{})
+	go o.copyFrom(right, watcher, records) // until the real log is closed
+	return o.log
+}
+
+// copyFrom fills the wrong event log. It copies entries without events too, since a watch
+// begins only when its log has reached the leader's index.
+func (o *otherEvents) copyFrom(right api.EventLog, from query.Watcher, records *lastRecords) {
+	to := o.log
+	defer to.Close()
+	defer from.Close()
+	for changes := 0; ; {
+		batch, err := from.NextWithin(math.MaxInt)
+		if err != nil {
+			return
+		}
+		var entries []eventlog.AppliedEntry
+		for _, e := range batch.Events {
+			if n := len(entries); n == 0 || entries[n-1].Index != e.Index {
+				entries = append(entries, eventlog.AppliedEntry{Index: e.Index, Now: e.At})
+			}
+			if e.Kind == lease.Expired { // the wrong log finds these by itself
+				continue
+			}
+			times := 1
+			if changes++; changes%changeEvery == 0 {
+				times = o.times
+			}
+			last := &entries[len(entries)-1]
+			for range times {
+				last.Changes = append(last.Changes, eventlog.RecordChange{Op: opOf(e.Kind), Before: new(records.of(e.Record.Key)), After: &e.Record})
+				records.addEvent(e)
+			}
+		}
+		if n := len(entries); !batch.More && (n == 0 || entries[n-1].Index < batch.Index) {
+			entries = append(entries, eventlog.AppliedEntry{Index: batch.Index, Now: batch.Now})
+		}
+		records.at(entries[len(entries)-1].Index)
+		to.Add(entries)
+		if len(batch.Events) == 0 && right.Await(context.Background(), batch.Index+1) != nil {
+			return
+		}
+	}
+}
+
+func opOf(kind lease.EventKind) lease.Op {
+	for _, op := range []lease.Op{lease.OpAcquire, lease.OpRenew, lease.OpRelease} {
+		if lease.EventOf(op) == kind {
+			return op
+		}
+	}
+	return lease.OpForget
+}
+
+// lastRecords are the records that the changes in the wrong event log lead to. It is safe
+// for concurrent use.
+type lastRecords struct {
+	mu     sync.Mutex
+	latest map[string]lease.Record
+	index  uint64
+}
+
+var _ eventlog.State = (*lastRecords)(nil)
+
+// Leases implements [eventlog.State]: there are none to begin with.
+func (r *lastRecords) Leases(func(string, lease.Instant)) (index uint64, now lease.Instant, err error) {
+	return 0, 0, nil
+}
+
+// Records implements [eventlog.State].
+func (r *lastRecords) Records(keys []string) ([]lease.Record, uint64, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	records := make([]lease.Record, len(keys))
+	for i, key := range keys {
+		records[i] = r.latest[key]
+	}
+	return records, r.index, nil
+}
+
+func (r *lastRecords) of(key string) lease.Record {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.latest[key]
+}
+
+func (r *lastRecords) addEvent(e lease.Event) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.latest[e.Record.Key] = e.Record
+}
+
+func (r *lastRecords) at(index uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.index = index
+}

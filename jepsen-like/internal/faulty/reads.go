@@ -1,0 +1,87 @@
+package faulty
+
+import (
+	"context"
+
+	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// staleReads takes every node for the leader. Mutations that come to a follower are
+// refused, as of old: it can not do them.
+type staleReads struct{ honest }
+
+func newStaleReads(h honest) (api.Consensus, api.State) { return staleReads{h}, h.state }
+
+// Leads lies once there is a state to read.
+func (s staleReads) Leads() bool { return s.ClusterID() != "" }
+
+func (s staleReads) ConfirmLeadership(context.Context) error { return nil }
+
+func (s staleReads) Reading() (lease.Instant, bool) {
+	now, _ := s.state.Clock()
+	return now, true
+}
+
+// hideDigests keeps the digests of the state to itself, so that no digest check fails.
+type hideDigests struct{ api.State }
+
+func newHideDigests(h honest) (api.Consensus, api.State) { return h, hideDigests{h.state} }
+
+func (hideDigests) Digests() []query.Digest { return nil }
+
+// rewritten is a state that returns altered records.
+type rewritten struct {
+	api.State
+	rewrite func(lease.Record) lease.Record
+}
+
+func (r rewritten) Get(key string) (query.View, error) {
+	view, err := r.State.Get(key)
+	view.Record = r.rewrite(view.Record)
+	return view, err
+}
+
+func (r rewritten) List(q query.List) (query.ListView, error) {
+	view, err := r.State.List(q)
+	for i := range view.Records {
+		view.Records[i] = r.rewrite(view.Records[i])
+	}
+	return view, err
+}
+
+// rewriteOutcomes alters the records of outcomes.
+func rewriteOutcomes(outcomes []lease.Outcome, rewrite func(lease.Record) lease.Record) {
+	for i := range outcomes {
+		o := &outcomes[i]
+		switch refusal := o.Err.(type) { //nolint:errorlint // the state machine's own, not wrapped
+		case nil:
+			o.Answer.Record = rewrite(o.Answer.Record)
+		case *lease.HeldError:
+			o.Err = &lease.HeldError{Record: rewrite(refusal.Record), Remaining: refusal.Remaining}
+		case *lease.LostError:
+			o.Err = &lease.LostError{Record: rewrite(refusal.Record), Remaining: refusal.Remaining}
+		}
+	}
+}
+
+// floorBack forgets the floor with each later grant.
+type floorBack struct{ honest }
+
+func newFloorBack(h honest) (api.Consensus, api.State) {
+	return floorBack{h}, rewritten{h.state, withoutOldFloor}
+}
+
+func withoutOldFloor(r lease.Record) lease.Record {
+	if r.ForgottenAtEpoch < r.Epoch {
+		r.ForgottenAtEpoch = 0
+	}
+	return r
+}
+
+func (f floorBack) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+	outcomes, err := f.Consensus.Propose(ctx, mutations)
+	rewriteOutcomes(outcomes, withoutOldFloor)
+	return outcomes, err
+}

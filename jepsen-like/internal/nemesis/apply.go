@@ -1,0 +1,153 @@
+package nemesis
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+)
+
+// applyState brings the target from the state in which it was left into another, and tries
+// the rest if something cannot be done.
+func (r *runner) applyState(ts *targetState) error {
+	var errs []error
+	do := func(what string, node int, err error) {
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s %s: %w", what, nodeName(node), err))
+		}
+	}
+	for node := range ts.links {
+		r.applyLinks(ts, node)
+		if ts.disks[node] != r.is.disks[node] {
+			do("change the disk of", node, r.target.SetDisk(node, ts.disks[node]))
+		}
+		if ts.clocks[node] != r.is.clocks[node] {
+			do("change the clock of", node, r.target.SetClock(node, r.clockChange(ts, node)))
+		}
+		ends := ts.ending[node] != runs
+		if !ends && ts.members[node] != r.is.members[node] { // before it is started
+			do("change the part of", node, r.target.SetMember(node, ts.members[node]))
+		}
+		r.applyProcess(ts, node, do)
+		if ends && ts.members[node] != r.is.members[node] {
+			do("change the part of", node, r.target.SetMember(node, ts.members[node]))
+		}
+	}
+	for holder := range ts.holders {
+		if err := r.applyHolder(ts, holder); err != nil {
+			errs = append(errs, err)
+		}
+	}
+	r.is = ts
+	return errors.Join(errs...)
+}
+
+func (r *runner) applyLinks(ts *targetState, from int) {
+	for to := range ts.links {
+		if ts.links[from][to] != r.is.links[from][to] {
+			r.target.SetLink(from, to, ts.links[from][to])
+		}
+	}
+	if ts.clients[from] != r.is.clients[from] {
+		r.target.SetClientLink(from, ts.clients[from])
+	}
+}
+
+// clockChange returns what to tell a clock: a jump is made once, when it is new.
+func (r *runner) clockChange(ts *targetState, node int) faults.ClockState {
+	change := ts.clocks[node]
+	change.Jump = max(0, change.Jump-r.is.clocks[node].Jump)
+	return change
+}
+
+// applyProcess ends or starts a node, stops it or lets it go on.
+func (r *runner) applyProcess(ts *targetState, node int, do func(string, int, error)) {
+	was, is := r.is, ts
+	stopped := was.stopped[node]
+	switch {
+	case is.ending[node] == killed && was.ending[node] != killed:
+		do("kill", node, r.target.Kill(node))
+	case is.ending[node] == terminated && was.ending[node] == runs:
+		do("terminate", node, r.target.Terminate(node))
+	case is.ending[node] == runs && was.ending[node] != runs:
+		if stopped && !is.stopped[node] { // one that was to end may still stand
+			do("continue", node, r.target.Continue(node))
+		}
+		do("start", node, r.target.Start(node))
+		stopped = false
+	case is.disks[node] == faults.DiskHealthy && was.disks[node] != faults.DiskHealthy && is.ending[node] == runs:
+		do("start", node, r.target.Start(node)) // in case the disk has ended it
+	}
+	switch {
+	case is.ending[node] != runs && !stopped:
+		is.stopped[node] = false // what does not run cannot stand still
+	case is.stopped[node] && !stopped:
+		do("stop", node, r.target.Stop(node))
+	case !is.stopped[node] && stopped:
+		do("continue", node, r.target.Continue(node))
+	}
+}
+
+func (r *runner) applyHolder(ts *targetState, holder int) error {
+	switch {
+	case ts.holders[holder] && !r.is.holders[holder]:
+		if err := r.target.StopHolder(holder); err != nil {
+			return fmt.Errorf("stop %s: %w", holderName(holder), err)
+		}
+	case !ts.holders[holder] && r.is.holders[holder]:
+		if err := r.target.ContinueHolder(holder); err != nil {
+			return fmt.Errorf("continue %s: %w", holderName(holder), err)
+		}
+	}
+	return nil
+}
+
+func nodeName(node int) string     { return "n" + strconv.Itoa(node+1) }
+func holderName(holder int) string { return "h" + strconv.Itoa(holder+1) }
+
+// names returns whom a step is about.
+func names(step Step, nodes []int, all int) []string {
+	if step.Kind == PauseHolder {
+		return []string{holderName(step.Holder)}
+	}
+	var names []string
+	for _, node := range nodes {
+		names = append(names, nodeName(node))
+	}
+	if len(nodes) == 0 {
+		for node := range all {
+			names = append(names, nodeName(node))
+		}
+	}
+	return names
+}
+
+// detail returns the parameters of a step that its kind and targets do not tell.
+func detail(step Step) string {
+	step.Kind, step.At, step.Nodes, step.Leader = "", 0, nil, false
+	parts := struct {
+		Every string             `json:"every,omitempty"`
+		Link  *faults.LinkState  `json:"link,omitempty"`
+		Clock *faults.ClockState `json:"clock,omitempty"`
+		Disk  faults.DiskState   `json:"disk,omitempty"`
+	}{}
+	if step.Disk.Delay() > 0 {
+		parts.Disk = step.Disk
+	}
+	if step.Every > 0 {
+		parts.Every = step.Every.String()
+	}
+	if step.Link != (faults.LinkState{}) {
+		parts.Link = &step.Link
+	}
+	if step.Clock != (faults.ClockState{}) {
+		parts.Clock = &step.Clock
+	}
+	text, err := json.Marshal(parts)
+	if err != nil || string(text) == "{}" {
+		return ""
+	}
+	return string(text)
+}

@@ -1,0 +1,26 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+)
+
+func TestMinimums(t *testing.T) {
+	file := func(name string, covered, missed int) string {
+		return fmt.Sprintf("%[1]s:1.1,2.1 %[2]d 7\n%[1]s:3.1,4.1 %[3]d 0\n", module+name, covered, missed)
+	}
+	for name, c := range map[string]struct{ profile, want string }{
+		"enough":      {file("fsm/a.go", 85, 15), "<nil>"},
+		"package":     {file("fsm/a.go", 8499, 1501), "fsm: coverage is 84.9%, minimum 85%"},
+		"file":        {file("fsm/a.go", 100, 0) + file("fsm/b.go", 1, 1), "fsm/b.go: coverage is 50.0%, minimum 60%"},
+		"exempt file": {file("fsm/a.go", 100, 0) + file("fsm/errors.go", 0, 1), "<nil>"},
+		"subpackage":  {file("internal/consensus/peer/a.go", 0, 1), "<nil>"},
+		"empty":       {"", "the profile is empty"},
+	} {
+		if err := run(strings.NewReader("mode: set\n"+c.profile), io.Discard); fmt.Sprint(err) != c.want {
+			t.Errorf("%s: got %v, want %s", name, err, c.want)
+		}
+	}
+}

@@ -1,0 +1,167 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/app/inspect"
+	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// pollInterval is the time between two attempts of [eventually].
+const pollInterval = 200 * time.Millisecond
+
+// eventually retries until attempt succeeds, or returns its last error after the time for recovery.
+func eventually(attempt func(context.Context) error) error {
+	for deadline := time.Now().Add(recovery); ; time.Sleep(pollInterval) {
+		ctx, cancel := context.WithTimeout(context.Background(), recovery)
+		err := attempt(ctx)
+		cancel()
+		if err == nil || time.Now().After(deadline) {
+			return err
+		}
+	}
+}
+
+// finalChecks ends every run, after faults and load have stopped. It returns at the first failure,
+// since each check needs a cluster that has passed the previous ones.
+func (r *runner) finalChecks(watchers *workload.Watchers) {
+	caughtUp := r.passes(stuck, eventually(r.caughtUp))
+	if !r.passes(wrongState, r.recordFinalState(watchers)) || !caughtUp || !r.passes(wrongState, r.compareNodes()) {
+		return
+	}
+	if r.profile.has(featureIdle) && !r.passes(wrongIdle, r.retireIdle()) {
+		return
+	}
+	if r.passes(failedRestart, r.restartAll()) {
+		r.passes(failedBackup, r.restoreBackup())
+	}
+}
+
+// caughtUp returns an error unless all nodes are voters, agree on that, and promptly apply what is
+// committed. It advances the model.
+func (r *runner) caughtUp(ctx context.Context) error {
+	r.cluster.StartAll() // a node may learn only now that it was removed
+	if err := r.model.advance(ctx); err != nil {
+		return err
+	}
+	time.Sleep(pollInterval) // followers learn the commit index
+	for _, m := range r.cluster.machines {
+		b := m.backend()
+		if b == nil {
+			return fmt.Errorf("%s has not started", m.config.ID)
+		}
+		if applied := b.AppliedIndex(); applied < r.model.applied.index {
+			return fmt.Errorf("%s has applied index %d of %d", m.config.ID, applied, r.model.applied.index)
+		}
+		if all := b.Members(); len(all) != r.cluster.Nodes() || slices.ContainsFunc(all, func(m api.Member) bool { return m.Role != api.RoleVoter }) {
+			return fmt.Errorf("%s has the members %v", m.config.ID, all)
+		}
+	}
+	return nil
+}
+
+// recordFinalState records the contents of the model for package check, and stops the watchers once
+// they have seen all of it.
+func (r *runner) recordFinalState(watchers *workload.Watchers) error {
+	final, err := r.model.contents()
+	if err != nil {
+		return err
+	}
+	r.recorder.SetRecords(final.records)
+	r.recorder.SetStored(final.history)
+	var last uint64
+	for _, e := range final.history {
+		last = max(last, e.Index)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), endTimeout)
+	defer cancel()
+	r.digests(ctx)
+	watchers.Finish(ctx, last)
+	return nil
+}
+
+// compareNodes reads the whole state of each node through the API, and compares it with the model.
+// It retries if the state changes meanwhile, but never because of a difference.
+func (r *runner) compareNodes() error {
+	var want contents
+	var got []contents
+	err := eventually(func(ctx context.Context) (err error) {
+		if err := r.caughtUp(ctx); err != nil {
+			return err
+		}
+		if want, err = r.model.contents(); err != nil {
+			return err
+		}
+		if got, err = r.readNodes(ctx); err != nil {
+			return err
+		}
+		if err := r.model.advance(ctx); err != nil {
+			return err
+		}
+		after, err := r.model.contents()
+		if err == nil && !reflect.DeepEqual(after, want) {
+			return errors.New("the state changes without clients")
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for i := range got {
+		if err := r.model.compare(got[i], want); err != nil {
+			return fmt.Errorf("%s differs from the model: %w", nodeName(i), err)
+		}
+		if len(got[i].history) != len(got[0].history) {
+			return fmt.Errorf("%s has %d history entries, and n1 has %d", nodeName(i), len(got[i].history), len(got[0].history))
+		}
+	}
+	return nil
+}
+
+func (r *runner) readNodes(ctx context.Context) (all []contents, err error) {
+	all = make([]contents, len(r.clients))
+	for i, c := range r.clients {
+		if all[i].records, err = listAll(ctx, c, lease.ListRequest{Consistency: lease.Stale}); err != nil {
+			return nil, err
+		}
+		if all[i].history, err = historyAll(ctx, c, lease.HistoryRequest{Consistency: lease.Stale}); err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// restartAll stops or kills all nodes, verifies the files of one, and starts them again.
+func (r *runner) restartAll() error {
+	c, random := r.cluster, newRandom(r.seed, "restart")
+	for i := range c.machines {
+		if err := oneOf(random, c.Kill, c.Terminate)(i); err != nil {
+			return err
+		}
+	}
+	err := eventually(func(context.Context) error {
+		if i := slices.IndexFunc(c.machines, func(m *nodeHost) bool { return m.running() != nil }); i >= 0 {
+			return fmt.Errorf("%s does not stop", nodeName(i))
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	result, err := inspect.Dirs(context.Background(), []string{oneOf(random, c.machines...).dir})
+	if err != nil {
+		return err
+	}
+	if result.HasDamage() {
+		return fmt.Errorf("the files of a stopped node are corrupt: %+v", result.Problems)
+	}
+	c.StartAll()
+	return r.compareNodes()
+}

@@ -1,0 +1,84 @@
+package sim
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
+)
+
+// fastest is how much faster than right a node's clock runs at most when a schedule
+// makes it fast.
+const fastest = 0.1
+
+// Judge applies to a run of [Run] all checks of chaos, and those that need a view inside the nodes.
+func Judge(run history.Run) check.Verdict {
+	p := drawProfile(uint64(run.Info.Seed))
+	o := check.Options{Rate: nodeDrift, Recovery: recovery, KeptGrants: p.historyGrants, KeptRenewals: p.historyRenewals, Skip: map[string]string{}}
+	for _, fault := range run.Faults {
+		switch nemesis.Kind(fault.Kind) {
+		case nemesis.ClockFast:
+			o.Rate = nodeDrift + fastest
+		case nemesis.ClockJump:
+			o.Skip["clock"] = "clocks were made to jump"
+		}
+	}
+	v := check.Judge(run, o)
+	for _, c := range []struct{ name, event, promise string }{
+		{"exits", exited, "A node exits only because of an injected fault."},
+		{"logs", differs, "No two nodes write different entries under one index and term."},
+		{"committed", uncommitted, "Every state of a node results from the committed entries."},
+		{"snapshot-loop", snapshotLoop, "A follower makes progress after it has installed a snapshot."},
+		{"catch-up", stuck, "Once faults stop, every node applies all committed entries in time."},
+		{"state", wrongState, "The records and the history of every node equal those of the model."},
+		{"pages", wrongPage, "Paged reads return what was requested, in order."},
+		{"idle", wrongIdle, "The leader retires exactly the idle keys."},
+		{"restart", failedRestart, "Every node restarts from its files."},
+		{"backup", failedBackup, "A backup is intact and restores into a new cluster."},
+	} {
+		v.Checks = append(v.Checks, checkEvents(run, c.event, check.Check{Name: c.name, Promise: c.promise, Of: "events", Status: check.Pass}))
+	}
+	return v
+}
+
+// checkEvents adds a violation to c for each event of one kind, except for expected exits.
+func checkEvents(run history.Run, what string, c check.Check) check.Check {
+	for _, e := range run.Events {
+		c.Looked++
+		if e.What != what || what == exited && expectedExit(e.Detail) {
+			continue
+		}
+		c.Status = check.Fail
+		if c.Found++; c.Found <= check.MaxViolations {
+			c.Violations = append(c.Violations, check.Violation{Check: c.Name, From: e.At, Until: e.At, Text: cmp.Or(e.Node, "cluster") + ": " + e.Detail})
+		}
+	}
+	return c
+}
+
+// The events that [Judge] looks for.
+const (
+	exited        = "exited"
+	differs       = "log differs"
+	uncommitted   = "state not committed"
+	snapshotLoop  = "snapshot loop"
+	stuck         = "stuck"
+	wrongState    = "wrong state"
+	wrongPage     = "wrong page"
+	wrongIdle     = "wrong idle keys"
+	failedRestart = "restart failed"
+	failedBackup  = "backup failed"
+)
+
+// expectedExit reports whether a node was stopped or removed, or had an injected disk fault. A node
+// that finds its state corrupt also exits with [node.ExitStorage], so that code is not enough.
+func expectedExit(detail string) bool {
+	has := func(code int) bool { return strings.HasPrefix(detail, exitText(code)) }
+	return has(0) || has(node.ExitHung) || has(node.ExitRemoved) || has(node.ExitStorage) && strings.Contains(detail, errInjected.Error())
+}
+
+func exitText(code int) string { return fmt.Sprintf("exit code %d: ", code) }

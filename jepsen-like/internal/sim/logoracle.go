@@ -1,0 +1,105 @@
+package sim
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/state/query"
+)
+
+// logOracle knows what all nodes have ever written into their logs, and notices if two
+// have written different entries under one index and term. That must never be: raft
+// takes such logs for the same, for ever, and whether it can be seen in the state, then
+// or ever, is luck.
+//
+// It also collects the digests of the states that nodes had, for the [model].
+type logOracle struct {
+	mu      sync.Mutex
+	entries map[logPosition]loggedEntry
+	digests map[query.Digest]*nodeHost // to a node that had it
+}
+
+type logPosition struct{ index, term uint64 }
+
+// loggedEntry is an entry with the term of its predecessor.
+type loggedEntry struct {
+	log          raft.Log
+	previousTerm uint64
+}
+
+func newLogOracle() *logOracle {
+	return &logOracle{entries: map[logPosition]loggedEntry{}, digests: map[query.Digest]*nodeHost{}}
+}
+
+// note records entries that a node is about to append, and returns what is wrong with them, or "".
+// termAt returns the term of an entry that the node has.
+func (o *logOracle) note(entries []*raft.Log, termAt func(index uint64) uint64) string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for _, e := range entries {
+		at := logPosition{e.Index, e.Term}
+		if known, ok := o.entries[at]; ok {
+			if known.log.Type != e.Type || !bytes.Equal(known.log.Data, e.Data) {
+				return fmt.Sprintf("entry %d of term %d (%v) differs from that of another node", e.Index, e.Term, e.Type)
+			}
+			continue
+		}
+		previous := e.Term
+		if _, ok := o.entries[logPosition{e.Index - 1, e.Term}]; !ok { // the first entry of a leader
+			previous = termAt(e.Index - 1)
+		}
+		o.entries[at] = loggedEntry{*e, previous}
+	}
+	return ""
+}
+
+// between returns the entries after from, up to and including to. An index and a term determine
+// the whole log before them, so if to is committed, these are the committed entries.
+func (o *logOracle) between(from, to logPosition) ([]*raft.Log, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	var entries []*raft.Log
+	for at := to; at != from; {
+		e, ok := o.entries[at]
+		if !ok || at.index <= from.index {
+			return nil, fmt.Errorf("the committed entry %+v does not follow the committed entry %+v: it leads back to %+v", to, from, at)
+		}
+		entries = append(entries, &e.log)
+		at = logPosition{at.index - 1, e.previousTerm}
+	}
+	slices.Reverse(entries)
+	return entries, nil
+}
+
+// sampleDigest records the digest of the current state of proc. One is enough: the effect of a
+// wrong entry stays.
+func (proc *process) sampleDigest() {
+	backend := proc.backend.Load()
+	if backend == nil {
+		return
+	}
+	if digests := backend.Digests(); len(digests) > 0 && proc.ctx.Err() == nil {
+		o := proc.machine.cluster.oracle
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		o.digests[digests[len(digests)-1]] = proc.machine
+	}
+}
+
+// takeDigests removes and returns the recorded digests up to index.
+func (o *logOracle) takeDigests(index uint64) map[query.Digest]*nodeHost {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	taken := map[query.Digest]*nodeHost{}
+	for d, m := range o.digests {
+		if d.Index <= index {
+			taken[d] = m
+			delete(o.digests, d)
+		}
+	}
+	return taken
+}

@@ -1,0 +1,158 @@
+package sim
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/fsm"
+	apiwire "github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// model is the state that every node must have: that of a state machine which applies the committed
+// log once, and never restarts, restores a snapshot, compacts its file or trims its history. It shares
+// the rules with the nodes. Package check tests those, by comparing it with what clients saw.
+type model struct {
+	cluster *Cluster
+	state   *fsm.FSM
+	applied logPosition
+	digests map[query.Digest]bool
+	// trimmed is set once history-operations was lowered. Nodes then lack the oldest history.
+	trimmed bool
+}
+
+func openModel(c *Cluster) (*model, error) {
+	l := fsm.DefaultLimits()
+	l.TrimEntries = 0
+	state, err := fsm.Open(fsm.Config{Dir: filepath.Join(c.dir, "model"), Limits: l, EntryVersion: nextVersion})
+	if err != nil {
+		return nil, fmt.Errorf("open the model: %w", err)
+	}
+	return &model{cluster: c, state: state, digests: map[query.Digest]bool{}}, nil
+}
+
+// advance applies everything that is committed, and reports the nodes that had another state on the
+// way. It fails if there is no leader.
+func (m *model) advance(ctx context.Context) error {
+	committed, err := m.cluster.committed(ctx)
+	if err != nil {
+		return err
+	}
+	entries, err := m.cluster.oracle.between(m.applied, committed)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if e.Type != raft.LogCommand && e.Type != raft.LogConfiguration {
+			continue
+		}
+		m.state.ApplyBatch([]*raft.Log{e})
+		if digests := m.state.Digests(); len(digests) > 0 {
+			m.digests[digests[len(digests)-1]] = true
+		}
+		if settings, ok := m.state.Settings(); ok && settings.HistoryOperations < fsm.DefaultSettings().HistoryOperations {
+			m.trimmed = true
+		}
+	}
+	m.applied = committed
+	m.checkDigests()
+	return nil
+}
+
+func (m *model) checkDigests() {
+	first := map[*nodeHost]uint64{}
+	for d, node := range m.cluster.oracle.takeDigests(m.applied.index) {
+		if d.Index > 0 && !m.digests[d] {
+			first[node] = min(d.Index, cmp.Or(first[node], d.Index))
+		}
+	}
+	for node, index := range first {
+		m.cluster.event(node, uncommitted, fmt.Sprintf("its state at index %d does not result from the committed entries", index))
+	}
+}
+
+// committed returns the last entry that a confirmed leader has applied.
+func (c *Cluster) committed(ctx context.Context) (logPosition, error) {
+	for _, m := range c.machines {
+		b := m.backend()
+		if b == nil {
+			continue
+		}
+		// A leader that serves has applied an entry of its own term.
+		if term := b.Term(); b.Leads() && b.ConfirmLeadership(ctx) == nil {
+			if index := b.AppliedIndex(); b.Term() == term {
+				return logPosition{index, term}, nil
+			}
+		}
+	}
+	return logPosition{}, errors.New("no leader serves")
+}
+
+// contents is a whole state, as precise as the API reports it.
+type contents struct {
+	records []lease.Record
+	history []lease.HistoryEntry
+}
+
+func (m *model) contents() (contents, error) {
+	list, err := m.state.List(query.List{})
+	if err != nil {
+		return contents{}, err
+	}
+	c := contents{records: list.Records}
+	for i, r := range c.records {
+		c.records[i].LeaseUntil = lease.InstantOfMillis(r.LeaseUntil.Millis())
+	}
+	for view := (query.HistoryView{More: true}); view.More; {
+		if view, err = m.state.History(query.History{After: view.Next}); err != nil {
+			return contents{}, err
+		}
+		page, err := apiwire.HistoryPageFromProto(apiwire.HistoryPageToProto(lease.HistoryPage{Entries: view.Entries}))
+		if err != nil {
+			return contents{}, err
+		}
+		c.history = append(c.history, page.Entries...)
+	}
+	return c, nil
+}
+
+// compare returns the first difference between the contents of a node and those of the model.
+func (m *model) compare(got, want contents) error {
+	if err := firstDifference(got.records, want.records); err != nil {
+		return fmt.Errorf("records: %w", err)
+	}
+	for _, renewals := range []bool{false, true} { // they are trimmed separately
+		other := func(e lease.HistoryEntry) bool { return (e.Op == lease.OpRenew) != renewals }
+		got, want := slices.DeleteFunc(slices.Clone(got.history), other), slices.DeleteFunc(slices.Clone(want.history), other)
+		if m.trimmed {
+			want = want[max(0, len(want)-len(got)):]
+		}
+		if err := firstDifference(got, want); err != nil {
+			return fmt.Errorf("history: %w", err)
+		}
+	}
+	return nil
+}
+
+// firstDifference compares by text, so that a nil map equals an empty one.
+func firstDifference[T any](got, want []T) error {
+	text := func(all []T, i int) string {
+		if i >= len(all) {
+			return "nothing"
+		}
+		return fmt.Sprintf("%+v", all[i])
+	}
+	for i := range max(len(got), len(want)) {
+		if g, w := text(got, i), text(want, i); g != w {
+			return fmt.Errorf("at position %d, got %s, want %s", i, g, w)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,294 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/fsm"
+
+	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/raftnet"
+)
+
+// nodeHost is what stays of a node whatever happens to its process: its name, clock,
+// disk, and place on the network. Its fields are guarded by the cluster's mutex.
+type nodeHost struct {
+	cluster *Cluster
+	host    host
+	config  node.Config
+	clock   *clock
+	limits
+	filter   messageFilter // of what raft sends, nil for none
+	drift    float64       // of the clock, when nothing is done to it
+	disk     faults.DiskState
+	stopped  bool
+	removed  bool   // the cluster has removed the node that has this disk
+	moves    bool   // it has another peer address at each restart
+	version  uint64 // highest supported entry version; 0 for that of this binary
+	upgrades bool   // it supports nextVersion from its first restart
+	starts   int
+	process  *process // the running process, nil if none
+	dir      string
+}
+
+// nextVersion is a synthetic entry version with the format of the current one.
+const nextVersion = fsm.EntryVersion + 1
+
+// process is one run of a node, from its start to its death. A process cannot be
+// killed inside a program; what can be done is that nothing of it is heard or kept any
+// more. So a process that was killed goes on for a moment as a zombie: off the network, on a
+// folder that nobody will read, until it has been closed.
+type process struct {
+	machine *nodeHost
+	drive   *drive
+	dir     string
+	ctx     context.Context // ends with the process
+	end     context.CancelFunc
+
+	asked    chan struct{} // has a token when it was asked to end
+	wake     chan time.Time
+	waking   atomic.Bool
+	leads    atomic.Pointer[func() bool] // set once its storage is open
+	backend  atomic.Pointer[api.Backend] // set once raft runs
+	registry *prometheus.Registry
+}
+
+// start launches a new process of m, unless one runs. It does not wait until it serves.
+func (m *nodeHost) start() {
+	c := m.cluster
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if m.process != nil || c.closed {
+		return
+	}
+	if m.removed {
+		m.wipeLocked()
+	}
+	if m.moves && m.starts > 0 {
+		m.moveLocked()
+	}
+	if m.upgrades && m.starts > 0 {
+		m.version = nextVersion
+	}
+	m.starts++
+	proc := &process{
+		machine: m, drive: newDrive(c.seed+uint64(m.host)<<32+uint64(m.starts)<<40, faults.DiskHealthy), dir: m.dir,
+		asked: make(chan struct{}, 1), wake: make(chan time.Time, 1), registry: prometheus.NewRegistry(),
+	}
+	proc.ctx, proc.end = context.WithCancel(context.Background())
+	proc.drive.fail = func() { m.kill(proc, exited, exitText(node.ExitStorage)+errInjected.Error()) }
+	m.process = proc
+	m.applyDiskLocked()
+	c.event(m, "started", "")
+	config, parts := m.config, proc.parts()
+	c.joined.Go(func() { proc.run(config, parts) })
+}
+
+// moveLocked gives a node that does not run a peer address that it never had.
+func (m *nodeHost) moveLocked() {
+	m.config.PeerAddr = fmt.Sprintf("%s:%d", m.config.ID, 8000+m.starts)
+	m.config.Cluster = slices.Clone(m.config.Cluster)
+	m.config.Cluster[m.host].Addr = m.config.PeerAddr
+}
+
+// run opens the node and closes it when the process has ended.
+func (proc *process) run(config node.Config, parts node.Parts) {
+	config.DataDir = proc.dir
+	opened, err := node.Open(proc.ctx, config, parts)
+	if err != nil {
+		if proc.ctx.Err() == nil {
+			proc.machine.kill(proc, exited, proc.ended(err))
+		}
+		proc.cleanUp()
+		return
+	}
+	var why string
+	select {
+	case <-proc.ctx.Done():
+	case <-opened.Done():
+		why = proc.ended(opened.Err())
+	case <-proc.asked:
+		why = exitText(0) + "it was asked to end"
+	}
+	if err := opened.Close(); err != nil {
+		proc.machine.cluster.logger.Debug("close", "node", config.ID, "error", err)
+	}
+	proc.machine.kill(proc, exited, why)
+	proc.cleanUp()
+}
+
+// wipeLocked gives a node that does not run an empty disk.
+func (m *nodeHost) wipeLocked() {
+	m.removed = false
+	err := os.RemoveAll(m.dir)
+	if err == nil {
+		err = os.Mkdir(m.dir, 0o700)
+	}
+	if err != nil {
+		m.cluster.fail(err)
+	}
+}
+
+// ended notes how the process has ended by itself.
+func (proc *process) ended(err error) string {
+	code := node.ExitCode(err)
+	if code == node.ExitRemoved {
+		proc.machine.cluster.mu.Lock()
+		proc.machine.removed = true
+		proc.machine.cluster.mu.Unlock()
+	}
+	return exitText(code) + err.Error()
+}
+
+// cleanUp removes the folder, if the process was killed and has left its image elsewhere.
+func (proc *process) cleanUp() {
+	c := proc.machine.cluster
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if proc.dir != proc.machine.dir {
+		_ = os.RemoveAll(proc.dir)
+	}
+}
+
+func (proc *process) parts() node.Parts {
+	m, c := proc.machine, proc.machine.cluster
+	p := node.Parts{
+		Clock:  m.clock,
+		Logger: c.logger.Named(m.config.ID),
+		Listen: proc.listen,
+		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
+			ctx, cancel := context.WithCancel(ctx)
+			defer cancel()
+			defer context.AfterFunc(proc.ctx, cancel)()
+			return c.dial(ctx, proc, addr)
+		},
+		OpenStores: proc.openStores,
+		Exit:       func(err error) { m.kill(proc, exited, exitText(node.ExitCode(err))+err.Error()) },
+		NewTransport: func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
+			return &transport{Transport: peer.NewTransport(port, logger), proc: proc, filter: m.filter, installed: map[raft.ServerID]installation{}}
+		},
+		Wrap: func(consensus api.Consensus, state api.State) (api.Consensus, api.State) {
+			proc.backend.Store(&api.Backend{Consensus: consensus, State: state})
+			return consensus, state
+		},
+		Yield:  func() { proc.mayPause(pauseCompaction) },
+		Tuning: m.tuning, StateLimits: m.state, EventLog: m.events, APILimits: m.api, Watch: m.watch,
+		Registry: proc.registry,
+
+		EntryVersion: m.version,
+	}
+	return p
+}
+
+func (proc *process) listen(addr string) (net.Listener, error) {
+	ln, err := proc.machine.cluster.network.listen(proc.machine.host, addr)
+	if err == nil && proc.ctx.Err() != nil { // died before
+		return nil, errors.Join(net.ErrClosed, ln.Close())
+	}
+	return ln, err
+}
+
+// kill ends proc of m at this instant: the network takes nothing more from it, and
+// the next process finds what the disk has now. It does nothing if proc has ended.
+func (m *nodeHost) kill(proc *process, what, detail string) {
+	c := m.cluster
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if proc == nil || m.process != proc {
+		return
+	}
+	m.process = nil
+	if m.stopped {
+		c.setPausedLocked(m, false)
+	}
+	proc.end()
+	c.network.down(m.host)
+	next, err := os.MkdirTemp(c.dir, m.config.ID+"-")
+	if err == nil {
+		err = proc.drive.image(proc.dir, next)
+	}
+	if err != nil {
+		c.fail(err)
+	}
+	m.dir = next
+	proc.drive.end()
+	c.event(m, what, detail)
+}
+
+// running returns the process of m, nil if none.
+func (m *nodeHost) running() *process {
+	m.cluster.mu.Lock()
+	defer m.cluster.mu.Unlock()
+	return m.process
+}
+
+// backend returns the consensus and the state of m, or nil if raft does not run.
+func (m *nodeHost) backend() *api.Backend {
+	if proc := m.running(); proc != nil {
+		return proc.backend.Load()
+	}
+	return nil
+}
+
+// applyDiskLocked puts the disk of m into the state that it was given, or has it hang
+// while m stands still.
+func (m *nodeHost) applyDiskLocked() {
+	proc := m.process
+	if proc == nil {
+		return
+	}
+	state := m.disk
+	if m.stopped {
+		proc.drive.set(faults.DiskHanging)
+		return // the watchdog stands still too
+	}
+	proc.drive.set(state)
+	if state == faults.DiskHanging && proc.waking.CompareAndSwap(false, true) {
+		m.cluster.joined.Go(proc.wakeLoop)
+	}
+}
+
+// leading is what a process says about whether it leads, and in which term.
+func (proc *process) leading() (term float64, leads bool) {
+	elected := proc.leads.Load()
+	if elected == nil || !(*elected)() {
+		return 0, false
+	}
+	return proc.term(), true
+}
+
+// term is the term that a process says it is in, 0 if it says nothing.
+func (proc *process) term() float64 {
+	families, err := proc.registry.Gather()
+	if err != nil {
+		return 0
+	}
+	for _, family := range families {
+		if family.GetName() == "leasenode_term" {
+			return family.GetMetric()[0].GetGauge().GetValue()
+		}
+	}
+	return 0
+}
+
+// event notes an event of m.
+func (c *Cluster) event(m *nodeHost, what, detail string) {
+	if c.options.Recorder != nil {
+		c.options.Recorder.AddEvent(history.NodeEvent{Node: m.config.ID, What: what, At: c.Now(), Detail: detail})
+	}
+}

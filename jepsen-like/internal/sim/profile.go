@@ -1,0 +1,121 @@
+package sim
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
+)
+
+// feature is a part of the workload that a seed may enable.
+type feature string
+
+const (
+	featureAdminister feature = "evict"
+	featureBackups    feature = "backups"
+	featureChurn      feature = "batch-retire"
+	featureElect      feature = "holder-run"
+	featureIdle       feature = "idle-retire"
+	featureQueue      feature = "queue"
+	featureReads      feature = "paged-reads"
+	featureSettings   feature = "settings"
+	featureUpgrade    feature = "upgrade"
+)
+
+// profile is what a seed enables. Each seed uses a random subset of everything, because operations
+// and faults suppress each other: a crash ends a hang, and a later write hides a lost one (Groce et
+// al., "Swarm Testing", ISSTA 2012).
+type profile struct {
+	features []feature
+	// omitted are the operations that clients do not use.
+	omitted []history.Kind
+	// failpoints are the enabled ones, with their probabilities.
+	failpoints map[failpoint]float64
+	// historyGrants and historyRenewals are the settings of those names.
+	historyGrants, historyRenewals int
+	// keyPadding lengthens the keys of featureChurn, so that buckets span several pages.
+	keyPadding int
+	// clients is the number of clients that send random operations.
+	clients int
+}
+
+func drawProfile(seed uint64) profile {
+	random := newRandom(seed, "profile")
+	p := profile{
+		features:      subset(random, 0.5, featureAdminister, featureBackups, featureChurn, featureElect, featureIdle, featureQueue, featureReads, featureSettings, featureUpgrade),
+		omitted:       subset(random, 0.25, history.Renew, history.Release, history.Forget, history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor, history.GetStale),
+		failpoints:    drawFailpoints(random),
+		historyGrants: oneOf(random, 1, 3, 16), historyRenewals: oneOf(random, 1, 2, 8),
+		keyPadding: oneOf(random, 0, maxKeyPadding), clients: oneOf(random, 2, 3, 5),
+	}
+	if isSlowSeed(seed) {
+		p.failpoints = nil
+		p.features = slices.DeleteFunc(p.features, func(f feature) bool { return f == featureSettings })
+	}
+	return p
+}
+
+// isSlowSeed reports whether a seed has only the faults of [nemesis.Slow]. The cluster must then stay
+// available, so the seed has no failpoints, and no settings or limits that reject requests.
+func isSlowSeed(seed uint64) bool { return seed%11 == 0 }
+
+// isSaturatedSeed reports whether a few renewals saturate the leader. Such seeds are rare, because
+// rejected acquires exercise nothing else, and they have no check that needs new leases.
+func isSaturatedSeed(seed uint64) bool {
+	return newRandom(seed, "saturation").IntN(3) == 0 && !isSlowSeed(seed) && !drawProfile(seed).has(featureIdle)
+}
+
+const maxKeyPadding = 200
+
+func (p profile) has(f feature) bool { return slices.Contains(p.features, f) }
+
+// Describe returns what a seed enables, and the limits of its nodes.
+func Describe(seed uint64, nodes int) string {
+	text := fmt.Sprintf("%+v\n", drawProfile(seed))
+	for i := range nodes {
+		text += fmt.Sprintf("%s: %+v\n", nodeName(i), drawLimits(seed, i))
+	}
+	return text
+}
+
+// Plan returns the schedule of a simulation, with a random subset of the groups of faults. The
+// simulated disks support neither kill-snapshot nor disk-read-only. Even seeds have no clock faults,
+// so that a fast clock does not excuse a lease that ends slightly early.
+func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
+	kinds, err := nemesis.Parse([]string{"all"})
+	if err != nil {
+		panic(err) // all is always known
+	}
+	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return (nemesis.GroupOf(k) == nemesis.Slow) != isSlowSeed(seed) })
+	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return k == nemesis.KillSnapshot || k == nemesis.DiskIsReadOnly })
+	if seed%2 == 0 {
+		kinds = nemesis.Possible(kinds, nemesis.Clock)
+	}
+	random := newRandom(seed, "faults")
+	disabled := subset(random, 0.4, nemesis.Partition, nemesis.Network, nemesis.Client, nemesis.Process, nemesis.Pause, nemesis.Clock, nemesis.Disk, nemesis.Members)
+	return nemesis.Plan(nemesis.Options{
+		Seed: seed, Nodes: nodes, Holders: holders, Time: length, Kinds: nemesis.Possible(kinds, disabled...), Intensity: oneOf(random, 0.7, 1.5, 1.5, 3),
+	})
+}
+
+// newRandom returns a separate source for each purpose, so that one more draw does not change
+// everything else about a seed.
+func newRandom(seed uint64, purpose string) *rand.Rand {
+	return rand.New(rand.NewChaCha8(sha256.Sum256(fmt.Append(nil, seed, purpose))))
+}
+
+func oneOf[T any](random *rand.Rand, values ...T) T { return values[random.IntN(len(values))] }
+
+// subset keeps each value with that probability.
+func subset[T any](random *rand.Rand, probability float64, values ...T) []T {
+	return slices.DeleteFunc(slices.Clone(values), func(T) bool { return random.Float64() >= probability })
+}
+
+// upTo returns a random duration below limit.
+func upTo(random *rand.Rand, limit time.Duration) time.Duration {
+	return time.Duration(random.Int64N(int64(limit)))
+}

@@ -1,0 +1,105 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"io"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/app/backup"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// restoreBackup saves a backup of any node, kills the cluster, and restores the backup into a new one.
+func (r *runner) restoreBackup() (err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), endTimeout)
+	defer cancel()
+	random, path := newRandom(r.seed, "restore"), filepath.Join(r.cluster.dir, "backup")
+	if _, err := backup.Save(path, func(w io.Writer) error { return oneOf(random, r.clients...).Backup(ctx, w) }); err != nil {
+		return err
+	}
+	saved, err := r.model.contents()
+	if err != nil {
+		return err
+	}
+	// The wall clocks of the nodes are hours off, and a restore must come after its backup.
+	restore, err := backup.Prepare(path, backup.Options{Now: time.Now().Add(24 * time.Hour), StepBytes: oneOf(random, 1, 500, 0)})
+	if err != nil {
+		return err
+	}
+	if _, err := restore.Run(ctx, r.client, func(lease.RestoreProgress) {}); lease.CodeOf(err) != lease.CodeRestoreRefused {
+		return errors.Join(errors.New("a cluster that has granted leases did not reject a restore"), err)
+	}
+	step := fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "truncated", Records: saved.records})
+	if _, err := r.client.Restore(ctx, step[:1+random.IntN(len(step)-1)]); lease.CodeOf(err) != lease.CodeInvalid {
+		return errors.Join(errors.New("a truncated step was not rejected as invalid"), err)
+	}
+	r.cluster.killAll("the cluster is replaced")
+
+	cfg := r.cluster.options
+	cfg.Nodes, cfg.Holders = oneOf(random, 1, 1, 1, 3), 0
+	next, err := newRunner(cfg)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, next.close()) }()
+	next.cluster.began = r.cluster.began      // both write to one history
+	for _, m := range next.cluster.machines { // the backup may need the upgraded version
+		m.version, m.tuning.VersionDelay = r.cluster.machines[0].version, time.Millisecond
+	}
+	next.cluster.StartAll()
+	return next.restore(restore, saved.records)
+}
+
+// restore restores a backup with those records, often with a crash of all nodes between two steps.
+func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
+	stepsToCrash := newRandom(r.seed, "restore crash").IntN(12)
+	var progress lease.RestoreProgress
+	err := eventually(func(ctx context.Context) (err error) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		progress, err = restore.Run(ctx, r.client, func(lease.RestoreProgress) {
+			if stepsToCrash--; stepsToCrash == 0 {
+				cancel()
+				r.cluster.killAll("during a restore")
+				r.cluster.StartAll()
+			}
+		})
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if err := r.compareNodes(); err != nil {
+		return err
+	}
+	restored, err := r.model.contents()
+	if err != nil {
+		return err
+	}
+	want := slices.Clone(saved)
+	for i := range min(len(want), len(restored.records)) {
+		want[i].Epoch, want[i].LeaseUntil, want[i].Evicted = progress.BaseEpoch, restored.records[i].LeaseUntil, false
+	}
+	if err := firstDifference(restored.records, want); err != nil || len(saved) == 0 {
+		return err
+	}
+	return r.checkHoldOff(saved[0])
+}
+
+// checkHoldOff checks that a restored key is granted after the hold-off, and not before.
+func (r *runner) checkHoldOff(old lease.Record) error {
+	ctx, cancel := context.WithTimeout(context.Background(), endTimeout)
+	defer cancel()
+	_, err := r.endpoints[0].Store.Acquire(ctx, lease.AcquireRequest{Key: old.Key, Owner: "early", TTL: time.Second})
+	if lease.CodeOf(err) != lease.CodeRestoring {
+		return errors.Join(errors.New("an acquire during the hold-off was not rejected"), err)
+	}
+	for _, m := range r.cluster.machines {
+		m.clock.set(m.drift, backup.MinHoldOff)
+	}
+	return r.acquireAfter(old)
+}

@@ -1,0 +1,222 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
+	"github.com/leasenode/leasenode/jepsen-like/workload"
+)
+
+// Options are what [Run] works with.
+type Options struct {
+	// Schedule is what is done to the cluster; see [Plan]. Its seed also makes all else
+	// that is random, except for the order in which goroutines run.
+	Schedule nemesis.Schedule
+	// Dir is where the nodes' folders are made; best in memory.
+	Dir string
+	// Log is that of [Config].
+	Log storage.LogKind
+	// Logger hears of everything that nodes log; nil for nobody.
+	Logger hclog.Logger
+	// Out takes the history down while the run goes on; nil for nobody.
+	Out io.Writer
+}
+
+const (
+	holders    = 4
+	holderKeys = 2
+	clientKeys = 3
+	restTime   = 120 * time.Millisecond
+	// rotate keeps the history of each key short enough to be checked.
+	rotate = 10 * time.Second
+	// recovery bounds how long nodes may take to serve once all is healed.
+	recovery = 30 * time.Second
+	// digestTimeout bounds the wait for digests of two nodes, digestPause is between looks.
+	digestTimeout = 5 * time.Second
+	digestPause   = 200 * time.Millisecond
+	// endTimeout bounds the look at what the cluster has in the end.
+	endTimeout = time.Minute
+)
+
+// Run has a cluster, clients and holders go through a schedule, and returns what
+// happened. It has to be called in a bubble of package testing/synctest, and nothing of
+// it is left when it returns. An error is one of the simulation itself.
+func Run(o Options) (history.Run, error) {
+	s := o.Schedule
+	recorder := history.NewRecorder(o.Out)
+	r, err := newRunner(Config{Seed: s.Seed, Nodes: s.Nodes, Holders: s.Holders, Dir: o.Dir, Log: o.Log, Logger: o.Logger, Recorder: recorder})
+	if err != nil {
+		return history.Run{}, err
+	}
+	// One at most: nodes that all move at once cannot find each other.
+	if mover := newRandom(s.Seed, "mover").IntN(2 * s.Nodes); mover < s.Nodes {
+		r.cluster.machines[mover].moves = true
+	}
+	recorder.SetInfo(history.Info{Name: "simulation", Seed: int64(s.Seed), Began: r.cluster.began, Length: s.Time, Nodes: r.nodes()})
+	err = errors.Join(r.run(s), r.close())
+	return recorder.Run(), errors.Join(err, recorder.Err())
+}
+
+// runner is one cluster with its clients and its model.
+type runner struct {
+	cluster   *Cluster
+	model     *model
+	recorder  *history.Recorder
+	seed      uint64
+	profile   profile
+	endpoints []workload.Endpoint
+	watched   []workload.WatchEndpoint
+	clients   []*client.Client // of each node
+	client    *client.Client
+	closers   []io.Closer
+}
+
+// newRunner returns a runner whose nodes have the limits of the seed, and are not started. The
+// caller must close it.
+func newRunner(cfg Config) (*runner, error) {
+	c, err := NewCluster(cfg)
+	if err != nil {
+		return nil, err
+	}
+	r := &runner{cluster: c, recorder: cfg.Recorder, seed: cfg.Seed, profile: drawProfile(cfg.Seed), closers: []io.Closer{c}}
+	for i, m := range c.machines {
+		m.limits, m.upgrades = drawLimits(cfg.Seed, i), r.profile.has(featureUpgrade)
+	}
+	if err := r.open(); err != nil {
+		return nil, errors.Join(err, r.close())
+	}
+	return r, nil
+}
+
+func (r *runner) open() (err error) {
+	c := r.cluster
+	if r.model, err = openModel(c); err != nil {
+		return err
+	}
+	r.closers = append(r.closers, r.model.state)
+	if r.client, err = c.Client(); err != nil {
+		return err
+	}
+	r.closers = append(r.closers, r.client)
+	for i, addr := range c.Endpoints() {
+		direct, err := workload.NewDirect(addr, c.dialFrom(outside))
+		if err != nil {
+			return err
+		}
+		r.closers = append(r.closers, direct)
+		r.endpoints = append(r.endpoints, workload.Endpoint{Node: nodeName(i), Store: direct})
+		one, err := client.Dial([]string{addr}, client.WithFixedEndpoints(), client.WithDialer(c.dialFrom(outside)))
+		if err != nil {
+			return err
+		}
+		r.closers = append(r.closers, one)
+		r.clients = append(r.clients, one)
+		r.watched = append(r.watched, workload.WatchEndpoint{Node: nodeName(i), Watcher: one})
+	}
+	return nil
+}
+
+func (r *runner) close() (err error) {
+	for _, c := range slices.Backward(r.closers) {
+		err = errors.Join(err, c.Close())
+	}
+	return err
+}
+
+func (r *runner) run(s nemesis.Schedule) error {
+	c := r.cluster
+	c.operator = workload.NewOperator(r.client, r.nodes())
+	c.StartAll()
+	if err := r.changeSettings(map[string]uint64{"history-grants": uint64(r.profile.historyGrants), "history-renewals": uint64(r.profile.historyRenewals)}); err != nil {
+		return fmt.Errorf("the new cluster does not serve: %w", err)
+	}
+	watchers := workload.StartWatchers(workload.WatchOptions{
+		Seed: r.seed, Any: r.client, Endpoints: r.watched, Now: c.Now, Sink: r.recorder,
+	})
+	defer watchers.Stop()
+	ctx, stop := context.WithCancel(context.Background())
+	var operating sync.WaitGroup
+	operating.Go(func() { c.operator.Run(ctx) })
+	if isSlowSeed(r.seed) {
+		operating.Go(func() {
+			workload.Canary(ctx, workload.CanaryOptions{
+				Dial: func() (*client.Client, error) { return c.Client() }, Clock: newClock(0),
+				Prefix: "canary/", TTL: workload.CanaryTTL, Length: s.SlowUntil(), Now: c.Now, Sink: r.recorder,
+			})
+		})
+	}
+	defer operating.Wait()
+	defer stop()
+	stopLoad := r.startLoad()
+	err := nemesis.Run(ctx, s, c, nemesis.Hooks{
+		Now: c.Now, Fault: r.recorder.AddFault, Healed: r.healed,
+		Active: func([]history.Fault) { c.injector.arm(r.profile.failpoints) },
+	})
+	c.injector.arm(nil)
+	if err := errors.Join(err, stopLoad()); err != nil {
+		return err
+	}
+	r.finalChecks(watchers)
+	return nil
+}
+
+// passes records err, unless it is nil, as an event for [Judge].
+func (r *runner) passes(event string, err error) bool {
+	if err != nil {
+		r.recorder.AddEvent(history.NodeEvent{What: event, At: r.cluster.Now(), Detail: err.Error()})
+	}
+	return err == nil
+}
+
+func (r *runner) nodes() []string {
+	var names []string
+	for i := range r.cluster.machines {
+		names = append(names, nodeName(i))
+	}
+	return names
+}
+
+func (r *runner) changeSettings(changes map[string]uint64) error {
+	ctx, cancel := context.WithTimeout(context.Background(), endTimeout)
+	defer cancel()
+	_, err := r.client.ChangeSettings(ctx, changes)
+	return err
+}
+
+// healed measures how soon all nodes serve.
+func (r *runner) healed(ctx context.Context, healed time.Duration) {
+	r.cluster.injector.arm(nil)
+	workload.Probe(ctx, workload.ProbeOptions{
+		Endpoints: r.endpoints, Prefix: "probe/", Now: r.cluster.Now, Healed: healed, Bound: recovery, Sink: r.recorder,
+		Saturates: isSaturatedSeed(r.seed),
+	})
+	r.digests(ctx)
+}
+
+// digests records what nodes tell of their state. It gives them some time until at
+// least two tell something: one that has just started knows of no digests yet.
+func (r *runner) digests(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
+	defer cancel()
+	for ctx.Err() == nil {
+		status, err := r.client.Status(ctx)
+		if err == nil && status.DigestIndex > 0 && (len(status.Digests) > 1 || r.cluster.Nodes() == 1) {
+			for name, sum := range status.Digests {
+				r.recorder.AddDigests(history.Digest{Node: name, Index: status.DigestIndex, Sum: sum})
+			}
+			return
+		}
+		_ = sleep(ctx, digestPause)
+	}
+}

@@ -1,0 +1,152 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+)
+
+// openStores opens the real storage of a node on the process's drive.
+func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
+	proc.leads.Store(&cfg.Leads)
+	cfg.Free, cfg.Reserve, cfg.Wake = proc.drive.free, reserve, proc.wake
+	cfg.Wrap = func(m storage.Backend) storage.Backend { return &driveBackend{m, proc} }
+	stores, err := storage.Open(cfg)
+	if err != nil {
+		return nil, err
+	}
+	stores.Logs = &logs{stores.Logs, stores.Snapshots, proc}
+	stores.Stable = &stable{stores.Stable, proc}
+	stores.Snapshots = &snapshots{stores.Snapshots, proc}
+	return stores, nil
+}
+
+// The stores as raft gets them: each write takes its time and its turn, and has a failpoint.
+type (
+	logs struct {
+		raft.LogStore
+		snapshots raft.SnapshotStore
+		proc      *process
+	}
+	stable struct {
+		raft.StableStore
+		proc *process
+	}
+	snapshots struct {
+		raft.SnapshotStore
+		proc *process
+	}
+	// sink never sleeps in Write: its caller has a read transaction, for which apply may wait on a mutex.
+	sink struct {
+		raft.SnapshotSink
+		proc *process
+	}
+)
+
+func (s *logs) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
+
+func (s *logs) StoreLogs(entries []*raft.Log) error {
+	if m := s.proc.machine; s.proc.ctx.Err() == nil { // a zombie's log is nobody's
+		if wrong := m.cluster.oracle.note(entries, s.termAt); wrong != "" {
+			m.cluster.event(m, differs, wrong)
+		}
+	}
+	s.proc.sampleDigest()
+	point := fullAtAppend
+	if slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration && e.Index > 1 }) {
+		point = fullAtConfiguration
+	}
+	s.proc.mayFill(point)
+	return s.proc.drive.use(func() error { return s.LogStore.StoreLogs(entries) })
+}
+
+// termAt returns the term of the node's entry at index, or 0 if it has none.
+func (s *logs) termAt(index uint64) uint64 {
+	if all, err := s.snapshots.List(); err == nil && len(all) > 0 && all[0].Index == index {
+		return all[0].Term
+	}
+	var entry raft.Log
+	if err := s.GetLog(index, &entry); err != nil {
+		return 0
+	}
+	return entry.Term
+}
+
+func (s *logs) DeleteRange(low, high uint64) error {
+	s.proc.sampleDigest()
+	if last, err := s.LastIndex(); err == nil && high >= last {
+		s.proc.mayFill(fullAtTruncation)
+		defer s.proc.mayCrash(crashAfterTruncation)
+	} else {
+		s.proc.mayPause(pauseSnapshot)
+		s.proc.mayFill(fullAtLogCompaction)
+	}
+	return s.proc.drive.use(func() error { return s.LogStore.DeleteRange(low, high) })
+}
+
+func (s *stable) Set(key, value []byte) error {
+	return s.write(func() error { return s.StableStore.Set(key, value) })
+}
+
+func (s *stable) SetUint64(key []byte, value uint64) error {
+	return s.write(func() error { return s.StableStore.SetUint64(key, value) })
+}
+
+func (s *stable) write(set func() error) error {
+	s.proc.mayFill(fullAtVote)
+	err := s.proc.drive.use(set)
+	s.proc.mayCrash(crashAfterVote)
+	if s.proc.ctx.Err() != nil {
+		return nil // raft would panic, but a real process has exited by now
+	}
+	return err
+}
+
+func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration, configurationIndex uint64, trans raft.Transport) (raft.SnapshotSink, error) {
+	s.proc.mayPause(pauseSnapshot)
+	s.proc.mayFill(fullAtSnapshot)
+	inner, err := s.SnapshotStore.Create(version, index, term, configuration, configurationIndex, trans)
+	if err != nil {
+		return nil, err
+	}
+	s.proc.mayFill(fullInSnapshot)
+	return &sink{inner, s.proc}, nil
+}
+
+func (s *sink) Close() error {
+	s.proc.mayPause(pauseSnapshot)
+	defer s.proc.mayCrash(crashAfterSnapshot)
+	return s.proc.drive.use(s.SnapshotSink.Close)
+}
+
+// The watchdog of a node wakes up ten times a second. Here it does so only while its
+// disk may hang, and a little longer.
+const (
+	wakeInterval = 100 * time.Millisecond
+	wakesAfter   = 2
+)
+
+// wakeLoop wakes the watchdog of proc until its disk has been well for a while.
+func (proc *process) wakeLoop() {
+	ticker := time.NewTicker(wakeInterval)
+	defer ticker.Stop()
+	for well := 0; well < wakesAfter; well++ {
+		select {
+		case <-proc.ctx.Done():
+			return
+		case now := <-ticker.C:
+			select {
+			case proc.wake <- now:
+			default: // it is not open yet, or has ended
+			}
+		}
+		if proc.drive.is(faults.DiskHanging) {
+			well = 0
+		}
+	}
+	proc.waking.Store(false)
+}

@@ -1,0 +1,267 @@
+package failover
+
+import (
+	"context"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// Node is the part of this node that the detector needs. All methods are safe for concurrent use,
+// and only the last two may block.
+type Node interface {
+	Status() Status
+	// LastEntry returns the term and the index of the last entry in the log.
+	LastEntry() (term, index uint64)
+	// ProbeDisk makes one durable write.
+	ProbeDisk() error
+	// Campaign starts an election without a pre-vote, and reports whether it did. It calls allowed when
+	// raft has processed all earlier requests, and does nothing if that returns false.
+	Campaign(allowed func() bool) bool
+}
+
+// Status is the current state of this node.
+type Status struct {
+	State raft.RaftState
+	Term  uint64
+	// Leader is the ID of the leader that raft knows, or "".
+	Leader string
+	// Members is the latest configuration, committed or not.
+	Members []raft.Server
+	// Abstains means that the node must not campaign.
+	Abstains bool
+	// Busy means that a write to the log or of a vote is in progress, or that raft's main loop is blocked.
+	Busy bool
+	Progress
+}
+
+// Peers provides the authenticated connections for pings. The detector closes the listener.
+type Peers interface {
+	net.Listener
+	// Dial connects to the listener of the member with that raft ID.
+	Dial(ctx context.Context, id string) (net.Conn, error)
+}
+
+// Config has the settings and the dependencies of a [Detector].
+type Config struct {
+	// ID is this node's raft ID.
+	ID    string
+	Node  Node
+	Peers Peers
+	// MinSilence is the lowest threshold for a silent leader.
+	MinSilence time.Duration
+	// Timeout is raft's election timeout. It limits a ping, and the wait for an election.
+	Timeout time.Duration
+	// Count is called with each event. It must not block.
+	Count  func(Event)
+	Logger hclog.Logger
+}
+
+const (
+	// The leader is pinged every pingInterval, and so is every member while there is none. Otherwise
+	// members are pinged every idleInterval.
+	pingInterval = 50 * time.Millisecond
+	idleInterval = 200 * time.Millisecond
+	// The other nodes notice a failure at about the same time. So a node that has just become
+	// leaderless polls them every pollInterval, for pollBurst.
+	pollInterval = 2 * time.Millisecond
+	pollBurst    = 60 * time.Millisecond
+	// peakFactor is the ratio of a threshold to the longest recent delay.
+	peakFactor = 4
+	// outageFactor is the ratio to the threshold from which a delay does not raise it.
+	outageFactor = 6
+	// stallFactor is the ratio of the lowest threshold for a stall to Config.MinSilence.
+	stallFactor = 5
+)
+
+// Detector pings the members, and campaigns when a quorum has no working leader. It is safe for
+// concurrent use.
+type Detector struct {
+	cfg    Config
+	joined sync.WaitGroup
+	// changed wakes Run; campaign and probe wake actLoop.
+	changed, campaign, probe chan struct{}
+
+	mu      sync.Mutex
+	links   map[string]*link
+	verdict verdict
+	// schedulingDelay is how late Run was woken; ownStall is this node's Progress.Stalled.
+	schedulingDelay, ownStall peak
+	probedAt                  time.Time // when the latest successful ProbeDisk began
+	// electionAt is when this node last campaigned or saw a new term. elections counts the terms
+	// since it last had a working leader.
+	electionAt time.Time
+	elections  int
+	// agreedAt is since when a quorum would vote for this node; zero if it would not.
+	agreedAt time.Time
+}
+
+// New returns a detector. Call [Detector.Run] to start it.
+func New(cfg Config) *Detector {
+	return &Detector{
+		cfg: cfg, links: map[string]*link{}, ownStall: peak{halfLife: stallHalfLife},
+		changed: make(chan struct{}, 1), campaign: make(chan struct{}, 1), probe: make(chan struct{}, 1),
+	}
+}
+
+// Run runs the detector until ctx ends, and returns when all its goroutines have exited.
+func (d *Detector) Run(ctx context.Context) {
+	defer d.joined.Wait()
+	defer d.cfg.Peers.Close()
+	d.mu.Lock()
+	d.verdict.term = d.cfg.Node.Status().Term // the term at startup is not a new election
+	d.mu.Unlock()
+	d.joined.Go(func() { d.acceptLoop(ctx) })
+	d.joined.Go(func() { d.actLoop(ctx) })
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for due := time.Now(); ; timer.Reset(time.Until(due)) {
+		select {
+		case <-ctx.Done():
+			return
+		case <-d.changed:
+		case <-timer.C:
+		}
+		due = d.step(ctx, due)
+	}
+}
+
+// step updates the verdict and sends the pings. It was due at the given time or later, and returns when
+// it is due again.
+func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
+	d.mu.Lock()
+	status, now := d.cfg.Node.Status(), time.Now()
+	d.discountLocked(now.Sub(due))
+	d.ownStall.add(status.Stalled)
+	d.updateLinksLocked(ctx, status.Members)
+	before := d.verdict
+	d.updateVerdictLocked(status)
+	after := d.verdict
+	if d.mayCampaignLocked(status) {
+		wakeup.Signal(d.campaign)
+	}
+	next := d.pingLocked(now)
+	d.mu.Unlock()
+	d.logChange(before, after)
+	return next
+}
+
+// discountLocked accounts for a time in which this process did not run. That is not the fault of
+// the members, and whatever caused it may delay them as well.
+func (d *Detector) discountLocked(late time.Duration) {
+	d.addDelayLocked(&d.schedulingDelay, late)
+	if late < pingInterval {
+		return
+	}
+	for _, l := range d.links {
+		if !l.waitingSince.IsZero() {
+			l.waitingSince = l.waitingSince.Add(late)
+		}
+	}
+}
+
+// addDelayLocked raises a peak. One sample at most doubles the threshold, so every false alarm backs it
+// off. A delay far beyond the threshold was a real outage, and the next one should be detected as fast.
+func (d *Detector) addDelayLocked(p *peak, delay time.Duration) {
+	if threshold := max(peakFactor*p.get(), d.cfg.MinSilence); delay < outageFactor*threshold {
+		p.add(min(delay, 2*threshold/peakFactor))
+	}
+}
+
+// thresholdLocked returns the silence after which a member is considered failed.
+func (d *Detector) thresholdLocked(l *link) time.Duration {
+	return max(d.cfg.MinSilence, peakFactor*max(l.roundTrips.Median(), l.peak.get(), d.schedulingDelay.get()))
+}
+
+// responsiveLocked reports whether the report of l is current.
+func (d *Detector) responsiveLocked(l *link) bool {
+	return !l.sentAt.IsZero() && !d.failedLocked(l)
+}
+
+func (d *Detector) failedLocked(l *link) bool {
+	return l.failures >= maxFailures || l.silence() >= d.thresholdLocked(l)
+}
+
+func (d *Detector) updateLinksLocked(ctx context.Context, members []raft.Server) {
+	for id, l := range d.links {
+		if _, member := suffrage(members, id); !member {
+			l.stop()
+			delete(d.links, id)
+		}
+	}
+	for _, m := range members {
+		if id := string(m.ID); id != d.cfg.ID && d.links[id] == nil {
+			ctx, stop := context.WithCancel(ctx)
+			l := &link{id: id, due: make(chan struct{}, 1), stop: stop}
+			d.links[id] = l
+			d.joined.Go(func() { d.pingLoop(ctx, l) })
+		}
+	}
+}
+
+// pingLocked starts the pings that are due, and returns the time of the next round.
+func (d *Detector) pingLocked(now time.Time) time.Time {
+	round := pingInterval
+	if d.verdict.leaderless() && now.Sub(d.verdict.leaderlessAt) < pollBurst {
+		round = pollInterval
+	}
+	for _, l := range d.links {
+		interval := idleInterval
+		switch {
+		case d.verdict.leaderless() && l.failures == 0:
+			interval = round
+		case d.verdict.leaderless() || l.id == d.verdict.leader:
+			interval = pingInterval
+		}
+		if now.Sub(l.dueAt) < interval {
+			continue
+		}
+		if l.dueAt = now; l.waitingSince.IsZero() {
+			l.waitingSince = now
+		}
+		wakeup.Signal(l.due)
+	}
+	return now.Add(round)
+}
+
+// actLoop does what may block on raft or the disk.
+func (d *Detector) actLoop(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-d.probe:
+			d.probeDisk()
+		case <-d.campaign:
+			d.tryCampaign()
+		}
+	}
+}
+
+func (d *Detector) probeDisk() {
+	began := time.Now()
+	err := d.cfg.Node.ProbeDisk()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if err == nil { // the store reports its own failure
+		d.probedAt = began
+	}
+	select {
+	case <-d.probe: // requested again while this one ran
+	default:
+	}
+}
+
+func suffrage(members []raft.Server, id string) (voter, member bool) {
+	for _, m := range members {
+		if string(m.ID) == id {
+			return m.Suffrage == raft.Voter, true
+		}
+	}
+	return false, false
+}

@@ -1,0 +1,185 @@
+package failover
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// Report is the response to a ping. On the wire, a ping is one byte and a report one line of JSON.
+type Report struct {
+	Term  uint64 `json:"term"`
+	Leads bool   `json:"leads,omitempty"`
+	// Campaigning means that the node's election has not had time to finish.
+	Campaigning bool `json:"campaigning,omitempty"`
+	// Leaderless means that the node has no working leader, and is ready to vote. Only then are
+	// LastTerm and LastIndex, which identify the last entry of its log, set.
+	Leaderless bool   `json:"leaderless,omitempty"`
+	LastTerm   uint64 `json:"last_term,omitempty"`
+	LastIndex  uint64 `json:"last_index,omitempty"`
+	// Electable means that the node is a voter, and could serve as the leader.
+	Electable bool `json:"electable,omitempty"`
+	// QuorumRoundTrip is the time in which the node reaches a quorum.
+	QuorumRoundTrip time.Duration `json:"quorum_round_trip,omitempty"`
+	Progress
+}
+
+// Progress describes how fast a node works.
+type Progress struct {
+	// WriteLatency is the typical duration of a recent log write, or that of the write in progress
+	// if it is longer.
+	WriteLatency time.Duration `json:"write_latency,omitempty"`
+	// CommitLatency is the leader's typical recent time from proposing an entry to applying it.
+	CommitLatency time.Duration `json:"commit_latency,omitempty"`
+	// Stalled is how long raft's main loop, a log write or the state machine has been busy with one
+	// operation.
+	Stalled time.Duration `json:"stalled,omitempty"`
+}
+
+const (
+	maxReportBytes = 4 << 10
+	// A member is unreachable after maxFailures consecutive connection failures, redialDelay apart.
+	// A single one may be a reset by the network.
+	maxFailures = 3
+	redialDelay = 2 * time.Millisecond
+)
+
+// link is the state of the pings to one member. At most one ping is outstanding. Detector.mu guards
+// the fields after stop.
+type link struct {
+	id   string
+	due  chan struct{} // signals that a ping is to be sent
+	stop context.CancelFunc
+
+	dueAt time.Time // of the latest signal
+	// waitingSince is when the first unanswered ping was due, plus the time for which this process has not run
+	// since. It is zero if there is none.
+	waitingSince time.Time
+	failures     int // consecutive
+	roundTrips   Window
+	peak         peak // of the round trips
+
+	report Report
+	sentAt time.Time // of the ping that report responds to
+}
+
+func (l *link) silence() time.Duration {
+	if l.waitingSince.IsZero() {
+		return 0
+	}
+	return max(0, time.Since(l.waitingSince))
+}
+
+// pingLoop sends the pings of l, and reconnects as needed.
+func (d *Detector) pingLoop(ctx context.Context, l *link) {
+	var redial <-chan time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-l.due:
+		case <-redial:
+		}
+		err := d.connectAndPing(ctx, l)
+		d.mu.Lock()
+		l.failures++
+		failures := l.failures
+		d.mu.Unlock()
+		if redial = nil; failures < maxFailures {
+			redial = time.After(redialDelay)
+		} else if failures == maxFailures {
+			d.cfg.Logger.Debug("member is unreachable", "node", l.id, "error", err)
+			wakeup.Signal(d.changed)
+		}
+	}
+}
+
+// connectAndPing pings over one connection until that fails.
+func (d *Detector) connectAndPing(ctx context.Context, l *link) error {
+	dialCtx, cancel := context.WithTimeout(ctx, d.cfg.Timeout)
+	conn, err := d.cfg.Peers.Dial(dialCtx, l.id)
+	cancel()
+	if err != nil {
+		return err
+	}
+	ctx, fail := context.WithCancelCause(ctx)
+	var reader sync.WaitGroup
+	defer func() { fail(nil); _ = conn.Close(); reader.Wait() }()
+	// Reading between pings too reveals immediately that the member's process has exited.
+	reports := make(chan Report)
+	reader.Go(func() { fail(readReports(ctx, conn, reports)) })
+	for {
+		sentAt := time.Now()
+		_ = conn.SetDeadline(sentAt.Add(d.cfg.Timeout))
+		if _, err := conn.Write([]byte{0}); err != nil {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case report := <-reports:
+			d.received(l, report, sentAt)
+		}
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-l.due:
+		}
+	}
+}
+
+func readReports(ctx context.Context, conn net.Conn, reports chan<- Report) error {
+	lines := bufio.NewScanner(conn)
+	lines.Buffer(nil, maxReportBytes)
+	for lines.Scan() {
+		var report Report
+		if err := json.Unmarshal(lines.Bytes(), &report); err != nil {
+			return err
+		}
+		select {
+		case reports <- report:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return cmp.Or(lines.Err(), io.EOF)
+}
+
+func (d *Detector) received(l *link, report Report, sentAt time.Time) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	roundTrip := time.Since(sentAt)
+	l.roundTrips.Add(roundTrip)
+	d.addDelayLocked(&l.peak, roundTrip)
+	if d.verdict.leaderless() || report.Leads != l.report.Leads {
+		wakeup.Signal(d.changed)
+	}
+	l.report, l.sentAt, l.waitingSince, l.failures = report, sentAt, time.Time{}, 0
+}
+
+// acceptLoop serves the pings of other members until the listener is closed.
+func (d *Detector) acceptLoop(ctx context.Context) {
+	for {
+		conn, err := d.cfg.Peers.Accept()
+		if err != nil {
+			return
+		}
+		d.joined.Go(func() {
+			defer conn.Close()
+			defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+			for ping, out := make([]byte, 1), json.NewEncoder(conn); ; {
+				_ = conn.SetDeadline(time.Now().Add(2 * d.cfg.Timeout))
+				if _, err := io.ReadFull(conn, ping); err != nil || out.Encode(d.Report()) != nil {
+					return
+				}
+			}
+		})
+	}
+}

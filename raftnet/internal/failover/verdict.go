@@ -1,0 +1,103 @@
+package failover
+
+import (
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// verdict is this node's opinion of the leader of a term.
+type verdict struct {
+	term   uint64
+	leader string    // "" if raft knows none
+	since  time.Time // when term or leader last changed
+	// reason is why this node is leaderless, since leaderlessAt; "" if it is not.
+	reason       string
+	leaderlessAt time.Time
+}
+
+func (v verdict) leaderless() bool { return v.reason != "" }
+
+// about reports whether v is still about the leader of s.
+func (v verdict) about(s Status) bool { return v.term == s.Term && v.leader == s.Leader }
+
+func (d *Detector) updateVerdictLocked(s Status) {
+	now := time.Now()
+	if s.Term != d.verdict.term {
+		d.electionAt = now
+		d.elections++
+	}
+	if !d.verdict.about(s) {
+		d.verdict, d.agreedAt = verdict{term: s.Term, leader: s.Leader, since: now}, time.Time{}
+		if l := d.links[s.Leader]; l != nil { // it has just made contact, so earlier failures are over
+			l.failures, l.waitingSince = 0, time.Time{}
+		}
+	}
+	if s.Leader != "" {
+		d.elections = 0
+	} else if s.Busy && d.electingLocked(s) { // its own term or vote: the election's time starts afterwards
+		d.electionAt = now
+	}
+	if !d.verdict.leaderless() {
+		d.verdict.leaderlessAt = now
+	}
+	d.verdict.reason = d.leaderlessReasonLocked(s)
+}
+
+// leaderlessReasonLocked returns why this node has no working leader. It returns "" if it has one, or
+// is about to.
+func (d *Detector) leaderlessReasonLocked(s Status) string {
+	if s.State == raft.Leader || s.Leader == "" && d.electingLocked(s) {
+		return ""
+	}
+	l := d.links[s.Leader]
+	switch {
+	case s.Leader == "":
+		return "no leader is known"
+	case l == nil: // this node has not yet received the configuration that has the leader
+		return ""
+	case l.failures >= maxFailures:
+		return "connections to it fail"
+	case l.silence() >= d.thresholdLocked(l):
+		return "it does not respond to pings"
+	case !l.sentAt.After(d.verdict.since): // the report may precede its election
+		return ""
+	case !l.report.Leads:
+		return "it has stepped down"
+	case d.stalledLocked(l):
+		return "its disk, main loop or state machine is stalled"
+	default:
+		return ""
+	}
+}
+
+// stalledLocked reports whether the leader is stalled, and this node would do better. A follower of a
+// stalled leader has nothing to write, so it has to probe its disk to know. If that is as slow, an
+// election would only add writes.
+func (d *Detector) stalledLocked(leader *link) bool {
+	stalled := leader.report.Stalled
+	if stalled < d.minStall()+peakFactor*max(d.ownStall.get(), d.schedulingDelay.get()) {
+		return false
+	}
+	if d.probedAt.Before(leader.sentAt.Add(-stalled)) {
+		wakeup.Signal(d.probe)
+		return false
+	}
+	return true
+}
+
+func (d *Detector) minStall() time.Duration { return stallFactor * d.cfg.MinSilence }
+
+func (d *Detector) logChange(before, after verdict) {
+	switch sameLeader := before.since.Equal(after.since); {
+	case after.leader == "":
+	case after.leaderless() && !(sameLeader && before.leaderless()):
+		d.cfg.Count(Suspected)
+		d.cfg.Logger.Info("suspecting the leader; it stays unless a quorum agrees", "leader", after.leader, "term", after.term, "reason", after.reason)
+	case sameLeader && before.leaderless() && !after.leaderless():
+		d.cfg.Count(Recovered)
+		d.cfg.Logger.Info("the suspected leader has recovered", "leader", after.leader, "term", after.term)
+	}
+}
