@@ -18,7 +18,7 @@ func (s *leaseServer) Evict(ctx context.Context, req *leasepb.EvictRequest) (*le
 		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Evict,
 		local: func(ctx context.Context) (*leasepb.EvictResponse, error) {
 			a, err := s.propose(ctx, m)
-			return &leasepb.EvictResponse{Answer: a, Leader: s.confirmedLeader()}, err
+			return &leasepb.EvictResponse{Result: a, Leader: s.confirmedLeader()}, err
 		},
 	})
 }

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// defaultAnswerBudget is enough for 13 answers to the largest batches, with 4 KiB of attributes
+	// defaultResponseBudget is enough for 13 answers to the largest batches, with 4 KiB of attributes
 	// in each record.
-	defaultAnswerBudget = 64 << 20
+	defaultResponseBudget = 64 << 20
 	// minCountedBytes is the size from which an answer counts as unread. A call costs more than
 	// that by itself, and a connection has 1,000 of them at most.
 	minCountedBytes = 1 << 10
@@ -22,13 +22,13 @@ const (
 // countAnswers is an interceptor that counts answers as unread until gRPC has written them to the
 // connection of the client.
 func countAnswers(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	answer, err := handle(ctx, req)
+	result, err := handle(ctx, req)
 	conn := connOf(ctx)
-	m, ok := answer.(proto.Message) // a page is none: it has been counted
+	m, ok := result.(proto.Message) // a page is none: it has been counted
 	if err != nil || conn == nil || !ok || proto.Size(m) < minCountedBytes {
-		return answer, err
+		return result, err
 	}
-	return conn.answers.Message(m)
+	return conn.results.Message(m)
 }
 
 // reserveAnswer is an interceptor that begins a batch when the connection has room for its answer.
@@ -39,7 +39,7 @@ func reserveAnswer(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle
 	if n == 0 || conn == nil {
 		return handle(ctx, req)
 	}
-	release, err := conn.answers.Reserve(ctx, n*(maxRecordBytes+recordOverhead))
+	release, err := conn.results.Reserve(ctx, n*(maxRecordBytes+recordOverhead))
 	if err != nil {
 		return nil, err
 	}

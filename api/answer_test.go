@@ -26,7 +26,7 @@ import (
 )
 
 const (
-	unreadBytes  = "leasenode_unread_answer_bytes"
+	unreadBytes  = "leasenode_unread_response_bytes"
 	unreadClosed = "leasenode_unread_connections_closed_total"
 	// largeValue is nearly all that the attributes of a record can have.
 	largeValue = 4000
@@ -40,7 +40,7 @@ func grantLarge(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error)
 		if m.Key != "small" {
 			r.Attributes = map[string]string{"a": strings.Repeat("x", largeValue)}
 		}
-		outcomes[i].Answer = lease.Answer{Record: r, Now: at(1_000_000), Remaining: m.TTL}
+		outcomes[i].Result = lease.Result{Record: r, Now: at(1_000_000), Remaining: m.TTL}
 	}
 	return outcomes, nil
 }
@@ -125,7 +125,7 @@ func TestMemoryOfUnreadBatches(t *testing.T) {
 	const budget, connections, each = 16 << 20, 6, 15 // 370 MB of answers
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Node) {
 		f.leads, f.leader, f.propose = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, grantLarge
-		node.AnswerBudget = budget
+		node.ResponseBudget = budget
 	})
 	dial := func(ctx context.Context) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", strings.TrimPrefix(n.public.Target(), "passthrough:///"))
@@ -149,8 +149,8 @@ func TestMemoryOfUnreadBatches(t *testing.T) {
 	most, slowest := 0.0, time.Duration(0)
 	for end := time.Now().Add(4 * time.Second); time.Now().Before(end); {
 		began := time.Now()
-		if answer, err := n.leases.BatchRenew(within(t), own); err != nil || len(answer.GetResults()) != 100 {
-			t.Fatalf("%d results: %v", len(answer.GetResults()), err)
+		if result, err := n.leases.BatchRenew(within(t), own); err != nil || len(result.GetResults()) != 100 {
+			t.Fatalf("%d results: %v", len(result.GetResults()), err)
 		}
 		if _, err := n.leases.Renew(within(t), renewal("k")); err != nil {
 			t.Fatal(err)

@@ -45,9 +45,9 @@ func requestText(request any) string {
 type forwardedAudit struct{ log hclog.Logger }
 
 func (a forwardedAudit) unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	answer, err := handle(ctx, request)
+	result, err := handle(ctx, request)
 	if identity := metadata.ValueFromIncomingContext(ctx, forwardedIdentity); len(identity) == 1 {
 		logChange(a.log, auditedCall{identity[0], info.FullMethod, request, err}, "forwarded", true)
 	}
-	return answer, err
+	return result, err
 }

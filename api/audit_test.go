@@ -37,7 +37,7 @@ func (l *logged) String() string {
 // TestTheLeaderLogsWhoHasChangedTheCluster sends changes directly and through a follower, by a
 // client that says in a header to be somebody else.
 func TestTheLeaderLogsWhoHasChangedTheCluster(t *testing.T) {
-	policy, err := access.Parse(fmt.Appendf(nil, "rules:\n  - identities: [\"*\"]\n    rights: [admin]\ntokens:\n  - identity: \"Zoë\"\n    sha256: %x\n", sha256.Sum256([]byte("secret"))))
+	policy, err := access.Parse(fmt.Appendf(nil, "rules:\n  - identities: [\"*\"]\n    permissions: [admin]\ntokens:\n  - identity: \"Zoë\"\n    sha256: %x\n", sha256.Sum256([]byte("secret"))))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,8 +65,8 @@ func TestTheLeaderLogsWhoHasChangedTheCluster(t *testing.T) {
 	}
 }
 
-func TestARefusalIsLoggedWithWhoAndWhat(t *testing.T) {
-	policy, err := access.Parse(fmt.Appendf(nil, "rules: [{identities: [bob], rights: [read], keys: ['*']}]\ntokens: [{identity: bob, sha256: %x}]", sha256.Sum256([]byte("secret"))))
+func TestARejectionIsLoggedWithWhoAndWhat(t *testing.T) {
+	policy, err := access.Parse(fmt.Appendf(nil, "rules: [{identities: [bob], permissions: [read], keys: ['*']}]\ntokens: [{identity: bob, sha256: %x}]", sha256.Sum256([]byte("secret"))))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,14 +23,14 @@ import (
 )
 
 // authorizer refuses what the policy does not allow, at the node to which a client sends its
-// calls. Other nodes trust that node. It logs refusals and the calls of administrators.
+// calls. Other nodes trust that node. It logs rejections and the calls of administrators.
 type authorizer struct {
 	control *access.Control
 	log     hclog.Logger
-	// refusals limits the lines about refusals.
-	refusals *rate.Sometimes
+	// rejections limits the lines about rejections.
+	rejections *rate.Sometimes
 	// recent gets the refused requests of batches, which no handler sees.
-	recent *RefusalLog
+	recent *RejectionLog
 }
 
 // newAuthorizer returns nil for a node whose clients may do everything.
@@ -38,7 +38,7 @@ func newAuthorizer(n Node) *authorizer {
 	if n.Access == nil {
 		return nil
 	}
-	return &authorizer{control: n.Access, recent: n.Refusals, log: n.Logger.Named("audit"), refusals: &rate.Sometimes{First: 10, Interval: time.Second}}
+	return &authorizer{control: n.Access, recent: n.Rejections, log: n.Logger.Named("audit"), rejections: &rate.Sometimes{First: 10, Interval: time.Second}}
 }
 
 // unary is an interceptor.
@@ -49,17 +49,17 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 	client := clientOf(ctx)
 	switch r := request.(type) {
 	case *leasepb.BatchRenewRequest:
-		if err := cmp.Or(checkRenewals(r), a.check(client, access.Need{})); err != nil {
+		if err := cmp.Or(checkRenewals(r), a.check(client, access.Requirement{})); err != nil {
 			return nil, err
 		}
-		allowed, refused := allowedOf(ctx, a, client, r.GetRenewals())
-		return handle(refused.attachTo(ctx), &leasepb.BatchRenewRequest{Renewals: allowed, Compact: r.GetCompact() && len(refused) == 0})
+		allowed, rejected := allowedOf(ctx, a, client, r.GetRenewals())
+		return handle(rejected.attachTo(ctx), &leasepb.BatchRenewRequest{Renewals: allowed, Compact: r.GetCompact() && len(rejected) == 0})
 	case *leasepb.BatchReleaseRequest:
-		if err := cmp.Or(checkReleases(r), a.check(client, access.Need{})); err != nil {
+		if err := cmp.Or(checkReleases(r), a.check(client, access.Requirement{})); err != nil {
 			return nil, err
 		}
-		allowed, refused := allowedOf(ctx, a, client, r.GetReleases())
-		return handle(refused.attachTo(ctx), &leasepb.BatchReleaseRequest{Releases: allowed})
+		allowed, rejected := allowedOf(ctx, a, client, r.GetReleases())
+		return handle(rejected.attachTo(ctx), &leasepb.BatchReleaseRequest{Releases: allowed})
 	}
 	a.nameActor(client, request)
 	need := needOf(request)
@@ -73,31 +73,31 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 	} else if err := a.check(client, need); err != nil {
 		return nil, err
 	}
-	if need.Right != access.Admin && need.Right != access.Evict {
+	if need.Permission != access.Admin && need.Permission != access.Evict {
 		return handle(ctx, request)
 	}
 	identity := a.control.Policy().Identity(client)
-	answer, err := handle(withForwardedIdentity(ctx, identity), request)
+	result, err := handle(withForwardedIdentity(ctx, identity), request)
 	logChange(a.log, auditedCall{identity, info.FullMethod, request, err})
-	return answer, err
+	return result, err
 }
 
 // whileAllowed runs a call that waits, which ends when client may no longer do what needs n: it
 // would get the key long after the right was taken away.
-func (a *authorizer) whileAllowed(ctx context.Context, client access.Credentials, n access.Need, call func(context.Context) (any, error)) (any, error) {
+func (a *authorizer) whileAllowed(ctx context.Context, client access.Credentials, n access.Requirement, call func(context.Context) (any, error)) (any, error) {
 	ctx, release, err := a.control.While(ctx, client, n)
 	if err != nil {
-		a.logRefusal(err)
+		a.logRejection(err)
 		return nil, err
 	}
 	defer release()
-	answer, err := call(ctx)
+	result, err := call(ctx)
 	// It may have been granted the key just then: that is for the client to know.
 	if cause := context.Cause(ctx); lease.CodeOf(cause) != "" && err != nil && lease.CodeOf(err) != lease.CodeOutcomeUnknown {
-		a.logRefusal(cause)
+		a.logRejection(cause)
 		return nil, cause
 	}
-	return answer, err
+	return result, err
 }
 
 // nameActor puts the identity of the client into a request that says who does it.
@@ -112,7 +112,7 @@ func (a *authorizer) nameActor(client access.Credentials, request any) {
 }
 
 // checkKeys returns an error unless client may do what needs n with each of the keys.
-func (a *authorizer) checkKeys(client access.Credentials, n access.Need, keys [][]byte) error {
+func (a *authorizer) checkKeys(client access.Credentials, n access.Requirement, keys [][]byte) error {
 	for _, key := range keys {
 		n.Key = string(key)
 		if err := a.check(client, n); err != nil {
@@ -123,23 +123,23 @@ func (a *authorizer) checkKeys(client access.Credentials, n access.Need, keys []
 }
 
 // check returns an error unless client may do what needs n.
-func (a *authorizer) check(client access.Credentials, n access.Need) error {
+func (a *authorizer) check(client access.Credentials, n access.Requirement) error {
 	err := a.control.Policy().Check(client, n)
 	switch {
 	case err != nil && n.Epoch != 0:
-		a.logRefusal(err, "epoch", n.Epoch)
+		a.logRejection(err, "epoch", n.Epoch)
 	case err != nil:
-		a.logRefusal(err)
+		a.logRejection(err)
 	}
 	return err
 }
 
-func (a *authorizer) logRefusal(err error, more ...any) {
-	a.refusals.Do(func() { a.log.Warn("a client was refused", append([]any{"error", err}, more...)...) })
+func (a *authorizer) logRejection(err error, more ...any) {
+	a.rejections.Do(func() { a.log.Warn("a client was refused", append([]any{"error", err}, more...)...) })
 }
 
 // needOf returns what a call needs.
-func needOf(request any) access.Need {
+func needOf(request any) access.Requirement {
 	switch r := request.(type) {
 	case *leasepb.AcquireRequest:
 		return holding(r)
@@ -148,28 +148,28 @@ func needOf(request any) access.Need {
 	case *leasepb.ReleaseRequest:
 		return holding(r)
 	case *leasepb.ForgetRequest:
-		return access.Need{Right: access.Forget, Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch()}
+		return access.Requirement{Permission: access.Forget, Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch()}
 	case *leasepb.GetRequest:
-		return access.Need{Right: access.Read, Key: string(r.GetKey())}
+		return access.Requirement{Permission: access.Read, Key: string(r.GetKey())}
 	case *leasepb.WaitersRequest:
-		return access.Need{Right: access.Read, Key: string(r.GetKey())}
+		return access.Requirement{Permission: access.Read, Key: string(r.GetKey())}
 	case *leasepb.HistoryRequest:
 		if len(r.GetKey()) > 0 {
-			return access.Need{Right: access.Read, Key: string(r.GetKey())}
+			return access.Requirement{Permission: access.Read, Key: string(r.GetKey())}
 		}
-		return access.Need{Right: access.Read, Key: string(r.GetPrefix()), Prefix: true}
-	case *leasepb.RefusalsRequest:
-		return access.Need{Right: access.Read, Key: string(r.GetPrefix()), Prefix: true}
+		return access.Requirement{Permission: access.Read, Key: string(r.GetPrefix()), Prefix: true}
+	case *leasepb.RejectionsRequest:
+		return access.Requirement{Permission: access.Read, Key: string(r.GetPrefix()), Prefix: true}
 	case *leasepb.ListRequest:
-		return access.Need{Right: access.Read, Key: string(r.GetPrefix()), Prefix: true}
+		return access.Requirement{Permission: access.Read, Key: string(r.GetPrefix()), Prefix: true}
 	case *leasepb.EvictRequest:
-		return access.Need{Right: access.Evict, Key: string(r.GetKey()), Epoch: r.GetEpoch()}
+		return access.Requirement{Permission: access.Evict, Key: string(r.GetKey()), Epoch: r.GetEpoch()}
 	case *leasepb.RetireRequest:
-		return access.Need{Right: access.Evict}
+		return access.Requirement{Permission: access.Evict}
 	case *leasepb.StatusRequest, *leasepb.GetSettingsRequest:
-		return access.Need{}
+		return access.Requirement{}
 	default: // what changes the cluster, and whatever is not known here
-		return access.Need{Right: access.Admin}
+		return access.Requirement{Permission: access.Admin}
 	}
 }
 
@@ -179,8 +179,8 @@ type holdingRequest interface {
 	GetOwner() []byte
 }
 
-func holding(r holdingRequest) access.Need {
-	n := access.Need{Right: access.Hold, Key: string(r.GetKey()), Owner: string(r.GetOwner())}
+func holding(r holdingRequest) access.Requirement {
+	n := access.Requirement{Permission: access.Hold, Key: string(r.GetKey()), Owner: string(r.GetOwner())}
 	if granted, ok := r.(interface{ GetEpoch() uint64 }); ok {
 		n.Epoch = granted.GetEpoch()
 	}
@@ -192,19 +192,19 @@ func (a *authorizer) watch(r lease.WatchRequest, stream grpc.ServerStreamingServ
 	if a == nil {
 		return serve(stream)
 	}
-	need := access.Need{Right: access.Read, Key: r.Key}
+	need := access.Requirement{Permission: access.Read, Key: r.Key}
 	if r.Key == "" {
 		need.Key, need.Prefix = r.Prefix, true
 	}
 	ctx, release, err := a.control.While(stream.Context(), clientOf(stream.Context()), need)
 	if err != nil {
-		a.logRefusal(err)
+		a.logRejection(err)
 		return err
 	}
 	defer release()
 	err = serve(&streamWithContext{stream, ctx})
 	if cause := context.Cause(ctx); lease.CodeOf(cause) != "" {
-		a.logRefusal(cause)
+		a.logRejection(cause)
 		return cause
 	}
 	return err
@@ -220,9 +220,9 @@ func (a *authorizer) whileKnown(ctx context.Context, conn *clientConn) (release 
 	if a == nil || conn == nil {
 		return func() {}, nil
 	}
-	ctx, done, err := a.control.While(ctx, clientOf(ctx), access.Need{})
+	ctx, done, err := a.control.While(ctx, clientOf(ctx), access.Requirement{})
 	if err != nil {
-		a.logRefusal(err)
+		a.logRejection(err)
 		return nil, err
 	}
 	released := make(chan struct{})

@@ -21,8 +21,8 @@ func startWithPolicy(t *testing.T) (context.Context, *running) {
 	policy, err := access.Parse(fmt.Appendf(nil, `
 tokens: [{identity: worker, sha256: %x}]
 rules:
-  - {identities: [worker], rights: [hold], keys: ["orders/*"]}
-  - {identities: [worker], rights: [read], keys: ["jobs/*"]}`, sha256.Sum256([]byte("secret"))))
+  - {identities: [worker], permissions: [hold], keys: ["orders/*"]}
+  - {identities: [worker], permissions: [read], keys: ["jobs/*"]}`, sha256.Sum256([]byte("secret"))))
 	if err != nil {
 		t.Fatal(err)
 	}

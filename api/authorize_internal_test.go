@@ -42,10 +42,10 @@ func TestTooLargeBatchIsNotDecoded(t *testing.T) {
 	}
 }
 
-// TestTooLargeBatchIsRefusedAsAWhole holds that a client without rights gets no answer for each
+// TestTooLargeBatchIsRejectedAsAWhole holds that a client without rights gets no answer for each
 // request of a batch that is too large: a message of 1 MiB can have half a million.
-func TestTooLargeBatchIsRefusedAsAWhole(t *testing.T) {
-	policy, err := access.Parse([]byte("rules: [{identities: [other], rights: [hold], keys: ['*']}]"))
+func TestTooLargeBatchIsRejectedAsAWhole(t *testing.T) {
+	policy, err := access.Parse([]byte("rules: [{identities: [other], permissions: [hold], keys: ['*']}]"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,14 +59,14 @@ func TestTooLargeBatchIsRefusedAsAWhole(t *testing.T) {
 		&leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, lease.MaxBatchRenew+1)},
 		&leasepb.BatchReleaseRequest{Releases: make([]*leasepb.ReleaseRequest, lease.MaxBatchRelease+1)},
 	} {
-		if answer, err := a.unary(t.Context(), request, info, handle); lease.CodeOf(err) != lease.CodeInvalid {
-			t.Errorf("%T: %T, %v", request, answer, err)
+		if result, err := a.unary(t.Context(), request, info, handle); lease.CodeOf(err) != lease.CodeInvalid {
+			t.Errorf("%T: %T, %v", request, result, err)
 		}
 	}
 }
 
 // FuzzCertificateNames has a client with any names in its certificate ask for a right that it does not
-// have. The refusal can be sent, and the client does not pass for another one.
+// have. The rejection can be sent, and the client does not pass for another one.
 func FuzzCertificateNames(f *testing.F) {
 	for _, names := range [][2]string{
 		{"worker-1", ""},
@@ -79,7 +79,7 @@ func FuzzCertificateNames(f *testing.F) {
 	} {
 		f.Add(names[0], names[1])
 	}
-	policy, err := access.Parse([]byte("rules: [{identities: [\"spiffe://example.org/orders/*\", alice], rights: [admin]}]"))
+	policy, err := access.Parse([]byte("rules: [{identities: [\"spiffe://example.org/orders/*\", alice], permissions: [admin]}]"))
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -89,7 +89,7 @@ func FuzzCertificateNames(f *testing.F) {
 			certificate.URIs = []*url.URL{parsed}
 		}
 		identity := identityOf(certificate)
-		err := policy.Check(access.Credentials{Certificate: identity}, access.Need{Right: access.Admin})
+		err := policy.Check(access.Credentials{Certificate: identity}, access.Requirement{Permission: access.Admin})
 		allowed := commonName == "alice" && len(certificate.URIs) == 0 || len(certificate.URIs) > 0 && (strings.HasPrefix(identity, "spiffe://example.org/orders/") || identity == "alice")
 		if (err == nil) != allowed {
 			t.Errorf("%q, %q is %q: %v", commonName, uri, identity, err)
@@ -98,7 +98,7 @@ func FuzzCertificateNames(f *testing.F) {
 			return
 		}
 		if _, err := proto.Marshal(wire.StatusOf(err, wire.Leader{}).Proto()); err != nil {
-			t.Errorf("%q, %q: the refusal cannot be sent: %v", commonName, uri, err)
+			t.Errorf("%q, %q: the rejection cannot be sent: %v", commonName, uri, err)
 		}
 	})
 }

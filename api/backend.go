@@ -58,10 +58,10 @@ type Consensus interface {
 	// Wait applies an acquire as Propose does. While the key is held, it keeps the acquire in
 	// the queue for as long as the valid poll says, and then returns a [*lease.HeldError] with
 	// its position.
-	Wait(ctx context.Context, poll lease.Poll) (lease.Answer, error)
+	Wait(ctx context.Context, poll lease.Poll) (lease.Result, error)
 	// ReleaseTo applies a release as Propose does, and hands the key over to the owner to. If
 	// to does not wait for the key, it returns a [*lease.NotWaitingError] and does nothing.
-	ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Answer, error)
+	ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error)
 	// Waiters returns a page of the queue for a key, or [lease.ErrUnavailable] if this node does
 	// not lead. It does not prove that it does.
 	Waiters(req lease.WaitersRequest) (lease.WaitersPage, error)
@@ -74,8 +74,8 @@ type Consensus interface {
 	// Tick writes a reading, taken after the call began, to the log, and returns when it is
 	// applied here.
 	Tick(ctx context.Context) error
-	// Leads reports whether this node leads and has opened its term. It does not prove it.
-	Leads() bool
+	// IsLeader reports whether this node leads and has opened its term. It does not prove it.
+	IsLeader() bool
 	// Leader returns the leader as this node knows it, possibly itself.
 	Leader() Leader
 	// Term returns the present term.
@@ -149,7 +149,7 @@ type Peers interface {
 }
 
 // Node configures the servers of one node. Credentials, Access, Backup, Watch, Limits,
-// AnswerBudget, OnMismatch, LeaderChanged, Condition, Stalled and Trace are optional.
+// ResponseBudget, OnMismatch, LeaderChanged, Condition, Stalled and Trace are optional.
 type Node struct {
 	// ID is the node's name, APIAddr the address that clients are told.
 	ID      string
@@ -167,8 +167,8 @@ type Node struct {
 	Logger  hclog.Logger
 	// Calls limits the memory for the calls of both servers.
 	Calls *CallBudget
-	// Refusals has what the API port has refused. Both servers read it.
-	Refusals *RefusalLog
+	// Rejections has what the API port has refused. Both servers read it.
+	Rejections *RejectionLog
 	// Credentials secure the connections of clients; nil for connections without TLS.
 	Credentials credentials.TransportCredentials
 	// Access decides what clients may do; nil if all may do everything.
@@ -185,9 +185,9 @@ type Node struct {
 	Watch watch.Options
 	// Limits are the sizes of pages and of the parts of a backup.
 	Limits Limits
-	// AnswerBudget is how many bytes of answers clients may leave unread, watches and pages aside.
+	// ResponseBudget is how many bytes of answers clients may leave unread, watches and pages aside.
 	// Default: 64 MiB.
-	AnswerBudget int
+	ResponseBudget int
 	// OnMismatch is told that the state of a peer differs from this node's at a log index. It
 	// is called by several goroutines and must not block.
 	OnMismatch func(peer string, index uint64)
@@ -205,10 +205,10 @@ type Node struct {
 	Trace grpc.UnaryServerInterceptor
 }
 
-// Serves reports whether this node can serve linearizable requests: it leads, or knows another
+// Serving reports whether this node can serve linearizable requests: it leads, or knows another
 // node that does. A leader that has not opened its term cannot.
-func (n Node) Serves() bool {
-	if n.Backend().Leads() {
+func (n Node) Serving() bool {
+	if n.Backend().IsLeader() {
 		return true
 	}
 	leader := n.Backend().Leader()

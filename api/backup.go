@@ -30,7 +30,7 @@ func (s *clusterServer) Backup(_ *leasepb.BackupRequest, stream grpc.ServerStrea
 	ctx := stream.Context()
 	if s.authorizer != nil {
 		client := clientOf(ctx)
-		if err := s.authorizer.check(client, access.Need{Right: access.Admin}); err != nil {
+		if err := s.authorizer.check(client, access.Requirement{Permission: access.Admin}); err != nil {
 			return err
 		}
 		s.authorizer.log.Info("a client saves a backup", "identity", hclog.Quote(s.authorizer.control.Policy().Identity(client)))

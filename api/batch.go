@@ -20,7 +20,7 @@ func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewReq
 		connOf(ctx).noteRenewed(req.GetRenewals())
 	}
 	recordBatch(ctx, s, req.GetRenewals(), response.GetResults())
-	response.Results = refusalsOf(ctx).insertInto(response.GetResults())
+	response.Results = rejectionsOf(ctx).insertInto(response.GetResults())
 	return response, nil
 }
 
@@ -61,7 +61,7 @@ func (s *leaseServer) BatchRelease(ctx context.Context, req *leasepb.BatchReleas
 		return nil, err
 	}
 	recordBatch(ctx, s, req.GetReleases(), response.GetResults())
-	response.Results = refusalsOf(ctx).insertInto(response.GetResults())
+	response.Results = rejectionsOf(ctx).insertInto(response.GetResults())
 	return response, nil
 }
 
@@ -135,10 +135,10 @@ func (b *batch) setOutcomes(outcomes []lease.Outcome) {
 			b.results[b.positions[i]] = failed(annotate(operationOf(b.valid[i]), wire.Mutates, o.Err))
 			continue
 		}
-		b.results[b.positions[i]] = &leasepb.MutationResult{Result: &leasepb.MutationResult_Answer{Answer: wire.MutationAnswerToProto(o.Answer)}}
+		b.results[b.positions[i]] = &leasepb.MutationResult{Outcome: &leasepb.MutationResult_Result{Result: wire.MutationResultToProto(o.Result)}}
 	}
 }
 
 func failed(err error) *leasepb.MutationResult {
-	return &leasepb.MutationResult{Result: &leasepb.MutationResult_Failure{Failure: wire.FailureToProto(err)}}
+	return &leasepb.MutationResult{Outcome: &leasepb.MutationResult_Failure{Failure: wire.FailureToProto(err)}}
 }

@@ -28,7 +28,7 @@ func startInBubble(t *testing.T, bounds eventlog.Bounds, times watch.Options, ch
 	f := &fakeNode{id: "n1", now: lease.InstantOfMillis(1_000_000), reading: lease.InstantOfMillis(1_000_000), leads: true, leader: api.Leader{ID: "n1", APIAddr: "n1:7201"}, peers: map[string]grpc.ClientConnInterface{}}
 	f.eventLog = eventlog.Open(eventLogState{f}, bounds)
 	change(f)
-	node := api.Node{ID: f.id, APIAddr: "n1:7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Refusals: api.NewRefusalLog(), Calls: api.NewCallBudget(cmp.Or(f.callBudget, 1<<30)), Watch: times, AnswerBudget: f.answerBudget}
+	node := api.Node{ID: f.id, APIAddr: "n1:7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(cmp.Or(f.callBudget, 1<<30)), Watch: times, ResponseBudget: f.answerBudget}
 	node.Access = f.access
 	n := &bubbled{node: node, running: &running{fakeNode: f, registry: prometheus.NewRegistry()}, t: t, listener: bufconn.Listen(256 << 10)}
 	server, err := api.NewPublicServer(node, api.NewHealth(node), n.registry)

@@ -51,7 +51,7 @@ func newCallStreamServer(service *leaseServer, intercept grpc.UnaryServerInterce
 }
 
 // unreadReplies counts the replies of call streams as unread answers of their connection.
-type unreadReplies struct{ *sendbudget.AnswerConn }
+type unreadReplies struct{ *sendbudget.ResponseConn }
 
 // unreadOf returns nil on the peer port: other nodes read what they are sent.
 func unreadOf(ctx context.Context) callstream.Unread {
@@ -59,12 +59,12 @@ func unreadOf(ctx context.Context) callstream.Unread {
 	if conn == nil {
 		return nil
 	}
-	return unreadReplies{conn.answers}
+	return unreadReplies{conn.results}
 }
 
 // Message implements [callstream.Unread].
 func (u unreadReplies) Message(replies *leasepb.ReplyBatch) any {
-	m, err := u.AnswerConn.Message(replies)
+	m, err := u.ResponseConn.Message(replies)
 	if err != nil {
 		return replies // gRPC fails to encode it, too, and ends the stream
 	}

@@ -35,9 +35,9 @@ func FuzzCallBatch(f *testing.F) {
 		}
 		n := startLeader(t)
 		n.locked(func() {
-			n.wait = func(context.Context, lease.Poll) (lease.Answer, error) { return lease.Answer{}, lease.ErrUnavailable }
-			n.handOver = func(context.Context, lease.Mutation, string) (lease.Answer, error) {
-				return lease.Answer{}, lease.ErrUnavailable
+			n.wait = func(context.Context, lease.Poll) (lease.Result, error) { return lease.Result{}, lease.ErrUnavailable }
+			n.handOver = func(context.Context, lease.Mutation, string) (lease.Result, error) {
+				return lease.Result{}, lease.ErrUnavailable
 			}
 		})
 		if err := answersEach(openCallStream(t, n), &message); err != nil {

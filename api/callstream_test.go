@@ -146,9 +146,9 @@ func encodedRenewal(t *testing.T) []byte {
 	return encoded(t, &leasepb.RenewRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 1, TtlMs: 1000})
 }
 
-// TestACallThatMakesNoSenseIsRefusedAlone sends what no client of ours would, on one stream
+// TestACallThatMakesNoSenseIsRejectedAlone sends what no client of ours would, on one stream
 // that goes on.
-func TestACallThatMakesNoSenseIsRefusedAlone(t *testing.T) {
+func TestACallThatMakesNoSenseIsRejectedAlone(t *testing.T) {
 	n := startLeader(t)
 	stream := openCallStream(t, n)
 	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: []byte{0xff}}), "request")

@@ -43,25 +43,25 @@ const (
 
 // clientTurns are the turns of the flows on one port, so that none of them delays the others.
 type clientTurns struct {
-	calls, renewals *limiter.Turns
+	calls, renewals *limiter.Limiter
 	// batches are for batches of renewals. A single renewal does not wait behind them: clients take
 	// its delay for a failed node, and send their batches again through another one.
-	batches *limiter.Turns
+	batches *limiter.Limiter
 	// polls are for waiting acquires until they are parked.
-	polls *limiter.Turns
+	polls *limiter.Limiter
 	// pages are for what takes a processor for long: pages of listings, histories and watches.
-	pages *limiter.Turns
+	pages *limiter.Limiter
 	// listings are for calls that get a page, which first wait for their client to read. Without
 	// turns of their own they would block their flow's other calls.
-	listings *limiter.Turns
+	listings *limiter.Limiter
 	// handshakes are for new connections, whose client is known by its address only.
-	handshakes *limiter.Turns
+	handshakes *limiter.Limiter
 	// reads are for [clientTurns.yield].
-	reads *limiter.Turns
+	reads *limiter.Limiter
 }
 
 func newClientTurns() *clientTurns {
-	each := func(most int) *limiter.Turns {
+	each := func(most int) *limiter.Limiter {
 		return limiter.New(limiter.Limits{Work: most, Waiting: clientWaiting, RetryAfter: busyRetryAfter})
 	}
 	processors := max(1, runtime.GOMAXPROCS(0)/2)
@@ -144,7 +144,7 @@ func weightOf(req any) int {
 	return 1 + batched(req)/renewalsPerCall
 }
 
-func (c *clientTurns) kindOf(method string, req any) *limiter.Turns {
+func (c *clientTurns) kindOf(method string, req any) *limiter.Limiter {
 	if _, ok := req.(*leasepb.BatchRenewRequest); ok {
 		return c.batches
 	}

@@ -35,7 +35,7 @@ type tenants struct {
 func startTenants(t *testing.T, budget uint64) *tenants {
 	policy, err := access.Parse(fmt.Appendf(nil, `
 tokens: [{identity: noisy, sha256: %x}, {identity: quiet, sha256: %x}, {identity: loud, sha256: %x}]
-rules: [{identities: [noisy, quiet, loud], rights: [hold], keys: ["k*"]}]
+rules: [{identities: [noisy, quiet, loud], permissions: [hold], keys: ["k*"]}]
 `, sha256.Sum256([]byte("noisy")), sha256.Sum256([]byte("quiet")), sha256.Sum256([]byte("loud"))))
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +43,7 @@ rules: [{identities: [noisy, quiet, loud], rights: [hold], keys: ["k*"]}]
 	n := &tenants{park: make(chan struct{})}
 	n.bubbled = startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
 		f.callBudget, f.access = budget, access.NewControl(policy)
-		f.wait = func(ctx context.Context, _ lease.Poll) (lease.Answer, error) {
+		f.wait = func(ctx context.Context, _ lease.Poll) (lease.Result, error) {
 			n.begun <- struct{}{}
 			select {
 			case <-n.park:
@@ -51,7 +51,7 @@ rules: [{identities: [noisy, quiet, loud], rights: [hold], keys: ["k*"]}]
 			case <-ctx.Done():
 			}
 			<-ctx.Done()
-			return lease.Answer{}, ctx.Err()
+			return lease.Result{}, ctx.Err()
 		}
 	})
 	n.holding = hold(n.running)

@@ -65,7 +65,7 @@ func (n Node) status() *peerpb.StateResponse {
 		ApiAddr:      n.APIAddr,
 		WebAddr:      n.WebAddr,
 		Role:         string(n.roleOf(own)),
-		Healthy:      n.Serves() && !n.isStalled(),
+		Healthy:      n.Serving() && !n.isStalled(),
 		Term:         n.Backend().Term(),
 		AppliedIndex: n.Backend().AppliedIndex(),
 		Version:      n.Version,
@@ -108,14 +108,14 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 	holdOff, restoring := s.node.Backend().Restoring()
 	condition := s.node.condition()
 	response := &leasepb.StatusResponse{
-		ClusterId: s.node.Backend().ClusterID(),
-		Leader:    s.node.Backend().Leader().ID,
-		Term:      s.node.Backend().Term(),
-		NowMs:     now.Millis(),
-		Awaited:   s.node.Backend().MissingPeers(),
-		Differs:   s.node.Backend().Mismatches(),
-		Keys:      s.node.Backend().Keys(),
-		MaxKeys:   s.node.Backend().MaxKeys(),
+		ClusterId:    s.node.Backend().ClusterID(),
+		Leader:       s.node.Backend().Leader().ID,
+		Term:         s.node.Backend().Term(),
+		NowMs:        now.Millis(),
+		MissingPeers: s.node.Backend().MissingPeers(),
+		Mismatches:   s.node.Backend().Mismatches(),
+		Keys:         s.node.Backend().Keys(),
+		MaxKeys:      s.node.Backend().MaxKeys(),
 
 		EntryVersion: s.node.Backend().Settings()[entryVersionSetting],
 		TestClock:    s.node.TestClock,

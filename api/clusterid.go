@@ -82,7 +82,7 @@ func (g clusterGuard) header() metadata.MD {
 func (s *leaseServer) confirmedLeader() *leasepb.Leader {
 	backend := s.node.Backend()
 	leader, index := s.leader(), backend.AppliedIndex()
-	if leader != nil && backend.Leads() { // a deposed leader may have applied more than its successor
+	if leader != nil && backend.IsLeader() { // a deposed leader may have applied more than its successor
 		leader.AppliedIndex = index
 	}
 	return leader

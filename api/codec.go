@@ -161,7 +161,7 @@ func (n Node) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.Meth
 			release, err = n.Calls.shareOf(method).reserve(ctx, bytes)
 			return err
 		}}
-		answer, err := handle(service, ctx, func(request any) error {
+		result, err := handle(service, ctx, func(request any) error {
 			e.request = request
 			if err := decode(&e); err != nil {
 				return err
@@ -169,7 +169,7 @@ func (n Node) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.Meth
 			return e.err
 		}, intercept)
 		if e.err == nil {
-			return answer, err
+			return result, err
 		}
 		info := &grpc.UnaryServerInfo{Server: service, FullMethod: method}
 		return intercept(ctx, nil, info, func(context.Context, any) (any, error) { return nil, e.err })

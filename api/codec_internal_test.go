@@ -17,7 +17,7 @@ import (
 )
 
 func TestEveryRepeatedFieldIsLimitedBeforeDecoding(t *testing.T) {
-	for _, file := range []protoreflect.FileDescriptor{leasepb.File_leasepb_lease_proto, peerpb.File_peerpb_peer_proto} {
+	for _, file := range []protoreflect.FileDescriptor{leasepb.File_api_leasepb_lease_proto, peerpb.File_internal_rpc_peerpb_peer_proto} {
 		for s := range file.Services().Len() {
 			methods := file.Services().Get(s).Methods()
 			for m := range methods.Len() {

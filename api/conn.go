@@ -19,7 +19,7 @@ import (
 // clientConn is a connection of a client to the API port.
 type clientConn struct {
 	*sendbudget.Conn
-	answers *sendbudget.AnswerConn
+	results *sendbudget.ResponseConn
 	owner   *connOwner
 	// identity is whom the client's certificate names; "" without one.
 	identity string
@@ -85,13 +85,13 @@ func (c *clientConn) noteRejection() {
 
 // isEvicted reports whether this node has closed the connection, and not its client. An
 // unknown connection, nil, is not evicted.
-func (c *clientConn) isEvicted() bool { return c != nil && (c.Evicted() || c.answers.Evicted()) }
+func (c *clientConn) isEvicted() bool { return c != nil && (c.Evicted() || c.results.Evicted()) }
 
 // connCredentials wrap each connection in a [clientConn].
 type connCredentials struct {
 	credentials.TransportCredentials
 	budget  *sendbudget.Budget
-	answers *sendbudget.AnswerBudget
+	results *sendbudget.ResponseBudget
 	turns   *clientTurns
 	logger  hclog.Logger
 	// mismatches limits the lines about clients whose TLS, or lack of it, does not suit this node.
@@ -117,9 +117,9 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 		})
 		return nil, nil, err
 	}
-	identity, answers := identityIn(info), c.answers.Wrap(conn)
+	identity, results := identityIn(info), c.results.Wrap(conn)
 	name := clientName(identity, raw.RemoteAddr())
-	client := &clientConn{Conn: c.budget.Wrap(answers, name), answers: answers, identity: identity, client: name, turns: c.turns}
+	client := &clientConn{Conn: c.budget.Wrap(results, name), results: results, identity: identity, client: name, turns: c.turns}
 	client.owner = &connOwner{raw: raw, budget: client.Conn}
 	client.owner.identify(name)
 	return client, connInfo{info, client}, nil
@@ -166,7 +166,7 @@ func (c *begunConn) Read(b []byte) (int, error) {
 
 // Clone implements [credentials.TransportCredentials].
 func (c connCredentials) Clone() credentials.TransportCredentials {
-	return connCredentials{c.TransportCredentials.Clone(), c.budget, c.answers, c.turns, c.logger, c.mismatches}
+	return connCredentials{c.TransportCredentials.Clone(), c.budget, c.results, c.turns, c.logger, c.mismatches}
 }
 
 // connOf returns the connection of a call; nil on the peer port.

@@ -35,7 +35,7 @@ func nodeCertificate(t *testing.T) *tlsfiles.Source {
 	return source
 }
 
-func TestANodeSaysWhyItRefusesACertificate(t *testing.T) {
+func TestANodeSaysWhyItRejectsACertificate(t *testing.T) {
 	source, log := nodeCertificate(t), &logged{}
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) {
 		n.Credentials, n.Logger = credentials.NewTLS(source.Server(nil, "h2")), hclog.New(&hclog.LoggerOptions{Output: log})

@@ -42,8 +42,8 @@ type fakeNode struct {
 	propose  func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error)
 	confirm  func(ctx context.Context) error
 	tick     func(ctx context.Context) error
-	wait     func(ctx context.Context, poll lease.Poll) (lease.Answer, error)
-	handOver func(ctx context.Context, m lease.Mutation, to string) (lease.Answer, error)
+	wait     func(ctx context.Context, poll lease.Poll) (lease.Result, error)
+	handOver func(ctx context.Context, m lease.Mutation, to string) (lease.Result, error)
 	ticks    int
 	proposed []lease.Mutation
 
@@ -81,12 +81,12 @@ func (f *fakeNode) Propose(ctx context.Context, ms []lease.Mutation) ([]lease.Ou
 	}
 	outcomes := make([]lease.Outcome, len(ms))
 	for i, m := range ms {
-		outcomes[i].Answer = lease.Answer{Record: lease.Record{Key: m.Key, Owner: m.Owner, Epoch: max(m.Epoch, 1), LeaseUntil: now.Add(m.TTL), Attributes: m.Attributes}, Now: now, Remaining: m.TTL, Changed: true}
+		outcomes[i].Result = lease.Result{Record: lease.Record{Key: m.Key, Owner: m.Owner, Epoch: max(m.Epoch, 1), LeaseUntil: now.Add(m.TTL), Attributes: m.Attributes}, Now: now, Remaining: m.TTL, Changed: true}
 	}
 	return outcomes, nil
 }
 
-func (f *fakeNode) Wait(ctx context.Context, poll lease.Poll) (lease.Answer, error) {
+func (f *fakeNode) Wait(ctx context.Context, poll lease.Poll) (lease.Result, error) {
 	return f.wait(ctx, poll)
 }
 
@@ -94,7 +94,7 @@ func (f *fakeNode) Waiters(lease.WaitersRequest) (lease.WaitersPage, error) {
 	return lease.WaitersPage{}, nil
 }
 
-func (f *fakeNode) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Answer, error) {
+func (f *fakeNode) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error) {
 	return f.handOver(ctx, m, to)
 }
 
@@ -125,7 +125,7 @@ func (f *fakeNode) Reading() (lease.Instant, bool) {
 	return f.reading, f.leads
 }
 
-func (f *fakeNode) Leads() bool {
+func (f *fakeNode) IsLeader() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.leads
@@ -286,7 +286,7 @@ func startWith(t *testing.T, id string, change func(*fakeNode, *api.Node)) *runn
 	t.Helper()
 	f := &fakeNode{id: id, applied: 42, now: lease.InstantOfMillis(1_000_000), reading: lease.InstantOfMillis(1_000_000), peers: map[string]grpc.ClientConnInterface{}}
 	f.members = []api.Member{{ID: "n1", PeerAddr: "p1:1", Role: api.RoleVoter}, {ID: "n2", PeerAddr: "p2:1", Role: api.RoleVoter}, {ID: "n3", PeerAddr: "p3:1", Role: api.RoleLearner}}
-	node := api.Node{ID: id, APIAddr: id + ":7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Refusals: api.NewRefusalLog(), Calls: api.NewCallBudget(1 << 30)}
+	node := api.Node{ID: id, APIAddr: id + ":7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(1 << 30)}
 	change(f, &node)
 	r := &running{fakeNode: f, health: api.NewHealth(node), registry: prometheus.NewRegistry()}
 	public, err := api.NewPublicServer(node, r.health, r.registry)

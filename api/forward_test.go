@@ -79,7 +79,7 @@ func effectOf(method string) wire.Effect {
 	}
 }
 
-func TestARefusalComesThroughAFollowerAsItIs(t *testing.T) {
+func TestARejectionComesThroughAFollowerAsItIs(t *testing.T) {
 	leader, follower := startPair(t)
 	held := &lease.HeldError{Record: lease.Record{Key: "k", Owner: "x", Epoch: 3, LeaseUntil: at(1_000_500), Attributes: map[string]string{"at": "h:1"}}, Remaining: 500 * time.Millisecond}
 	leader.locked(func() {
@@ -298,7 +298,7 @@ func TestABatchHasAResultForEachRenewal(t *testing.T) {
 				case "unavailable":
 					outcomes[i].Err = lease.ErrUnavailable
 				default:
-					outcomes[i].Answer = lease.Answer{Record: lease.Record{Key: m.Key, Epoch: 1}, Remaining: m.TTL}
+					outcomes[i].Result = lease.Result{Record: lease.Record{Key: m.Key, Epoch: 1}, Remaining: m.TTL}
 				}
 			}
 			return outcomes, nil
@@ -318,7 +318,7 @@ func TestABatchHasAResultForEachRenewal(t *testing.T) {
 				got = append(got, string(lease.CodeOf(wire.FailureFromProto(f, wire.Mutates))))
 				continue
 			}
-			got = append(got, string(r.GetAnswer().GetRecord().GetKey()))
+			got = append(got, string(r.GetResult().GetRecord().GetKey()))
 		}
 		if want := "[a INVALID LEASE_LOST OUTCOME_UNKNOWN UNAVAILABLE b]"; fmt.Sprint(got) != want {
 			t.Errorf("got %v, want %s", got, want)
@@ -352,7 +352,7 @@ func TestABatchOfReleasesHasAResultForEach(t *testing.T) {
 		leader.propose = func(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
 			outcomes := make([]lease.Outcome, len(ms))
 			for i, m := range ms {
-				outcomes[i].Answer = lease.Answer{Record: lease.Record{Key: m.Key, Epoch: m.Epoch}}
+				outcomes[i].Result = lease.Result{Record: lease.Record{Key: m.Key, Epoch: m.Epoch}}
 				if m.Key == "unknown" {
 					outcomes[i].Err = lease.ErrOutcomeUnknown
 				}
@@ -380,7 +380,7 @@ func TestABatchOfReleasesHasAResultForEach(t *testing.T) {
 				got = append(got, invalid.Field)
 				continue
 			}
-			got = append(got, string(lease.CodeOf(o.Err))+o.Answer.Record.Key)
+			got = append(got, string(lease.CodeOf(o.Err))+o.Result.Record.Key)
 		}
 		if want := "[a epoch OUTCOME_UNKNOWN to b]"; fmt.Sprint(got) != want {
 			t.Errorf("got %v, want %s", got, want)

@@ -62,7 +62,7 @@ func newGateway(clients connCredentials, intercept interceptors, leases *leaseSe
 // [clientConn].
 type gatewayConn struct {
 	*sendbudget.Conn
-	answers *sendbudget.AnswerConn
+	results *sendbudget.ResponseConn
 	owner   *connOwner
 }
 
@@ -84,9 +84,9 @@ func (l gatewayListener) Accept() (net.Conn, error) {
 	if buffered, ok := raw.(interface{ SetWriteBuffer(bytes int) error }); ok {
 		_ = buffered.SetWriteBuffer(sendBufferBytes) // a connection that has ended says so later
 	}
-	answers := l.clients.answers.Wrap(raw)
-	conn := l.clients.budget.Wrap(answers, clientName("", raw.RemoteAddr()))
-	return &gatewayConn{conn, answers, &connOwner{raw: raw, budget: conn}}, nil
+	results := l.clients.results.Wrap(raw)
+	conn := l.clients.budget.Wrap(results, clientName("", raw.RemoteAddr()))
+	return &gatewayConn{conn, results, &connOwner{raw: raw, budget: conn}}, nil
 }
 
 // Listener returns ln with connections that count against the budgets of the node. TLS belongs on
@@ -127,7 +127,7 @@ func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Cont
 	if !ok {
 		panic("api: the server of this request does not have Gateway.ConnContext and Gateway.Listener")
 	}
-	client := &clientConn{Conn: conn.Conn, answers: conn.answers, owner: conn.owner, turns: g.clients.turns}
+	client := &clientConn{Conn: conn.Conn, results: conn.results, owner: conn.owner, turns: g.clients.turns}
 	call := &gatewayCall{remote: conn.RemoteAddr(), headers: metadata.MD{}, response: response}
 	g.identify(call, nil)
 	if r.TLS != nil {
@@ -216,13 +216,13 @@ func (g *Gateway) Invoke(ctx context.Context, method string, request, response a
 	}
 	defer g.identify(call, response)
 	decode := func(into any) error { call.fill(into.(*envelope), request); return nil }
-	answer, err := m.handle(m.service, call.context(ctx), decode, g.intercept.unary)
+	result, err := m.handle(m.service, call.context(ctx), decode, g.intercept.unary)
 	if err != nil {
 		return err
 	}
-	data, isEncoded := answer.(*sendbudget.Message)
+	data, isEncoded := result.(*sendbudget.Message)
 	if !isEncoded {
-		proto.Merge(response.(proto.Message), answer.(proto.Message))
+		proto.Merge(response.(proto.Message), result.(proto.Message))
 		return nil
 	}
 	buffers := data.Buffers()

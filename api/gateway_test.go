@@ -93,14 +93,14 @@ func TestCallsByHTTPAreThoseOfClients(t *testing.T) {
 			return grantLarge(ctx, ms)
 		}
 	})
-	answer, err := http.Post("http://"+serveByHTTP(t, follower)+"/v1/renew", "", strings.NewReader(`{"key": "small", "owner": "o", "epoch": 1, "ttl_ms": 1000}`))
+	result, err := http.Post("http://"+serveByHTTP(t, follower)+"/v1/renew", "", strings.NewReader(`{"key": "small", "owner": "o", "epoch": 1, "ttl_ms": 1000}`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
-	if err != nil || answer.StatusCode != http.StatusOK || !strings.Contains(string(text), `"leader":{"id":"n1"`) {
-		t.Errorf("%d, %s, %v", answer.StatusCode, text, err)
+	defer result.Body.Close()
+	text, err := io.ReadAll(result.Body)
+	if err != nil || result.StatusCode != http.StatusOK || !strings.Contains(string(text), `"leader":{"id":"n1"`) {
+		t.Errorf("%d, %s, %v", result.StatusCode, text, err)
 	}
 	if left < 20*time.Second || left > 30*time.Second {
 		t.Errorf("the call had %v", left)
@@ -128,11 +128,11 @@ func TestTracesGoOnByHTTP(t *testing.T) {
 		t.Fatal(err)
 	}
 	request.Header.Set("traceparent", parent)
-	answer, err := http.DefaultClient.Do(request)
+	result, err := http.DefaultClient.Do(request)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_ = answer.Body.Close()
+	_ = result.Body.Close()
 	if traced != parent {
 		t.Errorf("the call is of the trace %q", traced)
 	}
@@ -162,7 +162,7 @@ func (f fromAddress) Addr() net.Addr            { return f.LocalAddr() }
 func (f fromAddress) RemoteAddr() net.Addr      { return &net.TCPAddr{IP: f.ip, Port: 1} }
 
 func TestUnauthenticatedBodiesLeaveMemoryForRenewals(t *testing.T) {
-	policy, err := access.Parse(fmt.Appendf(nil, "rules: [{identities: [bob], rights: [hold], keys: ['*']}]\ntokens: [{identity: bob, sha256: %x}]", sha256.Sum256([]byte("secret"))))
+	policy, err := access.Parse(fmt.Appendf(nil, "rules: [{identities: [bob], permissions: [hold], keys: ['*']}]\ntokens: [{identity: bob, sha256: %x}]", sha256.Sum256([]byte("secret"))))
 	if err != nil {
 		t.Fatal(err)
 	}

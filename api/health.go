@@ -92,8 +92,8 @@ func (h *Health) checkLoop() {
 }
 
 func (h *Health) check() {
-	stalledLeader := h.node.isStalled() && h.node.Backend().Leads()
-	h.server.SetServingStatus(leasepb.LeaseService_ServiceDesc.ServiceName, servingIf(h.node.Serves() && !stalledLeader))
+	stalledLeader := h.node.isStalled() && h.node.Backend().IsLeader()
+	h.server.SetServingStatus(leasepb.LeaseService_ServiceDesc.ServiceName, servingIf(h.node.Serving() && !stalledLeader))
 	h.server.SetServingStatus("", servingIf(h.NotReady() == nil))
 }
 
@@ -114,7 +114,7 @@ func (h *Health) NotReady() error {
 	switch problem := h.node.condition().Problem; {
 	case problem != "":
 		return errors.New(problem)
-	case !h.node.Serves():
+	case !h.node.Serving():
 		return errNoLeader
 	case !h.caughtUp.Load():
 		return errCatchingUp
@@ -163,7 +163,7 @@ func (h *Health) catchUpLoop() {
 // prove that it leads: what any node has applied was committed.
 func (h *Health) leaderIndex() uint64 {
 	backend := h.node.Backend()
-	if backend.Leads() {
+	if backend.IsLeader() {
 		return backend.AppliedIndex()
 	}
 	leader := backend.Leader().ID

@@ -17,7 +17,7 @@ func NewHTTPGuard(n Node) HTTPGuard { return HTTPGuard{newAuthorizer(n)} }
 // Restrict returns a handler that serves next to the clients to which the policy of the node
 // grants right, by their certificate or their token. Without a policy it serves next to all that
 // have shown a certificate, and, without TLS, to everybody.
-func (g HTTPGuard) Restrict(right access.Right, next http.Handler) http.Handler {
+func (g HTTPGuard) Restrict(right access.Permission, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		err := g.check(r, right)
 		switch lease.CodeOf(err) {
@@ -34,7 +34,7 @@ func (g HTTPGuard) Restrict(right access.Right, next http.Handler) http.Handler 
 	})
 }
 
-func (g HTTPGuard) check(r *http.Request, right access.Right) error {
+func (g HTTPGuard) check(r *http.Request, right access.Permission) error {
 	var client access.Credentials
 	certified := r.TLS != nil && len(r.TLS.PeerCertificates) > 0
 	if certified {
@@ -45,7 +45,7 @@ func (g HTTPGuard) check(r *http.Request, right access.Right) error {
 	}
 	switch {
 	case g.authorizer != nil:
-		return g.authorizer.check(client, access.Need{Right: right})
+		return g.authorizer.check(client, access.Requirement{Permission: right})
 	case r.TLS != nil && !certified:
 		return lease.ErrUnauthenticated
 	default:

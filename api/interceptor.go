@@ -45,11 +45,11 @@ const ourServices = "/leasenode."
 
 // status converts errors to statuses that name the leader.
 func (g errorGuard) status(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	answer, err := handle(ctx, req)
+	result, err := handle(ctx, req)
 	if err != nil && strings.HasPrefix(info.FullMethod, ourServices) {
 		return nil, wire.StatusOf(err, g.node.Backend().Leader()).Err()
 	}
-	return answer, err
+	return result, err
 }
 
 func (g errorGuard) statusStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
@@ -63,7 +63,7 @@ func (g errorGuard) statusStream(service any, stream grpc.ServerStream, info *gr
 // recover converts a panic to an error and logs it, so that no request can end the node. The
 // outcome of the call is unknown then, which is what an error without a code means to a
 // client.
-func (g errorGuard) recover(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (answer any, err error) {
+func (g errorGuard) recover(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (result any, err error) {
 	defer g.reportPanic(info.FullMethod, &err)
 	return handle(ctx, req)
 }
@@ -91,28 +91,28 @@ func defaultDeadline(ctx context.Context, req any, _ *grpc.UnaryServerInfo, hand
 	return handle(ctx, req)
 }
 
-// observer counts calls, keeps refusals and logs failures.
+// observer counts calls, keeps rejections and logs failures.
 type observer struct {
-	logger   hclog.Logger
-	metrics  *metrics
-	refusals *RefusalLog
+	logger     hclog.Logger
+	metrics    *metrics
+	rejections *RejectionLog
 	// isStopping reports whether this node is ending its calls in progress.
 	isStopping func() bool
 }
 
 func (o observer) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	began := time.Now()
-	answer, err := handle(ctx, req)
+	result, err := handle(ctx, req)
 	took := time.Since(began)
 	code := o.codeOf(ctx, began, err)
 	o.metrics.observe(info.FullMethod, code, req, took)
 	if err != nil {
-		o.refusals.record(ctx, req, lease.Code(code))
+		o.rejections.record(ctx, req, lease.Code(code))
 	}
 	if err != nil && o.logger.IsDebug() {
 		o.logger.Debug("request failed", "method", info.FullMethod, "took", took, "error", err)
 	}
-	return answer, err
+	return result, err
 }
 
 // stream counts the streams of leasenode's services when they end. It does not measure their

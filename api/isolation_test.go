@@ -48,7 +48,7 @@ func TestOneFlowCannotTakeAllWatches(t *testing.T) {
 	})
 }
 
-func TestOneFlowCannotFlushTheRefusalsOfAnother(t *testing.T) {
+func TestOneFlowCannotFlushTheRejectionsOfAnother(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
 		loseAll(n.running)
@@ -62,8 +62,8 @@ func TestOneFlowCannotFlushTheRefusalsOfAnother(t *testing.T) {
 		if _, err := flooder.BatchRenew(t.Context(), batch); err != nil {
 			t.Fatal(err)
 		}
-		got, err := leasepb.NewClusterServiceClient(conn).Refusals(t.Context(), &leasepb.RefusalsRequest{Prefix: []byte("other")})
-		if err != nil || len(got.GetRefusals()) != 1 {
+		got, err := leasepb.NewClusterServiceClient(conn).Rejections(t.Context(), &leasepb.RejectionsRequest{Prefix: []byte("other")})
+		if err != nil || len(got.GetRejections()) != 1 {
 			t.Errorf("got %v, %v", got, err)
 		}
 	})

@@ -17,7 +17,7 @@ type electorate struct {
 	changed chan struct{}
 }
 
-func (e *electorate) Leads() bool    { return false }
+func (e *electorate) IsLeader() bool { return false }
 func (e *electorate) Leader() Leader { return Leader{ID: e.leader.Load().(string)} }
 func (e *electorate) elect(id string) {
 	e.leader.Store(id)

@@ -178,15 +178,15 @@ func wantInvalid(t *testing.T, err error, field string) {
 	}
 }
 
-func TestARequestThatIsTooLargeIsRefusedWithAReason(t *testing.T) {
+func TestARequestThatIsTooLargeIsRejectedWithAReason(t *testing.T) {
 	n := startLeader(t)
 	for _, size := range []int{wire.MaxRequestBytes - 4, wire.MaxRequestBytes - 3, 3 * wire.MaxRequestBytes / 2} {
 		raw, err := proto.Marshal(&leasepb.GetRequest{Key: make([]byte, size)})
 		if err != nil {
 			t.Fatal(err)
 		}
-		var answer []byte
-		err = n.public.Invoke(within(t), leasepb.LeaseService_Get_FullMethodName, raw, &answer, grpc.ForceCodec(rawCodec{}))
+		var result []byte
+		err = n.public.Invoke(within(t), leasepb.LeaseService_Get_FullMethodName, raw, &result, grpc.ForceCodec(rawCodec{}))
 		if len(raw) <= wire.MaxRequestBytes {
 			wantInvalid(t, err, "key")
 			continue
@@ -214,8 +214,8 @@ func TestARequestThatIsNoMessageIsInvalid(t *testing.T) {
 		"a field without an end":      {0x0a, 0x7f},
 		"noise":                       []byte("\xff\xff\xff\xff"),
 	} {
-		var answer []byte
-		err := n.public.Invoke(within(t), leasepb.LeaseService_List_FullMethodName, raw, &answer, grpc.ForceCodec(rawCodec{}))
+		var result []byte
+		err := n.public.Invoke(within(t), leasepb.LeaseService_List_FullMethodName, raw, &result, grpc.ForceCodec(rawCodec{}))
 		t.Run(name, func(t *testing.T) { wantInvalid(t, err, "request") })
 	}
 	if got := counted(t, n, "LeaseService/List", "INVALID"); got != 3 {

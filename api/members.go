@@ -26,7 +26,7 @@ func answerAsLeader[Request, Response any](ctx context.Context, s *clusterServer
 	var none Response
 	leader := s.node.Backend().Leader()
 	switch {
-	case s.node.Backend().Leads():
+	case s.node.Backend().IsLeader():
 		response, err := c.local(ctx)
 		if err != nil {
 			return none, annotate(c.operation, wire.Mutates, err)

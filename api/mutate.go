@@ -22,10 +22,10 @@ func (s *leaseServer) Acquire(ctx context.Context, req *leasepb.AcquireRequest) 
 			poll := s.node.withQuotas(ctx, poll)
 			if poll.Wait > 0 {
 				a, err := mutated(s.node.Backend().Wait(ctx, poll))
-				return &leasepb.AcquireResponse{Answer: a, Leader: s.confirmedLeader()}, err
+				return &leasepb.AcquireResponse{Result: a, Leader: s.confirmedLeader()}, err
 			}
 			a, err := s.propose(ctx, poll.Mutation)
-			return &leasepb.AcquireResponse{Answer: a, Leader: s.confirmedLeader()}, err
+			return &leasepb.AcquireResponse{Result: a, Leader: s.confirmedLeader()}, err
 		},
 	})
 }
@@ -40,7 +40,7 @@ func (s *leaseServer) Renew(ctx context.Context, req *leasepb.RenewRequest) (*le
 		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Renew,
 		local: func(ctx context.Context) (*leasepb.RenewResponse, error) {
 			a, err := s.propose(ctx, m)
-			return &leasepb.RenewResponse{Answer: a, Leader: s.confirmedLeader()}, err
+			return &leasepb.RenewResponse{Result: a, Leader: s.confirmedLeader()}, err
 		},
 	})
 }
@@ -56,10 +56,10 @@ func (s *leaseServer) Release(ctx context.Context, req *leasepb.ReleaseRequest) 
 		local: func(ctx context.Context) (*leasepb.ReleaseResponse, error) {
 			if to := string(req.GetTo()); to != "" {
 				a, err := mutated(s.node.Backend().ReleaseTo(ctx, m, to))
-				return &leasepb.ReleaseResponse{Answer: a, Leader: s.confirmedLeader()}, err
+				return &leasepb.ReleaseResponse{Result: a, Leader: s.confirmedLeader()}, err
 			}
 			a, err := s.propose(ctx, m)
-			return &leasepb.ReleaseResponse{Answer: a, Leader: s.confirmedLeader()}, err
+			return &leasepb.ReleaseResponse{Result: a, Leader: s.confirmedLeader()}, err
 		},
 	})
 }
@@ -74,7 +74,7 @@ func (s *leaseServer) Forget(ctx context.Context, req *leasepb.ForgetRequest) (*
 		operation: operationOf(m), effect: wire.Mutates, request: req, remote: leasepb.LeaseServiceClient.Forget,
 		local: func(ctx context.Context) (*leasepb.ForgetResponse, error) {
 			a, err := s.propose(ctx, m)
-			return &leasepb.ForgetResponse{Answer: a, Leader: s.confirmedLeader()}, err
+			return &leasepb.ForgetResponse{Result: a, Leader: s.confirmedLeader()}, err
 		},
 	})
 }
@@ -83,20 +83,20 @@ func (s *leaseServer) leader() *leasepb.Leader {
 	return wire.LeaderToProto(s.node.Backend().Leader())
 }
 
-func (s *leaseServer) propose(ctx context.Context, m lease.Mutation) (*leasepb.Answer, error) {
+func (s *leaseServer) propose(ctx context.Context, m lease.Mutation) (*leasepb.Result, error) {
 	outcomes, err := s.proposeAll(ctx, []lease.Mutation{m})
 	if err != nil {
 		return nil, err
 	}
-	return mutated(outcomes[0].Answer, outcomes[0].Err)
+	return mutated(outcomes[0].Result, outcomes[0].Err)
 }
 
 // mutated converts the result of a mutation.
-func mutated(a lease.Answer, err error) (*leasepb.Answer, error) {
+func mutated(a lease.Result, err error) (*leasepb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	return wire.MutationAnswerToProto(a), nil
+	return wire.MutationResultToProto(a), nil
 }
 
 // proposeAll proposes mutations and returns an outcome for each. If all are unavailable, or all

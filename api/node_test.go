@@ -223,7 +223,7 @@ func counted(t *testing.T, n *running, method, code string) float64 {
 func TestLogsNameNobodyAboveDebug(t *testing.T) {
 	var log bytes.Buffer
 	f := &fakeNode{id: "n1", leads: true}
-	node := api.Node{ID: "n1", Backend: f.backend, Peers: f, Logger: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Info}), Refusals: api.NewRefusalLog(), Calls: api.NewCallBudget(1 << 30)}
+	node := api.Node{ID: "n1", Backend: f.backend, Peers: f, Logger: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Info}), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(1 << 30)}
 	server, err := api.NewPublicServer(node, api.NewHealth(node), prometheus.NewRegistry())
 	if err != nil {
 		t.Fatal(err)
@@ -248,12 +248,12 @@ func TestReflectionListsWhatIsServed(t *testing.T) {
 	if err := stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}}); err != nil {
 		t.Fatal(err)
 	}
-	answer, err := stream.Recv()
+	result, err := stream.Recv()
 	if err != nil {
 		t.Fatal(err)
 	}
 	var names []string
-	for _, s := range answer.GetListServicesResponse().GetService() {
+	for _, s := range result.GetListServicesResponse().GetService() {
 		names = append(names, s.GetName())
 	}
 	for _, want := range []string{"leasenode.v1.LeaseService", "leasenode.v1.ClusterService", "grpc.health.v1.Health"} {

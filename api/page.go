@@ -49,11 +49,11 @@ func budgetPages(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle g
 		return nil, err
 	}
 	defer done()
-	answer, err := handle(ctx, req)
+	result, err := handle(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	data, err := sendbudget.Encode(answer.(proto.Message))
+	data, err := sendbudget.Encode(result.(proto.Message))
 	if err != nil {
 		return nil, err
 	}

@@ -45,7 +45,7 @@ func countsAgainstRate(request any) bool {
 	if _, ok := request.(*leasepb.AcquireRequest); ok {
 		return true
 	}
-	right := needOf(request).Right
+	right := needOf(request).Permission
 	return right == access.Read || right == access.Forget
 }
 

@@ -68,12 +68,12 @@ func (r readResult) consistentAt(reading lease.Instant) bool {
 	return true
 }
 
-func (r readResult) answers() []lease.Answer {
-	answers := make([]lease.Answer, len(r.records))
+func (r readResult) results() []lease.Result {
+	results := make([]lease.Result, len(r.records))
 	for i, record := range r.records {
-		answers[i] = lease.Answer{Record: record, Now: r.asOf, Remaining: record.RemainingAt(r.asOf)}
+		results[i] = lease.Result{Record: record, Now: r.asOf, Remaining: record.RemainingAt(r.asOf)}
 	}
-	return answers
+	return results
 }
 
 // Get implements leasepb.LeaseServiceServer.
@@ -93,7 +93,7 @@ func (s *leaseServer) Get(ctx context.Context, req *leasepb.GetRequest) (*leasep
 			if err != nil {
 				return nil, err
 			}
-			return &leasepb.GetResponse{Answer: wire.ReadAnswerToProto(result.answers()[0]), Leader: s.readLeader(r.Consistency)}, nil
+			return &leasepb.GetResponse{Result: wire.ReadResultToProto(result.results()[0]), Leader: s.readLeader(r.Consistency)}, nil
 		},
 	})
 }
@@ -124,7 +124,7 @@ func (s *leaseServer) List(ctx context.Context, req *leasepb.ListRequest) (*leas
 			if err != nil {
 				return nil, err
 			}
-			page := lease.ListPage{Answers: result.answers(), Now: result.asOf}
+			page := lease.ListPage{Results: result.results(), Now: result.asOf}
 			if view.More {
 				page.NextPageToken = sealListToken(r, view.Next)
 			}

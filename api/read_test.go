@@ -14,13 +14,13 @@ import (
 
 const stale = leasepb.Consistency_CONSISTENCY_STALE
 
-func get(t *testing.T, n *running, consistency leasepb.Consistency) *leasepb.Answer {
+func get(t *testing.T, n *running, consistency leasepb.Consistency) *leasepb.Result {
 	t.Helper()
 	resp, err := n.leases.Get(within(t), &leasepb.GetRequest{Key: []byte("k"), Consistency: consistency})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return resp.GetAnswer()
+	return resp.GetResult()
 }
 
 func TestWhatRemainsIsCountedOnTheLeadersClock(t *testing.T) {

@@ -73,7 +73,7 @@ func routeOnce[Request, Response any](ctx context.Context, s *leaseServer, c rou
 	if err := ctx.Err(); err != nil {
 		return none, fmt.Errorf("%s: cancelled before it started: %w (%w)", c.operation, lease.ErrUnavailable, err)
 	}
-	local := c.consistency == lease.Stale || s.node.Backend().Leads()
+	local := c.consistency == lease.Stale || s.node.Backend().IsLeader()
 	leader := leaderView{id: s.node.Backend().Leader().ID}
 	if !local && s.mode == forwarding {
 		leader = s.leaders.await(ctx)
@@ -117,8 +117,8 @@ func annotate(operation fmt.Stringer, effect wire.Effect, err error) error {
 		return fmt.Errorf("%s: the cluster clock may not have advanced: %w", operation, lease.ErrUnavailable)
 	}
 	switch lease.CodeOf(err) {
-	case lease.CodeHeld, lease.CodeLost, lease.CodeInvalid, lease.CodeExhausted, lease.CodeNotWaiting, lease.CodeMemberRefused,
-		lease.CodeKeyInUse, lease.CodeRestoring, lease.CodeRestoreRefused, lease.CodeInitRefused, lease.CodeNotSupported:
+	case lease.CodeHeld, lease.CodeLost, lease.CodeInvalid, lease.CodeExhausted, lease.CodeNotWaiting, lease.CodeMemberRejected,
+		lease.CodeKeyInUse, lease.CodeRestoring, lease.CodeRestoreRejected, lease.CodeInitRejected, lease.CodeNotSupported:
 		return err
 	case lease.CodeUnavailable, lease.CodeOutcomeUnknown:
 		return fmt.Errorf("%s: %w", operation, err)

@@ -60,7 +60,7 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 	if err != nil {
 		return nil, err
 	}
-	answers, err := sendbudget.NewAnswerBudget(cmp.Or(n.AnswerBudget, defaultAnswerBudget), n.Logger, registry)
+	results, err := sendbudget.NewResponseBudget(cmp.Or(n.ResponseBudget, defaultResponseBudget), n.Logger, registry)
 	if err != nil {
 		return nil, err
 	}
@@ -79,8 +79,8 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 	if err != nil {
 		return nil, err
 	}
-	clients := connCredentials{n.credentials(), budget, answers, turns, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}}
-	server, intercept := newServer(n, maxStreams, []grpc.UnaryServerInterceptor{quotas.unary, turns.unary, a.unary}, []grpc.ServerOption{grpc.Creds(clients)}, observer{logger: n.Logger, metrics: m, refusals: n.Refusals, isStopping: h.isClosing})
+	clients := connCredentials{n.credentials(), budget, results, turns, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}}
+	server, intercept := newServer(n, maxStreams, []grpc.UnaryServerInterceptor{quotas.unary, turns.unary, a.unary}, []grpc.ServerOption{grpc.Creds(clients)}, observer{logger: n.Logger, metrics: m, rejections: n.Rejections, isStopping: h.isClosing})
 	service := &leaseServer{node: n, mode: forwarding, authorizer: a, quotas: quotas, turns: turns, watches: watches, leaders: h.leaders}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
 	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams))
@@ -139,7 +139,7 @@ func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, opt
 		grpc.MaxConcurrentStreams(streams),
 		grpc.MaxRecvMsgSize(maxReadBytes),
 		grpc.MaxHeaderListSize(maxHeaderBytes),
-		grpc.MaxSendMsgSize(wire.MaxAnswerBytes),
+		grpc.MaxSendMsgSize(wire.MaxResponseBytes),
 		grpc.ConnectionTimeout(connectTimeout),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPingInterval, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: pingTimeout}),

@@ -16,13 +16,13 @@ func TestWaitsAreForwarded(t *testing.T) {
 	var polls []lease.Poll
 	var to []string
 	leader.locked(func() {
-		leader.wait = func(_ context.Context, p lease.Poll) (lease.Answer, error) {
+		leader.wait = func(_ context.Context, p lease.Poll) (lease.Result, error) {
 			polls = append(polls, p)
-			return lease.Answer{}, &lease.HeldError{Record: lease.Record{Key: "k", Owner: "first", Epoch: 3}, Remaining: time.Second, QueuePosition: 7}
+			return lease.Result{}, &lease.HeldError{Record: lease.Record{Key: "k", Owner: "first", Epoch: 3}, Remaining: time.Second, QueuePosition: 7}
 		}
-		leader.handOver = func(_ context.Context, m lease.Mutation, owner string) (lease.Answer, error) {
+		leader.handOver = func(_ context.Context, m lease.Mutation, owner string) (lease.Result, error) {
 			to = append(to, owner)
-			return lease.Answer{Record: lease.Record{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch}, Changed: true}, nil
+			return lease.Result{Record: lease.Record{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch}, Changed: true}, nil
 		}
 	})
 	for _, n := range []*running{leader, follower} {
@@ -41,13 +41,13 @@ func TestWaitsAreForwarded(t *testing.T) {
 	if len(to) != 2 || to[1] != "next" {
 		t.Errorf("%q", to)
 	}
-	refusal := lease.NotWaitingError{Key: "k", Owner: "next"}
+	rejection := lease.NotWaitingError{Key: "k", Owner: "next"}
 	leader.locked(func() {
-		leader.handOver = func(context.Context, lease.Mutation, string) (lease.Answer, error) { return lease.Answer{}, &refusal }
+		leader.handOver = func(context.Context, lease.Mutation, string) (lease.Result, error) { return lease.Result{}, &rejection }
 	})
 	for _, n := range []*running{leader, follower} {
 		_, err := n.leases.Release(within(t), &leasepb.ReleaseRequest{Key: []byte("k"), Owner: []byte("o"), Epoch: 3, To: []byte("next")})
-		if got, ok := wire.FromCall(err, wire.Mutates).(*lease.NotWaitingError); !ok || *got != refusal {
+		if got, ok := wire.FromCall(err, wire.Mutates).(*lease.NotWaitingError); !ok || *got != rejection {
 			t.Errorf("%s: %v", n.id, err)
 		}
 	}

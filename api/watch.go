@@ -47,14 +47,14 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 
 // watched returns n as its watches see it.
 func (n Node) watched() watch.Node {
-	return watch.Node{ID: n.ID, Backend: func() watch.Backend { return n.Backend() }, Serves: n.Serves, Stalled: n.isStalled, LeaderIndex: n.leaderIndex}
+	return watch.Node{ID: n.ID, Backend: func() watch.Backend { return n.Backend() }, Serving: n.Serving, Stalled: n.isStalled, LeaderIndex: n.leaderIndex}
 }
 
 // leaderIndex has the leader prove that it leads, and returns what it has applied.
 func (n Node) leaderIndex(ctx context.Context) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.condition().readIndexTimeout())
 	defer cancel()
-	if n.Backend().Leads() {
+	if n.Backend().IsLeader() {
 		if err := n.Backend().ConfirmLeadership(ctx); err != nil {
 			return 0, err
 		}

@@ -109,12 +109,12 @@ func TestAWatchThatGoesOnWithoutALeaderTellsNothing(t *testing.T) {
 // leaderAsked is a leader that takes its time to say how far it is.
 type leaderAsked struct {
 	grpc.ClientConnInterface
-	answers chan uint64
+	results chan uint64
 }
 
 func (l leaderAsked) Invoke(ctx context.Context, _ string, _, reply any, _ ...grpc.CallOption) error {
 	select {
-	case index := <-l.answers:
+	case index := <-l.results:
 		state := reply.(*peerpb.StateResponse)
 		state.Id, state.Role, state.Healthy, state.AppliedIndex = "n1", string(api.RoleLeader), true, index
 		return nil
@@ -128,9 +128,9 @@ func (l leaderAsked) Invoke(ctx context.Context, _ string, _, reply any, _ ...gr
 // are answered by one more question, asked after they came.
 func TestAWatchThatWaitsForTheLeaderCanBeCancelled(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		answers := make(chan uint64)
+		results := make(chan uint64)
 		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
-			f.id, f.leads, f.peers["n1"] = "n2", false, leaderAsked{answers: answers}
+			f.id, f.leads, f.peers["n1"] = "n2", false, leaderAsked{results: results}
 		})
 		client, _ := n.client()
 		begin := func() (grpc.ServerStreamingClient[leasepb.WatchResponse], context.CancelFunc) {
@@ -150,9 +150,9 @@ func TestAWatchThatWaitsForTheLeaderCanBeCancelled(t *testing.T) {
 		if left := gauge(t, n.running, "leasenode_watchers"); left != 3 {
 			t.Errorf("%v watches are left while the leader is being asked, want 3", left)
 		}
-		answers <- 0
+		results <- 0
 		take(t, asks)
-		answers <- 0
+		results <- 0
 		for _, stream := range waits {
 			take(t, stream)
 		}

@@ -322,7 +322,7 @@ func TestListingIsOneState(t *testing.T) {
 	}
 }
 
-func TestWatchesAreRefused(t *testing.T) {
+func TestWatchesAreRejected(t *testing.T) {
 	n := startWatched(t, eventlog.Bounds{Events: 10}, watch.Options{})
 	for i := range 30 {
 		n.happen(granted(fmt.Sprint(i), nil))
@@ -385,10 +385,10 @@ func TestFollowerBeginsWhereTheLeaderIs(t *testing.T) {
 	}
 }
 
-// TestDeposedLeaderRefusesNoPosition has a client go on, after a position of the new leader,
+// TestDeposedLeaderRejectsNoPosition has a client go on, after a position of the new leader,
 // at a node that still takes the old one for the leader. The position is good, so the answer
 // must be one after which a client tries again.
-func TestDeposedLeaderRefusesNoPosition(t *testing.T) {
+func TestDeposedLeaderRejectsNoPosition(t *testing.T) {
 	deposed := startWatched(t, eventlog.Bounds{}, watch.Options{})
 	deposed.locked(func() {
 		deposed.confirm = func(context.Context) error { return fmt.Errorf("deposed: %w", lease.ErrUnavailable) }

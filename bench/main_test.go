@@ -48,7 +48,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-func TestParseRefuses(t *testing.T) {
+func TestParseRejects(t *testing.T) {
 	for _, line := range []string{"--quick --time 1m", "--only lod", "--only load,tls", "--kills -1", "--leases -1", "all", "--no-such-flag"} {
 		var stderr bytes.Buffer
 		if code := start(strings.Fields(line), &stderr); code != 2 || stderr.Len() == 0 {

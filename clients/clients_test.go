@@ -12,7 +12,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-var programs proctest.Programs
+var programs proctest.Binaries
 
 func TestMain(m *testing.M) {
 	proctest.DefaultSignals()

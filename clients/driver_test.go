@@ -123,7 +123,7 @@ func (d *driver) send(request driverRequest) {
 // expect returns the next event, and fails unless it has the name.
 func (d *driver) expect(name string) (event driverEvent) {
 	d.t.Helper()
-	noError(d.t, d.stdout.SetReadDeadline(time.Now().Add(clustertest.Patience)))
+	noError(d.t, d.stdout.SetReadDeadline(time.Now().Add(clustertest.Timeout)))
 	if err := d.events.Decode(&event); err != nil || event.Event != name {
 		d.t.Fatalf("got event %+v (error %v), want %s", event, err, name)
 	}

@@ -79,9 +79,9 @@ func wantEqual[T comparable](t *testing.T, what string, got, want T) {
 
 func remaining(t *testing.T, c *client.Client, key string) time.Duration {
 	t.Helper()
-	answer, err := c.Get(t.Context(), lease.GetRequest{Key: key})
+	result, err := c.Get(t.Context(), lease.GetRequest{Key: key})
 	noError(t, err)
-	return answer.Remaining
+	return result.Remaining
 }
 
 func scenarioShutdown(t *testing.T, l language) {
@@ -233,7 +233,7 @@ func scenarioRollback(t *testing.T, l language) {
 		{"backup", "save", backup, "--endpoints", old.Nodes[0].APIAddr},
 		{"backup", "restore", backup, "--no-holders-left", "--endpoints", other.Nodes[0].APIAddr}, // fails if it has granted anything
 	} {
-		outputIn(t, ".", exec.CommandContext(t.Context(), old.Program, args...))
+		outputIn(t, ".", exec.CommandContext(t.Context(), old.Binary, args...))
 	}
 	old.KillAll()
 	if epoch := d.expect("started").Epoch; epoch < 1e15 {

@@ -46,7 +46,7 @@ func TestClientsRereadTheirToken(t *testing.T) {
 	if err := errors.Join(
 		certs.CreateCA(dir, time.Now()),
 		certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1"}}, time.Now()),
-		os.WriteFile(policy, []byte("rules: [{identities: [w1], rights: [hold, read], keys: ['*']}]\n"+issuer.Policy), 0o600),
+		os.WriteFile(policy, []byte("rules: [{identities: [w1], permissions: [hold, read], keys: ['*']}]\n"+issuer.Policy), 0o600),
 	); err != nil {
 		t.Fatal(err)
 	}

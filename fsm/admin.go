@@ -34,7 +34,7 @@ func (s step) retire() (lease.Outcome, error) {
 	if s.before == nil {
 		return s.unchanged(0), nil
 	}
-	refuse := func(format string, args ...any) (lease.Outcome, error) {
+	reject := func(format string, args ...any) (lease.Outcome, error) {
 		return lease.Outcome{Err: &lease.InUseError{Key: s.record.Key, Problem: fmt.Sprintf(format, args...)}}, nil
 	}
 	idle := m.settings.RetireIdle()
@@ -43,11 +43,11 @@ func (s step) retire() (lease.Outcome, error) {
 	case !s.record.ExpiredAt(now):
 		return lease.Outcome{Err: &lease.HeldError{Record: s.record, Remaining: s.record.RemainingAt(now)}}, nil
 	case restoring:
-		return refuse("the cluster is being restored from a backup; retry when it grants leases again")
+		return reject("the cluster is being restored from a backup; retry when it grants leases again")
 	case s.mutation.Mode == lease.RetireIdle && (idle == 0 || now.Sub(s.record.LeaseUntil) < idle):
-		return refuse("its lease has not been over for the time of the setting retire-after-ms")
+		return reject("its lease has not been over for the time of the setting retire-after-ms")
 	case s.mutation.Mode != lease.RetireWithFloor && s.record.ForgottenAtEpoch > 0:
-		return refuse("it has a forgotten floor, epoch %d: without it, state that was declared erased would count again; retire it with its floor only if that state is gone", s.record.ForgottenAtEpoch)
+		return reject("it has a forgotten floor, epoch %d: without it, state that was declared erased would count again; retire it with its floor only if that state is gone", s.record.ForgottenAtEpoch)
 	case s.record.Epoch > MaxBase:
 		return lease.Outcome{Err: &lease.ExhaustedError{Resource: "epochs of retired keys", Limit: MaxBase, Key: s.record.Key}}, nil
 	}
@@ -57,5 +57,5 @@ func (s step) retire() (lease.Outcome, error) {
 	if err := s.batch.write(s.before, change{op: o.op, position: o.position, retired: &o}); err != nil {
 		return lease.Outcome{}, err
 	}
-	return lease.Outcome{Answer: lease.Answer{Record: s.record, Now: now, Changed: true}}, nil
+	return lease.Outcome{Result: lease.Result{Record: s.record, Now: now, Changed: true}}, nil
 }

@@ -129,7 +129,7 @@ func newBatchState(base records, m meta, e entry) *batchState {
 	}
 }
 
-// mutate applies m. A refusal is an outcome; an error must stop the node.
+// mutate applies m. A rejection is an outcome; an error must stop the node.
 func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, error) {
 	if err := m.Validate(); err != nil {
 		return lease.Outcome{Err: err}, nil
@@ -251,7 +251,7 @@ func (s step) renew() (lease.Outcome, error) {
 	longer := end > s.record.LeaseUntil
 	s.record.LeaseUntil = max(s.record.LeaseUntil, end)
 	outcome, err := s.changed(ttl)
-	outcome.Answer.Changed = longer
+	outcome.Result.Changed = longer
 	return outcome, err
 }
 
@@ -297,7 +297,7 @@ func (s step) ttlTooLong() lease.Outcome {
 
 // unchanged answers a mutation that has nothing to change.
 func (s step) unchanged(remaining time.Duration) lease.Outcome {
-	return lease.Outcome{Answer: lease.Answer{Record: s.record, Now: s.batch.meta.now, Remaining: remaining}}
+	return lease.Outcome{Result: lease.Result{Record: s.record, Now: s.batch.meta.now, Remaining: remaining}}
 }
 
 // changed writes the step's record, with the operation in its history, and answers with it.
@@ -314,5 +314,5 @@ func (s step) changed(remaining time.Duration) (lease.Outcome, error) {
 		return lease.Outcome{}, err
 	}
 	s.batch.meta.longestTTL = max(s.batch.meta.longestTTL, s.mutation.TTL)
-	return lease.Outcome{Answer: lease.Answer{Record: after.record, Now: s.batch.meta.now, Remaining: remaining, Changed: true}}, nil
+	return lease.Outcome{Result: lease.Result{Record: after.record, Now: s.batch.meta.now, Remaining: remaining, Changed: true}}, nil
 }

@@ -78,13 +78,13 @@ func TestGoldenBackupsAreRead(t *testing.T) {
 	}
 }
 
-func TestDamagedBackupsAreRefused(t *testing.T) {
+func TestCorruptBackupsAreRejected(t *testing.T) {
 	good := administered(t).backup()
 	read := func(data []byte) error {
 		_, err := fsm.ReadBackup(bytes.NewReader(data), func(lease.Record) error { return nil })
 		return err
 	}
-	refuse := func(name string, data []byte) {
+	reject := func(name string, data []byte) {
 		t.Helper()
 		if _, ok := errors.AsType[*fsm.CorruptBackupError](read(data)); !ok {
 			t.Errorf("%s: %v", name, read(data))
@@ -92,11 +92,11 @@ func TestDamagedBackupsAreRefused(t *testing.T) {
 	}
 	stride := testsize.Pick(1, 7) // bytes from one damage to the next
 	for n := 0; n < len(good); n += stride {
-		refuse("cut short", good[:n])
+		reject("cut short", good[:n])
 	}
-	refuse("trailing", append(bytes.Clone(good), 0))
-	refuse("twice", slices.Concat(good, good))
-	refuse("foreign", []byte("PK\x03\x04 this is something else"))
+	reject("trailing", append(bytes.Clone(good), 0))
+	reject("twice", slices.Concat(good, good))
+	reject("foreign", []byte("PK\x03\x04 this is something else"))
 	unpack, err := gzip.NewReader(bytes.NewReader(good))
 	if err != nil {
 		t.Fatal(err)
@@ -116,7 +116,7 @@ func TestDamagedBackupsAreRefused(t *testing.T) {
 	for i := 0; i < len(content); i += stride {
 		content[i] ^= 4
 		if i != len("LEASEBAK") { // the version
-			refuse("a flipped bit", pack(content))
+			reject("a flipped bit", pack(content))
 		}
 		content[i] ^= 4
 	}
@@ -124,8 +124,8 @@ func TestDamagedBackupsAreRefused(t *testing.T) {
 	if unknown, ok := errors.AsType[*fsm.UnknownSnapshotError](read(pack(content))); !ok || unknown.Version != 3 {
 		t.Errorf("a newer one: %v", unknown)
 	}
-	refuse("a snapshot", pack(eventful(t).snapshot()))
-	refuse("never opened", newMachine(t).backup())
+	reject("a snapshot", pack(eventful(t).snapshot()))
+	reject("never opened", newMachine(t).backup())
 	// A flipped bit of the compressed bytes is found, or changes nothing, as in the header of gzip.
 	want, wantRecords := readBackup(t, good)
 	for i := 0; i < len(good); i += stride {

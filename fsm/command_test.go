@@ -115,7 +115,7 @@ func TestPreReleaseEntriesAreRejected(t *testing.T) {
 	}
 }
 
-func TestCorruptEntriesAreRefused(t *testing.T) {
+func TestCorruptEntriesAreRejected(t *testing.T) {
 	good := batch(someStamp, acquire("key", "x", "r", time.Second))
 	corrupt := map[string][]byte{
 		"empty":              {},

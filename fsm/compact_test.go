@@ -40,7 +40,7 @@ func retireAll(m *machine, keys []string) {
 		mutations[i] = retire(key, lease.RetireFree, "")
 	}
 	for _, o := range m.do(mutations...) {
-		if o.Err != nil || !o.Answer.Changed {
+		if o.Err != nil || !o.Result.Changed {
 			m.t.Fatal(o)
 		}
 	}

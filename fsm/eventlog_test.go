@@ -46,10 +46,10 @@ func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, 
 		m.events = append(m.events, lease.Event{Kind: lease.Expired, Record: r, Index: index, At: m.now, Wall: stamp.Wall})
 	}
 	for i, o := range outcomes {
-		if o.Err != nil || !o.Answer.Changed && ops[i].Op != lease.OpRenew {
+		if o.Err != nil || !o.Result.Changed && ops[i].Op != lease.OpRenew {
 			continue
 		}
-		r := o.Answer.Record
+		r := o.Result.Record
 		m.events = append(m.events, lease.Event{Kind: lease.EventOf(ops[i].Op), Record: r, By: ops[i].By, Index: index, At: m.now, Wall: stamp.Wall})
 		if delete(m.live, r.Key); !r.ExpiredAt(m.now) {
 			m.live[r.Key] = r

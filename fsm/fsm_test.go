@@ -70,7 +70,7 @@ func TestResponses(t *testing.T) {
 		fsm.Opened{Term: 3, Now: instant(0)},
 		[]lease.Outcome{},
 		&fsm.TermError{Entry: 2, Log: 3},
-		[]lease.Outcome{{Answer: lease.Answer{Record: record, Now: instant(0), Remaining: time.Second, Changed: true}}},
+		[]lease.Outcome{{Result: lease.Result{Record: record, Now: instant(0), Remaining: time.Second, Changed: true}}},
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got %v, want %v", got, want)

@@ -99,13 +99,13 @@ func (m *machine) do(mutations ...lease.Mutation) []lease.Outcome {
 }
 
 // must applies one mutation that has to succeed.
-func (m *machine) must(mutation lease.Mutation) lease.Answer {
+func (m *machine) must(mutation lease.Mutation) lease.Result {
 	m.t.Helper()
 	outcome := m.do(mutation)[0]
 	if outcome.Err != nil {
 		m.t.Fatal(outcome.Err)
 	}
-	return outcome.Answer
+	return outcome.Result
 }
 
 func (m *machine) get(key string) query.View {

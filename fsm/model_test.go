@@ -96,10 +96,10 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 func verdictOf(o lease.Outcome) (string, time.Duration) {
 	switch err := o.Err.(type) {
 	case nil:
-		if o.Answer.Changed {
-			return "done", o.Answer.Remaining
+		if o.Result.Changed {
+			return "done", o.Result.Remaining
 		}
-		return "found", o.Answer.Remaining
+		return "found", o.Result.Remaining
 	case *lease.HeldError:
 		return "held", err.Remaining
 	case *lease.LostError:
@@ -226,7 +226,7 @@ func compareWithModel(t *rapid.T, w *model, mutations []lease.Mutation, outcomes
 		if mutation.Op == lease.OpRetire {
 			continue
 		}
-		if a := outcomes[i].Answer; !reflect.DeepEqual(a.Record, w.keys[mutation.Key].Record) || a.Now != w.now {
+		if a := outcomes[i].Result; !reflect.DeepEqual(a.Record, w.keys[mutation.Key].Record) || a.Now != w.now {
 			t.Fatalf("%+v: got %+v, want %+v at %d", mutation, a, w.keys[mutation.Key].Record, w.now)
 		}
 	}

@@ -55,7 +55,7 @@ func TestRecordsAreWrittenAsTheyAlwaysWere(t *testing.T) {
 	}
 }
 
-func TestCorruptRecordsAreRefused(t *testing.T) {
+func TestCorruptRecordsAreRejected(t *testing.T) {
 	m := eventful(t)
 	value, err := m.StoredValue("k")
 	if err != nil {
@@ -126,7 +126,7 @@ func FuzzRecord(f *testing.F) {
 	})
 }
 
-func TestGuardRefusesWhatNothingMayDo(t *testing.T) {
+func TestGuardRejectsWhatNothingMayDo(t *testing.T) {
 	before := lease.Record{Key: "k", Owner: "x", Epoch: 5, LeaseUntil: 100, ForgottenAtEpoch: 3}
 	with := func(change func(*lease.Record)) lease.Record {
 		after := before
@@ -136,29 +136,29 @@ func TestGuardRefusesWhatNothingMayDo(t *testing.T) {
 	for name, c := range map[string]struct {
 		before, after lease.Record
 		op            lease.Op
-		refused       bool
+		rejected      bool
 	}{
 		"nothing":             {before: before, after: before, op: lease.OpRenew},
 		"epoch + 1":           {before: before, after: with(func(r *lease.Record) { r.Epoch++; r.Owner = "y" }), op: lease.OpAcquire},
-		"epoch + 2":           {before: before, after: with(func(r *lease.Record) { r.Epoch += 2 }), op: lease.OpAcquire, refused: true},
-		"epoch - 1":           {before: before, after: with(func(r *lease.Record) { r.Epoch-- }), op: lease.OpAcquire, refused: true},
+		"epoch + 2":           {before: before, after: with(func(r *lease.Record) { r.Epoch += 2 }), op: lease.OpAcquire, rejected: true},
+		"epoch - 1":           {before: before, after: with(func(r *lease.Record) { r.Epoch-- }), op: lease.OpAcquire, rejected: true},
 		"first epoch":         {after: lease.Record{Key: "k", Owner: "x", Epoch: 1}, op: lease.OpAcquire},
-		"first epoch 0":       {after: lease.Record{Key: "k", Owner: "x"}, op: lease.OpAcquire, refused: true},
-		"first epoch 2":       {after: lease.Record{Key: "k", Owner: "x", Epoch: 2}, op: lease.OpAcquire, refused: true},
+		"first epoch 0":       {after: lease.Record{Key: "k", Owner: "x"}, op: lease.OpAcquire, rejected: true},
+		"first epoch 2":       {after: lease.Record{Key: "k", Owner: "x", Epoch: 2}, op: lease.OpAcquire, rejected: true},
 		"floor up":            {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch = 5 }), op: lease.OpForget},
-		"floor back":          {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch-- }), op: lease.OpForget, refused: true},
-		"floor above epoch":   {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch = 6 }), op: lease.OpForget, refused: true},
-		"removal":             {before: before, op: lease.OpRelease, refused: true},
-		"another key":         {before: before, after: with(func(r *lease.Record) { r.Key = "j" }), op: lease.OpRenew, refused: true},
-		"owner within epoch":  {before: before, after: with(func(r *lease.Record) { r.Owner = "y" }), op: lease.OpRenew, refused: true},
+		"floor back":          {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch-- }), op: lease.OpForget, rejected: true},
+		"floor above epoch":   {before: before, after: with(func(r *lease.Record) { r.ForgottenAtEpoch = 6 }), op: lease.OpForget, rejected: true},
+		"removal":             {before: before, op: lease.OpRelease, rejected: true},
+		"another key":         {before: before, after: with(func(r *lease.Record) { r.Key = "j" }), op: lease.OpRenew, rejected: true},
+		"owner within epoch":  {before: before, after: with(func(r *lease.Record) { r.Owner = "y" }), op: lease.OpRenew, rejected: true},
 		"end back by release": {before: before, after: with(func(r *lease.Record) { r.LeaseUntil-- }), op: lease.OpRelease},
-		"end back by renew":   {before: before, after: with(func(r *lease.Record) { r.LeaseUntil-- }), op: lease.OpRenew, refused: true},
-		"end back by acquire": {before: before, after: with(func(r *lease.Record) { r.Epoch++; r.LeaseUntil-- }), op: lease.OpAcquire, refused: true},
+		"end back by renew":   {before: before, after: with(func(r *lease.Record) { r.LeaseUntil-- }), op: lease.OpRenew, rejected: true},
+		"end back by acquire": {before: before, after: with(func(r *lease.Record) { r.Epoch++; r.LeaseUntil-- }), op: lease.OpAcquire, rejected: true},
 	} {
 		err := fsm.WriteOver(c.before, c.after, c.op)
 		var broken *fsm.InvariantError
-		if errors.As(err, &broken) != c.refused {
-			t.Errorf("%s: got %v, want it refused: %v", name, err, c.refused)
+		if errors.As(err, &broken) != c.rejected {
+			t.Errorf("%s: got %v, want it refused: %v", name, err, c.rejected)
 		}
 	}
 }

@@ -48,20 +48,20 @@ func (b *batchState) restore(s RestoreStep) (any, error) {
 	if s.EndHoldOff {
 		return m.endHoldOff(), nil
 	}
-	refuse := func(format string, args ...any) (any, error) {
+	reject := func(format string, args ...any) (any, error) {
 		return &lease.RestoreError{Problem: fmt.Sprintf(format, args...)}, nil
 	}
 	own := m.restore.id == s.ID
 	switch {
 	case own: // in progress or finished: what is repeated changes nothing
 	case s.Begin == nil:
-		return refuse("this restore has not begun here; repeat the command")
+		return reject("this restore has not begun here; repeat the command")
 	case m.restore.id != "" && !m.restore.finished:
-		return refuse("another restore is in progress: repeat that one, with the same file and flags, or found a new cluster")
+		return reject("another restore is in progress: repeat that one, with the same file and flags, or found a new cluster")
 	case m.restore.id != "":
-		return refuse("the cluster was restored from a backup before, and not from this file with these flags: found a new cluster, and restore there")
+		return reject("the cluster was restored from a backup before, and not from this file with these flags: found a new cluster, and restore there")
 	case m.keys > 0 || m.base > 0:
-		return refuse("the cluster has granted leases before or has an epoch floor, and those epochs could be granted again: initialize a new cluster without --epoch-floor, and restore there before anything else")
+		return reject("the cluster has granted leases before or has an epoch floor, and those epochs could be granted again: initialize a new cluster without --epoch-floor, and restore there before anything else")
 	}
 	switch {
 	case s.Begin != nil && !own:
@@ -72,13 +72,13 @@ func (b *batchState) restore(s RestoreStep) (any, error) {
 			break // a repetition, or the step before is missing: the response says where to go on
 		}
 		if r, ok := b.unexpected(s.Records); ok {
-			return refuse("key %q has epoch %d, which is not below that with which the restore has begun, %d", r.Key, r.Epoch, m.base)
+			return reject("key %q has epoch %d, which is not below that with which the restore has begun, %d", r.Key, r.Epoch, m.base)
 		}
 		if err := b.restoreRecords(s.Records); err != nil {
 			return nil, err
 		}
 	case m.keys != m.restore.keys:
-		return refuse("%d of %d keys were restored; repeat the command", m.keys, m.restore.keys)
+		return reject("%d of %d keys were restored; repeat the command", m.keys, m.restore.keys)
 	default:
 		m.restore.finished = true
 		m.restore.heldUntil = m.now.Add(m.restore.holdOff)

@@ -49,7 +49,7 @@ func TestRestoreInSteps(t *testing.T) {
 	steps := restoreSteps()
 	m := openMachine(t, fsm.Settings{})
 	acquireNow := func(key string) error { return m.do(acquire(key, "z", "", time.Hour))[0].Err }
-	refused := func(remaining time.Duration) {
+	rejected := func(remaining time.Duration) {
 		t.Helper()
 		for _, key := range []string{"a", "b", "new"} {
 			if err, ok := errors.AsType[*lease.RestoringError](acquireNow(key)); !ok || err.Remaining != remaining {
@@ -60,7 +60,7 @@ func TestRestoreInSteps(t *testing.T) {
 	if got, want := m.mustStep(steps[0]), (lease.RestoreProgress{BaseEpoch: 1000}); got != want {
 		t.Errorf("begun: %+v", got)
 	}
-	refused(0)
+	rejected(0)
 	one := fsm.RestoreStep{ID: "r", Records: steps[1].Records[:1]}
 	if got, want := m.mustStep(one), (lease.RestoreProgress{LastKey: "a", Keys: 1, BaseEpoch: 1000}); got != want {
 		t.Errorf("after a record: %+v", got)
@@ -73,11 +73,11 @@ func TestRestoreInSteps(t *testing.T) {
 			t.Errorf("%+v: %+v", s, got)
 		}
 	}
-	if err, _ := m.step(steps[2]).(error); lease.CodeOf(err) != lease.CodeRestoreRefused {
+	if err, _ := m.step(steps[2]).(error); lease.CodeOf(err) != lease.CodeRestoreRejected {
 		t.Errorf("finished too early: %v", err)
 	}
 	m.mustStep(fsm.RestoreStep{ID: "r", After: "a", Records: steps[1].Records[1:]})
-	refused(0)
+	rejected(0)
 	m.since = time.Second
 	for range 2 {
 		if got, want := m.mustStep(steps[2]), (lease.RestoreProgress{LastKey: "b", Keys: 2, BaseEpoch: 1000, Finished: true, HoldOff: time.Minute}); got != want {
@@ -85,7 +85,7 @@ func TestRestoreInSteps(t *testing.T) {
 		}
 	}
 	m.since = time.Minute
-	refused(time.Second)
+	rejected(time.Second)
 	m.since = time.Minute + time.Second
 	a := lease.Record{Key: "a", Owner: "x", Epoch: 1000, LeaseUntil: instant(0), ForgottenAtEpoch: 7, Attributes: map[string]string{"addr": "h:1"}}
 	if got := m.get("a").Record; !reflect.DeepEqual(got, a) {
@@ -139,9 +139,9 @@ func TestEndHoldOff(t *testing.T) {
 	m.restored().must(acquire("a", "z", "", time.Hour))
 }
 
-func TestRestoresThatAreRefused(t *testing.T) {
+func TestRestoresThatAreRejected(t *testing.T) {
 	steps := restoreSteps()
-	refuse := func(m *machine, s fsm.RestoreStep, text string) {
+	reject := func(m *machine, s fsm.RestoreStep, text string) {
 		t.Helper()
 		before := m.get("a")
 		if err, ok := m.step(s).(*lease.RestoreError); !ok || !strings.Contains(err.Problem, text) {
@@ -153,25 +153,25 @@ func TestRestoresThatAreRefused(t *testing.T) {
 	}
 	used := openMachine(t, fsm.Settings{})
 	used.must(acquire("a", "x", "", time.Second))
-	refuse(used, steps[0], "has granted leases before")
+	reject(used, steps[0], "has granted leases before")
 	used.must(release("a", "x", 1))
 	used.must(retire("a", lease.RetireFree, ""))
-	refuse(used, steps[0], "has granted leases before")
+	reject(used, steps[0], "has granted leases before")
 
 	m := openMachine(t, fsm.Settings{})
-	refuse(m, steps[1], "has not begun here")
-	refuse(m, steps[2], "has not begun here")
+	reject(m, steps[1], "has not begun here")
+	reject(m, steps[2], "has not begun here")
 	m.mustStep(steps[0])
 	other := steps[0]
 	other.ID = "other"
-	refuse(m, other, "another restore is in progress")
-	refuse(m, fsm.RestoreStep{ID: "r", Records: []lease.Record{{Key: "a", Owner: "x", Epoch: 1000}}}, "not below")
+	reject(m, other, "another restore is in progress")
+	reject(m, fsm.RestoreStep{ID: "r", Records: []lease.Record{{Key: "a", Owner: "x", Epoch: 1000}}}, "not below")
 	m.mustStep(steps[1])
 	if err := m.do(retire("b", lease.RetireFree, ""))[0].Err; lease.CodeOf(err) != lease.CodeKeyInUse {
 		t.Errorf("retired meanwhile: %v", err)
 	}
 	m.mustStep(steps[2])
-	refuse(m, other, "was restored from a backup before")
+	reject(m, other, "was restored from a backup before")
 }
 
 func TestStepsThatNoEntryMayHave(t *testing.T) {
@@ -225,7 +225,7 @@ func TestNoTokenOfTheOldClusterIsReached(t *testing.T) {
 		for i, log := range logs {
 			outcomes, _ := old.Apply(log).([]lease.Outcome)
 			for _, o := range outcomes {
-				tokens[o.Answer.Record.Key] = max(tokens[o.Answer.Record.Key], o.Answer.Record.Epoch)
+				tokens[o.Result.Record.Key] = max(tokens[o.Result.Record.Key], o.Result.Record.Epoch)
 			}
 			if i+1 == saved {
 				backup = old.backup()

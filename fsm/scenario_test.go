@@ -91,7 +91,7 @@ func (s *scenario) run(words []string) {
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		if err, refused := s.log(fsm.EncodeChanges(map[string]uint64{name: value})).(error); refused {
+		if err, rejected := s.log(fsm.EncodeChanges(map[string]uint64{name: value})).(error); rejected {
 			s.say("%v", err)
 		}
 	case "get":
@@ -207,10 +207,10 @@ func describe(o lease.Outcome) string {
 		return o.Err.Error()
 	}
 	done := "done"
-	if !o.Answer.Changed {
+	if !o.Result.Changed {
 		done = "found"
 	}
-	return fmt.Sprintf("%s: %s at %v, %v left", done, recordText(o.Answer.Record), sinceBegan(o.Answer.Now), o.Answer.Remaining)
+	return fmt.Sprintf("%s: %s at %v, %v left", done, recordText(o.Result.Record), sinceBegan(o.Result.Now), o.Result.Remaining)
 }
 
 func recordText(r lease.Record) string {

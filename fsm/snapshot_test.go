@@ -53,12 +53,12 @@ func resum(data []byte) []byte {
 	return append(bytes.Clone(data[:len(data)-checksumBytes]), sum...)
 }
 
-func TestADamagedSnapshotIsRefusedAndTheStateKept(t *testing.T) {
+func TestACorruptSnapshotIsRejectedAndTheStateKept(t *testing.T) {
 	good := eventful(t).snapshot()
 	m := openMachine(t, fsm.Settings{})
 	m.must(acquire("mine", "x", "", time.Second))
 	before := m.snapshot()
-	refuse := func(name string, data []byte) {
+	reject := func(name string, data []byte) {
 		t.Helper()
 		err := m.restore(data)
 		var corrupt *fsm.CorruptSnapshotError
@@ -71,10 +71,10 @@ func TestADamagedSnapshotIsRefusedAndTheStateKept(t *testing.T) {
 		}
 	}
 	for _, n := range []int{0, 5, 8, 9, 40, len(good) / 2, len(good) - 33, len(good) - 32, len(good) - 1} {
-		refuse(fmt.Sprintf("cut at %d", n), good[:n])
+		reject(fmt.Sprintf("cut at %d", n), good[:n])
 	}
-	refuse("trailing", append(bytes.Clone(good), 0))
-	refuse("twice", append(bytes.Clone(good), good...))
+	reject("trailing", append(bytes.Clone(good), 0))
+	reject("twice", append(bytes.Clone(good), good...))
 	if !bytes.Equal(m.snapshot(), before) {
 		t.Error("the state has changed")
 	}
@@ -125,7 +125,7 @@ func TestRecordsOfASnapshotAreHeldAgainstTheDigest(t *testing.T) {
 	}
 }
 
-func TestASnapshotOfANewerVersionIsRefused(t *testing.T) {
+func TestASnapshotOfANewerVersionIsRejected(t *testing.T) {
 	data := eventful(t).snapshot()
 	data[8]++
 	var unknown *fsm.UnknownSnapshotError
@@ -134,7 +134,7 @@ func TestASnapshotOfANewerVersionIsRefused(t *testing.T) {
 	}
 }
 
-func TestRecordsThatCannotBeAreRefused(t *testing.T) {
+func TestRecordsThatCannotBeAreRejected(t *testing.T) {
 	for name, plant := range map[string]struct {
 		record    lease.Record
 		grantedAt uint64
@@ -300,7 +300,7 @@ func frames(t *testing.T, snapshot []byte) [][]byte {
 	return all
 }
 
-func TestFramesOutOfOrderAreRefused(t *testing.T) {
+func TestFramesOutOfOrderAreRejected(t *testing.T) {
 	good := eventful(t).snapshot()
 	header := good[:9]
 	all := frames(t, good)

@@ -23,7 +23,7 @@ import (
 // [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown]. After the latter the key may be granted
 // without an owner that knows it, for up to a ttl, or the duration of [WithAtLeast].
 func (h *Holder) Acquire(ctx context.Context, key string, options ...AcquireOption) (*Lease, error) {
-	return h.acquireForCaller(ctx, key, takeRefusal, options)
+	return h.acquireForCaller(ctx, key, takeRejection, options)
 }
 
 // Await is Acquire for a key that may be held: it waits in the queue, first come, first served,
@@ -53,7 +53,7 @@ func (h *Holder) acquireForCaller(ctx context.Context, key string, mode acquireM
 type acquireMode uint8
 
 const (
-	takeRefusal acquireMode = iota
+	takeRejection acquireMode = iota
 	waitTurn
 )
 
@@ -126,13 +126,13 @@ func (q *acquisition) ask(ctx context.Context) (*Lease, error) {
 		q.req.Wait, q.req.Waited = h.maxWait(), min(time.Since(q.since), lease.MaxWait)
 	}
 	t := h.newTryObserver(&h.counts.failed)
-	q.req.OnTry = func(err error) {
+	q.req.OnAttempt = func(err error) {
 		t.onTry(err)
 		q.onWaiting(err)
 	}
 	bounded, cancel := context.WithTimeout(ctx, h.timing.ttl+q.req.Wait)
 	began := h.clock.Monotonic()
-	answer, err := h.store.Acquire(bounded, q.req)
+	result, err := h.store.Acquire(bounded, q.req)
 	cancel()
 	t.finished(err)
 	if q.paced && (err == nil || lease.CodeOf(err) == lease.CodeHeld) {
@@ -143,14 +143,14 @@ func (q *acquisition) ask(ctx context.Context) (*Lease, error) {
 		return nil, err
 	}
 	q.unknown = nil
-	if q.req.Wait > 0 && answer.SentAt == 0 {
+	if q.req.Wait > 0 && result.SentAt == 0 {
 		h.untimed.Store(true)
 	}
 	returned := h.clock.Monotonic()
-	ack := h.ackOf(callTimes{began, returned}, answer)
+	ack := h.ackOf(callTimes{began, returned}, result)
 	// The length of a poll follows the requested TTL, so with WithAtLeast it can exceed the holder's.
-	ack.remaining = min(h.timing.countable(min(answer.Remaining, q.req.TTL)), returned-ack.sent+h.timing.ttl)
-	return q.granted(ctx, answer.Record, ack)
+	ack.remaining = min(h.timing.countable(min(result.Remaining, q.req.TTL)), returned-ack.sent+h.timing.ttl)
+	return q.granted(ctx, result.Record, ack)
 }
 
 // maxWait returns how long one call may wait.
@@ -206,7 +206,7 @@ func (h *Holder) addHeld(l *Lease, p renewalAck) error {
 // otherwise the error that ends the acquisition.
 func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 	_, lost := asLost(err)
-	held, refused := errors.AsType[*lease.HeldError](err)
+	held, rejected := errors.AsType[*lease.HeldError](err)
 	restoring, isRestoring := errors.AsType[*lease.RestoringError](err)
 	switch {
 	case errors.Is(err, errTooLate):
@@ -215,7 +215,7 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 		}
 		q.req.RequestID, q.failed = rand.Text(), 0
 		return nil
-	case refused && q.mode == waitTurn:
+	case rejected && q.mode == waitTurn:
 		q.onWaiting(held)
 		if q.waitAgain(ctx, held.Remaining) {
 			q.failed, q.unknown = 0, nil
@@ -261,7 +261,7 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 // waitAgain returns true when it is time to continue a wait: at once, or after a pause if the
 // store has not waited. It returns false if ctx has ended, or leaves no time for an answer.
 func (q *acquisition) waitAgain(ctx context.Context, remaining time.Duration) bool {
-	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*retry.MinTry {
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*retry.MinAttempt {
 		<-ctx.Done()
 	}
 	if ctx.Err() == nil && time.Since(q.asked) < q.req.Wait/2 {

@@ -47,7 +47,7 @@ func TestRunReleasesOnlyAfterAtLeast(t *testing.T) {
 // longPoll grants a key a whole TTL of the holder after the request was sent.
 type longPoll struct{ lease.Store }
 
-func (s longPoll) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (s longPoll) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	time.Sleep(ttl)
 	req.Clock = nil
 	return s.Store.Acquire(ctx, req)
@@ -79,7 +79,7 @@ type lateGrant struct {
 	delay func()
 }
 
-func (s lateGrant) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (s lateGrant) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	defer s.delay()
 	return s.Store.Acquire(ctx, req)
 }

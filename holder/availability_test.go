@@ -50,7 +50,7 @@ func TestRenewalsThatNobodyAnswersAreToldOf(t *testing.T) {
 		var log logBuffer
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.Logger = logTo(&log) })
 		acquire(t, h, aKey)
-		w.faulty.Cut()
+		w.faulty.Partition()
 		time.Sleep(ttl)
 		says(t, &log, 1, complaint)
 		w.faulty.Heal()
@@ -81,7 +81,7 @@ func TestFailuresBetweenAnswersAreNoOutage(t *testing.T) {
 func TestTriesToAcquireThatFailAreCounted(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
-		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		h := w.holder("r1", lease.NewSystemClock())
 		acquire(t, h, aKey)
 		want(t, "failed", h.Stats().Failed, 2)

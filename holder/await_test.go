@@ -88,7 +88,7 @@ func TestAwaitIsThereWhenALeaseEnds(t *testing.T) {
 func TestAwaitGoesOnAfterAGrantThatCameTooLate(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		late := window
-		w.faulty.AfterAcquire(func(lease.Answer) { time.Sleep(late); late = 0 })
+		w.faulty.AfterAcquire(func(lease.Result) { time.Sleep(late); late = 0 })
 		l, err := w.holder("r1", lease.NewSystemClock()).Await(t.Context(), aKey)
 		succeed(t, "await", err)
 		want(t, "epoch", l.Epoch(), 2)
@@ -127,7 +127,7 @@ func TestAGrantWithoutAnAnswerIsNotCalledUndone(t *testing.T) {
 	} {
 		inLiveWorld(t, func(t *testing.T, w *world) {
 			h := w.holder("r1", lease.NewSystemClock())
-			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 			w.faulty.FailAll(leasetest.Acquire, later)
 			defer time.AfterFunc(time.Second, h.Close).Stop()
 			_, err := h.Acquire(t.Context(), aKey)

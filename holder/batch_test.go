@@ -71,12 +71,12 @@ func TestManyLeasesComeThroughAnOutage(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		leases := acquireMany(t, w.holder("r1", lease.NewSystemClock()), testsize.Pick(3000, lease.MaxBatchRenew+100))
 		time.Sleep(ttl)
-		w.faulty.Cut()
+		w.faulty.Partition()
 		time.Sleep(window - ttl/3 - ttl/10)
 		w.faulty.Heal()
 		time.Sleep(2 * time.Second)
 		for range 50 {
-			w.faulty.FailNext(leasetest.BatchRenew, leasetest.Fault{LoseAnswer: true})
+			w.faulty.FailNext(leasetest.BatchRenew, leasetest.Fault{LoseResponse: true})
 			w.faulty.FailNext(leasetest.BatchRenew, leasetest.Fault{})
 		}
 		time.Sleep(2 * ttl)

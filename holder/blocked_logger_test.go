@@ -37,7 +37,7 @@ func TestBlockedLoggerDoesNotDelayFencing(t *testing.T) {
 		time.Sleep(3 * ttl)
 		want(t, "fenced while the store is reachable", fenced.Load(), 0)
 
-		w.faulty.Cut()
+		w.faulty.Partition()
 		time.Sleep(ttl)
 		want(t, "fenced", fenced.Load(), keys)
 		want(t, "hard deadlines", overdue.Load(), keys)

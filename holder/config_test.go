@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-func TestWhatLeavesNoUsableWindowIsRefusedBeforeTheStoreSeesIt(t *testing.T) {
+func TestWhatLeavesNoUsableWindowIsRejectedBeforeTheStoreSeesIt(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		for name, c := range map[string]struct {
 			change func(*holder.Config)
@@ -61,10 +61,10 @@ func TestEveryFailureHasItsCode(t *testing.T) {
 		l := w.hold("r1", w.replica())
 		_, err := w.holder("r2", w.replica()).Acquire(t.Context(), aKey)
 		want(t, "held", lease.CodeOf(err), "LEASE_HELD")
-		w.faulty.Cut()
+		w.faulty.Partition()
 		want(t, "unavailable", lease.CodeOf(l.Renew(t.Context())), "UNAVAILABLE")
 		w.faulty.Heal()
-		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{LoseAnswer: true})
+		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{LoseResponse: true})
 		want(t, "unknown", lease.CodeOf(l.Renew(t.Context())), "OUTCOME_UNKNOWN")
 		w.advance(ttl)
 		want(t, "fenced", lease.CodeOf(l.Check()), "FENCED")

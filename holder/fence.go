@@ -147,17 +147,17 @@ func (l *Lease) failedLocked(number uint64, err error) {
 	}
 }
 
-// lostLocked handles the refusal of the store, which no longer has this lease. If it was evicted, the
+// lostLocked handles the rejection of the store, which no longer has this lease. If it was evicted, the
 // store may have it until its end, or until this holder releases it.
-func (l *Lease) lostLocked(refusal *lease.LostError) {
+func (l *Lease) lostLocked(rejection *lease.LostError) {
 	cause := lease.CauseExpired
 	switch {
-	case refusal.Record.Epoch != l.epoch:
+	case rejection.Record.Epoch != l.epoch:
 		cause = lease.CauseSuperseded
-	case refusal.Record.Evicted:
+	case rejection.Record.Evicted:
 		cause = lease.CauseEvicted
 	}
-	ended := cause != lease.CauseEvicted || refusal.Remaining == 0
+	ended := cause != lease.CauseEvicted || rejection.Remaining == 0
 	if l.fence != nil && l.fence.Reason != lease.ReasonExpiredLocally { // given up or lost before
 		if ended {
 			l.noteEndedLocked()
@@ -185,16 +185,16 @@ func asLost(err error) (*lease.LostError, bool) { return errors.AsType[*lease.Lo
 func (l *Lease) applyRenewal(number uint64, call callTimes, outcome lease.Outcome) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	answer, err := outcome.Answer, outcome.Err
-	if err == nil && (answer.Record.Epoch != l.epoch || answer.Record.Owner != l.Owner()) {
+	result, err := outcome.Result, outcome.Err
+	if err == nil && (result.Record.Epoch != l.epoch || result.Record.Owner != l.Owner()) {
 		err = fmt.Errorf("the answer is for another grant: %w", lease.ErrOutcomeUnknown)
 	}
 	lost, isLost := asLost(err)
 	switch {
 	case err == nil:
 		l.holder.counts.renewed.Add(1)
-		l.floor = max(l.floor, answer.Record.ForgottenAtEpoch) // by an operator, or by a Forget without an answer
-		l.renewedLocked(number, l.holder.ackOf(call, answer), call.returned)
+		l.floor = max(l.floor, result.Record.ForgottenAtEpoch) // by an operator, or by a Forget without an answer
+		l.renewedLocked(number, l.holder.ackOf(call, result), call.returned)
 	case isLost:
 		l.lostLocked(lost)
 	default:

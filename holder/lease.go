@@ -141,7 +141,7 @@ func (l *Lease) Context() context.Context {
 
 // Renew renews the lease now. You need it only if [Config.Renewal] is [Manual]. It waits for
 // earlier calls on this lease, and calls the store once, for at most the TTL less the margin.
-// If that fails without a refusal, the lease continues until its deadline. Automatic renewals
+// If that fails without a rejection, the lease continues until its deadline. Automatic renewals
 // retry; with manual ones, call Renew again.
 //
 // Errors: a [*lease.FencedError] if the lease was lost or released before; a [*lease.LostError]

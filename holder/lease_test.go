@@ -47,7 +47,7 @@ func TestAnOutageEndsNothingBeforeTheDeadlineAndARenewalAfterItResumes(t *testin
 		l := w.hold("r1", w.replica())
 		first := l.Context()
 		w.advance(5 * time.Second)
-		w.faulty.Cut()
+		w.faulty.Partition()
 		wantCode(t, "renew in the outage", l.Renew(t.Context()), lease.CodeUnavailable)
 		want(t, "held in the outage", l.Held(), true)
 		w.advance(3500 * time.Millisecond)
@@ -63,10 +63,10 @@ func TestAnOutageEndsNothingBeforeTheDeadlineAndARenewalAfterItResumes(t *testin
 	})
 }
 
-func TestARenewalAfterTheStoresEndIsRefusedAndLostIsFinal(t *testing.T) {
+func TestARenewalAfterTheStoresEndIsRejectedAndLostIsFinal(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		l := w.hold("r1", w.replica())
-		w.faulty.Cut()
+		w.faulty.Partition()
 		w.advance(ttl + 500*time.Millisecond)
 		w.faulty.Heal()
 		wantCode(t, "renew", l.Renew(t.Context()), lease.CodeLost)
@@ -98,7 +98,7 @@ func TestTakeoverAfterExpiry(t *testing.T) {
 	})
 }
 
-func TestAFrozenClockSeesNoTakeoverButTheStoreRefuses(t *testing.T) {
+func TestAFrozenClockSeesNoTakeoverButTheStoreRejects(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		frozen := leasetest.NewManualClock(time.Now())
 		a := w.hold("r1", frozen)
@@ -131,7 +131,7 @@ func TestReleaseInAnOutageStopsAndCanBeRepeated(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		var changes notes
 		a := acquire(t, w.holder("r1", w.replica(), changes.states), aKey)
-		w.faulty.Cut()
+		w.faulty.Partition()
 		wantCode(t, "release", a.Release(t.Context()), lease.CodeUnavailable)
 		want(t, "check", fence(a.Check()), "lease_released, released")
 		w.faulty.Heal()
@@ -153,7 +153,7 @@ func TestReleaseInAnOutageStopsAndCanBeRepeated(t *testing.T) {
 func TestWithoutARepeatedReleaseTheNextWaitsOutTheLease(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		a := w.hold("r1", w.replica())
-		w.faulty.Cut()
+		w.faulty.Partition()
 		wantCode(t, "release", a.Release(t.Context()), lease.CodeUnavailable)
 		w.faulty.Heal()
 		w.advance(ttl)
@@ -167,7 +167,7 @@ func TestAGrantWhoseAnswerAteTheWindowIsHandedBack(t *testing.T) {
 	for _, late := range []time.Duration{window, ttl, ttl + time.Second} {
 		inWorld(t, func(t *testing.T, w *world) {
 			slow := w.replica()
-			w.faulty.AfterAcquire(func(lease.Answer) { slow.Advance(late) })
+			w.faulty.AfterAcquire(func(lease.Result) { slow.Advance(late) })
 			var changes notes
 			h := w.holder("r1", slow, changes.states)
 			_, err := h.Acquire(t.Context(), aKey)
@@ -186,7 +186,7 @@ func TestAGrantWithTimeLeftIsKept(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		slow := w.replica()
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable}) // else one may come first
-		w.faulty.AfterAcquire(func(lease.Answer) { slow.Advance(window - 1) })
+		w.faulty.AfterAcquire(func(lease.Result) { slow.Advance(window - 1) })
 		want(t, "remaining", w.hold("r1", slow).Remaining(), 1)
 	})
 }
@@ -215,7 +215,7 @@ func TestForgetNeedsAHeldLeaseAndRaisesTheFloor(t *testing.T) {
 func TestTheFloorComesWithARenewal(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		l := acquire(t, w.holder("r1", lease.NewSystemClock()), aKey)
-		w.faulty.FailNext(leasetest.Forget, leasetest.Fault{LoseAnswer: true})
+		w.faulty.FailNext(leasetest.Forget, leasetest.Fault{LoseResponse: true})
 		wantCode(t, "forget", l.Forget(t.Context()), lease.CodeOutcomeUnknown)
 		synctest.Wait()
 		time.Sleep(time.Second)
@@ -262,10 +262,10 @@ func TestAnAnswerAboutAnotherGrantExtendsNothing(t *testing.T) {
 // foreign is a store that answers renewals with the record of somebody else.
 type foreign struct{ lease.Store }
 
-func (f foreign) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
-	answer, err := f.Store.Renew(ctx, req)
-	answer.Record.Owner = "r2"
-	return answer, err
+func (f foreign) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+	result, err := f.Store.Renew(ctx, req)
+	result.Record.Owner = "r2"
+	return result, err
 }
 
 // Check is called before every write.

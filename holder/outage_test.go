@@ -63,7 +63,7 @@ func TestAnAnswerAfterItsOwnDeadlineRevivesNothing(t *testing.T) {
 func TestAFailedRenewalIsTriedAgainInTime(t *testing.T) {
 	for name, fault := range map[string]leasetest.Fault{
 		"refused": {Err: lease.ErrUnavailable},
-		"unheard": {LoseAnswer: true},
+		"unheard": {LoseResponse: true},
 		"hanging": {DelayBefore: time.Hour},
 		"unread":  {DelayAfter: time.Hour},
 		"unknown": {Err: errors.New("something else")},
@@ -88,7 +88,7 @@ func TestAFailedRenewalIsTriedAgainInTime(t *testing.T) {
 func TestTriesComeFasterAsTheDeadlineNears(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		l := w.hold("r1", lease.NewSystemClock())
-		w.faulty.Cut()
+		w.faulty.Partition()
 		time.Sleep(ttl*3/10 - 1)
 		want(t, "tries before a third of the ttl", w.faulty.Calls(leasetest.Renew), 0)
 		time.Sleep(window/2 - ttl*3/10)
@@ -108,7 +108,7 @@ func TestAfterALossTheKeyCanBeAcquiredAndIsRenewedAgain(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		h := w.holder("r1", lease.NewSystemClock())
 		lost := acquire(t, h, aKey)
-		w.faulty.Cut()
+		w.faulty.Partition()
 		time.Sleep(2 * ttl)
 		w.faulty.Heal()
 		time.Sleep(ttl)
@@ -129,7 +129,7 @@ func TestAnOutageWithinTheLeaseIsResumed(t *testing.T) {
 		h := w.holder("r1", lease.NewSystemClock(), changes.states)
 		l := acquire(t, h, aKey)
 		work := l.Context()
-		w.faulty.Cut()
+		w.faulty.Partition()
 		<-work.Done()
 		time.Sleep(margin / 2)
 		w.faulty.Heal()
@@ -154,7 +154,7 @@ func TestALossIsSignalledOnceAtTheDeadlineWithItsReason(t *testing.T) {
 		})
 		l := acquire(t, h, aKey)
 		defer context.AfterFunc(l.Context(), func() { signals.add("cancelled") })()
-		w.faulty.Cut() // for good
+		w.faulty.Partition() // for good
 		time.Sleep(time.Hour)
 		for _, signal := range []string{"lease_expired_locally, unreachable after 8s", "cancelled"} {
 			if strings.Count(signals.String(), signal) != 1 || len(signals.lines) != 2 {
@@ -183,7 +183,7 @@ func TestTheCausesOfALossDiffer(t *testing.T) {
 		want   string
 	}{
 		"the store is away": {func(w *world, l *holder.Lease) {
-			w.faulty.Cut()
+			w.faulty.Partition()
 			renew(w, l)
 			w.advance(window)
 		}, "lease_expired_locally, unreachable"},
@@ -196,7 +196,7 @@ func TestTheCausesOfALossDiffer(t *testing.T) {
 		"the store rejected a renewal, then went away": {func(w *world, l *holder.Lease) {
 			w.faulty.FailNext(leasetest.Renew, leasetest.Fault{Err: &lease.InvalidError{}})
 			renew(w, l)
-			w.faulty.Cut()
+			w.faulty.Partition()
 			renew(w, l)
 			w.advance(window)
 		}, "lease_expired_locally, unreachable"},

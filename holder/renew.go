@@ -156,7 +156,7 @@ func (h *Holder) renew(ctx context.Context, batch []renewal) []error {
 		reqs[i] = lease.RenewRequest{Key: r.lease.key, Owner: h.config.Owner, Epoch: r.lease.epoch, TTL: h.timing.ttl, Clock: h.clock}
 	}
 	t := h.newTryObserver(nil)
-	reqs[0].OnTry = t.onTry
+	reqs[0].OnAttempt = t.onTry
 	began := h.clock.Monotonic()
 	outcomes := h.sendRenewals(ctx, reqs)
 	t.finished(outcomes[0].Err)
@@ -173,8 +173,8 @@ func (h *Holder) renew(ctx context.Context, batch []renewal) []error {
 // for each request.
 func (h *Holder) sendRenewals(ctx context.Context, reqs []lease.RenewRequest) []lease.Outcome {
 	if len(reqs) == 1 {
-		answer, err := h.store.Renew(ctx, reqs[0])
-		return []lease.Outcome{{Answer: answer, Err: err}}
+		result, err := h.store.Renew(ctx, reqs[0])
+		return []lease.Outcome{{Result: result, Err: err}}
 	}
 	outcomes, err := h.store.BatchRenew(ctx, reqs)
 	return eachOutcome(len(reqs), outcomes, err)
@@ -211,14 +211,14 @@ func (h *Holder) forgetOne(ctx context.Context, l *Lease) error {
 	ctx, cancel := h.bounded(ctx)
 	defer cancel()
 	t := h.newTryObserver(nil)
-	answer, err := h.store.Forget(ctx, lease.ForgetRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch})
+	result, err := h.store.Forget(ctx, lease.ForgetRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch})
 	t.finished(err)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	lost, isLost := asLost(err)
 	switch {
 	case err == nil:
-		l.floor = max(l.floor, answer.Record.ForgottenAtEpoch)
+		l.floor = max(l.floor, result.Record.ForgottenAtEpoch)
 		return nil
 	case isLost:
 		l.lostLocked(lost)

@@ -64,7 +64,7 @@ func TestAReleasedLeaseIsNotRenewed(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		h := w.holder("r1", lease.NewSystemClock())
 		l := acquire(t, h, aKey)
-		w.faulty.Cut()
+		w.faulty.Partition()
 		wantCode(t, "release", l.Release(t.Context()), lease.CodeUnavailable)
 		w.faulty.Heal()
 		time.Sleep(3 * ttl)

@@ -53,7 +53,7 @@ func TestAnOutageDoesNotSynchroniseHolders(t *testing.T) {
 			acquire(t, w.holder("r1", lease.NewSystemClock()), fmt.Sprint(i))
 			time.Sleep(ttl / 3 / holders)
 		}
-		w.faulty.Cut()
+		w.faulty.Partition()
 		time.Sleep(4 * time.Second)
 		w.faulty.Heal()
 		time.Sleep(time.Second)
@@ -91,14 +91,14 @@ func TestBulkRenewalsDoNotAmplifyAnOverload(t *testing.T) {
 // pausedStore grants and renews everything, like a cluster whose clock is paused.
 type pausedStore struct{ lease.Store }
 
-func (pausedStore) Acquire(_ context.Context, r lease.AcquireRequest) (lease.Answer, error) {
-	return lease.Answer{Record: lease.Record{Key: r.Key, Owner: r.Owner, Epoch: 1}, Remaining: r.TTL}, nil
+func (pausedStore) Acquire(_ context.Context, r lease.AcquireRequest) (lease.Result, error) {
+	return lease.Result{Record: lease.Record{Key: r.Key, Owner: r.Owner, Epoch: 1}, Remaining: r.TTL}, nil
 }
 
 func (pausedStore) BatchRenew(_ context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	outcomes := make([]lease.Outcome, len(reqs))
 	for i, r := range reqs {
-		outcomes[i].Answer = lease.Answer{Record: lease.Record{Key: r.Key, Owner: r.Owner, Epoch: 1}, Remaining: r.TTL}
+		outcomes[i].Result = lease.Result{Record: lease.Record{Key: r.Key, Owner: r.Owner, Epoch: 1}, Remaining: r.TTL}
 	}
 	return outcomes, nil
 }

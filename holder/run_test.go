@@ -51,7 +51,7 @@ func TestAPanicInAnOutageLetsTheLeaseLapse(t *testing.T) {
 		h := w.holder("r1", lease.NewSystemClock())
 		func() {
 			defer func() { _ = recover() }()
-			_ = h.Run(t.Context(), aKey, func(context.Context, *holder.Lease) error { w.faulty.Cut(); panic("oh") })
+			_ = h.Run(t.Context(), aKey, func(context.Context, *holder.Lease) error { w.faulty.Partition(); panic("oh") })
 		}()
 		w.faulty.Heal()
 		time.Sleep(ttl)
@@ -222,7 +222,7 @@ func TestRunContendsAgainOnlyForALeaseThatIsLost(t *testing.T) {
 				return nil
 			}
 			dead = l
-			w.faulty.Cut()
+			w.faulty.Partition()
 			<-ctx.Done()
 			switch runs {
 			case 1: // the store has it a margin longer; the work takes less time to return
@@ -246,7 +246,7 @@ func TestRunContendsAgainOnlyForALeaseThatIsLost(t *testing.T) {
 // The clock of a cluster stands still while nobody leads it, so a lease can be there
 // after an outage of twice its ttl: it is taken up again soon after.
 func TestRunTakesItsLeaseUpAgainAfterALongOutageOfAStoreWhoseClockStood(t *testing.T) {
-	for name, begin := range map[string]func(*leasetest.Faulty){"refusing": (*leasetest.Faulty).Cut, "hanging": (*leasetest.Faulty).Hang} {
+	for name, begin := range map[string]func(*leasetest.Faulty){"refusing": (*leasetest.Faulty).Partition, "hanging": (*leasetest.Faulty).Hang} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(t *testing.T, w *world) { // w.clock, the store's, stands still
 				h := w.holder("r1", lease.NewSystemClock())
@@ -277,10 +277,10 @@ func TestRunTakesItsLeaseUpAgainAfterALongOutageOfAStoreWhoseClockStood(t *testi
 func TestRunDoesNotWaitForALeaseThatIsNotRenewed(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		h := w.holder("r1", lease.NewSystemClock())
-		refusal := &lease.ExhaustedError{Resource: "renewals", Limit: 1}
+		rejection := &lease.ExhaustedError{Resource: "renewals", Limit: 1}
 		err := h.Run(t.Context(), aKey, func(ctx context.Context, _ *holder.Lease) error {
-			w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: refusal})
-			w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{Err: refusal})
+			w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: rejection})
+			w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{Err: rejection})
 			<-ctx.Done()
 			return nil
 		}, holder.WithReacquire())
@@ -382,7 +382,7 @@ func TestRunSaysOnceThatItWasFenced(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		h := w.holder("r1", lease.NewSystemClock())
 		err := h.Run(t.Context(), aKey, func(ctx context.Context, _ *holder.Lease) error {
-			w.faulty.Cut()
+			w.faulty.Partition()
 			<-ctx.Done()
 			return fmt.Errorf("working: %w", context.Cause(ctx))
 		})

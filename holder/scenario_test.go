@@ -72,7 +72,7 @@ func TestAMachineThatSleptWakesUpFenced(t *testing.T) {
 		clock := &sleepless{Clock: lease.NewSystemClock()}
 		l := w.hold("r1", clock)
 		work := l.Context()
-		w.faulty.Cut() // the network is not up yet
+		w.faulty.Partition() // the network is not up yet
 		synctest.Wait()
 		clock.sleep(time.Minute)
 		want(t, "check", fence(l.Check()), "lease_expired_locally, expired")
@@ -84,7 +84,7 @@ func TestTheContextOfAMachineThatSleptEndsWithoutAnyQuestion(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		clock := &sleepless{Clock: lease.NewSystemClock()}
 		l := w.hold("r1", clock)
-		w.faulty.Cut()
+		w.faulty.Partition()
 		work := l.Context()
 		synctest.Wait() // the timers are set
 		clock.sleep(time.Minute)
@@ -114,7 +114,7 @@ func TestALeaseIsKeptForAsLongAsItsHolderLives(t *testing.T) {
 // deadline is that of the answered try, and the grant is one.
 func TestWhatWasDoneAndNotHeardIsAskedAgain(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
-		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
 		start := time.Now()
 		l := w.hold("r1", lease.NewSystemClock())
@@ -122,7 +122,7 @@ func TestWhatWasDoneAndNotHeardIsAskedAgain(t *testing.T) {
 		want(t, "history", history(t, w.memory, aKey), "acquire:1")
 		want(t, "the deadline is not that of a grant at the last try", l.Remaining(), window-time.Since(start))
 		time.Sleep(time.Second)
-		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{LoseAnswer: true})
+		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{LoseResponse: true})
 		wantCode(t, "renew", l.Renew(t.Context()), lease.CodeOutcomeUnknown)
 		want(t, "what was not answered extends nothing", l.Remaining(), window-time.Since(start))
 		time.Sleep(time.Millisecond)
@@ -145,13 +145,13 @@ func TestAnAcquireThatEndedBeforeItsAnswerStartsAgainUnderAnotherID(t *testing.T
 func TestAnAcquireThatIsGivenUpSaysWhetherItMayHaveBeenDone(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		h := w.holder("r1", lease.NewSystemClock())
-		w.faulty.Cut()
+		w.faulty.Partition()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := h.Acquire(ctx, aKey)
 		wantCode(t, "never sent", err, lease.CodeUnavailable)
 		w.faulty.Heal()
-		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
 		ctx, cancel = context.WithTimeout(t.Context(), time.Second)
 		defer cancel()

@@ -36,7 +36,7 @@ func (w *world) heldAt() int {
 		if err != nil {
 			w.t.Fatal(err)
 		}
-		n += len(page.Answers)
+		n += len(page.Results)
 		if req.PageToken = page.NextPageToken; req.PageToken == "" {
 			return n
 		}
@@ -47,7 +47,7 @@ func TestShutdownGivesAllBackInFewRequests(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		h := w.holder("r1", lease.NewSystemClock())
 		leases := many(t, h, 2500)
-		w.faulty.FailNext(leasetest.BatchRelease, leasetest.Fault{LoseAnswer: true})
+		w.faulty.FailNext(leasetest.BatchRelease, leasetest.Fault{LoseResponse: true})
 		w.faulty.FailNext(leasetest.BatchRelease, leasetest.Fault{Err: lease.ErrUnavailable})
 		succeed(t, "shut down", h.Shutdown(t.Context()))
 		want(t, "requests", w.faulty.Calls(leasetest.BatchRelease), 3+2)
@@ -67,7 +67,7 @@ func TestShutdownGivesAllBackInFewRequests(t *testing.T) {
 }
 
 func TestShutdownSaysWhatWasNotGivenBack(t *testing.T) {
-	for name, begin := range map[string]func(*leasetest.Faulty){"refusing": (*leasetest.Faulty).Cut, "hanging": (*leasetest.Faulty).Hang} {
+	for name, begin := range map[string]func(*leasetest.Faulty){"refusing": (*leasetest.Faulty).Partition, "hanging": (*leasetest.Faulty).Hang} {
 		t.Run(name, func(t *testing.T) {
 			inLiveWorld(t, func(t *testing.T, w *world) {
 				var log bytes.Buffer
@@ -126,9 +126,9 @@ func TestWhatIsLeftCountsRenewalsThatWereNotHeard(t *testing.T) {
 		h := w.holder("r1", lease.NewSystemClock())
 		l := acquire(t, h, aKey)
 		time.Sleep(time.Second)
-		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{LoseAnswer: true})
+		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{LoseResponse: true})
 		wantCode(t, "renew", l.Renew(t.Context()), lease.CodeOutcomeUnknown)
-		w.faulty.Cut()
+		w.faulty.Partition()
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		left, ok := errors.AsType[*holder.NotReleasedError](h.Shutdown(ctx))
@@ -209,7 +209,7 @@ func TestWorkDoesNotBeginInAHolderThatShutsDown(t *testing.T) {
 
 // An answer that was on its way when the shutdown began grants a lease that nobody may use.
 func TestShutdownWaitsForWhatIsGrantedDuringIt(t *testing.T) {
-	const answer, release = time.Second, time.Second // how long they take
+	const result, release = time.Second, time.Second // how long they take
 	for _, c := range []struct {
 		name  string
 		time  time.Duration // that Shutdown has
@@ -217,16 +217,16 @@ func TestShutdownWaitsForWhatIsGrantedDuringIt(t *testing.T) {
 		takes time.Duration
 		why   string // what the error says; empty for none
 	}{
-		{"given back", ttl, nil, answer + release, ""},
-		{"not given back", ttl, lease.ErrUnavailable, answer + release, lease.ErrUnavailable.Error()},
-		{"no time for it", answer + release/2, nil, answer + release/2, "granted during the shutdown"},
-		{"no time for the answer", answer / 2, nil, answer / 2, lease.ErrOutcomeUnknown.Error()},
+		{"given back", ttl, nil, result + release, ""},
+		{"not given back", ttl, lease.ErrUnavailable, result + release, lease.ErrUnavailable.Error()},
+		{"no time for it", result + release/2, nil, result + release/2, "granted during the shutdown"},
+		{"no time for the answer", result / 2, nil, result / 2, lease.ErrOutcomeUnknown.Error()},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			inLiveWorld(t, func(t *testing.T, w *world) {
 				h := w.holder("r1", lease.NewSystemClock())
 				w.faulty.FailAll(leasetest.Release, leasetest.Fault{DelayBefore: release, Err: c.fails})
-				w.faulty.AfterAcquire(func(lease.Answer) { time.Sleep(answer) })
+				w.faulty.AfterAcquire(func(lease.Result) { time.Sleep(result) })
 				acquired := make(chan error, 1)
 				go func() { _, err := h.Acquire(t.Context(), aKey); acquired <- err }()
 				synctest.Wait()
@@ -239,7 +239,7 @@ func TestShutdownWaitsForWhatIsGrantedDuringIt(t *testing.T) {
 				if (c.why == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), c.why) {
 					t.Errorf("shut down: %v", err)
 				}
-				want(t, "a lease is left", notReleased, c.why != "" && c.time > answer)
+				want(t, "a lease is left", notReleased, c.why != "" && c.time > result)
 				if notReleased && (len(left.Leases) != 1 || left.Leases[0].Epoch != 1 || left.Leases[0].Remaining != ttl-c.takes) {
 					t.Errorf("what is left: %v", err)
 				}
@@ -295,7 +295,7 @@ func TestASecondShutdownWaitsForTheFirst(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		h := w.holder("r1", lease.NewSystemClock())
 		many(t, h, 10)
-		w.faulty.Cut()
+		w.faulty.Partition()
 		for _, err := range overlapping(t, func() error { return h.Shutdown(t.Context()) }, func() error { return h.Shutdown(t.Context()) }) {
 			if left, ok := errors.AsType[*holder.NotReleasedError](err); !ok || len(left.Leases) != 10 {
 				t.Errorf("in an outage: %v", err)
@@ -341,7 +341,7 @@ func TestManyLeasesInAnOutageHaveFewLines(t *testing.T) {
 				many(t, h, leases)
 				synctest.Wait() // for the log
 				log.Reset()
-				w.faulty.Cut()
+				w.faulty.Partition()
 				time.Sleep(c.outage)
 				w.faulty.Heal()
 				time.Sleep(ttl)

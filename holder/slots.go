@@ -77,7 +77,7 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 func (h *Holder) raceForSlot(ctx context.Context, key string, mode acquireMode, o acquireOptions) (*Lease, error) {
 	r := &slotRace{holder: h}
 	for slot := range *o.slots {
-		q := h.newAcquisition(slotKey(key, slot), takeRefusal, o)
+		q := h.newAcquisition(slotKey(key, slot), takeRejection, o)
 		q.accept = func(l *Lease, ack renewalAck) error { return r.accept(l, slot, ack) }
 		r.slots = append(r.slots, q)
 	}
@@ -159,20 +159,20 @@ func (q *acquisition) undoUnknown(ctx context.Context, err error) error {
 		return err
 	}
 	h, req := q.holder, q.req
-	req.TTL, req.OnTry = h.timing.ttl, nil // a free slot is granted anew, and needs no minimum
+	req.TTL, req.OnAttempt = h.timing.ttl, nil // a free slot is granted anew, and needs no minimum
 	if req.Wait > 0 {
 		req.Wait, req.Waited = finalWait, min(time.Since(q.since), lease.MaxWait)
 	}
 	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(releaseGrace, q.req.TTL))
 	defer cancel()
 	t := h.newTryObserver(nil)
-	answer, repeated := h.store.Acquire(grace, req)
+	result, repeated := h.store.Acquire(grace, req)
 	t.finished(repeated)
 	switch code := lease.CodeOf(repeated); {
 	case code == lease.CodeHeld:
 		return retry.GiveUp(ctx, repeated, nil)
 	case repeated == nil:
-		if !h.releaseLate(ctx, h.newLease(answer.Record)) {
+		if !h.releaseLate(ctx, h.newLease(result.Record)) {
 			return err
 		}
 	case code != lease.CodeLost:

@@ -24,8 +24,8 @@ func (w *world) takeSlots(durations ...time.Duration) {
 // takenSlots counts how many of the first three slots are taken.
 func (w *world) takenSlots() (n int) {
 	for slot := range 3 {
-		answer, err := w.memory.Get(w.t.Context(), lease.GetRequest{Key: fmt.Sprint(aKey, "/", slot)})
-		if err == nil && answer.Remaining > 0 {
+		result, err := w.memory.Get(w.t.Context(), lease.GetRequest{Key: fmt.Sprint(aKey, "/", slot)})
+		if err == nil && result.Remaining > 0 {
 			n++
 		}
 	}
@@ -73,17 +73,17 @@ type slowGrants struct {
 	err error
 }
 
-func (s slowGrants) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
-	answer, err := s.Store.Acquire(ctx, req)
+func (s slowGrants) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+	result, err := s.Store.Acquire(ctx, req)
 	if err != nil || req.Wait < time.Second {
-		return answer, err
+		return result, err
 	}
 	if req.Key == aKey+"/0" {
 		time.Sleep(time.Second)
-		return answer, nil
+		return result, nil
 	}
 	<-ctx.Done()
-	return answer, s.err
+	return result, s.err
 }
 
 func TestAWaiterKeepsOneSlot(t *testing.T) {
@@ -107,7 +107,7 @@ func TestASlotWhoseResponseWasLost(t *testing.T) {
 	for code, taken := range map[lease.Code]int{lease.CodeUnavailable: 0, lease.CodeOutcomeUnknown: 1} {
 		inLiveWorld(t, func(t *testing.T, w *world) {
 			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
-			w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{LoseAnswer: code == lease.CodeOutcomeUnknown})
+			w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{LoseResponse: code == lease.CodeOutcomeUnknown})
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			_, err := w.holder("a", lease.NewSystemClock()).Acquire(ctx, aKey, holder.WithSlots(3))

@@ -19,12 +19,12 @@ type callTimes struct{ began, returned time.Duration }
 // A store may not say when that was, or name a time that is still to come. Then the lease counts
 // from the beginning of the call. That is never later than the truth, so the holder may stop too
 // early, and never too late.
-func (h *Holder) ackOf(call callTimes, answer lease.Answer) renewalAck {
+func (h *Holder) ackOf(call callTimes, result lease.Result) renewalAck {
 	sent := call.began
-	if answer.SentAt != 0 && answer.SentAt <= call.returned {
-		sent = answer.SentAt
+	if result.SentAt != 0 && result.SentAt <= call.returned {
+		sent = result.SentAt
 	}
-	return renewalAck{sent: sent, remaining: min(answer.Remaining, h.timing.ttl)}
+	return renewalAck{sent: sent, remaining: min(result.Remaining, h.timing.ttl)}
 }
 
 // tryObserver counts the tries of one call of the store, and reports them to the log of outages.
@@ -64,7 +64,7 @@ func (t *tryObserver) count(err error) {
 	case errors.Is(err, context.Canceled): // cancelled by the caller
 	default:
 		var addr string
-		if try, ok := errors.AsType[*retry.TryError](err); ok {
+		if try, ok := errors.AsType[*retry.AttemptError](err); ok {
 			addr = try.Addr
 		}
 		t.holder.availability.Failed(addr, err)

@@ -12,12 +12,12 @@ import (
 // silent is a store that does not say when what it answers was sent.
 type silent struct{ lease.Store }
 
-func (s silent) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (s silent) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	req.Clock = nil
 	return s.Store.Acquire(ctx, req)
 }
 
-func (s silent) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
+func (s silent) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	req.Clock = nil
 	return s.Store.Renew(ctx, req)
 }
@@ -25,10 +25,10 @@ func (s silent) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer
 // early is a store that says that what it answers was sent in an hour.
 type early struct{ lease.Store }
 
-func (s early) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
-	answer, err := s.Store.Acquire(ctx, req)
-	answer.SentAt = req.Clock.Monotonic() + time.Hour
-	return answer, err
+func (s early) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+	result, err := s.Store.Acquire(ctx, req)
+	result.SentAt = req.Clock.Monotonic() + time.Hour
+	return result, err
 }
 
 func TestASendingThatIsStillToComeIsNotBelieved(t *testing.T) {

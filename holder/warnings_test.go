@@ -35,7 +35,7 @@ func TestOutageWarnsByDefault(t *testing.T) {
 		}
 		time.Sleep(ttl)
 		says(t, logged, 0, "level=")
-		w.faulty.Cut()
+		w.faulty.Partition()
 		time.Sleep(ttl)
 		says(t, logged, 1, complaint)
 		says(t, logged, 1, "WARN msg=fenced")
@@ -51,8 +51,8 @@ func TestOutageWarnsByDefault(t *testing.T) {
 func TestRejectedRenewalsWarnOnceAMinute(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {
 		logged := captureDefaultLog(t)
-		store := leasetest.Override{Store: w.memory, OnRenew: func(context.Context, lease.RenewRequest) (lease.Answer, error) {
-			return lease.Answer{}, &lease.InvalidError{Field: "ttl"}
+		store := leasetest.Override{Store: w.memory, OnRenew: func(context.Context, lease.RenewRequest) (lease.Result, error) {
+			return lease.Result{}, &lease.InvalidError{Field: "ttl"}
 		}}
 		acquire(t, newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()}), aKey)
 		for minutes := 1; minutes <= 2; minutes++ {

@@ -116,13 +116,13 @@ func acquire(t *testing.T, h *holder.Holder, key string) *holder.Lease {
 }
 
 // record returns what the store has of the key, without passing through faults.
-func (w *world) record() lease.Answer {
+func (w *world) record() lease.Result {
 	w.t.Helper()
-	answer, err := w.memory.Get(w.t.Context(), lease.GetRequest{Key: aKey})
+	result, err := w.memory.Get(w.t.Context(), lease.GetRequest{Key: aKey})
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return answer
+	return result
 }
 
 // history returns what happened to the key: "acquire:1 renew:1".

@@ -22,7 +22,7 @@ type countingRecorder struct {
 // opCounts are what has happened so far.
 type opCounts struct {
 	ops    int // that have ended
-	done   int // with an answer of the store, refusals included
+	done   int // with an answer of the store, rejections included
 	grants int // new ones, of clients
 }
 

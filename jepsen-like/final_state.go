@@ -96,7 +96,7 @@ func (t *chaosRun) read(ctx context.Context, endpoints []string) (last uint64, e
 		if err != nil {
 			return 0, err
 		}
-		for _, answer := range page.Answers {
+		for _, answer := range page.Results {
 			records = append(records, answer.Record)
 		}
 		if token = page.NextPageToken; token == "" {

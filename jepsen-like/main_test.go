@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 }
 
 // binaries are those that the tests run.
-var binaries proctest.Programs
+var binaries proctest.Binaries
 
 // notShort skips a test under -short: another one shows the same of less.
 func notShort(t *testing.T) {

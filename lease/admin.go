@@ -70,8 +70,8 @@ func (e *InUseError) Code() Code { return CodeKeyInUse }
 
 // NotSupportedError refuses what needs a later version of all members. Nothing was changed.
 type NotSupportedError struct {
-	// What cannot be done yet.
-	What string
+	// Feature cannot be done yet.
+	Feature string
 	// Members are those that have to be updated; empty if all members support it, and the
 	// cluster is about to.
 	Members []string
@@ -79,9 +79,9 @@ type NotSupportedError struct {
 
 func (e *NotSupportedError) Error() string {
 	if len(e.Members) == 0 {
-		return e.What + " is not supported yet: all members support it, and the cluster will within two minutes; retry then, and check that no node runs with --hold-version"
+		return e.Feature + " is not supported yet: all members support it, and the cluster will within two minutes; retry then, and check that no node runs with --hold-version"
 	}
-	return fmt.Sprintf("%s is not supported yet: update %s, or start it without --hold-version", e.What, strings.Join(e.Members, ", "))
+	return fmt.Sprintf("%s is not supported yet: update %s, or start it without --hold-version", e.Feature, strings.Join(e.Members, ", "))
 }
 
 // Code returns [CodeNotSupported].
@@ -118,5 +118,5 @@ type RestoreError struct {
 
 func (e *RestoreError) Error() string { return "the backup was not restored: " + e.Problem }
 
-// Code returns [CodeRestoreRefused].
-func (e *RestoreError) Code() Code { return CodeRestoreRefused }
+// Code returns [CodeRestoreRejected].
+func (e *RestoreError) Code() Code { return CodeRestoreRejected }

@@ -12,25 +12,25 @@ type Code string
 
 // The codes. [CodeFenced] and [CodeRolledBack] are never on the wire.
 const (
-	CodeHeld           Code = "LEASE_HELD"
-	CodeLost           Code = "LEASE_LOST"
-	CodeFenced         Code = "FENCED"
-	CodeUnavailable    Code = "UNAVAILABLE"
-	CodeOutcomeUnknown Code = "OUTCOME_UNKNOWN"
-	CodeInvalid        Code = "INVALID"
-	CodeExhausted      Code = "EXHAUSTED"
-	CodeNotWaiting     Code = "NOT_WAITING"
-	CodeCompacted      Code = "COMPACTED"
-	CodeWatchTooSlow   Code = "WATCH_TOO_SLOW"
-	CodeMemberRefused  Code = "MEMBER_CHANGE_REFUSED"
-	CodeForbidden      Code = "FORBIDDEN"
-	CodeKeyInUse       Code = "KEY_IN_USE"
-	CodeNotSupported   Code = "NOT_SUPPORTED"
-	CodeRestoring      Code = "RESTORING"
-	CodeRestoreRefused Code = "RESTORE_REFUSED"
-	CodeWrongCluster   Code = "WRONG_CLUSTER"
-	CodeRolledBack     Code = "ROLLED_BACK"
-	CodeInitRefused    Code = "INIT_REFUSED"
+	CodeHeld            Code = "LEASE_HELD"
+	CodeLost            Code = "LEASE_LOST"
+	CodeFenced          Code = "FENCED"
+	CodeUnavailable     Code = "UNAVAILABLE"
+	CodeOutcomeUnknown  Code = "OUTCOME_UNKNOWN"
+	CodeInvalid         Code = "INVALID"
+	CodeExhausted       Code = "EXHAUSTED"
+	CodeNotWaiting      Code = "NOT_WAITING"
+	CodeCompacted       Code = "COMPACTED"
+	CodeWatchTooSlow    Code = "WATCH_TOO_SLOW"
+	CodeMemberRejected  Code = "MEMBER_CHANGE_REJECTED"
+	CodeForbidden       Code = "FORBIDDEN"
+	CodeKeyInUse        Code = "KEY_IN_USE"
+	CodeNotSupported    Code = "NOT_SUPPORTED"
+	CodeRestoring       Code = "RESTORING"
+	CodeRestoreRejected Code = "RESTORE_REJECTED"
+	CodeWrongCluster    Code = "WRONG_CLUSTER"
+	CodeRolledBack      Code = "ROLLED_BACK"
+	CodeInitRejected    Code = "INIT_REJECTED"
 
 	CodeUnauthenticated Code = "UNAUTHENTICATED"
 )
@@ -248,11 +248,11 @@ func (e *NotWaitingError) Code() Code { return CodeNotWaiting }
 type ForbiddenError struct {
 	// Identity is whom the client's certificate names.
 	Identity string
-	// Right is the right that is missing, and Key the key for which it is, or, with Prefix,
+	// Permission is the right that is missing, and Key the key for which it is, or, with Prefix,
 	// what all the keys begin with.
-	Right  string
-	Key    string
-	Prefix bool
+	Permission string
+	Key        string
+	Prefix     bool
 	// Owner is the owner that the request names, if the client has the right under another
 	// owner only.
 	Owner string
@@ -271,7 +271,7 @@ func (e *ForbiddenError) Error() string {
 	if e.Owner != "" {
 		what += fmt.Sprintf(" as owner %q", e.Owner)
 	}
-	return fmt.Sprintf("%q does not have the right %q %s: it takes a rule in the policy of the nodes", e.Identity, e.Right, what)
+	return fmt.Sprintf("%q does not have the right %q %s: it takes a rule in the policy of the nodes", e.Identity, e.Permission, what)
 }
 
 // Code returns [CodeForbidden].
@@ -290,7 +290,7 @@ func CodeOf(err error) Code {
 // nil, and latest that of the repetition. That is latest, unless the outcome of the earlier try is
 // unknown and the repetition was turned away for a reason that says nothing about it: UNAVAILABLE,
 // EXHAUSTED, FORBIDDEN, UNAUTHENTICATED, WRONG_CLUSTER, or INVALID for ttl_ms, whose limit is a
-// setting. Then the outcome stays unknown, and only the text has the refusal.
+// setting. Then the outcome stays unknown, and only the text has the rejection.
 func KeepUnknown(earlier, latest error) error {
 	switch {
 	case CodeOf(earlier) != CodeOutcomeUnknown || !isInconclusive(latest):
@@ -298,29 +298,29 @@ func KeepUnknown(earlier, latest error) error {
 	case CodeOf(latest) == CodeUnavailable: // its text would say "certainly not done"
 		return earlier
 	}
-	if before, ok := errors.AsType[*refusedRepetitionError](earlier); ok {
+	if before, ok := errors.AsType[*rejectedRepetitionError](earlier); ok {
 		earlier = before.unknown
 	}
-	return &refusedRepetitionError{unknown: earlier, refusal: latest}
+	return &rejectedRepetitionError{unknown: earlier, rejection: latest}
 }
 
-// isInconclusive reports whether the refusal of a repetition leaves open that an earlier try was done.
-func isInconclusive(refusal error) bool {
-	switch CodeOf(refusal) {
+// isInconclusive reports whether the rejection of a repetition leaves open that an earlier try was done.
+func isInconclusive(rejection error) bool {
+	switch CodeOf(rejection) {
 	case CodeUnavailable, CodeExhausted, CodeForbidden, CodeUnauthenticated, CodeWrongCluster:
 		return true
 	default:
-		invalid, ok := errors.AsType[*InvalidError](refusal)
+		invalid, ok := errors.AsType[*InvalidError](rejection)
 		return ok && invalid.Field == "ttl_ms"
 	}
 }
 
-// refusedRepetitionError is an unknown outcome, with the refusal of the latest repetition in its
-// text. It does not wrap the refusal, which would say that nothing was done.
-type refusedRepetitionError struct{ unknown, refusal error }
+// rejectedRepetitionError is an unknown outcome, with the rejection of the latest repetition in its
+// text. It does not wrap the rejection, which would say that nothing was done.
+type rejectedRepetitionError struct{ unknown, rejection error }
 
-func (e *refusedRepetitionError) Error() string {
-	return e.unknown.Error() + "; a repetition was refused: " + e.refusal.Error()
+func (e *rejectedRepetitionError) Error() string {
+	return e.unknown.Error() + "; a repetition was refused: " + e.rejection.Error()
 }
 
-func (e *refusedRepetitionError) Unwrap() error { return e.unknown }
+func (e *rejectedRepetitionError) Unwrap() error { return e.unknown }

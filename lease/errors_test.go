@@ -86,8 +86,8 @@ func TestErrorsSayWhatHappenedAndWhatToDo(t *testing.T) {
 		"loading":      {&lease.RestoringError{Key: "the/key"}, []string{`"the/key"`, "being restored", "retry"}},
 		"hold-off":     {&lease.RestoringError{Key: "the/key", Remaining: time.Second}, []string{`"the/key"`, "another 1s"}},
 		"no restore":   {&lease.RestoreError{Problem: "it is used"}, []string{"was not restored", "it is used"}},
-		"outdated":     {&lease.NotSupportedError{What: "evict", Members: []string{"n1", "n2"}}, []string{"evict is not supported yet", "update n1, n2"}},
-		"soon":         {&lease.NotSupportedError{What: "evict"}, []string{"evict is not supported yet", "retry", "--hold-version"}},
+		"outdated":     {&lease.NotSupportedError{Feature: "evict", Members: []string{"n1", "n2"}}, []string{"evict is not supported yet", "update n1, n2"}},
+		"soon":         {&lease.NotSupportedError{Feature: "evict"}, []string{"evict is not supported yet", "retry", "--hold-version"}},
 		"unavailable":  {lease.ErrUnavailable, []string{"not done", "retry"}},
 		"unknown":      {lease.ErrOutcomeUnknown, []string{"may have been done", "same request id"}},
 	} {
@@ -105,7 +105,7 @@ func TestErrorsSayWhatHappenedAndWhatToDo(t *testing.T) {
 	}
 }
 
-// Who reads a refusal on a terminal must not be written to by a key.
+// Who reads a rejection on a terminal must not be written to by a key.
 func TestErrorsQuoteWhatCallersGave(t *testing.T) {
 	record := lease.Record{Key: "k\n\x1b[2J", Owner: "o\n\x1b[2J", Epoch: 1}
 	for _, err := range []error{
@@ -148,6 +148,6 @@ func TestKeepUnknown(t *testing.T) {
 	}
 	twice := lease.KeepUnknown(lease.KeepUnknown(unknown, lease.ErrUnauthenticated), lease.ErrUnauthenticated)
 	if strings.Count(twice.Error(), lease.ErrUnauthenticated.Error()) != 1 || errors.Is(twice, lease.ErrUnauthenticated) {
-		t.Errorf("after two refusals: %v", twice)
+		t.Errorf("after two rejections: %v", twice)
 	}
 }

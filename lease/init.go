@@ -40,5 +40,5 @@ type InitError struct {
 
 func (e *InitError) Error() string { return "cannot initialize a cluster: " + e.Problem }
 
-// Code returns [CodeInitRefused].
-func (e *InitError) Code() Code { return CodeInitRefused }
+// Code returns [CodeInitRejected].
+func (e *InitError) Code() Code { return CodeInitRejected }

@@ -150,8 +150,8 @@ const (
 	RetireWithFloor Mode = 5
 )
 
-// Answer is what a store says to an operation that it did, or to a read.
-type Answer struct {
+// Result is what a store says to an operation that it did, or to a read.
+type Result struct {
 	// Record is the key's record after the operation.
 	Record Record
 	// Now is the cluster clock at which the operation was decided, or as of which the read

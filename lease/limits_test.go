@@ -194,7 +194,7 @@ func TestMutationValidateNamesTheFirstField(t *testing.T) {
 	wantInvalid(t, m.Validate(), "ttl", "100ms")
 }
 
-// A refusal of something huge has to stay readable.
+// A rejection of something huge has to stay readable.
 func TestInvalidErrorIsShort(t *testing.T) {
 	for name, m := range map[string]lease.Mutation{
 		"value": attributes(map[string]string{"a": strings.Repeat("\x00", 1<<20)}),

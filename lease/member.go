@@ -70,11 +70,11 @@ type MemberError struct {
 	Change MemberChange
 	// Problem is what is in the way, and what to do about it.
 	Problem string
-	// Passing says that it goes away by itself, as that a learner has not caught up yet.
-	Passing bool
+	// Transient says that it goes away by itself, as that a learner has not caught up yet.
+	Transient bool
 }
 
 func (e *MemberError) Error() string { return fmt.Sprintf("%s: %s", e.Change, e.Problem) }
 
-// Code returns [CodeMemberRefused].
-func (e *MemberError) Code() Code { return CodeMemberRefused }
+// Code returns [CodeMemberRejected].
+func (e *MemberError) Code() Code { return CodeMemberRejected }

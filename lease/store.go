@@ -30,13 +30,13 @@ type Store interface {
 	//
 	// With a Wait, it joins the line of those who wait for the key, first come, first
 	// served, and is refused only when the wait is over; see [AcquireRequest.Wait].
-	Acquire(ctx context.Context, req AcquireRequest) (Answer, error)
+	Acquire(ctx context.Context, req AcquireRequest) (Result, error)
 
 	// Renew moves the end of the lease to ttl from now if that is later. It keeps
 	// the epoch. If owner and epoch are not those of an unexpired lease, it is
 	// refused with a [*LostError]. Each one that is granted is in the history, also if it
 	// does not move the end.
-	Renew(ctx context.Context, req RenewRequest) (Answer, error)
+	Renew(ctx context.Context, req RenewRequest) (Result, error)
 
 	// BatchRenew renews up to [MaxBatchRenew] leases. The result has an outcome for
 	// each request, in order; the error is for the call as a whole, and then says
@@ -48,7 +48,7 @@ type Store interface {
 	// refused with a [*LostError]. If somebody waits for the key, the lease of the first
 	// in line begins where this one ends. It is for the owner, once it has stopped: an
 	// owner whose lease somebody else releases is not told, and there are two.
-	Release(ctx context.Context, req ReleaseRequest) (Answer, error)
+	Release(ctx context.Context, req ReleaseRequest) (Result, error)
 
 	// BatchRelease releases up to [MaxBatchRelease] leases. The result has an outcome for
 	// each request, in order; the error is for the call as a whole, and then says
@@ -59,10 +59,10 @@ type Store interface {
 
 	// Forget sets the forgotten floor to the epoch of an unexpired lease; else it is
 	// refused with a [*LostError].
-	Forget(ctx context.Context, req ForgetRequest) (Answer, error)
+	Forget(ctx context.Context, req ForgetRequest) (Result, error)
 
 	// Get reads one key. A key that was never granted has epoch 0 and is no error.
-	Get(ctx context.Context, req GetRequest) (Answer, error)
+	Get(ctx context.Context, req GetRequest) (Result, error)
 
 	// List reads records in the order of their keys' bytes, a page at a time. A page
 	// is one consistent state; a listing as a whole is not.
@@ -75,7 +75,7 @@ type Store interface {
 
 // Outcome is what became of one operation of a batch: exactly one of the two is set.
 type Outcome struct {
-	Answer Answer
+	Result Result
 	Err    error
 }
 
@@ -90,7 +90,7 @@ type AcquireRequest struct {
 	// [MaxWait]. Whoever does not wait is not served before those who do. The place
 	// belongs to the request id, which keeps it for a while between two calls. A caller
 	// whose context ends leaves the line at once; a lease that was granted in that
-	// instant is given back. When the wait is over, the refusal is a [*HeldError], with
+	// instant is given back. When the wait is over, the rejection is a [*HeldError], with
 	// the place in line.
 	//
 	// In the answer to a call that has waited, Remaining is what is left when the call
@@ -102,12 +102,12 @@ type AcquireRequest struct {
 	Waited time.Duration
 	// Clock is what the caller counts its lease on: see [Answer.SentAt]. May be nil.
 	Clock Clock
-	// OnTry is called for each try of the call that does not end it: with a [*HeldError]
+	// OnAttempt is called for each try of the call that does not end it: with a [*HeldError]
 	// each time that the attempt is found in line, and with an error of the code
 	// UNAVAILABLE or OUTCOME_UNKNOWN if nobody served the try, or has yet after seconds. The calls come one at a
 	// time, they hold up the call that they are about, and none comes after it has
 	// returned. May be nil.
-	OnTry func(error)
+	OnAttempt func(error)
 }
 
 // Mutation returns r as a mutation.
@@ -121,10 +121,10 @@ type RenewRequest struct {
 	Owner string
 	Epoch uint64
 	TTL   time.Duration
-	// Clock and OnTry are as those of an [AcquireRequest]. The tries of a batch are told
+	// Clock and OnAttempt are as those of an [AcquireRequest]. The tries of a batch are told
 	// to each of its requests.
-	Clock Clock
-	OnTry func(error)
+	Clock     Clock
+	OnAttempt func(error)
 }
 
 // Mutation returns r as a mutation.
@@ -138,8 +138,8 @@ type ReleaseRequest struct {
 	Owner string
 	Epoch uint64
 	// To hands the key over to that owner, out of turn: a name within the limits of an
-	// owner's, else the refusal is an [*InvalidError] of field "to". If that owner does
-	// not wait for the key now, nothing is done, and the refusal is a [*NotWaitingError].
+	// owner's, else the rejection is an [*InvalidError] of field "to". If that owner does
+	// not wait for the key now, nothing is done, and the rejection is a [*NotWaitingError].
 	// Empty for whoever is first in line.
 	To string
 }
@@ -219,7 +219,7 @@ type ListRequest struct {
 
 // ListPage is a page of records.
 type ListPage struct {
-	Answers []Answer
+	Results []Result
 	// Now is the cluster clock of the whole page.
 	Now Instant
 	// NextPageToken is empty on the last page.

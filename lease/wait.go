@@ -82,7 +82,7 @@ func (r AcquireRequest) Validate() error {
 	return nil
 }
 
-// WaitObserver returns an OnTry, for an [AcquireRequest] that waits, which calls notify when it
+// WaitObserver returns an OnAttempt, for an [AcquireRequest] that waits, which calls notify when it
 // is known who is in the way, and again whenever the owner, the epoch or the place in line
 // has changed. It is for one acquire.
 func WaitObserver(notify func(HeldError)) func(error) {

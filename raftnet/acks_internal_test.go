@@ -46,7 +46,7 @@ func TestOnlyAnswersInTheTermToLaterRequestsConfirm(t *testing.T) {
 	voters := []raft.ServerID{"a", "b", "c"}
 	g := &heldTransport{arrived: make(chan struct{}), release: make(chan raft.AppendEntriesResponse)}
 	tracker := newAckTracker(g, stands, DefaultLimits().AppendBytes)
-	ask := func(term uint64) (answer func(raft.AppendEntriesResponse)) {
+	ask := func(term uint64) (result func(raft.AppendEntriesResponse)) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
@@ -106,9 +106,9 @@ func TestVoteRequestsAreRetriedOverStaleConnections(t *testing.T) {
 	if err := newAckTracker(g, stands, DefaultLimits().AppendBytes).RequestVote("b", "b", nil, nil); err != nil || len(g.votes) != 0 {
 		t.Errorf("%v, %d left", err, len(g.votes))
 	}
-	refused := errors.New("refused")
-	g = &heldTransport{votes: []error{refused, nil}}
-	if err := newAckTracker(g, stands, DefaultLimits().AppendBytes).RequestVote("b", "b", nil, nil); !errors.Is(err, refused) {
+	rejected := errors.New("refused")
+	g = &heldTransport{votes: []error{rejected, nil}}
+	if err := newAckTracker(g, stands, DefaultLimits().AppendBytes).RequestVote("b", "b", nil, nil); !errors.Is(err, rejected) {
 		t.Errorf("another error: %v", err)
 	}
 }

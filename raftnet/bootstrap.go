@@ -23,11 +23,11 @@ func Begin(identity *peer.Identity, stores Stores) error {
 	}
 	if identity.Joined {
 		if !exists {
-			return &storage.CorruptError{File: "the log", Place: "its beginning", Problem: fmt.Sprintf("it is empty, but %s says that node %q had one", peer.IdentityFile, identity.ID)}
+			return &storage.CorruptError{File: "the log", Location: "its beginning", Problem: fmt.Sprintf("it is empty, but %s says that node %q had one", peer.IdentityFile, identity.ID)}
 		}
 		return checkOwner(identity, stores.Stable)
 	}
-	if identity.Founder() {
+	if identity.InitialMember() {
 		err = bootstrap(identity, stores)
 	} else {
 		// The term distinguishes this empty log from a lost one. The bootstrap's is older
@@ -49,7 +49,7 @@ func checkOwner(identity *peer.Identity, stable raft.StableStore) error {
 	if err == nil && string(owner) == identity.Incarnation {
 		return nil
 	}
-	return &storage.CorruptError{File: "the log", Place: "its owner", Problem: fmt.Sprintf("it is that of another data directory, not of this one, of node %q", identity.ID)}
+	return &storage.CorruptError{File: "the log", Location: "its owner", Problem: fmt.Sprintf("it is that of another data directory, not of this one, of node %q", identity.ID)}
 }
 
 const (
@@ -65,7 +65,7 @@ const (
 // interrupted: raft sets the term first, and then stores the entry.
 func bootstrap(identity *peer.Identity, stores Stores) error {
 	var founders raft.Configuration
-	for _, m := range identity.Current().Founders {
+	for _, m := range identity.Current().InitialMembers {
 		founders.Servers = append(founders.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Addr)})
 	}
 	conf := raft.DefaultConfig()

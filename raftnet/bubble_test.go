@@ -34,15 +34,15 @@ type network struct {
 	held  map[link]chan struct{}
 	delay map[link]time.Duration
 	// These carry the pings.
-	ports   map[raft.ServerID]*pingPort
-	conns   map[link]net.Conn
-	refused map[link]bool
+	ports    map[raft.ServerID]*pingPort
+	conns    map[link]net.Conn
+	rejected map[link]bool
 }
 
 func newNetwork() *network {
 	return &network{
 		cut: map[link]bool{}, held: map[link]chan struct{}{}, delay: map[link]time.Duration{},
-		ports: map[raft.ServerID]*pingPort{}, conns: map[link]net.Conn{}, refused: map[link]bool{},
+		ports: map[raft.ServerID]*pingPort{}, conns: map[link]net.Conn{}, rejected: map[link]bool{},
 	}
 }
 
@@ -267,7 +267,7 @@ func (c *cluster) leader(except ...*member) *member {
 	c.t.Helper()
 	for began := time.Now(); time.Since(began) < time.Minute; time.Sleep(time.Millisecond) {
 		for _, m := range c.members {
-			if m.Leads() && !contains(except, m) {
+			if m.IsLeader() && !contains(except, m) {
 				return m
 			}
 		}
@@ -305,19 +305,19 @@ func (c *cluster) heal() {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
 	clear(c.net.cut)
-	clear(c.net.refused)
+	clear(c.net.rejected)
 	clear(c.net.delay)
 }
 
 // do proposes one mutation at m.
-func (m *member) do(mutation lease.Mutation) (lease.Answer, error) {
+func (m *member) do(mutation lease.Mutation) (lease.Result, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	outcomes, err := m.Propose(ctx, []lease.Mutation{mutation})
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
-	return outcomes[0].Answer, outcomes[0].Err
+	return outcomes[0].Result, outcomes[0].Err
 }
 
 func acquire(key, owner string, ttl time.Duration) lease.Mutation {

@@ -21,9 +21,9 @@ func TestAcknowledgedGrantsSurviveTheLeader(t *testing.T) {
 		defer c.close()
 		for round := uint64(1); round <= 5; round++ {
 			l := c.leader()
-			answer, err := l.do(acquire("k", fmt.Sprintf("o%d", round), time.Second))
-			if err != nil || answer.Record.Epoch != round {
-				t.Fatalf("round %d: epoch %d, %v", round, answer.Record.Epoch, err)
+			result, err := l.do(acquire("k", fmt.Sprintf("o%d", round), time.Second))
+			if err != nil || result.Record.Epoch != round {
+				t.Fatalf("round %d: epoch %d, %v", round, result.Record.Epoch, err)
 			}
 			c.isolate(l)
 			c.leader(l)
@@ -234,11 +234,11 @@ func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
 		for start := time.Now(); time.Since(start) < time.Duration(minutes)*time.Minute; {
 			l := c.leader()
 			sent := time.Now()
-			answer, err := l.do(acquire("k", fmt.Sprintf("o%d", grants), ttl))
+			result, err := l.do(acquire("k", fmt.Sprintf("o%d", grants), ttl))
 			if err == nil {
 				held := time.Since(began)
 				if grants > 0 && (held < ttl || held > ttl+lost+time.Second) {
-					t.Errorf("epoch %d came after %v; %v were lost", answer.Record.Epoch, held, lost)
+					t.Errorf("epoch %d came after %v; %v were lost", result.Record.Epoch, held, lost)
 				}
 				grants++
 				began, lost = sent, 0
@@ -264,19 +264,19 @@ func TestClusterClockDoesNotRunAhead(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
-		var before lease.Answer
+		var before lease.Result
 		var sent time.Time
 		for i := range 2 {
 			l := c.leader()
 			asked := time.Now()
-			answer, err := l.do(acquire(fmt.Sprint(i), "o", time.Hour))
+			result, err := l.do(acquire(fmt.Sprint(i), "o", time.Hour))
 			if err != nil {
 				t.Fatal(err)
 			}
-			if passed := answer.Now.Sub(before.Now); i > 0 && passed > time.Since(sent) {
+			if passed := result.Now.Sub(before.Now); i > 0 && passed > time.Since(sent) {
 				t.Errorf("the cluster clock advanced by %v within %v", passed, time.Since(sent))
 			}
-			before, sent = answer, asked
+			before, sent = result, asked
 			if i == 0 {
 				if err := l.Close(); err != nil { // transfers the leadership
 					t.Fatal(err)
@@ -293,15 +293,15 @@ func TestIdleLeaderTicks(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
 		l := c.leader()
-		answer, err := l.do(acquire("k", "o", time.Minute))
+		result, err := l.do(acquire("k", "o", time.Minute))
 		if err != nil {
 			t.Fatal(err)
 		}
 		const idle = 30 * time.Second
 		time.Sleep(idle)
 		for _, m := range c.members {
-			if now, _ := m.fsm.Clock(); now.Sub(answer.Now) < idle-3*time.Second {
-				t.Errorf("%s: the clock of the log advanced by %v in %v", m.id, now.Sub(answer.Now), idle)
+			if now, _ := m.fsm.Clock(); now.Sub(result.Now) < idle-3*time.Second {
+				t.Errorf("%s: the clock of the log advanced by %v in %v", m.id, now.Sub(result.Now), idle)
 			}
 		}
 		time.Sleep(time.Minute) // the lease has ended, so ticks stop

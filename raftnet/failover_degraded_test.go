@@ -36,7 +36,7 @@ func TestADistantVoterDoesNotDelayTheNextCandidate(t *testing.T) {
 		c.setRoundTrip(time.Second, followers[3])
 		time.Sleep(4 * time.Second)
 		for _, f := range followers[1:] {
-			c.net.refuse(followers[0].id, f.id) // the best candidate cannot poll
+			c.net.reject(followers[0].id, f.id) // the best candidate cannot poll
 		}
 		c.die(l)
 		c.succeeded(l, afterSilence)

@@ -14,7 +14,7 @@ import (
 // The best candidate is leaderless, but its own pings reach nobody.
 func TestTheNextStandsIfTheBestDoesNot(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
-		c.net.refuse(followers[0].id, followers[1].id)
+		c.net.reject(followers[0].id, followers[1].id)
 		c.die(l)
 		began := time.Now()
 		c.succeeded(l, afterSilence)
@@ -132,7 +132,7 @@ func TestAnElectedNodeHoldsWhatComes(t *testing.T) {
 		}()
 		go func() { confirmed <- next.ConfirmLeadership(t.Context()) }()
 		synctest.Wait()
-		if next.Leads() || len(done) != 0 || len(confirmed) != 0 {
+		if next.IsLeader() || len(done) != 0 || len(confirmed) != 0 {
 			t.Error("it did not wait")
 		}
 		if err := errors.Join(<-done, <-confirmed); err != nil {

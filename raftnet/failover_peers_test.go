@@ -46,10 +46,10 @@ func (p *pingPort) Dial(_ context.Context, id string) (net.Conn, error) {
 	l := link{p.id, raft.ServerID(id)}
 	client, server := net.Pipe()
 	p.net.mu.Lock()
-	target, refused := p.net.ports[l.to], p.net.refused[l]
+	target, rejected := p.net.ports[l.to], p.net.rejected[l]
 	p.net.conns[l] = client
 	p.net.mu.Unlock()
-	if target == nil || refused {
+	if target == nil || rejected {
 		return nil, syscall.ECONNREFUSED
 	}
 	select {
@@ -97,10 +97,10 @@ func (n *network) reset(from, to raft.ServerID) {
 	_ = n.conns[link{from, to}].Close()
 }
 
-// refuse is reset, and also refuses new connections.
-func (n *network) refuse(from, to raft.ServerID) {
+// reject is reset, and also refuses new connections.
+func (n *network) reject(from, to raft.ServerID) {
 	n.mu.Lock()
-	n.refused[link{from, to}] = true
+	n.rejected[link{from, to}] = true
 	n.mu.Unlock()
 	n.reset(from, to)
 }
@@ -109,7 +109,7 @@ func (n *network) refuse(from, to raft.ServerID) {
 func (c *cluster) die(m *member) {
 	c.isolate(m)
 	for _, o := range c.others(m) {
-		c.net.refuse(o.id, m.id)
+		c.net.reject(o.id, m.id)
 	}
 }
 

@@ -64,8 +64,8 @@ func (c *cluster) succeeded(l *member, limit time.Duration) *member {
 // undisturbed checks that l is still the leader of the term, and that there was no election.
 func (c *cluster) undisturbed(l *member, term uint64) {
 	c.t.Helper()
-	if !l.Leads() || l.Term() != term {
-		c.t.Errorf("%s led term %d; now term %d, leading: %v", l.id, term, l.Term(), l.Leads())
+	if !l.IsLeader() || l.Term() != term {
+		c.t.Errorf("%s led term %d; now term %d, leading: %v", l.id, term, l.Term(), l.IsLeader())
 	}
 	if _, err := l.do(acquire(fmt.Sprint(time.Now()), "o", time.Hour)); err != nil {
 		c.t.Error(err)
@@ -133,7 +133,7 @@ func TestAMinorityDeposesNobody(t *testing.T) {
 		inBubble(t, n, func(t *testing.T, c *cluster, l *member, followers []*member) {
 			term := l.Term()
 			for _, f := range followers[:n/2] {
-				c.net.refuse(f.id, l.id)
+				c.net.reject(f.id, l.id)
 			}
 			time.Sleep(4 * time.Second)
 			c.heal()

@@ -59,7 +59,7 @@ func openStores(t *testing.T) (*storage.Stores, *atomic.Bool) {
 	full, fail := &atomic.Bool{}, func(err error) { t.Error(err) }
 	stores, err := storage.Open(storage.Config{
 		Dir: memdir.New(t), Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(), OnFailure: fail, End: fail,
-		Leads: func() bool { return true }, VerifySnapshot: fsm.VerifySnapshot,
+		IsLeader: func() bool { return true }, VerifySnapshot: fsm.VerifySnapshot,
 		Free: func(string) (uint64, error) {
 			if full.Load() {
 				return 10 << 20, nil

@@ -44,7 +44,7 @@ func TestAnAbandonedGrantIsNotReleasedInALaterTerm(t *testing.T) {
 		deliver := c.net.hold(link{l.id, others[0].id}, link{l.id, others[1].id})
 		a := l.poll("a", 10*time.Second, 0)
 		a.cancel()
-		<-a.answer
+		<-a.result
 		clock.armed.Store(true)
 		go func() { _, _ = l.do(acquire("x", "o", heldTTL)) }()
 		synctest.Wait()

@@ -73,7 +73,7 @@ func TestAGrantToAnEndedCallIsReleased(t *testing.T) {
 		go func() { _, err := l.do(release("holder", 1)); released <- err }()
 		synctest.Wait()
 		a.cancel()
-		if got := <-a.answer; !errors.Is(got.err, lease.ErrOutcomeUnknown) {
+		if got := <-a.result; !errors.Is(got.err, lease.ErrOutcomeUnknown) {
 			t.Errorf("a: %v", got.err)
 		}
 		resume()
@@ -94,10 +94,10 @@ func TestAGrantThatACallCanLearnOfIsNotReleased(t *testing.T) {
 	for name, again := range map[string]func(l *member) waiting{
 		"a later poll": func(l *member) waiting { return l.poll("a", 10*time.Second, 0) },
 		"a plain acquire": func(l *member) waiting {
-			w := waiting{answer: make(chan pollResult, 1)}
+			w := waiting{result: make(chan pollResult, 1)}
 			go func() {
-				answer, err := l.do(lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"}.Mutation())
-				w.answer <- pollResult{answer, err}
+				result, err := l.do(lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"}.Mutation())
+				w.result <- pollResult{result, err}
 			}()
 			synctest.Wait()
 			return w
@@ -112,7 +112,7 @@ func TestAGrantThatACallCanLearnOfIsNotReleased(t *testing.T) {
 				synctest.Wait()
 				second := again(l)
 				a.cancel()
-				<-a.answer
+				<-a.result
 				resume()
 				<-released
 				second.granted(t, "a", 2)
@@ -130,7 +130,7 @@ func TestReleaseToAWaiter(t *testing.T) {
 		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
 		ctx := context.Background()
 		_, err := l.ReleaseTo(ctx, release("holder", 1), "nobody")
-		if refused, ok := errors.AsType[*lease.NotWaitingError](err); !ok || *refused != (lease.NotWaitingError{Key: "k", Owner: "nobody"}) {
+		if rejected, ok := errors.AsType[*lease.NotWaitingError](err); !ok || *rejected != (lease.NotWaitingError{Key: "k", Owner: "nobody"}) {
 			t.Errorf("to nobody: %v", err)
 		}
 		a.pending(t, "a")

@@ -51,7 +51,7 @@ func (n *Node) handoverLoop() {
 
 // healthierVoters returns the voters that are clearly healthier now, given those of the previous check.
 func (n *Node) healthierVoters(previous map[string]advantage) map[string]advantage {
-	if !n.Leads() {
+	if !n.IsLeader() {
 		return nil
 	}
 	own, writes := n.detector.Report(), n.writes.recent()
@@ -86,7 +86,7 @@ func (n *Node) handOver(id string) {
 		return
 	}
 	own, other := n.detector.Report(), n.detector.Peers()[id]
-	if !own.Leads || !other.Electable { // after a membership change
+	if !own.IsLeader || !other.Electable { // after a membership change
 		return
 	}
 	n.cfg.Metrics.failoverEvent(handedOver)

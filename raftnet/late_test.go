@@ -69,7 +69,7 @@ func TestALatePollReplacesThoseBeforeIt(t *testing.T) {
 		three := l.poll("a", 10*time.Second, 10*time.Millisecond)
 		two.placed(t, "the second", 1)
 		newer.cancel()
-		<-newer.answer
+		<-newer.result
 		l.must(t, release("holder", 1))
 		three.granted(t, "a", 2)
 	})
@@ -81,7 +81,7 @@ func TestALatePollTakesThePlaceOfOneThatEnds(t *testing.T) {
 		"by its time": func(t *testing.T, newer waiting) { newer.placed(t, "the newer", 1) },
 		"by its call": func(t *testing.T, newer waiting) {
 			newer.cancel()
-			if got := <-newer.answer; !errors.Is(got.err, lease.ErrUnavailable) {
+			if got := <-newer.result; !errors.Is(got.err, lease.ErrUnavailable) {
 				t.Errorf("the newer: %v", got.err)
 			}
 		},
@@ -110,7 +110,7 @@ func TestALatePollTakesThePlaceOfOneThatWasNeverTried(t *testing.T) {
 		newer := l.poll("a", 10*time.Second, time.Second)
 		late := l.poll("a", time.Second, 0)
 		newer.cancel()
-		if got := <-newer.answer; !errors.Is(got.err, lease.ErrUnavailable) {
+		if got := <-newer.result; !errors.Is(got.err, lease.ErrUnavailable) {
 			t.Errorf("the newer: %v", got.err)
 		}
 		resume()
@@ -162,7 +162,7 @@ func TestAGrantIsNotReleasedWhileALatePollWaits(t *testing.T) {
 				})
 				time.Sleep(400 * time.Millisecond) // of the bubble; the leader stays one
 				newer.cancel()
-				if got := <-newer.answer; !errors.Is(got.err, lease.ErrOutcomeUnknown) {
+				if got := <-newer.result; !errors.Is(got.err, lease.ErrOutcomeUnknown) {
 					t.Errorf("the newer: %v", got.err)
 				}
 				late.pending(t, "the late one")
@@ -190,7 +190,7 @@ func TestLatePollsEndWithTheLeadership(t *testing.T) {
 		began := time.Now()
 		c.isolate(l)
 		for _, w := range polls {
-			if got := <-w.answer; !errors.Is(got.err, lease.ErrUnavailable) {
+			if got := <-w.result; !errors.Is(got.err, lease.ErrUnavailable) {
 				t.Errorf("%v", got.err)
 			}
 		}
@@ -207,7 +207,7 @@ func TestTooManyPollsOfOneAttempt(t *testing.T) {
 		for i := range limit {
 			polls = append(polls, l.poll("a", 10*time.Second, time.Duration(limit-i)*time.Second))
 		}
-		got := <-l.poll("a", 10*time.Second, 0).answer
+		got := <-l.poll("a", 10*time.Second, 0).result
 		if exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err); !ok || exhausted.Limit != limit || exhausted.Key != "k" {
 			t.Errorf("one more: %v", got.err)
 		}
@@ -228,9 +228,9 @@ func TestAPollThatIsReplacedBeforeTheRecordIsKnown(t *testing.T) {
 		first := l.poll("a", 250*time.Millisecond, 0)
 		second := l.poll("a", 10*time.Second, 10*time.Millisecond)
 		resume()
-		got := <-first.answer
+		got := <-first.result
 		if held, ok := errors.AsType[*lease.HeldError](got.err); !ok || held.Record.Owner != "holder" || held.QueuePosition != 1 {
-			t.Errorf("the first: %v, %v", got.Answer, got.err)
+			t.Errorf("the first: %v, %v", got.Result, got.err)
 		}
 		second.pending(t, "the second")
 		l.must(t, release("holder", 1))

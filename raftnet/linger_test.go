@@ -80,7 +80,7 @@ func TestARepetitionAmongWaitersIsNoNewAttempt(t *testing.T) {
 		l.must(t, release("a", 2))
 		late.granted(t, "a", 2) // it was sent before the release
 		b.granted(t, "b", 3)
-		got := <-l.poll("a", 10*time.Second, 0).answer
+		got := <-l.poll("a", 10*time.Second, 0).result
 		if lease.CodeOf(got.err) != lease.CodeLost {
 			t.Errorf("after the release: %+v", got)
 		}

@@ -46,13 +46,13 @@ func (m *memberChange) alreadyDone(ctx context.Context) error {
 	return nil
 }
 
-func (m *memberChange) refuse(format string, args ...any) error {
+func (m *memberChange) reject(format string, args ...any) error {
 	return &lease.MemberError{Change: m.MemberChange, Problem: fmt.Sprintf(format, args...)}
 }
 
 // notYet is refuse for a problem that may pass without the operator.
 func (m *memberChange) notYet(format string, args ...any) error {
-	return &lease.MemberError{Change: m.MemberChange, Problem: fmt.Sprintf(format, args...), Passing: true}
+	return &lease.MemberError{Change: m.MemberChange, Problem: fmt.Sprintf(format, args...), Transient: true}
 }
 
 func (m *memberChange) notAMember() error {
@@ -61,7 +61,7 @@ func (m *memberChange) notAMember() error {
 		names = append(names, peer.NodeName(string(s.ID)))
 	}
 	slices.Sort(names)
-	return m.refuse("it is not a member; the members are %s", strings.Join(names, ", "))
+	return m.reject("it is not a member; the members are %s", strings.Join(names, ", "))
 }
 
 // candidate returns the pending node of that name, nil if there is none.
@@ -72,7 +72,7 @@ func (m *memberChange) candidate() (*peer.PendingNode, error) {
 			continue
 		}
 		if found != nil {
-			return nil, m.refuse("two nodes of that name ask to join, at %s and %s: stop one of them", found.PeerAddr, p.PeerAddr)
+			return nil, m.reject("two nodes of that name ask to join, at %s and %s: stop one of them", found.PeerAddr, p.PeerAddr)
 		}
 		found = &p
 	}
@@ -85,18 +85,18 @@ func (m *memberChange) add(ctx context.Context) error {
 	case err != nil:
 		return err
 	case m.current != nil && candidate != nil:
-		return m.refuse("the cluster has a member of that name with another data directory: replace it (leasenode member replace %s), or start the new node under another name", m.ID)
+		return m.reject("the cluster has a member of that name with another data directory: replace it (leasenode member replace %s), or start the new node under another name", m.ID)
 	case m.current != nil:
 		return m.alreadyDone(ctx)
 	case candidate == nil:
-		return m.refuse("no node of that name asks to join: start it with --id %s --join and the peer address of a member", m.ID)
+		return m.reject("no node of that name asks to join: start it with --id %s --join and the peer address of a member", m.ID)
 	}
 	return m.addLearner(ctx, candidate)
 }
 
 func (m *memberChange) addLearner(ctx context.Context, p *peer.PendingNode) error {
 	if len(m.servers) >= maxMembers {
-		return m.refuse("the cluster has %d members, and can have no more", len(m.servers))
+		return m.reject("the cluster has %d members, and can have no more", len(m.servers))
 	}
 	if err := m.canJoin(ctx, p); err != nil {
 		return err
@@ -111,14 +111,14 @@ func (m *memberChange) addLearner(ctx context.Context, p *peer.PendingNode) erro
 func (m *memberChange) canJoin(ctx context.Context, p *peer.PendingNode) error {
 	for _, s := range m.servers {
 		if string(s.Address) == p.PeerAddr && peer.NodeName(string(s.ID)) != m.ID {
-			return m.refuse("its --peer-addr, %s, is that of member %s", p.PeerAddr, peer.NodeName(string(s.ID)))
+			return m.reject("its --peer-addr, %s, is that of member %s", p.PeerAddr, peer.NodeName(string(s.ID)))
 		}
 	}
 	if settings, _ := m.node.cfg.FSM.Settings(); p.EntryVersion < settings.EntryVersion {
-		return m.refuse("it supports log entries up to version %d, and the cluster writes version %d: update its program, or start it without --hold-version", p.EntryVersion, settings.EntryVersion)
+		return m.reject("it supports log entries up to version %d, and the cluster writes version %d: update its program, or start it without --hold-version", p.EntryVersion, settings.EntryVersion)
 	}
 	if incarnation, err := m.node.cfg.Members.Identify(ctx, *p); err != nil || incarnation != p.Incarnation {
-		return m.refuse("the leader, %s, does not reach it at its --peer-addr, %s (%v): correct the address or the network", peer.NodeName(m.node.cfg.ID), p.PeerAddr, reachProblem(err))
+		return m.reject("the leader, %s, does not reach it at its --peer-addr, %s (%v): correct the address or the network", peer.NodeName(m.node.cfg.ID), p.PeerAddr, reachProblem(err))
 	}
 	return nil
 }
@@ -202,14 +202,14 @@ func (m *memberChange) canLoseVote(ctx context.Context) error {
 		}
 	}
 	if len(left) == 0 {
-		return m.refuse("it is the last voter")
+		return m.reject("it is the last voter")
 	}
 	alive, err := m.node.storing(ctx, left...)
 	switch {
 	case err != nil:
 		return err
 	case len(alive) <= len(left)/2:
-		return m.refuse("of the %d voters that would be left only %d can store new entries (%s), which is no majority: start the others first, or check their disks", len(left), len(alive), strings.Join(alive, ", "))
+		return m.reject("of the %d voters that would be left only %d can store new entries (%s), which is no majority: start the others first, or check their disks", len(left), len(alive), strings.Join(alive, ", "))
 	case string(m.current.ID) != m.node.cfg.ID:
 		return nil
 	}
@@ -234,9 +234,9 @@ func (m *memberChange) replace(ctx context.Context) error {
 	case candidate == nil && alive:
 		return m.alreadyDone(ctx)
 	case candidate == nil:
-		return m.refuse("no other node of that name asks to join: start it with an empty data directory and --join")
+		return m.reject("no other node of that name asks to join: start it with an empty data directory and --join")
 	case alive:
-		return m.refuse("the member still answers: stop it first, or remove it (leasenode member remove %s)", m.ID)
+		return m.reject("the member still answers: stop it first, or remove it (leasenode member remove %s)", m.ID)
 	}
 	if err := m.canJoin(ctx, candidate); err != nil { // first: a removal cannot be undone
 		return err
@@ -256,14 +256,14 @@ func (m *memberChange) transfer(ctx context.Context) error {
 	case m.current == nil:
 		return m.notAMember()
 	case m.current.Suffrage != raft.Voter:
-		return m.refuse("it is a learner: promote it first")
+		return m.reject("it is a learner: promote it first")
 	case string(m.current.ID) == m.node.cfg.ID:
 		return m.alreadyDone(ctx)
 	}
 	if storing, err := m.node.storing(ctx, m.current.ID); err != nil {
 		return err
 	} else if len(storing) == 0 {
-		return m.refuse("it does not answer the leader, or does not store new entries")
+		return m.reject("it does not answer the leader, or does not store new entries")
 	}
 	switch err := m.node.transferTo(ctx, m.current.ID); {
 	case err == nil:

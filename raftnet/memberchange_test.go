@@ -18,7 +18,7 @@ import (
 // lateTimeoutNow keeps a TimeoutNow for the test to deliver, and returns answer to the sender.
 type lateTimeoutNow struct {
 	raftnet.Transport
-	answer  error
+	result  error
 	deliver chan<- func() error
 }
 
@@ -26,18 +26,18 @@ func (l lateTimeoutNow) TimeoutNow(id raft.ServerID, target raft.ServerAddress, 
 	send := func() error { return l.Transport.TimeoutNow(id, target, args, &raft.TimeoutNowResponse{}) }
 	select {
 	case l.deliver <- send:
-		return l.answer
+		return l.result
 	default:
 		return send()
 	}
 }
 
 func TestATransferWhoseElectionComesLateIsUnknown(t *testing.T) {
-	for name, answer := range map[string]error{"answered": nil, "not answered": errCut} {
+	for name, result := range map[string]error{"answered": nil, "not answered": errCut} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				deliver := make(chan func() error, 1)
-				c := openChanged(t, 3, func(cfg *raftnet.Config) { cfg.Transport = lateTimeoutNow{cfg.Transport, answer, deliver} })
+				c := openChanged(t, 3, func(cfg *raftnet.Config) { cfg.Transport = lateTimeoutNow{cfg.Transport, result, deliver} })
 				defer c.close()
 				leader := c.leader()
 				successor := c.others(leader)[0]
@@ -113,7 +113,7 @@ func TestAReplacementThatIsHalfDoneIsUnknown(t *testing.T) {
 				}
 				replace := lease.MemberChange{Action: lease.MemberReplace, ID: string(lost.id)}
 				err := leader.ChangeMember(t.Context(), replace)
-				if _, refused := errors.AsType[*lease.MemberError](err); refused || !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
+				if _, rejected := errors.AsType[*lease.MemberError](err); rejected || !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
 					t.Errorf("got %v", err)
 				}
 				if got := left.Members(); len(got) != 2 {

@@ -65,7 +65,7 @@ func (n *Node) membersLoop() {
 			}
 			stored = index
 		}
-		if n.Leads() {
+		if n.IsLeader() {
 			n.updateAddresses()
 			version = n.updateEntryVersion(version)
 		}
@@ -129,7 +129,7 @@ func classifyChangeError(err error) error {
 // if the change may still take place or was made in part, and a [*lease.MemberError] if the
 // operator has to do something first.
 func (n *Node) ChangeMember(ctx context.Context, c lease.MemberChange) error {
-	if !n.Leads() {
+	if !n.IsLeader() {
 		return n.notLeader()
 	}
 	select {

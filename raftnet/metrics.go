@@ -103,13 +103,13 @@ func (m *Metrics) registerGauges(n *Node) {
 		m.gauges = append(m.gauges, prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value))
 	}
 	gauge("leasenode_is_leader", "1 if this node is the leader and its term's opening entry is applied, else 0.", func() float64 {
-		if n.Leads() {
+		if n.IsLeader() {
 			return 1
 		}
 		return 0
 	})
 	gauge("leasenode_saturation_ratio", "Load of renewals relative to the level at which acquires of new leases are rejected; 0 on followers.", func() float64 {
-		if !n.Leads() {
+		if !n.IsLeader() {
 			return 0
 		}
 		return n.load.saturation()

@@ -73,7 +73,7 @@ func TestAReleasedGrantIsNoHandover(t *testing.T) {
 		go func() { _, err := l.do(release("holder", 1)); released <- err }()
 		synctest.Wait()
 		a.cancel()
-		<-a.answer
+		<-a.result
 		resume()
 		if err := <-released; err != nil {
 			t.Fatal(err)

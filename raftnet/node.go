@@ -172,7 +172,7 @@ type Node struct {
 	ctx     context.Context
 	stop    context.CancelFunc
 	joined  sync.WaitGroup
-	answers sync.WaitGroup // goroutines that wait for raft's futures; see await
+	results sync.WaitGroup // goroutines that wait for raft's futures; see await
 
 	// leadership is the term that this node has opened as the leader; nil if none.
 	leadership atomic.Pointer[leadership]
@@ -291,10 +291,10 @@ var errNoAnswer = errors.New("no answer from raft")
 // await waits for a future until ctx ends. A goroutine blocks on the future, since that cannot
 // be cancelled and raft does not answer all futures when it stops.
 func (n *Node) await(ctx context.Context, future raft.Future) error {
-	answer := make(chan error, 1)
-	n.answers.Go(func() { answer <- future.Error() })
+	result := make(chan error, 1)
+	n.results.Go(func() { result <- future.Error() })
 	select {
-	case err := <-answer:
+	case err := <-result:
 		return err
 	case <-ctx.Done():
 		return fmt.Errorf("%w: %w", errNoAnswer, context.Cause(ctx))
@@ -306,7 +306,7 @@ func (n *Node) await(ctx context.Context, future raft.Future) error {
 func (n *Node) waitAnswers() {
 	done := make(chan struct{})
 	go func() {
-		n.answers.Wait()
+		n.results.Wait()
 		close(done)
 	}()
 	select {
@@ -325,9 +325,9 @@ func (n *Node) abstains() bool {
 // Elected reports whether this node is raft's leader, even if it has not opened its term yet.
 func (n *Node) Elected() bool { return n.raft.State() == raft.Leader }
 
-// Leads reports whether this node is the leader and has opened its term, so that it can serve
+// IsLeader reports whether this node is the leader and has opened its term, so that it can serve
 // mutations and reads. Another node may have been elected since: see [Node.ConfirmLeadership].
-func (n *Node) Leads() bool { return n.current() != nil }
+func (n *Node) IsLeader() bool { return n.current() != nil }
 
 // current returns the leadership of raft's current term, nil if this node is not the leader or
 // has not opened the term.

@@ -262,7 +262,7 @@ func (n *Node) awaitEntry(number uint64, items []*item, future raft.ApplyFuture)
 		}
 		return entryNotDone
 	}
-	switch answer := n.traced(items, future.Response()).(type) {
+	switch result := n.traced(items, future.Response()).(type) {
 	case []lease.Outcome:
 		next := 0
 		for i, it := range items {
@@ -270,19 +270,19 @@ func (n *Node) awaitEntry(number uint64, items []*item, future raft.ApplyFuture)
 				it.finish(lease.Outcome{})
 				continue
 			}
-			if n.waits.count.Load() > 0 && !handsOver(items[i:], answer[next:]) {
-				n.waits.updateRecord(number, it.mutation, answer[next])
+			if n.waits.count.Load() > 0 && !handsOver(items[i:], result[next:]) {
+				n.waits.updateRecord(number, it.mutation, result[next])
 			}
-			it.finish(answer[next])
+			it.finish(result[next])
 			next++
 		}
 		return entryApplied
 	case *fsm.TermError: // the stamp and the entry have different terms: nothing was done
 		wakeup.Signal(n.reopenTerm)
-		finishAll(items, fmt.Errorf("%w: %w", lease.ErrUnavailable, answer))
+		finishAll(items, fmt.Errorf("%w: %w", lease.ErrUnavailable, result))
 		return entryNotDone
 	default:
-		finishAll(items, fmt.Errorf("%w: the state machine returned %v", lease.ErrOutcomeUnknown, answer))
+		finishAll(items, fmt.Errorf("%w: the state machine returned %v", lease.ErrOutcomeUnknown, result))
 		return entryUnknown
 	}
 }

@@ -29,7 +29,7 @@ func (n *Node) retireLoop() {
 			next = 0
 		}
 		settings, ok := n.cfg.FSM.Settings()
-		if now := n.cfg.Clock.Monotonic(); ok && settings.RetireAfter > 0 && now >= next && n.Leads() {
+		if now := n.cfg.Clock.Monotonic(); ok && settings.RetireAfter > 0 && now >= next && n.IsLeader() {
 			n.retireIdle(settings)
 			next = now + min(settings.RetireIdle()/10, maxRetireInterval)
 		}
@@ -74,7 +74,7 @@ func (n *Node) retire(keys []string) (int, error) {
 	outcomes, err := n.Propose(n.ctx, mutations)
 	retired := 0
 	for _, o := range outcomes {
-		if o.Err == nil && o.Answer.Changed {
+		if o.Err == nil && o.Result.Changed {
 			retired++
 		}
 		if code := lease.CodeOf(o.Err); code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown {

@@ -37,8 +37,8 @@ func TestIdleKeysAreRetired(t *testing.T) {
 		if keys := l.keys(t); !slices.Equal(keys, []string{"floor", "held", "used"}) {
 			t.Errorf("%v are left", keys)
 		}
-		if answer := l.must(t, acquire("idle", "o", time.Minute)); answer.Record.Epoch != 2 {
-			t.Errorf("granted again at epoch %d", answer.Record.Epoch)
+		if result := l.must(t, acquire("idle", "o", time.Minute)); result.Record.Epoch != 2 {
+			t.Errorf("granted again at epoch %d", result.Record.Epoch)
 		}
 	})
 }
@@ -75,7 +75,7 @@ func TestWaitersAndOperators(t *testing.T) {
 		first.granted(t, "first", 2)
 		second.pending(t, "second")
 		second.cancel()
-		if got := <-second.answer; !errors.Is(got.err, lease.ErrUnavailable) {
+		if got := <-second.result; !errors.Is(got.err, lease.ErrUnavailable) {
 			t.Errorf("second: %v", got.err)
 		}
 	})

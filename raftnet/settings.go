@@ -15,7 +15,7 @@ import (
 // returns all settings after the change. An invalid name or value is an [*lease.InvalidError].
 // A change can be repeated after an unknown outcome.
 func (n *Node) ChangeSettings(ctx context.Context, changes map[string]uint64) (fsm.Settings, error) {
-	if !n.Leads() {
+	if !n.IsLeader() {
 		return fsm.Settings{}, n.notLeader()
 	}
 	current, _ := n.cfg.FSM.Settings()
@@ -59,13 +59,13 @@ func (n *Node) supports(what string, version uint64) error {
 	if version <= fsm.MinEntryVersion {
 		return nil
 	}
-	if !n.Leads() { // until the term is opened, the settings may be missing or stale
+	if !n.IsLeader() { // until the term is opened, the settings may be missing or stale
 		return n.notLeader()
 	}
 	if settings, _ := n.cfg.FSM.Settings(); settings.EntryVersion >= version {
 		return nil
 	}
-	err := &lease.NotSupportedError{What: what}
+	err := &lease.NotSupportedError{Feature: what}
 	if n.cfg.Members != nil {
 		err.Members = n.cfg.Members.Outdated(version)
 	}

@@ -94,7 +94,7 @@ func (n *Node) tickLoop() {
 		case <-ticker.C:
 		}
 		entries := n.entries.Load()
-		if now, latestEnd := n.cfg.FSM.Clock(); n.Leads() && entries == last && now < latestEnd {
+		if now, latestEnd := n.cfg.FSM.Clock(); n.IsLeader() && entries == last && now < latestEnd {
 			ctx, cancel := context.WithTimeout(n.ctx, n.cfg.Tuning.Tick)
 			if err := n.Tick(ctx); err != nil {
 				n.cfg.Logger.Debug("tick", "error", err)

@@ -66,8 +66,8 @@ func TestATestClockMovesOnlyWhenTold(t *testing.T) {
 		c.advance(end.Add(-time.Second), l) // that is over
 		stillHeld(next, time.Millisecond)
 		c.advance(end, l)
-		if answer := next.must(t, acquire("k", "b", time.Second)); answer.Record.Epoch != 2 || answer.Now != end {
-			t.Errorf("granted epoch %d at %d, and the lease ended at %d", answer.Record.Epoch, answer.Now, end)
+		if result := next.must(t, acquire("k", "b", time.Second)); result.Record.Epoch != 2 || result.Now != end {
+			t.Errorf("granted epoch %d at %d, and the lease ended at %d", result.Record.Epoch, result.Now, end)
 		}
 		c.heal()
 		c.advance(end) // the former leader has it, too

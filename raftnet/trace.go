@@ -35,15 +35,15 @@ var _ raft.BatchingFSM = timedFSM{}
 // ApplyBatch implements [raft.BatchingFSM].
 func (f timedFSM) ApplyBatch(logs []*raft.Log) []any {
 	committed := time.Now()
-	answers := f.configurationFSM.ApplyBatch(logs)
+	results := f.configurationFSM.ApplyBatch(logs)
 	applied := time.Now()
-	for i, answer := range answers {
-		if outcomes, ok := answer.([]lease.Outcome); ok {
+	for i, result := range results {
+		if outcomes, ok := result.([]lease.Outcome); ok {
 			times := EntryTimes{Index: logs[i].Index, Mutations: len(outcomes), Appended: logs[i].AppendedAt, Committed: committed, Applied: applied}
-			answers[i] = &timedOutcomes{outcomes, times}
+			results[i] = &timedOutcomes{outcomes, times}
 		}
 	}
-	return answers
+	return results
 }
 
 // stateMachine returns the state machine to which raft applies entries.
@@ -57,10 +57,10 @@ func (n *Node) stateMachine() raft.FSM {
 
 // traced calls Trace for the items of an entry, and returns the state machine's response
 // without the times.
-func (n *Node) traced(items []*item, answer any) any {
-	timed, ok := answer.(*timedOutcomes)
+func (n *Node) traced(items []*item, result any) any {
+	timed, ok := result.(*timedOutcomes)
 	if !ok {
-		return answer
+		return result
 	}
 	for _, it := range items {
 		switch {

@@ -43,8 +43,8 @@ func TestUndecodableEntryIsNotProposed(t *testing.T) {
 		defer c.close()
 		time.Sleep(5 * time.Second)
 		// The cluster fails the test if the state machine receives the entry.
-		if m := c.members[0]; !m.Elected() || m.Leads() {
-			t.Errorf("elected: %v, term opened: %v", m.Elected(), m.Leads())
+		if m := c.members[0]; !m.Elected() || m.IsLeader() {
+			t.Errorf("elected: %v, term opened: %v", m.Elected(), m.IsLeader())
 		}
 	})
 }

@@ -125,7 +125,7 @@ func (qs *waitQueues) close(err error) {
 			w.queue = nil
 			for _, p := range slices.Clone(w.polls) {
 				if qs.withdraw(p) {
-					qs.answer(p, lease.Outcome{Err: err})
+					qs.respond(p, lease.Outcome{Err: err})
 				} else {
 					p.ended = true
 				}

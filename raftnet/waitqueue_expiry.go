@@ -19,7 +19,7 @@ func handsOver(items []*item, outcomes []lease.Outcome) bool {
 
 // updateRecord stores the record that the outcome of a mutation in entry number has.
 func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lease.Outcome) {
-	record := outcome.Answer.Record
+	record := outcome.Result.Record
 	var held *lease.HeldError
 	var lost *lease.LostError
 	switch {

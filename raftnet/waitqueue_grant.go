@@ -23,14 +23,14 @@ const (
 // ahead of the other waiters. If that owner does not wait for the key, it returns a
 // [*lease.NotWaitingError], and nothing was done. Otherwise it returns what [Node.Propose]
 // does for one mutation.
-func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Answer, error) {
+func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error) {
 	c := newCall(ctx, [][]byte{fsm.EncodeMutation(m)})
 	c.items[0].mutation, c.items[0].to = &m, to
 	outcomes, err := n.propose(ctx, c)
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
-	return outcomes[0].Answer, outcomes[0].Err
+	return outcomes[0].Result, outcomes[0].Err
 }
 
 // enqueue queues c, and marks the waiters whose grants its caller can learn of.
@@ -197,10 +197,10 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 	case p.answered:
 	case errors.As(outcome.Err, &held):
 		if p.inFlight == 0 && (p.ended || !w.queued) {
-			qs.answer(p, qs.heldOutcome(w))
+			qs.respond(p, qs.heldOutcome(w))
 		}
 	default:
-		qs.answer(p, outcome)
+		qs.respond(p, outcome)
 		if code := lease.CodeOf(outcome.Err); code != lease.CodeUnavailable && code != lease.CodeOutcomeUnknown {
 			qs.remove(w)
 		}
@@ -222,15 +222,15 @@ func (qs *waitQueues) deliverGrant(it *item, outcome lease.Outcome) {
 	w.granted = true
 	switch {
 	case !p.answered && p.ctx.Err() == nil:
-		if outcome.Answer.Changed && it.cause != "" {
+		if outcome.Result.Changed && it.cause != "" {
 			qs.metrics.grantedToWaiter(it.cause)
 		}
-		qs.answer(p, outcome)
+		qs.respond(p, outcome)
 		w.delivered = true
-	case outcome.Answer.Changed && !w.delivered:
-		w.grant = &outcome.Answer.Record
+	case outcome.Result.Changed && !w.delivered:
+		w.grant = &outcome.Result.Record
 		if !p.answered {
-			qs.answer(p, lease.Outcome{Err: fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, context.Cause(p.ctx))})
+			qs.respond(p, lease.Outcome{Err: fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, context.Cause(p.ctx))})
 		}
 	}
 }

@@ -17,24 +17,24 @@ const heldTTL = 40 * time.Second // polls of 10 s
 
 // pollResult is the result of a poll.
 type pollResult struct {
-	lease.Answer
+	lease.Result
 	err error
 }
 
 // waiting is a poll in progress.
 type waiting struct {
-	answer chan pollResult
+	result chan pollResult
 	cancel context.CancelFunc
 }
 
 // poll starts a poll of owner for the key k. The request id is the owner's name.
 func (m *member) poll(owner string, wait, waited time.Duration) waiting {
 	ctx, cancel := context.WithCancel(context.Background())
-	w := waiting{answer: make(chan pollResult, 1), cancel: cancel}
+	w := waiting{result: make(chan pollResult, 1), cancel: cancel}
 	mutation := lease.AcquireRequest{Key: "k", Owner: owner, TTL: heldTTL, RequestID: owner}.Mutation()
 	go func() {
-		answer, err := m.Wait(ctx, lease.Poll{Mutation: mutation, Wait: wait, Waited: waited})
-		w.answer <- pollResult{answer, err}
+		result, err := m.Wait(ctx, lease.Poll{Mutation: mutation, Wait: wait, Waited: waited})
+		w.result <- pollResult{result, err}
 	}()
 	synctest.Wait()
 	return w
@@ -45,29 +45,29 @@ func (w waiting) pending(t *testing.T, who string) {
 	t.Helper()
 	synctest.Wait()
 	select {
-	case got := <-w.answer:
+	case got := <-w.result:
 		t.Errorf("%s: answered with epoch %d of %q, %v", who, got.Record.Epoch, got.Record.Owner, got.err)
 	default:
 	}
 }
 
 // granted waits for the grant of this epoch.
-func (w waiting) granted(t *testing.T, who string, epoch uint64) lease.Answer {
+func (w waiting) granted(t *testing.T, who string, epoch uint64) lease.Result {
 	t.Helper()
-	got := <-w.answer
+	got := <-w.result
 	if got.err != nil || got.Record.Epoch != epoch || got.Record.Owner != who {
 		t.Errorf("%s: want epoch %d, got epoch %d of %q, %v", who, epoch, got.Record.Epoch, got.Record.Owner, got.err)
 	}
-	return got.Answer
+	return got.Result
 }
 
 // placed waits for a HeldError with this position in the queue.
 func (w waiting) placed(t *testing.T, who string, position int) {
 	t.Helper()
-	got := <-w.answer
+	got := <-w.result
 	var held *lease.HeldError
 	if !errors.As(got.err, &held) || held.QueuePosition != position {
-		t.Errorf("%s: want position %d, got %+v, %v", who, position, got.Answer, got.err)
+		t.Errorf("%s: want position %d, got %+v, %v", who, position, got.Result, got.err)
 	}
 }
 
@@ -102,11 +102,11 @@ func withHeldKey(t *testing.T, n int, test func(t *testing.T, c *cluster, l *mem
 	})
 }
 
-func (m *member) must(t *testing.T, mutation lease.Mutation) lease.Answer {
+func (m *member) must(t *testing.T, mutation lease.Mutation) lease.Result {
 	t.Helper()
-	answer, err := m.do(mutation)
+	result, err := m.do(mutation)
 	if err != nil {
 		t.Fatalf("%v: %v", mutation.Op, err)
 	}
-	return answer
+	return result
 }

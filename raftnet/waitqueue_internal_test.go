@@ -27,7 +27,7 @@ func (w *queueSim) collect() {
 		var lost *lease.LostError
 		switch {
 		case outcome.Err == nil:
-			w.receiveGrant(call, outcome.Answer)
+			w.receiveGrant(call, outcome.Result)
 		case errors.As(outcome.Err, &held):
 			if !call.timedOut && !call.replaced {
 				w.t.Fatalf("the poll of %s that was sent at %v was answered with its position, though it is the newest", call.id, call.sent)
@@ -40,18 +40,18 @@ func (w *queueSim) collect() {
 }
 
 // receiveGrant gives a grant to a client, if its attempt has not ended.
-func (w *queueSim) receiveGrant(call *simPoll, answer lease.Answer) {
-	epoch := answer.Record.Epoch
+func (w *queueSim) receiveGrant(call *simPoll, result lease.Result) {
+	epoch := result.Record.Epoch
 	w.known[epoch] = true
 	c := call.client
-	if answer.Record.Owner != c.name {
-		w.t.Fatalf("%s received epoch %d of %s", c.name, epoch, answer.Record.Owner)
+	if result.Record.Owner != c.name {
+		w.t.Fatalf("%s received epoch %d of %s", c.name, epoch, result.Record.Owner)
 	}
 	if c.id != call.id || call.ctx.Err() != nil {
 		return
 	}
 	c.holding = epoch
-	w.leases = append(w.leases, simLease{epoch, call.sent + answer.Remaining})
+	w.leases = append(w.leases, simLease{epoch, call.sent + result.Remaining})
 }
 
 // check fails if a client relies on a lease that has ended, or if a poll waits without being in a

@@ -6,7 +6,7 @@ import "github.com/leasenode/leasenode/lease"
 // to be valid and to have a page size. All of a page is of one moment; it costs no entry. Call
 // [Node.ConfirmLeadership] to make sure that this node is still the leader.
 func (n *Node) Waiters(req lease.WaitersRequest) (lease.WaitersPage, error) {
-	if !n.Leads() {
+	if !n.IsLeader() {
 		return lease.WaitersPage{}, n.notLeader()
 	}
 	return n.waits.waiters(req), nil

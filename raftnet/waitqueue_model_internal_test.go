@@ -231,27 +231,27 @@ func (w *queueSim) settle(e *simEntry) {
 func (w *queueSim) apply(m *lease.Mutation, e *simEntry) lease.Outcome {
 	b := &w.state
 	over := b.record.ExpiredAt(e.stamp)
-	answer := lease.Answer{Record: b.record, Now: e.stamp, Remaining: b.record.RemainingAt(e.stamp)}
+	result := lease.Result{Record: b.record, Now: e.stamp, Remaining: b.record.RemainingAt(e.stamp)}
 	switch {
 	case m.Op == lease.OpRelease && (b.record.Owner != m.Owner || b.record.Epoch != m.Epoch):
-		return lease.Outcome{Err: &lease.LostError{Record: b.record, Remaining: answer.Remaining}}
+		return lease.Outcome{Err: &lease.LostError{Record: b.record, Remaining: result.Remaining}}
 	case m.Op == lease.OpRelease && !over:
 		w.end(b.record.Epoch, e.at)
 		b.record.LeaseUntil = e.stamp
-		return lease.Outcome{Answer: lease.Answer{Record: b.record, Now: e.stamp, Changed: true}}
+		return lease.Outcome{Result: lease.Result{Record: b.record, Now: e.stamp, Changed: true}}
 	case m.Op == lease.OpRelease, m.RequestID != "" && m.RequestID == b.id && !over:
-		return lease.Outcome{Answer: answer}
+		return lease.Outcome{Result: result}
 	case b.over[m.RequestID]:
-		return lease.Outcome{Err: &lease.LostError{Record: b.record, Remaining: answer.Remaining}}
+		return lease.Outcome{Err: &lease.LostError{Record: b.record, Remaining: result.Remaining}}
 	case !over:
-		return lease.Outcome{Err: &lease.HeldError{Record: b.record, Remaining: answer.Remaining}}
+		return lease.Outcome{Err: &lease.HeldError{Record: b.record, Remaining: result.Remaining}}
 	}
 	w.end(b.record.Epoch, e.at)
 	b.record = lease.Record{Key: "k", Owner: m.Owner, Epoch: b.record.Epoch + 1, LeaseUntil: e.stamp.Add(m.TTL)}
 	b.id = m.RequestID
 	b.over[b.id] = b.id != ""
 	w.grants = append(w.grants, m.Owner)
-	return lease.Outcome{Answer: lease.Answer{Record: b.record, Now: e.stamp, Remaining: m.TTL, Changed: true}}
+	return lease.Outcome{Result: lease.Result{Record: b.record, Now: e.stamp, Remaining: m.TTL, Changed: true}}
 }
 
 // end records when the lease of an epoch ended, if it had not ended before.

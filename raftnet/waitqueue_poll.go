@@ -43,22 +43,22 @@ type poll struct {
 //
 // When ctx ends, the attempt leaves the queue at once, unless it has another poll or a later
 // one has replaced this one. A grant that is made at that moment is released.
-func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Answer, error) {
-	if !n.Leads() {
-		return lease.Answer{}, n.notLeader()
+func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
+	if !n.IsLeader() {
+		return lease.Result{}, n.notLeader()
 	}
 	quorumLost := *n.quorumLost.Load()
 	select {
 	case <-quorumLost:
-		return lease.Answer{}, n.noQuorum()
+		return lease.Result{}, n.noQuorum()
 	default:
 	}
 	if err := n.admit(ctx, lp.Mutation.Key); err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	p, err := n.waits.join(ctx, lp)
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	timer := time.NewTimer(waitWithin(ctx, lp.Wait))
 	defer timer.Stop()
@@ -82,7 +82,7 @@ func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Answer, error) {
 			}
 		}
 	}()
-	return outcome.Answer, outcome.Err
+	return outcome.Result, outcome.Err
 }
 
 // waitWithin returns how long a poll can wait so that its caller still receives the answer
@@ -150,7 +150,7 @@ func (qs *waitQueues) addPoll(p *poll) {
 	for _, old := range replaced {
 		// Before the record of the key is known, only the item's outcome can answer the poll.
 		if old.inFlight == 0 || w.queue.record.Epoch > 0 && qs.withdraw(old) {
-			qs.answer(old, qs.heldOutcome(w))
+			qs.respond(old, qs.heldOutcome(w))
 		} else {
 			old.ended = true
 		}
@@ -170,7 +170,7 @@ func (qs *waitQueues) tryNext(w *waiter) {
 		if err == nil {
 			return
 		}
-		qs.answer(p, lease.Outcome{Err: err})
+		qs.respond(p, lease.Outcome{Err: err})
 		if len(w.polls) == 0 {
 			qs.remove(w)
 			qs.forgetIfDone(w)
@@ -202,9 +202,9 @@ func (qs *waitQueues) withdraw(p *poll) bool {
 	return p.inFlight == 0
 }
 
-// answer sets the outcome of p. If that was the last poll of a waiter, the waiter keeps its
+// result sets the outcome of p. If that was the last poll of a waiter, the waiter keeps its
 // position for as long as the poll could wait.
-func (qs *waitQueues) answer(p *poll, outcome lease.Outcome) {
+func (qs *waitQueues) respond(p *poll, outcome lease.Outcome) {
 	qs.withdraw(p) // the queue would drop its item without an outcome, once its call has ended
 	p.answered, p.outcome = true, outcome
 	close(p.done)
@@ -243,7 +243,7 @@ func (qs *waitQueues) pollExpired(p *poll) {
 	switch {
 	case p.answered:
 	case p.inFlight == 0:
-		qs.answer(p, qs.heldOutcome(p.waiter))
+		qs.respond(p, qs.heldOutcome(p.waiter))
 		qs.forgetIfDone(p.waiter) // p may be the last poll that could have learned of a grant
 	default:
 		p.ended = true
@@ -264,7 +264,7 @@ func (qs *waitQueues) pollCancelled(p *poll, cause error) lease.Outcome {
 	}
 	w := p.waiter
 	last := len(w.polls) == 1 && w.polls[0] == p
-	qs.answer(p, lease.Outcome{Err: fmt.Errorf("%w: %w", err, cause)})
+	qs.respond(p, lease.Outcome{Err: fmt.Errorf("%w: %w", err, cause)})
 	if last {
 		qs.remove(w)
 	}

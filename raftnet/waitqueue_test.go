@@ -95,7 +95,7 @@ func TestWaitersWithoutAPollAreSkipped(t *testing.T) {
 		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", time.Second, 0)
 		d := l.poll("d", 10*time.Second, 0)
 		a.cancel()
-		if got := <-a.answer; !errors.Is(got.err, lease.ErrUnavailable) {
+		if got := <-a.result; !errors.Is(got.err, lease.ErrUnavailable) {
 			t.Errorf("a: %v", got.err)
 		}
 		b.placed(t, "b", 1)
@@ -180,7 +180,7 @@ func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 		began := time.Now()
 		c.isolate(l)
 		for _, w := range []waiting{a, b} {
-			if got := <-w.answer; !errors.Is(got.err, lease.ErrUnavailable) {
+			if got := <-w.result; !errors.Is(got.err, lease.ErrUnavailable) {
 				t.Errorf("%v", got.err)
 			}
 		}
@@ -208,7 +208,7 @@ func TestStoppingEndsWaits(t *testing.T) {
 		a := l.poll("a", 10*time.Second, 0)
 		began := time.Now()
 		c.close()
-		if got := <-a.answer; !errors.Is(got.err, lease.ErrUnavailable) || time.Since(began) > time.Second {
+		if got := <-a.result; !errors.Is(got.err, lease.ErrUnavailable) || time.Since(began) > time.Second {
 			t.Errorf("after %v: %v", time.Since(began), got.err)
 		}
 	})
@@ -251,7 +251,7 @@ func TestTooManyWaiters(t *testing.T) {
 			}()
 		}
 		synctest.Wait()
-		got := <-l.poll("one more", 10*time.Second, 0).answer
+		got := <-l.poll("one more", 10*time.Second, 0).result
 		if exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err); !ok || exhausted.Limit != lease.MaxWaitersPerKey || exhausted.Key != "k" {
 			t.Errorf("%v", got.err)
 		}

@@ -42,7 +42,7 @@ func New(t testing.TB, nodes int) *Cluster {
 	if nodes < 1 || nodes > maxNodes {
 		t.Fatalf("testcluster: nodes is %d: it must be 1 to %d", nodes, maxNodes)
 	}
-	c := &Cluster{t: t, nodes: nodetest.New(t, nodes, func(int, *node.Config, *node.Parts) {})}
+	c := &Cluster{t: t, nodes: nodetest.New(t, nodes, func(int, *node.Config, *node.Deps) {})}
 	c.nodes.StartNodes()
 	c.client = c.Client()
 	c.Leader()

@@ -9,8 +9,8 @@
 // "leasenode", whose reason is one of:
 //
 //   reason            code                 detail     meaning
-//   LEASE_HELD        FAILED_PRECONDITION  Refusal    someone holds the key
-//   LEASE_LOST        ABORTED              Refusal    this epoch is over
+//   LEASE_HELD        FAILED_PRECONDITION  Rejection    someone holds the key
+//   LEASE_LOST        ABORTED              Rejection    this epoch is over
 //   UNAVAILABLE       UNAVAILABLE          -          certainly not done; retry at will
 //   OUTCOME_UNKNOWN   UNAVAILABLE          -          it may have been done; retry with the
 //                                                     same request id, or read
@@ -36,9 +36,9 @@
 //   RESTORING         FAILED_PRECONDITION  -          nothing is granted, since the cluster is or
 //                                                     was restored from a backup; metadata: key,
 //                                                     remaining_ms (0 until the backup is loaded)
-//   INIT_REFUSED      FAILED_PRECONDITION  -          no cluster can be initialized here; metadata:
+//   INIT_REJECTED      FAILED_PRECONDITION  -          no cluster can be initialized here; metadata:
 //                                                     problem
-//   RESTORE_REFUSED   FAILED_PRECONDITION  -          the backup cannot be restored here; metadata:
+//   RESTORE_REJECTED   FAILED_PRECONDITION  -          the backup cannot be restored here; metadata:
 //                                                     problem
 //   NOT_SUPPORTED     FAILED_PRECONDITION  -          members have to be updated first; metadata:
 //                                                     what, members
@@ -46,7 +46,7 @@
 //                                                     not done; metadata: expected, actual,
 //                                                     successor ("true" if actual was restored
 //                                                     from expected)
-//   MEMBER_CHANGE_REFUSED
+//   MEMBER_CHANGE_REJECTED
 //                     FAILED_PRECONDITION  -          something has to be done first; metadata:
 //                                                     action, member, problem, passing ("true" if
 //                                                     it passes by itself)
@@ -692,8 +692,8 @@ func (x *Record) GetEvicted() bool {
 	return false
 }
 
-// Answer is what every operation on one key is answered with.
-type Answer struct {
+// Result is what every operation on one key is answered with.
+type Result struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Record *Record                `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
 	// The cluster clock at which this was decided.
@@ -708,20 +708,20 @@ type Answer struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Answer) Reset() {
-	*x = Answer{}
+func (x *Result) Reset() {
+	*x = Result{}
 	mi := &file_api_leasepb_lease_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Answer) String() string {
+func (x *Result) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Answer) ProtoMessage() {}
+func (*Result) ProtoMessage() {}
 
-func (x *Answer) ProtoReflect() protoreflect.Message {
+func (x *Result) ProtoReflect() protoreflect.Message {
 	mi := &file_api_leasepb_lease_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -733,33 +733,33 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Answer.ProtoReflect.Descriptor instead.
-func (*Answer) Descriptor() ([]byte, []int) {
+// Deprecated: Use Result.ProtoReflect.Descriptor instead.
+func (*Result) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *Answer) GetRecord() *Record {
+func (x *Result) GetRecord() *Record {
 	if x != nil {
 		return x.Record
 	}
 	return nil
 }
 
-func (x *Answer) GetNowMs() int64 {
+func (x *Result) GetNowMs() int64 {
 	if x != nil {
 		return x.NowMs
 	}
 	return 0
 }
 
-func (x *Answer) GetRemainingMs() int64 {
+func (x *Result) GetRemainingMs() int64 {
 	if x != nil {
 		return x.RemainingMs
 	}
 	return 0
 }
 
-func (x *Answer) GetChanged() bool {
+func (x *Result) GetChanged() bool {
 	if x != nil {
 		return x.Changed
 	}
@@ -830,32 +830,32 @@ func (x *Leader) GetAppliedIndex() uint64 {
 	return 0
 }
 
-// Refusal is the detail of LEASE_HELD and LEASE_LOST: the record in the way.
-type Refusal struct {
+// Rejection is the detail of LEASE_HELD and LEASE_LOST: the record in the way.
+type Rejection struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Record *Record                `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
 	// How long that lease has to go at most, rounded up; 0 if the key is free.
 	RemainingMs int64 `protobuf:"varint,2,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
 	// With LEASE_HELD: the place in line of a call with wait_ms, 1 for the next; else 0.
-	Place         int64 `protobuf:"varint,3,opt,name=place,proto3" json:"place,omitempty"`
+	QueuePosition int64 `protobuf:"varint,3,opt,name=queue_position,json=queuePosition,proto3" json:"queue_position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Refusal) Reset() {
-	*x = Refusal{}
+func (x *Rejection) Reset() {
+	*x = Rejection{}
 	mi := &file_api_leasepb_lease_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Refusal) String() string {
+func (x *Rejection) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Refusal) ProtoMessage() {}
+func (*Rejection) ProtoMessage() {}
 
-func (x *Refusal) ProtoReflect() protoreflect.Message {
+func (x *Rejection) ProtoReflect() protoreflect.Message {
 	mi := &file_api_leasepb_lease_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -867,28 +867,28 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
-func (*Refusal) Descriptor() ([]byte, []int) {
+// Deprecated: Use Rejection.ProtoReflect.Descriptor instead.
+func (*Rejection) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *Refusal) GetRecord() *Record {
+func (x *Rejection) GetRecord() *Record {
 	if x != nil {
 		return x.Record
 	}
 	return nil
 }
 
-func (x *Refusal) GetRemainingMs() int64 {
+func (x *Rejection) GetRemainingMs() int64 {
 	if x != nil {
 		return x.RemainingMs
 	}
 	return 0
 }
 
-func (x *Refusal) GetPlace() int64 {
+func (x *Rejection) GetQueuePosition() int64 {
 	if x != nil {
-		return x.Place
+		return x.QueuePosition
 	}
 	return 0
 }
@@ -995,7 +995,7 @@ func (x *AcquireRequest) GetWaitedMs() int64 {
 
 type AcquireResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Answer        *Answer                `protobuf:"bytes,1,opt,name=answer,proto3" json:"answer,omitempty"`
+	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
 	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1031,9 +1031,9 @@ func (*AcquireResponse) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *AcquireResponse) GetAnswer() *Answer {
+func (x *AcquireResponse) GetResult() *Result {
 	if x != nil {
-		return x.Answer
+		return x.Result
 	}
 	return nil
 }
@@ -1117,7 +1117,7 @@ func (x *RenewRequest) GetTtlMs() int64 {
 
 type RenewResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Answer        *Answer                `protobuf:"bytes,1,opt,name=answer,proto3" json:"answer,omitempty"`
+	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
 	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1153,9 +1153,9 @@ func (*RenewResponse) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *RenewResponse) GetAnswer() *Answer {
+func (x *RenewResponse) GetResult() *Result {
 	if x != nil {
-		return x.Answer
+		return x.Result
 	}
 	return nil
 }
@@ -1283,7 +1283,7 @@ func (x *BatchRenewResponse) GetRenewed() *RenewedBatch {
 	return nil
 }
 
-// RenewedBatch has the fields of Answer and Record that are not in the request. Each has one
+// RenewedBatch has the fields of Result and Record that are not in the request. Each has one
 // element for each renewal, in order.
 type RenewedBatch struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
@@ -1364,11 +1364,11 @@ func (x *RenewedBatch) GetChanged() []bool {
 // MutationResult is what became of one operation of a batch.
 type MutationResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Result:
+	// Types that are valid to be assigned to Outcome:
 	//
-	//	*MutationResult_Answer
+	//	*MutationResult_Result
 	//	*MutationResult_Failure
-	Result        isMutationResult_Result `protobuf_oneof:"result"`
+	Outcome       isMutationResult_Outcome `protobuf_oneof:"outcome"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1403,17 +1403,17 @@ func (*MutationResult) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{16}
 }
 
-func (x *MutationResult) GetResult() isMutationResult_Result {
+func (x *MutationResult) GetOutcome() isMutationResult_Outcome {
 	if x != nil {
-		return x.Result
+		return x.Outcome
 	}
 	return nil
 }
 
-func (x *MutationResult) GetAnswer() *Answer {
+func (x *MutationResult) GetResult() *Result {
 	if x != nil {
-		if x, ok := x.Result.(*MutationResult_Answer); ok {
-			return x.Answer
+		if x, ok := x.Outcome.(*MutationResult_Result); ok {
+			return x.Result
 		}
 	}
 	return nil
@@ -1421,28 +1421,28 @@ func (x *MutationResult) GetAnswer() *Answer {
 
 func (x *MutationResult) GetFailure() *Failure {
 	if x != nil {
-		if x, ok := x.Result.(*MutationResult_Failure); ok {
+		if x, ok := x.Outcome.(*MutationResult_Failure); ok {
 			return x.Failure
 		}
 	}
 	return nil
 }
 
-type isMutationResult_Result interface {
-	isMutationResult_Result()
+type isMutationResult_Outcome interface {
+	isMutationResult_Outcome()
 }
 
-type MutationResult_Answer struct {
-	Answer *Answer `protobuf:"bytes,1,opt,name=answer,proto3,oneof"`
+type MutationResult_Result struct {
+	Result *Result `protobuf:"bytes,1,opt,name=result,proto3,oneof"`
 }
 
 type MutationResult_Failure struct {
 	Failure *Failure `protobuf:"bytes,2,opt,name=failure,proto3,oneof"`
 }
 
-func (*MutationResult_Answer) isMutationResult_Result() {}
+func (*MutationResult_Result) isMutationResult_Outcome() {}
 
-func (*MutationResult_Failure) isMutationResult_Result() {}
+func (*MutationResult_Failure) isMutationResult_Outcome() {}
 
 // Failure is a failed operation inside a successful answer: what its Status would
 // have said.
@@ -1452,7 +1452,7 @@ type Failure struct {
 	Reason  string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
 	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	// With LEASE_LOST.
-	Refusal *Refusal `protobuf:"bytes,3,opt,name=refusal,proto3" json:"refusal,omitempty"`
+	Rejection *Rejection `protobuf:"bytes,3,opt,name=rejection,proto3" json:"rejection,omitempty"`
 	// As in ErrorInfo.
 	Metadata      map[string]string `protobuf:"bytes,4,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
@@ -1503,9 +1503,9 @@ func (x *Failure) GetMessage() string {
 	return ""
 }
 
-func (x *Failure) GetRefusal() *Refusal {
+func (x *Failure) GetRejection() *Rejection {
 	if x != nil {
-		return x.Refusal
+		return x.Rejection
 	}
 	return nil
 }
@@ -1522,7 +1522,7 @@ type ReleaseRequest struct {
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Owner []byte                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	Epoch uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Hands the key over to this owner, out of turn. Refused with NOT_WAITING, and
+	// Hands the key over to this owner, out of turn. Rejected with NOT_WAITING, and
 	// nothing done, if that owner has no poll in line now. Empty for whoever is first.
 	To            []byte `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1589,7 +1589,7 @@ func (x *ReleaseRequest) GetTo() []byte {
 
 type ReleaseResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Answer        *Answer                `protobuf:"bytes,1,opt,name=answer,proto3" json:"answer,omitempty"`
+	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
 	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1625,9 +1625,9 @@ func (*ReleaseResponse) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{19}
 }
 
-func (x *ReleaseResponse) GetAnswer() *Answer {
+func (x *ReleaseResponse) GetResult() *Result {
 	if x != nil {
-		return x.Answer
+		return x.Result
 	}
 	return nil
 }
@@ -1799,7 +1799,7 @@ func (x *ForgetRequest) GetEpoch() uint64 {
 
 type ForgetResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Answer        *Answer                `protobuf:"bytes,1,opt,name=answer,proto3" json:"answer,omitempty"`
+	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
 	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1835,9 +1835,9 @@ func (*ForgetResponse) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{23}
 }
 
-func (x *ForgetResponse) GetAnswer() *Answer {
+func (x *ForgetResponse) GetResult() *Result {
 	if x != nil {
-		return x.Answer
+		return x.Result
 	}
 	return nil
 }
@@ -1923,7 +1923,7 @@ func (x *EvictRequest) GetBy() []byte {
 
 type EvictResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Answer        *Answer                `protobuf:"bytes,1,opt,name=answer,proto3" json:"answer,omitempty"`
+	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
 	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1959,9 +1959,9 @@ func (*EvictResponse) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{25}
 }
 
-func (x *EvictResponse) GetAnswer() *Answer {
+func (x *EvictResponse) GetResult() *Result {
 	if x != nil {
-		return x.Answer
+		return x.Result
 	}
 	return nil
 }
@@ -2144,7 +2144,7 @@ func (x *GetRequest) GetConsistency() Consistency {
 
 type GetResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Answer        *Answer                `protobuf:"bytes,1,opt,name=answer,proto3" json:"answer,omitempty"`
+	Result        *Result                `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
 	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2180,9 +2180,9 @@ func (*GetResponse) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{29}
 }
 
-func (x *GetResponse) GetAnswer() *Answer {
+func (x *GetResponse) GetResult() *Result {
 	if x != nil {
-		return x.Answer
+		return x.Result
 	}
 	return nil
 }
@@ -2805,7 +2805,7 @@ type WatchRequest struct {
 	Prefix []byte `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Renewals are reported too.
 	Renewals bool `protobuf:"varint,3,opt,name=renewals,proto3" json:"renewals,omitempty"`
-	// Go on after this position. Refused with INVALID if it is of another cluster or of
+	// Go on after this position. Rejected with INVALID if it is of another cluster or of
 	// the future, with COMPACTED if what comes after it is kept no longer. Without it
 	// the watch begins with now: with what had not been acknowledged when it was asked.
 	After *Position `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
@@ -3181,10 +3181,10 @@ type StatusResponse struct {
 	// The cluster clock as the asked node has it.
 	NowMs int64 `protobuf:"varint,7,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
 	// While the cluster is being founded: the nodes that are still awaited.
-	Awaited []string `protobuf:"bytes,8,rep,name=awaited,proto3" json:"awaited,omitempty"`
+	MissingPeers []string `protobuf:"bytes,8,rep,name=missing_peers,json=missingPeers,proto3" json:"missing_peers,omitempty"`
 	// While the cluster is being founded: in what nodes that are there were told something
 	// else than the asked one, for people to read. No cluster is founded with them.
-	Differs []string `protobuf:"bytes,9,rep,name=differs,proto3" json:"differs,omitempty"`
+	Mismatches []string `protobuf:"bytes,9,rep,name=mismatches,proto3" json:"mismatches,omitempty"`
 	// How many keys have a record, as the asked node has it, and how many there may be:
 	// as the cluster was founded. max_keys is 0 if the node does not know it yet.
 	Keys    uint64 `protobuf:"varint,10,opt,name=keys,proto3" json:"keys,omitempty"`
@@ -3290,16 +3290,16 @@ func (x *StatusResponse) GetNowMs() int64 {
 	return 0
 }
 
-func (x *StatusResponse) GetAwaited() []string {
+func (x *StatusResponse) GetMissingPeers() []string {
 	if x != nil {
-		return x.Awaited
+		return x.MissingPeers
 	}
 	return nil
 }
 
-func (x *StatusResponse) GetDiffers() []string {
+func (x *StatusResponse) GetMismatches() []string {
 	if x != nil {
-		return x.Differs
+		return x.Mismatches
 	}
 	return nil
 }
@@ -4134,7 +4134,7 @@ func (x *Member) GetUnauthenticated() []string {
 	return nil
 }
 
-type RefusalsRequest struct {
+type RejectionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// All keys if it is empty.
 	Prefix []byte `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
@@ -4144,20 +4144,20 @@ type RefusalsRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RefusalsRequest) Reset() {
-	*x = RefusalsRequest{}
+func (x *RejectionsRequest) Reset() {
+	*x = RejectionsRequest{}
 	mi := &file_api_leasepb_lease_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RefusalsRequest) String() string {
+func (x *RejectionsRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RefusalsRequest) ProtoMessage() {}
+func (*RejectionsRequest) ProtoMessage() {}
 
-func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
+func (x *RejectionsRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_api_leasepb_lease_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4169,48 +4169,48 @@ func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RefusalsRequest.ProtoReflect.Descriptor instead.
-func (*RefusalsRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use RejectionsRequest.ProtoReflect.Descriptor instead.
+func (*RejectionsRequest) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{57}
 }
 
-func (x *RefusalsRequest) GetPrefix() []byte {
+func (x *RejectionsRequest) GetPrefix() []byte {
 	if x != nil {
 		return x.Prefix
 	}
 	return nil
 }
 
-func (x *RefusalsRequest) GetPageSize() int32 {
+func (x *RejectionsRequest) GetPageSize() int32 {
 	if x != nil {
 		return x.PageSize
 	}
 	return 0
 }
 
-type RefusalsResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Refusals []*RefusedCall         `protobuf:"bytes,1,rep,name=refusals,proto3" json:"refusals,omitempty"`
-	// The members that have not answered: their refusals are missing.
+type RejectionsResponse struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Rejections []*RejectedCall        `protobuf:"bytes,1,rep,name=rejections,proto3" json:"rejections,omitempty"`
+	// The members that have not answered: their rejections are missing.
 	Missing       []string `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RefusalsResponse) Reset() {
-	*x = RefusalsResponse{}
+func (x *RejectionsResponse) Reset() {
+	*x = RejectionsResponse{}
 	mi := &file_api_leasepb_lease_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RefusalsResponse) String() string {
+func (x *RejectionsResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RefusalsResponse) ProtoMessage() {}
+func (*RejectionsResponse) ProtoMessage() {}
 
-func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
+func (x *RejectionsResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_api_leasepb_lease_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4222,27 +4222,27 @@ func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RefusalsResponse.ProtoReflect.Descriptor instead.
-func (*RefusalsResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use RejectionsResponse.ProtoReflect.Descriptor instead.
+func (*RejectionsResponse) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{58}
 }
 
-func (x *RefusalsResponse) GetRefusals() []*RefusedCall {
+func (x *RejectionsResponse) GetRejections() []*RejectedCall {
 	if x != nil {
-		return x.Refusals
+		return x.Rejections
 	}
 	return nil
 }
 
-func (x *RefusalsResponse) GetMissing() []string {
+func (x *RejectionsResponse) GetMissing() []string {
 	if x != nil {
 		return x.Missing
 	}
 	return nil
 }
 
-// RefusedCall stands for the calls to one node with the same operation, key, owner and reason.
-type RefusedCall struct {
+// RejectedCall stands for the calls to one node with the same operation, key, owner and reason.
+type RejectedCall struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "acquire", "renew", "release" or "forget".
 	Op  string `protobuf:"bytes,1,opt,name=op,proto3" json:"op,omitempty"`
@@ -4262,20 +4262,20 @@ type RefusedCall struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RefusedCall) Reset() {
-	*x = RefusedCall{}
+func (x *RejectedCall) Reset() {
+	*x = RejectedCall{}
 	mi := &file_api_leasepb_lease_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RefusedCall) String() string {
+func (x *RejectedCall) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RefusedCall) ProtoMessage() {}
+func (*RejectedCall) ProtoMessage() {}
 
-func (x *RefusedCall) ProtoReflect() protoreflect.Message {
+func (x *RejectedCall) ProtoReflect() protoreflect.Message {
 	mi := &file_api_leasepb_lease_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4287,54 +4287,54 @@ func (x *RefusedCall) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RefusedCall.ProtoReflect.Descriptor instead.
-func (*RefusedCall) Descriptor() ([]byte, []int) {
+// Deprecated: Use RejectedCall.ProtoReflect.Descriptor instead.
+func (*RejectedCall) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{59}
 }
 
-func (x *RefusedCall) GetOp() string {
+func (x *RejectedCall) GetOp() string {
 	if x != nil {
 		return x.Op
 	}
 	return ""
 }
 
-func (x *RefusedCall) GetKey() []byte {
+func (x *RejectedCall) GetKey() []byte {
 	if x != nil {
 		return x.Key
 	}
 	return nil
 }
 
-func (x *RefusedCall) GetOwner() []byte {
+func (x *RejectedCall) GetOwner() []byte {
 	if x != nil {
 		return x.Owner
 	}
 	return nil
 }
 
-func (x *RefusedCall) GetReason() string {
+func (x *RejectedCall) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-func (x *RefusedCall) GetCount() int64 {
+func (x *RejectedCall) GetCount() int64 {
 	if x != nil {
 		return x.Count
 	}
 	return 0
 }
 
-func (x *RefusedCall) GetNode() string {
+func (x *RejectedCall) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *RefusedCall) GetWallTimeMs() int64 {
+func (x *RejectedCall) GetWallTimeMs() int64 {
 	if x != nil {
 		return x.WallTimeMs
 	}
@@ -4434,7 +4434,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"attributes\x18\x06 \x03(\v2\x17.leasenode.v1.AttributeR\n" +
 	"attributes\x12\x18\n" +
 	"\aevicted\x18\a \x01(\bR\aevicted\"\x8a\x01\n" +
-	"\x06Answer\x12,\n" +
+	"\x06Result\x12,\n" +
 	"\x06record\x18\x01 \x01(\v2\x14.leasenode.v1.RecordR\x06record\x12\x15\n" +
 	"\x06now_ms\x18\x02 \x01(\x03R\x05nowMs\x12!\n" +
 	"\fremaining_ms\x18\x03 \x01(\x03R\vremainingMs\x12\x18\n" +
@@ -4442,11 +4442,11 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x06Leader\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
 	"\bapi_addr\x18\x02 \x01(\tR\aapiAddr\x12#\n" +
-	"\rapplied_index\x182 \x01(\x04R\fappliedIndex\"p\n" +
-	"\aRefusal\x12,\n" +
+	"\rapplied_index\x182 \x01(\x04R\fappliedIndex\"\x83\x01\n" +
+	"\tRejection\x12,\n" +
 	"\x06record\x18\x01 \x01(\v2\x14.leasenode.v1.RecordR\x06record\x12!\n" +
-	"\fremaining_ms\x18\x02 \x01(\x03R\vremainingMs\x12\x14\n" +
-	"\x05place\x18\x03 \x01(\x03R\x05place\"\xdd\x01\n" +
+	"\fremaining_ms\x18\x02 \x01(\x03R\vremainingMs\x12%\n" +
+	"\x0equeue_position\x18\x03 \x01(\x03R\rqueuePosition\"\xdd\x01\n" +
 	"\x0eAcquireRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x15\n" +
@@ -4459,7 +4459,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\await_ms\x18\x06 \x01(\x03R\x06waitMs\x12\x1b\n" +
 	"\twaited_ms\x18\a \x01(\x03R\bwaitedMs\"m\n" +
 	"\x0fAcquireResponse\x12,\n" +
-	"\x06answer\x18\x01 \x01(\v2\x14.leasenode.v1.AnswerR\x06answer\x12,\n" +
+	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
 	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"c\n" +
 	"\fRenewRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
@@ -4467,7 +4467,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x15\n" +
 	"\x06ttl_ms\x18\x04 \x01(\x03R\x05ttlMs\"k\n" +
 	"\rRenewResponse\x12,\n" +
-	"\x06answer\x18\x01 \x01(\v2\x14.leasenode.v1.AnswerR\x06answer\x12,\n" +
+	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
 	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"e\n" +
 	"\x11BatchRenewRequest\x126\n" +
 	"\brenewals\x18\x01 \x03(\v2\x1a.leasenode.v1.RenewRequestR\brenewals\x12\x18\n" +
@@ -4481,15 +4481,15 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x12forgotten_at_epoch\x18\x02 \x03(\x04R\x10forgottenAtEpoch\x12\x15\n" +
 	"\x06now_ms\x18\x03 \x03(\x03R\x05nowMs\x12!\n" +
 	"\fremaining_ms\x18\x04 \x03(\x03R\vremainingMs\x12\x18\n" +
-	"\achanged\x18\x05 \x03(\bR\achanged\"}\n" +
+	"\achanged\x18\x05 \x03(\bR\achanged\"~\n" +
 	"\x0eMutationResult\x12.\n" +
-	"\x06answer\x18\x01 \x01(\v2\x14.leasenode.v1.AnswerH\x00R\x06answer\x121\n" +
-	"\afailure\x18\x02 \x01(\v2\x15.leasenode.v1.FailureH\x00R\afailureB\b\n" +
-	"\x06result\"\xea\x01\n" +
+	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultH\x00R\x06result\x121\n" +
+	"\afailure\x18\x02 \x01(\v2\x15.leasenode.v1.FailureH\x00R\afailureB\t\n" +
+	"\aoutcome\"\xf0\x01\n" +
 	"\aFailure\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\x12/\n" +
-	"\arefusal\x18\x03 \x01(\v2\x15.leasenode.v1.RefusalR\arefusal\x12?\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x125\n" +
+	"\trejection\x18\x03 \x01(\v2\x17.leasenode.v1.RejectionR\trejection\x12?\n" +
 	"\bmetadata\x18\x04 \x03(\v2#.leasenode.v1.Failure.MetadataEntryR\bmetadata\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -4500,7 +4500,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\fR\x02to\"m\n" +
 	"\x0fReleaseResponse\x12,\n" +
-	"\x06answer\x18\x01 \x01(\v2\x14.leasenode.v1.AnswerR\x06answer\x12,\n" +
+	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
 	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"O\n" +
 	"\x13BatchReleaseRequest\x128\n" +
 	"\breleases\x18\x01 \x03(\v2\x1c.leasenode.v1.ReleaseRequestR\breleases\"|\n" +
@@ -4512,7 +4512,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x05owner\x18\x02 \x01(\fR\x05owner\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"l\n" +
 	"\x0eForgetResponse\x12,\n" +
-	"\x06answer\x18\x01 \x01(\v2\x14.leasenode.v1.AnswerR\x06answer\x12,\n" +
+	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
 	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"X\n" +
 	"\fEvictRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
@@ -4520,7 +4520,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x03now\x18\x03 \x01(\bR\x03now\x12\x0e\n" +
 	"\x02by\x18\x04 \x01(\fR\x02by\"k\n" +
 	"\rEvictResponse\x12,\n" +
-	"\x06answer\x18\x01 \x01(\v2\x14.leasenode.v1.AnswerR\x06answer\x12,\n" +
+	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
 	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"R\n" +
 	"\rRetireRequest\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1d\n" +
@@ -4535,7 +4535,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12;\n" +
 	"\vconsistency\x18\x02 \x01(\x0e2\x19.leasenode.v1.ConsistencyR\vconsistency\"i\n" +
 	"\vGetResponse\x12,\n" +
-	"\x06answer\x18\x01 \x01(\v2\x14.leasenode.v1.AnswerR\x06answer\x12,\n" +
+	"\x06result\x18\x01 \x01(\v2\x14.leasenode.v1.ResultR\x06result\x12,\n" +
 	"\x06leader\x18\x02 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\xbb\x01\n" +
 	"\vListRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x1b\n" +
@@ -4615,7 +4615,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\fwall_time_ms\x18\x05 \x01(\x03R\n" +
 	"wallTimeMs\x12\x0e\n" +
 	"\x02by\x18\x06 \x01(\fR\x02by\"\x0f\n" +
-	"\rStatusRequest\"\xc0\x05\n" +
+	"\rStatusRequest\"\xd1\x05\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -4624,9 +4624,11 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\amembers\x18\x04 \x03(\v2\x14.leasenode.v1.MemberR\amembers\x12!\n" +
 	"\fdigest_index\x18\x05 \x01(\x04R\vdigestIndex\x12C\n" +
 	"\adigests\x18\x06 \x03(\v2).leasenode.v1.StatusResponse.DigestsEntryR\adigests\x12\x15\n" +
-	"\x06now_ms\x18\a \x01(\x03R\x05nowMs\x12\x18\n" +
-	"\aawaited\x18\b \x03(\tR\aawaited\x12\x18\n" +
-	"\adiffers\x18\t \x03(\tR\adiffers\x12\x12\n" +
+	"\x06now_ms\x18\a \x01(\x03R\x05nowMs\x12#\n" +
+	"\rmissing_peers\x18\b \x03(\tR\fmissingPeers\x12\x1e\n" +
+	"\n" +
+	"mismatches\x18\t \x03(\tR\n" +
+	"mismatches\x12\x12\n" +
 	"\x04keys\x18\n" +
 	" \x01(\x04R\x04keys\x12\x19\n" +
 	"\bmax_keys\x18\v \x01(\x04R\amaxKeys\x123\n" +
@@ -4697,14 +4699,16 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\bweb_addr\x18\t \x01(\tR\awebAddr\x12\x18\n" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12(\n" +
-	"\x0funauthenticated\x18\v \x03(\tR\x0funauthenticated\"F\n" +
-	"\x0fRefusalsRequest\x12\x16\n" +
+	"\x0funauthenticated\x18\v \x03(\tR\x0funauthenticated\"H\n" +
+	"\x11RejectionsRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x1b\n" +
-	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\"c\n" +
-	"\x10RefusalsResponse\x125\n" +
-	"\brefusals\x18\x01 \x03(\v2\x19.leasenode.v1.RefusedCallR\brefusals\x12\x18\n" +
-	"\amissing\x18\x02 \x03(\tR\amissing\"\xa9\x01\n" +
-	"\vRefusedCall\x12\x0e\n" +
+	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\"j\n" +
+	"\x12RejectionsResponse\x12:\n" +
+	"\n" +
+	"rejections\x18\x01 \x03(\v2\x1a.leasenode.v1.RejectedCallR\n" +
+	"rejections\x12\x18\n" +
+	"\amissing\x18\x02 \x03(\tR\amissing\"\xaa\x01\n" +
+	"\fRejectedCall\x12\x0e\n" +
 	"\x02op\x18\x01 \x01(\tR\x02op\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x14\n" +
 	"\x05owner\x18\x03 \x01(\fR\x05owner\x12\x16\n" +
@@ -4746,10 +4750,11 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x04List\x12\x19.leasenode.v1.ListRequest\x1a\x1a.leasenode.v1.ListResponse\x12F\n" +
 	"\aHistory\x12\x1c.leasenode.v1.HistoryRequest\x1a\x1d.leasenode.v1.HistoryResponse\x12F\n" +
 	"\aWaiters\x12\x1c.leasenode.v1.WaitersRequest\x1a\x1d.leasenode.v1.WaitersResponse\x12B\n" +
-	"\x05Watch\x12\x1a.leasenode.v1.WatchRequest\x1a\x1b.leasenode.v1.WatchResponse0\x012\xed\x04\n" +
+	"\x05Watch\x12\x1a.leasenode.v1.WatchRequest\x1a\x1b.leasenode.v1.WatchResponse0\x012\xf3\x04\n" +
 	"\x0eClusterService\x12C\n" +
-	"\x06Status\x12\x1b.leasenode.v1.StatusRequest\x1a\x1c.leasenode.v1.StatusResponse\x12I\n" +
-	"\bRefusals\x12\x1d.leasenode.v1.RefusalsRequest\x1a\x1e.leasenode.v1.RefusalsResponse\x12=\n" +
+	"\x06Status\x12\x1b.leasenode.v1.StatusRequest\x1a\x1c.leasenode.v1.StatusResponse\x12O\n" +
+	"\n" +
+	"Rejections\x12\x1f.leasenode.v1.RejectionsRequest\x1a .leasenode.v1.RejectionsResponse\x12=\n" +
 	"\x04Init\x12\x19.leasenode.v1.InitRequest\x1a\x1a.leasenode.v1.InitResponse\x12U\n" +
 	"\fChangeMember\x12!.leasenode.v1.ChangeMemberRequest\x1a\".leasenode.v1.ChangeMemberResponse\x12O\n" +
 	"\vGetSettings\x12 .leasenode.v1.GetSettingsRequest\x1a\x1e.leasenode.v1.SettingsResponse\x12U\n" +
@@ -4783,9 +4788,9 @@ var file_api_leasepb_lease_proto_goTypes = []any{
 	(*Reply)(nil),                 // 6: leasenode.v1.Reply
 	(*Attribute)(nil),             // 7: leasenode.v1.Attribute
 	(*Record)(nil),                // 8: leasenode.v1.Record
-	(*Answer)(nil),                // 9: leasenode.v1.Answer
+	(*Result)(nil),                // 9: leasenode.v1.Result
 	(*Leader)(nil),                // 10: leasenode.v1.Leader
-	(*Refusal)(nil),               // 11: leasenode.v1.Refusal
+	(*Rejection)(nil),             // 11: leasenode.v1.Rejection
 	(*AcquireRequest)(nil),        // 12: leasenode.v1.AcquireRequest
 	(*AcquireResponse)(nil),       // 13: leasenode.v1.AcquireResponse
 	(*RenewRequest)(nil),          // 14: leasenode.v1.RenewRequest
@@ -4834,9 +4839,9 @@ var file_api_leasepb_lease_proto_goTypes = []any{
 	(*RestoreRequest)(nil),        // 57: leasenode.v1.RestoreRequest
 	(*RestoreResponse)(nil),       // 58: leasenode.v1.RestoreResponse
 	(*Member)(nil),                // 59: leasenode.v1.Member
-	(*RefusalsRequest)(nil),       // 60: leasenode.v1.RefusalsRequest
-	(*RefusalsResponse)(nil),      // 61: leasenode.v1.RefusalsResponse
-	(*RefusedCall)(nil),           // 62: leasenode.v1.RefusedCall
+	(*RejectionsRequest)(nil),     // 60: leasenode.v1.RejectionsRequest
+	(*RejectionsResponse)(nil),    // 61: leasenode.v1.RejectionsResponse
+	(*RejectedCall)(nil),          // 62: leasenode.v1.RejectedCall
 	nil,                           // 63: leasenode.v1.Failure.MetadataEntry
 	(*ListResponse_Lease)(nil),    // 64: leasenode.v1.ListResponse.Lease
 	nil,                           // 65: leasenode.v1.StatusResponse.DigestsEntry
@@ -4848,34 +4853,34 @@ var file_api_leasepb_lease_proto_depIdxs = []int32{
 	0,  // 1: leasenode.v1.Call.method:type_name -> leasenode.v1.Method
 	6,  // 2: leasenode.v1.ReplyBatch.replies:type_name -> leasenode.v1.Reply
 	7,  // 3: leasenode.v1.Record.attributes:type_name -> leasenode.v1.Attribute
-	8,  // 4: leasenode.v1.Answer.record:type_name -> leasenode.v1.Record
-	8,  // 5: leasenode.v1.Refusal.record:type_name -> leasenode.v1.Record
+	8,  // 4: leasenode.v1.Result.record:type_name -> leasenode.v1.Record
+	8,  // 5: leasenode.v1.Rejection.record:type_name -> leasenode.v1.Record
 	7,  // 6: leasenode.v1.AcquireRequest.attributes:type_name -> leasenode.v1.Attribute
-	9,  // 7: leasenode.v1.AcquireResponse.answer:type_name -> leasenode.v1.Answer
+	9,  // 7: leasenode.v1.AcquireResponse.result:type_name -> leasenode.v1.Result
 	10, // 8: leasenode.v1.AcquireResponse.leader:type_name -> leasenode.v1.Leader
-	9,  // 9: leasenode.v1.RenewResponse.answer:type_name -> leasenode.v1.Answer
+	9,  // 9: leasenode.v1.RenewResponse.result:type_name -> leasenode.v1.Result
 	10, // 10: leasenode.v1.RenewResponse.leader:type_name -> leasenode.v1.Leader
 	14, // 11: leasenode.v1.BatchRenewRequest.renewals:type_name -> leasenode.v1.RenewRequest
 	19, // 12: leasenode.v1.BatchRenewResponse.results:type_name -> leasenode.v1.MutationResult
 	10, // 13: leasenode.v1.BatchRenewResponse.leader:type_name -> leasenode.v1.Leader
 	18, // 14: leasenode.v1.BatchRenewResponse.renewed:type_name -> leasenode.v1.RenewedBatch
-	9,  // 15: leasenode.v1.MutationResult.answer:type_name -> leasenode.v1.Answer
+	9,  // 15: leasenode.v1.MutationResult.result:type_name -> leasenode.v1.Result
 	20, // 16: leasenode.v1.MutationResult.failure:type_name -> leasenode.v1.Failure
-	11, // 17: leasenode.v1.Failure.refusal:type_name -> leasenode.v1.Refusal
+	11, // 17: leasenode.v1.Failure.rejection:type_name -> leasenode.v1.Rejection
 	63, // 18: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
-	9,  // 19: leasenode.v1.ReleaseResponse.answer:type_name -> leasenode.v1.Answer
+	9,  // 19: leasenode.v1.ReleaseResponse.result:type_name -> leasenode.v1.Result
 	10, // 20: leasenode.v1.ReleaseResponse.leader:type_name -> leasenode.v1.Leader
 	21, // 21: leasenode.v1.BatchReleaseRequest.releases:type_name -> leasenode.v1.ReleaseRequest
 	19, // 22: leasenode.v1.BatchReleaseResponse.results:type_name -> leasenode.v1.MutationResult
 	10, // 23: leasenode.v1.BatchReleaseResponse.leader:type_name -> leasenode.v1.Leader
-	9,  // 24: leasenode.v1.ForgetResponse.answer:type_name -> leasenode.v1.Answer
+	9,  // 24: leasenode.v1.ForgetResponse.result:type_name -> leasenode.v1.Result
 	10, // 25: leasenode.v1.ForgetResponse.leader:type_name -> leasenode.v1.Leader
-	9,  // 26: leasenode.v1.EvictResponse.answer:type_name -> leasenode.v1.Answer
+	9,  // 26: leasenode.v1.EvictResponse.result:type_name -> leasenode.v1.Result
 	10, // 27: leasenode.v1.EvictResponse.leader:type_name -> leasenode.v1.Leader
 	19, // 28: leasenode.v1.RetireResponse.results:type_name -> leasenode.v1.MutationResult
 	10, // 29: leasenode.v1.RetireResponse.leader:type_name -> leasenode.v1.Leader
 	1,  // 30: leasenode.v1.GetRequest.consistency:type_name -> leasenode.v1.Consistency
-	9,  // 31: leasenode.v1.GetResponse.answer:type_name -> leasenode.v1.Answer
+	9,  // 31: leasenode.v1.GetResponse.result:type_name -> leasenode.v1.Result
 	10, // 32: leasenode.v1.GetResponse.leader:type_name -> leasenode.v1.Leader
 	1,  // 33: leasenode.v1.ListRequest.consistency:type_name -> leasenode.v1.Consistency
 	64, // 34: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.ListResponse.Lease
@@ -4900,7 +4905,7 @@ var file_api_leasepb_lease_proto_depIdxs = []int32{
 	67, // 53: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
 	10, // 54: leasenode.v1.SettingsResponse.leader:type_name -> leasenode.v1.Leader
 	10, // 55: leasenode.v1.RestoreResponse.leader:type_name -> leasenode.v1.Leader
-	62, // 56: leasenode.v1.RefusalsResponse.refusals:type_name -> leasenode.v1.RefusedCall
+	62, // 56: leasenode.v1.RejectionsResponse.rejections:type_name -> leasenode.v1.RejectedCall
 	8,  // 57: leasenode.v1.ListResponse.Lease.record:type_name -> leasenode.v1.Record
 	12, // 58: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
 	14, // 59: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
@@ -4916,7 +4921,7 @@ var file_api_leasepb_lease_proto_depIdxs = []int32{
 	38, // 69: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
 	41, // 70: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
 	45, // 71: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
-	60, // 72: leasenode.v1.ClusterService.Refusals:input_type -> leasenode.v1.RefusalsRequest
+	60, // 72: leasenode.v1.ClusterService.Rejections:input_type -> leasenode.v1.RejectionsRequest
 	50, // 73: leasenode.v1.ClusterService.Init:input_type -> leasenode.v1.InitRequest
 	48, // 74: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
 	52, // 75: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
@@ -4938,7 +4943,7 @@ var file_api_leasepb_lease_proto_depIdxs = []int32{
 	39, // 91: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
 	43, // 92: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
 	46, // 93: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
-	61, // 94: leasenode.v1.ClusterService.Refusals:output_type -> leasenode.v1.RefusalsResponse
+	61, // 94: leasenode.v1.ClusterService.Rejections:output_type -> leasenode.v1.RejectionsResponse
 	51, // 95: leasenode.v1.ClusterService.Init:output_type -> leasenode.v1.InitResponse
 	49, // 96: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
 	54, // 97: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
@@ -4959,7 +4964,7 @@ func file_api_leasepb_lease_proto_init() {
 		return
 	}
 	file_api_leasepb_lease_proto_msgTypes[16].OneofWrappers = []any{
-		(*MutationResult_Answer)(nil),
+		(*MutationResult_Result)(nil),
 		(*MutationResult_Failure)(nil),
 	}
 	type x struct{}

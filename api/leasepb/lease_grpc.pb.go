@@ -9,8 +9,8 @@
 // "leasenode", whose reason is one of:
 //
 //   reason            code                 detail     meaning
-//   LEASE_HELD        FAILED_PRECONDITION  Refusal    someone holds the key
-//   LEASE_LOST        ABORTED              Refusal    this epoch is over
+//   LEASE_HELD        FAILED_PRECONDITION  Rejection    someone holds the key
+//   LEASE_LOST        ABORTED              Rejection    this epoch is over
 //   UNAVAILABLE       UNAVAILABLE          -          certainly not done; retry at will
 //   OUTCOME_UNKNOWN   UNAVAILABLE          -          it may have been done; retry with the
 //                                                     same request id, or read
@@ -36,9 +36,9 @@
 //   RESTORING         FAILED_PRECONDITION  -          nothing is granted, since the cluster is or
 //                                                     was restored from a backup; metadata: key,
 //                                                     remaining_ms (0 until the backup is loaded)
-//   INIT_REFUSED      FAILED_PRECONDITION  -          no cluster can be initialized here; metadata:
+//   INIT_REJECTED      FAILED_PRECONDITION  -          no cluster can be initialized here; metadata:
 //                                                     problem
-//   RESTORE_REFUSED   FAILED_PRECONDITION  -          the backup cannot be restored here; metadata:
+//   RESTORE_REJECTED   FAILED_PRECONDITION  -          the backup cannot be restored here; metadata:
 //                                                     problem
 //   NOT_SUPPORTED     FAILED_PRECONDITION  -          members have to be updated first; metadata:
 //                                                     what, members
@@ -46,7 +46,7 @@
 //                                                     not done; metadata: expected, actual,
 //                                                     successor ("true" if actual was restored
 //                                                     from expected)
-//   MEMBER_CHANGE_REFUSED
+//   MEMBER_CHANGE_REJECTED
 //                     FAILED_PRECONDITION  -          something has to be done first; metadata:
 //                                                     action, member, problem, passing ("true" if
 //                                                     it passes by itself)
@@ -127,7 +127,7 @@ type LeaseServiceClient interface {
 	// send the next, with waited_ms, to the new one. A call without wait_ms is not
 	// granted what somebody waits for.
 	Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*AcquireResponse, error)
-	// Renew moves the end of the lease to ttl_ms from now, if that is later. Refused
+	// Renew moves the end of the lease to ttl_ms from now, if that is later. Rejected
 	// with LEASE_LOST unless owner and epoch are those of an unexpired lease.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error)
 	// BatchRenew renews many leases in one call. It fails as a whole only if nothing
@@ -135,7 +135,7 @@ type LeaseServiceClient interface {
 	// its own result.
 	BatchRenew(ctx context.Context, in *BatchRenewRequest, opts ...grpc.CallOption) (*BatchRenewResponse, error)
 	// Release ends the lease now. Releasing one's own finished lease again succeeds
-	// (changed is false). Refused with LEASE_LOST once another epoch exists, or if
+	// (changed is false). Rejected with LEASE_LOST once another epoch exists, or if
 	// the owner differs. The first in line gets the key in the same instant.
 	//
 	// Only for the owner itself, once it has stopped acting for the key. Owner and epoch
@@ -148,9 +148,9 @@ type LeaseServiceClient interface {
 	BatchRelease(ctx context.Context, in *BatchReleaseRequest, opts ...grpc.CallOption) (*BatchReleaseResponse, error)
 	// Forget sets the forgotten floor to the epoch: state written at or below it
 	// counts as erased, also what is written at that epoch later. It cannot be undone.
-	// Refused with LEASE_LOST unless owner and epoch are those of an unexpired lease.
+	// Rejected with LEASE_LOST unless owner and epoch are those of an unexpired lease.
 	Forget(ctx context.Context, in *ForgetRequest, opts ...grpc.CallOption) (*ForgetResponse, error)
-	// Evict takes a lease away from its owner. It is for operators. Refused with LEASE_LOST if
+	// Evict takes a lease away from its owner. It is for operators. Rejected with LEASE_LOST if
 	// the latest lease has another epoch. Without now, renewals are refused from then on, and the
 	// lease runs out: nobody else is granted the key before, so exclusion holds. With now, the
 	// lease ends at once. Its owner learns of it at its next call, so until then only the epoch
@@ -367,7 +367,7 @@ type LeaseServiceServer interface {
 	// send the next, with waited_ms, to the new one. A call without wait_ms is not
 	// granted what somebody waits for.
 	Acquire(context.Context, *AcquireRequest) (*AcquireResponse, error)
-	// Renew moves the end of the lease to ttl_ms from now, if that is later. Refused
+	// Renew moves the end of the lease to ttl_ms from now, if that is later. Rejected
 	// with LEASE_LOST unless owner and epoch are those of an unexpired lease.
 	Renew(context.Context, *RenewRequest) (*RenewResponse, error)
 	// BatchRenew renews many leases in one call. It fails as a whole only if nothing
@@ -375,7 +375,7 @@ type LeaseServiceServer interface {
 	// its own result.
 	BatchRenew(context.Context, *BatchRenewRequest) (*BatchRenewResponse, error)
 	// Release ends the lease now. Releasing one's own finished lease again succeeds
-	// (changed is false). Refused with LEASE_LOST once another epoch exists, or if
+	// (changed is false). Rejected with LEASE_LOST once another epoch exists, or if
 	// the owner differs. The first in line gets the key in the same instant.
 	//
 	// Only for the owner itself, once it has stopped acting for the key. Owner and epoch
@@ -388,9 +388,9 @@ type LeaseServiceServer interface {
 	BatchRelease(context.Context, *BatchReleaseRequest) (*BatchReleaseResponse, error)
 	// Forget sets the forgotten floor to the epoch: state written at or below it
 	// counts as erased, also what is written at that epoch later. It cannot be undone.
-	// Refused with LEASE_LOST unless owner and epoch are those of an unexpired lease.
+	// Rejected with LEASE_LOST unless owner and epoch are those of an unexpired lease.
 	Forget(context.Context, *ForgetRequest) (*ForgetResponse, error)
-	// Evict takes a lease away from its owner. It is for operators. Refused with LEASE_LOST if
+	// Evict takes a lease away from its owner. It is for operators. Rejected with LEASE_LOST if
 	// the latest lease has another epoch. Without now, renewals are refused from then on, and the
 	// lease runs out: nobody else is granted the key before, so exclusion holds. With now, the
 	// lease ends at once. Its owner learns of it at its next call, so until then only the epoch
@@ -795,7 +795,7 @@ var LeaseService_ServiceDesc = grpc.ServiceDesc{
 
 const (
 	ClusterService_Status_FullMethodName         = "/leasenode.v1.ClusterService/Status"
-	ClusterService_Refusals_FullMethodName       = "/leasenode.v1.ClusterService/Refusals"
+	ClusterService_Rejections_FullMethodName     = "/leasenode.v1.ClusterService/Rejections"
 	ClusterService_Init_FullMethodName           = "/leasenode.v1.ClusterService/Init"
 	ClusterService_ChangeMember_FullMethodName   = "/leasenode.v1.ClusterService/ChangeMember"
 	ClusterService_GetSettings_FullMethodName    = "/leasenode.v1.ClusterService/GetSettings"
@@ -812,17 +812,17 @@ const (
 type ClusterServiceClient interface {
 	// Status describes the cluster as the asked node sees it. It needs no leader.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
-	// Refusals lists the acquires, renewals, releases and forgets that were refused lately, the
+	// Rejections lists the acquires, renewals, releases and forgets that were refused lately, the
 	// latest first. Each node keeps the latest 1000 of its own clients in memory, and the asked node
 	// collects them from all members. It needs no leader, and the right to read the prefix.
-	Refusals(ctx context.Context, in *RefusalsRequest, opts ...grpc.CallOption) (*RefusalsResponse, error)
+	Rejections(ctx context.Context, in *RejectionsRequest, opts ...grpc.CallOption) (*RejectionsResponse, error)
 	// Init creates a cluster of the nodes in the --cluster list of the asked node. All must be
 	// running with empty data directories; until then it fails with UNAVAILABLE. It is safe to retry.
-	// Rejected with INIT_REFUSED if the node waits to join an existing cluster, or if its cluster has
+	// Rejected with INIT_REJECTED if the node waits to join an existing cluster, or if its cluster has
 	// another epoch floor or ID.
 	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
 	// ChangeMember makes one change of the members and returns when it is committed. Repeated,
-	// it finds the change done and succeeds. Refused with MEMBER_CHANGE_REFUSED where something
+	// it finds the change done and succeeds. Rejected with MEMBER_CHANGE_REJECTED where something
 	// has to be done first, and with UNAVAILABLE where another try may succeed.
 	ChangeMember(ctx context.Context, in *ChangeMemberRequest, opts ...grpc.CallOption) (*ChangeMemberResponse, error)
 	// GetSettings returns the settings of the cluster.
@@ -836,7 +836,7 @@ type ClusterServiceClient interface {
 	Backup(ctx context.Context, in *BackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BackupResponse], error)
 	// Restore takes one step of a restore from a backup, in a cluster that has never granted
 	// anything. "leasenode backup restore" makes the steps of a file. Each can be repeated; the
-	// response says where to go on. Refused with RESTORE_REFUSED.
+	// response says where to go on. Rejected with RESTORE_REJECTED.
 	// "leasenode backup end-hold-off" also sends a step.
 	Restore(ctx context.Context, in *RestoreRequest, opts ...grpc.CallOption) (*RestoreResponse, error)
 }
@@ -859,10 +859,10 @@ func (c *clusterServiceClient) Status(ctx context.Context, in *StatusRequest, op
 	return out, nil
 }
 
-func (c *clusterServiceClient) Refusals(ctx context.Context, in *RefusalsRequest, opts ...grpc.CallOption) (*RefusalsResponse, error) {
+func (c *clusterServiceClient) Rejections(ctx context.Context, in *RejectionsRequest, opts ...grpc.CallOption) (*RejectionsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(RefusalsResponse)
-	err := c.cc.Invoke(ctx, ClusterService_Refusals_FullMethodName, in, out, cOpts...)
+	out := new(RejectionsResponse)
+	err := c.cc.Invoke(ctx, ClusterService_Rejections_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -946,17 +946,17 @@ func (c *clusterServiceClient) Restore(ctx context.Context, in *RestoreRequest, 
 type ClusterServiceServer interface {
 	// Status describes the cluster as the asked node sees it. It needs no leader.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
-	// Refusals lists the acquires, renewals, releases and forgets that were refused lately, the
+	// Rejections lists the acquires, renewals, releases and forgets that were refused lately, the
 	// latest first. Each node keeps the latest 1000 of its own clients in memory, and the asked node
 	// collects them from all members. It needs no leader, and the right to read the prefix.
-	Refusals(context.Context, *RefusalsRequest) (*RefusalsResponse, error)
+	Rejections(context.Context, *RejectionsRequest) (*RejectionsResponse, error)
 	// Init creates a cluster of the nodes in the --cluster list of the asked node. All must be
 	// running with empty data directories; until then it fails with UNAVAILABLE. It is safe to retry.
-	// Rejected with INIT_REFUSED if the node waits to join an existing cluster, or if its cluster has
+	// Rejected with INIT_REJECTED if the node waits to join an existing cluster, or if its cluster has
 	// another epoch floor or ID.
 	Init(context.Context, *InitRequest) (*InitResponse, error)
 	// ChangeMember makes one change of the members and returns when it is committed. Repeated,
-	// it finds the change done and succeeds. Refused with MEMBER_CHANGE_REFUSED where something
+	// it finds the change done and succeeds. Rejected with MEMBER_CHANGE_REJECTED where something
 	// has to be done first, and with UNAVAILABLE where another try may succeed.
 	ChangeMember(context.Context, *ChangeMemberRequest) (*ChangeMemberResponse, error)
 	// GetSettings returns the settings of the cluster.
@@ -970,7 +970,7 @@ type ClusterServiceServer interface {
 	Backup(*BackupRequest, grpc.ServerStreamingServer[BackupResponse]) error
 	// Restore takes one step of a restore from a backup, in a cluster that has never granted
 	// anything. "leasenode backup restore" makes the steps of a file. Each can be repeated; the
-	// response says where to go on. Refused with RESTORE_REFUSED.
+	// response says where to go on. Rejected with RESTORE_REJECTED.
 	// "leasenode backup end-hold-off" also sends a step.
 	Restore(context.Context, *RestoreRequest) (*RestoreResponse, error)
 	mustEmbedUnimplementedClusterServiceServer()
@@ -986,8 +986,8 @@ type UnimplementedClusterServiceServer struct{}
 func (UnimplementedClusterServiceServer) Status(context.Context, *StatusRequest) (*StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
 }
-func (UnimplementedClusterServiceServer) Refusals(context.Context, *RefusalsRequest) (*RefusalsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Refusals not implemented")
+func (UnimplementedClusterServiceServer) Rejections(context.Context, *RejectionsRequest) (*RejectionsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Rejections not implemented")
 }
 func (UnimplementedClusterServiceServer) Init(context.Context, *InitRequest) (*InitResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Init not implemented")
@@ -1046,20 +1046,20 @@ func _ClusterService_Status_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_Refusals_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(RefusalsRequest)
+func _ClusterService_Rejections_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RejectionsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(ClusterServiceServer).Refusals(ctx, in)
+		return srv.(ClusterServiceServer).Rejections(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: ClusterService_Refusals_FullMethodName,
+		FullMethod: ClusterService_Rejections_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(ClusterServiceServer).Refusals(ctx, req.(*RefusalsRequest))
+		return srv.(ClusterServiceServer).Rejections(ctx, req.(*RejectionsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1177,8 +1177,8 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _ClusterService_Status_Handler,
 		},
 		{
-			MethodName: "Refusals",
-			Handler:    _ClusterService_Refusals_Handler,
+			MethodName: "Rejections",
+			Handler:    _ClusterService_Rejections_Handler,
 		},
 		{
 			MethodName: "Init",

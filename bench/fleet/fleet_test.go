@@ -15,7 +15,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-var programs proctest.Programs
+var programs proctest.Binaries
 
 func TestMain(m *testing.M) {
 	if etcdmember.IsMember(os.Args[1:]) {

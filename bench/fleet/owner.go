@@ -49,7 +49,7 @@ type leasenodeOwner struct {
 	held   map[*holder.Lease]bool // used only by onChange
 }
 
-func (o *leasenodeOwner) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (o *leasenodeOwner) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	answer, err := o.Client.Acquire(ctx, req)
 	if lease.RetryAfter(err) > 0 {
 		o.fleet.rejections.Add(1)

@@ -163,7 +163,7 @@ func (t *trial) list(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		for _, a := range page.Answers {
+		for _, a := range page.Results {
 			if a.Remaining > 0 {
 				live[a.Record.Key] = true
 			}

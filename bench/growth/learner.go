@@ -61,11 +61,11 @@ func learner(ctx context.Context, c config) error {
 func (f *filled) writers(ctx context.Context) (measure.Call, error) {
 	var renewals []lease.RenewRequest
 	for writer := range learnerWriters {
-		answer, err := f.client(writer).Acquire(ctx, lease.AcquireRequest{Key: fmt.Sprintf("writer/%d", writer), Owner: "writer", TTL: lease.MaxTTL})
+		result, err := f.client(writer).Acquire(ctx, lease.AcquireRequest{Key: fmt.Sprintf("writer/%d", writer), Owner: "writer", TTL: lease.MaxTTL})
 		if err != nil {
 			return nil, err
 		}
-		renewals = append(renewals, lease.RenewRequest{Key: answer.Record.Key, Owner: "writer", Epoch: answer.Record.Epoch, TTL: lease.MaxTTL})
+		renewals = append(renewals, lease.RenewRequest{Key: result.Record.Key, Owner: "writer", Epoch: result.Record.Epoch, TTL: lease.MaxTTL})
 	}
 	return func(ctx context.Context, writer int) error {
 		_, err := f.client(writer).Renew(ctx, renewals[writer])

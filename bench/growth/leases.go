@@ -137,11 +137,11 @@ func (f *filled) look(ctx context.Context, size int) ([]float64, error) {
 func (f *filled) probe(ctx context.Context) (renewed, read measure.Result, err error) {
 	held := make([]lease.Record, probeCallers)
 	for caller := range held {
-		answer, err := f.client(caller).Acquire(ctx, lease.AcquireRequest{Key: fmt.Sprintf("probe/%d", caller), Owner: "prober", TTL: lease.MaxTTL})
+		result, err := f.client(caller).Acquire(ctx, lease.AcquireRequest{Key: fmt.Sprintf("probe/%d", caller), Owner: "prober", TTL: lease.MaxTTL})
 		if err != nil {
 			return renewed, read, err
 		}
-		held[caller] = answer.Record
+		held[caller] = result.Record
 	}
 	load := measure.Load{Clients: probeCallers, Warm: time.Second, Window: probeWindow}
 	renewed, err = load.Run(ctx, func(ctx context.Context, caller int) error {

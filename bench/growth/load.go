@@ -108,8 +108,8 @@ func (l *churnLoad) cycle(ctx context.Context, client *client.Client, key string
 	var held lease.Record
 	owner := fmt.Sprintf("owner-%d", l.names.Add(1))
 	err := l.do(ctx, acquires, func() error {
-		answer, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: ttl, Attributes: l.attributes})
-		held = answer.Record
+		result, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: ttl, Attributes: l.attributes})
+		held = result.Record
 		return err
 	})
 	if err != nil || leave {
@@ -145,14 +145,14 @@ func (l *churnLoad) do(ctx context.Context, k kind, operation func() error) erro
 func (l *churnLoad) keepLoop(ctx context.Context, client *client.Client) error {
 	var batch []lease.RenewRequest
 	for n := range keptLeases {
-		answer, err := client.Acquire(ctx, lease.AcquireRequest{Key: fmt.Sprintf("kept/%d", n), Owner: "keeper", TTL: lease.MaxTTL})
+		result, err := client.Acquire(ctx, lease.AcquireRequest{Key: fmt.Sprintf("kept/%d", n), Owner: "keeper", TTL: lease.MaxTTL})
 		if ctx.Err() != nil {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		batch = append(batch, lease.RenewRequest{Key: answer.Record.Key, Owner: answer.Record.Owner, Epoch: answer.Record.Epoch, TTL: heldTTL})
+		batch = append(batch, lease.RenewRequest{Key: result.Record.Key, Owner: result.Record.Owner, Epoch: result.Record.Epoch, TTL: heldTTL})
 	}
 	for peer.Pause(ctx, keptPause) {
 		outcomes, err := client.BatchRenew(ctx, batch)

@@ -37,7 +37,7 @@ func TestWhatIsWrittenIsRead(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoSeriesIsRefused(t *testing.T) {
+func TestWhatIsNoSeriesIsRejected(t *testing.T) {
 	for _, text := range []string{"", "a,b\n1\n", "a\nx\n"} {
 		if _, err := parseSeries(strings.NewReader(text)); err == nil {
 			t.Errorf("%q was read", text)

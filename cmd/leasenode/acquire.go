@@ -94,7 +94,7 @@ func (q *acquireCall) run(ctx context.Context) error {
 			defer waiter.outage.stop()
 			c = waiter
 		}
-		answer, err := q.acquire(ctx, c)
+		result, err := q.acquire(ctx, c)
 		if errors.Is(err, lease.ErrOutcomeUnknown) {
 			if q.wait > 0 && ctx.Err() != nil {
 				err = &interruptedError{key: q.req.Key, cause: context.Cause(ctx), err: err}
@@ -107,7 +107,7 @@ func (q *acquireCall) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return q.app.show(recordOf(answer.Record, answer.Remaining), func(w io.Writer) { q.app.printGrant(w, answer, q.req.TTL) })
+		return q.app.show(recordOf(result.Record, result.Remaining), func(w io.Writer) { q.app.printGrant(w, result, q.req.TTL) })
 	})
 }
 
@@ -127,34 +127,34 @@ func (e *interruptedError) Unwrap() error { return e.err }
 
 // acquire retries until the key is granted, --wait is over, or a retry is useless. All attempts
 // have one request id: if an earlier one was granted, a later one gets the same grant.
-func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Answer, error) {
+func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Result, error) {
 	end := time.Now().Add(q.wait)
-	q.req.OnTry = lease.WaitObserver(func(held lease.HeldError) {
+	q.req.OnAttempt = lease.WaitObserver(func(held lease.HeldError) {
 		q.app.notice("waiting: %q is %s", held.Record.Key, queuePosition(held))
 	})
 	var err error
 	for {
-		answer, latest := q.try(ctx, c, time.Until(end))
+		result, latest := q.try(ctx, c, time.Until(end))
 		err = lease.KeepUnknown(err, latest)
 		if err == nil || ctx.Err() != nil || !time.Now().Before(end) || !q.canRetry(latest) {
-			return answer, err
+			return result, err
 		}
 		select {
 		case <-ctx.Done():
-			return answer, err
+			return result, err
 		case <-time.After(min(retryPause(err), time.Until(end))):
 		}
 	}
 }
 
 // try makes one attempt. It waits in line for at most left, and as long as one call can.
-func (q *acquireCall) try(ctx context.Context, c clusterClient, left time.Duration) (lease.Answer, error) {
+func (q *acquireCall) try(ctx context.Context, c clusterClient, left time.Duration) (lease.Result, error) {
 	req := q.req
 	req.Wait = min(max(left, 0), lease.MaxWait)
 	ctx, cancel := q.app.within(ctx, req.Wait)
 	defer cancel()
-	answer, err := c.Acquire(ctx, req)
-	return answer, asUnknownOutcome(err)
+	result, err := c.Acquire(ctx, req)
+	return result, asUnknownOutcome(err)
 }
 
 // canRetry reports whether a retry after err can succeed.
@@ -182,9 +182,9 @@ func retryPause(err error) time.Duration {
 }
 
 // printGrant prints a grant, with the commands that its owner needs next.
-func (a *app) printGrant(w io.Writer, answer lease.Answer, ttl time.Duration) {
-	r := answer.Record
-	fmt.Fprintf(w, "acquired %s: epoch %d, %s left\n\n", quote.Cell(r.Key), r.Epoch, length(answer.Remaining))
+func (a *app) printGrant(w io.Writer, result lease.Result, ttl time.Duration) {
+	r := result.Record
+	fmt.Fprintf(w, "acquired %s: epoch %d, %s left\n\n", quote.Cell(r.Key), r.Epoch, length(result.Remaining))
 	fmt.Fprintf(w, "  renew it    %s\n", a.suggest("renew", r, "--ttl", brief(ttl)))
 	fmt.Fprintf(w, "  release it  %s\n", a.suggest("release", r, "--"+stoppedFlag))
 }

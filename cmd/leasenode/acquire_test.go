@@ -62,7 +62,7 @@ func TestWaitThroughOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := storeInBubble(t)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
-		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "second", "--wait", "30s", "--ttl", "1m", "-o", "json")
 		check(t, "code", got.code, exitDone)
 		var r recordJSON
@@ -78,7 +78,7 @@ func TestWaitThroughOutage(t *testing.T) {
 func TestWaitBeyondLostGrant(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
-		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		i := invocation{cluster: fakeCluster{Store: store}}
 		args := []string{"acquire", "k", "--owner", "o", "--ttl", "100ms", "--wait", "30s"}
 		got := i.run(args...)
@@ -87,7 +87,7 @@ func TestWaitBeyondLostGrant(t *testing.T) {
 			t.Error(got.stdout)
 		}
 		time.Sleep(time.Second)
-		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		check(t, "code for an id of one's own", i.run(append(args, "--request-id", "mine")...).code, exitLost)
 	})
 }
@@ -95,7 +95,7 @@ func TestWaitBeyondLostGrant(t *testing.T) {
 func TestUnknownNamesRequestID(t *testing.T) {
 	store, _ := stillStore()
 	faulty := leasetest.NewFaulty(store)
-	faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+	faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 	i := invocation{cluster: fakeCluster{Store: faulty}}
 	got := i.run("acquire", "k", "--owner", "o", "-o", "json")
 	check(t, "code", got.code, exitUnavailable)
@@ -118,7 +118,7 @@ func TestUnknownNamesRequestID(t *testing.T) {
 func TestUnknownOutlastsAnOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := storeInBubble(t)
-		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		store.FailAll(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "free", "--owner", "o", "--wait", "3s")
 		if got.code != exitUnavailable || strings.Contains(got.stderr, "not done") || !strings.Contains(got.stderr, "--request-id ") {
@@ -127,11 +127,11 @@ func TestUnknownOutlastsAnOutage(t *testing.T) {
 	})
 }
 
-// TestUnknownOutlastsARefusal holds the same for a refusal that ends the wait, and that it is shown.
-func TestUnknownOutlastsARefusal(t *testing.T) {
+// TestUnknownOutlastsARejection holds the same for a rejection that ends the wait, and that it is shown.
+func TestUnknownOutlastsARejection(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := storeInBubble(t)
-		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseAnswer: true})
+		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		store.FailAll(leasetest.Acquire, leasetest.Fault{Err: &lease.ExhaustedError{Resource: "calls", Limit: 1}})
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "free", "--owner", "o", "--wait", "3s")
 		if got.code != exitUnavailable || !strings.Contains(got.stderr, "no more calls") || !strings.Contains(got.stderr, "--request-id ") {
@@ -154,7 +154,7 @@ func TestInterrupt(t *testing.T) {
 		{"no answer", leasetest.Fault{DelayAfter: time.Hour}, []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped"}, exitUnavailable, "outcome unknown"},
 		{"bare cancellation", leasetest.Fault{Err: context.Canceled}, []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped"}, exitUnavailable, "outcome unknown"},
 		{"waiting", leasetest.Fault{}, []string{"acquire", "k", "--owner", "second", "--wait", "1m"}, exitHeld, `held by "first"`},
-		{"waiting, not heard", leasetest.Fault{LoseAnswer: true}, []string{"acquire", "k", "--owner", "second", "--wait", "1m"}, exitUnavailable, `Ctrl-C while waiting for "k", which may have been granted at that moment; repeat the command with --request-id `},
+		{"waiting, not heard", leasetest.Fault{LoseResponse: true}, []string{"acquire", "k", "--owner", "second", "--wait", "1m"}, exitUnavailable, `Ctrl-C while waiting for "k", which may have been granted at that moment; repeat the command with --request-id `},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {

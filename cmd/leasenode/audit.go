@@ -66,7 +66,7 @@ type auditOptions struct {
 const auditMarkInterval = time.Minute
 
 func (a *app) audit(ctx context.Context, o auditOptions) error {
-	c := audit.Config{Trail: a.stdout, Filter: audit.Filter{Prefix: o.prefix, Renewals: o.renewals}, MarkInterval: auditMarkInterval}
+	c := audit.Config{Log: a.stdout, Filter: audit.Filter{Prefix: o.prefix, Renewals: o.renewals}, MarkInterval: auditMarkInterval}
 	if o.after != "" {
 		after, err := lease.ParsePosition(o.after)
 		if err != nil {
@@ -92,7 +92,7 @@ func (a *app) audit(ctx context.Context, o auditOptions) error {
 		}
 		c.After = reached
 	}
-	c.Trail = file
+	c.Log = file
 	return errors.Join(a.writeTrail(ctx, c, o), file.Close())
 }
 

@@ -67,7 +67,7 @@ func (h *handover) acquireAndRelease(ctx context.Context, i int) *measurement {
 	for ctx.Err() == nil {
 		wait := min(lease.MaxWait, max(plan.duration, plan.timeout))
 		req := lease.AcquireRequest{Key: h.key, Owner: fmt.Sprintf("%s-%d", benchOwner, i), TTL: plan.ttl, RequestID: rand.Text(), Wait: wait}
-		answer, err := h.bench.cluster.Acquire(ctx, req)
+		result, err := h.bench.cluster.Acquire(ctx, req)
 		if ctx.Err() != nil {
 			if err = asUnknownOutcome(err); isUnanswered(err) {
 				part.unanswered = err
@@ -86,7 +86,7 @@ func (h *handover) acquireAndRelease(ctx context.Context, i int) *measurement {
 			return part
 		}
 		h.released.Store(int64(time.Since(h.began)) + 1)
-		if err := h.bench.use(context.WithoutCancel(ctx), "release", lease.Record{Key: h.key, Owner: req.Owner, Epoch: answer.Record.Epoch}); err != nil {
+		if err := h.bench.use(context.WithoutCancel(ctx), "release", lease.Record{Key: h.key, Owner: req.Owner, Epoch: result.Record.Epoch}); err != nil {
 			part.add(0, err)
 		}
 	}

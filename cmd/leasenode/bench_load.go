@@ -68,10 +68,10 @@ func (b *bench) prepare(ctx context.Context, n int) ([]lease.Record, error) {
 func (b *bench) acquire(ctx context.Context) (lease.Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.plan.timeout)
 	defer cancel()
-	answer, err := b.cluster.Acquire(ctx, lease.AcquireRequest{
+	result, err := b.cluster.Acquire(ctx, lease.AcquireRequest{
 		Key: fmt.Sprintf("%s%d", b.prefix, b.keys.Add(1)), Owner: benchOwner, TTL: b.plan.ttl, RequestID: rand.Text(),
 	})
-	return answer.Record, asUnknownOutcome(err)
+	return result.Record, asUnknownOutcome(err)
 }
 
 func (b *bench) use(ctx context.Context, op string, r lease.Record) error {

@@ -68,8 +68,8 @@ func TestBenchMeasuresEachOperation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	check(t, "keys", len(page.Answers), 120)
-	for _, answer := range page.Answers {
+	check(t, "keys", len(page.Results), 120)
+	for _, answer := range page.Results {
 		if !strings.HasPrefix(answer.Record.Key, result.Prefix) {
 			t.Errorf("%s is outside %s", answer.Record.Key, result.Prefix)
 		}

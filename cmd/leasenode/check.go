@@ -71,8 +71,8 @@ func checkError(result inspect.Result) error {
 	switch {
 	case result.OK:
 		return nil
-	case result.HasDamage():
-		return &exitError{code: node.ExitDamaged}
+	case result.HasCorruption():
+		return &exitError{code: node.ExitCorrupt}
 	default:
 		return &exitError{code: exitFailed}
 	}
@@ -158,11 +158,11 @@ func logText(l inspect.LogReport) string {
 	case l.OK:
 		return fmt.Sprintf("entries %d to %d", l.First, l.Last)
 	case l.Last == 0:
-		return "DAMAGED: unknown range"
+		return "CORRUPT: unknown range"
 	case l.RightUpTo == 0:
-		return fmt.Sprintf("DAMAGED: entries %d to %d, none intact", l.First, l.Last)
+		return fmt.Sprintf("CORRUPT: entries %d to %d, none intact", l.First, l.Last)
 	default:
-		return fmt.Sprintf("DAMAGED: entries %d to %d, intact up to %d", l.First, l.Last, l.RightUpTo)
+		return fmt.Sprintf("CORRUPT: entries %d to %d, intact up to %d", l.First, l.Last, l.RightUpTo)
 	}
 }
 

@@ -67,7 +67,7 @@ func TestCheckOfDev(t *testing.T) {
 		t.Fatal(err)
 	}
 	got = invocation{}.run("check", d.dir)
-	if got.code != node.ExitDamaged || !strings.Contains(got.stdout, "\nDAMAGED: ") || got.stderr != "" {
+	if got.code != node.ExitCorrupt || !strings.Contains(got.stdout, "\nCORRUPT: ") || got.stderr != "" {
 		t.Errorf("%+v", got)
 	}
 }
@@ -82,8 +82,8 @@ func TestExitCodesOfCheck(t *testing.T) {
 	}
 	check(t, "no problem", checkError(problems()), nil)
 	check(t, "newer", exitCode(checkError(problems(inspect.Newer))), exitFailed)
-	check(t, "damaged", exitCode(checkError(problems(inspect.Damaged))), node.ExitDamaged)
-	check(t, "differs, and newer", exitCode(checkError(problems(inspect.Newer, inspect.Differs))), node.ExitDamaged)
+	check(t, "damaged", exitCode(checkError(problems(inspect.Corrupt))), node.ExitCorrupt)
+	check(t, "differs, and newer", exitCode(checkError(problems(inspect.Newer, inspect.Differs))), node.ExitCorrupt)
 }
 
 // TestCheckSaysWhatWasCompared holds that "nothing was compared" does not read like "all are

@@ -245,9 +245,9 @@ type consistencyStore struct {
 	got []lease.Consistency
 }
 
-func (s *consistencyStore) Get(_ context.Context, req lease.GetRequest) (lease.Answer, error) {
+func (s *consistencyStore) Get(_ context.Context, req lease.GetRequest) (lease.Result, error) {
 	s.got = append(s.got, req.Consistency)
-	return lease.Answer{Record: lease.Record{Key: req.Key}}, nil
+	return lease.Result{Record: lease.Record{Key: req.Key}}, nil
 }
 
 func (s *consistencyStore) List(_ context.Context, req lease.ListRequest) (lease.ListPage, error) {

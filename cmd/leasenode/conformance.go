@@ -108,7 +108,7 @@ func (a *app) subject(ctx context.Context, c clusterClient, dir string) (leasete
 	subject := leasetest.Subject{Store: c, Watcher: c, Retries: true}
 	within, cancel := a.within(ctx, 0)
 	defer cancel()
-	answer, err := c.Get(within, lease.GetRequest{Key: "clock"})
+	result, err := c.Get(within, lease.GetRequest{Key: "clock"})
 	if err != nil {
 		return subject, &readError{err}
 	}
@@ -117,7 +117,7 @@ func (a *app) subject(ctx context.Context, c clusterClient, dir string) (leasete
 		return subject, &readError{err}
 	}
 	if settings, err := c.Settings(within); err == nil { // or else the defaults
-		subject.Kept = leasetest.Kept{Grants: int(settings["history-grants"]), Renewals: int(settings["history-renewals"])}
+		subject.Retention = leasetest.Retention{Grants: int(settings["history-grants"]), Renewals: int(settings["history-renewals"])}
 	}
 	if !status.TestClock {
 		return subject, nil
@@ -126,7 +126,7 @@ func (a *app) subject(ctx context.Context, c clusterClient, dir string) (leasete
 	if err != nil {
 		return subject, fmt.Errorf("the cluster has a test clock, which the checks have to move: %w", err)
 	}
-	if now != answer.Now {
+	if now != result.Now {
 		return subject, usagef("--data-dir %s is that of another cluster: name the one of the cluster that is checked", dir)
 	}
 	subject.Advance = func(ctx context.Context, d time.Duration) error {
@@ -143,11 +143,11 @@ func (a *app) subject(ctx context.Context, c clusterClient, dir string) (leasete
 func (a *app) baseEpoch(ctx context.Context, c clusterClient, key string) (uint64, error) {
 	ctx, cancel := a.within(ctx, 0)
 	defer cancel()
-	answer, err := c.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "conformance", TTL: time.Second})
+	result, err := c.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "conformance", TTL: time.Second})
 	if err != nil {
 		return 0, asUnknownOutcome(err)
 	}
-	return answer.Record.Epoch - 1, nil
+	return result.Record.Epoch - 1, nil
 }
 
 // probePause is the time between two reads that find out whether the cluster still answers.
@@ -210,7 +210,7 @@ func (a *app) removeKeys(ctx context.Context, c clusterClient, prefix string) (l
 	err = a.forEachPage(ctx, c, prefix, func(keys []string) error {
 		return a.retireSome(ctx, c, lease.RetireRequest{Keys: keys, Mode: lease.RetireWithFloor, By: a.actor("")}, &result)
 	})
-	return len(result.Refused), err
+	return len(result.Rejected), err
 }
 
 // releaseHeld releases all leases of keys with prefix. Their owners are the checks, which have ended.
@@ -223,9 +223,9 @@ func (a *app) releaseHeld(ctx context.Context, c clusterClient, prefix string) e
 		if err != nil {
 			return &readError{err}
 		}
-		releases := make([]lease.ReleaseRequest, len(page.Answers))
-		for i, answer := range page.Answers {
-			releases[i] = lease.ReleaseRequest{Key: answer.Record.Key, Owner: answer.Record.Owner, Epoch: answer.Record.Epoch}
+		releases := make([]lease.ReleaseRequest, len(page.Results))
+		for i, result := range page.Results {
+			releases[i] = lease.ReleaseRequest{Key: result.Record.Key, Owner: result.Record.Owner, Epoch: result.Record.Epoch}
 		}
 		if _, err := c.BatchRelease(within, releases); err != nil {
 			return asUnknownOutcome(err)

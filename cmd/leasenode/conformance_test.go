@@ -21,12 +21,12 @@ type checked struct {
 func (c *checked) Retire(_ context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {
 	outcomes := make([]lease.Outcome, len(req.Keys))
 	for i, key := range req.Keys {
-		answer, err := c.Get(context.Background(), lease.GetRequest{Key: key})
-		if err != nil || answer.Remaining > 0 {
+		result, err := c.Get(context.Background(), lease.GetRequest{Key: key})
+		if err != nil || result.Remaining > 0 {
 			outcomes[i].Err = &lease.InUseError{Key: key}
 			continue
 		}
-		outcomes[i].Answer.Changed = true
+		outcomes[i].Result.Changed = true
 		c.retired++
 	}
 	return outcomes, nil
@@ -43,12 +43,12 @@ func TestConformance(t *testing.T) {
 		"broken":  {leasetest.BrokenStores()["AdmitsHolderAgain"], exitFailed},
 		"down": {func(s lease.Store) lease.Store {
 			faulty := leasetest.NewFaulty(s)
-			faulty.Cut()
+			faulty.Partition()
 			return faulty
 		}, exitUnavailable},
 		"goes down": {func(s lease.Store) lease.Store {
 			faulty := leasetest.NewFaulty(s)
-			time.AfterFunc(50*time.Millisecond, faulty.Cut) // while a check waits
+			time.AfterFunc(50*time.Millisecond, faulty.Partition) // while a check waits
 			return faulty
 		}, exitUnavailable},
 	} {
@@ -70,8 +70,8 @@ func TestConformance(t *testing.T) {
 				check(t, "without a clock, some are run in part", result.Partly > 0, true)
 				check(t, "keys are retired", cluster.retired > 0 && result.Left == 0, true)
 				held, err := memory.List(t.Context(), lease.ListRequest{Selection: lease.HeldOnly})
-				if err != nil || len(held.Answers) > 0 {
-					t.Errorf("%d leases are left, %v", len(held.Answers), err)
+				if err != nil || len(held.Results) > 0 {
+					t.Errorf("%d leases are left, %v", len(held.Results), err)
 				}
 			})
 		})

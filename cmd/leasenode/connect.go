@@ -30,7 +30,7 @@ type clusterClient interface {
 	// ChangeMember makes one change of the members.
 	ChangeMember(ctx context.Context, change lease.MemberChange) error
 	// Evict takes a lease away from its owner.
-	Evict(ctx context.Context, req lease.EvictRequest) (lease.Answer, error)
+	Evict(ctx context.Context, req lease.EvictRequest) (lease.Result, error)
 	// Retire removes the records of keys that nobody uses.
 	Retire(ctx context.Context, req lease.RetireRequest) ([]lease.Outcome, error)
 	// Backup writes a backup, and Restore takes a step of a restore.

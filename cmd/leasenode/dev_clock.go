@@ -78,7 +78,7 @@ Internal: used by dev of the same version.`,
 		Args:    noArguments,
 	}
 	options.define(cmd)
-	cmd.RunE = a.serveAction(cmd, options, func(ctx context.Context, config node.Config, parts node.Parts) (err error) {
+	cmd.RunE = a.serveAction(cmd, options, func(ctx context.Context, config node.Config, parts node.Deps) (err error) {
 		if _, ok := lookup(a.env, parentpipe.Env); !ok {
 			return usagef(`only "leasenode dev --test-clock" runs this command`)
 		}

@@ -48,7 +48,7 @@ func TestDevLife(t *testing.T) {
 	}
 
 	d.stopsCleanly(t, d.terminate)
-	d.refusesOtherLayout(t)
+	d.rejectsOtherLayout(t)
 	d.start(t)
 	for k := range d.nodes {
 		d.must(t, &r, "get", "k"+strconv.Itoa(k))
@@ -122,7 +122,7 @@ func (d *devCluster) stopsCleanly(t *testing.T, stop func(*testing.T)) {
 	}
 }
 
-func (d *devCluster) refusesOtherLayout(t *testing.T) {
+func (d *devCluster) rejectsOtherLayout(t *testing.T) {
 	t.Helper()
 	for _, change := range [][]string{{"--nodes", "5"}, {"--peer-port", "1234"}} {
 		got := launch(t, append(slices.Clone(d.args), change...)...).finish(t)
@@ -223,12 +223,12 @@ func TestDevWithoutMajority(t *testing.T) {
 	d.start(t)
 	check(t, "HTTP address", d.ready.Nodes[2].HTTPAddr, portblock.Addr(ports+8))
 	check(t, "web address", d.ready.Nodes[2].WebAddr, portblock.Addr(ports+11))
-	answer, err := http.Get("http://" + d.ready.Nodes[2].WebAddr + "/v1/status")
+	result, err := http.Get("http://" + d.ready.Nodes[2].WebAddr + "/v1/status")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_ = answer.Body.Close()
-	check(t, "status by HTTP", answer.StatusCode, http.StatusOK)
+	_ = result.Body.Close()
+	check(t, "status by HTTP", result.StatusCode, http.StatusOK)
 	for _, n := range d.ready.Nodes {
 		d.kill(t, n.ID)
 	}

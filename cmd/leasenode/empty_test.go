@@ -90,9 +90,9 @@ func TestEmptyFlags(t *testing.T) {
 			allowed := slices.Contains(canBeEmpty, f.Name)
 			seen[f.Name]++
 			check(t, fmt.Sprint(args, " --", f.Name, ": code"), got.code, exitUsage) // others are missing
-			refused := strings.Contains(got.stderr, "--"+f.Name+" is empty, as from an unset variable: ") ||
+			rejected := strings.Contains(got.stderr, "--"+f.Name+" is empty, as from an unset variable: ") ||
 				strings.Contains(got.stderr, `invalid argument "" for "`) && strings.Contains(got.stderr, "--"+f.Name+`" flag`)
-			if refused == allowed {
+			if rejected == allowed {
 				t.Errorf("%v --%s=: %s", args, f.Name, got.stderr)
 			}
 		}

@@ -26,7 +26,7 @@ func (f *failingCluster) change() error {
 func (f *failingCluster) ChangeMember(context.Context, lease.MemberChange) error { return f.change() }
 
 func (f *failingCluster) Retire(_ context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {
-	retired := lease.Outcome{Answer: lease.Answer{Changed: true}}
+	retired := lease.Outcome{Result: lease.Result{Changed: true}}
 	return slices.Repeat([]lease.Outcome{retired}, len(req.Keys)), f.change()
 }
 

@@ -44,14 +44,14 @@ lease has another epoch, the exit code is 4 and nothing changes.`,
 		if now {
 			req.Mode = lease.EvictNow
 		}
-		return explainEviction(epoch, mutate(ctx, a, mutation[lease.EvictRequest]{req, clusterClient.Evict, func(w io.Writer, answer lease.Answer) {
-			r := answer.Record
+		return explainEviction(epoch, mutate(ctx, a, mutation[lease.EvictRequest]{req, clusterClient.Evict, func(w io.Writer, result lease.Result) {
+			r := result.Record
 			text := fmt.Sprintf("evicted %s from %s: epoch %d", quote.Cell(r.Owner), quote.Cell(r.Key), r.Epoch)
 			switch {
 			case !r.Evicted:
 				text = fmt.Sprintf("%s was not held any more: epoch %d", quote.Cell(r.Key), r.Epoch)
-			case answer.Remaining > 0:
-				text += fmt.Sprintf("; others can have the key in %s, or as soon as the owner has released it", length(answer.Remaining))
+			case result.Remaining > 0:
+				text += fmt.Sprintf("; others can have the key in %s, or as soon as the owner has released it", length(result.Remaining))
 			}
 			fmt.Fprintln(w, text)
 		}}))
@@ -59,14 +59,14 @@ lease has another epoch, the exit code is 4 and nothing changes.`,
 	return cmd
 }
 
-// explainEviction says in a refusal which lease there is. It does not say that nothing was evicted: a
+// explainEviction says in a rejection which lease there is. It does not say that nothing was evicted: a
 // try whose answer was lost may have ended that epoch.
 func explainEviction(epoch uint64, err error) error {
 	lost, ok := errors.AsType[*lease.LostError](err)
 	if !ok || lost.Record.Epoch == 0 {
 		return err
 	}
-	return &refusalError{fmt.Sprintf("the latest lease of %q is epoch %d of %q, not epoch %d, and stays", lost.Record.Key, lost.Record.Epoch, lost.Record.Owner, epoch), err}
+	return &rejectionError{fmt.Sprintf("the latest lease of %q is epoch %d of %q, not epoch %d, and stays", lost.Record.Key, lost.Record.Epoch, lost.Record.Owner, epoch), err}
 }
 
 // defineBy defines the flag that says who does something.

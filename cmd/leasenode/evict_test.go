@@ -6,9 +6,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A try whose answer was lost may have evicted the epoch, so the refusal speaks only of the latest
+// A try whose answer was lost may have evicted the epoch, so the rejection speaks only of the latest
 // lease.
-func TestARefusedEvictionSaysWhichLeaseStays(t *testing.T) {
+func TestARejectedEvictionSaysWhichLeaseStays(t *testing.T) {
 	err := explainEviction(3, &lease.LostError{Record: lease.Record{Key: "k", Owner: "next", Epoch: 4}})
 	check(t, "text", err.Error(), `the latest lease of "k" is epoch 4 of "next", not epoch 3, and stays`)
 	check(t, "exit code", exitCode(err), exitLost)

@@ -104,9 +104,9 @@ func isSecurityFlag(name string) bool {
 // canBeEmpty are the flags with a meaning for an empty value, which their help describes.
 var canBeEmpty = []string{"peer-listen", "api-listen", "dial", "http-addr", "web-addr"}
 
-// refuseEmpty returns an error if a flag of cmd was given with an empty value. Mostly that is
+// rejectEmpty returns an error if a flag of cmd was given with an empty value. Mostly that is
 // an unset variable of a script, and the command would affect more than it should.
-func refuseEmpty(cmd *cobra.Command) error {
+func rejectEmpty(cmd *cobra.Command) error {
 	var fault error
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		value := f.Value.String()

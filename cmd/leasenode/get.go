@@ -54,27 +54,27 @@ func (a *app) get(ctx context.Context, req lease.GetRequest) error {
 	return a.withCluster(func(c clusterClient) error {
 		ctx, cancel := a.within(ctx, 0)
 		defer cancel()
-		answer, err := c.Get(ctx, req)
+		result, err := c.Get(ctx, req)
 		if err != nil {
 			return &readError{err}
 		}
-		return a.show(recordOf(answer.Record, answer.Remaining), func(w io.Writer) { printRecord(w, answer) })
+		return a.show(recordOf(result.Record, result.Remaining), func(w io.Writer) { printRecord(w, result) })
 	})
 }
 
-func printRecord(w io.Writer, answer lease.Answer) {
-	r := answer.Record
+func printRecord(w io.Writer, result lease.Result) {
+	r := result.Record
 	if r.Epoch == 0 {
 		fmt.Fprintf(w, "%s was never granted, or was retired\n", quote.Cell(r.Key))
 		return
 	}
 	rows := [][]string{
 		{"key", quote.Cell(r.Key)},
-		{"state", state(answer)},
+		{"state", state(result)},
 		{"owner", quote.Cell(r.Owner)},
 		{"epoch", strconv.FormatUint(r.Epoch, 10)},
 	}
-	if answer.Remaining == 0 {
+	if result.Remaining == 0 {
 		rows[2][0] = "last owner"
 	}
 	if r.ForgottenAtEpoch > 0 {
@@ -86,12 +86,12 @@ func printRecord(w io.Writer, answer lease.Answer) {
 	columns(w, rows)
 }
 
-func state(answer lease.Answer) string {
-	if answer.Remaining == 0 {
+func state(result lease.Result) string {
+	if result.Remaining == 0 {
 		return "free"
 	}
-	if answer.Record.Evicted {
-		return "evicted, " + length(answer.Remaining) + " left"
+	if result.Record.Evicted {
+		return "evicted, " + length(result.Remaining) + " left"
 	}
-	return "held, " + length(answer.Remaining) + " left"
+	return "held, " + length(result.Remaining) + " left"
 }

@@ -30,7 +30,7 @@ func (h healths) run(args ...string) outcome {
 // TestHealth holds that alive is who answers, and that readiness counts only if asked for: a
 // probe that restarts a node must not do so because others are down.
 func TestHealth(t *testing.T) {
-	nodes := healths{"ready:1": {Serves: true, Ready: true}, "behind:1": {Serves: true, Problem: "catching up"}, "alone:1": {}}
+	nodes := healths{"ready:1": {Serving: true, Ready: true}, "behind:1": {Serving: true, Problem: "catching up"}, "alone:1": {}}
 	for _, c := range []struct {
 		endpoints           string
 		alive, alsoReady    int

@@ -68,7 +68,7 @@ func (a *app) list(ctx context.Context, req lease.ListRequest, limit int) error 
 			req.PageSize = min(lease.MaxPageSize, limit-len(result.Leases))
 		}
 		page, err := c.List(ctx, req)
-		for _, answer := range page.Answers {
+		for _, answer := range page.Results {
 			result.Leases = append(result.Leases, recordOf(answer.Record, answer.Remaining))
 			rows = append(rows, listRow(answer))
 		}
@@ -99,13 +99,13 @@ func noKeysText(req lease.ListRequest) string {
 	return "no such key"
 }
 
-func listRow(answer lease.Answer) []string {
-	r := answer.Record
+func listRow(result lease.Result) []string {
+	r := result.Record
 	forgotten := "-"
 	if r.ForgottenAtEpoch > 0 {
 		forgotten = strconv.FormatUint(r.ForgottenAtEpoch, 10)
 	}
-	return []string{quote.Cell(r.Key), state(answer), quote.Cell(r.Owner), strconv.FormatUint(r.Epoch, 10), forgotten, attributesText(r.Attributes)}
+	return []string{quote.Cell(r.Key), state(result), quote.Cell(r.Owner), strconv.FormatUint(r.Epoch, 10), forgotten, attributesText(r.Attributes)}
 }
 
 // pages calls fetch until there are no more pages. Each call has --timeout.

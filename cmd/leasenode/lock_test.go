@@ -13,8 +13,8 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// TestLockRefuses holds the messages and exit codes when lock runs no command.
-func TestLockRefuses(t *testing.T) {
+// TestLockRejects holds the messages and exit codes when lock runs no command.
+func TestLockRejects(t *testing.T) {
 	store, _ := stillStore()
 	if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL}); err != nil {
 		t.Fatal(err)
@@ -94,7 +94,7 @@ func TestLockSkipsOnlyAHeldKey(t *testing.T) {
 	faulty := leasetest.NewFaulty(store)
 	i := invocation{cluster: fakeCluster{Store: faulty}}
 	check(t, "held", i.run("lock", "taken", "--skip-if-held", "--", "true"), outcome{exitDone, "", ""})
-	for _, fault := range []leasetest.Fault{{Err: lease.ErrUnavailable}, {LoseAnswer: true}} {
+	for _, fault := range []leasetest.Fault{{Err: lease.ErrUnavailable}, {LoseResponse: true}} {
 		faulty.FailAll(leasetest.Acquire, fault)
 		check(t, "outage", i.run("lock", "taken", "--skip-if-held", "--timeout", "50ms", "--", "true").code, exitUnavailable)
 	}
@@ -134,8 +134,8 @@ func TestLockSaysWhyItGaveUp(t *testing.T) {
 	}{
 		"held":                      {wait: 3 * time.Second, code: exitHeld, said: "--wait 3s is over"},
 		"unavailable":               {leasetest.Fault{Err: lease.ErrUnavailable}, leasetest.Fault{Err: lease.ErrUnavailable}, 0, exitUnavailable, "no answer within 5s"},
-		"unknown":                   {leasetest.Fault{LoseAnswer: true}, leasetest.Fault{LoseAnswer: true}, 6 * time.Second, exitUnavailable, notRun},
-		"unknown, then unavailable": {leasetest.Fault{LoseAnswer: true}, leasetest.Fault{Err: lease.ErrUnavailable}, time.Second, exitUnavailable, notRun},
+		"unknown":                   {leasetest.Fault{LoseResponse: true}, leasetest.Fault{LoseResponse: true}, 6 * time.Second, exitUnavailable, notRun},
+		"unknown, then unavailable": {leasetest.Fault{LoseResponse: true}, leasetest.Fault{Err: lease.ErrUnavailable}, time.Second, exitUnavailable, notRun},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -175,7 +175,7 @@ func TestLockPromisesNoEndOfALease(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		store.Cut()
+		store.Partition()
 		var said bytes.Buffer
 		r := &lockCall{app: &app{process: process{stderr: &said}, timeout: 100 * time.Millisecond}, key: "cut/1", ttl: time.Second}
 		r.release(t.Context(), l)

@@ -19,7 +19,7 @@ import (
 )
 
 // programs are the programs that tests run as processes.
-var programs proctest.Programs
+var programs proctest.Binaries
 
 func TestMain(m *testing.M) {
 	proctest.DefaultSignals()
@@ -49,8 +49,8 @@ func (f fakeCluster) ChangeSettings(_ context.Context, changes map[string]uint64
 	return changes, nil
 }
 
-func (f fakeCluster) Evict(context.Context, lease.EvictRequest) (lease.Answer, error) {
-	return lease.Answer{}, nil
+func (f fakeCluster) Evict(context.Context, lease.EvictRequest) (lease.Result, error) {
+	return lease.Result{}, nil
 }
 
 func (f fakeCluster) Retire(_ context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {

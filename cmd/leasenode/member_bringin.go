@@ -46,7 +46,7 @@ func (a *app) promote(ctx context.Context, c clusterClient, id string) error {
 		cancel()
 		if err == nil && progress.done(status) {
 			err := a.changeMember(ctx, c, lease.MemberChange{Action: lease.MemberPromote, ID: id})
-			if refused, ok := errors.AsType[*lease.MemberError](err); !ok || !refused.Passing {
+			if rejected, ok := errors.AsType[*lease.MemberError](err); !ok || !rejected.Transient {
 				return err
 			}
 		}

@@ -72,18 +72,18 @@ func (a *app) newWaitingClient(c clusterClient, key string, print func(format st
 }
 
 // Acquire implements [lease.Store].
-func (w *waitingClient) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
-	caller := req.OnTry
-	req.OnTry = func(err error) {
+func (w *waitingClient) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+	caller := req.OnAttempt
+	req.OnAttempt = func(err error) {
 		w.observe(err)
 		if caller != nil {
 			caller(err)
 		}
 	}
 	w.outage.start(w.timeout)
-	answer, err := w.clusterClient.Acquire(ctx, req)
+	result, err := w.clusterClient.Acquire(ctx, req)
 	w.observe(asUnknownOutcome(err))
-	return answer, err
+	return result, err
 }
 
 // observe is called with the result of each attempt.

@@ -19,7 +19,7 @@ func TestWaitersAreToldOfAnOutage(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			store := storeInBubble(t)
 			cutLater := func() {
-				time.AfterFunc(2*time.Second, store.Cut)
+				time.AfterFunc(2*time.Second, store.Partition)
 				time.AfterFunc(2*time.Second+lasts, store.Heal)
 			}
 			cutLater()

@@ -35,18 +35,18 @@ func (a *app) policyCheckCommand() *cobra.Command {
 		Short: "Validate a policy file, or test what it allows",
 		Long: `Validate a policy file offline, and print the hash that nodes report for it.
 
-With --identity and --right, print whether the policy allows that request, and by
+With --identity and --permission, print whether the policy allows that request, and by
 which rule. Without --key or --prefix, the request is for all keys.
 
 Exit codes: 0 valid and allowed, 1 invalid or unreadable, 2 usage, 3 valid but denied.`,
 		Example: `  leasenode policy check policy.yaml
-  leasenode policy check policy.yaml --identity worker-1 --right hold --key orders/7`,
+  leasenode policy check policy.yaml --identity worker-1 --permission hold --key orders/7`,
 		Args: arguments{what: "FILE", min: 1, max: 1}.check,
 		RunE: a.action(func(_ context.Context, args []string) error { return a.checkPolicy(args[0], q) }),
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&q.identity, "identity", "", "identity that makes the request")
-	flags.StringVar(&q.right, "right", "", "right that the request needs: read, hold, forget, evict, admin or metrics")
+	flags.StringVar(&q.right, "permission", "", "right that the request needs: read, hold, forget, evict, admin or metrics")
 	flags.StringVar(&q.key, "key", "", "key of the request")
 	flags.StringVar(&q.prefix, "prefix", "", "test all keys with this prefix, as list and watch do")
 	flags.StringVar(&q.owner, "owner", "", "owner that the request names, for hold and forget")
@@ -58,11 +58,11 @@ func (q policyQuery) validate() error {
 	case q == policyQuery{}:
 		return nil
 	case q.identity == "" || q.right == "":
-		return errors.New("testing a request needs --identity and --right")
+		return errors.New("testing a request needs --identity and --permission")
 	case q.key != "" && q.prefix != "":
 		return errors.New("give either --key or --prefix")
 	}
-	return access.Right(q.right).Validate()
+	return access.Permission(q.right).Validate()
 }
 
 type policyJSON struct {
@@ -87,7 +87,7 @@ func (a *app) checkPolicy(path string, q policyQuery) error {
 	if q == (policyQuery{}) {
 		return a.show(policyJSON{Policy: policy.Hash()}, func(w io.Writer) { fmt.Fprintf(w, "policy %s is valid\n", policy.Hash()) })
 	}
-	match, denied := policy.Explain(q.identity, access.Need{Right: access.Right(q.right), Key: cmp.Or(q.key, q.prefix), Prefix: q.key == "", Owner: q.owner})
+	match, denied := policy.Explain(q.identity, access.Requirement{Permission: access.Permission(q.right), Key: cmp.Or(q.key, q.prefix), Prefix: q.key == "", Owner: q.owner})
 	err = a.show(policyJSON{Policy: policy.Hash(), Allowed: new(denied == nil), Line: match.Line, Owner: match.Owner}, func(w io.Writer) {
 		switch {
 		case denied != nil:

@@ -9,8 +9,8 @@ import (
 
 func TestPolicyCheck(t *testing.T) {
 	const valid = `rules:
-  - {identities: [root], rights: [admin]}
-  - {identities: [w], rights: [read, hold], keys: ["jobs/*"], owner: "{identity}"}
+  - {identities: [root], permissions: [admin]}
+  - {identities: [w], permissions: [read, hold], keys: ["jobs/*"], owner: "{identity}"}
 `
 	for _, c := range []struct {
 		text, args string
@@ -18,17 +18,17 @@ func TestPolicyCheck(t *testing.T) {
 		want       string
 	}{
 		{valid, "", exitDone, "is valid"},
-		{`{"rules": [{"identities": ["root"], "rights": ["admin"]}]}`, "", exitDone, "is valid"},
+		{`{"rules": [{"identities": ["root"], "permissions": ["admin"]}]}`, "", exitDone, "is valid"},
 		{valid + "tokens:", "", exitFailed, `line 4: "tokens" is empty`},
-		{valid, "--identity root --right admin", exitDone, "line 2\n"},
-		{valid, "--identity w --right read --prefix jobs/", exitDone, "line 3\n"},
-		{valid, "--identity w --right hold --key jobs/1", exitDone, `line 3, which requires the owner "{identity}"`},
-		{valid, "--identity w --right hold --key jobs/1 --owner w -o json", exitDone, `"allowed":true,"line":3`},
-		{valid, "--identity w --right hold --key jobs/1 --owner x", exitDenied, `as owner "x"`},
-		{valid, "--identity w --right read -o json", exitDenied, `"allowed":false`},
-		{valid, "--identity w --right own", exitUsage, "is unknown"},
-		{valid, "--identity w --right read --key k --prefix p", exitUsage, "either"},
-		{valid, "--key k", exitUsage, "needs --identity and --right"},
+		{valid, "--identity root --permission admin", exitDone, "line 2\n"},
+		{valid, "--identity w --permission read --prefix jobs/", exitDone, "line 3\n"},
+		{valid, "--identity w --permission hold --key jobs/1", exitDone, `line 3, which requires the owner "{identity}"`},
+		{valid, "--identity w --permission hold --key jobs/1 --owner w -o json", exitDone, `"allowed":true,"line":3`},
+		{valid, "--identity w --permission hold --key jobs/1 --owner x", exitDenied, `as owner "x"`},
+		{valid, "--identity w --permission read -o json", exitDenied, `"allowed":false`},
+		{valid, "--identity w --permission own", exitUsage, "is unknown"},
+		{valid, "--identity w --permission read --key k --prefix p", exitUsage, "either"},
+		{valid, "--key k", exitUsage, "needs --identity and --permission"},
 	} {
 		path := filepath.Join(t.TempDir(), "policy.yaml")
 		check(t, "write", os.WriteFile(path, []byte(c.text), 0o600), nil)

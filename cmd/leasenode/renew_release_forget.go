@@ -25,7 +25,7 @@ func (o *ownership) define(cmd *cobra.Command) {
 	required(cmd, "owner", "epoch")
 }
 
-// explain adds to a refusal, if the key is held, how the flags differ from the lease.
+// explain adds to a rejection, if the key is held, how the flags differ from the lease.
 func (o *ownership) explain(err error) error {
 	lost, ok := errors.AsType[*lease.LostError](err)
 	if !ok || lost.Remaining == 0 {
@@ -37,22 +37,22 @@ func (o *ownership) explain(err error) error {
 	case r.Evicted && o.epoch == r.Epoch && o.owner == r.Owner:
 		return err
 	case o.epoch > r.Epoch:
-		return &refusalError{held + fmt.Sprintf("; epoch %d was never granted: check --epoch", o.epoch), err}
+		return &rejectionError{held + fmt.Sprintf("; epoch %d was never granted: check --epoch", o.epoch), err}
 	case o.epoch == r.Epoch && o.owner != r.Owner:
-		return &refusalError{held + fmt.Sprintf(", not by %q: check --owner", o.owner), err}
+		return &rejectionError{held + fmt.Sprintf(", not by %q: check --owner", o.owner), err}
 	default:
-		return &refusalError{held + fmt.Sprintf("; the lease of epoch %d has ended: stop, and acquire again", o.epoch), err}
+		return &rejectionError{held + fmt.Sprintf("; the lease of epoch %d has ended: stop, and acquire again", o.epoch), err}
 	}
 }
 
-// refusalError is a refusal with a text for the user.
-type refusalError struct {
+// rejectionError is a rejection with a text for the user.
+type rejectionError struct {
 	text  string
 	cause error
 }
 
-func (e *refusalError) Error() string { return e.text }
-func (e *refusalError) Unwrap() error { return e.cause }
+func (e *rejectionError) Error() string { return e.text }
+func (e *rejectionError) Unwrap() error { return e.cause }
 
 func (a *app) renewCommand() *cobra.Command {
 	var mine ownership
@@ -74,8 +74,8 @@ owner: it only keeps the key from others for longer.`,
 	cmd.Flags().DurationVar(&ttl, "ttl", defaultTTL, "duration of the lease from now: 100ms to 24h")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.RenewRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch, TTL: ttl}
-		return mine.explain(mutate(ctx, a, mutation[lease.RenewRequest]{req, clusterClient.Renew, func(w io.Writer, answer lease.Answer) {
-			fmt.Fprintf(w, "renewed %s: epoch %d, %s left\n", quote.Cell(req.Key), answer.Record.Epoch, length(answer.Remaining))
+		return mine.explain(mutate(ctx, a, mutation[lease.RenewRequest]{req, clusterClient.Renew, func(w io.Writer, result lease.Result) {
+			fmt.Fprintf(w, "renewed %s: epoch %d, %s left\n", quote.Cell(req.Key), result.Record.Epoch, length(result.Remaining))
 		}}))
 	})
 	return cmd
@@ -125,10 +125,10 @@ another owner, the exit code is 4 and nothing changes.`,
 		if !stopped {
 			return a.unconfirmedError(req.Key, req.Epoch)
 		}
-		return mine.explain(mutate(ctx, a, mutation[lease.ReleaseRequest]{req, clusterClient.Release, func(w io.Writer, answer lease.Answer) {
-			if answer.Changed && to != "" {
+		return mine.explain(mutate(ctx, a, mutation[lease.ReleaseRequest]{req, clusterClient.Release, func(w io.Writer, result lease.Result) {
+			if result.Changed && to != "" {
 				fmt.Fprintf(w, "handed over %s to %s: released epoch %d\n", quote.Cell(req.Key), quote.Cell(to), req.Epoch)
-			} else if answer.Changed {
+			} else if result.Changed {
 				fmt.Fprintf(w, "released %s: epoch %d\n", quote.Cell(req.Key), req.Epoch)
 			} else {
 				fmt.Fprintf(w, "%s was already free: epoch %d had ended\n", quote.Cell(req.Key), req.Epoch)
@@ -158,8 +158,8 @@ concerns the owner's data: leave it to the owner.`,
 	mine.define(cmd)
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.ForgetRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch}
-		return mine.explain(mutate(ctx, a, mutation[lease.ForgetRequest]{req, clusterClient.Forget, func(w io.Writer, answer lease.Answer) {
-			fmt.Fprintf(w, "forgotten %s: everything written up to epoch %d counts as erased\n", quote.Cell(req.Key), answer.Record.ForgottenAtEpoch)
+		return mine.explain(mutate(ctx, a, mutation[lease.ForgetRequest]{req, clusterClient.Forget, func(w io.Writer, result lease.Result) {
+			fmt.Fprintf(w, "forgotten %s: everything written up to epoch %d counts as erased\n", quote.Cell(req.Key), result.Record.ForgottenAtEpoch)
 		}}))
 	})
 	return cmd
@@ -168,8 +168,8 @@ concerns the owner's data: leave it to the owner.`,
 // mutation is a request, with the method that sends it and the output for its answer.
 type mutation[R interface{ Mutation() lease.Mutation }] struct {
 	req   R
-	send  func(clusterClient, context.Context, R) (lease.Answer, error)
-	print func(io.Writer, lease.Answer)
+	send  func(clusterClient, context.Context, R) (lease.Result, error)
+	print func(io.Writer, lease.Result)
 }
 
 // mutate sends m and prints its answer.
@@ -180,10 +180,10 @@ func mutate[R interface{ Mutation() lease.Mutation }](ctx context.Context, a *ap
 	return a.withCluster(func(c clusterClient) error {
 		ctx, cancel := a.within(ctx, 0)
 		defer cancel()
-		answer, err := m.send(c, ctx, m.req)
+		result, err := m.send(c, ctx, m.req)
 		if err != nil {
 			return asUnknownOutcome(err)
 		}
-		return a.show(recordOf(answer.Record, answer.Remaining), func(w io.Writer) { m.print(w, answer) })
+		return a.show(recordOf(result.Record, result.Remaining), func(w io.Writer) { m.print(w, result) })
 	})
 }

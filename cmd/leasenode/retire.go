@@ -52,11 +52,11 @@ If keys were refused, the others are retired, and the exit code is 1.`,
 type retireJSON struct {
 	Retired int `json:"retired"`
 	// Absent is the number of keys without a record.
-	Absent  int           `json:"absent"`
-	Refused []refusedJSON `json:"refused"`
+	Absent   int            `json:"absent"`
+	Rejected []rejectedJSON `json:"refused"`
 }
 
-type refusedJSON struct {
+type rejectedJSON struct {
 	Key     string `json:"key"`
 	Reason  string `json:"reason"`
 	Message string `json:"message"`
@@ -64,7 +64,7 @@ type refusedJSON struct {
 
 // retire retires the keys of req, or those with prefix if there are none.
 func (a *app) retire(ctx context.Context, c clusterClient, req lease.RetireRequest, prefix string) error {
-	result := retireJSON{Refused: []refusedJSON{}}
+	result := retireJSON{Rejected: []rejectedJSON{}}
 	send := func(keys []string) error {
 		for part := range slices.Chunk(keys, lease.MaxBatchRetire) {
 			req.Keys = part
@@ -89,7 +89,7 @@ func (a *app) retire(ctx context.Context, c clusterClient, req lease.RetireReque
 	if err := a.show(result, func(w io.Writer) { printRetired(w, result) }); err != nil {
 		return err
 	}
-	if len(result.Refused) > 0 {
+	if len(result.Rejected) > 0 {
 		return &exitError{code: exitFailed}
 	}
 	return nil
@@ -105,9 +105,9 @@ func (a *app) forEachPage(ctx context.Context, c clusterClient, prefix string, d
 		if err != nil {
 			return &readError{err}
 		}
-		keys := make([]string, len(page.Answers))
-		for i, answer := range page.Answers {
-			keys[i] = answer.Record.Key
+		keys := make([]string, len(page.Results))
+		for i, result := range page.Results {
+			keys[i] = result.Record.Key
 		}
 		if err := do(keys); err != nil || page.NextPageToken == "" {
 			return err
@@ -129,8 +129,8 @@ func (a *app) retireSome(ctx context.Context, c clusterClient, req lease.RetireR
 		case isUnanswered(o.Err):
 			return o.Err
 		case o.Err != nil:
-			result.Refused = append(result.Refused, refusedJSON{Key: req.Keys[i], Reason: string(lease.CodeOf(o.Err)), Message: o.Err.Error()})
-		case o.Answer.Changed:
+			result.Rejected = append(result.Rejected, rejectedJSON{Key: req.Keys[i], Reason: string(lease.CodeOf(o.Err)), Message: o.Err.Error()})
+		case o.Result.Changed:
 			result.Retired++
 		default:
 			result.Absent++
@@ -139,16 +139,16 @@ func (a *app) retireSome(ctx context.Context, c clusterClient, req lease.RetireR
 	return nil
 }
 
-// maxRefusalsShown bounds the refusals in the table of a command that has very many.
-const maxRefusalsShown = 20
+// maxRejectionsShown bounds the rejections in the table of a command that has very many.
+const maxRejectionsShown = 20
 
 func printRetired(w io.Writer, r retireJSON) {
-	for i, refused := range r.Refused {
-		if i == maxRefusalsShown {
-			fmt.Fprintf(w, "and %d more (-o json has all)\n", len(r.Refused)-i)
+	for i, rejected := range r.Rejected {
+		if i == maxRejectionsShown {
+			fmt.Fprintf(w, "and %d more (-o json has all)\n", len(r.Rejected)-i)
 			break
 		}
-		fmt.Fprintf(w, "%s stays: %s\n", quote.Cell(refused.Key), refused.Message)
+		fmt.Fprintf(w, "%s stays: %s\n", quote.Cell(rejected.Key), rejected.Message)
 	}
-	fmt.Fprintf(w, "%d retired, %d without a record, %d refused\n", r.Retired, r.Absent, len(r.Refused))
+	fmt.Fprintf(w, "%d retired, %d without a record, %d refused\n", r.Retired, r.Absent, len(r.Rejected))
 }

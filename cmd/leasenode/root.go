@@ -131,7 +131,7 @@ someone, 4 lost or fenced, 5 unavailable or outcome unknown.`,
 // prepare runs after the flags of cmd were parsed, and before the command.
 func (a *app) prepare(cmd *cobra.Command, _ []string) error {
 	a.endpointsTyped = cmd.Flags().Changed("endpoints")
-	if err := refuseEmpty(cmd); err != nil {
+	if err := rejectEmpty(cmd); err != nil {
 		return err
 	}
 	if err := applyEnvironment(cmd, a.env); err != nil {

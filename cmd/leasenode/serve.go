@@ -82,14 +82,14 @@ addresses, set --peer-listen and --api-listen.`,
 		Args: noArguments,
 	}
 	options.define(cmd)
-	cmd.RunE = a.serveAction(cmd, options, func(ctx context.Context, config node.Config, parts node.Parts) error {
+	cmd.RunE = a.serveAction(cmd, options, func(ctx context.Context, config node.Config, parts node.Deps) error {
 		return serve(ctx, config, parts, func(*node.Node) {})
 	})
 	return cmd
 }
 
 // serveAction returns a RunE that calls run with the configuration of a node and its parts.
-func (a *app) serveAction(cmd *cobra.Command, options *serveOptions, run func(context.Context, node.Config, node.Parts) error) func(*cobra.Command, []string) error {
+func (a *app) serveAction(cmd *cobra.Command, options *serveOptions, run func(context.Context, node.Config, node.Deps) error) func(*cobra.Command, []string) error {
 	return a.action(func(ctx context.Context, _ []string) error {
 		options.config.TLS, options.config.Version = a.tls, release
 		config, err := options.parse()
@@ -171,12 +171,12 @@ func (o *serveOptions) parse() (node.Config, error) {
 }
 
 // nodeParts returns the parts of a node that never waits for standard error.
-func (a *app) nodeParts(o *serveOptions) node.Parts {
+func (a *app) nodeParts(o *serveOptions) node.Deps {
 	direct := o.logger(a.stderr)
 	a.queueDiagnostics(func(dropped int) {
 		direct.Error("dropped log lines because standard error is too slow", "dropped", dropped)
 	})
-	parts := node.SystemParts(o.logger(a.diagnostics))
+	parts := node.SystemDeps(o.logger(a.diagnostics))
 	parts.DroppedLogLines = a.diagnostics.Dropped
 	exit := parts.Exit
 	parts.Exit = func(err error) {
@@ -198,7 +198,7 @@ func (o *serveOptions) logger(w io.Writer) hclog.Logger {
 
 // serve runs a node until ctx ends, which is not an error, or until the node fails. It calls opened
 // when the node takes part in its cluster.
-func serve(ctx context.Context, config node.Config, parts node.Parts, opened func(*node.Node)) error {
+func serve(ctx context.Context, config node.Config, parts node.Deps, opened func(*node.Node)) error {
 	logger := parts.Logger
 	n, err := node.Open(ctx, config, parts)
 	if err != nil && ctx.Err() != nil {

@@ -83,8 +83,8 @@ type statusJSON struct {
 	Slow            []string `json:"slow,omitempty"`
 	// Awaited is there until the cluster is founded, and Differs while the settings of its
 	// founders differ.
-	Awaited []string `json:"awaited,omitempty"`
-	Differs []string `json:"differs,omitempty"`
+	Awaited []string `json:"missing_peers,omitempty"`
+	Differs []string `json:"mismatches,omitempty"`
 }
 
 type memberJSON struct {
@@ -104,8 +104,8 @@ type memberJSON struct {
 func statusOf(s client.Status) statusJSON {
 	result := statusJSON{
 		ClusterID: s.ClusterID, Leader: s.Leader, Term: s.Term, Members: []memberJSON{},
-		DigestIndex: s.DigestIndex, Digests: map[string]string{}, NowMS: s.Now.Millis(), Awaited: s.Awaited,
-		Differs: s.Differs, Keys: s.Keys, EntryVersion: s.EntryVersion, TestClock: s.TestClock,
+		DigestIndex: s.DigestIndex, Digests: map[string]string{}, NowMS: s.Now.Millis(), Awaited: s.MissingPeers,
+		Differs: s.Mismatches, Keys: s.Keys, EntryVersion: s.EntryVersion, TestClock: s.TestClock,
 		Restoring: s.Restoring, HoldOffMS: s.HoldOff.Milliseconds(),
 		CommitLatencyMS: s.CommitLatency.Milliseconds(), SafeTTLMS: s.SafeTTL.Milliseconds(), Slow: s.Slow,
 	}
@@ -208,18 +208,18 @@ func policiesText(s client.Status) string {
 // leaderText names the leader, or says why there is none.
 func leaderText(v view) string {
 	all := len(v.Members)
-	healthy, answer := healthyMembers(v.Status), 0
+	healthy, result := healthyMembers(v.Status), 0
 	who := "the node that was asked"
 	for _, m := range v.Members {
 		if hasAnswered(m) {
-			answer++
+			result++
 		}
 		if v.from != "" && m.APIAddr == v.from {
 			who = m.ID
 		}
 	}
 	switch {
-	case len(v.Awaited) > 0:
+	case len(v.MissingPeers) > 0:
 		return "none yet: the cluster can be initialized when all its nodes have connected; " + awaitedText(v.Status)
 	case awaitsInit(v.Status):
 		return `none yet: the nodes have no data; if this is a new cluster, run "leasenode init"`
@@ -229,14 +229,14 @@ func leaderText(v view) string {
 		return v.Leader + ", which is not ready"
 	case v.Leader != "" && hasAnswered(v.leader()):
 		return fmt.Sprintf("%s, which does not serve: an election is in progress", v.Leader)
-	case v.Leader != "" && answer > all/2:
+	case v.Leader != "" && result > all/2:
 		return fmt.Sprintf("%s, which does not answer: if it has stopped, another node is elected", v.Leader)
 	case healthy > all/2:
 		return fmt.Sprintf("unknown: %s knows no leader, but %d of %d nodes do; ask one of those", who, healthy, all)
-	case answer > all/2:
-		return fmt.Sprintf("none: %d of %d nodes answer; nothing can be granted until they elect one", answer, all)
+	case result > all/2:
+		return fmt.Sprintf("none: %d of %d nodes answer; nothing can be granted until they elect one", result, all)
 	default:
-		return fmt.Sprintf("none: %d of %d nodes answer; nothing can be granted until a majority answers", answer, all)
+		return fmt.Sprintf("none: %d of %d nodes answer; nothing can be granted until a majority answers", result, all)
 	}
 }
 
@@ -248,12 +248,12 @@ func awaitsInit(s client.Status) bool { return s.ClusterID == "" }
 func awaitedText(s client.Status) string {
 	var missing []string
 	for _, m := range s.Members {
-		if slices.Contains(s.Awaited, m.ID) && !hasAnswered(m) {
+		if slices.Contains(s.MissingPeers, m.ID) && !hasAnswered(m) {
 			missing = append(missing, m.ID)
 		}
 	}
-	if len(s.Differs) > 0 {
-		return "they have different settings: " + strings.Join(s.Differs, "; ") + "; start all with the same settings"
+	if len(s.Mismatches) > 0 {
+		return "they have different settings: " + strings.Join(s.Mismatches, "; ") + "; start all with the same settings"
 	}
 	if len(missing) == 0 {
 		return "all of them answer here: if this lasts, see the log of each"

@@ -44,8 +44,8 @@ func (c viewCluster) ChangeSettings(_ context.Context, changes map[string]uint64
 	return changes, nil
 }
 
-func (c viewCluster) Evict(context.Context, lease.EvictRequest) (lease.Answer, error) {
-	return lease.Answer{}, nil
+func (c viewCluster) Evict(context.Context, lease.EvictRequest) (lease.Result, error) {
+	return lease.Result{}, nil
 }
 
 func (c viewCluster) Retire(_ context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {
@@ -223,12 +223,12 @@ func TestBadEndpoints(t *testing.T) {
 	check(t, "IPv6", views{"[::1]:1": seen("n1", []string{"n1"}, []string{"n1"})}.run("status", "--endpoints", "[::1]:1").code, exitDone)
 }
 
-// TestStatusWhileFounding holds that status distinguishes a node that waits for others
+// TestStatusWhileBootstrap holds that status distinguishes a node that waits for others
 // from one that is down, whichever node answers.
-func TestStatusWhileFounding(t *testing.T) {
+func TestStatusWhileBootstrap(t *testing.T) {
 	of := func(id string, awaited ...string) client.Status {
 		s := seen("", []string{id}, nil)
-		s.ClusterID, s.Awaited = "", awaited
+		s.ClusterID, s.MissingPeers = "", awaited
 		return s
 	}
 	const endpoints = "h1:1,h2:1" // all that there are
@@ -249,13 +249,13 @@ func TestStatusWhileFounding(t *testing.T) {
 		t.Errorf("all have met:\n%s", got)
 	}
 	unlike := of("n1", "n2")
-	unlike.Differs = []string{"--max-keys is 5 at n1 and 10 at n2"}
+	unlike.Mismatches = []string{"--max-keys is 5 at n1 and 10 at n2"}
 	got = views{"h1:1": unlike, "h2:1": of("n2", "n1")}.run("status", "--endpoints", endpoints).stdout
 	if !strings.Contains(got, "--max-keys is 5 at n1 and 10 at n2; start all with the same settings") {
 		t.Errorf("not in what they differ:\n%s", got)
 	}
 	founded := views{"h1:1": of("n1", "n2"), "h2:1": seen("n2", []string{"n1", "n2"}, []string{"n2"})}.run("status", "--endpoints", endpoints).stdout
-	if strings.Contains(founded, "founding") || !strings.Contains(founded, "n2") {
+	if strings.Contains(founded, "bootstrapping") || !strings.Contains(founded, "n2") {
 		t.Errorf("one knows that it is founded:\n%s", founded)
 	}
 }

@@ -35,8 +35,8 @@ func TestTenant(t *testing.T) {
 	}
 }
 
-// TestTenantRefuses holds that mistakes are usage errors, and show nothing of the key.
-func TestTenantRefuses(t *testing.T) {
+// TestTenantRejects holds that mistakes are usage errors, and show nothing of the key.
+func TestTenantRejects(t *testing.T) {
 	for args, problem := range map[string]string{
 		"tenant id i s":                                   "needs --key-file",
 		"tenant id i --key-file -":                        "needs an ISSUER and a SUBJECT",

@@ -24,12 +24,12 @@ import (
 // deadEnds returns endpoints without a cluster.
 func deadEnds(t *testing.T) map[string]string {
 	t.Helper()
-	refused, err := net.Listen("tcp", "127.0.0.1:0")
+	rejected, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	nobody := refused.Addr().String()
-	if err := refused.Close(); err != nil {
+	nobody := rejected.Addr().String()
+	if err := rejected.Close(); err != nil {
 		t.Fatal(err)
 	}
 	hole := blackHole(t)
@@ -171,10 +171,10 @@ type dying struct {
 	left atomic.Int64
 }
 
-func (d *dying) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
+func (d *dying) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 	if d.left.Add(-1) < 0 {
 		<-ctx.Done()
-		return lease.Answer{}, lease.ErrUnavailable
+		return lease.Result{}, lease.ErrUnavailable
 	}
 	return d.Store.Get(ctx, req)
 }

@@ -40,7 +40,7 @@ func TestUnreachable(t *testing.T) {
 		"watch":                       "watch all keys at " + addr + ": unavailable, retry (connection refused); given up: no node started it in time; " + remedy,
 	} {
 		var got outcome
-		polltest.Until(patience, func() bool { // on a busy machine the time may be up before the refusal
+		polltest.Until(patience, func() bool { // on a busy machine the time may be up before the rejection
 			var stdout, stderr bytes.Buffer
 			code := run(context.Background(), process{
 				name: "leasenode", args: append(strings.Fields(args), "--endpoints", addr, "--timeout", "300ms"),
@@ -102,7 +102,7 @@ func TestRemedy(t *testing.T) {
 		{"get k", []string{"LEASENODE_ENDPOINTS=127.0.0.1:7101"}, false},
 	} {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
-		store.Cut()
+		store.Partition()
 		got := invocation{env: c.env, cluster: fakeCluster{Store: store, statusErr: lease.ErrUnavailable}}.run(strings.Fields(c.args)...)
 		if got.code != exitUnavailable || strings.Contains(got.stderr, "leasenode dev") != c.dev || strings.Contains(got.stderr, "--peer-addr") == c.dev {
 			t.Errorf("%s %v: %+v", c.args, c.env, got)

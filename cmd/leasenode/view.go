@@ -49,7 +49,7 @@ func (a *app) askCluster(ctx context.Context, c clusterClient) (view, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout+time.Since(began))
 	defer cancel()
 	// Buffered for all answers, since nothing receives before the last.
-	answers := make(chan view, len(a.endpoints))
+	results := make(chan view, len(a.endpoints))
 	var asking sync.WaitGroup
 	for _, endpoint := range a.endpoints {
 		asking.Go(func() {
@@ -61,12 +61,12 @@ func (a *app) askCluster(ctx context.Context, c clusterClient) (view, error) {
 			if v.hasLeader() {
 				cancel()
 			}
-			answers <- v
+			results <- v
 		})
 	}
 	asking.Wait()
-	close(answers)
-	for v := range answers {
+	close(results)
+	for v := range results {
 		if v.hasLeader() {
 			return v, nil
 		}
@@ -121,8 +121,8 @@ func healthText(s client.Status, m client.Member) string {
 	switch {
 	case m.Healthy:
 		return "yes"
-	case awaitsInit(s) && (hasAnswered(m) || !slices.Contains(s.Awaited, m.ID)):
-		return "founding"
+	case awaitsInit(s) && (hasAnswered(m) || !slices.Contains(s.MissingPeers, m.ID)):
+		return "bootstrapping"
 	case awaitsInit(s):
 		return "awaited"
 	case !hasAnswered(m):

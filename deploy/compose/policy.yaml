@@ -1,8 +1,8 @@
 # The policy that tls.yaml mounts: see docs/access.md.
 rules:
   - identities: [replica]
-    rights: [hold, read]
+    permissions: [hold, read]
     keys: ["tenants/*", "replicas/*"]
   - identities: [admin]
-    rights: [read, hold, forget, evict, admin]
+    permissions: [read, hold, forget, evict, admin]
     keys: ["*"]

@@ -19,7 +19,7 @@ import (
 )
 
 // programs are those that the tests run.
-var programs proctest.Programs
+var programs proctest.Binaries
 
 func TestMain(m *testing.M) {
 	proctest.DefaultSignals()
@@ -110,7 +110,7 @@ func TestTheCertificatesOfTheTour(t *testing.T) {
 			name, value, _ := strings.Cut(strings.TrimPrefix(variable, "LEASENODE_"), "=")
 			args = append(args, "--"+strings.ToLower(strings.ReplaceAll(name, "_", "-"))+"="+value) // a process here gets no variables
 		}
-		return proccluster.Command{Path: c.Program, Args: args}
+		return proccluster.Command{Path: c.Binary, Args: args}
 	}
 	for node := range c.Nodes {
 		c.Start(node)

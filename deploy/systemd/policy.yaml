@@ -1,9 +1,9 @@
 # /etc/leasenode/policy.yaml. Add a rule for each service: see docs/access.md.
 rules:
   - identities: [admin]
-    rights: [read, hold, forget, evict, admin]
+    permissions: [read, hold, forget, evict, admin]
     keys: ["*"]
   - identities: [backup]
-    rights: [admin]
+    permissions: [admin]
   - identities: [prometheus]
-    rights: [metrics]
+    permissions: [metrics]

@@ -61,7 +61,7 @@ func (c *client) send() {
 }
 
 func (c *client) receive() {
-	c.response.Answer.SentAt = c.sentAt
+	c.response.Result.SentAt = c.sentAt
 	c.responses <- c.response
 	time.Sleep(5 * time.Second) // simulated: the backoff before Acquire retries with a new request ID
 	synctest.Wait()
@@ -92,30 +92,30 @@ func (c *client) Monotonic() time.Duration { return tick + time.Duration(c.elaps
 
 func (c *client) Wall() time.Time { return time.Time{} }
 
-func (c *client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (c *client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	return c.call(ctx, req.Mutation())
 }
 
-func (c *client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
+func (c *client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	return c.call(ctx, req.Mutation())
 }
 
 // Release only records the request. The model decides whether and when it arrives.
-func (c *client) Release(_ context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
+func (c *client) Release(_ context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 	if c.remaining() > 0 {
 		c.t.Error("the holder sent a release while it held the lease")
 	}
 	c.released[req.Epoch] = true
-	return lease.Answer{}, nil
+	return lease.Result{}, nil
 }
 
-func (c *client) call(ctx context.Context, m lease.Mutation) (lease.Answer, error) {
+func (c *client) call(ctx context.Context, m lease.Mutation) (lease.Result, error) {
 	c.request.Store(&m)
 	defer c.request.Store(nil)
 	select {
 	case o := <-c.responses:
-		return o.Answer, o.Err
+		return o.Result, o.Err
 	case <-ctx.Done():
-		return lease.Answer{}, lease.ErrOutcomeUnknown
+		return lease.Result{}, lease.ErrOutcomeUnknown
 	}
 }

@@ -107,15 +107,15 @@ func (c *cluster) commit(m lease.Mutation) (lease.Outcome, string) {
 		return lease.Outcome{}, fmt.Sprint(response)
 	}
 	o := outcomes[0]
-	result, remaining := "Unchanged", o.Answer.Remaining
+	result, remaining := "Unchanged", o.Result.Remaining
 	switch err := o.Err.(type) {
 	case nil:
 		// A renewal that does not extend the lease reports no change, but is written.
-		if o.Answer.Changed || c.lastEntryInHistory() {
+		if o.Result.Changed || c.lastEntryInHistory() {
 			result = "Written"
 		}
 		if m.Op == lease.OpAcquire {
-			c.highest = o.Answer.Record.Epoch
+			c.highest = o.Result.Record.Epoch
 		}
 	case *lease.HeldError:
 		result, remaining = "Held", err.Remaining

@@ -62,11 +62,11 @@ func (s settings) serve(ctx context.Context) error {
 		return err
 	}
 	defer cluster.Close()
-	folder := filepath.Join(s.dir, "bucket")
-	if err := os.MkdirAll(folder, 0o700); err != nil {
+	dir := filepath.Join(s.dir, "bucket")
+	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	bucket, err := statestore.OpenFolder(folder)
+	bucket, err := statestore.OpenDirectory(dir)
 	if err != nil {
 		return err
 	}

@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-var binaries proctest.Programs
+var binaries proctest.Binaries
 
 // It is what README.md shows.
 func TestAReplicaIsKilled(t *testing.T) {
@@ -104,7 +104,7 @@ func start(t *testing.T, name string, args ...string) *bufio.Scanner {
 }
 
 // ask repeats a request until it is answered.
-func ask(t *testing.T, method, url string) (answer service.Answer) {
+func ask(t *testing.T, method, url string) (result service.Answer) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -119,10 +119,10 @@ func ask(t *testing.T, method, url string) (answer service.Answer) {
 		}
 		if err == nil {
 			code := response.StatusCode
-			err = json.NewDecoder(response.Body).Decode(&answer)
+			err = json.NewDecoder(response.Body).Decode(&result)
 			_ = response.Body.Close()
 			if code == http.StatusOK && err == nil {
-				return answer
+				return result
 			}
 		}
 		time.Sleep(50 * time.Millisecond)

@@ -16,7 +16,7 @@ import (
 
 // Evict takes a lease away from its owner; see [lease.EvictRequest]. Errors: a [*lease.LostError] if
 // the latest lease of the key has another epoch, and those of a [lease.Store]. It can be repeated.
-func (c *Client) Evict(ctx context.Context, req lease.EvictRequest) (lease.Answer, error) {
+func (c *Client) Evict(ctx context.Context, req lease.EvictRequest) (lease.Result, error) {
 	p := wire.EvictToProto(req)
 	return mutate(ctx, c, &rpc[*leasepb.EvictResponse]{
 		operation: operationOf(lease.OpEvict, req.Key),

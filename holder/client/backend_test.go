@@ -162,7 +162,7 @@ func (b *backend) Acquire(ctx context.Context, p *leasepb.AcquireRequest) (*leas
 	}
 	m := poll.Mutation
 	a, err := b.store.Acquire(ctx, lease.AcquireRequest{Key: m.Key, Owner: m.Owner, TTL: m.TTL, RequestID: m.RequestID, Attributes: m.Attributes, Wait: poll.Wait})
-	return &leasepb.AcquireResponse{Answer: wire.MutationAnswerToProto(a), Leader: b.leaderProto()}, err
+	return &leasepb.AcquireResponse{Result: wire.MutationResultToProto(a), Leader: b.leaderProto()}, err
 }
 
 func (b *backend) Renew(ctx context.Context, p *leasepb.RenewRequest) (*leasepb.RenewResponse, error) {
@@ -171,7 +171,7 @@ func (b *backend) Renew(ctx context.Context, p *leasepb.RenewRequest) (*leasepb.
 		return nil, err
 	}
 	a, err := b.store.Renew(ctx, lease.RenewRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, TTL: m.TTL})
-	return &leasepb.RenewResponse{Answer: wire.MutationAnswerToProto(a), Leader: b.leaderProto()}, err
+	return &leasepb.RenewResponse{Result: wire.MutationResultToProto(a), Leader: b.leaderProto()}, err
 }
 
 func (b *backend) BatchRenew(ctx context.Context, p *leasepb.BatchRenewRequest) (*leasepb.BatchRenewResponse, error) {
@@ -195,9 +195,9 @@ func (b *backend) BatchRelease(ctx context.Context, p *leasepb.BatchReleaseReque
 func results(outcomes []lease.Outcome) []*leasepb.MutationResult {
 	var all []*leasepb.MutationResult
 	for _, o := range outcomes {
-		result := &leasepb.MutationResult{Result: &leasepb.MutationResult_Answer{Answer: wire.MutationAnswerToProto(o.Answer)}}
+		result := &leasepb.MutationResult{Outcome: &leasepb.MutationResult_Result{Result: wire.MutationResultToProto(o.Result)}}
 		if o.Err != nil {
-			result.Result = &leasepb.MutationResult_Failure{Failure: wire.FailureToProto(o.Err)}
+			result.Outcome = &leasepb.MutationResult_Failure{Failure: wire.FailureToProto(o.Err)}
 		}
 		all = append(all, result)
 	}
@@ -210,7 +210,7 @@ func (b *backend) Release(ctx context.Context, p *leasepb.ReleaseRequest) (*leas
 		return nil, err
 	}
 	a, err := b.store.Release(ctx, lease.ReleaseRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, To: string(p.GetTo())})
-	return &leasepb.ReleaseResponse{Answer: wire.MutationAnswerToProto(a), Leader: b.leaderProto()}, err
+	return &leasepb.ReleaseResponse{Result: wire.MutationResultToProto(a), Leader: b.leaderProto()}, err
 }
 
 func (b *backend) Forget(ctx context.Context, p *leasepb.ForgetRequest) (*leasepb.ForgetResponse, error) {
@@ -219,7 +219,7 @@ func (b *backend) Forget(ctx context.Context, p *leasepb.ForgetRequest) (*leasep
 		return nil, err
 	}
 	a, err := b.store.Forget(ctx, lease.ForgetRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch})
-	return &leasepb.ForgetResponse{Answer: wire.MutationAnswerToProto(a), Leader: b.leaderProto()}, err
+	return &leasepb.ForgetResponse{Result: wire.MutationResultToProto(a), Leader: b.leaderProto()}, err
 }
 
 func (b *backend) Get(ctx context.Context, p *leasepb.GetRequest) (*leasepb.GetResponse, error) {
@@ -228,7 +228,7 @@ func (b *backend) Get(ctx context.Context, p *leasepb.GetRequest) (*leasepb.GetR
 		return nil, err
 	}
 	a, err := b.store.Get(ctx, r)
-	return &leasepb.GetResponse{Answer: wire.ReadAnswerToProto(a), Leader: b.leaderProto()}, err
+	return &leasepb.GetResponse{Result: wire.ReadResultToProto(a), Leader: b.leaderProto()}, err
 }
 
 func (b *backend) List(ctx context.Context, p *leasepb.ListRequest) (*leasepb.ListResponse, error) {
@@ -289,7 +289,7 @@ const long = 30 * time.Second
 
 var acquireK = lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second}
 
-func acquired(t *testing.T, c *client.Client, req lease.AcquireRequest) lease.Answer {
+func acquired(t *testing.T, c *client.Client, req lease.AcquireRequest) lease.Result {
 	t.Helper()
 	a, err := c.Acquire(within(t, long), req)
 	if err != nil {

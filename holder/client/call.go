@@ -147,7 +147,7 @@ func (x *exchange[R]) advance(ctx context.Context) time.Duration {
 	x.delay = x.hedgeDelay(ctx)
 	x.noteOverdue(ctx)
 	// An attempt without time for a response would only make the outcome unknown.
-	if ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinTry/2 || len(x.open) == maxOpenAttempts {
+	if ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt/2 || len(x.open) == maxOpenAttempts {
 		return x.delay
 	}
 	a, err := x.conns.begin(&x.route)
@@ -179,7 +179,7 @@ func (x *exchange[R]) noteOverdue(ctx context.Context) {
 // report passes the result of an attempt to the outage log, and to onTry if it was not served.
 func (x *exchange[R]) report(ctx context.Context, addr string, failed error) {
 	if !x.quiet && x.conns.noteTry(ctx, addr, failed) && x.onTry != nil {
-		x.onTry(&retry.TryError{Addr: addr, Err: x.explain(addr, failed)})
+		x.onTry(&retry.AttemptError{Addr: addr, Err: x.explain(addr, failed)})
 	}
 }
 

@@ -107,7 +107,7 @@ func (c *Client) Close() error { return c.conns.close() }
 // [lease.ErrOutcomeUnknown], since the key may be granted at that moment; the cluster then
 // releases it. A deadline of ctx shortens the wait instead, so that the outcome is known if the
 // cluster answers.
-func (c *Client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (c *Client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	a := acquireAttempt{req: req, ownRequestID: req.RequestID == ""}
 	if a.ownRequestID {
 		a.req.RequestID = rand.Text()
@@ -126,40 +126,40 @@ type acquireAttempt struct {
 }
 
 // acquire is Acquire without a wait.
-func (c *Client) acquire(ctx context.Context, a acquireAttempt) (lease.Answer, error) {
+func (c *Client) acquire(ctx context.Context, a acquireAttempt) (lease.Result, error) {
 	req := a.req
 	p, err := wire.AcquireToProto(req)
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	r := &rpc[*leasepb.AcquireResponse]{
-		operation: operationOf(lease.OpAcquire, req.Key), onTry: req.OnTry, unknown: a.unknown,
+		operation: operationOf(lease.OpAcquire, req.Key), onTry: req.OnAttempt, unknown: a.unknown,
 		do: method(service.Acquire, p),
 	}
 	for {
 		before := r.unknown
-		answer, err := mutate(ctx, c, r, req.Clock)
+		result, err := mutate(ctx, c, r, req.Clock)
 		if lease.CodeOf(err) != lease.CodeLost || !a.ownRequestID || a.unknown == nil && errors.Is(before, r.unknown) {
-			return answer, err
+			return result, err
 		}
 		p.RequestId, a.unknown = []byte(rand.Text()), nil
 	}
 }
 
 // Renew implements [lease.Store].
-func (c *Client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
+func (c *Client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	p, err := wire.RenewToProto(req)
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	return mutate(ctx, c, &rpc[*leasepb.RenewResponse]{
-		operation: operationOf(lease.OpRenew, req.Key), onTry: req.OnTry,
+		operation: operationOf(lease.OpRenew, req.Key), onTry: req.OnAttempt,
 		do: method(service.Renew, p),
 	}, req.Clock)
 }
 
 // Release implements [lease.Store].
-func (c *Client) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
+func (c *Client) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 	p := wire.ReleaseToProto(req)
 	return mutate(ctx, c, &rpc[*leasepb.ReleaseResponse]{
 		operation: operationOf(lease.OpRelease, req.Key),
@@ -168,7 +168,7 @@ func (c *Client) Release(ctx context.Context, req lease.ReleaseRequest) (lease.A
 }
 
 // Forget implements [lease.Store].
-func (c *Client) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error) {
+func (c *Client) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
 	p := wire.ForgetToProto(req)
 	return mutate(ctx, c, &rpc[*leasepb.ForgetResponse]{
 		operation: operationOf(lease.OpForget, req.Key),
@@ -196,8 +196,8 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 		bulk:      retry.Bulk(len(reqs)),
 		onTry: func(err error) {
 			for _, req := range reqs {
-				if req.OnTry != nil {
-					req.OnTry(err)
+				if req.OnAttempt != nil {
+					req.OnAttempt(err)
 				}
 			}
 		},
@@ -230,7 +230,7 @@ func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 }
 
 // Get implements [lease.Store].
-func (c *Client) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
+func (c *Client) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 	p := wire.GetToProto(req)
 	r := &rpc[*leasepb.GetResponse]{
 		operation: wire.OperationName{Name: "get", Key: req.Key},
@@ -238,10 +238,10 @@ func (c *Client) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, e
 	}
 	resp, err := read(ctx, c, req.Consistency, r)
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
-	answer, err := wire.AnswerFromProto(resp.GetAnswer())
-	return answer, r.malformed(err)
+	result, err := wire.ResultFromProto(resp.GetResult())
+	return result, r.malformed(err)
 }
 
 // List implements [lease.Store].

@@ -85,7 +85,7 @@ func TestItGoesWhereTheLeaderIs(t *testing.T) {
 	}
 }
 
-func TestARefusalNamesTheLeaderToo(t *testing.T) {
+func TestARejectionNamesTheLeaderToo(t *testing.T) {
 	nodes, _ := startCluster(t, 2)
 	leader, follower := nodes[0], nodes[1]
 	acquired(t, dial(t, leader), acquireK)
@@ -229,7 +229,7 @@ func TestStatusIsThatOfTheFirstThatAnswers(t *testing.T) {
 	}
 }
 
-func TestWhatNoServerReadsIsRefusedAtOnce(t *testing.T) {
+func TestWhatNoServerReadsIsRejectedAtOnce(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	req := acquireK
 	req.Key = strings.Repeat("k", 5<<20)

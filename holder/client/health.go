@@ -15,8 +15,8 @@ import (
 
 // Health is how one node is: see [Client.Health].
 type Health struct {
-	// Serves says that the node leads, or knows the leader and forwards requests to it.
-	Serves bool
+	// Serving says that the node leads, or knows the leader and forwards requests to it.
+	Serving bool
 	// Ready says that the node serves, can store entries, and keeps up with the cluster.
 	Ready bool
 	// Problem says why the node is not ready, for people to read. It may be empty.
@@ -43,5 +43,5 @@ func askHealth(ctx context.Context, conn grpc.ClientConnInterface) (Health, erro
 		return all.GetStatuses()[service].GetStatus() == healthpb.HealthCheckResponse_SERVING
 	}
 	problem := strings.Join(trailer[wire.NotReadyTrailer], "; ")
-	return Health{Serves: serving(leasepb.LeaseService_ServiceDesc.ServiceName), Ready: serving("") && problem == "", Problem: problem}, nil
+	return Health{Serving: serving(leasepb.LeaseService_ServiceDesc.ServiceName), Ready: serving("") && problem == "", Problem: problem}, nil
 }

@@ -63,7 +63,7 @@ func (p *hedgePolicy) delay(ctx context.Context, floor time.Duration) time.Durat
 	if p.measured {
 		delay = min(p.latency+4*p.deviation, maxHedgeDelay)
 	}
-	return min(max(delay, floor), max(retry.MinTry, retry.TimeLeft(ctx)/3))
+	return min(max(delay, floor), max(retry.MinAttempt, retry.TimeLeft(ctx)/3))
 }
 
 // spend takes a token for a hedge, and reports whether there was one.

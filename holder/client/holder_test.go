@@ -101,12 +101,12 @@ func TestALeaseCountsFromTheTryThatWasAnswered(t *testing.T) {
 // silent is a store that does not say when what it answers was sent.
 type silent struct{ lease.Store }
 
-func (s silent) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (s silent) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	req.Clock = nil
 	return s.Store.Acquire(ctx, req)
 }
 
-func (s silent) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
+func (s silent) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	req.Clock = nil
 	return s.Store.Renew(ctx, req)
 }
@@ -211,9 +211,9 @@ func TestManyLeasesThroughAClient(t *testing.T) {
 		t.Errorf("%+v", stats)
 	}
 	succeed(t, "release", leases[0].Release(within(t, time.Minute)))
-	answer, err := client.Get(within(t, time.Minute), lease.GetRequest{Key: leases[0].Key()})
-	if err != nil || answer.Remaining != 0 {
-		t.Errorf("%v, %v", answer, err)
+	result, err := client.Get(within(t, time.Minute), lease.GetRequest{Key: leases[0].Key()})
+	if err != nil || result.Remaining != 0 {
+		t.Errorf("%v, %v", result, err)
 	}
 }
 

@@ -26,23 +26,23 @@ func WithRenewals() ObserveOption { return func(o *observation) { o.renewals = t
 // While no node answers it yields nothing, as while nothing changes: use
 // [WithLogger] to learn of an outage. After a long outage it continues with the current state,
 // and may have missed changes.
-func (c *Client) Observe(ctx context.Context, key string, options ...ObserveOption) iter.Seq2[lease.Answer, error] {
-	return func(yield func(lease.Answer, error) bool) {
+func (c *Client) Observe(ctx context.Context, key string, options ...ObserveOption) iter.Seq2[lease.Result, error] {
+	return func(yield func(lease.Result, error) bool) {
 		o := observation{key: key}
 		for _, option := range options {
 			option(&o)
 		}
 		if err := lease.ValidateKey(key); err != nil {
-			yield(lease.Answer{}, err)
+			yield(lease.Result{}, err)
 			return
 		}
 		for u, err := range c.follow(ctx, lease.WatchRequest{Key: key, Renewals: o.renewals, Sync: true}, fmt.Sprintf("observe %q", key)) {
 			if err != nil {
-				yield(lease.Answer{}, err)
+				yield(lease.Result{}, err)
 				return
 			}
-			for _, answer := range o.apply(u) {
-				if !yield(answer, nil) {
+			for _, result := range o.apply(u) {
+				if !yield(result, nil) {
 					return
 				}
 			}
@@ -56,17 +56,17 @@ type observation struct {
 	renewals bool
 
 	listed lease.Record // from the listing in progress
-	last   *lease.Answer
+	last   *lease.Result
 }
 
 // apply returns the values to yield for an update.
-func (o *observation) apply(u lease.WatchUpdate) (answers []lease.Answer) {
+func (o *observation) apply(u lease.WatchUpdate) (results []lease.Result) {
 	notify := func(r lease.Record, now lease.Instant) {
-		answer := lease.Answer{Record: r, Now: now, Remaining: r.RemainingAt(now)}
-		if o.last == nil || o.renewals && answer.Record.LeaseUntil != o.last.Record.LeaseUntil || o.renewals && answer.Record.ForgottenAtEpoch != o.last.Record.ForgottenAtEpoch ||
-			answer.Record.Epoch != o.last.Record.Epoch || (answer.Remaining > 0) != (o.last.Remaining > 0) {
-			o.last = &answer
-			answers = append(answers, answer)
+		result := lease.Result{Record: r, Now: now, Remaining: r.RemainingAt(now)}
+		if o.last == nil || o.renewals && result.Record.LeaseUntil != o.last.Record.LeaseUntil || o.renewals && result.Record.ForgottenAtEpoch != o.last.Record.ForgottenAtEpoch ||
+			result.Record.Epoch != o.last.Record.Epoch || (result.Remaining > 0) != (o.last.Remaining > 0) {
+			o.last = &result
+			results = append(results, result)
 		}
 	}
 	if u.Reset {
@@ -84,5 +84,5 @@ func (o *observation) apply(u lease.WatchUpdate) (answers []lease.Answer) {
 		}
 		notify(e.Record, e.At)
 	}
-	return answers
+	return results
 }

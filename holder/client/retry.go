@@ -109,19 +109,19 @@ func callTimed[R answered, T any](ctx context.Context, c *Client, r *rpc[R], now
 // mutate makes the call r, a mutation. clock measures [lease.Answer.SentAt], and may be nil.
 func mutate[R interface {
 	answered
-	GetAnswer() *leasepb.Answer
+	GetResult() *leasepb.Result
 }](ctx context.Context, c *Client, r *rpc[R], clock lease.Clock,
-) (lease.Answer, error) {
+) (lease.Result, error) {
 	resp, sent, err := callTimed(ctx, c, r, func() time.Duration { return reading(clock) })
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
-	answer, err := wire.AnswerFromProto(resp.GetAnswer())
+	result, err := wire.ResultFromProto(resp.GetResult())
 	if err != nil {
-		return lease.Answer{}, r.malformed(err)
+		return lease.Result{}, r.malformed(err)
 	}
-	answer.SentAt = sent
-	return answer, nil
+	result.SentAt = sent
+	return result, nil
 }
 
 // mutateBatch makes the call r, a batch of mutations, and returns the outcome of each. If they
@@ -136,7 +136,7 @@ func mutateBatch[R answered](ctx context.Context, c *Client, r *rpc[R], decode f
 		if o := &outcomes[i]; o.Err != nil {
 			o.Err = lease.KeepUnknown(r.unknown, o.Err)
 		} else if len(sent) > 0 {
-			o.Answer.SentAt = sent[i]
+			o.Result.SentAt = sent[i]
 		}
 	}
 	return outcomes, err

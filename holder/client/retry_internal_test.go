@@ -15,7 +15,7 @@ import (
 // another could not be reached; and nothing of a try that was cut off.
 func TestTheMostTellingErrorIsKept(t *testing.T) {
 	answered := wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
-	refused := errors.New("connection refused")
+	rejected := errors.New("connection refused")
 	ended, end := context.WithCancel(t.Context())
 	end()
 	type try struct {
@@ -24,17 +24,17 @@ func TestTheMostTellingErrorIsKept(t *testing.T) {
 	}
 	told, later, unreached, cut := errors.New("a node says"), errors.New("another says"), errors.New("not reached"), errors.New("cut off")
 	for name, c := range map[string]struct {
-		tries []try
-		want  error
+		attempts []try
+		want     error
 	}{
-		"answered, then not reached": {[]try{{t.Context(), answered, told}, {t.Context(), refused, unreached}}, told},
-		"not reached, then answered": {[]try{{t.Context(), refused, unreached}, {t.Context(), answered, told}}, told},
+		"answered, then not reached": {[]try{{t.Context(), answered, told}, {t.Context(), rejected, unreached}}, told},
+		"not reached, then answered": {[]try{{t.Context(), rejected, unreached}, {t.Context(), answered, told}}, told},
 		"answered twice":             {[]try{{t.Context(), answered, told}, {t.Context(), answered, later}}, later},
-		"cut off at last":            {[]try{{t.Context(), refused, unreached}, {ended, refused, cut}}, unreached},
-		"only cut off":               {[]try{{ended, refused, cut}}, cut},
+		"cut off at last":            {[]try{{t.Context(), rejected, unreached}, {ended, rejected, cut}}, unreached},
+		"only cut off":               {[]try{{ended, rejected, cut}}, cut},
 	} {
 		var last lastError
-		for _, try := range c.tries {
+		for _, try := range c.attempts {
 			last.add(try.ctx, try.failed, try.err)
 		}
 		if !errors.Is(last.err, c.want) {

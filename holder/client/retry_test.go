@@ -220,7 +220,7 @@ func TestWhatWasNeverSentIsUnavailable(t *testing.T) {
 	}
 }
 
-func TestWhatWasAlwaysRefusedIsUnavailable(t *testing.T) {
+func TestWhatWasAlwaysRejectedIsUnavailable(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 3, leasetest.NewMemory(lease.NewSystemClock()))
 		for _, n := range nodes {
@@ -352,9 +352,9 @@ func TestAnswersThatNoServerCanGive(t *testing.T) {
 		resp, err := serve()
 		switch r := resp.(type) {
 		case *leasepb.GetResponse:
-			r.Answer = nil
+			r.Result = nil
 		case *leasepb.AcquireResponse:
-			r.Answer.RemainingMs = -1
+			r.Result.RemainingMs = -1
 		case *leasepb.BatchRenewResponse:
 			r.Results = nil
 		case *leasepb.BatchReleaseResponse:

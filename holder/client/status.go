@@ -26,11 +26,11 @@ type Status struct {
 	// Now is the cluster clock as the node has it, in whole milliseconds: not a time of
 	// day, and as far behind as the node's state is.
 	Now lease.Instant
-	// Awaited are the nodes that are still awaited while the cluster is being founded.
-	Awaited []string
-	// Differs says, while the cluster is being founded, in what nodes that are there were
+	// MissingPeers are the nodes that are still awaited while the cluster is being founded.
+	MissingPeers []string
+	// Mismatches says, while the cluster is being founded, in what nodes that are there were
 	// told something else than the asked one: no cluster is founded with them.
-	Differs []string
+	Mismatches []string
 	// Keys is how many keys have a record, MaxKeys how many there may be; MaxKeys is 0
 	// if the node does not know it yet.
 	Keys, MaxKeys uint64
@@ -98,8 +98,8 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	}
 	status := Status{
 		ClusterID: p.GetClusterId(), Leader: p.GetLeader(), Term: p.GetTerm(),
-		DigestIndex: p.GetDigestIndex(), Digests: p.GetDigests(), Now: lease.InstantOfMillis(p.GetNowMs()), Awaited: p.GetAwaited(),
-		Differs: p.GetDiffers(), Keys: p.GetKeys(), MaxKeys: p.GetMaxKeys(), EntryVersion: p.GetEntryVersion(),
+		DigestIndex: p.GetDigestIndex(), Digests: p.GetDigests(), Now: lease.InstantOfMillis(p.GetNowMs()), MissingPeers: p.GetMissingPeers(),
+		Mismatches: p.GetMismatches(), Keys: p.GetKeys(), MaxKeys: p.GetMaxKeys(), EntryVersion: p.GetEntryVersion(),
 		TestClock: p.GetTestClock(), Slow: p.GetSlow(),
 		CommitLatency: time.Duration(p.GetCommitLatencyMs()) * time.Millisecond, SafeTTL: time.Duration(p.GetSafeTtlMs()) * time.Millisecond,
 		Restoring: p.GetRestoring(), HoldOff: time.Duration(p.GetHoldOffMs()) * time.Millisecond,

@@ -46,36 +46,36 @@ func TestAWaitWhoseGrantHasEndedUnheardAsksAgain(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		grantUnheard(nodes[0], 2*time.Second)
-		answer := acquired(t, c, lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Second, Wait: time.Second})
-		if answer.Record.Epoch != 2 {
-			t.Errorf("granted at epoch %d, want 2", answer.Record.Epoch)
+		result := acquired(t, c, lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Second, Wait: time.Second})
+		if result.Record.Epoch != 2 {
+			t.Errorf("granted at epoch %d, want 2", result.Record.Epoch)
 		}
 	})
 }
 
-// refuseAfterLoss has node lose the answer to its first call, and refuse all others.
-func refuseAfterLoss(node *backend, refusal error) {
+// rejectAfterLoss has node lose the answer to its first call, and refuse all others.
+func rejectAfterLoss(node *backend, rejection error) {
 	node.fault = func(_ context.Context, n int, _ serveCall) (any, error) {
 		if n == 1 {
 			return nil, errReset
 		}
-		return nil, wire.StatusOf(refusal, wire.Leader{}).Err()
+		return nil, wire.StatusOf(rejection, wire.Leader{}).Err()
 	}
 }
 
 // A node that is too busy to answer in time is likely to refuse the next try for its load.
-func TestARefusalForLoadLeavesTheOutcomeUnknown(t *testing.T) {
+func TestARejectionForLoadLeavesTheOutcomeUnknown(t *testing.T) {
 	full := &lease.ExhaustedError{Resource: "calls", Limit: 1}
 	for name := range operations(nil) {
 		bubble.Test(t, func(t *testing.T) {
 			nodes, c := startInBubble(t, 1, liveStore(t))
-			refuseAfterLoss(nodes[0], full)
+			rejectAfterLoss(nodes[0], full)
 			want := lease.CodeOutcomeUnknown
 			if isRead(name) {
 				want = lease.CodeExhausted
 			}
 			if err := operations(c)[name](within(t, long)); lease.CodeOf(err) != want || !strings.Contains(err.Error(), full.Error()) {
-				t.Errorf("%s: got %v, want %s and the refusal", name, err, want)
+				t.Errorf("%s: got %v, want %s and the rejection", name, err, want)
 			}
 		})
 	}
@@ -84,7 +84,7 @@ func TestARefusalForLoadLeavesTheOutcomeUnknown(t *testing.T) {
 func TestAWaitThatIsForbiddenAfterALostAnswerIsUnknown(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
-		refuseAfterLoss(nodes[0], &lease.ForbiddenError{Identity: "o", Right: "hold", Key: "k"})
+		rejectAfterLoss(nodes[0], &lease.ForbiddenError{Identity: "o", Permission: "hold", Key: "k"})
 		_, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: time.Second})
 		if lease.CodeOf(err) != lease.CodeOutcomeUnknown {
 			t.Errorf("got %v", err)
@@ -101,7 +101,7 @@ func TestAWaitThatIsForbiddenWhileItIsInTheQueueIsUnknown(t *testing.T) {
 				if n <= allowed {
 					return serve()
 				}
-				return nil, wire.StatusOf(&lease.ForbiddenError{Identity: "o", Right: "hold", Key: "k"}, wire.Leader{}).Err()
+				return nil, wire.StatusOf(&lease.ForbiddenError{Identity: "o", Permission: "hold", Key: "k"}, wire.Leader{}).Err()
 			}
 			_, err := c.Acquire(within(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 30 * time.Second})
 			if lease.CodeOf(err) != want {

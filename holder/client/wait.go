@@ -64,35 +64,35 @@ func (w *wait) rpc() *rpc[*leasepb.AcquireResponse] {
 
 // wait is Acquire with a Wait. If nobody has said who has the key when the wait is over, it makes
 // a last call that does not wait, for as long as ctx allows.
-func (c *Client) wait(ctx context.Context, a acquireAttempt) (lease.Answer, error) {
+func (c *Client) wait(ctx context.Context, a acquireAttempt) (lease.Result, error) {
 	if err := a.req.Validate(); err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	w := &wait{acquireAttempt: a, client: c, clock: a.req.Clock, results: make(chan pollResult), attempt: 1, begins: true}
 	if w.clock == nil {
 		w.clock = c.conns.clock
 	}
-	answer, err := w.poll(ctx)
+	result, err := w.poll(ctx)
 	switch {
 	case errors.Is(err, errWaitTimedOut):
 		w.req.Wait, w.req.Waited, w.req.Clock = 0, 0, w.clock
-		answer, err = c.acquire(ctx, w.acquireAttempt)
+		result, err = c.acquire(ctx, w.acquireAttempt)
 	case errors.Is(err, errWaitCancelled):
 		err = w.cancelled(ctx)
 	}
 	if err == nil && a.req.Clock == nil {
-		answer.Remaining = max(0, answer.Remaining-(w.clock.Monotonic()-answer.SentAt))
-		answer.SentAt = 0
+		result.Remaining = max(0, result.Remaining-(w.clock.Monotonic()-result.SentAt))
+		result.SentAt = 0
 	}
-	return answer, err
+	return result, err
 }
 
 // poll sends polls until one is granted or the wait is over. It returns after all polls have.
-func (w *wait) poll(ctx context.Context) (lease.Answer, error) {
+func (w *wait) poll(ctx context.Context) (lease.Result, error) {
 	now := time.Now()
 	w.began, w.end = now.Add(-w.req.Waited), now.Add(w.req.Wait)
-	if deadline, ok := ctx.Deadline(); ok && deadline.Add(-retry.MinTry).Before(w.end) {
-		w.end = deadline.Add(-retry.MinTry) // time for the refusal to arrive
+	if deadline, ok := ctx.Deadline(); ok && deadline.Add(-retry.MinAttempt).Before(w.end) {
+		w.end = deadline.Add(-retry.MinAttempt) // time for the rejection to arrive
 	}
 	pollCtx, stop := context.WithCancel(ctx)
 	defer w.polls.Wait()
@@ -107,7 +107,7 @@ var (
 	errWaitCancelled = errors.New("the wait was cancelled")
 )
 
-func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Answer, error) {
+func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 	next := time.NewTimer(0)
 	defer next.Stop()
 	for {
@@ -116,13 +116,13 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Answer, error) {
 			length := w.nextLength(ctx)
 			if length < min(minPoll, w.req.Wait) && w.sent > 0 || length <= 0 {
 				if w.inFlight == 0 {
-					return lease.Answer{}, errWaitTimedOut
+					return lease.Result{}, errWaitTimedOut
 				}
 				continue
 			}
 			if err := w.sendPoll(pollCtx, length); err != nil {
 				w.noteOpenPolls()
-				return lease.Answer{}, retry.GiveUp(ctx, err, w.unknown)
+				return lease.Result{}, retry.GiveUp(ctx, err, w.unknown)
 			}
 			pause := length * 3 / 4
 			if w.begins {
@@ -134,17 +134,17 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Answer, error) {
 				w.inFlight--
 			}
 			if r.number >= w.attempt { // otherwise of an earlier request id
-				answer, err, done := w.handleResult(ctx, r)
+				result, err, done := w.handleResult(ctx, r)
 				if done {
-					return answer, err
+					return result, err
 				}
 				w.scheduleNext(pollCtx, next, r)
 			}
 			if w.inFlight == 0 && time.Until(w.end) < minPoll { // the timer may have fired before
-				return lease.Answer{}, w.timedOut()
+				return lease.Result{}, w.timedOut()
 			}
 		case <-ctx.Done():
-			return lease.Answer{}, errWaitCancelled
+			return lease.Result{}, errWaitCancelled
 		}
 	}
 }
@@ -225,21 +225,21 @@ func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 
 // handleResult handles the result of a poll under the present request id. It returns done if that
 // ends the wait.
-func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Answer, err error, done bool) {
+func (w *wait) handleResult(ctx context.Context, r pollResult) (result lease.Result, err error, done bool) {
 	a, conns := w.rpc(), w.client.conns
 	if r.failed == nil {
 		w.noteAdmitted()
 		conns.noteAnswer(r.conn.addr, wire.LeaderFromProto(r.resp.GetLeader()))
-		answer, err = wire.AnswerFromProto(r.resp.GetAnswer())
+		result, err = wire.ResultFromProto(r.resp.GetResult())
 		if err != nil {
-			return answer, a.malformed(err), true
+			return result, a.malformed(err), true
 		}
-		answer.SentAt = r.sentAt
-		return answer, nil, true
+		result.SentAt = r.sentAt
+		return result, nil, true
 	}
 	err = a.explain(r.conn.addr, r.failed)
 	if r.unserved != nil {
-		w.notify(&retry.TryError{Addr: r.conn.addr, Err: r.unserved})
+		w.notify(&retry.AttemptError{Addr: r.conn.addr, Err: r.unserved})
 	}
 	var held *lease.HeldError
 	_, lost := errors.AsType[*lease.LostError](err)
@@ -255,7 +255,7 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 			w.unknown = nil
 		}
 		w.notify(held)
-		return lease.Answer{}, nil, false
+		return lease.Result{}, nil, false
 	case lost && w.ownRequestID:
 		// A poll was granted, its answer was lost, and the lease has ended: the caller never held
 		// it. The wait continues under a new id, at the position that its length gives it.
@@ -280,10 +280,10 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (answer lease.Ans
 		if w.held != nil {
 			w.noteOpenPolls()
 		}
-		return lease.Answer{}, lease.KeepUnknown(w.unknown, err), true
+		return lease.Result{}, lease.KeepUnknown(w.unknown, err), true
 	}
 	w.failures++
-	return lease.Answer{}, nil, false
+	return lease.Result{}, nil, false
 }
 
 // noteOpenPolls makes the outcome unknown if the wait ends with a poll that may be granted.
@@ -295,8 +295,8 @@ func (w *wait) noteOpenPolls() {
 
 // notify reports a try that does not end the call to the caller.
 func (w *wait) notify(err error) {
-	if w.req.OnTry != nil {
-		w.req.OnTry(err)
+	if w.req.OnAttempt != nil {
+		w.req.OnAttempt(err)
 	}
 }
 

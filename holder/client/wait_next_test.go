@@ -127,7 +127,7 @@ func TestAWaitLearnsWhoHoldsSoonAfterAFailure(t *testing.T) {
 						learned = time.Now()
 					}
 				}
-				_, err := c.Acquire(within(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second, OnTry: onTry})
+				_, err := c.Acquire(within(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second, OnAttempt: onTry})
 				wantCode(t, "the wait", err, lease.CodeHeld)
 				if after := learned.Sub(failed); learned.IsZero() || after > time.Second {
 					t.Errorf("it has learned who holds %v after the failure", after)

@@ -68,7 +68,7 @@ func TestAWaitLeavesANodeThatDoesNotAnswer(t *testing.T) {
 }
 
 // Polls that were never sent do not make the outcome of a wait unknown.
-func TestAWaitPastAnUnreachableNodeIsRefused(t *testing.T) {
+func TestAWaitPastAnUnreachableNodeIsRejected(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, err := dialPastUnreachable(t, liveStore(t)).Acquire(within(t, time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
 		wantCode(t, "the wait", err, lease.CodeHeld)

@@ -68,9 +68,9 @@ func TestAWaitIsARowOfPolls(t *testing.T) {
 			return serve()
 		}
 		time.AfterFunc(4*time.Second, func() { releaseFirst(t, store) })
-		answer, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: 4 * time.Second, Wait: long})
-		if err != nil || answer.Record.Epoch != 2 {
-			t.Fatalf("%v, %v", answer, err)
+		result, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: 4 * time.Second, Wait: long})
+		if err != nil || result.Record.Epoch != 2 {
+			t.Fatalf("%v, %v", result, err)
 		}
 		mu.Lock()
 		defer mu.Unlock()
@@ -96,7 +96,7 @@ func TestAWaitThatIsOver(t *testing.T) {
 		var told []string
 		onTry := lease.WaitObserver(func(held lease.HeldError) { told = append(told, held.Record.Owner) })
 		began := time.Now()
-		_, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 300 * time.Millisecond, OnTry: onTry})
+		_, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 300 * time.Millisecond, OnAttempt: onTry})
 		held, ok := errors.AsType[*lease.HeldError](err)
 		if took := time.Since(began); !ok || held.QueuePosition != 1 || took < 280*time.Millisecond || took > 320*time.Millisecond {
 			t.Errorf("after %v: %v", took, err)
@@ -107,7 +107,7 @@ func TestAWaitThatIsOver(t *testing.T) {
 	})
 }
 
-// A deadline ends the wait so early that the refusal is known; a cancellation does not.
+// A deadline ends the wait so early that the rejection is known; a cancellation does not.
 func TestAWaitWhoseContextEnds(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, client := startInBubble(t, 1, liveStore(t))
@@ -137,13 +137,13 @@ func TestACancelledWaitSaysWhyPollsFailed(t *testing.T) {
 		return nil, wire.StatusOf(fmt.Errorf("no leader is known: %w", lease.ErrUnavailable), wire.Leader{}).Err()
 	}
 	ctx, cancel := context.WithCancelCause(t.Context())
-	enough, tries := errors.New("enough"), 0
+	enough, attempts := errors.New("enough"), 0
 	onTry := func(error) {
-		if tries++; tries == 4 {
+		if attempts++; attempts == 4 {
 			cancel(enough)
 		}
 	}
-	_, err := dial(t, node).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnTry: onTry})
+	_, err := dial(t, node).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onTry})
 	wantCode(t, "cancelled", err, lease.CodeOutcomeUnknown)
 	if errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, enough) || !strings.Contains(err.Error(), "no leader is known") {
 		t.Errorf("%v", err)
@@ -170,8 +170,8 @@ func TestAWaitOutlivesItsLeader(t *testing.T) {
 	}
 	done := make(chan error, 1)
 	go func() {
-		answer, err := dial(t, a, b).Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnTry: onTry})
-		if err == nil && answer.Record.Epoch != 2 {
+		result, err := dial(t, a, b).Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onTry})
+		if err == nil && result.Record.Epoch != 2 {
 			err = errors.New("another epoch")
 		}
 		done <- err
@@ -226,7 +226,7 @@ func TestPollsDoNotHoldUpOthers(t *testing.T) {
 		ended.Go(func() {
 			var once sync.Once
 			onTry := lease.WaitObserver(func(lease.HeldError) { once.Do(joined.Done) })
-			_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: strings.Repeat("o", i%200+1), TTL: time.Minute, Wait: long, OnTry: onTry})
+			_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: strings.Repeat("o", i%200+1), TTL: time.Minute, Wait: long, OnAttempt: onTry})
 			once.Do(joined.Done)
 		})
 	}
@@ -265,9 +265,9 @@ func TestWhatRemainsAfterAWaitIsCountedOnTheClientsClock(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer client.Close()
-			answer, err := client.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
-			if err != nil || answer.Remaining > time.Minute-slept || answer.Remaining < time.Minute-slept-time.Second {
-				t.Errorf("%v remain, %v", answer.Remaining, err)
+			result, err := client.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
+			if err != nil || result.Remaining > time.Minute-slept || result.Remaining < time.Minute-slept-time.Second {
+				t.Errorf("%v remain, %v", result.Remaining, err)
 			}
 		})
 	}

@@ -110,7 +110,7 @@ const servedRecently = time.Second
 // run reads from one node after the other. It returns [errStopped], or why it cannot continue.
 func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bool) error {
 	var last lastError
-	var refused error    // by a node; another one may accept
+	var rejected error   // by a node; another one may accept
 	var served time.Time // when the latest stream with a message ended
 	for failures := 0; ; failures++ {
 		addrs := w.conns.addresses()
@@ -121,7 +121,7 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 			return failed
 		}
 		if begun {
-			failures, refused, last, served = 0, nil, lastError{}, time.Now()
+			failures, rejected, last, served = 0, nil, lastError{}, time.Now()
 		}
 		// At a deadline the node may end the stream before the context ends here. So the context is
 		// read once: it may end between any two of these lines.
@@ -154,17 +154,17 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 			w.last, w.delivered = lease.Position{}, delivered{}
 		case lease.CodeCompacted, lease.CodeExhausted:
 			if lease.RetryAfter(err) == 0 {
-				refused = err
+				rejected = err
 			}
 		default:
 			return err
 		}
 		w.nextEndpoint++
-		if refused != nil && failures+1 >= len(addrs) {
-			if lease.CodeOf(refused) != lease.CodeCompacted || !w.request.Sync {
-				return refused
+		if rejected != nil && failures+1 >= len(addrs) {
+			if lease.CodeOf(rejected) != lease.CodeCompacted || !w.request.Sync {
+				return rejected
 			}
-			w.last, w.delivered, refused = lease.Position{}, delivered{}, nil
+			w.last, w.delivered, rejected = lease.Position{}, delivered{}, nil
 		}
 		retry.Sleep(ctx, max(retry.Backoff(failures, maxWatchPause), retry.Requested(err)))
 	}

@@ -314,12 +314,12 @@ func TestObserveTellsEachOwnerOnce(t *testing.T) {
 	}
 	_, client := startWatchNodes(t, serve)
 	var got []string
-	for answer, err := range client.Observe(watchContext(t), "k") {
+	for result, err := range client.Observe(watchContext(t), "k") {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got = append(got, fmt.Sprintf("%s %d %v", answer.Record.Owner, answer.Record.Epoch, answer.Remaining))
-		if answer.Record.Owner == "c" && answer.Remaining == 0 {
+		got = append(got, fmt.Sprintf("%s %d %v", result.Record.Owner, result.Record.Epoch, result.Remaining))
+		if result.Record.Owner == "c" && result.Remaining == 0 {
 			break
 		}
 	}
@@ -344,9 +344,9 @@ func TestRenewalsKeepTheAttributesOfTheirEpoch(t *testing.T) {
 		return nil
 	})
 	want := []string{"x", "x", "", ""}
-	for answer, err := range c.Observe(watchContext(t), "k", client.WithRenewals()) {
-		if err != nil || answer.Record.Attributes["addr"] != want[0] {
-			t.Fatalf("got %+v, %v; want the address %q", answer, err, want[0])
+	for result, err := range c.Observe(watchContext(t), "k", client.WithRenewals()) {
+		if err != nil || result.Record.Attributes["addr"] != want[0] {
+			t.Fatalf("got %+v, %v; want the address %q", result, err, want[0])
 		}
 		if want = want[1:]; len(want) == 0 {
 			break

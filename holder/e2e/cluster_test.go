@@ -13,7 +13,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-const patience = clustertest.Patience
+const patience = clustertest.Timeout
 
 const nodes = 3
 

@@ -13,7 +13,7 @@ import (
 )
 
 // programs are those that the tests run.
-var programs proctest.Programs
+var programs proctest.Binaries
 
 func TestMain(m *testing.M) {
 	if endpoints := os.Getenv(endpointsVariable); endpoints != "" {

@@ -28,9 +28,9 @@ func race(t *testing.T, key string, replicas map[string]*process, epoch uint64) 
 			winner = owner
 		}
 	}
-	for owner, answer := range told {
-		if owner != winner && answer != fmt.Sprintf("LEASE_HELD by %s at %d", winner, epoch) {
-			t.Errorf("%s was told %q; %q has epoch %d", owner, answer, winner, epoch)
+	for owner, result := range told {
+		if owner != winner && result != fmt.Sprintf("LEASE_HELD by %s at %d", winner, epoch) {
+			t.Errorf("%s was told %q; %q has epoch %d", owner, result, winner, epoch)
 		}
 	}
 	return winner
@@ -58,11 +58,11 @@ func TestOfSixProcessesOneIsGrantedAFreshKeyAndOneAnExpiredOne(t *testing.T) {
 	second := startReplicas(t, c, "q", time.Minute)
 	first[winner].signal(syscall.SIGKILL) // it tells nobody
 	for {
-		answer, err := c.client.Get(c.within(), lease.GetRequest{Key: key})
+		result, err := c.client.Get(c.within(), lease.GetRequest{Key: key})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if answer.Remaining == 0 {
+		if result.Remaining == 0 {
 			break
 		}
 		time.Sleep(10 * time.Millisecond)

@@ -119,7 +119,7 @@ func (s *service) written() {
 	if err != nil {
 		s.T.Fatal(err)
 	}
-	accepted, refused := 0, 0
+	accepted, rejected := 0, 0
 	for _, file := range files {
 		text, err := os.ReadFile(s.dir + "/" + file.Name())
 		if err != nil {
@@ -133,7 +133,7 @@ func (s *service) written() {
 				s.T.Fatalf("%s: %q: %v", file.Name(), line, err)
 			}
 			if word == "refused" {
-				refused++
+				rejected++
 				continue
 			}
 			accepted++
@@ -143,7 +143,7 @@ func (s *service) written() {
 			last = token
 		}
 	}
-	s.T.Logf("%d writes were taken, %d refused", accepted, refused)
+	s.T.Logf("%d writes were taken, %d refused", accepted, rejected)
 	if accepted < 2*tenants {
 		s.T.Error("too few writes")
 	}

@@ -50,11 +50,11 @@ func stateReplica(endpoints string) error {
 }
 
 func publishTwice(ctx context.Context, l *holder.Lease) error {
-	folder, err := statestore.OpenFolder(os.Getenv(stateVariable))
+	dir, err := statestore.OpenDirectory(os.Getenv(stateVariable))
 	if err != nil {
 		return err
 	}
-	objects := statestoretest.NewFaulty(folder)
+	objects := statestoretest.NewFaulty(dir)
 	state, image, err := statestore.Open(ctx, objects, l)
 	if err != nil {
 		return err
@@ -88,7 +88,7 @@ func TestATakeoverInTheMiddleOfAnUpload(t *testing.T) {
 	old.wantLine("uploading")
 	old.signal(syscall.SIGSTOP)
 
-	objects, err := statestore.OpenFolder(dir)
+	objects, err := statestore.OpenDirectory(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -117,7 +117,7 @@ func TestATakeoverInTheMiddleOfAnUpload(t *testing.T) {
 	}
 
 	l, state := begin("acknowledged")
-	if err := errors.Join(state.Publish(c.within(), []byte("newer")), state.Sweep(c.within()), l.Release(c.within())); err != nil {
+	if err := errors.Join(state.Publish(c.within(), []byte("newer")), state.GarbageCollect(c.within()), l.Release(c.within())); err != nil {
 		t.Fatal(err)
 	}
 	begin("newer")

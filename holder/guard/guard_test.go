@@ -55,8 +55,8 @@ func TestOnlyTokensOfLeasesAreValid(t *testing.T) {
 		{Key: "orders\n7", Epoch: 1}:                 "key",
 	} {
 		err := token.Validate()
-		invalid, refused := errors.AsType[*lease.InvalidError](err)
-		if refused != (field != "") || refused && invalid.Field != field {
+		invalid, rejected := errors.AsType[*lease.InvalidError](err)
+		if rejected != (field != "") || rejected && invalid.Field != field {
 			t.Errorf("%+v: %v", token, err)
 		}
 	}

@@ -53,7 +53,7 @@ func TestCollectorFollowsLeases(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		clock := lease.NewSystemClock()
 		store := leasetest.NewFaulty(leasetest.NewMemory(clock))
-		slow := leasetest.Override{Store: store, OnRenew: func(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
+		slow := leasetest.Override{Store: store, OnRenew: func(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 			time.Sleep(time.Second)
 			return store.Renew(ctx, req)
 		}}
@@ -73,7 +73,7 @@ func TestCollectorFollowsLeases(t *testing.T) {
 		scrape(t, h, "leases_held 2", "time_to_deadline_seconds 5", "renewals_total 1", "renewal_duration_seconds_sum 1",
 			`renewal_duration_seconds_bucket{le="0.512"} 0`, `renewal_duration_seconds_bucket{le="1.024"} 1`)
 
-		store.Cut()
+		store.Partition()
 		_ = l.Renew(t.Context())
 		time.Sleep(time.Minute)
 		scrape(t, h, "leases_held 0", "failures_total 1", `fences_total{cause="unreachable"} 1`, `fences_total{cause="expired"} 1`)

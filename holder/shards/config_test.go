@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestWhatIsOutsideTheLimitsIsRefused(t *testing.T) {
+func TestWhatIsOutsideTheLimitsIsRejected(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*shards.Config)
 		says   string

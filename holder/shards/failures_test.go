@@ -34,7 +34,7 @@ func TestAfterAnOutageEachKeyHasItsOwnerAgain(t *testing.T) {
 		all := []*replica{s.start("r1"), s.start("r2"), s.start("r3")}
 		time.Sleep(settled)
 		for _, r := range all {
-			r.store.Cut()
+			r.store.Partition()
 		}
 		time.Sleep(2 * ttl)
 		s.want("")
@@ -53,7 +53,7 @@ func TestAShortOutageMovesNothing(t *testing.T) {
 		time.Sleep(settled)
 		before := s.owned()
 		for _, r := range all {
-			r.store.Cut()
+			r.store.Partition()
 		}
 		time.Sleep(ttl / 3)
 		for _, r := range all {
@@ -72,7 +72,7 @@ func TestAfterAnOutageLeasesAreResumed(t *testing.T) {
 	inService(t, func(t *testing.T, s *service) {
 		r := s.start("r1", func(c *shards.Config) { c.Holder.Margin = ttl * 8 / 10 })
 		time.Sleep(settled)
-		r.store.Cut()
+		r.store.Partition()
 		time.Sleep(ttl / 2)
 		s.want("")
 		r.store.Heal()
@@ -87,7 +87,7 @@ func TestAfterAnOutageLeasesAreResumed(t *testing.T) {
 }
 
 func TestRunReturnsInAnOutage(t *testing.T) {
-	for name, begin := range map[string]func(*store){"refused": func(s *store) { s.Cut() }, "hangs": func(s *store) { s.Hang() }} {
+	for name, begin := range map[string]func(*store){"refused": func(s *store) { s.Partition() }, "hangs": func(s *store) { s.Hang() }} {
 		t.Run(name, func(t *testing.T) {
 			inService(t, func(t *testing.T, s *service) {
 				r := s.start("r1")
@@ -162,7 +162,7 @@ func TestBlockedLoggerDoesNotDelayMovesOrFencing(t *testing.T) {
 		s.start("r2")
 		time.Sleep(settled)
 		s.want("r1:10 r2:10")
-		blocked.store.Cut()
+		blocked.store.Partition()
 		time.Sleep(ttl + settled)
 		s.want("r2:20")
 		blocked.store.Heal()

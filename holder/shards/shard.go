@@ -25,7 +25,7 @@ const (
 	Moving State = "moving"
 	// Pausing: the work has returned by itself, or the store has refused the key for
 	// another reason than that it is held. The key is tried again.
-	Pausing State = "pausing"
+	BackingOff State = "pausing"
 )
 
 // shard is one key that this replica has, or tries to have. Its fields are guarded by the
@@ -173,6 +173,6 @@ func (sh *shard) pausing(err error) bool {
 	if sh.stopped || sh.replica.stopping {
 		return false
 	}
-	sh.state, sh.err = Pausing, err
+	sh.state, sh.err = BackingOff, err
 	return true
 }

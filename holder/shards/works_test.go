@@ -131,7 +131,7 @@ func TestAWorkThatReturnsIsBegunAgainAfterPausesThatGrow(t *testing.T) {
 			t.Errorf("the last pause was %v", last)
 		}
 		got := r.Status().Shards
-		if len(got) != 1 || got[0].State != shards.Pausing || !errors.Is(got[0].Err, failed) {
+		if len(got) != 1 || got[0].State != shards.BackingOff || !errors.Is(got[0].Err, failed) {
 			t.Errorf("status: %+v", got)
 		}
 	})

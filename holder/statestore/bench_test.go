@@ -13,7 +13,7 @@ import (
 func BenchmarkPublish(b *testing.B) {
 	for _, size := range []int{1 << 10, 1 << 20, 16 << 20} {
 		b.Run(fmt.Sprintf("%dKiB", size>>10), func(b *testing.B) {
-			objects, err := statestore.OpenFolder(b.TempDir())
+			objects, err := statestore.OpenDirectory(b.TempDir())
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -37,7 +37,7 @@ func BenchmarkPublish(b *testing.B) {
 					b.Fatal(err)
 				}
 			}
-			if err := state.Sweep(b.Context()); err != nil {
+			if err := state.GarbageCollect(b.Context()); err != nil {
 				b.Fatal(err)
 			}
 		})

@@ -21,14 +21,14 @@ func (e *SupersededError) Error() string {
 	return fmt.Sprintf("the state of %q was opened at epoch %d already, and this lease has epoch %d: stop; if nobody else owns the key, the state is that of another cluster", e.Key, e.Newer, e.Epoch)
 }
 
-// DamagedError says that an object is not as it was put, or is missing. Nothing was restored: put the
+// CorruptError says that an object is not as it was put, or is missing. Nothing was restored: put the
 // object back from a copy of the store. To begin without the state, forget it ([holder.Lease.Forget]).
-type DamagedError struct {
+type CorruptError struct {
 	Object  string // its name
 	Problem string // what is wrong with it
 }
 
-func (e *DamagedError) Error() string {
+func (e *CorruptError) Error() string {
 	return fmt.Sprintf("the object %s is damaged: %s: put it back from a copy of the store, or forget the state of the key", e.Object, e.Problem)
 }
 

@@ -25,7 +25,7 @@ func Example() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	objects, err := statestore.OpenFolder(dir)
+	objects, err := statestore.OpenDirectory(dir)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -51,7 +51,7 @@ func Example() {
 			return err
 		}
 		fmt.Println("deposited 5")
-		return state.Sweep(ctx) // the images that are not needed any more
+		return state.GarbageCollect(ctx) // the images that are not needed any more
 	}
 	for _, owner := range []string{"replica-1", "replica-2"} {
 		h, err := holder.New(leases, holder.Config{Owner: owner, TTL: 10 * time.Second})

@@ -11,16 +11,16 @@ import (
 	"time"
 )
 
-var _ ObjectStore = (*Folder)(nil)
+var _ ObjectStore = (*Directory)(nil)
 
-// Folder is an [ObjectStore] in a folder: of one machine, or of a network file system that all replicas
+// Directory is an [ObjectStore] in a folder: of one machine, or of a network file system that all replicas
 // mount. Objects are files, named like the objects, which only their user can read. The file system
 // needs hard links, and has to show to each machine at once what another one has linked. NFS does not
 // while it caches attributes (noac turns that off).
 //
-// Make one with [OpenFolder]. It has no state and needs no closing. A call does not end with its
+// Make one with [OpenDirectory]. It has no state and needs no closing. A call does not end with its
 // context while the file system hangs.
-type Folder struct {
+type Directory struct {
 	dir string
 	// step, if it is not nil, is told each step that a crash can follow, before it is taken. An error
 	// takes the place of the step, and of all after it.
@@ -34,9 +34,9 @@ const newFile = ".new-"
 // would begin again.
 const abandoned = 24 * time.Hour
 
-// OpenFolder returns the store in the folder dir, which has to exist. If the file system is mounted, name a
+// OpenDirectory returns the store in the folder dir, which has to exist. If the file system is mounted, name a
 // folder in it, and not the mount point: without the mount, that would look like a store without objects.
-func OpenFolder(dir string) (*Folder, error) {
+func OpenDirectory(dir string) (*Directory, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, fmt.Errorf("open the object store: %w", err)
@@ -53,12 +53,12 @@ func OpenFolder(dir string) (*Folder, error) {
 			_ = os.Remove(filepath.Join(dir, entry.Name())) // it only takes up room
 		}
 	}
-	return &Folder{dir: dir}, nil
+	return &Directory{dir: dir}, nil
 }
 
 // PutIfAbsent implements [ObjectStore]. The file is written and synced under another name, and gets its
 // own by a hard link, which never replaces a file.
-func (f *Folder) PutIfAbsent(ctx context.Context, name string, object []byte) error {
+func (f *Directory) PutIfAbsent(ctx context.Context, name string, object []byte) error {
 	path, err := f.path(name)
 	if err != nil {
 		return err
@@ -86,7 +86,7 @@ func (f *Folder) PutIfAbsent(ctx context.Context, name string, object []byte) er
 }
 
 // write returns the path of a new file with that content, which is durable.
-func (f *Folder) write(content []byte) (path string, err error) {
+func (f *Directory) write(content []byte) (path string, err error) {
 	if err := f.begin("write"); err != nil {
 		return "", err
 	}
@@ -108,7 +108,7 @@ func (f *Folder) write(content []byte) (path string, err error) {
 }
 
 // link gives a file its name, if no other has it. Its errors are those of PutIfAbsent.
-func (f *Folder) link(temp, path string) error {
+func (f *Directory) link(temp, path string) error {
 	for {
 		err := f.makeFolder(filepath.Dir(path))
 		if err == nil {
@@ -139,7 +139,7 @@ func (f *Folder) link(temp, path string) error {
 
 // makeFolder makes a folder in the store and those that lead to it, but never the store itself, which may
 // have been unmounted.
-func (f *Folder) makeFolder(path string) error {
+func (f *Directory) makeFolder(path string) error {
 	if path == f.dir {
 		return nil
 	}
@@ -156,7 +156,7 @@ func (f *Folder) makeFolder(path string) error {
 }
 
 // Get implements [ObjectStore].
-func (f *Folder) Get(ctx context.Context, name string) ([]byte, error) {
+func (f *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 	path, err := f.path(name)
 	if err != nil {
 		return nil, err
@@ -181,7 +181,7 @@ func (f *Folder) Get(ctx context.Context, name string) ([]byte, error) {
 
 // path returns the file of an object. A name that could lead out of the folder, or to the file of
 // another name where upper and lower case are one, is refused.
-func (f *Folder) path(name string) (string, error) {
+func (f *Directory) path(name string) (string, error) {
 	for part := range strings.SplitSeq(name, "/") {
 		if part == "" || part[0] == '.' || strings.Trim(part, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
 			return "", fmt.Errorf("the name %.80q has to consist of parts of a-z, 0-9, '-', '_' and '.', between slashes, that do not begin with '.'", name)
@@ -190,7 +190,7 @@ func (f *Folder) path(name string) (string, error) {
 	return filepath.Join(f.dir, filepath.FromSlash(name)), nil
 }
 
-func (f *Folder) begin(step string) error {
+func (f *Directory) begin(step string) error {
 	if f.step == nil {
 		return nil
 	}

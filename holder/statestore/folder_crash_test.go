@@ -19,16 +19,16 @@ func TestAPutThatIsInterrupted(t *testing.T) {
 	object := bytes.Repeat([]byte("image"), 1000)
 	steps := []string{"write", "sync the file", "link", "sync the folders"}
 	var taken []string
-	folder := openFolder(t, t.TempDir())
-	folder.step = func(step string) error { taken = append(taken, step); return nil }
-	if err := folder.PutIfAbsent(t.Context(), name, object); err != nil || !slices.Equal(taken, steps) {
+	dir := openFolder(t, t.TempDir())
+	dir.step = func(step string) error { taken = append(taken, step); return nil }
+	if err := dir.PutIfAbsent(t.Context(), name, object); err != nil || !slices.Equal(taken, steps) {
 		t.Fatalf("the steps are %q, %v: a file is durable before it has a name, and its name before the answer", taken, err)
 	}
 	for _, last := range steps {
 		t.Run("before "+last, func(t *testing.T) {
-			folder := openFolder(t, t.TempDir())
+			dir := openFolder(t, t.TempDir())
 			crash := errors.New("crash")
-			folder.step = func(step string) error {
+			dir.step = func(step string) error {
 				if step == last {
 					return crash
 				}
@@ -38,10 +38,10 @@ func TestAPutThatIsInterrupted(t *testing.T) {
 			if last == "sync the folders" {
 				want = ErrOutcomeUnknown
 			}
-			if err := folder.PutIfAbsent(t.Context(), name, object); !errors.Is(err, want) || !errors.Is(err, crash) {
+			if err := dir.PutIfAbsent(t.Context(), name, object); !errors.Is(err, want) || !errors.Is(err, crash) {
 				t.Errorf("got %v, want %v", err, want)
 			}
-			again := openFolder(t, folder.dir)
+			again := openFolder(t, dir.dir)
 			got, err := again.Get(t.Context(), name)
 			if want == ErrUnavailable && !errors.Is(err, ErrNotFound) || want == ErrOutcomeUnknown && !bytes.Equal(got, object) {
 				t.Errorf("got %d bytes, %v", len(got), err)
@@ -56,9 +56,9 @@ func TestAPutThatIsInterrupted(t *testing.T) {
 	}
 }
 
-func openFolder(t *testing.T, dir string) *Folder {
+func openFolder(t *testing.T, dir string) *Directory {
 	t.Helper()
-	folder, err := OpenFolder(dir)
+	folder, err := OpenDirectory(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,8 +87,8 @@ func TestFilesOfKilledProcesses(t *testing.T) {
 }
 
 // Deletions remove empty folders, at the same time as others put objects into them.
-func TestPutsIntoAFolderThatIsBeingRemoved(t *testing.T) {
-	folder := openFolder(t, t.TempDir())
+func TestPutsIntoADirectoryThatIsBeingRemoved(t *testing.T) {
+	dir := openFolder(t, t.TempDir())
 	deleted := make(chan error)
 	stop := make(chan struct{})
 	go func() {
@@ -99,13 +99,13 @@ func TestPutsIntoAFolderThatIsBeingRemoved(t *testing.T) {
 				deleted <- nil
 				return
 			default:
-				err = folder.DeletePrefix(t.Context(), "a/b/")
+				err = dir.DeletePrefix(t.Context(), "a/b/")
 			}
 		}
 		deleted <- err
 	}()
 	for range 50 {
-		if err := folder.PutIfAbsent(t.Context(), "a/b/c", nil); err != nil && !errors.Is(err, ErrExists) {
+		if err := dir.PutIfAbsent(t.Context(), "a/b/c", nil); err != nil && !errors.Is(err, ErrExists) {
 			t.Error(err)
 		}
 	}
@@ -113,57 +113,57 @@ func TestPutsIntoAFolderThatIsBeingRemoved(t *testing.T) {
 	if err := <-deleted; err != nil {
 		t.Error(err)
 	}
-	if err := folder.DeletePrefix(t.Context(), ""); err != nil {
+	if err := dir.DeletePrefix(t.Context(), ""); err != nil {
 		t.Error(err)
 	}
-	if entries, err := os.ReadDir(folder.dir); err != nil || len(entries) != 0 {
+	if entries, err := os.ReadDir(dir.dir); err != nil || len(entries) != 0 {
 		t.Errorf("the folder has %v, %v", entries, err)
 	}
 }
 
 // An error that is not understood is no promise that nothing was put: a network file system may have done it.
 func TestALinkThatFails(t *testing.T) {
-	folder := openFolder(t, t.TempDir())
-	if err := folder.PutIfAbsent(t.Context(), strings.Repeat("a", 300), nil); !errors.Is(err, ErrOutcomeUnknown) {
+	dir := openFolder(t, t.TempDir())
+	if err := dir.PutIfAbsent(t.Context(), strings.Repeat("a", 300), nil); !errors.Is(err, ErrOutcomeUnknown) {
 		t.Errorf("a name that is too long for the file system: %v", err)
 	}
-	folder.step = func(step string) error {
+	dir.step = func(step string) error {
 		if step == "sync the file" {
-			return os.RemoveAll(folder.dir)
+			return os.RemoveAll(dir.dir)
 		}
 		return nil
 	}
-	if err := folder.PutIfAbsent(t.Context(), "a/b", nil); !errors.Is(err, ErrUnavailable) {
+	if err := dir.PutIfAbsent(t.Context(), "a/b", nil); !errors.Is(err, ErrUnavailable) {
 		t.Errorf("the store is gone: %v", err)
 	}
-	if _, err := os.Stat(folder.dir); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(dir.dir); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the store was made anew: %v", err)
 	}
 }
 
 // A store that was unmounted is no store without objects: an owner would begin anew.
-func TestAFolderThatHasGone(t *testing.T) {
-	folder := openFolder(t, t.TempDir())
-	if err := os.Remove(folder.dir); err != nil {
+func TestADirectoryThatHasGone(t *testing.T) {
+	dir := openFolder(t, t.TempDir())
+	if err := os.Remove(dir.dir); err != nil {
 		t.Fatal(err)
 	}
-	_, get := folder.Get(t.Context(), "a/b")
-	_, list := folder.List(t.Context(), "a/")
-	for call, err := range map[string]error{"get": get, "list": list, "delete": folder.DeletePrefix(t.Context(), "a/"), "put": folder.PutIfAbsent(t.Context(), "a/b", nil)} {
+	_, get := dir.Get(t.Context(), "a/b")
+	_, list := dir.List(t.Context(), "a/")
+	for call, err := range map[string]error{"get": get, "list": list, "delete": dir.DeletePrefix(t.Context(), "a/"), "put": dir.PutIfAbsent(t.Context(), "a/b", nil)} {
 		if !errors.Is(err, ErrUnavailable) {
 			t.Errorf("%s: %v", call, err)
 		}
 	}
 }
 
-func TestAFolderThatIsNotThere(t *testing.T) {
+func TestADirectoryThatIsNotThere(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for _, path := range []string{filepath.Join(dir, "missing"), file} {
-		if _, err := OpenFolder(path); err == nil || !strings.Contains(err.Error(), path) {
+		if _, err := OpenDirectory(path); err == nil || !strings.Contains(err.Error(), path) {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
@@ -174,19 +174,19 @@ func TestNamesThatLeadElsewhere(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(parent, "store"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	folder := openFolder(t, filepath.Join(parent, "store"))
+	dir := openFolder(t, filepath.Join(parent, "store"))
 	for _, name := range []string{"", "/", "/a", "a/", "a//b", "../a", "a/../../b", ".new-1", "A", `a\b`, "a:b", "a\x00", "ä"} {
-		if err := folder.PutIfAbsent(t.Context(), name, nil); err == nil {
+		if err := dir.PutIfAbsent(t.Context(), name, nil); err == nil {
 			t.Errorf("put %q", name)
 		}
-		if _, err := folder.Get(t.Context(), name); err == nil || errors.Is(err, ErrNotFound) {
+		if _, err := dir.Get(t.Context(), name); err == nil || errors.Is(err, ErrNotFound) {
 			t.Errorf("get %q: %v", name, err)
 		}
 	}
-	if _, err := folder.List(t.Context(), "../"); err == nil {
+	if _, err := dir.List(t.Context(), "../"); err == nil {
 		t.Error("listed what is next to the store")
 	}
-	if err := folder.DeletePrefix(t.Context(), "../"); err == nil {
+	if err := dir.DeletePrefix(t.Context(), "../"); err == nil {
 		t.Error("deleted what is next to the store")
 	}
 }

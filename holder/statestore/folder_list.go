@@ -12,7 +12,7 @@ import (
 )
 
 // List implements [ObjectStore]. It reads only the folder that the prefix names, and what is in it.
-func (f *Folder) List(ctx context.Context, prefix string) ([]string, error) {
+func (f *Directory) List(ctx context.Context, prefix string) ([]string, error) {
 	top := f.dir
 	if slash := strings.LastIndexByte(prefix, '/'); slash > 0 {
 		path, err := f.path(prefix[:slash])
@@ -49,7 +49,7 @@ func (f *Folder) List(ctx context.Context, prefix string) ([]string, error) {
 }
 
 // DeletePrefix implements [ObjectStore].
-func (f *Folder) DeletePrefix(ctx context.Context, prefix string) error {
+func (f *Directory) DeletePrefix(ctx context.Context, prefix string) error {
 	names, err := f.List(ctx, prefix)
 	if err != nil {
 		return err
@@ -71,17 +71,17 @@ func (f *Folder) DeletePrefix(ctx context.Context, prefix string) error {
 }
 
 // tidy makes the deletion of names durable, and removes folders that are empty.
-func (f *Folder) tidy(names []string) error {
+func (f *Directory) tidy(names []string) error {
 	done := map[string]bool{}
 	for _, name := range names {
 		path := filepath.Join(f.dir, filepath.FromSlash(name))
-		if folder := filepath.Dir(path); done[folder] {
+		if dir := filepath.Dir(path); done[dir] {
 			continue
 		} else {
-			done[folder] = true
+			done[dir] = true
 		}
-		for folder := filepath.Dir(path); folder != f.dir; folder = filepath.Dir(folder) {
-			if os.Remove(folder) != nil {
+		for dir := filepath.Dir(path); dir != f.dir; dir = filepath.Dir(dir) {
+			if os.Remove(dir) != nil {
 				break // it has something in it
 			}
 		}
@@ -94,15 +94,15 @@ func (f *Folder) tidy(names []string) error {
 
 // syncFolders makes the name of a file durable, and those of the folders that lead to it, which may be
 // as new as the file. Folders that are gone have nothing to lose.
-func (f *Folder) syncFolders(path string) error {
+func (f *Directory) syncFolders(path string) error {
 	if err := f.begin("sync the folders"); err != nil {
 		return err
 	}
-	for folder := filepath.Dir(path); ; folder = filepath.Dir(folder) {
-		if err := syncFolder(folder); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	for dir := filepath.Dir(path); ; dir = filepath.Dir(dir) {
+		if err := syncFolder(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		if folder == f.dir {
+		if dir == f.dir {
 			return nil
 		}
 	}
@@ -114,9 +114,9 @@ func syncFolder(path string) error {
 	if runtime.GOOS == "windows" {
 		return nil
 	}
-	folder, err := os.Open(path)
+	dir, err := os.Open(path)
 	if err != nil {
 		return err
 	}
-	return errors.Join(folder.Sync(), folder.Close())
+	return errors.Join(dir.Sync(), dir.Close())
 }

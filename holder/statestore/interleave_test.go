@@ -79,7 +79,7 @@ func (r *interleaving) run(l *holder.Lease, name string) {
 			image = next
 		}
 		if r.store.intN(2) == 0 {
-			sweeps.Go(func() { _ = state.Sweep(r.t.Context()) })
+			sweeps.Go(func() { _ = state.GarbageCollect(r.t.Context()) })
 		}
 	}
 }
@@ -87,7 +87,7 @@ func (r *interleaving) run(l *holder.Lease, name string) {
 // open returns a nil State if Open fails.
 func (r *interleaving) open(l *holder.Lease) (*statestore.State, string) {
 	state, image, err := statestore.Open(r.t.Context(), r.store, l)
-	if errors.As(err, new(*statestore.DamagedError)) || errors.As(err, new(*statestore.SupersededError)) {
+	if errors.As(err, new(*statestore.CorruptError)) || errors.As(err, new(*statestore.SupersededError)) {
 		r.t.Errorf("open: %v", err)
 	}
 	if err != nil {

@@ -22,12 +22,12 @@ func folderOf(key string) string {
 			fmt.Fprintf(&b, "_%02x", c)
 		}
 	}
-	folder := b.String()
-	if len(folder) <= most {
-		return folder
+	dir := b.String()
+	if len(dir) <= most {
+		return dir
 	}
 	hash := sha256.Sum256([]byte(key))
-	return folder[:kept] + "__" + hex.EncodeToString(hash[:])
+	return dir[:kept] + "__" + hex.EncodeToString(hash[:])
 }
 
 // ref names an object of a key. Each call of Open has its own generation within the epoch. Number 0 is

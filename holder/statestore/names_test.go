@@ -32,7 +32,7 @@ func TestNamesOfObjects(t *testing.T) {
 	}
 }
 
-func TestEachKeyHasAFolderOfItsOwn(t *testing.T) {
+func TestEachKeyHasADirectoryOfItsOwn(t *testing.T) {
 	keys := rapid.OneOf(rapid.StringMatching(`[a-c_./2f]{1,12}`), rapid.StringN(1, -1, lease.MaxKeyBytes))
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := keys.Draw(t, "a"), keys.Draw(t, "b")
@@ -40,7 +40,7 @@ func TestEachKeyHasAFolderOfItsOwn(t *testing.T) {
 		if (a == b) != (one == other) {
 			t.Errorf("%q is in %s, and %q in %s", a, one, b, other)
 		}
-		if _, err := (&Folder{}).path(one); err != nil || len(one) > 200 {
+		if _, err := (&Directory{}).path(one); err != nil || len(one) > 200 {
 			t.Errorf("%s, of %d bytes: %v", one, len(one), err)
 		}
 	})

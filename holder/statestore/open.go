@@ -22,11 +22,11 @@ import (
 // that is still in progress, fails with a [*ConflictError].
 //
 // Errors wrap a [*lease.FencedError] or a [*lease.LostError] if the lease is not held; a
-// [*SupersededError] if there is a newer owner; [ErrForgotten]; a [*DamagedError]; [ErrUnavailable] or
+// [*SupersededError] if there is a newer owner; [ErrForgotten]; a [*CorruptError]; [ErrUnavailable] or
 // [ErrOutcomeUnknown] if the object store does not answer, and [lease.ErrUnavailable] or
 // [lease.ErrOutcomeUnknown] if the cluster does not. After these four, call it again.
 func Open(ctx context.Context, objects ObjectStore, l *holder.Lease) (*State, []byte, error) {
-	s := &State{objects: objects, lease: l, folder: folderOf(l.Key()) + "/", turn: make(chan struct{}, 1)}
+	s := &State{objects: objects, lease: l, dir: folderOf(l.Key()) + "/", turn: make(chan struct{}, 1)}
 	image, err := s.open(ctx)
 	if err != nil {
 		return nil, nil, fmt.Errorf("open the state of %q at epoch %d: %w", l.Key(), l.Epoch(), err)
@@ -46,7 +46,7 @@ func (s *State) open(ctx context.Context) ([]byte, error) {
 		return nil, err
 	}
 	from, image, err := s.resolve(ctx, latest)
-	if _, corrupt := errors.AsType[*DamagedError](err); corrupt {
+	if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
 		err = cmp.Or(s.confirm(ctx), err) // a successor may have swept the object
 	}
 	if err != nil {
@@ -104,7 +104,7 @@ func (s *State) resolve(ctx context.Context, latest ref) (ref, []byte, error) {
 	}
 	from, ok := parseRef(h.From)
 	if !ok {
-		return none, nil, &DamagedError{Object: s.name(latest), Problem: fmt.Sprintf("it continues from %.80q", h.From)}
+		return none, nil, &CorruptError{Object: s.name(latest), Problem: fmt.Sprintf("it continues from %.80q", h.From)}
 	}
 	_, image, err = s.get(ctx, from)
 	return from, image, err
@@ -112,15 +112,15 @@ func (s *State) resolve(ctx context.Context, latest ref) (ref, []byte, error) {
 
 // list returns all objects of the key.
 func (s *State) list(ctx context.Context) ([]ref, error) {
-	names, err := s.objects.List(ctx, s.folder)
+	names, err := s.objects.List(ctx, s.dir)
 	if err != nil {
 		return nil, err
 	}
 	refs := make([]ref, len(names))
 	for i, name := range names {
 		var ok bool
-		if refs[i], ok = parseRef(strings.TrimPrefix(name, s.folder)); !ok {
-			return nil, &DamagedError{Object: name, Problem: "it has no name of this package"}
+		if refs[i], ok = parseRef(strings.TrimPrefix(name, s.dir)); !ok {
+			return nil, &CorruptError{Object: name, Problem: "it has no name of this package"}
 		}
 	}
 	return refs, nil
@@ -131,7 +131,7 @@ func (s *State) get(ctx context.Context, r ref) (heading, []byte, error) {
 	name := s.name(r)
 	object, err := s.objects.Get(ctx, name)
 	if errors.Is(err, ErrNotFound) {
-		return heading{}, nil, &DamagedError{Object: name, Problem: "it is missing"}
+		return heading{}, nil, &CorruptError{Object: name, Problem: "it is missing"}
 	}
 	if err != nil {
 		return heading{}, nil, err
@@ -141,7 +141,7 @@ func (s *State) get(ctx context.Context, r ref) (heading, []byte, error) {
 		err = fmt.Errorf("it is of the key %q", h.Key)
 	}
 	if err != nil {
-		return heading{}, nil, &DamagedError{Object: name, Problem: err.Error()}
+		return heading{}, nil, &CorruptError{Object: name, Problem: err.Error()}
 	}
 	return h, image, nil
 }

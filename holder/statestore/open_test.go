@@ -72,7 +72,7 @@ func TestTheLeaseEndsDuringARestore(t *testing.T) {
 func TestAFormerOwnerOpensNothing(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		old, leases := w.acquirePaused()
-		leases.Cut()
+		leases.Partition()
 		w.objects.SlowPuts(openings, func(context.Context) {
 			w.objects.SlowPuts(nil, nil)
 			advance(ttl)
@@ -93,10 +93,10 @@ func TestARestoreWithAFailingStore(t *testing.T) {
 		fault func(f *statestoretest.Faulty)
 		want  error
 	}{
-		"outage":              {(*statestoretest.Faulty).Cut, statestore.ErrUnavailable},
+		"outage":              {(*statestoretest.Faulty).Partition, statestore.ErrUnavailable},
 		"no opening":          {func(f *statestoretest.Faulty) { f.FailNextPut(openings) }, statestore.ErrUnavailable},
-		"lost opening":        {func(f *statestoretest.Faulty) { f.LoseNextAnswer(openings, statestore.ErrOutcomeUnknown) }, nil},
-		"denied opening":      {func(f *statestoretest.Faulty) { f.LoseNextAnswer(openings, statestore.ErrUnavailable) }, statestore.ErrUnavailable},
+		"lost opening":        {func(f *statestoretest.Faulty) { f.LoseNextResponse(openings, statestore.ErrOutcomeUnknown) }, nil},
+		"denied opening":      {func(f *statestoretest.Faulty) { f.LoseNextResponse(openings, statestore.ErrUnavailable) }, statestore.ErrUnavailable},
 		"conflicting opening": {func(f *statestoretest.Faulty) { f.ConflictNextPut(openings) }, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -147,8 +147,8 @@ func TestForgottenStateIsNotRestored(t *testing.T) {
 	})
 }
 
-func TestNothingDamagedIsRestored(t *testing.T) {
-	image := folder + "00000000000000000001/00000000000000000001/00000000000000000001"
+func TestNothingCorruptIsRestored(t *testing.T) {
+	image := dir + "00000000000000000001/00000000000000000001/00000000000000000001"
 	edit := func(change func([]byte) []byte) func(*testing.T, *statestoretest.Memory) {
 		return func(t *testing.T, m *statestoretest.Memory) {
 			object, err := m.Get(t.Context(), image)
@@ -175,7 +175,7 @@ func TestNothingDamagedIsRestored(t *testing.T) {
 			}
 		}, "missing"},
 		"a strange name": {func(t *testing.T, m *statestoretest.Memory) {
-			if err := m.PutIfAbsent(t.Context(), folder+"1/2", nil); err != nil {
+			if err := m.PutIfAbsent(t.Context(), dir+"1/2", nil); err != nil {
 				t.Fatal(err)
 			}
 		}, "name"},
@@ -190,8 +190,8 @@ func TestNothingDamagedIsRestored(t *testing.T) {
 				w.release(l)
 				test.damage(t, w.memory)
 				_, image, err := statestore.Open(t.Context(), w.objects, w.acquire("r3"))
-				damaged, ok := errors.AsType[*statestore.DamagedError](err)
-				if !ok || !strings.Contains(damaged.Error(), test.want) || image != nil {
+				corrupt, ok := errors.AsType[*statestore.CorruptError](err)
+				if !ok || !strings.Contains(corrupt.Error(), test.want) || image != nil {
 					t.Errorf("got %q, %v, want something with %q", image, err, test.want)
 				}
 			})

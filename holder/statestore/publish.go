@@ -16,7 +16,7 @@ import (
 type State struct {
 	objects ObjectStore
 	lease   *holder.Lease
-	folder  string // in front of all names
+	dir     string // in front of all names
 	opening ref    // has the epoch and generation of this State
 
 	turn chan struct{} // has a value while somebody uses what follows
@@ -36,29 +36,29 @@ type State struct {
 // upload had begun. An upload may outlast the lease; give it the context of [holder.Lease.Context] to
 // end it then.
 func (s *State) Publish(ctx context.Context, image []byte) error {
-	refuse := func(outcome Outcome, err error) error {
+	reject := func(outcome Outcome, err error) error {
 		return &PublishError{Outcome: outcome, Key: s.lease.Key(), Epoch: s.lease.Epoch(), Err: err}
 	}
 	if err := s.lock(ctx); err != nil {
-		return refuse(NotPublished, err)
+		return reject(NotPublished, err)
 	}
 	defer s.unlock()
 	if err := cmp.Or(s.usable(), s.current()); err != nil {
-		return refuse(NotPublished, err)
+		return reject(NotPublished, err)
 	}
 	s.last.number++
 	if outcome, err := s.put(ctx, s.heading(), image); err != nil {
-		return refuse(outcome, err)
+		return reject(outcome, err)
 	}
 	s.newest = s.last
 	// The generation is read last: an Open before the state was forgotten may have restored the image.
 	switch err, conflict := s.usable(), s.current(); {
 	case conflict != nil:
-		return refuse(Unknown, conflict)
+		return reject(Unknown, conflict)
 	case errors.Is(err, ErrForgotten):
-		return refuse(NotPublished, err)
+		return reject(NotPublished, err)
 	case err != nil:
-		return refuse(LeaseEnded, err)
+		return reject(LeaseEnded, err)
 	}
 	return nil
 }
@@ -111,7 +111,7 @@ func (s *State) current() error {
 	return nil
 }
 
-func (s *State) name(r ref) string { return s.folder + r.String() }
+func (s *State) name(r ref) string { return s.dir + r.String() }
 
 // usable returns nil while the owner may act for the state.
 func (s *State) usable() error {

@@ -75,15 +75,15 @@ func uploadFaults() map[string]uploadFault {
 			statestore.NotPublished, statestore.ErrUnavailable, "a",
 		},
 		"outage": {
-			func(f *statestoretest.Faulty) { f.Cut() },
+			func(f *statestoretest.Faulty) { f.Partition() },
 			statestore.NotPublished, statestore.ErrUnavailable, "a",
 		},
 		"lost answer": {
-			func(f *statestoretest.Faulty) { f.LoseNextAnswer(images, statestore.ErrOutcomeUnknown) },
+			func(f *statestoretest.Faulty) { f.LoseNextResponse(images, statestore.ErrOutcomeUnknown) },
 			"", nil, "b",
 		},
 		"lost answer, and the store says that nothing was put": {
-			func(f *statestoretest.Faulty) { f.LoseNextAnswer(images, statestore.ErrUnavailable) },
+			func(f *statestoretest.Faulty) { f.LoseNextResponse(images, statestore.ErrUnavailable) },
 			statestore.NotPublished, statestore.ErrUnavailable, "b",
 		},
 		"conflict with nobody": {
@@ -151,7 +151,7 @@ func TestAnUploadThatIsGivenUp(t *testing.T) {
 func TestALostAnswerCostsNoSecondImage(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		s := w.open(w.acquire("r"), "-")
-		w.objects.LoseNextAnswer(images, statestore.ErrOutcomeUnknown)
+		w.objects.LoseNextResponse(images, statestore.ErrOutcomeUnknown)
 		w.publish(s, "a")
 		if got := w.names(); got != "1/0 1/1" {
 			t.Errorf("the store has %s", got)
@@ -212,7 +212,7 @@ func TestTwoStatesOfOneLease(t *testing.T) {
 		first := w.open(l, "-")
 		w.publish(first, "a")
 		second := w.open(l, "a")
-		refused := func(image string) {
+		rejected := func(image string) {
 			t.Helper()
 			err := first.Publish(t.Context(), []byte(image))
 			wantOutcome(t, err, statestore.NotPublished, nil)
@@ -220,14 +220,14 @@ func TestTwoStatesOfOneLease(t *testing.T) {
 				t.Errorf("got %v", err)
 			}
 		}
-		refused("b")
+		rejected("b")
 		w.publish(second, "c")
 		w.sweep(second, "1.2/0 1.2/1")
-		refused("d")
+		rejected("d")
 		third := w.open(l, "c")
 		w.publish(third, "e")
 		w.sweep(third, "1.3/0 1.3/1")
-		refused("f")
+		rejected("f")
 		w.release(l)
 		w.open(w.acquire("next"), "e")
 	})
@@ -235,7 +235,7 @@ func TestTwoStatesOfOneLease(t *testing.T) {
 
 // The earlier run has an upload that was not answered, and is there. The later run begins with it, and sweeps
 // it: its name is free again.
-func TestAnEarlierStateIsNotFooledByASweep(t *testing.T) {
+func TestAnEarlierStateIsNotFooledByAGarbageCollection(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		l := w.acquire("r")
 		late := &lateStore{ObjectStore: w.objects, match: images}

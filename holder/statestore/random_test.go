@@ -42,7 +42,7 @@ func TestRandomRuns(t *testing.T) {
 	var total counts
 	for seed := range n {
 		bubble.Test(t, func(t *testing.T) {
-			r := &randomRun{t: t, rng: rand.New(rand.NewPCG(uint64(seed), 0)), slowClocks: seed%2 == 1, acked: map[string]uint64{}, refused: map[string]bool{}}
+			r := &randomRun{t: t, rng: rand.New(rand.NewPCG(uint64(seed), 0)), slowClocks: seed%2 == 1, acked: map[string]uint64{}, rejected: map[string]bool{}}
 			r.run()
 			total.add(r.counts)
 		})
@@ -51,19 +51,19 @@ func TestRandomRuns(t *testing.T) {
 		}
 	}
 	t.Logf("%+v", total)
-	if n >= 200 && (total.again == 0 || total.published == 0 || total.refused == 0 || total.ended == 0 || total.unknown == 0 || total.swept == 0) {
+	if n >= 200 && (total.again == 0 || total.published == 0 || total.rejected == 0 || total.ended == 0 || total.unknown == 0 || total.swept == 0) {
 		t.Errorf("something never happened: %+v", total)
 	}
 }
 
 // counts says what has happened.
-type counts struct{ opened, again, published, refused, ended, unknown, swept int }
+type counts struct{ opened, again, published, rejected, ended, unknown, swept int }
 
 func (c *counts) add(o counts) {
 	c.opened += o.opened
 	c.again += o.again
 	c.published += o.published
-	c.refused += o.refused
+	c.rejected += o.rejected
 	c.ended += o.ended
 	c.unknown += o.unknown
 	c.swept += o.swept
@@ -75,14 +75,14 @@ type randomRun struct {
 	slowClocks bool
 	late       sync.WaitGroup // calls that were given up, and arrive
 
-	mu      sync.Mutex
-	rng     *rand.Rand
-	made    []uint64          // at which epoch each change was made
-	acked   map[string]uint64 // changes that are certainly published, with their epochs
-	refused map[string]bool   // changes that are certainly not
-	last    []string          // with what the latest owner began
-	at      uint64            // and its epoch
-	counts  counts
+	mu       sync.Mutex
+	rng      *rand.Rand
+	made     []uint64          // at which epoch each change was made
+	acked    map[string]uint64 // changes that are certainly published, with their epochs
+	rejected map[string]bool   // changes that are certainly not
+	last     []string          // with what the latest owner began
+	at       uint64            // and its epoch
+	counts   counts
 }
 
 // chance is true once in n times.
@@ -126,7 +126,7 @@ func (r *randomRun) run() {
 		replicas.Go(func() {
 			for ctx.Err() == nil {
 				r.pause(time.Minute)
-				mine.Cut()
+				mine.Partition()
 				r.pause(2 * ttl)
 				mine.Heal()
 			}
@@ -145,7 +145,7 @@ func (c slowClock) Monotonic() time.Duration { return c.Clock.Monotonic() / 3 }
 // says. It returns its State, with which a later run still tries to publish.
 func (r *randomRun) own(ctx context.Context, objects statestore.ObjectStore, l *holder.Lease, earlier *statestore.State) (*statestore.State, error) {
 	state, image, err := statestore.Open(ctx, objects, l)
-	if errors.As(err, new(*statestore.DamagedError)) {
+	if errors.As(err, new(*statestore.CorruptError)) {
 		r.t.Errorf("epoch %d: %v", l.Epoch(), err)
 	}
 	if err != nil {
@@ -168,7 +168,7 @@ func (r *randomRun) publish(ctx context.Context, l *holder.Lease, state *statest
 	for !r.chance(15) && ctx.Err() == nil {
 		r.pause(2 * time.Second)
 		if r.chance(3) {
-			if state.Sweep(ctx) == nil {
+			if state.GarbageCollect(ctx) == nil {
 				r.count(&r.counts.swept)
 			}
 			continue
@@ -222,7 +222,7 @@ func (r *randomRun) began(epoch uint64, changes []string) {
 		r.at, r.last = epoch, changes
 	}
 	for _, change := range changes {
-		if r.refused[change] {
+		if r.rejected[change] {
 			r.t.Errorf("epoch %d begins with %s, which was said not to be published", epoch, change)
 		}
 	}
@@ -252,8 +252,8 @@ func (r *randomRun) published(epoch uint64, changes []string, err error) bool {
 	case !ok:
 		r.t.Errorf("not a PublishError: %v", err)
 	case failed.Outcome == statestore.NotPublished:
-		r.counts.refused++
-		r.refused[changes[len(changes)-1]] = true
+		r.counts.rejected++
+		r.rejected[changes[len(changes)-1]] = true
 		return false
 	case failed.Outcome == statestore.LeaseEnded:
 		r.counts.ended++

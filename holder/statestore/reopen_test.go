@@ -26,7 +26,7 @@ func TestOlderStateEndsWhenOpenBegins(t *testing.T) {
 			err := old.Publish(ctx, []byte("b"))
 			wantOutcome(t, err, statestore.NotPublished, nil)
 			wantConflict(t, err)
-			wantConflict(t, old.Sweep(ctx))
+			wantConflict(t, old.GarbageCollect(ctx))
 		})
 		w.publish(w.open(l, "a"), "c")
 		w.release(l)
@@ -56,7 +56,7 @@ func TestRestoredImageIsNotReportedAsUnpublished(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.objects.LoseNextAnswer(images, statestore.ErrOutcomeUnknown)
+		w.objects.LoseNextResponse(images, statestore.ErrOutcomeUnknown)
 		store.beforeGet = func() {
 			reopened := w.open(l, "a")
 			w.publish(reopened, "b")

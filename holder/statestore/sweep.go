@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Sweep deletes the images that no owner will begin with: those before the newest one, and all that are
+// GarbageCollect deletes the images that no owner will begin with: those before the newest one, and all that are
 // forgotten. Call it now and then, for example after each tenth image, and once after [Open] if the state
 // was forgotten. It returns the first error of the store. What it has deleted until then is gone, what is
 // left can be restored as before, and the next call goes on, also that of another owner.
@@ -15,7 +15,7 @@ import (
 // It renews the lease first. The answer proves, whatever the clocks say, that every later owner lists
 // the objects after the newest image was there. So deletions that arrive late do no harm. If the lease
 // is lost, or the state was opened again ([*ConflictError]), nothing is deleted.
-func (s *State) Sweep(ctx context.Context) error {
+func (s *State) GarbageCollect(ctx context.Context) error {
 	if err := s.lock(ctx); err != nil {
 		return err
 	}
@@ -29,7 +29,7 @@ func (s *State) Sweep(ctx context.Context) error {
 		return err
 	}
 	for _, prefix := range s.sweepable(refs, newest) {
-		if err := s.objects.DeletePrefix(ctx, s.folder+prefix); err != nil {
+		if err := s.objects.DeletePrefix(ctx, s.dir+prefix); err != nil {
 			return err
 		}
 	}

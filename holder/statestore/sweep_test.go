@@ -13,7 +13,7 @@ import (
 
 func (w *world) sweep(s *statestore.State, left string) {
 	w.t.Helper()
-	if err := s.Sweep(w.t.Context()); err != nil {
+	if err := s.GarbageCollect(w.t.Context()); err != nil {
 		w.t.Fatal(err)
 	}
 	if got := w.names(); got != left {
@@ -21,7 +21,7 @@ func (w *world) sweep(s *statestore.State, left string) {
 	}
 }
 
-func TestASweepLeavesWhatARestoreNeeds(t *testing.T) {
+func TestAGarbageCollectionLeavesWhatARestoreNeeds(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		l := w.acquire("r1")
 		s := w.open(l, "-")
@@ -53,11 +53,11 @@ func TestASweepLeavesWhatARestoreNeeds(t *testing.T) {
 
 // A sweep may stop anywhere. An owner that opens the state then has the newest image, and the next
 // sweep deletes the rest.
-func TestASweepThatFailsHalfWay(t *testing.T) {
+func TestAGarbageCollectionThatFailsHalfWay(t *testing.T) {
 	for deletions := range 5 {
 		for name, fail := range map[string]func(w *world){
 			"failed":      func(w *world) { w.objects.FailNextDelete() },
-			"lost answer": func(w *world) { w.objects.LoseNextAnswer(anything, statestore.ErrUnavailable) },
+			"lost answer": func(w *world) { w.objects.LoseNextResponse(anything, statestore.ErrUnavailable) },
 		} {
 			t.Run(name, func(t *testing.T) {
 				inWorld(t, func(t *testing.T, w *world) {
@@ -81,7 +81,7 @@ func TestASweepThatFailsHalfWay(t *testing.T) {
 					if err != nil {
 						t.Fatal(err)
 					}
-					if err := s.Sweep(t.Context()); (err == nil) != (deletions == 4) || err != nil && !errors.Is(err, statestore.ErrUnavailable) {
+					if err := s.GarbageCollect(t.Context()); (err == nil) != (deletions == 4) || err != nil && !errors.Is(err, statestore.ErrUnavailable) {
 						t.Errorf("swept: %v", err)
 					}
 					w.release(l)
@@ -104,7 +104,7 @@ func (s *deletingStore) DeletePrefix(ctx context.Context, prefix string) error {
 }
 
 // What appears while a sweep is under way is newer than what it knows.
-func TestImagesThatArePublishedDuringASweep(t *testing.T) {
+func TestImagesThatArePublishedDuringAGarbageCollection(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		l := w.acquire("r1")
 		s := w.open(l, "-")
@@ -123,7 +123,7 @@ func TestImagesThatArePublishedDuringASweep(t *testing.T) {
 	})
 }
 
-func TestASweepOfManyImagesTakesFewCalls(t *testing.T) {
+func TestAGarbageCollectionOfManyImagesTakesFewCalls(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		for range 12 {
 			l := w.acquire("r")
@@ -157,7 +157,7 @@ func TestManyRunsUnderOneLease(t *testing.T) {
 			want = fmt.Sprint(i)
 			w.publish(s, want)
 			if i%50 == 49 {
-				if err := s.Sweep(t.Context()); err != nil {
+				if err := s.GarbageCollect(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -179,12 +179,12 @@ func TestAFormerOwnerSweepsNothing(t *testing.T) {
 		next := w.acquire("next")
 		w.open(next, "a")
 		w.publish(s, "late")
-		leases.Cut()
-		if err := s.Sweep(t.Context()); !errors.Is(err, lease.ErrUnavailable) {
+		leases.Partition()
+		if err := s.GarbageCollect(t.Context()); !errors.Is(err, lease.ErrUnavailable) {
 			t.Errorf("swept without the lease store: %v", err)
 		}
 		leases.Heal()
-		if err := s.Sweep(t.Context()); lease.CodeOf(err) != lease.CodeLost {
+		if err := s.GarbageCollect(t.Context()); lease.CodeOf(err) != lease.CodeLost {
 			t.Errorf("swept without a lease: %v", err)
 		}
 		w.release(next)

@@ -57,7 +57,7 @@ func TestAnUploadOutlastsTheLease(t *testing.T) {
 		leases := leasetest.NewFaulty(w.leases)
 		l := w.acquireWith(leases, holder.Config{Owner: "r", TTL: ttl, Margin: ttl / 2, Clock: lease.NewSystemClock()})
 		s := w.open(l, "-")
-		leases.Cut()
+		leases.Partition()
 		w.objects.SlowPuts(images, statestoretest.Delay(ttl/2))
 		err := s.Publish(t.Context(), []byte("a"))
 		wantOutcome(t, err, statestore.LeaseEnded, nil)

@@ -21,8 +21,8 @@ const (
 	ttl  = 10 * time.Second
 )
 
-// folder is where the objects of aKey are.
-const folder = "orders_2f7/"
+// dir is where the objects of aKey are.
+const dir = "orders_2f7/"
 
 var (
 	images   = regexp.MustCompile(`/0*[1-9][0-9]*$`)
@@ -122,7 +122,7 @@ func (w *world) names() string {
 	}
 	for i, name := range names {
 		var epoch, generation, number int
-		if _, err := fmt.Sscanf(name, folder+"%d/%d/%d", &epoch, &generation, &number); err != nil {
+		if _, err := fmt.Sscanf(name, dir+"%d/%d/%d", &epoch, &generation, &number); err != nil {
 			w.t.Fatal(err)
 		}
 		names[i] = fmt.Sprintf("%d/%d", epoch, number)

@@ -81,7 +81,7 @@ func run(ctx context.Context, args []string, std stdio) int {
 		fmt.Fprintf(std.err, "chaosnode: %v\n", err)
 		return exitUsage
 	}
-	parts := node.SystemParts(hclog.New(&hclog.LoggerOptions{Name: o.config.ID, Level: hclog.LevelFromString(o.logLevel), Output: std.err}))
+	parts := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: o.config.ID, Level: hclog.LevelFromString(o.logLevel), Output: std.err}))
 	clock, drive := faulty.NewClock(parts.Clock), faulty.NewDisk()
 	parts.Clock, parts.OpenStores = clock, drive.Open
 	tune(&parts.Tuning)
@@ -116,7 +116,7 @@ func tune(t *raftnet.Tuning) {
 	t.SnapshotEntries, t.SnapshotInterval, t.TrailingEntries = 50, 500*time.Millisecond, 20
 }
 
-func serve(ctx context.Context, config node.Config, parts node.Parts) error {
+func serve(ctx context.Context, config node.Config, parts node.Deps) error {
 	n, err := node.Open(ctx, config, parts)
 	if err != nil {
 		if ctx.Err() != nil {

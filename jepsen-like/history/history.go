@@ -149,12 +149,12 @@ type Op struct {
 	Return time.Duration `json:"return"`
 
 	Outcome Outcome `json:"outcome"`
-	// Record is of the answer or of the refusal; zero if there was none.
+	// Record is of the answer or of the rejection; zero if there was none.
 	Record lease.Record `json:"record"`
 	// Now is the cluster clock of an answer, in whole milliseconds as the wire has it; 0
-	// if it was not told (refusals do not tell it).
+	// if it was not told (rejections do not tell it).
 	Now lease.Instant `json:"now,omitempty"`
-	// Remaining is of the answer or of the refusal, as the wire has it.
+	// Remaining is of the answer or of the rejection, as the wire has it.
 	Remaining time.Duration `json:"remaining,omitempty"`
 	Changed   bool          `json:"changed,omitempty"`
 	Error     string        `json:"error,omitempty"`

@@ -26,9 +26,9 @@ const (
 	WatchTold Mark = "told"
 	// WatchReached: everything up to Index was told; the clock was At then.
 	WatchReached Mark = "reached"
-	// WatchRefused: the store would not go on after Index, for the reason in Error, which
+	// WatchRejected: the store would not go on after Index, for the reason in Error, which
 	// is none of those that it may have.
-	WatchRefused Mark = "refused"
+	WatchRejected Mark = "refused"
 )
 
 // Watched is one thing that a watcher was told.

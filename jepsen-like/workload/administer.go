@@ -35,14 +35,14 @@ func Administer(ctx context.Context, o AdministerOptions) {
 	for sleep(ctx, around(random, administerPause)) {
 		key, to, chance := o.Keys[random.IntN(len(o.Keys))], o.Endpoints[random.IntN(len(o.Endpoints))], random.IntN(2)
 		look, cancel := context.WithTimeout(ctx, administerTimeout)
-		answer, err := to.Store.Get(look, lease.GetRequest{Key: key})
+		result, err := to.Store.Get(look, lease.GetRequest{Key: key})
 		cancel()
-		if err != nil || answer.Record.Epoch == 0 {
+		if err != nil || result.Record.Epoch == 0 {
 			continue
 		}
 		op := history.Op{Client: "admin", Key: key, Kind: []history.Kind{history.Retire, history.RetireWithFloor}[chance]}
-		if answer.Remaining > 0 {
-			op.Kind, op.Epoch = []history.Kind{history.Evict, history.EvictNow}[chance], answer.Record.Epoch
+		if result.Remaining > 0 {
+			op.Kind, op.Epoch = []history.Kind{history.Evict, history.EvictNow}[chance], result.Record.Epoch
 		}
 		a.ask(ctx, to, op)
 	}

@@ -22,22 +22,22 @@ type administered struct {
 	asked map[string]int
 }
 
-func (s *administered) Get(context.Context, lease.GetRequest) (lease.Answer, error) {
+func (s *administered) Get(context.Context, lease.GetRequest) (lease.Result, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.reads++
-	answer := lease.Answer{Record: lease.Record{Key: "k", Owner: "o", Epoch: s.reads}}
+	result := lease.Result{Record: lease.Record{Key: "k", Owner: "o", Epoch: s.reads}}
 	if s.reads%2 == 0 {
-		answer.Remaining = time.Second
+		result.Remaining = time.Second
 	}
-	return answer, nil
+	return result, nil
 }
 
-func (s *administered) Evict(_ context.Context, req lease.EvictRequest) (lease.Answer, error) {
+func (s *administered) Evict(_ context.Context, req lease.EvictRequest) (lease.Result, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.asked[fmt.Sprintf("evict %d by %s, held %t", req.Mode, req.By, req.Epoch == s.reads && s.reads%2 == 0)]++
-	return lease.Answer{Record: lease.Record{Key: req.Key, Owner: "o", Epoch: req.Epoch, Evicted: true}, Changed: true}, nil
+	return lease.Result{Record: lease.Record{Key: req.Key, Owner: "o", Epoch: req.Epoch, Evicted: true}, Changed: true}, nil
 }
 
 func (s *administered) Retire(_ context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {

@@ -71,7 +71,7 @@ func (a asker) retireBatch(ctx context.Context, to Endpoint, req lease.RetireReq
 		if err == nil {
 			outcome = outcomes[i]
 		}
-		settle(&op, outcome.Answer, outcome.Err)
+		settle(&op, outcome.Result, outcome.Err)
 		a.sink.AddOp(op)
 	}
 }

@@ -86,16 +86,16 @@ type shaky struct {
 	calls int
 }
 
-func (s *shaky) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (s *shaky) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	s.mu.Lock()
 	s.calls++
 	n := s.calls
 	s.mu.Unlock()
-	answer, err := s.Store.Acquire(ctx, req)
+	result, err := s.Store.Acquire(ctx, req)
 	if n%3 == 0 {
-		return lease.Answer{}, fmt.Errorf("gone: %w", lease.ErrOutcomeUnknown)
+		return lease.Result{}, fmt.Errorf("gone: %w", lease.ErrOutcomeUnknown)
 	}
-	return answer, err
+	return result, err
 }
 
 func TestWhatMayHaveBeenDoneIsAskedAgain(t *testing.T) {
@@ -118,24 +118,24 @@ func TestWhatMayHaveBeenDoneIsAskedAgain(t *testing.T) {
 // failing answers everything with err.
 type failing struct{ err error }
 
-func (f failing) Acquire(context.Context, lease.AcquireRequest) (lease.Answer, error) {
-	return lease.Answer{}, f.err
+func (f failing) Acquire(context.Context, lease.AcquireRequest) (lease.Result, error) {
+	return lease.Result{}, f.err
 }
 
-func (f failing) Renew(context.Context, lease.RenewRequest) (lease.Answer, error) {
-	return lease.Answer{}, f.err
+func (f failing) Renew(context.Context, lease.RenewRequest) (lease.Result, error) {
+	return lease.Result{}, f.err
 }
 
-func (f failing) Release(context.Context, lease.ReleaseRequest) (lease.Answer, error) {
-	return lease.Answer{}, f.err
+func (f failing) Release(context.Context, lease.ReleaseRequest) (lease.Result, error) {
+	return lease.Result{}, f.err
 }
 
-func (f failing) Forget(context.Context, lease.ForgetRequest) (lease.Answer, error) {
-	return lease.Answer{}, f.err
+func (f failing) Forget(context.Context, lease.ForgetRequest) (lease.Result, error) {
+	return lease.Result{}, f.err
 }
 
-func (f failing) Get(context.Context, lease.GetRequest) (lease.Answer, error) {
-	return lease.Answer{}, f.err
+func (f failing) Get(context.Context, lease.GetRequest) (lease.Result, error) {
+	return lease.Result{}, f.err
 }
 
 func TestOutcomes(t *testing.T) {
@@ -170,12 +170,12 @@ func TestOutcomes(t *testing.T) {
 // slow takes its time, and says whether its context was ended.
 type slow struct{ workload.Store }
 
-func (s slow) Get(ctx context.Context, _ lease.GetRequest) (lease.Answer, error) {
+func (s slow) Get(ctx context.Context, _ lease.GetRequest) (lease.Result, error) {
 	select {
 	case <-time.After(700 * time.Millisecond):
-		return lease.Answer{}, nil
+		return lease.Result{}, nil
 	case <-ctx.Done():
-		return lease.Answer{}, lease.ErrUnavailable
+		return lease.Result{}, lease.ErrUnavailable
 	}
 }
 

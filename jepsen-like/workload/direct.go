@@ -54,39 +54,39 @@ func NewDirect(addr string, dial func(ctx context.Context, addr string) (net.Con
 func (d *Direct) Close() error { return d.conn.Close() }
 
 // Acquire implements [Store].
-func (d *Direct) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (d *Direct) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	p, err := wire.AcquireToProto(req)
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	resp, err := d.service.Acquire(ctx, p)
 	return outcome(resp, err, wire.Mutates)
 }
 
 // Renew implements [Store].
-func (d *Direct) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
+func (d *Direct) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	p, err := wire.RenewToProto(req)
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	resp, err := d.service.Renew(ctx, p)
 	return outcome(resp, err, wire.Mutates)
 }
 
 // Release implements [Store].
-func (d *Direct) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
+func (d *Direct) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 	resp, err := d.service.Release(ctx, wire.ReleaseToProto(req))
 	return outcome(resp, err, wire.Mutates)
 }
 
 // Forget implements [Store].
-func (d *Direct) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error) {
+func (d *Direct) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
 	resp, err := d.service.Forget(ctx, wire.ForgetToProto(req))
 	return outcome(resp, err, wire.Mutates)
 }
 
 // Evict implements [Admin].
-func (d *Direct) Evict(ctx context.Context, req lease.EvictRequest) (lease.Answer, error) {
+func (d *Direct) Evict(ctx context.Context, req lease.EvictRequest) (lease.Result, error) {
 	resp, err := d.service.Evict(ctx, wire.EvictToProto(req))
 	return outcome(resp, err, wire.Mutates)
 }
@@ -101,19 +101,19 @@ func (d *Direct) Retire(ctx context.Context, req lease.RetireRequest) ([]lease.O
 }
 
 // Get implements [Store].
-func (d *Direct) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
+func (d *Direct) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 	resp, err := d.service.Get(ctx, wire.GetToProto(req))
 	return outcome(resp, err, wire.Reads)
 }
 
 // outcome returns what a call was answered, or what its failure means.
-func outcome(resp interface{ GetAnswer() *leasepb.Answer }, err error, effect wire.Effect) (lease.Answer, error) {
+func outcome(resp interface{ GetResult() *leasepb.Result }, err error, effect wire.Effect) (lease.Result, error) {
 	if err != nil {
-		return lease.Answer{}, wire.FromCall(err, effect)
+		return lease.Result{}, wire.FromCall(err, effect)
 	}
-	answer, err := wire.AnswerFromProto(resp.GetAnswer())
+	result, err := wire.ResultFromProto(resp.GetResult())
 	if err != nil && effect == wire.Mutates {
-		return lease.Answer{}, fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
+		return lease.Result{}, fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
 	}
-	return answer, err
+	return result, err
 }

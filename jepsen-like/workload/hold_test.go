@@ -65,14 +65,14 @@ func TestHoldersOfAGoodStoreExcludeEachOther(t *testing.T) {
 			holders[b.Holder]++
 			believed += b.Until - b.From
 		}
-		refused := 0
+		rejected := 0
 		for _, w := range run.Writes {
 			if !w.Accepted {
-				refused++
+				rejected++
 			}
 		}
-		if len(holders) != 3 || len(run.LocalViews) < 20 || believed < 30*time.Second || len(run.Writes) < 200 || refused == 0 {
-			t.Errorf("%v; %d beliefs, of %v in all; %d writes, %d refused", holders, len(run.LocalViews), believed, len(run.Writes), refused)
+		if len(holders) != 3 || len(run.LocalViews) < 20 || believed < 30*time.Second || len(run.Writes) < 200 || rejected == 0 {
+			t.Errorf("%v; %d beliefs, of %v in all; %d writes, %d refused", holders, len(run.LocalViews), believed, len(run.Writes), rejected)
 		}
 	})
 }

@@ -33,7 +33,7 @@ const firstLine = "leasenode-workload 1"
 
 const (
 	accepted = "accepted"
-	refused  = "refused"
+	rejected = "refused"
 )
 
 // Line is one line, understood.
@@ -93,7 +93,7 @@ func (w *Writer) Fenced(g Grant, at time.Duration) { w.line("fenced %d %d %s", g
 
 // Wrote implements [HoldSink].
 func (w *Writer) Wrote(a history.Write) {
-	word := refused
+	word := rejected
 	if a.Accepted {
 		word = accepted
 	}
@@ -202,7 +202,7 @@ func (p *parser) sequence() int {
 
 func (p *parser) decision() bool {
 	word := p.word()
-	if word != accepted && word != refused {
+	if word != accepted && word != rejected {
 		p.fail("the decision", word, "accepted or refused")
 	}
 	return word == accepted

@@ -54,7 +54,7 @@ type readOnly struct {
 	reads workload.Store
 }
 
-func (r readOnly) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
+func (r readOnly) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 	return r.reads.Get(ctx, req)
 }
 
@@ -107,11 +107,11 @@ type slowWrites struct {
 	delay time.Duration
 }
 
-func (s slowWrites) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (s slowWrites) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	select {
 	case <-time.After(s.delay):
 		return s.Store.Acquire(ctx, req)
 	case <-ctx.Done():
-		return lease.Answer{}, ctx.Err()
+		return lease.Result{}, ctx.Err()
 	}
 }

@@ -110,7 +110,7 @@ func (r *FileResource) Write(attempt history.Write) (w history.Write, err error)
 		return attempt, err
 	}
 	attempt = end.decide(attempt, r.now())
-	word := map[bool]string{true: accepted, false: refused}[attempt.Accepted]
+	word := map[bool]string{true: accepted, false: rejected}[attempt.Accepted]
 	line := fmt.Sprintf("%d %d %d %s %d %s\n", attempt.Seq, end.after(attempt).highest, attempt.Token, word, attempt.At, attempt.Holder)
 	_, err = file.WriteAt([]byte(line), size)
 	return attempt, err

@@ -15,7 +15,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/workload"
 )
 
-func TestTheFileRefusesALowerToken(t *testing.T) {
+func TestTheFileRejectsALowerToken(t *testing.T) {
 	dir := t.TempDir()
 	for i, c := range []struct {
 		token    uint64

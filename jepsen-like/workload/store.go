@@ -14,17 +14,17 @@ import (
 // renewal that was given up can be done long after the one that took its place was
 // answered, and then nobody would have asked for it.
 type Store interface {
-	Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error)
-	Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error)
-	Release(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error)
-	Forget(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error)
-	Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error)
+	Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error)
+	Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error)
+	Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error)
+	Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error)
+	Get(ctx context.Context, req lease.GetRequest) (lease.Result, error)
 }
 
 // Admin is what operators need of a store. Clients evict and retire only at endpoints whose
 // store is one.
 type Admin interface {
-	Evict(ctx context.Context, req lease.EvictRequest) (lease.Answer, error)
+	Evict(ctx context.Context, req lease.EvictRequest) (lease.Result, error)
 	Retire(ctx context.Context, req lease.RetireRequest) ([]lease.Outcome, error)
 }
 
@@ -67,14 +67,14 @@ func (a asker) askWithin(ctx context.Context, to Endpoint, op history.Op) histor
 	defer cancel()
 	op.ID, op.Node, op.Tries = a.sink.NextID(), to.Node, 1
 	op.Call = a.now()
-	answer, err := send(ctx, to.Store, op)
+	result, err := send(ctx, to.Store, op)
 	op.Return = a.now()
-	settle(&op, answer, err)
+	settle(&op, result, err)
 	a.sink.AddOp(op)
 	return op
 }
 
-func send(ctx context.Context, store Store, op history.Op) (lease.Answer, error) {
+func send(ctx context.Context, store Store, op history.Op) (lease.Result, error) {
 	switch op.Kind {
 	case history.Acquire:
 		return store.Acquire(ctx, lease.AcquireRequest{Key: op.Key, Owner: op.Owner, TTL: op.TTL, RequestID: op.RequestID})
@@ -99,20 +99,20 @@ func send(ctx context.Context, store Store, op history.Op) (lease.Answer, error)
 	}
 }
 
-func retire(ctx context.Context, store Admin, op history.Op) (lease.Answer, error) {
+func retire(ctx context.Context, store Admin, op history.Op) (lease.Result, error) {
 	mode := lease.RetireFree
 	if op.Kind == history.RetireWithFloor {
 		mode = lease.RetireWithFloor
 	}
 	outcomes, err := store.Retire(ctx, lease.RetireRequest{Keys: []string{op.Key}, Mode: mode, By: op.Client})
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
-	return outcomes[0].Answer, outcomes[0].Err
+	return outcomes[0].Result, outcomes[0].Err
 }
 
 // settle notes in op how it ended.
-func settle(op *history.Op, answer lease.Answer, err error) {
+func settle(op *history.Op, result lease.Result, err error) {
 	var (
 		held      *lease.HeldError
 		lost      *lease.LostError
@@ -123,8 +123,8 @@ func settle(op *history.Op, answer lease.Answer, err error) {
 	reads := op.Kind == history.Get || op.Kind == history.GetStale
 	switch {
 	case err == nil:
-		op.Outcome, op.Record, op.Changed = history.OK, answer.Record, answer.Changed
-		op.Now, op.Remaining = lease.InstantOfMillis(answer.Now.Millis()), answer.Remaining
+		op.Outcome, op.Record, op.Changed = history.OK, result.Record, result.Changed
+		op.Now, op.Remaining = lease.InstantOfMillis(result.Now.Millis()), result.Remaining
 		return
 	case reads: // it has changed nothing, whatever it is
 		op.Outcome = history.Unavailable

@@ -174,7 +174,7 @@ func (w *watcher) follow(ctx context.Context, store lease.Watcher) {
 	req := lease.WatchRequest{Prefix: w.Prefix, Renewals: w.renewals, After: w.last, Sync: true}
 	for update, err := range store.Watch(ctx, req) {
 		if invalid, ok := errors.AsType[*lease.InvalidError](err); ok {
-			w.add(history.Watched{Mark: history.WatchRefused, Index: w.last.Index, Error: invalid.Error()})
+			w.add(history.Watched{Mark: history.WatchRejected, Index: w.last.Index, Error: invalid.Error()})
 		}
 		if err != nil {
 			return // and begins anew

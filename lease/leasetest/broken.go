@@ -53,89 +53,89 @@ func BrokenStores() map[string]func(lease.Store) lease.Store {
 	}
 }
 
-func acquires(acquire func(context.Context, lease.Store, lease.AcquireRequest) (lease.Answer, error)) func(lease.Store) lease.Store {
+func acquires(acquire func(context.Context, lease.Store, lease.AcquireRequest) (lease.Result, error)) func(lease.Store) lease.Store {
 	return func(s lease.Store) lease.Store {
-		return Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+		return Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 			return acquire(ctx, s, req)
 		}}
 	}
 }
 
-func renews(renew func(context.Context, lease.Store, lease.RenewRequest) (lease.Answer, error)) func(lease.Store) lease.Store {
+func renews(renew func(context.Context, lease.Store, lease.RenewRequest) (lease.Result, error)) func(lease.Store) lease.Store {
 	return func(s lease.Store) lease.Store {
-		return Override{Store: s, OnRenew: func(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
+		return Override{Store: s, OnRenew: func(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 			return renew(ctx, s, req)
 		}}
 	}
 }
 
-func releases(release func(context.Context, lease.Store, lease.ReleaseRequest) (lease.Answer, error)) func(lease.Store) lease.Store {
+func releases(release func(context.Context, lease.Store, lease.ReleaseRequest) (lease.Result, error)) func(lease.Store) lease.Store {
 	return func(s lease.Store) lease.Store {
-		return Override{Store: s, OnRelease: func(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
+		return Override{Store: s, OnRelease: func(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 			return release(ctx, s, req)
 		}}
 	}
 }
 
 // evictsHolder releases for the holder first, also where it could wait.
-func evictsHolder(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
+func evictsHolder(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
 	req.Wait = 0
-	answer, err := s.Acquire(ctx, req)
+	result, err := s.Acquire(ctx, req)
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
 		return evict(ctx, s, held, req)
 	}
-	return answer, err
+	return result, err
 }
 
-func evict(ctx context.Context, s lease.Store, held *lease.HeldError, req lease.AcquireRequest) (lease.Answer, error) {
+func evict(ctx context.Context, s lease.Store, held *lease.HeldError, req lease.AcquireRequest) (lease.Result, error) {
 	release := lease.ReleaseRequest{Key: req.Key, Owner: held.Record.Owner, Epoch: held.Record.Epoch}
 	if _, err := s.Release(ctx, release); err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	return s.Acquire(ctx, req)
 }
 
-func admitsHolderAgain(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
-	answer, err := s.Acquire(ctx, req)
+func admitsHolderAgain(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
+	result, err := s.Acquire(ctx, req)
 	if held, ok := errors.AsType[*lease.HeldError](err); ok && held.Record.Owner == req.Owner {
 		return s.Get(ctx, lease.GetRequest{Key: req.Key})
 	}
-	return answer, err
+	return result, err
 }
 
-func constantEpoch(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
-	answer, err := s.Acquire(ctx, req)
-	answer.Record.Epoch = min(answer.Record.Epoch, 1)
-	return answer, err
+func constantEpoch(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
+	result, err := s.Acquire(ctx, req)
+	result.Record.Epoch = min(result.Record.Epoch, 1)
+	return result, err
 }
 
-func grantsRetryAgain(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
-	answer, err := s.Acquire(ctx, req)
+func grantsRetryAgain(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
+	result, err := s.Acquire(ctx, req)
 	if _, lost := errors.AsType[*lease.LostError](err); lost {
 		return ignoresRequestIDs(ctx, s, req)
 	}
-	return answer, err
+	return result, err
 }
 
-func ignoresRequestIDs(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
+func ignoresRequestIDs(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
 	req.RequestID = ""
 	return s.Acquire(ctx, req)
 }
 
-func expiresEarly(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
-	answer, err := s.Acquire(ctx, req)
+func expiresEarly(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
+	result, err := s.Acquire(ctx, req)
 	if held, ok := errors.AsType[*lease.HeldError](err); ok && held.Remaining <= time.Millisecond {
 		return evict(ctx, s, held, req)
 	}
-	return answer, err
+	return result, err
 }
 
-func clampsTTL(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
+func clampsTTL(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
 	req.TTL = min(max(req.TTL, lease.MinTTL), lease.MaxTTL).Truncate(time.Millisecond)
 	return s.Acquire(ctx, req)
 }
 
-func keepsAttributes(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Answer, error) {
+func keepsAttributes(ctx context.Context, s lease.Store, req lease.AcquireRequest) (lease.Result, error) {
 	before, err := s.Get(ctx, lease.GetRequest{Key: req.Key})
 	if err != nil || before.Record.Epoch == 0 {
 		return s.Acquire(ctx, req)
@@ -147,81 +147,81 @@ func keepsAttributes(ctx context.Context, s lease.Store, req lease.AcquireReques
 	return s.Acquire(ctx, req)
 }
 
-func renewsForAnyone(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Answer, error) {
-	answer, err := s.Renew(ctx, req)
+func renewsForAnyone(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Result, error) {
+	result, err := s.Renew(ctx, req)
 	if lost, ok := errors.AsType[*lease.LostError](err); ok && lost.Remaining > 0 {
 		req.Owner, req.Epoch = lost.Record.Owner, lost.Record.Epoch
 		return s.Renew(ctx, req)
 	}
-	return answer, err
+	return result, err
 }
 
-func renewsAfterEnd(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Answer, error) {
-	answer, err := s.Renew(ctx, req)
+func renewsAfterEnd(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Result, error) {
+	result, err := s.Renew(ctx, req)
 	lost, ok := errors.AsType[*lease.LostError](err)
 	if !ok || lost.Record.Owner != req.Owner || lost.Record.Epoch != req.Epoch {
-		return answer, err
+		return result, err
 	}
-	answer, err = s.Get(ctx, lease.GetRequest{Key: req.Key})
-	answer.Record.LeaseUntil, answer.Remaining, answer.Changed = answer.Now.Add(req.TTL), req.TTL, true
-	return answer, err
+	result, err = s.Get(ctx, lease.GetRequest{Key: req.Key})
+	result.Record.LeaseUntil, result.Remaining, result.Changed = result.Now.Add(req.TTL), req.TTL, true
+	return result, err
 }
 
-func shortensLease(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Answer, error) {
-	answer, err := s.Renew(ctx, req)
-	answer.Record.LeaseUntil = min(answer.Record.LeaseUntil, answer.Now.Add(req.TTL))
-	return answer, err
+func shortensLease(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Result, error) {
+	result, err := s.Renew(ctx, req)
+	result.Record.LeaseUntil = min(result.Record.LeaseUntil, result.Now.Add(req.TTL))
+	return result, err
 }
 
-func overstatesRemaining(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Answer, error) {
-	answer, err := s.Renew(ctx, req)
+func overstatesRemaining(ctx context.Context, s lease.Store, req lease.RenewRequest) (lease.Result, error) {
+	result, err := s.Renew(ctx, req)
 	if err == nil {
-		answer.Remaining += time.Millisecond
+		result.Remaining += time.Millisecond
 	}
-	return answer, err
+	return result, err
 }
 
-func releasesForAnyone(ctx context.Context, s lease.Store, req lease.ReleaseRequest) (lease.Answer, error) {
-	answer, err := s.Release(ctx, req)
+func releasesForAnyone(ctx context.Context, s lease.Store, req lease.ReleaseRequest) (lease.Result, error) {
+	result, err := s.Release(ctx, req)
 	if lost, ok := errors.AsType[*lease.LostError](err); ok && lost.Record.Epoch > 0 {
 		req.Owner, req.Epoch = lost.Record.Owner, lost.Record.Epoch
 		return s.Release(ctx, req)
 	}
-	return answer, err
+	return result, err
 }
 
-func releasesOnce(ctx context.Context, s lease.Store, req lease.ReleaseRequest) (lease.Answer, error) {
-	answer, err := s.Release(ctx, req)
-	if err == nil && !answer.Changed {
-		return lease.Answer{}, &lease.LostError{Record: answer.Record}
+func releasesOnce(ctx context.Context, s lease.Store, req lease.ReleaseRequest) (lease.Result, error) {
+	result, err := s.Release(ctx, req)
+	if err == nil && !result.Changed {
+		return lease.Result{}, &lease.LostError{Record: result.Record}
 	}
-	return answer, err
+	return result, err
 }
 
 func dropsFloor(s lease.Store) lease.Store {
-	drop := func(answer lease.Answer, err error) (lease.Answer, error) {
-		if answer.Record.ForgottenAtEpoch < answer.Record.Epoch {
-			answer.Record.ForgottenAtEpoch = 0
+	drop := func(result lease.Result, err error) (lease.Result, error) {
+		if result.Record.ForgottenAtEpoch < result.Record.Epoch {
+			result.Record.ForgottenAtEpoch = 0
 		}
-		return answer, err
+		return result, err
 	}
 	return Override{
 		Store: s,
-		OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+		OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 			return drop(s.Acquire(ctx, req))
 		},
-		OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Answer, error) { return drop(s.Get(ctx, req)) },
+		OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) { return drop(s.Get(ctx, req)) },
 	}
 }
 
 func forgetsForAnyone(s lease.Store) lease.Store {
-	return Override{Store: s, OnForget: func(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error) {
-		answer, err := s.Forget(ctx, req)
+	return Override{Store: s, OnForget: func(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
+		result, err := s.Forget(ctx, req)
 		if lost, ok := errors.AsType[*lease.LostError](err); ok && lost.Remaining > 0 {
 			req.Owner, req.Epoch = lost.Record.Owner, lost.Record.Epoch
 			return s.Forget(ctx, req)
 		}
-		return answer, err
+		return result, err
 	}}
 }
 

@@ -158,44 +158,44 @@ func do[T any](t *checkRun, step string, ask func() (T, error)) (T, error) {
 }
 
 // done expects success.
-func (t *checkRun) done(answer lease.Answer, err error) lease.Answer {
+func (t *checkRun) done(result lease.Result, err error) lease.Result {
 	if err != nil {
 		t.failf("want it done, got %w", err)
 	}
-	return answer
+	return result
 }
 
 // changed expects an operation to have done something.
-func (t *checkRun) changed(answer lease.Answer) {
-	if !answer.Changed {
+func (t *checkRun) changed(result lease.Result) {
+	if !result.Changed {
 		t.repeatedf("want changed true, got false")
 	}
 }
 
 // handedOver expects the success of a release to somebody who waits. The same again would
 // be lost: the next epoch exists.
-func (t *checkRun) handedOver(answer lease.Answer, err error) {
+func (t *checkRun) handedOver(result lease.Result, err error) {
 	if _, lost := errors.AsType[*lease.LostError](err); lost {
 		t.repeatedf("want it released, got %w", err)
 	}
-	t.done(answer, err)
+	t.done(result, err)
 }
 
 // held expects a [*lease.HeldError] and returns it.
-func (t *checkRun) held(answer lease.Answer, err error) lease.HeldError {
+func (t *checkRun) held(result lease.Result, err error) lease.HeldError {
 	var held *lease.HeldError
 	if !errors.As(err, &held) {
-		t.failf("want it refused as held, got %w", outcome(answer, err))
+		t.failf("want it refused as held, got %w", outcome(result, err))
 		return lease.HeldError{}
 	}
 	return *held
 }
 
 // lost expects a [*lease.LostError] and returns it.
-func (t *checkRun) lost(answer lease.Answer, err error) lease.LostError {
+func (t *checkRun) lost(result lease.Result, err error) lease.LostError {
 	var lost *lease.LostError
 	if !errors.As(err, &lost) {
-		t.failf("want it refused as lost, got %w", outcome(answer, err))
+		t.failf("want it refused as lost, got %w", outcome(result, err))
 		return lease.LostError{}
 	}
 	return *lost
@@ -216,8 +216,8 @@ func (t *checkRun) invalid(field string, err error) {
 
 // notWaiting expects a [*lease.NotWaitingError] that names owner.
 func (t *checkRun) notWaiting(owner string, err error) {
-	var refused *lease.NotWaitingError
-	if !errors.As(err, &refused) || refused.Owner != owner {
+	var rejected *lease.NotWaitingError
+	if !errors.As(err, &rejected) || rejected.Owner != owner {
 		t.failf("want it refused because %q does not wait, got %w", owner, orDone(err))
 	}
 }
@@ -232,11 +232,11 @@ func orDone(err error) error {
 }
 
 // outcome returns what came of an operation as an error, whatever it was.
-func outcome(answer lease.Answer, err error) error {
+func outcome(result lease.Result, err error) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("it done: %+v", answer)
+	return fmt.Errorf("it done: %+v", result)
 }
 
 // equal expects got to be want.
@@ -256,13 +256,13 @@ type expectedRecord struct {
 
 // shows expects an answer to show this state, with Remaining and the instants in
 // agreement.
-func (t *checkRun) shows(answer lease.Answer, want expectedRecord) {
-	r := answer.Record
-	left := max(0, time.Duration(r.LeaseUntil.Millis()-answer.Now.Millis())*time.Millisecond)
+func (t *checkRun) shows(result lease.Result, want expectedRecord) {
+	r := result.Record
+	left := max(0, time.Duration(r.LeaseUntil.Millis()-result.Now.Millis())*time.Millisecond)
 	got := expectedRecord{r.Owner, r.Epoch, t.near(left, want.left), r.ForgottenAtEpoch}
 	if got.left > want.left && got == (expectedRecord{want.owner, want.epoch, got.left, want.floor}) {
 		t.repeatedf("want state %v, got %v", want, got) // a duplicate of a renewal may have arrived late
 	}
 	equal(t, "state", got, want)
-	equal(t, "remaining", t.near(answer.Remaining, want.left), want.left)
+	equal(t, "remaining", t.near(result.Remaining, want.left), want.left)
 }

@@ -51,21 +51,21 @@ func batchInOrder(t *checkRun) {
 		a.of(keys[1]).renewal(1),
 	)
 	t.renewed(out[0], keys[2], ttl)
-	equal(t, "key refused", t.lost(out[1].Answer, out[1].Err).Record.Key, keys[1])
-	equal(t, "key never granted", t.lost(out[2].Answer, out[2].Err).Record.Key, keys[3])
+	equal(t, "key refused", t.lost(out[1].Result, out[1].Err).Record.Key, keys[1])
+	equal(t, "key never granted", t.lost(out[2].Result, out[2].Err).Record.Key, keys[3])
 	t.renewed(out[3], keys[0], time.Minute)
 	t.invalid("ttl", out[4].Err)
-	equal(t, "key that is over", t.lost(out[5].Answer, out[5].Err).Record.Key, keys[4])
+	equal(t, "key that is over", t.lost(out[5].Result, out[5].Err).Record.Key, keys[4])
 	t.renewed(out[6], keys[1], ttl)
 	t.shows(a.of(keys[0]).read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
 	t.shows(a.of(keys[1]).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
 
 func (t *checkRun) renewed(out lease.Outcome, key string, left time.Duration) {
-	answer := t.done(out.Answer, out.Err)
-	equal(t, "key renewed", answer.Record.Key, key)
-	t.changed(answer)
-	t.shows(answer, expectedRecord{owner: "a", epoch: 1, left: left})
+	result := t.done(out.Result, out.Err)
+	equal(t, "key renewed", result.Record.Key, key)
+	t.changed(result)
+	t.shows(result, expectedRecord{owner: "a", epoch: 1, left: left})
 }
 
 func batchOfOneKey(t *checkRun) {
@@ -75,8 +75,8 @@ func batchOfOneKey(t *checkRun) {
 	out := t.batch(a.renewal(1), a.forTTL(time.Minute).renewal(1), a.renewal(2), a.forTTL(time.Minute).renewal(1))
 	t.renewed(out[0], a.key, ttl)
 	t.renewed(out[1], a.key, time.Minute)
-	t.lost(out[2].Answer, out[2].Err)
-	equal(t, "changed", t.done(out[3].Answer, out[3].Err).Changed, false)
+	t.lost(out[2].Result, out[2].Err)
+	equal(t, "changed", t.done(out[3].Result, out[3].Err).Changed, false)
 	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: time.Minute})
 }
 
@@ -96,10 +96,10 @@ func (t *checkRun) releases(reqs ...lease.ReleaseRequest) []lease.Outcome {
 }
 
 func (t *checkRun) released(out lease.Outcome, key string) {
-	answer := t.done(out.Answer, out.Err)
-	equal(t, "key released", answer.Record.Key, key)
-	t.changed(answer)
-	t.shows(answer, expectedRecord{owner: "a", epoch: 1})
+	result := t.done(out.Result, out.Err)
+	equal(t, "key released", result.Record.Key, key)
+	t.changed(result)
+	t.shows(result, expectedRecord{owner: "a", epoch: 1})
 }
 
 func releasesInOrder(t *checkRun) {
@@ -120,12 +120,12 @@ func releasesInOrder(t *checkRun) {
 		a.of(keys[1]).releaseRequest(2),
 	)
 	t.released(out[0], keys[2])
-	equal(t, "key refused", t.lost(out[1].Answer, out[1].Err).Record.Key, keys[1])
-	equal(t, "key never granted", t.lost(out[2].Answer, out[2].Err).Record.Key, keys[3])
+	equal(t, "key refused", t.lost(out[1].Result, out[1].Err).Record.Key, keys[1])
+	equal(t, "key never granted", t.lost(out[2].Result, out[2].Err).Record.Key, keys[3])
 	t.released(out[3], keys[0])
 	t.invalid("epoch", out[4].Err)
 	t.invalid("to", out[5].Err)
-	t.lost(out[6].Answer, out[6].Err)
+	t.lost(out[6].Result, out[6].Err)
 	for _, held := range []string{keys[1], keys[4]} {
 		t.shows(a.of(held).read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	}
@@ -139,12 +139,12 @@ func releasesRepeated(t *checkRun) {
 	taken.granted(1)
 	out := t.releases(again.releaseRequest(1), again.releaseRequest(1), taken.releaseRequest(1))
 	t.released(out[0], again.key)
-	equal(t, "changed", t.done(out[1].Answer, out[1].Err).Changed, false)
+	equal(t, "changed", t.done(out[1].Result, out[1].Err).Changed, false)
 	t.released(out[2], taken.key)
 	b.of(taken.key).granted(2)
 	out = t.releases(again.releaseRequest(1), taken.releaseRequest(1))
-	equal(t, "changed", t.done(out[0].Answer, out[0].Err).Changed, false)
-	equal(t, "owner", t.lost(out[1].Answer, out[1].Err).Record.Owner, "b")
+	equal(t, "changed", t.done(out[0].Result, out[0].Err).Changed, false)
+	equal(t, "owner", t.lost(out[1].Result, out[1].Err).Record.Owner, "b")
 	t.shows(b.of(taken.key).read(), expectedRecord{owner: "b", epoch: 2, left: ttl})
 }
 
@@ -162,7 +162,7 @@ func releasesSize(t *checkRun) {
 	t.invalid("releases", err)
 	t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	for _, out := range t.releases(reqs[1:]...) {
-		t.shows(t.done(out.Answer, out.Err), expectedRecord{owner: "a", epoch: 1})
+		t.shows(t.done(out.Result, out.Err), expectedRecord{owner: "a", epoch: 1})
 	}
 }
 
@@ -176,7 +176,7 @@ func batchSize(t *checkRun) {
 		reqs[i] = a.renewal(1)
 	}
 	for _, out := range t.batch(reqs...) {
-		t.shows(t.done(out.Answer, out.Err), expectedRecord{owner: "a", epoch: 1, left: ttl})
+		t.shows(t.done(out.Result, out.Err), expectedRecord{owner: "a", epoch: 1, left: ttl})
 	}
 	t.advance(time.Second)
 	_, err := do(t, "batch of one too many", func() ([]lease.Outcome, error) {

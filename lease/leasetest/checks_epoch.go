@@ -11,7 +11,7 @@ func epochChecks() []Check {
 		{"the grant after an expiry has the next epoch", nextEpochAfterExpiry},
 		{"the grant after a release has the next epoch", nextEpochAfterRelease},
 		{"epochs start at 1, move by one and never repeat", epochsNeverRepeat},
-		{"a superseded holder is refused everywhere", supersededIsRefused},
+		{"a superseded holder is refused everywhere", supersededIsRejected},
 	}
 }
 
@@ -56,16 +56,16 @@ func epochsNeverRepeat(t *checkRun) {
 	equal(t, "epoch at the end", owners[0].read().Record.Epoch, 10)
 }
 
-func supersededIsRefused(t *checkRun) {
+func supersededIsRejected(t *checkRun) {
 	a, b := t.claimant("a"), t.claimant("b")
 	a.granted(1)
 	t.advance(ttl)
 	b.granted(2)
 	t.advance(ttl / 2)
 	for _, epoch := range []uint64{1, 2} {
-		for _, ask := range []func(uint64) (lease.Answer, error){a.renew, a.release, a.forget} {
+		for _, ask := range []func(uint64) (lease.Result, error){a.renew, a.release, a.forget} {
 			lost := t.lost(ask(epoch))
-			t.shows(lease.Answer{Record: lost.Record, Now: a.read().Now, Remaining: lost.Remaining}, expectedRecord{owner: "b", epoch: 2, left: ttl / 2})
+			t.shows(lease.Result{Record: lost.Record, Now: a.read().Now, Remaining: lost.Remaining}, expectedRecord{owner: "b", epoch: 2, left: ttl / 2})
 		}
 	}
 	t.held(a.acquire())

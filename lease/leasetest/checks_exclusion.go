@@ -27,7 +27,7 @@ func excludesOthers(t *checkRun) {
 		t.advance(d)
 		left -= d
 		held := t.held(b.acquire())
-		t.shows(lease.Answer{Record: held.Record, Now: a.read().Now, Remaining: held.Remaining}, expectedRecord{owner: "a", epoch: 1, left: left})
+		t.shows(lease.Result{Record: held.Record, Now: a.read().Now, Remaining: held.Remaining}, expectedRecord{owner: "a", epoch: 1, left: left})
 		t.shows(a.read(), expectedRecord{owner: "a", epoch: 1, left: left})
 	}
 	t.done(a.renew(1))
@@ -72,12 +72,12 @@ func overAtItsEnd(t *checkRun) {
 
 func oneOfMany(t *checkRun) {
 	const contenders = 8
-	answers, errs := make([]lease.Answer, contenders), make([]error, contenders)
+	results, errs := make([]lease.Result, contenders), make([]error, contenders)
 	var group sync.WaitGroup
 	for i := range contenders {
 		group.Go(func() {
 			req := lease.AcquireRequest{Key: t.key("k"), Owner: fmt.Sprintf("o%d", i), TTL: ttl}
-			answers[i], errs[i] = t.subject.Store.Acquire(t.ctx, req)
+			results[i], errs[i] = t.subject.Store.Acquire(t.ctx, req)
 		})
 	}
 	group.Wait()
@@ -89,7 +89,7 @@ func oneOfMany(t *checkRun) {
 		switch {
 		case errs[i] == nil:
 			granted++
-			t.shows(answers[i], expectedRecord{owner: holder, epoch: 1, left: ttl})
+			t.shows(results[i], expectedRecord{owner: holder, epoch: 1, left: ttl})
 		case errors.As(errs[i], &held):
 			equal(t, "holder named to the others", held.Record.Owner, holder)
 		default:

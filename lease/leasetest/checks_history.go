@@ -94,7 +94,7 @@ func historyInOrder(t *checkRun) {
 }
 
 func historyOfWorkDone(t *checkRun) {
-	a := t.workBesideRefusals()
+	a := t.workBesideRejections()
 	t.sequence("history", t.describeEntries(a.history()), []string{"acquire k a 1 @0", "forget k a 1 @0", "release k a 1 @0"})
 }
 
@@ -114,9 +114,9 @@ func (t *checkRun) renewsInPlace() claimant {
 	return a
 }
 
-// workBesideRefusals has a key acquired, forgotten and released by the claimant that it
+// workBesideRejections has a key acquired, forgotten and released by the claimant that it
 // returns, and beside that all that is refused or finds its work done.
-func (t *checkRun) workBesideRefusals() claimant {
+func (t *checkRun) workBesideRejections() claimant {
 	a, b := t.claimant("a").attempt("one"), t.claimant("b")
 	a.granted(1)
 	t.done(a.acquire())
@@ -205,7 +205,7 @@ func historyFromIndex(t *checkRun) {
 func historyPages(t *checkRun) {
 	a := t.claimant("a")
 	var want []string
-	for epoch := uint64(1); epoch <= uint64(min(6, t.subject.Kept.Grants)); epoch++ {
+	for epoch := uint64(1); epoch <= uint64(min(6, t.subject.Retention.Grants)); epoch++ {
 		a.granted(epoch)
 		t.done(a.release(epoch))
 		want = append(want, fmt.Sprintf("acquire k a %d @0", epoch), fmt.Sprintf("release k a %d @0", epoch))
@@ -218,7 +218,7 @@ func historyPages(t *checkRun) {
 
 func keptGrants(t *checkRun) {
 	a := t.claimant("a")
-	kept, dropped := t.subject.Kept.Grants, 3
+	kept, dropped := t.subject.Retention.Grants, 3
 	var want []string
 	for epoch := 1; epoch <= kept+dropped; epoch++ {
 		a.granted(uint64(epoch))
@@ -235,7 +235,7 @@ func keptGrants(t *checkRun) {
 
 func keptRenewals(t *checkRun) {
 	a := t.claimant("a")
-	kept, grants := t.subject.Kept.Renewals, t.subject.Kept.Grants
+	kept, grants := t.subject.Retention.Renewals, t.subject.Retention.Grants
 	var want []string
 	now := 0
 	for epoch := 1; epoch <= grants; epoch++ {

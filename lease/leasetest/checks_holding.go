@@ -81,9 +81,9 @@ func renewalAfterEnd(t *checkRun) {
 
 func remainingIsBounded(t *checkRun) {
 	a := t.claimant("a").attempt("one")
-	bounded := func(answer lease.Answer, most time.Duration) {
-		if answer.Remaining < 0 || answer.Remaining > most {
-			t.failf("want remaining from 0 to %v, got %v", most, answer.Remaining)
+	bounded := func(result lease.Result, most time.Duration) {
+		if result.Remaining < 0 || result.Remaining > most {
+			t.failf("want remaining from 0 to %v, got %v", most, result.Remaining)
 		}
 	}
 	bounded(t.done(a.acquire()), ttl)

@@ -38,8 +38,8 @@ func keyLimits(t *checkRun) {
 	for _, key := range bad {
 		t.part(fmt.Sprintf("key of %d bytes, %.20q", len(key), strings.TrimPrefix(key, t.keys)), func(t *checkRun) {
 			c := t.claimant("a").of(key)
-			t.refusedEverywhere("key", c)
-			_, err := do(t, "get", func() (lease.Answer, error) { return t.subject.Store.Get(t.ctx, lease.GetRequest{Key: key}) })
+			t.rejectedEverywhere("key", c)
+			_, err := do(t, "get", func() (lease.Result, error) { return t.subject.Store.Get(t.ctx, lease.GetRequest{Key: key}) })
 			t.invalid("key", err)
 			if key == "" {
 				return // asks for the history of all keys
@@ -53,11 +53,11 @@ func keyLimits(t *checkRun) {
 	t.sequence("keys granted", t.list(lease.ListRequest{Prefix: t.keys}), []string{claimant{t: t, key: longest}.shortKey()})
 }
 
-// refusedEverywhere expects every mutation that c asks for to be refused.
-func (t *checkRun) refusedEverywhere(field string, c claimant) {
+// rejectedEverywhere expects every mutation that c asks for to be refused.
+func (t *checkRun) rejectedEverywhere(field string, c claimant) {
 	_, err := c.acquire()
 	t.invalid(field, err)
-	for _, ask := range []func(uint64) (lease.Answer, error){c.renew, c.release, c.forget} {
+	for _, ask := range []func(uint64) (lease.Result, error){c.renew, c.release, c.forget} {
 		_, err := ask(1)
 		t.invalid(field, err)
 	}
@@ -75,7 +75,7 @@ func ownerLimits(t *checkRun) {
 	bad := append(badText(), "", " ", "\u00a0\u2003", strings.Repeat("o", lease.MaxOwnerBytes+1), strings.Repeat("é", lease.MaxOwnerBytes/2)+"o")
 	for _, owner := range bad {
 		t.part(fmt.Sprintf("owner of %d bytes, %.20q", len(owner), owner), func(t *checkRun) {
-			t.refusedEverywhere("owner", t.claimant(owner))
+			t.rejectedEverywhere("owner", t.claimant(owner))
 			t.shows(t.claimant("a").read(), expectedRecord{})
 		})
 	}
@@ -154,7 +154,7 @@ func attributeLimits(t *checkRun) {
 func epochLimits(t *checkRun) {
 	c := t.claimant("a")
 	c.granted(1)
-	for _, ask := range []func(uint64) (lease.Answer, error){c.renew, c.release, c.forget} {
+	for _, ask := range []func(uint64) (lease.Result, error){c.renew, c.release, c.forget} {
 		t.lost(ask(lease.MaxEpoch))
 		for _, epoch := range []uint64{0, lease.MaxEpoch + 1, math.MaxUint64} {
 			_, err := ask(epoch)
@@ -175,8 +175,8 @@ func pageLimits(t *checkRun) {
 	}
 	key := t.key("k")
 	for _, size := range []int{1, lease.MaxPageSize} {
-		t.done(lease.Answer{}, listing(lease.ListRequest{Prefix: key, PageSize: size}))
-		t.done(lease.Answer{}, history(lease.HistoryRequest{Key: key, PageSize: size}))
+		t.done(lease.Result{}, listing(lease.ListRequest{Prefix: key, PageSize: size}))
+		t.done(lease.Result{}, history(lease.HistoryRequest{Key: key, PageSize: size}))
 	}
 	for _, size := range []int{-1, lease.MaxPageSize + 1, math.MinInt32, math.MaxInt32} {
 		t.invalid("page_size", listing(lease.ListRequest{Prefix: key, PageSize: size}))
@@ -186,6 +186,6 @@ func pageLimits(t *checkRun) {
 		t.invalid("page_token", listing(lease.ListRequest{Prefix: key, PageToken: token}))
 		t.invalid("page_token", history(lease.HistoryRequest{Key: key, PageToken: token}))
 	}
-	t.done(lease.Answer{}, listing(lease.ListRequest{Prefix: strings.Repeat("p", lease.MaxKeyBytes)}))
+	t.done(lease.Result{}, listing(lease.ListRequest{Prefix: strings.Repeat("p", lease.MaxKeyBytes)}))
 	t.invalid("prefix", listing(lease.ListRequest{Prefix: strings.Repeat("p", lease.MaxKeyBytes+1)}))
 }

@@ -21,15 +21,15 @@ func readChecks() []Check {
 func neverGranted(t *checkRun) {
 	a := t.claimant("a")
 	untouched := func() {
-		answer := a.read()
-		equal(t, "key", answer.Record.Key, a.key)
-		equal(t, "attributes", len(answer.Record.Attributes), 0)
-		t.shows(answer, expectedRecord{})
+		result := a.read()
+		equal(t, "key", result.Record.Key, a.key)
+		equal(t, "attributes", len(result.Record.Attributes), 0)
+		t.shows(result, expectedRecord{})
 		equal(t, "number of entries", len(a.history()), 0)
 		equal(t, "number listed", len(t.list(lease.ListRequest{Prefix: a.key})), 0)
 	}
 	untouched()
-	for _, ask := range []func(uint64) (lease.Answer, error){a.renew, a.release, a.forget} {
+	for _, ask := range []func(uint64) (lease.Result, error){a.renew, a.release, a.forget} {
 		lost := t.lost(ask(1))
 		equal(t, "key refused", lost.Record.Key, a.key)
 		equal(t, "epoch refused", lost.Record.Epoch, 0)
@@ -40,12 +40,12 @@ func neverGranted(t *checkRun) {
 func staleReads(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
-	answer := t.done(do(t, "stale get", func() (lease.Answer, error) {
+	result := t.done(do(t, "stale get", func() (lease.Result, error) {
 		return t.subject.Store.Get(t.ctx, lease.GetRequest{Key: a.key, Consistency: lease.Stale})
 	}))
-	equal(t, "key", answer.Record.Key, a.key)
-	if answer.Record.Epoch > 1 {
-		t.failf("want epoch 0 or 1, got %d", answer.Record.Epoch)
+	equal(t, "key", result.Record.Key, a.key)
+	if result.Record.Epoch > 1 {
+		t.failf("want epoch 0 or 1, got %d", result.Record.Epoch)
 	}
 	t.list(lease.ListRequest{Prefix: t.keys, Consistency: lease.Stale})
 	t.history(lease.HistoryRequest{Key: a.key, Consistency: lease.Stale})
@@ -63,12 +63,12 @@ func (t *checkRun) list(req lease.ListRequest) []string {
 			t.failf("want a page, got %w", err)
 			return nil
 		}
-		if req.PageSize > 0 && len(page.Answers) > req.PageSize {
-			t.failf("want at most %d in a page, got %d", req.PageSize, len(page.Answers))
+		if req.PageSize > 0 && len(page.Results) > req.PageSize {
+			t.failf("want at most %d in a page, got %d", req.PageSize, len(page.Results))
 		}
-		for _, answer := range page.Answers {
-			equal(t, "now of a page's record, in ms,", answer.Now.Millis(), page.Now.Millis())
-			keys = append(keys, claimant{t: t, key: answer.Record.Key}.shortKey())
+		for _, result := range page.Results {
+			equal(t, "now of a page's record, in ms,", result.Now.Millis(), page.Now.Millis())
+			keys = append(keys, claimant{t: t, key: result.Record.Key}.shortKey())
 		}
 		if page.NextPageToken == "" {
 			return keys

@@ -88,7 +88,7 @@ func retryAfterOthers(t *checkRun) {
 func retryIsRemembered(t *checkRun) {
 	a, b := t.claimant("a").attempt("one"), t.claimant("b")
 	a.granted(1)
-	for epoch := uint64(2); epoch <= uint64(t.subject.Kept.Grants); epoch++ {
+	for epoch := uint64(2); epoch <= uint64(t.subject.Retention.Grants); epoch++ {
 		t.advance(ttl)
 		t.lost(a.acquire())
 		b.attempt(fmt.Sprint("b", epoch)).granted(epoch)
@@ -102,7 +102,7 @@ func requestIDIsTheOwners(t *checkRun) {
 	a.granted(1)
 	held := t.held(b.acquire())
 	if strings.Contains(held.Error(), "secret-one") {
-		t.failf("want no request id in a refusal, got %w", &held)
+		t.failf("want no request id in a rejection, got %w", &held)
 	}
 	t.held(t.claimant("A").attempt("secret-one").acquire())
 	a.of(t.key("other")).granted(1)
@@ -110,7 +110,7 @@ func requestIDIsTheOwners(t *checkRun) {
 	b.granted(2)
 	lost := t.lost(a.acquire())
 	if strings.Contains(lost.Error(), "secret-one") {
-		t.failf("want no request id in a refusal, got %w", &lost)
+		t.failf("want no request id in a rejection, got %w", &lost)
 	}
 	equal(t, "changed", t.done(b.acquire()).Changed, false)
 }
@@ -119,7 +119,7 @@ func endedContextDoesNothing(t *checkRun) {
 	a := t.claimant("a")
 	ctx, cancel := context.WithCancel(t.ctx)
 	cancel()
-	_, err := do(t, "acquire with an ended context", func() (lease.Answer, error) {
+	_, err := do(t, "acquire with an ended context", func() (lease.Result, error) {
 		return t.subject.Store.Acquire(ctx, lease.AcquireRequest{Key: a.key, Owner: a.owner, TTL: ttl})
 	})
 	if !errors.Is(err, lease.ErrUnavailable) && !errors.Is(err, lease.ErrOutcomeUnknown) {
@@ -142,22 +142,22 @@ func attributesOfTheGrant(t *checkRun) {
 	t.attributes(a.read(), first)
 	t.attributes(t.done(a.with(nil).renew(1)), nil)
 	t.attributes(a.read(), first)
-	t.attributes(lease.Answer{Record: t.lost(b.renew(1)).Record}, first)
+	t.attributes(lease.Result{Record: t.lost(b.renew(1)).Record}, first)
 	t.attributes(t.done(a.forget(1)), first)
-	t.attributes(lease.Answer{Record: t.held(b.acquire()).Record}, first)
+	t.attributes(lease.Result{Record: t.held(b.acquire()).Record}, first)
 	t.attributes(t.done(a.release(1)), first)
 	t.attributes(b.granted(2), b.attributes)
 	t.attributes(b.read(), b.attributes)
-	t.attributes(lease.Answer{Record: t.lost(a.renew(1)).Record}, b.attributes)
+	t.attributes(lease.Result{Record: t.lost(a.renew(1)).Record}, b.attributes)
 	t.done(b.release(2))
 	t.attributes(a.with(nil).granted(3), nil)
 	t.attributes(a.read(), nil)
 }
 
 // attributes expects an answer to have these attributes.
-func (t *checkRun) attributes(answer lease.Answer, want map[string]string) {
-	if !maps.Equal(answer.Record.Attributes, want) {
-		t.failf("want attributes %q, got %q", want, answer.Record.Attributes)
+func (t *checkRun) attributes(result lease.Result, want map[string]string) {
+	if !maps.Equal(result.Record.Attributes, want) {
+		t.failf("want attributes %q, got %q", want, result.Record.Attributes)
 	}
 }
 
@@ -165,11 +165,11 @@ func answersAreCopies(t *checkRun) {
 	want := map[string]string{"n": "v"}
 	given := maps.Clone(want)
 	a := t.claimant("a").with(given)
-	answers := []lease.Answer{a.granted(1), a.read(), t.done(a.renew(1)), {Record: t.held(a.acquire()).Record}}
+	results := []lease.Result{a.granted(1), a.read(), t.done(a.renew(1)), {Record: t.held(a.acquire()).Record}}
 	given["n"] = "changed by the caller"
-	for _, answer := range answers {
-		for name := range answer.Record.Attributes {
-			answer.Record.Attributes[name] = "changed by a reader"
+	for _, result := range results {
+		for name := range result.Record.Attributes {
+			result.Record.Attributes[name] = "changed by a reader"
 		}
 	}
 	t.attributes(a.read(), want)

@@ -32,7 +32,7 @@ type pendingAcquire struct {
 	leave  context.CancelFunc
 	joined chan lease.HeldError // told while waiting; the latest is enough
 	ended  chan struct{}
-	answer lease.Answer // set before ended is closed
+	result lease.Result // set before ended is closed
 	err    error
 }
 
@@ -56,8 +56,8 @@ func (c claimant) waits(wait time.Duration) *pendingAcquire {
 	})
 	go func() {
 		defer close(w.ended)
-		w.answer, w.err = c.t.subject.Store.Acquire(ctx, lease.AcquireRequest{
-			Key: c.key, Owner: c.owner, TTL: c.ttl, RequestID: c.requestID, Attributes: c.attributes, Wait: wait, Clock: c.clock, OnTry: onTry,
+		w.result, w.err = c.t.subject.Store.Acquire(ctx, lease.AcquireRequest{
+			Key: c.key, Owner: c.owner, TTL: c.ttl, RequestID: c.requestID, Attributes: c.attributes, Wait: wait, Clock: c.clock, OnAttempt: onTry,
 		})
 	}()
 	select {
@@ -85,7 +85,7 @@ func (w *pendingAcquire) placed(place int) {
 				return
 			}
 		case <-w.ended:
-			t.failf("want %q told of place %d, got %w", w.who.owner, place, outcome(w.answer, w.err))
+			t.failf("want %q told of place %d, got %w", w.who.owner, place, outcome(w.result, w.err))
 			return
 		case <-timer.C:
 			t.failf("want %q told of place %d, was not in %v", w.who.owner, place, patience)
@@ -98,23 +98,23 @@ func (w *pendingAcquire) placed(place int) {
 const patience = 30 * time.Second
 
 // granted waits for the grant of this epoch.
-func (w *pendingAcquire) granted(epoch uint64) lease.Answer {
+func (w *pendingAcquire) granted(epoch uint64) lease.Result {
 	t := w.who.t
 	w.await()
-	answer := t.done(w.answer, w.err)
-	equal(t, "owner", answer.Record.Owner, w.who.owner)
-	equal(t, "epoch", answer.Record.Epoch, epoch)
-	t.changed(answer)
-	if answer.Remaining <= 0 || answer.Remaining > w.who.ttl {
-		t.failf("want it remain for up to %v, got %v", w.who.ttl, answer.Remaining)
+	result := t.done(w.result, w.err)
+	equal(t, "owner", result.Record.Owner, w.who.owner)
+	equal(t, "epoch", result.Record.Epoch, epoch)
+	t.changed(result)
+	if result.Remaining <= 0 || result.Remaining > w.who.ttl {
+		t.failf("want it remain for up to %v, got %v", w.who.ttl, result.Remaining)
 	}
-	return answer
+	return result
 }
 
-// refused waits for the refusal.
-func (w *pendingAcquire) refused() lease.HeldError {
+// rejected waits for the rejection.
+func (w *pendingAcquire) rejected() lease.HeldError {
 	w.await()
-	return w.who.t.held(w.answer, w.err)
+	return w.who.t.held(w.result, w.err)
 }
 
 // await waits for the answer, unless the run has ended.
@@ -139,7 +139,7 @@ func (w *pendingAcquire) await() {
 func (w *pendingAcquire) goesOn() {
 	select {
 	case <-w.ended:
-		w.who.t.failf("want %q wait on, got %w", w.who.owner, outcome(w.answer, w.err))
+		w.who.t.failf("want %q wait on, got %w", w.who.owner, outcome(w.result, w.err))
 	default:
 	}
 }
@@ -197,7 +197,7 @@ func leavesTheQueue(t *checkRun) {
 	b.leave()
 	b.await()
 	if b.err == nil {
-		t.failf("want an error for who left the line, got epoch %d", b.answer.Record.Epoch)
+		t.failf("want an error for who left the line, got epoch %d", b.result.Record.Epoch)
 	}
 	c.placed(1) // a store that is far hears of it a little later
 	t.handedOver(a.release(1))
@@ -208,7 +208,7 @@ func waitIsOver(t *checkRun) {
 	t.inTime()
 	t.claimant("a").granted(1)
 	b := t.claimant("b").waits(longWait)
-	held := t.claimant("c").waits(100 * time.Millisecond).refused()
+	held := t.claimant("c").waits(100 * time.Millisecond).rejected()
 	equal(t, "place", held.QueuePosition, 2)
 	equal(t, "holder", held.Record.Owner, "a")
 	b.goesOn()
@@ -221,7 +221,7 @@ func keepsQueuePosition(t *checkRun) {
 	b := t.claimant("b").attempt("attempt of b")
 	first := b.waits(1500 * time.Millisecond)
 	c := t.claimant("c").waits(longWait)
-	equal(t, "place", first.refused().QueuePosition, 1)
+	equal(t, "place", first.rejected().QueuePosition, 1)
 	again := b.waits(longWait)
 	t.handedOver(a.release(1))
 	again.granted(2)
@@ -242,9 +242,9 @@ func countsOnTheCallersClock(t *checkRun) {
 	began := clock.Monotonic()
 	waiting := b.waits(longWait)
 	t.handedOver(a.release(1))
-	answer := waiting.granted(2)
-	if ended := clock.Monotonic(); answer.SentAt < began || answer.SentAt > ended {
-		t.failf("want the granted try sent between %v and %v, got %v", began, ended, answer.SentAt)
+	result := waiting.granted(2)
+	if ended := clock.Monotonic(); result.SentAt < began || result.SentAt > ended {
+		t.failf("want the granted try sent between %v and %v, got %v", began, ended, result.SentAt)
 	}
 }
 
@@ -252,8 +252,8 @@ func handsOverTo(t *checkRun) {
 	t.inTime()
 	a := t.claimant("a")
 	a.granted(1)
-	release := func(owner string) (lease.Answer, error) {
-		return do(t, "release to "+owner, func() (lease.Answer, error) {
+	release := func(owner string) (lease.Result, error) {
+		return do(t, "release to "+owner, func() (lease.Result, error) {
 			return t.subject.Store.Release(t.ctx, lease.ReleaseRequest{Key: a.key, Owner: "a", Epoch: 1, To: owner})
 		})
 	}
@@ -271,14 +271,14 @@ func handsOverTo(t *checkRun) {
 func waitLimits(t *checkRun) {
 	for _, wait := range []time.Duration{-time.Millisecond, lease.MaxWait + time.Millisecond} {
 		req := lease.AcquireRequest{Key: t.key("k"), Owner: "a", TTL: ttl, Wait: wait}
-		_, err := do(t, "wait "+wait.String(), func() (lease.Answer, error) { return t.subject.Store.Acquire(t.ctx, req) })
+		_, err := do(t, "wait "+wait.String(), func() (lease.Result, error) { return t.subject.Store.Acquire(t.ctx, req) })
 		t.invalid("wait", err)
 	}
-	answer, err := do(t, "wait the longest", func() (lease.Answer, error) {
+	result, err := do(t, "wait the longest", func() (lease.Result, error) {
 		return t.subject.Store.Acquire(t.ctx, lease.AcquireRequest{Key: t.key("k"), Owner: "a", TTL: ttl, Wait: lease.MaxWait})
 	})
 	if errors.Is(err, errStopped) {
 		return
 	}
-	equal(t, "epoch", t.done(answer, err).Record.Epoch, 1)
+	equal(t, "epoch", t.done(result, err).Record.Epoch, 1)
 }

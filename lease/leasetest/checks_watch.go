@@ -27,8 +27,8 @@ func reportsChanges(t *checkRun) {
 	w := t.watch(t.all())
 	w.begun()
 	a, b := t.claimant("a").with(map[string]string{"addr": "h:1", "v": "é"}), t.claimant("b")
-	var answers []lease.Answer
-	did := func(answer lease.Answer) { answers = append(answers, answer) }
+	var results []lease.Result
+	did := func(result lease.Result) { results = append(results, result) }
 	did(a.granted(1))
 	t.advance(time.Second)
 	did(t.done(a.renew(1)))
@@ -49,15 +49,15 @@ func reportsChanges(t *checkRun) {
 		return
 	}
 	for i, e := range got {
-		t.sameRecord(fmt.Sprintf("the record of event %d", i+1), e.Record, answers[i].Record)
-		equal(t, fmt.Sprintf("the clock of event %d, in ms,", i+1), e.At.Millis(), answers[i].Now.Millis())
+		t.sameRecord(fmt.Sprintf("the record of event %d", i+1), e.Record, results[i].Record)
+		equal(t, fmt.Sprintf("the clock of event %d, in ms,", i+1), e.At.Millis(), results[i].Now.Millis())
 	}
 }
 
 func reportsWorkDone(t *checkRun) {
 	w := t.watch(t.all())
 	w.begun()
-	a := t.workBesideRefusals()
+	a := t.workBesideRejections()
 	t.last(a.key)
 	t.sequence("events", t.describeEvents(w.events()), []string{"acquired k a 1 @0", "forgotten k a 1 @0", "released k a 1 @0"})
 }

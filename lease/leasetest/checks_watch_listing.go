@@ -27,8 +27,8 @@ func (t *checkRun) listed(selection lease.Selection) listing {
 			t.failf("want a page, got %w", err)
 			return l
 		}
-		for _, answer := range page.Answers {
-			l.records[answer.Record.Key] = answer.Record
+		for _, result := range page.Results {
+			l.records[result.Record.Key] = result.Record
 		}
 		l.now = page.Now
 		if req.PageToken = page.NextPageToken; req.PageToken == "" {
@@ -97,7 +97,7 @@ func followsTheListing(t *checkRun) {
 	t.last(t.key("k"))
 	for _, e := range w.events() {
 		if e.Kind == lease.Renewed {
-			t.attributes(lease.Answer{Record: e.Record}, nil)
+			t.attributes(lease.Result{Record: e.Record}, nil)
 			e.Record.Attributes = l.records[e.Record.Key].Attributes
 		}
 		l.records[e.Record.Key] = e.Record

@@ -15,8 +15,8 @@ func resumeChecks() []Check {
 		{"a watch from now tells its position first, and nothing from before", beginsNow},
 		{"a watch goes on after each position without a gap and without a repeat", goesOnAfterEach},
 		{"a watch that has nothing to tell tells its position", reportsProgress},
-		{"a position of another cluster or of the future is refused", refusesForeignPositions},
-		{"what is kept no longer is refused with the oldest position", refusesWhatIsGone},
+		{"a position of another cluster or of the future is refused", rejectsForeignPositions},
+		{"what is kept no longer is refused with the oldest position", rejectsWhatIsGone},
 		{"requests to watch are held to their limits", watchLimits},
 		{"a watch ends with its context, and wraps the cause", watchEndsWithItsContext},
 	}
@@ -97,7 +97,7 @@ func placed(events []lease.Event) (words []string) {
 	return words
 }
 
-func refusesForeignPositions(t *checkRun) {
+func rejectsForeignPositions(t *checkRun) {
 	here := t.watch(lease.WatchRequest{}).begun()
 	for name, after := range map[string]lease.Position{
 		"of another cluster":   {ClusterID: here.ClusterID + "x", Index: here.Index},
@@ -111,7 +111,7 @@ func refusesForeignPositions(t *checkRun) {
 	}
 }
 
-func refusesWhatIsGone(t *checkRun) {
+func rejectsWhatIsGone(t *checkRun) {
 	a := t.claimant("a")
 	from := t.watch(lease.WatchRequest{}).begun()
 	if t.subject.Compact == nil {

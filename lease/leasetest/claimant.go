@@ -49,14 +49,14 @@ func (c claimant) with(attributes map[string]string) claimant {
 	return c
 }
 
-func (c claimant) acquire() (lease.Answer, error) {
-	return do(c.t, c.step("acquire", 0), func() (lease.Answer, error) {
+func (c claimant) acquire() (lease.Result, error) {
+	return do(c.t, c.step("acquire", 0), func() (lease.Result, error) {
 		return c.t.subject.Store.Acquire(c.t.ctx, lease.AcquireRequest{Key: c.key, Owner: c.owner, TTL: c.ttl, RequestID: c.requestID, Attributes: c.attributes})
 	})
 }
 
-func (c claimant) renew(epoch uint64) (lease.Answer, error) {
-	return do(c.t, c.step("renew", epoch), func() (lease.Answer, error) {
+func (c claimant) renew(epoch uint64) (lease.Result, error) {
+	return do(c.t, c.step("renew", epoch), func() (lease.Result, error) {
 		return c.t.subject.Store.Renew(c.t.ctx, c.renewal(epoch))
 	})
 }
@@ -65,8 +65,8 @@ func (c claimant) renewal(epoch uint64) lease.RenewRequest {
 	return lease.RenewRequest{Key: c.key, Owner: c.owner, Epoch: epoch, TTL: c.ttl}
 }
 
-func (c claimant) release(epoch uint64) (lease.Answer, error) {
-	return do(c.t, c.step("release", epoch), func() (lease.Answer, error) {
+func (c claimant) release(epoch uint64) (lease.Result, error) {
+	return do(c.t, c.step("release", epoch), func() (lease.Result, error) {
 		return c.t.subject.Store.Release(c.t.ctx, c.releaseRequest(epoch))
 	})
 }
@@ -76,26 +76,26 @@ func (c claimant) releaseRequest(epoch uint64) lease.ReleaseRequest {
 	return lease.ReleaseRequest{Key: c.key, Owner: c.owner, Epoch: epoch}
 }
 
-func (c claimant) forget(epoch uint64) (lease.Answer, error) {
-	return do(c.t, c.step("forget", epoch), func() (lease.Answer, error) {
+func (c claimant) forget(epoch uint64) (lease.Result, error) {
+	return do(c.t, c.step("forget", epoch), func() (lease.Result, error) {
 		return c.t.subject.Store.Forget(c.t.ctx, lease.ForgetRequest{Key: c.key, Owner: c.owner, Epoch: epoch})
 	})
 }
 
 // read returns what the store says of the key.
-func (c claimant) read() lease.Answer {
-	return c.t.done(do(c.t, fmt.Sprintf("get %q", c.shortKey()), func() (lease.Answer, error) {
+func (c claimant) read() lease.Result {
+	return c.t.done(do(c.t, fmt.Sprintf("get %q", c.shortKey()), func() (lease.Result, error) {
 		return c.t.subject.Store.Get(c.t.ctx, lease.GetRequest{Key: c.key})
 	}))
 }
 
 // granted acquires and expects the grant of this epoch, for all of the ttl.
-func (c claimant) granted(epoch uint64) lease.Answer {
-	answer := c.t.done(c.acquire())
-	equal(c.t, "key", answer.Record.Key, c.key)
-	c.t.shows(answer, expectedRecord{owner: c.owner, epoch: epoch, left: c.ttl, floor: answer.Record.ForgottenAtEpoch})
-	c.t.changed(answer)
-	return answer
+func (c claimant) granted(epoch uint64) lease.Result {
+	result := c.t.done(c.acquire())
+	equal(c.t, "key", result.Record.Key, c.key)
+	c.t.shows(result, expectedRecord{owner: c.owner, epoch: epoch, left: c.ttl, floor: result.Record.ForgottenAtEpoch})
+	c.t.changed(result)
+	return result
 }
 
 // history returns what the store says was granted of the key.

@@ -37,9 +37,9 @@ type Subject struct {
 	// lease again after its call has returned. A check that comes upon that begins again, a few
 	// times at most: a store that always answers so does not pass.
 	Retries bool
-	// Kept is how much history the store keeps of a key; the zero value stands for
-	// [KeptGrants] and [KeptRenewals].
-	Kept Kept
+	// Retention is how much history the store keeps of a key; the zero value stands for
+	// [RetainedGrants] and [RetainedRenewals].
+	Retention Retention
 	// Watcher is the same store as one that can be watched: for the checks of watching.
 	Watcher lease.Watcher
 	// Compact has the store, in all of its nodes, give up all events that it keeps, so
@@ -48,8 +48,8 @@ type Subject struct {
 	Compact func(context.Context) error
 }
 
-// Kept says how much history is kept of a key.
-type Kept struct {
+// Retention says how much history is kept of a key.
+type Retention struct {
 	Grants   int // the latest acquires, each with what else there is of its epoch; at least 2
 	Renewals int // the latest renewals of those grants; at least 1
 }
@@ -78,8 +78,8 @@ var ErrNeedsClock = errors.New("the rest of the check needs a clock that can be 
 // store (unavailable, unknown outcome) is a failure: the store has to be up. ctx bounds all of
 // it.
 func (c Check) Against(ctx context.Context, s Subject) error {
-	if s.Kept == (Kept{}) {
-		s.Kept = Kept{Grants: KeptGrants, Renewals: KeptRenewals}
+	if s.Retention == (Retention{}) {
+		s.Retention = Retention{Grants: RetainedGrants, Renewals: RetainedRenewals}
 	}
 	if s.Prefix == "" {
 		s.Prefix = "conformance/"

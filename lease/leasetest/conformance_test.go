@@ -66,7 +66,7 @@ func TestFaultyWithoutAFaultConforms(t *testing.T) {
 
 func TestRunReportsEveryFailureOfAStoreThatIsDown(t *testing.T) {
 	faulty := leasetest.NewFaulty(leasetest.NewMemory(newClock()))
-	faulty.Cut()
+	faulty.Partition()
 	failures := leasetest.Run(t.Context(), leasetest.Subject{Store: faulty, Advance: func(context.Context, time.Duration) error { return nil }})
 	if len(failures) != len(leasetest.Checks()) {
 		t.Errorf("%d of %d checks failed", len(failures), len(leasetest.Checks()))

@@ -12,24 +12,24 @@ import (
 // roundsInstants answers as if over a wire that has milliseconds.
 type roundsInstants struct{ lease.Store }
 
-func (s roundsInstants) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
-	answer, err := s.Store.Acquire(ctx, req)
-	return rounded(answer), err
+func (s roundsInstants) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+	result, err := s.Store.Acquire(ctx, req)
+	return rounded(result), err
 }
 
-func (s roundsInstants) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
-	answer, err := s.Store.Renew(ctx, req)
-	return rounded(answer), err
+func (s roundsInstants) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+	result, err := s.Store.Renew(ctx, req)
+	return rounded(result), err
 }
 
-func (s roundsInstants) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
-	answer, err := s.Store.Release(ctx, req)
-	return rounded(answer), err
+func (s roundsInstants) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
+	result, err := s.Store.Release(ctx, req)
+	return rounded(result), err
 }
 
-func (s roundsInstants) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
-	answer, err := s.Store.Get(ctx, req)
-	return rounded(answer), err
+func (s roundsInstants) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+	result, err := s.Store.Get(ctx, req)
+	return rounded(result), err
 }
 
 func (s roundsInstants) History(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
@@ -41,10 +41,10 @@ func (s roundsInstants) History(ctx context.Context, req lease.HistoryRequest) (
 	return page, err
 }
 
-func rounded(answer lease.Answer) lease.Answer {
-	answer.Now = lease.InstantOfMillis(answer.Now.Millis())
-	answer.Record.LeaseUntil = lease.InstantOfMillis(answer.Record.LeaseUntil.Millis())
-	return answer
+func rounded(result lease.Result) lease.Result {
+	result.Now = lease.InstantOfMillis(result.Now.Millis())
+	result.Record.LeaseUntil = lease.InstantOfMillis(result.Record.LeaseUntil.Millis())
+	return result
 }
 
 // addsRequestIDs fills in a fresh request id where a caller gave none.
@@ -53,7 +53,7 @@ type addsRequestIDs struct {
 	used atomic.Uint64
 }
 
-func (s *addsRequestIDs) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (s *addsRequestIDs) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	if req.RequestID == "" {
 		req.RequestID = fmt.Sprintf("library-%d", s.used.Add(1))
 	}

@@ -167,9 +167,9 @@ func TestMemoryTellsCopies(t *testing.T) {
 		}
 	}
 	u, err := first(t, store, lease.WatchRequest{After: at})
-	answer, _ := store.Get(t.Context(), lease.GetRequest{Key: "k"})
-	if err != nil || u.Events[0].Record.Attributes["a"] != "1" || answer.Record.Attributes["a"] != "1" {
-		t.Errorf("a reader has changed it: %+v, %v, %+v", u, err, answer)
+	result, _ := store.Get(t.Context(), lease.GetRequest{Key: "k"})
+	if err != nil || u.Events[0].Record.Attributes["a"] != "1" || result.Record.Attributes["a"] != "1" {
+		t.Errorf("a reader has changed it: %+v, %v, %+v", u, err, result)
 	}
 }
 

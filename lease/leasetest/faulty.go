@@ -39,9 +39,9 @@ type Fault struct {
 	// that ends meanwhile loses the answer; with a delay longer than any context,
 	// the call is accepted and never answered.
 	DelayAfter time.Duration
-	// LoseAnswer has the inner store do it, and loses what it answered: a mutation
+	// LoseResponse has the inner store do it, and loses what it answered: a mutation
 	// returns [lease.ErrOutcomeUnknown], a read [lease.ErrUnavailable].
-	LoseAnswer bool
+	LoseResponse bool
 }
 
 // Faulty is a [lease.Store] in front of another, with everything between them
@@ -61,7 +61,7 @@ type Faulty struct {
 	calls    map[Method]int
 	inFlight int
 	peak     int
-	acquired func(lease.Answer)
+	acquired func(lease.Result)
 }
 
 // NewFaulty returns inner without any fault.
@@ -78,11 +78,11 @@ const (
 	hanging         // it is not answered
 )
 
-// Cut begins an outage of the kind that is noticed at once, like a closed port: until
+// Partition begins an outage of the kind that is noticed at once, like a closed port: until
 // [Faulty.Heal], calls return [lease.ErrUnavailable] without reaching the inner store.
 // Of a call that is under way, the effect is prevented if it is still to come, and else
 // the answer is lost.
-func (f *Faulty) Cut() { f.begins(refusing) }
+func (f *Faulty) Partition() { f.begins(refusing) }
 
 // Hang begins an outage of the kind that is not noticed, like a network that loses
 // everything: a call that comes, or whose answer is due, waits until [Faulty.Heal], and
@@ -122,13 +122,13 @@ func (f *Faulty) FailAll(method Method, fault Fault) {
 // AfterAcquire has hook called with the answer of every acquire that the inner
 // store granted, before the caller is told; nil ends it. It runs on the caller's
 // goroutine, possibly several at a time, and may use the Faulty.
-func (f *Faulty) AfterAcquire(hook func(lease.Answer)) {
+func (f *Faulty) AfterAcquire(hook func(lease.Result)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.acquired = hook
 }
 
-// Calls returns how often method was called, failures and refusals included.
+// Calls returns how often method was called, failures and rejections included.
 func (f *Faulty) Calls(method Method) int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -185,7 +185,7 @@ func through[T any](ctx context.Context, f *Faulty, method Method, call func(con
 	if err := f.wait(ctx, fault.DelayAfter); err != nil {
 		return none, fmt.Errorf("%s was not answered: %w: %w", method, lossOf(method), err)
 	}
-	if fault.LoseAnswer {
+	if fault.LoseResponse {
 		return none, fmt.Errorf("%s was not answered: %w: %w", method, lossOf(method), errAnswerLost)
 	}
 	return result, err
@@ -235,28 +235,28 @@ var (
 )
 
 // Acquire implements [lease.Store].
-func (f *Faulty) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
-	return through(ctx, f, Acquire, func(ctx context.Context) (lease.Answer, error) {
-		answer, err := f.inner.Acquire(ctx, req)
+func (f *Faulty) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+	return through(ctx, f, Acquire, func(ctx context.Context) (lease.Result, error) {
+		result, err := f.inner.Acquire(ctx, req)
 		if err == nil {
-			f.runHook(answer)
+			f.runHook(result)
 		}
-		return answer, err
+		return result, err
 	})
 }
 
-func (f *Faulty) runHook(answer lease.Answer) {
+func (f *Faulty) runHook(result lease.Result) {
 	f.mu.Lock()
 	hook := f.acquired
 	f.mu.Unlock()
 	if hook != nil {
-		hook(answer)
+		hook(result)
 	}
 }
 
 // Renew implements [lease.Store].
-func (f *Faulty) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
-	return through(ctx, f, Renew, func(ctx context.Context) (lease.Answer, error) { return f.inner.Renew(ctx, req) })
+func (f *Faulty) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+	return through(ctx, f, Renew, func(ctx context.Context) (lease.Result, error) { return f.inner.Renew(ctx, req) })
 }
 
 // BatchRenew implements [lease.Store].
@@ -265,8 +265,8 @@ func (f *Faulty) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 }
 
 // Release implements [lease.Store].
-func (f *Faulty) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
-	return through(ctx, f, Release, func(ctx context.Context) (lease.Answer, error) { return f.inner.Release(ctx, req) })
+func (f *Faulty) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
+	return through(ctx, f, Release, func(ctx context.Context) (lease.Result, error) { return f.inner.Release(ctx, req) })
 }
 
 // BatchRelease implements [lease.Store].
@@ -275,13 +275,13 @@ func (f *Faulty) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 }
 
 // Forget implements [lease.Store].
-func (f *Faulty) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error) {
-	return through(ctx, f, Forget, func(ctx context.Context) (lease.Answer, error) { return f.inner.Forget(ctx, req) })
+func (f *Faulty) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
+	return through(ctx, f, Forget, func(ctx context.Context) (lease.Result, error) { return f.inner.Forget(ctx, req) })
 }
 
 // Get implements [lease.Store].
-func (f *Faulty) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
-	return through(ctx, f, Get, func(ctx context.Context) (lease.Answer, error) { return f.inner.Get(ctx, req) })
+func (f *Faulty) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+	return through(ctx, f, Get, func(ctx context.Context) (lease.Result, error) { return f.inner.Get(ctx, req) })
 }
 
 // List implements [lease.Store].

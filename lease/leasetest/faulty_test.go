@@ -18,16 +18,16 @@ func newFaulty() *leasetest.Faulty { return leasetest.NewFaulty(leasetest.NewMem
 
 func epochOf(t *testing.T, s lease.Store, key string) uint64 {
 	t.Helper()
-	answer, err := s.Get(t.Context(), lease.GetRequest{Key: key})
+	result, err := s.Get(t.Context(), lease.GetRequest{Key: key})
 	if err != nil {
 		t.Fatalf("get %q: %v", key, err)
 	}
-	return answer.Record.Epoch
+	return result.Record.Epoch
 }
 
 func TestFaultyCutAndHeal(t *testing.T) {
 	faulty := newFaulty()
-	faulty.Cut()
+	faulty.Partition()
 	for method, err := range callAll(t.Context(), faulty) {
 		if !errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown) {
 			t.Errorf("%s: got %v, want ErrUnavailable", method, err)
@@ -82,7 +82,7 @@ func TestFaultyHangsUntilItIsHealed(t *testing.T) {
 			t.Errorf("the answer came after %v", took)
 		}
 		faulty.Hang()
-		time.AfterFunc(time.Minute, faulty.Cut)
+		time.AfterFunc(time.Minute, faulty.Partition)
 		if _, err := faulty.Get(t.Context(), lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
 			t.Errorf("when it is cut: %v", err)
 		}
@@ -139,10 +139,10 @@ func TestFaultyFailAllLastsUntilReplaced(t *testing.T) {
 func TestFaultyLosesAnswersAfterTheEffect(t *testing.T) {
 	faulty := newFaulty()
 	for _, method := range []leasetest.Method{leasetest.Acquire, leasetest.Renew, leasetest.BatchRenew, leasetest.Forget, leasetest.Release, leasetest.BatchRelease} {
-		faulty.FailNext(method, leasetest.Fault{LoseAnswer: true})
+		faulty.FailNext(method, leasetest.Fault{LoseResponse: true})
 	}
 	for _, method := range []leasetest.Method{leasetest.Get, leasetest.List, leasetest.History} {
-		faulty.FailNext(method, leasetest.Fault{LoseAnswer: true})
+		faulty.FailNext(method, leasetest.Fault{LoseResponse: true})
 	}
 	for method, err := range callAll(t.Context(), faulty) {
 		want := lease.ErrOutcomeUnknown
@@ -223,7 +223,7 @@ func TestFaultyCutMeetsACallUnderWay(t *testing.T) {
 					_, err = faulty.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
 				})
 				synctest.Wait()
-				faulty.Cut()
+				faulty.Partition()
 				group.Wait()
 				faulty.Heal()
 				if !errors.Is(err, c.want) {
@@ -240,8 +240,8 @@ func TestFaultyCutMeetsACallUnderWay(t *testing.T) {
 func TestFaultyAfterAcquire(t *testing.T) {
 	faulty := newFaulty()
 	var seen []uint64
-	faulty.AfterAcquire(func(answer lease.Answer) {
-		seen = append(seen, answer.Record.Epoch, epochOf(t, faulty, "k"))
+	faulty.AfterAcquire(func(result lease.Result) {
+		seen = append(seen, result.Record.Epoch, epochOf(t, faulty, "k"))
 	})
 	acquire(t, faulty, "k")
 	if _, err := faulty.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute}); lease.CodeOf(err) != lease.CodeHeld {

@@ -22,10 +22,10 @@ func flawedStores() map[string]brokenCase {
 			green: []string{"a batch has at most 1000 releases"},
 		},
 		"unknown keys are errors": {
-			wrap: refusesUnknownKeys,
+			wrap: rejectsUnknownKeys,
 			red:  []string{"a key that was never granted has epoch 0 and is no error"},
 		},
-		"no stale reads": {wrap: refusesStaleReads, red: []string{"a stale read is answered"}},
+		"no stale reads": {wrap: rejectsStaleReads, red: []string{"a stale read is answered"}},
 		"lists by path": {
 			wrap: listsByPath,
 			red:  []string{"a listing is in the order of the bytes, by a prefix of bytes"},
@@ -70,16 +70,16 @@ func flawedStores() map[string]brokenCase {
 }
 
 func ignoresContexts(s lease.Store) lease.Store {
-	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 		return s.Acquire(context.WithoutCancel(ctx), req)
 	}}
 }
 
 func forgetsAgain(s lease.Store) lease.Store {
-	return leasetest.Override{Store: s, OnForget: func(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error) {
-		answer, err := s.Forget(ctx, req)
-		answer.Changed = err == nil
-		return answer, err
+	return leasetest.Override{Store: s, OnForget: func(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
+		result, err := s.Forget(ctx, req)
+		result.Changed = err == nil
+		return result, err
 	}}
 }
 
@@ -118,27 +118,27 @@ func releasesForAnyone(s lease.Store) lease.Store {
 		for i, outcome := range outcomes {
 			lost, ok := errors.AsType[*lease.LostError](outcome.Err)
 			if ok && lost.Record.Epoch > 0 {
-				outcomes[i].Answer, outcomes[i].Err = s.Release(ctx, lease.ReleaseRequest{Key: reqs[i].Key, Owner: lost.Record.Owner, Epoch: lost.Record.Epoch})
+				outcomes[i].Result, outcomes[i].Err = s.Release(ctx, lease.ReleaseRequest{Key: reqs[i].Key, Owner: lost.Record.Owner, Epoch: lost.Record.Epoch})
 			}
 		}
 		return outcomes, err
 	}}
 }
 
-func refusesUnknownKeys(s lease.Store) lease.Store {
-	return leasetest.Override{Store: s, OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
-		answer, err := s.Get(ctx, req)
-		if err == nil && answer.Record.Epoch == 0 {
-			err = &lease.LostError{Record: answer.Record}
+func rejectsUnknownKeys(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+		result, err := s.Get(ctx, req)
+		if err == nil && result.Record.Epoch == 0 {
+			err = &lease.LostError{Record: result.Record}
 		}
-		return answer, err
+		return result, err
 	}}
 }
 
-func refusesStaleReads(s lease.Store) lease.Store {
-	return leasetest.Override{Store: s, OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
+func rejectsStaleReads(s lease.Store) lease.Store {
+	return leasetest.Override{Store: s, OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 		if req.Consistency == lease.Stale {
-			return lease.Answer{}, lease.ErrUnavailable
+			return lease.Result{}, lease.ErrUnavailable
 		}
 		return s.Get(ctx, req)
 	}}
@@ -148,7 +148,7 @@ func refusesStaleReads(s lease.Store) lease.Store {
 func listsByPath(s lease.Store) lease.Store {
 	return leasetest.Override{Store: s, OnList: func(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
 		page, err := s.List(ctx, req)
-		page.Answers = slices.DeleteFunc(page.Answers, func(a lease.Answer) bool {
+		page.Results = slices.DeleteFunc(page.Results, func(a lease.Result) bool {
 			rest := strings.TrimPrefix(a.Record.Key, strings.TrimSuffix(req.Prefix, "/"))
 			return rest != "" && !strings.HasPrefix(rest, "/")
 		})
@@ -160,14 +160,14 @@ func losesTheLastOfAPage(s lease.Store) lease.Store {
 	return leasetest.Override{Store: s, OnList: func(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
 		page, err := s.List(ctx, req)
 		if page.NextPageToken != "" {
-			page.Answers = page.Answers[:len(page.Answers)-1]
+			page.Results = page.Results[:len(page.Results)-1]
 		}
 		return page, err
 	}}
 }
 
 func cutsLongText(s lease.Store) lease.Store {
-	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 		req.Key = req.Key[:min(len(req.Key), lease.MaxKeyBytes)]
 		req.Owner = req.Owner[:min(len(req.Owner), lease.MaxOwnerBytes)]
 		kept := map[string]string{}
@@ -189,7 +189,7 @@ func clampsPages(s lease.Store) lease.Store {
 }
 
 func foldsCase(s lease.Store) lease.Store {
-	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 		req.Key = strings.ToLower(req.Key)
 		return s.Acquire(ctx, req)
 	}}
@@ -197,22 +197,22 @@ func foldsCase(s lease.Store) lease.Store {
 
 func sharesAttributes(s lease.Store) lease.Store {
 	shared := map[string]string{}
-	return leasetest.Override{Store: s, OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
-		answer, err := s.Get(ctx, req)
-		for name, value := range answer.Record.Attributes {
+	return leasetest.Override{Store: s, OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+		result, err := s.Get(ctx, req)
+		for name, value := range result.Record.Attributes {
 			if _, known := shared[name]; !known {
 				shared[name] = value
 			}
 		}
-		answer.Record.Attributes = shared
-		return answer, err
+		result.Record.Attributes = shared
+		return result, err
 	}}
 }
 
 // globalRequestIDs gives a grant to whoever knows its request id.
 func globalRequestIDs(s lease.Store) lease.Store {
 	owners := map[string]string{}
-	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+	return leasetest.Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 		if req.RequestID != "" {
 			if owner, known := owners[req.Key+req.RequestID]; known {
 				req.Owner = owner
@@ -262,7 +262,7 @@ func restartsHistory(s lease.Store) lease.Store {
 func keepsFewGrants(s lease.Store) lease.Store {
 	return leasetest.Override{Store: s, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
 		page, err := s.History(ctx, req)
-		page.Entries = page.Entries[max(0, len(page.Entries)-leasetest.KeptGrants):]
+		page.Entries = page.Entries[max(0, len(page.Entries)-leasetest.RetainedGrants):]
 		return page, err
 	}}
 }

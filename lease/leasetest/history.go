@@ -10,9 +10,9 @@ import (
 // and forgets, and the latest renewals of those grants. Of all keys together: the
 // latest operations.
 const (
-	KeptGrants   = 16
-	KeptRenewals = 8
-	maxLogged    = 10_000
+	RetainedGrants   = 16
+	RetainedRenewals = 8
+	maxLogged        = 10_000
 )
 
 // logged is an entry and what of it is nobody's business.
@@ -29,11 +29,11 @@ type keyHistory []logged
 // first, and the oldest grant leaves together with all of its epoch.
 func (t keyHistory) with(e logged) keyHistory {
 	t = append(slices.Clone(t), e)
-	if t.count(lease.OpRenew) > KeptRenewals {
+	if t.count(lease.OpRenew) > RetainedRenewals {
 		oldest := slices.IndexFunc(t, func(e logged) bool { return e.Op == lease.OpRenew })
 		t = slices.Delete(t, oldest, oldest+1)
 	}
-	if t.count(lease.OpAcquire) > KeptGrants {
+	if t.count(lease.OpAcquire) > RetainedGrants {
 		oldest := t[0].Epoch
 		t = slices.DeleteFunc(t, func(e logged) bool { return e.Epoch == oldest })
 	}

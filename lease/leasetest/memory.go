@@ -53,7 +53,7 @@ func NewMemory(clock lease.Clock) *Memory {
 }
 
 // Acquire implements [lease.Store].
-func (m *Memory) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (m *Memory) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	if req.Wait != 0 {
 		return m.wait(ctx, req)
 	}
@@ -61,12 +61,12 @@ func (m *Memory) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.A
 }
 
 // Renew implements [lease.Store].
-func (m *Memory) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
+func (m *Memory) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	return m.one(ctx, req.Mutation())
 }
 
 // Release implements [lease.Store].
-func (m *Memory) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
+func (m *Memory) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 	if req.To != "" {
 		return m.releaseTo(ctx, req)
 	}
@@ -74,7 +74,7 @@ func (m *Memory) Release(ctx context.Context, req lease.ReleaseRequest) (lease.A
 }
 
 // Forget implements [lease.Store].
-func (m *Memory) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error) {
+func (m *Memory) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
 	return m.one(ctx, req.Mutation())
 }
 
@@ -117,15 +117,15 @@ func (m *Memory) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 	return all, nil
 }
 
-func (m *Memory) one(ctx context.Context, mutation lease.Mutation) (lease.Answer, error) {
+func (m *Memory) one(ctx context.Context, mutation lease.Mutation) (lease.Result, error) {
 	if err := mutation.Validate(); err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	outcomes, err := m.apply(ctx, []lease.Mutation{mutation})
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
-	return outcomes[0].Answer, outcomes[0].Err
+	return outcomes[0].Result, outcomes[0].Err
 }
 
 func (m *Memory) apply(ctx context.Context, batch []lease.Mutation) ([]lease.Outcome, error) {
@@ -175,23 +175,23 @@ func (m *Memory) decideLocked(s step, mutation lease.Mutation) lease.Outcome {
 		m.keys[mutation.Key] = &after
 		m.events.changed(s, m.index, mutation.Op, before.record, after.record)
 	}
-	answer := answerAt(after.record, s.now)
+	result := answerAt(after.record, s.now)
 	if mutation.Op == lease.OpRenew {
-		answer.Record.Attributes = nil
+		result.Record.Attributes = nil
 	}
-	answer.Changed = changed
+	result.Changed = changed
 	if mutation.TTL > 0 {
-		answer.Remaining = min(answer.Remaining, mutation.TTL)
+		result.Remaining = min(result.Remaining, mutation.TTL)
 	}
-	return lease.Outcome{Answer: answer}
+	return lease.Outcome{Result: result}
 }
 
 func (m *Memory) nowLocked() lease.Instant { return m.origin.Add(m.clock.Monotonic()) }
 
 // answerAt gives out a copy, so that no caller can reach into the store.
-func answerAt(record lease.Record, now lease.Instant) lease.Answer {
+func answerAt(record lease.Record, now lease.Instant) lease.Result {
 	record.Attributes = maps.Clone(record.Attributes)
-	return lease.Answer{Record: record, Now: now, Remaining: record.RemainingAt(now)}
+	return lease.Result{Record: record, Now: now, Remaining: record.RemainingAt(now)}
 }
 
 // ended returns the error of a call whose context is over before anything was done.

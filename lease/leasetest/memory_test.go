@@ -19,9 +19,9 @@ func TestMemoryStartsItsClockAtTheTimeOfDay(t *testing.T) {
 	store := leasetest.NewMemory(clock)
 	clock.SetWall(start.Add(-24 * time.Hour))
 	clock.Advance(time.Second)
-	answer, err := store.Get(t.Context(), lease.GetRequest{Key: "k"})
-	if err != nil || int64(answer.Now) != start.Add(time.Second).UnixNano() {
-		t.Errorf("a second after %d it is %d, %v", start.UnixNano(), answer.Now, err)
+	result, err := store.Get(t.Context(), lease.GetRequest{Key: "k"})
+	if err != nil || int64(result.Now) != start.Add(time.Second).UnixNano() {
+		t.Errorf("a second after %d it is %d, %v", start.UnixNano(), result.Now, err)
 	}
 }
 
@@ -37,16 +37,16 @@ func TestMemoryHistoryHasTheTimeOfDay(t *testing.T) {
 	}
 }
 
-func acquire(t *testing.T, store lease.Store, key string) lease.Answer {
+func acquire(t *testing.T, store lease.Store, key string) lease.Result {
 	t.Helper()
-	answer, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute})
+	result, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute})
 	if err != nil {
 		t.Fatalf("acquire %q: %v", key, err)
 	}
-	return answer
+	return result
 }
 
-func TestMemoryRefusesEndedContextsWithTheirCause(t *testing.T) {
+func TestMemoryRejectsEndedContextsWithTheirCause(t *testing.T) {
 	store := leasetest.NewMemory(newClock())
 	cause := errors.New("the reason")
 	ctx, cancel := context.WithCancelCause(t.Context())
@@ -105,8 +105,8 @@ func TestMemoryKeepsTheLatestOfAllKeys(t *testing.T) {
 func TestMemoryHistoryTokenOutlivesItsEntry(t *testing.T) {
 	store := leasetest.NewMemory(newClock())
 	grant := func() {
-		answer := acquire(t, store, "k")
-		if _, err := store.Release(t.Context(), lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: answer.Record.Epoch}); err != nil {
+		result := acquire(t, store, "k")
+		if _, err := store.Release(t.Context(), lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: result.Record.Epoch}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -116,7 +116,7 @@ func TestMemoryHistoryTokenOutlivesItsEntry(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range leasetest.KeptGrants {
+	for range leasetest.RetainedGrants {
 		grant()
 	}
 	second, err := store.History(t.Context(), lease.HistoryRequest{Key: "k", PageSize: 1, PageToken: first.NextPageToken})
@@ -125,7 +125,7 @@ func TestMemoryHistoryTokenOutlivesItsEntry(t *testing.T) {
 	}
 }
 
-func TestMemoryRefusesTheTokenOfAnotherReading(t *testing.T) {
+func TestMemoryRejectsTheTokenOfAnotherReading(t *testing.T) {
 	store := leasetest.NewMemory(newClock())
 	for _, key := range []string{"a", "b"} {
 		acquire(t, store, key)
@@ -153,14 +153,14 @@ func TestMemoryConcurrently(t *testing.T) {
 		group.Go(func() {
 			for round := range rounds {
 				key := fmt.Sprint("k", round%keys)
-				answer := contend(t, store, lease.AcquireRequest{Key: key, Owner: fmt.Sprint("o", owner), TTL: time.Second, RequestID: fmt.Sprint(round)})
+				result := contend(t, store, lease.AcquireRequest{Key: key, Owner: fmt.Sprint("o", owner), TTL: time.Second, RequestID: fmt.Sprint(round)})
 				clock.Advance(50 * time.Millisecond)
-				if answer.Record.Epoch > 0 {
+				if result.Record.Epoch > 0 {
 					mu.Lock()
 					if granted[key] == nil {
 						granted[key] = map[uint64]int{}
 					}
-					granted[key][answer.Record.Epoch]++
+					granted[key][result.Record.Epoch]++
 					mu.Unlock()
 				}
 			}
@@ -178,18 +178,18 @@ func TestMemoryConcurrently(t *testing.T) {
 
 // contend acquires, and with a grant goes through everything else; it returns the
 // grant, or nothing.
-func contend(t *testing.T, store lease.Store, req lease.AcquireRequest) lease.Answer {
+func contend(t *testing.T, store lease.Store, req lease.AcquireRequest) lease.Result {
 	ctx := t.Context()
-	answer, err := store.Acquire(ctx, req)
+	result, err := store.Acquire(ctx, req)
 	var held *lease.HeldError
 	if errors.As(err, &held) {
-		return lease.Answer{}
+		return lease.Result{}
 	}
 	if err != nil {
 		t.Errorf("acquire: %v", err)
-		return lease.Answer{}
+		return lease.Result{}
 	}
-	epoch := answer.Record.Epoch
+	epoch := result.Record.Epoch
 	var lost *lease.LostError
 	check := func(err error) {
 		if err != nil && !errors.As(err, &lost) {
@@ -208,5 +208,5 @@ func contend(t *testing.T, store lease.Store, req lease.AcquireRequest) lease.An
 	check(err)
 	_, err = store.Release(ctx, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: epoch})
 	check(err)
-	return answer
+	return result
 }

@@ -11,13 +11,13 @@ import (
 type Override struct {
 	lease.Store
 
-	OnAcquire      func(context.Context, lease.AcquireRequest) (lease.Answer, error)
-	OnRenew        func(context.Context, lease.RenewRequest) (lease.Answer, error)
+	OnAcquire      func(context.Context, lease.AcquireRequest) (lease.Result, error)
+	OnRenew        func(context.Context, lease.RenewRequest) (lease.Result, error)
 	OnBatchRenew   func(context.Context, []lease.RenewRequest) ([]lease.Outcome, error)
-	OnRelease      func(context.Context, lease.ReleaseRequest) (lease.Answer, error)
+	OnRelease      func(context.Context, lease.ReleaseRequest) (lease.Result, error)
 	OnBatchRelease func(context.Context, []lease.ReleaseRequest) ([]lease.Outcome, error)
-	OnForget       func(context.Context, lease.ForgetRequest) (lease.Answer, error)
-	OnGet          func(context.Context, lease.GetRequest) (lease.Answer, error)
+	OnForget       func(context.Context, lease.ForgetRequest) (lease.Result, error)
+	OnGet          func(context.Context, lease.GetRequest) (lease.Result, error)
 	OnList         func(context.Context, lease.ListRequest) (lease.ListPage, error)
 	OnHistory      func(context.Context, lease.HistoryRequest) (lease.HistoryPage, error)
 }
@@ -33,12 +33,12 @@ func call[Request, Response any](ctx context.Context, req Request, on, kept func
 }
 
 // Acquire implements [lease.Store], as do the methods below.
-func (s Override) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (s Override) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	return call(ctx, req, s.OnAcquire, s.Store.Acquire)
 }
 
 // Renew calls OnRenew.
-func (s Override) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
+func (s Override) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	return call(ctx, req, s.OnRenew, s.Store.Renew)
 }
 
@@ -48,7 +48,7 @@ func (s Override) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]
 }
 
 // Release calls OnRelease.
-func (s Override) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
+func (s Override) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 	return call(ctx, req, s.OnRelease, s.Store.Release)
 }
 
@@ -58,12 +58,12 @@ func (s Override) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest)
 }
 
 // Forget calls OnForget.
-func (s Override) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error) {
+func (s Override) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
 	return call(ctx, req, s.OnForget, s.Store.Forget)
 }
 
 // Get calls OnGet.
-func (s Override) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
+func (s Override) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 	return call(ctx, req, s.OnGet, s.Store.Get)
 }
 

@@ -14,12 +14,12 @@ import (
 )
 
 // Get implements [lease.Store].
-func (m *Memory) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
+func (m *Memory) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 	if err := lease.ValidateKey(req.Key); err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	if err := ended(ctx); err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -51,15 +51,15 @@ func (m *Memory) List(ctx context.Context, req lease.ListRequest) (lease.ListPag
 	defer m.mu.Unlock()
 	page := lease.ListPage{Now: m.nowLocked()}
 	for _, key := range slices.Sorted(maps.Keys(m.keys)) {
-		answer := answerAt(m.keys[key].record, page.Now)
-		if key <= seen || !strings.HasPrefix(key, req.Prefix) || (req.Selection == lease.HeldOnly && answer.Remaining == 0) {
+		result := answerAt(m.keys[key].record, page.Now)
+		if key <= seen || !strings.HasPrefix(key, req.Prefix) || (req.Selection == lease.HeldOnly && result.Remaining == 0) {
 			continue
 		}
-		if len(page.Answers) == size {
-			page.NextPageToken = sealToken(listToken, page.Answers[size-1].Record.Key)
+		if len(page.Results) == size {
+			page.NextPageToken = sealToken(listToken, page.Results[size-1].Record.Key)
 			break
 		}
-		page.Answers = append(page.Answers, answer)
+		page.Results = append(page.Results, result)
 	}
 	return page, nil
 }

@@ -51,35 +51,35 @@ func (s rebased) records(rs []lease.Record) []lease.Record {
 	return rs
 }
 
-func (s rebased) outcome(answer lease.Answer, err error) (lease.Answer, error) {
-	answer.Record = s.record(answer.Record)
+func (s rebased) outcome(result lease.Result, err error) (lease.Result, error) {
+	result.Record = s.record(result.Record)
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
-		refused := *held
-		refused.Record = s.record(held.Record)
-		return answer, &refused
+		rejected := *held
+		rejected.Record = s.record(held.Record)
+		return result, &rejected
 	}
 	if lost, ok := errors.AsType[*lease.LostError](err); ok {
-		refused := *lost
-		refused.Record = s.record(lost.Record)
-		return answer, &refused
+		rejected := *lost
+		rejected.Record = s.record(lost.Record)
+		return result, &rejected
 	}
-	return answer, err
+	return result, err
 }
 
 func (s rebased) outcomes(outcomes []lease.Outcome, err error) ([]lease.Outcome, error) {
 	outcomes = slices.Clone(outcomes)
 	for i, o := range outcomes {
-		outcomes[i].Answer, outcomes[i].Err = s.outcome(o.Answer, o.Err)
+		outcomes[i].Result, outcomes[i].Err = s.outcome(o.Result, o.Err)
 	}
 	return outcomes, err
 }
 
 // Acquire implements [lease.Store], as do the methods below.
-func (s rebased) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (s rebased) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	return s.outcome(s.store.Acquire(ctx, req))
 }
 
-func (s rebased) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
+func (s rebased) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	req.Epoch = s.asked(req.Epoch)
 	return s.outcome(s.store.Renew(ctx, req))
 }
@@ -92,7 +92,7 @@ func (s rebased) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 	return s.outcomes(s.store.BatchRenew(ctx, reqs))
 }
 
-func (s rebased) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
+func (s rebased) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 	req.Epoch = s.asked(req.Epoch)
 	return s.outcome(s.store.Release(ctx, req))
 }
@@ -105,20 +105,20 @@ func (s rebased) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 	return s.outcomes(s.store.BatchRelease(ctx, reqs))
 }
 
-func (s rebased) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error) {
+func (s rebased) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
 	req.Epoch = s.asked(req.Epoch)
 	return s.outcome(s.store.Forget(ctx, req))
 }
 
-func (s rebased) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
+func (s rebased) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 	return s.outcome(s.store.Get(ctx, req))
 }
 
 func (s rebased) List(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
 	page, err := s.store.List(ctx, req)
-	page.Answers = slices.Clone(page.Answers)
-	for i := range page.Answers {
-		page.Answers[i].Record = s.record(page.Answers[i].Record)
+	page.Results = slices.Clone(page.Results)
+	for i := range page.Results {
+		page.Results[i].Record = s.record(page.Results[i].Record)
 	}
 	return page, err
 }

@@ -30,34 +30,34 @@ func again[T any](s *triesAgain, do func() (T, error)) (T, error) {
 	return do()
 }
 
-func (s *triesAgain) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (s *triesAgain) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	if req.Wait > 0 {
 		return s.Store.Acquire(ctx, req)
 	}
 	if req.RequestID == "" {
 		req.RequestID = rand.Text()
 	}
-	return again(s, func() (lease.Answer, error) { return s.Store.Acquire(ctx, req) })
+	return again(s, func() (lease.Result, error) { return s.Store.Acquire(ctx, req) })
 }
 
-func (s *triesAgain) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
-	return again(s, func() (lease.Answer, error) { return s.Store.Renew(ctx, req) })
+func (s *triesAgain) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+	return again(s, func() (lease.Result, error) { return s.Store.Renew(ctx, req) })
 }
 
 func (s *triesAgain) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	return again(s, func() ([]lease.Outcome, error) { return s.Store.BatchRenew(ctx, reqs) })
 }
 
-func (s *triesAgain) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
-	return again(s, func() (lease.Answer, error) { return s.Store.Release(ctx, req) })
+func (s *triesAgain) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
+	return again(s, func() (lease.Result, error) { return s.Store.Release(ctx, req) })
 }
 
 func (s *triesAgain) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
 	return again(s, func() ([]lease.Outcome, error) { return s.Store.BatchRelease(ctx, reqs) })
 }
 
-func (s *triesAgain) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error) {
-	return again(s, func() (lease.Answer, error) { return s.Store.Forget(ctx, req) })
+func (s *triesAgain) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
+	return again(s, func() (lease.Result, error) { return s.Store.Forget(ctx, req) })
 }
 
 // against runs a check against a store that tries those mutations again.
@@ -113,7 +113,7 @@ func TestLateDuplicateOfARenewalIsNoFault(t *testing.T) {
 			inner, duplicated := s.Store, false
 			s.Retries, s.Store = retries, leasetest.Override{
 				Store: inner,
-				OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
+				OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 					if !duplicated {
 						duplicated = true
 						_, _ = inner.Renew(ctx, lease.RenewRequest{Key: req.Key, Owner: "a", Epoch: 1, TTL: 10 * time.Second})
@@ -151,13 +151,13 @@ func TestAFaultIsNotTriedUntilItIsGone(t *testing.T) {
 				s.Retries = true
 				s.Store = &triesAgain{lost: func(mutation int) bool { return mutation == again }, Store: leasetest.Override{
 					Store: inner,
-					OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
-						answer, err := inner.Get(ctx, req)
+					OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+						result, err := inner.Get(ctx, req)
 						if !lied {
-							answer.Record.Epoch++
+							result.Record.Epoch++
 						}
 						lied = true
-						return answer, err
+						return result, err
 					},
 				}}
 				if check.Against(t.Context(), s) == nil {

@@ -15,17 +15,17 @@ import (
 // takesTime is a store whose clock runs: each call takes a little of the bubble's time.
 type takesTime struct{ lease.Store }
 
-func (s takesTime) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (s takesTime) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	time.Sleep(1234 * time.Microsecond)
 	return s.Store.Acquire(ctx, req)
 }
 
-func (s takesTime) Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error) {
+func (s takesTime) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	time.Sleep(1234 * time.Microsecond)
 	return s.Store.Renew(ctx, req)
 }
 
-func (s takesTime) Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error) {
+func (s takesTime) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 	time.Sleep(1234 * time.Microsecond)
 	return s.Store.Get(ctx, req)
 }
@@ -55,7 +55,7 @@ func TestChecksOfARunningClock(t *testing.T) {
 		if whole < partly/2 || partly == 0 {
 			t.Errorf("%d checks ran as a whole, %d in part", whole, partly)
 		}
-		if keys, err := s.Store.List(t.Context(), lease.ListRequest{Selection: lease.AllRecords}); err != nil || len(keys.Answers) == 0 || keys.Answers[0].Record.Key[:5] != "mine/" {
+		if keys, err := s.Store.List(t.Context(), lease.ListRequest{Selection: lease.AllRecords}); err != nil || len(keys.Results) == 0 || keys.Results[0].Record.Key[:5] != "mine/" {
 			t.Errorf("the keys are not below the prefix: %v", err)
 		}
 	})

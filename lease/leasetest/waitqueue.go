@@ -31,12 +31,12 @@ type waitingCall struct {
 const recheck = 100 * time.Millisecond
 
 // wait is an acquire that waits its turn.
-func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error) {
+func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	if err := req.Validate(); err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	if err := ended(ctx); err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	end := time.Now().Add(req.Wait)
 	call := &waitingCall{ctx: ctx, done: make(chan struct{})}
@@ -46,11 +46,11 @@ func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Answ
 	m.mu.Lock()
 	m.serveLocked(req.Key)
 	outcome := m.decideLocked(m.stepLocked(), req.Mutation())
-	held, refused := outcome.Err.(*lease.HeldError)
-	if !refused {
+	held, rejected := outcome.Err.(*lease.HeldError)
+	if !rejected {
 		m.mu.Unlock()
-		outcome.Answer.SentAt = call.sentAt
-		return outcome.Answer, outcome.Err
+		outcome.Result.SentAt = call.sentAt
+		return outcome.Result, outcome.Err
 	}
 	w := m.joinLocked(req.Mutation(), call)
 	m.mu.Unlock()
@@ -70,17 +70,17 @@ func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Answ
 		m.mu.Unlock()
 		select {
 		case <-call.done:
-			return call.outcome.Answer, call.outcome.Err
+			return call.outcome.Result, call.outcome.Err
 		default:
 		}
 		switch {
 		case ctx.Err() != nil:
-			return lease.Answer{}, fmt.Errorf("%w: %w", held, context.Cause(ctx))
+			return lease.Result{}, fmt.Errorf("%w: %w", held, context.Cause(ctx))
 		case over:
-			return lease.Answer{}, held
+			return lease.Result{}, held
 		}
-		if req.OnTry != nil {
-			req.OnTry(held)
+		if req.OnAttempt != nil {
+			req.OnAttempt(held)
 		}
 		timer := time.NewTimer(min(time.Until(end), max(held.Remaining, time.Millisecond), recheck))
 		select {
@@ -134,10 +134,10 @@ func (m *Memory) leaveLocked(w *waiter) {
 	}
 }
 
-// heldLocked is the refusal of w, which is in the queue.
+// heldLocked is the rejection of w, which is in the queue.
 func (m *Memory) heldLocked(w *waiter) *lease.HeldError {
-	answer := answerAt(m.keys[w.mutation.Key].record, m.nowLocked())
-	return &lease.HeldError{Record: answer.Record, Remaining: answer.Remaining, QueuePosition: slices.Index(m.waitQueues[w.mutation.Key], w) + 1}
+	result := answerAt(m.keys[w.mutation.Key].record, m.nowLocked())
+	return &lease.HeldError{Record: result.Record, Remaining: result.Remaining, QueuePosition: slices.Index(m.waitQueues[w.mutation.Key], w) + 1}
 }
 
 // headLocked returns the first in the queue whose call goes on, of that owner unless it is
@@ -168,18 +168,18 @@ func (m *Memory) serveLocked(key string) {
 // grantLocked decides the acquire of w and tells its call.
 func (m *Memory) grantLocked(s step, w *waiter) {
 	w.call.outcome = m.decideLocked(s, w.mutation)
-	w.call.outcome.Answer.SentAt = w.call.sentAt
+	w.call.outcome.Result.SentAt = w.call.sentAt
 	close(w.call.done)
 	m.leaveLocked(w)
 }
 
 // releaseTo releases and grants the key to owner to, who waits for it.
-func (m *Memory) releaseTo(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
+func (m *Memory) releaseTo(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 	if err := req.Validate(); err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	if err := ended(ctx); err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -187,12 +187,12 @@ func (m *Memory) releaseTo(ctx context.Context, req lease.ReleaseRequest) (lease
 	w := m.headLocked(req.Key, req.To)
 	state := m.keys[req.Key]
 	if w == nil && state != nil && state.record.Owner == req.Owner && state.record.Epoch == req.Epoch && !state.record.ExpiredAt(m.nowLocked()) {
-		return lease.Answer{}, &lease.NotWaitingError{Key: req.Key, Owner: req.To}
+		return lease.Result{}, &lease.NotWaitingError{Key: req.Key, Owner: req.To}
 	}
 	s := m.stepLocked()
 	outcome := m.decideLocked(s, req.Mutation())
 	if outcome.Err == nil && w != nil {
 		m.grantLocked(s, w)
 	}
-	return outcome.Answer, outcome.Err
+	return outcome.Result, outcome.Err
 }

@@ -94,18 +94,18 @@ func DeriveID(key []byte, who Identity) (string, error) {
 }
 
 func validatePart(field, s string, limit int) error {
-	refuse := func(problem string) error {
+	reject := func(problem string) error {
 		return &InvalidIDError{Field: field, Problem: problem, Limit: fmt.Sprintf("1 to %d bytes of valid UTF-8 without NUL", limit)}
 	}
 	switch {
 	case s == "":
-		return refuse("is empty")
+		return reject("is empty")
 	case len(s) > limit:
-		return refuse(fmt.Sprintf("has %d bytes", len(s)))
+		return reject(fmt.Sprintf("has %d bytes", len(s)))
 	case !utf8.ValidString(s):
-		return refuse("is not valid UTF-8")
+		return reject("is not valid UTF-8")
 	case strings.ContainsRune(s, 0):
-		return refuse("contains NUL")
+		return reject("contains NUL")
 	default:
 		return nil
 	}

@@ -97,7 +97,7 @@ func TestDeriveIDAcceptsWhatIsWithinLimits(t *testing.T) {
 	}
 }
 
-func TestDeriveIDRefuses(t *testing.T) {
+func TestDeriveIDRejects(t *testing.T) {
 	for name, c := range map[string]struct {
 		key   []byte
 		who   tenant.Identity
@@ -209,7 +209,7 @@ func TestRefOfLongestIDsMakesAValidLeaseKey(t *testing.T) {
 	}
 }
 
-func TestRefRefusesBadIDs(t *testing.T) {
+func TestRefRejectsBadIDs(t *testing.T) {
 	root := t.TempDir()
 	check := func(ref tenant.Ref, field string) {
 		t.Run(fmt.Sprintf("%.60q", ref), func(t *testing.T) {
@@ -234,7 +234,7 @@ func TestRefRefusesBadIDs(t *testing.T) {
 	}
 }
 
-func TestStateRootRefusesAnEmptyRoot(t *testing.T) {
+func TestStateRootRejectsAnEmptyRoot(t *testing.T) {
 	_, err := tenant.Ref{Organization: "acme", Tenant: knownID}.StateRoot("")
 	wantInvalid(t, err, "root")
 }

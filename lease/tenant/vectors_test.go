@@ -19,12 +19,12 @@ type vectors struct {
 		Subject  string  `json:"subject"`
 		TenantID string  `json:"tenant_id"`
 	} `json:"ids"`
-	RefusedIdentities []struct {
+	RejectedIdentities []struct {
 		Key     hexText `json:"key_hex"`
 		Issuer  hexText `json:"issuer_hex"`
 		Subject hexText `json:"subject_hex"`
 		Field   string  `json:"field"`
-	} `json:"refused_identities"`
+	} `json:"rejected_identities"`
 	References []struct {
 		Organization string `json:"organization"`
 		Tenant       string `json:"tenant"`
@@ -32,8 +32,8 @@ type vectors struct {
 		Root         string `json:"root"`
 		StateRoot    string `json:"state_root"`
 	} `json:"references"`
-	RefusedOrganizations []string `json:"refused_organizations"`
-	RefusedTenants       []string `json:"refused_tenants"`
+	RejectedOrganizations []string `json:"rejected_organizations"`
+	RejectedTenants       []string `json:"rejected_tenants"`
 }
 
 type hexText []byte
@@ -57,8 +57,8 @@ func readVectors(t *testing.T) vectors {
 		t.Fatal(err)
 	}
 	for name, n := range map[string]int{
-		"ids": len(v.IDs), "refused_identities": len(v.RefusedIdentities), "references": len(v.References),
-		"refused_organizations": len(v.RefusedOrganizations), "refused_tenants": len(v.RefusedTenants),
+		"ids": len(v.IDs), "rejected_identities": len(v.RejectedIdentities), "references": len(v.References),
+		"rejected_organizations": len(v.RejectedOrganizations), "rejected_tenants": len(v.RejectedTenants),
 	} {
 		if n == 0 {
 			t.Errorf("there are no %s", name)
@@ -74,7 +74,7 @@ func TestVectorsOfIDs(t *testing.T) {
 			t.Errorf("%q at %q: %s, want %s", c.Subject, c.Issuer, got, c.TenantID)
 		}
 	}
-	for _, c := range v.RefusedIdentities {
+	for _, c := range v.RejectedIdentities {
 		_, err := tenant.DeriveID(c.Key, tenant.Identity{Issuer: string(c.Issuer), Subject: string(c.Subject)})
 		wantInvalid(t, err, c.Field)
 	}
@@ -93,10 +93,10 @@ func TestVectorsOfReferences(t *testing.T) {
 			t.Errorf("StateRoot(%q) = %q, %v, want %q", c.Root, root, err, c.StateRoot)
 		}
 	}
-	for _, id := range v.RefusedOrganizations {
+	for _, id := range v.RejectedOrganizations {
 		wantInvalid(t, tenant.ValidateOrganizationID(id), "organization_id")
 	}
-	for _, id := range v.RefusedTenants {
+	for _, id := range v.RejectedTenants {
 		wantInvalid(t, tenant.ValidateID(id), "tenant_id")
 	}
 }

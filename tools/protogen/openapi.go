@@ -98,8 +98,8 @@ func withEvents(document string) ([]byte, error) {
 	}
 	for path, item := range d["paths"].(map[string]any) {
 		for _, operation := range item.(map[string]any) {
-			answer := operation.(map[string]any)["responses"].(map[string]any)["200"].(map[string]any)
-			content := answer["content"].(map[string]any)
+			result := operation.(map[string]any)["responses"].(map[string]any)["200"].(map[string]any)
+			content := result["content"].(map[string]any)
 			schema := content["application/json"].(map[string]any)["schema"].(map[string]any)
 			title, _ := schema["title"].(string)
 			message, streams := strings.CutPrefix(title, "Stream result of ")
@@ -109,8 +109,8 @@ func withEvents(document string) ([]byte, error) {
 			if path != "/v1/watch" {
 				return nil, fmt.Errorf("%s is a stream, of which nothing is known here", path)
 			}
-			answer["description"] = "Server-sent events, each with a " + message + " as its data. One of the type \"failure\" has an ErrorResponse, and is the last."
-			answer["content"] = map[string]any{"text/event-stream": map[string]any{"schema": map[string]any{"$ref": "#/components/schemas/" + message}}}
+			result["description"] = "Server-sent events, each with a " + message + " as its data. One of the type \"failure\" has an ErrorResponse, and is the last."
+			result["content"] = map[string]any{"text/event-stream": map[string]any{"schema": map[string]any{"$ref": "#/components/schemas/" + message}}}
 		}
 	}
 	text, err := json.MarshalIndent(d, "", "  ")

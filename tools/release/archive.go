@@ -24,7 +24,7 @@ type file struct {
 
 // writeArchive writes files, sorted and all of the same time, to the file at path: a zip if
 // its name says so, and a tar.gz otherwise. The same files give the same bytes.
-func writeArchive(at string, folder string, files []file, date time.Time) (err error) {
+func writeArchive(at string, dir string, files []file, date time.Time) (err error) {
 	files = slices.Clone(files)
 	slices.SortFunc(files, func(a, b file) int { return strings.Compare(a.name, b.name) })
 	out, err := os.Create(at)
@@ -36,13 +36,13 @@ func writeArchive(at string, folder string, files []file, date time.Time) (err e
 	if strings.HasSuffix(at, ".zip") {
 		write = writeZip
 	}
-	if err := write(out, folder, files, date); err != nil {
+	if err := write(out, dir, files, date); err != nil {
 		return fmt.Errorf("write %s: %w", at, err)
 	}
 	return nil
 }
 
-func writeTar(out io.Writer, folder string, files []file, date time.Time) error {
+func writeTar(out io.Writer, dir string, files []file, date time.Time) error {
 	packed, err := gzip.NewWriterLevel(out, gzip.BestCompression)
 	if err != nil {
 		return err
@@ -50,7 +50,7 @@ func writeTar(out io.Writer, folder string, files []file, date time.Time) error 
 	w := tar.NewWriter(packed)
 	for _, f := range files {
 		header := &tar.Header{
-			Typeflag: tar.TypeReg, Name: path.Join(folder, f.name), Size: int64(len(f.data)),
+			Typeflag: tar.TypeReg, Name: path.Join(dir, f.name), Size: int64(len(f.data)),
 			Mode: int64(f.mode), ModTime: date, Format: tar.FormatUSTAR,
 		}
 		if err := w.WriteHeader(header); err != nil {
@@ -63,10 +63,10 @@ func writeTar(out io.Writer, folder string, files []file, date time.Time) error 
 	return errors.Join(w.Close(), packed.Close())
 }
 
-func writeZip(out io.Writer, folder string, files []file, date time.Time) error {
+func writeZip(out io.Writer, dir string, files []file, date time.Time) error {
 	w := zip.NewWriter(out)
 	for _, f := range files {
-		header := &zip.FileHeader{Name: path.Join(folder, f.name), Method: zip.Deflate, Modified: date}
+		header := &zip.FileHeader{Name: path.Join(dir, f.name), Method: zip.Deflate, Modified: date}
 		header.SetMode(f.mode)
 		entry, err := w.CreateHeader(header)
 		if err != nil {

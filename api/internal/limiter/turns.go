@@ -13,8 +13,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Turns are the turns of all clients for one kind of work. It is safe for concurrent use.
-type Turns struct {
+// Limiter are the turns of all clients for one kind of work. It is safe for concurrent use.
+type Limiter struct {
 	limits Limits
 
 	mu      sync.Mutex
@@ -43,12 +43,12 @@ type turnRequest struct {
 }
 
 // New returns turns without any work in progress.
-func New(l Limits) *Turns { return &Turns{limits: l, clients: map[string]*client{}} }
+func New(l Limits) *Limiter { return &Limiter{limits: l, clients: map[string]*client{}} }
 
 // Take waits for the turn of work of that weight, at least 1, for the client of that name. The
 // caller has to call done, once, when the work is done. Errors: a [*lease.ExhaustedError] if too much
 // waits already, or the cause of ctx's end.
-func (t *Turns) Take(ctx context.Context, name string, weight int) (done func(), err error) {
+func (t *Limiter) Take(ctx context.Context, name string, weight int) (done func(), err error) {
 	t.mu.Lock()
 	done = func() { t.done(name, weight) }
 	c := t.clients[name]
@@ -78,7 +78,7 @@ func (t *Turns) Take(ctx context.Context, name string, weight int) (done func(),
 }
 
 // Waiting returns how much work of the client of that name waits for its turn.
-func (t *Turns) Waiting(name string) int {
+func (t *Limiter) Waiting(name string) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if c := t.clients[name]; c != nil {
@@ -88,7 +88,7 @@ func (t *Turns) Waiting(name string) int {
 }
 
 // AllWaiting returns how much work of all clients waits for its turn.
-func (t *Turns) AllWaiting() int {
+func (t *Limiter) AllWaiting() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	all := 0
@@ -99,11 +99,11 @@ func (t *Turns) AllWaiting() int {
 }
 
 // fitsLocked reports whether c may have work of that weight in progress, too.
-func (t *Turns) fitsLocked(c *client, weight int) bool {
+func (t *Limiter) fitsLocked(c *client, weight int) bool {
 	return c.inProgress == 0 || c.inProgress+weight <= t.limits.Work
 }
 
-func (t *Turns) done(name string, weight int) {
+func (t *Limiter) done(name string, weight int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.clients[name].inProgress -= weight
@@ -111,7 +111,7 @@ func (t *Turns) done(name string, weight int) {
 }
 
 // withdraw gives up the turn of w, which may have come meanwhile.
-func (t *Turns) withdraw(name string, w *turnRequest) {
+func (t *Limiter) withdraw(name string, w *turnRequest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	c := t.clients[name]
@@ -130,7 +130,7 @@ func (t *Turns) withdraw(name string, w *turnRequest) {
 }
 
 // nextLocked begins what waits and fits, and forgets a client without work.
-func (t *Turns) nextLocked(name string) {
+func (t *Limiter) nextLocked(name string) {
 	c := t.clients[name]
 	for len(c.waiting) > 0 && t.fitsLocked(c, c.waiting[0].weight) {
 		c.inProgress += c.waiting[0].weight

@@ -18,12 +18,12 @@ const (
 	waiting = 3
 )
 
-func newTurns() *limiter.Turns {
+func newTurns() *limiter.Limiter {
 	return limiter.New(limiter.Limits{Work: work, Waiting: waiting})
 }
 
 // take fails the test if the client has to wait.
-func take(t *testing.T, all *limiter.Turns, client string, weight int) (done func()) {
+func take(t *testing.T, all *limiter.Limiter, client string, weight int) (done func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -81,10 +81,10 @@ func (e *Etcd) take(ctx context.Context, caller int, owned Owned) error {
 }
 
 // commit does op in one Txn if the comparison holds; refused is the error if not.
-func (e *Etcd) commit(ctx context.Context, caller int, refused error, comparison clientv3.Cmp, op clientv3.Op) error {
-	answer, err := e.of(caller).Txn(ctx).If(comparison).Then(op).Commit()
-	if err == nil && !answer.Succeeded {
-		err = refused
+func (e *Etcd) commit(ctx context.Context, caller int, rejected error, comparison clientv3.Cmp, op clientv3.Op) error {
+	result, err := e.of(caller).Txn(ctx).If(comparison).Then(op).Commit()
+	if err == nil && !result.Succeeded {
+		err = rejected
 	}
 	return err
 }
@@ -168,8 +168,8 @@ func (e *Etcd) Get(ctx context.Context, callers int) (measure.Call, error) {
 		return nil, err
 	}
 	return func(ctx context.Context, caller int) error {
-		answer, err := e.of(caller).Get(ctx, owned[caller].Key)
-		if err == nil && len(answer.Kvs) != 1 {
+		result, err := e.of(caller).Get(ctx, owned[caller].Key)
+		if err == nil && len(result.Kvs) != 1 {
 			err = errLost
 		}
 		return err

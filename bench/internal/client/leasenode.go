@@ -44,8 +44,8 @@ func (l *Leasenode) Close() error {
 func (l *Leasenode) of(caller int) *client.Client { return l.clients[caller%len(l.clients)] }
 
 func (l *Leasenode) acquire(ctx context.Context, caller int) (lease.Record, error) {
-	answer, err := l.of(caller).Acquire(ctx, lease.AcquireRequest{Key: l.keys.next(), Owner: owner(caller), TTL: ttl})
-	return answer.Record, err
+	result, err := l.of(caller).Acquire(ctx, lease.AcquireRequest{Key: l.keys.next(), Owner: owner(caller), TTL: ttl})
+	return result.Record, err
 }
 
 // Acquire acquires distinct keys, which are put into the pool.
@@ -115,9 +115,9 @@ func (l *Leasenode) Get(ctx context.Context, callers int) (measure.Call, error) 
 		return nil, err
 	}
 	return func(ctx context.Context, caller int) error {
-		answer, err := l.of(caller).Get(ctx, lease.GetRequest{Key: records[caller].Key})
-		if err == nil && answer.Record.Epoch != records[caller].Epoch {
-			err = fmt.Errorf("read %q: epoch %d instead of %d", records[caller].Key, answer.Record.Epoch, records[caller].Epoch)
+		result, err := l.of(caller).Get(ctx, lease.GetRequest{Key: records[caller].Key})
+		if err == nil && result.Record.Epoch != records[caller].Epoch {
+			err = fmt.Errorf("read %q: epoch %d instead of %d", records[caller].Key, result.Record.Epoch, records[caller].Epoch)
 		}
 		return err
 	}, nil

@@ -18,7 +18,7 @@ func (l *Leasenode) Handover() measure.Call {
 	var holders atomic.Int64
 	return func(ctx context.Context, caller int) error {
 		client := l.of(caller)
-		answer, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner(caller), TTL: ttl, Wait: lease.MaxWait})
+		result, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner(caller), TTL: ttl, Wait: lease.MaxWait})
 		if err != nil {
 			return err
 		}
@@ -26,7 +26,7 @@ func (l *Leasenode) Handover() measure.Call {
 			err = errTwoHolders
 		}
 		holders.Add(-1)
-		r := answer.Record
+		r := result.Record
 		_, failed := client.Release(context.WithoutCancel(ctx), lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch})
 		return errors.Join(err, failed)
 	}

@@ -47,11 +47,11 @@ func (l *Leasenode) Has(ctx context.Context, addr, key string) (bool, error) {
 		return false, err
 	}
 	defer func() { _ = client.Close() }()
-	answer, err := client.Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
+	result, err := client.Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
 	if err != nil {
 		return false, fmt.Errorf("ask the node at %s: %w", addr, err)
 	}
-	return answer.Record.Epoch > 0, nil
+	return result.Record.Epoch > 0, nil
 }
 
 // Fill implements [Filler].
@@ -73,9 +73,9 @@ func (e *Etcd) Has(ctx context.Context, addr, key string) (bool, error) {
 		return false, err
 	}
 	defer func() { _ = client.Close() }()
-	answer, err := client.Get(ctx, key, clientv3.WithSerializable())
+	result, err := client.Get(ctx, key, clientv3.WithSerializable())
 	if err != nil {
 		return false, fmt.Errorf("ask the member at %s: %w", addr, err)
 	}
-	return len(answer.Kvs) == 1, nil
+	return len(result.Kvs) == 1, nil
 }

@@ -46,7 +46,7 @@ func TestOnlyAFullRunFillsInManyLeases(t *testing.T) {
 	}
 }
 
-func TestATooShortRunIsRefused(t *testing.T) {
+func TestATooShortRunIsRejected(t *testing.T) {
 	if p, err := plan.New(10*time.Second, measurements); err == nil {
 		t.Errorf("10 s were planned as %+v", p)
 	}

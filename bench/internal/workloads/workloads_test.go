@@ -19,7 +19,7 @@ import (
 )
 
 // programs are the binaries of leasenode that the tests run.
-var programs proctest.Programs
+var programs proctest.Binaries
 
 func TestMain(m *testing.M) {
 	if etcdmember.IsMember(os.Args[1:]) {

@@ -9,5 +9,5 @@ import { type Request, type Transport } from './transport.js';
 export declare function call<T>(transport: Transport, request: Request<T>, limit: Limit, renew?: () => boolean): Promise<T>;
 /** Like `call`, for an acquire. It also retries rejections that have a retry delay. */
 export declare function pacedCall<T>(transport: Transport, request: Request<T>, limit: Limit, renew?: () => boolean): Promise<T>;
-/** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
-export declare function keepUnknown(request: Request<unknown>, refusal: LeaseError): LeaseError;
+/** Returns `rejection`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
+export declare function keepUnknown(request: Request<unknown>, rejection: LeaseError): LeaseError;

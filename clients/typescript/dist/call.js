@@ -244,11 +244,11 @@ function isInconclusive(rejection) {
     const bySetting = rejection instanceof InvalidError && rejection.field === 'ttl_ms'; // the limit may have changed
     return inconclusive.has(rejection.reason) || bySetting;
 }
-/** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
-export function keepUnknown(request, refusal) {
-    return request.unknown && isInconclusive(refusal)
-        ? new OutcomeUnknownError(`${request.unknown.message}; a repetition was refused: ${refusal.message}`, refusal, requestIdOf(request))
-        : refusal;
+/** Returns `rejection`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
+export function keepUnknown(request, rejection) {
+    return request.unknown && isInconclusive(rejection)
+        ? new OutcomeUnknownError(`${request.unknown.message}; a repetition was refused: ${rejection.message}`, rejection, requestIdOf(request))
+        : rejection;
 }
 function requestIdOf(request) {
     return request.body?.['request_id'];

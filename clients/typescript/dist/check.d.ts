@@ -1,4 +1,4 @@
-/** Refuses options that there are not. */
+/** Rejects options that there are not. */
 export declare function checkNames<T extends object>(options: T, known: readonly (keyof T & string)[]): void;
 /** Returns a text of 1 to `most` bytes without control characters. */
 export declare function checkText(field: string, value: unknown, most: number): string;

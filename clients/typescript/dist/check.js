@@ -2,7 +2,7 @@
 // silently, and with it, for instance, a safe retry.
 import { InvalidError } from './errors.js';
 const utf8 = new TextEncoder();
-/** Refuses options that there are not. */
+/** Rejects options that there are not. */
 export function checkNames(options, known) {
     if (typeof options !== 'object' || options === null) {
         throw new InvalidError('options', `are ${show(options)}`, `an object with ${known.join(', ')}`);

@@ -267,11 +267,11 @@ function isInconclusive(rejection: LeaseError): boolean {
   return inconclusive.has(rejection.reason) || bySetting;
 }
 
-/** Returns `refusal`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
-export function keepUnknown(request: Request<unknown>, refusal: LeaseError): LeaseError {
-  return request.unknown && isInconclusive(refusal)
-    ? new OutcomeUnknownError(`${request.unknown.message}; a repetition was refused: ${refusal.message}`, refusal, requestIdOf(request))
-    : refusal;
+/** Returns `rejection`, or an unknown outcome if an earlier try of `request` may have been done all the same. */
+export function keepUnknown(request: Request<unknown>, rejection: LeaseError): LeaseError {
+  return request.unknown && isInconclusive(rejection)
+    ? new OutcomeUnknownError(`${request.unknown.message}; a repetition was refused: ${rejection.message}`, rejection, requestIdOf(request))
+    : rejection;
 }
 
 function requestIdOf(request: Request<unknown>): string | undefined {

@@ -5,7 +5,7 @@ import { InvalidError } from './errors.js';
 
 const utf8 = new TextEncoder();
 
-/** Refuses options that there are not. */
+/** Rejects options that there are not. */
 export function checkNames<T extends object>(options: T, known: readonly (keyof T & string)[]): void {
   if (typeof options !== 'object' || options === null) {
     throw new InvalidError('options', `are ${show(options)}`, `an object with ${known.join(', ')}`);

@@ -113,7 +113,7 @@ export function failure(f: Fields): LeaseError {
   const message = f.text('message');
   switch (reason) {
     case 'LEASE_HELD':
-      return new HeldError(message, leaseRecord(f.object('record')), f.number('place'));
+      return new HeldError(message, leaseRecord(f.object('record')), f.number('queue_position'));
     case 'LEASE_LOST':
       return new LostError(message, leaseRecord(f.object('record')));
     case 'UNAVAILABLE':

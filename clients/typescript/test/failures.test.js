@@ -130,15 +130,15 @@ test('a repetition that is turned away leaves the outcome unknown', async () => 
       return Response.json(later, { status });
     } });
   };
-  const refusal = (reason) => ({ error: { reason, message: 'turned away', metadata: {} } });
+  const rejection = (reason) => ({ error: { reason, message: 'turned away', metadata: {} } });
   const unknown = (error) => error instanceof OutcomeUnknownError && error.requestId !== undefined && error.message.includes('turned away');
   const request = { key: 'turned-away', owner: 'o', ttlMs: 60_000 };
-  await assert.rejects(afterLoss(429, refusal('EXHAUSTED')).acquire(request), unknown);
-  await assert.rejects(afterLoss(403, refusal('FORBIDDEN')).acquire({ ...request, waitMs: patienceMs }), unknown);
+  await assert.rejects(afterLoss(429, rejection('EXHAUSTED')).acquire(request), unknown);
+  await assert.rejects(afterLoss(403, rejection('FORBIDDEN')).acquire({ ...request, waitMs: patienceMs }), unknown);
   const tooLong = { error: { reason: 'INVALID', message: 'turned away', metadata: { field: 'ttl_ms' } } };
   await assert.rejects(afterLoss(400, tooLong).acquire(request), unknown);
-  await assert.rejects(afterLoss(400, refusal('INVALID')).acquire(request), { reason: 'INVALID' });
-  const [outcome] = await afterLoss(200, { results: [refusal('UNAVAILABLE')] }).renewBatch([{ ...request, epoch: 1n }]);
+  await assert.rejects(afterLoss(400, rejection('INVALID')).acquire(request), { reason: 'INVALID' });
+  const [outcome] = await afterLoss(200, { results: [rejection('UNAVAILABLE')] }).renewBatch([{ ...request, epoch: 1n }]);
   assert.equal(outcome.reason, 'OUTCOME_UNKNOWN');
 });
 

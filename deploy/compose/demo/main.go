@@ -105,19 +105,19 @@ func printOwners(ctx context.Context, cluster *client.Client) error {
 		if err != nil {
 			return err
 		}
-		if len(page.Answers) == tenantCount {
-			fmt.Print(byOwner(page.Answers))
+		if len(page.Results) == tenantCount {
+			fmt.Print(byOwner(page.Results))
 			return nil
 		}
 		select {
 		case <-time.After(200 * time.Millisecond):
 		case <-ctx.Done():
-			return fmt.Errorf("%d of %d tenants have no owner:\n%s", tenantCount-len(page.Answers), tenantCount, byOwner(page.Answers))
+			return fmt.Errorf("%d of %d tenants have no owner:\n%s", tenantCount-len(page.Results), tenantCount, byOwner(page.Results))
 		}
 	}
 }
 
-func byOwner(leases []lease.Answer) string {
+func byOwner(leases []lease.Result) string {
 	owned := map[string][]string{}
 	for _, l := range leases {
 		owned[l.Record.Owner] = append(owned[l.Record.Owner], strings.TrimPrefix(l.Record.Key, tenantPrefix))

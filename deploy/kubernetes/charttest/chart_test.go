@@ -157,8 +157,8 @@ func TestTheMonitorHasWhatTheNodesWant(t *testing.T) {
 	}
 }
 
-// TestValuesThatCannotWorkAreRefused holds that a mistake is told before anything is installed.
-func TestValuesThatCannotWorkAreRefused(t *testing.T) {
+// TestValuesThatCannotWorkAreRejected holds that a mistake is told before anything is installed.
+func TestValuesThatCannotWorkAreRejected(t *testing.T) {
 	for name, v := range map[string]values{
 		"no choice of authentication":    {"tls": values{}},
 		"a migration without opting out": {"tls": values{"enabled": true, "migrating": true}},

@@ -8,7 +8,7 @@ import (
 )
 
 // programs are those that the tests run.
-var programs proctest.Programs
+var programs proctest.Binaries
 
 func TestMain(m *testing.M) {
 	proctest.DefaultSignals()

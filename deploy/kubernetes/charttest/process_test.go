@@ -43,12 +43,12 @@ func (p *process) get(path string) int {
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	defer transport.CloseIdleConnections()
 	client := http.Client{Transport: transport, Timeout: 5 * time.Second}
-	answer, err := client.Get(p.url + path)
+	result, err := client.Get(p.url + path)
 	if err != nil {
 		return 0
 	}
-	_ = answer.Body.Close()
-	return answer.StatusCode
+	_ = result.Body.Close()
+	return result.StatusCode
 }
 
 // await waits until path is answered with 200.

@@ -13,7 +13,7 @@ import (
 func secure() values {
 	on := func() values { return values{"enabled": true} }
 	return values{"tls": on(), "backup": on(), "serviceMonitor": on(), "policy": values{"rules": []any{
-		values{"identities": []any{"system:serviceaccount:default:orders"}, "rights": []any{"hold"}, "keys": []any{"orders/*"}},
+		values{"identities": []any{"system:serviceaccount:default:orders"}, "permissions": []any{"hold"}, "keys": []any{"orders/*"}},
 	}}}
 }
 

@@ -78,7 +78,7 @@ func TestTheUnitsAreValid(t *testing.T) {
 
 // TestTheUnitRestartsWhatARestartHelps holds it to the exit codes of a node.
 func TestTheUnitRestartsWhatARestartHelps(t *testing.T) {
-	if got, want := setting(t, nodeUnit, "RestartPreventExitStatus"), fmt.Sprint(node.ExitDiverged, node.ExitDamaged, node.ExitRemoved, node.ExitRolledBack); got != want {
+	if got, want := setting(t, nodeUnit, "RestartPreventExitStatus"), fmt.Sprint(node.ExitDiverged, node.ExitCorrupt, node.ExitRemoved, node.ExitRolledBack); got != want {
 		t.Errorf("RestartPreventExitStatus is %s, want %s", got, want)
 	}
 }
@@ -154,7 +154,7 @@ func TestSecureUnitsBackUpAndReload(t *testing.T) {
 
 	ca = newAuthority(t)
 	h.install(t, "tls/server", "node", ca.sign(t, "node", "n1", "127.0.0.1"))
-	files{"policy.yaml": policy + `  - {identities: [worker], rights: [read], keys: ["*"]}`}.write(t, h.root)
+	files{"policy.yaml": policy + `  - {identities: [worker], permissions: [read], keys: ["*"]}`}.write(t, h.root)
 	check(t, node.cmd.Process.Signal(syscall.SIGHUP))
 	worker := clientEnv(t, ca.sign(t, "client", "worker"), h.api)
 	eventually(t, func() error {

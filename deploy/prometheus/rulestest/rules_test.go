@@ -11,14 +11,14 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-const folder = ".."
+const dir = ".."
 
 func TestRules(t *testing.T) {
-	file := readTests(t, filepath.Join(folder, "rules_test.yml"))
+	file := readTests(t, filepath.Join(dir, "rules_test.yml"))
 	for _, test := range file.Tests {
 		t.Run(test.Name, func(t *testing.T) {
 			for _, rules := range file.RuleFiles {
-				test.run(t, filepath.Join(folder, rules), time.Duration(file.Interval))
+				test.run(t, filepath.Join(dir, rules), time.Duration(file.Interval))
 			}
 		})
 	}
@@ -27,12 +27,12 @@ func TestRules(t *testing.T) {
 // TestEachAlertIsTested holds that each alert fires in one unit test at least, and is silent
 // in another, or at another time.
 func TestEachAlertIsTested(t *testing.T) {
-	groups, errs := rulefmt.ParseFile(filepath.Join(folder, "rules.yml"), false, model.UTF8Validation, parser.NewParser(parser.Options{}), promslog.NewNopLogger())
+	groups, errs := rulefmt.ParseFile(filepath.Join(dir, "rules.yml"), false, model.UTF8Validation, parser.NewParser(parser.Options{}), promslog.NewNopLogger())
 	if len(errs) > 0 {
 		t.Fatal(errs)
 	}
 	fires, silent := map[string]bool{}, map[string]bool{}
-	for _, test := range readTests(t, filepath.Join(folder, "rules_test.yml")).Tests {
+	for _, test := range readTests(t, filepath.Join(dir, "rules_test.yml")).Tests {
 		for _, check := range test.Checks {
 			fires[check.Alert] = fires[check.Alert] || len(check.Firing) > 0
 			silent[check.Alert] = silent[check.Alert] || len(check.Firing) == 0

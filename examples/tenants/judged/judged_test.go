@@ -18,7 +18,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-var binaries proctest.Programs
+var binaries proctest.Binaries
 
 // harness runs the chaos harness on this program for some seconds.
 type harness struct {

@@ -108,7 +108,7 @@ func serve(missesPauses bool) error {
 	if err := os.MkdirAll(filepath.Join(dir, "bucket"), 0o700); err != nil {
 		return err
 	}
-	bucket, err := statestore.OpenFolder(filepath.Join(dir, "bucket"))
+	bucket, err := statestore.OpenDirectory(filepath.Join(dir, "bucket"))
 	if err != nil {
 		return err
 	}

@@ -45,11 +45,11 @@ func (w *writer) write(ctx context.Context, url string) {
 		return
 	}
 	defer response.Body.Close()
-	var answer service.Answer
+	var result service.Answer
 	switch {
 	case response.StatusCode == http.StatusTemporaryRedirect: // not written now
-	case response.StatusCode == http.StatusOK && json.NewDecoder(response.Body).Decode(&answer) == nil:
-		note := answer.Notes[0]
+	case response.StatusCode == http.StatusOK && json.NewDecoder(response.Body).Decode(&result) == nil:
+		note := result.Notes[0]
 		w.lines.Wrote(history.Write{
 			Key: os.Getenv("LEASENODE_KEY"), Token: note.Epoch, Seq: note.Number, At: workload.Monotonic(), Accepted: true,
 		})

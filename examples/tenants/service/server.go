@@ -84,7 +84,7 @@ type server struct {
 }
 
 func (s *server) list(w http.ResponseWriter, r *http.Request) {
-	s.answer(w, r, func(ctx context.Context, db *database, _ uint64) ([]Note, bool, error) {
+	s.result(w, r, func(ctx context.Context, db *database, _ uint64) ([]Note, bool, error) {
 		notes, err := db.notes(ctx, "")
 		return notes, false, err
 	})
@@ -96,7 +96,7 @@ func (s *server) write(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	s.answer(w, r, func(ctx context.Context, db *database, epoch uint64) ([]Note, bool, error) {
+	s.result(w, r, func(ctx context.Context, db *database, epoch uint64) ([]Note, bool, error) {
 		name := r.PathValue("note")
 		wrote, err := db.add(ctx, Note{Epoch: epoch, Name: name, Text: string(text)})
 		if err != nil {
@@ -113,8 +113,8 @@ type Answer struct {
 	Notes []Note `json:"notes"`
 }
 
-// answer runs use under the tenant's lease, and answers with the notes that it returns.
-func (s *server) answer(w http.ResponseWriter, r *http.Request, use func(context.Context, *database, uint64) ([]Note, bool, error)) {
+// result runs use under the tenant's lease, and answers with the notes that it returns.
+func (s *server) result(w http.ResponseWriter, r *http.Request, use func(context.Context, *database, uint64) ([]Note, bool, error)) {
 	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 	defer cancel()
 	t, err := s.tenantOf(r.PathValue("user"))
@@ -128,15 +128,15 @@ func (s *server) answer(w http.ResponseWriter, r *http.Request, use func(context
 		return wrote, err
 	})
 	if err != nil {
-		s.refuse(w, r, err)
+		s.reject(w, r, err)
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(a) // a client that has gone repeats its request
 }
 
-// refuse sends the client to the owner, or has it repeat the request later.
-func (s *server) refuse(w http.ResponseWriter, r *http.Request, err error) {
+// reject sends the client to the owner, or has it repeat the request later.
+func (s *server) reject(w http.ResponseWriter, r *http.Request, err error) {
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
 		if url := held.Record.Attributes[urlAttribute]; url != "" && url != s.url {
 			http.Redirect(w, r, url+r.URL.EscapedPath(), http.StatusTemporaryRedirect)

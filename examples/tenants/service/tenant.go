@@ -94,7 +94,7 @@ func (t *tenant) ship(ctx context.Context) error {
 	}
 	t.unshipped = false
 	if t.images++; t.images%sweepEvery == 0 {
-		_ = t.state.Sweep(ctx) // the next one deletes what this one leaves
+		_ = t.state.GarbageCollect(ctx) // the next one deletes what this one leaves
 	}
 	return nil
 }

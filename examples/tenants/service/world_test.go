@@ -67,7 +67,7 @@ func (w *world) start(name string) *replica {
 	return r
 }
 
-// ask returns the answer to a request, of whichever replica; or the code and the text of a refusal.
+// ask returns the answer to a request, of whichever replica; or the code and the text of a rejection.
 func (r *replica) ask(method, path string) string {
 	r.Helper()
 	return r.askWith(http.DefaultClient, method, path)
@@ -98,12 +98,12 @@ func (r *replica) askWith(client *http.Client, method, path string) string {
 	if response.StatusCode != http.StatusOK {
 		return fmt.Sprintf("%d", response.StatusCode)
 	}
-	var answer service.Answer
-	if err := json.Unmarshal(body, &answer); err != nil {
+	var result service.Answer
+	if err := json.Unmarshal(body, &result); err != nil {
 		r.Fatalf("%s: %v", body, err)
 	}
-	text := answer.Owner + ":"
-	for _, note := range answer.Notes {
+	text := result.Owner + ":"
+	for _, note := range result.Notes {
 		text += fmt.Sprintf(" %d=%s@%d", note.Number, note.Name, note.Epoch)
 	}
 	return text

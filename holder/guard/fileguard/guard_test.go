@@ -166,9 +166,9 @@ func TestAPanicUnlocks(t *testing.T) {
 	}
 }
 
-// TestADamagedTokenIsNoMissingOne holds that nothing is written while nobody knows the newest
+// TestACorruptTokenIsNoMissingOne holds that nothing is written while nobody knows the newest
 // token.
-func TestADamagedTokenIsNoMissingOne(t *testing.T) {
+func TestACorruptTokenIsNoMissingOne(t *testing.T) {
 	for _, text := range []string{"", "{", `{"key":"a"}`, `{"key":"b","epoch":3}`, `{"key":"a","epoch":9223372036854775808}`} {
 		dir := t.TempDir()
 		if err := open(t, dir).Do(t.Context(), guard.Token{Key: "a", Epoch: 3}, nothing); err != nil {

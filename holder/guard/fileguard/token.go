@@ -29,19 +29,19 @@ func readToken(path, key string) (uint64, error) {
 	}
 	var file tokenFile
 	if err := json.Unmarshal(text, &file); err != nil {
-		return 0, damaged(path, key, err)
+		return 0, corrupt(path, key, err)
 	}
 	token := guard.Token(file)
 	if err := token.Validate(); err != nil {
-		return 0, damaged(path, key, err)
+		return 0, corrupt(path, key, err)
 	}
 	if token.Key != key {
-		return 0, damaged(path, key, fmt.Errorf("it is of the key %q", token.Key))
+		return 0, corrupt(path, key, fmt.Errorf("it is of the key %q", token.Key))
 	}
 	return token.Epoch, nil
 }
 
-func damaged(path, key string, err error) error {
+func corrupt(path, key string, err error) error {
 	return fmt.Errorf("the newest token of %q is damaged: %s: %w; write the epoch of the present lease into it, as {\"key\": ..., \"epoch\": ...}", key, path, err)
 }
 

@@ -97,8 +97,8 @@ func (i *instance) Write(ctx context.Context, w guardtest.Write) error {
 }
 
 func (i *instance) Read(ctx context.Context, key string) (string, error) {
-	answer, err := i.call(ctx, getMethod, map[string]any{"key": key})
-	return answer.GetFields()["value"].GetStringValue(), err
+	result, err := i.call(ctx, getMethod, map[string]any{"key": key})
+	return result.GetFields()["value"].GetStringValue(), err
 }
 
 func (i *instance) call(ctx context.Context, method string, fields map[string]any) (*structpb.Struct, error) {
@@ -131,8 +131,8 @@ func TestConformance(t *testing.T) {
 	}
 }
 
-// TestCallsThatAreRefused holds that a call without the token of the right key changes nothing.
-func TestCallsThatAreRefused(t *testing.T) {
+// TestCallsThatAreRejected holds that a call without the token of the right key changes nothing.
+func TestCallsThatAreRejected(t *testing.T) {
 	d := &data{}
 	i, err := newInstance(d, grpcguard.Server{Guard: guardtest.NewMemory(), KeyOf: keyOf})
 	if err != nil {

@@ -14,18 +14,18 @@ import (
 // Broken returns new subjects, by name, whose guards break one rule each.
 func Broken() map[string]Subject {
 	return map[string]Subject{
-		"ChecksNothing":          ruled(checksNothing),          // every write is done
-		"ChecksWithoutLock":      wrapped(checksWithoutLock),    // another write comes between the check and the write
-		"ChecksBeforeItWaits":    checksBeforeItWaits(),         // a newer write comes while it waits for the lock
-		"SharesKeys":             wrapped(sharesKeys),           // keys that differ by upper case only are one
-		"ForgetsAtRestart":       forgetsAtRestart(),            // each process begins without a token
-		"ComparesAsText":         ruled(comparesAsText),         // "9" is newer than "10"
-		"ComparesAsFloats":       ruled(comparesAsFloats),       // large epochs are equal to their neighbours
-		"AdmitsOlderAfterEqual":  ruled(admitsOlderAfterEqual),  // an equal token clears what was seen
-		"RemembersWhatItRefused": ruled(remembersWhatItRefused), // a refused token is the newest one
-		"RefusesEqual":           ruled(refusesEqual),           // an owner writes once
-		"TakesAnyToken":          takesAnyToken(),               // epochs outside of the limits are remembered
-		"RestoresWithoutTokens":  restoresWithoutTokens(),       // a backup has the data only
+		"ChecksNothing":           ruled(checksNothing),           // every write is done
+		"ChecksWithoutLock":       wrapped(checksWithoutLock),     // another write comes between the check and the write
+		"ChecksBeforeItWaits":     checksBeforeItWaits(),          // a newer write comes while it waits for the lock
+		"SharesKeys":              wrapped(sharesKeys),            // keys that differ by upper case only are one
+		"ForgetsAtRestart":        forgetsAtRestart(),             // each process begins without a token
+		"ComparesAsText":          ruled(comparesAsText),          // "9" is newer than "10"
+		"ComparesAsFloats":        ruled(comparesAsFloats),        // large epochs are equal to their neighbours
+		"AdmitsOlderAfterEqual":   ruled(admitsOlderAfterEqual),   // an equal token clears what was seen
+		"RemembersWhatItRejected": ruled(remembersWhatItRejected), // a refused token is the newest one
+		"RejectsEqual":            ruled(rejectsEqual),            // an owner writes once
+		"TakesAnyToken":           takesAnyToken(),                // epochs outside of the limits are remembered
+		"RestoresWithoutTokens":   restoresWithoutTokens(),        // a backup has the data only
 	}
 }
 
@@ -134,12 +134,12 @@ func admitsOlderAfterEqual(token guard.Token, newest uint64) (uint64, error) {
 	return admit(token, newest)
 }
 
-func remembersWhatItRefused(token guard.Token, newest uint64) (uint64, error) {
+func remembersWhatItRejected(token guard.Token, newest uint64) (uint64, error) {
 	_, err := admit(token, newest)
 	return token.Epoch, err
 }
 
-func refusesEqual(token guard.Token, newest uint64) (uint64, error) {
+func rejectsEqual(token guard.Token, newest uint64) (uint64, error) {
 	if token.Epoch == newest {
 		return newest, &guard.StaleError{Key: token.Key, Epoch: token.Epoch, Newest: newest}
 	}

@@ -96,8 +96,8 @@ func (p *process) done(token guard.Token, value string) {
 	p.has(token.Key, value)
 }
 
-// refused expects a write to be refused, because newest was seen, and to change nothing.
-func (p *process) refused(token guard.Token, newest uint64) {
+// rejected expects a write to be refused, because newest was seen, and to change nothing.
+func (p *process) rejected(token guard.Token, newest uint64) {
 	stale := p.stale(token)
 	if want := (guard.StaleError{Key: token.Key, Epoch: token.Epoch, Newest: newest}); p.err == nil && stale != want {
 		p.failf("want the error to say %+v, got %+v", want, stale)

@@ -15,39 +15,39 @@ func Checks() []Check {
 
 func ruleChecks() []Check {
 	return []Check{
-		{"an older token is refused after a newer one", olderIsRefused},
-		{"an older token is refused after an equal one", olderIsRefusedAfterEqual},
-		{"a refused write does not count", refusedDoesNotCount},
+		{"an older token is refused after a newer one", olderIsRejected},
+		{"an older token is refused after an equal one", olderIsRejectedAfterEqual},
+		{"a refused write does not count", rejectedDoesNotCount},
 		{"keys are independent, whatever they differ by", keysAreIndependent},
 		{"epochs are compared as numbers", epochsAreNumbers},
 		{"the epochs of a restored cluster are newer than those before", restoredClusterIsNewer},
-		{"a token that no lease has is refused and not remembered", invalidIsRefused},
+		{"a token that no lease has is refused and not remembered", invalidIsRejected},
 	}
 }
 
-func olderIsRefused(t *checkRun) {
+func olderIsRejected(t *checkRun) {
 	p := t.open()
 	p.done(t.token("", 5), "a")
-	p.refused(t.token("", 4), 5)
+	p.rejected(t.token("", 4), 5)
 	p.done(t.token("", 7), "b")
-	p.refused(t.token("", 5), 7)
-	p.refused(t.token("", 6), 7)
+	p.rejected(t.token("", 5), 7)
+	p.rejected(t.token("", 6), 7)
 }
 
-func olderIsRefusedAfterEqual(t *checkRun) {
+func olderIsRejectedAfterEqual(t *checkRun) {
 	p := t.open()
 	p.done(t.token("", 5), "a")
 	p.done(t.token("", 5), "b")
-	p.refused(t.token("", 4), 5)
+	p.rejected(t.token("", 4), 5)
 	p.done(t.token("", 5), "b") // which changes nothing
-	p.refused(t.token("", 4), 5)
+	p.rejected(t.token("", 4), 5)
 }
 
-func refusedDoesNotCount(t *checkRun) {
+func rejectedDoesNotCount(t *checkRun) {
 	p := t.open()
 	p.done(t.token("", 5), "a")
-	p.refused(t.token("", 2), 5)
-	p.refused(t.token("", 3), 5)
+	p.rejected(t.token("", 2), 5)
+	p.rejected(t.token("", 3), 5)
 	p.done(t.token("", 5), "b")
 }
 
@@ -60,7 +60,7 @@ func keysAreIndependent(t *checkRun) {
 		p.done(t.token(name, uint64(100-i)), name)
 	}
 	for i, name := range names {
-		p.refused(t.token(name, uint64(99-i)), uint64(100-i))
+		p.rejected(t.token(name, uint64(99-i)), uint64(100-i))
 		p.has(t.token(name, 1).Key, name)
 	}
 }
@@ -69,14 +69,14 @@ func epochsAreNumbers(t *checkRun) {
 	p := t.open()
 	p.done(t.token("", 9), "a")
 	p.done(t.token("", 10), "b")
-	p.refused(t.token("", 9), 10)
+	p.rejected(t.token("", 9), 10)
 	p.done(t.token("", 100), "c")
-	p.refused(t.token("", 99), 100)
+	p.rejected(t.token("", 99), 100)
 	// Floating-point numbers, and those of JavaScript, do not tell these apart.
 	p.done(t.token("", 1<<53+1), "d")
-	p.refused(t.token("", 1<<53), 1<<53+1)
+	p.rejected(t.token("", 1<<53), 1<<53+1)
 	p.done(t.token("", lease.MaxEpoch), "e")
-	p.refused(t.token("", lease.MaxEpoch-1), lease.MaxEpoch)
+	p.rejected(t.token("", lease.MaxEpoch-1), lease.MaxEpoch)
 }
 
 // restoredClusterIsNewer: a cluster that was restored from a backup counts on from the time, in
@@ -86,12 +86,12 @@ func restoredClusterIsNewer(t *checkRun) {
 	const restored = 1_800_000_000_000_000
 	p.done(t.token("", 3), "a")
 	p.done(t.token("", restored+1), "b")
-	p.refused(t.token("", 4), restored+1)
+	p.rejected(t.token("", 4), restored+1)
 	p.done(t.token("", restored+2), "c")
-	p.refused(t.token("", restored+1), restored+2)
+	p.rejected(t.token("", restored+1), restored+2)
 }
 
-func invalidIsRefused(t *checkRun) {
+func invalidIsRejected(t *checkRun) {
 	p := t.open()
 	p.done(t.token("", 5), "a")
 	for _, epoch := range []uint64{0, lease.MaxEpoch + 1, 1<<64 - 1} {
@@ -112,24 +112,24 @@ func memoryChecks() []Check {
 func newestOutlivesProcess(t *checkRun) {
 	p := t.open()
 	p.done(t.token("", 5), "a")
-	p.refused(t.token("", 4), 5)
+	p.rejected(t.token("", 4), 5)
 	t.close()
 	p = t.open()
-	p.refused(t.token("", 4), 5)
+	p.rejected(t.token("", 4), 5)
 	p.done(t.token("", 5), "b")
 	t.close()
 	p = t.open()
 	p.done(t.token("", 6), "c")
-	p.refused(t.token("", 5), 6)
+	p.rejected(t.token("", 5), 6)
 }
 
 func newestIsShared(t *checkRun) {
 	first, second := t.open(), t.open()
 	first.done(t.token("", 5), "a")
 	second.done(t.token("", 6), "b")
-	first.refused(t.token("", 5), 6)
+	first.rejected(t.token("", 5), 6)
 	first.done(t.token("", 7), "c")
-	second.refused(t.token("", 6), 7)
+	second.rejected(t.token("", 6), 7)
 	second.done(t.token("", 7), "d")
 }
 
@@ -162,5 +162,5 @@ func restoredResourceHasItsToken(t *checkRun) {
 	p.has(t.token("", 5).Key, "a")
 	p.stale(t.token("", 4)) // a guard may remember more than was saved
 	p.done(t.token("", 7), "c")
-	p.refused(t.token("", 5), 7)
+	p.rejected(t.token("", 5), 7)
 }

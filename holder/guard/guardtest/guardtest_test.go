@@ -24,7 +24,7 @@ func TestBrokenGuardsAreCaught(t *testing.T) {
 	const (
 		older      = "an older token is refused after a newer one"
 		afterEqual = "an older token is refused after an equal one"
-		refused    = "a refused write does not count"
+		rejected   = "a refused write does not count"
 		keys       = "keys are independent, whatever they differ by"
 		numbers    = "epochs are compared as numbers"
 		restored   = "the epochs of a restored cluster are newer than those before"
@@ -38,18 +38,18 @@ func TestBrokenGuardsAreCaught(t *testing.T) {
 		race       = "of many writers at once, the newest wins"
 	)
 	cases := map[string]struct{ red, green []string }{
-		"ChecksNothing":          {[]string{older, afterEqual}, []string{invalid}},
-		"ChecksWithoutLock":      {[]string{slow, repetition}, []string{older, afterEqual, restart}},
-		"ChecksBeforeItWaits":    {[]string{waiting}, []string{older, afterEqual, slow, repetition}},
-		"SharesKeys":             {[]string{keys}, []string{older, slow, race}},
-		"ForgetsAtRestart":       {[]string{restart, processes, race}, []string{older, afterEqual, numbers}},
-		"ComparesAsText":         {[]string{numbers, restored}, []string{older, afterEqual, slow}},
-		"ComparesAsFloats":       {[]string{numbers}, []string{older, restored, slow}},
-		"AdmitsOlderAfterEqual":  {[]string{afterEqual}, []string{older, numbers, restored}},
-		"RemembersWhatItRefused": {[]string{refused}, []string{slow, numbers}},
-		"RefusesEqual":           {[]string{afterEqual, refused}, []string{older, numbers}},
-		"TakesAnyToken":          {[]string{invalid}, []string{older, slow, numbers}},
-		"RestoresWithoutTokens":  {[]string{backup}, []string{older, restart, slow}},
+		"ChecksNothing":           {[]string{older, afterEqual}, []string{invalid}},
+		"ChecksWithoutLock":       {[]string{slow, repetition}, []string{older, afterEqual, restart}},
+		"ChecksBeforeItWaits":     {[]string{waiting}, []string{older, afterEqual, slow, repetition}},
+		"SharesKeys":              {[]string{keys}, []string{older, slow, race}},
+		"ForgetsAtRestart":        {[]string{restart, processes, race}, []string{older, afterEqual, numbers}},
+		"ComparesAsText":          {[]string{numbers, restored}, []string{older, afterEqual, slow}},
+		"ComparesAsFloats":        {[]string{numbers}, []string{older, restored, slow}},
+		"AdmitsOlderAfterEqual":   {[]string{afterEqual}, []string{older, numbers, restored}},
+		"RemembersWhatItRejected": {[]string{rejected}, []string{slow, numbers}},
+		"RejectsEqual":            {[]string{afterEqual, rejected}, []string{older, numbers}},
+		"TakesAnyToken":           {[]string{invalid}, []string{older, slow, numbers}},
+		"RestoresWithoutTokens":   {[]string{backup}, []string{older, restart, slow}},
 	}
 	var caught []string
 	for name, subject := range guardtest.Broken() {

@@ -69,7 +69,7 @@ func (t *checkRun) overtake(older, newer *process, olderValue, newerValue string
 		t.failf("the newer write: %w", newerErr)
 	}
 	newer.done(t.token("", 6), newerValue)
-	older.refused(t.token("", 5), 6)
+	older.rejected(t.token("", 5), 6)
 }
 
 func isStale(err error) bool {
@@ -164,7 +164,7 @@ func newestWins(t *checkRun) {
 		}
 	}
 	first.done(t.token("", owners), "last")
-	second.refused(t.token("", owners-1), owners)
+	second.rejected(t.token("", owners-1), owners)
 }
 
 // readsAtLeast reads the epoch that is the value of key, and expects it not to be below latest.

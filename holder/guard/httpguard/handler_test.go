@@ -119,9 +119,9 @@ func TestConformance(t *testing.T) {
 	}
 }
 
-// TestRequestsThatAreRefused holds that a request without the token of the right key changes
+// TestRequestsThatAreRejected holds that a request without the token of the right key changes
 // nothing.
-func TestRequestsThatAreRefused(t *testing.T) {
+func TestRequestsThatAreRejected(t *testing.T) {
 	right := http.Header{}
 	httpguard.SetToken(right, guard.Token{Key: "orders/7", Epoch: 3})
 	with := func(name string, values ...string) http.Header {

@@ -68,8 +68,8 @@ func TestOnlyItsOwnObjects(t *testing.T) {
 // TestErrorsOfChangeWriteNothing holds that change can refuse.
 func TestErrorsOfChangeWriteNothing(t *testing.T) {
 	ctx, g := t.Context(), objectguard.New(guardtest.NewBucket())
-	refused := errors.New("refused")
-	if _, err := g.Update(ctx, "7", token(1), func([]byte) ([]byte, error) { return nil, refused }); !errors.Is(err, refused) {
+	rejected := errors.New("refused")
+	if _, err := g.Update(ctx, "7", token(1), func([]byte) ([]byte, error) { return nil, rejected }); !errors.Is(err, rejected) {
 		t.Error(err)
 	}
 	if _, _, err := g.Read(ctx, "7"); !errors.Is(err, fs.ErrNotExist) {

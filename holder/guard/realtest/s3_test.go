@@ -54,8 +54,8 @@ func (b s3Bucket) Put(ctx context.Context, name string, object objectguard.Objec
 }
 
 func codeOf(err error) string {
-	if answer, ok := errors.AsType[smithy.APIError](err); ok {
-		return answer.ErrorCode()
+	if result, ok := errors.AsType[smithy.APIError](err); ok {
+		return result.ErrorCode()
 	}
 	return ""
 }

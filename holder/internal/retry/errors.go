@@ -15,14 +15,14 @@ func Unserved(err error) bool {
 	return code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown || code == lease.CodeWrongCluster || code == lease.CodeRolledBack
 }
 
-// TryError is the error of a try at a node.
-type TryError struct {
+// AttemptError is the error of a try at a node.
+type AttemptError struct {
 	Addr string
 	Err  error
 }
 
-func (e *TryError) Error() string { return e.Err.Error() }
-func (e *TryError) Unwrap() error { return e.Err }
+func (e *AttemptError) Error() string { return e.Err.Error() }
+func (e *AttemptError) Unwrap() error { return e.Err }
 
 // LateError is Err with the latest failed try in its text.
 type LateError struct{ Err, Latest error }

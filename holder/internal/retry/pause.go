@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// MinTry is the shortest try that is worth making.
-	MinTry = 50 * time.Millisecond
+	// MinAttempt is the shortest try that is worth making.
+	MinAttempt = 50 * time.Millisecond
 	// MaxPause is the longest pause between two attempts of a call. Pauses grow slowly, so that
 	// they add only a fraction to an outage: a leader is replaced within 20 to 300 ms.
 	MaxPause    = 500 * time.Millisecond
@@ -34,10 +34,10 @@ func TimeLeft(ctx context.Context) time.Duration {
 // NextPause returns the pause before attempt n+1. It has jitter, so that clients that failed
 // together do not return together.
 //
-// It leaves at least [MinTry] before the deadline of ctx for a last attempt. If there is less, it
+// It leaves at least [MinAttempt] before the deadline of ctx for a last attempt. If there is less, it
 // returns false: the outcome of an attempt without time for a response would be unknown.
 func NextPause(ctx context.Context, n int) (time.Duration, bool) {
-	left := TimeLeft(ctx) - MinTry
+	left := TimeLeft(ctx) - MinAttempt
 	return min(left, jitter(maxPauseFor(n))), left >= firstPause
 }
 

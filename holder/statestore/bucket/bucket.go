@@ -42,7 +42,7 @@ func (s *Store) PutIfAbsent(ctx context.Context, name string, object []byte) err
 	return fmt.Errorf("put %s: %w: %w", name, outcomeOf(err), err)
 }
 
-// outcomeOf returns what an error says of a put or a deletion. Only a refusal is certain: after all else,
+// outcomeOf returns what an error says of a put or a deletion. Only a rejection is certain: after all else,
 // the request may have arrived, or may yet. That includes the conflict (409) with which S3 asks for a put to
 // be repeated, as package statestore does.
 func outcomeOf(err error) error {

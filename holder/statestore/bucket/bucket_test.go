@@ -29,7 +29,7 @@ func TestABucketInMemoryKeepsTheContract(t *testing.T) {
 	conform(t, statestoretest.Subject{Store: bucket.New(objects), PageSize: 1000})
 }
 
-func TestABucketInAFolderKeepsTheContract(t *testing.T) {
+func TestABucketInADirectoryKeepsTheContract(t *testing.T) {
 	dir := t.TempDir()
 	open := func() (statestore.ObjectStore, error) {
 		objects, err := fileblob.OpenBucket(dir, &fileblob.Options{Metadata: fileblob.MetadataDontWrite})

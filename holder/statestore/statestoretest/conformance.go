@@ -40,10 +40,10 @@ type Failure struct {
 // checkRun is one run of a check, with names of its own.
 type checkRun struct {
 	Subject
-	folder string
+	dir string
 }
 
-func (t checkRun) name(s string) string { return t.folder + s }
+func (t checkRun) name(s string) string { return t.dir + s }
 
 // put puts an object that nobody else puts.
 func (t checkRun) put(ctx context.Context, object []byte, names ...string) error {
@@ -59,9 +59,9 @@ func (t checkRun) put(ctx context.Context, object []byte, names ...string) error
 // "conformance-" and is made up at random, and deletes what it has put. The store has to be up: a call
 // that fails for want of it is a failure.
 func (c Check) Against(ctx context.Context, s Subject) error {
-	t := checkRun{Subject: s, folder: "conformance-" + strings.ToLower(rand.Text()) + "/"}
+	t := checkRun{Subject: s, dir: "conformance-" + strings.ToLower(rand.Text()) + "/"}
 	err := c.run(ctx, t)
-	if deleted := s.Store.DeletePrefix(ctx, t.folder); err == nil && deleted != nil {
+	if deleted := s.Store.DeletePrefix(ctx, t.dir); err == nil && deleted != nil {
 		err = fmt.Errorf("delete what was put: %w", deleted)
 	}
 	return err

@@ -26,13 +26,13 @@ func TestTheStoreInMemoryKeepsTheContract(t *testing.T) {
 	conform(t, statestoretest.Subject{Store: memory, Reopen: func() (statestore.ObjectStore, error) { return memory, nil }, PageSize: 1000})
 }
 
-func TestAFolderKeepsTheContract(t *testing.T) {
+func TestADirectoryKeepsTheContract(t *testing.T) {
 	dir := t.TempDir()
-	folder, err := statestore.OpenFolder(dir)
+	folder, err := statestore.OpenDirectory(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	conform(t, statestoretest.Subject{Store: folder, Reopen: func() (statestore.ObjectStore, error) { return statestore.OpenFolder(dir) }})
+	conform(t, statestoretest.Subject{Store: folder, Reopen: func() (statestore.ObjectStore, error) { return statestore.OpenDirectory(dir) }})
 }
 
 func TestAStoreWithoutFaultsKeepsTheContract(t *testing.T) {

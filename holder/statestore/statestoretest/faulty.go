@@ -38,8 +38,8 @@ type Faulty struct {
 // NewFaulty returns inner without any fault.
 func NewFaulty(inner statestore.ObjectStore) *Faulty { return &Faulty{inner: inner} }
 
-// Cut begins an outage: every call fails with [statestore.ErrUnavailable] until [Faulty.Heal].
-func (f *Faulty) Cut() { f.set(func() { f.cut = true }) }
+// Partition begins an outage: every call fails with [statestore.ErrUnavailable] until [Faulty.Heal].
+func (f *Faulty) Partition() { f.set(func() { f.cut = true }) }
 
 // Heal ends the outage.
 func (f *Faulty) Heal() { f.set(func() { f.cut = false }) }
@@ -77,10 +77,10 @@ func (f *Faulty) BeforeNextList(hook func(context.Context)) { f.set(func() { f.b
 // FailNextDelete has the next delete fail with [statestore.ErrUnavailable].
 func (f *Faulty) FailNextDelete() { f.set(func() { f.failDelete = true }) }
 
-// LoseNextAnswer has the next put or delete whose name or prefix matches be done, and then return told:
+// LoseNextResponse has the next put or delete whose name or prefix matches be done, and then return told:
 // [statestore.ErrOutcomeUnknown], or [statestore.ErrUnavailable] for a store that says what it cannot
 // know.
-func (f *Faulty) LoseNextAnswer(match *regexp.Regexp, told error) {
+func (f *Faulty) LoseNextResponse(match *regexp.Regexp, told error) {
 	f.set(func() { f.loseAnswerOf, f.told = match, told })
 }
 
@@ -112,8 +112,8 @@ func (f *Faulty) outage() error {
 	return nil
 }
 
-// answer loses the answer err of a call, if it is to.
-func (f *Faulty) answer(name string, err error) error {
+// result loses the answer err of a call, if it is to.
+func (f *Faulty) result(name string, err error) error {
 	f.mu.Lock()
 	told := f.told
 	f.mu.Unlock()
@@ -143,7 +143,7 @@ func (f *Faulty) PutIfAbsent(ctx context.Context, name string, object []byte) er
 	if f.takeMatch(&f.conflictPut, name) {
 		return fmt.Errorf("put %s: %w: %w", name, statestore.ErrExists, errInjected)
 	}
-	return f.answer(name, f.inner.PutIfAbsent(ctx, name, object))
+	return f.result(name, f.inner.PutIfAbsent(ctx, name, object))
 }
 
 // Get implements [statestore.ObjectStore].
@@ -177,5 +177,5 @@ func (f *Faulty) DeletePrefix(ctx context.Context, prefix string) error {
 	if fail {
 		return fmt.Errorf("delete %s: %w: %w", prefix, statestore.ErrUnavailable, errInjected)
 	}
-	return f.answer(prefix, f.inner.DeletePrefix(ctx, prefix))
+	return f.result(prefix, f.inner.DeletePrefix(ctx, prefix))
 }

@@ -21,7 +21,7 @@ func TestAnOutageIsOfAllCalls(t *testing.T) {
 		return map[string]error{"put": f.PutIfAbsent(ctx, "a/1", nil), "get": get, "list": list, "delete": f.DeletePrefix(ctx, "b/")}
 	}
 	f.FailNextPut(regexp.MustCompile(`^a/`))
-	f.Cut()
+	f.Partition()
 	for call, err := range all() {
 		if !errors.Is(err, statestore.ErrUnavailable) {
 			t.Errorf("%s: %v", call, err)
@@ -48,7 +48,7 @@ func TestAPutMeetsItsFaultsInOrder(t *testing.T) {
 		ctx := t.Context()
 		f := statestoretest.NewFaulty(statestoretest.NewMemory())
 		images := regexp.MustCompile(`^a/`)
-		f.LoseNextAnswer(images, statestore.ErrOutcomeUnknown)
+		f.LoseNextResponse(images, statestore.ErrOutcomeUnknown)
 		f.ConflictNextPut(images)
 		f.FailNextPut(images)
 		f.SlowPuts(images, statestoretest.Delay(time.Second))
@@ -94,7 +94,7 @@ func TestListsAndDeletesMeetTheirFaultsOnce(t *testing.T) {
 		}
 	}
 	f.FailNextDelete()
-	f.LoseNextAnswer(regexp.MustCompile(`^a/`), statestore.ErrUnavailable)
+	f.LoseNextResponse(regexp.MustCompile(`^a/`), statestore.ErrUnavailable)
 	for i, want := range []struct {
 		err  error
 		left int

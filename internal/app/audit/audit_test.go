@@ -57,7 +57,7 @@ func (tr *trail) follow(change func(*audit.Config), do func()) {
 		tr.t.Fatal(err)
 	}
 	defer file.Close()
-	config := audit.Config{Source: tr.store, Trail: file, Filter: tr.selection, After: after, MarkInterval: time.Minute}
+	config := audit.Config{Source: tr.store, Log: file, Filter: tr.selection, After: after, MarkInterval: time.Minute}
 	if change != nil {
 		change(&config)
 	}
@@ -125,7 +125,7 @@ func (tr *trail) check(want ...string) {
 	}
 }
 
-func TestATrailGoesOnWhereItHasStopped(t *testing.T) {
+func TestAnAuditLogGoesOnWhereItHasStopped(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.grant("before", 1)
@@ -141,7 +141,7 @@ func TestATrailGoesOnWhereItHasStopped(t *testing.T) {
 	})
 }
 
-func TestATrailHasOneWriter(t *testing.T) {
+func TestAnAuditLogHasOneWriter(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "trail")
 	first, _, err := audit.OpenFile(path, all)
 	if err != nil {
@@ -164,7 +164,7 @@ func TestATrailHasOneWriter(t *testing.T) {
 
 // A crash can cut the last write anywhere. What is missing comes again, and nothing twice.
 // What a trail has left out would be a gap that nobody sees.
-func TestATrailKeepsItsSelection(t *testing.T) {
+func TestAnAuditLogKeepsItsSelection(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.follow(nil, func() { tr.grant("a", 1) })
@@ -185,7 +185,7 @@ func TestATrailKeepsItsSelection(t *testing.T) {
 	})
 }
 
-func TestATrailGoesOnAfterACrash(t *testing.T) {
+func TestAnAuditLogGoesOnAfterACrash(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.follow(nil, func() { tr.grant("a", 1) })
@@ -217,7 +217,7 @@ func TestATrailGoesOnAfterACrash(t *testing.T) {
 				t.Fatal(err)
 			}
 			file, _, err := audit.OpenFile(tr.path, all)
-			if isTrail != (err == nil) || !isTrail && !errors.As(err, new(*audit.NotATrailError)) {
+			if isTrail != (err == nil) || !isTrail && !errors.As(err, new(*audit.NotAuditLogError)) {
 				t.Errorf("%q: %v", text, err)
 			}
 			if err == nil {
@@ -234,13 +234,13 @@ func TestAGapIsALine(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.follow(nil, func() { tr.grant("a", 1) })
-		for epoch := range uint64(leasetest.KeptGrants) {
+		for epoch := range uint64(leasetest.RetainedGrants) {
 			tr.grant("a", epoch+2)
 		}
 		tr.store.Compact()
 		tr.follow(func(c *audit.Config) { c.Renewals = false }, func() { tr.grant("b", 1) })
 		want := []string{"0 begin .", "1 acquire a 1 .", "2 renew a 1", "2 renew a 1 .", "3 release a 1 .", "51 gap after 3"}
-		for epoch := range leasetest.KeptGrants {
+		for epoch := range leasetest.RetainedGrants {
 			want = append(want, fmt.Sprintf("%d acquire a %d recovered .", 3*epoch+4, epoch+2), fmt.Sprintf("%d release a %d recovered .", 3*epoch+6, epoch+2))
 		}
 		tr.check(append(want, "52 acquire b 1 .", "54 release b 1 .")...)
@@ -277,7 +277,7 @@ func (s *busySource) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq
 }
 
 // In a busy cluster, the oldest event is gone by the time the gap before it is filled.
-func TestATrailCatchesUpWithABusyCluster(t *testing.T) {
+func TestAnAuditLogCatchesUpWithABusyCluster(t *testing.T) {
 	for _, test := range []struct {
 		kept uint64
 		gaps []string
@@ -329,7 +329,7 @@ func TestAGapThatIsFilledInParts(t *testing.T) {
 			tr.follow(func(c *audit.Config) {
 				ctx, cancel := context.WithCancel(t.Context())
 				t.Cleanup(cancel)
-				c.Source, c.Trail = endedSource{c.Source, ctx}, stopper{c.Trail, cancel}
+				c.Source, c.Log = endedSource{c.Source, ctx}, stopper{c.Log, cancel}
 			}, func() {})
 		}
 		seen := map[string]bool{}
@@ -360,7 +360,7 @@ func (s endedSource) History(ctx context.Context, req lease.HistoryRequest) (lea
 }
 
 // In a quiet cluster the trail says how far it reaches, so that it can go on later.
-func TestATrailSaysHowFarItReaches(t *testing.T) {
+func TestAnAuditLogSaysHowFarItReaches(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.selection.Prefix = "a/"
@@ -377,7 +377,7 @@ func TestATrailSaysHowFarItReaches(t *testing.T) {
 	})
 }
 
-func TestATrailUpToAnIndex(t *testing.T) {
+func TestAnAuditLogUpToAnIndex(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
 		tr.follow(nil, func() {})
@@ -396,11 +396,11 @@ func TestATrailUpToAnIndex(t *testing.T) {
 }
 
 // fullDisk takes the first write, and no other. Something happens after each.
-type fullDisk struct{ written, refused func() }
+type fullDisk struct{ written, rejected func() }
 
 func (d *fullDisk) Write(p []byte) (int, error) {
 	if d.written == nil {
-		d.refused()
+		d.rejected()
 		return 0, os.ErrClosed
 	}
 	d.written()
@@ -408,15 +408,15 @@ func (d *fullDisk) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func TestWhatEndsATrail(t *testing.T) {
+func TestWhatEndsAnAuditLog(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		tr := newTrail(t)
-		c := audit.Config{Source: tr.store, Trail: &fullDisk{func() { tr.grant("a", 1) }, func() {}}}
+		c := audit.Config{Source: tr.store, Log: &fullDisk{func() { tr.grant("a", 1) }, func() {}}}
 		if err := audit.Follow(t.Context(), c); !errors.Is(err, os.ErrClosed) {
 			t.Errorf("a trail that cannot be written: %v", err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
-		c.Trail = &fullDisk{func() { tr.grant("b", 1) }, cancel}
+		c.Log = &fullDisk{func() { tr.grant("b", 1) }, cancel}
 		if err := audit.Follow(ctx, c); !errors.Is(err, os.ErrClosed) {
 			t.Errorf("a trail that cannot be written, and is ended: %v", err)
 		}

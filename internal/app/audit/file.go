@@ -15,10 +15,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// NotATrailError means that a file has lines, and not those of a trail.
-type NotATrailError struct{ Path string }
+// NotAuditLogError means that a file has lines, and not those of a trail.
+type NotAuditLogError struct{ Path string }
 
-func (e *NotATrailError) Error() string {
+func (e *NotAuditLogError) Error() string {
 	return fmt.Sprintf("%s has lines, but not those of an audit trail: name another file", e.Path)
 }
 
@@ -118,7 +118,7 @@ func checkSelection(file *os.File, selection Filter) error {
 	}
 	var first Mark
 	if err := json.Unmarshal(line, &first); err != nil || first.Filter == nil {
-		return &NotATrailError{Path: file.Name()}
+		return &NotAuditLogError{Path: file.Name()}
 	}
 	if *first.Filter != selection {
 		return &SelectionError{Path: file.Name(), Has: *first.Filter}
@@ -149,7 +149,7 @@ func resume(file *os.File) (lease.Position, int64, error) {
 		case end == 0 && start == 0 && !bytes.ContainsRune(tail, '\n') && isOurs(tail): // not even its first line is complete
 			return lease.Position{}, 0, nil
 		case end > 0 || start == 0:
-			return lease.Position{}, 0, &NotATrailError{Path: file.Name()}
+			return lease.Position{}, 0, &NotAuditLogError{Path: file.Name()}
 		}
 	}
 }

@@ -31,8 +31,8 @@ type Source interface {
 // Config says what to write, and where.
 type Config struct {
 	Source Source
-	// Trail gets whole log entries in each Write.
-	Trail io.Writer
+	// Log gets whole log entries in each Write.
+	Log io.Writer
 	Filter
 	// After is the position of the last line; zero for a trail that begins now.
 	After lease.Position
@@ -180,7 +180,7 @@ func (f *follower) mark(event string) error {
 
 func (f *follower) write(lines []byte) error {
 	f.wroteAt = time.Now()
-	if _, err := f.Trail.Write(lines); err != nil {
+	if _, err := f.Log.Write(lines); err != nil {
 		f.failed = true
 		return fmt.Errorf("write the trail: %w", err)
 	}

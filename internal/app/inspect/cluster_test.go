@@ -39,7 +39,7 @@ type stopped struct {
 // truncated log, and stops them.
 func stoppedCluster(t *testing.T) stopped {
 	t.Helper()
-	c := nodetest.New(t, 3, func(_ int, _ *node.Config, parts *node.Parts) {
+	c := nodetest.New(t, 3, func(_ int, _ *node.Config, parts *node.Deps) {
 		parts.Tuning.SnapshotEntries, parts.Tuning.SnapshotInterval, parts.Tuning.TrailingEntries = 60, 20*time.Millisecond, 100
 	})
 	c.StartNodes()
@@ -63,15 +63,15 @@ func (s *stopped) fill(t *testing.T, apis []string) {
 	defer cancel()
 	for i := 0; i < 250 || !s.shortened(t); i++ {
 		key := fmt.Sprintf("orders/%d", i%40)
-		answer, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "worker", TTL: time.Hour})
+		result, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "worker", TTL: time.Hour})
 		if lease.CodeOf(err) == lease.CodeHeld {
-			answer, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: "worker", Epoch: s.keys[key].Epoch})
+			result, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: "worker", Epoch: s.keys[key].Epoch})
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		s.keys[key] = answer.Record
-		if s.held[key] = true; answer.Remaining == 0 {
+		s.keys[key] = result.Record
+		if s.held[key] = true; result.Remaining == 0 {
 			delete(s.held, key)
 		}
 	}
@@ -162,7 +162,7 @@ func (s stopped) tamper(t *testing.T, dir string, change func(stores *storage.St
 	fail := func(err error) { t.Error(err) }
 	stores, err := storage.Open(storage.Config{
 		Dir: dir, Begun: true, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-		OnFailure: fail, End: fail, Leads: func() bool { return false },
+		OnFailure: fail, End: fail, IsLeader: func() bool { return false },
 	})
 	if err != nil {
 		t.Fatal(err)

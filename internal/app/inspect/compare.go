@@ -87,7 +87,7 @@ func (n *dataDir) lowest() uint64 {
 	}
 	low := n.log.first
 	for _, s := range n.report.Snapshots { // newest first
-		if s.Damage == nil && n.logContinues(s.Index) {
+		if s.Corruption == nil && n.logContinues(s.Index) {
 			low = s.Index
 		}
 	}
@@ -97,7 +97,7 @@ func (n *dataDir) lowest() uint64 {
 // highest returns the last index at which the state of n can be built.
 func (n *dataDir) highest() uint64 {
 	for _, s := range n.report.Snapshots {
-		if s.Damage == nil {
+		if s.Corruption == nil {
 			return max(n.log.last, s.Index)
 		}
 	}
@@ -108,7 +108,7 @@ func (n *dataDir) highest() uint64 {
 // snapshot at it.
 func (n *dataDir) termAt(index uint64) (uint64, bool) {
 	for _, s := range n.report.Snapshots {
-		if s.Damage == nil && s.Index == index {
+		if s.Corruption == nil && s.Index == index {
 			return s.Term, true
 		}
 	}

@@ -25,8 +25,8 @@ func (s stopped) checkSeveral(t *testing.T) {
 		}
 		remove(t, filepath.Join(dir, "n2"))
 		result := checked(t, dir)
-		check(t, "found", verdictOf(result), Damaged)
-		expectProblem(t, result, Problem{Kind: Damaged, Part: PartIdentity, File: "n2/identity.json", Message: "nothing of node n2"})
+		check(t, "found", verdictOf(result), Corrupt)
+		expectProblem(t, result, Problem{Kind: Corrupt, Part: PartIdentity, File: "n2/identity.json", Message: "nothing of node n2"})
 		check(t, "compared", len(result.Comparison.Digests), 2)
 	})
 	t.Run("of two clusters", func(t *testing.T) {
@@ -43,13 +43,13 @@ func (s stopped) checkSeveral(t *testing.T) {
 			t.Errorf("one that is about to begin: %+v", result)
 		}
 		result = checked(t, filepath.Join(s.dir, "n1"), other)
-		check(t, "found", verdictOf(result), Damaged)
+		check(t, "found", verdictOf(result), Corrupt)
 		expectProblem(t, result, Problem{Kind: Differs, Part: PartIdentity, Message: "of several"})
 	})
 	t.Run("one state differs", func(t *testing.T) {
 		a, b, c := s.withEntry(t, 0, acquireBy("a")), s.withEntry(t, 0, acquireBy("b")), s.withEntry(t, 0, acquireBy("b"))
 		result := checked(t, a, b, c)
-		check(t, "found", verdictOf(result), Damaged)
+		check(t, "found", verdictOf(result), Corrupt)
 		check(t, "differ", fmt.Sprint(result.Comparison.Differ), fmt.Sprint([]string{a}))
 		expectProblem(t, result, Problem{Kind: Differs, Part: PartState, Message: a + " at log entry"})
 		result = checked(t, a, b)

@@ -28,7 +28,7 @@ func (s stopped) snapshot(t *testing.T, dir string, which int) string {
 	return filepath.Join(dir, snapshotsDir, report.Snapshots[which].ID)
 }
 
-func (s stopped) checkDamage(t *testing.T) {
+func (s stopped) checkCorruption(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change func(t *testing.T, dir string)
@@ -37,41 +37,41 @@ func (s stopped) checkDamage(t *testing.T) {
 	}{
 		{"an entry", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return bytes.ReplaceAll(b, []byte("orders/3"), []byte("orders/X")) })
-		}, Problem{Kind: Damaged, Part: PartLog, File: storage.LogFile, Message: "restore the directory"}, "partial"},
+		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "restore the directory"}, "partial"},
 		{"a truncated log", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return b[:5*4096] })
-		}, Problem{Kind: Damaged, Part: PartLog, File: storage.LogFile, Message: "restore the directory"}, "partial"},
+		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "restore the directory"}, "partial"},
 		{"an empty log", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, storage.LogFile), func([]byte) []byte { return nil })
-		}, Problem{Kind: Damaged, Part: PartLog, File: storage.LogFile, Message: "empty"}, "partial"},
+		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "empty"}, "partial"},
 		{
 			"no log", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, storage.LogFile)) },
-			Problem{Kind: Damaged, Part: PartLog, File: storage.LogFile, Message: "missing"},
+			Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "missing"},
 			"none",
 		},
 		{"the newest snapshot damaged", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(s.snapshot(t, dir, 0), snapshotFile), flip(rand.New(rand.NewPCG(1, 1))))
-		}, Problem{Kind: Damaged, Part: PartSnapshot, File: snapshotFile, Message: "skips this snapshot"}, "complete"},
+		}, Problem{Kind: Corrupt, Part: PartSnapshot, File: snapshotFile, Message: "skips this snapshot"}, "complete"},
 		{"the newest snapshot without a sum", func(t *testing.T, dir string) {
 			remove(t, filepath.Join(s.snapshot(t, dir, 0), "meta.sum"))
-		}, Problem{Kind: Damaged, Part: PartSnapshot, File: "meta.sum", Message: "skips this snapshot"}, "complete"},
+		}, Problem{Kind: Corrupt, Part: PartSnapshot, File: "meta.sum", Message: "skips this snapshot"}, "complete"},
 		{
 			"no snapshots", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, snapshotsDir)) },
-			Problem{Kind: Damaged, Part: PartLog, File: storage.LogFile, Message: "not in a usable snapshot"},
+			Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "not in a usable snapshot"},
 			"none",
 		},
 		{"a damaged identity", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte { return bytes.Replace(b, []byte(`"starts": 1`), []byte(`"starts": 2`), 1) })
-		}, Problem{Kind: Damaged, Part: PartIdentity, File: "identity.json", Message: "is damaged"}, "complete"},
+		}, Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "is damaged"}, "complete"},
 		{"an identity of a newer format", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
 				b = bytes.Replace(b, []byte(`"format": 4`), []byte(`"format": 7`), 1)
 				return resealed(b)
 			})
-		}, Problem{Kind: Damaged, Part: PartIdentity, File: "identity.json", Message: "has format 7"}, "complete"},
+		}, Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "has format 7"}, "complete"},
 		{
 			"no identity", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, "identity.json")) },
-			Problem{Kind: Damaged, Part: PartIdentity, File: "identity.json", Message: "missing"},
+			Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "missing"},
 			"complete",
 		},
 	} {
@@ -79,7 +79,7 @@ func (s stopped) checkDamage(t *testing.T) {
 			dir := copyOf(t, filepath.Join(s.dir, "n1"))
 			c.change(t, dir)
 			result := checked(t, dir)
-			check(t, "found", verdictOf(result), Damaged)
+			check(t, "found", verdictOf(result), Corrupt)
 			expectProblem(t, result, c.want)
 			state := "none"
 			if st := result.Nodes[0].State; st != nil && st.Complete {
@@ -128,7 +128,7 @@ func (s stopped) checkBits(t *testing.T) {
 		dir := copyOf(t, original)
 		alter(t, filepath.Join(dir, name), flip(r))
 		result := checked(t, dir)
-		if verdictOf(result) == Damaged {
+		if verdictOf(result) == Corrupt {
 			continue
 		}
 		if !result.OK || *result.Nodes[0].State != *whole.Nodes[0].State || strings.Contains(name, snapshotsDir) || strings.HasSuffix(name, "identity.json") {
@@ -144,11 +144,11 @@ func (s stopped) checkContent(t *testing.T) {
 		want                  Problem
 	}{
 		{name: "a newer entry", entry: "\x63", want: Problem{Kind: Newer, Part: PartState, File: storage.LogFile, Message: "run a newer leasenode"}},
-		{name: "a pre-release entry", entry: "\x02\x02", want: Problem{Kind: Damaged, Part: PartState, File: storage.LogFile, Message: "pre-release"}},
-		{name: "no entry", entry: "\x03\x02\xff", want: Problem{Kind: Damaged, Part: PartState, File: storage.LogFile, Message: "corrupt"}},
+		{name: "a pre-release entry", entry: "\x02\x02", want: Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "pre-release"}},
+		{name: "no entry", entry: "\x03\x02\xff", want: Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "corrupt"}},
 		{name: "a newer snapshot", snapshot: "LEASENOD\x63", want: Problem{Kind: Newer, Part: PartSnapshot, File: snapshotFile, Message: "run a newer leasenode"}},
 		{name: "a snapshot of newer entries", snapshot: upgradedSnapshot(t), want: Problem{Kind: Newer, Part: PartSnapshot, File: snapshotFile, Message: "run a newer leasenode"}},
-		{name: "no snapshot", snapshot: "nonsense, all of it", want: Problem{Kind: Damaged, Part: PartSnapshot, File: snapshotFile, Message: "corrupt"}},
+		{name: "no snapshot", snapshot: "nonsense, all of it", want: Problem{Kind: Corrupt, Part: PartSnapshot, File: snapshotFile, Message: "corrupt"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := copyOf(t, filepath.Join(s.dir, "n1"))

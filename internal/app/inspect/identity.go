@@ -75,7 +75,7 @@ func (n *dataDir) compareIdentity(witness *dataDir) {
 func (n *dataDir) reportMissing(witness *peer.Identity) {
 	if _, listed := witness.Current().Members.Member(n.ID); listed {
 		n.addProblemOnce(Problem{
-			Kind: Damaged, Part: PartIdentity, File: n.path(peer.IdentityFile), Place: "its directory",
+			Kind: Corrupt, Part: PartIdentity, File: n.path(peer.IdentityFile), Place: "its directory",
 			Message: fmt.Sprintf("nothing of node %s is in %s, but it is a member of the cluster: restore its directory or, if it is lost, replace the member (leasenode member replace %s)", n.ID, n.Dir, n.ID),
 		})
 	}

@@ -51,12 +51,12 @@ func tryCheck(t *testing.T, dirs ...string) (Result, error) {
 	return result, err
 }
 
-// verdictOf returns what decides the exit code of "leasenode check": [Damaged] for damage and
+// verdictOf returns what decides the exit code of "leasenode check": [Corrupt] for damage and
 // contradictions, [Newer], or "" for no problem.
 func verdictOf(result Result) string {
 	switch {
-	case result.HasDamage():
-		return Damaged
+	case result.HasCorruption():
+		return Corrupt
 	case !result.OK:
 		return Newer
 	default:
@@ -105,7 +105,7 @@ func TestCheck(t *testing.T) {
 	s := stoppedCluster(t)
 	t.Run("a whole cluster", func(t *testing.T) { s.checkWhole(t) })
 	t.Run("its digest is the cluster's", func(t *testing.T) { s.checkDigest(t) })
-	t.Run("damage", func(t *testing.T) { s.checkDamage(t) })
+	t.Run("damage", func(t *testing.T) { s.checkCorruption(t) })
 	t.Run("bits", func(t *testing.T) { s.checkBits(t) })
 	t.Run("logs in files", func(t *testing.T) { s.checkWAL(t) })
 	t.Run("content", func(t *testing.T) { s.checkContent(t) })

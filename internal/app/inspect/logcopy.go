@@ -38,7 +38,7 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 		return nil, fmt.Errorf("copy the log: %w", err)
 	}
 	for _, s := range n.report.Snapshots {
-		if s.Damage != nil {
+		if s.Corruption != nil {
 			continue
 		}
 		if err := linkSnapshot(n.path(snapshotsDir, s.ID), filepath.Join(dir, snapshotsDir, s.ID)); err != nil {
@@ -48,7 +48,7 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 	stores, err := storage.Open(storage.Config{
 		Dir: dir, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
 		OnFailure: func(error) {}, // the caller of the store gets the error too
-		End:       func(error) {}, Leads: func() bool { return false },
+		End:       func(error) {}, IsLeader: func() bool { return false },
 		Wake: make(chan time.Time), // no watchdog: a disk that hangs harms nobody here
 	})
 	if err != nil {

@@ -91,11 +91,11 @@ func (n *dataDir) addProblemOnce(p Problem) {
 	}
 }
 
-// addDamage adds a problem if err reports damaged data, and returns any other error.
-func (n *dataDir) addDamage(part string, err error) error {
-	p := Problem{Kind: Damaged, Part: part, Message: err.Error()}
+// addCorruption adds a problem if err reports damaged data, and returns any other error.
+func (n *dataDir) addCorruption(part string, err error) error {
+	p := Problem{Kind: Corrupt, Part: part, Message: err.Error()}
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
-		p.File, p.Place, p.Index = corrupt.File, corrupt.Place, corrupt.Index
+		p.File, p.Place, p.Index = corrupt.File, corrupt.Location, corrupt.Index
 	} else if gap, ok := errors.AsType[*storage.GapError](err); ok {
 		p.File, p.Place, p.Index = n.logPath(), fmt.Sprintf("entry %d", gap.From), gap.From
 	} else {
@@ -112,14 +112,14 @@ func (n *dataDir) readIdentity() error {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		n.addProblem(Problem{
-			Kind: Damaged, Part: PartIdentity, File: path, Place: "its directory",
+			Kind: Corrupt, Part: PartIdentity, File: path, Place: "its directory",
 			Message: fmt.Sprintf("%s, the identity of this node, is missing: restore it from a copy that is not older or, if there is none, replace the member (leasenode member replace)", path),
 		})
 		return nil
 	case errors.As(err, &failed):
 		return err
 	case err != nil:
-		n.addProblem(Problem{Kind: Damaged, Part: PartIdentity, File: path, Place: "its content", Message: err.Error()})
+		n.addProblem(Problem{Kind: Corrupt, Part: PartIdentity, File: path, Place: "its content", Message: err.Error()})
 		return nil
 	}
 	n.identity, n.ID = identity, identity.ID
@@ -129,7 +129,7 @@ func (n *dataDir) readIdentity() error {
 
 func identityOf(i *peer.Identity) *IdentityReport {
 	result := &IdentityReport{Incarnation: i.Incarnation, Starts: i.StartCount, ClusterID: i.ClusterID(), Founders: []Founder{}, Seen: []SeenPeer{}}
-	for _, m := range i.Current().Founders {
+	for _, m := range i.Current().InitialMembers {
 		result.Founders = append(result.Founders, Founder{ID: m.ID, PeerAddr: m.Addr, Incarnation: m.Incarnation})
 	}
 	for _, id := range slices.Sorted(maps.Keys(i.LastStarts)) {
@@ -155,13 +155,13 @@ func (n *dataDir) readStorage() error {
 	}
 	faults := []error{report.Log, report.Gap}
 	if n.identity != nil && n.identity.Joined && report.Log == nil && report.Last == 0 && report.Covered == 0 {
-		faults = append(faults, &storage.CorruptError{File: path, Place: "its content", Problem: fmt.Sprintf("it is empty, but %s says that it had entries", peer.IdentityFile)})
+		faults = append(faults, &storage.CorruptError{File: path, Location: "its content", Problem: fmt.Sprintf("it is empty, but %s says that it had entries", peer.IdentityFile)})
 	}
 	for _, err := range faults {
 		if err == nil {
 			continue
 		}
-		if err := n.addDamage(PartLog, err); err != nil {
+		if err := n.addCorruption(PartLog, err); err != nil {
 			return err
 		}
 	}
@@ -176,7 +176,7 @@ func (n *dataDir) correctPosition(s *storage.Snapshot) {
 		return
 	}
 	defer func() { _ = file.Close() }()
-	if index, term, err := fsm.SnapshotPosition(file); err == nil && s.Damage == nil && index > s.Index {
+	if index, term, err := fsm.SnapshotPosition(file); err == nil && s.Corruption == nil && index > s.Index {
 		s.Index, s.Term = index, term
 	}
 }
@@ -187,18 +187,18 @@ func (n *dataDir) readSnapshots() error {
 		s := &n.report.Snapshots[i]
 		n.correctPosition(s)
 		n.Snapshots = append(n.Snapshots, SnapshotReport{
-			Name: s.ID, Index: s.Index, Term: s.Term, Bytes: s.Size, Created: s.Created.UTC(), Usable: s.Damage == nil,
+			Name: s.ID, Index: s.Index, Term: s.Term, Bytes: s.Size, Created: s.Created.UTC(), Usable: s.Corruption == nil,
 		})
-		if s.Damage == nil {
+		if s.Corruption == nil {
 			continue
 		}
-		corrupt, ok := errors.AsType[*storage.CorruptError](s.Damage)
+		corrupt, ok := errors.AsType[*storage.CorruptError](s.Corruption)
 		if !ok {
-			return s.Damage
+			return s.Corruption
 		}
 		n.addProblem(Problem{
-			Kind: Damaged, Part: PartSnapshot, File: corrupt.File, Place: corrupt.Place, Index: s.Index,
-			Message: fmt.Sprintf("%s is damaged at %s: %s; a node that starts here skips this snapshot", corrupt.File, corrupt.Place, corrupt.Problem),
+			Kind: Corrupt, Part: PartSnapshot, File: corrupt.File, Place: corrupt.Location, Index: s.Index,
+			Message: fmt.Sprintf("%s is damaged at %s: %s; a node that starts here skips this snapshot", corrupt.File, corrupt.Location, corrupt.Problem),
 		})
 	}
 	return nil
@@ -210,5 +210,5 @@ func (n *dataDir) withoutLog(path string) error {
 	if n.identity != nil && !n.identity.Joined && errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return n.addDamage(PartLog, &storage.CorruptError{File: path, Place: "its directory", Problem: "it is missing"})
+	return n.addCorruption(PartLog, &storage.CorruptError{File: path, Location: "its directory", Problem: "it is missing"})
 }

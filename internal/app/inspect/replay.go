@@ -67,7 +67,7 @@ func (n *dataDir) newReplay(limit uint64) (*replay, error) {
 	}
 	r := &replay{node: n, state: state}
 	for _, s := range n.report.Snapshots {
-		if s.Damage != nil || s.Index > limit || !n.logContinues(s.Index) {
+		if s.Corruption != nil || s.Index > limit || !n.logContinues(s.Index) {
 			continue
 		}
 		restored, err := r.restore(s)
@@ -98,7 +98,7 @@ func (r *replay) restore(s storage.Snapshot) (bool, error) {
 		return false, err
 	}
 	err = r.state.Restore(file)
-	p := Problem{Kind: Damaged, Part: PartSnapshot, File: path, Place: "its content", Index: s.Index}
+	p := Problem{Kind: Corrupt, Part: PartSnapshot, File: path, Place: "its content", Index: s.Index}
 	_, newerEntries := errors.AsType[*fsm.UnknownEntryError](err)
 	if corrupt, ok := errors.AsType[*fsm.CorruptSnapshotError](err); ok {
 		p.Place = fmt.Sprintf("offset %d", corrupt.Offset)
@@ -148,7 +148,7 @@ func (r *replay) apply(entries []*raft.Log) error {
 	}
 	if len(commands) > 0 {
 		for i, response := range r.state.ApplyBatch(commands) {
-			if err, failed := response.(error); failed && !isRefusal(err) {
+			if err, failed := response.(error); failed && !isRejection(err) {
 				return r.stopAt(commands[i], err)
 			}
 		}
@@ -157,9 +157,9 @@ func (r *replay) apply(entries []*raft.Log) error {
 	return nil
 }
 
-// isRefusal reports whether err says that the state machine has rightly skipped an entry: its
+// isRejection reports whether err says that the state machine has rightly skipped an entry: its
 // timestamp is of another term, or its proposer was refused.
-func isRefusal(err error) bool {
+func isRejection(err error) bool {
 	_, ok := errors.AsType[*fsm.TermError](err)
 	return ok || lease.CodeOf(err) != ""
 }
@@ -167,7 +167,7 @@ func isRefusal(err error) bool {
 // stopAt ends the replay before an entry that cannot be applied, and adds a problem. It
 // returns err if that is not about the entry.
 func (r *replay) stopAt(entry *raft.Log, err error) error {
-	p := Problem{Kind: Damaged, Part: PartState, File: r.node.logPath(), Place: fmt.Sprintf("entry %d", entry.Index), Index: entry.Index}
+	p := Problem{Kind: Corrupt, Part: PartState, File: r.node.logPath(), Place: fmt.Sprintf("entry %d", entry.Index), Index: entry.Index}
 	_, malformed := errors.AsType[*fsm.CorruptEntryError](err)
 	_, broken := errors.AsType[*fsm.InvariantError](err)
 	unknown, unsupported := errors.AsType[*fsm.UnknownEntryError](err)
@@ -225,7 +225,7 @@ func (r *replay) verify() (*fsm.Census, error) {
 		return nil, err
 	}
 	r.node.addProblemOnce(Problem{
-		Kind: Damaged, Part: PartState, Index: r.state.AppliedIndex(),
+		Kind: Corrupt, Part: PartState, Index: r.state.AppliedIndex(),
 		Message: fmt.Sprintf("the state of %s violates an invariant: %v", r.node.Dir, err),
 	})
 	return nil, nil

@@ -7,8 +7,8 @@ import (
 
 // Kinds of problems.
 const (
-	// Damaged: data is not what was written, is missing, or violates an invariant.
-	Damaged = "damaged"
+	// Corrupt: data is not what was written, is missing, or violates an invariant.
+	Corrupt = "damaged"
 	// Differs: nodes contradict each other.
 	Differs = "differs"
 	// Newer: a newer program has written it, and this one cannot verify it.
@@ -31,8 +31,8 @@ type Result struct {
 	Problems   []Problem    `json:"problems"`
 }
 
-// HasDamage reports whether there is a problem other than data that needs a newer program.
-func (r Result) HasDamage() bool {
+// HasCorruption reports whether there is a problem other than data that needs a newer program.
+func (r Result) HasCorruption() bool {
 	return slices.ContainsFunc(r.Problems, func(p Problem) bool { return p.Kind != Newer })
 }
 

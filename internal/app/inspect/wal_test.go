@@ -36,7 +36,7 @@ func openStores(t *testing.T, dir string, kind storage.LogKind) *storage.Stores 
 	fail := func(err error) { t.Error(err) }
 	stores, err := storage.Open(storage.Config{
 		Dir: dir, Log: kind, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-		OnFailure: fail, End: fail, Leads: func() bool { return false },
+		OnFailure: fail, End: fail, IsLeader: func() bool { return false },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -87,23 +87,23 @@ func (s stopped) checkWAL(t *testing.T) {
 		change func([]byte) []byte
 		want   Problem
 	}{
-		"an entry": {segment, func(b []byte) []byte { return bytes.Replace(b, []byte("orders/3"), []byte("orders/X"), 1) }, Problem{Kind: Damaged, Part: PartLog, File: segment, Message: "restore the directory"}},
-		"the end":  {segment, func(b []byte) []byte { return b[:len(b)/2] }, Problem{Kind: Damaged, Part: PartLog, File: segment, Message: "restore the directory"}},
-		"the mark": {filepath.Join(storage.WALDir, "mark"), func([]byte) []byte { return nil }, Problem{Kind: Damaged, Part: PartLog, File: "mark", Message: "restore the directory"}},
+		"an entry": {segment, func(b []byte) []byte { return bytes.Replace(b, []byte("orders/3"), []byte("orders/X"), 1) }, Problem{Kind: Corrupt, Part: PartLog, File: segment, Message: "restore the directory"}},
+		"the end":  {segment, func(b []byte) []byte { return b[:len(b)/2] }, Problem{Kind: Corrupt, Part: PartLog, File: segment, Message: "restore the directory"}},
+		"the mark": {filepath.Join(storage.WALDir, "mark"), func([]byte) []byte { return nil }, Problem{Kind: Corrupt, Part: PartLog, File: "mark", Message: "restore the directory"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			damaged := copyOf(t, filepath.Join(dir, "n1"))
-			alter(t, filepath.Join(damaged, c.file), c.change)
-			result := checked(t, damaged)
-			check(t, "found", verdictOf(result), Damaged)
+			corrupt := copyOf(t, filepath.Join(dir, "n1"))
+			alter(t, filepath.Join(corrupt, c.file), c.change)
+			result := checked(t, corrupt)
+			check(t, "found", verdictOf(result), Corrupt)
 			expectProblem(t, result, c.want)
 		})
 	}
 	t.Run("no log", func(t *testing.T) {
-		damaged := copyOf(t, filepath.Join(dir, "n1"))
-		remove(t, filepath.Join(damaged, storage.WALDir))
-		result := checked(t, damaged)
-		check(t, "found", verdictOf(result), Damaged)
-		expectProblem(t, result, Problem{Kind: Damaged, Part: PartLog, Message: "missing"})
+		corrupt := copyOf(t, filepath.Join(dir, "n1"))
+		remove(t, filepath.Join(corrupt, storage.WALDir))
+		result := checked(t, corrupt)
+		check(t, "found", verdictOf(result), Corrupt)
+		expectProblem(t, result, Problem{Kind: Corrupt, Part: PartLog, Message: "missing"})
 	})
 }

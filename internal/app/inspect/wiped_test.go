@@ -45,13 +45,13 @@ func TestCheckOfWipedDirectory(t *testing.T) {
 	dirs := foundedWith(t, "n1", "n2", "n3")
 	wiped := newDir(t, "n2")
 	result := checked(t, dirs[0], wiped)
-	check(t, "found", verdictOf(result), Damaged)
+	check(t, "found", verdictOf(result), Corrupt)
 	expectProblem(t, result, Problem{
 		Kind: Differs, Part: PartIdentity, File: filepath.Join(wiped, peer.IdentityFile), Message: "restore that one or, if it is lost, start the new one and replace the member",
 	})
 	check(t, "problems", len(result.Problems), 1)
 	result = checked(t, wiped, dirs[0], dirs[2])
-	check(t, "found with two others", verdictOf(result), Damaged)
+	check(t, "found with two others", verdictOf(result), Corrupt)
 	check(t, "problems with two others", len(result.Problems), 1)
 }
 

@@ -34,7 +34,7 @@ func TestEveryMethodIsGuarded(t *testing.T) {
 	unknown, rightless := c.emptyCaller(tlsfiles.Files{CA: filepath.Join(c.authority.dir, certs.CAFile)}), c.emptyCaller(c.authority.files("nobody"))
 	// These need no right, or one for each request in them.
 	open := []string{"Status", "GetSettings", "BatchRenew", "BatchRelease", "Stream"}
-	services := leasepb.File_leasepb_lease_proto.Services()
+	services := leasepb.File_api_leasepb_lease_proto.Services()
 	for i := range services.Len() {
 		methods := services.Get(i).Methods()
 		for j := range methods.Len() {
@@ -72,12 +72,12 @@ func (c *policedCluster) emptyCaller(files tlsfiles.Files) func(method string) e
 	}
 }
 
-// TestEveryPortRefusesBadCertificates holds that the handshake ends with the reason, before any request.
-func TestEveryPortRefusesBadCertificates(t *testing.T) {
+// TestEveryPortRejectsBadCertificates holds that the handshake ends with the reason, before any request.
+func TestEveryPortRejectsBadCertificates(t *testing.T) {
 	t.Parallel()
 	c := newPoliced(t, 1)
 	policed, pages := c.change, c.Reserve()
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		policed(cfg, parts)
 		cfg.HTTPAddr = pages
 	}
@@ -115,7 +115,7 @@ func TestExpiryIsAnnounced(t *testing.T) {
 	c := secureCluster(t, a, 1)
 	o := observe(c, nil)
 	observed := c.change
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		observed(cfg, parts)
 		cfg.TLS, cfg.PeerTLS = a.filesUntil(soon, "api", "127.0.0.1"), a.filesUntil(soon.Add(2*day), "n1", "127.0.0.1")
 	}

@@ -92,9 +92,9 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Fatalf("%+v, %v", progress, err)
 	}
 	for _, key := range []string{"key-0239", "new"} {
-		answer, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Second})
-		if want := uint64(now.UnixMicro()) + 1; err != nil || answer.Record.Epoch != want {
-			t.Errorf("%s: epoch %d, %v; want %d", key, answer.Record.Epoch, err, want)
+		result, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Second})
+		if want := uint64(now.UnixMicro()) + 1; err != nil || result.Record.Epoch != want {
+			t.Errorf("%s: epoch %d, %v; want %d", key, result.Record.Epoch, err, want)
 		}
 	}
 }
@@ -162,12 +162,12 @@ func TestEvictAndRetire(t *testing.T) {
 	c := startCluster(t, 3)
 	follower := c.follow()
 	begin := c.here(follower)
-	answer, err := follower.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
+	result, err := follower.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}
 	evicted, err := follower.Evict(c.within(time.Minute), lease.EvictRequest{Key: "k", Epoch: 1, Mode: lease.EvictAtEnd, By: "ops"})
-	if err != nil || !evicted.Record.Evicted || evicted.Record.LeaseUntil != answer.Record.LeaseUntil {
+	if err != nil || !evicted.Record.Evicted || evicted.Record.LeaseUntil != result.Record.LeaseUntil {
 		t.Fatalf("%+v, %v", evicted, err)
 	}
 	if lost, ok := errors.AsType[*lease.LostError](renewOnce(c, follower)); !ok || !lost.Record.Evicted {
@@ -180,7 +180,7 @@ func TestEvictAndRetire(t *testing.T) {
 		t.Fatal(err)
 	}
 	outcomes, err := follower.Retire(c.within(time.Minute), lease.RetireRequest{Keys: []string{"k", "", "never"}, Mode: lease.RetireFree, By: "ops"})
-	if err != nil || outcomes[0].Err != nil || !outcomes[0].Answer.Changed || lease.CodeOf(outcomes[1].Err) != lease.CodeInvalid || outcomes[2].Err != nil || outcomes[2].Answer.Changed {
+	if err != nil || outcomes[0].Err != nil || !outcomes[0].Result.Changed || lease.CodeOf(outcomes[1].Err) != lease.CodeInvalid || outcomes[2].Err != nil || outcomes[2].Result.Changed {
 		t.Fatalf("%+v, %v", outcomes, err)
 	}
 	var kinds []lease.EventKind

@@ -53,7 +53,7 @@ func observe(c *cluster, maxKeys map[string]uint64) *observed {
 	for _, p := range c.Peers {
 		o.logs[p.ID] = &logBook{}
 	}
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		parts.Logger = hclog.New(&hclog.LoggerOptions{Output: o.logs[cfg.ID]})
 		cfg.MaxKeys = maxKeys[cfg.ID]
 		o.mu.Lock()
@@ -68,9 +68,9 @@ func (o *observed) metrics(id string) string {
 	o.mu.Lock()
 	registry := o.registries[id]
 	o.mu.Unlock()
-	answer := httptest.NewRecorder()
-	promhttp.HandlerFor(registry, promhttp.HandlerOpts{}).ServeHTTP(answer, httptest.NewRequest("GET", "/metrics", nil))
-	return answer.Body.String()
+	result := httptest.NewRecorder()
+	promhttp.HandlerFor(registry, promhttp.HandlerOpts{}).ServeHTTP(result, httptest.NewRequest("GET", "/metrics", nil))
+	return result.Body.String()
 }
 
 func TestNodesWithOtherMaxKeysFoundNoCluster(t *testing.T) {
@@ -93,7 +93,7 @@ func TestNodesWithOtherMaxKeysFoundNoCluster(t *testing.T) {
 		client := c.dial(i)
 		c.eventually("status of "+c.Peers[i].ID+" says in what the nodes differ", func(ctx context.Context) bool {
 			status, err := client.Status(ctx)
-			return err == nil && strings.Join(status.Differs, "|") == want && status.ClusterID == "" && status.MaxKeys == 0
+			return err == nil && strings.Join(status.Mismatches, "|") == want && status.ClusterID == "" && status.MaxKeys == 0
 		})
 		for part := range strings.SplitSeq(want, "|") {
 			if log := o.logs[c.Peers[i].ID].String(); strings.Count(log, part) != 1 {
@@ -135,7 +135,7 @@ func (o *observed) expectMaxKeys(c *cluster, want uint64) {
 		client := c.dial(i)
 		c.eventually("status of "+p.ID, func(ctx context.Context) bool {
 			status, err := client.Status(ctx)
-			return err == nil && status.MaxKeys == want && len(status.Differs) == 0
+			return err == nil && status.MaxKeys == want && len(status.Mismatches) == 0
 		})
 		if line := fmt.Sprintf("leasenode_max_keys %d\n", want); !strings.Contains(o.metrics(p.ID), line) {
 			c.t.Errorf("%s does not count %q", p.ID, line)
@@ -148,7 +148,7 @@ func (o *observed) expectMaxKeys(c *cluster, want uint64) {
 
 // After the founding the flag has no effect, whoever leads, and each node that was given
 // another value says so.
-func TestMaxKeysIsThatOfTheFounding(t *testing.T) {
+func TestMaxKeysIsThatOfTheBootstrap(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	maxKeys := map[string]uint64{"n1": 2, "n2": 2, "n3": 2}
@@ -180,7 +180,7 @@ func TestMaxKeysIsThatOfTheFounding(t *testing.T) {
 
 // Nobody has led when the nodes are started again with other flags: then the first leader
 // has what they agreed on.
-func TestMaxKeysIsThatOfTheFoundingBeforeAnybodyLeads(t *testing.T) {
+func TestMaxKeysIsThatOfTheBootstrapBeforeAnybodyLeads(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	o := observe(c, map[string]uint64{"n1": 100, "n2": 200, "n3": 300})
@@ -199,7 +199,7 @@ func TestASmallDiskFoundsNoCluster(t *testing.T) {
 	o := observe(c, nil)
 	free := uint64(70 << 20)
 	inner := c.change
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		inner(cfg, parts)
 		parts.FreeSpace = func(string) (uint64, error) { return free, nil }
 	}

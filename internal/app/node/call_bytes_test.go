@@ -20,7 +20,7 @@ func TestWaitersAreBoundedInBytes(t *testing.T) {
 	c := newCluster(t, 3)
 	seen := observe(c, nil)
 	inner := c.change
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		inner(cfg, parts)
 		cfg.CallsMiB = 1
 	}
@@ -35,20 +35,20 @@ func TestWaitersAreBoundedInBytes(t *testing.T) {
 	for name, at := range map[string]int{"at the leader": leader, "at a follower": (leader + 1) % 3} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(c.within(time.Minute))
-			var refused atomic.Int64
+			var rejected atomic.Int64
 			var waiting sync.WaitGroup
 			client := c.only(at)
 			count := func(err error) {
 				if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok && exhausted.Limit == 768<<10*2/5 {
-					refused.Add(1)
+					rejected.Add(1)
 				}
 			}
 			for range waiters {
 				waiting.Go(func() { // the client retries a rejection
-					_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute, Wait: time.Minute, OnTry: count})
+					_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute, Wait: time.Minute, OnAttempt: count})
 				})
 			}
-			c.eventually("the room is taken", func(context.Context) bool { return refused.Load() > 0 && used(at) > 280<<10 })
+			c.eventually("the room is taken", func(context.Context) bool { return rejected.Load() > 0 && used(at) > 280<<10 })
 			if got := used(at); got > 1<<20 {
 				t.Errorf("%v bytes are taken up, the bound is 1 MiB", got)
 			}

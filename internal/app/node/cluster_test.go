@@ -29,14 +29,14 @@ type cluster struct {
 	// now is where the test clock is; nil without one.
 	now *lease.Instant
 	// change, if set, alters what a node is opened with.
-	change func(cfg *node.Config, parts *node.Parts)
+	change func(cfg *node.Config, parts *node.Deps)
 }
 
 // newCluster returns a cluster of n nodes, n1 and so on, none of them started.
 func newCluster(t testing.TB, n int) *cluster {
 	t.Helper()
 	c := &cluster{t: t, clock: lease.NewSystemClock()}
-	c.Cluster = nodetest.New(t, n, func(_ int, cfg *node.Config, parts *node.Parts) {
+	c.Cluster = nodetest.New(t, n, func(_ int, cfg *node.Config, parts *node.Deps) {
 		parts.Clock, parts.TestClock = c.clock, c.now != nil
 		if c.change != nil {
 			c.change(cfg, parts)
@@ -58,7 +58,7 @@ func (c *cluster) startAll() {
 	c.t.Helper()
 	c.StartNodes()
 	c.leader()
-	for i, p := range c.Peers[:c.Founders] {
+	for i, p := range c.Peers[:c.InitialMembers] {
 		client := c.Client([]int{i}, append([]client.Option{client.WithFixedEndpoints()}, c.options...)...)
 		c.eventually(p.ID+" serves", func(ctx context.Context) bool {
 			_, err := client.Get(ctx, lease.GetRequest{Key: "probe"})
@@ -73,11 +73,11 @@ func (c *cluster) stopClock() { c.now = new(lease.Instant) }
 // advance moves the cluster clock by exactly d.
 func (c *cluster) advance(ctx context.Context, d time.Duration) error {
 	if *c.now == 0 {
-		answer, err := c.dial().Get(ctx, lease.GetRequest{Key: "clock"})
+		result, err := c.dial().Get(ctx, lease.GetRequest{Key: "clock"})
 		if err != nil {
 			return err
 		}
-		*c.now = answer.Now
+		*c.now = result.Now
 	}
 	*c.now = c.now.Add(d)
 	failed := make([]error, len(c.Peers))

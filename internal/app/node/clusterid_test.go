@@ -36,7 +36,7 @@ func startSite(t *testing.T) *site {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	t.Cleanup(cancel)
 	s := &site{t: t, ctx: ctx}
-	s.Cluster = nodetest.New(t, 1, func(_ int, cfg *node.Config, _ *node.Parts) { cfg.WebAddr = s.web })
+	s.Cluster = nodetest.New(t, 1, func(_ int, cfg *node.Config, _ *node.Deps) { cfg.WebAddr = s.web })
 	s.web = s.Reserve()
 	s.StartNodes()
 	return s
@@ -202,8 +202,8 @@ func TestClientsFollowRestoresForwardOnly(t *testing.T) {
 	awaitLog("belongs to cluster " + s.id() + ", but the client expects cluster " + first)
 	restore()
 	awaitRestored()
-	if answer, err, _ := observed(); err != nil || answer.Record.Epoch <= 1000 {
-		t.Errorf("observed %+v, %v, want the restored record", answer, err)
+	if result, err, _ := observed(); err != nil || result.Record.Epoch <= 1000 {
+		t.Errorf("observed %+v, %v, want the restored record", result, err)
 	}
 
 	s.replace()()

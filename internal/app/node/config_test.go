@@ -58,7 +58,7 @@ func TestAnEvenNumberOfNodesFoundsNothing(t *testing.T) {
 }
 
 // A cluster of two that exists goes on.
-func TestAnEvenClusterThatWasFoundedStarts(t *testing.T) {
+func TestAnEvenClusterThatWasBootstrappedStarts(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
 	c.found(fsm.DefaultSettings())

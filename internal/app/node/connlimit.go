@@ -20,30 +20,30 @@ const (
 	// peerConnections is how many connections one address can have to the peer port. A peer needs
 	// some 20, and all nodes of a cluster can have the same address.
 	peerConnections = 500
-	// refusalTime is how long a refused connection stays open. A client that connects again at once
+	// rejectionTime is how long a refused connection stays open. A client that connects again at once
 	// would otherwise cost a processor.
-	refusalTime = 3 * time.Second
+	rejectionTime = 3 * time.Second
 )
 
 // connLimit is a listener that refuses the connections that its pool does not admit.
 type connLimit struct {
 	net.Listener
-	pool    *connPool
-	refused prometheus.Counter
-	logger  hclog.Logger
-	warn    rate.Sometimes
+	pool     *connPool
+	rejected prometheus.Counter
+	logger   hclog.Logger
+	warn     rate.Sometimes
 }
 
-// refusedConnections is the metric of all ports.
-func refusedConnections() *prometheus.CounterVec {
+// rejectedConnections is the metric of all ports.
+func rejectedConnections() *prometheus.CounterVec {
 	return prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "leasenode_connections_refused_total",
+		Name: "leasenode_connections_rejected_total",
 		Help: "Connections closed because their address, their identity or the node had too many already, by the port (peer, api, http or web).",
 	}, []string{"port"})
 }
 
-func newConnLimit(l net.Listener, pool *connPool, refused prometheus.Counter, logger hclog.Logger) *connLimit {
-	return &connLimit{Listener: l, pool: pool, refused: refused, logger: logger, warn: rate.Sometimes{Interval: 10 * time.Second}}
+func newConnLimit(l net.Listener, pool *connPool, rejected prometheus.Counter, logger hclog.Logger) *connLimit {
+	return &connLimit{Listener: l, pool: pool, rejected: rejected, logger: logger, warn: rate.Sometimes{Interval: 10 * time.Second}}
 }
 
 // Accept implements [net.Listener].
@@ -60,21 +60,21 @@ func (l *connLimit) Accept() (net.Conn, error) {
 		if release, ok := l.pool.admit(host); ok {
 			return &pooledConn{notifyingConn: notifyingConn{conn, release}, limit: l, host: host}, nil
 		}
-		l.refuse(conn, host)
-		l.refused.Inc()
+		l.reject(conn, host)
+		l.rejected.Inc()
 		l.warn.Do(func() {
 			l.logger.Warn("closing connections: their address or the node has too many already", "address", host, "limit", l.pool.perAddress, "total_limit", l.pool.total, "at", l.Addr().String())
 		})
 	}
 }
 
-func (l *connLimit) refuse(conn net.Conn, host string) {
+func (l *connLimit) reject(conn net.Conn, host string) {
 	release, ok := l.pool.linger(host)
 	if !ok {
 		_ = conn.Close()
 		return
 	}
-	time.AfterFunc(refusalTime, func() {
+	time.AfterFunc(rejectionTime, func() {
 		release()
 		_ = conn.Close()
 	})
@@ -100,7 +100,7 @@ func (c *pooledConn) Admit(identity string) (ok bool) {
 	}
 	l := c.limit
 	if c.releaseIdentity, ok = l.pool.admitIdentity(identityAt{identity, c.host}); !ok {
-		l.refused.Inc()
+		l.rejected.Inc()
 		l.warn.Do(func() {
 			l.logger.Warn("closing connections: their identity has too many already", "identity", identity, "address", c.host, "limit", shareOf(l.pool.perAddress), "total_limit", shareOf(l.pool.total))
 		})

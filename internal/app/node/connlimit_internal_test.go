@@ -49,10 +49,10 @@ func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const most = 2
 		p := pipes{conns: make(chan net.Conn)}
-		refused := refusedConnections().WithLabelValues("api")
+		rejected := rejectedConnections().WithLabelValues("api")
 		accepted := make(chan net.Conn, 10)
 		go func() {
-			limit := newConnLimit(p, newConnPool(connLimits{total: 100, perAddress: most}), refused, hclog.NewNullLogger())
+			limit := newConnLimit(p, newConnPool(connLimits{total: 100, perAddress: most}), rejected, hclog.NewNullLogger())
 			for {
 				conn, err := limit.Accept()
 				if err != nil {
@@ -75,7 +75,7 @@ func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
 		for _, closed := range []struct {
 			conn  int
 			after time.Duration
-		}{{2 * most, 0}, {most, refusalTime}} {
+		}{{2 * most, 0}, {most, rejectionTime}} {
 			_, err := clients[closed.conn].Read(make([]byte, 1))
 			if took := time.Since(began); !errors.Is(err, io.EOF) || took != closed.after {
 				t.Errorf("connection %d: %v after %v", closed.conn, err, took)
@@ -94,14 +94,14 @@ func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
 			_ = conn.Close()
 		}
 		_ = again.Close()
-		time.Sleep(2 * refusalTime)
+		time.Sleep(2 * rejectionTime)
 	})
 }
 
 func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ports := map[string]pipes{}
-		n := &Node{cfg: Config{PeerAddr: "peer", APIAddr: "api", WebAddr: "web", HTTPAddr: "http"}, parts: Parts{
+		n := &Node{cfg: Config{PeerAddr: "peer", APIAddr: "api", WebAddr: "web", HTTPAddr: "http"}, parts: Deps{
 			Descriptors: 1024, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
 			Listen: func(addr string) (net.Listener, error) {
 				ports[addr] = pipes{conns: make(chan net.Conn)}
@@ -152,7 +152,7 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 func TestOneIdentityCannotTakeAllConnections(t *testing.T) {
 	p := pipes{conns: make(chan net.Conn, 1)}
 	pool := newConnPool(connLimits{total: 12, perAddress: 8})
-	limit := newConnLimit(p, pool, refusedConnections().WithLabelValues("api"), hclog.NewNullLogger())
+	limit := newConnLimit(p, pool, rejectedConnections().WithLabelValues("api"), hclog.NewNullLogger())
 	var open []net.Conn
 	for _, c := range []struct {
 		identity, host string

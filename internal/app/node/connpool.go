@@ -42,10 +42,10 @@ type connLimits struct{ total, perAddress int }
 type connPool struct {
 	connLimits
 
-	mu       sync.Mutex
-	used     int            // Invariant: the sum of open and refusals, at most total.
-	open     map[string]int // by IP address
-	refusals map[string]int // refused connections that are still open
+	mu         sync.Mutex
+	used       int            // Invariant: the sum of open and rejections, at most total.
+	open       map[string]int // by IP address
+	rejections map[string]int // refused connections that are still open
 	// identities has the authenticated connections among the open ones.
 	identities map[identityAt]int
 }
@@ -58,7 +58,7 @@ func shareOf(limit int) int { return limit - limit/4 }
 
 func newConnPool(limits connLimits) *connPool {
 	limits.perAddress = min(limits.perAddress, shareOf(limits.total))
-	return &connPool{connLimits: limits, open: map[string]int{}, refusals: map[string]int{}, identities: map[identityAt]int{}}
+	return &connPool{connLimits: limits, open: map[string]int{}, rejections: map[string]int{}, identities: map[identityAt]int{}}
 }
 
 // admit counts a connection from host until release, which is idempotent, is called.
@@ -66,7 +66,7 @@ func (p *connPool) admit(host string) (release func(), ok bool) { return p.add(p
 
 // linger is admit for a refused connection, which stays open only while descriptors are plentiful.
 func (p *connPool) linger(host string) (release func(), ok bool) {
-	return p.add(p.refusals, host, p.total/2)
+	return p.add(p.rejections, host, p.total/2)
 }
 
 func (p *connPool) add(counts map[string]int, host string, total int) (release func(), ok bool) {

@@ -35,10 +35,10 @@ func TestContentionIsSampledWhileSomebodyAsks(t *testing.T) {
 		t.Errorf("one in %d is sampled afterwards", n)
 	}
 	handler := profiles()
-	answer := httptest.NewRecorder()
-	handler.ServeHTTP(answer, httptest.NewRequest(http.MethodGet, "/debug/pprof/block?debug=1", nil))
-	if !strings.Contains(answer.Body.String(), "TestContentionIsSampledWhileSomebodyAsks") {
-		t.Errorf("no wait for a channel was sampled:\n%s", answer.Body)
+	result := httptest.NewRecorder()
+	handler.ServeHTTP(result, httptest.NewRequest(http.MethodGet, "/debug/pprof/block?debug=1", nil))
+	if !strings.Contains(result.Body.String(), "TestContentionIsSampledWhileSomebodyAsks") {
+		t.Errorf("no wait for a channel was sampled:\n%s", result.Body)
 	}
 }
 
@@ -48,9 +48,9 @@ func TestProfilesOfContentionAreTakenWhileTheyAreAsked(t *testing.T) {
 	for _, name := range []string{"block", "mutex"} {
 		served := make(chan int)
 		go func() {
-			answer := httptest.NewRecorder()
-			handler.ServeHTTP(answer, httptest.NewRequest(http.MethodGet, "/debug/pprof/"+name+"?seconds=1", nil))
-			served <- answer.Code
+			result := httptest.NewRecorder()
+			handler.ServeHTTP(result, httptest.NewRequest(http.MethodGet, "/debug/pprof/"+name+"?seconds=1", nil))
+			served <- result.Code
 		}()
 		sampled := false
 		for code := 0; code == 0; {

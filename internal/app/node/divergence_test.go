@@ -15,7 +15,7 @@ import (
 // monitorOften shortens the rounds of the nodes' checks. Call it before they start.
 func (c *cluster) monitorOften() {
 	inner := c.change
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		inner(cfg, parts)
 		parts.MonitorInterval = 50 * time.Millisecond
 	}

@@ -23,8 +23,8 @@ const (
 	// ExitDiverged: the state differs from the other nodes', or an entry is not
 	// understood or breaks a rule. A restart helps only if the state file alone was corrupt.
 	ExitDiverged = 12
-	// ExitDamaged: the data directory is damaged. A start would end the same way.
-	ExitDamaged = 13
+	// ExitCorrupt: the data directory is damaged. A start would end the same way.
+	ExitCorrupt = 13
 	// ExitRemoved: the node was removed from its cluster. A start would end the same way.
 	ExitRemoved = 14
 	// ExitRolledBack: the data directory is an outdated copy. A start would end the same way.
@@ -57,7 +57,7 @@ func ExitCode(err error) int {
 	case errors.As(err, &failed), errors.As(err, &state), errors.Is(err, syscall.ENOSPC): // the latter from the state file
 		return ExitStorage
 	case errors.As(err, &corrupt), errors.As(err, &gap):
-		return ExitDamaged
+		return ExitCorrupt
 	case errors.As(err, &diverged), errors.As(err, &unknown), errors.As(err, &malformed), errors.As(err, &broken):
 		return ExitDiverged
 	default:

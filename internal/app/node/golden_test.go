@@ -83,7 +83,7 @@ func TestWriteGoldenDirectories(t *testing.T) {
 	}
 	for _, kind := range storage.LogKinds() {
 		c := newCluster(t, 1)
-		c.change = func(cfg *node.Config, _ *node.Parts) { cfg.LogStore, cfg.SnapshotMiB, cfg.LogTailMiB = kind, 1, 1 }
+		c.change = func(cfg *node.Config, _ *node.Deps) { cfg.LogStore, cfg.SnapshotMiB, cfg.LogTailMiB = kind, 1, 1 }
 		c.startAll()
 		c.fill()
 		name := filepath.Join(golden, *newGolden+"-"+string(kind))
@@ -102,7 +102,7 @@ func TestWriteGoldenDirectories(t *testing.T) {
 func (c *cluster) fill() {
 	c.t.Helper()
 	store, ctx := c.dial(), c.within(time.Minute)
-	must := func(a lease.Answer, err error) lease.Answer {
+	must := func(a lease.Result, err error) lease.Result {
 		c.t.Helper()
 		if err != nil {
 			c.t.Fatal(err)
@@ -159,7 +159,7 @@ func allRecords(ctx context.Context, t testing.TB, store *client.Client) []lease
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, a := range page.Answers {
+		for _, a := range page.Results {
 			all = append(all, a.Record)
 		}
 		if token = page.NextPageToken; token == "" {

@@ -42,13 +42,13 @@ func TestHoldersOfRealNodesToTheMillisecond(t *testing.T) {
 		"in an outage a holder stops in time, and resumes":           resumesAfterAnOutage,
 		"a renewal after the end is refused for good":                lostIsForGood,
 		"the next owner has the next epoch, and the former stops":    nextOwnerHasTheNextEpoch,
-		"the nodes refuse a holder whose clock has stopped":          frozenHolderIsRefused,
+		"the nodes refuse a holder whose clock has stopped":          frozenHolderIsRejected,
 		"after a release the next owner begins at once":              releaseHandsOver,
 		"a release that fails stops the holder, and the lease lasts": failedReleaseStops,
 		"a grant that came too late is given back":                   lateGrantIsGivenBack,
 		"the requests of one lease are sent one at a time":           oneRequestAtATime,
 		"only who holds the lease can forget":                        onlyTheOwnerForgets,
-		"what leaves no time to work is refused before it is sent":   uselessIsRefused,
+		"what leaves no time to work is refused before it is sent":   uselessIsRejected,
 	} {
 		t.Run(name, func(t *testing.T) {
 			test(&stopped{T: t, cluster: c, store: leasetest.NewFaulty(patient{client, c}), key: name})
@@ -63,11 +63,11 @@ type patient struct {
 	cluster *cluster
 }
 
-func (p patient) Renew(_ context.Context, req lease.RenewRequest) (lease.Answer, error) {
+func (p patient) Renew(_ context.Context, req lease.RenewRequest) (lease.Result, error) {
 	return p.Store.Renew(p.cluster.within(time.Minute), req)
 }
 
-func (p patient) Release(_ context.Context, req lease.ReleaseRequest) (lease.Answer, error) {
+func (p patient) Release(_ context.Context, req lease.ReleaseRequest) (lease.Result, error) {
 	return p.Store.Release(p.cluster.within(time.Minute), req)
 }
 
@@ -138,14 +138,14 @@ func (s *stopped) fails(err error, code lease.Code) {
 // nodesHave expects what is left of the lease at the nodes.
 func (s *stopped) nodesHave(epoch uint64, left time.Duration) lease.Record {
 	s.Helper()
-	answer, err := s.cluster.dial().Get(s.cluster.within(time.Minute), lease.GetRequest{Key: s.key})
+	result, err := s.cluster.dial().Get(s.cluster.within(time.Minute), lease.GetRequest{Key: s.key})
 	if err != nil {
 		s.Fatal(err)
 	}
-	if answer.Record.Epoch != epoch || answer.Remaining != left {
-		s.Errorf("the nodes have epoch %d for %v, not %d for %v", answer.Record.Epoch, answer.Remaining, epoch, left)
+	if result.Record.Epoch != epoch || result.Remaining != left {
+		s.Errorf("the nodes have epoch %d for %v, not %d for %v", result.Record.Epoch, result.Remaining, epoch, left)
 	}
-	return answer.Record
+	return result.Record
 }
 
 func stopsBeforeTheEnd(s *stopped) {
@@ -170,7 +170,7 @@ func renewalsBeginAnew(s *stopped) {
 
 func resumesAfterAnOutage(s *stopped) {
 	l := s.holds("a", 1)
-	s.store.Cut()
+	s.store.Partition()
 	s.advance(stoodWindow - time.Millisecond)
 	s.fails(l.Renew(s.Context()), lease.CodeUnavailable)
 	s.fenced(l, "")
@@ -209,7 +209,7 @@ func nextOwnerHasTheNextEpoch(s *stopped) {
 	}
 }
 
-func frozenHolderIsRefused(s *stopped) {
+func frozenHolderIsRejected(s *stopped) {
 	frozen, err := s.acquire("a", leasetest.NewManualClock(time.Now()))
 	if err != nil {
 		s.Fatal(err)
@@ -234,7 +234,7 @@ func releaseHandsOver(s *stopped) {
 
 func failedReleaseStops(s *stopped) {
 	former := s.holds("a", 1)
-	s.store.Cut()
+	s.store.Partition()
 	s.fails(former.Release(s.Context()), lease.CodeUnavailable)
 	s.fenced(former, lease.ReasonReleased)
 	s.store.Heal()
@@ -247,7 +247,7 @@ func failedReleaseStops(s *stopped) {
 
 func lateGrantIsGivenBack(s *stopped) {
 	slow := s.clock()
-	s.store.AfterAcquire(func(lease.Answer) { slow.Advance(stoodWindow) })
+	s.store.AfterAcquire(func(lease.Result) { slow.Advance(stoodWindow) })
 	_, err := s.acquire("a", slow)
 	s.fails(err, lease.CodeLost)
 	s.store.AfterAcquire(nil)
@@ -293,7 +293,7 @@ func onlyTheOwnerForgets(s *stopped) {
 	}
 }
 
-func uselessIsRefused(s *stopped) {
+func uselessIsRejected(s *stopped) {
 	for _, config := range []holder.Config{
 		{Owner: "a", TTL: stoodTTL, Margin: stoodTTL},
 		{Owner: "a", TTL: stoodTTL, Margin: -1},

@@ -27,7 +27,7 @@ func TestWallClocksDecideNothingForAHolder(t *testing.T) {
 	for _, p := range c.Peers {
 		clocks[p.ID] = &movedWall{Clock: c.clock}
 	}
-	c.change = func(cfg *node.Config, parts *node.Parts) { parts.Clock = clocks[cfg.ID] }
+	c.change = func(cfg *node.Config, parts *node.Deps) { parts.Clock = clocks[cfg.ID] }
 	c.startAll()
 	mine := &movedWall{Clock: holder.NewClock()}
 	client := c.dial()
@@ -56,9 +56,9 @@ func TestWallClocksDecideNothingForAHolder(t *testing.T) {
 		if err := l.Renew(c.within(time.Minute)); err != nil {
 			t.Errorf("renew: %v", err)
 		}
-		answer, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
-		if err != nil || answer.Record.Epoch != 1 || answer.Remaining < 50*time.Minute || answer.Remaining > time.Hour {
-			t.Errorf("with clocks %d years off: %+v, %v", years, answer, err)
+		result, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
+		if err != nil || result.Record.Epoch != 1 || result.Remaining < 50*time.Minute || result.Remaining > time.Hour {
+			t.Errorf("with clocks %d years off: %+v, %v", years, result, err)
 		}
 		if left := l.Remaining(); left < 40*time.Minute || left > 48*time.Minute {
 			t.Errorf("the holder has %v left", left)

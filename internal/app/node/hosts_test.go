@@ -14,7 +14,7 @@ func TestForeignHostsAreRejected(t *testing.T) {
 	c := newCluster(t, 1)
 	port := porttest.Row(t, 2)
 	metrics, web := portblock.Addr(port), portblock.Addr(port+1)
-	c.change = func(cfg *node.Config, _ *node.Parts) {
+	c.change = func(cfg *node.Config, _ *node.Deps) {
 		cfg.HTTPAddr, cfg.WebAddr, cfg.AllowedHosts = metrics, web, []string{"leases.example"}
 		cfg.APIListen, cfg.APIAddr = cfg.APIAddr, "n1:7201"
 	}

@@ -53,7 +53,7 @@ func (n *Node) httpServer(name string, handler http.Handler) *http.Server {
 // process runs, /readyz that this node is ready, or why it is not.
 func (n *Node) httpHandler(guard api.HTTPGuard) http.Handler {
 	mux := http.NewServeMux()
-	restrict := func(right access.Right, next http.Handler) http.Handler {
+	restrict := func(right access.Permission, next http.Handler) http.Handler {
 		return web.RestrictHosts(n.cfg.hosts(), guard.Restrict(right, next))
 	}
 	mux.Handle("GET /metrics", restrict(access.Metrics, promhttp.HandlerFor(n.parts.Registry, promhttp.HandlerOpts{})))

@@ -44,16 +44,16 @@ func (a authority) visit(v visitor, url string) (int, string) {
 	if v.token != "" {
 		request.Header.Set("Authorization", "Bearer "+v.token)
 	}
-	answer, err := (&http.Client{Transport: transport, Timeout: time.Minute}).Do(request)
+	result, err := (&http.Client{Transport: transport, Timeout: time.Minute}).Do(request)
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
+	defer result.Body.Close()
+	text, err := io.ReadAll(result.Body)
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	return answer.StatusCode, string(text)
+	return result.StatusCode, string(text)
 }
 
 // TestPagesAreForThoseWhoMaySeeThem asks each page of a node as each kind of client.
@@ -63,11 +63,11 @@ func TestPagesAreForThoseWhoMaySeeThem(t *testing.T) {
 	c := secureCluster(t, a, 1)
 	addr, path := c.Reserve(), filepath.Join(t.TempDir(), "policy.yaml")
 	issuer := issuertest.Start(t)
-	write(t, path, []byte(issuer.Policy+policy+fmt.Sprintf("  - identities: [prometheus]\n    rights: [metrics]\ntokens:\n  - identity: prometheus\n    sha256: %x\n", sha256.Sum256([]byte("secret")))))
+	write(t, path, []byte(issuer.Policy+policy+fmt.Sprintf("  - identities: [prometheus]\n    permissions: [metrics]\ntokens:\n  - identity: prometheus\n    sha256: %x\n", sha256.Sum256([]byte("secret")))))
 	secured := c.change
 	with := func(scheme, policy string) {
 		c.Stop(0)
-		c.change = func(cfg *node.Config, parts *node.Parts) {
+		c.change = func(cfg *node.Config, parts *node.Deps) {
 			secured(cfg, parts)
 			cfg.HTTPAddr, cfg.Policy = addr, policy
 		}
@@ -105,7 +105,7 @@ func TestPagesAreForThoseWhoMaySeeThem(t *testing.T) {
 	expect(visitor{name: "reader", token: "secret"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusForbidden})
 	expect(visitor{name: "operator"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusOK})
 	if _, text := a.visit(visitor{name: "reader"}, "https://"+addr+metrics); !strings.Contains(text, `"reader"`) || !strings.Contains(text, "metrics") {
-		t.Errorf("a refusal names neither client nor right: %s", text)
+		t.Errorf("a rejection names neither client nor right: %s", text)
 	}
 	if code, text := a.visit(visitor{}, "http://"+addr+metrics); code != http.StatusBadRequest || !strings.Contains(text, "HTTPS") {
 		t.Errorf("without TLS: %d: %s", code, text)
@@ -115,7 +115,7 @@ func TestPagesAreForThoseWhoMaySeeThem(t *testing.T) {
 	expect(visitor{}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
 	expect(visitor{name: "reader"}, map[string]int{metrics: http.StatusOK, profile: http.StatusOK})
 
-	secured = func(*node.Config, *node.Parts) {}
+	secured = func(*node.Config, *node.Deps) {}
 	c.options = nil
 	with("http", "")
 	for _, page := range []string{metrics, profile, "/readyz"} {

@@ -50,14 +50,14 @@ func TestConcurrentInitsAgreeOnOneFloor(t *testing.T) {
 	if result, err := all.Init(ctx, floor); err != nil || !result.Existed {
 		t.Errorf("a retry: %+v, %v", result, err)
 	}
-	for other, want := range map[uint64]lease.Code{0: lease.CodeInitRefused, lease.MaxEpochFloor + 1: lease.CodeInvalid} {
+	for other, want := range map[uint64]lease.Code{0: lease.CodeInitRejected, lease.MaxEpochFloor + 1: lease.CodeInvalid} {
 		if _, err := all.Init(ctx, other); lease.CodeOf(err) != want {
 			t.Errorf("floor %d: %v", other, err)
 		}
 	}
-	answer, err := all.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour})
-	if err != nil || answer.Record.Epoch != floor+1 {
-		t.Errorf("with floor %d: %+v, %v", floor, answer, err)
+	result, err := all.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour})
+	if err != nil || result.Record.Epoch != floor+1 {
+		t.Errorf("with floor %d: %+v, %v", floor, result, err)
 	}
 }
 
@@ -73,7 +73,7 @@ func TestInitChecksAllEndpointsFirst(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = mixed.Close() })
-		if _, err := mixed.Init(ctx, 0); lease.CodeOf(err) != lease.CodeInitRefused {
+		if _, err := mixed.Init(ctx, 0); lease.CodeOf(err) != lease.CodeInitRejected {
 			t.Errorf("endpoints %v: %v", endpoints, err)
 		}
 	}
@@ -83,10 +83,10 @@ func TestInitChecksAllEndpointsFirst(t *testing.T) {
 }
 
 // The only founder lists nobody else, so it learns of the cluster from the members that dial it.
-func TestInitIsRefusedAtAWipedFounderOfAGrownCluster(t *testing.T) {
+func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.Founders = 1
+	c.InitialMembers = 1
 	o := observe(c, nil)
 	c.Start(0)
 	c.startEmpty(1, 2)
@@ -108,7 +108,7 @@ func TestInitIsRefusedAtAWipedFounderOfAGrownCluster(t *testing.T) {
 	c.eventually("n1 asks to join", func(context.Context) bool {
 		return strings.Contains(o.logs["n1"].String(), "a member of this name with another data directory")
 	})
-	if _, err := c.dial(0).Init(c.within(time.Minute), 0); lease.CodeOf(err) != lease.CodeInitRefused {
+	if _, err := c.dial(0).Init(c.within(time.Minute), 0); lease.CodeOf(err) != lease.CodeInitRejected {
 		t.Errorf("init: %v", err)
 	}
 	change(1, lease.MemberReplace, "n1")

@@ -43,7 +43,7 @@ func startLogCluster(t *testing.T, tailMiB uint64) *logCluster {
 	c := &logCluster{cluster: newCluster(t, 3)}
 	c.observed = observe(c.cluster, nil)
 	seen := c.change
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		seen(cfg, parts)
 		cfg.SnapshotMiB, cfg.LogTailMiB = 1, tailMiB
 		inner := parts.NewTransport

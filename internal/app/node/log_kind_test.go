@@ -13,13 +13,13 @@ import (
 
 // A node whose log is of the other kind does not start, and says which flag to start it
 // with; so started, it has what it had.
-func TestALogOfTheOtherKindIsRefused(t *testing.T) {
+func TestALogOfTheOtherKindIsRejected(t *testing.T) {
 	for _, kind := range storage.LogKinds() {
 		t.Run(string(kind), func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, 1)
 			wanted := kind
-			c.change = func(cfg *node.Config, _ *node.Parts) { cfg.LogStore = wanted }
+			c.change = func(cfg *node.Config, _ *node.Deps) { cfg.LogStore = wanted }
 			c.startAll()
 			granted, err := c.dial(0).Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour})
 			if err != nil {

@@ -54,7 +54,7 @@ func (c *cluster) changeMember(client *client.Client, action lease.MemberAction,
 	// What may be done soon is asked again, as the command does.
 	c.eventually(fmt.Sprintf("%s %s", action, id), func(ctx context.Context) bool {
 		err := client.ChangeMember(ctx, lease.MemberChange{Action: action, ID: id})
-		if _, refused := errors.AsType[*lease.MemberError](err); refused {
+		if _, rejected := errors.AsType[*lease.MemberError](err); rejected {
 			c.t.Logf("%v", err)
 		}
 		return err == nil
@@ -115,9 +115,9 @@ func TestANodeIsAddedPromotedAndLeads(t *testing.T) {
 	if leader := c.leader(); leader != n4 {
 		t.Errorf("%s leads", c.Peers[leader].ID)
 	}
-	answer, err := c.dial(n4).Get(c.within(time.Minute), lease.GetRequest{Key: "before"})
-	if err != nil || answer.Record.Epoch != 1 {
-		t.Errorf("%v, %v", answer, err)
+	result, err := c.dial(n4).Get(c.within(time.Minute), lease.GetRequest{Key: "before"})
+	if err != nil || result.Record.Epoch != 1 {
+		t.Errorf("%v, %v", result, err)
 	}
 	// It is a member after a restart, too, whatever it is told to join.
 	c.Stop(n4)
@@ -138,11 +138,11 @@ func TestALostDiskIsReplaced(t *testing.T) {
 	replaced := c.starting(2) // with the flags that it had
 	c.pending("n3")
 	err := client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: lease.MemberAdd, ID: "n3"})
-	if _, refused := errors.AsType[*lease.MemberError](err); !refused || !strings.Contains(err.Error(), "leasenode member replace n3") {
+	if _, rejected := errors.AsType[*lease.MemberError](err); !rejected || !strings.Contains(err.Error(), "leasenode member replace n3") {
 		t.Errorf("add: %v", err)
 	}
 	err = client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: lease.MemberRemove, ID: "n1"})
-	if _, refused := errors.AsType[*lease.MemberError](err); !refused || !strings.Contains(err.Error(), "no majority") {
+	if _, rejected := errors.AsType[*lease.MemberError](err); !rejected || !strings.Contains(err.Error(), "no majority") {
 		t.Errorf("remove one of two that answer: %v", err)
 	}
 	c.changeMember(client, lease.MemberReplace, "n3")
@@ -193,7 +193,7 @@ func TestAClientOutlivesTheNodeThatItRemoves(t *testing.T) {
 	c.roles(client, "n2,n3|")
 }
 
-func TestRefusedChangesOfMembers(t *testing.T) {
+func TestRejectedChangesOfMembers(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	client := c.dial()
@@ -210,8 +210,8 @@ func TestRefusedChangesOfMembers(t *testing.T) {
 		{lease.MemberTransfer, "n4", "it is not a member"},
 	} {
 		err := client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: test.action, ID: test.id})
-		refused, ok := errors.AsType[*lease.MemberError](err)
-		if !ok || !strings.Contains(refused.Problem, test.want) || refused.Change.ID != test.id {
+		rejected, ok := errors.AsType[*lease.MemberError](err)
+		if !ok || !strings.Contains(rejected.Problem, test.want) || rejected.Change.ID != test.id {
 			t.Errorf("%s %s: %v", test.action, test.id, err)
 		}
 	}
@@ -295,7 +295,7 @@ func TestALaterVersionOfEntries(t *testing.T) {
 	const earlier, later = fsm.EntryVersion, fsm.EntryVersion + 1
 	c := newCluster(t, 3)
 	versions, held := map[string]uint64{}, map[string]uint64{}
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		parts.EntryVersion, cfg.HoldVersion = versions[cfg.ID], held[cfg.ID]
 		parts.Tuning.VersionDelay = 100 * time.Millisecond
 	}

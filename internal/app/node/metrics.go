@@ -39,7 +39,7 @@ func (m *metrics) register(registry prometheus.Registerer, n api.Node, health *a
 			return 0
 		}),
 		gauge("leasenode_has_leader", "1 while this node leads or knows the leader, and so can serve, else 0.", func() float64 {
-			if n.Serves() {
+			if n.Serving() {
 				return 1
 			}
 			return 0

@@ -21,7 +21,7 @@ func TestMetricsAreThoseOfTheDocuments(t *testing.T) {
 	c := secureCluster(t, newAuthority(t), 3)
 	registries := make([]*prometheus.Registry, 3)
 	secure := c.change
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		secure(cfg, parts)
 		registries[slices.IndexFunc(c.Peers, func(p node.Peer) bool { return p.ID == cfg.ID })] = parts.Registry
 	}

@@ -189,7 +189,7 @@ func goAwayWaiting(c *cluster, client *client.Client, goes func(stop context.Can
 	inLine, left := make(chan struct{}, 8), make(chan error, 1)
 	go func() {
 		onTry := lease.WaitObserver(func(lease.HeldError) { inLine <- struct{}{} })
-		_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnTry: onTry})
+		_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnAttempt: onTry})
 		left <- err
 	}()
 	<-inLine

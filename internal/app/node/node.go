@@ -30,7 +30,7 @@ import (
 // Node is a running node. Its methods are safe for concurrent use.
 type Node struct {
 	cfg   Config
-	parts Parts
+	parts Deps
 
 	lock *flock.Flock
 	// certificates are those for clients, peerCertificates those between nodes; nil without.
@@ -72,7 +72,7 @@ type Node struct {
 type listeners struct{ peer, api, http, web net.Listener }
 
 // Open is [Start] followed by [Node.Enter]. On an error nothing is left running.
-func Open(ctx context.Context, cfg Config, parts Parts) (*Node, error) {
+func Open(ctx context.Context, cfg Config, parts Deps) (*Node, error) {
 	n, err := Start(ctx, cfg, parts)
 	if err == nil {
 		err = n.Enter(ctx)
@@ -85,7 +85,7 @@ func Open(ctx context.Context, cfg Config, parts Parts) (*Node, error) {
 
 // Start returns a node that responds on its ports, but takes no part in a cluster yet. On an error
 // nothing is left running.
-func Start(ctx context.Context, cfg Config, parts Parts) (*Node, error) {
+func Start(ctx context.Context, cfg Config, parts Deps) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
@@ -128,9 +128,9 @@ func (n *Node) openDirectory(ctx context.Context) (err error) {
 // listen opens all listeners before anything is written, so that a port in use costs
 // nothing.
 func (n *Node) listen(context.Context) error {
-	refused := refusedConnections()
+	rejected := rejectedConnections()
 	pools, err := n.openConnPools()
-	if err := errors.Join(err, n.parts.Registry.Register(refused)); err != nil {
+	if err := errors.Join(err, n.parts.Registry.Register(rejected)); err != nil {
 		return fmt.Errorf("register the metrics of connections: %w", err)
 	}
 	open := func(port, addr, fallback string, pool *connPool, ln *net.Listener) error {
@@ -144,7 +144,7 @@ func (n *Node) listen(context.Context) error {
 		if err != nil {
 			return fmt.Errorf("%s-addr: %w: stop the process that uses the port, or choose another port", port, err)
 		}
-		*ln = newConnLimit(opened, pool, refused.WithLabelValues(port), n.parts.Logger)
+		*ln = newConnLimit(opened, pool, rejected.WithLabelValues(port), n.parts.Logger)
 		return nil
 	}
 	return errors.Join(
@@ -266,7 +266,7 @@ func (n *Node) warnOfOtherSettings(founded fsm.Settings) {
 func (n *Node) openState(context.Context) (err error) {
 	n.stores, err = n.parts.OpenStores(storage.Config{
 		Dir: n.cfg.DataDir, Free: n.parts.FreeSpace, Log: n.cfg.LogStore, Begun: n.identity.Joined, Logger: n.parts.Logger.Named("disk"), Registry: n.parts.Registry,
-		OnFailure: n.parts.Exit, End: n.parts.Exit, Leads: n.elected, VerifySnapshot: fsm.VerifySnapshot,
+		OnFailure: n.parts.Exit, End: n.parts.Exit, IsLeader: n.elected, VerifySnapshot: fsm.VerifySnapshot,
 	})
 	if err != nil {
 		return err
@@ -333,7 +333,7 @@ func (n *Node) serve(context.Context) error {
 	n.stalls.applied = n.appliedIndex
 	parts := api.Node{
 		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, WebAddr: toldWebAddr(n.listeners.web, n.cfg.APIAddr), Version: n.cfg.Version, TestClock: n.parts.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
-		Peers: n.peers, Logger: n.parts.Logger.Named("api"), Refusals: api.NewRefusalLog(), Calls: api.NewCallBudget(n.cfg.callBytes()),
+		Peers: n.peers, Logger: n.parts.Logger.Named("api"), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(n.cfg.callBytes()),
 		Credentials: insecure.NewCredentials(), Trace: n.tracing.calls(), LeaderChanged: n.leaderChanged, Condition: n.condition, Stalled: n.stalls.stalled,
 		Limits: n.parts.APILimits, Watch: n.parts.Watch, Unauthenticated: n.unauthenticatedPorts(),
 	}

@@ -21,9 +21,9 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// Parts are what a node stands on. A simulation or a chaos harness replaces some of
-// them; those that [SystemParts] sets are required.
-type Parts struct {
+// Deps are what a node stands on. A simulation or a chaos harness replaces some of
+// them; those that [SystemDeps] sets are required.
+type Deps struct {
 	Clock lease.Clock
 	// TestClock makes the cluster clock stand still until [Node.AdvanceClock], for tests of
 	// programs that use leases. No flag and no variable of a node in production sets it, and with
@@ -72,13 +72,13 @@ type Parts struct {
 	Registry *prometheus.Registry
 }
 
-// SystemParts returns the parts of a node in production: this machine's clock,
+// SystemDeps returns the parts of a node in production: this machine's clock,
 // network and disk.
-func SystemParts(logger hclog.Logger) Parts {
+func SystemDeps(logger hclog.Logger) Deps {
 	var dialer net.Dialer
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return Parts{
+	return Deps{
 		Clock:        lease.NewSystemClock(),
 		Logger:       logger,
 		Descriptors:  descriptorLimit(),

@@ -12,11 +12,11 @@ import (
 
 func TestPolicyReloadFailsClosed(t *testing.T) {
 	const (
-		anyOwner = "rules:\n- identities: [a]\n  rights: [hold]\n  keys: [k]\n"
+		anyOwner = "rules:\n- identities: [a]\n  permissions: [hold]\n  keys: [k]\n"
 		oneOwner = anyOwner + "  owner: a\n"
 		removed  = ""
 	)
-	n := &Node{cfg: Config{DataDir: t.TempDir(), Policy: filepath.Join(t.TempDir(), "policy.yaml")}, parts: SystemParts(hclog.NewNullLogger())}
+	n := &Node{cfg: Config{DataDir: t.TempDir(), Policy: filepath.Join(t.TempDir(), "policy.yaml")}, parts: SystemDeps(hclog.NewNullLogger())}
 	if err := n.openIssuers(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func TestPolicyReloadFailsClosed(t *testing.T) {
 		for range step.polls {
 			n.policy.poll()
 		}
-		err := control.Policy().Check(access.Credentials{Certificate: "a"}, access.Need{Right: access.Hold, Key: "k", Owner: "b"})
+		err := control.Policy().Check(access.Credentials{Certificate: "a"}, access.Requirement{Permission: access.Hold, Key: "k", Owner: "b"})
 		if failed := reloadFailed(t, n); failed != step.failed || (err == nil) != step.granted {
 			t.Errorf("%s: the metric is %v, and another owner gets %v", step.name, failed, err)
 		}

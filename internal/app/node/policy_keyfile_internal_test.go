@@ -14,7 +14,7 @@ import (
 )
 
 func TestAReloadWaitsForItsKeyFile(t *testing.T) {
-	const rules = "rules: [{identities: [a], rights: [admin]}]\n"
+	const rules = "rules: [{identities: [a], permissions: [admin]}]\n"
 	previous, err := access.Parse([]byte(rules))
 	if err != nil {
 		t.Fatal(err)

@@ -30,22 +30,22 @@ import (
 const policy = `
 rules:
   - identities: [client]
-    rights: [read, hold, forget, admin]
+    permissions: [read, hold, forget, admin]
     keys: ["*"]
   - identities: [worker-1]
-    rights: [hold, read]
+    permissions: [hold, read]
     keys: ["orders/*"]
     owner: "{identity}"
   - identities: [reader]
-    rights: [read]
+    permissions: [read]
     keys: ["*"]
   - identities: [operator]
-    rights: [admin]
+    permissions: [admin]
   - identities: [evictor]
-    rights: [evict]
+    permissions: [evict]
     keys: ["orders/*"]
   - identities: [eraser]
-    rights: [forget]
+    permissions: [forget]
     keys: ["orders/*"]
 `
 
@@ -72,7 +72,7 @@ func newPoliced(t *testing.T, nodes int) *policedCluster {
 	c := &policedCluster{cluster: secureCluster(t, a, nodes), authority: a, path: filepath.Join(t.TempDir(), "policy.yaml")}
 	c.write(policy)
 	secured := c.change
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		secured(cfg, parts)
 		cfg.Policy = c.path
 		parts.Logger = hclog.New(&hclog.LoggerOptions{Output: &c.log, Level: hclog.Trace})
@@ -261,8 +261,8 @@ func webCalls() []webCall {
 		{"get stale elsewhere", "/v1/lease?key=jobs/7&stale=true", ""},
 		{"list", "/v1/leases?prefix=orders/", ""},
 		{"list all", "/v1/leases", ""},
-		{"list", "/v1/refusals?prefix=orders/", ""},
-		{"list all", "/v1/refusals", ""},
+		{"list", "/v1/rejections?prefix=orders/", ""},
+		{"list all", "/v1/rejections", ""},
 		{"waiters", "/v1/waiters?key=orders/7", ""},
 		{"watch", "/v1/watch?prefix=orders/", ""},
 		{"watch all", "/v1/watch", ""},
@@ -306,14 +306,14 @@ func (r webCall) ask(c *policedCluster, store webStore) (int, string) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	answer, err := store.client.Do(request)
+	result, err := store.client.Do(request)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	defer answer.Body.Close()
+	defer result.Body.Close()
 	text := make([]byte, 500)
-	n, _ := answer.Body.Read(text) // a watch goes on
-	return answer.StatusCode, string(text[:n])
+	n, _ := result.Body.Read(text) // a watch goes on
+	return result.StatusCode, string(text[:n])
 }
 
 // byHTTP returns the store that node i serves by HTTP to a client with the certificate of identity;
@@ -356,16 +356,16 @@ func TestWhoIsUnknownByHTTP(t *testing.T) {
 			t.Fatal(err)
 		}
 		request.Header.Set("Authorization", "Bearer secret")
-		answer, err := stranger.client.Do(request)
+		result, err := stranger.client.Do(request)
 		if err != nil {
 			t.Fatal(err)
 		}
-		_ = answer.Body.Close()
-		return answer.StatusCode == http.StatusOK && answer.ProtoMajor == 2
+		_ = result.Body.Close()
+		return result.StatusCode == http.StatusOK && result.ProtoMajor == 2
 	})
 	c.Stop(0)
 	policed := c.change
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		policed(cfg, parts)
 		cfg.Policy = ""
 	}
@@ -400,16 +400,16 @@ func TestClientsDoWhatTheyMay(t *testing.T) {
 			store := c.as(identity, i)
 			for _, name := range slices.Sorted(maps.Keys(calls())) {
 				err := calls()[name](c.within(time.Minute), store)
-				if refused := lease.CodeOf(err) == lease.CodeForbidden; refused == slices.Contains(may, name) || lease.CodeOf(err) == lease.CodeUnavailable {
+				if rejected := lease.CodeOf(err) == lease.CodeForbidden; rejected == slices.Contains(may, name) || lease.CodeOf(err) == lease.CodeUnavailable {
 					t.Errorf("%s, %s at %s: %v", identity, name, c.Peers[i].ID, err)
 				}
 			}
 			web := c.byHTTP(identity, i)
 			for _, r := range webCalls() {
-				code, answer := r.ask(c, web)
-				refused := code == http.StatusForbidden || strings.HasSuffix(r.path, "-batch") && strings.Contains(answer, string(lease.CodeForbidden))
-				if refused == slices.Contains(may, r.name) || code == http.StatusServiceUnavailable || code == http.StatusUnauthorized {
-					t.Errorf("%s, %s by HTTP at %s: %d, %s", identity, r.name, c.Peers[i].ID, code, answer)
+				code, result := r.ask(c, web)
+				rejected := code == http.StatusForbidden || strings.HasSuffix(r.path, "-batch") && strings.Contains(result, string(lease.CodeForbidden))
+				if rejected == slices.Contains(may, r.name) || code == http.StatusServiceUnavailable || code == http.StatusUnauthorized {
+					t.Errorf("%s, %s by HTTP at %s: %d, %s", identity, r.name, c.Peers[i].ID, code, result)
 				}
 			}
 		}
@@ -433,11 +433,11 @@ func TestClientsDoWhatTheyMay(t *testing.T) {
 func (c *policedCluster) namesWhoEvicts(leader int) {
 	c.t.Helper()
 	admin := c.as("client", leader)
-	answer, err := admin.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/taken", Owner: "o", TTL: time.Minute})
+	result, err := admin.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/taken", Owner: "o", TTL: time.Minute})
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	if _, err := c.as("evictor", (leader+1)%3).Evict(c.within(time.Minute), lease.EvictRequest{Key: "orders/taken", Epoch: answer.Record.Epoch, Mode: lease.EvictNow, By: "somebody else"}); err != nil {
+	if _, err := c.as("evictor", (leader+1)%3).Evict(c.within(time.Minute), lease.EvictRequest{Key: "orders/taken", Epoch: result.Record.Epoch, Mode: lease.EvictNow, By: "somebody else"}); err != nil {
 		c.t.Fatal(err)
 	}
 	page, err := admin.History(c.within(time.Minute), lease.HistoryRequest{Key: "orders/taken"})
@@ -475,7 +475,7 @@ func TestPolicyChangesWhileTheClusterServes(t *testing.T) {
 	}()
 
 	hash := c.policies()[0]
-	c.write(strings.Replace(policy, "rights: [hold, read]", "rights: [hodl]", 1))
+	c.write(strings.Replace(policy, "permissions: [hold, read]", "permissions: [hodl]", 1))
 	c.eventually("all nodes have logged the mistake", func(context.Context) bool { return strings.Count(c.log.String(), "hodl") >= len(c.Peers) })
 	if _, err := worker.Renew(c.within(time.Minute), renew); err != nil {
 		t.Errorf("after a policy with a mistake: %v", err)
@@ -531,7 +531,7 @@ func TestAWaitEndsWithTheRight(t *testing.T) {
 }
 
 // endedWithTheRight reports whether a watch or a wait has ended for the lack of a right. If a poll of
-// the wait was cut short, its outcome is unknown, and the error quotes the refusal.
+// the wait was cut short, its outcome is unknown, and the error quotes the rejection.
 func endedWithTheRight(err error) bool {
 	code := lease.CodeOf(err)
 	return code == lease.CodeForbidden || code == lease.CodeOutcomeUnknown && strings.Contains(err.Error(), "does not have the right")
@@ -561,7 +561,7 @@ func TestBadPolicyStopsTheStart(t *testing.T) {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		c.change = func(cfg *node.Config, parts *node.Parts) {
+		c.change = func(cfg *node.Config, parts *node.Deps) {
 			secured(cfg, parts)
 			cfg.Policy = path
 		}
@@ -617,7 +617,7 @@ func TestTokensAreReplaced(t *testing.T) {
 		}
 	}
 	if log := c.log.String(); strings.Contains(log, "s3cret") || !strings.Contains(log, "a client was refused") {
-		t.Errorf("the log has a token, or no refusal:\n%s", log)
+		t.Errorf("the log has a token, or no rejection:\n%s", log)
 	}
 	if _, err := nodetest.Dial(c.APIs, client.WithTokenFile(path)); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Errorf("a token without TLS: %v", err)

@@ -78,7 +78,7 @@ func evictHolder(ctx context.Context, node leasepb.LeaseServiceClient, req *leas
 	if err != nil {
 		return nil, err
 	}
-	if r := held.GetAnswer().GetRecord(); held.GetAnswer().GetRemainingMs() > 0 {
+	if r := held.GetResult().GetRecord(); held.GetResult().GetRemainingMs() > 0 {
 		if _, err := node.Release(ctx, &leasepb.ReleaseRequest{Key: r.GetKey(), Owner: r.GetOwner(), Epoch: r.GetEpoch()}); err != nil {
 			return nil, err
 		}
@@ -90,7 +90,7 @@ func evictHolder(ctx context.Context, node leasepb.LeaseServiceClient, req *leas
 func constantEpoch(ctx context.Context, node leasepb.LeaseServiceClient, req *leasepb.AcquireRequest) (*leasepb.AcquireResponse, error) {
 	response, err := node.Acquire(ctx, req)
 	if err == nil {
-		response.Answer.Record.Epoch = 1
+		response.Result.Record.Epoch = 1
 	}
 	return response, err
 }
@@ -101,6 +101,6 @@ func renewForAnyone(ctx context.Context, node leasepb.LeaseServiceClient, req *l
 	if err != nil {
 		return nil, err
 	}
-	req.Owner, req.Epoch = held.GetAnswer().GetRecord().GetOwner(), held.GetAnswer().GetRecord().GetEpoch()
+	req.Owner, req.Epoch = held.GetResult().GetRecord().GetOwner(), held.GetResult().GetRecord().GetEpoch()
 	return node.Renew(ctx, req)
 }

@@ -27,11 +27,11 @@ func (w *writer) run(ctx context.Context, c *client.Client) {
 	for ; ctx.Err() == nil; <-pace.C {
 		began := time.Now()
 		try, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
-		answer, err := c.Acquire(try, lease.AcquireRequest{Key: w.key, Owner: "writer", TTL: time.Minute, RequestID: fmt.Sprintf("%s-%d", w.key, w.grants)})
+		result, err := c.Acquire(try, lease.AcquireRequest{Key: w.key, Owner: "writer", TTL: time.Minute, RequestID: fmt.Sprintf("%s-%d", w.key, w.grants)})
 		if err == nil {
 			w.grants++
-			if answer.Record.Epoch != w.grants {
-				err = fmt.Errorf("grant %d has epoch %d", w.grants, answer.Record.Epoch)
+			if result.Record.Epoch != w.grants {
+				err = fmt.Errorf("grant %d has epoch %d", w.grants, result.Record.Epoch)
 			}
 		}
 		if err == nil {
@@ -91,9 +91,9 @@ func TestAllNodesAreReplacedUnderLoad(t *testing.T) {
 	worst, grants := time.Duration(0), uint64(0)
 	for _, w := range writers {
 		worst, grants = max(worst, w.worst), grants+w.grants
-		answer, err := clients.Get(c.within(time.Minute), lease.GetRequest{Key: w.key})
-		if err != nil || answer.Record.Epoch != w.grants || len(w.faults) > 0 {
-			t.Errorf("%s: %d grants, and the cluster has %v, %v; %v", w.key, w.grants, answer.Record, err, errors.Join(w.faults...))
+		result, err := clients.Get(c.within(time.Minute), lease.GetRequest{Key: w.key})
+		if err != nil || result.Record.Epoch != w.grants || len(w.faults) > 0 {
+			t.Errorf("%s: %d grants, and the cluster has %v, %v; %v", w.key, w.grants, result.Record, err, errors.Join(w.faults...))
 		}
 	}
 	t.Logf("%d grants, none lost; an acquire and release took at most %v (a client may try an address where nobody answers yet)", grants, worst)

@@ -30,7 +30,7 @@ func TestConnectionsEndWithTheirCA(t *testing.T) {
 	write(t, trusted, both)
 	write(t, theirs, both)
 	policed := c.change
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		policed(cfg, parts)
 		if cfg.ID == "n3" {
 			cfg.PeerTLS = ofPeer

@@ -27,9 +27,9 @@ func TestRetriedAcquireIsGrantedOnce(t *testing.T) {
 		if err != nil && !errors.Is(err, lease.ErrOutcomeUnknown) && !errors.Is(err, lease.ErrUnavailable) {
 			t.Fatalf("the first try: %v", err)
 		}
-		answer, err := client.Acquire(c.within(time.Minute), req)
-		if err != nil || answer.Record.Epoch != 1 {
-			t.Fatalf("the retry: epoch %d, %v", answer.Record.Epoch, err)
+		result, err := client.Acquire(c.within(time.Minute), req)
+		if err != nil || result.Record.Epoch != 1 {
+			t.Fatalf("the retry: epoch %d, %v", result.Record.Epoch, err)
 		}
 		page, err := client.History(c.within(time.Minute), lease.HistoryRequest{Key: req.Key})
 		if err != nil || len(page.Entries) != 1 {
@@ -47,7 +47,7 @@ func TestEpochGoesOnByEveryRoad(t *testing.T) {
 	}
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.change = func(_ *node.Config, parts *node.Parts) {
+	c.change = func(_ *node.Config, parts *node.Deps) {
 		parts.Tuning.SnapshotEntries, parts.Tuning.SnapshotInterval, parts.Tuning.TrailingEntries = 30, 50*time.Millisecond, 5
 	}
 	c.startAll()
@@ -58,9 +58,9 @@ func TestEpochGoesOnByEveryRoad(t *testing.T) {
 		t.Helper()
 		for epoch := from; epoch <= to; epoch++ {
 			ctx := c.within(time.Minute)
-			answer, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Hour})
-			if err != nil || answer.Record.Epoch != epoch {
-				t.Fatalf("epoch %d came as %d, %v", epoch, answer.Record.Epoch, err)
+			result, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Hour})
+			if err != nil || result.Record.Epoch != epoch {
+				t.Fatalf("epoch %d came as %d, %v", epoch, result.Record.Epoch, err)
 			}
 			if _, err := client.Forget(ctx, lease.ForgetRequest{Key: key, Owner: "o", Epoch: epoch}); err != nil {
 				t.Fatal(err)
@@ -75,8 +75,8 @@ func TestEpochGoesOnByEveryRoad(t *testing.T) {
 	cycle(3, 41) // more than the log keeps
 	c.Start(away)
 	c.eventually("the node that was away has the state", func(ctx context.Context) bool {
-		answer, err := c.dial(away).Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
-		return err == nil && answer.Record.Epoch == 41 && answer.Record.ForgottenAtEpoch == 41
+		result, err := c.dial(away).Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
+		return err == nil && result.Record.Epoch == 41 && result.Record.ForgottenAtEpoch == 41
 	})
 	cycle(42, 42)
 	for i := range c.Peers {
@@ -123,8 +123,8 @@ func TestNoMajorityNoGrant(t *testing.T) {
 		}
 	}
 	c.leader()
-	if answer, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k"}); err != nil || answer.Record.Epoch != 1 {
-		t.Errorf("after the majority is back: %v, %v", answer, err)
+	if result, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k"}); err != nil || result.Record.Epoch != 1 {
+		t.Errorf("after the majority is back: %v, %v", result, err)
 	}
 }
 
@@ -144,7 +144,7 @@ func TestAPortInUseIsNamed(t *testing.T) {
 	c := startCluster(t, 1)
 	other := newCluster(t, 1)
 	taken := c.APIs[0]
-	other.change = func(cfg *node.Config, _ *node.Parts) { cfg.APIAddr = taken }
+	other.change = func(cfg *node.Config, _ *node.Deps) { cfg.APIAddr = taken }
 	if n, err := other.Open(c.within(time.Minute), 0); err == nil {
 		_ = n.Close()
 		t.Error("two nodes listen on one port")

@@ -36,7 +36,7 @@ func TestFollowerWithAFullDiskIsStalledUntilItHasSpace(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	var full atomic.Value // the id of a node
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		parts.FreeSpace = func(string) (uint64, error) {
 			if full.Load() == cfg.ID {
 				return 0, nil
@@ -49,7 +49,7 @@ func TestFollowerWithAFullDiskIsStalledUntilItHasSpace(t *testing.T) {
 	c.acquire("k") // while it is held, the leader keeps writing its clock
 	leader := c.leader()
 	follower := (leader + 1) % 3
-	c.awaitHealth(follower, client.Health{Serves: true, Ready: true})
+	c.awaitHealth(follower, client.Health{Serving: true, Ready: true})
 
 	leases := leasepb.NewLeaseServiceClient(c.raw(follower))
 	var stream leasepb.LeaseService_WatchClient
@@ -77,11 +77,11 @@ func TestFollowerWithAFullDiskIsStalledUntilItHasSpace(t *testing.T) {
 	}
 	wantStalled("the open watch", err)
 	wantStalled("a resumed watch", watch())
-	c.awaitHealth(follower, client.Health{Serves: true, Problem: "disk full: the node cannot append to its log"}) // it still forwards requests
-	c.awaitHealth(leader, client.Health{Serves: true, Ready: true})
+	c.awaitHealth(follower, client.Health{Serving: true, Problem: "disk full: the node cannot append to its log"}) // it still forwards requests
+	c.awaitHealth(leader, client.Health{Serving: true, Ready: true})
 
 	full.Store("")
-	c.awaitHealth(follower, client.Health{Serves: true, Ready: true})
+	c.awaitHealth(follower, client.Health{Serving: true, Ready: true})
 	c.eventually("the watch resumes", func(context.Context) bool { return watch() == nil })
 }
 
@@ -102,7 +102,7 @@ func TestBlockedLeaderIsNotReady(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	var gate sync.Mutex
-	c.change = func(_ *node.Config, parts *node.Parts) {
+	c.change = func(_ *node.Config, parts *node.Deps) {
 		parts.OpenStores = func(cfg storage.Config) (*storage.Stores, error) {
 			cfg.Wrap = func(b storage.Backend) storage.Backend { return gatedDisk{b, &gate} }
 			return storage.Open(cfg)
@@ -119,7 +119,7 @@ func TestBlockedLeaderIsNotReady(t *testing.T) {
 		t.Errorf("the status lacks the slow disk or the safe TTL: %+v, %v", s, err)
 	}
 	open()
-	c.awaitHealth(0, client.Health{Serves: true, Ready: true})
+	c.awaitHealth(0, client.Health{Serving: true, Ready: true})
 }
 
 func TestLeaderWithoutAQuorumIsNotReadyBeforeRaftNotices(t *testing.T) {
@@ -128,12 +128,12 @@ func TestLeaderWithoutAQuorumIsNotReadyBeforeRaftNotices(t *testing.T) {
 	}
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.change = func(_ *node.Config, parts *node.Parts) { parts.Tuning.ElectionTimeout = time.Minute }
+	c.change = func(_ *node.Config, parts *node.Deps) { parts.Tuning.ElectionTimeout = time.Minute }
 	c.startAll()
 	leader := c.leader()
 	c.Stop((leader + 1) % 3)
 	c.Stop((leader + 2) % 3)
-	c.awaitHealth(leader, client.Health{Serves: true, Problem: "no contact: a quorum of the voters does not respond"})
+	c.awaitHealth(leader, client.Health{Serving: true, Problem: "no contact: a quorum of the voters does not respond"})
 	c.Start((leader + 1) % 3)
-	c.awaitHealth(leader, client.Health{Serves: true, Ready: true})
+	c.awaitHealth(leader, client.Health{Serving: true, Ready: true})
 }

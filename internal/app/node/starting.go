@@ -85,12 +85,12 @@ func (s starting) Propose(context.Context, []lease.Mutation) ([]lease.Outcome, e
 	return nil, s.unavailable()
 }
 
-func (s starting) Wait(context.Context, lease.Poll) (lease.Answer, error) {
-	return lease.Answer{}, s.unavailable()
+func (s starting) Wait(context.Context, lease.Poll) (lease.Result, error) {
+	return lease.Result{}, s.unavailable()
 }
 
-func (s starting) ReleaseTo(context.Context, lease.Mutation, string) (lease.Answer, error) {
-	return lease.Answer{}, s.unavailable()
+func (s starting) ReleaseTo(context.Context, lease.Mutation, string) (lease.Result, error) {
+	return lease.Result{}, s.unavailable()
 }
 
 func (s starting) Waiters(lease.WaitersRequest) (lease.WaitersPage, error) {
@@ -100,7 +100,7 @@ func (s starting) Waiters(lease.WaitersRequest) (lease.WaitersPage, error) {
 func (s starting) ConfirmLeadership(context.Context) error { return s.unavailable() }
 func (s starting) Tick(context.Context) error              { return s.unavailable() }
 func (s starting) Reading() (lease.Instant, bool)          { return 0, false }
-func (s starting) Leads() bool                             { return false }
+func (s starting) IsLeader() bool                          { return false }
 func (s starting) Leader() api.Leader                      { return api.Leader{} }
 func (s starting) Term() uint64                            { return 0 }
 func (s starting) ClusterID() string                       { return "" }

@@ -101,7 +101,7 @@ func tamper(c *cluster) (*cluster, *tampering, int) {
 	var mu sync.Mutex
 	transports := map[string]*tampering{}
 	seen := c.change
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		if seen != nil {
 			seen(cfg, parts)
 		}
@@ -182,9 +182,9 @@ func TestDivergedNodeStopsItself(t *testing.T) {
 			continue
 		}
 		told += o.count(t, c.Peers[i].ID, "leasenode_digest_mismatches_total", c.Peers[follower].ID)
-		answer, err := c.dial(i).Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
-		if err != nil || answer.Record.Owner != "owner" {
-			t.Errorf("%s: %v, %v", c.Peers[i].ID, answer, err)
+		result, err := c.dial(i).Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
+		if err != nil || result.Record.Owner != "owner" {
+			t.Errorf("%s: %v, %v", c.Peers[i].ID, result, err)
 		}
 	}
 	if told == 0 {
@@ -195,7 +195,7 @@ func TestDivergedNodeStopsItself(t *testing.T) {
 func TestKeyLimit(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.change = func(cfg *node.Config, _ *node.Parts) { cfg.MaxKeys = 2 }
+	c.change = func(cfg *node.Config, _ *node.Deps) { cfg.MaxKeys = 2 }
 	c.startAll()
 	c.acquire("a")
 	c.acquire("b")
@@ -207,13 +207,13 @@ func TestKeyLimit(t *testing.T) {
 }
 
 func TestConfigFaultsAreAllNamed(t *testing.T) {
-	_, err := node.Open(context.Background(), node.Config{ID: "N 1", PeerAddr: "nowhere", APIAddr: ":80", Cluster: []node.Peer{{ID: "n2", Addr: "a:0"}}}, node.SystemParts(hclog.NewNullLogger()))
+	_, err := node.Open(context.Background(), node.Config{ID: "N 1", PeerAddr: "nowhere", APIAddr: ":80", Cluster: []node.Peer{{ID: "n2", Addr: "a:0"}}}, node.SystemDeps(hclog.NewNullLogger()))
 	if err == nil {
 		t.Fatal("it was opened")
 	}
 	_, err2 := node.Open(context.Background(), node.Config{
 		ID: "n1", DataDir: t.TempDir(), PeerAddr: "127.0.0.1:2", APIAddr: "127.0.0.1:3", Cluster: []node.Peer{{ID: "n1", Addr: "127.0.0.1:1"}},
-	}, node.SystemParts(hclog.NewNullLogger()))
+	}, node.SystemDeps(hclog.NewNullLogger()))
 	if err2 == nil || !strings.Contains(err2.Error(), "they must be equal") {
 		t.Errorf("a node that is listed elsewhere: %v", err2)
 	}

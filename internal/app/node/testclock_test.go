@@ -26,7 +26,7 @@ func TestATestClockStaysOnItsMachine(t *testing.T) {
 		"join":        func(c *node.Config) { c.Cluster, c.Join = nil, []string{"10.0.0.2:1"} },
 		"dial":        func(c *node.Config) { c.Dial = []node.Peer{{ID: "n2", Addr: "10.0.0.2:1"}} },
 	} {
-		cfg, parts := here, node.SystemParts(hclog.NewNullLogger())
+		cfg, parts := here, node.SystemDeps(hclog.NewNullLogger())
 		change(&cfg)
 		parts.TestClock = true
 		n, err := node.Open(t.Context(), cfg, parts)
@@ -37,7 +37,7 @@ func TestATestClockStaysOnItsMachine(t *testing.T) {
 			t.Errorf("%s: %v", flag, err)
 		}
 	}
-	if node.SystemParts(hclog.NewNullLogger()).TestClock {
+	if node.SystemDeps(hclog.NewNullLogger()).TestClock {
 		t.Error("a node in production has a test clock")
 	}
 }
@@ -62,16 +62,16 @@ func TestANodeDoesNotJoinAnotherKindOfClock(t *testing.T) {
 		t.Run(withTestClock, func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, 2)
-			c.Founders = 1
+			c.InitialMembers = 1
 			joining, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			c.change = func(cfg *node.Config, parts *node.Parts) {
+			c.change = func(cfg *node.Config, parts *node.Deps) {
 				parts.TestClock = cfg.ID == withTestClock
 				parts.Logger = hclog.New(&hclog.LoggerOptions{Output: cancelOn{"only one of the two nodes has a test clock", cancel}})
 			}
 			c.Start(0)
 			if _, err := c.Open(joining, 1); !errors.Is(err, context.Canceled) {
-				t.Errorf("no refusal was logged: %v", err)
+				t.Errorf("no rejection was logged: %v", err)
 			}
 			if status, err := c.dial(0).Status(c.within(time.Minute)); err != nil || len(status.Pending) > 0 {
 				t.Errorf("pending: %v, %v", status.Pending, err)

@@ -67,7 +67,7 @@ func secureCluster(t testing.TB, a authority, nodes int) *cluster {
 	for _, p := range c.Peers {
 		a.files(p.ID, "127.0.0.1")
 	}
-	c.change = func(cfg *node.Config, _ *node.Parts) {
+	c.change = func(cfg *node.Config, _ *node.Deps) {
 		cert, key := certs.Paths(a.dir, cfg.ID)
 		cfg.TLS = tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(a.dir, certs.CAFile)}
 		cfg.PeerTLS = cfg.TLS
@@ -114,7 +114,7 @@ func TestAPeerIsWhoItsCertificateSays(t *testing.T) {
 		"none":            func(cfg *node.Config) { cfg.PeerTLS = tlsfiles.Files{} },
 	} {
 		c.Stop(2)
-		c.change = func(cfg *node.Config, parts *node.Parts) {
+		c.change = func(cfg *node.Config, parts *node.Deps) {
 			secured(cfg, parts)
 			change(cfg)
 		}
@@ -140,7 +140,7 @@ func TestTheNodesGetCertificatesOneByOne(t *testing.T) {
 	a := newAuthority(t)
 	c := startCluster(t, 3)
 	mode := node.PeerTLSAllow
-	c.change = func(cfg *node.Config, _ *node.Parts) {
+	c.change = func(cfg *node.Config, _ *node.Deps) {
 		cfg.PeerTLS, cfg.PeerTLSMode = a.files(cfg.ID, "127.0.0.1"), mode
 	}
 	for round, m := range []node.PeerTLSMode{node.PeerTLSAllow, node.PeerTLSRequire} {

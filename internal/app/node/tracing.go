@@ -118,16 +118,16 @@ func (t *tracing) call(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	}
 	to := propagation.MapCarrier{}
 	t.format.Inject(ctx, to)
-	answer, err := handle(wire.WithTraceparent(ctx, to[traceparent]), req)
+	result, err := handle(wire.WithTraceparent(ctx, to[traceparent]), req)
 	code := status.Code(err)
 	span.SetAttributes(attribute.String("rpc.response.status_code", code.String()))
 	if failed(code) {
 		span.SetStatus(otelcodes.Error, strings.ToValidUTF8(err.Error(), "\uFFFD"))
 	}
-	return answer, err
+	return result, err
 }
 
-// failed reports whether an answer with that code is the cluster's failure: a refusal, such as
+// failed reports whether an answer with that code is the cluster's failure: a rejection, such as
 // of a key that is held, is none.
 func failed(code codes.Code) bool {
 	switch code {

@@ -26,7 +26,7 @@ func BenchmarkAcquire(b *testing.B) {
 			r := startReceiver(b) // stopped after the cluster
 			nodes := newCluster(b, 1)
 			if c.collector {
-				nodes.change = func(cfg *node.Config, _ *node.Parts) { cfg.OTLPEndpoint = r.endpoint }
+				nodes.change = func(cfg *node.Config, _ *node.Deps) { cfg.OTLPEndpoint = r.endpoint }
 			}
 			nodes.startAll()
 			var options []client.Option

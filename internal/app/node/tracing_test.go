@@ -114,7 +114,7 @@ func TestANodeStopsWithoutItsCollector(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder
 	c := newCluster(t, 1)
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		cfg.OTLPEndpoint = "http://127.0.0.1:1"
 		parts.Logger = hclog.New(&hclog.LoggerOptions{Output: &log})
 	}
@@ -143,7 +143,7 @@ func TestAnAcquireIsOneTrace(t *testing.T) {
 			t.Parallel()
 			r := startReceiver(t)
 			c := newCluster(t, 3)
-			c.change = func(cfg *node.Config, _ *node.Parts) { cfg.OTLPEndpoint = r.endpoint }
+			c.change = func(cfg *node.Config, _ *node.Deps) { cfg.OTLPEndpoint = r.endpoint }
 			c.startAll()
 			leader := c.leader()
 			follower := (leader + 1) % len(c.Peers)

@@ -15,12 +15,12 @@ import (
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 )
 
-// TestATrailIsTheHistory writes a trail in parts, each after the leader has failed, and holds it against
+// TestAnAuditLogIsTheHistory writes a trail in parts, each after the leader has failed, and holds it against
 // the history. Before the last part the nodes give up events that it needs.
-func TestATrailIsTheHistory(t *testing.T) {
+func TestAnAuditLogIsTheHistory(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.change = func(_ *node.Config, parts *node.Parts) { parts.EventLog = eventlog.Bounds{Events: 40} }
+	c.change = func(_ *node.Config, parts *node.Deps) { parts.EventLog = eventlog.Bounds{Events: 40} }
 	c.startAll()
 	client, path := c.dial(), filepath.Join(t.TempDir(), "trail")
 	selection := audit.Filter{Renewals: true}
@@ -32,7 +32,7 @@ func TestATrailIsTheHistory(t *testing.T) {
 		}
 		defer file.Close()
 		if err := audit.Follow(c.within(time.Minute), audit.Config{
-			Source: client, Trail: file, Filter: selection, After: after, Until: c.here(client).Index, MarkInterval: time.Minute,
+			Source: client, Log: file, Filter: selection, After: after, Until: c.here(client).Index, MarkInterval: time.Minute,
 		}); err != nil {
 			t.Fatal(err)
 		}

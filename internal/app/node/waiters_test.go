@@ -22,7 +22,7 @@ func (c *cluster) queueUp(ctx context.Context, client *client.Client, owners ...
 		inLine := make(chan struct{}, 8)
 		go func() {
 			onTry := lease.WaitObserver(func(lease.HeldError) { inLine <- struct{}{} })
-			_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: owner, TTL: 20 * time.Second, RequestID: "secret-of-" + owner, Wait: 5 * time.Minute, OnTry: onTry})
+			_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: owner, TTL: 20 * time.Second, RequestID: "secret-of-" + owner, Wait: 5 * time.Minute, OnAttempt: onTry})
 			if err != nil && ctx.Err() == nil {
 				c.t.Errorf("%s: %v", owner, err)
 			}

@@ -82,7 +82,7 @@ func (c *cluster) takeTurns(key string) (separate []uint64) {
 			ctx := c.within(time.Minute)
 			onTry := lease.WaitObserver(func(lease.HeldError) { once.Do(joined.Done) })
 			owner := fmt.Sprint("w", i)
-			answer, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Minute, Wait: time.Minute, OnTry: onTry})
+			result, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Minute, Wait: time.Minute, OnAttempt: onTry})
 			once.Do(joined.Done)
 			if err != nil {
 				t.Errorf("%s: %v", owner, err)
@@ -92,7 +92,7 @@ func (c *cluster) takeTurns(key string) (separate []uint64) {
 				t.Errorf("two hold the key")
 			}
 			holders.Add(-1)
-			release(store, answer.Record)
+			release(store, result.Record)
 		})
 	}
 	joined.Wait()
@@ -256,7 +256,7 @@ func TestAWaiterThatGoesLeavesTheQueue(t *testing.T) {
 	left := make(chan error, 1)
 	go func() {
 		onTry := lease.WaitObserver(func(lease.HeldError) { inLine <- struct{}{} })
-		_, err := gone.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnTry: onTry})
+		_, err := gone.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnAttempt: onTry})
 		left <- err
 	}()
 	<-inLine

@@ -72,7 +72,7 @@ func (c *cluster) here(client *client.Client) lease.Position {
 func (c *cluster) live(client *client.Client, prefix string, keys int) {
 	c.t.Helper()
 	ctx := c.within(time.Minute)
-	check := func(_ lease.Answer, err error) {
+	check := func(_ lease.Result, err error) {
 		if err != nil {
 			c.t.Errorf("%s: %v", prefix, err)
 		}

@@ -27,7 +27,7 @@ func TestEveryNodeTellsTheSameFromEveryPosition(t *testing.T) {
 	c.live(client, "b", 5)
 	c.eventually("all leases have ended, as the log knows", func(ctx context.Context) bool {
 		page, err := client.List(ctx, lease.ListRequest{Selection: lease.HeldOnly})
-		return err == nil && len(page.Answers) == 0
+		return err == nil && len(page.Results) == 0
 	})
 	end := c.here(client)
 	req := lease.WatchRequest{Renewals: true, After: start}
@@ -66,7 +66,7 @@ func TestEveryNodeTellsTheSameFromEveryPosition(t *testing.T) {
 	}
 }
 
-func TestPositionsThatAreNoneAreRefused(t *testing.T) {
+func TestPositionsThatAreNoneAreRejected(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	client := c.dial()
@@ -117,7 +117,7 @@ func TestListingAndChangesMakeTheState(t *testing.T) {
 	}
 	c.eventually("more keys than fit in two pages", func(ctx context.Context) bool {
 		page, err := client.List(ctx, lease.ListRequest{Prefix: fmt.Sprintf("k/%05d", keys-1)})
-		return err == nil && len(page.Answers) > 0
+		return err == nil && len(page.Results) > 0
 	})
 	var synced, end atomic.Uint64
 	var told [3][2]*watched
@@ -153,7 +153,7 @@ func TestListingAndChangesMakeTheState(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, a := range page.Answers {
+		for _, a := range page.Results {
 			final[a.Record.Key] = a.Record
 		}
 		req.PageToken = page.NextPageToken
@@ -242,7 +242,7 @@ func TestWatchGoesOnThroughFailovers(t *testing.T) {
 func TestWatchOfNothingKept(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.change = func(_ *node.Config, parts *node.Parts) { parts.EventLog = eventlog.Bounds{Events: 50} }
+	c.change = func(_ *node.Config, parts *node.Deps) { parts.EventLog = eventlog.Bounds{Events: 50} }
 	c.startAll()
 	client := c.dial()
 	start := c.here(client)

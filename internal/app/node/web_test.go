@@ -27,7 +27,7 @@ func (c *cluster) serveWeb() []string {
 		all = append(all, addrs[p.ID])
 	}
 	before := c.change
-	c.change = func(cfg *node.Config, parts *node.Parts) {
+	c.change = func(cfg *node.Config, parts *node.Deps) {
 		if before != nil {
 			before(cfg, parts)
 		}
@@ -71,12 +71,12 @@ func ask(t *testing.T, url, body string) (int, object) {
 	}
 	transport := &http.Transport{}
 	defer transport.CloseIdleConnections()
-	answer, err := transport.RoundTrip(request)
+	result, err := transport.RoundTrip(request)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer answer.Body.Close()
-	data, err := io.ReadAll(answer.Body)
+	defer result.Body.Close()
+	data, err := io.ReadAll(result.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +84,7 @@ func ask(t *testing.T, url, body string) (int, object) {
 	if err := json.Unmarshal(data, &o); err != nil || !strings.HasSuffix(string(data), "}\n") {
 		t.Fatalf("%s %s: %q: %v", url, body, data, err)
 	}
-	return answer.StatusCode, o
+	return result.StatusCode, o
 }
 
 // byHTTP returns the store that a node serves by HTTP.
@@ -102,7 +102,7 @@ func TestConformanceByHTTP(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.stopClock()
-	c.change = func(_ *node.Config, parts *node.Parts) { parts.EventLog = eventlog.Bounds{Events: keptEvents} }
+	c.change = func(_ *node.Config, parts *node.Deps) { parts.EventLog = eventlog.Bounds{Events: keptEvents} }
 	addrs := c.serveWeb()
 	c.startAll()
 	store := byHTTP(t, addrs[(c.leader()+1)%3])
@@ -146,10 +146,10 @@ func TestLeasesByHTTP(t *testing.T) {
 	if text := event.text("events"); !strings.Contains(text, `"event":"acquired"`) || !strings.Contains(text, `"key":"orders/ü"`) {
 		t.Errorf("watch: %v", event)
 	}
-	code, refused := ask(t, at(2, "/v1/acquire"), `{"key": "orders/ü", "owner": "b", "ttl_ms": 60000}`)
+	code, rejected := ask(t, at(2, "/v1/acquire"), `{"key": "orders/ü", "owner": "b", "ttl_ms": 60000}`)
 	expect("acquire what is held", code, http.StatusConflict)
-	expect("reason", refused.text("error", "reason"), "LEASE_HELD")
-	expect("who has it", refused.text("error", "record", "owner"), "a")
+	expect("reason", rejected.text("error", "reason"), "LEASE_HELD")
+	expect("who has it", rejected.text("error", "record", "owner"), "a")
 
 	code, _ = ask(t, at(0, "/v1/renew"), `{"key": "orders/ü", "owner": "a", "epoch": "1", "ttl_ms": 90000}`)
 	expect("renew", code, http.StatusOK)
@@ -176,15 +176,15 @@ func beginWatch(ctx context.Context, t testing.TB, client *http.Client, url stri
 		if err != nil {
 			t.Fatal(err)
 		}
-		answer, err := client.Do(request)
+		result, err := client.Do(request)
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { _ = answer.Body.Close() })
-		if kind := answer.Header.Get("Content-Type"); kind != "text/event-stream" || answer.StatusCode != http.StatusOK {
-			t.Fatalf("%s is answered with %s and %s", url, answer.Status, kind)
+		t.Cleanup(func() { _ = result.Body.Close() })
+		if kind := result.Header.Get("Content-Type"); kind != "text/event-stream" || result.StatusCode != http.StatusOK {
+			t.Fatalf("%s is answered with %s and %s", url, result.Status, kind)
 		}
-		body := bufio.NewReader(answer.Body)
+		body := bufio.NewReader(result.Body)
 		head, err := body.ReadString('{')
 		events = io.MultiReader(strings.NewReader(head), body)
 		return err == nil && !strings.Contains(head, "event: failure")

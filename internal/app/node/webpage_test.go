@@ -29,13 +29,13 @@ func TestNodesServeThePageAndTellWhere(t *testing.T) {
 		}
 	}
 	for _, addr := range addrs {
-		answer, err := http.Get("http://" + addr + "/")
+		result, err := http.Get("http://" + addr + "/")
 		if err != nil {
 			t.Fatal(err)
 		}
-		_ = answer.Body.Close()
-		if kind := answer.Header.Get("Content-Type"); answer.StatusCode != http.StatusOK || !strings.HasPrefix(kind, "text/html") {
-			t.Errorf("%s: %s, %s", addr, answer.Status, kind)
+		_ = result.Body.Close()
+		if kind := result.Header.Get("Content-Type"); result.StatusCode != http.StatusOK || !strings.HasPrefix(kind, "text/html") {
+			t.Errorf("%s: %s, %s", addr, result.Status, kind)
 		}
 	}
 }

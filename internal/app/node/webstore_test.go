@@ -54,8 +54,8 @@ func (l webLease) record() lease.Record {
 	return r
 }
 
-func (l webLease) answer() lease.Answer {
-	return lease.Answer{Record: l.record(), Now: lease.InstantOfMillis(l.NowMS), Remaining: time.Duration(l.RemainingMS) * time.Millisecond, Changed: l.Changed}
+func (l webLease) result() lease.Result {
+	return lease.Result{Record: l.record(), Now: lease.InstantOfMillis(l.NowMS), Remaining: time.Duration(l.RemainingMS) * time.Millisecond, Changed: l.Changed}
 }
 
 type webFailure struct {
@@ -63,7 +63,7 @@ type webFailure struct {
 	Message  string            `json:"message"`
 	Record   *webLease         `json:"record"`
 	Metadata map[string]string `json:"metadata"`
-	Place    int64             `json:"place"`
+	Place    int64             `json:"queue_position"`
 }
 
 // err returns the error of package lease. That it can be made shows that nothing is missing.
@@ -73,7 +73,7 @@ func (f webFailure) err(effect wire.Effect) error {
 	}
 	failure := &leasepb.Failure{Reason: f.Reason, Message: f.Message, Metadata: f.Metadata}
 	if f.Record != nil {
-		failure.Refusal = &leasepb.Refusal{Record: wire.RecordToProto(f.Record.record()), RemainingMs: f.Record.RemainingMS, Place: f.Place}
+		failure.Rejection = &leasepb.Rejection{Record: wire.RecordToProto(f.Record.record()), RemainingMs: f.Record.RemainingMS, QueuePosition: f.Place}
 	}
 	return wire.FailureFromProto(failure, effect)
 }
@@ -108,10 +108,10 @@ func failureIn(data []byte, effect wire.Effect) error {
 	return failed.Error.err(effect)
 }
 
-func (s webStore) mutate(ctx context.Context, path string, f fields) (lease.Answer, error) {
+func (s webStore) mutate(ctx context.Context, path string, f fields) (lease.Result, error) {
 	var l webLease
 	err := s.call(ctx, wire.Mutates, http.MethodPost, path, f.json(), &l)
-	return l.answer(), err
+	return l.result(), err
 }
 
 // millis returns d for a request, which has whole milliseconds.
@@ -123,7 +123,7 @@ func millis(d time.Duration) (int64, error) {
 }
 
 // countedFrom returns the answer to a request that was sent at that time of clock.
-func countedFrom(a lease.Answer, err error, clock lease.Clock, sentAt time.Duration) (lease.Answer, error) {
+func countedFrom(a lease.Result, err error, clock lease.Clock, sentAt time.Duration) (lease.Result, error) {
 	if err == nil && clock != nil {
 		a.SentAt = sentAt
 	}
@@ -137,13 +137,13 @@ func reading(clock lease.Clock) time.Duration {
 	return clock.Monotonic()
 }
 
-func (s webStore) Acquire(ctx context.Context, r lease.AcquireRequest) (lease.Answer, error) {
+func (s webStore) Acquire(ctx context.Context, r lease.AcquireRequest) (lease.Result, error) {
 	if r.Wait != 0 {
 		return s.wait(ctx, r)
 	}
 	ttl, err := millis(r.TTL)
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	sentAt := reading(r.Clock)
 	a, err := s.mutate(ctx, "/v1/acquire", fields{"key": r.Key, "owner": r.Owner, "ttl_ms": ttl, "request_id": r.RequestID, "attributes": r.Attributes})
@@ -155,10 +155,10 @@ func renewal(r lease.RenewRequest) (fields, error) {
 	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "ttl_ms": ttl}, err
 }
 
-func (s webStore) Renew(ctx context.Context, r lease.RenewRequest) (lease.Answer, error) {
+func (s webStore) Renew(ctx context.Context, r lease.RenewRequest) (lease.Result, error) {
 	f, err := renewal(r)
 	if err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	sentAt := reading(r.Clock)
 	a, err := s.mutate(ctx, "/v1/renew", f)
@@ -199,7 +199,7 @@ func (s webStore) batch(ctx context.Context, path, name string, all []fields, ou
 			continue
 		}
 		result.Lease.Changed, result.Lease.NowMS = result.Changed, result.NowMS
-		outcomes[i].Answer = result.Lease.answer()
+		outcomes[i].Result = result.Lease.result()
 	}
 	return outcomes, nil
 }
@@ -212,7 +212,7 @@ func (s webStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]
 	}
 	outcomes, err := s.batch(ctx, "/v1/renew-batch", "renewals", all, outcomes)
 	for i := range outcomes {
-		outcomes[i].Answer, outcomes[i].Err = countedFrom(outcomes[i].Answer, outcomes[i].Err, reqs[i].Clock, sentAt[i])
+		outcomes[i].Result, outcomes[i].Err = countedFrom(outcomes[i].Result, outcomes[i].Err, reqs[i].Clock, sentAt[i])
 	}
 	return outcomes, err
 }
@@ -221,7 +221,7 @@ func release(r lease.ReleaseRequest) fields {
 	return fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch, "to": r.To}
 }
 
-func (s webStore) Release(ctx context.Context, r lease.ReleaseRequest) (lease.Answer, error) {
+func (s webStore) Release(ctx context.Context, r lease.ReleaseRequest) (lease.Result, error) {
 	return s.mutate(ctx, "/v1/release", release(r))
 }
 
@@ -233,7 +233,7 @@ func (s webStore) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest)
 	return s.batch(ctx, "/v1/release-batch", "releases", all, make([]lease.Outcome, len(reqs)))
 }
 
-func (s webStore) Forget(ctx context.Context, r lease.ForgetRequest) (lease.Answer, error) {
+func (s webStore) Forget(ctx context.Context, r lease.ForgetRequest) (lease.Result, error) {
 	return s.mutate(ctx, "/v1/forget", fields{"key": r.Key, "owner": r.Owner, "epoch": r.Epoch})
 }
 
@@ -246,10 +246,10 @@ func page(consistency lease.Consistency, size int, token string) url.Values {
 	return url.Values{"stale": {strconv.FormatBool(consistency == lease.Stale)}, "page_size": {strconv.Itoa(size)}, "page_token": {token}}
 }
 
-func (s webStore) Get(ctx context.Context, r lease.GetRequest) (lease.Answer, error) {
+func (s webStore) Get(ctx context.Context, r lease.GetRequest) (lease.Result, error) {
 	var l webLease
 	err := s.read(ctx, "/v1/lease", url.Values{"key": {r.Key}, "stale": {strconv.FormatBool(r.Consistency == lease.Stale)}}, &l)
-	return l.answer(), err
+	return l.result(), err
 }
 
 func (s webStore) List(ctx context.Context, r lease.ListRequest) (lease.ListPage, error) {
@@ -265,7 +265,7 @@ func (s webStore) List(ctx context.Context, r lease.ListRequest) (lease.ListPage
 	result := lease.ListPage{Now: lease.InstantOfMillis(response.NowMS), NextPageToken: response.NextPageToken}
 	for _, l := range response.Leases {
 		l.NowMS = response.NowMS
-		result.Answers = append(result.Answers, l.answer())
+		result.Results = append(result.Results, l.result())
 	}
 	return result, err
 }

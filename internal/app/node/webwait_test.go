@@ -11,14 +11,14 @@ import (
 
 // webPoll is what became of one request of a wait.
 type webPoll struct {
-	answer lease.Answer
+	result lease.Result
 	err    error
 }
 
 // wait acquires with a row of requests that stay in line, each sent before the one before is over.
-func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Answer, error) {
+func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Result, error) {
 	if err := r.Validate(); err != nil {
-		return lease.Answer{}, err
+		return lease.Result{}, err
 	}
 	if r.RequestID == "" {
 		r.RequestID = rand.Text()
@@ -38,7 +38,7 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Answe
 		left := (r.Wait - time.Since(began)).Truncate(time.Millisecond)
 		select {
 		case <-ctx.Done():
-			return lease.Answer{}, context.Cause(ctx)
+			return lease.Result{}, context.Cause(ctx)
 		case <-next.C:
 			if length = min(length, left); length <= 0 {
 				continue
@@ -51,20 +51,20 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Answe
 			inFlight--
 			switch {
 			case errors.As(p.err, &held):
-				if r.OnTry != nil {
-					r.OnTry(p.err)
+				if r.OnAttempt != nil {
+					r.OnAttempt(p.err)
 				}
 			case p.err != nil && lease.CodeOf(p.err) != lease.CodeUnavailable:
-				return p.answer, p.err
+				return p.result, p.err
 			case p.err == nil:
 				if r.Clock == nil {
-					p.answer.Remaining -= clock.Monotonic() - p.answer.SentAt
-					p.answer.SentAt = 0
+					p.result.Remaining -= clock.Monotonic() - p.result.SentAt
+					p.result.SentAt = 0
 				}
-				return p.answer, nil
+				return p.result, nil
 			}
 			if inFlight == 0 && left <= 0 && held != nil {
-				return lease.Answer{}, held
+				return lease.Result{}, held
 			}
 		}
 	}

@@ -122,19 +122,19 @@ func (s webStore) follow(ctx context.Context, query url.Values, yield func(lease
 	if err != nil {
 		return err
 	}
-	answer, err := s.client.Do(request)
+	result, err := s.client.Do(request)
 	if err != nil {
 		return wire.FromCall(err, wire.Reads)
 	}
-	defer answer.Body.Close()
-	if answer.StatusCode != http.StatusOK {
-		data, err := io.ReadAll(answer.Body)
+	defer result.Body.Close()
+	if result.StatusCode != http.StatusOK {
+		data, err := io.ReadAll(result.Body)
 		if err != nil {
 			return wire.FromCall(err, wire.Reads)
 		}
 		return failureIn(data, wire.Reads)
 	}
-	for event, err := range sseEvents(answer.Body) {
+	for event, err := range sseEvents(result.Body) {
 		if err != nil {
 			return wire.FromCall(err, wire.Reads)
 		}

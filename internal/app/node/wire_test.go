@@ -44,7 +44,7 @@ func reason(err error) (reason, field string, leader *leasepb.Leader) {
 	return reason, field, leader
 }
 
-func TestBadInputIsRefusedByEveryNode(t *testing.T) {
+func TestBadInputIsRejectedByEveryNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.acquire("probe/held")
@@ -95,13 +95,13 @@ func TestBadInputIsRefusedByEveryNode(t *testing.T) {
 	if status.Code(err) != codes.ResourceExhausted {
 		t.Errorf("a request of 5 MB: %v", err)
 	}
-	answer, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "bad"})
-	if err != nil || answer.Record.Epoch != 0 {
-		t.Errorf("something of it was granted: %v, %v", answer, err)
+	result, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "bad"})
+	if err != nil || result.Record.Epoch != 0 {
+		t.Errorf("something of it was granted: %v, %v", result, err)
 	}
 }
 
-// What a client is told: every answer and refusal names the leader, from every node.
+// What a client is told: every answer and rejection names the leader, from every node.
 func TestEveryAnswerNamesTheLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -137,7 +137,7 @@ func TestHealthFollowsTheLeader(t *testing.T) {
 	}
 	survivor := c.leader()
 	client := c.dial(survivor)
-	if h, err := client.Health(c.within(time.Minute)); err != nil || !h.Serves || !h.Ready {
+	if h, err := client.Health(c.within(time.Minute)); err != nil || !h.Serving || !h.Ready {
 		t.Errorf("a client hears %+v, %v", h, err)
 	}
 	for i := range c.Peers {
@@ -147,7 +147,7 @@ func TestHealthFollowsTheLeader(t *testing.T) {
 	}
 	c.eventually("the survivor says that it cannot serve", func(ctx context.Context) bool {
 		h, err := client.Health(ctx)
-		return err == nil && !h.Serves && !h.Ready && !serving(survivor, "leasenode.v1.LeaseService")(ctx)
+		return err == nil && !h.Serving && !h.Ready && !serving(survivor, "leasenode.v1.LeaseService")(ctx)
 	})
 	if !serving(survivor, "leasenode.v1.ClusterService")(c.within(time.Minute)) {
 		t.Error("the survivor does not serve its status")

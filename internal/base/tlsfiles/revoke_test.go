@@ -17,7 +17,7 @@ import (
 )
 
 // A client can hold its certificate back, and send it together with a request.
-func TestACAThatIsTakenOutDuringAHandshakeIsRefused(t *testing.T) {
+func TestACAThatIsTakenOutDuringAHandshakeIsRejected(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		dir, next, now := t.TempDir(), t.TempDir(), time.Now()
 		if err := errors.Join(certs.CreateCA(dir, now), certs.CreateCA(next, now), certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"n1"}}, now)); err != nil {

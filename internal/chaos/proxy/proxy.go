@@ -72,7 +72,7 @@ func Open(cfg Config) (*Proxy, error) {
 func (p *Proxy) Addr() string { return p.cfg.Listen }
 
 // Down tells that nothing listens behind any more. When it returns, connections are
-// refused, unless a cut link would keep the refusal from arriving. What is connected
+// refused, unless a cut link would keep the rejection from arriving. What is connected
 // ends by itself, as far as the links let that through.
 func (p *Proxy) Down() {
 	p.mu.Lock()
@@ -110,7 +110,7 @@ func (p *Proxy) resetLocked(which func(*connection) bool) {
 	}
 }
 
-// holds reports whether neither a connection nor its refusal gets through, and silent
+// holds reports whether neither a connection nor its rejection gets through, and silent
 // whether a connection gets through and then nothing.
 func (p *Proxy) holds() (holds, silent bool) {
 	forth, _ := p.cfg.Forth.current()
@@ -239,8 +239,8 @@ func (p *Proxy) dialTarget() (*net.TCPConn, error) {
 }
 
 // beginDial returns what takes the result of a dial that begins now: a connection opens the
-// listener, a refusal closes it. A result is ignored if the proxy has learned something meanwhile:
-// closing the listener for an old refusal would reset the clients that it has not accepted yet.
+// listener, a rejection closes it. A result is ignored if the proxy has learned something meanwhile:
+// closing the listener for an old rejection would reset the clients that it has not accepted yet.
 func (p *Proxy) beginDial() (learn func(error)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

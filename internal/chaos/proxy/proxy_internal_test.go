@@ -13,11 +13,11 @@ func TestTheResultOfAnOldDialIsIgnored(t *testing.T) {
 	p := &Proxy{cfg: Config{Listen: porttest.Addrs(t, 1)[0], Forth: NewLink(), Back: NewLink()}, ctx: t.Context(), stop: func() {}}
 	defer p.Close()
 
-	lateRefusal := p.beginDial()
+	lateRejection := p.beginDial()
 	p.beginDial()(nil)
-	lateRefusal(syscall.ECONNREFUSED)
+	lateRejection(syscall.ECONNREFUSED)
 	if p.listener == nil {
-		t.Fatal("an old refusal has closed the listener")
+		t.Fatal("an old rejection has closed the listener")
 	}
 
 	lateConnection := p.beginDial()

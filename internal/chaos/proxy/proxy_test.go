@@ -201,26 +201,26 @@ func TestHalfOpen(t *testing.T) {
 
 // Connections are refused at once when the target is known to be down, and when it
 // turned out to refuse.
-func TestItRefusesWhenTheTargetDoes(t *testing.T) {
+func TestItRejectsWhenTheTargetDoes(t *testing.T) {
 	s := newScene(t)
-	refused := func() bool { return refuses(s.proxy.Addr()) }
+	rejected := func() bool { return refuses(s.proxy.Addr()) }
 	s.dial()
 	s.leave()
 	s.proxy.Down()
-	if !refused() {
+	if !rejected() {
 		t.Error("it accepts right after the target is down")
 	}
 	s.enter()
 	client, _ := s.pair()
 	s.leave()
-	polltest.Eventually(s.t, patience, "it has found out that the target refuses", refused)
+	polltest.Eventually(s.t, patience, "it has found out that the target refuses", rejected)
 	s.send(client, "on") // what is connected is not the listener's
 	s.enter()
 	s.pair()
 }
 
 // Processes that are started meanwhile do not keep the port open.
-func TestItRefusesWhileProcessesAreStarted(t *testing.T) {
+func TestItRejectsWhileProcessesAreStarted(t *testing.T) {
 	s := newScene(t)
 	s.leave()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -245,7 +245,7 @@ func TestItRefusesWhileProcessesAreStarted(t *testing.T) {
 	}
 }
 
-// A refusal does not get through a cut.
+// A rejection does not get through a cut.
 func TestACutHidesThatTheTargetIsDown(t *testing.T) {
 	s := newScene(t)
 	s.dial()

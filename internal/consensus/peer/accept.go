@@ -58,21 +58,21 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 	if err != nil {
 		return Handshake{}, err
 	}
-	if refused, ok := errors.AsType[*RefusedError](checkName(conn, handshake.ID)); ok {
+	if rejected, ok := errors.AsType[*RejectedError](checkName(conn, handshake.ID)); ok {
 		// It may be a client of the same CA, which must not learn the membership.
-		return handshake, errors.Join(refused, writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Refusal: refused.Reason}))
+		return handshake, errors.Join(rejected, writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Rejection: rejected.Reason}))
 	}
 	err = p.admit(handshake)
 	if err == nil && handshake.Purpose == PurposeRaft {
 		p.sources.record(handshake.ID, conn.RemoteAddr())
 	}
-	answer := p.answerTo(handshake)
-	if refused, ok := errors.AsType[*RefusedError](err); ok {
-		answer.Refusal = refused.Reason
+	result := p.answerTo(handshake)
+	if rejected, ok := errors.AsType[*RejectedError](err); ok {
+		result.Rejection = rejected.Reason
 	} else if err != nil {
-		answer.Refusal = "this node cannot take part: " + err.Error()
+		result.Rejection = "this node cannot take part: " + err.Error()
 	}
-	if werr := writeHandshake(conn, answer); werr != nil {
+	if werr := writeHandshake(conn, result); werr != nil {
 		return handshake, errors.Join(err, werr)
 	}
 	if err != nil {
@@ -83,17 +83,17 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 
 // answerTo returns this node's handshake, without what the sender of h has no need to know.
 func (p *Port) answerTo(h Handshake) Handshake {
-	answer := p.newHandshake(h.Purpose)
+	result := p.newHandshake(h.Purpose)
 	switch {
-	case answer.Membership == nil:
+	case result.Membership == nil:
 	case h.Purpose == PurposeJoin:
-		answer.Seen, answer.Issued = nil, p.cfg.Identity.vouchFor(h, *answer.Membership)
+		result.Seen, result.Issued = nil, p.cfg.Identity.vouchFor(h, *result.Membership)
 	case h.Purpose == PurposeBootstrap:
-		answer.Seen = nil
-	case h.Membership == nil || h.Membership.ClusterID() != answer.Cluster: // it has never been a member
-		answer.Seen, answer.Membership = nil, nil
+		result.Seen = nil
+	case h.Membership == nil || h.Membership.ClusterID() != result.Cluster: // it has never been a member
+		result.Seen, result.Membership = nil, nil
 	}
-	return answer
+	return result
 }
 
 func (p *Port) track(conn net.Conn) bool {

@@ -15,16 +15,16 @@ func (p *Port) admit(h Handshake) error {
 	case h.Purpose == PurposeIdentify:
 		return nil
 	case h.TestClock != p.cfg.TestClock:
-		return &RefusedError{ID: h.ID, Reason: "only one of the two nodes has a test clock, which would end leases early for the clients of the other: keep them in different clusters"}
+		return &RejectedError{ID: h.ID, Reason: "only one of the two nodes has a test clock, which would end leases early for the clients of the other: keep them in different clusters"}
 	case h.Purpose == PurposeJoin:
 		return p.addPending(h)
 	case h.Purpose == PurposeBootstrap:
 		return p.authenticate(h)
 	case p.listeners[h.Purpose] == nil && h.Purpose != PurposeProbe:
-		return &RefusedError{ID: h.ID, Reason: fmt.Sprintf("the connection purpose %q is unknown", h.Purpose)}
+		return &RejectedError{ID: h.ID, Reason: fmt.Sprintf("the connection purpose %q is unknown", h.Purpose)}
 	case !p.membership().Exists():
 		p.noteCaller(h)
-		return &RefusedError{ID: h.ID, Reason: noClusterYet}
+		return &RejectedError{ID: h.ID, Reason: noClusterYet}
 	}
 	if h.StartCount > p.cfg.Identity.lastStart(p.membership().ServerID(h.ID, h.Incarnation)).StartCount {
 		if err := p.checkSingleProcess(h); err != nil {
@@ -39,13 +39,13 @@ func (p *Port) admit(h Handshake) error {
 func (p *Port) checkSingleProcess(h Handshake) error {
 	ctx, cancel := context.WithTimeout(p.ctx, p.handshakeTimeout()/3)
 	defer cancel()
-	conn, answer, err := p.dial(ctx, p.membership().ServerID(h.ID, h.Incarnation), PurposeIdentify)
+	conn, result, err := p.dial(ctx, p.membership().ServerID(h.ID, h.Incarnation), PurposeIdentify)
 	if err != nil {
 		return nil
 	}
 	_ = conn.Close()
-	if answer.ProcessNonce != h.ProcessNonce && answer.Incarnation == h.Incarnation {
-		return &RefusedError{ID: h.ID, Reason: "another process answers at its address with the same data directory, or a copy of it: stop one of the two permanently"}
+	if result.ProcessNonce != h.ProcessNonce && result.Incarnation == h.Incarnation {
+		return &RejectedError{ID: h.ID, Reason: "another process answers at its address with the same data directory, or a copy of it: stop one of the two permanently"}
 	}
 	return nil
 }
@@ -71,16 +71,16 @@ func (p *Port) authenticate(h Handshake) error {
 	}
 	id := members.ServerID(h.ID, h.Incarnation)
 	if reason := rejectReason(h, members, p.cfg.Identity.lastStart(id)); reason != "" {
-		return &RefusedError{ID: h.ID, Reason: reason}
+		return &RejectedError{ID: h.ID, Reason: reason}
 	}
 	if h.ID == p.cfg.Identity.ID && h.Incarnation == p.cfg.Identity.Incarnation {
-		return &RefusedError{ID: h.ID, Reason: "it is this node itself, or runs on a copy of its data directory"}
+		return &RejectedError{ID: h.ID, Reason: "it is this node itself, or runs on a copy of its data directory"}
 	}
 	if err := p.adopt(h.Membership); err != nil {
 		return err
 	}
 	if !p.membership().Has(h.ID, h.Incarnation) {
-		return &RefusedError{ID: h.ID, Reason: "it has been removed from the cluster"}
+		return &RejectedError{ID: h.ID, Reason: "it has been removed from the cluster"}
 	}
 	if err := p.cfg.Identity.Usable(); err != nil {
 		return err
@@ -105,7 +105,7 @@ func (p *Port) authenticateAs(id string, h Handshake) error {
 		return err
 	}
 	if m := p.membership(); m.Exists() && m.ServerID(h.ID, h.Incarnation) != id {
-		return &RefusedError{ID: h.ID, Reason: "it has replaced the member that was dialed"}
+		return &RejectedError{ID: h.ID, Reason: "it has replaced the member that was dialed"}
 	}
 	return nil
 }

@@ -96,7 +96,7 @@ func TestALaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 
 func TestAStrangerIsNotToldTheMembership(t *testing.T) {
 	n1, _ := offlinePair(t)
-	if answer := n1.answerTo(Handshake{ID: "x", Purpose: PurposeIdentify, Cluster: n1.membership().ClusterID()}); answer.Membership != nil {
+	if result := n1.answerTo(Handshake{ID: "x", Purpose: PurposeIdentify, Cluster: n1.membership().ClusterID()}); result.Membership != nil {
 		t.Error("the response has the membership")
 	}
 }

@@ -135,7 +135,7 @@ func (f *bootstrapper) dialAll(ctx context.Context, port *Port) {
 			f.mu.Lock()
 			delete(f.views, id)
 			f.mu.Unlock()
-			if _, refused := errors.AsType[*RefusedError](err); refused {
+			if _, rejected := errors.AsType[*RejectedError](err); rejected {
 				f.warn(id, "a node refuses to found the cluster with this node", "error", err)
 			}
 		})
@@ -210,9 +210,9 @@ func (f *bootstrapper) warnLocked(id, text string, details ...any) {
 // membership, and only from a listed founder. Any other node that the cluster knows by name has to
 // join it.
 func (f *bootstrapper) adoptLocked(h Handshake) {
-	members, founders := *h.Membership, Found(h.Membership.Founders)
+	members, founders := *h.Membership, Found(h.Membership.InitialMembers)
 	own, listed := members.Members.Member(f.identity.ID)
-	first, founder := members.Founders.Member(f.identity.ID)
+	first, founder := members.InitialMembers.Member(f.identity.ID)
 	fromFounder := f.list[h.ID] != "" && founders.Has(h.ID, h.Incarnation)
 	switch {
 	case h.Cluster != members.ClusterID():

@@ -82,7 +82,7 @@ func TestThreeNodesFoundOneCluster(t *testing.T) {
 	}
 }
 
-func TestNothingIsFoundedWhileANodeIsMissing(t *testing.T) {
+func TestNothingIsBootstrappedWhileANodeIsMissing(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
 	_, errs := ps.found(within(t, time.Second), n1, n2)

@@ -132,8 +132,8 @@ func (p *Port) otherAddrs(id string) []string {
 // discover exchanges handshakes with whichever node is at addr. If that is a member, both learn each
 // other's address.
 func (p *Port) discover(ctx context.Context, addr string) {
-	if answer, err := p.ask(ctx, addr, PurposeProbe); err == nil {
-		_ = p.authenticate(answer) // a node that is rejected is not the one that was looked for
+	if result, err := p.ask(ctx, addr, PurposeProbe); err == nil {
+		_ = p.authenticate(result) // a node that is rejected is not the one that was looked for
 	}
 }
 

@@ -60,17 +60,17 @@ type Handshake struct {
 	TestClock bool `json:"test_clock,omitempty"`
 	// Bootstrap is the node's state of the bootstrap.
 	Bootstrap *BootstrapView `json:"founding,omitempty"`
-	// Refusal, in an answer, is the reason why the connection is refused.
-	Refusal string `json:"refusal,omitempty"`
+	// Rejection, in an answer, is the reason why the connection is refused.
+	Rejection string `json:"rejection,omitempty"`
 }
 
-// RefusedError means that the other node, or this one, has refused the connection.
-type RefusedError struct {
+// RejectedError means that the other node, or this one, has refused the connection.
+type RejectedError struct {
 	ID     string // the other node
 	Reason string
 }
 
-func (e *RefusedError) Error() string {
+func (e *RejectedError) Error() string {
 	return fmt.Sprintf("connection with node %q refused: %s", e.ID, e.Reason)
 }
 

@@ -109,9 +109,9 @@ func TestAForgedHandshakeGetsNothing(t *testing.T) {
 		"another name":   issued(t, ca, "n9").Source.Client(),
 	} {
 		for _, forged.Purpose = range []peer.Purpose{peer.PurposeRaft, peer.PurposeCall, peer.PurposeBootstrap, peer.PurposeIdentify, peer.PurposeProbe, peer.PurposeJoin} {
-			answer := sendHandshake(t, n1.addr, config, forged)
-			if answer != "" && !strings.Contains(answer, "certificate") || strings.Contains(answer, forged.Cluster) {
-				t.Errorf("%s, %s: %q", name, forged.Purpose, answer)
+			result := sendHandshake(t, n1.addr, config, forged)
+			if result != "" && !strings.Contains(result, "certificate") || strings.Contains(result, forged.Cluster) {
+				t.Errorf("%s, %s: %q", name, forged.Purpose, result)
 			}
 		}
 	}
@@ -139,11 +139,11 @@ func sendHandshake(t *testing.T, addr string, config *tls.Config, h peer.Handsha
 	}
 	_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
 	_, _ = conn.Write(append(binary.BigEndian.AppendUint32([]byte("LNP1"), uint32(len(text))), text...))
-	answer, err := io.ReadAll(conn)
+	result, err := io.ReadAll(conn)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error("the connection stays open")
 	}
-	return string(answer)
+	return string(result)
 }
 
 // recorded is a connection that keeps what is written to it.
@@ -192,20 +192,20 @@ func TestAReplayedHandshakeGetsNothing(t *testing.T) {
 		defer conn.Close()
 		_, _ = io.WriteString(conn, replayed)
 		_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
-		answer, err := io.ReadAll(conn)
+		result, err := io.ReadAll(conn)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Error("the connection stays open")
 		}
-		return string(answer)
+		return string(result)
 	}
-	if answer := replay(); !strings.Contains(answer, "a later start of it was seen") {
-		t.Errorf("without TLS: %q", answer)
+	if result := replay(); !strings.Contains(result, "a later start of it was seen") {
+		t.Errorf("without TLS: %q", result)
 	}
 	n1.close()
 	ps.security = map[string]*peer.Security{"n1": secured(t, "n1")}
 	n1 = ps.open("n1", n1.dir)
-	if answer := replay(); !strings.Contains(answer, "requires") || strings.Contains(answer, "membership") {
-		t.Errorf("with TLS: %q", answer)
+	if result := replay(); !strings.Contains(result, "requires") || strings.Contains(result, "membership") {
+		t.Errorf("with TLS: %q", result)
 	}
 }
 

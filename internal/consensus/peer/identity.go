@@ -136,7 +136,7 @@ func OpenIdentity(dir, id string) (*Identity, error) {
 	identity, err := ReadIdentity(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		if err := refuseLeftovers(dir); err != nil {
+		if err := rejectLeftovers(dir); err != nil {
 			return nil, err
 		}
 		public, key, err := ed25519.GenerateKey(nil)
@@ -168,22 +168,22 @@ func ReadIdentity(dir string) (*Identity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the identity of this node: %w", err)
 	}
-	damaged := func(problem string) error {
-		return &storage.CorruptError{File: path, Place: "the file as a whole", Problem: problem}
+	corrupt := func(problem string) error {
+		return &storage.CorruptError{File: path, Location: "the file as a whole", Problem: problem}
 	}
 	if !checksumMatches(raw) {
-		return nil, damaged("its checksum is wrong")
+		return nil, corrupt("its checksum is wrong")
 	}
 	identity := &Identity{path: path}
 	if err := json.Unmarshal(raw, identity); err != nil {
-		return nil, damaged(err.Error())
+		return nil, corrupt(err.Error())
 	}
 	if identity.Format != identityFormat {
 		return nil, fmt.Errorf("%s has format %d, this binary supports %d: use the leasenode version that wrote it", path, identity.Format, identityFormat)
 	}
 	// The file has to have exactly the bytes that encode returns.
 	if written, err := identity.encode(); err != nil || !bytes.Equal(written, raw) {
-		return nil, damaged("it is not as a node writes it")
+		return nil, corrupt("it is not as a node writes it")
 	}
 	return identity, nil
 }
@@ -215,21 +215,21 @@ func (i *Identity) encode() ([]byte, error) {
 	return append(raw, '\n'), err
 }
 
-// refuseLeftovers returns an error if a directory has a log or snapshots but no identity. With a
+// rejectLeftovers returns an error if a directory has a log or snapshots but no identity. With a
 // log and a new identity, the node could vote twice. With a snapshot it would start from that
 // state, even if it is another cluster's, and replicate it to the others.
-func refuseLeftovers(dir string) error {
-	refuse := func(left string) error {
-		return &storage.CorruptError{File: filepath.Join(dir, IdentityFile), Place: "its directory", Problem: "it is missing, though there is " + left}
+func rejectLeftovers(dir string) error {
+	reject := func(left string) error {
+		return &storage.CorruptError{File: filepath.Join(dir, IdentityFile), Location: "its directory", Problem: "it is missing, though there is " + left}
 	}
 	if _, _, err := storage.FindLog(dir); !errors.Is(err, fs.ErrNotExist) {
-		return refuse("a log")
+		return reject("a log")
 	}
 	switch found, err := storage.HasSnapshots(dir); {
 	case err != nil:
 		return fmt.Errorf("look for snapshots: %w", err)
 	case found:
-		return refuse("a snapshot")
+		return reject("a snapshot")
 	}
 	return nil
 }
@@ -240,8 +240,8 @@ func (i *Identity) ClusterID() string { return i.Current().ClusterID() }
 // ServerID returns the raft id of this node, once it belongs to a cluster.
 func (i *Identity) ServerID() string { return i.Current().ServerID(i.ID, i.Incarnation) }
 
-// Founder reports whether the node took part in the bootstrap of its cluster.
-func (i *Identity) Founder() bool { return i.ServerID() == i.ID }
+// InitialMember reports whether the node took part in the bootstrap of its cluster.
+func (i *Identity) InitialMember() bool { return i.ServerID() == i.ID }
 
 // Current returns the newest known membership.
 func (i *Identity) Current() Membership {

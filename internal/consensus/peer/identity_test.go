@@ -20,7 +20,7 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-func TestIdentityRefuses(t *testing.T) {
+func TestIdentityRejects(t *testing.T) {
 	dir := t.TempDir()
 	if _, err := peer.OpenIdentity(dir, "n1"); err != nil {
 		t.Fatal(err)
@@ -62,7 +62,7 @@ func TestIdentityRefuses(t *testing.T) {
 	}
 }
 
-func TestALostLogIsRefused(t *testing.T) {
+func TestALostLogIsRejected(t *testing.T) {
 	dir, other := t.TempDir(), t.TempDir()
 	begin := func(dir string) error {
 		identity, err := peer.OpenIdentity(dir, "n1")
@@ -75,7 +75,7 @@ func TestALostLogIsRefused(t *testing.T) {
 		ended := func(err error) { t.Errorf("storage: %v", err) }
 		stores, err := storage.Open(storage.Config{
 			Dir: dir, Begun: identity.Joined, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-			OnFailure: ended, End: ended, Leads: func() bool { return false },
+			OnFailure: ended, End: ended, IsLeader: func() bool { return false },
 		})
 		if err != nil {
 			return err
@@ -101,7 +101,7 @@ func TestALostLogIsRefused(t *testing.T) {
 	}
 }
 
-func TestNoDamageToTheIdentityIsOverlooked(t *testing.T) {
+func TestNoCorruptionToTheIdentityIsOverlooked(t *testing.T) {
 	dir := t.TempDir()
 	identity, err := peer.OpenIdentity(dir, "n1")
 	if err != nil {

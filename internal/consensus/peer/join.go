@@ -49,12 +49,12 @@ func (p *Port) addPending(h Handshake) error {
 		return nil // the answer has the membership
 	}
 	if _, _, err := net.SplitHostPort(h.PeerAddr); err != nil || h.ID == "" || h.Incarnation == "" || strings.Contains(h.ID, incarnationMark) {
-		return &RefusedError{ID: h.ID, Reason: "it does not say who it is and where it is reached"}
+		return &RejectedError{ID: h.ID, Reason: "it does not say who it is and where it is reached"}
 	}
 	p.dropStalePendingLocked()
 	id := p.members.ServerID(h.ID, h.Incarnation)
 	if _, known := p.pending[id]; !known && len(p.pending) == maxPending {
-		return &RefusedError{ID: h.ID, Reason: fmt.Sprintf("%d other nodes ask to join already", maxPending)}
+		return &RejectedError{ID: h.ID, Reason: fmt.Sprintf("%d other nodes ask to join already", maxPending)}
 	}
 	if _, known := p.pending[id]; !known {
 		p.cfg.Logger.Info("a node asks to join the cluster", "node", h.ID, "peer_addr", h.PeerAddr)
@@ -88,8 +88,8 @@ func (p *Port) Pending() []PendingNode {
 
 // Identify returns the incarnation of the node that answers at the peer address of n.
 func (p *Port) Identify(ctx context.Context, n PendingNode) (incarnation string, err error) {
-	answer, err := p.ask(ctx, p.overridden(n.ID, n.PeerAddr), PurposeIdentify)
-	return answer.Incarnation, err
+	result, err := p.ask(ctx, p.overridden(n.ID, n.PeerAddr), PurposeIdentify)
+	return result.Incarnation, err
 }
 
 // ServerID returns the raft id of the node of that name with that data directory.
@@ -111,8 +111,8 @@ func (p *Port) ask(ctx context.Context, addr string, purpose Purpose) (Handshake
 	if err != nil {
 		return Handshake{}, fmt.Errorf("dial %s: %w", addr, err)
 	}
-	answer, err := p.exchange(ctx, conn, p.newHandshake(purpose))
-	return answer, errors.Join(err, conn.Close())
+	result, err := p.exchange(ctx, conn, p.newHandshake(purpose))
+	return result, errors.Join(err, conn.Close())
 }
 
 // joiner asks to become a member until the cluster has added this node.
@@ -167,12 +167,12 @@ func (j *joiner) askAll(ctx context.Context) {
 	var requests sync.WaitGroup
 	for _, addr := range slices.Clone(j.addrs) {
 		requests.Go(func() {
-			answer, err := j.port.ask(ctx, addr, PurposeJoin)
+			result, err := j.port.ask(ctx, addr, PurposeJoin)
 			if err != nil {
 				j.log(addr, hclog.Warn, "cannot ask a member to join its cluster", "error", err)
 				return
 			}
-			j.receive(addr, answer)
+			j.receive(addr, result)
 		})
 	}
 	requests.Wait()
@@ -182,8 +182,8 @@ func (j *joiner) askAll(ctx context.Context) {
 func (j *joiner) receive(addr string, h Handshake) {
 	own := j.port.cfg.Identity
 	switch {
-	case h.Refusal != "":
-		j.log(addr, hclog.Warn, "a member refuses to let this node ask to join", "node", h.ID, "reason", h.Refusal)
+	case h.Rejection != "":
+		j.log(addr, hclog.Warn, "a member refuses to let this node ask to join", "node", h.ID, "reason", h.Rejection)
 		return
 	case h.Membership == nil:
 		j.log(addr, hclog.Warn, "the node at this address belongs to no cluster yet", "node", h.ID)

@@ -12,7 +12,7 @@ import (
 
 // A copy of a directory from before its last start is refused however often it is started:
 // its own starts do not make up for the one that it does not have.
-func TestAnOldCopyIsRefusedHoweverOftenItIsStarted(t *testing.T) {
+func TestAnOldCopyIsRejectedHoweverOftenItIsStarted(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	dir, old := t.TempDir(), t.TempDir()
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", dir)
@@ -36,8 +36,8 @@ func TestAnOldCopyIsRefusedHoweverOftenItIsStarted(t *testing.T) {
 		}
 	}
 	for start := range 5 {
-		var refused *peer.RefusedError
-		if err := meet(copyDir(t, old)); !errors.As(err, &refused) || !strings.Contains(err.Error(), "copy") {
+		var rejected *peer.RejectedError
+		if err := meet(copyDir(t, old)); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "copy") {
 			t.Errorf("start %d of the copy: %v", start+1, err)
 		}
 		ps.open("n2", old).close() // without meeting a member, which would mark it

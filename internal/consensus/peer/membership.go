@@ -9,9 +9,9 @@ import (
 
 // Membership has the members of a cluster, from a committed entry of its log.
 type Membership struct {
-	// Founders are the members at the bootstrap. The cluster's id is their hash, so they never
+	// InitialMembers are the members at the bootstrap. The cluster's id is their hash, so they never
 	// change.
-	Founders Table `json:"founders"`
+	InitialMembers Table `json:"founders"`
 	// EpochFloor is the one that the cluster was initialized with. It never changes either.
 	EpochFloor uint64 `json:"epoch_floor,omitempty"`
 	// Index is the index of the log entry with the configuration.
@@ -24,11 +24,11 @@ const bootstrapIndex = 1
 
 // Found returns the first membership of a cluster with these founders.
 func Found(founders Table) Membership {
-	return Membership{Founders: founders, Index: bootstrapIndex, Members: founders}
+	return Membership{InitialMembers: founders, Index: bootstrapIndex, Members: founders}
 }
 
 // Exists reports whether there is a cluster.
-func (m Membership) Exists() bool { return len(m.Founders) > 0 }
+func (m Membership) Exists() bool { return len(m.InitialMembers) > 0 }
 
 // precedes reports whether next, which may be nil, is a newer membership of the same cluster.
 func (m Membership) precedes(next *Membership) bool {
@@ -40,7 +40,7 @@ func (m Membership) ClusterID() string {
 	if !m.Exists() {
 		return ""
 	}
-	return m.Founders.ClusterID()
+	return m.InitialMembers.ClusterID()
 }
 
 // ServerID returns the raft id of the node of that name with that data directory. The raft id
@@ -48,7 +48,7 @@ func (m Membership) ClusterID() string {
 // with a replaced disk is another server for raft, without the votes and the progress of the
 // old one.
 func (m Membership) ServerID(name, incarnation string) string {
-	if founder, ok := m.Founders.Member(name); ok && founder.Incarnation == incarnation {
+	if founder, ok := m.InitialMembers.Member(name); ok && founder.Incarnation == incarnation {
 		return name
 	}
 	return name + incarnationMark + incarnation
@@ -77,11 +77,11 @@ func (m Membership) byServerID(id string) (Member, bool) {
 
 // Next returns the membership with the configuration of the log entry at index.
 func (m Membership) Next(index uint64, configuration raft.Configuration) Membership {
-	next := Membership{Founders: m.Founders, EpochFloor: m.EpochFloor, Index: index}
+	next := Membership{InitialMembers: m.InitialMembers, EpochFloor: m.EpochFloor, Index: index}
 	for _, server := range configuration.Servers {
 		name, incarnation, joined := strings.Cut(string(server.ID), incarnationMark)
 		if !joined {
-			founder, _ := m.Founders.Member(name)
+			founder, _ := m.InitialMembers.Member(name)
 			incarnation = founder.Incarnation
 		}
 		next.Members = append(next.Members, Member{ID: name, Addr: string(server.Address), Incarnation: incarnation, Learner: server.Suffrage != raft.Voter})

@@ -70,8 +70,8 @@ type Port struct {
 	pending       map[string]pendingNode
 	warned        map[string]string // the latest warning about the peer at an address
 	handshaking   map[net.Conn]struct{}
-	// refusals are the latest reasons why other nodes have refused this one.
-	refusals map[string]string
+	// rejections are the latest reasons why other nodes have refused this one.
+	rejections map[string]string
 }
 
 // DefaultTimeout is the default of [PortConfig].Timeout, and of raft's election timeout.
@@ -85,7 +85,7 @@ func (p *Port) handshakeTimeout() time.Duration { return p.cfg.Timeout * 3 / 5 }
 // bootstrap.
 func OpenPort(cfg PortConfig) *Port {
 	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
-	p := &Port{cfg: cfg, peers: map[string]Handshake{}, pending: map[string]pendingNode{}, warned: map[string]string{}, listeners: map[Purpose]*muxListener{}, handshaking: map[net.Conn]struct{}{}, refusals: map[string]string{}, sources: newSourceHosts()}
+	p := &Port{cfg: cfg, peers: map[string]Handshake{}, pending: map[string]pendingNode{}, warned: map[string]string{}, listeners: map[Purpose]*muxListener{}, handshaking: map[net.Conn]struct{}{}, rejections: map[string]string{}, sources: newSourceHosts()}
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	for _, purpose := range []Purpose{PurposeRaft, PurposeCall, PurposePing} {
 		p.listeners[purpose] = newMuxListener(cfg.Listener.Addr())
@@ -158,7 +158,7 @@ func (p *Port) Close() error {
 	return err
 }
 
-// Dial connects to a node for a purpose. The error is a [*RefusedError] if one of the two nodes
+// Dial connects to a node for a purpose. The error is a [*RejectedError] if one of the two nodes
 // rejects the other.
 func (p *Port) Dial(ctx context.Context, id string, purpose Purpose) (net.Conn, error) {
 	conn, _, err := p.dial(ctx, id, purpose)
@@ -212,35 +212,35 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 	if !ok {
 		return nil, Handshake{}, fmt.Errorf("dial node %q: it is not known to be a member of the cluster", id)
 	}
-	conn, answer, err := p.reach(ctx, id, addr, handshake)
+	conn, result, err := p.reach(ctx, id, addr, handshake)
 	if err != nil {
-		return nil, answer, err
+		return nil, result, err
 	}
-	if answer.Refusal != "" {
+	if result.Rejection != "" {
 		if p.membership().Exists() {
-			_ = p.authenticate(answer) // the reason may be that this node was removed or rolled back
+			_ = p.authenticate(result) // the reason may be that this node was removed or rolled back
 		}
-		err = &RefusedError{ID: id, Reason: "it refuses this node: " + answer.Refusal}
-		if answer.Refusal != noClusterYet { // normal during init and member add
-			p.logRefusal(id, answer.Refusal)
+		err = &RejectedError{ID: id, Reason: "it refuses this node: " + result.Rejection}
+		if result.Rejection != noClusterYet { // normal during init and member add
+			p.logRejection(id, result.Rejection)
 		}
 	}
 	if err == nil && handshake.Purpose != PurposeIdentify {
-		err = p.authenticateAs(id, answer)
+		err = p.authenticateAs(id, result)
 	}
 	if err != nil {
 		_ = conn.Close()
-		return nil, answer, err
+		return nil, result, err
 	}
-	return conn, answer, nil
+	return conn, result, nil
 }
 
-// logRefusal logs why another node refuses this one, unless the reason is the same as the last
+// logRejection logs why another node refuses this one, unless the reason is the same as the last
 // time.
-func (p *Port) logRefusal(id, reason string) {
+func (p *Port) logRejection(id, reason string) {
 	p.mu.Lock()
-	repeated := p.refusals[id] == reason
-	p.refusals[id] = reason
+	repeated := p.rejections[id] == reason
+	p.rejections[id] = reason
 	member := p.members.Exists()
 	p.mu.Unlock()
 	if member && !repeated {
@@ -256,14 +256,14 @@ func (p *Port) exchange(ctx context.Context, conn net.Conn, handshake Handshake)
 	if err := writeHandshake(conn, handshake); err != nil {
 		return Handshake{}, fmt.Errorf("send the handshake: %w", err)
 	}
-	answer, err := readHandshake(conn)
+	result, err := readHandshake(conn)
 	if err != nil {
 		return Handshake{}, err
 	}
 	if !stop() {
 		return Handshake{}, context.Cause(ctx)
 	}
-	return answer, errors.Join(checkName(conn, answer.ID), conn.SetDeadline(time.Time{}))
+	return result, errors.Join(checkName(conn, result.ID), conn.SetDeadline(time.Time{}))
 }
 
 func (p *Port) newHandshake(purpose Purpose) Handshake {

@@ -118,11 +118,11 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 		}
 		return &testPeer{identity: identity}
 	}
-	refusals := map[string]func(*peer.Identity){
+	rejections := map[string]func(*peer.Identity){
 		"wiped or replaced": func(i *peer.Identity) { i.Incarnation = "other" },
 		"of cluster": func(i *peer.Identity) {
-			i.Membership.Founders = slices.Clone(members.Founders)
-			i.Membership.Founders[0].Incarnation = "other"
+			i.Membership.InitialMembers = slices.Clone(members.InitialMembers)
+			i.Membership.InitialMembers[0].Incarnation = "other"
 		},
 		"a later start": func(i *peer.Identity) { i.StartCount = 0 },
 	}
@@ -132,7 +132,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	}
 	_ = met.Close()
 	all[2].close()
-	for want, change := range refusals {
+	for want, change := range rejections {
 		stranger := reopen(change)
 		var dialer net.Dialer
 		stranger.port = peer.OpenPort(peer.PortConfig{
@@ -144,11 +144,11 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 			AddrOf: func(id string) (string, bool) { addr, ok := ps.addrs[id]; return addr, ok },
 		})
 		stranger.port.Serve(stranger.identity.Current())
-		var refused *peer.RefusedError
-		if _, err := all[0].port.Dial(within(t, 10*time.Second), "n3", peer.PurposeRaft); !errors.As(err, &refused) {
+		var rejected *peer.RejectedError
+		if _, err := all[0].port.Dial(within(t, 10*time.Second), "n3", peer.PurposeRaft); !errors.As(err, &rejected) {
 			t.Errorf("%s: a member dials the stranger: %v", want, err)
 		}
-		if _, err := stranger.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &refused) || !strings.Contains(err.Error(), want) && want != "of cluster" {
+		if _, err := stranger.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), want) && want != "of cluster" {
 			t.Errorf("%s: the stranger dials a member: %v", want, err)
 		}
 		stranger.close()
@@ -191,8 +191,8 @@ func TestACopyOfARunningNodeIsRejected(t *testing.T) {
 	ps.mustFound(all...)
 	elsewhere := &testPeers{t: t, addrs: map[string]string{"n1": ps.addrs["n1"], "n2": ps.addrs["n2"], "n3": newPeers(t, "n3").addrs["n3"]}}
 	copied := elsewhere.open("n3", copyDir(t, all[2].dir))
-	var refused *peer.RefusedError
-	if _, err := copied.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &refused) || !strings.Contains(err.Error(), "stop one of the two") {
+	var rejected *peer.RejectedError
+	if _, err := copied.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "stop one of the two") {
 		t.Errorf("the copy dials a member: %v", err)
 	}
 	conn, err := all[2].port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
@@ -204,7 +204,7 @@ func TestACopyOfARunningNodeIsRejected(t *testing.T) {
 
 // A node that has seen a later start of a peer rejects an older copy of the peer's directory,
 // also after its own restart. It also rejects a second process with the same start count.
-func TestAnOlderCopyIsRefused(t *testing.T) {
+func TestAnOlderCopyIsRejected(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
 	ps.mustFound(n1, n2)

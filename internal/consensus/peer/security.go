@@ -88,12 +88,12 @@ const (
 	needsTLS   = "the peer uses no TLS, which this node requires: give it a certificate (--peer-tls-cert)"
 )
 
-// refuseMode refuses a peer that uses TLS or not, unlike this node. It answers without TLS, so that
-// the peer can say why, too: a refusal to a handshake, and to a TLS client what is none.
-func (p *Port) refuseMode(conn net.Conn, reason string) error {
+// rejectMode refuses a peer that uses TLS or not, unlike this node. It answers without TLS, so that
+// the peer can say why, too: a rejection to a handshake, and to a TLS client what is none.
+func (p *Port) rejectMode(conn net.Conn, reason string) error {
 	// What was not read would have the system drop the answer.
 	_, _ = io.ReadAtLeast(conn, make([]byte, maxHandshakeBytes), 6)
-	_ = writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Refusal: reason})
+	_ = writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Rejection: reason})
 	host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 	p.warnOnce(host, "refused a connection between nodes: "+reason)
 	return errors.New(reason)
@@ -109,7 +109,7 @@ func (p *Port) secure(conn net.Conn) (net.Conn, error) {
 	security := p.cfg.Security
 	switch encrypted := first[0] == tlsRecord; {
 	case encrypted && security == nil:
-		return conn, p.refuseMode(conn, needsNoTLS)
+		return conn, p.rejectMode(conn, needsNoTLS)
 	case encrypted:
 		secured := tls.Server(conn, security.Source.Server(nil))
 		if err := secured.HandshakeContext(p.ctx); err != nil {
@@ -117,7 +117,7 @@ func (p *Port) secure(conn net.Conn) (net.Conn, error) {
 		}
 		return secured, nil
 	case security != nil && security.Required:
-		return conn, p.refuseMode(conn, needsTLS)
+		return conn, p.rejectMode(conn, needsTLS)
 	case security != nil:
 		host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 		p.warnPlain(host)
@@ -136,7 +136,7 @@ func checkName(conn net.Conn, id string) error {
 
 func checkCertificate(certificate *x509.Certificate, id string) error {
 	if usages := certificate.ExtKeyUsage; len(usages) > 0 && !slices.Contains(usages, x509.ExtKeyUsageServerAuth) && !slices.Contains(usages, x509.ExtKeyUsageAny) {
-		return &RefusedError{ID: id, Reason: "its certificate is a client certificate: a node needs the extended key usages serverAuth and clientAuth"}
+		return &RejectedError{ID: id, Reason: "its certificate is a client certificate: a node needs the extended key usages serverAuth and clientAuth"}
 	}
 	names := slices.Clone(certificate.DNSNames)
 	for _, uri := range certificate.URIs {
@@ -145,7 +145,7 @@ func checkCertificate(certificate *x509.Certificate, id string) error {
 	if slices.Contains(names, id) {
 		return nil
 	}
-	return &RefusedError{ID: id, Reason: fmt.Sprintf("its certificate is for %q, not for %q: it needs the name of the node as a DNS name, or at the end of a URI", strings.Join(names, ", "), id)}
+	return &RejectedError{ID: id, Reason: fmt.Sprintf("its certificate is for %q, not for %q: it needs the name of the node as a DNS name, or at the end of a URI", strings.Join(names, ", "), id)}
 }
 
 // peekedConn is a connection whose first bytes were read already. Read returns them again.

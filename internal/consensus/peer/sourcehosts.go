@@ -71,14 +71,14 @@ func (p *Port) reach(ctx context.Context, id, addr string, handshake Handshake) 
 		p.sources.failed(name, addr, route, err)
 		return nil, Handshake{}, fmt.Errorf("dial node %q: %w", id, err)
 	}
-	answer, err := p.exchange(ctx, conn, handshake)
-	if err == nil && answer.ID != name {
-		err = &RefusedError{ID: id, Reason: fmt.Sprintf("node %q answered at %s: check the addresses in --cluster and --dial", answer.ID, route)}
+	result, err := p.exchange(ctx, conn, handshake)
+	if err == nil && result.ID != name {
+		err = &RejectedError{ID: id, Reason: fmt.Sprintf("node %q answered at %s: check the addresses in --cluster and --dial", result.ID, route)}
 	}
 	if err != nil {
 		p.sources.failed(name, addr, route, err)
 		_ = conn.Close()
-		return nil, answer, err
+		return nil, result, err
 	}
-	return conn, answer, nil
+	return conn, result, nil
 }

@@ -96,7 +96,7 @@ func TestAPeerWithAStaleNameIsDialedWhereItConnectedFrom(t *testing.T) {
 
 // If a host refuses connections, the address is right and the peer's process may have ended. The
 // failure detector has to see that, so the peer must not be dialed at another address.
-func TestANameThatLeadsToARefusalIsNotStale(t *testing.T) {
+func TestANameThatLeadsToARejectionIsNotStale(t *testing.T) {
 	hosts, n1, n2 := restartElsewhere(t)
 	hosts.set(sourceOfN2, n2.addr)
 	hosts.set(nameOfN2, n2.addr)

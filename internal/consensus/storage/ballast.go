@@ -84,7 +84,7 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 	cfg = cfg.withDefaults()
 	ticker := time.NewTicker(spaceCheckInterval)
 	defer ticker.Stop()
-	for tries := 0; ; tries++ {
+	for attempts := 0; ; attempts++ {
 		free, err := cfg.Free(cfg.Dir)
 		if err != nil {
 			return fmt.Errorf("determine the free space in %s: %w", cfg.Dir, err)
@@ -97,7 +97,7 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 			cfg.Logger.Warn("disk full: releasing the spare file", "dir", cfg.Dir)
 			continue
 		}
-		if tries == 0 {
+		if attempts == 0 {
 			details := []any{"dir", cfg.Dir, "free", free, "needed", minStartBytes}
 			if err != nil { // else there is no ballast file
 				details = append(details, "error", err)

@@ -21,7 +21,7 @@ func BenchmarkWrite(b *testing.B) {
 				s, err := storage.Open(storage.Config{
 					Dir: b.TempDir(), Log: kind, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
 					OnFailure: func(err error) { b.Error(err) }, End: func(err error) { b.Error(err) },
-					Leads: func() bool { return false },
+					IsLeader: func() bool { return false },
 				})
 				if err != nil {
 					b.Fatal(err)

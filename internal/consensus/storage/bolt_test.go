@@ -98,8 +98,8 @@ func TestACrashBetweenTheTransactionsOfADeletion(t *testing.T) {
 func (o *original) checkAgainAndAgain(t *testing.T, dir string, next uint64) {
 	t.Helper()
 	for range 2 { // a crash before anything is written, and one after that
-		if refused, err := o.check(t, crashed(t, dir)); refused || err != nil {
-			t.Fatalf("refused %t, %v", refused, err)
+		if rejected, err := o.check(t, crashed(t, dir)); rejected || err != nil {
+			t.Fatalf("refused %t, %v", rejected, err)
 		}
 		s := open(t, config(t, dir))
 		checkLog(t, s.Logs, o.log)
@@ -111,8 +111,8 @@ func (o *original) checkAgainAndAgain(t *testing.T, dir string, next uint64) {
 	must(t, s.Logs.StoreLogs(more))
 	closeStores(t, s)
 	o.log = append(o.log[:len(o.log):len(o.log)], more...)
-	if refused, err := o.check(t, dir); refused || err != nil {
-		t.Errorf("after more was written: refused %t, %v", refused, err)
+	if rejected, err := o.check(t, dir); rejected || err != nil {
+		t.Errorf("after more was written: refused %t, %v", rejected, err)
 	}
 }
 
@@ -130,21 +130,21 @@ func TestACrashWhileTheLogIsOpened(t *testing.T) {
 		if r := inspect(t, o.dir); r.Log != nil || r.Last != 89 {
 			t.Errorf("it is inspected as %+v", r)
 		}
-		if refused, err := o.check(t, o.dir); refused || err != nil {
-			t.Fatalf("refused %t, %v", refused, err)
+		if rejected, err := o.check(t, o.dir); rejected || err != nil {
+			t.Fatalf("refused %t, %v", rejected, err)
 		}
 	}
 	// Two such transactions in a row are never written, so that is damage.
 	openOnly()
 	openOnly()
-	if refused, err := o.check(t, o.dir); !refused || err != nil {
-		t.Errorf("after two transactions without a metadata record: refused %t, %v", refused, err)
+	if rejected, err := o.check(t, o.dir); !rejected || err != nil {
+		t.Errorf("after two transactions without a metadata record: refused %t, %v", rejected, err)
 	}
 }
 
 // Either all pending entries exist or none, and only deletions and empty transactions have no
 // metadata record.
-func TestATransactionWithoutAMetadataRecordIsRefused(t *testing.T) {
+func TestATransactionWithoutAMetadataRecordIsRejected(t *testing.T) {
 	dir := memdir.New(t)
 	var between string
 	s := openBetween(t, dir, func() { between = crashed(t, dir) })
@@ -163,9 +163,9 @@ func TestATransactionWithoutAMetadataRecordIsRefused(t *testing.T) {
 		}
 	}
 	for name, c := range map[string]struct {
-		dir     string
-		change  func(b *bbolt.Bucket) error
-		refused bool
+		dir      string
+		change   func(b *bbolt.Bucket) error
+		rejected bool
 	}{
 		"the deletion":          {between, remove(1, 20), false},
 		"a part of it":          {between, remove(1, 19), true},
@@ -181,14 +181,14 @@ func TestATransactionWithoutAMetadataRecordIsRefused(t *testing.T) {
 		must(t, err)
 		must(t, db.Update(func(tx *bbolt.Tx) error { return c.change(tx.Bucket([]byte("logs"))) }))
 		must(t, db.Close())
-		if refused, err := o.check(t, dir); refused != c.refused || err != nil {
-			t.Errorf("%s: refused %t, %v", name, refused, err)
+		if rejected, err := o.check(t, dir); rejected != c.rejected || err != nil {
+			t.Errorf("%s: refused %t, %v", name, rejected, err)
 		}
 	}
 }
 
 // A lost write is noticed even if the newest transaction has no metadata record.
-func TestALostWriteAtACrashIsRightOrRefused(t *testing.T) {
+func TestALostWriteAtACrashIsRightOrRejected(t *testing.T) {
 	dir := memdir.New(t)
 	path := filepath.Join(dir, storage.LogFile)
 	read := func() []byte {
@@ -217,22 +217,22 @@ func TestALostWriteAtACrashIsRightOrRefused(t *testing.T) {
 	unchanged := read()
 	o := original{log: m.log, vote: m.vote}
 	for name, last := range map[string][]byte{"between": states[len(states)-1], "deleted": deleted} {
-		refusals := o.checkLostWrites(t, dir, last, states)
-		if refusals < len(states)/2 {
-			t.Errorf("%s: only %d were refused", name, refusals)
+		rejections := o.checkLostWrites(t, dir, last, states)
+		if rejections < len(states)/2 {
+			t.Errorf("%s: only %d were refused", name, rejections)
 		}
 	}
 	// After a deletion raft-boltdb's transaction is not expected: the metadata record is
 	// written first.
 	must(t, os.WriteFile(path, unchanged, 0o600))
-	if refused, err := o.check(t, dir); !refused || err != nil {
-		t.Errorf("refused %t, %v", refused, err)
+	if rejected, err := o.check(t, dir); !rejected || err != nil {
+		t.Errorf("refused %t, %v", rejected, err)
 	}
 }
 
 // checkLostWrites replaces each page of last by that of earlier states, and returns how often the
 // result was refused.
-func (o *original) checkLostWrites(t *testing.T, dir string, last []byte, states [][]byte) (refusals int) {
+func (o *original) checkLostWrites(t *testing.T, dir string, last []byte, states [][]byte) (rejections int) {
 	t.Helper()
 	const metas = 2
 	for n, state := range states {
@@ -243,16 +243,16 @@ func (o *original) checkLostWrites(t *testing.T, dir string, last []byte, states
 			lost := append([]byte{}, last...)
 			copy(lost[at:], state[at:at+pageSize])
 			must(t, os.WriteFile(filepath.Join(dir, storage.LogFile), lost, 0o600))
-			refused, err := o.check(t, dir)
+			rejected, err := o.check(t, dir)
 			if err != nil {
 				t.Errorf("page %d of state %d: %v", at/pageSize, n, err)
 			}
-			if refused {
-				refusals++
+			if rejected {
+				rejections++
 			}
 		}
 	}
-	return refusals
+	return rejections
 }
 
 // After a failure between the two transactions nothing is written any more, and the change is
@@ -314,7 +314,7 @@ func TestWhatAChangeLeavesToDelete(t *testing.T) {
 	}
 	for _, c := range []struct {
 		deleted, written, want storage.Range
-		refused                bool
+		rejected               bool
 	}{
 		{want: storage.Range{}},
 		{written: storage.Range{First: 5, Last: 6}},
@@ -325,14 +325,14 @@ func TestWhatAChangeLeavesToDelete(t *testing.T) {
 		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 8, Last: 12}, want: storage.Range{First: 5, Last: 7}},
 		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 5, Last: 9}},
 		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 4, Last: 10}},
-		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 6, Last: 7}, refused: true},
+		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 6, Last: 7}, rejected: true},
 	} {
 		change := storage.LogChange{Delete: c.deleted}
 		if c.written.First > 0 {
 			change.Put = put(c.written.First, c.written.Last)
 		}
 		got, err := storage.LeftoverOf(change)
-		if got != c.want || (err != nil) != c.refused {
+		if got != c.want || (err != nil) != c.rejected {
 			t.Errorf("%v, then %v: %v, %v, want %v", c.deleted, c.written, got, err, c.want)
 		}
 	}
@@ -363,7 +363,7 @@ func TestWhatIsStoredDoesNotDependOnTheTime(t *testing.T) {
 }
 
 // A value that raft-boltdb cannot decode is damage, and not a failed read.
-func TestAValueThatCannotBeDecodedIsDamage(t *testing.T) {
+func TestAValueThatCannotBeDecodedIsCorruption(t *testing.T) {
 	var failed failures
 	cfg := config(t, t.TempDir())
 	cfg.OnFailure = failed.onFailure

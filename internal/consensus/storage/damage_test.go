@@ -21,8 +21,8 @@ import (
 // pageSize is that of the files that are damaged here.
 var pageSize = os.Getpagesize()
 
-// damageSeeds is the number of random damages in each test.
-func damageSeeds() int { return testsize.Pick(1000, 60) }
+// corruptionSeeds is the number of random damages in each test.
+func corruptionSeeds() int { return testsize.Pick(1000, 60) }
 
 // original is an intact directory with all kinds of data, and its expected content.
 type original struct {
@@ -64,7 +64,7 @@ func newOriginal(t *testing.T) *original {
 
 // check opens dir. It returns an error unless dir either has exactly the original content, or is
 // refused with an error that has the file and what to do.
-func (o *original) check(t *testing.T, dir string) (refused bool, err error) {
+func (o *original) check(t *testing.T, dir string) (rejected bool, err error) {
 	t.Helper()
 	s, err := storage.Open(config(t, dir))
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
@@ -72,7 +72,7 @@ func (o *original) check(t *testing.T, dir string) (refused bool, err error) {
 		if kindOf(t) == storage.LogWAL {
 			wrong = !strings.HasPrefix(corrupt.File, filepath.Join(dir, storage.WALDir))
 		}
-		if wrong || corrupt.Place == "" || !strings.Contains(err.Error(), "restore the directory") {
+		if wrong || corrupt.Location == "" || !strings.Contains(err.Error(), "restore the directory") {
 			return true, fmt.Errorf("it says only: %w", err)
 		}
 		return true, nil
@@ -118,39 +118,39 @@ func damage(r *rand.Rand, b []byte) ([]byte, string) {
 	}
 }
 
-func TestADamagedLogIsRightOrRefused(t *testing.T) {
+func TestACorruptLogIsRightOrRejected(t *testing.T) {
 	o := newOriginal(t)
 	whole, err := os.ReadFile(filepath.Join(o.dir, storage.LogFile))
 	must(t, err)
 	dir := crashed(t, o.dir)
 	path := filepath.Join(dir, storage.LogFile)
-	refusals := 0
-	for seed := range uint64(damageSeeds()) {
-		damaged, what := damage(rand.New(rand.NewPCG(seed, 1)), append([]byte{}, whole...))
-		must(t, os.WriteFile(path, damaged, 0o600))
-		refused, err := o.check(t, dir)
+	rejections := 0
+	for seed := range uint64(corruptionSeeds()) {
+		corrupt, what := damage(rand.New(rand.NewPCG(seed, 1)), append([]byte{}, whole...))
+		must(t, os.WriteFile(path, corrupt, 0o600))
+		rejected, err := o.check(t, dir)
 		if err != nil {
 			t.Errorf("seed %d, %s: %v", seed, what, err)
 		}
-		if refused {
-			refusals++
+		if rejected {
+			rejections++
 		}
 		report, err := storage.Inspect(dir)
-		if err != nil || (report.Log != nil) != refused {
-			t.Errorf("seed %d, %s: refused %t, inspected: %v, %v", seed, what, refused, report, err)
+		if err != nil || (report.Log != nil) != rejected {
+			t.Errorf("seed %d, %s: refused %t, inspected: %v, %v", seed, what, rejected, report, err)
 		}
 	}
-	if refusals < damageSeeds()/20 {
-		t.Errorf("only %d of %d were refused: the damage does not hit what matters", refusals, damageSeeds())
+	if rejections < corruptionSeeds()/20 {
+		t.Errorf("only %d of %d were refused: the damage does not hit what matters", rejections, corruptionSeeds())
 	}
 	must(t, os.WriteFile(path, whole, 0o600))
-	if refused, err := o.check(t, dir); refused || err != nil {
-		t.Errorf("undamaged: refused %t, %v", refused, err)
+	if rejected, err := o.check(t, dir); rejected || err != nil {
+		t.Errorf("undamaged: refused %t, %v", rejected, err)
 	}
 }
 
 // If the disk loses a write, an earlier page is in the place of a later one.
-func TestALostWriteIsRightOrRefused(t *testing.T) {
+func TestALostWriteIsRightOrRejected(t *testing.T) {
 	const metas = 2
 	dir := memdir.New(t)
 	path := filepath.Join(dir, storage.LogFile)
@@ -168,7 +168,7 @@ func TestALostWriteIsRightOrRefused(t *testing.T) {
 		states = append(states, state)
 	}
 	closeStores(t, s)
-	last, refusals := states[len(states)-1], 0
+	last, rejections := states[len(states)-1], 0
 	for n, state := range states {
 		for at := metas * pageSize; at < min(len(state), len(last)); at += pageSize {
 			if bytes.Equal(state[at:at+pageSize], last[at:at+pageSize]) {
@@ -178,22 +178,22 @@ func TestALostWriteIsRightOrRefused(t *testing.T) {
 			copy(lost[at:], state[at:at+pageSize])
 			must(t, os.WriteFile(path, lost, 0o600))
 			o := original{log: m.log, vote: m.vote}
-			refused, err := o.check(t, dir)
+			rejected, err := o.check(t, dir)
 			if err != nil {
 				t.Errorf("page %d of step %d: %v", at/pageSize, n, err)
 			}
-			if refused {
-				refusals++
+			if rejected {
+				rejections++
 			}
 		}
 	}
-	if refusals < len(states)/2 {
-		t.Errorf("only %d were refused", refusals)
+	if rejections < len(states)/2 {
+		t.Errorf("only %d were refused", rejections)
 	}
 }
 
 // A page with the entries of an earlier leader at the same indexes has valid checksums.
-func TestEntriesOfAnotherLeaderAreRefused(t *testing.T) {
+func TestEntriesOfAnotherLeaderAreRejected(t *testing.T) {
 	for name, n := range map[string]uint64{"in one page of many": 300, "in the only page": 20} {
 		dir := t.TempDir()
 		path := filepath.Join(dir, storage.LogFile)
@@ -207,7 +207,7 @@ func TestEntriesOfAnotherLeaderAreRefused(t *testing.T) {
 		whole, err := os.ReadFile(path)
 		must(t, err)
 		o := original{log: entries(1, n, 2)}
-		refusals := 0
+		rejections := 0
 		for at := 2 * pageSize; at < len(whole); at += pageSize {
 			for from := 2 * pageSize; from < len(earlier); from += pageSize {
 				if !isLogPage(whole[at:]) || !isLogPage(earlier[from:]) || !bytes.Equal(firstKey(whole[at:]), firstKey(earlier[from:])) {
@@ -216,16 +216,16 @@ func TestEntriesOfAnotherLeaderAreRefused(t *testing.T) {
 				changed := append([]byte{}, whole...)
 				copy(changed[at+8:at+pageSize], earlier[from+8:]) // all but the page's id
 				must(t, os.WriteFile(path, changed, 0o600))
-				refused, err := o.check(t, dir)
+				rejected, err := o.check(t, dir)
 				if err != nil {
 					t.Errorf("%s, page %d from %d: %v", name, at/pageSize, from/pageSize, err)
 				}
-				if refused {
-					refusals++
+				if rejected {
+					rejections++
 				}
 			}
 		}
-		if refusals == 0 {
+		if rejections == 0 {
 			t.Errorf("%s: nothing was refused", name)
 		}
 	}
@@ -248,12 +248,12 @@ func firstKey(page []byte) []byte {
 }
 
 // Branch pages have no checksum.
-func TestABranchIsRightOrRefused(t *testing.T) {
+func TestABranchIsRightOrRejected(t *testing.T) {
 	o := newOriginal(t)
 	path := filepath.Join(o.dir, storage.LogFile)
 	whole, err := os.ReadFile(path)
 	must(t, err)
-	refusals := 0
+	rejections := 0
 	for page := 2 * pageSize; page < len(whole); page += pageSize {
 		if whole[page+8] != 1 {
 			continue
@@ -261,22 +261,22 @@ func TestABranchIsRightOrRefused(t *testing.T) {
 		for at := page; at < page+120; at += testsize.Pick(1, 4) {
 			whole[at] ^= 1 << (at % 3)
 			must(t, os.WriteFile(path, whole, 0o600))
-			refused, err := o.check(t, o.dir)
+			rejected, err := o.check(t, o.dir)
 			if err != nil {
 				t.Errorf("bit %d of %d, %d in its page: %v", at%3, at, at%pageSize, err)
 			}
-			if refused {
-				refusals++
+			if rejected {
+				rejections++
 			}
 			whole[at] ^= 1 << (at % 3)
 		}
 	}
-	if refusals < testsize.Pick(40, 10) {
-		t.Errorf("only %d were refused", refusals)
+	if rejections < testsize.Pick(40, 10) {
+		t.Errorf("only %d were refused", rejections)
 	}
 }
 
-func TestFilesThatAreNoLogAreRefused(t *testing.T) {
+func TestFilesThatAreNoLogAreRejected(t *testing.T) {
 	for name, content := range map[string]string{
 		"empty": "", "short": "x", "text": strings.Repeat("a log, surely\n", 1000), "zeros": string(make([]byte, 1<<20)),
 	} {
@@ -301,13 +301,13 @@ func TestFilesThatAreNoLogAreRefused(t *testing.T) {
 
 // A damaged snapshot is skipped, and the one before it is used, since the log continues from
 // there.
-func TestADamagedSnapshotIsRightOrSkipped(t *testing.T) {
+func TestACorruptSnapshotIsRightOrSkipped(t *testing.T) {
 	o := newOriginal(t)
 	names, err := filepath.Glob(filepath.Join(o.dir, "snapshots", "1-50-*", "*"))
 	if err != nil || len(names) != 3 {
 		t.Fatalf("%v, %v", names, err)
 	}
-	for seed := range uint64(damageSeeds() / 4) {
+	for seed := range uint64(corruptionSeeds() / 4) {
 		r := rand.New(rand.NewPCG(seed, 2))
 		dir := crashed(t, o.dir)
 		name := names[r.IntN(len(names))]

@@ -73,7 +73,7 @@
 // sectors atomically, that can damage acknowledged writes, which is noticed.
 //
 // If a whole disk returns to an earlier consistent state, this package does not notice: the
-// start counter of the node's identity is for that. Damage that occurs while the file is open
+// start counter of the node's identity is for that. Corruption that occurs while the file is open
 // is found when the entry is read.
 //
 // Only package raftnet and programs that assemble a node import this package.

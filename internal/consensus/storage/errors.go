@@ -13,8 +13,8 @@ const wayOut = "restore the directory as it was when the node stopped or, if it 
 type CorruptError struct {
 	// File is the path of the file.
 	File string
-	// Place is the place in the file: a page and its offset, or a log index.
-	Place string
+	// Location is the place in the file: a page and its offset, or a log index.
+	Location string
 	// Index is the log index if the place is an entry of the log, else 0.
 	Index uint64
 	// Problem is what is wrong there.
@@ -22,7 +22,7 @@ type CorruptError struct {
 }
 
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("%s is damaged at %s: %s: %s", e.File, e.Place, e.Problem, wayOut)
+	return fmt.Sprintf("%s is damaged at %s: %s: %s", e.File, e.Location, e.Problem, wayOut)
 }
 
 // KindError means that a directory has a log of another kind than the configured one. Nothing was

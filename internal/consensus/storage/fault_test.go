@@ -216,11 +216,11 @@ func (m *rotten) Read(index uint64) ([]byte, error) {
 	return m.change(index, v), err
 }
 
-func TestOtherBytesAreRefusedWhenTheyAreRead(t *testing.T) {
-	onEach(t, testOtherBytesAreRefusedWhenTheyAreRead)
+func TestOtherBytesAreRejectedWhenTheyAreRead(t *testing.T) {
+	onEach(t, testOtherBytesAreRejectedWhenTheyAreRead)
 }
 
-func testOtherBytesAreRefusedWhenTheyAreRead(t *testing.T) {
+func testOtherBytesAreRejectedWhenTheyAreRead(t *testing.T) {
 	var first []byte
 	for name, change := range map[string]func(uint64, []byte) []byte{
 		"a bit":         func(_ uint64, v []byte) []byte { v[len(v)-1] ^= 4; return v },

@@ -69,7 +69,7 @@ func (s *freeSpace) admit(size uint64) error {
 		s.checkLocked()
 	}
 	if s.full.Load() {
-		return s.refuseLocked()
+		return s.rejectLocked()
 	}
 	s.left -= min(s.left, copiesOfAChange*size)
 	return nil
@@ -82,11 +82,11 @@ func (s *freeSpace) exhausted() error {
 	defer s.mu.Unlock()
 	s.full.Store(true)
 	s.checkLocked()
-	return s.refuseLocked()
+	return s.rejectLocked()
 }
 
-func (s *freeSpace) refuseLocked() error {
-	s.metrics.refused.Inc()
+func (s *freeSpace) rejectLocked() error {
+	s.metrics.rejected.Inc()
 	needed := s.neededLocked()
 	return &FullError{Dir: s.dir, Free: s.left, Reserve: needed + slack(needed)}
 }

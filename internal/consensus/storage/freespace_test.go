@@ -17,11 +17,11 @@ import (
 
 const reserve = 64 << 20
 
-func TestAFullDiskRefusesWhatGrowsAndNothingElse(t *testing.T) {
-	onEach(t, testAFullDiskRefusesWhatGrowsAndNothingElse)
+func TestAFullDiskRejectsWhatGrowsAndNothingElse(t *testing.T) {
+	onEach(t, testAFullDiskRejectsWhatGrowsAndNothingElse)
 }
 
-func testAFullDiskRefusesWhatGrowsAndNothingElse(t *testing.T) {
+func testAFullDiskRejectsWhatGrowsAndNothingElse(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(1 << 40)
@@ -72,11 +72,11 @@ func testAFullDiskRefusesWhatGrowsAndNothingElse(t *testing.T) {
 
 // If the replacing entries were refused, raft would continue as if the deleted ones still
 // existed.
-func TestReplacingEntriesAreNotRefused(t *testing.T) {
-	onEach(t, testReplacingEntriesAreNotRefused)
+func TestReplacingEntriesAreNotRejected(t *testing.T) {
+	onEach(t, testReplacingEntriesAreNotRejected)
 }
 
-func testReplacingEntriesAreNotRefused(t *testing.T) {
+func testReplacingEntriesAreNotRejected(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(plenty)
@@ -199,11 +199,11 @@ func TestAStartWaitsForRoom(t *testing.T) {
 	})
 }
 
-func TestIfTheSpaceIsNotKnownNothingIsRefused(t *testing.T) {
-	onEach(t, testIfTheSpaceIsNotKnownNothingIsRefused)
+func TestIfTheSpaceIsNotKnownNothingIsRejected(t *testing.T) {
+	onEach(t, testIfTheSpaceIsNotKnownNothingIsRejected)
 }
 
-func testIfTheSpaceIsNotKnownNothingIsRefused(t *testing.T) {
+func testIfTheSpaceIsNotKnownNothingIsRejected(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	cfg.Free = func(string) (uint64, error) { return 0, errInjected }
 	s := open(t, cfg)

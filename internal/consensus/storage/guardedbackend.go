@@ -101,7 +101,7 @@ func protect(path string, do func() error) (panicked bool, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if fault := recover(); fault != nil {
-			panicked, err = true, &CorruptError{File: path, Place: "a page that was to be used", Problem: fmt.Sprint(fault)}
+			panicked, err = true, &CorruptError{File: path, Location: "a page that was to be used", Problem: fmt.Sprint(fault)}
 		}
 	}()
 	return false, do()

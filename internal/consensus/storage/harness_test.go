@@ -49,7 +49,7 @@ func config(t *testing.T, dir string) storage.Config {
 		Dir: dir, Log: kindOf(t), Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
 		OnFailure: func(err error) { t.Errorf("failed: %v", err) },
 		End:       func(err error) { t.Errorf("ended: %v", err) },
-		Leads:     func() bool { return false },
+		IsLeader:  func() bool { return false },
 		Free:      func(string) (uint64, error) { return plenty, nil },
 	}
 }

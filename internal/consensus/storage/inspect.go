@@ -33,12 +33,12 @@ type Report struct {
 }
 
 // Inspect reads and verifies the storage of a stopped node without changing it. It returns an
-// error if the directory cannot be read. Damage is not an error: the report has it.
+// error if the directory cannot be read. Corruption is not an error: the report has it.
 func Inspect(dir string) (*Report, error) {
 	report := &Report{}
 	img, err := scanLog(dir)
-	_, damaged := errors.AsType[*CorruptError](err)
-	if err != nil && !damaged {
+	_, corrupt := errors.AsType[*CorruptError](err)
+	if err != nil && !corrupt {
 		return nil, err
 	}
 	report.Log = err
@@ -53,10 +53,10 @@ func Inspect(dir string) (*Report, error) {
 	e := Contents{First: report.First, Last: report.Last, SnapshotIndex: report.Covered}
 	for i := range found {
 		verifySnapshot(folder, &found[i])
-		if _, damaged := errors.AsType[*CorruptError](found[i].Damage); found[i].Damage != nil && !damaged {
-			return nil, found[i].Damage
+		if _, corrupt := errors.AsType[*CorruptError](found[i].Corruption); found[i].Corruption != nil && !corrupt {
+			return nil, found[i].Corruption
 		}
-		if found[i].Damage == nil && e.Snapshot == 0 {
+		if found[i].Corruption == nil && e.Snapshot == 0 {
 			e.Snapshot = found[i].Index
 		}
 	}

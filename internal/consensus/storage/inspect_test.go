@@ -65,12 +65,12 @@ func testInspect(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	newest := r.Snapshots[0]
-	if newest.Index != 50 || newest.Term != 1 || newest.Size != 3000 || newest.Damage != nil || time.Since(newest.Created) > time.Hour {
+	if newest.Index != 50 || newest.Term != 1 || newest.Size != 3000 || newest.Corruption != nil || time.Since(newest.Created) > time.Hour {
 		t.Errorf("%+v", newest)
 	}
 }
 
-func TestInspectNamesTheFirstDamagedEntry(t *testing.T) {
+func TestInspectNamesTheFirstCorruptEntry(t *testing.T) {
 	o := newOriginal(t)
 	path := filepath.Join(o.dir, storage.LogFile)
 	whole, err := os.ReadFile(path)
@@ -93,7 +93,7 @@ func TestInspectNamesTheFirstDamagedEntry(t *testing.T) {
 	}
 	r = inspect(t, o.dir)
 	gap, ok := errors.AsType[*storage.GapError](r.Gap)
-	if !ok || gap.From != 1 || gap.To != 20 || r.Snapshots[0].Damage == nil || r.Snapshots[1].Damage == nil {
+	if !ok || gap.From != 1 || gap.To != 20 || r.Snapshots[0].Corruption == nil || r.Snapshots[1].Corruption == nil {
 		t.Errorf("%+v", r)
 	}
 }
@@ -118,9 +118,9 @@ func testOnlyAStoppedNodeIsInspected(t *testing.T) {
 	}
 }
 
-func TestAfterCloseAllIsRefused(t *testing.T) { onEach(t, testAfterCloseAllIsRefused) }
+func TestAfterCloseAllIsRejected(t *testing.T) { onEach(t, testAfterCloseAllIsRejected) }
 
-func testAfterCloseAllIsRefused(t *testing.T) {
+func testAfterCloseAllIsRejected(t *testing.T) {
 	s := open(t, config(t, t.TempDir()))
 	must(t, s.Logs.StoreLogs(entries(1, 3, 1)))
 	closeStores(t, s)

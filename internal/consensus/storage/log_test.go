@@ -74,9 +74,9 @@ func testLogBehindASnapshotIsReplaced(t *testing.T) {
 	checkLog(t, s.Logs, entries(101, 102, 2))
 }
 
-func TestHolesAreRefused(t *testing.T) { onEach(t, testHolesAreRefused) }
+func TestHolesAreRejected(t *testing.T) { onEach(t, testHolesAreRejected) }
 
-func testHolesAreRefused(t *testing.T) {
+func testHolesAreRejected(t *testing.T) {
 	for name, astray := range map[string]func(*storage.Stores) error{
 		"a gap":              func(s *storage.Stores) error { return s.Logs.StoreLog(entry(12, 1)) },
 		"a gap in the batch": func(s *storage.Stores) error { return s.Logs.StoreLogs([]*raft.Log{entry(11, 1), entry(13, 1)}) },

@@ -57,7 +57,7 @@ func FindLog(dir string) (string, LogKind, error) {
 	case 1:
 		return filepath.Join(dir, found[0].name()), found[0], nil
 	default:
-		return "", "", &CorruptError{File: filepath.Join(dir, LogFile), Place: "its directory", Problem: fmt.Sprintf("there is also %s, but a node has one log", WALDir)}
+		return "", "", &CorruptError{File: filepath.Join(dir, LogFile), Location: "its directory", Problem: fmt.Sprintf("there is also %s, but a node has one log", WALDir)}
 	}
 }
 
@@ -91,7 +91,7 @@ func makeLog(cfg Config) (string, LogKind, error) {
 	}
 	path := filepath.Join(cfg.Dir, kind.name())
 	if cfg.Begun {
-		return "", "", &CorruptError{File: path, Place: "its directory", Problem: "it is missing"}
+		return "", "", &CorruptError{File: path, Location: "its directory", Problem: "it is missing"}
 	}
 	build := buildBolt
 	if kind == LogWAL {

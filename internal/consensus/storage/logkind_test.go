@@ -40,16 +40,16 @@ func isCorrupt(err error) bool {
 	return ok
 }
 
-func TestALogOfTheOtherKindIsRefused(t *testing.T) { onEach(t, testALogOfTheOtherKindIsRefused) }
+func TestALogOfTheOtherKindIsRejected(t *testing.T) { onEach(t, testALogOfTheOtherKindIsRejected) }
 
-func testALogOfTheOtherKindIsRefused(t *testing.T) {
+func testALogOfTheOtherKindIsRejected(t *testing.T) {
 	o := newOriginal(t)
 	had := tree(t, o.dir)
 	cfg := config(t, o.dir)
 	cfg.Log, cfg.Begun = otherKind(t), true
 	_, err := storage.Open(cfg)
-	refused, ok := errors.AsType[*storage.KindError](err)
-	if !ok || refused.Kind != kindOf(t) || refused.Wanted != otherKind(t) || filepath.Dir(refused.Path) != o.dir || !strings.Contains(err.Error(), "start the node with --log-store "+string(kindOf(t))) {
+	rejected, ok := errors.AsType[*storage.KindError](err)
+	if !ok || rejected.Kind != kindOf(t) || rejected.Wanted != otherKind(t) || filepath.Dir(rejected.Path) != o.dir || !strings.Contains(err.Error(), "start the node with --log-store "+string(kindOf(t))) {
 		t.Fatalf("%v", err)
 	}
 	checkUnchanged(t, o.dir, had)
@@ -62,9 +62,9 @@ func testALogOfTheOtherKindIsRefused(t *testing.T) {
 	}
 }
 
-func TestTwoLogsAreRefused(t *testing.T) { onEach(t, testTwoLogsAreRefused) }
+func TestTwoLogsAreRejected(t *testing.T) { onEach(t, testTwoLogsAreRejected) }
 
-func testTwoLogsAreRefused(t *testing.T) {
+func testTwoLogsAreRejected(t *testing.T) {
 	o := newOriginal(t)
 	other := config(t, t.TempDir())
 	other.Log = otherKind(t)

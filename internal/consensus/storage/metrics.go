@@ -13,7 +13,7 @@ type metrics struct {
 	calls    *prometheus.HistogramVec
 	hangs    prometheus.Counter
 	failures prometheus.Counter
-	refused  prometheus.Counter
+	rejected prometheus.Counter
 	// unsaved counts unfinished snapshots, by source.
 	unsaved    *prometheus.CounterVec
 	registered []prometheus.Collector
@@ -30,7 +30,7 @@ func newMetrics(registry prometheus.Registerer) *metrics {
 		}, []string{"op"}),
 		hangs:    counter("leasenode_storage_hangs_total", "1 once the disk has hung for so long that the node stops."),
 		failures: counter("leasenode_storage_failures_total", "1 once a write, fsync or read has failed; the node then stops."),
-		refused:  counter("leasenode_storage_refused_total", "Writes refused because the disk is full."),
+		rejected: counter("leasenode_storage_rejected_total", "Writes refused because the disk is full."),
 		unsaved: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "leasenode_snapshot_failures_total", Help: "Snapshots not finished, by source: taken of this node's state, or received from the leader.",
 		}, []string{"source"}),
@@ -59,7 +59,7 @@ func (m *metrics) register(s *Stores) error {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value)
 	}
 	for _, c := range []prometheus.Collector{
-		m.calls, m.hangs, m.failures, m.refused, m.unsaved,
+		m.calls, m.hangs, m.failures, m.rejected, m.unsaved,
 		gauge("leasenode_disk_full", "1 while the disk is full and writes are refused, else 0.", func() float64 {
 			if s.Full() {
 				return 1

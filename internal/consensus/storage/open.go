@@ -34,9 +34,9 @@ type Config struct {
 	// at once. It must not block or use the disk, not even to log: the error was already
 	// logged, if that was possible.
 	End func(error)
-	// Leads reports whether the node is raft's leader, even if it has not opened its term yet.
+	// IsLeader reports whether the node is raft's leader, even if it has not opened its term yet.
 	// It is called for each configuration entry, and must not block.
-	Leads func() bool
+	IsLeader func() bool
 
 	// VerifySnapshot, if set, checks the content of each new snapshot, read back from its file. If
 	// it returns an error the snapshot is deleted, so it replaces neither the log nor an older one.
@@ -64,7 +64,7 @@ func (c Config) withDefaults() Config {
 }
 
 func (c Config) validate() error {
-	if c.Dir == "" || c.Logger == nil || c.Registry == nil || c.OnFailure == nil || c.End == nil || c.Leads == nil {
+	if c.Dir == "" || c.Logger == nil || c.Registry == nil || c.OnFailure == nil || c.End == nil || c.IsLeader == nil {
 		return errors.New("storage: Dir, Logger, Registry, OnFailure, End and Leads must be set")
 	}
 	return c.Log.valid()
@@ -129,7 +129,7 @@ func (s *Stores) openLog(cfg Config) error {
 	s.guard = &guardedBackend{inner: o.backend, preallocate: o.preallocate, path: path, failStop: s.failStop, watchdog: s.watchdog}
 	s.store = &store{backend: s.guard, path: path, bytes: o.bytes, failStop: s.failStop}
 	s.store.newest.Store(o.scan.metadata)
-	s.Logs = &logStore{store: s.store, guard: s.guard, space: s.space, leads: cfg.Leads}
+	s.Logs = &logStore{store: s.store, guard: s.guard, space: s.space, leads: cfg.IsLeader}
 	s.Stable = &stableStore{store: s.store}
 	return nil
 }

@@ -88,7 +88,7 @@ func openPages(r io.ReaderAt, path string, size int64) (*pages, error) {
 }
 
 func (p *pages) corrupt(place, problem string) error {
-	return &CorruptError{File: p.path, Place: place, Problem: problem}
+	return &CorruptError{File: p.path, Location: place, Problem: problem}
 }
 
 func (p *pages) corruptPage(id uint64, format string, args ...any) error {

@@ -70,7 +70,7 @@ func (m *scanResult) finish() error {
 }
 
 func (m *scanResult) corrupt(place, problem string) error {
-	return &CorruptError{File: m.path, Place: place, Problem: problem}
+	return &CorruptError{File: m.path, Location: place, Problem: problem}
 }
 
 func (m *scanResult) corruptEntry(index uint64, problem string) error {
@@ -78,5 +78,5 @@ func (m *scanResult) corruptEntry(index uint64, problem string) error {
 }
 
 func corruptEntry(path string, index uint64, problem string) *CorruptError {
-	return &CorruptError{File: path, Place: fmt.Sprintf("entry %d", index), Index: index, Problem: problem}
+	return &CorruptError{File: path, Location: fmt.Sprintf("entry %d", index), Index: index, Problem: problem}
 }

@@ -43,8 +43,8 @@ type Snapshot struct {
 	Size int64
 	// Created is when writing it began.
 	Created time.Time
-	// Damage is the reason why the snapshot is not usable, nil if it is.
-	Damage error
+	// Corruption is the reason why the snapshot is not usable, nil if it is.
+	Corruption error
 
 	meta *raft.SnapshotMeta
 }
@@ -92,26 +92,26 @@ func listSnapshots(dir string) (found []Snapshot, others []string, err error) {
 
 // readSnapshotMeta reads and verifies the metadata of the snapshot in folder, and returns the
 // checksum that its state must have.
-func readSnapshotMeta(folder string) (*raft.SnapshotMeta, []byte, error) {
-	path := filepath.Join(folder, metaFile)
+func readSnapshotMeta(dir string) (*raft.SnapshotMeta, []byte, error) {
+	path := filepath.Join(dir, metaFile)
 	raw, err := readBounded(path)
 	if err != nil {
 		return nil, nil, err
 	}
-	sum, err := readBounded(filepath.Join(folder, metaSumFile))
+	sum, err := readBounded(filepath.Join(dir, metaSumFile))
 	if err != nil {
 		return nil, nil, err
 	}
-	name := filepath.Base(folder)
+	name := filepath.Base(dir)
 	if string(sum) != sumMeta(name, raw) {
-		return nil, nil, &CorruptError{File: path, Place: "its content", Problem: "checksum mismatch"}
+		return nil, nil, &CorruptError{File: path, Location: "its content", Problem: "checksum mismatch"}
 	}
 	var meta struct {
 		raft.SnapshotMeta
 		CRC []byte
 	}
 	if err := json.Unmarshal(raw, &meta); err != nil || meta.ID != name {
-		return nil, nil, &CorruptError{File: path, Place: "its content", Problem: "it is not of this snapshot"}
+		return nil, nil, &CorruptError{File: path, Location: "its content", Problem: "it is not of this snapshot"}
 	}
 	return &meta.SnapshotMeta, meta.CRC, nil
 }
@@ -120,7 +120,7 @@ func readSnapshotMeta(folder string) (*raft.SnapshotMeta, []byte, error) {
 func readBounded(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
-		return nil, &CorruptError{File: path, Place: "its folder", Problem: "it is missing: the snapshot is half-written"}
+		return nil, &CorruptError{File: path, Location: "its folder", Problem: "it is missing: the snapshot is half-written"}
 	}
 	if err != nil {
 		return nil, err
@@ -136,23 +136,23 @@ func sumMeta(name string, raw []byte) string {
 }
 
 // writeSum writes metaSumFile, which completes a snapshot.
-func writeSum(folder string) error {
-	raw, err := readBounded(filepath.Join(folder, metaFile))
+func writeSum(dir string) error {
+	raw, err := readBounded(filepath.Join(dir, metaFile))
 	if err != nil {
 		return err
 	}
-	f, err := os.OpenFile(filepath.Join(folder, metaSumFile), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
+	f, err := os.OpenFile(filepath.Join(dir, metaSumFile), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteString(sumMeta(filepath.Base(folder), raw))
+	_, err = f.WriteString(sumMeta(filepath.Base(dir), raw))
 	if err == nil {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-	return syncDir(folder)
+	return syncDir(dir)
 }
 
 // verifySnapshot reads and verifies a whole snapshot in dir, and fills in s.
@@ -164,9 +164,9 @@ func verifySnapshot(dir string, s *Snapshot) {
 		err = verifyState(filepath.Join(folder, stateFile), meta.Size, crc)
 	}
 	if err == nil && (meta.Index != s.Index || meta.Term != s.Term) {
-		err = &CorruptError{File: filepath.Join(folder, metaFile), Place: "its content", Problem: "it is of another index or term"}
+		err = &CorruptError{File: filepath.Join(folder, metaFile), Location: "its content", Problem: "it is of another index or term"}
 	}
-	if s.Damage = err; err == nil {
+	if s.Corruption = err; err == nil {
 		s.meta = meta
 	}
 }
@@ -174,7 +174,7 @@ func verifySnapshot(dir string, s *Snapshot) {
 func verifyState(path string, size int64, crc []byte) error {
 	f, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
-		return &CorruptError{File: path, Place: "its folder", Problem: "it is missing"}
+		return &CorruptError{File: path, Location: "its folder", Problem: "it is missing"}
 	}
 	if err != nil {
 		return err
@@ -185,10 +185,10 @@ func verifyState(path string, size int64, crc []byte) error {
 		return fmt.Errorf("read the snapshot %s: %w", path, err)
 	}
 	if n != size {
-		return &CorruptError{File: path, Place: fmt.Sprintf("offset %d", min(n, size)), Problem: fmt.Sprintf("it has %d bytes, expected %d", n, size)}
+		return &CorruptError{File: path, Location: fmt.Sprintf("offset %d", min(n, size)), Problem: fmt.Sprintf("it has %d bytes, expected %d", n, size)}
 	}
 	if !bytes.Equal(sum.Sum(nil), crc) {
-		return &CorruptError{File: path, Place: "its content", Problem: "checksum mismatch"}
+		return &CorruptError{File: path, Location: "its content", Problem: "checksum mismatch"}
 	}
 	return nil
 }

@@ -37,8 +37,8 @@ type snapshotStore struct {
 	mu sync.Mutex
 	// writing are the ids of the snapshots that are being written.
 	writing map[string]bool
-	// damaged are the ids of the damaged snapshots that were logged.
-	damaged map[string]bool
+	// corrupt are the ids of the damaged snapshots that were logged.
+	corrupt map[string]bool
 }
 
 // snapshotsKept is the number of usable snapshots to keep: the newest, and one to fall back to.
@@ -53,7 +53,7 @@ func openSnapshots(cfg Config, s *Stores) (*snapshotStore, error) {
 	}
 	store := &snapshotStore{
 		inner: inner, dir: filepath.Join(cfg.Dir, snapshotsDir), log: s.store, failStop: s.failStop, space: s.space, logger: cfg.Logger,
-		metrics: s.metrics, verify: cfg.VerifySnapshot, writing: map[string]bool{}, damaged: map[string]bool{},
+		metrics: s.metrics, verify: cfg.VerifySnapshot, writing: map[string]bool{}, corrupt: map[string]bool{},
 	}
 	store.sweepLocked()
 	return store, nil
@@ -102,8 +102,8 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	var usable []*raft.SnapshotMeta
 	for i := range found {
 		verifySnapshot(s.dir, &found[i])
-		if found[i].Damage != nil {
-			s.logDamaged(&found[i])
+		if found[i].Corruption != nil {
+			s.logCorrupt(&found[i])
 			continue
 		}
 		if len(usable) == 0 {
@@ -116,14 +116,14 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	return usable, nil
 }
 
-// logDamaged logs once that a snapshot is damaged and not used.
-func (s *snapshotStore) logDamaged(found *Snapshot) {
+// logCorrupt logs once that a snapshot is damaged and not used.
+func (s *snapshotStore) logCorrupt(found *Snapshot) {
 	s.mu.Lock()
-	known := s.damaged[found.ID]
-	s.damaged[found.ID] = true
+	known := s.corrupt[found.ID]
+	s.corrupt[found.ID] = true
 	s.mu.Unlock()
 	if !known {
-		s.logger.Warn("skipping a corrupt snapshot", "snapshot", found.ID, "error", found.Damage)
+		s.logger.Warn("skipping a corrupt snapshot", "snapshot", found.ID, "error", found.Corruption)
 	}
 }
 
@@ -137,8 +137,8 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 	_, state, err := s.inner.Open(id)
 	if err != nil {
 		found := Snapshot{ID: id, Index: meta.Index, Term: meta.Term}
-		if verifySnapshot(s.dir, &found); found.Damage != nil {
-			err = found.Damage
+		if verifySnapshot(s.dir, &found); found.Corruption != nil {
+			err = found.Corruption
 		}
 		return nil, nil, err
 	}
@@ -173,9 +173,9 @@ func (s *snapshotStore) sweepLocked() {
 		}
 		// A failed sink of FileSnapshotStore leaves its file open. Its disk space is freed only
 		// if it is truncated first.
-		folder := filepath.Join(s.dir, name)
-		_ = os.Truncate(filepath.Join(folder, stateFile), 0)
-		if err := os.RemoveAll(folder); err != nil {
+		dir := filepath.Join(s.dir, name)
+		_ = os.Truncate(filepath.Join(dir, stateFile), 0)
+		if err := os.RemoveAll(dir); err != nil {
 			s.logger.Warn("cannot remove an unfinished snapshot", "snapshot", name, "error", err)
 		}
 	}
@@ -192,15 +192,15 @@ func (s *snapshotStore) prune() {
 	}
 	kept := 0
 	for _, old := range found {
-		folder := filepath.Join(s.dir, old.ID)
+		dir := filepath.Join(s.dir, old.ID)
 		if kept == snapshotsKept {
-			if err := os.RemoveAll(folder); err != nil {
+			if err := os.RemoveAll(dir); err != nil {
 				s.logger.Warn("cannot remove an old snapshot", "snapshot", old.ID, "error", err)
 			}
-			delete(s.damaged, old.ID)
+			delete(s.corrupt, old.ID)
 			continue
 		}
-		if _, _, err := readSnapshotMeta(folder); err == nil && !s.damaged[old.ID] {
+		if _, _, err := readSnapshotMeta(dir); err == nil && !s.corrupt[old.ID] {
 			kept++
 		}
 	}
@@ -237,18 +237,18 @@ func (k *sink) Write(b []byte) (int, error) {
 // truncated. A second call returns the same result.
 func (k *sink) Close() error {
 	return k.end(func() error {
-		folder := filepath.Join(k.store.dir, k.ID())
+		dir := filepath.Join(k.store.dir, k.ID())
 		if err := k.inner.Close(); err != nil {
 			return k.store.check(err)
 		}
-		if err := k.store.complete(folder); err != nil {
-			return errors.Join(k.store.check(err), os.RemoveAll(folder))
+		if err := k.store.complete(dir); err != nil {
+			return errors.Join(k.store.check(err), os.RemoveAll(dir))
 		}
 		if err := k.store.log.setSnapshotIndex(k.index); err != nil {
 			return err
 		}
 		if found, ok := parseSnapshot(k.ID()); ok {
-			if info, err := os.Stat(filepath.Join(folder, stateFile)); err == nil {
+			if info, err := os.Stat(filepath.Join(dir, stateFile)); err == nil {
 				found.Size = info.Size()
 			}
 			k.store.newest.Store(&found)
@@ -258,9 +258,9 @@ func (k *sink) Close() error {
 }
 
 // complete verifies the snapshot in folder, and makes it usable.
-func (s *snapshotStore) complete(folder string) error {
+func (s *snapshotStore) complete(dir string) error {
 	if s.verify != nil {
-		state, err := os.Open(filepath.Join(folder, stateFile))
+		state, err := os.Open(filepath.Join(dir, stateFile))
 		if err != nil {
 			return err
 		}
@@ -268,7 +268,7 @@ func (s *snapshotStore) complete(folder string) error {
 			return fmt.Errorf("verify %s: %w", state.Name(), err)
 		}
 	}
-	return writeSum(folder)
+	return writeSum(dir)
 }
 
 // Cancel discards the snapshot. After Close it does nothing.

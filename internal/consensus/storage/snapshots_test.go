@@ -149,12 +149,12 @@ func testABrokenTransferIsNoFailureToTakeASnapshot(t *testing.T) {
 	}
 }
 
-// Damaged snapshots do not count as kept when old ones are deleted.
-func TestAGoodSnapshotIsNotRemovedForADamagedOne(t *testing.T) {
-	onEach(t, testAGoodSnapshotIsNotRemovedForADamagedOne)
+// Corrupt snapshots do not count as kept when old ones are deleted.
+func TestAGoodSnapshotIsNotRemovedForACorruptOne(t *testing.T) {
+	onEach(t, testAGoodSnapshotIsNotRemovedForACorruptOne)
 }
 
-func testAGoodSnapshotIsNotRemovedForADamagedOne(t *testing.T) {
+func testAGoodSnapshotIsNotRemovedForACorruptOne(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
@@ -177,11 +177,11 @@ func testAGoodSnapshotIsNotRemovedForADamagedOne(t *testing.T) {
 	}
 }
 
-func TestAnOlderSnapshotThanThereIsIsRefused(t *testing.T) {
-	onEach(t, testAnOlderSnapshotThanThereIsIsRefused)
+func TestAnOlderSnapshotThanThereIsIsRejected(t *testing.T) {
+	onEach(t, testAnOlderSnapshotThanThereIsIsRejected)
 }
 
-func testAnOlderSnapshotThanThereIsIsRefused(t *testing.T) {
+func testAnOlderSnapshotThanThereIsIsRejected(t *testing.T) {
 	s := open(t, config(t, t.TempDir()))
 	must(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	_, err := takeSnapshot(s, 30, 1, 100)
@@ -218,8 +218,8 @@ func testContinuous(t *testing.T) {
 		{"fallen back, and the log is behind that", storage.Contents{First: 1, Last: 3, Snapshot: 5, SnapshotIndex: 9}, 6, 9},
 	} {
 		err := storage.CheckGap("dir", c.extent)
-		gap, refused := errors.AsType[*storage.GapError](err)
-		if refused != (c.from > 0) || refused && (gap.From != c.from || gap.To != c.to) {
+		gap, rejected := errors.AsType[*storage.GapError](err)
+		if rejected != (c.from > 0) || rejected && (gap.From != c.from || gap.To != c.to) {
 			t.Errorf("%s: %v", c.name, err)
 		}
 	}
@@ -251,8 +251,8 @@ func testALostSnapshotIsAGap(t *testing.T) {
 			must(t, os.RemoveAll(filepath.Join(copied, "snapshots", id)))
 		}
 		again, err := storage.Open(config(t, copied))
-		gap, refused := errors.AsType[*storage.GapError](err)
-		if refused != (c.from > 0) || refused && (gap.From != c.from || gap.To != c.to) {
+		gap, rejected := errors.AsType[*storage.GapError](err)
+		if rejected != (c.from > 0) || rejected && (gap.From != c.from || gap.To != c.to) {
 			t.Errorf("without %v: %v", c.lost, err)
 		}
 		if err == nil {

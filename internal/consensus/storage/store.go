@@ -48,7 +48,7 @@ func (j *store) setSnapshotIndex(index uint64) error {
 }
 
 // entry returns the verified entry at index, [raft.ErrLogNotFound] if it is outside of
-// the log. Damage trips the fail-stop.
+// the log. Corruption trips the fail-stop.
 func (j *store) entry(index uint64) ([]byte, error) {
 	v, err := j.backend.Read(index)
 	if err != nil {
@@ -77,18 +77,18 @@ func (j *store) entryLocked(index uint64) ([]byte, error) {
 		return nil, err
 	}
 	if v == nil {
-		return nil, j.damaged(index, fmt.Sprintf("it is missing; the log is %d to %d", h.first, h.last))
+		return nil, j.corrupt(index, fmt.Sprintf("it is missing; the log is %d to %d", h.first, h.last))
 	}
 	return v, j.verify(index, v)
 }
 
 func (j *store) verify(index uint64, v []byte) error {
 	if err := verifyEntry(index, v); err != nil {
-		return j.damaged(index, err.Error())
+		return j.corrupt(index, err.Error())
 	}
 	return nil
 }
 
-func (j *store) damaged(index uint64, problem string) error {
+func (j *store) corrupt(index uint64, problem string) error {
 	return j.failStop.trip(opRead, corruptEntry(j.path, index, problem))
 }

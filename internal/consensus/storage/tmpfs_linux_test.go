@@ -144,7 +144,7 @@ func TestARealDiskWithoutALastByte(t *testing.T) {
 
 // With preallocated segments, ENOSPC occurs before anything is changed. The node continues to
 // run, and can vote.
-func TestARealDiskWithoutALastByteRefuses(t *testing.T) {
+func TestARealDiskWithoutALastByteRejects(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		dir := smallDisk(t, "size=24m")
 		cfg := config(t, dir)

@@ -94,10 +94,10 @@ func scanWAL(path string) (*scanResult, error) {
 func scanResultOf(path string, view *wal.ScannedLog, index *walIndex) (*scanResult, error) {
 	img := &scanResult{path: path}
 	var damage *CorruptError
-	if d := view.Damage; d != nil {
-		damage = &CorruptError{File: filepath.Join(path, d.Name), Place: "its folder", Problem: d.Problem}
+	if d := view.Corruption; d != nil {
+		damage = &CorruptError{File: filepath.Join(path, d.Name), Location: "its folder", Problem: d.Problem}
 		if d.Offset >= 0 {
-			damage.Place = fmt.Sprintf("offset %d", d.Offset)
+			damage.Location = fmt.Sprintf("offset %d", d.Offset)
 		}
 		if !view.Newest {
 			return img, damage
@@ -129,7 +129,7 @@ func scanResultOf(path string, view *wal.ScannedLog, index *walIndex) (*scanResu
 func missing(img *scanResult, index uint64, damage *CorruptError) error {
 	c := corruptEntry(img.path, index, fmt.Sprintf("it is missing; the log is %d to %d", img.metadata.first, img.metadata.last))
 	if damage != nil {
-		c.File, c.Problem = damage.File, fmt.Sprintf("%s (%s)", damage.Problem, damage.Place)
+		c.File, c.Problem = damage.File, fmt.Sprintf("%s (%s)", damage.Problem, damage.Location)
 	}
 	return c
 }

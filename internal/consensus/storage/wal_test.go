@@ -44,8 +44,8 @@ func put(t *testing.T, dir string, files map[string][]byte) {
 	}
 }
 
-// damageWAL changes a file of a WAL randomly.
-func damageWAL(r *rand.Rand, files map[string][]byte) string {
+// corruptionWAL changes a file of a WAL randomly.
+func corruptionWAL(r *rand.Rand, files map[string][]byte) string {
 	names := slices.Sorted(maps.Keys(files))
 	name := names[r.IntN(len(names))]
 	b := bytes.Clone(files[name])
@@ -78,38 +78,38 @@ func damageWAL(r *rand.Rand, files map[string][]byte) string {
 	}
 }
 
-func TestADamagedLog(t *testing.T) {
+func TestACorruptLog(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		o := newOriginal(t)
 		whole := walFiles(t, o.dir)
 		dir := memdir.New(t)
 		must(t, os.CopyFS(filepath.Join(dir, "copy"), os.DirFS(o.dir)))
 		dir = filepath.Join(dir, "copy")
-		refusals := 0
-		for seed := range uint64(damageSeeds() / 2) {
+		rejections := 0
+		for seed := range uint64(corruptionSeeds() / 2) {
 			files := maps.Clone(whole)
-			what := damageWAL(rand.New(rand.NewPCG(seed, 1)), files)
+			what := corruptionWAL(rand.New(rand.NewPCG(seed, 1)), files)
 			put(t, dir, files)
 			report, err := storage.Inspect(dir)
 			must(t, err)
-			refused, err := o.check(t, dir)
+			rejected, err := o.check(t, dir)
 			if err != nil {
 				t.Errorf("seed %d, %s: %v", seed, what, err)
 			}
-			if refused {
-				refusals++
+			if rejected {
+				rejections++
 			}
-			if (report.Log != nil) != refused {
-				t.Errorf("seed %d, %s: refused %t, inspected: %v", seed, what, refused, report.Log)
+			if (report.Log != nil) != rejected {
+				t.Errorf("seed %d, %s: refused %t, inspected: %v", seed, what, rejected, report.Log)
 			}
 			o.checkReport(t, report, what)
 		}
-		if refusals < damageSeeds()/2*9/10 {
-			t.Errorf("only %d of %d were refused", refusals, damageSeeds()/2)
+		if rejections < corruptionSeeds()/2*9/10 {
+			t.Errorf("only %d of %d were refused", rejections, corruptionSeeds()/2)
 		}
 		put(t, dir, whole)
-		if refused, err := o.check(t, dir); refused || err != nil {
-			t.Errorf("undamaged: refused %t, %v", refused, err)
+		if rejected, err := o.check(t, dir); rejected || err != nil {
+			t.Errorf("undamaged: refused %t, %v", rejected, err)
 		}
 	})
 }
@@ -129,7 +129,7 @@ func (o *original) checkReport(t *testing.T, r *storage.Report, what string) {
 	}
 }
 
-func TestInspectNamesTheFirstDamagedEntryOfFiles(t *testing.T) {
+func TestInspectNamesTheFirstCorruptEntryOfFiles(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		o := newOriginal(t)
 		files := walFiles(t, o.dir)

@@ -50,7 +50,7 @@ func openSlow(t *testing.T, change func(*storage.Config)) *slowStorage {
 	t.Helper()
 	p := &slowStorage{slow: &slow{}}
 	p.cfg = config(t, memdir.New(t))
-	p.cfg.Leads = p.leads.Load
+	p.cfg.IsLeader = p.leads.Load
 	p.cfg.Wrap = func(m storage.Backend) storage.Backend { p.slow.Backend = m; return p.slow }
 	p.cfg.End = func(err error) {
 		p.mu.Lock()

@@ -101,7 +101,7 @@ func runInBubble(t *testing.T, s *script) (*server, *callstream.Conn) {
 func TestACallMayComeAsItsStreamIsClosed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const rounds, callers = 300, 4
-		s := &script{stream: answers}
+		s := &script{stream: results}
 		_, conn := runInBubble(t, s)
 		for round := range rounds {
 			var calling sync.WaitGroup
@@ -129,7 +129,7 @@ func TestACallMayComeAsItsStreamIsClosed(t *testing.T) {
 // when the server goes on.
 func TestAServerThatIsStopped(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := &script{stream: answers}
+		s := &script{stream: results}
 		server, conn := runInBubble(t, s)
 		if _, err := renew(t.Context(), conn, "before"); err != nil {
 			t.Fatal(err)
@@ -198,7 +198,7 @@ func callInVain(t *testing.T, conn grpc.ClientConnInterface) (notDone, unknown [
 // is found dead.
 func TestAServerThatStaysStoppedIsGivenUp(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := &script{stream: answers}
+		s := &script{stream: results}
 		server, conn := runInBubble(t, s)
 		if _, err := renew(t.Context(), conn, "before"); err != nil {
 			t.Fatal(err)
@@ -224,7 +224,7 @@ func TestAServerThatStaysStoppedIsGivenUp(t *testing.T) {
 func TestAStreamThatIsNotEndedIsLeft(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &script{stream: func(s *script, stream bidi) error {
-			err := answers(s, stream)
+			err := results(s, stream)
 			<-stream.Context().Done()
 			return err
 		}}

@@ -21,7 +21,7 @@ import (
 )
 
 func TestEachCallGetsItsAnswer(t *testing.T) {
-	s := &script{stream: answers}
+	s := &script{stream: results}
 	conn := run(t, s)
 	var callers sync.WaitGroup
 	for caller := range 64 {
@@ -46,7 +46,7 @@ func TestWhatWaitsTravelsTogether(t *testing.T) {
 	s := &script{stream: func(s *script, stream bidi) error {
 		close(full)
 		<-read // until then the window of the stream fills up
-		return answers(s, stream)
+		return results(s, stream)
 	}}
 	conn := run(t, s)
 	var callers sync.WaitGroup
@@ -124,7 +124,7 @@ func TestADeadlineEndsACall(t *testing.T) {
 			if _, err := s.receive(stream); err != nil { // which stays without an answer
 				return err
 			}
-			return answers(s, stream)
+			return results(s, stream)
 		}}
 		_, conn := runInBubble(t, s)
 		ctx, cancel := context.WithTimeout(t.Context(), 150*time.Millisecond)
@@ -155,7 +155,7 @@ func TestTimeInTheSendQueueCountsAgainstTheTimeout(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &script{stream: func(s *script, stream bidi) error {
 			time.Sleep(time.Second) // the window of the stream fills up
-			return answers(s, stream)
+			return results(s, stream)
 		}}
 		_, conn := runInBubble(t, s)
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -211,7 +211,7 @@ func TestAServerWithoutCallStreams(t *testing.T) {
 }
 
 func TestWhatIsNoneForAStream(t *testing.T) {
-	s := &script{stream: answers}
+	s := &script{stream: results}
 	conn := run(t, s)
 	client := leasepb.NewLeaseServiceClient(conn)
 	for name, call := range map[string]func() error{

@@ -11,14 +11,14 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// maxHeaderBytes holds the largest refusal: a record with the maximum of attributes, as
+// maxHeaderBytes holds the largest rejection: a record with the maximum of attributes, as
 // base64 in a trailer.
 const maxHeaderBytes = 64 << 10
 
 // DialOptions returns the options that every connection to a leasenode server needs, also
 // one without call streams:
 //
-//   - answers of up to [wire.MaxAnswerBytes] and refusals of any size
+//   - answers of up to [wire.MaxResponseBytes] and rejections of any size
 //   - no retries by gRPC, which does not know what is safe to retry
 //   - requests of more than [wire.MaxRequestBytes] are refused before they are sent
 //   - the failure of a request that certainly was not sent is marked with [wire.Unsent];
@@ -29,7 +29,7 @@ func DialOptions() []grpc.DialOption {
 		grpc.WithStatsHandler(deliveryTracker{}),
 		grpc.WithChainUnaryInterceptor(markUnsent, exchangeClusterID, sendFlow),
 		grpc.WithMaxHeaderListSize(maxHeaderBytes),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(wire.MaxAnswerBytes)),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(wire.MaxResponseBytes)),
 		grpc.WithDisableRetry(),
 		grpc.WithDisableServiceConfig(),
 	}

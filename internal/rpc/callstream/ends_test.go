@@ -114,7 +114,7 @@ func TestCloseEndsWhatIsUnderWay(t *testing.T) {
 
 // TestCloseWaitsForAllThatItsStreamsRun looks at what runs when Close has returned.
 func TestCloseWaitsForAllThatItsStreamsRun(t *testing.T) {
-	for _, serve := range []func(*script, bidi) error{silent, answers} {
+	for _, serve := range []func(*script, bidi) error{silent, results} {
 		s := &script{stream: serve}
 		conn := run(t, s)
 		var callers sync.WaitGroup
@@ -145,7 +145,7 @@ func TestCloseWaitsForAllThatItsStreamsRun(t *testing.T) {
 // TestAnIdleStreamEnds leaves no stream with a server whose client does nothing, and loses
 // no call that comes just then.
 func TestAnIdleStreamEnds(t *testing.T) {
-	s := &script{stream: answers}
+	s := &script{stream: results}
 	conn := run(t, s)
 	if _, err := renew(t.Context(), conn, "k"); err != nil {
 		t.Fatal(err)

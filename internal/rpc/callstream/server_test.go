@@ -46,7 +46,7 @@ func (s *script) Stream(stream bidi) error {
 // Renew is the plain call.
 func (s *script) Renew(context.Context, *leasepb.RenewRequest) (*leasepb.RenewResponse, error) {
 	s.locked(func() { s.plain++ })
-	return &leasepb.RenewResponse{Answer: &leasepb.Answer{NowMs: 1}}, nil
+	return &leasepb.RenewResponse{Result: &leasepb.Result{NowMs: 1}}, nil
 }
 
 func (s *script) Acquire(context.Context, *leasepb.AcquireRequest) (*leasepb.AcquireResponse, error) {
@@ -107,15 +107,15 @@ func answered(call *leasepb.Call) *leasepb.Reply {
 	if err := proto.Unmarshal(call.GetRequest(), &request); err != nil {
 		panic(err)
 	}
-	response, err := proto.Marshal(&leasepb.RenewResponse{Answer: &leasepb.Answer{Record: &leasepb.Record{Key: request.GetKey()}}})
+	response, err := proto.Marshal(&leasepb.RenewResponse{Result: &leasepb.Result{Record: &leasepb.Record{Key: request.GetKey()}}})
 	if err != nil {
 		panic(err)
 	}
 	return &leasepb.Reply{Id: call.GetId(), Response: response}
 }
 
-// answers answers what comes, the last of a message first.
-func answers(s *script, stream bidi) error {
+// results answers what comes, the last of a message first.
+func results(s *script, stream bidi) error {
 	for {
 		calls, err := s.receive(stream)
 		if err != nil {
@@ -180,7 +180,7 @@ func dial(t *testing.T, addr string) *callstream.Conn {
 
 func renew(ctx context.Context, conn grpc.ClientConnInterface, key string) (string, error) {
 	response, err := leasepb.NewLeaseServiceClient(conn).Renew(ctx, &leasepb.RenewRequest{Key: []byte(key)})
-	return string(response.GetAnswer().GetRecord().GetKey()), err
+	return string(response.GetResult().GetRecord().GetKey()), err
 }
 
 // eventually waits until what the script has counted is as wanted.

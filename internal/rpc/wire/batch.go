@@ -20,13 +20,13 @@ func OutcomesFromProto(p interface {
 	}
 	outcomes := make([]lease.Outcome, n)
 	for i, result := range p.GetResults() {
-		switch r := result.GetResult().(type) {
-		case *leasepb.MutationResult_Answer:
-			answer, err := AnswerFromProto(r.Answer)
+		switch r := result.GetOutcome().(type) {
+		case *leasepb.MutationResult_Result:
+			answer, err := ResultFromProto(r.Result)
 			if err != nil {
 				err = fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
 			}
-			outcomes[i] = lease.Outcome{Answer: answer, Err: err}
+			outcomes[i] = lease.Outcome{Result: answer, Err: err}
 		case *leasepb.MutationResult_Failure:
 			outcomes[i].Err = FailureFromProto(r.Failure, Mutates)
 		default:
@@ -37,7 +37,7 @@ func OutcomesFromProto(p interface {
 }
 
 // RenewedToProto returns the compact form of the outcomes of renewals, or nil if one has failed.
-// It rounds like [MutationAnswerToProto].
+// It rounds like [MutationResultToProto].
 func RenewedToProto(outcomes []lease.Outcome) *leasepb.RenewedBatch {
 	n := len(outcomes)
 	p := &leasepb.RenewedBatch{
@@ -48,7 +48,7 @@ func RenewedToProto(outcomes []lease.Outcome) *leasepb.RenewedBatch {
 		if outcomes[i].Err != nil {
 			return nil
 		}
-		a := &outcomes[i].Answer
+		a := &outcomes[i].Result
 		p.LeaseUntilMs[i], p.ForgottenAtEpoch[i] = a.Record.LeaseUntil.Millis(), a.Record.ForgottenAtEpoch
 		p.NowMs[i], p.RemainingMs[i], p.Changed[i] = a.Now.Millis(), millisDown(a.Remaining), a.Changed
 	}
@@ -73,7 +73,7 @@ func RenewalsFromProto(response *leasepb.BatchRenewResponse, reqs []lease.RenewR
 		if err := cmp.Or(untilErr, nowErr, remainingErr); err != nil {
 			return nil, fmt.Errorf("%w: malformed response: %w", lease.ErrOutcomeUnknown, err)
 		}
-		outcomes[i].Answer = lease.Answer{
+		outcomes[i].Result = lease.Result{
 			Record: lease.Record{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntil: until, ForgottenAtEpoch: p.ForgottenAtEpoch[i]},
 			Now:    now, Remaining: remaining, Changed: p.Changed[i],
 		}

@@ -13,13 +13,13 @@ import (
 
 func TestCompactRenewals(t *testing.T) {
 	reqs := []lease.RenewRequest{{Key: "k", Owner: "o", Epoch: 3}}
-	answer := lease.Answer{
+	result := lease.Result{
 		Record: lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: lease.InstantOfMillis(1500), ForgottenAtEpoch: 2},
 		Now:    lease.InstantOfMillis(500), Remaining: time.Second - 1, Changed: true,
 	}
-	want, _ := wire.AnswerFromProto(wire.MutationAnswerToProto(answer))
-	p := &leasepb.BatchRenewResponse{Renewed: wire.RenewedToProto([]lease.Outcome{{Answer: answer}})}
-	if got, err := wire.RenewalsFromProto(p, reqs); err != nil || !reflect.DeepEqual(got, []lease.Outcome{{Answer: want}}) {
+	want, _ := wire.ResultFromProto(wire.MutationResultToProto(result))
+	p := &leasepb.BatchRenewResponse{Renewed: wire.RenewedToProto([]lease.Outcome{{Result: result}})}
+	if got, err := wire.RenewalsFromProto(p, reqs); err != nil || !reflect.DeepEqual(got, []lease.Outcome{{Result: want}}) {
 		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
 	for _, remaining := range [][]int64{nil, {-1}, {1, 1}} {
@@ -28,7 +28,7 @@ func TestCompactRenewals(t *testing.T) {
 			t.Errorf("remaining_ms %v: %v", remaining, err)
 		}
 	}
-	if wire.RenewedToProto([]lease.Outcome{{Answer: answer}, {Err: lease.ErrUnavailable}}) != nil {
+	if wire.RenewedToProto([]lease.Outcome{{Result: result}, {Err: lease.ErrUnavailable}}) != nil {
 		t.Error("a batch with a failure is compact")
 	}
 }

@@ -8,7 +8,7 @@
 //
 // The protocol has whole milliseconds, the domain nanoseconds. Instants are rounded down.
 // The remaining time of a lease is rounded down in the answer to a mutation, since a holder
-// relies on it. In a read and a refusal it is rounded up, so that 0 means free. Both sides
+// relies on it. In a read and a rejection it is rounded up, so that 0 means free. Both sides
 // refuse a number that does not fit.
 //
 // # Failures

@@ -49,7 +49,7 @@ const (
 	membersName   = "members"
 	oldestName    = "oldest"
 	identityName  = "identity"
-	rightName     = "right"
+	rightName     = "permission"
 	prefixName    = "prefix"
 	expectedName  = "expected"
 	actualName    = "actual"
@@ -84,10 +84,10 @@ func FailureToProto(err error) *leasepb.Failure {
 		f.Reason = string(lease.CodeOutcomeUnknown)
 	case errors.As(err, &held):
 		f.Reason = string(lease.CodeHeld)
-		f.Refusal = refusal{record: held.Record, remaining: held.Remaining, place: held.QueuePosition}.toProto()
+		f.Rejection = rejection{record: held.Record, remaining: held.Remaining, place: held.QueuePosition}.toProto()
 	case errors.As(err, &lost):
 		f.Reason = string(lease.CodeLost)
-		f.Refusal = refusal{record: lost.Record, remaining: lost.Remaining}.toProto()
+		f.Rejection = rejection{record: lost.Record, remaining: lost.Remaining}.toProto()
 	case errors.As(err, &invalid):
 		f.Reason = string(lease.CodeInvalid)
 		f.Metadata = map[string]string{fieldName: printable(invalid.Field), problemName: printable(invalid.Problem), limitName: printable(invalid.Limit)}
@@ -114,11 +114,11 @@ func FailureToProto(err error) *leasepb.Failure {
 		f.Reason = string(lease.CodeWatchTooSlow)
 		f.Metadata = positionToMetadata(slow.Last)
 	case errors.As(err, &member):
-		f.Reason = string(lease.CodeMemberRefused)
-		f.Metadata = map[string]string{actionName: string(member.Change.Action), memberName: printable(member.Change.ID), problemName: printable(member.Problem), passingName: strconv.FormatBool(member.Passing)}
+		f.Reason = string(lease.CodeMemberRejected)
+		f.Metadata = map[string]string{actionName: string(member.Change.Action), memberName: printable(member.Change.ID), problemName: printable(member.Problem), passingName: strconv.FormatBool(member.Transient)}
 	case errors.As(err, &forbidden):
 		f.Reason = string(lease.CodeForbidden)
-		f.Metadata = map[string]string{identityName: printable(forbidden.Identity), rightName: printable(forbidden.Right), keyName: printable(forbidden.Key), prefixName: strconv.FormatBool(forbidden.Prefix), ownerName: printable(forbidden.Owner)}
+		f.Metadata = map[string]string{identityName: printable(forbidden.Identity), rightName: printable(forbidden.Permission), keyName: printable(forbidden.Key), prefixName: strconv.FormatBool(forbidden.Prefix), ownerName: printable(forbidden.Owner)}
 	case errors.As(err, &inUse):
 		f.Reason = string(lease.CodeKeyInUse)
 		f.Metadata = map[string]string{keyName: printable(inUse.Key), problemName: printable(inUse.Problem)}
@@ -126,14 +126,14 @@ func FailureToProto(err error) *leasepb.Failure {
 		f.Reason = string(lease.CodeRestoring)
 		f.Metadata = map[string]string{keyName: printable(restoring.Key), remainName: strconv.FormatInt(millisUp(restoring.Remaining), 10)}
 	case errors.As(err, &initial):
-		f.Reason = string(lease.CodeInitRefused)
+		f.Reason = string(lease.CodeInitRejected)
 		f.Metadata = map[string]string{problemName: printable(initial.Problem)}
 	case errors.As(err, &restore):
-		f.Reason = string(lease.CodeRestoreRefused)
+		f.Reason = string(lease.CodeRestoreRejected)
 		f.Metadata = map[string]string{problemName: printable(restore.Problem)}
 	case errors.As(err, &newer):
 		f.Reason = string(lease.CodeNotSupported)
-		f.Metadata = map[string]string{whatName: printable(newer.What), membersName: strings.Join(newer.Members, ",")}
+		f.Metadata = map[string]string{whatName: printable(newer.Feature), membersName: strings.Join(newer.Members, ",")}
 	case errors.As(err, &wrong):
 		f.Reason = string(lease.CodeWrongCluster)
 		f.Metadata = map[string]string{expectedName: printable(wrong.Expected), actualName: printable(wrong.Actual), successorName: strconv.FormatBool(wrong.Successor)}
@@ -151,11 +151,11 @@ func FailureToProto(err error) *leasepb.Failure {
 func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 	switch lease.Code(f.GetReason()) {
 	case lease.CodeHeld:
-		if r, err := refusalFromProto(f.GetRefusal()); err == nil {
+		if r, err := rejectionFromProto(f.GetRejection()); err == nil {
 			return &lease.HeldError{Record: r.record, Remaining: r.remaining, QueuePosition: r.place}
 		}
 	case lease.CodeLost:
-		if r, err := refusalFromProto(f.GetRefusal()); err == nil {
+		if r, err := rejectionFromProto(f.GetRejection()); err == nil {
 			return &lease.LostError{Record: r.record, Remaining: r.remaining}
 		}
 	case lease.CodeInvalid:
@@ -178,12 +178,12 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 		if last, ok := positionFromMetadata(f.GetMetadata()); ok {
 			return &lease.TooSlowError{Last: last}
 		}
-	case lease.CodeMemberRefused:
+	case lease.CodeMemberRejected:
 		m := f.GetMetadata()
-		return &lease.MemberError{Change: lease.MemberChange{Action: lease.MemberAction(m[actionName]), ID: m[memberName]}, Problem: m[problemName], Passing: m[passingName] == "true"}
+		return &lease.MemberError{Change: lease.MemberChange{Action: lease.MemberAction(m[actionName]), ID: m[memberName]}, Problem: m[problemName], Transient: m[passingName] == "true"}
 	case lease.CodeForbidden:
 		m := f.GetMetadata()
-		return &lease.ForbiddenError{Identity: m[identityName], Right: m[rightName], Key: m[keyName], Prefix: m[prefixName] == "true", Owner: m[ownerName]}
+		return &lease.ForbiddenError{Identity: m[identityName], Permission: m[rightName], Key: m[keyName], Prefix: m[prefixName] == "true", Owner: m[ownerName]}
 	case lease.CodeKeyInUse:
 		m := f.GetMetadata()
 		return &lease.InUseError{Key: m[keyName], Problem: m[problemName]}
@@ -192,13 +192,13 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 		if ms, err := strconv.ParseInt(m[remainName], 10, 64); err == nil && ms >= 0 && ms <= maxMillis {
 			return &lease.RestoringError{Key: m[keyName], Remaining: time.Duration(ms) * time.Millisecond}
 		}
-	case lease.CodeInitRefused:
+	case lease.CodeInitRejected:
 		return &lease.InitError{Problem: f.GetMetadata()[problemName]}
-	case lease.CodeRestoreRefused:
+	case lease.CodeRestoreRejected:
 		return &lease.RestoreError{Problem: f.GetMetadata()[problemName]}
 	case lease.CodeNotSupported:
 		m := f.GetMetadata()
-		newer := &lease.NotSupportedError{What: m[whatName]}
+		newer := &lease.NotSupportedError{Feature: m[whatName]}
 		if m[membersName] != "" {
 			newer.Members = strings.Split(m[membersName], ",")
 		}

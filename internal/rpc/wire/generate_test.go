@@ -50,9 +50,9 @@ func records() *rapid.Generator[lease.Record] {
 	})
 }
 
-func answers() *rapid.Generator[lease.Answer] {
-	return rapid.Custom(func(t *rapid.T) lease.Answer {
-		return lease.Answer{Record: records().Draw(t, "record"), Now: instants().Draw(t, "now"), Remaining: remainings().Draw(t, "remaining"), Changed: rapid.Bool().Draw(t, "changed")}
+func results() *rapid.Generator[lease.Result] {
+	return rapid.Custom(func(t *rapid.T) lease.Result {
+		return lease.Result{Record: records().Draw(t, "record"), Now: instants().Draw(t, "now"), Remaining: remainings().Draw(t, "remaining"), Changed: rapid.Bool().Draw(t, "changed")}
 	})
 }
 

@@ -17,24 +17,24 @@ var (
 		Key: "orgs/é", Owner: "host-1", Epoch: 300, LeaseUntil: lease.InstantOfMillis(1_764_000_090_123), ForgottenAtEpoch: 299,
 		Attributes: map[string]string{"addr": "10.0.0.1:80", "version": "1.2"},
 	}
-	goldenAnswer   = lease.Answer{Record: goldenRecord, Now: lease.InstantOfMillis(1_764_000_000_123), Remaining: 90 * time.Second, Changed: true}
+	goldenAnswer   = lease.Result{Record: goldenRecord, Now: lease.InstantOfMillis(1_764_000_000_123), Remaining: 90 * time.Second, Changed: true}
 	goldenPosition = lease.Position{ClusterID: "0123456789abcdef", Index: 1 << 40}
 )
 
 func goldenAnswers() []golden {
-	mutated, read := wire.MutationAnswerToProto(goldenAnswer), wire.ReadAnswerToProto(goldenAnswer)
+	mutated, read := wire.MutationResultToProto(goldenAnswer), wire.ReadResultToProto(goldenAnswer)
 	by := wire.LeaderToProto(leader)
 	lost := &lease.LostError{Record: goldenRecord, Remaining: 1500 * time.Millisecond}
-	outcomes := []lease.Outcome{{Answer: goldenAnswer}, {Err: lost}, {Err: &lease.InvalidError{Field: "ttl", Problem: "is 1", Limit: "more"}}}
-	results := []*leasepb.MutationResult{{Result: &leasepb.MutationResult_Answer{Answer: mutated}}}
+	outcomes := []lease.Outcome{{Result: goldenAnswer}, {Err: lost}, {Err: &lease.InvalidError{Field: "ttl", Problem: "is 1", Limit: "more"}}}
+	results := []*leasepb.MutationResult{{Outcome: &leasepb.MutationResult_Result{Result: mutated}}}
 	for _, o := range outcomes[1:] {
 		failure := wire.FailureToProto(o.Err)
 		failure.Message = "for people"
-		results = append(results, &leasepb.MutationResult{Result: &leasepb.MutationResult_Failure{Failure: failure}})
+		results = append(results, &leasepb.MutationResult{Outcome: &leasepb.MutationResult_Failure{Failure: failure}})
 	}
 	readAnswer := goldenAnswer
 	readAnswer.Changed = false
-	list := lease.ListPage{Answers: []lease.Answer{readAnswer}, Now: readAnswer.Now, NextPageToken: "token"}
+	list := lease.ListPage{Results: []lease.Result{readAnswer}, Now: readAnswer.Now, NextPageToken: "token"}
 	listed := wire.ListPageToProto(list)
 	listed.Leader = by
 	history := lease.HistoryPage{NextPageToken: "token"}
@@ -52,18 +52,18 @@ func goldenAnswers() []golden {
 	awaiting.Leader = by
 	return []golden{
 		message("the history of operators", wire.HistoryPageToProto(admins), wire.HistoryPageFromProto, admins),
-		message("acquired", &leasepb.AcquireResponse{Answer: mutated, Leader: by}, answerOf[*leasepb.AcquireResponse], fromLeader{goldenAnswer, leader}),
-		message("renewed", &leasepb.RenewResponse{Answer: mutated, Leader: by}, answerOf[*leasepb.RenewResponse], fromLeader{goldenAnswer, leader}),
+		message("acquired", &leasepb.AcquireResponse{Result: mutated, Leader: by}, answerOf[*leasepb.AcquireResponse], fromLeader{goldenAnswer, leader}),
+		message("renewed", &leasepb.RenewResponse{Result: mutated, Leader: by}, answerOf[*leasepb.RenewResponse], fromLeader{goldenAnswer, leader}),
 		message("renewed, many", &leasepb.BatchRenewResponse{Results: results, Leader: by}, func(p *leasepb.BatchRenewResponse) ([]lease.Outcome, error) {
 			return wire.OutcomesFromProto(p, len(outcomes))
 		}, outcomes),
-		unread("renewed, compact", &leasepb.BatchRenewResponse{Renewed: wire.RenewedToProto([]lease.Outcome{{Answer: goldenAnswer}})}),
-		message("released", &leasepb.ReleaseResponse{Answer: mutated, Leader: by}, answerOf[*leasepb.ReleaseResponse], fromLeader{goldenAnswer, leader}),
+		unread("renewed, compact", &leasepb.BatchRenewResponse{Renewed: wire.RenewedToProto([]lease.Outcome{{Result: goldenAnswer}})}),
+		message("released", &leasepb.ReleaseResponse{Result: mutated, Leader: by}, answerOf[*leasepb.ReleaseResponse], fromLeader{goldenAnswer, leader}),
 		message("released, many", &leasepb.BatchReleaseResponse{Results: results, Leader: by}, func(p *leasepb.BatchReleaseResponse) ([]lease.Outcome, error) {
 			return wire.OutcomesFromProto(p, len(outcomes))
 		}, outcomes),
-		message("forgotten", &leasepb.ForgetResponse{Answer: mutated, Leader: by}, answerOf[*leasepb.ForgetResponse], fromLeader{goldenAnswer, leader}),
-		message("got", &leasepb.GetResponse{Answer: read, Leader: by}, answerOf[*leasepb.GetResponse], fromLeader{goldenAnswer, leader}),
+		message("forgotten", &leasepb.ForgetResponse{Result: mutated, Leader: by}, answerOf[*leasepb.ForgetResponse], fromLeader{goldenAnswer, leader}),
+		message("got", &leasepb.GetResponse{Result: read, Leader: by}, answerOf[*leasepb.GetResponse], fromLeader{goldenAnswer, leader}),
 		message("listed", listed, wire.ListPageFromProto, list),
 		message("who waits", awaiting, wire.WaitersPageFromProto, waiters),
 		message("told", told, wire.HistoryPageFromProto, history),
@@ -72,17 +72,17 @@ func goldenAnswers() []golden {
 
 // fromLeader is an answer that names the leader.
 type fromLeader struct {
-	answer lease.Answer
+	result lease.Result
 	leader wire.Leader
 }
 
 func answerOf[M interface {
-	GetAnswer() *leasepb.Answer
+	GetResult() *leasepb.Result
 	GetLeader() *leasepb.Leader
 }](m M,
 ) (fromLeader, error) {
-	answer, err := wire.AnswerFromProto(m.GetAnswer())
-	return fromLeader{answer, wire.LeaderFromProto(m.GetLeader())}, err
+	result, err := wire.ResultFromProto(m.GetResult())
+	return fromLeader{result, wire.LeaderFromProto(m.GetLeader())}, err
 }
 
 func goldenWatches() []golden {
@@ -113,7 +113,7 @@ func goldenWatches() []golden {
 
 func goldenStatuses() []golden {
 	founding := unread("the status of a founding", &leasepb.StatusResponse{
-		Awaited: []string{"n3"}, Differs: []string{"--max-keys is 5 at n1 and 10 at n3"}, Keys: 3, MaxKeys: 1 << 40,
+		MissingPeers: []string{"n3"}, Mismatches: []string{"--max-keys is 5 at n1 and 10 at n3"}, Keys: 3, MaxKeys: 1 << 40,
 	})
 	joining := unread("the status with a pending node", &leasepb.StatusResponse{Pending: []*leasepb.PendingNode{{Id: "n4", PeerAddr: "10.0.0.4:7101", ApiAddr: "10.0.0.4:7201"}}})
 	changed := unread("a change of the members is done", &leasepb.ChangeMemberResponse{Leader: &leasepb.Leader{Id: "n2", ApiAddr: "10.0.0.2:7201"}})
@@ -127,11 +127,11 @@ func goldenStatuses() []golden {
 	slow := unread("the status of a slow cluster", &leasepb.StatusResponse{
 		CommitLatencyMs: 1000, SafeTtlMs: 6300, Slow: []string{"disk of n2"}, Members: []*leasepb.Member{{Id: "n1", Problem: "disk full"}},
 	})
-	refused := unread("what was refused", &leasepb.RefusalsResponse{Missing: []string{"n3"}, Refusals: []*leasepb.RefusedCall{
+	rejected := unread("what was refused", &leasepb.RejectionsResponse{Missing: []string{"n3"}, Rejections: []*leasepb.RejectedCall{
 		{Op: "renew", Key: []byte("k"), Owner: []byte("o"), Reason: "LEASE_LOST", Count: 3, Node: "n1", WallTimeMs: 1_764_000_000_123},
 	}})
-	return []golden{refused, founding, joining, changed, settings, policed, exposed, versions, stopped, restored, web, slow, unread("the status", &leasepb.StatusResponse{
-		ClusterId: "0123456789abcdef", Leader: "n2", Term: 7, DigestIndex: 1 << 40, Digests: map[string]string{"n2": "00ff"}, NowMs: 1_764_000_000_123, Awaited: []string{"n3"},
+	return []golden{rejected, founding, joining, changed, settings, policed, exposed, versions, stopped, restored, web, slow, unread("the status", &leasepb.StatusResponse{
+		ClusterId: "0123456789abcdef", Leader: "n2", Term: 7, DigestIndex: 1 << 40, Digests: map[string]string{"n2": "00ff"}, NowMs: 1_764_000_000_123, MissingPeers: []string{"n3"},
 		Members: []*leasepb.Member{{Id: "n2", PeerAddr: "127.0.0.1:7302", ApiAddr: "127.0.0.1:7202", Role: "leader", Healthy: true, AppliedIndex: 1 << 40}},
 	})}
 }
@@ -153,15 +153,15 @@ func goldenFailures() []golden {
 		failure("invalid", &lease.InvalidError{Field: "to", Problem: "is \"p\"", Limit: "an owner who waits"}),
 		failure("exhausted", &lease.ExhaustedError{Resource: "keys", Limit: 1 << 40, Key: "k"}),
 		plain("an unknown client", lease.ErrUnauthenticated),
-		failure("a missing right", &lease.ForbiddenError{Identity: "worker-1", Right: "hold", Key: "k", Owner: "o"}),
+		failure("a missing right", &lease.ForbiddenError{Identity: "worker-1", Permission: "hold", Key: "k", Owner: "o"}),
 		failure("a key in use", &lease.InUseError{Key: "k", Problem: "somebody waits for it"}),
 		failure("a restore in progress", &lease.RestoringError{Key: "k"}),
 		failure("a hold-off", &lease.RestoringError{Key: "k", Remaining: time.Minute}),
 		failure("a refused init", &lease.InitError{Problem: "it has another floor"}),
 		failure("a refused restore", &lease.RestoreError{Problem: "it has granted leases before"}),
-		failure("not supported yet", &lease.NotSupportedError{What: "evict", Members: []string{"n1", "n2"}}),
-		failure("supported soon", &lease.NotSupportedError{What: "evict"}),
-		failure("a refused change of the members", &lease.MemberError{Change: lease.MemberChange{Action: lease.MemberPromote, ID: "n3"}, Problem: "it is behind", Passing: true}),
+		failure("not supported yet", &lease.NotSupportedError{Feature: "evict", Members: []string{"n1", "n2"}}),
+		failure("supported soon", &lease.NotSupportedError{Feature: "evict"}),
+		failure("a refused change of the members", &lease.MemberError{Change: lease.MemberChange{Action: lease.MemberPromote, ID: "n3"}, Problem: "it is behind", Transient: true}),
 		failure("not waiting", &lease.NotWaitingError{Key: "k", Owner: "p"}),
 		failure("compacted", &lease.CompactedError{After: goldenPosition, Oldest: lease.Position{ClusterID: goldenPosition.ClusterID, Index: 1<<40 + 1}}),
 		failure("watch too slow", &lease.TooSlowError{Last: goldenPosition}),

@@ -153,7 +153,7 @@ func TestEveryFieldIsInAGoldenMessage(t *testing.T) {
 	for _, g := range goldens() {
 		collect(g.written.ProtoReflect(), set)
 	}
-	messages := leasepb.File_leasepb_lease_proto.Messages()
+	messages := leasepb.File_api_leasepb_lease_proto.Messages()
 	for i := range messages.Len() {
 		wantFields(t, messages.Get(i), set)
 	}

@@ -12,8 +12,8 @@ import (
 // read.
 func ListPageToProto(page lease.ListPage) *leasepb.ListResponse {
 	p := &leasepb.ListResponse{NowMs: page.Now.Millis(), NextPageToken: page.NextPageToken}
-	p.Leases = make([]*leasepb.ListResponse_Lease, 0, len(page.Answers))
-	for _, a := range page.Answers {
+	p.Leases = make([]*leasepb.ListResponse_Lease, 0, len(page.Results))
+	for _, a := range page.Results {
 		p.Leases = append(p.Leases, &leasepb.ListResponse_Lease{Record: RecordToProto(a.Record), RemainingMs: millisUp(a.Remaining)})
 	}
 	return p
@@ -36,7 +36,7 @@ func ListPageFromProto(p *leasepb.ListResponse) (lease.ListPage, error) {
 		if err != nil {
 			return lease.ListPage{}, fmt.Errorf("malformed page: %w", err)
 		}
-		page.Answers = append(page.Answers, lease.Answer{Record: record, Now: now, Remaining: remaining})
+		page.Results = append(page.Results, lease.Result{Record: record, Now: now, Remaining: remaining})
 	}
 	return page, nil
 }

@@ -15,9 +15,9 @@ const MaxRequestBytes = 1 << 20
 // delay the others.
 const MaxStreamCallBytes = 16 << 10
 
-// MaxAnswerBytes is the size of the largest answer: that of a BatchRenew or BatchRelease of
+// MaxResponseBytes is the size of the largest answer: that of a BatchRenew or BatchRelease of
 // the maximum size, with the maximum of attributes in each record.
-const MaxAnswerBytes = 16 << 20
+const MaxResponseBytes = 16 << 20
 
 // ErrRequestTooLarge returns the error for a request of more than [MaxRequestBytes].
 func ErrRequestTooLarge() error {

@@ -38,8 +38,8 @@ func StatusOf(err error, leader Leader) *status.Status {
 	if delay := RetryAfter(f.GetMetadata()); delay > 0 {
 		details = append(details, &errdetails.RetryInfo{RetryDelay: durationpb.New(delay)})
 	}
-	if f.GetRefusal() != nil {
-		details = append(details, f.GetRefusal())
+	if f.GetRejection() != nil {
+		details = append(details, f.GetRejection())
 	}
 	if l := LeaderToProto(leader); l != nil {
 		details = append(details, l)
@@ -54,7 +54,7 @@ func StatusOf(err error, leader Leader) *status.Status {
 
 func grpcCode(err error, reason lease.Code) codes.Code {
 	switch reason {
-	case lease.CodeHeld, lease.CodeNotWaiting, lease.CodeMemberRefused, lease.CodeKeyInUse, lease.CodeRestoring, lease.CodeRestoreRefused, lease.CodeInitRefused, lease.CodeNotSupported, lease.CodeWrongCluster:
+	case lease.CodeHeld, lease.CodeNotWaiting, lease.CodeMemberRejected, lease.CodeKeyInUse, lease.CodeRestoring, lease.CodeRestoreRejected, lease.CodeInitRejected, lease.CodeNotSupported, lease.CodeWrongCluster:
 		return codes.FailedPrecondition
 	case lease.CodeLost, lease.CodeWatchTooSlow:
 		return codes.Aborted
@@ -100,7 +100,7 @@ func FromCall(err error, effect Effect) error {
 	st := status.Convert(err)
 	if info := infoOf(st); info != nil {
 		f := &leasepb.Failure{Reason: info.GetReason(), Message: st.Message(), Metadata: info.GetMetadata()}
-		f.Refusal, _ = detailOf[*leasepb.Refusal](st)
+		f.Rejection, _ = detailOf[*leasepb.Rejection](st)
 		return FailureFromProto(f, effect)
 	}
 	is := effect.unexplained()

@@ -125,7 +125,7 @@ func TestFailuresWithoutAReasonAreTakenForTheWorst(t *testing.T) {
 			t.Errorf("read: %v became %v", failed, got)
 		}
 	}
-	for _, f := range []*leasepb.Failure{nil, {}, {Reason: "OF_A_NEWER_SERVER"}, {Reason: "LEASE_HELD"}, {Reason: "LEASE_LOST"}, {Reason: "EXHAUSTED"}, {Reason: "LEASE_LOST", Refusal: &leasepb.Refusal{Record: &leasepb.Record{}, RemainingMs: -1}}} {
+	for _, f := range []*leasepb.Failure{nil, {}, {Reason: "OF_A_NEWER_SERVER"}, {Reason: "LEASE_HELD"}, {Reason: "LEASE_LOST"}, {Reason: "EXHAUSTED"}, {Reason: "LEASE_LOST", Rejection: &leasepb.Rejection{Record: &leasepb.Record{}, RemainingMs: -1}}} {
 		if got := wire.FailureFromProto(f, wire.Mutates); !errors.Is(got, lease.ErrOutcomeUnknown) {
 			t.Errorf("%v became %v", f, got)
 		}

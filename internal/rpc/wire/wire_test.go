@@ -39,18 +39,18 @@ func same[T any](t *rapid.T, want, got T, err error) {
 
 func TestRecordsAnswersAndPagesComeBack(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		a := answers().Draw(t, "answer")
+		a := results().Draw(t, "answer")
 		record, err := wire.RecordFromProto(sent(t, wire.RecordToProto(a.Record)))
 		same(t, a.Record, record, err)
-		got, err := wire.AnswerFromProto(sent(t, wire.MutationAnswerToProto(a)))
+		got, err := wire.ResultFromProto(sent(t, wire.MutationResultToProto(a)))
 		same(t, a, got, err)
-		got, err = wire.AnswerFromProto(sent(t, wire.ReadAnswerToProto(a)))
+		got, err = wire.ResultFromProto(sent(t, wire.ReadResultToProto(a)))
 		same(t, a, got, err)
 
 		page := lease.ListPage{Now: a.Now, NextPageToken: rapid.String().Draw(t, "token")}
-		for _, item := range rapid.SliceOfN(answers(), 0, 4).Draw(t, "answers") {
+		for _, item := range rapid.SliceOfN(results(), 0, 4).Draw(t, "answers") {
 			item.Now, item.Changed = page.Now, false
-			page.Answers = append(page.Answers, item)
+			page.Results = append(page.Results, item)
 		}
 		gotPage, err := wire.ListPageFromProto(sent(t, wire.ListPageToProto(page)))
 		same(t, page, gotPage, err)
@@ -128,23 +128,23 @@ func TestRemainingIsRoundedDownForAHolderAndUpForAReader(t *testing.T) {
 	}{
 		{0, 0, 0}, {1, 0, 1}, {time.Millisecond - 1, 0, 1}, {time.Millisecond, 1, 1}, {time.Millisecond + 1, 1, 2}, {lease.MaxTTL, 86400000, 86400000},
 	} {
-		a := lease.Answer{Remaining: c.remaining}
-		if got := wire.MutationAnswerToProto(a).GetRemainingMs(); got != c.down {
+		a := lease.Result{Remaining: c.remaining}
+		if got := wire.MutationResultToProto(a).GetRemainingMs(); got != c.down {
 			t.Errorf("mutation: %v is %d ms, want %d", c.remaining, got, c.down)
 		}
-		if got := wire.ReadAnswerToProto(a).GetRemainingMs(); got != c.up {
+		if got := wire.ReadResultToProto(a).GetRemainingMs(); got != c.up {
 			t.Errorf("read: %v is %d ms, want %d", c.remaining, got, c.up)
 		}
-		if got := wire.FailureToProto(&lease.HeldError{Remaining: c.remaining}).GetRefusal().GetRemainingMs(); got != c.up {
-			t.Errorf("refusal: %v is %d ms, want %d", c.remaining, got, c.up)
+		if got := wire.FailureToProto(&lease.HeldError{Remaining: c.remaining}).GetRejection().GetRemainingMs(); got != c.up {
+			t.Errorf("rejection: %v is %d ms, want %d", c.remaining, got, c.up)
 		}
-		if got := wire.ListPageToProto(lease.ListPage{Answers: []lease.Answer{a}}).GetLeases()[0].GetRemainingMs(); got != c.up {
+		if got := wire.ListPageToProto(lease.ListPage{Results: []lease.Result{a}}).GetLeases()[0].GetRemainingMs(); got != c.up {
 			t.Errorf("listing: %v is %d ms, want %d", c.remaining, got, c.up)
 		}
 	}
 }
 
-func TestWhatWouldWrapIsRefused(t *testing.T) {
+func TestWhatWouldWrapIsRejected(t *testing.T) {
 	for _, ttl := range []int64{math.MinInt64, -1, 0, 99, 86400001, math.MaxInt64, math.MaxInt64/1_000_000 + 1, 18446744073710} {
 		_, err := wire.AcquireFromProto(&leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: ttl})
 		wantInvalid(t, err, "ttl")
@@ -163,7 +163,7 @@ func TestWhatWouldWrapIsRefused(t *testing.T) {
 	wantInvalid(t, err, "page_token")
 	_, err = wire.GetFromProto(&leasepb.GetRequest{Key: []byte("k"), Consistency: 7})
 	wantInvalid(t, err, "consistency")
-	for _, p := range []*leasepb.Answer{
+	for _, p := range []*leasepb.Result{
 		nil,
 		{},
 		{Record: &leasepb.Record{LeaseUntilMs: math.MaxInt64}},
@@ -171,13 +171,13 @@ func TestWhatWouldWrapIsRefused(t *testing.T) {
 		{Record: &leasepb.Record{}, RemainingMs: -1},
 		{Record: &leasepb.Record{}, RemainingMs: math.MaxInt64},
 	} {
-		if a, err := wire.AnswerFromProto(p); err == nil {
+		if a, err := wire.ResultFromProto(p); err == nil {
 			t.Errorf("%v came out as %v", p, a)
 		}
 	}
 }
 
-func TestAttributesThatAMapCannotHoldAreRefused(t *testing.T) {
+func TestAttributesThatAMapCannotHoldAreRejected(t *testing.T) {
 	p := &leasepb.AcquireRequest{Key: []byte("k"), Owner: []byte("o"), TtlMs: 1000, Attributes: []*leasepb.Attribute{{Name: []byte("a"), Value: []byte("1")}, {Name: []byte("a"), Value: []byte("2")}}}
 	_, err := wire.AcquireFromProto(p)
 	wantInvalid(t, err, "attributes")
@@ -202,14 +202,14 @@ func wantInvalid(t *testing.T, err error, field string) {
 }
 
 func FuzzAnswerFromProto(f *testing.F) {
-	seed, _ := proto.Marshal(wire.ReadAnswerToProto(lease.Answer{Record: lease.Record{Key: "k", Owner: "o", Epoch: 1}}))
+	seed, _ := proto.Marshal(wire.ReadResultToProto(lease.Result{Record: lease.Record{Key: "k", Owner: "o", Epoch: 1}}))
 	f.Add(seed)
 	f.Fuzz(func(t *testing.T, data []byte) {
-		var p leasepb.Answer
+		var p leasepb.Result
 		if proto.Unmarshal(data, &p) != nil {
 			return
 		}
-		a, err := wire.AnswerFromProto(&p)
+		a, err := wire.ResultFromProto(&p)
 		if err == nil && a.Remaining < 0 {
 			t.Errorf("negative time remains: %v", a)
 		}

@@ -20,7 +20,7 @@ type Control struct {
 // use is something that lasts, as a watch does, and needs a right all the time.
 type use struct {
 	client Credentials
-	need   Need
+	need   Requirement
 	cancel context.CancelCauseFunc
 }
 
@@ -69,7 +69,7 @@ func (c *Control) recheck(selected func(Credentials) bool) {
 
 // While returns a context that ends when the policy no longer grants n to client, with the error
 // of [Policy.Check] or [ErrStaleToken] as its cause. The caller has to call release.
-func (c *Control) While(ctx context.Context, client Credentials, n Need) (_ context.Context, release func(), err error) {
+func (c *Control) While(ctx context.Context, client Credentials, n Requirement) (_ context.Context, release func(), err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	u := &use{client, n, cancel}
 	c.mu.Lock()

@@ -23,11 +23,11 @@ type document struct {
 }
 
 type ruleEntry struct {
-	Line       line
-	Identities []pattern `yaml:"identities"`
-	Rights     []Right   `yaml:"rights"`
-	Keys       []pattern `yaml:"keys"`
-	Owner      string    `yaml:"owner"`
+	Line        line
+	Identities  []pattern    `yaml:"identities"`
+	Permissions []Permission `yaml:"permissions"`
+	Keys        []pattern    `yaml:"keys"`
+	Owner       string       `yaml:"owner"`
 }
 
 type tokenEntry struct {
@@ -92,7 +92,7 @@ func parseRules(entries []ruleEntry) ([]rule, error) {
 	}
 	var rules []rule
 	for _, e := range entries {
-		r := rule{line: e.Line, identities: e.Identities, rights: e.Rights, keys: e.Keys, owner: e.Owner}
+		r := rule{line: e.Line, identities: e.Identities, rights: e.Permissions, keys: e.Keys, owner: e.Owner}
 		if err := r.validate(); err != nil {
 			return nil, e.Line.errorf("%w", err)
 		}
@@ -102,7 +102,7 @@ func parseRules(entries []ruleEntry) ([]rule, error) {
 }
 
 func (r rule) validate() error {
-	needsKeys := slices.ContainsFunc(r.rights, Right.needsKeys)
+	needsKeys := slices.ContainsFunc(r.rights, Permission.needsKeys)
 	switch {
 	case len(r.identities) == 0:
 		return errors.New("the rule has no identities: name clients, or \"*\" for all")
@@ -119,7 +119,7 @@ func (r rule) validate() error {
 			return fmt.Errorf(`the right %q applies to the whole cluster, and keys cannot limit it: grant it in a separate rule without keys`, right)
 		}
 	}
-	if r.owner != "" && !slices.ContainsFunc(r.rights, Right.hasOwner) {
+	if r.owner != "" && !slices.ContainsFunc(r.rights, Permission.hasOwner) {
 		return fmt.Errorf("the owner has no effect: it limits only the rights %q and %q", Hold, Forget)
 	}
 	if slices.ContainsFunc(r.keys, func(p pattern) bool { return strings.Contains(string(p), identityName) }) {

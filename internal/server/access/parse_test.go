@@ -14,7 +14,7 @@ func invalidPolicies() []struct{ text, want string } {
 	const (
 		begun  = "rules:\n  - identities: [a]\n"
 		issuer = "issuers:\n  - {issuer: 'https://a', audience: l, identity_prefix: a}\n"
-		hold   = begun + "    rights: [hold]\n    keys: [k]\n"
+		hold   = begun + "    permissions: [hold]\n    keys: [k]\n"
 	)
 	token := func(identity, secret string) string {
 		return fmt.Sprintf("  - {identity: %s, sha256: %x}\n", identity, sha256.Sum256([]byte(secret)))
@@ -26,19 +26,19 @@ func invalidPolicies() []struct{ text, want string } {
 		{"rules: a", `line 1: "rules" must be a list`},
 		{"rulez: []", `line 1: the field "rulez" is unknown`},
 		{"rules: [a, b]", `line 1: an item of "rules" must be a mapping`},
-		{"rules:\n  - {rights: [admin]}", "line 2: the rule has no identities"},
-		{"rules:\n  - {identities: [a, ~], rights: [admin]}", `line 2: an item of "identities" is empty`},
-		{"rules:\n  - {identities: [!not a], rights: [admin]}", `line 2: the YAML tag "!not"`},
+		{"rules:\n  - {permissions: [admin]}", "line 2: the rule has no identities"},
+		{"rules:\n  - {identities: [a, ~], permissions: [admin]}", `line 2: an item of "identities" is empty`},
+		{"rules:\n  - {identities: [!not a], permissions: [admin]}", `line 2: the YAML tag "!not"`},
 		{"rules: &a [*a]", "line 1: anchors, aliases and merge keys"},
 		{begun + "    rigths: [read]", `line 3: the field "rigths" is unknown`},
 		{begun + "    keys: [k]", "line 2: the rule has no rights"},
-		{begun + "    rights: [read]", "line 2: the rule has no keys"},
-		{begun + "    rights: [read]\n    keys: ['']", `line 4: an item of "keys" is empty`},
-		{begun + "    rights: [own]\n    keys: [k]", `line 2: the right "own" is unknown: it must be one of [read hold forget evict admin metrics]`},
-		{begun + "    rights: [read]\n    keys: ['{identity}/*']", `line 2: {identity} is not expanded in keys`},
-		{begun + "    rights: [read]\n    keys: ['a*b*']", `line 2: "a*b*" has a "*" that is not at its end`},
-		{begun + "    rights: [read, admin]\n    keys: ['w/*']", `line 2: the right "admin" applies to the whole cluster`},
-		{begun + "    rights: [evict]\n    keys: [k]\n    owner: a", "line 2: the owner has no effect"},
+		{begun + "    permissions: [read]", "line 2: the rule has no keys"},
+		{begun + "    permissions: [read]\n    keys: ['']", `line 4: an item of "keys" is empty`},
+		{begun + "    permissions: [own]\n    keys: [k]", `line 2: the right "own" is unknown: it must be one of [read hold forget evict admin metrics]`},
+		{begun + "    permissions: [read]\n    keys: ['{identity}/*']", `line 2: {identity} is not expanded in keys`},
+		{begun + "    permissions: [read]\n    keys: ['a*b*']", `line 2: "a*b*" has a "*" that is not at its end`},
+		{begun + "    permissions: [read, admin]\n    keys: ['w/*']", `line 2: the right "admin" applies to the whole cluster`},
+		{begun + "    permissions: [evict]\n    keys: [k]\n    owner: a", "line 2: the owner has no effect"},
 		{hold + "quotas: [{identities: [a], waiters: 0}]", `line 5: the quota has a limit of 0`},
 		{hold + "quotas: [{identities: [a], keys: 1}]", `line 5: a quota has either`},
 		{hold + "quotas: [{prefix: a}]", `line 5: a quota has either`},
@@ -62,7 +62,7 @@ func invalidPolicies() []struct{ text, want string } {
 		{hold + issuer + "  - {issuer: 'https://a', audience: m}", "line 7: the issuer is already listed on line 6"},
 		{hold + issuer + "  - {issuer: 'https://b', audience: l}", "line 7: the issuer on line 6 could claim the same identities"},
 		{hold + issuer + "  - {issuer: 'https://b', audience: l, identity_prefix: ab}", "line 7: the issuer on line 6 could claim"},
-		{"rules: [{identities: ['*'], rights: [admin]}]\n" + issuer, `line 1: the identity "*" would include everyone`},
+		{"rules: [{identities: ['*'], permissions: [admin]}]\n" + issuer, `line 1: the identity "*" would include everyone`},
 		{hold + "tokens: [{identity: a, sha256: 12}]", "line 5: a token needs an identity and a sha256"},
 		{hold + "tokens:\n" + token("'@a'", "t"), "line 6: an identity must not begin with"},
 		{hold + "tokens:\n" + token("a", ""), "line 6: the sha256 is that of an empty token"},
@@ -97,16 +97,16 @@ func FuzzParse(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if p.Check(access.Credentials{}, access.Need{}) == nil {
+		if p.Check(access.Credentials{}, access.Requirement{}) == nil {
 			t.Error("a client without credentials is authenticated")
 		}
 		if strings.ContainsAny(text, `*\`) { // a wildcard, or an escape that may be one
 			return
 		}
 		const unnamed = "\xff" // YAML cannot contain it
-		for _, right := range []access.Right{access.Read, access.Hold, access.Forget, access.Evict} {
-			if p.Check(access.Credentials{Certificate: "a"}, access.Need{Right: right, Key: unnamed}) == nil ||
-				p.Check(access.Credentials{Certificate: unnamed}, access.Need{Right: right, Key: "k"}) == nil {
+		for _, right := range []access.Permission{access.Read, access.Hold, access.Forget, access.Evict} {
+			if p.Check(access.Credentials{Certificate: "a"}, access.Requirement{Permission: right, Key: unnamed}) == nil ||
+				p.Check(access.Credentials{Certificate: unnamed}, access.Requirement{Permission: right, Key: "k"}) == nil {
 				t.Errorf("%s is granted for a key or an identity that the policy does not name", right)
 			}
 		}

@@ -3,14 +3,14 @@
 //
 //	rules:
 //	  - identities: ["spiffe://example.org/orders/*"]
-//	    rights: [hold, read]
+//	    permissions: [hold, read]
 //	    keys: ["orders/*"]
 //	  - identities: [worker-1, worker-2]
-//	    rights: [hold]
+//	    permissions: [hold]
 //	    keys: ["jobs/*"]
 //	    owner: "{identity}"
 //	  - identities: [operator]
-//	    rights: [read, admin]
+//	    permissions: [read, admin]
 //	    keys: ["*"]
 //
 //	tokens:
@@ -31,36 +31,36 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Right is what a rule grants.
-type Right string
+// Permission is what a rule grants.
+type Permission string
 
 // The rights.
 const (
 	// Read is to see records, histories and waiters, and to watch.
-	Read Right = "read"
+	Read Permission = "read"
 	// Hold is to acquire, renew and release.
-	Hold Right = "hold"
+	Hold Permission = "hold"
 	// Forget is to declare the state below an epoch erased.
-	Forget Right = "forget"
+	Forget Permission = "forget"
 	// Evict is to take leases away from their owners, and to retire keys.
-	Evict Right = "evict"
+	Evict Permission = "evict"
 	// Admin is to change the members and the settings of the cluster, to profile its nodes, to
 	// save backups and to restore them. It needs no keys.
-	Admin Right = "admin"
+	Admin Permission = "admin"
 	// Metrics is to read the metrics of a node. It needs no keys.
-	Metrics Right = "metrics"
+	Metrics Permission = "metrics"
 )
 
-func rights() []Right { return []Right{Read, Hold, Forget, Evict, Admin, Metrics} }
+func rights() []Permission { return []Permission{Read, Hold, Forget, Evict, Admin, Metrics} }
 
 // needsKeys reports whether r is for some keys, and not for the whole cluster.
-func (r Right) needsKeys() bool { return r != Admin && r != Metrics }
+func (r Permission) needsKeys() bool { return r != Admin && r != Metrics }
 
 // hasOwner reports whether requests that need r name an owner.
-func (r Right) hasOwner() bool { return r == Hold || r == Forget }
+func (r Permission) hasOwner() bool { return r == Hold || r == Forget }
 
 // Validate returns an error if r is unknown.
-func (r Right) Validate() error {
+func (r Permission) Validate() error {
 	if !slices.Contains(rights(), r) {
 		return fmt.Errorf("the right %q is unknown: it must be one of %v", r, rights())
 	}
@@ -75,9 +75,9 @@ type Credentials struct {
 	resolved    string // see [Policy.Resolve]
 }
 
-// Need is what a call needs. The zero Need is to be known to the policy.
-type Need struct {
-	Right Right
+// Requirement is what a call needs. The zero Need is to be known to the policy.
+type Requirement struct {
+	Permission Permission
 	// Key is the key of the call, or, with Prefix, what all its keys begin with.
 	Key    string
 	Prefix bool
@@ -113,9 +113,9 @@ func (p *Policy) Identity(c Credentials) string {
 
 // Check returns a [*lease.ForbiddenError] unless the policy grants n to c, and
 // [lease.ErrUnauthenticated] if it does not know c. A JWT can fail with any error of the [Verifier].
-func (p *Policy) Check(c Credentials, n Need) error {
+func (p *Policy) Check(c Credentials, n Requirement) error {
 	identity, err := p.authenticate(c)
-	if err != nil || n == (Need{}) {
+	if err != nil || n == (Requirement{}) {
 		return err
 	}
 	_, err = p.Explain(identity, n)
@@ -131,13 +131,13 @@ type Match struct {
 }
 
 // Explain returns the first rule that grants n to identity, or a [*lease.ForbiddenError].
-func (p *Policy) Explain(identity string, n Need) (Match, error) {
-	forbidden := &lease.ForbiddenError{Identity: identity, Right: string(n.Right), Key: n.Key, Prefix: n.Prefix}
+func (p *Policy) Explain(identity string, n Requirement) (Match, error) {
+	forbidden := &lease.ForbiddenError{Identity: identity, Permission: string(n.Permission), Key: n.Key, Prefix: n.Prefix}
 	for _, r := range p.rules {
 		if !r.grants(identity, n) {
 			continue
 		}
-		if !n.Right.hasOwner() {
+		if !n.Permission.hasOwner() {
 			return Match{Line: int(r.line)}, nil
 		}
 		if r.ownerAllowed(identity, n.Owner) {
@@ -152,7 +152,7 @@ func (p *Policy) Explain(identity string, n Need) (Match, error) {
 type rule struct {
 	line       line
 	identities []pattern
-	rights     []Right
+	rights     []Permission
 	keys       []pattern
 	// owner is the owner under which the identities may hold; empty for any. "{identity}"
 	// stands for the identity.
@@ -160,11 +160,11 @@ type rule struct {
 }
 
 // grants reports whether the rule grants n, apart from the owner.
-func (r rule) grants(identity string, n Need) bool {
-	if !slices.Contains(r.rights, n.Right) || !slices.ContainsFunc(r.identities, func(p pattern) bool { return p.matches(identity) }) {
+func (r rule) grants(identity string, n Requirement) bool {
+	if !slices.Contains(r.rights, n.Permission) || !slices.ContainsFunc(r.identities, func(p pattern) bool { return p.matches(identity) }) {
 		return false
 	}
-	if !n.Right.needsKeys() {
+	if !n.Permission.needsKeys() {
 		return true
 	}
 	return slices.ContainsFunc(r.keys, func(p pattern) bool {

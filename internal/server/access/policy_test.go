@@ -12,19 +12,19 @@ import (
 const text = `
 rules:
   - identities: ["spiffe://example.org/orders/*"]
-    rights: [hold, read]
+    permissions: [hold, read]
     keys: ["orders/*"]
   - identities: [worker-1, worker-2]
-    rights: [hold]
+    permissions: [hold]
     keys: ["jobs/*", leader]
     owner: "{identity}/*"
   - identities: [operator]
-    rights: [admin]
+    permissions: [admin]
   - identities: ["*"]
-    rights: [read]
+    permissions: [read]
     keys: [public]
   - identities: ["*"]
-    rights: [hold]
+    permissions: [hold]
     keys: [own]
     owner: "{identity}"
 tokens:
@@ -45,29 +45,29 @@ func TestCheck(t *testing.T) {
 	p := parse(t, text)
 	for _, c := range []struct {
 		identity string
-		need     access.Need
+		need     access.Requirement
 		allowed  bool
 	}{
-		{"spiffe://example.org/orders/a", access.Need{Right: access.Hold, Key: "orders/7", Owner: "anybody"}, true},
-		{"spiffe://example.org/orders/a", access.Need{Right: access.Read, Key: "orders/", Prefix: true}, true},
-		{"spiffe://example.org/orders/a", access.Need{Right: access.Read, Key: "orders/7", Prefix: true}, true},
-		{"spiffe://example.org/orders/a", access.Need{Right: access.Read, Key: "order", Prefix: true}, false},
-		{"spiffe://example.org/orders/a", access.Need{Right: access.Read, Prefix: true}, false},
-		{"spiffe://example.org/orders/a", access.Need{Right: access.Forget, Key: "orders/7"}, false},
-		{"spiffe://example.org/orders/a", access.Need{Right: access.Admin}, false},
-		{"spiffe://example.org/orders", access.Need{Right: access.Hold, Key: "orders/7"}, false},
-		{"worker-1", access.Need{Right: access.Hold, Key: "jobs/1", Owner: "worker-1/0"}, true},
-		{"worker-1", access.Need{Right: access.Hold, Key: "leader", Owner: "worker-1/0"}, true},
-		{"worker-1", access.Need{Right: access.Hold, Key: "leaders", Owner: "worker-1/0"}, false},
-		{"worker-1", access.Need{Right: access.Hold, Key: "jobs/1", Owner: "worker-2/0"}, false},
-		{"worker-3", access.Need{Right: access.Hold, Key: "jobs/1", Owner: "worker-3/0"}, false},
-		{"operator", access.Need{Right: access.Admin}, true},
-		{"operator", access.Need{Right: access.Read, Key: "jobs/1"}, false},
-		{"anybody", access.Need{Right: access.Read, Key: "public"}, true},
-		{"anybody", access.Need{Right: access.Read, Key: "public", Prefix: true}, false},
-		{"anybody", access.Need{}, true},
-		{"any*", access.Need{Right: access.Hold, Key: "own", Owner: "any*"}, true},
-		{"any*", access.Need{Right: access.Hold, Key: "own", Owner: "anybody"}, false},
+		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Hold, Key: "orders/7", Owner: "anybody"}, true},
+		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Read, Key: "orders/", Prefix: true}, true},
+		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Read, Key: "orders/7", Prefix: true}, true},
+		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Read, Key: "order", Prefix: true}, false},
+		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Read, Prefix: true}, false},
+		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Forget, Key: "orders/7"}, false},
+		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Admin}, false},
+		{"spiffe://example.org/orders", access.Requirement{Permission: access.Hold, Key: "orders/7"}, false},
+		{"worker-1", access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "worker-1/0"}, true},
+		{"worker-1", access.Requirement{Permission: access.Hold, Key: "leader", Owner: "worker-1/0"}, true},
+		{"worker-1", access.Requirement{Permission: access.Hold, Key: "leaders", Owner: "worker-1/0"}, false},
+		{"worker-1", access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "worker-2/0"}, false},
+		{"worker-3", access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "worker-3/0"}, false},
+		{"operator", access.Requirement{Permission: access.Admin}, true},
+		{"operator", access.Requirement{Permission: access.Read, Key: "jobs/1"}, false},
+		{"anybody", access.Requirement{Permission: access.Read, Key: "public"}, true},
+		{"anybody", access.Requirement{Permission: access.Read, Key: "public", Prefix: true}, false},
+		{"anybody", access.Requirement{}, true},
+		{"any*", access.Requirement{Permission: access.Hold, Key: "own", Owner: "any*"}, true},
+		{"any*", access.Requirement{Permission: access.Hold, Key: "own", Owner: "anybody"}, false},
 	} {
 		err := p.Check(access.Credentials{Certificate: c.identity}, c.need)
 		if (err == nil) != c.allowed || err != nil && lease.CodeOf(err) != lease.CodeForbidden {
@@ -77,11 +77,11 @@ func TestCheck(t *testing.T) {
 	for client, want := range map[access.Credentials]lease.Code{
 		{Token: "foo"}: "", {Token: "bar"}: lease.CodeUnauthenticated, {}: lease.CodeUnauthenticated, {Certificate: "worker-3", Token: "foo"}: lease.CodeForbidden,
 	} {
-		if err := p.Check(client, access.Need{Right: access.Hold, Key: "leader", Owner: "worker-2/0"}); lease.CodeOf(err) != want {
+		if err := p.Check(client, access.Requirement{Permission: access.Hold, Key: "leader", Owner: "worker-2/0"}); lease.CodeOf(err) != want {
 			t.Errorf("%+v: %v", client, err)
 		}
 	}
-	err := p.Check(access.Credentials{Certificate: "worker-1"}, access.Need{Right: access.Hold, Key: "jobs/1", Owner: "other"})
+	err := p.Check(access.Credentials{Certificate: "worker-1"}, access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "other"})
 	if want := `"worker-1" does not have the right "hold" for "jobs/1" as owner "other": it takes a rule in the policy of the nodes`; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
@@ -90,7 +90,7 @@ func TestCheck(t *testing.T) {
 // TestReplacedPolicyEndsUses holds that what lasts ends with the right for it, and only that.
 func TestReplacedPolicyEndsUses(t *testing.T) {
 	c := access.NewControl(parse(t, text))
-	need := access.Need{Right: access.Read, Key: "orders/", Prefix: true}
+	need := access.Requirement{Permission: access.Read, Key: "orders/", Prefix: true}
 	if _, _, err := c.While(t.Context(), access.Credentials{Certificate: "worker-1"}, need); lease.CodeOf(err) != lease.CodeForbidden {
 		t.Errorf("without the right: %v", err)
 	}
@@ -99,7 +99,7 @@ func TestReplacedPolicyEndsUses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer release()
-	kept, releaseKept, err := c.While(t.Context(), access.Credentials{Certificate: "worker-1"}, access.Need{Right: access.Read, Key: "public"})
+	kept, releaseKept, err := c.While(t.Context(), access.Credentials{Certificate: "worker-1"}, access.Requirement{Permission: access.Read, Key: "public"})
 	if err != nil {
 		t.Fatal(err)
 	}

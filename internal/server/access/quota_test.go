@@ -8,7 +8,7 @@ import (
 
 func TestMostSpecificQuotaWins(t *testing.T) {
 	p := parse(t, `
-rules: [{identities: [a], rights: [admin]}]
+rules: [{identities: [a], permissions: [admin]}]
 quotas:
   - {identities: ["*"], requests_per_second: 1, burst: 2, waiters: 3}
   - {identities: ["a*"], waiters: 4, watches: 5}

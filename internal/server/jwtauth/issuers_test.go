@@ -39,7 +39,7 @@ func trusting(t testing.TB, section string) (*access.Policy, *prometheus.Registr
 	issuers, err := jwtauth.New(t.TempDir(), hclog.NewNullLogger(), registry)
 	must(t, err)
 	t.Cleanup(issuers.Close)
-	p, err := access.Parse([]byte("rules: [{identities: [a], rights: [admin]}]\n" + section))
+	p, err := access.Parse([]byte("rules: [{identities: [a], permissions: [admin]}]\n" + section))
 	must(t, err)
 	return issuers.Apply(p), registry
 }
@@ -52,7 +52,7 @@ func withFile(t testing.TB, url string, jwks []byte) (path, section string) {
 }
 
 func login(p *access.Policy, token string) lease.Code {
-	return lease.CodeOf(p.Check(access.Credentials{Token: token}, access.Need{}))
+	return lease.CodeOf(p.Check(access.Credentials{Token: token}, access.Requirement{}))
 }
 
 func TestInvalidTokensAreRejected(t *testing.T) {
@@ -137,7 +137,7 @@ func TestKeyFileIsReloaded(t *testing.T) {
 		}
 		old := issuer.Token("a", time.Hour)
 		control := access.NewControl(p)
-		watch, release, err := control.While(t.Context(), access.Credentials{Token: old}, access.Need{})
+		watch, release, err := control.While(t.Context(), access.Credentials{Token: old}, access.Requirement{})
 		must(t, err)
 		defer release()
 

@@ -19,10 +19,10 @@ import (
 // of waiting for the earlier ones.
 const stuckAfter = 2 * time.Second
 
-// AnswerConn is a client connection with its unread answers.
-type AnswerConn struct {
+// ResponseConn is a client connection with its unread answers.
+type ResponseConn struct {
 	net.Conn
-	budget  *AnswerBudget
+	budget  *ResponseBudget
 	evicted atomic.Bool
 
 	// What follows is guarded by budget.mu.
@@ -35,10 +35,10 @@ type AnswerConn struct {
 }
 
 // Evicted reports whether the budget has closed the connection, and not its client.
-func (c *AnswerConn) Evicted() bool { return c.evicted.Load() }
+func (c *ResponseConn) Evicted() bool { return c.evicted.Load() }
 
 // Close closes the connection. Its answers no longer count.
-func (c *AnswerConn) Close() error {
+func (c *ResponseConn) Close() error {
 	err := c.Conn.Close()
 	c.budget.mu.Lock()
 	defer c.budget.mu.Unlock()
@@ -47,7 +47,7 @@ func (c *AnswerConn) Close() error {
 }
 
 // forgetLocked has the answers of c count no longer.
-func (c *AnswerConn) forgetLocked() {
+func (c *ResponseConn) forgetLocked() {
 	c.closed = true
 	c.budget.unread -= c.unread
 	c.room.add(-c.unread)
@@ -65,7 +65,7 @@ func (c *AnswerConn) forgetLocked() {
 //
 // Errors: a [*lease.ExhaustedError] if the client has taken no answer for 2 s, and
 // [lease.ErrUnavailable] if ctx ends.
-func (c *AnswerConn) Reserve(ctx context.Context, bytes int) (release func(), err error) {
+func (c *ResponseConn) Reserve(ctx context.Context, bytes int) (release func(), err error) {
 	b := c.budget
 	if err := b.await(ctx, &c.room, bytes, c.stuckIn); err != nil {
 		return nil, err
@@ -79,16 +79,16 @@ func (c *AnswerConn) Reserve(ctx context.Context, bytes int) (release func(), er
 	return func() { c.release(flow.Of(ctx), bytes) }, nil
 }
 
-func (c *AnswerConn) release(name string, bytes int) {
+func (c *ResponseConn) release(name string, bytes int) {
 	c.budget.mu.Lock()
 	defer c.budget.mu.Unlock()
 	c.budget.making.release(name, bytes)
 	c.room.release(name, bytes)
 }
 
-// await returns when there are bytes of room in r, with the errors of [AnswerConn.Reserve]. stuckIn
+// await returns when there are bytes of room in r, with the errors of [ResponseConn.Reserve]. stuckIn
 // returns how long it is still worth to wait.
-func (b *AnswerBudget) await(ctx context.Context, r *room, bytes int, stuckIn func(now time.Time) time.Duration) error {
+func (b *ResponseBudget) await(ctx context.Context, r *room, bytes int, stuckIn func(now time.Time) time.Duration) error {
 	b.mu.Lock()
 	w := r.join(flow.Of(ctx), bytes)
 	b.mu.Unlock()
@@ -101,7 +101,7 @@ func (b *AnswerBudget) await(ctx context.Context, r *room, bytes int, stuckIn fu
 	return err
 }
 
-func (b *AnswerBudget) awaitDone(ctx context.Context, w *roomWaiter, stuckIn func(now time.Time) time.Duration) error {
+func (b *ResponseBudget) awaitDone(ctx context.Context, w *roomWaiter, stuckIn func(now time.Time) time.Duration) error {
 	select {
 	case <-w.done:
 		return nil
@@ -126,7 +126,7 @@ func (b *AnswerBudget) awaitDone(ctx context.Context, w *roomWaiter, stuckIn fun
 }
 
 // stuckIn returns for how long the client may still take no answer. It is stuck at 0.
-func (c *AnswerConn) stuckIn(now time.Time) time.Duration {
+func (c *ResponseConn) stuckIn(now time.Time) time.Duration {
 	c.budget.mu.Lock()
 	defer c.budget.mu.Unlock()
 	if c.unread == 0 {
@@ -136,7 +136,7 @@ func (c *AnswerConn) stuckIn(now time.Time) time.Duration {
 }
 
 // Add counts that many more bytes of answers as unread, or fewer if bytes is below 0.
-func (c *AnswerConn) Add(bytes int) {
+func (c *ResponseConn) Add(bytes int) {
 	c.budget.mu.Lock()
 	c.addLocked(bytes)
 	exceeded := c.budget.unread > c.budget.bytes
@@ -146,7 +146,7 @@ func (c *AnswerConn) Add(bytes int) {
 	}
 }
 
-func (c *AnswerConn) addLocked(bytes int) {
+func (c *ResponseConn) addLocked(bytes int) {
 	b := c.budget
 	if c.closed {
 		return
@@ -164,8 +164,8 @@ func (c *AnswerConn) addLocked(bytes int) {
 
 // Message returns answer as a message for gRPC, which counts as unread until gRPC has written it
 // to the connection.
-func (c *AnswerConn) Message(answer proto.Message) (*Message, error) {
-	data, err := Encode(answer)
+func (c *ResponseConn) Message(result proto.Message) (*Message, error) {
+	data, err := Encode(result)
 	if err != nil {
 		return nil, err
 	}
@@ -180,7 +180,7 @@ func (c *AnswerConn) Message(answer proto.Message) (*Message, error) {
 
 // writing is an answer that gRPC is writing: the buffer pool to which its memory returns.
 type writing struct {
-	conn  *AnswerConn
+	conn  *ResponseConn
 	bytes int
 	ended atomic.Bool
 }

@@ -17,7 +17,7 @@ import (
 // as it does when the client cancels the call at the wrong moment.
 func TestAnAnswerThatIsDroppedCountsNoLonger(t *testing.T) {
 	registry := prometheus.NewRegistry()
-	budget, err := sendbudget.NewAnswerBudget(budgetBytes, hclog.NewNullLogger(), registry)
+	budget, err := sendbudget.NewResponseBudget(budgetBytes, hclog.NewNullLogger(), registry)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func unreadBytes(t *testing.T, registry *prometheus.Registry) float64 {
 		t.Fatal(err)
 	}
 	for _, family := range families {
-		if family.GetName() == "leasenode_unread_answer_bytes" {
+		if family.GetName() == "leasenode_unread_response_bytes" {
 			return family.GetMetric()[0].GetGauge().GetValue()
 		}
 	}

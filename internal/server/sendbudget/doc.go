@@ -1,5 +1,5 @@
 // Package sendbudget bounds the memory of the messages that a node has for clients that do
-// not read them. [Budget] is for watch updates and pages, which can wait, and [AnswerBudget] for
+// not read them. [Budget] is for watch updates and pages, which can wait, and [ResponseBudget] for
 // the answers to all other calls, which must not wait for other clients.
 //
 // A message counts from before it is built until gRPC has written it to the connection. When
@@ -12,5 +12,5 @@
 // A connection that reads everything within a second is never closed.
 //
 // Package api may import it, with the packages below it. The tests in package api run it
-// under real servers. Start reading at [Conn.Reserve] and [AnswerConn.Message].
+// under real servers. Start reading at [Conn.Reserve] and [ResponseConn.Message].
 package sendbudget

@@ -82,8 +82,8 @@ type EventLog interface {
 type Node struct {
 	ID      string
 	Backend func() Backend
-	// Serves reports whether the node leads or knows a leader.
-	Serves func() bool
+	// Serving reports whether the node leads or knows a leader.
+	Serving func() bool
 	// Stalled reports whether the node is behind and has applied nothing for several seconds.
 	Stalled func() bool
 	// LeaderIndex returns the last log entry that the leader, possibly this node, has applied:

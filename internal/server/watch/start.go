@@ -47,11 +47,11 @@ func (w *watch) await(ctx context.Context, index uint64) error {
 // checkPosition checks the position of the request, and waits until this node has reached it.
 func (w *watch) checkPosition(ctx context.Context) error {
 	after := w.request.After
-	refuse := func(problem, limit string) error {
+	reject := func(problem, limit string) error {
 		return &lease.InvalidError{Field: "after", Problem: problem, Limit: limit}
 	}
 	if id := w.node.Backend().ClusterID(); after.ClusterID != id {
-		return refuse(fmt.Sprintf("is of cluster %.80q", after.ClusterID), fmt.Sprintf("a position of this cluster, %q", id))
+		return reject(fmt.Sprintf("is of cluster %.80q", after.ClusterID), fmt.Sprintf("a position of this cluster, %q", id))
 	}
 	for try := 1; w.events.Head().Index < after.Index; try++ {
 		latest, err := w.server.leaderIndex.do(ctx, w.node.LeaderIndex)
@@ -61,7 +61,7 @@ func (w *watch) checkPosition(ctx context.Context) error {
 		case after.Index <= latest:
 			return w.await(ctx, after.Index)
 		case try == futureTries:
-			return refuse(fmt.Sprintf("is index %d, which does not exist yet", after.Index), fmt.Sprintf("a position from a watch, at most %d now", latest))
+			return reject(fmt.Sprintf("is index %d, which does not exist yet", after.Index), fmt.Sprintf("a position from a watch, at most %d now", latest))
 		}
 		pause, cancel := context.WithTimeout(ctx, futurePause)
 		_ = w.events.Await(pause, after.Index) // the loop checks again

@@ -119,7 +119,7 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, last time.Tim
 		}
 		// Without a leader a new stream does not begin with a progress message: its client
 		// would take that as a sign that the cluster serves.
-		due := time.Since(last) >= interval && (!last.IsZero() || w.node.Serves())
+		due := time.Since(last) >= interval && (!last.IsZero() || w.node.Serving())
 		sent, err := w.sendNext(ctx, watcher, due)
 		if err != nil {
 			return err
@@ -139,7 +139,7 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, last time.Tim
 		select {
 		case <-watcher.Ready():
 		case <-timer.C:
-			if leaderless++; w.node.Serves() {
+			if leaderless++; w.node.Serving() {
 				leaderless = 0
 			}
 			if leaderless > 1 {

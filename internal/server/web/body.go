@@ -24,7 +24,7 @@ const (
 // which would only keep the text.
 type body struct {
 	*bytes.Reader
-	refusal error
+	rejection error
 }
 
 // Close implements [io.Closer].

@@ -16,7 +16,7 @@ func (s *webService) Status(ctx context.Context, _ *webpb.StatusRequest) (*webpb
 	}
 	response := &webpb.StatusResponse{
 		ClusterId: status.GetClusterId(), Leader: status.GetLeader(), Term: status.GetTerm(), DigestIndex: status.GetDigestIndex(), Digests: status.GetDigests(),
-		NowMs: float64(status.GetNowMs()), Keys: float64(status.GetKeys()), MaxKeys: float64(status.GetMaxKeys()), Awaited: status.GetAwaited(), Differs: status.GetDiffers(),
+		NowMs: float64(status.GetNowMs()), Keys: float64(status.GetKeys()), MaxKeys: float64(status.GetMaxKeys()), MissingPeers: status.GetMissingPeers(), Mismatches: status.GetMismatches(),
 		EntryVersion: status.GetEntryVersion(), TestClock: status.GetTestClock(),
 		Restoring: status.GetRestoring(), HoldOffMs: float64(status.GetHoldOffMs()),
 		CommitLatencyMs: float64(status.GetCommitLatencyMs()), SafeTtlMs: float64(status.GetSafeTtlMs()), Slow: status.GetSlow(),
@@ -34,14 +34,14 @@ func (s *webService) Status(ctx context.Context, _ *webpb.StatusRequest) (*webpb
 	return response, nil
 }
 
-func (s *webService) Refusals(ctx context.Context, r *webpb.RefusalsRequest) (*webpb.RefusalsResponse, error) {
-	page, err := s.cluster.Refusals(ctx, &leasepb.RefusalsRequest{Prefix: []byte(r.GetPrefix()), PageSize: r.GetPageSize()})
+func (s *webService) Rejections(ctx context.Context, r *webpb.RejectionsRequest) (*webpb.RejectionsResponse, error) {
+	page, err := s.cluster.Rejections(ctx, &leasepb.RejectionsRequest{Prefix: []byte(r.GetPrefix()), PageSize: r.GetPageSize()})
 	if err != nil {
 		return nil, err
 	}
-	response := &webpb.RefusalsResponse{Missing: page.GetMissing()}
-	for _, c := range page.GetRefusals() {
-		response.Refusals = append(response.Refusals, &webpb.RefusedCall{
+	response := &webpb.RejectionsResponse{Missing: page.GetMissing()}
+	for _, c := range page.GetRejections() {
+		response.Rejections = append(response.Rejections, &webpb.RejectedCall{
 			Op: c.GetOp(), Key: string(c.GetKey()), Owner: string(c.GetOwner()), Reason: c.GetReason(),
 			Count: float64(c.GetCount()), Node: c.GetNode(), WallTime: wallTime(c.GetWallTimeMs()),
 		})

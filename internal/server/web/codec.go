@@ -76,7 +76,7 @@ func (c jsonCodec) NewDecoder(r io.Reader) runtime.Decoder {
 		}
 		err = c.Unmarshal(data, v)
 		if b, ok := r.(*body); ok {
-			b.refusal = err
+			b.rejection = err
 		}
 		return err
 	})

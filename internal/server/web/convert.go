@@ -53,17 +53,17 @@ func leaderToWeb(l *leasepb.Leader) *webpb.Leader {
 
 // keyResponse is what every operation on one key is answered with.
 type keyResponse interface {
-	GetAnswer() *leasepb.Answer
+	GetResult() *leasepb.Result
 	GetLeader() *leasepb.Leader
 }
 
-func answerToWeb(response keyResponse, err error) (*webpb.Answer, error) {
+func answerToWeb(response keyResponse, err error) (*webpb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := response.GetAnswer()
+	a := response.GetResult()
 	l := leaseToWeb(a.GetRecord(), a.GetRemainingMs())
-	return &webpb.Answer{
+	return &webpb.Result{
 		Key: l.Key, Owner: l.Owner, Epoch: l.Epoch, LeaseUntilMs: l.LeaseUntilMs, RemainingMs: l.RemainingMs,
 		ForgottenAtEpoch: l.ForgottenAtEpoch, Evicted: l.Evicted, Attributes: l.Attributes,
 		NowMs: float64(a.GetNowMs()), Changed: a.GetChanged(), Leader: leaderToWeb(response.GetLeader()),
@@ -86,7 +86,7 @@ func batchToWeb(response batchAnswered, err error) (*webpb.BatchResponse, error)
 			results[i] = &webpb.BatchResult{Result: &webpb.BatchResult_Error{Error: failureToWeb(f)}}
 			continue
 		}
-		a := r.GetAnswer()
+		a := r.GetResult()
 		results[i] = &webpb.BatchResult{Result: &webpb.BatchResult_Lease{Lease: leaseToWeb(a.GetRecord(), a.GetRemainingMs())}, Changed: a.GetChanged(), NowMs: float64(a.GetNowMs())}
 	}
 	return &webpb.BatchResponse{Results: results, Leader: leaderToWeb(response.GetLeader())}, nil

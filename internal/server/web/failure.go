@@ -45,8 +45,8 @@ func failureOf(r *http.Request, err error) *webpb.ErrorResponse {
 		effect = wire.Reads
 	}
 	leader := wire.LeaderOf(err)
-	if b, ok := r.Body.(*body); ok && b.refusal != nil {
-		err = b.refusal
+	if b, ok := r.Body.(*body); ok && b.rejection != nil {
+		err = b.rejection
 	}
 	f := wire.FailureToProto(wire.FromCall(err, effect))
 	return &webpb.ErrorResponse{Error: failureToWeb(f), Leader: leaderToWeb(wire.LeaderToProto(leader))}
@@ -54,9 +54,9 @@ func failureOf(r *http.Request, err error) *webpb.ErrorResponse {
 
 func failureToWeb(f *leasepb.Failure) *webpb.Failure {
 	failure := &webpb.Failure{Reason: f.GetReason(), Message: f.GetMessage(), Metadata: f.GetMetadata()}
-	if refusal := f.GetRefusal(); refusal != nil {
-		failure.Record = leaseToWeb(refusal.GetRecord(), refusal.GetRemainingMs())
-		failure.Place = int32(refusal.GetPlace())
+	if rejection := f.GetRejection(); rejection != nil {
+		failure.Record = leaseToWeb(rejection.GetRecord(), rejection.GetRemainingMs())
+		failure.QueuePosition = int32(rejection.GetQueuePosition())
 	}
 	return failure
 }

@@ -18,14 +18,14 @@ func newService(c Calls) *webService {
 	return &webService{leases: leasepb.NewLeaseServiceClient(c), cluster: leasepb.NewClusterServiceClient(c)}
 }
 
-func (s *webService) Acquire(ctx context.Context, r *webpb.AcquireRequest) (*webpb.Answer, error) {
+func (s *webService) Acquire(ctx context.Context, r *webpb.AcquireRequest) (*webpb.Result, error) {
 	return answerToWeb(s.leases.Acquire(ctx, &leasepb.AcquireRequest{
 		Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), TtlMs: int64(r.GetTtlMs()), RequestId: []byte(r.GetRequestId()),
 		Attributes: attributesFromWeb(r.GetAttributes()), WaitMs: int64(r.GetWaitMs()), WaitedMs: int64(r.GetWaitedMs()),
 	}))
 }
 
-func (s *webService) Renew(ctx context.Context, r *webpb.RenewRequest) (*webpb.Answer, error) {
+func (s *webService) Renew(ctx context.Context, r *webpb.RenewRequest) (*webpb.Result, error) {
 	return answerToWeb(s.leases.Renew(ctx, renewal(r)))
 }
 
@@ -41,7 +41,7 @@ func (s *webService) RenewBatch(ctx context.Context, r *webpb.RenewBatchRequest)
 	return batchToWeb(s.leases.BatchRenew(ctx, batch))
 }
 
-func (s *webService) Release(ctx context.Context, r *webpb.ReleaseRequest) (*webpb.Answer, error) {
+func (s *webService) Release(ctx context.Context, r *webpb.ReleaseRequest) (*webpb.Result, error) {
 	return answerToWeb(s.leases.Release(ctx, release(r)))
 }
 
@@ -57,11 +57,11 @@ func (s *webService) ReleaseBatch(ctx context.Context, r *webpb.ReleaseBatchRequ
 	return batchToWeb(s.leases.BatchRelease(ctx, batch))
 }
 
-func (s *webService) Forget(ctx context.Context, r *webpb.ForgetRequest) (*webpb.Answer, error) {
+func (s *webService) Forget(ctx context.Context, r *webpb.ForgetRequest) (*webpb.Result, error) {
 	return answerToWeb(s.leases.Forget(ctx, &leasepb.ForgetRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch()}))
 }
 
-func (s *webService) Evict(ctx context.Context, r *webpb.EvictRequest) (*webpb.Answer, error) {
+func (s *webService) Evict(ctx context.Context, r *webpb.EvictRequest) (*webpb.Result, error) {
 	return answerToWeb(s.leases.Evict(ctx, &leasepb.EvictRequest{Key: []byte(r.GetKey()), Epoch: r.GetEpoch(), Now: r.GetNow(), By: []byte(r.GetBy())}))
 }
 
@@ -73,7 +73,7 @@ func (s *webService) Retire(ctx context.Context, r *webpb.RetireRequest) (*webpb
 	return batchToWeb(s.leases.Retire(ctx, batch))
 }
 
-func (s *webService) GetLease(ctx context.Context, r *webpb.GetLeaseRequest) (*webpb.Answer, error) {
+func (s *webService) GetLease(ctx context.Context, r *webpb.GetLeaseRequest) (*webpb.Result, error) {
 	return answerToWeb(s.leases.Get(ctx, &leasepb.GetRequest{Key: []byte(r.GetKey()), Consistency: consistencyOf(r.GetStale())}))
 }
 

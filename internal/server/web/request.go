@@ -20,7 +20,7 @@ type queries map[string]protoreflect.FieldDescriptors
 
 func newQueries() queries {
 	q := queries{}
-	methods := webpb.File_webpb_web_proto.Services().Get(0).Methods()
+	methods := webpb.File_internal_server_webpb_web_proto.Services().Get(0).Methods()
 	for i := range methods.Len() {
 		m := methods.Get(i)
 		rule := proto.GetExtension(m.Options(), annotations.E_Http).(*annotations.HttpRule)

@@ -58,14 +58,14 @@ func TestSlowClients(t *testing.T) {
 				if _, err := io.WriteString(client, begin+" HTTP/1.1\r\nHost: localhost\r\nContent-Length: 20\r\n\r\n{"); err != nil {
 					t.Fatal(err)
 				}
-				answer, err := http.ReadResponse(bufio.NewReader(client), nil)
+				result, err := http.ReadResponse(bufio.NewReader(client), nil)
 				if err != nil {
 					t.Fatal(err)
 				}
-				defer answer.Body.Close()
-				text, _ := io.ReadAll(answer.Body)
-				if answer.StatusCode != http.StatusBadRequest || !strings.Contains(string(text), "sent within 10s") || time.Since(began) != 10*time.Second {
-					t.Errorf("after %v: %d, %s", time.Since(began), answer.StatusCode, text)
+				defer result.Body.Close()
+				text, _ := io.ReadAll(result.Body)
+				if result.StatusCode != http.StatusBadRequest || !strings.Contains(string(text), "sent within 10s") || time.Since(began) != 10*time.Second {
+					t.Errorf("after %v: %d, %s", time.Since(began), result.StatusCode, text)
 				}
 			})
 		})
@@ -95,17 +95,17 @@ func TestSlowClients(t *testing.T) {
 	t.Run("asks again after a while", func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			client := dial(t, newHandler(t, &fakeCalls{}))
-			answers := bufio.NewReader(client)
+			results := bufio.NewReader(client)
 			for range 2 {
 				go func() { // the server asks for the body before it answers
 					_, _ = io.WriteString(client, "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n{}")
 				}()
 				for _, code := range []int{http.StatusContinue, http.StatusOK} {
-					answer, err := http.ReadResponse(answers, nil)
-					if err != nil || answer.StatusCode != code {
-						t.Fatalf("%+v, %v", answer, err)
+					result, err := http.ReadResponse(results, nil)
+					if err != nil || result.StatusCode != code {
+						t.Fatalf("%+v, %v", result, err)
 					}
-					_, _ = io.Copy(io.Discard, answer.Body)
+					_, _ = io.Copy(io.Discard, result.Body)
 				}
 				time.Sleep(time.Minute)
 			}

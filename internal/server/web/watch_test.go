@@ -29,7 +29,7 @@ func TestWatchGoesOn(t *testing.T) {
 	const listed = "retry: 1000\nid\ndata: {\"reset\":true,"
 	for name, c := range map[string]struct {
 		url, last string
-		refusal   error // of the position
+		rejection error // of the position
 		code      int
 		begins    string
 	}{
@@ -49,8 +49,8 @@ func TestWatchGoesOn(t *testing.T) {
 				return listing(send)
 			case r.GetSync():
 				t.Errorf("%s: a position and a listing are asked for", name)
-			case c.refusal != nil:
-				return c.refusal
+			case c.rejection != nil:
+				return c.rejection
 			}
 			return send(&leasepb.WatchResponse{Position: here})
 		}}

@@ -89,7 +89,7 @@ type failure struct {
 		Reason, Message string
 		Metadata        map[string]string
 		Record          map[string]any
-		Place           int
+		Place           int `json:"queue_position"`
 	}
 	Leader map[string]string
 }
@@ -111,9 +111,9 @@ func serve(handler http.Handler, url, body string, change ...func(*http.Request)
 	return w, f
 }
 
-// TestWhatWouldBeDroppedIsRefused holds that nothing in a request is ignored, rounded or replaced,
-// and that the refusal names the field.
-func TestWhatWouldBeDroppedIsRefused(t *testing.T) {
+// TestWhatWouldBeDroppedIsRejected holds that nothing in a request is ignored, rounded or replaced,
+// and that the rejection names the field.
+func TestWhatWouldBeDroppedIsRejected(t *testing.T) {
 	calls := &fakeCalls{}
 	handler := newHandler(t, calls)
 	many := `{"renewals": [` + strings.TrimSuffix(strings.Repeat("{},", 30_000), ",") + `]}`
@@ -177,7 +177,7 @@ func TestFailures(t *testing.T) {
 		{&lease.HeldError{Record: held, Remaining: 1500 * time.Microsecond, QueuePosition: 4}, http.StatusConflict, lease.CodeHeld},
 		{&lease.LostError{Record: held}, http.StatusConflict, lease.CodeLost},
 		{&lease.ExhaustedError{Resource: "keys", Limit: 5}, http.StatusTooManyRequests, lease.CodeExhausted},
-		{&lease.ForbiddenError{Identity: "i", Right: "hold"}, http.StatusForbidden, lease.CodeForbidden},
+		{&lease.ForbiddenError{Identity: "i", Permission: "hold"}, http.StatusForbidden, lease.CodeForbidden},
 		{lease.ErrUnauthenticated, http.StatusUnauthorized, lease.CodeUnauthenticated},
 		{&lease.InUseError{Key: "k", Problem: "p"}, http.StatusConflict, lease.CodeKeyInUse},
 		{lease.ErrUnavailable, http.StatusServiceUnavailable, lease.CodeUnavailable},

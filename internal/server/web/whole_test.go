@@ -116,7 +116,7 @@ func TestNothingIsLeftOut(t *testing.T) {
 		{"/v1/leases?prefix=p&held_only=true&stale=true&page_size=1&page_token=t", "", &leasepb.ListResponse{}},
 		{"/v1/history?key=k&stale=true&page_size=1&page_token=t&prefix=p&from_index=7", "", &leasepb.HistoryResponse{}},
 		{"/v1/waiters?key=k&skip=1&page_size=1", "", &leasepb.WaitersResponse{}},
-		{"/v1/refusals?prefix=p&page_size=1", "", &leasepb.RefusalsResponse{}},
+		{"/v1/rejections?prefix=p&page_size=1", "", &leasepb.RejectionsResponse{}},
 		{"/v1/status", "", &leasepb.StatusResponse{}},
 		{"/v1/settings", "", &leasepb.SettingsResponse{}},
 		{"/v1/settings", `{"settings": {"max-keys": "1"}}`, &leasepb.SettingsResponse{}},
@@ -126,12 +126,12 @@ func TestNothingIsLeftOut(t *testing.T) {
 		fill(c.response.ProtoReflect())
 		calls := &fakeCalls{response: c.response}
 		w, _ := serve(newHandler(t, calls), c.path, c.body)
-		var answer any
-		if err := json.Unmarshal(w.Body.Bytes(), &answer); err != nil || w.Code != http.StatusOK {
+		var result any
+		if err := json.Unmarshal(w.Body.Bytes(), &result); err != nil || w.Code != http.StatusOK {
 			t.Errorf("%s: %d, %s", c.path, w.Code, w.Body)
 			continue
 		}
-		if paths := missing("", answer); len(paths) > 0 {
+		if paths := missing("", result); len(paths) > 0 {
 			t.Errorf("the answer of %s lacks %s", c.path, strings.Join(paths, ", "))
 		}
 		request := calls.called[0]

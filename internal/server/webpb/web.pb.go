@@ -197,8 +197,8 @@ func (x *Leader) GetApiAddr() string {
 	return ""
 }
 
-// Answer has the fields of a Lease, and more.
-type Answer struct {
+// Result has the fields of a Lease, and more.
+type Result struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in Lease.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -226,20 +226,20 @@ type Answer struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Answer) Reset() {
-	*x = Answer{}
+func (x *Result) Reset() {
+	*x = Result{}
 	mi := &file_internal_server_webpb_web_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Answer) String() string {
+func (x *Result) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Answer) ProtoMessage() {}
+func (*Result) ProtoMessage() {}
 
-func (x *Answer) ProtoReflect() protoreflect.Message {
+func (x *Result) ProtoReflect() protoreflect.Message {
 	mi := &file_internal_server_webpb_web_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -251,82 +251,82 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Answer.ProtoReflect.Descriptor instead.
-func (*Answer) Descriptor() ([]byte, []int) {
+// Deprecated: Use Result.ProtoReflect.Descriptor instead.
+func (*Result) Descriptor() ([]byte, []int) {
 	return file_internal_server_webpb_web_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *Answer) GetKey() string {
+func (x *Result) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
 	return ""
 }
 
-func (x *Answer) GetOwner() string {
+func (x *Result) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
 	return ""
 }
 
-func (x *Answer) GetEpoch() uint64 {
+func (x *Result) GetEpoch() uint64 {
 	if x != nil {
 		return x.Epoch
 	}
 	return 0
 }
 
-func (x *Answer) GetLeaseUntilMs() float64 {
+func (x *Result) GetLeaseUntilMs() float64 {
 	if x != nil {
 		return x.LeaseUntilMs
 	}
 	return 0
 }
 
-func (x *Answer) GetRemainingMs() int32 {
+func (x *Result) GetRemainingMs() int32 {
 	if x != nil {
 		return x.RemainingMs
 	}
 	return 0
 }
 
-func (x *Answer) GetForgottenAtEpoch() uint64 {
+func (x *Result) GetForgottenAtEpoch() uint64 {
 	if x != nil {
 		return x.ForgottenAtEpoch
 	}
 	return 0
 }
 
-func (x *Answer) GetEvicted() bool {
+func (x *Result) GetEvicted() bool {
 	if x != nil {
 		return x.Evicted
 	}
 	return false
 }
 
-func (x *Answer) GetAttributes() map[string]string {
+func (x *Result) GetAttributes() map[string]string {
 	if x != nil {
 		return x.Attributes
 	}
 	return nil
 }
 
-func (x *Answer) GetNowMs() float64 {
+func (x *Result) GetNowMs() float64 {
 	if x != nil {
 		return x.NowMs
 	}
 	return 0
 }
 
-func (x *Answer) GetChanged() bool {
+func (x *Result) GetChanged() bool {
 	if x != nil {
 		return x.Changed
 	}
 	return false
 }
 
-func (x *Answer) GetLeader() *Leader {
+func (x *Result) GetLeader() *Leader {
 	if x != nil {
 		return x.Leader
 	}
@@ -346,7 +346,7 @@ type Failure struct {
 	// What the failure is about, by name; with INVALID, for instance, field, problem and limit.
 	Metadata map[string]string `protobuf:"bytes,4,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// With LEASE_HELD: the place in line of a request with wait_ms, 1 for the next; else 0.
-	Place         int32 `protobuf:"varint,5,opt,name=place,proto3" json:"place,omitempty"`
+	QueuePosition int32 `protobuf:"varint,5,opt,name=queue_position,proto3" json:"queue_position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -409,9 +409,9 @@ func (x *Failure) GetMetadata() map[string]string {
 	return nil
 }
 
-func (x *Failure) GetPlace() int32 {
+func (x *Failure) GetQueuePosition() int32 {
 	if x != nil {
-		return x.Place
+		return x.QueuePosition
 	}
 	return 0
 }
@@ -685,7 +685,7 @@ type ReleaseRequest struct {
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Owner string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	Epoch uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Hands the key over to this owner, out of turn. Refused with NOT_WAITING, and nothing done, if
+	// Hands the key over to this owner, out of turn. Rejected with NOT_WAITING, and nothing done, if
 	// it does not wait for the key. Not in a batch.
 	To            string `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2226,8 +2226,8 @@ type StatusResponse struct {
 	Keys    float64 `protobuf:"fixed64,8,opt,name=keys,proto3" json:"keys,omitempty"`
 	MaxKeys float64 `protobuf:"fixed64,9,opt,name=max_keys,proto3" json:"max_keys,omitempty"`
 	// Until the cluster is founded: the nodes that are awaited, and in what their settings differ.
-	Awaited []string `protobuf:"bytes,10,rep,name=awaited,proto3" json:"awaited,omitempty"`
-	Differs []string `protobuf:"bytes,11,rep,name=differs,proto3" json:"differs,omitempty"`
+	MissingPeers []string `protobuf:"bytes,10,rep,name=missing_peers,proto3" json:"missing_peers,omitempty"`
+	Mismatches   []string `protobuf:"bytes,11,rep,name=mismatches,proto3" json:"mismatches,omitempty"`
 	// Nodes that ask to become members.
 	Pending []*PendingNode `protobuf:"bytes,12,rep,name=pending,proto3" json:"pending,omitempty"`
 	// The version of the log entries that the cluster writes; "0" if that is not known yet.
@@ -2342,16 +2342,16 @@ func (x *StatusResponse) GetMaxKeys() float64 {
 	return 0
 }
 
-func (x *StatusResponse) GetAwaited() []string {
+func (x *StatusResponse) GetMissingPeers() []string {
 	if x != nil {
-		return x.Awaited
+		return x.MissingPeers
 	}
 	return nil
 }
 
-func (x *StatusResponse) GetDiffers() []string {
+func (x *StatusResponse) GetMismatches() []string {
 	if x != nil {
-		return x.Differs
+		return x.Mismatches
 	}
 	return nil
 }
@@ -2957,7 +2957,7 @@ func (x *ChangeMemberResponse) GetLeader() *Leader {
 	return nil
 }
 
-type RefusalsRequest struct {
+type RejectionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// All keys if it is empty.
 	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
@@ -2967,20 +2967,20 @@ type RefusalsRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RefusalsRequest) Reset() {
-	*x = RefusalsRequest{}
+func (x *RejectionsRequest) Reset() {
+	*x = RejectionsRequest{}
 	mi := &file_internal_server_webpb_web_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RefusalsRequest) String() string {
+func (x *RejectionsRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RefusalsRequest) ProtoMessage() {}
+func (*RejectionsRequest) ProtoMessage() {}
 
-func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
+func (x *RejectionsRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_internal_server_webpb_web_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2992,48 +2992,48 @@ func (x *RefusalsRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RefusalsRequest.ProtoReflect.Descriptor instead.
-func (*RefusalsRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use RejectionsRequest.ProtoReflect.Descriptor instead.
+func (*RejectionsRequest) Descriptor() ([]byte, []int) {
 	return file_internal_server_webpb_web_proto_rawDescGZIP(), []int{39}
 }
 
-func (x *RefusalsRequest) GetPrefix() string {
+func (x *RejectionsRequest) GetPrefix() string {
 	if x != nil {
 		return x.Prefix
 	}
 	return ""
 }
 
-func (x *RefusalsRequest) GetPageSize() int32 {
+func (x *RejectionsRequest) GetPageSize() int32 {
 	if x != nil {
 		return x.PageSize
 	}
 	return 0
 }
 
-type RefusalsResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Refusals []*RefusedCall         `protobuf:"bytes,1,rep,name=refusals,proto3" json:"refusals,omitempty"`
-	// The members that have not answered: their refusals are missing.
+type RejectionsResponse struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Rejections []*RejectedCall        `protobuf:"bytes,1,rep,name=rejections,proto3" json:"rejections,omitempty"`
+	// The members that have not answered: their rejections are missing.
 	Missing       []string `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RefusalsResponse) Reset() {
-	*x = RefusalsResponse{}
+func (x *RejectionsResponse) Reset() {
+	*x = RejectionsResponse{}
 	mi := &file_internal_server_webpb_web_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RefusalsResponse) String() string {
+func (x *RejectionsResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RefusalsResponse) ProtoMessage() {}
+func (*RejectionsResponse) ProtoMessage() {}
 
-func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
+func (x *RejectionsResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_internal_server_webpb_web_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3045,27 +3045,27 @@ func (x *RefusalsResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RefusalsResponse.ProtoReflect.Descriptor instead.
-func (*RefusalsResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use RejectionsResponse.ProtoReflect.Descriptor instead.
+func (*RejectionsResponse) Descriptor() ([]byte, []int) {
 	return file_internal_server_webpb_web_proto_rawDescGZIP(), []int{40}
 }
 
-func (x *RefusalsResponse) GetRefusals() []*RefusedCall {
+func (x *RejectionsResponse) GetRejections() []*RejectedCall {
 	if x != nil {
-		return x.Refusals
+		return x.Rejections
 	}
 	return nil
 }
 
-func (x *RefusalsResponse) GetMissing() []string {
+func (x *RejectionsResponse) GetMissing() []string {
 	if x != nil {
 		return x.Missing
 	}
 	return nil
 }
 
-// RefusedCall stands for the calls to one node with the same operation, key, owner and reason.
-type RefusedCall struct {
+// RejectedCall stands for the calls to one node with the same operation, key, owner and reason.
+type RejectedCall struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "acquire", "renew", "release" or "forget".
 	Op  string `protobuf:"bytes,1,opt,name=op,proto3" json:"op,omitempty"`
@@ -3085,20 +3085,20 @@ type RefusedCall struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RefusedCall) Reset() {
-	*x = RefusedCall{}
+func (x *RejectedCall) Reset() {
+	*x = RejectedCall{}
 	mi := &file_internal_server_webpb_web_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RefusedCall) String() string {
+func (x *RejectedCall) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RefusedCall) ProtoMessage() {}
+func (*RejectedCall) ProtoMessage() {}
 
-func (x *RefusedCall) ProtoReflect() protoreflect.Message {
+func (x *RejectedCall) ProtoReflect() protoreflect.Message {
 	mi := &file_internal_server_webpb_web_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3110,54 +3110,54 @@ func (x *RefusedCall) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RefusedCall.ProtoReflect.Descriptor instead.
-func (*RefusedCall) Descriptor() ([]byte, []int) {
+// Deprecated: Use RejectedCall.ProtoReflect.Descriptor instead.
+func (*RejectedCall) Descriptor() ([]byte, []int) {
 	return file_internal_server_webpb_web_proto_rawDescGZIP(), []int{41}
 }
 
-func (x *RefusedCall) GetOp() string {
+func (x *RejectedCall) GetOp() string {
 	if x != nil {
 		return x.Op
 	}
 	return ""
 }
 
-func (x *RefusedCall) GetKey() string {
+func (x *RejectedCall) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
 	return ""
 }
 
-func (x *RefusedCall) GetOwner() string {
+func (x *RejectedCall) GetOwner() string {
 	if x != nil {
 		return x.Owner
 	}
 	return ""
 }
 
-func (x *RefusedCall) GetReason() string {
+func (x *RejectedCall) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-func (x *RefusedCall) GetCount() float64 {
+func (x *RejectedCall) GetCount() float64 {
 	if x != nil {
 		return x.Count
 	}
 	return 0
 }
 
-func (x *RefusedCall) GetNode() string {
+func (x *RejectedCall) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *RefusedCall) GetWallTime() string {
+func (x *RejectedCall) GetWallTime() string {
 	if x != nil {
 		return x.WallTime
 	}
@@ -3186,7 +3186,7 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\x06Leader\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bapi_addr\x18\x02 \x01(\tR\bapi_addr\"\xc9\x03\n" +
-	"\x06Answer\x12\x10\n" +
+	"\x06Result\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12&\n" +
@@ -3195,7 +3195,7 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\x12forgotten_at_epoch\x18\x06 \x01(\x04R\x12forgotten_at_epoch\x12\x18\n" +
 	"\aevicted\x18\a \x01(\bR\aevicted\x12H\n" +
 	"\n" +
-	"attributes\x18\b \x03(\v2(.leasenode.web.v1.Answer.AttributesEntryR\n" +
+	"attributes\x18\b \x03(\v2(.leasenode.web.v1.Result.AttributesEntryR\n" +
 	"attributes\x12\x16\n" +
 	"\x06now_ms\x18\t \x01(\x01R\x06now_ms\x12\x18\n" +
 	"\achanged\x18\n" +
@@ -3203,13 +3203,13 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\x06leader\x18\v \x01(\v2\x18.leasenode.web.v1.LeaderR\x06leader\x1a=\n" +
 	"\x0fAttributesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x84\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x96\x02\n" +
 	"\aFailure\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12/\n" +
 	"\x06record\x18\x03 \x01(\v2\x17.leasenode.web.v1.LeaseR\x06record\x12C\n" +
-	"\bmetadata\x18\x04 \x03(\v2'.leasenode.web.v1.Failure.MetadataEntryR\bmetadata\x12\x14\n" +
-	"\x05place\x18\x05 \x01(\x05R\x05place\x1a;\n" +
+	"\bmetadata\x18\x04 \x03(\v2'.leasenode.web.v1.Failure.MetadataEntryR\bmetadata\x12&\n" +
+	"\x0equeue_position\x18\x05 \x01(\x05R\x0equeue_position\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"r\n" +
@@ -3357,7 +3357,7 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\x05at_ms\x18\x04 \x01(\x01R\x05at_ms\x12\x1c\n" +
 	"\twall_time\x18\x05 \x01(\tR\twall_time\x12\x0e\n" +
 	"\x02by\x18\x06 \x01(\tR\x02by\"\x0f\n" +
-	"\rStatusRequest\"\xd8\x05\n" +
+	"\rStatusRequest\"\xea\x05\n" +
 	"\x0eStatusResponse\x12\x1e\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\n" +
@@ -3369,10 +3369,12 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\adigests\x18\x06 \x03(\v2-.leasenode.web.v1.StatusResponse.DigestsEntryR\adigests\x12\x16\n" +
 	"\x06now_ms\x18\a \x01(\x01R\x06now_ms\x12\x12\n" +
 	"\x04keys\x18\b \x01(\x01R\x04keys\x12\x1a\n" +
-	"\bmax_keys\x18\t \x01(\x01R\bmax_keys\x12\x18\n" +
-	"\aawaited\x18\n" +
-	" \x03(\tR\aawaited\x12\x18\n" +
-	"\adiffers\x18\v \x03(\tR\adiffers\x127\n" +
+	"\bmax_keys\x18\t \x01(\x01R\bmax_keys\x12$\n" +
+	"\rmissing_peers\x18\n" +
+	" \x03(\tR\rmissing_peers\x12\x1e\n" +
+	"\n" +
+	"mismatches\x18\v \x03(\tR\n" +
+	"mismatches\x127\n" +
 	"\apending\x18\f \x03(\v2\x1d.leasenode.web.v1.PendingNodeR\apending\x12$\n" +
 	"\rentry_version\x18\r \x01(\x04R\rentry_version\x12\x1e\n" +
 	"\n" +
@@ -3426,35 +3428,37 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\tB\x04\xe2A\x01\x02R\x06action\x12\x14\n" +
 	"\x02id\x18\x02 \x01(\tB\x04\xe2A\x01\x02R\x02id\"H\n" +
 	"\x14ChangeMemberResponse\x120\n" +
-	"\x06leader\x18\x01 \x01(\v2\x18.leasenode.web.v1.LeaderR\x06leader\"G\n" +
-	"\x0fRefusalsRequest\x12\x16\n" +
+	"\x06leader\x18\x01 \x01(\v2\x18.leasenode.web.v1.LeaderR\x06leader\"I\n" +
+	"\x11RejectionsRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1c\n" +
-	"\tpage_size\x18\x02 \x01(\x05R\tpage_size\"g\n" +
-	"\x10RefusalsResponse\x129\n" +
-	"\brefusals\x18\x01 \x03(\v2\x1d.leasenode.web.v1.RefusedCallR\brefusals\x12\x18\n" +
-	"\amissing\x18\x02 \x03(\tR\amissing\"\xa5\x01\n" +
-	"\vRefusedCall\x12\x0e\n" +
+	"\tpage_size\x18\x02 \x01(\x05R\tpage_size\"n\n" +
+	"\x12RejectionsResponse\x12>\n" +
+	"\n" +
+	"rejections\x18\x01 \x03(\v2\x1e.leasenode.web.v1.RejectedCallR\n" +
+	"rejections\x12\x18\n" +
+	"\amissing\x18\x02 \x03(\tR\amissing\"\xa6\x01\n" +
+	"\fRejectedCall\x12\x0e\n" +
 	"\x02op\x18\x01 \x01(\tR\x02op\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\x03 \x01(\tR\x05owner\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05count\x18\x05 \x01(\x01R\x05count\x12\x12\n" +
 	"\x04node\x18\x06 \x01(\tR\x04node\x12\x1c\n" +
-	"\twall_time\x18\a \x01(\tR\twall_time2\x96\x0f\n" +
+	"\twall_time\x18\a \x01(\tR\twall_time2\x9e\x0f\n" +
 	"\n" +
 	"WebService\x12]\n" +
-	"\aAcquire\x12 .leasenode.web.v1.AcquireRequest\x1a\x18.leasenode.web.v1.Answer\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/acquire\x12W\n" +
-	"\x05Renew\x12\x1e.leasenode.web.v1.RenewRequest\x1a\x18.leasenode.web.v1.Answer\"\x14\x82\xd3\xe4\x93\x02\x0e:\x01*\"\t/v1/renew\x12n\n" +
+	"\aAcquire\x12 .leasenode.web.v1.AcquireRequest\x1a\x18.leasenode.web.v1.Result\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/acquire\x12W\n" +
+	"\x05Renew\x12\x1e.leasenode.web.v1.RenewRequest\x1a\x18.leasenode.web.v1.Result\"\x14\x82\xd3\xe4\x93\x02\x0e:\x01*\"\t/v1/renew\x12n\n" +
 	"\n" +
 	"RenewBatch\x12#.leasenode.web.v1.RenewBatchRequest\x1a\x1f.leasenode.web.v1.BatchResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/renew-batch\x12]\n" +
-	"\aRelease\x12 .leasenode.web.v1.ReleaseRequest\x1a\x18.leasenode.web.v1.Answer\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/release\x12t\n" +
+	"\aRelease\x12 .leasenode.web.v1.ReleaseRequest\x1a\x18.leasenode.web.v1.Result\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/release\x12t\n" +
 	"\fReleaseBatch\x12%.leasenode.web.v1.ReleaseBatchRequest\x1a\x1f.leasenode.web.v1.BatchResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/release-batch\x12Z\n" +
-	"\x06Forget\x12\x1f.leasenode.web.v1.ForgetRequest\x1a\x18.leasenode.web.v1.Answer\"\x15\x82\xd3\xe4\x93\x02\x0f:\x01*\"\n" +
+	"\x06Forget\x12\x1f.leasenode.web.v1.ForgetRequest\x1a\x18.leasenode.web.v1.Result\"\x15\x82\xd3\xe4\x93\x02\x0f:\x01*\"\n" +
 	"/v1/forget\x12W\n" +
-	"\x05Evict\x12\x1e.leasenode.web.v1.EvictRequest\x1a\x18.leasenode.web.v1.Answer\"\x14\x82\xd3\xe4\x93\x02\x0e:\x01*\"\t/v1/evict\x12a\n" +
+	"\x05Evict\x12\x1e.leasenode.web.v1.EvictRequest\x1a\x18.leasenode.web.v1.Result\"\x14\x82\xd3\xe4\x93\x02\x0e:\x01*\"\t/v1/evict\x12a\n" +
 	"\x06Retire\x12\x1f.leasenode.web.v1.RetireRequest\x1a\x1f.leasenode.web.v1.BatchResponse\"\x15\x82\xd3\xe4\x93\x02\x0f:\x01*\"\n" +
 	"/v1/retire\x12Z\n" +
-	"\bGetLease\x12!.leasenode.web.v1.GetLeaseRequest\x1a\x18.leasenode.web.v1.Answer\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/lease\x12k\n" +
+	"\bGetLease\x12!.leasenode.web.v1.GetLeaseRequest\x1a\x18.leasenode.web.v1.Result\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/lease\x12k\n" +
 	"\n" +
 	"ListLeases\x12#.leasenode.web.v1.ListLeasesRequest\x1a$.leasenode.web.v1.ListLeasesResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
 	"/v1/leases\x12c\n" +
@@ -3462,8 +3466,9 @@ const file_internal_server_webpb_web_proto_rawDesc = "" +
 	"\aWaiters\x12 .leasenode.web.v1.WaitersRequest\x1a!.leasenode.web.v1.WaitersResponse\"\x13\x82\xd3\xe4\x93\x02\r\x12\v/v1/waiters\x12\\\n" +
 	"\x05Watch\x12\x1e.leasenode.web.v1.WatchRequest\x1a\x1e.leasenode.web.v1.WatchMessage\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/watch0\x01\x12_\n" +
 	"\x06Status\x12\x1f.leasenode.web.v1.StatusRequest\x1a .leasenode.web.v1.StatusResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
-	"/v1/status\x12g\n" +
-	"\bRefusals\x12!.leasenode.web.v1.RefusalsRequest\x1a\".leasenode.web.v1.RefusalsResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/refusals\x12m\n" +
+	"/v1/status\x12o\n" +
+	"\n" +
+	"Rejections\x12#.leasenode.web.v1.RejectionsRequest\x1a$.leasenode.web.v1.RejectionsResponse\"\x16\x82\xd3\xe4\x93\x02\x10\x12\x0e/v1/rejections\x12m\n" +
 	"\vGetSettings\x12$.leasenode.web.v1.GetSettingsRequest\x1a\".leasenode.web.v1.SettingsResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/settings\x12v\n" +
 	"\x0eChangeSettings\x12'.leasenode.web.v1.ChangeSettingsRequest\x1a\".leasenode.web.v1.SettingsResponse\"\x17\x82\xd3\xe4\x93\x02\x11:\x01*\"\f/v1/settings\x12Z\n" +
 	"\x04Init\x12\x1d.leasenode.web.v1.InitRequest\x1a\x1e.leasenode.web.v1.InitResponse\"\x13\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/init\x12u\n" +
@@ -3485,7 +3490,7 @@ var file_internal_server_webpb_web_proto_msgTypes = make([]protoimpl.MessageInfo
 var file_internal_server_webpb_web_proto_goTypes = []any{
 	(*Lease)(nil),                 // 0: leasenode.web.v1.Lease
 	(*Leader)(nil),                // 1: leasenode.web.v1.Leader
-	(*Answer)(nil),                // 2: leasenode.web.v1.Answer
+	(*Result)(nil),                // 2: leasenode.web.v1.Result
 	(*Failure)(nil),               // 3: leasenode.web.v1.Failure
 	(*ErrorResponse)(nil),         // 4: leasenode.web.v1.ErrorResponse
 	(*AcquireRequest)(nil),        // 5: leasenode.web.v1.AcquireRequest
@@ -3522,11 +3527,11 @@ var file_internal_server_webpb_web_proto_goTypes = []any{
 	(*SettingsResponse)(nil),      // 36: leasenode.web.v1.SettingsResponse
 	(*ChangeMemberRequest)(nil),   // 37: leasenode.web.v1.ChangeMemberRequest
 	(*ChangeMemberResponse)(nil),  // 38: leasenode.web.v1.ChangeMemberResponse
-	(*RefusalsRequest)(nil),       // 39: leasenode.web.v1.RefusalsRequest
-	(*RefusalsResponse)(nil),      // 40: leasenode.web.v1.RefusalsResponse
-	(*RefusedCall)(nil),           // 41: leasenode.web.v1.RefusedCall
+	(*RejectionsRequest)(nil),     // 39: leasenode.web.v1.RejectionsRequest
+	(*RejectionsResponse)(nil),    // 40: leasenode.web.v1.RejectionsResponse
+	(*RejectedCall)(nil),          // 41: leasenode.web.v1.RejectedCall
 	nil,                           // 42: leasenode.web.v1.Lease.AttributesEntry
-	nil,                           // 43: leasenode.web.v1.Answer.AttributesEntry
+	nil,                           // 43: leasenode.web.v1.Result.AttributesEntry
 	nil,                           // 44: leasenode.web.v1.Failure.MetadataEntry
 	nil,                           // 45: leasenode.web.v1.AcquireRequest.AttributesEntry
 	nil,                           // 46: leasenode.web.v1.Record.AttributesEntry
@@ -3536,8 +3541,8 @@ var file_internal_server_webpb_web_proto_goTypes = []any{
 }
 var file_internal_server_webpb_web_proto_depIdxs = []int32{
 	42, // 0: leasenode.web.v1.Lease.attributes:type_name -> leasenode.web.v1.Lease.AttributesEntry
-	43, // 1: leasenode.web.v1.Answer.attributes:type_name -> leasenode.web.v1.Answer.AttributesEntry
-	1,  // 2: leasenode.web.v1.Answer.leader:type_name -> leasenode.web.v1.Leader
+	43, // 1: leasenode.web.v1.Result.attributes:type_name -> leasenode.web.v1.Result.AttributesEntry
+	1,  // 2: leasenode.web.v1.Result.leader:type_name -> leasenode.web.v1.Leader
 	0,  // 3: leasenode.web.v1.Failure.record:type_name -> leasenode.web.v1.Lease
 	44, // 4: leasenode.web.v1.Failure.metadata:type_name -> leasenode.web.v1.Failure.MetadataEntry
 	3,  // 5: leasenode.web.v1.ErrorResponse.error:type_name -> leasenode.web.v1.Failure
@@ -3566,7 +3571,7 @@ var file_internal_server_webpb_web_proto_depIdxs = []int32{
 	49, // 28: leasenode.web.v1.SettingsResponse.settings:type_name -> leasenode.web.v1.SettingsResponse.SettingsEntry
 	1,  // 29: leasenode.web.v1.SettingsResponse.leader:type_name -> leasenode.web.v1.Leader
 	1,  // 30: leasenode.web.v1.ChangeMemberResponse.leader:type_name -> leasenode.web.v1.Leader
-	41, // 31: leasenode.web.v1.RefusalsResponse.refusals:type_name -> leasenode.web.v1.RefusedCall
+	41, // 31: leasenode.web.v1.RejectionsResponse.rejections:type_name -> leasenode.web.v1.RejectedCall
 	5,  // 32: leasenode.web.v1.WebService.Acquire:input_type -> leasenode.web.v1.AcquireRequest
 	6,  // 33: leasenode.web.v1.WebService.Renew:input_type -> leasenode.web.v1.RenewRequest
 	7,  // 34: leasenode.web.v1.WebService.RenewBatch:input_type -> leasenode.web.v1.RenewBatchRequest
@@ -3581,26 +3586,26 @@ var file_internal_server_webpb_web_proto_depIdxs = []int32{
 	21, // 43: leasenode.web.v1.WebService.Waiters:input_type -> leasenode.web.v1.WaitersRequest
 	24, // 44: leasenode.web.v1.WebService.Watch:input_type -> leasenode.web.v1.WatchRequest
 	28, // 45: leasenode.web.v1.WebService.Status:input_type -> leasenode.web.v1.StatusRequest
-	39, // 46: leasenode.web.v1.WebService.Refusals:input_type -> leasenode.web.v1.RefusalsRequest
+	39, // 46: leasenode.web.v1.WebService.Rejections:input_type -> leasenode.web.v1.RejectionsRequest
 	34, // 47: leasenode.web.v1.WebService.GetSettings:input_type -> leasenode.web.v1.GetSettingsRequest
 	35, // 48: leasenode.web.v1.WebService.ChangeSettings:input_type -> leasenode.web.v1.ChangeSettingsRequest
 	32, // 49: leasenode.web.v1.WebService.Init:input_type -> leasenode.web.v1.InitRequest
 	37, // 50: leasenode.web.v1.WebService.ChangeMember:input_type -> leasenode.web.v1.ChangeMemberRequest
-	2,  // 51: leasenode.web.v1.WebService.Acquire:output_type -> leasenode.web.v1.Answer
-	2,  // 52: leasenode.web.v1.WebService.Renew:output_type -> leasenode.web.v1.Answer
+	2,  // 51: leasenode.web.v1.WebService.Acquire:output_type -> leasenode.web.v1.Result
+	2,  // 52: leasenode.web.v1.WebService.Renew:output_type -> leasenode.web.v1.Result
 	13, // 53: leasenode.web.v1.WebService.RenewBatch:output_type -> leasenode.web.v1.BatchResponse
-	2,  // 54: leasenode.web.v1.WebService.Release:output_type -> leasenode.web.v1.Answer
+	2,  // 54: leasenode.web.v1.WebService.Release:output_type -> leasenode.web.v1.Result
 	13, // 55: leasenode.web.v1.WebService.ReleaseBatch:output_type -> leasenode.web.v1.BatchResponse
-	2,  // 56: leasenode.web.v1.WebService.Forget:output_type -> leasenode.web.v1.Answer
-	2,  // 57: leasenode.web.v1.WebService.Evict:output_type -> leasenode.web.v1.Answer
+	2,  // 56: leasenode.web.v1.WebService.Forget:output_type -> leasenode.web.v1.Result
+	2,  // 57: leasenode.web.v1.WebService.Evict:output_type -> leasenode.web.v1.Result
 	13, // 58: leasenode.web.v1.WebService.Retire:output_type -> leasenode.web.v1.BatchResponse
-	2,  // 59: leasenode.web.v1.WebService.GetLease:output_type -> leasenode.web.v1.Answer
+	2,  // 59: leasenode.web.v1.WebService.GetLease:output_type -> leasenode.web.v1.Result
 	17, // 60: leasenode.web.v1.WebService.ListLeases:output_type -> leasenode.web.v1.ListLeasesResponse
 	19, // 61: leasenode.web.v1.WebService.History:output_type -> leasenode.web.v1.HistoryResponse
 	22, // 62: leasenode.web.v1.WebService.Waiters:output_type -> leasenode.web.v1.WaitersResponse
 	25, // 63: leasenode.web.v1.WebService.Watch:output_type -> leasenode.web.v1.WatchMessage
 	29, // 64: leasenode.web.v1.WebService.Status:output_type -> leasenode.web.v1.StatusResponse
-	40, // 65: leasenode.web.v1.WebService.Refusals:output_type -> leasenode.web.v1.RefusalsResponse
+	40, // 65: leasenode.web.v1.WebService.Rejections:output_type -> leasenode.web.v1.RejectionsResponse
 	36, // 66: leasenode.web.v1.WebService.GetSettings:output_type -> leasenode.web.v1.SettingsResponse
 	36, // 67: leasenode.web.v1.WebService.ChangeSettings:output_type -> leasenode.web.v1.SettingsResponse
 	33, // 68: leasenode.web.v1.WebService.Init:output_type -> leasenode.web.v1.InitResponse

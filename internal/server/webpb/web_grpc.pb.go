@@ -44,7 +44,7 @@ const (
 	WebService_Waiters_FullMethodName        = "/leasenode.web.v1.WebService/Waiters"
 	WebService_Watch_FullMethodName          = "/leasenode.web.v1.WebService/Watch"
 	WebService_Status_FullMethodName         = "/leasenode.web.v1.WebService/Status"
-	WebService_Refusals_FullMethodName       = "/leasenode.web.v1.WebService/Refusals"
+	WebService_Rejections_FullMethodName     = "/leasenode.web.v1.WebService/Rejections"
 	WebService_GetSettings_FullMethodName    = "/leasenode.web.v1.WebService/GetSettings"
 	WebService_ChangeSettings_FullMethodName = "/leasenode.web.v1.WebService/ChangeSettings"
 	WebService_Init_FullMethodName           = "/leasenode.web.v1.WebService/Init"
@@ -59,43 +59,43 @@ const (
 type WebServiceClient interface {
 	// Acquires a key.
 	//
-	// Grants the key if it is free, at the next epoch. Refused with LEASE_HELD while somebody holds
+	// Grants the key if it is free, at the next epoch. Rejected with LEASE_HELD while somebody holds
 	// it, the same owner included. Repeat it with the same request_id if there is no answer: it is
 	// the same attempt then, and is granted once.
 	//
 	// With wait_ms the request stays in line for the key. A wait is a row of such requests with the
 	// same request_id: send the next before the one before is over, with waited_ms.
-	Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*Answer, error)
+	Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*Result, error)
 	// Renews a lease.
 	//
-	// Moves the end of the lease to ttl_ms from now. Refused with LEASE_LOST if the lease is over.
+	// Moves the end of the lease to ttl_ms from now. Rejected with LEASE_LOST if the lease is over.
 	// The response has no attributes.
-	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*Answer, error)
+	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*Result, error)
 	// Renews up to 1000 leases.
 	RenewBatch(ctx context.Context, in *RenewBatchRequest, opts ...grpc.CallOption) (*BatchResponse, error)
 	// Ends one's own lease.
 	//
 	// Only for the owner itself, once it has stopped acting for the key: whoever releases the lease
 	// of an owner who still acts makes two owners.
-	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*Answer, error)
+	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*Result, error)
 	// Ends up to 1000 of one's own leases.
 	ReleaseBatch(ctx context.Context, in *ReleaseBatchRequest, opts ...grpc.CallOption) (*BatchResponse, error)
 	// Declares the state of a key erased up to an epoch.
 	//
 	// It cannot be undone. Only the holder can do it.
-	Forget(ctx context.Context, in *ForgetRequest, opts ...grpc.CallOption) (*Answer, error)
+	Forget(ctx context.Context, in *ForgetRequest, opts ...grpc.CallOption) (*Result, error)
 	// Takes a lease away from its owner.
 	//
 	// For operators. Without now, renewals are refused, and the lease runs out: nobody else gets the
 	// key before. With now, two may act for the key for a while, and only the epoch protects what
 	// both write to.
-	Evict(ctx context.Context, in *EvictRequest, opts ...grpc.CallOption) (*Answer, error)
+	Evict(ctx context.Context, in *EvictRequest, opts ...grpc.CallOption) (*Result, error)
 	// Removes the records of up to 1000 keys that nobody uses.
 	Retire(ctx context.Context, in *RetireRequest, opts ...grpc.CallOption) (*BatchResponse, error)
 	// Reads a key.
 	//
 	// A key without a record has epoch "0", which is no failure.
-	GetLease(ctx context.Context, in *GetLeaseRequest, opts ...grpc.CallOption) (*Answer, error)
+	GetLease(ctx context.Context, in *GetLeaseRequest, opts ...grpc.CallOption) (*Result, error)
 	// Lists keys, in the order of their bytes.
 	ListLeases(ctx context.Context, in *ListLeasesRequest, opts ...grpc.CallOption) (*ListLeasesResponse, error)
 	// Reads what was granted, in the order of the log.
@@ -113,7 +113,7 @@ type WebServiceClient interface {
 	//
 	// Each node keeps the latest 1000 of its own clients in memory, and the asked node collects them
 	// from all members. It needs no leader, and the right to read the prefix.
-	Refusals(ctx context.Context, in *RefusalsRequest, opts ...grpc.CallOption) (*RefusalsResponse, error)
+	Rejections(ctx context.Context, in *RejectionsRequest, opts ...grpc.CallOption) (*RejectionsResponse, error)
 	// Reads the settings of the cluster.
 	GetSettings(ctx context.Context, in *GetSettingsRequest, opts ...grpc.CallOption) (*SettingsResponse, error)
 	// Changes settings of the cluster.
@@ -132,9 +132,9 @@ func NewWebServiceClient(cc grpc.ClientConnInterface) WebServiceClient {
 	return &webServiceClient{cc}
 }
 
-func (c *webServiceClient) Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*Answer, error) {
+func (c *webServiceClient) Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*Result, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(Answer)
+	out := new(Result)
 	err := c.cc.Invoke(ctx, WebService_Acquire_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -142,9 +142,9 @@ func (c *webServiceClient) Acquire(ctx context.Context, in *AcquireRequest, opts
 	return out, nil
 }
 
-func (c *webServiceClient) Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*Answer, error) {
+func (c *webServiceClient) Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*Result, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(Answer)
+	out := new(Result)
 	err := c.cc.Invoke(ctx, WebService_Renew_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -162,9 +162,9 @@ func (c *webServiceClient) RenewBatch(ctx context.Context, in *RenewBatchRequest
 	return out, nil
 }
 
-func (c *webServiceClient) Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*Answer, error) {
+func (c *webServiceClient) Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*Result, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(Answer)
+	out := new(Result)
 	err := c.cc.Invoke(ctx, WebService_Release_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -182,9 +182,9 @@ func (c *webServiceClient) ReleaseBatch(ctx context.Context, in *ReleaseBatchReq
 	return out, nil
 }
 
-func (c *webServiceClient) Forget(ctx context.Context, in *ForgetRequest, opts ...grpc.CallOption) (*Answer, error) {
+func (c *webServiceClient) Forget(ctx context.Context, in *ForgetRequest, opts ...grpc.CallOption) (*Result, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(Answer)
+	out := new(Result)
 	err := c.cc.Invoke(ctx, WebService_Forget_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -192,9 +192,9 @@ func (c *webServiceClient) Forget(ctx context.Context, in *ForgetRequest, opts .
 	return out, nil
 }
 
-func (c *webServiceClient) Evict(ctx context.Context, in *EvictRequest, opts ...grpc.CallOption) (*Answer, error) {
+func (c *webServiceClient) Evict(ctx context.Context, in *EvictRequest, opts ...grpc.CallOption) (*Result, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(Answer)
+	out := new(Result)
 	err := c.cc.Invoke(ctx, WebService_Evict_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -212,9 +212,9 @@ func (c *webServiceClient) Retire(ctx context.Context, in *RetireRequest, opts .
 	return out, nil
 }
 
-func (c *webServiceClient) GetLease(ctx context.Context, in *GetLeaseRequest, opts ...grpc.CallOption) (*Answer, error) {
+func (c *webServiceClient) GetLease(ctx context.Context, in *GetLeaseRequest, opts ...grpc.CallOption) (*Result, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(Answer)
+	out := new(Result)
 	err := c.cc.Invoke(ctx, WebService_GetLease_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -281,10 +281,10 @@ func (c *webServiceClient) Status(ctx context.Context, in *StatusRequest, opts .
 	return out, nil
 }
 
-func (c *webServiceClient) Refusals(ctx context.Context, in *RefusalsRequest, opts ...grpc.CallOption) (*RefusalsResponse, error) {
+func (c *webServiceClient) Rejections(ctx context.Context, in *RejectionsRequest, opts ...grpc.CallOption) (*RejectionsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(RefusalsResponse)
-	err := c.cc.Invoke(ctx, WebService_Refusals_FullMethodName, in, out, cOpts...)
+	out := new(RejectionsResponse)
+	err := c.cc.Invoke(ctx, WebService_Rejections_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -339,43 +339,43 @@ func (c *webServiceClient) ChangeMember(ctx context.Context, in *ChangeMemberReq
 type WebServiceServer interface {
 	// Acquires a key.
 	//
-	// Grants the key if it is free, at the next epoch. Refused with LEASE_HELD while somebody holds
+	// Grants the key if it is free, at the next epoch. Rejected with LEASE_HELD while somebody holds
 	// it, the same owner included. Repeat it with the same request_id if there is no answer: it is
 	// the same attempt then, and is granted once.
 	//
 	// With wait_ms the request stays in line for the key. A wait is a row of such requests with the
 	// same request_id: send the next before the one before is over, with waited_ms.
-	Acquire(context.Context, *AcquireRequest) (*Answer, error)
+	Acquire(context.Context, *AcquireRequest) (*Result, error)
 	// Renews a lease.
 	//
-	// Moves the end of the lease to ttl_ms from now. Refused with LEASE_LOST if the lease is over.
+	// Moves the end of the lease to ttl_ms from now. Rejected with LEASE_LOST if the lease is over.
 	// The response has no attributes.
-	Renew(context.Context, *RenewRequest) (*Answer, error)
+	Renew(context.Context, *RenewRequest) (*Result, error)
 	// Renews up to 1000 leases.
 	RenewBatch(context.Context, *RenewBatchRequest) (*BatchResponse, error)
 	// Ends one's own lease.
 	//
 	// Only for the owner itself, once it has stopped acting for the key: whoever releases the lease
 	// of an owner who still acts makes two owners.
-	Release(context.Context, *ReleaseRequest) (*Answer, error)
+	Release(context.Context, *ReleaseRequest) (*Result, error)
 	// Ends up to 1000 of one's own leases.
 	ReleaseBatch(context.Context, *ReleaseBatchRequest) (*BatchResponse, error)
 	// Declares the state of a key erased up to an epoch.
 	//
 	// It cannot be undone. Only the holder can do it.
-	Forget(context.Context, *ForgetRequest) (*Answer, error)
+	Forget(context.Context, *ForgetRequest) (*Result, error)
 	// Takes a lease away from its owner.
 	//
 	// For operators. Without now, renewals are refused, and the lease runs out: nobody else gets the
 	// key before. With now, two may act for the key for a while, and only the epoch protects what
 	// both write to.
-	Evict(context.Context, *EvictRequest) (*Answer, error)
+	Evict(context.Context, *EvictRequest) (*Result, error)
 	// Removes the records of up to 1000 keys that nobody uses.
 	Retire(context.Context, *RetireRequest) (*BatchResponse, error)
 	// Reads a key.
 	//
 	// A key without a record has epoch "0", which is no failure.
-	GetLease(context.Context, *GetLeaseRequest) (*Answer, error)
+	GetLease(context.Context, *GetLeaseRequest) (*Result, error)
 	// Lists keys, in the order of their bytes.
 	ListLeases(context.Context, *ListLeasesRequest) (*ListLeasesResponse, error)
 	// Reads what was granted, in the order of the log.
@@ -393,7 +393,7 @@ type WebServiceServer interface {
 	//
 	// Each node keeps the latest 1000 of its own clients in memory, and the asked node collects them
 	// from all members. It needs no leader, and the right to read the prefix.
-	Refusals(context.Context, *RefusalsRequest) (*RefusalsResponse, error)
+	Rejections(context.Context, *RejectionsRequest) (*RejectionsResponse, error)
 	// Reads the settings of the cluster.
 	GetSettings(context.Context, *GetSettingsRequest) (*SettingsResponse, error)
 	// Changes settings of the cluster.
@@ -412,31 +412,31 @@ type WebServiceServer interface {
 // pointer dereference when methods are called.
 type UnimplementedWebServiceServer struct{}
 
-func (UnimplementedWebServiceServer) Acquire(context.Context, *AcquireRequest) (*Answer, error) {
+func (UnimplementedWebServiceServer) Acquire(context.Context, *AcquireRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Acquire not implemented")
 }
-func (UnimplementedWebServiceServer) Renew(context.Context, *RenewRequest) (*Answer, error) {
+func (UnimplementedWebServiceServer) Renew(context.Context, *RenewRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Renew not implemented")
 }
 func (UnimplementedWebServiceServer) RenewBatch(context.Context, *RenewBatchRequest) (*BatchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RenewBatch not implemented")
 }
-func (UnimplementedWebServiceServer) Release(context.Context, *ReleaseRequest) (*Answer, error) {
+func (UnimplementedWebServiceServer) Release(context.Context, *ReleaseRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
 }
 func (UnimplementedWebServiceServer) ReleaseBatch(context.Context, *ReleaseBatchRequest) (*BatchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReleaseBatch not implemented")
 }
-func (UnimplementedWebServiceServer) Forget(context.Context, *ForgetRequest) (*Answer, error) {
+func (UnimplementedWebServiceServer) Forget(context.Context, *ForgetRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Forget not implemented")
 }
-func (UnimplementedWebServiceServer) Evict(context.Context, *EvictRequest) (*Answer, error) {
+func (UnimplementedWebServiceServer) Evict(context.Context, *EvictRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method Evict not implemented")
 }
 func (UnimplementedWebServiceServer) Retire(context.Context, *RetireRequest) (*BatchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Retire not implemented")
 }
-func (UnimplementedWebServiceServer) GetLease(context.Context, *GetLeaseRequest) (*Answer, error) {
+func (UnimplementedWebServiceServer) GetLease(context.Context, *GetLeaseRequest) (*Result, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetLease not implemented")
 }
 func (UnimplementedWebServiceServer) ListLeases(context.Context, *ListLeasesRequest) (*ListLeasesResponse, error) {
@@ -454,8 +454,8 @@ func (UnimplementedWebServiceServer) Watch(*WatchRequest, grpc.ServerStreamingSe
 func (UnimplementedWebServiceServer) Status(context.Context, *StatusRequest) (*StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
 }
-func (UnimplementedWebServiceServer) Refusals(context.Context, *RefusalsRequest) (*RefusalsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Refusals not implemented")
+func (UnimplementedWebServiceServer) Rejections(context.Context, *RejectionsRequest) (*RejectionsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Rejections not implemented")
 }
 func (UnimplementedWebServiceServer) GetSettings(context.Context, *GetSettingsRequest) (*SettingsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetSettings not implemented")
@@ -735,20 +735,20 @@ func _WebService_Status_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
-func _WebService_Refusals_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(RefusalsRequest)
+func _WebService_Rejections_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RejectionsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(WebServiceServer).Refusals(ctx, in)
+		return srv.(WebServiceServer).Rejections(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: WebService_Refusals_FullMethodName,
+		FullMethod: WebService_Rejections_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(WebServiceServer).Refusals(ctx, req.(*RefusalsRequest))
+		return srv.(WebServiceServer).Rejections(ctx, req.(*RejectionsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -885,8 +885,8 @@ var WebService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _WebService_Status_Handler,
 		},
 		{
-			MethodName: "Refusals",
-			Handler:    _WebService_Refusals_Handler,
+			MethodName: "Rejections",
+			Handler:    _WebService_Rejections_Handler,
 		},
 		{
 			MethodName: "GetSettings",

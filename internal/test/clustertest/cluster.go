@@ -18,15 +18,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Patience is how long processes may take for anything, on a busy machine.
-const Patience = 90 * time.Second
+// Timeout is how long processes may take for anything, on a busy machine.
+const Timeout = 90 * time.Second
 
 // Cluster is a cluster on loopback. Nodes are named by their index; node 0 is called n1. Its
 // methods fail the test if they cannot do their work, and are for the goroutine of the test.
 type Cluster struct {
 	T *testing.T
-	// Program is the path of leasenode.
-	Program string
+	// Binary is the path of leasenode.
+	Binary string
 	// Nodes, Peers (their --cluster) and Flags (more of serve, nil for none) can be changed
 	// while a node does not run, and apply to its next start.
 	Nodes []proccluster.Node
@@ -46,7 +46,7 @@ type Cluster struct {
 // New returns a cluster of n nodes that do not run yet.
 func New(t *testing.T, program string, n int) *Cluster {
 	t.Helper()
-	c := &Cluster{T: t, Program: program, ports: porttest.Claim(t), runs: make([]*proccluster.Process, n)}
+	c := &Cluster{T: t, Binary: program, ports: porttest.Claim(t), runs: make([]*proccluster.Process, n)}
 	logs := t.TempDir()
 	for k := range n {
 		id := proccluster.NodeID(k)
@@ -98,7 +98,7 @@ func (c *Cluster) Start(node int) *proccluster.Process {
 	if c.Flags != nil {
 		flags = append(flags, c.Flags(node)...)
 	}
-	command := proccluster.Command{Path: c.Program, Args: n.ServeArgs(c.Peers, flags...)}
+	command := proccluster.Command{Path: c.Binary, Args: n.ServeArgs(c.Peers, flags...)}
 	if c.Command != nil {
 		command = c.Command(node)
 	}
@@ -126,7 +126,7 @@ func (c *Cluster) StartAll() {
 // Init initializes a cluster of nodes, or of all if none is given.
 func (c *Cluster) Init(nodes ...int) {
 	c.T.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
 	client := c.Dial(nodes...)
 	defer func() { _ = client.Close() }()
@@ -138,7 +138,7 @@ func (c *Cluster) Init(nodes ...int) {
 // Restart stops a node, if it runs, starts it, and waits until it is healthy.
 func (c *Cluster) Restart(node int) {
 	c.T.Helper()
-	if err := c.runs[node].Stop(Patience); err != nil {
+	if err := c.runs[node].Stop(Timeout); err != nil {
 		c.T.Fatal(err)
 	}
 	c.Start(node)
@@ -195,7 +195,7 @@ func (c *Cluster) AwaitExit(node int) (code int, output string) {
 	run := c.runs[node]
 	select {
 	case <-run.Done():
-	case <-time.After(Patience):
+	case <-time.After(Timeout):
 		c.T.Fatalf("%s does not exit:\n%s", run, run.LastLines(30))
 	}
 	return run.ExitCode(), run.Output()
@@ -282,7 +282,7 @@ func (c *Cluster) AwaitAgreement() {
 // Eventually polls until holds returns true. Each call of it has a context of some seconds.
 func (c *Cluster) Eventually(what string, holds func(ctx context.Context) bool) {
 	c.T.Helper()
-	polltest.Eventually(c.T, Patience, what, func() bool {
+	polltest.Eventually(c.T, Timeout, what, func() bool {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
 		return holds(ctx)

@@ -19,7 +19,7 @@ import (
 )
 
 // programs are those that the tests run.
-var programs proctest.Programs
+var programs proctest.Binaries
 
 // nodeEnv has this test program be a node whose disk can be made to hang, by SIGUSR1,
 // or to fail, by SIGUSR2.
@@ -106,14 +106,14 @@ func (c *cluster) startLoad(name string, workers int) *load {
 func (l *load) one(ctx context.Context, client *client.Client, req lease.AcquireRequest) {
 	call, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	answer, err := client.Acquire(call, req)
+	result, err := client.Acquire(call, req)
 	_, held := errors.AsType[*lease.HeldError](err)
 	_, lost := errors.AsType[*lease.LostError](err)
 	switch {
 	case err == nil:
-		l.note(answer.Record)
+		l.note(result.Record)
 		if strings.HasSuffix(req.Key, "handed-on") {
-			_, _ = client.Release(call, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: answer.Record.Epoch})
+			_, _ = client.Release(call, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: result.Record.Epoch})
 		}
 	case !held && !lost && !errors.Is(err, lease.ErrOutcomeUnknown) && !errors.Is(err, lease.ErrUnavailable):
 		l.t.Errorf("acquire %q: %v", req.Key, err)
@@ -164,9 +164,9 @@ func (c *cluster) checkKept(acked map[string]lease.Record) {
 	client := c.Dial()
 	for key, want := range acked {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-		answer, err := client.Get(ctx, lease.GetRequest{Key: key})
+		result, err := client.Get(ctx, lease.GetRequest{Key: key})
 		cancel()
-		got := answer.Record
+		got := result.Record
 		if err != nil || got.Epoch < want.Epoch || got.Epoch == want.Epoch && got.Owner != want.Owner {
 			c.T.Errorf("%q was granted to %q at epoch %d, and is now %q at epoch %d, %v", key, want.Owner, want.Epoch, got.Owner, got.Epoch, err)
 		}

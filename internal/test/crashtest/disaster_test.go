@@ -174,10 +174,10 @@ func (r *replicas) own(ctx context.Context, key, owner string) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	client := r.client.Load()
-	answer, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Second})
+	result, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Second})
 	if err == nil {
-		r.write(key, answer.Record.Epoch)
-		_, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: owner, Epoch: answer.Record.Epoch})
+		r.write(key, result.Record.Epoch)
+		_, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: owner, Epoch: result.Record.Epoch})
 	}
 	switch code := lease.CodeOf(err); code {
 	case "", lease.CodeHeld, lease.CodeLost, lease.CodeUnavailable, lease.CodeOutcomeUnknown, lease.CodeRestoring, lease.CodeWrongCluster:

@@ -49,7 +49,7 @@ func serveFaulty(args []string) int {
 			fails.Store(s == syscall.SIGUSR2)
 		}
 	}()
-	parts := node.SystemParts(hclog.New(&hclog.LoggerOptions{Name: args[0], Output: os.Stderr}))
+	parts := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: args[0], Output: os.Stderr}))
 	parts.OpenStores = func(cfg storage.Config) (*storage.Stores, error) {
 		cfg.Wake = time.Tick(10 * time.Millisecond) // the watchdog's minute takes 6 s
 		cfg.Wrap = func(m storage.Backend) storage.Backend { return faultyBackend{m, &hangs, &fails} }

@@ -37,9 +37,9 @@ const (
 	victimTTL                   = 3 * time.Second
 	callsMiB                    = 128
 	floodPolicy                 = `rules:
-  - {identities: [client], rights: [hold, read], keys: ["victim/*", probe]}
-  - {identities: [client], rights: [admin, metrics], keys: ["*"]}
-  - {identities: [flooder], rights: [hold, read], keys: ["flooder/*"]}
+  - {identities: [client], permissions: [hold, read], keys: ["victim/*", probe]}
+  - {identities: [client], permissions: [admin, metrics], keys: ["*"]}
+  - {identities: [flooder], permissions: [hold, read], keys: ["flooder/*"]}
 `
 	// memoryMiB is the sum in docs/operations.md: calls, watchers and the log, unread responses, batches.
 	memoryMiB = callsMiB + 200 + 128 + 3*64
@@ -53,7 +53,7 @@ func memoryLimits() map[string]int {
 		"leasenode_call_bytes":               callsMiB,
 		"leasenode_proposal_queue_bytes":     64,
 		"leasenode_watch_send_pending_bytes": 64,
-		"leasenode_unread_answer_bytes":      128,
+		"leasenode_unread_response_bytes":    128,
 		rss:                                  memoryMiB,
 	}
 }

@@ -89,7 +89,7 @@ func (c *cluster) waitsToReplace(i int) {
 
 // While a cluster is being founded each node says whom it is waiting for; one that is
 // wiped meanwhile is met again under its new incarnation.
-func TestWipedBetweenTheHelloAndTheFounding(t *testing.T) {
+func TestWipedBetweenTheHelloAndTheBootstrap(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.Start(0)
@@ -98,7 +98,7 @@ func TestWipedBetweenTheHelloAndTheFounding(t *testing.T) {
 		t.Helper()
 		c.Eventually(fmt.Sprintf("n1 awaits %v", want), func(ctx context.Context) bool {
 			status, err := c.Dial(0).Status(ctx)
-			return err == nil && slices.Equal(status.Awaited, want) && len(status.Members) == 3 && status.Leader == ""
+			return err == nil && slices.Equal(status.MissingPeers, want) && len(status.Members) == 3 && status.Leader == ""
 		})
 	}
 	awaits("n3")
@@ -120,14 +120,14 @@ func TestWipedBetweenTheHelloAndTheFounding(t *testing.T) {
 	c.Start(2)
 	c.Init()
 	c.AwaitServing()
-	if status, err := c.Dial(0).Status(t.Context()); err != nil || len(status.Awaited) != 0 {
+	if status, err := c.Dial(0).Status(t.Context()); err != nil || len(status.MissingPeers) != 0 {
 		t.Errorf("after the founding: %+v, %v", status, err)
 	}
 	c.AwaitAgreement()
 }
 
 // Two clusters whose addresses overlap refuse each other, whoever is founded.
-func TestClustersRefuseEachOther(t *testing.T) {
+func TestClustersRejectEachOther(t *testing.T) {
 	t.Parallel()
 	first := startCluster(t, 3)
 	second := newCluster(t, 3)
@@ -156,7 +156,7 @@ func TestClustersRefuseEachOther(t *testing.T) {
 	}
 }
 
-func TestADirectoryOfAnotherNodeIsRefused(t *testing.T) {
+func TestADirectoryOfAnotherNodeIsRejected(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.Kill(0)
@@ -197,7 +197,7 @@ func TestACopyBesideTheFirst(t *testing.T) {
 }
 
 // The members change after the founding, and the list does not.
-func TestAnotherListAfterTheFoundingIsIgnored(t *testing.T) {
+func TestAnotherListAfterTheBootstrapIsIgnored(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	for i := range 3 {

@@ -29,7 +29,7 @@ func TestAScriptReplacesAllNodesFiveTimes(t *testing.T) {
 	c.AwaitServing()
 	c.Command = func(k int) proccluster.Command {
 		newest := c.Nodes[(k+len(c.Nodes)-1)%len(c.Nodes)]
-		return proccluster.Command{Path: c.Program, Args: c.Nodes[k].JoinArgs([]proccluster.Node{newest}, "--log-store", c.LogStores[k%len(c.LogStores)])}
+		return proccluster.Command{Path: c.Binary, Args: c.Nodes[k].JoinArgs([]proccluster.Node{newest}, "--log-store", c.LogStores[k%len(c.LogStores)])}
 	}
 	var writing sync.WaitGroup
 	defer writing.Wait()
@@ -80,16 +80,16 @@ func countEpochs(ctx context.Context, c *client.Client, key string) error {
 		<-pace.C
 		last = ctx.Err() != nil
 		call, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
-		answer, err := c.Acquire(call, lease.AcquireRequest{Key: key, Owner: "writer", TTL: time.Hour})
+		result, err := c.Acquire(call, lease.AcquireRequest{Key: key, Owner: "writer", TTL: time.Hour})
 		if err == nil {
-			_, err = c.Release(call, lease.ReleaseRequest{Key: key, Owner: "writer", Epoch: answer.Record.Epoch})
+			_, err = c.Release(call, lease.ReleaseRequest{Key: key, Owner: "writer", Epoch: result.Record.Epoch})
 		}
 		cancel()
 		if err != nil {
 			return fmt.Errorf("grant %d of %s: %w", epoch, key, err)
 		}
-		if answer.Record.Epoch != epoch {
-			return fmt.Errorf("grant %d of %s has epoch %d", epoch, key, answer.Record.Epoch)
+		if result.Record.Epoch != epoch {
+			return fmt.Errorf("grant %d of %s has epoch %d", epoch, key, result.Record.Epoch)
 		}
 	}
 	return nil

@@ -127,7 +127,7 @@ func (b *runbook) run(section string) {
 
 func (b *runbook) command(script string) *exec.Cmd {
 	cmd := exec.Command("sh", "-e", "-c", script)
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(b.c.Program)+":"+os.Getenv("PATH"),
+	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(b.c.Binary)+":"+os.Getenv("PATH"),
 		"LEASENODE_ENDPOINTS="+strings.Join(b.c.Endpoints(), ","), "LEASENODE_CLUSTER_ID="+b.clusterID,
 		"LEASENODE_TIMEOUT=1m", "LEASENODE_HEDGE_DELAY=5s") // for a busy machine
 	return cmd

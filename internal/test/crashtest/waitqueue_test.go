@@ -59,7 +59,7 @@ func (l *queueLoad) end() {
 // wait takes turn after turn.
 func (l *queueLoad) wait(ctx context.Context, client *client.Client, owner string) {
 	for ctx.Err() == nil {
-		answer, err := client.Acquire(ctx, lease.AcquireRequest{Key: lineKey, Owner: owner, TTL: 4 * time.Second, Wait: lease.MaxWait})
+		result, err := client.Acquire(ctx, lease.AcquireRequest{Key: lineKey, Owner: owner, TTL: 4 * time.Second, Wait: lease.MaxWait})
 		if ctx.Err() != nil {
 			return
 		}
@@ -67,11 +67,11 @@ func (l *queueLoad) wait(ctx context.Context, client *client.Client, owner strin
 			l.t.Errorf("%s: %v", owner, err)
 			return
 		}
-		l.recordGrant(answer.Record)
-		_, err = client.Release(ctx, lease.ReleaseRequest{Key: lineKey, Owner: owner, Epoch: answer.Record.Epoch})
+		l.recordGrant(result.Record)
+		_, err = client.Release(ctx, lease.ReleaseRequest{Key: lineKey, Owner: owner, Epoch: result.Record.Epoch})
 		// One that was carried out, unheard, is answered lost once the next is granted.
 		if code := lease.CodeOf(err); err != nil && ctx.Err() == nil && code != lease.CodeLost {
-			l.t.Logf("%s: release of epoch %d: %v", owner, answer.Record.Epoch, err)
+			l.t.Logf("%s: release of epoch %d: %v", owner, result.Record.Epoch, err)
 		}
 	}
 }

@@ -58,7 +58,7 @@ func operators() []Mutant {
 		{
 			Name: "restored-epochs-not-checked", Rule: "a restore refuses an epoch that is not below all that follow",
 			Edits:   []Edit{{restore, "if r.Epoch >= b.meta.base {", "if false {"}},
-			Package: state, Test: "TestRestoresThatAreRefused",
+			Package: state, Test: "TestRestoresThatAreRejected",
 		},
 		{
 			Name: "restored-without-the-time", Rule: "a backup that is restored again gives no epoch of the cluster that was restored before",
@@ -78,7 +78,7 @@ func operators() []Mutant {
 		{
 			Name: "restored-over-grants", Rule: "a cluster that has granted anything refuses a restore",
 			Edits:   []Edit{{restore, "case m.keys > 0 || m.base > 0:", "case false:"}},
-			Package: state, Test: "TestRestoresThatAreRefused",
+			Package: state, Test: "TestRestoresThatAreRejected",
 		},
 	}
 }

@@ -26,7 +26,7 @@ func states() []Mutant {
 		},
 		{
 			Name: "state-acknowledged-unchecked", Rule: "an image counts only if the lease was held when it was there",
-			Edits:   []Edit{{publish, "return refuse(LeaseEnded, err)", "return nil"}},
+			Edits:   []Edit{{publish, "return reject(LeaseEnded, err)", "return nil"}},
 			Package: pkg, Test: "TestATakeoverDuringAnUpload",
 		},
 		{

@@ -144,12 +144,12 @@ func holders() []Mutant {
 	return []Mutant{
 		{
 			Name: "counted-from-the-receipt", Rule: "a holder counts from the send, not from the answer",
-			Edits: []Edit{{"holder/tries.go", "sent = answer.SentAt", "sent = h.clock.Monotonic()"}},
+			Edits: []Edit{{"holder/tries.go", "sent = result.SentAt", "sent = h.clock.Monotonic()"}},
 			Test:  "TestAnAnswerThatComesLate",
 		},
 		{
 			Name: "counted-without-what-remains", Rule: "a holder counts what the answer says remains, not the ttl that it asked for",
-			Edits:   []Edit{{"holder/acquire.go", "min(answer.Remaining, q.req.TTL)", "q.req.TTL"}},
+			Edits:   []Edit{{"holder/acquire.go", "min(result.Remaining, q.req.TTL)", "q.req.TTL"}},
 			Package: spec, Test: replay,
 		},
 	}

@@ -12,12 +12,12 @@ func waits() []Mutant {
 	return []Mutant{
 		{
 			Name: "latest-poll-is-answered", Rule: "a grant answers only the poll that was in the entry, and no later one",
-			Edits: []Edit{{handover, "\t\tqs.answer(p, outcome)\n\t\tw.delivered = true\n", "\t\tif latest := w.newest(); latest != nil {\n\t\t\tp = latest\n\t\t}\n\t\tqs.answer(p, outcome)\n\t\tw.delivered = true\n"}},
+			Edits: []Edit{{handover, "\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n", "\t\tif latest := w.newest(); latest != nil {\n\t\t\tp = latest\n\t\t}\n\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n"}},
 			Test:  long,
 		},
 		{
 			Name: "wait-counted-from-the-receipt", Rule: "a lease that was waited for counts from the sending of a poll, not from the answer",
-			Edits: []Edit{{wait, "answer.SentAt = r.sentAt", "answer.SentAt = w.clock.Monotonic()"}},
+			Edits: []Edit{{wait, "result.SentAt = r.sentAt", "result.SentAt = w.clock.Monotonic()"}},
 			Test:  long,
 		},
 		{
@@ -25,7 +25,7 @@ func waits() []Mutant {
 			Edits: []Edit{
 				{wait, "// the number of the latest poll\n", "// the number of the latest poll\n\tnewest time.Duration\n"},
 				{wait, "\tw.inFlight++\n", "\tw.inFlight++\n\tw.newest = w.clock.Monotonic()\n"},
-				{wait, "answer.SentAt = r.sentAt", "answer.SentAt = w.newest"},
+				{wait, "result.SentAt = r.sentAt", "result.SentAt = w.newest"},
 			},
 			Test: long,
 		},
@@ -48,7 +48,7 @@ func failovers() []Mutant {
 		{
 			Name: "suspicion-is-enough", Rule: "a leader is gone only if a majority finds it gone, not a single node",
 			Edits: []Edit{{"raftnet/internal/failover/poll.go", "t.votes <= t.voters/2 {", "t.votes == 0 || s.Leader == \"\" && t.votes <= t.voters/2 {"}},
-			Test:  "TestOneLinkThatRefuses",
+			Test:  "TestOneLinkThatRejects",
 		},
 	}
 }

@@ -34,8 +34,8 @@ type Cluster struct {
 	// Peers and APIs have the ids and addresses of the nodes.
 	Peers []node.Peer
 	APIs  []string
-	// Founders is how many of Peers bootstrap the cluster. The others join it.
-	Founders int
+	// InitialMembers is how many of Peers bootstrap the cluster. The others join it.
+	InitialMembers int
 	// ManualInit leaves init to the test. Otherwise the cluster is initialized once, when all
 	// founders run for the first time.
 	ManualInit bool
@@ -43,7 +43,7 @@ type Cluster struct {
 	IgnoreCloseErrors bool
 
 	t           testing.TB
-	configure   func(i int, cfg *node.Config, parts *node.Parts)
+	configure   func(i int, cfg *node.Config, parts *node.Deps)
 	initialized atomic.Bool
 
 	mu        sync.Mutex
@@ -54,10 +54,10 @@ type Cluster struct {
 
 // New returns a cluster of n nodes, n1 and so on, none of them started. Each time before node i
 // opens, configure can change what it opens with. The cluster closes when the test ends.
-func New(t testing.TB, n int, configure func(i int, cfg *node.Config, parts *node.Parts)) *Cluster {
+func New(t testing.TB, n int, configure func(i int, cfg *node.Config, parts *node.Deps)) *Cluster {
 	t.Helper()
 	c := &Cluster{
-		Dir: t.TempDir(), Founders: n, t: t, configure: configure, ports: porttest.Claim(t),
+		Dir: t.TempDir(), InitialMembers: n, t: t, configure: configure, ports: porttest.Claim(t),
 		listeners: map[string]net.Listener{}, nodes: map[string]*node.Node{},
 	}
 	t.Cleanup(c.Close)
@@ -99,8 +99,8 @@ func (c *Cluster) listen(addr string) (net.Listener, error) {
 
 // Config returns the configuration of node i, before the test's changes.
 func (c *Cluster) Config(i int) node.Config {
-	cfg := node.Config{ID: c.Peers[i].ID, DataDir: filepath.Join(c.Dir, c.Peers[i].ID), PeerAddr: c.Peers[i].Addr, APIAddr: c.APIs[i], Cluster: c.Peers[:c.Founders]}
-	if i >= c.Founders {
+	cfg := node.Config{ID: c.Peers[i].ID, DataDir: filepath.Join(c.Dir, c.Peers[i].ID), PeerAddr: c.Peers[i].Addr, APIAddr: c.APIs[i], Cluster: c.Peers[:c.InitialMembers]}
+	if i >= c.InitialMembers {
 		cfg.Cluster = nil
 		for _, p := range c.Peers[:i] {
 			cfg.Join = append(cfg.Join, p.Addr)
@@ -111,7 +111,7 @@ func (c *Cluster) Config(i int) node.Config {
 
 // Open opens node i, which the caller has to close.
 func (c *Cluster) Open(ctx context.Context, i int) (*node.Node, error) {
-	cfg, parts := c.Config(i), node.SystemParts(hclog.NewNullLogger())
+	cfg, parts := c.Config(i), node.SystemDeps(hclog.NewNullLogger())
 	parts.Listen = c.listen
 	// A leader stays until the test stops it. The nodes of many tests share the threads of one process,
 	// where on a busy machine a response can wait for a second.

@@ -16,26 +16,26 @@ const DirEnv = "LEASENODE_TEST_BIN"
 
 const module = "github.com/leasenode/leasenode"
 
-// Programs finds or builds each program once. A test package has one, and its TestMain
+// Binaries finds or builds each program once. A test package has one, and its TestMain
 // calls Remove when the tests have ended. The zero value is ready, and safe for tests
 // that run at the same time.
-type Programs struct {
+type Binaries struct {
 	mu    sync.Mutex
 	dir   string            // of what was built here; empty as long as nothing was
 	paths map[string]string // by package
 }
 
 // Leasenode returns the path of the product.
-func (p *Programs) Leasenode(t testing.TB) string { return p.path(t, "cmd/leasenode") }
+func (p *Binaries) Leasenode(t testing.TB) string { return p.path(t, "cmd/leasenode") }
 
 // Chaosnode returns the path of the harness's own node program.
-func (p *Programs) Chaosnode(t testing.TB) string { return p.path(t, "jepsen-like/chaosnode") }
+func (p *Binaries) Chaosnode(t testing.TB) string { return p.path(t, "jepsen-like/chaosnode") }
 
 // Example returns the path of the program that shows how the harness judges others.
-func (p *Programs) Example(t testing.TB) string { return p.path(t, "jepsen-like/example") }
+func (p *Binaries) Example(t testing.TB) string { return p.path(t, "jepsen-like/example") }
 
 // Remove removes what was built here.
-func (p *Programs) Remove() error {
+func (p *Binaries) Remove() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.dir == "" {
@@ -44,7 +44,7 @@ func (p *Programs) Remove() error {
 	return os.RemoveAll(p.dir)
 }
 
-func (p *Programs) path(t testing.TB, pkg string) string {
+func (p *Binaries) path(t testing.TB, pkg string) string {
 	t.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -62,7 +62,7 @@ func (p *Programs) path(t testing.TB, pkg string) string {
 	return path
 }
 
-func (p *Programs) find(pkg string) (string, error) {
+func (p *Binaries) find(pkg string) (string, error) {
 	if dir := os.Getenv(DirEnv); dir != "" {
 		path := filepath.Join(dir, filepath.Base(pkg))
 		// By this look the go command knows that the results of the tests depend on it.

@@ -16,7 +16,7 @@ func TestNamed(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv(proctest.DirEnv, dir)
-	var programs proctest.Programs
+	var programs proctest.Binaries
 	if got := programs.Leasenode(t); got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
@@ -30,7 +30,7 @@ func TestNamed(t *testing.T) {
 
 func TestBuilt(t *testing.T) {
 	t.Setenv(proctest.DirEnv, "")
-	var programs proctest.Programs
+	var programs proctest.Binaries
 	path := programs.Example(t)
 	if again := programs.Example(t); again != path {
 		t.Errorf("%s, then %s", path, again)

@@ -47,7 +47,7 @@ func TestSubjects(t *testing.T) {
 		cmd := exec.CommandContext(t.Context(), bash, script, "-")
 		cmd.Stdin = strings.NewReader(subject + "\n")
 		out, err := cmd.CombinedOutput()
-		if refused := err != nil; refused != (fault != "") || !strings.Contains(string(out), fault) {
+		if rejected := err != nil; rejected != (fault != "") || !strings.Contains(string(out), fault) {
 			t.Errorf("%q: %v, %s", subject, err, out)
 		}
 	}

@@ -107,13 +107,13 @@ func nearMisses() map[string]historyEdit {
 			op(8, func(o *history.Op) {
 				o.Call, o.Return, o.Now, o.Record.LeaseUntil = 2000*ms, 2010*ms, at(2005*ms), at(3005*ms)
 			}), without(9), without(10)),
-		"a read that rounds up":                     op(5, func(o *history.Op) { o.Remaining += ms }),
-		"a forget that rounds down":                 op(4, func(o *history.Op) { o.Remaining -= ms }),
-		"a refusal that rounds up":                  op(2, func(o *history.Op) { o.Remaining += ms }),
-		"a refusal in the millisecond of the grant": op(2, func(o *history.Op) { o.Call, o.Remaining = ms, 1001*ms }),
-		"beliefs that touch":                        func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
-		"a read ahead of the log":                   op(5, func(o *history.Op) { o.Now, o.Remaining = at(430*ms), 875*ms }),
-		"an unknown renewal took effect":            all(op(11, func(o *history.Op) { o.Call, o.Return = 2990*ms, 3010*ms }), add(history.Op{Client: "d", Kind: history.Get, Call: 2000 * ms, Return: 2010 * ms, Outcome: history.OK, Record: rec("b", 2, 2555*ms, 1), Now: at(2005 * ms), Remaining: 550 * ms}), stored(5, entry(16, lease.OpRenew, "b", 2, 1555*ms))),
+		"a read that rounds up":                       op(5, func(o *history.Op) { o.Remaining += ms }),
+		"a forget that rounds down":                   op(4, func(o *history.Op) { o.Remaining -= ms }),
+		"a rejection that rounds up":                  op(2, func(o *history.Op) { o.Remaining += ms }),
+		"a rejection in the millisecond of the grant": op(2, func(o *history.Op) { o.Call, o.Remaining = ms, 1001*ms }),
+		"beliefs that touch":                          func(r *history.Run) { r.LocalViews[2].Until = 3010 * ms },
+		"a read ahead of the log":                     op(5, func(o *history.Op) { o.Now, o.Remaining = at(430*ms), 875*ms }),
+		"an unknown renewal took effect":              all(op(11, func(o *history.Op) { o.Call, o.Return = 2990*ms, 3010*ms }), add(history.Op{Client: "d", Kind: history.Get, Call: 2000 * ms, Return: 2010 * ms, Outcome: history.OK, Record: rec("b", 2, 2555*ms, 1), Now: at(2005 * ms), Remaining: 550 * ms}), stored(5, entry(16, lease.OpRenew, "b", 2, 1555*ms))),
 		"an unknown release took effect, later": all(
 			op(10, func(o *history.Op) { o.Kind, o.TTL = history.Release, 0 }),
 			op(11, func(o *history.Op) {
@@ -233,7 +233,7 @@ func TestNearMissesPass(t *testing.T) {
 				o.Rate = 0.01
 			}
 			if strings.Contains(what, "trimmed") {
-				o.KeptGrants, o.KeptRenewals = 2, 8
+				o.RetainedGrants, o.RetainedRenewals = 2, 8
 			}
 			if verdict := check.Judge(run, o); verdict.Status() != check.Pass {
 				t.Errorf("%s", verdict.Summary())

@@ -27,7 +27,7 @@ func clock(s *subject, f *checkResult) {
 const rounding = time.Millisecond
 
 // clockReading is an answer that tells the cluster clock, in milliseconds rounded down: one from
-// least to most. A refusal tells it by the end of the lease and what remains.
+// least to most. A rejection tells it by the end of the lease and what remains.
 type clockReading struct {
 	history.Op
 	least, most lease.Instant
@@ -45,7 +45,7 @@ func readingOf(ops []history.Op) []clockReading {
 	var all []clockReading
 	for _, op := range ops {
 		switch by := op.Record.LeaseUntil.Add(-op.Remaining); {
-		case !answers(op):
+		case !results(op):
 		case op.Now != 0:
 			all = append(all, clockReading{Op: op, least: op.Now, most: op.Now})
 		case op.Remaining > 0:
@@ -56,7 +56,7 @@ func readingOf(ops []history.Op) []clockReading {
 }
 
 // heardOf are the instants of what was heard to be in the log by a moment: of events that
-// a watcher was told, of ends that a refusal tells, and of grants that a holder believed in
+// a watcher was told, of ends that a rejection tells, and of grants that a holder believed in
 // or wrote with. How long it had been there is not known.
 func heardOf(run history.Run) []clockReading {
 	var all []clockReading
@@ -177,7 +177,7 @@ func endsEarly(s *subject, key string, f *checkResult) {
 	last := map[uint64]history.Op{} // the acquire or renewal of an epoch that lasts longest
 	next := map[uint64]history.Op{} // the first answer that shows an epoch
 	for _, op := range s.ops[key] {
-		if !answers(op) {
+		if !results(op) {
 			continue
 		}
 		epoch := op.Record.Epoch

@@ -35,12 +35,12 @@ func editedLines() map[string]historyEdit {
 		"a watcher begins twice": watchLine(2, func(w *history.Watched) {
 			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Mark: history.WatchBegan}
 		}),
-		"a watcher never begins":  func(r *history.Run) { r.Watched = r.Watched[1:] },
-		"told before the last":    watchLine(3, func(w *history.Watched) { w.When = 0 }),
-		"renewals by times":       watchLine(3, func(w *history.Watched) { w.Renewals = false }),
-		"a mark that is not":      watchLine(3, func(w *history.Watched) { w.Mark = "heard" }),
-		"a refusal with a record": watchLine(3, func(w *history.Watched) { w.Mark, w.Error, w.Event = history.WatchRefused, "why", "" }),
-		"listed at a place":       watchLine(3, func(w *history.Watched) { w.Mark, w.Event = history.WatchListed, "" }),
+		"a watcher never begins":    func(r *history.Run) { r.Watched = r.Watched[1:] },
+		"told before the last":      watchLine(3, func(w *history.Watched) { w.When = 0 }),
+		"renewals by times":         watchLine(3, func(w *history.Watched) { w.Renewals = false }),
+		"a mark that is not":        watchLine(3, func(w *history.Watched) { w.Mark = "heard" }),
+		"a rejection with a record": watchLine(3, func(w *history.Watched) { w.Mark, w.Error, w.Event = history.WatchRejected, "why", "" }),
+		"listed at a place":         watchLine(3, func(w *history.Watched) { w.Mark, w.Event = history.WatchListed, "" }),
 	}
 	cases["an id of another key"] = all(cases["an id of another key"], func(r *history.Run) { r.Ops[len(r.Ops)-1].Key = "other" })
 	for what, change := range misshapen() {
@@ -67,8 +67,8 @@ func misshapen() map[string]historyEdit {
 		"a clock and no answer":       op(10, func(o *history.Op) { o.Now = 1 }),
 		"what remains and no answer":  op(10, func(o *history.Op) { o.Remaining = 1 }),
 		"a change and no answer":      op(10, func(o *history.Op) { o.Changed = true }),
-		"a clock in a refusal":        op(2, func(o *history.Op) { o.Now = at(25 * ms) }),
-		"a change in a refusal":       op(2, func(o *history.Op) { o.Changed = true }),
+		"a clock in a rejection":      op(2, func(o *history.Op) { o.Now = at(25 * ms) }),
+		"a change in a rejection":     op(2, func(o *history.Op) { o.Changed = true }),
 		"less than nothing left":      op(14, func(o *history.Op) { o.Remaining = -1 }),
 		"an error in an answer":       op(3, func(o *history.Op) { o.Error = "why" }),
 		"an owner who reads":          op(7, func(o *history.Op) { o.Owner = "b" }),
@@ -118,10 +118,10 @@ func misshapenMarks() map[string]historyEdit {
 		"told at no clock":    watchLine(2, func(w *history.Watched) { w.At = 0 }),
 		"told nothing known":  watchLine(2, func(w *history.Watched) { w.Event = "borrowed" }),
 		"refused without why": watchLine(2, func(w *history.Watched) {
-			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Index: 11, Mark: history.WatchRefused}
+			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Index: 11, Mark: history.WatchRejected}
 		}),
 		"refused at a clock": watchLine(2, func(w *history.Watched) {
-			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Index: 11, At: w.At, Error: "why", Mark: history.WatchRefused}
+			*w = history.Watched{Watcher: w.Watcher, Seq: w.Seq, Renewals: true, Index: 11, At: w.At, Error: "why", Mark: history.WatchRejected}
 		}),
 	}
 	for mark, line := range lines {
@@ -219,7 +219,7 @@ func TestARecordWithGapsIsUnknown(t *testing.T) {
 		"ids that the client makes":            {all(op(1, func(o *history.Op) { o.RequestID, o.Tries = "", 0 }), op(8, func(o *history.Op) { o.RequestID, o.Tries, o.Key = "", 0, "l"; o.Record.Key = "l" })), check.Pass},
 		"an operation that is asked for badly": {op(10, func(o *history.Op) { o.Outcome, o.Epoch = history.Invalid, 0 }), check.Pass},
 		"a position that is refused": {watch(oneWatcher, func(all []history.Watched) []history.Watched {
-			return append(all, history.Watched{Mark: history.WatchRefused, Index: 18, Error: "of the future"})
+			return append(all, history.Watched{Mark: history.WatchRejected, Index: 18, Error: "of the future"})
 		}), check.Pass},
 	} {
 		run := goodRun()

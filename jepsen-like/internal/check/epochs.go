@@ -33,7 +33,7 @@ type epochsOf struct {
 func (e epochsOf) owners(ops []history.Op) {
 	first := map[uint64]history.Op{}
 	for _, op := range ops {
-		if !answers(op) {
+		if !results(op) {
 			continue
 		}
 		e.Looked++
@@ -74,7 +74,7 @@ func (e epochsOf) attempts(ops []history.Op) {
 func (e epochsOf) order(ops []history.Op) {
 	var latest, retired history.Op
 	inOrder(ops, func(op history.Op) {
-		if answers(op) && op.Record.Epoch > latest.Record.Epoch {
+		if results(op) && op.Record.Epoch > latest.Record.Epoch {
 			latest = op
 		}
 		if op.Kind.Op() == lease.OpRetire && changed(op) && op.Record.Epoch > retired.Record.Epoch {
@@ -82,11 +82,11 @@ func (e epochsOf) order(ops []history.Op) {
 		}
 	}, func(op history.Op) {
 		epoch := op.Record.Epoch
-		if answers(op) && epoch > 0 && epoch <= retired.Record.Epoch {
+		if results(op) && epoch > 0 && epoch <= retired.Record.Epoch {
 			e.violation(by(fmt.Sprintf("epoch %d is shown after the key was retired: %s; and after it %s", epoch, model.Describe(retired), model.Describe(op)), retired, op))
 		}
 		gone := epoch == 0 && e.grants.retired(removal{latest.Record.Epoch, anyEpoch}, op.Return, anyRetire...)
-		if answers(op) && epoch < latest.Record.Epoch && !gone {
+		if results(op) && epoch < latest.Record.Epoch && !gone {
 			e.violation(by(fmt.Sprintf("the epoch went back from %d to %d: %s; and after it %s", latest.Record.Epoch, op.Record.Epoch, model.Describe(latest), model.Describe(op)), latest, op))
 		}
 	})
@@ -117,7 +117,7 @@ func (e epochsOf) gaps(ops []history.Op) {
 // shownFrom puts text to the first operation that shows epoch, or a later one.
 func (e epochsOf) shownFrom(ops []history.Op, epoch uint64, text string) Violation {
 	for _, op := range ops {
-		if answers(op) && op.Record.Epoch >= epoch {
+		if results(op) && op.Record.Epoch >= epoch {
 			return by(text+": "+model.Describe(op), op)
 		}
 	}

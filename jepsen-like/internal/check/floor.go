@@ -13,11 +13,11 @@ func floor(s *subject, f *checkResult) {
 	for _, key := range s.keys {
 		var highest history.Op
 		inOrder(s.ops[key], func(op history.Op) {
-			if answers(op) && op.Record.ForgottenAtEpoch > highest.Record.ForgottenAtEpoch {
+			if results(op) && op.Record.ForgottenAtEpoch > highest.Record.ForgottenAtEpoch {
 				highest = op
 			}
 		}, func(op history.Op) {
-			if !answers(op) {
+			if !results(op) {
 				return
 			}
 			f.Looked++
@@ -37,13 +37,13 @@ func floor(s *subject, f *checkResult) {
 				f.violation(by(fmt.Sprintf("the floor moved to %d, and nobody with that epoch can have asked for it: %s", shown, model.Describe(op)), op))
 			}
 		})
-		refusedForFloor(s, key, f)
+		rejectedForFloor(s, key, f)
 	}
 }
 
-// refusedForFloor looks for keys that were not retired for a floor that nobody can have set, or for one
+// rejectedForFloor looks for keys that were not retired for a floor that nobody can have set, or for one
 // that did not matter. Nobody waits for these keys.
-func refusedForFloor(s *subject, key string, f *checkResult) {
+func rejectedForFloor(s *subject, key string, f *checkResult) {
 	var forgets []history.Op
 	for _, ops := range s.grants[key].forgets {
 		forgets = append(forgets, ops...)

@@ -5,9 +5,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// answers reports whether op has an answer or a refusal of the store that is as fresh
+// results reports whether op has an answer or a rejection of the store that is as fresh
 // as linearizable ones are.
-func answers(op history.Op) bool {
+func results(op history.Op) bool {
 	return op.Kind != history.GetStale && tells(op)
 }
 
@@ -76,7 +76,7 @@ func gatherGrants(s *subject, key string) *grants {
 }
 
 func (g *grants) addOp(op history.Op) {
-	if answers(op) {
+	if results(op) {
 		g.show(op.Record.Epoch, op.Record.Owner)
 	}
 	if !changed(op) && !perhaps(op) {

@@ -59,7 +59,7 @@ func (h storedOf) unheld(had map[held]time.Duration) {
 			oldest = e.Epoch
 		}
 	}
-	if len(owners) < h.subject.options.KeptGrants {
+	if len(owners) < h.subject.options.RetainedGrants {
 		oldest = 0
 	}
 	for _, g := range slices.SortedFunc(maps.Keys(had), held.compare) {

@@ -20,9 +20,9 @@ type Options struct {
 	// of a node may run: 0.01 for a hundredth. Where clocks are skewed on purpose it has
 	// to be what the holders' margin allows.
 	Rate float64
-	// KeptGrants and KeptRenewals are how much history the cluster keeps of a key; 0 is
+	// RetainedGrants and RetainedRenewals are how much history the cluster keeps of a key; 0 is
 	// 16 and 8.
-	KeptGrants, KeptRenewals int
+	RetainedGrants, RetainedRenewals int
 	// Recovery is the time within which every node has to serve after the last fault
 	// has healed; 0 is no bound but that it does.
 	Recovery time.Duration
@@ -38,11 +38,11 @@ func (o Options) withDefaults() Options {
 	if o.PerKey == 0 {
 		o.PerKey = defaultPerKey
 	}
-	if o.KeptGrants == 0 {
-		o.KeptGrants = 16
+	if o.RetainedGrants == 0 {
+		o.RetainedGrants = 16
 	}
-	if o.KeptRenewals == 0 {
-		o.KeptRenewals = 8
+	if o.RetainedRenewals == 0 {
+		o.RetainedRenewals = 8
 	}
 	return o
 }

@@ -19,7 +19,7 @@ func linearizable(s *subject, f *checkResult) []model.Result {
 	for i, key := range s.keys {
 		free <- struct{}{}
 		searches.Go(func() {
-			results[i] = model.Check(key, s.ops[key], model.Options{Timeout: s.options.PerKey, RememberedGrants: s.options.KeptGrants, Bases: s.bases})
+			results[i] = model.Check(key, s.ops[key], model.Options{Timeout: s.options.PerKey, RememberedGrants: s.options.RetainedGrants, Bases: s.bases})
 			<-free
 		})
 	}

@@ -40,7 +40,7 @@ func servedBy(ops []history.Op, r history.Recovery) bool {
 	var named, read, written bool
 	for _, op := range ops {
 		named = named || op.Node != ""
-		if op.Node == r.Node && answers(op) && op.Call >= r.Healed && op.Return <= r.Served {
+		if op.Node == r.Node && results(op) && op.Call >= r.Healed && op.Return <= r.Served {
 			read, written = read || op.Kind == history.Get, written || op.Kind != history.Get
 		}
 	}

@@ -56,7 +56,7 @@ var words = map[string][]any{
 	"stored.op":  {"acquire", "renew", "release", "forget", "evict", "retire", "restore"},
 	"watched.mark": {
 		string(history.WatchBegan), string(history.WatchReset), string(history.WatchListed), string(history.WatchTold),
-		string(history.WatchReached), string(history.WatchRefused), string(history.WatchSaved),
+		string(history.WatchReached), string(history.WatchRejected), string(history.WatchSaved),
 	},
 	"watched.event": {"acquired", "renewed", "released", "forgotten", "expired", "evicted", "retired", "restored"},
 }

@@ -19,7 +19,7 @@ const (
 	wider     = "what may have been at any moment of a shorter time may have been in a longer one"
 	weaker    = "it claims less"
 	open      = "what was not answered may have been anything that was asked, and at any time"
-	refused   = "what was refused changed nothing, and would have been refused in the same words"
+	rejected  = "what was refused changed nothing, and would have been refused in the same words"
 	over      = "of a lease that is over, or was never granted, nothing remains at any later instant"
 	nothing   = "of a key without a record both tell that there is none"
 	late      = "a holder's last renewal, release or forget may have come when the watchers had heard the last"
@@ -57,11 +57,11 @@ var exceptions = []exception{
 	{"op */unknown: *", open},
 	{"op */unavailable: *", "it was not done, whatever it was"},
 
-	{"op */refused: owner *", refused},
-	{"op */refused: epoch *", refused},
-	{"op */refused: ttl *", refused},
-	{"op */refused: request_id *", refused},
-	{"op */refused: kind *", refused},
+	{"op */refused: owner *", rejected},
+	{"op */refused: epoch *", rejected},
+	{"op */refused: ttl *", rejected},
+	{"op */refused: request_id *", rejected},
+	{"op */refused: kind *", rejected},
 	{"op */refused: remaining 3ms *", someTime},
 
 	{"belief: removed", weaker},

@@ -107,7 +107,7 @@ func (s *subject) beginning(next, least uint64) uint64 {
 func untold(s *subject, f *checkResult) {
 	states := statesTold(s)
 	for _, op := range s.run.Ops {
-		if !s.isWhole(op.Key) && answers(op) && states.lacks(op.Record) {
+		if !s.isWhole(op.Key) && results(op) && states.lacks(op.Record) {
 			f.violation(by("an operator was answered what no watcher was told: "+model.Describe(op), op))
 		}
 	}

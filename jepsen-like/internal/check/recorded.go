@@ -94,7 +94,7 @@ func sameBatch(a, b history.Op) bool {
 
 // misshapen says what op cannot be; "" if it can be all that it is.
 func misshapen(op history.Op) string {
-	refused := op.Outcome == history.Held || op.Outcome == history.Lost
+	rejected := op.Outcome == history.Held || op.Outcome == history.Lost
 	switch {
 	case op.ID < 1 || op.Client == "" || op.Key == "" || op.Call < 0 || op.Return < op.Call || op.Tries < 0:
 		return "has no number, no client, no key, or no time"
@@ -104,8 +104,8 @@ func misshapen(op history.Op) string {
 		return fmt.Sprintf("is answered with the key %q", op.Record.Key)
 	case !tells(op) && (op.Record.Epoch != 0 || op.Record.Key != "" || op.Now != 0 || op.Remaining != 0 || op.Changed):
 		return "tells an answer and was not answered"
-	case refused && (op.Now != 0 || op.Changed):
-		return "was refused and tells what no refusal tells"
+	case rejected && (op.Now != 0 || op.Changed):
+		return "was refused and tells what no rejection tells"
 	case op.Remaining < 0 || op.Outcome == history.OK && op.Error != "":
 		return "is answered with an error"
 	default:
@@ -201,7 +201,7 @@ func misshapenMark(w history.Watched) string {
 		fits = (record || gone) && noPlace && w.Event == "" && w.Error == ""
 	case history.WatchTold:
 		fits = record && place && isEvent && w.Error == ""
-	case history.WatchRefused:
+	case history.WatchRejected:
 		fits = noRecord && w.At == 0 && w.Event == "" && w.Error != ""
 	default:
 		return "there is no such mark"

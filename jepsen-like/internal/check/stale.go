@@ -73,7 +73,7 @@ func endedSo(read history.Op, g *grants, ops []history.Op) bool {
 		}
 	}
 	for _, op := range ops {
-		if answers(op) && op.Record.Epoch == epoch && op.Record.LeaseUntil.Millis() == read.Record.LeaseUntil.Millis() && op.Call <= read.Return {
+		if results(op) && op.Record.Epoch == epoch && op.Record.LeaseUntil.Millis() == read.Record.LeaseUntil.Millis() && op.Call <= read.Return {
 			return true
 		}
 	}

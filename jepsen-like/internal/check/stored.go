@@ -176,7 +176,7 @@ func (h storedOf) trimmed(op history.Op, latest uint64) bool {
 	if slices.ContainsFunc(h.entries, func(e lease.HistoryEntry) bool { return e.Op == lease.OpRetire && e.Epoch >= op.Record.Epoch }) {
 		return true
 	}
-	if op.Record.Epoch+uint64(h.subject.options.KeptGrants) <= latest {
+	if op.Record.Epoch+uint64(h.subject.options.RetainedGrants) <= latest {
 		return true
 	}
 	if op.Kind != history.Renew {
@@ -188,7 +188,7 @@ func (h storedOf) trimmed(op history.Op, latest uint64) bool {
 			later++
 		}
 	}
-	return later >= h.subject.options.KeptRenewals
+	return later >= h.subject.options.RetainedRenewals
 }
 
 // beginnings looks for keys without a record that were not granted the epoch after the highest one of
@@ -206,7 +206,7 @@ func (s *subject) beginnings(f *checkResult) {
 			base, has[e.Key] = max(base, e.Epoch), false
 			continue
 		}
-		whole := grants[e.Key] < s.options.KeptGrants // else its first grant may be forgotten
+		whole := grants[e.Key] < s.options.RetainedGrants // else its first grant may be forgotten
 		if e.Op == lease.OpAcquire && !has[e.Key] && whole && !s.options.Shared && e.Epoch != base+1 {
 			f.violation(Violation{Key: e.Key, From: s.run.Info.Length, Until: s.run.Info.Length, Text: fmt.Sprintf(
 				"a key without a record was granted epoch %d where the highest retired epoch was %d: %s", e.Epoch, base, entryText(e))})

@@ -93,7 +93,7 @@ func stretchesOf(all []history.Watched, f *checkResult) (stretches []*stretch, w
 		switch {
 		case w.Seq != i+1:
 			return stretches, false
-		case w.Mark == history.WatchRefused:
+		case w.Mark == history.WatchRejected:
 			f.violation(Violation{From: w.When, Until: w.When, Text: fmt.Sprintf("%s was refused to go on after %d, where it had been told to be: %s", w.Watcher, w.Index, w.Error)})
 		case w.Mark == history.WatchReset || w.Mark == history.WatchSaved:
 			now, reached = &stretch{watcher: w.Watcher, renewals: w.Renewals, from: w.Index, began: w.At, until: w.Index, ended: w.At}, w.Index

@@ -129,7 +129,7 @@ func editedWatches() map[string]historyEdit {
 		"another index":                 watch(bothWatches, altered(lease.Released, 3, func(w *history.Watched) { w.Index = 18 })),
 		"invented":                      watch(bothWatches, after(lease.Acquired, 2, history.Watched{Event: "released"})),
 		"a position that is refused": watch(oneWatcher, func(all []history.Watched) []history.Watched {
-			return append(all, history.Watched{Mark: history.WatchRefused, Index: 18, Error: "of the future"})
+			return append(all, history.Watched{Mark: history.WatchRejected, Index: 18, Error: "of the future"})
 		}),
 		"told again after a position": watch(bothWatches, func(all []history.Watched) []history.Watched {
 			i := where(all, lease.Released, 3)

@@ -56,11 +56,11 @@ func TestAHealthyChaosnode(t *testing.T) {
 // now reads the cluster clock.
 func (s *scene) now(client *client.Client) lease.Instant {
 	s.t.Helper()
-	answer, err := client.Get(s.within(), lease.GetRequest{Key: "k"})
+	result, err := client.Get(s.within(), lease.GetRequest{Key: "k"})
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	return answer.Now
+	return result.Now
 }
 
 func TestTheClockOfANode(t *testing.T) {

@@ -264,7 +264,7 @@ func TestTheHarnessIsKilled(t *testing.T) {
 	}
 }
 
-func TestWhatOpenRefuses(t *testing.T) {
+func TestWhatOpenRejects(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.MkdirAll(filepath.Join(dir, "n1", "old"), 0o755); err != nil {
 		t.Fatal(err)

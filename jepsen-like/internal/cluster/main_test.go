@@ -14,7 +14,7 @@ import (
 )
 
 // programs are those under test.
-var programs proctest.Programs
+var programs proctest.Binaries
 
 // harnessEnv has this test program run a cluster in the folder that it names until it is
 // killed, with the binary that its first argument names.

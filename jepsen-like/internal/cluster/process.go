@@ -24,7 +24,7 @@ type process struct {
 
 	// commands is a chaosnode's standard input, answers what came back; else nil.
 	commands io.WriteCloser
-	answers  chan control.Answer
+	results  chan control.Answer
 	// heard is closed when all that it said was heard. Then fate says where it was when it
 	// killed itself, as it was told to; "" if it did not.
 	heard  chan struct{}
@@ -52,35 +52,35 @@ func (p *process) launchControlled(c proccluster.Command, hear func(control.Even
 		return err
 	}
 	defer nodeIn.Close()
-	answers, nodeOut, err := os.Pipe()
+	results, nodeOut, err := os.Pipe()
 	if err != nil {
 		return errors.Join(err, commands.Close())
 	}
 	defer nodeOut.Close()
 	c.Stdin, c.Stdout = nodeIn, nodeOut
 	if p.Process, err = proccluster.Start(c); err != nil {
-		return errors.Join(err, commands.Close(), answers.Close())
+		return errors.Join(err, commands.Close(), results.Close())
 	}
-	p.commands, p.answers, p.heard = commands, make(chan control.Answer, 1000), make(chan struct{})
+	p.commands, p.results, p.heard = commands, make(chan control.Answer, 1000), make(chan struct{})
 	p.joined.Go(func() {
 		defer commands.Close()
-		defer answers.Close()
+		defer results.Close()
 		defer close(p.heard)
-		p.listen(answers, hear)
+		p.listen(results, hear)
 	})
 	return nil
 }
 
 // listen sorts what a chaosnode says, until it is gone.
 func (p *process) listen(in io.Reader, hear func(control.Event)) {
-	defer close(p.answers)
+	defer close(p.results)
 	for lines := json.NewDecoder(in); ; {
 		var a control.Answer
 		switch {
 		case lines.Decode(&a) != nil:
 			return
 		case a.Event == nil:
-			p.answers <- a
+			p.results <- a
 		case a.Event.What == control.Killed:
 			p.fate = a.Event.Detail
 		default:
@@ -116,7 +116,7 @@ func (p *process) sendCommand(c control.Command) error {
 	defer timeout.Stop()
 	for {
 		select {
-		case a, ok := <-p.answers:
+		case a, ok := <-p.results:
 			switch {
 			case !ok:
 				return p.goneOr(errors.New("a node says what it should not, and goes on"))

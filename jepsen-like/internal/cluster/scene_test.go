@@ -118,13 +118,13 @@ func (s *scene) client(endpoints ...string) *client.Client {
 	return client
 }
 
-func (s *scene) acquire(client *client.Client, key string) lease.Answer {
+func (s *scene) acquire(client *client.Client, key string) lease.Result {
 	s.t.Helper()
-	answer, err := client.Acquire(s.within(), lease.AcquireRequest{Key: key, Owner: "owner", TTL: time.Hour})
+	result, err := client.Acquire(s.within(), lease.AcquireRequest{Key: key, Owner: "owner", TTL: time.Hour})
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	return answer
+	return result
 }
 
 // whats returns what happened to a node, in order.

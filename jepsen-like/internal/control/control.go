@@ -63,7 +63,7 @@ type (
 // which is no error.
 func Serve(in io.Reader, out io.Writer, clock Clock, disk Disk) error {
 	lines := bufio.NewScanner(in)
-	answers := json.NewEncoder(out)
+	results := json.NewEncoder(out)
 	for lines.Scan() {
 		var c Command
 		err := json.Unmarshal(lines.Bytes(), &c)
@@ -73,11 +73,11 @@ func Serve(in io.Reader, out io.Writer, clock Clock, disk Disk) error {
 		if err == nil && c.Disk != nil {
 			err = disk.Set(*c.Disk)
 		}
-		answer := Answer{Number: c.Number}
+		result := Answer{Number: c.Number}
 		if err != nil {
-			answer.Error = err.Error()
+			result.Error = err.Error()
 		}
-		if err := answers.Encode(answer); err != nil {
+		if err := results.Encode(result); err != nil {
 			return fmt.Errorf("answer a command: %w", err)
 		}
 	}

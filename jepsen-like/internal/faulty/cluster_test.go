@@ -33,7 +33,7 @@ func start(t *testing.T, n int, mode string) *scene {
 	for range n {
 		s.disks = append(s.disks, faulty.NewDisk())
 	}
-	s.Cluster = nodetest.New(t, len(s.disks), func(i int, _ *node.Config, parts *node.Parts) {
+	s.Cluster = nodetest.New(t, len(s.disks), func(i int, _ *node.Config, parts *node.Deps) {
 		parts.OpenStores = s.disks[i].Open
 		parts.Exit = func(error) {} // a node that hangs here is the test's to close
 		// A node stops only if a quorum agrees against it, so only the last one drops entries.
@@ -95,11 +95,11 @@ func acquire(owner, id string) lease.AcquireRequest {
 
 func (s *scene) acquire(c *client.Client, req lease.AcquireRequest) lease.Record {
 	s.t.Helper()
-	answer, err := c.Acquire(s.within(), req)
+	result, err := c.Acquire(s.within(), req)
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	return answer.Record
+	return result.Record
 }
 
 func (s *scene) release(c *client.Client, owner string, epoch uint64) {
@@ -109,11 +109,11 @@ func (s *scene) release(c *client.Client, owner string, epoch uint64) {
 	}
 }
 
-func (s *scene) get(c *client.Client, key string, consistency lease.Consistency) lease.Answer {
+func (s *scene) get(c *client.Client, key string, consistency lease.Consistency) lease.Result {
 	s.t.Helper()
-	answer, err := c.Get(s.within(), lease.GetRequest{Key: key, Consistency: consistency})
+	result, err := c.Get(s.within(), lease.GetRequest{Key: key, Consistency: consistency})
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	return answer
+	return result
 }

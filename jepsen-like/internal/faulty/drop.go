@@ -22,7 +22,7 @@ const (
 
 // dropEntries has a node lose entries that it is sent, so that its state machine skips
 // them. Which ones is chance, so that rarely two nodes lose the same.
-func dropEntries(p *node.Parts) {
+func dropEntries(p *node.Deps) {
 	inner := p.NewTransport
 	p.NewTransport = func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
 		return newDropping(inner(port, logger), logger)

@@ -27,8 +27,8 @@ const decisionTimeout = 30 * time.Second
 
 func (e *earlyAck) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	if len(mutations) == 1 && mutations[0].Op == lease.OpAcquire {
-		if answer, ok := e.foretell(mutations[0]); ok {
-			return []lease.Outcome{{Answer: answer}}, nil
+		if result, ok := e.foretell(mutations[0]); ok {
+			return []lease.Outcome{{Result: result}}, nil
 		}
 	}
 	for _, m := range mutations {
@@ -41,13 +41,13 @@ func (e *earlyAck) Propose(ctx context.Context, mutations []lease.Mutation) ([]l
 
 // foretell returns the answer to an acquire of a free key that nobody else is about to
 // be granted, and has it proposed.
-func (e *earlyAck) foretell(m lease.Mutation) (lease.Answer, bool) {
+func (e *earlyAck) foretell(m lease.Mutation) (lease.Result, bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	now, leads := e.Reading()
 	view, err := e.state.Get(m.Key)
 	if e.pending[m.Key] != nil || !leads || err != nil || !view.Record.ExpiredAt(now) {
-		return lease.Answer{}, false
+		return lease.Result{}, false
 	}
 	decided := make(chan struct{})
 	e.pending[m.Key] = decided
@@ -55,7 +55,7 @@ func (e *earlyAck) foretell(m lease.Mutation) (lease.Answer, bool) {
 	r := view.Record
 	r.Epoch++
 	r.Owner, r.LeaseUntil, r.Attributes = m.Owner, now.Add(m.TTL), m.Attributes
-	return lease.Answer{Record: r, Now: now, Remaining: m.TTL, Changed: true}, true
+	return lease.Result{Record: r, Now: now, Remaining: m.TTL, Changed: true}, true
 }
 
 func (e *earlyAck) propose(m lease.Mutation, decided chan struct{}) {

@@ -22,13 +22,13 @@ func (h honest) steal(ctx context.Context, held lease.Record, asked lease.Mutati
 	return outcomes[1]
 }
 
-// seizures is how many refusals there are for one that is none.
+// seizures is how many rejections there are for one that is none.
 const seizures = 5
 
 // doubleGrant grants what is held, now and then.
 type doubleGrant struct {
 	honest
-	refusals atomic.Uint64
+	rejections atomic.Uint64
 }
 
 func newDoubleGrant(h honest) (api.Consensus, api.State) { return &doubleGrant{honest: h}, h.state }
@@ -37,7 +37,7 @@ func (d *doubleGrant) Propose(ctx context.Context, mutations []lease.Mutation) (
 	outcomes, err := d.Consensus.Propose(ctx, mutations)
 	for i := range outcomes {
 		held, ok := errors.AsType[*lease.HeldError](outcomes[i].Err)
-		if ok && held.Record.Owner != mutations[i].Owner && d.refusals.Add(1)%seizures == 0 {
+		if ok && held.Record.Owner != mutations[i].Owner && d.rejections.Add(1)%seizures == 0 {
 			outcomes[i] = d.steal(ctx, held.Record, mutations[i])
 		}
 	}
@@ -45,14 +45,14 @@ func (d *doubleGrant) Propose(ctx context.Context, mutations []lease.Mutation) (
 }
 
 // Wait does the same to who waits in line.
-func (d *doubleGrant) Wait(ctx context.Context, poll lease.Poll) (lease.Answer, error) {
-	answer, err := d.Consensus.Wait(ctx, poll)
+func (d *doubleGrant) Wait(ctx context.Context, poll lease.Poll) (lease.Result, error) {
+	result, err := d.Consensus.Wait(ctx, poll)
 	held, ok := errors.AsType[*lease.HeldError](err)
-	if !ok || held.Record.Owner == poll.Mutation.Owner || d.refusals.Add(1)%seizures != 0 {
-		return answer, err
+	if !ok || held.Record.Owner == poll.Mutation.Owner || d.rejections.Add(1)%seizures != 0 {
+		return result, err
 	}
 	o := d.steal(ctx, held.Record, poll.Mutation)
-	return o.Answer, o.Err
+	return o.Result, o.Err
 }
 
 // forgetsRequests takes a retried acquire for a new one, and the lease that it was
@@ -74,8 +74,8 @@ func (f *forgetsRequests) Propose(ctx context.Context, mutations []lease.Mutatio
 		if m.Op != lease.OpAcquire || m.RequestID == "" || o.Err != nil {
 			continue
 		}
-		if f.again(m.RequestID) && !o.Answer.Changed {
-			outcomes[i] = f.steal(ctx, o.Answer.Record, m)
+		if f.again(m.RequestID) && !o.Result.Changed {
+			outcomes[i] = f.steal(ctx, o.Result.Record, m)
 		}
 	}
 	return outcomes, err

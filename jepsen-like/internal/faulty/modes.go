@@ -15,7 +15,7 @@ type Mode struct {
 	// Text says what a broken node does, in half a sentence.
 	Text string
 	// apply puts the broken parts in the place of right ones.
-	apply func(*node.Parts)
+	apply func(*node.Deps)
 }
 
 // The names of the modes.
@@ -44,13 +44,13 @@ func Modes() []Mode {
 		{StaleReads, "answers linearizable reads from what it has, leader or not", wrap(newStaleReads)},
 		{ConstantEpoch, "says epoch 1 of every grant of a key", wrap(newConstantEpoch)},
 		{RenewsForAnyone, "renews a lease for whoever asks, with any epoch", wrap(newRenewsForAnyone)},
-		{FastClock, "reads a clock that gains half a second in each", func(p *node.Parts) {
+		{FastClock, "reads a clock that gains half a second in each", func(p *node.Deps) {
 			clock := NewClock(p.Clock)
 			_ = clock.Set(faults.ClockState{Rate: fastRate}) // a gain is never refused
 			p.Clock = clock
 		}},
 		{DropsEntry, "skips an entry of the log now and then, while it follows", dropEntries},
-		{DropsUnnoticed, "does that, and tells nobody the digest of its state", func(p *node.Parts) {
+		{DropsUnnoticed, "does that, and tells nobody the digest of its state", func(p *node.Deps) {
 			dropEntries(p)
 			wrap(newHideDigests)(p)
 		}},
@@ -64,7 +64,7 @@ func Modes() []Mode {
 }
 
 // Break puts the parts of a mode in the place of right ones.
-func Break(parts *node.Parts, name string) error {
+func Break(parts *node.Deps, name string) error {
 	var names []string
 	for _, mode := range Modes() {
 		if mode.Name == name {
@@ -82,8 +82,8 @@ type honest struct {
 	state api.State
 }
 
-func wrap(broken func(honest) (api.Consensus, api.State)) func(*node.Parts) {
-	return func(p *node.Parts) {
+func wrap(broken func(honest) (api.Consensus, api.State)) func(*node.Deps) {
+	return func(p *node.Deps) {
 		p.Wrap = func(c api.Consensus, s api.State) (api.Consensus, api.State) { return broken(honest{c, s}) }
 	}
 }

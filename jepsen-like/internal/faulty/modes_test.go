@@ -65,7 +65,7 @@ func TestModes(t *testing.T) {
 }
 
 func TestBreakNamesTheModes(t *testing.T) {
-	parts := node.SystemParts(hclog.NewNullLogger())
+	parts := node.SystemDeps(hclog.NewNullLogger())
 	if err := faulty.Break(&parts, "x"); err == nil {
 		t.Error("it breaks in an unknown way")
 	}
@@ -205,7 +205,7 @@ func differsUnnoticed(s *scene) bool {
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		count[i] = len(page.Answers)
+		count[i] = len(page.Results)
 		differs = differs || count[i] != count[0]
 	}
 	for i := range s.Peers {
@@ -237,12 +237,12 @@ func (s *scene) grantsWhileOthersHang(key string) bool {
 	}
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Second)
 	defer cancel()
-	answer, err := c.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "a", TTL: time.Hour})
+	result, err := c.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "a", TTL: time.Hour})
 	if err != nil {
 		return false
 	}
-	if seen := s.get(c, key, lease.Stale).Record.Epoch; seen != 0 || answer.Record.Epoch != 1 {
-		s.t.Errorf("epoch %d was granted, and the leader's own state has %d", answer.Record.Epoch, seen)
+	if seen := s.get(c, key, lease.Stale).Record.Epoch; seen != 0 || result.Record.Epoch != 1 {
+		s.t.Errorf("epoch %d was granted, and the leader's own state has %d", result.Record.Epoch, seen)
 	}
 	return true
 }
@@ -270,9 +270,9 @@ func grantsWhatIsHeld(s *scene) bool {
 	c := s.client()
 	first := s.acquire(c, acquire("a", ""))
 	for range 20 {
-		answer, err := c.Acquire(s.within(), acquire("b", ""))
+		result, err := c.Acquire(s.within(), acquire("b", ""))
 		if err == nil {
-			return answer.Record.Epoch == first.Epoch+1
+			return result.Record.Epoch == first.Epoch+1
 		}
 		if _, held := errors.AsType[*lease.HeldError](err); !held {
 			s.t.Fatal(err)

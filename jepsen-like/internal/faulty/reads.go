@@ -55,13 +55,13 @@ func (r rewritten) List(q query.List) (query.ListView, error) {
 func rewriteOutcomes(outcomes []lease.Outcome, rewrite func(lease.Record) lease.Record) {
 	for i := range outcomes {
 		o := &outcomes[i]
-		switch refusal := o.Err.(type) { //nolint:errorlint // the state machine's own, not wrapped
+		switch rejection := o.Err.(type) { //nolint:errorlint // the state machine's own, not wrapped
 		case nil:
-			o.Answer.Record = rewrite(o.Answer.Record)
+			o.Result.Record = rewrite(o.Result.Record)
 		case *lease.HeldError:
-			o.Err = &lease.HeldError{Record: rewrite(refusal.Record), Remaining: refusal.Remaining}
+			o.Err = &lease.HeldError{Record: rewrite(rejection.Record), Remaining: rejection.Remaining}
 		case *lease.LostError:
-			o.Err = &lease.LostError{Record: rewrite(refusal.Record), Remaining: refusal.Remaining}
+			o.Err = &lease.LostError{Record: rewrite(rejection.Record), Remaining: rejection.Remaining}
 		}
 	}
 }

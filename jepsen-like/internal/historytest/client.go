@@ -141,41 +141,41 @@ func (c *client) ask(op history.Op) {
 // perform has the store decide op, and notes the answer as the wire has it.
 func (c *client) perform(op *history.Op) {
 	ctx := context.Background()
-	var answer lease.Answer
+	var result lease.Result
 	var err error
 	store := c.world.store
 	switch op.Kind {
 	case history.Acquire:
-		answer, err = store.Acquire(ctx, lease.AcquireRequest{Key: op.Key, Owner: op.Owner, TTL: op.TTL, RequestID: op.RequestID})
+		result, err = store.Acquire(ctx, lease.AcquireRequest{Key: op.Key, Owner: op.Owner, TTL: op.TTL, RequestID: op.RequestID})
 	case history.Renew:
-		answer, err = store.Renew(ctx, lease.RenewRequest{Key: op.Key, Owner: op.Owner, Epoch: op.Epoch, TTL: op.TTL})
+		result, err = store.Renew(ctx, lease.RenewRequest{Key: op.Key, Owner: op.Owner, Epoch: op.Epoch, TTL: op.TTL})
 	case history.Release:
-		answer, err = store.Release(ctx, lease.ReleaseRequest{Key: op.Key, Owner: op.Owner, Epoch: op.Epoch})
+		result, err = store.Release(ctx, lease.ReleaseRequest{Key: op.Key, Owner: op.Owner, Epoch: op.Epoch})
 	case history.Forget:
-		answer, err = store.Forget(ctx, lease.ForgetRequest{Key: op.Key, Owner: op.Owner, Epoch: op.Epoch})
+		result, err = store.Forget(ctx, lease.ForgetRequest{Key: op.Key, Owner: op.Owner, Epoch: op.Epoch})
 	case history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor:
-		answer, err = c.world.operated.do(lease.Mutation{Op: op.Kind.Op(), Key: op.Key, Epoch: op.Epoch, Mode: modes[op.Kind], By: op.Client})
+		result, err = c.world.operated.do(lease.Mutation{Op: op.Kind.Op(), Key: op.Key, Epoch: op.Epoch, Mode: modes[op.Kind], By: op.Client})
 	case history.Get:
-		answer, err = store.Get(ctx, lease.GetRequest{Key: op.Key})
+		result, err = store.Get(ctx, lease.GetRequest{Key: op.Key})
 	default:
-		answer, err = store.Get(ctx, lease.GetRequest{Key: op.Key, Consistency: lease.Stale})
+		result, err = store.Get(ctx, lease.GetRequest{Key: op.Key, Consistency: lease.Stale})
 	}
-	note(op, answer, err)
+	note(op, result, err)
 }
 
 var modes = map[history.Kind]lease.Mode{
 	history.Evict: lease.EvictAtEnd, history.EvictNow: lease.EvictNow, history.Retire: lease.RetireFree, history.RetireWithFloor: lease.RetireWithFloor,
 }
 
-func note(op *history.Op, answer lease.Answer, err error) {
+func note(op *history.Op, result lease.Result, err error) {
 	var held *lease.HeldError
 	var lost *lease.LostError
 	switch {
 	case err == nil:
-		op.Outcome, op.Record, op.Changed = history.OK, answer.Record, answer.Changed
-		op.Now, op.Remaining = wireInstant(answer.Now), answer.Remaining.Truncate(time.Millisecond)
+		op.Outcome, op.Record, op.Changed = history.OK, result.Record, result.Changed
+		op.Now, op.Remaining = wireInstant(result.Now), result.Remaining.Truncate(time.Millisecond)
 		if op.Kind == history.Get || op.Kind == history.GetStale {
-			op.Remaining = roundUp(answer.Remaining)
+			op.Remaining = roundUp(result.Remaining)
 		}
 	case errors.As(err, &held):
 		op.Outcome, op.Record, op.Remaining = history.Held, held.Record, roundUp(held.Remaining)

@@ -42,7 +42,7 @@ type kept struct {
 func (s *operated) follows(r Rule) bool { return s.without != r }
 
 // do decides m, as one log entry.
-func (s *operated) do(m lease.Mutation) (lease.Answer, error) {
+func (s *operated) do(m lease.Mutation) (lease.Result, error) {
 	s.index++
 	k := s.keys[m.Key]
 	if k == nil {
@@ -60,16 +60,16 @@ func (s *operated) do(m lease.Mutation) (lease.Answer, error) {
 	}
 }
 
-func (s *operated) acquire(m lease.Mutation, k *kept) (lease.Answer, error) {
+func (s *operated) acquire(m lease.Mutation, k *kept) (lease.Result, error) {
 	now := s.now()
 	left, attempt := k.RemainingAt(now), [2]string{m.Owner, m.RequestID}
 	switch known := m.RequestID != "" && slices.Contains(k.attempts, attempt); {
 	case known && left > 0 && !k.Evicted && k.attempts[len(k.attempts)-1] == attempt:
-		return lease.Answer{Record: k.Record, Now: now, Remaining: min(left, m.TTL)}, nil
+		return lease.Result{Record: k.Record, Now: now, Remaining: min(left, m.TTL)}, nil
 	case known:
-		return lease.Answer{}, &lease.LostError{Record: k.Record, Remaining: left}
+		return lease.Result{}, &lease.LostError{Record: k.Record, Remaining: left}
 	case left > 0:
-		return lease.Answer{}, &lease.HeldError{Record: k.Record, Remaining: left}
+		return lease.Result{}, &lease.HeldError{Record: k.Record, Remaining: left}
 	case k.Epoch == 0 && s.follows(BaseEpoch):
 		k.Epoch = s.base
 	}
@@ -80,12 +80,12 @@ func (s *operated) acquire(m lease.Mutation, k *kept) (lease.Answer, error) {
 }
 
 // own is what only the owner can do.
-func (s *operated) own(m lease.Mutation, k *kept) (lease.Answer, error) {
+func (s *operated) own(m lease.Mutation, k *kept) (lease.Result, error) {
 	now := s.now()
 	left, mine := k.RemainingAt(now), k.Epoch > 0 && k.Epoch == m.Epoch && k.Owner == m.Owner
 	evicted := m.Op == lease.OpRenew && k.Evicted && s.follows(NoRenewalOfTheEvicted)
 	if !mine || left == 0 && m.Op != lease.OpRelease || evicted {
-		return lease.Answer{}, &lease.LostError{Record: k.Record, Remaining: left}
+		return lease.Result{}, &lease.LostError{Record: k.Record, Remaining: left}
 	}
 	before := k.Record
 	switch m.Op {
@@ -98,21 +98,21 @@ func (s *operated) own(m lease.Mutation, k *kept) (lease.Answer, error) {
 	}
 	moved := k.LeaseUntil != before.LeaseUntil || k.ForgottenAtEpoch != before.ForgottenAtEpoch
 	if !moved && m.Op != lease.OpRenew {
-		return lease.Answer{Record: k.Record, Now: now, Remaining: left}, nil
+		return lease.Result{Record: k.Record, Now: now, Remaining: left}, nil
 	}
-	answer, err := s.changed(m, k, left)
-	answer.Changed = moved
-	return answer, err
+	result, err := s.changed(m, k, left)
+	result.Changed = moved
+	return result, err
 }
 
-func (s *operated) evict(m lease.Mutation, k *kept) (lease.Answer, error) {
+func (s *operated) evict(m lease.Mutation, k *kept) (lease.Result, error) {
 	now := s.now()
 	left, atOnce := k.RemainingAt(now), m.Mode == lease.EvictNow
 	switch {
 	case k.Epoch == 0 || k.Epoch != m.Epoch:
-		return lease.Answer{}, &lease.LostError{Record: k.Record, Remaining: left}
+		return lease.Result{}, &lease.LostError{Record: k.Record, Remaining: left}
 	case left == 0 || k.Evicted && !atOnce:
-		return lease.Answer{Record: k.Record, Now: now, Remaining: left}, nil
+		return lease.Result{Record: k.Record, Now: now, Remaining: left}, nil
 	}
 	k.Evicted = true
 	if atOnce && s.follows(EvictionAtOnceEnds) || !s.follows(EvictionAtEndWaits) {
@@ -121,15 +121,15 @@ func (s *operated) evict(m lease.Mutation, k *kept) (lease.Answer, error) {
 	return s.changed(m, k, k.RemainingAt(now))
 }
 
-func (s *operated) retire(m lease.Mutation, k *kept) (lease.Answer, error) {
+func (s *operated) retire(m lease.Mutation, k *kept) (lease.Result, error) {
 	now := s.now()
 	switch {
 	case k.Epoch == 0:
-		return lease.Answer{Record: k.Record, Now: now}, nil
+		return lease.Result{Record: k.Record, Now: now}, nil
 	case !k.ExpiredAt(now) && s.follows(HeldStays):
-		return lease.Answer{}, &lease.HeldError{Record: k.Record, Remaining: k.RemainingAt(now)}
+		return lease.Result{}, &lease.HeldError{Record: k.Record, Remaining: k.RemainingAt(now)}
 	case k.ForgottenAtEpoch > 0 && m.Mode != lease.RetireWithFloor && s.follows(FloorStays):
-		return lease.Answer{}, &lease.InUseError{Key: m.Key, Problem: "it has a forgotten floor"}
+		return lease.Result{}, &lease.InUseError{Key: m.Key, Problem: "it has a forgotten floor"}
 	}
 	s.base = max(s.base, k.Epoch)
 	s.history = slices.DeleteFunc(s.history, func(e lease.HistoryEntry) bool { return e.Key == m.Key && e.Op != lease.OpRetire })
@@ -139,35 +139,35 @@ func (s *operated) retire(m lease.Mutation, k *kept) (lease.Answer, error) {
 	return s.changed(m, k, 0)
 }
 
-func (s *operated) changed(m lease.Mutation, k *kept, remaining time.Duration) (lease.Answer, error) {
+func (s *operated) changed(m lease.Mutation, k *kept, remaining time.Duration) (lease.Result, error) {
 	if m.Op != lease.OpEvict || s.follows(EvictionIsKept) {
 		s.history = append(s.history, lease.HistoryEntry{Index: s.index, Op: m.Op, Key: m.Key, Owner: k.Owner, Epoch: k.Epoch, By: m.By, At: s.now()})
 	}
-	return lease.Answer{Record: k.Record, Now: s.now(), Remaining: remaining, Changed: true}, nil
+	return lease.Result{Record: k.Record, Now: s.now(), Remaining: remaining, Changed: true}, nil
 }
 
 // The methods of a store that the clients use.
 
-func (s *operated) Acquire(_ context.Context, r lease.AcquireRequest) (lease.Answer, error) {
+func (s *operated) Acquire(_ context.Context, r lease.AcquireRequest) (lease.Result, error) {
 	return s.do(r.Mutation())
 }
 
-func (s *operated) Renew(_ context.Context, r lease.RenewRequest) (lease.Answer, error) {
+func (s *operated) Renew(_ context.Context, r lease.RenewRequest) (lease.Result, error) {
 	return s.do(r.Mutation())
 }
 
-func (s *operated) Release(_ context.Context, r lease.ReleaseRequest) (lease.Answer, error) {
+func (s *operated) Release(_ context.Context, r lease.ReleaseRequest) (lease.Result, error) {
 	return s.do(r.Mutation())
 }
 
-func (s *operated) Forget(_ context.Context, r lease.ForgetRequest) (lease.Answer, error) {
+func (s *operated) Forget(_ context.Context, r lease.ForgetRequest) (lease.Result, error) {
 	return s.do(r.Mutation())
 }
 
-func (s *operated) Get(_ context.Context, r lease.GetRequest) (lease.Answer, error) {
+func (s *operated) Get(_ context.Context, r lease.GetRequest) (lease.Result, error) {
 	now := s.now()
 	if k := s.keys[r.Key]; k != nil {
-		return lease.Answer{Record: k.Record, Now: now, Remaining: k.RemainingAt(now)}, nil
+		return lease.Result{Record: k.Record, Now: now, Remaining: k.RemainingAt(now)}, nil
 	}
-	return lease.Answer{Record: lease.Record{Key: r.Key}, Now: now}, nil
+	return lease.Result{Record: lease.Record{Key: r.Key}, Now: now}, nil
 }

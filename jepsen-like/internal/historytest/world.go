@@ -39,11 +39,11 @@ type Setup struct {
 
 // store is what clients use of a [lease.Store].
 type store interface {
-	Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Answer, error)
-	Renew(ctx context.Context, req lease.RenewRequest) (lease.Answer, error)
-	Release(ctx context.Context, req lease.ReleaseRequest) (lease.Answer, error)
-	Forget(ctx context.Context, req lease.ForgetRequest) (lease.Answer, error)
-	Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error)
+	Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error)
+	Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error)
+	Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error)
+	Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error)
+	Get(ctx context.Context, req lease.GetRequest) (lease.Result, error)
 }
 
 // generator makes up a run.
@@ -141,13 +141,13 @@ func (g *generator) finish() {
 			e.At = wireInstant(e.At)
 			g.run.Stored = append(g.run.Stored, e)
 		}
-		answer, err := g.memory.Get(ctx, lease.GetRequest{Key: key})
+		result, err := g.memory.Get(ctx, lease.GetRequest{Key: key})
 		if err != nil {
 			panic(err)
 		}
-		answer.Record.LeaseUntil = wireInstant(answer.Record.LeaseUntil)
-		if answer.Record.Epoch > 0 {
-			g.run.Records = append(g.run.Records, answer.Record)
+		result.Record.LeaseUntil = wireInstant(result.Record.LeaseUntil)
+		if result.Record.Epoch > 0 {
+			g.run.Records = append(g.run.Records, result.Record)
 		}
 	}
 	if len(g.setup.Keys) == 1 {

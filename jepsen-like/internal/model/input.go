@@ -33,7 +33,7 @@ type input struct {
 type part uint8
 
 const (
-	answered     part = iota // has an answer or a refusal, which has to be right
+	answered     part = iota // has an answer or a rejection, which has to be right
 	possible                 // may take effect, once, or not
 	endOfHistory             // comes after all that was answered; no possible one needs to take effect any more
 )

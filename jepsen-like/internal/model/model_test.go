@@ -16,16 +16,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func setup(seed uint64, tries int) historytest.Setup {
-	return historytest.Setup{Seed: seed, Clients: 5 + int(seed%6), Keys: []string{"k"}, Length: testsize.Pick(60*time.Second, 15*time.Second), Loss: 15, Tries: tries}
+func setup(seed uint64, attempts int) historytest.Setup {
+	return historytest.Setup{Seed: seed, Clients: 5 + int(seed%6), Keys: []string{"k"}, Length: testsize.Pick(60*time.Second, 15*time.Second), Loss: 15, Tries: attempts}
 }
 
 func TestWhatAStoreInMemoryAnswersIsRight(t *testing.T) {
-	for _, tries := range []int{0, 1} {
+	for _, attempts := range []int{0, 1} {
 		for seed := range uint64(8) {
-			t.Run(fmt.Sprintf("tries %d seed %d", tries, seed), func(t *testing.T) {
+			t.Run(fmt.Sprintf("tries %d seed %d", attempts, seed), func(t *testing.T) {
 				t.Parallel()
-				run := historytest.Make(setup(seed, tries))
+				run := historytest.Make(setup(seed, attempts))
 				r := model.Check("k", run.Ops, model.Options{Timeout: time.Minute, RememberedGrants: 16})
 				t.Logf("%d operations, %d judged, %d possible: %v in %v", len(run.Ops), r.Judged, r.Possible, r.Answer, r.Took)
 				if r.Answer != porcupine.Ok {
@@ -125,11 +125,11 @@ func TestSplitSortsEachKeyByCalls(t *testing.T) {
 // BenchmarkCheck is a minute of ten clients on one key, a seventh of their operations
 // lost.
 func BenchmarkCheck(b *testing.B) {
-	for _, tries := range []int{0, 1} {
-		s := setup(5, tries)
+	for _, attempts := range []int{0, 1} {
+		s := setup(5, attempts)
 		s.Length = 90 * time.Second
 		run := historytest.Make(s)
-		b.Run(fmt.Sprintf("tries=%d/ops=%d", tries, len(run.Ops)), func(b *testing.B) {
+		b.Run(fmt.Sprintf("tries=%d/ops=%d", attempts, len(run.Ops)), func(b *testing.B) {
 			for b.Loop() {
 				if r := model.Check("k", run.Ops, model.Options{RememberedGrants: 16}); r.Answer != porcupine.Ok {
 					b.Fatal(r.Answer)

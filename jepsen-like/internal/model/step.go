@@ -213,7 +213,7 @@ func (r *rules) held(s state, in *input) (state, bool) {
 	return s.shownAlive(in)
 }
 
-// shownAlive is a refusal that tells the record and how long it has to go, rounded up,
+// shownAlive is a rejection that tells the record and how long it has to go, rounded up,
 // and with that the clock within a millisecond.
 func (s state) shownAlive(in *input) (state, bool) {
 	s, ok := s.decide(in.until-in.remaining, 1)

@@ -28,7 +28,7 @@ type target struct {
 	jumped  time.Duration
 	disks   map[int]faults.DiskState
 	members map[int]faults.MemberState
-	refuse  error // of Kill
+	reject  error // of Kill
 }
 
 func newTarget(nodes, holders int) *target {
@@ -60,7 +60,7 @@ func (c *target) SetClientLink(node int, state faults.LinkState) {
 
 func (c *target) Kill(node int) error {
 	c.do(func() { c.down[node], c.stopped[node] = true, false }, "kill %d", node)
-	return c.refuse
+	return c.reject
 }
 
 func (c *target) Start(node int) error {
@@ -140,4 +140,4 @@ func (c *target) healthy(t *testing.T) {
 	}
 }
 
-var errRefused = errors.New("refused")
+var errRejected = errors.New("refused")

@@ -258,8 +258,8 @@ func TestCancellationAndErrorsHeal(t *testing.T) {
 		}
 
 		c = newTarget(5, 1)
-		c.refuse = errRefused
-		if err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()}); !errors.Is(err, errRefused) {
+		c.reject = errRejected
+		if err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()}); !errors.Is(err, errRejected) {
 			t.Errorf("%v", err)
 		}
 		c.healthy(t)

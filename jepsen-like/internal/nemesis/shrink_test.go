@@ -12,9 +12,9 @@ import (
 // pause is as short as it can be.
 func TestShrinkKeepsWhatIsNeeded(t *testing.T) {
 	plan := nemesis.Plan(nemesis.Options{Seed: 3, Nodes: 5, Holders: 2, Time: 2 * time.Minute, Kinds: all(t), Intensity: 3})
-	tries := 0
+	attempts := 0
 	fails := func(s nemesis.Schedule) bool {
-		tries++
+		attempts++
 		if err := s.Validate(); err != nil {
 			t.Fatal(err)
 		}
@@ -37,8 +37,8 @@ func TestShrinkKeepsWhatIsNeeded(t *testing.T) {
 			t.Errorf("%s still lasts %v", step.Kind, step.For)
 		}
 	}
-	if tries > 300 {
-		t.Errorf("it took %d tries", tries)
+	if attempts > 300 {
+		t.Errorf("it took %d tries", attempts)
 	}
 }
 

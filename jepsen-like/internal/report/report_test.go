@@ -224,7 +224,7 @@ func TestAnEmptyRun(t *testing.T) {
 	}
 }
 
-func TestAFolderThatIsNotThere(t *testing.T) {
+func TestADirectoryThatIsNotThere(t *testing.T) {
 	if err := report.Write(filepath.Join(t.TempDir(), "none"), history.Run{}, check.Verdict{}); err == nil {
 		t.Error("no error")
 	}

@@ -159,7 +159,7 @@ func (r *runner) restartAll() error {
 	if err != nil {
 		return err
 	}
-	if result.HasDamage() {
+	if result.HasCorruption() {
 		return fmt.Errorf("the files of a stopped node are corrupt: %+v", result.Problems)
 	}
 	c.StartAll()

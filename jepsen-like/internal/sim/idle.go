@@ -71,7 +71,7 @@ func (r *runner) queuesEmpty(ctx context.Context) error {
 
 // acquireAfter acquires the key of an old record, which must yield a higher epoch.
 func (r *runner) acquireAfter(old lease.Record) error {
-	var a lease.Answer
+	var a lease.Result
 	err := eventually(func(ctx context.Context) (err error) {
 		a, err = r.client.Acquire(ctx, lease.AcquireRequest{Key: old.Key, Owner: "successor", TTL: time.Second})
 		return err

@@ -18,7 +18,7 @@ const fastest = 0.1
 // Judge applies to a run of [Run] all checks of chaos, and those that need a view inside the nodes.
 func Judge(run history.Run) check.Verdict {
 	p := drawProfile(uint64(run.Info.Seed))
-	o := check.Options{Rate: nodeDrift, Recovery: recovery, KeptGrants: p.historyGrants, KeptRenewals: p.historyRenewals, Skip: map[string]string{}}
+	o := check.Options{Rate: nodeDrift, Recovery: recovery, RetainedGrants: p.historyGrants, RetainedRenewals: p.historyRenewals, Skip: map[string]string{}}
 	for _, fault := range run.Faults {
 		switch nemesis.Kind(fault.Kind) {
 		case nemesis.ClockFast:

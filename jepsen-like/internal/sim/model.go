@@ -86,7 +86,7 @@ func (c *Cluster) committed(ctx context.Context) (logPosition, error) {
 			continue
 		}
 		// A leader that serves has applied an entry of its own term.
-		if term := b.Term(); b.Leads() && b.ConfirmLeadership(ctx) == nil {
+		if term := b.Term(); b.IsLeader() && b.ConfirmLeadership(ctx) == nil {
 			if index := b.AppliedIndex(); b.Term() == term {
 				return logPosition{index, term}, nil
 			}

@@ -125,9 +125,9 @@ func (n *network) resetAgainLocked(r route, every time.Duration) {
 	})
 }
 
-// refuse has a and b refuse each other's connections, as a firewall does, and resets those
+// reject has a and b refuse each other's connections, as a firewall does, and resets those
 // that they have.
-func (n *network) refuse(a, b host) {
+func (n *network) reject(a, b host) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	r := route{a, b}
@@ -193,7 +193,7 @@ func (n *network) listen(h host, addr string) (net.Listener, error) {
 }
 
 // dial connects h to what listens at addr, on the host to. While a route between them is
-// cut there is no answer; nobody there is a refusal.
+// cut there is no answer; nobody there is a rejection.
 func (n *network) dial(ctx context.Context, h, to host, addr string) (net.Conn, error) {
 	r := route{h, to}
 	failed := func(err error) (net.Conn, error) {

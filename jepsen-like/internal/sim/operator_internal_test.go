@@ -16,8 +16,8 @@ import (
 const (
 	// evidenceTime is how long members may take to learn of progress, according to docs/rollback.md.
 	evidenceTime = 3 * time.Second
-	// refusalTime is long enough for a start, an election and a grant, if the nodes allow them.
-	refusalTime = 8 * time.Second
+	// rejectionTime is long enough for a start, an election and a grant, if the nodes allow them.
+	rejectionTime = 8 * time.Second
 )
 
 // operatorRun executes an [operatorPlan].
@@ -172,9 +172,9 @@ func (r *operatorRun) startAndCheck(fates ...fate) {
 		r.awaitGrant("new")
 		r.awaitGrant("old")
 	default:
-		time.Sleep(refusalTime)
+		time.Sleep(rejectionTime)
 		if r.ledger.count("new") > 0 {
-			r.caught("refusal", "a lease was granted without an intact quorum")
+			r.caught("rejection", "a lease was granted without an intact quorum")
 		}
 	}
 	for _, i := range up {
@@ -205,6 +205,6 @@ func (r *operatorRun) checkNode(i int, exposed bool) {
 	case exposed != rolledBack, last.What == exited && !exposed && !r.undetected:
 		r.caught("exits", "%s (%s) must exit: %t, but has %s %s", last.Node, r.fates[i], exposed, last.What, last.Detail)
 	case r.fates[i] == wiped && !r.second && r.machines[i].backend() != nil:
-		r.caught("refusal", "%s has entered a cluster with an empty directory", last.Node)
+		r.caught("rejection", "%s has entered a cluster with an empty directory", last.Node)
 	}
 }

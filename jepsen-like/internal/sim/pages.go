@@ -19,8 +19,8 @@ func listAll(ctx context.Context, c *client.Client, req lease.ListRequest) ([]le
 		if err != nil {
 			return records, fmt.Errorf("list the records: %w", err)
 		}
-		for _, answer := range page.Answers {
-			records = append(records, answer.Record)
+		for _, result := range page.Results {
+			records = append(records, result.Record)
 		}
 		if req.PageToken = page.NextPageToken; req.PageToken == "" {
 			return records, nil

@@ -24,11 +24,11 @@ type pipe struct {
 	// last is when the latest message arrives; none overtakes it.
 	last time.Time
 	// ended is what a reader gets after the queue; its moment is in the queue's order.
-	ended   error
-	endedAt time.Time
-	broken  error // what a reader gets at once
-	refused error // what a writer gets
-	silent  bool  // what is written gets lost
+	ended    error
+	endedAt  time.Time
+	broken   error // what a reader gets at once
+	rejected error // what a writer gets
+	silent   bool  // what is written gets lost
 
 	read, write deadline
 	alarm       *time.Timer // for the next message to arrive
@@ -57,8 +57,8 @@ func (p *pipe) breakOff(err error) {
 	if p.broken == nil {
 		p.broken = err
 	}
-	if p.refused == nil {
-		p.refused = err
+	if p.rejected == nil {
+		p.rejected = err
 	}
 	p.queue, p.bytes = nil, 0
 	p.cond.Broadcast()
@@ -93,8 +93,8 @@ func (p *pipe) finish(err error) {
 func (p *pipe) forbid(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.refused == nil {
-		p.refused = err
+	if p.rejected == nil {
+		p.rejected = err
 	}
 	p.write.set(time.Time{}, nil)
 	p.cond.Broadcast()
@@ -125,12 +125,12 @@ func (p *pipe) putPart(b []byte) error {
 	trip, bytesPerSecond := p.network.trip(p.way)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for p.refused == nil && !p.write.passed() && p.bytes+len(b) > pipeBytes {
+	for p.rejected == nil && !p.write.passed() && p.bytes+len(b) > pipeBytes {
 		p.cond.Wait()
 	}
 	switch {
-	case p.refused != nil:
-		return p.refused
+	case p.rejected != nil:
+		return p.rejected
 	case p.write.passed():
 		return os.ErrDeadlineExceeded
 	case p.silent:

@@ -107,7 +107,7 @@ func (m *nodeHost) moveLocked() {
 }
 
 // run opens the node and closes it when the process has ended.
-func (proc *process) run(config node.Config, parts node.Parts) {
+func (proc *process) run(config node.Config, parts node.Deps) {
 	config.DataDir = proc.dir
 	opened, err := node.Open(proc.ctx, config, parts)
 	if err != nil {
@@ -165,9 +165,9 @@ func (proc *process) cleanUp() {
 	}
 }
 
-func (proc *process) parts() node.Parts {
+func (proc *process) parts() node.Deps {
 	m, c := proc.machine, proc.machine.cluster
-	p := node.Parts{
+	p := node.Deps{
 		Clock:  m.clock,
 		Logger: c.logger.Named(m.config.ID),
 		Listen: proc.listen,

@@ -30,7 +30,7 @@ func (r *runner) restoreBackup() (err error) {
 	if err != nil {
 		return err
 	}
-	if _, err := restore.Run(ctx, r.client, func(lease.RestoreProgress) {}); lease.CodeOf(err) != lease.CodeRestoreRefused {
+	if _, err := restore.Run(ctx, r.client, func(lease.RestoreProgress) {}); lease.CodeOf(err) != lease.CodeRestoreRejected {
 		return errors.Join(errors.New("a cluster that has granted leases did not reject a restore"), err)
 	}
 	step := fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "truncated", Records: saved.records})

@@ -34,9 +34,9 @@ func crashAll(t *testing.T, log storage.LogKind) {
 		ctx, cancel := within(time.Second)
 		defer cancel()
 		for key, want := range map[string]uint64{"k": latest, "lost": 0} {
-			answer, err := s.direct[leader].Get(ctx, lease.GetRequest{Key: key})
-			if err != nil || answer.Record.Epoch != want {
-				s.t.Errorf("%s has epoch %d, %v, want %d", key, answer.Record.Epoch, err, want)
+			result, err := s.direct[leader].Get(ctx, lease.GetRequest{Key: key})
+			if err != nil || result.Record.Epoch != want {
+				s.t.Errorf("%s has epoch %d, %v, want %d", key, result.Record.Epoch, err, want)
 			}
 		}
 	})

@@ -70,13 +70,13 @@ func TestASilentLeaderIsReplacedWithinHalfASecond(t *testing.T) {
 // The link between the leader and one follower is shut by something that refuses, as a
 // firewall does: to that follower the leader looks dead. The others reach it, and it goes
 // on.
-func TestOneLinkThatRefuses(t *testing.T) {
+func TestOneLinkThatRejects(t *testing.T) {
 	notShort(t)
 	for _, n := range []int{3, 5} {
 		play(t, n, nil, func(s *stage) {
 			leader, term := s.settled()
 			follower := (leader + 1) % n
-			s.network.refuse(host(leader), host(follower))
+			s.network.reject(host(leader), host(follower))
 			s.quietFor(20*time.Second, term)
 			s.network.letIn(host(leader), host(follower))
 			s.quietFor(5*time.Second, term)

@@ -102,11 +102,11 @@ func TestADeposedLeaderIsAskedToVerify(t *testing.T) {
 			s.joined.Go(func() {
 				ctx, cancel := within(500 * time.Millisecond)
 				defer cancel()
-				answer, err := s.direct[0].Get(ctx, lease.GetRequest{Key: "k"})
+				result, err := s.direct[0].Get(ctx, lease.GetRequest{Key: "k"})
 				if err != nil {
-					answer.Record.Epoch = latest
+					result.Record.Epoch = latest
 				}
-				read <- answer.Record.Epoch
+				read <- result.Record.Epoch
 			})
 			time.Sleep(20 * time.Millisecond)
 			s.mend(0)

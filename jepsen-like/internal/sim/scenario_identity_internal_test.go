@@ -43,8 +43,8 @@ func (s *stage) grants(key string, n int) uint64 {
 func (s *stage) grantsAgain(key string, latest uint64, nodes ...int) {
 	for began := time.Now(); time.Since(began) < testsize.Pick(20*time.Second, 8*time.Second); time.Sleep(100 * time.Millisecond) {
 		for _, i := range nodes {
-			if answer, err := s.acquire(i, key, "again", time.Second); err == nil && answer.Record.Epoch <= latest {
-				s.caught("epochs", "epoch %d was granted again, after %d", answer.Record.Epoch, latest)
+			if result, err := s.acquire(i, key, "again", time.Second); err == nil && result.Record.Epoch <= latest {
+				s.caught("epochs", "epoch %d was granted again, after %d", result.Record.Epoch, latest)
 				return
 			}
 		}

@@ -182,8 +182,8 @@ func TestAReadThatCallsALeaseOver(t *testing.T) {
 			s.until("a read that calls it over", func() bool {
 				ctx, cancel := within(time.Second)
 				defer cancel()
-				answer, err := s.direct[leader].Get(ctx, lease.GetRequest{Key: "k"})
-				return err == nil && answer.Remaining == 0
+				result, err := s.direct[leader].Get(ctx, lease.GetRequest{Key: "k"})
+				return err == nil && result.Remaining == 0
 			})
 			_ = s.Kill(leader)
 			next := s.leader(leader)
@@ -212,9 +212,9 @@ func TestADeposedLeaderIsRead(t *testing.T) {
 		s.granted(s.leader(old), "k", "after", time.Minute)
 		ctx, cancel := within(500 * time.Millisecond)
 		defer cancel()
-		answer, err := s.direct[old].Get(ctx, lease.GetRequest{Key: "k"})
-		if err == nil && answer.Record.Owner != "after" {
-			s.caught("linearizable", "a deposed leader was read, and had %q", answer.Record.Owner)
+		result, err := s.direct[old].Get(ctx, lease.GetRequest{Key: "k"})
+		if err == nil && result.Record.Owner != "after" {
+			s.caught("linearizable", "a deposed leader was read, and had %q", result.Record.Owner)
 		}
 	})
 }

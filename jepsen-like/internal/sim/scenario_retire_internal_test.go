@@ -88,8 +88,8 @@ func (k *tracked) left() map[string]uint64 {
 		if err != nil {
 			k.t.Fatal(err)
 		}
-		for _, answer := range page.Answers {
-			left[answer.Record.Key] = answer.Record.Epoch
+		for _, result := range page.Results {
+			left[result.Record.Key] = result.Record.Epoch
 		}
 		if token = page.NextPageToken; token == "" {
 			return left

@@ -132,14 +132,14 @@ func grantTwice(t *testing.T, again func(context.Context, leasepb.LeaseServiceCl
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		answer, err := apiwire.AnswerFromProto(resp.GetAnswer())
-		if err != nil || answer.Record.Epoch != before.Record.Epoch+1 {
-			s.t.Fatalf("%+v, %v", answer, err)
+		result, err := apiwire.ResultFromProto(resp.GetResult())
+		if err != nil || result.Record.Epoch != before.Record.Epoch+1 {
+			s.t.Fatalf("%+v, %v", result, err)
 		}
-		until := sent.Add(answer.Remaining - ttl/20)
+		until := sent.Add(result.Remaining - ttl/20)
 		for time.Now().Before(until) {
 			if thief, err := s.acquire(leader, "k", "thief", ttl); err == nil {
-				s.caught("exclusion", "epochs %d and %d are both held, the first for another %v", answer.Record.Epoch, thief.Record.Epoch, time.Until(until))
+				s.caught("exclusion", "epochs %d and %d are both held, the first for another %v", result.Record.Epoch, thief.Record.Epoch, time.Until(until))
 				return
 			}
 			time.Sleep(20 * time.Millisecond)

@@ -143,22 +143,22 @@ func (s *stage) reads(i int) bool {
 }
 
 // acquire asks node i once.
-func (s *stage) acquire(i int, key, owner string, ttl time.Duration) (lease.Answer, error) {
+func (s *stage) acquire(i int, key, owner string, ttl time.Duration) (lease.Result, error) {
 	ctx, cancel := within(2 * time.Second)
 	defer cancel()
 	return s.direct[i].Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: ttl})
 }
 
 // granted asks node i until it grants, and returns the grant.
-func (s *stage) granted(i int, key, owner string, ttl time.Duration) lease.Answer {
+func (s *stage) granted(i int, key, owner string, ttl time.Duration) lease.Result {
 	s.t.Helper()
-	var answer lease.Answer
+	var result lease.Result
 	s.until("a grant of "+key, func() (ok bool) {
 		var err error
-		answer, err = s.acquire(i, key, owner, ttl)
+		result, err = s.acquire(i, key, owner, ttl)
 		return err == nil
 	})
-	return answer
+	return result
 }
 
 // send asks node i for key, and does not wait for what comes of it.
@@ -205,8 +205,8 @@ func (s *stage) sees(i int, key string, epoch uint64) {
 	s.until(fmt.Sprintf("%s has epoch %d of %s", nodeName(i), epoch, key), func() bool {
 		ctx, cancel := within(100 * time.Millisecond)
 		defer cancel()
-		answer, err := s.direct[i].Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
-		return err == nil && answer.Record.Epoch >= epoch
+		result, err := s.direct[i].Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
+		return err == nil && result.Record.Epoch >= epoch
 	})
 }
 

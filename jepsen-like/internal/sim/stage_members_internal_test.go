@@ -54,11 +54,11 @@ func (s *stage) change(action lease.MemberAction, i int, endpoints ...string) {
 	})
 }
 
-// refused asks once for a change of the members, which has to be refused for that problem.
-func (s *stage) refused(action lease.MemberAction, i int, problem string) {
+// rejected asks once for a change of the members, which has to be refused for that problem.
+func (s *stage) rejected(action lease.MemberAction, i int, problem string) {
 	s.t.Helper()
 	err := s.tryChange(action, i, apiAddr(s.leader()))
-	if refusal, ok := errors.AsType[*lease.MemberError](err); !ok || !strings.Contains(refusal.Problem, problem) {
+	if rejection, ok := errors.AsType[*lease.MemberError](err); !ok || !strings.Contains(rejection.Problem, problem) {
 		s.caught("a change that is not refused", "%s %s: got %v, want %q", action, nodeName(i), err, problem)
 	}
 }

@@ -12,7 +12,7 @@ import (
 
 // openStores opens the real storage of a node on the process's drive.
 func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
-	proc.leads.Store(&cfg.Leads)
+	proc.leads.Store(&cfg.IsLeader)
 	cfg.Free, cfg.Reserve, cfg.Wake = proc.drive.free, reserve, proc.wake
 	cfg.Wrap = func(m storage.Backend) storage.Backend { return &driveBackend{m, proc} }
 	stores, err := storage.Open(cfg)

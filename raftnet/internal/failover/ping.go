@@ -15,8 +15,8 @@ import (
 
 // Report is the response to a ping. On the wire, a ping is one byte and a report one line of JSON.
 type Report struct {
-	Term  uint64 `json:"term"`
-	Leads bool   `json:"leads,omitempty"`
+	Term     uint64 `json:"term"`
+	IsLeader bool   `json:"leads,omitempty"`
 	// Campaigning means that the node's election has not had time to finish.
 	Campaigning bool `json:"campaigning,omitempty"`
 	// Leaderless means that the node has no working leader, and is ready to vote. Only then are
@@ -158,7 +158,7 @@ func (d *Detector) received(l *link, report Report, sentAt time.Time) {
 	roundTrip := time.Since(sentAt)
 	l.roundTrips.Add(roundTrip)
 	d.addDelayLocked(&l.peak, roundTrip)
-	if d.verdict.leaderless() || report.Leads != l.report.Leads {
+	if d.verdict.leaderless() || report.IsLeader != l.report.IsLeader {
 		wakeup.Signal(d.changed)
 	}
 	l.report, l.sentAt, l.waitingSince, l.failures = report, sentAt, time.Time{}, 0

@@ -44,7 +44,7 @@ func (d *Detector) tallyLocked(s Status) tally {
 		t.voters++
 		switch r := l.report; {
 		case d.failedLocked(l):
-		case r.Electable && r.Term >= s.Term && (r.Leads || r.Campaigning):
+		case r.Electable && r.Term >= s.Term && (r.IsLeader || r.Campaigning):
 			t.successor = true
 		case !r.Leaderless || l.sentAt.Before(d.verdict.leaderlessAt):
 			t.undecided++

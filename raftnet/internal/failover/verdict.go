@@ -64,7 +64,7 @@ func (d *Detector) leaderlessReasonLocked(s Status) string {
 		return "it does not respond to pings"
 	case !l.sentAt.After(d.verdict.since): // the report may precede its election
 		return ""
-	case !l.report.Leads:
+	case !l.report.IsLeader:
 		return "it has stepped down"
 	case d.stalledLocked(l):
 		return "its disk, main loop or state machine is stalled"

@@ -91,10 +91,10 @@ func (c *cluster) learnClock(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	answer, err := asked.Get(ctx, lease.GetRequest{Key: "clock"})
+	result, err := asked.Get(ctx, lease.GetRequest{Key: "clock"})
 	if err := errors.Join(err, asked.Close()); err != nil {
 		return fmt.Errorf("read the cluster clock: %w", err)
 	}
-	_, err = c.clock.advance(answer.Now)
+	_, err = c.clock.advance(result.Now)
 	return err
 }

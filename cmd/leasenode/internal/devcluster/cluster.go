@@ -28,7 +28,7 @@ const (
 // restart and add, which are safe for concurrent use.
 type cluster struct {
 	cfg      Config
-	folder   *folder
+	dir      *dir
 	exe      string
 	nodes    []node
 	current  map[string]*run // the latest run of each node, by id
@@ -60,13 +60,13 @@ type startReply struct {
 	err       error
 }
 
-func newCluster(cfg Config, f *folder) (*cluster, error) {
+func newCluster(cfg Config, f *dir) (*cluster, error) {
 	exe, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("find this executable: %w", err)
 	}
 	c := &cluster{
-		cfg: cfg, folder: f, exe: exe, nodes: cfg.Plan.nodes(),
+		cfg: cfg, dir: f, exe: exe, nodes: cfg.Plan.nodes(),
 		current: map[string]*run{},
 		// Between two receives, the process of each node can end, and the one that replaces
 		// it.
@@ -171,7 +171,7 @@ func (c *cluster) tryInit(ctx context.Context, nodes Client) error {
 		return err
 	}
 	c.cfg.Plan.initialized = true
-	return c.folder.saveLayout(c.cfg.Plan)
+	return c.dir.saveLayout(c.cfg.Plan)
 }
 
 func askStatus(ctx context.Context, c Client) (client.Status, error) {
@@ -221,7 +221,7 @@ func (c *cluster) forget(r *run) error {
 	delete(c.current, id)
 	c.cfg.Plan.removed = append(c.cfg.Plan.removed, id)
 	c.cfg.Print("%s was removed from the cluster and has stopped; you can delete %s", id, r.node.DataDir)
-	return c.folder.save(c.cfg.Plan)
+	return c.dir.save(c.cfg.Plan)
 }
 
 // startNew starts one more node, which asks to join.
@@ -241,7 +241,7 @@ func (c *cluster) startNew(ctx context.Context) (*run, error) {
 			return nil, fmt.Errorf("the port for %s is not available: %w; stop the process that uses it", added.ID, err)
 		}
 	}
-	if err := c.folder.save(plan); err != nil {
+	if err := c.dir.save(plan); err != nil {
 		return nil, err
 	}
 	c.cfg.Plan, c.nodes = plan, nodes

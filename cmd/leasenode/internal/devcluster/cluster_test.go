@@ -29,8 +29,8 @@ func (c *fakeClient) Status(context.Context) (client.Status, error) {
 	return status, nil
 }
 
-func (c *fakeClient) Get(context.Context, lease.GetRequest) (lease.Answer, error) {
-	return lease.Answer{}, lease.ErrUnavailable
+func (c *fakeClient) Get(context.Context, lease.GetRequest) (lease.Result, error) {
+	return lease.Result{}, lease.ErrUnavailable
 }
 
 func (c *fakeClient) Init(context.Context, uint64) (lease.InitResult, error) {

@@ -19,7 +19,7 @@ import (
 // random token; only its owner can read it, and who can read it may use the server. A
 // connection carries one request and one reply, both JSON.
 type controlServer struct {
-	folder   *folder
+	dir      *dir
 	cluster  *cluster
 	token    string
 	listener net.Listener
@@ -64,13 +64,13 @@ const (
 // RestartTimeout is enough for [Restart]: it stops a node, starts it, and waits for it.
 const RestartTimeout = stopTimeout + restartTimeout + 5*time.Second
 
-func openControl(f *folder, c *cluster) (*controlServer, error) {
+func openControl(f *dir, c *cluster) (*controlServer, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, fmt.Errorf("listen for dev restart: %w", err)
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	s := &controlServer{folder: f, cluster: c, token: rand.Text(), listener: listener, stop: stop}
+	s := &controlServer{dir: f, cluster: c, token: rand.Text(), listener: listener, stop: stop}
 	point := controlPoint{PID: os.Getpid(), Address: listener.Addr().String(), Token: s.token}
 	if err := f.write(controlFile, point); err != nil {
 		stop()
@@ -83,7 +83,7 @@ func openControl(f *folder, c *cluster) (*controlServer, error) {
 // close removes the control file, cancels the requests in progress, and returns when their
 // goroutines have ended.
 func (s *controlServer) close() error {
-	err := os.Remove(filepath.Join(s.folder.dir, controlFile))
+	err := os.Remove(filepath.Join(s.dir.dir, controlFile))
 	s.stop()
 	err = errors.Join(err, s.listener.Close())
 	s.serving.Wait()

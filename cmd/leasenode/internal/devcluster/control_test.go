@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// TestControlRefuses holds that a caller without the token cannot restart a node, and that
+// TestControlRejects holds that a caller without the token cannot restart a node, and that
 // only its owner can read the file with the token.
-func TestControlRefuses(t *testing.T) {
+func TestControlRejects(t *testing.T) {
 	f, err := openFolder(Plan{Dir: t.TempDir(), Nodes: 1})
 	if err != nil {
 		t.Fatal(err)

@@ -21,8 +21,8 @@ const (
 	controlFile = "dev.json"
 )
 
-// folder is the folder of a cluster, locked against a second Run.
-type folder struct {
+// dir is the folder of a cluster, locked against a second Run.
+type dir struct {
 	dir  string
 	lock *flock.Flock
 }
@@ -57,11 +57,11 @@ func readLayout(dir string) (l layout, found bool, err error) {
 
 // openFolder creates and locks the folder of plan. It refuses a folder that is in use, or
 // has a cluster of another layout.
-func openFolder(plan Plan) (*folder, error) {
+func openFolder(plan Plan) (*dir, error) {
 	if err := os.MkdirAll(plan.Dir, 0o755); err != nil {
 		return nil, fmt.Errorf("cannot use --data-dir %s: %w", plan.Dir, err)
 	}
-	f := &folder{dir: plan.Dir, lock: flock.New(filepath.Join(plan.Dir, lockFile))}
+	f := &dir{dir: plan.Dir, lock: flock.New(filepath.Join(plan.Dir, lockFile))}
 	locked, err := f.lock.TryLock()
 	if err != nil {
 		return nil, fmt.Errorf("cannot use --data-dir %s: %w", plan.Dir, err)
@@ -75,7 +75,7 @@ func openFolder(plan Plan) (*folder, error) {
 	return f, nil
 }
 
-func (f *folder) checkLayout(plan Plan) error {
+func (f *dir) checkLayout(plan Plan) error {
 	founded, found, err := readLayout(f.dir)
 	if err != nil || !found {
 		return err
@@ -91,7 +91,7 @@ func (f *folder) checkLayout(plan Plan) error {
 }
 
 // save writes the layout of plan, and makes the certificates of its nodes.
-func (f *folder) save(plan Plan) error {
+func (f *dir) save(plan Plan) error {
 	if plan.TLS {
 		if err := plan.issueCertificates(time.Now()); err != nil {
 			return err
@@ -100,12 +100,12 @@ func (f *folder) save(plan Plan) error {
 	return f.saveLayout(plan)
 }
 
-func (f *folder) saveLayout(plan Plan) error {
+func (f *dir) saveLayout(plan Plan) error {
 	return f.write(layoutFile, layout{Nodes: plan.Nodes, PeerPort: plan.PeerPort, Added: plan.added, Removed: plan.removed, Initialized: plan.initialized})
 }
 
 // write replaces a file atomically. Only its owner can read it.
-func (f *folder) write(name string, v any) error {
+func (f *dir) write(name string, v any) error {
 	text, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", name, err)
@@ -120,7 +120,7 @@ func (f *folder) write(name string, v any) error {
 	return nil
 }
 
-func (f *folder) close() error {
+func (f *dir) close() error {
 	if err := f.lock.Unlock(); err != nil {
 		return fmt.Errorf("unlock %s: %w", f.dir, err)
 	}

@@ -37,7 +37,7 @@ type Config struct {
 type Client interface {
 	Init(ctx context.Context, epochFloor uint64) (lease.InitResult, error)
 	Status(ctx context.Context) (client.Status, error)
-	Get(ctx context.Context, req lease.GetRequest) (lease.Answer, error)
+	Get(ctx context.Context, req lease.GetRequest) (lease.Result, error)
 	Close() error
 }
 

@@ -76,11 +76,11 @@ func (t *testClock) start(command proccluster.Command) (*proccluster.Process, er
 }
 
 // followLoop tells a node each new target, until its process has ended.
-func (t *testClock) followLoop(p *proccluster.Process, in io.Writer, answers *bufio.Scanner) {
+func (t *testClock) followLoop(p *proccluster.Process, in io.Writer, results *bufio.Scanner) {
 	n := &clockedNode{}
 	defer t.update(func() { delete(t.nodes, n) })
-	for answers.Scan() { // the first line says that the node can be asked
-		ms, err := strconv.ParseInt(answers.Text(), 10, 64)
+	for results.Scan() { // the first line says that the node can be asked
+		ms, err := strconv.ParseInt(results.Text(), 10, 64)
 		if err != nil {
 			return // it is about to end
 		}

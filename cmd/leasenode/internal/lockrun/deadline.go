@@ -97,9 +97,9 @@ func (d *deadline) pause(now time.Duration) time.Duration {
 	return max(0, until-now)
 }
 
-// answer is called with lock's answer to the latest question: how long the lease was held at
+// result is called with lock's answer to the latest question: how long the lease was held at
 // some time after the question, 0 if it was not.
-func (d *deadline) answer(remaining time.Duration) {
+func (d *deadline) result(remaining time.Duration) {
 	if !d.asking || d.fenced {
 		return
 	}

@@ -20,14 +20,14 @@ func TestDeadlineInOrder(t *testing.T) {
 	}{
 		{"ask first", 1000 * ms, nil, doAsk},
 		{"no answer", 1100 * ms, nil, doNothing},
-		{"held until 1500, counted from the question", 1200 * ms, func() { d.answer(500 * ms) }, doStart},
+		{"held until 1500, counted from the question", 1200 * ms, func() { d.result(500 * ms) }, doStart},
 		{"ask again", 1250 * ms, nil, doAsk},
-		{"an answer in time", 1260 * ms, func() { d.answer(400 * ms) }, doNothing}, // until 1650
+		{"an answer in time", 1260 * ms, func() { d.result(400 * ms) }, doNothing}, // until 1650
 		{"ask again", 1400 * ms, nil, doAsk},
 		{"silence", 1649 * ms, nil, doNothing},
 		{"the deadline", 1650 * ms, nil, doFence},
 		{"told once", 1651 * ms, nil, doNothing},
-		{"an answer too late changes nothing", 1660 * ms, func() { d.answer(time.Hour) }, doNothing},
+		{"an answer too late changes nothing", 1660 * ms, func() { d.result(time.Hour) }, doNothing},
 		{"the last moment", 1749 * ms, nil, doNothing},
 		{"the grace is over", 1750 * ms, nil, doKill},
 		{"again", 1755 * ms, nil, doKill},
@@ -50,7 +50,7 @@ func started(t *testing.T) *deadline {
 	t.Helper()
 	d := &deadline{grace: 100 * ms}
 	d.next(start)
-	d.answer(time.Second)
+	d.result(time.Second)
 	if do, _ := d.next(start); do != doStart {
 		t.Fatalf("%v", do)
 	}
@@ -65,7 +65,7 @@ func TestDeadlineEvents(t *testing.T) {
 	}{
 		{"fence", (*deadline).fence, [3]action{doFence, doNothing, doNothing}},
 		{"kill", (*deadline).kill, [3]action{doKill, doKill, doKill}},
-		{"it is not held", func(d *deadline) { d.asking = true; d.answer(0) }, [3]action{doFence, doNothing, doNothing}},
+		{"it is not held", func(d *deadline) { d.asking = true; d.result(0) }, [3]action{doFence, doNothing, doNothing}},
 		{"it has exited", func(d *deadline) { d.exit(start); d.exit(start + 50*ms) }, [3]action{doNothing, doNothing, doKill}},
 		{"it has exited after the fence", func(d *deadline) { d.fence(); d.exit(start) }, [3]action{doFence, doNothing, doKill}},
 	}
@@ -116,7 +116,7 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 				if !d.fenced {
 					end = max(end, asked+left)
 				}
-				d.answer(left)
+				d.result(left)
 				asking = false
 			}
 		}

@@ -97,7 +97,7 @@ func (s *supervisor) run() {
 func (s *supervisor) handle(m message) {
 	switch m.kind {
 	case msgRemaining:
-		s.deadline.answer(time.Duration(m.number))
+		s.deadline.result(time.Duration(m.number))
 	case msgFence:
 		s.deadline.fence()
 	case msgKill:

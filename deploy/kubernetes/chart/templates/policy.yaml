@@ -13,12 +13,12 @@
 {{- $identity := printf "%s-%%s" $name -}}
 {{- $policy := deepCopy .Values.policy -}}
 {{- $rules := default list $policy.rules -}}
-{{- $rules = append $rules (dict "identities" (list (printf $identity "admin")) "rights" (list "read" "hold" "forget" "evict" "admin") "keys" (list "*")) -}}
+{{- $rules = append $rules (dict "identities" (list (printf $identity "admin")) "permissions" (list "read" "hold" "forget" "evict" "admin") "keys" (list "*")) -}}
 {{- if or .Values.backup.enabled .Values.backup.restore -}}
-{{- $rules = append $rules (dict "identities" (list (printf $identity "backup")) "rights" (list "admin")) -}}
+{{- $rules = append $rules (dict "identities" (list (printf $identity "backup")) "permissions" (list "admin")) -}}
 {{- end -}}
 {{- if .Values.serviceMonitor.enabled -}}
-{{- $rules = append $rules (dict "identities" (list (printf $identity "metrics")) "rights" (list "metrics")) -}}
+{{- $rules = append $rules (dict "identities" (list (printf $identity "metrics")) "permissions" (list "metrics")) -}}
 {{- end -}}
 {{- $_ := set $policy "rules" $rules -}}
 {{- if $login.enabled -}}

@@ -107,8 +107,8 @@ func (w written) checkCrash(left image, further *crashes) error {
 	if err != nil {
 		return err
 	}
-	if f.view.Damage != nil || f.last < left.acknowledged || f.first > left.needed {
-		return fmt.Errorf("it has records %d to %d, damage: %v; %d are needed", f.first, f.last, f.view.Damage, left.needed)
+	if f.view.Corruption != nil || f.last < left.acknowledged || f.first > left.needed {
+		return fmt.Errorf("it has records %d to %d, damage: %v; %d are needed", f.first, f.last, f.view.Corruption, left.needed)
 	}
 	if further != nil {
 		further.acknowledged.Store(f.last)
@@ -135,8 +135,8 @@ func (w written) checkCrash(left image, further *crashes) error {
 		}
 	}
 	again, err := w.scan(left.copied())
-	if err == nil && (again.view.Damage != nil || again.last != uint64(len(w))) {
-		err = fmt.Errorf("then it has %d of %d, damage: %v", again.last, len(w), again.view.Damage)
+	if err == nil && (again.view.Corruption != nil || again.last != uint64(len(w))) {
+		err = fmt.Errorf("then it has %d of %d, damage: %v", again.last, len(w), again.view.Corruption)
 	}
 	return err
 }

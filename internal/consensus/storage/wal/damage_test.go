@@ -71,12 +71,12 @@ func (o *original) changed(name string, change func([]byte) []byte) *memory {
 	return o.with(func(files map[string][]byte) { files[name] = change(slices.Clone(files[name])) })
 }
 
-// mustRefuse fails the test unless the damage is found, and all records that can still be read
+// mustReject fails the test unless the damage is found, and all records that can still be read
 // are right.
-func (o *original) mustRefuse(t *testing.T, m *memory, what string, args ...any) {
+func (o *original) mustReject(t *testing.T, m *memory, what string, args ...any) {
 	t.Helper()
 	f, err := o.scan(m)
-	if err != nil || f.view.Damage == nil || f.view.Damage.Name == "" {
+	if err != nil || f.view.Corruption == nil || f.view.Corruption.Name == "" {
 		t.Errorf("%s: %v, %+v", fmt.Sprintf(what, args...), err, f.view)
 	}
 	if _, err := wal.Open(f.view); err == nil {
@@ -84,26 +84,26 @@ func (o *original) mustRefuse(t *testing.T, m *memory, what string, args ...any)
 	}
 }
 
-func TestWholeFilesAreNotRefused(t *testing.T) {
+func TestWholeFilesAreNotRejected(t *testing.T) {
 	o := newOriginal(t)
 	f, err := o.scan(o.with(func(map[string][]byte) {}))
 	must(t, err)
-	if f.view.Damage != nil || !f.view.Newest || f.last != uint64(len(o.written)) || len(o.files) != 3 {
+	if f.view.Corruption != nil || !f.view.Newest || f.last != uint64(len(o.written)) || len(o.files) != 3 {
 		t.Errorf("%+v, %d files", f, len(o.files))
 	}
 }
 
-func TestAFlippedBitIsDamage(t *testing.T) {
+func TestAFlippedBitIsCorruption(t *testing.T) {
 	o := newOriginal(t)
 	for name, content := range o.files {
 		for at := 0; at < len(content); at += 211 * testsize.Pick(1, 8) { // each offset within a block is hit in some block
 			bit := at % 8
-			o.mustRefuse(t, o.changed(name, func(b []byte) []byte { b[at] ^= 1 << bit; return b }), "bit %d of %d in %s", bit, at, name)
+			o.mustReject(t, o.changed(name, func(b []byte) []byte { b[at] ^= 1 << bit; return b }), "bit %d of %d in %s", bit, at, name)
 		}
 	}
 }
 
-func TestAFlippedBitInASegmentWithoutRecordsIsDamage(t *testing.T) {
+func TestAFlippedBitInASegmentWithoutRecordsIsCorruption(t *testing.T) {
 	o := &original{}
 	bubble.Test(t, func(t *testing.T) {
 		disk := newMemory()
@@ -113,21 +113,21 @@ func TestAFlippedBitInASegmentWithoutRecordsIsDamage(t *testing.T) {
 		o.written, o.files = w, contents(disk)
 	})
 	for _, at := range []int{0, 3, 25, 600, 128<<10 - 1} {
-		o.mustRefuse(t, o.changed(segment(2), func(b []byte) []byte { b[at] ^= 1; return b }), "bit 0 of %d", at)
+		o.mustReject(t, o.changed(segment(2), func(b []byte) []byte { b[at] ^= 1; return b }), "bit 0 of %d", at)
 	}
 }
 
-func TestAMissingEndIsDamage(t *testing.T) {
+func TestAMissingEndIsCorruption(t *testing.T) {
 	o := newOriginal(t)
 	for name, content := range o.files {
 		for size := 0; size < len(content); size += 1 + len(content)/testsize.Pick(61, 13) {
-			o.mustRefuse(t, o.changed(name, func(b []byte) []byte { return b[:size] }), "%s cut off at %d", name, size)
+			o.mustReject(t, o.changed(name, func(b []byte) []byte { return b[:size] }), "%s cut off at %d", name, size)
 		}
-		o.mustRefuse(t, o.changed(name, func(b []byte) []byte { return append(b, make([]byte, sector)...) }), "%s is longer", name)
+		o.mustReject(t, o.changed(name, func(b []byte) []byte { return append(b, make([]byte, sector)...) }), "%s is longer", name)
 	}
 }
 
-func TestALostFileIsDamage(t *testing.T) {
+func TestALostFileIsCorruption(t *testing.T) {
 	o := newOriginal(t)
 	for name := range o.files {
 		m := o.with(func(files map[string][]byte) { delete(files, name) })
@@ -139,14 +139,14 @@ func TestALostFileIsDamage(t *testing.T) {
 				t.Errorf("without %s it begins with %d, %v", name, f.first, err)
 			}
 		default:
-			o.mustRefuse(t, m, "without %s", name)
+			o.mustReject(t, m, "without %s", name)
 		}
 	}
 }
 
 func segment(number int) string { return fmt.Sprintf("%08d.seg", number) }
 
-func TestZeroesAreDamage(t *testing.T) {
+func TestZeroesAreCorruption(t *testing.T) {
 	o := newOriginal(t)
 	for name, content := range o.files {
 		for from := 0; from < len(content); from += testsize.Pick(1, 9) * sector {
@@ -155,13 +155,13 @@ func TestZeroesAreDamage(t *testing.T) {
 				if bytes.Equal(content[from:to], make([]byte, to-from)) {
 					continue
 				}
-				o.mustRefuse(t, o.changed(name, func(b []byte) []byte { clear(b[from:to]); return b }), "%s zero from %d to %d", name, from, to)
+				o.mustReject(t, o.changed(name, func(b []byte) []byte { clear(b[from:to]); return b }), "%s zero from %d to %d", name, from, to)
 			}
 		}
 	}
 }
 
-func TestBlocksInOtherPlacesAreDamage(t *testing.T) {
+func TestBlocksInOtherPlacesAreCorruption(t *testing.T) {
 	o := newOriginal(t)
 	r := rand.New(rand.NewPCG(1, 1))
 	names := slices.Sorted(maps.Keys(o.files))
@@ -177,23 +177,23 @@ func TestBlocksInOtherPlacesAreDamage(t *testing.T) {
 			continue
 		}
 		m := o.changed(to, func(b []byte) []byte { copy(b[place:], block); return b })
-		o.mustRefuse(t, m, "block at %d of %s in the place of %d of %s", at, from, place, to)
+		o.mustReject(t, m, "block at %d of %s in the place of %d of %s", at, from, place, to)
 	}
 }
 
 // A damaged last segment may have had the newest record, so that is not known.
-func TestOfADamagedLastSegmentTheNewestRecordIsNotKnown(t *testing.T) {
+func TestOfACorruptLastSegmentTheNewestRecordIsNotKnown(t *testing.T) {
 	o := newOriginal(t)
 	o.files["mark"] = o.earlier[0]["mark"]
-	o.mustRefuse(t, o.changed(o.last.name, func(b []byte) []byte { return b[:o.last.from] }), "cut off before the last record")
-	o.mustRefuse(t, o.changed(o.last.name, func(b []byte) []byte { b[30] ^= 1; return b }), "without its first block")
+	o.mustReject(t, o.changed(o.last.name, func(b []byte) []byte { return b[:o.last.from] }), "cut off before the last record")
+	o.mustReject(t, o.changed(o.last.name, func(b []byte) []byte { b[30] ^= 1; return b }), "without its first block")
 }
 
 // Earlier content in any of the blocks is damage too. Only a complete earlier state of the disk
 // is not noticed.
-func TestLostWritesAreDamage(t *testing.T) {
+func TestLostWritesAreCorruption(t *testing.T) {
 	o := newOriginal(t)
-	refused := 0
+	rejected := 0
 	for i, earlier := range o.earlier {
 		for name, old := range earlier {
 			if o.files[name] == nil {
@@ -203,28 +203,28 @@ func TestLostWritesAreDamage(t *testing.T) {
 				if name == "mark" || bytes.Equal(old[at:at+sector], o.files[name][at:at+sector]) {
 					continue
 				}
-				if refused++; refused%testsize.Pick(1, 10) != 0 {
+				if rejected++; rejected%testsize.Pick(1, 10) != 0 {
 					continue
 				}
-				o.mustRefuse(t, o.changed(name, func(b []byte) []byte { copy(b[at:at+sector], old[at:]); return b }), "block at %d of %s as after record %d", at, name, i+2)
-				o.mustRefuse(t, o.changed(name, func(b []byte) []byte { copy(b[at:], old[at:]); return b }), "%s from %d as after record %d", name, at, i+2)
+				o.mustReject(t, o.changed(name, func(b []byte) []byte { copy(b[at:at+sector], old[at:]); return b }), "block at %d of %s as after record %d", at, name, i+2)
+				o.mustReject(t, o.changed(name, func(b []byte) []byte { copy(b[at:], old[at:]); return b }), "%s from %d as after record %d", name, at, i+2)
 			}
 		}
 	}
-	if refused < 200 {
-		t.Errorf("only %d were tried", refused)
+	if rejected < 200 {
+		t.Errorf("only %d were tried", rejected)
 	}
 }
 
 // A file of another log with the same records is refused.
-func TestFilesOfAnotherLogAreDamage(t *testing.T) {
+func TestFilesOfAnotherLogAreCorruption(t *testing.T) {
 	o, other := newOriginal(t), newOriginal(t)
 	for name := range o.files {
-		o.mustRefuse(t, o.with(func(files map[string][]byte) { files[name] = other.files[name] }), "%s of another log", name)
+		o.mustReject(t, o.with(func(files map[string][]byte) { files[name] = other.files[name] }), "%s of another log", name)
 	}
 	for at := o.last.from; at < o.last.to; at += sector {
 		m := o.changed(o.last.name, func(b []byte) []byte { copy(b[at:at+sector], other.files[o.last.name][at:]); return b })
-		o.mustRefuse(t, m, "block at %d of another log", at)
+		o.mustReject(t, m, "block at %d of another log", at)
 	}
 }
 
@@ -247,8 +247,8 @@ func TestAfterACrashOnlyTheLastRecordMayBeIncomplete(t *testing.T) {
 		})
 		f, err := without.scan(m)
 		must(t, err)
-		if f.view.Damage != nil || f.last != uint64(len(without)) {
-			t.Fatalf("without blocks %b it ends at %d: %v", lost, f.last, f.view.Damage)
+		if f.view.Corruption != nil || f.last != uint64(len(without)) {
+			t.Fatalf("without blocks %b it ends at %d: %v", lost, f.last, f.view.Corruption)
 		}
 		l, err := wal.Open(f.view)
 		must(t, err)
@@ -263,9 +263,9 @@ func TestAfterACrashOnlyTheLastRecordMayBeIncomplete(t *testing.T) {
 	}
 	for at := sector; at < o.last.from; at += sector {
 		m := o.changed(o.last.name, func(b []byte) []byte { clear(b[at : at+sector]); return b })
-		o.mustRefuse(t, m, "zero at %d, before the last record at %d", at, o.last.from)
+		o.mustReject(t, m, "zero at %d, before the last record at %d", at, o.last.from)
 	}
 	for at := o.last.from; at < o.last.to; at += testsize.Pick(11, 101) {
-		o.mustRefuse(t, o.changed(o.last.name, func(b []byte) []byte { b[at] ^= 4; return b }), "bit 2 of %d in the last record", at)
+		o.mustReject(t, o.changed(o.last.name, func(b []byte) []byte { b[at] ^= 4; return b }), "bit 2 of %d in the last record", at)
 	}
 }

@@ -21,7 +21,7 @@
 // # What is promised
 //
 // When [Log.Append] returns nil, the whole record is durable. Opening a log reads and verifies
-// every block of every segment. Any damage except for the following is a [*DamageError].
+// every block of every segment. Any damage except for the following is a [*CorruptionError].
 //
 // After a crash of the process or the machine, the record that was being written can have any
 // subset of its blocks. So an incomplete record counts as never written if nothing comes after

@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 )
 
-// Folder is the folder of a log. All operations on the disk go through it.
-type Folder interface {
+// FS is the folder of a log. All operations on the disk go through it.
+type FS interface {
 	// List returns the names of all files.
 	List() ([]string, error)
 	// Create creates an empty file, and replaces an existing one.

@@ -33,7 +33,7 @@ func payload(number uint64, size int) []byte {
 type written [][]byte
 
 // create creates a log with one record, and opens it.
-func create(t *testing.T, files wal.Folder) (*wal.Log, written) {
+func create(t *testing.T, files wal.FS) (*wal.Log, written) {
 	t.Helper()
 	w := written{payload(1, 30)}
 	must(t, wal.Create(files, w[0]))
@@ -63,7 +63,7 @@ type found struct {
 }
 
 // scan reads a whole log, and returns an error if a record is not what was written.
-func (w written) scan(files wal.Folder) (found, error) {
+func (w written) scan(files wal.FS) (found, error) {
 	var f found
 	var wrong error
 	view, err := wal.Scan(files, func(r wal.ScannedRecord) error {
@@ -87,13 +87,13 @@ func (w written) scan(files wal.Folder) (found, error) {
 }
 
 // open opens a log that has to be intact up to the last record.
-func (w written) open(files wal.Folder) (*wal.Log, error) {
+func (w written) open(files wal.FS) (*wal.Log, error) {
 	f, err := w.scan(files)
 	if err != nil {
 		return nil, err
 	}
-	if f.view.Damage != nil || f.last != uint64(len(w)) {
-		return nil, errors.Join(fmt.Errorf("record %d of %d is the last, damage %v", f.last, len(w), f.view.Damage), f.view.Close())
+	if f.view.Corruption != nil || f.last != uint64(len(w)) {
+		return nil, errors.Join(fmt.Errorf("record %d of %d is the last, damage %v", f.last, len(w), f.view.Corruption), f.view.Close())
 	}
 	return wal.Open(f.view)
 }

@@ -17,7 +17,7 @@ import (
 // Log is a log that is open for writing. Call only one of Append, Preallocate and
 // TruncateBefore at a time. Read and Bytes are safe for concurrent use, also with the others.
 type Log struct {
-	files    Folder
+	files    FS
 	markFile File
 	id       uint64
 
@@ -61,7 +61,7 @@ const (
 
 // Create creates a log with one record in an empty folder, and returns when it is durable. Use
 // [Scan] and [Open] to open it.
-func Create(files Folder, payload []byte) error {
+func Create(files FS, payload []byte) error {
 	id := rand.Uint64() // only distinguishes logs, so it need not be secret
 	parts := partsFor(len(payload))
 	g, err := makeSegment(files, id, 1, max(minBlocks, parts+1))
@@ -92,10 +92,10 @@ func Create(files Folder, payload []byte) error {
 
 // Open opens a scanned log for writing. It takes ownership of v, which must not be used
 // afterwards. It zeroes an incomplete record that a crash has left. If the log is damaged, it
-// closes v and returns the [*DamageError].
+// closes v and returns the [*CorruptionError].
 func Open(v *ScannedLog) (*Log, error) {
-	if v.Damage != nil {
-		return nil, errors.Join(v.Damage, v.Close())
+	if v.Corruption != nil {
+		return nil, errors.Join(v.Corruption, v.Close())
 	}
 	if err := v.repair(); err != nil {
 		return nil, errors.Join(err, v.Close())

@@ -67,11 +67,11 @@ func TestTheMarkerFollows(t *testing.T) {
 			clear(content[end-records*sector : end])
 			return m
 		}
-		if f, err := w[:len(w)-3].scan(lost(3)); err != nil || f.view.Damage != nil {
-			t.Errorf("what was written within 50 ms is said to be missing: %v, %v", f.view.Damage, err)
+		if f, err := w[:len(w)-3].scan(lost(3)); err != nil || f.view.Corruption != nil {
+			t.Errorf("what was written within 50 ms is said to be missing: %v, %v", f.view.Corruption, err)
 		}
 		for _, n := range []int{25, 60, 80} {
-			if f, err := w.scan(lost(n)); err != nil || f.view.Damage == nil {
+			if f, err := w.scan(lost(n)); err != nil || f.view.Corruption == nil {
 				t.Errorf("%d lost records are not noticed, %v", n, err)
 			}
 		}
@@ -157,15 +157,15 @@ func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 		}
 		emptied := &original{written: w, files: contents(disk)}
 		clear(emptied.files[segment(4)][sector:])
-		emptied.mustRefuse(t, emptied.with(func(map[string][]byte) {}), "without the first records")
+		emptied.mustReject(t, emptied.with(func(map[string][]byte) {}), "without the first records")
 		l.TruncateBefore(99)
 		synctest.Wait()
 		w, _ = w.add(t, l, 10)
 		must(t, l.Close())
 		f, err := w.scan(disk)
 		must(t, err)
-		if f.view.Damage != nil || f.last != uint64(len(w)) {
-			t.Errorf("it ends at %d of %d: %v", f.last, len(w), f.view.Damage)
+		if f.view.Corruption != nil || f.last != uint64(len(w)) {
+			t.Errorf("it ends at %d of %d: %v", f.last, len(w), f.view.Corruption)
 		}
 	})
 }

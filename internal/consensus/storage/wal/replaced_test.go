@@ -9,7 +9,7 @@ import (
 
 // After a crash, an incomplete record is zeroed and replaced. If the disk loses that write, the
 // old record has valid checksums.
-func TestARecordThatWasReplacedIsDamage(t *testing.T) {
+func TestARecordThatWasReplacedIsCorruption(t *testing.T) {
 	disk := newMemory()
 	l, w := create(t, disk)
 	w, _ = w.add(t, l, 100)
@@ -35,8 +35,8 @@ func TestARecordThatWasReplacedIsDamage(t *testing.T) {
 	o.files = contents(before)
 	unmarked.files["mark"] = mark
 	whole := o.changed(segment(1), func(b []byte) []byte { return b })
-	if f, err := o.scan(whole); err != nil || f.view.Damage != nil {
-		t.Fatalf("%v, %v", f.view.Damage, err)
+	if f, err := o.scan(whole); err != nil || f.view.Corruption != nil {
+		t.Fatalf("%v, %v", f.view.Corruption, err)
 	}
 	for at := 3 * sector; at < 7*sector; at += sector {
 		for _, blocks := range []int{1, 2, 3} {
@@ -52,7 +52,7 @@ func TestARecordThatWasReplacedIsDamage(t *testing.T) {
 				m := o.changed(segment(1), func(b []byte) []byte { copy(b[at:end], replaced[segment(1)][at:]); return b })
 				view, err := wal.Scan(m, func(wal.ScannedRecord) error { return nil })
 				must(t, err)
-				if view.Damage == nil {
+				if view.Corruption == nil {
 					t.Errorf("blocks %d to %d of what was cut off are taken", at/sector, end/sector)
 				}
 			}
@@ -62,7 +62,7 @@ func TestARecordThatWasReplacedIsDamage(t *testing.T) {
 
 // A lost record at the end of a segment is damage, even if there is an incomplete one at the
 // start of the next segment.
-func TestALostRecordBeforeAnUnfinishedOneIsDamage(t *testing.T) {
+func TestALostRecordBeforeAnUnfinishedOneIsCorruption(t *testing.T) {
 	disk := newMemory()
 	l, w := create(t, disk)
 	mark := contents(disk)["mark"]
@@ -74,7 +74,7 @@ func TestALostRecordBeforeAnUnfinishedOneIsDamage(t *testing.T) {
 	o := &original{written: w, files: contents(disk)}
 	o.files["mark"] = mark
 	const blocks = 3
-	o.mustRefuse(t, o.with(func(files map[string][]byte) {
+	o.mustReject(t, o.with(func(files map[string][]byte) {
 		end := (len(bytes.TrimRight(files[segment(1)], "\x00")) + sector - 1) / sector * sector
 		clear(files[segment(1)][end-blocks*sector : end])
 		clear(files[segment(2)][2*sector : 3*sector])

@@ -11,7 +11,7 @@ import (
 
 // If there is no space for a new segment, Preallocate fails with nothing changed, short records
 // can still be appended, and everything works again when there is space.
-func TestWithoutSpaceOnlyWhatGrowsIsRefused(t *testing.T) {
+func TestWithoutSpaceOnlyWhatGrowsIsRejected(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		disk := newMemory()
 		l, w := create(t, disk)

@@ -15,16 +15,16 @@ type scan struct {
 	partial bool
 }
 
-// damaged records damage. Only the first is kept.
-func (s *scan) damaged(name string, offset int64, problem string) {
+// corrupt records damage. Only the first is kept.
+func (s *scan) corrupt(name string, offset int64, problem string) {
 	s.lost = true
-	if s.Damage == nil {
-		s.Damage = &DamageError{Name: name, Offset: offset, Problem: problem}
+	if s.Corruption == nil {
+		s.Corruption = &CorruptError{Name: name, Offset: offset, Problem: problem}
 	}
 }
 
-func (s *scan) damagedBlock(at end, problem string) {
-	s.damaged(segmentName(s.segments[at.segment].number), int64(at.block)*blockBytes, problem)
+func (s *scan) corruptBlock(at end, problem string) {
+	s.corrupt(segmentName(s.segments[at.segment].number), int64(at.block)*blockBytes, problem)
 }
 
 func (s *scan) readSegments() error {
@@ -59,7 +59,7 @@ func (s *scan) readSegment(index int, c *content) error {
 			return nil
 		}
 		bad := c.firstBad(at)
-		s.damagedBlock(end{index, bad}, "the block is not what was written")
+		s.corruptBlock(end{index, bad}, "the block is not what was written")
 		at = max(bad, at+1)
 	}
 	return nil
@@ -70,23 +70,23 @@ func (s *scan) readSegment(index int, c *content) error {
 func (s *scan) addRecord(at end, p partOf, payload []byte, follows link) error {
 	if s.torn != nil {
 		// The torn record was complete once, since another one follows it.
-		s.damagedBlock(s.torn.at, fmt.Sprintf("record %d is incomplete, but record %d follows it", s.lastRecord.number+1, p.record))
+		s.corruptBlock(s.torn.at, fmt.Sprintf("record %d is incomplete, but record %d follows it", s.lastRecord.number+1, p.record))
 		s.torn = nil
 	}
 	first := s.lastRecord.number == 0
 	// A segment without records is never the first one.
 	if first && (at.segment > 0 || s.segments[0].number == 1 && p.record != 1) || !first && follows.number != s.lastRecord.number {
-		s.damagedBlock(at, fmt.Sprintf("it has record %d, expected %d", p.record, s.lastRecord.number+1))
+		s.corruptBlock(at, fmt.Sprintf("it has record %d, expected %d", p.record, s.lastRecord.number+1))
 	}
 	if !first && p.record <= s.lastRecord.number {
 		return nil
 	}
 	if !first && !s.lost && follows.sum != s.lastRecord.sum {
-		s.damagedBlock(at, fmt.Sprintf("record %d does not continue the previous one", p.record))
+		s.corruptBlock(at, fmt.Sprintf("record %d does not continue the previous one", p.record))
 	}
 	s.lastRecord = link{p.record, sumRecord(follows.sum, p.record, payload)}
 	if s.lastRecord.number == s.mark.newest.number && s.lastRecord.sum != s.mark.newest.sum {
-		s.damagedBlock(at, fmt.Sprintf("record %d differs from the one in %s", p.record, MarkerName))
+		s.corruptBlock(at, fmt.Sprintf("record %d differs from the one in %s", p.record, MarkerName))
 	}
 	s.lost = false
 	s.end = end{at.segment, at.block + p.parts}
@@ -97,16 +97,16 @@ func (s *scan) addRecord(at end, p partOf, payload []byte, follows link) error {
 // finish checks whether records are missing at the end.
 func (s *scan) finish() {
 	switch {
-	case s.Damage != nil && s.markFile == nil:
+	case s.Corruption != nil && s.markFile == nil:
 		return
 	case s.lastRecord.number == 0:
-		s.damaged(segmentName(1), -1, "there is no record in the log")
+		s.corrupt(segmentName(1), -1, "there is no record in the log")
 	case s.lastRecord.number < s.mark.newest.number:
 		at := s.end
 		if s.torn != nil {
 			at = s.torn.at
 		}
-		s.damagedBlock(at, fmt.Sprintf("the log ends at record %d, expected %d", s.lastRecord.number, s.mark.newest.number))
+		s.corruptBlock(at, fmt.Sprintf("the log ends at record %d, expected %d", s.lastRecord.number, s.mark.newest.number))
 	}
 	s.Newest = !s.lost && !s.partial
 }

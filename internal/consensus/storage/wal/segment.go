@@ -38,7 +38,7 @@ func parseSegment(name string) (uint32, bool) {
 
 // makeSegment creates an empty segment, and returns when the file and its name are durable. It
 // replaces a segment of that number. If it fails, it tries to delete the incomplete file.
-func makeSegment(files Folder, id uint64, number, blocks uint32) (*segment, error) {
+func makeSegment(files FS, id uint64, number, blocks uint32) (*segment, error) {
 	unfinished := segmentName(number) + unfinishedSuffix
 	f, err := files.Create(unfinished)
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 	"slices"
 )
 
-// DamageError means that a file does not have the data that was written to it.
-type DamageError struct {
+// CorruptError means that a file does not have the data that was written to it.
+type CorruptError struct {
 	// Name is the name of the file.
 	Name string
 	// Offset is the place of the damage, -1 for the file as a whole.
@@ -19,7 +19,7 @@ type DamageError struct {
 	Problem string
 }
 
-func (e *DamageError) Error() string {
+func (e *CorruptError) Error() string {
 	if e.Offset < 0 {
 		return fmt.Sprintf("%s: %s", e.Name, e.Problem)
 	}
@@ -45,12 +45,12 @@ type Visit func(ScannedRecord) error
 // ScannedLog is a log that was read and verified. It does not change the log. Do not call its methods
 // after it was passed to [Open].
 type ScannedLog struct {
-	// Damage is the first damage, nil if there is none.
-	Damage *DamageError
+	// Corruption is the first damage, nil if there is none.
+	Corruption *CorruptError
 	// Newest says that the last visited record is certainly the newest one of the log.
 	Newest bool
 
-	files    Folder
+	files    FS
 	markFile File
 	mark     durableMarker
 	// segments are the segments with a valid first block, ascending.
@@ -76,7 +76,7 @@ type tear struct {
 
 // Scan reads and verifies the whole log, and calls visit for its records. After damage it
 // continues with the next intact record. It returns an error only if the disk or visit does.
-func Scan(files Folder, visit Visit) (*ScannedLog, error) {
+func Scan(files FS, visit Visit) (*ScannedLog, error) {
 	v := &ScannedLog{files: files}
 	s := &scan{ScannedLog: v, visit: visit}
 	for _, step := range []func() error{s.readMarker, s.openSegments, s.readSegments} {
@@ -113,7 +113,7 @@ func (v *ScannedLog) Close() error {
 func (s *scan) readMarker() error {
 	f, err := s.files.Open(MarkerName)
 	if errors.Is(err, fs.ErrNotExist) {
-		s.damaged(MarkerName, -1, "it is missing")
+		s.corrupt(MarkerName, -1, "it is missing")
 		return nil
 	}
 	if err != nil {
@@ -130,7 +130,7 @@ func (s *scan) readMarker() error {
 	}
 	var ok bool
 	if s.mark, ok = decodeMarker(b); !ok || size != blockBytes {
-		s.damaged(MarkerName, 0, "it is not what was written")
+		s.corrupt(MarkerName, 0, "it is not what was written")
 	}
 	return nil
 }
@@ -138,7 +138,7 @@ func (s *scan) readMarker() error {
 // openSegments opens the segments and verifies their first blocks. That needs the log's id from
 // the marker.
 func (s *scan) openSegments() error {
-	if s.Damage != nil {
+	if s.Corruption != nil {
 		return nil
 	}
 	names, err := s.files.List()
@@ -154,7 +154,7 @@ func (s *scan) openSegments() error {
 	slices.Sort(numbers)
 	for i, number := range numbers {
 		if i > 0 && number != numbers[i-1]+1 {
-			s.damaged(segmentName(numbers[i-1]+1), -1, "it is missing")
+			s.corrupt(segmentName(numbers[i-1]+1), -1, "it is missing")
 			s.partial = true
 		}
 		if err := s.openSegment(number); err != nil {
@@ -179,11 +179,11 @@ func (s *scan) openSegment(number uint32) error {
 	blocks, ok := decodeSegment(s.mark.id, number, b)
 	switch {
 	case !ok:
-		s.damaged(name, 0, "it is not a segment of this log")
+		s.corrupt(name, 0, "it is not a segment of this log")
 		s.partial = true
 		return f.Close()
 	case size != int64(blocks)*blockBytes:
-		s.damaged(name, min(size, int64(blocks)*blockBytes), fmt.Sprintf("it has %d bytes, expected %d", size, int64(blocks)*blockBytes))
+		s.corrupt(name, min(size, int64(blocks)*blockBytes), fmt.Sprintf("it has %d bytes, expected %d", size, int64(blocks)*blockBytes))
 		s.partial = true
 		if blocks = uint32(min(size/blockBytes, int64(blocks), math.MaxUint32)); blocks == 0 {
 			return f.Close()

@@ -23,7 +23,7 @@ func TestEveryoneCanUseIt(t *testing.T) {
 	released := c.acquire(lease.AcquireRequest{Key: "orders/8", Owner: "worker-1", TTL: time.Hour})
 	c.release(released)
 	c.acquire(lease.AcquireRequest{Key: "orders/8", Owner: "worker-2", TTL: time.Hour})
-	c.refuse(lease.AcquireRequest{Key: "orders/7", Owner: "worker-3", TTL: time.Hour})
+	c.reject(lease.AcquireRequest{Key: "orders/7", Owner: "worker-3", TTL: time.Hour})
 	c.waits("orders/7", "worker-2", time.Hour)
 	for _, s := range []screen{desk(), phone().dark()} {
 		p := open(t, c.urls[0], s)
@@ -35,7 +35,7 @@ func TestEveryoneCanUseIt(t *testing.T) {
 			{"#/leases?find=nothing", "No lease is like that"},
 			{"#/leases?key=orders%2F7", "Who waits"},
 			{"#/activity", "handed over"},
-			{"#/refusals", "worker-3"},
+			{"#/rejections", "worker-3"},
 			{"#/cluster", "Settings"},
 		} {
 			p.goTo(view.address)

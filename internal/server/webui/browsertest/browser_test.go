@@ -83,7 +83,7 @@ func open(t *testing.T, url string, s screen) *page {
 	return p
 }
 
-// listen keeps exceptions, and refusals by the policy for content. Failed requests belong to the
+// listen keeps exceptions, and rejections by the policy for content. Failed requests belong to the
 // tests that end nodes.
 func (p *page) listen(event any) {
 	p.mu.Lock()

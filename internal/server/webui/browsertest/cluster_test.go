@@ -16,7 +16,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-var programs proctest.Programs
+var programs proctest.Binaries
 
 func TestMain(m *testing.M) {
 	code := m.Run()
@@ -59,15 +59,15 @@ func (c cluster) follower() int { return (c.Leader() + 1) % len(c.Nodes) }
 // acquire takes a key that is free.
 func (c cluster) acquire(r lease.AcquireRequest) lease.Record {
 	c.T.Helper()
-	answer, err := c.c.Acquire(c.T.Context(), r)
+	result, err := c.c.Acquire(c.T.Context(), r)
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	return answer.Record
+	return result.Record
 }
 
-// refuse has an owner ask for a key that is held.
-func (c cluster) refuse(r lease.AcquireRequest) {
+// reject has an owner ask for a key that is held.
+func (c cluster) reject(r lease.AcquireRequest) {
 	c.T.Helper()
 	if _, err := c.c.Acquire(c.T.Context(), r); lease.CodeOf(err) != lease.CodeHeld {
 		c.T.Fatalf("%s asks for %s: %v", r.Owner, r.Key, err)

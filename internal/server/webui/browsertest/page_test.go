@@ -73,8 +73,8 @@ func TestWhatIsOldSaysSo(t *testing.T) {
 	p.await("the warning is gone", "document.querySelector('#trouble').innerText === '' && !document.body.classList.contains('stale')")
 }
 
-// TestAPersonSeesRefusals sees at a follower what the leader refuses, and goes to the key.
-func TestAPersonSeesRefusals(t *testing.T) {
+// TestAPersonSeesRejections sees at a follower what the leader refuses, and goes to the key.
+func TestAPersonSeesRejections(t *testing.T) {
 	c := start(t)
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	node := c.follower()
@@ -82,9 +82,9 @@ func TestAPersonSeesRefusals(t *testing.T) {
 	p.awaitText(".by-key", "worker-1")
 	p.press("4")
 	p.awaitText(".empty", "No call was refused")
-	c.refuse(lease.AcquireRequest{Key: "orders/7", Owner: "worker-2", TTL: time.Hour})
-	p.awaitText(".by-refusal", "acquire: lease held")
-	p.click(".by-refusal .owner", "worker-2")
+	c.reject(lease.AcquireRequest{Key: "orders/7", Owner: "worker-2", TTL: time.Hour})
+	p.awaitText(".by-rejection", "acquire: lease held")
+	p.click(".by-rejection .owner", "worker-2")
 	p.awaitText(".now.held", "worker-1")
 	other := (node + 1) % len(c.Nodes)
 	c.Kill(other)
@@ -126,7 +126,7 @@ func TestWhatClientsWriteIsText(t *testing.T) {
 	c.release(c.acquire(r))
 	r.Owner = "p" + attack
 	c.acquire(r)
-	c.refuse(r)
+	c.reject(r)
 	c.waits(r.Key, "w"+attack, time.Hour)
 	p := open(t, c.urls[0], desk())
 	p.awaitText(".by-key .key", attack)
@@ -139,7 +139,7 @@ func TestWhatClientsWriteIsText(t *testing.T) {
 	p.click("#story button", "Evict…")
 	p.awaitText("dialog", "p"+attack)
 	p.click("dialog button", "Cancel")
-	for _, view := range []string{"#/refusals", "#/activity?events=all", "#/leases?by=owners", "#/leases?by=prefixes", "#/leases?find=%3Cimg%20src=x%20onerror=window.attacked=1%3E"} {
+	for _, view := range []string{"#/rejections", "#/activity?events=all", "#/leases?by=owners", "#/leases?by=prefixes", "#/leases?find=%3Cimg%20src=x%20onerror=window.attacked=1%3E"} {
 		p.goTo(view)
 		p.awaitText("main", "<img")
 	}

@@ -12,7 +12,7 @@ func TestBannerDuringTheHoldOff(t *testing.T) {
 	backup := func(args ...string) {
 		t.Helper()
 		args = append([]string{"--endpoints", strings.Join(c.Endpoints(), ","), "backup"}, args...)
-		if out, err := exec.CommandContext(t.Context(), c.Program, args...).CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(t.Context(), c.Binary, args...).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %v\n%s", args, err, out)
 		}
 	}

@@ -25,7 +25,7 @@ func TestScreenshots(t *testing.T) {
 	c.waits("leader/reports", "ctl-02", time.Minute)
 	c.waits("leader/reports", "ctl-03", time.Minute)
 	for _, key := range []string{"cron/close-books", "tenants/yellowstone-parks", "leader/reports", "leader/reports"} {
-		c.refuse(lease.AcquireRequest{Key: key, Owner: "ctl-04", TTL: time.Minute})
+		c.reject(lease.AcquireRequest{Key: key, Owner: "ctl-04", TTL: time.Minute})
 	}
 	url := c.urls[c.follower()]
 	for _, s := range []screen{desk(), phone(), desk().dark(), phone().dark()} {
@@ -42,7 +42,7 @@ func showAll(p *page, suffix string) {
 		{"story", "#/leases?key=leader%2Freports", "ctl-03"},
 		{"activity", "#/activity", "handed over"},
 		{"events", "#/activity?events=all", "granted"},
-		{"refusals", "#/refusals", "ctl-04"},
+		{"rejections", "#/rejections", "ctl-04"},
 		{"cluster", "#/cluster", "n3"},
 	} {
 		p.goTo(view.address)

@@ -22,10 +22,10 @@ const policy = `tokens:
     sha256: %x
 rules:
   - identities: [dashboard]
-    rights: [read]
+    permissions: [read]
     keys: ["orders/*"]
   - identities: [test]
-    rights: [read, hold, admin]
+    permissions: [read, hold, admin]
     keys: ["*"]
 `
 
@@ -73,7 +73,7 @@ func TestATokenShowsWhatItMay(t *testing.T) {
 	p.awaitText(".by-key", "worker-1")
 	p.do("reload", chromedp.Reload())
 	p.awaitText(".by-key", "worker-1")
-	p.click("#views a", "Refusals")
+	p.click("#views a", "Rejections")
 	p.awaitText(".count", "under orders/")
 	p.click("#views a", "Leases")
 	p.click(".by-key .key", "7")

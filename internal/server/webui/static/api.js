@@ -7,7 +7,7 @@ const TOKEN = 'leasenode-token';
 const TIMEOUT_MS = 15_000;
 
 /** What the cluster has refused, or could not do. */
-export class Refusal extends Error {
+export class Rejection extends Error {
   constructor(status, { reason, message, record, metadata }) {
     super(message);
     this.status = status;
@@ -42,17 +42,17 @@ export function query(path, parameters) {
   return set.length === 0 ? path : `${path}?${new URLSearchParams(set)}`;
 }
 
-/** The Refusal that an answer with a status from 400 on is. */
-export async function refusalOf(response) {
+/** The Rejection that an answer with a status from 400 on is. */
+export async function rejectionOf(response) {
   try {
     const { error } = await response.json();
-    return new Refusal(response.status, error);
+    return new Rejection(response.status, error);
   } catch { // a proxy's own page
-    return new Refusal(response.status, { reason: 'UNAVAILABLE', message: `The answer was ${response.status} ${response.statusText}, and not from a node.`, record: null, metadata: {} });
+    return new Rejection(response.status, { reason: 'UNAVAILABLE', message: `The answer was ${response.status} ${response.statusText}, and not from a node.`, record: null, metadata: {} });
   }
 }
 
-/** Reads; an error is a Refusal, or that of fetch if no node has answered. */
+/** Reads; an error is a Rejection, or that of fetch if no node has answered. */
 export async function get(path, parameters = {}) {
   return send(query(path, parameters), { headers: identity() });
 }
@@ -64,6 +64,6 @@ export async function post(path, body) {
 
 async function send(url, options) {
   const response = await fetch(url, { ...options, cache: 'no-store', signal: AbortSignal.timeout(TIMEOUT_MS) });
-  if (!response.ok) throw await refusalOf(response);
+  if (!response.ok) throw await rejectionOf(response);
   return response.json();
 }

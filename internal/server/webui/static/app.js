@@ -1,13 +1,13 @@
 // The page: it has one watch of the leases, whatever is shown, and one view at a time.
 import { ActivityView, Events } from './activity.js';
-import { get, query, Refusal } from './api.js';
+import { get, query, Rejection } from './api.js';
 import { ClusterView } from './cluster.js';
 import { askToken, showHelp } from './dialog.js';
 import { h, replaceIfChanged, setText } from './dom.js';
 import { counted, duration } from './format.js';
 import { ClusterClock, Leases } from './leases.js';
 import { LeasesView } from './leasesview.js';
-import { RefusalsView } from './refusals.js';
+import { RejectionsView } from './rejections.js';
 import { go, route } from './route.js';
 import { Story } from './story.js';
 import { Silence } from './watch.js';
@@ -83,7 +83,7 @@ class App {
     const views = {
       leases: () => new LeasesView(() => this.#leases),
       activity: () => new ActivityView(() => this.#events),
-      refusals: () => new RefusalsView(),
+      rejections: () => new RejectionsView(),
       cluster: () => new ClusterView({ status: () => this.#status, age: () => this.#statusClock.age, refresh: () => this.#readStatus() }),
     };
     this.#view?.close();
@@ -214,7 +214,7 @@ class App {
     const { clock, interruption } = this.#leases;
     if (interruption === undefined && (!clock.isStale || clock.age === Infinity)) return '';
     if (interruption instanceof Silence) return 'No events come: the node does not answer, or a proxy buffers /v1/watch. Others have the same page:';
-    if (!(interruption instanceof Refusal)) return 'The node that this page is from does not answer. Others have the same page:';
+    if (!(interruption instanceof Rejection)) return 'The node that this page is from does not answer. Others have the same page:';
     if (interruption.status === 403) return `${interruption.message}. Give a prefix that you may read.`;
     if (interruption.isFinal) return interruption.message;
     return this.#status?.leader ? 'The node cannot serve now. The page goes on by itself.' : 'The cluster has no leader now. The page goes on by itself.';
@@ -229,9 +229,9 @@ class App {
   #showNotices() {
     const trouble = this.#trouble();
     const { interruption } = this.#leases;
-    const needsToken = [interruption, this.#statusError].some((error) => error instanceof Refusal && error.needsToken);
+    const needsToken = [interruption, this.#statusError].some((error) => error instanceof Rejection && error.needsToken);
     replaceIfChanged(byId('trouble'), JSON.stringify([trouble, needsToken]), () => (trouble === '' ? [] : [
-      h('span', {}, trouble), interruption instanceof Refusal ? null : this.#otherPages(), h('span', { class: 'age', 'aria-live': 'off' }),
+      h('span', {}, trouble), interruption instanceof Rejection ? null : this.#otherPages(), h('span', { class: 'age', 'aria-live': 'off' }),
       needsToken ? h('button', { type: 'button', click: () => this.#askToken() }, 'Give a token…') : null,
     ]));
     const { age } = this.#leases.clock;
@@ -255,7 +255,7 @@ class App {
     if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') !== null) return;
     if (event.key === 'Escape' && this.#story !== null) return this.#closeStory();
     if (event.target instanceof HTMLInputElement && event.target.type !== 'radio') return;
-    const views = { 1: 'leases', 2: 'activity', 3: 'cluster', 4: 'refusals' };
+    const views = { 1: 'leases', 2: 'activity', 3: 'cluster', 4: 'rejections' };
     if (event.key === '/') {
       if (route().view !== 'leases') go({ view: 'leases' });
       this.#follow();

@@ -1,6 +1,6 @@
 // Questions before something is changed, in words that say what will happen.
 import { h } from './dom.js';
-import { hasToken, Refusal, setToken } from './api.js';
+import { hasToken, Rejection, setToken } from './api.js';
 
 /** Opens a dialog. It is removed when it is closed; the focus goes back to where it was. */
 function open(title, ...content) {
@@ -34,7 +34,7 @@ export function ask(title, introduction, choices, onDone = () => {}) {
       dialog.close();
       onDone(answer);
     } catch (error) {
-      problem.textContent = error instanceof Refusal ? error.message
+      problem.textContent = error instanceof Rejection ? error.message
         : 'No node has answered, so it is not known whether this was done. Look before you try again.';
     }
     confirm.disabled = false;
@@ -62,7 +62,7 @@ export function askToken(onChange) {
 
 /** Shows the keys that the page knows. */
 export function showHelp(onToken) {
-  const keys = [['/', 'find a key, an owner or an attribute'], ['↑ ↓ or k j', 'go through the table'], ['Enter', 'open the story of a key'], ['Esc', 'close it'], ['1 2 3 4', 'leases, activity, cluster, refusals'], ['?', 'this list']];
+  const keys = [['/', 'find a key, an owner or an attribute'], ['↑ ↓ or k j', 'go through the table'], ['Enter', 'open the story of a key'], ['Esc', 'close it'], ['1 2 3 4', 'leases, activity, cluster, rejections'], ['?', 'this list']];
   const dialog = open('Keys',
     h('dl', { class: 'keys' }, keys.map(([key, what]) => [h('dt', {}, h('kbd', {}, key)), h('dd', {}, what)])),
     h('div', { class: 'buttons' }, button('Token…', () => { dialog.close(); onToken(); }), button('Close', () => dialog.close(), 'primary')));

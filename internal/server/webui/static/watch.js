@@ -1,5 +1,5 @@
 // A watch: server-sent events, read with fetch, because an EventSource cannot send a token.
-import { get, identity, query, Refusal, refusalOf } from './api.js';
+import { get, identity, query, Rejection, rejectionOf } from './api.js';
 
 /** A message comes every 5 seconds at least. Without one for so long, the connection is dead. */
 const SILENCE_MS = 10_000;
@@ -45,8 +45,8 @@ async function* eventsOf(body) {
  *
  * It calls onMessage(message, isCurrent) with each message: isCurrent is false while the watch
  * catches up with what has happened since it was interrupted. It calls onInterrupted(error) when
- * the watch does not work, with a Refusal, a Silence, the error of fetch, or null if the node has
- * ended it. After a refusal that is final it does not try again; restart does.
+ * the watch does not work, with a Rejection, a Silence, the error of fetch, or null if the node has
+ * ended it. After a rejection that is final it does not try again; restart does.
  */
 export class Watch {
   #parameters;
@@ -98,7 +98,7 @@ export class Watch {
       }
       if (signal.reason === 'restarted') continue;
       if (signal.reason !== 'hidden') this.#handlers.onInterrupted(error);
-      const waits = signal.reason === 'hidden' || (error instanceof Refusal && error.isFinal);
+      const waits = signal.reason === 'hidden' || (error instanceof Rejection && error.isFinal);
       await this.#pause(waits ? null : Math.min(RETRY_MS[0] * 2 ** tries++, RETRY_MS[1]));
     }
   }
@@ -126,14 +126,14 @@ export class Watch {
       let isCurrent = false;
       const url = query('v1/watch', { ...this.#parameters, after: this.#position });
       const response = await fetch(url, { headers: identity(), cache: 'no-store', signal });
-      if (!response.ok) throw await refusalOf(response);
+      if (!response.ok) throw await rejectionOf(response);
       for await (const event of eventsOf(response.body)) {
         // Timers stand still while a machine sleeps. What has waited in the connection is old then.
         if (Date.now() - heardAt > SILENCE_MS) this.restart();
         if (signal.aborted) return;
         listen();
         const message = JSON.parse(event.data);
-        if (event.type === 'failure') throw new Refusal(503, message.error);
+        if (event.type === 'failure') throw new Rejection(503, message.error);
         if (event.id !== undefined) this.#position = event.id;
         isCurrent ||= message.position !== '' && (message.now_ms >= present || message.events.length === 0);
         this.#handlers.onMessage(message, isCurrent);

@@ -1,5 +1,5 @@
 // The calls that the nodes have refused lately.
-import { get, Refusal } from './api.js';
+import { get, Rejection } from './api.js';
 import { h, setText } from './dom.js';
 import { count, counted, timeOfDay } from './format.js';
 import { keyCell, nameCell } from './leasesview.js';
@@ -10,29 +10,29 @@ import { Table } from './table.js';
 const READ_MS = 2000;
 
 /** How many are shown. */
-const MAX_REFUSALS = 200;
+const MAX_REJECTIONS = 200;
 
 const describe = (row) => `${row.op}: ${row.reason.toLowerCase().replace('_', ' ')}${row.count > 1 ? ` ×${count(row.count)}` : ''}`;
 
-export class RefusalsView {
+export class RejectionsView {
   element;
   #rows = [];
   #readAt = 0; // when to read next; Infinity during a read
   #count = h('p', { class: 'count' }, 'Reading.');
   #empty = h('div', { class: 'empty', hidden: true }, h('p', {}, 'No call was refused lately.'));
   #table = new Table({
-    label: 'Refused calls', kind: 'by-refusal', open: (row) => go({ key: row.key }),
+    label: 'Rejected calls', kind: 'by-rejection', open: (row) => go({ key: row.key }),
     columns: [
       { name: 'time', title: 'Latest', fill: (cell, row) => setText(cell, timeOfDay(row.wall_time)) },
       { name: 'key', title: 'Key', ...keyCell },
       { name: 'owner', title: 'Asked by', ...nameCell((row) => row.owner) },
-      { name: 'event', title: 'Refusal', fill: (cell, row) => setText(cell, describe(row)) },
+      { name: 'event', title: 'Rejection', fill: (cell, row) => setText(cell, describe(row)) },
       { name: 'via', title: 'Node', fill: (cell, row) => setText(cell, row.node) },
     ],
   });
 
   constructor() {
-    this.element = h('section', { class: 'view', 'aria-label': 'Refusals' },
+    this.element = h('section', { class: 'view', 'aria-label': 'Rejections' },
       h('div', { class: 'tools' }, this.#count), h('div', { class: 'holder' }, this.#table.element, this.#empty));
   }
 
@@ -49,14 +49,14 @@ export class RefusalsView {
     this.#readAt = Infinity;
     const { prefix } = route();
     try {
-      const { refusals, missing } = await get('v1/refusals', { prefix, page_size: MAX_REFUSALS });
-      this.#rows = refusals.map((r) => ({ ...r, id: JSON.stringify([r.node, r.op, r.key, r.owner, r.reason]) }));
-      this.#empty.hidden = refusals.length > 0;
+      const { rejections, missing } = await get('v1/rejections', { prefix, page_size: MAX_REJECTIONS });
+      this.#rows = rejections.map((r) => ({ ...r, id: JSON.stringify([r.node, r.op, r.key, r.owner, r.reason]) }));
+      this.#empty.hidden = rejections.length > 0;
       const scope = prefix === '' ? '' : ` under ${prefix}`;
-      setText(this.#count, counted(refusals.length, 'recent refusal') + scope + (missing.length > 0 ? `; no answer from ${missing.join(', ')}` : ''));
+      setText(this.#count, counted(rejections.length, 'recent rejection') + scope + (missing.length > 0 ? `; no answer from ${missing.join(', ')}` : ''));
     } catch (error) {
       this.#empty.hidden = true;
-      setText(this.#count, `Not up to date: ${error instanceof Refusal ? error.message : 'the node does not answer'}`);
+      setText(this.#count, `Not up to date: ${error instanceof Rejection ? error.message : 'the node does not answer'}`);
     }
     this.#readAt = performance.now() + READ_MS;
     this.update();

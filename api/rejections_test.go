@@ -14,14 +14,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// refusalsAt returns the refusals that n lists, as sorted lines, and the members that are missing.
-func refusalsAt(ctx context.Context, t *testing.T, n *running, r *leasepb.RefusalsRequest) (lines, missing []string) {
+// rejectionsAt returns the rejections that n lists, as sorted lines, and the members that are missing.
+func rejectionsAt(ctx context.Context, t *testing.T, n *running, r *leasepb.RejectionsRequest) (lines, missing []string) {
 	t.Helper()
-	page, err := leasepb.NewClusterServiceClient(n.public).Refusals(ctx, r)
+	page, err := leasepb.NewClusterServiceClient(n.public).Rejections(ctx, r)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, c := range page.GetRefusals() {
+	for _, c := range page.GetRejections() {
 		lines = append(lines, fmt.Sprintf("%s %s %s %s %s %d", c.GetNode(), c.GetOp(), c.GetKey(), c.GetOwner(), c.GetReason(), c.GetCount()))
 	}
 	slices.Sort(lines)
@@ -40,13 +40,13 @@ func loseAll(n *running) {
 			}
 			return outcomes, nil
 		}
-		n.wait = func(context.Context, lease.Poll) (lease.Answer, error) {
-			return lease.Answer{}, &lease.HeldError{Record: lease.Record{Key: "held", Owner: "p", Epoch: 1}}
+		n.wait = func(context.Context, lease.Poll) (lease.Result, error) {
+			return lease.Result{}, &lease.HeldError{Record: lease.Record{Key: "held", Owner: "p", Epoch: 1}}
 		}
 	})
 }
 
-func TestRefusalsOfAllMembers(t *testing.T) {
+func TestRejectionsOfAllMembers(t *testing.T) {
 	leader, follower := startPair(t)
 	loseAll(leader)
 	ctx := within(t)
@@ -58,18 +58,18 @@ func TestRefusalsOfAllMembers(t *testing.T) {
 	_, _ = follower.leases.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{{Key: []byte("c"), Owner: []byte("o")}}})
 	var got, missing []string
 	polltest.Eventually(t, 20*time.Second, "the leader answers in time", func() bool {
-		got, missing = refusalsAt(ctx, t, follower, &leasepb.RefusalsRequest{})
+		got, missing = rejectionsAt(ctx, t, follower, &leasepb.RejectionsRequest{})
 		return slices.Equal(missing, []string{"n3"})
 	})
 	if want := []string{"n1 renew a o LEASE_LOST 2", "n2 release c o INVALID 1", "n2 renew b o LEASE_LOST 1"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if got, _ := refusalsAt(ctx, t, follower, &leasepb.RefusalsRequest{PageSize: 1}); len(got) != 1 {
+	if got, _ := rejectionsAt(ctx, t, follower, &leasepb.RejectionsRequest{PageSize: 1}); len(got) != 1 {
 		t.Errorf("a page of one has %q", got)
 	}
 }
 
-func TestRefusalsAreBounded(t *testing.T) {
+func TestRejectionsAreBounded(t *testing.T) {
 	n := startLeader(t)
 	loseAll(n)
 	batch := &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("old/repeated"), renewal("old/once")}}
@@ -79,23 +79,23 @@ func TestRefusalsAreBounded(t *testing.T) {
 	_, _ = n.leases.BatchRenew(within(t), batch)
 	_, _ = n.leases.Renew(within(t), renewal("old/repeated"))
 	_, _ = n.leases.Renew(within(t), renewal("new"))
-	got, _ := refusalsAt(within(t), t, n, &leasepb.RefusalsRequest{Prefix: []byte("old/")})
+	got, _ := rejectionsAt(within(t), t, n, &leasepb.RejectionsRequest{Prefix: []byte("old/")})
 	if !slices.Equal(got, []string{"n1 renew old/repeated o LEASE_LOST 2"}) {
 		t.Errorf("got %q", got)
 	}
 }
 
-func TestRefusalsFollowThePolicy(t *testing.T) {
+func TestRejectionsFollowThePolicy(t *testing.T) {
 	ctx, n := startWithPolicy(t)
 	client := leasepb.NewLeaseServiceClient(n.public)
 	_, _ = client.Renew(within(t), renewal("jobs/of-an-unknown-client"))
 	_, _ = client.Renew(ctx, renewal("jobs/1"))
 	_, _ = client.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("mail/1"), renewal("jobs/1")}})
-	got, _ := refusalsAt(ctx, t, n, &leasepb.RefusalsRequest{Prefix: []byte("jobs/")})
+	got, _ := rejectionsAt(ctx, t, n, &leasepb.RejectionsRequest{Prefix: []byte("jobs/")})
 	if !slices.Equal(got, []string{"n1 renew jobs/1 o FORBIDDEN 2"}) {
 		t.Errorf("got %q", got)
 	}
-	_, err := leasepb.NewClusterServiceClient(n.public).Refusals(ctx, &leasepb.RefusalsRequest{})
+	_, err := leasepb.NewClusterServiceClient(n.public).Rejections(ctx, &leasepb.RejectionsRequest{})
 	if lease.CodeOf(wire.FromCall(err, wire.Reads)) != lease.CodeForbidden {
 		t.Errorf("those of all keys: %v", err)
 	}

@@ -14,43 +14,43 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// maxRefusals bounds a [RefusalLog], to about 1 MiB with the longest keys and owners.
-const maxRefusals = 1000
+// maxRejections bounds a [RejectionLog], to about 1 MiB with the longest keys and owners.
+const maxRejections = 1000
 
-// RefusalLog keeps the calls of holders that a node has refused lately. Calls that succeed never
+// RejectionLog keeps the calls of holders that a node has refused lately. Calls that succeed never
 // touch it. When it is full, the flow with the most entries loses its oldest. It is safe for concurrent use.
-type RefusalLog struct {
+type RejectionLog struct {
 	mu sync.Mutex
-	// flows has a *refusalEntry for each call in byCall, the latest first. No list is empty.
+	// flows has a *rejectionEntry for each call in byCall, the latest first. No list is empty.
 	flows    map[string]*list.List
 	recorded uint64
-	byCall   map[refusedCall]*list.Element
+	byCall   map[rejectedCall]*list.Element
 }
 
-// refusedCall is what repetitions have in common. They share an entry, so that a client that
+// rejectedCall is what repetitions have in common. They share an entry, so that a client that
 // retries in a loop does not push out the others.
-type refusedCall struct {
+type rejectedCall struct {
 	flow       string
 	op         lease.Op
 	key, owner string
 	reason     lease.Code
 }
 
-type refusalEntry struct {
-	refusedCall
+type rejectionEntry struct {
+	rejectedCall
 	count  int64
 	latest time.Time
 	order  uint64 // of the latest repetition
 }
 
-// NewRefusalLog returns an empty log.
-func NewRefusalLog() *RefusalLog {
-	return &RefusalLog{flows: map[string]*list.List{}, byCall: map[refusedCall]*list.Element{}}
+// NewRejectionLog returns an empty log.
+func NewRejectionLog() *RejectionLog {
+	return &RejectionLog{flows: map[string]*list.List{}, byCall: map[rejectedCall]*list.Element{}}
 }
 
-// record keeps a request that has failed, if that is a refusal of a holder.
-func (l *RefusalLog) record(ctx context.Context, request any, reason lease.Code) {
-	call, ok := refusedCallOf(request, reason)
+// record keeps a request that has failed, if that is a rejection of a holder.
+func (l *RejectionLog) record(ctx context.Context, request any, reason lease.Code) {
+	call, ok := rejectedCallOf(request, reason)
 	if !ok {
 		return
 	}
@@ -59,49 +59,49 @@ func (l *RefusalLog) record(ctx context.Context, request any, reason lease.Code)
 	call.flow = flow.Of(ctx)
 	element := l.byCall[call]
 	if element == nil {
-		if len(l.byCall) == maxRefusals {
+		if len(l.byCall) == maxRejections {
 			l.evictLocked()
 		}
 		if l.flows[call.flow] == nil {
 			l.flows[call.flow] = list.New()
 		}
-		element = l.flows[call.flow].PushFront(&refusalEntry{refusedCall: call})
+		element = l.flows[call.flow].PushFront(&rejectionEntry{rejectedCall: call})
 		l.byCall[call] = element
 	}
 	l.flows[call.flow].MoveToFront(element)
 	l.recorded++
-	entry := element.Value.(*refusalEntry)
+	entry := element.Value.(*rejectionEntry)
 	entry.count, entry.latest, entry.order = entry.count+1, time.Now(), l.recorded
 }
 
 // evictLocked removes the oldest entry of the largest flows.
-func (l *RefusalLog) evictLocked() {
-	oldest := func(entries *list.List) uint64 { return entries.Back().Value.(*refusalEntry).order }
+func (l *RejectionLog) evictLocked() {
+	oldest := func(entries *list.List) uint64 { return entries.Back().Value.(*rejectionEntry).order }
 	var largest *list.List
 	for _, entries := range l.flows {
 		if largest == nil || entries.Len() > largest.Len() || entries.Len() == largest.Len() && oldest(entries) < oldest(largest) {
 			largest = entries
 		}
 	}
-	call := largest.Remove(largest.Back()).(*refusalEntry).refusedCall
+	call := largest.Remove(largest.Back()).(*rejectionEntry).rejectedCall
 	delete(l.byCall, call)
 	if largest.Len() == 0 {
 		delete(l.flows, call.flow)
 	}
 }
 
-// refusedCallOf returns false for a failure that is not kept.
-func refusedCallOf(request any, reason lease.Code) (refusedCall, bool) {
+// rejectedCallOf returns false for a failure that is not kept.
+func rejectedCallOf(request any, reason lease.Code) (rejectedCall, bool) {
 	switch reason {
 	case lease.CodeHeld, lease.CodeLost, lease.CodeNotWaiting, lease.CodeRestoring, lease.CodeForbidden, lease.CodeInvalid:
 	default: // an unknown client can cause the others, and must not write what people read
-		return refusedCall{}, false
+		return rejectedCall{}, false
 	}
-	call := refusedCall{reason: reason}
+	call := rejectedCall{reason: reason}
 	switch r := request.(type) {
 	case *leasepb.AcquireRequest:
 		if r.GetWaitMs() > 0 && reason == lease.CodeHeld { // the usual end of a poll
-			return refusedCall{}, false
+			return rejectedCall{}, false
 		}
 		call.op = lease.OpAcquire
 	case *leasepb.RenewRequest:
@@ -111,7 +111,7 @@ func refusedCallOf(request any, reason lease.Code) (refusedCall, bool) {
 	case *leasepb.ForgetRequest:
 		call.op = lease.OpForget
 	default:
-		return refusedCall{}, false
+		return rejectedCall{}, false
 	}
 	r := request.(holdingRequest)
 	call.key, call.owner = string(r.GetKey()), string(r.GetOwner())
@@ -120,15 +120,15 @@ func refusedCallOf(request any, reason lease.Code) (refusedCall, bool) {
 }
 
 // latest returns up to limit entries whose keys begin with prefix, the latest first.
-func (l *RefusalLog) latest(prefix string, limit int) []refusalEntry {
+func (l *RejectionLog) latest(prefix string, limit int) []rejectionEntry {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var found []refusalEntry
+	var found []rejectionEntry
 	for _, element := range l.byCall {
-		if entry := element.Value.(*refusalEntry); strings.HasPrefix(entry.key, prefix) {
+		if entry := element.Value.(*rejectionEntry); strings.HasPrefix(entry.key, prefix) {
 			found = append(found, *entry)
 		}
 	}
-	slices.SortFunc(found, func(a, b refusalEntry) int { return cmp.Compare(b.order, a.order) })
+	slices.SortFunc(found, func(a, b rejectionEntry) int { return cmp.Compare(b.order, a.order) })
 	return found[:min(limit, len(found))]
 }
