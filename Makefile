@@ -186,7 +186,7 @@ bench-fleet: build ## compare with etcd the cost of keeping many leases alive, i
 	cd bench && $(GO) build -trimpath -o ../bin/bench-fleet ./fleet
 	cd bench && ../bin/bench-fleet --leasenode ../bin/leasenode --out FLEET.md $(ARGS)
 
-# PART is churn, leases or learner; ARGS as in docs/growth.md.
+# PART is churn, leases or learner; ARGS as in docs/operations/sizing.md.
 PART ?= churn
 .PHONY: growth
 growth: build ## measure how a cluster grows, into growth/: PART=churn|leases|learner ARGS=

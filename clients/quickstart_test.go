@@ -41,7 +41,7 @@ func TestGoQuickStart(t *testing.T) {
 	for name, content := range map[string][]byte{
 		"go.mod":  fmt.Appendf(nil, "module quickstart\ngo 1.26\nrequire %s v0.0.0\nreplace %[1]s => %q\n", module, root),
 		"go.sum":  sums,
-		"main.go": quickStarts(t, "../docs/holder.md", "package main", cluster.Nodes[0].APIAddr)[0],
+		"main.go": quickStarts(t, "../docs/guides/go-client.md", "package main", cluster.Nodes[0].APIAddr)[0],
 	} {
 		noError(t, os.WriteFile(filepath.Join(project, name), content, 0o600))
 	}

@@ -4,7 +4,7 @@
 //
 //	go run ./jepsen-like --nodes 3 --time 60s --faults all --seed 7 --out DIR
 //
-// docs/chaos.md tells how to use it. Exit codes: 0 the promises held, 1 they did not,
+// docs/guides/chaos-testing.md tells how to use it. Exit codes: 0 the promises held, 1 they did not,
 // 2 usage, 3 the harness could not do its work.
 //
 // The parts are packages: nemesis plans and does the faults, workload is the clients and

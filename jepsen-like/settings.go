@@ -79,7 +79,7 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.DurationVar(&s.pause, "pause", 50*time.Millisecond, "the mean of the pauses between the operations of a client")
 	flags.IntVar(&s.holders, "holders", 3, "how many processes hold keys and write to a fenced resource; 0 for none")
 	flags.IntVar(&s.keys, "keys", 4, "how many keys the clients contend for at a time")
-	flags.StringVar(&s.workloadCommand, "workload-command", "", "a program to judge, in place of the holders: words separated by spaces; see docs/chaos.md")
+	flags.StringVar(&s.workloadCommand, "workload-command", "", "a program to judge, in place of the holders: words separated by spaces; see docs/guides/chaos-testing.md")
 	flags.IntVar(&s.workloadKeys, "workload-keys", 1, "how many keys the program is started for")
 	flags.IntVar(&s.workloadInstances, "workload-instances", 3, "how many instances of the program are started for each key")
 	flags.StringSliceVar(&s.endpoints, "endpoints", nil, "client addresses of a running cluster: workload and checks without faults")

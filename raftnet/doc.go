@@ -19,7 +19,7 @@
 //     sent before it was called. Here it only triggers heartbeats, and the transport
 //     counts the answers (see [Node.ConfirmLeadership]).
 //
-// docs/design.md lists all corrections, under "What raft is kept from doing".
+// docs/internals/architecture.md lists all corrections, under "What raft is kept from doing".
 //
 // Start reading at [Node], then propose.go and queue.go for the path of a mutation.
 package raftnet

@@ -19,6 +19,6 @@ body:
     id: promises
     attributes:
       label: What happens to the promises
-      description: Which sentences of docs/semantics.md it touches, and why one owner per key still holds across crash, retry, restart and a change of leader.
+      description: Which sentences of docs/reference/guarantees.md it touches, and why one owner per key still holds across crash, retry, restart and a change of leader.
     validations:
       required: true

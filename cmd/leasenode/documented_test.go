@@ -13,14 +13,14 @@ import (
 	"github.com/spf13/pflag"
 )
 
-var update = flag.Bool("update", false, "write docs/flags.md again")
+var update = flag.Bool("update", false, "write docs/reference/cli.md again")
 
-const flagsPage = "../../docs/flags.md"
+const flagsPage = "../../docs/reference/cli.md"
 
 // meaning is the second column of a row. Its text alone does not make the page wrong.
 var meaning = regexp.MustCompile("(?m)^(\\| `--[^|]*\\|) .* (\\| [^|]* \\| [^|]* \\|)$")
 
-// TestFlagsAreThoseOfTheDocuments holds that docs/flags.md has every flag of every command,
+// TestFlagsAreThoseOfTheDocuments holds that docs/reference/cli.md has every flag of every command,
 // with its default and its environment variable. With -update it writes the page.
 func TestFlagsAreThoseOfTheDocuments(t *testing.T) {
 	a := &app{output: newChoice("table", "json")}
@@ -52,11 +52,11 @@ This page is generated: ` + "`go test ./cmd/leasenode -run TestFlagsAreThoseOfTh
 	got := meaning.ReplaceAllString(readText(t, flagsPage), "$1 $2")
 	want := meaning.ReplaceAllString(page.String(), "$1 $2")
 	if got != want {
-		t.Error("docs/flags.md does not have the flags as they are: run this test with -update")
+		t.Error("docs/reference/cli.md does not have the flags as they are: run this test with -update")
 	}
 }
 
-// writeFlags writes a section of docs/flags.md.
+// writeFlags writes a section of docs/reference/cli.md.
 func writeFlags(page *strings.Builder, cmd *cobra.Command) {
 	_, _ = fmt.Fprintf(page, "\n## %s\n", cmd.CommandPath())
 	rows := ""
@@ -114,11 +114,11 @@ func TestExitCodesAreThoseOfTheDocuments(t *testing.T) {
 	}
 }
 
-// TestFieldsAreThoseOfTheDocuments holds that docs/operations.md names each field that
+// TestFieldsAreThoseOfTheDocuments holds that docs/operations/deployment.md names each field that
 // -o json prints.
 func TestFieldsAreThoseOfTheDocuments(t *testing.T) {
 	documented := map[string]bool{}
-	for _, word := range regexp.MustCompile("[`{,.\"](\\w+)").FindAllStringSubmatch(readText(t, "../../docs/operations.md"), -1) {
+	for _, word := range regexp.MustCompile("[`{,.\"](\\w+)").FindAllStringSubmatch(readText(t, "../../docs/operations/deployment.md"), -1) {
 		documented[word[1]] = true
 	}
 	sources, err := filepath.Glob("*.go")
@@ -135,7 +135,7 @@ func TestFieldsAreThoseOfTheDocuments(t *testing.T) {
 			seen++
 			name := field[1]
 			if !documented[name] {
-				t.Errorf("field %s of %s is not in docs/operations.md", name, source)
+				t.Errorf("field %s of %s is not in docs/operations/deployment.md", name, source)
 			}
 		}
 	}

@@ -18,7 +18,7 @@ import (
 // changing matches what differs between two runs of the examples: clocks, ids, and who leads.
 var changing = regexp.MustCompile(`"(lease_until_ms|remaining_ms|now_ms)":[0-9]+|"leader":\{[^}]*\}|[0-9a-f]{32}:[0-9]+|for another [0-9.]+s`)
 
-// TestHTTPExamples runs the commands of docs/http.md, one after the other, as a reader would, and holds
+// TestHTTPExamples runs the commands of docs/reference/http-api.md, one after the other, as a reader would, and holds
 // that they print what the page shows. Only the address is another one.
 func TestHTTPExamples(t *testing.T) {
 	t.Parallel()
@@ -77,7 +77,7 @@ func TestHTTPRequestsAreDocumented(t *testing.T) {
 	page := read("docs", "http.md")
 	for path := range described.Paths {
 		if !regexp.MustCompile("(`|GET |POST )" + regexp.QuoteMeta(path) + "[`?]").MatchString(page) {
-			t.Errorf("docs/http.md does not have %s", path)
+			t.Errorf("docs/reference/http-api.md does not have %s", path)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-# The policy that tls.yaml mounts: see docs/access.md.
+# The policy that tls.yaml mounts: see docs/operations/permissions.md.
 rules:
   - identities: [replica]
     permissions: [hold, read]

@@ -1,4 +1,4 @@
-# Alerts for leasenode clusters. docs/alerts.md has a section for each: what it means, how to
+# Alerts for leasenode clusters. docs/operations/alerts.md has a section for each: what it means, how to
 # confirm it, and what to do. prometheus.yml says which labels they need.
 #
 # critical: leases are not served, or will not be soon. Wake somebody.
@@ -13,7 +13,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Cluster {{ $labels.cluster }} has no leader: no lease is granted, renewed or released'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodenoleader
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenoleader
 
       - alert: LeasenodeNodeWithoutLeader
         expr: leasenode_has_leader == 0 and on (cluster) max by (cluster) (leasenode_has_leader) == 1
@@ -21,7 +21,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} knows no leader, and other nodes do: it serves no client'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodenodewithoutleader
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenodewithoutleader
 
       # The median of the nodes: a node that was away meets all terms that it missed at once.
       # A rolling restart of three nodes makes up to three elections.
@@ -30,7 +30,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Cluster {{ $labels.cluster }} had {{ $value | humanize }} elections in 15 minutes: each is a short outage'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodeelections
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeelections
 
       - alert: LeasenodeCallsFail
         expr: |
@@ -40,7 +40,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Cluster {{ $labels.cluster }} fails {{ $value | humanizePercentage }} of its calls'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodecallsfail
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecallsfail
 
       # Until the node is restarted: each such call is a fault of leasenode.
       - alert: LeasenodeInternalError
@@ -48,7 +48,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has answered {{ $value | humanize }} calls with an internal error since its start'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodeinternalerror
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeinternalerror
 
       # The node that differs from a majority stops. Those that go on tell of it.
       - alert: LeasenodeDigestMismatch
@@ -56,7 +56,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The state of node {{ $labels.peer }} of cluster {{ $labels.cluster }} differed from that of another node'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodedigestmismatch
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodedigestmismatch
 
       # The newest backup of any node, also of one that is down since. A cluster that never had one
       # has the next alert. 26 hours: a backup a day does not always take the same time.
@@ -66,7 +66,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The latest backup of cluster {{ $labels.cluster }} is {{ $value | humanizeDuration }} old'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebackupold
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodebackupold
 
       # The offset shows that the cluster ran 26 hours ago. Unlike "for: 26h", it survives restarts.
       - alert: LeasenodeBackupMissing
@@ -75,7 +75,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Cluster {{ $labels.cluster }} has run for 26 hours without a backup'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebackupmissing
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodebackupmissing
 
       # Only the leader counts: a partitioned follower does not see the hold-off end.
       - alert: LeasenodeRestoring
@@ -84,7 +84,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Cluster {{ $labels.cluster }} grants no leases: {{ if gt $value 0.0 }}the hold-off after a restore ends in {{ $value | humanizeDuration }}{{ else }}a restore is unfinished{{ end }}'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenoderestoring
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenoderestoring
 
   - name: leasenode-nodes
     rules:
@@ -94,7 +94,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is down, or cannot be scraped'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodedown
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodedown
 
       - alert: LeasenodeNotScraped
         expr: |
@@ -104,14 +104,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Prometheus has no target for some of the nodes of cluster {{ or $labels.cluster "(any)" }}: their alerts cannot fire'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodenotscraped
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenotscraped
 
       - alert: LeasenodeRestarts
         expr: changes(process_start_time_seconds{job="leasenode"}[15m]) > 2
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has started {{ $value | humanize }} times in 15 minutes'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenoderestarts
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenoderestarts
 
       - alert: LeasenodeNotReady
         expr: leasenode_ready == 0 and leasenode_has_leader == 1
@@ -119,7 +119,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} knows a leader but is not ready'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodenotready
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenotready
 
       - alert: LeasenodeLinkSlow
         expr: leasenode_peer_round_trip_seconds > 0.25
@@ -127,7 +127,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'A round trip from node {{ $labels.instance }} of cluster {{ $labels.cluster }} to {{ $labels.peer }} takes {{ $value | humanizeDuration }}'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodelinkslow
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodelinkslow
 
       # Compared with where the others were a minute ago: nodes are not scraped at one time.
       - alert: LeasenodeBehind
@@ -138,7 +138,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is {{ $value | humanize }} log entries behind where the others were a minute ago'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebehind
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodebehind
 
       # False alarms of the failure detector.
       - alert: LeasenodePeerConnections
@@ -146,7 +146,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has suspected a leader that then recovered {{ $value | printf "%.0f" }} times in an hour'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodepeerconnections
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodepeerconnections
 
       # Where certificates live for days or hours, take a part of that.
       - alert: LeasenodeCertificate
@@ -155,7 +155,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The certificate that node {{ $labels.instance }} of cluster {{ $labels.cluster }} shows to {{ $labels.to }} expires in {{ $value | humanizeDuration }}'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodecertificate
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecertificate
 
       - alert: LeasenodeReloadFailed
         expr: leasenode_config_reload_failed == 1
@@ -163,7 +163,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot reload its configuration ({{ $labels.config }})'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodereloadfailed
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodereloadfailed
 
   - name: leasenode-disks
     rules:
@@ -173,7 +173,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The disk of node {{ $labels.instance }} of cluster {{ $labels.cluster }} is full: the node accepts nothing'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodediskfull
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodediskfull
 
       # The log takes up to some 200 MiB by default, and a new snapshot is written next to two.
       - alert: LeasenodeDiskSpace
@@ -182,7 +182,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The disk of node {{ $labels.instance }} of cluster {{ $labels.cluster }} has only {{ $value | humanize1024 }}B free'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodediskspace
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodediskspace
 
       # Each commit waits for a write on the leader, and then for one on a follower.
       - alert: LeasenodeDiskSlow
@@ -191,7 +191,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'One in a hundred log writes of node {{ $labels.instance }} of cluster {{ $labels.cluster }} takes over {{ $value | humanizeDuration }}'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodediskslow
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodediskslow
 
       - alert: LeasenodeCommitsSlow
         expr: histogram_quantile(0.99, sum by (cluster, le) (rate(leasenode_commit_seconds_bucket[5m]))) > 0.5
@@ -199,7 +199,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'One in a hundred commits of cluster {{ $labels.cluster }} takes over {{ $value | humanizeDuration }}'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodecommitsslow
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecommitsslow
 
       # A failed snapshot is retried every 30 seconds.
       - alert: LeasenodeSnapshotsFail
@@ -207,7 +207,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot write snapshots: its log grows'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodesnapshotsfail
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesnapshotsfail
 
       # By the log since, not by age: an idle cluster needs no new snapshot. One is taken at
       # 8,192 entries, or at --snapshot-mib, 64 MiB by default and up to four times that where
@@ -218,7 +218,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has taken no snapshot for far too long: its log grows, and a start takes longer'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodesnapshotold
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesnapshotold
 
   - name: leasenode-limits
     rules:
@@ -228,7 +228,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Cluster {{ $labels.cluster }} is {{ $value | humanizePercentage }} saturated: at 100%, new leases are rejected'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodesaturation
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesaturation
 
       - alert: LeasenodeKeys
         expr: max by (cluster) (leasenode_keys) / (max by (cluster) (leasenode_max_keys) > 0) > 0.8
@@ -236,7 +236,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Cluster {{ $labels.cluster }} has used {{ $value | humanizePercentage }} of its keys: at the limit, new ones are refused'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodekeys
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodekeys
 
       # The default --calls-mib is enough for some 24,000.
       - alert: LeasenodeWaiters
@@ -245,7 +245,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $value | humanize }} attempts wait for keys of cluster {{ $labels.cluster }}, at its leader {{ $labels.instance }}'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodewaiters
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodewaiters
 
       # One address can use at most 75% of a pool.
       - alert: LeasenodeConnections
@@ -254,7 +254,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} uses {{ $value | humanizePercentage }} of the {{ $labels.pool }} connections that its file descriptor limit allows'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodeconnections
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeconnections
 
       - alert: LeasenodeLimitReached
         expr: sum by (cluster, instance, method) (rate(leasenode_requests_total{code="EXHAUSTED"}[5m])) > 0
@@ -262,7 +262,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} refuses calls of {{ $labels.method }}, since a limit is reached'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodelimitreached
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodelimitreached
 
       - alert: LeasenodeSlowWatchers
         expr: |
@@ -271,4 +271,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has ended {{ $value | printf "%.0f" }} watches in 15 minutes, whose clients read too slowly'
-          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodeslowwatchers
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeslowwatchers

@@ -34,7 +34,7 @@ tests:
           - exp_labels: {severity: critical, cluster: c}
             exp_annotations:
               summary: 'Cluster c has no leader: no lease is granted, renewed or released'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodenoleader
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenoleader
       - eval_time: 12m
         alertname: LeasenodeNodeWithoutLeader
         exp_alerts: []
@@ -44,11 +44,11 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n2}
             exp_annotations:
               summary: 'Node n2 of cluster c is down, or cannot be scraped'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodedown
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodedown
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n3}
             exp_annotations:
               summary: 'Node n3 of cluster c is down, or cannot be scraped'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodedown
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodedown
 
   - name: all nodes are gone
     interval: 1m
@@ -64,7 +64,7 @@ tests:
           - exp_labels: {severity: critical, cluster: c}
             exp_annotations:
               summary: 'Cluster c has no leader: no lease is granted, renewed or released'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodenoleader
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenoleader
 
   - name: one node is cut off from the others
     interval: 1m
@@ -88,7 +88,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n3}
             exp_annotations:
               summary: 'Node n3 of cluster c knows no leader, and other nodes do: it serves no client'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodenodewithoutleader
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenodewithoutleader
 
   - name: four elections in a quarter of an hour, and a node that comes back to them
     interval: 1m
@@ -109,7 +109,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
               summary: 'Cluster c had 4 elections in 15 minutes: each is a short outage'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodeelections
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeelections
       - eval_time: 28m
         alertname: LeasenodeElections
         exp_alerts: []
@@ -142,7 +142,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
               summary: 'Cluster c fails 10% of its calls'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodecallsfail
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecallsfail
       - eval_time: 35m
         alertname: LeasenodeCallsFail
         exp_alerts: []
@@ -164,7 +164,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, instance: n1}
             exp_annotations:
               summary: 'Node n1 of cluster c has answered 1 calls with an internal error since its start'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodeinternalerror
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeinternalerror
 
   - name: the state of n3 differs, and n3 stops
     interval: 1m
@@ -187,7 +187,7 @@ tests:
           - exp_labels: {severity: critical, cluster: c, peer: n3}
             exp_annotations:
               summary: 'The state of node n3 of cluster c differed from that of another node'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodedigestmismatch
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodedigestmismatch
 
   - name: a node is down for long enough
     interval: 1m
@@ -206,7 +206,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n2}
             exp_annotations:
               summary: 'Node n2 of cluster c is down, or cannot be scraped'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodedown
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodedown
 
   - name: one of three nodes has no target
     interval: 1m
@@ -229,7 +229,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
               summary: 'Prometheus has no target for some of the nodes of cluster c: their alerts cannot fire'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodenotscraped
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenotscraped
 
   - name: all nodes have targets, and one is down
     interval: 1m
@@ -261,7 +261,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode}
             exp_annotations:
               summary: 'Prometheus has no target for some of the nodes of cluster (any): their alerts cannot fire'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodenotscraped
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenotscraped
 
   - name: one node starts again and again, and another is updated
     interval: 1m
@@ -280,7 +280,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1}
             exp_annotations:
               summary: 'Node n1 of cluster c has started 3 times in 15 minutes'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenoderestarts
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenoderestarts
 
   - name: one node does not keep up, and another is scraped a little later than the leader
     interval: 1m
@@ -301,7 +301,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n3}
             exp_annotations:
               summary: 'Node n3 of cluster c is 1k log entries behind where the others were a minute ago'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebehind
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodebehind
 
   - name: connections to the leader break
     interval: 1m
@@ -322,7 +322,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, instance: n2}
             exp_annotations:
               summary: 'Node n2 of cluster c has suspected a leader that then recovered 20 times in an hour'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodepeerconnections
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodepeerconnections
 
   - name: a certificate expires in less than a week, another in more
     interval: 1m
@@ -341,7 +341,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1, to: peers}
             exp_annotations:
               summary: 'The certificate that node n1 of cluster c shows to peers expires in 2d 23h 40m 0s'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodecertificate
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecertificate
 
   - name: a policy stays invalid, and a certificate was invalid for a moment
     interval: 1m
@@ -360,7 +360,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1, config: policy}
             exp_annotations:
               summary: 'Node n1 of cluster c cannot reload its configuration (policy)'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodereloadfailed
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodereloadfailed
 
   - name: a disk is full, and another was for a moment
     interval: 1m
@@ -379,7 +379,7 @@ tests:
           - exp_labels: {severity: critical, job: leasenode, cluster: c, instance: n1}
             exp_annotations:
               summary: 'The disk of node n1 of cluster c is full: the node accepts nothing'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodediskfull
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodediskfull
 
   - name: a disk has no room for the next snapshots, and another has, with a small state
     interval: 1m
@@ -402,7 +402,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1}
             exp_annotations:
               summary: 'The disk of node n1 of cluster c has only 2GiB free'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodediskspace
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodediskspace
 
   - name: the disk of n1 is slow, and that of n2 is only when it deletes
     interval: 1m
@@ -433,7 +433,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, instance: n1}
             exp_annotations:
               summary: 'One in a hundred log writes of node n1 of cluster c takes over 190ms'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodediskslow
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodediskslow
 
   - name: commits are slow, and later are not
     interval: 1m
@@ -454,7 +454,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
               summary: 'One in a hundred commits of cluster c takes over 950ms'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodecommitsslow
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecommitsslow
       - eval_time: 40m
         alertname: LeasenodeCommitsSlow
         exp_alerts: []
@@ -476,7 +476,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1, source: taken}
             exp_annotations:
               summary: 'Node n1 of cluster c cannot write snapshots: its log grows'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodesnapshotsfail
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesnapshotsfail
 
   - name: the log grows beyond several snapshots, by entries and by bytes
     interval: 1m
@@ -503,11 +503,11 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1}
             exp_annotations:
               summary: 'Node n1 of cluster c has taken no snapshot for far too long: its log grows, and a start takes longer'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodesnapshotold
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesnapshotold
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n2}
             exp_annotations:
               summary: 'Node n2 of cluster c has taken no snapshot for far too long: its log grows, and a start takes longer'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodesnapshotold
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesnapshotold
 
   - name: nearly all keys are used, and a node does not know the bound yet
     interval: 1m
@@ -530,7 +530,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
               summary: 'Cluster c has used 85% of its keys: at the limit, new ones are refused'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodekeys
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodekeys
 
   - name: a long queue at the leader
     interval: 1m
@@ -549,7 +549,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1}
             exp_annotations:
               summary: '12k attempts wait for keys of cluster c, at its leader n1'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodewaiters
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodewaiters
 
   - name: a limit is reached permanently, and another was for a moment
     interval: 1m
@@ -568,7 +568,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, instance: n1, method: LeaseService/Acquire}
             exp_annotations:
               summary: 'Node n1 of cluster c refuses calls of LeaseService/Acquire, since a limit is reached'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodelimitreached
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodelimitreached
 
   - name: clients that do not read their watches, at n1
     interval: 1m
@@ -591,7 +591,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1}
             exp_annotations:
               summary: 'Node n1 of cluster c has ended 30 watches in 15 minutes, whose clients read too slowly'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodeslowwatchers
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeslowwatchers
 
   - name: n2 has saved the last backup after an hour, and is down since; cluster d never had one
     interval: 1m
@@ -612,7 +612,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
               summary: 'The latest backup of cluster c is 1d 2h 30m 0s old'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebackupold
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodebackupold
       - eval_time: 26h
         alertname: LeasenodeBackupMissing
         exp_alerts: []
@@ -622,7 +622,7 @@ tests:
           - exp_labels: {severity: warning, cluster: d}
             exp_annotations:
               summary: 'Cluster d has run for 26 hours without a backup'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodebackupmissing
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodebackupmissing
 
   - name: one client leaks connections
     interval: 1m
@@ -641,7 +641,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1, pool: client}
             exp_annotations:
               summary: 'Node n1 of cluster c uses 75% of the client connections that its file descriptor limit allows'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodeconnections
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeconnections
 
   - name: n1 is not ready and has a slow link, and n2 knows no leader
     interval: 1m
@@ -668,7 +668,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1}
             exp_annotations:
               summary: 'Node n1 of cluster c knows a leader but is not ready'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodenotready
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenotready
       - eval_time: 9m
         alertname: LeasenodeLinkSlow
         exp_alerts: []
@@ -678,7 +678,7 @@ tests:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1, peer: n2}
             exp_annotations:
               summary: 'A round trip from node n1 of cluster c to n2 takes 600ms'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodelinkslow
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodelinkslow
 
   - name: a restore stalls, finishes, and its hold-off is ended while n2 is partitioned
     interval: 1m
@@ -705,14 +705,14 @@ tests:
           - exp_labels: {severity: critical, cluster: c}
             exp_annotations:
               summary: 'Cluster c grants no leases: a restore is unfinished'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenoderestoring
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenoderestoring
       - eval_time: 15m
         alertname: LeasenodeRestoring
         exp_alerts:
           - exp_labels: {severity: critical, cluster: c}
             exp_annotations:
               summary: 'Cluster c grants no leases: the hold-off after a restore ends in 55m 0s'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenoderestoring
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenoderestoring
       - eval_time: 22m
         alertname: LeasenodeRestoring
         exp_alerts: []
@@ -734,4 +734,4 @@ tests:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
               summary: 'Cluster c is 75% saturated: at 100%, new leases are rejected'
-              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/alerts.md#leasenodesaturation
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesaturation

@@ -1,4 +1,4 @@
-# /etc/leasenode/policy.yaml. Add a rule for each service: see docs/access.md.
+# /etc/leasenode/policy.yaml. Add a rule for each service: see docs/operations/permissions.md.
 rules:
   - identities: [admin]
     permissions: [read, hold, forget, evict, admin]

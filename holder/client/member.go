@@ -35,7 +35,7 @@ func (c *Client) ChangeMember(ctx context.Context, change lease.MemberChange) er
 	return err
 }
 
-// Settings returns the settings of the cluster by their names, as docs/operations.md has them.
+// Settings returns the settings of the cluster by their names, as docs/operations/deployment.md has them.
 func (c *Client) Settings(ctx context.Context) (map[string]uint64, error) {
 	p, err := readAny(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.SettingsResponse, error) {
 		return leasepb.NewClusterServiceClient(conn).GetSettings(ctx, &leasepb.GetSettingsRequest{})

@@ -28,6 +28,6 @@
 //
 // # Where to start reading
 //
-// docs/guard.md has an example of each. This package imports package holder and the standard
+// docs/guides/fencing.md has an example of each. This package imports package holder and the standard
 // library.
 package guard

@@ -1,6 +1,6 @@
 // Command example is a program that the chaos harness can judge: it owns a key by the
 // holder library, writes to a file that is fenced, and tells on its standard output
-// what it believes and what it wrote. docs/chaos.md describes the lines.
+// what it believes and what it wrote. docs/guides/chaos-testing.md describes the lines.
 //
 //	go build -o /tmp/example ./jepsen-like/example
 //	go run ./jepsen-like --workload-command /tmp/example

@@ -1,6 +1,6 @@
 // Package quota enforces the quotas that each node counts by itself: the request rate and the
 // watches of an identity. The leader's wait queues enforce the waiter quota, and the state machine
-// enforces those of prefixes. See docs/quotas.md.
+// enforces those of prefixes. See docs/operations/quotas.md.
 package quota
 
 import (

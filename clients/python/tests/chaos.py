@@ -1,4 +1,4 @@
-"""The workload of `make chaos HOLDER=python`; docs/chaos.md describes its output.
+"""The workload of `make chaos HOLDER=python`; docs/guides/chaos-testing.md describes its output.
 
 An argument makes it claim each lease for that many seconds too long, which the harness must detect.
 """

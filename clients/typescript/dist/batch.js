@@ -2,7 +2,7 @@ const maxBatch = 1000;
 /** Leaves room for the other fields within a request of 1 MiB. */
 const maxNameBytes = 900_000;
 const utf8 = new TextEncoder();
-/** Reports whether a request with `size` renewals is a bulk request: see docs/retries.md. */
+/** Reports whether a request with `size` renewals is a bulk request: see docs/reference/retries.md. */
 export function isBulk(size) { return size > 100; }
 /** Splits leases into batches that each fit into a request. */
 export function* batches(leases) {

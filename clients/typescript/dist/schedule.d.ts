@@ -1,7 +1,7 @@
 import type { Clock } from './clock.js';
 import type { Session } from './session.js';
 import type { Timing } from './timing.js';
-/** Schedule fences a holder's leases at their deadlines and renews them in rounds: see docs/retries.md. */
+/** Schedule fences a holder's leases at their deadlines and renews them in rounds: see docs/reference/retries.md. */
 export declare class Schedule {
     #private;
     readonly clock: Clock;

@@ -3,7 +3,7 @@ import { batches, isBulk } from './batch.js';
 const maxSleepMs = 1000;
 /** Limits a holder's share of a node's memory for calls. */
 const maxOpenBulk = 32;
-/** Schedule fences a holder's leases at their deadlines and renews them in rounds: see docs/retries.md. */
+/** Schedule fences a holder's leases at their deadlines and renews them in rounds: see docs/reference/retries.md. */
 export class Schedule {
     clock;
     timing;

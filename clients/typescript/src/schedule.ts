@@ -8,7 +8,7 @@ const maxSleepMs = 1000;
 /** Limits a holder's share of a node's memory for calls. */
 const maxOpenBulk = 32;
 
-/** Schedule fences a holder's leases at their deadlines and renews them in rounds: see docs/retries.md. */
+/** Schedule fences a holder's leases at their deadlines and renews them in rounds: see docs/reference/retries.md. */
 export class Schedule {
   readonly #sessions = new Set<Session>();
   /** Leases that are due and wait for an open bulk request to end. */

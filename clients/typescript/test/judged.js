@@ -1,4 +1,4 @@
-// A program that the chaos harness can judge (see docs/chaos.md): it owns a key by the holder, and
+// A program that the chaos harness can judge (see docs/guides/chaos-testing.md): it owns a key by the holder, and
 // tells on its standard output until when it is certain to. In a clone:
 //
 //     make chaos HOLDER=typescript

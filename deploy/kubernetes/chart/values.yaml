@@ -21,7 +21,7 @@ clusterDomain: cluster.local
 # Maximum number of keys when the cluster is initialized. Later: leasenode settings set max-keys=N.
 maxKeys: 10000000
 
-# More flags of "leasenode serve", as in docs/flags.md: ["--log-store=wal"].
+# More flags of "leasenode serve", as in docs/reference/cli.md: ["--log-store=wal"].
 extraArgs: []
 
 storage:
@@ -75,7 +75,7 @@ tls:
   # Only while turning TLS on in a running cluster: accept peers without TLS, and apply no policy.
   migrating: false
 
-# The policy of docs/access.md. The chart adds rules for its admin, backup and metrics identities.
+# The policy of docs/operations/permissions.md. The chart adds rules for its admin, backup and metrics identities.
 policy: {}
 
 # Accept service-account tokens, with keys from the API server. If your issuer is hosted elsewhere
@@ -115,7 +115,7 @@ serviceMonitor:
   labels: {}
   interval: 15s
 
-# The alerts of docs/alerts.md, which need the labels that the monitor sets.
+# The alerts of docs/operations/alerts.md, which need the labels that the monitor sets.
 prometheusRule:
   enabled: false
   labels: {}

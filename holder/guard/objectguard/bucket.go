@@ -6,7 +6,7 @@ import (
 )
 
 // Bucket is the part of an object store that a guard needs. Implement it with the client of your
-// store; docs/guard.md shows how. Its methods are called concurrently.
+// store; docs/guides/fencing.md shows how. Its methods are called concurrently.
 type Bucket interface {
 	// Get returns the object of this name, as the latest Put that has returned left it or a later
 	// one did. Without one, the error is [fs.ErrNotExist].

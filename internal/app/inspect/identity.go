@@ -64,7 +64,7 @@ func (n *dataDir) compareIdentity(witness *dataDir) {
 	case listed && member.Incarnation != n.identity.Incarnation:
 		p.Message = fmt.Sprintf("%s is not the directory of %s that its cluster has as a member: restore that one or, if it is lost, replace the member (leasenode member replace %s)", n.Dir, n.ID, n.ID)
 	case evidence != "":
-		p.Message = fmt.Sprintf("%s is an older copy, according to %s: %s; restore the newest, or see docs/rollback.md", n.Dir, witness.ID, evidence)
+		p.Message = fmt.Sprintf("%s is an older copy, according to %s: %s; restore the newest, or see docs/operations/rollback.md", n.Dir, witness.ID, evidence)
 	default:
 		return
 	}

@@ -38,7 +38,7 @@ func TestMetricsAreThoseOfTheDocuments(t *testing.T) {
 	documented := metricsIn(t, "operations.md")
 	for _, name := range slices.Sorted(maps.Keys(registered)) {
 		if !documented[name] {
-			t.Errorf("%s is a metric, and not in docs/operations.md", name)
+			t.Errorf("%s is a metric, and not in docs/operations/deployment.md", name)
 		}
 	}
 	documents, err := filepath.Glob("../../../docs/*.md")

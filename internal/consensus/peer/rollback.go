@@ -25,7 +25,7 @@ type RolledBackError struct {
 func (e *RolledBackError) Error() string {
 	return fmt.Sprintf("the data directory of node %q was rolled back, as member %q has proved: %s. It could repeat epochs, and cannot be used again. "+
 		"If a quorum of the members is intact, start this node with an empty directory and run \"leasenode member replace %s\". "+
-		"Otherwise restore a backup into a new cluster (leasenode backup restore); see docs/rollback.md", e.ID, e.Witness, e.Evidence, e.ID)
+		"Otherwise restore a backup into a new cluster (leasenode backup restore); see docs/operations/rollback.md", e.ID, e.Witness, e.Evidence, e.ID)
 }
 
 // lacks returns why the history of the directory that sent h cannot include seen; "" if it can.

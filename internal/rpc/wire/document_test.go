@@ -13,10 +13,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestReasonsAreThoseOfTheDocument holds the table of docs/clients.md: each reason has a row with its
+// TestReasonsAreThoseOfTheDocument holds the table of docs/reference/grpc-api.md: each reason has a row with its
 // gRPC code and the names in its metadata.
 func TestReasonsAreThoseOfTheDocument(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/clients.md")
+	page, err := os.ReadFile("../../../docs/reference/grpc-api.md")
 	if err != nil {
 		t.Fatal(err)
 	}

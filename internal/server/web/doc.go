@@ -1,5 +1,5 @@
 // Package web serves the HTTP interface of a node: JSON for requests, and server-sent events for
-// watches. internal/server/webpb/web.proto is its reference, and docs/http.md its guide.
+// watches. internal/server/webpb/web.proto is its reference, and docs/reference/http-api.md its guide.
 //
 // It decides nothing about leases: each request becomes a call of leasepb, which the node makes
 // through [Calls] as if it had come by gRPC, with the same rights, limits and budgets. What is left

@@ -1,5 +1,5 @@
 // Package webui is the web page of a node: who owns what, live, and what an operator does about
-// it. docs/web.md is its guide.
+// it. docs/operations/web-ui.md is its guide.
 //
 // The page is in static: HTML, CSS and ES modules that a browser runs as they are, so there is no
 // build. It uses the HTTP interface (package internal/server/web) as any client does, and has no rights of its

@@ -31,7 +31,7 @@ func metricsIn(text string) map[string]bool {
 // TestAlertsAndDashboardNameMetricsOfTheDocuments holds that no alert and no panel waits for
 // a metric that has been renamed. A test of internal/app/node holds the document to the nodes.
 func TestAlertsAndDashboardNameMetricsOfTheDocuments(t *testing.T) {
-	documented := metricsIn(read(t, "docs/operations.md"))
+	documented := metricsIn(read(t, "docs/operations/deployment.md"))
 	for _, path := range []string{"deploy/prometheus/rules.yml", "deploy/prometheus/rules_test.yml", "deploy/grafana/leasenode.json"} {
 		named := slices.Sorted(maps.Keys(metricsIn(read(t, path))))
 		if len(named) == 0 {
@@ -39,16 +39,16 @@ func TestAlertsAndDashboardNameMetricsOfTheDocuments(t *testing.T) {
 		}
 		for _, name := range named {
 			if !documented[name] {
-				t.Errorf("%s names %s, which is not in docs/operations.md", path, name)
+				t.Errorf("%s names %s, which is not in docs/operations/deployment.md", path, name)
 			}
 		}
 	}
 }
 
 // TestEachAlertHasItsSection holds that the link of each alert leads to its section of
-// docs/alerts.md, and that no section is of an alert that has gone.
+// docs/operations/alerts.md, and that no section is of an alert that has gone.
 func TestEachAlertHasItsSection(t *testing.T) {
-	const page = "docs/alerts.md"
+	const page = "docs/operations/alerts.md"
 	text := read(t, page)
 	sections := map[string]bool{}
 	for _, heading := range regexp.MustCompile(`(?m)^### (Leasenode\w+)$`).FindAllStringSubmatch(text, -1) {

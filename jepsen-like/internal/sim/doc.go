@@ -19,5 +19,5 @@
 // or a read transaction that another one waits for stops the bubble forever. TestSeeds reports
 // that as a hang, with all stacks.
 //
-// What is simulated and what is not is in docs/simulation.md.
+// What is simulated and what is not is in docs/internals/simulation.md.
 package sim

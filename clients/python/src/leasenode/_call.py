@@ -1,4 +1,4 @@
-"""Retries and hedging; see docs/retries.md."""
+"""Retries and hedging; see docs/reference/retries.md."""
 
 import asyncio
 import math

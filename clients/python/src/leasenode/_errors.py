@@ -7,7 +7,7 @@ UNSERVED = frozenset({"UNAVAILABLE", "OUTCOME_UNKNOWN", "WRONG_CLUSTER"})
 
 
 class LeaseError(Exception):
-    """The base of all errors. docs/clients.md lists the reasons and their metadata.
+    """The base of all errors. docs/reference/grpc-api.md lists the reasons and their metadata.
 
     UNAVAILABLE means that the request was not applied, and OUTCOME_UNKNOWN that it may have been.
     """

@@ -18,7 +18,7 @@ CLOCK_DRIFT = 1.01
 
 @dataclass(frozen=True, kw_only=True)
 class Timing:
-    """See "Renewals" in docs/retries.md."""
+    """See "Renewals" in docs/reference/retries.md."""
 
     ttl: float
     margin: float

@@ -1,4 +1,4 @@
-"""Cluster pinning and rollback detection; see "Cluster identity" in docs/clients.md."""
+"""Cluster pinning and rollback detection; see "Cluster identity" in docs/reference/grpc-api.md."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

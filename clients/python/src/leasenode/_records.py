@@ -23,7 +23,7 @@ class Record:
 
 @dataclass(frozen=True)
 class Event:
-    """A change to a key. docs/watch.md lists the values of event."""
+    """A change to a key. docs/guides/watch.md lists the values of event."""
 
     event: str
     record: Record

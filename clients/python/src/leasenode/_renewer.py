@@ -1,4 +1,4 @@
-"""Batched renewal and release; see "Renewals" in docs/retries.md."""
+"""Batched renewal and release; see "Renewals" in docs/reference/retries.md."""
 
 import asyncio
 import contextlib

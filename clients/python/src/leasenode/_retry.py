@@ -1,4 +1,4 @@
-"""When and where to send attempts; see docs/retries.md."""
+"""When and where to send attempts; see docs/reference/retries.md."""
 
 import math
 import random

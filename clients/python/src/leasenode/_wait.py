@@ -1,4 +1,4 @@
-"""Overlapping polls; see "Waiting for a key" in docs/clients.md."""
+"""Overlapping polls; see "Waiting for a key" in docs/reference/grpc-api.md."""
 
 import asyncio
 import math

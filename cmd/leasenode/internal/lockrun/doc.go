@@ -13,6 +13,6 @@
 //	protocol.go   the messages between the two
 //	reap.go       what lock does if the guard is killed
 //
-// docs/lock.md says what each system can promise. Windows has no process groups, so nothing
+// docs/guides/lock.md says what each system can promise. Windows has no process groups, so nothing
 // runs there.
 package lockrun
