@@ -146,7 +146,13 @@ func TestAnOpeningThatComesLate(t *testing.T) {
 // A mutation joins an entry that has been waiting for its turn: the entry's reading of
 // the clock must not be of before the mutation was sent.
 func TestABatchThatWaits(t *testing.T) {
-	play(t, 3, nil, func(s *stage) {
+	// With the default threshold, the sudden delay can make the followers replace the leader.
+	keepLeader := func(c *Cluster) {
+		for _, m := range c.machines {
+			m.limits.tuning.MinSilence = time.Second
+		}
+	}
+	play(t, 3, keepLeader, func(s *stage) {
 		leader := s.leader()
 		for j := range s.machines {
 			if j != leader {
