@@ -1,0 +1,125 @@
+package importrules_test
+
+import (
+	"fmt"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const (
+	module = "github.com/leasenode/leasenode/"
+	root   = "../../.."
+)
+
+// pkg is a package of this module. Paths within the module are relative to it.
+type pkg struct {
+	path, name string
+	// deps has the direct and indirect dependencies.
+	deps []string
+}
+
+func packages(t *testing.T) []pkg {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-f", `{{if .GoFiles}}{{.ImportPath}} {{.Name}} {{join .Deps " "}}{{end}}`, "./...")
+	cmd.Dir, cmd.Stderr = root, t.Output()
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	var all []pkg
+	for line := range strings.Lines(strings.ReplaceAll(string(out), module, "")) {
+		fields := strings.Fields(line)
+		all = append(all, pkg{path: fields[0], name: fields[1], deps: fields[2:]})
+	}
+	return all
+}
+
+// match returns the index of the first pattern that matches path, or -1.
+func match(patterns []string, path string) int {
+	return slices.IndexFunc(patterns, func(pattern string) bool {
+		if pattern == thirdParty {
+			host, _, _ := strings.Cut(path, "/")
+			return strings.Contains(host, ".")
+		}
+		dir, recursive := strings.CutSuffix(pattern, "/...")
+		return path == dir || recursive && strings.HasPrefix(path, dir+"/")
+	})
+}
+
+func violations(p pkg) []string {
+	layer := match(layers(), p.path)
+	if layer < 0 {
+		return []string{p.path + " is in no layer"}
+	}
+	var found []string
+	for _, dep := range p.deps {
+		if match(layers(), dep) > layer {
+			found = append(found, fmt.Sprintf("%s depends on %s, which is in a higher layer", p.path, dep))
+		}
+		for _, b := range bans() {
+			if match(b.packages, p.path) >= 0 && match(b.forbidden, dep) >= 0 {
+				found = append(found, fmt.Sprintf("%s must not depend on %s: %s", p.path, dep, b.reason))
+			}
+		}
+	}
+	return found
+}
+
+func TestImportsRunOneWay(t *testing.T) {
+	for _, p := range packages(t) {
+		for _, violation := range violations(p) {
+			t.Error(violation)
+		}
+	}
+}
+
+func TestViolationsAreDetected(t *testing.T) {
+	for path, dep := range map[string]string{
+		"internal/base/quote": "holder",
+		"fsm":                 "raftnet",
+		"cmd/leasenode":       "internal/test/proctest",
+		"lease":               "golang.org/x/sys/unix",
+		"holder/client":       "go.etcd.io/bbolt/errors",
+		"api":                 "github.com/hashicorp/raft",
+		"internal/new":        "lease",
+	} {
+		if len(violations(pkg{path: path, deps: []string{dep}})) == 0 {
+			t.Errorf("%s may import %s", path, dep)
+		}
+	}
+}
+
+func TestEveryRuleAppliesToAPackage(t *testing.T) {
+	all, patterns := packages(t), slices.Concat(public(), layers())
+	for _, b := range bans() {
+		patterns = append(patterns, b.packages...)
+	}
+	for _, pattern := range patterns {
+		if !slices.ContainsFunc(all, func(p pkg) bool { return match([]string{pattern}, p.path) == 0 }) {
+			t.Errorf("%s matches no package", pattern)
+		}
+	}
+}
+
+func TestPublicPackages(t *testing.T) {
+	for _, p := range packages(t) {
+		if p.name != "main" && !strings.Contains("/"+p.path, "/internal/") && !slices.Contains(public(), p.path) {
+			t.Errorf("%s is importable: move it to an internal directory, or list it as public", p.path)
+		}
+	}
+}
+
+func TestBinaryLinksTheDocumentedLibraries(t *testing.T) {
+	all := packages(t)
+	binary := all[slices.IndexFunc(all, func(p pkg) bool { return p.path == "cmd/leasenode" })]
+	for _, library := range []string{
+		"github.com/hashicorp/raft", "github.com/hashicorp/raft-boltdb/v2", "github.com/hashicorp/go-hclog",
+		"go.etcd.io/bbolt", "google.golang.org/grpc",
+	} {
+		if !slices.Contains(binary.deps, library) {
+			t.Errorf("cmd/leasenode does not link %s", library)
+		}
+	}
+}
