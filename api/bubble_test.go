@@ -25,7 +25,7 @@ import (
 // anything runs.
 func startInBubble(t *testing.T, bounds eventlog.Bounds, times watch.Options, change func(*fakeNode)) *bubbled {
 	t.Helper()
-	f := &fakeNode{id: "n1", now: lease.InstantOfMillis(1_000_000), reading: lease.InstantOfMillis(1_000_000), leads: true, leader: api.Leader{ID: "n1", APIAddr: "n1:7201"}, peers: map[string]grpc.ClientConnInterface{}}
+	f := &fakeNode{id: "n1", now: lease.InstantFromMillis(1_000_000), reading: lease.InstantFromMillis(1_000_000), leads: true, leader: api.Leader{ID: "n1", APIAddr: "n1:7201"}, peers: map[string]grpc.ClientConnInterface{}}
 	f.eventLog = eventlog.Open(eventLogState{f}, bounds)
 	change(f)
 	node := api.Node{ID: f.id, APIAddr: "n1:7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(cmp.Or(f.callBudget, 1<<30)), Watch: times, ResponseBudget: f.answerBudget}

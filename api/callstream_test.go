@@ -29,7 +29,7 @@ import (
 // the leader and through a follower.
 func TestACallOnAStreamIsAnsweredAsAPlainOne(t *testing.T) {
 	leader, follower := startPair(t)
-	record := lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: lease.InstantOfMillis(2_000_000), Attributes: map[string]string{"a": "b"}}
+	record := lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: lease.InstantFromMillis(2_000_000), Attributes: map[string]string{"a": "b"}}
 	leader.locked(func() { leader.records = []lease.Record{record} })
 	for name, failure := range map[string]error{
 		"done":      nil,

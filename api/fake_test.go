@@ -284,7 +284,7 @@ func start(t *testing.T, id string) *running {
 // startWith is start, with change done before anything runs.
 func startWith(t *testing.T, id string, change func(*fakeNode, *api.Node)) *running {
 	t.Helper()
-	f := &fakeNode{id: id, applied: 42, now: lease.InstantOfMillis(1_000_000), reading: lease.InstantOfMillis(1_000_000), peers: map[string]grpc.ClientConnInterface{}}
+	f := &fakeNode{id: id, applied: 42, now: lease.InstantFromMillis(1_000_000), reading: lease.InstantFromMillis(1_000_000), peers: map[string]grpc.ClientConnInterface{}}
 	f.members = []api.Member{{ID: "n1", PeerAddr: "p1:1", Role: api.RoleVoter}, {ID: "n2", PeerAddr: "p2:1", Role: api.RoleVoter}, {ID: "n3", PeerAddr: "p3:1", Role: api.RoleLearner}}
 	node := api.Node{ID: id, APIAddr: id + ":7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(1 << 30)}
 	change(f, &node)
@@ -368,7 +368,7 @@ func within(t *testing.T) context.Context {
 	return ctx
 }
 
-func at(ms int64) lease.Instant { return lease.InstantOfMillis(ms) }
+func at(ms int64) lease.Instant { return lease.InstantFromMillis(ms) }
 
 func renewal(key string) *leasepb.RenewRequest {
 	return &leasepb.RenewRequest{Key: []byte(key), Owner: []byte("o"), Epoch: 1, TtlMs: 1000}

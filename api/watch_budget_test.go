@@ -145,7 +145,7 @@ func TestAMessageCountsUntilTheClientReadsOrEnds(t *testing.T) {
 	for name, letGo := range map[string]func(stream grpc.ServerStreamingClient[leasepb.WatchResponse], cancel func(), conn *grpc.ClientConn){
 		"by reading": func(stream grpc.ServerStreamingClient[leasepb.WatchResponse], _ func(), _ *grpc.ClientConn) {
 			_, err := drain(stream)
-			if _, ok := errors.AsType[*lease.TooSlowError](err); !ok {
+			if _, ok := errors.AsType[*lease.WatchTooSlowError](err); !ok {
 				t.Errorf("got %v", err)
 			}
 		},

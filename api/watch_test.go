@@ -219,7 +219,7 @@ func TestWhoDoesNotReadIsCutOff(t *testing.T) {
 			}
 			for _, stream := range streams {
 				last, err := drain(stream)
-				slow, ok := errors.AsType[*lease.TooSlowError](err)
+				slow, ok := errors.AsType[*lease.WatchTooSlowError](err)
 				// A message that was not taken in time may have come in the end.
 				if !ok || c.times.SendTimeout == 0 && last.Index > 0 && slow.Last != last || slow.Last.ClusterID != "c-1" {
 					t.Fatalf("after %v: %v", last, err)

@@ -177,7 +177,7 @@ func (q *acquisition) granted(ctx context.Context, r lease.Record, a renewalAck)
 }
 
 // errTooLate says that a lease was granted too late to be used.
-var errTooLate = errors.New("the answer arrived after the usable part of the lease, which was released")
+var errTooLate = errors.New("the grant arrived too late to be used and was released")
 
 // addHeld adds l, which the store has granted, to the leases that are held.
 func (h *Holder) addHeld(l *Lease, p renewalAck) error {

@@ -43,7 +43,7 @@ func says(t *testing.T, log *logBuffer, times int, words string) {
 	}
 }
 
-const complaint = "level=WARN msg=\"the cluster is unavailable: no node answers, or there is no leader"
+const complaint = "level=WARN msg=\"the cluster is unavailable: no node responds, or there is no leader"
 
 func TestRenewalsThatNobodyAnswersAreToldOf(t *testing.T) {
 	inLiveWorld(t, func(t *testing.T, w *world) {

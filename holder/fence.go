@@ -187,7 +187,7 @@ func (l *Lease) applyRenewal(number uint64, call callTimes, outcome lease.Outcom
 	defer l.mu.Unlock()
 	result, err := outcome.Result, outcome.Err
 	if err == nil && (result.Record.Epoch != l.epoch || result.Record.Owner != l.Owner()) {
-		err = fmt.Errorf("the answer is for another grant: %w", lease.ErrOutcomeUnknown)
+		err = fmt.Errorf("response is for another grant: %w", lease.ErrOutcomeUnknown)
 	}
 	lost, isLost := asLost(err)
 	switch {

@@ -92,5 +92,5 @@ func (f *fencedLeases) leave(l *Lease, state State) {
 	if f.total == 1 {
 		about = append(about, "key", l.key, "epoch", l.epoch)
 	}
-	f.log.Log(context.Background(), level, "no lease is fenced any more", about...)
+	f.log.Log(context.Background(), level, "no leases remain fenced", about...)
 }

@@ -114,7 +114,7 @@ func (h *Holder) close() {
 		}
 	}
 	if ended > 0 {
-		h.log.Warn("closed without releasing the leases; they expire", "leases", ended)
+		h.log.Warn("closed without releasing leases; they will expire", "leases", ended)
 	}
 	if first {
 		close(h.stop)

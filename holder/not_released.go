@@ -26,7 +26,7 @@ type NotReleased struct {
 func (e *NotReleasedError) Error() string {
 	const most = 3
 	var text strings.Builder
-	fmt.Fprintf(&text, "%d leases were not given back, and end by themselves:", len(e.Leases))
+	fmt.Fprintf(&text, "%d leases were not released and will expire:", len(e.Leases))
 	for i, l := range e.Leases {
 		if i == most {
 			fmt.Fprintf(&text, "; and %d others", len(e.Leases)-most)

@@ -143,7 +143,7 @@ func (h *Holder) renewBatch(queued []*Lease) {
 		if !retry.Unserved(failures[0]) && h.rejections.allow(rejectionWarnInterval) {
 			level = slog.LevelWarn
 		}
-		h.log.Log(context.Background(), level, "renewals failed, and will be tried again", "failed", len(failures), "of", len(batch), "error", failures[0])
+		h.log.Log(context.Background(), level, "renewals failed; retrying", "failed", len(failures), "of", len(batch), "error", failures[0])
 	}
 }
 

@@ -90,7 +90,7 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 			}
 			return fmt.Errorf("run: %w", errors.Join(fence, err))
 		}
-		h.log.Info("contending again", "key", key, "lost_epoch", l.epoch, "error", err)
+		h.log.Info("lease lost; reacquiring", "key", key, "lost_epoch", l.epoch, "error", err)
 	}
 }
 
@@ -120,7 +120,7 @@ type stoppedError struct {
 func (e *stoppedError) Error() string {
 	text := fmt.Sprintf("stopped waiting for %q: %v; if it was granted at that moment, it is released, or expires within %v", e.key, e.cause, e.ttl)
 	if e.latest != nil {
-		text += "; the latest try that failed before: " + e.latest.Error()
+		text += "; last failed attempt: " + e.latest.Error()
 	}
 	return text
 }
@@ -146,7 +146,7 @@ func (r runner) runUntilLost(ctx context.Context, l *Lease, work Work) (*lease.F
 		if ctx.Err() != nil {
 			return fence, err
 		}
-		r.holder.log.Info("the lease is held again; restarting the work", "key", l.key, "epoch", l.epoch, "error", err)
+		r.holder.log.Info("lease resumed; restarting work", "key", l.key, "epoch", l.epoch, "error", err)
 	}
 }
 
@@ -181,7 +181,7 @@ func (r runner) release(ctx context.Context, l *Lease) {
 	defer cancel()
 	if err := l.Release(ctx); err != nil {
 		left := l.notReleased(err)
-		r.holder.log.Warn("cannot release the lease; it expires", "key", l.key, "epoch", l.epoch, "within", left.Remaining, "error", err)
+		r.holder.log.Warn("cannot release the lease; it will expire", "key", l.key, "epoch", l.epoch, "within", left.Remaining, "error", err)
 	}
 }
 

@@ -81,7 +81,7 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 	h.close()
 	defer h.log.Flush()
 	if len(left) == 0 && unanswered != nil {
-		h.log.Warn("shut down before all calls to acquire were answered", "released", released, "error", unanswered)
+		h.log.Warn("shut down with acquires in flight", "released", released, "error", unanswered)
 		return fmt.Errorf("shut down: %w", unanswered)
 	}
 	if len(left) == 0 {
@@ -92,7 +92,7 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 	for l, cause := range left {
 		err.Leases = append(err.Leases, l.notReleased(cause))
 	}
-	h.log.Warn("shut down without releasing all leases; the others expire", "released", released, "not_released", len(left), "error", err)
+	h.log.Warn("shut down without releasing all leases; the rest will expire", "released", released, "not_released", len(left), "error", err)
 	return fmt.Errorf("shut down: %w", errors.Join(err, unanswered))
 }
 

@@ -26,7 +26,7 @@ func (h *Holder) startAcquiring() (end func()) {
 
 // errReleasing says that the release of a lease that was granted during Shutdown has not been
 // answered yet.
-var errReleasing = fmt.Errorf("it was granted during the shutdown, and its release is not answered yet: %w", lease.ErrUnavailable)
+var errReleasing = fmt.Errorf("it was granted during shutdown, and its release is in flight: %w", lease.ErrUnavailable)
 
 // releaseLate releases l, which was granted too late for its caller, and reports success.
 func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
@@ -46,7 +46,7 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	}
 	note(failed)
 	if failed != nil {
-		h.log.Warn("cannot release a lease that was granted too late; it expires", "key", l.key, "epoch", l.epoch, "error", failed)
+		h.log.Warn("cannot release a lease that was granted too late; it will expire", "key", l.key, "epoch", l.epoch, "error", failed)
 	}
 	return failed == nil
 }
@@ -65,5 +65,5 @@ func (h *Holder) unanswered(ctx context.Context) error {
 	if n == 0 {
 		return nil
 	}
-	return fmt.Errorf("%d calls to acquire have not returned; what they are granted is given back, or expires: %w: %w", n, lease.ErrOutcomeUnknown, endCause(ctx))
+	return fmt.Errorf("%d acquires are still in flight; any lease they obtain is released or expires: %w: %w", n, lease.ErrOutcomeUnknown, endCause(ctx))
 }

@@ -91,7 +91,7 @@ func TestShutdownSaysWhatWasNotGivenBack(t *testing.T) {
 					}
 					want(t, "remaining", l.Remaining, ttl-3*time.Second)
 				}
-				for _, part := range []string{"5 leases were not given back, and end by themselves", "at epoch 1 within 7s", "and 2 others"} {
+				for _, part := range []string{"5 leases were not released and will expire", "at epoch 1 within 7s", "and 2 others"} {
 					if !strings.Contains(err.Error(), part) {
 						t.Errorf("%q is not in: %v", part, err)
 					}
@@ -219,7 +219,7 @@ func TestShutdownWaitsForWhatIsGrantedDuringIt(t *testing.T) {
 	}{
 		{"given back", ttl, nil, result + release, ""},
 		{"not given back", ttl, lease.ErrUnavailable, result + release, lease.ErrUnavailable.Error()},
-		{"no time for it", result + release/2, nil, result + release/2, "granted during the shutdown"},
+		{"no time for it", result + release/2, nil, result + release/2, "granted during shutdown"},
 		{"no time for the answer", result / 2, nil, result / 2, lease.ErrOutcomeUnknown.Error()},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -330,8 +330,8 @@ func TestManyLeasesInAnOutageHaveFewLines(t *testing.T) {
 		outage time.Duration
 		over   string
 	}{
-		"held again": {window + margin/2, "level=INFO msg=\"no lease is fenced any more\""},
-		"lost":       {2 * ttl, "level=WARN msg=\"no lease is fenced any more\""},
+		"held again": {window + margin/2, "level=INFO msg=\"no leases remain fenced\""},
+		"lost":       {2 * ttl, "level=WARN msg=\"no leases remain fenced\""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inLiveWorld(t, func(t *testing.T, w *world) {

@@ -64,7 +64,7 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 		outcome := lease.ErrUnavailable
 		grace, cancel := extended(ctx, releaseGrace)
 		if err := l.Release(grace); err != nil {
-			h.log.Warn("cannot release a slot that was fenced before use; it expires", "key", l.key, "epoch", l.epoch, "error", err)
+			h.log.Warn("cannot release a slot that was fenced before use; it will expire", "key", l.key, "epoch", l.epoch, "error", err)
 			outcome = lease.ErrOutcomeUnknown
 		}
 		cancel()
@@ -176,7 +176,7 @@ func (q *acquisition) undoUnknown(ctx context.Context, err error) error {
 			return err
 		}
 	case code != lease.CodeLost:
-		h.log.Warn("cannot find out whether a slot was granted; if so, it expires", "key", req.Key, "within", q.req.TTL, "error", repeated)
+		h.log.Warn("cannot determine whether a slot was granted; if so, it will expire", "key", req.Key, "within", q.req.TTL, "error", repeated)
 		return err
 	}
 	return retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w", req.Key, lease.ErrUnavailable), nil)

@@ -79,9 +79,9 @@ type NotSupportedError struct {
 
 func (e *NotSupportedError) Error() string {
 	if len(e.Members) == 0 {
-		return e.Feature + " is not supported yet: all members support it, and the cluster will within two minutes; retry then, and check that no node runs with --hold-version"
+		return e.Feature + " is not supported yet: all members support it, and the cluster enables it within two minutes; retry then, and check that no node runs with --hold-version"
 	}
-	return fmt.Sprintf("%s is not supported yet: update %s, or start it without --hold-version", e.Feature, strings.Join(e.Members, ", "))
+	return fmt.Sprintf("%s is not supported yet: upgrade %s, or start it without --hold-version", e.Feature, strings.Join(e.Members, ", "))
 }
 
 // Code returns [CodeNotSupported].
@@ -99,12 +99,12 @@ type RestoringError struct {
 
 func (e *RestoringError) Error() string {
 	if e.Key == "" {
-		return "no backup was saved: the cluster is being restored from another one, and keys are still missing; repeat that restore until it ends"
+		return "no backup was saved: the cluster has an unfinished restore; rerun the restore to complete it"
 	}
 	if e.Remaining == 0 {
 		return fmt.Sprintf("%q was not granted: the cluster is being restored from a backup; retry when that is done", e.Key)
 	}
-	return fmt.Sprintf("%q was not granted: the cluster was restored from a backup, and grants nothing for another %v, so that the owners of the old cluster have stopped", e.Key, e.Remaining.Round(time.Millisecond))
+	return fmt.Sprintf("%q was not granted: the cluster was restored from a backup, and grants nothing for another %v while the old cluster's leases expire", e.Key, e.Remaining.Round(time.Millisecond))
 }
 
 // Code returns [CodeRestoring].

@@ -37,15 +37,15 @@ const (
 
 // ErrUnavailable says that the operation was certainly not done: there is no
 // leader now, or it was never proposed. Trying again is always safe.
-var ErrUnavailable error = &plainError{CodeUnavailable, "unavailable: certainly not done, retry"}
+var ErrUnavailable error = &plainError{CodeUnavailable, "unavailable: not applied, safe to retry"}
 
 // ErrOutcomeUnknown says that the operation may or may not have been done: it
 // was sent or proposed, and no answer came. Renew, release and forget can be
 // tried again as they are, acquire with the same request id; or read the key.
-var ErrOutcomeUnknown error = &plainError{CodeOutcomeUnknown, "outcome unknown: it may have been done; repeat it unchanged (an acquire with the same request id), or read the key"}
+var ErrOutcomeUnknown error = &plainError{CodeOutcomeUnknown, "outcome unknown: the request may have been applied; retry it unchanged (an acquire with the same request ID), or read the key"}
 
 // ErrUnauthenticated says that the node does not know who the client is. Nothing was done.
-var ErrUnauthenticated error = &plainError{CodeUnauthenticated, "unauthenticated: the client has shown neither a certificate nor a token that the policy of the node knows"}
+var ErrUnauthenticated error = &plainError{CodeUnauthenticated, "unauthenticated: the client presented no certificate or token that the node's policy accepts"}
 
 type plainError struct {
 	code Code
@@ -90,7 +90,7 @@ func (e *LostError) Error() string {
 	case r.Epoch == 0:
 		return fmt.Sprintf("%q was never granted, or was retired: acquire it first, or check its spelling", r.Key)
 	case r.Evicted && e.Remaining > 0:
-		return fmt.Sprintf("the lease of %q, epoch %d of %q, was evicted, and ends within %v: stop, and release it or let it end", r.Key, r.Epoch, r.Owner, e.Remaining.Round(time.Millisecond))
+		return fmt.Sprintf("the lease of %q, epoch %d of %q, was evicted and expires within %v: stop, then release it or let it expire", r.Key, r.Epoch, r.Owner, e.Remaining.Round(time.Millisecond))
 	case e.Remaining == 0:
 		return fmt.Sprintf("%q is not held; its latest lease, epoch %d of %q, has ended: stop, and acquire again", r.Key, r.Epoch, r.Owner)
 	default:
@@ -157,8 +157,8 @@ type FencedError struct {
 	Rejection error
 }
 
-// Why returns the reason, the cause and the rejection, if any, for use in messages.
-func (e *FencedError) Why() string {
+// Detail returns the reason, the cause and the rejection, if any, for use in messages.
+func (e *FencedError) Detail() string {
 	if e.Rejection != nil {
 		return fmt.Sprintf("%s, %s: %v", e.Reason, e.Cause, e.Rejection)
 	}
@@ -175,7 +175,7 @@ func (e *FencedError) Error() string {
 	case ReasonExpiredLocally:
 		next = "wait for a renewal, or acquire it again"
 	}
-	return fmt.Sprintf("fenced from %q at epoch %d (%s): stop, and %s", e.Key, e.Epoch, e.Why(), next)
+	return fmt.Sprintf("fenced from %q at epoch %d (%s): stop, and %s", e.Key, e.Epoch, e.Detail(), next)
 }
 
 // Code returns [CodeFenced].
@@ -211,7 +211,7 @@ type ExhaustedError struct {
 }
 
 func (e *ExhaustedError) Error() string {
-	text := "no more " + e.Resource
+	text := "too many " + e.Resource
 	if e.Key != "" {
 		text += fmt.Sprintf(" for %q", e.Key)
 	}
@@ -264,14 +264,14 @@ func (e *ForbiddenError) Error() string {
 	case e.Prefix && e.Key == "":
 		what = "for all keys"
 	case e.Prefix:
-		what = fmt.Sprintf("for all keys that begin with %q", e.Key)
+		what = fmt.Sprintf("for prefix %q", e.Key)
 	case e.Key == "":
 		what = "in this cluster"
 	}
 	if e.Owner != "" {
 		what += fmt.Sprintf(" as owner %q", e.Owner)
 	}
-	return fmt.Sprintf("%q does not have the right %q %s: it takes a rule in the policy of the nodes", e.Identity, e.Permission, what)
+	return fmt.Sprintf("%q does not have permission %q %s: add a rule to the access policy", e.Identity, e.Permission, what)
 }
 
 // Code returns [CodeForbidden].
@@ -320,7 +320,7 @@ func isInconclusive(rejection error) bool {
 type rejectedRepetitionError struct{ unknown, rejection error }
 
 func (e *rejectedRepetitionError) Error() string {
-	return e.unknown.Error() + "; a repetition was refused: " + e.rejection.Error()
+	return e.unknown.Error() + "; a retry was rejected: " + e.rejection.Error()
 }
 
 func (e *rejectedRepetitionError) Unwrap() error { return e.unknown }

@@ -86,10 +86,10 @@ func TestErrorsSayWhatHappenedAndWhatToDo(t *testing.T) {
 		"loading":      {&lease.RestoringError{Key: "the/key"}, []string{`"the/key"`, "being restored", "retry"}},
 		"hold-off":     {&lease.RestoringError{Key: "the/key", Remaining: time.Second}, []string{`"the/key"`, "another 1s"}},
 		"no restore":   {&lease.RestoreError{Problem: "it is used"}, []string{"was not restored", "it is used"}},
-		"outdated":     {&lease.NotSupportedError{Feature: "evict", Members: []string{"n1", "n2"}}, []string{"evict is not supported yet", "update n1, n2"}},
+		"outdated":     {&lease.NotSupportedError{Feature: "evict", Members: []string{"n1", "n2"}}, []string{"evict is not supported yet", "upgrade n1, n2"}},
 		"soon":         {&lease.NotSupportedError{Feature: "evict"}, []string{"evict is not supported yet", "retry", "--hold-version"}},
-		"unavailable":  {lease.ErrUnavailable, []string{"not done", "retry"}},
-		"unknown":      {lease.ErrOutcomeUnknown, []string{"may have been done", "same request id"}},
+		"unavailable":  {lease.ErrUnavailable, []string{"not applied", "retry"}},
+		"unknown":      {lease.ErrOutcomeUnknown, []string{"may have been applied", "same request ID"}},
 	} {
 		for _, part := range c.want {
 			if !strings.Contains(c.err.Error(), part) {

@@ -26,8 +26,8 @@ func (t Instant) Sub(u Instant) time.Duration { return time.Duration(t - u) }
 // Millis returns t in milliseconds, rounded down: the form it has on the wire.
 func (t Instant) Millis() int64 { return int64(t) / int64(time.Millisecond) }
 
-// InstantOfMillis is the inverse of [Instant.Millis].
-func InstantOfMillis(ms int64) Instant { return Instant(ms) * Instant(time.Millisecond) }
+// InstantFromMillis is the inverse of [Instant.Millis].
+func InstantFromMillis(ms int64) Instant { return Instant(ms) * Instant(time.Millisecond) }
 
 // Record is what a store keeps of one key. A key that was never granted, or was retired, has
 // the zero record with only Key set.

@@ -21,7 +21,7 @@ func TestInstantMillis(t *testing.T) {
 
 func TestInstantOfMillis(t *testing.T) {
 	for _, ms := range []int64{0, 1, 1_764_000_000_123} {
-		instant := lease.InstantOfMillis(ms)
+		instant := lease.InstantFromMillis(ms)
 		if instant.Millis() != ms || int64(instant) != ms*1_000_000 {
 			t.Errorf("%d ms became %d ns and came back as %d ms", ms, instant, instant.Millis())
 		}
@@ -29,7 +29,7 @@ func TestInstantOfMillis(t *testing.T) {
 }
 
 func TestInstantArithmetic(t *testing.T) {
-	start := lease.InstantOfMillis(1000)
+	start := lease.InstantFromMillis(1000)
 	end := start.Add(250 * time.Millisecond)
 	if end.Millis() != 1250 || end.Sub(start) != 250*time.Millisecond || start.Sub(end) != -250*time.Millisecond {
 		t.Errorf("1000 ms + 250 ms = %d ms, apart by %v and %v", end.Millis(), end.Sub(start), start.Sub(end))
@@ -37,7 +37,7 @@ func TestInstantArithmetic(t *testing.T) {
 }
 
 func TestRecordHasExpiredAtItsEndInstant(t *testing.T) {
-	end := lease.InstantOfMillis(1000)
+	end := lease.InstantFromMillis(1000)
 	granted := lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: end}
 	for _, c := range []struct {
 		record    lease.Record

@@ -129,7 +129,7 @@ func PageSize(n int) (int, error) {
 	case n == 0:
 		return DefaultPageSize, nil
 	case n < 0 || n > MaxPageSize:
-		return 0, &InvalidError{Field: "page_size", Problem: fmt.Sprintf("%d is outside", n), Limit: fmt.Sprintf("1 to %d", MaxPageSize)}
+		return 0, &InvalidError{Field: "page_size", Problem: fmt.Sprintf("%d is out of range", n), Limit: fmt.Sprintf("1 to %d", MaxPageSize)}
 	default:
 		return n, nil
 	}
@@ -148,25 +148,25 @@ func validateOwner(field, owner string) error {
 // ValidateEpoch checks an epoch that was granted: 1 to [MaxEpoch].
 func ValidateEpoch(epoch uint64) error {
 	if epoch < 1 || epoch > MaxEpoch {
-		return &InvalidError{Field: "epoch", Problem: fmt.Sprintf("%d is outside", epoch), Limit: fmt.Sprintf("1 to %d", int64(MaxEpoch))}
+		return &InvalidError{Field: "epoch", Problem: fmt.Sprintf("%d is out of range", epoch), Limit: fmt.Sprintf("1 to %d", int64(MaxEpoch))}
 	}
 	return nil
 }
 
 func validateTTL(ttl time.Duration) error {
 	if ttl < MinTTL || ttl > MaxTTL || ttl%time.Millisecond != 0 {
-		return &InvalidError{Field: "ttl", Problem: fmt.Sprintf("%v is outside", ttl), Limit: ttlLimit}
+		return &InvalidError{Field: "ttl", Problem: fmt.Sprintf("%v is out of range", ttl), Limit: ttlLimit}
 	}
 	return nil
 }
 
 const ttlLimit = "a whole number of milliseconds from 100 (100ms) to 86400000 (24h)"
 
-// TTLOfMillis turns a ttl on the wire into a duration, and refuses one that is
-// outside the limits before it could wrap.
-func TTLOfMillis(ms int64) (time.Duration, error) {
+// TTLFromMillis converts a TTL from its wire form. It returns an [*InvalidError] if ms is out of
+// range, so the conversion cannot overflow.
+func TTLFromMillis(ms int64) (time.Duration, error) {
 	if ms < MinTTL.Milliseconds() || ms > MaxTTL.Milliseconds() {
-		return 0, &InvalidError{Field: "ttl", Problem: fmt.Sprintf("%d ms is outside", ms), Limit: ttlLimit}
+		return 0, &InvalidError{Field: "ttl", Problem: fmt.Sprintf("%d ms is out of range", ms), Limit: ttlLimit}
 	}
 	return time.Duration(ms) * time.Millisecond, nil
 }
@@ -190,7 +190,7 @@ func validateAttributes(attributes map[string]string) error {
 		}
 	}
 	if total > MaxAttributeBytes {
-		return &InvalidError{Field: "attributes", Problem: fmt.Sprintf("has %d bytes in all", total), Limit: fmt.Sprintf("at most %d bytes of names and values", MaxAttributeBytes)}
+		return &InvalidError{Field: "attributes", Problem: fmt.Sprintf("has %d bytes in total", total), Limit: fmt.Sprintf("at most %d bytes of names and values", MaxAttributeBytes)}
 	}
 	return nil
 }

@@ -234,14 +234,14 @@ func TestPageSize(t *testing.T) {
 
 func TestTTLOfMillis(t *testing.T) {
 	for ms, want := range map[int64]time.Duration{100: 100 * time.Millisecond, 12345: 12345 * time.Millisecond, 86_400_000: 24 * time.Hour} {
-		if got, err := lease.TTLOfMillis(ms); err != nil || got != want {
+		if got, err := lease.TTLFromMillis(ms); err != nil || got != want {
 			t.Errorf("TTLOfMillis(%d) = %v, %v, want %v", ms, got, err, want)
 		}
 	}
 	// The last one is 2^64 nanoseconds and a second more: multiplied first, it would
 	// wrap to within the limits.
 	for _, ms := range []int64{-1, 0, 1, 99, 86_400_001, math.MaxInt64, math.MinInt64, 18446744074710} {
-		_, err := lease.TTLOfMillis(ms)
+		_, err := lease.TTLFromMillis(ms)
 		wantInvalid(t, err, "ttl", "100ms")
 	}
 }

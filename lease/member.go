@@ -26,11 +26,6 @@ const (
 	MemberTransfer MemberAction = "transfer"
 )
 
-// MemberActions returns all actions.
-func MemberActions() []MemberAction {
-	return []MemberAction{MemberAdd, MemberPromote, MemberDemote, MemberRemove, MemberReplace, MemberTransfer}
-}
-
 // MemberChange is one action on the member of a name.
 type MemberChange struct {
 	Action MemberAction
@@ -43,8 +38,8 @@ const (
 	MemberIDLimit = "1 to 64 of a-z, 0-9 and -"
 )
 
-// ValidMemberID returns an [*InvalidError] if id cannot be the name of a node.
-func ValidMemberID(id string) error {
+// ValidateMemberID returns an [*InvalidError] if id is not a valid node ID.
+func ValidateMemberID(id string) error {
 	if id == "" || len(id) > maxMemberIDBytes || strings.Trim(id, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
 		return &InvalidError{Field: "id", Problem: fmt.Sprintf("is %q", id), Limit: MemberIDLimit}
 	}
@@ -53,10 +48,9 @@ func ValidMemberID(id string) error {
 
 // Validate returns an [*InvalidError] if c names no action or no possible node.
 func (c MemberChange) Validate() error {
-	for _, action := range MemberActions() {
-		if c.Action == action {
-			return ValidMemberID(c.ID)
-		}
+	switch c.Action {
+	case MemberAdd, MemberPromote, MemberDemote, MemberRemove, MemberReplace, MemberTransfer:
+		return ValidateMemberID(c.ID)
 	}
 	return &InvalidError{Field: "action", Problem: fmt.Sprintf("is %q", string(c.Action)), Limit: "one of add, promote, demote, remove, replace and transfer"}
 }

@@ -158,7 +158,7 @@ func (r ReleaseRequest) ValidateInBatch() error {
 	if err := r.Mutation().Validate(); err != nil || r.To == "" {
 		return err
 	}
-	return &InvalidError{Field: "to", Problem: "is given in a batch", Limit: "empty: release this key by itself"}
+	return &InvalidError{Field: "to", Problem: "is set in a batch", Limit: "empty: release this key separately"}
 }
 
 // Mutation returns r as a mutation.
@@ -245,8 +245,8 @@ type HistoryRequest struct {
 // Validate checks which keys r asks for, and returns an [*InvalidError] or nil.
 func (r HistoryRequest) Validate() error { return validateScope(r.Key, r.Prefix) }
 
-// Selects reports whether r asks for e.
-func (r HistoryRequest) Selects(e HistoryEntry) bool {
+// Matches reports whether e passes the filters of r.
+func (r HistoryRequest) Matches(e HistoryEntry) bool {
 	return e.Index >= r.FromIndex && (r.Key == "" || e.Key == r.Key) && strings.HasPrefix(e.Key, r.Prefix)
 }
 

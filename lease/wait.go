@@ -10,11 +10,11 @@ import (
 const (
 	// MaxWait is how long one attempt to acquire may wait.
 	MaxWait = 10 * time.Minute
-	// MaxPoll is how long one poll of a wait may stay in line; and no longer than
-	// [PollTTLs] of them fit into the ttl asked for, since the lease is counted from the
-	// sending of the poll that is granted.
-	MaxPoll  = 10 * time.Second
-	PollTTLs = 4
+	// MaxPoll is the maximum length of a [Poll]. In addition, at least PollsPerTTL polls must fit
+	// into the requested TTL, because the holder counts the lease from when it sent the successful
+	// poll.
+	MaxPoll     = 10 * time.Second
+	PollsPerTTL = 4
 
 	// MaxWaitersPerKey and MaxWaiters are how many attempts may be in line for one key,
 	// and for all keys together. More are refused with an [*ExhaustedError]. One client gets at
@@ -26,7 +26,7 @@ const (
 // MaxPollFor returns how long a poll of an attempt with that ttl may stay in line, in
 // whole milliseconds: a quarter of the ttl, and at most [MaxPoll].
 func MaxPollFor(ttl time.Duration) time.Duration {
-	return min(ttl/PollTTLs, MaxPoll).Truncate(time.Millisecond)
+	return min(ttl/PollsPerTTL, MaxPoll).Truncate(time.Millisecond)
 }
 
 // Poll is one beat of a waiting acquire, in the form in which it travels. Who waits
@@ -60,9 +60,9 @@ func (p Poll) Validate() error {
 	case p.Wait == 0 && p.Waited != 0:
 		return &InvalidError{Field: "waited", Problem: fmt.Sprintf("is %v without a wait", p.Waited), Limit: "0 for an acquire that does not wait"}
 	case p.Wait <= 0 || p.Wait > longest:
-		return &InvalidError{Field: "wait", Problem: fmt.Sprintf("%v is outside", p.Wait), Limit: fmt.Sprintf("up to a quarter of the ttl and %v, here %v", MaxPoll, longest)}
+		return &InvalidError{Field: "wait", Problem: fmt.Sprintf("%v is out of range", p.Wait), Limit: fmt.Sprintf("up to a quarter of the ttl and %v, here %v", MaxPoll, longest)}
 	case p.Waited < 0 || p.Waited > MaxWait:
-		return &InvalidError{Field: "waited", Problem: fmt.Sprintf("%v is outside", p.Waited), Limit: fmt.Sprintf("0 to %v", MaxWait)}
+		return &InvalidError{Field: "waited", Problem: fmt.Sprintf("%v is out of range", p.Waited), Limit: fmt.Sprintf("0 to %v", MaxWait)}
 	}
 	return nil
 }
@@ -74,10 +74,10 @@ func (r AcquireRequest) Validate() error {
 		return err
 	}
 	if r.Wait < 0 || r.Wait > MaxWait {
-		return &InvalidError{Field: "wait", Problem: fmt.Sprintf("%v is outside", r.Wait), Limit: fmt.Sprintf("0 to %v", MaxWait)}
+		return &InvalidError{Field: "wait", Problem: fmt.Sprintf("%v is out of range", r.Wait), Limit: fmt.Sprintf("0 to %v", MaxWait)}
 	}
 	if r.Waited < 0 || r.Waited > MaxWait || r.Waited > 0 && r.Wait == 0 {
-		return &InvalidError{Field: "waited", Problem: fmt.Sprintf("%v is outside", r.Waited), Limit: fmt.Sprintf("0 to %v, and 0 without a wait", MaxWait)}
+		return &InvalidError{Field: "waited", Problem: fmt.Sprintf("%v is out of range", r.Waited), Limit: fmt.Sprintf("0 to %v, and 0 without a wait", MaxWait)}
 	}
 	return nil
 }
@@ -133,7 +133,7 @@ func (r WaitersRequest) Validate() error {
 		return err
 	}
 	if r.Skip < 0 || r.Skip > MaxWaitersPerKey {
-		return &InvalidError{Field: "skip", Problem: fmt.Sprintf("%d is outside", r.Skip), Limit: fmt.Sprintf("0 to %d", MaxWaitersPerKey)}
+		return &InvalidError{Field: "skip", Problem: fmt.Sprintf("%d is out of range", r.Skip), Limit: fmt.Sprintf("0 to %d", MaxWaitersPerKey)}
 	}
 	_, err := PageSize(r.PageSize)
 	return err

@@ -61,7 +61,7 @@ func validateScope(key, prefix string) error {
 		return ValidatePrefix(prefix)
 	}
 	if prefix != "" {
-		return &InvalidError{Field: "prefix", Problem: "is given with a key", Limit: "empty, or given alone"}
+		return &InvalidError{Field: "prefix", Problem: "is set together with key", Limit: "empty if key is set"}
 	}
 	return ValidateKey(key)
 }
@@ -86,7 +86,7 @@ func ParsePosition(s string) (Position, error) {
 			return Position{ClusterID: s[:at], Index: index}, nil
 		}
 	}
-	return Position{}, &InvalidError{Field: "after", Problem: fmt.Sprintf("is %.80q", s), Limit: "a position from a watch: the cluster id, a colon, an index"}
+	return Position{}, &InvalidError{Field: "after", Problem: fmt.Sprintf("is %.80q", s), Limit: "a watch position, CLUSTER_ID:INDEX"}
 }
 
 // WatchUpdate is one step of a watch.
@@ -159,8 +159,8 @@ func ParseEventKind(word string) (k EventKind, ok bool) {
 	return 0, false
 }
 
-// EventOf returns the kind of event that a granted operation is.
-func EventOf(op Op) EventKind {
+// EventKindOf returns the kind of event that a successful op produces.
+func EventKindOf(op Op) EventKind {
 	switch op {
 	case OpAcquire:
 		return Acquired
@@ -211,22 +211,22 @@ type CompactedError struct {
 }
 
 func (e *CompactedError) Error() string {
-	return fmt.Sprintf("events after position %s are no longer kept (oldest position: %s): list the keys and watch from there", e.After, e.Oldest)
+	return fmt.Sprintf("events after position %s have been compacted (oldest position: %s): list the keys and watch from there", e.After, e.Oldest)
 }
 
 // Code returns [CodeCompacted].
 func (e *CompactedError) Code() Code { return CodeCompacted }
 
-// TooSlowError ends a watch whose reader did not keep up. Go on after Last.
-type TooSlowError struct {
+// WatchTooSlowError ends a watch whose reader fell behind. Resume after Last.
+type WatchTooSlowError struct {
 	// Last is the position of the last update that was certainly taken; its Index is 0 if
 	// none was. What has come after it counts all the same.
 	Last Position
 }
 
-func (e *TooSlowError) Error() string {
-	return fmt.Sprintf("the watch ended because its messages were not read in time: read faster, and resume after position %s", e.Last)
+func (e *WatchTooSlowError) Error() string {
+	return fmt.Sprintf("watch closed because the client reads too slowly: resume after position %s", e.Last)
 }
 
 // Code returns [CodeWatchTooSlow].
-func (e *TooSlowError) Code() Code { return CodeWatchTooSlow }
+func (e *WatchTooSlowError) Code() Code { return CodeWatchTooSlow }

@@ -32,7 +32,7 @@ func TestEventKindsComeBack(t *testing.T) {
 		}
 	}
 	for op, want := range map[lease.Op]lease.EventKind{lease.OpAcquire: lease.Acquired, lease.OpRenew: lease.Renewed, lease.OpRelease: lease.Released, lease.OpForget: lease.Forgotten} {
-		if got := lease.EventOf(op); got != want {
+		if got := lease.EventKindOf(op); got != want {
 			t.Errorf("%v is %v", op, got)
 		}
 	}

@@ -67,7 +67,7 @@ func (n *Node) moveClock(l *leadership, to lease.Instant) {
 // stopped returns l with a clock that stands still. It is set to a whole millisecond, as instants
 // have on the wire, so that clients can compute the instants that they move it to.
 func (l *leadership) stopped() *leadership {
-	whole := lease.InstantOfMillis(l.base.Millis())
+	whole := lease.InstantFromMillis(l.base.Millis())
 	if whole < l.base {
 		whole = whole.Add(time.Millisecond)
 	}

@@ -121,7 +121,7 @@ func TestUnknownOutlastsAnOutage(t *testing.T) {
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		store.FailAll(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "free", "--owner", "o", "--wait", "3s")
-		if got.code != exitUnavailable || strings.Contains(got.stderr, "not done") || !strings.Contains(got.stderr, "--request-id ") {
+		if got.code != exitUnavailable || strings.Contains(got.stderr, "not applied") || !strings.Contains(got.stderr, "--request-id ") {
 			t.Errorf("%+v", got)
 		}
 	})

@@ -50,7 +50,7 @@ certificate with the same key. To replace the key too, remove NAME-key.pem first
 		Long:    "Make the certificate of a node, for clients and for peers. HOSTs are the names and addresses at which clients reach it.",
 		Example: "  leasenode cert node n1 10.0.0.1 n1.example.com", Args: arguments{what: "NODE and a HOST", min: 2}.check,
 		RunE: a.action(func(_ context.Context, args []string) error {
-			if err := lease.ValidMemberID(args[0]); err != nil {
+			if err := lease.ValidateMemberID(args[0]); err != nil {
 				return err
 			}
 			return a.issue(dir, certs.Request{Name: args[0], Hosts: args[1:]})

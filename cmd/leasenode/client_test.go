@@ -54,7 +54,7 @@ func TestShapes(t *testing.T) {
 
 func twoOfThree() client.Status {
 	return client.Status{
-		ClusterID: "c1", Term: 7, DigestIndex: 11, Now: lease.InstantOfMillis(5), Keys: 3, MaxKeys: 20,
+		ClusterID: "c1", Term: 7, DigestIndex: 11, Now: lease.InstantFromMillis(5), Keys: 3, MaxKeys: 20,
 		Digests: map[string]string{"n1": "aa", "n2": "aa"},
 		Members: []client.Member{
 			{ID: "n1", PeerAddr: "h:1", APIAddr: "h:2", Role: "follower", Healthy: true, AppliedIndex: 12},

@@ -55,7 +55,7 @@ type clockJSON struct {
 func (a *app) moveClock(ctx context.Context, dir string, args []string, to int64) (lease.Instant, error) {
 	timeout := a.timeoutOr(devcluster.AdvanceTimeout)
 	if len(args) == 0 {
-		return devcluster.AdvanceTo(ctx, dir, lease.InstantOfMillis(to), timeout)
+		return devcluster.AdvanceTo(ctx, dir, lease.InstantFromMillis(to), timeout)
 	}
 	by, err := time.ParseDuration(args[0])
 	if err != nil {

@@ -168,7 +168,7 @@ func (a *app) message(err error) string {
 	case errors.As(err, &attempt):
 		return text + "; repeat the command with --request-id " + attempt.requestID
 	case lease.CodeOf(err) == lease.CodeUnavailable:
-		return fmt.Sprintf(`%s; asked %s; %s`, text, strings.Join(a.endpoints, ", "), a.remedy(client.Answered(err)))
+		return fmt.Sprintf(`%s; asked %s; %s`, text, strings.Join(a.endpoints, ", "), a.remedy(client.IsServerError(err)))
 	case lease.CodeOf(err) == lease.CodeOutcomeUnknown:
 		return fmt.Sprintf(`%s; asked %s`, text, strings.Join(a.endpoints, ", "))
 	default:

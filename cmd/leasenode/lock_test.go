@@ -145,7 +145,7 @@ func TestLockSaysWhyItGaveUp(t *testing.T) {
 				a := &app{process: process{stderr: &syncBuffer{}}, timeout: 5 * time.Second}
 				_, err := awaitLock(t, &lockCall{app: a, key: "k", wait: c.wait}, fakeCluster{Store: store})
 				check(t, "code", exitCode(err), c.code)
-				if said := a.message(err); !strings.Contains(said, c.said) || strings.Contains(said, "request id") {
+				if said := a.message(err); !strings.Contains(said, c.said) || strings.Contains(strings.ToLower(said), "request id") {
 					t.Error(said)
 				}
 			})

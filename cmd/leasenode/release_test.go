@@ -14,7 +14,7 @@ func TestReleaseAsksForConfirmation(t *testing.T) {
 		"release k --owner o --epoch 1":                           unconfirmed,
 		"release k --owner o --epoch 1 --owner-has-stopped=false": unconfirmed,
 		"release k --owner o --epoch 1 --to p":                    unconfirmed,
-		"release k --owner o --epoch 0":                           "leasenode: epoch 0 is outside: it must be 1 to 9223372036854775807\n",
+		"release k --owner o --epoch 0":                           "leasenode: epoch 0 is out of range: it must be 1 to 9223372036854775807\n",
 	} {
 		store, _ := stillStore()
 		i := invocation{cluster: fakeCluster{Store: store}, env: []string{"LEASENODE_OWNER_HAS_STOPPED=true"}}

@@ -117,7 +117,7 @@ func TestTimeout(t *testing.T) {
 				check(t, line+" at "+what, outcome{got.code, got.stdout, ""}, outcome{code: exitUnavailable})
 				lines := strings.Split(strings.TrimSuffix(got.stderr, "\n"), "\n")
 				message := lines[len(lines)-1]
-				says := strings.Contains(message, "unavailable") || strings.Contains(message, "unknown") || strings.Contains(message, "no node has answered")
+				says := strings.Contains(message, "unavailable") || strings.Contains(message, "unknown") || strings.Contains(message, "no node responded")
 				where := slices.ContainsFunc(strings.Split(endpoints, ","), func(e string) bool { return strings.Contains(message, e) })
 				if !says || !where || !strings.HasPrefix(message, "leasenode: ") {
 					t.Errorf("%s at %s: what is so, or where was asked, is not in %q", line, what, message)

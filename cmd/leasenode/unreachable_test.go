@@ -28,16 +28,16 @@ func TestUnreachable(t *testing.T) {
 	if err := closed.Close(); err != nil {
 		t.Fatal(err)
 	}
-	const why = "(connection refused); given up: no answer within 300ms; "
+	const why = "(connection refused); gave up: no answer within 300ms; "
 	remedy := "asked " + addr + `; see "leasenode status", and check that --endpoints has client addresses of the nodes (--api-addr), not peer addresses (--peer-addr)` + "\n"
 	for args, want := range map[string]string{
-		"renew k --owner o --epoch 1": `renew "k" at ` + addr + ": unavailable: certainly not done, retry " + why + remedy,
-		"acquire k --owner o":         `acquire "k" at ` + addr + ": unavailable: certainly not done, retry " + why + remedy,
+		"renew k --owner o --epoch 1": `renew "k" at ` + addr + ": unavailable: not applied, safe to retry " + why + remedy,
+		"acquire k --owner o":         `acquire "k" at ` + addr + ": unavailable: not applied, safe to retry " + why + remedy,
 		"get k":                       `get "k" at ` + addr + ": unavailable, retry " + why + remedy,
 		"list":                        "list of all keys at " + addr + ": unavailable, retry " + why + remedy,
 		"list p":                      `list "p" at ` + addr + ": unavailable, retry " + why + remedy,
 		"history":                     "history of all keys at " + addr + ": unavailable, retry " + why + remedy,
-		"watch":                       "watch all keys at " + addr + ": unavailable, retry (connection refused); given up: no node started it in time; " + remedy,
+		"watch":                       "watch all keys at " + addr + ": unavailable, retry (connection refused); gave up: no node started it in time; " + remedy,
 	} {
 		var got outcome
 		polltest.Until(patience, func() bool { // on a busy machine the time may be up before the rejection

@@ -41,16 +41,16 @@ func (w toldWatch) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[
 func toldUpdates() []lease.WatchUpdate {
 	at := func(index uint64) lease.Position { return lease.Position{ClusterID: "c1", Index: index} }
 	event := func(kind lease.EventKind, index uint64) lease.Event {
-		return lease.Event{Kind: kind, Index: index, At: lease.InstantOfMillis(5), Wall: time.Date(2030, 1, 2, 3, 4, 5, 678_000_000, time.UTC), Record: lease.Record{Key: "k", Owner: "an owner", Epoch: 3, LeaseUntil: lease.InstantOfMillis(7), ForgottenAtEpoch: 2, Attributes: map[string]string{"a": "b"}}}
+		return lease.Event{Kind: kind, Index: index, At: lease.InstantFromMillis(5), Wall: time.Date(2030, 1, 2, 3, 4, 5, 678_000_000, time.UTC), Record: lease.Record{Key: "k", Owner: "an owner", Epoch: 3, LeaseUntil: lease.InstantFromMillis(7), ForgottenAtEpoch: 2, Attributes: map[string]string{"a": "b"}}}
 	}
 	return []lease.WatchUpdate{
 		{Reset: true, Records: []lease.Record{
-			{Key: "over", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantOfMillis(4)},
-			{Key: "released", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantOfMillis(9)},
-			{Key: "k", Owner: "before", Epoch: 1, LeaseUntil: lease.InstantOfMillis(9)},
+			{Key: "over", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(4)},
+			{Key: "released", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(9)},
+			{Key: "k", Owner: "before", Epoch: 1, LeaseUntil: lease.InstantFromMillis(9)},
 		}},
-		{Records: []lease.Record{{Key: "k", Owner: "o", Epoch: 2, LeaseUntil: lease.InstantOfMillis(6)}, {Key: "released", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantOfMillis(3)}}},
-		{Synced: true, Position: at(9), Now: lease.InstantOfMillis(4)},
+		{Records: []lease.Record{{Key: "k", Owner: "o", Epoch: 2, LeaseUntil: lease.InstantFromMillis(6)}, {Key: "released", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(3)}}},
+		{Synced: true, Position: at(9), Now: lease.InstantFromMillis(4)},
 		{Position: at(10)},
 		{Events: []lease.Event{event(lease.Expired, 11), event(lease.Acquired, 11), event(lease.Renewed, 12)}, Position: at(12)},
 		{Events: []lease.Event{event(lease.Forgotten, 13), event(lease.Released, 14)}},
@@ -70,7 +70,7 @@ func TestWatchShapes(t *testing.T) {
 {"index":12,"event":"renewed",`+rest+`,"position":"c1:12"}
 {"index":13,"event":"forgotten",`+rest+`}
 {"index":14,"event":"released",`+rest+`}
-{"error":{"reason":"COMPACTED","message":"events after position c1:14 are no longer kept (oldest position: c1:20): list the keys and watch from there","record":null}}
+{"error":{"reason":"COMPACTED","message":"events after position c1:14 have been compacted (oldest position: c1:20): list the keys and watch from there","record":null}}
 `)
 	check(t, "code", got.code, exitFailed)
 	got = i.run("watch")
@@ -89,7 +89,7 @@ end of the list; changes follow:
 // TestWatchOfOldServer holds that a missing time is not invented, and that an ended
 // lease has no remaining time.
 func TestWatchOfOldServer(t *testing.T) {
-	e := lease.Event{Kind: lease.Expired, Index: 1, At: lease.InstantOfMillis(9), Record: lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantOfMillis(7)}}
+	e := lease.Event{Kind: lease.Expired, Index: 1, At: lease.InstantFromMillis(9), Record: lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(7)}}
 	i := invocation{cluster: fakeCluster{Watcher: toldWatch{updates: []lease.WatchUpdate{{Events: []lease.Event{e}}}, err: lease.ErrUnavailable}}}
 	got := i.run("watch").stdout
 	if !strings.Contains(got, "\n-                    1        expired    k                     o                 1      -\n") {

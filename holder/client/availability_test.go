@@ -54,7 +54,7 @@ func says(t *testing.T, log *logBuffer, times int, words string) {
 	}
 }
 
-const complaint = "level=WARN msg=\"the cluster is unavailable: no node answers, or there is no leader"
+const complaint = "level=WARN msg=\"the cluster is unavailable: no node responds, or there is no leader"
 
 const aName = "n1.invalid:7201"
 
@@ -113,7 +113,7 @@ func TestAHolderThatNobodyAnswersSaysSo(t *testing.T) {
 
 // The end of a wait that no node has answered says where it asked, and why that failed.
 func TestAWaitWithoutAnAnswerEndsWithTheReason(t *testing.T) {
-	const text = `acquire "` + aKey + `" at ` + aName + ": unavailable: certainly not done, retry ("
+	const text = `acquire "` + aKey + `" at ` + aName + ": unavailable: not applied, safe to retry ("
 	for name, cancelled := range map[string]bool{"a deadline": false, "a cancellation": true} {
 		onRoad(t, func(t *testing.T, c *client.Client, _ *atomic.Bool) {
 			h := newHolder(t, c, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
@@ -128,7 +128,7 @@ func TestAWaitWithoutAnAnswerEndsWithTheReason(t *testing.T) {
 			if !strings.HasPrefix(err.Error(), "run: "+text) || !strings.Contains(err.Error(), "connection refused") || !errors.Is(err, ctx.Err()) {
 				t.Errorf("%s: %v", name, err)
 			}
-			if n := strings.Count(err.Error(), "given up"); n != 1 {
+			if n := strings.Count(err.Error(), "gave up"); n != 1 {
 				t.Errorf("%s: it is given up %d times: %v", name, n, err)
 			}
 		})

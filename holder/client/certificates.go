@@ -40,7 +40,7 @@ type tokenSource func() ([]byte, error)
 func (s tokenSource) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
 	token, err := s()
 	if err != nil {
-		return nil, fmt.Errorf("read the token of the client: %w", err)
+		return nil, fmt.Errorf("read client token: %w", err)
 	}
 	return map[string]string{"authorization": "Bearer " + strings.TrimSpace(string(token))}, nil
 }
@@ -58,16 +58,16 @@ func (c *conns) openCertificates() error {
 	c.credentials = insecure.NewCredentials()
 	if !c.tls.Set() {
 		if c.token != nil {
-			return &lease.InvalidError{Field: "token-file", Problem: "is given without TLS", Limit: "sent over encrypted connections only: give the CAs of the nodes, too (tls-ca)"}
+			return &lease.InvalidError{Field: "token-file", Problem: "is set without TLS", Limit: "used together with tls-ca"}
 		}
 		return nil
 	}
 	if err := c.tls.ValidateClient("tls-", c.token != nil); err != nil {
 		return err
 	}
-	source, err := tlsfiles.Open(c.tls, func(err error) { c.availability.Log.Error("a certificate was not replaced", "error", err) })
+	source, err := tlsfiles.Open(c.tls, func(err error) { c.availability.Log.Error("TLS reload failed", "error", err) })
 	if err != nil {
-		return fmt.Errorf("certificates of the client: %w", err)
+		return fmt.Errorf("load client certificates: %w", err)
 	}
 	c.credentials = reloading{credentials.NewTLS(source.Client()), source}
 	return nil

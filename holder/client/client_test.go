@@ -138,7 +138,7 @@ func TestWhatANodeHasAnsweredIsToldFromSilence(t *testing.T) {
 	answered := func() bool {
 		_, err := c.Get(within(t, time.Second), lease.GetRequest{Key: "k"})
 		wantCode(t, "get", err, lease.CodeUnavailable)
-		return client.Answered(err)
+		return client.IsServerError(err)
 	}
 	polltest.Eventually(t, long, "the node has answered", answered)
 	node.server.Stop()
@@ -224,7 +224,7 @@ func TestStatusIsThatOfTheFirstThatAnswers(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := client.Member{ID: "b", PeerAddr: "p:1", APIAddr: nodes[1].addr, Role: "leader", Healthy: true, AppliedIndex: 9}
-	if s.ClusterID != "c" || s.Leader != "a" || s.Term != 3 || s.Now != lease.InstantOfMillis(5) || s.DigestIndex != 8 || s.Digests["b"] != "ff" || len(s.Members) != 1 || !reflect.DeepEqual(s.Members[0], want) {
+	if s.ClusterID != "c" || s.Leader != "a" || s.Term != 3 || s.Now != lease.InstantFromMillis(5) || s.DigestIndex != 8 || s.Digests["b"] != "ff" || len(s.Members) != 1 || !reflect.DeepEqual(s.Members[0], want) {
 		t.Errorf("got %+v", s)
 	}
 }

@@ -74,7 +74,7 @@ func TestTheEndOfAContextIsNoFailureOfTheCluster(t *testing.T) {
 		})
 		observed := endServed(t, c.end, &served, func(ctx context.Context) error { return endOf(client.Observe(ctx, "k")) })
 		for subject, err := range map[string]error{`watch "k"`: watched, `observe "k"`: observed} {
-			if want := subject + ": the context has ended: " + c.reason; err == nil || err.Error() != want {
+			if want := subject + ": context done: " + c.reason; err == nil || err.Error() != want {
 				t.Errorf("%s: got %v, want %s", name, err, want)
 			}
 			for _, is := range c.is {
@@ -106,9 +106,9 @@ func TestErrorsOfTheWayBeginWithWhatWasDone(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
-	const why = " (connection refused); given up: context deadline exceeded"
+	const why = " (connection refused); gave up: context deadline exceeded"
 	for text, call := range map[string]func(context.Context) error{
-		`renew "k" at ` + addr + ": unavailable: certainly not done, retry" + why: func(ctx context.Context) error {
+		`renew "k" at ` + addr + ": unavailable: not applied, safe to retry" + why: func(ctx context.Context) error {
 			_, err := c.Renew(ctx, lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second})
 			return err
 		},
@@ -116,15 +116,15 @@ func TestErrorsOfTheWayBeginWithWhatWasDone(t *testing.T) {
 			_, err := c.Get(ctx, lease.GetRequest{Key: "k"})
 			return err
 		},
-		`get "k": no answer from any endpoint, last tried ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+		`get "k": no response from any endpoint, last tried ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
 			_, err := c.Get(ctx, lease.GetRequest{Key: "k", Consistency: lease.Stale})
 			return err
 		},
-		"status: no answer from any endpoint, last tried " + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+		"status: no response from any endpoint, last tried " + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
 			_, err := c.Status(ctx)
 			return err
 		},
-		`watch the prefix "k" at ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
+		`watch prefix "k" at ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
 			return endOf(c.Watch(ctx, lease.WatchRequest{Prefix: "k"}))
 		},
 		`observe "k" at ` + addr + ": unavailable, retry" + why: func(ctx context.Context) error {
@@ -142,7 +142,7 @@ func TestErrorsOfTheWayBeginWithWhatWasDone(t *testing.T) {
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := endOf(c.Watch(ended, lease.WatchRequest{})); err == nil || err.Error() != "watch all keys: no node has answered; given up: context canceled" || !errors.Is(err, lease.ErrUnavailable) {
+	if err := endOf(c.Watch(ended, lease.WatchRequest{})); err == nil || err.Error() != "watch all keys: no node responded; gave up: context canceled" || !errors.Is(err, lease.ErrUnavailable) {
 		t.Errorf("ended before it began: %v", err)
 	}
 }

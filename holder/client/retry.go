@@ -71,7 +71,7 @@ func (r *rpc[R]) explain(addr string, failed error) error {
 	err := wire.FromCall(failed, r.effect)
 	switch {
 	case r.among != nil && errors.Is(err, lease.ErrUnavailable), r.among != nil && errors.Is(err, lease.ErrOutcomeUnknown):
-		return fmt.Errorf("no answer from any endpoint, last tried %s: %w", addr, err)
+		return fmt.Errorf("no response from any endpoint, last tried %s: %w", addr, err)
 	case r.among != nil, wire.Answered(failed), lease.CodeOf(failed) != "":
 		return err
 	}
@@ -181,10 +181,10 @@ func (t *lastError) add(ctx context.Context, failed, err error) {
 	}
 }
 
-// Answered reports whether err is the answer of a node. It is for errors of a [Client] with the
-// code UNAVAILABLE or OUTCOME_UNKNOWN: if it returns true, the endpoints are right, and the
-// cluster cannot serve.
-func Answered(err error) bool { return wire.Told(err) }
+// IsServerError reports whether err, an error from a [Client] with code UNAVAILABLE or
+// OUTCOME_UNKNOWN, was sent by a node. If so, the endpoints are reachable but the cluster cannot
+// serve requests.
+func IsServerError(err error) bool { return wire.Told(err) }
 
 // readAny makes a read that any node can serve. It asks the endpoints in their order.
 func readAny[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {

@@ -98,7 +98,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	}
 	status := Status{
 		ClusterID: p.GetClusterId(), Leader: p.GetLeader(), Term: p.GetTerm(),
-		DigestIndex: p.GetDigestIndex(), Digests: p.GetDigests(), Now: lease.InstantOfMillis(p.GetNowMs()), MissingPeers: p.GetMissingPeers(),
+		DigestIndex: p.GetDigestIndex(), Digests: p.GetDigests(), Now: lease.InstantFromMillis(p.GetNowMs()), MissingPeers: p.GetMissingPeers(),
 		Mismatches: p.GetMismatches(), Keys: p.GetKeys(), MaxKeys: p.GetMaxKeys(), EntryVersion: p.GetEntryVersion(),
 		TestClock: p.GetTestClock(), Slow: p.GetSlow(),
 		CommitLatency: time.Duration(p.GetCommitLatencyMs()) * time.Millisecond, SafeTTL: time.Duration(p.GetSafeTtlMs()) * time.Millisecond,

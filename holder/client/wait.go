@@ -104,7 +104,7 @@ var (
 	// errWaitTimedOut says that the wait is over, and that nobody has said who has the key.
 	errWaitTimedOut = errors.New("the wait timed out")
 	// errWaitCancelled says that the context of the call has ended.
-	errWaitCancelled = errors.New("the wait was cancelled")
+	errWaitCancelled = errors.New("the wait was canceled")
 )
 
 func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
@@ -307,7 +307,7 @@ func (w *wait) cancelled(ctx context.Context) error {
 	latest := w.unserved.Load()
 	switch {
 	case w.unknown != nil || w.inFlight > 0:
-		err := fmt.Errorf("%s: it was cancelled while waiting: %w: %w", operation, lease.ErrOutcomeUnknown, cause)
+		err := fmt.Errorf("%s: canceled while waiting: %w: %w", operation, lease.ErrOutcomeUnknown, cause)
 		if latest != nil {
 			return &retry.LateError{Err: err, Latest: *latest}
 		}

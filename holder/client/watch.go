@@ -63,12 +63,12 @@ func (c *Client) follow(ctx context.Context, req lease.WatchRequest, subject str
 var errStopped = errors.New("the caller stopped reading")
 
 // errIdle says that a node has sent nothing for too long.
-var errIdle = fmt.Errorf("no message for too long: %w", lease.ErrUnavailable)
+var errIdle = fmt.Errorf("stream idle timeout: %w", lease.ErrUnavailable)
 
 // unansweredError says that no node has answered within the call.
 type unansweredError struct{ operation string }
 
-func (e *unansweredError) Error() string { return e.operation + ": no node has answered" }
+func (e *unansweredError) Error() string { return e.operation + ": no node responded" }
 func (e *unansweredError) Unwrap() error { return lease.ErrUnavailable }
 
 // watch is one Watch. It reads from one node after the other.
@@ -97,7 +97,7 @@ func watchOperation(req lease.WatchRequest) string {
 	case req.Key != "":
 		return fmt.Sprintf("watch %q", req.Key)
 	case req.Prefix != "":
-		return fmt.Sprintf("watch the prefix %q", req.Prefix)
+		return fmt.Sprintf("watch prefix %q", req.Prefix)
 	default:
 		return "watch all keys"
 	}
@@ -127,7 +127,7 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 		// read once: it may end between any two of these lines.
 		ended := retry.EndOf(ctx)
 		if ended != nil && time.Since(served) < servedRecently {
-			return fmt.Errorf("%s: the context has ended: %w", w.operation, ended)
+			return fmt.Errorf("%s: context done: %w", w.operation, ended)
 		}
 		err := w.explain(addr, failed)
 		if ended != nil && last.err == nil { // the node had too little time

@@ -79,7 +79,7 @@ func watchContext(t *testing.T) context.Context {
 func placeAt(index uint64) lease.Position { return lease.Position{ClusterID: "c", Index: index} }
 
 func eventAt(index uint64, kind lease.EventKind, owner string, epoch uint64, until int64) lease.Event {
-	return lease.Event{Kind: kind, Index: index, At: lease.InstantOfMillis(int64(index)), Record: lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantOfMillis(until)}}
+	return lease.Event{Kind: kind, Index: index, At: lease.InstantFromMillis(int64(index)), Record: lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantFromMillis(until)}}
 }
 
 // TestWatchHasNoGapAndNoRepeat reads one log from three nodes that break off whenever
@@ -108,7 +108,7 @@ func TestWatchHasNoGapAndNoRepeat(t *testing.T) {
 			send(u)
 			u = lease.WatchUpdate{}
 			if left--; left == 0 && i < len(log)-1 {
-				return []error{lease.ErrUnavailable, &lease.TooSlowError{}, errors.New("a bug"), context.Canceled}[rand.N(4)]
+				return []error{lease.ErrUnavailable, &lease.WatchTooSlowError{}, errors.New("a bug"), context.Canceled}[rand.N(4)]
 			}
 		}
 		return nil
@@ -288,7 +288,7 @@ func TestManyWatchesLeaveRoomForCalls(t *testing.T) {
 }
 
 func TestObserveTellsEachOwnerOnce(t *testing.T) {
-	at := lease.InstantOfMillis
+	at := lease.InstantFromMillis
 	round := 0
 	serve := func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		round++

@@ -27,8 +27,8 @@ type division struct {
 func (d *division) start(name string) (replica *shards.Shards, stop func()) {
 	d.T.Helper()
 	replica, err := shards.New(d.Dial(), shards.Config{
-		Holder:  holder.Config{Owner: name, TTL: 10 * time.Second},
-		Members: "members/", Keys: d.keys, Work: d.work,
+		Holder:       holder.Config{Owner: name, TTL: 10 * time.Second},
+		MemberPrefix: "members/", Keys: d.keys, Work: d.work,
 	})
 	if err != nil {
 		d.T.Fatal(err)

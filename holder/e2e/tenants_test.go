@@ -68,7 +68,7 @@ func tenantService(endpoints string) error {
 	defer h.Close()
 	tenant := tenant{resource: workload.NewFileResource(os.Getenv(resourceVariable), workload.Monotonic)}
 	replica, err := shards.New(client, shards.Config{
-		Holder: config, Members: "members/", Member: os.Getenv(memberVariable), Keys: tenantKeys(divided), Work: tenant.work,
+		Holder: config, MemberPrefix: "members/", Member: os.Getenv(memberVariable), Keys: tenantKeys(divided), Work: tenant.work,
 	})
 	if err != nil {
 		return err

@@ -1,33 +1,26 @@
-// Package guard has the resource refuse the writes of former owners.
+// Package guard makes a resource reject writes from former owners.
 //
-// A lease tells its owner when to stop. It cannot stop a write that is already on its way: a
-// process can be paused between [holder.Lease.Check] and the write, for any time. Only the
-// resource can refuse that write, by its fencing token, the epoch of the lease. The rule is
-// [Token.Against]: the resource remembers the newest epoch that it has seen for a key, durably,
-// and refuses every older one.
+// A lease tells its owner when to stop, but cannot stop a write that is already in flight: a
+// process can be paused for any length of time between [holder.Lease.Check] and the write. Only the
+// resource can reject that write, by checking its fencing token, the epoch of the lease. The
+// resource durably records the highest epoch it has seen for each key and rejects lower ones; see
+// [Token.CheckAgainst].
 //
-// # Guards
+// # Choosing a guard
 //
-// The check and the write have to be one step, or a newer owner comes between them. How, depends
-// on the resource:
+// The check and the write must be atomic. How to achieve that depends on the resource:
 //
-//   - package sqlguard: tables of PostgreSQL, MySQL and SQLite. One statement in the transaction
-//     of the write.
-//   - package objectguard: object stores with conditional writes, such as S3.
-//   - package fileguard: files, and whatever else one machine writes to. It is a [Guard].
-//   - packages httpguard and grpcguard: a service that is the resource. Its clients send the token.
+//   - sqlguard: PostgreSQL, MySQL and SQLite, with one statement in the write's transaction.
+//   - objectguard: object stores with conditional writes, such as S3.
+//   - fileguard: files and other resources local to one machine. It implements [Guard].
+//   - httpguard and grpcguard: services whose clients send the token.
 //
-// For any other resource, implement [Guard], or the rule by itself, and have package guardtest
-// examine it.
+// For other resources, implement [Guard] or apply the rule directly, and test the result with
+// package guardtest. docs/guides/fencing.md has an example of each.
 //
-// # What is not promised
+// # Limitations
 //
-// A guard excludes older owners. It does not exclude two goroutines of one owner, whose tokens are
-// equal. It sees an owner when that writes for the first time, not when its lease begins: a new
-// owner that reads before it writes has its token checked first.
-//
-// # Where to start reading
-//
-// docs/guides/fencing.md has an example of each. This package imports package holder and the standard
-// library.
+// A guard excludes older owners. It does not exclude two goroutines of the same owner, whose tokens
+// are equal. It learns of an owner on that owner's first write, not when the lease begins, so a new
+// owner must present its token before it reads.
 package guard

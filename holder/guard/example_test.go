@@ -37,7 +37,7 @@ func Example() {
 	// Output:
 	// replica-1 writes 100
 	// replica-2 writes 70
-	// replica-1 is too late: the write to "accounts/7" under epoch 1 was refused: the resource has seen epoch 2, so there is a newer owner; stop
+	// replica-1 is too late: stale fencing token for "accounts/7": epoch 1 is older than 2; the key has a new owner, stop writing
 }
 
 func own(ctx context.Context, store lease.Store, owner string) *holder.Lease {
@@ -55,7 +55,7 @@ func own(ctx context.Context, store lease.Store, owner string) *holder.Lease {
 // Guard a log, such as a topic of Kafka, which takes whatever it is sent: each record has the token
 // of its writer, and every reader applies the rule. They all see the same order, so they all ignore
 // the same records.
-func ExampleToken_Against_log() {
+func ExampleToken_CheckAgainst_log() {
 	type record struct {
 		token guard.Token // in the headers of the record
 		value string
@@ -68,7 +68,7 @@ func ExampleToken_Against_log() {
 	}
 	newest := map[string]uint64{} // saved together with the reader's offset
 	for _, r := range topic {
-		if err := r.token.Against(newest[r.token.Key]); err != nil {
+		if err := r.token.CheckAgainst(newest[r.token.Key]); err != nil {
 			fmt.Println("ignored:", r.value)
 			continue
 		}

@@ -36,17 +36,17 @@ func (t Token) ValidateFor(key string) error {
 		return err
 	}
 	if t.Key != key {
-		return &lease.InvalidError{Field: "key", Problem: fmt.Sprintf("is %q", t.Key), Limit: fmt.Sprintf("%q, which protects what the request changes", key)}
+		return &lease.InvalidError{Field: "key", Problem: fmt.Sprintf("is %q", t.Key), Limit: fmt.Sprintf("%q, the key that protects this resource", key)}
 	}
 	return nil
 }
 
-// Against is the rule of every guard. It returns a [*StaleError] if t is older than newest, the
-// newest epoch that the resource has seen for the key (0 for none), and otherwise nil.
+// CheckAgainst applies the fencing rule: it returns a [*StaleError] if t is older than newest, the
+// highest epoch that the resource has seen for the key (0 for none).
 //
-// It is for those who write a guard. The caller ensures that newest cannot change before the write
-// is done, and that the epoch of t is durable as the newest one by then.
-func (t Token) Against(newest uint64) error {
+// Use it to implement a guard. The caller must ensure that newest cannot change until the write
+// completes, and that t's epoch is durably recorded by then.
+func (t Token) CheckAgainst(newest uint64) error {
 	if t.Epoch < newest {
 		return &StaleError{Key: t.Key, Epoch: t.Epoch, Newest: newest}
 	}
@@ -82,7 +82,7 @@ type StaleError struct {
 }
 
 func (e *StaleError) Error() string {
-	return fmt.Sprintf("the write to %q under epoch %d was refused: the resource has seen epoch %d, so there is a newer owner; stop", e.Key, e.Epoch, e.Newest)
+	return fmt.Sprintf("stale fencing token for %q: epoch %d is older than %d; the key has a new owner, stop writing", e.Key, e.Epoch, e.Newest)
 }
 
 // Code returns [CodeStale].

@@ -22,7 +22,7 @@ func TestAgainst(t *testing.T) {
 		{lease.MaxEpoch - 1, lease.MaxEpoch, true},
 		{lease.MaxEpoch, lease.MaxEpoch, false},
 	} {
-		err := guard.Token{Key: "orders/7", Epoch: c.epoch}.Against(c.newest)
+		err := guard.Token{Key: "orders/7", Epoch: c.epoch}.CheckAgainst(c.newest)
 		var stale *guard.StaleError
 		if errors.As(err, &stale) != c.stale {
 			t.Errorf("%d against %d: %v", c.epoch, c.newest, err)
@@ -34,7 +34,7 @@ func TestAgainst(t *testing.T) {
 }
 
 func TestStaleErrorNamesKeyAndEpochs(t *testing.T) {
-	err := guard.Token{Key: "orders/7", Epoch: 11}.Against(12)
+	err := guard.Token{Key: "orders/7", Epoch: 11}.CheckAgainst(12)
 	for _, part := range []string{`"orders/7"`, "11", "12", "stop"} {
 		if !strings.Contains(err.Error(), part) {
 			t.Errorf("%q does not say %s", err, part)

@@ -26,9 +26,9 @@ type Config struct {
 	// [holder.Config]. Its Attributes are told to whoever finds a key held; one more, the
 	// id of the list of keys, goes with them.
 	Holder holder.Config
-	// Members is the prefix of the keys of memberships, such as "orders/members/": not
-	// empty, and of nothing else.
-	Members string
+	// MemberPrefix is the key prefix of the membership leases, such as "orders/members/". It is
+	// required, and no other keys may use it.
+	MemberPrefix string
 	// Member is this replica's name among the members; empty stands for Holder.Owner. Names
 	// have to recur, as the ordinal of a pod does: the store keeps Members + Member for
 	// good, and a name that comes back has the share that it had. A second process with
@@ -70,16 +70,16 @@ const (
 
 // validate returns every fault of c, which has its defaults, joined, or nil.
 func (c Config) validate() error {
-	faults := []error{c.Holder.Validate(), lease.ValidatePrefix(c.Members), lease.ValidateKey(c.Members + c.Member), c.validateKeys()}
+	faults := []error{c.Holder.Validate(), lease.ValidatePrefix(c.MemberPrefix), lease.ValidateKey(c.MemberPrefix + c.Member), c.validateKeys()}
 	for _, f := range []struct {
 		wrong                 bool
 		field, problem, limit string
 	}{
-		{c.Members == "", "members", "is empty", fmt.Sprintf("a prefix of 1 to %d bytes", lease.MaxKeyBytes)},
-		{strings.TrimSpace(c.Member) == "", "member", "is blank", "a name that is this replica's alone"},
+		{c.MemberPrefix == "", "member_prefix", "is empty", fmt.Sprintf("a prefix of 1 to %d bytes", lease.MaxKeyBytes)},
+		{strings.TrimSpace(c.Member) == "", "member", "is blank", "a name unique to this replica"},
 		{c.Work == nil, "work", "is nil", "a function"},
-		{c.Holder.Attributes[keysAttribute] != "", "attributes", fmt.Sprintf("has %q", keysAttribute), "other names: that one is reserved"},
-		{c.Holder.Renewal != holder.Automatic, "renewal", "is manual", "automatic: a replica that does not renew its membership is counted as gone"},
+		{c.Holder.Attributes[keysAttribute] != "", "attributes", fmt.Sprintf("has %q", keysAttribute), "free of that reserved name"},
+		{c.Holder.Renewal != holder.Automatic, "renewal", "is manual", "automatic, so that the replica keeps its membership"},
 		{c.MaxMoves < 0, "max_moves", fmt.Sprintf("%d is negative", c.MaxMoves), "0 or more"},
 		{c.JoinDelay < 0, "join_delay", fmt.Sprintf("%v is negative", c.JoinDelay), "0 or more"},
 	} {
@@ -100,10 +100,10 @@ func (c Config) validateKeys() error {
 			return err
 		}
 		if _, twice := seen[key]; twice {
-			return &lease.InvalidError{Field: "keys", Problem: fmt.Sprintf("has %q twice", key), Limit: "different keys"}
+			return &lease.InvalidError{Field: "keys", Problem: fmt.Sprintf("has %q twice", key), Limit: "distinct keys"}
 		}
-		if c.Members != "" && strings.HasPrefix(key, c.Members) {
-			return &lease.InvalidError{Field: "keys", Problem: fmt.Sprintf("has %q, which begins with the prefix of memberships", key), Limit: fmt.Sprintf("keys that do not begin with %q", c.Members)}
+		if c.MemberPrefix != "" && strings.HasPrefix(key, c.MemberPrefix) {
+			return &lease.InvalidError{Field: "keys", Problem: fmt.Sprintf("has %q, which begins with the member prefix", key), Limit: fmt.Sprintf("keys that do not begin with %q", c.MemberPrefix)}
 		}
 		seen[key] = struct{}{}
 	}

@@ -21,7 +21,7 @@ func TestWhatIsOutsideTheLimitsIsRejected(t *testing.T) {
 		"a key twice":           {func(c *shards.Config) { c.Keys = []string{"a", "a"} }, `"a" twice`},
 		"a bad key":             {func(c *shards.Config) { c.Keys = []string{"a\n"} }, "key"},
 		"a key like a member's": {func(c *shards.Config) { c.Keys = []string{"members/a"} }, "members/"},
-		"no prefix":             {func(c *shards.Config) { c.Members = "" }, "members"},
+		"no prefix":             {func(c *shards.Config) { c.MemberPrefix = "" }, "member_prefix"},
 		"a blank name":          {func(c *shards.Config) { c.Member = " " }, "member"},
 		"a name too long":       {func(c *shards.Config) { c.Member = strings.Repeat("x", 512) }, "key"},
 		"no owner":              {func(c *shards.Config) { c.Holder.Owner = "" }, "owner"},
@@ -36,7 +36,7 @@ func TestWhatIsOutsideTheLimitsIsRejected(t *testing.T) {
 		}, "attributes"},
 	} {
 		config := shards.Config{
-			Holder: holder.Config{Owner: "r1", TTL: ttl}, Members: "members/", Keys: []string{"a"},
+			Holder: holder.Config{Owner: "r1", TTL: ttl}, MemberPrefix: "members/", Keys: []string{"a"},
 			Work: func(context.Context, *holder.Lease) error { return nil },
 		}
 		if _, err := shards.New(nil, config); err != nil {

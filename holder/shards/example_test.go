@@ -42,10 +42,10 @@ func Example() {
 
 	start := func(name string) (stop func()) {
 		replica, err := shards.New(store, shards.Config{
-			Holder:  holder.Config{Owner: name, TTL: 10 * time.Second, Attributes: map[string]string{"addr": name + ":8080"}},
-			Members: "tenants-service/members/",
-			Keys:    tenants,
-			Work:    work,
+			Holder:       holder.Config{Owner: name, TTL: 10 * time.Second, Attributes: map[string]string{"addr": name + ":8080"}},
+			MemberPrefix: "tenants-service/members/",
+			Keys:         tenants,
+			Work:         work,
 		})
 		if err != nil {
 			panic(err)

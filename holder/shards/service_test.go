@@ -112,8 +112,8 @@ func (s *service) start(name string, changes ...func(*shards.Config)) *replica {
 	s.t.Helper()
 	r := &replica{store: &store{Faulty: leasetest.NewFaulty(s.memory), memory: s.memory}, done: make(chan error, 1)}
 	config := shards.Config{
-		Holder:  holder.Config{Owner: name, TTL: ttl, Clock: lease.NewSystemClock()},
-		Members: "members/", Keys: tenants(20), Work: s.work,
+		Holder:       holder.Config{Owner: name, TTL: ttl, Clock: lease.NewSystemClock()},
+		MemberPrefix: "members/", Keys: tenants(20), Work: s.work,
 	}
 	for _, change := range changes {
 		change(&config)

@@ -25,7 +25,7 @@ const (
 	Moving State = "moving"
 	// Pausing: the work has returned by itself, or the store has refused the key for
 	// another reason than that it is held. The key is tried again.
-	BackingOff State = "pausing"
+	BackingOff State = "backing_off"
 )
 
 // shard is one key that this replica has, or tries to have. Its fields are guarded by the
@@ -90,7 +90,7 @@ func (sh *shard) runLoop(ctx context.Context) {
 		if failures > 0 {
 			level = slog.LevelDebug // said before
 		}
-		sh.replica.log.Log(ctx, level, "the work of a shard has ended: it is begun again", "key", sh.key(), "worked", worked, "error", err)
+		sh.replica.log.Log(ctx, level, "shard work exited; restarting", "key", sh.key(), "worked", worked, "error", err)
 		pause(ctx, failures)
 	}
 }

@@ -126,17 +126,17 @@ func newReplica(s *Shards, h *holder.Holder, log logqueue.Logger) *replica {
 	return &replica{
 		config: s.config, store: s.store, keys: s.keys, holder: h, log: log,
 		wake: make(chan struct{}, 1), asking: make(chan struct{}, maxAsking),
-		members: members{prefix: s.config.Members}, shards: map[string]*shard{},
+		members: members{prefix: s.config.MemberPrefix}, shards: map[string]*shard{},
 	}
 }
 
 // holdMembership has this replica a member until ctx ends and the holder is shut down, which
 // gives the membership back at once: others wait for the keys while their works stop.
 func (r *replica) holdMembership(ctx context.Context) {
-	key := r.config.Members + r.config.Member
+	key := r.config.MemberPrefix + r.config.Member
 	waiting := holder.WithWaitObserver(func(held lease.HeldError) {
 		r.setMembership(standing{held: &held})
-		r.log.Warn("another process uses the name of this replica, which owns no keys until that process is gone", "member", r.config.Member, "owner", held.Record.Owner)
+		r.log.Warn("member name is in use by another process; owning no keys until it is free", "member", r.config.Member, "owner", held.Record.Owner)
 	})
 	for n := 0; ctx.Err() == nil; n++ {
 		err := r.holder.Run(context.WithoutCancel(ctx), key, func(ctx context.Context, l *holder.Lease) error {
@@ -148,7 +148,7 @@ func (r *replica) holdMembership(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		r.log.Warn("cannot become a member; retrying", "member", r.config.Member, "error", err)
+		r.log.Warn("cannot acquire membership; retrying", "member", r.config.Member, "error", err)
 		pause(ctx, n)
 	}
 }
@@ -168,14 +168,14 @@ func (r *replica) setMembership(s standing) {
 
 // followMembers watches who is a member until ctx ends.
 func (r *replica) followMembers(ctx context.Context) {
-	request := lease.WatchRequest{Prefix: r.config.Members, Sync: true, Selection: lease.HeldOnly}
+	request := lease.WatchRequest{Prefix: r.config.MemberPrefix, Sync: true, Selection: lease.HeldOnly}
 	for n := 0; ctx.Err() == nil; n++ {
 		for u, err := range r.store.Watch(ctx, request) {
 			if err == nil {
 				n = 0
 				r.takeMembers(u)
 			} else if ctx.Err() == nil {
-				r.log.Warn("cannot watch the members; retrying", "error", err)
+				r.log.Warn("cannot watch members; retrying", "error", err)
 			}
 		}
 		pause(ctx, n)

@@ -17,9 +17,9 @@ type MovedError struct {
 
 func (e *MovedError) Error() string {
 	if e.To == "" {
-		return fmt.Sprintf("%q moves to another replica: this one is not a member", e.Key)
+		return fmt.Sprintf("%q is moving to another replica: this one is not a member", e.Key)
 	}
-	return fmt.Sprintf("%q moves to the replica %q", e.Key, e.To)
+	return fmt.Sprintf("%q is moving to replica %q", e.Key, e.To)
 }
 
 // shares says who is to have which key, as computed last.
@@ -85,7 +85,7 @@ func (r *replica) countLocked(now time.Time) time.Duration {
 	slices.Sort(live)
 	slices.Sort(others)
 	if !slices.Equal(others, r.others) {
-		r.log.Warn("some members have other keys configured; they divide those among themselves", "members", others)
+		r.log.Warn("ignoring members with a different key list", "members", others)
 		r.others = others
 	}
 	isLive := func(name string) bool { _, found := slices.BinarySearch(live, name); return found }
@@ -132,7 +132,7 @@ func (r *replica) divideLocked(works context.Context) {
 			r.leaving = append(r.leaving, sh)
 		}
 	}
-	r.log.Info("computed shares", "members", len(s.members), "own", own, "take", take, "give", len(r.leaving), "keys", len(r.keys.keys))
+	r.log.Info("assigned shards", "members", len(s.members), "own", own, "take", take, "give", len(r.leaving), "keys", len(r.keys.keys))
 }
 
 func (r *replica) movedLocked(sh *shard) error {

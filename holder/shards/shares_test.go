@@ -126,7 +126,7 @@ func TestAListOfKeysIsRolledOut(t *testing.T) {
 		if n := len(s.owned()); n != 22 {
 			t.Errorf("%d keys have an owner: %s", n, s.loads())
 		}
-		if got := renewed.Status(); !slices.Equal(got.OtherKeys, []string{"r2"}) || !slices.Equal(got.Members, []string{"r1"}) {
+		if got := renewed.Status(); !slices.Equal(got.Mismatched, []string{"r2"}) || !slices.Equal(got.Members, []string{"r1"}) {
 			t.Errorf("status: %+v", got)
 		}
 		_ = second.stop()

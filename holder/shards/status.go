@@ -18,10 +18,10 @@ type Status struct {
 	IsMember   bool
 	MemberHeld *lease.HeldError
 	MemberErr  error
-	// Members are those with whom shares are computed, in order; New those that are to
-	// count when the delay for them is over; and OtherKeys those that were given another
-	// list of keys.
-	Members, New, OtherKeys []string
+	// Members are the replicas that keys are assigned to. Joining are those still within
+	// [Config.JoinDelay], and Mismatched those configured with a different key list. All three are
+	// sorted.
+	Members, Joining, Mismatched []string
 	// Shards are the keys that this replica has or tries to have, in order.
 	Shards []Shard
 	// Leases counts what has become of the leases, that of the membership among them.
@@ -64,14 +64,14 @@ func (r *replica) status() Status {
 	s := Status{
 		Member: r.config.Member, MemberHeld: r.membership.held, MemberErr: r.membership.err,
 		IsMember: r.membership.lease != nil && r.membership.lease.Held(),
-		Members:  slices.Clone(r.counted), OtherKeys: slices.Clone(r.others), Leases: r.holder.Stats(),
+		Members:  slices.Clone(r.counted), Mismatched: slices.Clone(r.others), Leases: r.holder.Stats(),
 	}
 	for _, name := range live {
 		if _, counted := slices.BinarySearch(r.counted, name); !counted {
-			s.New = append(s.New, name)
+			s.Joining = append(s.Joining, name)
 		}
 	}
-	slices.Sort(s.New)
+	slices.Sort(s.Joining)
 	for _, sh := range r.shards {
 		s.Shards = append(s.Shards, sh.statusLocked())
 	}

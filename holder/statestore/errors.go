@@ -18,7 +18,7 @@ type SupersededError struct {
 }
 
 func (e *SupersededError) Error() string {
-	return fmt.Sprintf("the state of %q was opened at epoch %d already, and this lease has epoch %d: stop; if nobody else owns the key, the state is that of another cluster", e.Key, e.Newer, e.Epoch)
+	return fmt.Sprintf("the state of %q was already opened at epoch %d, and this lease has epoch %d: stop; if the key has no other owner, the state belongs to another cluster", e.Key, e.Newer, e.Epoch)
 }
 
 // CorruptError says that an object is not as it was put, or is missing. Nothing was restored: put the
@@ -29,7 +29,7 @@ type CorruptError struct {
 }
 
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("the object %s is damaged: %s: put it back from a copy of the store, or forget the state of the key", e.Object, e.Problem)
+	return fmt.Sprintf("object %s is corrupt: %s: restore it from a backup, or forget the key's state", e.Object, e.Problem)
 }
 
 // ConflictError says that the state was opened again under the same lease, as by a later run of a function.

@@ -184,7 +184,7 @@ func (f *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 func (f *Directory) path(name string) (string, error) {
 	for part := range strings.SplitSeq(name, "/") {
 		if part == "" || part[0] == '.' || strings.Trim(part, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
-			return "", fmt.Errorf("the name %.80q has to consist of parts of a-z, 0-9, '-', '_' and '.', between slashes, that do not begin with '.'", name)
+			return "", fmt.Errorf("invalid object name %.80q: it must be slash-separated segments of a-z, 0-9, '-', '_' and '.' that do not begin with '.'", name)
 		}
 	}
 	return filepath.Join(f.dir, filepath.FromSlash(name)), nil

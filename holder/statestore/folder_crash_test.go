@@ -17,7 +17,7 @@ import (
 func TestAPutThatIsInterrupted(t *testing.T) {
 	const name = "orders_2f7/00000000000000000001/00000000000000000001"
 	object := bytes.Repeat([]byte("image"), 1000)
-	steps := []string{"write", "sync the file", "link", "sync the folders"}
+	steps := []string{"write", "sync the file", "link", "sync the directories"}
 	var taken []string
 	dir := openFolder(t, t.TempDir())
 	dir.step = func(step string) error { taken = append(taken, step); return nil }
@@ -35,7 +35,7 @@ func TestAPutThatIsInterrupted(t *testing.T) {
 				return nil
 			}
 			want := ErrUnavailable
-			if last == "sync the folders" {
+			if last == "sync the directories" {
 				want = ErrOutcomeUnknown
 			}
 			if err := dir.PutIfAbsent(t.Context(), name, object); !errors.Is(err, want) || !errors.Is(err, crash) {

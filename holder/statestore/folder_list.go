@@ -95,7 +95,7 @@ func (f *Directory) tidy(names []string) error {
 // syncFolders makes the name of a file durable, and those of the folders that lead to it, which may be
 // as new as the file. Folders that are gone have nothing to lose.
 func (f *Directory) syncFolders(path string) error {
-	if err := f.begin("sync the folders"); err != nil {
+	if err := f.begin("sync the directories"); err != nil {
 		return err
 	}
 	for dir := filepath.Dir(path); ; dir = filepath.Dir(dir) {

@@ -45,16 +45,16 @@ func decode(object []byte) (heading, []byte, error) {
 	line, image, found := bytes.Cut(object, []byte("\n"))
 	var h heading
 	if err := json.Unmarshal(line, &h); !found || err != nil || h.Format == 0 {
-		return heading{}, nil, errors.New("it does not begin with the line that all objects of this package have")
+		return heading{}, nil, errors.New("its header is missing or invalid")
 	}
 	if h.Format != format {
-		return heading{}, nil, fmt.Errorf("it has format %d, and this program knows %d: use a newer one", h.Format, format)
+		return heading{}, nil, fmt.Errorf("it has format %d, but this version supports %d: upgrade", h.Format, format)
 	}
 	if len(image) != h.Bytes {
-		return heading{}, nil, fmt.Errorf("it has %d bytes of %d", len(image), h.Bytes)
+		return heading{}, nil, fmt.Errorf("it has %d bytes instead of %d", len(image), h.Bytes)
 	}
 	if sum := sha256.Sum256(image); hex.EncodeToString(sum[:]) != h.SHA256 {
-		return heading{}, nil, errors.New("its checksum is wrong")
+		return heading{}, nil, errors.New("checksum mismatch")
 	}
 	return h, image, nil
 }

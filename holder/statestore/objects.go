@@ -50,11 +50,11 @@ type ObjectStore interface {
 // The errors of an [ObjectStore].
 var (
 	// ErrExists says that there is an object of that name already.
-	ErrExists = errors.New("there is an object of that name already")
+	ErrExists = errors.New("object already exists")
 	// ErrNotFound says that there is no object of that name.
-	ErrNotFound = errors.New("there is no object of that name")
+	ErrNotFound = errors.New("object not found")
 	// ErrUnavailable says that the store cannot do it now, and that nothing was put.
-	ErrUnavailable = errors.New("the object store is unavailable, and nothing was put: retry later")
+	ErrUnavailable = errors.New("object store unavailable; nothing was stored, retry later")
 	// ErrOutcomeUnknown says that the store gave no answer, and may have done it.
-	ErrOutcomeUnknown = errors.New("the object store did not answer, and may have done it: repeat it")
+	ErrOutcomeUnknown = errors.New("no response from object store; outcome unknown, retry")
 )

@@ -104,7 +104,7 @@ func (s *State) resolve(ctx context.Context, latest ref) (ref, []byte, error) {
 	}
 	from, ok := parseRef(h.From)
 	if !ok {
-		return none, nil, &CorruptError{Object: s.name(latest), Problem: fmt.Sprintf("it continues from %.80q", h.From)}
+		return none, nil, &CorruptError{Object: s.name(latest), Problem: fmt.Sprintf("it refers to the invalid checkpoint %.80q", h.From)}
 	}
 	_, image, err = s.get(ctx, from)
 	return from, image, err
@@ -120,7 +120,7 @@ func (s *State) list(ctx context.Context) ([]ref, error) {
 	for i, name := range names {
 		var ok bool
 		if refs[i], ok = parseRef(strings.TrimPrefix(name, s.dir)); !ok {
-			return nil, &CorruptError{Object: name, Problem: "it has no name of this package"}
+			return nil, &CorruptError{Object: name, Problem: "its name is malformed"}
 		}
 	}
 	return refs, nil
@@ -138,7 +138,7 @@ func (s *State) get(ctx context.Context, r ref) (heading, []byte, error) {
 	}
 	h, image, err := decode(object)
 	if err == nil && h.Key != s.lease.Key() {
-		err = fmt.Errorf("it is of the key %q", h.Key)
+		err = fmt.Errorf("it belongs to key %q", h.Key)
 	}
 	if err != nil {
 		return heading{}, nil, &CorruptError{Object: name, Problem: err.Error()}

@@ -22,7 +22,7 @@ func (s *State) GarbageCollect(ctx context.Context) error {
 	newest := s.newest
 	s.unlock()
 	if err := s.confirm(ctx); err != nil {
-		return fmt.Errorf("nothing was swept: %w", err)
+		return fmt.Errorf("garbage collection skipped: %w", err)
 	}
 	refs, err := s.list(ctx)
 	if err != nil {

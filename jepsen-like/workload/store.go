@@ -124,7 +124,7 @@ func settle(op *history.Op, result lease.Result, err error) {
 	switch {
 	case err == nil:
 		op.Outcome, op.Record, op.Changed = history.OK, result.Record, result.Changed
-		op.Now, op.Remaining = lease.InstantOfMillis(result.Now.Millis()), result.Remaining
+		op.Now, op.Remaining = lease.InstantFromMillis(result.Now.Millis()), result.Remaining
 		return
 	case reads: // it has changed nothing, whatever it is
 		op.Outcome = history.Unavailable

@@ -103,7 +103,7 @@ func reportsHistory(t *checkRun) {
 	}
 	for _, e := range t.history(lease.HistoryRequest{PageSize: lease.MaxPageSize}) {
 		if e.Owner != theLast {
-			want = append(want, fmt.Sprintf("%d %s %s %s %d @%d %d", e.Index, lease.EventOf(e.Op), e.Key, e.Owner, e.Epoch, e.At.Millis(), e.Wall.UnixMilli()))
+			want = append(want, fmt.Sprintf("%d %s %s %s %d @%d %d", e.Index, lease.EventKindOf(e.Op), e.Key, e.Owner, e.Epoch, e.At.Millis(), e.Wall.UnixMilli()))
 		}
 	}
 	t.sequence("events", got, want)

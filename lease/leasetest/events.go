@@ -47,7 +47,7 @@ func (e *events) changed(s step, index uint64, op lease.Op, before, after lease.
 		at, _ := slices.BinarySearchFunc(e.ends, ends, expiry.compare)
 		e.ends = slices.Insert(e.ends, at, ends)
 	}
-	e.add(s, lease.Event{Kind: lease.EventOf(op), Record: after, Index: index, At: s.now, Wall: s.wall})
+	e.add(s, lease.Event{Kind: lease.EventKindOf(op), Record: after, Index: index, At: s.now, Wall: s.wall})
 }
 
 // takeOver removes and returns the leases that are over at now, in their order.

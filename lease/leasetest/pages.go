@@ -94,7 +94,7 @@ func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 	var page lease.HistoryPage
 	for _, e := range entries[first:] {
 		switch {
-		case !req.Selects(e.HistoryEntry):
+		case !req.Matches(e.HistoryEntry):
 			continue
 		case len(page.Entries) == size:
 			page.NextPageToken = sealToken(historyToken, strconv.FormatUint(seen, 10))

@@ -164,7 +164,7 @@ func (r Ref) StateRoot(root string) (string, error) {
 		return "", err
 	}
 	if root == "" {
-		return "", &InvalidIDError{Field: "root", Problem: "is empty", Limit: "a folder"}
+		return "", &InvalidIDError{Field: "root", Problem: "is empty", Limit: "a directory"}
 	}
 	return filepath.Join(root, "orgs", r.Organization, "tenants", r.Tenant), nil
 }

@@ -66,10 +66,10 @@ func run(ctx context.Context, args []string) error {
 // then gives them back, so that others go on at once.
 func serveShare(ctx context.Context, cluster *client.Client) error {
 	replica, err := shards.New(cluster, shards.Config{
-		Holder:  holder.Config{Owner: os.Getenv("REPLICA"), TTL: 10 * time.Second},
-		Members: "replicas/",
-		Keys:    tenants(),
-		Work:    serveTenant,
+		Holder:       holder.Config{Owner: os.Getenv("REPLICA"), TTL: 10 * time.Second},
+		MemberPrefix: "replicas/",
+		Keys:         tenants(),
+		Work:         serveTenant,
 	})
 	if err != nil {
 		return fmt.Errorf("REPLICA: %w", err)

@@ -86,7 +86,7 @@ func testLogin(t *testing.T, m *machine) {
 	token := m.api.token(t, "orders", "leasenode")
 	mustRun(t, as(token), "acquire", "orders/1", "--owner=a")
 	mustRun(t, as(m.api.resign(t, token, nil)), "acquire", "orders/2", "--owner=a")
-	mustFail(t, "does not have the right", as(token), "acquire", "billing/1", "--owner=a")
+	mustFail(t, "does not have permission", as(token), "acquire", "billing/1", "--owner=a")
 	for name, bad := range map[string]string{
 		"expired":        m.api.resign(t, token, values{"exp": time.Now().Add(-time.Second).Unix()}),
 		"unsigned":       base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." + strings.Split(token, ".")[1] + ".",

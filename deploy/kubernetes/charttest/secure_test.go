@@ -23,7 +23,7 @@ func TestSecureChartSeparatesIdentities(t *testing.T) {
 	m.runJob(t, only[*batch.CronJob](t, m.objects).Spec.JobTemplate.Spec.Template, t.TempDir())
 	for name, want := range map[string]int{"metrics": http.StatusOK, "backup": http.StatusForbidden, "server": http.StatusForbidden} {
 		secret := m.secrets["leasenode-"+name+"-tls"]
-		mustFail(t, "does not have the right", clientEnv(t, secret, m.addrs["api"][0]), "acquire", "orders/7", "--owner=a")
+		mustFail(t, "does not have permission", clientEnv(t, secret, m.addrs["api"][0]), "acquire", "orders/7", "--owner=a")
 		response, err := httpClient(t, secret, m.name).Get(node.url + "/metrics")
 		check(t, err)
 		check(t, response.Body.Close())

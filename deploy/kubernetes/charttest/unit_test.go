@@ -150,7 +150,7 @@ func TestSecureUnitsBackUpAndReload(t *testing.T) {
 	mustRun(t, clientEnv(t, ca.sign(t, "client", "admin"), h.api), "init")
 	node.await(t, "/readyz")
 	h.backUp(t, backupTLSFile)
-	mustFail(t, "does not have the right", clientEnv(t, ca.sign(t, "client", "worker"), h.api), "list")
+	mustFail(t, "does not have permission", clientEnv(t, ca.sign(t, "client", "worker"), h.api), "list")
 
 	ca = newAuthority(t)
 	h.install(t, "tls/server", "node", ca.sign(t, "node", "n1", "127.0.0.1"))

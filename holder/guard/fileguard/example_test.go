@@ -34,6 +34,6 @@ func ExampleGuard_Do() {
 	fmt.Println(string(text), err)
 	// Output:
 	// <nil>
-	// the write to "orders/7" under epoch 1 was refused: the resource has seen epoch 2, so there is a newer owner; stop
+	// stale fencing token for "orders/7": epoch 1 is older than 2; the key has a new owner, stop writing
 	// {"state":"paid"} <nil>
 }

@@ -42,10 +42,10 @@ type keyState struct {
 // above has to exist.
 func Open(dir string) (*Guard, error) {
 	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return nil, fmt.Errorf("create the directory of the guard: %w", err)
+		return nil, fmt.Errorf("create guard directory: %w", err)
 	}
 	if err := syncDir(filepath.Dir(dir)); err != nil {
-		return nil, fmt.Errorf("create the directory of the guard: %w", err)
+		return nil, fmt.Errorf("create guard directory: %w", err)
 	}
 	return &Guard{dir: dir, keys: map[string]*keyState{}}, nil
 }
@@ -72,7 +72,7 @@ func (g *Guard) Do(ctx context.Context, token guard.Token, write func(context.Co
 	if err != nil {
 		return err
 	}
-	if err := token.Against(newest); err != nil {
+	if err := token.CheckAgainst(newest); err != nil {
 		return err
 	}
 	return write(ctx)
@@ -99,14 +99,14 @@ func (g *Guard) raise(ctx context.Context, key *keyState, token guard.Token) err
 	if err != nil {
 		return err
 	}
-	if err := token.Against(newest); err != nil {
+	if err := token.CheckAgainst(newest); err != nil {
 		return err
 	}
 	if newest == token.Epoch && key.durable == token.Epoch {
 		return nil
 	}
 	if err := writeToken(path, token); err != nil {
-		return fmt.Errorf("remember epoch %d of %q: %w", token.Epoch, token.Key, err)
+		return fmt.Errorf("persist epoch %d of %q: %w", token.Epoch, token.Key, err)
 	}
 	key.durable = token.Epoch
 	return nil
@@ -168,5 +168,5 @@ func lockFile(ctx context.Context, path string) (*os.File, error) {
 }
 
 func waited(ctx context.Context, path string) error {
-	return fmt.Errorf("wait for another write, which has locked %s: %w", path, context.Cause(ctx))
+	return fmt.Errorf("wait for lock %s: %w", path, context.Cause(ctx))
 }

@@ -36,13 +36,13 @@ func readToken(path, key string) (uint64, error) {
 		return 0, corrupt(path, key, err)
 	}
 	if token.Key != key {
-		return 0, corrupt(path, key, fmt.Errorf("it is of the key %q", token.Key))
+		return 0, corrupt(path, key, fmt.Errorf("it belongs to key %q", token.Key))
 	}
 	return token.Epoch, nil
 }
 
 func corrupt(path, key string, err error) error {
-	return fmt.Errorf("the newest token of %q is damaged: %s: %w; write the epoch of the present lease into it, as {\"key\": ..., \"epoch\": ...}", key, path, err)
+	return fmt.Errorf("token file for %q is corrupt: %s: %w; replace its contents with the current lease's token, as {\"key\": ..., \"epoch\": ...}", key, path, err)
 }
 
 // writeToken replaces the token file at path. When it returns nil, the token is on disk. After a

@@ -48,7 +48,7 @@ func (s Server) Unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 		return response, err
 	}
 	if _, stale := errors.AsType[*guard.StaleError](err); !stale && s.Logger != nil && ctx.Err() == nil {
-		s.Logger.WarnContext(ctx, "cannot check a token", "key", token.Key, "epoch", token.Epoch, "error", err)
+		s.Logger.WarnContext(ctx, "cannot check fencing token", "key", token.Key, "epoch", token.Epoch, "error", err)
 	}
 	return nil, StatusOf(err)
 }

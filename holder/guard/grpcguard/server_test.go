@@ -152,7 +152,7 @@ func TestCallsThatAreRejected(t *testing.T) {
 		{[]string{key, "orders/7", epoch, "x"}, codes.InvalidArgument, epoch},
 		{[]string{key, "orders/7", epoch, "0"}, codes.InvalidArgument, "epoch"},
 		{[]string{key, "orders/7", epoch, "3"}, codes.OK, ""},
-		{[]string{key, "orders/7", epoch, "2"}, codes.FailedPrecondition, "newer owner"},
+		{[]string{key, "orders/7", epoch, "2"}, codes.FailedPrecondition, "new owner"},
 	} {
 		d.values.Store("orders/7", "before")
 		ctx := metadata.AppendToOutgoingContext(t.Context(), c.metadata...)

@@ -59,7 +59,7 @@ func TokenOf(ctx context.Context) (guard.Token, error) {
 func only(ctx context.Context, name string) (string, error) {
 	values := metadata.ValueFromIncomingContext(ctx, name)
 	if len(values) != 1 {
-		return "", &lease.InvalidError{Field: name, Problem: fmt.Sprintf("is there %d times", len(values)), Limit: "in the metadata of the call once"}
+		return "", &lease.InvalidError{Field: name, Problem: fmt.Sprintf("appears %d times", len(values)), Limit: "set exactly once"}
 	}
 	return values[0], nil
 }
@@ -85,7 +85,7 @@ func StatusOf(err error) error {
 	if invalid, ok := errors.AsType[*lease.InvalidError](err); ok {
 		return status.Error(codes.InvalidArgument, invalid.Error())
 	}
-	return status.Error(codes.Unavailable, "the token cannot be checked now; nothing was done: try again")
+	return status.Error(codes.Unavailable, "cannot check the fencing token; not applied, safe to retry")
 }
 
 // ErrorOf returns the [*guard.StaleError] that the error of a call reports, and every other error

@@ -67,7 +67,7 @@ func checksBeforeItWaits() Subject {
 	return Guarded(func(context.Context) (guard.Guard, error) {
 		return guardFunc(func(ctx context.Context, token guard.Token, write func(context.Context) error) error {
 			mu.Lock()
-			err := errors.Join(token.Validate(), token.Against(newest[token.Key]))
+			err := errors.Join(token.Validate(), token.CheckAgainst(newest[token.Key]))
 			mu.Unlock()
 			if err != nil {
 				return err

@@ -34,7 +34,7 @@ func NewMemory() *Memory {
 }
 
 func admit(token guard.Token, newest uint64) (uint64, error) {
-	if err := token.Against(newest); err != nil {
+	if err := token.CheckAgainst(newest); err != nil {
 		return newest, err
 	}
 	return token.Epoch, nil

@@ -45,5 +45,5 @@ func ExampleHandler() {
 	put(guard.Token{Key: "accounts/7", Epoch: 1})
 	// Output:
 	// 200 OK <nil>
-	// 412 Precondition Failed the write to "accounts/7" under epoch 1 was refused: the resource has seen epoch 2, so there is a newer owner; stop
+	// 412 Precondition Failed stale fencing token for "accounts/7": epoch 1 is older than 2; the key has a new owner, stop writing
 }

@@ -51,7 +51,7 @@ func (h Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if _, stale := errors.AsType[*guard.StaleError](err); !stale && h.Logger != nil && r.Context().Err() == nil {
-		h.Logger.WarnContext(r.Context(), "cannot check a token", "key", token.Key, "epoch", token.Epoch, "error", err)
+		h.Logger.WarnContext(r.Context(), "cannot check fencing token", "key", token.Key, "epoch", token.Epoch, "error", err)
 	}
 	if !admitted {
 		WriteError(w, err)

@@ -145,7 +145,7 @@ func TestRequestsThatAreRejected(t *testing.T) {
 		{with(httpguard.EpochHeader, "0"), 400, "epoch"},
 		{with(httpguard.EpochHeader, "9223372036854775808"), 400, "epoch"},
 		{right, 200, ""},
-		{with(httpguard.EpochHeader, "2"), 412, "newer owner"},
+		{with(httpguard.EpochHeader, "2"), 412, "new owner"},
 	} {
 		d.values.Store("orders/7", "before")
 		r := httptest.NewRequest(http.MethodPut, "/?key=orders%2F7", strings.NewReader("after"))

@@ -63,7 +63,7 @@ func epochIn(h http.Header, name string) (uint64, error) {
 func only(h http.Header, name string) (string, error) {
 	values := h.Values(name)
 	if len(values) != 1 {
-		return "", &lease.InvalidError{Field: name, Problem: fmt.Sprintf("is there %d times", len(values)), Limit: "in the request once"}
+		return "", &lease.InvalidError{Field: name, Problem: fmt.Sprintf("appears %d times", len(values)), Limit: "set exactly once"}
 	}
 	return values[0], nil
 }
@@ -81,7 +81,7 @@ func WriteError(w http.ResponseWriter, err error) {
 		http.Error(w, invalid.Error(), http.StatusBadRequest)
 		return
 	}
-	http.Error(w, "the token cannot be checked now; nothing was done: try again", http.StatusServiceUnavailable)
+	http.Error(w, "cannot check the fencing token; not applied, safe to retry", http.StatusServiceUnavailable)
 }
 
 // ErrorOf returns the [*guard.StaleError] that a response reports, and nil for every other
@@ -98,5 +98,5 @@ func ErrorOf(r *http.Response) error {
 	if err != nil {
 		return nil
 	}
-	return token.Against(newest)
+	return token.CheckAgainst(newest)
 }

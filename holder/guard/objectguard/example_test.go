@@ -24,6 +24,6 @@ func ExampleGuard_Claim() {
 	// Output:
 	// <nil>
 	// opened <nil>
-	// the write to "orders/7" under epoch 1 was refused: the resource has seen epoch 2, so there is a newer owner; stop
+	// stale fencing token for "orders/7": epoch 1 is older than 2; the key has a new owner, stop writing
 	// <nil>
 }

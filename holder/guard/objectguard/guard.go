@@ -67,7 +67,7 @@ func (g *Guard) Update(ctx context.Context, name string, token guard.Token, chan
 		case <-timer.C:
 		case <-ctx.Done():
 			timer.Stop()
-			return nil, fmt.Errorf("%w: it was not written before the end of the call: %w", err, context.Cause(ctx))
+			return nil, fmt.Errorf("%w: gave up without writing: %w", err, context.Cause(ctx))
 		}
 	}
 }
@@ -92,9 +92,9 @@ func (g *Guard) try(ctx context.Context, name string, token guard.Token, change 
 			return nil, err
 		}
 		if newest.Key != token.Key {
-			return nil, fmt.Errorf("the object %q is guarded by the key %q, and not by %q", name, newest.Key, token.Key)
+			return nil, fmt.Errorf("object %q is guarded by key %q, not %q", name, newest.Key, token.Key)
 		}
-		if err := token.Against(newest.Epoch); err != nil {
+		if err := token.CheckAgainst(newest.Epoch); err != nil {
 			return nil, err
 		}
 	}
@@ -136,7 +136,7 @@ func decode(name string, encoded []byte) ([]byte, guard.Token, error) {
 		err = guard.Token(h).Validate()
 	}
 	if err != nil || !found {
-		return nil, guard.Token{}, fmt.Errorf("the object %q does not begin with a token: it was not written by a guard, or it is damaged", name)
+		return nil, guard.Token{}, fmt.Errorf("object %q has no token header: it is corrupt or was not written by a guard", name)
 	}
 	return body, guard.Token(h), nil
 }

@@ -117,7 +117,7 @@ func TestStatementWithoutDatabaseSQL(t *testing.T) {
 			if err := tx.QueryRow(ctx, sqlguard.PostgreSQL.Statement(), token.Key, token.Epoch).Scan(&newest); err != nil {
 				return err
 			}
-			return token.Against(newest)
+			return token.CheckAgainst(newest)
 		})
 	}
 	if err := check(guard.Token{Key: "a", Epoch: lease.MaxEpoch}); err != nil {

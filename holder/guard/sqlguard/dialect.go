@@ -42,7 +42,7 @@ func (d Dialect) Schema() string {
 // Statement returns the statement of [Dialect.Check], for those who do not use database/sql. Its
 // arguments are the key and the epoch; in MySQL, the epoch twice. The newest epoch that the
 // database has seen is the only column of its only row; in MySQL, it is the id of the last insert.
-// Give it to [guard.Token.Against].
+// Give it to [guard.Token.CheckAgainst].
 //
 // In all three databases the statement locks the row for writing until the transaction ends, also
 // if the token is too old and nothing changes, and it works on the latest committed row, not on one
@@ -93,12 +93,12 @@ func (d Dialect) Check(ctx context.Context, tx *sql.Tx, token guard.Token) error
 	}
 	newest, err := d.raise(ctx, tx, token)
 	if err == nil && newest < int64(token.Epoch) {
-		err = fmt.Errorf("the database names %d as the newest epoch: it does not do what the guard needs of this dialect", newest)
+		err = fmt.Errorf("database returned %d as the newest epoch: it is incompatible with this dialect", newest)
 	}
 	if err != nil {
 		return fmt.Errorf("check epoch %d of %q: %w", token.Epoch, token.Key, err)
 	}
-	return token.Against(uint64(newest))
+	return token.CheckAgainst(uint64(newest))
 }
 
 // raise returns the newest epoch that the database has seen for the key of token, that of token

@@ -92,5 +92,5 @@ func (a *Availability) Failed(addr string, err error) {
 	if len(a.asked) > 0 {
 		about = append(about, "asked", strings.Join(a.asked, ", "))
 	}
-	a.Log.Warn("the cluster is unavailable: no node answers, or there is no leader; retrying", about...)
+	a.Log.Warn("the cluster is unavailable: no node responds, or there is no leader; retrying", about...)
 }

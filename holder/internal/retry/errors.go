@@ -28,7 +28,7 @@ func (e *AttemptError) Unwrap() error { return e.Err }
 type LateError struct{ Err, Latest error }
 
 func (e *LateError) Error() string {
-	return e.Err.Error() + "; the latest try that failed before: " + e.Latest.Error()
+	return e.Err.Error() + "; last failed attempt: " + e.Latest.Error()
 }
 func (e *LateError) Unwrap() error { return e.Err }
 
@@ -37,7 +37,7 @@ func (e *LateError) Unwrap() error { return e.Err }
 // [lease.ErrUnavailable]. If ctx has ended, the error includes its error and its cause.
 func GiveUp(ctx context.Context, last, unknown error) error {
 	if unknown != nil && !errors.Is(last, lease.ErrOutcomeUnknown) {
-		last = fmt.Errorf("%w; and after that: %v", unknown, last)
+		last = fmt.Errorf("%w; then: %v", unknown, last)
 	}
 	ended := EndOf(ctx)
 	if ended == nil {
@@ -52,7 +52,7 @@ func GiveUp(ctx context.Context, last, unknown error) error {
 // givenUpError is the error of the last try of a call, and why there was no other.
 type givenUpError struct{ last, ended error }
 
-func (e *givenUpError) Error() string   { return e.last.Error() + "; given up: " + e.ended.Error() }
+func (e *givenUpError) Error() string   { return e.last.Error() + "; gave up: " + e.ended.Error() }
 func (e *givenUpError) Unwrap() []error { return []error{e.last, e.ended} }
 
 // EndOf returns the cause of ctx's end, which also is ctx's own error. It returns nil if ctx has

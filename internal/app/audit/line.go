@@ -68,7 +68,7 @@ func wallTime(t time.Time) string {
 // fromEvent returns the operation that e tells of; ok is false for the end of a lease, which is none.
 func fromEvent(e lease.Event) (o Operation, ok bool) {
 	for op := lease.OpAcquire; op <= lease.OpRestore; op++ {
-		if lease.EventOf(op) == e.Kind {
+		if lease.EventKindOf(op) == e.Kind {
 			r := e.Record
 			return Operation{
 				Index: e.Index, Op: op.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, By: e.By,

@@ -275,7 +275,7 @@ func validPeers(flag string, peers []Peer) error {
 }
 
 func validID(flag, id string) error {
-	if err := lease.ValidMemberID(id); err != nil {
+	if err := lease.ValidateMemberID(id); err != nil {
 		return fmt.Errorf("%s: the name %q must be %s", flag, id, lease.MemberIDLimit)
 	}
 	return nil

@@ -534,7 +534,7 @@ func TestAWaitEndsWithTheRight(t *testing.T) {
 // the wait was cut short, its outcome is unknown, and the error quotes the rejection.
 func endedWithTheRight(err error) bool {
 	code := lease.CodeOf(err)
-	return code == lease.CodeForbidden || code == lease.CodeOutcomeUnknown && strings.Contains(err.Error(), "does not have the right")
+	return code == lease.CodeForbidden || code == lease.CodeOutcomeUnknown && strings.Contains(err.Error(), "does not have permission")
 }
 
 // policies returns the policy of each node, as status has it.

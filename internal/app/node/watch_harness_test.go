@@ -102,7 +102,7 @@ func (c *cluster) checkHistory(events []lease.Event, after uint64, keys []string
 		var want, got []string
 		for _, e := range page.Entries {
 			if e.Index > after {
-				want = append(want, fmt.Sprintf("%d %v %s %d at %d", e.Index, lease.EventOf(e.Op), e.Owner, e.Epoch, e.At))
+				want = append(want, fmt.Sprintf("%d %v %s %d at %d", e.Index, lease.EventKindOf(e.Op), e.Owner, e.Epoch, e.At))
 			}
 		}
 		until, held := lease.Instant(0), false

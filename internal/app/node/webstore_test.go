@@ -47,7 +47,7 @@ type webLease struct {
 }
 
 func (l webLease) record() lease.Record {
-	r := lease.Record{Key: l.Key, Owner: l.Owner, Epoch: l.Epoch, LeaseUntil: lease.InstantOfMillis(l.LeaseUntilMS), ForgottenAtEpoch: l.ForgottenAtEpoch, Evicted: l.Evicted}
+	r := lease.Record{Key: l.Key, Owner: l.Owner, Epoch: l.Epoch, LeaseUntil: lease.InstantFromMillis(l.LeaseUntilMS), ForgottenAtEpoch: l.ForgottenAtEpoch, Evicted: l.Evicted}
 	if len(l.Attributes) > 0 {
 		r.Attributes = l.Attributes
 	}
@@ -55,7 +55,7 @@ func (l webLease) record() lease.Record {
 }
 
 func (l webLease) result() lease.Result {
-	return lease.Result{Record: l.record(), Now: lease.InstantOfMillis(l.NowMS), Remaining: time.Duration(l.RemainingMS) * time.Millisecond, Changed: l.Changed}
+	return lease.Result{Record: l.record(), Now: lease.InstantFromMillis(l.NowMS), Remaining: time.Duration(l.RemainingMS) * time.Millisecond, Changed: l.Changed}
 }
 
 type webFailure struct {
@@ -262,7 +262,7 @@ func (s webStore) List(ctx context.Context, r lease.ListRequest) (lease.ListPage
 		NextPageToken string     `json:"next_page_token"`
 	}
 	err := s.read(ctx, "/v1/leases", query, &response)
-	result := lease.ListPage{Now: lease.InstantOfMillis(response.NowMS), NextPageToken: response.NextPageToken}
+	result := lease.ListPage{Now: lease.InstantFromMillis(response.NowMS), NextPageToken: response.NextPageToken}
 	for _, l := range response.Leases {
 		l.NowMS = response.NowMS
 		result.Results = append(result.Results, l.result())
@@ -293,7 +293,7 @@ func (s webStore) History(ctx context.Context, r lease.HistoryRequest) (lease.Hi
 	result := lease.HistoryPage{NextPageToken: response.NextPageToken}
 	for _, e := range response.Entries {
 		op := slices.IndexFunc(ops, func(op lease.Op) bool { return op.String() == e.Op })
-		result.Entries = append(result.Entries, lease.HistoryEntry{Index: e.Index, Op: ops[op], Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, By: e.By, At: lease.InstantOfMillis(e.AtMS), Wall: e.WallTime})
+		result.Entries = append(result.Entries, lease.HistoryEntry{Index: e.Index, Op: ops[op], Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, By: e.By, At: lease.InstantFromMillis(e.AtMS), Wall: e.WallTime})
 	}
 	return result, err
 }

@@ -35,7 +35,7 @@ type webMessage struct {
 }
 
 func (m webMessage) update() (lease.WatchUpdate, error) {
-	u := lease.WatchUpdate{Reset: m.Reset, Synced: m.Synced, Now: lease.InstantOfMillis(m.NowMS)}
+	u := lease.WatchUpdate{Reset: m.Reset, Synced: m.Synced, Now: lease.InstantFromMillis(m.NowMS)}
 	for _, r := range m.Records {
 		u.Records = append(u.Records, r.record())
 	}
@@ -44,7 +44,7 @@ func (m webMessage) update() (lease.WatchUpdate, error) {
 		u.Position, err = lease.ParsePosition(m.Position)
 	}
 	for _, e := range m.Events {
-		event := lease.Event{Record: e.Record.record(), By: e.By, Index: e.Index, At: lease.InstantOfMillis(e.AtMS)}
+		event := lease.Event{Record: e.Record.record(), By: e.By, Index: e.Index, At: lease.InstantFromMillis(e.AtMS)}
 		event.Kind, _ = lease.ParseEventKind(e.Event)
 		if e.WallTime != "" && err == nil {
 			event.Wall, err = time.Parse(time.RFC3339, e.WallTime)

@@ -14,8 +14,8 @@ import (
 func TestCompactRenewals(t *testing.T) {
 	reqs := []lease.RenewRequest{{Key: "k", Owner: "o", Epoch: 3}}
 	result := lease.Result{
-		Record: lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: lease.InstantOfMillis(1500), ForgottenAtEpoch: 2},
-		Now:    lease.InstantOfMillis(500), Remaining: time.Second - 1, Changed: true,
+		Record: lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: lease.InstantFromMillis(1500), ForgottenAtEpoch: 2},
+		Now:    lease.InstantFromMillis(500), Remaining: time.Second - 1, Changed: true,
 	}
 	want, _ := wire.ResultFromProto(wire.MutationResultToProto(result))
 	p := &leasepb.BatchRenewResponse{Renewed: wire.RenewedToProto([]lease.Outcome{{Result: result}})}

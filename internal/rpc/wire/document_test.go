@@ -36,7 +36,7 @@ func TestReasonsAreThoseOfTheDocument(t *testing.T) {
 	for _, err := range []error{
 		lease.ErrUnavailable, lease.ErrOutcomeUnknown, lease.ErrUnauthenticated,
 		&lease.HeldError{}, &lease.LostError{}, &lease.InvalidError{}, &lease.ExhaustedError{Key: "k"}, &lease.NotWaitingError{},
-		&lease.CompactedError{}, &lease.TooSlowError{}, &lease.MemberError{}, &lease.ForbiddenError{}, &lease.InUseError{},
+		&lease.CompactedError{}, &lease.WatchTooSlowError{}, &lease.MemberError{}, &lease.ForbiddenError{}, &lease.InUseError{},
 		&lease.RestoringError{}, &lease.RestoreError{}, &lease.InitError{}, &lease.NotSupportedError{}, &lease.WrongClusterError{},
 	} {
 		st := wire.StatusOf(err, wire.Leader{})

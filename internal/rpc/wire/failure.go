@@ -69,7 +69,7 @@ func FailureToProto(err error) *leasepb.Failure {
 		exhausted *lease.ExhaustedError
 		waits     *lease.NotWaitingError
 		compacted *lease.CompactedError
-		slow      *lease.TooSlowError
+		slow      *lease.WatchTooSlowError
 		member    *lease.MemberError
 		forbidden *lease.ForbiddenError
 		inUse     *lease.InUseError
@@ -176,7 +176,7 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 		}
 	case lease.CodeWatchTooSlow:
 		if last, ok := positionFromMetadata(f.GetMetadata()); ok {
-			return &lease.TooSlowError{Last: last}
+			return &lease.WatchTooSlowError{Last: last}
 		}
 	case lease.CodeMemberRejected:
 		m := f.GetMetadata()

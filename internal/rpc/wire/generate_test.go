@@ -16,7 +16,7 @@ func keys() *rapid.Generator[string] {
 }
 
 func instants() *rapid.Generator[lease.Instant] {
-	return rapid.Map(rapid.Int64Range(0, 1<<42), lease.InstantOfMillis)
+	return rapid.Map(rapid.Int64Range(0, 1<<42), lease.InstantFromMillis)
 }
 
 // walls are times of day, and the zero time of who does not tell it.
@@ -70,7 +70,7 @@ func typedErrors() *rapid.Generator[error] {
 			after := positions().Draw(t, "after")
 			return &lease.CompactedError{After: after, Oldest: lease.Position{ClusterID: after.ClusterID, Index: rapid.Uint64().Draw(t, "oldest")}}
 		case 4:
-			return &lease.TooSlowError{Last: positions().Draw(t, "last")}
+			return &lease.WatchTooSlowError{Last: positions().Draw(t, "last")}
 		case 5:
 			return &lease.NotWaitingError{Key: rapid.String().Draw(t, "key"), Owner: rapid.String().Draw(t, "owner")}
 		default:

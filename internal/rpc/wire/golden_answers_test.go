@@ -14,10 +14,10 @@ import (
 
 var (
 	goldenRecord = lease.Record{
-		Key: "orgs/é", Owner: "host-1", Epoch: 300, LeaseUntil: lease.InstantOfMillis(1_764_000_090_123), ForgottenAtEpoch: 299,
+		Key: "orgs/é", Owner: "host-1", Epoch: 300, LeaseUntil: lease.InstantFromMillis(1_764_000_090_123), ForgottenAtEpoch: 299,
 		Attributes: map[string]string{"addr": "10.0.0.1:80", "version": "1.2"},
 	}
-	goldenAnswer   = lease.Result{Record: goldenRecord, Now: lease.InstantOfMillis(1_764_000_000_123), Remaining: 90 * time.Second, Changed: true}
+	goldenAnswer   = lease.Result{Record: goldenRecord, Now: lease.InstantFromMillis(1_764_000_000_123), Remaining: 90 * time.Second, Changed: true}
 	goldenPosition = lease.Position{ClusterID: "0123456789abcdef", Index: 1 << 40}
 )
 
@@ -164,7 +164,7 @@ func goldenFailures() []golden {
 		failure("a refused change of the members", &lease.MemberError{Change: lease.MemberChange{Action: lease.MemberPromote, ID: "n3"}, Problem: "it is behind", Transient: true}),
 		failure("not waiting", &lease.NotWaitingError{Key: "k", Owner: "p"}),
 		failure("compacted", &lease.CompactedError{After: goldenPosition, Oldest: lease.Position{ClusterID: goldenPosition.ClusterID, Index: 1<<40 + 1}}),
-		failure("watch too slow", &lease.TooSlowError{Last: goldenPosition}),
+		failure("watch too slow", &lease.WatchTooSlowError{Last: goldenPosition}),
 		plain("unavailable", lease.ErrUnavailable),
 		plain("outcome unknown", lease.ErrOutcomeUnknown),
 	}

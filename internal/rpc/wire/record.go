@@ -85,7 +85,7 @@ func instantFromProto(field string, ms int64) (lease.Instant, error) {
 	if ms > maxMillis || ms < -maxMillis {
 		return 0, fmt.Errorf("%s %d is outside the range of the cluster clock", field, ms)
 	}
-	return lease.InstantOfMillis(ms), nil
+	return lease.InstantFromMillis(ms), nil
 }
 
 func remainingFromProto(ms int64) (time.Duration, error) {

@@ -43,7 +43,7 @@ func AcquireToProto(r lease.AcquireRequest) (*leasepb.AcquireRequest, error) {
 func AcquireFromProto(p *leasepb.AcquireRequest) (lease.Mutation, error) {
 	m := lease.Mutation{Op: lease.OpAcquire, Key: string(p.GetKey()), Owner: string(p.GetOwner()), RequestID: string(p.GetRequestId())}
 	var err error
-	if m.TTL, err = lease.TTLOfMillis(p.GetTtlMs()); err != nil {
+	if m.TTL, err = lease.TTLFromMillis(p.GetTtlMs()); err != nil {
 		return lease.Mutation{}, err
 	}
 	if n := len(p.GetAttributes()); n > lease.MaxAttributes {
@@ -110,7 +110,7 @@ func RenewToProto(r lease.RenewRequest) (*leasepb.RenewRequest, error) {
 func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
 	m := lease.Mutation{Op: lease.OpRenew, Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch()}
 	var err error
-	if m.TTL, err = lease.TTLOfMillis(p.GetTtlMs()); err != nil {
+	if m.TTL, err = lease.TTLFromMillis(p.GetTtlMs()); err != nil {
 		return lease.Mutation{}, err
 	}
 	return m, m.Validate()

@@ -82,7 +82,7 @@ func TestCheck(t *testing.T) {
 		}
 	}
 	err := p.Check(access.Credentials{Certificate: "worker-1"}, access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "other"})
-	if want := `"worker-1" does not have the right "hold" for "jobs/1" as owner "other": it takes a rule in the policy of the nodes`; err == nil || err.Error() != want {
+	if want := `"worker-1" does not have permission "hold" for "jobs/1" as owner "other": add a rule to the access policy`; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }

@@ -91,10 +91,10 @@ func (w *watch) send(ctx context.Context, r *reservation, data []byte) error {
 	case <-ctx.Done(): // gRPC has dropped the messages of the stream
 		r.Release()
 	case <-timer.C: // the message is still in memory, so it still counts
-		return &lease.TooSlowError{Last: w.last()}
+		return &lease.WatchTooSlowError{Last: w.last()}
 	}
 	if r.Evicted() {
-		return &lease.TooSlowError{Last: w.last()}
+		return &lease.WatchTooSlowError{Last: w.last()}
 	}
 	w.written += bytes
 	return ctx.Err()

@@ -156,7 +156,7 @@ func (s *Server) Watch(r lease.WatchRequest, stream grpc.ServerStreamingServer[l
 	s.open.Inc()
 	defer s.open.Dec()
 	err := w.clientError(w.run(stream.Context()))
-	if _, slow := errors.AsType[*lease.TooSlowError](err); slow {
+	if _, slow := errors.AsType[*lease.WatchTooSlowError](err); slow {
 		s.slow.Inc()
 	}
 	return err

@@ -46,7 +46,7 @@ func (w *watch) clientError(err error) error {
 	case isGone && w.request.After != (lease.Position{}):
 		return &lease.CompactedError{After: w.request.After, Oldest: w.position(gone.Oldest)}
 	case errors.Is(err, query.ErrTooSlow):
-		return &lease.TooSlowError{Last: w.last()}
+		return &lease.WatchTooSlowError{Last: w.last()}
 	case isGone, errors.Is(err, query.ErrRestored), errors.Is(err, query.ErrClosed):
 		return fmt.Errorf("%s: node %q cannot continue it (%w), resume at another node: %w", w.operation(), w.node.ID, err, lease.ErrUnavailable)
 	case errors.Is(err, lease.ErrUnavailable):

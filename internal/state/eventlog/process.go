@@ -23,7 +23,7 @@ func (l *Log) process(e AppliedEntry) error {
 	for i := range e.Changes {
 		c := &e.Changes[i]
 		l.expiries.update(*c.After, e.Now)
-		p.add(lease.EventOf(c.Op), *c)
+		p.add(lease.EventKindOf(c.Op), *c)
 	}
 	p.finish()
 	return nil

@@ -171,7 +171,7 @@ func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) 
 		_, err = stub.Acquire(ctx, acquire)
 	case "wait": // for free and held keys, with and without the claim to have waited
 		acquire.WaitMs, acquire.WaitedMs = lease.MaxPoll.Milliseconds(), int64(caller%2)*lease.MaxWait.Milliseconds()
-		acquire.TtlMs = lease.PollTTLs * acquire.WaitMs
+		acquire.TtlMs = lease.PollsPerTTL * acquire.WaitMs
 		if caller%4 < 2 {
 			acquire.Key = floodKey(rand.N(floodKeys))
 		}

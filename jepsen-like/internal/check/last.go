@@ -94,7 +94,7 @@ func toldLast(s *subject, records map[string]lease.Record, f *checkResult) {
 		last := stretch.stateAt(stretch.until)
 		for _, key := range slices.Sorted(maps.Keys(last)) {
 			r := records[key]
-			r.LeaseUntil = lease.InstantOfMillis(r.LeaseUntil.Millis())
+			r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
 			if slices.ContainsFunc(states[key], func(told lease.Record) bool { return sameRecord(told, r) }) ||
 				r.Key == "" && slices.ContainsFunc(s.grants[key].retires, perhaps) ||
 				r.Key != "" && stretch.mayBecome(r, last[key], p) && s.mayEvict(r, last[key]) && (!s.isWhole(key) || s.perhapsMade(r)) {

@@ -112,6 +112,6 @@ func statesTold(s *subject) grantStates {
 // lacks reports whether r is none of the states of its grant, if those are known.
 func (g grantStates) lacks(r lease.Record) bool {
 	states := g[grantOf{r.Key, r.Epoch}]
-	r.LeaseUntil = lease.InstantOfMillis(r.LeaseUntil.Millis())
+	r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
 	return len(states) > 0 && !slices.ContainsFunc(states, func(told lease.Record) bool { return sameRecord(told, r) })
 }

@@ -19,7 +19,7 @@ type fact struct {
 func factOf(w history.Watched) fact {
 	f := fact{w.Key, act{owner: w.Owner, epoch: w.Epoch, at: w.At.Millis()}, w.Index}
 	for op := lease.OpAcquire; op <= lease.OpRestore; op++ {
-		if lease.EventOf(op).String() == w.Event {
+		if lease.EventKindOf(op).String() == w.Event {
 			f.act.op = op
 		}
 	}

@@ -68,6 +68,6 @@ func (s *stretch) retiredAt(index uint64) map[string]uint64 {
 // recordOf is the record in what was told, in whole milliseconds.
 func recordOf(w history.Watched) lease.Record {
 	return lease.Record{
-		Key: w.Key, Owner: w.Owner, Epoch: w.Epoch, LeaseUntil: lease.InstantOfMillis(w.LeaseUntil.Millis()), ForgottenAtEpoch: w.Floor, Evicted: w.Evicted,
+		Key: w.Key, Owner: w.Owner, Epoch: w.Epoch, LeaseUntil: lease.InstantFromMillis(w.LeaseUntil.Millis()), ForgottenAtEpoch: w.Floor, Evicted: w.Evicted,
 	}
 }

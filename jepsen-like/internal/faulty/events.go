@@ -95,7 +95,7 @@ func (o *otherEvents) copyFrom(right api.EventLog, from query.Watcher, records *
 
 func opOf(kind lease.EventKind) lease.Op {
 	for _, op := range []lease.Op{lease.OpAcquire, lease.OpRenew, lease.OpRelease} {
-		if lease.EventOf(op) == kind {
+		if lease.EventKindOf(op) == kind {
 			return op
 		}
 	}

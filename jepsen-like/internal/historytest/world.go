@@ -171,7 +171,7 @@ func (g *generator) finishOperated() {
 	}
 }
 
-func wireInstant(t lease.Instant) lease.Instant { return lease.InstantOfMillis(t.Millis()) }
+func wireInstant(t lease.Instant) lease.Instant { return lease.InstantFromMillis(t.Millis()) }
 
 // write has holder try the resource with its token.
 func (g *generator) write(holder, key string, token uint64) {

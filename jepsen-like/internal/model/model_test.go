@@ -55,10 +55,10 @@ func TestTheSearchIsBounded(t *testing.T) {
 }
 
 func TestWhatHasNoPlaceIsTold(t *testing.T) {
-	record := lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: lease.InstantOfMillis(1005)}
+	record := lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: lease.InstantFromMillis(1005)}
 	ops := []history.Op{
-		{ID: 1, Client: "a", Kind: history.Acquire, Key: "k", Owner: "a", TTL: time.Second, RequestID: "r", Tries: 1, Call: 0, Return: 1, Outcome: history.OK, Record: record, Now: lease.InstantOfMillis(5), Remaining: time.Second, Changed: true},
-		{ID: 2, Client: "b", Kind: history.Get, Key: "k", Call: 2, Return: 3, Outcome: history.OK, Record: lease.Record{Key: "k"}, Now: lease.InstantOfMillis(6)},
+		{ID: 1, Client: "a", Kind: history.Acquire, Key: "k", Owner: "a", TTL: time.Second, RequestID: "r", Tries: 1, Call: 0, Return: 1, Outcome: history.OK, Record: record, Now: lease.InstantFromMillis(5), Remaining: time.Second, Changed: true},
+		{ID: 2, Client: "b", Kind: history.Get, Key: "k", Call: 2, Return: 3, Outcome: history.OK, Record: lease.Record{Key: "k"}, Now: lease.InstantFromMillis(6)},
 	}
 	r := model.Check("k", ops, model.Options{})
 	if r.Answer != porcupine.Illegal || len(r.Stuck) != 1 || r.Stuck[0].ID != 2 {
@@ -75,17 +75,17 @@ func TestWhatHasNoPlaceIsTold(t *testing.T) {
 // Only operations without an answer explain what is shown, and each is needed.
 func TestWhatNoAnswerShows(t *testing.T) {
 	grant := func(owner string, epoch uint64, now int64) history.Op {
-		record := lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantOfMillis(now + 1000)}
-		return history.Op{Kind: history.Acquire, Owner: owner, TTL: time.Second, Outcome: history.OK, Record: record, Now: lease.InstantOfMillis(now), Remaining: time.Second, Changed: true}
+		record := lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantFromMillis(now + 1000)}
+		return history.Op{Kind: history.Acquire, Owner: owner, TTL: time.Second, Outcome: history.OK, Record: record, Now: lease.InstantFromMillis(now), Remaining: time.Second, Changed: true}
 	}
 	unknown := func(kind history.Kind) history.Op {
 		return history.Op{Kind: kind, Owner: "a", Epoch: 1, TTL: time.Second, Outcome: history.Unknown}
 	}
 	read := func(r lease.Record, now int64) history.Op {
-		return history.Op{Kind: history.Get, Outcome: history.OK, Record: r, Now: lease.InstantOfMillis(now)}
+		return history.Op{Kind: history.Get, Outcome: history.OK, Record: r, Now: lease.InstantFromMillis(now)}
 	}
 	gone := read(lease.Record{Key: "k"}, 9)
-	endedEarly := read(lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: lease.InstantOfMillis(7)}, 9)
+	endedEarly := read(lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: lease.InstantFromMillis(7)}, 9)
 	withFloor := grant("b", 2, 5000)
 	withFloor.Record.ForgottenAtEpoch = 1
 	third := grant("b", 3, 5000)

@@ -84,7 +84,7 @@ func rejectsCorruption(random *rand.Rand, file []byte) error {
 func (r *runner) recordBackup(name string, asked time.Duration, b fsm.Backup, records []lease.Record) {
 	lines := []history.Watched{
 		{Mark: history.WatchBegan, When: asked},
-		{Mark: history.WatchSaved, Index: b.Digest.Index, At: lease.InstantOfMillis(b.Now.Millis())},
+		{Mark: history.WatchSaved, Index: b.Digest.Index, At: lease.InstantFromMillis(b.Now.Millis())},
 	}
 	for _, record := range records {
 		lines = append(lines, history.Watched{

@@ -108,7 +108,7 @@ func (m *model) contents() (contents, error) {
 	}
 	c := contents{records: list.Records}
 	for i, r := range c.records {
-		c.records[i].LeaseUntil = lease.InstantOfMillis(r.LeaseUntil.Millis())
+		c.records[i].LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
 	}
 	for view := (query.HistoryView{More: true}); view.More; {
 		if view, err = m.state.History(query.History{After: view.Next}); err != nil {

@@ -57,7 +57,7 @@ func AdvanceTo(ctx context.Context, dir string, to lease.Instant, timeout time.D
 	if err != nil {
 		return 0, err
 	}
-	target := lease.InstantOfMillis(reply.Target)
+	target := lease.InstantFromMillis(reply.Target)
 	if _, err := ask(ctx, dir, controlRequest{Await: reply.Target}, timeout); err != nil {
 		return 0, &AdvanceError{To: target, err: err}
 	}
@@ -70,13 +70,13 @@ func (c *cluster) moveClock(ctx context.Context, request controlRequest) control
 		return controlReply{Error: fmt.Sprintf("the cluster in %s has no test clock: start it with --test-clock", c.cfg.Plan.Dir)}
 	}
 	if request.Move != nil {
-		target, err := c.clock.advance(lease.InstantOfMillis(request.Move.To))
+		target, err := c.clock.advance(lease.InstantFromMillis(request.Move.To))
 		if err != nil {
 			return controlReply{Error: err.Error()}
 		}
 		return controlReply{Target: target.Millis()}
 	}
-	if err := c.clock.await(ctx, lease.InstantOfMillis(request.Await)); err != nil {
+	if err := c.clock.await(ctx, lease.InstantFromMillis(request.Await)); err != nil {
 		return controlReply{Error: err.Error()}
 	}
 	return controlReply{}

@@ -86,7 +86,7 @@ func (t *testClock) followLoop(p *proccluster.Process, in io.Writer, results *bu
 		}
 		t.update(func() {
 			t.nodes[n] = struct{}{}
-			n.reached = lease.InstantOfMillis(ms)
+			n.reached = lease.InstantFromMillis(ms)
 		})
 		target, ok := t.next(p, n)
 		if !ok {
@@ -187,7 +187,7 @@ func ServeClock(ctx context.Context, in io.Reader, out io.Writer, advance func(c
 		if err != nil {
 			return fmt.Errorf("test clock: %w", err)
 		}
-		if err := advance(ctx, lease.InstantOfMillis(ms)); err != nil {
+		if err := advance(ctx, lease.InstantFromMillis(ms)); err != nil {
 			return fmt.Errorf("test clock: %w", err)
 		}
 		if _, err := fmt.Fprintln(out, ms); err != nil {

@@ -56,7 +56,7 @@ type StoppedError struct {
 
 func (e *StoppedError) Error() string {
 	f := e.fence
-	return fmt.Sprintf("%s was ended, because the lease of %q at epoch %d is no longer held (%s)", e.command, f.Key, f.Epoch, f.Why())
+	return fmt.Sprintf("%s was ended, because the lease of %q at epoch %d is no longer held (%s)", e.command, f.Key, f.Epoch, f.Detail())
 }
 
 func (e *StoppedError) Unwrap() error { return e.fence }

@@ -211,7 +211,7 @@ func (g *guardProcess) reportFence() {
 	}
 	why := g.fenceReason()
 	g.fenced = why
-	g.command.Print("fenced from %q at epoch %d (%s): stopping %s", why.Key, why.Epoch, why.Why(), g.command.Args[0])
+	g.command.Print("fenced from %q at epoch %d (%s): stopping %s", why.Key, why.Epoch, why.Detail(), g.command.Args[0])
 }
 
 // fenceReason returns why the lease is not held. If it is held again by now, it had expired
