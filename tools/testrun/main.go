@@ -1,0 +1,113 @@
+// Command testrun runs "go test" and fails if a test is skipped without a listed reason.
+//
+//	testrun -rules FILE -target NAME [-defer FILE | -resume FILE] go test [arguments]
+//
+// It prints one line per package and the full output of each failure. The rules are in .ci/skips,
+// which describes their format.
+//
+// With -defer, skipped tests are written to a file instead of failing the run. With -resume, only the
+// tests in that file run. CI uses the pair to run what -short skips without repeating the rest.
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"slices"
+)
+
+type config struct {
+	rulesFile  string
+	target     string
+	deferFile  string
+	resumeFile string
+	command    []string
+}
+
+func main() {
+	var c config
+	flag.StringVar(&c.rulesFile, "rules", "", "`file` that lists the permitted skips")
+	flag.StringVar(&c.target, "target", "", "make target whose rules apply")
+	flag.StringVar(&c.deferFile, "defer", "", "write skipped tests to this `file` instead of failing")
+	flag.StringVar(&c.resumeFile, "resume", "", "run only the tests in this `file`, written by -defer")
+	flag.Parse()
+	c.command = flag.Args()
+	if err := run(c, os.Stdout); err != nil {
+		fmt.Fprintln(os.Stderr, "testrun:", err)
+		os.Exit(1)
+	}
+}
+
+func run(c config, out io.Writer) error {
+	rules, err := readRules(c.rulesFile)
+	if err != nil {
+		return err
+	}
+	rules = slices.DeleteFunc(rules, func(r rule) bool { return r.target != c.target })
+	command, err := c.commandLine(rules)
+	if err != nil {
+		return err
+	}
+	r := newReport(out)
+	err = execute(command, r)
+	for _, rule := range rules {
+		if rule.action == exclude || slices.ContainsFunc(r.skipped, rule.allows) {
+			fmt.Fprintf(out, "skip\t%s: %s\n", rule.test, rule.reason)
+		}
+	}
+	fmt.Fprintf(out, "%d passed, %d failed, %d skipped\n", r.passed, r.failed, len(r.skipped))
+	if err == nil && r.passed == 0 {
+		err = errors.New("no tests ran")
+	}
+	if c.deferFile != "" {
+		return errors.Join(err, writeDeferred(c.deferFile, r.skipped))
+	}
+	for _, id := range r.skipped {
+		if !slices.ContainsFunc(rules, func(r rule) bool { return r.allows(id) }) {
+			err = errors.Join(err, fmt.Errorf("%s in %s was skipped but is not listed in %s:\n%s",
+				id.Test, id.Package, c.rulesFile, r.skipOutput[id]))
+		}
+	}
+	return err
+}
+
+// commandLine returns c.command with the arguments that select the tests and the output format.
+func (c config) commandLine(rules []rule) ([]string, error) {
+	if len(c.command) < 2 || c.command[1] != "test" {
+		return nil, errors.New(`the command must begin with "go test"`)
+	}
+	args := []string{"-json"}
+	var excluded []string
+	for _, r := range rules {
+		if r.action == exclude {
+			excluded = append(excluded, r.test)
+		}
+	}
+	if len(excluded) > 0 {
+		args = append(args, "-skip", pattern(excluded))
+	}
+	if c.resumeFile != "" {
+		deferred, err := deferredArgs(c.resumeFile)
+		if err != nil {
+			return nil, err
+		}
+		args = append(args, deferred...)
+	}
+	return slices.Concat(c.command[:2], args, c.command[2:]), nil
+}
+
+func execute(command []string, r *report) error {
+	cmd := exec.Command(command[0], command[1:]...)
+	cmd.Stderr = os.Stderr
+	events, err := cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	return errors.Join(r.read(events), cmd.Wait())
+}

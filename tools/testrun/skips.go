@@ -1,0 +1,81 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// The actions of a rule.
+const (
+	allow   = "allow"
+	exclude = "exclude"
+)
+
+// rule is one entry of the rules file.
+type rule struct{ target, action, test, reason string }
+
+func (r rule) allows(id testID) bool { return r.action == allow && r.test == id.Test }
+
+func readRules(path string) ([]rule, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	var rules []rule
+	for i, line := range strings.Split(string(text), "\n") {
+		f := strings.Fields(line)
+		if len(f) == 0 || strings.HasPrefix(f[0], "#") {
+			continue
+		}
+		if len(f) < 4 || (f[1] != allow && f[1] != exclude) {
+			return nil, fmt.Errorf("%s:%d: want TARGET allow|exclude TEST REASON", path, i+1)
+		}
+		rules = append(rules, rule{target: f[0], action: f[1], test: f[2], reason: strings.Join(f[3:], " ")})
+	}
+	return rules, nil
+}
+
+// writeDeferred writes one line per skipped test: its package and its name.
+func writeDeferred(path string, skipped []testID) error {
+	var text []byte
+	for _, id := range skipped {
+		text = fmt.Appendln(text, id.Package, id.Test)
+	}
+	return os.WriteFile(path, text, 0o644)
+}
+
+// deferredArgs returns the arguments of "go test" that run the tests in the file. A subtest selects
+// its whole top-level test, because it may depend on its siblings.
+func deferredArgs(path string) ([]string, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	var packages, tests []string
+	for line := range strings.Lines(string(text)) {
+		pkg, test, _ := strings.Cut(strings.TrimSpace(line), " ")
+		test, _, _ = strings.Cut(test, "/")
+		if !slices.Contains(packages, pkg) {
+			packages = append(packages, pkg)
+		}
+		if !slices.Contains(tests, test) {
+			tests = append(tests, test)
+		}
+	}
+	if len(tests) == 0 {
+		return nil, fmt.Errorf("%s lists no tests", path)
+	}
+	return append([]string{"-run", pattern(tests)}, packages...), nil
+}
+
+// pattern returns a value for -run or -skip that matches exactly the named tests.
+func pattern(tests []string) string {
+	var alternatives []string
+	for _, test := range tests {
+		alternatives = append(alternatives, "^"+strings.ReplaceAll(regexp.QuoteMeta(test), "/", "$/^")+"$")
+	}
+	return strings.Join(alternatives, "|")
+}
