@@ -1,24 +1,24 @@
-name: A proposal
-description: A feature, or a change of a format, the wire, the Go API or a rule
+name: Feature request
+description: Propose a feature, or a change to a format, protocol, API or guarantee
 body:
   - type: textarea
     id: need
     attributes:
-      label: What you need it for
-      description: The service, its keys, and what you do without it today.
+      label: Use case
+      description: Describe your service, its keys and your current workaround.
     validations:
       required: true
   - type: textarea
     id: change
     attributes:
-      label: What would change
-      description: Commands, calls, messages, formats.
+      label: Proposed change
+      description: List the affected commands, APIs and formats.
     validations:
       required: true
   - type: textarea
-    id: promises
+    id: guarantees
     attributes:
-      label: What happens to the promises
-      description: Which sentences of docs/reference/guarantees.md it touches, and why one owner per key still holds across crash, retry, restart and a change of leader.
+      label: Effect on the guarantees
+      description: Which parts of docs/reference/guarantees.md change? Why does each key still have at most one owner across crashes, retries and leader changes?
     validations:
       required: true
