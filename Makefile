@@ -1,80 +1,107 @@
 GO ?= go
 TOOL = cd tools && $(GO) tool
 
+# With -trimpath everywhere, all targets and all checkouts share one build cache.
+export GOFLAGS := $(strip $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath)
+
+# .ci/install puts its tools here.
+export PATH := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/leasenode/tools/bin:$(PATH)
+
+# The directory of every Go module. Select some with MODULES="bench tools".
+MODULES = $(sort $(patsubst ./%,%,$(patsubst %/go.mod,%,$(shell find . \
+	\( -name '.?*' -o -name bin -o -name dist -o -name node_modules -o -name testdata \) -prune -o -name go.mod -print))))
+PUBLISHED_MODULES = . holder/statestore/bucket
+
+# $(call in-each,DIRECTORIES,COMMAND) runs the command in each directory, and fails if any run failed.
+in-each = failed=; for dir in $(1); do echo "$@: $$dir"; (cd $$dir && $(2)) || failed="$$failed $$dir"; done; \
+	[ -z "$$failed" ] || { echo "$@ failed in:$$failed" >&2; exit 1; }
+
 .DEFAULT_GOAL := help
 
 .PHONY: help
-help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+help: ## list the targets; most pass ARGS="..." to the command that they run
+	@awk -F ':.*## ' '/^##@/{print "\n" substr($$0, 5)} /^[a-z-]+:.*## /{printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: run
-run: build ## run a three-node cluster here; Ctrl-C stops it; ARGS="--api-port 7211 --peer-port 7111"
+run: build ## run a local three-node cluster until Ctrl-C; ARGS="--api-port 7211 --peer-port 7111"
 	@exec bin/leasenode dev $(ARGS)
 
-# The programs that tests run as processes, built once for all of them.
+##@ Test
+
+# The binaries that tests start, built once for all packages.
 TEST_BIN = $(CURDIR)/bin/test
 .PHONY: test-programs
 test-programs:
 	@$(GO) build -o $(TEST_BIN)/ ./cmd/leasenode ./jepsen-like/chaosnode ./jepsen-like/example
+	@$(if $(STRICT),$(GO) build -C tools -o $(TEST_BIN)/ ./testrun)
 
-# Packages whose tests run at the same time: two more than there are processors, since
-# many tests wait.
-TEST_PACKAGES = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 2)))
+# STRICT=1, which CI sets, bypasses the test cache and fails on any skip that .ci/skips does not list.
+TESTRUN = $(TEST_BIN)/testrun -rules $(CURDIR)/.ci/skips -target $@ $(TESTRUN_FLAGS)
+GO_TEST = LEASENODE_TEST_BIN=$(TEST_BIN) $(if $(STRICT),$(TESTRUN)) $(GO) test -vet=off $(if $(STRICT),-count=1)
 
-# Tests of a package that run at the same time: more than there are processors, for the same
-# reason.
-PARALLEL_TESTS = $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
+# Many tests mostly wait, so run more of them than there are CPUs.
+CPUS = $(shell getconf _NPROCESSORS_ONLN)
+PARALLEL_PACKAGES = -p $$(($(CPUS) + 2))
+SHORT_FLAGS = -short $(PARALLEL_PACKAGES) -parallel $$((2 * $(CPUS))) -timeout 15m
 
-# Packages that take long and come late in the alphabet. They start first, so that none runs alone
-# at the end.
+# The slowest packages start first, so that none runs alone at the end.
 SLOW_PACKAGES = ./raftnet ./internal/consensus/storage ./jepsen-like/internal/sim ./internal/app/node
+LONG_PACKAGES = ./internal/test/crashtest ./internal/test/mutants ./clients $(SLOW_PACKAGES)
 
-# Packages that the race detector would only slow down: they compute on files or histories, or test
-# other programs. The concurrent search of jepsen-like/internal/check runs under it in the simulation.
-PLAIN_PACKAGES = ./clients ./deploy/containertest ./docs/spec ./internal/app/inspect ./internal/test/importrules ./internal/test/proctest \
-	./internal/test/repo $(addprefix ./jepsen-like/,check model report sim/coverage sim/mutants)
+.PHONY: test
+test: TESTRUN_FLAGS = -defer $(TEST_BIN)/skipped
+test: test-programs ## run the short tests of the root module; needs only Go; ARGS="-run X"
+	@$(GO_TEST) $(SHORT_FLAGS) $(ARGS) $(SLOW_PACKAGES) ./...
+
+.PHONY: test-slow
+test-slow: STRICT = 1
+test-slow: TESTRUN_FLAGS = -resume $(TEST_BIN)/skipped
+test-slow: test-programs ## run the tests that the last "make test STRICT=1" skipped
+	@$(GO_TEST) $(PARALLEL_PACKAGES) -timeout 20m $(ARGS)
+
+BROWSER_TESTS = internal/server/webui/browsertest
+.PHONY: test-modules
+test-modules: test-programs ## test the other Go modules; MODULES=examples/tenants selects one
+	$(if $(filter $(BROWSER_TESTS),$(MODULES)),cd $(BROWSER_TESTS) && npm ci --no-audit --no-fund)
+	@$(call in-each,$(filter-out .,$(MODULES)),$(GO_TEST) -timeout 20m ./... $(ARGS))
+
+.PHONY: test-clients
+test-clients: test-programs ## test the TypeScript and Python clients; ARGS="-run TypeScript"
+	@$(GO_TEST) ./clients -count=1 -v -timeout 20m $(ARGS)
+
+# The race detector would only slow these packages down: they process files or histories, or test
+# other programs. The simulation runs the checker's concurrent search under the detector.
+PLAIN_PACKAGES = ./clients ./deploy/containertest ./docs/spec ./internal/app/inspect \
+	$(addprefix ./internal/test/,importrules mutants proctest repo) \
+	$(addprefix ./jepsen-like/internal/,check model report sim/coverage)
 RACE_PACKAGES = $(filter-out $(shell $(GO) list $(PLAIN_PACKAGES)),$(shell $(GO) list $(SLOW_PACKAGES) ./...))
 
-# No debug information, which "go test" discards; pointer checks in our code only; and no
-# instrumentation in bbolt, whose mutexes the detector still sees. The last match applies.
+# Omit debug information, check pointers only in our code, and do not instrument bbolt, whose mutexes
+# the detector still sees. The last matching pattern applies.
 RACE_FLAGS = -race -gcflags='all=-dwarf=false -d=checkptr=0' -gcflags='./...=-dwarf=false' \
 	-gcflags='go.etcd.io/bbolt/...=-race=false'
-SHORT_TEST = LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -short -vet=off -p $(TEST_PACKAGES) -parallel $(PARALLEL_TESTS) -timeout 15m
 
-# Tests that take long leave out, or shorten, under -short what another test, or fewer
-# repetitions, show as well. vet is left to "make verify".
-.PHONY: test
-test: test-programs ## run the tests that every change has to pass, in minutes; ARGS="-run X"
-	@$(SHORT_TEST) $(ARGS) $(SLOW_PACKAGES) ./...
-
+# By default, the detector sleeps for a second at exit and remaps its shadow memory for every large
+# allocation. Skips are not checked here, because they are those of "make test".
 .PHONY: test-race
-# The race detector would sleep for a second at the end of every process, and remap its shadow memory
-# for every large allocation.
 test-race: export GORACE ?= atexit_sleep_ms=0 clear_shadow_mmap_threshold=67108864
-test-race: test-programs ## run them with the race detector, which needs a C compiler; ARGS="-run X"
-	@$(SHORT_TEST) $(RACE_FLAGS) $(ARGS) $(RACE_PACKAGES)
+test-race: TESTRUN =
+test-race: test-programs ## run the short tests with the race detector; needs a C compiler
+	@$(GO_TEST) $(SHORT_FLAGS) $(RACE_FLAGS) $(ARGS) $(RACE_PACKAGES)
 
-# The slowest packages at full length, which start first.
-LONG_PACKAGES = ./internal/test/crashtest ./internal/test/mutants ./internal/app/node ./clients ./jepsen-like/internal/sim ./internal/consensus/storage ./raftnet
-
-# Without the race detector: what is long looks for rare faults, and finds more of them so.
-.PHONY: test-long
-test-long: test-programs ## run every test at full length: many seeds, mutants, crashes; ARGS="-run X"
-	LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -vet=off -p $(TEST_PACKAGES) -timeout 40m $(ARGS) $(LONG_PACKAGES) ./...
-
-# FLOOD=watch selects one kind of request.
-FLOOD_TEST = LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test ./internal/test/crashtest -run 'TestAFlood/$(FLOOD)' -count=1 -v -timeout 10m
+FLOOD_TEST = $(GO_TEST) ./internal/test/crashtest -run 'TestAFlood/$(FLOOD)' -count=1 -v -timeout 10m
 .PHONY: test-flood
-test-flood: test-programs ## flood a cluster with each kind of request while another identity holds leases (Linux)
-	$(FLOOD_TEST) -flood 5s
+test-flood: test-programs ## check that leases survive request floods (Linux); FLOOD=watch selects one
+	@$(FLOOD_TEST) -flood 5s
 
-.PHONY: bench-flood
-bench-flood: test-programs ## measure the renewal latency of that identity with and without each flood (Linux)
-	$(FLOOD_TEST) -flood 10s -flood-baseline 3s
+.PHONY: test-images
+test-images: test-programs ## test the container images and deploy/compose; needs Docker
+	@$(GO_TEST) ./deploy/containertest -count=1 -v -timeout 20m $(ARGS)
 
-# What "leasenode version" shows, also where the go command does not look into git itself
-# (-buildvcs=false). The date is the commit's, so that the same source makes the same
-# program. A source that is no repository of its own, as from a tarball, has none of it.
+##@ Build
+
+# Build information for "leasenode version", which also works with -buildvcs=false. The commit date
+# keeps builds reproducible. Empty unless this directory is the root of a git repository.
 STAMP = $(shell if top=$$(git rev-parse --show-prefix 2>&1) && [ -z "$$top" ]; then \
 	TZ=UTC git log -1 --date=format-local:%Y-%m-%dT%H:%M:%SZ --format='-X main.commit=%H -X main.commitDate=%cd'; \
 	[ -z "$$(git status --porcelain)" ] || echo '-X main.treeState=modified'; fi)
@@ -82,70 +109,38 @@ STAMP = $(shell if top=$$(git rev-parse --show-prefix 2>&1) && [ -z "$$top" ]; t
 .PHONY: build
 build: ## build the binary into bin/
 	@echo "building bin/leasenode; the first time, this takes about a minute" >&2
-	@$(GO) build -trimpath -ldflags "$(STAMP)" -o bin/ ./cmd/leasenode
+	@$(GO) build -ldflags "$(STAMP)" -o bin/ ./cmd/leasenode
 
 # From the last commit. ARGS="-systems linux/amd64" leaves out the other systems.
 .PHONY: release
 release: ## build the archives of a release from the last commit into dist/, and check them
 	cd tools && $(GO) run ./release -source .. -out ../dist $(ARGS)
 
-# The container image, for this machine's kind of processor or another: ARCH=arm64.
 IMAGE ?= leasenode
 ARCH ?= $(shell $(GO) env GOARCH)
 IMAGE_FILES = bin/image/$(ARCH)
 VERSION = $(shell sed -n 's/^## \[\([0-9].*\)\].*/\1/p' CHANGELOG.md | head -n 1)
 
 .PHONY: image
-image: image-files ## build the container image, pulling nothing: IMAGE=leasenode ARCH=amd64|arm64
+image: image-files ## build the container image without a base image; IMAGE=leasenode ARCH=amd64|arm64
 	docker build --platform linux/$(ARCH) --tag $(IMAGE) --target prebuilt \
 		--build-arg VERSION=$(VERSION) --build-arg REVISION=$$(git rev-parse HEAD || echo unknown) \
 		--file deploy/image/Dockerfile $(IMAGE_FILES)
 
 .PHONY: demo-image
-demo-image: ## build the image of the replicas in deploy/compose, pulling nothing
+demo-image: ## build the demo image for deploy/compose
 	@rm -rf bin/image/demo && mkdir -p bin/image/demo
-	CGO_ENABLED=0 GOOS=linux GOARCH=$(ARCH) $(GO) build -trimpath -o bin/image/demo/ ./deploy/compose/demo
+	CGO_ENABLED=0 GOOS=linux GOARCH=$(ARCH) $(GO) build -o bin/image/demo/ ./deploy/compose/demo
 	docker build --platform linux/$(ARCH) --tag leasenode-demo --target prebuilt \
 		--file deploy/compose/demo/Dockerfile bin/image/demo
 
-# root is the image's file system. data, which is empty, belongs to the user of the node there.
+# root/ is the image's file system. data/ becomes the empty data directory, owned by the node's user.
 .PHONY: image-files
 image-files:
 	@rm -rf $(IMAGE_FILES)
 	@mkdir -p $(IMAGE_FILES)/root/etc/ssl/certs $(IMAGE_FILES)/root/var/lib $(IMAGE_FILES)/data
-	CGO_ENABLED=0 GOOS=linux GOARCH=$(ARCH) $(GO) build -trimpath -ldflags "-s -w $(STAMP)" -o $(IMAGE_FILES)/root/ ./cmd/leasenode
+	CGO_ENABLED=0 GOOS=linux GOARCH=$(ARCH) $(GO) build -ldflags "-s -w $(STAMP)" -o $(IMAGE_FILES)/root/ ./cmd/leasenode
 	cd tools && $(GO) run ./cacerts > ../$(IMAGE_FILES)/root/etc/ssl/certs/ca-certificates.crt
-
-# Without a container engine, they are skipped.
-.PHONY: test-images
-test-images: ## test the images in containers, and the tour of deploy/compose
-	$(GO) test ./deploy/containertest -count=1 -v -timeout 20m $(ARGS)
-
-.PHONY: verify
-verify: ## check commit subjects, format, vet, lint, go.mod, generated code, other systems
-	.ci/subjects
-	@out=$$(cd tools && $(GO) tool gofumpt -l ..); if [ -n "$$out" ]; then echo "not formatted (make format):"; echo "$$out"; exit 1; fi
-	$(GO) vet ./...
-	cd tools && $(GO) vet ./... && $(GO) test ./...
-	$(GO) run -modfile=tools/go.mod honnef.co/go/tools/cmd/staticcheck ./...
-	$(GO) mod tidy -diff
-	cd tools && $(GO) mod tidy -diff
-	cd bench && $(GO) vet ./... && $(GO) mod tidy -diff
-	$(MAKE) --no-print-directory generate
-	git diff --exit-code -- '*.pb.go' '*.pb.gw.go' '*.openapi.json'
-	@if command -v npm >/dev/null; then $(MAKE) --no-print-directory typescript && git diff --exit-code -- clients/typescript/dist; \
-		else echo "SKIPPED: there is no npm here, so nobody knows whether clients/typescript/dist is current"; fi
-	$(MAKE) --no-print-directory verify-systems
-
-# Programs are only built for them: no test runs there.
-SYSTEMS = darwin/arm64 windows/amd64
-.PHONY: verify-systems
-verify-systems: ## build for macOS and Windows, and vet the command for macOS
-	@for system in $(SYSTEMS); do \
-		echo "GOOS=$${system%/*} GOARCH=$${system#*/} $(GO) build ./..."; \
-		GOOS=$${system%/*} GOARCH=$${system#*/} CGO_ENABLED=0 $(GO) build ./... || exit 1; \
-	done
-	GOOS=darwin GOARCH=arm64 CGO_ENABLED=0 $(GO) vet ./cmd/leasenode ./holder/...
 
 .PHONY: format
 format: ## format the code
@@ -160,132 +155,52 @@ generate: ## make the generated code anew
 typescript: ## build clients/typescript, whose JavaScript is committed, and check its types
 	cd clients/typescript && npm ci --no-audit --no-fund && npm run build && npx tsc -p test
 
-.PHONY: test-clients
-test-clients: ## test what is for other languages; ARGS="-run TypeScript"
-	$(GO) test ./clients -count=1 -v -timeout 20m $(ARGS)
-
-.PHONY: bench
-bench: ## run the Go benchmarks
-	$(GO) test -run '^$$' -bench . -benchmem ./...
-
-# ARGS=--quick takes two minutes instead of ten.
-.PHONY: bench-peers
-bench-peers: build ## measure beside etcd and ZooKeeper, into bench/RESULTS.md
-	cd bench && $(GO) build -trimpath -o ../bin/bench-peers .
-	cd bench && ../bin/bench-peers --leasenode ../bin/leasenode $(ARGS)
-
-# Needs Linux 5.19, iproute2, and root or user namespaces. ARGS=--help lists the options.
-.PHONY: bench-gray
-bench-gray: build ## compare with etcd on slow disks, slow links and silent leaders, into bench/GRAY.md
-	cd bench && $(GO) build -trimpath -o ../bin/bench-gray ./gray
-	cd bench && ../bin/bench-gray --leasenode ../bin/leasenode --out GRAY.md $(ARGS)
-
-# Needs Linux. ARGS=--help lists the options.
-.PHONY: bench-fleet
-bench-fleet: build ## compare with etcd the cost of keeping many leases alive, into bench/FLEET.md
-	cd bench && $(GO) build -trimpath -o ../bin/bench-fleet ./fleet
-	cd bench && ../bin/bench-fleet --leasenode ../bin/leasenode --out FLEET.md $(ARGS)
-
-# PART is churn, leases or learner; ARGS as in docs/operations/sizing.md.
-PART ?= churn
-.PHONY: growth
-growth: build ## measure how a cluster grows, into growth/: PART=churn|leases|learner ARGS=
-	cd bench && $(GO) build -trimpath -o ../bin/ ./growth
-	bin/growth $(PART) --leasenode bin/leasenode --out growth $(ARGS); flat=$$?; bin/growth draw --out growth && exit $$flat
-
-# verify compiles it, too; the linter and the tests, which run etcd, are by themselves.
-.PHONY: verify-bench
-verify-bench: test-programs ## vet, lint and test the module of bench-peers
-	cd bench && $(GO) vet ./...
-	cd bench && $(GO) run -modfile=../tools/go.mod honnef.co/go/tools/cmd/staticcheck ./...
-	cd bench && $(GO) mod tidy -diff
-	cd bench && LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -p 1 -timeout 10m ./...
-
-# With Prometheus as a library, which takes minutes to compile the first time. If you have
-# promtool: promtool test rules deploy/prometheus/rules_test.yml
-.PHONY: verify-alerts
-verify-alerts: ## test the alert rules and the dashboard
-	cd deploy/prometheus/rulestest && $(GO) vet ./...
-	cd deploy/prometheus/rulestest && $(GO) mod tidy -diff
-	cd deploy/prometheus/rulestest && $(GO) test ./...
-
-# By itself: the clients of S3 take a minute to compile. With weed, of SeaweedFS, in the PATH, it is
-# tested on S3, too.
-.PHONY: verify-bucket
-verify-bucket: ## vet, lint and test the module that keeps state in buckets
-	cd holder/statestore/bucket && $(GO) vet ./...
-	cd holder/statestore/bucket && $(GO) run -modfile=../../../tools/go.mod honnef.co/go/tools/cmd/staticcheck ./...
-	cd holder/statestore/bucket && $(GO) mod tidy -diff
-	cd holder/statestore/bucket && $(GO) test ./...
-
-# By itself: it takes Node.js for the rules of accessibility, and is skipped without a Chromium.
-.PHONY: verify-web
-verify-web: test-programs ## vet, lint and test the web page in Chromium
-	cd internal/server/webui/browsertest && npm ci --no-audit --no-fund
-	cd internal/server/webui/browsertest && $(GO) vet ./...
-	cd internal/server/webui/browsertest && $(GO) run -modfile=../../../tools/go.mod honnef.co/go/tools/cmd/staticcheck ./...
-	cd internal/server/webui/browsertest && $(GO) mod tidy -diff
-	cd internal/server/webui/browsertest && LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test -timeout 20m $(ARGS) ./...
-
-# By itself: it takes the clients of databases and object stores. PostgreSQL, MySQL or MariaDB, and
-# SeaweedFS are started if they are on PATH, and otherwise skipped. ARGS="-bench ." measures.
-.PHONY: verify-guards
-verify-guards: ## vet, lint and test the guards on real databases and a real object store
-	cd holder/guard/realtest && $(GO) vet ./...
-	cd holder/guard/realtest && $(GO) run -modfile=../../../tools/go.mod honnef.co/go/tools/cmd/staticcheck ./...
-	cd holder/guard/realtest && $(GO) mod tidy -diff
-	cd holder/guard/realtest && $(GO) test -count=1 -v -timeout 10m $(ARGS) ./...
-
-# By itself: it takes SQLite.
-.PHONY: verify-tenants
-verify-tenants: test-programs ## vet, lint and test the example of a service
-	cd examples/tenants && $(GO) vet ./...
-	cd examples/tenants && $(GO) run -modfile=../../tools/go.mod honnef.co/go/tools/cmd/staticcheck ./...
-	cd examples/tenants && $(GO) mod tidy -diff
-	cd examples/tenants && LEASENODE_TEST_BIN=$(TEST_BIN) $(GO) test $(ARGS) ./...
-
-# By itself: controller-runtime takes minutes to compile the first time.
-.PHONY: verify-recipes
-verify-recipes: ## test the controller-runtime and gocron recipes
-	cd examples/recipes && $(GO) mod tidy -diff
-	cd examples/recipes && $(GO) test -vet=off $(ARGS) ./...
-
 .PHONY: manifests
-manifests: ## write the plain Kubernetes manifests from the Helm chart
-	cd deploy/kubernetes/charttest && $(GO) test -run 'TestManifestsAre|TestTheAlertsAre' -update .
+manifests: ## regenerate the Kubernetes manifests from the Helm chart
+	cd deploy/kubernetes/charttest && $(GO) test -vet=off -run 'TestManifestsAre|TestTheAlertsAre' -update .
 
-# By itself: Helm's library takes minutes to compile the first time.
-.PHONY: verify-deploy
-verify-deploy: ## vet, lint and test the Helm chart, the manifests and the systemd unit
-	cd deploy/kubernetes/charttest && $(GO) vet ./...
-	cd deploy/kubernetes/charttest && $(GO) run -modfile=../../../tools/go.mod honnef.co/go/tools/cmd/staticcheck ./...
-	cd deploy/kubernetes/charttest && $(GO) mod tidy -diff
-	cd deploy/kubernetes/charttest && $(GO) test ./...
+##@ Check
 
-# HOLDER is the language of the holders under test. Those in Go are built into the harness.
-HOLDER = go
-CHAOS_go =
-CHAOS_typescript = --workload-command "node $(CURDIR)/clients/typescript/test/judged.js"
-CHAOS_python = --workload-command "env PYTHONPATH=$(CURDIR)/clients/python/src \
-	$(or $(shell clients/python/tests/find-python),$(error HOLDER=python needs Python and aiohttp)) $(CURDIR)/clients/python/tests/chaos.py"
-.PHONY: chaos
-chaos: ## do to a cluster what the world will do, and judge it; HOLDER=go|typescript|python ARGS="--nodes 5 --seed 7"
-	$(if $(filter go typescript python,$(HOLDER)),,$(error HOLDER must be go, typescript or python))
-	@echo "building the harness; the first time, this takes about a minute" >&2
-	$(GO) run ./jepsen-like $(CHAOS_$(HOLDER)) $(ARGS)
+.PHONY: verify
+verify: verify-style verify-modules lint verify-generated verify-systems ## run the next five targets
 
-# JUDGED=--misses-pauses has it break its promise.
-JUDGED ?=
-.PHONY: chaos-tenants
-chaos-tenants: ## the same with the replicas of examples/tenants, killed and stopped; ARGS="--time 5m"
-	cd examples/tenants && $(GO) build -o ../../bin/ ./judged
-	$(GO) run ./jepsen-like --workload-command "$(CURDIR)/bin/judged $(JUDGED)" $(ARGS)
+.PHONY: verify-style
+verify-style: ## check commit subjects, formatting and the GitHub workflows; needs actionlint
+	.ci/subjects
+	@out=$$($(TOOL) gofumpt -l ..) && [ -z "$$out" ] || { echo 'run "make format" to fix:'; echo "$$out"; exit 1; }
+	actionlint .github/workflows/*.yml
+
+.PHONY: verify-modules
+verify-modules: ## vet every module and check that its go.mod is tidy
+	@$(call in-each,$(MODULES),$(GO) mod tidy -diff && $(GO) vet ./...)
+
+# staticcheck analyzes every dependency, which takes minutes for Helm or Prometheus. "make nightly"
+# lints all modules.
+LINT_MODULES = $(PUBLISHED_MODULES)
+.PHONY: lint
+lint: ## run staticcheck on the published modules
+	@$(GO) build -C tools -o ../bin/ honnef.co/go/tools/cmd/staticcheck
+	@$(call in-each,$(LINT_MODULES),$(CURDIR)/bin/staticcheck ./...)
+
+.PHONY: verify-generated
+verify-generated: generate typescript ## check that generated code is up to date
+	git diff --exit-code -- '*.pb.go' '*.pb.gw.go' '*.openapi.json' clients/typescript/dist
+
+.PHONY: verify-systems
+verify-systems: ## cross-compile for macOS and Windows, where no tests run
+	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 $(GO) build ./...
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) build ./...
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) vet ./cmd/leasenode ./holder/...
+
+.PHONY: vulncheck
+vulncheck: ## check the published modules for known vulnerabilities; needs internet access
+	@$(call in-each,$(PUBLISHED_MODULES),$(GO) run golang.org/x/vuln/cmd/govulncheck@latest ./...)
 
 .PHONY: spec
 spec: spec-timing ## check the specification in docs/spec; needs z3, spin and gcc
 	@docs/spec/check
 
-# Z3 prints two lines for each check: the expected answer with a name, and its own answer.
+# Z3 prints two lines for each check: the expected result with a name, then the actual result.
 .PHONY: spec-timing
 spec-timing: ## prove with Z3 that a holder stops before the next grant
 	@out=$$(z3 -T:120 docs/spec/timing.smt2) || { echo "$$out"; exit 1; }; echo "$$out" | awk -F : ' \
@@ -293,6 +208,42 @@ spec-timing: ## prove with Z3 that a holder stops before the next grant
 		$$0 == want { print "ok   " check; next } \
 		{ print "FAIL " check ": got " $$0; failed = 1 } \
 		END { exit failed || NR % 2 }'
+
+##@ Search for rare failures
+
+.PHONY: nightly
+nightly: ## run everything that takes too long for CI; takes hours
+	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" LINT_MODULES="$(MODULES)" \
+		lint typescript test-long test-modules simulate simulate-coverage fuzz chaos-all
+
+# Without the race detector, these tests explore more cases in the same time.
+.PHONY: test-long
+test-long: test-programs ## run the root module's tests at full length: seeds, mutants, crash loops
+	@$(GO_TEST) $(PARALLEL_PACKAGES) -timeout 40m $(ARGS) $(LONG_PACKAGES) ./...
+
+# HOLDER is the language of the holders under test. Go holders are built into the harness.
+HOLDER = go
+CHAOS_go =
+CHAOS_typescript = --workload-command "node $(CURDIR)/clients/typescript/test/judged.js"
+CHAOS_python = --workload-command "env PYTHONPATH=$(CURDIR)/clients/python/src \
+	$(or $(shell clients/python/tests/find-python),$(error HOLDER=python needs Python and aiohttp)) $(CURDIR)/clients/python/tests/chaos.py"
+.PHONY: chaos
+chaos: ## inject faults into a real cluster and check the history; HOLDER=go|typescript|python ARGS="--nodes 5 --seed 7"
+	$(if $(filter go typescript python,$(HOLDER)),,$(error HOLDER must be go, typescript or python))
+	@echo "building the harness; the first time, this takes about a minute" >&2
+	$(GO) run ./jepsen-like $(CHAOS_$(HOLDER)) $(ARGS)
+
+# JUDGED=--misses-pauses injects a bug that the checker must catch.
+JUDGED ?=
+.PHONY: chaos-tenants
+chaos-tenants: ## run the chaos test against examples/tenants; ARGS="--time 5m"
+	cd examples/tenants && $(GO) build -o ../../bin/ ./judged
+	$(GO) run ./jepsen-like --workload-command "$(CURDIR)/bin/judged $(JUDGED)" $(ARGS)
+
+.PHONY: chaos-all
+chaos-all: chaos chaos-tenants ## run the chaos test with every kind of holder
+	$(MAKE) chaos HOLDER=typescript
+	$(MAKE) chaos HOLDER=python
 
 .PHONY: fuzz
 fuzz: ## fuzz every decoder for a minute each
@@ -302,9 +253,9 @@ fuzz: ## fuzz every decoder for a minute each
 		done; \
 	done
 
-# What `make simulate` runs: SEEDS of them from FIRST on, each for TIME of simulated time,
-# with NODES nodes (0: 3, and 5 with every fourth seed) that keep their logs in LOG (bolt,
-# wal; empty: by seed). OUT is a folder for what fails.
+# "make simulate" runs SEEDS seeds, starting at FIRST, each for TIME of simulated time. NODES=0 means
+# three nodes, or five for every fourth seed. LOG is bolt, wal, or empty to choose by seed. OUT is a
+# directory for failed runs.
 SEEDS ?= 1000
 FIRST ?= 1
 NODES ?= 0
@@ -313,16 +264,50 @@ LOG ?=
 OUT ?=
 
 .PHONY: simulate
-simulate: ## simulate clusters under faults: SEEDS=1000 FIRST=1 NODES=0 TIME=20s LOG= OUT=
+simulate: ## simulate clusters under faults; SEEDS=1000 FIRST=1 NODES=0 TIME=20s LOG= OUT=
 	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$|TestOperatorFaults' -timeout 0 -first $(FIRST) -seeds $(SEEDS) -nodes $(NODES) -length $(TIME) $(if $(LOG),-log-store $(LOG)) $(if $(OUT),-out $(abspath $(OUT)))
 
 .PHONY: simulate-coverage
 simulate-coverage: SEEDS = 200
-simulate-coverage: ## print what random seeds cover, per file, and fail if it is too little: SEEDS=200 FIRST=1
+simulate-coverage: ## check the simulation's code coverage; SEEDS=200 FIRST=1
 	mkdir -p bin
-	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$' -timeout 0 -coverpkg ./fsm/...,./raftnet/...,./holder,./holder/client -coverprofile bin/simulate.cover -first $(FIRST) -seeds $(SEEDS)
+	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$' -timeout 0 -coverpkg ./fsm/...,./raftnet/...,./internal/state/...,./internal/consensus/...,./holder,./holder/client -coverprofile bin/simulate.cover -first $(FIRST) -seeds $(SEEDS)
 	$(GO) run ./jepsen-like/internal/sim/coverage < bin/simulate.cover
 
 .PHONY: mutants
-mutants: ## remove each rule in turn; a test must fail for each
+mutants: ## run the mutation tests: removing any safety rule must fail a test
 	$(GO) test ./internal/test/mutants -run TestMutants -timeout 0 -v
+
+##@ Benchmark
+
+.PHONY: bench
+bench: ## run the Go benchmarks
+	$(GO) test -run '^$$' -bench . -benchmem ./...
+
+.PHONY: bench-flood
+bench-flood: test-programs ## measure renewal latency with and without each request flood (Linux)
+	@$(FLOOD_TEST) -flood 10s -flood-baseline 3s
+
+# $(call run-bench,PACKAGE) builds and runs a command in bench/. ARGS=--help lists its options.
+run-bench = cd bench && $(GO) build -o ../bin/$@ $(1) && ../bin/$@ --leasenode ../bin/leasenode
+
+# ARGS=--quick takes two minutes instead of ten.
+.PHONY: bench-peers
+bench-peers: build ## compare with etcd and ZooKeeper; writes bench/RESULTS.md
+	$(call run-bench,.) $(ARGS)
+
+# Needs Linux 5.19, iproute2, and root or user namespaces.
+.PHONY: bench-gray
+bench-gray: build ## compare with etcd on slow disks and links (Linux); writes bench/GRAY.md
+	$(call run-bench,./gray) --out GRAY.md $(ARGS)
+
+.PHONY: bench-fleet
+bench-fleet: build ## compare with etcd when renewing many leases (Linux); writes bench/FLEET.md
+	$(call run-bench,./fleet) --out FLEET.md $(ARGS)
+
+# See docs/operations/sizing.md for ARGS.
+PART ?= churn
+.PHONY: growth
+growth: build ## measure memory and disk growth; writes growth/; PART=churn|leases|learner
+	cd bench && $(GO) build -o ../bin/ ./growth
+	bin/growth $(PART) --leasenode bin/leasenode --out growth $(ARGS); status=$$?; bin/growth draw --out growth && exit $$status

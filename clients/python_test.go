@@ -23,7 +23,7 @@ func python(t *testing.T, modules []string, args ...string) *exec.Cmd {
 	t.Helper()
 	path, err := exec.CommandContext(t.Context(), "python/tests/find-python", modules...).CombinedOutput()
 	if err != nil {
-		missingTool(t, "%v: %s", err, path)
+		t.Skipf("%v: %s", err, path)
 	}
 	source, err := filepath.Abs("python/src")
 	noError(t, err)
@@ -50,7 +50,7 @@ func TestPython(t *testing.T) {
 		cluster := scenarioCluster(t, 1)
 		cmd.Env = append(cmd.Env, name+"_URL="+webURL(cluster), name+"_API="+cluster.Nodes[0].APIAddr)
 	}
-	outputIn(t, ".", cmd)
+	runSuite(t, cmd, unittestComplete)
 }
 
 func TestPythonTypes(t *testing.T) {
@@ -84,7 +84,7 @@ func TestPythonPostgresWorker(t *testing.T) {
 	cmd := python(t, []string{"psycopg"}, "../examples/postgres-worker/worker_test.py")
 	cluster := scenarioCluster(t, 1)
 	cmd.Env = append(cmd.Env, "LEASENODE_WEB_ENDPOINTS="+webURL(cluster), "DATABASE_URL="+startPostgres(t, cluster))
-	outputIn(t, ".", cmd)
+	runSuite(t, cmd, unittestComplete)
 }
 
 // startPostgres runs a server on a Unix socket until the test ends, and returns its DSN.
@@ -94,7 +94,7 @@ func startPostgres(t *testing.T, cluster *clustertest.Cluster) string {
 	if debian, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb"); len(debian) > 0 {
 		initdb = debian[0]
 	} else if err != nil {
-		missingTool(t, "PostgreSQL is not installed: %v", err)
+		t.Skipf("PostgreSQL is not installed: %v", err)
 	}
 	dir, err := os.MkdirTemp("/tmp", "postgres") // short enough for a socket, and accessible to another user
 	noError(t, err)

@@ -53,7 +53,7 @@ func postgreSQL(t testing.TB) database {
 }
 
 func mySQL(t testing.TB) database {
-	path := program(t, "mysqld")
+	path := program(t, "mysqld", "/usr/sbin")
 	s := newServer(t)
 	data, socket := filepath.Join(s.dir, "data"), filepath.Join(s.dir, "socket")
 	version, output := s.command(t.Context(), path, "--version")

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// TestEngine holds that CI fails if the tests of the images do, and not for lack of a container
+// TestEngine checks that CI fails if the tests of the images do, and not for lack of a container
 // engine. Shell functions stand in for the programs that would install or start one.
 func TestEngine(t *testing.T) {
 	if _, err := exec.LookPath("bash"); err != nil || runtime.GOOS != "linux" {
@@ -19,23 +19,23 @@ func TestEngine(t *testing.T) {
 	type functions map[string]string
 	const (
 		failing = `echo broken; return 1`
-		// answersOnceStarted is the end of a docker that reaches only the script's own engine.
-		answersOnceStarted = `[ "$1" != info ] || [ -n "${DOCKER_HOST:-}" ]`
+		// respondsOnceStarted is a docker stub that reaches only the script's own engine.
+		respondsOnceStarted = `[ "$1" != info ] || [ -n "${DOCKER_HOST:-}" ]`
 	)
 	for name, c := range map[string]struct {
 		functions functions
 		skipped   string // the reason; empty if the command has to run
 	}{
-		"one answers":          {functions{"docker": "true"}, ""},
+		"already running":      {functions{"docker": "true"}, ""},
 		"one is started":       {nil, ""},
 		"not root":             {functions{"id": "echo 1000"}, "as root"},
 		"the install fails":    {functions{"docker": failing}, "exit code 1: broken"},
-		"dockerd ends":         {functions{"docker": `[ "$1" != info ]`, "unshare": failing}, "dockerd does not start: broken"},
-		"it runs no container": {functions{"docker": `[ "$1" != run ] || return 125; ` + answersOnceStarted}, "exit code 125"},
+		"dockerd exits":        {functions{"docker": `[ "$1" != info ]`, "unshare": failing}, "dockerd failed to start: broken"},
+		"it runs no container": {functions{"docker": `[ "$1" != run ] || return 125; ` + respondsOnceStarted}, "exit code 125"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			all := functions{
-				"id": "echo 0", "apt-get": failing, "micromamba": failing, "docker": answersOnceStarted,
+				"id": "echo 0", "apt-get": failing, "micromamba": failing, "docker": respondsOnceStarted,
 				"dockerd": "true", "ip": "true", "unshare": "true", "tar": "true",
 				"timeout": `while [[ $1 == [-0-9]* ]]; do shift; done; "$@"`,
 			}

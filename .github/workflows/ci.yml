@@ -1,0 +1,55 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  make:
+    strategy:
+      fail-fast: false
+      matrix:
+        # The steps of .ci/run, split into parallel jobs.
+        targets:
+          - verify verify-api spec
+          - typescript test test-slow test-flood
+          - test-modules
+          - test-race
+          - test-release
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    container:
+      image: golang:1.26-bookworm
+      # Tests mount file systems, orphan processes and store data in /dev/shm.
+      options: --privileged --init --shm-size 4g
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+        with:
+          cache: ${{ matrix.targets }}
+      - run: .ci/run ${{ matrix.targets }}
+
+  # This job uses the runner's own container engine, so it is never skipped.
+  images:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+      - run: make test-images STRICT=1

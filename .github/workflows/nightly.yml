@@ -1,0 +1,47 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  nightly:
+    runs-on: ubuntu-latest
+    timeout-minutes: 350
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init --shm-size 4g
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+        with:
+          cache: nightly
+      # Each run simulates new seeds.
+      - run: FIRST=$((GITHUB_RUN_NUMBER * 1000)) OUT=bin/failures .ci/run nightly
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: failures
+          path: |
+            bin/failures
+            **/testdata/fuzz
+            **/testdata/rapid
+
+  vulncheck:
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          check-latest: true
+      - run: make vulncheck
