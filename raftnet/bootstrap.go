@@ -11,12 +11,12 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// Begin writes the first entry of the log, the configuration with the founders, if the
+// InitLog writes the first entry of the log, the configuration with the founders, if the
 // cluster has just been bootstrapped. A node that has just joined gets the log from the other
 // members. If the directory once had a log that is now empty, the log was lost, and Begin
 // returns an error: the node may have voted and acknowledged entries without knowing it. It also
 // returns an error for the log of another directory, whose entries the node would give to others.
-func Begin(identity *peer.Identity, stores Stores) error {
+func InitLog(identity *peer.Identity, stores Stores) error {
 	exists, err := raft.HasExistingState(stores.Logs, stores.Stable, stores.Snapshots)
 	if err != nil {
 		return fmt.Errorf("look for an existing log: %w", err)

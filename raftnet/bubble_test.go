@@ -222,13 +222,13 @@ func (c *cluster) openMember(table peer.Table, id string, transport raftnet.Tran
 		t.Fatal(err)
 	}
 	identity.Incarnation = id
-	if err := identity.Join(peer.Found(table), fsm.DefaultSettings()); err != nil {
+	if err := identity.Join(peer.InitialMembership(table), fsm.DefaultSettings()); err != nil {
 		t.Fatal(err)
 	}
 	store := raft.NewInmemStore()
 	log := &slowLog{LogStore: store, StableStore: store}
 	stores := raftnet.Stores{Logs: log, Stable: log, Snapshots: raft.NewInmemSnapshotStore()}
-	if err := raftnet.Begin(identity, stores); err != nil {
+	if err := raftnet.InitLog(identity, stores); err != nil {
 		t.Fatal(err)
 	}
 	state, err := fsm.Open(fsm.Config{Dir: dir, Logger: hclog.NewNullLogger(), OnFailure: func(err error) { t.Errorf("%s: %v", id, err) }})

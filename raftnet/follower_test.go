@@ -58,7 +58,7 @@ func withFollower(t *testing.T, test func(t *testing.T, f *follower)) {
 func openStores(t *testing.T) (*storage.Stores, *atomic.Bool) {
 	full, fail := &atomic.Bool{}, func(err error) { t.Error(err) }
 	stores, err := storage.Open(storage.Config{
-		Dir: memdir.New(t), Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(), OnFailure: fail, End: fail,
+		Dir: memdir.New(t), Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(), OnFailure: fail, OnHang: fail,
 		IsLeader: func() bool { return true }, VerifySnapshot: fsm.VerifySnapshot,
 		Free: func(string) (uint64, error) {
 			if full.Load() {

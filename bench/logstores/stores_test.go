@@ -45,7 +45,7 @@ func ours(b *testing.B, dir string, kind storage.LogKind) store {
 	fail := func(err error) { b.Error(err) }
 	s, err := storage.Open(storage.Config{
 		Dir: dir, Log: kind, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-		OnFailure: fail, End: fail, IsLeader: func() bool { return false },
+		OnFailure: fail, OnHang: fail, IsLeader: func() bool { return false },
 	})
 	must(b, err)
 	return store{s.Logs, s.Close}

@@ -161,8 +161,8 @@ func (s stopped) tamper(t *testing.T, dir string, change func(stores *storage.St
 	t.Helper()
 	fail := func(err error) { t.Error(err) }
 	stores, err := storage.Open(storage.Config{
-		Dir: dir, Begun: true, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-		OnFailure: fail, End: fail, IsLeader: func() bool { return false },
+		Dir: dir, Initialized: true, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+		OnFailure: fail, OnHang: fail, IsLeader: func() bool { return false },
 	})
 	if err != nil {
 		t.Fatal(err)

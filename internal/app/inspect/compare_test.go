@@ -33,7 +33,7 @@ func (s stopped) checkSeveral(t *testing.T) {
 		other := t.TempDir()
 		stranger, err := peer.OpenIdentity(other, "n9")
 		if err == nil {
-			err = stranger.Join(peer.Found(peer.Table{{ID: "n9", Addr: "h:1", Incarnation: stranger.Incarnation}}), fsm.DefaultSettings())
+			err = stranger.Join(peer.InitialMembership(peer.Table{{ID: "n9", Addr: "h:1", Incarnation: stranger.Incarnation}}), fsm.DefaultSettings())
 		}
 		if err != nil {
 			t.Fatal(err)

@@ -61,7 +61,9 @@ func (s stopped) checkCorruption(t *testing.T) {
 			"none",
 		},
 		{"a damaged identity", func(t *testing.T, dir string) {
-			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte { return bytes.Replace(b, []byte(`"starts": 1`), []byte(`"starts": 2`), 1) })
+			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
+				return bytes.Replace(b, []byte(`"start_count": 1`), []byte(`"start_count": 2`), 1)
+			})
 		}, Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "is damaged"}, "complete"},
 		{"an identity of a newer format", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {

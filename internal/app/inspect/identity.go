@@ -57,7 +57,7 @@ func compareIdentities(nodes []*dataDir) {
 func (n *dataDir) compareIdentity(witness *dataDir) {
 	p := Problem{Kind: Differs, Part: PartIdentity, File: n.path(peer.IdentityFile), Place: "its content"}
 	member, listed := witness.identity.Current().Members.Member(n.identity.ID)
-	evidence := n.identity.Lacks(witness.identity.LastStarts[n.identity.ServerID()])
+	evidence := n.identity.RollbackEvidence(witness.identity.LastStarts[n.identity.ServerID()])
 	switch {
 	case listed && member.Incarnation != n.identity.Incarnation && n.identity.ClusterID() == "":
 		p.Message = fmt.Sprintf("%s is a new directory, but the cluster of the others has another directory of %s: restore that one or, if it is lost, start the new one and replace the member (leasenode member replace %s)", n.Dir, n.ID, n.ID)

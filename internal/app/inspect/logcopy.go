@@ -48,7 +48,7 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 	stores, err := storage.Open(storage.Config{
 		Dir: dir, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
 		OnFailure: func(error) {}, // the caller of the store gets the error too
-		End:       func(error) {}, IsLeader: func() bool { return false },
+		OnHang:    func(error) {}, IsLeader: func() bool { return false },
 		Wake: make(chan time.Time), // no watchdog: a disk that hangs harms nobody here
 	})
 	if err != nil {

@@ -36,7 +36,7 @@ func openStores(t *testing.T, dir string, kind storage.LogKind) *storage.Stores 
 	fail := func(err error) { t.Error(err) }
 	stores, err := storage.Open(storage.Config{
 		Dir: dir, Log: kind, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-		OnFailure: fail, End: fail, IsLeader: func() bool { return false },
+		OnFailure: fail, OnHang: fail, IsLeader: func() bool { return false },
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -23,7 +23,7 @@ func foundedWith(t *testing.T, ids ...string) (dirs []string) {
 		table = append(table, peer.Member{ID: id, Addr: id + ":1", Incarnation: identity.Incarnation})
 	}
 	for _, identity := range identities {
-		if err := identity.Join(peer.Found(table), fsm.DefaultSettings()); err != nil {
+		if err := identity.Join(peer.InitialMembership(table), fsm.DefaultSettings()); err != nil {
 			t.Fatal(err)
 		}
 	}

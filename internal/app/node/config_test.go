@@ -84,7 +84,7 @@ func (c *cluster) found(settings fsm.Settings) {
 		table = append(table, peer.Member{ID: p.ID, Incarnation: identity.Incarnation, Addr: p.Addr})
 	}
 	for _, identity := range ids {
-		if err := identity.Join(peer.Found(table), settings); err != nil {
+		if err := identity.Join(peer.InitialMembership(table), settings); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -265,13 +265,13 @@ func (n *Node) warnOfOtherSettings(founded fsm.Settings) {
 
 func (n *Node) openState(context.Context) (err error) {
 	n.stores, err = n.parts.OpenStores(storage.Config{
-		Dir: n.cfg.DataDir, Free: n.parts.FreeSpace, Log: n.cfg.LogStore, Begun: n.identity.Joined, Logger: n.parts.Logger.Named("disk"), Registry: n.parts.Registry,
-		OnFailure: n.parts.Exit, End: n.parts.Exit, IsLeader: n.elected, VerifySnapshot: fsm.VerifySnapshot,
+		Dir: n.cfg.DataDir, Free: n.parts.FreeSpace, Log: n.cfg.LogStore, Initialized: n.identity.Joined, Logger: n.parts.Logger.Named("disk"), Registry: n.parts.Registry,
+		OnFailure: n.parts.Exit, OnHang: n.parts.Exit, IsLeader: n.elected, VerifySnapshot: fsm.VerifySnapshot,
 	})
 	if err != nil {
 		return err
 	}
-	if err := raftnet.Begin(n.identity, n.raftStores()); err != nil {
+	if err := raftnet.InitLog(n.identity, n.raftStores()); err != nil {
 		return err
 	}
 	n.state, err = fsm.Open(fsm.Config{

@@ -87,11 +87,11 @@ func (p *Port) answerTo(h Handshake) Handshake {
 	switch {
 	case result.Membership == nil:
 	case h.Purpose == PurposeJoin:
-		result.Seen, result.Issued = nil, p.cfg.Identity.vouchFor(h, *result.Membership)
+		result.LastStarts, result.Issued = nil, p.cfg.Identity.vouchFor(h, *result.Membership)
 	case h.Purpose == PurposeBootstrap:
-		result.Seen = nil
+		result.LastStarts = nil
 	case h.Membership == nil || h.Membership.ClusterID() != result.Cluster: // it has never been a member
-		result.Seen, result.Membership = nil, nil
+		result.LastStarts, result.Membership = nil, nil
 	}
 	return result
 }

@@ -123,7 +123,7 @@ func rejectReason(h Handshake, members Membership, seen LastStart) string {
 	case h.Incarnation != member.Incarnation:
 		return fmt.Sprintf("its data directory is not that of the member %q: it was wiped or replaced; restore the original, or replace the member (leasenode member replace %s)", h.ID, h.ID)
 	default:
-		return h.lacks(seen)
+		return h.rollbackEvidence(seen)
 	}
 }
 

@@ -44,7 +44,7 @@ func tableOf(ports ...*Port) (table Table) {
 
 func offlinePair(t *testing.T) (n1, n2 *Port) {
 	n1, n2 = offlinePort(t, t.TempDir(), "n1"), offlinePort(t, t.TempDir(), "n2")
-	m := Found(tableOf(n1, n2))
+	m := InitialMembership(tableOf(n1, n2))
 	must(t, errors.Join(n1.SetMembership(m), n2.SetMembership(m)))
 	return n1, n2
 }
@@ -73,7 +73,7 @@ func TestALaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 		"a malformed key":   func(h *Handshake) { h.Vouchers[1].SponsorKey = nil },
 	} {
 		h := n4.newHandshake(PurposeRaft)
-		h.Vouchers, h.Seen = slices.Clone(h.Vouchers), map[string]LastStart{"n1": {StartCount: 99}}
+		h.Vouchers, h.LastStarts = slices.Clone(h.Vouchers), map[string]LastStart{"n1": {StartCount: 99}}
 		forge(&h)
 		if err := lagging.authenticate(h); err == nil || lagging.membership().Index != 1 || lagging.cfg.Identity.Usable() != nil {
 			t.Fatalf("%s: the handshake had an effect: %v", name, err)
@@ -134,10 +134,10 @@ func TestACopyOfARunningNodeIsProvedOutdated(t *testing.T) {
 
 func TestACrashLoopDoesNotHideARollback(t *testing.T) {
 	h := Handshake{StartCount: 2 * maxResumed, Resumed: slices.Repeat([]uint64{10}, maxResumed)}
-	if h.lacks(LastStart{StartCount: 1, Progress: 11}) == "" {
+	if h.rollbackEvidence(LastStart{StartCount: 1, Progress: 11}) == "" {
 		t.Error("the copy is accepted")
 	}
-	if evidence := h.lacks(LastStart{StartCount: 1, Progress: 10}); evidence != "" {
+	if evidence := h.rollbackEvidence(LastStart{StartCount: 1, Progress: 10}); evidence != "" {
 		t.Errorf("an intact directory is rejected: %s", evidence)
 	}
 }
@@ -145,7 +145,7 @@ func TestACrashLoopDoesNotHideARollback(t *testing.T) {
 func TestARolledBackNodeRejectsPeersWhileItsDiskIsSlow(t *testing.T) {
 	n1, n2 := offlinePair(t)
 	plain, proof := n1.newHandshake(PurposeRaft), n1.newHandshake(PurposeRaft)
-	proof.Seen = map[string]LastStart{"n2": {StartCount: 9}}
+	proof.LastStarts = map[string]LastStart{"n2": {StartCount: 9}}
 	must(t, n2.authenticate(plain))
 	var joined sync.WaitGroup
 	defer joined.Wait()

@@ -23,7 +23,7 @@ type BootstrapView struct {
 	List []string `json:"list,omitempty"`
 	// Handshaken has the incarnations of the nodes that this node has exchanged handshakes with,
 	// its own included, by id.
-	Handshaken map[string]string `json:"met,omitempty"`
+	Handshaken map[string]string `json:"handshaken,omitempty"`
 	// Settings are the settings of the state from this node's flags or, if it belongs to a
 	// cluster, those of the cluster's bootstrap.
 	Settings fsm.Settings `json:"settings"`
@@ -210,7 +210,7 @@ func (f *bootstrapper) warnLocked(id, text string, details ...any) {
 // membership, and only from a listed founder. Any other node that the cluster knows by name has to
 // join it.
 func (f *bootstrapper) adoptLocked(h Handshake) {
-	members, founders := *h.Membership, Found(h.Membership.InitialMembers)
+	members, founders := *h.Membership, InitialMembership(h.Membership.InitialMembers)
 	own, listed := members.Members.Member(f.identity.ID)
 	first, founder := members.InitialMembers.Member(f.identity.ID)
 	fromFounder := f.list[h.ID] != "" && founders.Has(h.ID, h.Incarnation)

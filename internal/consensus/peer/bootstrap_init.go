@@ -77,7 +77,7 @@ func (p *Port) noteCaller(h Handshake) {
 // propose returns the membership that was decided, or else the one that an approval would create.
 func (f *bootstrapper) propose(epochFloor uint64) (Membership, error) {
 	f.mu.Lock()
-	decided, fault, missing, proposed := f.members, f.fault, f.missingLocked(), Found(f.newTable())
+	decided, fault, missing, proposed := f.members, f.fault, f.missingLocked(), InitialMembership(f.newTable())
 	f.mu.Unlock()
 	switch {
 	case decided.Exists():
@@ -121,7 +121,7 @@ func (f *bootstrapper) decideLocked(a Approval) {
 	if f.members.Exists() || f.fault != nil || f.decider() != f.identity.ID || len(f.missingLocked()) > 0 {
 		return
 	}
-	if m := Found(f.newTable()); m.ClusterID() == a.ClusterID && a.EpochFloor <= lease.MaxEpochFloor {
+	if m := InitialMembership(f.newTable()); m.ClusterID() == a.ClusterID && a.EpochFloor <= lease.MaxEpochFloor {
 		m.EpochFloor = a.EpochFloor
 		f.members, f.founded = m, f.settings
 	}

@@ -20,10 +20,10 @@ const (
 	// PurposePing carries the pings of the failure detector.
 	PurposePing Purpose = "ping"
 	// PurposeBootstrap ends after the handshake, which nodes use to bootstrap a cluster.
-	PurposeBootstrap Purpose = "found"
+	PurposeBootstrap Purpose = "bootstrap"
 	// PurposeIdentify ends after the handshake, which shows the identity of the node at an
 	// address.
-	PurposeIdentify Purpose = "who"
+	PurposeIdentify Purpose = "identify"
 	// PurposeProbe ends after the handshake, with which members report their progress.
 	PurposeProbe Purpose = "probe"
 	// PurposeJoin ends after the handshake, with which a node asks to become a member.
@@ -36,16 +36,16 @@ type Handshake struct {
 	Cluster      string  `json:"cluster,omitempty"`
 	ID           string  `json:"id"`
 	Incarnation  string  `json:"incarnation"`
-	StartCount   uint64  `json:"starts"`
-	ProcessNonce string  `json:"boot"`
+	StartCount   uint64  `json:"start_count"`
+	ProcessNonce string  `json:"process_nonce"`
 	Lineage      Lineage `json:"lineage,omitempty"`
 	Purpose      Purpose `json:"purpose"`
 	APIAddr      string  `json:"api_addr"`
 	// Progress, Resumed and Vouchers are those of the node's [Identity], and Seen is its LastStarts.
-	Progress uint64               `json:"progress,omitempty"`
-	Resumed  []uint64             `json:"resumed,omitempty"`
-	Vouchers []Voucher            `json:"vouchers,omitempty"`
-	Seen     map[string]LastStart `json:"seen,omitempty"`
+	Progress   uint64               `json:"progress,omitempty"`
+	Resumed    []uint64             `json:"resumed,omitempty"`
+	Vouchers   []Voucher            `json:"vouchers,omitempty"`
+	LastStarts map[string]LastStart `json:"last_starts,omitempty"`
 	// Committed is the highest log index that the node knows to be committed.
 	Committed uint64 `json:"committed,omitempty"`
 	// Issued, in the answer to PurposeJoin, are the vouchers for a node that has been added.
@@ -59,7 +59,7 @@ type Handshake struct {
 	// TestClock is [PortConfig.TestClock] of the node.
 	TestClock bool `json:"test_clock,omitempty"`
 	// Bootstrap is the node's state of the bootstrap.
-	Bootstrap *BootstrapView `json:"founding,omitempty"`
+	Bootstrap *BootstrapView `json:"bootstrap,omitempty"`
 	// Rejection, in an answer, is the reason why the connection is refused.
 	Rejection string `json:"rejection,omitempty"`
 }

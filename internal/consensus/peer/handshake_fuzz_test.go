@@ -21,7 +21,7 @@ func FuzzHandshake(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	members := Found(Table{{ID: "n1", Incarnation: identity.Incarnation, Addr: "a:1"}, {ID: "n2", Incarnation: "i2", Addr: "a:2"}})
+	members := InitialMembership(Table{{ID: "n1", Incarnation: identity.Incarnation, Addr: "a:1"}, {ID: "n2", Incarnation: "i2", Addr: "a:2"}})
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		f.Fatal(err)

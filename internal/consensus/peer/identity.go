@@ -73,8 +73,8 @@ type Identity struct {
 	// StartCount counts the starts of a process on the directory. ProcessNonce is random, and
 	// identifies the latest start. With them, other nodes recognize connections of an earlier
 	// process, an older copy of the directory, and a second process on a copy.
-	StartCount   uint64 `json:"starts"`
-	ProcessNonce string `json:"boot"`
+	StartCount   uint64 `json:"start_count"`
+	ProcessNonce string `json:"process_nonce"`
 	// Lineage tells an old copy of the directory, however often it was started since.
 	Lineage Lineage `json:"lineage,omitempty"`
 	// Progress is the applied index at the latest checkpoint. Resumed has its value at each of the
@@ -92,7 +92,7 @@ type Identity struct {
 	// the log was lost.
 	Joined bool `json:"joined,omitempty"`
 	// LastStarts has the latest known start of each other member, by raft id.
-	LastStarts map[string]LastStart `json:"seen,omitempty"`
+	LastStarts map[string]LastStart `json:"last_starts,omitempty"`
 	// Checksum is the SHA-256 of the file with this field empty.
 	Checksum string `json:"checksum"`
 
@@ -117,8 +117,8 @@ func (e *RemovedError) Error() string {
 
 // LastStart is a start of a node.
 type LastStart struct {
-	StartCount   uint64 `json:"starts"`
-	ProcessNonce string `json:"boot"`
+	StartCount   uint64 `json:"start_count"`
+	ProcessNonce string `json:"process_nonce"`
 	// Progress is the highest [Identity].Progress that the node has reported in that start.
 	Progress uint64 `json:"progress,omitempty"`
 }

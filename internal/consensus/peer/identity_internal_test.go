@@ -14,7 +14,7 @@ func TestAFailedWriteOfTheIdentityIsRetried(t *testing.T) {
 	if err := errors.Join(err, os.Mkdir(obstacle, 0o700)); err != nil {
 		t.Fatal(err)
 	}
-	members, start := Found(Table{{ID: "n1"}, {ID: "n2"}}), LastStart{StartCount: 2}
+	members, start := InitialMembership(Table{{ID: "n1"}, {ID: "n2"}}), LastStart{StartCount: 2}
 	if identity.update(members) == nil || identity.setLastStart("n2", start) == nil {
 		t.Fatal("a write has not failed")
 	}

@@ -31,8 +31,8 @@ func TestIdentityRejects(t *testing.T) {
 		{"a newer format", "n1", seal(`{"format": 5, "id": "n1", "new": "x", "checksum": ""}`), "has format 5"},
 		{"a newer format that is damaged", "n1", strings.Replace(seal(`{"format": 5, "id": "n1", "new": "x", "checksum": ""}`), "x", "y", 1), "damaged"},
 		{"an earlier format", "n1", seal(`{"format": 1, "id": "n1", "checksum": ""}`), "has format 1"},
-		{"other white space", "n1", seal(`{"format": 4,"id": "n1", "incarnation": "x", "starts": 1, "boot": "b", "checksum": ""}`), "damaged"},
-		{"no checksum", "n1", `{"format":2,"id":"n1","incarnation":"x","starts":1}`, "damaged"},
+		{"other white space", "n1", seal(`{"format": 4,"id": "n1", "incarnation": "x", "start_count": 1, "process_nonce": "b", "checksum": ""}`), "damaged"},
+		{"no checksum", "n1", `{"format":2,"id":"n1","incarnation":"x","start_count":1}`, "damaged"},
 		{"damage", "n1", `{"format":2,`, "damaged"},
 		{"no incarnation", "n1", `{"format":2,"id":"n1"}`, "damaged"},
 	} {
@@ -69,18 +69,18 @@ func TestALostLogIsRejected(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if err := identity.Join(peer.Found(peer.Table{{ID: "n1", Addr: "a", Incarnation: identity.Incarnation}}), fsm.DefaultSettings()); err != nil {
+		if err := identity.Join(peer.InitialMembership(peer.Table{{ID: "n1", Addr: "a", Incarnation: identity.Incarnation}}), fsm.DefaultSettings()); err != nil {
 			return err
 		}
 		ended := func(err error) { t.Errorf("storage: %v", err) }
 		stores, err := storage.Open(storage.Config{
-			Dir: dir, Begun: identity.Joined, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-			OnFailure: ended, End: ended, IsLeader: func() bool { return false },
+			Dir: dir, Initialized: identity.Joined, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+			OnFailure: ended, OnHang: ended, IsLeader: func() bool { return false },
 		})
 		if err != nil {
 			return err
 		}
-		return errors.Join(raftnet.Begin(identity, raftnet.Stores{Logs: stores.Logs, Stable: stores.Stable, Snapshots: stores.Snapshots}), stores.Close())
+		return errors.Join(raftnet.InitLog(identity, raftnet.Stores{Logs: stores.Logs, Stable: stores.Stable, Snapshots: stores.Snapshots}), stores.Close())
 	}
 	for i := range 2 {
 		if err := errors.Join(begin(dir), begin(other)); err != nil {
@@ -107,7 +107,7 @@ func TestNoCorruptionToTheIdentityIsOverlooked(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := identity.Join(peer.Found(peer.Table{{ID: "n1", Addr: "a:1", Incarnation: identity.Incarnation}}), fsm.DefaultSettings()); err != nil {
+	if err := identity.Join(peer.InitialMembership(peer.Table{{ID: "n1", Addr: "a:1", Incarnation: identity.Incarnation}}), fsm.DefaultSettings()); err != nil {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, peer.IdentityFile)

@@ -11,7 +11,7 @@ import (
 type Membership struct {
 	// InitialMembers are the members at the bootstrap. The cluster's id is their hash, so they never
 	// change.
-	InitialMembers Table `json:"founders"`
+	InitialMembers Table `json:"initial_members"`
 	// EpochFloor is the one that the cluster was initialized with. It never changes either.
 	EpochFloor uint64 `json:"epoch_floor,omitempty"`
 	// Index is the index of the log entry with the configuration.
@@ -22,8 +22,8 @@ type Membership struct {
 // bootstrapIndex is the index of the log entry that has the founders.
 const bootstrapIndex = 1
 
-// Found returns the first membership of a cluster with these founders.
-func Found(founders Table) Membership {
+// InitialMembership returns the first membership of a cluster with these founders.
+func InitialMembership(founders Table) Membership {
 	return Membership{InitialMembers: founders, Index: bootstrapIndex, Members: founders}
 }
 

@@ -28,8 +28,8 @@ func (e *RolledBackError) Error() string {
 		"Otherwise restore a backup into a new cluster (leasenode backup restore); see docs/operations/rollback.md", e.ID, e.Witness, e.Evidence, e.ID)
 }
 
-// lacks returns why the history of the directory that sent h cannot include seen; "" if it can.
-func (h Handshake) lacks(seen LastStart) string {
+// rollbackEvidence returns why the history of the directory that sent h cannot include seen; "" if it can.
+func (h Handshake) rollbackEvidence(seen LastStart) string {
 	later := h.StartCount - seen.StartCount // starts since the one that was seen
 	switch {
 	case h.StartCount < seen.StartCount:
@@ -47,22 +47,22 @@ func (h Handshake) lacks(seen LastStart) string {
 	return ""
 }
 
-// Lacks returns why the history of the directory cannot include what a member has seen of it; "" if
+// RollbackEvidence returns why the history of the directory cannot include what a member has seen of it; "" if
 // it can.
-func (i *Identity) Lacks(seen LastStart) string {
+func (i *Identity) RollbackEvidence(seen LastStart) string {
 	own := i.handshake()
 	// Only the directory's owner can check this: a peer may be looking at a delayed handshake.
 	if seen.ProcessNonce == own.ProcessNonce && seen.Progress > own.Progress {
 		return fmt.Sprintf("it had reached log index %d, and this copy is from index %d", seen.Progress, own.Progress)
 	}
-	return own.lacks(seen)
+	return own.rollbackEvidence(seen)
 }
 
 // checkRollback stops this node for good if h, from an authenticated member, proves a rollback.
 func (p *Port) checkRollback(h Handshake) error {
 	identity := p.cfg.Identity
-	seen, known := h.Seen[identity.ServerID()]
-	evidence := identity.Lacks(seen)
+	seen, known := h.LastStarts[identity.ServerID()]
+	evidence := identity.RollbackEvidence(seen)
 	if !known || evidence == "" {
 		return nil
 	}
@@ -85,7 +85,7 @@ func (i *Identity) handshake() Handshake {
 	defer i.mu.Unlock()
 	return Handshake{
 		ID: i.ID, Incarnation: i.Incarnation, StartCount: i.StartCount, ProcessNonce: i.ProcessNonce, Lineage: i.Lineage,
-		Progress: i.Progress, Resumed: i.Resumed, Seen: maps.Clone(i.LastStarts), Vouchers: i.Vouchers,
+		Progress: i.Progress, Resumed: i.Resumed, LastStarts: maps.Clone(i.LastStarts), Vouchers: i.Vouchers,
 	}
 }
 

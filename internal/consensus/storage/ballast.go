@@ -12,7 +12,7 @@ import (
 
 // BallastFile is the file in a data directory that reserves disk space. It is deleted when the
 // disk is completely full, so that a node can still write its identity and its vote.
-const BallastFile = "spare"
+const BallastFile = "ballast"
 
 const (
 	ballastBytes = 4 << 20

@@ -20,7 +20,7 @@ func BenchmarkWrite(b *testing.B) {
 			b.Run(fmt.Sprintf("%dx%dB/%s", load.entries, load.bytes, kind), func(b *testing.B) {
 				s, err := storage.Open(storage.Config{
 					Dir: b.TempDir(), Log: kind, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-					OnFailure: func(err error) { b.Error(err) }, End: func(err error) { b.Error(err) },
+					OnFailure: func(err error) { b.Error(err) }, OnHang: func(err error) { b.Error(err) },
 					IsLeader: func() bool { return false },
 				})
 				if err != nil {

@@ -292,7 +292,7 @@ func TestFilesThatAreNoLogAreRejected(t *testing.T) {
 		}
 	}
 	cfg := config(t, t.TempDir())
-	cfg.Begun = true
+	cfg.Initialized = true
 	_, err := storage.Open(cfg)
 	if _, ok := errors.AsType[*storage.CorruptError](err); !ok {
 		t.Errorf("a log that is missing: %v", err)

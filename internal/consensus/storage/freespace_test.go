@@ -150,7 +150,7 @@ func testTheBallastFileIsDeletedAndCreatedAgain(t *testing.T) {
 			time.Sleep(time.Second)
 			info, err := os.Stat(filepath.Join(cfg.Dir, storage.BallastFile))
 			if (err == nil) != want || want && info.Size() != 4<<20 {
-				t.Errorf("there is a spare file: %v, %v; want %t", info, err, want)
+				t.Errorf("there is a ballast file: %v, %v; want %t", info, err, want)
 			}
 		}
 		spare(true)
@@ -182,7 +182,7 @@ func TestAStartWaitsForRoom(t *testing.T) {
 		began := time.Now()
 		must(t, storage.WaitForSpace(t.Context(), cfg))
 		if _, err := os.Stat(path); err == nil || time.Since(began) > 0 {
-			t.Errorf("the spare file: %v, after %v", err, time.Since(began))
+			t.Errorf("the ballast file: %v, after %v", err, time.Since(began))
 		}
 		free.Store(0)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

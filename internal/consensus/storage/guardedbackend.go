@@ -12,11 +12,11 @@ import (
 const (
 	opOpen        = "open"
 	opWrite       = "write"
-	opPreallocate = "make room"
+	opPreallocate = "preallocate"
 	opRead        = "read"
 	opAppend      = "append"
 	opDelete      = "delete"
-	opFreeSpace   = "look for space"
+	opFreeSpace   = "statfs"
 	opSnapshot    = "snapshot"
 )
 

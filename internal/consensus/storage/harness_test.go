@@ -48,7 +48,7 @@ func config(t *testing.T, dir string) storage.Config {
 	return storage.Config{
 		Dir: dir, Log: kindOf(t), Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
 		OnFailure: func(err error) { t.Errorf("failed: %v", err) },
-		End:       func(err error) { t.Errorf("ended: %v", err) },
+		OnHang:    func(err error) { t.Errorf("ended: %v", err) },
 		IsLeader:  func() bool { return false },
 		Free:      func(string) (uint64, error) { return plenty, nil },
 	}

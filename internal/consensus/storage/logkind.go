@@ -90,7 +90,7 @@ func makeLog(cfg Config) (string, LogKind, error) {
 		kind = LogBolt
 	}
 	path := filepath.Join(cfg.Dir, kind.name())
-	if cfg.Begun {
+	if cfg.Initialized {
 		return "", "", &CorruptError{File: path, Location: "its directory", Problem: "it is missing"}
 	}
 	build := buildBolt

@@ -46,7 +46,7 @@ func testALogOfTheOtherKindIsRejected(t *testing.T) {
 	o := newOriginal(t)
 	had := tree(t, o.dir)
 	cfg := config(t, o.dir)
-	cfg.Log, cfg.Begun = otherKind(t), true
+	cfg.Log, cfg.Initialized = otherKind(t), true
 	_, err := storage.Open(cfg)
 	rejected, ok := errors.AsType[*storage.KindError](err)
 	if !ok || rejected.Kind != kindOf(t) || rejected.Wanted != otherKind(t) || filepath.Dir(rejected.Path) != o.dir || !strings.Contains(err.Error(), "start the node with --log-store "+string(kindOf(t))) {
@@ -55,7 +55,7 @@ func testALogOfTheOtherKindIsRejected(t *testing.T) {
 	checkUnchanged(t, o.dir, had)
 	for _, wanted := range []storage.LogKind{"", kindOf(t)} {
 		cfg := config(t, o.dir)
-		cfg.Log, cfg.Begun = wanted, true
+		cfg.Log, cfg.Initialized = wanted, true
 		s := open(t, cfg)
 		checkLog(t, s.Logs, o.log)
 		closeStores(t, s)
@@ -121,7 +121,7 @@ func TestKindsOfLogs(t *testing.T) {
 	}
 	for _, kind := range storage.LogKinds() {
 		missing := config(t, t.TempDir())
-		missing.Begun, missing.Log = true, kind
+		missing.Initialized, missing.Log = true, kind
 		if _, err := storage.Open(missing); !isCorrupt(err) {
 			t.Errorf("a log that is missing: %v", err)
 		}

@@ -16,9 +16,9 @@ import (
 type Config struct {
 	// Dir is the node's data directory. It has to exist, and only this process can use it.
 	Dir string
-	// Begun means that the directory had a log before. If the log is missing, Open then returns a
+	// Initialized means that the directory had a log before. If the log is missing, Open then returns a
 	// [*CorruptError]; otherwise it creates one.
-	Begun bool
+	Initialized bool
 	// Log is the format of the log, see [LogKind]. If the existing log has another one, Open
 	// returns a [*KindError].
 	Log      LogKind
@@ -30,10 +30,10 @@ type Config struct {
 	// All later writes fail with the same error. raft panics when it cannot write its term, so
 	// OnFailure should end the process. It must not call a store or wait for one.
 	OnFailure func(error)
-	// End is called once, with a [*HangError], when the disk hangs. It has to end the process
+	// OnHang is called once, with a [*HangError], when the disk hangs. It has to end the process
 	// at once. It must not block or use the disk, not even to log: the error was already
 	// logged, if that was possible.
-	End func(error)
+	OnHang func(error)
 	// IsLeader reports whether the node is raft's leader, even if it has not opened its term yet.
 	// It is called for each configuration entry, and must not block.
 	IsLeader func() bool
@@ -64,7 +64,7 @@ func (c Config) withDefaults() Config {
 }
 
 func (c Config) validate() error {
-	if c.Dir == "" || c.Logger == nil || c.Registry == nil || c.OnFailure == nil || c.End == nil || c.IsLeader == nil {
+	if c.Dir == "" || c.Logger == nil || c.Registry == nil || c.OnFailure == nil || c.OnHang == nil || c.IsLeader == nil {
 		return errors.New("storage: Dir, Logger, Registry, OnFailure, End and Leads must be set")
 	}
 	return c.Log.valid()

@@ -71,7 +71,7 @@ func testARealDiskThatFillsUp(t *testing.T) {
 	ballast := filepath.Join(dir, "ballast")
 	must(t, os.WriteFile(ballast, make([]byte, 16<<20), 0o600))
 	s := open(t, cfg)
-	polltest.Eventually(t, time.Minute, "a spare file", func() bool { _, err := os.Stat(filepath.Join(dir, storage.BallastFile)); return err == nil })
+	polltest.Eventually(t, time.Minute, "a ballast file", func() bool { _, err := os.Stat(filepath.Join(dir, storage.BallastFile)); return err == nil })
 	written := uint64(0)
 	fill := func() error {
 		for {

@@ -41,7 +41,7 @@ type diskCall struct {
 const logTimeout = 200 * time.Millisecond
 
 func newWatchdog(cfg Config, m *metrics) *watchdog {
-	return &watchdog{end: cfg.End, logger: cfg.Logger, metrics: m, calls: map[*diskCall]struct{}{}}
+	return &watchdog{end: cfg.OnHang, logger: cfg.Logger, metrics: m, calls: map[*diskCall]struct{}{}}
 }
 
 // begin is called at the start of an operation, and the returned function at its end.

@@ -52,7 +52,7 @@ func openSlow(t *testing.T, change func(*storage.Config)) *slowStorage {
 	p.cfg = config(t, memdir.New(t))
 	p.cfg.IsLeader = p.leads.Load
 	p.cfg.Wrap = func(m storage.Backend) storage.Backend { p.slow.Backend = m; return p.slow }
-	p.cfg.End = func(err error) {
+	p.cfg.OnHang = func(err error) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.ended = time.Now()

@@ -23,7 +23,7 @@ func storesOn(t *testing.T, d *faulty.Disk, dir string) *storage.Stores {
 	t.Helper()
 	stores, err := d.Open(storage.Config{
 		Dir: dir, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-		OnFailure: func(error) {}, End: func(error) {}, IsLeader: func() bool { return false },
+		OnFailure: func(error) {}, OnHang: func(error) {}, IsLeader: func() bool { return false },
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -16,7 +16,7 @@ import (
 // Report is the response to a ping. On the wire, a ping is one byte and a report one line of JSON.
 type Report struct {
 	Term     uint64 `json:"term"`
-	IsLeader bool   `json:"leads,omitempty"`
+	IsLeader bool   `json:"is_leader,omitempty"`
 	// Campaigning means that the node's election has not had time to finish.
 	Campaigning bool `json:"campaigning,omitempty"`
 	// Leaderless means that the node has no working leader, and is ready to vote. Only then are
