@@ -224,7 +224,7 @@ test-long: test-programs ## run the root module's tests at full length: seeds, m
 # HOLDER is the language of the holders under test. Go holders are built into the harness.
 HOLDER = go
 CHAOS_go =
-CHAOS_typescript = --workload-command "node $(CURDIR)/clients/typescript/test/judged.js"
+CHAOS_typescript = --workload-command "node $(CURDIR)/clients/typescript/test/chaos.js"
 CHAOS_python = --workload-command "env PYTHONPATH=$(CURDIR)/clients/python/src \
 	$(or $(shell clients/python/tests/find-python),$(error HOLDER=python needs Python and aiohttp)) $(CURDIR)/clients/python/tests/chaos.py"
 .PHONY: chaos
@@ -233,12 +233,12 @@ chaos: ## inject faults into a real cluster and check the history; HOLDER=go|typ
 	@echo "building the harness; the first time, this takes about a minute" >&2
 	$(GO) run ./jepsen-like $(CHAOS_$(HOLDER)) $(ARGS)
 
-# JUDGED=--misses-pauses injects a bug that the checker must catch.
-JUDGED ?=
+# WORKLOAD_ARGS=--misses-pauses injects a bug that the checker must catch.
+WORKLOAD_ARGS ?=
 .PHONY: chaos-tenants
 chaos-tenants: ## run the chaos test against examples/tenants; ARGS="--time 5m"
-	cd examples/tenants && $(GO) build -o ../../bin/ ./judged
-	$(GO) run ./jepsen-like --workload-command "$(CURDIR)/bin/judged $(JUDGED)" $(ARGS)
+	cd examples/tenants && $(GO) build -o ../../bin/ ./workload
+	$(GO) run ./jepsen-like --workload-command "$(CURDIR)/bin/workload $(WORKLOAD_ARGS)" $(ARGS)
 
 .PHONY: chaos-all
 chaos-all: chaos chaos-tenants ## run the chaos test with every kind of holder

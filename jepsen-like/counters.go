@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/report"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -10,7 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
 // holdOptions are the options of a holder process.
@@ -67,14 +68,14 @@ func (h holdOptions) hold(ctx context.Context, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	writer := workload.NewWriter(out)
+	writer := reporter.New(out)
 	failures := make([]error, len(h.keys))
 	var all sync.WaitGroup
 	for i, key := range h.keys {
 		all.Go(func() {
 			failures[i] = workload.Hold(ctx, workload.HoldOptions{
 				Seed: h.seed + uint64(i)<<32, Name: h.name, Key: key, TTL: ttlOf(i), Store: client,
-				Now: workload.Monotonic, Resource: workload.NewFileResource(h.resource, workload.Monotonic), Sink: writer,
+				Now: reporter.Now, Resource: reporter.NewFileResource(h.resource), Sink: writer,
 			})
 		})
 	}

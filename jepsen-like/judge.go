@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 	"github.com/leasenode/leasenode/jepsen-like/internal/report"
 )

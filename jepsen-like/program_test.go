@@ -23,7 +23,7 @@ func TestTheHolderInJavaScriptPasses(t *testing.T) {
 	if err != nil {
 		t.Skipf("SKIPPED: there is no node here: %v", err)
 	}
-	script, err := filepath.Abs("../clients/typescript/test/judged.js")
+	script, err := filepath.Abs("../clients/typescript/test/chaos.js")
 	if err != nil {
 		t.Fatal(err)
 	}

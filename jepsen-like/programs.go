@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
 // stopTimeout is how long a program has to end after it was asked to.

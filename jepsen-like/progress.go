@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
 const (

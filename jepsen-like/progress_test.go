@@ -6,8 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
 func TestTheProgressLine(t *testing.T) {
@@ -28,7 +29,7 @@ func TestTheProgressLine(t *testing.T) {
 	} {
 		counters.AddOp(op)
 	}
-	p.ledger.Of("h1").Held(workload.Grant{Key: "k", Epoch: 1}, workload.Span{From: 1, Until: 2})
+	p.ledger.Of("h1").Held(reporter.Grant{Key: "k", Epoch: 1}, reporter.Span{From: 1, Until: 2})
 	counters.setActive([]history.Fault{{Kind: "split", Targets: []string{"n1", "n2"}}, {Kind: "latency", Targets: []string{"n3"}}})
 	if line := p.line(); line != "40s left · 4 operations (75.0 % answered) · 2 grants · split n1,n2 · latency n3" {
 		t.Error(line)

@@ -13,9 +13,10 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
 // holderKeys is how many keys the holders of a run contend for.
@@ -53,11 +54,11 @@ func runOnce(ctx context.Context, out io.Writer, c runConfig, dir string) (resul
 	if err != nil {
 		return result{}, err
 	}
-	origin := workload.Monotonic()
+	origin := reporter.Now()
 	recorder := history.NewRecorder(file)
 	t := &chaosRun{
 		runConfig: c, out: out, dir: dir, prefix: fmt.Sprintf("chaos/%d-%s/", c.seed, rand.Text()[:8]),
-		now: func() time.Duration { return workload.Monotonic() - origin }, counters: newCountingRecorder(recorder),
+		now: func() time.Duration { return reporter.Now() - origin }, counters: newCountingRecorder(recorder),
 		ledger: workload.NewLedger(origin, recorder),
 	}
 	t.ps = &programs{now: t.now, sink: recorder, ledger: t.ledger}

@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
 // system is a cluster as a run sees it.

@@ -2,7 +2,7 @@ package main
 
 import (
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
 // startWatchers has watchers follow all keys of the run, by clients that closeAll closes

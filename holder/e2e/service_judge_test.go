@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
 // event is something that happens to the service.
@@ -32,10 +32,10 @@ const grace = 3 * time.Second
 // cluster did not answer.
 func (s *service) during(e event) {
 	s.T.Helper()
-	began, before := workload.Monotonic(), s.latest()
+	began, before := reporter.Now(), s.latest()
 	e.happen(s)
 	s.allOwned()
-	ended, after := workload.Monotonic(), s.latest()
+	ended, after := reporter.Now(), s.latest()
 	granted := 0
 	for key := range after {
 		if after[key].epoch != before[key].epoch {
@@ -132,7 +132,7 @@ func (s *service) written() {
 			if _, err := fmt.Sscan(line, &seq, &highest, &token, &word); err != nil {
 				s.T.Fatalf("%s: %q: %v", file.Name(), line, err)
 			}
-			if word == "refused" {
+			if word == "rejected" {
 				rejected++
 				continue
 			}

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -99,12 +99,12 @@ func (s *service) hear(owner, line string) {
 func (s *service) probe(ctx context.Context) {
 	for ; ctx.Err() == nil; time.Sleep(sampled / 2) {
 		call, cancel := context.WithTimeout(ctx, time.Second)
-		from := workload.Monotonic()
+		from := reporter.Now()
 		_, err := s.client.Get(call, lease.GetRequest{Key: "probe"})
 		cancel()
 		if err == nil {
 			s.mu.Lock()
-			s.probes = append(s.probes, span{from, workload.Monotonic()})
+			s.probes = append(s.probes, span{from, reporter.Now()})
 			s.mu.Unlock()
 		}
 	}
@@ -113,7 +113,7 @@ func (s *service) probe(ctx context.Context) {
 // allOwned waits until each tenant has an owner now, and those that are divided are so evenly.
 func (s *service) allOwned() {
 	s.T.Helper()
-	now := workload.Monotonic()
+	now := reporter.Now()
 	s.Eventually("each tenant has an owner, and each replica its share", func(context.Context) bool {
 		loads := map[string]int{}
 		for key, a := range s.latest() {

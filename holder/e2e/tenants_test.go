@@ -15,8 +15,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/shards"
-	"github.com/leasenode/leasenode/jepsen-like/history"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
 // The test program, started with this in its environment besides what a replica has, owns
@@ -66,7 +65,7 @@ func tenantService(endpoints string) error {
 		return err
 	}
 	defer h.Close()
-	tenant := tenant{resource: workload.NewFileResource(os.Getenv(resourceVariable), workload.Monotonic)}
+	tenant := tenant{resource: reporter.NewFileResource(os.Getenv(resourceVariable))}
 	replica, err := shards.New(client, shards.Config{
 		Holder: config, MemberPrefix: "members/", Member: os.Getenv(memberVariable), Keys: tenantKeys(divided), Work: tenant.work,
 	})
@@ -99,7 +98,7 @@ func tenantService(endpoints string) error {
 }
 
 // tenant is what a replica does for each of its tenants.
-type tenant struct{ resource *workload.FileResource }
+type tenant struct{ resource *reporter.FileResource }
 
 // sampled is how often an owner tells that it is one.
 const sampled = 100 * time.Millisecond
@@ -110,14 +109,14 @@ func (t tenant) work(ctx context.Context, l *holder.Lease) error {
 	tick := time.NewTicker(sampled)
 	defer tick.Stop()
 	for {
-		before := workload.Monotonic()
+		before := reporter.Now()
 		if err := l.Check(); err != nil {
 			return err
 		}
-		fmt.Printf("held %s %d %d %d\n", l.Key(), l.Epoch(), before, workload.Monotonic())
-		written, err := t.resource.Write(history.Write{Holder: l.Owner(), Key: l.Key(), Token: l.Epoch()})
+		fmt.Printf("held %s %d %d %d\n", l.Key(), l.Epoch(), before, reporter.Now())
+		written, err := t.resource.Write(reporter.Write{Holder: l.Owner(), Key: l.Key(), Token: l.Epoch()})
 		switch {
-		case errors.Is(err, workload.ErrBusy):
+		case errors.Is(err, reporter.ErrBusy):
 		case err != nil:
 			return err
 		case !written.Accepted && l.Check() == nil:

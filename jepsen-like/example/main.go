@@ -24,8 +24,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/jepsen-like/history"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
 // ttl is short, for a program that is tried out; see [holder.Config].
@@ -56,8 +55,8 @@ func run(ctx context.Context, tooLong time.Duration) error {
 	}
 	defer h.Close()
 	w := worker{
-		lines:    workload.NewWriter(os.Stdout),
-		resource: workload.NewFileResource(os.Getenv("LEASENODE_RESOURCE"), workload.Monotonic),
+		lines:    reporter.New(os.Stdout),
+		resource: reporter.NewFileResource(os.Getenv("LEASENODE_RESOURCE")),
 		tooLong:  tooLong,
 	}
 	for ctx.Err() == nil {
@@ -78,28 +77,28 @@ func run(ctx context.Context, tooLong time.Duration) error {
 
 // worker does what the key is owned for.
 type worker struct {
-	lines    *workload.Writer
-	resource workload.Resource
+	lines    *reporter.Reporter
+	resource *reporter.FileResource
 	tooLong  time.Duration
 }
 
 // work works for two seconds, or until the lease is not held any more.
 func (w worker) work(ctx context.Context, l *holder.Lease) error {
-	grant := workload.Grant{Key: l.Key(), Epoch: l.Epoch()}
+	grant := reporter.Grant{Key: l.Key(), Epoch: l.Epoch()}
 	for end := time.Now().Add(2 * time.Second); time.Now().Before(end) && ctx.Err() == nil; {
-		before := workload.Monotonic()
+		before := reporter.Now()
 		remaining := l.Remaining()
 		if remaining == 0 {
 			w.lines.Fenced(grant, before+w.tooLong)
 			return nil
 		}
 		// Certain from now on, until what remained when it was asked for.
-		w.lines.Held(grant, workload.Span{From: workload.Monotonic(), Until: before + remaining + w.tooLong})
-		written, err := w.resource.Write(history.Write{Holder: l.Owner(), Key: grant.Key, Token: grant.Epoch})
+		w.lines.Held(grant, reporter.Span{From: reporter.Now(), Until: before + remaining + w.tooLong})
+		written, err := w.resource.Write(reporter.Write{Holder: l.Owner(), Key: grant.Key, Token: grant.Epoch})
 		switch {
 		case err == nil:
 			w.lines.Wrote(written)
-		case !errors.Is(err, workload.ErrBusy):
+		case !errors.Is(err, reporter.ErrBusy):
 			return fmt.Errorf("write to %s: %w", filepath.Base(os.Getenv("LEASENODE_RESOURCE")), err)
 		}
 		time.Sleep(30 * time.Millisecond)
@@ -109,7 +108,7 @@ func (w worker) work(ctx context.Context, l *holder.Lease) error {
 
 // giveUp says that the work is over before it gives the key back.
 func (w worker) giveUp(l *holder.Lease) {
-	w.lines.Released(workload.Grant{Key: l.Key(), Epoch: l.Epoch()}, workload.Monotonic()+w.tooLong)
+	w.lines.Released(reporter.Grant{Key: l.Key(), Epoch: l.Epoch()}, reporter.Now()+w.tooLong)
 	release, cancel := context.WithTimeout(context.Background(), ttl)
 	defer cancel()
 	_ = l.Release(release) // else it ends by itself

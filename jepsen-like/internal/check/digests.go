@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 // digests compares what nodes told of the same index, whenever they told it.

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 	"github.com/leasenode/leasenode/lease"
 )

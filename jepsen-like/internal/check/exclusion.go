@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 // exclusion looks for local views of different grants, or of different holders, that

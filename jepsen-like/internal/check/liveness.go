@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 // liveness looks how soon nodes served after faults had healed.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/test/testsize"
-	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 var (

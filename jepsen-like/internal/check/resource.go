@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 // resource looks at what the fenced resources took.

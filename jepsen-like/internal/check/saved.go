@@ -3,7 +3,7 @@ package check
 import (
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 )
 

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 // backedUp adds a backup that was asked for at a moment.

@@ -3,8 +3,8 @@ package check_test
 import (
 	"testing"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 func TestSlow(t *testing.T) {

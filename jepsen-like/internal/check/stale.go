@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 	"github.com/leasenode/leasenode/lease"
 )

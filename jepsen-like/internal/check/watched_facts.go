@@ -3,7 +3,7 @@ package check
 import (
 	"slices"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 	"github.com/leasenode/leasenode/lease"
 )

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
 

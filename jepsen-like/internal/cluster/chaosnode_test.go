@@ -11,9 +11,9 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
 

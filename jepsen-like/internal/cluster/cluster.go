@@ -13,9 +13,9 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
 // Program is which program the nodes run.

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
 // exitRemoved is the exit code of a node that was removed from its cluster.

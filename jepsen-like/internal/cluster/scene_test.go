@@ -10,8 +10,8 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/polltest"
-	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
 

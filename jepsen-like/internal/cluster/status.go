@@ -15,7 +15,7 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -3,7 +3,7 @@ package model
 import (
 	"fmt"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 // Describe says in one line what op asked and what it was told.

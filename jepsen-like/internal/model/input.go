@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 // input is one operation as the model sees it. All times are whole milliseconds.

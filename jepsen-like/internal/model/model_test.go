@@ -10,7 +10,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/leasenode/leasenode/internal/test/testsize"
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 	"github.com/leasenode/leasenode/lease"

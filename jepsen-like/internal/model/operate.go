@@ -1,6 +1,6 @@
 package model
 
-import "github.com/leasenode/leasenode/jepsen-like/history"
+import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
 // evicted is an eviction that was answered.
 func (r *rules) evicted(s state, in *input) (state, bool) {

@@ -1,6 +1,6 @@
 package model
 
-import "github.com/leasenode/leasenode/jepsen-like/history"
+import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
 // possible lets an operation that nobody was answered take effect here; false if it
 // could have none. That it has none at all is what the ending is for.

@@ -3,7 +3,7 @@ package model
 import (
 	"slices"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )

@@ -10,7 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/test/bubble"
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 // timeline is what the page's script draws. All times are milliseconds on the harness's

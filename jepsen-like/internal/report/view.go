@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 // view is what the page's template is filled with.

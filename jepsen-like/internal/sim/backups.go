@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
 

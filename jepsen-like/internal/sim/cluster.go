@@ -17,8 +17,8 @@ import (
 	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
-	"github.com/leasenode/leasenode/jepsen-like/history"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/raftnet"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/internal/app/inspect"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/leasenode/leasenode/internal/app/node"
-	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 

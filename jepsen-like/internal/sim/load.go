@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
 // startLoad starts the workloads of the seed. stop returns when they have finished.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 const (

@@ -21,7 +21,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/raftnet"
 )
 

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/jepsen-like/history"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
 // replica is one holder: a machine with a clock of its own, that can be stopped. While
@@ -82,7 +82,7 @@ type resource struct {
 	workload.Resource
 }
 
-func (s resource) Write(attempt history.Write) (history.Write, error) {
+func (s resource) Write(attempt reporter.Write) (reporter.Write, error) {
 	s.replica.pass()
 	return s.Resource.Write(attempt)
 }
@@ -94,19 +94,19 @@ type viewRecorder struct {
 	sink    workload.HoldSink
 }
 
-func (v viewRecorder) Held(g workload.Grant, span workload.Span) {
+func (v viewRecorder) Held(g reporter.Grant, span reporter.Span) {
 	from, until := math.Ceil(v.replica.real(span.From)), math.Floor(v.replica.real(span.Until))
 	if from < until {
-		v.sink.Held(g, workload.Span{From: time.Duration(from), Until: time.Duration(until)})
+		v.sink.Held(g, reporter.Span{From: time.Duration(from), Until: time.Duration(until)})
 	}
 }
 
-func (v viewRecorder) Released(g workload.Grant, at time.Duration) {
+func (v viewRecorder) Released(g reporter.Grant, at time.Duration) {
 	v.sink.Released(g, time.Duration(v.replica.real(at)))
 }
 
-func (v viewRecorder) Fenced(g workload.Grant, at time.Duration) {
+func (v viewRecorder) Fenced(g reporter.Grant, at time.Duration) {
 	v.sink.Fenced(g, time.Duration(v.replica.real(at)))
 }
 
-func (v viewRecorder) Wrote(attempt history.Write) { v.sink.Wrote(attempt) }
+func (v viewRecorder) Wrote(attempt reporter.Write) { v.sink.Wrote(attempt) }

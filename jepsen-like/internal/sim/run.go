@@ -13,9 +13,9 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
-	"github.com/leasenode/leasenode/jepsen-like/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
 // Options are what [Run] works with.

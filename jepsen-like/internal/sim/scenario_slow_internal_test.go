@@ -14,8 +14,8 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
-	"github.com/leasenode/leasenode/jepsen-like/history"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
 )
 

@@ -16,8 +16,8 @@ import (
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/memdir"
-	"github.com/leasenode/leasenode/jepsen-like/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 	"github.com/leasenode/leasenode/jepsen-like/internal/report"
 	"github.com/leasenode/leasenode/jepsen-like/internal/sim"

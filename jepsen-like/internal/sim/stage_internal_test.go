@@ -14,7 +14,7 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
-	"github.com/leasenode/leasenode/jepsen-like/workload"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )

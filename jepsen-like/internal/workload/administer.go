@@ -1,0 +1,49 @@
+package workload
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// AdministerOptions are what [Administer] works with.
+type AdministerOptions struct {
+	Seed uint64
+	// Keys are those that holders contend for.
+	Keys []string
+	// Endpoints are whom to ask. Their stores are [Admin]s.
+	Endpoints []Endpoint
+	Now       func() time.Duration
+	Sink      OpSink
+}
+
+const (
+	// administerPause is the mean of the pauses between two operations.
+	administerPause   = time.Second
+	administerTimeout = time.Second
+)
+
+// Administer evicts the holders of keys, at the end of their lease or at once, and retires keys
+// that are free, until ctx ends. What it asks for is recorded; its reads are not, so that of the
+// keys of holders only what operators do is.
+func Administer(ctx context.Context, o AdministerOptions) {
+	random := rand.New(rand.NewPCG(o.Seed, 0x61646d696e000000))
+	a := asker{now: o.Now, timeout: administerTimeout, sink: o.Sink}
+	for sleep(ctx, around(random, administerPause)) {
+		key, to, chance := o.Keys[random.IntN(len(o.Keys))], o.Endpoints[random.IntN(len(o.Endpoints))], random.IntN(2)
+		look, cancel := context.WithTimeout(ctx, administerTimeout)
+		result, err := to.Store.Get(look, lease.GetRequest{Key: key})
+		cancel()
+		if err != nil || result.Record.Epoch == 0 {
+			continue
+		}
+		op := history.Op{Client: "admin", Key: key, Kind: []history.Kind{history.Retire, history.RetireWithFloor}[chance]}
+		if result.Remaining > 0 {
+			op.Kind, op.Epoch = []history.Kind{history.Evict, history.EvictNow}[chance], result.Record.Epoch
+		}
+		a.ask(ctx, to, op)
+	}
+}

@@ -1,0 +1,102 @@
+package workload_test
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// administered is a store whose key is held every other time that it is read. It takes down what
+// operators ask for.
+type administered struct {
+	failing
+	mu    sync.Mutex
+	reads uint64
+	asked map[string]int
+}
+
+func (s *administered) Get(context.Context, lease.GetRequest) (lease.Result, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.reads++
+	result := lease.Result{Record: lease.Record{Key: "k", Owner: "o", Epoch: s.reads}}
+	if s.reads%2 == 0 {
+		result.Remaining = time.Second
+	}
+	return result, nil
+}
+
+func (s *administered) Evict(_ context.Context, req lease.EvictRequest) (lease.Result, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.asked[fmt.Sprintf("evict %d by %s, held %t", req.Mode, req.By, req.Epoch == s.reads && s.reads%2 == 0)]++
+	return lease.Result{Record: lease.Record{Key: req.Key, Owner: "o", Epoch: req.Epoch, Evicted: true}, Changed: true}, nil
+}
+
+func (s *administered) Retire(_ context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.asked[fmt.Sprintf("retire %d by %s, held %t", req.Mode, req.By, s.reads%2 == 0)]++
+	return []lease.Outcome{{Err: &lease.InUseError{Key: req.Keys[0], Problem: "it has a floor"}}}, nil
+}
+
+func TestAdministerEvictsHoldersAndRetiresWhatIsFree(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		store, recorder := &administered{asked: map[string]int{}}, history.NewRecorder(nil)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		workload.Administer(ctx, workload.AdministerOptions{
+			Seed: 1, Keys: []string{"k"}, Endpoints: []workload.Endpoint{{Node: "n1", Store: store}}, Now: sinceNow(), Sink: recorder,
+		})
+		for _, want := range []string{
+			fmt.Sprintf("evict %d by admin, held true", lease.EvictAtEnd), fmt.Sprintf("evict %d by admin, held true", lease.EvictNow),
+			fmt.Sprintf("retire %d by admin, held false", lease.RetireFree), fmt.Sprintf("retire %d by admin, held false", lease.RetireWithFloor),
+		} {
+			if store.asked[want] == 0 {
+				t.Errorf("never: %s", want)
+			}
+		}
+		if len(store.asked) != 4 {
+			t.Errorf("asked for %v", store.asked)
+		}
+		outcomes := map[history.Outcome]int{}
+		for _, op := range recorder.Run().Ops {
+			if !op.Kind.Operates() {
+				t.Errorf("recorded: %+v", op)
+			}
+			outcomes[op.Outcome]++
+		}
+		if len(outcomes) != 2 || outcomes[history.OK] == 0 || outcomes[history.InUse] == 0 {
+			t.Errorf("recorded %v", outcomes)
+		}
+	})
+}
+
+// Clients ask for what operators do where the store has it, and else read.
+func TestClientsOperateOnAdmins(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		kinds := map[history.Kind]int{}
+		for _, op := range clientsFor(t, &administered{failing: failing{lease.ErrUnavailable}, asked: map[string]int{}}, 1) {
+			kinds[op.Kind]++
+		}
+		for _, kind := range history.Kinds() {
+			if kinds[kind] == 0 {
+				t.Errorf("never: %s", kind)
+			}
+		}
+	})
+	bubble.Test(t, func(t *testing.T) {
+		for _, op := range clientsFor(t, failing{lease.ErrUnavailable}, 1) {
+			if op.Kind.Operates() {
+				t.Fatalf("%+v", op)
+			}
+		}
+	})
+}

@@ -1,0 +1,152 @@
+package workload
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
+)
+
+// LocalViewSink records local views and writes: a [history.Recorder].
+type LocalViewSink interface {
+	AddLocalView(b history.LocalView)
+	AddWrite(w history.Write)
+}
+
+// Ledger makes local views of what holders say: it joins what they say again and again into
+// one time, and cuts it short where they have ended it. It is safe for concurrent use.
+// Make one with [NewLedger], and close it in the end.
+type Ledger struct {
+	origin time.Duration
+	sink   LocalViewSink
+
+	mu         sync.Mutex
+	spans      map[grantEntry]reporter.Span // that may still grow or be cut
+	unnumbered []history.Write              // without a number from their resource
+	grants     map[reporter.Grant]struct{}
+}
+
+type grantEntry struct {
+	holder string
+	grant  reporter.Grant
+}
+
+// NewLedger returns a Ledger that tells sink. Moments of holders have origin taken from
+// them: the reading of their clock at which the harness's was 0.
+func NewLedger(origin time.Duration, sink LocalViewSink) *Ledger {
+	return &Ledger{origin: origin, sink: sink, spans: map[grantEntry]reporter.Span{}, grants: map[reporter.Grant]struct{}{}}
+}
+
+// Grants returns how many grants holders have spoken of.
+func (l *Ledger) Grants() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.grants)
+}
+
+// Take takes in what a line of a holder says.
+func (l *Ledger) Take(holder string, line Line) {
+	switch sink := l.Of(holder); line.Verb {
+	case "held":
+		sink.Held(line.Grant, line.Span)
+	case "released":
+		sink.Released(line.Grant, line.At)
+	case "fenced":
+		sink.Fenced(line.Grant, line.At)
+	case "wrote":
+		sink.Wrote(reporter.Write{Seq: line.Seq, Holder: holder, Key: line.Grant.Key, Token: line.Grant.Epoch, At: line.At, Accepted: line.Accepted})
+	}
+}
+
+// Of returns the sink for one holder, by name.
+func (l *Ledger) Of(holder string) HoldSink { return ledgerPage{l, holder} }
+
+// Close tells what is still open: nobody says anything more.
+func (l *Ledger) Close() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for of := range l.spans {
+		l.closeLocked(of)
+	}
+	l.numberLocked()
+}
+
+func (l *Ledger) closeLocked(of grantEntry) {
+	span, ok := l.spans[of]
+	if !ok {
+		return
+	}
+	delete(l.spans, of)
+	if span.From < span.Until {
+		l.sink.AddLocalView(history.LocalView{
+			Holder: of.holder, Key: of.grant.Key, Epoch: of.grant.Epoch,
+			From: span.From - l.origin, Until: span.Until - l.origin,
+		})
+	}
+}
+
+// numberLocked numbers the writes that have no number, by their moments.
+func (l *Ledger) numberLocked() {
+	slices.SortStableFunc(l.unnumbered, func(a, b history.Write) int { return cmp.Compare(a.At, b.At) })
+	seqs := map[string]int{}
+	for _, w := range l.unnumbered {
+		seqs[w.Key]++
+		w.Seq = seqs[w.Key]
+		l.sink.AddWrite(w)
+	}
+	l.unnumbered = nil
+}
+
+// ledgerPage is the ledger for one holder.
+type ledgerPage struct {
+	ledger *Ledger
+	holder string
+}
+
+// Held implements [HoldSink].
+func (p ledgerPage) Held(g reporter.Grant, span reporter.Span) {
+	l := p.ledger
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	of := grantEntry{p.holder, g}
+	l.grants[g] = struct{}{}
+	if known, ok := l.spans[of]; ok && span.From <= known.Until {
+		l.spans[of] = reporter.Span{min(known.From, span.From), max(known.Until, span.Until)}
+		return
+	}
+	l.closeLocked(of)
+	l.spans[of] = span
+}
+
+// Released implements [HoldSink].
+func (p ledgerPage) Released(g reporter.Grant, at time.Duration) { p.cut(g, at) }
+
+// Fenced implements [HoldSink].
+func (p ledgerPage) Fenced(g reporter.Grant, at time.Duration) { p.cut(g, at) }
+
+func (p ledgerPage) cut(g reporter.Grant, at time.Duration) {
+	l := p.ledger
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	of := grantEntry{p.holder, g}
+	if span, ok := l.spans[of]; ok {
+		l.spans[of] = reporter.Span{span.From, min(span.Until, at)}
+		l.closeLocked(of)
+	}
+}
+
+// Wrote implements [HoldSink].
+func (p ledgerPage) Wrote(w reporter.Write) {
+	l := p.ledger
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	w.At -= l.origin
+	if w.Seq == 0 {
+		l.unnumbered = append(l.unnumbered, history.Write(w))
+		return
+	}
+	l.sink.AddWrite(history.Write(w))
+}

@@ -1,0 +1,141 @@
+package workload
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
+)
+
+// firstLine is the header of the line protocol; see package [reporter].
+const firstLine = "leasenode-workload 1"
+
+const (
+	accepted = "accepted"
+	rejected = "rejected"
+)
+
+// Line is one line, understood.
+type Line struct {
+	Verb  string // held, released, fenced, wrote
+	Grant reporter.Grant
+	// Span is of held; At of the others.
+	Span reporter.Span
+	At   time.Duration
+	// Seq and Accepted are of wrote. Seq is 0 if the resource gave no number.
+	Seq      int
+	Accepted bool
+}
+
+// Scan reads lines until in ends, and hands each over. A line that it does not know is
+// an error, with its number and the line; nothing after it is read. A last line without
+// its end, as of a program that was killed, is left out.
+func Scan(in io.Reader, take func(Line)) error {
+	reader := bufio.NewReader(in)
+	for n := 1; ; n++ {
+		text, err := reader.ReadString('\n')
+		if errors.Is(err, io.EOF) {
+			if n == 1 {
+				return fmt.Errorf("it wrote nothing: its first line has to be %q", firstLine)
+			}
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		text = strings.TrimSuffix(text, "\n")
+		switch {
+		case n == 1 && text != firstLine:
+			return fmt.Errorf("its first line is %q and has to be %q", text, firstLine)
+		case n == 1 || text == "" || strings.HasPrefix(text, "#"):
+			continue
+		}
+		line, err := parse(text)
+		if err != nil {
+			return fmt.Errorf("its line %d, %q: %w", n, text, err)
+		}
+		take(line)
+	}
+}
+
+func parse(text string) (Line, error) {
+	verb, rest, _ := strings.Cut(text, " ")
+	line := Line{Verb: verb}
+	p := parser{rest: rest}
+	switch verb {
+	case "held":
+		line.Grant.Epoch, line.Span.From, line.Span.Until = p.number("EPOCH"), p.moment("FROM"), p.moment("UNTIL")
+	case "released", "fenced":
+		line.Grant.Epoch, line.At = p.number("EPOCH"), p.moment("AT")
+	case "wrote":
+		line.Grant.Epoch = p.number("TOKEN")
+		line.Seq, line.At, line.Accepted = p.sequence(), p.moment("AT"), p.decision()
+	default:
+		return line, errors.New("it has to begin with held, released, fenced or wrote")
+	}
+	line.Grant.Key = p.rest
+	if p.err == nil && p.rest == "" {
+		p.err = errors.New("it names no key")
+	}
+	return line, p.err
+}
+
+// parser takes words from the front of a line.
+type parser struct {
+	rest string
+	err  error
+}
+
+func (p *parser) word() (word string) {
+	word, p.rest, _ = strings.Cut(p.rest, " ")
+	return word
+}
+
+func (p *parser) fail(name, word, want string) {
+	if p.err == nil {
+		p.err = fmt.Errorf("%s is %q and has to be %s", name, word, want)
+	}
+}
+
+func (p *parser) number(name string) uint64 {
+	word := p.word()
+	n, err := strconv.ParseUint(word, 10, 64)
+	if err != nil || n == 0 {
+		p.fail(name, word, "a whole number from 1 on")
+	}
+	return n
+}
+
+func (p *parser) moment(name string) time.Duration {
+	word := p.word()
+	n, err := strconv.ParseInt(word, 10, 64)
+	if err != nil || n < 0 {
+		p.fail(name, word, "nanoseconds")
+	}
+	return time.Duration(n)
+}
+
+func (p *parser) sequence() int {
+	word := p.word()
+	if word == "-" {
+		return 0
+	}
+	n, err := strconv.Atoi(word)
+	if err != nil || n < 1 {
+		p.fail("SEQ", word, "a whole number from 1 on, or -")
+	}
+	return n
+}
+
+func (p *parser) decision() bool {
+	word := p.word()
+	if word != accepted && word != rejected {
+		p.fail("the decision", word, "accepted or rejected")
+	}
+	return word == accepted
+}

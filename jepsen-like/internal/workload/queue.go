@@ -1,0 +1,64 @@
+package workload
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// QueueOptions configure [Queue].
+type QueueOptions struct {
+	Seed   uint64
+	Key    string
+	Client *client.Client
+	Now    func() time.Duration
+	Ledger *Ledger
+}
+
+const queueWaiters = 3
+
+// Queue has several owners wait for one key until ctx ends. They give up waiting, list the queue,
+// and hand the key over to each other. The ledger records for how long each one was sure to hold it.
+func Queue(ctx context.Context, o QueueOptions) {
+	var all sync.WaitGroup
+	for i := range queueWaiters {
+		random := rand.New(rand.NewPCG(o.Seed, 0x717565756500+uint64(i)))
+		all.Go(func() {
+			for sleep(ctx, around(random, 500*time.Millisecond)) {
+				o.waitOnce(ctx, random, waiterName(i))
+			}
+		})
+	}
+	all.Wait()
+}
+
+func waiterName(i int) string { return fmt.Sprintf("q%d", i+1) }
+
+func (o QueueOptions) waitOnce(ctx context.Context, random *rand.Rand, owner string) {
+	const ttl = 2 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, oneOf(random, around(random, 3*time.Millisecond), around(random, ttl), 2*ttl))
+	defer cancel()
+	called := o.Now()
+	a, err := o.Client.Acquire(ctx, lease.AcquireRequest{Key: o.Key, Owner: owner, TTL: ttl, Wait: oneOf(random, ttl/10, ttl)})
+	if err != nil {
+		return
+	}
+	granted := o.Now()
+	_, _ = o.Client.Waiters(ctx, lease.WaitersRequest{Key: o.Key, PageSize: random.IntN(queueWaiters)})
+	sleep(ctx, around(random, ttl/8))
+	// The lease started after the call, and half of it is enough margin for any clock.
+	if until := min(o.Now(), called+ttl/2); granted < until {
+		o.Ledger.Of(owner).Held(reporter.Grant{Key: o.Key, Epoch: a.Record.Epoch}, reporter.Span{granted, until})
+	}
+	release := lease.ReleaseRequest{Key: o.Key, Owner: owner, Epoch: a.Record.Epoch, To: waiterName(random.IntN(queueWaiters))}
+	if _, err := o.Client.Release(ctx, release); err != nil {
+		release.To = ""
+		_, _ = o.Client.Release(ctx, release) // otherwise it expires
+	}
+}

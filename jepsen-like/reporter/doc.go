@@ -1,0 +1,27 @@
+// Package reporter connects your own workload to the chaos harness. The workload reports
+// when it holds a lease and what it writes. The harness injects faults, and checks that no
+// two holders overlapped and that no write with a stale fencing token was accepted.
+//
+//	go run ./jepsen-like --workload-command /path/to/workload
+//
+// The harness checks only what the workload reports. Start with [New]. For a complete
+// workload, see jepsen-like/example and docs/guides/chaos-testing.md.
+//
+// # Line protocol
+//
+// A workload in any language can report by printing lines to standard output. The first is
+//
+//	leasenode-workload 1
+//
+// and each later line is one of
+//
+//	held EPOCH FROM UNTIL KEY
+//	released EPOCH AT KEY
+//	fenced EPOCH AT KEY
+//	wrote TOKEN SEQ AT accepted|rejected KEY
+//
+// Fields are separated by one space. KEY is the rest of the line, and may contain spaces but
+// no control characters. Timestamps are nanoseconds on the clock of [Now]. SEQ is [Write.Seq],
+// or "-" if the resource has no sequence numbers. Empty lines and lines that start with "#"
+// are ignored.
+package reporter

@@ -1,9 +1,0 @@
-package workload
-
-import (
-	"time"
-
-	"golang.org/x/sys/windows"
-)
-
-func monotonic() time.Duration { return windows.DurationSinceBoot() }
