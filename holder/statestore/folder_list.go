@@ -7,8 +7,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
+
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
 // List implements [ObjectStore]. It reads only the folder that the prefix names, and what is in it.
@@ -99,24 +100,11 @@ func (f *Directory) syncFolders(path string) error {
 		return err
 	}
 	for dir := filepath.Dir(path); ; dir = filepath.Dir(dir) {
-		if err := syncFolder(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := atomicfile.SyncDir(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 		if dir == f.dir {
 			return nil
 		}
 	}
-}
-
-// syncFolder makes the names in a folder durable. Windows has no such call, and keeps names in a
-// journal.
-func syncFolder(path string) error {
-	if runtime.GOOS == "windows" {
-		return nil
-	}
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
 }

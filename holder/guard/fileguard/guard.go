@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/guard"
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
 // Guard is a [guard.Guard] whose tokens are in a directory. Any number of processes, and of Guards
@@ -44,7 +45,7 @@ func Open(dir string) (*Guard, error) {
 	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, fmt.Errorf("create guard directory: %w", err)
 	}
-	if err := syncDir(filepath.Dir(dir)); err != nil {
+	if err := atomicfile.SyncDir(filepath.Dir(dir)); err != nil {
 		return nil, fmt.Errorf("create guard directory: %w", err)
 	}
 	return &Guard{dir: dir, keys: map[string]*keyState{}}, nil

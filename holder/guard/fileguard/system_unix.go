@@ -21,12 +21,3 @@ func tryLock(f *os.File) (bool, error) {
 	}
 	return true, nil
 }
-
-// syncDir fsyncs a directory, which makes its file names durable.
-func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
-}

@@ -19,6 +19,3 @@ func tryLock(f *os.File) (bool, error) {
 	}
 	return true, nil
 }
-
-// syncDir does nothing: Windows cannot sync a directory, and NTFS keeps a journal of file names.
-func syncDir(string) error { return nil }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -41,23 +42,16 @@ func isPEM(path string) bool {
 }
 
 // save writes a backup in dir, and gives it the path that place returns when it is complete.
-func save(dir string, write func(io.Writer) error, place func(Summary) string) (s Summary, err error) {
+func save(dir string, write func(io.Writer) error, place func(Summary) string) (Summary, error) {
 	file, err := os.CreateTemp(dir, partialPattern)
 	if err != nil {
 		return Summary{}, fmt.Errorf("create the backup: %w", err)
 	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.Remove(file.Name()))
-		}
-	}()
-	if s, err = Verify(file, write); err == nil {
-		err = file.Sync()
+	s, err := Verify(file, write)
+	if err != nil {
+		return Summary{}, errors.Join(err, atomicfile.Discard(file))
 	}
-	if err = errors.Join(err, file.Close()); err != nil {
-		return Summary{}, err
-	}
-	return s, os.Rename(file.Name(), place(s))
+	return s, atomicfile.Commit(file, place(s))
 }
 
 // Verify has write write a backup to the given writer, reads it on the way, and describes it.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/app/node"
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
@@ -205,7 +206,7 @@ func read(t testing.TB, path string) []byte {
 // write replaces a file as a whole: a node may read it at any time.
 func write(t testing.TB, path string, text []byte) {
 	t.Helper()
-	if err := errors.Join(os.WriteFile(path+".new", text, 0o600), os.Rename(path+".new", path)); err != nil {
+	if err := atomicfile.Write(path, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -15,6 +15,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
 const (
@@ -133,8 +135,5 @@ func (s *signer) sign(template *x509.Certificate, key *ecdsa.PublicKey, path str
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(path+".new", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o644); err != nil {
-		return err
-	}
-	return os.Rename(path+".new", path)
+	return atomicfile.Write(path, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o644)
 }

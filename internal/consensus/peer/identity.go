@@ -18,6 +18,7 @@ import (
 	"sync"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
@@ -329,35 +330,10 @@ func (i *Identity) change(change func()) error {
 func (i *Identity) save() error {
 	raw, err := i.encode()
 	if err == nil {
-		err = replaceFile(i.path, raw)
+		err = atomicfile.Write(i.path, raw, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("write the identity of this node: %w", err)
 	}
 	return nil
-}
-
-// replaceFile replaces the content of the file at path atomically: after a crash, the file has
-// either the old content or the new one.
-func replaceFile(path string, data []byte) error {
-	tmp := path + ".new"
-	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(tmp, path); err != nil {
-		return err
-	}
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
 }

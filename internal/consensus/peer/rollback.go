@@ -3,6 +3,8 @@ package peer
 import (
 	"fmt"
 	"maps"
+
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
 // A data directory that was restored from a copy has forgotten votes and acknowledged entries. Only the
@@ -126,7 +128,7 @@ func (i *Identity) checkpoint(applied uint64) error {
 	i.Progress, i.unsaved = stored, false
 	i.mu.Unlock()
 	if err == nil {
-		err = replaceFile(i.path, raw)
+		err = atomicfile.Write(i.path, raw, 0o600)
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()

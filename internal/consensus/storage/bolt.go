@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"time"
 
@@ -150,15 +149,6 @@ func buildBolt(path string) error {
 		return err
 	}
 	return errors.Join(m.Write(LogChange{Metadata: (&metadata{}).encode()}), m.Close())
-}
-
-// syncDir fsyncs a directory, which makes its file names durable.
-func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
 }
 
 // Write applies c in one transaction, with two fsyncs, and in a second one if entries are

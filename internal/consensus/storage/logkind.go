@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
 )
 
@@ -103,7 +104,7 @@ func makeLog(cfg Config) (string, LogKind, error) {
 		err = os.Rename(unfinished, path)
 	}
 	if err == nil {
-		err = syncDir(cfg.Dir)
+		err = atomicfile.SyncDir(cfg.Dir)
 	}
 	if err != nil {
 		return "", "", fmt.Errorf("create the log: %w", err)

@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
 // Snapshots have the format of raft's FileSnapshotStore: a folder with the state, and with
@@ -152,7 +154,7 @@ func writeSum(dir string) error {
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-	return syncDir(dir)
+	return atomicfile.SyncDir(dir)
 }
 
 // verifySnapshot reads and verifies a whole snapshot in dir, and fills in s.

@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/server/access"
 )
 
@@ -162,14 +163,9 @@ func (s *source) save(text []byte) error {
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return err
 	}
-	file, err := os.Create(s.savedPath() + ".new")
-	if err != nil {
-		return err
-	}
-	_, err = file.Write(text)
-	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
+	if err := atomicfile.Write(s.savedPath(), text, 0o600); err != nil {
 		return err
 	}
 	s.saved = text
-	return os.Rename(file.Name(), s.savedPath())
+	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
@@ -63,7 +64,7 @@ func (a authority) replace(file string, by ...string) {
 		}
 		text = append(text, part...)
 	}
-	if err := errors.Join(os.WriteFile(a.path("new"), text, 0o600), os.Rename(a.path("new"), a.path(file))); err != nil {
+	if err := atomicfile.Write(a.path(file), text, 0o600); err != nil {
 		a.t.Fatal(err)
 	}
 }

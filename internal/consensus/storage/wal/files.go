@@ -5,6 +5,8 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
 // FS is the folder of a log. All operations on the disk go through it.
@@ -126,13 +128,7 @@ func (d *Dir) Rename(from, to string) error {
 func (d *Dir) Remove(name string) error { return os.Remove(filepath.Join(d.path, name)) }
 
 // Sync makes the names of the files durable.
-func (d *Dir) Sync() error {
-	f, err := os.Open(d.path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
-}
+func (d *Dir) Sync() error { return atomicfile.SyncDir(d.path) }
 
 type osFile struct{ *os.File }
 

@@ -1,0 +1,70 @@
+// Package atomicfile replaces files atomically and durably.
+//
+// New content is written to a temporary file, synced and renamed into place, and then the directory
+// is synced. Readers see either the old or the new content, even after a crash. If only the
+// directory sync fails, the new content is visible but may not survive a power failure.
+//
+// Windows cannot sync a directory, so a rename there is only as atomic and durable as the file
+// system's journal makes it.
+package atomicfile
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+)
+
+// Write replaces the file at path with one that contains data and has permissions perm (before
+// umask).
+//
+// The temporary file is always path + ".new", so crashes leave at most one behind. Callers must not
+// write the same path concurrently.
+func Write(path string, data []byte, perm fs.FileMode) error {
+	temp := path + ".new"
+	// Do not reuse a leftover file: it may have wider permissions or be a symbolic link.
+	if info, err := os.Lstat(temp); err == nil && !info.IsDir() {
+		if err := os.Remove(temp); err != nil {
+			return err
+		}
+	}
+	f, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_EXCL, perm)
+	if err != nil {
+		return err
+	}
+	if _, err := f.Write(data); err != nil {
+		return errors.Join(err, Discard(f))
+	}
+	return Commit(f, path)
+}
+
+// Commit syncs and closes temp, then durably renames it to path, which must be in the same
+// directory. If it fails before the rename, it removes temp.
+func Commit(temp *os.File, path string) error {
+	err := errors.Join(temp.Sync(), temp.Close())
+	if err == nil {
+		err = os.Rename(temp.Name(), path)
+	}
+	if err != nil {
+		return errors.Join(err, os.Remove(temp.Name()))
+	}
+	return SyncDir(filepath.Dir(path))
+}
+
+// Discard closes and removes a temporary file that will not be committed.
+func Discard(temp *os.File) error {
+	return errors.Join(temp.Close(), os.Remove(temp.Name()))
+}
+
+// SyncDir makes the entries of dir durable. It does nothing on Windows.
+func SyncDir(dir string) error {
+	if runtime.GOOS == "windows" {
+		return nil
+	}
+	f, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
