@@ -1,67 +1,65 @@
-// The public interface of leasenode. This file is its reference manual.
+// The gRPC API of leasenode. This file is its reference.
 //
-// Time. Lengths and instants are whole milliseconds. Instants (..._ms of an
-// instant) are on the cluster clock: comparable with each other within one
-// cluster, not a time of day, never to be compared with a client's clock. A client
-// counts remaining_ms from before it sent the request that was answered.
+// Time. Durations and instants are whole milliseconds. Instants are readings of
+// the cluster clock, which is not wall-clock time: compare them only with other
+// instants of the same cluster, never with a client's clock. A client counts
+// remaining_ms from the moment before it sent the request.
 //
-// Failures are google.rpc.Status with a google.rpc.ErrorInfo of domain
-// "leasenode", whose reason is one of:
+// Errors. An error is a google.rpc.Status with a google.rpc.ErrorInfo whose
+// domain is "leasenode". These are its reasons, with their gRPC codes:
 //
-//   reason            code                 detail     meaning
-//   LEASE_HELD        FAILED_PRECONDITION  Rejection    someone holds the key
-//   LEASE_LOST        ABORTED              Rejection    this epoch is over
-//   UNAVAILABLE       UNAVAILABLE          -          certainly not done; retry at will
-//   OUTCOME_UNKNOWN   UNAVAILABLE          -          it may have been done; retry with the
-//                                                     same request id, or read
-//   INVALID           INVALID_ARGUMENT     -          outside a limit; metadata: field,
-//                                                     problem, limit
-//   EXHAUSTED         RESOURCE_EXHAUSTED   -          a limit of the cluster; metadata: resource,
-//                                                     limit, key, quota, retry_after_ms (also
-//                                                     as google.rpc.RetryInfo)
-//   NOT_WAITING       FAILED_PRECONDITION  -          who was to get the key does not wait for it,
-//                                                     and it was not released; metadata: key,
-//                                                     owner
-//   COMPACTED         OUT_OF_RANGE         -          what a watch was to begin with is kept no
-//                                                     longer; metadata: cluster_id, index,
-//                                                     oldest
-//   WATCH_TOO_SLOW    ABORTED              -          a watch was not read in time; metadata:
-//                                                     cluster_id, index (the last that was sent)
-//   UNAUTHENTICATED   UNAUTHENTICATED      -          the node does not know who the client is
-//   FORBIDDEN         PERMISSION_DENIED    -          the policy of the node does not allow it;
-//                                                     metadata: identity, right, key, prefix
-//                                                     ("true" if key is a prefix), owner
-//   KEY_IN_USE        FAILED_PRECONDITION  -          the key was not retired; metadata: key,
-//                                                     problem
-//   RESTORING         FAILED_PRECONDITION  -          nothing is granted, since the cluster is or
-//                                                     was restored from a backup; metadata: key,
-//                                                     remaining_ms (0 until the backup is loaded)
-//   INIT_REJECTED      FAILED_PRECONDITION  -          no cluster can be initialized here; metadata:
-//                                                     problem
-//   RESTORE_REJECTED   FAILED_PRECONDITION  -          the backup cannot be restored here; metadata:
-//                                                     problem
-//   NOT_SUPPORTED     FAILED_PRECONDITION  -          members have to be updated first; metadata:
-//                                                     what, members
-//   WRONG_CLUSTER     FAILED_PRECONDITION  -          the request is for another cluster, and was
-//                                                     not done; metadata: expected, actual,
-//                                                     successor ("true" if actual was restored
-//                                                     from expected)
-//   MEMBER_CHANGE_REJECTED
-//                     FAILED_PRECONDITION  -          something has to be done first; metadata:
-//                                                     action, member, problem, passing ("true" if
-//                                                     it passes by itself)
+// - LEASE_HELD (FAILED_PRECONDITION): the key is held. Has a Rejection detail.
+// - LEASE_LOST (ABORTED): the epoch has ended. Has a Rejection detail.
+// - UNAVAILABLE (UNAVAILABLE): the request was not applied. It is safe to
+//   retry.
+// - OUTCOME_UNKNOWN (UNAVAILABLE): the request may have been applied. Retry
+//   with the same request ID, or read the key.
+// - INVALID (INVALID_ARGUMENT): a field is invalid. Metadata: field, problem,
+//   limit.
+// - EXHAUSTED (RESOURCE_EXHAUSTED): a limit or quota was reached. Metadata:
+//   resource, limit, key, quota, retry_after_ms (also sent as
+//   google.rpc.RetryInfo).
+// - NOT_WAITING (FAILED_PRECONDITION): the target of a handoff is not waiting
+//   for the key, so the lease was not released. Metadata: key, owner.
+// - COMPACTED (OUT_OF_RANGE): the events after the start position of a watch
+//   are no longer retained. Metadata: cluster_id, index, oldest.
+// - WATCH_TOO_SLOW (ABORTED): the client read a watch too slowly. Metadata:
+//   cluster_id, index (the last one sent).
+// - UNAUTHENTICATED (UNAUTHENTICATED): credentials are missing or invalid.
+// - FORBIDDEN (PERMISSION_DENIED): the node's policy denies the request.
+//   Metadata: identity, permission, key, prefix ("true" if key is a prefix),
+//   owner.
+// - KEY_IN_USE (FAILED_PRECONDITION): the key cannot be retired. Metadata: key,
+//   problem.
+// - RESTORING (FAILED_PRECONDITION): no leases are granted during a restore and
+//   its hold-off. Metadata: key, remaining_ms (0 until the backup is loaded).
+// - INIT_REJECTED (FAILED_PRECONDITION): the cluster cannot be initialized.
+//   Metadata: problem.
+// - RESTORE_REJECTED (FAILED_PRECONDITION): the backup cannot be restored into
+//   this cluster. Metadata: problem.
+// - NOT_SUPPORTED (FAILED_PRECONDITION): members must be upgraded first.
+//   Metadata: feature, members.
+// - WRONG_CLUSTER (FAILED_PRECONDITION): the request is for another cluster and
+//   was not applied. Metadata: expected, actual, successor ("true" if actual
+//   was restored from expected).
+// - MEMBER_CHANGE_REJECTED (FAILED_PRECONDITION): a precondition of a
+//   membership change is not met. Metadata: action, member, problem, transient
+//   ("true" if the problem resolves without intervention).
 //
-// A mutation that fails without such an ErrorInfo (connection reset, deadline,
-// cancellation) has to be taken for OUTCOME_UNKNOWN. Every failure but WRONG_CLUSTER also carries a
-// Leader detail if a leader is known. A write or linearizable read may be sent to
-// any node; one that is not the leader passes it on, once.
+// Treat a mutation that fails without such an ErrorInfo (connection reset,
+// deadline, cancellation) as OUTCOME_UNKNOWN. Every error except WRONG_CLUSTER
+// also has a Leader detail if the leader is known.
 //
-// Cluster identity. Responses have the header "leasenode-cluster-id" once the node
-// belongs to a cluster. A client pins the first ID that it receives, sends it in the
-// same header, and discards responses with another ID. See docs/cluster-identity.md.
+// Forwarding. Any node accepts writes and linearizable reads. A node that is
+// not the leader forwards them, over at most one hop.
 //
-// Limits: a request is at most 1 MiB; a call without a deadline is given 30
-// seconds, except for Watch, which lasts until its client ends it.
+// Cluster identity. Responses have the header "leasenode-cluster-id" once the
+// node belongs to a cluster. A client pins the first ID that it receives, sends
+// it in the same header, and discards responses with another ID. See
+// docs/operations/disaster-recovery.md.
+//
+// Limits. A request is at most 1 MiB. A call without a deadline times out after
+// 30 seconds, except Watch, which runs until the client cancels it.
 
 // Code generated by protoc-gen-go. DO NOT EDIT.
 // versions:
@@ -91,7 +89,7 @@ type Method int32
 
 const (
 	Method_METHOD_UNSPECIFIED Method = 0
-	// Not with wait_ms.
+	// wait_ms must be 0.
 	Method_METHOD_ACQUIRE Method = 1
 	Method_METHOD_RENEW   Method = 2
 	Method_METHOD_RELEASE Method = 3
@@ -146,13 +144,13 @@ func (Method) EnumDescriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{0}
 }
 
-// Consistency is how fresh a read has to be.
+// Consistency selects the freshness of a read.
 type Consistency int32
 
 const (
 	// Sees everything that was acknowledged before the read began.
 	Consistency_CONSISTENCY_LINEARIZABLE Consistency = 0
-	// Answered by the node that is asked from what it has, however far behind.
+	// Read the node's local state, which may be arbitrarily stale.
 	Consistency_CONSISTENCY_STALE Consistency = 1
 )
 
@@ -195,23 +193,24 @@ func (Consistency) EnumDescriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{1}
 }
 
-// MemberAction is what is done to a member.
+// MemberAction is a kind of membership change.
 type MemberAction int32
 
 const (
 	MemberAction_MEMBER_ACTION_UNSPECIFIED MemberAction = 0
-	// A node that asks to join becomes a learner: it gets the log, and has no vote.
+	// Adds a pending node as a learner, which replicates the log but does not
+	// vote.
 	MemberAction_MEMBER_ACTION_ADD MemberAction = 1
-	// A learner that has caught up gets a vote.
+	// Promotes a learner that has caught up to a voter.
 	MemberAction_MEMBER_ACTION_PROMOTE MemberAction = 2
-	// A voter becomes a learner.
+	// Demotes a voter to a learner.
 	MemberAction_MEMBER_ACTION_DEMOTE MemberAction = 3
-	// The member is removed. Its data directory cannot be used again.
+	// Removes a member. Its data directory cannot be reused.
 	MemberAction_MEMBER_ACTION_REMOVE MemberAction = 4
-	// A member that does not answer is removed, and the node that asks to join under its name
-	// becomes a learner.
+	// Removes an unreachable member, and adds the pending node with the same ID
+	// as a learner.
 	MemberAction_MEMBER_ACTION_REPLACE MemberAction = 5
-	// The voter becomes the leader.
+	// Transfers leadership to a voter.
 	MemberAction_MEMBER_ACTION_TRANSFER MemberAction = 6
 )
 
@@ -309,20 +308,20 @@ func (x *CallBatch) GetCalls() []*Call {
 	return nil
 }
 
-// Call is one call, or cancels one.
+// Call starts or cancels one call.
 type Call struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Identifies the call on its stream. It differs from those of the calls in progress.
+	// Must be unique among the calls in flight on the stream.
 	Id     uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Method Method `protobuf:"varint,2,opt,name=method,proto3,enum=leasenode.v1.Method" json:"method,omitempty"`
-	// The time for the call, like gRPC's deadline; 0 for the default.
+	// The timeout of the call; 0 for the default.
 	TimeoutMs int64 `protobuf:"varint,3,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
 	// The encoded request of the method, at most 16 KiB.
 	Request []byte `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"`
 	// Cancels the call with this id. There may still be a reply. Nothing else is set.
 	Cancel bool `protobuf:"varint,5,opt,name=cancel,proto3" json:"cancel,omitempty"`
-	// The traceparent of W3C Trace Context, as a unary call has it in its headers; empty if
-	// nobody traces the call. More than 128 bytes are ignored.
+	// The W3C Trace Context traceparent; empty if the call is not traced. Ignored
+	// if longer than 128 bytes.
 	Traceparent []byte `protobuf:"bytes,6,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
 	// The identity or address of the client for which a node forwards the call. Ignored on the API port.
 	Flow []byte `protobuf:"bytes,7,opt,name=flow,proto3" json:"flow,omitempty"`
@@ -463,13 +462,13 @@ func (x *ReplyBatch) GetReplies() []*Reply {
 	return nil
 }
 
-// Reply is the answer to one call.
+// Reply is the response to one call.
 type Reply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The encoded response of the method.
 	Response []byte `protobuf:"bytes,2,opt,name=response,proto3" json:"response,omitempty"`
-	// If the call failed, an encoded google.rpc.Status in place of a response.
+	// An encoded google.rpc.Status, set instead of response if the call failed.
 	Status []byte `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	// The response header "leasenode-cluster-id" of this call.
 	ClusterId     string `protobuf:"bytes,50,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -535,9 +534,10 @@ func (x *Reply) GetClusterId() string {
 	return ""
 }
 
-// Attribute is a thing that an owner tells about itself: where it can be
-// reached, its version. At most 32 of distinct names, 4096 bytes of names and
-// values together; valid UTF-8 without control characters; names not empty.
+// Attribute is metadata that an owner publishes, such as its address or
+// version. A lease has at most 32, with unique non-empty names and 4096 bytes
+// of names and values in total. Both must be valid UTF-8 without control
+// characters.
 type Attribute struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -590,24 +590,26 @@ func (x *Attribute) GetValue() []byte {
 	return nil
 }
 
-// Record is what the cluster keeps of a key.
+// Record is the stored state of a key.
 type Record struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 to 512 bytes of valid UTF-8 without control characters.
 	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// 1 to 256 bytes, the same rules, not only white space. Compared as bytes.
+	// 1 to 256 bytes of valid UTF-8 without control characters, not only white
+	// space. Compared bytewise.
 	Owner []byte `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
-	// The fencing token: one more at each grant, never repeated. 0 if the key was never
-	// granted, or was retired.
+	// The fencing token. It increases with each grant and is never reused. 0 if
+	// the key was never granted or is retired.
 	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The instant at which the lease is over.
+	// The expiry of the lease on the cluster clock.
 	LeaseUntilMs int64 `protobuf:"varint,4,opt,name=lease_until_ms,json=leaseUntilMs,proto3" json:"lease_until_ms,omitempty"`
 	// The forgotten floor; 0 if there is none.
 	ForgottenAtEpoch uint64 `protobuf:"varint,5,opt,name=forgotten_at_epoch,json=forgottenAtEpoch,proto3" json:"forgotten_at_epoch,omitempty"`
-	// In the order of their names. They do not change within an epoch, so a renewal omits them: in
-	// its result, in its event, and in the record that it repeats in the listing of a watch.
+	// Sorted by name. Attributes do not change within an epoch, so they are
+	// omitted from the result and the event of a renewal, and from a record that
+	// the listing of a watch resends after a renewal.
 	Attributes []*Attribute `protobuf:"bytes,6,rep,name=attributes,proto3" json:"attributes,omitempty"`
-	// The latest lease was taken away from its owner, and cannot be renewed.
+	// The latest lease was evicted and cannot be renewed.
 	Evicted       bool `protobuf:"varint,7,opt,name=evicted,proto3" json:"evicted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -692,17 +694,17 @@ func (x *Record) GetEvicted() bool {
 	return false
 }
 
-// Result is what every operation on one key is answered with.
+// Result is the result of an operation on one key.
 type Result struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Record *Record                `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
-	// The cluster clock at which this was decided.
+	// The cluster clock at the time of the operation.
 	NowMs int64 `protobuf:"varint,2,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
-	// How long the lease has to go from now_ms. In the answer to a mutation: rounded
-	// down, and never above the ttl asked for. In a read: rounded up, so that 0 means
+	// The time left on the lease at now_ms. For a mutation it is rounded down and
+	// never exceeds the requested TTL. For a read it is rounded up, so 0 means
 	// free.
 	RemainingMs int64 `protobuf:"varint,3,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
-	// False if a mutation found its work done already.
+	// False if the operation changed nothing, for example on a retry.
 	Changed       bool `protobuf:"varint,4,opt,name=changed,proto3" json:"changed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -766,7 +768,7 @@ func (x *Result) GetChanged() bool {
 	return false
 }
 
-// Leader names the node to talk to, if one is known.
+// Leader identifies the current leader.
 type Leader struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Id      string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -830,13 +832,14 @@ func (x *Leader) GetAppliedIndex() uint64 {
 	return 0
 }
 
-// Rejection is the detail of LEASE_HELD and LEASE_LOST: the record in the way.
+// Rejection is the detail of LEASE_HELD and LEASE_LOST: the conflicting record.
 type Rejection struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Record *Record                `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
-	// How long that lease has to go at most, rounded up; 0 if the key is free.
+	// The maximum time left on that lease, rounded up; 0 if the key is free.
 	RemainingMs int64 `protobuf:"varint,2,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
-	// With LEASE_HELD: the place in line of a call with wait_ms, 1 for the next; else 0.
+	// For LEASE_HELD with wait_ms, the position in the wait queue, starting at 1.
+	// Otherwise 0.
 	QueuePosition int64 `protobuf:"varint,3,opt,name=queue_position,json=queuePosition,proto3" json:"queue_position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -899,16 +902,16 @@ type AcquireRequest struct {
 	Owner []byte                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	// 100 to 86400000.
 	TtlMs int64 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	// Names this attempt, so that a retry is the same attempt: 1 to 64 bytes, hard to
-	// guess. Without one every call is an attempt of its own.
+	// The idempotency key: 1 to 64 bytes that are hard to guess. Use the same
+	// value for retries. Without it, each call is a separate acquire.
 	RequestId  []byte       `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	Attributes []*Attribute `protobuf:"bytes,5,rep,name=attributes,proto3" json:"attributes,omitempty"`
-	// How long this poll may stay in line: 0 for not at all, at most a quarter of ttl_ms
-	// and at most 10000. Needs a request_id. At most 10000 attempts wait for one key, and
-	// 100000 for all; more are refused with EXHAUSTED.
+	// How long this poll may wait in the queue: at most a quarter of ttl_ms and
+	// at most 10000, or 0 not to wait. Requires request_id. The limit is 10000
+	// waiters per key and 100000 in total; more fail with EXHAUSTED.
 	WaitMs int64 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
-	// How long the attempt has waited before this poll, for its place in line at a new
-	// leader: 0 to 600000.
+	// How long the acquire waited before this poll: 0 to 600000. A new leader
+	// uses it to rebuild the queue order.
 	WaitedMs      int64 `protobuf:"varint,7,opt,name=waited_ms,json=waitedMs,proto3" json:"waited_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1361,7 +1364,7 @@ func (x *RenewedBatch) GetChanged() []bool {
 	return nil
 }
 
-// MutationResult is what became of one operation of a batch.
+// MutationResult is the outcome of one operation in a batch.
 type MutationResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Outcome:
@@ -1444,8 +1447,7 @@ func (*MutationResult_Result) isMutationResult_Outcome() {}
 
 func (*MutationResult_Failure) isMutationResult_Outcome() {}
 
-// Failure is a failed operation inside a successful answer: what its Status would
-// have said.
+// Failure is the error of one operation in a batch, equivalent to a Status.
 type Failure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in ErrorInfo.
@@ -1522,8 +1524,9 @@ type ReleaseRequest struct {
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Owner []byte                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	Epoch uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Hands the key over to this owner, out of turn. Rejected with NOT_WAITING, and
-	// nothing done, if that owner has no poll in line now. Empty for whoever is first.
+	// Hands the key to this owner, regardless of its queue position. If that
+	// owner has no open poll, the call fails with NOT_WAITING and releases
+	// nothing. Empty for the first waiter. Not allowed in a batch.
 	To            []byte `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1852,12 +1855,12 @@ func (x *ForgetResponse) GetLeader() *Leader {
 type EvictRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// That of the lease to end.
+	// The epoch of the lease to evict.
 	Epoch uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// End the lease at once.
+	// End the lease immediately.
 	Now bool `protobuf:"varint,3,opt,name=now,proto3" json:"now,omitempty"`
-	// Who does it, for the history: at most 256 bytes. A cluster that knows its clients puts the
-	// identity of the client in its place.
+	// The actor to record in the history: at most 256 bytes. A node with a policy
+	// overwrites it with the client's identity.
 	By            []byte `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1977,7 +1980,8 @@ type RetireRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 1000.
 	Keys [][]byte `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
-	// Also retire keys with a forgotten floor. State that was declared erased counts again then.
+	// Also retire keys with a forgotten floor. State that was declared erased
+	// becomes valid again.
 	WithFloor bool `protobuf:"varint,2,opt,name=with_floor,json=withFloor,proto3" json:"with_floor,omitempty"`
 	// As in EvictRequest.
 	By            []byte `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
@@ -2038,8 +2042,8 @@ func (x *RetireRequest) GetBy() []byte {
 
 type RetireResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One for each key, in order. The record is that from before; changed is false if there was
-	// none.
+	// One for each key, in order, with the deleted record. changed is false if
+	// there was none.
 	Results       []*MutationResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
 	Leader        *Leader           `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2196,14 +2200,14 @@ func (x *GetResponse) GetLeader() *Leader {
 
 type ListRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Compared by bytes; at most 512. Empty for all keys.
+	// At most 512 bytes, compared bytewise. Empty for all keys.
 	Prefix []byte `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// Only keys whose lease is not over.
+	// Return only keys with an unexpired lease.
 	HeldOnly    bool        `protobuf:"varint,2,opt,name=held_only,json=heldOnly,proto3" json:"held_only,omitempty"`
 	Consistency Consistency `protobuf:"varint,3,opt,name=consistency,proto3,enum=leasenode.v1.Consistency" json:"consistency,omitempty"`
 	// 1 to 1000; 0 for 100. A page also ends early at 2 MiB.
 	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// next_page_token of the page before, or empty.
+	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2350,11 +2354,11 @@ type HistoryRequest struct {
 	Consistency Consistency `protobuf:"varint,2,opt,name=consistency,proto3,enum=leasenode.v1.Consistency" json:"consistency,omitempty"`
 	// 1 to 1000; 0 for 100.
 	PageSize int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// next_page_token of the page before, or empty.
+	// The next_page_token of the previous page, or empty for the first page.
 	PageToken string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// Without a key: only of keys that begin with these bytes.
+	// If key is empty, return only entries for keys with this prefix.
 	Prefix []byte `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// Only entries of this index and later ones; 0 for all that are kept.
+	// Return only entries at or after this log index; 0 for all retained entries.
 	FromIndex     uint64 `protobuf:"varint,6,opt,name=from_index,json=fromIndex,proto3" json:"from_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2493,22 +2497,22 @@ func (x *HistoryResponse) GetLeader() *Leader {
 	return nil
 }
 
-// HistoryEntry is one granted operation. A release, a forget or an acquire that
-// finds its work done leaves none.
+// HistoryEntry is one successful operation. An acquire, release or forget that
+// changes nothing is not recorded.
 type HistoryEntry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Position in the replicated log; entries of one index are in order.
+	// The log index. Entries with the same index are in the order of application.
 	Index uint64 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
 	// "acquire", "renew", "release", "forget", "evict", "retire" or "restore".
 	Op    string `protobuf:"bytes,2,opt,name=op,proto3" json:"op,omitempty"`
 	Key   []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Owner []byte `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
 	Epoch uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The cluster clock at which it was decided.
+	// The cluster clock at the time of the operation.
 	AtMs int64 `protobuf:"varint,6,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
-	// The leader's time of day in milliseconds since 1970 UTC: for people to read.
+	// The leader's wall-clock time in Unix milliseconds, for display only.
 	WallTimeMs int64 `protobuf:"varint,7,opt,name=wall_time_ms,json=wallTimeMs,proto3" json:"wall_time_ms,omitempty"`
-	// Who has evicted the owner or retired the key; empty if that is not known.
+	// Who evicted the lease or retired the key; empty if unknown.
 	By            []byte `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2603,8 +2607,8 @@ func (x *HistoryEntry) GetBy() []byte {
 type WaitersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// How many from the front of the queue are left out: 0 to 10000, for the next page of a
-	// long one. The queue may have moved on between two pages.
+	// The number of waiters to skip, for paging: 0 to 10000. The queue may change
+	// between pages.
 	Skip int32 `protobuf:"varint,2,opt,name=skip,proto3" json:"skip,omitempty"`
 	// 1 to 1000; 0 for 100.
 	PageSize      int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
@@ -2666,7 +2670,7 @@ func (x *WaitersRequest) GetPageSize() int32 {
 type WaitersResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Waiters []*Waiter              `protobuf:"bytes,1,rep,name=waiters,proto3" json:"waiters,omitempty"`
-	// How many wait for the key, on this page or not.
+	// The length of the whole queue.
 	Total         int32   `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
 	Leader        *Leader `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2724,16 +2728,16 @@ func (x *WaitersResponse) GetLeader() *Leader {
 	return nil
 }
 
-// Waiter is an attempt to acquire a key that waits.
+// Waiter is an acquire in a wait queue.
 type Waiter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 for the next to be granted the key. Whoever is absent is passed over.
+	// The position in the queue, starting at 1.
 	Position int32  `protobuf:"varint,1,opt,name=position,proto3" json:"position,omitempty"`
 	Owner    []byte `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
-	// How long it has waited, what it says that it had waited at earlier leaders included.
+	// The time waited, including the time that it reports for previous leaders.
 	WaitedMs int64 `protobuf:"varint,3,opt,name=waited_ms,json=waitedMs,proto3" json:"waited_ms,omitempty"`
-	// It has no poll with the leader now: it is between two, or gone. It keeps its place for
-	// a while, and is passed over if the key becomes free meanwhile.
+	// The waiter has no open poll: it is between polls or gone. It retains its
+	// position briefly, but is skipped if the key becomes free.
 	Absent        bool `protobuf:"varint,4,opt,name=absent,proto3" json:"absent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2799,19 +2803,20 @@ func (x *Waiter) GetAbsent() bool {
 
 type WatchRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One key; empty for all that begin with prefix.
+	// The key to watch; empty to watch prefix.
 	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// Compared by bytes; at most 512. Empty for all keys.
+	// At most 512 bytes, compared bytewise. Empty for all keys.
 	Prefix []byte `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// Renewals are reported too.
+	// Also report renewals.
 	Renewals bool `protobuf:"varint,3,opt,name=renewals,proto3" json:"renewals,omitempty"`
-	// Go on after this position. Rejected with INVALID if it is of another cluster or of
-	// the future, with COMPACTED if what comes after it is kept no longer. Without it
-	// the watch begins with now: with what had not been acknowledged when it was asked.
+	// Resume after this position. Fails with INVALID if it is from another
+	// cluster or in the future, and with COMPACTED if the events after it are no
+	// longer retained. If unset, the watch starts after everything that was
+	// acknowledged before the call.
 	After *Position `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
-	// Begin with a listing of what there is now, instead of after a position.
+	// Start with a listing of the current state. Mutually exclusive with after.
 	Sync bool `protobuf:"varint,5,opt,name=sync,proto3" json:"sync,omitempty"`
-	// The listing leaves out what nobody holds.
+	// Omit free keys from the listing.
 	HeldOnly      bool `protobuf:"varint,6,opt,name=held_only,json=heldOnly,proto3" json:"held_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2889,8 +2894,8 @@ func (x *WatchRequest) GetHeldOnly() bool {
 	return false
 }
 
-// Position is a place in the log of one cluster: everything up to index was seen. It
-// is good for every node and every watch of that cluster.
+// Position marks all events up to a log index as seen. It is valid for any
+// watch on any node of the same cluster.
 type Position struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId     []byte                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -2945,16 +2950,15 @@ func (x *Position) GetIndex() uint64 {
 
 type WatchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In log order. Those of one log entry come in one message, unless there are too
-	// many for one.
+	// In log order. The events of one log entry share a message if they fit.
 	Events []*WatchEvent `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
-	// Parts of the listing. A key may come more than once; the last counts. A record of epoch 0
-	// takes back an earlier one: the key was retired meanwhile.
+	// Part of the listing. If a key appears more than once, the last record wins.
+	// A record with epoch 0 removes a key that was retired during the listing.
 	Records []*Record `protobuf:"bytes,2,rep,name=records,proto3" json:"records,omitempty"`
 	// The listing is complete: it is the state at position.
 	Synced bool `protobuf:"varint,3,opt,name=synced,proto3" json:"synced,omitempty"`
-	// Where a later watch can go on. Not set before the listing is complete, and while
-	// more events of the same log entry are to come.
+	// Where to resume. Unset until the listing is complete, and while more events
+	// of the same log entry follow.
 	Position *Position `protobuf:"bytes,4,opt,name=position,proto3" json:"position,omitempty"`
 	// The cluster clock at position.
 	NowMs         int64   `protobuf:"varint,5,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
@@ -3035,24 +3039,24 @@ func (x *WatchResponse) GetLeader() *Leader {
 	return nil
 }
 
-// WatchEvent is something that happened to a key.
+// WatchEvent is a change to a key.
 type WatchEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "acquired", "renewed", "released", "forgotten", "expired", "evicted", "retired" or
 	// "restored".
 	Event string `protobuf:"bytes,1,opt,name=event,proto3" json:"event,omitempty"`
-	// The record after it. An expired lease is over since its lease_until_ms. That of a retired key
-	// is from before: the key has none now.
+	// The record after the event, or for "retired" the deleted record. An expired
+	// lease ended at its lease_until_ms.
 	Record *Record `protobuf:"bytes,2,opt,name=record,proto3" json:"record,omitempty"`
-	// The log entry in which it happened. Leases that have ended are found by the first
-	// entry with a later clock: they come in the order of their end and key, before what
-	// that entry itself did. One that was released does not expire.
+	// The index of the log entry. An expiry belongs to the first entry with a
+	// later clock. Expiries precede that entry's own events, ordered by time and
+	// key. A released lease does not expire.
 	Index uint64 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
 	// The cluster clock of that entry.
 	AtMs int64 `protobuf:"varint,4,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
-	// The leader's time of day then, in milliseconds since 1970 UTC: for people to read.
+	// The leader's wall-clock time in Unix milliseconds, for display only.
 	WallTimeMs int64 `protobuf:"varint,5,opt,name=wall_time_ms,json=wallTimeMs,proto3" json:"wall_time_ms,omitempty"`
-	// Who has evicted the owner or retired the key; empty if that is not known.
+	// Who evicted the lease or retired the key; empty if unknown.
 	By            []byte `protobuf:"bytes,6,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3169,33 +3173,34 @@ func (*StatusRequest) Descriptor() ([]byte, []int) {
 type StatusResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// Empty if the asked node knows no leader.
+	// Empty if this node has no leader.
 	Leader  string    `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	Term    uint64    `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
 	Members []*Member `protobuf:"bytes,4,rep,name=members,proto3" json:"members,omitempty"`
-	// The highest log index for which every healthy member still knows the digest of
-	// its state; 0 if there is none.
+	// The highest log index for which all healthy members retain a state digest;
+	// 0 if there is none.
 	DigestIndex uint64 `protobuf:"varint,5,opt,name=digest_index,json=digestIndex,proto3" json:"digest_index,omitempty"`
-	// By member: the digest at digest_index, in hex. All have to be equal.
+	// The hex digest at digest_index, by member. A difference means that states
+	// have diverged.
 	Digests map[string]string `protobuf:"bytes,6,rep,name=digests,proto3" json:"digests,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The cluster clock as the asked node has it.
+	// The cluster clock on this node.
 	NowMs int64 `protobuf:"varint,7,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
-	// While the cluster is being founded: the nodes that are still awaited.
+	// During bootstrap, the initial members that have not responded yet.
 	MissingPeers []string `protobuf:"bytes,8,rep,name=missing_peers,json=missingPeers,proto3" json:"missing_peers,omitempty"`
-	// While the cluster is being founded: in what nodes that are there were told something
-	// else than the asked one, for people to read. No cluster is founded with them.
+	// During bootstrap, descriptions of the configuration differences between
+	// this node and other initial members. They prevent the bootstrap.
 	Mismatches []string `protobuf:"bytes,9,rep,name=mismatches,proto3" json:"mismatches,omitempty"`
-	// How many keys have a record, as the asked node has it, and how many there may be:
-	// as the cluster was founded. max_keys is 0 if the node does not know it yet.
+	// The number of keys with a record on this node. max_keys is the limit, or 0
+	// if not known yet.
 	Keys    uint64 `protobuf:"varint,10,opt,name=keys,proto3" json:"keys,omitempty"`
 	MaxKeys uint64 `protobuf:"varint,11,opt,name=max_keys,json=maxKeys,proto3" json:"max_keys,omitempty"`
-	// Nodes that have asked the asked node to become members within the last seconds.
+	// Nodes that sent this node a join request in the last few seconds.
 	Pending []*PendingNode `protobuf:"bytes,12,rep,name=pending,proto3" json:"pending,omitempty"`
-	// The version of the log entries that the cluster writes, as the asked node has it; 0 if it
-	// does not know it yet. An earlier program cannot join.
+	// The log entry version that the cluster writes; 0 if not known yet. A binary
+	// that does not support it cannot join.
 	EntryVersion uint64 `protobuf:"varint,13,opt,name=entry_version,json=entryVersion,proto3" json:"entry_version,omitempty"`
-	// The cluster clock stands still until a test moves it, as under "leasenode dev --test-clock":
-	// leases protect nothing here.
+	// The cluster clock advances only on request ("leasenode dev --test-clock"),
+	// so leases provide no mutual exclusion.
 	TestClock bool `protobuf:"varint,14,opt,name=test_clock,json=testClock,proto3" json:"test_clock,omitempty"`
 	// Acquires are rejected with RESTORING: a restore is unfinished, or its hold-off is running.
 	Restoring bool `protobuf:"varint,60,opt,name=restoring,proto3" json:"restoring,omitempty"`
@@ -3205,7 +3210,7 @@ type StatusResponse struct {
 	CommitLatencyMs int64 `protobuf:"varint,15,opt,name=commit_latency_ms,json=commitLatencyMs,proto3" json:"commit_latency_ms,omitempty"`
 	// The shortest TTL that a nearby holder keeps at that latency; 0 if unknown.
 	SafeTtlMs int64 `protobuf:"varint,16,opt,name=safe_ttl_ms,json=safeTtlMs,proto3" json:"safe_ttl_ms,omitempty"`
-	// The slow disks and links, for people to read.
+	// Descriptions of slow disks and links.
 	Slow          []string `protobuf:"bytes,17,rep,name=slow,proto3" json:"slow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3374,7 +3379,7 @@ func (x *StatusResponse) GetSlow() []string {
 	return nil
 }
 
-// PendingNode is a node that asks to become a member, and takes part in nothing.
+// PendingNode is a node that has requested to join and is not a member yet.
 type PendingNode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -3438,7 +3443,7 @@ func (x *PendingNode) GetApiAddr() string {
 type ChangeMemberRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Action MemberAction           `protobuf:"varint,1,opt,name=action,proto3,enum=leasenode.v1.MemberAction" json:"action,omitempty"`
-	// The name of the node: 1 to 64 of a-z, 0-9 and -.
+	// The node ID: 1 to 64 characters from a-z, 0-9 and -.
 	Id            string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3823,7 +3828,7 @@ func (*BackupRequest) Descriptor() ([]byte, []int) {
 
 type BackupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The next part of the file, at most 64 KiB. The file has a checksum at its end.
+	// The next chunk of the file, at most 64 KiB. The file ends with a checksum.
 	Data          []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3868,7 +3873,7 @@ func (x *BackupResponse) GetData() []byte {
 
 type RestoreRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A step, at most 512 KiB, as "leasenode backup restore" makes it.
+	// A step generated by "leasenode backup restore", at most 512 KiB.
 	Step          []byte `protobuf:"bytes,1,opt,name=step,proto3" json:"step,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3915,9 +3920,9 @@ type RestoreResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The key restored last. The next step begins after it.
 	LastKey []byte `protobuf:"bytes,1,opt,name=last_key,json=lastKey,proto3" json:"last_key,omitempty"`
-	// How many keys are restored.
+	// The number of keys restored so far.
 	Keys uint64 `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
-	// The restore is complete, and for how long nothing is granted yet.
+	// The restore is complete. No leases are granted for another hold_off_ms.
 	Finished  bool    `protobuf:"varint,3,opt,name=finished,proto3" json:"finished,omitempty"`
 	HoldOffMs int64   `protobuf:"varint,4,opt,name=hold_off_ms,json=holdOffMs,proto3" json:"hold_off_ms,omitempty"`
 	Leader    *Leader `protobuf:"bytes,5,opt,name=leader,proto3" json:"leader,omitempty"`
@@ -4003,22 +4008,22 @@ type Member struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	PeerAddr string                 `protobuf:"bytes,2,opt,name=peer_addr,json=peerAddr,proto3" json:"peer_addr,omitempty"`
-	// Empty if that member could not be asked.
+	// Empty if the member is unreachable.
 	ApiAddr string `protobuf:"bytes,3,opt,name=api_addr,json=apiAddr,proto3" json:"api_addr,omitempty"`
 	// "leader", "follower" or "learner".
 	Role string `protobuf:"bytes,4,opt,name=role,proto3" json:"role,omitempty"`
-	// The member answered, can serve, and has applied what the cluster had committed, up
-	// to what may be in transit.
+	// The member is reachable, can serve, and has applied all committed entries
+	// except those that may be in transit.
 	Healthy      bool   `protobuf:"varint,5,opt,name=healthy,proto3" json:"healthy,omitempty"`
 	AppliedIndex uint64 `protobuf:"varint,6,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	// The first 12 hex digits of the SHA-256 of its policy; empty without one.
 	Policy string `protobuf:"bytes,7,opt,name=policy,proto3" json:"policy,omitempty"`
-	// The version of its program; empty if that member could not be asked.
+	// The version of its binary; empty if the member is unreachable.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	// Where it serves the HTTP interface and its page; empty if it does not.
+	// The address of its HTTP API and web UI; empty if disabled or unknown.
 	WebAddr string `protobuf:"bytes,9,opt,name=web_addr,json=webAddr,proto3" json:"web_addr,omitempty"`
-	// What keeps the member from serving, such as a full disk, for people to read. Empty if it
-	// reports no fault of its own, or could not be asked.
+	// Why the member cannot serve, such as a full disk. Empty if it reports no
+	// problem or is unreachable.
 	Problem string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The ports at which it accepts unauthenticated connections on a non-loopback address:
 	// "api", "peer", "web" or "http".
@@ -4136,9 +4141,9 @@ func (x *Member) GetUnauthenticated() []string {
 
 type RejectionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// All keys if it is empty.
+	// Empty for all keys.
 	Prefix []byte `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// How many of the latest: 1 to 1000; 0 for 100.
+	// 1 to 1000; 0 for 100.
 	PageSize      int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4191,7 +4196,7 @@ func (x *RejectionsRequest) GetPageSize() int32 {
 type RejectionsResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Rejections []*RejectedCall        `protobuf:"bytes,1,rep,name=rejections,proto3" json:"rejections,omitempty"`
-	// The members that have not answered: their rejections are missing.
+	// The members that did not respond, whose rejections are not included.
 	Missing       []string `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4241,7 +4246,8 @@ func (x *RejectionsResponse) GetMissing() []string {
 	return nil
 }
 
-// RejectedCall stands for the calls to one node with the same operation, key, owner and reason.
+// RejectedCall aggregates the calls to one node with the same operation, key,
+// owner and reason.
 type RejectedCall struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "acquire", "renew", "release" or "forget".
@@ -4252,11 +4258,11 @@ type RejectedCall struct {
 	// LEASE_HELD (not for a call that waits), LEASE_LOST, NOT_WAITING, RESTORING, FORBIDDEN, or
 	// INVALID (not for an invalid key or owner).
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	// How many such calls there were.
+	// The number of calls.
 	Count int64 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
-	// The node to which they were sent.
+	// The node that received them.
 	Node string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
-	// The time of day of the latest at that node, in milliseconds since 1970.
+	// That node's wall-clock time of the latest call, in Unix milliseconds.
 	WallTimeMs    int64 `protobuf:"varint,7,opt,name=wall_time_ms,json=wallTimeMs,proto3" json:"wall_time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1,67 +1,65 @@
-// The public interface of leasenode. This file is its reference manual.
+// The gRPC API of leasenode. This file is its reference.
 //
-// Time. Lengths and instants are whole milliseconds. Instants (..._ms of an
-// instant) are on the cluster clock: comparable with each other within one
-// cluster, not a time of day, never to be compared with a client's clock. A client
-// counts remaining_ms from before it sent the request that was answered.
+// Time. Durations and instants are whole milliseconds. Instants are readings of
+// the cluster clock, which is not wall-clock time: compare them only with other
+// instants of the same cluster, never with a client's clock. A client counts
+// remaining_ms from the moment before it sent the request.
 //
-// Failures are google.rpc.Status with a google.rpc.ErrorInfo of domain
-// "leasenode", whose reason is one of:
+// Errors. An error is a google.rpc.Status with a google.rpc.ErrorInfo whose
+// domain is "leasenode". These are its reasons, with their gRPC codes:
 //
-//   reason            code                 detail     meaning
-//   LEASE_HELD        FAILED_PRECONDITION  Rejection    someone holds the key
-//   LEASE_LOST        ABORTED              Rejection    this epoch is over
-//   UNAVAILABLE       UNAVAILABLE          -          certainly not done; retry at will
-//   OUTCOME_UNKNOWN   UNAVAILABLE          -          it may have been done; retry with the
-//                                                     same request id, or read
-//   INVALID           INVALID_ARGUMENT     -          outside a limit; metadata: field,
-//                                                     problem, limit
-//   EXHAUSTED         RESOURCE_EXHAUSTED   -          a limit of the cluster; metadata: resource,
-//                                                     limit, key, quota, retry_after_ms (also
-//                                                     as google.rpc.RetryInfo)
-//   NOT_WAITING       FAILED_PRECONDITION  -          who was to get the key does not wait for it,
-//                                                     and it was not released; metadata: key,
-//                                                     owner
-//   COMPACTED         OUT_OF_RANGE         -          what a watch was to begin with is kept no
-//                                                     longer; metadata: cluster_id, index,
-//                                                     oldest
-//   WATCH_TOO_SLOW    ABORTED              -          a watch was not read in time; metadata:
-//                                                     cluster_id, index (the last that was sent)
-//   UNAUTHENTICATED   UNAUTHENTICATED      -          the node does not know who the client is
-//   FORBIDDEN         PERMISSION_DENIED    -          the policy of the node does not allow it;
-//                                                     metadata: identity, right, key, prefix
-//                                                     ("true" if key is a prefix), owner
-//   KEY_IN_USE        FAILED_PRECONDITION  -          the key was not retired; metadata: key,
-//                                                     problem
-//   RESTORING         FAILED_PRECONDITION  -          nothing is granted, since the cluster is or
-//                                                     was restored from a backup; metadata: key,
-//                                                     remaining_ms (0 until the backup is loaded)
-//   INIT_REJECTED      FAILED_PRECONDITION  -          no cluster can be initialized here; metadata:
-//                                                     problem
-//   RESTORE_REJECTED   FAILED_PRECONDITION  -          the backup cannot be restored here; metadata:
-//                                                     problem
-//   NOT_SUPPORTED     FAILED_PRECONDITION  -          members have to be updated first; metadata:
-//                                                     what, members
-//   WRONG_CLUSTER     FAILED_PRECONDITION  -          the request is for another cluster, and was
-//                                                     not done; metadata: expected, actual,
-//                                                     successor ("true" if actual was restored
-//                                                     from expected)
-//   MEMBER_CHANGE_REJECTED
-//                     FAILED_PRECONDITION  -          something has to be done first; metadata:
-//                                                     action, member, problem, passing ("true" if
-//                                                     it passes by itself)
+// - LEASE_HELD (FAILED_PRECONDITION): the key is held. Has a Rejection detail.
+// - LEASE_LOST (ABORTED): the epoch has ended. Has a Rejection detail.
+// - UNAVAILABLE (UNAVAILABLE): the request was not applied. It is safe to
+//   retry.
+// - OUTCOME_UNKNOWN (UNAVAILABLE): the request may have been applied. Retry
+//   with the same request ID, or read the key.
+// - INVALID (INVALID_ARGUMENT): a field is invalid. Metadata: field, problem,
+//   limit.
+// - EXHAUSTED (RESOURCE_EXHAUSTED): a limit or quota was reached. Metadata:
+//   resource, limit, key, quota, retry_after_ms (also sent as
+//   google.rpc.RetryInfo).
+// - NOT_WAITING (FAILED_PRECONDITION): the target of a handoff is not waiting
+//   for the key, so the lease was not released. Metadata: key, owner.
+// - COMPACTED (OUT_OF_RANGE): the events after the start position of a watch
+//   are no longer retained. Metadata: cluster_id, index, oldest.
+// - WATCH_TOO_SLOW (ABORTED): the client read a watch too slowly. Metadata:
+//   cluster_id, index (the last one sent).
+// - UNAUTHENTICATED (UNAUTHENTICATED): credentials are missing or invalid.
+// - FORBIDDEN (PERMISSION_DENIED): the node's policy denies the request.
+//   Metadata: identity, permission, key, prefix ("true" if key is a prefix),
+//   owner.
+// - KEY_IN_USE (FAILED_PRECONDITION): the key cannot be retired. Metadata: key,
+//   problem.
+// - RESTORING (FAILED_PRECONDITION): no leases are granted during a restore and
+//   its hold-off. Metadata: key, remaining_ms (0 until the backup is loaded).
+// - INIT_REJECTED (FAILED_PRECONDITION): the cluster cannot be initialized.
+//   Metadata: problem.
+// - RESTORE_REJECTED (FAILED_PRECONDITION): the backup cannot be restored into
+//   this cluster. Metadata: problem.
+// - NOT_SUPPORTED (FAILED_PRECONDITION): members must be upgraded first.
+//   Metadata: feature, members.
+// - WRONG_CLUSTER (FAILED_PRECONDITION): the request is for another cluster and
+//   was not applied. Metadata: expected, actual, successor ("true" if actual
+//   was restored from expected).
+// - MEMBER_CHANGE_REJECTED (FAILED_PRECONDITION): a precondition of a
+//   membership change is not met. Metadata: action, member, problem, transient
+//   ("true" if the problem resolves without intervention).
 //
-// A mutation that fails without such an ErrorInfo (connection reset, deadline,
-// cancellation) has to be taken for OUTCOME_UNKNOWN. Every failure but WRONG_CLUSTER also carries a
-// Leader detail if a leader is known. A write or linearizable read may be sent to
-// any node; one that is not the leader passes it on, once.
+// Treat a mutation that fails without such an ErrorInfo (connection reset,
+// deadline, cancellation) as OUTCOME_UNKNOWN. Every error except WRONG_CLUSTER
+// also has a Leader detail if the leader is known.
 //
-// Cluster identity. Responses have the header "leasenode-cluster-id" once the node
-// belongs to a cluster. A client pins the first ID that it receives, sends it in the
-// same header, and discards responses with another ID. See docs/cluster-identity.md.
+// Forwarding. Any node accepts writes and linearizable reads. A node that is
+// not the leader forwards them, over at most one hop.
 //
-// Limits: a request is at most 1 MiB; a call without a deadline is given 30
-// seconds, except for Watch, which lasts until its client ends it.
+// Cluster identity. Responses have the header "leasenode-cluster-id" once the
+// node belongs to a cluster. A client pins the first ID that it receives, sends
+// it in the same header, and discards responses with another ID. See
+// docs/operations/disaster-recovery.md.
+//
+// Limits. A request is at most 1 MiB. A call without a deadline times out after
+// 30 seconds, except Watch, which runs until the client cancels it.
 
 // Code generated by protoc-gen-go-grpc. DO NOT EDIT.
 // versions:
@@ -105,90 +103,101 @@ const (
 //
 // LeaseService grants leases.
 type LeaseServiceClient interface {
-	// Acquire grants the key if it was never granted or its lease is over: at the
-	// next epoch, until ttl_ms from now. While the lease is unexpired it is refused
-	// with LEASE_HELD, to the holder itself too.
+	// Acquire grants a lease on a free key, with the next epoch, for ttl_ms.
+	// While the key has an unexpired lease it fails with LEASE_HELD, even for the
+	// current owner.
 	//
-	// A repetition with the owner and request_id of the current grant is answered
-	// with that grant, unchanged, while it lasts. Once it has ended, as far as the
-	// key's history remembers, the repetition is refused with LEASE_LOST: it is never
-	// granted anew.
+	// A retry with the owner and request_id of the current grant returns that
+	// grant unchanged. After the lease has ended, and while the key's history
+	// retains it, the retry fails with LEASE_LOST instead of being granted again.
 	//
-	// Waiting one's turn. With wait_ms the call stays in line, first come, first served,
-	// and is answered when the key is granted to it, or with LEASE_HELD and its place
-	// when wait_ms is over. A wait is a row of such polls with one request_id, which
-	// keeps the place: send the next before the one before is over, at least four in a
-	// ttl. It replaces those with no larger waited_ms, which are answered at once; one that
-	// comes late stays in reserve behind the newest. The lease is counted
-	// from the sending of the poll that was answered with it, never of another. Whoever
-	// has no poll with the leader when the key becomes free is passed over, and loses
-	// the place after another wait_ms. A poll that is cancelled leaves the line at once.
-	// The line is the leader's: when it changes, the polls are answered with UNAVAILABLE;
-	// send the next, with waited_ms, to the new one. A call without wait_ms is not
-	// granted what somebody waits for.
+	// Waiting. With wait_ms, the call joins the key's first-in, first-out wait
+	// queue. It returns when the key is granted to it, or fails with LEASE_HELD
+	// and its queue position after wait_ms. To wait longer, send a series of
+	// these polls with the same request_id:
+	//
+	//   - Send each poll before the previous one ends, and at least four per TTL.
+	//   - A poll replaces those with an equal or smaller waited_ms, which return
+	//     immediately. A delayed poll stays as a standby behind the newest.
+	//   - Count the lease from the send time of the poll that returned it, never
+	//     from that of another poll.
+	//   - A waiter with no open poll when the key becomes free is skipped, and
+	//     loses its position after another wait_ms. A canceled poll leaves the
+	//     queue immediately.
+	//   - The queue exists only on the leader. When the leader changes, polls fail
+	//     with UNAVAILABLE. Send the next one, with waited_ms, to the new leader.
+	//
+	// A call without wait_ms never overtakes a waiter.
 	Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*AcquireResponse, error)
-	// Renew moves the end of the lease to ttl_ms from now, if that is later. Rejected
-	// with LEASE_LOST unless owner and epoch are those of an unexpired lease.
+	// Renew extends the lease to ttl_ms from now. It never shortens a lease. It
+	// fails with LEASE_LOST unless owner and epoch match an unexpired lease.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error)
-	// BatchRenew renews many leases in one call. It fails as a whole only if nothing
-	// of it was done, or the outcome of everything is unknown; else each renewal has
-	// its own result.
+	// BatchRenew renews several leases. The call fails only if no renewal was
+	// applied or all outcomes are unknown. Otherwise each renewal has its own
+	// result.
 	BatchRenew(ctx context.Context, in *BatchRenewRequest, opts ...grpc.CallOption) (*BatchRenewResponse, error)
-	// Release ends the lease now. Releasing one's own finished lease again succeeds
-	// (changed is false). Rejected with LEASE_LOST once another epoch exists, or if
-	// the owner differs. The first in line gets the key in the same instant.
+	// Release ends the lease immediately, and the first waiter receives the key
+	// at the same instant. Releasing a lease that has already ended succeeds with
+	// changed set to false. It fails with LEASE_LOST if the key has another epoch
+	// or owner.
 	//
-	// Only for the owner itself, once it has stopped acting for the key. Owner and epoch
-	// prove nothing, since every read shows them: whoever releases the lease of an owner
-	// who still acts makes two owners, since that one is not told.
+	// Only the owner may call it, after it has stopped working on the key. Owner
+	// and epoch are not credentials: every read shows them. Releasing the lease
+	// of an active owner results in two owners, because that owner is not
+	// notified.
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
-	// BatchRelease releases many leases in one call, as of a process that stops. It fails as
-	// a whole only if nothing of it was done, or the outcome of everything is unknown; else
-	// each release has its own result. None can name to whom. Safe to repeat, as Release is.
+	// BatchRelease releases several leases, for example at shutdown. The call
+	// fails only if no release was applied or all outcomes are unknown. Otherwise
+	// each release has its own result. It does not support handoffs. It is safe
+	// to retry.
 	BatchRelease(ctx context.Context, in *BatchReleaseRequest, opts ...grpc.CallOption) (*BatchReleaseResponse, error)
-	// Forget sets the forgotten floor to the epoch: state written at or below it
-	// counts as erased, also what is written at that epoch later. It cannot be undone.
-	// Rejected with LEASE_LOST unless owner and epoch are those of an unexpired lease.
+	// Forget sets the key's forgotten floor to the epoch. State written at or
+	// below that epoch counts as erased, including state written later. It cannot
+	// be undone. It fails with LEASE_LOST unless owner and epoch match an
+	// unexpired lease.
 	Forget(ctx context.Context, in *ForgetRequest, opts ...grpc.CallOption) (*ForgetResponse, error)
-	// Evict takes a lease away from its owner. It is for operators. Rejected with LEASE_LOST if
-	// the latest lease has another epoch. Without now, renewals are refused from then on, and the
-	// lease runs out: nobody else is granted the key before, so exclusion holds. With now, the
-	// lease ends at once. Its owner learns of it at its next call, so until then only the epoch
-	// protects what both write to.
+	// Evict lets an operator revoke a lease. It fails with LEASE_LOST if the
+	// latest lease has another epoch.
+	//
+	// By default, further renewals are rejected and the key becomes free when the
+	// lease expires, which preserves mutual exclusion. With now, the lease ends
+	// immediately. The owner finds out only at its next call, so until then only
+	// fencing by epoch protects shared resources.
 	Evict(ctx context.Context, in *EvictRequest, opts ...grpc.CallOption) (*EvictResponse, error)
-	// Retire removes the records of keys that nobody uses, with their histories. The next grant of
-	// such a key has a higher epoch than any before. Each key has its own result: refused with
-	// LEASE_HELD if it is held, and with KEY_IN_USE if somebody waits for it, or if it has a
-	// forgotten floor and with_floor is not set. A key without a record is found retired.
+	// Retire deletes the records and histories of unused keys. The next grant of
+	// a retired key has a higher epoch than all previous ones. Each key has its
+	// own result: LEASE_HELD if it is held, and KEY_IN_USE if it has waiters, or
+	// has a forgotten floor and with_floor is not set. Retiring a key without a
+	// record succeeds.
 	//
-	// Request ids are forgotten with the record: an acquire from before that is repeated is granted
-	// again.
+	// Request IDs are deleted with the record, so a retry of an old acquire is
+	// granted again.
 	Retire(ctx context.Context, in *RetireRequest, opts ...grpc.CallOption) (*RetireResponse, error)
-	// Get reads a key. A key without a record has epoch 0 and is no error.
+	// Get reads a key. For a key without a record it succeeds with epoch 0.
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error)
-	// List reads keys in the order of their bytes, a page at a time. A page is one
-	// consistent state; the listing as a whole is not.
+	// List returns a page of keys in byte order. Each page is a consistent
+	// snapshot, but a sequence of pages is not.
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (*ListResponse, error)
-	// History reads what was granted, in log order, a page at a time. It is bounded:
-	// of a key the latest grants are kept, and the latest renewals among them; of all
-	// keys together the latest operations.
+	// History returns a page of successful operations in log order. Retention is
+	// limited to the latest grants and renewals of each key, and to the latest
+	// operations across all keys.
 	History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error)
-	// Waiters reads who waits for a key, in the order in which they are granted it. The queue
-	// is in the leader's memory, and in no log: the answer is one instant of it, of a node
-	// that led after the request was sent. After a change of leaders the queue is empty, and
-	// fills again as those who wait send their next polls to the new leader, within a few
-	// seconds. Request ids are not told: whoever knows one can take the grant.
+	// Waiters returns the wait queue of a key in grant order. The queue is not
+	// replicated: the response is a snapshot from the memory of a node that was
+	// the leader after the request was sent. After a leader change the queue is
+	// empty until the waiters poll again, within a few seconds. Request IDs are
+	// omitted, because anyone who knows one could take the grant.
 	Waiters(ctx context.Context, in *WaitersRequest, opts ...grpc.CallOption) (*WaitersResponse, error)
-	// Watch reports what happens to a key, or to all that begin with a prefix, in log
-	// order, without gaps and repeats, until the client ends it. The node that is asked
-	// answers from its own state. The first message comes as soon as the watch has
-	// begun; from then on one comes at least every 5 seconds, if only to tell the
-	// position.
+	// Watch streams the events of a key or prefix in log order, without gaps or
+	// duplicates, until the client cancels it. Any node serves it from its local
+	// state. The first message is sent when the watch is established. After that
+	// there is one at least every 5 seconds, possibly with only a position.
 	//
-	// UNAVAILABLE: the node knows no leader, or has known none for 4 to 8 seconds, or has
-	// begun anew from a snapshot, or has had no room for what is to be sent for 30
-	// seconds; go on at another node. WATCH_TOO_SLOW: what was not read yet is kept no
-	// longer, or a message was not taken for 30 seconds; go on after the last position.
+	// UNAVAILABLE means that the node has no leader at the start or for 4 to 8
+	// seconds, is stalled, has installed a snapshot, or has had a full send
+	// buffer for 30 seconds. Resume on another node. WATCH_TOO_SLOW means that
+	// unread events were discarded, or that a message was not read for 30
+	// seconds. Resume after the last position.
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
 }
 
@@ -345,90 +354,101 @@ type LeaseService_WatchClient = grpc.ServerStreamingClient[WatchResponse]
 //
 // LeaseService grants leases.
 type LeaseServiceServer interface {
-	// Acquire grants the key if it was never granted or its lease is over: at the
-	// next epoch, until ttl_ms from now. While the lease is unexpired it is refused
-	// with LEASE_HELD, to the holder itself too.
+	// Acquire grants a lease on a free key, with the next epoch, for ttl_ms.
+	// While the key has an unexpired lease it fails with LEASE_HELD, even for the
+	// current owner.
 	//
-	// A repetition with the owner and request_id of the current grant is answered
-	// with that grant, unchanged, while it lasts. Once it has ended, as far as the
-	// key's history remembers, the repetition is refused with LEASE_LOST: it is never
-	// granted anew.
+	// A retry with the owner and request_id of the current grant returns that
+	// grant unchanged. After the lease has ended, and while the key's history
+	// retains it, the retry fails with LEASE_LOST instead of being granted again.
 	//
-	// Waiting one's turn. With wait_ms the call stays in line, first come, first served,
-	// and is answered when the key is granted to it, or with LEASE_HELD and its place
-	// when wait_ms is over. A wait is a row of such polls with one request_id, which
-	// keeps the place: send the next before the one before is over, at least four in a
-	// ttl. It replaces those with no larger waited_ms, which are answered at once; one that
-	// comes late stays in reserve behind the newest. The lease is counted
-	// from the sending of the poll that was answered with it, never of another. Whoever
-	// has no poll with the leader when the key becomes free is passed over, and loses
-	// the place after another wait_ms. A poll that is cancelled leaves the line at once.
-	// The line is the leader's: when it changes, the polls are answered with UNAVAILABLE;
-	// send the next, with waited_ms, to the new one. A call without wait_ms is not
-	// granted what somebody waits for.
+	// Waiting. With wait_ms, the call joins the key's first-in, first-out wait
+	// queue. It returns when the key is granted to it, or fails with LEASE_HELD
+	// and its queue position after wait_ms. To wait longer, send a series of
+	// these polls with the same request_id:
+	//
+	//   - Send each poll before the previous one ends, and at least four per TTL.
+	//   - A poll replaces those with an equal or smaller waited_ms, which return
+	//     immediately. A delayed poll stays as a standby behind the newest.
+	//   - Count the lease from the send time of the poll that returned it, never
+	//     from that of another poll.
+	//   - A waiter with no open poll when the key becomes free is skipped, and
+	//     loses its position after another wait_ms. A canceled poll leaves the
+	//     queue immediately.
+	//   - The queue exists only on the leader. When the leader changes, polls fail
+	//     with UNAVAILABLE. Send the next one, with waited_ms, to the new leader.
+	//
+	// A call without wait_ms never overtakes a waiter.
 	Acquire(context.Context, *AcquireRequest) (*AcquireResponse, error)
-	// Renew moves the end of the lease to ttl_ms from now, if that is later. Rejected
-	// with LEASE_LOST unless owner and epoch are those of an unexpired lease.
+	// Renew extends the lease to ttl_ms from now. It never shortens a lease. It
+	// fails with LEASE_LOST unless owner and epoch match an unexpired lease.
 	Renew(context.Context, *RenewRequest) (*RenewResponse, error)
-	// BatchRenew renews many leases in one call. It fails as a whole only if nothing
-	// of it was done, or the outcome of everything is unknown; else each renewal has
-	// its own result.
+	// BatchRenew renews several leases. The call fails only if no renewal was
+	// applied or all outcomes are unknown. Otherwise each renewal has its own
+	// result.
 	BatchRenew(context.Context, *BatchRenewRequest) (*BatchRenewResponse, error)
-	// Release ends the lease now. Releasing one's own finished lease again succeeds
-	// (changed is false). Rejected with LEASE_LOST once another epoch exists, or if
-	// the owner differs. The first in line gets the key in the same instant.
+	// Release ends the lease immediately, and the first waiter receives the key
+	// at the same instant. Releasing a lease that has already ended succeeds with
+	// changed set to false. It fails with LEASE_LOST if the key has another epoch
+	// or owner.
 	//
-	// Only for the owner itself, once it has stopped acting for the key. Owner and epoch
-	// prove nothing, since every read shows them: whoever releases the lease of an owner
-	// who still acts makes two owners, since that one is not told.
+	// Only the owner may call it, after it has stopped working on the key. Owner
+	// and epoch are not credentials: every read shows them. Releasing the lease
+	// of an active owner results in two owners, because that owner is not
+	// notified.
 	Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error)
-	// BatchRelease releases many leases in one call, as of a process that stops. It fails as
-	// a whole only if nothing of it was done, or the outcome of everything is unknown; else
-	// each release has its own result. None can name to whom. Safe to repeat, as Release is.
+	// BatchRelease releases several leases, for example at shutdown. The call
+	// fails only if no release was applied or all outcomes are unknown. Otherwise
+	// each release has its own result. It does not support handoffs. It is safe
+	// to retry.
 	BatchRelease(context.Context, *BatchReleaseRequest) (*BatchReleaseResponse, error)
-	// Forget sets the forgotten floor to the epoch: state written at or below it
-	// counts as erased, also what is written at that epoch later. It cannot be undone.
-	// Rejected with LEASE_LOST unless owner and epoch are those of an unexpired lease.
+	// Forget sets the key's forgotten floor to the epoch. State written at or
+	// below that epoch counts as erased, including state written later. It cannot
+	// be undone. It fails with LEASE_LOST unless owner and epoch match an
+	// unexpired lease.
 	Forget(context.Context, *ForgetRequest) (*ForgetResponse, error)
-	// Evict takes a lease away from its owner. It is for operators. Rejected with LEASE_LOST if
-	// the latest lease has another epoch. Without now, renewals are refused from then on, and the
-	// lease runs out: nobody else is granted the key before, so exclusion holds. With now, the
-	// lease ends at once. Its owner learns of it at its next call, so until then only the epoch
-	// protects what both write to.
+	// Evict lets an operator revoke a lease. It fails with LEASE_LOST if the
+	// latest lease has another epoch.
+	//
+	// By default, further renewals are rejected and the key becomes free when the
+	// lease expires, which preserves mutual exclusion. With now, the lease ends
+	// immediately. The owner finds out only at its next call, so until then only
+	// fencing by epoch protects shared resources.
 	Evict(context.Context, *EvictRequest) (*EvictResponse, error)
-	// Retire removes the records of keys that nobody uses, with their histories. The next grant of
-	// such a key has a higher epoch than any before. Each key has its own result: refused with
-	// LEASE_HELD if it is held, and with KEY_IN_USE if somebody waits for it, or if it has a
-	// forgotten floor and with_floor is not set. A key without a record is found retired.
+	// Retire deletes the records and histories of unused keys. The next grant of
+	// a retired key has a higher epoch than all previous ones. Each key has its
+	// own result: LEASE_HELD if it is held, and KEY_IN_USE if it has waiters, or
+	// has a forgotten floor and with_floor is not set. Retiring a key without a
+	// record succeeds.
 	//
-	// Request ids are forgotten with the record: an acquire from before that is repeated is granted
-	// again.
+	// Request IDs are deleted with the record, so a retry of an old acquire is
+	// granted again.
 	Retire(context.Context, *RetireRequest) (*RetireResponse, error)
-	// Get reads a key. A key without a record has epoch 0 and is no error.
+	// Get reads a key. For a key without a record it succeeds with epoch 0.
 	Get(context.Context, *GetRequest) (*GetResponse, error)
-	// List reads keys in the order of their bytes, a page at a time. A page is one
-	// consistent state; the listing as a whole is not.
+	// List returns a page of keys in byte order. Each page is a consistent
+	// snapshot, but a sequence of pages is not.
 	List(context.Context, *ListRequest) (*ListResponse, error)
-	// History reads what was granted, in log order, a page at a time. It is bounded:
-	// of a key the latest grants are kept, and the latest renewals among them; of all
-	// keys together the latest operations.
+	// History returns a page of successful operations in log order. Retention is
+	// limited to the latest grants and renewals of each key, and to the latest
+	// operations across all keys.
 	History(context.Context, *HistoryRequest) (*HistoryResponse, error)
-	// Waiters reads who waits for a key, in the order in which they are granted it. The queue
-	// is in the leader's memory, and in no log: the answer is one instant of it, of a node
-	// that led after the request was sent. After a change of leaders the queue is empty, and
-	// fills again as those who wait send their next polls to the new leader, within a few
-	// seconds. Request ids are not told: whoever knows one can take the grant.
+	// Waiters returns the wait queue of a key in grant order. The queue is not
+	// replicated: the response is a snapshot from the memory of a node that was
+	// the leader after the request was sent. After a leader change the queue is
+	// empty until the waiters poll again, within a few seconds. Request IDs are
+	// omitted, because anyone who knows one could take the grant.
 	Waiters(context.Context, *WaitersRequest) (*WaitersResponse, error)
-	// Watch reports what happens to a key, or to all that begin with a prefix, in log
-	// order, without gaps and repeats, until the client ends it. The node that is asked
-	// answers from its own state. The first message comes as soon as the watch has
-	// begun; from then on one comes at least every 5 seconds, if only to tell the
-	// position.
+	// Watch streams the events of a key or prefix in log order, without gaps or
+	// duplicates, until the client cancels it. Any node serves it from its local
+	// state. The first message is sent when the watch is established. After that
+	// there is one at least every 5 seconds, possibly with only a position.
 	//
-	// UNAVAILABLE: the node knows no leader, or has known none for 4 to 8 seconds, or has
-	// begun anew from a snapshot, or has had no room for what is to be sent for 30
-	// seconds; go on at another node. WATCH_TOO_SLOW: what was not read yet is kept no
-	// longer, or a message was not taken for 30 seconds; go on after the last position.
+	// UNAVAILABLE means that the node has no leader at the start or for 4 to 8
+	// seconds, is stalled, has installed a snapshot, or has had a full send
+	// buffer for 30 seconds. Resume on another node. WATCH_TOO_SLOW means that
+	// unread events were discarded, or that a message was not read for 30
+	// seconds. Resume after the last position.
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
 	mustEmbedUnimplementedLeaseServiceServer()
 }
@@ -808,36 +828,38 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ClusterService tells about the cluster.
+// ClusterService inspects and administers the cluster.
 type ClusterServiceClient interface {
-	// Status describes the cluster as the asked node sees it. It needs no leader.
+	// Status returns this node's view of the cluster. It works without a leader.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
-	// Rejections lists the acquires, renewals, releases and forgets that were refused lately, the
-	// latest first. Each node keeps the latest 1000 of its own clients in memory, and the asked node
-	// collects them from all members. It needs no leader, and the right to read the prefix.
+	// Rejections lists recently rejected acquires, renewals, releases and
+	// forgets, newest first. Each node retains the latest 1000 of its own clients
+	// in memory, and this node collects them from all members. It works without a
+	// leader, and requires the read permission on the prefix.
 	Rejections(ctx context.Context, in *RejectionsRequest, opts ...grpc.CallOption) (*RejectionsResponse, error)
-	// Init creates a cluster of the nodes in the --cluster list of the asked node. All must be
-	// running with empty data directories; until then it fails with UNAVAILABLE. It is safe to retry.
-	// Rejected with INIT_REJECTED if the node waits to join an existing cluster, or if its cluster has
-	// another epoch floor or ID.
+	// Init bootstraps a cluster from the nodes in this node's --cluster list. It
+	// fails with UNAVAILABLE until all of them are running with empty data
+	// directories. It is safe to retry. It fails with INIT_REJECTED if the node
+	// is waiting to join an existing cluster, or if its cluster has another epoch
+	// floor or ID.
 	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
-	// ChangeMember makes one change of the members and returns when it is committed. Repeated,
-	// it finds the change done and succeeds. Rejected with MEMBER_CHANGE_REJECTED where something
-	// has to be done first, and with UNAVAILABLE where another try may succeed.
+	// ChangeMember applies one membership change and returns when it is
+	// committed. It is idempotent. It fails with MEMBER_CHANGE_REJECTED if a
+	// precondition is not met, and with UNAVAILABLE if a retry may succeed.
 	ChangeMember(ctx context.Context, in *ChangeMemberRequest, opts ...grpc.CallOption) (*ChangeMemberResponse, error)
 	// GetSettings returns the settings of the cluster.
 	GetSettings(ctx context.Context, in *GetSettingsRequest, opts ...grpc.CallOption) (*SettingsResponse, error)
-	// ChangeSettings changes settings, from the next operation on. What exists beyond a lower
-	// limit stays, and does not grow.
+	// ChangeSettings changes settings, effective from the next operation. Data
+	// that exceeds a lowered limit is retained but cannot grow.
 	ChangeSettings(ctx context.Context, in *ChangeSettingsRequest, opts ...grpc.CallOption) (*SettingsResponse, error)
-	// Backup returns a backup of the state, as a file in parts. It has everything that was
-	// acknowledged before the call. The asked node makes it from its own state, one at a time; more
-	// are refused with EXHAUSTED.
+	// Backup streams a backup file that includes everything acknowledged before
+	// the call. A node creates it from its local state, one at a time. Concurrent
+	// calls fail with EXHAUSTED.
 	Backup(ctx context.Context, in *BackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BackupResponse], error)
-	// Restore takes one step of a restore from a backup, in a cluster that has never granted
-	// anything. "leasenode backup restore" makes the steps of a file. Each can be repeated; the
-	// response says where to go on. Rejected with RESTORE_REJECTED.
-	// "leasenode backup end-hold-off" also sends a step.
+	// Restore applies one step of a restore to a cluster that has never granted a
+	// lease, or fails with RESTORE_REJECTED. Steps are safe to retry, and the
+	// response says where to continue. "leasenode backup restore" and "leasenode
+	// backup end-hold-off" generate the steps.
 	Restore(ctx context.Context, in *RestoreRequest, opts ...grpc.CallOption) (*RestoreResponse, error)
 }
 
@@ -942,36 +964,38 @@ func (c *clusterServiceClient) Restore(ctx context.Context, in *RestoreRequest, 
 // All implementations must embed UnimplementedClusterServiceServer
 // for forward compatibility.
 //
-// ClusterService tells about the cluster.
+// ClusterService inspects and administers the cluster.
 type ClusterServiceServer interface {
-	// Status describes the cluster as the asked node sees it. It needs no leader.
+	// Status returns this node's view of the cluster. It works without a leader.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
-	// Rejections lists the acquires, renewals, releases and forgets that were refused lately, the
-	// latest first. Each node keeps the latest 1000 of its own clients in memory, and the asked node
-	// collects them from all members. It needs no leader, and the right to read the prefix.
+	// Rejections lists recently rejected acquires, renewals, releases and
+	// forgets, newest first. Each node retains the latest 1000 of its own clients
+	// in memory, and this node collects them from all members. It works without a
+	// leader, and requires the read permission on the prefix.
 	Rejections(context.Context, *RejectionsRequest) (*RejectionsResponse, error)
-	// Init creates a cluster of the nodes in the --cluster list of the asked node. All must be
-	// running with empty data directories; until then it fails with UNAVAILABLE. It is safe to retry.
-	// Rejected with INIT_REJECTED if the node waits to join an existing cluster, or if its cluster has
-	// another epoch floor or ID.
+	// Init bootstraps a cluster from the nodes in this node's --cluster list. It
+	// fails with UNAVAILABLE until all of them are running with empty data
+	// directories. It is safe to retry. It fails with INIT_REJECTED if the node
+	// is waiting to join an existing cluster, or if its cluster has another epoch
+	// floor or ID.
 	Init(context.Context, *InitRequest) (*InitResponse, error)
-	// ChangeMember makes one change of the members and returns when it is committed. Repeated,
-	// it finds the change done and succeeds. Rejected with MEMBER_CHANGE_REJECTED where something
-	// has to be done first, and with UNAVAILABLE where another try may succeed.
+	// ChangeMember applies one membership change and returns when it is
+	// committed. It is idempotent. It fails with MEMBER_CHANGE_REJECTED if a
+	// precondition is not met, and with UNAVAILABLE if a retry may succeed.
 	ChangeMember(context.Context, *ChangeMemberRequest) (*ChangeMemberResponse, error)
 	// GetSettings returns the settings of the cluster.
 	GetSettings(context.Context, *GetSettingsRequest) (*SettingsResponse, error)
-	// ChangeSettings changes settings, from the next operation on. What exists beyond a lower
-	// limit stays, and does not grow.
+	// ChangeSettings changes settings, effective from the next operation. Data
+	// that exceeds a lowered limit is retained but cannot grow.
 	ChangeSettings(context.Context, *ChangeSettingsRequest) (*SettingsResponse, error)
-	// Backup returns a backup of the state, as a file in parts. It has everything that was
-	// acknowledged before the call. The asked node makes it from its own state, one at a time; more
-	// are refused with EXHAUSTED.
+	// Backup streams a backup file that includes everything acknowledged before
+	// the call. A node creates it from its local state, one at a time. Concurrent
+	// calls fail with EXHAUSTED.
 	Backup(*BackupRequest, grpc.ServerStreamingServer[BackupResponse]) error
-	// Restore takes one step of a restore from a backup, in a cluster that has never granted
-	// anything. "leasenode backup restore" makes the steps of a file. Each can be repeated; the
-	// response says where to go on. Rejected with RESTORE_REJECTED.
-	// "leasenode backup end-hold-off" also sends a step.
+	// Restore applies one step of a restore to a cluster that has never granted a
+	// lease, or fails with RESTORE_REJECTED. Steps are safe to retry, and the
+	// response says where to continue. "leasenode backup restore" and "leasenode
+	// backup end-hold-off" generate the steps.
 	Restore(context.Context, *RestoreRequest) (*RestoreResponse, error)
 	mustEmbedUnimplementedClusterServiceServer()
 }
@@ -1219,15 +1243,15 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// CallStreamService carries calls of LeaseService on one stream. For a client with several
-// calls in progress, each costs a fraction of a unary gRPC call. What a call does, its
-// answer and its limits are the same.
+// CallStreamService multiplexes LeaseService calls on one stream. With several
+// calls in flight, each costs a fraction of a unary call. Semantics, responses
+// and limits are the same.
 type CallStreamServiceClient interface {
-	// Stream answers each call, in any order. At most 1000 calls of one stream are in
-	// progress at once; further calls wait. If the stream breaks, the outcome of its
-	// unanswered calls is unknown. The client ends the stream by closing its side, which
-	// cancels the calls in progress. One connection has at most 8 streams; more are refused
-	// with EXHAUSTED.
+	// Stream replies to each call, in any order. A stream has at most 1000 calls
+	// in flight, and further calls wait. If the stream breaks, calls without a
+	// reply have an unknown outcome. Closing the client side ends the stream and
+	// cancels its calls. A connection can have 8 streams; more fail with
+	// EXHAUSTED.
 	Stream(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CallBatch, ReplyBatch], error)
 }
 
@@ -1256,15 +1280,15 @@ type CallStreamService_StreamClient = grpc.BidiStreamingClient[CallBatch, ReplyB
 // All implementations must embed UnimplementedCallStreamServiceServer
 // for forward compatibility.
 //
-// CallStreamService carries calls of LeaseService on one stream. For a client with several
-// calls in progress, each costs a fraction of a unary gRPC call. What a call does, its
-// answer and its limits are the same.
+// CallStreamService multiplexes LeaseService calls on one stream. With several
+// calls in flight, each costs a fraction of a unary call. Semantics, responses
+// and limits are the same.
 type CallStreamServiceServer interface {
-	// Stream answers each call, in any order. At most 1000 calls of one stream are in
-	// progress at once; further calls wait. If the stream breaks, the outcome of its
-	// unanswered calls is unknown. The client ends the stream by closing its side, which
-	// cancels the calls in progress. One connection has at most 8 streams; more are refused
-	// with EXHAUSTED.
+	// Stream replies to each call, in any order. A stream has at most 1000 calls
+	// in flight, and further calls wait. If the stream breaks, calls without a
+	// reply have an unknown outcome. Closing the client side ends the stream and
+	// cancels its calls. A connection can have 8 streams; more fail with
+	// EXHAUSTED.
 	Stream(grpc.BidiStreamingServer[CallBatch, ReplyBatch]) error
 	mustEmbedUnimplementedCallStreamServiceServer()
 }
