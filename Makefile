@@ -147,8 +147,8 @@ format: ## format the code
 	$(TOOL) gofumpt -w ..
 
 .PHONY: generate
-generate: ## make the generated code anew
-	cd tools && $(GO) run ./protogen -I .. -module github.com/leasenode/leasenode -out .. api/leasepb/lease.proto internal/rpc/peerpb/peer.proto internal/server/webpb/web.proto
+generate: ## regenerate Go code and the OpenAPI document from the .proto files; needs buf
+	buf generate
 
 # npm keeps the modules beside the package, where git ignores them.
 .PHONY: typescript

@@ -3,7 +3,6 @@ module github.com/leasenode/leasenode/tools
 go 1.26.0
 
 require (
-	github.com/bufbuild/protocompile v0.14.1
 	github.com/google/licensecheck v0.3.1
 	github.com/grpc-ecosystem/grpc-gateway/v2 v2.34.0
 	github.com/spdx/tools-golang v0.5.7

@@ -1,5 +1,5 @@
-// Command cacerts writes the root certificates of Mozilla's list to standard output, in PEM:
-// the CA file of the container image. Which list it is, go.mod says.
+// Command cacerts writes Mozilla's root certificates to standard output in PEM format, for the
+// container image. go.mod pins the version of the list.
 package main
 
 import (
@@ -13,7 +13,7 @@ import (
 func main() {
 	for root := range bundle.Roots() {
 		if root.Constraint != nil {
-			continue // a file cannot say until when the authority is trusted
+			continue // PEM cannot express a distrust date
 		}
 		if err := pem.Encode(os.Stdout, &pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate}); err != nil {
 			fmt.Fprintln(os.Stderr, "cacerts: write the certificates:", err)
