@@ -171,7 +171,7 @@ func TestMemoryOfUnreadBatches(t *testing.T) {
 // and another client notices nothing.
 func TestABatchWaitsForItsOwnClientOnly(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.propose, f.answerBudget = grantLarge, 10<<20 // enough for two answers
 		})
 		proposed := func() int {
@@ -229,7 +229,7 @@ func TestABatchWaitsForItsOwnClientOnly(t *testing.T) {
 // is room for: what waits takes nothing from the renewals of others.
 func TestBatchesThatWaitLeaveRoomForOthers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.propose, f.answerBudget, f.callBudget = grantLarge, 10<<20, 8<<20 // 2 MiB are for renewals
 		})
 		_, conn := n.client()
@@ -261,7 +261,7 @@ func TestBatchesThatWaitLeaveRoomForOthers(t *testing.T) {
 // many calls, and read none.
 func TestListingsThatWaitLeaveRoomForOthers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.callBudget = 4 << 20
 			for i := range 100 {
 				f.records = append(f.records, lease.Record{Key: fmt.Sprint(i), Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", largeValue)}})
@@ -288,7 +288,7 @@ func TestListingsThatWaitLeaveRoomForOthers(t *testing.T) {
 // time: the next begins when one is answered, whether or not its client reads the answer.
 func TestBatchesAreAnsweredInTurn(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) { f.answerBudget = 10 << 20 })
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.answerBudget = 10 << 20 })
 		h := hold(n.running)
 		for range 5 {
 			_, conn := n.client()
@@ -337,7 +337,7 @@ func TestUnreadSmallAnswersStayWithinTheBudget(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				const budget, connections = 4 << 20, 6
-				n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+				n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 					f.answerBudget = budget
 					f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", largeValue)}}}
 				})

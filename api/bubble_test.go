@@ -23,7 +23,7 @@ import (
 // startInBubble runs a leader with an event log whose connections are made of memory, so that
 // the time of a synctest bubble goes on. It has to be called in one. Change is done before
 // anything runs.
-func startInBubble(t *testing.T, bounds eventlog.Bounds, times watch.Options, change func(*fakeNode)) *bubbled {
+func startInBubble(t *testing.T, bounds eventlog.Limits, times watch.Options, change func(*fakeNode)) *bubbled {
 	t.Helper()
 	f := &fakeNode{id: "n1", now: lease.InstantFromMillis(1_000_000), reading: lease.InstantFromMillis(1_000_000), leads: true, leader: api.Leader{ID: "n1", APIAddr: "n1:7201"}, peers: map[string]grpc.ClientConnInterface{}}
 	f.eventLog = eventlog.Open(eventLogState{f}, bounds)

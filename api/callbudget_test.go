@@ -23,7 +23,7 @@ import (
 func TestQueuedRequestsCountAgainstTheBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const size, metric = 1_000_000, "leasenode_call_bytes"
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 96 << 20 })
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 96 << 20 })
 		h := hold(n.running)
 		_, n.public = n.client()
 		stream := openCallStream(t, n.running)
@@ -104,7 +104,7 @@ func TestTheLargestFlowIsRejectedFirst(t *testing.T) {
 
 func TestOnlyAConnectionWithRejectedCallsIsThrottled(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 128 << 10 })
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 128 << 10 })
 		for size, want := range map[int]bool{1: false, 50 << 10: true} {
 			client, _ := n.client()
 			began := time.Now()

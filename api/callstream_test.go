@@ -236,7 +236,7 @@ func await(t *testing.T, what string, from <-chan struct{}, n int) {
 
 func TestACallOnAStreamEndsWithItsTimeOrWhenItIsTakenBack(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 		h := hold(n.running)
 		_, n.public = n.client()
 		stream := openCallStream(t, n.running)
@@ -271,7 +271,7 @@ func TestACallOnAStreamEndsWithItsTimeOrWhenItIsTakenBack(t *testing.T) {
 func TestCallsOfOneStreamAreBounded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const limit, more = 1000, 300
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 		h := hold(n.running)
 		_, n.public = n.client()
 		stream := openCallStream(t, n.running)
@@ -300,7 +300,7 @@ func TestCallsOfOneStreamAreBounded(t *testing.T) {
 func TestUnreadRepliesCount(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const calls, value = 500, 4000
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", value)}}}
 		})
 		request, err := proto.Marshal(&leasepb.GetRequest{Key: []byte("k")})

@@ -41,7 +41,7 @@ rules: [{identities: [noisy, quiet, loud], permissions: [hold], keys: ["k*"]}]
 		t.Fatal(err)
 	}
 	n := &tenants{park: make(chan struct{})}
-	n.bubbled = startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+	n.bubbled = startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 		f.callBudget, f.access = budget, access.NewControl(policy)
 		f.wait = func(ctx context.Context, _ lease.Poll) (lease.Result, error) {
 			n.begun <- struct{}{}

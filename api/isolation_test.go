@@ -23,7 +23,7 @@ import (
 
 func TestOneFlowCannotTakeAllWatches(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 1 << 20 })
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 1 << 20 })
 		flooder, _ := n.client()
 		other, _ := n.client()
 		open := func(client leasepb.LeaseServiceClient) (context.CancelFunc, error) {
@@ -50,7 +50,7 @@ func TestOneFlowCannotTakeAllWatches(t *testing.T) {
 
 func TestOneFlowCannotFlushTheRejectionsOfAnother(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 		loseAll(n.running)
 		flooder, _ := n.client()
 		other, conn := n.client()

@@ -26,7 +26,7 @@ func TestABurstOfRenewalsWaitsAndIsNotRejected(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const commit = 50 * time.Millisecond
 		began := time.Now()
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
 				if hidden := flow.Arrival(ctx).Sub(began); hidden >= commit {
 					t.Errorf("admission control does not see %v of waiting", hidden)
@@ -54,7 +54,7 @@ func TestABurstOfRenewalsWaitsAndIsNotRejected(t *testing.T) {
 
 func TestAnAcquireBeyondTheBudgetHasARetryDelay(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		client, _ := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 128 << 10 }).client()
+		client, _ := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 128 << 10 }).client()
 		waiting := paddedAcquire(20 << 10)
 		waiting.WaitMs = 100
 		for _, request := range []*leasepb.AcquireRequest{paddedAcquire(50 << 10), waiting} {
@@ -68,7 +68,7 @@ func TestAnAcquireBeyondTheBudgetHasARetryDelay(t *testing.T) {
 
 func TestACallThatExpiresOnAFullStreamIsNotProposed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.propose = func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) {
 				<-ctx.Done()
 				return nil, lease.ErrUnavailable

@@ -26,7 +26,7 @@ func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 		const budget, connections, records = 8 << 20, 20, 20
 		each := testsize.Pick(100, 20)
 		var made atomic.Int64
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(f *fakeNode) {
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(f *fakeNode) {
 			for i := range records {
 				f.records = append(f.records, lease.Record{Key: fmt.Sprintf("k%02d", i), Owner: "o", Epoch: 1, LeaseUntil: at(9_000_000), Attributes: map[string]string{"a": strings.Repeat("x", 4000)}})
 			}
@@ -73,7 +73,7 @@ func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 // given up, refused or cut off.
 func TestPagesReleaseTheirBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", 4000)}}}
 		})
 		client, conn := n.client()

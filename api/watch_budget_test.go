@@ -72,7 +72,7 @@ func unreadWatches(t *testing.T, connections, each int) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
 		entries := testsize.Pick(60, 40)
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		var begun sync.Map
 		var readers [3]reading
 		var reads sync.WaitGroup
@@ -156,7 +156,7 @@ func TestAMessageCountsUntilTheClientReadsOrEnds(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
-				n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
+				n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 				client, conn := n.client()
 				stream, cancel := n.begin(client, &leasepb.WatchRequest{})
 				synctest.Wait()
@@ -186,7 +186,7 @@ func TestAMessageCountsUntilTheClientReadsOrEnds(t *testing.T) {
 func TestConnectionHasItsShare(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget = 8 << 20 // and a share of 1 MiB
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		client, _ := n.client()
 		for range 20 {
 			n.begin(client, &leasepb.WatchRequest{Prefix: []byte("k/")})
@@ -220,7 +220,7 @@ func TestConnectionHasItsShare(t *testing.T) {
 func TestSmallMessagesDoNotWaitForLargeOnes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		var small []grpc.ServerStreamingClient[leasepb.WatchResponse]
 		for range 20 {
 			client, _ := n.client()
@@ -252,7 +252,7 @@ func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget, connections, records = 1 << 20, 10, 3000
 		each := testsize.Pick(20, 8)
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
 		var changes []eventlog.RecordChange
 		for i := range records {
 			changes = append(changes, granted(fmt.Sprintf("k/%05d", i), map[string]string{"addr": strings.Repeat("x", 100)}))
@@ -285,7 +285,7 @@ func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 // changed since its first page is kept no longer: it is told at the next page.
 func TestListingEndsWhenItsChangesAreGone(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{Events: 5000}, watch.Options{}, func(*fakeNode) {})
+		n := startInBubble(t, eventlog.Limits{Events: 5000}, watch.Options{}, func(*fakeNode) {})
 		var changes []eventlog.RecordChange
 		for i := range 5000 {
 			changes = append(changes, granted(fmt.Sprintf("k/%05d", i), map[string]string{"addr": strings.Repeat("x", 100)}))

@@ -26,7 +26,7 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 	for offset := time.Duration(0); offset < 4*time.Second; offset += 700 * time.Millisecond {
 		t.Run(offset.String(), func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
-				n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
+				n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 				client, _ := n.client()
 				stream, _ := n.begin(client, &leasepb.WatchRequest{})
 				ended := make(chan time.Time, 1)
@@ -85,7 +85,7 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 // gone for long: a node that has nothing new for it must not look as if it served.
 func TestAWatchThatGoesOnWithoutALeaderTellsNothing(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 		n.happen(granted("k", nil))
 		synctest.Wait()
 		n.locked(func() { n.leads, n.leader = false, api.Leader{} })
@@ -129,7 +129,7 @@ func (l leaderAsked) Invoke(ctx context.Context, _ string, _, reply any, _ ...gr
 func TestAWatchThatWaitsForTheLeaderCanBeCancelled(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		results := make(chan uint64)
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(f *fakeNode) {
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.id, f.leads, f.peers["n1"] = "n2", false, leaderAsked{results: results}
 		})
 		client, _ := n.client()
@@ -168,7 +168,7 @@ func TestPositionComesBeforeAnyEvent(t *testing.T) {
 		for i := range events {
 			changes = append(changes, granted(fmt.Sprintf("%05d", i), nil))
 		}
-		n := startInBubble(t, eventlog.Bounds{}, watch.Options{}, func(*fakeNode) {})
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 		n.happen(granted("before", nil))
 		synctest.Wait()
 		// The leader is named in the first message, and asked for when that is made.
@@ -213,7 +213,7 @@ func TestPositionComesBeforeAnyEvent(t *testing.T) {
 
 // TestFirstMessageHasAPositionWhileMuchHappens begins watches beside a writer.
 func TestFirstMessageHasAPositionWhileMuchHappens(t *testing.T) {
-	n := startWatched(t, eventlog.Bounds{}, watch.Options{})
+	n := startWatched(t, eventlog.Limits{}, watch.Options{})
 	stop, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(stopped)

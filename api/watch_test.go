@@ -44,7 +44,7 @@ func (s eventLogState) Records(keys []string) ([]lease.Record, uint64, error) {
 }
 
 // startWatched runs a leader with an event log.
-func startWatched(t *testing.T, bounds eventlog.Bounds, times watch.Options) *running {
+func startWatched(t *testing.T, bounds eventlog.Limits, times watch.Options) *running {
 	t.Helper()
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Node) {
 		f.eventLog, node.Watch = eventlog.Open(eventLogState{f}, bounds), times
@@ -124,7 +124,7 @@ func drain(stream grpc.ServerStreamingClient[leasepb.WatchResponse]) (last lease
 func position(index uint64) lease.Position { return lease.Position{ClusterID: "c-1", Index: index} }
 
 func TestWatchTellsItsPositionAtOnceAndWhenNothingHappens(t *testing.T) {
-	n := startWatched(t, eventlog.Bounds{}, watch.Options{ProgressInterval: 50 * time.Millisecond})
+	n := startWatched(t, eventlog.Limits{}, watch.Options{ProgressInterval: 50 * time.Millisecond})
 	n.happen(granted("before", nil))
 	stream := n.watch(t, &leasepb.WatchRequest{})
 	if u := take(t, stream); u.Position != position(1) || len(u.Events) > 0 || u.Now != at(1_000_000) {
@@ -153,7 +153,7 @@ func TestWatchTellsItsPositionAtOnceAndWhenNothingHappens(t *testing.T) {
 }
 
 func TestEntryThatIsTooLargeForAMessageHasOnePosition(t *testing.T) {
-	n := startWatched(t, eventlog.Bounds{}, watch.Options{})
+	n := startWatched(t, eventlog.Limits{}, watch.Options{})
 	stream := n.watch(t, &leasepb.WatchRequest{})
 	take(t, stream)
 	changes := make([]eventlog.RecordChange, 25_000)
@@ -183,12 +183,12 @@ func TestEntryThatIsTooLargeForAMessageHasOnePosition(t *testing.T) {
 func TestWhoDoesNotReadIsCutOff(t *testing.T) {
 	large := map[string]string{"a": strings.Repeat("x", 4000)}
 	for name, c := range map[string]struct {
-		bounds  eventlog.Bounds
+		bounds  eventlog.Limits
 		times   watch.Options
 		entries int
 	}{
-		"what it has not read is gone": {eventlog.Bounds{Events: 100}, watch.Options{}, testsize.Pick(20_000, 6000)},
-		"it takes no message":          {eventlog.Bounds{}, watch.Options{SendTimeout: 100 * time.Millisecond}, 6000}, // all of them are kept
+		"what it has not read is gone": {eventlog.Limits{Events: 100}, watch.Options{}, testsize.Pick(20_000, 6000)},
+		"it takes no message":          {eventlog.Limits{}, watch.Options{SendTimeout: 100 * time.Millisecond}, 6000}, // all of them are kept
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := startWatched(t, c.bounds, c.times)
@@ -258,7 +258,7 @@ func gauge(t *testing.T, n *running, name string) float64 {
 // TestListingIsOneState has records change between the pages of a listing: behind, at
 // and before where the listing stands. The event log keeps the changes of only a few pages.
 func TestListingIsOneState(t *testing.T) {
-	n := startWatched(t, eventlog.Bounds{Events: 16}, watch.Options{})
+	n := startWatched(t, eventlog.Limits{Events: 16}, watch.Options{})
 	var changes []eventlog.RecordChange
 	for i := range 2500 {
 		changes = append(changes, granted(fmt.Sprintf("k/%04d", i), nil))
@@ -323,7 +323,7 @@ func TestListingIsOneState(t *testing.T) {
 }
 
 func TestWatchesAreRejected(t *testing.T) {
-	n := startWatched(t, eventlog.Bounds{Events: 10}, watch.Options{})
+	n := startWatched(t, eventlog.Limits{Events: 10}, watch.Options{})
 	for i := range 30 {
 		n.happen(granted(fmt.Sprint(i), nil))
 	}
@@ -365,9 +365,9 @@ func TestWatchesAreRejected(t *testing.T) {
 
 // TestFollowerBeginsWhereTheLeaderIs has a follower that is behind begin a watch.
 func TestFollowerBeginsWhereTheLeaderIs(t *testing.T) {
-	leader := startWatched(t, eventlog.Bounds{}, watch.Options{})
+	leader := startWatched(t, eventlog.Limits{}, watch.Options{})
 	follower := startWith(t, "n2", func(f *fakeNode, _ *api.Node) {
-		f.eventLog, f.leader, f.applied, f.peers["n1"] = eventlog.Open(eventLogState{f}, eventlog.Bounds{}), api.Leader{ID: "n1"}, 0, leader.peer
+		f.eventLog, f.leader, f.applied, f.peers["n1"] = eventlog.Open(eventLogState{f}, eventlog.Limits{}), api.Leader{ID: "n1"}, 0, leader.peer
 	})
 	t.Cleanup(follower.eventLog.Close)
 	leader.happen(granted("k", nil))
@@ -389,12 +389,12 @@ func TestFollowerBeginsWhereTheLeaderIs(t *testing.T) {
 // at a node that still takes the old one for the leader. The position is good, so the answer
 // must be one after which a client tries again.
 func TestDeposedLeaderRejectsNoPosition(t *testing.T) {
-	deposed := startWatched(t, eventlog.Bounds{}, watch.Options{})
+	deposed := startWatched(t, eventlog.Limits{}, watch.Options{})
 	deposed.locked(func() {
 		deposed.confirm = func(context.Context) error { return fmt.Errorf("deposed: %w", lease.ErrUnavailable) }
 	})
 	follower := startWith(t, "n2", func(f *fakeNode, _ *api.Node) {
-		f.eventLog, f.leader, f.applied, f.peers["n1"] = eventlog.Open(eventLogState{f}, eventlog.Bounds{}), api.Leader{ID: "n1"}, 0, deposed.peer
+		f.eventLog, f.leader, f.applied, f.peers["n1"] = eventlog.Open(eventLogState{f}, eventlog.Limits{}), api.Leader{ID: "n1"}, 0, deposed.peer
 	})
 	t.Cleanup(follower.eventLog.Close)
 	for _, n := range []*running{deposed, follower} {

@@ -263,7 +263,7 @@ func TestManyLeasesEndAtOneInstant(t *testing.T) {
 // TestTooSlowWatchersEnd fills the ring past a watcher. Watchers that begin again, or at the
 // oldest index, get all events that are kept.
 func TestTooSlowWatchersEnd(t *testing.T) {
-	f, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EventLog: eventlog.Bounds{Events: 100}})
+	f, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EventLog: eventlog.Limits{Events: 100}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -322,7 +322,7 @@ func TestWatchersEndAfterARestoreOrOverflow(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EventLog: eventlog.Bounds{QueueBytes: 20_000}})
+			f, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EventLog: eventlog.Limits{QueueBytes: 20_000}})
 			if err != nil {
 				t.Fatal(err)
 			}

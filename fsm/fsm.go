@@ -33,7 +33,7 @@ type Config struct {
 	// name. Tests of upgrades set a higher one.
 	EntryVersion uint64
 	// EventLog bounds the events that are kept for watchers.
-	EventLog eventlog.Bounds
+	EventLog eventlog.Limits
 	// Limits are the thresholds; the zero value means [DefaultLimits].
 	Limits Limits
 	// Yield, if set, is called between the steps of a compaction, with no lock or transaction held.

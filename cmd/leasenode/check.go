@@ -118,7 +118,7 @@ func nodeRows(n inspect.NodeReport) [][]string {
 	case i == nil:
 		rows = append(rows, []string{"node", "unknown"})
 	default:
-		rows = append(rows, []string{"node", fmt.Sprintf("%s, incarnation %s, start %d", n.ID, i.Incarnation, i.Starts)})
+		rows = append(rows, []string{"node", fmt.Sprintf("%s, incarnation %s, start %d", n.ID, i.Incarnation, i.StartCount)})
 		rows = append(rows, bootstrapRows(i)...)
 	}
 	vote, log := "unknown", "none"
@@ -142,27 +142,27 @@ func bootstrapRows(i *inspect.IdentityReport) [][]string {
 		return [][]string{{"cluster", "not founded yet"}}
 	}
 	var founders, seen []string
-	for _, f := range i.Founders {
+	for _, f := range i.InitialMembers {
 		founders = append(founders, f.ID+" "+f.PeerAddr)
 	}
-	for _, s := range i.Seen {
-		seen = append(seen, fmt.Sprintf("%s start %d", s.ID, s.Starts))
+	for _, s := range i.SeenPeers {
+		seen = append(seen, fmt.Sprintf("%s start %d", s.ID, s.StartCount))
 	}
 	return [][]string{{"cluster", i.ClusterID}, {"founders", strings.Join(founders, ", ")}, {"peers seen", orDash(strings.Join(seen, ", "))}}
 }
 
 func logText(l inspect.LogReport) string {
 	switch {
-	case l.OK && l.Last == 0:
+	case l.OK && l.LastIndex == 0:
 		return "empty"
 	case l.OK:
-		return fmt.Sprintf("entries %d to %d", l.First, l.Last)
-	case l.Last == 0:
+		return fmt.Sprintf("entries %d to %d", l.FirstIndex, l.LastIndex)
+	case l.LastIndex == 0:
 		return "CORRUPT: unknown range"
-	case l.RightUpTo == 0:
-		return fmt.Sprintf("CORRUPT: entries %d to %d, none intact", l.First, l.Last)
+	case l.VerifiedIndex == 0:
+		return fmt.Sprintf("CORRUPT: entries %d to %d, none intact", l.FirstIndex, l.LastIndex)
 	default:
-		return fmt.Sprintf("CORRUPT: entries %d to %d, intact up to %d", l.First, l.Last, l.RightUpTo)
+		return fmt.Sprintf("CORRUPT: entries %d to %d, intact up to %d", l.FirstIndex, l.LastIndex, l.VerifiedIndex)
 	}
 }
 
@@ -196,7 +196,7 @@ func stateText(s *inspect.StateReport) string {
 	if s.SnapshotIndex > 0 {
 		of = fmt.Sprintf("from the snapshot up to %d and the log after it", s.SnapshotIndex)
 	}
-	text := fmt.Sprintf("%d keys, %d held, highest epoch %d, base epoch %d; digest %s at index %d; %s, up to entry %d", s.Keys, s.Held, s.HighestEpoch, s.BaseEpoch, shortDigest(s.Digest), s.DigestIndex, of, s.UpTo)
+	text := fmt.Sprintf("%d keys, %d held, highest epoch %d, base epoch %d; digest %s at index %d; %s, up to entry %d", s.Keys, s.Held, s.HighestEpoch, s.BaseEpoch, shortDigest(s.Digest), s.DigestIndex, of, s.AppliedIndex)
 	if !s.Complete {
 		return text + ", NOT COMPLETE"
 	}
@@ -207,7 +207,7 @@ func comparisonRows(c *inspect.Comparison) [][]string {
 	rows := [][]string{{"compared", "nothing could be compared"}}
 	if len(c.Digests) > 0 {
 		outcome := "the same"
-		if len(c.Differ) > 0 {
+		if len(c.Diverged) > 0 {
 			outcome = "THEY DIFFER"
 		}
 		rows = [][]string{{"compared", fmt.Sprintf("%d nodes at log entry %d, the latest that all have: %s", len(c.Digests), c.Index, outcome)}}
@@ -216,7 +216,7 @@ func comparisonRows(c *inspect.Comparison) [][]string {
 		rows = append(rows, []string{"", id, shortDigest(c.Digests[id])})
 	}
 	for _, n := range c.NotCompared {
-		rows = append(rows, []string{"", n.ID, "not compared: " + n.Why})
+		rows = append(rows, []string{"", n.ID, "not compared: " + n.Reason})
 	}
 	return rows
 }

@@ -81,9 +81,9 @@ func TestExitCodesOfCheck(t *testing.T) {
 		return result
 	}
 	check(t, "no problem", checkError(problems()), nil)
-	check(t, "newer", exitCode(checkError(problems(inspect.Newer))), exitFailed)
+	check(t, "newer", exitCode(checkError(problems(inspect.Unsupported))), exitFailed)
 	check(t, "damaged", exitCode(checkError(problems(inspect.Corrupt))), node.ExitCorrupt)
-	check(t, "differs, and newer", exitCode(checkError(problems(inspect.Newer, inspect.Differs))), node.ExitCorrupt)
+	check(t, "differs, and newer", exitCode(checkError(problems(inspect.Unsupported, inspect.Diverged))), node.ExitCorrupt)
 }
 
 // TestCheckSaysWhatWasCompared holds that "nothing was compared" does not read like "all are

@@ -327,9 +327,9 @@ tests:
   - name: a certificate expires in less than a week, another in more
     interval: 1m
     input_series:
-      - series: 'leasenode_certificate_expiry_timestamp_seconds{job="leasenode",cluster="c",instance="n1",to="peers"}'
+      - series: 'leasenode_certificate_expiry_timestamp_seconds{job="leasenode",cluster="c",instance="n1",certificate="peer"}'
         values: '259200x40'
-      - series: 'leasenode_certificate_expiry_timestamp_seconds{job="leasenode",cluster="c",instance="n1",to="clients"}'
+      - series: 'leasenode_certificate_expiry_timestamp_seconds{job="leasenode",cluster="c",instance="n1",certificate="client"}'
         values: '864000x40'
     alert_rule_test:
       - eval_time: 5m
@@ -338,9 +338,9 @@ tests:
       - eval_time: 20m
         alertname: LeasenodeCertificate
         exp_alerts:
-          - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1, to: peers}
+          - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1, certificate: peer}
             exp_annotations:
-              summary: 'The certificate that node n1 of cluster c shows to peers expires in 2d 23h 40m 0s'
+              summary: 'The peer certificate of node n1 of cluster c expires in 2d 23h 40m 0s'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecertificate
 
   - name: a policy stays invalid, and a certificate was invalid for a moment
@@ -348,7 +348,7 @@ tests:
     input_series:
       - series: 'leasenode_config_reload_failed{job="leasenode",cluster="c",instance="n1",config="policy"}'
         values: '0 1x10'
-      - series: 'leasenode_config_reload_failed{job="leasenode",cluster="c",instance="n1",config="tls_peers"}'
+      - series: 'leasenode_config_reload_failed{job="leasenode",cluster="c",instance="n1",config="tls_peer"}'
         values: '0 1 1 0x8'
     alert_rule_test:
       - eval_time: 2m

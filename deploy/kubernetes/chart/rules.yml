@@ -154,7 +154,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'The certificate that node {{ $labels.instance }} of cluster {{ $labels.cluster }} shows to {{ $labels.to }} expires in {{ $value | humanizeDuration }}'
+          summary: 'The {{ $labels.certificate }} certificate of node {{ $labels.instance }} of cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecertificate
 
       - alert: LeasenodeReloadFailed

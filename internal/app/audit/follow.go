@@ -162,7 +162,7 @@ func (f *follower) markReached() error {
 	if f.reached == f.written {
 		return nil
 	}
-	return f.mark(EventReached)
+	return f.mark(EventProgress)
 }
 
 func (f *follower) mark(event string) error {

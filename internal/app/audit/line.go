@@ -50,8 +50,8 @@ type Filter struct {
 const (
 	// EventBegin is the first line of a trail.
 	EventBegin = "begin"
-	// EventReached says that everything up to the position is in the trail.
-	EventReached = "reached"
+	// EventProgress records that the audit log is up to date as of a position.
+	EventProgress = "progress"
 	// EventGap says that operations may be missing.
 	EventGap = "gap"
 )

@@ -59,7 +59,7 @@ func compareLogs(ctx context.Context, nodes []*dataDir) (*comparison, error) {
 
 func (c *comparison) leaveOut(name, why string) {
 	delete(c.nodes, name)
-	c.omitted = append(c.omitted, NotCompared{ID: name, Why: why})
+	c.omitted = append(c.omitted, NotCompared{ID: name, Reason: why})
 }
 
 // namesOf returns a name for each node: its id, or its directory if another has that id.
@@ -162,7 +162,7 @@ func (c *comparison) checkCommitted(low uint64) {
 		n := c.nodes[name]
 		term, _ := n.termAt(low)
 		n.addProblemOnce(Problem{
-			Kind: Differs, Part: PartLog, File: n.logPath(), Place: fmt.Sprintf("entry %d", low), Index: low,
+			Kind: Diverged, Part: PartLog, File: n.logPath(), Location: fmt.Sprintf("entry %d", low), Index: low,
 			Message: fmt.Sprintf("entry %d of %s has term %d, but another node has another term there, although it was committed: %s", low, n.Dir, term, contradictionAdvice),
 		})
 	}
@@ -213,7 +213,7 @@ func (c *comparison) compareStates() {
 		}
 		c.differ = append(c.differ, name)
 		n.addProblem(Problem{
-			Kind: Differs, Part: PartState, Index: c.index,
+			Kind: Diverged, Part: PartState, Index: c.index,
 			Message: fmt.Sprintf("the state of %s at log entry %d differs from the state of most nodes: %s", n.Dir, c.index, contradictionAdvice),
 		})
 	}
@@ -241,11 +241,11 @@ func (c *comparison) result() *Comparison {
 	if c.total < 2 {
 		return nil
 	}
-	r := &Comparison{Index: c.index, Digests: map[string]string{}, Differ: []string{}, NotCompared: []NotCompared{}}
+	r := &Comparison{Index: c.index, Digests: map[string]string{}, Diverged: []string{}, NotCompared: []NotCompared{}}
 	for name, n := range c.nodes {
 		r.Digests[name], r.DigestIndex = n.digest, n.digestIndex
 	}
-	r.Differ = append(r.Differ, c.differ...)
+	r.Diverged = append(r.Diverged, c.differ...)
 	r.NotCompared = append(r.NotCompared, c.omitted...)
 	return r
 }

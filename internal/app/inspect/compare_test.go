@@ -44,29 +44,29 @@ func (s stopped) checkSeveral(t *testing.T) {
 		}
 		result = checked(t, filepath.Join(s.dir, "n1"), other)
 		check(t, "found", verdictOf(result), Corrupt)
-		expectProblem(t, result, Problem{Kind: Differs, Part: PartIdentity, Message: "of several"})
+		expectProblem(t, result, Problem{Kind: Diverged, Part: PartIdentity, Message: "of several"})
 	})
 	t.Run("one state differs", func(t *testing.T) {
 		a, b, c := s.withEntry(t, 0, acquireBy("a")), s.withEntry(t, 0, acquireBy("b")), s.withEntry(t, 0, acquireBy("b"))
 		result := checked(t, a, b, c)
 		check(t, "found", verdictOf(result), Corrupt)
-		check(t, "differ", fmt.Sprint(result.Comparison.Differ), fmt.Sprint([]string{a}))
-		expectProblem(t, result, Problem{Kind: Differs, Part: PartState, Message: a + " at log entry"})
+		check(t, "differ", fmt.Sprint(result.Comparison.Diverged), fmt.Sprint([]string{a}))
+		expectProblem(t, result, Problem{Kind: Diverged, Part: PartState, Message: a + " at log entry"})
 		result = checked(t, a, b)
-		check(t, "one against one", len(result.Comparison.Differ), 2)
+		check(t, "one against one", len(result.Comparison.Diverged), 2)
 	})
 	t.Run("other entries that were never committed", func(t *testing.T) {
 		a, b := s.withEntry(t, 1, acquireBy("a")), s.withEntry(t, 2, acquireBy("b"))
 		result := checked(t, a, b)
 		check(t, "found", verdictOf(result), "")
-		check(t, "compared at", result.Comparison.Index, result.Nodes[0].Log.Last-1)
+		check(t, "compared at", result.Comparison.Index, result.Nodes[0].Log.LastIndex-1)
 	})
 	t.Run("one that is shortest", func(t *testing.T) { s.checkBehind(t) })
 	t.Run("an older copy", func(t *testing.T) {
 		nodes := s.inspectAll(t)
 		nodes[0].identity.StartCount = 0
 		compareIdentities(nodes)
-		expectProblem(t, Result{Problems: nodes[0].problems}, Problem{Kind: Differs, Part: PartIdentity, Message: "an older copy"})
+		expectProblem(t, Result{Problems: nodes[0].problems}, Problem{Kind: Diverged, Part: PartIdentity, Message: "an older copy"})
 		check(t, "others", len(nodes[1].problems)+len(nodes[2].problems), 0)
 	})
 }

@@ -23,7 +23,7 @@ func ofSeveralClusters(nodes []*dataDir) bool {
 	for _, n := range nodes {
 		if n.identity != nil && n.identity.ClusterID() != "" {
 			n.addProblem(Problem{
-				Kind: Differs, Part: PartIdentity,
+				Kind: Diverged, Part: PartIdentity,
 				Message: fmt.Sprintf("%s is of the cluster %s, and these nodes are of several: %s", n.Dir, n.identity.ClusterID(), strings.Join(clusters, ", ")),
 			})
 		}
@@ -40,7 +40,7 @@ func compareIdentities(nodes []*dataDir) {
 			continue
 		}
 		if rollback := witness.identity.RolledBack; rollback != nil {
-			witness.addProblemOnce(Problem{Kind: Differs, Part: PartIdentity, File: witness.path(peer.IdentityFile), Place: "its content", Message: rollback.Error()})
+			witness.addProblemOnce(Problem{Kind: Diverged, Part: PartIdentity, File: witness.path(peer.IdentityFile), Location: "its content", Message: rollback.Error()})
 		}
 		for _, n := range nodes {
 			switch {
@@ -55,7 +55,7 @@ func compareIdentities(nodes []*dataDir) {
 
 // compareIdentity adds a problem if n is not the node that witness knows by its name.
 func (n *dataDir) compareIdentity(witness *dataDir) {
-	p := Problem{Kind: Differs, Part: PartIdentity, File: n.path(peer.IdentityFile), Place: "its content"}
+	p := Problem{Kind: Diverged, Part: PartIdentity, File: n.path(peer.IdentityFile), Location: "its content"}
 	member, listed := witness.identity.Current().Members.Member(n.identity.ID)
 	evidence := n.identity.RollbackEvidence(witness.identity.LastStarts[n.identity.ServerID()])
 	switch {
@@ -75,7 +75,7 @@ func (n *dataDir) compareIdentity(witness *dataDir) {
 func (n *dataDir) reportMissing(witness *peer.Identity) {
 	if _, listed := witness.Current().Members.Member(n.ID); listed {
 		n.addProblemOnce(Problem{
-			Kind: Corrupt, Part: PartIdentity, File: n.path(peer.IdentityFile), Place: "its directory",
+			Kind: Corrupt, Part: PartIdentity, File: n.path(peer.IdentityFile), Location: "its directory",
 			Message: fmt.Sprintf("nothing of node %s is in %s, but it is a member of the cluster: restore its directory or, if it is lost, replace the member (leasenode member replace %s)", n.ID, n.Dir, n.ID),
 		})
 	}

@@ -58,7 +58,7 @@ func verdictOf(result Result) string {
 	case result.HasCorruption():
 		return Corrupt
 	case !result.OK:
-		return Newer
+		return Unsupported
 	default:
 		return ""
 	}
@@ -120,22 +120,22 @@ func (s stopped) checkWhole(t *testing.T) {
 		t.Fatalf("%+v", result)
 	}
 	for k, n := range result.Nodes {
-		if n.ID != fmt.Sprintf("n%d", k+1) || n.Identity.ClusterID != s.status.ClusterID || n.Identity.Starts != 1 || len(n.Identity.Founders) != 3 || len(n.Identity.Seen) != 2 {
+		if n.ID != fmt.Sprintf("n%d", k+1) || n.Identity.ClusterID != s.status.ClusterID || n.Identity.StartCount != 1 || len(n.Identity.InitialMembers) != 3 || len(n.Identity.SeenPeers) != 2 {
 			t.Errorf("identity: %+v, %+v", n, n.Identity)
 		}
-		if n.Vote.Term < s.status.Term || !n.Log.OK || n.Log.First < 2 || n.Log.RightUpTo != n.Log.Last {
+		if n.Vote.Term < s.status.Term || !n.Log.OK || n.Log.FirstIndex < 2 || n.Log.VerifiedIndex != n.Log.LastIndex {
 			t.Errorf("%+v, %+v", n.Vote, n.Log)
 		}
 		if len(n.Snapshots) != 2 || !n.Snapshots[0].Usable || n.Snapshots[0].Index <= n.Snapshots[1].Index || n.Snapshots[0].Bytes == 0 {
 			t.Errorf("%+v", n.Snapshots)
 		}
 		st := n.State
-		if st == nil || !st.Complete || st.Keys != uint64(len(s.keys)) || st.Held != uint64(len(s.held)) || st.HighestEpoch < 2 || st.UpTo != n.Log.Last || st.SnapshotIndex != n.Snapshots[0].Index {
+		if st == nil || !st.Complete || st.Keys != uint64(len(s.keys)) || st.Held != uint64(len(s.held)) || st.HighestEpoch < 2 || st.AppliedIndex != n.Log.LastIndex || st.SnapshotIndex != n.Snapshots[0].Index {
 			t.Errorf("%+v, want %d keys, %d held", st, len(s.keys), len(s.held))
 		}
 	}
 	c := result.Comparison
-	if c == nil || len(c.Digests) != 3 || len(c.Differ) > 0 || c.Index < s.status.DigestIndex || c.Digests["n1"] != c.Digests["n3"] || c.Digests["n1"] == "" {
+	if c == nil || len(c.Digests) != 3 || len(c.Diverged) > 0 || c.Index < s.status.DigestIndex || c.Digests["n1"] != c.Digests["n3"] || c.Digests["n1"] == "" {
 		t.Errorf("%+v", c)
 	}
 }
@@ -166,7 +166,7 @@ func (s stopped) checkDigest(t *testing.T) {
 	})
 	before := checked(t, n.Dir)
 	after := checked(t, dir)
-	check(t, "up to", after.Nodes[0].State.UpTo, before.Nodes[0].State.UpTo+1)
+	check(t, "up to", after.Nodes[0].State.AppliedIndex, before.Nodes[0].State.AppliedIndex+1)
 	check(t, "digest after a no-op", after.Nodes[0].State.Digest, before.Nodes[0].State.Digest)
 }
 

@@ -95,9 +95,9 @@ func (n *dataDir) addProblemOnce(p Problem) {
 func (n *dataDir) addCorruption(part string, err error) error {
 	p := Problem{Kind: Corrupt, Part: part, Message: err.Error()}
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
-		p.File, p.Place, p.Index = corrupt.File, corrupt.Location, corrupt.Index
+		p.File, p.Location, p.Index = corrupt.File, corrupt.Location, corrupt.Index
 	} else if gap, ok := errors.AsType[*storage.GapError](err); ok {
-		p.File, p.Place, p.Index = n.logPath(), fmt.Sprintf("entry %d", gap.From), gap.From
+		p.File, p.Location, p.Index = n.logPath(), fmt.Sprintf("entry %d", gap.From), gap.From
 	} else {
 		return err
 	}
@@ -112,14 +112,14 @@ func (n *dataDir) readIdentity() error {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		n.addProblem(Problem{
-			Kind: Corrupt, Part: PartIdentity, File: path, Place: "its directory",
+			Kind: Corrupt, Part: PartIdentity, File: path, Location: "its directory",
 			Message: fmt.Sprintf("%s, the identity of this node, is missing: restore it from a copy that is not older or, if there is none, replace the member (leasenode member replace)", path),
 		})
 		return nil
 	case errors.As(err, &failed):
 		return err
 	case err != nil:
-		n.addProblem(Problem{Kind: Corrupt, Part: PartIdentity, File: path, Place: "its content", Message: err.Error()})
+		n.addProblem(Problem{Kind: Corrupt, Part: PartIdentity, File: path, Location: "its content", Message: err.Error()})
 		return nil
 	}
 	n.identity, n.ID = identity, identity.ID
@@ -128,12 +128,12 @@ func (n *dataDir) readIdentity() error {
 }
 
 func identityOf(i *peer.Identity) *IdentityReport {
-	result := &IdentityReport{Incarnation: i.Incarnation, Starts: i.StartCount, ClusterID: i.ClusterID(), Founders: []Founder{}, Seen: []SeenPeer{}}
+	result := &IdentityReport{Incarnation: i.Incarnation, StartCount: i.StartCount, ClusterID: i.ClusterID(), InitialMembers: []InitialMember{}, SeenPeers: []SeenPeer{}}
 	for _, m := range i.Current().InitialMembers {
-		result.Founders = append(result.Founders, Founder{ID: m.ID, PeerAddr: m.Addr, Incarnation: m.Incarnation})
+		result.InitialMembers = append(result.InitialMembers, InitialMember{ID: m.ID, PeerAddr: m.Addr, Incarnation: m.Incarnation})
 	}
 	for _, id := range slices.Sorted(maps.Keys(i.LastStarts)) {
-		result.Seen = append(result.Seen, SeenPeer{ID: id, Starts: i.LastStarts[id].StartCount})
+		result.SeenPeers = append(result.SeenPeers, SeenPeer{ID: id, StartCount: i.LastStarts[id].StartCount})
 	}
 	return result
 }
@@ -149,7 +149,7 @@ func (n *dataDir) readStorage() error {
 		return err
 	}
 	n.report = report
-	n.Log = &LogReport{First: report.First, Last: report.Last, RightUpTo: report.Verified, OK: report.Log == nil}
+	n.Log = &LogReport{FirstIndex: report.First, LastIndex: report.Last, VerifiedIndex: report.Verified, OK: report.Log == nil}
 	if report.Log == nil || report.Last > 0 || report.Term > 0 {
 		n.Vote = &Vote{Term: report.Term, VotedInTerm: report.VoteTerm, VotedFor: report.VoteCandidate}
 	}
@@ -197,7 +197,7 @@ func (n *dataDir) readSnapshots() error {
 			return s.Corruption
 		}
 		n.addProblem(Problem{
-			Kind: Corrupt, Part: PartSnapshot, File: corrupt.File, Place: corrupt.Location, Index: s.Index,
+			Kind: Corrupt, Part: PartSnapshot, File: corrupt.File, Location: corrupt.Location, Index: s.Index,
 			Message: fmt.Sprintf("%s is damaged at %s: %s; a node that starts here skips this snapshot", corrupt.File, corrupt.Location, corrupt.Problem),
 		})
 	}

@@ -98,12 +98,12 @@ func (r *replay) restore(s storage.Snapshot) (bool, error) {
 		return false, err
 	}
 	err = r.state.Restore(file)
-	p := Problem{Kind: Corrupt, Part: PartSnapshot, File: path, Place: "its content", Index: s.Index}
+	p := Problem{Kind: Corrupt, Part: PartSnapshot, File: path, Location: "its content", Index: s.Index}
 	_, newerEntries := errors.AsType[*fsm.UnknownEntryError](err)
 	if corrupt, ok := errors.AsType[*fsm.CorruptSnapshotError](err); ok {
-		p.Place = fmt.Sprintf("offset %d", corrupt.Offset)
+		p.Location = fmt.Sprintf("offset %d", corrupt.Offset)
 	} else if _, ok := errors.AsType[*fsm.UnknownSnapshotError](err); ok || newerEntries {
-		p.Kind = Newer
+		p.Kind = Unsupported
 	} else {
 		r.snapshot, r.upTo = s.Index, s.Index
 		if l := r.node.log; l != nil {
@@ -167,13 +167,13 @@ func isRejection(err error) bool {
 // stopAt ends the replay before an entry that cannot be applied, and adds a problem. It
 // returns err if that is not about the entry.
 func (r *replay) stopAt(entry *raft.Log, err error) error {
-	p := Problem{Kind: Corrupt, Part: PartState, File: r.node.logPath(), Place: fmt.Sprintf("entry %d", entry.Index), Index: entry.Index}
+	p := Problem{Kind: Corrupt, Part: PartState, File: r.node.logPath(), Location: fmt.Sprintf("entry %d", entry.Index), Index: entry.Index}
 	_, malformed := errors.AsType[*fsm.CorruptEntryError](err)
 	_, broken := errors.AsType[*fsm.InvariantError](err)
 	unknown, unsupported := errors.AsType[*fsm.UnknownEntryError](err)
 	switch {
 	case unsupported && !unknown.PreRelease():
-		p.Kind = Newer
+		p.Kind = Unsupported
 	case !unsupported && !malformed && !broken:
 		return err
 	}
@@ -205,7 +205,7 @@ func (r *replay) finish(ctx context.Context) error {
 		return err
 	}
 	r.node.State = &StateReport{
-		SnapshotIndex: r.snapshot, UpTo: r.upTo, Complete: r.node.log != nil && !r.stopped,
+		SnapshotIndex: r.snapshot, AppliedIndex: r.upTo, Complete: r.node.log != nil && !r.stopped,
 		Keys: census.Keys, Held: census.Held, HighestEpoch: census.HighestEpoch, BaseEpoch: census.BaseEpoch, NowMS: census.Now.Millis(),
 		DigestIndex: census.Digest.Index, Digest: digestText(census.Digest),
 	}

@@ -7,12 +7,12 @@ import (
 
 // Kinds of problems.
 const (
-	// Corrupt: data is not what was written, is missing, or violates an invariant.
-	Corrupt = "damaged"
-	// Differs: nodes contradict each other.
-	Differs = "differs"
-	// Newer: a newer program has written it, and this one cannot verify it.
-	Newer = "newer"
+	// Corrupt means that data fails its checksum, is missing, or violates an invariant.
+	Corrupt = "corrupt"
+	// Diverged means that nodes contradict each other.
+	Diverged = "diverged"
+	// Unsupported means that a newer binary wrote the data, so this one cannot verify it.
+	Unsupported = "unsupported"
 )
 
 // Parts of a data directory that can have a problem.
@@ -23,7 +23,7 @@ const (
 	PartState    = "state"
 )
 
-// Result is what [Dirs] found. Scripts rely on its JSON, and on that of its fields.
+// Result is the report of [Dirs]. Its JSON encoding is a stable interface for scripts.
 type Result struct {
 	OK         bool         `json:"ok"`
 	Nodes      []NodeReport `json:"nodes"`
@@ -31,12 +31,12 @@ type Result struct {
 	Problems   []Problem    `json:"problems"`
 }
 
-// HasCorruption reports whether there is a problem other than data that needs a newer program.
+// HasCorruption reports whether there is a problem of any kind other than [Unsupported].
 func (r Result) HasCorruption() bool {
-	return slices.ContainsFunc(r.Problems, func(p Problem) bool { return p.Kind != Newer })
+	return slices.ContainsFunc(r.Problems, func(p Problem) bool { return p.Kind != Unsupported })
 }
 
-// NodeReport is one data directory. Parts that it does not have, or that cannot be read, are nil.
+// NodeReport describes one data directory. Missing or unreadable parts are nil.
 type NodeReport struct {
 	Dir                 string           `json:"dir"`
 	ID                  string           `json:"id"`
@@ -48,26 +48,26 @@ type NodeReport struct {
 	State               *StateReport     `json:"state"`
 }
 
-// IdentityReport is a node's identity file.
+// IdentityReport describes a node's identity file.
 type IdentityReport struct {
-	Incarnation string     `json:"incarnation"`
-	Starts      uint64     `json:"starts"`
-	ClusterID   string     `json:"cluster_id"` // "" before the founding
-	Founders    []Founder  `json:"founders"`
-	Seen        []SeenPeer `json:"seen"`
+	Incarnation    string          `json:"incarnation"`
+	StartCount     uint64          `json:"start_count"`
+	ClusterID      string          `json:"cluster_id"` // empty before bootstrap
+	InitialMembers []InitialMember `json:"initial_members"`
+	SeenPeers      []SeenPeer      `json:"seen_peers"`
 }
 
-// Founder is a node that the cluster was founded with.
-type Founder struct {
+// InitialMember is a node that the cluster was bootstrapped with.
+type InitialMember struct {
 	ID          string `json:"id"`
 	PeerAddr    string `json:"peer_addr"`
 	Incarnation string `json:"incarnation"`
 }
 
-// SeenPeer is a peer that has connected, with its latest start.
+// SeenPeer is a peer that has connected, with its last known start count.
 type SeenPeer struct {
-	ID     string `json:"id"`
-	Starts uint64 `json:"starts"`
+	ID         string `json:"id"`
+	StartCount uint64 `json:"start_count"`
 }
 
 // Vote is a node's term and its last vote.
@@ -79,11 +79,12 @@ type Vote struct {
 
 // LogReport is the range of a node's log, 0 to 0 if it is empty.
 type LogReport struct {
-	First uint64 `json:"first"`
-	Last  uint64 `json:"last"`
-	// RightUpTo is the last entry before the first damage; Last if there is none.
-	RightUpTo uint64 `json:"right_up_to"`
-	OK        bool   `json:"ok"`
+	FirstIndex uint64 `json:"first_index"`
+	LastIndex  uint64 `json:"last_index"`
+	// VerifiedIndex is the last entry before the first corrupt one, or LastIndex if the log is
+	// intact.
+	VerifiedIndex uint64 `json:"verified_index"`
+	OK            bool   `json:"ok"`
 }
 
 // SnapshotReport is one of a node's snapshots.
@@ -96,51 +97,51 @@ type SnapshotReport struct {
 	Usable  bool      `json:"usable"`
 }
 
-// StateReport is the state that a start would build from a snapshot and the log after it.
+// StateReport describes the state that the node would rebuild at startup.
 type StateReport struct {
 	// SnapshotIndex is the index of the snapshot, 0 if the state is from the log alone.
 	SnapshotIndex uint64 `json:"snapshot_index"`
-	// UpTo is the index of the last log entry in the state.
-	UpTo uint64 `json:"up_to"`
-	// Complete says that the state has the whole log, and not only what precedes damage.
+	// AppliedIndex is the index of the last log entry in the state.
+	AppliedIndex uint64 `json:"applied_index"`
+	// Complete is true if the whole log was applied.
 	Complete     bool   `json:"complete"`
 	Keys         uint64 `json:"keys"`
 	Held         uint64 `json:"held"`
 	HighestEpoch uint64 `json:"highest_epoch"`
-	// BaseEpoch is the epoch after which keys without a record begin.
+	// BaseEpoch is the epoch above which new keys start.
 	BaseEpoch   uint64 `json:"base_epoch"`
 	NowMS       int64  `json:"now_ms"`
 	DigestIndex uint64 `json:"digest_index"`
 	Digest      string `json:"digest"`
 }
 
-// Comparison is of the states of several nodes.
+// Comparison is the result of comparing the states of several nodes.
 type Comparison struct {
 	// Index is the latest log entry that all compared nodes have.
 	Index       uint64            `json:"index"`
 	DigestIndex uint64            `json:"digest_index"`
 	Digests     map[string]string `json:"digests"`
-	// Differ are the nodes whose digest is not the most common one; all, if there is none.
-	Differ      []string      `json:"differ"`
+	// Diverged lists the nodes whose digest is not the most common one, or all nodes on a tie.
+	Diverged    []string      `json:"diverged"`
 	NotCompared []NotCompared `json:"not_compared"`
 }
 
 // NotCompared is a node that could not be compared with the others.
 type NotCompared struct {
-	ID  string `json:"id"`
-	Why string `json:"why"`
+	ID     string `json:"id"`
+	Reason string `json:"reason"`
 }
 
-// Problem is something that is wrong in a data directory.
+// Problem is one failed check of a data directory.
 type Problem struct {
 	Kind string `json:"kind"`
 	Dir  string `json:"dir"`
 	Part string `json:"part"`
-	// File, Place and Index say where it is, as exactly as is known.
-	File    string `json:"file"`
-	Place   string `json:"place"`
-	Index   uint64 `json:"index"`
-	Message string `json:"message"`
+	// File, Location and Index locate the problem. They are zero if unknown.
+	File     string `json:"file"`
+	Location string `json:"location"`
+	Index    uint64 `json:"index"`
+	Message  string `json:"message"`
 }
 
 func resultOf(nodes []*dataDir, c *comparison) Result {

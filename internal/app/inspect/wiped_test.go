@@ -47,7 +47,7 @@ func TestCheckOfWipedDirectory(t *testing.T) {
 	result := checked(t, dirs[0], wiped)
 	check(t, "found", verdictOf(result), Corrupt)
 	expectProblem(t, result, Problem{
-		Kind: Differs, Part: PartIdentity, File: filepath.Join(wiped, peer.IdentityFile), Message: "restore that one or, if it is lost, start the new one and replace the member",
+		Kind: Diverged, Part: PartIdentity, File: filepath.Join(wiped, peer.IdentityFile), Message: "restore that one or, if it is lost, start the new one and replace the member",
 	})
 	check(t, "problems", len(result.Problems), 1)
 	result = checked(t, wiped, dirs[0], dirs[2])

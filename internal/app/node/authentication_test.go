@@ -125,7 +125,7 @@ func TestExpiryIsAnnounced(t *testing.T) {
 	if strings.Contains(o.logs["n1"].String(), warning+"peers") {
 		t.Error("the node warns more than a week before")
 	}
-	if want := fmt.Sprintf(`leasenode_certificate_expiry_timestamp_seconds{to="clients"} %g`, float64(soon.Unix())); !strings.Contains(o.metrics("n1"), want) {
+	if want := fmt.Sprintf(`leasenode_certificate_expiry_timestamp_seconds{certificate="client"} %g`, float64(soon.Unix())); !strings.Contains(o.metrics("n1"), want) {
 		t.Errorf("the metrics do not have %s", want)
 	}
 }

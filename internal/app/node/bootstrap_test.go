@@ -172,7 +172,7 @@ func TestMaxKeysIsThatOfTheBootstrap(t *testing.T) {
 		return err == nil && status.Keys == 2
 	})
 	for i, p := range c.Peers {
-		if log, want := o.logs[p.ID].String(), fmt.Sprintf("flag=--max-keys value=%d founded_with=2", 100+i); strings.Count(log, want) != 1 {
+		if log, want := o.logs[p.ID].String(), fmt.Sprintf("flag=--max-keys value=%d initial_value=2", 100+i); strings.Count(log, want) != 1 {
 			t.Errorf("%s does not say %q once:\n%s", p.ID, want, log)
 		}
 	}

@@ -29,8 +29,8 @@ func (n *Node) openCertificates() error {
 		to    **tlsfiles.Source
 		ports []*net.Listener
 	}{
-		{"clients", n.cfg.TLS, &n.certificates, []*net.Listener{&n.listeners.api, &n.listeners.http, &n.listeners.web}},
-		{"peers", n.cfg.PeerTLS, &n.peerCertificates, []*net.Listener{&n.listeners.peer}},
+		{"client", n.cfg.TLS, &n.certificates, []*net.Listener{&n.listeners.api, &n.listeners.http, &n.listeners.web}},
+		{"peer", n.cfg.PeerTLS, &n.peerCertificates, []*net.Listener{&n.listeners.peer}},
 	} {
 		if !c.files.Set() {
 			continue
@@ -42,8 +42,8 @@ func (n *Node) openCertificates() error {
 		*c.to = source
 		n.registerReloadMetric("tls_"+c.use, source.Stale)
 		n.parts.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "leasenode_certificate_expiry_timestamp_seconds", Help: "When this node's certificate expires, in seconds since 1970, by whom it is shown to.",
-			ConstLabels: prometheus.Labels{"to": c.use},
+			Name: "leasenode_certificate_expiry_timestamp_seconds", Help: "Expiry time of this node's certificates in Unix seconds, by certificate (client or peer).",
+			ConstLabels: prometheus.Labels{"certificate": c.use},
 		}, func() float64 { return float64(source.Expires().Unix()) }))
 		n.joined.Go(func() { n.warnOfExpiry(n.ctx, c.use, source) })
 		n.closeRevoked(c.use, source, c.ports)
@@ -86,7 +86,7 @@ func (n *Node) closeRevoked(use string, source *tlsfiles.Source, ports []*net.Li
 	}
 	n.joined.Go(func() {
 		source.CloseRevoked(n.ctx, func(connections int) {
-			n.parts.Logger.Warn("closed connections whose CA is no longer trusted", "with", use, "connections", connections)
+			n.parts.Logger.Warn("closed connections whose CA is no longer trusted", "certificate", use, "connections", connections)
 		})
 	})
 }
@@ -121,7 +121,7 @@ func (n *Node) warnOfExpiry(ctx context.Context, use string, source *tlsfiles.So
 	defer ticker.Stop()
 	for {
 		if expires := source.Expires(); time.Until(expires) < expiryWarning {
-			n.parts.Logger.Warn("this node's certificate expires soon: replace its files; a restart is not needed", "with", use, "expires", expires)
+			n.parts.Logger.Warn("this node's certificate expires soon: replace its files; a restart is not needed", "certificate", use, "expires", expires)
 		}
 		select {
 		case <-ctx.Done():

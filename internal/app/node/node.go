@@ -259,7 +259,7 @@ func (n *Node) enter(ctx context.Context) (peer.Membership, string, error) {
 func (n *Node) warnOfOtherSettings(founded fsm.Settings) {
 	for _, d := range n.cfg.settings().Differences(founded) {
 		n.parts.Logger.Warn("a flag differs from the value that the cluster was founded with; it is ignored after founding",
-			"flag", "--"+d.Name, "value", d.Own, "founded_with", d.Others)
+			"flag", "--"+d.Name, "value", d.Own, "initial_value", d.Others)
 	}
 }
 

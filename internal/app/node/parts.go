@@ -61,7 +61,7 @@ type Deps struct {
 	// of this program. With a higher one it plays a later program.
 	EntryVersion uint64
 	// EventLog bounds the events that a node keeps for watchers; zero for the defaults.
-	EventLog eventlog.Bounds
+	EventLog eventlog.Limits
 	// StateLimits and Yield are Limits and Yield of [fsm.Config].
 	StateLimits fsm.Limits
 	Yield       func()

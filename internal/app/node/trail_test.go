@@ -20,7 +20,7 @@ import (
 func TestAnAuditLogIsTheHistory(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.change = func(_ *node.Config, parts *node.Deps) { parts.EventLog = eventlog.Bounds{Events: 40} }
+	c.change = func(_ *node.Config, parts *node.Deps) { parts.EventLog = eventlog.Limits{Events: 40} }
 	c.startAll()
 	client, path := c.dial(), filepath.Join(t.TempDir(), "trail")
 	selection := audit.Filter{Renewals: true}
@@ -58,7 +58,7 @@ func TestAnAuditLogIsTheHistory(t *testing.T) {
 		}
 		if o.Op != "" {
 			got = append(got, fmt.Sprintf("%d %s %s %s %d @%d", o.Index, o.Op, o.Key, o.Owner, o.Epoch, o.AtMS))
-		} else if err := json.Unmarshal(line, &m); err == nil && m.Event != audit.EventReached {
+		} else if err := json.Unmarshal(line, &m); err == nil && m.Event != audit.EventProgress {
 			marks = append(marks, m.Event)
 		}
 	}

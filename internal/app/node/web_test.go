@@ -102,7 +102,7 @@ func TestConformanceByHTTP(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.stopClock()
-	c.change = func(_ *node.Config, parts *node.Deps) { parts.EventLog = eventlog.Bounds{Events: keptEvents} }
+	c.change = func(_ *node.Config, parts *node.Deps) { parts.EventLog = eventlog.Limits{Events: keptEvents} }
 	addrs := c.serveWeb()
 	c.startAll()
 	store := byHTTP(t, addrs[(c.leader()+1)%3])

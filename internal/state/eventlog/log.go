@@ -20,8 +20,8 @@ type State interface {
 	Records(keys []string) (records []lease.Record, index uint64, err error)
 }
 
-// Bounds limit what a [Log] keeps in memory and handles at a time. 0 stands for the default.
-type Bounds struct {
+// Limits sets the memory limits and batch sizes of a [Log]. Zero fields take their defaults.
+type Limits struct {
 	// Events and Bytes limit the kept renewals, and separately all other events.
 	// Default: 250,000 and 32 MiB.
 	Events, Bytes int
@@ -41,8 +41,8 @@ type Bounds struct {
 	Examined int
 }
 
-func (b Bounds) withDefaults() Bounds {
-	return Bounds{
+func (b Limits) withDefaults() Limits {
+	return Limits{
 		Events: cmp.Or(b.Events, 250_000), Bytes: cmp.Or(b.Bytes, 32<<20),
 		QueueBytes:  cmp.Or(b.QueueBytes, 64<<20),
 		GroupEvents: cmp.Or(b.GroupEvents, 1000), GroupBytes: cmp.Or(b.GroupBytes, 1<<20),
@@ -62,7 +62,7 @@ const (
 // goroutine that applies entries; all other methods are safe for concurrent use.
 type Log struct {
 	state  State
-	bounds Bounds
+	bounds Limits
 	queue  *queue
 
 	ctx    context.Context // the component's lifetime
@@ -93,7 +93,7 @@ type Log struct {
 
 // Open returns the log of a state to which no entry was applied yet. The caller has to
 // Close it.
-func Open(state State, bounds Bounds) *Log {
+func Open(state State, bounds Limits) *Log {
 	bounds = bounds.withDefaults()
 	l := &Log{state: state, bounds: bounds, queue: newQueue(bounds.QueueBytes), expiries: newExpiryIndex(), subscriptions: newSubscriptionIndex()}
 	for class := range l.rings {

@@ -25,7 +25,7 @@ func (noState) Records(keys []string) ([]lease.Record, uint64, error) {
 // resume after a batch without an index.
 func TestAShortEntryIsReadAtOnce(t *testing.T) {
 	const entries, watchers = 5_000, 4
-	log := eventlog.Open(noState{}, eventlog.Bounds{})
+	log := eventlog.Open(noState{}, eventlog.Limits{})
 	defer log.Close()
 	var readers sync.WaitGroup
 	for range watchers {

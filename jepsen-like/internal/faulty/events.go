@@ -48,7 +48,7 @@ func (o *otherEvents) EventLog() api.EventLog {
 		return nil
 	}
 	records := &lastRecords{latest: map[string]lease.Record{}}
-	o.log = eventlog.Open(records, eventlog.Bounds{})
+	o.log = eventlog.Open(records, eventlog.Limits{})
 	go o.copyFrom(right, watcher, records) // until the real log is closed
 	return o.log
 }

@@ -15,7 +15,7 @@ import (
 type limits struct {
 	tuning raftnet.Tuning
 	state  fsm.Limits
-	events eventlog.Bounds
+	events eventlog.Limits
 	api    api.Limits
 	watch  watch.Options
 }
@@ -90,8 +90,8 @@ func drawStateLimits(random *rand.Rand) fsm.Limits {
 	return l
 }
 
-func drawEventBounds(random *rand.Rand) eventlog.Bounds {
-	var b eventlog.Bounds
+func drawEventBounds(random *rand.Rand) eventlog.Limits {
+	var b eventlog.Limits
 	lower(random, &b.Events, 32, 200)
 	lower(random, &b.Bytes, 16<<10)
 	lower(random, &b.QueueBytes, 8<<10)
