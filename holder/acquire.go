@@ -12,27 +12,29 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Acquire acquires key. If the key is held, it returns a [*lease.HeldError] at once;
-// [Holder.Await] waits instead. While the store cannot be reached, it retries until ctx ends.
-// It also retries a [*lease.ExhaustedError] that has a RetryAfter, no sooner than that.
-// All tries have one request id, so that the key is granted only once.
+// Acquire acquires key, or fails immediately if it is held; use [Holder.Await] to wait. While the
+// store is unreachable, it retries until ctx ends. It also retries a [*lease.ExhaustedError] that
+// has a RetryAfter, after that delay. Retries share a request ID, so the key is granted only once.
 //
-// Errors: a [*lease.HeldError], also if this holder has the key already; a [*lease.LostError] if
-// the answer came so late that nothing usable was left of the lease, which was then released;
-// [*lease.InvalidError]; [*lease.ExhaustedError]; [*lease.RolledBackError]; and, when ctx has ended,
-// [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown]. After the latter the key may be granted
-// without an owner that knows it, for up to a ttl, or the duration of [WithAtLeast].
+// Errors:
+//
+//   - [*lease.HeldError]: the key is held, possibly by this holder.
+//   - [*lease.LostError]: the grant arrived too late to be used, and was released.
+//   - [lease.ErrUnavailable]: ctx ended, and the key was not granted.
+//   - [lease.ErrOutcomeUnknown]: ctx ended, and the key may have been granted. If so, it stays
+//     taken for up to the TTL, or the duration of [WithAtLeast].
+//   - [*lease.InvalidError], [*lease.ExhaustedError] and [*lease.RolledBackError].
 func (h *Holder) Acquire(ctx context.Context, key string, options ...AcquireOption) (*Lease, error) {
 	return h.acquireForCaller(ctx, key, takeRejection, options)
 }
 
-// Await is Acquire for a key that may be held: it waits in the queue, first come, first served,
-// until the key is granted or ctx ends. [WithWaitObserver] reports who has the key meanwhile.
-// After a change of leaders the position in the queue follows from the time waited.
+// Await is like [Holder.Acquire], but waits in a first-come, first-served queue until the key is
+// granted or ctx ends. After a leader change, the queue is rebuilt from the time that each caller
+// has waited. Use [WithWaitObserver] to follow the wait.
 //
-// When ctx ends and the key was certainly not granted, the error is a [*lease.HeldError] with ctx's
-// cause, or [lease.ErrUnavailable] during an outage. Otherwise it is [lease.ErrOutcomeUnknown], and
-// the cluster releases the key if it was.
+// If ctx ends and the key was definitely not granted, the error is a [*lease.HeldError] joined with
+// the context's cause, or [lease.ErrUnavailable] during an outage. Otherwise it is
+// [lease.ErrOutcomeUnknown]; a lease granted at that moment is released by the cluster, or expires.
 func (h *Holder) Await(ctx context.Context, key string, options ...AcquireOption) (*Lease, error) {
 	return h.acquireForCaller(ctx, key, waitTurn, options)
 }
@@ -57,11 +59,10 @@ const (
 	waitTurn
 )
 
-// acquire calls the store until it has granted or refused the key, or ctx ends.
+// acquire calls the store until it grants or denies the key, or ctx ends.
 //
-// A client retries and waits by itself, within one call. Other stores need not. So what a store
-// gives up is asked again here, under the same request id, and a wait that ends too early
-// continues.
+// Unlike the gRPC client, other stores need not retry or wait within a call. acquire therefore
+// retries with the same request ID, and resumes a wait that ends early.
 func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o acquireOptions) (*Lease, error) {
 	if err := o.validate(key); err != nil {
 		return nil, err
@@ -101,11 +102,11 @@ func (q *acquisition) run(ctx context.Context) (*Lease, error) {
 	}
 }
 
-// acquisition is the attempt of one call to acquire one key.
+// acquisition is the state of one call that acquires one key.
 type acquisition struct {
 	holder *Holder
 	mode   acquireMode
-	// accept makes a grant a held lease. If it fails, the grant is released.
+	// accept turns a grant into a held lease. If it fails, the grant is released.
 	accept func(*Lease, renewalAck) error
 	// onWaiting is called with the error of each try that does not end the wait.
 	onWaiting func(error)
@@ -113,12 +114,12 @@ type acquisition struct {
 	req     lease.AcquireRequest
 	since   time.Time
 	asked   time.Time // when the latest call began
-	paced   bool      // it was told to retry later, and not admitted since
+	paced   bool      // throttled, and not admitted since
 	failed  int       // failures in a row
 	unknown error     // of the latest call with an unknown outcome
 }
 
-// ask calls the store once, and returns the lease that it has granted.
+// attempt calls the store once and returns the granted lease.
 func (q *acquisition) ask(ctx context.Context) (*Lease, error) {
 	h := q.holder
 	q.asked = time.Now()
@@ -242,7 +243,7 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 			return retry.GiveUp(ctx, err, q.unknown)
 		}
 		return nil
-	case lost: // granted, but the answer was lost, and the lease has ended: this holder never held it
+	case lost: // the response was lost and the lease has ended, so this holder never held it
 		q.req.RequestID, q.unknown = rand.Text(), nil
 	case errors.Is(err, lease.ErrOutcomeUnknown):
 		q.unknown = err
@@ -258,8 +259,8 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 	return nil
 }
 
-// waitAgain returns true when it is time to continue a wait: at once, or after a pause if the
-// store has not waited. It returns false if ctx has ended, or leaves no time for an answer.
+// waitAgain returns true when it is time to resume a wait: immediately, or after a delay if the
+// store did not wait. It returns false if ctx has ended or leaves no time for a response.
 func (q *acquisition) waitAgain(ctx context.Context, remaining time.Duration) bool {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*retry.MinAttempt {
 		<-ctx.Done()
@@ -270,7 +271,7 @@ func (q *acquisition) waitAgain(ctx context.Context, remaining time.Duration) bo
 	return ctx.Err() == nil
 }
 
-// pollPause returns the pause before a key is tried again that stays held for at most remaining.
+// pollDelay returns the delay before retrying a key that is held for at most remaining.
 func (h *Holder) pollPause(remaining time.Duration) time.Duration {
 	return spread(min(remaining, h.timing.ttl/4)) + mathrand.N(minRenewPause)
 }

@@ -7,11 +7,11 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// maxChanges is how many changes wait for the callback before only the latest of each lease is
-// kept. In an outage, all leases of a holder change at once.
+// maxChanges is the queue length above which only the latest change of each lease is kept. In an
+// outage, all leases of a holder change together.
 const maxChanges = 10_000
 
-// changes calls a callback with changes, in order, on a goroutine of its own.
+// changeQueue delivers changes to a callback, in order, on its own goroutine.
 type changes struct {
 	deliver func(Change)
 	joined  sync.WaitGroup
@@ -20,10 +20,10 @@ type changes struct {
 	queue  []Change
 	limit  int // of queue
 	closed bool
-	more   chan struct{} // has a token if the queue may have changed
+	more   chan struct{} // signaled when the queue may have changed
 }
 
-// startChanges starts the deliveries to deliver. If that is nil, changes are dropped.
+// startChangeQueue starts delivery. If deliver is nil, changes are dropped.
 func startChanges(deliver func(Change)) *changes {
 	c := &changes{deliver: deliver, limit: maxChanges, more: make(chan struct{}, 1)}
 	if deliver != nil {
@@ -37,7 +37,7 @@ func (c *changes) add(change Change) {
 		return
 	}
 	c.mu.Lock()
-	if !c.closed && !change.Lease.unreported { // if closed, nobody takes it
+	if !c.closed && !change.Lease.unreported { // a closed queue is never drained
 		c.queue = append(c.queue, change)
 		if len(c.queue) > c.limit {
 			c.compactLocked()
@@ -47,9 +47,9 @@ func (c *changes) add(change Change) {
 	wakeup.Signal(c.more)
 }
 
-// compactLocked keeps the latest change of each lease only, and none of a lease that has ended before
-// the callback heard of it. So the queue has no more changes than the holder has leases, and had when
-// the callback began to hang.
+// compactLocked keeps only the latest change of each lease, and drops leases that ended before the
+// callback saw them. The queue is thus limited to the current leases plus those that existed when
+// the callback blocked.
 func (c *changes) compactLocked() {
 	seen := map[*Lease]bool{}
 	var latest []Change

@@ -9,19 +9,19 @@ import (
 // State is the state of a lease, as its holder sees it.
 type State string
 
-// The states. A lease begins as held. From fenced it can return to held, under the same epoch.
-// From releasing and closed it changes to released once the store no longer has it. Lost and
-// released are final.
+// Lease states. A lease starts as held. A fenced lease can return to held with the same epoch.
+// Releasing and closed become released once the lease has ended at the store. Lost and released are
+// final.
 const (
 	StateHeld      State = "held"
-	StateFenced    State = "fenced"    // at the local deadline: see [lease.ReasonExpiredLocally]
+	StateFenced    State = "fenced"    // past the local deadline; see [lease.ReasonExpiredLocally]
 	StateLost      State = "lost"      // see [lease.ReasonLost]
-	StateReleasing State = "releasing" // it has stopped here, and the store may have it yet: see [lease.ReasonReleased]
-	StateReleased  State = "released"  // the store has it back, has ended it before, or keeps it for [WithAtLeast]
-	StateClosed    State = "closed"    // by [Holder.Close]; the store has it until its end: see [lease.ReasonClosed]
+	StateReleasing State = "releasing" // ended locally, not yet confirmed by the store
+	StateReleased  State = "released"  // ended at the store, or left to expire because of [WithAtLeast]
+	StateClosed    State = "closed"    // left to expire by [Holder.Close]
 )
 
-// Change is one change of one lease.
+// Change is a state transition of a lease; see [Config.OnChange].
 type Change struct {
 	Lease *Lease
 	State State
@@ -46,18 +46,17 @@ func (l *Lease) stateLocked() State {
 	}
 }
 
-// Stats counts what a holder has done since [New].
+// Stats holds a holder's counters since [New].
 type Stats struct {
-	// Leases is the number of leases that are neither lost nor given up.
+	// Leases is the number of leases that are currently held or fenced.
 	Leases int
-	// Acquired counts grants. Fenced, Resumed, Lost, Releasing, Released and Closed count
-	// changes of state, so one lease can count in several. Releasing less Released is the number
-	// of leases whose release was not confirmed.
+	// Acquired counts grants. The others count state transitions, so one lease can appear in
+	// several. Releasing minus Released is the number of unconfirmed releases.
 	Acquired, Fenced, Resumed, Lost, Releasing, Released, Closed uint64
-	// Renewed counts successful renewals. Failed counts those that failed and are retried, and
-	// tries to acquire that were not served.
+	// Renewed counts successful renewals. Failed counts retryable renewal failures, and acquire
+	// attempts that no node served.
 	Renewed, Failed uint64
-	// Requests counts the calls of the store. One call can renew up to 1,000 leases.
+	// Requests counts calls to the store. One call can renew up to 1,000 leases.
 	Requests uint64
 }
 
@@ -65,7 +64,7 @@ type counts struct {
 	acquired, fenced, resumed, lost, releasing, released, closed, renewed, failed, requests atomic.Uint64
 }
 
-// Stats returns the present counts.
+// Stats returns the current counters.
 func (h *Holder) Stats() Stats {
 	h.mu.Lock()
 	leases := len(h.leases)

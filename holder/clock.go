@@ -5,15 +5,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// NewClock returns the clock for leases. It never goes back, is not affected when the wall clock
-// is set, and goes on while the machine sleeps:
+// NewClock returns the default clock of a [Holder]. It is monotonic, is not affected by changes to
+// the wall clock, and keeps running while the machine is suspended:
 //
 //   - Linux: CLOCK_BOOTTIME.
-//   - macOS: CLOCK_MONOTONIC, which includes sleep there.
-//   - Windows: the time since boot, in steps of at most 16 ms.
-//   - elsewhere: Go's monotonic clock. Whether that includes sleep depends on the system. If
-//     it does not, only the epoch protects after one.
+//   - macOS: CLOCK_MONOTONIC, which includes sleep.
+//   - Windows: the time since boot, with a resolution of 16 ms or better.
+//   - Other systems: Go's monotonic clock, which may not include sleep. If it does not, only the
+//     epoch protects the resource after a suspend.
 //
-// No clock notices that a hypervisor has paused its machine, or that the machine was restored
-// from a snapshot.
+// No clock detects a hypervisor pause or a restored VM snapshot.
 func NewClock() lease.Clock { return clock.New() }

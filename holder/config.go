@@ -12,61 +12,61 @@ import (
 
 // Config configures a [Holder]. [New] validates it.
 type Config struct {
-	// Owner is the owner's name, for people and other holders: 1 to 256 bytes, not blank. Make
-	// it unique to this process, for instance with the host's name. A key that another process
-	// holds under the same name is refused all the same, but nobody can tell the two apart.
+	// Owner identifies this process to operators and other clients. It must be 1 to 256 bytes and
+	// not blank. Make it unique, for example by including the host name. Processes that share a
+	// name still exclude each other, but cannot be told apart.
 	Owner string
-	// TTL is how long a lease lasts without a renewal: whole milliseconds from 100 ms to 24 h.
-	// If this process dies, its keys are free after that time. If the store cannot be reached
-	// for that time, less the margin, this process stops. A failover of the store takes up to 3
-	// s: 10 s is a good value, and below 5 s a failover fences.
+	// TTL is how long a lease lasts without a renewal, in whole milliseconds from 100 ms to 24 h.
+	// If this process dies, its keys become free after the TTL. If the store is unreachable for TTL
+	// minus Margin, its leases are fenced. A cluster failover takes up to 3 s, so 10 s is a good
+	// value; below 5 s, a failover can fence leases.
 	TTL time.Duration
-	// Margin is how long before the lease's end the holder stops: more than 0 and less than TTL.
-	// 0 stands for a fifth of TTL. It has to cover the time that your work takes to stop, and a
-	// difference of margin / ttl in the rates of two clocks.
+	// Margin is how long before expiry the holder fences a lease. It must be less than TTL; zero
+	// means TTL/5. It must cover the time that your work takes to stop, plus clock drift over one
+	// TTL.
 	Margin time.Duration
-	// Renewal is who renews the leases: the holder ([Automatic]), or only your calls of
-	// [Lease.Renew] ([Manual]).
+	// Renewal selects [Automatic] (the default) or [Manual] renewal.
 	Renewal Renewal
-	// Attributes are stored with each lease for others to read, such as the address of this
-	// process: at most 32 pairs and 4 KiB. May be nil.
+	// Attributes is optional metadata stored with each lease, such as this process's address. The
+	// limit is 32 pairs and 4 KiB.
 	Attributes map[string]string
-	// Clock measures the leases. Nil stands for [NewClock]. Tests in a bubble of
-	// testing/synctest need [lease.NewSystemClock], which follows the time of the bubble.
+	// Clock measures the leases. Nil means [NewClock]. In a testing/synctest bubble, use
+	// [lease.NewSystemClock], which follows the bubble's fake time.
 	Clock lease.Clock
-	// Logger logs the changes of leases. It also logs a warning when no node has served the
-	// holder's calls for about 5 s, repeats that rarely, and logs when a node serves again. When
-	// many leases are fenced, as in an outage, the first has a line, and there is one with
-	// counts when none is fenced any more; the others are at debug level.
+	// Logger receives lease state changes and outage warnings. If it is nil, warnings go to
+	// [slog.Default]. To disable logging, use [slog.DiscardHandler].
 	//
-	// If it is nil, warnings go to [slog.Default]. To log nothing, use [slog.DiscardHandler].
+	// An outage is logged after about 5 s, then at growing intervals, and when it ends. If many
+	// leases are fenced together, the holder logs the first and a final summary, and the rest at
+	// debug level.
 	//
 	// Records pass through a bounded queue, so a blocked logger never delays fencing or renewals.
 	// When the queue is full, records are dropped and a warning reports how many. [Holder.Close]
 	// and [Holder.Shutdown] flush it.
 	Logger *slog.Logger
-	// OnChange is called with each change of each lease, one at a time, in order, on a goroutine
-	// of the holder's own. It blocks only later calls. If it hangs until more than 10,000
-	// changes wait, it gets only the latest of each lease, and nothing of leases that came and went
-	// meanwhile. It may use the leases, but must not close the
-	// holder. Nil for none.
+	// OnChange, if not nil, is called for every state change of every lease, sequentially and in
+	// order, on a dedicated goroutine. It may use the leases, but must not close the holder.
+	//
+	// A slow callback delays only later callbacks. If more than 10,000 changes are pending, it
+	// receives only the latest change of each lease, and none for leases that began and ended in
+	// the meantime.
 	OnChange func(Change)
 }
 
-// Renewal says who renews the leases of a [Holder].
+// Renewal selects how the leases of a [Holder] are renewed.
 type Renewal uint8
 
 const (
-	// Automatic renewals keep a lease for as long as the process lives, also if its work hangs.
+	// Automatic renews leases in the background for as long as the process runs, even if its work
+	// hangs.
 	Automatic Renewal = iota
-	// Manual is for work that is to keep its lease only while it makes progress: it calls
-	// [Lease.Renew] itself, at least every third of the ttl. If it does not, the lease is fenced at
-	// its deadline, and others can have the key when it ends. Release a lease that you do not renew
-	// any more: the holder does not find out by itself that the store has ended it.
+	// Manual ties a lease to the progress of its work, which must call [Lease.Renew] at least every
+	// third of the TTL. Otherwise the lease is fenced at its deadline, and expires. Release leases
+	// that you stop renewing: the holder does not detect that the store has ended them.
 	Manual
 )
 
-// Validate returns every fault of c, joined, or nil. Each is an [*lease.InvalidError].
+// Validate returns the problems in c as joined [*lease.InvalidError] values, or nil.
 func (c Config) Validate() error {
 	request := lease.AcquireRequest{Key: "any", Owner: c.Owner, TTL: c.TTL, Attributes: c.Attributes}
 	faults := []error{request.Mutation().Validate()}

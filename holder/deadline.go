@@ -5,16 +5,15 @@ import (
 	"time"
 )
 
-// renewalAck is what an answered try proves: the store does not end the lease before remaining has
-// passed since sent. Both are on the holder's clock.
+// renewalAck is what a successful attempt proves: the lease does not expire before sent + remaining
+// on the holder's clock.
 //
-// It holds because the store read the cluster clock after the request had arrived, and so after
-// it was sent, and because the cluster clock never runs faster than real time.
+// This holds because the store read the cluster clock after the request was sent, and the cluster
+// clock never runs faster than real time.
 type renewalAck struct {
-	// sent is the reading of the clock just before the answered try was sent: not before an
-	// earlier try of the call, and not at the answer.
+	// sent is the clock reading just before the successful attempt was sent.
 	sent time.Duration
-	// remaining is from the answer.
+	// remaining comes from the response.
 	remaining time.Duration
 }
 
@@ -56,9 +55,9 @@ func (t timing) maxInterval() time.Duration { return t.interval() + t.interval()
 // would limit the tolerable latency to half of the window.
 func (t timing) overlap() time.Duration { return (t.maxInterval() + 1) / 2 }
 
-// left returns how much time there is at now to save a lease: until its deadline; after that
-// until its end, since a renewal can still resume it; and after its end a whole window, since
-// there is no hurry.
+// left returns the time available at now to save a lease. That is the time to its deadline, or
+// after that to its expiry, since a renewal can still resume it. After expiry nothing is urgent, so
+// it is a full window.
 func (t timing) left(end, now time.Duration) time.Duration {
 	if left := t.deadline(end) - now; left > 0 {
 		return left
@@ -69,9 +68,8 @@ func (t timing) left(end, now time.Duration) time.Duration {
 	return t.window()
 }
 
-// release returns how long to try to release a lease at now: as long as something is left of it.
-// After that there is time for one try, since the clock of a store without a leader stands
-// still.
+// release returns the timeout for releasing a lease at now: the time until it expires, but at least
+// enough for one attempt, because the cluster clock is paused while there is no leader.
 func (t timing) release(end, now time.Duration) time.Duration {
 	return max(end-now, min(t.window()/3, maxRenewPause))
 }
@@ -81,10 +79,11 @@ const (
 	maxRenewPause = time.Second
 )
 
-// pause is the time between a failed renewal and the next. It is shorter near the deadline.
+// retryDelay is the time between a failed renewal and the next. Unlike a backoff, it shrinks as the
+// deadline approaches.
 func (t timing) pause(left time.Duration) time.Duration {
 	return max(min(left/8, maxRenewPause), min(minRenewPause, t.window()/32))
 }
 
-// bulkPause is the shortest pause after a failed bulk request.
+// bulkRetryDelay is the minimum delay after a failed bulk request.
 func (t timing) bulkPause() time.Duration { return min(t.interval()/8, maxRenewPause) }

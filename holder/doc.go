@@ -1,32 +1,36 @@
-// Package holder is embedded by a replica to own keys of a leasenode cluster, and to
-// decide locally when the replica must stop.
+// Package holder lets a process own keys in a leasenode cluster. It acquires and renews leases, and
+// decides locally when the process must stop acting as the owner.
 //
 // # Owning a key
 //
-// Dial of package client returns a client of the cluster. [New] returns a [Holder] that uses
-// it; one per process is enough. [Holder.Acquire] returns a [Lease], which is renewed in the
-// background until it is released. [Lease.Check] reports whether the process is the
-// owner now. [Lease.Epoch] is the fencing token for the protected resource.
-// [Holder.Run] does all of this in one call. [Holder.Shutdown] releases all leases when
-// the process stops.
+// Connect with [github.com/leasenode/leasenode/holder/client.Dial] and pass the client to [New].
+// One [Holder] per process is enough. Then run your work under a lease:
+//
+//	err := h.Run(ctx, "scheduler", func(ctx context.Context, l *holder.Lease) error {
+//		return schedule(ctx, l.Epoch()) // ctx is canceled when the lease is no longer held
+//	})
+//
+// For more control than [Holder.Run] offers, [Holder.Acquire] and [Holder.Await] return a [Lease]
+// that is renewed in the background until you release it. [Lease.Check] reports whether it is still
+// held, and [Lease.Epoch] is its fencing token. Call [Holder.Shutdown] before the process exits to
+// release all leases.
 //
 // # Guarantees
 //
-// While Check returns nil, no other process has been granted the key since this lease
-// started, and none will be before the deadline that Check compares with. This assumes
-// that the rates of two machines' clocks differ by less than margin / ttl, and that the
-// clock runs while the machine sleeps (see [NewClock]). No wall clock is read.
+// If Check returns nil, no other process has been granted the key since the lease began, and none
+// will be before the lease's deadline. This assumes that clock rates differ by less than margin /
+// TTL, and that the clock runs while the machine is suspended (see [NewClock]). Wall clocks are
+// never used.
 //
 // # Limitations
 //
-// Between a Check and the action that follows, a process can be stopped for any time. A
-// hypervisor can pause a machine without a trace in its clock. In these cases only the
-// fencing token protects, and the resource must check it. Package guard does that for the usual
-// resources.
+// A process can be paused for any length of time between a Check and the action that follows, and a
+// hypervisor can pause a machine without its clock noticing. To be safe in these cases, the
+// resource must check the fencing token; see [github.com/leasenode/leasenode/holder/guard].
 //
-// # Where to start reading
+// # Testing
 //
-// The examples; then [Lease]; then the pure rules in deadline.go. A Holder works on any
-// [lease.Store]: tests use that of package leasetest. The package links no network, no
-// consensus and no storage.
+// A Holder works with any [lease.Store], including the in-memory store in
+// [github.com/leasenode/leasenode/lease/leasetest]. This package links no network, consensus or
+// storage code.
 package holder

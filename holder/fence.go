@@ -58,8 +58,8 @@ func (l *Lease) changedLocked() {
 	}
 }
 
-// awaitHeld waits until the lease is held, and returns nil. If the lease has ended, the store
-// refuses to renew it, or ctx ends, it returns why the lease is not held.
+// awaitHeld waits until the lease is held and returns nil. It returns the fence if the lease has
+// ended, the store rejects its renewal, or ctx ends.
 func (l *Lease) awaitHeld(ctx context.Context) *lease.FencedError {
 	for {
 		fence, changed := l.awaitable()
@@ -100,7 +100,7 @@ func (l *Lease) endLocked(reason lease.FenceReason, cause lease.FenceCause) bool
 	return true
 }
 
-// noteEndedLocked records that the store no longer has a lease that was given up here.
+// noteEndedLocked records that a locally ended lease has also ended at the store.
 func (l *Lease) noteEndedLocked() {
 	if !l.ended {
 		l.ended = true
@@ -108,8 +108,8 @@ func (l *Lease) noteEndedLocked() {
 	}
 }
 
-// renewedLocked handles a successful renewal. It checks the deadline first: a caller that was
-// told that the lease is held must be told of any gap.
+// renewedLocked handles a successful renewal. It checks the deadline first, so that any gap in
+// ownership is reported.
 func (l *Lease) renewedLocked(number uint64, p renewalAck, returned time.Duration) {
 	l.checkAtLocked(returned)
 	l.succeeded = max(l.succeeded, number)
@@ -147,8 +147,8 @@ func (l *Lease) failedLocked(number uint64, err error) {
 	}
 }
 
-// lostLocked handles the rejection of the store, which no longer has this lease. If it was evicted, the
-// store may have it until its end, or until this holder releases it.
+// lostLocked handles a LostError from the store. An evicted lease may remain at the store until it
+// expires or is released.
 func (l *Lease) lostLocked(rejection *lease.LostError) {
 	cause := lease.CauseExpired
 	switch {
@@ -158,7 +158,7 @@ func (l *Lease) lostLocked(rejection *lease.LostError) {
 		cause = lease.CauseEvicted
 	}
 	ended := cause != lease.CauseEvicted || rejection.Remaining == 0
-	if l.fence != nil && l.fence.Reason != lease.ReasonExpiredLocally { // given up or lost before
+	if l.fence != nil && l.fence.Reason != lease.ReasonExpiredLocally { // already released, closed or lost
 		if ended {
 			l.noteEndedLocked()
 		}
@@ -193,7 +193,7 @@ func (l *Lease) applyRenewal(number uint64, call callTimes, outcome lease.Outcom
 	switch {
 	case err == nil:
 		l.holder.counts.renewed.Add(1)
-		l.floor = max(l.floor, result.Record.ForgottenAtEpoch) // by an operator, or by a Forget without an answer
+		l.floor = max(l.floor, result.Record.ForgottenAtEpoch) // raised by an operator, or by a Forget whose response was lost
 		l.renewedLocked(number, l.holder.ackOf(call, result), call.returned)
 	case isLost:
 		l.lostLocked(lost)

@@ -9,9 +9,8 @@ import (
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 )
 
-// fencedLeases logs the changes of leases. A single change has a line. When many leases are
-// fenced together, as in an outage, there is one line at the beginning and one with counts at
-// the end; the lines of single leases are at debug level then. It is safe for concurrent use.
+// changeLog logs lease state changes. When many leases are fenced together, as in an outage, it
+// logs the first and a final summary, and the rest at debug level. It is safe for concurrent use.
 type fencedLeases struct {
 	log    logqueue.Logger
 	losses warnLimiter
@@ -19,8 +18,7 @@ type fencedLeases struct {
 	mu     sync.Mutex
 	fenced int // leases that are fenced now and can resume
 	began  time.Time
-	// total counts the leases that were fenced since none was. The others count how they left
-	// that state.
+	// total counts the leases fenced since began. The others count how they left that state.
 	total, resumed, lost, givenUp int
 }
 

@@ -13,12 +13,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Holder owns leases on behalf of this process. It acquires them, renews them in the background,
-// all together, and stops being their owner in time. Its methods are safe for concurrent
-// use. One holder is enough for a process, however many keys it owns.
+// Holder acquires leases for this process, renews them in batches in the background, and fences
+// them at their deadlines. One holder is enough for any number of keys. It is safe for concurrent
+// use.
 //
-// It has one goroutine, another one if there is a callback, one while log records are queued, and
-// one for each request in progress. An idle lease has none.
+// A holder uses one goroutine, plus one for [Config.OnChange], one while log records are queued,
+// and one per request in flight. An idle lease needs none.
 type Holder struct {
 	store  lease.Store
 	config Config
@@ -27,8 +27,8 @@ type Holder struct {
 	log    logqueue.Logger
 	fenced fencedLeases
 	counts counts
-	// untimed says that the store does not report when an answered try was sent. Its waits are
-	// short then: the lease counts from the beginning of the call.
+	// untimed is set if the store does not report SentAt. Leases then count from the start of the
+	// call, so waits must be short.
 	untimed atomic.Bool
 	// availability logs whether the store serves the calls of this holder.
 	availability retry.Availability
@@ -37,10 +37,10 @@ type Holder struct {
 	rejections   warnLimiter
 
 	changes        *changes
-	wake           chan struct{}   // has a token if the schedule has an earlier check
-	bulkRequests   chan struct{}   // has a token for each that is open
+	wake           chan struct{}   // signaled when the next scheduled event moves earlier
+	bulkRequests   chan struct{}   // semaphore for open bulk requests
 	stop           chan struct{}   // closed by Close
-	open           context.Context // until Shutdown or Close: for waiting calls and works
+	open           context.Context // until Shutdown or Close: for acquires and work functions
 	cancelOpen     context.CancelFunc
 	lifetime       context.Context // until Close: for renewals
 	cancelLifetime context.CancelFunc
@@ -52,19 +52,19 @@ type Holder struct {
 	refusing bool // since Shutdown or Close
 	closed   bool
 	shutdown *shutdown // nil before Shutdown
-	// working are the leases that have a work of Run. returned has a token when a work, or a
-	// call to acquire, has returned.
+	// working holds the leases whose work function is running. returned is signaled when a work
+	// function or an acquire returns.
 	working  map[*Lease]struct{}
 	returned chan struct{}
-	// acquiring is the number of calls that may be granted a lease. late are leases that were
-	// granted after Shutdown had begun and are not released, and why.
+	// acquiring counts the acquires in flight. late holds the unreleased leases granted after
+	// Shutdown began, with the reason.
 	acquiring int
 	late      map[*Lease]error
 }
 
-// New returns a holder that owns its leases in store. That is a client of package client, or any
-// other store, such as the one of package leasetest in a test. Close the holder at the end. An
-// invalid config is an [*lease.InvalidError] for each fault, and the store is not called.
+// New returns a holder that acquires leases from store, usually a client.Client. It does not
+// contact the store. The error is that of [Config.Validate]. Call [Holder.Shutdown] or
+// [Holder.Close] when you are done.
 func New(store lease.Store, config Config) (*Holder, error) {
 	if err := config.Validate(); err != nil {
 		return nil, fmt.Errorf("new holder: %w", err)
@@ -85,13 +85,13 @@ func New(store lease.Store, config Config) (*Holder, error) {
 	return h, nil
 }
 
-// Close ends every lease at once, as [Lease.Release] does, but does not release it at the store:
-// others wait until it expires. [Holder.Shutdown] releases the leases. After Close only
-// [Holder.Run] still does, when its work has returned.
+// Close immediately ends all leases locally without releasing them, so other processes must wait
+// for them to expire. Prefer [Holder.Shutdown], which releases them. A [Holder.Run] in progress
+// still releases its lease when its work returns.
 //
-// It returns when all goroutines of the holder have ended, and waits neither for the store nor
-// for works. The exception is a blocked [Config.Logger], which it waits for only for a second.
-// Another call only flushes the log.
+// Close returns once the holder's goroutines have exited. It does not wait for the store or for
+// work functions, and waits at most a second for a blocked [Config.Logger]. Further calls only
+// flush the log.
 func (h *Holder) Close() {
 	h.close()
 	h.log.Flush()
@@ -125,7 +125,7 @@ func (h *Holder) close() {
 	h.changes.close()
 }
 
-// whileOpen returns ctx, which Shutdown and Close end, too.
+// whileOpen returns a child of ctx that Shutdown and Close cancel.
 func (h *Holder) whileOpen(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	if h.open.Err() != nil {
@@ -158,5 +158,6 @@ func (h *Holder) noteChange(l *Lease) {
 	h.changes.add(Change{Lease: l, State: state, Fence: l.fence})
 }
 
-// spread returns d, changed by up to a tenth, so that holders that started together drift apart.
+// spread adds up to 10% of jitter to d in either direction, so that holders that started together
+// drift apart.
 func spread(d time.Duration) time.Duration { return d - d/10 + mathrand.N(d/10*2+1) }

@@ -9,17 +9,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Lease is a key that this process owns, for as long as [Lease.Check] returns nil. It is renewed
-// automatically until it is released or lost, unless [Config.Renewal] is [Manual]. Its methods are
-// safe for concurrent use. Those without a context never wait for the store.
+// Lease represents ownership of a key, for as long as [Lease.Check] returns nil. Unless
+// [Config.Renewal] is [Manual], it is renewed automatically until it is released or lost. It is
+// safe for concurrent use. Methods that take no context never wait for the store.
 //
 // # Life cycle
 //
-// A lease is held from its grant to its deadline. The deadline is a margin before the time at
-// which the store could end the lease, and each successful renewal moves it. At the deadline the
-// holder is fenced, whatever the reason. If a renewal succeeds before the store has ended the
-// lease, it is held again, under the same epoch: nobody else has had the key in between. Once
-// the store says that the lease has ended, it is lost permanently: acquire the key again.
+// A lease is held from its grant until its deadline, which is [Config.Margin] before the earliest
+// time it could expire at the store. Each successful renewal extends the deadline. At the deadline,
+// the lease is fenced and the owner must stop. If a renewal then succeeds, the lease resumes with
+// the same epoch, and no other owner has held the key in between. Once the store reports that the
+// lease has ended, it is permanently lost, and you must acquire the key again.
 type Lease struct {
 	holder *Holder
 	key    string
@@ -30,7 +30,7 @@ type Lease struct {
 
 	mu       sync.Mutex
 	requests sequencer
-	// end is when the store may end the lease. It never goes back.
+	// end is the earliest time at which the lease can expire. It never decreases.
 	end time.Duration
 	// keepUntil is when the minimum of [WithAtLeast] has certainly passed, or 0.
 	keepUntil time.Duration
@@ -45,22 +45,22 @@ type Lease struct {
 	started, succeeded uint64
 	// rejection is the error of the latest renewal, if the store rejected it without ending the lease.
 	rejection error
-	// quiet says that the lease has no log lines of its own at info level. counted says that it
-	// is among the fenced leases that the log counts.
+	// quiet demotes the lease's log records to debug level. counted is set while the change log
+	// counts it as fenced.
 	quiet, counted bool
 	floor          uint64
 	// queued says that an automatic renewal waits to be sent. inBulk says that the latest renewal is
 	// in an open bulk request.
 	queued, inBulk bool
-	// renewal is that of the config, except while [Holder.Run] waits to hold a lease again.
+	// renewal is the configured mode, except while [Holder.Run] waits for the lease to resume.
 	renewal Renewal
-	ctx     context.Context // made at the first call of Context
+	ctx     context.Context // created lazily by Context
 	cancel  context.CancelCauseFunc
 	changed chan struct{} // closed when fence changes; nil if nobody waits for that
 
 	deadlineTimer, extraTimer leaseTimer // of the holder's schedule, under its mutex
-	// reported says that OnChange gets, or got, a change of the lease. unreported says that it gets
-	// none. Both are under the mutex of the holder's changes.
+	// reported is set once a change of the lease is passed to OnChange, and unreported if none ever
+	// will be. The change queue's mutex guards both.
 	reported, unreported bool
 }
 
@@ -70,8 +70,8 @@ func (l *Lease) Key() string { return l.key }
 // Owner returns the owner.
 func (l *Lease) Owner() string { return l.holder.config.Owner }
 
-// Epoch returns the fencing token. Pass it to every resource that must not have two writers, and
-// make the resource refuse a lower token than it has seen: package guard does.
+// Epoch returns the fencing token. Pass it with every write, and have the resource reject tokens
+// lower than the highest it has seen; package guard implements this.
 func (l *Lease) Epoch() uint64 { return l.epoch }
 
 // NextGeneration increments the generation of the lease and returns it. Generations order the
@@ -82,20 +82,20 @@ func (l *Lease) NextGeneration() uint64 { return l.generation.Add(1) }
 // Generation returns the latest result of [Lease.NextGeneration], or 0 before the first call.
 func (l *Lease) Generation() uint64 { return l.generation.Load() }
 
-// ForgottenAtEpoch returns the forgotten floor: state of the key that was written at this epoch
-// or a lower one counts as erased. It is as of the latest answer to a renewal or a [Lease.Forget].
+// ForgottenAtEpoch returns the forgotten floor: state written for the key at or below this epoch
+// counts as erased. It is updated by renewals and by [Lease.Forget].
 func (l *Lease) ForgottenAtEpoch() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.floor
 }
 
-// Check returns nil if the lease is held, and otherwise a [*lease.FencedError] with the reason.
-// Call it before each act that must be exclusive.
+// Check returns nil if the lease is held, or a [*lease.FencedError] that explains why not. Call it
+// before each action that must be exclusive.
 //
-// It reads the clock and relies on no timer: in a process that was stopped past its deadline,
-// the first call returns the error. It cannot cover the time between the call and the act. The
-// epoch does.
+// Check reads the clock instead of relying on a timer, so it fails immediately in a process that
+// was paused past the deadline. It cannot protect against a pause between the check and the action;
+// use [Lease.Epoch] for that.
 func (l *Lease) Check() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -108,9 +108,8 @@ func (l *Lease) Check() error {
 // Held reports whether the lease is held: whether [Lease.Check] would return nil.
 func (l *Lease) Held() bool { return l.Check() == nil }
 
-// Remaining returns the time until the deadline, without another renewal, on this process's
-// clock. The margin is already subtracted. It is 0 if the lease is not held. Use it at once, for
-// instance as a timeout, and do not store it.
+// Remaining returns the time until the current deadline, with the margin already subtracted, or 0
+// if the lease is not held. Use the value immediately, for example as a timeout.
 func (l *Lease) Remaining() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -120,12 +119,12 @@ func (l *Lease) Remaining() time.Duration {
 	return max(0, l.deadlineLocked()-l.holder.clock.Monotonic())
 }
 
-// Context returns a context for work that requires the lease. It is cancelled when the lease is
-// no longer held, with the [*lease.FencedError] as its cause (see [context.Cause]). It stays
-// cancelled if the lease is resumed; a later call returns a new one.
+// Context returns a context that is canceled when the lease is no longer held. Its [context.Cause]
+// is a [*lease.FencedError]. If the lease resumes, the context stays canceled, and the next call
+// returns a new one.
 //
-// The cancellation relies on a timer. On a machine that slept it comes up to a second late: work
-// that must be exclusive also calls [Lease.Check].
+// Cancellation relies on a timer, and can be up to a second late after the machine was suspended.
+// Call [Lease.Check] as well before exclusive actions.
 func (l *Lease) Context() context.Context {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -139,13 +138,13 @@ func (l *Lease) Context() context.Context {
 	return l.ctx
 }
 
-// Renew renews the lease now. You need it only if [Config.Renewal] is [Manual]. It waits for
-// earlier calls on this lease, and calls the store once, for at most the TTL less the margin.
-// If that fails without a rejection, the lease continues until its deadline. Automatic renewals
-// retry; with manual ones, call Renew again.
+// Renew renews the lease now. It is needed only with [Manual] renewal. It waits for previous calls
+// on this lease, then calls the store once, with a timeout of TTL minus margin. After a transient
+// failure, the lease remains held until its deadline, and you can call Renew again.
 //
-// Errors: a [*lease.FencedError] if the lease was lost or released before; a [*lease.LostError]
-// if the store no longer has it; [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown].
+// It returns a [*lease.FencedError] if the lease was already lost or released, a [*lease.LostError]
+// if it has ended at the store, and [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown] during an
+// outage.
 func (l *Lease) Renew(ctx context.Context) error {
 	l.mu.Lock()
 	if fence := l.checkLocked(); fence != nil && fence.Reason != lease.ReasonExpiredLocally {
@@ -164,12 +163,11 @@ func (l *Lease) Renew(ctx context.Context) error {
 	return l.holder.renewOne(ctx, l)
 }
 
-// Forget raises the forgotten floor of the key to this lease's epoch: for every later owner,
-// what was written for the key so far counts as erased. It calls the store once, like [Lease.Renew],
-// and can be repeated.
+// Forget raises the key's forgotten floor to this lease's epoch, so that later owners treat all
+// state written so far as erased. Like [Lease.Renew], it calls the store once and is safe to retry.
 //
-// Errors: a [*lease.FencedError] if the lease is not held; otherwise as [Lease.Renew]. If the outcome
-// is unknown, repeat it, or call [Lease.Renew], before anything else is written for the key.
+// It returns a [*lease.FencedError] if the lease is not held, and otherwise the errors of Renew. If
+// the outcome is unknown, retry or call Renew before you write anything else for the key.
 func (l *Lease) Forget(ctx context.Context) error {
 	l.mu.Lock()
 	if fence := l.checkLocked(); fence != nil {
@@ -188,14 +186,14 @@ func (l *Lease) Forget(ctx context.Context) error {
 	return l.holder.forgetOne(ctx, l)
 }
 
-// Release ends the lease here at once, and then at the store, so that others need not wait for
-// its expiry. [Lease.Held] is false from the moment of the call: finish the work before. Earlier
-// requests of this lease are still sent, in order; later ones are refused.
+// Release ends the lease locally, then releases it at the store so that the next owner need not
+// wait for it to expire. [Lease.Held] becomes false immediately, so finish your work first. Calls
+// already queued on this lease are still sent; later ones fail.
 //
-// It returns nil when the store no longer has the lease, also if it had ended before. If the
-// store cannot be reached before ctx ends, or within what is left of the lease, it returns
-// [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown]. Another call retries. Otherwise the lease
-// expires, later by the time for which the store has no leader.
+// It returns nil once the lease has ended at the store, even if it had already expired. If the
+// store is unreachable until ctx ends or the lease runs out, it returns [lease.ErrUnavailable] or
+// [lease.ErrOutcomeUnknown]. You can then retry, or let the lease expire; time without a leader
+// delays expiry.
 //
 // Before the minimum of [WithAtLeast] has passed, Release returns nil without calling the store.
 func (l *Lease) Release(ctx context.Context) error {
@@ -225,9 +223,9 @@ func (l *Lease) finishRequest() {
 	l.requests.finishLocked()
 }
 
-// Ended reports whether the store no longer has the lease, as far as the holder knows. A lease that
-// was evicted can go on there: release it when the work has stopped, so that others need not wait.
-// It is also true for a lease that was left to expire because of [WithAtLeast].
+// Ended reports whether there is nothing left to release: the lease is known to have ended at the
+// store, or was left to expire because of [WithAtLeast]. An evicted lease can be lost without
+// having ended. Release it once the work has stopped, so that the next owner need not wait.
 func (l *Lease) Ended() bool { return l.hasEnded() }
 
 func (l *Lease) hasEnded() bool {
@@ -236,8 +234,8 @@ func (l *Lease) hasEnded() bool {
 	return l.ended
 }
 
-// lostFence returns the fence if the store has ended the lease, and otherwise nil, also after a
-// release: requests from before that are still sent.
+// lostFence returns the fence if the lease has ended at the store. It returns nil after a merely
+// local release, so that calls queued before it are still sent.
 func (l *Lease) lostFence() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

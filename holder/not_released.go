@@ -8,16 +8,16 @@ import (
 
 // NotReleasedError lists the leases that [Holder.Shutdown] could not release.
 type NotReleasedError struct {
-	// Leases has at least one.
+	// Leases is never empty.
 	Leases []NotReleased
 }
 
-// NotReleased is a lease that its holder has given up, and that the store may still have.
+// NotReleased describes a lease that has ended locally but may remain at the store.
 type NotReleased struct {
 	Key   string
 	Epoch uint64
-	// Remaining is how long the store keeps it at most, from the return of Shutdown, plus any
-	// time without a leader, since the cluster clock stands still then.
+	// Remaining is the maximum time from the return of Shutdown until the lease expires, excluding
+	// any time in which the cluster has no leader.
 	Remaining time.Duration
 	// Err is why it was not released.
 	Err error
@@ -49,8 +49,8 @@ func (e *NotReleasedError) Unwrap() []error {
 	return errs
 }
 
-// notReleased describes l, whose release failed with err. An unanswered renewal may have been
-// done: then the store keeps l for up to a ttl.
+// notReleased describes l, whose release failed with err. An unacknowledged renewal may have
+// extended it by a full TTL.
 func (l *Lease) notReleased(err error) NotReleased {
 	l.mu.Lock()
 	defer l.mu.Unlock()

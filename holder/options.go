@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// AcquireOption configures [Holder.Acquire] and [Holder.Await]. It is a [RunOption], too.
+// AcquireOption configures [Holder.Acquire] and [Holder.Await]. It is also a [RunOption].
 type AcquireOption func(*acquireOptions)
 
 func (o AcquireOption) apply(r *runner) { o(&r.acquire) }
@@ -19,10 +19,9 @@ type acquireOptions struct {
 	slots   *int // nil for a plain key
 }
 
-// WithWaitObserver calls notify with who has the key while a call waits for it: once when that is
-// known, and again whenever the owner, the epoch or the position in the queue changes. The calls
-// come one at a time and block the waiting call. None comes after that has returned, or while
-// the work of [Holder.Run] runs.
+// WithWaitObserver reports the current owner of the key during a wait. notify is called once the
+// owner is known, and whenever the owner, epoch or queue position changes. Calls are sequential and
+// block the wait. None occurs after the wait returns, or while [Holder.Run] is running its work.
 func WithWaitObserver(notify func(lease.HeldError)) AcquireOption {
 	return func(o *acquireOptions) { o.notify = notify }
 }

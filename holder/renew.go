@@ -104,8 +104,8 @@ func (h *Holder) startQueued(batch []*Lease) []renewal {
 	return started
 }
 
-// startRenewalLocked numbers a renewal, and schedules the next in case this one is slow. That of a
-// bulk request waits for the next round: it would double the load on a busy leader.
+// startRenewalLocked numbers a renewal and schedules the next in case this one is slow. Bulk
+// requests wait for the next round instead, to avoid doubling the load on a busy leader.
 func (l *Lease) startRenewalLocked(now time.Duration, batchSize int) renewal {
 	l.started++
 	if l.inBulk = retry.Bulk(batchSize); l.inBulk {
@@ -116,7 +116,7 @@ func (l *Lease) startRenewalLocked(now time.Duration, batchSize int) renewal {
 	return renewal{lease: l, number: l.started}
 }
 
-// setRenewal changes who renews the lease. Automatic renewals begin at once.
+// setRenewal changes the renewal mode. Automatic renewals start immediately.
 func (l *Lease) setRenewal(r Renewal) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -139,7 +139,7 @@ func (h *Holder) renewBatch(queued []*Lease) {
 		}
 	}
 	if len(failures) > 0 && h.lifetime.Err() == nil {
-		level := slog.LevelDebug // outages have lines of their own
+		level := slog.LevelDebug // outages are logged separately
 		if !retry.Unserved(failures[0]) && h.rejections.allow(rejectionWarnInterval) {
 			level = slog.LevelWarn
 		}
@@ -192,8 +192,8 @@ func eachOutcome(n int, outcomes []lease.Outcome, err error) []lease.Outcome {
 	return outcomes
 }
 
-// bounded returns ctx with the timeout of a request for a lease. Until then, the success of a
-// renewal extends or resumes the lease.
+// withRequestTimeout limits ctx to the time in which a successful renewal can extend or resume a
+// lease.
 func (h *Holder) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, h.timing.window())
 }
@@ -223,7 +223,7 @@ func (h *Holder) forgetOne(ctx context.Context, l *Lease) error {
 	case isLost:
 		l.lostLocked(lost)
 	case errors.Is(err, lease.ErrOutcomeUnknown):
-		l.renewByLocked(h.clock.Monotonic()) // the answer to a renewal has the floor
+		l.renewByLocked(h.clock.Monotonic()) // the renewal's result reveals the floor
 	}
 	return err
 }

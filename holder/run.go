@@ -11,9 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Work is the function that [Holder.Run] runs while it holds a lease. Its context is cancelled
-// when the lease is no longer held or the context of Run ends. It must return soon after that:
-// the margin is all the time it has.
+// Work is the function that [Holder.Run] runs under a lease. Its context is canceled when the lease
+// is no longer held or the context of Run ends. It must then return within [Config.Margin].
 type Work func(ctx context.Context, l *Lease) error
 
 // RunOption configures [Holder.Run].
@@ -23,21 +22,22 @@ type runOption func(*runner)
 
 func (o runOption) apply(r *runner) { o(r) }
 
-// WithReacquire makes Run continue after the lease was fenced or lost. When the work has
-// returned, Run keeps renewing the lease for as long as the store may still have it. As soon as
-// the lease is held again, Run starts the work again, under the same epoch: nobody else had the
-// key in between. If the lease is lost, Run waits for the key again, and runs the work under a
-// new epoch.
+// WithReacquire makes [Holder.Run] restart the work after the lease is fenced or lost. Once the
+// work has returned, Run keeps trying to renew the lease. If it resumes, the work restarts with the
+// same epoch, and no other owner has held the key in between. If it is lost, Run waits for the key
+// and restarts the work with a new epoch.
 //
-// An epoch protects against other owners, and not against earlier runs of the same one: before
-// the work returns, it must finish or cancel its requests.
+// An epoch does not protect against a previous run with the same epoch, so the work must finish or
+// cancel its requests before it returns.
 func WithReacquire() RunOption { return runOption(func(r *runner) { r.reacquire = true }) }
 
-// WithHardDeadline calls overdue if the work has not returned halfway through the margin after
-// the lease's deadline, or when the lease is lost. This is the last moment to end the work by
-// force, for instance by ending the process. It is called at most once for each run of the work,
-// on a goroutine of its own, and Run waits for it. The hard deadline precedes the next grant if clock
-// rates differ by less than half of margin / TTL.
+// WithHardDeadline calls overdue if the work is still running half a margin after the lease's
+// deadline, or when the lease is lost. This is the last chance to stop the work by force, for
+// example by exiting the process. The hard deadline precedes the next grant if clock rates differ
+// by less than half of margin / TTL.
+//
+// overdue is called at most once per run of the work, on its own goroutine, and [Holder.Run] waits
+// for it.
 func WithHardDeadline(overdue func(*Lease)) RunOption {
 	return runOption(func(r *runner) { r.onHardDeadline = overdue })
 }
@@ -49,21 +49,19 @@ type runner struct {
 	acquire        acquireOptions
 }
 
-// Run acquires key, waiting for it as long as ctx allows, runs work under the lease, and
-// releases the lease when work has returned. It is leader election in one call. The lease is
-// renewed for as long as work runs, also if that ignores its context, and is not released
-// before. With [Manual] renewals, work has to renew it. If work panics, Run releases the lease, and
-// the panic continues.
+// Run performs leader election: it waits for key, runs work under the lease, and releases the lease
+// when work returns or panics. The lease is renewed for as long as work runs, even if work ignores
+// its context. With [Manual] renewal, work must renew it.
 //
-// If the lease was held to the end, Run returns what work returned. Otherwise it returns a
-// [*lease.FencedError] joined with what work returned, since the work may not have been
-// exclusive to its end; [WithReacquire] makes it continue instead. Before work has begun, Run
-// returns the errors of [Holder.Await], with the cause of ctx if that has ended.
+// If the lease was held throughout, Run returns the result of work. Otherwise work may not have run
+// exclusively, and Run returns a [*lease.FencedError] joined with that result, or restarts it if
+// [WithReacquire] is set. If work never starts, Run returns the errors of [Holder.Await], including
+// the cause of ctx.
 //
-// To stop Run, cancel ctx. It returns at most 3 s after work has, also while the store cannot be
-// reached. If work returns by itself, Run tries to release the lease until nothing is left of it
-// or ctx ends. A lease that cannot be released expires; Run logs that and returns no error.
-// [Holder.Shutdown] stops all calls of Run and releases their leases.
+// To stop Run, cancel ctx. It then returns within 3 s after work does, even if the store is
+// unreachable. If work returns first, Run tries to release the lease until it runs out or ctx ends.
+// A failed release is logged and not returned; the lease expires. [Holder.Shutdown] stops all calls
+// to Run and releases their leases.
 func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunOption) error {
 	r := runner{holder: h}
 	for _, option := range options {
@@ -94,9 +92,8 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 	}
 }
 
-// stoppedWaiting returns the error of Run for err, with which a wait for key under ctx has
-// ended. If the caller has cancelled the wait, the error says so first: the outcome is unknown
-// only for a grant at that moment, and the caller need not act on it.
+// stoppedWaiting returns Run's error for a wait that failed with err. If the caller canceled the
+// wait, the message leads with that, because the unknown outcome requires no action.
 func (r runner) stoppedWaiting(ctx context.Context, key string, err error) error {
 	if ctx.Err() == nil || !errors.Is(err, lease.ErrOutcomeUnknown) {
 		return err
@@ -127,9 +124,8 @@ func (e *stoppedError) Error() string {
 
 func (e *stoppedError) Unwrap() []error { return []error{e.err, e.cause} }
 
-// runUntilLost runs work under l, and with reacquire again each time that l is held again. Then
-// it releases l. It returns how the lease was fenced under the latest run of the work, or has
-// ended since, and what work returned. The fence is nil if the lease was held to the end.
+// runUntilLost runs work under l, restarts it whenever l resumes if reacquire is set, and finally
+// releases l. It returns the latest fence, or nil if l was held throughout, and the result of work.
 func (r runner) runUntilLost(ctx context.Context, l *Lease, work Work) (*lease.FencedError, error) {
 	defer r.release(ctx, l)
 	for {
@@ -137,7 +133,7 @@ func (r runner) runUntilLost(ctx context.Context, l *Lease, work Work) (*lease.F
 		if fence == nil || !r.reacquire {
 			return fence, err
 		}
-		l.setRenewal(Automatic) // no work runs that could do it
+		l.setRenewal(Automatic) // no work is running to renew it
 		ended := l.awaitHeld(ctx)
 		l.setRenewal(r.holder.config.Renewal)
 		if ended != nil {
@@ -150,8 +146,8 @@ func (r runner) runUntilLost(ctx context.Context, l *Lease, work Work) (*lease.F
 	}
 }
 
-// runWork runs work under l. It returns how the lease was fenced meanwhile, even if it was
-// resumed later, and what work returned.
+// runWork runs work under l. It returns the fence that interrupted it, even if the lease has
+// resumed since, and the result of work.
 func (r runner) runWork(ctx context.Context, l *Lease, work Work) (*lease.FencedError, error) {
 	held := l.Context()
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -163,16 +159,16 @@ func (r runner) runWork(ctx context.Context, l *Lease, work Work) (*lease.Fenced
 	_ = l.Check() // cancels held if its timer is late
 	var fence *lease.FencedError
 	if errors.As(context.Cause(held), &fence) && fence.Cause == lease.CauseReleased && l.hasEnded() {
-		return nil, err // by the work itself
+		return nil, err // the work released the lease itself
 	}
 	return fence, err
 }
 
-// releaseGrace is how much longer than its context Run tries to release a lease.
+// releaseGrace is how long Run keeps trying to release a lease after its context ends.
 const releaseGrace = 3 * time.Second
 
-// release releases l after its work has returned. A failure is not the failure of the work: the
-// lease expires.
+// release releases l after its work has returned. A failure is only logged, since the lease
+// expires.
 func (r runner) release(ctx context.Context, l *Lease) {
 	if !r.holder.endWork(l) {
 		return // Shutdown does it
@@ -230,8 +226,7 @@ func (r runner) hardDeadlineLoop(l *Lease, done chan struct{}) {
 	}
 }
 
-// untilHardDeadline returns the time until the hard deadline of the work under l. It does not
-// end for work that has released l itself.
+// untilHardDeadline returns the time until the hard deadline, or never if the work has released l.
 func (l *Lease) untilHardDeadline() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

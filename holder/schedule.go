@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// never is a time that does not come.
+// never is a time in the infinite future.
 const never = time.Duration(1<<63 - 1)
 
 type leaseTimer = timerheap.Timer[time.Duration, *Lease]
@@ -26,7 +26,7 @@ type schedule struct {
 	// deadlines has the leases that are held, at or before their deadline: a renewal does not
 	// update it.
 	deadlines timerheap.Heap[time.Duration, *Lease]
-	armed     time.Duration // until when the loop sleeps
+	armed     time.Duration // when the loop next wakes
 }
 
 // wakeByLocked makes the loop run no later than at.

@@ -16,22 +16,18 @@ import (
 // errWorking says that a lease was not released because its work is still running.
 var errWorking = fmt.Errorf("its work is still running: %w", lease.ErrUnavailable)
 
-// Shutdown releases all leases, many in one request, and closes the holder. From the call on,
-// nothing is acquired. The contexts of all works of [Holder.Run] are cancelled; the lease of a
-// work is renewed until the work has returned, and then released. All other leases end at once,
-// as by [Lease.Release]: finish the work under them before. If an earlier call of
-// [Holder.Acquire] or [Holder.Await] is granted a lease now, that call releases it, and Shutdown
-// waits for it.
+// Shutdown releases all leases in batches and closes the holder. New acquires fail. It cancels the
+// work of every [Holder.Run], and renews each of those leases until its work returns. All other
+// leases end immediately, as with [Lease.Release], so finish using them first. If an acquire in
+// flight is granted a lease, Shutdown waits until that is released too.
 //
-// Shutdown waits for works as long as ctx lasts, and tries to release each lease until ctx ends
-// or nothing is left of the lease. The leases that were not released are in a
-// [*NotReleasedError]; they expire. If ctx ends before all calls to acquire have returned, the
-// error is [lease.ErrOutcomeUnknown]. Finally it flushes the log for up to a second, even if ctx
-// has ended.
+// Shutdown waits for work until ctx ends, and tries to release each lease until it runs out or ctx
+// ends. Unreleased leases are listed in a [*NotReleasedError], and expire. If ctx ends with
+// acquires in flight, the error is [lease.ErrOutcomeUnknown]. Finally, Shutdown flushes the log for
+// up to a second, even if ctx has ended.
 //
-// A second call waits for the first, or until its own ctx ends, and returns the same. After
-// [Holder.Close] there is nothing to release, and Shutdown returns nil: Close has logged how
-// many leases expire.
+// Further calls wait for the first and return its result, unless their own context ends. After
+// [Holder.Close], Shutdown releases nothing and returns nil.
 func (h *Holder) Shutdown(ctx context.Context) error {
 	h.mu.Lock()
 	s, first := h.shutdown, h.shutdown == nil
@@ -53,7 +49,7 @@ func (h *Holder) Shutdown(ctx context.Context) error {
 	}
 }
 
-// shutdown is the one shutdown of a holder. err is set before done is closed.
+// shutdown is the result of the first Shutdown. err is set before done is closed.
 type shutdown struct {
 	done chan struct{}
 	err  error
@@ -105,7 +101,7 @@ func endCause(ctx context.Context) error {
 	return errClosed
 }
 
-// stopAccepting refuses new leases, and ends the contexts of all waiting calls and works.
+// stopAccepting rejects new leases, and cancels all acquires and work functions.
 func (h *Holder) stopAccepting() {
 	h.mu.Lock()
 	h.refusing = true
@@ -113,8 +109,8 @@ func (h *Holder) stopAccepting() {
 	h.cancelOpen()
 }
 
-// takeIdle ends the leases that have no work, and returns them. busy is the number of works and
-// of calls to acquire that have not returned.
+// takeIdle ends and returns the leases without running work. busy counts the work functions and
+// acquires still in progress.
 func (h *Holder) takeIdle() (idle []*Lease, busy int) {
 	h.mu.Lock()
 	for l := range h.leases {
@@ -127,16 +123,16 @@ func (h *Holder) takeIdle() (idle []*Lease, busy int) {
 	return slices.DeleteFunc(idle, func(l *Lease) bool { return !l.giveUp(lease.ReasonReleased, lease.CauseReleased) }), busy
 }
 
-// giveUp ends l for that reason. It returns false if l had ended before.
+// endQuietly ends l, logging only at debug level. It returns false if l had already ended.
 func (l *Lease) giveUp(reason lease.FenceReason, cause lease.FenceCause) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.quiet = true // all leases share one line
+	l.quiet = true // the caller logs a summary
 	return l.endLocked(reason, cause)
 }
 
-// awaitReturn waits until a work or a call to acquire has returned. It returns false if ctx ends
-// first, or the holder is closed.
+// awaitReturn waits for a work function or an acquire to return. It returns false if ctx ends or
+// the holder is closed first.
 func (h *Holder) awaitReturn(ctx context.Context) bool {
 	select {
 	case <-h.returned:
@@ -147,8 +143,8 @@ func (h *Holder) awaitReturn(ctx context.Context) bool {
 	return false
 }
 
-// stillHeld returns the leases that have not ended, and why: those of works that are still
-// running, those that were granted too late, and those for which ctx has left no time.
+// stillHeld returns the unreleased leases with the reason: running work, a late grant, or the end
+// of ctx.
 func (h *Holder) stillHeld(ctx context.Context) map[*Lease]error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -162,8 +158,8 @@ func (h *Holder) stillHeld(ctx context.Context) map[*Lease]error {
 	return left
 }
 
-// startWork registers a work under l. It returns false if the holder is closing: then the work
-// must not start.
+// startWork registers work under l. If it returns false, the holder is closing and the work must
+// not start.
 func (h *Holder) startWork(l *Lease) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -183,8 +179,7 @@ func (h *Holder) endWork(l *Lease) bool {
 	return !h.refusing || h.closed
 }
 
-// releaseAll releases leases that have ended here. It returns those that it could not release,
-// and why.
+// releaseAll releases leases that have ended locally, and returns the failures.
 func (h *Holder) releaseAll(ctx context.Context, leases []*Lease) map[*Lease]error {
 	leases = slices.DeleteFunc(slices.Clone(leases), (*Lease).leaveToExpire)
 	var longest time.Duration

@@ -9,9 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// startAcquiring registers a call that may be granted a lease, and returns a function that ends
-// the registration. After Shutdown has begun, such a call does not ask the store, but an earlier
-// one can still be answered.
+// startAcquiring registers an acquire and returns a function that unregisters it. Shutdown waits
+// for registered acquires, since they may still be granted.
 func (h *Holder) startAcquiring() (end func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -24,8 +23,7 @@ func (h *Holder) startAcquiring() (end func()) {
 	}
 }
 
-// errReleasing says that the release of a lease that was granted during Shutdown has not been
-// answered yet.
+// errReleasing marks a lease that was granted during Shutdown and is being released.
 var errReleasing = fmt.Errorf("it was granted during shutdown, and its release is in flight: %w", lease.ErrUnavailable)
 
 // releaseLate releases l, which was granted too late for its caller, and reports success.
@@ -51,14 +49,13 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	return failed == nil
 }
 
-// unanswered returns an error if a call to acquire may be granted a lease after Shutdown has
-// returned.
+// pendingAcquiresError returns an error if an acquire may be granted after Shutdown returns.
 func (h *Holder) unanswered(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	n := h.acquiring
 	for _, why := range h.late {
-		if errors.Is(why, errReleasing) { // it was answered
+		if errors.Is(why, errReleasing) { // its outcome is known
 			n--
 		}
 	}

@@ -109,8 +109,8 @@ func (r *slotRace) accept(l *Lease, slot int, ack renewalAck) error {
 	return err
 }
 
-// tryEach asks for one slot at a time. Asking for all would take every free slot for a moment, and
-// a simultaneous caller would find none.
+// tryEach requests one slot at a time. Requesting all would briefly take every free slot, and a
+// concurrent caller would find none.
 func (r *slotRace) tryEach(ctx context.Context) (err error) {
 	for _, q := range r.slots {
 		if _, err = q.run(ctx); lease.CodeOf(err) != lease.CodeHeld {
@@ -151,9 +151,9 @@ func (r *slotRace) awaitAny(ctx context.Context) error {
 // replaces the earlier poll at a leader that has not seen the cancellation yet.
 const finalWait = 20 * time.Millisecond
 
-// undoUnknown releases what an acquisition that ended with err may have been granted, and returns
-// the error as it is known then. The cluster releases the grant of a cancelled wait by itself only
-// if it has not sent the response yet. Repeating the request id reveals the others.
+// undoUnknown releases any grant of an acquisition that failed with an unknown outcome, and returns
+// the resolved error. The cluster releases the grant of a canceled wait only if it has not sent the
+// response yet. Retrying with the same request ID reveals the other grants.
 func (q *acquisition) undoUnknown(ctx context.Context, err error) error {
 	if !errors.Is(err, lease.ErrOutcomeUnknown) {
 		return err

@@ -13,12 +13,10 @@ import (
 // callTimes are the readings of the clock before and after a call of the store.
 type callTimes struct{ began, returned time.Duration }
 
-// ackOf returns what answer proves to the caller. The lease counts
-// from the sending of the answered try.
+// ackOf returns what result proves. The lease counts from when the successful attempt was sent.
 //
-// A store may not say when that was, or name a time that is still to come. Then the lease counts
-// from the beginning of the call. That is never later than the truth, so the holder may stop too
-// early, and never too late.
+// If the store omits that time or reports one in the future, the lease counts from the start of the
+// call. The holder may then stop early, but never late.
 func (h *Holder) ackOf(call callTimes, result lease.Result) renewalAck {
 	sent := call.began
 	if result.SentAt != 0 && result.SentAt <= call.returned {
@@ -27,7 +25,7 @@ func (h *Holder) ackOf(call callTimes, result lease.Result) renewalAck {
 	return renewalAck{sent: sent, remaining: min(result.Remaining, h.timing.ttl)}
 }
 
-// tryObserver counts the tries of one call of the store, and reports them to the log of outages.
+// attemptObserver counts the attempts of one store call and reports them to the outage log.
 type tryObserver struct {
 	holder *Holder
 	// failures counts the tries that were not served. May be nil.

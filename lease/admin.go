@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-// EvictRequest takes a lease away from its owner. It is for operators, not for owners.
+// EvictRequest revokes a lease. It is an operator action; owners release their leases instead.
 type EvictRequest struct {
 	Key string
-	// Epoch is that of the lease: a later lease of the key is left alone.
+	// Epoch identifies the lease to evict. A later lease of the key is not affected.
 	Epoch uint64
 	// Mode is [EvictAtEnd] or [EvictNow].
 	Mode Mode
-	// By is who does it, for the history: at most [MaxOwnerBytes]. A cluster that knows its
-	// clients puts the client's identity in its place.
+	// By names the operator for the history, in at most [MaxOwnerBytes]. A cluster that
+	// authenticates clients replaces it with the client's identity.
 	By string
 }
 
@@ -23,13 +23,13 @@ func (r EvictRequest) Mutation() Mutation {
 	return Mutation{Op: OpEvict, Key: r.Key, Epoch: r.Epoch, Mode: r.Mode, By: r.By}
 }
 
-// RetireRequest removes the records of keys that nobody uses.
+// RetireRequest deletes the records of unused keys.
 type RetireRequest struct {
-	// Keys are at most [MaxBatchRetire].
+	// Keys lists at most [MaxBatchRetire] keys.
 	Keys []string
 	// Mode is [RetireFree] or [RetireWithFloor].
 	Mode Mode
-	// By is as that of an [EvictRequest].
+	// By names the operator; see [EvictRequest.By].
 	By string
 }
 
@@ -42,24 +42,24 @@ func (r RetireRequest) Mutations() []Mutation {
 	return mutations
 }
 
-// RestoreProgress is how far a restore from a backup is.
+// RestoreProgress reports the progress of a restore from a backup.
 type RestoreProgress struct {
-	// LastKey is the key restored last, empty if there is none.
+	// LastKey is the most recently restored key, or empty.
 	LastKey string
 	// Keys is the number of restored keys.
 	Keys uint64
-	// BaseEpoch is the epoch after which all keys continue.
+	// BaseEpoch is a lower bound for epochs: every new grant has a higher one.
 	BaseEpoch uint64
-	// Finished says that the restore is complete, and HoldOff for how long the cluster still
-	// grants nothing.
+	// Finished reports that the restore is complete. HoldOff is the time left until the cluster
+	// grants leases again.
 	Finished bool
 	HoldOff  time.Duration
 }
 
-// InUseError refuses to retire a key. Nothing was changed.
+// InUseError reports that a key cannot be retired. Nothing was changed.
 type InUseError struct {
 	Key string
-	// Problem is what is in the way, and what to do about it.
+	// Problem describes the cause and how to resolve it.
 	Problem string
 }
 
@@ -68,12 +68,13 @@ func (e *InUseError) Error() string { return fmt.Sprintf("%q was not retired: %s
 // Code returns [CodeKeyInUse].
 func (e *InUseError) Code() Code { return CodeKeyInUse }
 
-// NotSupportedError refuses what needs a later version of all members. Nothing was changed.
+// NotSupportedError rejects a request that requires a newer version on all members. Nothing was
+// changed.
 type NotSupportedError struct {
-	// Feature cannot be done yet.
+	// Feature names the unsupported feature.
 	Feature string
-	// Members are those that have to be updated; empty if all members support it, and the
-	// cluster is about to.
+	// Members lists the members to upgrade. It is empty if all members support the feature and the
+	// cluster is about to enable it.
 	Members []string
 }
 
@@ -87,13 +88,13 @@ func (e *NotSupportedError) Error() string {
 // Code returns [CodeNotSupported].
 func (e *NotSupportedError) Code() Code { return CodeNotSupported }
 
-// RestoringError refuses an acquire while the cluster is restored from a backup, and until the
-// owners of the old cluster have certainly stopped. Nothing was changed. It also refuses to save a
-// backup before the restore has ended: keys would be missing.
+// RestoringError rejects an acquire during a restore from a backup, and during the hold-off that
+// follows, in which the old cluster's leases expire. It also rejects a backup of a partially
+// restored cluster. Nothing was changed.
 type RestoringError struct {
 	// Key is empty for a backup.
 	Key string
-	// Remaining is how long nothing is granted; 0 while the backup is still being loaded.
+	// Remaining is the rest of the hold-off, or 0 while the backup is still loading.
 	Remaining time.Duration
 }
 
@@ -110,9 +111,9 @@ func (e *RestoringError) Error() string {
 // Code returns [CodeRestoring].
 func (e *RestoringError) Code() Code { return CodeRestoring }
 
-// RestoreError refuses a restore from a backup. Nothing was changed.
+// RestoreError rejects a restore from a backup. Nothing was changed.
 type RestoreError struct {
-	// Problem is what is in the way, and what to do about it.
+	// Problem describes the cause and how to resolve it.
 	Problem string
 }
 

@@ -2,18 +2,18 @@ package lease
 
 import "time"
 
-// Clock is where time comes from. Implementations are safe for concurrent use.
+// Clock is a source of time. Implementations must be safe for concurrent use.
 type Clock interface {
-	// Monotonic returns the time since some fixed origin of this process: 0 or more. It
-	// never goes back. Only differences between two readings of one clock mean anything.
+	// Monotonic returns the time since an arbitrary fixed origin. It is never negative and never
+	// decreases. Only differences between readings of the same clock are meaningful.
 	Monotonic() time.Duration
-	// Wall returns the time of day: for people to read, never for a decision.
+	// Wall returns the time of day. It is used for display only.
 	Wall() time.Time
 }
 
-// NewSystemClock returns the clock of this machine. Its monotonic reading is Go's,
-// which stands still while the machine is suspended: right for a leader, whose
-// leases then last longer, and wrong for a holder, which has to count that time.
+// NewSystemClock returns a clock based on Go's monotonic clock, which stops while the machine is
+// suspended. That is safe for a leader, whose leases then last longer, but not for a holder, which
+// must count that time: use holder.NewClock there.
 func NewSystemClock() Clock { return systemClock{origin: time.Now()} }
 
 type systemClock struct{ origin time.Time }

@@ -39,8 +39,8 @@ func (e *WrongClusterError) Unwrap() error { return ErrUnavailable }
 // Code returns [CodeWrongCluster].
 func (e *WrongClusterError) Code() Code { return CodeWrongCluster }
 
-// RolledBackError is a client's finding that its cluster has lost acknowledged state, and may grant
-// epochs again. A mutation that fails with it may have been applied.
+// RolledBackError reports that a client has detected the loss of acknowledged state, so that its
+// cluster may grant epochs twice. A mutation that fails with it may have been applied.
 type RolledBackError struct {
 	ClusterID string
 	// Seen is a log index that the cluster reported, and Index the lower one that it reported later.

@@ -1,41 +1,41 @@
-// Package lease is the domain of leasenode: records, mutations, limits and errors of
-// leases, and the interfaces [Store] and [Clock]. It imports the standard library only,
-// and every package may import it.
+// Package lease defines the core types of leasenode: records, requests, limits, errors, and the
+// [Store], [Watcher] and [Clock] interfaces. It depends only on the standard library. Start with
+// [Record] and [Store].
+//
+// To own keys in an application, use [github.com/leasenode/leasenode/holder], which renews leases
+// and tracks their deadlines.
 //
 // # Guarantees
 //
-// For every key at most one owner holds an unexpired lease at a time, and every
-// grant of a key carries the next epoch: the first is 1, each later one is
-// exactly one more, and no epoch of a key is ever granted twice, across restarts,
-// restores and elections. The epoch is the fencing token: the protected resource
-// must refuse a lower one.
+// At most one owner holds an unexpired lease on a key at any time. Each grant of a key has a higher
+// epoch than all previous ones, across restarts, elections and restores. The epoch is the fencing
+// token: the protected resource must reject epochs lower than the highest it has seen.
 //
-// # Why it holds
+// Epochs normally start at 1 and increase by 1. They can skip values in a cluster that has an epoch
+// floor, was restored from a backup, or has retired keys.
 //
-// Only the cluster clock decides whether a lease has ended (see [Instant]). It is
-// part of the replicated state and moves only through the log. Each mutation carries
-// the leader's reading of the clock. The leader takes the reading after the mutation
-// arrived, and counts it on its monotonic clock from an entry that it committed in the
-// same term. So the cluster clock never advances more than real time between two
-// entries: when leaders change, a lease may last longer than requested, never shorter.
+// # How expiry works
 //
-// A holder counts the time of its lease on its own monotonic clock, from before it sent
-// the request that was answered, and stops one margin early. The lease cannot have
-// started on the cluster clock before that instant, so the holder stops before the
-// store can grant the key to another owner.
+// Only the cluster clock decides whether a lease has expired (see [Instant]). It is part of the
+// replicated state and advances only through the log. The leader stamps each mutation after
+// receiving it, measuring on its monotonic clock from an entry that it committed in the same term.
+// The cluster clock therefore never runs ahead of real time between two entries: a leader change
+// can lengthen a lease, but never shorten it.
 //
-// # The one assumption
+// A holder measures its lease on its own monotonic clock, starting before it sent the successful
+// request, and stops a safety margin early. The lease cannot have started on the cluster clock
+// before then, so the holder stops before the key can be granted to another owner.
 //
-// The rates of two machines' clocks differ by less than margin / ttl. Wall clocks
-// are never read for a decision and no two machines' clocks are ever compared. A
-// machine that is frozen where its own clock cannot see it (a hypervisor's pause,
-// a restored snapshot of a virtual machine) is outside the assumption: there only
-// the epoch, checked at the resource, protects.
+// # Clock assumption
+//
+// The clock rates of any two machines must differ by less than margin / TTL. Wall clocks never
+// affect a decision, and readings from different machines are never compared. A pause that a
+// machine's own clock does not register, such as a hypervisor pause or a restored VM snapshot,
+// violates this assumption. In that case only the epoch, checked by the resource, protects you.
 //
 // # Limitations
 //
-// A lease says who may act, not that the owner acts. A store without a majority of
-// its nodes grants nothing: an outage may stop owners, it never creates two.
-//
-// Start reading at [Record] and [Store].
+// A lease determines who may act; it does not guarantee that the owner makes progress. A cluster
+// without a quorum grants nothing, so an outage can leave a key without an owner, but never with
+// two.
 package lease

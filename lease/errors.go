@@ -6,11 +6,12 @@ import (
 	"time"
 )
 
-// Code is the stable name of a kind of failure: the reason on the wire, in JSON
-// output and in metrics.
+// Code is the stable identifier of a kind of error. It appears as the reason on the wire, in JSON
+// output and in metrics. See [CodeOf].
 type Code string
 
-// The codes. [CodeFenced] and [CodeRolledBack] are never on the wire.
+// Error codes. [CodeFenced] and [CodeRolledBack] originate in the client and never appear on the
+// wire.
 const (
 	CodeHeld            Code = "LEASE_HELD"
 	CodeLost            Code = "LEASE_LOST"
@@ -35,16 +36,16 @@ const (
 	CodeUnauthenticated Code = "UNAUTHENTICATED"
 )
 
-// ErrUnavailable says that the operation was certainly not done: there is no
-// leader now, or it was never proposed. Trying again is always safe.
+// ErrUnavailable means that the operation was definitely not applied, for example because there is
+// no leader. It is always safe to retry.
 var ErrUnavailable error = &plainError{CodeUnavailable, "unavailable: not applied, safe to retry"}
 
-// ErrOutcomeUnknown says that the operation may or may not have been done: it
-// was sent or proposed, and no answer came. Renew, release and forget can be
-// tried again as they are, acquire with the same request id; or read the key.
+// ErrOutcomeUnknown means that the operation was sent but no response arrived, so it may or may not
+// have been applied. Retry a renew, release or forget unchanged, retry an acquire with the same
+// request ID, or read the key.
 var ErrOutcomeUnknown error = &plainError{CodeOutcomeUnknown, "outcome unknown: the request may have been applied; retry it unchanged (an acquire with the same request ID), or read the key"}
 
-// ErrUnauthenticated says that the node does not know who the client is. Nothing was done.
+// ErrUnauthenticated means that the node could not authenticate the client. Nothing was changed.
 var ErrUnauthenticated error = &plainError{CodeUnauthenticated, "unauthenticated: the client presented no certificate or token that the node's policy accepts"}
 
 type plainError struct {
@@ -55,15 +56,14 @@ type plainError struct {
 func (e *plainError) Error() string { return e.text }
 func (e *plainError) Code() Code    { return e.code }
 
-// HeldError refuses an acquire: the key has an unexpired lease, possibly the
-// caller's own.
+// HeldError rejects an acquire because the key has an unexpired lease, possibly the caller's own.
 type HeldError struct {
-	// Record is the lease in the way.
+	// Record is the current lease.
 	Record Record
-	// Remaining is how long it has to go at most, unless it is renewed.
+	// Remaining is the time until it expires, unless it is renewed.
 	Remaining time.Duration
-	// QueuePosition is the place of the refused attempt in the queue of those who wait for
-	// the key: 1 if it is next, 0 if it does not wait.
+	// QueuePosition is the caller's position in the key's wait queue: 1 if it is next, 0 if it is
+	// not waiting.
 	QueuePosition int
 }
 
@@ -74,13 +74,13 @@ func (e *HeldError) Error() string {
 // Code returns [CodeHeld].
 func (e *HeldError) Code() Code { return CodeHeld }
 
-// LostError refuses a renew, release or forget for an epoch that is over or is
-// someone else's, and an acquire whose request id names a grant that has ended.
+// LostError rejects a renew, release or forget because the lease has ended or belongs to another
+// owner. It also rejects an acquire whose request ID belongs to a grant that has ended.
 type LostError struct {
-	// Record is the key's record as it is now; its epoch is 0 if the key was never
-	// granted.
+	// Record is the key's current record. Its epoch is 0 if the key was never granted or was
+	// retired.
 	Record Record
-	// Remaining is how long the current lease has to go; 0 if the key is free.
+	// Remaining is the time until the current lease expires, or 0 if the key is free.
 	Remaining time.Duration
 }
 
@@ -101,52 +101,52 @@ func (e *LostError) Error() string {
 // Code returns [CodeLost].
 func (e *LostError) Code() Code { return CodeLost }
 
-// FenceReason says in which way a holder has ended.
+// FenceReason describes the state of a lease that its holder may no longer use.
 type FenceReason string
 
-// The reasons.
+// Fence reasons. All but [ReasonExpiredLocally] are permanent.
 const (
-	// ReasonExpiredLocally: the holder's own clock has reached its deadline. The lease
-	// may go on at the store, so a renewal that gets through resumes the holder.
+	// ReasonExpiredLocally means that the holder's clock has reached the deadline. The lease may
+	// still be valid at the store, in which case a successful renewal resumes it.
 	ReasonExpiredLocally FenceReason = "lease_expired_locally"
-	// ReasonLost: the store says that the lease is over, or was rolled back. Final.
+	// ReasonLost means that the store has ended the lease, or was rolled back.
 	ReasonLost FenceReason = "lease_lost"
-	// ReasonReleased: the holder was told to give the lease back, and has stopped. Whether
-	// the store has it back yet, the release says. Final.
+	// ReasonReleased means that the application released the lease. The result of the release call
+	// shows whether the store has applied it.
 	ReasonReleased FenceReason = "lease_released"
-	// ReasonClosed: the holder was closed. The lease was not given back: the store keeps it
-	// until its end. Final.
+	// ReasonClosed means that the holder was closed without releasing the lease, which remains at
+	// the store until it expires.
 	ReasonClosed FenceReason = "holder_closed"
 )
 
-// FenceCause says what brought the end about.
+// FenceCause identifies the event that fenced a lease.
 type FenceCause string
 
-// The causes.
+// Fence causes.
 const (
-	// CauseUnreachable: renewals were tried, and the store did not answer in time.
+	// CauseUnreachable means that the store did not respond to renewals in time.
 	CauseUnreachable FenceCause = "unreachable"
-	// CauseRejected: the store rejected the last renewal without ending the lease, for example
-	// because the client lost its permission. [FencedError.Rejection] has the error.
+	// CauseRejected means that the store rejected the last renewal without ending the lease, for
+	// example because the client lost its permission. See [FencedError.Rejection].
 	CauseRejected FenceCause = "rejected"
-	// CauseSuperseded: the store has granted the key again.
+	// CauseSuperseded means that the store has granted the key again.
 	CauseSuperseded FenceCause = "superseded"
-	// CauseExpired: time ran out though no renewal is known to have failed, as in a
-	// process that was stopped or on a machine that slept; or it ran out at the store,
-	// which has not granted the key again yet.
+	// CauseExpired means that the deadline passed without a failed renewal, as in a paused process
+	// or a suspended machine, or that the lease expired at the store and the key has not been
+	// granted since.
 	CauseExpired FenceCause = "expired"
-	// CauseEvicted: an operator has taken the lease away.
+	// CauseEvicted means that an operator evicted the lease.
 	CauseEvicted FenceCause = "evicted"
-	// CauseRolledBack: the cluster has lost state that it had acknowledged; see [RolledBackError].
+	// CauseRolledBack means that the cluster lost acknowledged state; see [RolledBackError].
 	CauseRolledBack FenceCause = "rolled_back"
-	// CauseReleased: the holder was told to give the lease back.
+	// CauseReleased means that the application released the lease.
 	CauseReleased FenceCause = "released"
-	// CauseClosed: the holder was closed.
+	// CauseClosed means that the holder was closed.
 	CauseClosed FenceCause = "closed"
 )
 
-// FencedError tells a holder that it must stop: it does not hold its lease, or
-// cannot know that it does. It is the holder's own finding and never on the wire.
+// FencedError means that the owner must stop, because it does not hold its lease or cannot be sure
+// that it does. The holder creates it locally; it never appears on the wire.
 type FencedError struct {
 	Reason FenceReason
 	Cause  FenceCause
@@ -181,11 +181,11 @@ func (e *FencedError) Error() string {
 // Code returns [CodeFenced].
 func (e *FencedError) Code() Code { return CodeFenced }
 
-// InvalidError refuses a request before anything is proposed.
+// InvalidError rejects a malformed or out-of-range request. Nothing was changed.
 type InvalidError struct {
-	Field   string // as on the wire
-	Problem string // what is wrong with it
-	Limit   string // what it has to be
+	Field   string // the field's name on the wire
+	Problem string // what is wrong with the value
+	Limit   string // the accepted values
 }
 
 func (e *InvalidError) Error() string {
@@ -195,13 +195,13 @@ func (e *InvalidError) Error() string {
 // Code returns [CodeInvalid].
 func (e *InvalidError) Code() Code { return CodeInvalid }
 
-// ExhaustedError refuses a request that would pass a limit of the store.
+// ExhaustedError rejects a request that would exceed a limit or quota. Nothing was changed.
 type ExhaustedError struct {
-	// Resource is what there is no more of: "keys", "epochs", "requests".
+	// Resource names what is limited, in the plural, such as "keys", "epochs" or "requests".
 	Resource string
-	// Limit is how many there can be.
+	// Limit is the maximum amount of the resource.
 	Limit uint64
-	// Key is the key that was asked for; may be empty.
+	// Key is the requested key. It may be empty.
 	Key string
 	// Quota names the quota of the access policy that was exceeded; empty for other limits.
 	Quota Quota
@@ -228,11 +228,11 @@ func (e *ExhaustedError) Error() string {
 // Code returns [CodeExhausted].
 func (e *ExhaustedError) Code() Code { return CodeExhausted }
 
-// NotWaitingError refuses a release to a named owner who does not wait for the key now.
-// Nothing was done: the lease goes on.
+// NotWaitingError rejects a release to an owner that is not waiting for the key; see
+// [ReleaseRequest.To]. The lease is unchanged.
 type NotWaitingError struct {
 	Key string
-	// Owner is who was to get the key.
+	// Owner is the intended recipient.
 	Owner string
 }
 
@@ -243,18 +243,17 @@ func (e *NotWaitingError) Error() string {
 // Code returns [CodeNotWaiting].
 func (e *NotWaitingError) Code() Code { return CodeNotWaiting }
 
-// ForbiddenError refuses what the policy of the node does not allow the client. Nothing was
-// done.
+// ForbiddenError rejects a request that the access policy does not allow. Nothing was changed.
 type ForbiddenError struct {
-	// Identity is whom the client's certificate names.
+	// Identity is the client's authenticated identity.
 	Identity string
-	// Permission is the right that is missing, and Key the key for which it is, or, with Prefix,
-	// what all the keys begin with.
+	// Permission is the missing permission, and Key the key that requires it. If Prefix is set, Key
+	// is a key prefix.
 	Permission string
 	Key        string
 	Prefix     bool
-	// Owner is the owner that the request names, if the client has the right under another
-	// owner only.
+	// Owner is the owner in the request. It is set if the client has the permission only for other
+	// owner names.
 	Owner string
 }
 
@@ -286,16 +285,18 @@ func CodeOf(err error) Code {
 	return ""
 }
 
-// KeepUnknown returns the error of a mutation that was repeated: earlier is the error of a try, or
-// nil, and latest that of the repetition. That is latest, unless the outcome of the earlier try is
-// unknown and the repetition was turned away for a reason that says nothing about it: UNAVAILABLE,
-// EXHAUSTED, FORBIDDEN, UNAUTHENTICATED, WRONG_CLUSTER, or INVALID for ttl_ms, whose limit is a
-// setting. Then the outcome stays unknown, and only the text has the rejection.
+// KeepUnknown combines the errors of a retried mutation: earlier is the error of a previous
+// attempt, or nil, and latest is the error of the retry. Use it in your own retry loops.
+//
+// It returns latest, unless the earlier outcome is unknown and the retry failed for a reason that
+// does not resolve it: UNAVAILABLE, EXHAUSTED, FORBIDDEN, UNAUTHENTICATED, WRONG_CLUSTER, or
+// INVALID for ttl_ms, whose limit is a cluster setting. The result is then still an
+// [ErrOutcomeUnknown], and does not wrap latest.
 func KeepUnknown(earlier, latest error) error {
 	switch {
 	case CodeOf(earlier) != CodeOutcomeUnknown || !isInconclusive(latest):
 		return latest
-	case CodeOf(latest) == CodeUnavailable: // its text would say "certainly not done"
+	case CodeOf(latest) == CodeUnavailable: // its message would say "not applied"
 		return earlier
 	}
 	if before, ok := errors.AsType[*rejectedRepetitionError](earlier); ok {
@@ -304,7 +305,8 @@ func KeepUnknown(earlier, latest error) error {
 	return &rejectedRepetitionError{unknown: earlier, rejection: latest}
 }
 
-// isInconclusive reports whether the rejection of a repetition leaves open that an earlier try was done.
+// isInconclusive reports whether an earlier attempt may have been applied despite the rejection of
+// its retry.
 func isInconclusive(rejection error) bool {
 	switch CodeOf(rejection) {
 	case CodeUnavailable, CodeExhausted, CodeForbidden, CodeUnauthenticated, CodeWrongCluster:
@@ -315,8 +317,8 @@ func isInconclusive(rejection error) bool {
 	}
 }
 
-// rejectedRepetitionError is an unknown outcome, with the rejection of the latest repetition in its
-// text. It does not wrap the rejection, which would say that nothing was done.
+// rejectedRetryError is an unknown outcome whose message includes the rejection of the latest
+// retry. It does not wrap the rejection, which would imply that nothing was applied.
 type rejectedRepetitionError struct{ unknown, rejection error }
 
 func (e *rejectedRepetitionError) Error() string {

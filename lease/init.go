@@ -34,7 +34,7 @@ type InitResult struct {
 
 // InitError rejects the initialization of a cluster.
 type InitError struct {
-	// Problem says why, and what to do instead.
+	// Problem describes the cause and how to resolve it.
 	Problem string
 }
 

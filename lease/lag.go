@@ -4,9 +4,9 @@ package lease
 // commits while its nodes report their positions.
 const maxLag = 1000
 
-// Lagging reports whether a node that has applied the log up to applied lacks entries that
-// its cluster had committed, when another node has applied it up to furthest. That is so if
-// it has applied nothing yet, as after a start, or is behind by more than 1,000 entries.
+// Lagging reports whether a node with the given applied index is behind its cluster, in which the
+// highest applied index is furthest. A node lags if it has applied nothing yet, as after a start,
+// or is more than 1,000 entries behind.
 func Lagging(applied, furthest uint64) bool {
 	return applied < furthest && (applied == 0 || furthest-applied > maxLag)
 }

@@ -5,22 +5,19 @@ import (
 	"time"
 )
 
-// Instant is a point on the cluster clock, in nanoseconds; what has come over the wire
-// is in whole milliseconds, rounded down. It starts near the wall clock of the node that
-// opened the cluster's first term and then runs on its own, and stands still while nobody
-// leads. It is not a time of day.
+// Instant is a point on the cluster clock, in nanoseconds. Values received over the wire are
+// rounded down to milliseconds. The cluster clock starts near the wall clock of the first leader,
+// then runs independently, and is paused while there is no leader. It is not a time of day.
 //
-// Instants of one cluster can be compared and subtracted: at least as much real time has
-// passed between two of them as their difference, and maybe more. They can not be held
-// against [time.Now], against any other clock, or against those of another cluster, and
-// nobody can wait until one by a clock of its own: for that there is Answer.Remaining,
-// counted from before the request was sent.
+// Instants from the same cluster can be compared and subtracted: the real time between them is at
+// least their difference. Never compare them with [time.Now], another clock or another cluster. To
+// compute a local deadline, use [Result.Remaining].
 type Instant int64
 
-// Add returns the instant d later.
+// Add returns t+d.
 func (t Instant) Add(d time.Duration) Instant { return t + Instant(d) }
 
-// Sub returns how long after u the instant t is.
+// Sub returns the duration t-u.
 func (t Instant) Sub(u Instant) time.Duration { return time.Duration(t - u) }
 
 // Millis returns t in milliseconds, rounded down: the form it has on the wire.
@@ -29,39 +26,37 @@ func (t Instant) Millis() int64 { return int64(t) / int64(time.Millisecond) }
 // InstantFromMillis is the inverse of [Instant.Millis].
 func InstantFromMillis(ms int64) Instant { return Instant(ms) * Instant(time.Millisecond) }
 
-// Record is what a store keeps of one key. A key that was never granted, or was retired, has
-// the zero record with only Key set.
+// Record is the stored state of a key. For a key that was never granted or was retired, only Key is
+// set.
 //
-// The request id of the current grant is part of the stored state and is left out
-// here on purpose: who knows it can take the grant, so no answer carries it.
+// It deliberately omits the request ID of the current grant, because anyone who knows that ID can
+// claim the grant.
 type Record struct {
 	Key   string
 	Owner string
-	// Epoch is the fencing token of the latest grant; 0 if there is no record of one.
-	// Invariant: a change moves it by 0 or +1, and no epoch of a key is ever granted twice.
+	// Epoch is the fencing token of the latest grant, or 0 if the key has no record. Each new grant
+	// of an existing record increments it by 1, and no epoch of a key is granted twice.
 	Epoch uint64
-	// LeaseUntil is the instant, on the cluster clock, at which the lease is over: not a
-	// time of day, and of use only beside a Now of the same cluster. Whoever owns the key
-	// stops by what Remaining said, not by this.
+	// LeaseUntil is when the lease expires on the cluster clock. It is meaningful only relative to
+	// another [Instant] of the same cluster. Owners must derive their deadline from
+	// [Result.Remaining] instead.
 	LeaseUntil Instant
-	// ForgottenAtEpoch is the forgotten floor: state that was written at or below
-	// this epoch counts as erased. Invariant: it never moves back, and never
-	// exceeds Epoch.
+	// ForgottenAtEpoch is the forgotten floor: application state written at or below this epoch
+	// counts as erased. It never decreases and never exceeds Epoch. See [Store.Forget].
 	ForgottenAtEpoch uint64
-	// Evicted says that the latest lease was taken away from its owner: it cannot be renewed.
-	// Unless it was ended at once, it lasts until LeaseUntil, so that exclusion holds.
+	// Evicted reports that the latest lease was evicted and cannot be renewed. With [EvictAtEnd],
+	// it still lasts until LeaseUntil, which preserves mutual exclusion.
 	Evicted bool
-	// Attributes say where the owner can be reached, which version it runs, and
-	// the like. They belong to the current grant and never change within its epoch, so the
-	// result of a successful renewal and a [Renewed] event omit them. Read only.
+	// Attributes is metadata about the owner, such as its address or version. It is fixed for the
+	// epoch, so renewal results and [Renewed] events omit it. Do not modify the map.
 	Attributes map[string]string
 }
 
-// ExpiredAt reports whether the lease is over at now. A lease is over at its end
-// instant, not after it; a key that was never granted is free.
+// ExpiredAt reports whether the key is free at now: either now is at or after LeaseUntil, or the
+// key was never granted.
 func (r Record) ExpiredAt(now Instant) bool { return r.Epoch == 0 || now >= r.LeaseUntil }
 
-// RemainingAt returns how long the lease has to go at now; 0 if it is over.
+// RemainingAt returns the time from now until the lease expires, or 0 if it has expired.
 func (r Record) RemainingAt(now Instant) time.Duration {
 	if r.ExpiredAt(now) {
 		return 0
@@ -72,21 +67,21 @@ func (r Record) RemainingAt(now Instant) time.Duration {
 // Op is a kind of mutation.
 type Op uint8
 
-// The operations. Their numbers are part of the log's format and are for ever.
+// Operations. Their values are part of the log format and never change.
 const (
 	OpAcquire Op = 1
 	OpRenew   Op = 2
 	OpRelease Op = 3
 	OpForget  Op = 4
-	// OpEvict takes a lease away from its owner.
+	// OpEvict revokes a lease.
 	OpEvict Op = 5
-	// OpRetire removes the record of a key that nobody uses.
+	// OpRetire deletes the record of an unused key.
 	OpRetire Op = 6
-	// OpRestore brings a key back from a backup. It is in histories only.
+	// OpRestore restores a key from a backup. It appears only in histories.
 	OpRestore Op = 7
 )
 
-// String returns the word that history, command line and metrics use.
+// String returns the name used in histories, the CLI and metrics.
 func (op Op) String() string {
 	switch op {
 	case OpAcquire:
@@ -108,89 +103,85 @@ func (op Op) String() string {
 	}
 }
 
-// Mutation is one operation that may change a record, in the form in which it is
-// checked, forwarded and logged. Fields that an operation does not use are zero.
+// Mutation is an operation on one record, in the form in which it is validated, forwarded and
+// logged. Unused fields are zero. It is for implementations of [Store]; applications use the
+// request types.
 type Mutation struct {
 	Op    Op
 	Key   string
 	Owner string
-	// Epoch is the epoch that a renew, release, forget or evict speaks for.
+	// Epoch identifies the lease to renew, release, forget or evict.
 	Epoch uint64
-	// TTL is the length asked for by an acquire or a renew.
+	// TTL is the duration requested by an acquire or renew.
 	TTL time.Duration
-	// RequestID names one attempt to acquire; empty for none.
+	// RequestID is the idempotency key of an acquire. It may be empty.
 	RequestID string
-	// Attributes go with an acquire. Read only.
+	// Attributes are stored by an acquire. Do not modify the map.
 	Attributes map[string]string
 	// Quota limits an acquire whose key has its prefix; nil for none. The leader sets it from its
 	// policy, and clients cannot send it. Read only.
 	Quota *PrefixQuota
-	// Mode says how to evict or to retire.
+	// Mode selects the variant of an evict or retire.
 	Mode Mode
-	// By is who evicts or retires, for the history.
+	// By names the operator of an evict or retire, for the history.
 	By string
 }
 
-// Mode is a variant of an operation.
+// Mode is a variant of [OpEvict] or [OpRetire].
 type Mode uint8
 
-// The modes. Their numbers are part of the log's format and are permanent.
+// Modes. Their values are part of the log format and never change.
 const (
-	// EvictAtEnd refuses renewals from now on. The lease runs out, so exclusion holds.
+	// EvictAtEnd rejects further renewals and lets the lease expire, which preserves mutual
+	// exclusion.
 	EvictAtEnd Mode = 1
-	// EvictNow ends the lease at once. Its owner learns of it at its next call, so until then
-	// only the fencing token protects.
+	// EvictNow ends the lease immediately. The owner finds out on its next request; until then,
+	// only the fencing token protects the resource.
 	EvictNow Mode = 2
-	// RetireIdle retires a key whose lease has been over for the setting retire-after.
+	// RetireIdle retires a key that has been free for the duration of the retire-after setting.
 	RetireIdle Mode = 3
-	// RetireFree retires a key whose lease is over. Like RetireIdle, it refuses a key with a
-	// forgotten floor.
+	// RetireFree retires a free key. Like RetireIdle, it rejects a key that has a forgotten floor.
 	RetireFree Mode = 4
-	// RetireWithFloor retires a key whose lease is over, with its forgotten floor.
+	// RetireWithFloor retires a free key and discards its forgotten floor.
 	RetireWithFloor Mode = 5
 )
 
-// Result is what a store says to an operation that it did, or to a read.
+// Result is the result of a successful mutation or read.
 type Result struct {
 	// Record is the key's record after the operation.
 	Record Record
-	// Now is the cluster clock at which the operation was decided, or as of which the read
-	// is: not a time of day. LeaseUntil and Now of one answer can be subtracted.
+	// Now is the cluster clock at the time of the operation. It is comparable with
+	// Record.LeaseUntil.
 	Now Instant
-	// Remaining is how long the lease has to go from Now: never more than the ttl
-	// that was asked for, and 0 if the key is free. A holder counts it, on its own
-	// monotonic clock, from before it sent the request; counted from when the answer was
-	// read, it would end after the lease. Over the wire it is in whole milliseconds:
-	// rounded down in the answer to a mutation, and up in that to a read, which must not
-	// be taken for a right to act.
+	// Remaining is the time from Now until the lease expires, or 0 if the key is free. It never
+	// exceeds the requested TTL.
+	//
+	// A holder must count it on its own monotonic clock from before it sent the request; counting
+	// from the response would overrun the lease. On the wire it is rounded to milliseconds: down
+	// for mutations, and up for reads. A read never entitles the caller to act as the owner.
 	Remaining time.Duration
-	// SentAt is the reading of the request's Clock just before the try was sent that this
-	// answers: never an earlier or a later one of the same call. Remaining is as of then.
-	// It is 0 if the request names no clock, and from a store that does not say; the caller
-	// then counts from before its call, which is never later.
+	// SentAt is the reading of the request's Clock just before the successful attempt was sent.
+	// Count Remaining from it. It is 0 if the request has no Clock or the store does not report it;
+	// in that case, count from before the call.
 	SentAt time.Duration
-	// Changed tells an operation that did something from a repetition that found
-	// it done already: an acquire that was answered with the grant it made before,
-	// a second release of one's own lease.
+	// Changed is false if the mutation had already been applied, as with a retried acquire that
+	// returns its original grant, or a second release.
 	Changed bool
 }
 
-// HistoryEntry is one granted operation in a key's history.
+// HistoryEntry is one successful mutation in a key's history.
 type HistoryEntry struct {
-	// Index is the position in the store's log. Entries of one index are in the
-	// order in which they were decided.
+	// Index is the log index. Entries that share an index are listed in the order in which they
+	// were applied.
 	Index uint64
 	Op    Op
 	Key   string
 	Owner string
 	Epoch uint64
-	// By is who evicted the owner or retired the key; empty for other operations, or if it is
-	// not known.
+	// By names the operator of an evict or retire, if known.
 	By string
-	// At is the cluster clock at which it was decided: comparable with other instants of
-	// this cluster, and not with Wall.
+	// At is the cluster clock at the time of the mutation. It is not comparable with Wall.
 	At Instant
-	// Wall is the wall clock of the leader that proposed it: for people to read,
-	// without any promise of order.
+	// Wall is the wall clock of the proposing leader. It is for display only and may go backward.
 	Wall time.Time
 }

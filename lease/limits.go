@@ -10,9 +10,9 @@ import (
 	"unicode/utf8"
 )
 
-// Limits of what a caller may ask for. What is outside is refused with an
-// [*InvalidError] before anything is proposed; nothing is clamped. Those of a mutation are part
-// of the version of log entries: every node has to apply an entry with the same ones.
+// Request limits. Values outside them are rejected with an [*InvalidError], never clamped. The
+// limits on mutations are tied to the log entry version, because every node must apply an entry
+// identically.
 const (
 	MaxKeyBytes       = 512
 	MaxOwnerBytes     = 256
@@ -21,30 +21,28 @@ const (
 	MinTTL = 100 * time.Millisecond
 	MaxTTL = 24 * time.Hour
 
-	// MaxAttributes is the number of pairs, MaxAttributeBytes the sum of the
-	// lengths of all names and values.
+	// MaxAttributes limits the number of attributes, and MaxAttributeBytes the total length of
+	// their names and values.
 	MaxAttributes     = 32
 	MaxAttributeBytes = 4096
 
-	// MaxBatchRenew is how many renewals one BatchRenew may carry.
+	// MaxBatchRenew is the maximum size of a [Store.BatchRenew].
 	MaxBatchRenew = 1000
-	// MaxBatchRelease is how many releases one BatchRelease may carry.
+	// MaxBatchRelease is the maximum size of a [Store.BatchRelease].
 	MaxBatchRelease = 1000
-	// MaxBatchRetire is how many keys one call may retire.
+	// MaxBatchRetire is the maximum number of keys in a [RetireRequest].
 	MaxBatchRetire = 1000
 
-	// MaxPageSize is how many records or entries one page may have, and
-	// DefaultPageSize how many it has if nothing is asked for.
+	// MaxPageSize and DefaultPageSize are the maximum and default number of items in a page.
 	MaxPageSize     = 1000
 	DefaultPageSize = 100
 )
 
-// MaxEpoch is the largest epoch. A key that has reached it can never be granted
-// again: the next acquire is refused with an [*ExhaustedError], it does not wrap.
+// MaxEpoch is the largest epoch. Epochs do not wrap: once a key reaches it, acquires fail with an
+// [*ExhaustedError].
 const MaxEpoch = 1<<63 - 1
 
-// Validate checks m against the limits and returns an [*InvalidError] that names
-// the first field which is outside, or nil.
+// Validate returns an [*InvalidError] for the first invalid field, or nil.
 func (m Mutation) Validate() error {
 	if err := ValidateKey(m.Key); err != nil {
 		return err
@@ -113,8 +111,8 @@ func (m Mutation) validateAcquire() error {
 // control characters.
 func ValidateKey(key string) error { return validateText("key", key, MaxKeyBytes) }
 
-// ValidatePrefix checks the prefix of a listing: as a key, but it may be empty,
-// and since prefixes are bytes it may end inside a character.
+// ValidatePrefix checks that prefix has at most [MaxKeyBytes] bytes. A prefix may be empty, and may
+// end in the middle of a UTF-8 sequence.
 func ValidatePrefix(prefix string) error {
 	if len(prefix) > MaxKeyBytes {
 		return tooLong("prefix", len(prefix), MaxKeyBytes)
@@ -122,8 +120,8 @@ func ValidatePrefix(prefix string) error {
 	return nil
 }
 
-// PageSize returns the number of items that a page asked for with n has: n itself,
-// or [DefaultPageSize] for 0. Anything else is an [*InvalidError].
+// PageSize returns the effective page size for a request: n, or [DefaultPageSize] if n is 0. It
+// returns an [*InvalidError] if n is negative or exceeds [MaxPageSize].
 func PageSize(n int) (int, error) {
 	switch {
 	case n == 0:
@@ -145,7 +143,7 @@ func validateOwner(field, owner string) error {
 	return nil
 }
 
-// ValidateEpoch checks an epoch that was granted: 1 to [MaxEpoch].
+// ValidateEpoch checks that epoch is between 1 and [MaxEpoch].
 func ValidateEpoch(epoch uint64) error {
 	if epoch < 1 || epoch > MaxEpoch {
 		return &InvalidError{Field: "epoch", Problem: fmt.Sprintf("%d is out of range", epoch), Limit: fmt.Sprintf("1 to %d", int64(MaxEpoch))}
@@ -179,7 +177,7 @@ func validateAttributes(attributes map[string]string) error {
 	for name, value := range attributes {
 		total += len(name) + len(value)
 	}
-	// In the order of names, so that the same attributes get the same answer.
+	// Sort so that the error is deterministic.
 	for _, name := range slices.Sorted(maps.Keys(attributes)) {
 		value := attributes[name]
 		if name == "" {

@@ -5,28 +5,27 @@ import (
 	"strings"
 )
 
-// MemberAction is what is done to a member of a cluster.
+// MemberAction is a kind of cluster membership change.
 type MemberAction string
 
-// The actions. Each, repeated when it has been done, succeeds and changes nothing, so that
-// an unknown outcome can be followed by the same request.
+// Membership actions. They are idempotent, so it is safe to retry after an unknown outcome.
 const (
-	// MemberAdd makes a node that asks to join a learner: it gets the log, and has no vote.
+	// MemberAdd adds a joining node as a learner, which replicates the log but does not vote.
 	MemberAdd MemberAction = "add"
-	// MemberPromote gives a learner that has caught up a vote.
+	// MemberPromote makes a caught-up learner a voter.
 	MemberPromote MemberAction = "promote"
 	// MemberDemote makes a voter a learner.
 	MemberDemote MemberAction = "demote"
 	// MemberRemove removes a member. Its data directory cannot be used again.
 	MemberRemove MemberAction = "remove"
-	// MemberReplace removes a member whose data directory is lost, and makes the node that
-	// asks to join under its name a learner.
+	// MemberReplace removes a member that lost its data directory, and adds the joining node with
+	// the same ID as a learner.
 	MemberReplace MemberAction = "replace"
-	// MemberTransfer makes a voter the leader.
+	// MemberTransfer transfers leadership to a voter.
 	MemberTransfer MemberAction = "transfer"
 )
 
-// MemberChange is one action on the member of a name.
+// MemberChange applies an action to the member with the given ID.
 type MemberChange struct {
 	Action MemberAction
 	ID     string
@@ -34,7 +33,7 @@ type MemberChange struct {
 
 const (
 	maxMemberIDBytes = 64
-	// MemberIDLimit says what the name of a node has to be.
+	// MemberIDLimit describes valid node IDs, for use in error messages.
 	MemberIDLimit = "1 to 64 of a-z, 0-9 and -"
 )
 
@@ -46,7 +45,7 @@ func ValidateMemberID(id string) error {
 	return nil
 }
 
-// Validate returns an [*InvalidError] if c names no action or no possible node.
+// Validate returns an [*InvalidError] if the action or the ID is invalid.
 func (c MemberChange) Validate() error {
 	switch c.Action {
 	case MemberAdd, MemberPromote, MemberDemote, MemberRemove, MemberReplace, MemberTransfer:
@@ -57,14 +56,14 @@ func (c MemberChange) Validate() error {
 
 func (c MemberChange) String() string { return fmt.Sprintf("%s member %q", c.Action, c.ID) }
 
-// MemberError refuses a change of the members that the cluster cannot make as it is now.
-// The refused request has changed nothing; an earlier try of a replacement may have removed the
+// MemberError rejects a membership change that is not possible in the cluster's current state. The
+// rejected request changed nothing, but a previous attempt at a replacement may have removed the
 // lost member.
 type MemberError struct {
 	Change MemberChange
-	// Problem is what is in the way, and what to do about it.
+	// Problem describes the cause and how to resolve it.
 	Problem string
-	// Transient says that it goes away by itself, as that a learner has not caught up yet.
+	// Transient reports that a later retry can succeed, for example once a learner has caught up.
 	Transient bool
 }
 

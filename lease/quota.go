@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Quota names a quota as the access policy does.
+// Quota is the name of a quota in the access policy.
 type Quota string
 
-// The quotas.
+// Quota names.
 const (
 	QuotaRate           Quota = "requests_per_second"
 	QuotaWaiters        Quota = "waiters"

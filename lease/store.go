@@ -6,107 +6,102 @@ import (
 	"time"
 )
 
-// Store grants leases. All methods are safe for concurrent use and obey their
-// context. Errors, found with errors.As and errors.Is:
+// Store grants leases. All methods are safe for concurrent use and honor their context. A
+// successful mutation is durable on a quorum of nodes.
 //
-//   - [*InvalidError]: the request is outside a limit; nothing was proposed.
-//   - [*ExhaustedError]: a limit of the store is reached; nothing was changed.
-//   - [ErrUnavailable]: certainly not done.
-//   - [ErrOutcomeUnknown]: a mutation that may have been done, including one whose
-//     context ended after it was sent. Never returned by a read.
+// In addition to the errors that it documents, any method can return the following; use
+// [errors.Is], [errors.As] or [CodeOf] to test for them.
 //
-// and those that a method names. Errors say what was asked, and of which key, since callers
-// pass them on as they are. A mutation that returns nil error is durable on
-// a majority of the nodes.
+//   - [*InvalidError]: the request is invalid; nothing was changed.
+//   - [*ExhaustedError]: a limit was reached; nothing was changed.
+//   - [ErrUnavailable]: the request was definitely not applied.
+//   - [ErrOutcomeUnknown]: the mutation may have been applied, for example because the context
+//     ended after it was sent. Reads never return it.
+//
+// Error messages name the operation and key, so callers need not wrap them.
 type Store interface {
-	// Acquire grants the key if it was never granted or its lease is over: at the
-	// next epoch, until ttl from now on the cluster clock. While anyone's lease is
-	// unexpired, the caller's own included, it is refused with a [*HeldError].
+	// Acquire grants a free key at the next epoch, for TTL on the cluster clock. It returns a
+	// [*HeldError] if the key has an unexpired lease, even the caller's own.
 	//
-	// A repetition with the owner and request id of the current grant is answered
-	// with that grant, unchanged, for as long as it lasts. One whose grant has
-	// ended, as far as the key's history remembers, is refused with a [*LostError].
-	// Without a request id every call is an attempt of its own.
+	// A retry with the owner and request ID of the current grant returns that grant unchanged. If
+	// the grant has ended and is still in the key's history, the retry returns a [*LostError].
+	// Calls without a request ID are independent of each other.
 	//
-	// With a Wait, it joins the line of those who wait for the key, first come, first
-	// served, and is refused only when the wait is over; see [AcquireRequest.Wait].
+	// With [AcquireRequest.Wait], the call joins the key's first-come, first-served wait queue, and
+	// returns a HeldError only when the wait times out.
 	Acquire(ctx context.Context, req AcquireRequest) (Result, error)
 
-	// Renew moves the end of the lease to ttl from now if that is later. It keeps
-	// the epoch. If owner and epoch are not those of an unexpired lease, it is
-	// refused with a [*LostError]. Each one that is granted is in the history, also if it
-	// does not move the end.
+	// Renew extends the lease to TTL from now. It never shortens the lease or changes the epoch. It
+	// returns a [*LostError] unless the owner and epoch match an unexpired lease. Every successful
+	// renewal is recorded in the history, even if it does not extend the lease.
 	Renew(ctx context.Context, req RenewRequest) (Result, error)
 
-	// BatchRenew renews up to [MaxBatchRenew] leases. The result has an outcome for
-	// each request, in order; the error is for the call as a whole, and then says
-	// nothing of any of them beyond what its code says.
+	// BatchRenew renews up to [MaxBatchRenew] leases and returns one outcome per request, in order.
+	// A non-nil error applies to the whole call.
 	BatchRenew(ctx context.Context, reqs []RenewRequest) ([]Outcome, error)
 
-	// Release ends the lease now. Releasing one's own finished lease succeeds and
-	// changes nothing; once another epoch exists, or for another owner, it is
-	// refused with a [*LostError]. If somebody waits for the key, the lease of the first
-	// in line begins where this one ends. It is for the owner, once it has stopped: an
-	// owner whose lease somebody else releases is not told, and there are two.
+	// Release ends the lease immediately and grants the key to the first waiter, if any. Releasing
+	// one's own ended lease succeeds and changes nothing. It returns a [*LostError] if the key has
+	// a different epoch or owner.
+	//
+	// Only the owner should call Release, after it has stopped working. An owner whose lease is
+	// released by someone else is not notified, so two processes may act as the owner.
 	Release(ctx context.Context, req ReleaseRequest) (Result, error)
 
-	// BatchRelease releases up to [MaxBatchRelease] leases. The result has an outcome for
-	// each request, in order; the error is for the call as a whole, and then says
-	// nothing of any of them beyond what its code says. A request that names in To who
-	// is to have the key is refused with an [*InvalidError]: one key is handed over at a
-	// time. Like Release it can be repeated.
+	// BatchRelease releases up to [MaxBatchRelease] leases and returns one outcome per request, in
+	// order. A non-nil error applies to the whole call. A request that sets To is rejected with an
+	// [*InvalidError]. Like Release, it is safe to retry.
 	BatchRelease(ctx context.Context, reqs []ReleaseRequest) ([]Outcome, error)
 
-	// Forget sets the forgotten floor to the epoch of an unexpired lease; else it is
-	// refused with a [*LostError].
+	// Forget raises [Record.ForgottenAtEpoch] to the lease's epoch. It returns a [*LostError]
+	// unless the owner and epoch match an unexpired lease.
 	Forget(ctx context.Context, req ForgetRequest) (Result, error)
 
-	// Get reads one key. A key that was never granted has epoch 0 and is no error.
+	// Get reads one key. For a key that was never granted, it succeeds with epoch 0.
 	Get(ctx context.Context, req GetRequest) (Result, error)
 
-	// List reads records in the order of their keys' bytes, a page at a time. A page
-	// is one consistent state; a listing as a whole is not.
+	// List returns a page of records in bytewise key order. Each page is a consistent snapshot, but
+	// different pages may reflect different states.
 	List(ctx context.Context, req ListRequest) (ListPage, error)
 
-	// History reads what was granted, in log order, a page at a time: of one key, of those
-	// with a prefix, or of all. It is bounded: old renewals go first, then old grants.
+	// History returns a page of successful mutations in log order, for one key, a prefix or all
+	// keys. Retention is limited: old renewals are dropped first, then old grants.
 	History(ctx context.Context, req HistoryRequest) (HistoryPage, error)
 }
 
-// Outcome is what became of one operation of a batch: exactly one of the two is set.
+// Outcome is the result of one operation in a batch. Exactly one field is set.
 type Outcome struct {
 	Result Result
 	Err    error
 }
 
-// AcquireRequest asks for a lease.
+// AcquireRequest is the argument of [Store.Acquire].
 type AcquireRequest struct {
 	Key        string
 	Owner      string
 	TTL        time.Duration
 	RequestID  string
 	Attributes map[string]string
-	// Wait is how long to wait in line while the key is held: 0, for not at all, to
-	// [MaxWait]. Whoever does not wait is not served before those who do. The place
-	// belongs to the request id, which keeps it for a while between two calls. A caller
-	// whose context ends leaves the line at once; a lease that was granted in that
-	// instant is given back. When the wait is over, the rejection is a [*HeldError], with
-	// the place in line.
+	// Wait is how long to wait for a held key, from 0 (do not wait) to [MaxWait]. Waiters take
+	// precedence over callers that do not wait. The queue position belongs to the request ID and is
+	// retained briefly between calls. If the context ends, the caller leaves the queue, and a lease
+	// granted at that moment is released. If the wait times out, the error is a [*HeldError] with
+	// the queue position.
 	//
-	// In the answer to a call that has waited, Remaining is what is left when the call
-	// returns; with a Clock, it is as of the answer's SentAt, which every store then says.
+	// After a wait, [Result.Remaining] is relative to the return of the call. If Clock is set, it
+	// is relative to [Result.SentAt] instead, which the store must then report.
 	Wait time.Duration
-	// Waited is how long the attempt has waited in earlier calls, 0 to [MaxWait] and 0
-	// without a Wait: it decides the place where the request id is not in line. A store
-	// with one line, which it keeps, need not look at it.
+	// Waited is the time already spent waiting in previous calls, up to [MaxWait]. It must be 0 if
+	// Wait is. It determines the queue position if the request ID is not queued, as after a leader
+	// change. A store that never loses its queue may ignore it.
 	Waited time.Duration
-	// Clock is what the caller counts its lease on: see [Answer.SentAt]. May be nil.
+	// Clock is the clock on which the caller measures the lease; see [Result.SentAt]. It may be
+	// nil.
 	Clock Clock
-	// OnAttempt is called for each try of the call that does not end it: with a [*HeldError]
-	// each time that the attempt is found in line, and with an error of the code
-	// UNAVAILABLE or OUTCOME_UNKNOWN if nobody served the try, or has yet after seconds. The calls come one at a
-	// time, they hold up the call that they are about, and none comes after it has
-	// returned. May be nil.
+	// OnAttempt, if not nil, is called for each attempt that does not end the call. It receives a
+	// [*HeldError] while the caller is queued, and an UNAVAILABLE or OUTCOME_UNKNOWN error if an
+	// attempt failed or has had no response for seconds. Calls are sequential, block the request,
+	// and never occur after it returns.
 	OnAttempt func(error)
 }
 
@@ -115,14 +110,14 @@ func (r AcquireRequest) Mutation() Mutation {
 	return Mutation{Op: OpAcquire, Key: r.Key, Owner: r.Owner, TTL: r.TTL, RequestID: r.RequestID, Attributes: r.Attributes}
 }
 
-// RenewRequest asks for more time.
+// RenewRequest is the argument of [Store.Renew].
 type RenewRequest struct {
 	Key   string
 	Owner string
 	Epoch uint64
 	TTL   time.Duration
-	// Clock and OnAttempt are as those of an [AcquireRequest]. The tries of a batch are told
-	// to each of its requests.
+	// Clock and OnAttempt work as in [AcquireRequest]. In a batch, each attempt is reported to
+	// every request.
 	Clock     Clock
 	OnAttempt func(error)
 }
@@ -132,20 +127,18 @@ func (r RenewRequest) Mutation() Mutation {
 	return Mutation{Op: OpRenew, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, TTL: r.TTL}
 }
 
-// ReleaseRequest gives a lease back.
+// ReleaseRequest is the argument of [Store.Release].
 type ReleaseRequest struct {
 	Key   string
 	Owner string
 	Epoch uint64
-	// To hands the key over to that owner, out of turn: a name within the limits of an
-	// owner's, else the rejection is an [*InvalidError] of field "to". If that owner does
-	// not wait for the key now, nothing is done, and the rejection is a [*NotWaitingError].
-	// Empty for whoever is first in line.
+	// To, if set, hands the key to that owner regardless of its queue position. If that owner is
+	// not waiting, the release fails with a [*NotWaitingError] and changes nothing. An invalid
+	// owner name is an [*InvalidError] for the field "to".
 	To string
 }
 
-// Validate checks r against the limits and returns an [*InvalidError] that names the
-// first field which is outside, or nil.
+// Validate returns an [*InvalidError] for the first invalid field, or nil.
 func (r ReleaseRequest) Validate() error {
 	if err := r.Mutation().Validate(); err != nil || r.To == "" {
 		return err
@@ -153,7 +146,7 @@ func (r ReleaseRequest) Validate() error {
 	return validateOwner("to", r.To)
 }
 
-// ValidateInBatch is Validate for a release in a batch, which hands nothing over.
+// ValidateInBatch is like Validate, but also requires To to be empty.
 func (r ReleaseRequest) ValidateInBatch() error {
 	if err := r.Mutation().Validate(); err != nil || r.To == "" {
 		return err
@@ -166,7 +159,8 @@ func (r ReleaseRequest) Mutation() Mutation {
 	return Mutation{Op: OpRelease, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}
 }
 
-// ForgetRequest declares everything written so far for the key erased.
+// ForgetRequest is the argument of [Store.Forget], which marks all application state written for
+// the key so far as erased.
 type ForgetRequest struct {
 	Key   string
 	Owner string
@@ -178,42 +172,41 @@ func (r ForgetRequest) Mutation() Mutation {
 	return Mutation{Op: OpForget, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}
 }
 
-// Consistency is how fresh a read has to be.
+// Consistency is the consistency level of a read.
 type Consistency uint8
 
 const (
 	// Linearizable reads see everything that was acknowledged before they began.
 	Linearizable Consistency = iota
-	// Stale reads are answered by the node that is asked, from what it has, leader
-	// or not, however far behind.
+	// Stale reads are served from the local state of any node, which may be arbitrarily far behind.
 	Stale
 )
 
-// GetRequest asks for one key.
+// GetRequest is the argument of [Store.Get].
 type GetRequest struct {
 	Key         string
 	Consistency Consistency
 }
 
-// Selection says which records a listing shows.
+// Selection filters the records in a listing.
 type Selection uint8
 
 const (
-	// AllRecords shows every key that has a record.
+	// AllRecords selects every key that has a record.
 	AllRecords Selection = iota
-	// HeldOnly shows the keys whose lease is not over.
+	// HeldOnly selects keys with an unexpired lease.
 	HeldOnly
 )
 
-// ListRequest asks for a page of records.
+// ListRequest is the argument of [Store.List].
 type ListRequest struct {
-	// Prefix is compared by bytes: "a" is a prefix of "a", "a/" and "ab".
+	// Prefix is matched bytewise: "a" matches "a", "a/" and "ab". Empty matches all keys.
 	Prefix      string
 	Selection   Selection
 	Consistency Consistency
-	// PageSize is at most [MaxPageSize]; 0 stands for [DefaultPageSize].
+	// PageSize is at most [MaxPageSize]. Zero means [DefaultPageSize].
 	PageSize int
-	// PageToken is the NextPageToken of the page before; empty for the first.
+	// PageToken is the NextPageToken of the previous page, or empty for the first.
 	PageToken string
 }
 
@@ -226,23 +219,22 @@ type ListPage struct {
 	NextPageToken string
 }
 
-// HistoryRequest asks for a page of history.
+// HistoryRequest is the argument of [Store.History].
 type HistoryRequest struct {
-	// Key is the one key whose history is read; if it is empty, Prefix says which.
+	// Key selects a single key. If it is empty, Prefix applies.
 	Key string
-	// Prefix is compared by bytes, as that of a [ListRequest]. Empty for all keys.
+	// Prefix is matched bytewise. Empty matches all keys.
 	Prefix string
-	// FromIndex leaves out entries with a lower Index; 0 for none. With the index after the last
-	// one that was read, a reader goes on where it has stopped.
+	// FromIndex skips entries with a lower index. To resume reading, pass the last index plus 1.
 	FromIndex   uint64
 	Consistency Consistency
-	// PageSize is at most [MaxPageSize]; 0 stands for [DefaultPageSize].
+	// PageSize is at most [MaxPageSize]. Zero means [DefaultPageSize].
 	PageSize int
-	// PageToken is the NextPageToken of the page before; empty for the first.
+	// PageToken is the NextPageToken of the previous page, or empty for the first.
 	PageToken string
 }
 
-// Validate checks which keys r asks for, and returns an [*InvalidError] or nil.
+// Validate returns an [*InvalidError] if Key or Prefix is invalid, or if both are set.
 func (r HistoryRequest) Validate() error { return validateScope(r.Key, r.Prefix) }
 
 // Matches reports whether e passes the filters of r.

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Limits of waiting for a key.
+// Wait queue limits.
 const (
-	// MaxWait is how long one attempt to acquire may wait.
+	// MaxWait is the maximum [AcquireRequest.Wait].
 	MaxWait = 10 * time.Minute
 	// MaxPoll is the maximum length of a [Poll]. In addition, at least PollsPerTTL polls must fit
 	// into the requested TTL, because the holder counts the lease from when it sent the successful
@@ -16,38 +16,35 @@ const (
 	MaxPoll     = 10 * time.Second
 	PollsPerTTL = 4
 
-	// MaxWaitersPerKey and MaxWaiters are how many attempts may be in line for one key,
-	// and for all keys together. More are refused with an [*ExhaustedError]. One client gets at
-	// most half of what the others leave of MaxWaiters.
+	// MaxWaitersPerKey and MaxWaiters limit the waiters for one key and for all keys. Further
+	// waiters are rejected with an [*ExhaustedError]. One client may use at most half of the share
+	// of MaxWaiters that other clients leave free.
 	MaxWaitersPerKey = 10_000
 	MaxWaiters       = 100_000
 )
 
-// MaxPollFor returns how long a poll of an attempt with that ttl may stay in line, in
-// whole milliseconds: a quarter of the ttl, and at most [MaxPoll].
+// MaxPollFor returns the maximum length of a poll for ttl: a quarter of ttl, at most [MaxPoll],
+// rounded down to milliseconds.
 func MaxPollFor(ttl time.Duration) time.Duration {
 	return min(ttl/PollsPerTTL, MaxPoll).Truncate(time.Millisecond)
 }
 
-// Poll is one beat of a waiting acquire, in the form in which it travels. Who waits
-// sends one after the other, all with one request id, each before the one before it
-// ends: the place in line belongs to the request id.
+// Poll is one long-poll request of a waiting acquire. A waiter sends overlapping polls with the
+// same request ID, which holds its queue position. It is for implementations of [Store];
+// applications set [AcquireRequest.Wait].
 type Poll struct {
 	Mutation Mutation
-	// Wait is how long this poll stays in line. It is positive, and at most
-	// [MaxPollFor].
+	// Wait is how long this poll stays queued. It is positive and at most [MaxPollFor].
 	Wait time.Duration
-	// Waited is how long the attempt has waited before this poll, under earlier polls or
-	// other leaders: 0 to [MaxWait]. It decides the place in a line that does not know
-	// the request id.
+	// Waited is the time spent waiting before this poll, including under previous leaders, up to
+	// [MaxWait]. It determines the queue position if the request ID is not queued.
 	Waited time.Duration
 	// WaiterQuota limits the waiters of the caller's identity; 0 for no limit. The leader sets it
 	// from its policy, and clients cannot send it.
 	WaiterQuota int
 }
 
-// Validate checks p against the limits and returns an [*InvalidError] that names the
-// first field which is outside, or nil.
+// Validate returns an [*InvalidError] for the first invalid field, or nil.
 func (p Poll) Validate() error {
 	m := p.Mutation
 	if err := m.Validate(); err != nil {
@@ -67,8 +64,7 @@ func (p Poll) Validate() error {
 	return nil
 }
 
-// Validate checks r against the limits and returns an [*InvalidError] that names the
-// first field which is outside, or nil.
+// Validate returns an [*InvalidError] for the first invalid field, or nil.
 func (r AcquireRequest) Validate() error {
 	if err := r.Mutation().Validate(); err != nil {
 		return err
@@ -82,9 +78,9 @@ func (r AcquireRequest) Validate() error {
 	return nil
 }
 
-// WaitObserver returns an OnAttempt, for an [AcquireRequest] that waits, which calls notify when it
-// is known who is in the way, and again whenever the owner, the epoch or the place in line
-// has changed. It is for one acquire.
+// WaitObserver returns an [AcquireRequest.OnAttempt] callback for a single waiting acquire. It
+// calls notify once the current owner is known, and whenever the owner, epoch or queue position
+// changes.
 func WaitObserver(notify func(HeldError)) func(error) {
 	var last HeldError
 	return func(err error) {
@@ -96,38 +92,38 @@ func WaitObserver(notify func(HeldError)) func(error) {
 	}
 }
 
-// WaitersRequest asks who waits for a key.
+// WaitersRequest requests a page of a key's wait queue.
 type WaitersRequest struct {
 	Key string
-	// Skip is how many from the front of the queue are left out, for the next page of a
-	// long one: 0 to [MaxWaitersPerKey].
+	// Skip is the number of waiters to skip, from 0 to [MaxWaitersPerKey].
 	Skip int
-	// PageSize is at most [MaxPageSize]; 0 stands for [DefaultPageSize].
+	// PageSize is at most [MaxPageSize]. Zero means [DefaultPageSize].
 	PageSize int
 }
 
-// WaitersPage is who waits for a key, in the order in which they are granted it, at one
-// instant. The queue is in the memory of the leader: after a change of leaders it is empty
-// until those who wait have sent their next polls.
+// WaitersPage is a snapshot of part of a wait queue, in grant order. The queue lives in the
+// leader's memory, so after a leader change it is empty until the waiters poll again.
 type WaitersPage struct {
 	Waiters []Waiter
-	// Total is how many wait, on this page or not.
+	// Total is the length of the whole queue.
 	Total int
 }
 
-// Waiter is an attempt to acquire a key that waits. Its request id is not told: whoever
-// knows it can take the grant.
+// Waiter is a queued acquire. Its request ID is omitted, because anyone who knows it can claim the
+// grant.
 type Waiter struct {
-	// Position is 1 for the next to be granted the key. Whoever is absent is passed over.
+	// Position is 1 for the head of the queue.
 	Position int
 	Owner    string
-	// Waited is for how long, with what it says that it had waited at earlier leaders.
+	// Waited is the time spent waiting, including the time that the waiter reports for previous
+	// leaders.
 	Waited time.Duration
-	// Absent says that it has no poll with the leader now: it is between two, or gone.
+	// Absent reports that the waiter has no open poll, because it is between polls or has gone.
+	// Grants skip absent waiters.
 	Absent bool
 }
 
-// Validate returns an [*InvalidError] of what is outside a limit, or nil.
+// Validate returns an [*InvalidError] for the first invalid field, or nil.
 func (r WaitersRequest) Validate() error {
 	if err := ValidateKey(r.Key); err != nil {
 		return err

@@ -9,50 +9,46 @@ import (
 	"time"
 )
 
-// Watcher is a store whose changes can be followed. Its methods are safe for
-// concurrent use.
+// Watcher streams the changes of a store. It is safe for concurrent use.
 type Watcher interface {
-	// Watch returns what happens to the keys of req, in log order, without a gap and
-	// without a repeat, until the context ends or the watch cannot go on. The first
-	// update comes as soon as the watch has begun, and has its position unless a listing
-	// begins; from then on one comes at least every five seconds while the store is up,
-	// if only to tell the position.
+	// Watch yields the changes to the selected keys in log order, without gaps or duplicates. The
+	// first update arrives as soon as the watch starts, and has a position unless it starts a
+	// listing. While the store is available, an update follows at least every five seconds, even if
+	// it only reports the position.
 	//
-	// The last element has an error and nothing else:
+	// The last element carries only an error:
 	//
-	//   - [*InvalidError]: the request is outside a limit, or its position is of another
-	//     cluster or of the future.
-	//   - [*CompactedError]: what comes next is kept no longer. A watch with Sync begins
-	//     with a new listing instead.
-	//   - [*ExhaustedError]: a limit of the store is reached.
-	//   - the context's error, with its cause: it has ended. If nobody served the watch at
-	//     that moment, it is [ErrUnavailable] too.
+	//   - [*InvalidError]: the request is invalid, or its position is in the future or from another
+	//     cluster.
+	//   - [*CompactedError]: the next events are no longer retained. With Sync, the watch starts a
+	//     new listing instead.
+	//   - [*ExhaustedError]: a limit was reached.
+	//   - The context's error and cause. It also matches [ErrUnavailable] if no node was serving
+	//     the watch.
 	//
-	// Whoever stops taking elements ends the watch. The sequence can be gone through once.
+	// Breaking out of the loop ends the watch. The iterator is single-use.
 	Watch(ctx context.Context, req WatchRequest) iter.Seq2[WatchUpdate, error]
 }
 
-// WatchRequest says what to watch, and from where on.
+// WatchRequest is the argument of [Watcher.Watch].
 type WatchRequest struct {
-	// Key is the one key to watch; if it is empty, Prefix says which.
+	// Key selects a single key. If it is empty, Prefix applies.
 	Key string
-	// Prefix is compared by bytes: "a" is a prefix of "a", "a/" and "ab". Empty for all
-	// keys.
+	// Prefix is matched bytewise: "a" matches "a", "a/" and "ab". Empty matches all keys.
 	Prefix string
-	// Renewals has renewals reported too. There are many.
+	// Renewals includes [Renewed] events, which are frequent.
 	Renewals bool
-	// After is where to go on: everything up to it has been seen. Zero to begin with now.
+	// After resumes the watch after this position. The zero value starts from now.
 	After Position
-	// Sync has the watch begin with a listing of what there is, and with another one
-	// whenever what comes next is kept no longer. With After the first is left out as
-	// long as what comes after it is still kept.
+	// Sync starts the watch with a listing of the current records, and lists them again whenever
+	// events have been compacted. With After, the initial listing is skipped if the watch can
+	// resume.
 	Sync bool
-	// Selection says which records the listing has.
+	// Selection filters the records of a listing.
 	Selection Selection
 }
 
-// Validate checks the limits that r can be held to by itself, and returns an
-// [*InvalidError] or nil.
+// Validate returns an [*InvalidError] if Key or Prefix is invalid, or if both are set.
 func (r WatchRequest) Validate() error { return validateScope(r.Key, r.Prefix) }
 
 // validateScope checks a request for one key, or for those with a prefix.
@@ -66,19 +62,18 @@ func validateScope(key, prefix string) error {
 	return ValidateKey(key)
 }
 
-// Position is a place in the log of one cluster: everything up to Index has been
-// seen. It is good for any node of that cluster and for any watch. The zero value is
-// none.
+// Position is a point in a cluster's log: everything up to Index has been seen. It is valid for any
+// watch on any node of that cluster. The zero value means no position.
 type Position struct {
 	ClusterID string
 	Index     uint64
 }
 
-// String returns p as [ParsePosition] takes it: the cluster's id, a colon, the index.
+// String formats p as CLUSTER_ID:INDEX.
 func (p Position) String() string { return p.ClusterID + ":" + strconv.FormatUint(p.Index, 10) }
 
-// ParsePosition is the inverse of [Position.String]; what is no position is an
-// [*InvalidError].
+// ParsePosition is the inverse of [Position.String]. It returns an [*InvalidError] for malformed
+// input.
 func ParsePosition(s string) (Position, error) {
 	at := strings.LastIndexByte(s, ':')
 	if at > 0 {
@@ -89,50 +84,48 @@ func ParsePosition(s string) (Position, error) {
 	return Position{}, &InvalidError{Field: "after", Problem: fmt.Sprintf("is %.80q", s), Limit: "a watch position, CLUSTER_ID:INDEX"}
 }
 
-// WatchUpdate is one step of a watch.
+// WatchUpdate is one message of a watch.
 type WatchUpdate struct {
-	// Reset says that a listing begins: what the watch has told before is void.
+	// Reset marks the start of a listing. Discard all state derived from previous updates.
 	Reset bool
-	// Records are of a listing. A key may come more than once in it, and the last counts. A
-	// record of epoch 0 takes back an earlier one: the key was retired meanwhile.
+	// Records is part of a listing. If a key appears more than once, the last record wins. A record
+	// with epoch 0 means that the key was retired during the listing.
 	Records []Record
-	// Synced says that the listing is complete: it is the state at Position, with the
-	// clock at Now.
+	// Synced marks the end of a listing, which then reflects the state at Position and Now.
 	Synced bool
-	// Events are what happened, in log order, those of one log entry together in one
-	// update unless they are very many.
+	// Events are in log order. The events of one log entry arrive in one update unless there are
+	// very many.
 	Events []Event
-	// Position is where a later watch can go on after this update. It is zero within a
-	// listing, and while more events of the same log entry are to come.
+	// Position is where a new watch can resume after this update. It is zero during a listing, and
+	// while more events of the same log entry are pending.
 	Position Position
-	// Now is the cluster clock as of Position: what is left of a lease that the update
-	// shows is its LeaseUntil less Now, and less by the time since, which nobody who
-	// watches can know exactly. It is good for showing, never as a right to act.
+	// Now is the cluster clock at Position. LeaseUntil minus Now is a lease's remaining time at
+	// that point, but the update may be arbitrarily old. Use it for display only.
 	Now Instant
 }
 
-// EventKind is what happened to a lease.
+// EventKind is the type of an [Event].
 type EventKind uint8
 
-// The kinds.
+// Event kinds.
 const (
-	// Acquired: the key was granted, at a new epoch.
+	// Acquired means that the key was granted at a new epoch.
 	Acquired EventKind = 1
-	// Renewed: its lease was renewed. Its end may be unchanged. The record has no attributes.
+	// Renewed means that the lease was renewed, though not necessarily extended. The record omits
+	// attributes.
 	Renewed EventKind = 2
-	// Released: its owner gave it back.
+	// Released means that the owner released the lease.
 	Released EventKind = 3
-	// Forgotten: what was written up to its epoch counts as erased.
+	// Forgotten means that [Record.ForgottenAtEpoch] was set to the current epoch.
 	Forgotten EventKind = 4
-	// Expired: its end has passed on the cluster clock. A lease that was released does
-	// not expire.
+	// Expired means that the lease expired on the cluster clock. Released leases do not expire.
 	Expired EventKind = 5
-	// Evicted: it was taken away from its owner. Unless its end is at the event's At or
-	// before, it lasts until then.
+	// Evicted means that the lease was evicted. If its LeaseUntil is after the event's At, it lasts
+	// until then.
 	Evicted EventKind = 6
-	// Retired: the record was removed. If the key is granted again, its epoch is higher.
+	// Retired means that the record was deleted. A later grant still has a higher epoch.
 	Retired EventKind = 7
-	// Restored: the key came back from a backup. Nobody holds it.
+	// Restored means that the key was restored from a backup. It is free.
 	Restored EventKind = 8
 )
 
@@ -141,7 +134,7 @@ var eventKinds = [...]string{
 	Evicted: "evicted", Retired: "retired", Restored: "restored",
 }
 
-// String returns the word for k on the wire and on the command line.
+// String returns the name used on the wire and in the CLI.
 func (k EventKind) String() string {
 	if k < Acquired || k > Restored {
 		return fmt.Sprintf("event(%d)", uint8(k))
@@ -149,7 +142,7 @@ func (k EventKind) String() string {
 	return eventKinds[k]
 }
 
-// ParseEventKind is the inverse of [EventKind.String]; ok is false for another word.
+// ParseEventKind is the inverse of [EventKind.String]. It returns false for an unknown name.
 func ParseEventKind(word string) (k EventKind, ok bool) {
 	for k := Acquired; k <= Restored; k++ {
 		if eventKinds[k] == word {
@@ -179,34 +172,31 @@ func EventKindOf(op Op) EventKind {
 	}
 }
 
-// Event is something that happened to a key.
+// Event is a change to a key.
 type Event struct {
 	Kind EventKind
-	// Record is the key's record after it. Of an expired lease it is as before: that
-	// lease is over since its LeaseUntil. So is that of a retired key, which has no record.
+	// Record is the key's record after the event. For [Expired] and [Retired], it is the record
+	// from before the event.
 	Record Record
-	// By is who evicted the owner or retired the key; empty for other events, or if it is not
-	// known.
+	// By names the operator of an evict or retire, if known.
 	By string
-	// Index is the log entry in which it happened, or was found: leases that have ended
-	// are found by the first entry with a later clock, and come, in the order of their
-	// end and key, before what the entry itself did.
+	// Index is the log index of the event. An expiry belongs to the first entry whose clock has
+	// passed it. Expiries precede the entry's own events, ordered by LeaseUntil and key.
 	Index uint64
-	// At is the cluster clock of that entry: not a time of day. Of an expired lease it is
-	// its LeaseUntil or later.
+	// At is the cluster clock of that entry. For [Expired], it is at or after LeaseUntil.
 	At Instant
-	// Wall is the wall clock of the leader that proposed that entry: for people to read,
-	// nothing else. The zero time if the server does not tell it.
+	// Wall is the wall clock of the leader that proposed the entry, for display only. It is zero if
+	// unknown.
 	Wall time.Time
 }
 
-// CompactedError says that a watch cannot begin after a position: something after it
-// is kept no longer. List what there is and watch from there (Sync does both), or ask
-// another node, which may have kept more.
+// CompactedError reports that a watch cannot resume, because events after its position are no
+// longer retained. List the keys and watch from there ([WatchRequest.Sync] does both), or try
+// another node, which may retain more.
 type CompactedError struct {
-	// After is the position that was asked for.
+	// After is the requested position.
 	After Position
-	// Oldest is the oldest that the asked node has everything after.
+	// Oldest is the oldest position from which the node can resume.
 	Oldest Position
 }
 
@@ -219,8 +209,8 @@ func (e *CompactedError) Code() Code { return CodeCompacted }
 
 // WatchTooSlowError ends a watch whose reader fell behind. Resume after Last.
 type WatchTooSlowError struct {
-	// Last is the position of the last update that was certainly taken; its Index is 0 if
-	// none was. What has come after it counts all the same.
+	// Last is the position of the last update known to have been read; its Index is 0 if there was
+	// none. Updates received after it are still valid.
 	Last Position
 }
 

@@ -76,7 +76,8 @@ func (c *Cluster) Leader() int {
 	return leader
 }
 
-// Stop shuts node i down gracefully, if it is running. Stop a majority to cause an outage.
+// Stop gracefully shuts down node i, if it is running. Stop enough nodes to lose quorum to cause an
+// outage.
 func (c *Cluster) Stop(i int) {
 	c.t.Helper()
 	c.nodes.Stop(i)

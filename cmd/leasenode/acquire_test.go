@@ -134,7 +134,7 @@ func TestUnknownOutlastsARejection(t *testing.T) {
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		store.FailAll(leasetest.Acquire, leasetest.Fault{Err: &lease.ExhaustedError{Resource: "calls", Limit: 1}})
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "free", "--owner", "o", "--wait", "3s")
-		if got.code != exitUnavailable || !strings.Contains(got.stderr, "no more calls") || !strings.Contains(got.stderr, "--request-id ") {
+		if got.code != exitUnavailable || !strings.Contains(got.stderr, "too many calls") || !strings.Contains(got.stderr, "--request-id ") {
 			t.Errorf("%+v", got)
 		}
 		check(t, "attempts", store.Calls(leasetest.Acquire), 2)

@@ -14,8 +14,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Evict takes a lease away from its owner; see [lease.EvictRequest]. Errors: a [*lease.LostError] if
-// the latest lease of the key has another epoch, and those of a [lease.Store]. It can be repeated.
+// Evict revokes a lease; see [lease.EvictRequest]. It is safe to retry. Besides the errors of
+// [lease.Store], it returns a [*lease.LostError] if the key's latest lease has a different epoch.
 func (c *Client) Evict(ctx context.Context, req lease.EvictRequest) (lease.Result, error) {
 	p := wire.EvictToProto(req)
 	return mutate(ctx, c, &rpc[*leasepb.EvictResponse]{
@@ -24,9 +24,9 @@ func (c *Client) Evict(ctx context.Context, req lease.EvictRequest) (lease.Resul
 	}, nil)
 }
 
-// Retire removes the records of keys that nobody uses, and returns an outcome for each; see
-// [lease.RetireRequest]. A key without a record is answered, and not changed. A key is refused with
-// a [*lease.HeldError] or a [*lease.InUseError]. The call can be repeated.
+// Retire deletes the records of unused keys and returns one outcome per key; see
+// [lease.RetireRequest]. A key without a record succeeds with Changed false. A key in use fails
+// with a [*lease.HeldError] or a [*lease.InUseError]. It is safe to retry.
 func (c *Client) Retire(ctx context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {
 	p := wire.RetireToProto(req)
 	return mutateBatch(ctx, c, &rpc[*leasepb.RetireResponse]{
@@ -37,9 +37,9 @@ func (c *Client) Retire(ctx context.Context, req lease.RetireRequest) ([]lease.O
 	})
 }
 
-// Backup writes a backup of the cluster to w, as a file for "leasenode backup restore". The first
-// endpoint that can makes it; one that makes another backup cannot. If Backup returns an error,
-// what it has written is useless.
+// Backup writes a backup of the cluster to w, in the format that "leasenode backup restore" reads.
+// It uses the first available node that is not busy with another backup. If it fails, discard the
+// output.
 func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 	var last lastError
 	for n := 0; ; n++ {
@@ -91,10 +91,11 @@ func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer, last 
 	return started, explained
 }
 
-// Restore takes one step of a restore from a backup, and returns how far the cluster is. Package
-// fsm encodes the steps. Errors: a [*lease.RestoreError] if the cluster cannot be restored, and
-// [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown] if the step was not answered within ctx; it
-// can be repeated.
+// Restore applies one step of a restore from a backup and returns the progress. It is a low-level
+// call for "leasenode backup restore"; package fsm encodes the steps.
+//
+// It returns a [*lease.RestoreError] if the cluster cannot be restored, and [lease.ErrUnavailable]
+// or [lease.ErrOutcomeUnknown] if ctx ends first. It is safe to retry.
 func (c *Client) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
 	p, err := administer(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.RestoreResponse, error) {
 		return leasepb.NewClusterServiceClient(conn).Restore(ctx, &leasepb.RestoreRequest{Step: step})

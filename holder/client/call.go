@@ -18,7 +18,7 @@ import (
 const (
 	// maxOpenAttempts limits the concurrent attempts of one call.
 	maxOpenAttempts = 8
-	// bulkSkippedPauses makes the pauses of a bulk call start at 77 ms.
+	// bulkBackoffOffset makes the backoff of a bulk call start at 77 ms.
 	bulkSkippedPauses = 15
 	// silenceInterval is how often an attempt without a response is reported.
 	silenceInterval = 2 * time.Second

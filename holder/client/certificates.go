@@ -14,13 +14,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TLSFiles are PEM files: the client's certificate and its key, and the CAs that sign those of
-// the nodes. All three are needed without a token. They are read again when they change.
+// TLSFiles holds the paths of PEM files: the client's certificate and key, and the CA bundle that
+// verifies the nodes. With a token, only CA is required. The files are reloaded when they change.
 type TLSFiles struct{ Cert, Key, CA string }
 
-// WithTokenFile has the client say who it is by the token in a file, in place of a certificate:
-// then [TLSFiles] needs the CAs only. The file is read again, so that a token can be
-// replaced. One that cannot be read fails the calls. An empty path means no token.
+// WithTokenFile authenticates with the bearer token in a file instead of a client certificate. It
+// requires [WithTLS]. The file is reread so that the token can be rotated, and calls fail if it is
+// unreadable. An empty path means no token.
 func WithTokenFile(path string) Option {
 	if path == "" {
 		return func(c *conns) { c.token = nil }
@@ -28,7 +28,7 @@ func WithTokenFile(path string) Option {
 	return func(c *conns) { c.token = func() ([]byte, error) { return os.ReadFile(path) } }
 }
 
-// WithToken is [WithTokenFile] for a token that stays the same as long as the client is open.
+// WithToken is like [WithTokenFile], but uses a fixed token.
 func WithToken(token string) Option {
 	return func(c *conns) { c.token = func() ([]byte, error) { return []byte(token), nil } }
 }
@@ -48,12 +48,11 @@ func (s tokenSource) GetRequestMetadata(context.Context, ...string) (map[string]
 // RequireTransportSecurity implements [credentials.PerRPCCredentials].
 func (tokenSource) RequireTransportSecurity() bool { return true }
 
-// WithTLS has the client's connections encrypted, and both sides prove who they are. The
-// certificate of a node has to name the host of its endpoint. Files that cannot be read are an
-// error of [Dial].
+// WithTLS enables TLS, which is mutual if files includes a client certificate. Each node's
+// certificate must be valid for the host of its endpoint. [Dial] fails if the files cannot be read.
 func WithTLS(files TLSFiles) Option { return func(c *conns) { c.tls = tlsfiles.Files(files) } }
 
-// openCertificates reads the certificates that the client is to have.
+// loadCredentials sets up the transport credentials.
 func (c *conns) openCertificates() error {
 	c.credentials = insecure.NewCredentials()
 	if !c.tls.Set() {
@@ -73,7 +72,7 @@ func (c *conns) openCertificates() error {
 	return nil
 }
 
-// reloading are credentials that read their files again for new connections.
+// reloadingCredentials uses the current certificate files for each new connection.
 type reloading struct {
 	credentials.TransportCredentials
 	source *tlsfiles.Source

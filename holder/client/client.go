@@ -15,16 +15,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Client is a connection to a cluster. It implements [lease.Store] and [lease.Watcher]. Its
-// methods are safe for concurrent use.
+// Client is a connection to a cluster. It implements [lease.Store] and [lease.Watcher], and is safe
+// for concurrent use.
 //
-// A call is retried until a node has answered it or its context ends. A slow attempt stays open
-// while another goes to the next node, and the first success wins. If a mutation may have
-// been done by then, the error is [lease.ErrOutcomeUnknown]; if it certainly was not,
-// [lease.ErrUnavailable].
+// Each call is retried until a node serves it or its context ends. A slow attempt is hedged: it
+// stays open while another goes to the next node, and the first success wins. If the context ends,
+// the error is [lease.ErrOutcomeUnknown] if a mutation may have been applied, and
+// [lease.ErrUnavailable] otherwise.
 //
-// A client stays with one cluster: see [WithClusterID]. It skips the nodes of other clusters, and
-// returns a [*lease.WrongClusterError] if it finds no others. Once it has detected a rollback, all
+// A client is pinned to one cluster; see [WithClusterID]. It skips nodes of other clusters, and
+// returns a [*lease.WrongClusterError] if it finds only those. Once it detects a rollback, all
 // lease operations fail with a [*lease.RolledBackError] until the cluster is restored.
 type Client struct {
 	conns *conns
@@ -35,39 +35,37 @@ var _ lease.Store = (*Client)(nil)
 // Option configures a client.
 type Option func(*conns)
 
-// WithFixedEndpoints restricts the client to its endpoints: it ignores the addresses that
-// nodes announce. Use it where clients cannot reach those. Every node forwards to the leader
-// what it cannot do itself.
+// WithFixedEndpoints makes the client use only the endpoints given to [Dial], and ignore the
+// addresses that nodes advertise. Use it if those are unreachable from the client. Followers
+// forward requests to the leader.
 func WithFixedEndpoints() Option { return func(c *conns) { c.fixed = true } }
 
-// WithDialer makes the client connect with dial, which gets the address as the endpoints or
-// the nodes spell it. Use it for proxies and simulated networks.
+// WithDialer sets the function that opens connections, for example through a proxy or a simulated
+// network. It receives endpoints and advertised addresses verbatim.
 func WithDialer(dial func(ctx context.Context, addr string) (net.Conn, error)) Option {
 	return func(c *conns) { c.dial = dial }
 }
 
-// WithClock sets the clock that measures how much of a lease is used up when an Acquire that
-// has waited returns. It counts only if the request names no clock: see
-// [lease.AcquireRequest.Wait]. The default is that of NewClock in package holder, which goes
-// on while the machine sleeps.
+// WithClock sets the clock that adjusts [lease.Result.Remaining] after a waiting acquire whose
+// request has no Clock; see [lease.AcquireRequest.Wait]. The default is holder.NewClock, which
+// keeps running while the machine is suspended.
 func WithClock(clock lease.Clock) Option { return func(c *conns) { c.clock = clock } }
 
-// WithLogger sets the client's logger. By default, warnings go to [slog.Default]. To log nothing,
-// use [slog.DiscardHandler].
+// WithLogger sets the client's logger. By default, warnings go to [slog.Default]. To disable
+// logging, use [slog.DiscardHandler].
 //
-// The client warns when no node has served its calls for about 5 s, with the addresses and the
-// latest error. It repeats the warning rarely, and logs when a node serves again. For a watch or an
-// observation this is the only sign of an outage. A Holder also logs the outages of its own calls.
+// The client logs an outage after about 5 s, with the endpoints and the latest error, then at
+// growing intervals, and when it ends. For [Client.Watch] and [Client.Observe], this is the only
+// sign of an outage. A Holder also logs outages of its own calls.
 //
 // Records pass through a bounded queue, so a blocked logger never delays a call.
 func WithLogger(logger *slog.Logger) Option {
 	return func(c *conns) { c.availability.Log = logqueue.New(logger) }
 }
 
-// WithTraceparent has the nodes trace the calls of the client. With each call they get what
-// traceparent returns for its context: the header of that name of W3C Trace Context, which says
-// to which span the call belongs, or "" for a call that nobody traces. It is called for each
-// try, and has to be safe for concurrent use. With OpenTelemetry it is
+// WithTraceparent propagates trace context to the nodes. traceparent returns the W3C traceparent
+// header for a call's context, or "" if the call is not traced. It is called for each attempt and
+// must be safe for concurrent use. With OpenTelemetry, use:
 //
 //	func(ctx context.Context) string {
 //		carrier := propagation.MapCarrier{}
@@ -78,14 +76,12 @@ func WithTraceparent(traceparent func(ctx context.Context) string) Option {
 	return func(c *conns) { c.traceparent = traceparent }
 }
 
-// Dial returns a client of a cluster. The endpoints are the addresses of its nodes, in any order,
-// as host:port. The host is a name or an address, in brackets for IPv6, and may be empty for this
-// machine. There is neither a default port nor a scheme. With [WithDialer] an endpoint is
-// whatever dial accepts.
+// Dial returns a client for the cluster at the given endpoints. Each is a node's host:port, without
+// a scheme; the port is required. Enclose IPv6 addresses in brackets. An empty host means the local
+// machine. With [WithDialer], an endpoint is any string that the dialer accepts.
 //
-// Dial does not connect: the first call does. It fails only for malformed endpoints, with an
-// [*lease.InvalidError] of the field "endpoints", for a malformed cluster ID, and for unreadable
-// certificates.
+// Connections are opened on first use, so Dial fails only for invalid arguments, with an
+// [*lease.InvalidError], or for unreadable certificates.
 func Dial(endpoints []string, options ...Option) (*Client, error) {
 	c, err := newConns(endpoints, options)
 	if err != nil {
@@ -97,16 +93,15 @@ func Dial(endpoints []string, options ...Option) (*Client, error) {
 // Close closes the connections, and flushes the log for up to a second. Calls in progress fail.
 func (c *Client) Close() error { return c.conns.close() }
 
-// Acquire implements [lease.Store]. All tries of a call have one request id: that of the
-// request, or else a random one. If the answer to a random one was lost, and its lease has
-// ended since, the call continues under a new id: the caller never held that lease.
+// Acquire implements [lease.Store]. All attempts share the request's ID, or a random one if it has
+// none. If a grant under a random ID ends before its response arrives, the caller never held it,
+// and the call continues with a new ID.
 //
-// A call with a Wait sends polls. They have connections of their own, so that they do not delay
-// renewals. When the leader changes, the call joins the queue of the new one, at the position
-// that its waiting time gives it. If ctx is cancelled during the wait, the error is
-// [lease.ErrOutcomeUnknown], since the key may be granted at that moment; the cluster then
-// releases it. A deadline of ctx shortens the wait instead, so that the outcome is known if the
-// cluster answers.
+// A call with a Wait sends long polls on separate connections, so that they do not delay renewals.
+// After a leader change, it rejoins the queue at a position based on the time it has waited. If ctx
+// is canceled during the wait, the error is [lease.ErrOutcomeUnknown]; a lease granted at that
+// moment is released by the cluster, or expires. A context deadline shortens the wait instead, so
+// the outcome is known as long as the cluster responds.
 func (c *Client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	a := acquireAttempt{req: req, ownRequestID: req.RequestID == ""}
 	if a.ownRequestID {
@@ -118,11 +113,11 @@ func (c *Client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.R
 	return c.acquire(ctx, a)
 }
 
-// acquireAttempt is an acquire, and what is known of its request id.
+// acquireCall is an acquire and the state of its request ID.
 type acquireAttempt struct {
 	req          lease.AcquireRequest
-	ownRequestID bool  // the request id was made here, and can be replaced
-	unknown      error // of a try that may have been granted, and its answer lost; or nil
+	ownRequestID bool  // the request ID was generated here and can be replaced
+	unknown      error // error of an attempt that may have been granted, or nil
 }
 
 // acquire is Acquire without a wait.
@@ -176,14 +171,14 @@ func (c *Client) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Res
 	}, nil)
 }
 
-// BatchRenew implements [lease.Store]. The batch is retried only if the call failed as a
-// whole. The caller handles the failures of single renewals.
+// BatchRenew implements [lease.Store]. It retries only if the whole call fails; the caller handles
+// failures of individual renewals.
 func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 	p := &leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, len(reqs)), Compact: true}
 	invalid := make([]error, len(reqs))
 	for i, req := range reqs {
 		p.Renewals[i], invalid[i] = wire.RenewToProto(req)
-		if invalid[i] != nil { // what cannot be encoded keeps its index
+		if invalid[i] != nil { // a placeholder keeps the indexes aligned
 			p.Renewals[i] = &leasepb.RenewRequest{}
 		}
 	}

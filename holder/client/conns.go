@@ -25,13 +25,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// conns has the connections to nodes, by address, and the leader's address.
+// conns manages the connections to nodes and tracks the leader.
 type conns struct {
 	endpoints    []string
-	fixed        bool                                                     // use no address but the endpoints
-	dial         func(ctx context.Context, addr string) (net.Conn, error) // nil for the system's
+	fixed        bool                                                     // use only the endpoints
+	dial         func(ctx context.Context, addr string) (net.Conn, error) // nil for the default dialer
 	availability retry.Availability
-	clock        lease.Clock // for requests that name none
+	clock        lease.Clock // for requests without a Clock
 	tls          tlsfiles.Files
 	credentials  credentials.TransportCredentials
 	token        tokenSource                      // nil without one
@@ -50,8 +50,8 @@ type conns struct {
 	backoffs     map[string]addressBackoff
 	lastServed   *attempt // of the calls to the leader; may be nil
 	closed       bool
-	// known are the endpoints and the addresses of other members; nil until those are learned.
-	// It is replaced, and never changed. members are the addresses by id.
+	// known lists the endpoints and the discovered member addresses, and is nil before discovery.
+	// It is copy-on-write. members maps IDs to addresses.
 	known     []string
 	members   map[string]string
 	learnedAt time.Time
@@ -61,7 +61,7 @@ type conns struct {
 	background sync.WaitGroup
 }
 
-// addressBackoff is the state of an address that has not answered lately.
+// addressBackoff is the state of an address that recently failed to respond.
 type addressBackoff struct {
 	failures int
 	until    time.Time // until then, others are tried first
@@ -71,10 +71,9 @@ const (
 	// firstAvoid and maxAvoid bound how long an address that gave no answer is avoided.
 	firstAvoid = time.Second
 	maxAvoid   = time.Minute
-	// maxLearned is how many addresses from answers are used next to the endpoints: a
-	// cluster has fewer nodes.
+	// maxLearned limits the discovered addresses. It exceeds the size of any cluster.
 	maxLearned = 16
-	// maxLongCalls is how many long calls one connection carries: a node takes 1,000.
+	// maxLongCalls limits the long calls per connection. A node accepts 1,000.
 	maxLongCalls = 400
 )
 
@@ -101,8 +100,8 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 	return c, nil
 }
 
-// validEndpoints returns an error for the first malformed endpoint. An endpoint without a port
-// is one: gRPC would use its default port, which no node has.
+// validateEndpoints returns an error for the first malformed endpoint. The port is required, since
+// no node listens on gRPC's default.
 func (c *conns) validEndpoints() error {
 	if len(c.endpoints) == 0 {
 		return &lease.InvalidError{Field: "endpoints", Problem: "is empty", Limit: "the addresses of one or more nodes, host:port each"}
@@ -149,7 +148,7 @@ func (c *conns) connect(addr string, options ...grpc.DialOption) (*grpc.ClientCo
 	return conn, nil
 }
 
-// traced returns ctx with the span that a call under it belongs to.
+// traced adds the traceparent header to ctx.
 func (c *conns) traced(ctx context.Context) context.Context {
 	if c.traceparent == nil {
 		return ctx
@@ -176,7 +175,7 @@ func (c *conns) endpointLocked() string {
 	return addrs[c.nextEndpoint%len(addrs)]
 }
 
-// noteAnswer records that the node from has answered, and the leader that it named.
+// noteResponse records a response from a node, and its leader hint.
 func (c *conns) noteAnswer(from string, leader wire.Leader) {
 	defer c.learnMembers(from)
 	c.mu.Lock()
@@ -187,9 +186,9 @@ func (c *conns) noteAnswer(from string, leader wire.Leader) {
 	}
 }
 
-// noteFailure records that the node from did not serve a call. If it said so itself, it may
-// have named the leader. If it did not answer, it is avoided for a while, even if others name it
-// as the leader: only the path from here may be broken. So is a node of another cluster.
+// noteFailure records that a node did not serve a call, and follows its leader hint, if any. A node
+// that did not respond is avoided for a while even if others report it as the leader, since it may
+// be unreachable only from here. Nodes of other clusters are avoided too.
 func (c *conns) noteFailure(from string, failed error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,12 +1,12 @@
-// Package client talks to a leasenode cluster from Go.
+// Package client is the Go client for a leasenode cluster.
 //
-// [Dial] returns a [Client], which is a [lease.Store]: it finds the leader, tries again
-// when a node fails, and waits for keys. It is also a [lease.Watcher], and [Client.Observe]
-// tells who owns one key.
+// [Dial] returns a [Client], which implements [lease.Store] and [lease.Watcher]. It finds the
+// leader, retries and hedges requests, and waits for keys. [Client.Observe] follows the owner of
+// one key, and methods such as [Client.Status] and [Client.ChangeMember] administer the cluster.
 //
-// An answer is no right to act for longer than it says: a program that owns keys gives the
-// client to a Holder of package holder, which renews its leases and stops in time.
+// A Client neither renews leases nor tracks their deadlines. To own keys, pass it to
+// [github.com/leasenode/leasenode/holder.New].
 //
-// Start reading at client.go; retry.go has the tries of one call, conns.go where they go,
-// and wait.go how a call waits for a key. The package links no consensus and no storage.
+// Calls retry until their context ends, so give them a deadline; docs/reference/retries.md has the
+// rules. The package links no consensus or storage code.
 package client

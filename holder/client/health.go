@@ -13,18 +13,18 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// Health is how one node is: see [Client.Health].
+// Health is the health of one node; see [Client.Health].
 type Health struct {
-	// Serving says that the node leads, or knows the leader and forwards requests to it.
+	// Serving reports that the node is the leader, or knows the leader and forwards requests to it.
 	Serving bool
-	// Ready says that the node serves, can store entries, and keeps up with the cluster.
+	// Ready reports that the node is serving, can store entries and is not lagging.
 	Ready bool
-	// Problem says why the node is not ready, for people to read. It may be empty.
+	// Problem is a human-readable reason why the node is not ready. It may be empty.
 	Problem string
 }
 
-// Health asks a node how it is: of several endpoints the first that answers. An answer means
-// that the node is up, and needs no leader. It says nothing about the other nodes.
+// Health returns the health of the first node that responds. It does not require a leader, and
+// implies nothing about other nodes.
 func (c *Client) Health(ctx context.Context) (Health, error) {
 	health, err := readAny(ctx, c.conns, askHealth)
 	if err != nil {

@@ -17,8 +17,8 @@ const (
 	minHedgeDelay   = 100 * time.Millisecond
 	firstHedgeDelay = 250 * time.Millisecond
 	maxHedgeDelay   = 5 * time.Second
-	// patientHedgeDelay is the minimum for polls and for calls that any node can serve. The latency
-	// of lease operations says little about them.
+	// slowHedgeDelay is the minimum for polls and for calls that any node can serve, whose latency
+	// is unrelated to that of lease operations.
 	patientHedgeDelay = time.Second
 
 	// The hedge budget is a token bucket, as in gRPC's proposal A6. It also refills with time,
@@ -28,10 +28,10 @@ const (
 	hedgesPerSecond = 1
 )
 
-// WithHedgeDelay makes a call wait at least d for a response before it sends a further attempt, but
-// no more than a third of its remaining time. A longer delay means fewer duplicate requests, and a
-// slower reaction to a silent node. Failed attempts are still retried at once. Values below the
-// default of 100 ms have no effect.
+// WithHedgeDelay sets the minimum time that a call waits for a response before it sends a hedged
+// attempt. The delay is capped at a third of the call's remaining time. A longer delay causes fewer
+// duplicate requests, but reacts more slowly to an unresponsive node. It does not delay retries of
+// failed attempts. Values below the default of 100 ms have no effect.
 func WithHedgeDelay(d time.Duration) Option { return func(c *conns) { c.hedgeDelay = d } }
 
 // hedgePolicy decides when a client sends a further attempt while one is open. It is safe for
@@ -79,8 +79,8 @@ func (p *hedgePolicy) spend() bool {
 	return true
 }
 
-// startCanary repeats one renewal of a bulk call while that is overdue. The canary is hedged in its
-// place, and shows cheaply whether another node would do better. If the leader is only busy, none does.
+// startCanary resends one renewal of an overdue bulk call. Hedging the canary instead of the batch
+// shows cheaply whether another node would do better. If the leader is merely busy, none does.
 func (c *Client) startCanary(ctx context.Context, p *leasepb.RenewRequest) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var joined sync.WaitGroup

@@ -11,13 +11,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Init creates a cluster whose epochs are all greater than epochFloor, and returns when the node at
-// each endpoint belongs to it. It is safe to retry. Never call it automatically on nodes that may
-// have lost their data: the new cluster would grant the epochs of the old one again.
+// Init bootstraps a cluster whose epochs are all greater than epochFloor, and returns when the node
+// at each endpoint belongs to it. It is safe to retry. Never call it automatically on nodes that
+// may have lost their data: the new cluster would reuse the old one's epochs.
 //
-// It first waits for every endpoint. If they are not all founders or members of the same cluster, or
-// if that cluster exists with another floor, it changes nothing and returns a [*lease.InitError].
-// If ctx ends, the errors are those of [Client.ChangeMember].
+// It first waits for every endpoint. If they are not all initial or current members of the same
+// cluster, or if that cluster exists with a different floor, it changes nothing and returns a
+// [*lease.InitError]. If ctx ends, the errors are those of [Client.ChangeMember].
 func (c *Client) Init(ctx context.Context, epochFloor uint64) (lease.InitResult, error) {
 	var result lease.InitResult
 	endpoints := c.conns.endpoints

@@ -12,12 +12,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// ChangeMember has the cluster make one change of its members, and returns when it is
-// committed. It tries again until then: a change that was made is found done. A
-// [*lease.MemberError] says what has to be done first. If ctx ends, the error is
-// [lease.ErrOutcomeUnknown] if a try may have made the change, and else [lease.ErrUnavailable].
+// ChangeMember applies one membership change and retries until it is committed. It is idempotent. A
+// [*lease.MemberError] explains why a change is not possible. If ctx ends, the error is
+// [lease.ErrOutcomeUnknown] if the change may have been applied, and [lease.ErrUnavailable]
+// otherwise.
 func (c *Client) ChangeMember(ctx context.Context, change lease.MemberChange) error {
-	// The removed node may be the last one at an endpoint, and stop before it has answered.
+	// The removed node may be the only endpoint, and may exit before it responds.
 	if change.Action == lease.MemberRemove {
 		if err := c.conns.learnMembersNow(ctx); retry.Unserved(err) {
 			return fmt.Errorf("%s: %w", change, err)
@@ -35,7 +35,7 @@ func (c *Client) ChangeMember(ctx context.Context, change lease.MemberChange) er
 	return err
 }
 
-// Settings returns the settings of the cluster by their names, as docs/operations/deployment.md has them.
+// Settings returns the cluster settings by name.
 func (c *Client) Settings(ctx context.Context) (map[string]uint64, error) {
 	p, err := readAny(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.SettingsResponse, error) {
 		return leasepb.NewClusterServiceClient(conn).GetSettings(ctx, &leasepb.GetSettingsRequest{})
@@ -43,9 +43,9 @@ func (c *Client) Settings(ctx context.Context) (map[string]uint64, error) {
 	return p.GetSettings(), err
 }
 
-// ChangeSettings changes settings of the cluster, tries again until that is done, and returns
-// all settings. An [*lease.InvalidError] names what cannot be. If ctx ends, the errors are those
-// of [Client.ChangeMember].
+// ChangeSettings updates the given cluster settings, retrying until it succeeds, and returns all
+// settings. An unknown name or invalid value is an [*lease.InvalidError]. If ctx ends, the errors
+// are those of [Client.ChangeMember].
 func (c *Client) ChangeSettings(ctx context.Context, changes map[string]uint64) (map[string]uint64, error) {
 	p, err := administer(ctx, c.conns, func(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.SettingsResponse, error) {
 		return leasepb.NewClusterServiceClient(conn).ChangeSettings(ctx, &leasepb.ChangeSettingsRequest{Settings: changes})

@@ -9,12 +9,12 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// membersInterval is how often a client that is in use asks for the members.
+// membersInterval is how often an active client refreshes the member list.
 const membersInterval = 30 * time.Second
 
-// learnMembers asks the node at addr, which has just answered, for the members, unless that was
-// done lately. With their addresses the client finds the cluster also after all nodes at its
-// endpoints were replaced. A failed lookup is retried like any call, until the next is due.
+// learnMembers refreshes the member list in the background if that is due, starting at addr, which
+// has just responded. The client can thus find the cluster even after all of its endpoints are
+// replaced. A failed lookup is retried until the next is due.
 func (c *conns) learnMembers(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -32,7 +32,7 @@ func (c *conns) learnMembers(addr string) {
 	})
 }
 
-// learnMembersNow is learnMembers for a caller that waits for it. It asks any node.
+// learnMembersNow refreshes the member list synchronously, from any node.
 func (c *conns) learnMembersNow(ctx context.Context) error {
 	if c.fixed {
 		return nil
@@ -50,7 +50,7 @@ func (c *conns) setMembers(members []*leasepb.Member) {
 	addrs, known := map[string]string{}, slices.Clone(c.endpoints)
 	for _, m := range members {
 		addr := m.GetApiAddr()
-		if addr == "" { // it is down: where it was last
+		if addr == "" { // it is down; keep its last address
 			addr = c.members[m.GetId()]
 		}
 		addrs[m.GetId()] = addr
@@ -61,8 +61,8 @@ func (c *conns) setMembers(members []*leasepb.Member) {
 	c.members, c.known = addrs, known
 }
 
-// forgetMember takes the address of a removed member out of use until the members are learned
-// again. The node answers for a moment longer, and takes the others for down: they refuse it.
+// forgetMember drops the address of a removed member until the next refresh. The node briefly keeps
+// responding, and reports the others as down because they reject it.
 func (c *conns) forgetMember(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

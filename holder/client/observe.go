@@ -11,21 +11,19 @@ import (
 // ObserveOption configures [Client.Observe].
 type ObserveOption func(*observation)
 
-// WithRenewals makes Observe yield a value for each renewal and forget, too. Remaining is then
-// as of the last renewal.
+// WithRenewals makes [Client.Observe] also yield a value for each renewal and forget. Remaining is
+// then relative to the last renewal.
 func WithRenewals() ObserveOption { return func(o *observation) { o.renewals = true } }
 
-// Observe yields who owns key: first the current state, then one value for each change of the
-// owner, of the epoch, or of whether the key is held. A key that was never granted has epoch 0.
+// Observe follows the ownership of key. It yields the current state, then a value whenever the key
+// is granted or becomes free. A key that was never granted has epoch 0.
 //
-// Remaining is 0 if the key is free. Otherwise it is what was left at the moment of the change,
-// on the cluster clock. It is for display, and never a right to act.
+// Remaining is 0 if the key is free, and otherwise the time left at the moment of the change. Use
+// it for display only.
 //
-// The sequence ends when ctx does, with ctx's error in its last element, or at once with an
-// [*lease.InvalidError], [*lease.WrongClusterError] or [*lease.RolledBackError].
-// While no node answers it yields nothing, as while nothing changes: use
-// [WithLogger] to learn of an outage. After a long outage it continues with the current state,
-// and may have missed changes.
+// The sequence ends with the context's error, an [*lease.InvalidError], a
+// [*lease.WrongClusterError] or a [*lease.RolledBackError]. During an outage it yields nothing; see
+// [WithLogger]. After a long outage it resumes from the current state, and may skip changes.
 func (c *Client) Observe(ctx context.Context, key string, options ...ObserveOption) iter.Seq2[lease.Result, error] {
 	return func(yield func(lease.Result, error) bool) {
 		o := observation{key: key}

@@ -27,7 +27,7 @@ func WithClusterID(id string) Option { return func(c *conns) { c.pin.state.id = 
 type pin struct {
 	mu       sync.Mutex
 	state    pinState
-	replaced []string // earlier IDs, to which the client never returns
+	replaced []string // previous IDs, to which the client never returns
 }
 
 // pinState is what a client knows about its cluster.
@@ -89,7 +89,7 @@ func (p *pin) receive(sent pinState, id string, index uint64, failed error) erro
 	return failed
 }
 
-// wrongCluster returns the rejection by another cluster that failed is, or nil.
+// wrongCluster returns the WrongClusterError in failed, or nil.
 func wrongCluster(failed error) *lease.WrongClusterError {
 	wrong, _ := errors.AsType[*lease.WrongClusterError](wire.FromCall(failed, wire.Reads))
 	return wrong

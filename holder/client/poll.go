@@ -27,7 +27,7 @@ type pollResult struct {
 	sentAt time.Duration
 	resp   *leasepb.AcquireResponse
 	failed error
-	// unserved is its error if it had its time and was not served.
+	// unserved is the error of a poll that no node served, unless it was canceled.
 	unserved error
 	// late marks the second result of a poll that was reported as overdue.
 	late bool

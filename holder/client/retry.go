@@ -29,14 +29,13 @@ func method[P, R any](m func(service, context.Context, P, ...grpc.CallOption) (R
 	}
 }
 
-// rpc is one call of a method. It must be safe to repeat: a read, or a mutation whose duplicates
-// find it done.
+// rpc describes one call of a method, which must be idempotent.
 type rpc[R any] struct {
-	// operation says in errors what was asked for. It is not used with among.
+	// operation names the request in errors. It is unused if targets is set.
 	operation fmt.Stringer
 	effect    wire.Effect
 	do        attemptFunc[R]
-	// among returns the addresses to ask, in order. It is nil for a call to the leader.
+	// targets returns the addresses to try, in order. It is nil for a call to the leader.
 	among func() []string
 	// onTry is called for each attempt that was not served, or stays silent. May be nil.
 	onTry func(error)
@@ -52,8 +51,7 @@ func operationOf(op lease.Op, key string) wire.OperationName {
 	return wire.OperationName{Name: op.String(), Key: key}
 }
 
-// malformed returns the error for an answer that cannot be decoded, because of err. It returns
-// nil for nil.
+// malformed wraps an error from decoding a response. It returns nil for nil.
 func (r *rpc[R]) malformed(err error) error {
 	switch {
 	case err == nil:
@@ -78,7 +76,7 @@ func (r *rpc[R]) explain(addr string, failed error) error {
 	return fmt.Errorf("%s at %s: %w", r.operation, addr, err)
 }
 
-// answered is a response that names the leader.
+// leaderHinter is a response that names the leader.
 type answered interface{ GetLeader() *leasepb.Leader }
 
 // timed is a response with the send time of its attempt.
@@ -124,8 +122,8 @@ func mutate[R interface {
 	return result, nil
 }
 
-// mutateBatch makes the call r, a batch of mutations, and returns the outcome of each. If they
-// are renewals, the clocks of those measure [lease.Answer.SentAt].
+// mutateBatch sends a batch of mutations and returns their outcomes. For renewals, it sets
+// [lease.Result.SentAt] from each request's clock.
 func mutateBatch[R answered](ctx context.Context, c *Client, r *rpc[R], decode func(R) ([]lease.Outcome, error), renewals ...lease.RenewRequest) ([]lease.Outcome, error) {
 	resp, sent, err := callTimed(ctx, c, r, func() []time.Duration { return readings(renewals) })
 	if err != nil {
@@ -156,8 +154,8 @@ func read[R any](ctx context.Context, c *Client, consistency lease.Consistency, 
 	return resp, err
 }
 
-// lastError is the most useful error of several tries: the latest one. An answer of a node takes
-// precedence over a failure to reach one, and both over a try that was cut short.
+// lastError tracks the most useful error of several attempts, normally the latest. A node's
+// response takes precedence over a transport failure, and both over a canceled attempt.
 type lastError struct {
 	err      error
 	answered bool
@@ -186,7 +184,7 @@ func (t *lastError) add(ctx context.Context, failed, err error) {
 // serve requests.
 func IsServerError(err error) bool { return wire.Told(err) }
 
-// readAny makes a read that any node can serve. It asks the endpoints in their order.
+// readAny sends a read that any node can serve, trying the endpoints in order.
 func readAny[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {
 	return call(ctx, c, &rpc[R]{effect: wire.Reads, among: c.addresses, do: do})
 }
@@ -221,8 +219,8 @@ func probe(ctx context.Context, conn grpc.ClientConnInterface) {
 	_, _ = healthpb.NewHealthClient(conn).List(ctx, &healthpb.HealthListRequest{})
 }
 
-// noteTry records the end of a try at addr under ctx for the log of outages. It reports whether
-// the try was not served although it had its time.
+// noteAttempt reports an attempt to the outage log. It returns true if the attempt was neither
+// served nor canceled.
 func (c *conns) noteTry(ctx context.Context, addr string, failed error) bool {
 	if failed != nil && errors.Is(ctx.Err(), context.Canceled) { // cancelled by the caller
 		return false

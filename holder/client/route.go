@@ -18,10 +18,10 @@ type link struct {
 	conn *callstream.Conn
 
 	attempts int // in progress
-	// suspected is since when attempts have failed or been overdue, with none served; or zero.
-	// Dialing a replacement restarts it.
+	// suspected is when the current run of failed or overdue attempts began, or zero. Dialing a
+	// replacement resets it.
 	suspected time.Time
-	// silent says that another link has served a call that this one was asked first.
+	// silent is set when another link has served a call that went to this one first.
 	silent bool
 }
 
@@ -174,7 +174,7 @@ func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
 		c.open[l.addr] = l
 		c.closeUnusedLocked(old)
 	}
-	if !r.toLeader() { // a node that is cut off from the leader serves these, too
+	if !r.toLeader() { // a node partitioned from the leader also serves these
 		c.mu.Unlock()
 		return
 	}

@@ -14,31 +14,30 @@ import (
 // Status describes a cluster as one node sees it.
 type Status struct {
 	ClusterID string
-	// Leader is the leader's id, or "" if the node knows none.
+	// Leader is the leader's ID, or "" if the node knows of none.
 	Leader  string
 	Term    uint64
 	Members []Member
-	// DigestIndex is the highest log index at which every healthy member's digest of
-	// its state is known; 0 if there is none. Digests are by member, in hex, and have to
-	// be equal.
+	// DigestIndex is the highest log index at which the state digest of every healthy member is
+	// known, or 0. Digests maps member IDs to those digests, in hex. If they are not equal, the
+	// members have diverged.
 	DigestIndex uint64
 	Digests     map[string]string
-	// Now is the cluster clock as the node has it, in whole milliseconds: not a time of
-	// day, and as far behind as the node's state is.
+	// Now is the cluster clock in the node's state, in whole milliseconds. It lags if the node
+	// does.
 	Now lease.Instant
-	// MissingPeers are the nodes that are still awaited while the cluster is being founded.
+	// MissingPeers lists the nodes that bootstrap is still waiting for.
 	MissingPeers []string
-	// Mismatches says, while the cluster is being founded, in what nodes that are there were
-	// told something else than the asked one: no cluster is founded with them.
+	// Mismatches describes configuration differences between this node and its peers that block
+	// bootstrap.
 	Mismatches []string
-	// Keys is how many keys have a record, MaxKeys how many there may be; MaxKeys is 0
-	// if the node does not know it yet.
+	// Keys is the number of keys that have a record. MaxKeys is the limit, or 0 if not yet known.
 	Keys, MaxKeys uint64
-	// EntryVersion is the version of the log entries that the cluster writes; 0 if the node does
-	// not know it yet. A program that does not support it cannot join.
+	// EntryVersion is the log entry version that the cluster writes, or 0 if not yet known. A
+	// binary that does not support it cannot join.
 	EntryVersion uint64
-	// TestClock says that the cluster clock stands still until a test moves it, as under
-	// "leasenode dev --test-clock": leases protect nothing there.
+	// TestClock reports that the cluster clock is advanced manually, as with "leasenode dev
+	// --test-clock". Leases in such a cluster guarantee nothing.
 	TestClock bool
 	// Restoring says that acquires are rejected because of a restore from a backup. HoldOff is
 	// the time left, or 0 while the restore is unfinished.
@@ -48,10 +47,9 @@ type Status struct {
 	// SafeTTL is the shortest TTL that a holder keeps at that latency; add 2.5 times the holder's
 	// round trip to the cluster. Both are 0 if unknown.
 	CommitLatency, SafeTTL time.Duration
-	// Slow describes the slow disks and links, for people to read.
+	// Slow has human-readable descriptions of slow disks and links.
 	Slow []string
-	// Pending are nodes that ask to become members. Of each, ID, PeerAddr and APIAddr are
-	// known.
+	// Pending lists the nodes waiting to join. Only ID, PeerAddr and APIAddr are set.
 	Pending []Member
 }
 
@@ -59,28 +57,27 @@ type Status struct {
 type Member struct {
 	ID       string
 	PeerAddr string
-	// APIAddr is empty if the member could not be asked.
+	// APIAddr is empty if the member is unreachable.
 	APIAddr string
 	// Role is leader, follower or learner.
 	Role string
-	// Healthy says that the member answered, can serve, and has applied what the cluster
-	// had committed.
+	// Healthy reports that the member responded, can serve requests and is not lagging.
 	Healthy bool
-	// Problem is the fault that the member reports, such as a full disk, for people to read.
+	// Problem is a human-readable fault reported by the member, such as a full disk.
 	Problem string
 	// AppliedIndex is the last log entry that the member has applied.
 	AppliedIndex uint64
-	// Policy identifies the text of the member's policy; empty without one.
+	// Policy is a fingerprint of the member's access policy, or empty if it has none.
 	Policy string
 	// Unauthenticated lists the ports at which the member accepts unauthenticated connections on
 	// a non-loopback address: "api", "peer", "web" or "http".
 	Unauthenticated []string
-	// Version is the version of the member's program; empty if the member could not be asked.
+	// Version is the version of the member's binary, or empty if it is unreachable.
 	Version string
 }
 
-// Lagging reports whether a member of s has answered, and has not applied what the cluster
-// had committed, as after a start: then it is not healthy.
+// Lagging reports whether m is reachable but behind the other members, as after a restart. A
+// lagging member is not healthy.
 func (s Status) Lagging(m Member) bool {
 	var furthest uint64
 	for _, other := range s.Members {
@@ -89,8 +86,8 @@ func (s Status) Lagging(m Member) bool {
 	return m.APIAddr != "" && lease.Lagging(m.AppliedIndex, furthest)
 }
 
-// Status describes the cluster as the first node that answers sees it: the endpoints are asked in
-// their order, and then the members that the client has learned. It needs no leader.
+// Status returns the cluster status from the first node that responds. It tries the endpoints in
+// order, then any discovered members. It does not require a leader.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	p, err := readAny(ctx, c.conns, askStatus)
 	if err != nil {

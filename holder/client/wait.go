@@ -16,12 +16,12 @@ import (
 )
 
 const (
-	// secondPollAfter is when the second poll of a wait is sent. The leader answers the first one
-	// then, so that the caller learns at once who has the key. A wait begins like this again after a
-	// failure, or the caller would not hear for a whole poll that the cluster serves it.
+	// secondPollAfter is when the second poll of a wait is sent. It makes the leader respond to the
+	// first, so the caller promptly learns the current owner. A wait restarts this way after a
+	// failure, or recovery would go unreported for a whole poll.
 	secondPollAfter = 10 * time.Millisecond
-	// firstPollWait is how long the first poll stays in the queue if the second one is late: a
-	// waiter without a poll is passed over.
+	// firstPollWait is how long the first poll stays queued if the second is late. Grants skip a
+	// waiter without a poll.
 	firstPollWait = 250 * time.Millisecond
 	// minPoll is the shortest poll that is worth sending. With less time left, the wait is over.
 	minPoll = 5 * time.Millisecond
@@ -34,7 +34,7 @@ type wait struct {
 	acquireAttempt
 	client *Client
 	clock  lease.Clock // for the sending times of polls
-	began  time.Time   // less the time waited in earlier calls
+	began  time.Time   // backdated by the time waited in previous calls
 	end    time.Time
 
 	results chan pollResult
@@ -45,7 +45,7 @@ type wait struct {
 	attempt  int    // the first poll under the present request id
 	inFlight int    // polls without a result that are not overdue
 	failures int
-	begins   bool // the next poll is a first one
+	begins   bool // the next poll starts or restarts the wait
 	held     *lease.HeldError
 	// throttled is the result of the latest poll if that has a retry delay.
 	throttled error
@@ -62,8 +62,8 @@ func (w *wait) rpc() *rpc[*leasepb.AcquireResponse] {
 	return &rpc[*leasepb.AcquireResponse]{operation: operationOf(lease.OpAcquire, w.req.Key), effect: wire.Mutates}
 }
 
-// wait is Acquire with a Wait. If nobody has said who has the key when the wait is over, it makes
-// a last call that does not wait, for as long as ctx allows.
+// wait implements Acquire with a Wait. If the wait times out with the owner unknown, it makes a
+// final non-waiting call, for as long as ctx allows.
 func (c *Client) wait(ctx context.Context, a acquireAttempt) (lease.Result, error) {
 	if err := a.req.Validate(); err != nil {
 		return lease.Result{}, err
@@ -101,7 +101,7 @@ func (w *wait) poll(ctx context.Context) (lease.Result, error) {
 }
 
 var (
-	// errWaitTimedOut says that the wait is over, and that nobody has said who has the key.
+	// errWaitTimedOut means that the wait timed out with the owner unknown.
 	errWaitTimedOut = errors.New("the wait timed out")
 	// errWaitCancelled says that the context of the call has ended.
 	errWaitCancelled = errors.New("the wait was canceled")
@@ -257,18 +257,19 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (result lease.Res
 		w.notify(held)
 		return lease.Result{}, nil, false
 	case lost && w.ownRequestID:
-		// A poll was granted, its answer was lost, and the lease has ended: the caller never held
-		// it. The wait continues under a new id, at the position that its length gives it.
+		// A poll was granted, but its response was lost and the lease has ended, so the caller
+		// never held it. Continue with a new ID; the time waited preserves the queue position.
 		w.req.RequestID, w.attempt, w.unknown = rand.Text(), w.sent+1, nil
 	case exhausted && limit.RetryAfter > 0:
 		w.throttled = err
 		w.notify(err)
 	case exhausted && limit.Quota != "":
-		// Waiting does not help, but an open poll may be granted. The last call tells the outcome.
+		// Waiting does not help, but an open poll may be granted. The final call resolves the
+		// outcome.
 		w.end = time.Now()
 	case exhausted && r.number > w.attempt:
 		// The queue was full for a moment, and has an earlier poll of this wait.
-	case restoring: // it passes
+	case restoring: // transient
 		w.notify(err)
 	case errors.Is(err, lease.ErrOutcomeUnknown):
 		w.unknown, w.unknownPoll = err, max(w.unknownPoll, r.number)

@@ -8,9 +8,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Waiters returns who waits for a key, in the order in which they will get it: see
-// [lease.WaitersPage]. It is a snapshot of the leader's memory, for people and dashboards. The
-// first waiter may leave a moment later.
+// Waiters returns a page of a key's wait queue; see [lease.WaitersPage]. It is a snapshot for
+// monitoring, and does not predict the next owner: any waiter may leave.
 func (c *Client) Waiters(ctx context.Context, req lease.WaitersRequest) (lease.WaitersPage, error) {
 	p, err := wire.WaitersToProto(req)
 	if err != nil {

@@ -17,30 +17,29 @@ import (
 )
 
 const (
-	// beginTimeout is how long a node may take to begin a watch. It doubles after each failed
-	// round through all nodes, up to idleTimeout. idleTimeout is the longest pause between two
-	// messages later: nodes send their position every 5 s.
+	// startTimeout is how long a node may take to start a watch. It doubles after each failed round
+	// through all nodes, up to idleTimeout. idleTimeout limits the gap between later messages;
+	// nodes send their position every 5 s.
 	beginTimeout = 3 * time.Second
 	idleTimeout  = 15 * time.Second
-	// maxWatchPause bounds the pauses between tries. It is longer than for other calls, since
-	// thousands of watches may have to resume at once.
+	// maxWatchBackoff is higher than for other calls, since thousands of watches may have to resume
+	// together.
 	maxWatchPause = 4 * time.Second
 )
 
 var _ lease.Watcher = (*Client)(nil)
 
-// Watch implements [lease.Watcher]. It reads from any endpoint. When that node fails or ends the
-// watch, it resumes at the next one, from its position. It retries until ctx ends, and then
-// returns ctx's error with its cause. The error is also [lease.ErrUnavailable] if no node has
-// served the watch within the last second. A watch that is over quota is retried when the node says.
+// Watch implements [lease.Watcher]. It reads from any node, and resumes on the next if that node
+// fails or closes the stream. A watch that exceeds a quota is retried after the delay that the node
+// requests. When ctx ends, it yields the context's error and cause, which also match
+// [lease.ErrUnavailable] if no node served the watch within the last second.
 //
-// While nothing happens, an update without events or records comes every few seconds, with the
-// position. While no node answers, none comes: see [WithLogger].
+// An idle watch yields an update with only the position every few seconds. During an outage it
+// yields nothing; see [WithLogger].
 //
-// Nothing is read while the caller handles an update. A caller that was busy for long gets the
-// events that are still kept. If older ones are missing, the watch ends with a
-// [*lease.CompactedError], or with Sync starts a new listing.
-// After a restore it does the same, with an [*lease.InvalidError].
+// The stream is not read while the caller handles an update. If a slow caller misses events that
+// are no longer retained, the watch ends with a [*lease.CompactedError]. After a restore, it ends
+// with an [*lease.InvalidError]. With Sync, it starts a new listing in both cases instead.
 func (c *Client) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	return c.follow(ctx, req, watchOperation(req))
 }
@@ -65,7 +64,7 @@ var errStopped = errors.New("the caller stopped reading")
 // errIdle says that a node has sent nothing for too long.
 var errIdle = fmt.Errorf("stream idle timeout: %w", lease.ErrUnavailable)
 
-// unansweredError says that no node has answered within the call.
+// noResponseError means that no node responded before the context ended.
 type unansweredError struct{ operation string }
 
 func (e *unansweredError) Error() string { return e.operation + ": no node responded" }
@@ -79,14 +78,13 @@ type watch struct {
 	// last is the position of the last update that had one. It is zero before the first one,
 	// and until a listing is complete.
 	last lease.Position
-	// delivered says which events the caller has. All nodes have the same events in the same
-	// order, so another node's repeats are skipped.
+	// delivered tracks the events already yielded. All nodes have the same events in the same
+	// order, so duplicates from another node can be skipped.
 	delivered    delivered
 	nextEndpoint int // the endpoint that is next
 }
 
-// delivered stands for all events of the log entries before index, and the first events of
-// that entry.
+// delivered covers all events before index, and the given number of events at index.
 type delivered struct {
 	index  uint64
 	events int
@@ -179,8 +177,8 @@ func (w *watch) explain(addr string, failed error) error {
 	return fmt.Errorf("%s at %s: %w", w.operation, addr, err)
 }
 
-// read reads from the node at addr until that fails. It reports whether a message has come,
-// for which it waits for at most wait.
+// read streams from the node at addr until an error occurs. It reports whether any message arrived;
+// wait is the timeout for the first.
 func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield func(lease.WatchUpdate, error) bool) (begun bool, failed error) {
 	conn, err := w.conns.longConn(addr)
 	if err != nil {
@@ -206,7 +204,7 @@ func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield
 	if err != nil {
 		return false, err
 	}
-	again := w.delivered // what this stream repeats
+	again := w.delivered // the duplicates that this stream will send
 	listed := listedAttributes{}
 	for {
 		u, err := receive(stream)
@@ -267,8 +265,8 @@ func receive(stream grpc.ServerStreamingClient[leasepb.WatchResponse]) (lease.Wa
 	return u, nil
 }
 
-// undelivered returns the events that the caller does not have, and counts them as delivered.
-// again is what this stream still repeats.
+// undelivered filters out duplicates and marks the remaining events as delivered. again tracks the
+// duplicates still expected.
 func (w *watch) undelivered(events []lease.Event, again *delivered) (fresh []lease.Event) {
 	for _, e := range events {
 		switch {

@@ -8,20 +8,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Token is the fencing token of a lease, as it is sent to a resource. Epochs of different keys
-// have nothing to do with each other.
+// Token is the fencing token of a lease, as sent to a resource. Epochs of different keys are not
+// comparable.
 type Token struct {
 	Key   string
 	Epoch uint64
 }
 
-// TokenOf returns the token of l. It does not check that l is held: call [holder.Lease.Check]
-// before a write, which spares the resource the writes of an owner that knows better.
+// TokenOf returns the token of l without checking that l is held. Call [holder.Lease.Check] before
+// each write to avoid sending writes that are known to be stale.
 func TokenOf(l *holder.Lease) Token { return Token{Key: l.Key(), Epoch: l.Epoch()} }
 
-// Validate returns a [*lease.InvalidError] if no lease has this token: if its key is outside of the
-// limits of keys, or its epoch is 0 or above [lease.MaxEpoch]. So every valid epoch is also a
-// positive int64, which is what databases store.
+// Validate returns a [*lease.InvalidError] if the key is invalid, or the epoch is 0 or above
+// [lease.MaxEpoch]. A valid epoch fits in a positive int64, so databases can store it.
 func (t Token) Validate() error {
 	if err := lease.ValidateKey(t.Key); err != nil {
 		return err
@@ -29,8 +28,8 @@ func (t Token) Validate() error {
 	return lease.ValidateEpoch(t.Epoch)
 }
 
-// ValidateFor is [Token.Validate], and also returns a [*lease.InvalidError] if t is the token of
-// another key than the one that protects what is written.
+// ValidateFor is like [Token.Validate], but also requires the token to be for key, the key that
+// protects the resource.
 func (t Token) ValidateFor(key string) error {
 	if err := t.Validate(); err != nil {
 		return err
@@ -53,29 +52,30 @@ func (t Token) CheckAgainst(newest uint64) error {
 	return nil
 }
 
-// Guard runs writes to a resource, each under the token of its caller. Its methods are safe for
-// concurrent use.
+// Guard runs writes to a resource after checking their fencing tokens. Implementations must be safe
+// for concurrent use.
 type Guard interface {
-	// Do runs write if token is at least as new as every token of the same key that was admitted
-	// before, by any Guard of the same resource in any process. It returns what write returns.
+	// Do runs write and returns its result, provided that token is at least as new as every token
+	// previously admitted for its key, by any Guard of the same resource in any process.
 	//
-	// The token is durable before write begins, and may count from the call on. While write runs,
-	// no newer token of the key is admitted: its caller waits. Callers with equal tokens may wait
-	// for each other, so write does not call Do for the same key. Keys do not wait for each other.
+	// The token is durable before write starts, and may fence older tokens from the start of the
+	// call. Callers with newer tokens wait until write returns. Callers with equal tokens may also
+	// wait, so write must not call Do for the same key. Different keys do not block each other.
 	//
-	// Errors, all without having run write: a [*StaleError] if a newer token was seen, a
-	// [*lease.InvalidError] for a token that no lease has, the cause of ctx if that ends before it
-	// is this caller's turn, and any other if the token cannot be checked or remembered.
+	// Without running write, Do returns a [*StaleError] if a newer token was seen, a
+	// [*lease.InvalidError] for an invalid token, the cause of ctx if it ends while waiting, or
+	// another error if the token cannot be checked or stored.
 	Do(ctx context.Context, token Token, write func(context.Context) error) error
 }
 
 // CodeStale is the code of a [StaleError].
 const CodeStale lease.Code = "TOKEN_STALE"
 
-// StaleError refuses a write: the resource has seen a newer owner of the key. Nothing was written.
+// StaleError rejects a write because the resource has seen a newer epoch for the key. Nothing was
+// written.
 type StaleError struct {
 	Key string
-	// Epoch is that of the token that was refused.
+	// Epoch is the epoch of the rejected token.
 	Epoch uint64
 	// Newest is the newest epoch that the resource has seen for the key.
 	Newest uint64

@@ -9,16 +9,16 @@ import (
 	"slices"
 )
 
-// keySet is the keys that are divided, in an order that every replica has.
+// keySet holds the keys in a canonical order.
 type keySet struct {
 	keys   []string
 	hashes []uint64
-	// id is equal for equal lists of keys, and for equal rules of how to divide them: only
-	// members with the same one compute the same shares.
+	// id is a hash of the keys and the algorithm. Only members with the same id compute the same
+	// assignment.
 	id string
 }
 
-// rules names the way in which keys are divided. Change it with [keySet.assign].
+// algorithm identifies the assignment algorithm. Change it whenever [keySet.assign] changes.
 const rules = "rendezvous/1"
 
 // newKeySet returns the set of keys, which may be in any order.
@@ -46,10 +46,9 @@ func newKeySet(keys []string) keySet {
 	return s
 }
 
-// assign returns, for each key, the index of the member that it goes to; members are sorted
-// and at least one. Each key, in the order of the set, goes to the member that ranks highest
-// for it among those with room. A share has the floor of keys by members, and as many
-// members as there are keys over have one more.
+// assign returns the index of each key's member. members must be sorted and not empty. Each key in
+// turn goes to its highest-ranking member with spare capacity. Every member gets
+// len(keys)/len(members) keys, and the remainder is spread one each.
 func (s keySet) assign(members []string) []int {
 	hashes := make([]uint64, len(members))
 	for i, member := range members {

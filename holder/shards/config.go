@@ -12,63 +12,57 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Store is what the replicas have in common: a client of package client, or any other store that can
-// be watched, such as the one in memory of package leasetest in a test.
+// Store is the lease store that the replicas share: usually a client.Client, or a leasetest.Memory
+// in tests.
 type Store interface {
 	lease.Store
 	lease.Watcher
 }
 
-// Config is what a replica is told. All replicas of a service have the same Members and
-// Keys, and each a Member of its own. [New] checks it.
+// Config configures one replica. All replicas of a service use the same MemberPrefix and Keys, and
+// a different Member. [New] validates it.
 type Config struct {
-	// Holder is about the leases of this replica, that of its membership among them: see
-	// [holder.Config]. Its Attributes are told to whoever finds a key held; one more, the
-	// id of the list of keys, goes with them.
+	// Holder configures the replica's leases, including its membership lease. Renewal must be
+	// automatic. The reserved attribute "shards-keys", a hash of Keys, is added to its Attributes.
 	Holder holder.Config
 	// MemberPrefix is the key prefix of the membership leases, such as "orders/members/". It is
 	// required, and no other keys may use it.
 	MemberPrefix string
-	// Member is this replica's name among the members; empty stands for Holder.Owner. Names
-	// have to recur, as the ordinal of a pod does: the store keeps Members + Member for
-	// good, and a name that comes back has the share that it had. A second process with
-	// the same name waits until the first is gone, and has no keys meanwhile.
+	// Member is this replica's name. It defaults to Holder.Owner. Use stable names, such as
+	// StatefulSet pod names: every name leaves a record in the store, and a returning name gets its
+	// previous keys. A second process with the same name owns no keys until the first is gone.
 	Member string
-	// Keys is what is divided: 1 to [MaxKeys] different keys, in any order. Replicas with
-	// another list do not count as members; each of the two groups divides its own list,
-	// and they wait for each other's keys. So a new list can be rolled out one replica at
-	// a time.
+	// Keys lists the 1 to [MaxKeys] distinct keys to distribute, in any order. Replicas with
+	// different lists form separate groups; each distributes its own list and waits for keys that
+	// the other holds. You can therefore change the list with a rolling deployment.
 	Keys []string
-	// Work is what runs under each key of this replica's share: see [holder.Work]. It goes
-	// on until its context ends: when it returns before, its key is released, and acquired
-	// anew after a pause of up to 10 s. The cause of the context's end is a [*MovedError]
-	// if the key goes to another replica, a [*lease.FencedError] if the lease is not held,
-	// and anything else if the replica stops.
+	// Work runs for each key that this replica owns, and should run until its context ends; see
+	// [holder.Work]. If it returns early, the key is released and reacquired after a backoff of up
+	// to 10 s. The context's cause is a [*MovedError] if the key is reassigned, a
+	// [*lease.FencedError] if the lease is not held, and another error if the replica is stopping.
 	Work holder.Work
-	// Options are those of [holder.Holder.Run] for each key, such as
-	// [holder.WithHardDeadline]. Contending again is understood.
+	// Options are passed to [holder.Holder.Run] for each key, for example
+	// [holder.WithHardDeadline]. [holder.WithReacquire] is implied.
 	Options []holder.RunOption
-	// MaxMoves is how many works may be stopping at a time because their keys go to
-	// another replica. 0 stands for 10. It does not bound the works that stop because the
-	// replica does.
+	// MaxMoves limits how many keys this replica hands off concurrently. Zero means 10. It does not
+	// apply at shutdown.
 	MaxMoves int
-	// JoinDelay is for how long the first of several new members is not counted, so that
-	// replicas which start together are counted together, and no key moves twice. 0
-	// stands for a tenth of the ttl. Who has gone is not counted from the moment on that
-	// it is known.
+	// JoinDelay is how long to wait after a member joins before reassigning keys, so that replicas
+	// starting together cause a single rebalance. Zero means a tenth of the TTL. Departures take
+	// effect immediately.
 	JoinDelay time.Duration
 }
 
 const (
-	// MaxKeys is how many keys can be divided.
+	// MaxKeys is the maximum length of [Config.Keys].
 	MaxKeys = 100_000
-	// keysAttribute is the attribute with the id of the list of keys.
+	// keysAttribute is the attribute that holds the key set's ID.
 	keysAttribute = "shards-keys"
 
 	defaultMaxMoves = 10
 )
 
-// validate returns every fault of c, which has its defaults, joined, or nil.
+// validate returns the problems in c, joined. Defaults must already be applied.
 func (c Config) validate() error {
 	faults := []error{c.Holder.Validate(), lease.ValidatePrefix(c.MemberPrefix), lease.ValidateKey(c.MemberPrefix + c.Member), c.validateKeys()}
 	for _, f := range []struct {
@@ -110,7 +104,7 @@ func (c Config) validateKeys() error {
 	return nil
 }
 
-// withDefaults returns c with what was left out filled in, and nothing shared.
+// withDefaults returns c with defaults applied, and with its options and attributes copied.
 func (c Config) withDefaults() Config {
 	if c.Member == "" {
 		c.Member = c.Holder.Owner

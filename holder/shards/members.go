@@ -7,24 +7,24 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// members is which memberships are held, as a watch tells it.
+// members tracks the held membership leases from a watch.
 type members struct {
 	prefix string
-	// live has the key set of each member, by name. It is nil until a first listing is
-	// complete, and while a later one is under way it is what was known before.
+	// live maps member names to key set IDs. It is nil until the first listing completes, and keeps
+	// its previous value during later listings.
 	live map[string]string
-	// listed is what a listing that is under way has told so far.
+	// listed accumulates the listing in progress.
 	listed map[string]lease.Record
 }
 
-// take takes in an update, and reports whether that changes who is a member.
+// apply processes an update and reports whether the membership changed.
 func (m *members) take(u lease.WatchUpdate) bool {
 	before := maps.Clone(m.live)
 	m.list(u)
 	for _, e := range u.Events {
 		switch name := m.name(e.Record); {
 		case m.live == nil:
-		case e.Record.ExpiredAt(e.At): // released, expired, evicted at once, retired or restored
+		case e.Record.ExpiredAt(e.At): // released, expired, evicted immediately, retired or restored
 			delete(m.live, name)
 		default:
 			m.live[name] = e.Record.Attributes[keysAttribute]
@@ -33,7 +33,7 @@ func (m *members) take(u lease.WatchUpdate) bool {
 	return !maps.Equal(before, m.live) || before == nil && m.live != nil
 }
 
-// list takes in what a listing tells.
+// applyListing processes the part of an update that belongs to a listing.
 func (m *members) list(u lease.WatchUpdate) {
 	if u.Reset {
 		m.listed = map[string]lease.Record{}
@@ -55,8 +55,7 @@ func (m *members) list(u lease.WatchUpdate) {
 
 func (m *members) name(r lease.Record) string { return strings.TrimPrefix(r.Key, m.prefix) }
 
-// split returns the names of those who divide the keys of that set, and of those who divide
-// others; in no order.
+// split returns the members with the given key set ID and those with another, unsorted.
 func (m *members) split(id string) (same, other []string) {
 	for name, set := range m.live {
 		if set == id {

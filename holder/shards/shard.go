@@ -12,24 +12,24 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// State is what a replica does about a key.
+// State is the state of a key on one replica.
 type State string
 
-// The states.
+// Shard states.
 const (
-	// Waiting: for the key to be granted, or for its lease to be held again.
+	// Waiting means that the replica is waiting for the key to be granted, or for its lease to
+	// resume.
 	Waiting State = "waiting"
-	// Working: the work runs under the lease.
+	// Working means that the work is running.
 	Working State = "working"
-	// Moving: the work has been told to stop, and the key goes to another replica then.
+	// Moving means that the work was canceled so that the key can move to another replica.
 	Moving State = "moving"
-	// Pausing: the work has returned by itself, or the store has refused the key for
-	// another reason than that it is held. The key is tried again.
+	// BackingOff means that the work returned early, or the acquire failed for a reason other than
+	// the key being held. The replica will retry.
 	BackingOff State = "backing_off"
 )
 
-// shard is one key that this replica has, or tries to have. Its fields are guarded by the
-// replica's mutex.
+// shard is a key that this replica owns or is acquiring. The replica's mutex guards its fields.
 type shard struct {
 	replica *replica
 	index   int // of the key
@@ -37,9 +37,9 @@ type shard struct {
 
 	state   State
 	lease   *holder.Lease    // while it is Working or Moving
-	held    *lease.HeldError // who is in the way, while it is Waiting and that is known
-	err     error            // why it is Pausing; nil if the work has returned nil
-	leaving bool             // it is to be moved
+	held    *lease.HeldError // the current owner while Waiting, if known
+	err     error            // the reason for BackingOff; nil if the work returned nil
+	leaving bool             // queued to move
 	stopped bool             // cancel was called
 }
 
@@ -56,13 +56,13 @@ func (r *replica) startLocked(works context.Context, k int) {
 	})
 }
 
-// stopLocked has the shard end: its work first, if that runs.
+// stopLocked cancels the shard and its work.
 func (sh *shard) stopLocked(cause error) {
 	sh.stopped = true
 	sh.cancel(cause)
 }
 
-// end notes that the shard has ended, and has shareLoop look whether another is to begin.
+// end removes the shard and wakes rebalanceLoop, which may restart it.
 func (sh *shard) end() {
 	r := sh.replica
 	sh.cancel(nil)
@@ -76,7 +76,7 @@ func (sh *shard) end() {
 	wakeup.Signal(r.wake)
 }
 
-// runLoop has the work run under the key's lease, again and again, until ctx ends.
+// runLoop runs the work under the key's lease, restarting it until ctx ends.
 func (sh *shard) runLoop(ctx context.Context) {
 	for failures := 0; sh.contend(); failures++ {
 		worked, err := sh.run(ctx)
@@ -88,15 +88,15 @@ func (sh *shard) runLoop(ctx context.Context) {
 		}
 		level := slog.LevelWarn
 		if failures > 0 {
-			level = slog.LevelDebug // said before
+			level = slog.LevelDebug // already logged
 		}
 		sh.replica.log.Log(ctx, level, "shard work exited; restarting", "key", sh.key(), "worked", worked, "error", err)
 		pause(ctx, failures)
 	}
 }
 
-// run acquires the key, waiting in the queue, and runs the work until that returns while the
-// lease is held, or ctx ends. It returns for how long the work has run in the end.
+// run waits for the key and runs the work until it returns with the lease held, or ctx ends. It
+// returns the duration of the last run.
 func (sh *shard) run(ctx context.Context) (worked time.Duration, err error) {
 	r := sh.replica
 	select {
@@ -122,7 +122,7 @@ func (sh *shard) run(ctx context.Context) (worked time.Duration, err error) {
 	return worked, err
 }
 
-// contend notes that the key is asked for, and returns false if the shard is to end.
+// enterWaiting sets the state to Waiting. It returns false if the shard must stop.
 func (sh *shard) contend() bool {
 	sh.replica.mu.Lock()
 	defer sh.replica.mu.Unlock()
@@ -136,7 +136,7 @@ func (sh *shard) contend() bool {
 func (sh *shard) waits(held *lease.HeldError) {
 	sh.replica.mu.Lock()
 	defer sh.replica.mu.Unlock()
-	if sh.state == Waiting { // and it is not the work that waits for something of its own
+	if sh.state == Waiting { // ignore reports in other states
 		sh.held = held
 	}
 }
@@ -150,8 +150,8 @@ func (sh *shard) works(l *holder.Lease) {
 	sh.lease, sh.held = l, nil
 }
 
-// hasWorked notes that the work has returned. If the key is to be moved, there is no need
-// to wait any longer.
+// workReturned records that the work has returned. A key that is queued to move then moves
+// immediately.
 func (sh *shard) hasWorked() {
 	r := sh.replica
 	r.mu.Lock()
@@ -165,8 +165,7 @@ func (sh *shard) hasWorked() {
 	}
 }
 
-// pausing notes that the key is tried again after a pause, and returns false if the shard is
-// to end.
+// enterBackoff sets the state to BackingOff. It returns false if the shard must stop.
 func (sh *shard) pausing(err error) bool {
 	sh.replica.mu.Lock()
 	defer sh.replica.mu.Unlock()

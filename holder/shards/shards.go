@@ -14,8 +14,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Shards is one replica among those that divide the keys. Its methods are safe for
-// concurrent use. Make it with [New].
+// Shards manages the keys of one replica. Create it with [New]. It is safe for concurrent use.
 type Shards struct {
 	store  Store
 	config Config
@@ -25,9 +24,8 @@ type Shards struct {
 	replica *replica // while it runs
 }
 
-// New returns a replica that owns its share of the keys in store, once it runs. A config
-// that is outside the limits is an [*lease.InvalidError] for each fault, and the store hears
-// nothing of it.
+// New returns a replica that is ready for [Shards.Run]. It does not contact the store. If config is
+// invalid, the error joins an [*lease.InvalidError] for each problem.
 func New(store Store, config Config) (*Shards, error) {
 	config = config.withDefaults()
 	if err := config.validate(); err != nil {
@@ -36,24 +34,24 @@ func New(store Store, config Config) (*Shards, error) {
 	keys := newKeySet(config.Keys)
 	config.Keys = nil // keys has them
 	config.Holder.Attributes[keysAttribute] = keys.id
-	if err := config.Holder.Validate(); err != nil { // with one attribute more
+	if err := config.Holder.Validate(); err != nil { // including the added attribute
 		return nil, fmt.Errorf("new shards: %w", err)
 	}
 	return &Shards{store: store, config: config, keys: keys}, nil
 }
 
-// errRuns says that a replica runs only once at a time.
+// errAlreadyRunning rejects concurrent calls to Run.
 var errRuns = errors.New("run shards: already running")
 
-// Run is the replica's life: it becomes a member, owns the keys of its share and runs the
-// work under each of them, until ctx ends. It goes on through every failure of the store.
+// Run joins the group, acquires this replica's keys and runs the work for each, until ctx ends. It
+// retries all store failures.
 //
-// When ctx ends the works' contexts do. When the works have returned, Run gives all leases
-// back, many in one request, for which it takes at most 3 s, also while the store cannot be
-// reached. It returns nil then; or a [*holder.NotReleasedError] with what could not be given
-// back, which ends by itself. A work that does not return has its lease renewed, and Run
-// waits for it. If a work panics, its lease is released and the panic goes on. A blocked
-// logger delays the return by another second.
+// When ctx ends, Run cancels all work and waits for it to return, renewing the leases meanwhile. It
+// then releases them in batches, which takes at most 3 s even if the store is unreachable, plus a
+// second if the logger is blocked. It returns nil, or a [*holder.NotReleasedError] that lists the
+// leases left to expire.
+//
+// If a work function panics, its lease is released and the panic continues.
 func (s *Shards) Run(ctx context.Context) error {
 	config := s.config.Holder
 	log := logqueue.New(config.Logger)
@@ -100,26 +98,25 @@ type replica struct {
 	holder *holder.Holder
 	log    logqueue.Logger
 
-	wake    chan struct{}  // has a token if there may be something to do for shareLoop
-	asking  chan struct{}  // has a token for each key that the store has not answered about
+	wake    chan struct{}  // signals rebalanceLoop
+	asking  chan struct{}  // semaphore for acquires awaiting their first response
 	running sync.WaitGroup // shards; shareLoop starts them
 
 	mu         sync.Mutex
 	membership standing
 	members    members
-	counted    []string  // the members with whom shares are computed, sorted
-	others     []string  // those with other keys, sorted
-	countAt    time.Time // when new members count; zero if there are none
+	counted    []string  // the members that keys are assigned to, sorted
+	others     []string  // members with a different key list, sorted
+	countAt    time.Time // when the join delay ends; zero if no member is joining
 	shares     shares
 	shards     map[string]*shard // those that run, by key
 	leaving    []*shard          // those to be moved, in order
 	moving     int               // how many are being moved
-	ended      []int             // the indexes of those that have ended since shareLoop looked
-	stopping   bool              // no shard begins to contend any more
+	ended      []int             // indexes of shards that ended since the last rebalance
+	stopping   bool              // no new acquires start
 }
 
-// maxAsking is how many keys are acquired at a time, not counting those for which the
-// replica is in the queue already.
+// maxAcquiring limits concurrent acquires, excluding those already in a wait queue.
 const maxAsking = 64
 
 func newReplica(s *Shards, h *holder.Holder, log logqueue.Logger) *replica {
@@ -130,8 +127,8 @@ func newReplica(s *Shards, h *holder.Holder, log logqueue.Logger) *replica {
 	}
 }
 
-// holdMembership has this replica a member until ctx ends and the holder is shut down, which
-// gives the membership back at once: others wait for the keys while their works stop.
+// holdMembership holds the membership lease until ctx ends and the holder shuts down. Shutdown
+// releases it immediately, so other replicas queue for the keys while their work stops.
 func (r *replica) holdMembership(ctx context.Context) {
 	key := r.config.MemberPrefix + r.config.Member
 	waiting := holder.WithWaitObserver(func(held lease.HeldError) {
@@ -153,7 +150,7 @@ func (r *replica) holdMembership(ctx context.Context) {
 	}
 }
 
-// standing is what is known of this replica's own membership: one of the three.
+// membership is the state of this replica's membership lease. At most one field is set.
 type standing struct {
 	lease *holder.Lease
 	held  *lease.HeldError
@@ -166,7 +163,7 @@ func (r *replica) setMembership(s standing) {
 	r.membership = s
 }
 
-// followMembers watches who is a member until ctx ends.
+// watchMembers tracks the membership until ctx ends.
 func (r *replica) followMembers(ctx context.Context) {
 	request := lease.WatchRequest{Prefix: r.config.MemberPrefix, Sync: true, Selection: lease.HeldOnly}
 	for n := 0; ctx.Err() == nil; n++ {
@@ -191,16 +188,16 @@ func (r *replica) takeMembers(u lease.WatchUpdate) {
 	}
 }
 
-// lastWord is how much longer than its works the replica takes to give leases back.
+// releaseTimeout limits the time spent releasing leases after all work has returned.
 const lastWord = 3 * time.Second
 
-// stop ends the works and gives everything back.
+// stop cancels all work and releases all leases.
 func (r *replica) stop(ctx context.Context) error {
 	r.stopIdle()
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	var joined sync.WaitGroup
 	joined.Go(func() {
-		r.running.Wait() // until the works have returned: Shutdown releases in place of Run
+		r.running.Wait() // waits only for the work, since Shutdown does the releasing
 		sleep(ctx, lastWord)
 		cancel(fmt.Errorf("not released within %v", lastWord))
 	})
@@ -213,7 +210,7 @@ func (r *replica) stop(ctx context.Context) error {
 	return nil
 }
 
-// stopIdle ends the shards under which nothing works. The holder ends the others.
+// stopIdle stops the shards without running work. The holder stops the others.
 func (r *replica) stopIdle() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -225,7 +222,7 @@ func (r *replica) stopIdle() {
 	}
 }
 
-// errStopped is why the works of a replica end that stops.
+// errStopped is the cancellation cause at shutdown.
 var errStopped = errors.New("the replica is stopping")
 
 const (

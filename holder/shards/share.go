@@ -7,11 +7,10 @@ import (
 	"time"
 )
 
-// MovedError is why the work of a key ends that goes to another replica.
+// MovedError is the cancellation cause of work whose key was reassigned to another replica.
 type MovedError struct {
 	Key string
-	// To is the name of the member that is to have the key, or empty if it is not known:
-	// this replica is no member any more.
+	// To is the member that receives the key. It is empty if this replica is no longer a member.
 	To string
 }
 
@@ -22,17 +21,17 @@ func (e *MovedError) Error() string {
 	return fmt.Sprintf("%q is moving to replica %q", e.Key, e.To)
 }
 
-// shares says who is to have which key, as computed last.
+// assignment maps keys to members.
 type shares struct {
 	members  []string
-	assigned []int // by key of the set: an index of members
-	self     int   // the index of this replica; -1 if it is no member
+	assigned []int // member index by key index
+	self     int   // this replica's index, or -1 if it is not a member
 }
 
-// mine reports whether the key of that index is to be this replica's.
+// mine reports whether key k is assigned to this replica.
 func (s shares) mine(k int) bool { return s.self >= 0 && s.assigned[k] == s.self }
 
-// to returns who is to have the key of that index, if this replica knows.
+// to returns the member that key k is assigned to, or "" if unknown.
 func (s shares) to(k int) string {
 	if s.self < 0 {
 		return ""
@@ -40,13 +39,11 @@ func (s shares) to(k int) string {
 	return s.members[s.assigned[k]]
 }
 
-// shareLoop computes this replica's share whenever that changes, and starts and stops
-// shards by it, until ctx ends.
+// rebalanceLoop starts and stops shards as the assignment changes, until ctx ends.
 func (r *replica) shareLoop(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	// The shards go on when ctx ends: the holder ends them, and then gives many leases back in
-	// one request.
+	// Shards outlive ctx, so that the holder can stop them and release their leases in batches.
 	works := context.WithoutCancel(ctx)
 	for {
 		select {
@@ -64,8 +61,8 @@ func (r *replica) shareLoop(ctx context.Context) {
 	}
 }
 
-// share does what there is to do, and returns after how long it is to be called again at the
-// latest; 0 for when something changes.
+// rebalance reconciles the shards with the membership. It returns the time until it must run again,
+// or 0 if only a change requires that.
 func (r *replica) share(works context.Context) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -78,8 +75,8 @@ func (r *replica) share(works context.Context) time.Duration {
 	return wait
 }
 
-// countLocked takes in who is a member: who has gone does not count any more, and who is
-// new counts after a delay. It returns how long that has to go.
+// countLocked drops departed members immediately and admits new ones after the join delay. It
+// returns the rest of that delay.
 func (r *replica) countLocked(now time.Time) time.Duration {
 	live, others := r.members.split(r.keys.id)
 	slices.Sort(live)
@@ -103,8 +100,8 @@ func (r *replica) countLocked(now time.Time) time.Duration {
 	return r.countAt.Sub(now)
 }
 
-// divideLocked computes the shares anew, starts what is this replica's now, and stops or
-// notes what is not any more.
+// reassignLocked recomputes the assignment, starts the shards gained, and stops those lost or
+// queues them to move.
 func (r *replica) divideLocked(works context.Context) {
 	s := shares{members: r.counted, self: slices.Index(r.counted, r.config.Member)}
 	if s.self >= 0 {
@@ -139,7 +136,7 @@ func (r *replica) movedLocked(sh *shard) error {
 	return &MovedError{Key: sh.key(), To: r.shares.to(sh.index)}
 }
 
-// moveLocked stops the works whose keys go to others, as many at a time as may be.
+// moveLocked cancels the work of reassigned keys, up to MaxMoves at a time.
 func (r *replica) moveLocked() {
 	for len(r.leaving) > 0 && r.moving < r.config.MaxMoves {
 		sh := r.leaving[0]
@@ -152,7 +149,7 @@ func (r *replica) moveLocked() {
 	}
 }
 
-// againLocked starts those of the shards that have ended whose keys are this replica's.
+// restartLocked restarts ended shards that are assigned to this replica.
 func (r *replica) againLocked(works context.Context) {
 	for _, k := range r.ended {
 		if r.shares.mine(k) && r.shards[r.keys.keys[k]] == nil {

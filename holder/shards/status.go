@@ -8,13 +8,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Status is what a replica has and waits for: see [Shards.Status].
+// Status is a snapshot of a replica; see [Shards.Status].
 type Status struct {
 	// Member is this replica's name.
 	Member string
-	// IsMember says that the lease of its membership is held. If it is not, MemberHeld says
-	// which other process has the name, or MemberErr why the store does not give it, if
-	// either is known.
+	// IsMember reports whether the membership lease is held. If not, MemberHeld identifies the
+	// process that is using the name, or MemberErr is the error from the store, if either is known.
 	IsMember   bool
 	MemberHeld *lease.HeldError
 	MemberErr  error
@@ -22,9 +21,9 @@ type Status struct {
 	// [Config.JoinDelay], and Mismatched those configured with a different key list. All three are
 	// sorted.
 	Members, Joining, Mismatched []string
-	// Shards are the keys that this replica has or tries to have, in order.
+	// Shards lists the keys that this replica owns or is acquiring, sorted by key.
 	Shards []Shard
-	// Leases counts what has become of the leases, that of the membership among them.
+	// Leases holds the counters for all leases, including the membership lease.
 	Leases holder.Stats
 }
 
@@ -32,21 +31,19 @@ type Status struct {
 type Shard struct {
 	Key   string
 	State State
-	// Epoch is that of the lease, if it is Working or Moving; else 0. Whether the lease is
-	// held, the work asks the lease.
+	// Epoch is the lease's epoch while Working or Moving, and otherwise 0. It does not imply that
+	// the lease is held.
 	Epoch uint64
-	// To is the member that gets the key, if it is Moving or is about to, and if that is
-	// known.
+	// To is the destination of a key that is moving or queued to move, if known.
 	To string
-	// Held says who has the key, and the place in the queue for it, if it is Waiting and
-	// that is known.
+	// Held reports the current owner and the queue position while Waiting, if known.
 	Held *lease.HeldError
-	// Err is why it is Pausing; nil if the work has returned nil.
+	// Err is the reason for BackingOff. It is nil if the work returned nil.
 	Err error
 }
 
-// Status returns what this replica has and waits for now, for people and metrics: nothing
-// follows from it for an act. It is zero but for Member while the replica does not run.
+// Status returns a snapshot for monitoring. Do not use it to decide ownership. If the replica is
+// not running, only Member is set.
 func (s *Shards) Status() Status {
 	s.mu.Lock()
 	r := s.replica

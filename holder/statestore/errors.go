@@ -5,13 +5,14 @@ import (
 	"fmt"
 )
 
-// ErrForgotten says that the state of the key was forgotten under this very lease. What is published
-// under it is forgotten too: release the lease, and acquire the key again.
+// ErrForgotten means that the state was forgotten under the current lease, which also erases
+// anything published under it later. Release the lease and acquire the key again.
 var ErrForgotten = errors.New("the state was forgotten under this lease: release it, and acquire the key again")
 
-// SupersededError says that the store has objects of another owner, at the lease's epoch or a later one.
-// A newer owner has the key: stop. Or the objects are those of another cluster, or of one that was founded
-// anew without its backup: then use another folder or bucket.
+// SupersededError reports that the store has objects from another owner at the same or a higher
+// epoch. Normally the key has a newer owner, and you must stop. If the objects come from another
+// cluster, or the cluster was bootstrapped again without a restore, use a different directory or
+// bucket.
 type SupersededError struct {
 	Key          string
 	Epoch, Newer uint64
@@ -21,8 +22,8 @@ func (e *SupersededError) Error() string {
 	return fmt.Sprintf("the state of %q was already opened at epoch %d, and this lease has epoch %d: stop; if the key has no other owner, the state belongs to another cluster", e.Key, e.Newer, e.Epoch)
 }
 
-// CorruptError says that an object is not as it was put, or is missing. Nothing was restored: put the
-// object back from a copy of the store. To begin without the state, forget it ([holder.Lease.Forget]).
+// CorruptError reports a corrupt or missing object. Nothing was restored. Recover the object from a
+// backup, or call [holder.Lease.Forget] to start without the state.
 type CorruptError struct {
 	Object  string // its name
 	Problem string // what is wrong with it
@@ -32,10 +33,10 @@ func (e *CorruptError) Error() string {
 	return fmt.Sprintf("object %s is corrupt: %s: restore it from a backup, or forget the key's state", e.Object, e.Problem)
 }
 
-// ConflictError says that the state was opened again under the same lease, as by a later run of a function.
-// This [State] has ended.
+// ConflictError reports that a [State] is no longer valid, because [Open] was called again with the
+// same lease.
 type ConflictError struct {
-	// Generation is that of this State, and Newer that of the lease: see [holder.Lease.Generation].
+	// Generation is the State's generation, and Newer the lease's; see [holder.Lease.Generation].
 	Generation, Newer uint64
 }
 
@@ -43,23 +44,23 @@ func (e *ConflictError) Error() string {
 	return fmt.Sprintf("the state was opened again under the same lease (generation %d replaces %d): stop, or open it again", e.Newer, e.Generation)
 }
 
-// Outcome says what became of an image that is not certainly published.
+// Outcome describes what is known about a checkpoint after [State.Publish] fails.
 type Outcome string
 
-// The outcomes, apart from success.
+// Outcomes of a failed publish.
 const (
-	// NotPublished: nobody will ever restore the image.
+	// NotPublished means that the checkpoint will never be restored.
 	NotPublished Outcome = "not published"
-	// LeaseEnded: the store has the image, but it was there too late to be sure that a newer owner
-	// begins with it. Stop, and acquire the key again.
+	// LeaseEnded means that the checkpoint was stored, but too late to guarantee that the next
+	// owner restores it. Stop, and acquire the key again.
 	LeaseEnded Outcome = "published, but the lease ended meanwhile"
-	// Unknown: the store has not said whether it has the image. As long as the lease is held, another
-	// call settles it: it publishes an image that comes after this one. With a [*ConflictError], the
-	// state was opened again during the upload, and that Open may have restored the image.
+	// Unknown means that the checkpoint may or may not be stored. While the lease is held, publish
+	// again to supersede it. With a [*ConflictError], the state was reopened during the upload, and
+	// that Open may have restored the checkpoint.
 	Unknown Outcome = "outcome unknown"
 )
 
-// PublishError says why an image cannot be relied on.
+// PublishError is the error returned by [State.Publish].
 type PublishError struct {
 	Outcome Outcome
 	Key     string

@@ -13,29 +13,28 @@ import (
 
 var _ ObjectStore = (*Directory)(nil)
 
-// Directory is an [ObjectStore] in a folder: of one machine, or of a network file system that all replicas
-// mount. Objects are files, named like the objects, which only their user can read. The file system
-// needs hard links, and has to show to each machine at once what another one has linked. NFS does not
-// while it caches attributes (noac turns that off).
+// Directory is an [ObjectStore] in a local directory, or on a network file system that all replicas
+// mount. Each object is a file that only its owner can read. The file system must support hard
+// links and make them visible to all machines immediately; for NFS, mount with noac.
 //
-// Make one with [OpenDirectory]. It has no state and needs no closing. A call does not end with its
-// context while the file system hangs.
+// Create one with [OpenDirectory]. It does not need to be closed. Calls cannot be canceled while
+// the file system hangs.
 type Directory struct {
 	dir string
-	// step, if it is not nil, is told each step that a crash can follow, before it is taken. An error
-	// takes the place of the step, and of all after it.
+	// step is a fault injection hook, called before each step if it is not nil. An error aborts the
+	// operation at that point, like a crash.
 	step func(name string) error
 }
 
-// newFile begins the names of files that are being written.
+// tempPrefix starts the names of files that are being written.
 const newFile = ".new-"
 
-// abandoned is the age at which such a file has been left by a crash. A process that still writes it
-// would begin again.
+// maxTempAge is the age at which a temporary file counts as left by a crash. A process that is
+// still writing it would have to retry.
 const abandoned = 24 * time.Hour
 
-// OpenDirectory returns the store in the folder dir, which has to exist. If the file system is mounted, name a
-// folder in it, and not the mount point: without the mount, that would look like a store without objects.
+// OpenDirectory returns the store in dir, which must exist. On a mounted file system, use a
+// subdirectory: an unmounted mount point would look like an empty store.
 func OpenDirectory(dir string) (*Directory, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -50,14 +49,14 @@ func OpenDirectory(dir string) (*Directory, error) {
 			continue
 		}
 		if info, err := entry.Info(); err == nil && time.Since(info.ModTime()) > abandoned {
-			_ = os.Remove(filepath.Join(dir, entry.Name())) // it only takes up room
+			_ = os.Remove(filepath.Join(dir, entry.Name())) // best effort
 		}
 	}
 	return &Directory{dir: dir}, nil
 }
 
-// PutIfAbsent implements [ObjectStore]. The file is written and synced under another name, and gets its
-// own by a hard link, which never replaces a file.
+// PutIfAbsent implements [ObjectStore]. It writes and syncs a temporary file, then hard-links it
+// into place, which never replaces an existing file.
 func (f *Directory) PutIfAbsent(ctx context.Context, name string, object []byte) error {
 	path, err := f.path(name)
 	if err != nil {
@@ -75,7 +74,7 @@ func (f *Directory) PutIfAbsent(ctx context.Context, name string, object []byte)
 	if err != nil && !errors.Is(err, ErrExists) {
 		return fmt.Errorf("put %s: %w", name, err)
 	}
-	// Also what somebody else has put, who may have died before this.
+	// Sync an existing object too: its writer may have crashed before syncing.
 	if err := f.syncFolders(path); err != nil {
 		return fmt.Errorf("put %s: %w: %w", name, ErrOutcomeUnknown, err)
 	}
@@ -85,7 +84,7 @@ func (f *Directory) PutIfAbsent(ctx context.Context, name string, object []byte)
 	return nil
 }
 
-// write returns the path of a new file with that content, which is durable.
+// write stores content in a synced temporary file and returns its path.
 func (f *Directory) write(content []byte) (path string, err error) {
 	if err := f.begin("write"); err != nil {
 		return "", err
@@ -107,7 +106,7 @@ func (f *Directory) write(content []byte) (path string, err error) {
 	return file.Name(), nil
 }
 
-// link gives a file its name, if no other has it. Its errors are those of PutIfAbsent.
+// link links temp to path unless path exists. Its errors are those of PutIfAbsent.
 func (f *Directory) link(temp, path string) error {
 	for {
 		err := f.makeFolder(filepath.Dir(path))
@@ -127,18 +126,18 @@ func (f *Directory) link(temp, path string) error {
 			return ErrExists
 		case errors.Is(err, fs.ErrPermission):
 			return fmt.Errorf("%w: %w", ErrUnavailable, err)
-		case !errors.Is(err, fs.ErrNotExist): // a server that does not answer may have done it
+		case !errors.Is(err, fs.ErrNotExist): // an unresponsive file server may have applied it
 			return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
 		}
-		// A deletion has just removed a folder that was empty. Or the file is gone, with the whole store.
+		// Either a concurrent deletion removed an empty parent directory, or the whole store is
+		// gone.
 		if _, gone := os.Stat(temp); gone != nil {
 			return fmt.Errorf("%w: %w", ErrUnavailable, gone)
 		}
 	}
 }
 
-// makeFolder makes a folder in the store and those that lead to it, but never the store itself, which may
-// have been unmounted.
+// mkdirAll creates path and its parents, but never the store's root, which may have been unmounted.
 func (f *Directory) makeFolder(path string) error {
 	if path == f.dir {
 		return nil
@@ -171,7 +170,7 @@ func (f *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 		}
 	}
 	if err == nil {
-		err = f.syncFolders(path) // who has put it may have died before this
+		err = f.syncFolders(path) // its writer may have crashed before syncing
 	}
 	if err != nil {
 		return nil, fmt.Errorf("get %s: %w: %w", name, ErrUnavailable, err)
@@ -179,8 +178,8 @@ func (f *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 	return object, nil
 }
 
-// path returns the file of an object. A name that could lead out of the folder, or to the file of
-// another name where upper and lower case are one, is refused.
+// path returns the file for an object. It rejects names that could escape the directory, or collide
+// on a case-insensitive file system.
 func (f *Directory) path(name string) (string, error) {
 	for part := range strings.SplitSeq(name, "/") {
 		if part == "" || part[0] == '.' || strings.Trim(part, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {

@@ -12,7 +12,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
-// List implements [ObjectStore]. It reads only the folder that the prefix names, and what is in it.
+// List implements [ObjectStore]. It walks only the subdirectory that prefix names.
 func (f *Directory) List(ctx context.Context, prefix string) ([]string, error) {
 	top := f.dir
 	if slash := strings.LastIndexByte(prefix, '/'); slash > 0 {
@@ -25,7 +25,7 @@ func (f *Directory) List(ctx context.Context, prefix string) ([]string, error) {
 	var names []string
 	err := filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil // there is none, or it was deleted just now
+			return nil // absent, or deleted concurrently
 		}
 		if err != nil {
 			return err
@@ -41,7 +41,7 @@ func (f *Directory) List(ctx context.Context, prefix string) ([]string, error) {
 		return err
 	})
 	if err == nil && names == nil {
-		_, err = os.Stat(f.dir) // without a store, there is no telling
+		_, err = os.Stat(f.dir) // a missing store is not an empty one
 	}
 	if err != nil {
 		return nil, fmt.Errorf("list %s: %w: %w", prefix, ErrUnavailable, err)
@@ -71,7 +71,7 @@ func (f *Directory) DeletePrefix(ctx context.Context, prefix string) error {
 	return f.tidy(names)
 }
 
-// tidy makes the deletion of names durable, and removes folders that are empty.
+// finishDelete removes empty directories and makes the deletion of names durable.
 func (f *Directory) tidy(names []string) error {
 	done := map[string]bool{}
 	for _, name := range names {
@@ -83,7 +83,7 @@ func (f *Directory) tidy(names []string) error {
 		}
 		for dir := filepath.Dir(path); dir != f.dir; dir = filepath.Dir(dir) {
 			if os.Remove(dir) != nil {
-				break // it has something in it
+				break // not empty
 			}
 		}
 		if err := f.syncFolders(path); err != nil {
@@ -93,8 +93,8 @@ func (f *Directory) tidy(names []string) error {
 	return nil
 }
 
-// syncFolders makes the name of a file durable, and those of the folders that lead to it, which may be
-// as new as the file. Folders that are gone have nothing to lose.
+// syncParents syncs every directory from path's parent up to the store's root, since any of them
+// may be new. It skips those that no longer exist.
 func (f *Directory) syncFolders(path string) error {
 	if err := f.begin("sync the directories"); err != nil {
 		return err

@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// folderOf returns the part of the names of key's objects that is in front of the epoch. It differs for
-// each key. People can read it: bytes other than a-z, 0-9, '-' and '.' are written as '_' and two hex
-// digits. A key that would become too long ends with "__" and its hash, which no other has.
+// keyDir returns the first segment of key's object names, which is unique and readable. Bytes other
+// than a-z, 0-9, '-' and '.' are escaped as '_' and two hex digits. Long results are truncated and
+// end with "__" and a hash of the key.
 func folderOf(key string) string {
 	const most, kept = 160, 90
 	var b strings.Builder
@@ -30,11 +30,11 @@ func folderOf(key string) string {
 	return dir[:kept] + "__" + hex.EncodeToString(hash[:])
 }
 
-// ref names an object of a key. Each call of Open has its own generation within the epoch. Number 0 is
-// the opening of the generation, and the others are its images in order.
+// ref identifies an object of a key. Each Open has its own generation within the epoch. Number 0 is
+// the generation's open marker, followed by its checkpoints.
 type ref struct{ epoch, generation, number uint64 }
 
-// none is no object: epochs begin at 1.
+// none refers to no object, since epochs start at 1.
 var none = ref{}
 
 func (r ref) before(other ref) bool {

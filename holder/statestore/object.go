@@ -9,20 +9,20 @@ import (
 	"fmt"
 )
 
-// heading is the first line of an object, in JSON. The image follows it:
+// header is the first line of an object, in JSON. To extract the checkpoint that follows it:
 //
-//	tail -n +2 OBJECT > IMAGE
+//	tail -n +2 OBJECT > CHECKPOINT
 type heading struct {
 	// Format is the version of the format.
 	Format int `json:"leasenode_state"`
-	// Key is the key, and Owner who has put the object.
+	// Key and Owner identify the writer's lease.
 	Key   string `json:"key"`
 	Owner string `json:"owner"`
-	// Attempt names the call that has put the object: no other call has the same.
+	// Attempt is a unique ID of the call that wrote the object.
 	Attempt string `json:"attempt"`
-	// From names, in an opening, the image with which the owner begins; empty if there is none.
+	// From, in an open marker, names the restored checkpoint, if any.
 	From string `json:"from,omitempty"`
-	// Bytes and SHA256 are of what follows.
+	// Bytes and SHA256 describe the payload.
 	Bytes  int    `json:"bytes"`
 	SHA256 string `json:"sha256"`
 }
@@ -40,7 +40,7 @@ func encode(h heading, image []byte) ([]byte, error) {
 	return append(append(append(object, line...), '\n'), image...), nil
 }
 
-// decode returns what encode was given. The image is a part of object.
+// decode is the inverse of encode. The checkpoint aliases object.
 func decode(object []byte) (heading, []byte, error) {
 	line, image, found := bytes.Cut(object, []byte("\n"))
 	var h heading

@@ -5,56 +5,56 @@ import (
 	"errors"
 )
 
-// ObjectStore keeps objects: bytes under a name, which do not change once they are there.
+// ObjectStore stores immutable, named objects of up to a few hundred megabytes.
 //
-// Names consist of parts between slashes. A part has 1 to 200 of a-z, 0-9, '-', '_' and '.', and does
-// not begin with '.'; a name has 250 bytes at most. No name is the beginning of another one up to a
-// slash. A store may refuse all else. Objects have up to a few hundred megabytes.
+// A name has at most 250 bytes and consists of slash-separated segments. Each segment has 1 to 200
+// characters from a-z, 0-9, '-', '_' and '.', and does not begin with '.'. No name is a parent
+// directory of another. A store may reject other names.
 //
-// Implementations are safe for concurrent use, also by several processes. They return soon after ctx
-// has ended. They may retry by themselves. Slices belong to the caller: a store neither changes nor
-// keeps what it was given.
+// Implementations must be safe for concurrent use, including by several processes, and return
+// promptly when ctx ends. They may retry internally. They must not modify or retain the caller's
+// slices.
 //
-// Errors wrap one of [ErrExists], [ErrNotFound], [ErrUnavailable] and [ErrOutcomeUnknown]. One that
-// wraps none of them counts as an unknown outcome.
+// Errors wrap [ErrExists], [ErrNotFound], [ErrUnavailable] or [ErrOutcomeUnknown]. Any other error
+// is treated as an unknown outcome.
 type ObjectStore interface {
-	// PutIfAbsent puts an object if there is none of that name. Of several puts of one name, at the
-	// same time or not, at most one succeeds, and what it has put is never replaced.
+	// PutIfAbsent stores an object unless the name exists. At most one put of a name succeeds, even
+	// under concurrency, and its object is never replaced.
 	//
-	// After nil, the object is durable: it outlasts a crash of everything that took part. Every Get
-	// and List that begins later has it, whoever asks. At no time, also after a crash in the middle,
-	// does anybody see a part of it.
+	// On success, the object is durable and visible to every later Get and List from any client. A
+	// partial object is never visible, even after a crash.
 	//
-	// Errors: ErrExists if there is an object of that name, which may be this one if the store has
-	// tried more than once; ErrUnavailable if the object was certainly not put and never will be;
-	// ErrOutcomeUnknown if it may be there, or may appear later.
+	// It returns ErrExists if the name exists, possibly from an internal retry of this call;
+	// ErrUnavailable if the object was not stored and never will be; and ErrOutcomeUnknown if it
+	// may exist or appear later.
 	PutIfAbsent(ctx context.Context, name string, object []byte) error
 
-	// Get returns an object, whole, and durable as after a put. Errors: ErrNotFound if there is none
-	// of that name; ErrUnavailable.
+	// Get returns a complete object, which must be durable. It fails with ErrNotFound or
+	// ErrUnavailable.
 	Get(ctx context.Context, name string) ([]byte, error)
 
-	// List returns the names that begin with prefix, compared by bytes, in any order. An object that
-	// was there before the call, and after it, is listed once. One that is put or deleted meanwhile
-	// may be missing. The error is ErrUnavailable; a part of a listing is never returned.
+	// List returns the names with the given bytewise prefix, in any order. An object that exists
+	// throughout the call is listed exactly once; one that is created or deleted during it may be
+	// missing. It fails with ErrUnavailable, and never returns a partial listing.
 	List(ctx context.Context, prefix string) ([]string, error)
 
-	// DeletePrefix deletes the objects whose names begin with prefix, one after the other, in any
-	// order. A full name is a prefix too. After nil, those that were there before the call are gone,
-	// durably. Objects that are put meanwhile may stay. That there are none is no error.
+	// DeletePrefix deletes the objects whose names equal or begin with prefix, in any order and not
+	// atomically. On success, all that existed before the call are durably deleted; those created
+	// during it may remain. It succeeds if nothing matches.
 	//
-	// After ErrUnavailable or ErrOutcomeUnknown, any of them may be gone, and the call can be repeated.
+	// After ErrUnavailable or ErrOutcomeUnknown, any of the objects may have been deleted, and it
+	// is safe to retry.
 	DeletePrefix(ctx context.Context, prefix string) error
 }
 
-// The errors of an [ObjectStore].
+// Errors returned by an [ObjectStore].
 var (
-	// ErrExists says that there is an object of that name already.
+	// ErrExists means that the object already exists.
 	ErrExists = errors.New("object already exists")
-	// ErrNotFound says that there is no object of that name.
+	// ErrNotFound means that the object does not exist.
 	ErrNotFound = errors.New("object not found")
-	// ErrUnavailable says that the store cannot do it now, and that nothing was put.
+	// ErrUnavailable means that the request failed and nothing was stored.
 	ErrUnavailable = errors.New("object store unavailable; nothing was stored, retry later")
-	// ErrOutcomeUnknown says that the store gave no answer, and may have done it.
+	// ErrOutcomeUnknown means that the store did not respond and may have applied the request.
 	ErrOutcomeUnknown = errors.New("no response from object store; outcome unknown, retry")
 )

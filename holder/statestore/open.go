@@ -10,21 +10,24 @@ import (
 	"github.com/leasenode/leasenode/holder"
 )
 
-// Open returns the newest image of l's key, and the [State] that publishes the next ones. The image is
-// nil if there is none: because nobody has published any, or because the state is forgotten.
+// Open returns a [State] for publishing checkpoints of l's key, and the newest checkpoint. The
+// checkpoint is nil if none was published or the state was forgotten.
 //
-// Call it once a lease is acquired, and before anything is done under it. It renews the lease once, so that
-// a clock that was paused does not matter.
+// Call it after acquiring the lease and before doing any work. It renews the lease once, so that
+// its result is correct even after an undetected clock pause.
 //
-// Called again under the same lease, as by a function that [holder.WithReacquire] runs again, it returns
-// what was published last. A lease has one State at a time, even across object stores: Open ends the
-// previous one before it reads the store, and so even if it then fails. The previous State, or an Open
-// that is still in progress, fails with a [*ConflictError].
+// You can call it again with the same lease, as when [holder.WithReacquire] restarts the work. A
+// lease has one State at a time, even across object stores. Open invalidates the previous State
+// before it reads the store, even if it then fails; that State, or an Open still in progress,
+// returns a [*ConflictError].
 //
-// Errors wrap a [*lease.FencedError] or a [*lease.LostError] if the lease is not held; a
-// [*SupersededError] if there is a newer owner; [ErrForgotten]; a [*CorruptError]; [ErrUnavailable] or
-// [ErrOutcomeUnknown] if the object store does not answer, and [lease.ErrUnavailable] or
-// [lease.ErrOutcomeUnknown] if the cluster does not. After these four, call it again.
+// Errors:
+//
+//   - [*lease.FencedError] or [*lease.LostError]: the lease is not held.
+//   - [*SupersededError]: the key has a newer owner.
+//   - [ErrUnavailable] or [ErrOutcomeUnknown]: the object store failed; retry.
+//   - [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown]: the cluster did not respond; retry.
+//   - [ErrForgotten] and [*CorruptError].
 func Open(ctx context.Context, objects ObjectStore, l *holder.Lease) (*State, []byte, error) {
 	s := &State{objects: objects, lease: l, dir: folderOf(l.Key()) + "/", turn: make(chan struct{}, 1)}
 	image, err := s.open(ctx)
@@ -38,8 +41,8 @@ func (s *State) open(ctx context.Context) ([]byte, error) {
 	if err := s.usable(); err != nil {
 		return nil, err
 	}
-	// From here on, older States acknowledge nothing and start no sweep. The newest object that they have
-	// confirmed therefore exists throughout the listing, which need not be atomic.
+	// From here on, older States acknowledge nothing and start no garbage collection. The newest
+	// object that they confirmed therefore exists throughout the listing, which need not be atomic.
 	s.opening = ref{epoch: s.lease.Epoch(), generation: s.lease.NextGeneration()}
 	latest, err := s.latest(ctx)
 	if err != nil {
@@ -47,7 +50,7 @@ func (s *State) open(ctx context.Context) ([]byte, error) {
 	}
 	from, image, err := s.resolve(ctx, latest)
 	if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
-		err = cmp.Or(s.confirm(ctx), err) // a successor may have swept the object
+		err = cmp.Or(s.confirm(ctx), err) // a successor may have garbage-collected the object
 	}
 	if err != nil {
 		return nil, err
@@ -72,7 +75,8 @@ func (s *State) confirm(ctx context.Context) error {
 	return s.current()
 }
 
-// latest returns the last object that is not forgotten, or none. It must precede this State's opening.
+// latest returns the last object that is not forgotten, or none. It must precede this State's open
+// marker.
 func (s *State) latest(ctx context.Context) (ref, error) {
 	refs, err := s.list(ctx)
 	if err := cmp.Or(err, s.current()); err != nil {
@@ -90,7 +94,8 @@ func (s *State) latest(ctx context.Context) (ref, error) {
 	return latest, nil
 }
 
-// resolve returns the image to restore: latest itself, or the one that it names if it is an opening.
+// resolve returns the checkpoint to restore: latest itself, or the one it names if it is an open
+// marker.
 func (s *State) resolve(ctx context.Context, latest ref) (ref, []byte, error) {
 	if latest == none {
 		return none, nil, nil
@@ -126,7 +131,7 @@ func (s *State) list(ctx context.Context) ([]ref, error) {
 	return refs, nil
 }
 
-// get returns an object that a listing or an opening has named.
+// get reads an object that a listing or an open marker refers to.
 func (s *State) get(ctx context.Context, r ref) (heading, []byte, error) {
 	name := s.name(r)
 	object, err := s.objects.Get(ctx, name)

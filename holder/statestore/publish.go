@@ -11,30 +11,29 @@ import (
 	"github.com/leasenode/leasenode/holder"
 )
 
-// State publishes the state of a key, under one lease. Its methods are safe for concurrent use. Make one
-// with [Open].
+// State publishes checkpoints of a key under one lease. Create it with [Open]. It is safe for
+// concurrent use.
 type State struct {
 	objects ObjectStore
 	lease   *holder.Lease
-	dir     string // in front of all names
-	opening ref    // has the epoch and generation of this State
+	dir     string // prefix of all object names
+	opening ref    // the open marker, with this State's epoch and generation
 
-	turn chan struct{} // has a value while somebody uses what follows
-	// newest is the newest image that is certainly there, or none.
+	turn chan struct{} // cancelable mutex for the fields below
+	// newest is the newest checkpoint known to be stored, or none.
 	newest ref
-	// last names the latest upload. Invariant: a name is used for one object only, whatever the outcome,
-	// so it does not matter that a sweep frees names.
+	// last names the latest upload. Invariant: a name is never reused, whatever the outcome, so it
+	// is harmless that garbage collection frees names.
 	last ref
 }
 
-// Publish puts an image of the whole state, which later owners begin with. It returns nil if that is
-// certain: acknowledge the changes in the image only then. Otherwise it returns a [*PublishError], whose
-// Outcome says what is known.
+// Publish stores a checkpoint of the complete state. If it returns nil, later owners restore this
+// checkpoint or a newer one; acknowledge changes to your clients only then. Otherwise it returns a
+// [*PublishError] whose Outcome describes what is known.
 //
-// The lease is checked before the upload and after it. Images of concurrent calls are published one
-// after the other, in any order. It returns when ctx has ended, with an outcome that is unknown if the
-// upload had begun. An upload may outlast the lease; give it the context of [holder.Lease.Context] to
-// end it then.
+// The lease is checked before and after the upload. Concurrent calls are serialized in no
+// particular order. If ctx ends during the upload, the outcome is [Unknown]. Pass
+// [holder.Lease.Context] to cancel the upload when the lease ends.
 func (s *State) Publish(ctx context.Context, image []byte) error {
 	reject := func(outcome Outcome, err error) error {
 		return &PublishError{Outcome: outcome, Key: s.lease.Key(), Epoch: s.lease.Epoch(), Err: err}

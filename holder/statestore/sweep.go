@@ -7,14 +7,14 @@ import (
 	"strings"
 )
 
-// GarbageCollect deletes the images that no owner will begin with: those before the newest one, and all that are
-// forgotten. Call it now and then, for example after each tenth image, and once after [Open] if the state
-// was forgotten. It returns the first error of the store. What it has deleted until then is gone, what is
-// left can be restored as before, and the next call goes on, also that of another owner.
+// GarbageCollect deletes checkpoints that can no longer be restored: those older than the newest,
+// and all forgotten ones. Call it periodically, for example after every tenth checkpoint, and after
+// [Open] if the state was forgotten. It stops at the first error. The state remains restorable, and
+// a later call by any owner finishes the job.
 //
-// It renews the lease first. The answer proves, whatever the clocks say, that every later owner lists
-// the objects after the newest image was there. So deletions that arrive late do no harm. If the lease
-// is lost, or the state was opened again ([*ConflictError]), nothing is deleted.
+// It renews the lease first, which proves regardless of clocks that every later owner sees the
+// newest checkpoint. Delayed deletions are therefore harmless. If the lease is lost or the state
+// was reopened ([*ConflictError]), it deletes nothing.
 func (s *State) GarbageCollect(ctx context.Context) error {
 	if err := s.lock(ctx); err != nil {
 		return err
@@ -36,8 +36,8 @@ func (s *State) GarbageCollect(ctx context.Context) error {
 	return nil
 }
 
-// sweepable returns prefixes that cover the objects that nobody needs any more, and no other, now or later.
-// Needed are newest, the opening of this State, and everything after both.
+// garbagePrefixes returns prefixes that cover all unneeded objects and no needed one, present or
+// future. The needed objects are newest, this State's open marker, and everything after both.
 func (s *State) sweepable(refs []ref, newest ref) []string {
 	epoch := s.lease.Epoch()
 	kept := []ref{newest, s.opening}
@@ -59,8 +59,8 @@ func (s *State) sweepable(refs []ref, newest ref) []string {
 	return slices.Compact(prefixes)
 }
 
-// distinctPrefix returns the shortest prefix of r's name with which none of the others begins. Names with a
-// common prefix are next to each other in their order, so it covers nothing beyond the others either.
+// distinctPrefix returns the shortest prefix of r's name that matches none of others. Names with a
+// common prefix sort together, so it matches nothing beyond them either.
 func distinctPrefix(r ref, others []ref) string {
 	name := r.String()
 	shared := func(prefix string) bool {

@@ -1,22 +1,14 @@
-// Package tenant names tenants of organizations, and makes from those names the
-// key of the lease that owns a tenant and the folder where its state lives.
+// Package tenant derives tenant IDs, and maps them to lease keys and state directories. Start with
+// [DeriveID] and [Ref].
 //
-// A tenant id is derived from who somebody is at an identity provider, under a
-// secret key of the organization: the same person always gets the same id, and
-// nobody without the key can tell a person from an id or an id from a person.
+// A tenant ID is a keyed hash of a user's identity at an identity provider. The same user always
+// gets the same ID, and nobody can link users and IDs without the organization's secret key.
 //
-// The formats leave no room for a path separator, a dot, an upper-case letter or
-// white space, so what is built of valid ids stays below the root it was built
-// on and differs also on a file system that folds case. Every function checks
-// what it is given before it uses it, and none touches the file system: a folder
-// is named here and made elsewhere.
+// IDs cannot contain path separators, dots, uppercase letters or white space. Paths built from them
+// therefore stay under their root, and are distinct even on case-insensitive file systems.
 //
-// It imports the standard library and package lease only. Everything is a pure
-// function, safe for concurrent use.
-//
-// testdata/vectors.json has examples, and what is refused, for implementations in other languages.
-//
-// Start reading at [DeriveID] and [Ref].
+// All functions validate their input, are safe for concurrent use, and never access the file
+// system. testdata/vectors.json has test vectors for implementations in other languages.
 package tenant
 
 import (
@@ -31,14 +23,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Limits of what ids are made from.
+// Input limits.
 const (
-	// MinKeyBytes is the shortest secret key; as long as the hash is wide.
+	// MinKeyBytes is the minimum length of the secret key, equal to the hash size.
 	MinKeyBytes = 32
-	// MaxIssuerBytes and MaxSubjectBytes bound an [Identity].
+	// MaxIssuerBytes and MaxSubjectBytes limit the fields of an [Identity].
 	MaxIssuerBytes  = 512
 	MaxSubjectBytes = 512
-	// MaxOrganizationIDBytes is the longest organization id: a DNS label.
+	// MaxOrganizationIDBytes is the maximum length of an organization ID, as for a DNS label.
 	MaxOrganizationIDBytes = 63
 )
 
@@ -51,12 +43,12 @@ const (
 // CodeIDInvalid is the code of an [*InvalidIDError].
 const CodeIDInvalid lease.Code = "TENANT_ID_INVALID"
 
-// InvalidIDError refuses an id, or what an id was to be made from. Its text never
-// has the secret key, the issuer or the subject in it.
+// InvalidIDError reports an invalid ID or input. Its message never contains the secret key, issuer
+// or subject.
 type InvalidIDError struct {
 	Field   string // "key", "issuer", "subject", "tenant_id", "organization_id" or "root"
-	Problem string // what is wrong with it
-	Limit   string // what it has to be
+	Problem string // what is wrong with the value
+	Limit   string // the accepted values
 }
 
 func (e *InvalidIDError) Error() string {
@@ -66,18 +58,19 @@ func (e *InvalidIDError) Error() string {
 // Code returns [CodeIDInvalid].
 func (e *InvalidIDError) Code() lease.Code { return CodeIDInvalid }
 
-// Identity is who somebody is: the provider that vouches for them, and their name
-// there. Each is 1 to 512 bytes of valid UTF-8 without NUL.
+// Identity identifies a user by identity provider (Issuer) and the user's ID there (Subject). Each
+// is 1 to 512 bytes of valid UTF-8 without NUL.
 type Identity struct {
 	Issuer  string
 	Subject string
 }
 
-// DeriveID returns the tenant id of who: "t-" and the first 128 bits, in
-// lower-case hex, of the HMAC-SHA256 under key of issuer, NUL, subject. Since
-// neither may contain the NUL, no two identities are the same message. The key
-// has at least [MinKeyBytes] bytes and is kept secret; with another key all ids
-// are others. The error is an [*InvalidIDError].
+// DeriveID returns the tenant ID of who: "t-" followed by the first 128 bits of HMAC-SHA256(key,
+// issuer + NUL + subject) in lowercase hex. Neither field may contain NUL, so the encoding is
+// unambiguous.
+//
+// The key must be secret and have at least [MinKeyBytes] bytes. Changing it changes all IDs. The
+// error is an [*InvalidIDError].
 func DeriveID(key []byte, who Identity) (string, error) {
 	if len(key) < MinKeyBytes {
 		return "", &InvalidIDError{Field: "key", Problem: fmt.Sprintf("has %d bytes", len(key)), Limit: fmt.Sprintf("at least %d bytes", MinKeyBytes)}
@@ -111,9 +104,7 @@ func validatePart(field, s string, limit int) error {
 	}
 }
 
-// ValidateID checks that id has the form that [DeriveID] gives it: "t-" and 32
-// lower-case hex digits, nothing before and nothing after. The error is an
-// [*InvalidIDError].
+// ValidateID returns an [*InvalidIDError] unless id is "t-" followed by 32 lowercase hex digits.
 func ValidateID(id string) error {
 	digits, found := strings.CutPrefix(id, idPrefix)
 	if !found || len(digits) != hex.EncodedLen(idHashBytes) || strings.Trim(digits, hexDigits) != "" {
@@ -138,7 +129,7 @@ type Ref struct {
 	Tenant       string
 }
 
-// Validate checks both ids; the error is an [*InvalidIDError].
+// Validate returns an [*InvalidIDError] if either ID is invalid.
 func (r Ref) Validate() error {
 	if err := ValidateOrganizationID(r.Organization); err != nil {
 		return err
@@ -146,8 +137,8 @@ func (r Ref) Validate() error {
 	return ValidateID(r.Tenant)
 }
 
-// LeaseKey returns the key of the lease that owns the tenant: organization/tenant.
-// It is within the limits of a [lease.Store]. The error is an [*InvalidIDError].
+// LeaseKey returns the tenant's lease key, ORGANIZATION/TENANT, which is valid for any
+// [lease.Store]. The error is an [*InvalidIDError].
 func (r Ref) LeaseKey() (string, error) {
 	if err := r.Validate(); err != nil {
 		return "", err
@@ -155,10 +146,9 @@ func (r Ref) LeaseKey() (string, error) {
 	return r.Organization + "/" + r.Tenant, nil
 }
 
-// StateRoot returns the folder of the tenant's state below root:
-// root/orgs/organization/tenants/tenant, with the separators of this system and
-// root cleaned as by [filepath.Clean]. An empty root is refused, because it would
-// silently stand for the working directory. The error is an [*InvalidIDError].
+// StateRoot returns the tenant's state directory, ROOT/orgs/ORGANIZATION/tenants/TENANT, built with
+// [filepath.Join]. It rejects an empty root, which would silently mean the working directory. The
+// error is an [*InvalidIDError].
 func (r Ref) StateRoot(root string) (string, error) {
 	if err := r.Validate(); err != nil {
 		return "", err

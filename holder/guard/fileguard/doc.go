@@ -1,20 +1,16 @@
-// Package fileguard guards files, and whatever else the processes of one machine write to, by a
-// lock and a durable token beside the data.
+// Package fileguard enforces fencing tokens for files and other resources local to one machine,
+// using file locks and a durable token file. Start with [Open] and [Guard.Do].
 //
-// A [Guard] has a directory of its own. For each key that has three files, named by a hash of the
-// key: the newest token, which is on disk before the write begins, a lock that is held while that
-// is replaced, and a lock that is held while the data is written.
+// A [Guard] needs its own directory. It creates three files per key, named by a hash of the key:
+// the newest token, which is synced before the write starts, a lock for replacing the token, and a
+// lock for writing the data.
 //
-// # What is not promised
+// # Limitations
 //
-// The locks are those of the operating system (flock, LockFileEx). On a network file system they
-// exclude other machines only if that says so; NFS 4 does, until it loses its server for longer
-// than its grace period. A process that is stopped while it writes keeps the lock: the next owner
-// waits until that process goes on or is killed.
+// The locks are flock or LockFileEx locks. They exclude other machines only if the network file
+// system guarantees it; NFSv4 does, unless the server is unreachable for longer than its grace
+// period. A process that is paused during a write keeps the lock, and the next owner waits until it
+// resumes or is killed.
 //
-// Back up and restore the directory together with the data, and never delete it by itself.
-//
-// # Where to start reading
-//
-// [Guard.Do]. The package imports package guard, the standard library, and golang.org/x/sys.
+// Back up and restore the directory together with the data, and never delete it separately.
 package fileguard

@@ -16,9 +16,8 @@ import (
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
-// Guard is a [guard.Guard] whose tokens are in a directory. Any number of processes, and of Guards
-// in one process, can use the same directory. It keeps some 200 bytes of memory for each key that
-// it was used with.
+// Guard is a [guard.Guard] that stores tokens in a directory. Any number of Guards and processes
+// can share the directory. A Guard retains about 200 bytes of memory for each key it has seen.
 type Guard struct {
 	dir string
 
@@ -28,19 +27,17 @@ type Guard struct {
 
 var _ guard.Guard = (*Guard)(nil)
 
-// keyState is what a Guard has of a key. Each of the channels has room for one element: who has put
-// it there has the turn.
+// keyState is a Guard's state for one key. The channels have capacity 1 and act as cancelable
+// mutexes.
 type keyState struct {
 	writing chan struct{}
 	raising chan struct{}
-	// durable is the newest epoch that this Guard itself has written and synced. An epoch that is
-	// in the file may still be lost with the machine, if its writer was killed before it synced.
-	// Who raises may use it.
+	// durable is the newest epoch that this Guard has synced. An epoch read from the file may not
+	// be durable if its writer was killed before syncing. raising guards this field.
 	durable uint64
 }
 
-// Open returns a Guard with its tokens in dir. It creates dir if that does not exist; the directory
-// above has to exist.
+// Open returns a Guard that stores tokens in dir. It creates dir if necessary, but not its parent.
 func Open(dir string) (*Guard, error) {
 	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, fmt.Errorf("create guard directory: %w", err)
@@ -51,11 +48,11 @@ func Open(dir string) (*Guard, error) {
 	return &Guard{dir: dir, keys: map[string]*keyState{}}, nil
 }
 
-// Do runs write under token: see [guard.Guard]. One write runs at a time for each key, also if the
-// tokens are equal. What write writes is as durable as write makes it.
+// Do implements [guard.Guard]. Writes for the same key are serialized, even with equal tokens.
+// write is responsible for syncing its own data.
 //
-// A newer token counts from the call on, and not only when it is its turn: an older owner that
-// keeps writing cannot keep the newer one waiting.
+// A newer token takes effect before Do waits for the write lock, so an older owner that keeps
+// writing cannot starve a newer one.
 func (g *Guard) Do(ctx context.Context, token guard.Token, write func(context.Context) error) error {
 	if err := token.Validate(); err != nil {
 		return err
@@ -88,7 +85,7 @@ func (g *Guard) key(name string) *keyState {
 	return g.keys[name]
 }
 
-// raise checks token, and makes it the newest one, on disk.
+// raise checks token and durably records it as the newest.
 func (g *Guard) raise(ctx context.Context, key *keyState, token guard.Token) error {
 	unlock, err := g.lock(ctx, key.raising, g.path(token.Key, ".raise"))
 	if err != nil {
@@ -113,8 +110,8 @@ func (g *Guard) raise(ctx context.Context, key *keyState, token guard.Token) err
 	return nil
 }
 
-// path returns the path of a file of key. Keys may have characters that no file name has, and
-// differ only by what some file systems ignore.
+// path returns the path of one of key's files. Keys are hashed because they may contain characters
+// that file systems reject or treat as equal.
 func (g *Guard) path(key, suffix string) string {
 	hash := sha256.Sum256([]byte(key))
 	return filepath.Join(g.dir, hex.EncodeToString(hash[:])+suffix)
@@ -126,8 +123,8 @@ const (
 	maxPause = 10 * time.Millisecond
 )
 
-// lock waits for its turn among the callers in this Guard, and then locks the file at path against
-// others. It returns a function that undoes both.
+// lock acquires the in-process semaphore, then the file lock at path. It returns a function that
+// releases both.
 func (g *Guard) lock(ctx context.Context, turn chan struct{}, path string) (unlock func(), err error) {
 	select {
 	case turn <- struct{}{}:
@@ -140,7 +137,7 @@ func (g *Guard) lock(ctx context.Context, turn chan struct{}, path string) (unlo
 		return nil, err
 	}
 	return func() {
-		_ = f.Close() // which unlocks it; nothing was written to it
+		_ = f.Close() // releases the lock; nothing was written
 		<-turn
 	}, nil
 }

@@ -9,8 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tryLock locks f exclusively, and reports whether it did: it returns false without an error if
-// another has the lock. Closing f releases it.
+// tryLock tries to lock f exclusively without blocking. Closing f releases the lock.
 func tryLock(f *os.File) (bool, error) {
 	err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) || errors.Is(err, unix.EINTR) {

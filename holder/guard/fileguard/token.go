@@ -17,8 +17,8 @@ type tokenFile struct {
 	Epoch uint64 `json:"epoch"`
 }
 
-// readToken returns the epoch in the token file at path, or 0 if there is none. A file that cannot
-// be read is an error, and not a missing one: the newest token would be forgotten.
+// readToken returns the epoch in the token file at path, or 0 if it does not exist. An unreadable
+// file is an error, since ignoring it would admit stale tokens.
 func readToken(path, key string) (uint64, error) {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {

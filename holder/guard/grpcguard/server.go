@@ -10,18 +10,18 @@ import (
 	"github.com/leasenode/leasenode/holder/guard"
 )
 
-// Server runs the methods of a service for calls whose tokens are new enough. Others get the error
-// of [StatusOf].
+// Server provides an interceptor that runs methods under a guard, and rejects stale or invalid
+// tokens with [StatusOf].
 //
-// While it runs a method, calls of newer owners wait, and, depending on the guard, all others of
+// A running method blocks calls from newer owners and, depending on the guard, all other calls for
 // the key.
 type Server struct {
 	Guard guard.Guard
-	// KeyOf returns the key that protects what a call changes. It follows from the method and the
-	// request, and not from the token, which has to name the same key. For a call that changes
-	// nothing it returns "": that needs no token.
+	// KeyOf returns the key that protects the data a call modifies, or "" if the call needs no
+	// token. Derive it from the method and request, never from the token, which is checked against
+	// it.
 	KeyOf func(method string, request any) string
-	// Logger gets the errors of the guard that the client is not told. It may be nil.
+	// Logger, if not nil, receives guard errors that are hidden from the client.
 	Logger *slog.Logger
 }
 

@@ -15,19 +15,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The metadata of a token.
+// Metadata keys that carry a token.
 const (
-	// KeyMetadata has the key.
+	// KeyMetadata carries the lease key.
 	KeyMetadata = "leasenode-key-bin"
-	// EpochMetadata has the epoch, in decimal digits.
+	// EpochMetadata carries the epoch in decimal.
 	EpochMetadata = "leasenode-epoch"
 )
 
-// domain is that of the errors of leasenode.
+// domain is the ErrorInfo domain of leasenode errors.
 const domain = "leasenode"
 
-// WithToken returns a context whose calls send token, for instance that of [guard.TokenOf], in
-// place of one that ctx has.
+// WithToken returns a context whose outgoing calls carry token, replacing any token in ctx. See
+// [guard.TokenOf].
 func WithToken(ctx context.Context, token guard.Token) context.Context {
 	md, _ := metadata.FromOutgoingContext(ctx)
 	md = md.Copy()
@@ -36,8 +36,8 @@ func WithToken(ctx context.Context, token guard.Token) context.Context {
 	return metadata.NewOutgoingContext(ctx, md)
 }
 
-// TokenOf returns the token that the call with the context ctx was sent with, or a
-// [*lease.InvalidError] if there is none that a lease can have.
+// TokenOf returns the token of an incoming call, or a [*lease.InvalidError] if it is missing or
+// invalid.
 func TokenOf(ctx context.Context) (guard.Token, error) {
 	key, err := only(ctx, KeyMetadata)
 	if err != nil {
@@ -55,7 +55,7 @@ func TokenOf(ctx context.Context) (guard.Token, error) {
 	return token, token.Validate()
 }
 
-// only returns the value of metadata that is there once.
+// singleValue returns the value of a metadata key that must appear exactly once.
 func only(ctx context.Context, name string) (string, error) {
 	values := metadata.ValueFromIncomingContext(ctx, name)
 	if len(values) != 1 {
@@ -64,9 +64,9 @@ func only(ctx context.Context, name string) (string, error) {
 	return values[0], nil
 }
 
-// StatusOf returns the error for a call whose token was refused with err: FAILED_PRECONDITION with
-// the reason TOKEN_STALE for a [*guard.StaleError], INVALID_ARGUMENT for a [*lease.InvalidError],
-// and UNAVAILABLE for any other, without its text. Nothing was done.
+// StatusOf converts a failed token check to a gRPC status error: FAILED_PRECONDITION with reason
+// TOKEN_STALE for a [*guard.StaleError], INVALID_ARGUMENT for a [*lease.InvalidError], and
+// otherwise UNAVAILABLE with a generic message. Use it only if nothing was written.
 func StatusOf(err error) error {
 	if stale, ok := errors.AsType[*guard.StaleError](err); ok {
 		st, err := status.New(codes.FailedPrecondition, stale.Error()).WithDetails(&errdetails.ErrorInfo{
@@ -88,8 +88,8 @@ func StatusOf(err error) error {
 	return status.Error(codes.Unavailable, "cannot check the fencing token; not applied, safe to retry")
 }
 
-// ErrorOf returns the [*guard.StaleError] that the error of a call reports, and every other error
-// as it is.
+// ErrorOf converts a TOKEN_STALE status back to a [*guard.StaleError]. It returns other errors
+// unchanged.
 func ErrorOf(err error) error {
 	for _, detail := range status.Convert(err).Details() {
 		info, ok := detail.(*errdetails.ErrorInfo)

@@ -1,18 +1,15 @@
-// Package httpguard guards a service that is the resource, over HTTP. Its clients, who hold the
-// leases, send their tokens in headers.
+// Package httpguard enforces fencing tokens in an HTTP service. Clients hold the leases and send
+// their tokens in headers. Package grpcguard does the same for gRPC.
 //
-// A client calls [SetToken] for each request, and [ErrorOf] for the response. The service has two
-// ways:
+// A client calls [SetToken] on each request and [ErrorOf] on the response. The service has two
+// options:
 //
-//   - Where its data is in a database or an object store, a handler takes the token with [TokenOf],
-//     and checks it there, in the step that writes: see packages sqlguard and objectguard.
-//     [WriteError] answers what they refuse.
-//   - Otherwise a [Handler] runs the handlers under a [guard.Guard]. All instances of the service
-//     have to share that guard: package fileguard does for those on one machine.
+//   - If its data is in a database or object store, each handler extracts the token with [TokenOf],
+//     checks it as part of the write (see packages sqlguard and objectguard), and reports
+//     rejections with [WriteError].
+//   - Otherwise, the middleware [Handler] runs requests under a [guard.Guard]. All instances of the
+//     service must share that guard; package fileguard works for instances on one machine.
 //
-// A token is no proof of who sends it: everybody who can read the key at the cluster knows its
-// epoch. Authenticate clients as you would without leases.
-//
-// The package imports package guard and the standard library. Package grpcguard is the same for
-// gRPC.
+// A token is not a credential: anyone who can read the key knows its epoch. Authenticate clients
+// separately.
 package httpguard

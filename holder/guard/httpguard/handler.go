@@ -9,20 +9,19 @@ import (
 	"github.com/leasenode/leasenode/holder/guard"
 )
 
-// Handler runs another handler for requests whose tokens are new enough. It answers others with
+// Handler is middleware that runs Next under a guard, and rejects stale or invalid tokens with
 // [WriteError].
 //
-// While it runs a request, those of newer owners wait, and, depending on the guard, all others of
-// the key. So the server needs timeouts: a former owner that sends its body slowly holds up the
-// next one.
+// A running request blocks those from newer owners and, depending on the guard, all others for the
+// key. Set server timeouts, or a former owner that sends its body slowly can block the next one.
 type Handler struct {
 	Guard guard.Guard
-	// KeyOf returns the key that protects what the request changes. It follows from the request, as
-	// a part of the path, and not from its token, which has to name the same key. For a request
-	// that changes nothing it returns "": that needs no token.
+	// KeyOf returns the key that protects the data a request modifies, or "" if the request needs
+	// no token. Derive it from the request, such as its path, never from the token, which is
+	// checked against it.
 	KeyOf func(*http.Request) string
 	Next  http.Handler
-	// Logger gets the errors of the guard that the client is not told. It may be nil.
+	// Logger, if not nil, receives guard errors that are hidden from the client.
 	Logger *slog.Logger
 }
 

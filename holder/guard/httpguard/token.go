@@ -11,25 +11,23 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The headers of a token, in requests, and in responses that refuse it.
+// Headers that carry a token in requests and rejections.
 const (
-	// KeyHeader has the key, percent-encoded as in the path of a URL.
+	// KeyHeader carries the lease key, percent-encoded like a URL path.
 	KeyHeader = "Leasenode-Key"
-	// EpochHeader has the epoch, in decimal digits.
+	// EpochHeader carries the epoch in decimal.
 	EpochHeader = "Leasenode-Epoch"
-	// NewestHeader has the newest epoch that the resource has seen, in responses that refuse a
-	// token.
+	// NewestHeader carries the highest epoch that the resource has seen, in rejections only.
 	NewestHeader = "Leasenode-Newest-Epoch"
 )
 
-// SetToken sets the headers of token, for instance that of [guard.TokenOf], in those of a request.
+// SetToken writes token to the headers h. See [guard.TokenOf].
 func SetToken(h http.Header, token guard.Token) {
 	h.Set(KeyHeader, (&url.URL{Path: token.Key}).EscapedPath())
 	h.Set(EpochHeader, strconv.FormatUint(token.Epoch, 10))
 }
 
-// TokenOf returns the token in the headers of a request, or a [*lease.InvalidError] if there is
-// none that a lease can have.
+// TokenOf returns the token in h, or a [*lease.InvalidError] if it is missing or invalid.
 func TokenOf(h http.Header) (guard.Token, error) {
 	text, err := only(h, KeyHeader)
 	if err != nil {
@@ -59,7 +57,7 @@ func epochIn(h http.Header, name string) (uint64, error) {
 	return epoch, nil
 }
 
-// only returns the value of a header that is there once.
+// singleValue returns the value of a header that must appear exactly once.
 func only(h http.Header, name string) (string, error) {
 	values := h.Values(name)
 	if len(values) != 1 {
@@ -68,8 +66,9 @@ func only(h http.Header, name string) (string, error) {
 	return values[0], nil
 }
 
-// WriteError answers a request whose token was refused with err: 412 for a [*guard.StaleError], 400
-// for a [*lease.InvalidError], and 503 for any other, without its text. Nothing was done.
+// WriteError responds to a failed token check: 412 for a [*guard.StaleError], 400 for a
+// [*lease.InvalidError], and otherwise 503 with a generic message. Use it only if nothing was
+// written.
 func WriteError(w http.ResponseWriter, err error) {
 	if stale, ok := errors.AsType[*guard.StaleError](err); ok {
 		SetToken(w.Header(), guard.Token{Key: stale.Key, Epoch: stale.Epoch})
@@ -92,7 +91,7 @@ func ErrorOf(r *http.Response) error {
 	}
 	token, err := TokenOf(r.Header)
 	if err != nil {
-		return nil // the service has refused another precondition
+		return nil // an unrelated precondition failed
 	}
 	newest, err := epochIn(r.Header, NewestHeader)
 	if err != nil {

@@ -5,27 +5,26 @@ import (
 	"errors"
 )
 
-// Bucket is the part of an object store that a guard needs. Implement it with the client of your
-// store; docs/guides/fencing.md shows how. Its methods are called concurrently.
+// Bucket is the object store interface that a guard needs. Implement it with your store's client;
+// see docs/guides/fencing.md. It must be safe for concurrent use.
 type Bucket interface {
-	// Get returns the object of this name, as the latest Put that has returned left it or a later
-	// one did. Without one, the error is [fs.ErrNotExist].
+	// Get returns the named object, reflecting every Put that has returned. If there is none, the
+	// error is [fs.ErrNotExist].
 	Get(ctx context.Context, name string) (Object, error)
-	// Put writes the object of this name if its version is still object.Version, which is empty if
-	// there must be none. Otherwise, and if the store cannot tell since others write at the same
-	// time, the error is [ErrChanged], and nothing was written. After any other error the object
-	// may have been written.
+	// Put writes the named object if its version is still object.Version. An empty version requires
+	// that the object not exist. If the condition fails, or the store reports a conflict with a
+	// concurrent write, Put writes nothing and returns [ErrChanged]. After any other error, the
+	// object may have been written.
 	Put(ctx context.Context, name string, object Object) error
 }
 
 // Object is an object in a [Bucket].
 type Object struct {
 	Body []byte
-	// Version is what the store calls this state of the object: an ETag, or a generation. Objects
-	// with different bodies have different versions. Objects with the same body may share one, as
-	// in S3.
+	// Version is the object's ETag or generation. Different bodies must have different versions.
+	// Equal bodies may share one, as in S3.
 	Version string
 }
 
-// ErrChanged refuses a Put: the object has another version.
+// ErrChanged is returned by [Bucket.Put] if the object's version does not match.
 var ErrChanged = errors.New("the object has changed")

@@ -1,20 +1,15 @@
-// Package objectguard guards objects in a store with conditional writes: S3 and what speaks its
-// protocol, Google Cloud Storage, Azure Blob Storage.
+// Package objectguard enforces fencing tokens in object stores with conditional writes, such as S3
+// and compatible services, Google Cloud Storage and Azure Blob Storage. Implement [Bucket] with
+// your store's client and pass it to [New].
 //
-// Each guarded object begins with a line that has the token of its writer. A write reads the
-// object, compares the tokens, and replaces the object on condition that nobody else has meanwhile.
-// If somebody has, it begins again.
+// Each guarded object starts with a header line that holds its writer's token. A write reads the
+// object, compares the tokens, and replaces it with a compare-and-swap, retrying on conflict.
 //
-// For more data than one write can replace, guard an object that lists the others: write those
-// first, under names that are never used twice, and then the list.
+// For data that spans several objects, guard a manifest: write the data under unique names first,
+// then update the manifest.
 //
-// # What is not promised
+// # Limitations
 //
-// Only writes through this package are guarded. Deleting an object makes the guard forget: write an
-// empty one in its place.
-//
-// # Where to start reading
-//
-// [Bucket], which you implement with the client of your store; then [Guard]. The package imports
-// package guard and the standard library.
+// Only writes through this package are guarded. Deleting an object discards its token, so write an
+// empty body instead.
 package objectguard

@@ -15,7 +15,7 @@ import (
 // Guard reads and writes guarded objects. Its methods are safe for concurrent use.
 type Guard struct{ bucket Bucket }
 
-// New returns a Guard of the objects in bucket.
+// New returns a Guard for the objects in bucket.
 func New(bucket Bucket) *Guard { return &Guard{bucket} }
 
 // Read returns the body of an object, and the token under which it was written. Without such an
@@ -28,31 +28,29 @@ func (g *Guard) Read(ctx context.Context, name string) ([]byte, guard.Token, err
 	return decode(name, object.Body)
 }
 
-// Claim makes the object remember token, and returns its body, which is nil if there is no object
-// yet. From then on no older owner can change the object: a new owner calls it first.
-//
-// Errors: see [Guard.Update].
+// Claim records token in the object and returns its body, or nil if it did not exist. Older owners
+// can then no longer change the object, so a new owner should call Claim first. The errors are
+// those of [Guard.Update].
 func (g *Guard) Claim(ctx context.Context, name string, token guard.Token) ([]byte, error) {
 	return g.Update(ctx, name, token, func(body []byte) ([]byte, error) { return body, nil })
 }
 
-// Write replaces the body of an object, or creates it.
-//
-// Errors: see [Guard.Update]. After one of the store, the same call can be repeated.
+// Write creates an object or replaces its body. The errors are those of [Guard.Update]. It is safe
+// to retry.
 func (g *Guard) Write(ctx context.Context, name string, token guard.Token, body []byte) error {
 	_, err := g.Update(ctx, name, token, func([]byte) ([]byte, error) { return body, nil })
 	return err
 }
 
-// Update replaces the body of an object by what change makes of it, and returns that. change gets
-// nil if there is no object yet. It is called again each time somebody else has written meanwhile,
-// until ctx ends.
+// Update replaces an object's body with the result of change, and returns the new body. change
+// receives nil if the object does not exist. On a conflict, Update retries with backoff until ctx
+// ends.
 //
-// Errors: a [*guard.StaleError] if the object has a newer token, a *lease.InvalidError for a token
-// that no lease has, and the error of change: nothing was written. Any other is of the store, after
-// which the object may have been written. Clients that repeat a request by themselves, as those of
-// S3 do, can write an object and then find it changed, by themselves. So change recognizes what it
-// has done already.
+// change must be idempotent: a client with built-in retries, like most S3 clients, can conflict
+// with its own successful write.
+//
+// Update stops without writing on a [*guard.StaleError], a *lease.InvalidError for an invalid
+// token, or an error from change. After an error from the store, the object may have been written.
 func (g *Guard) Update(ctx context.Context, name string, token guard.Token, change func([]byte) ([]byte, error)) ([]byte, error) {
 	if err := token.Validate(); err != nil {
 		return nil, err
@@ -111,10 +109,9 @@ func (g *Guard) try(ctx context.Context, name string, token guard.Token, change 
 	return body, nil
 }
 
-// header is the first line of a guarded object, in JSON. It is in the body, and not in metadata,
-// because the version of an object in S3 is a hash of its body: a write of the same content under a
-// newer token would not change the version, and an older writer would not notice it. The epoch is
-// text, since not every reader of JSON has 64-bit integers.
+// header is the first line of a guarded object, in JSON. It is not stored as metadata because an S3
+// ETag covers only the body, so an older writer would miss a write that changes only the token. The
+// epoch is a string because some JSON parsers lack 64-bit integers.
 type header struct {
 	Key   string `json:"leasenode_key"`
 	Epoch uint64 `json:"leasenode_epoch,string"`

@@ -1,8 +1,7 @@
-// Package realtest has no code, only tests of packages sqlguard and objectguard on real databases
-// and on a real object store, with their clients. It is a module of its own, so that nobody who
-// uses leasenode has to fetch those.
+// Package realtest tests sqlguard and objectguard against real databases and a real object store.
+// It is a separate module so that users of leasenode do not depend on their drivers.
 //
-// SQLite is a library. PostgreSQL, MySQL or MariaDB, and SeaweedFS, which speaks the protocol of
-// S3, are started on temporary directories if their programs are there: on PATH, or where Debian
-// installs PostgreSQL. Otherwise their tests are skipped, and say so.
+// SQLite runs in process. PostgreSQL, MySQL or MariaDB, and the S3-compatible SeaweedFS run in
+// temporary directories if their binaries are on PATH or in Debian's PostgreSQL directory.
+// Otherwise their tests are skipped.
 package realtest

@@ -8,24 +8,23 @@ import (
 	"github.com/leasenode/leasenode/holder/guard"
 )
 
-// Dialect is a kind of database.
+// Dialect selects the SQL dialect of a database.
 type Dialect int
 
-// The dialects.
+// Supported dialects.
 const (
 	// PostgreSQL is version 9.5 or later.
 	PostgreSQL Dialect = iota + 1
-	// MySQL is MySQL or MariaDB, with the engine InnoDB.
+	// MySQL is MySQL or MariaDB with InnoDB.
 	MySQL
 	// SQLite is version 3.35 or later.
 	SQLite
 )
 
-// Schema returns the statement that creates the table of the guard unless it exists. Run it with
+// Schema returns the statement that creates the guard's table if it does not exist. Run it with
 // your other migrations.
 //
-// Keys are compared byte by byte: the usual collations of MySQL would take "a", "A" and "a " for
-// one.
+// Keys are compared bytewise, because MySQL's usual collations treat "a", "A" and "a " as equal.
 func (d Dialect) Schema() string {
 	switch d {
 	case PostgreSQL:
@@ -39,25 +38,22 @@ func (d Dialect) Schema() string {
 	}
 }
 
-// Statement returns the statement of [Dialect.Check], for those who do not use database/sql. Its
-// arguments are the key and the epoch; in MySQL, the epoch twice. The newest epoch that the
-// database has seen is the only column of its only row; in MySQL, it is the id of the last insert.
-// Give it to [guard.Token.CheckAgainst].
+// Statement returns the SQL that [Dialect.Check] runs, for use without database/sql. Its arguments
+// are the key and the epoch; MySQL takes the epoch twice. It yields the key's highest epoch, as a
+// single value or, in MySQL, as the last insert ID. Pass that to [guard.Token.CheckAgainst].
 //
-// In all three databases the statement locks the row for writing until the transaction ends, also
-// if the token is too old and nothing changes, and it works on the latest committed row, not on one
-// that the transaction has seen before:
+// The statement write-locks the row until the transaction ends, even for a stale token, and uses
+// the latest committed row instead of the transaction's snapshot:
 //
-//   - PostgreSQL waits for the transaction that has the row, or is inserting it. Then, under READ
-//     COMMITTED, ON CONFLICT DO UPDATE works on what that one has committed. Under REPEATABLE READ
-//     and SERIALIZABLE it fails with SQLSTATE 40001 if that has changed since the caller's first
-//     statement. It has, since each check writes the row, also under an equal token.
-//   - MySQL does the same under each level: ON DUPLICATE KEY UPDATE is a locking read, which
-//     ignores the transaction's snapshot. LAST_INSERT_ID(x) returns x to the client, so that no
-//     second statement has to read the row. The number of changed rows would not do: it is 0 for an
-//     equal token and for an older one.
-//   - SQLite has one lock for writing, for the whole database. If the transaction has read before,
-//     and another one has written since, the statement fails with SQLITE_BUSY at once.
+//   - PostgreSQL waits for any transaction that has locked or is inserting the row. Under READ
+//     COMMITTED, it then updates the committed row. Under REPEATABLE READ and SERIALIZABLE, it
+//     fails with SQLSTATE 40001 if the row has changed since the snapshot. Every check changes the
+//     row, even with an equal token.
+//   - MySQL waits and uses the committed row at every isolation level, because ON DUPLICATE KEY
+//     UPDATE is a locking read. LAST_INSERT_ID(x) returns the epoch without a second statement. The
+//     affected row count would not work: it is 0 for both equal and stale tokens.
+//   - SQLite has one write lock per database. If another transaction has written since this one
+//     first read, the statement fails immediately with SQLITE_BUSY.
 func (d Dialect) Statement() string {
 	switch d {
 	case PostgreSQL:
@@ -76,17 +72,16 @@ ON CONFLICT (lease_key) DO UPDATE SET epoch = max(epoch, excluded.epoch) RETURNI
 
 func (d Dialect) unknown() string { return fmt.Sprintf("sqlguard: dialect %d is unknown", int(d)) }
 
-// Check admits the writes of tx under token: the row of the key has its epoch now, and no
-// transaction with another token of the key can be admitted before tx has ended.
+// Check records token in tx and locks the key's row, so that no other transaction can pass the
+// check for that key until tx ends.
 //
-// Call it first in the transaction. What tx reads after it is final: an older owner can no longer
-// change it. What tx has read before may be out of date. A rollback to a savepoint from before the
-// call undoes it, and so does a statement that commits implicitly, as DDL does in MySQL: call it
-// again after.
+// Call it first in the transaction. An older owner can no longer change data that is read after it,
+// whereas data read before it may be stale. Call it again after rolling back to an earlier
+// savepoint, or after an implicit commit, such as DDL in MySQL.
 //
-// Errors: a [*guard.StaleError] if a newer token was seen, and a *lease.InvalidError for a token
-// that no lease has: roll back, and do not try again. Any other is of the database: roll back, and
-// try again if it is a deadlock, a conflict (SQLSTATE 40001) or SQLITE_BUSY.
+// Roll back on any error. Do not retry a [*guard.StaleError], which means that a newer token was
+// seen, or a *lease.InvalidError for an invalid token. Other errors come from the database: retry
+// deadlocks, serialization failures (SQLSTATE 40001) and SQLITE_BUSY.
 func (d Dialect) Check(ctx context.Context, tx *sql.Tx, token guard.Token) error {
 	if err := token.Validate(); err != nil {
 		return err
@@ -101,8 +96,7 @@ func (d Dialect) Check(ctx context.Context, tx *sql.Tx, token guard.Token) error
 	return token.CheckAgainst(uint64(newest))
 }
 
-// raise returns the newest epoch that the database has seen for the key of token, that of token
-// included. A valid epoch fits into an int64.
+// raise records token and returns the key's highest epoch. A valid epoch fits in an int64.
 func (d Dialect) raise(ctx context.Context, tx *sql.Tx, token guard.Token) (newest int64, err error) {
 	epoch := int64(token.Epoch)
 	if d != MySQL {

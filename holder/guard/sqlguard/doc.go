@@ -1,19 +1,14 @@
-// Package sqlguard guards the tables of a database, by one statement in the transaction of each
-// write.
+// Package sqlguard enforces fencing tokens in a SQL database, with one statement in each write
+// transaction. It uses database/sql and imports no driver.
 //
-// The newest token of each key is a row of the table leasenode_guard, in the same database as the
-// data. [Dialect.Check] raises it, and returns an error if it is newer than the caller's. The row
-// stays locked until the transaction ends. So the token and the data are committed together or not
-// at all, and a newer owner waits for the transaction of an older one, or the other way round.
+// The table leasenode_guard stores the highest epoch of each key, in the same database as the data.
+// [Dialect.Check] raises that epoch, or fails if the caller's is lower. The row stays locked until
+// the transaction ends, so the token and the data commit atomically, and the transactions of
+// different owners never overlap.
 //
-// # What is not promised
+// # Limitations
 //
-// A write in another transaction than its Check is not guarded, nor is one that no Check goes with.
-// Transactions under the same key run one after the other. Deleting a row of the table makes the
-// guard forget: retire no key whose owners could still write.
-//
-// # Where to start reading
-//
-// [Dialect.Check]; then the statements in dialect.go, which say what is locked. The package imports
-// package guard and database/sql, and no driver.
+// Only writes in the same transaction as a Check are guarded. Transactions for the same key are
+// serialized. Deleting a row discards the key's epoch, so do not remove keys whose former owners
+// could still write.
 package sqlguard

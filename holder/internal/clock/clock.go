@@ -1,4 +1,4 @@
-// Package clock has the clock on which leases are counted by whoever holds them.
+// Package clock provides the clock on which holders measure leases.
 package clock
 
 import (
@@ -7,8 +7,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// New returns a clock that goes on while the machine sleeps, if the system has one: see
-// NewClock of package holder.
+// New returns a clock that keeps running during suspend, if the system has one; see
+// holder.NewClock.
 func New() lease.Clock {
 	if _, ok := sinceBoot(); ok {
 		return bootClock{}
@@ -20,7 +20,7 @@ type bootClock struct{}
 
 func (bootClock) Monotonic() time.Duration {
 	now, ok := sinceBoot()
-	if !ok { // it has worked before; whoever took it away, no lease must seem held
+	if !ok { // fail safe: without a clock, every lease counts as expired
 		return 1<<63 - 1
 	}
 	return now

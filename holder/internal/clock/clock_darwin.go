@@ -6,6 +6,5 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sinceBoot counts the time that the machine was asleep, too: so does CLOCK_MONOTONIC
-// on macOS, unlike the clock that Go reads there.
+// sinceBoot includes sleep. On macOS, CLOCK_MONOTONIC does, unlike the clock that Go uses.
 func sinceBoot() (time.Duration, bool) { return readClock(unix.CLOCK_MONOTONIC) }

@@ -4,6 +4,6 @@ package clock
 
 import "time"
 
-// sinceBoot is not known here: Go's monotonic clock has to do, which may stand still
-// while the machine is suspended.
+// sinceBoot is unsupported here. The fallback is Go's monotonic clock, which may stop during
+// suspend.
 func sinceBoot() (time.Duration, bool) { return 0, false }

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// readClock returns a reading of a clock of the system, or false if it has none such.
+// readClock reads a system clock. It returns false if the clock is unavailable.
 func readClock(id int32) (time.Duration, bool) {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(id, &ts); err != nil {

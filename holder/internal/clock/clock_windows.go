@@ -6,6 +6,5 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// sinceBoot counts the time that the machine was asleep, too. It moves in steps of 10
-// to 16 ms, which the margin has to cover.
+// sinceBoot includes sleep. Its resolution is 10 to 16 ms, which the margin must cover.
 func sinceBoot() (time.Duration, bool) { return windows.DurationSinceBoot(), true }

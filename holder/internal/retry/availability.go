@@ -16,27 +16,26 @@ const (
 	// again each time its length has doubled, and at least every maxOutageLog.
 	firstOutageLog = 5 * time.Second
 	maxOutageLog   = 10 * time.Minute
-	// outageMemory is the pause between two failures after which they do not belong to one
-	// outage.
+	// outageMemory is the gap between failures after which a new outage begins.
 	outageMemory = time.Minute
 )
 
-// Availability logs when a store has not been available for a while, and when it is again. It
-// looks only at tries, and has no timer. Its methods are safe for concurrent use.
+// Availability logs the start and end of store outages. It is driven by attempts and has no timer.
+// It is safe for concurrent use.
 type Availability struct {
 	Log      logqueue.Logger // set before the first use
-	troubled atomic.Bool     // a try has failed since the last that was served
+	troubled atomic.Bool     // an attempt has failed since the last success
 
 	mu     sync.Mutex
 	began  time.Time     // the first such try
 	latest time.Time     // and the latest
-	next   time.Duration // after began comes the next line
-	asked  []string      // since began
+	next   time.Duration // outage duration at which to log next
+	asked  []string      // tried since began
 	// rejected has the time of the latest line about another cluster or a rollback.
 	rejected map[lease.Code]time.Time
 }
 
-// Served records a try that was answered by a node that can serve.
+// Served records an attempt that a node served.
 func (a *Availability) Served() {
 	if !a.troubled.Load() {
 		return
@@ -54,8 +53,8 @@ func (a *Availability) clearLocked() {
 	a.asked, a.next = nil, firstOutageLog
 }
 
-// logRejectedLocked logs another cluster or a rollback at once, and then rarely. Both need an
-// operator, even if other endpoints serve.
+// logRejectedLocked logs a wrong cluster or a rollback immediately, with a rate limit. Both need an
+// operator, even if other endpoints work.
 func (a *Availability) logRejectedLocked(now time.Time, addr string, err error) {
 	code := lease.CodeOf(err)
 	if code != lease.CodeWrongCluster && code != lease.CodeRolledBack || now.Sub(a.rejected[code]) < maxOutageLog {

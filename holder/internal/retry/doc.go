@@ -1,6 +1,6 @@
-// Package retry has what package client and package holder share about tries that fail:
-// how long to pause before the next one ([Pause]), what a call returns that gives up
-// ([GiveUp]), and the log of whether the cluster is available ([Availability]).
+// Package retry holds the retry logic shared by the packages under holder: [Backoff], pacing under
+// overload ([Pacer]), the error of an abandoned call ([GiveUp]), and outage logging
+// ([Availability]).
 //
-// It knows no network, so that a holder of another store links none.
+// It imports no networking code, so that package holder links none.
 package retry

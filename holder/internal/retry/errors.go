@@ -8,8 +8,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Unserved reports whether a try that ended with err was not served: no node answered, or one
-// that cannot serve.
+// Unserved reports whether err means that no node responded, or that the node could not serve the
+// request.
 func Unserved(err error) bool {
 	code := lease.CodeOf(err)
 	return code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown || code == lease.CodeWrongCluster || code == lease.CodeRolledBack
@@ -24,7 +24,7 @@ type AttemptError struct {
 func (e *AttemptError) Error() string { return e.Err.Error() }
 func (e *AttemptError) Unwrap() error { return e.Err }
 
-// LateError is Err with the latest failed try in its text.
+// LastAttemptError wraps Err and appends the last failed attempt to its message.
 type LateError struct{ Err, Latest error }
 
 func (e *LateError) Error() string {
@@ -32,9 +32,9 @@ func (e *LateError) Error() string {
 }
 func (e *LateError) Unwrap() error { return e.Err }
 
-// GiveUp returns the error of a call that ends without an answer. last is the error of the last
-// try. unknown is that of a try with an unknown outcome, or nil: if it is set, the error is not
-// [lease.ErrUnavailable]. If ctx has ended, the error includes its error and its cause.
+// GiveUp returns the error of an abandoned call. last is the error of the last attempt. unknown is
+// the error of any attempt with an unknown outcome; if it is not nil, the result does not match
+// [lease.ErrUnavailable]. If ctx has ended, the result also wraps its error and cause.
 func GiveUp(ctx context.Context, last, unknown error) error {
 	if unknown != nil && !errors.Is(last, lease.ErrOutcomeUnknown) {
 		last = fmt.Errorf("%w; then: %v", unknown, last)
@@ -49,13 +49,13 @@ func GiveUp(ctx context.Context, last, unknown error) error {
 	return &givenUpError{last: last, ended: ended}
 }
 
-// givenUpError is the error of the last try of a call, and why there was no other.
+// gaveUpError joins the error of the last attempt with the context's.
 type givenUpError struct{ last, ended error }
 
 func (e *givenUpError) Error() string   { return e.last.Error() + "; gave up: " + e.ended.Error() }
 func (e *givenUpError) Unwrap() []error { return []error{e.last, e.ended} }
 
-// EndOf returns the cause of ctx's end, which also is ctx's own error. It returns nil if ctx has
+// ContextError returns an error that matches both the cause and the error of ctx, or nil if ctx has
 // not ended.
 func EndOf(ctx context.Context) error {
 	switch cause := context.Cause(ctx); {
@@ -66,7 +66,7 @@ func EndOf(ctx context.Context) error {
 	}
 }
 
-// endError is the cause of a context's end, and is the context's error, too.
+// causeError prints as a context's cause, and also matches the context's error.
 type endError struct{ cause, is error }
 
 func (e *endError) Error() string   { return e.cause.Error() }

@@ -28,8 +28,9 @@ func NewPacer() *Pacer {
 	return p
 }
 
-// Wait returns true when it is time to retry after rejection, or false if ctx ends first. A quota or
-// the limit of one key is no sign of overload, so those rejections wait only for the [Requested] pause.
+// Wait returns true when it is time to retry after rejection, or false if ctx ends first. Quotas
+// and per-key limits do not indicate overload, so those rejections wait only for the [Requested]
+// delay.
 func (p *Pacer) Wait(ctx context.Context, rejection error) bool {
 	if limit, ok := errors.AsType[*lease.ExhaustedError](rejection); ok && (limit.Quota != "" || limit.Key != "") {
 		return Sleep(ctx, Requested(rejection))

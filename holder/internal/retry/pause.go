@@ -65,7 +65,7 @@ func Backoff(failures int, limit time.Duration) time.Duration {
 // jitter returns a random duration between half of most and most.
 func jitter(most time.Duration) time.Duration { return most/2 + rand.N(most/2) }
 
-// Requested returns the pause that the server has requested with err, or 0. Jitter adds up to half.
+// Requested returns the retry delay that the server requested in err, plus up to 50% jitter, or 0.
 func Requested(err error) time.Duration {
 	d := lease.RetryAfter(err)
 	if d <= 0 {

@@ -1,12 +1,12 @@
-// Package bucket keeps the objects of package statestore in a bucket: of Amazon S3 and what speaks its
-// protocol, of Google Cloud Storage, or of Azure.
+// Package bucket implements [statestore.ObjectStore] for Amazon S3 and compatible services, Google
+// Cloud Storage and Azure Blob Storage.
 //
-// It uses the Go Cloud Development Kit, whose packages s3blob, gcsblob and azureblob open a bucket from
-// a URL or a client of your own. It is a module of its own, so that nobody else has to fetch those.
+// It uses the Go Cloud Development Kit: open a bucket with s3blob, gcsblob or azureblob, and pass
+// it to [New]. It is a separate module so that other users of leasenode do not depend on those
+// packages.
 //
-// The service has to support puts on the condition that there is no object of that name, and has to list
-// and return an object as soon as it is put. The three do. For another one, run the suite of package
-// statestoretest first.
+// The service must support conditional creates and read-after-write consistency for gets and
+// listings, as those three do. Test any other service with package statestoretest first.
 package bucket
 
 import (
@@ -23,11 +23,11 @@ import (
 
 var _ statestore.ObjectStore = (*Store)(nil)
 
-// Store is a [statestore.ObjectStore] in a bucket. Make one with [New].
+// Store is a [statestore.ObjectStore] backed by a bucket. Create it with [New].
 type Store struct{ bucket *blob.Bucket }
 
-// New returns the store in bucket, which the caller closes. Several services can share a bucket, each with
-// a [blob.PrefixedBucket].
+// New returns a store backed by bucket, which the caller must close. To share a bucket between
+// services, give each a [blob.PrefixedBucket].
 func New(bucket *blob.Bucket) *Store { return &Store{bucket} }
 
 // PutIfAbsent implements [statestore.ObjectStore].
@@ -42,9 +42,9 @@ func (s *Store) PutIfAbsent(ctx context.Context, name string, object []byte) err
 	return fmt.Errorf("put %s: %w: %w", name, outcomeOf(err), err)
 }
 
-// outcomeOf returns what an error says of a put or a deletion. Only a rejection is certain: after all else,
-// the request may have arrived, or may yet. That includes the conflict (409) with which S3 asks for a put to
-// be repeated, as package statestore does.
+// outcomeOf classifies the error of a put or delete. Only a rejection is definite; after any other
+// error, the request may still be applied. That includes S3's 409 Conflict, which package
+// statestore retries.
 func outcomeOf(err error) error {
 	switch gcerrors.Code(err) {
 	case gcerrors.FailedPrecondition, gcerrors.AlreadyExists:
