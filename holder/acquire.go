@@ -23,9 +23,10 @@ import (
 //   - [lease.ErrUnavailable]: ctx ended, and the key was not granted.
 //   - [lease.ErrOutcomeUnknown]: ctx ended, and the key may have been granted. If so, it stays
 //     taken for up to the TTL, or the duration of [WithAtLeast].
-//   - [*lease.InvalidError], [*lease.ExhaustedError] and [*lease.RolledBackError].
+//   - [*lease.InvalidError], [*lease.ExhaustedError], [*lease.RestoringError] and
+//     [*lease.RolledBackError].
 func (h *Holder) Acquire(ctx context.Context, key string, options ...AcquireOption) (*Lease, error) {
-	return h.acquireForCaller(ctx, key, takeRejection, options)
+	return h.acquireForCaller(ctx, key, failIfHeld, options)
 }
 
 // Await is like [Holder.Acquire], but waits in a first-come, first-served queue until the key is
@@ -36,7 +37,7 @@ func (h *Holder) Acquire(ctx context.Context, key string, options ...AcquireOpti
 // the context's cause, or [lease.ErrUnavailable] during an outage. Otherwise it is
 // [lease.ErrOutcomeUnknown]; a lease granted at that moment is released by the cluster, or expires.
 func (h *Holder) Await(ctx context.Context, key string, options ...AcquireOption) (*Lease, error) {
-	return h.acquireForCaller(ctx, key, waitTurn, options)
+	return h.acquireForCaller(ctx, key, waitIfHeld, options)
 }
 
 func (h *Holder) acquireForCaller(ctx context.Context, key string, mode acquireMode, options []AcquireOption) (*Lease, error) {
@@ -55,8 +56,8 @@ func (h *Holder) acquireForCaller(ctx context.Context, key string, mode acquireM
 type acquireMode uint8
 
 const (
-	takeRejection acquireMode = iota
-	waitTurn
+	failIfHeld acquireMode = iota
+	waitIfHeld
 )
 
 // acquire calls the store until it grants or denies the key, or ctx ends.
@@ -92,7 +93,7 @@ func (h *Holder) newAcquisition(key string, mode acquireMode, o acquireOptions) 
 
 func (q *acquisition) run(ctx context.Context) (*Lease, error) {
 	for {
-		l, err := q.ask(ctx)
+		l, err := q.attempt(ctx)
 		if err == nil {
 			return l, nil
 		}
@@ -108,27 +109,27 @@ type acquisition struct {
 	mode   acquireMode
 	// accept turns a grant into a held lease. If it fails, the grant is released.
 	accept func(*Lease, renewalAck) error
-	// onWaiting is called with the error of each try that does not end the wait.
+	// onWaiting is called with the error of each attempt that does not end the wait.
 	onWaiting func(error)
-	// req is the request of the next call. The key is granted once for each request id.
-	req     lease.AcquireRequest
-	since   time.Time
-	asked   time.Time // when the latest call began
-	paced   bool      // throttled, and not admitted since
-	failed  int       // failures in a row
-	unknown error     // of the latest call with an unknown outcome
+	// req is the request of the next call. The key is granted once for each request ID.
+	req      lease.AcquireRequest
+	since    time.Time
+	calledAt time.Time // when the latest call began
+	paced    bool      // throttled, and not admitted since
+	failed   int       // failures in a row
+	unknown  error     // of the latest call with an unknown outcome
 }
 
 // attempt calls the store once and returns the granted lease.
-func (q *acquisition) ask(ctx context.Context) (*Lease, error) {
+func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 	h := q.holder
-	q.asked = time.Now()
-	if q.mode == waitTurn {
+	q.calledAt = time.Now()
+	if q.mode == waitIfHeld {
 		q.req.Wait, q.req.Waited = h.maxWait(), min(time.Since(q.since), lease.MaxWait)
 	}
-	t := h.newTryObserver(&h.counts.failed)
+	t := h.newAttemptObserver(&h.counts.failed)
 	q.req.OnAttempt = func(err error) {
-		t.onTry(err)
+		t.onAttempt(err)
 		q.onWaiting(err)
 	}
 	bounded, cancel := context.WithTimeout(ctx, h.timing.ttl+q.req.Wait)
@@ -177,7 +178,7 @@ func (q *acquisition) granted(ctx context.Context, r lease.Record, a renewalAck)
 	return nil, fmt.Errorf("acquire %q: %w", l.key, err)
 }
 
-// errTooLate says that a lease was granted too late to be used.
+// errTooLate means that a lease was granted too late to be used.
 var errTooLate = errors.New("the grant arrived too late to be used and was released")
 
 // addHeld adds l, which the store has granted, to the leases that are held.
@@ -190,7 +191,7 @@ func (h *Holder) addHeld(l *Lease, p renewalAck) error {
 		return fmt.Errorf("%w: %w", errTooLate, &lease.LostError{Record: record})
 	}
 	h.mu.Lock()
-	if h.refusing {
+	if h.closing {
 		h.mu.Unlock()
 		return fmt.Errorf("%w: %w", errClosed, lease.ErrUnavailable)
 	}
@@ -211,26 +212,26 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 	restoring, isRestoring := errors.AsType[*lease.RestoringError](err)
 	switch {
 	case errors.Is(err, errTooLate):
-		if q.mode != waitTurn || !retry.Sleep(ctx, q.holder.pollPause(0)) {
+		if q.mode != waitIfHeld || !retry.Sleep(ctx, q.holder.pollDelay(0)) {
 			return err
 		}
 		q.req.RequestID, q.failed = rand.Text(), 0
 		return nil
-	case rejected && q.mode == waitTurn:
+	case rejected && q.mode == waitIfHeld:
 		q.onWaiting(held)
 		if q.waitAgain(ctx, held.Remaining) {
 			q.failed, q.unknown = 0, nil
 			return nil
 		}
 		return fmt.Errorf("%w: %w", held, context.Cause(ctx))
-	case isRestoring && q.mode == waitTurn:
+	case isRestoring && q.mode == waitIfHeld:
 		q.onWaiting(err)
-		if !retry.Sleep(ctx, q.holder.pollPause(restoring.Remaining)) {
+		if !retry.Sleep(ctx, q.holder.pollDelay(restoring.Remaining)) {
 			return err
 		}
 		return nil
-	case lease.CodeOf(err) == lease.CodeRolledBack && q.mode == waitTurn: // until it is restored
-		if !retry.Sleep(ctx, q.holder.pollPause(time.Second)) {
+	case lease.CodeOf(err) == lease.CodeRolledBack && q.mode == waitIfHeld: // until it is restored
+		if !retry.Sleep(ctx, q.holder.pollDelay(time.Second)) {
 			return retry.GiveUp(ctx, err, q.unknown)
 		}
 		return nil
@@ -265,13 +266,13 @@ func (q *acquisition) waitAgain(ctx context.Context, remaining time.Duration) bo
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*retry.MinAttempt {
 		<-ctx.Done()
 	}
-	if ctx.Err() == nil && time.Since(q.asked) < q.req.Wait/2 {
-		return retry.Sleep(ctx, q.holder.pollPause(remaining))
+	if ctx.Err() == nil && time.Since(q.calledAt) < q.req.Wait/2 {
+		return retry.Sleep(ctx, q.holder.pollDelay(remaining))
 	}
 	return ctx.Err() == nil
 }
 
 // pollDelay returns the delay before retrying a key that is held for at most remaining.
-func (h *Holder) pollPause(remaining time.Duration) time.Duration {
-	return spread(min(remaining, h.timing.ttl/4)) + mathrand.N(minRenewPause)
+func (h *Holder) pollDelay(remaining time.Duration) time.Duration {
+	return spread(min(remaining, h.timing.ttl/4)) + mathrand.N(minRetryDelay)
 }

@@ -16,7 +16,7 @@ func TestAtLeastOutlivesTheHolder(t *testing.T) {
 		"crash":    func(h *holder.Holder, _ *holder.Lease) error { h.Close(); return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *world) {
+			inLiveWorld(t, func(t *testing.T, w *harness) {
 				h := w.holder("a", lease.NewSystemClock())
 				l, err := h.Acquire(t.Context(), aKey, holder.WithAtLeast(time.Minute))
 				succeed(t, "acquire", err)
@@ -34,7 +34,7 @@ func TestAtLeastOutlivesTheHolder(t *testing.T) {
 
 func TestRunReleasesOnlyAfterAtLeast(t *testing.T) {
 	for took, kept := range map[time.Duration]bool{0: true, 60500 * time.Millisecond: true, 61 * time.Second: false} {
-		inLiveWorld(t, func(t *testing.T, w *world) {
+		inLiveWorld(t, func(t *testing.T, w *harness) {
 			succeed(t, "run", w.holder("a", lease.NewSystemClock()).Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
 				time.Sleep(took)
 				return l.Release(ctx)
@@ -54,7 +54,7 @@ func (s longPoll) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.
 }
 
 func TestAtLeastAcceptsTheGrantOfALongPoll(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := newHolder(t, longPoll{w.memory}, holder.Config{Owner: "a", TTL: ttl, Clock: lease.NewSystemClock()})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -65,7 +65,7 @@ func TestAtLeastAcceptsTheGrantOfALongPoll(t *testing.T) {
 }
 
 func TestAtLeastLimits(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		for _, d := range []time.Duration{-time.Second, time.Microsecond, 25 * time.Hour} {
 			_, err := w.holder("a", lease.NewSystemClock()).Acquire(t.Context(), aKey, holder.WithAtLeast(d))
 			wantCode(t, d.String(), err, lease.CodeInvalid)
@@ -85,7 +85,7 @@ func (s lateGrant) Acquire(ctx context.Context, req lease.AcquireRequest) (lease
 }
 
 func TestAtLeastToleratesDriftDuringALateResponse(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		store := lateGrant{w.memory, func() {
 			w.pass(59 * time.Minute)
 			w.clock.Advance(time.Minute) // the store's clock is 1.7% faster

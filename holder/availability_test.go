@@ -46,7 +46,7 @@ func says(t *testing.T, log *logBuffer, times int, words string) {
 const complaint = "level=WARN msg=\"the cluster is unavailable: no node responds, or there is no leader"
 
 func TestRenewalsThatNobodyAnswersAreToldOf(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		var log logBuffer
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.Logger = logTo(&log) })
 		acquire(t, h, aKey)
@@ -62,7 +62,7 @@ func TestRenewalsThatNobodyAnswersAreToldOf(t *testing.T) {
 
 // A failure now and then, with answers between them, is no reason to worry.
 func TestFailuresBetweenAnswersAreNoOutage(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		var log logBuffer
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.Logger = logTo(&log) })
 		l := acquire(t, h, aKey)
@@ -79,7 +79,7 @@ func TestFailuresBetweenAnswersAreNoOutage(t *testing.T) {
 }
 
 func TestTriesToAcquireThatFailAreCounted(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		h := w.holder("r1", lease.NewSystemClock())

@@ -13,7 +13,7 @@ import (
 )
 
 func TestAClosedHolderHoldsNothing(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		var changes notes
 		h := w.holder("r1", lease.NewSystemClock(), changes.states)
 		l := acquire(t, h, aKey)
@@ -35,7 +35,7 @@ func TestAClosedHolderHoldsNothing(t *testing.T) {
 }
 
 func TestCloseEndsWhatWaits(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		w.hold("r0", lease.NewSystemClock())
 		h := w.holder("r1", lease.NewSystemClock())
 		w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: time.Hour})
@@ -53,7 +53,7 @@ func TestCloseEndsWhatWaits(t *testing.T) {
 }
 
 func TestAwaitTakesItsTurn(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		first := w.hold("r1", lease.NewSystemClock())
 		time.AfterFunc(time.Minute, func() { _ = first.Release(context.Background()) })
 		h := w.holder("r2", lease.NewSystemClock())
@@ -72,7 +72,7 @@ func TestAwaitTakesItsTurn(t *testing.T) {
 
 // A key whose owner died is taken over soon after its lease ends.
 func TestAwaitIsThereWhenALeaseEnds(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		dead := w.holder("r1", lease.NewSystemClock())
 		acquire(t, dead, aKey)
 		dead.Close()
@@ -86,7 +86,7 @@ func TestAwaitIsThereWhenALeaseEnds(t *testing.T) {
 }
 
 func TestAwaitGoesOnAfterAGrantThatCameTooLate(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		late := window
 		w.faulty.AfterAcquire(func(lease.Result) { time.Sleep(late); late = 0 })
 		l, err := w.holder("r1", lease.NewSystemClock()).Await(t.Context(), aKey)
@@ -96,7 +96,7 @@ func TestAwaitGoesOnAfterAGrantThatCameTooLate(t *testing.T) {
 }
 
 func TestAwaitEndsWithItsContext(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		w.hold("r1", lease.NewSystemClock())
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -109,7 +109,7 @@ func TestAwaitEndsWithItsContext(t *testing.T) {
 }
 
 func TestAwaitTellsWhoIsInTheWay(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		first := w.hold("r1", lease.NewSystemClock())
 		var told notes
 		waiting := holder.WithWaitObserver(func(held lease.HeldError) { told.add(held.Record.Owner) })
@@ -125,7 +125,7 @@ func TestAGrantWithoutAnAnswerIsNotCalledUndone(t *testing.T) {
 		"refused for load":    {Err: &lease.ExhaustedError{Resource: "calls", Limit: 1}},
 		"closed before a try": {DelayBefore: time.Hour},
 	} {
-		inLiveWorld(t, func(t *testing.T, w *world) {
+		inLiveWorld(t, func(t *testing.T, w *harness) {
 			h := w.holder("r1", lease.NewSystemClock())
 			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 			w.faulty.FailAll(leasetest.Acquire, later)
@@ -137,7 +137,7 @@ func TestAGrantWithoutAnAnswerIsNotCalledUndone(t *testing.T) {
 }
 
 func TestAcquireHonoursRetryAfter(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h, began := w.holder("r1", lease.NewSystemClock()), time.Now()
 		limited := &lease.ExhaustedError{RetryAfter: time.Minute}
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: limited})

@@ -32,7 +32,7 @@ func TestTenThousandLeasesCostLittle(t *testing.T) {
 	if testing.Short() {
 		n = 2000
 	}
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		before, goroutines := heapInUse(), runtime.NumGoroutine()
 		stored := leasetest.NewMemory(lease.NewSystemClock()) // what the store itself takes
@@ -68,7 +68,7 @@ func heapInUse() uint64 {
 // All of them come through an outage shorter than their window, and through a time
 // when half of the batches fail.
 func TestManyLeasesComeThroughAnOutage(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		leases := acquireMany(t, w.holder("r1", lease.NewSystemClock()), testsize.Pick(3000, lease.MaxBatchRenew+100))
 		time.Sleep(ttl)
 		w.faulty.Partition()
@@ -123,7 +123,7 @@ func (r *renewals) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([
 }
 
 func TestRenewalsThatAreDueTogetherTravelTogether(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		store := &renewals{Store: w.faulty, perKey: map[string]int{}}
 		h := newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
 		n := testsize.Pick(2500, lease.MaxBatchRenew+100)
@@ -146,7 +146,7 @@ func TestRenewalsThatAreDueTogetherTravelTogether(t *testing.T) {
 
 // Each lease of a batch gets its own outcome.
 func TestOneLossInABatchIsThatOneOnly(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		store := &renewals{Store: w.faulty, perKey: map[string]int{}}
 		h := newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
 		leases := acquireMany(t, h, 50)
@@ -188,7 +188,7 @@ func (f forgetful) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([
 }
 
 func TestABatchWithAnOutcomeMissingIsNoAnswer(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := newHolder(t, forgetful{w.faulty}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()})
 		start := time.Now()
 		leases := acquireMany(t, h, 10)

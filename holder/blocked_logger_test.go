@@ -15,7 +15,7 @@ import (
 )
 
 func TestBlockedLoggerDoesNotDelayFencing(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		const keys = 5
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.Logger = slog.New(logtest.Blocked(t.Context())) })
 		var started, fenced, overdue atomic.Int32

@@ -11,7 +11,7 @@ import (
 )
 
 func TestWhatLeavesNoUsableWindowIsRejectedBeforeTheStoreSeesIt(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		for name, c := range map[string]struct {
 			change func(*holder.Config)
 			says   string
@@ -50,14 +50,14 @@ func TestEveryFaultOfAConfigIsNamedAtOnce(t *testing.T) {
 }
 
 func TestTheMarginIsAFifthUnlessGiven(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := acquire(t, w.holder("r1", w.replica(), func(c *holder.Config) { c.Margin = 0 }), aKey)
 		want(t, "remaining", l.Remaining(), ttl*4/5)
 	})
 }
 
 func TestEveryFailureHasItsCode(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		_, err := w.holder("r2", w.replica()).Acquire(t.Context(), aKey)
 		want(t, "held", lease.CodeOf(err), "LEASE_HELD")

@@ -44,7 +44,7 @@ func (t timing) hardDeadline(end time.Duration) time.Duration { return end - t.m
 // window is how long a new lease can be used.
 func (t timing) window() time.Duration { return t.ttl - t.margin }
 
-// interval is the time between rounds of renewals: a third of the ttl, or half of the window if
+// interval is the time between rounds of renewals: a third of the TTL, or half of the window if
 // the margin leaves less.
 func (t timing) interval() time.Duration { return min(t.ttl/3, t.window()/2) }
 
@@ -71,19 +71,19 @@ func (t timing) left(end, now time.Duration) time.Duration {
 // release returns the timeout for releasing a lease at now: the time until it expires, but at least
 // enough for one attempt, because the cluster clock is paused while there is no leader.
 func (t timing) release(end, now time.Duration) time.Duration {
-	return max(end-now, min(t.window()/3, maxRenewPause))
+	return max(end-now, min(t.window()/3, maxRetryDelay))
 }
 
 const (
-	minRenewPause = 20 * time.Millisecond
-	maxRenewPause = time.Second
+	minRetryDelay = 20 * time.Millisecond
+	maxRetryDelay = time.Second
 )
 
 // retryDelay is the time between a failed renewal and the next. Unlike a backoff, it shrinks as the
 // deadline approaches.
-func (t timing) pause(left time.Duration) time.Duration {
-	return max(min(left/8, maxRenewPause), min(minRenewPause, t.window()/32))
+func (t timing) retryDelay(left time.Duration) time.Duration {
+	return max(min(left/8, maxRetryDelay), min(minRetryDelay, t.window()/32))
 }
 
 // bulkRetryDelay is the minimum delay after a failed bulk request.
-func (t timing) bulkPause() time.Duration { return min(t.interval()/8, maxRenewPause) }
+func (t timing) bulkRetryDelay() time.Duration { return min(t.interval()/8, maxRetryDelay) }

@@ -38,15 +38,15 @@ func TestTheIntervalIsAThirdOfTheTTL(t *testing.T) {
 
 func TestPausesShortenAsTheDeadlineNears(t *testing.T) {
 	terms := timing{ttl: 10 * time.Second, margin: 2 * time.Second}
-	pause := terms.pause(8 * time.Second)
+	pause := terms.retryDelay(8 * time.Second)
 	for left := 8 * time.Second; left > 0; left -= 10 * time.Millisecond {
-		next := terms.pause(left)
-		if next > pause || next < minRenewPause {
+		next := terms.retryDelay(left)
+		if next > pause || next < minRetryDelay {
 			t.Fatalf("with %v left: pause %v after %v", left, next, pause)
 		}
 		pause = next
 	}
-	if pause != minRenewPause {
+	if pause != minRetryDelay {
 		t.Errorf("in the end: pause %v", pause)
 	}
 }

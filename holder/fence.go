@@ -139,9 +139,9 @@ func (l *Lease) failedLocked(number uint64, err error) {
 	}
 	if number == l.started {
 		now, t := l.holder.clock.Monotonic(), l.holder.timing
-		pause := t.pause(t.left(l.end, now))
+		pause := t.retryDelay(t.left(l.end, now))
 		if l.inBulk {
-			pause = max(pause, t.bulkPause())
+			pause = max(pause, t.bulkRetryDelay())
 		}
 		l.renewByLocked(now + pause)
 	}

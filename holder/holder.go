@@ -20,13 +20,13 @@ import (
 // A holder uses one goroutine, plus one for [Config.OnChange], one while log records are queued,
 // and one per request in flight. An idle lease needs none.
 type Holder struct {
-	store  lease.Store
-	config Config
-	timing timing
-	clock  lease.Clock
-	log    logqueue.Logger
-	fenced fencedLeases
-	counts counts
+	store     lease.Store
+	config    Config
+	timing    timing
+	clock     lease.Clock
+	log       logqueue.Logger
+	changeLog changeLog
+	counts    counts
 	// untimed is set if the store does not report SentAt. Leases then count from the start of the
 	// call, so waits must be short.
 	untimed atomic.Bool
@@ -36,7 +36,7 @@ type Holder struct {
 	recorder     recorder
 	rejections   warnLimiter
 
-	changes        *changes
+	changes        *changeQueue
 	wake           chan struct{}   // signaled when the next scheduled event moves earlier
 	bulkRequests   chan struct{}   // semaphore for open bulk requests
 	stop           chan struct{}   // closed by Close
@@ -49,7 +49,7 @@ type Holder struct {
 	mu       sync.Mutex
 	leases   map[*Lease]struct{} // those that have not ended
 	schedule schedule
-	refusing bool // since Shutdown or Close
+	closing  bool // since Shutdown or Close
 	closed   bool
 	shutdown *shutdown // nil before Shutdown
 	// working holds the leases whose work function is running. returned is signaled when a work
@@ -72,13 +72,13 @@ func New(store lease.Store, config Config) (*Holder, error) {
 	config = config.withDefaults()
 	h := &Holder{
 		store: store, config: config, timing: timing{ttl: config.TTL, margin: config.Margin},
-		clock: config.Clock, log: logqueue.New(config.Logger), changes: startChanges(config.OnChange),
+		clock: config.Clock, log: logqueue.New(config.Logger), changes: startChangeQueue(config.OnChange),
 		wake: make(chan struct{}, 1), stop: make(chan struct{}), leases: map[*Lease]struct{}{},
 		bulkRequests: make(chan struct{}, maxBulkRequests), pacer: retry.NewPacer(),
 		working: map[*Lease]struct{}{}, returned: make(chan struct{}, 1), late: map[*Lease]error{},
 	}
 	h.availability.Log = h.log
-	h.fenced.log = h.log
+	h.changeLog.log = h.log
 	h.open, h.cancelOpen = context.WithCancel(context.Background())
 	h.lifetime, h.cancelLifetime = context.WithCancel(context.Background())
 	h.joined.Go(h.renewLoop)
@@ -105,11 +105,11 @@ func (h *Holder) close() {
 		held = append(held, l)
 	}
 	first := !h.closed
-	h.refusing, h.closed = true, true
+	h.closing, h.closed = true, true
 	h.mu.Unlock()
 	ended := 0
 	for _, l := range held {
-		if l.giveUp(lease.ReasonClosed, lease.CauseClosed) {
+		if l.endQuietly(lease.ReasonClosed, lease.CauseClosed) {
 			ended++
 		}
 	}
@@ -154,7 +154,7 @@ func (h *Holder) noteChange(l *Lease) {
 	case StateClosed:
 		h.counts.closed.Add(1)
 	}
-	h.fenced.logChange(l, state)
+	h.changeLog.logChange(l, state)
 	h.changes.add(Change{Lease: l, State: state, Fence: l.fence})
 }
 

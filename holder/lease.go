@@ -208,7 +208,7 @@ func (l *Lease) Release(ctx context.Context) error {
 		return err
 	}
 	defer l.finishRequest()
-	if l.hasEnded() || l.leaveToExpire() {
+	if l.Ended() || l.leaveToExpire() {
 		return nil
 	}
 	if err := l.holder.releaseOne(ctx, l); !l.noteReleased(err) {
@@ -226,9 +226,7 @@ func (l *Lease) finishRequest() {
 // Ended reports whether there is nothing left to release: the lease is known to have ended at the
 // store, or was left to expire because of [WithAtLeast]. An evicted lease can be lost without
 // having ended. Release it once the work has stopped, so that the next owner need not wait.
-func (l *Lease) Ended() bool { return l.hasEnded() }
-
-func (l *Lease) hasEnded() bool {
+func (l *Lease) Ended() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.ended

@@ -13,7 +13,7 @@ import (
 )
 
 func TestHeldUntilTheDeadlineAndNotAtIt(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		want(t, "epoch", l.Epoch(), 1)
 		want(t, "remaining", l.Remaining(), window)
@@ -32,7 +32,7 @@ func TestHeldUntilTheDeadlineAndNotAtIt(t *testing.T) {
 }
 
 func TestARenewalKeepsTheEpochAndCountsFromItsSending(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.advance(3 * time.Second)
 		succeed(t, "renew", l.Renew(t.Context()))
@@ -43,7 +43,7 @@ func TestARenewalKeepsTheEpochAndCountsFromItsSending(t *testing.T) {
 }
 
 func TestAnOutageEndsNothingBeforeTheDeadlineAndARenewalAfterItResumes(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		first := l.Context()
 		w.advance(5 * time.Second)
@@ -64,7 +64,7 @@ func TestAnOutageEndsNothingBeforeTheDeadlineAndARenewalAfterItResumes(t *testin
 }
 
 func TestARenewalAfterTheStoresEndIsRejectedAndLostIsFinal(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.faulty.Partition()
 		w.advance(ttl + 500*time.Millisecond)
@@ -81,7 +81,7 @@ func TestARenewalAfterTheStoresEndIsRejectedAndLostIsFinal(t *testing.T) {
 }
 
 func TestTakeoverAfterExpiry(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		a := w.hold("r1", w.replica())
 		w.advance(ttl + 1)
 		b := w.hold("r2", w.replica())
@@ -99,7 +99,7 @@ func TestTakeoverAfterExpiry(t *testing.T) {
 }
 
 func TestAFrozenClockSeesNoTakeoverButTheStoreRejects(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		frozen := leasetest.NewManualClock(time.Now())
 		a := w.hold("r1", frozen)
 		w.advance(ttl + 1)
@@ -111,7 +111,7 @@ func TestAFrozenClockSeesNoTakeoverButTheStoreRejects(t *testing.T) {
 }
 
 func TestReleaseStopsFirstAndIsIdempotent(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		a := w.hold("r1", w.replica())
 		work := a.Context()
 		succeed(t, "release", a.Release(t.Context()))
@@ -128,7 +128,7 @@ func TestReleaseStopsFirstAndIsIdempotent(t *testing.T) {
 }
 
 func TestReleaseInAnOutageStopsAndCanBeRepeated(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		var changes notes
 		a := acquire(t, w.holder("r1", w.replica(), changes.states), aKey)
 		w.faulty.Partition()
@@ -151,7 +151,7 @@ func TestReleaseInAnOutageStopsAndCanBeRepeated(t *testing.T) {
 }
 
 func TestWithoutARepeatedReleaseTheNextWaitsOutTheLease(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		a := w.hold("r1", w.replica())
 		w.faulty.Partition()
 		wantCode(t, "release", a.Release(t.Context()), lease.CodeUnavailable)
@@ -165,7 +165,7 @@ func TestWithoutARepeatedReleaseTheNextWaitsOutTheLease(t *testing.T) {
 
 func TestAGrantWhoseAnswerAteTheWindowIsHandedBack(t *testing.T) {
 	for _, late := range []time.Duration{window, ttl, ttl + time.Second} {
-		inWorld(t, func(t *testing.T, w *world) {
+		withHarness(t, func(t *testing.T, w *harness) {
 			slow := w.replica()
 			w.faulty.AfterAcquire(func(lease.Result) { slow.Advance(late) })
 			var changes notes
@@ -183,7 +183,7 @@ func TestAGrantWhoseAnswerAteTheWindowIsHandedBack(t *testing.T) {
 }
 
 func TestAGrantWithTimeLeftIsKept(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		slow := w.replica()
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable}) // else one may come first
 		w.faulty.AfterAcquire(func(lease.Result) { slow.Advance(window - 1) })
@@ -192,7 +192,7 @@ func TestAGrantWithTimeLeftIsKept(t *testing.T) {
 }
 
 func TestForgetNeedsAHeldLeaseAndRaisesTheFloor(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		want(t, "floor before", l.ForgottenAtEpoch(), 0)
 		succeed(t, "forget", l.Forget(t.Context()))
@@ -213,7 +213,7 @@ func TestForgetNeedsAHeldLeaseAndRaisesTheFloor(t *testing.T) {
 
 // The holder learns of a forget whose answer was lost, and of an operator's, by the next renewal.
 func TestTheFloorComesWithARenewal(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		l := acquire(t, w.holder("r1", lease.NewSystemClock()), aKey)
 		w.faulty.FailNext(leasetest.Forget, leasetest.Fault{LoseResponse: true})
 		wantCode(t, "forget", l.Forget(t.Context()), lease.CodeOutcomeUnknown)
@@ -224,7 +224,7 @@ func TestTheFloorComesWithARenewal(t *testing.T) {
 }
 
 func TestAForgetThatFindsTheLeaseLostEndsIt(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", leasetest.NewManualClock(time.Now()))
 		w.advance(ttl)
 		wantCode(t, "forget", l.Forget(t.Context()), lease.CodeLost)
@@ -233,7 +233,7 @@ func TestAForgetThatFindsTheLeaseLostEndsIt(t *testing.T) {
 }
 
 func TestTheContextOfAFencedLeaseHasEnded(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.advance(window)
 		want(t, "asked for only then", fence(context.Cause(l.Context())), "lease_expired_locally, expired")
@@ -241,7 +241,7 @@ func TestTheContextOfAFencedLeaseHasEnded(t *testing.T) {
 }
 
 func TestALeaseSaysWhatItIs(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		attributes := map[string]string{"addr": "10.0.0.7:80"}
 		l := acquire(t, w.holder("r1", w.replica(), func(c *holder.Config) { c.Attributes = attributes }), aKey)
 		want(t, "key and owner", l.Key()+" of "+l.Owner(), aKey+" of r1")
@@ -250,7 +250,7 @@ func TestALeaseSaysWhatItIs(t *testing.T) {
 }
 
 func TestAnAnswerAboutAnotherGrantExtendsNothing(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		h := newHolder(t, foreign{w.memory}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replica()})
 		l := acquire(t, h, aKey)
 		w.advance(time.Second)

@@ -15,7 +15,7 @@ func manual(c *holder.Config) { c.Renewal = holder.Manual }
 
 // Work that hangs loses its lease at the deadline, and is told, however long its process lives.
 func TestAManualLeaseLastsAsLongAsItIsRenewed(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		var seen notes
 		l := acquire(t, w.holder("r1", lease.NewSystemClock(), manual, seen.states), aKey)
 		work := l.Context()
@@ -42,7 +42,7 @@ func TestAManualLeaseLastsAsLongAsItIsRenewed(t *testing.T) {
 
 // A manual renewal that fails is not repeated by the holder.
 func TestAManualRenewalThatFailsIsLeftToItsOwner(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		l := acquire(t, w.holder("r1", lease.NewSystemClock(), manual), aKey)
 		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
 		wantCode(t, "renew", l.Renew(t.Context()), lease.CodeUnavailable)
@@ -56,7 +56,7 @@ func TestAManualRenewalThatFailsIsLeftToItsOwner(t *testing.T) {
 
 // Run takes the key up again after work that did not renew it, and no renewal goes on under the work.
 func TestRunWithManualRenewals(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), manual)
 		runs, renewed := 0, 0
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)

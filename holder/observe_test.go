@@ -13,7 +13,7 @@ import (
 )
 
 func TestTheLogTellsOfFencesAndFailures(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		var log bytes.Buffer
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) {
 			c.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
@@ -32,7 +32,7 @@ func TestTheLogTellsOfFencesAndFailures(t *testing.T) {
 
 // A callback is part of the program: it may do with leases what it likes.
 func TestACallbackCanUseTheLease(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) {
 			c.OnChange = func(change holder.Change) {
 				if change.State == holder.StateHeld {
@@ -50,7 +50,7 @@ func TestACallbackCanUseTheLease(t *testing.T) {
 // TestACallbackThatHangsGetsTheLatest has many leases come and go while the callback hangs. It then gets
 // the latest state of those that it knows or that are held, and a bounded number of others.
 func TestACallbackThatHangsGetsTheLatest(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		const churn = 5_000 // leases, of three changes each
 		goOn := make(chan struct{})
 		calls, latest := 0, map[*holder.Lease]string{}
@@ -84,7 +84,7 @@ func TestACallbackThatHangsGetsTheLatest(t *testing.T) {
 }
 
 func TestStatsCountWhatHappened(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		a, _ := acquire(t, h, "a"), acquire(t, h, "b")
 		succeed(t, "release", a.Release(t.Context()))

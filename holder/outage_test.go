@@ -14,7 +14,7 @@ import (
 )
 
 func TestASlowAnswerCountsFromItsSending(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 5*time.Second, time.Second })
 		l := acquire(t, h, aKey)
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: 600 * time.Millisecond})
@@ -29,7 +29,7 @@ func TestASlowAnswerCountsFromItsSending(t *testing.T) {
 }
 
 func TestAnswersThatAllTakeTooLongEndTheLeaseInTime(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 5*time.Second, time.Second })
 		l := acquire(t, h, aKey)
 		start := time.Now()
@@ -45,7 +45,7 @@ func TestAnswersThatAllTakeTooLongEndTheLeaseInTime(t *testing.T) {
 }
 
 func TestAnAnswerAfterItsOwnDeadlineRevivesNothing(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		clock := w.replica()
 		l := w.hold("r1", clock)
 		w.advance(time.Second)
@@ -69,7 +69,7 @@ func TestAFailedRenewalIsTriedAgainInTime(t *testing.T) {
 		"unknown": {Err: errors.New("something else")},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *world) {
+			inLiveWorld(t, func(t *testing.T, w *harness) {
 				l := w.hold("r1", lease.NewSystemClock())
 				work := l.Context()
 				for range 2 { // of the three tries that fit
@@ -86,7 +86,7 @@ func TestAFailedRenewalIsTriedAgainInTime(t *testing.T) {
 // The tries of one window come at the pace that is documented: the first after a third
 // of the ttl, the next ever sooner.
 func TestTriesComeFasterAsTheDeadlineNears(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", lease.NewSystemClock())
 		w.faulty.Partition()
 		time.Sleep(ttl*3/10 - 1)
@@ -105,7 +105,7 @@ func TestTriesComeFasterAsTheDeadlineNears(t *testing.T) {
 }
 
 func TestAfterALossTheKeyCanBeAcquiredAndIsRenewedAgain(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		lost := acquire(t, h, aKey)
 		w.faulty.Partition()
@@ -124,7 +124,7 @@ func TestAfterALossTheKeyCanBeAcquiredAndIsRenewedAgain(t *testing.T) {
 // The store's lease outlives the outage: nobody else held the key, and nothing had to
 // be acquired anew.
 func TestAnOutageWithinTheLeaseIsResumed(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		var changes notes
 		h := w.holder("r1", lease.NewSystemClock(), changes.states)
 		l := acquire(t, h, aKey)
@@ -142,7 +142,7 @@ func TestAnOutageWithinTheLeaseIsResumed(t *testing.T) {
 }
 
 func TestALossIsSignalledOnceAtTheDeadlineWithItsReason(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		start := time.Now()
 		var signals notes
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) {
@@ -165,7 +165,7 @@ func TestALossIsSignalledOnceAtTheDeadlineWithItsReason(t *testing.T) {
 }
 
 func TestFenceNamesTheLastRejection(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		rejection := &lease.InvalidError{Field: "ttl_ms", Problem: "is too long", Limit: "shorter"}
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: rejection})
@@ -177,42 +177,42 @@ func TestFenceNamesTheLastRejection(t *testing.T) {
 }
 
 func TestTheCausesOfALossDiffer(t *testing.T) {
-	renew := func(w *world, l *holder.Lease) { _ = l.Renew(w.t.Context()) }
+	renew := func(w *harness, l *holder.Lease) { _ = l.Renew(w.t.Context()) }
 	for name, c := range map[string]struct {
-		happen func(w *world, l *holder.Lease)
+		happen func(w *harness, l *holder.Lease)
 		want   string
 	}{
-		"the store is away": {func(w *world, l *holder.Lease) {
+		"the store is away": {func(w *harness, l *holder.Lease) {
 			w.faulty.Partition()
 			renew(w, l)
 			w.advance(window)
 		}, "lease_expired_locally, unreachable"},
-		"the store was away": {func(w *world, l *holder.Lease) {
+		"the store was away": {func(w *harness, l *holder.Lease) {
 			w.faulty.FailNext(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
 			renew(w, l)
 			renew(w, l)
 			w.advance(window)
 		}, "lease_expired_locally, expired"},
-		"the store rejected a renewal, then went away": {func(w *world, l *holder.Lease) {
+		"the store rejected a renewal, then went away": {func(w *harness, l *holder.Lease) {
 			w.faulty.FailNext(leasetest.Renew, leasetest.Fault{Err: &lease.InvalidError{}})
 			renew(w, l)
 			w.faulty.Partition()
 			renew(w, l)
 			w.advance(window)
 		}, "lease_expired_locally, unreachable"},
-		"the process was stopped": {func(w *world, _ *holder.Lease) { w.advance(window) }, "lease_expired_locally, expired"},
-		"the store ended it": {func(w *world, l *holder.Lease) {
+		"the process was stopped": {func(w *harness, _ *holder.Lease) { w.advance(window) }, "lease_expired_locally, expired"},
+		"the store ended it": {func(w *harness, l *holder.Lease) {
 			w.advance(ttl)
 			renew(w, l)
 		}, "lease_lost, expired"},
-		"another has the key": {func(w *world, l *holder.Lease) {
+		"another has the key": {func(w *harness, l *holder.Lease) {
 			w.advance(ttl)
 			w.hold("r2", w.replica())
 			renew(w, l)
 		}, "lease_lost, superseded"},
-		"it was released": {func(w *world, l *holder.Lease) { _ = l.Release(w.t.Context()) }, "lease_released, released"},
+		"it was released": {func(w *harness, l *holder.Lease) { _ = l.Release(w.t.Context()) }, "lease_released, released"},
 	} {
-		inWorld(t, func(t *testing.T, w *world) {
+		withHarness(t, func(t *testing.T, w *harness) {
 			l := w.hold("r1", w.replica())
 			work := l.Context()
 			c.happen(w, l)

@@ -143,20 +143,20 @@ func (h *Holder) renewBatch(queued []*Lease) {
 		if !retry.Unserved(failures[0]) && h.rejections.allow(rejectionWarnInterval) {
 			level = slog.LevelWarn
 		}
-		h.log.Log(context.Background(), level, "renewals failed; retrying", "failed", len(failures), "of", len(batch), "error", failures[0])
+		h.log.Log(context.Background(), level, "renewals failed; retrying", "failed", len(failures), "total", len(batch), "error", failures[0])
 	}
 }
 
 // renew sends batch in one request, and returns an error or nil for each renewal.
 func (h *Holder) renew(ctx context.Context, batch []renewal) []error {
-	ctx, cancel := h.bounded(ctx)
+	ctx, cancel := h.withRequestTimeout(ctx)
 	defer cancel()
 	reqs := make([]lease.RenewRequest, len(batch))
 	for i, r := range batch {
 		reqs[i] = lease.RenewRequest{Key: r.lease.key, Owner: h.config.Owner, Epoch: r.lease.epoch, TTL: h.timing.ttl, Clock: h.clock}
 	}
-	t := h.newTryObserver(nil)
-	reqs[0].OnAttempt = t.onTry
+	t := h.newAttemptObserver(nil)
+	reqs[0].OnAttempt = t.onAttempt
 	began := h.clock.Monotonic()
 	outcomes := h.sendRenewals(ctx, reqs)
 	t.finished(outcomes[0].Err)
@@ -194,7 +194,7 @@ func eachOutcome(n int, outcomes []lease.Outcome, err error) []lease.Outcome {
 
 // withRequestTimeout limits ctx to the time in which a successful renewal can extend or resume a
 // lease.
-func (h *Holder) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+func (h *Holder) withRequestTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, h.timing.window())
 }
 
@@ -208,9 +208,9 @@ func (h *Holder) renewOne(ctx context.Context, l *Lease) error {
 
 // forgetOne raises the forgotten floor of l. The caller has started the request.
 func (h *Holder) forgetOne(ctx context.Context, l *Lease) error {
-	ctx, cancel := h.bounded(ctx)
+	ctx, cancel := h.withRequestTimeout(ctx)
 	defer cancel()
-	t := h.newTryObserver(nil)
+	t := h.newAttemptObserver(nil)
 	result, err := h.store.Forget(ctx, lease.ForgetRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch})
 	t.finished(err)
 	l.mu.Lock()
@@ -230,7 +230,7 @@ func (h *Holder) forgetOne(ctx context.Context, l *Lease) error {
 
 // releaseOne releases l at the store. The caller has started the request.
 func (h *Holder) releaseOne(ctx context.Context, l *Lease) error {
-	t := h.newTryObserver(nil)
+	t := h.newAttemptObserver(nil)
 	_, err := h.store.Release(ctx, lease.ReleaseRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch})
 	t.finished(err)
 	return err

@@ -10,7 +10,7 @@ import (
 )
 
 func TestASlowRequestDoesNotDelayRenewals(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", lease.NewSystemClock())
 		held := l.Context()
 		w.faulty.FailAll(leasetest.Forget, leasetest.Fault{DelayAfter: window - time.Second})
@@ -21,7 +21,7 @@ func TestASlowRequestDoesNotDelayRenewals(t *testing.T) {
 }
 
 func TestSlowRenewalsOverlap(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		held := w.hold("r1", lease.NewSystemClock()).Context()
 		for _, latency := range []time.Duration{ttl * 43 / 100, ttl * 60 / 100} { // sudden, then sustained
 			w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: latency})
@@ -33,7 +33,7 @@ func TestSlowRenewalsOverlap(t *testing.T) {
 
 func TestALateRenewalDoesNotUndoARelease(t *testing.T) {
 	for _, fault := range []leasetest.Fault{{DelayBefore: ttl / 2}, {DelayAfter: ttl / 2}} {
-		inLiveWorld(t, func(t *testing.T, w *world) {
+		inLiveWorld(t, func(t *testing.T, w *harness) {
 			l := w.hold("r1", lease.NewSystemClock())
 			w.faulty.FailAll(leasetest.Renew, fault)
 			time.Sleep(ttl * 4 / 10)
@@ -48,7 +48,7 @@ func TestALateRenewalDoesNotUndoARelease(t *testing.T) {
 }
 
 func TestOneTryIsBounded(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", lease.NewSystemClock())
 		for method, call := range map[leasetest.Method]func(context.Context) error{leasetest.Renew: l.Renew, leasetest.Forget: l.Forget} {
 			succeed(t, "renew", l.Renew(t.Context()))
@@ -61,7 +61,7 @@ func TestOneTryIsBounded(t *testing.T) {
 }
 
 func TestAReleasedLeaseIsNotRenewed(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		l := acquire(t, h, aKey)
 		w.faulty.Partition()
@@ -74,7 +74,7 @@ func TestAReleasedLeaseIsNotRenewed(t *testing.T) {
 }
 
 func TestReleaseGivesUpWhenTheLeaseHasEndedByItself(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", lease.NewSystemClock())
 		w.faulty.FailAll(leasetest.Release, leasetest.Fault{DelayBefore: time.Hour})
 		start := time.Now()
@@ -84,7 +84,7 @@ func TestReleaseGivesUpWhenTheLeaseHasEndedByItself(t *testing.T) {
 }
 
 func TestARenewalThatCloseCancelsHasNotFailed(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		acquire(t, h, aKey)
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayBefore: time.Hour})

@@ -22,7 +22,7 @@ func wantRequests(t *testing.T, h *holder.Holder, d time.Duration, limit uint64)
 }
 
 func TestLeasesShareRounds(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		for i := range 20 {
 			l := acquire(t, h, fmt.Sprint(i))
@@ -36,7 +36,7 @@ func TestLeasesShareRounds(t *testing.T) {
 }
 
 func TestALateGrantDoesNotWaitForTheRound(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		acquire(t, h, "first")
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: window - time.Millisecond})
@@ -47,7 +47,7 @@ func TestALateGrantDoesNotWaitForTheRound(t *testing.T) {
 }
 
 func TestAnOutageDoesNotSynchroniseHolders(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		const holders = 40
 		for i := range holders {
 			acquire(t, w.holder("r1", lease.NewSystemClock()), fmt.Sprint(i))
@@ -77,7 +77,7 @@ func TestBulkRenewalsDoNotAmplifyAnOverload(t *testing.T) {
 		"rejected": {leasetest.Fault{Err: &lease.ExhaustedError{}}, 50, 101},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *world) {
+			inLiveWorld(t, func(t *testing.T, w *harness) {
 				h := w.holder("r1", lease.NewSystemClock())
 				acquireMany(t, h, 101)
 				w.faulty.FailAll(leasetest.BatchRenew, c.fault)
@@ -107,7 +107,7 @@ func TestALargeHolderLimitsItsRequestsAndResumes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("needs many leases")
 	}
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		const n = 40 * lease.MaxBatchRenew
 		w.faulty = leasetest.NewFaulty(pausedStore{})
 		h := w.holder("r1", lease.NewSystemClock())
@@ -123,7 +123,7 @@ func TestALargeHolderLimitsItsRequestsAndResumes(t *testing.T) {
 }
 
 func TestRoundsKeepTheOrderOfGrants(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		var keys notes
 		store := &renewals{Store: w.faulty, perKey: map[string]int{}, respond: func(r lease.RenewRequest) error {
 			keys.add(r.Key)

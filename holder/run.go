@@ -70,7 +70,7 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 	ctx, cancel := h.whileOpen(ctx)
 	defer cancel()
 	for {
-		l, err := h.acquire(ctx, key, waitTurn, r.acquire)
+		l, err := h.acquire(ctx, key, waitIfHeld, r.acquire)
 		if err != nil {
 			return fmt.Errorf("run: %w", r.stoppedWaiting(ctx, key, err))
 		}
@@ -99,18 +99,18 @@ func (r runner) stoppedWaiting(ctx context.Context, key string, err error) error
 		return err
 	}
 	stopped := &stoppedError{key: key, cause: context.Cause(ctx), ttl: max(r.holder.timing.ttl, r.acquire.atLeast), err: err}
-	if late, ok := errors.AsType[*retry.LateError](err); ok {
+	if late, ok := errors.AsType[*retry.LastAttemptError](err); ok {
 		stopped.latest = late.Latest
 	}
 	return stopped
 }
 
-// stoppedError is the error of a wait that its caller has cancelled.
+// stoppedError is the error of a wait that its caller has canceled.
 type stoppedError struct {
 	key    string
 	cause  error
 	ttl    time.Duration
-	latest error // the latest failed try, or nil
+	latest error // the latest failed attempt, or nil
 	err    error
 }
 
@@ -158,7 +158,7 @@ func (r runner) runWork(ctx context.Context, l *Lease, work Work) (*lease.Fenced
 	err := work(ctx, l)
 	_ = l.Check() // cancels held if its timer is late
 	var fence *lease.FencedError
-	if errors.As(context.Cause(held), &fence) && fence.Cause == lease.CauseReleased && l.hasEnded() {
+	if errors.As(context.Cause(held), &fence) && fence.Cause == lease.CauseReleased && l.Ended() {
 		return nil, err // the work released the lease itself
 	}
 	return fence, err
@@ -173,7 +173,7 @@ func (r runner) release(ctx context.Context, l *Lease) {
 	if !r.holder.endWork(l) {
 		return // Shutdown does it
 	}
-	ctx, cancel := extended(ctx, releaseGrace)
+	ctx, cancel := withGrace(ctx, releaseGrace)
 	defer cancel()
 	if err := l.Release(ctx); err != nil {
 		left := l.notReleased(err)
@@ -181,8 +181,8 @@ func (r runner) release(ctx context.Context, l *Lease) {
 	}
 }
 
-// extended returns a context that ends d after ctx.
-func extended(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+// withGrace returns a context that ends d after ctx.
+func withGrace(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	unbind := context.AfterFunc(ctx, func() {
 		retry.Sleep(longer, d)

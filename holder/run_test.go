@@ -18,7 +18,7 @@ var errWork = errors.New("the work failed")
 
 func TestRunGivesTheLeaseBackWhenTheWorkReturns(t *testing.T) {
 	for _, wanted := range []error{nil, errWork} {
-		inLiveWorld(t, func(t *testing.T, w *world) {
+		inLiveWorld(t, func(t *testing.T, w *harness) {
 			h := w.holder("r1", lease.NewSystemClock())
 			err := h.Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
 				time.Sleep(time.Minute)
@@ -35,7 +35,7 @@ func TestRunGivesTheLeaseBackWhenTheWorkReturns(t *testing.T) {
 
 // The worker and the renewals end together, however the worker ends.
 func TestAPanicReleasesTheLeaseAndGoesOn(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		func() {
 			defer func() { want(t, "panic", recover(), any("oh")) }()
@@ -47,7 +47,7 @@ func TestAPanicReleasesTheLeaseAndGoesOn(t *testing.T) {
 }
 
 func TestAPanicInAnOutageLetsTheLeaseLapse(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		func() {
 			defer func() { _ = recover() }()
@@ -61,7 +61,7 @@ func TestAPanicInAnOutageLetsTheLeaseLapse(t *testing.T) {
 }
 
 func TestRunEndsWithItsContextAndGivesTheLeaseBack(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -77,7 +77,7 @@ func TestRunEndsWithItsContextAndGivesTheLeaseBack(t *testing.T) {
 }
 
 func TestRunWaitsItsTurn(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		var order notes
 		done := make(chan error)
 		for i := range 5 {
@@ -99,7 +99,7 @@ func TestRunWaitsItsTurn(t *testing.T) {
 }
 
 func TestTheWorkIsCancelledAtTheDeadlineWithTheReason(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
 		start := time.Now()
@@ -118,7 +118,7 @@ func TestTheWorkIsCancelledAtTheDeadlineWithTheReason(t *testing.T) {
 
 // Work that returned nil after the fence may have done its last act too late.
 func TestRunDoesNotHideAFence(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
 		err := h.Run(t.Context(), aKey, func(context.Context, *holder.Lease) error {
@@ -132,7 +132,7 @@ func TestRunDoesNotHideAFence(t *testing.T) {
 }
 
 func TestWorkThatIgnoresItsContextIsNotGivenAway(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 3*time.Second, 600*time.Millisecond })
 		ctx, cancel := context.WithCancel(t.Context())
 		succeed(t, "run", h.Run(ctx, aKey, func(ctx context.Context, l *holder.Lease) error {
@@ -147,7 +147,7 @@ func TestWorkThatIgnoresItsContextIsNotGivenAway(t *testing.T) {
 }
 
 func TestTheHardDeadlineComesHalfwayThroughTheMarginAndOnce(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		var changes notes
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 3*time.Second, 600*time.Millisecond }, changes.states)
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
@@ -171,7 +171,7 @@ func TestTheHardDeadlineComesHalfwayThroughTheMarginAndOnce(t *testing.T) {
 }
 
 func TestTheHardDeadlineIsAtOnceIfTheLeaseIsLost(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		start := time.Now()
 		overdue := 0
@@ -194,7 +194,7 @@ func TestTheHardDeadlineIsAtOnceIfTheLeaseIsLost(t *testing.T) {
 }
 
 func TestTheHardDeadlineMovesWithTheLease(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		overdue := holder.WithHardDeadline(func(*holder.Lease) { t.Error("overdue") })
 		succeed(t, "run", h.Run(t.Context(), aKey, func(context.Context, *holder.Lease) error { time.Sleep(10 * ttl); return nil }, overdue))
@@ -209,7 +209,7 @@ func TestTheHardDeadlineMovesWithTheLease(t *testing.T) {
 // A lease that the store may still have is renewed, under the same epoch; only one that
 // is lost is contended for, under a fresh one.
 func TestRunContendsAgainOnlyForALeaseThatIsLost(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		var changes notes
 		h := w.holder("r1", lease.NewSystemClock(), changes.states)
 		var dead *holder.Lease
@@ -248,7 +248,7 @@ func TestRunContendsAgainOnlyForALeaseThatIsLost(t *testing.T) {
 func TestRunTakesItsLeaseUpAgainAfterALongOutageOfAStoreWhoseClockStood(t *testing.T) {
 	for name, begin := range map[string]func(*leasetest.Faulty){"refusing": (*leasetest.Faulty).Partition, "hanging": (*leasetest.Faulty).Hang} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) { // w.clock, the store's, stands still
+			withHarness(t, func(t *testing.T, w *harness) { // w.clock, the store's, stands still
 				h := w.holder("r1", lease.NewSystemClock())
 				var healed time.Time
 				runs := 0
@@ -275,7 +275,7 @@ func TestRunTakesItsLeaseUpAgainAfterALongOutageOfAStoreWhoseClockStood(t *testi
 // While it waits for its lease to be held again, Run can be stopped, and does not wait
 // for a store that refuses to renew it.
 func TestRunDoesNotWaitForALeaseThatIsNotRenewed(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		rejection := &lease.ExhaustedError{Resource: "renewals", Limit: 1}
 		err := h.Run(t.Context(), aKey, func(ctx context.Context, _ *holder.Lease) error {
@@ -300,7 +300,7 @@ func TestRunIsStoppedInAnOutageThatHangs(t *testing.T) {
 		"long after the end of the lease": {[]holder.RunOption{holder.WithReacquire()}, 5 * ttl},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *world) {
+			inLiveWorld(t, func(t *testing.T, w *harness) {
 				h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 3*ttl, 3*margin })
 				ctx, cancel := context.WithCancel(t.Context())
 				var stopped time.Time
@@ -319,7 +319,7 @@ func TestRunIsStoppedInAnOutageThatHangs(t *testing.T) {
 }
 
 func TestRunIsStoppedByClosingItsHolderInAnOutageThatHangs(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 3*ttl, 3*margin })
 		var closed time.Time
 		_ = h.Run(t.Context(), aKey, func(ctx context.Context, _ *holder.Lease) error {
@@ -337,7 +337,7 @@ func TestRunIsStoppedByClosingItsHolderInAnOutageThatHangs(t *testing.T) {
 // Work that ends by itself has no one who waits for a stop: its lease is given back as
 // soon as the store is there, within what is left of it.
 func TestRunGivesBackForAsLongAsThereIsSomethingLeft(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		var began time.Time
 		work := func(context.Context, *holder.Lease) error { w.faulty.Hang(); began = time.Now(); return nil }
@@ -352,7 +352,7 @@ func TestRunGivesBackForAsLongAsThereIsSomethingLeft(t *testing.T) {
 }
 
 func TestRunDoesNotContendAgainAfterItsOwnEnd(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		want(t, "work that failed", h.Run(t.Context(), aKey, func(context.Context, *holder.Lease) error { return errWork }, holder.WithReacquire()), errWork)
 		err := h.Run(t.Context(), aKey, func(ctx context.Context, _ *holder.Lease) error {
@@ -366,7 +366,7 @@ func TestRunDoesNotContendAgainAfterItsOwnEnd(t *testing.T) {
 }
 
 func TestRunThatCannotBeginSaysWhy(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		w.hold("r0", lease.NewSystemClock())
 		h := w.holder("r1", lease.NewSystemClock())
 		never := func(context.Context, *holder.Lease) error { t.Error("it ran"); return nil }
@@ -379,7 +379,7 @@ func TestRunThatCannotBeginSaysWhy(t *testing.T) {
 
 // Work that hands on why its context has ended says nothing new.
 func TestRunSaysOnceThatItWasFenced(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		err := h.Run(t.Context(), aKey, func(ctx context.Context, _ *holder.Lease) error {
 			w.faulty.Partition()

@@ -30,7 +30,7 @@ func (r *resource) write(token uint64) bool {
 
 // A process that was stopped past its lease has run no timer when it is asked first.
 func TestAStoppedProcessIsFencedAtTheFirstQuestion(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		var data resource
 		a := w.hold("r1", w.replica())
 		work := a.Context()
@@ -68,7 +68,7 @@ func (s *sleepless) sleep(d time.Duration) {
 }
 
 func TestAMachineThatSleptWakesUpFenced(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		clock := &sleepless{Clock: lease.NewSystemClock()}
 		l := w.hold("r1", clock)
 		work := l.Context()
@@ -81,7 +81,7 @@ func TestAMachineThatSleptWakesUpFenced(t *testing.T) {
 }
 
 func TestTheContextOfAMachineThatSleptEndsWithoutAnyQuestion(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		clock := &sleepless{Clock: lease.NewSystemClock()}
 		l := w.hold("r1", clock)
 		w.faulty.Partition()
@@ -97,7 +97,7 @@ func TestTheContextOfAMachineThatSleptEndsWithoutAnyQuestion(t *testing.T) {
 }
 
 func TestALeaseIsKeptForAsLongAsItsHolderLives(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", lease.NewSystemClock())
 		work := l.Context()
 		time.Sleep(time.Hour)
@@ -113,7 +113,7 @@ func TestALeaseIsKeptForAsLongAsItsHolderLives(t *testing.T) {
 // The committed renewal whose answer was lost is repeated, and so is the acquire: the
 // deadline is that of the answered try, and the grant is one.
 func TestWhatWasDoneAndNotHeardIsAskedAgain(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
 		start := time.Now()
@@ -133,7 +133,7 @@ func TestWhatWasDoneAndNotHeardIsAskedAgain(t *testing.T) {
 }
 
 func TestAnAcquireThatEndedBeforeItsAnswerStartsAgainUnderAnotherID(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour}) // given up after a ttl
 		l := acquire(t, h, aKey)
@@ -143,7 +143,7 @@ func TestAnAcquireThatEndedBeforeItsAnswerStartsAgainUnderAnotherID(t *testing.T
 }
 
 func TestAnAcquireThatIsGivenUpSaysWhetherItMayHaveBeenDone(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		w.faulty.Partition()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -164,7 +164,7 @@ func TestAnAcquireThatIsGivenUpSaysWhetherItMayHaveBeenDone(t *testing.T) {
 }
 
 func TestTwoProcessesWithOneOwnerAreTwo(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		for _, owner := range []string{"r1", "r1 ", "R1"} {
 			_, err := w.holder(owner, w.replica()).Acquire(t.Context(), aKey)
@@ -179,7 +179,7 @@ func TestTwoProcessesWithOneOwnerAreTwo(t *testing.T) {
 }
 
 func TestOneHolderDoesNotHaveAKeyTwice(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", w.replica())
 		acquire(t, h, aKey)
 		_, err := h.Acquire(t.Context(), aKey)
@@ -191,7 +191,7 @@ func TestOneHolderDoesNotHaveAKeyTwice(t *testing.T) {
 func TestAThousandTakeovers(t *testing.T) {
 	const contenders = 5
 	rounds := testsize.Pick(1000, 200)
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		type term struct {
 			epoch    uint64
 			from, to time.Duration // as the owner saw it: [from, to)
@@ -239,7 +239,7 @@ func TestAThousandTakeovers(t *testing.T) {
 }
 
 func TestAWallClockThatJumpsChangesNothing(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		clock := w.replica()
 		l := w.hold("r1", clock)
 		for _, years := range []int{1, -1} {

@@ -16,7 +16,7 @@ type leaseTimer = timerheap.Timer[time.Duration, *Lease]
 // schedule says when the holder's loop has work. The holder's mutex guards it.
 type schedule struct {
 	// round is when all leases are renewed next. It does not depend on responses, so an outage
-	// neither synchronises holders nor separates the leases of one.
+	// neither synchronizes holders nor separates the leases of one.
 	round time.Duration
 	// order has the leases in the order of their grants, and some that were removed. With a stable
 	// order, each lease of a long round is renewed at even intervals.

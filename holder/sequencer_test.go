@@ -31,7 +31,7 @@ func overlapping(t *testing.T, calls ...func() error) []error {
 }
 
 func TestRequestsOfALeaseGoOneAtATimeInCallOrder(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", lease.NewSystemClock())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayBefore: 5 * time.Millisecond})
 		renew := func() error { return l.Renew(t.Context()) }
@@ -48,7 +48,7 @@ func TestRequestsOfALeaseGoOneAtATimeInCallOrder(t *testing.T) {
 }
 
 func TestARenewalBehindOneThatFindsTheLeaseLostIsNotSent(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.advance(ttl)
 		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{DelayBefore: 5 * time.Millisecond})
@@ -61,7 +61,7 @@ func TestARenewalBehindOneThatFindsTheLeaseLostIsNotSent(t *testing.T) {
 }
 
 func TestHeldIsFalseFromTheCallOfRelease(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayBefore: 5 * time.Millisecond})
 		errs := overlapping(t,
@@ -75,7 +75,7 @@ func TestHeldIsFalseFromTheCallOfRelease(t *testing.T) {
 }
 
 func TestWhoGivesUpWaitingLeavesTheTurnToTheNext(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: 100 * time.Millisecond})
 		short, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
@@ -95,7 +95,7 @@ func TestWhoGivesUpWaitingLeavesTheTurnToTheNext(t *testing.T) {
 }
 
 func TestAForgetThatWaitedPastTheDeadlineIsNotSent(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replica())
 		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{DelayBefore: time.Millisecond, Err: lease.ErrUnavailable})
 		errs := overlapping(t,

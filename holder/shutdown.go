@@ -13,7 +13,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// errWorking says that a lease was not released because its work is still running.
+// errWorking means that a lease was not released because its work is still running.
 var errWorking = fmt.Errorf("its work is still running: %w", lease.ErrUnavailable)
 
 // Shutdown releases all leases in batches and closes the holder. New acquires fail. It cancels the
@@ -73,12 +73,12 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 		}
 	}
 	maps.Copy(left, h.stillHeld(ctx))
-	unanswered := h.unanswered(ctx)
+	pending := h.pendingAcquiresError(ctx)
 	h.close()
 	defer h.log.Flush()
-	if len(left) == 0 && unanswered != nil {
-		h.log.Warn("shut down with acquires in flight", "released", released, "error", unanswered)
-		return fmt.Errorf("shut down: %w", unanswered)
+	if len(left) == 0 && pending != nil {
+		h.log.Warn("shut down with acquires in flight", "released", released, "error", pending)
+		return fmt.Errorf("shut down: %w", pending)
 	}
 	if len(left) == 0 {
 		h.log.Info("shut down", "released", released)
@@ -89,7 +89,7 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 		err.Leases = append(err.Leases, l.notReleased(cause))
 	}
 	h.log.Warn("shut down without releasing all leases; the rest will expire", "released", released, "not_released", len(left), "error", err)
-	return fmt.Errorf("shut down: %w", errors.Join(err, unanswered))
+	return fmt.Errorf("shut down: %w", errors.Join(err, pending))
 }
 
 // endCause returns why Shutdown stops waiting: the cause of ctx, or that the holder was closed
@@ -104,7 +104,7 @@ func endCause(ctx context.Context) error {
 // stopAccepting rejects new leases, and cancels all acquires and work functions.
 func (h *Holder) stopAccepting() {
 	h.mu.Lock()
-	h.refusing = true
+	h.closing = true
 	h.mu.Unlock()
 	h.cancelOpen()
 }
@@ -120,11 +120,11 @@ func (h *Holder) takeIdle() (idle []*Lease, busy int) {
 	}
 	busy = len(h.working) + h.acquiring
 	h.mu.Unlock()
-	return slices.DeleteFunc(idle, func(l *Lease) bool { return !l.giveUp(lease.ReasonReleased, lease.CauseReleased) }), busy
+	return slices.DeleteFunc(idle, func(l *Lease) bool { return !l.endQuietly(lease.ReasonReleased, lease.CauseReleased) }), busy
 }
 
 // endQuietly ends l, logging only at debug level. It returns false if l had already ended.
-func (l *Lease) giveUp(reason lease.FenceReason, cause lease.FenceCause) bool {
+func (l *Lease) endQuietly(reason lease.FenceReason, cause lease.FenceCause) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.quiet = true // the caller logs a summary
@@ -163,7 +163,7 @@ func (h *Holder) stillHeld(ctx context.Context) map[*Lease]error {
 func (h *Holder) startWork(l *Lease) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.refusing {
+	if h.closing {
 		return false
 	}
 	h.working[l] = struct{}{}
@@ -176,7 +176,7 @@ func (h *Holder) endWork(l *Lease) bool {
 	defer h.mu.Unlock()
 	delete(h.working, l)
 	wakeup.Signal(h.returned)
-	return !h.refusing || h.closed
+	return !h.closing || h.closed
 }
 
 // releaseAll releases leases that have ended locally, and returns the failures.
@@ -209,7 +209,7 @@ func (h *Holder) releaseBatch(ctx context.Context, batch []*Lease) map[*Lease]er
 				continue
 			}
 			left[l] = err
-			if isUnserved(err) {
+			if isRetryable(err) {
 				again = append(again, l)
 			}
 		}
@@ -220,8 +220,8 @@ func (h *Holder) releaseBatch(ctx context.Context, batch []*Lease) map[*Lease]er
 	}
 }
 
-// isUnserved reports whether a retry after err can succeed.
-func isUnserved(err error) bool { return retry.Unserved(err) || lease.CodeOf(err) == "" }
+// isRetryable reports whether a retry after err can succeed.
+func isRetryable(err error) bool { return retry.Unserved(err) || lease.CodeOf(err) == "" }
 
 // sendReleases returns an outcome for each lease of batch.
 func (h *Holder) sendReleases(ctx context.Context, batch []*Lease) []lease.Outcome {
@@ -229,7 +229,7 @@ func (h *Holder) sendReleases(ctx context.Context, batch []*Lease) []lease.Outco
 	for i, l := range batch {
 		reqs[i] = lease.ReleaseRequest{Key: l.key, Owner: l.Owner(), Epoch: l.epoch}
 	}
-	t := h.newTryObserver(nil)
+	t := h.newAttemptObserver(nil)
 	outcomes, err := h.store.BatchRelease(ctx, reqs)
 	t.finished(err)
 	return eachOutcome(len(reqs), outcomes, err)

@@ -31,7 +31,7 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	note := func(failed error) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		if delete(h.late, l); failed != nil && h.refusing && !h.closed {
+		if delete(h.late, l); failed != nil && h.closing && !h.closed {
 			h.late[l] = failed
 		}
 	}
@@ -50,7 +50,7 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 }
 
 // pendingAcquiresError returns an error if an acquire may be granted after Shutdown returns.
-func (h *Holder) unanswered(ctx context.Context) error {
+func (h *Holder) pendingAcquiresError(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	n := h.acquiring

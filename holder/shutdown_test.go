@@ -28,7 +28,7 @@ func many(t *testing.T, h *holder.Holder, n int) []*holder.Lease {
 }
 
 // heldAt returns how many leases of the store are not over.
-func (w *world) heldAt() int {
+func (w *harness) heldAt() int {
 	w.t.Helper()
 	n, req := 0, lease.ListRequest{Selection: lease.HeldOnly, PageSize: lease.MaxPageSize}
 	for {
@@ -44,7 +44,7 @@ func (w *world) heldAt() int {
 }
 
 func TestShutdownGivesAllBackInFewRequests(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		leases := many(t, h, 2500)
 		w.faulty.FailNext(leasetest.BatchRelease, leasetest.Fault{LoseResponse: true})
@@ -69,7 +69,7 @@ func TestShutdownGivesAllBackInFewRequests(t *testing.T) {
 func TestShutdownSaysWhatWasNotGivenBack(t *testing.T) {
 	for name, begin := range map[string]func(*leasetest.Faulty){"refusing": (*leasetest.Faulty).Partition, "hanging": (*leasetest.Faulty).Hang} {
 		t.Run(name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *world) {
+			inLiveWorld(t, func(t *testing.T, w *harness) {
 				var log bytes.Buffer
 				var changes notes
 				h := w.holder("r1", lease.NewSystemClock(), changes.states, func(c *holder.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
@@ -107,7 +107,7 @@ func TestShutdownSaysWhatWasNotGivenBack(t *testing.T) {
 
 // Without a deadline it takes as long as there is something left of the leases.
 func TestShutdownWithoutADeadlineEndsWithTheLeases(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		many(t, h, 3)
 		w.faulty.Hang()
@@ -122,7 +122,7 @@ func TestShutdownWithoutADeadlineEndsWithTheLeases(t *testing.T) {
 // A renewal whose answer was not heard may have been done: the store can have the lease
 // for a whole ttl.
 func TestWhatIsLeftCountsRenewalsThatWereNotHeard(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		l := acquire(t, h, aKey)
 		time.Sleep(time.Second)
@@ -140,7 +140,7 @@ func TestWhatIsLeftCountsRenewalsThatWereNotHeard(t *testing.T) {
 
 // The work of Run is ended first, and its lease renewed until it has returned.
 func TestShutdownWaitsForWork(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		const works = 50
 		results := make(chan error, works)
@@ -169,7 +169,7 @@ func TestShutdownWaitsForWork(t *testing.T) {
 }
 
 func TestShutdownDoesNotGiveAwayWhatIsWorkedUnder(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		finish, done := make(chan struct{}), make(chan error, 1)
 		go func() {
@@ -193,7 +193,7 @@ func TestShutdownDoesNotGiveAwayWhatIsWorkedUnder(t *testing.T) {
 }
 
 func TestWorkDoesNotBeginInAHolderThatShutsDown(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		first := w.hold("r0", lease.NewSystemClock())
 		h := w.holder("r1", lease.NewSystemClock())
 		done := make(chan error, 1)
@@ -223,7 +223,7 @@ func TestShutdownWaitsForWhatIsGrantedDuringIt(t *testing.T) {
 		{"no time for the answer", result / 2, nil, result / 2, lease.ErrOutcomeUnknown.Error()},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *world) {
+			inLiveWorld(t, func(t *testing.T, w *harness) {
 				h := w.holder("r1", lease.NewSystemClock())
 				w.faulty.FailAll(leasetest.Release, leasetest.Fault{DelayBefore: release, Err: c.fails})
 				w.faulty.AfterAcquire(func(lease.Result) { time.Sleep(result) })
@@ -251,7 +251,7 @@ func TestShutdownWaitsForWhatIsGrantedDuringIt(t *testing.T) {
 }
 
 func TestShutdownsAtOnceAllReturn(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		many(t, h, 10)
 		go func() {
@@ -272,7 +272,7 @@ func TestShutdownsAtOnceAllReturn(t *testing.T) {
 // A second call, as of a deferred one after that of a signal, does not return before the
 // first has given everything back, unless its own context ends.
 func TestASecondShutdownWaitsForTheFirst(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		many(t, h, 10)
 		w.faulty.FailAll(leasetest.BatchRelease, leasetest.Fault{DelayBefore: ttl / 10})
@@ -292,7 +292,7 @@ func TestASecondShutdownWaitsForTheFirst(t *testing.T) {
 			t.Errorf("one without time: %v", errs[2])
 		}
 	})
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		many(t, h, 10)
 		w.faulty.Partition()
@@ -305,7 +305,7 @@ func TestASecondShutdownWaitsForTheFirst(t *testing.T) {
 }
 
 func TestCloseKeepsNothingSecret(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		var log bytes.Buffer
 		var changes notes
 		h := w.holder("r1", lease.NewSystemClock(), changes.states, func(c *holder.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
@@ -334,7 +334,7 @@ func TestManyLeasesInAnOutageHaveFewLines(t *testing.T) {
 		"lost":       {2 * ttl, "level=WARN msg=\"no leases remain fenced\""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *world) {
+			inLiveWorld(t, func(t *testing.T, w *harness) {
 				var log bytes.Buffer
 				h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 				leases := testsize.Pick(200, 30)
@@ -348,7 +348,7 @@ func TestManyLeasesInAnOutageHaveFewLines(t *testing.T) {
 				synctest.Wait()
 				stats, text := h.Stats(), log.String()
 				want(t, "fenced", stats.Fenced, uint64(leases))
-				over := fmt.Sprintf("fenced=%d held_again=%d lost=%d given_up=0", leases, stats.Resumed, stats.Lost)
+				over := fmt.Sprintf("fenced=%d resumed=%d lost=%d released=0", leases, stats.Resumed, stats.Lost)
 				if strings.Count(text, "msg=fenced") != 1 || strings.Count(text, c.over) != 1 || strings.Count(text, over) != 1 || strings.Count(text, "\n") > 5 {
 					t.Errorf("%d lines, want %q: %.2000s", strings.Count(text, "\n"), over, text)
 				}

@@ -12,7 +12,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// MaxSlots is the limit of [WithSlots]. A waiting call is a waiter for every slot.
+// MaxSlots is the limit of [WithSlots]. A waiting call is a waiter forevery slot.
 const MaxSlots = 64
 
 // WithSlots makes the key a semaphore: the call acquires one of the n keys KEY/0 to KEY/n-1, each
@@ -34,7 +34,7 @@ func (l *Lease) Slot() int { return l.slot }
 
 func slotKey(key string, slot int) string { return key + "/" + strconv.Itoa(slot) }
 
-// errSurplus says that a slot was granted after another one.
+// errSurplus means that a slot was granted after another one.
 var errSurplus = errors.New("another slot was granted first")
 
 // slotRace is one call with [WithSlots].
@@ -57,12 +57,12 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 	}
 	for {
 		l, err := h.raceForSlot(ctx, key, mode, o)
-		if err != nil || mode != waitTurn || l.Held() {
+		if err != nil || mode != waitIfHeld || l.Held() {
 			return l, err
 		}
 		// Releasing the other slots outlasted this one, which may have another owner by now.
 		outcome := lease.ErrUnavailable
-		grace, cancel := extended(ctx, releaseGrace)
+		grace, cancel := withGrace(ctx, releaseGrace)
 		if err := l.Release(grace); err != nil {
 			h.log.Warn("cannot release a slot that was fenced before use; it will expire", "key", l.key, "epoch", l.epoch, "error", err)
 			outcome = lease.ErrOutcomeUnknown
@@ -77,14 +77,14 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 func (h *Holder) raceForSlot(ctx context.Context, key string, mode acquireMode, o acquireOptions) (*Lease, error) {
 	r := &slotRace{holder: h}
 	for slot := range *o.slots {
-		q := h.newAcquisition(slotKey(key, slot), takeRejection, o)
+		q := h.newAcquisition(slotKey(key, slot), failIfHeld, o)
 		q.accept = func(l *Lease, ack renewalAck) error { return r.accept(l, slot, ack) }
 		r.slots = append(r.slots, q)
 	}
 	err := r.tryEach(ctx)
 	switch lease.CodeOf(err) {
 	case lease.CodeHeld, lease.CodeLost, lease.CodeRestoring, lease.CodeRolledBack:
-		if mode == waitTurn && ctx.Err() == nil {
+		if mode == waitIfHeld && ctx.Err() == nil {
 			err = r.awaitAny(ctx)
 		}
 	}
@@ -128,7 +128,7 @@ func (r *slotRace) awaitAny(ctx context.Context) error {
 	ended := make(chan int, len(r.slots))
 	var joined sync.WaitGroup
 	for slot, q := range r.slots {
-		q.mode = waitTurn
+		q.mode = waitIfHeld
 		joined.Go(func() {
 			_, err := q.run(ctx)
 			ended <- slot
@@ -147,7 +147,7 @@ func (r *slotRace) awaitAny(ctx context.Context) error {
 	return worst
 }
 
-// finalWait is the length of the poll that follows a cancelled wait. Unlike a plain acquire, it
+// finalWait is the length of the poll that follows a canceled wait. Unlike a plain acquire, it
 // replaces the earlier poll at a leader that has not seen the cancellation yet.
 const finalWait = 20 * time.Millisecond
 
@@ -165,7 +165,7 @@ func (q *acquisition) undoUnknown(ctx context.Context, err error) error {
 	}
 	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(releaseGrace, q.req.TTL))
 	defer cancel()
-	t := h.newTryObserver(nil)
+	t := h.newAttemptObserver(nil)
 	result, repeated := h.store.Acquire(grace, req)
 	t.finished(repeated)
 	switch code := lease.CodeOf(repeated); {

@@ -14,7 +14,7 @@ import (
 )
 
 // takeSlots has another owner take the slots of aKey for these durations.
-func (w *world) takeSlots(durations ...time.Duration) {
+func (w *harness) takeSlots(durations ...time.Duration) {
 	for slot, d := range durations {
 		_, err := w.memory.Acquire(w.t.Context(), lease.AcquireRequest{Key: fmt.Sprint(aKey, "/", slot), Owner: "other", TTL: d})
 		succeed(w.t, "take a slot", err)
@@ -22,7 +22,7 @@ func (w *world) takeSlots(durations ...time.Duration) {
 }
 
 // takenSlots counts how many of the first three slots are taken.
-func (w *world) takenSlots() (n int) {
+func (w *harness) takenSlots() (n int) {
 	for slot := range 3 {
 		result, err := w.memory.Get(w.t.Context(), lease.GetRequest{Key: fmt.Sprint(aKey, "/", slot)})
 		if err == nil && result.Remaining > 0 {
@@ -33,7 +33,7 @@ func (w *world) takenSlots() (n int) {
 }
 
 func TestSimultaneousCallersFillTheSlots(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Millisecond})
 		h := w.holder("a", lease.NewSystemClock())
 		var joined sync.WaitGroup
@@ -55,7 +55,7 @@ func TestSimultaneousCallersFillTheSlots(t *testing.T) {
 }
 
 func TestAWaiterTakesTheFirstFreeSlot(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		w.takeSlots(time.Hour, time.Second, time.Minute)
 		l, err := w.holder("a", lease.NewSystemClock()).Await(t.Context(), aKey, holder.WithSlots(3))
 		succeed(t, "await", err)
@@ -89,7 +89,7 @@ func (s slowGrants) Acquire(ctx context.Context, req lease.AcquireRequest) (leas
 func TestAWaiterKeepsOneSlot(t *testing.T) {
 	for name, err := range map[string]error{"surplus": nil, "unknown": lease.ErrOutcomeUnknown} {
 		t.Run(name, func(t *testing.T) {
-			inLiveWorld(t, func(t *testing.T, w *world) {
+			inLiveWorld(t, func(t *testing.T, w *harness) {
 				w.takeSlots(time.Second, time.Second, time.Second)
 				h := newHolder(t, slowGrants{w.memory, err}, holder.Config{Owner: "a", TTL: ttl, Clock: lease.NewSystemClock()})
 				l, err := h.Await(t.Context(), aKey, holder.WithSlots(3), holder.WithAtLeast(time.Hour))
@@ -105,7 +105,7 @@ func TestAWaiterKeepsOneSlot(t *testing.T) {
 
 func TestASlotWhoseResponseWasLost(t *testing.T) {
 	for code, taken := range map[lease.Code]int{lease.CodeUnavailable: 0, lease.CodeOutcomeUnknown: 1} {
-		inLiveWorld(t, func(t *testing.T, w *world) {
+		inLiveWorld(t, func(t *testing.T, w *harness) {
 			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
 			w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{LoseResponse: code == lease.CodeOutcomeUnknown})
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -118,7 +118,7 @@ func TestASlotWhoseResponseWasLost(t *testing.T) {
 }
 
 func TestRunReacquiresAnotherSlot(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		var slots []int
 		succeed(t, "run", w.holder("a", lease.NewSystemClock()).Run(t.Context(), aKey, func(ctx context.Context, l *holder.Lease) error {
 			if slots = append(slots, l.Slot()); len(slots) == 1 {
@@ -134,7 +134,7 @@ func TestRunReacquiresAnotherSlot(t *testing.T) {
 }
 
 func TestSlotLimits(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		for key, n := range map[string]int{"none": 0, "many": holder.MaxSlots + 1, strings.Repeat("k", lease.MaxKeyBytes-2): 11} {
 			_, err := w.holder("a", lease.NewSystemClock()).Acquire(t.Context(), key, holder.WithSlots(n))
 			wantCode(t, fmt.Sprint(n, " slots"), err, lease.CodeInvalid)
@@ -144,7 +144,7 @@ func TestSlotLimits(t *testing.T) {
 
 // The winning slot can end while the call is still releasing the others.
 func TestASlotThatEndedMeanwhileIsNotReturned(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		w.takeSlots(time.Second, time.Second)
 		w.faulty.FailNext(leasetest.Release, leasetest.Fault{DelayAfter: time.Hour})
 		h := newHolder(t, w.faulty, holder.Config{Owner: "a", TTL: 2 * time.Second, Renewal: holder.Manual, Clock: lease.NewSystemClock()})

@@ -27,7 +27,7 @@ func captureDefaultLog(t *testing.T) *logBuffer {
 }
 
 func TestOutageWarnsByDefault(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		logged := captureDefaultLog(t)
 		h := w.holder("r1", lease.NewSystemClock())
 		for i := range 10 {
@@ -49,7 +49,7 @@ func TestOutageWarnsByDefault(t *testing.T) {
 }
 
 func TestRejectedRenewalsWarnOnceAMinute(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		logged := captureDefaultLog(t)
 		store := leasetest.Override{Store: w.memory, OnRenew: func(context.Context, lease.RenewRequest) (lease.Result, error) {
 			return lease.Result{}, &lease.InvalidError{Field: "ttl"}
@@ -63,7 +63,7 @@ func TestRejectedRenewalsWarnOnceAMinute(t *testing.T) {
 }
 
 func TestLeasesLostTogetherWarnOnce(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		logged := captureDefaultLog(t)
 		h := w.holder("r1", lease.NewSystemClock())
 		for round := 1; round <= 2; round++ {

@@ -38,23 +38,23 @@ const (
 
 // ErrUnavailable means that the operation was definitely not applied, for example because there is
 // no leader. It is always safe to retry.
-var ErrUnavailable error = &plainError{CodeUnavailable, "unavailable: not applied, safe to retry"}
+var ErrUnavailable error = &sentinelError{CodeUnavailable, "unavailable: not applied, safe to retry"}
 
 // ErrOutcomeUnknown means that the operation was sent but no response arrived, so it may or may not
 // have been applied. Retry a renew, release or forget unchanged, retry an acquire with the same
 // request ID, or read the key.
-var ErrOutcomeUnknown error = &plainError{CodeOutcomeUnknown, "outcome unknown: the request may have been applied; retry it unchanged (an acquire with the same request ID), or read the key"}
+var ErrOutcomeUnknown error = &sentinelError{CodeOutcomeUnknown, "outcome unknown: the request may have been applied; retry it unchanged (an acquire with the same request ID), or read the key"}
 
 // ErrUnauthenticated means that the node could not authenticate the client. Nothing was changed.
-var ErrUnauthenticated error = &plainError{CodeUnauthenticated, "unauthenticated: the client presented no certificate or token that the node's policy accepts"}
+var ErrUnauthenticated error = &sentinelError{CodeUnauthenticated, "unauthenticated: the client presented no certificate or token that the node's policy accepts"}
 
-type plainError struct {
+type sentinelError struct {
 	code Code
 	text string
 }
 
-func (e *plainError) Error() string { return e.text }
-func (e *plainError) Code() Code    { return e.code }
+func (e *sentinelError) Error() string { return e.text }
+func (e *sentinelError) Code() Code    { return e.code }
 
 // HeldError rejects an acquire because the key has an unexpired lease, possibly the caller's own.
 type HeldError struct {
@@ -299,10 +299,10 @@ func KeepUnknown(earlier, latest error) error {
 	case CodeOf(latest) == CodeUnavailable: // its message would say "not applied"
 		return earlier
 	}
-	if before, ok := errors.AsType[*rejectedRepetitionError](earlier); ok {
+	if before, ok := errors.AsType[*rejectedRetryError](earlier); ok {
 		earlier = before.unknown
 	}
-	return &rejectedRepetitionError{unknown: earlier, rejection: latest}
+	return &rejectedRetryError{unknown: earlier, rejection: latest}
 }
 
 // isInconclusive reports whether an earlier attempt may have been applied despite the rejection of
@@ -319,10 +319,10 @@ func isInconclusive(rejection error) bool {
 
 // rejectedRetryError is an unknown outcome whose message includes the rejection of the latest
 // retry. It does not wrap the rejection, which would imply that nothing was applied.
-type rejectedRepetitionError struct{ unknown, rejection error }
+type rejectedRetryError struct{ unknown, rejection error }
 
-func (e *rejectedRepetitionError) Error() string {
+func (e *rejectedRetryError) Error() string {
 	return e.unknown.Error() + "; a retry was rejected: " + e.rejection.Error()
 }
 
-func (e *rejectedRepetitionError) Unwrap() error { return e.unknown }
+func (e *rejectedRetryError) Unwrap() error { return e.unknown }

@@ -183,7 +183,7 @@ func validateAttributes(attributes map[string]string) error {
 		if name == "" {
 			return &InvalidError{Field: "attributes", Problem: "has a pair without a name", Limit: "names of at least 1 byte"}
 		}
-		if !plain(name) || !plain(value) {
+		if !isPlainText(name) || !isPlainText(value) {
 			return &InvalidError{Field: "attributes", Problem: fmt.Sprintf("has the pair %.80q", name+"="+value), Limit: plainLimit}
 		}
 	}
@@ -201,7 +201,7 @@ func validateText(field, s string, limit int) error {
 		return &InvalidError{Field: field, Problem: "is empty", Limit: fmt.Sprintf("1 to %d bytes", limit)}
 	case len(s) > limit:
 		return tooLong(field, len(s), limit)
-	case !plain(s):
+	case !isPlainText(s):
 		return &InvalidError{Field: field, Problem: fmt.Sprintf("is %.80q", s), Limit: plainLimit}
 	default:
 		return nil
@@ -212,8 +212,8 @@ func tooLong(field string, n, limit int) error {
 	return &InvalidError{Field: field, Problem: fmt.Sprintf("has %d bytes", n), Limit: fmt.Sprintf("at most %d bytes", limit)}
 }
 
-// plain reports whether s is valid UTF-8 without control characters (Unicode Cc).
-func plain(s string) bool {
+// isPlainText reports whether s is valid UTF-8 without control characters (Unicode Cc).
+func isPlainText(s string) bool {
 	for i := range len(s) {
 		if s[i] < ' ' || s[i] > '~' { // printable ASCII needs no decoding
 			return utf8.ValidString(s[i:]) && !strings.ContainsFunc(s[i:], unicode.IsControl)

@@ -29,7 +29,7 @@ type PrefixQuota struct {
 // RetryAfter returns the RetryAfter of the [*ExhaustedError] in err's chain, or 0 if there is none.
 // It also finds that of a rejected retry whose outcome stays unknown (see [KeepUnknown]).
 func RetryAfter(err error) time.Duration {
-	if e, ok := errors.AsType[*rejectedRepetitionError](err); ok {
+	if e, ok := errors.AsType[*rejectedRetryError](err); ok {
 		err = e.rejection
 	}
 	if e, ok := errors.AsType[*ExhaustedError](err); ok {

@@ -96,7 +96,7 @@ func TestAHolderThatNobodyAnswersSaysSo(t *testing.T) {
 		says(t, &log, 0, "does not answer")
 		time.Sleep(3 * time.Second)
 		says(t, &log, 1, complaint)
-		says(t, &log, 1, "asked="+aName)
+		says(t, &log, 1, "endpoints="+aName)
 		says(t, &log, 1, " at "+aName+": unavailable")
 		says(t, &log, 1, "connection refused")
 		if failed := h.Stats().Failed; failed < 5 {
@@ -143,7 +143,7 @@ func TestAWatchThatNobodyAnswersIsToldOf(t *testing.T) {
 		for range c.Observe(ctx, aKey) {
 		}
 		synctest.Wait()
-		if n := strings.Count(log.String(), complaint); n < 3 || n > 4 || strings.Count(log.String(), "asked="+aName) != n {
+		if n := strings.Count(log.String(), complaint); n < 3 || n > 4 || strings.Count(log.String(), "endpoints="+aName) != n {
 			t.Errorf("the log says it %d times:\n%s", n, &log)
 		}
 	}, client.WithLogger(logTo(&log)))

@@ -19,7 +19,7 @@ const (
 	// maxOpenAttempts limits the concurrent attempts of one call.
 	maxOpenAttempts = 8
 	// bulkBackoffOffset makes the backoff of a bulk call start at 77 ms.
-	bulkSkippedPauses = 15
+	bulkBackoffOffset = 15
 	// silenceInterval is how often an attempt without a response is reported.
 	silenceInterval = 2 * time.Second
 )
@@ -64,9 +64,9 @@ type exchange[R any] struct {
 func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
-	x := &exchange[R]{rpc: *r, route: route{among: r.among, follows: r.bulk, began: time.Now()}, conns: c, cancel: cancel, results: make(chan attemptResult[R], 1)}
+	x := &exchange[R]{rpc: *r, route: route{targets: r.targets, follows: r.bulk, began: time.Now()}, conns: c, cancel: cancel, results: make(chan attemptResult[R], 1)}
 	if r.bulk {
-		x.failures = bulkSkippedPauses
+		x.failures = bulkBackoffOffset
 	}
 	first, err := c.begin(&x.route)
 	if err != nil {
@@ -133,7 +133,7 @@ func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 	if x.toLeader() {
 		return x.conns.hedges.delay(ctx, max(minHedgeDelay, x.conns.hedgeDelay))
 	}
-	return x.conns.hedges.delay(ctx, max(patientHedgeDelay, x.conns.hedgeDelay))
+	return x.conns.hedges.delay(ctx, max(slowHedgeDelay, x.conns.hedgeDelay))
 }
 
 // advance starts a retry or a hedge, if one is possible.
@@ -176,10 +176,10 @@ func (x *exchange[R]) noteOverdue(ctx context.Context) {
 	}
 }
 
-// report passes the result of an attempt to the outage log, and to onTry if it was not served.
+// report passes the result of an attempt to the outage log, and to onAttempt if it was not served.
 func (x *exchange[R]) report(ctx context.Context, addr string, failed error) {
-	if !x.quiet && x.conns.noteTry(ctx, addr, failed) && x.onTry != nil {
-		x.onTry(&retry.AttemptError{Addr: addr, Err: x.explain(addr, failed)})
+	if !x.quiet && x.conns.noteAttempt(ctx, addr, failed) && x.onAttempt != nil {
+		x.onAttempt(&retry.AttemptError{Addr: addr, Err: x.explain(addr, failed)})
 	}
 }
 
@@ -220,7 +220,7 @@ func (x *exchange[R]) rejected(ctx context.Context, r attemptResult[R], err erro
 	if !overloaded { // shedding load is quick, and must not lead to more hedges
 		x.conns.noteServed(&x.route, r.attempt, wire.LeaderOf(r.failed))
 	} else if x.toLeader() {
-		x.conns.noteAnswer(r.link.addr, wire.LeaderOf(r.failed))
+		x.conns.noteResponse(r.link.addr, wire.LeaderOf(r.failed))
 	}
 	if x.rejection == nil || !inconclusive(err) {
 		x.rejection = err

@@ -103,7 +103,7 @@ func (c *Client) Close() error { return c.conns.close() }
 // moment is released by the cluster, or expires. A context deadline shortens the wait instead, so
 // the outcome is known as long as the cluster responds.
 func (c *Client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
-	a := acquireAttempt{req: req, ownRequestID: req.RequestID == ""}
+	a := acquireCall{req: req, ownRequestID: req.RequestID == ""}
 	if a.ownRequestID {
 		a.req.RequestID = rand.Text()
 	}
@@ -114,21 +114,21 @@ func (c *Client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.R
 }
 
 // acquireCall is an acquire and the state of its request ID.
-type acquireAttempt struct {
+type acquireCall struct {
 	req          lease.AcquireRequest
 	ownRequestID bool  // the request ID was generated here and can be replaced
 	unknown      error // error of an attempt that may have been granted, or nil
 }
 
 // acquire is Acquire without a wait.
-func (c *Client) acquire(ctx context.Context, a acquireAttempt) (lease.Result, error) {
+func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, error) {
 	req := a.req
 	p, err := wire.AcquireToProto(req)
 	if err != nil {
 		return lease.Result{}, err
 	}
 	r := &rpc[*leasepb.AcquireResponse]{
-		operation: operationOf(lease.OpAcquire, req.Key), onTry: req.OnAttempt, unknown: a.unknown,
+		operation: operationOf(lease.OpAcquire, req.Key), onAttempt: req.OnAttempt, unknown: a.unknown,
 		do: method(service.Acquire, p),
 	}
 	for {
@@ -148,7 +148,7 @@ func (c *Client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Resul
 		return lease.Result{}, err
 	}
 	return mutate(ctx, c, &rpc[*leasepb.RenewResponse]{
-		operation: operationOf(lease.OpRenew, req.Key), onTry: req.OnAttempt,
+		operation: operationOf(lease.OpRenew, req.Key), onAttempt: req.OnAttempt,
 		do: method(service.Renew, p),
 	}, req.Clock)
 }
@@ -189,7 +189,7 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
 		do:        method(service.BatchRenew, p),
 		bulk:      retry.Bulk(len(reqs)),
-		onTry: func(err error) {
+		onAttempt: func(err error) {
 			for _, req := range reqs {
 				if req.OnAttempt != nil {
 					req.OnAttempt(err)

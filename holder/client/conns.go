@@ -88,7 +88,7 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 	for _, option := range options {
 		option(c)
 	}
-	if err := errors.Join(c.validEndpoints(), c.pin.validate(), c.openCertificates()); err != nil {
+	if err := errors.Join(c.validateEndpoints(), c.pin.validate(), c.loadCredentials()); err != nil {
 		c.end()
 		return nil, err
 	}
@@ -102,7 +102,7 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 
 // validateEndpoints returns an error for the first malformed endpoint. The port is required, since
 // no node listens on gRPC's default.
-func (c *conns) validEndpoints() error {
+func (c *conns) validateEndpoints() error {
 	if len(c.endpoints) == 0 {
 		return &lease.InvalidError{Field: "endpoints", Problem: "is empty", Limit: "the addresses of one or more nodes, host:port each"}
 	}
@@ -176,7 +176,7 @@ func (c *conns) endpointLocked() string {
 }
 
 // noteResponse records a response from a node, and its leader hint.
-func (c *conns) noteAnswer(from string, leader wire.Leader) {
+func (c *conns) noteResponse(from string, leader wire.Leader) {
 	defer c.learnMembers(from)
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -26,14 +26,14 @@ type Health struct {
 // Health returns the health of the first node that responds. It does not require a leader, and
 // implies nothing about other nodes.
 func (c *Client) Health(ctx context.Context) (Health, error) {
-	health, err := readAny(ctx, c.conns, askHealth)
+	health, err := readAny(ctx, c.conns, fetchHealth)
 	if err != nil {
 		return Health{}, fmt.Errorf("health: %w", err)
 	}
 	return health, nil
 }
 
-func askHealth(ctx context.Context, conn grpc.ClientConnInterface) (Health, error) {
+func fetchHealth(ctx context.Context, conn grpc.ClientConnInterface) (Health, error) {
 	var trailer metadata.MD
 	all, err := healthpb.NewHealthClient(conn).List(ctx, &healthpb.HealthListRequest{}, grpc.Trailer(&trailer))
 	if err != nil {

@@ -19,7 +19,7 @@ const (
 	maxHedgeDelay   = 5 * time.Second
 	// slowHedgeDelay is the minimum for polls and for calls that any node can serve, whose latency
 	// is unrelated to that of lease operations.
-	patientHedgeDelay = time.Second
+	slowHedgeDelay = time.Second
 
 	// The hedge budget is a token bucket, as in gRPC's proposal A6. It also refills with time,
 	// because a client whose node is dead has no successes.

@@ -83,7 +83,7 @@ func (c *conns) reinstate(l *longConn) {
 
 // connectsSoon is awaitConnected for at most a hedge delay.
 func (c *conns) connectsSoon(ctx context.Context, l *longConn) bool {
-	ctx, cancel := context.WithTimeout(ctx, c.hedges.delay(ctx, patientHedgeDelay))
+	ctx, cancel := context.WithTimeout(ctx, c.hedges.delay(ctx, slowHedgeDelay))
 	defer cancel()
 	return l.awaitConnected(ctx)
 }

@@ -58,7 +58,7 @@ func (p *pin) validate() error {
 	return nil
 }
 
-// errRestored says that a successor rejected the request, and that the client has followed it.
+// errRestored means that a successor rejected the request, and that the client has followed it.
 var errRestored = wire.Unsent(status.Error(codes.Unavailable, "the cluster was replaced by a restore"))
 
 // receive records a response of cluster id to a request that was sent in the state sent. It returns
@@ -124,7 +124,7 @@ func (c pinnedConn) admit(ctx context.Context, method string) error {
 // findSuccessor sends a health check, which cannot repeat an epoch, to every address. The
 // rejection by a restored cluster moves the pin.
 func (c *conns) findSuccessor(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, c.hedges.delay(ctx, patientHedgeDelay)) // leaves time for the attempt itself
+	ctx, cancel := context.WithTimeout(ctx, c.hedges.delay(ctx, slowHedgeDelay)) // leaves time for the attempt itself
 	defer cancel()
 	var checks sync.WaitGroup
 	for _, addr := range c.addresses() {

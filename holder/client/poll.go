@@ -53,7 +53,7 @@ func (w *wait) connect(ctx context.Context, r pollResult) bool {
 func (w *wait) runPoll(ctx context.Context, r pollResult, p *leasepb.AcquireRequest, timeout time.Duration) {
 	c, overdue, reported := w.client.conns, r, make(chan struct{})
 	overdue.failed = errOverdue
-	slow := time.AfterFunc(r.length+c.hedges.delay(ctx, patientHedgeDelay), func() {
+	slow := time.AfterFunc(r.length+c.hedges.delay(ctx, slowHedgeDelay), func() {
 		defer close(reported)
 		w.deliver(ctx, overdue)
 	})
@@ -74,7 +74,7 @@ func (w *wait) runPoll(ctx context.Context, r pollResult, p *leasepb.AcquireRequ
 
 // deliver passes r to the wait, unless that has ended.
 func (w *wait) deliver(ctx context.Context, r pollResult) {
-	if c := w.client.conns; c.noteTry(ctx, r.conn.addr, r.failed) {
+	if c := w.client.conns; c.noteAttempt(ctx, r.conn.addr, r.failed) {
 		err := w.rpc().explain(r.conn.addr, r.failed)
 		r.unserved = err
 		w.unserved.Store(&err)

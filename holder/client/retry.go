@@ -36,9 +36,9 @@ type rpc[R any] struct {
 	effect    wire.Effect
 	do        attemptFunc[R]
 	// targets returns the addresses to try, in order. It is nil for a call to the leader.
-	among func() []string
-	// onTry is called for each attempt that was not served, or stays silent. May be nil.
-	onTry func(error)
+	targets func() []string
+	// onAttempt is called for each attempt that was not served, or stays silent. May be nil.
+	onAttempt func(error)
 	// bulk makes hedges and retries rarer: see [retry.Bulk].
 	bulk bool
 	// quiet keeps the call out of the outage log.
@@ -63,24 +63,24 @@ func (r *rpc[R]) malformed(err error) error {
 	}
 }
 
-// explain returns the error for a failed try at addr. Errors that a server has sent name the
+// explain returns the error for a failed attempt at addr. Errors that a server has sent name the
 // operation themselves.
 func (r *rpc[R]) explain(addr string, failed error) error {
 	err := wire.FromCall(failed, r.effect)
 	switch {
-	case r.among != nil && errors.Is(err, lease.ErrUnavailable), r.among != nil && errors.Is(err, lease.ErrOutcomeUnknown):
+	case r.targets != nil && errors.Is(err, lease.ErrUnavailable), r.targets != nil && errors.Is(err, lease.ErrOutcomeUnknown):
 		return fmt.Errorf("no response from any endpoint, last tried %s: %w", addr, err)
-	case r.among != nil, wire.Answered(failed), lease.CodeOf(failed) != "":
+	case r.targets != nil, wire.Answered(failed), lease.CodeOf(failed) != "":
 		return err
 	}
 	return fmt.Errorf("%s at %s: %w", r.operation, addr, err)
 }
 
 // leaderHinter is a response that names the leader.
-type answered interface{ GetLeader() *leasepb.Leader }
+type leaderHinter interface{ GetLeader() *leasepb.Leader }
 
 // timed is a response with the send time of its attempt.
-type timed[R answered, T any] struct {
+type timed[R leaderHinter, T any] struct {
 	resp R
 	sent T
 }
@@ -89,10 +89,10 @@ func (t timed[R, T]) GetLeader() *leasepb.Leader { return t.resp.GetLeader() }
 
 // callTimed makes the call r, a mutation. It calls now before each attempt, and returns the result
 // for the attempt that was served.
-func callTimed[R answered, T any](ctx context.Context, c *Client, r *rpc[R], now func() T) (R, T, error) {
+func callTimed[R leaderHinter, T any](ctx context.Context, c *Client, r *rpc[R], now func() T) (R, T, error) {
 	r.effect = wire.Mutates
 	outer := rpc[timed[R, T]]{
-		operation: r.operation, effect: r.effect, onTry: r.onTry, bulk: r.bulk, unknown: r.unknown,
+		operation: r.operation, effect: r.effect, onAttempt: r.onAttempt, bulk: r.bulk, unknown: r.unknown,
 		do: func(ctx context.Context, conn grpc.ClientConnInterface) (timed[R, T], error) {
 			sent := now()
 			resp, err := r.do(ctx, conn)
@@ -104,9 +104,9 @@ func callTimed[R answered, T any](ctx context.Context, c *Client, r *rpc[R], now
 	return t.resp, t.sent, err
 }
 
-// mutate makes the call r, a mutation. clock measures [lease.Answer.SentAt], and may be nil.
+// mutate makes the call r, a mutation. clock measures [lease.Result.SentAt], and may be nil.
 func mutate[R interface {
-	answered
+	leaderHinter
 	GetResult() *leasepb.Result
 }](ctx context.Context, c *Client, r *rpc[R], clock lease.Clock,
 ) (lease.Result, error) {
@@ -124,7 +124,7 @@ func mutate[R interface {
 
 // mutateBatch sends a batch of mutations and returns their outcomes. For renewals, it sets
 // [lease.Result.SentAt] from each request's clock.
-func mutateBatch[R answered](ctx context.Context, c *Client, r *rpc[R], decode func(R) ([]lease.Outcome, error), renewals ...lease.RenewRequest) ([]lease.Outcome, error) {
+func mutateBatch[R leaderHinter](ctx context.Context, c *Client, r *rpc[R], decode func(R) ([]lease.Outcome, error), renewals ...lease.RenewRequest) ([]lease.Outcome, error) {
 	resp, sent, err := callTimed(ctx, c, r, func() []time.Duration { return readings(renewals) })
 	if err != nil {
 		return nil, err
@@ -157,9 +157,9 @@ func read[R any](ctx context.Context, c *Client, consistency lease.Consistency, 
 // lastError tracks the most useful error of several attempts, normally the latest. A node's
 // response takes precedence over a transport failure, and both over a canceled attempt.
 type lastError struct {
-	err      error
-	answered bool
-	foreign  []string // addresses at which another cluster has rejected the call
+	err        error
+	fromServer bool
+	foreign    []string // addresses at which another cluster has rejected the call
 }
 
 // onlyForeign records a failure at addr, and reports whether all addresses of c lead to other clusters.
@@ -171,11 +171,11 @@ func (t *lastError) onlyForeign(c *conns, addr string, failed error) bool {
 	return !slices.ContainsFunc(c.addresses(), func(a string) bool { return !slices.Contains(t.foreign, a) })
 }
 
-// add considers err, which explains the failure of a try.
+// add considers err, which explains the failure of an attempt.
 func (t *lastError) add(ctx context.Context, failed, err error) {
 	answered := wire.Answered(failed)
-	if t.err == nil || ctx.Err() == nil && (answered || !t.answered) {
-		t.err, t.answered = err, answered
+	if t.err == nil || ctx.Err() == nil && (answered || !t.fromServer) {
+		t.err, t.fromServer = err, answered
 	}
 }
 
@@ -186,7 +186,7 @@ func IsServerError(err error) bool { return wire.Told(err) }
 
 // readAny sends a read that any node can serve, trying the endpoints in order.
 func readAny[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {
-	return call(ctx, c, &rpc[R]{effect: wire.Reads, among: c.addresses, do: do})
+	return call(ctx, c, &rpc[R]{effect: wire.Reads, targets: c.addresses, do: do})
 }
 
 // administer makes a change that must not be in flight twice, because no epoch keeps a late
@@ -211,7 +211,7 @@ func administer[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, err
 		}
 		return resp, failed
 	}
-	return call(ctx, c, &rpc[R]{effect: wire.Mutates, among: c.addresses, do: exclusive})
+	return call(ctx, c, &rpc[R]{effect: wire.Mutates, targets: c.addresses, do: exclusive})
 }
 
 // probe sends a health check, and returns when it has ended in any way.
@@ -221,8 +221,8 @@ func probe(ctx context.Context, conn grpc.ClientConnInterface) {
 
 // noteAttempt reports an attempt to the outage log. It returns true if the attempt was neither
 // served nor canceled.
-func (c *conns) noteTry(ctx context.Context, addr string, failed error) bool {
-	if failed != nil && errors.Is(ctx.Err(), context.Canceled) { // cancelled by the caller
+func (c *conns) noteAttempt(ctx context.Context, addr string, failed error) bool {
+	if failed != nil && errors.Is(ctx.Err(), context.Canceled) { // canceled by the caller
 		return false
 	}
 	err := wire.FromCall(failed, wire.Reads)

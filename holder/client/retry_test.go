@@ -23,9 +23,9 @@ import (
 // errReset is the failure of a call whose answer was lost.
 var errReset = status.Error(codes.Unavailable, "connection reset")
 
-// loseAnswers has the node do its work and then lose the answers to the first n calls;
+// loseResponses has the node do its work and then lose the answers to the first n calls;
 // after runs when each is lost.
-func loseAnswers(b *backend, n int, after func()) {
+func loseResponses(b *backend, n int, after func()) {
 	b.set(func() {
 		start := b.calls
 		b.fault = func(_ context.Context, call int, serve serveCall) (any, error) {
@@ -45,7 +45,7 @@ func TestAnAcquireWhoseAnswerWasLostIsOneAttempt(t *testing.T) {
 	for name, id := range map[string]string{"own id": "mine", "no id": ""} {
 		nodes, _ := startCluster(t, 1)
 		c := dial(t, nodes...)
-		loseAnswers(nodes[0], 2, nothing)
+		loseResponses(nodes[0], 2, nothing)
 		req := acquireK
 		req.RequestID = id
 		a := acquired(t, c, req)
@@ -74,7 +74,7 @@ func TestTwoAcquiresWithoutAnIDAreTwoAttempts(t *testing.T) {
 func TestAGrantThatEndedBeforeItsAnswerBeginsAnew(t *testing.T) {
 	nodes, clock := startCluster(t, 1)
 	c := dial(t, nodes...)
-	loseAnswers(nodes[0], 1, func() { clock.Advance(2 * time.Second) })
+	loseResponses(nodes[0], 1, func() { clock.Advance(2 * time.Second) })
 	if a := acquired(t, c, acquireK); a.Record.Epoch != 2 || !a.Changed {
 		t.Errorf("got %+v, want a second grant", a)
 	}
@@ -83,7 +83,7 @@ func TestAGrantThatEndedBeforeItsAnswerBeginsAnew(t *testing.T) {
 	}
 
 	own := lease.AcquireRequest{Key: "k2", Owner: "o", TTL: time.Second, RequestID: "mine"}
-	loseAnswers(nodes[0], 1, func() { clock.Advance(2 * time.Second) })
+	loseResponses(nodes[0], 1, func() { clock.Advance(2 * time.Second) })
 	if _, err := c.Acquire(within(t, long), own); lease.CodeOf(err) != lease.CodeLost {
 		t.Errorf("the caller's own attempt: got %v, want it lost", err)
 	}
@@ -107,19 +107,19 @@ func TestALaterAnswerMakesAnUnknownTryDefinite(t *testing.T) {
 	renew := lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}
 	release := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1}
 
-	loseAnswers(nodes[0], 1, nothing)
+	loseResponses(nodes[0], 1, nothing)
 	if _, err := c.Renew(within(t, long), renew); err != nil {
 		t.Errorf("renew: %v", err)
 	}
-	loseAnswers(nodes[0], 1, nothing)
+	loseResponses(nodes[0], 1, nothing)
 	if _, err := c.Forget(within(t, long), lease.ForgetRequest{Key: release.Key, Owner: release.Owner, Epoch: release.Epoch}); err != nil {
 		t.Errorf("forget: %v", err)
 	}
-	loseAnswers(nodes[0], 1, nothing)
+	loseResponses(nodes[0], 1, nothing)
 	if a, err := c.Release(within(t, long), release); err != nil || a.Changed {
 		t.Errorf("release: %+v, %v", a, err)
 	}
-	loseAnswers(nodes[0], 1, func() { clock.Advance(time.Minute) })
+	loseResponses(nodes[0], 1, func() { clock.Advance(time.Minute) })
 	if _, err := c.Renew(within(t, long), renew); lease.CodeOf(err) != lease.CodeLost {
 		t.Errorf("renew of what has ended: %v", err)
 	}
@@ -300,7 +300,7 @@ func TestABatchKeepsItsOrder(t *testing.T) {
 	good := lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}
 	lost, invalid, fraction := good, good, good
 	lost.Epoch, invalid.Owner, fraction.TTL = 7, " ", time.Second+1
-	loseAnswers(nodes[0], 1, nothing)
+	loseResponses(nodes[0], 1, nothing)
 	outcomes, err := c.BatchRenew(within(t, long), []lease.RenewRequest{invalid, good, fraction, lost, good})
 	if err != nil {
 		t.Fatal(err)
@@ -328,7 +328,7 @@ func TestABatchOfReleasesIsRepeatedAndKeepsItsOrder(t *testing.T) {
 	good := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1}
 	lost, invalid, named := good, good, good
 	lost.Epoch, invalid.Owner, named.To = 7, " ", "b"
-	loseAnswers(nodes[0], 1, nothing)
+	loseResponses(nodes[0], 1, nothing)
 	outcomes, err := c.BatchRelease(within(t, long), []lease.ReleaseRequest{invalid, good, named, lost, good})
 	if err != nil {
 		t.Fatal(err)

@@ -27,7 +27,7 @@ type link struct {
 
 // route is where one call has sent its attempts.
 type route struct {
-	among    func() []string // as in rpc
+	targets  func() []string // as in rpc
 	began    time.Time
 	open     []*attempt
 	tried    []string      // addresses, the most recent last
@@ -37,7 +37,7 @@ type route struct {
 	follows bool
 }
 
-func (r *route) toLeader() bool { return r.among == nil }
+func (r *route) toLeader() bool { return r.targets == nil }
 
 // begin adds an attempt to r. It returns nil if r has open attempts and no other node or no hedge
 // budget is left. Release the link after the attempt.
@@ -93,7 +93,7 @@ func (c *conns) candidates(r *route) []string {
 		})
 	}
 	if !r.toLeader() {
-		return byLastAttempt(r.among())
+		return byLastAttempt(r.targets())
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -187,5 +187,5 @@ func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
 	}
 	c.mu.Unlock()
 	c.hedges.observe(time.Since(a.began))
-	c.noteAnswer(l.addr, leader)
+	c.noteResponse(l.addr, leader)
 }

@@ -15,7 +15,7 @@ func reading(clock lease.Clock) time.Duration {
 	return clock.Monotonic()
 }
 
-// readings returns the time of each request's clock. Neighbouring requests with the same clock
+// readings returns the time of each request's clock. Adjacent requests with the same clock
 // share a reading.
 func readings(reqs []lease.RenewRequest) []time.Duration {
 	all := make([]time.Duration, len(reqs))

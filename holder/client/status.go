@@ -89,7 +89,7 @@ func (s Status) Lagging(m Member) bool {
 // Status returns the cluster status from the first node that responds. It tries the endpoints in
 // order, then any discovered members. It does not require a leader.
 func (c *Client) Status(ctx context.Context) (Status, error) {
-	p, err := readAny(ctx, c.conns, askStatus)
+	p, err := readAny(ctx, c.conns, fetchStatus)
 	if err != nil {
 		return Status{}, fmt.Errorf("status: %w", err)
 	}
@@ -114,6 +114,6 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	return status, nil
 }
 
-func askStatus(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.StatusResponse, error) {
+func fetchStatus(ctx context.Context, conn grpc.ClientConnInterface) (*leasepb.StatusResponse, error) {
 	return leasepb.NewClusterServiceClient(conn).Status(ctx, &leasepb.StatusRequest{})
 }

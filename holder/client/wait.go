@@ -27,11 +27,11 @@ const (
 	minPoll = 5 * time.Millisecond
 )
 
-// wait is one Acquire that waits for its key: polls with one request id, each sent before the
+// wait is one Acquire that waits for its key: polls with one request ID, each sent before the
 // previous one ends. The lease counts from the sending of the poll that is granted, so each poll
 // has its own reading of the clock.
 type wait struct {
-	acquireAttempt
+	acquireCall
 	client *Client
 	clock  lease.Clock // for the sending times of polls
 	began  time.Time   // backdated by the time waited in previous calls
@@ -42,10 +42,10 @@ type wait struct {
 
 	sent     int    // the number of the latest poll
 	sentTo   string // its address
-	attempt  int    // the first poll under the present request id
+	attempt  int    // the first poll under the current request ID
 	inFlight int    // polls without a result that are not overdue
 	failures int
-	begins   bool // the next poll starts or restarts the wait
+	starting bool // the next poll starts or restarts the wait
 	held     *lease.HeldError
 	// throttled is the result of the latest poll if that has a retry delay.
 	throttled error
@@ -64,11 +64,11 @@ func (w *wait) rpc() *rpc[*leasepb.AcquireResponse] {
 
 // wait implements Acquire with a Wait. If the wait times out with the owner unknown, it makes a
 // final non-waiting call, for as long as ctx allows.
-func (c *Client) wait(ctx context.Context, a acquireAttempt) (lease.Result, error) {
+func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) {
 	if err := a.req.Validate(); err != nil {
 		return lease.Result{}, err
 	}
-	w := &wait{acquireAttempt: a, client: c, clock: a.req.Clock, results: make(chan pollResult), attempt: 1, begins: true}
+	w := &wait{acquireCall: a, client: c, clock: a.req.Clock, results: make(chan pollResult), attempt: 1, starting: true}
 	if w.clock == nil {
 		w.clock = c.conns.clock
 	}
@@ -76,9 +76,9 @@ func (c *Client) wait(ctx context.Context, a acquireAttempt) (lease.Result, erro
 	switch {
 	case errors.Is(err, errWaitTimedOut):
 		w.req.Wait, w.req.Waited, w.req.Clock = 0, 0, w.clock
-		result, err = c.acquire(ctx, w.acquireAttempt)
-	case errors.Is(err, errWaitCancelled):
-		err = w.cancelled(ctx)
+		result, err = c.acquire(ctx, w.acquireCall)
+	case errors.Is(err, errWaitCanceled):
+		err = w.canceled(ctx)
 	}
 	if err == nil && a.req.Clock == nil {
 		result.Remaining = max(0, result.Remaining-(w.clock.Monotonic()-result.SentAt))
@@ -103,8 +103,8 @@ func (w *wait) poll(ctx context.Context) (lease.Result, error) {
 var (
 	// errWaitTimedOut means that the wait timed out with the owner unknown.
 	errWaitTimedOut = errors.New("the wait timed out")
-	// errWaitCancelled says that the context of the call has ended.
-	errWaitCancelled = errors.New("the wait was canceled")
+	// errWaitCanceled means that the context of the call has ended.
+	errWaitCanceled = errors.New("the wait was canceled")
 )
 
 func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
@@ -125,15 +125,15 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 				return lease.Result{}, retry.GiveUp(ctx, err, w.unknown)
 			}
 			pause := length * 3 / 4
-			if w.begins {
-				pause, w.begins = min(pause, secondPollAfter), false
+			if w.starting {
+				pause, w.starting = min(pause, secondPollAfter), false
 			}
 			next.Reset(pause)
 		case r := <-w.results:
 			if !r.late {
 				w.inFlight--
 			}
-			if r.number >= w.attempt { // otherwise of an earlier request id
+			if r.number >= w.attempt { // otherwise of an earlier request ID
 				result, err, done := w.handleResult(ctx, r)
 				if done {
 					return result, err
@@ -144,7 +144,7 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 				return lease.Result{}, w.timedOut()
 			}
 		case <-ctx.Done():
-			return lease.Result{}, errWaitCancelled
+			return lease.Result{}, errWaitCanceled
 		}
 	}
 }
@@ -153,7 +153,7 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 // until a poll is overdue, so a long one takes a third of the caller's time at most.
 func (w *wait) nextLength(ctx context.Context) time.Duration {
 	length := min(lease.MaxPollFor(w.req.TTL), time.Until(w.end))
-	if w.begins {
+	if w.starting {
 		length = min(length, firstPollWait)
 	} else if deadline, ok := ctx.Deadline(); ok {
 		length = min(length, max(firstPollWait, time.Until(deadline)/3))
@@ -163,14 +163,14 @@ func (w *wait) nextLength(ctx context.Context) time.Duration {
 
 // scheduleNext sets the time of the next poll after r has ended without a grant. It is earlier than
 // planned if there may be no poll at the leader. A newest poll that ends early was replaced: by a
-// store that keeps the poll that arrived last, or by another caller with the same request id.
-// Leaders keep the newest, so the polls of one wait cannot replace each other for ever.
+// store that keeps the poll that arrived last, or by another caller with the same request ID.
+// Leaders keep the newest, so the polls of one wait cannot replace each other forever.
 func (w *wait) scheduleNext(ctx context.Context, next *time.Timer, r pollResult) {
 	stranded := r.unserved != nil && r.conn.addr == w.sentTo // the newest poll is at a node that does not serve
 	switch {
 	case r.number < w.sent && w.sent >= w.attempt && !stranded: // a newer poll is in flight, or has set the time
 	case w.throttled != nil:
-		w.begins, w.paced = true, true
+		w.starting, w.paced = true, true
 		next.Reset(time.Until(w.end))
 		rejection := w.throttled
 		w.polls.Go(func() { // meanwhile an older poll may be granted
@@ -179,7 +179,7 @@ func (w *wait) scheduleNext(ctx context.Context, next *time.Timer, r pollResult)
 			}
 		})
 	case w.failures > 0:
-		w.begins = true
+		w.starting = true
 		next.Reset(retry.Backoff(w.failures, retry.MaxPause))
 	case time.Since(r.began) < r.length/2:
 		next.Reset(secondPollAfter)
@@ -223,13 +223,13 @@ func (w *wait) sendPoll(lifetime context.Context, length time.Duration) error {
 	return nil
 }
 
-// handleResult handles the result of a poll under the present request id. It returns done if that
+// handleResult handles the result of a poll under the current request ID. It returns done if that
 // ends the wait.
 func (w *wait) handleResult(ctx context.Context, r pollResult) (result lease.Result, err error, done bool) {
 	a, conns := w.rpc(), w.client.conns
 	if r.failed == nil {
 		w.noteAdmitted()
-		conns.noteAnswer(r.conn.addr, wire.LeaderFromProto(r.resp.GetLeader()))
+		conns.noteResponse(r.conn.addr, wire.LeaderFromProto(r.resp.GetLeader()))
 		result, err = wire.ResultFromProto(r.resp.GetResult())
 		if err != nil {
 			return result, a.malformed(err), true
@@ -248,7 +248,7 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (result lease.Res
 	w.throttled = nil
 	switch {
 	case errors.As(err, &held):
-		conns.noteAnswer(r.conn.addr, wire.LeaderOf(r.failed))
+		conns.noteResponse(r.conn.addr, wire.LeaderOf(r.failed))
 		w.noteAdmitted()
 		w.failures, w.held = 0, held
 		if r.number >= w.unknownPoll {
@@ -277,7 +277,7 @@ func (w *wait) handleResult(ctx context.Context, r pollResult) (result lease.Res
 	case errors.Is(err, lease.ErrUnavailable):
 		conns.noteFailure(r.conn.addr, r.failed)
 	default:
-		conns.noteAnswer(r.conn.addr, wire.LeaderOf(r.failed))
+		conns.noteResponse(r.conn.addr, wire.LeaderOf(r.failed))
 		if w.held != nil {
 			w.noteOpenPolls()
 		}
@@ -294,23 +294,23 @@ func (w *wait) noteOpenPolls() {
 	}
 }
 
-// notify reports a try that does not end the call to the caller.
+// notify reports an attempt that does not end the call to the caller.
 func (w *wait) notify(err error) {
 	if w.req.OnAttempt != nil {
 		w.req.OnAttempt(err)
 	}
 }
 
-// cancelled returns the error of a wait whose context has ended. It is called after all polls have
+// canceled returns the error of a wait whose context has ended. It is called after all polls have
 // returned. One that was in flight may have been granted; the cluster then releases the lease.
-func (w *wait) cancelled(ctx context.Context) error {
+func (w *wait) canceled(ctx context.Context) error {
 	operation, cause := operationOf(lease.OpAcquire, w.req.Key), context.Cause(ctx)
 	latest := w.unserved.Load()
 	switch {
 	case w.unknown != nil || w.inFlight > 0:
 		err := fmt.Errorf("%s: canceled while waiting: %w: %w", operation, lease.ErrOutcomeUnknown, cause)
 		if latest != nil {
-			return &retry.LateError{Err: err, Latest: *latest}
+			return &retry.LastAttemptError{Err: err, Latest: *latest}
 		}
 		return err
 	case w.held != nil && w.failures == 0:

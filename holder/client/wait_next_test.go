@@ -120,14 +120,14 @@ func TestAWaitLearnsWhoHoldsSoonAfterAFailure(t *testing.T) {
 					return serve()
 				}
 				var failed, learned time.Time
-				onTry := func(err error) {
+				onAttempt := func(err error) {
 					if lease.CodeOf(err) != lease.CodeHeld {
 						failed = time.Now()
 					} else if !failed.IsZero() && learned.IsZero() {
 						learned = time.Now()
 					}
 				}
-				_, err := c.Acquire(within(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second, OnAttempt: onTry})
+				_, err := c.Acquire(within(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second, OnAttempt: onAttempt})
 				wantCode(t, "the wait", err, lease.CodeHeld)
 				if after := learned.Sub(failed); learned.IsZero() || after > time.Second {
 					t.Errorf("it has learned who holds %v after the failure", after)

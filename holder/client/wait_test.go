@@ -94,9 +94,9 @@ func TestAWaitThatIsOver(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, c := startInBubble(t, 1, liveStore(t))
 		var told []string
-		onTry := lease.WaitObserver(func(held lease.HeldError) { told = append(told, held.Record.Owner) })
+		onAttempt := lease.WaitObserver(func(held lease.HeldError) { told = append(told, held.Record.Owner) })
 		began := time.Now()
-		_, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 300 * time.Millisecond, OnAttempt: onTry})
+		_, err := c.Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 300 * time.Millisecond, OnAttempt: onAttempt})
 		held, ok := errors.AsType[*lease.HeldError](err)
 		if took := time.Since(began); !ok || held.QueuePosition != 1 || took < 280*time.Millisecond || took > 320*time.Millisecond {
 			t.Errorf("after %v: %v", took, err)
@@ -138,12 +138,12 @@ func TestACancelledWaitSaysWhyPollsFailed(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancelCause(t.Context())
 	enough, attempts := errors.New("enough"), 0
-	onTry := func(error) {
+	onAttempt := func(error) {
 		if attempts++; attempts == 4 {
 			cancel(enough)
 		}
 	}
-	_, err := dial(t, node).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onTry})
+	_, err := dial(t, node).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
 	wantCode(t, "cancelled", err, lease.CodeOutcomeUnknown)
 	if errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, enough) || !strings.Contains(err.Error(), "no leader is known") {
 		t.Errorf("%v", err)
@@ -157,7 +157,7 @@ func TestAWaitOutlivesItsLeader(t *testing.T) {
 	a, b := startNode(t, "a", store), startNode(t, "b", store)
 	b.leader = a.leader
 	inLine := make(chan struct{}, 8)
-	onTry := lease.WaitObserver(func(lease.HeldError) { inLine <- struct{}{} })
+	onAttempt := lease.WaitObserver(func(lease.HeldError) { inLine <- struct{}{} })
 	var newID atomic.Bool
 	b.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 		var old bool
@@ -170,7 +170,7 @@ func TestAWaitOutlivesItsLeader(t *testing.T) {
 	}
 	done := make(chan error, 1)
 	go func() {
-		result, err := dial(t, a, b).Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onTry})
+		result, err := dial(t, a, b).Acquire(within(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
 		if err == nil && result.Record.Epoch != 2 {
 			err = errors.New("another epoch")
 		}
@@ -225,8 +225,8 @@ func TestPollsDoNotHoldUpOthers(t *testing.T) {
 		joined.Add(1)
 		ended.Go(func() {
 			var once sync.Once
-			onTry := lease.WaitObserver(func(lease.HeldError) { once.Do(joined.Done) })
-			_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: strings.Repeat("o", i%200+1), TTL: time.Minute, Wait: long, OnAttempt: onTry})
+			onAttempt := lease.WaitObserver(func(lease.HeldError) { once.Do(joined.Done) })
+			_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: strings.Repeat("o", i%200+1), TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
 			once.Do(joined.Done)
 		})
 	}

@@ -20,11 +20,11 @@ const (
 	// startTimeout is how long a node may take to start a watch. It doubles after each failed round
 	// through all nodes, up to idleTimeout. idleTimeout limits the gap between later messages;
 	// nodes send their position every 5 s.
-	beginTimeout = 3 * time.Second
+	startTimeout = 3 * time.Second
 	idleTimeout  = 15 * time.Second
 	// maxWatchBackoff is higher than for other calls, since thousands of watches may have to resume
 	// together.
-	maxWatchPause = 4 * time.Second
+	maxWatchBackoff = 4 * time.Second
 )
 
 var _ lease.Watcher = (*Client)(nil)
@@ -58,19 +58,19 @@ func (c *Client) follow(ctx context.Context, req lease.WatchRequest, subject str
 	}
 }
 
-// errStopped says that the caller has left its loop.
+// errStopped means that the caller has left its loop.
 var errStopped = errors.New("the caller stopped reading")
 
-// errIdle says that a node has sent nothing for too long.
+// errIdle means that a node has sent nothing for too long.
 var errIdle = fmt.Errorf("stream idle timeout: %w", lease.ErrUnavailable)
 
 // noResponseError means that no node responded before the context ended.
-type unansweredError struct{ operation string }
+type noResponseError struct{ operation string }
 
-func (e *unansweredError) Error() string { return e.operation + ": no node responded" }
-func (e *unansweredError) Unwrap() error { return lease.ErrUnavailable }
+func (e *noResponseError) Error() string { return e.operation + ": no node responded" }
+func (e *noResponseError) Unwrap() error { return lease.ErrUnavailable }
 
-// watch is one Watch. It reads from one node after the other.
+// watch is one Watch. It reads from each node in turn.
 type watch struct {
 	conns     *conns
 	request   lease.WatchRequest
@@ -105,7 +105,7 @@ func watchOperation(req lease.WatchRequest) string {
 // a failure of the cluster.
 const servedRecently = time.Second
 
-// run reads from one node after the other. It returns [errStopped], or why it cannot continue.
+// run reads from each node in turn. It returns [errStopped], or why it cannot continue.
 func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bool) error {
 	var last lastError
 	var rejected error   // by a node; another one may accept
@@ -114,7 +114,7 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 		addrs := w.conns.addresses()
 		addr := addrs[w.nextEndpoint%len(addrs)]
 		rounds := failures / len(addrs)
-		begun, failed := w.read(ctx, addr, min(beginTimeout<<min(rounds, 10), idleTimeout), yield)
+		begun, failed := w.read(ctx, addr, min(startTimeout<<min(rounds, 10), idleTimeout), yield)
 		if errors.Is(failed, errStopped) {
 			return failed
 		}
@@ -123,17 +123,17 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 		}
 		// At a deadline the node may end the stream before the context ends here. So the context is
 		// read once: it may end between any two of these lines.
-		ended := retry.EndOf(ctx)
+		ended := retry.ContextError(ctx)
 		if ended != nil && time.Since(served) < servedRecently {
 			return fmt.Errorf("%s: context done: %w", w.operation, ended)
 		}
 		err := w.explain(addr, failed)
 		if ended != nil && last.err == nil { // the node had too little time
-			err = &unansweredError{w.operation}
+			err = &noResponseError{w.operation}
 		}
 		last.add(ctx, failed, err)
 		if ended == nil {
-			w.conns.noteTry(ctx, addr, failed)
+			w.conns.noteAttempt(ctx, addr, failed)
 		}
 		if ended != nil || errors.Is(failed, errClientClosed) {
 			return retry.GiveUp(ctx, last.err, nil)
@@ -164,7 +164,7 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 			}
 			w.last, w.delivered, rejected = lease.Position{}, delivered{}, nil
 		}
-		retry.Sleep(ctx, max(retry.Backoff(failures, maxWatchPause), retry.Requested(err)))
+		retry.Sleep(ctx, max(retry.Backoff(failures, maxWatchBackoff), retry.Requested(err)))
 	}
 }
 
@@ -189,7 +189,7 @@ func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield
 	defer cancel(nil)
 	idle := time.AfterFunc(wait, func() { cancel(errIdle) })
 	defer idle.Stop()
-	defer func() { // the stream itself reports a cancelled context
+	defer func() { // the stream itself reports a canceled context
 		if failed != nil && errors.Is(context.Cause(ctx), errIdle) {
 			failed = errIdle
 		}
@@ -212,7 +212,7 @@ func (w *watch) read(ctx context.Context, addr string, wait time.Duration, yield
 		if err != nil {
 			return begun, err
 		}
-		w.conns.noteTry(ctx, addr, nil)
+		w.conns.noteAttempt(ctx, addr, nil)
 		w.conns.learnMembers(addr)
 		u.Reset = req.Sync && !begun
 		begun = true

@@ -19,7 +19,7 @@ type keySet struct {
 }
 
 // algorithm identifies the assignment algorithm. Change it whenever [keySet.assign] changes.
-const rules = "rendezvous/1"
+const algorithm = "rendezvous/1"
 
 // newKeySet returns the set of keys, which may be in any order.
 func newKeySet(keys []string) keySet {
@@ -36,7 +36,7 @@ func newKeySet(keys []string) keySet {
 	})
 	s := keySet{keys: make([]string, len(keys)), hashes: make([]uint64, len(keys))}
 	sum := sha256.New()
-	sum.Write([]byte(rules))
+	sum.Write([]byte(algorithm))
 	for i, k := range sorted {
 		s.keys[i], s.hashes[i] = k.key, k.hash
 		sum.Write(binary.BigEndian.AppendUint64(nil, uint64(len(k.key))))

@@ -43,6 +43,7 @@ type Config struct {
 	Work holder.Work
 	// Options are passed to [holder.Holder.Run] for each key, for example
 	// [holder.WithHardDeadline]. [holder.WithReacquire] is implied.
+	// [holder.WithWaitObserver] is ignored; use [Shards.Status] instead.
 	Options []holder.RunOption
 	// MaxMoves limits how many keys this replica hands off concurrently. Zero means 10. It does not
 	// apply at shutdown.

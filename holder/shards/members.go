@@ -18,9 +18,9 @@ type members struct {
 }
 
 // apply processes an update and reports whether the membership changed.
-func (m *members) take(u lease.WatchUpdate) bool {
+func (m *members) apply(u lease.WatchUpdate) bool {
 	before := maps.Clone(m.live)
-	m.list(u)
+	m.applyListing(u)
 	for _, e := range u.Events {
 		switch name := m.name(e.Record); {
 		case m.live == nil:
@@ -34,7 +34,7 @@ func (m *members) take(u lease.WatchUpdate) bool {
 }
 
 // applyListing processes the part of an update that belongs to a listing.
-func (m *members) list(u lease.WatchUpdate) {
+func (m *members) applyListing(u lease.WatchUpdate) {
 	if u.Reset {
 		m.listed = map[string]lease.Record{}
 	}

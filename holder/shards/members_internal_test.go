@@ -36,7 +36,7 @@ func TestMembersAreThoseWhoseLeaseIsNotOver(t *testing.T) {
 		{event(lease.Evicted, "f", 500), false, "map[f:id]"},
 		{event(lease.Evicted, "f", 1000), true, "map[]"},
 	} {
-		if changes := m.take(step.update); changes != step.changes || fmt.Sprint(m.live) != step.live {
+		if changes := m.apply(step.update); changes != step.changes || fmt.Sprint(m.live) != step.live {
 			t.Errorf("step %d: %v, %v; want %v, %v", i, changes, m.live, step.changes, step.live)
 		}
 	}

@@ -78,9 +78,9 @@ func (sh *shard) end() {
 
 // runLoop runs the work under the key's lease, restarting it until ctx ends.
 func (sh *shard) runLoop(ctx context.Context) {
-	for failures := 0; sh.contend(); failures++ {
+	for failures := 0; sh.enterWaiting(); failures++ {
 		worked, err := sh.run(ctx)
-		if !sh.pausing(err) {
+		if !sh.enterBackoff(err) {
 			return
 		}
 		if worked > maxPause {
@@ -100,20 +100,20 @@ func (sh *shard) runLoop(ctx context.Context) {
 func (sh *shard) run(ctx context.Context) (worked time.Duration, err error) {
 	r := sh.replica
 	select {
-	case r.asking <- struct{}{}:
+	case r.acquiring <- struct{}{}:
 	case <-ctx.Done():
 		return 0, context.Cause(ctx)
 	}
-	answered := sync.OnceFunc(func() { <-r.asking })
-	defer answered()
+	responded := sync.OnceFunc(func() { <-r.acquiring })
+	defer responded()
 	waiting := holder.WithWaitObserver(func(held lease.HeldError) {
-		answered()
-		sh.waits(&held)
+		responded()
+		sh.setHeld(&held)
 	})
 	err = r.holder.Run(ctx, sh.key(), func(ctx context.Context, l *holder.Lease) error {
-		answered()
-		sh.works(l)
-		defer sh.hasWorked()
+		responded()
+		sh.workStarted(l)
+		defer sh.workReturned()
 		began := time.Now()
 		err := r.config.Work(ctx, l)
 		worked = time.Since(began)
@@ -123,7 +123,7 @@ func (sh *shard) run(ctx context.Context) (worked time.Duration, err error) {
 }
 
 // enterWaiting sets the state to Waiting. It returns false if the shard must stop.
-func (sh *shard) contend() bool {
+func (sh *shard) enterWaiting() bool {
 	sh.replica.mu.Lock()
 	defer sh.replica.mu.Unlock()
 	if sh.stopped || sh.replica.stopping {
@@ -133,7 +133,7 @@ func (sh *shard) contend() bool {
 	return true
 }
 
-func (sh *shard) waits(held *lease.HeldError) {
+func (sh *shard) setHeld(held *lease.HeldError) {
 	sh.replica.mu.Lock()
 	defer sh.replica.mu.Unlock()
 	if sh.state == Waiting { // ignore reports in other states
@@ -141,7 +141,7 @@ func (sh *shard) waits(held *lease.HeldError) {
 	}
 }
 
-func (sh *shard) works(l *holder.Lease) {
+func (sh *shard) workStarted(l *holder.Lease) {
 	sh.replica.mu.Lock()
 	defer sh.replica.mu.Unlock()
 	if sh.state == Waiting {
@@ -152,7 +152,7 @@ func (sh *shard) works(l *holder.Lease) {
 
 // workReturned records that the work has returned. A key that is queued to move then moves
 // immediately.
-func (sh *shard) hasWorked() {
+func (sh *shard) workReturned() {
 	r := sh.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -166,7 +166,7 @@ func (sh *shard) hasWorked() {
 }
 
 // enterBackoff sets the state to BackingOff. It returns false if the shard must stop.
-func (sh *shard) pausing(err error) bool {
+func (sh *shard) enterBackoff(err error) bool {
 	sh.replica.mu.Lock()
 	defer sh.replica.mu.Unlock()
 	if sh.stopped || sh.replica.stopping {

@@ -41,7 +41,7 @@ func New(store Store, config Config) (*Shards, error) {
 }
 
 // errAlreadyRunning rejects concurrent calls to Run.
-var errRuns = errors.New("run shards: already running")
+var errAlreadyRunning = errors.New("run shards: already running")
 
 // Run joins the group, acquires this replica's keys and runs the work for each, until ctx ends. It
 // retries all store failures.
@@ -63,14 +63,14 @@ func (s *Shards) Run(ctx context.Context) error {
 	defer h.Close()
 	r := newReplica(s, h, log)
 	if !s.begin(r) {
-		return errRuns
+		return errAlreadyRunning
 	}
 	defer s.end()
 	var joined sync.WaitGroup
 	defer joined.Wait()
 	joined.Go(func() { r.holdMembership(ctx) })
-	joined.Go(func() { r.followMembers(ctx) })
-	r.shareLoop(ctx)
+	joined.Go(func() { r.watchMembers(ctx) })
+	r.rebalanceLoop(ctx)
 	return r.stop(ctx)
 }
 
@@ -98,17 +98,17 @@ type replica struct {
 	holder *holder.Holder
 	log    logqueue.Logger
 
-	wake    chan struct{}  // signals rebalanceLoop
-	asking  chan struct{}  // semaphore for acquires awaiting their first response
-	running sync.WaitGroup // shards; shareLoop starts them
+	wake      chan struct{}  // signals rebalanceLoop
+	acquiring chan struct{}  // semaphore for acquires awaiting their first response
+	running   sync.WaitGroup // shards; rebalanceLoop starts them
 
 	mu         sync.Mutex
-	membership standing
+	membership membership
 	members    members
 	counted    []string  // the members that keys are assigned to, sorted
 	others     []string  // members with a different key list, sorted
 	countAt    time.Time // when the join delay ends; zero if no member is joining
-	shares     shares
+	assignment assignment
 	shards     map[string]*shard // those that run, by key
 	leaving    []*shard          // those to be moved, in order
 	moving     int               // how many are being moved
@@ -117,12 +117,12 @@ type replica struct {
 }
 
 // maxAcquiring limits concurrent acquires, excluding those already in a wait queue.
-const maxAsking = 64
+const maxAcquiring = 64
 
 func newReplica(s *Shards, h *holder.Holder, log logqueue.Logger) *replica {
 	return &replica{
 		config: s.config, store: s.store, keys: s.keys, holder: h, log: log,
-		wake: make(chan struct{}, 1), asking: make(chan struct{}, maxAsking),
+		wake: make(chan struct{}, 1), acquiring: make(chan struct{}, maxAcquiring),
 		members: members{prefix: s.config.MemberPrefix}, shards: map[string]*shard{},
 	}
 }
@@ -132,16 +132,16 @@ func newReplica(s *Shards, h *holder.Holder, log logqueue.Logger) *replica {
 func (r *replica) holdMembership(ctx context.Context) {
 	key := r.config.MemberPrefix + r.config.Member
 	waiting := holder.WithWaitObserver(func(held lease.HeldError) {
-		r.setMembership(standing{held: &held})
+		r.setMembership(membership{held: &held})
 		r.log.Warn("member name is in use by another process; owning no keys until it is free", "member", r.config.Member, "owner", held.Record.Owner)
 	})
 	for n := 0; ctx.Err() == nil; n++ {
 		err := r.holder.Run(context.WithoutCancel(ctx), key, func(ctx context.Context, l *holder.Lease) error {
-			r.setMembership(standing{lease: l})
+			r.setMembership(membership{lease: l})
 			<-ctx.Done()
 			return nil
 		}, holder.WithReacquire(), waiting)
-		r.setMembership(standing{err: err})
+		r.setMembership(membership{err: err})
 		if ctx.Err() != nil {
 			return
 		}
@@ -151,26 +151,26 @@ func (r *replica) holdMembership(ctx context.Context) {
 }
 
 // membership is the state of this replica's membership lease. At most one field is set.
-type standing struct {
+type membership struct {
 	lease *holder.Lease
 	held  *lease.HeldError
 	err   error
 }
 
-func (r *replica) setMembership(s standing) {
+func (r *replica) setMembership(s membership) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.membership = s
 }
 
 // watchMembers tracks the membership until ctx ends.
-func (r *replica) followMembers(ctx context.Context) {
+func (r *replica) watchMembers(ctx context.Context) {
 	request := lease.WatchRequest{Prefix: r.config.MemberPrefix, Sync: true, Selection: lease.HeldOnly}
 	for n := 0; ctx.Err() == nil; n++ {
 		for u, err := range r.store.Watch(ctx, request) {
 			if err == nil {
 				n = 0
-				r.takeMembers(u)
+				r.applyMembers(u)
 			} else if ctx.Err() == nil {
 				r.log.Warn("cannot watch members; retrying", "error", err)
 			}
@@ -179,9 +179,9 @@ func (r *replica) followMembers(ctx context.Context) {
 	}
 }
 
-func (r *replica) takeMembers(u lease.WatchUpdate) {
+func (r *replica) applyMembers(u lease.WatchUpdate) {
 	r.mu.Lock()
-	changed := r.members.take(u)
+	changed := r.members.apply(u)
 	r.mu.Unlock()
 	if changed {
 		wakeup.Signal(r.wake)
@@ -189,7 +189,7 @@ func (r *replica) takeMembers(u lease.WatchUpdate) {
 }
 
 // releaseTimeout limits the time spent releasing leases after all work has returned.
-const lastWord = 3 * time.Second
+const releaseTimeout = 3 * time.Second
 
 // stop cancels all work and releases all leases.
 func (r *replica) stop(ctx context.Context) error {
@@ -198,8 +198,8 @@ func (r *replica) stop(ctx context.Context) error {
 	var joined sync.WaitGroup
 	joined.Go(func() {
 		r.running.Wait() // waits only for the work, since Shutdown does the releasing
-		sleep(ctx, lastWord)
-		cancel(fmt.Errorf("not released within %v", lastWord))
+		sleep(ctx, releaseTimeout)
+		cancel(fmt.Errorf("not released within %v", releaseTimeout))
 	})
 	err := r.holder.Shutdown(ctx)
 	cancel(nil)

@@ -82,7 +82,7 @@ func (sh *shard) statusLocked() Shard {
 		s.Epoch = sh.lease.Epoch()
 	}
 	if sh.state == Moving || sh.leaving {
-		s.To = sh.replica.shares.to(sh.index)
+		s.To = sh.replica.assignment.to(sh.index)
 	}
 	return s
 }

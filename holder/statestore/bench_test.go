@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/holder/statestore"
 )
 
-// BenchmarkPublish is how long an owner waits for an image to be durable in a folder.
+// BenchmarkPublish is how long an owner waits for a checkpoint to be durable in a directory.
 func BenchmarkPublish(b *testing.B) {
 	for _, size := range []int{1 << 10, 1 << 20, 16 << 20} {
 		b.Run(fmt.Sprintf("%dKiB", size>>10), func(b *testing.B) {
@@ -30,10 +30,10 @@ func BenchmarkPublish(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
-			image := make([]byte, size)
+			checkpoint := make([]byte, size)
 			b.SetBytes(int64(size))
 			for b.Loop() {
-				if err := state.Publish(b.Context(), image); err != nil {
+				if err := state.Publish(b.Context(), checkpoint); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -17,7 +17,7 @@ import (
 // Each replica that owns the account begins with what the one before has published, and acknowledges a
 // deposit once it is published, too.
 func Example() {
-	// A real program has client.Dial in place of this store in memory, and a folder that all replicas
+	// A real program has client.Dial in place of this store in memory, and a directory that all replicas
 	// mount, or a bucket.
 	var leases lease.Store = leasetest.NewMemory(lease.NewSystemClock())
 	dir, err := os.MkdirTemp("", "example")
@@ -31,13 +31,13 @@ func Example() {
 	}
 
 	own := func(ctx context.Context, l *holder.Lease) error {
-		state, image, err := statestore.Open(ctx, objects, l)
+		state, checkpoint, err := statestore.Open(ctx, objects, l)
 		if err != nil {
 			return err
 		}
 		balance := 0
-		if image != nil {
-			if _, err := fmt.Sscan(string(image), &balance); err != nil {
+		if checkpoint != nil {
+			if _, err := fmt.Sscan(string(checkpoint), &balance); err != nil {
 				return err
 			}
 		}
@@ -51,7 +51,7 @@ func Example() {
 			return err
 		}
 		fmt.Println("deposited 5")
-		return state.GarbageCollect(ctx) // the images that are not needed any more
+		return state.GarbageCollect(ctx) // the checkpoints that are not needed any more
 	}
 	for _, owner := range []string{"replica-1", "replica-2"} {
 		h, err := holder.New(leases, holder.Config{Owner: owner, TTL: 10 * time.Second})

@@ -20,7 +20,7 @@ import (
 func TestRandomInterleavingsUnderOneLease(t *testing.T) {
 	var acked, rejected, unknown int
 	for seed := range seedCount() {
-		inWorld(t, func(t *testing.T, w *world) {
+		inWorld(t, func(t *testing.T, w *harness) {
 			r := &interleaving{t: t, store: &reorderingStore{inner: w.memory, rng: rand.New(rand.NewPCG(uint64(seed), 0))}}
 			for range 2 {
 				l := w.acquire("r")
@@ -36,11 +36,11 @@ func TestRandomInterleavingsUnderOneLease(t *testing.T) {
 				w.release(l)
 			}
 			r.store.late.Wait()
-			_, image, err := statestore.Open(t.Context(), w.memory, w.acquire("last"))
+			_, checkpoint, err := statestore.Open(t.Context(), w.memory, w.acquire("last"))
 			if err != nil {
 				t.Fatal(err)
 			}
-			r.check(string(image))
+			r.check(string(checkpoint))
 			acked, rejected, unknown = acked+len(r.acked), rejected+len(r.rejected), unknown+r.unknown
 		})
 		if t.Failed() {
@@ -52,8 +52,8 @@ func TestRandomInterleavingsUnderOneLease(t *testing.T) {
 	}
 }
 
-// interleaving records one run. Each image appends a unique change to the previous one, so the
-// ancestors of an image are its prefixes.
+// interleaving records one run. Each checkpoint appends a unique change to the previous one, so the
+// ancestors of a checkpoint are its prefixes.
 type interleaving struct {
 	t     *testing.T
 	store *reorderingStore
@@ -66,7 +66,7 @@ type interleaving struct {
 // run opens the state and uses it for a while.
 func (r *interleaving) run(l *holder.Lease, name string) {
 	r.store.delay()
-	state, image := r.open(l)
+	state, checkpoint := r.open(l)
 	if state == nil {
 		return
 	}
@@ -74,9 +74,9 @@ func (r *interleaving) run(l *holder.Lease, name string) {
 	defer sweeps.Wait()
 	for step := range r.store.intN(12) {
 		r.store.delay()
-		next := fmt.Sprintf("%s%s.%d ", image, name, step)
+		next := fmt.Sprintf("%s%s.%d ", checkpoint, name, step)
 		if r.record(next, state.Publish(r.t.Context(), []byte(next))) {
-			image = next
+			checkpoint = next
 		}
 		if r.store.intN(2) == 0 {
 			sweeps.Go(func() { _ = state.GarbageCollect(r.t.Context()) })
@@ -86,7 +86,7 @@ func (r *interleaving) run(l *holder.Lease, name string) {
 
 // open returns a nil State if Open fails.
 func (r *interleaving) open(l *holder.Lease) (*statestore.State, string) {
-	state, image, err := statestore.Open(r.t.Context(), r.store, l)
+	state, checkpoint, err := statestore.Open(r.t.Context(), r.store, l)
 	if errors.As(err, new(*statestore.CorruptError)) || errors.As(err, new(*statestore.SupersededError)) {
 		r.t.Errorf("open: %v", err)
 	}
@@ -95,21 +95,21 @@ func (r *interleaving) open(l *holder.Lease) (*statestore.State, string) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.restored = append(r.restored, string(image))
-	r.wantAncestors(string(image), "acknowledged", r.acked)
-	return state, string(image)
+	r.restored = append(r.restored, string(checkpoint))
+	r.wantAncestors(string(checkpoint), "acknowledged", r.acked)
+	return state, string(checkpoint)
 }
 
-// record stores the result of Publish, and reports whether the image may be restored.
-func (r *interleaving) record(image string, err error) bool {
+// record stores the result of Publish, and reports whether the checkpoint may be restored.
+func (r *interleaving) record(checkpoint string, err error) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	failed, ok := errors.AsType[*statestore.PublishError](err)
 	switch {
 	case err == nil:
-		r.acked = append(r.acked, image)
+		r.acked = append(r.acked, checkpoint)
 	case ok && failed.Outcome == statestore.NotPublished:
-		r.rejected = append(r.rejected, image)
+		r.rejected = append(r.rejected, checkpoint)
 		return false
 	default:
 		r.unknown++
@@ -117,21 +117,21 @@ func (r *interleaving) record(image string, err error) bool {
 	return true
 }
 
-// check verifies the three guarantees of the package against the image of the last owner.
+// check verifies the three guarantees of the package against the checkpoint of the last owner.
 func (r *interleaving) check(final string) {
 	r.wantAncestors(final, "acknowledged", r.acked)
 	r.wantAncestors(final, "restored", r.restored)
-	for _, image := range r.rejected {
-		if strings.HasPrefix(final, image) {
-			r.t.Errorf("%q was reported as not published, and restored", image)
+	for _, checkpoint := range r.rejected {
+		if strings.HasPrefix(final, checkpoint) {
+			r.t.Errorf("%q was reported as not published, and restored", checkpoint)
 		}
 	}
 }
 
-func (r *interleaving) wantAncestors(image, kind string, ancestors []string) {
+func (r *interleaving) wantAncestors(checkpoint, kind string, ancestors []string) {
 	for _, ancestor := range ancestors {
-		if !strings.HasPrefix(image, ancestor) {
-			r.t.Errorf("Open returned %q, which lacks the %s image %q", image, kind, ancestor)
+		if !strings.HasPrefix(checkpoint, ancestor) {
+			r.t.Errorf("Open returned %q, which lacks the %s checkpoint %q", checkpoint, kind, ancestor)
 			return
 		}
 	}

@@ -11,7 +11,7 @@ import (
 // keyDir returns the first segment of key's object names, which is unique and readable. Bytes other
 // than a-z, 0-9, '-' and '.' are escaped as '_' and two hex digits. Long results are truncated and
 // end with "__" and a hash of the key.
-func folderOf(key string) string {
+func keyDir(key string) string {
 	const most, kept = 160, 90
 	var b strings.Builder
 	for i := range len(key) {

@@ -22,7 +22,7 @@ func TestNamesOfObjects(t *testing.T) {
 		"ä":           "_c3_a4",
 		long:          strings.Repeat("_c3_a4", 15) + "__080cf4f42be27583303f1d18f51c4f6666bf3f95fdefa52ddda27b4462a31835",
 	} {
-		if got := folderOf(key); got != want {
+		if got := keyDir(key); got != want {
 			t.Errorf("%.20q is in %s, want %s", key, got, want)
 		}
 	}
@@ -36,7 +36,7 @@ func TestEachKeyHasADirectoryOfItsOwn(t *testing.T) {
 	keys := rapid.OneOf(rapid.StringMatching(`[a-c_./2f]{1,12}`), rapid.StringN(1, -1, lease.MaxKeyBytes))
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := keys.Draw(t, "a"), keys.Draw(t, "b")
-		one, other := folderOf(a), folderOf(b)
+		one, other := keyDir(a), keyDir(b)
 		if (a == b) != (one == other) {
 			t.Errorf("%q is in %s, and %q in %s", a, one, b, other)
 		}
@@ -67,28 +67,28 @@ func TestNumbersInNames(t *testing.T) {
 
 // Objects of this format are read for ever.
 func TestTheFormatOfObjects(t *testing.T) {
-	h := heading{Key: "orders/7", Owner: "r1", Attempt: "X-1", From: "00000000000000000001/00000000000000000001/00000000000000000002"}
+	h := header{Key: "orders/7", Owner: "r1", Attempt: "X-1", From: "00000000000000000001/00000000000000000001/00000000000000000002"}
 	const want = `{"leasenode_state":1,"key":"orders/7","owner":"r1","attempt":"X-1","from":"00000000000000000001/00000000000000000001/00000000000000000002","bytes":9,"sha256":"99b6542cfb69cc694a262655c51967190379170ba3a92a00febaf3c324a5c004"}` + "\nthe\nstate"
 	object, err := encode(h, []byte("the\nstate"))
 	if err != nil || string(object) != want {
 		t.Errorf("%s\n%v", object, err)
 	}
-	if got, image, err := decode([]byte(want)); err != nil || got.From != h.From || string(image) != "the\nstate" {
-		t.Errorf("%+v, %q, %v", got, image, err)
+	if got, checkpoint, err := decode([]byte(want)); err != nil || got.From != h.From || string(checkpoint) != "the\nstate" {
+		t.Errorf("%+v, %q, %v", got, checkpoint, err)
 	}
 }
 
 func FuzzDecode(f *testing.F) {
-	object, err := encode(heading{Key: "k", Owner: "o", Attempt: "a-1"}, []byte("image"))
+	object, err := encode(header{Key: "k", Owner: "o", Attempt: "a-1"}, []byte("checkpoint"))
 	if err != nil {
 		f.Fatal(err)
 	}
 	f.Add(object)
 	f.Add([]byte("{}\n"))
 	f.Fuzz(func(t *testing.T, object []byte) {
-		h, image, err := decode(object)
-		if err == nil && h.Bytes != len(image) {
-			t.Errorf("%+v with %d bytes", h, len(image))
+		h, checkpoint, err := decode(object)
+		if err == nil && h.Bytes != len(checkpoint) {
+			t.Errorf("%+v with %d bytes", h, len(checkpoint))
 		}
 	})
 }

@@ -12,7 +12,7 @@ import (
 // header is the first line of an object, in JSON. To extract the checkpoint that follows it:
 //
 //	tail -n +2 OBJECT > CHECKPOINT
-type heading struct {
+type header struct {
 	// Format is the version of the format.
 	Format int `json:"leasenode_state"`
 	// Key and Owner identify the writer's lease.
@@ -29,32 +29,32 @@ type heading struct {
 
 const format = 1
 
-func encode(h heading, image []byte) ([]byte, error) {
-	sum := sha256.Sum256(image)
-	h.Format, h.Bytes, h.SHA256 = format, len(image), hex.EncodeToString(sum[:])
+func encode(h header, checkpoint []byte) ([]byte, error) {
+	sum := sha256.Sum256(checkpoint)
+	h.Format, h.Bytes, h.SHA256 = format, len(checkpoint), hex.EncodeToString(sum[:])
 	line, err := json.Marshal(h)
 	if err != nil {
 		return nil, err
 	}
-	object := make([]byte, 0, len(line)+1+len(image))
-	return append(append(append(object, line...), '\n'), image...), nil
+	object := make([]byte, 0, len(line)+1+len(checkpoint))
+	return append(append(append(object, line...), '\n'), checkpoint...), nil
 }
 
 // decode is the inverse of encode. The checkpoint aliases object.
-func decode(object []byte) (heading, []byte, error) {
-	line, image, found := bytes.Cut(object, []byte("\n"))
-	var h heading
+func decode(object []byte) (header, []byte, error) {
+	line, checkpoint, found := bytes.Cut(object, []byte("\n"))
+	var h header
 	if err := json.Unmarshal(line, &h); !found || err != nil || h.Format == 0 {
-		return heading{}, nil, errors.New("its header is missing or invalid")
+		return header{}, nil, errors.New("its header is missing or invalid")
 	}
 	if h.Format != format {
-		return heading{}, nil, fmt.Errorf("it has format %d, but this version supports %d: upgrade", h.Format, format)
+		return header{}, nil, fmt.Errorf("it has format %d, but this version supports %d: upgrade", h.Format, format)
 	}
-	if len(image) != h.Bytes {
-		return heading{}, nil, fmt.Errorf("it has %d bytes instead of %d", len(image), h.Bytes)
+	if len(checkpoint) != h.Bytes {
+		return header{}, nil, fmt.Errorf("it has %d bytes instead of %d", len(checkpoint), h.Bytes)
 	}
-	if sum := sha256.Sum256(image); hex.EncodeToString(sum[:]) != h.SHA256 {
-		return heading{}, nil, errors.New("checksum mismatch")
+	if sum := sha256.Sum256(checkpoint); hex.EncodeToString(sum[:]) != h.SHA256 {
+		return header{}, nil, errors.New("checksum mismatch")
 	}
-	return h, image, nil
+	return h, checkpoint, nil
 }

@@ -29,12 +29,12 @@ import (
 //   - [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown]: the cluster did not respond; retry.
 //   - [ErrForgotten] and [*CorruptError].
 func Open(ctx context.Context, objects ObjectStore, l *holder.Lease) (*State, []byte, error) {
-	s := &State{objects: objects, lease: l, dir: folderOf(l.Key()) + "/", turn: make(chan struct{}, 1)}
-	image, err := s.open(ctx)
+	s := &State{objects: objects, lease: l, dir: keyDir(l.Key()) + "/", sem: make(chan struct{}, 1)}
+	checkpoint, err := s.open(ctx)
 	if err != nil {
 		return nil, nil, fmt.Errorf("open the state of %q at epoch %d: %w", l.Key(), l.Epoch(), err)
 	}
-	return s, image, nil
+	return s, checkpoint, nil
 }
 
 func (s *State) open(ctx context.Context) ([]byte, error) {
@@ -43,27 +43,27 @@ func (s *State) open(ctx context.Context) ([]byte, error) {
 	}
 	// From here on, older States acknowledge nothing and start no garbage collection. The newest
 	// object that they confirmed therefore exists throughout the listing, which need not be atomic.
-	s.opening = ref{epoch: s.lease.Epoch(), generation: s.lease.NextGeneration()}
+	s.marker = ref{epoch: s.lease.Epoch(), generation: s.lease.NextGeneration()}
 	latest, err := s.latest(ctx)
 	if err != nil {
 		return nil, err
 	}
-	from, image, err := s.resolve(ctx, latest)
+	from, checkpoint, err := s.resolve(ctx, latest)
 	if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
 		err = cmp.Or(s.confirm(ctx), err) // a successor may have garbage-collected the object
 	}
 	if err != nil {
 		return nil, err
 	}
-	h := s.heading()
+	h := s.header()
 	if from != none {
 		h.From = from.String()
 	}
-	s.newest, s.last = from, s.opening
+	s.newest, s.last = from, s.marker
 	if _, err := s.put(ctx, h, nil); err != nil {
 		return nil, err
 	}
-	return image, s.confirm(ctx)
+	return checkpoint, s.confirm(ctx)
 }
 
 // confirm proves, regardless of clocks, that no successor had started when it was called: neither a
@@ -88,7 +88,7 @@ func (s *State) latest(ctx context.Context) (ref, error) {
 			latest = r
 		}
 	}
-	if !latest.before(s.opening) {
+	if !latest.before(s.marker) {
 		return none, &SupersededError{Key: s.lease.Key(), Epoch: s.lease.Epoch(), Newer: latest.epoch}
 	}
 	return latest, nil
@@ -100,9 +100,9 @@ func (s *State) resolve(ctx context.Context, latest ref) (ref, []byte, error) {
 	if latest == none {
 		return none, nil, nil
 	}
-	h, image, err := s.get(ctx, latest)
+	h, checkpoint, err := s.get(ctx, latest)
 	if err != nil || latest.number > 0 {
-		return latest, image, err
+		return latest, checkpoint, err
 	}
 	if h.From == "" {
 		return none, nil, nil
@@ -111,8 +111,8 @@ func (s *State) resolve(ctx context.Context, latest ref) (ref, []byte, error) {
 	if !ok {
 		return none, nil, &CorruptError{Object: s.name(latest), Problem: fmt.Sprintf("it refers to the invalid checkpoint %.80q", h.From)}
 	}
-	_, image, err = s.get(ctx, from)
-	return from, image, err
+	_, checkpoint, err = s.get(ctx, from)
+	return from, checkpoint, err
 }
 
 // list returns all objects of the key.
@@ -132,21 +132,21 @@ func (s *State) list(ctx context.Context) ([]ref, error) {
 }
 
 // get reads an object that a listing or an open marker refers to.
-func (s *State) get(ctx context.Context, r ref) (heading, []byte, error) {
+func (s *State) get(ctx context.Context, r ref) (header, []byte, error) {
 	name := s.name(r)
 	object, err := s.objects.Get(ctx, name)
 	if errors.Is(err, ErrNotFound) {
-		return heading{}, nil, &CorruptError{Object: name, Problem: "it is missing"}
+		return header{}, nil, &CorruptError{Object: name, Problem: "it is missing"}
 	}
 	if err != nil {
-		return heading{}, nil, err
+		return header{}, nil, err
 	}
-	h, image, err := decode(object)
+	h, checkpoint, err := decode(object)
 	if err == nil && h.Key != s.lease.Key() {
 		err = fmt.Errorf("it belongs to key %q", h.Key)
 	}
 	if err != nil {
-		return heading{}, nil, &CorruptError{Object: name, Problem: err.Error()}
+		return header{}, nil, &CorruptError{Object: name, Problem: err.Error()}
 	}
-	return h, image, nil
+	return h, checkpoint, nil
 }

@@ -25,7 +25,7 @@ func TestAnUploadArrivesDuringARestore(t *testing.T) {
 		}, "a"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) {
+			inWorld(t, func(t *testing.T, w *harness) {
 				old, _ := w.acquirePaused()
 				s := w.open(old, "-")
 				w.publish(s, "a")
@@ -58,7 +58,7 @@ func (s *hookedStore) Get(ctx context.Context, name string) ([]byte, error) {
 }
 
 func TestTheLeaseEndsDuringARestore(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		w.objects.SlowPuts(openings, func(context.Context) { w.release(l) })
 		if s, _, err := statestore.Open(t.Context(), w.objects, l); lease.CodeOf(err) != lease.CodeFenced || s != nil {
@@ -70,7 +70,7 @@ func TestTheLeaseEndsDuringARestore(t *testing.T) {
 // An owner whose machine was paused opens the state after the next one has looked. It would begin with less
 // than that one, and not know it.
 func TestAFormerOwnerOpensNothing(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		old, leases := w.acquirePaused()
 		leases.Partition()
 		w.objects.SlowPuts(openings, func(context.Context) {
@@ -100,14 +100,14 @@ func TestARestoreWithAFailingStore(t *testing.T) {
 		"conflicting opening": {func(f *statestoretest.Faulty) { f.ConflictNextPut(openings) }, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) {
+			inWorld(t, func(t *testing.T, w *harness) {
 				l := w.acquire("r")
 				w.publish(w.open(l, "-"), "a")
 				w.release(l)
 				l = w.acquire("next")
 				test.fault(w.objects)
-				if _, image, err := statestore.Open(t.Context(), w.objects, l); !errors.Is(err, test.want) || (err == nil) != (string(image) == "a") {
-					t.Errorf("got %q, %v, want %v", image, err, test.want)
+				if _, checkpoint, err := statestore.Open(t.Context(), w.objects, l); !errors.Is(err, test.want) || (err == nil) != (string(checkpoint) == "a") {
+					t.Errorf("got %q, %v, want %v", checkpoint, err, test.want)
 				}
 				w.objects.Heal()
 				w.publish(w.open(l, "a"), "b")
@@ -119,14 +119,14 @@ func TestARestoreWithAFailingStore(t *testing.T) {
 }
 
 func TestForgottenStateIsNotRestored(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
 		w.publish(w.open(l, "-"), "a")
 		w.release(l)
 		l = w.acquire("r2")
 		s := w.open(l, "a")
 		w.publish(s, "b")
-		w.objects.SlowPuts(images, func(context.Context) {
+		w.objects.SlowPuts(checkpoints, func(context.Context) {
 			w.objects.SlowPuts(nil, nil)
 			if err := l.Forget(t.Context()); err != nil {
 				t.Error(err)
@@ -148,12 +148,12 @@ func TestForgottenStateIsNotRestored(t *testing.T) {
 }
 
 func TestNothingCorruptIsRestored(t *testing.T) {
-	image := dir + "00000000000000000001/00000000000000000001/00000000000000000001"
+	checkpoint := dir + "00000000000000000001/00000000000000000001/00000000000000000001"
 	edit := func(change func([]byte) []byte) func(*testing.T, *statestoretest.Memory) {
 		return func(t *testing.T, m *statestoretest.Memory) {
-			object, err := m.Get(t.Context(), image)
+			object, err := m.Get(t.Context(), checkpoint)
 			if err == nil {
-				err = errors.Join(m.DeletePrefix(t.Context(), image), m.PutIfAbsent(t.Context(), image, change(object)))
+				err = errors.Join(m.DeletePrefix(t.Context(), checkpoint), m.PutIfAbsent(t.Context(), checkpoint, change(object)))
 			}
 			if err != nil {
 				t.Fatal(err)
@@ -170,7 +170,7 @@ func TestNothingCorruptIsRestored(t *testing.T) {
 		"a newer":    {edit(func(b []byte) []byte { return bytes.Replace(b, []byte(`state":1`), []byte(`state":2`), 1) }), "newer"},
 		"of another": {edit(func(b []byte) []byte { return bytes.Replace(b, []byte(`orders/7`), []byte(`orders/8`), 1) }), "orders/8"},
 		"missing": {func(t *testing.T, m *statestoretest.Memory) {
-			if err := m.DeletePrefix(t.Context(), image); err != nil {
+			if err := m.DeletePrefix(t.Context(), checkpoint); err != nil {
 				t.Fatal(err)
 			}
 		}, "missing"},
@@ -181,18 +181,18 @@ func TestNothingCorruptIsRestored(t *testing.T) {
 		}, "name"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) {
+			inWorld(t, func(t *testing.T, w *harness) {
 				l := w.acquire("r1")
 				w.publish(w.open(l, "-"), "a state of 1")
 				w.release(l)
 				l = w.acquire("r2")
-				w.open(l, "a state of 1") // whose opening names the image
+				w.open(l, "a state of 1") // whose opening names the checkpoint
 				w.release(l)
 				test.damage(t, w.memory)
-				_, image, err := statestore.Open(t.Context(), w.objects, w.acquire("r3"))
+				_, checkpoint, err := statestore.Open(t.Context(), w.objects, w.acquire("r3"))
 				corrupt, ok := errors.AsType[*statestore.CorruptError](err)
-				if !ok || !strings.Contains(corrupt.Error(), test.want) || image != nil {
-					t.Errorf("got %q, %v, want something with %q", image, err, test.want)
+				if !ok || !strings.Contains(corrupt.Error(), test.want) || checkpoint != nil {
+					t.Errorf("got %q, %v, want something with %q", checkpoint, err, test.want)
 				}
 			})
 		})
@@ -202,13 +202,13 @@ func TestNothingCorruptIsRestored(t *testing.T) {
 // Epochs that begin again at 1, as in a cluster that was founded anew, are not taken for those of the
 // state.
 func TestAStateOfAnotherCluster(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		for range 3 {
 			l := w.acquire("r")
 			w.open(l, "-")
 			w.release(l)
 		}
-		other := &world{t: t, leases: newLeases(), objects: w.objects}
+		other := &harness{t: t, leases: newLeases(), objects: w.objects}
 		_, _, err := statestore.Open(t.Context(), w.objects, other.acquire("r"))
 		superseded, ok := errors.AsType[*statestore.SupersededError](err)
 		if !ok || superseded.Epoch != 1 || superseded.Newer != 3 || lease.CodeOf(err) != "" {

@@ -17,9 +17,9 @@ type State struct {
 	objects ObjectStore
 	lease   *holder.Lease
 	dir     string // prefix of all object names
-	opening ref    // the open marker, with this State's epoch and generation
+	marker  ref    // the open marker, with this State's epoch and generation
 
-	turn chan struct{} // cancelable mutex for the fields below
+	sem chan struct{} // cancelable mutex for the fields below
 	// newest is the newest checkpoint known to be stored, or none.
 	newest ref
 	// last names the latest upload. Invariant: a name is never reused, whatever the outcome, so it
@@ -34,7 +34,7 @@ type State struct {
 // The lease is checked before and after the upload. Concurrent calls are serialized in no
 // particular order. If ctx ends during the upload, the outcome is [Unknown]. Pass
 // [holder.Lease.Context] to cancel the upload when the lease ends.
-func (s *State) Publish(ctx context.Context, image []byte) error {
+func (s *State) Publish(ctx context.Context, checkpoint []byte) error {
 	reject := func(outcome Outcome, err error) error {
 		return &PublishError{Outcome: outcome, Key: s.lease.Key(), Epoch: s.lease.Epoch(), Err: err}
 	}
@@ -46,11 +46,11 @@ func (s *State) Publish(ctx context.Context, image []byte) error {
 		return reject(NotPublished, err)
 	}
 	s.last.number++
-	if outcome, err := s.put(ctx, s.heading(), image); err != nil {
+	if outcome, err := s.put(ctx, s.header(), checkpoint); err != nil {
 		return reject(outcome, err)
 	}
 	s.newest = s.last
-	// The generation is read last: an Open before the state was forgotten may have restored the image.
+	// The generation is read last: an Open before the state was forgotten may have restored the checkpoint.
 	switch err, conflict := s.usable(), s.current(); {
 	case conflict != nil:
 		return reject(Unknown, conflict)
@@ -66,8 +66,8 @@ func (s *State) Publish(ctx context.Context, image []byte) error {
 const putAttempts = 3
 
 // put stores an object under s.last, and retries while the outcome is unknown.
-func (s *State) put(ctx context.Context, h heading, image []byte) (Outcome, error) {
-	object, err := encode(h, image)
+func (s *State) put(ctx context.Context, h header, checkpoint []byte) (Outcome, error) {
+	object, err := encode(h, checkpoint)
 	if err != nil {
 		return NotPublished, err
 	}
@@ -98,14 +98,14 @@ func (s *State) put(ctx context.Context, h heading, image []byte) (Outcome, erro
 	return outcome, err
 }
 
-func (s *State) heading() heading {
-	return heading{Key: s.lease.Key(), Owner: s.lease.Owner(), Attempt: rand.Text()}
+func (s *State) header() header {
+	return header{Key: s.lease.Key(), Owner: s.lease.Owner(), Attempt: rand.Text()}
 }
 
 // current returns a [*ConflictError] if the state has been opened again under the same lease.
 func (s *State) current() error {
-	if newer := s.lease.Generation(); newer != s.opening.generation {
-		return &ConflictError{Generation: s.opening.generation, Newer: newer}
+	if newer := s.lease.Generation(); newer != s.marker.generation {
+		return &ConflictError{Generation: s.marker.generation, Newer: newer}
 	}
 	return nil
 }
@@ -122,11 +122,11 @@ func (s *State) usable() error {
 
 func (s *State) lock(ctx context.Context) error {
 	select {
-	case s.turn <- struct{}{}:
+	case s.sem <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
 }
 
-func (s *State) unlock() { <-s.turn }
+func (s *State) unlock() { <-s.sem }

@@ -13,7 +13,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// wantOutcome checks what Publish says of an image that is not certainly published. cause may be nil.
+// wantOutcome checks what Publish says of a checkpoint that is not certainly published. cause may be nil.
 func wantOutcome(t *testing.T, err error, outcome statestore.Outcome, cause error) {
 	t.Helper()
 	failed, ok := errors.AsType[*statestore.PublishError](err)
@@ -22,15 +22,15 @@ func wantOutcome(t *testing.T, err error, outcome statestore.Outcome, cause erro
 	}
 }
 
-func TestEachOwnerBeginsWithTheNewestImage(t *testing.T) {
-	inWorld(t, func(_ *testing.T, w *world) {
+func TestEachOwnerBeginsWithTheNewestCheckpoint(t *testing.T) {
+	inWorld(t, func(_ *testing.T, w *harness) {
 		want := "-"
 		for _, published := range [][]string{{"a", "b"}, nil, {""}, {"c"}} {
 			l := w.acquire("r")
 			s := w.open(l, want)
-			for _, image := range published {
-				w.publish(s, image)
-				want = image
+			for _, checkpoint := range published {
+				w.publish(s, checkpoint)
+				want = checkpoint
 			}
 			w.release(l)
 		}
@@ -39,7 +39,7 @@ func TestEachOwnerBeginsWithTheNewestImage(t *testing.T) {
 }
 
 func TestNothingIsUploadedWithoutALease(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
 		s := w.open(l, "-")
 		w.publish(s, "a")
@@ -71,7 +71,7 @@ type uploadFault struct {
 func uploadFaults() map[string]uploadFault {
 	return map[string]uploadFault{
 		"fails": {
-			func(f *statestoretest.Faulty) { f.FailNextPut(images) },
+			func(f *statestoretest.Faulty) { f.FailNextPut(checkpoints) },
 			statestore.NotPublished, statestore.ErrUnavailable, "a",
 		},
 		"outage": {
@@ -79,15 +79,15 @@ func uploadFaults() map[string]uploadFault {
 			statestore.NotPublished, statestore.ErrUnavailable, "a",
 		},
 		"lost answer": {
-			func(f *statestoretest.Faulty) { f.LoseNextResponse(images, statestore.ErrOutcomeUnknown) },
+			func(f *statestoretest.Faulty) { f.LoseNextResponse(checkpoints, statestore.ErrOutcomeUnknown) },
 			"", nil, "b",
 		},
 		"lost answer, and the store says that nothing was put": {
-			func(f *statestoretest.Faulty) { f.LoseNextResponse(images, statestore.ErrUnavailable) },
+			func(f *statestoretest.Faulty) { f.LoseNextResponse(checkpoints, statestore.ErrUnavailable) },
 			statestore.NotPublished, statestore.ErrUnavailable, "b",
 		},
 		"conflict with nobody": {
-			func(f *statestoretest.Faulty) { f.ConflictNextPut(images) },
+			func(f *statestoretest.Faulty) { f.ConflictNextPut(checkpoints) },
 			"", nil, "b",
 		},
 	}
@@ -97,7 +97,7 @@ func TestFailedAndLostUploads(t *testing.T) {
 	for name, test := range uploadFaults() {
 		for _, again := range []string{"", "c"} {
 			t.Run(name+" "+again, func(t *testing.T) {
-				inWorld(t, func(t *testing.T, w *world) {
+				inWorld(t, func(t *testing.T, w *harness) {
 					l := w.acquire("r")
 					s := w.open(l, "-")
 					w.publish(s, "a")
@@ -124,15 +124,15 @@ func TestFailedAndLostUploads(t *testing.T) {
 
 // Who gives up an upload does not know whether it arrives. The next one comes after it either way.
 func TestAnUploadThatIsGivenUp(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
-		late := &lateStore{ObjectStore: w.objects, match: images}
+		late := &lateStore{ObjectStore: w.objects, match: checkpoints}
 		s, _, err := statestore.Open(t.Context(), late, l)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, image := range []string{"a", "b"} {
-			wantOutcome(t, s.Publish(t.Context(), []byte(image)), statestore.Unknown, statestore.ErrOutcomeUnknown)
+		for _, checkpoint := range []string{"a", "b"} {
+			wantOutcome(t, s.Publish(t.Context(), []byte(checkpoint)), statestore.Unknown, statestore.ErrOutcomeUnknown)
 		}
 		late.match = regexp.MustCompile(`^$`)
 		w.publish(s, "c")
@@ -148,10 +148,10 @@ func TestAnUploadThatIsGivenUp(t *testing.T) {
 	})
 }
 
-func TestALostAnswerCostsNoSecondImage(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+func TestALostAnswerCostsNoSecondCheckpoint(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		s := w.open(w.acquire("r"), "-")
-		w.objects.LoseNextResponse(images, statestore.ErrOutcomeUnknown)
+		w.objects.LoseNextResponse(checkpoints, statestore.ErrOutcomeUnknown)
 		w.publish(s, "a")
 		if got := w.names(); got != "1/0 1/1" {
 			t.Errorf("the store has %s", got)
@@ -159,17 +159,17 @@ func TestALostAnswerCostsNoSecondImage(t *testing.T) {
 	})
 }
 
-// The store says that there is an image of that name. It may be this one, if the store has tried twice by
+// The store says that there is a checkpoint of that name. It may be this one, if the store has tried twice by
 // itself. But it is gone, and then the store is, too.
-func TestAnImageThatWasThere(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+func TestACheckpointThatWasThere(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		store := &hookedStore{ObjectStore: w.objects}
 		s, _, err := statestore.Open(t.Context(), store, w.acquire("r"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.objects.ConflictNextPut(images)
-		store.beforeGet = func() { w.objects.FailNextPut(images) }
+		w.objects.ConflictNextPut(checkpoints)
+		store.beforeGet = func() { w.objects.FailNextPut(checkpoints) }
 		wantOutcome(t, s.Publish(t.Context(), []byte("a")), statestore.Unknown, statestore.ErrUnavailable)
 	})
 }
@@ -207,14 +207,14 @@ func (s *lateStore) arrive(t *testing.T, want int) {
 // A function that runs again under the same lease begins with what its earlier run has published. What that
 // run still publishes is refused, also when the later one has swept all that it knew.
 func TestTwoStatesOfOneLease(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		first := w.open(l, "-")
 		w.publish(first, "a")
 		second := w.open(l, "a")
-		rejected := func(image string) {
+		rejected := func(checkpoint string) {
 			t.Helper()
-			err := first.Publish(t.Context(), []byte(image))
+			err := first.Publish(t.Context(), []byte(checkpoint))
 			wantOutcome(t, err, statestore.NotPublished, nil)
 			if !errors.As(err, new(*statestore.ConflictError)) {
 				t.Errorf("got %v", err)
@@ -236,9 +236,9 @@ func TestTwoStatesOfOneLease(t *testing.T) {
 // The earlier run has an upload that was not answered, and is there. The later run begins with it, and sweeps
 // it: its name is free again.
 func TestAnEarlierStateIsNotFooledByAGarbageCollection(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
-		late := &lateStore{ObjectStore: w.objects, match: images}
+		late := &lateStore{ObjectStore: w.objects, match: checkpoints}
 		first, _, err := statestore.Open(t.Context(), late, l)
 		if err != nil {
 			t.Fatal(err)
@@ -258,9 +258,9 @@ func TestAnEarlierStateIsNotFooledByAGarbageCollection(t *testing.T) {
 }
 
 func TestPublishWaitsForItsTurnOnlyAsLongAsItMay(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		s := w.open(w.acquire("r"), "-")
-		w.objects.SlowPuts(images, statestoretest.Delay(time.Minute))
+		w.objects.SlowPuts(checkpoints, statestoretest.Delay(time.Minute))
 		slow := make(chan error)
 		go func() { slow <- s.Publish(t.Context(), []byte("a")) }()
 		advance(time.Second)

@@ -69,7 +69,7 @@ func (c *counts) add(o counts) {
 	c.swept += o.swept
 }
 
-// randomRun is one run. An image is a list of changes, each with a name of its own.
+// randomRun is one run. A checkpoint is a list of changes, each with a name of its own.
 type randomRun struct {
 	t          *testing.T
 	slowClocks bool
@@ -144,14 +144,14 @@ func (c slowClock) Monotonic() time.Duration { return c.Clock.Monotonic() / 3 }
 // own is what a replica does as the owner. It does not heed the end of its lease, only what the state
 // says. It returns its State, with which a later run still tries to publish.
 func (r *randomRun) own(ctx context.Context, objects statestore.ObjectStore, l *holder.Lease, earlier *statestore.State) (*statestore.State, error) {
-	state, image, err := statestore.Open(ctx, objects, l)
+	state, checkpoint, err := statestore.Open(ctx, objects, l)
 	if errors.As(err, new(*statestore.CorruptError)) {
 		r.t.Errorf("epoch %d: %v", l.Epoch(), err)
 	}
 	if err != nil {
 		return earlier, err
 	}
-	changes := strings.Fields(string(image))
+	changes := strings.Fields(string(checkpoint))
 	r.began(l.Epoch(), changes)
 	if earlier != nil {
 		r.late.Go(func() {
@@ -201,7 +201,7 @@ func (r *randomRun) count(what *int) {
 	*what++
 }
 
-// began checks the image with which an owner begins.
+// began checks the checkpoint with which an owner begins.
 func (r *randomRun) began(epoch uint64, changes []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -233,7 +233,7 @@ func (r *randomRun) began(epoch uint64, changes []string) {
 	}
 }
 
-// published notes the outcome for an image whose last change is new, and returns whether the owner goes
+// published notes the outcome for a checkpoint whose last change is new, and returns whether the owner goes
 // on with it.
 func (r *randomRun) published(epoch uint64, changes []string, err error) bool {
 	r.mu.Lock()

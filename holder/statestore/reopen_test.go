@@ -17,7 +17,7 @@ func wantConflict(t *testing.T, err error) {
 }
 
 func TestOlderStateEndsWhenOpenBegins(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		old := w.open(l, "-")
 		w.publish(old, "a")
@@ -35,7 +35,7 @@ func TestOlderStateEndsWhenOpenBegins(t *testing.T) {
 }
 
 func TestLaterOfTwoConcurrentOpensWins(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		w.objects.SlowPuts(openings, func(context.Context) {
 			w.objects.SlowPuts(nil, nil)
@@ -47,16 +47,16 @@ func TestLaterOfTwoConcurrentOpensWins(t *testing.T) {
 	})
 }
 
-// The response to a put is lost, and the image is restored and swept before Publish can verify it.
-func TestRestoredImageIsNotReportedAsUnpublished(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+// The response to a put is lost, and the checkpoint is restored and swept before Publish can verify it.
+func TestRestoredCheckpointIsNotReportedAsUnpublished(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		store := &hookedStore{ObjectStore: w.objects}
 		old, _, err := statestore.Open(t.Context(), store, l)
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.objects.LoseNextResponse(images, statestore.ErrOutcomeUnknown)
+		w.objects.LoseNextResponse(checkpoints, statestore.ErrOutcomeUnknown)
 		store.beforeGet = func() {
 			reopened := w.open(l, "a")
 			w.publish(reopened, "b")
@@ -70,8 +70,8 @@ func TestRestoredImageIsNotReportedAsUnpublished(t *testing.T) {
 	})
 }
 
-func TestImageSweptByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+func TestCheckpointSweptByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		old, _ := w.acquirePaused()
 		w.publish(w.open(old, "-"), "a")
 		store := &hookedStore{ObjectStore: w.objects, beforeGet: func() {
@@ -88,8 +88,8 @@ func TestImageSweptByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
 
 // Another cluster that shares the store can have the same epoch and generation.
 func TestForeignObjectIsNotMistakenForOwnUpload(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
-		other := &world{t: t, leases: newLeases(), objects: w.objects}
+	inWorld(t, func(t *testing.T, w *harness) {
+		other := &harness{t: t, leases: newLeases(), objects: w.objects}
 		w.objects.SlowPuts(openings, func(context.Context) {
 			w.objects.SlowPuts(nil, nil)
 			other.open(other.acquire("r"), "-")

@@ -24,12 +24,12 @@ func TestATakeoverDuringAnUpload(t *testing.T) {
 		"the upload is faster":    {false, "late"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) {
+			inWorld(t, func(t *testing.T, w *harness) {
 				old := w.acquire("old")
 				s := w.open(old, "-")
 				w.publish(s, "acknowledged")
 				var next *holder.Lease
-				w.objects.SlowPuts(images, func(context.Context) {
+				w.objects.SlowPuts(checkpoints, func(context.Context) {
 					w.objects.SlowPuts(nil, nil)
 					w.release(old)
 					next = w.acquire("next")
@@ -43,7 +43,7 @@ func TestATakeoverDuringAnUpload(t *testing.T) {
 					t.Errorf("the old owner learns %v", err)
 				}
 				w.open(next, test.want) // again, or for the first time
-				w.release(next)         // without an image of its own
+				w.release(next)         // without a checkpoint of its own
 				w.open(w.acquire("third"), test.want)
 			})
 		})
@@ -51,14 +51,14 @@ func TestATakeoverDuringAnUpload(t *testing.T) {
 }
 
 // The cluster cannot be reached, and the upload takes longer than the lease lasts by the owner's clock. When
-// the cluster is back in time, the owner goes on, and its next image is certain.
+// the cluster is back in time, the owner goes on, and its next checkpoint is certain.
 func TestAnUploadOutlastsTheLease(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		leases := leasetest.NewFaulty(w.leases)
 		l := w.acquireWith(leases, holder.Config{Owner: "r", TTL: ttl, Margin: ttl / 2, Clock: lease.NewSystemClock()})
 		s := w.open(l, "-")
 		leases.Partition()
-		w.objects.SlowPuts(images, statestoretest.Delay(ttl/2))
+		w.objects.SlowPuts(checkpoints, statestoretest.Delay(ttl/2))
 		err := s.Publish(t.Context(), []byte("a"))
 		wantOutcome(t, err, statestore.LeaseEnded, nil)
 		if fenced, ok := errors.AsType[*lease.FencedError](err); !ok || fenced.Reason != lease.ReasonExpiredLocally {
@@ -76,13 +76,13 @@ func TestAnUploadOutlastsTheLease(t *testing.T) {
 }
 
 // An owner that is told to stop still owns the key while its function runs, and publishes what it has.
-func TestTheLastImageOfAnOwner(t *testing.T) {
+func TestTheLastCheckpointOfAnOwner(t *testing.T) {
 	for name, stop := range map[string]func(cancel context.CancelFunc, h *holder.Holder) error{
 		"context":  func(cancel context.CancelFunc, _ *holder.Holder) error { cancel(); return nil },
 		"shutdown": func(_ context.CancelFunc, h *holder.Holder) error { return h.Shutdown(context.Background()) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *world) {
+			inWorld(t, func(t *testing.T, w *harness) {
 				h, err := holder.New(w.leases, holder.Config{Owner: "r", TTL: ttl, Clock: lease.NewSystemClock()})
 				if err != nil {
 					t.Fatal(err)
@@ -114,7 +114,7 @@ func TestTheLastImageOfAnOwner(t *testing.T) {
 // The old owner's machine was paused, so it holds its lease by its own clock, and publishes at
 // the same time as the new one.
 func TestTwoReplicasPublishAtOnce(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		old, _ := w.acquirePaused()
 		s := w.open(old, "-")
 		w.publish(s, "a")
@@ -122,7 +122,7 @@ func TestTwoReplicasPublishAtOnce(t *testing.T) {
 		next := w.acquire("next")
 		s2 := w.open(next, "a")
 		results := make(chan error, 2)
-		w.objects.SlowPuts(images, statestoretest.Delay(time.Second))
+		w.objects.SlowPuts(checkpoints, statestoretest.Delay(time.Second))
 		go func() { results <- s.Publish(t.Context(), []byte("of the old one")) }()
 		go func() { results <- s2.Publish(t.Context(), []byte("b")) }()
 		for range 2 {

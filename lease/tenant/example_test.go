@@ -29,7 +29,7 @@ func Example() {
 	// organization_id is "../etc": it must be 1 to 63 of a-z, 0-9 and -, not beginning with -
 }
 
-// From who somebody is to the folder of their state, which this replica alone writes to. A real
+// From who somebody is to the directory of their state, which this replica alone writes to. A real
 // program has a client of a cluster as its store: client.Dial in holder/client.
 func Example_ownATenant() {
 	ctx := context.Background()

@@ -195,7 +195,7 @@ func TestRefBuildsKeyAndPath(t *testing.T) {
 		t.Errorf("StateRoot() = %q, %v, want %q", path, err, want)
 	}
 	if _, err := os.Stat(root); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("naming a folder touched the file system: %v", err)
+		t.Errorf("naming a directory touched the file system: %v", err)
 	}
 }
 

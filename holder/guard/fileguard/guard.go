@@ -125,20 +125,20 @@ const (
 
 // lock acquires the in-process semaphore, then the file lock at path. It returns a function that
 // releases both.
-func (g *Guard) lock(ctx context.Context, turn chan struct{}, path string) (unlock func(), err error) {
+func (g *Guard) lock(ctx context.Context, sem chan struct{}, path string) (unlock func(), err error) {
 	select {
-	case turn <- struct{}{}:
+	case sem <- struct{}{}:
 	case <-ctx.Done():
-		return nil, waited(ctx, path)
+		return nil, lockWaitError(ctx, path)
 	}
 	f, err := lockFile(ctx, path)
 	if err != nil {
-		<-turn
+		<-sem
 		return nil, err
 	}
 	return func() {
 		_ = f.Close() // releases the lock; nothing was written
-		<-turn
+		<-sem
 	}, nil
 }
 
@@ -160,11 +160,11 @@ func lockFile(ctx context.Context, path string) (*os.File, error) {
 		case <-timer.C:
 		case <-ctx.Done():
 			timer.Stop()
-			return nil, errors.Join(waited(ctx, path), f.Close())
+			return nil, errors.Join(lockWaitError(ctx, path), f.Close())
 		}
 	}
 }
 
-func waited(ctx context.Context, path string) error {
+func lockWaitError(ctx context.Context, path string) error {
 	return fmt.Errorf("wait for lock %s: %w", path, context.Cause(ctx))
 }

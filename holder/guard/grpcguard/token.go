@@ -39,11 +39,11 @@ func WithToken(ctx context.Context, token guard.Token) context.Context {
 // TokenOf returns the token of an incoming call, or a [*lease.InvalidError] if it is missing or
 // invalid.
 func TokenOf(ctx context.Context) (guard.Token, error) {
-	key, err := only(ctx, KeyMetadata)
+	key, err := singleValue(ctx, KeyMetadata)
 	if err != nil {
 		return guard.Token{}, err
 	}
-	text, err := only(ctx, EpochMetadata)
+	text, err := singleValue(ctx, EpochMetadata)
 	if err != nil {
 		return guard.Token{}, err
 	}
@@ -56,7 +56,7 @@ func TokenOf(ctx context.Context) (guard.Token, error) {
 }
 
 // singleValue returns the value of a metadata key that must appear exactly once.
-func only(ctx context.Context, name string) (string, error) {
+func singleValue(ctx context.Context, name string) (string, error) {
 	values := metadata.ValueFromIncomingContext(ctx, name)
 	if len(values) != 1 {
 		return "", &lease.InvalidError{Field: name, Problem: fmt.Sprintf("appears %d times", len(values)), Limit: "set exactly once"}

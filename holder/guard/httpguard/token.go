@@ -29,7 +29,7 @@ func SetToken(h http.Header, token guard.Token) {
 
 // TokenOf returns the token in h, or a [*lease.InvalidError] if it is missing or invalid.
 func TokenOf(h http.Header) (guard.Token, error) {
-	text, err := only(h, KeyHeader)
+	text, err := singleValue(h, KeyHeader)
 	if err != nil {
 		return guard.Token{}, err
 	}
@@ -46,7 +46,7 @@ func TokenOf(h http.Header) (guard.Token, error) {
 }
 
 func epochIn(h http.Header, name string) (uint64, error) {
-	text, err := only(h, name)
+	text, err := singleValue(h, name)
 	if err != nil {
 		return 0, err
 	}
@@ -58,7 +58,7 @@ func epochIn(h http.Header, name string) (uint64, error) {
 }
 
 // singleValue returns the value of a header that must appear exactly once.
-func only(h http.Header, name string) (string, error) {
+func singleValue(h http.Header, name string) (string, error) {
 	values := h.Values(name)
 	if len(values) != 1 {
 		return "", &lease.InvalidError{Field: name, Problem: fmt.Sprintf("appears %d times", len(values)), Limit: "set exactly once"}
@@ -83,7 +83,7 @@ func WriteError(w http.ResponseWriter, err error) {
 	http.Error(w, "cannot check the fencing token; not applied, safe to retry", http.StatusServiceUnavailable)
 }
 
-// ErrorOf returns the [*guard.StaleError] that a response reports, and nil for every other
+// ErrorOf returns the [*guard.StaleError] that a response reports, and nil forevery other
 // response.
 func ErrorOf(r *http.Response) error {
 	if r.StatusCode != http.StatusPreconditionFailed {

@@ -56,7 +56,7 @@ func (g *Guard) Update(ctx context.Context, name string, token guard.Token, chan
 		return nil, err
 	}
 	for pause := minPause; ; pause = min(2*pause, maxPause) {
-		body, err := g.try(ctx, name, token, change)
+		body, err := g.tryUpdate(ctx, name, token, change)
 		if !errors.Is(err, ErrChanged) {
 			return body, err
 		}
@@ -76,7 +76,7 @@ const (
 	maxPause = time.Second
 )
 
-func (g *Guard) try(ctx context.Context, name string, token guard.Token, change func([]byte) ([]byte, error)) ([]byte, error) {
+func (g *Guard) tryUpdate(ctx context.Context, name string, token guard.Token, change func([]byte) ([]byte, error)) ([]byte, error) {
 	object, err := g.bucket.Get(ctx, name)
 	var body []byte
 	switch {

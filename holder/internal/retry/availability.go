@@ -23,34 +23,34 @@ const (
 // Availability logs the start and end of store outages. It is driven by attempts and has no timer.
 // It is safe for concurrent use.
 type Availability struct {
-	Log      logqueue.Logger // set before the first use
-	troubled atomic.Bool     // an attempt has failed since the last success
+	Log     logqueue.Logger // set before the first use
+	failing atomic.Bool     // an attempt has failed since the last success
 
-	mu     sync.Mutex
-	began  time.Time     // the first such try
-	latest time.Time     // and the latest
-	next   time.Duration // outage duration at which to log next
-	asked  []string      // tried since began
+	mu        sync.Mutex
+	began     time.Time     // the first such attempt
+	latest    time.Time     // and the latest
+	next      time.Duration // outage duration at which to log next
+	endpoints []string      // tried since began
 	// rejected has the time of the latest line about another cluster or a rollback.
 	rejected map[lease.Code]time.Time
 }
 
 // Served records an attempt that a node served.
 func (a *Availability) Served() {
-	if !a.troubled.Load() {
+	if !a.failing.Load() {
 		return
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.troubled.Load() && a.next > firstOutageLog {
+	if a.failing.Load() && a.next > firstOutageLog {
 		a.Log.Info("the cluster is available again", "after", time.Since(a.began).Round(time.Second))
 	}
 	a.clearLocked()
 }
 
 func (a *Availability) clearLocked() {
-	a.troubled.Store(false)
-	a.asked, a.next = nil, firstOutageLog
+	a.failing.Store(false)
+	a.endpoints, a.next = nil, firstOutageLog
 }
 
 // logRejectedLocked logs a wrong cluster or a rollback immediately, with a rate limit. Both need an
@@ -67,20 +67,20 @@ func (a *Availability) logRejectedLocked(now time.Time, addr string, err error) 
 	a.Log.Warn("cannot use the cluster at this endpoint", "reason", code, "endpoint", addr, "error", err)
 }
 
-// Failed records a try that was not served. addr is empty if it is not known.
+// Failed records an attempt that was not served. addr is empty if it is not known.
 func (a *Availability) Failed(addr string, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	now := time.Now()
 	a.logRejectedLocked(now, addr, err)
-	if !a.troubled.Load() || now.Sub(a.latest) > outageMemory {
+	if !a.failing.Load() || now.Sub(a.latest) > outageMemory {
 		a.clearLocked()
 		a.began = now
-		a.troubled.Store(true)
+		a.failing.Store(true)
 	}
 	a.latest = now
-	if addr != "" && !slices.Contains(a.asked, addr) {
-		a.asked = append(a.asked, addr)
+	if addr != "" && !slices.Contains(a.endpoints, addr) {
+		a.endpoints = append(a.endpoints, addr)
 	}
 	lasted := now.Sub(a.began)
 	if lasted < a.next {
@@ -88,8 +88,8 @@ func (a *Availability) Failed(addr string, err error) {
 	}
 	a.next = lasted + min(lasted, maxOutageLog)
 	about := []any{"for", lasted.Round(time.Second), "error", err}
-	if len(a.asked) > 0 {
-		about = append(about, "asked", strings.Join(a.asked, ", "))
+	if len(a.endpoints) > 0 {
+		about = append(about, "endpoints", strings.Join(a.endpoints, ", "))
 	}
 	a.Log.Warn("the cluster is unavailable: no node responds, or there is no leader; retrying", about...)
 }

@@ -6,7 +6,7 @@ func states() []Mutant {
 		pkg     = "./holder/statestore"
 		open    = "holder/statestore/open.go"
 		publish = "holder/statestore/publish.go"
-		sweep   = "holder/statestore/sweep.go"
+		sweep   = "holder/statestore/gc.go"
 	)
 	return []Mutant{
 		{
@@ -16,7 +16,7 @@ func states() []Mutant {
 		},
 		{
 			Name: "state-opened-unconfirmed", Rule: "an owner begins only if it had the lease when its opening was there",
-			Edits:   []Edit{{open, "return image, s.confirm(ctx)", "return image, s.lease.Check()"}},
+			Edits:   []Edit{{open, "return checkpoint, s.confirm(ctx)", "return checkpoint, s.lease.Check()"}},
 			Package: pkg, Test: "TestAFormerOwnerOpensNothing",
 		},
 		{
@@ -36,7 +36,7 @@ func states() []Mutant {
 		},
 		{
 			Name: "state-of-an-earlier-run", Rule: "what an earlier run publishes under the same lease does not count",
-			Edits:   []Edit{{publish, "newer != s.opening.generation {", "false {"}},
+			Edits:   []Edit{{publish, "newer != s.marker.generation {", "false {"}},
 			Package: pkg, Test: "TestTwoStatesOfOneLease",
 		},
 		{
@@ -51,7 +51,7 @@ func states() []Mutant {
 		},
 		{
 			Name: "state-swept-with-the-rest", Rule: "a sweep leaves the newest image, also of an earlier epoch",
-			Edits:   []Edit{{sweep, "kept := []ref{newest, s.opening}", "kept := []ref{s.opening}"}},
+			Edits:   []Edit{{sweep, "kept := []ref{newest, s.marker}", "kept := []ref{s.marker}"}},
 			Package: pkg, Test: "TestRandomRuns",
 		},
 	}

@@ -144,7 +144,7 @@ func holders() []Mutant {
 	return []Mutant{
 		{
 			Name: "counted-from-the-receipt", Rule: "a holder counts from the send, not from the answer",
-			Edits: []Edit{{"holder/tries.go", "sent = result.SentAt", "sent = h.clock.Monotonic()"}},
+			Edits: []Edit{{"holder/attempts.go", "sent = result.SentAt", "sent = h.clock.Monotonic()"}},
 			Test:  "TestAnAnswerThatComesLate",
 		},
 		{

@@ -28,7 +28,7 @@ func (s *State) GarbageCollect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, prefix := range s.sweepable(refs, newest) {
+	for _, prefix := range s.garbagePrefixes(refs, newest) {
 		if err := s.objects.DeletePrefix(ctx, s.dir+prefix); err != nil {
 			return err
 		}
@@ -38,11 +38,11 @@ func (s *State) GarbageCollect(ctx context.Context) error {
 
 // garbagePrefixes returns prefixes that cover all unneeded objects and no needed one, present or
 // future. The needed objects are newest, this State's open marker, and everything after both.
-func (s *State) sweepable(refs []ref, newest ref) []string {
+func (s *State) garbagePrefixes(refs []ref, newest ref) []string {
 	epoch := s.lease.Epoch()
-	kept := []ref{newest, s.opening}
+	kept := []ref{newest, s.marker}
 	needed := func(r ref) bool {
-		return slices.Contains(kept, r) || s.opening.before(r) && newest.before(r)
+		return slices.Contains(kept, r) || s.marker.before(r) && newest.before(r)
 	}
 	if s.lease.ForgottenAtEpoch() >= epoch {
 		next := ref{epoch: epoch + 1}

@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func (w *world) sweep(s *statestore.State, left string) {
+func (w *harness) sweep(s *statestore.State, left string) {
 	w.t.Helper()
 	if err := s.GarbageCollect(w.t.Context()); err != nil {
 		w.t.Fatal(err)
@@ -22,12 +22,12 @@ func (w *world) sweep(s *statestore.State, left string) {
 }
 
 func TestAGarbageCollectionLeavesWhatARestoreNeeds(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
 		s := w.open(l, "-")
 		w.sweep(s, "1/0")
-		for _, image := range []string{"a", "b", "c"} {
-			w.publish(s, image)
+		for _, checkpoint := range []string{"a", "b", "c"} {
+			w.publish(s, checkpoint)
 		}
 		w.sweep(s, "1/0 1/3")
 		w.publish(s, "d")
@@ -51,23 +51,23 @@ func TestAGarbageCollectionLeavesWhatARestoreNeeds(t *testing.T) {
 	})
 }
 
-// A sweep may stop anywhere. An owner that opens the state then has the newest image, and the next
+// A sweep may stop anywhere. An owner that opens the state then has the newest checkpoint, and the next
 // sweep deletes the rest.
 func TestAGarbageCollectionThatFailsHalfWay(t *testing.T) {
 	for deletions := range 5 {
-		for name, fail := range map[string]func(w *world){
-			"failed":      func(w *world) { w.objects.FailNextDelete() },
-			"lost answer": func(w *world) { w.objects.LoseNextResponse(anything, statestore.ErrUnavailable) },
+		for name, fail := range map[string]func(w *harness){
+			"failed":      func(w *harness) { w.objects.FailNextDelete() },
+			"lost answer": func(w *harness) { w.objects.LoseNextResponse(anything, statestore.ErrUnavailable) },
 		} {
 			t.Run(name, func(t *testing.T) {
-				inWorld(t, func(t *testing.T, w *world) {
+				inWorld(t, func(t *testing.T, w *harness) {
 					l := w.acquire("r1")
 					w.publish(w.open(l, "-"), "a")
 					w.release(l)
 					l = w.acquire("r2")
 					s := w.open(l, "a")
-					for _, image := range []string{"b", "c", "d"} {
-						w.publish(s, image)
+					for _, checkpoint := range []string{"b", "c", "d"} {
+						w.publish(s, checkpoint)
 					}
 					left := deletions
 					w.objects.Heal()
@@ -104,8 +104,8 @@ func (s *deletingStore) DeletePrefix(ctx context.Context, prefix string) error {
 }
 
 // What appears while a sweep is under way is newer than what it knows.
-func TestImagesThatArePublishedDuringAGarbageCollection(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+func TestCheckpointsThatArePublishedDuringAGarbageCollection(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
 		s := w.open(l, "-")
 		w.publish(s, "a")
@@ -123,8 +123,8 @@ func TestImagesThatArePublishedDuringAGarbageCollection(t *testing.T) {
 	})
 }
 
-func TestAGarbageCollectionOfManyImagesTakesFewCalls(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+func TestAGarbageCollectionOfManyCheckpointsTakesFewCalls(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		for range 12 {
 			l := w.acquire("r")
 			if _, _, err := statestore.Open(t.Context(), w.objects, l); err != nil {
@@ -141,7 +141,7 @@ func TestAGarbageCollectionOfManyImagesTakesFewCalls(t *testing.T) {
 			w.publish(s, "a")
 		}
 		w.sweep(s, "13/0 13/1234")
-		if want := 1 + 3 + 9 + 9 + 9 + 2 + 3 + 4; calls != want { // epochs, then images, by their digits
+		if want := 1 + 3 + 9 + 9 + 9 + 2 + 3 + 4; calls != want { // epochs, then checkpoints, by their digits
 			t.Errorf("%d deletions, want %d", calls, want)
 		}
 	})
@@ -149,7 +149,7 @@ func TestAGarbageCollectionOfManyImagesTakesFewCalls(t *testing.T) {
 
 // A lease can outlast any number of runs, and what is remembered of them is bounded.
 func TestManyRunsUnderOneLease(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		want := "-"
 		for i := range 250 {
@@ -163,15 +163,15 @@ func TestManyRunsUnderOneLease(t *testing.T) {
 			}
 		}
 		if n := len(strings.Fields(w.names())); n != 2 {
-			t.Errorf("the last sweep has left %d objects, want an opening and an image", n)
+			t.Errorf("the last sweep has left %d objects, want an opening and a checkpoint", n)
 		}
 	})
 }
 
-// An owner that was paused holds its lease by its own clock. Its newest image is not what the new owner
+// An owner that was paused holds its lease by its own clock. Its newest checkpoint is not what the new owner
 // began with, so it must not delete any other.
 func TestAFormerOwnerSweepsNothing(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(t *testing.T, w *harness) {
 		old, leases := w.acquirePaused()
 		s := w.open(old, "-")
 		w.publish(s, "a")

@@ -13,10 +13,10 @@ import (
 )
 
 // List implements [ObjectStore]. It walks only the subdirectory that prefix names.
-func (f *Directory) List(ctx context.Context, prefix string) ([]string, error) {
-	top := f.dir
+func (d *Directory) List(ctx context.Context, prefix string) ([]string, error) {
+	top := d.dir
 	if slash := strings.LastIndexByte(prefix, '/'); slash > 0 {
-		path, err := f.path(prefix[:slash])
+		path, err := d.path(prefix[:slash])
 		if err != nil {
 			return nil, err
 		}
@@ -33,7 +33,7 @@ func (f *Directory) List(ctx context.Context, prefix string) ([]string, error) {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		relative, err := filepath.Rel(f.dir, path)
+		relative, err := filepath.Rel(d.dir, path)
 		name := filepath.ToSlash(relative)
 		if err == nil && entry.Type().IsRegular() && entry.Name()[0] != '.' && strings.HasPrefix(name, prefix) {
 			names = append(names, name)
@@ -41,7 +41,7 @@ func (f *Directory) List(ctx context.Context, prefix string) ([]string, error) {
 		return err
 	})
 	if err == nil && names == nil {
-		_, err = os.Stat(f.dir) // a missing store is not an empty one
+		_, err = os.Stat(d.dir) // a missing store is not an empty one
 	}
 	if err != nil {
 		return nil, fmt.Errorf("list %s: %w: %w", prefix, ErrUnavailable, err)
@@ -50,14 +50,14 @@ func (f *Directory) List(ctx context.Context, prefix string) ([]string, error) {
 }
 
 // DeletePrefix implements [ObjectStore].
-func (f *Directory) DeletePrefix(ctx context.Context, prefix string) error {
-	names, err := f.List(ctx, prefix)
+func (d *Directory) DeletePrefix(ctx context.Context, prefix string) error {
+	names, err := d.List(ctx, prefix)
 	if err != nil {
 		return err
 	}
 	for _, name := range names {
-		path := filepath.Join(f.dir, filepath.FromSlash(name))
-		err := f.begin("delete")
+		path := filepath.Join(d.dir, filepath.FromSlash(name))
+		err := d.begin("delete")
 		if err == nil && ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
@@ -68,25 +68,25 @@ func (f *Directory) DeletePrefix(ctx context.Context, prefix string) error {
 			return fmt.Errorf("delete %s: %w: %w", name, ErrUnavailable, err)
 		}
 	}
-	return f.tidy(names)
+	return d.finishDelete(names)
 }
 
 // finishDelete removes empty directories and makes the deletion of names durable.
-func (f *Directory) tidy(names []string) error {
+func (d *Directory) finishDelete(names []string) error {
 	done := map[string]bool{}
 	for _, name := range names {
-		path := filepath.Join(f.dir, filepath.FromSlash(name))
+		path := filepath.Join(d.dir, filepath.FromSlash(name))
 		if dir := filepath.Dir(path); done[dir] {
 			continue
 		} else {
 			done[dir] = true
 		}
-		for dir := filepath.Dir(path); dir != f.dir; dir = filepath.Dir(dir) {
+		for dir := filepath.Dir(path); dir != d.dir; dir = filepath.Dir(dir) {
 			if os.Remove(dir) != nil {
 				break // not empty
 			}
 		}
-		if err := f.syncFolders(path); err != nil {
+		if err := d.syncParents(path); err != nil {
 			return fmt.Errorf("delete %s: %w: %w", name, ErrOutcomeUnknown, err)
 		}
 	}
@@ -95,15 +95,15 @@ func (f *Directory) tidy(names []string) error {
 
 // syncParents syncs every directory from path's parent up to the store's root, since any of them
 // may be new. It skips those that no longer exist.
-func (f *Directory) syncFolders(path string) error {
-	if err := f.begin("sync the directories"); err != nil {
+func (d *Directory) syncParents(path string) error {
+	if err := d.begin("sync the directories"); err != nil {
 		return err
 	}
 	for dir := filepath.Dir(path); ; dir = filepath.Dir(dir) {
 		if err := atomicfile.SyncDir(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		if dir == f.dir {
+		if dir == d.dir {
 			return nil
 		}
 	}

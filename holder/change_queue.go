@@ -12,7 +12,7 @@ import (
 const maxChanges = 10_000
 
 // changeQueue delivers changes to a callback, in order, on its own goroutine.
-type changes struct {
+type changeQueue struct {
 	deliver func(Change)
 	joined  sync.WaitGroup
 
@@ -24,15 +24,15 @@ type changes struct {
 }
 
 // startChangeQueue starts delivery. If deliver is nil, changes are dropped.
-func startChanges(deliver func(Change)) *changes {
-	c := &changes{deliver: deliver, limit: maxChanges, more: make(chan struct{}, 1)}
+func startChangeQueue(deliver func(Change)) *changeQueue {
+	c := &changeQueue{deliver: deliver, limit: maxChanges, more: make(chan struct{}, 1)}
 	if deliver != nil {
 		c.joined.Go(c.deliverLoop)
 	}
 	return c
 }
 
-func (c *changes) add(change Change) {
+func (c *changeQueue) add(change Change) {
 	if c.deliver == nil {
 		return
 	}
@@ -50,7 +50,7 @@ func (c *changes) add(change Change) {
 // compactLocked keeps only the latest change of each lease, and drops leases that ended before the
 // callback saw them. The queue is thus limited to the current leases plus those that existed when
 // the callback blocked.
-func (c *changes) compactLocked() {
+func (c *changeQueue) compactLocked() {
 	seen := map[*Lease]bool{}
 	var latest []Change
 	for _, change := range slices.Backward(c.queue) {
@@ -69,7 +69,7 @@ func (c *changes) compactLocked() {
 	c.queue, c.limit = latest, max(maxChanges, 2*len(latest))
 }
 
-func (c *changes) deliverLoop() {
+func (c *changeQueue) deliverLoop() {
 	for range c.more {
 		batch, closed := c.take()
 		for _, change := range batch {
@@ -82,7 +82,7 @@ func (c *changes) deliverLoop() {
 }
 
 // take empties the queue.
-func (c *changes) take() (batch []Change, closed bool) {
+func (c *changeQueue) take() (batch []Change, closed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	batch = c.queue
@@ -94,7 +94,7 @@ func (c *changes) take() (batch []Change, closed bool) {
 }
 
 // close delivers the remaining changes and returns after the last call.
-func (c *changes) close() {
+func (c *changeQueue) close() {
 	c.mu.Lock()
 	c.closed = true
 	c.mu.Unlock()

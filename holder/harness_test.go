@@ -23,13 +23,13 @@ const (
 	aKey   = "acme/tenant-7"
 )
 
-// world is a store in memory with everything that can go wrong between it and its
+// harness is a store in memory with everything that can go wrong between it and its
 // holders. All of it is in one bubble of testing/synctest, which also holds that no
 // goroutine is left over.
 //
 // Its clocks stand still until [world.advance]; a timer then fires only while the test
 // waits for something. So nothing happens that a test did not ask for.
-type world struct {
+type harness struct {
 	t      *testing.T
 	clock  *leasetest.ManualClock // the store's
 	memory *leasetest.Memory
@@ -37,11 +37,11 @@ type world struct {
 	clocks []*leasetest.ManualClock // the replicas'
 }
 
-// inWorld runs test in a world of its own.
-func inWorld(t *testing.T, test func(t *testing.T, w *world)) {
+// withHarness runs test in a world of its own.
+func withHarness(t *testing.T, test func(t *testing.T, w *harness)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		w := &world{t: t, clock: leasetest.NewManualClock(time.Now())}
+		w := &harness{t: t, clock: leasetest.NewManualClock(time.Now())}
 		w.memory = leasetest.NewMemory(w.clock)
 		w.faulty = leasetest.NewFaulty(w.memory)
 		test(t, w)
@@ -50,10 +50,10 @@ func inWorld(t *testing.T, test func(t *testing.T, w *world)) {
 
 // inLiveWorld runs test in a world whose clocks all follow the bubble's time: they move
 // while the test waits.
-func inLiveWorld(t *testing.T, test func(t *testing.T, w *world)) {
+func inLiveWorld(t *testing.T, test func(t *testing.T, w *harness)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		w := &world{t: t}
+		w := &harness{t: t}
 		w.memory = leasetest.NewMemory(lease.NewSystemClock())
 		w.faulty = leasetest.NewFaulty(w.memory)
 		test(t, w)
@@ -61,7 +61,7 @@ func inLiveWorld(t *testing.T, test func(t *testing.T, w *world)) {
 }
 
 // replica returns the clock of another replica.
-func (w *world) replica() *leasetest.ManualClock {
+func (w *harness) replica() *leasetest.ManualClock {
 	clock := leasetest.NewManualClock(time.Now())
 	clock.Advance(5 * time.Second) // clocks have nothing to do with each other
 	w.clocks = append(w.clocks, clock)
@@ -69,12 +69,12 @@ func (w *world) replica() *leasetest.ManualClock {
 }
 
 // advance has d pass everywhere, once everything has come to rest.
-func (w *world) advance(d time.Duration) {
+func (w *harness) advance(d time.Duration) {
 	synctest.Wait()
 	w.pass(d)
 }
 
-func (w *world) pass(d time.Duration) {
+func (w *harness) pass(d time.Duration) {
 	w.clock.Advance(d)
 	for _, clock := range w.clocks {
 		clock.Advance(d)
@@ -82,7 +82,7 @@ func (w *world) pass(d time.Duration) {
 }
 
 // holder returns a holder of that owner, closed at the end of the test.
-func (w *world) holder(owner string, clock lease.Clock, change ...func(*holder.Config)) *holder.Holder {
+func (w *harness) holder(owner string, clock lease.Clock, change ...func(*holder.Config)) *holder.Holder {
 	w.t.Helper()
 	return newHolder(w.t, w.faulty, holder.Config{Owner: owner, TTL: ttl, Margin: margin, Clock: clock}, change...)
 }
@@ -101,7 +101,7 @@ func newHolder(t *testing.T, store lease.Store, config holder.Config, change ...
 }
 
 // hold has owner acquire the key.
-func (w *world) hold(owner string, clock lease.Clock) *holder.Lease {
+func (w *harness) hold(owner string, clock lease.Clock) *holder.Lease {
 	w.t.Helper()
 	return acquire(w.t, w.holder(owner, clock), aKey)
 }
@@ -116,7 +116,7 @@ func acquire(t *testing.T, h *holder.Holder, key string) *holder.Lease {
 }
 
 // record returns what the store has of the key, without passing through faults.
-func (w *world) record() lease.Result {
+func (w *harness) record() lease.Result {
 	w.t.Helper()
 	result, err := w.memory.Get(w.t.Context(), lease.GetRequest{Key: aKey})
 	if err != nil {

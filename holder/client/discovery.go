@@ -25,8 +25,8 @@ func (c *conns) learnMembers(addr string) {
 	c.background.Go(func() {
 		ctx, cancel := context.WithTimeout(c.lifetime, membersInterval)
 		defer cancel()
-		among := func() []string { return append([]string{addr}, c.addresses()...) }
-		if status, err := call(ctx, c, &rpc[*leasepb.StatusResponse]{effect: wire.Reads, among: among, do: askStatus, quiet: true}); err == nil {
+		targets := func() []string { return append([]string{addr}, c.addresses()...) }
+		if status, err := call(ctx, c, &rpc[*leasepb.StatusResponse]{effect: wire.Reads, targets: targets, do: fetchStatus, quiet: true}); err == nil {
 			c.setMembers(status.GetMembers())
 		}
 	})
@@ -37,7 +37,7 @@ func (c *conns) learnMembersNow(ctx context.Context) error {
 	if c.fixed {
 		return nil
 	}
-	status, err := readAny(ctx, c, askStatus)
+	status, err := readAny(ctx, c, fetchStatus)
 	if err == nil {
 		c.setMembers(status.GetMembers())
 	}

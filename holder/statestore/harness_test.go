@@ -25,14 +25,14 @@ const (
 const dir = "orders_2f7/"
 
 var (
-	images   = regexp.MustCompile(`/0*[1-9][0-9]*$`)
-	openings = regexp.MustCompile(`/0+$`)
+	checkpoints = regexp.MustCompile(`/0*[1-9][0-9]*$`)
+	openings    = regexp.MustCompile(`/0+$`)
 
 	anything = regexp.MustCompile(`^`)
 )
 
-// world has a lease store and an object store, both in memory, in one bubble of testing/synctest.
-type world struct {
+// harness has a lease store and an object store, both in memory, in one bubble of testing/synctest.
+type harness struct {
 	t       *testing.T
 	leases  *leasetest.Memory
 	objects *statestoretest.Faulty
@@ -40,10 +40,10 @@ type world struct {
 	memory *statestoretest.Memory
 }
 
-func inWorld(t *testing.T, test func(t *testing.T, w *world)) {
+func inWorld(t *testing.T, test func(t *testing.T, w *harness)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		w := &world{t: t, leases: newLeases(), memory: statestoretest.NewMemory()}
+		w := &harness{t: t, leases: newLeases(), memory: statestoretest.NewMemory()}
 		w.objects = statestoretest.NewFaulty(w.memory)
 		test(t, w)
 	})
@@ -55,20 +55,20 @@ func newLeases() *leasetest.Memory { return leasetest.NewMemory(lease.NewSystemC
 func advance(d time.Duration) { time.Sleep(d) }
 
 // acquire has a new owner acquire the key.
-func (w *world) acquire(owner string) *holder.Lease {
+func (w *harness) acquire(owner string) *holder.Lease {
 	w.t.Helper()
 	return w.acquireWith(w.leases, holder.Config{Owner: owner, TTL: ttl, Clock: lease.NewSystemClock()})
 }
 
 // acquirePaused returns a lease of a machine that is paused from now on, and does not know it: its clock
 // stands still. It sends renewals only when it is told to, and none while leases is cut.
-func (w *world) acquirePaused() (l *holder.Lease, leases *leasetest.Faulty) {
+func (w *harness) acquirePaused() (l *holder.Lease, leases *leasetest.Faulty) {
 	w.t.Helper()
 	leases = leasetest.NewFaulty(w.leases)
 	return w.acquireWith(leases, holder.Config{Owner: "paused", TTL: ttl, Clock: leasetest.NewManualClock(time.Now())}), leases
 }
 
-func (w *world) acquireWith(leases lease.Store, config holder.Config) *holder.Lease {
+func (w *harness) acquireWith(leases lease.Store, config holder.Config) *holder.Lease {
 	w.t.Helper()
 	h, err := holder.New(leases, config)
 	if err != nil {
@@ -82,15 +82,15 @@ func (w *world) acquireWith(leases lease.Store, config holder.Config) *holder.Le
 	return l
 }
 
-// open opens the state, and wants that image: "-" for none.
-func (w *world) open(l *holder.Lease, want string) *statestore.State {
+// open opens the state, and wants that checkpoint: "-" for none.
+func (w *harness) open(l *holder.Lease, want string) *statestore.State {
 	w.t.Helper()
-	s, image, err := statestore.Open(w.t.Context(), w.objects, l)
+	s, checkpoint, err := statestore.Open(w.t.Context(), w.objects, l)
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	got := string(image)
-	if image == nil {
+	got := string(checkpoint)
+	if checkpoint == nil {
 		got = "-"
 	}
 	if got != want {
@@ -99,14 +99,14 @@ func (w *world) open(l *holder.Lease, want string) *statestore.State {
 	return s
 }
 
-func (w *world) publish(s *statestore.State, image string) {
+func (w *harness) publish(s *statestore.State, checkpoint string) {
 	w.t.Helper()
-	if err := s.Publish(w.t.Context(), []byte(image)); err != nil {
-		w.t.Fatalf("publish %q: %v", image, err)
+	if err := s.Publish(w.t.Context(), []byte(checkpoint)); err != nil {
+		w.t.Fatalf("publish %q: %v", checkpoint, err)
 	}
 }
 
-func (w *world) release(l *holder.Lease) {
+func (w *harness) release(l *holder.Lease) {
 	w.t.Helper()
 	if err := l.Release(w.t.Context()); err != nil {
 		w.t.Fatal(err)
@@ -114,7 +114,7 @@ func (w *world) release(l *holder.Lease) {
 }
 
 // names returns the objects as epoch/number, or as epoch.generation/number after a reopen.
-func (w *world) names() string {
+func (w *harness) names() string {
 	w.t.Helper()
 	names, err := w.memory.List(context.Background(), "")
 	if err != nil {

@@ -16,17 +16,17 @@ import (
 // trace of it.
 func TestAPutThatIsInterrupted(t *testing.T) {
 	const name = "orders_2f7/00000000000000000001/00000000000000000001"
-	object := bytes.Repeat([]byte("image"), 1000)
+	object := bytes.Repeat([]byte("checkpoint"), 1000)
 	steps := []string{"write", "sync the file", "link", "sync the directories"}
 	var taken []string
-	dir := openFolder(t, t.TempDir())
+	dir := openDirectory(t, t.TempDir())
 	dir.step = func(step string) error { taken = append(taken, step); return nil }
 	if err := dir.PutIfAbsent(t.Context(), name, object); err != nil || !slices.Equal(taken, steps) {
 		t.Fatalf("the steps are %q, %v: a file is durable before it has a name, and its name before the answer", taken, err)
 	}
 	for _, last := range steps {
 		t.Run("before "+last, func(t *testing.T) {
-			dir := openFolder(t, t.TempDir())
+			dir := openDirectory(t, t.TempDir())
 			crash := errors.New("crash")
 			dir.step = func(step string) error {
 				if step == last {
@@ -41,7 +41,7 @@ func TestAPutThatIsInterrupted(t *testing.T) {
 			if err := dir.PutIfAbsent(t.Context(), name, object); !errors.Is(err, want) || !errors.Is(err, crash) {
 				t.Errorf("got %v, want %v", err, want)
 			}
-			again := openFolder(t, dir.dir)
+			again := openDirectory(t, dir.dir)
 			got, err := again.Get(t.Context(), name)
 			if want == ErrUnavailable && !errors.Is(err, ErrNotFound) || want == ErrOutcomeUnknown && !bytes.Equal(got, object) {
 				t.Errorf("got %d bytes, %v", len(got), err)
@@ -56,39 +56,39 @@ func TestAPutThatIsInterrupted(t *testing.T) {
 	}
 }
 
-func openFolder(t *testing.T, dir string) *Directory {
+func openDirectory(t *testing.T, dir string) *Directory {
 	t.Helper()
-	folder, err := OpenDirectory(dir)
+	directory, err := OpenDirectory(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return folder
+	return directory
 }
 
 // What a killed process has left of a put is no object, and goes after a day. What is younger may still be
 // written.
 func TestFilesOfKilledProcesses(t *testing.T) {
 	dir := t.TempDir()
-	for name, age := range map[string]time.Duration{newFile + "old": abandoned + time.Hour, newFile + "young": time.Hour} {
+	for name, age := range map[string]time.Duration{tempPrefix + "old": maxTempAge + time.Hour, tempPrefix + "young": time.Hour} {
 		path := filepath.Join(dir, name)
 		written := time.Now().Add(-age)
 		if err := errors.Join(os.WriteFile(path, []byte("half an ima"), 0o600), os.Chtimes(path, written, written)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	folder := openFolder(t, dir)
-	if names, err := folder.List(t.Context(), ""); err != nil || len(names) != 0 {
+	directory := openDirectory(t, dir)
+	if names, err := directory.List(t.Context(), ""); err != nil || len(names) != 0 {
 		t.Errorf("the store has %q, %v", names, err)
 	}
 	entries, err := os.ReadDir(dir)
-	if err != nil || len(entries) != 1 || entries[0].Name() != newFile+"young" {
-		t.Errorf("the folder has %v, %v", entries, err)
+	if err != nil || len(entries) != 1 || entries[0].Name() != tempPrefix+"young" {
+		t.Errorf("the directory has %v, %v", entries, err)
 	}
 }
 
-// Deletions remove empty folders, at the same time as others put objects into them.
+// Deletions remove empty directories, at the same time as others put objects into them.
 func TestPutsIntoADirectoryThatIsBeingRemoved(t *testing.T) {
-	dir := openFolder(t, t.TempDir())
+	dir := openDirectory(t, t.TempDir())
 	deleted := make(chan error)
 	stop := make(chan struct{})
 	go func() {
@@ -117,13 +117,13 @@ func TestPutsIntoADirectoryThatIsBeingRemoved(t *testing.T) {
 		t.Error(err)
 	}
 	if entries, err := os.ReadDir(dir.dir); err != nil || len(entries) != 0 {
-		t.Errorf("the folder has %v, %v", entries, err)
+		t.Errorf("the directory has %v, %v", entries, err)
 	}
 }
 
 // An error that is not understood is no promise that nothing was put: a network file system may have done it.
 func TestALinkThatFails(t *testing.T) {
-	dir := openFolder(t, t.TempDir())
+	dir := openDirectory(t, t.TempDir())
 	if err := dir.PutIfAbsent(t.Context(), strings.Repeat("a", 300), nil); !errors.Is(err, ErrOutcomeUnknown) {
 		t.Errorf("a name that is too long for the file system: %v", err)
 	}
@@ -143,7 +143,7 @@ func TestALinkThatFails(t *testing.T) {
 
 // A store that was unmounted is no store without objects: an owner would begin anew.
 func TestADirectoryThatHasGone(t *testing.T) {
-	dir := openFolder(t, t.TempDir())
+	dir := openDirectory(t, t.TempDir())
 	if err := os.Remove(dir.dir); err != nil {
 		t.Fatal(err)
 	}
@@ -174,7 +174,7 @@ func TestNamesThatLeadElsewhere(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(parent, "store"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	dir := openFolder(t, filepath.Join(parent, "store"))
+	dir := openDirectory(t, filepath.Join(parent, "store"))
 	for _, name := range []string{"", "/", "/a", "a/", "a//b", "../a", "a/../../b", ".new-1", "A", `a\b`, "a:b", "a\x00", "ä"} {
 		if err := dir.PutIfAbsent(t.Context(), name, nil); err == nil {
 			t.Errorf("put %q", name)

@@ -32,7 +32,7 @@ func (s early) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Res
 }
 
 func TestASendingThatIsStillToComeIsNotBelieved(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		h := newHolder(t, early{w.memory}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replica()})
 		want(t, "remaining", acquire(t, h, aKey).Remaining(), window)
 	})
@@ -41,7 +41,7 @@ func TestASendingThatIsStillToComeIsNotBelieved(t *testing.T) {
 // A grant that was waited for so long that nothing of it is left, as it is counted from the
 // call, is given back; from then on the store is asked to wait for less.
 func TestAStoreThatDoesNotSayIsAskedToWaitForLess(t *testing.T) {
-	inLiveWorld(t, func(t *testing.T, w *world) {
+	inLiveWorld(t, func(t *testing.T, w *harness) {
 		h := newHolder(t, silent{w.memory}, holder.Config{Owner: "r2", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()})
 		other := w.holder("r1", lease.NewSystemClock())
 		for _, c := range []struct {

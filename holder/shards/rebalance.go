@@ -22,17 +22,17 @@ func (e *MovedError) Error() string {
 }
 
 // assignment maps keys to members.
-type shares struct {
+type assignment struct {
 	members  []string
 	assigned []int // member index by key index
 	self     int   // this replica's index, or -1 if it is not a member
 }
 
 // mine reports whether key k is assigned to this replica.
-func (s shares) mine(k int) bool { return s.self >= 0 && s.assigned[k] == s.self }
+func (s assignment) mine(k int) bool { return s.self >= 0 && s.assigned[k] == s.self }
 
 // to returns the member that key k is assigned to, or "" if unknown.
-func (s shares) to(k int) string {
+func (s assignment) to(k int) string {
 	if s.self < 0 {
 		return ""
 	}
@@ -40,7 +40,7 @@ func (s shares) to(k int) string {
 }
 
 // rebalanceLoop starts and stops shards as the assignment changes, until ctx ends.
-func (r *replica) shareLoop(ctx context.Context) {
+func (r *replica) rebalanceLoop(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	// Shards outlive ctx, so that the holder can stop them and release their leases in batches.
@@ -55,7 +55,7 @@ func (r *replica) shareLoop(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		if wait := r.share(works); wait > 0 {
+		if wait := r.rebalance(works); wait > 0 {
 			timer.Reset(wait)
 		}
 	}
@@ -63,14 +63,14 @@ func (r *replica) shareLoop(ctx context.Context) {
 
 // rebalance reconciles the shards with the membership. It returns the time until it must run again,
 // or 0 if only a change requires that.
-func (r *replica) share(works context.Context) time.Duration {
+func (r *replica) rebalance(works context.Context) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	wait := r.countLocked(time.Now())
-	if !slices.Equal(r.counted, r.shares.members) {
-		r.divideLocked(works)
+	if !slices.Equal(r.counted, r.assignment.members) {
+		r.reassignLocked(works)
 	}
-	r.againLocked(works)
+	r.restartLocked(works)
 	r.moveLocked()
 	return wait
 }
@@ -102,12 +102,12 @@ func (r *replica) countLocked(now time.Time) time.Duration {
 
 // reassignLocked recomputes the assignment, starts the shards gained, and stops those lost or
 // queues them to move.
-func (r *replica) divideLocked(works context.Context) {
-	s := shares{members: r.counted, self: slices.Index(r.counted, r.config.Member)}
+func (r *replica) reassignLocked(works context.Context) {
+	s := assignment{members: r.counted, self: slices.Index(r.counted, r.config.Member)}
 	if s.self >= 0 {
 		s.assigned = r.keys.assign(s.members)
 	}
-	r.shares, r.leaving = s, nil
+	r.assignment, r.leaving = s, nil
 	own, take := 0, 0
 	for k, key := range r.keys.keys {
 		sh, mine := r.shards[key], s.mine(k)
@@ -129,11 +129,11 @@ func (r *replica) divideLocked(works context.Context) {
 			r.leaving = append(r.leaving, sh)
 		}
 	}
-	r.log.Info("assigned shards", "members", len(s.members), "own", own, "take", take, "give", len(r.leaving), "keys", len(r.keys.keys))
+	r.log.Info("assigned shards", "members", len(s.members), "assigned", own, "acquiring", take, "releasing", len(r.leaving), "keys", len(r.keys.keys))
 }
 
 func (r *replica) movedLocked(sh *shard) error {
-	return &MovedError{Key: sh.key(), To: r.shares.to(sh.index)}
+	return &MovedError{Key: sh.key(), To: r.assignment.to(sh.index)}
 }
 
 // moveLocked cancels the work of reassigned keys, up to MaxMoves at a time.
@@ -150,9 +150,9 @@ func (r *replica) moveLocked() {
 }
 
 // restartLocked restarts ended shards that are assigned to this replica.
-func (r *replica) againLocked(works context.Context) {
+func (r *replica) restartLocked(works context.Context) {
 	for _, k := range r.ended {
-		if r.shares.mine(k) && r.shards[r.keys.keys[k]] == nil {
+		if r.assignment.mine(k) && r.shards[r.keys.keys[k]] == nil {
 			r.startLocked(works, k)
 		}
 	}

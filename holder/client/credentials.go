@@ -53,7 +53,7 @@ func (tokenSource) RequireTransportSecurity() bool { return true }
 func WithTLS(files TLSFiles) Option { return func(c *conns) { c.tls = tlsfiles.Files(files) } }
 
 // loadCredentials sets up the transport credentials.
-func (c *conns) openCertificates() error {
+func (c *conns) loadCredentials() error {
 	c.credentials = insecure.NewCredentials()
 	if !c.tls.Set() {
 		if c.token != nil {
@@ -68,22 +68,22 @@ func (c *conns) openCertificates() error {
 	if err != nil {
 		return fmt.Errorf("load client certificates: %w", err)
 	}
-	c.credentials = reloading{credentials.NewTLS(source.Client()), source}
+	c.credentials = reloadingCredentials{credentials.NewTLS(source.Client()), source}
 	return nil
 }
 
 // reloadingCredentials uses the current certificate files for each new connection.
-type reloading struct {
+type reloadingCredentials struct {
 	credentials.TransportCredentials
 	source *tlsfiles.Source
 }
 
 // ClientHandshake implements [credentials.TransportCredentials].
-func (r reloading) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (r reloadingCredentials) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	return credentials.NewTLS(r.source.Client()).ClientHandshake(ctx, authority, conn)
 }
 
 // Clone implements [credentials.TransportCredentials].
-func (r reloading) Clone() credentials.TransportCredentials {
-	return reloading{r.TransportCredentials.Clone(), r.source}
+func (r reloadingCredentials) Clone() credentials.TransportCredentials {
+	return reloadingCredentials{r.TransportCredentials.Clone(), r.source}
 }

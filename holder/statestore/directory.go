@@ -27,11 +27,11 @@ type Directory struct {
 }
 
 // tempPrefix starts the names of files that are being written.
-const newFile = ".new-"
+const tempPrefix = ".new-"
 
 // maxTempAge is the age at which a temporary file counts as left by a crash. A process that is
 // still writing it would have to retry.
-const abandoned = 24 * time.Hour
+const maxTempAge = 24 * time.Hour
 
 // OpenDirectory returns the store in dir, which must exist. On a mounted file system, use a
 // subdirectory: an unmounted mount point would look like an empty store.
@@ -45,10 +45,10 @@ func OpenDirectory(dir string) (*Directory, error) {
 		return nil, fmt.Errorf("open the object store: %w", err)
 	}
 	for _, entry := range entries {
-		if !strings.HasPrefix(entry.Name(), newFile) {
+		if !strings.HasPrefix(entry.Name(), tempPrefix) {
 			continue
 		}
-		if info, err := entry.Info(); err == nil && time.Since(info.ModTime()) > abandoned {
+		if info, err := entry.Info(); err == nil && time.Since(info.ModTime()) > maxTempAge {
 			_ = os.Remove(filepath.Join(dir, entry.Name())) // best effort
 		}
 	}
@@ -57,12 +57,12 @@ func OpenDirectory(dir string) (*Directory, error) {
 
 // PutIfAbsent implements [ObjectStore]. It writes and syncs a temporary file, then hard-links it
 // into place, which never replaces an existing file.
-func (f *Directory) PutIfAbsent(ctx context.Context, name string, object []byte) error {
-	path, err := f.path(name)
+func (d *Directory) PutIfAbsent(ctx context.Context, name string, object []byte) error {
+	path, err := d.path(name)
 	if err != nil {
 		return err
 	}
-	temp, err := f.write(object)
+	temp, err := d.write(object)
 	if err != nil {
 		return fmt.Errorf("put %s: %w: %w", name, ErrUnavailable, err)
 	}
@@ -70,12 +70,12 @@ func (f *Directory) PutIfAbsent(ctx context.Context, name string, object []byte)
 	if ctx.Err() != nil {
 		return fmt.Errorf("put %s: %w: %w", name, ErrUnavailable, context.Cause(ctx))
 	}
-	err = f.link(temp, path)
+	err = d.link(temp, path)
 	if err != nil && !errors.Is(err, ErrExists) {
 		return fmt.Errorf("put %s: %w", name, err)
 	}
 	// Sync an existing object too: its writer may have crashed before syncing.
-	if err := f.syncFolders(path); err != nil {
+	if err := d.syncParents(path); err != nil {
 		return fmt.Errorf("put %s: %w: %w", name, ErrOutcomeUnknown, err)
 	}
 	if err != nil {
@@ -85,17 +85,17 @@ func (f *Directory) PutIfAbsent(ctx context.Context, name string, object []byte)
 }
 
 // write stores content in a synced temporary file and returns its path.
-func (f *Directory) write(content []byte) (path string, err error) {
-	if err := f.begin("write"); err != nil {
+func (d *Directory) write(content []byte) (path string, err error) {
+	if err := d.begin("write"); err != nil {
 		return "", err
 	}
-	file, err := os.CreateTemp(f.dir, newFile)
+	file, err := os.CreateTemp(d.dir, tempPrefix)
 	if err != nil {
 		return "", err
 	}
 	_, err = file.Write(content)
 	if err == nil {
-		err = f.begin("sync the file")
+		err = d.begin("sync the file")
 	}
 	if err == nil {
 		err = file.Sync()
@@ -107,11 +107,11 @@ func (f *Directory) write(content []byte) (path string, err error) {
 }
 
 // link links temp to path unless path exists. Its errors are those of PutIfAbsent.
-func (f *Directory) link(temp, path string) error {
+func (d *Directory) link(temp, path string) error {
 	for {
-		err := f.makeFolder(filepath.Dir(path))
+		err := d.mkdirAll(filepath.Dir(path))
 		if err == nil {
-			err = f.begin("link")
+			err = d.begin("link")
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("%w: %w", ErrUnavailable, err)
@@ -138,13 +138,13 @@ func (f *Directory) link(temp, path string) error {
 }
 
 // mkdirAll creates path and its parents, but never the store's root, which may have been unmounted.
-func (f *Directory) makeFolder(path string) error {
-	if path == f.dir {
+func (d *Directory) mkdirAll(path string) error {
+	if path == d.dir {
 		return nil
 	}
 	err := os.Mkdir(path, 0o755)
 	if errors.Is(err, fs.ErrNotExist) {
-		if err = f.makeFolder(filepath.Dir(path)); err == nil {
+		if err = d.mkdirAll(filepath.Dir(path)); err == nil {
 			err = os.Mkdir(path, 0o755)
 		}
 	}
@@ -155,8 +155,8 @@ func (f *Directory) makeFolder(path string) error {
 }
 
 // Get implements [ObjectStore].
-func (f *Directory) Get(ctx context.Context, name string) ([]byte, error) {
-	path, err := f.path(name)
+func (d *Directory) Get(ctx context.Context, name string) ([]byte, error) {
+	path, err := d.path(name)
 	if err != nil {
 		return nil, err
 	}
@@ -165,12 +165,12 @@ func (f *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 	}
 	object, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		if _, err = os.Stat(f.dir); err == nil {
+		if _, err = os.Stat(d.dir); err == nil {
 			return nil, fmt.Errorf("get %s: %w", name, ErrNotFound)
 		}
 	}
 	if err == nil {
-		err = f.syncFolders(path) // its writer may have crashed before syncing
+		err = d.syncParents(path) // its writer may have crashed before syncing
 	}
 	if err != nil {
 		return nil, fmt.Errorf("get %s: %w: %w", name, ErrUnavailable, err)
@@ -180,18 +180,18 @@ func (f *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 
 // path returns the file for an object. It rejects names that could escape the directory, or collide
 // on a case-insensitive file system.
-func (f *Directory) path(name string) (string, error) {
+func (d *Directory) path(name string) (string, error) {
 	for part := range strings.SplitSeq(name, "/") {
 		if part == "" || part[0] == '.' || strings.Trim(part, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
 			return "", fmt.Errorf("invalid object name %.80q: it must be slash-separated segments of a-z, 0-9, '-', '_' and '.' that do not begin with '.'", name)
 		}
 	}
-	return filepath.Join(f.dir, filepath.FromSlash(name)), nil
+	return filepath.Join(d.dir, filepath.FromSlash(name)), nil
 }
 
-func (f *Directory) begin(step string) error {
-	if f.step == nil {
+func (d *Directory) begin(step string) error {
+	if d.step == nil {
 		return nil
 	}
-	return f.step(step)
+	return d.step(step)
 }

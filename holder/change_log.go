@@ -11,7 +11,7 @@ import (
 
 // changeLog logs lease state changes. When many leases are fenced together, as in an outage, it
 // logs the first and a final summary, and the rest at debug level. It is safe for concurrent use.
-type fencedLeases struct {
+type changeLog struct {
 	log    logqueue.Logger
 	losses warnLimiter
 
@@ -19,11 +19,11 @@ type fencedLeases struct {
 	fenced int // leases that are fenced now and can resume
 	began  time.Time
 	// total counts the leases fenced since began. The others count how they left that state.
-	total, resumed, lost, givenUp int
+	total, resumed, lost, released int
 }
 
 // logChange logs that l is now in state. The caller holds the mutex of l.
-func (f *fencedLeases) logChange(l *Lease, state State) {
+func (f *changeLog) logChange(l *Lease, state State) {
 	level := slog.LevelInfo
 	switch state {
 	case StateFenced:
@@ -53,13 +53,13 @@ func (f *fencedLeases) logChange(l *Lease, state State) {
 }
 
 // enter counts l as fenced, and returns the level for its line: the first of many is a warning.
-func (f *fencedLeases) enter(l *Lease) slog.Level {
+func (f *changeLog) enter(l *Lease) slog.Level {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l.counted = true
 	if f.fenced++; f.fenced == 1 {
 		f.began = time.Now()
-		f.total, f.resumed, f.lost, f.givenUp = 1, 0, 0, 0
+		f.total, f.resumed, f.lost, f.released = 1, 0, 0, 0
 		return slog.LevelWarn
 	}
 	f.total++
@@ -67,7 +67,7 @@ func (f *fencedLeases) enter(l *Lease) slog.Level {
 }
 
 // leave counts l, which is now in state, as no longer fenced. It logs when no lease is.
-func (f *fencedLeases) leave(l *Lease, state State) {
+func (f *changeLog) leave(l *Lease, state State) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l.counted = false
@@ -77,7 +77,7 @@ func (f *fencedLeases) leave(l *Lease, state State) {
 	case StateLost:
 		f.lost++
 	default:
-		f.givenUp++
+		f.released++
 	}
 	if f.fenced--; f.fenced > 0 {
 		return
@@ -86,7 +86,7 @@ func (f *fencedLeases) leave(l *Lease, state State) {
 	if f.lost > 0 {
 		level = slog.LevelWarn
 	}
-	about := []any{"after", time.Since(f.began).Round(time.Millisecond), "fenced", f.total, "held_again", f.resumed, "lost", f.lost, "given_up", f.givenUp}
+	about := []any{"after", time.Since(f.began).Round(time.Millisecond), "fenced", f.total, "resumed", f.resumed, "lost", f.lost, "released", f.released}
 	if f.total == 1 {
 		about = append(about, "key", l.key, "epoch", l.epoch)
 	}

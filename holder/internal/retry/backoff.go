@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// MinAttempt is the shortest try that is worth making.
+	// MinAttempt is the shortest attempt that is worth making.
 	MinAttempt = 50 * time.Millisecond
 	// MaxPause is the longest pause between two attempts of a call. Pauses grow slowly, so that
 	// they add only a fraction to an outage: a leader is replaced within 20 to 300 ms.

@@ -26,40 +26,40 @@ func (h *Holder) ackOf(call callTimes, result lease.Result) renewalAck {
 }
 
 // attemptObserver counts the attempts of one store call and reports them to the outage log.
-type tryObserver struct {
+type attemptObserver struct {
 	holder *Holder
-	// failures counts the tries that were not served. May be nil.
+	// failures counts the attempts that were not served. May be nil.
 	failures *atomic.Uint64
-	reported bool // the store calls onTry
+	reported bool // the store calls onAttempt
 }
 
-// newTryObserver returns the observer of a new call. failures may be nil.
-func (h *Holder) newTryObserver(failures *atomic.Uint64) *tryObserver {
+// newAttemptObserver returns the observer of a new call. failures may be nil.
+func (h *Holder) newAttemptObserver(failures *atomic.Uint64) *attemptObserver {
 	h.counts.requests.Add(1)
-	return &tryObserver{holder: h, failures: failures}
+	return &attemptObserver{holder: h, failures: failures}
 }
 
-// onTry observes a try that did not end the call.
-func (t *tryObserver) onTry(err error) {
+// onAttempt observes an attempt that did not end the call.
+func (t *attemptObserver) onAttempt(err error) {
 	t.reported = true
 	t.count(err)
 }
 
 // finished observes the end of the call. The caller must hold no mutex.
-func (t *tryObserver) finished(err error) {
+func (t *attemptObserver) finished(err error) {
 	if lease.CodeOf(err) == lease.CodeRolledBack {
 		t.holder.fenceRolledBack()
 	}
-	if !t.reported || !retry.Unserved(err) { // otherwise onTry has counted it
+	if !t.reported || !retry.Unserved(err) { // otherwise onAttempt has counted it
 		t.count(err)
 	}
 }
 
-func (t *tryObserver) count(err error) {
+func (t *attemptObserver) count(err error) {
 	switch {
 	case !retry.Unserved(err):
 		t.holder.availability.Served()
-	case errors.Is(err, context.Canceled): // cancelled by the caller
+	case errors.Is(err, context.Canceled): // canceled by the caller
 	default:
 		var addr string
 		if try, ok := errors.AsType[*retry.AttemptError](err); ok {
