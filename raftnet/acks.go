@@ -12,16 +12,17 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// Transport is what carries raft's messages. [peer.NewTransport] makes the real one; a
-// simulation brings its own.
+// Transport carries raft's RPCs. [peer.NewTransport] creates the production transport; the
+// simulation supplies its own.
 type Transport interface {
 	raft.Transport
 	raft.WithPreVote
 	raft.WithClose
 }
 
-// ackTracker wraps raft's transport. It sees each AppendEntries request and its response, and
-// so knows which requests a majority has answered since a given moment.
+// ackTracker records the responses to AppendEntries, so that the leader can tell which members have
+// acknowledged it since a given point. raft's VerifyLeader also counts responses to requests sent
+// before the call (RW03).
 type ackTracker struct {
 	Transport
 	abstain     func() bool
@@ -31,34 +32,34 @@ type ackTracker struct {
 	mu   sync.Mutex
 	acks map[raft.ServerID]ack
 
-	// answered gets a signal, never more than one pending, when an ack was recorded.
-	answered chan struct{}
+	// responded is signaled whenever an ack is recorded.
+	responded chan struct{}
 }
 
 // ack is a peer's latest response in the latest term.
 type ack struct {
 	term uint64
-	sent uint64 // the number of the request that was answered
-	// matched is raft's matchIndex: up to this entry, the peer's log is known to equal the
-	// leader's.
+	sent uint64 // sequence number of the acknowledged request
+	// matched is raft's matchIndex, for which it has no accessor (RW04).
 	matched uint64
 }
 
 func newAckTracker(t Transport, abstain func() bool, appendBytes uint64) *ackTracker {
-	return &ackTracker{Transport: t, abstain: abstain, appendBytes: appendBytes, acks: map[raft.ServerID]ack{}, answered: make(chan struct{}, 1)}
+	return &ackTracker{Transport: t, abstain: abstain, appendBytes: appendBytes, acks: map[raft.ServerID]ack{}, responded: make(chan struct{}, 1)}
 }
 
-// SetHeartbeatHandler leaves the fast path off: it would change this node's term on a
-// connection's goroutine, while the leader loop may be about to append.
+// SetHeartbeatHandler disables the heartbeat fast path (RW01). It changes the term on the
+// connection's goroutine, so a leader that is about to append could stamp the entry with its
+// successor's term, and the logs would diverge permanently.
 func (t *ackTracker) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// AppendEntriesPipeline refuses: every AppendEntries goes through AppendEntries.
+// AppendEntriesPipeline disables pipelining, which can deadlock (RW02) and would bypass the other
+// wrappers.
 func (t *ackTracker) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// firstWithin returns as many of the first entries as fit into that many bytes, and at least
-// one.
+// firstWithin returns the longest prefix of entries that fits into bytes, but at least one entry.
 func firstWithin(entries []*raft.Log, bytes uint64) []*raft.Log {
 	size := uint64(0)
 	for i, entry := range entries {
@@ -69,9 +70,7 @@ func firstWithin(entries []*raft.Log, bytes uint64) []*raft.Log {
 	return entries
 }
 
-// AppendEntries sends no more than [Limits].AppendBytes. It removes the other entries from args:
-// raft continues after the last entry in args, and so sends them next. It records the
-// response, whether it is a success or not, if the peer is in the same term.
+// AppendEntries records any response in the request's term, whether or not it reports success.
 func (t *ackTracker) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if short := firstWithin(args.Entries, t.appendBytes); len(short) < len(args.Entries) {
 		args.Entries = short
@@ -101,11 +100,11 @@ func (t *ackTracker) record(id raft.ServerID, a ack) {
 		t.acks[id] = a
 	}
 	t.mu.Unlock()
-	wakeup.Signal(t.answered)
+	wakeup.Signal(t.responded)
 }
 
 // matched returns the index up to which a peer's log is known to equal this leader's in the
-// term, 0 if none is known.
+// term, or 0 if none is known.
 func (t *ackTracker) matched(id raft.ServerID, term uint64) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -115,46 +114,42 @@ func (t *ackTracker) matched(id raft.ServerID, term uint64) uint64 {
 	return 0
 }
 
-// answeredIn reports whether a peer has answered a request that counts for b.
-func (t *ackTracker) answeredIn(b readBarrier, id raft.ServerID) bool {
+// respondedSince reports whether a peer has responded to a request sent after b.
+func (t *ackTracker) respondedSince(b readBarrier, id raft.ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.answeredLocked(b, id)
+	return t.respondedLocked(b, id)
 }
 
-func (t *ackTracker) answeredLocked(b readBarrier, id raft.ServerID) bool {
+func (t *ackTracker) respondedLocked(b readBarrier, id raft.ServerID) bool {
 	a := t.acks[id]
 	return a.term == b.term && a.sent > b.after
 }
 
-// readBarrier says which responses confirm the leadership: those in the term, to requests that
-// were sent after the one with the number after.
+// readBarrier marks a point in the sequence of requests. Only responses to later requests in the
+// same term confirm leadership.
 type readBarrier struct {
 	term  uint64
 	after uint64
 }
 
-// confirmed reports whether a majority of the voters has answered a request that counts for b.
-// self counts as answered, if it is a voter.
+// confirmed reports whether a quorum of voters has responded to requests sent after b. self counts
+// if it is a voter.
 func (t *ackTracker) confirmed(b readBarrier, self raft.ServerID, voters []raft.ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	count := 0
 	for _, id := range voters {
-		if id == self || t.answeredLocked(b, id) {
+		if id == self || t.respondedLocked(b, id) {
 			count++
 		}
 	}
 	return count > len(voters)/2
 }
 
-// RequestVote and RequestPreVote are retried when a pooled connection turns out to be stale,
-// because the peer has restarted: raft itself does not retry within an election. Both are safe
-// to repeat. A node that abstains requests no votes, and so is not elected.
-
 var errAbstains = errors.New("this node abstains from elections: its disk is full, or its log lacks committed entries")
 
-// RequestVote asks for a vote.
+// RequestVote implements raft.Transport.
 func (t *ackTracker) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	if t.abstain() {
 		return errAbstains
@@ -162,7 +157,7 @@ func (t *ackTracker) RequestVote(id raft.ServerID, target raft.ServerAddress, ar
 	return retryStale(func() error { return t.Transport.RequestVote(id, target, args, resp) })
 }
 
-// RequestPreVote asks whether a vote would be given.
+// RequestPreVote implements raft.WithPreVote.
 func (t *ackTracker) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	if t.abstain() {
 		return errAbstains
@@ -170,12 +165,12 @@ func (t *ackTracker) RequestPreVote(id raft.ServerID, target raft.ServerAddress,
 	return retryStale(func() error { return t.Transport.RequestPreVote(id, target, args, resp) })
 }
 
-// staleTries is one more than the largest number of pooled connections to a peer.
-const staleTries = 4
+// staleAttempts is one more than the largest number of pooled connections to a peer.
+const staleAttempts = 4
 
 func retryStale(call func() error) error {
 	var err error
-	for range staleTries {
+	for range staleAttempts {
 		err = call()
 		if !errors.Is(err, io.EOF) && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, syscall.ECONNRESET) {
 			return err

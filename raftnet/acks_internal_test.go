@@ -135,7 +135,7 @@ func TestOnlyErrorsWithoutAnIndexAreCertain(t *testing.T) {
 		{raft.ErrRaftShutdown, 0, lease.ErrOutcomeUnknown},
 		{raft.ErrRaftShutdown, 9, lease.ErrOutcomeUnknown},
 		{io.ErrShortWrite, 9, lease.ErrOutcomeUnknown},
-		{errNoAnswer, 0, lease.ErrOutcomeUnknown},
+		{errNoResponse, 0, lease.ErrOutcomeUnknown},
 	} {
 		if err := classifyError(c.err, fakeFuture{index: c.index}); !errors.Is(err, c.want) || !errors.Is(err, c.err) {
 			t.Errorf("%v with index %d: %v", c.err, c.index, err)
@@ -149,7 +149,7 @@ func TestAChangeOfMembersThatWasAppendedIsUnknown(t *testing.T) {
 		raft.ErrEnqueueTimeout: lease.CodeUnavailable,
 		raft.ErrLeadershipLost: lease.CodeOutcomeUnknown,
 		raft.ErrRaftShutdown:   lease.CodeOutcomeUnknown,
-		errNoAnswer:            lease.CodeOutcomeUnknown,
+		errNoResponse:          lease.CodeOutcomeUnknown,
 	} {
 		if err := classifyChangeError(failure); lease.CodeOf(err) != want {
 			t.Errorf("%v: %v", failure, err)

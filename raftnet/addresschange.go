@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-var errAddressChanged = errors.New("the address of the member has changed")
+var errAddressChanged = errors.New("member address changed")
 
 // addressGuard wraps raft's transport, and drops responses to entries that were sent to an address
 // which the leader has changed since. raft sends the entries again.

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// takeoverTime is how long after the end of a lease its successor counts as no new load.
+	// takeoverTime is how long after a lease expires its successor does not count as new load.
 	takeoverTime = 10 * time.Second
-	// Rejected callers are told to return retrySpacing apart, within these bounds.
+	// The retries of rejected callers are scheduled retrySpacing apart, within these limits.
 	retrySpacing                 = 500 * time.Microsecond
 	minRetryAfter, maxRetryAfter = time.Second, 30 * time.Second
 )
@@ -25,8 +25,8 @@ func (n *Node) admit(ctx context.Context, key string) error {
 	if n.load.saturationFor(flow.Of(ctx)) < 1 {
 		return nil
 	}
-	now, leads := n.Reading()
-	if !leads || n.waits.has(key) {
+	now, isLeader := n.Reading()
+	if !isLeader || n.waits.has(key) {
 		return nil
 	}
 	view, err := n.cfg.FSM.Get(key)

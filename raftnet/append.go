@@ -2,7 +2,8 @@ package raftnet
 
 import "github.com/hashicorp/raft"
 
-// rewriteRequest returns an incoming request as raft is to see it, and prepares raft for it.
+// rewriteRequest applies the workarounds for incoming requests and returns the request to pass to
+// raft.
 func (n *Node) rewriteRequest(request any) any {
 	if r, ok := request.(*raft.AppendEntriesRequest); ok && !isHeartbeat(r) {
 		return n.rewriteAppend(*r)

@@ -10,23 +10,23 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxReplicationFailures is how many failures in a row raft may count for a peer. It then pauses
-// for 80 ms. Earlier failures are not delayed: a connection that was reset, or is stale, is best
-// tried again at once.
-const maxReplicationFailures = staleTries + 1
+// maxReplicationFailures is the number of consecutive failures that raft may count for a peer,
+// which corresponds to a backoff of 80 ms. The first failures are not delayed, because a reset or
+// stale connection is best retried immediately.
+const maxReplicationFailures = staleAttempts + 1
 
-// backoffLimiter wraps raft's transport, so that a peer gets entries as soon as it can take them.
+// backoffLimiter resumes replication as soon as a peer can accept entries again.
 //
-// raft doubles its pause after each failure to replicate, up to 10 s, and nothing ends the pause
-// early. Heartbeats go on meanwhile. So a leader whose majority depends on a peer that has just
-// come back would keep leading and commit nothing, for as long as many leases last. The limiter
-// keeps raft's count of failures low, and does the waiting itself.
+// raft doubles its backoff after each replication failure, up to 10 s, and nothing cuts it short
+// (RW09). Heartbeats continue meanwhile, so a leader whose quorum depends on a recovered peer would
+// stay in office without committing, for as long as many leases last. The limiter keeps raft's
+// failure count low and does the waiting itself.
 type backoffLimiter struct {
 	Transport
 	node *Node
 
 	mu       sync.Mutex
-	failures map[raft.ServerID]int // in a row
+	failures map[raft.ServerID]int // consecutive
 }
 
 func newBackoffLimiter(n *Node) *backoffLimiter {
@@ -35,8 +35,8 @@ func newBackoffLimiter(n *Node) *backoffLimiter {
 
 // AppendEntries implements raft.Transport.
 //
-// A peer that rejects a request without a log mismatch cannot store it: its disk is full. raft would
-// step back through the log all the same, until it sends a snapshot. So the request is retried here.
+// A peer that rejects a request without a log mismatch has a full disk. raft would still backtrack
+// through the log until it sends a snapshot (RW10), so the request is retried here.
 func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if isHeartbeat(args) {
 		return l.Transport.AppendEntries(id, target, args, resp)
@@ -45,8 +45,8 @@ func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddre
 		return errStaleTerm
 	}
 	if l.node.ctx.Err() != nil {
-		// A leader that shuts down leaves futures unanswered, and one that steps down does not. This
-		// response makes it step down, without a write or a change of its term.
+		// A leader resolves its futures when it steps down, but not when it shuts down (RW12). This
+		// response forces it to step down without a write or a term change.
 		*resp = raft.AppendEntriesResponse{Term: args.Term + 1}
 		return nil
 	}
@@ -70,7 +70,7 @@ func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddre
 	}
 }
 
-var errNotStored = errors.New("the member cannot store the entries")
+var errNotStored = errors.New("member cannot store the entries")
 
 func isHeartbeat(args *raft.AppendEntriesRequest) bool {
 	return args.PrevLogEntry == 0 && len(args.Entries) == 0

@@ -40,7 +40,7 @@ func TestAFollowerThatIsBackGetsEntriesAtOnce(t *testing.T) {
 
 func writeAfterOutage(t *testing.T, fault string, outage time.Duration) {
 	logs := map[raft.ServerID]*fullLog{}
-	c := openChanged(t, 3, func(cfg *raftnet.Config) {
+	c := openClusterWith(t, 3, func(cfg *raftnet.Config) {
 		log := &fullLog{LogStore: cfg.Stores.Logs}
 		logs[raft.ServerID(cfg.ID)], cfg.Stores.Logs, cfg.Tuning.TrailingEntries = log, log, 1
 	})

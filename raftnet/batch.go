@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// call has the mutations of one caller, which waits for their outcomes.
+// call holds the mutations of one caller, which waits for their outcomes.
 type call struct {
 	ctx      context.Context // the caller's: items that are not packed when it ends are dropped
 	items    []item
@@ -19,8 +19,8 @@ type call struct {
 	// arrived is when renewals reached this node, and ttl the TTL of the first.
 	arrived time.Time
 	ttl     time.Duration
-	// lingerUntil is how long the items wait for an entry that is made for other items. Then
-	// they get one of their own. With the zero time they do not wait.
+	// lingerUntil is how long the items may wait to share an entry with others before they get
+	// their own. The zero time means no waiting.
 	lingerUntil time.Time
 	left        atomic.Int64
 	done        chan struct{} // closed when all have an outcome
@@ -35,7 +35,7 @@ type item struct {
 
 	mutation *lease.Mutation // what body encodes
 	to       string          // the owner that a release names as the next; empty for the first waiter
-	poll     *poll           // the poll whose acquire it is, and which gets the outcome in place of call
+	poll     *poll           // the poll whose acquire it is, and which gets the outcome instead of call
 	cause    grantCause      // why poll is tried out of the queue's order; empty if it is not
 	wake     bool            // the lease of the key has ended: its first waiter is tried
 }
@@ -75,7 +75,7 @@ func (it *item) finish(outcome lease.Outcome) {
 // abandon returns the outcomes for a caller that stops waiting because of cause. They are a copy,
 // because packed items still get theirs.
 func (c *call) abandon(cause error) []lease.Outcome {
-	notDone := fmt.Errorf("%w: it was not proposed yet: %w", lease.ErrUnavailable, cause)
+	notDone := fmt.Errorf("%w: request was not proposed: %w", lease.ErrUnavailable, cause)
 	unknown := fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, cause)
 	outcomes := make([]lease.Outcome, len(c.items))
 	for i := range c.items {

@@ -11,9 +11,9 @@ import (
 // entryOverhead is roughly the memory of an entry in addition to its data.
 const entryOverhead = 128
 
-// boundedLog wraps raft's log store. It caches the newest entries, bounded in number and in
-// bytes (raft.LogCache is bounded in number only), knows the sizes of all entries, and signals
-// when the log has grown to a limit. Safe for concurrent use.
+// boundedLog wraps raft's log store. It caches the newest entries up to a limit in bytes, which
+// raft.LogCache lacks (RW06), tracks the size of every entry, and signals when the log reaches a
+// threshold. It is safe for concurrent use.
 type boundedLog struct {
 	raft.LogStore
 	limits Limits
@@ -24,12 +24,12 @@ type boundedLog struct {
 	// the data that raft passed in.
 	newest []*raft.Log
 	cached uint64
-	// limit is the total of sizes at which grown gets a signal.
+	// limit is the cumulative size at which grown is signaled.
 	limit uint64
 	grown chan struct{}
 }
 
-// newBoundedLog reads the log once, entry by entry, to know the sizes.
+// newBoundedLog reads the whole log once to record the entry sizes.
 func newBoundedLog(inner raft.LogStore, limits Limits) (*boundedLog, error) {
 	l := &boundedLog{LogStore: inner, limits: limits, grown: make(chan struct{}, 1)}
 	first, err := inner.FirstIndex()
@@ -93,7 +93,7 @@ func (l *boundedLog) StoreLogs(entries []*raft.Log) error {
 	return nil
 }
 
-// cacheLocked adds the entry to the newest, and evicts the oldest beyond the bounds.
+// cacheLocked adds the entry to the newest, and evicts the oldest beyond the limits.
 func (l *boundedLog) cacheLocked(entry *raft.Log) {
 	if n := len(l.newest); n > 0 && entry.Index != l.newest[n-1].Index+1 {
 		l.newest, l.cached = nil, 0
@@ -138,14 +138,14 @@ func (l *boundedLog) after(index uint64) (bytes, entries uint64) {
 	return l.sizes.total() - l.sizes.through(index), entries
 }
 
-// tail returns how many of the last entries have at most that many bytes together.
+// tail returns the number of trailing entries that fit into bytes.
 func (l *boundedLog) tail(bytes uint64) uint64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.sizes.tail(bytes)
 }
 
-// notifyAt makes grown get a signal once the entries after index have that many bytes.
+// notifyAt arranges for Grown to be signaled once the entries after index reach the given size.
 func (l *boundedLog) notifyAt(index, bytes uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

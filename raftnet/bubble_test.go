@@ -78,7 +78,7 @@ func (n *network) hold(links ...link) (release func()) {
 	}
 }
 
-var errCut = errors.New("the link is cut")
+var errPartitioned = errors.New("the link is cut")
 
 // memTransport is raft's in-memory transport, over the links of network.
 type memTransport struct {
@@ -90,12 +90,12 @@ type memTransport struct {
 func (t *memTransport) over(to raft.ServerID, call func() error) error {
 	if !t.net.pass(link{t.id, to}) {
 		time.Sleep(200 * time.Millisecond)
-		return errCut
+		return errPartitioned
 	}
 	err := call()
 	if !t.net.pass(link{to, t.id}) {
 		time.Sleep(200 * time.Millisecond)
-		return errCut
+		return errPartitioned
 	}
 	return err
 }
@@ -185,11 +185,11 @@ type cluster struct {
 // openCluster starts n nodes, n0 and so on. Close it inside the bubble.
 func openCluster(t *testing.T, n int) *cluster {
 	t.Helper()
-	return openChanged(t, n, nil)
+	return openClusterWith(t, n, nil)
 }
 
-// openChanged is openCluster with another configuration.
-func openChanged(t *testing.T, n int, change func(*raftnet.Config)) *cluster {
+// openClusterWith is openCluster with another configuration.
+func openClusterWith(t *testing.T, n int, change func(*raftnet.Config)) *cluster {
 	t.Helper()
 	c := &cluster{t: t, net: newNetwork(), change: change}
 	var table peer.Table

@@ -14,13 +14,13 @@ type leadership struct {
 	term   uint64
 	base   lease.Instant
 	anchor time.Duration
-	// still says that the clock stays at base: see [Config.TestClock].
-	still bool
+	// frozen pins the clock to base; see [Config.TestClock].
+	frozen bool
 }
 
 // reading returns the cluster clock when the monotonic clock is at mono.
 func (l *leadership) reading(mono time.Duration) lease.Instant {
-	if l.still {
+	if l.frozen {
 		return l.base
 	}
 	return l.base.Add(max(0, mono-l.anchor))

@@ -10,10 +10,10 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// committedConfiguration is the newest committed configuration, with its index, which raft has
-// no method for. Safe for concurrent use.
+// committedConfiguration tracks the latest committed configuration and its index, for which raft
+// has no accessor (RW04). It is safe for concurrent use.
 type committedConfiguration struct {
-	// changed gets a signal, never more than one pending, when there is a newer one.
+	// changed is signaled when a newer configuration is committed.
 	changed chan struct{}
 
 	mu      sync.Mutex
@@ -40,13 +40,13 @@ func (c *committedConfiguration) get() (index uint64, servers raft.Configuration
 	return c.index, c.servers
 }
 
-// configurationFSM wraps the state machine, and records the committed configurations, which
-// raft passes to it too.
+// configurationFSM records the configurations and the last index that raft passes to the state
+// machine.
 type configurationFSM struct {
 	*fsm.FSM
 	committed *committedConfiguration
-	// delivered is the index of the last entry that raft has passed. The state can be further:
-	// see [fsm.FSM.Snapshot].
+	// delivered is the index of the last entry passed. A restored state machine may be further
+	// ahead.
 	delivered *atomic.Uint64
 	applies   *stopwatch
 }

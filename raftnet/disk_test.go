@@ -29,7 +29,7 @@ type diskCluster struct {
 func withDisks(t *testing.T, change func(*raftnet.Config), test func(*testing.T, diskCluster)) {
 	bubble.Test(t, func(t *testing.T) {
 		c := diskCluster{full: map[raft.ServerID]*atomic.Bool{}}
-		c.cluster = openChanged(t, 3, func(cfg *raftnet.Config) {
+		c.cluster = openClusterWith(t, 3, func(cfg *raftnet.Config) {
 			stores, full := openStores(t)
 			c.full[raft.ServerID(cfg.ID)] = full
 			useStores(t, cfg, stores)
@@ -183,7 +183,7 @@ func TestACompactionStopsAtTheReserveOfTheDisk(t *testing.T) {
 		state, err := fsm.Open(fsm.Config{Dir: dir, Limits: limits, Yield: sync.OnceFunc(func() { close(copied); <-resume })})
 		must(t, err)
 		defer state.Close()
-		c := openChanged(t, 1, func(cfg *raftnet.Config) { cfg.FSM = state })
+		c := openClusterWith(t, 1, func(cfg *raftnet.Config) { cfg.FSM = state })
 		defer c.close()
 		leader := c.leader()
 		for _, m := range append([]lease.Mutation{acquire("k", "o", lease.MinTTL)}, lease.RetireRequest{Keys: []string{"k"}, Mode: lease.RetireFree}.Mutations()...) {

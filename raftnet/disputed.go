@@ -20,7 +20,7 @@ func (n *Node) rejectIfDisputed(items []*item) []*item {
 	if index == 0 {
 		return items
 	}
-	err := fmt.Errorf("the state of node %q differs from a voter's at index %d, and no quorum has confirmed it: %w",
+	err := fmt.Errorf("state of node %q has diverged from a voter's at index %d and is not confirmed by a quorum: %w",
 		peer.NodeName(n.cfg.ID), index, lease.ErrUnavailable)
 	var ticks []*item
 	for _, it := range items {

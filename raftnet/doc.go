@@ -1,25 +1,15 @@
-// Package raftnet runs hashicorp/raft: leadership and the cluster clock, proposing in
-// batches, the wait queues of keys, the confirmation of reads (ReadIndex), snapshots and
-// the bounds of the log.
+// Package raftnet runs a leasenode member on hashicorp/raft. It implements leadership and the
+// cluster clock, batched proposals, admission control, per-key wait queues, linearizable reads
+// (ReadIndex), membership changes and log compaction.
 //
-// The identity of a node and the connections between nodes are in package peer, the detection
-// of a failed leader in package failover, and the stores on disk in package storage.
+// The API of this package is unstable: it exists for the leasenode server and may change in any
+// release. Applications should use the holder packages.
 //
-// It does not know the client API (package api). Clock, listener, dialer and stores are
-// passed in, so that a simulation can replace them.
+// The package does not depend on the client API. The clock, transport and stores are injected, so
+// that the simulation can replace them. Node identity and peer connections are in package peer, the
+// on-disk stores in package storage, and failure detection in package failover. Package raftcompat
+// corrects hashicorp/raft where it is unsafe or can stall; IDs of the form RWnn refer to
+// docs/internals/raft-workarounds.md.
 //
-// Where the usual use of hashicorp/raft is unsafe or stalls, this package differs. For example:
-//
-//   - The heartbeat fast path is off. It changes a node's term on the connection's
-//     goroutine; a leader that is paused at that moment stamps its next entry with the
-//     term of its successor, and two logs then differ permanently.
-//   - Replication is not pipelined: a pipeline that fills up at the wrong moment stops
-//     replication to one follower until a restart.
-//   - VerifyLeader does not prove leadership: it counts answers to requests that were
-//     sent before it was called. Here it only triggers heartbeats, and the transport
-//     counts the answers (see [Node.ConfirmLeadership]).
-//
-// docs/internals/architecture.md lists all corrections, under "What raft is kept from doing".
-//
-// Start reading at [Node], then propose.go and queue.go for the path of a mutation.
+// Start reading at [Node], then follow a mutation through propose.go and queue.go.
 package raftnet

@@ -2,10 +2,10 @@ package raftnet
 
 import "sort"
 
-// entrySizes has the size of each entry of the log, so that snapshots and the trailing log can
-// be bounded in bytes. It costs 8 bytes for each entry. Not safe for concurrent use.
+// entrySizes tracks the size of each log entry, at a cost of 8 bytes per entry, so that the log can
+// be limited in bytes. It is not safe for concurrent use.
 type entrySizes struct {
-	// first is the index of the first entry, 0 if there is none.
+	// first is the index of the first entry, or 0 if there is none.
 	first uint64
 	// before is the size of all counted entries before the first one, and sums[i] the size up
 	// to entry first+i. Invariant: sums ascends, from before.
@@ -21,7 +21,7 @@ func (s *entrySizes) total() uint64 {
 	return s.sums[len(s.sums)-1]
 }
 
-// last returns the index of the last entry, 0 if there is none.
+// last returns the index of the last entry, or 0 if there is none.
 func (s *entrySizes) last() uint64 {
 	if len(s.sums) == 0 {
 		return 0
@@ -70,13 +70,13 @@ func (s *entrySizes) through(index uint64) uint64 {
 	}
 }
 
-// tail returns how many of the last entries have at most that many bytes together.
+// tail returns the number of trailing entries that fit into bytes.
 func (s *entrySizes) tail(bytes uint64) uint64 {
 	total := s.total()
 	if total-s.before <= bytes {
 		return uint64(len(s.sums))
 	}
-	// The first entry from which on at most that many bytes follow; the tail begins after it.
+	// Find the first entry whose successors fit; the tail starts after it.
 	from := sort.Search(len(s.sums), func(i int) bool { return s.sums[i] >= total-bytes })
 	return uint64(len(s.sums) - from - 1)
 }

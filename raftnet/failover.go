@@ -15,7 +15,7 @@ func (n *Node) newFailureDetector() *failover.Detector {
 	})
 }
 
-// failoverNode is a [Node] as the failure detector sees it.
+// failoverNode adapts a [Node] to the failure detector.
 type failoverNode struct{ *Node }
 
 // Status implements [failover.Node].
@@ -38,9 +38,9 @@ func (n failoverNode) Campaign(allowed func() bool) bool {
 	return n.filter.injectTimeoutNow(n.ctx, allowed)
 }
 
-// endCandidacy makes a candidate a follower. raft ignores TimeoutNow on a candidate, which would
-// try again only after the election timeout. A heartbeat that names no leader changes nothing but the
-// state and the term, and a node may always raise its own term.
+// endCandidacy turns a candidate into a follower. A candidate ignores TimeoutNow (RW15) and would
+// retry only after the election timeout. A heartbeat that names no leader changes only the state
+// and the term, and a node may always raise its own term.
 func (n *Node) endCandidacy() {
 	// A candidate that has skipped the pre-vote yields only to a later term.
 	for _, term := range []uint64{n.Term(), n.Term() + 1} {
@@ -50,9 +50,9 @@ func (n *Node) endCandidacy() {
 	}
 }
 
-// LastEntry implements [failover.Node].
+// LastEntry returns the term and index of the last entry in the log or snapshot.
 func (n failoverNode) LastEntry() (term, index uint64) {
-	stats := n.raft.Stats() // the only place where raft has the term of the last entry
+	stats := n.raft.Stats() // RW04: there is no accessor for the term
 	number := func(name string) uint64 {
 		v, _ := strconv.ParseUint(stats[name], 10, 64)
 		return v

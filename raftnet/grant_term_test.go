@@ -31,7 +31,7 @@ func (c *stallingClock) Wall() time.Time {
 func TestAnAbandonedGrantIsNotReleasedInALaterTerm(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		clock := &stallingClock{Clock: lease.NewSystemClock(), resume: make(chan struct{})}
-		c := openChanged(t, 3, func(config *raftnet.Config) { config.Clock = clock })
+		c := openClusterWith(t, 3, func(config *raftnet.Config) { config.Clock = clock })
 		defer c.close()
 		l := c.leader()
 		others := c.others(l)

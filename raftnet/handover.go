@@ -16,7 +16,7 @@ const (
 	handoverFactor = 3
 	diskMargin     = 5 * time.Millisecond
 	linkMargin     = 100 * time.Millisecond
-	// It has to stay so for handoverAfter times Tuning.MinSilence, and for handoverWrites writes of the leader.
+	// It must stay so for handoverAfter times Tuning.MinSilence, and for handoverWrites writes of the leader.
 	handoverAfter  = 10
 	handoverWrites = 2
 	// handoverBackoff is the time between two handovers by one node. It limits the harm if what
@@ -27,8 +27,8 @@ const (
 // advantage is the moment since which a voter has been clearly healthier than this leader.
 type advantage struct {
 	since  time.Time
-	writes int    // of the leader until then
-	index  uint64 // the leader's last one then
+	writes int    // the leader's write count at that time
+	index  uint64 // the leader's last index at that time
 }
 
 // handoverLoop transfers the leadership while this node is slow and a voter is not. A leader that is
@@ -90,9 +90,9 @@ func (n *Node) handOver(id string) {
 		return
 	}
 	n.cfg.Metrics.failoverEvent(handedOver)
-	n.cfg.Logger.Warn("this leader is slow; transferring leadership to a healthier voter", "to", peer.NodeName(id),
+	n.cfg.Logger.Warn("leader is slow; transferring leadership to a healthier voter", "to", peer.NodeName(id),
 		"write_latency", own.WriteLatency, "quorum_round_trip", own.QuorumRoundTrip,
-		"its_write_latency", other.WriteLatency, "its_quorum_round_trip", other.QuorumRoundTrip)
+		"peer_write_latency", other.WriteLatency, "peer_quorum_round_trip", other.QuorumRoundTrip)
 	if err := n.transferTo(n.ctx, raft.ServerID(id)); err != nil {
 		n.cfg.Logger.Warn("leadership transfer failed", "error", err)
 	}

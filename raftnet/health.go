@@ -9,11 +9,11 @@ import (
 	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
-// Health describes how fast this node and the other members work.
+// Health reports the latencies of this node and the other members.
 type Health struct {
 	// Progress is this node's, except that CommitLatency is always the leader's, and 0 without one.
 	failover.Progress
-	// Peers has the other members, by raft ID.
+	// Peers holds the other members, by raft ID.
 	Peers map[string]failover.Peer
 }
 

@@ -54,7 +54,7 @@ func (n *Node) compact() error {
 	defer cancel(nil)
 	n.joined.Go(func() {
 		if n.pollUntil(ctx, diskPoll, n.cfg.Abstain) {
-			cancel(errors.New("the disk has no space for a second state file"))
+			cancel(errors.New("not enough disk space for a second state file"))
 		}
 	})
 	return n.cfg.FSM.Compact(ctx)

@@ -19,7 +19,7 @@ type memberChange struct {
 	node    *Node
 	servers []raft.Server
 	index   uint64 // of that configuration
-	// current is the member of that name, nil if there is none.
+	// current is the member of that name, or nil if there is none.
 	current *raft.Server
 }
 
@@ -38,10 +38,10 @@ func (n *Node) memberChange(c lease.MemberChange) *memberChange {
 func (m *memberChange) alreadyDone(ctx context.Context) error {
 	if err := m.node.Tick(ctx); err != nil {
 		// Not wrapped: even if the outcome of the tick is unknown, this request has changed nothing.
-		return fmt.Errorf("%w: cannot confirm the members: %v", lease.ErrUnavailable, err)
+		return fmt.Errorf("%w: cannot confirm the membership: %v", lease.ErrUnavailable, err)
 	}
 	if index, _ := m.node.committed.get(); index != m.index {
-		return fmt.Errorf("the members have just changed: %w", lease.ErrUnavailable)
+		return fmt.Errorf("membership changed concurrently: %w", lease.ErrUnavailable)
 	}
 	return nil
 }
@@ -50,7 +50,7 @@ func (m *memberChange) reject(format string, args ...any) error {
 	return &lease.MemberError{Change: m.MemberChange, Problem: fmt.Sprintf(format, args...)}
 }
 
-// notYet is refuse for a problem that may pass without the operator.
+// notYet is like reject, for a transient problem.
 func (m *memberChange) notYet(format string, args ...any) error {
 	return &lease.MemberError{Change: m.MemberChange, Problem: fmt.Sprintf(format, args...), Transient: true}
 }
@@ -61,10 +61,10 @@ func (m *memberChange) notAMember() error {
 		names = append(names, peer.NodeName(string(s.ID)))
 	}
 	slices.Sort(names)
-	return m.reject("it is not a member; the members are %s", strings.Join(names, ", "))
+	return m.reject("node is not a member; the members are %s", strings.Join(names, ", "))
 }
 
-// candidate returns the pending node of that name, nil if there is none.
+// candidate returns the pending node of that name, or nil if there is none.
 func (m *memberChange) candidate() (*peer.PendingNode, error) {
 	var found *peer.PendingNode
 	for _, p := range m.node.cfg.Members.Pending() {
@@ -72,7 +72,7 @@ func (m *memberChange) candidate() (*peer.PendingNode, error) {
 			continue
 		}
 		if found != nil {
-			return nil, m.reject("two nodes of that name ask to join, at %s and %s: stop one of them", found.PeerAddr, p.PeerAddr)
+			return nil, m.reject("two nodes with that name are waiting to join, at %s and %s: stop one of them", found.PeerAddr, p.PeerAddr)
 		}
 		found = &p
 	}
@@ -85,18 +85,18 @@ func (m *memberChange) add(ctx context.Context) error {
 	case err != nil:
 		return err
 	case m.current != nil && candidate != nil:
-		return m.reject("the cluster has a member of that name with another data directory: replace it (leasenode member replace %s), or start the new node under another name", m.ID)
+		return m.reject("a member with that name already exists with another data directory: replace it (leasenode member replace %s) or use a different --id", m.ID)
 	case m.current != nil:
 		return m.alreadyDone(ctx)
 	case candidate == nil:
-		return m.reject("no node of that name asks to join: start it with --id %s --join and the peer address of a member", m.ID)
+		return m.reject("no node with that name is waiting to join: start it with --id %s --join and the peer address of a member", m.ID)
 	}
 	return m.addLearner(ctx, candidate)
 }
 
 func (m *memberChange) addLearner(ctx context.Context, p *peer.PendingNode) error {
 	if len(m.servers) >= maxMembers {
-		return m.reject("the cluster has %d members, and can have no more", len(m.servers))
+		return m.reject("the cluster already has the maximum of %d members", len(m.servers))
 	}
 	if err := m.canJoin(ctx, p); err != nil {
 		return err
@@ -111,21 +111,21 @@ func (m *memberChange) addLearner(ctx context.Context, p *peer.PendingNode) erro
 func (m *memberChange) canJoin(ctx context.Context, p *peer.PendingNode) error {
 	for _, s := range m.servers {
 		if string(s.Address) == p.PeerAddr && peer.NodeName(string(s.ID)) != m.ID {
-			return m.reject("its --peer-addr, %s, is that of member %s", p.PeerAddr, peer.NodeName(string(s.ID)))
+			return m.reject("--peer-addr %s is already used by member %s", p.PeerAddr, peer.NodeName(string(s.ID)))
 		}
 	}
 	if settings, _ := m.node.cfg.FSM.Settings(); p.EntryVersion < settings.EntryVersion {
-		return m.reject("it supports log entries up to version %d, and the cluster writes version %d: update its program, or start it without --hold-version", p.EntryVersion, settings.EntryVersion)
+		return m.reject("node supports log entries up to version %d, but the cluster writes version %d: upgrade its binary or start it without --hold-version", p.EntryVersion, settings.EntryVersion)
 	}
 	if incarnation, err := m.node.cfg.Members.Identify(ctx, *p); err != nil || incarnation != p.Incarnation {
-		return m.reject("the leader, %s, does not reach it at its --peer-addr, %s (%v): correct the address or the network", peer.NodeName(m.node.cfg.ID), p.PeerAddr, reachProblem(err))
+		return m.reject("leader %s cannot reach the node at --peer-addr %s (%v): check the address and the network", peer.NodeName(m.node.cfg.ID), p.PeerAddr, reachProblem(err))
 	}
 	return nil
 }
 
 func reachProblem(err error) error {
 	if err == nil {
-		return errors.New("another node answers there")
+		return errors.New("a different node responded")
 	}
 	return err
 }
@@ -142,16 +142,16 @@ func (m *memberChange) promote(ctx context.Context) error {
 	added, _ := m.node.committed.get()
 	switch {
 	case len(alive) == 0:
-		return m.notYet("it does not answer the leader: start it, or look at its log")
+		return m.notYet("node does not respond to the leader: start it or check its logs")
 	case matched < added:
-		return m.notYet("its log does not have the entry that added it yet")
+		return m.notYet("node has not yet replicated the entry that added it")
 	case last-min(last, matched) > m.node.cfg.Tuning.PromotionLag:
-		return m.notYet("it is %d entries behind, and may be %d: wait until it has caught up", last-min(last, matched), m.node.cfg.Tuning.PromotionLag)
+		return m.notYet("node is %d entries behind (limit %d): wait for it to catch up", last-min(last, matched), m.node.cfg.Tuning.PromotionLag)
 	}
 	if storing, err := m.node.storing(ctx, m.current.ID); err != nil {
 		return err
 	} else if len(storing) == 0 {
-		return m.notYet("it does not store new entries: check its disk")
+		return m.notYet("node does not store new entries: check its disk")
 	}
 	return m.node.changeConfiguration(ctx, func(before uint64, _ []raft.Server) raft.IndexFuture {
 		return m.node.raft.AddVoter(m.current.ID, m.current.Address, before, m.node.roundTimeout())
@@ -192,7 +192,7 @@ func (m *memberChange) removeCurrent(ctx context.Context) error {
 }
 
 // canLoseVote returns an error if the member must not lose its vote now. If the member is this
-// node, it first transfers the leadership, and returns an error too: the new leader has to make
+// node, it first transfers the leadership, and returns an error too: the new leader must make
 // the change.
 func (m *memberChange) canLoseVote(ctx context.Context) error {
 	var left []raft.ServerID
@@ -202,21 +202,21 @@ func (m *memberChange) canLoseVote(ctx context.Context) error {
 		}
 	}
 	if len(left) == 0 {
-		return m.reject("it is the last voter")
+		return m.reject("node is the last voter")
 	}
 	alive, err := m.node.storing(ctx, left...)
 	switch {
 	case err != nil:
 		return err
 	case len(alive) <= len(left)/2:
-		return m.reject("of the %d voters that would be left only %d can store new entries (%s), which is no majority: start the others first, or check their disks", len(left), len(alive), strings.Join(alive, ", "))
+		return m.reject("the cluster would lose quorum: of %d remaining voters, only %d can store new entries (%s); start the others or check their disks", len(left), len(alive), strings.Join(alive, ", "))
 	case string(m.current.ID) != m.node.cfg.ID:
 		return nil
 	}
 	if err := m.node.transferTo(ctx, m.node.bestFollower()); err != nil {
-		return fmt.Errorf("node %q has to give up the leadership first: %w: %w", m.ID, err, lease.ErrUnavailable)
+		return fmt.Errorf("node %q must transfer leadership first: %w: %w", m.ID, err, lease.ErrUnavailable)
 	}
-	return fmt.Errorf("node %q has given up the leadership first: %w", m.ID, lease.ErrUnavailable)
+	return fmt.Errorf("node %q transferred leadership; retry on the new leader: %w", m.ID, lease.ErrUnavailable)
 }
 
 func (m *memberChange) replace(ctx context.Context) error {
@@ -234,9 +234,9 @@ func (m *memberChange) replace(ctx context.Context) error {
 	case candidate == nil && alive:
 		return m.alreadyDone(ctx)
 	case candidate == nil:
-		return m.reject("no other node of that name asks to join: start it with an empty data directory and --join")
+		return m.reject("no replacement is waiting to join: start one with the same --id, an empty data directory and --join")
 	case alive:
-		return m.reject("the member still answers: stop it first, or remove it (leasenode member remove %s)", m.ID)
+		return m.reject("member is still running: stop it first, or remove it (leasenode member remove %s)", m.ID)
 	}
 	if err := m.canJoin(ctx, candidate); err != nil { // first: a removal cannot be undone
 		return err
@@ -246,7 +246,7 @@ func (m *memberChange) replace(ctx context.Context) error {
 	}
 	if err := m.node.memberChange(m.MemberChange).addLearner(ctx, candidate); err != nil {
 		// Not wrapped: err may say that nothing was changed.
-		return fmt.Errorf("%w: the lost node was removed; adding the new one: %v", lease.ErrOutcomeUnknown, err)
+		return fmt.Errorf("%w: removed the old member, but failed to add its replacement: %v", lease.ErrOutcomeUnknown, err)
 	}
 	return nil
 }
@@ -256,14 +256,14 @@ func (m *memberChange) transfer(ctx context.Context) error {
 	case m.current == nil:
 		return m.notAMember()
 	case m.current.Suffrage != raft.Voter:
-		return m.reject("it is a learner: promote it first")
+		return m.reject("node is a learner: promote it first")
 	case string(m.current.ID) == m.node.cfg.ID:
 		return m.alreadyDone(ctx)
 	}
 	if storing, err := m.node.storing(ctx, m.current.ID); err != nil {
 		return err
 	} else if len(storing) == 0 {
-		return m.reject("it does not answer the leader, or does not store new entries")
+		return m.reject("node does not respond to the leader or does not store new entries")
 	}
 	switch err := m.node.transferTo(ctx, m.current.ID); {
 	case err == nil:

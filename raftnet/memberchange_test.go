@@ -33,11 +33,11 @@ func (l lateTimeoutNow) TimeoutNow(id raft.ServerID, target raft.ServerAddress, 
 }
 
 func TestATransferWhoseElectionComesLateIsUnknown(t *testing.T) {
-	for name, result := range map[string]error{"answered": nil, "not answered": errCut} {
+	for name, result := range map[string]error{"answered": nil, "not answered": errPartitioned} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				deliver := make(chan func() error, 1)
-				c := openChanged(t, 3, func(cfg *raftnet.Config) { cfg.Transport = lateTimeoutNow{cfg.Transport, result, deliver} })
+				c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Transport = lateTimeoutNow{cfg.Transport, result, deliver} })
 				defer c.close()
 				leader := c.leader()
 				successor := c.others(leader)[0]
@@ -90,7 +90,7 @@ func (j *joining) Identify(_ context.Context, n peer.PendingNode) (string, error
 
 func TestAReplacementThatIsHalfDoneIsUnknown(t *testing.T) {
 	for name, trouble := range map[string]func(c *cluster, leader *member) error{
-		"the new node is gone": func(*cluster, *member) error { return errCut },
+		"the new node is gone": func(*cluster, *member) error { return errPartitioned },
 		"the leader is deposed": func(c *cluster, leader *member) error {
 			c.isolate(leader)
 			time.Sleep(3 * raftnet.DefaultTuning().ElectionTimeout)
@@ -100,7 +100,7 @@ func TestAReplacementThatIsHalfDoneIsUnknown(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				directory := &joining{}
-				c := openChanged(t, 3, func(cfg *raftnet.Config) { cfg.Members = directory })
+				c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Members = directory })
 				defer c.close()
 				leader := c.leader()
 				lost, left := c.others(leader)[0], c.others(leader)[1]

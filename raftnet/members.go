@@ -15,24 +15,24 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Directory has what a node knows about the members in addition to raft's configuration.
-// [peer.Port] implements it. All methods are safe for concurrent use.
+// Directory provides the member information that raft's configuration lacks. [peer.Port] implements
+// it. All methods are safe for concurrent use.
 type Directory interface {
 	// SetConfiguration durably stores the committed configuration, of the entry at index.
 	SetConfiguration(index uint64, configuration raft.Configuration) error
-	// ServerID returns the raft id of the node of that name with that data directory.
+	// ServerID returns the raft ID for a node name and incarnation.
 	ServerID(name, incarnation string) string
-	// Pending returns the nodes that ask to become members.
+	// Pending returns the nodes that are waiting to join.
 	Pending() []peer.PendingNode
-	// Identify returns the incarnation of the node that answers at the peer address of n.
+	// Identify returns the incarnation of the node that responds at the peer address of n.
 	Identify(ctx context.Context, n peer.PendingNode) (incarnation string, err error)
 	// Moved returns the new peer addresses of the members whose address has changed since the
-	// committed configuration, by raft id.
+	// committed configuration, by raft ID.
 	Moved() map[string]string
-	// EntryVersion returns the highest version of log entries that all members support, 0 if
-	// that of a member is not known.
+	// EntryVersion returns the highest entry version that all members support, or 0 if any member's
+	// version is unknown.
 	EntryVersion() uint64
-	// Outdated returns the names of the members that do not support that version of log entries.
+	// Outdated returns the names of the members that do not support that entry version.
 	Outdated(version uint64) []string
 }
 
@@ -40,12 +40,12 @@ const (
 	// directoryInterval is how often a failed SetConfiguration is retried, and addresses are
 	// compared.
 	directoryInterval = time.Second
-	// maxMembers bounds the members, learners included: the leader replicates to each.
+	// maxMembers limits the members, learners included: the leader replicates to each.
 	maxMembers = 15
 )
 
 // membersLoop stores each committed configuration in the directory. While this node is the
-// leader, it also updates the addresses of members and the version of entries.
+// leader, it also updates the addresses of members and the entry version.
 func (n *Node) membersLoop() {
 	ticker := time.NewTicker(directoryInterval)
 	defer ticker.Stop()
@@ -60,7 +60,7 @@ func (n *Node) membersLoop() {
 		}
 		if index, configuration := n.committed.get(); index > stored {
 			if err := n.cfg.Members.SetConfiguration(index, configuration); err != nil {
-				n.cfg.Logger.Error("cannot write the members of the cluster; retrying", "error", err)
+				n.cfg.Logger.Error("failed to persist membership; retrying", "error", err)
 				continue
 			}
 			stored = index
@@ -89,15 +89,15 @@ func (n *Node) updateAddresses() {
 		})
 		cancel()
 		if err != nil {
-			n.cfg.Logger.Warn("cannot change the address of a member; retrying", "node", peer.NodeName(id), "peer_addr", addr, "error", err)
+			n.cfg.Logger.Warn("failed to update member address; retrying", "node", peer.NodeName(id), "peer_addr", addr, "error", err)
 			continue
 		}
-		n.cfg.Logger.Info("a member has moved", "node", peer.NodeName(id), "peer_addr", addr)
+		n.cfg.Logger.Info("updated member address", "node", peer.NodeName(id), "peer_addr", addr)
 	}
 }
 
 // changeConfiguration makes one change to the committed configuration, and waits for it.
-// change gets the index of that configuration for raft's prevIndex: raft then refuses the
+// change gets the index of that configuration for raft's prevIndex: raft then rejects the
 // change if another one came first. If change returns nil, there is nothing to do.
 func (n *Node) changeConfiguration(ctx context.Context, change func(before uint64, servers []raft.Server) raft.IndexFuture) error {
 	before, configuration := n.committed.get()
@@ -108,26 +108,28 @@ func (n *Node) changeConfiguration(ctx context.Context, change func(before uint6
 	return classifyChangeError(n.await(ctx, future))
 }
 
-// classifyChangeError is [classifyError] for a change of the configuration; nil for nil. A change
-// that a leader has appended before it lost its place may be committed by the next one.
+// classifyChangeError is [classifyError] for configuration changes, and passes nil through. A
+// change appended by a deposed leader may still be committed by its successor.
 func classifyChangeError(err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, raft.ErrNotLeader):
-		return fmt.Errorf("the leader has changed: %w (%w)", lease.ErrUnavailable, err)
-	case errors.Is(err, raft.ErrEnqueueTimeout) || strings.Contains(err.Error(), "configuration changed since"): // raft has no error of its own for it
-		return fmt.Errorf("another change of the members is in progress: %w (%w)", lease.ErrUnavailable, err)
+		return fmt.Errorf("leader changed: %w (%w)", lease.ErrUnavailable, err)
+	case errors.Is(err, raft.ErrEnqueueTimeout) || strings.Contains(err.Error(), "configuration changed since"): // RW24: no sentinel error
+		return fmt.Errorf("another membership change is in progress: %w (%w)", lease.ErrUnavailable, err)
 	default:
 		return fmt.Errorf("%w (%w)", lease.ErrOutcomeUnknown, err)
 	}
 }
 
-// ChangeMember changes the members, if this node is the leader, and returns when the change is
-// committed. It is idempotent. It returns [lease.ErrUnavailable] if a retry may succeed, for
-// example after this node has stepped down in order to be removed, [lease.ErrOutcomeUnknown]
-// if the change may still take place or was made in part, and a [*lease.MemberError] if the
-// operator has to do something first.
+// ChangeMember applies a membership change on the leader and returns once it is committed. It is
+// idempotent. Errors:
+//
+//   - [lease.ErrUnavailable]: a retry may succeed, for example after this node stepped down in
+//     order to be removed.
+//   - [lease.ErrOutcomeUnknown]: the change may still take effect, or was partly applied.
+//   - [*lease.MemberError]: a precondition is not met.
 func (n *Node) ChangeMember(ctx context.Context, c lease.MemberChange) error {
 	if !n.IsLeader() {
 		return n.notLeader()
@@ -136,7 +138,7 @@ func (n *Node) ChangeMember(ctx context.Context, c lease.MemberChange) error {
 	case n.changing <- struct{}{}:
 		defer func() { <-n.changing }()
 	case <-ctx.Done():
-		return fmt.Errorf("another change of the members is in progress: %w (%w)", lease.ErrUnavailable, context.Cause(ctx))
+		return fmt.Errorf("another membership change is in progress: %w (%w)", lease.ErrUnavailable, context.Cause(ctx))
 	}
 	m := n.memberChange(c)
 	switch c.Action {
@@ -158,9 +160,9 @@ func (n *Node) ChangeMember(ctx context.Context, c lease.MemberChange) error {
 // matched returns the index up to which a member's log is known to equal this leader's.
 func (n *Node) matched(id raft.ServerID) uint64 { return n.acks.matched(id, n.raft.CurrentTerm()) }
 
-// responding returns the names of the given members that answer a request sent after the
-// call; this node always does. It waits up to roundTimeout for the others: an earlier
-// response does not show that a member is alive now.
+// responding returns the names of the given members that respond, within roundTimeout, to a request
+// sent after the call. This node always counts. An older response does not prove that a member is
+// still alive.
 func (n *Node) responding(ctx context.Context, ids ...raft.ServerID) []string {
 	ctx, cancel := context.WithTimeout(ctx, n.roundTimeout(ids...))
 	defer cancel()
@@ -169,7 +171,7 @@ func (n *Node) responding(ctx context.Context, ids ...raft.ServerID) []string {
 	n.pollUntil(ctx, transferPoll, func() bool {
 		names = nil
 		for _, id := range ids {
-			if string(id) == n.cfg.ID || n.acks.answeredIn(barrier, id) {
+			if string(id) == n.cfg.ID || n.acks.respondedSince(barrier, id) {
 				names = append(names, peer.NodeName(string(id)))
 			}
 		}
@@ -210,7 +212,7 @@ func (n *Node) storing(ctx context.Context, ids ...raft.ServerID) ([]string, err
 	return names, nil
 }
 
-// bestFollower returns the voter with the most complete log among those that could lead, "" if there is none.
+// bestFollower returns the voter with the most complete log among those that could lead, or "" if there is none.
 func (n *Node) bestFollower() raft.ServerID {
 	var best raft.ServerID
 	highest, peers := uint64(0), n.detector.Peers()

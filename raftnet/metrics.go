@@ -32,12 +32,12 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 			Name: "leasenode_entries_total", Help: "Log entries proposed by this node, by outcome: applied, not_done, or unknown.",
 		}, []string{"outcome"}),
 		mutations: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "leasenode_batch_size", Help: "Mutations per log entry, of applied entries that this node proposed.", Buckets: prometheus.ExponentialBuckets(1, 2, 12),
+			Name: "leasenode_batch_size", Help: "Mutations per applied log entry proposed by this node.", Buckets: prometheus.ExponentialBuckets(1, 2, 12),
 		}),
 		commit: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "leasenode_commit_seconds", Help: "Time from proposing a log entry to applying it, of applied entries.", Buckets: prometheus.ExponentialBuckets(0.00025, 2, 16),
+			Name: "leasenode_commit_seconds", Help: "Time from proposing a log entry to applying it.", Buckets: prometheus.ExponentialBuckets(0.00025, 2, 16),
 		}),
-		rounds: prometheus.NewCounter(prometheus.CounterOpts{Name: "leasenode_read_index_rounds_total", Help: "ReadIndex rounds: a majority confirmed this node's leadership for linearizable reads."}),
+		rounds: prometheus.NewCounter(prometheus.CounterOpts{Name: "leasenode_read_index_rounds_total", Help: "ReadIndex rounds in which a quorum confirmed this node's leadership."}),
 		failovers: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "leasenode_failover_events_total", Help: "Decisions of the failure detector: suspected, recovered, campaigned or handed_over.",
 		}, []string{"event"}),
@@ -46,13 +46,13 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 		Name: "leasenode_handovers_total", Help: "Grants delivered to waiting acquires, by what freed the key: release, expiry, or named (a release to a named owner).",
 	}, []string{"cause"})
 	m.retired = prometheus.NewCounter(prometheus.CounterOpts{
-		Name: "leasenode_retired_keys_total", Help: "Keys that this node, as the leader, has retired after the time of the setting retire-after-ms.",
+		Name: "leasenode_retired_keys_total", Help: "Idle keys retired by this node as leader, according to retire-after-ms.",
 	})
 	m.rejected = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "leasenode_admission_rejections_total", Help: "Acquires that this node, as the leader, rejected because the cluster was saturated.",
 	})
 	m.integrityChecks = prometheus.NewHistogram(prometheus.HistogramOpts{
-		Name: "leasenode_integrity_check_seconds", Help: "Duration of the periodic integrity checks of the state file that have passed.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 9),
+		Name: "leasenode_integrity_check_seconds", Help: "Duration of successful periodic integrity checks of the state file.", Buckets: prometheus.ExponentialBuckets(0.001, 4, 9),
 	})
 	for _, event := range []failover.Event{failover.Suspected, failover.Recovered, failover.Campaigned, handedOver} {
 		m.failovers.WithLabelValues(string(event))
@@ -72,7 +72,7 @@ type entryOutcome string
 
 const (
 	entryApplied entryOutcome = "applied"
-	// entryNotDone: refused by raft, or for its term. Certainly not applied.
+	// entryNotDone: rejected by raft, or for its term. Certainly not applied.
 	entryNotDone entryOutcome = "not_done"
 	// entryUnknown: may still be applied.
 	entryUnknown entryOutcome = "unknown"
@@ -116,8 +116,8 @@ func (m *Metrics) registerGauges(n *Node) {
 	})
 	gauge("leasenode_term", "Current raft term.", func() float64 { return float64(n.Term()) })
 	gauge("leasenode_applied_index", "Index of the last applied log entry.", func() float64 { return float64(n.cfg.FSM.AppliedIndex()) })
-	gauge("leasenode_keys", "Keys in the state: all that were granted and not retired.", func() float64 { return float64(n.cfg.FSM.Keys()) })
-	gauge("leasenode_leases_held", "Leases that have not ended, as of the last entry that this node has applied.", func() float64 { return float64(n.cfg.FSM.EventLog().Held()) })
+	gauge("leasenode_keys", "Keys that have been granted and not retired.", func() float64 { return float64(n.cfg.FSM.Keys()) })
+	gauge("leasenode_leases_held", "Leases held as of the last applied entry.", func() float64 { return float64(n.cfg.FSM.EventLog().Held()) })
 	gauge("leasenode_max_keys", "Limit on keys: --max-keys at bootstrap. 0 until this node has applied the cluster's first entry.", func() float64 {
 		settings, _ := n.cfg.FSM.Settings()
 		return float64(settings.MaxKeys)
@@ -128,7 +128,7 @@ func (m *Metrics) registerGauges(n *Node) {
 		}
 		return 0
 	})
-	gauge("leasenode_hold_off_remaining_seconds", "Time left of the hold-off after a restore; 0 if there is none, or the restore is unfinished.", func() float64 {
+	gauge("leasenode_hold_off_remaining_seconds", "Remaining hold-off after a restore; 0 if there is none or the restore is unfinished.", func() float64 {
 		holdOff, _ := n.cfg.FSM.Restoring()
 		return holdOff.Seconds()
 	})
@@ -140,10 +140,10 @@ func (m *Metrics) registerGauges(n *Node) {
 		bytes, _ := n.log.after(n.snapshotIndex())
 		return float64(bytes)
 	})
-	gauge("leasenode_log_cache_bytes", "Bytes of the newest log entries kept in memory for followers.", func() float64 { return float64(n.log.cachedSize()) })
+	gauge("leasenode_log_cache_bytes", "Bytes of log entries cached in memory.", func() float64 { return float64(n.log.cachedSize()) })
 	gauge("leasenode_proposal_queue_bytes", "Bytes of requests waiting to be proposed; 0 on followers.", func() float64 { return float64(n.queue.size()) })
 	gauge("leasenode_state_bytes", "Size of the state file: all keys and their histories.", func() float64 { return float64(n.cfg.FSM.Bytes()) })
-	gauge("leasenode_event_bytes", "Bytes of events kept for watchers, and of applied entries not yet turned into events.", func() float64 { return float64(n.cfg.FSM.EventLog().Bytes()) })
+	gauge("leasenode_event_bytes", "Bytes of events retained for watchers, including applied entries not yet converted to events.", func() float64 { return float64(n.cfg.FSM.EventLog().Bytes()) })
 	gauge("leasenode_log_replay_entries", "Log entries after the newest snapshot, which a restart replays.", func() float64 {
 		_, entries := n.log.after(n.snapshotIndex())
 		return float64(entries)

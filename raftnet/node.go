@@ -17,25 +17,25 @@ import (
 	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
-// Config has the settings and the dependencies of a [Node].
+// Config holds the settings and the dependencies of a [Node].
 type Config struct {
-	// ID is the raft id of the node: see [peer.Membership.ServerID].
+	// ID is the raft ID of the node: see [peer.Membership.ServerID].
 	ID string
-	// Settings are the bounds of the cluster's state, from the [peer.Identity]. Only the
-	// cluster's first leader uses them.
+	// Settings are the initial cluster settings from the [peer.Identity]. Only the cluster's first
+	// leader uses them.
 	Settings fsm.Settings
-	// EpochFloor is that of the [peer.Membership]. Only the first leader uses it, too.
+	// EpochFloor comes from the [peer.Membership]. Only the first leader uses it.
 	EpochFloor uint64
 	FSM        *fsm.FSM
 	// Transport carries raft's messages; the node closes it.
 	Transport Transport
 	// Peers carries the pings of the failure detector; see [peer.Port.Pings].
 	Peers failover.Peers
-	// Members has the addresses and versions of members; nil if they never change.
+	// Members holds the addresses and versions of members; nil if they never change.
 	Members Directory
-	// Stores have been initialized with [Begin]. The node does not close them.
+	// Stores have been initialized with [InitLog]. The node does not close them.
 	Stores Stores
-	// Abstain reports whether the node must not stand for election now, because it cannot
+	// Abstain reports whether the node must not campaign now, because it cannot
 	// write its log. It must not block.
 	Abstain func() bool
 	// Committed returns an index that a member knows to be committed. The node does not stand for
@@ -46,10 +46,9 @@ type Config struct {
 	// must then be closed, and can be restarted. It must not block.
 	OnFailure func(error)
 	Clock     lease.Clock
-	// TestClock makes the cluster clock stand still while this node is the leader, until
-	// [Node.AdvanceClock]. It is for tests of programs that use leases: holders count real time,
-	// so a cluster that others rely on must never have it. Raft's timers, waits and metrics keep
-	// using Clock and real time.
+	// TestClock freezes the cluster clock while this node is the leader, so that only
+	// [Node.AdvanceClock] moves it. It is for testing applications. Holders measure real time, so
+	// it is unsafe in production. Raft's timers, waits and metrics still use Clock and real time.
 	TestClock bool
 	Tuning    Tuning
 	Logger    hclog.Logger
@@ -64,45 +63,45 @@ type Stores struct {
 	Logs      raft.LogStore
 	Stable    raft.StableStore
 	Snapshots raft.SnapshotStore
-	// SnapshotBytes returns the size of the newest snapshot, 0 if there is none. It is nil if
+	// SnapshotBytes returns the size of the newest snapshot, or 0 if there is none. It is nil if
 	// the store does not know sizes.
 	SnapshotBytes func() uint64
 }
 
-// Tuning has the timeouts of consensus, and the limits of the log. Safety depends on none of them.
+// Tuning holds the timeouts of consensus, and the limits of the log. Safety depends on none of them.
 type Tuning struct {
 	// ElectionTimeout is how long raft lets a follower wait for its leader, a candidate for votes,
 	// and a leader for a quorum. It is a backstop for the failure detector. A vote takes two
 	// writes, so it must exceed twice the slowest write plus a round trip.
 	ElectionTimeout time.Duration
-	// MinSilence is the shortest time for which a leader has to miss pings to be replaced. The
+	// MinSilence is the shortest time for which a leader must miss pings to be replaced. The
 	// failure detector raises it on slow links and busy machines.
 	MinSilence time.Duration
 	// Tick is how often the leader logs its clock while leases run and nothing else is
 	// written. A failover extends leases by at most this and the time without a leader.
 	Tick time.Duration
-	// SnapshotEntries and SnapshotBytes are the number and the size of new entries after
-	// which a snapshot is taken. With larger values a node takes more time and memory to
-	// start; with smaller ones it writes its state more often. SnapshotInterval is how often
-	// entries are counted, and a failed snapshot is retried.
+	// SnapshotEntries and SnapshotBytes are the number and size of new entries that trigger a
+	// snapshot. Larger values cost time and memory at startup; smaller ones write the state more
+	// often. SnapshotInterval is how often the entry count is checked and a failed snapshot is
+	// retried.
 	SnapshotEntries  uint64
 	SnapshotBytes    uint64
 	SnapshotInterval time.Duration
-	// TrailingEntries and TrailingBytes bound the entries that stay in the log after a
+	// TrailingEntries and TrailingBytes limit the entries that stay in the log after a
 	// snapshot, so that a follower that lags a little, or is receiving a snapshot, can catch
 	// up from the log. With too few, a busy cluster sends one snapshot after another.
 	//
 	// If the newest snapshot is larger than SnapshotBytes or TrailingBytes, its size is the
-	// bound instead, up to four times the setting.
+	// limit instead, up to four times the setting.
 	TrailingEntries uint64
 	TrailingBytes   uint64
-	// VersionDelay is how long all members have to support a later version of log entries
-	// before the cluster writes it. Until then, members can be downgraded.
+	// VersionDelay is how long all members must support a newer entry version before the cluster
+	// switches to it. Until then, members can be downgraded.
 	VersionDelay time.Duration
 	Limits
 }
 
-// DefaultTuning suits nodes on one network.
+// DefaultTuning returns values for nodes on a local network.
 func DefaultTuning() Tuning {
 	return Tuning{
 		ElectionTimeout: peer.DefaultTimeout, MinSilence: 300 * time.Millisecond, Tick: time.Second,
@@ -141,8 +140,8 @@ type Node struct {
 	// uses them.
 	lastBatchSize int
 	proposedAt    time.Time
-	// inFlight is the number of entries that raft has not answered. entryDone signals
-	// batchLoop when one is written or answered.
+	// inFlight counts entries with unresolved futures. entryDone wakes batchLoop when one is
+	// written or resolved.
 	inFlight  atomic.Int32
 	entryDone chan struct{}
 	reads     *pendingReads
@@ -166,17 +165,17 @@ type Node struct {
 	snapshotting chan struct{}
 
 	committed *committedConfiguration
-	// changing is a semaphore of one: only one change of the members is made at a time.
+	// changing is a semaphore that serializes membership changes.
 	changing chan struct{}
 
 	ctx     context.Context
 	stop    context.CancelFunc
 	joined  sync.WaitGroup
-	results sync.WaitGroup // goroutines that wait for raft's futures; see await
+	futures sync.WaitGroup // goroutines that wait for raft's futures; see await
 
 	// leadership is the term that this node has opened as the leader; nil if none.
 	leadership atomic.Pointer[leadership]
-	// reopenTerm makes leadershipLoop check whether the term has to be opened.
+	// reopenTerm makes leadershipLoop check whether the term must be opened.
 	reopenTerm chan struct{}
 	// leadershipChanged signals batchLoop that leadership has changed.
 	leadershipChanged chan struct{}
@@ -236,12 +235,12 @@ func (n *Node) raftConfig() *raft.Config {
 	conf.TrailingLogs = n.cfg.Tuning.TrailingEntries
 	conf.SnapshotThreshold = noAutomaticSnapshots
 	conf.SnapshotInterval = n.cfg.Tuning.SnapshotInterval
-	conf.ShutdownOnRemove = false // the node ends when its removal is known to be committed
+	conf.ShutdownOnRemove = false // the node exits once its removal is known to be committed
 	return conf
 }
 
 // Close stops the node and returns when its goroutines have ended. A leader first finishes the
-// pending requests and transfers the leadership. Idempotent.
+// pending requests and transfers the leadership. It is idempotent.
 func (n *Node) Close() error {
 	var err error
 	n.closing.Do(func() {
@@ -249,7 +248,7 @@ func (n *Node) Close() error {
 		n.transferLeadership()
 		n.stop()
 		n.joined.Wait()
-		n.waitAnswers()
+		n.waitFutures()
 		err = n.raft.Shutdown().Error()
 		n.cfg.Metrics.unregisterGauges()
 	})
@@ -281,42 +280,42 @@ func (n *Node) transferLeadership() {
 		return
 	}
 	if err := n.transferTo(n.ctx, n.bestFollower()); err != nil {
-		n.cfg.Logger.Warn("leadership transfer failed; the other nodes elect a leader", "error", err)
+		n.cfg.Logger.Warn("leadership transfer failed; the remaining nodes will hold an election", "error", err)
 	}
 }
 
-// errNoAnswer means that raft has not answered in time.
-var errNoAnswer = errors.New("no answer from raft")
+// errNoResponse means that a raft future was not resolved in time.
+var errNoResponse = errors.New("no response from raft")
 
-// await waits for a future until ctx ends. A goroutine blocks on the future, since that cannot
-// be cancelled and raft does not answer all futures when it stops.
+// await waits for a future until ctx is done. It needs a goroutine because futures cannot be
+// canceled and may never resolve (RW12).
 func (n *Node) await(ctx context.Context, future raft.Future) error {
 	result := make(chan error, 1)
-	n.results.Go(func() { result <- future.Error() })
+	n.futures.Go(func() { result <- future.Error() })
 	select {
 	case err := <-result:
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("%w: %w", errNoAnswer, context.Cause(ctx))
+		return fmt.Errorf("%w: %w", errNoResponse, context.Cause(ctx))
 	}
 }
 
-// waitAnswers waits until raft has answered all futures. A leader without a quorum does so when it
-// steps down, after the election timeout at the latest.
-func (n *Node) waitAnswers() {
+// waitFutures waits for all pending futures. A leader without a quorum resolves them when it steps
+// down, after the election timeout at the latest.
+func (n *Node) waitFutures() {
 	done := make(chan struct{})
 	go func() {
-		n.results.Wait()
+		n.futures.Wait()
 		close(done)
 	}()
 	select {
 	case <-done:
 	case <-time.After(n.cfg.Tuning.ElectionTimeout + stopWait):
-		n.cfg.Logger.Warn("raft left requests unanswered at shutdown")
+		n.cfg.Logger.Warn("raft futures still pending at shutdown")
 	}
 }
 
-// abstains reports whether this node must not stand for election now.
+// abstains reports whether this node must not campaign now.
 func (n *Node) abstains() bool {
 	<-n.started
 	return n.cfg.Abstain() || n.cfg.Committed != nil && n.raft.LastIndex() < n.cfg.Committed()
@@ -329,7 +328,7 @@ func (n *Node) Elected() bool { return n.raft.State() == raft.Leader }
 // mutations and reads. Another node may have been elected since: see [Node.ConfirmLeadership].
 func (n *Node) IsLeader() bool { return n.current() != nil }
 
-// current returns the leadership of raft's current term, nil if this node is not the leader or
+// current returns the leadership of raft's current term, or nil if this node is not the leader or
 // has not opened the term.
 func (n *Node) current() *leadership {
 	l := n.leadership.Load()
@@ -349,7 +348,7 @@ func (n *Node) Reading() (lease.Instant, bool) {
 	return l.reading(n.cfg.Clock.Monotonic()), true
 }
 
-// Leader returns the raft id of the leader that this node knows, "" if it knows none.
+// Leader returns the raft ID of the leader that this node knows, or "" if it knows none.
 func (n *Node) Leader() string {
 	_, id := n.raft.LeaderWithID()
 	return string(id)

@@ -25,15 +25,15 @@ const inFlightEntries = 2
 // slowWrite is the duration of a log write from which its timing matters more than the cost of an entry.
 const slowWrite = 50 * time.Millisecond
 
-// Propose commits mutations, which the caller has validated, and returns their outcomes in
-// order. They may go into different entries. If Propose returns an error, none of them was
-// done: this node is not the leader ([lease.ErrUnavailable]), it is saturated or its queue is full
-// ([*lease.ExhaustedError]), or a member does not support them ([*lease.NotSupportedError]).
+// Propose commits mutations, which the caller has validated, and returns their outcomes in order.
+// They may be split across entries. An error means that none was applied: this node is not the
+// leader ([lease.ErrUnavailable]), it is saturated or its queue is full ([*lease.ExhaustedError]),
+// or a member does not support them ([*lease.NotSupportedError]).
 //
-// Renewals are proposed first, and the flows of the callers (see [flow.With]) take turns.
+// Renewals have priority, and the callers' flows (see [flow.With]) are served round-robin.
 //
-// When ctx ends, mutations that are not in an entry yet are certainly not done. The outcome of
-// the other unfinished ones is [lease.ErrOutcomeUnknown].
+// When ctx is done, mutations that are not yet in an entry are dropped. Other unfinished mutations
+// get [lease.ErrOutcomeUnknown].
 func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	bodies := make([][]byte, len(mutations))
 	for i, m := range mutations {
@@ -149,7 +149,7 @@ func (n *Node) mayPipeline() bool {
 	case ended.Before(n.proposedAt): // raft could not take it yet, and the batch can still grow
 		return false
 	case took >= slowWrite:
-		// raft commits nothing while its main loop writes. So a slow write has to begin together with
+		// raft commits nothing while its main loop writes. So a slow write must begin together with
 		// the followers' write of the previous entry: any later, and it would delay that entry.
 		return ended.After(n.proposedAt) && time.Since(ended) < took/8
 	default:
@@ -251,8 +251,8 @@ func finishAll(items []*item, err error) {
 	}
 }
 
-// awaitEntry waits for raft's answer to the entry with that number, sets the outcomes of its
-// items, and returns the outcome of the entry.
+// awaitEntry waits for the future of the numbered entry, completes its items, and returns the
+// entry's outcome.
 func (n *Node) awaitEntry(number uint64, items []*item, future raft.ApplyFuture) entryOutcome {
 	if err := n.await(n.ctx, future); err != nil {
 		err = classifyError(err, future)
@@ -287,10 +287,10 @@ func (n *Node) awaitEntry(number uint64, items []*item, future raft.ApplyFuture)
 	}
 }
 
-// classifyError returns [lease.ErrUnavailable] if the entry was certainly not done, and
-// [lease.ErrOutcomeUnknown] if it may have been. Only three of raft's errors are certain, and
-// only if the entry has no index: then it was never appended to the log. After lost leadership,
-// a storage error or no answer, the entry may still be committed later.
+// classifyError returns [lease.ErrUnavailable] if the entry will never be applied, and
+// [lease.ErrOutcomeUnknown] otherwise. Only three of raft's errors are definite, and only if the
+// entry has no index, which shows that it was never appended. After lost leadership, a storage
+// error or a timeout, the entry may still commit.
 func classifyError(err error, future raft.ApplyFuture) error {
 	certain := errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipTransferInProgress) || errors.Is(err, raft.ErrEnqueueTimeout)
 	if certain && future.Index() == 0 {

@@ -34,10 +34,10 @@ const (
 	itemCost = 256
 )
 
-// proposalQueue has the items that wait to be packed: by priority, then in turns between flows
-// (deficit round robin), then in order of arrival.
+// proposalQueue holds the items waiting to be packed. They are ordered by priority, then by deficit
+// round robin between flows, then by arrival.
 type proposalQueue struct {
-	// added gets a signal, never more than one pending.
+	// added is signaled when items are queued.
 	added    chan struct{}
 	maxBytes int
 
@@ -62,7 +62,7 @@ type laneName struct {
 	flow     string
 }
 
-// lane has the items of one flow with one priority.
+// lane holds the items of one flow with one priority.
 type lane struct {
 	name  laneName
 	items []*item
@@ -96,7 +96,7 @@ func (q *proposalQueue) add(c *call) error {
 		q.popLocked(l)
 	}
 	if size > 0 && l.bytes+size > q.maxBytes-q.bytes {
-		return &lease.ExhaustedError{Resource: "bytes of waiting requests", Limit: uint64(q.maxBytes)}
+		return &lease.ExhaustedError{Resource: "bytes of queued requests", Limit: uint64(q.maxBytes)}
 	}
 	if len(l.items) == 0 {
 		q.lanes[name], q.turns[c.priority] = l, append(q.turns[c.priority], l)
@@ -211,7 +211,7 @@ func (q *proposalQueue) size() int {
 	return q.bytes
 }
 
-// failAll fails all queued items with err. They are certainly not done.
+// failAll fails all queued items with err. None of them has been proposed.
 func (q *proposalQueue) failAll(err error) {
 	all := batch{maxItems: math.MaxInt, maxBytes: math.MaxInt}
 	q.mu.Lock()

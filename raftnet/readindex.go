@@ -14,8 +14,7 @@ import (
 
 // pendingReads are the reads that wait until the leadership is confirmed.
 type pendingReads struct {
-	// wake gets a signal, never more than one pending, when a read is added or the leadership
-	// changes.
+	// wake is signaled when a read is added or leadership changes.
 	wake chan struct{}
 
 	mu      sync.Mutex
@@ -41,13 +40,13 @@ func (rs *pendingReads) takeAll() []chan error {
 	return taken
 }
 
-// ConfirmLeadership confirms that this node was still the leader at some time after the call
-// began: a majority of the voters has answered, in this node's opened term, a request that was
-// sent since. Every mutation that was acknowledged before the call is then applied on this
-// node, so a read of its state is linearizable (ReadIndex). If ctx ends first, or this node is
-// not the leader, the error is [lease.ErrUnavailable].
+// ConfirmLeadership verifies that this node was the leader at some point after the call began: a
+// quorum has responded, in this node's opened term, to requests sent since then. Every mutation
+// acknowledged before the call is then applied locally, so a local read is linearizable
+// (ReadIndex). It returns [lease.ErrUnavailable] if this node is not the leader or ctx is done
+// first.
 //
-// One round of heartbeats serves all calls that wait when it begins.
+// One round of heartbeats serves all calls that are waiting when it starts.
 func (n *Node) ConfirmLeadership(ctx context.Context) error {
 	if n.raft.State() != raft.Leader {
 		return n.notLeader()
@@ -63,7 +62,7 @@ func (n *Node) ConfirmLeadership(ctx context.Context) error {
 	}
 }
 
-// barrierRecheck is how often a round checks the leadership while no answers arrive.
+// barrierRecheck is how often a round rechecks leadership while no responses arrive.
 const barrierRecheck = 50 * time.Millisecond
 
 // confirmLoop runs one round after another while reads wait.
@@ -88,7 +87,7 @@ func (n *Node) confirmLoop() {
 	}
 }
 
-// runBarrier returns nil when a majority has answered requests that were sent after it began.
+// runBarrier returns nil once a quorum has responded to requests sent after the call.
 func (n *Node) runBarrier(prompt chan struct{}) error {
 	timer := time.NewTicker(barrierRecheck)
 	defer timer.Stop()
@@ -101,7 +100,7 @@ func (n *Node) runBarrier(prompt chan struct{}) error {
 		switch {
 		case l == nil: // leadershipLoop opens the term and signals reads.wake
 			wakeup.Signal(n.reopenTerm)
-		case l.term != barrier.term: // the first pass, or a new term: answers count from now on
+		case l.term != barrier.term: // first pass or new term: only later responses count
 			barrier = readBarrier{term: l.term, after: n.acks.sent.Load()}
 			wakeup.Signal(prompt)
 			continue
@@ -112,7 +111,7 @@ func (n *Node) runBarrier(prompt chan struct{}) error {
 		select {
 		case <-n.ctx.Done():
 			return n.notLeader()
-		case <-n.acks.answered:
+		case <-n.acks.responded:
 		case <-n.reads.wake:
 		case <-timer.C:
 		}
@@ -129,8 +128,8 @@ func (n *Node) voters() []raft.ServerID {
 	return voters
 }
 
-// heartbeatLoop makes raft send heartbeats at once, by calling VerifyLeader; its result is not
-// used. There is never more than one such call: raft's heartbeats block when they cannot
+// heartbeatLoop triggers immediate heartbeats by calling VerifyLeader, and ignores the result
+// (RW03). Only one call is pending at a time, because raft's heartbeats block when they cannot
 // deliver their result.
 func (n *Node) heartbeatLoop(prompt <-chan struct{}) {
 	for {

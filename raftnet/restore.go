@@ -9,9 +9,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Restore commits one step of a restore from a backup, as [fsm.EncodeRestoreStep] has encoded it.
-// A step can be repeated after an unknown outcome. Errors: [*lease.InvalidError],
-// [*lease.RestoreError], [*lease.NotSupportedError], and those of [Node.Propose].
+// Restore commits one step of a backup restore, encoded by [fsm.EncodeRestoreStep]. A step is safe
+// to retry after an unknown outcome. It returns [*lease.InvalidError], [*lease.RestoreError],
+// [*lease.NotSupportedError] or an error of [Node.Propose].
 func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error) {
 	decoded, err := fsm.DecodeRestoreStep(step)
 	if err != nil {

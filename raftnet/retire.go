@@ -11,15 +11,14 @@ import (
 const (
 	// A leader looks for idle keys every tenth of retire-after, and at least every maxRetireInterval.
 	maxRetireInterval = time.Hour
-	// retirePause is the pause between pages, which leaves the processor to others.
+	// retirePause is the delay between pages, which limits CPU usage.
 	retirePause = 20 * time.Millisecond
 )
 
-// retireLoop retires, while this node is the leader, the keys that have been idle for the setting
-// retire-after-ms. Which keys these are
-// is decided when the entry is applied: what this loop reads may have changed by then.
+// retireLoop runs on the leader and retires keys that have been idle for retire-after-ms. The state
+// machine makes the final decision, because a key may be used again after this loop reads it.
 func (n *Node) retireLoop() {
-	var next time.Duration // when to look again
+	var next time.Duration // time of the next scan
 	for {
 		select {
 		case <-n.ctx.Done():
@@ -37,12 +36,12 @@ func (n *Node) retireLoop() {
 	}
 }
 
-// retireIdle goes through all keys once.
+// retireIdle scans all keys once.
 func (n *Node) retireIdle(settings fsm.Settings) {
 	q := query.Idle{For: settings.RetireIdle(), Limit: n.cfg.Tuning.RetireKeys, MaxExamined: n.cfg.Tuning.RetireExamined}
 	for {
-		now, leads := n.Reading()
-		if !leads {
+		now, isLeader := n.Reading()
+		if !isLeader {
 			return
 		}
 		q.Now = now
@@ -51,7 +50,7 @@ func (n *Node) retireIdle(settings fsm.Settings) {
 			return // the node is about to stop
 		}
 		if retired, err := n.retire(page.Keys); err != nil {
-			n.cfg.Logger.Warn("cannot retire keys that nobody uses; retrying later", "error", err)
+			n.cfg.Logger.Warn("failed to retire idle keys; will retry", "error", err)
 			return
 		} else if retired > 0 {
 			n.cfg.Metrics.retired.Add(float64(retired))
@@ -68,7 +67,7 @@ func (n *Node) retireIdle(settings fsm.Settings) {
 	}
 }
 
-// retire proposes to retire keys, and returns how many were.
+// retire proposes retiring keys and returns the number retired.
 func (n *Node) retire(keys []string) (int, error) {
 	mutations := lease.RetireRequest{Keys: keys, Mode: lease.RetireIdle}.Mutations()
 	outcomes, err := n.Propose(n.ctx, mutations)

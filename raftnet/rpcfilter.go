@@ -39,10 +39,10 @@ func (f *rpcFilter) start(rewrite func(request any) any, receive func(raft.RPC, 
 // Consumer implements raft.Transport.
 func (f *rpcFilter) Consumer() <-chan raft.RPC { return f.out }
 
-// halt stops the filter. If a task calls it, nothing is forwarded after that task. Idempotent.
+// halt stops the filter. If a task calls it, nothing is forwarded after that task. It is idempotent.
 func (f *rpcFilter) halt() { f.closing.Do(func() { close(f.stop) }) }
 
-// Close stops the filter and closes the transport. Idempotent.
+// Close stops the filter and closes the transport. It is idempotent.
 func (f *rpcFilter) Close() error {
 	f.halt()
 	defer f.joined.Wait() // closing the transport ends the transfers of snapshots
@@ -134,7 +134,7 @@ func (f *rpcFilter) forwardPending(in <-chan raft.RPC) bool {
 	}
 }
 
-// drain returns true when raft has processed all earlier requests, and false if ctx ends first. raft
+// drain returns true when raft has processed all earlier requests, and false if ctx is done first. raft
 // processes them in order, so drain sends a request of term 0, which has no effect.
 func (f *rpcFilter) drain(ctx context.Context) bool {
 	response := make(chan raft.RPCResponse, 1)

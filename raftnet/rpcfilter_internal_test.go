@@ -10,21 +10,21 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// inlet is a transport whose incoming requests come from the test.
-type inlet struct {
+// fakeInbound is a transport whose incoming requests come from the test.
+type fakeInbound struct {
 	Transport
 	in chan raft.RPC
 }
 
-func (i *inlet) Consumer() <-chan raft.RPC { return i.in }
-func (i *inlet) Close() error              { return nil }
+func (i *fakeInbound) Consumer() <-chan raft.RPC { return i.in }
+func (i *fakeInbound) Close() error              { return nil }
 
 // withFilter runs a test on a filter. The test takes the place of raft.
 func withFilter(t *testing.T, test func(t *testing.T, in chan raft.RPC, f *rpcFilter)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		in := make(chan raft.RPC)
-		f := newRPCFilter(newAckTracker(&inlet{in: in}, stands, DefaultLimits().AppendBytes))
+		f := newRPCFilter(newAckTracker(&fakeInbound{in: in}, stands, DefaultLimits().AppendBytes))
 		f.start(func(request any) any { return request }, func(rpc raft.RPC, _ *raft.InstallSnapshotRequest) { f.out <- rpc })
 		test(t, in, f)
 		if err := f.Close(); err != nil {

@@ -89,7 +89,7 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 		latest = max(latest, min(maxLate, late))
 	}
 	// Other mutations are load as far as renewals are late. Otherwise a surge of acquires would
-	// dilute the very signal that has to stop it.
+	// dilute the very signal that must stop it.
 	for _, it := range items {
 		if latest > 0 && it.call.priority != priorityRenewal {
 			l.flows[flow.Of(it.call.ctx)] += weight * otherCost * latest
@@ -150,7 +150,7 @@ func (l *renewalLoad) saturationFor(name string) float64 {
 }
 
 // fallsBehind reports whether most renewals are overdue. The cluster then has more leases than it can
-// renew, and has to lose some. The load does not show that: it exceeds the limit during a mere snapshot.
+// renew, and must lose some. The load does not show that: it exceeds the limit during a mere snapshot.
 func (l *renewalLoad) fallsBehind() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -11,9 +11,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// ChangeSettings changes settings of the state by name, if this node is the leader, and
-// returns all settings after the change. An invalid name or value is an [*lease.InvalidError].
-// A change can be repeated after an unknown outcome.
+// ChangeSettings changes the named cluster settings on the leader and returns the resulting
+// settings. It returns a [*lease.InvalidError] for an invalid name or value. It is safe to retry
+// after an unknown outcome.
 func (n *Node) ChangeSettings(ctx context.Context, changes map[string]uint64) (fsm.Settings, error) {
 	if !n.IsLeader() {
 		return fsm.Settings{}, n.notLeader()
@@ -21,7 +21,7 @@ func (n *Node) ChangeSettings(ctx context.Context, changes map[string]uint64) (f
 	current, _ := n.cfg.FSM.Settings()
 	changed, err := current.With(changes)
 	if err == nil && changed.EntryVersion != current.EntryVersion {
-		err = &lease.InvalidError{Field: "entry-version", Problem: "cannot be set", Limit: "left to the cluster, which raises it when all members support a later one"}
+		err = &lease.InvalidError{Field: "entry-version", Problem: "cannot be set", Limit: "raised automatically once all members support a newer version"}
 	}
 	if err != nil {
 		return fsm.Settings{}, err
@@ -82,9 +82,9 @@ func (n *Node) applyEntry(entry []byte) (raft.ApplyFuture, error) {
 	return n.raft.Apply(entry, enqueueTimeout), nil
 }
 
-// updateEntryVersion makes the cluster write a later version of entries once all members have
-// supported it for Tuning.VersionDelay, and all of them answer. Earlier programs cannot join
-// the cluster after that. since is the result of the previous call.
+// updateEntryVersion raises the cluster's entry version once all members are responding and have
+// supported a newer one for Tuning.VersionDelay. Older binaries cannot join afterwards. since is
+// the result of the previous call.
 func (n *Node) updateEntryVersion(since versionSince) versionSince {
 	supported := n.cfg.Members.EntryVersion()
 	if supported != since.version {
@@ -106,19 +106,19 @@ func (n *Node) updateEntryVersion(since versionSince) versionSince {
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, n.roundTimeout()+enqueueTimeout)
 	defer cancel()
-	// The process that answers may have been started meanwhile, with an earlier program.
+	// A member may have restarted with an older binary in the meantime.
 	if len(n.responding(ctx, ids...)) < len(ids) || n.cfg.Members.EntryVersion() != supported {
 		return versionSince{}
 	}
 	if _, err := n.applyChanges(ctx, fsm.RaiseEntryVersion(supported)); err != nil {
-		n.cfg.Logger.Warn("cannot raise the version of log entries; retrying", "version", supported, "error", err)
+		n.cfg.Logger.Warn("failed to raise entry version; retrying", "version", supported, "error", err)
 		return since
 	}
-	n.cfg.Logger.Info("all members support a later version of log entries, which the cluster writes now; earlier programs cannot be used any more", "version", supported)
+	n.cfg.Logger.Info("raised entry version; downgrading to an older binary is no longer possible", "version", supported)
 	return since
 }
 
-// versionSince is the latest version of entries that all members support, and when this node
+// versionSince is the latest entry version that all members support, and when this node
 // first saw that.
 type versionSince struct {
 	version uint64

@@ -18,7 +18,7 @@ func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotReques
 	// The transport would parse unread data as the next request. If this fails, so does that read.
 	_, _ = io.Copy(io.Discard, rpc.Reader)
 	if err != nil && n.ctx.Err() == nil {
-		n.cfg.Logger.Warn("cannot install the leader's snapshot", "index", request.LastLogIndex, "error", err)
+		n.cfg.Logger.Warn("failed to install snapshot from leader", "index", request.LastLogIndex, "error", err)
 	}
 	rpc.Respond(&raft.InstallSnapshotResponse{Term: n.raft.CurrentTerm(), Success: success}, err)
 }
@@ -109,7 +109,7 @@ type placeholder struct{}
 
 func (placeholder) Read(b []byte) (int, error) { return len(b), nil }
 
-var errStaleTerm = errors.New("the sender is no longer the leader")
+var errStaleTerm = errors.New("sender is no longer the leader")
 
 // currentTermReader fails once a later term has begun, so that the slow transfer of a deposed leader
 // does not delay that of its successor.

@@ -14,7 +14,7 @@ type snapshotStore struct {
 	raft.SnapshotStore
 	log       raft.LogStore
 	committed *committedConfiguration
-	// received is the snapshot that raft is installing, nil otherwise.
+	// received is the snapshot that raft is installing, or nil otherwise.
 	received atomic.Pointer[receivedSnapshot]
 	// newest is the index of the last snapshot that this process has taken or opened. lost is set
 	// when that turns out to be unusable.

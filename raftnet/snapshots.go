@@ -9,21 +9,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// snapshotGrowth is the factor by which a bound of the log in bytes can exceed its setting,
-// when the newest snapshot is large.
+// snapshotGrowth is the maximum factor by which a large snapshot raises the log's byte limits.
 const snapshotGrowth = 4
 
 // applyWait is the time until the next attempt if a snapshot has nothing new, because the
 // latest entries are not applied yet.
 const applyWait = time.Second
 
-// snapshotLoop takes a snapshot when the log after the newest one exceeds a number of entries
-// or of bytes. raft then truncates the log, which has bounds in entries and bytes too. raft
-// itself counts only entries, which can have 512 KiB each.
+// snapshotLoop takes a snapshot when the log since the last one exceeds a limit in entries or
+// bytes; raft then truncates the log. raft itself counts only entries (RW06), which can be 512 KiB
+// each.
 //
-// The bound in bytes grows with the newest snapshot (D. Ongaro, "Consensus: Bridging Theory
-// and Practice", section 5.1.3): otherwise a large state would be written again whenever the
-// log has grown a little.
+// The byte limit grows with the latest snapshot (D. Ongaro, "Consensus: Bridging Theory and
+// Practice", section 5.1.3), so that a large state is not rewritten whenever the log grows a
+// little.
 func (n *Node) snapshotLoop() {
 	for {
 		wait, grown := n.cfg.Tuning.SnapshotInterval, n.log.grown
@@ -99,16 +98,16 @@ func (n *Node) setTrailingLogs() error {
 	})
 }
 
-// scaleToSnapshot returns a bound in bytes, raised to the size of the newest snapshot but to no
-// more than snapshotGrowth times the bound.
-func (n *Node) scaleToSnapshot(bound uint64) uint64 {
+// scaleToSnapshot returns a limit in bytes, raised to the size of the newest snapshot but to no
+// more than snapshotGrowth times the limit.
+func (n *Node) scaleToSnapshot(limit uint64) uint64 {
 	if n.cfg.Stores.SnapshotBytes == nil {
-		return bound
+		return limit
 	}
-	return min(max(bound, n.cfg.Stores.SnapshotBytes()), bound*snapshotGrowth)
+	return min(max(limit, n.cfg.Stores.SnapshotBytes()), limit*snapshotGrowth)
 }
 
-// snapshotIndex returns the index of the newest snapshot, 0 if there is none.
+// snapshotIndex returns the index of the newest snapshot, or 0 if there is none.
 func (n *Node) snapshotIndex() uint64 {
 	index, err := strconv.ParseUint(n.raft.Stats()["last_snapshot_index"], 10, 64)
 	if err != nil {

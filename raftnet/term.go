@@ -14,13 +14,13 @@ import (
 const (
 	// openRetry is how long a leader waits before it tries again to open its term.
 	openRetry = 50 * time.Millisecond
-	// enqueueTimeout bounds how long raft can take to accept an entry.
+	// enqueueTimeout limits how long raft can take to accept an entry.
 	enqueueTimeout = time.Second
 )
 
-// leadershipLoop opens each term in which this node is the leader, and steps down when it no
-// longer is. raft's LeaderCh can skip values, but always has one after the last change. So its
-// value is ignored, and raft's state and term are read.
+// leadershipLoop opens each term that this node leads, and cleans up when it loses leadership.
+// raft's LeaderCh can drop values (RW25) but always fires after the last change, so the loop
+// ignores the value and reads raft's state and term.
 func (n *Node) leadershipLoop() {
 	for {
 		var again <-chan time.Time
@@ -28,7 +28,7 @@ func (n *Node) leadershipLoop() {
 			n.stepDown()
 		} else if n.current() == nil {
 			if err := n.openTerm(); err != nil && n.ctx.Err() == nil {
-				n.cfg.Logger.Warn("cannot commit the opening entry of the term", "term", n.raft.CurrentTerm(), "error", err)
+				n.cfg.Logger.Warn("failed to commit the term's opening entry", "term", n.raft.CurrentTerm(), "error", err)
 				again = time.After(openRetry)
 			}
 		}
@@ -51,9 +51,9 @@ func (n *Node) stepDown() {
 	wakeup.Signal(n.reads.wake)
 }
 
-// openTerm commits the opening entry of the term. Its answer has the entry's term and the
-// cluster clock. The monotonic clock is read only after that: with an earlier anchor, the
-// cluster clock would run ahead by the time that the entry took.
+// openTerm commits the term's opening entry, whose result contains the term and the cluster clock.
+// The monotonic anchor is read afterwards; otherwise the cluster clock would run ahead by the
+// commit latency.
 func (n *Node) openTerm() error {
 	entry := fsm.EncodeOpening(fsm.Opening{Wall: n.cfg.Clock.Wall(), Settings: n.cfg.Settings, EpochFloor: n.cfg.EpochFloor})
 	future, err := n.applyEntry(entry)

@@ -10,20 +10,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// advanceRecheck is how often [Node.AdvanceClock] looks for what other nodes have committed.
+// advanceRecheck is the polling interval of [Node.AdvanceClock].
 const advanceRecheck = 5 * time.Millisecond
 
-// errClockRuns is the answer of a node without a test clock.
-var errClockRuns = errors.New("the cluster clock follows real time and cannot be moved")
+// errClockRuns is returned by a node without a test clock.
+var errClockRuns = errors.New("cannot advance the cluster clock: it follows real time")
 
-// AdvanceClock moves the cluster clock to an instant. All nodes need a [Config.TestClock]. It
-// returns nil when this node has applied an entry of that time or later: from then on every
-// decision of the cluster is made at that time or later, whoever leads.
+// AdvanceClock advances the cluster clock to an instant. All nodes need [Config.TestClock]. It
+// returns nil once this node has applied an entry stamped at or after that instant; no later
+// decision, under any leader, uses an earlier time.
 //
-// Call it on all nodes: the leader commits the time, and the others wait for it. If the leader
-// changes meanwhile, the next one commits it. It can be repeated, since the instant is absolute;
-// one that has passed changes nothing. It fails when ctx ends or this node stops, and the clock
-// may be moved all the same.
+// Call it on every node: the current leader commits the time and the others wait for it. It is
+// idempotent, and an instant in the past has no effect. It fails if ctx is done or the node stops,
+// in which case the clock may still advance.
 func (n *Node) AdvanceClock(ctx context.Context, to lease.Instant) error {
 	if !n.cfg.TestClock {
 		return errClockRuns
@@ -40,36 +39,35 @@ func (n *Node) AdvanceClock(ctx context.Context, to lease.Instant) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("move the cluster clock to %d ms: %w", to.Millis(), errors.Join(context.Cause(ctx), failed))
+			return fmt.Errorf("advance the cluster clock to %d ms: %w", to.Millis(), errors.Join(context.Cause(ctx), failed))
 		case <-n.ctx.Done():
-			return fmt.Errorf("move the cluster clock to %d ms: this node is stopping: %w", to.Millis(), lease.ErrOutcomeUnknown)
+			return fmt.Errorf("advance the cluster clock to %d ms: this node is stopping: %w", to.Millis(), lease.ErrOutcomeUnknown)
 		case <-time.After(advanceRecheck):
 		}
 	}
 }
 
-// clockBefore reports whether the clock in the log, as this node has it, is before an instant.
+// clockBefore reports whether the last applied cluster time is before to.
 func (n *Node) clockBefore(to lease.Instant) bool {
 	now, _ := n.cfg.FSM.Clock()
 	return now < to
 }
 
-// moveClock sets the reading of the leadership l to an instant, if l still is this node's and has
-// not passed it, and wakes what waits for the cluster clock.
+// moveClock advances the clock of l if l is still current, and wakes the loops that depend on it.
 func (n *Node) moveClock(l *leadership, to lease.Instant) {
-	if l.base >= to || !n.leadership.CompareAndSwap(l, &leadership{term: l.term, base: to, still: true}) {
+	if l.base >= to || !n.leadership.CompareAndSwap(l, &leadership{term: l.term, base: to, frozen: true}) {
 		return
 	}
 	wakeup.Signal(n.waits.wake)
 	wakeup.Signal(n.clockAdvanced)
 }
 
-// stopped returns l with a clock that stands still. It is set to a whole millisecond, as instants
-// have on the wire, so that clients can compute the instants that they move it to.
+// stopped returns l with a frozen clock, rounded up to the millisecond precision of the wire format
+// so that clients can compute exact instants.
 func (l *leadership) stopped() *leadership {
 	whole := lease.InstantFromMillis(l.base.Millis())
 	if whole < l.base {
 		whole = whole.Add(time.Millisecond)
 	}
-	return &leadership{term: l.term, base: whole, still: true}
+	return &leadership{term: l.term, base: whole, frozen: true}
 }

@@ -17,7 +17,7 @@ import (
 func withTestClock(t *testing.T, test func(t *testing.T, c *cluster)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		c := openChanged(t, 3, func(config *raftnet.Config) { config.TestClock = true })
+		c := openClusterWith(t, 3, func(config *raftnet.Config) { config.TestClock = true })
 		defer c.close()
 		test(t, c)
 	})
@@ -86,7 +86,7 @@ func TestAnAdvanceOutlivesItsLeader(t *testing.T) {
 			if err := l.AdvanceClock(ctx, start.Add(by)); !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("without a majority: %v", err)
 			}
-			if now, leads := l.Reading(); !leads || now != start.Add(time.Second) {
+			if now, isLeader := l.Reading(); !isLeader || now != start.Add(time.Second) {
 				t.Errorf("the reading is %v later, and not %v: it went back", now.Sub(start), time.Second)
 			}
 		}

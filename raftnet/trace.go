@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// EntryTimes has the times of a log entry on the leader that proposed it. They are wall-clock
+// EntryTimes holds the times of a log entry on the leader that proposed it. They are wall-clock
 // times, for traces only; no decision uses them.
 type EntryTimes struct {
 	Index uint64

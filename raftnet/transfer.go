@@ -15,20 +15,19 @@ import (
 // transferPoll is how often the progress of a transfer is checked.
 const transferPoll = 2 * time.Millisecond
 
-// errMayBeElected says that a transfer has not ended in time, and can still take place: the
-// request to stand for election cannot be taken back.
-var errMayBeElected = errors.New("was told to stand for election, and may still be elected")
+// errMayBeElected means that a transfer timed out but may still complete, because TimeoutNow cannot
+// be revoked.
+var errMayBeElected = errors.New("was sent a request to campaign and may still be elected")
 
-// transferTo transfers the leadership to a voter, and returns when this node is no longer the
-// leader. No entry is proposed meanwhile, so that the voter's log can become complete. Queued
-// requests fail as not done when the leader changes. If it does not change within
-// roundTimeout, this node proposes them. raft's own transfer is not used: if
-// it is interrupted, it can leave a leader that refuses every entry.
+// transferTo transfers leadership to a voter and returns once this node has stepped down. Proposals
+// are paused so that the voter can catch up. Queued requests fail as unavailable when the leader
+// changes, or are proposed if it does not change within roundTimeout. raft's own transfer is not
+// used: if interrupted, it can leave a leader that rejects every entry (RW26).
 //
-// Its errors have no code: what they mean for a request depends on the request.
+// The errors carry no code, because their meaning depends on the caller's request.
 func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 	if id == "" {
-		return errors.New("no other voter can take over the leadership")
+		return errors.New("no other voter can take over leadership")
 	}
 	name := peer.NodeName(string(id))
 	ctx, cancel := context.WithTimeout(ctx, n.roundTimeout(id))
@@ -41,10 +40,10 @@ func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 	if !n.pollUntil(ctx, transferPoll, func() bool {
 		return n.inFlight.Load() == 0 && n.matched(id) >= n.raft.LastIndex() || n.raft.State() != raft.Leader
 	}) {
-		return fmt.Errorf("the leadership was not transferred to %q: it does not catch up", name)
+		return fmt.Errorf("cannot transfer leadership to %q: it did not catch up in time", name)
 	}
 	if n.raft.State() != raft.Leader {
-		return fmt.Errorf("the leadership was lost before the transfer to %q", name) // TimeoutNow would depose the successor
+		return fmt.Errorf("lost leadership before the transfer to %q", name) // TimeoutNow would depose the successor
 	}
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.cfg.ID), Addr: n.acks.EncodePeer(raft.ServerID(n.cfg.ID), n.acks.LocalAddr())}
 	if err := n.acks.TimeoutNow(id, raft.ServerAddress(id), &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{}); err != nil {
@@ -57,7 +56,7 @@ func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 	return nil
 }
 
-// pollUntil returns true as soon as condition holds, and false if ctx ends first.
+// pollUntil returns true as soon as condition holds, and false if ctx is done first.
 func (n *Node) pollUntil(ctx context.Context, interval time.Duration, condition func() bool) bool {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()

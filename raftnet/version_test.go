@@ -39,7 +39,7 @@ func TestUnsupportedOperationIsRejected(t *testing.T) {
 // The opening entry carries the settings, so those of a newer version make it undecodable.
 func TestUndecodableEntryIsNotProposed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		c := openChanged(t, 1, func(cfg *raftnet.Config) { cfg.Settings.EntryVersion = fsm.EntryVersion + 1 })
+		c := openClusterWith(t, 1, func(cfg *raftnet.Config) { cfg.Settings.EntryVersion = fsm.EntryVersion + 1 })
 		defer c.close()
 		time.Sleep(5 * time.Second)
 		// The cluster fails the test if the state machine receives the entry.

@@ -7,13 +7,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// admitCandidate returns an incoming request as raft is to see it.
+// admitCandidate rewrites the vote requests of candidates that this node does not know as voters.
 //
-// A node has to vote also for a candidate that is no voter in its own configuration (Ongaro,
-// "Consensus: Bridging Theory and Practice", section 4.1): it may have been down when the candidate
-// was added, and the two may be needed for a majority. hashicorp/raft refuses that, by the ID in the
-// request. It uses the ID for nothing else, and records the vote under the Addr. So the request of such
-// a candidate gets the ID of a known voter. Package peer admits requests of members only.
+// A node must be able to vote for them (Ongaro, "Consensus: Bridging Theory and Practice", section
+// 4.1): it may have been down when the candidate was added, and both may be needed for a quorum.
+// raft rejects such requests by their ID (RW13). It uses the ID for nothing else and records the
+// vote under Addr, so the ID is replaced with that of a known voter. Package peer admits only
+// members.
 func (n *Node) admitCandidate(request any) any {
 	switch r := request.(type) {
 	case *raft.RequestPreVoteRequest:
@@ -29,8 +29,8 @@ func (n *Node) admitCandidate(request any) any {
 	}
 }
 
-// eligibleID returns the id of a voter in place of that of a candidate that is none, if the
-// candidate's log is ahead of this node's, and so may have a later configuration.
+// eligibleID substitutes a voter's ID for a candidate that is not a known voter, provided that the
+// candidate's log is ahead and may therefore contain a newer configuration.
 func (n *Node) eligibleID(candidate []byte, lastTerm, lastIndex uint64) []byte {
 	voters := n.voters()
 	if len(voters) == 0 || slices.Contains(voters, raft.ServerID(candidate)) || !n.logEndsBefore(lastTerm, lastIndex) {
@@ -42,7 +42,7 @@ func (n *Node) eligibleID(candidate []byte, lastTerm, lastIndex uint64) []byte {
 // logEndsBefore reports whether this node's log and snapshot are less up to date than a log with
 // that last entry.
 func (n *Node) logEndsBefore(term, index uint64) bool {
-	stats := n.raft.Stats() // raft has no other method for the terms
+	stats := n.raft.Stats() // RW04: there is no accessor for the terms
 	before := func(last string) bool {
 		ownTerm, _ := strconv.ParseUint(stats[last+"_term"], 10, 64)
 		ownIndex, _ := strconv.ParseUint(stats[last+"_index"], 10, 64)

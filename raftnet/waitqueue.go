@@ -14,28 +14,25 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// waitQueues has a wait queue for each key, while this node is the leader of one term. Only
-// the leader has them, in memory. When it loses the leadership they are dropped, and the
-// waiters join those of the next leader.
+// waitQueues holds the per-key wait queues for one term. They exist only in the leader's memory.
+// When it loses leadership they are dropped, and the waiters rejoin at the next leader.
 //
-// A waiter is an attempt to acquire a key, with a request id. Its client sends one poll after
-// another. Two rules keep that safe:
+// A waiter is an attempt to acquire a key, identified by a request ID. Its client sends a series of
+// polls. Two rules make this safe:
 //
-//   - A poll is answered with a grant only if the leader had the poll when the entry with that
-//     grant was stamped, because the holder counts the lease from the sending of the poll. So
-//     each acquire in an entry belongs to one poll, and only that poll gets its outcome.
-//   - A grant that was delivered to no call is released, but only if no call can learn of it
-//     any more. A later poll, or another acquire with the same request id, could. So these are
-//     recorded under mu before they are in an entry, and the release is queued under mu too, with
-//     priorityFirst: any later acquire comes after it in the log, and finds the lease released.
-//     It is not proposed in a later term, because another leader may have delivered the grant.
+//   - A poll receives a grant only if it reached the leader before the granting entry was stamped,
+//     because the holder measures the lease from when it sent the poll. Each acquire in an entry
+//     therefore belongs to one poll, and only that poll gets its outcome.
+//   - An undelivered grant is released only once no call can observe it. A later poll, or another
+//     acquire with the same request ID, could. Both are recorded under mu before they enter an
+//     entry, and the release is queued under mu with priorityFirst, so any later acquire follows it
+//     in the log and finds the lease released. The release is not proposed in a later term, because
+//     another leader may have delivered the grant.
 //
-// Polls of one attempt overlap, and can arrive in another order than they were sent. The newest
-// by its Waited is tried, since clients cancel the older ones first. A poll that arrives late
-// is kept without an answer, and is tried when the newer one has ended. Neither rule relies on
-// Waited, which the client supplies: it only decides to which poll the next acquire belongs.
-// While the leader has a poll of an attempt, or an item without an outcome, it releases no
-// grant of that attempt.
+// The polls of an attempt overlap and may be reordered. The one with the highest Waited is tried,
+// because clients cancel older polls first. A late poll stays pending and is tried when the newer
+// one finishes. Neither rule relies on the client-supplied Waited, which only selects the poll for
+// the next acquire. No grant is released while its attempt has a pending poll or item.
 //
 // Lock order: mu, then the lock of queue.
 type waitQueues struct {
@@ -44,7 +41,7 @@ type waitQueues struct {
 	metrics *Metrics
 	// count is the number of waiters of all keys. If it is 0, batchLoop skips plan.
 	count atomic.Int64
-	// wake gets a signal, never more than one pending, when a deadline may have become earlier.
+	// wake is signaled when a deadline may have moved earlier.
 	wake chan struct{}
 
 	mu        sync.Mutex
@@ -59,7 +56,7 @@ type waitQueues struct {
 	clusterNow func() (lease.Instant, bool)
 }
 
-// waitQueue has the waiters for one key.
+// waitQueue holds the waiters for one key.
 type waitQueue struct {
 	key     string
 	order   []*waiter // those with a position, by since, then number
@@ -68,7 +65,7 @@ type waitQueue struct {
 	// epoch is 0 before any is known.
 	record     lease.Record
 	recordFrom uint64
-	// waking says that the first waiter is being tried because the lease has ended.
+	// waking means that the first waiter is being tried because the lease has ended.
 	waking    bool
 	deadline  lease.Instant // when to try the first waiter, or noDeadline
 	scheduled deadlineEntry // in deadlines
@@ -85,19 +82,19 @@ type waiter struct {
 	since  time.Duration // when the attempt began to wait, on the monotonic clock
 	number uint64
 	queued bool // whether it has a position in queue.order
-	// proposed says that an acquire of the attempt was put into an entry in this term. Before
+	// proposed means that an acquire of the attempt was put into an entry in this term. Before
 	// that, plan does not move it ahead of other items: the queue may have a release of an
 	// earlier grant of the same attempt.
 	proposed bool
-	// polls are neither answered nor replaced, the newest by Waited first: each arrived after
-	// those before it, and has waited less.
+	// polls are the pending polls, in descending order of Waited, which is also their order of
+	// arrival.
 	polls    []*poll
 	inFlight int // items of the attempt, queued or packed, without an outcome
-	// grant was made for a call that had ended, and was delivered to no call.
+	// grant is an undelivered grant, whose call had already returned.
 	grant        *lease.Record
 	granted      bool // a grant was made or found
-	delivered    bool // a call was answered with a grant
-	plainAcquire bool // an acquire that does not wait has the same owner and request id
+	delivered    bool // a call has received a grant
+	plainAcquire bool // an acquire that does not wait has the same owner and request ID
 }
 
 const noDeadline = lease.Instant(1<<63 - 1)
@@ -113,8 +110,8 @@ func (qs *waitQueues) open(term uint64) {
 	qs.term = term
 }
 
-// close drops all queues, and answers their polls with err. Polls with an item in an entry are
-// answered with the outcome of that item.
+// close drops all queues and fails their polls with err. A poll whose item is already in an entry
+// gets that item's outcome instead.
 func (qs *waitQueues) close(err error) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -137,7 +134,7 @@ func (qs *waitQueues) close(err error) {
 	clear(qs.byFlow)
 }
 
-// join adds a poll. The caller has to wait for it, and to end it with pollExpired or
+// join adds a poll. The caller must wait for it, and to end it with pollExpired or
 // pollCancelled.
 func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
 	qs.mu.Lock()
@@ -201,8 +198,8 @@ func (qs *waitQueues) waiterFor(from string, lp lease.Poll) (*waiter, error) {
 	return w, nil
 }
 
-// insert gives w its position in the queue. The client has supplied w.since, so w overtakes no
-// other identity. Without authentication any client can evict a lease, and they are all believed.
+// insert locations w in the queue. w.since comes from the client, so w may not overtake another
+// identity. Without authentication it is trusted, since any client could evict the lease anyway.
 func (qs *waitQueues) insert(w *waiter) {
 	for _, other := range slices.Backward(w.queue.order) {
 		if other.since < w.since {

@@ -10,14 +10,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// handsOver reports whether the first of items ends a lease, and the second grants its key to a
-// waiter. The queue is not told of that end: until it learns of the grant, waitLoop would try the
-// next waiter, in an entry of its own.
+// handsOver reports whether the first item ends a lease and the second grants the key to a waiter.
+// The queue must not see the intermediate state, or waitLoop would spend an entry on the next
+// waiter.
 func handsOver(items []*item, outcomes []lease.Outcome) bool {
 	return len(items) > 1 && (items[1].cause == causeRelease || items[1].cause == causeNamed) && outcomes[1].Err == nil
 }
 
-// updateRecord stores the record that the outcome of a mutation in entry number has.
+// updateRecord caches the record from the outcome of a mutation in the numbered entry.
 func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lease.Outcome) {
 	record := outcome.Result.Record
 	var held *lease.HeldError
@@ -60,8 +60,8 @@ func (qs *waitQueues) schedule(q *waitQueue) {
 // the cluster clock also runs while the machine is suspended, but timers may not.
 const waitRecheck = 100 * time.Millisecond
 
-// waitLoop makes the first waiter of a key be tried when the lease ends, and removes waiters
-// that send no further poll.
+// waitLoop tries the first waiter of a key when its lease expires, and removes waiters that have
+// stopped polling.
 func (n *Node) waitLoop() {
 	for {
 		var again <-chan time.Time
@@ -78,7 +78,7 @@ func (n *Node) waitLoop() {
 }
 
 // wakeDue queues an item with wake set for each key whose deadline has passed, and returns the
-// time until the next deadline, 0 if there are no waiters.
+// time until the next deadline, or 0 if there are no waiters.
 func (qs *waitQueues) wakeDue() time.Duration {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -88,8 +88,8 @@ func (qs *waitQueues) wakeDue() time.Duration {
 			qs.forgetIfDone(w)
 		}
 	}
-	now, leads := qs.clusterNow()
-	if !leads || len(qs.keys) == 0 {
+	now, isLeader := qs.clusterNow()
+	if !isLeader || len(qs.keys) == 0 {
 		return 0
 	}
 	for {

@@ -58,7 +58,7 @@ func (qs *waitQueues) takeBatch(maxBytes int) []*item {
 	return items
 }
 
-// markWaiter marks the waiter that has the owner and the request id of an acquire that does not wait.
+// markWaiter marks the waiter that contains the owner and the request ID of an acquire that does not wait.
 func (qs *waitQueues) markWaiter(it *item) {
 	if m := it.mutation; it.poll == nil && m != nil && m.Op == lease.OpAcquire && m.RequestID != "" && qs.keys[m.Key] != nil {
 		if w := qs.keys[m.Key].waiters[attemptName{m.Owner, m.RequestID}]; w != nil {
@@ -67,7 +67,7 @@ func (qs *waitQueues) markWaiter(it *item) {
 	}
 }
 
-// needPlan reports whether items have to go through plan: there are waiters, a release names
+// needPlan reports whether items must go through plan: there are waiters, a release names
 // the next owner, or a lease with waiters has ended.
 func (qs *waitQueues) needPlan(items []*item) bool {
 	if qs.count.Load() > 0 {
@@ -116,8 +116,8 @@ func (qs *waitQueues) plan(items []*item, current func(key string) (query.View, 
 				qs.schedule(q)
 			}
 		case m.Op == lease.OpRetire && q != nil:
-			it.finish(lease.Outcome{Err: &lease.InUseError{Key: m.Key, Problem: "somebody waits for it"}})
-		case it.poll != nil && it.poll.answered: // with the outcome of another item
+			it.finish(lease.Outcome{Err: &lease.InUseError{Key: m.Key, Problem: "it has waiters"}})
+		case it.poll != nil && it.poll.completed: // with the outcome of another item
 			qs.setOutcomeLocked(it, lease.Outcome{Err: lease.ErrUnavailable})
 		case m.Op == lease.OpAcquire && q != nil:
 			if it.poll != nil {
@@ -159,8 +159,8 @@ func (qs *waitQueues) plan(items []*item, current func(key string) (query.View, 
 	return planned
 }
 
-// isLatestGrant reports whether m has the owner and the epoch of the current lease, by the state
-// of this node. Otherwise m is repeated or too late, and its outcome comes from the log.
+// isLatestGrant reports whether m matches the owner and epoch of the current lease in the local
+// state. Otherwise m is a retry or is late, and the log decides its outcome.
 func isLatestGrant(m *lease.Mutation, current func(key string) (query.View, error)) bool {
 	view, err := current(m.Key)
 	return err != nil || view.Record.Owner == m.Owner && view.Record.Epoch == m.Epoch && !view.Record.ExpiredAt(view.Now)
@@ -194,7 +194,7 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 	switch {
 	case outcome.Err == nil:
 		qs.deliverGrant(it, outcome)
-	case p.answered:
+	case p.completed:
 	case errors.As(outcome.Err, &held):
 		if p.inFlight == 0 && (p.ended || !w.queued) {
 			qs.respond(p, qs.heldOutcome(w))
@@ -213,15 +213,15 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 	w.parkIfIdle()
 }
 
-// deliverGrant answers the poll of the item, and no other, with a grant that was made or found.
-// If the call of that poll has ended, it keeps a new grant for forgetIfDone to release.
+// deliverGrant delivers a new or existing grant to the item's poll, and to no other. If that call
+// has returned, a new grant is recorded for forgetIfDone to release.
 func (qs *waitQueues) deliverGrant(it *item, outcome lease.Outcome) {
 	p := it.poll
 	w := p.waiter
 	qs.remove(w)
 	w.granted = true
 	switch {
-	case !p.answered && p.ctx.Err() == nil:
+	case !p.completed && p.ctx.Err() == nil:
 		if outcome.Result.Changed && it.cause != "" {
 			qs.metrics.grantedToWaiter(it.cause)
 		}
@@ -229,7 +229,7 @@ func (qs *waitQueues) deliverGrant(it *item, outcome lease.Outcome) {
 		w.delivered = true
 	case outcome.Result.Changed && !w.delivered:
 		w.grant = &outcome.Result.Record
-		if !p.answered {
+		if !p.completed {
 			qs.respond(p, lease.Outcome{Err: fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, context.Cause(p.ctx))})
 		}
 	}

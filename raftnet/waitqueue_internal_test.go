@@ -18,7 +18,7 @@ func quietMetrics() *Metrics { return NewMetrics(prometheus.NewRegistry()) }
 // collect handles the new answers to polls, and checks that they are allowed.
 func (w *queueSim) collect() {
 	for _, call := range w.calls {
-		if call.p == nil || call.seen || !call.p.answered {
+		if call.p == nil || call.seen || !call.p.completed {
 			continue
 		}
 		call.seen = true

@@ -13,7 +13,7 @@ const waiterRetryDelay = time.Second
 // checkLimits returns a [*lease.ExhaustedError] unless the flow may add a waiter. The caller holds mu.
 func (qs *waitQueues) checkLimits(from string, lp lease.Poll) error {
 	own, q := qs.byFlow[from], qs.keys[lp.Mutation.Key]
-	// A flow gets half of what the others leave, so that there is room for the next flow.
+	// A flow gets half of the remaining capacity, so that some is always left for the next flow.
 	share := (lease.MaxWaiters - (int(qs.count.Load()) - own) + 1) / 2
 	switch {
 	case lp.WaiterQuota > 0 && own >= lp.WaiterQuota:

@@ -2,9 +2,9 @@ package raftnet
 
 import "github.com/leasenode/leasenode/lease"
 
-// Waiters returns a page of the waiters for a key, if this node is the leader. The request has
-// to be valid and to have a page size. All of a page is of one moment; it costs no entry. Call
-// [Node.ConfirmLeadership] to make sure that this node is still the leader.
+// Waiters returns a page of the waiters for a key, if this node is the leader. The request must be
+// valid and set a page size. Each page is a consistent view and needs no log entry. Call
+// [Node.ConfirmLeadership] to rule out a stale leader.
 func (n *Node) Waiters(req lease.WaitersRequest) (lease.WaitersPage, error) {
 	if !n.IsLeader() {
 		return lease.WaitersPage{}, n.notLeader()

@@ -141,7 +141,7 @@ func (w *queueSim) deliver(call *simPoll) {
 // leave ends the call of a poll that has arrived.
 func (w *queueSim) leave(call *simPoll) {
 	call.cancel()
-	w.queues.pollCancelled(call.p, context.Canceled)
+	w.queues.pollCanceled(call.p, context.Canceled)
 	w.collect()
 }
 

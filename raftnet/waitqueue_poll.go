@@ -23,26 +23,25 @@ type poll struct {
 	inFlight int           // items of the poll, queued or packed, without an outcome
 	// first is the item that propose queued for this poll; nil if there was none.
 	first *item
-	// ended says that the poll is answered as soon as it has no item in flight.
-	ended    bool
-	answered bool
-	outcome  lease.Outcome // set before done is closed
-	done     chan struct{}
+	// ended means that the poll completes as soon as it has no item in flight.
+	ended     bool
+	completed bool
+	outcome   lease.Outcome // set before done is closed
+	done      chan struct{}
 }
 
-// Wait commits an acquire. While the key is held, the acquire waits in the key's queue for the
-// time that the poll says. Wait returns what [Node.Propose] does for one mutation. The
-// [*lease.HeldError] of a poll whose time is over, or that a later poll of the same request id
-// has replaced, also has the position in the queue.
+// Wait commits an acquire. While the key is held, the acquire stays in the key's wait queue for up
+// to lp.Wait. The result is that of [Node.Propose] for one mutation. If the poll times out, or is
+// replaced by a newer poll with the same request ID, the [*lease.HeldError] includes the queue
+// position.
 //
-// Of two polls, the later is the one with the larger Waited, or if that is equal the one that
-// arrived later. An earlier poll that arrives after a later one waits too, and takes over if
-// the later one ends first. When this node loses the leadership or its quorum, polls that are not in an entry
-// end with [lease.ErrUnavailable]. Too many waiters, or too many polls of one attempt, are an
-// [*lease.ExhaustedError].
+// Polls are ordered by Waited, then by arrival. An older poll that arrives late also waits, and
+// takes over if the newer one finishes first. When this node loses leadership or its quorum, polls
+// that are not in an entry fail with [lease.ErrUnavailable]. Too many waiters, or too many polls
+// per attempt, cause a [*lease.ExhaustedError].
 //
-// When ctx ends, the attempt leaves the queue at once, unless it has another poll or a later
-// one has replaced this one. A grant that is made at that moment is released.
+// When ctx is done, the attempt leaves the queue immediately, unless it has another poll or this
+// one was replaced. A grant that races with the cancellation is released.
 func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
 	if !n.IsLeader() {
 		return lease.Result{}, n.notLeader()
@@ -76,16 +75,16 @@ func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
 			case <-timer.C:
 				n.waits.pollExpired(p)
 			case <-ctx.Done():
-				return n.waits.pollCancelled(p, context.Cause(ctx))
+				return n.waits.pollCanceled(p, context.Cause(ctx))
 			case <-n.ctx.Done():
-				return n.waits.pollCancelled(p, errors.New("this node is stopping"))
+				return n.waits.pollCanceled(p, errors.New("this node is stopping"))
 			}
 		}
 	}()
 	return outcome.Result, outcome.Err
 }
 
-// waitWithin returns how long a poll can wait so that its caller still receives the answer
+// waitWithin returns how long a poll can wait so that its caller still receives the response
 // before the deadline of ctx.
 func waitWithin(ctx context.Context, wait time.Duration) time.Duration {
 	deadline, ok := ctx.Deadline()
@@ -113,12 +112,11 @@ func (w *waiter) linger() time.Time {
 	return time.Now().Add(maxLinger)
 }
 
-// maxPolls bounds the polls of one attempt that are neither answered nor replaced. There is
-// more than one only if polls arrive out of order, or a client uses a request id again. The
-// newest poll is never refused.
+// maxPolls limits the pending polls of one attempt. There are several only if polls are reordered
+// or a client reuses a request ID. The newest poll is never rejected.
 const maxPolls = 16
 
-// newest returns the newest poll of w whose call has not ended, nil if there is none.
+// newest returns the newest poll of w whose call has not ended, or nil if there is none.
 func (w *waiter) newest() *poll {
 	for _, p := range w.polls {
 		if !p.ended && p.ctx.Err() == nil {
@@ -137,10 +135,9 @@ func (w *waiter) newer(waited time.Duration) int {
 	return at
 }
 
-// addPoll adds a new poll to its attempt. It replaces those with a smaller or an equal Waited:
-// clients that do not report Waited mean the latest poll. If there is a poll with a larger
-// Waited, p is not answered at once either: a client that uses a request id again would retry
-// in a loop.
+// addPoll adds a poll to its attempt and replaces those with a smaller or equal Waited, so the
+// latest poll wins for clients that do not report Waited. p stays pending even if a newer poll
+// exists; otherwise a client that reuses a request ID would retry in a busy loop.
 func (qs *waitQueues) addPoll(p *poll) {
 	w := p.waiter
 	at := w.newer(p.waited)
@@ -148,7 +145,7 @@ func (qs *waitQueues) addPoll(p *poll) {
 	w.polls = append(w.polls[:at], p)
 	delete(qs.absent, w)
 	for _, old := range replaced {
-		// Before the record of the key is known, only the item's outcome can answer the poll.
+		// Until the key's record is known, only the item's outcome can complete the poll.
 		if old.inFlight == 0 || w.queue.record.Epoch > 0 && qs.withdraw(old) {
 			qs.respond(old, qs.heldOutcome(w))
 		} else {
@@ -192,8 +189,8 @@ func (qs *waitQueues) propose(p *poll) error {
 	return nil
 }
 
-// withdraw drops the item of p if it is not packed yet. It reports whether p has no item in
-// flight, so that it can be answered.
+// withdraw drops the item of p unless it is already packed. It reports whether p has no item in
+// flight and can be completed.
 func (qs *waitQueues) withdraw(p *poll) bool {
 	if p.first != nil && p.first.state.CompareAndSwap(waiting, dropped) {
 		p.inFlight--
@@ -202,11 +199,11 @@ func (qs *waitQueues) withdraw(p *poll) bool {
 	return p.inFlight == 0
 }
 
-// result sets the outcome of p. If that was the last poll of a waiter, the waiter keeps its
-// position for as long as the poll could wait.
+// respond completes p. If that was the waiter's last poll, the waiter retains its position for the
+// poll's wait duration.
 func (qs *waitQueues) respond(p *poll, outcome lease.Outcome) {
 	qs.withdraw(p) // the queue would drop its item without an outcome, once its call has ended
-	p.answered, p.outcome = true, outcome
+	p.completed, p.outcome = true, outcome
 	close(p.done)
 	w := p.waiter
 	at := slices.Index(w.polls, p)
@@ -224,7 +221,7 @@ func (qs *waitQueues) respond(p *poll, outcome lease.Outcome) {
 func (qs *waitQueues) heldOutcome(w *waiter) lease.Outcome {
 	q := w.queue
 	if q == nil || q.record.Epoch == 0 {
-		return lease.Outcome{Err: fmt.Errorf("the wait of this attempt ended before it was tried: %w", lease.ErrUnavailable)}
+		return lease.Outcome{Err: fmt.Errorf("wait expired before the acquire was attempted: %w", lease.ErrUnavailable)}
 	}
 	held := &lease.HeldError{Record: q.record}
 	if now, ok := qs.clusterNow(); ok {
@@ -241,7 +238,7 @@ func (qs *waitQueues) pollExpired(p *poll) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	switch {
-	case p.answered:
+	case p.completed:
 	case p.inFlight == 0:
 		qs.respond(p, qs.heldOutcome(p.waiter))
 		qs.forgetIfDone(p.waiter) // p may be the last poll that could have learned of a grant
@@ -250,12 +247,12 @@ func (qs *waitQueues) pollExpired(p *poll) {
 	}
 }
 
-// pollCancelled ends p because its call ends, and returns its outcome. The attempt leaves the
+// pollCanceled ends p because its call ends, and returns its outcome. The attempt leaves the
 // queue, unless it has another poll.
-func (qs *waitQueues) pollCancelled(p *poll, cause error) lease.Outcome {
+func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	if p.answered {
+	if p.completed {
 		return p.outcome
 	}
 	err := lease.ErrOutcomeUnknown

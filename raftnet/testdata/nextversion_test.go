@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
-	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
 // upgrading is a directory in which n2 holds back the next version until upgraded is set, and a
@@ -65,7 +65,7 @@ func useNextVersion(m *member) map[string]error {
 func TestNextVersionWaitsForAllMembers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var u upgrading
-		c := openChanged(t, 3, u.configure)
+		c := openClusterWith(t, 3, u.configure)
 		defer c.close()
 		l := c.leader()
 		for what, err := range useNextVersion(l) {
@@ -87,7 +87,7 @@ func TestNextVersionWaitsForAllMembers(t *testing.T) {
 func TestNextVersionIsUnavailableUntilSettingsAreLoaded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var resume func()
-		c := openChanged(t, 1, func(cfg *raftnet.Config) {
+		c := openClusterWith(t, 1, func(cfg *raftnet.Config) {
 			log := cfg.Stores.Logs.(*slowLog)
 			cfg.Stores.Stable, resume = log.StableStore, log.hang() // votes do not hang
 		})
@@ -110,7 +110,7 @@ func TestNextVersionIsUnavailableUntilSettingsAreLoaded(t *testing.T) {
 func TestNextVersionIsNotRaisedWhileANodeIsAdded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var u upgrading
-		c := openChanged(t, 1, u.configure)
+		c := openClusterWith(t, 1, u.configure)
 		defer c.close()
 		l := c.leader()
 		u.reach = func() error {
@@ -131,7 +131,7 @@ func TestNextVersionIsNotRaisedWhileANodeIsAdded(t *testing.T) {
 func TestNextVersionKeepsTheLongestTTL(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var u upgrading
-		c := openChanged(t, 1, u.configure)
+		c := openClusterWith(t, 1, u.configure)
 		defer c.close()
 		l := c.leader()
 		if _, err := l.do(acquire("k", "o", time.Hour)); err != nil {

@@ -57,14 +57,14 @@ func (s stopped) checkCorruption(t *testing.T) {
 		}, Problem{Kind: Corrupt, Part: PartSnapshot, File: "meta.sum", Message: "skips this snapshot"}, "complete"},
 		{
 			"no snapshots", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, snapshotsDir)) },
-			Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "not in a usable snapshot"},
+			Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "from all usable snapshots"},
 			"none",
 		},
 		{"a damaged identity", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
 				return bytes.Replace(b, []byte(`"start_count": 1`), []byte(`"start_count": 2`), 1)
 			})
-		}, Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "is damaged"}, "complete"},
+		}, Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "is corrupt"}, "complete"},
 		{"an identity of a newer format", func(t *testing.T, dir string) {
 			alter(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
 				b = bytes.Replace(b, []byte(`"format": 4`), []byte(`"format": 7`), 1)

@@ -205,7 +205,7 @@ func TestASmallDiskFoundsNoCluster(t *testing.T) {
 	}
 	_, err := c.Open(c.within(time.Minute), 0)
 	small, ok := errors.AsType[*storage.SmallDiskError](err)
-	if !ok || small.Needed != 80<<20 || !strings.Contains(err.Error(), "a new node needs 80 MiB of free disk space, and the disk of ") {
+	if !ok || small.Needed != 80<<20 || !strings.Contains(err.Error(), "a new node needs 80 MiB of free disk space, but ") {
 		t.Fatalf("got %v", err)
 	}
 	if said := o.logs["n1"].String(); strings.Contains(said, "initialized") {

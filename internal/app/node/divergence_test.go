@@ -52,7 +52,7 @@ func TestTieStopsGrantsButNoNodeUntilAThirdBreaksIt(t *testing.T) {
 		if err == nil {
 			t.Fatal("a key was granted during the tie")
 		}
-		return errors.Is(err, lease.ErrUnavailable) && strings.Contains(err.Error(), "no quorum has confirmed")
+		return errors.Is(err, lease.ErrUnavailable) && strings.Contains(err.Error(), "not confirmed by a quorum")
 	})
 
 	c.Start(third)

@@ -106,7 +106,7 @@ func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 	}
 	c.startEmpty(0)
 	c.eventually("n1 asks to join", func(context.Context) bool {
-		return strings.Contains(o.logs["n1"].String(), "a member of this name with another data directory")
+		return strings.Contains(o.logs["n1"].String(), "a member with this name has another data directory")
 	})
 	if _, err := c.dial(0).Init(c.within(time.Minute), 0); lease.CodeOf(err) != lease.CodeInitRejected {
 		t.Errorf("init: %v", err)

@@ -142,7 +142,7 @@ func TestALostDiskIsReplaced(t *testing.T) {
 		t.Errorf("add: %v", err)
 	}
 	err = client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: lease.MemberRemove, ID: "n1"})
-	if _, rejected := errors.AsType[*lease.MemberError](err); !rejected || !strings.Contains(err.Error(), "no majority") {
+	if _, rejected := errors.AsType[*lease.MemberError](err); !rejected || !strings.Contains(err.Error(), "would lose quorum") {
 		t.Errorf("remove one of two that answer: %v", err)
 	}
 	c.changeMember(client, lease.MemberReplace, "n3")
@@ -202,12 +202,12 @@ func TestRejectedChangesOfMembers(t *testing.T) {
 		id     string
 		want   string
 	}{
-		{lease.MemberAdd, "n4", "no node of that name asks to join"},
-		{lease.MemberPromote, "n4", "it is not a member; the members are n1"},
-		{lease.MemberDemote, "n1", "it is the last voter"},
-		{lease.MemberRemove, "n1", "it is the last voter"},
-		{lease.MemberReplace, "n4", "it is not a member"},
-		{lease.MemberTransfer, "n4", "it is not a member"},
+		{lease.MemberAdd, "n4", "no node with that name is waiting to join"},
+		{lease.MemberPromote, "n4", "node is not a member; the members are n1"},
+		{lease.MemberDemote, "n1", "node is the last voter"},
+		{lease.MemberRemove, "n1", "node is the last voter"},
+		{lease.MemberReplace, "n4", "node is not a member"},
+		{lease.MemberTransfer, "n4", "node is not a member"},
 	} {
 		err := client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: test.action, ID: test.id})
 		rejected, ok := errors.AsType[*lease.MemberError](err)

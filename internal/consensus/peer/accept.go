@@ -15,8 +15,8 @@ func (p *Port) acceptLoop() {
 				_ = conn.Close()
 			}
 			return
-		case err != nil: // for example too many open files, which may pass
-			p.cfg.Logger.Error("cannot accept a peer connection", "error", err)
+		case err != nil: // possibly transient, such as too many open files
+			p.cfg.Logger.Error("failed to accept peer connection", "error", err)
 			select {
 			case <-p.ctx.Done():
 			case <-time.After(100 * time.Millisecond):
@@ -27,9 +27,8 @@ func (p *Port) acceptLoop() {
 	}
 }
 
-// serveConn handles a connection from a peer: it answers the handshake and passes the
-// connection to the listener of its purpose. It has a goroutine of its own, and a deadline, so
-// that a silent peer does not block others.
+// serveConn performs the handshake of an incoming connection and passes it to the listener for its
+// purpose. It runs on its own goroutine with a deadline, so that a silent peer cannot block others.
 func (p *Port) serveConn(conn net.Conn) {
 	if !p.track(conn) {
 		_ = conn.Close()
@@ -66,13 +65,13 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 	if err == nil && handshake.Purpose == PurposeRaft {
 		p.sources.record(handshake.ID, conn.RemoteAddr())
 	}
-	result := p.answerTo(handshake)
+	response := p.responseTo(handshake)
 	if rejected, ok := errors.AsType[*RejectedError](err); ok {
-		result.Rejection = rejected.Reason
+		response.Rejection = rejected.Reason
 	} else if err != nil {
-		result.Rejection = "this node cannot take part: " + err.Error()
+		response.Rejection = "this node is unavailable: " + err.Error()
 	}
-	if werr := writeHandshake(conn, result); werr != nil {
+	if werr := writeHandshake(conn, response); werr != nil {
 		return handshake, errors.Join(err, werr)
 	}
 	if err != nil {
@@ -81,19 +80,19 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 	return handshake, conn.SetDeadline(time.Time{})
 }
 
-// answerTo returns this node's handshake, without what the sender of h has no need to know.
-func (p *Port) answerTo(h Handshake) Handshake {
-	result := p.newHandshake(h.Purpose)
+// responseTo returns this node's handshake, omitting what the sender of h does not need to know.
+func (p *Port) responseTo(h Handshake) Handshake {
+	response := p.newHandshake(h.Purpose)
 	switch {
-	case result.Membership == nil:
+	case response.Membership == nil:
 	case h.Purpose == PurposeJoin:
-		result.LastStarts, result.Issued = nil, p.cfg.Identity.vouchFor(h, *result.Membership)
+		response.LastStarts, response.Issued = nil, p.cfg.Identity.vouchFor(h, *response.Membership)
 	case h.Purpose == PurposeBootstrap:
-		result.LastStarts = nil
-	case h.Membership == nil || h.Membership.ClusterID() != result.Cluster: // it has never been a member
-		result.LastStarts, result.Membership = nil, nil
+		response.LastStarts = nil
+	case h.Membership == nil || h.Membership.ClusterID() != response.Cluster: // it has never been a member
+		response.LastStarts, response.Membership = nil, nil
 	}
-	return result
+	return response
 }
 
 func (p *Port) track(conn net.Conn) bool {

@@ -15,13 +15,13 @@ func (p *Port) admit(h Handshake) error {
 	case h.Purpose == PurposeIdentify:
 		return nil
 	case h.TestClock != p.cfg.TestClock:
-		return &RejectedError{ID: h.ID, Reason: "only one of the two nodes has a test clock, which would end leases early for the clients of the other: keep them in different clusters"}
+		return &RejectedError{ID: h.ID, Reason: "only one of the two nodes has a test clock, which would expire leases early: run them in separate clusters"}
 	case h.Purpose == PurposeJoin:
 		return p.addPending(h)
 	case h.Purpose == PurposeBootstrap:
 		return p.authenticate(h)
 	case p.listeners[h.Purpose] == nil && h.Purpose != PurposeProbe:
-		return &RejectedError{ID: h.ID, Reason: fmt.Sprintf("the connection purpose %q is unknown", h.Purpose)}
+		return &RejectedError{ID: h.ID, Reason: fmt.Sprintf("unknown connection purpose %q", h.Purpose)}
 	case !p.membership().Exists():
 		p.noteCaller(h)
 		return &RejectedError{ID: h.ID, Reason: noClusterYet}
@@ -35,17 +35,17 @@ func (p *Port) admit(h Handshake) error {
 }
 
 // checkSingleProcess dials the address of a node that connects with a new start count. If another
-// process with the same data directory answers, it returns an error: one of the two uses a copy.
+// process with the same data directory responds, it returns an error: one of the two uses a copy.
 func (p *Port) checkSingleProcess(h Handshake) error {
 	ctx, cancel := context.WithTimeout(p.ctx, p.handshakeTimeout()/3)
 	defer cancel()
-	conn, result, err := p.dial(ctx, p.membership().ServerID(h.ID, h.Incarnation), PurposeIdentify)
+	conn, response, err := p.dial(ctx, p.membership().ServerID(h.ID, h.Incarnation), PurposeIdentify)
 	if err != nil {
 		return nil
 	}
 	_ = conn.Close()
-	if result.ProcessNonce != h.ProcessNonce && result.Incarnation == h.Incarnation {
-		return &RejectedError{ID: h.ID, Reason: "another process answers at its address with the same data directory, or a copy of it: stop one of the two permanently"}
+	if response.ProcessNonce != h.ProcessNonce && response.Incarnation == h.Incarnation {
+		return &RejectedError{ID: h.ID, Reason: "another process is running at its address with the same data directory or a copy: stop one of them permanently"}
 	}
 	return nil
 }
@@ -63,7 +63,7 @@ func (p *Port) authenticate(h Handshake) error {
 		return nil
 	}
 	if h.Purpose == PurposeBootstrap && h.Cluster == "" {
-		return nil // the answer has the membership, by which the other node decides
+		return nil // the peer decides from the membership in the response
 	}
 	members := p.membership()
 	if !members.Has(h.ID, h.Incarnation) && members.precedes(h.Membership) && members.vouches(h) {
@@ -74,13 +74,13 @@ func (p *Port) authenticate(h Handshake) error {
 		return &RejectedError{ID: h.ID, Reason: reason}
 	}
 	if h.ID == p.cfg.Identity.ID && h.Incarnation == p.cfg.Identity.Incarnation {
-		return &RejectedError{ID: h.ID, Reason: "it is this node itself, or runs on a copy of its data directory"}
+		return &RejectedError{ID: h.ID, Reason: "peer is this node itself, or runs on a copy of its data directory"}
 	}
 	if err := p.adopt(h.Membership); err != nil {
 		return err
 	}
 	if !p.membership().Has(h.ID, h.Incarnation) {
-		return &RejectedError{ID: h.ID, Reason: "it has been removed from the cluster"}
+		return &RejectedError{ID: h.ID, Reason: "node was removed from the cluster"}
 	}
 	if err := p.cfg.Identity.Usable(); err != nil {
 		return err
@@ -99,13 +99,13 @@ func (p *Port) authenticate(h Handshake) error {
 }
 
 // authenticateAs is authenticate for a node that was dialed as id. A node that has replaced the
-// member of that id is a member too, but has another raft id, and must not vote for the old one.
+// member of that id is a member too, but has another raft ID, and must not vote for the old one.
 func (p *Port) authenticateAs(id string, h Handshake) error {
 	if err := p.authenticate(h); err != nil {
 		return err
 	}
 	if m := p.membership(); m.Exists() && m.ServerID(h.ID, h.Incarnation) != id {
-		return &RejectedError{ID: h.ID, Reason: "it has replaced the member that was dialed"}
+		return &RejectedError{ID: h.ID, Reason: "node has replaced the member that was dialed"}
 	}
 	return nil
 }
@@ -117,11 +117,11 @@ func rejectReason(h Handshake, members Membership, seen LastStart) string {
 	member, known := members.Members.Member(h.ID)
 	switch {
 	case h.Cluster != members.ClusterID():
-		return fmt.Sprintf("it belongs to cluster %q, not to %q", h.Cluster, members.ClusterID())
+		return fmt.Sprintf("node belongs to cluster %q, expected %q", h.Cluster, members.ClusterID())
 	case !known:
-		return fmt.Sprintf("it is not a member of the cluster, which has %s", strings.Join(members.Members.Names(), ", "))
+		return fmt.Sprintf("node is not a member of the cluster; the members are %s", strings.Join(members.Members.Names(), ", "))
 	case h.Incarnation != member.Incarnation:
-		return fmt.Sprintf("its data directory is not that of the member %q: it was wiped or replaced; restore the original, or replace the member (leasenode member replace %s)", h.ID, h.ID)
+		return fmt.Sprintf("data directory of member %q was wiped or replaced: restore the original, or replace the member (leasenode member replace %s)", h.ID, h.ID)
 	default:
 		return h.rollbackEvidence(seen)
 	}
@@ -171,7 +171,7 @@ func (p *Port) SetMembership(m Membership) error {
 	return nil
 }
 
-// closeConnections closes the connections from the nodes whose raft id matches.
+// closeConnections closes the connections from the nodes whose raft ID matches.
 func (p *Port) closeConnections(matches func(id string) bool) {
 	for _, l := range p.listeners {
 		l.closeWhere(matches)
@@ -203,8 +203,8 @@ func (p *Port) Moved() map[string]string {
 	return moved
 }
 
-// EntryVersion returns the highest version of log entries that all members support, 0 if that
-// of a member is not known.
+// EntryVersion returns the highest entry version that all members support, or 0 if any member's
+// version is unknown.
 func (p *Port) EntryVersion() uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -215,7 +215,7 @@ func (p *Port) EntryVersion() uint64 {
 	return lowest
 }
 
-// supportedLocked returns the highest version of log entries that m supports; 0 if it is not known.
+// supportedLocked returns the highest entry version that m supports; 0 if it is not known.
 func (p *Port) supportedLocked(m Member) uint64 {
 	if m.ID == p.cfg.Identity.ID {
 		return p.cfg.EntryVersion
@@ -223,7 +223,7 @@ func (p *Port) supportedLocked(m Member) uint64 {
 	return p.peers[p.members.ServerID(m.ID, m.Incarnation)].EntryVersion
 }
 
-// Outdated returns the names of the members that do not support that version of log entries, or
+// Outdated returns the names of the members that do not support that entry version, or
 // whose version is not known.
 func (p *Port) Outdated(version uint64) []string {
 	p.mu.Lock()

@@ -52,12 +52,12 @@ func offlinePair(t *testing.T) (n1, n2 *Port) {
 // sponsor adds a node to the cluster of p. No other member learns of it.
 func sponsor(t *testing.T, p *Port, id string) *Port {
 	added, m := offlinePort(t, t.TempDir(), id), p.membership()
-	if issued := p.answerTo(added.newHandshake(PurposeJoin)).Issued; issued != nil {
+	if issued := p.responseTo(added.newHandshake(PurposeJoin)).Issued; issued != nil {
 		t.Error("a pending node has received a voucher")
 	}
 	m.Index, m.Members = m.Index+1, append(tableOf(added), m.Members...)
 	must(t, errors.Join(p.SetMembership(m), added.SetMembership(m)))
-	added.cfg.Identity.Vouchers = p.answerTo(added.newHandshake(PurposeJoin)).Issued
+	added.cfg.Identity.Vouchers = p.responseTo(added.newHandshake(PurposeJoin)).Issued
 	return added
 }
 
@@ -96,7 +96,7 @@ func TestALaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 
 func TestAStrangerIsNotToldTheMembership(t *testing.T) {
 	n1, _ := offlinePair(t)
-	if result := n1.answerTo(Handshake{ID: "x", Purpose: PurposeIdentify, Cluster: n1.membership().ClusterID()}); result.Membership != nil {
+	if result := n1.responseTo(Handshake{ID: "x", Purpose: PurposeIdentify, Cluster: n1.membership().ClusterID()}); result.Membership != nil {
 		t.Error("the response has the membership")
 	}
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// found runs a bootstrap on all given peers, and returns the result of each.
-func (ps *testPeers) found(ctx context.Context, who ...*testPeer) (members []peer.Membership, errs []error) {
+// bootstrap runs a bootstrap on all given peers, and returns the result of each.
+func (ps *testPeers) bootstrap(ctx context.Context, who ...*testPeer) (members []peer.Membership, errs []error) {
 	members, errs = make([]peer.Membership, len(who)), make([]error, len(who))
 	done := make(chan struct{})
 	for i, p := range who {
@@ -48,9 +48,9 @@ func within(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-func (ps *testPeers) mustFound(who ...*testPeer) {
+func (ps *testPeers) mustBootstrap(who ...*testPeer) {
 	ps.t.Helper()
-	members, errs := ps.found(within(ps.t, time.Minute), who...)
+	members, errs := ps.bootstrap(within(ps.t, time.Minute), who...)
 	for i := range who {
 		if errs[i] != nil || members[i].ClusterID() != members[0].ClusterID() {
 			ps.t.Fatalf("%s: %v, %v", who[i].identity.ID, members[i], errs[i])
@@ -61,7 +61,7 @@ func (ps *testPeers) mustFound(who ...*testPeer) {
 func TestThreeNodesFoundOneCluster(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
-	ps.mustFound(all...)
+	ps.mustBootstrap(all...)
 	for _, p := range all {
 		again, err := peer.OpenIdentity(p.dir, p.identity.ID)
 		if err != nil || again.ClusterID() != all[0].identity.ClusterID() || again.StartCount != 2 {
@@ -85,7 +85,7 @@ func TestThreeNodesFoundOneCluster(t *testing.T) {
 func TestNothingIsBootstrappedWhileANodeIsMissing(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
-	_, errs := ps.found(within(t, time.Second), n1, n2)
+	_, errs := ps.bootstrap(within(t, time.Second), n1, n2)
 	for _, err := range errs {
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "n3") {
 			t.Errorf("%v", err)
@@ -96,11 +96,11 @@ func TestNothingIsBootstrappedWhileANodeIsMissing(t *testing.T) {
 func TestWipedNodesCannotFoundASecondCluster(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
-	ps.mustFound(all...)
+	ps.mustBootstrap(all...)
 	all[0].close()
 	all[1].close()
 	wiped := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())}
-	_, errs := ps.found(within(t, time.Minute), wiped...)
+	_, errs := ps.bootstrap(within(t, time.Minute), wiped...)
 	for i, err := range errs {
 		if err == nil || !strings.Contains(err.Error(), "another data directory") {
 			t.Errorf("%s: %v", wiped[i].identity.ID, err)
@@ -112,7 +112,7 @@ func TestANodeThatHadNotWrittenTheTableAdoptsIt(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	n3 := ps.open("n3", t.TempDir())
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
-	ps.mustFound(n1, n2, n3)
+	ps.mustBootstrap(n1, n2, n3)
 	n3.close()
 	// as if n3 had crashed before it wrote the table
 	if err := n3.identity.Join(peer.Membership{}, fsm.Settings{}); err != nil {
@@ -122,7 +122,7 @@ func TestANodeThatHadNotWrittenTheTableAdoptsIt(t *testing.T) {
 	if n3.identity.ClusterID() != "" {
 		t.Fatal("the table is still there")
 	}
-	ps.mustFound(n3)
+	ps.mustBootstrap(n3)
 	if n3.identity.ClusterID() != n1.identity.ClusterID() {
 		t.Errorf("n3 is in cluster %q, n1 in %q", n3.identity.ClusterID(), n1.identity.ClusterID())
 	}
@@ -138,7 +138,7 @@ func TestTheSettingsOfTheBootstrapStay(t *testing.T) {
 	for _, p := range all {
 		p.settings = agreed
 	}
-	ps.mustFound(all...)
+	ps.mustBootstrap(all...)
 	n3 := all[2]
 	n3.close()
 	if err := n3.identity.Join(peer.Membership{}, fsm.Settings{}); err != nil {
@@ -146,7 +146,7 @@ func TestTheSettingsOfTheBootstrapStay(t *testing.T) {
 	}
 	all[2] = ps.open("n3", n3.dir)
 	all[2].settings.MaxKeys = 5
-	ps.mustFound(all[2])
+	ps.mustBootstrap(all[2])
 	for _, p := range all {
 		if kept, err := peer.ReadIdentity(p.dir); err != nil || kept.Settings != agreed {
 			t.Errorf("%s keeps %+v, %v", p.identity.ID, kept, err)
@@ -157,8 +157,8 @@ func TestTheSettingsOfTheBootstrapStay(t *testing.T) {
 // An earlier handshake with a node does not count after it has restarted with other settings.
 func TestANodeThatComesBackWithOtherSettingsFoundsNothing(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
-	n1 := ps.startFounder("n1", t.TempDir(), fsm.DefaultSettings())
-	n2 := ps.startFounder("n2", t.TempDir(), fsm.DefaultSettings())
+	n1 := ps.startInitialMember("n1", t.TempDir(), fsm.DefaultSettings())
+	n2 := ps.startInitialMember("n2", t.TempDir(), fsm.DefaultSettings())
 	n1.awaitLog(t, "waiting_for=n3") // and no longer for n2
 	if err := n2.stop(); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
@@ -166,7 +166,7 @@ func TestANodeThatComesBackWithOtherSettingsFoundsNothing(t *testing.T) {
 	n2.close()
 	other := fsm.DefaultSettings()
 	other.MaxKeys = 5
-	all := []*founder{n1, ps.startFounder("n2", n2.dir, other), ps.startFounder("n3", t.TempDir(), fsm.DefaultSettings())}
+	all := []*initialMember{n1, ps.startInitialMember("n2", n2.dir, other), ps.startInitialMember("n3", t.TempDir(), fsm.DefaultSettings())}
 	for _, f := range all {
 		f.awaitLog(t, "5 at n2")
 	}
@@ -182,14 +182,14 @@ func TestANodeThatComesBackWithOtherSettingsFoundsNothing(t *testing.T) {
 	}
 }
 
-// founder is a peer whose bootstrap runs in the background.
-type founder struct {
+// initialMember is a peer whose bootstrap runs in the background.
+type initialMember struct {
 	*testPeer
 	log  *buffer
 	stop func() error // ends the bootstrap, and returns its error
 }
 
-func (ps *testPeers) startFounder(id, dir string, settings fsm.Settings) *founder {
+func (ps *testPeers) startInitialMember(id, dir string, settings fsm.Settings) *initialMember {
 	log := &buffer{}
 	ps.log = log
 	p := ps.open(id, dir)
@@ -197,16 +197,16 @@ func (ps *testPeers) startFounder(id, dir string, settings fsm.Settings) *founde
 	ctx, cancel := context.WithCancel(ps.t.Context())
 	var errs []error
 	var running sync.WaitGroup
-	running.Go(func() { _, errs = ps.found(ctx, p) })
+	running.Go(func() { _, errs = ps.bootstrap(ctx, p) })
 	ps.t.Cleanup(running.Wait)
-	return &founder{testPeer: p, log: log, stop: func() error {
+	return &initialMember{testPeer: p, log: log, stop: func() error {
 		cancel()
 		running.Wait()
 		return errs[0]
 	}}
 }
 
-func (f *founder) awaitLog(t *testing.T, text string) {
+func (f *initialMember) awaitLog(t *testing.T, text string) {
 	t.Helper()
 	polltest.Eventually(t, time.Minute, f.identity.ID+" logs "+text, func() bool { return strings.Contains(f.log.String(), text) })
 }
@@ -238,7 +238,7 @@ func TestDifferingListsFoundNothing(t *testing.T) {
 			defer stop()
 			for peers, port := range map[*testPeers]*testPeer{ps: n1, other: n2} {
 				founding.Go(func() {
-					if _, errs := peers.found(ctx, port); !errors.Is(errs[0], context.Canceled) {
+					if _, errs := peers.bootstrap(ctx, port); !errors.Is(errs[0], context.Canceled) {
 						t.Errorf("the founding ended with %v", errs[0])
 					}
 				})

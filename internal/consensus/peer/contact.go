@@ -10,11 +10,11 @@ import (
 // by less than about twice as long can go undetected.
 const contactInterval = time.Second
 
-// Contact exchanges handshakes with all members, and waits for each at most the handshake timeout. A
-// node calls it after [Port.Serve] and before it votes. It returns the error of [Identity.Usable].
+// Contact exchanges handshakes with all members, waiting up to the handshake timeout for each. Call
+// it after [Port.Serve] and before the node votes. It returns the error of [Identity.Usable].
 //
-// Until the port is closed it then repeats the exchange whenever it has news for a member: that this
-// process has started, where it listens, or how far it has come.
+// Until the port is closed, it then contacts members in the background to report this start, a new
+// address or new progress.
 func (p *Port) Contact(ctx context.Context) error {
 	c := &contacts{port: p, reported: map[string]uint64{}, busy: map[string]bool{}}
 	c.contactAll(ctx)
@@ -39,9 +39,9 @@ type contacts struct {
 	joined sync.WaitGroup
 
 	mu sync.Mutex
-	// reported is the progress that each member has received from this process, by raft id.
+	// reported is the progress that each member has received from this process, by raft ID.
 	reported map[string]uint64
-	// busy has the raft ids and addresses with an exchange in progress.
+	// busy holds the raft IDs and addresses with an exchange in progress.
 	busy map[string]bool
 }
 
@@ -54,7 +54,7 @@ func (c *contacts) loop() {
 		case <-time.After(contactInterval):
 		}
 		if err := p.cfg.Identity.checkpoint(p.applied()); err != nil {
-			p.warnOnce(p.cfg.PeerAddr, "cannot store the progress of this node, by which a rollback is detected: "+err.Error())
+			p.warnOnce(p.cfg.PeerAddr, "failed to persist progress for rollback detection: "+err.Error())
 		}
 		if p.ctx.Err() == nil {
 			c.contactAll(p.ctx)
@@ -68,7 +68,8 @@ func (c *contacts) contactAll(ctx context.Context) {
 	members, progress := p.membership(), p.cfg.Identity.progress()
 	own, _ := members.Members.Member(p.cfg.Identity.ID)
 	moved := p.cfg.PeerAddr != "" && own.Addr != p.cfg.PeerAddr // a member that restarts forgets that
-	// Nobody else tells a node that is removed before it has received the entry that added it.
+	// A node that is removed before it receives the entry that added it has no other way to find
+	// out.
 	behind := progress < members.Index
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -132,8 +133,8 @@ func (p *Port) otherAddrs(id string) []string {
 // discover exchanges handshakes with whichever node is at addr. If that is a member, both learn each
 // other's address.
 func (p *Port) discover(ctx context.Context, addr string) {
-	if result, err := p.ask(ctx, addr, PurposeProbe); err == nil {
-		_ = p.authenticate(result) // a node that is rejected is not the one that was looked for
+	if response, err := p.handshakeAt(ctx, addr, PurposeProbe); err == nil {
+		_ = p.authenticate(response) // a node that is rejected is not the one that was looked for
 	}
 }
 

@@ -26,13 +26,13 @@ const (
 	PurposeIdentify Purpose = "identify"
 	// PurposeProbe ends after the handshake, with which members report their progress.
 	PurposeProbe Purpose = "probe"
-	// PurposeJoin ends after the handshake, with which a node asks to become a member.
+	// PurposeJoin is a handshake-only connection that requests membership.
 	PurposeJoin Purpose = "join"
 )
 
 // Handshake is the first message of both sides of a connection between nodes.
 type Handshake struct {
-	// Cluster is the cluster's id; empty before the bootstrap is done.
+	// Cluster is the cluster's ID; empty before the bootstrap is done.
 	Cluster      string  `json:"cluster,omitempty"`
 	ID           string  `json:"id"`
 	Incarnation  string  `json:"incarnation"`
@@ -41,37 +41,37 @@ type Handshake struct {
 	Lineage      Lineage `json:"lineage,omitempty"`
 	Purpose      Purpose `json:"purpose"`
 	APIAddr      string  `json:"api_addr"`
-	// Progress, Resumed and Vouchers are those of the node's [Identity], and Seen is its LastStarts.
+	// Progress, Resumed, Vouchers and LastStarts are copied from the node's [Identity].
 	Progress   uint64               `json:"progress,omitempty"`
 	Resumed    []uint64             `json:"resumed,omitempty"`
 	Vouchers   []Voucher            `json:"vouchers,omitempty"`
 	LastStarts map[string]LastStart `json:"last_starts,omitempty"`
 	// Committed is the highest log index that the node knows to be committed.
 	Committed uint64 `json:"committed,omitempty"`
-	// Issued, in the answer to PurposeJoin, are the vouchers for a node that has been added.
+	// Issued, in the response to PurposeJoin, are the vouchers for a node that has been added.
 	Issued []Voucher `json:"issued,omitempty"`
 	// PeerAddr is the address at which other nodes reach this one.
 	PeerAddr string `json:"peer_addr,omitempty"`
 	// Membership is the newest one that the node knows; nil before it belongs to a cluster.
 	Membership *Membership `json:"membership,omitempty"`
-	// EntryVersion is the highest version of log entries that the node supports.
+	// EntryVersion is the highest entry version that the node supports.
 	EntryVersion uint64 `json:"entry_version"`
 	// TestClock is [PortConfig.TestClock] of the node.
 	TestClock bool `json:"test_clock,omitempty"`
 	// Bootstrap is the node's state of the bootstrap.
 	Bootstrap *BootstrapView `json:"bootstrap,omitempty"`
-	// Rejection, in an answer, is the reason why the connection is refused.
+	// Rejection is set in a response to explain why the connection is rejected.
 	Rejection string `json:"rejection,omitempty"`
 }
 
-// RejectedError means that the other node, or this one, has refused the connection.
+// RejectedError means that the other node, or this one, has rejected the connection.
 type RejectedError struct {
 	ID     string // the other node
 	Reason string
 }
 
 func (e *RejectedError) Error() string {
-	return fmt.Sprintf("connection with node %q refused: %s", e.ID, e.Reason)
+	return fmt.Sprintf("connection with node %q rejected: %s", e.ID, e.Reason)
 }
 
 const (
@@ -87,7 +87,7 @@ func writeHandshake(w io.Writer, h Handshake) error {
 		return fmt.Errorf("encode the handshake: %w", err)
 	}
 	if len(body) > maxHandshakeBytes {
-		return fmt.Errorf("encode the handshake: %d bytes, at most %d", len(body), maxHandshakeBytes)
+		return fmt.Errorf("handshake of %d bytes exceeds the limit of %d", len(body), maxHandshakeBytes)
 	}
 	frame := binary.BigEndian.AppendUint32(nil, handshakeMagic)
 	frame = binary.BigEndian.AppendUint32(frame, uint32(len(body)))

@@ -77,17 +77,17 @@ func TestBothSidesSayThatOneUsesNoTLS(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	ps.log = log
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
-	ps.mustFound(n1, n2)
+	ps.mustBootstrap(n1, n2)
 	n1.close()
 	ps.security = map[string]*peer.Security{"n1": secured(t, "n1")}
 	n1 = ps.open("n1", n1.dir)
-	if _, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "the peer uses no TLS, which this node requires") {
+	if _, err := n2.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "peer does not use TLS, which this node requires") {
 		t.Errorf("the node without TLS: %v", err)
 	}
-	if _, err := n1.port.Dial(within(t, 10*time.Second), "n2", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "uses no TLS: give it a certificate") {
+	if _, err := n1.port.Dial(within(t, 10*time.Second), "n2", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "does not use TLS: configure") {
 		t.Errorf("the node with TLS: %v", err)
 	}
-	for _, warning := range []string{"[WARN]  refused a connection between nodes: the peer uses no TLS", "[WARN]  refused a connection between nodes: the peer uses TLS"} {
+	for _, warning := range []string{"[WARN]  rejected peer connection: peer does not use TLS", "[WARN]  rejected peer connection: peer uses TLS"} {
 		// A node answers first, and logs then.
 		polltest.Eventually(t, time.Minute, "a node logs "+warning, func() bool { return strings.Contains(log.String(), warning) })
 	}
@@ -99,7 +99,7 @@ func TestAForgedHandshakeGetsNothing(t *testing.T) {
 	ps, ca := newPeers(t, "n1", "n2"), newCA(t)
 	ps.security = map[string]*peer.Security{"n1": issued(t, ca, "n1"), "n2": issued(t, ca, "n2")}
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
-	ps.mustFound(n1, n2)
+	ps.mustBootstrap(n1, n2)
 	n2.close() // or it would answer in place of the forger
 	forged := peer.Handshake{ID: "n2", Incarnation: n2.identity.Incarnation, Cluster: n2.identity.ClusterID(), StartCount: 1 << 40}
 	for name, config := range map[string]*tls.Config{
@@ -163,7 +163,7 @@ func TestAReplayedHandshakeGetsNothing(t *testing.T) {
 	sent := &buffer{}
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
-	ps.mustFound(n1, n2)
+	ps.mustBootstrap(n1, n2)
 	n2.close()
 	ps.dial = func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
@@ -198,7 +198,7 @@ func TestAReplayedHandshakeGetsNothing(t *testing.T) {
 		}
 		return string(result)
 	}
-	if result := replay(); !strings.Contains(result, "a later start of it was seen") {
+	if result := replay(); !strings.Contains(result, "a later start was seen") {
 		t.Errorf("without TLS: %q", result)
 	}
 	n1.close()
@@ -214,7 +214,7 @@ func TestAReplayedHandshakeGetsNothing(t *testing.T) {
 func TestSlowHandshakesDelayNobody(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
-	ps.mustFound(n1, n2)
+	ps.mustBootstrap(n1, n2)
 	head := binary.BigEndian.AppendUint32([]byte("LNP1"), 64<<10) // the largest that there is
 	var slow []net.Conn
 	for _, begun := range []string{"", "L", string(head), string(head) + `{"id":"` + strings.Repeat("n", 60_000), "\x16\x03\x01"} {

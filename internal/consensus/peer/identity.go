@@ -33,10 +33,10 @@ type Member struct {
 	Learner bool `json:"learner,omitempty"`
 }
 
-// Table is a list of members, sorted by id.
+// Table is a list of members, sorted by ID.
 type Table []Member
 
-// ClusterID returns the id of the cluster with the founders t: the hash of t.
+// ClusterID returns the ID of the cluster with the initial members t: the hash of t.
 func (t Table) ClusterID() string {
 	h := sha256.New()
 	for _, m := range t {
@@ -76,7 +76,7 @@ type Identity struct {
 	// process, an older copy of the directory, and a second process on a copy.
 	StartCount   uint64 `json:"start_count"`
 	ProcessNonce string `json:"process_nonce"`
-	// Lineage tells an old copy of the directory, however often it was started since.
+	// Lineage exposes an old copy of the directory, even after it has been restarted.
 	Lineage Lineage `json:"lineage,omitempty"`
 	// Progress is the applied index at the latest checkpoint. Resumed has its value at each of the
 	// latest starts, the newest last. They reveal a copy that was made while the node ran.
@@ -86,13 +86,13 @@ type Identity struct {
 	RolledBack *RolledBackError `json:"rolled_back,omitempty"`
 	// Membership is the newest one that is known; empty until the node belongs to a cluster.
 	Membership Membership `json:"membership,omitzero"`
-	// Settings are the bounds of the state that the founders agreed on. The first leader
-	// proposes them, whatever its flags are.
+	// Settings are the cluster settings agreed at bootstrap. The first leader proposes them
+	// regardless of its flags.
 	Settings fsm.Settings `json:"settings,omitzero"`
 	// Joined is set once the raft log has its first entry. If it is set and the log is empty,
 	// the log was lost.
 	Joined bool `json:"joined,omitempty"`
-	// LastStarts has the latest known start of each other member, by raft id.
+	// LastStarts holds the latest known start of each other member, by raft ID.
 	LastStarts map[string]LastStart `json:"last_starts,omitempty"`
 	// Checksum is the SHA-256 of the file with this field empty.
 	Checksum string `json:"checksum"`
@@ -113,10 +113,10 @@ type RemovedError struct {
 }
 
 func (e *RemovedError) Error() string {
-	return fmt.Sprintf("node %q was removed from the cluster %s (as of log entry %d), and its data directory cannot be used again: to have the node join again, start it with an empty directory and --join", e.ID, e.ClusterID, e.Index)
+	return fmt.Sprintf("node %q was removed from the cluster %s (as of log entry %d) and its data directory cannot be reused: to rejoin, start it with an empty directory and --join", e.ID, e.ClusterID, e.Index)
 }
 
-// LastStart is a start of a node.
+// LastStart identifies the latest known process start of a node.
 type LastStart struct {
 	StartCount   uint64 `json:"start_count"`
 	ProcessNonce string `json:"process_nonce"`
@@ -125,13 +125,13 @@ type LastStart struct {
 }
 
 const (
-	// IdentityFile is the file in a data directory that has the [Identity].
+	// IdentityFile is the file in a data directory that contains the [Identity].
 	IdentityFile   = "identity.json"
 	identityFormat = 4
 )
 
 // OpenIdentity reads the identity in dir, or creates one if dir has none, and increments its
-// start count. It returns an error if the file is damaged, belongs to another node, has another
+// start count. It returns an error if the file is corrupt, belongs to another node, has another
 // format, or is not [Identity.Usable].
 func OpenIdentity(dir, id string) (*Identity, error) {
 	identity, err := ReadIdentity(dir)
@@ -142,7 +142,7 @@ func OpenIdentity(dir, id string) (*Identity, error) {
 		}
 		public, key, err := ed25519.GenerateKey(nil)
 		if err != nil {
-			return nil, fmt.Errorf("generate the key of this node: %w", err)
+			return nil, fmt.Errorf("generate node key: %w", err)
 		}
 		identity = &Identity{Format: identityFormat, ID: id, Incarnation: incarnationOf(public), Key: key, path: filepath.Join(dir, IdentityFile)}
 	case err != nil:
@@ -167,13 +167,13 @@ func ReadIdentity(dir string) (*Identity, error) {
 	path := filepath.Join(dir, IdentityFile)
 	raw, err := os.ReadFile(path)
 	if err != nil {
-		return nil, fmt.Errorf("read the identity of this node: %w", err)
+		return nil, fmt.Errorf("read node identity: %w", err)
 	}
 	corrupt := func(problem string) error {
-		return &storage.CorruptError{File: path, Location: "the file as a whole", Problem: problem}
+		return &storage.CorruptError{File: path, Location: "file contents", Problem: problem}
 	}
 	if !checksumMatches(raw) {
-		return nil, corrupt("its checksum is wrong")
+		return nil, corrupt("checksum mismatch")
 	}
 	identity := &Identity{path: path}
 	if err := json.Unmarshal(raw, identity); err != nil {
@@ -182,9 +182,9 @@ func ReadIdentity(dir string) (*Identity, error) {
 	if identity.Format != identityFormat {
 		return nil, fmt.Errorf("%s has format %d, this binary supports %d: use the leasenode version that wrote it", path, identity.Format, identityFormat)
 	}
-	// The file has to have exactly the bytes that encode returns.
+	// The file must have exactly the bytes that encode returns.
 	if written, err := identity.encode(); err != nil || !bytes.Equal(written, raw) {
-		return nil, corrupt("it is not as a node writes it")
+		return nil, corrupt("non-canonical encoding")
 	}
 	return identity, nil
 }
@@ -221,7 +221,7 @@ func (i *Identity) encode() ([]byte, error) {
 // state, even if it is another cluster's, and replicate it to the others.
 func rejectLeftovers(dir string) error {
 	reject := func(left string) error {
-		return &storage.CorruptError{File: filepath.Join(dir, IdentityFile), Location: "its directory", Problem: "it is missing, though there is " + left}
+		return &storage.CorruptError{File: filepath.Join(dir, IdentityFile), Location: "directory entry", Problem: "file is missing, but the directory contains " + left}
 	}
 	if _, _, err := storage.FindLog(dir); !errors.Is(err, fs.ErrNotExist) {
 		return reject("a log")
@@ -235,10 +235,10 @@ func rejectLeftovers(dir string) error {
 	return nil
 }
 
-// ClusterID returns the id of the node's cluster, "" before it belongs to one.
+// ClusterID returns the ID of the node's cluster, or "" before it belongs to one.
 func (i *Identity) ClusterID() string { return i.Current().ClusterID() }
 
-// ServerID returns the raft id of this node, once it belongs to a cluster.
+// ServerID returns the raft ID of this node, once it belongs to a cluster.
 func (i *Identity) ServerID() string { return i.Current().ServerID(i.ID, i.Incarnation) }
 
 // InitialMember reports whether the node took part in the bootstrap of its cluster.
@@ -333,7 +333,7 @@ func (i *Identity) save() error {
 		err = atomicfile.Write(i.path, raw, 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("write the identity of this node: %w", err)
+		return fmt.Errorf("write node identity: %w", err)
 	}
 	return nil
 }

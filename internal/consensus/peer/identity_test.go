@@ -29,12 +29,12 @@ func TestIdentityRejects(t *testing.T) {
 	for _, c := range []struct{ name, id, content, want string }{
 		{"another node", "n2", "", `belongs to node "n1"`},
 		{"a newer format", "n1", seal(`{"format": 5, "id": "n1", "new": "x", "checksum": ""}`), "has format 5"},
-		{"a newer format that is damaged", "n1", strings.Replace(seal(`{"format": 5, "id": "n1", "new": "x", "checksum": ""}`), "x", "y", 1), "damaged"},
+		{"a newer format that is damaged", "n1", strings.Replace(seal(`{"format": 5, "id": "n1", "new": "x", "checksum": ""}`), "x", "y", 1), "corrupt"},
 		{"an earlier format", "n1", seal(`{"format": 1, "id": "n1", "checksum": ""}`), "has format 1"},
-		{"other white space", "n1", seal(`{"format": 4,"id": "n1", "incarnation": "x", "start_count": 1, "process_nonce": "b", "checksum": ""}`), "damaged"},
-		{"no checksum", "n1", `{"format":2,"id":"n1","incarnation":"x","start_count":1}`, "damaged"},
-		{"damage", "n1", `{"format":2,`, "damaged"},
-		{"no incarnation", "n1", `{"format":2,"id":"n1"}`, "damaged"},
+		{"other white space", "n1", seal(`{"format": 4,"id": "n1", "incarnation": "x", "start_count": 1, "process_nonce": "b", "checksum": ""}`), "corrupt"},
+		{"no checksum", "n1", `{"format":2,"id":"n1","incarnation":"x","start_count":1}`, "corrupt"},
+		{"damage", "n1", `{"format":2,`, "corrupt"},
+		{"no incarnation", "n1", `{"format":2,"id":"n1"}`, "corrupt"},
 	} {
 		if c.content != "" {
 			if err := os.WriteFile(path, []byte(c.content), 0o600); err != nil {

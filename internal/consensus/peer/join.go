@@ -16,20 +16,20 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 )
 
-// PendingNode is a node that asks to become a member.
+// PendingNode is a node that is waiting to join.
 type PendingNode struct {
 	ID          string
 	Incarnation string
 	PeerAddr    string
 	APIAddr     string
-	// EntryVersion is the highest version of log entries that the node announces.
+	// EntryVersion is the highest entry version that the node announces.
 	EntryVersion uint64
 }
 
 // pendingNode is a [PendingNode] with the time of its latest request.
 type pendingNode struct {
 	PendingNode
-	asked time.Time
+	requestedAt time.Time
 }
 
 const (
@@ -37,7 +37,7 @@ const (
 	// counts as pending after the latest one.
 	joinInterval   = time.Second
 	pendingTimeout = 5 * joinInterval
-	// maxPending bounds the number of pending nodes.
+	// maxPending limits the number of pending nodes.
 	maxPending = 32
 )
 
@@ -46,18 +46,18 @@ func (p *Port) addPending(h Handshake) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.members.Exists() || p.members.Has(h.ID, h.Incarnation) {
-		return nil // the answer has the membership
+		return nil // the response has the membership
 	}
 	if _, _, err := net.SplitHostPort(h.PeerAddr); err != nil || h.ID == "" || h.Incarnation == "" || strings.Contains(h.ID, incarnationMark) {
-		return &RejectedError{ID: h.ID, Reason: "it does not say who it is and where it is reached"}
+		return &RejectedError{ID: h.ID, Reason: "join request lacks a valid ID, incarnation or peer address"}
 	}
 	p.dropStalePendingLocked()
 	id := p.members.ServerID(h.ID, h.Incarnation)
 	if _, known := p.pending[id]; !known && len(p.pending) == maxPending {
-		return &RejectedError{ID: h.ID, Reason: fmt.Sprintf("%d other nodes ask to join already", maxPending)}
+		return &RejectedError{ID: h.ID, Reason: fmt.Sprintf("too many nodes are waiting to join (limit %d)", maxPending)}
 	}
 	if _, known := p.pending[id]; !known {
-		p.cfg.Logger.Info("a node asks to join the cluster", "node", h.ID, "peer_addr", h.PeerAddr)
+		p.cfg.Logger.Info("received join request", "node", h.ID, "peer_addr", h.PeerAddr)
 	}
 	p.pending[id] = pendingNode{PendingNode{ID: h.ID, Incarnation: h.Incarnation, PeerAddr: h.PeerAddr, APIAddr: h.APIAddr, EntryVersion: h.EntryVersion}, time.Now()}
 	return nil
@@ -65,13 +65,13 @@ func (p *Port) addPending(h Handshake) error {
 
 func (p *Port) dropStalePendingLocked() {
 	for id, n := range p.pending {
-		if time.Since(n.asked) > pendingTimeout || p.members.Has(n.ID, n.Incarnation) {
+		if time.Since(n.requestedAt) > pendingTimeout || p.members.Has(n.ID, n.Incarnation) {
 			delete(p.pending, id)
 		}
 	}
 }
 
-// Pending returns the nodes that ask to become members, sorted by name.
+// Pending returns the nodes that are waiting to join, sorted by name.
 func (p *Port) Pending() []PendingNode {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -86,13 +86,13 @@ func (p *Port) Pending() []PendingNode {
 	return nodes
 }
 
-// Identify returns the incarnation of the node that answers at the peer address of n.
+// Identify returns the incarnation of the node that responds at the peer address of n.
 func (p *Port) Identify(ctx context.Context, n PendingNode) (incarnation string, err error) {
-	result, err := p.ask(ctx, p.overridden(n.ID, n.PeerAddr), PurposeIdentify)
-	return result.Incarnation, err
+	response, err := p.handshakeAt(ctx, p.overridden(n.ID, n.PeerAddr), PurposeIdentify)
+	return response.Incarnation, err
 }
 
-// ServerID returns the raft id of the node of that name with that data directory.
+// ServerID returns the raft ID for a node name and incarnation.
 func (p *Port) ServerID(name, incarnation string) string {
 	return p.membership().ServerID(name, incarnation)
 }
@@ -103,27 +103,27 @@ func (p *Port) SetConfiguration(index uint64, configuration raft.Configuration) 
 	return p.SetMembership(p.membership().Next(index, configuration))
 }
 
-// ask exchanges handshakes with the node at addr, and returns its answer.
-func (p *Port) ask(ctx context.Context, addr string, purpose Purpose) (Handshake, error) {
+// handshakeAt exchanges handshakes with the node at addr and returns its response.
+func (p *Port) handshakeAt(ctx context.Context, addr string, purpose Purpose) (Handshake, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.handshakeTimeout())
 	defer cancel()
 	conn, err := p.connect(ctx, addr)
 	if err != nil {
 		return Handshake{}, fmt.Errorf("dial %s: %w", addr, err)
 	}
-	result, err := p.exchange(ctx, conn, p.newHandshake(purpose))
-	return result, errors.Join(err, conn.Close())
+	response, err := p.exchange(ctx, conn, p.newHandshake(purpose))
+	return response, errors.Join(err, conn.Close())
 }
 
-// joiner asks to become a member until the cluster has added this node.
+// joiner sends join requests until the cluster has added this node.
 type joiner struct {
 	port   *Port
 	logger hclog.Logger
-	// addrs are the addresses to ask: those of the flags, and those of the members that answered.
+	// addrs are the addresses to contact: the configured ones and those learned from responses.
 	addrs []string
 
 	mu       sync.Mutex
-	cluster  string // of the first answer
+	cluster  string // of the first response
 	accepted *Membership
 	vouchers []Voucher
 	settings fsm.Settings
@@ -141,13 +141,13 @@ func Rejoin(ctx context.Context, port *Port, members Membership) (Membership, er
 	return Join(ctx, port, addrs)
 }
 
-// Join asks the members of a cluster to add this node, and returns the membership when they
-// have. It asks the nodes at addrs, and all members that their answers have. It writes the
-// membership to the identity. While it waits, it logs what the operator has to do.
+// Join sends join requests to addrs, and to all members that it learns of, until this node has been
+// added. It stores the membership in the identity and returns it. While waiting, it logs the
+// command that the operator must run.
 func Join(ctx context.Context, port *Port, addrs []string) (Membership, error) {
 	j := &joiner{port: port, logger: port.cfg.Logger, addrs: slices.Clone(addrs), logged: map[string]string{}}
 	for {
-		j.askAll(ctx)
+		j.requestAll(ctx)
 		if m := j.accepted; m != nil {
 			identity := port.cfg.Identity
 			if err := identity.change(func() { identity.Vouchers = j.vouchers }); err != nil {
@@ -163,30 +163,30 @@ func Join(ctx context.Context, port *Port, addrs []string) (Membership, error) {
 	}
 }
 
-func (j *joiner) askAll(ctx context.Context) {
+func (j *joiner) requestAll(ctx context.Context) {
 	var requests sync.WaitGroup
 	for _, addr := range slices.Clone(j.addrs) {
 		requests.Go(func() {
-			result, err := j.port.ask(ctx, addr, PurposeJoin)
+			response, err := j.port.handshakeAt(ctx, addr, PurposeJoin)
 			if err != nil {
-				j.log(addr, hclog.Warn, "cannot ask a member to join its cluster", "error", err)
+				j.log(addr, hclog.Warn, "join request failed", "error", err)
 				return
 			}
-			j.receive(addr, result)
+			j.receive(addr, response)
 		})
 	}
 	requests.Wait()
 }
 
-// receive handles the answer of a member.
+// receive handles the response of a member.
 func (j *joiner) receive(addr string, h Handshake) {
 	own := j.port.cfg.Identity
 	switch {
 	case h.Rejection != "":
-		j.log(addr, hclog.Warn, "a member refuses to let this node ask to join", "node", h.ID, "reason", h.Rejection)
+		j.log(addr, hclog.Warn, "join request rejected", "node", h.ID, "reason", h.Rejection)
 		return
 	case h.Membership == nil:
-		j.log(addr, hclog.Warn, "the node at this address belongs to no cluster yet", "node", h.ID)
+		j.log(addr, hclog.Warn, "join target does not belong to a cluster yet", "node", h.ID)
 		return
 	}
 	j.mu.Lock()
@@ -211,12 +211,12 @@ func (j *joiner) receive(addr string, h Handshake) {
 	switch {
 	case accepted:
 	case other:
-		j.log(addr, hclog.Error, "a node of another cluster answers: correct --join", "node", h.ID, "cluster", h.Cluster, "others", cluster)
+		j.log(addr, hclog.Error, "join target belongs to another cluster; check --join", "node", h.ID, "cluster", h.Cluster, "expected_cluster", cluster)
 	case known:
-		j.log("", hclog.Warn, "the cluster has a member of this name with another data directory: restore that directory, or, if it is lost, replace the member",
-			"cluster", h.Cluster, "member_at", member.Addr, "command", "leasenode member replace "+own.ID)
+		j.log("", hclog.Warn, "a member with this name has another data directory; restore it or, if it is lost, replace the member",
+			"cluster", h.Cluster, "peer_addr", member.Addr, "command", "leasenode member replace "+own.ID)
 	default:
-		j.log("", hclog.Info, "this node waits to be added to the cluster", "cluster", h.Cluster, "command", "leasenode member add "+own.ID)
+		j.log("", hclog.Info, "waiting to be added to the cluster", "cluster", h.Cluster, "command", "leasenode member add "+own.ID)
 	}
 }
 

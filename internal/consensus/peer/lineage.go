@@ -1,18 +1,17 @@
 package peer
 
-// Lineage has a mark of each of the latest starts on a data directory, the newest last. A
-// copy that was left behind has other marks from there on, however often it is started, and
-// so is told from the directory that went on.
+// Lineage holds a mark for each recent start of a data directory, newest last. A copy accumulates
+// different marks from the point at which it was taken, which distinguishes it from the original.
 type Lineage string
 
 const (
-	// markBytes is how much of a start's nonce is its mark.
+	// markBytes is the length of the nonce prefix used as a mark.
 	markBytes = 8
-	// maxMarks bounds the marks: a handshake has them all.
+	// maxMarks limits the lineage, which every handshake carries.
 	maxMarks = 1000
 )
 
-// mark is that of the start that nonce names.
+// mark returns the mark of the start with the given nonce.
 func mark(nonce string) string { return (nonce + "--------")[:markBytes] }
 
 // with returns l after one more start.
@@ -21,8 +20,8 @@ func (l Lineage) with(nonce string) Lineage {
 	return l[max(0, len(l)-maxMarks*markBytes):]
 }
 
-// contradicts reports whether the directory, which is in its start number count, never had
-// the start seen. What is not known, as of a start that is too long ago, is no contradiction.
+// contradicts reports whether the lineage of a directory with the given start count excludes seen.
+// A start outside the recorded range is not a contradiction.
 func (l Lineage) contradicts(count uint64, seen LastStart) bool {
 	marks := uint64(len(l) / markBytes)
 	if seen.StartCount == 0 || seen.StartCount > count || count-seen.StartCount >= marks {

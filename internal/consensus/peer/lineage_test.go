@@ -16,7 +16,7 @@ func TestAnOldCopyIsRejectedHoweverOftenItIsStarted(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	dir, old := t.TempDir(), t.TempDir()
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", dir)
-	ps.mustFound(n1, n2)
+	ps.mustBootstrap(n1, n2)
 	n2.close()
 	if err := os.CopyFS(old, os.DirFS(dir)); err != nil {
 		t.Fatal(err)

@@ -7,9 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Membership has the members of a cluster, from a committed entry of its log.
+// Membership holds the members of a cluster, from a committed entry of its log.
 type Membership struct {
-	// InitialMembers are the members at the bootstrap. The cluster's id is their hash, so they never
+	// InitialMembers are the members at the bootstrap. The cluster's ID is their hash, so they never
 	// change.
 	InitialMembers Table `json:"initial_members"`
 	// EpochFloor is the one that the cluster was initialized with. It never changes either.
@@ -19,12 +19,12 @@ type Membership struct {
 	Members Table  `json:"members"`
 }
 
-// bootstrapIndex is the index of the log entry that has the founders.
+// bootstrapIndex is the index of the log entry that contains the initial members.
 const bootstrapIndex = 1
 
-// InitialMembership returns the first membership of a cluster with these founders.
-func InitialMembership(founders Table) Membership {
-	return Membership{InitialMembers: founders, Index: bootstrapIndex, Members: founders}
+// InitialMembership returns the first membership of a cluster with these initial members.
+func InitialMembership(initial Table) Membership {
+	return Membership{InitialMembers: initial, Index: bootstrapIndex, Members: initial}
 }
 
 // Exists reports whether there is a cluster.
@@ -35,7 +35,7 @@ func (m Membership) precedes(next *Membership) bool {
 	return next != nil && next.Index > m.Index && next.ClusterID() == m.ClusterID()
 }
 
-// ClusterID returns the id of the cluster, "" if there is none.
+// ClusterID returns the ID of the cluster, or "" if there is none.
 func (m Membership) ClusterID() string {
 	if !m.Exists() {
 		return ""
@@ -43,21 +43,20 @@ func (m Membership) ClusterID() string {
 	return m.InitialMembers.ClusterID()
 }
 
-// ServerID returns the raft id of the node of that name with that data directory. The raft id
-// of a founder is its name. That of a node that joined later also has its incarnation: a node
-// with a replaced disk is another server for raft, without the votes and the progress of the
-// old one.
+// ServerID returns the raft ID for a node name and incarnation. An initial member's ID is its name.
+// Other IDs include the incarnation, so raft treats a node with a replaced disk as a new server,
+// without the old one's votes and progress.
 func (m Membership) ServerID(name, incarnation string) string {
-	if founder, ok := m.InitialMembers.Member(name); ok && founder.Incarnation == incarnation {
+	if initial, ok := m.InitialMembers.Member(name); ok && initial.Incarnation == incarnation {
 		return name
 	}
 	return name + incarnationMark + incarnation
 }
 
-// incarnationMark separates the name and the incarnation in a raft id. Names cannot have it.
+// incarnationMark separates the name and the incarnation in a raft ID. Names cannot have it.
 const incarnationMark = "@"
 
-// NodeName returns the name of the node with that raft id.
+// NodeName returns the name of the node with that raft ID.
 func NodeName(id string) string {
 	name, _, _ := strings.Cut(id, incarnationMark)
 	return name
@@ -69,7 +68,7 @@ func (m Membership) Has(name, incarnation string) bool {
 	return ok && member.Incarnation == incarnation
 }
 
-// byServerID returns the member with that raft id.
+// byServerID returns the member with that raft ID.
 func (m Membership) byServerID(id string) (Member, bool) {
 	member, ok := m.Members.Member(NodeName(id))
 	return member, ok && m.ServerID(member.ID, member.Incarnation) == id
@@ -81,8 +80,8 @@ func (m Membership) Next(index uint64, configuration raft.Configuration) Members
 	for _, server := range configuration.Servers {
 		name, incarnation, joined := strings.Cut(string(server.ID), incarnationMark)
 		if !joined {
-			founder, _ := m.InitialMembers.Member(name)
-			incarnation = founder.Incarnation
+			initial, _ := m.InitialMembers.Member(name)
+			incarnation = initial.Incarnation
 		}
 		next.Members = append(next.Members, Member{ID: name, Addr: string(server.Address), Incarnation: incarnation, Learner: server.Suffrage != raft.Voter})
 	}

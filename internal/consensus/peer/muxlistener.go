@@ -81,7 +81,7 @@ func (l *muxListener) Addr() net.Addr { return l.addr }
 
 type muxConn struct {
 	net.Conn
-	peer     string // the raft id
+	peer     string // the raft ID
 	listener *muxListener
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// PortConfig has the settings and the dependencies of a [Port].
+// PortConfig holds the settings and the dependencies of a [Port].
 type PortConfig struct {
 	// Identity is this node's identity. The port stores newer memberships and the latest starts
 	// of peers in it.
@@ -21,10 +21,10 @@ type PortConfig struct {
 	// sends both to its peers.
 	APIAddr  string
 	PeerAddr string
-	// EntryVersion is the highest version of log entries that this node announces to its peers.
+	// EntryVersion is the highest entry version that this node announces to its peers.
 	EntryVersion uint64
-	// TestClock says that this node's cluster clock stands still until it is moved. Such nodes and
-	// those in real time refuse each other.
+	// TestClock means that this node uses a manually advanced cluster clock. Nodes with different
+	// values reject each other.
 	TestClock bool
 	// Security, if not nil, encrypts and authenticates the connections.
 	Security *Security
@@ -48,12 +48,10 @@ type PortConfig struct {
 	Logger  hclog.Logger
 }
 
-// Port has all connections between this node and its peers, over a single port: a network fault
-// affects either all of them or none. Each connection begins with a handshake of both sides, and
-// each side admits the other by the membership in its own identity file; the package comment has
-// the rules. A handshake has the sender's membership, and the side with the older one adopts the
-// newer one, if the sender is a member. Nodes are identified by raft ids, see [Membership.ServerID]. Safe for
-// concurrent use.
+// Port multiplexes all peer connections over one TCP port, so that a network fault affects all or
+// none of them. Each side of a connection admits the other according to the membership in its own
+// identity file, and adopts a newer membership sent by a member. Nodes are addressed by raft ID;
+// see [Membership.ServerID]. It is safe for concurrent use.
 type Port struct {
 	cfg       PortConfig
 	ctx       context.Context
@@ -64,25 +62,25 @@ type Port struct {
 	sources *sourceHosts
 
 	mu            sync.Mutex
-	peers         map[string]Handshake // the latest handshake of each peer, by raft id
+	peers         map[string]Handshake // the latest handshake of each peer, by raft ID
 	members       Membership           // empty until this node belongs to a cluster
 	bootstrapping *bootstrapper        // nil except during a bootstrap
 	pending       map[string]pendingNode
 	warned        map[string]string // the latest warning about the peer at an address
 	handshaking   map[net.Conn]struct{}
-	// rejections are the latest reasons why other nodes have refused this one.
+	// rejections are the latest reasons why other nodes have rejected this one.
 	rejections map[string]string
 }
 
 // DefaultTimeout is the default of [PortConfig].Timeout, and of raft's election timeout.
 const DefaultTimeout = 5 * time.Second
 
-// handshakeTimeout bounds a handshake. It is long enough for a loaded machine, and short enough
+// handshakeTimeout limits a handshake. It is long enough for a loaded machine, and short enough
 // that silent connections do not accumulate.
 func (p *Port) handshakeTimeout() time.Duration { return p.cfg.Timeout * 3 / 5 }
 
-// OpenPort starts to listen. Until [Port.Serve] is called, it answers only the handshakes of a
-// bootstrap.
+// OpenPort starts accepting connections. Until [Port.Serve] is called, it serves only bootstrap
+// handshakes.
 func OpenPort(cfg PortConfig) *Port {
 	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
 	p := &Port{cfg: cfg, peers: map[string]Handshake{}, pending: map[string]pendingNode{}, warned: map[string]string{}, listeners: map[Purpose]*muxListener{}, handshaking: map[net.Conn]struct{}{}, rejections: map[string]string{}, sources: newSourceHosts()}
@@ -102,10 +100,10 @@ func (p *Port) Serve(m Membership) {
 }
 
 // Listener returns the listener for the connections of a purpose, [PurposeRaft], [PurposeCall] or [PurposePing].
-// After it is closed, later connections are closed at once.
+// After it is closed, later connections are closed immediately.
 func (p *Port) Listener(purpose Purpose) net.Listener { return p.listeners[purpose] }
 
-// APIAddr returns the latest known API address of node id, "" if there was no handshake yet.
+// APIAddr returns the latest known API address of node id, or "" if there was no handshake yet.
 func (p *Port) APIAddr(id string) string {
 	if id == p.cfg.Identity.ServerID() {
 		return p.cfg.APIAddr
@@ -139,7 +137,7 @@ func (p *Port) bootstrapInProgress() *bootstrapper {
 }
 
 // Close stops listening, closes all connections from peers, and returns when all its goroutines
-// have ended. Idempotent.
+// have ended. It is idempotent.
 func (p *Port) Close() error {
 	p.stop()
 	err := p.cfg.Listener.Close()
@@ -170,7 +168,7 @@ func (p *Port) DialMember(ctx context.Context, name string, purpose Purpose) (ne
 	members := p.membership()
 	m, known := members.Members.Member(name)
 	if !known {
-		return nil, fmt.Errorf("dial node %q: it is not a member of the cluster", name)
+		return nil, fmt.Errorf("dial node %q: not a member of the cluster", name)
 	}
 	return p.Dial(ctx, members.ServerID(m.ID, m.Incarnation), purpose)
 }
@@ -210,32 +208,32 @@ func (p *Port) overridden(name, addr string) string {
 func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (net.Conn, Handshake, error) {
 	addr, ok := p.addrOf(id)
 	if !ok {
-		return nil, Handshake{}, fmt.Errorf("dial node %q: it is not known to be a member of the cluster", id)
+		return nil, Handshake{}, fmt.Errorf("dial node %q: not a known member of the cluster", id)
 	}
-	conn, result, err := p.reach(ctx, id, addr, handshake)
+	conn, response, err := p.reach(ctx, id, addr, handshake)
 	if err != nil {
-		return nil, result, err
+		return nil, response, err
 	}
-	if result.Rejection != "" {
+	if response.Rejection != "" {
 		if p.membership().Exists() {
-			_ = p.authenticate(result) // the reason may be that this node was removed or rolled back
+			_ = p.authenticate(response) // the reason may be that this node was removed or rolled back
 		}
-		err = &RejectedError{ID: id, Reason: "it refuses this node: " + result.Rejection}
-		if result.Rejection != noClusterYet { // normal during init and member add
-			p.logRejection(id, result.Rejection)
+		err = &RejectedError{ID: id, Reason: "peer rejected this node: " + response.Rejection}
+		if response.Rejection != noClusterYet { // normal during init and member add
+			p.logRejection(id, response.Rejection)
 		}
 	}
 	if err == nil && handshake.Purpose != PurposeIdentify {
-		err = p.authenticateAs(id, result)
+		err = p.authenticateAs(id, response)
 	}
 	if err != nil {
 		_ = conn.Close()
-		return nil, result, err
+		return nil, response, err
 	}
-	return conn, result, nil
+	return conn, response, nil
 }
 
-// logRejection logs why another node refuses this one, unless the reason is the same as the last
+// logRejection logs why another node rejects this one, unless the reason is the same as the last
 // time.
 func (p *Port) logRejection(id, reason string) {
 	p.mu.Lock()
@@ -244,11 +242,11 @@ func (p *Port) logRejection(id, reason string) {
 	member := p.members.Exists()
 	p.mu.Unlock()
 	if member && !repeated {
-		p.cfg.Logger.Error("a peer refuses this node", "node", id, "reason", reason)
+		p.cfg.Logger.Error("rejected by peer", "node", id, "reason", reason)
 	}
 }
 
-// exchange sends this node's handshake on a connection that it has made, and returns the answer.
+// exchange sends this node's handshake on a connection that it has made, and returns the response.
 func (p *Port) exchange(ctx context.Context, conn net.Conn, handshake Handshake) (Handshake, error) {
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -256,14 +254,14 @@ func (p *Port) exchange(ctx context.Context, conn net.Conn, handshake Handshake)
 	if err := writeHandshake(conn, handshake); err != nil {
 		return Handshake{}, fmt.Errorf("send the handshake: %w", err)
 	}
-	result, err := readHandshake(conn)
+	response, err := readHandshake(conn)
 	if err != nil {
 		return Handshake{}, err
 	}
 	if !stop() {
 		return Handshake{}, context.Cause(ctx)
 	}
-	return result, errors.Join(checkName(conn, result.ID), conn.SetDeadline(time.Time{}))
+	return response, errors.Join(checkName(conn, response.ID), conn.SetDeadline(time.Time{}))
 }
 
 func (p *Port) newHandshake(purpose Purpose) Handshake {

@@ -104,7 +104,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	dirs := map[string]string{"n1": t.TempDir(), "n2": t.TempDir(), "n3": t.TempDir()}
 	all := []*testPeer{ps.open("n1", dirs["n1"]), ps.open("n2", dirs["n2"]), ps.open("n3", dirs["n3"])}
-	ps.mustFound(all...)
+	ps.mustBootstrap(all...)
 	members := all[0].identity.Current()
 	reopen := func(change func(identity *peer.Identity)) *testPeer {
 		identity, err := peer.OpenIdentity(t.TempDir(), "n3")
@@ -120,7 +120,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	}
 	rejections := map[string]func(*peer.Identity){
 		"wiped or replaced": func(i *peer.Identity) { i.Incarnation = "other" },
-		"of cluster": func(i *peer.Identity) {
+		"belongs to cluster": func(i *peer.Identity) {
 			i.Membership.InitialMembers = slices.Clone(members.InitialMembers)
 			i.Membership.InitialMembers[0].Incarnation = "other"
 		},
@@ -148,7 +148,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 		if _, err := all[0].port.Dial(within(t, 10*time.Second), "n3", peer.PurposeRaft); !errors.As(err, &rejected) {
 			t.Errorf("%s: a member dials the stranger: %v", want, err)
 		}
-		if _, err := stranger.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), want) && want != "of cluster" {
+		if _, err := stranger.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), want) && want != "belongs to cluster" {
 			t.Errorf("%s: the stranger dials a member: %v", want, err)
 		}
 		stranger.close()
@@ -158,7 +158,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 func TestPortSurvivesNoise(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
-	ps.mustFound(n1, n2)
+	ps.mustBootstrap(n1, n2)
 	silent, err := net.Dial("tcp", n1.addr) // holds its connection open and says nothing
 	if err != nil {
 		t.Fatal(err)
@@ -188,11 +188,11 @@ func TestPortSurvivesNoise(t *testing.T) {
 func TestACopyOfARunningNodeIsRejected(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
-	ps.mustFound(all...)
+	ps.mustBootstrap(all...)
 	elsewhere := &testPeers{t: t, addrs: map[string]string{"n1": ps.addrs["n1"], "n2": ps.addrs["n2"], "n3": newPeers(t, "n3").addrs["n3"]}}
 	copied := elsewhere.open("n3", copyDir(t, all[2].dir))
 	var rejected *peer.RejectedError
-	if _, err := copied.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "stop one of the two") {
+	if _, err := copied.port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "stop one of them") {
 		t.Errorf("the copy dials a member: %v", err)
 	}
 	conn, err := all[2].port.Dial(within(t, 10*time.Second), "n1", peer.PurposeRaft)
@@ -207,7 +207,7 @@ func TestACopyOfARunningNodeIsRejected(t *testing.T) {
 func TestAnOlderCopyIsRejected(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
-	ps.mustFound(n1, n2)
+	ps.mustBootstrap(n1, n2)
 	older := copyDir(t, n2.dir)
 	meet := func() {
 		t.Helper()
@@ -245,7 +245,7 @@ func copyDir(t *testing.T, dir string) string {
 func TestTheTransportHasNoPipeline(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
-	ps.mustFound(n1, n2)
+	ps.mustBootstrap(n1, n2)
 	transport := peer.NewTransport(n1.port, hclog.NewNullLogger())
 	defer transport.Close()
 	if _, err := transport.AppendEntriesPipeline("n2", "n2"); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
@@ -256,7 +256,7 @@ func TestTheTransportHasNoPipeline(t *testing.T) {
 func TestANodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
-	ps.mustFound(n1, n2)
+	ps.mustBootstrap(n1, n2)
 	err := n2.port.Contact(t.Context())
 	m := n1.identity.Current()
 	m.Index, m.Members = m.Index+1, m.Members[:1]

@@ -12,7 +12,7 @@ import (
 // within a start its progress, the applied index. A node reports only what it has stored, and members
 // remember the latest report. A directory whose history lacks that report has gone back in time.
 
-// maxResumed is for how many of the latest starts the progress at which they began is kept.
+// maxResumed is the number of recent starts whose initial progress is retained.
 const maxResumed = 100
 
 // RolledBackError means that a member has proved this node's data directory to be an outdated copy.
@@ -25,9 +25,9 @@ type RolledBackError struct {
 }
 
 func (e *RolledBackError) Error() string {
-	return fmt.Sprintf("the data directory of node %q was rolled back, as member %q has proved: %s. It could repeat epochs, and cannot be used again. "+
+	return fmt.Sprintf("the data directory of node %q was rolled back, as detected by member %q: %s. It could reissue epochs and cannot be used again. "+
 		"If a quorum of the members is intact, start this node with an empty directory and run \"leasenode member replace %s\". "+
-		"Otherwise restore a backup into a new cluster (leasenode backup restore); see docs/operations/rollback.md", e.ID, e.Witness, e.Evidence, e.ID)
+		"Otherwise restore a backup into a new cluster (leasenode backup restore); see docs/operations/disaster-recovery.md", e.ID, e.Witness, e.Evidence, e.ID)
 }
 
 // rollbackEvidence returns why the history of the directory that sent h cannot include seen; "" if it can.
@@ -35,7 +35,7 @@ func (h Handshake) rollbackEvidence(seen LastStart) string {
 	later := h.StartCount - seen.StartCount // starts since the one that was seen
 	switch {
 	case h.StartCount < seen.StartCount:
-		return fmt.Sprintf("a later start of it was seen (start %d, this is start %d), so it runs on an older copy", seen.StartCount, h.StartCount)
+		return fmt.Sprintf("a later start was seen (start %d, this is start %d), so the node runs on an older copy", seen.StartCount, h.StartCount)
 	case later == 0 && h.ProcessNonce != seen.ProcessNonce, h.Lineage.contradicts(h.StartCount, seen):
 		return fmt.Sprintf("its start %d was seen on another copy of its data directory", seen.StartCount)
 	case later == 0 || len(h.Resumed) == 0:
@@ -60,7 +60,7 @@ func (i *Identity) RollbackEvidence(seen LastStart) string {
 	return own.rollbackEvidence(seen)
 }
 
-// checkRollback stops this node for good if h, from an authenticated member, proves a rollback.
+// checkRollback permanently stops this node if h, from an authenticated member, proves a rollback.
 func (p *Port) checkRollback(h Handshake) error {
 	identity := p.cfg.Identity
 	seen, known := h.LastStarts[identity.ServerID()]

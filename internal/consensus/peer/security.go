@@ -42,18 +42,18 @@ func (p *Port) connect(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	_ = conn.Close()
 	if _, plain := errors.AsType[tls.RecordHeaderError](failed); plain && p.cfg.Security.Required {
-		return nil, fmt.Errorf("the node at %s uses no TLS: give it a certificate (--peer-tls-cert): %w", addr, failed)
+		return nil, fmt.Errorf("node at %s does not use TLS: configure --peer-tls-cert on it: %w", addr, failed)
 	}
-	if p.cfg.Security.Required || !speaksNoTLS(failed) {
-		return nil, fmt.Errorf("secure the connection to %s: %w", addr, failed)
+	if p.cfg.Security.Required || !isPlaintextPeer(failed) {
+		return nil, fmt.Errorf("TLS handshake with %s: %w", addr, failed)
 	}
 	p.warnPlain(addr)
 	return p.cfg.Dial(ctx, addr)
 }
 
-// speaksNoTLS reports whether a TLS handshake may have failed because the other side has no
+// isPlaintextPeer reports whether a TLS handshake may have failed because the other side has no
 // certificate: such a node closes the connection.
-func speaksNoTLS(err error) bool {
+func isPlaintextPeer(err error) bool {
 	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
 		return true
 	}
@@ -62,13 +62,13 @@ func speaksNoTLS(err error) bool {
 
 // warnPlain logs that a peer has no TLS.
 func (p *Port) warnPlain(addr string) {
-	p.warnOnce(addr, "a connection between nodes is not encrypted: the peer has no certificate yet")
+	p.warnOnce(addr, "peer connection is not encrypted: the peer has no certificate")
 }
 
-// maxWarned bounds the addresses of which it is known that something was logged.
+// maxWarned limits the addresses tracked to deduplicate warnings.
 const maxWarned = 1000
 
-// warnOnce logs a warning about the peer at addr, unless it was the latest about it.
+// warnOnce logs a warning about addr, suppressing consecutive duplicates.
 func (p *Port) warnOnce(addr, warning string) {
 	p.mu.Lock()
 	repeated := p.warned[addr] == warning
@@ -82,20 +82,21 @@ func (p *Port) warnOnce(addr, warning string) {
 	}
 }
 
-// The reasons to refuse a peer that uses TLS, or does not, as this node does not.
+// Rejection reasons for a TLS mismatch.
 const (
-	needsNoTLS = "the peer uses TLS, and this node has no certificate: give all nodes one (--peer-tls-cert)"
-	needsTLS   = "the peer uses no TLS, which this node requires: give it a certificate (--peer-tls-cert)"
+	needsNoTLS = "peer uses TLS, but this node has no certificate: configure --peer-tls-cert on all nodes"
+	needsTLS   = "peer does not use TLS, which this node requires: configure --peer-tls-cert on it"
 )
 
-// rejectMode refuses a peer that uses TLS or not, unlike this node. It answers without TLS, so that
-// the peer can say why, too: a rejection to a handshake, and to a TLS client what is none.
+// rejectMode rejects a peer because only one side uses TLS. It responds in plaintext so that the
+// peer can report the cause too: a plaintext peer reads the rejection, and a TLS client gets a
+// record header error.
 func (p *Port) rejectMode(conn net.Conn, reason string) error {
-	// What was not read would have the system drop the answer.
+	// Closing with unread data would reset the connection and discard the response.
 	_, _ = io.ReadAtLeast(conn, make([]byte, maxHandshakeBytes), 6)
 	_ = writeHandshake(conn, Handshake{ID: p.cfg.Identity.ID, Rejection: reason})
 	host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
-	p.warnOnce(host, "refused a connection between nodes: "+reason)
+	p.warnOnce(host, "rejected peer connection: "+reason)
 	return errors.New(reason)
 }
 
@@ -113,7 +114,7 @@ func (p *Port) secure(conn net.Conn) (net.Conn, error) {
 	case encrypted:
 		secured := tls.Server(conn, security.Source.Server(nil))
 		if err := secured.HandshakeContext(p.ctx); err != nil {
-			return conn, fmt.Errorf("secure the connection: %w", err)
+			return conn, fmt.Errorf("TLS handshake: %w", err)
 		}
 		return secured, nil
 	case security != nil && security.Required:
@@ -136,7 +137,7 @@ func checkName(conn net.Conn, id string) error {
 
 func checkCertificate(certificate *x509.Certificate, id string) error {
 	if usages := certificate.ExtKeyUsage; len(usages) > 0 && !slices.Contains(usages, x509.ExtKeyUsageServerAuth) && !slices.Contains(usages, x509.ExtKeyUsageAny) {
-		return &RejectedError{ID: id, Reason: "its certificate is a client certificate: a node needs the extended key usages serverAuth and clientAuth"}
+		return &RejectedError{ID: id, Reason: "peer presented a client certificate: nodes need the extended key usages serverAuth and clientAuth"}
 	}
 	names := slices.Clone(certificate.DNSNames)
 	for _, uri := range certificate.URIs {
@@ -145,7 +146,7 @@ func checkCertificate(certificate *x509.Certificate, id string) error {
 	if slices.Contains(names, id) {
 		return nil
 	}
-	return &RejectedError{ID: id, Reason: fmt.Sprintf("its certificate is for %q, not for %q: it needs the name of the node as a DNS name, or at the end of a URI", strings.Join(names, ", "), id)}
+	return &RejectedError{ID: id, Reason: fmt.Sprintf("certificate is for %q, not for %q: the node name must be a DNS name or the last segment of a URI in it", strings.Join(names, ", "), id)}
 }
 
 // peekedConn is a connection whose first bytes were read already. Read returns them again.

@@ -10,10 +10,10 @@ import (
 	"syscall"
 )
 
-// sourceHosts has the host from which each peer last connected. A peer that restarts with
-// another address connects from there at once, but a DNS cache can return the old address for
+// sourceHosts holds the host from which each peer last connected. A peer that restarts with
+// another address connects from there immediately, but a DNS cache can return the old address for
 // its name for some time: 30 s in many Kubernetes clusters. The handshake verifies the identity
-// of the node at either address. Safe for concurrent use.
+// of the node at either address. It is safe for concurrent use.
 type sourceHosts struct {
 	mu    sync.Mutex
 	hosts map[string]string // by the node's name
@@ -50,9 +50,8 @@ func (s *sourceHosts) route(node, addr string) string {
 	return addr
 }
 
-// failed records that a node with the address addr did not answer at route, so that the other
-// of the two is dialed next. If addr refuses the connection, it is dialed again: the host is
-// right, and its node may be starting.
+// failed records that a node was unreachable at route, so that the alternative is dialed next.
+// After ECONNREFUSED from addr it stays with addr: the host is right, and the node may be starting.
 func (s *sourceHosts) failed(node, addr, route string, err error) {
 	if errors.Is(err, syscall.ECONNREFUSED) && route == addr {
 		return
@@ -71,14 +70,14 @@ func (p *Port) reach(ctx context.Context, id, addr string, handshake Handshake) 
 		p.sources.failed(name, addr, route, err)
 		return nil, Handshake{}, fmt.Errorf("dial node %q: %w", id, err)
 	}
-	result, err := p.exchange(ctx, conn, handshake)
-	if err == nil && result.ID != name {
-		err = &RejectedError{ID: id, Reason: fmt.Sprintf("node %q answered at %s: check the addresses in --cluster and --dial", result.ID, route)}
+	response, err := p.exchange(ctx, conn, handshake)
+	if err == nil && response.ID != name {
+		err = &RejectedError{ID: id, Reason: fmt.Sprintf("node %q responded at %s: check the addresses in --cluster and --dial", response.ID, route)}
 	}
 	if err != nil {
 		p.sources.failed(name, addr, route, err)
 		_ = conn.Close()
-		return nil, result, err
+		return nil, response, err
 	}
-	return conn, result, nil
+	return conn, response, nil
 }

@@ -59,7 +59,7 @@ func restartElsewhere(t *testing.T) (hosts *hostsFile, n1, n2 *testPeer) {
 	hosts = &hostsFile{addrs: map[string]string{nameOfN1: at["n1"], nameOfN2: at["n2"]}}
 	ps := &testPeers{t: t, addrs: map[string]string{"n1": nameOfN1, "n2": nameOfN2}, dial: hosts.dial}
 	n1, n2 = ps.openAt("n1", at["n1"], t.TempDir()), ps.openAt("n2", at["n2"], t.TempDir())
-	ps.mustFound(n1, n2)
+	ps.mustBootstrap(n1, n2)
 	n2.close()
 	hosts.set(nameOfN2, "")
 	return hosts, n1, ps.openAt("n2", at["n2 later"], n2.dir)

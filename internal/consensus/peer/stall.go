@@ -13,7 +13,7 @@ const (
 	// wakes a writer when a third of the send buffer, of up to 4 MiB, has drained. That takes 16 s at
 	// the lowest rate that raft's deadline allows.
 	sendStallTimeout = 30 * time.Second
-	// progressBytes is how much has to be written within sendStallTimeout.
+	// progressBytes is how much must be written within sendStallTimeout.
 	progressBytes = 64 << 10
 )
 

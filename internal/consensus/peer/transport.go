@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// NewTransport returns raft's transport over port. It dials nodes by id, so their addresses are
+// NewTransport returns raft's transport over port. It dials nodes by ID, so their addresses are
 // resolved again each time. Closing the transport closes the port's raft connections.
 func NewTransport(port *Port, logger hclog.Logger) *Transport {
 	return &Transport{raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
@@ -17,13 +17,14 @@ func NewTransport(port *Port, logger hclog.Logger) *Transport {
 		Stream:                &streamLayer{Listener: port.Listener(PurposeRaft), port: port},
 		MaxPool:               3,
 		Timeout:               port.cfg.Timeout,
-		// With two or more, replication to a follower that lags can stop permanently.
+		// Pipelining can permanently stop replication to a lagging follower (RW02).
 		MaxRPCsInFlight: 1,
 		Logger:          logger,
 	})}
 }
 
-// Transport is raft's network transport. Closing it also closes the pooled connections.
+// Transport is raft's network transport, except that Close also closes the pooled connections
+// (RW29).
 type Transport struct{ *raft.NetworkTransport }
 
 func (t *Transport) Close() error {
@@ -32,7 +33,7 @@ func (t *Transport) Close() error {
 	return err
 }
 
-// idAddresses makes raft dial by id: stream resolves it.
+// idAddresses makes raft dial by ID: stream resolves it.
 type idAddresses struct{}
 
 func (idAddresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {

@@ -10,7 +10,7 @@ import (
 
 // Voucher is a member's signed statement that another node was a member at a log index.
 //
-// A node believes only members that it knows. But one that was down may need a newer member for a
+// A node trusts only members that it knows. But one that was down may need a newer member for a
 // quorum, while all the members that it knows are gone. So a joining node receives a voucher from a
 // member, its sponsor, together with the sponsor's own vouchers: a chain that reaches back to an
 // initial member. An incarnation is the hash of a public key, so a membership is enough to verify it.

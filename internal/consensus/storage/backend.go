@@ -9,7 +9,7 @@ type Backend interface {
 	// returns nil, c has been fsynced. After an error c may have been applied or not, and
 	// nothing more is written.
 	Write(c LogChange) error
-	// Read returns a copy of the entry at index, nil if there is none.
+	// Read returns a copy of the entry at index, or nil if there is none.
 	Read(index uint64) ([]byte, error)
 	// Close waits for the calls in progress.
 	Close() error

@@ -24,20 +24,20 @@ const (
 // ballast manages the ballast file. Only one goroutine at a time calls its methods.
 type ballast struct {
 	dir string
-	// made is set once the file is known to exist.
-	made bool
+	// exists is set once the file is known to exist.
+	exists bool
 }
 
 func (s *ballast) path() string { return filepath.Join(s.dir, BallastFile) }
 
-// make creates the file, if it does not exist with its full size.
-func (s *ballast) make() error {
-	if s.made {
+// create creates the file, if it does not exist with its full size.
+func (s *ballast) create() error {
+	if s.exists {
 		return nil
 	}
 	info, err := os.Stat(s.path())
 	if err == nil && info.Size() == ballastBytes {
-		s.made = true
+		s.exists = true
 		return nil
 	}
 	f, err := os.OpenFile(s.path(), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
@@ -47,13 +47,13 @@ func (s *ballast) make() error {
 	if err := errors.Join(allocate(f, ballastBytes), f.Close()); err != nil {
 		return errors.Join(err, os.Remove(s.path()))
 	}
-	s.made = true
+	s.exists = true
 	return nil
 }
 
 // release deletes the file, and reports whether there was one.
 func (s *ballast) release() (bool, error) {
-	s.made = false
+	s.exists = false
 	err := os.Remove(s.path())
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
@@ -61,9 +61,9 @@ func (s *ballast) release() (bool, error) {
 	return err == nil, err
 }
 
-// CheckSpace returns a [*SmallDiskError] if the disk has too little space for the first write to a new
-// log. A node calls it before it founds a cluster or joins one. CheckSpace uses Dir, Free and Reserve
-// of cfg.
+// CheckSpace returns a [*SmallDiskError] if there is too little disk space for the first write to a
+// new log. Call it before bootstrapping or joining a cluster. It uses cfg.Dir, cfg.Free and
+// cfg.Reserve.
 func CheckSpace(cfg Config) error {
 	cfg = cfg.withDefaults()
 	free, err := cfg.Free(cfg.Dir)
@@ -79,7 +79,7 @@ func CheckSpace(cfg Config) error {
 // WaitForSpace waits until the disk has enough space for a start, and deletes the ballast file
 // if it does not. A node calls it before it writes anything: after a full disk has ended its
 // process, the node waits, instead of restarting in a loop. WaitForSpace uses Dir, Logger and
-// Free of cfg. It returns an error if ctx ends or the free space cannot be determined.
+// Free of cfg. It returns an error if ctx is done or the free space cannot be determined.
 func WaitForSpace(ctx context.Context, cfg Config) error {
 	cfg = cfg.withDefaults()
 	ticker := time.NewTicker(spaceCheckInterval)
@@ -94,7 +94,7 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 		}
 		released, err := (&ballast{dir: cfg.Dir}).release()
 		if released {
-			cfg.Logger.Warn("disk full: releasing the spare file", "dir", cfg.Dir)
+			cfg.Logger.Warn("disk full: deleting the ballast file", "dir", cfg.Dir)
 			continue
 		}
 		if attempts == 0 {
@@ -102,7 +102,7 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 			if err != nil { // else there is no ballast file
 				details = append(details, "error", err)
 			}
-			cfg.Logger.Warn("disk full: startup waits for free space", details...)
+			cfg.Logger.Warn("disk full: waiting for free space before starting", details...)
 		}
 		select {
 		case <-ctx.Done():

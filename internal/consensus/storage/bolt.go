@@ -13,7 +13,7 @@ import (
 	berrors "go.etcd.io/bbolt/errors"
 )
 
-// LogFile is the file in a data directory that has the log and the vote, if they are a [LogBolt].
+// LogFile is the name of the [LogBolt] store in a data directory.
 const LogFile = "raft.db"
 
 // boltBackend is the backend on raft-boltdb. raft-boltdb makes exactly one transaction for each
@@ -30,7 +30,7 @@ type boltBackend struct {
 	transaction uint64
 }
 
-// boltStore has the methods of raft-boltdb that are used.
+// boltStore holds the methods of raft-boltdb that are used.
 type boltStore interface {
 	StoreLogs(logs []*raft.Log) error
 	DeleteRange(first, last uint64) error

@@ -51,14 +51,14 @@ func (c *boltCoder) decode(index uint64, value []byte) ([]byte, error) {
 	var log raft.Log
 	c.decoder.ResetBytes(value)
 	if err := c.decoder.Decode(&log); err != nil {
-		return nil, fmt.Errorf("not a value of raft-boltdb: %w", err)
+		return nil, fmt.Errorf("invalid raft-boltdb value: %w", err)
 	}
 	again, err := c.encode(index, log.Data)
 	if err != nil {
 		return nil, err
 	}
 	if !bytes.Equal(again, value) {
-		return nil, errors.New("not a value of raft-boltdb")
+		return nil, errors.New("invalid raft-boltdb value")
 	}
 	return log.Data, nil
 }

@@ -17,7 +17,7 @@ const (
 
 // boltScan reads and verifies a raft.db, one entry at a time.
 //
-// The metadata record has the number of the transaction that wrote it. That has to be the
+// The metadata record has the number of the transaction that wrote it. That must be the
 // newest one of the file. There are two exceptions, transactions without a metadata record that
 // can follow one: the deletion of the pending entries, and the empty transaction with which
 // raft-boltdb creates its buckets at each start. Their effects are verified: either all pending
@@ -32,7 +32,7 @@ type boltScan struct {
 }
 
 // scanBolt reads and verifies the whole file at path without changing it. No other process can
-// have it open. If the file is damaged, the result has what comes before the damage.
+// have it open. If the file is corrupt, the result has what comes before the corruption.
 func scanBolt(path string) (*boltScan, error) {
 	s := &boltScan{scanResult: &scanResult{path: path}, coder: newBoltCoder()}
 	f, err := os.Open(path)
@@ -82,13 +82,13 @@ func newestTransaction(path string) (uint64, error) {
 
 func (s *boltScan) visit(bucket string, key, value []byte) error {
 	if bucket != boltLogs || len(key) != 8 {
-		return s.corrupt("its buckets", fmt.Sprintf("unexpected key in bucket %q", bucket))
+		return s.corrupt("bucket list", fmt.Sprintf("unexpected key in bucket %q", bucket))
 	}
 	index := binary.BigEndian.Uint64(key)
 	data, err := s.coder.decode(index, value)
 	switch {
 	case index == headIndex && err != nil:
-		return s.corrupt("its metadata record", err.Error())
+		return s.corrupt("metadata record", err.Error())
 	case err != nil:
 		return s.corruptEntry(index, err.Error())
 	case index == headIndex:
@@ -104,16 +104,16 @@ func (s *boltScan) visit(bucket string, key, value []byte) error {
 func (s *boltScan) begin(data []byte) error {
 	var err error
 	if s.seal, err = decodeSeal(data); err != nil {
-		return s.corrupt("its metadata record", err.Error())
+		return s.corrupt("metadata record", err.Error())
 	}
 	newest := s.pages.meta.transaction
 	follows := s.seal.pending != Range{} || s.pages.unchanged
 	if wrote := s.seal.transaction; wrote != newest && (wrote+1 != newest || !follows) {
-		return s.corrupt("its metadata record", fmt.Sprintf("it is of transaction %d, expected %d", wrote, newest))
+		return s.corrupt("metadata record", fmt.Sprintf("written by transaction %d, expected %d", wrote, newest))
 	}
 	h, err := decodeMetadata(s.seal.metadata)
 	if err != nil {
-		return s.corrupt("its metadata record", err.Error())
+		return s.corrupt("metadata record", err.Error())
 	}
 	return s.scanResult.begin(h)
 }
@@ -133,7 +133,7 @@ func (s *boltScan) finish() error {
 		return err
 	}
 	if want := []string{boltConf, boltLogs}; !slices.Equal(s.pages.buckets, want) {
-		return s.corrupt("its buckets", fmt.Sprintf("they are %q, expected %q", s.pages.buckets, want))
+		return s.corrupt("bucket list", fmt.Sprintf("found %q, expected %q", s.pages.buckets, want))
 	}
 	want := s.seal.pending.size()
 	if s.seal.transaction != s.pages.meta.transaction {
@@ -141,7 +141,7 @@ func (s *boltScan) finish() error {
 	}
 	if s.left != want {
 		pending := s.seal.pending
-		return s.corrupt(fmt.Sprintf("entries %d to %d", pending.First, pending.Last), fmt.Sprintf("%d of these entries, pending truncation, exist, expected %d", s.left, want))
+		return s.corrupt(fmt.Sprintf("entries %d to %d", pending.First, pending.Last), fmt.Sprintf("found %d entries pending truncation, expected %d", s.left, want))
 	}
 	return nil
 }

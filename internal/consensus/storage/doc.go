@@ -1,22 +1,22 @@
-// Package storage has raft's stores on disk: the log, the vote and the snapshots of one node. It
+// Package storage implements raft's stores on disk: the log, the vote and the snapshots of one node. It
 // handles disks that fail, hang, fill up or return wrong data. [Open] opens the stores; [Inspect]
 // reads the directory of a stopped node without changing it.
 //
-// # What is promised
+// # Guarantees
 //
 // Data that is read is exactly what was written, or there is a [*CorruptError] with the file,
-// the place and what to do. After the first failed write, fsync or read, no write is
+// the location and what to do. After the first failed write, fsync or read, no write is
 // acknowledged any more (see [Config].OnFailure): the kernel can report the next fsync as
 // successful although pages are lost, and bbolt can show a transaction whose commit has failed.
-// A vote is one value in one write. If the disk hangs, the process ends (see [Config].End). If
-// it is full, writes that need more space are refused before anything is changed
+// A vote is one value in one write. If the disk hangs, the process exits (see [Config].OnHang). If
+// it is full, writes that need more space are rejected before anything is changed
 // ([*FullError]), except for a leader's configuration entry, which uses the reserve.
 //
-// There are two formats for the log and the vote, see [Config].Log. They make the same promises
+// There are two formats for the log and the vote, see [Config].Log. They give the same guarantees
 // with one exception, in the last section. The format is chosen when the log is created.
 // Opening a log with the other one is an error ([*KindError]).
 //
-// # The file raft.db
+// # The raft.db file
 //
 // The log and the vote are in one file of raft-boltdb, which uses bbolt. bbolt has checksums
 // only on its two meta pages. Everything else is verified from there:
@@ -33,44 +33,44 @@
 //     the range of the deleted entries, so they are no longer part of the log, even if a crash
 //     comes before the deletion. The next start then deletes them.
 //   - The metadata record is the newest if its transaction number is that of the meta page. So
-//     a stale page or a lost end of the log is noticed. Two transactions have no metadata
+//     a stale page or a lost end of the log is detected. Two transactions have no metadata
 //     record and can follow one that has: a deletion, which must have deleted all pending
 //     entries, and the empty first transaction of raft-boltdb, which leaves the root page where
 //     it was. Each start writes the metadata record again. If one of these two is the newest
 //     transaction, that happens before raft-boltdb opens the file, so there are never two in a
 //     row.
 //   - Before bbolt opens the file, every used page is read and its structure verified without
-//     bbolt. With damaged files, bbolt panics on its own goroutines, recurses endlessly, and
+//     bbolt. With corrupt files, bbolt panics on its own goroutines, recurses endlessly, and
 //     reads outside of its mapping.
-//   - Both meta pages have to be valid. bbolt would fall back to the older one, and so to an
-//     earlier vote. A crash does not damage a meta page, since it is within one sector.
+//   - Both meta pages must be valid. bbolt would fall back to the older one, and so to an
+//     earlier vote. A crash does not corrupt a meta page, since it is within one sector.
 //
-// # The folder wal
+// # The wal directory
 //
 // The log and the vote are in append-only files of package wal. A write is one record, with one
 // pwrite and one fdatasync. It has the metadata record, the range of deleted entries and the new
 // entries.
 //
-//   - Blocks have checksums over their content and their place. Records have consecutive numbers
+//   - Blocks have checksums over their content and their location. Records have consecutive numbers
 //     and chained checksums. Each start reads and verifies all of them.
 //   - Metadata records and entries are those of raft.db, with the same chained checksums.
 //   - Segments are preallocated. If the disk has no space for the next one, writes that need it
-//     are refused before anything is changed, and votes use the rest of the current one.
+//     are rejected before anything is changed, and votes use the rest of the current one.
 //     Segments without entries of the log are deleted.
 //   - If the last record lacks blocks, it was being written when the system stopped, and is
 //     ignored.
 //
-// # What is not promised
+// # Limitations
 //
 // A disk can acknowledge an fsync and still lose the newest writes, but nothing before them.
-// With raft.db, lost pages of the last transaction are noticed, but not a lost meta page, which
-// leaves the state before that transaction. With wal, all lost writes are noticed after a clean
+// With raft.db, lost pages of the last transaction are detected, but not a lost meta page, which
+// leaves the state before that transaction. With wal, all lost writes are detected after a clean
 // stop. After a crash, those of about the last 200 ms are not: a lost block looks like an
 // unfinished write.
 //
 // In wal, a sector with acknowledged writes can be written again, with the same bytes, because
 // it is in the same page of the system's cache as the next record. If the disk does not write
-// sectors atomically, that can damage acknowledged writes, which is noticed.
+// sectors atomically, that can corrupt acknowledged writes, which is detected.
 //
 // If a whole disk returns to an earlier consistent state, this package does not notice: the
 // start counter of the node's identity is for that. Corruption that occurs while the file is open

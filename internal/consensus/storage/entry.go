@@ -33,7 +33,7 @@ func castagnoli() *crc32.Table { return crc32.MakeTable(crc32.Castagnoli) }
 // encodeEntry returns the stored form of log. previous is the checksum of the entry before it.
 func encodeEntry(log *raft.Log, previous uint32) ([]byte, error) {
 	if len(log.Data) > math.MaxUint32 {
-		return nil, fmt.Errorf("entry %d has %d bytes", log.Index, len(log.Data))
+		return nil, fmt.Errorf("entry %d is too large: %d bytes", log.Index, len(log.Data))
 	}
 	v := make([]byte, entryHeader, entryHeader+len(log.Data)+len(log.Extensions))
 	binary.BigEndian.PutUint32(v, previous)
@@ -63,7 +63,7 @@ func entrySum(v []byte) uint32      { return binary.BigEndian.Uint32(v[4:]) }
 // verifyEntry returns an error if v is not the entry that was stored at index.
 func verifyEntry(index uint64, v []byte) error {
 	if len(v) < entryHeader {
-		return fmt.Errorf("it has %d bytes, an entry has at least %d", len(v), entryHeader)
+		return fmt.Errorf("entry has %d bytes, expected at least %d", len(v), entryHeader)
 	}
 	if sumEntry(index, v) != entrySum(v) {
 		return errors.New("checksum mismatch")

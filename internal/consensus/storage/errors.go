@@ -5,28 +5,26 @@ import (
 	"fmt"
 )
 
-// wayOut says what to do about a directory that has lost data.
-const wayOut = "restore the directory as it was when the node stopped or, if it is lost, start with an empty one and replace the member (leasenode member replace)"
+// recoveryAdvice is appended to errors that report data loss.
+const recoveryAdvice = "restore the directory as it was when the node stopped or, if it is lost, start with an empty one and replace the member (leasenode member replace)"
 
-// CorruptError means that a file does not have the data that was written to it. Data that
-// cannot be verified is not used.
+// CorruptError means that a file failed verification. Unverified data is never used.
 type CorruptError struct {
 	// File is the path of the file.
 	File string
-	// Location is the place in the file: a page and its offset, or a log index.
+	// Location is the affected part of the file, such as a page or a log entry.
 	Location string
-	// Index is the log index if the place is an entry of the log, else 0.
+	// Index is the index of the corrupt log entry, or 0 for other locations.
 	Index uint64
-	// Problem is what is wrong there.
+	// Problem describes the corruption.
 	Problem string
 }
 
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("%s is damaged at %s: %s: %s", e.File, e.Location, e.Problem, wayOut)
+	return fmt.Sprintf("%s is corrupt at %s: %s: %s", e.File, e.Location, e.Problem, recoveryAdvice)
 }
 
-// KindError means that a directory has a log of another kind than the configured one. Nothing was
-// changed.
+// KindError means that the existing log store is not of the configured kind. Nothing was changed.
 type KindError struct {
 	// Path is the path of the log.
 	Path string
@@ -35,7 +33,7 @@ type KindError struct {
 }
 
 func (e *KindError) Error() string {
-	return fmt.Sprintf("the log of this node is in %s, which --log-store %s cannot read: start the node with --log-store %s, or without the flag", e.Path, e.Wanted, e.Kind)
+	return fmt.Sprintf("existing log %s cannot be read with --log-store %s: use --log-store %s or omit the flag", e.Path, e.Wanted, e.Kind)
 }
 
 // Error is the first failure of a store. All later writes to any store of the node fail with it.
@@ -49,13 +47,13 @@ type Error struct {
 }
 
 func (e *Error) Error() string {
-	return fmt.Sprintf("the storage in %s failed (%s), this node stops: %v", e.Dir, e.Op, e.Err)
+	return fmt.Sprintf("storage in %s failed (%s); stopping the node: %v", e.Dir, e.Op, e.Err)
 }
 
 // Unwrap returns Err.
 func (e *Error) Unwrap() error { return e.Err }
 
-// FullError means that the disk is full. The write was refused before anything was changed.
+// FullError means that the disk is full. The write was rejected before anything was changed.
 // Writes succeed again when there is space.
 type FullError struct {
 	Dir string
@@ -64,10 +62,10 @@ type FullError struct {
 }
 
 func (e *FullError) Error() string {
-	return fmt.Sprintf("the disk of %s is full: %d bytes are free, and this node resumes at %d: free some space", e.Dir, e.Free, e.Reserve)
+	return fmt.Sprintf("the disk of %s is full: %d bytes free, %d needed to resume writes: free some space", e.Dir, e.Free, e.Reserve)
 }
 
-// SmallDiskError means that the disk has too little free space for a new node. Nothing was begun.
+// SmallDiskError means that there is too little disk space for a new node. Nothing was initialized.
 type SmallDiskError struct {
 	Dir string
 	// Free is the free space in bytes, Needed what a new node needs.
@@ -75,7 +73,7 @@ type SmallDiskError struct {
 }
 
 func (e *SmallDiskError) Error() string {
-	return fmt.Sprintf("a new node needs %d MiB of free disk space, and the disk of %s has %d: free some space, or choose another data directory", e.Needed>>20, e.Dir, e.Free>>20)
+	return fmt.Sprintf("a new node needs %d MiB of free disk space, but %s has %d MiB: free some space or choose another data directory", e.Needed>>20, e.Dir, e.Free>>20)
 }
 
 // GapError means that there is a gap between the snapshots and the log, so that entries that this
@@ -84,26 +82,26 @@ type GapError struct {
 	Dir string
 	// From and To are the first and the last index of the missing entries.
 	From, To uint64
-	// Snapshot is the index of the newest usable snapshot, 0 if there is none.
+	// Snapshot is the index of the newest usable snapshot, or 0 if there is none.
 	Snapshot uint64
 }
 
 func (e *GapError) Error() string {
-	return fmt.Sprintf("in %s the log entries %d to %d are missing: not in the log, and not in a usable snapshot (the newest ends at %d): %s", e.Dir, e.From, e.To, e.Snapshot, wayOut)
+	return fmt.Sprintf("%s: log entries %d to %d are missing from the log and from all usable snapshots (the newest ends at %d): %s", e.Dir, e.From, e.To, e.Snapshot, recoveryAdvice)
 }
 
-// HangError means that the disk hangs, and that the node stops because of that.
+// HangError means that a disk operation hung and the node must exit.
 type HangError struct {
 	// Op is the operation that hangs.
 	Op string
 }
 
 func (e *HangError) Error() string {
-	return fmt.Sprintf("the disk hangs: an operation (%s) has not completed in %v", e.Op, hangTimeout)
+	return fmt.Sprintf("disk hung: %s operation did not complete in %v", e.Op, hangTimeout)
 }
 
 // ErrClosed is returned by every call after Close.
-var ErrClosed = errors.New("the storage is closed")
+var ErrClosed = errors.New("storage is closed")
 
-// errNotFound is the error for an absent key. raft compares its text.
+// errNotFound is returned for an absent key. raft matches it by text (RW24).
 var errNotFound = errors.New("not found")

@@ -2,7 +2,7 @@ package storage
 
 import "sync"
 
-// failStop has the first failure of any store. Safe for concurrent use.
+// failStop holds the first failure of any store. It is safe for concurrent use.
 type failStop struct {
 	dir       string
 	onFailure func(error)
@@ -18,7 +18,7 @@ func newFailStop(cfg Config, m *metrics) *failStop {
 	return &failStop{dir: cfg.Dir, onFailure: cfg.OnFailure, metrics: m, reported: make(chan struct{})}
 }
 
-// failure returns the first failure, nil if there was none.
+// failure returns the first failure, or nil if there was none.
 func (l *failStop) failure() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -28,8 +28,8 @@ func (l *failStop) failure() error {
 	return l.err
 }
 
-// trip records cause if it is the first failure, calls onFailure with it, and returns the first
-// failure. It returns in no goroutine before onFailure has returned.
+// trip records and reports cause if it is the first failure, and returns the first failure. All
+// callers block until onFailure has returned.
 func (l *failStop) trip(op string, cause error) error {
 	l.mu.Lock()
 	first := l.err == nil

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// freeSpace refuses writes that need more space while the disk is nearly full, so that neither
+// freeSpace rejects writes that need more space while the disk is nearly full, so that neither
 // bbolt nor a snapshot gets ENOSPC.
 //
 // bbolt does not recover from ENOSPC. The error of a commit does not say whether writing a data
@@ -19,7 +19,7 @@ import (
 // fsync, written pages are lost although the kernel still returns them. After a failed meta
 // page, later transactions build on the one that was reported as failed. So any error of bbolt
 // trips the fail-stop, ENOSPC too, and the process restarts from what is on the disk. bbolt's
-// MaxSize does not help: it bounds one file, but other files fill the disk too.
+// MaxSize does not help: it limits one file, but other files fill the disk too.
 //
 // Between two checks of the disk, written bytes are subtracted from the free space twice, since
 // bbolt copies the pages that it changes.
@@ -93,7 +93,7 @@ func (s *freeSpace) rejectLocked() error {
 
 func (s *freeSpace) neededLocked() uint64 { return max(s.reserve, copiesOfAChange*s.largest) }
 
-// slack is how much more than needed has to be free until the disk no longer counts as full. It
+// slack is how much more than needed must be free until the disk no longer counts as full. It
 // prevents flapping, also when the ballast file is deleted.
 func slack(needed uint64) uint64 { return max(needed/4, 2*ballastBytes) }
 
@@ -141,7 +141,7 @@ func (s *freeSpace) monitorLoop(stop <-chan struct{}) {
 }
 
 // monitor checks the disk once. It gets the problem that was last logged, and returns the current
-// one, "" if there is none.
+// one, or "" if there is none.
 func (s *freeSpace) monitor(logged string) string {
 	s.mu.Lock()
 	s.checkLocked()
@@ -152,7 +152,7 @@ func (s *freeSpace) monitor(logged string) string {
 	case fault != nil:
 		state = fmt.Sprintf("cannot determine free disk space: %v", fault)
 	case full:
-		state = "disk full: writes are refused until there is space"
+		state = "disk full: rejecting writes until space is freed"
 	}
 	if state != logged && state != "" {
 		s.logger.Warn(state, "dir", s.dir, "free", left, "reserve", needed)
@@ -171,11 +171,11 @@ func (s *freeSpace) monitorBallast(left, needed uint64, full bool) {
 	case left < ballastBytes/2:
 		released, err := s.ballast.release()
 		if released || err != nil {
-			s.logger.Warn("disk full: releasing the spare file so that votes can be written", "dir", s.dir, "error", err)
+			s.logger.Warn("disk full: deleting the ballast file so that votes can be written", "dir", s.dir, "error", err)
 		}
 	case !full && left > needed+slack(needed)+ballastBytes:
-		if err := s.ballast.make(); err != nil {
-			s.logger.Warn("cannot create the spare file", "dir", s.dir, "error", err)
+		if err := s.ballast.create(); err != nil {
+			s.logger.Warn("failed to create the ballast file", "dir", s.dir, "error", err)
 		}
 	}
 }

@@ -1,10 +1,10 @@
 package storage
 
-// Contents has the indexes of the log and the snapshots in a directory.
+// Contents holds the indexes of the log and the snapshots in a directory.
 type Contents struct {
 	// First and Last are the range of the log, both 0 if it is empty.
 	First, Last uint64
-	// Snapshot is the index of the newest usable snapshot, 0 if there is none. SnapshotIndex is
+	// Snapshot is the index of the newest usable snapshot, or 0 if there is none. SnapshotIndex is
 	// that of the newest snapshot that was ever finished: the log may have been truncated up to
 	// there.
 	Snapshot, SnapshotIndex uint64

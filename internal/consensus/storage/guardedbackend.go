@@ -56,9 +56,9 @@ func (g *guardedBackend) Read(index uint64) (value []byte, err error) {
 	return value, err
 }
 
-// makeSpace allocates the disk space for c, if the backend can do that. It returns false, with
+// reserveSpace allocates the disk space for c, if the backend can do that. It returns false, with
 // nothing changed, if there is not enough.
-func (g *guardedBackend) makeSpace(c LogChange) (bool, error) {
+func (g *guardedBackend) reserveSpace(c LogChange) (bool, error) {
 	if g.preallocate == nil {
 		return true, nil
 	}
@@ -101,7 +101,7 @@ func protect(path string, do func() error) (panicked bool, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if fault := recover(); fault != nil {
-			panicked, err = true, &CorruptError{File: path, Location: "a page that was to be used", Problem: fmt.Sprint(fault)}
+			panicked, err = true, &CorruptError{File: path, Location: "mapped page", Problem: fmt.Sprint(fault)}
 		}
 	}()
 	return false, do()
@@ -113,7 +113,7 @@ func (g *guardedBackend) Close() error {
 		return nil
 	}
 	if g.broken.Load() {
-		return errors.New("the log is damaged and was not closed")
+		return errors.New("log is corrupt and was not closed")
 	}
 	return g.inner.Close()
 }

@@ -14,18 +14,18 @@ type Report struct {
 	VoteTerm      uint64
 	VoteCandidate string
 	// First and Last are the range of the log, both 0 if it is empty. Verified is the index of
-	// the last entry before any damage.
+	// the last entry before any corruption.
 	First, Last, Verified uint64
 	// VerifiedTerm is the term of the entry at Verified.
 	VerifiedTerm uint64
 	// Log is nil if the log and the vote are intact. Otherwise it is a [*CorruptError] with the
-	// first damaged entry or page. If the metadata record cannot be read, the fields above are 0.
+	// first corrupt entry or page. If the metadata record cannot be read, the fields above are 0.
 	Log error
 	// Covered is the index of the newest snapshot that was ever finished.
 	Covered uint64
 	// Snapshots are all finished snapshots, newest first.
 	Snapshots []Snapshot
-	// Unfinished are the names of snapshots that were being written when the process ended.
+	// Unfinished are the names of snapshots that were being written when the process exited.
 	// They are harmless.
 	Unfinished []string
 	// Gap is a [*GapError] if there is a gap between the snapshots and the log.
@@ -36,23 +36,23 @@ type Report struct {
 // error if the directory cannot be read. Corruption is not an error: the report has it.
 func Inspect(dir string) (*Report, error) {
 	report := &Report{}
-	img, err := scanLog(dir)
+	scanned, err := scanLog(dir)
 	_, corrupt := errors.AsType[*CorruptError](err)
 	if err != nil && !corrupt {
 		return nil, err
 	}
 	report.Log = err
-	if img.metadata != nil {
-		report.read(img)
+	if scanned.metadata != nil {
+		report.read(scanned)
 	}
-	folder := filepath.Join(dir, snapshotsDir)
-	found, others, err := listSnapshots(folder)
+	snapshotDir := filepath.Join(dir, snapshotsDir)
+	found, others, err := listSnapshots(snapshotDir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	e := Contents{First: report.First, Last: report.Last, SnapshotIndex: report.Covered}
 	for i := range found {
-		verifySnapshot(folder, &found[i])
+		verifySnapshot(snapshotDir, &found[i])
 		if _, corrupt := errors.AsType[*CorruptError](found[i].Corruption); found[i].Corruption != nil && !corrupt {
 			return nil, found[i].Corruption
 		}
@@ -70,9 +70,9 @@ func Inspect(dir string) (*Report, error) {
 	return report, nil
 }
 
-func (r *Report) read(img *scanResult) {
-	h := img.metadata
-	r.First, r.Last, r.Verified, r.VerifiedTerm, r.Covered = h.first, h.last, img.verified, img.lastTerm, h.snapshotIndex
+func (r *Report) read(scanned *scanResult) {
+	h := scanned.metadata
+	r.First, r.Last, r.Verified, r.VerifiedTerm, r.Covered = h.first, h.last, scanned.verified, scanned.lastTerm, h.snapshotIndex
 	number := func(key string) uint64 {
 		if v := h.stable[key]; len(v) == 8 {
 			return binary.BigEndian.Uint64(v)

@@ -13,26 +13,26 @@ import (
 // After raft has installed a snapshot that is ahead of the log, the next append leaves a gap. The
 // entries before the gap are in the snapshot, and are deleted in the same change.
 //
-// Safe for concurrent use. Reads do not wait for writes.
+// It is safe for concurrent use. Reads do not wait for writes.
 type logStore struct {
-	store *store
-	guard *guardedBackend
-	space *freeSpace
-	leads func() bool
+	store    *store
+	guard    *guardedBackend
+	space    *freeSpace
+	isLeader func() bool
 	// replacing is set after entries were deleted at the end. The entries that replace them
-	// must not be refused for lack of space: raft would continue as if the old ones still
+	// must not be rejected for lack of space: raft would continue as if the old ones still
 	// existed. Protected by store.writing.
 	replacing bool
 }
 
-// FirstIndex returns the index of the first entry, 0 if there is none.
+// FirstIndex returns the index of the first entry, or 0 if there is none.
 func (l *logStore) FirstIndex() (uint64, error) { return l.store.metadata().first, nil }
 
-// LastIndex returns the index of the last entry, 0 if there is none.
+// LastIndex returns the index of the last entry, or 0 if there is none.
 func (l *logStore) LastIndex() (uint64, error) { return l.store.metadata().last, nil }
 
 // GetLog reads the entry at index into log. If there is none, the error is
-// [raft.ErrLogNotFound]. If the entry is damaged, it is an [*Error] that wraps a
+// [raft.ErrLogNotFound]. If the entry is corrupt, it is an [*Error] that wraps a
 // [*CorruptError].
 func (l *logStore) GetLog(index uint64, log *raft.Log) error {
 	v, err := l.store.entry(index)
@@ -65,7 +65,7 @@ func (l *logStore) StoreLogs(logs []*raft.Log) error {
 	}
 	// A leader stores a configuration by itself, and adopts it even if that fails. So it is written
 	// to the reserve, or the node stops.
-	if configuration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration && l.leads(); !configuration {
+	if configuration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration && l.isLeader(); !configuration {
 		if err := l.admit(c, next); err != nil {
 			return err
 		}
@@ -90,7 +90,7 @@ func (l *logStore) admit(c LogChange, next *metadata) error {
 		return err
 	}
 	c.Metadata = next.encode()
-	enough, err := l.guard.makeSpace(c)
+	enough, err := l.guard.reserveSpace(c)
 	if err == nil && !enough {
 		err = l.space.exhausted()
 	}
@@ -124,7 +124,7 @@ func (l *logStore) appendLocked(logs []*raft.Log) (LogChange, *metadata, error) 
 
 // DeleteRange deletes the entries from low to high that exist. raft deletes either the first
 // entries, which a snapshot has, or the last ones, to replace them with the leader's. Only the
-// latter is refused while the disk is full.
+// latter is rejected while the disk is full.
 func (l *logStore) DeleteRange(low, high uint64) error {
 	j := l.store
 	j.writing.Lock()

@@ -21,14 +21,14 @@ const (
 	// LogBolt is a file of raft-boltdb, [LogFile]: two fsyncs for a write, four for a write that
 	// deletes entries.
 	LogBolt LogKind = "bolt"
-	// LogWAL is a folder of append-only files, [WALDir]: one fdatasync for a write.
+	// LogWAL is a directory of append-only files, [WALDir]: one fdatasync for a write.
 	LogWAL LogKind = "wal"
 )
 
 // LogKinds returns all kinds.
 func LogKinds() []LogKind { return []LogKind{LogBolt, LogWAL} }
 
-// name returns the name of the file or the folder in a data directory.
+// name returns the name of the file or the directory in a data directory.
 func (k LogKind) name() string {
 	if k == LogWAL {
 		return WALDir
@@ -46,7 +46,7 @@ func FindLog(dir string) (string, LogKind, error) {
 	for _, kind := range LogKinds() {
 		_, err := os.Stat(filepath.Join(dir, kind.name()))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return "", "", fmt.Errorf("look for the log: %w", err)
+			return "", "", fmt.Errorf("find the log: %w", err)
 		}
 		if err == nil {
 			found = append(found, kind)
@@ -58,13 +58,13 @@ func FindLog(dir string) (string, LogKind, error) {
 	case 1:
 		return filepath.Join(dir, found[0].name()), found[0], nil
 	default:
-		return "", "", &CorruptError{File: filepath.Join(dir, LogFile), Location: "its directory", Problem: fmt.Sprintf("there is also %s, but a node has one log", WALDir)}
+		return "", "", &CorruptError{File: filepath.Join(dir, LogFile), Location: "directory entry", Problem: fmt.Sprintf("%s also exists, but a node has only one log", WALDir)}
 	}
 }
 
-// findOrMakeLog returns the path and the kind of the log, and creates one if there is none. If
-// the log has another kind than the configured one, it returns a [*KindError].
-func findOrMakeLog(cfg Config) (string, LogKind, error) {
+// findOrCreateLog returns the path and the kind of the log, and creates one if there is none. If
+// the log has a different kind from the configured one, it returns a [*KindError].
+func findOrCreateLog(cfg Config) (string, LogKind, error) {
 	for _, kind := range LogKinds() {
 		if err := os.RemoveAll(filepath.Join(cfg.Dir, kind.name()+unfinishedLog)); err != nil {
 			return "", "", fmt.Errorf("remove an unfinished log: %w", err)
@@ -73,7 +73,7 @@ func findOrMakeLog(cfg Config) (string, LogKind, error) {
 	path, kind, err := FindLog(cfg.Dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return makeLog(cfg)
+		return createLog(cfg)
 	case err != nil:
 		return "", "", err
 	case cfg.Log != "" && cfg.Log != kind:
@@ -83,16 +83,16 @@ func findOrMakeLog(cfg Config) (string, LogKind, error) {
 	}
 }
 
-// makeLog creates an empty log. It has another name until it is complete, so an incomplete
-// raft.db or wal folder is always damage.
-func makeLog(cfg Config) (string, LogKind, error) {
+// createLog creates an empty log under a temporary name and then renames it, so an incomplete
+// raft.db or wal directory always indicates corruption.
+func createLog(cfg Config) (string, LogKind, error) {
 	kind := cfg.Log
 	if kind == "" {
 		kind = LogBolt
 	}
 	path := filepath.Join(cfg.Dir, kind.name())
 	if cfg.Initialized {
-		return "", "", &CorruptError{File: path, Location: "its directory", Problem: "it is missing"}
+		return "", "", &CorruptError{File: path, Location: "directory entry", Problem: "file is missing"}
 	}
 	build := buildBolt
 	if kind == LogWAL {

@@ -49,7 +49,7 @@ func testALogOfTheOtherKindIsRejected(t *testing.T) {
 	cfg.Log, cfg.Initialized = otherKind(t), true
 	_, err := storage.Open(cfg)
 	rejected, ok := errors.AsType[*storage.KindError](err)
-	if !ok || rejected.Kind != kindOf(t) || rejected.Wanted != otherKind(t) || filepath.Dir(rejected.Path) != o.dir || !strings.Contains(err.Error(), "start the node with --log-store "+string(kindOf(t))) {
+	if !ok || rejected.Kind != kindOf(t) || rejected.Wanted != otherKind(t) || filepath.Dir(rejected.Path) != o.dir || !strings.Contains(err.Error(), "use --log-store "+string(kindOf(t))) {
 		t.Fatalf("%v", err)
 	}
 	checkUnchanged(t, o.dir, had)

@@ -18,7 +18,7 @@ type metadata struct {
 	before, sum uint32
 	// snapshotIndex is the index of the newest snapshot that was ever finished on this node.
 	snapshotIndex uint64
-	// stable has the keys and values of raft's stable store.
+	// stable holds the keys and values of raft's stable store.
 	stable map[string][]byte
 }
 
@@ -31,7 +31,7 @@ type metadata struct {
 const (
 	metadataFormat     = 1
 	metadataFixedBytes = 33
-	// maxStableBytes bounds a key and a value. raft has three short ones.
+	// maxStableBytes limits a key and a value. raft has three short ones.
 	maxStableBytes = 4096
 )
 
@@ -53,10 +53,10 @@ func (h *metadata) encode() []byte {
 
 func decodeMetadata(b []byte) (*metadata, error) {
 	if len(b) < metadataFixedBytes {
-		return nil, errors.New("it is too short")
+		return nil, errors.New("record is too short")
 	}
 	if b[0] != metadataFormat {
-		return nil, fmt.Errorf("it has format %d, this program supports %d: start the node with a newer leasenode", b[0], metadataFormat)
+		return nil, fmt.Errorf("record has format %d, this binary supports %d: upgrade leasenode", b[0], metadataFormat)
 	}
 	h := &metadata{
 		first: binary.BigEndian.Uint64(b[1:]), last: binary.BigEndian.Uint64(b[9:]),
@@ -69,7 +69,7 @@ func decodeMetadata(b []byte) (*metadata, error) {
 		key, b, ok1 = cutText(b)
 		value, b, ok2 = cutText(b)
 		if !ok1 || !ok2 {
-			return nil, errors.New("it ends within a value")
+			return nil, errors.New("truncated value")
 		}
 		h.stable[string(key)] = value
 	}

@@ -28,11 +28,11 @@ func newMetrics(registry prometheus.Registerer) *metrics {
 		calls: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "leasenode_storage_op_seconds", Help: "Duration of raft log and vote storage operations, by op.", Buckets: prometheus.ExponentialBuckets(0.00005, 2, 18), // to 6.6 s
 		}, []string{"op"}),
-		hangs:    counter("leasenode_storage_hangs_total", "1 once the disk has hung for so long that the node stops."),
+		hangs:    counter("leasenode_storage_hangs_total", "1 after a disk operation has hung, which stops the node."),
 		failures: counter("leasenode_storage_failures_total", "1 once a write, fsync or read has failed; the node then stops."),
-		rejected: counter("leasenode_storage_rejected_total", "Writes refused because the disk is full."),
+		rejected: counter("leasenode_storage_rejected_total", "Writes rejected because the disk is full."),
 		unsaved: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "leasenode_snapshot_failures_total", Help: "Snapshots not finished, by source: taken of this node's state, or received from the leader.",
+			Name: "leasenode_snapshot_failures_total", Help: "Failed snapshots, by source: taken locally or received from the leader.",
 		}, []string{"source"}),
 	}
 	for _, source := range []snapshotSource{taken, received} {
@@ -60,7 +60,7 @@ func (m *metrics) register(s *Stores) error {
 	}
 	for _, c := range []prometheus.Collector{
 		m.calls, m.hangs, m.failures, m.rejected, m.unsaved,
-		gauge("leasenode_disk_full", "1 while the disk is full and writes are refused, else 0.", func() float64 {
+		gauge("leasenode_disk_full", "1 while the disk is full and writes are rejected, else 0.", func() float64 {
 			if s.Full() {
 				return 1
 			}

@@ -11,10 +11,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Config is the configuration of a node's storage. Dir, Logger, Registry, OnFailure, End and
-// Leads are required.
+// Config is the configuration of a node's storage. Dir, Logger, Registry, OnFailure, OnHang and
+// IsLeader are required.
 type Config struct {
-	// Dir is the node's data directory. It has to exist, and only this process can use it.
+	// Dir is the node's data directory. It must exist, and only this process can use it.
 	Dir string
 	// Initialized means that the directory had a log before. If the log is missing, Open then returns a
 	// [*CorruptError]; otherwise it creates one.
@@ -28,10 +28,10 @@ type Config struct {
 	// OnFailure is called once, with an [*Error], when a write, an fsync or a read has failed.
 	// The goroutine that got the error calls it, before the error is returned to any caller.
 	// All later writes fail with the same error. raft panics when it cannot write its term, so
-	// OnFailure should end the process. It must not call a store or wait for one.
+	// OnFailure should terminate the process. It must not call a store or wait for one.
 	OnFailure func(error)
-	// OnHang is called once, with a [*HangError], when the disk hangs. It has to end the process
-	// at once. It must not block or use the disk, not even to log: the error was already
+	// OnHang is called once, with a [*HangError], when the disk hangs. It must terminate the process
+	// immediately. It must not block or use the disk, not even to log: the error was already
 	// logged, if that was possible.
 	OnHang func(error)
 	// IsLeader reports whether the node is raft's leader, even if it has not opened its term yet.
@@ -65,12 +65,12 @@ func (c Config) withDefaults() Config {
 
 func (c Config) validate() error {
 	if c.Dir == "" || c.Logger == nil || c.Registry == nil || c.OnFailure == nil || c.OnHang == nil || c.IsLeader == nil {
-		return errors.New("storage: Dir, Logger, Registry, OnFailure, End and Leads must be set")
+		return errors.New("storage: Dir, Logger, Registry, OnFailure, OnHang and IsLeader must be set")
 	}
 	return c.Log.valid()
 }
 
-// Stores has the open stores of a node. All of them are safe for concurrent use.
+// Stores holds the open stores of a node. All of them are safe for concurrent use.
 type Stores struct {
 	// Logs, Stable and Snapshots are for raft.
 	Logs      raft.LogStore
@@ -92,8 +92,8 @@ type Stores struct {
 }
 
 // Open verifies and opens the storage in a directory. It returns an error, with nothing
-// changed, if the log is damaged ([*CorruptError]) or has another kind than the configured one
-// ([*KindError]), or if there is a gap between the snapshots and the log ([*GapError]). A damaged
+// changed, if the log is corrupt ([*CorruptError]) or has a different kind from the configured one
+// ([*KindError]), or if there is a gap between the snapshots and the log ([*GapError]). A corrupt
 // snapshot is skipped if the one before it and the log have all entries.
 func Open(cfg Config) (*Stores, error) {
 	if err := cfg.validate(); err != nil {
@@ -115,7 +115,7 @@ func Open(cfg Config) (*Stores, error) {
 }
 
 func (s *Stores) openLog(cfg Config) error {
-	path, kind, err := findOrMakeLog(cfg)
+	path, kind, err := findOrCreateLog(cfg)
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (s *Stores) openLog(cfg Config) error {
 	s.guard = &guardedBackend{inner: o.backend, preallocate: o.preallocate, path: path, failStop: s.failStop, watchdog: s.watchdog}
 	s.store = &store{backend: s.guard, path: path, bytes: o.bytes, failStop: s.failStop}
 	s.store.newest.Store(o.scan.metadata)
-	s.Logs = &logStore{store: s.store, guard: s.guard, space: s.space, leads: cfg.IsLeader}
+	s.Logs = &logStore{store: s.store, guard: s.guard, space: s.space, isLeader: cfg.IsLeader}
 	s.Stable = &stableStore{store: s.store}
 	return nil
 }
@@ -157,11 +157,11 @@ func (s *Stores) openSnapshots(cfg Config) error {
 	return s.store.setSnapshotIndex(e.Snapshot)
 }
 
-// Full reports whether the disk is full, so that writes to the log are refused. A node should
-// not stand for election then.
+// Full reports whether the disk is full, so that writes to the log are rejected. A node should
+// not campaign then.
 func (s *Stores) Full() bool { return s.space.full.Load() }
 
-// SnapshotBytes returns the size of the newest usable snapshot, 0 if there is none.
+// SnapshotBytes returns the size of the newest usable snapshot, or 0 if there is none.
 func (s *Stores) SnapshotBytes() uint64 {
 	if newest := s.snapshots.newest.Load(); newest != nil {
 		return uint64(newest.Size)
@@ -173,7 +173,7 @@ func (s *Stores) SnapshotBytes() uint64 {
 func (s *Stores) Err() error { return s.failStop.failure() }
 
 // Close waits for the calls in progress, closes the files, and returns when all goroutines have
-// ended. While the disk hangs, it does not return. Shut raft down first. Idempotent.
+// ended. While the disk hangs, it does not return. Shut raft down first. It is idempotent.
 func (s *Stores) Close() error {
 	s.closing.Do(func() {
 		close(s.stop)

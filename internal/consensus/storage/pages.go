@@ -23,7 +23,7 @@ type pages struct {
 	r    io.ReaderAt
 	path string
 	meta boltMeta
-	// unchanged says that the newest transaction was empty: any change moves the root to
+	// unchanged means that the newest transaction was empty: any change moves the root to
 	// another page.
 	unchanged bool
 	// buckets are the names of the buckets that were read.
@@ -58,11 +58,11 @@ const (
 // visit is called for each key and value of a bucket, ascending by key.
 type visit func(bucket string, key, value []byte) error
 
-// openPages reads the meta pages of a file of size bytes. Both have to be valid.
+// openPages reads the meta pages of a file of size bytes. Both must be valid.
 func openPages(r io.ReaderAt, path string, size int64) (*pages, error) {
 	p := &pages{r: r, path: path}
 	if size == 0 {
-		return nil, p.corrupt("offset 0", "it is empty")
+		return nil, p.corrupt("offset 0", "file is empty")
 	}
 	first, err := p.readMeta(0)
 	if err != nil {
@@ -77,18 +77,18 @@ func openPages(r io.ReaderAt, path string, size int64) (*pages, error) {
 		p.meta = second
 	}
 	if first.pageSize != second.pageSize || first.transaction+second.transaction != 2*p.meta.transaction-1 {
-		return nil, p.corrupt("offset 0", "its two meta pages do not match")
+		return nil, p.corrupt("offset 0", "meta pages do not match")
 	}
 	if have := uint64(size) / p.meta.pageSize; p.meta.end < 4 || have < p.meta.end {
-		return nil, p.corrupt(fmt.Sprintf("offset %d", size), fmt.Sprintf("it ends there, expected %d pages of %d bytes", p.meta.end, p.meta.pageSize))
+		return nil, p.corrupt(fmt.Sprintf("offset %d", size), fmt.Sprintf("unexpected end of file, expected %d pages of %d bytes", p.meta.end, p.meta.pageSize))
 	}
 	p.unchanged = first.root == second.root && first.end == second.end
 	p.seen = make([]bool, p.meta.end)
 	return p, nil
 }
 
-func (p *pages) corrupt(place, problem string) error {
-	return &CorruptError{File: p.path, Location: place, Problem: problem}
+func (p *pages) corrupt(location, problem string) error {
+	return &CorruptError{File: p.path, Location: location, Problem: problem}
 }
 
 func (p *pages) corruptPage(id uint64, format string, args ...any) error {
@@ -96,7 +96,7 @@ func (p *pages) corruptPage(id uint64, format string, args ...any) error {
 }
 
 func (p *pages) readMeta(offset uint64) (boltMeta, error) {
-	place := fmt.Sprintf("offset %d", offset)
+	location := fmt.Sprintf("offset %d", offset)
 	var b [pageHeader + metaBytes]byte
 	if err := p.read(b[:], offset); err != nil {
 		return boltMeta{}, err
@@ -107,13 +107,13 @@ func (p *pages) readMeta(offset uint64) (boltMeta, error) {
 	order := binary.NativeEndian
 	switch {
 	case order.Uint32(m) != boltMagic || order.Uint32(m[4:]) != boltVersion:
-		return boltMeta{}, p.corrupt(place, "it is not a log file of leasenode")
+		return boltMeta{}, p.corrupt(location, "not a leasenode log file")
 	case sum.Sum64() != order.Uint64(m[56:]):
-		return boltMeta{}, p.corrupt(place, "checksum mismatch in the meta page")
+		return boltMeta{}, p.corrupt(location, "checksum mismatch in the meta page")
 	}
 	found := boltMeta{pageSize: uint64(order.Uint32(m[8:])), root: order.Uint64(m[16:]), end: order.Uint64(m[40:]), transaction: order.Uint64(m[48:])}
 	if found.pageSize < minPageSize || found.pageSize > maxPageSize {
-		return boltMeta{}, p.corrupt(place, "invalid page size")
+		return boltMeta{}, p.corrupt(location, "invalid page size")
 	}
 	return found, nil
 }
@@ -122,7 +122,7 @@ func (p *pages) readMeta(offset uint64) (boltMeta, error) {
 func (p *pages) read(b []byte, offset uint64) error {
 	_, err := p.r.ReadAt(b, int64(offset))
 	if errors.Is(err, io.EOF) {
-		return p.corrupt(fmt.Sprintf("offset %d", offset), "it ends there")
+		return p.corrupt(fmt.Sprintf("offset %d", offset), "unexpected end of file")
 	}
 	if err != nil {
 		return fmt.Errorf("read %s: %w", p.path, err)
@@ -191,7 +191,7 @@ type leafElement struct {
 
 func (p *pages) load(id uint64) (boltPage, error) {
 	if id < 2 || id >= p.meta.end {
-		return boltPage{}, p.corruptPage(id, "it is referenced, but outside of the file")
+		return boltPage{}, p.corruptPage(id, "page reference is out of range")
 	}
 	g := boltPage{id: id, b: make([]byte, p.meta.pageSize)}
 	if err := p.read(g.b, id*p.meta.pageSize); err != nil {
@@ -199,11 +199,11 @@ func (p *pages) load(id uint64) (boltPage, error) {
 	}
 	more := uint64(binary.NativeEndian.Uint32(g.b[12:]))
 	if g.number() != id || more >= p.meta.end-id {
-		return boltPage{}, p.corruptPage(id, "it is not the page that was written there")
+		return boltPage{}, p.corruptPage(id, "invalid page header")
 	}
 	for i := id; i <= id+more; i++ {
 		if p.seen[i] {
-			return boltPage{}, p.corruptPage(i, "it is referenced twice")
+			return boltPage{}, p.corruptPage(i, "page is referenced twice")
 		}
 		p.seen[i] = true
 	}
@@ -227,7 +227,7 @@ func (p *pages) tree(at span, do func(leafElement) error) error {
 	case g.flags() == flagBranch && g.count() > 0 && at.depth < maxDepth:
 		return p.branch(at, g, do)
 	default:
-		return p.corruptPage(g.id, "it is neither a branch nor a leaf")
+		return p.corruptPage(g.id, "page is neither a branch nor a leaf")
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 type scanResult struct {
 	// metadata is the metadata record, nil until it was read.
 	metadata *metadata
-	// verified is the index of the last verified entry, 0 if there is none.
+	// verified is the index of the last verified entry, or 0 if there is none.
 	verified uint64
 	// lastTerm is the term of the entry at verified.
 	lastTerm uint64
@@ -18,10 +18,10 @@ type scanResult struct {
 	sum  uint32 // of the entry at verified, or of the one before the first
 }
 
-// begin checks the metadata record, which has to come before the entries.
+// begin checks the metadata record, which must come before the entries.
 func (m *scanResult) begin(h *metadata) error {
 	if h.last < h.first || (h.first == 0) != (h.last == 0) {
-		return m.corrupt("its metadata record", "the index range is invalid")
+		return m.corrupt("metadata record", "invalid index range")
 	}
 	m.metadata, m.sum = h, h.before
 	return nil
@@ -29,11 +29,11 @@ func (m *scanResult) begin(h *metadata) error {
 
 func (m *scanResult) addEntry(index uint64, value []byte) error {
 	if m.metadata == nil {
-		return m.corrupt("its metadata record", "it is missing")
+		return m.corrupt("metadata record", "record is missing")
 	}
 	expected := m.next()
 	if index != expected {
-		return m.corruptEntry(min(index, expected), fmt.Sprintf("entry %d is in the place of entry %d; the log is %d to %d", index, expected, m.metadata.first, m.metadata.last))
+		return m.corruptEntry(min(index, expected), fmt.Sprintf("found entry %d, expected entry %d; the log spans %d to %d", index, expected, m.metadata.first, m.metadata.last))
 	}
 	if index > m.metadata.last {
 		return m.corruptEntry(index, fmt.Sprintf("the log ends at %d", m.metadata.last))
@@ -42,7 +42,7 @@ func (m *scanResult) addEntry(index uint64, value []byte) error {
 		return m.corruptEntry(index, err.Error())
 	}
 	if entryPrevious(value) != m.sum {
-		return m.corruptEntry(index, "it does not follow on the entry before it")
+		return m.corruptEntry(index, "broken checksum chain")
 	}
 	m.verified, m.sum, m.lastTerm = index, entrySum(value), binary.BigEndian.Uint64(value[8:])
 	return nil
@@ -60,17 +60,17 @@ func (m *scanResult) next() uint64 {
 func (m *scanResult) finish() error {
 	switch {
 	case m.metadata == nil:
-		return m.corrupt("its metadata record", "it is missing")
+		return m.corrupt("metadata record", "record is missing")
 	case m.verified != m.metadata.last:
-		return m.corruptEntry(m.next(), fmt.Sprintf("it is missing; the log is %d to %d", m.metadata.first, m.metadata.last))
+		return m.corruptEntry(m.next(), fmt.Sprintf("entry is missing; the log spans %d to %d", m.metadata.first, m.metadata.last))
 	case m.sum != m.metadata.sum:
-		return m.corruptEntry(m.metadata.last, "it is not the last entry that was written")
+		return m.corruptEntry(m.metadata.last, "last entry does not match the metadata record")
 	}
 	return nil
 }
 
-func (m *scanResult) corrupt(place, problem string) error {
-	return &CorruptError{File: m.path, Location: place, Problem: problem}
+func (m *scanResult) corrupt(location, problem string) error {
+	return &CorruptError{File: m.path, Location: location, Problem: problem}
 }
 
 func (m *scanResult) corruptEntry(index uint64, problem string) error {

@@ -21,7 +21,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
-// Snapshots have the format of raft's FileSnapshotStore: a folder with the state, and with
+// Snapshots have the format of raft's FileSnapshotStore: a directory with the state, and with
 // meta.json, which has the metadata and the checksum of the state. We add a file with the
 // checksum of meta.json. It is written last, so a snapshot without it is incomplete.
 
@@ -37,7 +37,7 @@ const (
 
 // Snapshot is a finished snapshot on disk.
 type Snapshot struct {
-	// ID is the name of the folder.
+	// ID is the name of the directory.
 	ID string
 	// Index and Term are those of the last entry in the snapshot.
 	Index, Term uint64
@@ -45,13 +45,13 @@ type Snapshot struct {
 	Size int64
 	// Created is when writing it began.
 	Created time.Time
-	// Corruption is the reason why the snapshot is not usable, nil if it is.
+	// Corruption is the reason why the snapshot is not usable, or nil if it is.
 	Corruption error
 
 	meta *raft.SnapshotMeta
 }
 
-// parseSnapshot parses the name of a snapshot's folder: term, index and creation in Unix
+// parseSnapshot parses the name of a snapshot's directory: term, index and creation in Unix
 // milliseconds.
 func parseSnapshot(name string) (Snapshot, bool) {
 	s := Snapshot{ID: name}
@@ -92,7 +92,7 @@ func listSnapshots(dir string) (found []Snapshot, others []string, err error) {
 	return found, others, nil
 }
 
-// readSnapshotMeta reads and verifies the metadata of the snapshot in folder, and returns the
+// readSnapshotMeta reads and verifies the metadata of the snapshot in directory, and returns the
 // checksum that its state must have.
 func readSnapshotMeta(dir string) (*raft.SnapshotMeta, []byte, error) {
 	path := filepath.Join(dir, metaFile)
@@ -106,14 +106,14 @@ func readSnapshotMeta(dir string) (*raft.SnapshotMeta, []byte, error) {
 	}
 	name := filepath.Base(dir)
 	if string(sum) != sumMeta(name, raw) {
-		return nil, nil, &CorruptError{File: path, Location: "its content", Problem: "checksum mismatch"}
+		return nil, nil, &CorruptError{File: path, Location: "file contents", Problem: "checksum mismatch"}
 	}
 	var meta struct {
 		raft.SnapshotMeta
 		CRC []byte
 	}
 	if err := json.Unmarshal(raw, &meta); err != nil || meta.ID != name {
-		return nil, nil, &CorruptError{File: path, Location: "its content", Problem: "it is not of this snapshot"}
+		return nil, nil, &CorruptError{File: path, Location: "file contents", Problem: "metadata does not belong to this snapshot"}
 	}
 	return &meta.SnapshotMeta, meta.CRC, nil
 }
@@ -122,7 +122,7 @@ func readSnapshotMeta(dir string) (*raft.SnapshotMeta, []byte, error) {
 func readBounded(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
-		return nil, &CorruptError{File: path, Location: "its folder", Problem: "it is missing: the snapshot is half-written"}
+		return nil, &CorruptError{File: path, Location: "directory entry", Problem: "file is missing: the snapshot is incomplete"}
 	}
 	if err != nil {
 		return nil, err
@@ -159,14 +159,14 @@ func writeSum(dir string) error {
 
 // verifySnapshot reads and verifies a whole snapshot in dir, and fills in s.
 func verifySnapshot(dir string, s *Snapshot) {
-	folder := filepath.Join(dir, s.ID)
-	meta, crc, err := readSnapshotMeta(folder)
+	snapshotDir := filepath.Join(dir, s.ID)
+	meta, crc, err := readSnapshotMeta(snapshotDir)
 	if err == nil {
 		s.Size = meta.Size
-		err = verifyState(filepath.Join(folder, stateFile), meta.Size, crc)
+		err = verifyState(filepath.Join(snapshotDir, stateFile), meta.Size, crc)
 	}
 	if err == nil && (meta.Index != s.Index || meta.Term != s.Term) {
-		err = &CorruptError{File: filepath.Join(folder, metaFile), Location: "its content", Problem: "it is of another index or term"}
+		err = &CorruptError{File: filepath.Join(snapshotDir, metaFile), Location: "file contents", Problem: "index or term mismatch"}
 	}
 	if s.Corruption = err; err == nil {
 		s.meta = meta
@@ -176,7 +176,7 @@ func verifySnapshot(dir string, s *Snapshot) {
 func verifyState(path string, size int64, crc []byte) error {
 	f, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
-		return &CorruptError{File: path, Location: "its folder", Problem: "it is missing"}
+		return &CorruptError{File: path, Location: "directory entry", Problem: "file is missing"}
 	}
 	if err != nil {
 		return err
@@ -187,13 +187,13 @@ func verifyState(path string, size int64, crc []byte) error {
 		return fmt.Errorf("read the snapshot %s: %w", path, err)
 	}
 	if n != size {
-		return &CorruptError{File: path, Location: fmt.Sprintf("offset %d", min(n, size)), Problem: fmt.Sprintf("it has %d bytes, expected %d", n, size)}
+		return &CorruptError{File: path, Location: fmt.Sprintf("offset %d", min(n, size)), Problem: fmt.Sprintf("file has %d bytes, expected %d", n, size)}
 	}
 	if !bytes.Equal(sum.Sum(nil), crc) {
-		return &CorruptError{File: path, Location: "its content", Problem: "checksum mismatch"}
+		return &CorruptError{File: path, Location: "file contents", Problem: "checksum mismatch"}
 	}
 	return nil
 }
 
-// isUnfinished reports whether a folder has an unfinished snapshot, by its name.
+// isUnfinished reports whether a directory has an unfinished snapshot, by its name.
 func isUnfinished(name string) bool { return strings.HasSuffix(name, unfinished) }

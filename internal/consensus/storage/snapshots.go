@@ -17,7 +17,7 @@ import (
 )
 
 // snapshotStore is raft's snapshot store. It wraps a FileSnapshotStore and returns only intact
-// snapshots, so that raft uses an older one if the newest is damaged or incomplete.
+// snapshots, so that raft uses an older one if the newest is corrupt or incomplete.
 //
 // A failed write or fsync trips the fail-stop. If the disk is full, or the process has too many
 // open files, only the snapshot fails, since nothing depends on it before it is finished. Safe
@@ -31,22 +31,22 @@ type snapshotStore struct {
 	logger   hclog.Logger
 	metrics  *metrics
 	verify   func(io.Reader) error // may be nil
-	// newest is the newest usable snapshot, nil if there is none.
+	// newest is the newest usable snapshot, or nil if there is none.
 	newest atomic.Pointer[Snapshot]
 
 	mu sync.Mutex
 	// writing are the ids of the snapshots that are being written.
 	writing map[string]bool
-	// corrupt are the ids of the damaged snapshots that were logged.
+	// corrupt are the ids of the corrupt snapshots that were logged.
 	corrupt map[string]bool
 }
 
-// snapshotsKept is the number of usable snapshots to keep: the newest, and one to fall back to.
-const snapshotsKept = 2
+// retainedSnapshots is the number of usable snapshots to keep: the newest, and one to fall back to.
+const retainedSnapshots = 2
 
 // openSnapshots opens the snapshots in cfg.Dir and deletes unfinished ones of earlier processes.
 func openSnapshots(cfg Config, s *Stores) (*snapshotStore, error) {
-	// prune deletes old snapshots. FileSnapshotStore would count damaged ones as kept.
+	// prune deletes old snapshots. FileSnapshotStore would count corrupt ones as kept.
 	inner, err := raft.NewFileSnapshotStoreWithLogger(cfg.Dir, math.MaxInt, cfg.Logger)
 	if err != nil {
 		return nil, fmt.Errorf("open the snapshots in %s: %w", cfg.Dir, err)
@@ -55,7 +55,7 @@ func openSnapshots(cfg Config, s *Stores) (*snapshotStore, error) {
 		inner: inner, dir: filepath.Join(cfg.Dir, snapshotsDir), log: s.store, failStop: s.failStop, space: s.space, logger: cfg.Logger,
 		metrics: s.metrics, verify: cfg.VerifySnapshot, writing: map[string]bool{}, corrupt: map[string]bool{},
 	}
-	store.sweepLocked()
+	store.removeUnfinishedLocked()
 	return store, nil
 }
 
@@ -81,7 +81,7 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	defer s.mu.Unlock()
 	inner, err := s.inner.Create(version, index, term, configuration, configurationIndex, trans)
 	if err != nil {
-		s.sweepLocked()
+		s.removeUnfinishedLocked()
 		s.metrics.unfinished(source)
 		return nil, s.check(err)
 	}
@@ -109,14 +109,14 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 		if len(usable) == 0 {
 			s.newest.Store(&found[i])
 		}
-		if usable = append(usable, found[i].meta); len(usable) == snapshotsKept {
+		if usable = append(usable, found[i].meta); len(usable) == retainedSnapshots {
 			break
 		}
 	}
 	return usable, nil
 }
 
-// logCorrupt logs once that a snapshot is damaged and not used.
+// logCorrupt logs once that a snapshot is corrupt and not used.
 func (s *snapshotStore) logCorrupt(found *Snapshot) {
 	s.mu.Lock()
 	known := s.corrupt[found.ID]
@@ -127,7 +127,7 @@ func (s *snapshotStore) logCorrupt(found *Snapshot) {
 	}
 }
 
-// Open opens a snapshot whose content has been verified. If it is damaged, the error is a
+// Open opens a snapshot whose content has been verified. If it is corrupt, the error is a
 // [*CorruptError].
 func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	meta, _, err := readSnapshotMeta(filepath.Join(s.dir, id))
@@ -152,16 +152,16 @@ func (s *snapshotStore) check(err error) error {
 	if !errors.As(err, &number) {
 		return err
 	}
-	for _, passing := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM} {
-		if errors.Is(err, passing) {
+	for _, transient := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM} {
+		if errors.Is(err, transient) {
 			return err
 		}
 	}
 	return s.failStop.trip(opSnapshot, err)
 }
 
-// sweepLocked deletes unfinished snapshots that are not being written.
-func (s *snapshotStore) sweepLocked() {
+// removeUnfinishedLocked deletes unfinished snapshots that are not being written.
+func (s *snapshotStore) removeUnfinishedLocked() {
 	_, others, err := listSnapshots(s.dir)
 	if err != nil {
 		s.logger.Warn("cannot remove unfinished snapshots", "error", err)
@@ -181,7 +181,7 @@ func (s *snapshotStore) sweepLocked() {
 	}
 }
 
-// prune deletes all snapshots that are older than the newest usable ones, damaged ones too.
+// prune deletes all snapshots that are older than the newest usable ones, corrupt ones too.
 func (s *snapshotStore) prune() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -193,7 +193,7 @@ func (s *snapshotStore) prune() {
 	kept := 0
 	for _, old := range found {
 		dir := filepath.Join(s.dir, old.ID)
-		if kept == snapshotsKept {
+		if kept == retainedSnapshots {
 			if err := os.RemoveAll(dir); err != nil {
 				s.logger.Warn("cannot remove an old snapshot", "snapshot", old.ID, "error", err)
 			}
@@ -206,7 +206,7 @@ func (s *snapshotStore) prune() {
 	}
 }
 
-// sink is a snapshot that is being written. Not safe for concurrent use.
+// sink is a snapshot that is being written. It is not safe for concurrent use.
 type sink struct {
 	inner  raft.SnapshotSink
 	store  *snapshotStore
@@ -257,7 +257,7 @@ func (k *sink) Close() error {
 	})
 }
 
-// complete verifies the snapshot in folder, and makes it usable.
+// complete verifies the snapshot in directory, and makes it usable.
 func (s *snapshotStore) complete(dir string) error {
 	if s.verify != nil {
 		state, err := os.Open(filepath.Join(dir, stateFile))
@@ -276,11 +276,11 @@ func (k *sink) Cancel() error {
 	if k.ended {
 		return nil
 	}
-	_ = k.end(func() error { return errors.Join(errCancelled, k.inner.Cancel()) })
+	_ = k.end(func() error { return errors.Join(errCanceled, k.inner.Cancel()) })
 	return nil
 }
 
-var errCancelled = errors.New("the snapshot was cancelled")
+var errCanceled = errors.New("snapshot canceled")
 
 func (k *sink) end(do func() error) error {
 	if k.ended {
@@ -295,7 +295,7 @@ func (k *sink) end(do func() error) error {
 	delete(s.writing, k.ID())
 	if k.err != nil {
 		s.metrics.unfinished(k.source)
-		s.sweepLocked()
+		s.removeUnfinishedLocked()
 	}
 	s.mu.Unlock()
 	if k.err == nil {

@@ -15,19 +15,19 @@ const (
 )
 
 // stableStore is raft's stable store. raft writes a vote as two values, first its term and then
-// its candidate. If the process ended between the two, the new term would have the candidate of
+// its candidate. If the process exited between the two, the new term would have the candidate of
 // an earlier vote, and the node could vote twice in that term. So the term stays in memory
 // until the candidate is written, and then both are written together. Until then, Get returns
 // the earlier vote. All other values are written immediately.
 //
 // When Set returns nil, the value is durable. Set also works while the disk is full, since
 // values are short. For an absent key, Get returns the error "not found", which raft expects.
-// Safe for concurrent use.
+// It is safe for concurrent use.
 type stableStore struct {
 	store *store
 
 	mu sync.Mutex
-	// pending is the term of a vote whose candidate is not written yet, nil if there is none.
+	// pending is the term of a vote whose candidate is not written yet, or nil if there is none.
 	pending []byte
 }
 

@@ -77,7 +77,7 @@ func (j *store) entryLocked(index uint64) ([]byte, error) {
 		return nil, err
 	}
 	if v == nil {
-		return nil, j.corrupt(index, fmt.Sprintf("it is missing; the log is %d to %d", h.first, h.last))
+		return nil, j.corrupt(index, fmt.Sprintf("entry is missing; the log spans %d to %d", h.first, h.last))
 	}
 	return v, j.verify(index, v)
 }

@@ -10,5 +10,5 @@ import (
 // freeBytes is not implemented on this system: the disk never counts as full.
 func freeBytes(string) (uint64, error) { return math.MaxUint64, nil }
 
-// lockShared does nothing on this system: the node's own lock on the directory has to be enough.
+// lockShared does nothing on this system: the node's own lock on the directory must be enough.
 func lockShared(*os.File) error { return nil }

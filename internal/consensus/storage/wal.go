@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
 )
 
-// WALDir is the folder in a data directory that has the log and the vote, if they are a [LogWAL].
+// WALDir is the name of the [LogWAL] store in a data directory.
 const WALDir = "wal"
 
 // walBackend is the backend on package wal. Each change is one record.
@@ -28,10 +28,10 @@ type walBackend struct {
 	index *walIndex
 }
 
-// keptRecord bounds the buffer that is reused for the next change.
-const keptRecord = 1 << 20
+// maxReusedBuffer limits the buffer that is reused for the next change.
+const maxReusedBuffer = 1 << 20
 
-// openWAL verifies and opens the log in the folder at path.
+// openWAL verifies and opens the log in the directory at path.
 func openWAL(path string) (*opened, error) {
 	dir, err := wal.OpenDir(path)
 	if err != nil {
@@ -42,7 +42,7 @@ func openWAL(path string) (*opened, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), dir.Close())
 	}
-	img, err := scanResultOf(path, view, index)
+	scanned, err := scanResultOf(path, view, index)
 	if err != nil {
 		return nil, errors.Join(err, view.Close(), dir.Close())
 	}
@@ -52,7 +52,7 @@ func openWAL(path string) (*opened, error) {
 	}
 	m := &walBackend{dir: dir, log: log, index: index}
 	log.TruncateBefore(index.needed())
-	return &opened{backend: m, path: path, scan: img, preallocate: m.preallocate, bytes: log.Bytes}, nil
+	return &opened{backend: m, path: path, scan: scanned, preallocate: m.preallocate, bytes: log.Bytes}, nil
 }
 
 func walInUse(path string, err error) error {
@@ -62,9 +62,9 @@ func walInUse(path string, err error) error {
 	return fmt.Errorf("open %s: %w", path, err)
 }
 
-// buildWAL creates the folder with an empty log.
+// buildWAL creates the directory with an empty log.
 func buildWAL(path string) error {
-	dir, err := wal.MakeDir(path)
+	dir, err := wal.CreateDir(path)
 	if err != nil {
 		return err
 	}
@@ -72,10 +72,10 @@ func buildWAL(path string) error {
 	return wal.Create(dir, record)
 }
 
-// scanWAL reads and verifies the whole log in the folder at path without changing it. No other
+// scanWAL reads and verifies the whole log in the directory at path without changing it. No other
 // process can have it open.
 func scanWAL(path string) (*scanResult, error) {
-	dir, err := wal.ViewDir(path)
+	dir, err := wal.OpenDirReadOnly(path)
 	if err != nil {
 		return &scanResult{}, walInUse(path, err)
 	}
@@ -84,52 +84,52 @@ func scanWAL(path string) (*scanResult, error) {
 	if err != nil {
 		return &scanResult{}, errors.Join(fmt.Errorf("read %s: %w", path, err), dir.Close())
 	}
-	img, err := scanResultOf(path, view, index)
-	return img, errors.Join(err, view.Close(), dir.Close())
+	scanned, err := scanResultOf(path, view, index)
+	return scanned, errors.Join(err, view.Close(), dir.Close())
 }
 
 // scanResultOf verifies the entries of a log whose records were read. The result has the
-// metadata record only if it is certainly the newest one. If damage has destroyed entries, the
+// metadata record only if it is certainly the newest one. If corruption has destroyed entries, the
 // error names the first of them, since the entries before it are left.
 func scanResultOf(path string, view *wal.ScannedLog, index *walIndex) (*scanResult, error) {
-	img := &scanResult{path: path}
-	var damage *CorruptError
+	scanned := &scanResult{path: path}
+	var corruption *CorruptError
 	if d := view.Corruption; d != nil {
-		damage = &CorruptError{File: filepath.Join(path, d.Name), Location: "its folder", Problem: d.Problem}
+		corruption = &CorruptError{File: filepath.Join(path, d.Name), Location: "directory entry", Problem: d.Problem}
 		if d.Offset >= 0 {
-			damage.Location = fmt.Sprintf("offset %d", d.Offset)
+			corruption.Location = fmt.Sprintf("offset %d", d.Offset)
 		}
 		if !view.Newest {
-			return img, damage
+			return scanned, corruption
 		}
 	}
-	if err := img.begin(index.metadata); err != nil {
-		return img, err
+	if err := scanned.begin(index.metadata); err != nil {
+		return scanned, err
 	}
 	for i := index.metadata.first; i > 0 && i <= index.metadata.last; i++ {
 		p, ok := index.find(i)
 		if !ok {
-			return img, missing(img, i, damage)
+			return scanned, missing(scanned, i, corruption)
 		}
 		value, err := view.Read(p.at, int(p.length))
 		if err != nil {
-			return img, fmt.Errorf("read entry %d in %s: %w", i, path, err)
+			return scanned, fmt.Errorf("read entry %d in %s: %w", i, path, err)
 		}
-		if err := img.addEntry(i, value); err != nil {
-			return img, err
+		if err := scanned.addEntry(i, value); err != nil {
+			return scanned, err
 		}
 	}
-	if damage != nil {
-		return img, damage
+	if corruption != nil {
+		return scanned, corruption
 	}
-	return img, img.finish()
+	return scanned, scanned.finish()
 }
 
-// missing returns the error for a missing entry, with the place of the damage if there is any.
-func missing(img *scanResult, index uint64, damage *CorruptError) error {
-	c := corruptEntry(img.path, index, fmt.Sprintf("it is missing; the log is %d to %d", img.metadata.first, img.metadata.last))
-	if damage != nil {
-		c.File, c.Problem = damage.File, fmt.Sprintf("%s (%s)", damage.Problem, damage.Location)
+// missing returns the error for a missing entry, with the location of the corruption if there is any.
+func missing(scanned *scanResult, index uint64, corruption *CorruptError) error {
+	c := corruptEntry(scanned.path, index, fmt.Sprintf("entry is missing; the log spans %d to %d", scanned.metadata.first, scanned.metadata.last))
+	if corruption != nil {
+		c.File, c.Problem = corruption.File, fmt.Sprintf("%s (%s)", corruption.Problem, corruption.Location)
 	}
 	return c
 }
@@ -142,7 +142,7 @@ func (m *walBackend) Write(c LogChange) error {
 		return ErrClosed
 	}
 	record, starts := encodeChange(m.record[:0], c)
-	if m.record = record; cap(record) > keptRecord {
+	if m.record = record; cap(record) > maxReusedBuffer {
 		m.record = nil
 	}
 	at, err := m.log.Append(record)

@@ -63,19 +63,19 @@ func decodeChange(b []byte) (c LogChange, starts []uint32, err error) {
 	return c, starts, nil
 }
 
-// walIndex maps the indexes of entries to their places in the WAL. Not safe for concurrent use.
+// walIndex maps the indexes of entries to their locations in the WAL. It is not safe for concurrent use.
 type walIndex struct {
-	// base is the index of the entry at places[0]. A place with segment 0 has no entry.
-	base   uint64
-	places []place
+	// base is the index of the entry at locations[0]. A location with segment 0 has no entry.
+	base      uint64
+	locations []location
 	// metadata is the metadata record of the newest change.
 	metadata *metadata
 	// segment is the segment of the newest change.
 	segment uint32
 }
 
-// place is the place of an entry. It costs 12 bytes for each entry.
-type place struct {
+// location is the position and length of an entry, in 12 bytes.
+type location struct {
 	at     wal.PayloadPosition
 	length uint32
 }
@@ -98,56 +98,56 @@ func (x *walIndex) apply(c LogChange, at wal.PayloadPosition, starts []uint32) {
 	x.segment = at.Segment
 	x.remove(c.Delete)
 	for i, e := range c.Put {
-		x.put(e.Index, place{wal.PayloadPosition{Segment: at.Segment, Offset: at.Offset + starts[i]}, uint32(len(e.Value))})
+		x.put(e.Index, location{wal.PayloadPosition{Segment: at.Segment, Offset: at.Offset + starts[i]}, uint32(len(e.Value))})
 	}
 }
 
-// end returns the index after the last place.
-func (x *walIndex) end() uint64 { return x.base + uint64(len(x.places)) }
+// end returns the index after the last location.
+func (x *walIndex) end() uint64 { return x.base + uint64(len(x.locations)) }
 
 func (x *walIndex) remove(r Range) {
-	if r.First == 0 || len(x.places) == 0 || r.Last < x.base || r.First >= x.end() {
+	if r.First == 0 || len(x.locations) == 0 || r.Last < x.base || r.First >= x.end() {
 		return
 	}
 	switch {
 	case r.First <= x.base && r.Last+1 >= x.end():
-		x.places = nil
+		x.locations = nil
 	case r.First <= x.base:
-		x.places = x.places[r.Last+1-x.base:]
+		x.locations = x.locations[r.Last+1-x.base:]
 		x.base = r.Last + 1
 	case r.Last+1 >= x.end():
-		x.places = x.places[:r.First-x.base]
+		x.locations = x.locations[:r.First-x.base]
 	default:
-		clear(x.places[r.First-x.base : r.Last+1-x.base])
+		clear(x.locations[r.First-x.base : r.Last+1-x.base])
 	}
 }
 
-// put stores the place of an entry. If its index is far from the others, which happens only
-// with damaged logs, it replaces them all.
-func (x *walIndex) put(index uint64, p place) {
+// put stores the location of an entry. If its index is far from the others, which happens only
+// with corrupt logs, it replaces them all.
+func (x *walIndex) put(index uint64, p location) {
 	const farthest = 1 << 24
 	switch {
-	case len(x.places) == 0 || index < x.base || index > x.end()+farthest:
-		x.base, x.places = index, append(x.places[:0:0], p)
+	case len(x.locations) == 0 || index < x.base || index > x.end()+farthest:
+		x.base, x.locations = index, append(x.locations[:0:0], p)
 	case index < x.end():
-		x.places[index-x.base] = p
+		x.locations[index-x.base] = p
 	default:
-		x.places = append(append(x.places, make([]place, index-x.end())...), p)
+		x.locations = append(append(x.locations, make([]location, index-x.end())...), p)
 	}
 }
 
-// find returns the place of an entry, false if there is none.
-func (x *walIndex) find(index uint64) (place, bool) {
+// find returns the location of an entry, false if there is none.
+func (x *walIndex) find(index uint64) (location, bool) {
 	if index < x.base || index >= x.end() {
-		return place{}, false
+		return location{}, false
 	}
-	p := x.places[index-x.base]
+	p := x.locations[index-x.base]
 	return p, p.at.Segment > 0
 }
 
 // needed returns the first segment that has an entry of the log or the newest change.
 func (x *walIndex) needed() uint32 {
-	for _, p := range x.places {
+	for _, p := range x.locations {
 		if p.at.Segment > 0 {
 			return min(p.at.Segment, x.segment)
 		}

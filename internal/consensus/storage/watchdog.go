@@ -14,7 +14,7 @@ const (
 	hangTimeout  = time.Minute
 )
 
-// watchdog ends the process when a single call has been in progress for hangTimeout. A disk that
+// watchdog terminates the process when a single call has been in progress for hangTimeout. A disk that
 // completes calls is not hung, however slow it is: a restart would not help, and all nodes may
 // share the cause.
 //
@@ -37,7 +37,7 @@ type diskCall struct {
 	age time.Duration
 }
 
-// logTimeout bounds the wait for logging the reason before the process ends.
+// logTimeout limits the wait for logging the reason before the process exits.
 const logTimeout = 200 * time.Millisecond
 
 func newWatchdog(cfg Config, m *metrics) *watchdog {
@@ -91,7 +91,7 @@ func (w *watchdog) check() *HangError {
 	return nil
 }
 
-// fire ends the process. It logs the reason in a goroutine and waits only briefly for that: the
+// fire terminates the process. It logs the reason in a goroutine and waits only briefly for that: the
 // log can be a file on the hanging disk, or another goroutine can hold the logger's lock while
 // it waits for the disk.
 func (w *watchdog) fire(hang *HangError) {
@@ -99,7 +99,7 @@ func (w *watchdog) fire(hang *HangError) {
 	logged := make(chan struct{})
 	go func() {
 		defer close(logged)
-		w.logger.Error("this node stops", "error", hang)
+		w.logger.Error("stopping the node", "error", hang)
 	}()
 	timer := time.NewTimer(logTimeout)
 	defer timer.Stop()

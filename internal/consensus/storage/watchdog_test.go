@@ -36,9 +36,9 @@ func (m *slow) Write(c storage.LogChange) error {
 // slowStorage is a storage on a slow disk, in a synctest bubble.
 type slowStorage struct {
 	*storage.Stores
-	cfg   storage.Config
-	slow  *slow
-	leads atomic.Bool
+	cfg      storage.Config
+	slow     *slow
+	isLeader atomic.Bool
 	// ended and why are the time and the reason of the call to End.
 	mu    sync.Mutex
 	ended time.Time
@@ -50,7 +50,7 @@ func openSlow(t *testing.T, change func(*storage.Config)) *slowStorage {
 	t.Helper()
 	p := &slowStorage{slow: &slow{}}
 	p.cfg = config(t, memdir.New(t))
-	p.cfg.IsLeader = p.leads.Load
+	p.cfg.IsLeader = p.isLeader.Load
 	p.cfg.Wrap = func(m storage.Backend) storage.Backend { p.slow.Backend = m; return p.slow }
 	p.cfg.OnHang = func(err error) {
 		p.mu.Lock()
@@ -101,17 +101,17 @@ func (p *slowStorage) hangFor(t *testing.T, d time.Duration) time.Duration {
 }
 
 func TestOnlyACallThatHangsForAMinuteEndsTheProcess(t *testing.T) {
-	for _, leads := range []bool{false, true} {
+	for _, isLeader := range []bool{false, true} {
 		bubble.Test(t, func(t *testing.T) {
 			p := openSlow(t, nil)
-			p.leads.Store(leads)
+			p.isLeader.Store(isLeader)
 			for _, took := range []time.Duration{500 * time.Millisecond, 8 * time.Second, 59 * time.Second} {
 				p.slow.took.Store(int64(took))
 				p.write(t, 70*time.Second)
 			}
 			p.slow.took.Store(0)
 			if after := p.hangFor(t, 70*time.Second); after < time.Minute || after > 61*time.Second {
-				t.Errorf("leader %v: ended %v after the hang began: %v", leads, after, p.why)
+				t.Errorf("leader %v: ended %v after the hang began: %v", isLeader, after, p.why)
 			}
 			closeStores(t, p.Stores)
 		})
@@ -169,7 +169,7 @@ func TestAHangEndsTheProcessEvenIfItCannotLog(t *testing.T) {
 		}
 		line := make([]byte, 4096)
 		n, err := stuck.Read(line)
-		if err != nil || !bytes.Contains(line[:n], []byte("the disk hangs")) {
+		if err != nil || !bytes.Contains(line[:n], []byte("disk hung")) {
 			t.Errorf("%q, %v", line[:n], err)
 		}
 		closeStores(t, p.Stores)

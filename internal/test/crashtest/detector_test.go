@@ -12,7 +12,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
-// A frozen leader keeps its connections and its port, but does not respond to pings.
+// A frozen leader keeps its connections and its port, but not responding to pings.
 func TestAFrozenLeaderIsReplacedByTheDetector(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -59,7 +59,7 @@ func TestAFollowerThatRestartsChangesNothing(t *testing.T) {
 // on a machine that is too busy.
 func (c *cluster) timedOut(nodes ...int) bool {
 	return slices.ContainsFunc(nodes, func(i int) bool {
-		return strings.Contains(c.Run(i).Output(), "does not respond to pings")
+		return strings.Contains(c.Run(i).Output(), "not responding to pings")
 	})
 }
 

@@ -83,7 +83,7 @@ func TestTwoWipedNodesOfThreeFoundNothing(t *testing.T) {
 // waitsToReplace holds that node i, which has an empty directory, does not take part.
 func (c *cluster) waitsToReplace(i int) {
 	c.T.Helper()
-	c.logged(i, "the cluster has a member of this name with another data directory")
+	c.logged(i, "a member with this name has another data directory")
 	c.logged(i, "leasenode member replace")
 }
 
@@ -148,8 +148,8 @@ func TestClustersRejectEachOther(t *testing.T) {
 	second.Kill(0)
 	first.Nodes[0].APIAddr = second.Nodes[0].APIAddr
 	first.Start(0)
-	first.logged(0, "a peer refuses this node")
-	first.logged(0, "it belongs to cluster")
+	first.logged(0, "rejected by peer")
+	first.logged(0, "node belongs to cluster")
 	first.leaderless(0)
 	if _, err := second.Dial(1, 2).Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute}); err != nil {
 		t.Errorf("the second cluster: %v", err)
@@ -190,8 +190,8 @@ func TestACopyBesideTheFirst(t *testing.T) {
 	second.Peers = strings.Replace(c.Peers, "n3="+c.Nodes[2].PeerAddr, "n3="+second.Nodes[0].PeerAddr, 1)
 	second.Flags = func(int) []string { return []string{"--id", "n3"} }
 	second.Start(0)
-	second.logged(0, "a peer refuses this node")
-	second.logged(0, "stop one of the two")
+	second.logged(0, "rejected by peer")
+	second.logged(0, "stop one of them")
 	c.checkKept(acked)
 	c.AwaitAgreement()
 }

@@ -116,10 +116,10 @@ func identities() []Mutant {
 		{
 			Name: "wiped-disk-accepted", Rule: "a wiped disk under an old name is another member",
 			Edits: []Edit{
-				{membership, "ok && founder.Incarnation == incarnation {", "ok && founder.Incarnation != \"\" {"},
+				{membership, "ok && initial.Incarnation == incarnation {", "ok && initial.Incarnation != \"\" {"},
 				{membership, "return ok && member.Incarnation == incarnation", "return ok && member.Incarnation != \"\""},
 				{admission, "case h.Incarnation != member.Incarnation:", "case false && h.Incarnation != member.Incarnation:"},
-				{bootstrap, "&& own.Incarnation == f.identity.Incarnation:", "&& own.Incarnation != \"\":"},
+				{bootstrap, "&& own.Incarnation == b.identity.Incarnation:", "&& own.Incarnation != \"\":"},
 				{"internal/consensus/peer/rollback.go", "case h.StartCount < seen.StartCount:", "case true:\n\t\treturn \"\"\n\tcase false:"},
 			},
 			Test: "TestAWipedNodeComesBack",
@@ -127,7 +127,7 @@ func identities() []Mutant {
 		{
 			Name: "founded-by-a-majority", Rule: "a cluster is founded only when all have met all",
 			Edits: []Edit{
-				{bootstrap, "\tslices.Sort(ids)\n", "\tif 2*len(ids) < len(f.list) {\n\t\treturn nil\n\t}\n"},
+				{bootstrap, "\tslices.Sort(ids)\n", "\tif 2*len(ids) < len(b.list) {\n\t\treturn nil\n\t}\n"},
 			},
 			Test: "TestAWipedMajority",
 		},

@@ -83,9 +83,9 @@ func TestALearnerThatDoesNotCatchUp(t *testing.T) {
 	play(t, 2, func(c *Cluster) { foundedBy(1)(c); onlyHeartbeats(c, &starved) }, func(s *stage) {
 		s.change(lease.MemberAdd, 1)
 		s.takesPart(1)
-		s.rejected(lease.MemberPromote, 1, "does not have the entry that added it")
+		s.rejected(lease.MemberPromote, 1, "has not yet replicated the entry that added it")
 		s.isolate(1)
-		s.rejected(lease.MemberPromote, 1, "does not answer")
+		s.rejected(lease.MemberPromote, 1, "does not respond")
 		latest := s.grants("k", 2)
 		s.mend(1)
 		starved.Store(false)

@@ -84,7 +84,7 @@ func TestTwoOfFiveAreGone(t *testing.T) {
 	play(t, 5, nil, func(s *stage) {
 		latest := s.grants("k", 1)
 		_, _ = s.Kill(3), s.Kill(4)
-		s.rejected(lease.MemberRemove, 0, "no majority")
+		s.rejected(lease.MemberRemove, 0, "would lose quorum")
 		s.change(lease.MemberRemove, 3)
 		s.change(lease.MemberRemove, 4)
 		_ = s.Kill(0)
@@ -113,7 +113,7 @@ func TestTwoOperatorsAtOnce(t *testing.T) {
 		}
 		operators.Wait()
 		s.hasVoters("n1", "n2", "n5")
-		s.rejected(lease.MemberRemove, 1, "no majority")
+		s.rejected(lease.MemberRemove, 1, "would lose quorum")
 	})
 }
 
@@ -124,9 +124,9 @@ func TestANewNodeWithAWrongAddress(t *testing.T) {
 		}
 		s.leader()
 		announce(peerAddr(0))
-		s.rejected(lease.MemberAdd, 1, "is that of member n1")
+		s.rejected(lease.MemberAdd, 1, "already used by member n1")
 		announce("n2:1")
-		s.rejected(lease.MemberAdd, 1, "does not reach it")
+		s.rejected(lease.MemberAdd, 1, "cannot reach the node")
 		announce(peerAddr(1))
 		s.addLearners(1)
 	})

@@ -47,7 +47,7 @@ type Peers interface {
 	Dial(ctx context.Context, id string) (net.Conn, error)
 }
 
-// Config has the settings and the dependencies of a [Detector].
+// Config holds the settings and the dependencies of a [Detector].
 type Config struct {
 	// ID is this node's raft ID.
 	ID    string
@@ -109,7 +109,7 @@ func New(cfg Config) *Detector {
 	}
 }
 
-// Run runs the detector until ctx ends, and returns when all its goroutines have exited.
+// Run runs the detector until ctx is done, and returns when all its goroutines have exited.
 func (d *Detector) Run(ctx context.Context) {
 	defer d.joined.Wait()
 	defer d.cfg.Peers.Close()

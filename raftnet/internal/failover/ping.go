@@ -59,7 +59,7 @@ type link struct {
 	stop context.CancelFunc
 
 	dueAt time.Time // of the latest signal
-	// waitingSince is when the first unanswered ping was due, plus the time for which this process has not run
+	// waitingSince is when the first outstanding ping was due, plus the time for which this process has not run
 	// since. It is zero if there is none.
 	waitingSince time.Time
 	failures     int // consecutive

@@ -40,13 +40,13 @@ func (d *Detector) quorumRoundTripLocked(s Status) time.Duration {
 	return roundTrips[len(roundTrips)/2]
 }
 
-// Peer is what the pings have shown about another member.
+// Peer is the state of another member, as measured by pings.
 type Peer struct {
 	// Responsive means that the member responds within the adaptive threshold.
 	Responsive bool
 	// RoundTrip is the typical duration of a recent ping.
 	RoundTrip time.Duration
-	// Silence is how long the member has left pings unanswered.
+	// Silence is how long a ping to the member has been outstanding.
 	Silence time.Duration
 	// Report is the latest response, to a ping sent at PingedAt. Both are zero before the first.
 	Report

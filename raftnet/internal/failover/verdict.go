@@ -56,25 +56,25 @@ func (d *Detector) leaderlessReasonLocked(s Status) string {
 	switch {
 	case s.Leader == "":
 		return "no leader is known"
-	case l == nil: // this node has not yet received the configuration that has the leader
+	case l == nil: // this node has not yet received the configuration that contains the leader
 		return ""
 	case l.failures >= maxFailures:
-		return "connections to it fail"
+		return "unreachable"
 	case l.silence() >= d.thresholdLocked(l):
-		return "it does not respond to pings"
+		return "not responding to pings"
 	case !l.sentAt.After(d.verdict.since): // the report may precede its election
 		return ""
 	case !l.report.IsLeader:
-		return "it has stepped down"
+		return "stepped down"
 	case d.stalledLocked(l):
-		return "its disk, main loop or state machine is stalled"
+		return "disk, main loop or state machine stalled"
 	default:
 		return ""
 	}
 }
 
 // stalledLocked reports whether the leader is stalled, and this node would do better. A follower of a
-// stalled leader has nothing to write, so it has to probe its disk to know. If that is as slow, an
+// stalled leader has nothing to write, so it must probe its disk to know. If that is as slow, an
 // election would only add writes.
 func (d *Detector) stalledLocked(leader *link) bool {
 	stalled := leader.report.Stalled
@@ -95,9 +95,9 @@ func (d *Detector) logChange(before, after verdict) {
 	case after.leader == "":
 	case after.leaderless() && !(sameLeader && before.leaderless()):
 		d.cfg.Count(Suspected)
-		d.cfg.Logger.Info("suspecting the leader; it stays unless a quorum agrees", "leader", after.leader, "term", after.term, "reason", after.reason)
+		d.cfg.Logger.Info("suspecting leader failure; polling the other voters", "leader", after.leader, "term", after.term, "reason", after.reason)
 	case sameLeader && before.leaderless() && !after.leaderless():
 		d.cfg.Count(Recovered)
-		d.cfg.Logger.Info("the suspected leader has recovered", "leader", after.leader, "term", after.term)
+		d.cfg.Logger.Info("suspected leader recovered", "leader", after.leader, "term", after.term)
 	}
 }

@@ -22,7 +22,7 @@ import (
 //	length   4  of the payload
 //	payload
 //
-// The content of the first block of a segment is magic, the log's id 8, the number of the
+// The content of the first block of a segment is magic, the log's ID 8, the number of the
 // segment 4 and its number of blocks 4.
 
 const (
@@ -33,8 +33,8 @@ const (
 	magic        = "leasenode log 1\n"
 )
 
-// partOf is the header of a block: the block is one part of a record.
-type partOf struct {
+// blockInfo is the header of a block: the block is one part of a record.
+type blockInfo struct {
 	record      uint64
 	part, parts uint32
 }
@@ -56,7 +56,7 @@ func sumBlock(seed, number uint32, b []byte) uint32 {
 }
 
 // sealBlock writes the header of block b, with the checksum of its content.
-func sealBlock(seed, number uint32, b []byte, p partOf) {
+func sealBlock(seed, number uint32, b []byte, p blockInfo) {
 	binary.BigEndian.PutUint64(b[4:], p.record)
 	binary.BigEndian.PutUint32(b[12:], p.part)
 	binary.BigEndian.PutUint32(b[16:], p.parts)
@@ -64,8 +64,8 @@ func sealBlock(seed, number uint32, b []byte, p partOf) {
 }
 
 // openBlock returns the header of block b, and false if the checksum does not match.
-func openBlock(seed, number uint32, b []byte) (partOf, bool) {
-	p := partOf{record: binary.BigEndian.Uint64(b[4:]), part: binary.BigEndian.Uint32(b[12:]), parts: binary.BigEndian.Uint32(b[16:])}
+func openBlock(seed, number uint32, b []byte) (blockInfo, bool) {
+	p := blockInfo{record: binary.BigEndian.Uint64(b[4:]), part: binary.BigEndian.Uint32(b[12:]), parts: binary.BigEndian.Uint32(b[16:])}
 	return p, binary.BigEndian.Uint32(b) == sumBlock(seed, number, b)
 }
 
@@ -104,7 +104,7 @@ func encodeRecord(b []byte, seed, number uint32, link link, payload []byte) ([]b
 			content = content[recordHeader:]
 		}
 		payload = payload[copy(content, payload):]
-		sealBlock(seed, number+part, block[:], partOf{record, part, parts})
+		sealBlock(seed, number+part, block[:], blockInfo{record, part, parts})
 		b = append(b, block[:]...)
 	}
 	return b, sum
@@ -117,7 +117,7 @@ type link struct {
 }
 
 // decodeRecord returns the payload and the two checksums of a record. content is the content of
-// all its blocks. ok is false if the record is damaged.
+// all its blocks. ok is false if the record is corrupt.
 func decodeRecord(number uint64, content []byte) (payload []byte, previous, sum uint32, ok bool) {
 	previous, sum = binary.BigEndian.Uint32(content), binary.BigEndian.Uint32(content[4:])
 	length := uint64(binary.BigEndian.Uint32(content[8:]))

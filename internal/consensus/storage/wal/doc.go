@@ -11,28 +11,28 @@
 //
 // A segment consists of blocks of 512 bytes. The first one identifies the segment. A record
 // consists of one or more whole blocks within one segment. Each block has a checksum over its
-// content, the log's id, the segment and its place in it. It also has the number of its record
+// content, the log's ID, the segment and its location in it. It also has the number of its record
 // and its index in that record. Records have consecutive numbers and chained checksums. So each
-// block is valid at its place, or zero because it was never written, or damaged.
+// block is valid at its location, or zero because it was never written, or corrupt.
 //
 // The file mark is the durable marker: it has the number of a record that is certainly durable.
 // It is one sector, written at most 200 ms after a record, and when the log is closed.
 //
-// # What is promised
+// # Guarantees
 //
 // When [Log.Append] returns nil, the whole record is durable. Opening a log reads and verifies
-// every block of every segment. Any damage except for the following is a [*CorruptionError].
+// every block of every segment. Any corruption except for the following is a [*CorruptError].
 //
 // After a crash of the process or the machine, the record that was being written can have any
 // subset of its blocks. So an incomplete record counts as never written if nothing comes after
 // it and its number is above that of the marker. Its blocks are zeroed before they are used
 // again. This assumes that a sector is written atomically.
 //
-// # What is not promised
+// # Limitations
 //
 // If the disk loses the newest acknowledged records completely, as if they had never been
-// written, that is noticed only up to the marker: always after a clean stop, but after a crash
-// not for about the last 200 ms. Any other loss is always noticed.
+// written, that is detected only up to the marker: always after a clean stop, but after a crash
+// not for about the last 200 ms. Any other loss is always detected.
 //
 // On file systems with copy-on-write or compression, a segment does not reserve disk space. A
 // write into it can then fail because the disk is full.

@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
-// FS is the folder of a log. All operations on the disk go through it.
+// FS is the directory of a log. All operations on the disk go through it.
 type FS interface {
 	// List returns the names of all files.
 	List() ([]string, error)
@@ -37,33 +37,33 @@ type File interface {
 // ErrInUse means that another process, or another part of this one, has the log open.
 var ErrInUse = errors.New("the log is in use")
 
-// Dir is a folder on a real disk.
+// Dir is a directory on a real disk.
 type Dir struct {
 	path string
 	flag int
 	lock *os.File
 }
 
-// OpenDir opens the folder at path for writing, and locks it exclusively until it is closed. If
+// OpenDir opens the directory at path for writing, and locks it exclusively until it is closed. If
 // it is locked already, the error is [ErrInUse].
 func OpenDir(path string) (*Dir, error) {
 	d := &Dir{path: path, flag: os.O_RDWR}
 	return d, d.acquire(lockExclusive)
 }
 
-// ViewDir opens the folder at path for reading, with a shared lock. If it is open for writing,
+// OpenDirReadOnly opens the directory at path for reading, with a shared lock. If it is open for writing,
 // the error is [ErrInUse].
-func ViewDir(path string) (*Dir, error) {
+func OpenDirReadOnly(path string) (*Dir, error) {
 	d := &Dir{path: path, flag: os.O_RDONLY}
 	return d, d.acquire(lockShared)
 }
 
-// MakeDir creates the folder at path. It is not locked, since it has a temporary name.
-func MakeDir(path string) (*Dir, error) {
+// CreateDir creates the directory at path. It is not locked, since it has a temporary name.
+func CreateDir(path string) (*Dir, error) {
 	return &Dir{path: path, flag: os.O_RDWR}, os.Mkdir(path, 0o700)
 }
 
-// acquire locks the marker file. A log without one is damaged, so it needs no lock.
+// acquire locks the marker file. A log without one is corrupt, so it needs no lock.
 func (d *Dir) acquire(lock func(*os.File) error) error {
 	f, err := os.Open(filepath.Join(d.path, MarkerName))
 	if errors.Is(err, os.ErrNotExist) {
@@ -88,7 +88,7 @@ func (d *Dir) Close() error {
 	return d.lock.Close()
 }
 
-// List returns the names of all files in the folder.
+// List returns the names of all files in the directory.
 func (d *Dir) List() ([]string, error) {
 	entries, err := os.ReadDir(d.path)
 	if err != nil {

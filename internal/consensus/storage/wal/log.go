@@ -28,9 +28,9 @@ type Log struct {
 	// batch is the buffer in which records are encoded.
 	batch []byte
 
-	// making is held while a segment is created, or moved from preallocated to live.
-	making sync.Mutex
-	mu     sync.RWMutex
+	// creating is held while a segment is created, or moved from preallocated to live.
+	creating sync.Mutex
+	mu       sync.RWMutex
 	// live are the segments that can have records, ascending. preallocated are the empty ones
 	// after them. Both change only with mu held. Adding to live, and any change of
 	// preallocated, also needs making.
@@ -55,16 +55,16 @@ const (
 	// that are appended without it.
 	reserveBlocks  = 32
 	maxRecordBytes = 1 << 30
-	// keptBatch bounds the buffer that is reused for the next record.
-	keptBatch = 1 << 20
+	// maxReusedBuffer limits the buffer that is reused for the next record.
+	maxReusedBuffer = 1 << 20
 )
 
-// Create creates a log with one record in an empty folder, and returns when it is durable. Use
+// Create creates a log with one record in an empty directory, and returns when it is durable. Use
 // [Scan] and [Open] to open it.
 func Create(files FS, payload []byte) error {
 	id := rand.Uint64() // only distinguishes logs, so it need not be secret
 	parts := partsFor(len(payload))
-	g, err := makeSegment(files, id, 1, max(minBlocks, parts+1))
+	g, err := createSegment(files, id, 1, max(minBlocks, parts+1))
 	if err != nil {
 		return err
 	}
@@ -91,8 +91,8 @@ func Create(files FS, payload []byte) error {
 }
 
 // Open opens a scanned log for writing. It takes ownership of v, which must not be used
-// afterwards. It zeroes an incomplete record that a crash has left. If the log is damaged, it
-// closes v and returns the [*CorruptionError].
+// afterwards. It zeroes an incomplete record that a crash has left. If the log is corrupt, it
+// closes v and returns the [*CorruptError].
 func Open(v *ScannedLog) (*Log, error) {
 	if v.Corruption != nil {
 		return nil, errors.Join(v.Corruption, v.Close())
@@ -151,14 +151,14 @@ func (l *Log) Append(payload []byte) (PayloadPosition, error) {
 		return PayloadPosition{}, *err
 	}
 	if len(payload) > maxRecordBytes {
-		return PayloadPosition{}, l.fail(fmt.Errorf("a record has %d bytes, at most %d", len(payload), maxRecordBytes))
+		return PayloadPosition{}, l.fail(fmt.Errorf("record of %d bytes exceeds the limit of %d", len(payload), maxRecordBytes))
 	}
 	if err := l.rotate(partsFor(len(payload))); err != nil {
 		return PayloadPosition{}, l.fail(err)
 	}
 	g := l.current()
 	raw, sum := encodeRecord(l.batch[:0], g.seed, l.block, l.lastRecord, payload)
-	if l.batch = raw; cap(raw) > keptBatch {
+	if l.batch = raw; cap(raw) > maxReusedBuffer {
 		l.batch = nil
 	}
 	_, err := g.file.WriteAt(raw, int64(l.block)*blockBytes)

@@ -191,7 +191,7 @@ func TestSegmentsGrowAndTakeWhatIsLonger(t *testing.T) {
 // Reads can be concurrent with appends and deletions.
 func TestReadsAndAppendsAreConcurrent(t *testing.T) {
 	dir := t.TempDir() + "/log"
-	files, err := wal.MakeDir(dir)
+	files, err := wal.CreateDir(dir)
 	must(t, err)
 	l, w := create(t, files)
 	type record struct {
@@ -233,21 +233,21 @@ func TestReadsAndAppendsAreConcurrent(t *testing.T) {
 
 func TestOneProcessHasTheLog(t *testing.T) {
 	dir := t.TempDir() + "/log"
-	made, err := wal.MakeDir(dir)
+	created, err := wal.CreateDir(dir)
 	must(t, err)
-	must(t, wal.Create(made, []byte("first")))
+	must(t, wal.Create(created, []byte("first")))
 	writer, err := wal.OpenDir(dir)
 	must(t, err)
 	if _, err := wal.OpenDir(dir); !errors.Is(err, wal.ErrInUse) {
 		t.Errorf("it is opened twice: %v", err)
 	}
-	if _, err := wal.ViewDir(dir); !errors.Is(err, wal.ErrInUse) {
+	if _, err := wal.OpenDirReadOnly(dir); !errors.Is(err, wal.ErrInUse) {
 		t.Errorf("it is read while it is written: %v", err)
 	}
 	must(t, writer.Close())
-	first, err := wal.ViewDir(dir)
+	first, err := wal.OpenDirReadOnly(dir)
 	must(t, err)
-	second, err := wal.ViewDir(dir)
+	second, err := wal.OpenDirReadOnly(dir)
 	must(t, err)
 	if _, err := wal.OpenDir(dir); !errors.Is(err, wal.ErrInUse) {
 		t.Errorf("it is written while it is read: %v", err)

@@ -5,7 +5,7 @@ import (
 	"hash/crc32"
 )
 
-// The marker file is one sector, numbers big-endian: CRC-32C of the rest 4, magic, the log's id
+// The marker file is one sector, numbers big-endian: CRC-32C of the rest 4, magic, the log's ID
 // 8, the number 8 and the checksum 4 of the newest record that is known to be durable, and
 // zeros to the end.
 const (
@@ -31,7 +31,7 @@ func (m durableMarker) encode() []byte {
 	return b
 }
 
-// decodeMarker decodes a marker. ok is false if it is damaged.
+// decodeMarker decodes a marker. ok is false if it is corrupt.
 func decodeMarker(b []byte) (m durableMarker, ok bool) {
 	if len(b) != blockBytes || string(b[4:20]) != markMagic || !isZero(b[markFixed:]) ||
 		binary.BigEndian.Uint32(b) != crc32.Checksum(b[4:], castagnoli()) {

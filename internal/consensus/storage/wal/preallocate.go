@@ -14,9 +14,9 @@ func (l *Log) rotate(parts uint32) error {
 	if parts <= l.current().blocks-l.block {
 		return nil
 	}
-	l.making.Lock()
-	defer l.making.Unlock()
-	if err := l.makeLocked(parts); err != nil {
+	l.creating.Lock()
+	defer l.creating.Unlock()
+	if err := l.createNextLocked(parts); err != nil {
 		return err
 	}
 	l.mu.Lock()
@@ -34,15 +34,15 @@ func (l *Log) Preallocate(size int) error {
 	if parts+reserveBlocks <= l.current().blocks-l.block {
 		return nil
 	}
-	l.making.Lock()
-	defer l.making.Unlock()
-	return l.makeLocked(parts)
+	l.creating.Lock()
+	defer l.creating.Unlock()
+	return l.createNextLocked(parts)
 }
 
-// makeLocked creates the next segment, unless there is one with enough space for a record of that
+// createNextLocked creates the next segment, unless there is one with enough space for a record of that
 // many blocks and for some short ones. If the disk has no space for a segment of the usual size,
 // it creates the smallest one that is enough.
-func (l *Log) makeLocked(parts uint32) error {
+func (l *Log) createNextLocked(parts uint32) error {
 	need := 1 + parts + reserveBlocks
 	l.mu.RLock()
 	last := l.live[len(l.live)-1]
@@ -55,9 +55,9 @@ func (l *Log) makeLocked(parts uint32) error {
 		return nil
 	}
 	usual := max(need, min(maxBlocks, max(minBlocks, 2*last.blocks)))
-	made, err := makeSegment(l.files, l.id, last.number+1, usual)
+	created, err := createSegment(l.files, l.id, last.number+1, usual)
 	if least := max(need, minBlocks); errors.Is(err, syscall.ENOSPC) && least < usual {
-		made, err = makeSegment(l.files, l.id, last.number+1, least)
+		created, err = createSegment(l.files, l.id, last.number+1, least)
 	}
 	if err != nil {
 		return err
@@ -65,10 +65,10 @@ func (l *Log) makeLocked(parts uint32) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if next == nil {
-		l.preallocated = append(l.preallocated, made)
+		l.preallocated = append(l.preallocated, created)
 		return nil
 	}
-	l.preallocated[0] = made
+	l.preallocated[0] = created
 	return next.file.Close()
 }
 
@@ -90,9 +90,9 @@ func (l *Log) prepareLoop() {
 			return
 		case <-l.prepare:
 		}
-		l.making.Lock()
-		_ = l.makeLocked(0)
-		l.making.Unlock()
+		l.creating.Lock()
+		_ = l.createNextLocked(0)
+		l.creating.Unlock()
 		for l.removeOldest() {
 		}
 	}

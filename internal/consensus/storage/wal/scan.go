@@ -8,14 +8,14 @@ import (
 type scan struct {
 	*ScannedLog
 	visit Visit
-	// lost says that there was damage after the last complete record, so records are missing
+	// lost means that there was corruption after the last complete record, so records are missing
 	// before the next one.
 	lost bool
-	// partial says that a segment or a part of one is missing. It may have had the newest record.
+	// partial means that a segment or a part of one is missing. It may have had the newest record.
 	partial bool
 }
 
-// corrupt records damage. Only the first is kept.
+// corrupt records corruption. Only the first is kept.
 func (s *scan) corrupt(name string, offset int64, problem string) {
 	s.lost = true
 	if s.Corruption == nil {
@@ -23,7 +23,7 @@ func (s *scan) corrupt(name string, offset int64, problem string) {
 	}
 }
 
-func (s *scan) corruptBlock(at end, problem string) {
+func (s *scan) corruptBlock(at blockPosition, problem string) {
 	s.corrupt(segmentName(s.segments[at.segment].number), int64(at.block)*blockBytes, problem)
 }
 
@@ -46,7 +46,7 @@ func (s *scan) readSegment(index int, c *content) error {
 		p, payload, follows, ok := c.record(at)
 		switch {
 		case ok:
-			if err := s.addRecord(end{index, at}, p, payload, follows); err != nil {
+			if err := s.addRecord(blockPosition{index, at}, p, payload, follows); err != nil {
 				return err
 			}
 			at += p.parts
@@ -55,11 +55,11 @@ func (s *scan) readSegment(index int, c *content) error {
 			return nil
 		}
 		if parts, ok := c.tear(at, s.lastRecord.number+1); ok && s.torn == nil && !s.lost {
-			s.torn = &tear{end{index, at}, parts}
+			s.torn = &tornRecord{blockPosition{index, at}, parts}
 			return nil
 		}
 		bad := c.firstBad(at)
-		s.corruptBlock(end{index, bad}, "the block is not what was written")
+		s.corruptBlock(blockPosition{index, bad}, "invalid block")
 		at = max(bad, at+1)
 	}
 	return nil
@@ -67,7 +67,7 @@ func (s *scan) readSegment(index int, c *content) error {
 
 // addRecord checks that a complete record is the next one, and visits it. follows is the record
 // to which it is chained.
-func (s *scan) addRecord(at end, p partOf, payload []byte, follows link) error {
+func (s *scan) addRecord(at blockPosition, p blockInfo, payload []byte, follows link) error {
 	if s.torn != nil {
 		// The torn record was complete once, since another one follows it.
 		s.corruptBlock(s.torn.at, fmt.Sprintf("record %d is incomplete, but record %d follows it", s.lastRecord.number+1, p.record))
@@ -76,20 +76,20 @@ func (s *scan) addRecord(at end, p partOf, payload []byte, follows link) error {
 	first := s.lastRecord.number == 0
 	// A segment without records is never the first one.
 	if first && (at.segment > 0 || s.segments[0].number == 1 && p.record != 1) || !first && follows.number != s.lastRecord.number {
-		s.corruptBlock(at, fmt.Sprintf("it has record %d, expected %d", p.record, s.lastRecord.number+1))
+		s.corruptBlock(at, fmt.Sprintf("found record %d, expected %d", p.record, s.lastRecord.number+1))
 	}
 	if !first && p.record <= s.lastRecord.number {
 		return nil
 	}
 	if !first && !s.lost && follows.sum != s.lastRecord.sum {
-		s.corruptBlock(at, fmt.Sprintf("record %d does not continue the previous one", p.record))
+		s.corruptBlock(at, fmt.Sprintf("broken checksum chain at record %d", p.record))
 	}
 	s.lastRecord = link{p.record, sumRecord(follows.sum, p.record, payload)}
 	if s.lastRecord.number == s.mark.newest.number && s.lastRecord.sum != s.mark.newest.sum {
-		s.corruptBlock(at, fmt.Sprintf("record %d differs from the one in %s", p.record, MarkerName))
+		s.corruptBlock(at, fmt.Sprintf("record %d does not match %s", p.record, MarkerName))
 	}
 	s.lost = false
-	s.end = end{at.segment, at.block + p.parts}
+	s.end = blockPosition{at.segment, at.block + p.parts}
 	offset := at.block*contentBytes + recordHeader
 	return s.visit(ScannedRecord{Number: p.record, At: PayloadPosition{s.segments[at.segment].number, offset}, Payload: payload})
 }
@@ -100,7 +100,7 @@ func (s *scan) finish() {
 	case s.Corruption != nil && s.markFile == nil:
 		return
 	case s.lastRecord.number == 0:
-		s.corrupt(segmentName(1), -1, "there is no record in the log")
+		s.corrupt(segmentName(1), -1, "log has no records")
 	case s.lastRecord.number < s.mark.newest.number:
 		at := s.end
 		if s.torn != nil {
@@ -132,23 +132,23 @@ func (c *content) block(number uint32) []byte {
 	return c.raw[at : at+blockBytes]
 }
 
-// part returns the header of a block. ok is false if the block is damaged or cannot be at this
-// place.
-func (c *content) part(number uint32) (p partOf, ok bool) {
+// part returns the header of a block. ok is false if the block is corrupt or cannot be at this
+// location.
+func (c *content) part(number uint32) (p blockInfo, ok bool) {
 	p, ok = openBlock(c.seed, number, c.block(number))
 	return p, ok && p.record > 0 && p.part < p.parts && p.part < number && p.parts <= c.blocks-(number-p.part)
 }
 
 // record returns the complete record that begins at a block, and the record to which it is
 // chained. It returns false if there is none.
-func (c *content) record(at uint32) (partOf, []byte, link, bool) {
+func (c *content) record(at uint32) (blockInfo, []byte, link, bool) {
 	p, ok := c.part(at)
 	if !ok || p.part != 0 {
 		return p, nil, link{}, false
 	}
 	joined := make([]byte, 0, int(p.parts)*contentBytes)
 	for i := range p.parts {
-		if q, ok := c.part(at + i); !ok || q != (partOf{p.record, i, p.parts}) {
+		if q, ok := c.part(at + i); !ok || q != (blockInfo{p.record, i, p.parts}) {
 			return p, nil, link{}, false
 		}
 		joined = append(joined, c.block(at + i)[blockHeader:]...)
@@ -182,7 +182,7 @@ func (c *content) firstBad(at uint32) uint32 {
 		return at
 	}
 	for i := range begin.parts {
-		if p, ok := c.part(at + i); !ok || p != (partOf{begin.record, i, begin.parts}) {
+		if p, ok := c.part(at + i); !ok || p != (blockInfo{begin.record, i, begin.parts}) {
 			return at + i
 		}
 	}

@@ -36,9 +36,9 @@ func parseSegment(name string) (uint32, bool) {
 	return number, err == nil && n == 1 && number > 0 && name == segmentName(number)
 }
 
-// makeSegment creates an empty segment, and returns when the file and its name are durable. It
+// createSegment creates an empty segment, and returns when the file and its name are durable. It
 // replaces a segment of that number. If it fails, it tries to delete the incomplete file.
-func makeSegment(files FS, id uint64, number, blocks uint32) (*segment, error) {
+func createSegment(files FS, id uint64, number, blocks uint32) (*segment, error) {
 	unfinished := segmentName(number) + unfinishedSuffix
 	f, err := files.Create(unfinished)
 	if err != nil {
@@ -80,16 +80,16 @@ func encodeSegment(id uint64, number, blocks uint32) []byte {
 	binary.BigEndian.PutUint64(content[len(magic):], id)
 	binary.BigEndian.PutUint32(content[len(magic)+8:], number)
 	binary.BigEndian.PutUint32(content[len(magic)+12:], blocks)
-	sealBlock(seedOf(id, number), 0, b, partOf{})
+	sealBlock(seedOf(id, number), 0, b, blockInfo{})
 	return b
 }
 
 // decodeSegment returns the number of blocks of a segment. b is its first block. ok is false if
-// b is damaged, or does not belong to the log id and the segment number.
+// b is corrupt, or does not belong to the log id and the segment number.
 func decodeSegment(id uint64, number uint32, b []byte) (blocks uint32, ok bool) {
 	p, ok := openBlock(seedOf(id, number), 0, b)
 	content := b[blockHeader:]
-	if !ok || p != (partOf{}) || string(content[:len(magic)]) != magic ||
+	if !ok || p != (blockInfo{}) || string(content[:len(magic)]) != magic ||
 		binary.BigEndian.Uint64(content[len(magic):]) != id || binary.BigEndian.Uint32(content[len(magic)+8:]) != number {
 		return 0, false
 	}

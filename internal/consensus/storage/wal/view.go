@@ -9,13 +9,13 @@ import (
 	"slices"
 )
 
-// CorruptError means that a file does not have the data that was written to it.
+// CorruptError means that a file failed verification.
 type CorruptError struct {
 	// Name is the name of the file.
 	Name string
-	// Offset is the place of the damage, -1 for the file as a whole.
+	// Offset is the location of the corruption, -1 for the file as a whole.
 	Offset int64
-	// Problem is what is wrong there.
+	// Problem describes the corruption.
 	Problem string
 }
 
@@ -45,9 +45,9 @@ type Visit func(ScannedRecord) error
 // ScannedLog is a log that was read and verified. It does not change the log. Do not call its methods
 // after it was passed to [Open].
 type ScannedLog struct {
-	// Corruption is the first damage, nil if there is none.
+	// Corruption is the first corruption, or nil if there is none.
 	Corruption *CorruptError
-	// Newest says that the last visited record is certainly the newest one of the log.
+	// Newest means that the last visited record is certainly the newest one of the log.
 	Newest bool
 
 	files    FS
@@ -55,26 +55,26 @@ type ScannedLog struct {
 	mark     durableMarker
 	// segments are the segments with a valid first block, ascending.
 	segments []*segment
-	// end is the place for the next record. lastRecord is the last complete one.
-	end        end
+	// end is the location for the next record. lastRecord is the last complete one.
+	end        blockPosition
 	lastRecord link
-	// torn is the incomplete record at the end, nil if there is none.
-	torn *tear
+	// torn is the incomplete record at the end, or nil if there is none.
+	torn *tornRecord
 }
 
-// end is the place of a block. segment is an index into View.segments.
-type end struct {
+// blockPosition locates a block. segment is an index into ScannedLog.segments.
+type blockPosition struct {
 	segment int
 	block   uint32
 }
 
-// tear is the place of an incomplete record that a crash has left.
-type tear struct {
-	at    end
+// tornRecord is the location of an incomplete record that a crash has left.
+type tornRecord struct {
+	at    blockPosition
 	parts uint32
 }
 
-// Scan reads and verifies the whole log, and calls visit for its records. After damage it
+// Scan reads and verifies the whole log, and calls visit for its records. After corruption it
 // continues with the next intact record. It returns an error only if the disk or visit does.
 func Scan(files FS, visit Visit) (*ScannedLog, error) {
 	v := &ScannedLog{files: files}
@@ -109,11 +109,11 @@ func (v *ScannedLog) Close() error {
 	return errors.Join(errs...)
 }
 
-// readMarker reads the marker, which has the log's id.
+// readMarker reads the marker, which has the log's ID.
 func (s *scan) readMarker() error {
 	f, err := s.files.Open(MarkerName)
 	if errors.Is(err, fs.ErrNotExist) {
-		s.corrupt(MarkerName, -1, "it is missing")
+		s.corrupt(MarkerName, -1, "file is missing")
 		return nil
 	}
 	if err != nil {
@@ -130,12 +130,12 @@ func (s *scan) readMarker() error {
 	}
 	var ok bool
 	if s.mark, ok = decodeMarker(b); !ok || size != blockBytes {
-		s.corrupt(MarkerName, 0, "it is not what was written")
+		s.corrupt(MarkerName, 0, "invalid marker")
 	}
 	return nil
 }
 
-// openSegments opens the segments and verifies their first blocks. That needs the log's id from
+// openSegments opens the segments and verifies their first blocks. That needs the log's ID from
 // the marker.
 func (s *scan) openSegments() error {
 	if s.Corruption != nil {
@@ -154,7 +154,7 @@ func (s *scan) openSegments() error {
 	slices.Sort(numbers)
 	for i, number := range numbers {
 		if i > 0 && number != numbers[i-1]+1 {
-			s.corrupt(segmentName(numbers[i-1]+1), -1, "it is missing")
+			s.corrupt(segmentName(numbers[i-1]+1), -1, "file is missing")
 			s.partial = true
 		}
 		if err := s.openSegment(number); err != nil {
@@ -179,11 +179,11 @@ func (s *scan) openSegment(number uint32) error {
 	blocks, ok := decodeSegment(s.mark.id, number, b)
 	switch {
 	case !ok:
-		s.corrupt(name, 0, "it is not a segment of this log")
+		s.corrupt(name, 0, "segment does not belong to this log")
 		s.partial = true
 		return f.Close()
 	case size != int64(blocks)*blockBytes:
-		s.corrupt(name, min(size, int64(blocks)*blockBytes), fmt.Sprintf("it has %d bytes, expected %d", size, int64(blocks)*blockBytes))
+		s.corrupt(name, min(size, int64(blocks)*blockBytes), fmt.Sprintf("file has %d bytes, expected %d", size, int64(blocks)*blockBytes))
 		s.partial = true
 		if blocks = uint32(min(size/blockBytes, int64(blocks), math.MaxUint32)); blocks == 0 {
 			return f.Close()

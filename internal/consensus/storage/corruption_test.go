@@ -87,8 +87,8 @@ func (o *original) check(t *testing.T, dir string) (rejected bool, err error) {
 	return false, compareLog(s.Logs, o.log)
 }
 
-// damage changes b randomly: mostly one bit, and mostly in the headers.
-func damage(r *rand.Rand, b []byte) ([]byte, string) {
+// corruption changes b randomly: mostly one bit, and mostly in the headers.
+func corruption(r *rand.Rand, b []byte) ([]byte, string) {
 	switch kind := r.IntN(20); {
 	case kind == 0:
 		n := r.IntN(len(b))
@@ -126,7 +126,7 @@ func TestACorruptLogIsRightOrRejected(t *testing.T) {
 	path := filepath.Join(dir, storage.LogFile)
 	rejections := 0
 	for seed := range uint64(corruptionSeeds()) {
-		corrupt, what := damage(rand.New(rand.NewPCG(seed, 1)), append([]byte{}, whole...))
+		corrupt, what := corruption(rand.New(rand.NewPCG(seed, 1)), append([]byte{}, whole...))
 		must(t, os.WriteFile(path, corrupt, 0o600))
 		rejected, err := o.check(t, dir)
 		if err != nil {
