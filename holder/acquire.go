@@ -253,7 +253,7 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 	case errors.Is(err, errClosed) && q.unknown == nil:
 		return err
 	}
-	if ctx.Err() != nil || !retry.Pause(ctx, q.failed) {
+	if ctx.Err() != nil || !retry.Wait(ctx, q.failed) {
 		return retry.GiveUp(ctx, err, q.unknown)
 	}
 	q.failed++

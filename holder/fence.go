@@ -139,11 +139,11 @@ func (l *Lease) failedLocked(number uint64, err error) {
 	}
 	if number == l.started {
 		now, t := l.holder.clock.Monotonic(), l.holder.timing
-		pause := t.retryDelay(t.left(l.end, now))
+		delay := t.retryDelay(t.left(l.end, now))
 		if l.inBulk {
-			pause = max(pause, t.bulkRetryDelay())
+			delay = max(delay, t.bulkRetryDelay())
 		}
-		l.renewByLocked(now + pause)
+		l.renewByLocked(now + delay)
 	}
 }
 

@@ -213,7 +213,7 @@ func (h *Holder) releaseBatch(ctx context.Context, batch []*Lease) map[*Lease]er
 				again = append(again, l)
 			}
 		}
-		if len(again) == 0 || ctx.Err() != nil || !retry.Pause(ctx, n) {
+		if len(again) == 0 || ctx.Err() != nil || !retry.Wait(ctx, n) {
 			return left
 		}
 		batch = again

@@ -50,7 +50,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 				return err
 			}
 		}
-		if !retry.Pause(ctx, n) {
+		if !retry.Wait(ctx, n) {
 			return retry.GiveUp(ctx, last.err, nil)
 		}
 	}

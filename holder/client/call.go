@@ -250,11 +250,11 @@ func (x *exchange[R]) unserved(ctx context.Context, r attemptResult[R], err erro
 	}
 	x.retrying = true
 	x.failures++
-	pause, ok := retry.NextPause(ctx, x.failures-1)
+	delay, ok := retry.CallDelay(ctx, x.failures-1)
 	if !ok {
 		return retry.TimeLeft(ctx)
 	}
-	return pause
+	return delay
 }
 
 // leaderIn returns the leader that a response names, if any.

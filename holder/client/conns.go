@@ -68,7 +68,7 @@ type addressBackoff struct {
 }
 
 const (
-	// firstAvoid and maxAvoid bound how long an address that gave no answer is avoided.
+	// firstAvoid and maxAvoid limit how long an unresponsive address is avoided.
 	firstAvoid = time.Second
 	maxAvoid   = time.Minute
 	// maxLearned limits the discovered addresses. It exceeds the size of any cluster.
@@ -228,8 +228,9 @@ func (c *conns) avoidedLocked(addr string) bool { return time.Now().Before(c.bac
 
 // avoidLocked makes new calls start elsewhere for a while. Calls that fail together count once.
 func (c *conns) avoidLocked(addr string) {
+	avoid := retry.Backoff{Initial: firstAvoid, Max: maxAvoid, Multiplier: 2, Jitter: 0.1}
 	if s := c.backoffs[addr]; !c.avoidedLocked(addr) {
-		c.backoffs[addr] = addressBackoff{failures: s.failures + 1, until: time.Now().Add(min(firstAvoid<<min(s.failures, 10), maxAvoid))}
+		c.backoffs[addr] = addressBackoff{failures: s.failures + 1, until: time.Now().Add(avoid.Delay(s.failures))}
 	}
 }
 

@@ -52,11 +52,12 @@ func TestCallsThatFailTogetherAreOneFailure(t *testing.T) {
 			for range 16 {
 				c.noteFailure("a", errors.New("connection reset"))
 			}
-			time.Sleep(want - time.Millisecond)
+			jitter := want / 10
+			time.Sleep(want - jitter - time.Millisecond)
 			if !c.avoidedLocked("a") {
 				t.Errorf("not avoided for %v", want)
 			}
-			time.Sleep(time.Millisecond)
+			time.Sleep(jitter + time.Millisecond)
 			if c.avoidedLocked("a") {
 				t.Errorf("avoided for more than %v", want)
 			}

@@ -124,11 +124,11 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 				w.noteOpenPolls()
 				return lease.Result{}, retry.GiveUp(ctx, err, w.unknown)
 			}
-			pause := length * 3 / 4
+			delay := length * 3 / 4
 			if w.starting {
-				pause, w.starting = min(pause, secondPollAfter), false
+				delay, w.starting = min(delay, secondPollAfter), false
 			}
-			next.Reset(pause)
+			next.Reset(delay)
 		case r := <-w.results:
 			if !r.late {
 				w.inFlight--
@@ -180,7 +180,7 @@ func (w *wait) scheduleNext(ctx context.Context, next *time.Timer, r pollResult)
 		})
 	case w.failures > 0:
 		w.starting = true
-		next.Reset(retry.Backoff(w.failures, retry.MaxPause))
+		next.Reset(retry.Doubling(retry.InitialDelay, retry.MaxDelay).Delay(w.failures))
 	case time.Since(r.began) < r.length/2:
 		next.Reset(secondPollAfter)
 	}

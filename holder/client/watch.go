@@ -164,7 +164,7 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 			}
 			w.last, w.delivered, rejected = lease.Position{}, delivered{}, nil
 		}
-		retry.Sleep(ctx, max(retry.Backoff(failures, maxWatchBackoff), retry.Requested(err)))
+		retry.Sleep(ctx, max(retry.Doubling(retry.InitialDelay, maxWatchBackoff).Delay(failures), retry.Requested(err)))
 	}
 }
 

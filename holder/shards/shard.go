@@ -83,7 +83,7 @@ func (sh *shard) runLoop(ctx context.Context) {
 		if !sh.enterBackoff(err) {
 			return
 		}
-		if worked > maxPause {
+		if worked > maxBackoff {
 			failures = 0
 		}
 		level := slog.LevelWarn
@@ -91,7 +91,7 @@ func (sh *shard) runLoop(ctx context.Context) {
 			level = slog.LevelDebug // already logged
 		}
 		sh.replica.log.Log(ctx, level, "shard work exited; restarting", "key", sh.key(), "worked", worked, "error", err)
-		pause(ctx, failures)
+		backoff().Sleep(ctx, failures)
 	}
 }
 

@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
@@ -146,7 +146,7 @@ func (r *replica) holdMembership(ctx context.Context) {
 			return
 		}
 		r.log.Warn("cannot acquire membership; retrying", "member", r.config.Member, "error", err)
-		pause(ctx, n)
+		backoff().Sleep(ctx, n)
 	}
 }
 
@@ -175,7 +175,7 @@ func (r *replica) watchMembers(ctx context.Context) {
 				r.log.Warn("cannot watch members; retrying", "error", err)
 			}
 		}
-		pause(ctx, n)
+		backoff().Sleep(ctx, n)
 	}
 }
 
@@ -198,7 +198,7 @@ func (r *replica) stop(ctx context.Context) error {
 	var joined sync.WaitGroup
 	joined.Go(func() {
 		r.running.Wait() // waits only for the work, since Shutdown does the releasing
-		sleep(ctx, releaseTimeout)
+		retry.Sleep(ctx, releaseTimeout)
 		cancel(fmt.Errorf("not released within %v", releaseTimeout))
 	})
 	err := r.holder.Shutdown(ctx)
@@ -225,24 +225,7 @@ func (r *replica) stopIdle() {
 // errStopped is the cancellation cause at shutdown.
 var errStopped = errors.New("the replica is stopping")
 
-const (
-	firstPause = 100 * time.Millisecond
-	maxPause   = 10 * time.Second
-)
+const maxBackoff = 10 * time.Second
 
-// pause returns after a while that grows with n, the number of failures before, and has
-// jitter; or when ctx ends.
-func pause(ctx context.Context, n int) {
-	most := min(maxPause, firstPause<<min(n, 10))
-	sleep(ctx, most/2+rand.N(most/2))
-}
-
-// sleep returns after d, or when ctx ends.
-func sleep(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-}
+// backoff applies to restarts of work, of the membership and of its watch.
+func backoff() retry.Backoff { return retry.Doubling(100*time.Millisecond, maxBackoff) }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/guard"
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
@@ -117,12 +118,6 @@ func (g *Guard) path(key, suffix string) string {
 	return filepath.Join(g.dir, hex.EncodeToString(hash[:])+suffix)
 }
 
-// Pauses between two tries to lock a file that another process has locked.
-const (
-	minPause = time.Millisecond
-	maxPause = 10 * time.Millisecond
-)
-
 // lock acquires the in-process semaphore, then the file lock at path. It returns a function that
 // releases both.
 func (g *Guard) lock(ctx context.Context, sem chan struct{}, path string) (unlock func(), err error) {
@@ -147,7 +142,8 @@ func lockFile(ctx context.Context, path string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	for pause := minPause; ; pause = min(2*pause, maxPause) {
+	backoff := retry.Doubling(time.Millisecond, 10*time.Millisecond)
+	for n := 0; ; n++ {
 		locked, err := tryLock(f)
 		if locked {
 			return f, nil
@@ -155,11 +151,7 @@ func lockFile(ctx context.Context, path string) (*os.File, error) {
 		if err != nil {
 			return nil, errors.Join(err, f.Close())
 		}
-		timer := time.NewTimer(pause)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if !backoff.Sleep(ctx, n) {
 			return nil, errors.Join(lockWaitError(ctx, path), f.Close())
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/guard"
+	"github.com/leasenode/leasenode/holder/internal/retry"
 )
 
 // Guard reads and writes guarded objects. Its methods are safe for concurrent use.
@@ -55,26 +56,17 @@ func (g *Guard) Update(ctx context.Context, name string, token guard.Token, chan
 	if err := token.Validate(); err != nil {
 		return nil, err
 	}
-	for pause := minPause; ; pause = min(2*pause, maxPause) {
+	backoff := retry.Doubling(time.Millisecond, time.Second)
+	for n := 0; ; n++ {
 		body, err := g.tryUpdate(ctx, name, token, change)
 		if !errors.Is(err, ErrChanged) {
 			return body, err
 		}
-		timer := time.NewTimer(pause)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if !backoff.Sleep(ctx, n) {
 			return nil, fmt.Errorf("%w: gave up without writing: %w", err, context.Cause(ctx))
 		}
 	}
 }
-
-// Pauses before another try to write an object that somebody else has written meanwhile.
-const (
-	minPause = time.Millisecond
-	maxPause = time.Second
-)
 
 func (g *Guard) tryUpdate(ctx context.Context, name string, token guard.Token, change func([]byte) ([]byte, error)) ([]byte, error) {
 	object, err := g.bucket.Get(ctx, name)

@@ -12,12 +12,45 @@ import (
 const (
 	// MinAttempt is the shortest attempt that is worth making.
 	MinAttempt = 50 * time.Millisecond
-	// MaxPause is the longest pause between two attempts of a call. Pauses grow slowly, so that
-	// they add only a fraction to an outage: a leader is replaced within 20 to 300 ms.
-	MaxPause    = 500 * time.Millisecond
-	firstPause  = 5 * time.Millisecond
-	pauseGrowth = 1.2
+	// InitialDelay and MaxDelay limit the backoff between the attempts of a call.
+	InitialDelay = 5 * time.Millisecond
+	MaxDelay     = 500 * time.Millisecond
 )
+
+// Backoff is an exponential backoff with jitter. It is stateless: the caller counts the retries.
+type Backoff struct {
+	Initial, Max time.Duration
+	// Multiplier is the growth per retry, at least 1.
+	Multiplier float64
+	// Jitter is the largest fraction by which a delay is randomly shortened, from 0 to 1. It keeps
+	// clients that failed together from retrying together.
+	Jitter float64
+}
+
+// Doubling returns a backoff that doubles from initial up to limit, with 50% jitter.
+func Doubling(initial, limit time.Duration) Backoff {
+	return Backoff{Initial: initial, Max: limit, Multiplier: 2, Jitter: 0.5}
+}
+
+// Delay returns the delay before retry n, counting from 0.
+func (b Backoff) Delay(n int) time.Duration {
+	ceiling := b.ceiling(n)
+	return ceiling - time.Duration(rand.Float64()*b.Jitter*float64(ceiling))
+}
+
+// ceiling is Delay without jitter.
+func (b Backoff) ceiling(n int) time.Duration {
+	return time.Duration(min(float64(b.Max), float64(b.Initial)*math.Pow(b.Multiplier, float64(n))))
+}
+
+// Sleep waits for Delay(n). It returns false if ctx ends first.
+func (b Backoff) Sleep(ctx context.Context, n int) bool { return Sleep(ctx, b.Delay(n)) }
+
+// callBackoff is the backoff for calls to the cluster. It grows slowly, so that it adds only a
+// fraction to an outage: a leader is replaced within 20 to 300 ms.
+func callBackoff() Backoff {
+	return Backoff{Initial: InitialDelay, Max: MaxDelay, Multiplier: 1.2, Jitter: 0.5}
+}
 
 // Bulk reports whether a request for that many leases is so expensive that duplicates and quick
 // retries could overload a cluster.
@@ -31,39 +64,24 @@ func TimeLeft(ctx context.Context) time.Duration {
 	return math.MaxInt64
 }
 
-// NextPause returns the pause before attempt n+1. It has jitter, so that clients that failed
-// together do not return together.
+// CallDelay returns the delay before retry n of a call to the cluster, counting from 0.
 //
 // It leaves at least [MinAttempt] before the deadline of ctx for a last attempt. If there is less, it
 // returns false: the outcome of an attempt without time for a response would be unknown.
-func NextPause(ctx context.Context, n int) (time.Duration, bool) {
+func CallDelay(ctx context.Context, n int) (time.Duration, bool) {
 	left := TimeLeft(ctx) - MinAttempt
-	return min(left, jitter(maxPauseFor(n))), left >= firstPause
+	return min(left, callBackoff().Delay(n)), left >= InitialDelay
 }
 
-// Pause waits for [NextPause]. If there is no time for another attempt, it waits for the end of ctx.
+// Wait waits for [CallDelay]. If there is no time for another attempt, it waits for the end of ctx.
 // It returns false if ctx has ended.
-func Pause(ctx context.Context, n int) bool {
-	wait, ok := NextPause(ctx, n)
+func Wait(ctx context.Context, n int) bool {
+	wait, ok := CallDelay(ctx, n)
 	if !ok {
 		<-ctx.Done()
 	}
 	return ok && Sleep(ctx, wait)
 }
-
-// maxPauseFor returns the longest pause before attempt n+1.
-func maxPauseFor(n int) time.Duration {
-	return time.Duration(min(float64(MaxPause), float64(firstPause)*math.Pow(pauseGrowth, float64(n))))
-}
-
-// Backoff returns the pause after so many failures. It doubles with each, up to limit, and has
-// jitter.
-func Backoff(failures int, limit time.Duration) time.Duration {
-	return jitter(min(limit, firstPause<<min(failures, 10)))
-}
-
-// jitter returns a random duration between half of most and most.
-func jitter(most time.Duration) time.Duration { return most/2 + rand.N(most/2) }
 
 // Requested returns the retry delay that the server requested in err, plus up to 50% jitter, or 0.
 func Requested(err error) time.Duration {

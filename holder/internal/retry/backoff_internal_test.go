@@ -5,20 +5,34 @@ import (
 	"time"
 )
 
-// The pauses are short while a leader that died is being replaced, and grow from then on:
+// The delays are short while a leader that died is being replaced, and grow from then on:
 // clients must not press a cluster that has no leader.
-func TestPausesAreShortFirstAndGrow(t *testing.T) {
+func TestCallBackoffGrowsSlowly(t *testing.T) {
 	var elapsed time.Duration
-	for n := 0; maxPauseFor(n) < MaxPause; n++ {
-		pause := maxPauseFor(n)
-		if elapsed > 3*time.Second || pause > firstPause+elapsed/4 {
-			t.Fatalf("a pause of %v after %v", pause, elapsed)
+	for n := 0; callBackoff().ceiling(n) < MaxDelay; n++ {
+		delay := callBackoff().ceiling(n)
+		if elapsed > 3*time.Second || delay > InitialDelay+elapsed/4 {
+			t.Fatalf("a delay of %v after %v", delay, elapsed)
 		}
-		elapsed += pause
+		elapsed += delay
 	}
 	for n := range 1000 {
-		if got := maxPauseFor(n); got <= 0 || got > MaxPause {
-			t.Errorf("before try %d: %v", n+2, got)
+		if got := callBackoff().ceiling(n); got <= 0 || got > MaxDelay {
+			t.Errorf("before attempt %d: %v", n+2, got)
+		}
+	}
+}
+
+func TestDoublingHasJitterWithinItsLimits(t *testing.T) {
+	b := Doubling(time.Second, time.Minute)
+	for n, ceiling := range map[int]time.Duration{0: time.Second, 3: 8 * time.Second, 6: time.Minute, 1 << 30: time.Minute} {
+		lowest, highest := b.Delay(n), b.Delay(n)
+		for range 1000 {
+			d := b.Delay(n)
+			lowest, highest = min(lowest, d), max(highest, d)
+		}
+		if lowest < ceiling/2 || highest > ceiling || highest-lowest < ceiling/4 {
+			t.Errorf("retry %d: delays from %v to %v, want a spread over %v to %v", n, lowest, highest, ceiling/2, ceiling)
 		}
 	}
 }
