@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -13,16 +12,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// The examples run on a store in memory, as your own tests can. A real program has
-// instead:
-//
-//	store, err := client.Dial([]string{"10.0.0.1:7201", "10.0.0.2:7201", "10.0.0.3:7201"})
-func store() lease.Store { return leasetest.NewMemory(lease.NewSystemClock()) }
-
-// Own one tenant: acquire it when it is free, look before every act, give it back.
+// Acquire a key, check the lease before each action, and release it.
 func ExampleHolder_Acquire() {
 	ctx := context.Background()
-	h, err := holder.New(store(), holder.Config{Owner: "replica-1", TTL: 10 * time.Second})
+	store := leasetest.NewMemory(lease.NewSystemClock()) // in production, use client.Dial
+	h, err := holder.New(store, holder.Config{Owner: "replica-1", TTL: 10 * time.Second})
 	if err != nil {
 		panic(err)
 	}
@@ -30,7 +24,7 @@ func ExampleHolder_Acquire() {
 
 	l, err := h.Acquire(ctx, "tenants/acme")
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
-		fmt.Println("go to", held.Record.Owner)
+		fmt.Println("owned by", held.Record.Owner)
 		return
 	}
 	if err != nil {
@@ -54,21 +48,20 @@ func ExampleHolder_Acquire() {
 	// LEASE_HELD
 }
 
-// Leader election: any number of replicas call Run; the work runs in one at a time, and
-// in another when that one is gone.
+// Leader election: every replica calls Run, and the work runs in one at a time.
 func ExampleHolder_Run() {
-	s := store()
+	store := leasetest.NewMemory(lease.NewSystemClock()) // in production, use client.Dial
 	var replicas sync.WaitGroup
 	for i := range 3 {
 		replicas.Go(func() {
-			h, err := holder.New(s, holder.Config{Owner: fmt.Sprintf("replica-%d", i), TTL: time.Second})
+			h, err := holder.New(store, holder.Config{Owner: fmt.Sprintf("replica-%d", i), TTL: time.Second})
 			if err != nil {
 				panic(err)
 			}
 			defer h.Close()
 			lead := func(ctx context.Context, l *holder.Lease) error {
-				fmt.Println("leading in term", l.Epoch())
-				return nil // a real one goes on until ctx ends
+				fmt.Println("leading with epoch", l.Epoch())
+				return nil // real work runs until ctx ends
 			}
 			if err := h.Run(context.Background(), "scheduler/leader", lead, holder.WithReacquire()); err != nil {
 				fmt.Println(err)
@@ -77,23 +70,23 @@ func ExampleHolder_Run() {
 	}
 	replicas.Wait()
 	// Output:
-	// leading in term 1
-	// leading in term 2
-	// leading in term 3
+	// leading with epoch 1
+	// leading with epoch 2
+	// leading with epoch 3
 }
 
-// Own many shards: one holder for all of them; their renewals travel together. Package
-// shards divides them among replicas that come and go.
+// One holder can own many keys, and renews them in batches. To rebalance keys as replicas join and
+// leave, use package shards.
 func ExampleHolder_shards() {
 	ctx := context.Background()
-	s := store()
+	store := leasetest.NewMemory(lease.NewSystemClock()) // in production, use client.Dial
 	var replicas []*holder.Holder
 	for _, name := range []string{"replica-1", "replica-2"} {
-		h := replica(s, name)
+		h := replica(store, name)
 		defer h.Close()
 		replicas = append(replicas, h)
 	}
-	// Each takes what is free, up to its share.
+	// Each replica acquires free keys, up to its share.
 	const shards, share = 16, 8
 	for _, h := range replicas {
 		var mine []*holder.Lease
@@ -115,7 +108,7 @@ func ExampleHolder_shards() {
 	// from shards/08 to shards/15
 }
 
-// accounts stands for a table in a database:
+// accounts simulates a database table:
 //
 //	CREATE TABLE accounts (id text PRIMARY KEY, balance int, token bigint)
 type accounts struct {
@@ -123,7 +116,7 @@ type accounts struct {
 	token   uint64
 }
 
-// update stands for
+// update simulates
 //
 //	UPDATE accounts SET balance = $1, token = $2 WHERE id = $3 AND token <= $2
 //
@@ -136,109 +129,53 @@ func (a *accounts) update(balance int, token uint64) int {
 	return 1
 }
 
-// Protect a table with the token: a write of a former owner that comes late, however
-// late, changes no row.
+// Use the epoch as a fencing token, so that a delayed write from a former owner has no effect.
+// Package guard implements this for common resources.
 func ExampleLease_Epoch_sqlTable() {
 	ctx := context.Background()
-	s := store()
+	store := leasetest.NewMemory(lease.NewSystemClock()) // in production, use client.Dial
 	var table accounts
 	write := func(l *holder.Lease, balance int) {
 		if table.update(balance, l.Epoch()) == 0 {
-			fmt.Println(l.Owner(), "is not the owner any more: nothing was written")
+			fmt.Println(l.Owner(), "is no longer the owner: nothing was written")
 			return
 		}
 		fmt.Println(l.Owner(), "wrote", table.balance)
 	}
 
-	h1, h2 := replica(s, "replica-1"), replica(s, "replica-2")
+	h1, h2 := replica(store, "replica-1"), replica(store, "replica-2")
 	defer h1.Close()
 	defer h2.Close()
 	first, _ := h1.Acquire(ctx, "accounts/7")
 	write(first, 100)
-	_ = first.Release(ctx) // or it died, or was stopped, or cut off
+	_ = first.Release(ctx) // or the lease expires during a pause or partition
 	second, _ := h2.Acquire(ctx, "accounts/7")
 	write(second, 70)
-	write(first, 120) // it was on its way all the time
+	write(first, 120) // a delayed write
 	// Output:
 	// replica-1 wrote 100
 	// replica-2 wrote 70
-	// replica-1 is not the owner any more: nothing was written
+	// replica-1 is no longer the owner: nothing was written
 }
 
-func replica(s lease.Store, owner string) *holder.Holder {
-	h, err := holder.New(s, holder.Config{Owner: owner, TTL: 10 * time.Second})
+func replica(store lease.Store, owner string) *holder.Holder {
+	h, err := holder.New(store, holder.Config{Owner: owner, TTL: 10 * time.Second})
 	if err != nil {
 		panic(err)
 	}
 	return h
 }
 
-// bucket stands for an object store that can put an object only if none of that name is
-// there (If-None-Match: *).
-type bucket map[string]string
-
-func (b bucket) putIfAbsent(name, body string) bool {
-	if _, taken := b[name]; taken {
-		return false
-	}
-	b[name] = body
-	return true
-}
-
-func (b bucket) list() []string {
-	var names []string
-	for name := range b {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
-}
-
-// Protect an object store, which compares no tokens: put the token into the names, zero
-// padded, first of all. A new owner begins with an object that seals what came before;
-// readers take what is of the highest epoch, and for each epoch before that only what
-// the sealing object lists.
-func ExampleLease_Epoch_objectStore() {
-	ctx := context.Background()
-	s := store()
-	b := bucket{}
-	name := func(l *holder.Lease, sequence int) string {
-		return fmt.Sprintf("%020d/%06d", l.Epoch(), sequence)
-	}
-
-	h1, h2 := replica(s, "replica-1"), replica(s, "replica-2")
-	defer h1.Close()
-	defer h2.Close()
-	first, _ := h1.Acquire(ctx, "accounts/7")
-	b.putIfAbsent(name(first, 0), fmt.Sprint("seal of ", b.list()))
-	b.putIfAbsent(name(first, 1), "open account")
-	_ = first.Release(ctx)
-
-	second, _ := h2.Acquire(ctx, "accounts/7")
-	b.putIfAbsent(name(second, 0), fmt.Sprint("seal of ", b.list()))
-	b.putIfAbsent(name(first, 2), "a late write") // not in the seal: nobody reads it
-	b.putIfAbsent(name(second, 1), "close account")
-	for _, object := range b.list() {
-		fmt.Println(object[15:], b[object])
-	}
-	// Output:
-	// 00001/000000 seal of []
-	// 00001/000001 open account
-	// 00001/000002 a late write
-	// 00002/000000 seal of [00000000000000000001/000000 00000000000000000001/000001]
-	// 00002/000001 close account
-}
-
-// Give the time that is left to a call that must not outlast the lease, and end the
-// process if work does not heed its context.
+// Limit a call to the time left on the lease, and exit if the work ignores its context.
 func ExampleWithHardDeadline() {
-	h, err := holder.New(store(), holder.Config{Owner: "replica-1", TTL: 10 * time.Second})
+	store := leasetest.NewMemory(lease.NewSystemClock()) // in production, use client.Dial
+	h, err := holder.New(store, holder.Config{Owner: "replica-1", TTL: 10 * time.Second})
 	if err != nil {
 		panic(err)
 	}
 	defer h.Close()
 	exit := holder.WithHardDeadline(func(l *holder.Lease) {
-		panic(fmt.Sprintf("still working for %s, which is not ours any more", l.Key())) // or os.Exit(1)
+		panic(fmt.Sprintf("work on %s outlived its lease", l.Key())) // or os.Exit(1)
 	})
 	err = h.Run(context.Background(), "batch/nightly", func(ctx context.Context, l *holder.Lease) error {
 		call, cancel := context.WithTimeout(ctx, l.Remaining())
@@ -247,4 +184,46 @@ func ExampleWithHardDeadline() {
 	}, exit)
 	fmt.Println(err)
 	// Output: <nil>
+}
+
+// Shutdown releases all leases, so that the next owner need not wait for them to expire.
+func ExampleHolder_Shutdown() {
+	ctx := context.Background()
+	store := leasetest.NewMemory(lease.NewSystemClock()) // in production, use client.Dial
+	h, err := holder.New(store, holder.Config{Owner: "replica-1", TTL: 10 * time.Second})
+	if err != nil {
+		panic(err)
+	}
+	l, err := h.Await(ctx, "orders/7")
+	if err != nil {
+		panic(err)
+	}
+	err = h.Shutdown(ctx)
+	if err != nil {
+		panic(err)
+	}
+	fmt.Println("held:", l.Held(), "released:", h.Stats().Released)
+	// Output: held: false released: 1
+}
+
+// A semaphore with two slots.
+func ExampleWithSlots() {
+	store := leasetest.NewMemory(lease.NewSystemClock()) // in production, use client.Dial
+	h, err := holder.New(store, holder.Config{Owner: "replica-1", TTL: 10 * time.Second})
+	if err != nil {
+		panic(err)
+	}
+	defer h.Close()
+	for range 3 {
+		l, err := h.Acquire(context.Background(), "exports", holder.WithSlots(2))
+		if err != nil {
+			fmt.Println(lease.CodeOf(err))
+			continue
+		}
+		fmt.Println(l.Key())
+	}
+	// Output:
+	// exports/0
+	// exports/1
+	// LEASE_HELD
 }

@@ -87,6 +87,21 @@ func startInBubble(t *testing.T, n int, store lease.Store, options ...client.Opt
 
 // serveNode serves b on l until the test ends.
 func serveNode(t *testing.T, l net.Listener, b *backend) *backend {
+	t.Cleanup(b.serve(l))
+	return b
+}
+
+// startExampleCluster runs a single node for the examples.
+func startExampleCluster() (endpoints []string, stop func()) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		panic(err)
+	}
+	b := &backend{id: "a", addr: l.Addr().String(), store: leasetest.NewMemory(lease.NewSystemClock())}
+	return []string{b.addr}, b.serve(l)
+}
+
+func (b *backend) serve(l net.Listener) (stop func()) {
 	b.leader = wire.Leader{ID: b.id, APIAddr: b.addr}
 	b.server = grpc.NewServer(grpc.UnaryInterceptor(b.intercept), grpc.WaitForHandlers(true), grpc.MaxConcurrentStreams(maxStreams),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}))
@@ -94,8 +109,7 @@ func serveNode(t *testing.T, l net.Listener, b *backend) *backend {
 	leasepb.RegisterClusterServiceServer(b.server, b)
 	served := make(chan struct{})
 	go func() { defer close(served); _ = b.server.Serve(l) }()
-	t.Cleanup(func() { b.server.Stop(); <-served })
-	return b
+	return func() { b.server.Stop(); <-served }
 }
 
 // startCluster runs n nodes on one store, the first of which leads.

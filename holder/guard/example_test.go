@@ -12,11 +12,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// A write of a former owner that comes late, however late, is refused. This guard is in memory;
-// those of packages fileguard, sqlguard and objectguard remember tokens with the data.
+// A guard rejects a delayed write from a former owner. This one is in memory; fileguard, sqlguard
+// and objectguard store tokens with the data.
 func Example() {
 	ctx := context.Background()
-	store := leasetest.NewMemory(lease.NewSystemClock()) // a real program has client.Dial
+	store := leasetest.NewMemory(lease.NewSystemClock()) // in production, use client.Dial
 	resource := guardtest.NewMemory()
 	write := func(l *holder.Lease, balance int) {
 		err := resource.Do(ctx, guard.TokenOf(l), func(context.Context) error {
@@ -30,10 +30,10 @@ func Example() {
 
 	first := own(ctx, store, "replica-1")
 	write(first, 100)
-	_ = first.Release(ctx) // or it was stopped, or cut off, and the lease has ended
+	_ = first.Release(ctx) // or the lease expires during a pause or partition
 	second := own(ctx, store, "replica-2")
 	write(second, 70)
-	write(first, 120) // it was on its way all the time
+	write(first, 120) // a delayed write
 	// Output:
 	// replica-1 writes 100
 	// replica-2 writes 70
@@ -52,9 +52,8 @@ func own(ctx context.Context, store lease.Store, owner string) *holder.Lease {
 	return l
 }
 
-// Guard a log, such as a topic of Kafka, which takes whatever it is sent: each record has the token
-// of its writer, and every reader applies the rule. They all see the same order, so they all ignore
-// the same records.
+// To guard a log that accepts any write, such as a Kafka topic, store the writer's token in each
+// record and check it in the readers. They all see the same order, so they ignore the same records.
 func ExampleToken_CheckAgainst_log() {
 	type record struct {
 		token guard.Token // in the headers of the record
@@ -63,7 +62,7 @@ func ExampleToken_CheckAgainst_log() {
 	topic := []record{
 		{guard.Token{Key: "orders/7", Epoch: 1}, "opened"},
 		{guard.Token{Key: "orders/7", Epoch: 2}, "paid"},
-		{guard.Token{Key: "orders/7", Epoch: 1}, "cancelled"}, // late
+		{guard.Token{Key: "orders/7", Epoch: 1}, "canceled"}, // late
 		{guard.Token{Key: "orders/7", Epoch: 2}, "shipped"},
 	}
 	newest := map[string]uint64{} // saved together with the reader's offset
@@ -78,6 +77,6 @@ func ExampleToken_CheckAgainst_log() {
 	// Output:
 	// opened
 	// paid
-	// ignored: cancelled
+	// ignored: canceled
 	// shipped
 }

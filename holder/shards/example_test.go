@@ -12,24 +12,21 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// Two replicas divide eight tenants; when one stops, the other has them all. They run on a
-// store in memory here, as your own tests can. A real program has instead:
-//
-//	store, err := client.Dial([]string{"10.0.0.1:7201", "10.0.0.2:7201", "10.0.0.3:7201"})
+// Two replicas share eight tenants. When one stops, the other takes over.
 func Example() {
-	store := leasetest.NewMemory(lease.NewSystemClock())
+	store := leasetest.NewMemory(lease.NewSystemClock()) // in production, use client.Dial
 	tenants := []string{"acme", "bolt", "core", "dash", "echo", "flux", "gate", "hive"}
 
 	var working sync.Map // the tenants that have an owner
 	work := func(ctx context.Context, l *holder.Lease) error {
-		// A real one goes on like this, and has the resource check the token:
+		// Real work checks the lease and passes the epoch to the resource:
 		//	for { if err := l.Check(); err != nil { return err }; write(ctx, l.Epoch()) }
 		working.Store(l.Key(), l.Owner())
 		defer working.Delete(l.Key())
-		<-ctx.Done() // the key goes to another replica, the lease is over, or we stop
+		<-ctx.Done() // the key moves, the lease is fenced, or the replica stops
 		return context.Cause(ctx)
 	}
-	owners := func(keys int) map[any]int { // waits until so many have one
+	owners := func(keys int) map[any]int { // waits until that many keys are owned
 		for {
 			n, by := 0, map[any]int{}
 			working.Range(func(_, owner any) bool { n++; by[owner]++; return true })

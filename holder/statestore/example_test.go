@@ -14,11 +14,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// Each replica that owns the account begins with what the one before has published, and acknowledges a
-// deposit once it is published, too.
+// Each owner restores its predecessor's checkpoint, and acknowledges a deposit only after
+// publishing it.
 func Example() {
-	// A real program has client.Dial in place of this store in memory, and a directory that all replicas
-	// mount, or a bucket.
+	// In production, use client.Dial, and a shared directory or a bucket.
 	var leases lease.Store = leasetest.NewMemory(lease.NewSystemClock())
 	dir, err := os.MkdirTemp("", "example")
 	if err != nil {
@@ -41,17 +40,17 @@ func Example() {
 				return err
 			}
 		}
-		fmt.Println(l.Owner(), "begins with", balance)
+		fmt.Println(l.Owner(), "starts with", balance)
 
 		err = state.Publish(ctx, fmt.Append(nil, balance+5))
 		if failed, ok := errors.AsType[*statestore.PublishError](err); ok && failed.Outcome != statestore.NotPublished {
-			fmt.Println("the deposit may be there, or not") // say so, and let the client look later
+			fmt.Println("outcome unknown") // the client must check later
 		}
 		if err != nil {
 			return err
 		}
 		fmt.Println("deposited 5")
-		return state.GarbageCollect(ctx) // the checkpoints that are not needed any more
+		return state.GarbageCollect(ctx) // deletes old checkpoints
 	}
 	for _, owner := range []string{"replica-1", "replica-2"} {
 		h, err := holder.New(leases, holder.Config{Owner: owner, TTL: 10 * time.Second})
@@ -64,8 +63,8 @@ func Example() {
 		h.Close()
 	}
 	// Output:
-	// replica-1 begins with 0
+	// replica-1 starts with 0
 	// deposited 5
-	// replica-2 begins with 5
+	// replica-2 starts with 5
 	// deposited 5
 }

@@ -29,8 +29,8 @@ func Example() {
 	// organization_id is "../etc": it must be 1 to 63 of a-z, 0-9 and -, not beginning with -
 }
 
-// From who somebody is to the directory of their state, which this replica alone writes to. A real
-// program has a client of a cluster as its store: client.Dial in holder/client.
+// Derive a tenant ID, acquire the tenant's lease, and locate its state directory. In production,
+// use client.Dial as the store.
 func Example_ownATenant() {
 	ctx := context.Background()
 	h, err := holder.New(leasetest.NewMemory(lease.NewSystemClock()), holder.Config{Owner: "replica-1", TTL: 10 * time.Second})

@@ -10,8 +10,7 @@ import (
 	"github.com/leasenode/leasenode/holder/guard/fileguard"
 )
 
-// The tokens are in a directory beside the data. In a program, the token is guard.TokenOf(l), of a
-// lease.
+// Store the tokens in a directory next to the data. In production, pass guard.TokenOf(l).
 func ExampleGuard_Do() {
 	ctx := context.Background()
 	dir, err := os.MkdirTemp("", "orders")

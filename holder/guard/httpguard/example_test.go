@@ -12,9 +12,8 @@ import (
 	"github.com/leasenode/leasenode/holder/guard/httpguard"
 )
 
-// The service knows which key protects what a request changes. Its clients send the token of their
-// lease, which is guard.TokenOf(l) in a program. A service that outlives its process has a guard
-// that does, too, such as one of package fileguard.
+// The service maps each request to a key, and clients send their tokens. In production, use a
+// durable guard such as fileguard, and send guard.TokenOf(l).
 func ExampleHandler() {
 	service := httptest.NewServer(httpguard.Handler{
 		Guard: guardtest.NewMemory(),

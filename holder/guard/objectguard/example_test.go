@@ -9,8 +9,8 @@ import (
 	"github.com/leasenode/leasenode/holder/guard/objectguard"
 )
 
-// A new owner claims the object first. From then on what it has read is final. In a program, the
-// tokens are guard.TokenOf(l), of leases, and the bucket is that of your store.
+// A new owner claims the object first, so that former owners cannot change what it has read. In
+// production, use your own bucket and guard.TokenOf(l).
 func ExampleGuard_Claim() {
 	ctx := context.Background()
 	g := objectguard.New(guardtest.NewBucket())
@@ -19,7 +19,7 @@ func ExampleGuard_Claim() {
 	fmt.Println(g.Write(ctx, "orders/7", first, []byte("opened")))
 	state, err := g.Claim(ctx, "orders/7", second)
 	fmt.Println(string(state), err)
-	fmt.Println(g.Write(ctx, "orders/7", first, []byte("cancelled"))) // it was on its way all the time
+	fmt.Println(g.Write(ctx, "orders/7", first, []byte("canceled"))) // a delayed write
 	fmt.Println(g.Write(ctx, "orders/7", second, append(state, ", paid"...)))
 	// Output:
 	// <nil>

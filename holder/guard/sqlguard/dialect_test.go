@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"testing"
 
 	"github.com/leasenode/leasenode/holder"
@@ -41,4 +42,10 @@ func ExampleDialect_Check() {
 		return tx.Commit()
 	}
 	_ = deposit
+}
+
+func ExampleDialect_Schema() {
+	fmt.Println(sqlguard.PostgreSQL.Schema())
+	// Output:
+	// CREATE TABLE IF NOT EXISTS leasenode_guard (lease_key text COLLATE "C" PRIMARY KEY, epoch bigint NOT NULL)
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/holder/statestore/statestoretest"
 )
 
-// Open a bucket, and have its service checked once, before any state is in it.
+// Open a bucket, and run the conformance suite once before storing state in it.
 func ExampleNew() {
 	ctx := context.Background()
 	all, err := blob.OpenBucket(ctx, "s3://company-data?region=eu-central-1")
