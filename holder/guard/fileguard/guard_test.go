@@ -185,7 +185,7 @@ func TestACorruptTokenIsNoMissingOne(t *testing.T) {
 			t.Errorf("%q: it writes", text)
 			return nil
 		})
-		if err == nil || !strings.Contains(err.Error(), files[0]) {
+		if err == nil || !strings.Contains(err.Error(), files[0]) || lease.CodeOf(err) != "" {
 			t.Errorf("%q: %v", text, err)
 		}
 	}

@@ -41,8 +41,9 @@ func readToken(path, key string) (uint64, error) {
 	return token.Epoch, nil
 }
 
+// corrupt does not wrap err: an InvalidError would blame the caller's token.
 func corrupt(path, key string, err error) error {
-	return fmt.Errorf("token file for %q is corrupt: %s: %w; replace its contents with the current lease's token, as {\"key\": ..., \"epoch\": ...}", key, path, err)
+	return fmt.Errorf("token file for %q is corrupt: %s: %v; replace its contents with the current lease's token, as {\"key\": ..., \"epoch\": ...}", key, path, err)
 }
 
 // writeToken replaces the token file at path. When it returns nil, the token is on disk. After a
