@@ -56,7 +56,7 @@ func TestTheLeaderLogsWhoHasChangedTheCluster(t *testing.T) {
 	}
 	for id, changes := range map[string]int{"n1": 2, "n2": 1} {
 		text := logs[id].String()
-		if strings.Count(text, "a client has changed the cluster") != changes || strings.Count(text, `identity="Zoë"`) != changes || strings.Contains(text, "mallory") || strings.Contains(text, "secret") {
+		if strings.Count(text, "administrative request") != changes || strings.Count(text, `identity="Zoë"`) != changes || strings.Contains(text, "mallory") || strings.Contains(text, "secret") {
 			t.Errorf("%s has logged\n%s", id, text)
 		}
 	}

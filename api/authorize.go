@@ -22,18 +22,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// authorizer refuses what the policy does not allow, at the node to which a client sends its
-// calls. Other nodes trust that node. It logs rejections and the calls of administrators.
+// authorizer enforces the policy on the node that receives a call from a client. Other nodes trust
+// that node. It logs denied and administrative calls.
 type authorizer struct {
 	control *access.Control
 	log     hclog.Logger
-	// rejections limits the lines about rejections.
+	// rejections rate-limits the log messages about denied calls.
 	rejections *rate.Sometimes
-	// recent gets the refused requests of batches, which no handler sees.
+	// recent records the denied requests of batches, which no handler sees.
 	recent *RejectionLog
 }
 
-// newAuthorizer returns nil for a node whose clients may do everything.
+// newAuthorizer returns nil if the node has no policy.
 func newAuthorizer(n Node) *authorizer {
 	if n.Access == nil {
 		return nil
@@ -52,17 +52,17 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 		if err := cmp.Or(checkRenewals(r), a.check(client, access.Requirement{})); err != nil {
 			return nil, err
 		}
-		allowed, rejected := allowedOf(ctx, a, client, r.GetRenewals())
+		allowed, rejected := filterAllowed(ctx, a, client, r.GetRenewals())
 		return handle(rejected.attachTo(ctx), &leasepb.BatchRenewRequest{Renewals: allowed, Compact: r.GetCompact() && len(rejected) == 0})
 	case *leasepb.BatchReleaseRequest:
 		if err := cmp.Or(checkReleases(r), a.check(client, access.Requirement{})); err != nil {
 			return nil, err
 		}
-		allowed, rejected := allowedOf(ctx, a, client, r.GetReleases())
+		allowed, rejected := filterAllowed(ctx, a, client, r.GetReleases())
 		return handle(rejected.attachTo(ctx), &leasepb.BatchReleaseRequest{Releases: allowed})
 	}
 	a.nameActor(client, request)
-	need := needOf(request)
+	need := requirementOf(request)
 	if acquire, ok := request.(*leasepb.AcquireRequest); ok && acquire.GetWaitMs() > 0 {
 		return a.whileAllowed(ctx, client, need, func(ctx context.Context) (any, error) { return handle(ctx, request) })
 	}
@@ -77,13 +77,13 @@ func (a *authorizer) unary(ctx context.Context, request any, info *grpc.UnarySer
 		return handle(ctx, request)
 	}
 	identity := a.control.Policy().Identity(client)
-	result, err := handle(withForwardedIdentity(ctx, identity), request)
+	response, err := handle(withForwardedIdentity(ctx, identity), request)
 	logChange(a.log, auditedCall{identity, info.FullMethod, request, err})
-	return result, err
+	return response, err
 }
 
-// whileAllowed runs a call that waits, which ends when client may no longer do what needs n: it
-// would get the key long after the right was taken away.
+// whileAllowed runs a waiting call, and cancels it when client no longer meets n. Otherwise the
+// client could be granted a key long after its permission was revoked.
 func (a *authorizer) whileAllowed(ctx context.Context, client access.Credentials, n access.Requirement, call func(context.Context) (any, error)) (any, error) {
 	ctx, release, err := a.control.While(ctx, client, n)
 	if err != nil {
@@ -91,16 +91,16 @@ func (a *authorizer) whileAllowed(ctx context.Context, client access.Credentials
 		return nil, err
 	}
 	defer release()
-	result, err := call(ctx)
-	// It may have been granted the key just then: that is for the client to know.
+	response, err := call(ctx)
+	// The client must learn of a grant that raced with the revocation.
 	if cause := context.Cause(ctx); lease.CodeOf(cause) != "" && err != nil && lease.CodeOf(err) != lease.CodeOutcomeUnknown {
 		a.logRejection(cause)
 		return nil, cause
 	}
-	return result, err
+	return response, err
 }
 
-// nameActor puts the identity of the client into a request that says who does it.
+// nameActor sets the request's "by" field to the client's identity.
 func (a *authorizer) nameActor(client access.Credentials, request any) {
 	identity := []byte(a.control.Policy().Identity(client))
 	switch r := request.(type) {
@@ -111,7 +111,7 @@ func (a *authorizer) nameActor(client access.Credentials, request any) {
 	}
 }
 
-// checkKeys returns an error unless client may do what needs n with each of the keys.
+// checkKeys returns an error unless client meets n for every key.
 func (a *authorizer) checkKeys(client access.Credentials, n access.Requirement, keys [][]byte) error {
 	for _, key := range keys {
 		n.Key = string(key)
@@ -122,7 +122,7 @@ func (a *authorizer) checkKeys(client access.Credentials, n access.Requirement, 
 	return nil
 }
 
-// check returns an error unless client may do what needs n.
+// check returns an error unless client meets n.
 func (a *authorizer) check(client access.Credentials, n access.Requirement) error {
 	err := a.control.Policy().Check(client, n)
 	switch {
@@ -135,11 +135,11 @@ func (a *authorizer) check(client access.Credentials, n access.Requirement) erro
 }
 
 func (a *authorizer) logRejection(err error, more ...any) {
-	a.rejections.Do(func() { a.log.Warn("a client was refused", append([]any{"error", err}, more...)...) })
+	a.rejections.Do(func() { a.log.Warn("access denied", append([]any{"error", err}, more...)...) })
 }
 
-// needOf returns what a call needs.
-func needOf(request any) access.Requirement {
+// requirementOf returns the permission that a request requires.
+func requirementOf(request any) access.Requirement {
 	switch r := request.(type) {
 	case *leasepb.AcquireRequest:
 		return holding(r)
@@ -168,12 +168,12 @@ func needOf(request any) access.Requirement {
 		return access.Requirement{Permission: access.Evict}
 	case *leasepb.StatusRequest, *leasepb.GetSettingsRequest:
 		return access.Requirement{}
-	default: // what changes the cluster, and whatever is not known here
+	default: // cluster changes, and any request type not listed here
 		return access.Requirement{Permission: access.Admin}
 	}
 }
 
-// holdingRequest is a request for a lease of an owner.
+// holdingRequest is a request that names a key and an owner.
 type holdingRequest interface {
 	GetKey() []byte
 	GetOwner() []byte
@@ -187,7 +187,7 @@ func holding(r holdingRequest) access.Requirement {
 	return n
 }
 
-// watch runs serve with a stream that ends when its client may no longer watch what r asks for.
+// watch runs serve with a stream that is canceled when the client loses permission for r.
 func (a *authorizer) watch(r lease.WatchRequest, stream grpc.ServerStreamingServer[leasepb.WatchResponse], serve func(grpc.ServerStreamingServer[leasepb.WatchResponse]) error) error {
 	if a == nil {
 		return serve(stream)
@@ -214,8 +214,8 @@ func (a *authorizer) watch(r lease.WatchRequest, stream grpc.ServerStreamingServ
 // so the client moves to a new stream without losing the calls in progress on the connection.
 const staleStreamGrace = 30 * time.Second
 
-// whileKnown closes conn once the policy no longer knows its client, as when its token was
-// replaced: the client then connects with the new one. The caller has to call release.
+// whileKnown closes conn when its credentials become invalid, for example after a token rotation,
+// so that the client reconnects with new ones. The caller must call release.
 func (a *authorizer) whileKnown(ctx context.Context, conn *clientConn) (release func(), err error) {
 	if a == nil || conn == nil {
 		return func() {}, nil
@@ -235,7 +235,7 @@ func (a *authorizer) whileKnown(ctx context.Context, conn *clientConn) (release 
 			}
 		}
 		if lease.CodeOf(context.Cause(ctx)) != "" {
-			_ = conn.Close() // it may have ended already
+			_ = conn.Close() // it may already be closed
 		}
 	})
 	return func() { stop(); close(released); done() }, nil
@@ -248,7 +248,7 @@ type streamWithContext struct {
 
 func (s *streamWithContext) Context() context.Context { return s.ctx }
 
-// clientOf returns what the client of a call has shown.
+// clientOf returns the credentials of a call.
 func clientOf(ctx context.Context) access.Credentials {
 	if conn := connOf(ctx); conn != nil && conn.identity != "" {
 		return access.Credentials{Certificate: conn.identity}
@@ -261,8 +261,8 @@ func clientOf(ctx context.Context) access.Credentials {
 	return access.Credentials{}
 }
 
-// identityIn returns the first URI of the client's certificate, as SPIFFE has it, or else its
-// common name.
+// identityIn returns the first URI of the client certificate, as in SPIFFE, or else its common
+// name.
 func identityIn(info credentials.AuthInfo) string {
 	secured, ok := info.(credentials.TLSInfo)
 	if !ok || len(secured.State.PeerCertificates) == 0 {
@@ -271,8 +271,8 @@ func identityIn(info credentials.AuthInfo) string {
 	return identityOf(secured.State.PeerCertificates[0])
 }
 
-// identityOf returns an empty identity, which nobody has, for a name that could pose as a URI or
-// an address, or that is no text: it would not fit into a message.
+// identityOf returns "", which matches no identity, for a common name that could impersonate a URI
+// or an address, or that is not printable text.
 func identityOf(certificate *x509.Certificate) string {
 	if len(certificate.URIs) > 0 {
 		return certificate.URIs[0].String()

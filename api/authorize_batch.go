@@ -8,12 +8,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// rejections are the results of those requests of a batch that are not allowed, by position.
+// rejections holds the results of the denied requests of a batch, by index.
 type rejections map[int]*leasepb.MutationResult
 
-// allowedOf returns the requests of a batch that are allowed. One that is not must not stop the
-// others: a holder renews all its leases with one batch.
-func allowedOf[R holdingRequest](ctx context.Context, a *authorizer, client access.Credentials, requests []R) (allowed []R, rejected rejections) {
+// filterAllowed splits a batch into allowed and denied requests. A denied request must not fail the
+// others, because a holder renews all its leases in one batch.
+func filterAllowed[R holdingRequest](ctx context.Context, a *authorizer, client access.Credentials, requests []R) (allowed []R, rejected rejections) {
 	client, rejected = a.control.Policy().Resolve(client), rejections{}
 	for i, r := range requests {
 		if err := a.check(client, holding(r)); err != nil {
@@ -28,8 +28,8 @@ func allowedOf[R holdingRequest](ctx context.Context, a *authorizer, client acce
 
 type rejectionsKey struct{}
 
-// attachTo returns the context for the allowed rest of the batch. Its handler has to insert the
-// rejections: a large answer is encoded before it comes back to the authorizer.
+// attachTo returns the context for the allowed requests. The handler must merge the rejections into
+// its results, because a large response is encoded before it returns to the authorizer.
 func (r rejections) attachTo(ctx context.Context) context.Context {
 	if len(r) == 0 {
 		return ctx
@@ -37,7 +37,7 @@ func (r rejections) attachTo(ctx context.Context) context.Context {
 	return context.WithValue(ctx, rejectionsKey{}, r)
 }
 
-// rejectionsOf returns what the authorizer has taken out of the batch of ctx.
+// rejectionsOf returns the requests that the authorizer removed from the batch of ctx.
 func rejectionsOf(ctx context.Context) rejections {
 	r, _ := ctx.Value(rejectionsKey{}).(rejections)
 	return r

@@ -40,33 +40,33 @@ type Member struct {
 	Role Role
 }
 
-// PendingNode is a node that asks to become a member.
+// PendingNode is a node that has requested to join.
 type PendingNode struct {
 	ID       string
 	PeerAddr string
 	APIAddr  string
 }
 
-// Consensus is the node's part in the cluster. All methods are safe for concurrent use. Those
-// without a context do not block.
+// Consensus is the node's interface to Raft. All methods are safe for concurrent use. Those without
+// a context do not block.
 type Consensus interface {
-	// Propose applies valid mutations, if this node leads. It returns an outcome for each, in
-	// order, which may be [lease.ErrOutcomeUnknown] or [lease.ErrUnavailable]. Its error is for
-	// the whole call: [lease.ErrUnavailable] or [*lease.ExhaustedError] if certainly none was
-	// applied, [lease.ErrOutcomeUnknown] if some may have been.
+	// Propose replicates and applies valid mutations on the leader. It returns one outcome for
+	// each, in order, which may be [lease.ErrOutcomeUnknown] or [lease.ErrUnavailable]. An error
+	// applies to the whole call: [lease.ErrUnavailable] or [*lease.ExhaustedError] if no mutation
+	// was applied, [lease.ErrOutcomeUnknown] if some may have been.
 	Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error)
-	// Wait applies an acquire as Propose does. While the key is held, it keeps the acquire in
-	// the queue for as long as the valid poll says, and then returns a [*lease.HeldError] with
-	// its position.
+	// Wait is Propose for a valid waiting acquire. While the key is held, the acquire stays in the
+	// wait queue for up to poll.Wait, and then fails with a [*lease.HeldError] that has its
+	// position.
 	Wait(ctx context.Context, poll lease.Poll) (lease.Result, error)
-	// ReleaseTo applies a release as Propose does, and hands the key over to the owner to. If
-	// to does not wait for the key, it returns a [*lease.NotWaitingError] and does nothing.
+	// ReleaseTo is Propose for a release that hands the key to the owner to. If to is not waiting,
+	// it returns a [*lease.NotWaitingError] and releases nothing.
 	ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error)
-	// Waiters returns a page of the queue for a key, or [lease.ErrUnavailable] if this node does
-	// not lead. It does not prove that it does.
+	// Waiters returns a page of a key's wait queue, or [lease.ErrUnavailable] if this node is not
+	// the leader. It does not confirm leadership.
 	Waiters(req lease.WaitersRequest) (lease.WaitersPage, error)
-	// ConfirmLeadership proves that this node led after the call began, so that a read of the
-	// state afterwards is linearizable. Without a proof it returns [lease.ErrUnavailable].
+	// ConfirmLeadership verifies that this node was the leader after the call began, which makes a
+	// subsequent read linearizable. Otherwise it returns [lease.ErrUnavailable].
 	ConfirmLeadership(ctx context.Context) error
 	// Reading returns the leader's reading of the cluster clock. It reports false if this node
 	// does not lead.
@@ -74,34 +74,32 @@ type Consensus interface {
 	// Tick writes a reading, taken after the call began, to the log, and returns when it is
 	// applied here.
 	Tick(ctx context.Context) error
-	// IsLeader reports whether this node leads and has opened its term. It does not prove it.
+	// IsLeader reports whether this node believes it is the leader and has opened its term.
 	IsLeader() bool
 	// Leader returns the leader as this node knows it, possibly itself.
 	Leader() Leader
-	// Term returns the present term.
+	// Term returns the current Raft term.
 	Term() uint64
-	// ClusterID returns the cluster's id.
+	// ClusterID returns the cluster ID.
 	ClusterID() string
-	// Members returns the latest configuration; while the cluster is being founded, its
-	// founders.
+	// Members returns the latest configuration, or the initial members during bootstrap.
 	Members() []Member
-	// Pending returns the nodes that ask to become members.
+	// Pending returns the nodes that have requested to join.
 	Pending() []PendingNode
-	// ChangeMember makes a change, which is valid, of the members, if this node leads, and
-	// returns when it is committed. Errors: [lease.ErrUnavailable], [*lease.MemberError],
-	// [lease.ErrOutcomeUnknown].
+	// ChangeMember applies a valid membership change on the leader, and returns when it is
+	// committed. Errors: [lease.ErrUnavailable], [*lease.MemberError], [lease.ErrOutcomeUnknown].
 	ChangeMember(ctx context.Context, c lease.MemberChange) error
-	// ChangeSettings changes settings of the state by their names, if this node leads, and
-	// returns all of them. Errors: those of ChangeMember, and [*lease.InvalidError].
+	// ChangeSettings changes the named settings on the leader, and returns all settings. Errors:
+	// those of ChangeMember, and [*lease.InvalidError].
 	ChangeSettings(ctx context.Context, changes map[string]uint64) (map[string]uint64, error)
-	// Restore takes one step of a restore from a backup, if this node leads. Errors: those of
-	// ChangeSettings, and [*lease.RestoreError].
+	// Restore applies one restore step on the leader. Errors: those of ChangeSettings, and
+	// [*lease.RestoreError].
 	Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error)
-	// MissingPeers returns the founders that have not answered yet while the cluster is being
-	// founded, and nothing afterwards.
+	// MissingPeers returns the initial members that have not responded yet. It is empty after
+	// bootstrap.
 	MissingPeers() []string
-	// Mismatches returns, while the cluster is being founded, the settings in which other
-	// founders differ from this node, so that they cannot found it together.
+	// Mismatches describes the configuration differences between initial members that prevent
+	// bootstrap.
 	Mismatches() []string
 }
 
@@ -111,21 +109,21 @@ type State interface {
 	Get(key string) (query.View, error)
 	List(q query.List) (query.ListView, error)
 	History(q query.History) (query.HistoryView, error)
-	// Clock returns the cluster clock and the latest end of any lease so far.
+	// Clock returns the cluster clock and the latest expiry of any lease so far.
 	Clock() (now, latestEnd lease.Instant)
 	AppliedIndex() uint64
 	// RestoredFrom reports whether a finished restore made this cluster a successor of that one.
 	RestoredFrom(clusterID string) bool
 	// Keys returns the number of keys that have a record.
 	Keys() uint64
-	// Settings returns the settings of the state by their names.
+	// Settings returns the cluster settings by name.
 	Settings() map[string]uint64
-	// MaxKeys returns the limit of keys; 0 while it is not known yet.
+	// MaxKeys returns the key limit, or 0 if it is not known yet.
 	MaxKeys() uint64
 	// Restoring reports whether acquires are rejected because of a restore. holdOff is the time
 	// left, or 0 while the restore is unfinished.
 	Restoring() (holdOff time.Duration, restoring bool)
-	// Digests returns the kept digests, in the order of their indexes.
+	// Digests returns the retained state digests, sorted by index.
 	Digests() []query.Digest
 	// EventLog returns the events of this state; nil if there is none yet.
 	EventLog() EventLog
@@ -142,54 +140,53 @@ type Backend struct {
 
 // Peers reaches the other nodes over the peer port.
 type Peers interface {
-	// Conn returns the connection to the node of that id, which need not be up. It belongs to
-	// the Peers and is made with [callstream.DialOptions]. An error means that nothing can be
-	// sent. Conn is safe for concurrent use.
+	// Conn returns the connection to a node, which may be down. Peers owns the connection and dials
+	// it with [callstream.DialOptions]. After an error nothing was sent. Conn is safe for
+	// concurrent use.
 	Conn(id string) (grpc.ClientConnInterface, error)
 }
 
 // Node configures the servers of one node. Credentials, Access, Backup, Watch, Limits,
 // ResponseBudget, OnMismatch, LeaderChanged, Condition, Stalled and Trace are optional.
 type Node struct {
-	// ID is the node's name, APIAddr the address that clients are told.
+	// ID is the node ID, and APIAddr its advertised client address.
 	ID      string
 	APIAddr string
-	// Version is the version of the program.
+	// Version is the version of the binary.
 	Version string
-	// TestClock says that the cluster clock stands still until a test moves it.
+	// TestClock is set if the cluster clock advances only on request.
 	TestClock bool
-	// WebAddr is where clients reach the HTTP interface; empty without one.
+	// WebAddr is the advertised address of the HTTP API; empty if it is disabled.
 	WebAddr string
-	// Backend returns the present backend. It is replaced once, when a starting node joins its
-	// cluster. It does not block.
+	// Backend returns the current backend without blocking. The backend changes once, when a
+	// starting node joins its cluster.
 	Backend func() Backend
 	Peers   Peers
 	Logger  hclog.Logger
 	// Calls limits the memory for the calls of both servers.
 	Calls *CallBudget
-	// Rejections has what the API port has refused. Both servers read it.
+	// Rejections records the calls that the API port rejected. Both servers read it.
 	Rejections *RejectionLog
 	// Credentials secure the connections of clients; nil for connections without TLS.
 	Credentials credentials.TransportCredentials
-	// Access decides what clients may do; nil if all may do everything.
+	// Access authorizes clients; nil allows everything.
 	Access *access.Control
 	// Unauthenticated names the ports that are open to anyone on the network, for status.
 	Unauthenticated []string
 	// Init creates the cluster, unless it exists.
 	Init func(context.Context, lease.InitRequest) (lease.InitResult, error)
-	// Backup writes a backup of the state of this node, and calls send with it meanwhile. It
-	// returns when both are done. Errors: that of send, and [*lease.ExhaustedError] while another
-	// backup is made.
+	// Backup streams a backup of this node's state to send, and returns when both have finished. It
+	// returns the error of send, or a [*lease.ExhaustedError] if another backup is in progress.
 	Backup func(ctx context.Context, send func(io.Reader) error) error
-	// Watch has the times of watches and the size of the send budget.
+	// Watch configures watch timeouts and the send budget.
 	Watch watch.Options
 	// Limits are the sizes of pages and of the parts of a backup.
 	Limits Limits
-	// ResponseBudget is how many bytes of answers clients may leave unread, watches and pages aside.
-	// Default: 64 MiB.
+	// ResponseBudget limits the bytes of unread responses, excluding watches and pages. Default: 64
+	// MiB.
 	ResponseBudget int
-	// OnMismatch is told that the state of a peer differs from this node's at a log index. It
-	// is called by several goroutines and must not block.
+	// OnMismatch is called when a peer's state has diverged from this node's at a log index. It is
+	// called concurrently and must not block.
 	OnMismatch func(peer string, index uint64)
 	// LeaderChanged receives a signal when the result of [Consensus.Leader] changes. Without it, a
 	// change is noticed within 100 ms.

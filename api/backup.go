@@ -17,7 +17,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// clusterOperation says in errors what was asked for.
+// clusterOperation names a ClusterService call in errors.
 type clusterOperation string
 
 func (o clusterOperation) String() string { return string(o) }
@@ -25,7 +25,7 @@ func (o clusterOperation) String() string { return string(o) }
 // catchUpTimeout is how long a backup waits for its node to reach the leader's index.
 const catchUpTimeout = 10 * time.Second
 
-// Backup implements leasepb.ClusterServiceServer. Each node of the API port serves it.
+// Backup implements leasepb.ClusterServiceServer. Any node serves it on its API port.
 func (s *clusterServer) Backup(_ *leasepb.BackupRequest, stream grpc.ServerStreamingServer[leasepb.BackupResponse]) error {
 	ctx := stream.Context()
 	if s.authorizer != nil {
@@ -33,10 +33,10 @@ func (s *clusterServer) Backup(_ *leasepb.BackupRequest, stream grpc.ServerStrea
 		if err := s.authorizer.check(client, access.Requirement{Permission: access.Admin}); err != nil {
 			return err
 		}
-		s.authorizer.log.Info("a client saves a backup", "identity", hclog.Quote(s.authorizer.control.Policy().Identity(client)))
+		s.authorizer.log.Info("backup requested", "identity", hclog.Quote(s.authorizer.control.Policy().Identity(client)))
 	}
 	if s.node.Backup == nil || s.mode == localOnly {
-		return fmt.Errorf("backup: node %q does not save backups on this port: %w", s.node.ID, lease.ErrUnavailable)
+		return fmt.Errorf("backup: node %q does not serve backups on this port: %w", s.node.ID, lease.ErrUnavailable)
 	}
 	if err := s.node.catchUp(ctx); err != nil {
 		return fmt.Errorf("backup: %w", err)
@@ -74,15 +74,15 @@ func (n Node) catchUp(ctx context.Context) error {
 	if events == nil {
 		return fmt.Errorf("node %q is starting: %w", n.ID, lease.ErrUnavailable)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, fmt.Errorf("node %q lags behind, at index %d of %d: %w", n.ID, events.Head().Index, index, lease.ErrUnavailable))
+	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, fmt.Errorf("node %q is lagging, at index %d of %d: %w", n.ID, events.Head().Index, index, lease.ErrUnavailable))
 	defer cancel()
 	return events.Await(ctx, index)
 }
 
 // Restore implements leasepb.ClusterServiceServer.
 func (s *clusterServer) Restore(ctx context.Context, req *leasepb.RestoreRequest) (*leasepb.RestoreResponse, error) {
-	return answerAsLeader(ctx, s, clusterCall[*leasepb.RestoreRequest, *leasepb.RestoreResponse]{
-		operation: clusterOperation("restore a backup"), request: req, remote: leasepb.ClusterServiceClient.Restore,
+	return routeToLeader(ctx, s, clusterCall[*leasepb.RestoreRequest, *leasepb.RestoreResponse]{
+		operation: clusterOperation("restore backup"), request: req, remote: leasepb.ClusterServiceClient.Restore,
 		local: func(ctx context.Context) (*leasepb.RestoreResponse, error) {
 			progress, err := s.node.Backend().Restore(ctx, req.GetStep())
 			response := wire.ProgressToProto(progress)

@@ -87,8 +87,8 @@ func (s *leaseServer) routeBatchRelease(ctx context.Context, req *leasepb.BatchR
 	})
 }
 
-// checkRenewals and checkReleases bound a batch before anything is made for each of its requests:
-// a small request can have very many.
+// checkRenewals and checkReleases enforce the batch limit before anything is allocated per element.
+// A small request can have very many elements.
 func checkRenewals(r *leasepb.BatchRenewRequest) error {
 	return checkBatch("renewals", len(r.GetRenewals()), lease.MaxBatchRenew)
 }

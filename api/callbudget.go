@@ -66,7 +66,7 @@ func (b *CallBudget) register(registry prometheus.Registerer) error {
 		Help: "Estimated bytes in use by calls in progress on this node, including calls forwarded to it.",
 	}, func() float64 { return float64(b.renewals.total() + b.others.total()) }))
 	if err != nil {
-		return fmt.Errorf("register the metric of calls in progress: %w", err)
+		return fmt.Errorf("register call budget metric: %w", err)
 	}
 	return nil
 }

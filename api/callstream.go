@@ -16,8 +16,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// maxCallStreams is the number of call streams that a client connection can have. With the
-// number and size of their calls it bounds the memory for a connection.
+// maxCallStreams limits the call streams, and thus the memory, of a client connection.
 const maxCallStreams = 8
 
 // callStreamServer implements CallStreamService for the methods of a [leaseServer]. Each call
@@ -50,16 +49,16 @@ func newCallStreamServer(service *leaseServer, intercept grpc.UnaryServerInterce
 	return s
 }
 
-// unreadReplies counts the replies of call streams as unread answers of their connection.
+// unreadReplies counts call stream replies against the response budget.
 type unreadReplies struct{ *sendbudget.ResponseConn }
 
-// unreadOf returns nil on the peer port: other nodes read what they are sent.
+// unreadOf returns nil on the peer port, because peers are trusted to read.
 func unreadOf(ctx context.Context) callstream.Unread {
 	conn := connOf(ctx)
 	if conn == nil {
 		return nil
 	}
-	return unreadReplies{conn.results}
+	return unreadReplies{conn.responses}
 }
 
 // Message implements [callstream.Unread].
@@ -124,8 +123,8 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 	return response.(proto.Message), nil
 }
 
-// decode decodes the request of call. It refuses requests that would delay the other calls of
-// the stream.
+// decode decodes the request of call. It rejects requests that would delay other calls on the
+// stream.
 func (s *callStreamServer) decode(call *leasepb.Call, e *envelope) error {
 	if size := len(call.GetRequest()); size > wire.MaxStreamCallBytes {
 		e.err = &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("has %d bytes", size), Limit: fmt.Sprintf("%d on a stream", wire.MaxStreamCallBytes)}

@@ -40,14 +40,14 @@ func FuzzCallBatch(f *testing.F) {
 				return lease.Result{}, lease.ErrUnavailable
 			}
 		})
-		if err := answersEach(openCallStream(t, n), &message); err != nil {
+		if err := repliesToEach(openCallStream(t, n), &message); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-// answersEach sends message and one more call, and returns what is wrong with the replies.
-func answersEach(stream leasepb.CallStreamService_StreamClient, message *leasepb.CallBatch) error {
+// repliesToEach sends message and one more call, and returns what is wrong with the replies.
+func repliesToEach(stream leasepb.CallStreamService_StreamClient, message *leasepb.CallBatch) error {
 	more := &leasepb.Call{Id: 12345, Method: leasepb.Method_METHOD_GET}
 	for _, m := range []*leasepb.CallBatch{message, {Calls: []*leasepb.Call{more}}} {
 		if err := stream.Send(m); err != nil {

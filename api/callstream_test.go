@@ -25,9 +25,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestACallOnAStreamIsAnsweredAsAPlainOne does every method both ways, with every outcome, at
+// TestStreamCallMatchesUnaryCall does every method both ways, with every outcome, at
 // the leader and through a follower.
-func TestACallOnAStreamIsAnsweredAsAPlainOne(t *testing.T) {
+func TestStreamCallMatchesUnaryCall(t *testing.T) {
 	leader, follower := startPair(t)
 	record := lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: lease.InstantFromMillis(2_000_000), Attributes: map[string]string{"a": "b"}}
 	leader.locked(func() { leader.records = []lease.Record{record} })

@@ -92,15 +92,15 @@ type clusterServer struct {
 	leasepb.UnimplementedClusterServiceServer
 	node       Node
 	mode       forwardMode
-	authorizer *authorizer // nil if clients may do everything
+	authorizer *authorizer // nil without a policy
 }
 
-// Status implements leasepb.ClusterServiceServer. Roles are as this node sees them,
-// so that there is one leader at most; a member that does not answer in time, or
-// under another name, reports a problem, or has not applied what the others had committed, is not healthy.
+// Status implements leasepb.ClusterServiceServer. Roles are this node's view, so there is at most
+// one leader. A member is unhealthy if it times out, responds with another ID, reports a problem or
+// is lagging.
 func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
 	members := s.node.Backend().Members()
-	if len(members) == 0 { // it is no member yet: another node knows more
+	if len(members) == 0 { // not a member yet; the client should try another node
 		return nil, fmt.Errorf("status: %s: %w", s.node.noLeaderReason(), lease.ErrUnavailable)
 	}
 	states := s.node.CollectStatus(ctx, members)
@@ -124,7 +124,7 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 
 		CommitLatencyMs: (condition.CommitLatency + time.Millisecond - 1).Milliseconds(),
 		SafeTtlMs:       condition.safeTTL().Milliseconds(),
-		Slow:            slowParts(states),
+		Slow:            describeSlow(states),
 	}
 	current := upToDate(states)
 	for i, m := range members {
@@ -150,28 +150,27 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 	return response, nil
 }
 
-// CollectStatus asks the members for their status and returns the answers, in order; nil for a
-// member that does not answer in time. It tells them the digests of this node's state, those
-// that it returns itself.
+// CollectStatus returns the status of each member, in order, with nil for those that do not respond
+// in time. It sends them the same digests that it returns for this node.
 func (n Node) CollectStatus(ctx context.Context, members []Member) []*peerpb.StateResponse {
 	ctx, cancel := context.WithTimeout(ctx, n.condition().peerTimeout())
 	defer cancel()
 	own := n.status()
 	request := &peerpb.StateRequest{Id: n.ID, Digests: own.GetDigests()}
 	states := make([]*peerpb.StateResponse, len(members))
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, m := range members {
 		if m.ID == n.ID {
 			states[i] = own
 			continue
 		}
-		asked.Go(func() { states[i] = n.peerStatus(ctx, m.ID, request) })
+		wg.Go(func() { states[i] = n.peerStatus(ctx, m.ID, request) })
 	}
-	asked.Wait()
+	wg.Wait()
 	return states
 }
 
-// peerStatus asks the node of that id for its status; nil if it does not answer.
+// peerStatus returns the status of a node, or nil if it does not respond.
 func (n Node) peerStatus(ctx context.Context, id string, request *peerpb.StateRequest) *peerpb.StateResponse {
 	conn, err := n.Peers.Conn(id)
 	if err != nil {
@@ -184,10 +183,10 @@ func (n Node) peerStatus(ctx context.Context, id string, request *peerpb.StateRe
 	return state
 }
 
-// upToDate returns states with nil in place of the members that are stalled, lagging or without a
-// leader. It keeps those with other problems, so that a status shows the digests of a dispute.
+// upToDate returns a copy of states with nil for members that are stalled, lagging or leaderless.
+// Members with other problems remain, so that the status shows diverged digests.
 func upToDate(states []*peerpb.StateResponse) []*peerpb.StateResponse {
-	var furthest uint64 // that any has applied: it was committed
+	var furthest uint64 // the highest applied index, which is committed
 	for _, state := range states {
 		furthest = max(furthest, state.GetAppliedIndex())
 	}
@@ -200,9 +199,8 @@ func upToDate(states []*peerpb.StateResponse) []*peerpb.StateResponse {
 	return current
 }
 
-// commonDigests returns the highest index whose digest all up-to-date members have,
-// and their digests there in hex; 0 and none if there is no such index. States that are
-// nil are no members'.
+// commonDigests returns the highest index at which all non-nil states have a digest, and those
+// digests in hex. It returns 0 and nil if there is none.
 func commonDigests(states []*peerpb.StateResponse) (uint64, map[string]string) {
 	members := 0
 	at := map[uint64]map[string]string{}

@@ -20,13 +20,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// gRPC itself refuses a request that it cannot decode before any interceptor runs: invalid UTF-8
-// with INTERNAL, and a request that is too large without a reason that clients could rely on.
-// So requests are decoded into an [envelope], which keeps the failure, and the interceptors then
-// treat it like any other.
+// gRPC rejects an undecodable request before any interceptor runs, and without a reason that
+// clients can rely on. Requests are therefore decoded into an [envelope], which stores the error
+// for the interceptors to handle like any other.
 
-// maxReadBytes is the size up to which a request is read, so that it can be refused with a
-// reason. gRPC itself refuses larger ones with RESOURCE_EXHAUSTED.
+// maxReadBytes is the largest request that is read, in order to reject it with a reason. gRPC
+// rejects larger ones with RESOURCE_EXHAUSTED.
 const maxReadBytes = 2 * wire.MaxRequestBytes
 
 // envelope carries a request, or the failure to decode it, from the codec to the handler.
@@ -161,7 +160,7 @@ func (n Node) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.Meth
 			release, err = n.Calls.shareOf(method).reserve(ctx, bytes)
 			return err
 		}}
-		result, err := handle(service, ctx, func(request any) error {
+		response, err := handle(service, ctx, func(request any) error {
 			e.request = request
 			if err := decode(&e); err != nil {
 				return err
@@ -169,7 +168,7 @@ func (n Node) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.Meth
 			return e.err
 		}, intercept)
 		if e.err == nil {
-			return result, err
+			return response, err
 		}
 		info := &grpc.UnaryServerInfo{Server: service, FullMethod: method}
 		return intercept(ctx, nil, info, func(context.Context, any) (any, error) { return nil, e.err })

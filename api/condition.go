@@ -61,9 +61,9 @@ const (
 	slowRoundTripMs = 100
 )
 
-// slowParts describes the slow disks and links of the members. A state is nil for a member that has
-// not responded.
-func slowParts(states []*peerpb.StateResponse) []string {
+// describeSlow describes the members' slow disks and links. The state of an unreachable member is
+// nil.
+func describeSlow(states []*peerpb.StateResponse) []string {
 	var slow []string
 	for i, a := range states {
 		if ms := a.GetWriteLatencyMs(); ms >= slowWriteMs {

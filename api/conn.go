@@ -19,14 +19,14 @@ import (
 // clientConn is a connection of a client to the API port.
 type clientConn struct {
 	*sendbudget.Conn
-	results *sendbudget.ResponseConn
-	owner   *connOwner
-	// identity is whom the client's certificate names; "" without one.
+	responses *sendbudget.ResponseConn
+	owner     *connOwner
+	// identity is from the client certificate; "" without one.
 	identity string
 	// client is the flow of calls without a token.
 	client      string
 	callStreams atomic.Int32
-	turns       *clientTurns
+	limiters    *flowLimiters
 	// rejections counts the calls rejected for overload since the last read.
 	rejections atomic.Int64
 	// credit is how many bytes may be read without yielding.
@@ -34,9 +34,9 @@ type clientConn struct {
 }
 
 const (
-	// rejectionPause is how long a connection is not read for each call rejected for overload, up to
+	// rejectionDelay is how long a connection is not read for each call rejected for overload, up to
 	// throttledTime. The next read is limited to throttledBytes.
-	rejectionPause = 10 * time.Millisecond
+	rejectionDelay = 10 * time.Millisecond
 	throttledBytes = 1 << 10
 	// pacedBytes is how much a flow reads before it yields.
 	pacedBytes = 4 << 10
@@ -48,12 +48,12 @@ const (
 // calls. The other connections of its flow are unaffected.
 func (c *clientConn) Read(b []byte) (int, error) {
 	if n := c.rejections.Swap(0); n > 0 {
-		time.Sleep(min(time.Duration(n)*rejectionPause, throttledTime))
+		time.Sleep(min(time.Duration(n)*rejectionDelay, throttledTime))
 		b = b[:min(len(b), throttledBytes)]
 	}
 	n, err := c.Conn.Read(b[:min(len(b), pacedBytes)])
 	if n > throttledBytes && !c.spendCredit(n) {
-		c.turns.yield(c.Client())
+		c.limiters.yield(c.Client())
 	}
 	return n, err
 }
@@ -83,22 +83,21 @@ func (c *clientConn) noteRejection() {
 	}
 }
 
-// isEvicted reports whether this node has closed the connection, and not its client. An
-// unknown connection, nil, is not evicted.
-func (c *clientConn) isEvicted() bool { return c != nil && (c.Evicted() || c.results.Evicted()) }
+// isEvicted reports whether a budget closed the connection. c may be nil.
+func (c *clientConn) isEvicted() bool { return c != nil && (c.Evicted() || c.responses.Evicted()) }
 
 // connCredentials wrap each connection in a [clientConn].
 type connCredentials struct {
 	credentials.TransportCredentials
-	budget  *sendbudget.Budget
-	results *sendbudget.ResponseBudget
-	turns   *clientTurns
-	logger  hclog.Logger
-	// mismatches limits the lines about clients whose TLS, or lack of it, does not suit this node.
+	budget    *sendbudget.Budget
+	responses *sendbudget.ResponseBudget
+	limiters  *flowLimiters
+	logger    hclog.Logger
+	// mismatches rate-limits the log messages about TLS misconfiguration.
 	mismatches *rate.Sometimes
 }
 
-// connInfo makes the connection of a call known to its handler.
+// connInfo passes the connection of a call to its handler.
 type connInfo struct {
 	credentials.AuthInfo
 	conn *clientConn
@@ -106,20 +105,20 @@ type connInfo struct {
 
 // ServerHandshake implements [credentials.TransportCredentials].
 func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	begun, err := c.awaitFirst(raw)
+	peeked, err := c.peek(raw)
 	if err != nil {
 		return nil, nil, err
 	}
-	conn, info, err := c.handshake(begun)
+	conn, info, err := c.handshake(peeked)
 	if err != nil {
 		c.mismatches.Do(func() {
-			c.logger.Warn("the TLS handshake with a client failed", "client", raw.RemoteAddr().String(), "error", err)
+			c.logger.Warn("client TLS handshake failed", "client", raw.RemoteAddr().String(), "error", err)
 		})
 		return nil, nil, err
 	}
-	identity, results := identityIn(info), c.results.Wrap(conn)
+	identity, responses := identityIn(info), c.responses.Wrap(conn)
 	name := clientName(identity, raw.RemoteAddr())
-	client := &clientConn{Conn: c.budget.Wrap(results, name), results: results, identity: identity, client: name, turns: c.turns}
+	client := &clientConn{Conn: c.budget.Wrap(responses, name), responses: responses, identity: identity, client: name, limiters: c.limiters}
 	client.owner = &connOwner{raw: raw, budget: client.Conn}
 	client.owner.identify(name)
 	return client, connInfo{info, client}, nil
@@ -128,10 +127,10 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 // tlsRecord is the first byte of a TLS connection.
 const tlsRecord = 0x16
 
-// awaitFirst waits for the first byte of a client, within the deadline of conn, and returns a
-// connection that still has it. gRPC would give the connection its buffers before. It logs if only
-// one side uses TLS: the connection then fails, and the client says why, too.
-func (c connCredentials) awaitFirst(conn net.Conn) (net.Conn, error) {
+// peek waits for the client's first byte without consuming it, so that gRPC allocates no buffers
+// for silent connections. The deadline of conn applies. It logs a warning if only one side uses
+// TLS.
+func (c connCredentials) peek(conn net.Conn) (net.Conn, error) {
 	first := make([]byte, 1)
 	if _, err := io.ReadFull(conn, first); err != nil {
 		return nil, err
@@ -139,23 +138,23 @@ func (c connCredentials) awaitFirst(conn net.Conn) (net.Conn, error) {
 	switch client, node := first[0] == tlsRecord, c.Info().SecurityProtocol == "tls"; {
 	case client && !node:
 		c.mismatches.Do(func() {
-			c.logger.Warn("a client uses TLS, and this node has no certificate for clients (--tls-cert)", "client", conn.RemoteAddr().String())
+			c.logger.Warn("client uses TLS, but this node has no certificate (--tls-cert)", "client", conn.RemoteAddr().String())
 		})
 	case node && !client:
 		c.mismatches.Do(func() {
-			c.logger.Warn("a client uses no TLS, which this node requires: give it a certificate (--tls-cert)", "client", conn.RemoteAddr().String())
+			c.logger.Warn("client does not use TLS, which this node requires; give it a certificate (--tls-cert)", "client", conn.RemoteAddr().String())
 		})
 	}
-	return &begunConn{Conn: conn, first: first}, nil
+	return &peekedConn{Conn: conn, first: first}, nil
 }
 
-// begunConn is a connection of which the first bytes were read already. Read returns them again.
-type begunConn struct {
+// peekedConn replays the bytes that were already read from a connection.
+type peekedConn struct {
 	net.Conn
 	first []byte
 }
 
-func (c *begunConn) Read(b []byte) (int, error) {
+func (c *peekedConn) Read(b []byte) (int, error) {
 	if len(c.first) == 0 {
 		return c.Conn.Read(b)
 	}
@@ -166,7 +165,7 @@ func (c *begunConn) Read(b []byte) (int, error) {
 
 // Clone implements [credentials.TransportCredentials].
 func (c connCredentials) Clone() credentials.TransportCredentials {
-	return connCredentials{c.TransportCredentials.Clone(), c.budget, c.results, c.turns, c.logger, c.mismatches}
+	return connCredentials{c.TransportCredentials.Clone(), c.budget, c.responses, c.limiters, c.logger, c.mismatches}
 }
 
 // connOf returns the connection of a call; nil on the peer port.

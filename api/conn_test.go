@@ -54,8 +54,8 @@ func TestANodeSaysWhyItRejectsACertificate(t *testing.T) {
 func TestANodeSaysThatAClientUsesNoTLS(t *testing.T) {
 	source := nodeCertificate(t)
 	for want, secured := range map[string]credentials.TransportCredentials{
-		"a client uses TLS, and this node has no certificate": nil,
-		"a client uses no TLS, which this node requires":      credentials.NewTLS(source.Server(nil, "h2")),
+		"client uses TLS, but this node has no certificate": nil,
+		"client does not use TLS, which this node requires": credentials.NewTLS(source.Server(nil, "h2")),
 	} {
 		log := &logged{}
 		n := startWith(t, "n1", func(_ *fakeNode, n *api.Node) {

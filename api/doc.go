@@ -1,33 +1,31 @@
-// Package api serves the gRPC API of a node, for clients and for forwarding between
-// nodes. leasepb/lease.proto is the reference of the API.
+// Package api implements a node's gRPC servers, for clients and for forwarding between nodes.
 //
-// It takes consensus, state and connections to the other nodes as interfaces
-// ([Consensus], [State], [Peers]). A request takes this path:
+// The Go API of this package is unstable and may change in any release. The supported interfaces
+// are the protocol in leasepb/lease.proto and the client packages holder and holder/client.
 //
-//   - Any node refuses a request outside a limit before anything else.
-//   - On the leader a mutation is proposed, and a linearizable read confirms
-//     leadership and then reads the state.
-//   - Any other node forwards the request unchanged to the leader, once, over the peer
-//     port, and returns the answer. The server of the peer port ([NewPeerServer]) never
-//     forwards, so there are no loops, even if two nodes disagree about the leader.
-//   - The node that is asked answers a stale read from its local state.
-//   - A call on a call stream takes the same path (package callstream).
+// Consensus, state and peer connections are injected as [Consensus], [State] and [Peers]. A
+// request, unary or on a call stream, takes this path:
 //
-// The server never retries. A mutation that was sent without an answer is
-// [lease.ErrOutcomeUnknown], one that was not sent is [lease.ErrUnavailable]. The client
-// retries, because it knows what is safe.
+//   - The receiving node authorizes and validates it.
+//   - The leader proposes a mutation. For a linearizable read it confirms its leadership and then
+//     reads the state.
+//   - Any other node forwards the request to the leader's peer port. That server ([NewPeerServer])
+//     never forwards, so there are no loops even if nodes disagree about the leader.
+//   - Any node serves a stale read from its local state.
 //
-// Time: the remaining time in a read is counted on the leader's reading of the cluster
-// clock, but only the clock in the log decides that a lease has ended. If the two
-// differ, the leader first writes its reading to the log.
+// The server never retries a mutation that it has sent. Without a response, that mutation fails
+// with [lease.ErrOutcomeUnknown]. An unsent one fails with [lease.ErrUnavailable]. The client
+// decides whether a retry is safe.
 //
-// Package watch serves watches, and package sendbudget bounds the memory for messages that
-// clients do not read.
+// A read computes the remaining time from the leader's reading of the cluster clock, but only the
+// clock in the log can expire a lease. If the two disagree about a lease, the leader first commits
+// its reading.
 //
-// The gRPC servers are returned fully configured; the caller of Serve owns the listener
-// and the goroutine. Only [Health] has a goroutine of its own. Requests are logged at
-// debug only, because keys, owners and attributes are user data.
+// Package watch serves watches, and package sendbudget limits the memory of unread responses.
 //
-// internal/app/node may import it. Start reading at [NewPublicServer]; route.go has the path of a
-// request.
+// The caller of Serve owns the listener and the goroutine. Only [Health] runs background
+// goroutines. Lease requests are logged only at debug level, because keys, owners and attributes
+// are user data.
+//
+// Package internal/app/node assembles the servers. Start reading at [NewPublicServer] and route.go.
 package api

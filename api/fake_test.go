@@ -377,7 +377,7 @@ func renewal(key string) *leasepb.RenewRequest {
 // wantCode checks what the failure of a call stands for.
 func wantCode(t *testing.T, err error, effect wire.Effect, want lease.Code) {
 	t.Helper()
-	if got := lease.CodeOf(wire.FromCall(err, effect)); got != want || !wire.Answered(err) {
+	if got := lease.CodeOf(wire.FromCall(err, effect)); got != want || !wire.IsServerStatus(err) {
 		t.Errorf("got %q (%v), want %s", got, err, want)
 	}
 }

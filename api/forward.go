@@ -11,8 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// forward sends c to the leader, once, and returns its answer unchanged. It stops waiting when
-// the tenure ends: a leader that has gone silent would keep the call until its deadline.
+// forward sends c to the leader once and returns its response unchanged. It stops waiting when the
+// tenure ends, because a silent leader would block the call until its deadline.
 func forward[Request, Response any](ctx context.Context, s *leaseServer, c routedCall[Request, Response], leader leaderView) (Response, error) {
 	var none Response
 	conn, err := s.node.Peers.Conn(leader.id)
@@ -27,7 +27,7 @@ func forward[Request, Response any](ctx context.Context, s *leaseServer, c route
 	switch {
 	case err == nil:
 		return response, nil
-	case wire.Answered(err):
+	case wire.IsServerStatus(err):
 		return none, err
 	case leader.tenure.Err() != nil:
 		return none, fmt.Errorf("%s: node %q forwarded it to the leader %q, but %w: %w", c.operation, s.node.ID, leader.id, errLeaderChanged, wire.FromCall(err, c.effect))
@@ -36,11 +36,11 @@ func forward[Request, Response any](ctx context.Context, s *leaseServer, c route
 	}
 }
 
-// replyReserve is the time for the answer to travel back to the client.
+// replyReserve is the time for a response to reach the client.
 const replyReserve = 50 * time.Millisecond
 
-// reserveReplyTime returns a context that ends a little before ctx, so that the client gets an
-// answer before its own deadline.
+// reserveReplyTime shortens the deadline of ctx, so that the client receives a response before it
+// times out.
 func reserveReplyTime(ctx context.Context) (context.Context, context.CancelFunc) {
 	deadline, ok := ctx.Deadline()
 	if !ok {

@@ -25,12 +25,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Gateway calls the services of the API port within the process of the node, for clients that come
-// by HTTP. Calls go through the same interceptors, and count against the same budgets, as those by
-// gRPC. It is safe for concurrent use.
+// Gateway calls the services of the API port in process, on behalf of HTTP clients. The calls use
+// the same interceptors and budgets as gRPC calls. It is safe for concurrent use.
 //
-// The server of HTTP has to accept its connections from [Gateway.Listener], with
-// [Gateway.ConnContext]. Each request is a [Gateway.Begin], and then calls with its context.
+// The HTTP server must use [Gateway.Listener] and [Gateway.ConnContext], and call [Gateway.Begin]
+// for each request.
 type Gateway struct {
 	clients   connCredentials
 	intercept interceptors
@@ -58,16 +57,15 @@ func newGateway(clients connCredentials, intercept interceptors, leases *leaseSe
 	return g
 }
 
-// gatewayConn is a connection of a client by HTTP. What it carries counts as that of a
-// [clientConn].
+// gatewayConn is an HTTP connection with the same accounting as a [clientConn].
 type gatewayConn struct {
 	*sendbudget.Conn
-	results *sendbudget.ResponseConn
-	owner   *connOwner
+	responses *sendbudget.ResponseConn
+	owner     *connOwner
 }
 
-// sendBufferBytes is what the system keeps of an answer that is not read. It would take some MiB, and
-// pages would count as read. By gRPC, the window of a stream bounds it.
+// sendBufferBytes limits the kernel's send buffer. By default it absorbs several MiB, so unread
+// pages would count as read. With gRPC, the stream window has the same effect.
 const sendBufferBytes = 128 << 10
 
 type gatewayListener struct {
@@ -82,15 +80,15 @@ func (l gatewayListener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	if buffered, ok := raw.(interface{ SetWriteBuffer(bytes int) error }); ok {
-		_ = buffered.SetWriteBuffer(sendBufferBytes) // a connection that has ended says so later
+		_ = buffered.SetWriteBuffer(sendBufferBytes) // a closed connection fails again on use
 	}
-	results := l.clients.results.Wrap(raw)
-	conn := l.clients.budget.Wrap(results, clientName("", raw.RemoteAddr()))
-	return &gatewayConn{conn, results, &connOwner{raw: raw, budget: conn}}, nil
+	responses := l.clients.responses.Wrap(raw)
+	conn := l.clients.budget.Wrap(responses, clientName("", raw.RemoteAddr()))
+	return &gatewayConn{conn, responses, &connOwner{raw: raw, budget: conn}}, nil
 }
 
-// Listener returns ln with connections that count against the budgets of the node. TLS belongs on
-// top of it.
+// Listener wraps ln so that its connections count against the node's budgets. Add TLS on top of the
+// result.
 func (g *Gateway) Listener(ln net.Listener) net.Listener { return gatewayListener{ln, g.clients} }
 
 type (
@@ -98,7 +96,7 @@ type (
 	gatewayCallKey struct{}
 )
 
-// ConnContext is for the field of that name of [http.Server].
+// ConnContext is the value for [http.Server.ConnContext].
 func (g *Gateway) ConnContext(ctx context.Context, conn net.Conn) context.Context {
 	if secured, ok := conn.(*tls.Conn); ok {
 		conn = secured.NetConn()
@@ -106,28 +104,29 @@ func (g *Gateway) ConnContext(ctx context.Context, conn net.Conn) context.Contex
 	return context.WithValue(ctx, gatewayConnKey{}, conn)
 }
 
-// gatewayCall is a request by HTTP, and the calls that are made for it.
+// gatewayCall is the state of one HTTP request.
 type gatewayCall struct {
 	info   connInfo
 	remote net.Addr
-	// headers are those that calls by gRPC have, too.
+	// headers are passed on as gRPC metadata.
 	headers metadata.MD
 	// response has the headers of the HTTP response.
 	response http.Header
-	// anonymous says that the client should have shown who it is, and has not.
+	// anonymous is set if a required client certificate is missing.
 	anonymous bool
-	// unread has the encoded answers, which count until the client has read the answer to r.
+	// unread holds encoded responses, which count against the budgets until the HTTP response is
+	// written.
 	unread []mem.BufferSlice
 }
 
-// Begin returns a context for the calls that r needs, which are made one after the other. The
-// caller has to call end when the answer to r is written. Begin and the calls add headers to response.
+// Begin returns the context for the calls of r, which must be sequential. The caller must call end
+// after writing the response. Begin and the calls add headers to response.
 func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Context, end func()) {
 	conn, ok := r.Context().Value(gatewayConnKey{}).(*gatewayConn)
 	if !ok {
-		panic("api: the server of this request does not have Gateway.ConnContext and Gateway.Listener")
+		panic("api: the HTTP server must use Gateway.ConnContext and Gateway.Listener")
 	}
-	client := &clientConn{Conn: conn.Conn, results: conn.results, owner: conn.owner, turns: g.clients.turns}
+	client := &clientConn{Conn: conn.Conn, responses: conn.responses, owner: conn.owner, limiters: g.clients.limiters}
 	call := &gatewayCall{remote: conn.RemoteAddr(), headers: metadata.MD{}, response: response}
 	g.identify(call, nil)
 	if r.TLS != nil {
@@ -180,20 +179,20 @@ func (c *gatewayCall) end() {
 	}
 }
 
-// context returns ctx as the handler of a call by gRPC has it.
+// context adds the peer and metadata that a gRPC handler expects.
 func (c *gatewayCall) context(ctx context.Context) context.Context {
 	ctx = peer.NewContext(ctx, &peer.Peer{Addr: c.remote, AuthInfo: c.info})
 	return metadata.NewIncomingContext(ctx, c.headers)
 }
 
-// fill copies the request of a call into e, in place of the codec.
+// fill copies request into e, bypassing the codec.
 func (c *gatewayCall) fill(e *envelope, request any) {
 	if c.anonymous {
 		e.err = lease.ErrUnauthenticated
 		return
 	}
 	if e.reserve != nil {
-		if e.err = e.reserve(callBytes(proto.Size(request.(proto.Message)), batched(request))); e.err != nil {
+		if e.err = e.reserve(callBytes(proto.Size(request.(proto.Message)), batchSize(request))); e.err != nil {
 			return
 		}
 	}
@@ -212,7 +211,7 @@ func callOf(ctx context.Context) *gatewayCall {
 func (g *Gateway) Invoke(ctx context.Context, method string, request, response any, _ ...grpc.CallOption) error {
 	call, m := callOf(ctx), g.methods[method]
 	if m.handle == nil {
-		return status.Errorf(codes.Unimplemented, "there is no method %s", method)
+		return status.Errorf(codes.Unimplemented, "unknown method %s", method)
 	}
 	defer g.identify(call, response)
 	decode := func(into any) error { call.fill(into.(*envelope), request); return nil }
@@ -230,14 +229,14 @@ func (g *Gateway) Invoke(ctx context.Context, method string, request, response a
 	return decodeBuffers(buffers, response.(proto.Message))
 }
 
-// NewStream implements [grpc.ClientConnInterface]. There are no streams but [Gateway.Watch].
+// NewStream implements [grpc.ClientConnInterface]. It always fails; use [Gateway.Watch].
 func (g *Gateway) NewStream(_ context.Context, _ *grpc.StreamDesc, method string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
-	return nil, status.Errorf(codes.Unimplemented, "%s cannot be called by HTTP", method)
+	return nil, status.Errorf(codes.Unimplemented, "%s is not available over HTTP", method)
 }
 
-// Watch watches until ctx, which has to come from [Gateway.Begin], or the node ends it. It calls
-// send with each message, which counts as unread until send returns: send has to write it to the
-// client, and give up one that does not read. An error of send ends the watch.
+// Watch calls send for each message until ctx is done, the node ends the watch, or send fails. ctx
+// must come from [Gateway.Begin]. A message counts as unread until send returns, so send must write
+// it to the client with a timeout.
 func (g *Gateway) Watch(ctx context.Context, request *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error) error {
 	call := callOf(ctx)
 	stream := &gatewayStream{ctx: call.context(ctx), call: call, request: request, send: send}
@@ -277,7 +276,7 @@ func (s *gatewayStream) RecvMsg(into any) error {
 func (s *gatewayStream) SendMsg(message any) error {
 	data, ok := message.(*sendbudget.Message)
 	if !ok {
-		return fmt.Errorf("a watch has sent a %T", message)
+		return fmt.Errorf("unexpected watch message type %T", message)
 	}
 	buffers := data.Buffers()
 	defer buffers.Free()
@@ -290,7 +289,7 @@ func (s *gatewayStream) SendMsg(message any) error {
 
 func decodeBuffers(data mem.BufferSlice, into proto.Message) error {
 	if err := proto.Unmarshal(data.Materialize(), into); err != nil {
-		return fmt.Errorf("decode an answer of this node: %w", err)
+		return fmt.Errorf("decode response: %w", err)
 	}
 	return nil
 }

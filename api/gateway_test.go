@@ -42,8 +42,8 @@ func serveByHTTP(t *testing.T, n *running) string {
 	return listener.Addr().String()
 }
 
-// askUnread sends a request at addr, and reads nothing of the answer.
-func askUnread(t *testing.T, addr, head, body string) net.Conn {
+// requestUnread sends a request at addr, and reads nothing of the answer.
+func requestUnread(t *testing.T, addr, head, body string) net.Conn {
 	t.Helper()
 	conn, err := (&net.Dialer{}).DialContext(within(t), "tcp", addr)
 	if err != nil {
@@ -59,9 +59,9 @@ func askUnread(t *testing.T, addr, head, body string) net.Conn {
 	return conn
 }
 
-// TestUnreadAnswersByHTTPCount holds that pages, watches and batches that a client has not read by HTTP
+// TestUnreadHTTPResponsesCount holds that pages, watches and batches that a client has not read by HTTP
 // use the budgets of those by gRPC, until the client has gone.
-func TestUnreadAnswersByHTTPCount(t *testing.T) {
+func TestUnreadHTTPResponsesCount(t *testing.T) {
 	n := startWith(t, "n1", func(f *fakeNode, _ *api.Node) {
 		f.leads, f.leader, f.propose = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, grantLarge
 		for i := range lease.MaxPageSize {
@@ -74,7 +74,7 @@ func TestUnreadAnswersByHTTPCount(t *testing.T) {
 		{"GET /v1/leases?page_size=1000", "", pendingBytes},
 		{"POST /v1/renew-batch", `{"renewals": [` + strings.TrimSuffix(renewals, ",") + `]}`, unreadBytes},
 	} {
-		conn := askUnread(t, addr, c.head, c.body)
+		conn := requestUnread(t, addr, c.head, c.body)
 		polltest.Eventually(t, 20*time.Second, c.head+" counts while it is not read", func() bool { return gauge(t, n, c.metric) > 1<<20 })
 		_ = conn.Close()
 		polltest.Eventually(t, 20*time.Second, c.head+" counts no longer", func() bool { return gauge(t, n, c.metric) == 0 })
@@ -143,7 +143,7 @@ func TestAnHTTPBodyCountsBeforeItIsDecoded(t *testing.T) {
 	addr := serveByHTTP(t, n)
 	// The body fits into three quarters of the budget, but not into the renewals' quarter.
 	for head, want := range map[string]string{"POST /v1/renew": "429", "POST /v1/acquire": "400"} {
-		line, err := bufio.NewReader(askUnread(t, addr, head, strings.Repeat("x", 40<<10))).ReadString('\n')
+		line, err := bufio.NewReader(requestUnread(t, addr, head, strings.Repeat("x", 40<<10))).ReadString('\n')
 		if !strings.Contains(line, want) {
 			t.Errorf("%s: got %q, %v, want %s", head, line, err, want)
 		}

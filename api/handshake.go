@@ -7,29 +7,29 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// handshake runs the TLS handshake. The handshakes of one address take turns to compute. None holds a
-// turn while it waits for its client, who could otherwise block all identities at that address.
+// handshake runs the TLS handshake, limiting concurrent computation per source address. It holds no
+// slot while it waits for the client, which could otherwise block all identities at that address.
 func (c connCredentials) handshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), connectTimeout)
 	defer cancel()
 	address := clientName("", raw.RemoteAddr())
-	conn := &handshakeConn{Conn: raw, take: func() (func(), error) { return c.turns.handshakes.Take(ctx, address, 1) }}
+	conn := &handshakeConn{Conn: raw, acquire: func() (func(), error) { return c.limiters.handshakes.Acquire(ctx, address, 1) }}
 	defer func() {
-		conn.endTurn()
-		conn.take = nil
+		conn.releaseSlot()
+		conn.acquire = nil
 	}()
 	return c.TransportCredentials.ServerHandshake(conn)
 }
 
-// handshakeConn holds a turn from each read of a handshake until the next read or write.
+// handshakeConn holds a limiter slot from each read of a handshake until the next read or write.
 type handshakeConn struct {
 	net.Conn
 	// Both are nil after the handshake, which runs in one goroutine.
-	take func() (done func(), err error)
-	done func()
+	acquire func() (done func(), err error)
+	done    func()
 }
 
-func (c *handshakeConn) endTurn() {
+func (c *handshakeConn) releaseSlot() {
 	if c.done != nil {
 		c.done()
 		c.done = nil
@@ -37,18 +37,18 @@ func (c *handshakeConn) endTurn() {
 }
 
 func (c *handshakeConn) Read(b []byte) (int, error) {
-	c.endTurn()
+	c.releaseSlot()
 	n, err := c.Conn.Read(b)
-	if err != nil || c.take == nil {
+	if err != nil || c.acquire == nil {
 		return n, err
 	}
-	if c.done, err = c.take(); err != nil {
+	if c.done, err = c.acquire(); err != nil {
 		return 0, err
 	}
 	return n, nil
 }
 
 func (c *handshakeConn) Write(b []byte) (int, error) {
-	c.endTurn()
+	c.releaseSlot()
 	return c.Conn.Write(b)
 }

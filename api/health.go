@@ -22,15 +22,13 @@ const healthInterval = 100 * time.Millisecond
 
 // Health serves grpc.health.v1:
 //
-//   - ClusterService is SERVING while the node is up, since it needs no leader.
-//   - LeaseService is SERVING while the node can serve linearizable requests: it leads an
-//     opened term, or knows another node that leads. That includes a node that is still
-//     applying its log after a start, or is stalled, since it forwards requests. It excludes
-//     a stalled leader.
-//   - The whole server ("") is SERVING while the node is ready: LeaseService is, and the node
-//     has applied, since its start, what the cluster had committed. So whoever restarts nodes
-//     one by one, and waits for each to be ready, never has two that lack entries. A node with
-//     a problem (see [Condition]) is not ready.
+//   - ClusterService is SERVING while the node is up, because it needs no leader.
+//   - LeaseService is SERVING while the node can serve linearizable requests (see [Node.Serving]).
+//     That includes a follower that is catching up or stalled, because it forwards requests. It
+//     excludes a stalled leader.
+//   - The whole server ("") is SERVING while the node is ready: LeaseService is serving, the node
+//     has caught up since it started, and it has no problem (see [Condition]). A rolling restart
+//     that waits for readiness therefore never has two lagging nodes.
 //
 // Before Start and after Close, everything is NOT_SERVING.
 type Health struct {
@@ -45,7 +43,7 @@ type Health struct {
 	wg     sync.WaitGroup
 }
 
-// NewHealth returns the health of n. The caller has to Start and Close it.
+// NewHealth returns the health service of n. The caller must call Start and Close.
 func NewHealth(n Node) *Health {
 	h := &Health{node: n, server: health.NewServer(), leaders: newLeaderTracker(func() string { return n.Backend().Leader().ID })}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
@@ -55,7 +53,7 @@ func NewHealth(n Node) *Health {
 	return h
 }
 
-// Start begins to check the node. Later calls do nothing.
+// Start starts the health checks. It is idempotent.
 func (h *Health) Start() {
 	h.start.Do(func() {
 		h.server.SetServingStatus(leasepb.ClusterService_ServiceDesc.ServiceName, healthpb.HealthCheckResponse_SERVING)
@@ -67,8 +65,8 @@ func (h *Health) Start() {
 // isClosing reports whether Close was called.
 func (h *Health) isClosing() bool { return h.ctx.Err() != nil }
 
-// Close makes everything NOT_SERVING and joins the goroutines. Call it before the servers are
-// stopped, so that clients go elsewhere in time. It is idempotent.
+// Close sets everything to NOT_SERVING and joins the goroutines. Call it before stopping the
+// servers, so that clients fail over in time. It is idempotent.
 func (h *Health) Close() {
 	h.cancel()
 	h.start.Do(func() {})
@@ -106,7 +104,7 @@ func servingIf(serving bool) healthpb.HealthCheckResponse_ServingStatus {
 
 var (
 	errNoLeader   = errors.New("no leader is known")
-	errCatchingUp = errors.New("catching up: the node has not applied yet what the cluster had committed")
+	errCatchingUp = errors.New("catching up: the node has not applied all committed entries yet")
 )
 
 // NotReady returns why the node is not ready, or nil if it is.
@@ -137,9 +135,8 @@ func (s healthServer) List(ctx context.Context, req *healthpb.HealthListRequest)
 	return s.Server.List(ctx, req)
 }
 
-// catchUpLoop ends when the node has applied what a leader had applied after the node started.
-// It does not begin again: later the node lags as every follower does at times, and readiness
-// must not change with the load.
+// catchUpLoop returns once the node reaches an index that a leader reported after the node started.
+// It runs only once: every follower lags at times, and readiness must not depend on load.
 func (h *Health) catchUpLoop() {
 	ticker := time.NewTicker(healthInterval)
 	defer ticker.Stop()
@@ -159,8 +156,8 @@ func (h *Health) catchUpLoop() {
 	}
 }
 
-// leaderIndex returns what the leader has applied, or 0 if that is not known. The leader need not
-// prove that it leads: what any node has applied was committed.
+// leaderIndex returns the leader's applied index, or 0 if unknown. Leadership need not be
+// confirmed, because any applied entry is committed.
 func (h *Health) leaderIndex() uint64 {
 	backend := h.node.Backend()
 	if backend.IsLeader() {

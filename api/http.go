@@ -8,18 +8,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// HTTPGuard lets clients see pages of a node by HTTP, by the same rules as its calls.
+// HTTPGuard applies the node's access policy to plain HTTP endpoints.
 type HTTPGuard struct{ authorizer *authorizer }
 
 // NewHTTPGuard returns the guard of n.
 func NewHTTPGuard(n Node) HTTPGuard { return HTTPGuard{newAuthorizer(n)} }
 
-// Restrict returns a handler that serves next to the clients to which the policy of the node
-// grants right, by their certificate or their token. Without a policy it serves next to all that
-// have shown a certificate, and, without TLS, to everybody.
-func (g HTTPGuard) Restrict(right access.Permission, next http.Handler) http.Handler {
+// Restrict serves next only to clients whose certificate or token has the permission. Without a
+// policy it allows any client with a certificate, or every client if TLS is off.
+func (g HTTPGuard) Restrict(permission access.Permission, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		err := g.check(r, right)
+		err := g.check(r, permission)
 		switch lease.CodeOf(err) {
 		case "":
 			next.ServeHTTP(w, r)
@@ -34,7 +33,7 @@ func (g HTTPGuard) Restrict(right access.Permission, next http.Handler) http.Han
 	})
 }
 
-func (g HTTPGuard) check(r *http.Request, right access.Permission) error {
+func (g HTTPGuard) check(r *http.Request, permission access.Permission) error {
 	var client access.Credentials
 	certified := r.TLS != nil && len(r.TLS.PeerCertificates) > 0
 	if certified {
@@ -45,7 +44,7 @@ func (g HTTPGuard) check(r *http.Request, right access.Permission) error {
 	}
 	switch {
 	case g.authorizer != nil:
-		return g.authorizer.check(client, access.Requirement{Permission: right})
+		return g.authorizer.check(client, access.Requirement{Permission: permission})
 	case r.TLS != nil && !certified:
 		return lease.ErrUnauthenticated
 	default:

@@ -37,7 +37,7 @@ func chainStream(all []grpc.StreamServerInterceptor) grpc.StreamServerIntercepto
 	}
 }
 
-// errorGuard gives every failure of a call the form that clients rely on.
+// errorGuard converts errors and panics to the statuses that clients expect.
 type errorGuard struct{ node Node }
 
 // ourServices is the prefix of the full names of leasenode's own methods.
@@ -45,11 +45,11 @@ const ourServices = "/leasenode."
 
 // status converts errors to statuses that name the leader.
 func (g errorGuard) status(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	result, err := handle(ctx, req)
+	response, err := handle(ctx, req)
 	if err != nil && strings.HasPrefix(info.FullMethod, ourServices) {
 		return nil, wire.StatusOf(err, g.node.Backend().Leader()).Err()
 	}
-	return result, err
+	return response, err
 }
 
 func (g errorGuard) statusStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
@@ -60,10 +60,9 @@ func (g errorGuard) statusStream(service any, stream grpc.ServerStream, info *gr
 	return err
 }
 
-// recover converts a panic to an error and logs it, so that no request can end the node. The
-// outcome of the call is unknown then, which is what an error without a code means to a
-// client.
-func (g errorGuard) recover(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (result any, err error) {
+// recover logs a panic and converts it to an error, so that a request cannot crash the node. The
+// error has no code, which clients treat as an unknown outcome.
+func (g errorGuard) recover(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (response any, err error) {
 	defer g.reportPanic(info.FullMethod, &err)
 	return handle(ctx, req)
 }
@@ -73,7 +72,7 @@ func (g errorGuard) recoverStream(service any, stream grpc.ServerStream, info *g
 	return handle(service, stream)
 }
 
-// reportPanic has to be deferred directly, as recover requires.
+// reportPanic must be deferred directly, as recover requires.
 func (g errorGuard) reportPanic(method string, err *error) {
 	if p := recover(); p != nil {
 		g.node.Logger.Error("a request handler panicked; this is a bug", "method", method, "panic", p, "stack", string(debug.Stack()))
@@ -91,18 +90,18 @@ func defaultDeadline(ctx context.Context, req any, _ *grpc.UnaryServerInfo, hand
 	return handle(ctx, req)
 }
 
-// observer counts calls, keeps rejections and logs failures.
+// observer updates metrics, records rejections and logs failures.
 type observer struct {
 	logger     hclog.Logger
 	metrics    *metrics
 	rejections *RejectionLog
-	// isStopping reports whether this node is ending its calls in progress.
+	// isStopping reports whether this node is shutting down.
 	isStopping func() bool
 }
 
 func (o observer) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	began := time.Now()
-	result, err := handle(ctx, req)
+	response, err := handle(ctx, req)
 	took := time.Since(began)
 	code := o.codeOf(ctx, began, err)
 	o.metrics.observe(info.FullMethod, code, req, took)
@@ -112,11 +111,11 @@ func (o observer) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo
 	if err != nil && o.logger.IsDebug() {
 		o.logger.Debug("request failed", "method", info.FullMethod, "took", took, "error", err)
 	}
-	return result, err
+	return response, err
 }
 
-// stream counts the streams of leasenode's services when they end. It does not measure their
-// time, which their clients decide.
+// stream counts leasenode's streams when they end. Their duration is up to the client, so it is not
+// measured.
 func (o observer) stream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	began := time.Now()
 	err := handle(service, stream)

@@ -15,7 +15,7 @@ type Limits struct {
 	BackupPartBytes int
 }
 
-// maxPageBytes is what the send budget reserves for the texts of a page.
+// maxPageBytes is the reservation for the strings of a page.
 const maxPageBytes = 2 << 20
 
 func (l Limits) withDefaults() Limits {

@@ -11,18 +11,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// clusterCall is a request of ClusterService that only the leader can answer.
+// clusterCall is a ClusterService request that needs the leader.
 type clusterCall[Request, Response any] struct {
-	// operation says in errors what was asked for.
+	// operation names the call in errors.
 	operation fmt.Stringer
 	request   Request
-	// local answers it on this node, remote sends it to another one.
+	// local serves it on this node, and remote forwards it.
 	local  func(ctx context.Context) (Response, error)
 	remote func(leasepb.ClusterServiceClient, context.Context, Request, ...grpc.CallOption) (Response, error)
 }
 
-// answerAsLeader answers c here if this node leads, and else has the leader do it.
-func answerAsLeader[Request, Response any](ctx context.Context, s *clusterServer, c clusterCall[Request, Response]) (Response, error) {
+// routeToLeader serves c if this node is the leader, and forwards it otherwise.
+func routeToLeader[Request, Response any](ctx context.Context, s *clusterServer, c clusterCall[Request, Response]) (Response, error) {
 	var none Response
 	leader := s.node.Backend().Leader()
 	switch {
@@ -44,7 +44,7 @@ func answerAsLeader[Request, Response any](ctx context.Context, s *clusterServer
 	ctx, cancel := reserveReplyTime(ctx)
 	defer cancel()
 	response, err := c.remote(leasepb.NewClusterServiceClient(conn), ctx, c.request)
-	if err != nil && !wire.Answered(err) {
+	if err != nil && !wire.IsServerStatus(err) {
 		err = fmt.Errorf("%s: node %q forwarded it to the leader %q: %w", c.operation, s.node.ID, leader.ID, wire.FromCall(err, wire.Mutates))
 	}
 	return response, err
@@ -71,7 +71,7 @@ func (s *clusterServer) ChangeMember(ctx context.Context, req *leasepb.ChangeMem
 	if err != nil {
 		return nil, err
 	}
-	return answerAsLeader(ctx, s, clusterCall[*leasepb.ChangeMemberRequest, *leasepb.ChangeMemberResponse]{
+	return routeToLeader(ctx, s, clusterCall[*leasepb.ChangeMemberRequest, *leasepb.ChangeMemberResponse]{
 		operation: change, request: req, remote: leasepb.ClusterServiceClient.ChangeMember,
 		local: func(ctx context.Context) (*leasepb.ChangeMemberResponse, error) {
 			err := s.node.Backend().ChangeMember(ctx, change)
@@ -82,8 +82,8 @@ func (s *clusterServer) ChangeMember(ctx context.Context, req *leasepb.ChangeMem
 
 // GetSettings implements leasepb.ClusterServiceServer.
 func (s *clusterServer) GetSettings(ctx context.Context, req *leasepb.GetSettingsRequest) (*leasepb.SettingsResponse, error) {
-	return answerAsLeader(ctx, s, clusterCall[*leasepb.GetSettingsRequest, *leasepb.SettingsResponse]{
-		operation: clusterOperation("get the settings"), request: req, remote: leasepb.ClusterServiceClient.GetSettings,
+	return routeToLeader(ctx, s, clusterCall[*leasepb.GetSettingsRequest, *leasepb.SettingsResponse]{
+		operation: clusterOperation("get settings"), request: req, remote: leasepb.ClusterServiceClient.GetSettings,
 		local: func(ctx context.Context) (*leasepb.SettingsResponse, error) {
 			if err := s.node.Backend().ConfirmLeadership(ctx); err != nil {
 				return nil, err
@@ -95,8 +95,8 @@ func (s *clusterServer) GetSettings(ctx context.Context, req *leasepb.GetSetting
 
 // ChangeSettings implements leasepb.ClusterServiceServer.
 func (s *clusterServer) ChangeSettings(ctx context.Context, req *leasepb.ChangeSettingsRequest) (*leasepb.SettingsResponse, error) {
-	return answerAsLeader(ctx, s, clusterCall[*leasepb.ChangeSettingsRequest, *leasepb.SettingsResponse]{
-		operation: clusterOperation("change the settings"), request: req, remote: leasepb.ClusterServiceClient.ChangeSettings,
+	return routeToLeader(ctx, s, clusterCall[*leasepb.ChangeSettingsRequest, *leasepb.SettingsResponse]{
+		operation: clusterOperation("change settings"), request: req, remote: leasepb.ClusterServiceClient.ChangeSettings,
 		local: func(ctx context.Context) (*leasepb.SettingsResponse, error) {
 			settings, err := s.node.Backend().ChangeSettings(ctx, req.GetSettings())
 			return &leasepb.SettingsResponse{Settings: settings, Leader: s.leader()}, err

@@ -27,27 +27,27 @@ func newMetrics(registry prometheus.Registerer) (*metrics, error) {
 	m := &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "leasenode_requests_total",
-			Help: "Client calls to this node, by method and code: OK, the error's reason, or the gRPC code if there is no reason. Canceled: the client ended the call.",
+			Help: "Client calls to this node, by method and code: OK, the error reason, or the gRPC code if there is no reason. Canceled means canceled by the client.",
 		}, []string{"method", "code"}),
 		seconds: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "leasenode_request_seconds",
-			Help:    "Time from a call's arrival at this node to its answer, without waiting acquires and calls that their client cancelled.",
+			Help:    "Latency of client calls to this node, excluding waiting acquires and calls canceled by the client.",
 			Buckets: prometheus.ExponentialBuckets(0.00025, 2, 17), // to 16 s
 		}, []string{"method"}),
 	}
 	for _, c := range []prometheus.Collector{m.requests, m.seconds} {
 		if err := registry.Register(c); err != nil {
-			return nil, fmt.Errorf("register the metrics of requests: %w", err)
+			return nil, fmt.Errorf("register request metrics: %w", err)
 		}
 	}
 	return m, nil
 }
 
-// canceled is the code of a call that its client has ended.
+// canceled is the code of a call that the client canceled.
 var canceled = codes.Canceled.String()
 
-// observe counts a call. It measures neither waiting acquires nor calls that their client has
-// ended: their time says nothing about the cluster.
+// observe counts a call. It skips the latency of waiting acquires and canceled calls, which does
+// not reflect the cluster's performance.
 func (m *metrics) observe(method, code string, req any, took time.Duration) {
 	method = methodName(method)
 	m.requests.WithLabelValues(method, code).Inc()
@@ -64,16 +64,15 @@ func methodName(full string) string {
 	return strings.TrimPrefix(path.Ext(path.Base(service)), ".") + "/" + method
 }
 
-// codeOf returns the code for a call that began at began and ended with err. A failure after the
-// client has ended the call says nothing about the cluster: it counts as Canceled, and not as
-// unavailability. A call whose deadline has passed keeps its code, since it was not answered in
-// time.
+// codeOf returns the code label of a call. A failure after the client canceled counts as Canceled,
+// not as unavailability. A call that exceeded its deadline retains its code, because the node was
+// too slow.
 func (o observer) codeOf(ctx context.Context, began time.Time, err error) string {
 	code := codeName(err)
 	switch {
 	case err == nil || !errors.Is(ctx.Err(), context.Canceled) || isDecided(err):
 		return code
-	case o.isStopping() || connOf(ctx).isEvicted(): // this node has ended it
+	case o.isStopping() || connOf(ctx).isEvicted(): // canceled by this node
 		return string(lease.CodeUnavailable)
 	case isTimedOut(ctx, began):
 		return code
@@ -82,9 +81,9 @@ func (o observer) codeOf(ctx context.Context, began time.Time, err error) string
 	}
 }
 
-// isDecided reports whether err is the result of the call, and not the lack of one.
+// isDecided reports whether err is a definite rejection, as opposed to a missing result.
 func isDecided(err error) bool {
-	if !wire.Answered(err) {
+	if !wire.IsServerStatus(err) {
 		return false
 	}
 	switch lease.CodeOf(wire.FromCall(err, wire.Mutates)) {
@@ -95,19 +94,19 @@ func isDecided(err error) bool {
 	}
 }
 
-// isTimedOut reports whether the deadline of a call that began at began has passed or is about
-// to: its client started to count earlier, so it ends the call a moment before.
+// isTimedOut reports whether the deadline has passed or is imminent. The client's timer started
+// first, so it cancels the call slightly early.
 func isTimedOut(ctx context.Context, began time.Time) bool {
 	deadline, ok := ctx.Deadline()
 	return ok && time.Until(deadline) <= min(replyReserve, deadline.Sub(began)/10)
 }
 
-// codeName returns the code with which a call that failed with err was answered.
+// codeName returns the reason of err, or else its gRPC code.
 func codeName(err error) string {
 	if err == nil {
 		return "OK"
 	}
-	if wire.Answered(err) {
+	if wire.IsServerStatus(err) {
 		return string(lease.CodeOf(wire.FromCall(err, wire.Mutates)))
 	}
 	return status.Code(err).String()

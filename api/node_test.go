@@ -130,7 +130,7 @@ func TestDigestsOfTheHealthyAlone(t *testing.T) {
 	}
 }
 
-func TestThePeerPortTellsTheState(t *testing.T) {
+func TestPeerPortReportsState(t *testing.T) {
 	leader, _ := startPair(t)
 	leader.locked(func() { leader.digests = digests(8, 1) })
 	s, err := peerpb.NewPeerServiceClient(leader.peer).State(within(t), &peerpb.StateRequest{})

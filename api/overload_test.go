@@ -122,7 +122,7 @@ func TestGivingUpReachesTheLeader(t *testing.T) {
 			go func() { _, _ = calls()[method](ctx, n.leases) }()
 			check(method+" at "+n.id, cancel)
 		}
-		conn := askUnread(t, serveByHTTP(t, n), "POST /v1/acquire", `{"key":"k","owner":"o","ttl_ms":1000}`)
+		conn := requestUnread(t, serveByHTTP(t, n), "POST /v1/acquire", `{"key":"k","owner":"o","ttl_ms":1000}`)
 		check("HTTP at "+n.id, func() { _ = conn.Close() })
 	}
 }

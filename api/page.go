@@ -17,8 +17,8 @@ const (
 	// pageReadTime is how long a client may take to begin to read a page while others wait for
 	// the send budget.
 	pageReadTime = 2 * time.Second
-	// maxRecordBytes is the largest size of the texts of one record, and recordOverhead that of
-	// its other fields. pageOverhead is that of a page's other fields.
+	// maxRecordBytes is the maximum size of a record's strings, and recordOverhead that of its
+	// other fields. pageOverhead covers the remaining fields of a page.
 	maxRecordBytes = lease.MaxKeyBytes + lease.MaxOwnerBytes + lease.MaxAttributeBytes
 	recordOverhead = 56
 	pageOverhead   = 1 << 10
@@ -36,7 +36,7 @@ func budgetPages(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle g
 	bytes := pageBytes(paged.GetPageSize())
 	r, err := conn.Reserve(ctx, sendbudget.Request{MinBytes: bytes, MaxBytes: bytes, Priority: sendbudget.Reader, Timeout: defaultTimeout})
 	if err != nil {
-		return nil, fmt.Errorf("there is no room for a page, since others are not read: %w (%w)", lease.ErrUnavailable, err)
+		return nil, fmt.Errorf("response buffer full: clients are reading too slowly: %w (%w)", lease.ErrUnavailable, err)
 	}
 	sent := false
 	defer func() {
@@ -44,16 +44,16 @@ func budgetPages(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle g
 			r.Release()
 		}
 	}()
-	done, err := conn.turns.takePage(ctx, flow.Of(ctx))
+	done, err := conn.limiters.acquirePage(ctx, flow.Of(ctx))
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	result, err := handle(ctx, req)
+	response, err := handle(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	data, err := sendbudget.Encode(result.(proto.Message))
+	data, err := sendbudget.Encode(response.(proto.Message))
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func budgetPages(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle g
 // pageBytes returns the largest size of a page of that many records.
 func pageBytes(records int32) int {
 	n := int(records)
-	if n <= 0 || n > lease.MaxPageSize { // a larger page is refused
+	if n <= 0 || n > lease.MaxPageSize { // a larger page is rejected
 		n = lease.DefaultPageSize
 	}
 	return min(maxPageBytes, n*maxRecordBytes) + n*recordOverhead + pageOverhead

@@ -45,8 +45,8 @@ func countsAgainstRate(request any) bool {
 	if _, ok := request.(*leasepb.AcquireRequest); ok {
 		return true
 	}
-	right := needOf(request).Permission
-	return right == access.Read || right == access.Forget
+	permission := requirementOf(request).Permission
+	return permission == access.Read || permission == access.Forget
 }
 
 // watch admits a watch. The caller must call done when it ends.

@@ -15,21 +15,19 @@ import (
 // further leases of a page expire meanwhile.
 const maxTicks = 2
 
-// readResult has records of one state, and the instant at which they are described.
+// readResult is a snapshot of records, and the instant for their remaining times.
 type readResult struct {
 	records []lease.Record
 	asOf    lease.Instant
 }
 
-// read returns the result of find with the consistency that is asked for. The result of find
-// itself is as of the log's clock.
+// read calls find with the requested consistency. find uses the log's clock.
 //
-// A linearizable result is as of the leader's reading of the clock, so that the remaining
-// time does not include the time since the last log entry. But a lease that has expired by
-// that reading, and not by the log, is not over: the next leader might not know of it. So the
-// reading is first written to the log, and the state read again. If that does not suffice, the
-// result is as of the log, whose clock this read has advanced: it is as fresh as any instant
-// since the read began.
+// A linearizable result uses the leader's clock reading, so that the remaining time excludes the
+// time since the last log entry. A lease that has expired only by that reading has not ended,
+// because the next leader might disagree. In that case read commits the reading and reads again.
+// After maxTicks it falls back to the log's clock, which it has advanced to an instant within the
+// call.
 func (s *leaseServer) read(ctx context.Context, consistency lease.Consistency, find func() (readResult, error)) (readResult, error) {
 	if consistency == lease.Stale {
 		return find()
@@ -58,7 +56,7 @@ func (s *leaseServer) read(ctx context.Context, consistency lease.Consistency, f
 	}
 }
 
-// consistentAt reports whether the same leases are over at reading as at the log's clock.
+// consistentAt reports whether reading and the log's clock agree on which leases have expired.
 func (r readResult) consistentAt(reading lease.Instant) bool {
 	for _, record := range r.records {
 		if record.ExpiredAt(reading) && !record.ExpiredAt(r.asOf) {

@@ -14,11 +14,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// maxRejections bounds a [RejectionLog], to about 1 MiB with the longest keys and owners.
+// maxRejections limits a [RejectionLog] to about 1 MiB with the longest keys and owners.
 const maxRejections = 1000
 
-// RejectionLog keeps the calls of holders that a node has refused lately. Calls that succeed never
-// touch it. When it is full, the flow with the most entries loses its oldest. It is safe for concurrent use.
+// RejectionLog records the holder calls that a node rejected recently. Successful calls never touch
+// it. When it is full, the flow with the most entries loses its oldest. It is safe for concurrent
+// use.
 type RejectionLog struct {
 	mu sync.Mutex
 	// flows has a *rejectionEntry for each call in byCall, the latest first. No list is empty.
@@ -27,8 +28,8 @@ type RejectionLog struct {
 	byCall   map[rejectedCall]*list.Element
 }
 
-// rejectedCall is what repetitions have in common. They share an entry, so that a client that
-// retries in a loop does not push out the others.
+// rejectedCall is the key of an entry. Retries share an entry, so that a retry loop does not evict
+// other entries.
 type rejectedCall struct {
 	flow       string
 	op         lease.Op
@@ -40,7 +41,7 @@ type rejectionEntry struct {
 	rejectedCall
 	count  int64
 	latest time.Time
-	order  uint64 // of the latest repetition
+	order  uint64 // of the latest occurrence
 }
 
 // NewRejectionLog returns an empty log.
@@ -48,7 +49,7 @@ func NewRejectionLog() *RejectionLog {
 	return &RejectionLog{flows: map[string]*list.List{}, byCall: map[rejectedCall]*list.Element{}}
 }
 
-// record keeps a request that has failed, if that is a rejection of a holder.
+// record adds a failed request if it is a rejected holder call.
 func (l *RejectionLog) record(ctx context.Context, request any, reason lease.Code) {
 	call, ok := rejectedCallOf(request, reason)
 	if !ok {
@@ -90,11 +91,11 @@ func (l *RejectionLog) evictLocked() {
 	}
 }
 
-// rejectedCallOf returns false for a failure that is not kept.
+// rejectedCallOf returns false for a failure that is not recorded.
 func rejectedCallOf(request any, reason lease.Code) (rejectedCall, bool) {
 	switch reason {
 	case lease.CodeHeld, lease.CodeLost, lease.CodeNotWaiting, lease.CodeRestoring, lease.CodeForbidden, lease.CodeInvalid:
-	default: // an unknown client can cause the others, and must not write what people read
+	default: // unauthenticated clients can cause these, and must not write to the log
 		return rejectedCall{}, false
 	}
 	call := rejectedCall{reason: reason}
@@ -115,7 +116,8 @@ func rejectedCallOf(request any, reason lease.Code) (rejectedCall, bool) {
 	}
 	r := request.(holdingRequest)
 	call.key, call.owner = string(r.GetKey()), string(r.GetOwner())
-	// Only a valid key and owner are bounded, and text. A release has nothing else to validate.
+	// Validation guarantees that key and owner are short and printable. A release has no other
+	// fields to validate.
 	return call, lease.Mutation{Op: lease.OpRelease, Key: call.key, Owner: call.owner, Epoch: 1}.Validate() == nil
 }
 

@@ -10,8 +10,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// recordBatch keeps the rejections among the results of a batch, unless another node has forwarded
-// it: that node keeps them.
+// recordBatch records the rejections in a batch. For a forwarded batch, the forwarding node does
+// that.
 func recordBatch[R holdingRequest](ctx context.Context, s *leaseServer, requests []R, results []*leasepb.MutationResult) {
 	if s.mode == localOnly {
 		return
@@ -23,7 +23,7 @@ func recordBatch[R holdingRequest](ctx context.Context, s *leaseServer, requests
 	}
 }
 
-// Rejections implements leasepb.ClusterServiceServer. The peer port has those of this node only.
+// Rejections implements leasepb.ClusterServiceServer. On the peer port it returns only this node's.
 func (s *clusterServer) Rejections(ctx context.Context, req *leasepb.RejectionsRequest) (*leasepb.RejectionsResponse, error) {
 	prefix := string(req.GetPrefix())
 	if err := lease.ValidatePrefix(prefix); err != nil {
@@ -49,21 +49,22 @@ func (s *clusterServer) Rejections(ctx context.Context, req *leasepb.RejectionsR
 	return response, nil
 }
 
-// collectRejections returns the rejections of the other members, and who has not answered in time.
+// collectRejections returns the other members' rejections, and the members that did not respond in
+// time.
 func (n Node) collectRejections(ctx context.Context, req *leasepb.RejectionsRequest) *leasepb.RejectionsResponse {
 	ctx, cancel := context.WithTimeout(ctx, n.condition().peerTimeout())
 	defer cancel()
 	others := slices.DeleteFunc(slices.Clone(n.Backend().Members()), func(m Member) bool { return m.ID == n.ID })
 	results := make([]*leasepb.RejectionsResponse, len(others))
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, m := range others {
-		asked.Go(func() {
+		wg.Go(func() {
 			if conn, err := n.Peers.Conn(m.ID); err == nil {
 				results[i], _ = leasepb.NewClusterServiceClient(conn).Rejections(ctx, req) // nil counts as missing
 			}
 		})
 	}
-	asked.Wait()
+	wg.Wait()
 	all := &leasepb.RejectionsResponse{}
 	for i, result := range results {
 		if result == nil {

@@ -14,14 +14,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// forwardMode says what a server does with a request for the leader when its node does not
-// lead.
+// forwardMode selects how a non-leader handles a request that needs the leader.
 type forwardMode uint8
 
 const (
 	// forwarding sends it to the leader. It is for requests of clients.
 	forwarding forwardMode = iota
-	// localOnly refuses it. It is for requests that another node has forwarded.
+	// localOnly rejects it. It is for requests forwarded by another node.
 	localOnly
 )
 
@@ -33,20 +32,20 @@ type leaseServer struct {
 	// watches serves watches; nil on the peer port.
 	watches    *watch.Server
 	leaders    *leaderTracker // nil on the peer port
-	authorizer *authorizer    // nil if clients may do everything
+	authorizer *authorizer    // nil without a policy
 	quotas     quotaGuard     // zero on the peer port
-	turns      *clientTurns   // nil on the peer port
+	limiters   *flowLimiters  // nil on the peer port
 }
 
-// routedCall is a request that this node or the leader answers.
+// routedCall is a request to serve locally or on the leader.
 type routedCall[Request, Response any] struct {
 	// operation names the call in errors.
 	operation fmt.Stringer
 	effect    wire.Effect
-	// consistency is that of a read. Any node answers a stale read.
+	// consistency applies to reads. Any node serves a stale read.
 	consistency lease.Consistency
 	request     Request
-	// local answers the request on this node.
+	// local serves the request on this node.
 	local func(ctx context.Context) (Response, error)
 	// remote sends the request to another node.
 	remote func(leasepb.LeaseServiceClient, context.Context, Request, ...grpc.CallOption) (Response, error)
@@ -56,9 +55,9 @@ func operationOf(m lease.Mutation) wire.OperationName {
 	return wire.OperationName{Name: m.Op.String(), Key: m.Key}
 }
 
-// route answers c on this node if it can, and otherwise forwards it to the leader. If the leader
-// changes meanwhile, a read or an unsent mutation goes to the new one. A mutation that was sent has
-// an unknown outcome, which a second attempt's rejection would hide.
+// route serves c locally if it can, and otherwise forwards it to the leader. If the leader changes
+// meanwhile, a read or an unsent mutation goes to the new one. A sent mutation is not retried: a
+// rejection of the second attempt would hide the unknown outcome of the first.
 func route[Request, Response any](ctx context.Context, s *leaseServer, c routedCall[Request, Response]) (Response, error) {
 	for {
 		response, err := routeOnce(ctx, s, c)
@@ -71,15 +70,15 @@ func route[Request, Response any](ctx context.Context, s *leaseServer, c routedC
 func routeOnce[Request, Response any](ctx context.Context, s *leaseServer, c routedCall[Request, Response]) (Response, error) {
 	var none Response
 	if err := ctx.Err(); err != nil {
-		return none, fmt.Errorf("%s: cancelled before it started: %w (%w)", c.operation, lease.ErrUnavailable, err)
+		return none, fmt.Errorf("%s: canceled before it started: %w (%w)", c.operation, lease.ErrUnavailable, err)
 	}
 	local := c.consistency == lease.Stale || s.node.Backend().IsLeader()
 	leader := leaderView{id: s.node.Backend().Leader().ID}
 	if !local && s.mode == forwarding {
 		leader = s.leaders.await(ctx)
 	}
-	// An elected node that has not opened its term yet is about to. A call that waits for that
-	// is done sooner than one that is refused and tried again.
+	// A newly elected leader is about to open its term. Waiting for that is faster than a rejection
+	// and a retry.
 	if local || leader.id == s.node.ID {
 		response, err := c.local(ctx)
 		if err != nil {
@@ -96,13 +95,13 @@ func routeOnce[Request, Response any](ctx context.Context, s *leaseServer, c rou
 	return forward(ctx, s, c, leader)
 }
 
-// noLeaderReason returns the reason why this node knows no leader.
+// noLeaderReason explains why this node has no leader.
 func (n Node) noLeaderReason() string {
-	why := fmt.Sprintf("node %q knows no leader", n.ID)
-	if awaited := n.Backend().MissingPeers(); len(awaited) > 0 {
-		why = fmt.Sprintf("the cluster is not initialized: node %q waits for %s", n.ID, strings.Join(awaited, ", "))
+	why := fmt.Sprintf("node %q has no leader", n.ID)
+	if missing := n.Backend().MissingPeers(); len(missing) > 0 {
+		why = fmt.Sprintf("the cluster is not initialized: node %q is waiting for %s", n.ID, strings.Join(missing, ", "))
 	} else if n.Backend().ClusterID() == "" && len(n.Backend().Members()) > 0 {
-		why = fmt.Sprintf(`the cluster is not initialized: node %q waits for "leasenode init"`, n.ID)
+		why = fmt.Sprintf(`the cluster is not initialized: node %q is waiting for "leasenode init"`, n.ID)
 	}
 	for _, in := range n.Backend().Mismatches() {
 		why += "; " + in

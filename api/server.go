@@ -30,13 +30,13 @@ const (
 	pingTimeout = 10 * time.Second
 	// connectTimeout limits the handshake of a connection.
 	connectTimeout = 10 * time.Second
-	// maxStreams limits the calls in progress on a client connection. With maxReadBytes it
-	// bounds the memory for a connection.
+	// maxStreams limits the calls in flight on a client connection and, with maxReadBytes, its
+	// memory.
 	maxStreams = 1000
-	// maxHeaderBytes limits the headers of a call, of which there are a token, a trace and a cluster ID.
+	// maxHeaderBytes limits the headers of a call: a token, a trace context and a cluster ID.
 	maxHeaderBytes = 16 << 10
-	// maxPeerCalls is the same for a connection or call stream of another node. These carry the calls
-	// of all flows, so the limit is out of reach: the [CallBudget] bounds them, and does so fairly.
+	// maxPeerCalls is maxStreams for a peer's connection or call stream. These carry all flows, so
+	// it is effectively unlimited: the [CallBudget] limits them fairly.
 	maxPeerCalls = 1 << 30
 )
 
@@ -44,13 +44,13 @@ const (
 // also waits for health streams and watches, which last as long as their clients want.
 type PublicServer struct {
 	*grpc.Server
-	// Gateway calls the same services for clients that come by HTTP. It does not need the port.
+	// Gateway calls the same services for HTTP clients, in process.
 	Gateway *Gateway
 }
 
-// NewPublicServer returns the server of the API port: LeaseService, which forwards to the
-// leader what this node cannot answer, ClusterService, h as grpc.health.v1, and reflection.
-// It registers its metrics with registry, which must not have them yet.
+// NewPublicServer returns the server of the API port: LeaseService, CallStreamService,
+// ClusterService, h as grpc.health.v1, and reflection. It forwards requests to the leader as
+// needed. It registers its metrics with registry, which must not have them yet.
 func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*PublicServer, error) {
 	m, err := newMetrics(registry)
 	if err != nil {
@@ -60,7 +60,7 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 	if err != nil {
 		return nil, err
 	}
-	results, err := sendbudget.NewResponseBudget(cmp.Or(n.ResponseBudget, defaultResponseBudget), n.Logger, registry)
+	responses, err := sendbudget.NewResponseBudget(cmp.Or(n.ResponseBudget, defaultResponseBudget), n.Logger, registry)
 	if err != nil {
 		return nil, err
 	}
@@ -71,17 +71,17 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 	if err := n.Calls.register(registry); err != nil {
 		return nil, err
 	}
-	a, turns := newAuthorizer(n), newClientTurns()
-	if err := turns.register(registry); err != nil {
+	a, limiters := newAuthorizer(n), newFlowLimiters()
+	if err := limiters.register(registry); err != nil {
 		return nil, err
 	}
 	quotas, err := newQuotaGuard(n, registry)
 	if err != nil {
 		return nil, err
 	}
-	clients := connCredentials{n.credentials(), budget, results, turns, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}}
-	server, intercept := newServer(n, maxStreams, []grpc.UnaryServerInterceptor{quotas.unary, turns.unary, a.unary}, []grpc.ServerOption{grpc.Creds(clients)}, observer{logger: n.Logger, metrics: m, rejections: n.Rejections, isStopping: h.isClosing})
-	service := &leaseServer{node: n, mode: forwarding, authorizer: a, quotas: quotas, turns: turns, watches: watches, leaders: h.leaders}
+	clients := connCredentials{n.credentials(), budget, responses, limiters, n.Logger, &rate.Sometimes{First: 10, Interval: 10 * time.Second}}
+	server, intercept := newServer(n, maxStreams, []grpc.UnaryServerInterceptor{quotas.unary, limiters.unary, a.unary}, []grpc.ServerOption{grpc.Creds(clients)}, observer{logger: n.Logger, metrics: m, rejections: n.Rejections, isStopping: h.isClosing})
+	service := &leaseServer{node: n, mode: forwarding, authorizer: a, quotas: quotas, limiters: limiters, watches: watches, leaders: h.leaders}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
 	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxStreams))
 	cluster := &clusterServer{node: n, authorizer: a}
@@ -91,13 +91,13 @@ func NewPublicServer(n Node, h *Health, registry prometheus.Registerer) (*Public
 	return &PublicServer{Server: server, Gateway: newGateway(clients, intercept, service, cluster)}, nil
 }
 
-// NewPeerServer returns the server of the peer port: PeerService, and the services for calls
-// that other nodes forward, which it answers or refuses but never forwards. It has no metrics,
-// since every call is counted at the node to which its client sent it.
+// NewPeerServer returns the server of the peer port: PeerService, and the services for forwarded
+// calls, which it never forwards again. It has no metrics, because the node that receives a call
+// from a client counts it.
 func NewPeerServer(n Node) *grpc.Server {
 	// The node that forwards a call has authorized it.
 	audit := forwardedAudit{n.Logger.Named("audit")}
-	server, intercept := newServer(n, maxPeerCalls, []grpc.UnaryServerInterceptor{newClientTurns().unary, audit.unary}, nil)
+	server, intercept := newServer(n, maxPeerCalls, []grpc.UnaryServerInterceptor{newFlowLimiters().unary, audit.unary}, nil)
 	service := &leaseServer{node: n, mode: localOnly}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
 	n.register(server, &leasepb.CallStreamService_ServiceDesc, newCallStreamServer(service, intercept.call, maxPeerCalls))
@@ -106,9 +106,9 @@ func NewPeerServer(n Node) *grpc.Server {
 	return server
 }
 
-// interceptors are what the calls of a server go through.
+// interceptors holds the interceptor chains of a server.
 type interceptors struct {
-	// call is for each call, those on call streams included; unary is for those by themselves.
+	// call applies to every call, including those on call streams. unary extends it for unary RPCs.
 	call, unary grpc.UnaryServerInterceptor
 	stream      grpc.StreamServerInterceptor
 }
@@ -128,10 +128,10 @@ func newServer(n Node, streams uint32, guards []grpc.UnaryServerInterceptor, opt
 	}
 	unary = append(append(unary, guard.status, guard.recover, cluster.unary, n.Calls.limitNewWaiters), guards...)
 	intercept := interceptors{
-		call:   chainUnary(append(unary, defaultDeadline, reserveAnswer)),
+		call:   chainUnary(append(unary, defaultDeadline, reserveResponse)),
 		stream: chainStream(append(stream, guard.statusStream, guard.recoverStream, cluster.stream, n.flowStream, decodeStream)),
 	}
-	intercept.unary = chainUnary([]grpc.UnaryServerInterceptor{intercept.call, countAnswers, budgetPages})
+	intercept.unary = chainUnary([]grpc.UnaryServerInterceptor{intercept.call, countResponses, budgetPages})
 	return grpc.NewServer(append(options,
 		grpc.ChainUnaryInterceptor(cluster.identify, intercept.unary),
 		grpc.StreamInterceptor(intercept.stream),

@@ -15,7 +15,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Watch implements leasepb.LeaseServiceServer. Any node of the API port serves it.
+// Watch implements leasepb.LeaseServiceServer. Any node serves it on its API port.
 func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
 	r, err := wire.WatchFromProto(req)
 	if err != nil {
@@ -35,22 +35,24 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 		return err
 	}
 	defer release()
-	begun, err := s.turns.calls.Take(stream.Context(), flow.Of(stream.Context()), 1)
+	begun, err := s.limiters.calls.Acquire(stream.Context(), flow.Of(stream.Context()), 1)
 	if err != nil {
 		return err
 	}
 	defer atMost(queueTime, begun)()
 	return s.authorizer.watch(r, stream, func(stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
-		return s.watches.Watch(r, stream, watch.Caller{Conn: conn.Conn, Turn: func(ctx context.Context) (func(), error) { return s.turns.takePage(ctx, flow.Of(stream.Context())) }})
+		return s.watches.Watch(r, stream, watch.Caller{Conn: conn.Conn, AcquireSlot: func(ctx context.Context) (func(), error) {
+			return s.limiters.acquirePage(ctx, flow.Of(stream.Context()))
+		}})
 	})
 }
 
-// watched returns n as its watches see it.
+// watched adapts n for package watch.
 func (n Node) watched() watch.Node {
 	return watch.Node{ID: n.ID, Backend: func() watch.Backend { return n.Backend() }, Serving: n.Serving, Stalled: n.isStalled, LeaderIndex: n.leaderIndex}
 }
 
-// leaderIndex has the leader prove that it leads, and returns what it has applied.
+// leaderIndex returns the leader's applied index, after it has confirmed its leadership.
 func (n Node) leaderIndex(ctx context.Context) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.condition().readIndexTimeout())
 	defer cancel()
@@ -62,7 +64,7 @@ func (n Node) leaderIndex(ctx context.Context) (uint64, error) {
 	}
 	leader := n.Backend().Leader()
 	if leader.ID == "" || leader.ID == n.ID {
-		return 0, fmt.Errorf("node %q knows no leader: %w", n.ID, lease.ErrUnavailable)
+		return 0, fmt.Errorf("node %q has no leader: %w", n.ID, lease.ErrUnavailable)
 	}
 	state := n.peerStatus(ctx, leader.ID, &peerpb.StateRequest{Confirm: true})
 	if state.GetRole() != string(RoleLeader) {

@@ -81,9 +81,9 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 	}
 }
 
-// TestAWatchThatGoesOnWithoutALeaderTellsNothing is what a client does when the leader is
+// TestWatchResumedWithoutLeaderSendsNothing is what a client does when the leader is
 // gone for long: a node that has nothing new for it must not look as if it served.
-func TestAWatchThatGoesOnWithoutALeaderTellsNothing(t *testing.T) {
+func TestWatchResumedWithoutLeaderSendsNothing(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 		n.happen(granted("k", nil))
@@ -106,13 +106,13 @@ func TestAWatchThatGoesOnWithoutALeaderTellsNothing(t *testing.T) {
 	})
 }
 
-// leaderAsked is a leader that takes its time to say how far it is.
-type leaderAsked struct {
+// leaderQueried is a leader that takes its time to say how far it is.
+type leaderQueried struct {
 	grpc.ClientConnInterface
 	results chan uint64
 }
 
-func (l leaderAsked) Invoke(ctx context.Context, _ string, _, reply any, _ ...grpc.CallOption) error {
+func (l leaderQueried) Invoke(ctx context.Context, _ string, _, reply any, _ ...grpc.CallOption) error {
 	select {
 	case index := <-l.results:
 		state := reply.(*peerpb.StateResponse)
@@ -130,7 +130,7 @@ func TestAWatchThatWaitsForTheLeaderCanBeCancelled(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		results := make(chan uint64)
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-			f.id, f.leads, f.peers["n1"] = "n2", false, leaderAsked{results: results}
+			f.id, f.leads, f.peers["n1"] = "n2", false, leaderQueried{results: results}
 		})
 		client, _ := n.client()
 		begin := func() (grpc.ServerStreamingClient[leasepb.WatchResponse], context.CancelFunc) {

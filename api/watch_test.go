@@ -123,7 +123,7 @@ func drain(stream grpc.ServerStreamingClient[leasepb.WatchResponse]) (last lease
 
 func position(index uint64) lease.Position { return lease.Position{ClusterID: "c-1", Index: index} }
 
-func TestWatchTellsItsPositionAtOnceAndWhenNothingHappens(t *testing.T) {
+func TestWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{}, watch.Options{ProgressInterval: 50 * time.Millisecond})
 	n.happen(granted("before", nil))
 	stream := n.watch(t, &leasepb.WatchRequest{})

@@ -88,7 +88,7 @@
       (= (until j) (ite (does i acquire) end
         (ite (does i renew) (ite (on never-shorten) (greater (until i) end) end)
         (ite (does i release) (now j) (until i))))))
-    (ite answers ; internal/rpc/wire/answer.go rounds to milliseconds
+    (ite answers ; internal/rpc/wire/result.go rounds to milliseconds
       (<= 0.0 (remaining j) (ite (and (does i retry) (on retry-remaining))
         (lesser (ttl i) (+ (- (until i) (now j)) (ite (on round-down) 0.0 0.5))) (ttl i)))
       (= (remaining j) (remaining i)))

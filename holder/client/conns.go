@@ -192,7 +192,7 @@ func (c *conns) noteResponse(from string, leader wire.Leader) {
 func (c *conns) noteFailure(from string, failed error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if wire.Answered(failed) && wrongCluster(failed) == nil {
+	if wire.IsServerStatus(failed) && wrongCluster(failed) == nil {
 		delete(c.backoffs, from)
 	} else {
 		c.avoidLocked(from)

@@ -70,7 +70,7 @@ func (r *rpc[R]) explain(addr string, failed error) error {
 	switch {
 	case r.targets != nil && errors.Is(err, lease.ErrUnavailable), r.targets != nil && errors.Is(err, lease.ErrOutcomeUnknown):
 		return fmt.Errorf("no response from any endpoint, last tried %s: %w", addr, err)
-	case r.targets != nil, wire.Answered(failed), lease.CodeOf(failed) != "":
+	case r.targets != nil, wire.IsServerStatus(failed), lease.CodeOf(failed) != "":
 		return err
 	}
 	return fmt.Errorf("%s at %s: %w", r.operation, addr, err)
@@ -173,7 +173,7 @@ func (t *lastError) onlyForeign(c *conns, addr string, failed error) bool {
 
 // add considers err, which explains the failure of an attempt.
 func (t *lastError) add(ctx context.Context, failed, err error) {
-	answered := wire.Answered(failed)
+	answered := wire.IsServerStatus(failed)
 	if t.err == nil || ctx.Err() == nil && (answered || !t.fromServer) {
 		t.err, t.fromServer = err, answered
 	}
@@ -182,7 +182,7 @@ func (t *lastError) add(ctx context.Context, failed, err error) {
 // IsServerError reports whether err, an error from a [Client] with code UNAVAILABLE or
 // OUTCOME_UNKNOWN, was sent by a node. If so, the endpoints are reachable but the cluster cannot
 // serve requests.
-func IsServerError(err error) bool { return wire.Told(err) }
+func IsServerError(err error) bool { return wire.IsServerError(err) }
 
 // readAny sends a read that any node can serve, trying the endpoints in order.
 func readAny[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {

@@ -171,7 +171,7 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 // explain returns the error for a stream from addr that has failed.
 func (w *watch) explain(addr string, failed error) error {
 	err := wire.FromCall(failed, wire.Reads)
-	if wire.Answered(failed) {
+	if wire.IsServerStatus(failed) {
 		return err
 	}
 	return fmt.Errorf("%s at %s: %w", w.operation, addr, err)

@@ -1,6 +1,6 @@
-// Package quota enforces the quotas that each node counts by itself: the request rate and the
-// watches of an identity. The leader's wait queues enforce the waiter quota, and the state machine
-// enforces those of prefixes. See docs/operations/quotas.md.
+// Package quota enforces the per-node quotas of an identity: request rate and watches. The leader's
+// wait queues enforce the waiter quota, and the state machine enforces prefix quotas. See
+// docs/operations/quotas.md.
 package quota
 
 import (
@@ -21,8 +21,8 @@ const (
 	// polls every 18 ms.
 	pollInterval = 10 * time.Millisecond
 	pollBurst    = 4
-	// sweepInterval is how often the buckets of idle identities are dropped.
-	sweepInterval = time.Minute
+	// gcInterval is how often the buckets of idle identities are dropped.
+	gcInterval = time.Minute
 )
 
 // Limiter tracks the usage of identities. It is safe for concurrent use. Its methods do not block,
@@ -31,11 +31,11 @@ type Limiter struct {
 	quotaOf func(identity string) access.IdentityQuota
 	*metrics
 
-	mu      sync.Mutex
-	buckets map[string]*rate.Limiter
-	swept   time.Time
-	watches map[string]int
-	waiters map[Waiter]*openPolls
+	mu        sync.Mutex
+	buckets   map[string]*rate.Limiter
+	collected time.Time
+	watches   map[string]int
+	waiters   map[Waiter]*openPolls
 }
 
 // Waiter identifies the polls of one waiting acquire.
@@ -46,7 +46,7 @@ type openPolls struct {
 	free  *rate.Limiter
 }
 
-// NewLimiter returns a limiter that calls quotaOf for each request, so changes apply at once.
+// NewLimiter returns a limiter that calls quotaOf for each request, so changes apply immediately.
 func NewLimiter(quotaOf func(identity string) access.IdentityQuota) *Limiter {
 	l := &Limiter{quotaOf: quotaOf, buckets: map[string]*rate.Limiter{}, watches: map[string]int{}, waiters: map[Waiter]*openPolls{}}
 	l.metrics = newMetrics(func() map[string]int {
@@ -126,8 +126,8 @@ func (l *Limiter) chargeLocked(identity string, q access.IdentityQuota) error {
 }
 
 func (l *Limiter) bucketLocked(identity string, q access.IdentityQuota) *rate.Limiter {
-	if time.Since(l.swept) >= sweepInterval {
-		l.swept = time.Now()
+	if time.Since(l.collected) >= gcInterval {
+		l.collected = time.Now()
 		maps.DeleteFunc(l.buckets, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
 	}
 	b := l.buckets[identity]

@@ -557,7 +557,7 @@ func TestBadPolicyStopsTheStart(t *testing.T) {
 	c := secureCluster(t, newAuthority(t), 1)
 	secured := c.change
 	path := filepath.Join(t.TempDir(), "policy.yaml")
-	for text, want := range map[string]string{"rules:\n  - identities: [a]": "line 2: the rule has no rights", "": "no rules"} {
+	for text, want := range map[string]string{"rules:\n  - identities: [a]": "line 2: the rule has no permissions", "": "no rules"} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -616,7 +616,7 @@ func TestTokensAreReplaced(t *testing.T) {
 			t.Errorf("with the token %s: %v", token, err)
 		}
 	}
-	if log := c.log.String(); strings.Contains(log, "s3cret") || !strings.Contains(log, "a client was refused") {
+	if log := c.log.String(); strings.Contains(log, "s3cret") || !strings.Contains(log, "access denied") {
 		t.Errorf("the log has a token, or no rejection:\n%s", log)
 	}
 	if _, err := nodetest.Dial(c.APIs, client.WithTokenFile(path)); lease.CodeOf(err) != lease.CodeInvalid {

@@ -21,7 +21,7 @@ func BenchmarkCalls(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	s := &script{stream: answersUnseen}
+	s := &script{stream: repliesUnseen}
 	server := grpc.NewServer()
 	leasepb.RegisterLeaseServiceServer(server, s)
 	leasepb.RegisterCallStreamServiceServer(server, s)
@@ -41,8 +41,8 @@ func BenchmarkCalls(b *testing.B) {
 	}
 }
 
-// answersUnseen is answers, without a note of what came.
-func answersUnseen(_ *script, stream bidi) error {
+// repliesUnseen is answers, without a note of what came.
+func repliesUnseen(_ *script, stream bidi) error {
 	for {
 		message, err := stream.Recv()
 		if err != nil {

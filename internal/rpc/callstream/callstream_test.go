@@ -20,7 +20,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-func TestEachCallGetsItsAnswer(t *testing.T) {
+func TestEachCallGetsItsReply(t *testing.T) {
 	s := &script{stream: results}
 	conn := run(t, s)
 	var callers sync.WaitGroup
@@ -113,7 +113,7 @@ func TestAFailureIsTheSameOnAStream(t *testing.T) {
 	if got := status.Convert(err); !proto.Equal(got.Proto(), want.Proto()) {
 		t.Errorf("got %v, want %v", got, want)
 	}
-	if !wire.Answered(err) || wire.LeaderOf(err).ID != "n1" {
+	if !wire.IsServerStatus(err) || wire.LeaderOf(err).ID != "n1" {
 		t.Errorf("it is no answer, or names no leader: %v", err)
 	}
 }

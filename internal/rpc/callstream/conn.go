@@ -17,8 +17,8 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// unaryPeriod is how long calls stay unary after a server had no call streams. Later the address
-// may be that of another server.
+// unaryPeriod is how long calls stay unary after an endpoint, such as a proxy that routes only
+// LeaseService, rejected a call stream as unimplemented.
 const unaryPeriod = time.Minute
 
 // Conn is a connection to one server. It is safe for concurrent use.
@@ -35,11 +35,11 @@ type Conn struct {
 
 var _ grpc.ClientConnInterface = (*Conn)(nil)
 
-// Over returns a Conn that uses and owns conn, which has to be made with [DialOptions]. It starts
-// no goroutine.
+// Over returns a Conn that owns conn, which must be dialed with [DialOptions]. It starts no
+// goroutine.
 func Over(conn *grpc.ClientConn) *Conn { return &Conn{under: conn} }
 
-// Close ends the connection and all calls in progress, and returns when they have ended.
+// Close closes the connection, cancels the calls in flight and waits for them.
 func (c *Conn) Close() error {
 	c.mu.Lock()
 	c.closed = true
@@ -69,7 +69,7 @@ func (c *Conn) Invoke(ctx context.Context, name string, request, response any, o
 	return err
 }
 
-// needsUnary reports whether option has no effect on a stream, so that the call has to be unary.
+// needsUnary reports whether option has no effect on a stream, so that the call must be unary.
 // The option of generated clients, which marks a constant method name, does not matter.
 func needsUnary(option grpc.CallOption) bool {
 	_, static := option.(grpc.StaticMethodCallOption)
@@ -77,8 +77,8 @@ func needsUnary(option grpc.CallOption) bool {
 	return !static && !cluster
 }
 
-// errNoStreams says that a call was not made, because the server has no call streams.
-var errNoStreams = errors.New("the server has no call streams")
+// errNoStreams means that a call was not executed because the server does not support call streams.
+var errNoStreams = errors.New("the server does not support call streams")
 
 // invokeOnStream makes a call on a stream. cluster may be nil.
 func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, request, response proto.Message, cluster *ClusterOption) error {
@@ -87,7 +87,7 @@ func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, reques
 	}
 	encoded, err := proto.Marshal(request)
 	if err != nil {
-		return wire.Unsent(status.Errorf(codes.Internal, "encode the request: %v", err))
+		return wire.Unsent(status.Errorf(codes.Internal, "encode request: %v", err))
 	}
 	call := &pending{call: leasepb.Call{Method: method, Request: encoded, Flow: []byte(flow.Of(ctx))}, done: make(chan struct{})}
 	if parent := wire.Traceparent(ctx); parent != "" {
@@ -116,7 +116,7 @@ func (c *Conn) invokeOnStream(ctx context.Context, method leasepb.Method, reques
 	return err
 }
 
-// enqueue adds call to the present stream, or opens one.
+// enqueue adds call to the current stream, or opens one.
 func (c *Conn) enqueue(call *pending) (*stream, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

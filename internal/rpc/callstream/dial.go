@@ -15,15 +15,15 @@ import (
 // base64 in a trailer.
 const maxHeaderBytes = 64 << 10
 
-// DialOptions returns the options that every connection to a leasenode server needs, also
-// one without call streams:
+// DialOptions returns the options that every connection to a leasenode server needs, with or
+// without call streams. They:
 //
-//   - answers of up to [wire.MaxResponseBytes] and rejections of any size
-//   - no retries by gRPC, which does not know what is safe to retry
-//   - requests of more than [wire.MaxRequestBytes] are refused before they are sent
-//   - the failure of a request that certainly was not sent is marked with [wire.Unsent];
-//     without the mark a failed mutation has an unknown outcome
-//   - support for [ClusterOption]
+//   - accept responses up to [wire.MaxResponseBytes], and the largest rejections
+//   - disable gRPC's retries, because gRPC cannot know what is safe to retry
+//   - reject requests over [wire.MaxRequestBytes] before sending
+//   - mark the errors of unsent requests with [wire.Unsent], without which a failed mutation has an
+//     unknown outcome
+//   - implement [ClusterOption]
 func DialOptions() []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithStatsHandler(deliveryTracker{}),
@@ -44,8 +44,8 @@ type delivery struct {
 
 type deliveryKey struct{}
 
-// markUnsent is a client interceptor that refuses requests that are too large, and marks the
-// failures of requests that were not sent.
+// markUnsent is a client interceptor that rejects oversized requests and marks the errors of unsent
+// ones.
 func markUnsent(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	if m, ok := req.(proto.Message); ok && proto.Size(m) > wire.MaxRequestBytes {
 		return wire.ErrRequestTooLarge()

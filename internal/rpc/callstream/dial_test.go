@@ -93,7 +93,7 @@ func (h hanging) Renew(ctx context.Context, _ *leasepb.RenewRequest) (*leasepb.R
 	return nil, ctx.Err()
 }
 
-func TestARequestThatLeftAndWasNotAnsweredIsUnknown(t *testing.T) {
+func TestSentRequestWithoutResponseIsUnknown(t *testing.T) {
 	l, h, server := listen(t), hanging{got: make(chan struct{})}, grpc.NewServer()
 	leasepb.RegisterLeaseServiceServer(server, h)
 	served := make(chan struct{})

@@ -1,20 +1,17 @@
-// Package callstream has both sides of call streams: a client sends its concurrent calls as
-// messages of one stream, and the server answers them on it (CallStreamService in
-// leasepb/lease.proto). A unary gRPC call costs two sets of headers, buffers and wake-ups: on
-// a busy leader more than consensus, disk and state machine together. On a stream it costs
-// little more than its bytes.
+// Package callstream multiplexes concurrent calls on one gRPC stream (CallStreamService in
+// leasepb/lease.proto). On a busy leader, the headers, buffers and wake-ups of unary calls cost
+// more than consensus, disk and state machine together. A call on a stream costs little more than
+// its bytes.
 //
-// [Conn] is the client: a [grpc.ClientConnInterface] for generated clients. Deadlines,
-// cancellation, statuses and the mark of unsent requests are those of a unary call. Calls
-// that may take long, large calls and other methods stay unary, as do all calls while the
-// server has no call streams. [DialOptions] are for every connection to a leasenode server.
+// [Conn] is the client, a [grpc.ClientConnInterface] for generated stubs. Deadlines, cancellation,
+// statuses and the marking of unsent requests work as for unary calls. Long-running calls, large
+// calls and unsupported methods stay unary, as do all calls to an endpoint without call streams.
+// Every connection to a leasenode server needs [DialOptions].
 //
-// [Server] is the server. Package api gives it the handler, which runs the interceptors of
-// unary calls.
+// [Server] is the server. Package api supplies a handler that runs the unary interceptors.
 //
-// There is no order among calls, as in gRPC. When a stream breaks, all calls that were sent
-// on it fail together.
+// Calls are unordered, as in gRPC. When a stream breaks, all calls in flight on it fail.
 //
-// holder, api and internal/app/node may import it. It imports neither consensus nor storage.
-// Start reading at [Conn.Invoke] and [Server.Stream].
+// Clients link this package, so it imports neither consensus nor storage. Start reading at
+// [Conn.Invoke] and [Server.Stream].
 package callstream

@@ -38,7 +38,7 @@ func TestAStreamThatBreaksTellsNothing(t *testing.T) {
 			conn := run(t, s)
 			for n := range 2 {
 				_, err := renew(t.Context(), conn, "k")
-				if got := wire.FromCall(err, wire.Mutates); wire.Answered(err) || !errors.Is(got, lease.ErrOutcomeUnknown) {
+				if got := wire.FromCall(err, wire.Mutates); wire.IsServerStatus(err) || !errors.Is(got, lease.ErrOutcomeUnknown) {
 					t.Errorf("got %v", got)
 				}
 				if c := s.counts(); c.streams != n+1 || c.plain != 0 {
@@ -65,9 +65,9 @@ func TestWhatNeverLeftWasNotDone(t *testing.T) {
 	}
 }
 
-// TestAServerThatHasAnsweredHasCallStreams has a stream end, with a call under way, as if it
+// TestNoUnaryFallbackAfterAReply has a stream end, with a call under way, as if it
 // did not: that call may have been done, and is not made again.
-func TestAServerThatHasAnsweredHasCallStreams(t *testing.T) {
+func TestNoUnaryFallbackAfterAReply(t *testing.T) {
 	s := &script{stream: func(s *script, stream bidi) error {
 		calls, err := s.receive(stream)
 		if err != nil {

@@ -8,7 +8,7 @@ import (
 )
 
 // methodOf returns the method and the message for a call on a stream. It reports false if the call
-// has to be unary.
+// must be unary.
 func methodOf(name string, request any) (leasepb.Method, proto.Message, bool) {
 	m, ok := request.(proto.Message)
 	if !ok || proto.Size(m) > wire.MaxStreamCallBytes {

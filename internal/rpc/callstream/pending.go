@@ -11,17 +11,17 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 )
 
-// pending is a call that is not answered yet.
+// pending is a call that awaits its reply.
 type pending struct {
 	deadline time.Time // zero for none; it becomes a timeout when the call is sent
 	call     leasepb.Call
 	// sent says that the call was handed to gRPC. Guarded by the mutex of its stream.
 	sent bool
 
-	// done is closed when the call has ended. What follows is immutable from then on.
+	// done is closed when the call completes. The fields below are then immutable.
 	done  chan struct{}
 	reply *leasepb.Reply
-	err   error // in place of a reply
+	err   error // set instead of reply
 }
 
 // result returns the result of a call that has ended.
@@ -32,15 +32,15 @@ func (p *pending) result(response proto.Message) error {
 	case len(p.reply.GetStatus()) > 0:
 		var failed spb.Status
 		if err := proto.Unmarshal(p.reply.GetStatus(), &failed); err != nil {
-			return status.Errorf(codes.Internal, "decode the status of the answer: %v", err)
+			return status.Errorf(codes.Internal, "decode reply status: %v", err)
 		}
 		if failed.GetCode() == int32(codes.OK) {
-			return status.Error(codes.Internal, "the answer is an error without a code")
+			return status.Error(codes.Internal, "the reply has an error status without a code")
 		}
 		return status.ErrorProto(&failed)
 	}
 	if err := proto.Unmarshal(p.reply.GetResponse(), response); err != nil {
-		return status.Errorf(codes.Internal, "decode the answer: %v", err)
+		return status.Errorf(codes.Internal, "decode response: %v", err)
 	}
 	return nil
 }

@@ -12,20 +12,20 @@ import (
 )
 
 const (
-	// maxReplyBytes is the size at which a message takes no further reply.
+	// maxReplyBytes is the size at which a batch of replies is full.
 	maxReplyBytes = 256 << 10
-	// minCountedBytes is the size from which a message counts as unread while gRPC has it. A
-	// stream has one that is smaller at most.
+	// minCountedBytes is the smallest message that counts as unread while gRPC holds it. A stream
+	// has at most one smaller message pending.
 	minCountedBytes = 4 << 10
-	// countStep is how exactly the waiting replies count. Most are sent at once, and should not
-	// cost a lock that all streams share.
+	// countStep is the granularity of accounting for queued replies. Most are sent immediately and
+	// should not take a lock shared by all streams.
 	countStep = 64 << 10
 )
 
 // Unread counts the replies that the client of a stream has not read. Its methods are safe for
 // concurrent use.
 type Unread interface {
-	// Add counts that many more bytes, or fewer if bytes is below 0.
+	// Add adjusts the count by bytes, which may be negative.
 	Add(bytes int)
 	// Message returns replies as a message for [grpc.ServerStream], which counts until gRPC has
 	// written it to the connection.
@@ -58,7 +58,7 @@ func (q *replyQueue) add(reply *leasepb.Reply) {
 	wakeup.Signal(q.wake)
 }
 
-// countLocked returns what has to be added to unread.
+// countLocked returns the delta for unread.
 func (q *replyQueue) countLocked() int {
 	more := q.bytes/countStep*countStep - q.counted
 	q.counted += more
@@ -86,7 +86,7 @@ func (q *replyQueue) sendLoop(ctx context.Context, under grpc.BidiStreamingServe
 			if q.send(under, message, bytes) != nil {
 				return
 			}
-			for range replies { // message is not used again, so that its memory goes once it is encoded
+			for range replies { // do not use message here, so that it can be freed once encoded
 				<-q.slots
 			}
 		}
@@ -101,7 +101,7 @@ func (q *replyQueue) send(under grpc.BidiStreamingServer[leasepb.CallBatch, leas
 	return under.SendMsg(q.unread.Message(message))
 }
 
-// drop gives up what is not sent, when the stream has ended.
+// drop discards the unsent replies of a stream that has ended.
 func (q *replyQueue) drop() {
 	q.mu.Lock()
 	q.queue, q.bytes = nil, 0

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// maxTimeout is the longest time that a call gets.
+	// maxTimeout caps the timeout of a call.
 	maxTimeout = 24 * time.Hour
 	// maxIdleWorkers is the number of goroutines of a stream that may wait for its next calls.
 	maxIdleWorkers = 128
@@ -27,8 +27,8 @@ const (
 	decodedCallBytes = 160
 )
 
-// Handler answers a call, within its deadline if it has one. Its error should be a status. It
-// has to be safe for concurrent use.
+// Handler serves a call within its deadline, if any. Its error should be a status. It must be safe
+// for concurrent use.
 type Handler func(ctx context.Context, call *leasepb.Call) (proto.Message, error)
 
 // Config configures a [Server]. Its functions receive the context of a stream.
@@ -38,7 +38,7 @@ type Config struct {
 	ClusterID func() string
 	// MaxCalls limits the calls in progress on one stream. Further calls wait in gRPC's flow control.
 	MaxCalls int
-	// UnreadOf returns what counts the replies of a stream; nil if nothing does.
+	// UnreadOf returns the accounting for a stream's replies, or nil for none.
 	UnreadOf func(ctx context.Context) Unread
 	// Queue accounts for the memory of a batch that has to wait, until done is called. An error
 	// ends the stream.
@@ -183,9 +183,9 @@ func (c *serverCalls) workLoop(ctx context.Context, j job) {
 	}
 }
 
-// growStack has the stack grow to the 16 KiB that a call needs, while it has few frames to copy.
-// Left to grow within the interceptors, it takes a fifth of a busy leader's time. CockroachDB's
-// package growstack does the same; see golang/go#18138.
+// growStack grows the stack to the 16 KiB that a call needs while there are few frames to copy.
+// Growing it inside the interceptors takes a fifth of a busy leader's time. CockroachDB's package
+// growstack does the same; see golang/go#18138.
 //
 //go:noinline
 func growStack() {
@@ -221,7 +221,7 @@ func encodeStatus(st *status.Status) []byte {
 	failed := st.Proto()
 	failed.Message = strings.ToValidUTF8(failed.GetMessage(), "\uFFFD")
 	encoded, err := proto.Marshal(failed)
-	if err != nil { // only a detail from elsewhere can do that
+	if err != nil { // possible only with a foreign detail
 		encoded, _ = proto.Marshal(status.New(st.Code(), "").Proto())
 	}
 	return encoded

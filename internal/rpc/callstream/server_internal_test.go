@@ -50,9 +50,9 @@ func nextReply(c *serverCalls) *leasepb.Reply {
 	}
 }
 
-// TestAnIDCanBeUsedAgainOnceItIsAnswered cancels the second call of each id: the first does
+// TestIDIsReusableAfterReply cancels the second call of each id: the first does
 // not interfere, and nothing is left of either.
-func TestAnIDCanBeUsedAgainOnceItIsAnswered(t *testing.T) {
+func TestIDIsReusableAfterReply(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) { // time stands still, so no call ends by its deadline
 		c, ctx := scripted(t)
 		for id := range uint64(3000) {

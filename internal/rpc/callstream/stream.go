@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// maxBatchBytes is the size at which a message takes no further call.
+	// maxBatchBytes is the size at which a batch is full.
 	maxBatchBytes = 64 << 10
 	// MaxBatchCalls limits the calls in one message, including cancellations.
 	MaxBatchCalls = 1000
@@ -46,10 +46,10 @@ type stream struct {
 	mu        sync.Mutex
 	ended     bool
 	last      uint64              // the id of the last call
-	calls     map[uint64]*pending // not answered yet, by id
+	calls     map[uint64]*pending // awaiting a reply, by ID
 	queue     []*pending          // not sent yet; may have abandoned calls
 	abandoned int                 // abandoned calls in queue; at most half of it, or a few
-	cancels   []uint64            // ids of sent calls that were cancelled
+	cancels   []uint64            // IDs of sent calls that were canceled
 	used      bool                // since the last check for idleness
 	replied   bool                // the server has call streams, since it has sent something
 }
@@ -133,14 +133,14 @@ func (s *stream) run(service leasepb.CallStreamServiceClient) {
 	receiving.Wait()
 }
 
-// end fails all calls that are not answered. It drops the details of the stream's status, which must
-// not be taken for the answer to a call.
+// end fails all pending calls. It drops the details of the stream's status, which must not be
+// mistaken for the result of a call.
 func (s *stream) end(why error) {
 	s.mu.Lock()
 	replied := s.replied
 	s.mu.Unlock()
 	if st := status.Convert(why); st.Code() == codes.Unimplemented && !replied {
-		why = errNoStreams // so that nothing was done
+		why = errNoStreams // no call was executed
 	} else {
 		why = status.Error(st.Code(), st.Message())
 	}

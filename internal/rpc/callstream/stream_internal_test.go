@@ -19,8 +19,8 @@ func newPending() *pending {
 	return &pending{call: leasepb.Call{Request: make([]byte, 100)}, done: make(chan struct{})}
 }
 
-// TestCallsThatAreGivenUpTakeUpNoRoom has calls come and go while nothing can be sent.
-func TestCallsThatAreGivenUpTakeUpNoRoom(t *testing.T) {
+// TestAbandonedCallsLeaveTheQueue has calls come and go while nothing can be sent.
+func TestAbandonedCallsLeaveTheQueue(t *testing.T) {
 	s := noStream()
 	defer s.cancel()
 	waits := newPending()

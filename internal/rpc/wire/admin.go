@@ -10,8 +10,7 @@ func EvictToProto(r lease.EvictRequest) *leasepb.EvictRequest {
 	return &leasepb.EvictRequest{Key: []byte(r.Key), Epoch: r.Epoch, Now: r.Mode == lease.EvictNow, By: []byte(r.By)}
 }
 
-// EvictFromProto returns the mutation that p asks for, or an [*lease.InvalidError] if it is
-// outside a limit.
+// EvictFromProto converts p, or returns an [*lease.InvalidError].
 func EvictFromProto(p *leasepb.EvictRequest) (lease.Mutation, error) {
 	r := lease.EvictRequest{Key: string(p.GetKey()), Epoch: p.GetEpoch(), Mode: lease.EvictAtEnd, By: string(p.GetBy())}
 	if p.GetNow() {
@@ -30,8 +29,7 @@ func RetireToProto(r lease.RetireRequest) *leasepb.RetireRequest {
 	return p
 }
 
-// RetireFromProto returns what retires one of the keys of p, with the error of a key that is
-// outside a limit.
+// RetireFromProto returns a function that builds and validates the mutation for one key of p.
 func RetireFromProto(p *leasepb.RetireRequest) func(key []byte) (lease.Mutation, error) {
 	r := lease.RetireRequest{Keys: []string{""}, Mode: lease.RetireFree, By: string(p.GetBy())}
 	if p.GetWithFloor() {

@@ -22,11 +22,11 @@ func OutcomesFromProto(p interface {
 	for i, result := range p.GetResults() {
 		switch r := result.GetOutcome().(type) {
 		case *leasepb.MutationResult_Result:
-			answer, err := ResultFromProto(r.Result)
+			converted, err := ResultFromProto(r.Result)
 			if err != nil {
 				err = fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
 			}
-			outcomes[i] = lease.Outcome{Result: answer, Err: err}
+			outcomes[i] = lease.Outcome{Result: converted, Err: err}
 		case *leasepb.MutationResult_Failure:
 			outcomes[i].Err = FailureFromProto(r.Failure, Mutates)
 		default:

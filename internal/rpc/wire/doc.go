@@ -1,24 +1,21 @@
-// Package wire converts between package lease and the protocol: records, requests, answers,
-// pages and watch updates to and from protobuf, and errors to and from gRPC statuses. The
-// server and the client use the same conversions, so they cannot disagree. It also has what
-// both sides have to know: the size limits of messages, and the names of operations in
-// errors.
+// Package wire converts the types of package lease to and from protobuf, and its errors to and from
+// gRPC statuses. The server and the client share these conversions, the message size limits and the
+// operation names in errors.
 //
 // # Numbers
 //
-// The protocol has whole milliseconds, the domain nanoseconds. Instants are rounded down.
-// The remaining time of a lease is rounded down in the answer to a mutation, since a holder
-// relies on it. In a read and a rejection it is rounded up, so that 0 means free. Both sides
-// refuse a number that does not fit.
+// The protocol uses milliseconds and package lease uses nanoseconds. Instants are rounded down. The
+// remaining time is rounded down in the result of a mutation, because a holder relies on it. In
+// reads and rejections it is rounded up, so that 0 means free. Both sides reject out-of-range
+// numbers.
 //
-// # Failures
+// # Errors
 //
-// [StatusOf] converts an error to a status whose ErrorInfo has the error's code as its
-// reason. [FromCall] converts the failure of a call back to an error of package lease, for
-// errors.Is and errors.As. It never confuses "not done" with "unknown": a mutation that
-// failed without a leasenode ErrorInfo is [lease.ErrOutcomeUnknown], unless its request was
-// marked with [Unsent].
+// [StatusOf] converts an error to a status whose ErrorInfo reason is the error's code. [FromCall]
+// converts it back, for errors.Is and errors.As. It never confuses "not applied" with "unknown": a
+// mutation that fails without a leasenode ErrorInfo is [lease.ErrOutcomeUnknown], unless it was
+// marked by [Unsent].
 //
-// All functions are pure and safe for concurrent use. The package imports neither consensus
-// nor storage, so that a holder can embed it. Start reading at [StatusOf].
+// All functions are pure and safe for concurrent use. Clients link this package, so it imports
+// neither consensus nor storage. Start reading at [StatusOf].
 package wire

@@ -29,37 +29,36 @@ func (e Effect) unexplained() error {
 	return lease.ErrUnavailable
 }
 
-// Names in the metadata of a failure.
+// The keys of error metadata. They are part of the public protocol.
 const (
-	fieldName     = "field"
-	problemName   = "problem"
-	limitName     = "limit"
-	resourceName  = "resource"
-	quotaName     = "quota"
-	retryName     = "retry_after_ms"
-	keyName       = "key"
-	ownerName     = "owner"
-	clusterName   = "cluster_id"
-	indexName     = "index"
-	actionName    = "action"
-	memberName    = "member"
-	passingName   = "passing"
-	remainName    = "remaining_ms"
-	whatName      = "what"
-	membersName   = "members"
-	oldestName    = "oldest"
-	identityName  = "identity"
-	rightName     = "permission"
-	prefixName    = "prefix"
-	expectedName  = "expected"
-	actualName    = "actual"
-	successorName = "successor"
+	fieldName      = "field"
+	problemName    = "problem"
+	limitName      = "limit"
+	resourceName   = "resource"
+	quotaName      = "quota"
+	retryName      = "retry_after_ms"
+	keyName        = "key"
+	ownerName      = "owner"
+	clusterName    = "cluster_id"
+	indexName      = "index"
+	actionName     = "action"
+	memberName     = "member"
+	transientName  = "passing"
+	remainName     = "remaining_ms"
+	featureName    = "what"
+	membersName    = "members"
+	oldestName     = "oldest"
+	identityName   = "identity"
+	permissionName = "permission"
+	prefixName     = "prefix"
+	expectedName   = "expected"
+	actualName     = "actual"
+	successorName  = "successor"
 )
 
-// FailureToProto converts err to a failure within a successful answer, as batches have them.
-// An error that is not of package lease gets no reason. If the chain of err has several
-// errors of package lease, an unknown outcome takes precedence: its cause does not make it
-// known.
+// FailureToProto converts err to the failure of one operation in a batch. Errors from outside
+// package lease get no reason. If err wraps several lease errors, an unknown outcome takes
+// precedence over its cause.
 func FailureToProto(err error) *leasepb.Failure {
 	f := &leasepb.Failure{Message: printable(err.Error())}
 	var (
@@ -84,7 +83,7 @@ func FailureToProto(err error) *leasepb.Failure {
 		f.Reason = string(lease.CodeOutcomeUnknown)
 	case errors.As(err, &held):
 		f.Reason = string(lease.CodeHeld)
-		f.Rejection = rejection{record: held.Record, remaining: held.Remaining, place: held.QueuePosition}.toProto()
+		f.Rejection = rejection{record: held.Record, remaining: held.Remaining, queuePosition: held.QueuePosition}.toProto()
 	case errors.As(err, &lost):
 		f.Reason = string(lease.CodeLost)
 		f.Rejection = rejection{record: lost.Record, remaining: lost.Remaining}.toProto()
@@ -115,10 +114,10 @@ func FailureToProto(err error) *leasepb.Failure {
 		f.Metadata = positionToMetadata(slow.Last)
 	case errors.As(err, &member):
 		f.Reason = string(lease.CodeMemberRejected)
-		f.Metadata = map[string]string{actionName: string(member.Change.Action), memberName: printable(member.Change.ID), problemName: printable(member.Problem), passingName: strconv.FormatBool(member.Transient)}
+		f.Metadata = map[string]string{actionName: string(member.Change.Action), memberName: printable(member.Change.ID), problemName: printable(member.Problem), transientName: strconv.FormatBool(member.Transient)}
 	case errors.As(err, &forbidden):
 		f.Reason = string(lease.CodeForbidden)
-		f.Metadata = map[string]string{identityName: printable(forbidden.Identity), rightName: printable(forbidden.Permission), keyName: printable(forbidden.Key), prefixName: strconv.FormatBool(forbidden.Prefix), ownerName: printable(forbidden.Owner)}
+		f.Metadata = map[string]string{identityName: printable(forbidden.Identity), permissionName: printable(forbidden.Permission), keyName: printable(forbidden.Key), prefixName: strconv.FormatBool(forbidden.Prefix), ownerName: printable(forbidden.Owner)}
 	case errors.As(err, &inUse):
 		f.Reason = string(lease.CodeKeyInUse)
 		f.Metadata = map[string]string{keyName: printable(inUse.Key), problemName: printable(inUse.Problem)}
@@ -133,7 +132,7 @@ func FailureToProto(err error) *leasepb.Failure {
 		f.Metadata = map[string]string{problemName: printable(restore.Problem)}
 	case errors.As(err, &newer):
 		f.Reason = string(lease.CodeNotSupported)
-		f.Metadata = map[string]string{whatName: printable(newer.Feature), membersName: strings.Join(newer.Members, ",")}
+		f.Metadata = map[string]string{featureName: printable(newer.Feature), membersName: strings.Join(newer.Members, ",")}
 	case errors.As(err, &wrong):
 		f.Reason = string(lease.CodeWrongCluster)
 		f.Metadata = map[string]string{expectedName: printable(wrong.Expected), actualName: printable(wrong.Actual), successorName: strconv.FormatBool(wrong.Successor)}
@@ -145,14 +144,13 @@ func FailureToProto(err error) *leasepb.Failure {
 	return f
 }
 
-// FailureFromProto is the inverse of [FailureToProto] for a call with that effect. A failure
-// that it does not understand (no reason, an unknown one, a missing detail) has the meaning
-// that [Effect] says. It never returns nil.
+// FailureFromProto is the inverse of [FailureToProto]. If the reason is missing or unknown, or a
+// detail is missing, effect selects the code. It never returns nil.
 func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 	switch lease.Code(f.GetReason()) {
 	case lease.CodeHeld:
 		if r, err := rejectionFromProto(f.GetRejection()); err == nil {
-			return &lease.HeldError{Record: r.record, Remaining: r.remaining, QueuePosition: r.place}
+			return &lease.HeldError{Record: r.record, Remaining: r.remaining, QueuePosition: r.queuePosition}
 		}
 	case lease.CodeLost:
 		if r, err := rejectionFromProto(f.GetRejection()); err == nil {
@@ -180,10 +178,10 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 		}
 	case lease.CodeMemberRejected:
 		m := f.GetMetadata()
-		return &lease.MemberError{Change: lease.MemberChange{Action: lease.MemberAction(m[actionName]), ID: m[memberName]}, Problem: m[problemName], Transient: m[passingName] == "true"}
+		return &lease.MemberError{Change: lease.MemberChange{Action: lease.MemberAction(m[actionName]), ID: m[memberName]}, Problem: m[problemName], Transient: m[transientName] == "true"}
 	case lease.CodeForbidden:
 		m := f.GetMetadata()
-		return &lease.ForbiddenError{Identity: m[identityName], Permission: m[rightName], Key: m[keyName], Prefix: m[prefixName] == "true", Owner: m[ownerName]}
+		return &lease.ForbiddenError{Identity: m[identityName], Permission: m[permissionName], Key: m[keyName], Prefix: m[prefixName] == "true", Owner: m[ownerName]}
 	case lease.CodeKeyInUse:
 		m := f.GetMetadata()
 		return &lease.InUseError{Key: m[keyName], Problem: m[problemName]}
@@ -198,7 +196,7 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 		return &lease.RestoreError{Problem: f.GetMetadata()[problemName]}
 	case lease.CodeNotSupported:
 		m := f.GetMetadata()
-		newer := &lease.NotSupportedError{Feature: m[whatName]}
+		newer := &lease.NotSupportedError{Feature: m[featureName]}
 		if m[membersName] != "" {
 			newer.Members = strings.Split(m[membersName], ",")
 		}
@@ -234,7 +232,7 @@ func positionFromMetadata(m map[string]string) (p lease.Position, ok bool) {
 	return lease.Position{ClusterID: m[clusterName], Index: index}, err == nil
 }
 
-// remoteError is an error with the text that the server gave.
+// remoteError preserves the server's error message.
 type remoteError struct {
 	text string
 	is   error
@@ -243,13 +241,12 @@ type remoteError struct {
 func (e *remoteError) Error() string { return e.text }
 func (e *remoteError) Unwrap() error { return e.is }
 
-// Told reports whether err, which has the code UNAVAILABLE or OUTCOME_UNKNOWN, is the answer of
-// a server, and not a failure of the transport.
-func Told(err error) bool {
-	_, told := errors.AsType[*remoteError](err)
-	return told
+// IsServerError reports whether an UNAVAILABLE or OUTCOME_UNKNOWN error returned by [FromCall] came
+// from a server, as opposed to the transport.
+func IsServerError(err error) bool {
+	_, ok := errors.AsType[*remoteError](err)
+	return ok
 }
 
-// printable replaces bytes that are not valid UTF-8. They would make it impossible to send the
-// failure.
+// printable replaces invalid UTF-8, which protobuf cannot encode in a string.
 func printable(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }

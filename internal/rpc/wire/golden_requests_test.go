@@ -11,7 +11,7 @@ import (
 
 // goldens are all messages in testdata.
 func goldens() []golden {
-	return slices.Concat(goldenMutations(), goldenAdmin(), goldenReads(), goldenAnswers(), goldenWatches(), goldenStatuses(), goldenFailures())
+	return slices.Concat(goldenMutations(), goldenAdmin(), goldenReads(), goldenResponses(), goldenWatches(), goldenStatuses(), goldenFailures())
 }
 
 // must is for what can be written.

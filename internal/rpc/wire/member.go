@@ -5,7 +5,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// memberActions has the actions by what they are on the wire.
+// memberActions maps wire values to actions.
 func memberActions() map[leasepb.MemberAction]lease.MemberAction {
 	return map[leasepb.MemberAction]lease.MemberAction{
 		leasepb.MemberAction_MEMBER_ACTION_ADD:      lease.MemberAdd,
@@ -17,7 +17,7 @@ func memberActions() map[leasepb.MemberAction]lease.MemberAction {
 	}
 }
 
-// MemberChangeToProto returns c as it is on the wire.
+// MemberChangeToProto converts c.
 func MemberChangeToProto(c lease.MemberChange) *leasepb.ChangeMemberRequest {
 	p := &leasepb.ChangeMemberRequest{Id: c.ID}
 	for action, name := range memberActions() {
@@ -28,8 +28,7 @@ func MemberChangeToProto(c lease.MemberChange) *leasepb.ChangeMemberRequest {
 	return p
 }
 
-// MemberChangeFromProto returns the change that p asks for, which is valid, or an
-// [*lease.InvalidError].
+// MemberChangeFromProto converts p, or returns an [*lease.InvalidError].
 func MemberChangeFromProto(p *leasepb.ChangeMemberRequest) (lease.MemberChange, error) {
 	c := lease.MemberChange{Action: memberActions()[p.GetAction()], ID: p.GetId()}
 	return c, c.Validate()

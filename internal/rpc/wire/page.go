@@ -19,8 +19,8 @@ func ListPageToProto(page lease.ListPage) *leasepb.ListResponse {
 	return p
 }
 
-// ListPageFromProto is the inverse of [ListPageToProto]. A page that no leasenode server gives
-// is an error without a code.
+// ListPageFromProto is the inverse of [ListPageToProto]. A malformed page is an error without a
+// code.
 func ListPageFromProto(p *leasepb.ListResponse) (lease.ListPage, error) {
 	now, err := instantFromProto("now_ms", p.GetNowMs())
 	if err != nil {
@@ -54,9 +54,8 @@ func HistoryPageToProto(page lease.HistoryPage) *leasepb.HistoryResponse {
 	return p
 }
 
-// HistoryPageFromProto is the inverse of [HistoryPageToProto]. An operation that this version
-// does not know becomes the zero Op. A page that no leasenode server gives is an error
-// without a code.
+// HistoryPageFromProto is the inverse of [HistoryPageToProto]. An unknown operation becomes the
+// zero Op. A malformed page is an error without a code.
 func HistoryPageFromProto(p *leasepb.HistoryResponse) (lease.HistoryPage, error) {
 	page := lease.HistoryPage{NextPageToken: p.GetNextPageToken()}
 	for _, e := range p.GetEntries() {

@@ -13,8 +13,8 @@ func GetToProto(r lease.GetRequest) *leasepb.GetRequest {
 	return &leasepb.GetRequest{Key: []byte(r.Key), Consistency: consistencyToProto(r.Consistency)}
 }
 
-// GetFromProto is the inverse of [GetToProto]. It returns an [*lease.InvalidError] for a
-// request outside a limit.
+// GetFromProto is the inverse of [GetToProto]. It returns an [*lease.InvalidError] for an
+// invalid request.
 func GetFromProto(p *leasepb.GetRequest) (lease.GetRequest, error) {
 	consistency, err := consistencyFromProto(p.GetConsistency())
 	if err != nil {
@@ -24,8 +24,8 @@ func GetFromProto(p *leasepb.GetRequest) (lease.GetRequest, error) {
 	return r, lease.ValidateKey(r.Key)
 }
 
-// ListToProto converts r. It refuses a page size and a page token that protobuf cannot hold;
-// the server checks everything else.
+// ListToProto converts r. It rejects a page size or token that protobuf cannot represent; the
+// server validates the rest.
 func ListToProto(r lease.ListRequest) (*leasepb.ListRequest, error) {
 	if err := checkPaging(r.PageSize, r.PageToken); err != nil {
 		return nil, err
@@ -40,7 +40,7 @@ func ListToProto(r lease.ListRequest) (*leasepb.ListRequest, error) {
 }
 
 // ListFromProto is the inverse of [ListToProto], with the default for a page size of 0. It
-// returns an [*lease.InvalidError] for a request outside a limit, but does not check the page
+// returns an [*lease.InvalidError] for an invalid request, but does not check the page
 // token.
 func ListFromProto(p *leasepb.ListRequest) (lease.ListRequest, error) {
 	r := lease.ListRequest{Prefix: string(p.GetPrefix()), PageToken: p.GetPageToken()}
@@ -101,7 +101,7 @@ func ErrPageToken(token string) error {
 	return &lease.InvalidError{Field: "page_token", Problem: fmt.Sprintf("is %.80q", token), Limit: "empty, or the next_page_token of the previous page of the same request"}
 }
 
-// consistencyToProto passes on unknown values, which the server refuses.
+// consistencyToProto preserves unknown values, for the server to reject.
 func consistencyToProto(c lease.Consistency) leasepb.Consistency {
 	switch c {
 	case lease.Linearizable:

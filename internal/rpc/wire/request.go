@@ -15,8 +15,8 @@ const MaxRequestBytes = 1 << 20
 // delay the others.
 const MaxStreamCallBytes = 16 << 10
 
-// MaxResponseBytes is the size of the largest answer: that of a BatchRenew or BatchRelease of
-// the maximum size, with the maximum of attributes in each record.
+// MaxResponseBytes limits a response. The largest is for a full batch with the maximum attributes
+// in each record.
 const MaxResponseBytes = 16 << 20
 
 // ErrRequestTooLarge returns the error for a request of more than [MaxRequestBytes].
@@ -24,8 +24,8 @@ func ErrRequestTooLarge() error {
 	return &lease.ExhaustedError{Resource: "bytes in a request", Limit: MaxRequestBytes}
 }
 
-// AcquireToProto converts r. It refuses a ttl that is not a whole number of milliseconds,
-// which the protocol cannot express; the server checks everything else.
+// AcquireToProto converts r. It rejects a TTL that is not a whole number of milliseconds; the
+// server validates the rest.
 func AcquireToProto(r lease.AcquireRequest) (*leasepb.AcquireRequest, error) {
 	ttl, err := ttlToProto(r.Mutation())
 	if err != nil {
@@ -38,8 +38,7 @@ func AcquireToProto(r lease.AcquireRequest) (*leasepb.AcquireRequest, error) {
 	return p, nil
 }
 
-// AcquireFromProto returns the mutation that p asks for, or an [*lease.InvalidError] if it is
-// outside a limit.
+// AcquireFromProto converts p, or returns an [*lease.InvalidError].
 func AcquireFromProto(p *leasepb.AcquireRequest) (lease.Mutation, error) {
 	m := lease.Mutation{Op: lease.OpAcquire, Key: string(p.GetKey()), Owner: string(p.GetOwner()), RequestID: string(p.GetRequestId())}
 	var err error
@@ -67,8 +66,7 @@ func PollToProto(p lease.Poll) (*leasepb.AcquireRequest, error) {
 	return req, nil
 }
 
-// PollFromProto returns the poll that p asks for, or an [*lease.InvalidError] if it is outside
-// a limit. Its Wait is 0 if p does not wait.
+// PollFromProto converts p, or returns an [*lease.InvalidError]. Wait is 0 if p does not wait.
 func PollFromProto(p *leasepb.AcquireRequest) (lease.Poll, error) {
 	m, err := AcquireFromProto(p)
 	if err != nil {
@@ -87,11 +85,11 @@ func PollFromProto(p *leasepb.AcquireRequest) (lease.Poll, error) {
 	return poll, poll.Validate()
 }
 
-// waitFromMillis refuses a time that would overflow. [lease.Poll.Validate] checks the other
+// waitFromMillis rejects a duration that could overflow. [lease.Poll.Validate] checks the other
 // limits.
 func waitFromMillis(field string, ms int64) (time.Duration, error) {
 	if ms < 0 || ms > lease.MaxWait.Milliseconds() {
-		return 0, &lease.InvalidError{Field: field, Problem: fmt.Sprintf("%d ms is outside", ms), Limit: fmt.Sprintf("0 to %d", lease.MaxWait.Milliseconds())}
+		return 0, &lease.InvalidError{Field: field, Problem: fmt.Sprintf("%d ms is out of range", ms), Limit: fmt.Sprintf("0 to %d", lease.MaxWait.Milliseconds())}
 	}
 	return time.Duration(ms) * time.Millisecond, nil
 }
@@ -105,8 +103,7 @@ func RenewToProto(r lease.RenewRequest) (*leasepb.RenewRequest, error) {
 	return &leasepb.RenewRequest{Key: []byte(r.Key), Owner: []byte(r.Owner), Epoch: r.Epoch, TtlMs: ttl}, nil
 }
 
-// RenewFromProto returns the mutation that p asks for, or an [*lease.InvalidError] if it is
-// outside a limit.
+// RenewFromProto converts p, or returns an [*lease.InvalidError].
 func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
 	m := lease.Mutation{Op: lease.OpRenew, Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch()}
 	var err error
@@ -125,8 +122,8 @@ func ReleaseToProto(r lease.ReleaseRequest) *leasepb.ReleaseRequest {
 	return p
 }
 
-// ReleaseFromProto returns the mutation that p asks for, or an [*lease.InvalidError] if it, or
-// the next owner that p names, is outside a limit.
+// ReleaseFromProto converts p, or returns an [*lease.InvalidError]. It also validates the handoff
+// target.
 func ReleaseFromProto(p *leasepb.ReleaseRequest) (lease.Mutation, error) {
 	r := lease.ReleaseRequest{Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch(), To: string(p.GetTo())}
 	return r.Mutation(), r.Validate()
@@ -144,15 +141,13 @@ func ForgetToProto(r lease.ForgetRequest) *leasepb.ForgetRequest {
 	return &leasepb.ForgetRequest{Key: []byte(r.Key), Owner: []byte(r.Owner), Epoch: r.Epoch}
 }
 
-// ForgetFromProto returns the mutation that p asks for, or an [*lease.InvalidError] if it is
-// outside a limit.
+// ForgetFromProto converts p, or returns an [*lease.InvalidError].
 func ForgetFromProto(p *leasepb.ForgetRequest) (lease.Mutation, error) {
 	m := lease.Mutation{Op: lease.OpForget, Key: string(p.GetKey()), Owner: string(p.GetOwner()), Epoch: p.GetEpoch()}
 	return m, m.Validate()
 }
 
-// ttlToProto refuses a ttl with a fraction of a millisecond, with the error of validation:
-// rounded, it would be a different ttl.
+// ttlToProto returns a validation error for a fraction of a millisecond instead of rounding it.
 func ttlToProto(m lease.Mutation) (int64, error) {
 	if m.TTL%time.Millisecond != 0 {
 		return 0, m.Validate()

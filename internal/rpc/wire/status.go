@@ -17,12 +17,11 @@ import (
 // Domain is the domain of the ErrorInfo in every failure of a leasenode server.
 const Domain = "leasenode"
 
-// StatusOf returns the status for err. It names leader, if one is known.
+// StatusOf converts err to a status, with a Leader detail if leader is known.
 //
-// The status of an error of package lease has an ErrorInfo with its code as the reason. A
-// status that has such an ErrorInfo already stays as it is: another node has answered a
-// forwarded call with it. Any other error gets no ErrorInfo: the end of a context or of a
-// stream keeps its gRPC code, everything else is INTERNAL.
+// An error of package lease gets an ErrorInfo with its code as the reason. A status that already
+// has one, such as the response to a forwarded call, is returned unchanged. Other errors get no
+// ErrorInfo: context and stream errors retain their gRPC code, and the rest are INTERNAL.
 func StatusOf(err error, leader Leader) *status.Status {
 	if err == nil {
 		return status.New(codes.OK, "")
@@ -77,7 +76,7 @@ func grpcCode(err error, reason lease.Code) codes.Code {
 	case errors.Is(err, context.DeadlineExceeded):
 		return codes.DeadlineExceeded
 	}
-	// gRPC reports a stream that its client has ended as a status of its own.
+	// gRPC reports a stream canceled by the client as a status.
 	switch code := status.Code(err); code {
 	case codes.Canceled, codes.DeadlineExceeded, codes.Unavailable, codes.ResourceExhausted:
 		return code
@@ -86,13 +85,12 @@ func grpcCode(err error, reason lease.Code) codes.Code {
 	}
 }
 
-// FromCall returns the error of package lease for the failure of a gRPC call with that
-// effect; nil for nil. An error that has a code of package lease already stays as it is, for
-// example a request that was too large to be sent.
+// FromCall converts the error of a gRPC call to an error of package lease. It returns nil, and
+// errors that already have a lease code, unchanged.
 //
-// The [Effect] decides the meaning of a failure without a leasenode ErrorInfo, except that a
-// request that was marked with [Unsent] is [lease.ErrUnavailable] in any case. Such an error
-// keeps its cause: errors.Is finds context.Canceled and context.DeadlineExceeded in it.
+// For an error without a leasenode ErrorInfo, effect selects the code, except that one marked by
+// [Unsent] is always [lease.ErrUnavailable]. The result wraps its cause, including context.Canceled
+// and context.DeadlineExceeded.
 func FromCall(err error, effect Effect) error {
 	if err == nil || lease.CodeOf(err) != "" {
 		return err
@@ -125,14 +123,14 @@ func contextError(st *status.Status) error {
 	}
 }
 
-// Answered reports whether err, the failure of a call, is the answer of a leasenode server,
-// and not a failure of the transport.
-func Answered(err error) bool {
+// IsServerStatus reports whether err is a gRPC status from a leasenode server, as opposed to a
+// transport error.
+func IsServerStatus(err error) bool {
 	st, ok := status.FromError(err)
 	return ok && infoOf(st) != nil
 }
 
-// LeaderOf returns the leader that the failure of a call names; zero if it names none.
+// LeaderOf returns the Leader detail of a gRPC error, or the zero value.
 func LeaderOf(err error) Leader {
 	p, _ := detailOf[*leasepb.Leader](status.Convert(err))
 	return LeaderFromProto(p)

@@ -40,7 +40,7 @@ func TestTypedErrorsComeBack(t *testing.T) {
 		if got := wire.FromCall(failed, wire.Mutates); !reflect.DeepEqual(want, got) {
 			t.Fatalf("sent %#v\ngot  %#v", want, got)
 		}
-		if !wire.Answered(failed) || wire.LeaderOf(failed) != leader {
+		if !wire.IsServerStatus(failed) || wire.LeaderOf(failed) != leader {
 			t.Fatalf("%v is not ours, or names no leader", failed)
 		}
 		if got := wire.FailureFromProto(sent(t, wire.FailureToProto(want)), wire.Mutates); !reflect.DeepEqual(want, got) {
@@ -115,7 +115,7 @@ func TestFailuresWithoutAReasonAreTakenForTheWorst(t *testing.T) {
 		overTheWire(errors.New("a bug")),
 		errors.New("no status at all"),
 	} {
-		if wire.Answered(failed) {
+		if wire.IsServerStatus(failed) {
 			t.Errorf("%v counts as ours", failed)
 		}
 		if got := wire.FromCall(failed, wire.Mutates); !errors.Is(got, lease.ErrOutcomeUnknown) || errors.Is(got, lease.ErrUnavailable) || !errors.Is(got, failed) {

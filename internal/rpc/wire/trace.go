@@ -6,18 +6,16 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// Traces follow W3C Trace Context: a call says with the header traceparent to which span of
-// which trace it belongs. gRPC carries the header of a unary call; package callstream copies it
-// into the message of a call on a stream, and the server back into the call's context.
+// Tracing uses the traceparent header of W3C Trace Context. On a call stream, the client copies it
+// into the call's message, and the server copies it back into the context.
 
 const (
 	traceparent = "traceparent"
-	// maxTraceparentBytes is what is taken of others: the present version has 55.
+	// maxTraceparentBytes limits a received header. The current version has 55 bytes.
 	maxTraceparentBytes = 128
 )
 
-// WithTraceparent returns ctx for calls that belong to the span which parent names; ctx itself
-// if that is empty.
+// WithTraceparent sets the outgoing traceparent, unless parent is empty.
 func WithTraceparent(ctx context.Context, parent string) context.Context {
 	if parent == "" {
 		return ctx
@@ -25,13 +23,12 @@ func WithTraceparent(ctx context.Context, parent string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, traceparent, parent)
 }
 
-// Traceparent returns what [WithTraceparent] was last given for ctx, empty if nothing.
+// Traceparent returns the outgoing traceparent of ctx, or "".
 func Traceparent(ctx context.Context) string {
 	return last(metadata.ValueFromOutgoingContext(ctx, traceparent))
 }
 
-// WithReceivedTraceparent returns ctx for the answer to a call that has come with parent; ctx
-// itself if that is empty, or too long to be one.
+// WithReceivedTraceparent sets the incoming traceparent, unless parent is empty or too long.
 func WithReceivedTraceparent(ctx context.Context, parent []byte) context.Context {
 	if len(parent) == 0 || len(parent) > maxTraceparentBytes {
 		return ctx
@@ -40,8 +37,7 @@ func WithReceivedTraceparent(ctx context.Context, parent []byte) context.Context
 	return metadata.NewIncomingContext(ctx, metadata.Join(others, metadata.MD{traceparent: {string(parent)}}))
 }
 
-// ReceivedTraceparent returns what the call that is answered under ctx has come with, empty if
-// nothing.
+// ReceivedTraceparent returns the incoming traceparent of ctx, or "".
 func ReceivedTraceparent(ctx context.Context) string {
 	return last(metadata.ValueFromIncomingContext(ctx, traceparent))
 }

@@ -6,8 +6,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Unsent marks err, the failure of a call, as that of a request that certainly was not sent.
-// [FromCall] then returns [lease.ErrUnavailable] for it, also for a mutation.
+// Unsent marks err as the error of a request that was never sent. [FromCall] converts it to
+// [lease.ErrUnavailable], even for a mutation.
 func Unsent(err error) error { return &unsentError{err: err} }
 
 type unsentError struct{ err error }

@@ -7,8 +7,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// WaitersToProto converts r. It returns an [*lease.InvalidError] for a request outside a
-// limit.
+// WaitersToProto converts r. It returns an [*lease.InvalidError] for an invalid request.
 func WaitersToProto(r lease.WaitersRequest) (*leasepb.WaitersRequest, error) {
 	if err := r.Validate(); err != nil {
 		return nil, err
@@ -37,8 +36,8 @@ func WaitersPageToProto(page lease.WaitersPage) *leasepb.WaitersResponse {
 	return p
 }
 
-// WaitersPageFromProto is the inverse of [WaitersPageToProto]. A page that no leasenode server
-// gives is an error without a code.
+// WaitersPageFromProto is the inverse of [WaitersPageToProto]. A malformed page is an error without
+// a code.
 func WaitersPageFromProto(p *leasepb.WaitersResponse) (lease.WaitersPage, error) {
 	page := lease.WaitersPage{Total: int(p.GetTotal())}
 	for _, w := range p.GetWaiters() {

@@ -16,8 +16,8 @@ func WatchToProto(r lease.WatchRequest) *leasepb.WatchRequest {
 	}
 }
 
-// WatchFromProto is the inverse of [WatchToProto]. It returns an [*lease.InvalidError] for a
-// request outside a limit, but does not check whether the position exists.
+// WatchFromProto is the inverse of [WatchToProto]. It returns an [*lease.InvalidError] for an
+// invalid request, but does not check whether the position exists.
 func WatchFromProto(p *leasepb.WatchRequest) (lease.WatchRequest, error) {
 	r := lease.WatchRequest{
 		Key: string(p.GetKey()), Prefix: string(p.GetPrefix()), Renewals: p.GetRenewals(),
@@ -27,10 +27,10 @@ func WatchFromProto(p *leasepb.WatchRequest) (lease.WatchRequest, error) {
 		r.Selection = lease.HeldOnly
 	}
 	if p.GetAfter() != nil && r.Sync {
-		return lease.WatchRequest{}, &lease.InvalidError{Field: "sync", Problem: "is given with a position to go on after", Limit: "given without one"}
+		return lease.WatchRequest{}, &lease.InvalidError{Field: "sync", Problem: "is set together with after", Limit: "unset when resuming"}
 	}
 	if p.GetAfter() != nil && r.After == (lease.Position{}) {
-		return lease.WatchRequest{}, &lease.InvalidError{Field: "after", Problem: "is empty", Limit: "a position that a watch has given, or left out"}
+		return lease.WatchRequest{}, &lease.InvalidError{Field: "after", Problem: "is empty", Limit: "a position from a watch, or unset"}
 	}
 	return r, r.Validate()
 }
@@ -71,9 +71,8 @@ func wallToProto(wall time.Time) int64 {
 	return wall.UnixMilli()
 }
 
-// UpdateFromProto is the inverse of [UpdateToProto]. A kind of event that this version does not
-// know becomes the zero kind. An update that no leasenode server gives is an error without a
-// code.
+// UpdateFromProto is the inverse of [UpdateToProto]. An unknown event kind becomes the zero kind. A
+// malformed update is an error without a code.
 func UpdateFromProto(p *leasepb.WatchResponse) (lease.WatchUpdate, error) {
 	u, err := updateFromProto(p)
 	if err != nil {

@@ -37,7 +37,7 @@ func same[T any](t *rapid.T, want, got T, err error) {
 	}
 }
 
-func TestRecordsAnswersAndPagesComeBack(t *testing.T) {
+func TestRecordsResultsAndPagesRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a := results().Draw(t, "answer")
 		record, err := wire.RecordFromProto(sent(t, wire.RecordToProto(a.Record)))
@@ -201,7 +201,7 @@ func wantInvalid(t *testing.T, err error, field string) {
 	}
 }
 
-func FuzzAnswerFromProto(f *testing.F) {
+func FuzzResultFromProto(f *testing.F) {
 	seed, _ := proto.Marshal(wire.ReadResultToProto(lease.Result{Record: lease.Record{Key: "k", Owner: "o", Epoch: 1}}))
 	f.Add(seed)
 	f.Fuzz(func(t *testing.T, data []byte) {

@@ -10,31 +10,31 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Control has the policy in force, which can be replaced. It is safe for concurrent use.
+// Control holds the current policy, which can be replaced. It is safe for concurrent use.
 type Control struct {
 	mu     sync.Mutex
 	policy *Policy
 	uses   map[*use]struct{}
 }
 
-// use is something that lasts, as a watch does, and needs a right all the time.
+// use is a long-running call, such as a watch, that needs a permission throughout.
 type use struct {
 	client Credentials
 	need   Requirement
 	cancel context.CancelCauseFunc
 }
 
-// NewControl returns a control with a first policy.
+// NewControl returns a Control with the initial policy p.
 func NewControl(p *Policy) *Control { return &Control{policy: p, uses: map[*use]struct{}{}} }
 
-// Policy returns the policy in force.
+// Policy returns the current policy.
 func (c *Control) Policy() *Policy {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.policy
 }
 
-// Replace puts another policy in force. What lasts and is no longer allowed ends.
+// Replace installs p and cancels the long-running calls that it denies.
 func (c *Control) Replace(p *Policy) {
 	c.mu.Lock()
 	c.policy = p
@@ -68,7 +68,7 @@ func (c *Control) recheck(selected func(Credentials) bool) {
 }
 
 // While returns a context that ends when the policy no longer grants n to client, with the error
-// of [Policy.Check] or [ErrStaleToken] as its cause. The caller has to call release.
+// of [Policy.Check] or [ErrStaleToken] as its cause. The caller must call release.
 func (c *Control) While(ctx context.Context, client Credentials, n Requirement) (_ context.Context, release func(), err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	u := &use{client, n, cancel}

@@ -101,11 +101,11 @@ func parseIssuers(entries []issuerEntry, rules []rule) ([]Issuer, error) {
 	return issuers, nil
 }
 
-func (e issuerEntry) validate(earlier []issuerEntry) error {
+func (e issuerEntry) validate(previous []issuerEntry) error {
 	u, err := url.Parse(e.Issuer)
 	discoverable := err == nil && u.Scheme == "https" && u.Host != "" && u.User == nil && !strings.ContainsAny(e.Issuer, "?#")
 	switch {
-	case len(earlier) == maxIssuers:
+	case len(previous) == maxIssuers:
 		return e.Line.errorf("a policy can have at most %d issuers", maxIssuers)
 	case e.Issuer == "" || e.Audience == "":
 		return e.Line.errorf(`an issuer needs "issuer" and "audience"`)
@@ -114,7 +114,7 @@ func (e issuerEntry) validate(earlier []issuerEntry) error {
 	case e.JWKSFile != "" && (e.CAFile != "" || e.TokenFile != ""):
 		return e.Line.errorf("ca_file and token_file have no effect with a jwks_file")
 	}
-	for _, other := range earlier {
+	for _, other := range previous {
 		if other.Issuer == e.Issuer {
 			return e.Line.errorf("the issuer is already listed on line %d", other.Line)
 		}

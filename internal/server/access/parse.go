@@ -92,7 +92,7 @@ func parseRules(entries []ruleEntry) ([]rule, error) {
 	}
 	var rules []rule
 	for _, e := range entries {
-		r := rule{line: e.Line, identities: e.Identities, rights: e.Permissions, keys: e.Keys, owner: e.Owner}
+		r := rule{line: e.Line, identities: e.Identities, permissions: e.Permissions, keys: e.Keys, owner: e.Owner}
 		if err := r.validate(); err != nil {
 			return nil, e.Line.errorf("%w", err)
 		}
@@ -102,25 +102,25 @@ func parseRules(entries []ruleEntry) ([]rule, error) {
 }
 
 func (r rule) validate() error {
-	needsKeys := slices.ContainsFunc(r.rights, Permission.needsKeys)
+	needsKeys := slices.ContainsFunc(r.permissions, Permission.needsKeys)
 	switch {
 	case len(r.identities) == 0:
 		return errors.New("the rule has no identities: name clients, or \"*\" for all")
-	case len(r.rights) == 0:
-		return fmt.Errorf("the rule has no rights: name some of %v", rights())
+	case len(r.permissions) == 0:
+		return fmt.Errorf("the rule has no permissions: list one or more of %v", permissions())
 	case needsKeys && len(r.keys) == 0:
 		return errors.New("the rule has no keys: name keys, or \"*\" for all")
 	}
-	for _, right := range r.rights {
-		if err := right.Validate(); err != nil {
+	for _, permission := range r.permissions {
+		if err := permission.Validate(); err != nil {
 			return err
 		}
-		if !right.needsKeys() && len(r.keys) > 0 && !slices.Contains(r.keys, "*") {
-			return fmt.Errorf(`the right %q applies to the whole cluster, and keys cannot limit it: grant it in a separate rule without keys`, right)
+		if !permission.needsKeys() && len(r.keys) > 0 && !slices.Contains(r.keys, "*") {
+			return fmt.Errorf(`the permission %q applies to the whole cluster, and keys cannot limit it: grant it in a separate rule without keys`, permission)
 		}
 	}
-	if r.owner != "" && !slices.ContainsFunc(r.rights, Permission.hasOwner) {
-		return fmt.Errorf("the owner has no effect: it limits only the rights %q and %q", Hold, Forget)
+	if r.owner != "" && !slices.ContainsFunc(r.permissions, Permission.hasOwner) {
+		return fmt.Errorf("the owner has no effect: it limits only the permissions %q and %q", Hold, Forget)
 	}
 	if slices.ContainsFunc(r.keys, func(p pattern) bool { return strings.Contains(string(p), identityName) }) {
 		return fmt.Errorf("%s is not expanded in keys: write a rule for each identity", identityName)

@@ -31,13 +31,13 @@ func invalidPolicies() []struct{ text, want string } {
 		{"rules:\n  - {identities: [!not a], permissions: [admin]}", `line 2: the YAML tag "!not"`},
 		{"rules: &a [*a]", "line 1: anchors, aliases and merge keys"},
 		{begun + "    rigths: [read]", `line 3: the field "rigths" is unknown`},
-		{begun + "    keys: [k]", "line 2: the rule has no rights"},
+		{begun + "    keys: [k]", "line 2: the rule has no permissions"},
 		{begun + "    permissions: [read]", "line 2: the rule has no keys"},
 		{begun + "    permissions: [read]\n    keys: ['']", `line 4: an item of "keys" is empty`},
-		{begun + "    permissions: [own]\n    keys: [k]", `line 2: the right "own" is unknown: it must be one of [read hold forget evict admin metrics]`},
+		{begun + "    permissions: [own]\n    keys: [k]", `line 2: the permission "own" is unknown: it must be one of [read hold forget evict admin metrics]`},
 		{begun + "    permissions: [read]\n    keys: ['{identity}/*']", `line 2: {identity} is not expanded in keys`},
 		{begun + "    permissions: [read]\n    keys: ['a*b*']", `line 2: "a*b*" has a "*" that is not at its end`},
-		{begun + "    permissions: [read, admin]\n    keys: ['w/*']", `line 2: the right "admin" applies to the whole cluster`},
+		{begun + "    permissions: [read, admin]\n    keys: ['w/*']", `line 2: the permission "admin" applies to the whole cluster`},
 		{begun + "    permissions: [evict]\n    keys: [k]\n    owner: a", "line 2: the owner has no effect"},
 		{hold + "quotas: [{identities: [a], waiters: 0}]", `line 5: the quota has a limit of 0`},
 		{hold + "quotas: [{identities: [a], keys: 1}]", `line 5: a quota has either`},
@@ -104,10 +104,10 @@ func FuzzParse(f *testing.F) {
 			return
 		}
 		const unnamed = "\xff" // YAML cannot contain it
-		for _, right := range []access.Permission{access.Read, access.Hold, access.Forget, access.Evict} {
-			if p.Check(access.Credentials{Certificate: "a"}, access.Requirement{Permission: right, Key: unnamed}) == nil ||
-				p.Check(access.Credentials{Certificate: unnamed}, access.Requirement{Permission: right, Key: "k"}) == nil {
-				t.Errorf("%s is granted for a key or an identity that the policy does not name", right)
+		for _, permission := range []access.Permission{access.Read, access.Hold, access.Forget, access.Evict} {
+			if p.Check(access.Credentials{Certificate: "a"}, access.Requirement{Permission: permission, Key: unnamed}) == nil ||
+				p.Check(access.Credentials{Certificate: unnamed}, access.Requirement{Permission: permission, Key: "k"}) == nil {
+				t.Errorf("%s is granted for a key or an identity that the policy does not name", permission)
 			}
 		}
 	})

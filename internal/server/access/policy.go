@@ -1,5 +1,5 @@
-// Package access decides what each client may do, by a policy. A policy is a YAML file with
-// rules. Each grants rights on keys to clients; what no rule grants is refused:
+// Package access authorizes clients against a YAML policy. Each rule grants permissions on keys to
+// identities. Anything else is denied:
 //
 //	rules:
 //	  - identities: ["spiffe://example.org/orders/*"]
@@ -12,14 +12,13 @@
 //	  - identities: [operator]
 //	    permissions: [read, admin]
 //	    keys: ["*"]
-//
 //	tokens:
 //	  - identity: operator
 //	    sha256: 2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae
 //
-// An identity is what the certificate of a client names, or, for a client without one, its token.
-// The policy has the hash of a token only. The package knows neither certificates nor calls:
-// whoever serves a call asks it.
+// An identity comes from the client's certificate, or else from its token. The policy stores only
+// token hashes. The package does not depend on TLS or gRPC: servers extract the [Credentials] and
+// call [Policy.Check].
 package access
 
 import (
@@ -34,26 +33,26 @@ import (
 // Permission is what a rule grants.
 type Permission string
 
-// The rights.
+// The permissions.
 const (
-	// Read is to see records, histories and waiters, and to watch.
+	// Read allows reading records, histories and wait queues, and watching.
 	Read Permission = "read"
-	// Hold is to acquire, renew and release.
+	// Hold allows acquiring, renewing and releasing.
 	Hold Permission = "hold"
-	// Forget is to declare the state below an epoch erased.
+	// Forget allows declaring the state up to an epoch erased.
 	Forget Permission = "forget"
-	// Evict is to take leases away from their owners, and to retire keys.
+	// Evict allows evicting leases and retiring keys.
 	Evict Permission = "evict"
-	// Admin is to change the members and the settings of the cluster, to profile its nodes, to
-	// save backups and to restore them. It needs no keys.
+	// Admin allows membership and settings changes, profiling, backup and restore. It is
+	// cluster-wide.
 	Admin Permission = "admin"
-	// Metrics is to read the metrics of a node. It needs no keys.
+	// Metrics allows reading a node's metrics. It is cluster-wide.
 	Metrics Permission = "metrics"
 )
 
-func rights() []Permission { return []Permission{Read, Hold, Forget, Evict, Admin, Metrics} }
+func permissions() []Permission { return []Permission{Read, Hold, Forget, Evict, Admin, Metrics} }
 
-// needsKeys reports whether r is for some keys, and not for the whole cluster.
+// needsKeys reports whether r applies to keys instead of the whole cluster.
 func (r Permission) needsKeys() bool { return r != Admin && r != Metrics }
 
 // hasOwner reports whether requests that need r name an owner.
@@ -61,24 +60,24 @@ func (r Permission) hasOwner() bool { return r == Hold || r == Forget }
 
 // Validate returns an error if r is unknown.
 func (r Permission) Validate() error {
-	if !slices.Contains(rights(), r) {
-		return fmt.Errorf("the right %q is unknown: it must be one of %v", r, rights())
+	if !slices.Contains(permissions(), r) {
+		return fmt.Errorf("the permission %q is unknown: it must be one of %v", r, permissions())
 	}
 	return nil
 }
 
-// Credentials are what a client has shown: a certificate, or else a token.
+// Credentials are a client's certificate or token. The certificate takes precedence.
 type Credentials struct {
-	// Certificate is whom the certificate names; empty without one.
+	// Certificate is the identity in the certificate; empty without one.
 	Certificate string
 	Token       string
 	resolved    string // see [Policy.Resolve]
 }
 
-// Requirement is what a call needs. The zero Need is to be known to the policy.
+// Requirement is the permission that a call needs. The zero value requires only authentication.
 type Requirement struct {
 	Permission Permission
-	// Key is the key of the call, or, with Prefix, what all its keys begin with.
+	// Key is the key of the call, or a key prefix if Prefix is set.
 	Key    string
 	Prefix bool
 	// Owner is the owner that the call names; empty if it names none.
@@ -87,11 +86,11 @@ type Requirement struct {
 	Epoch uint64
 }
 
-// Policy says who may do what. It never changes.
+// Policy is a parsed access policy. It is immutable.
 type Policy struct {
 	rules  []rule
 	quotas quotas
-	// tokens are the identities by the hashes of their tokens.
+	// tokens maps token hashes to identities.
 	tokens   map[[sha256.Size]byte]string
 	issuers  []Issuer
 	verifier Verifier // nil rejects all JWTs
@@ -102,10 +101,10 @@ type Policy struct {
 // Hash returns the first 12 hex digits of the SHA-256 of the policy's text.
 func (p *Policy) Hash() string { return p.hash }
 
-// HasTokens reports whether there are clients without a certificate.
+// HasTokens reports whether the policy accepts static tokens or JWTs.
 func (p *Policy) HasTokens() bool { return len(p.tokens) > 0 || len(p.issuers) > 0 }
 
-// Identity returns who c is; empty if the policy does not know.
+// Identity returns the identity of c, or "" if authentication fails.
 func (p *Policy) Identity(c Credentials) string {
 	identity, _ := p.authenticate(c)
 	return identity
@@ -126,7 +125,7 @@ func (p *Policy) Check(c Credentials, n Requirement) error {
 type Match struct {
 	// Line is where the rule begins in the file.
 	Line int
-	// Owner is the rule's owner pattern; empty if it does not limit the requested right.
+	// Owner is the rule's owner pattern; empty if it does not limit the requested permission.
 	Owner string
 }
 
@@ -148,12 +147,12 @@ func (p *Policy) Explain(identity string, n Requirement) (Match, error) {
 	return Match{}, forbidden
 }
 
-// rule grants rights to some identities.
+// rule grants permissions to identities.
 type rule struct {
-	line       line
-	identities []pattern
-	rights     []Permission
-	keys       []pattern
+	line        line
+	identities  []pattern
+	permissions []Permission
+	keys        []pattern
 	// owner is the owner under which the identities may hold; empty for any. "{identity}"
 	// stands for the identity.
 	owner string
@@ -161,7 +160,7 @@ type rule struct {
 
 // grants reports whether the rule grants n, apart from the owner.
 func (r rule) grants(identity string, n Requirement) bool {
-	if !slices.Contains(r.rights, n.Permission) || !slices.ContainsFunc(r.identities, func(p pattern) bool { return p.matches(identity) }) {
+	if !slices.Contains(r.permissions, n.Permission) || !slices.ContainsFunc(r.identities, func(p pattern) bool { return p.matches(identity) }) {
 		return false
 	}
 	if !n.Permission.needsKeys() {
@@ -188,7 +187,7 @@ func (r rule) ownerAllowed(identity, owner string) bool {
 // identityName stands for the identity in the owner of a rule.
 const identityName = "{identity}"
 
-// pattern is a text, or the beginning of texts if it ends with "*".
+// pattern is an exact string, or a prefix followed by "*".
 type pattern string
 
 func (p pattern) matches(s string) bool {

@@ -24,7 +24,7 @@ import (
 const (
 	// minRefreshInterval is how often a file is read, and the least time between two fetches.
 	minRefreshInterval = 2 * time.Second
-	// refreshInterval bounds how long a withdrawn key works while the issuer is reachable.
+	// refreshInterval limits how long a withdrawn key works while the issuer is reachable.
 	refreshInterval = time.Minute
 )
 
@@ -34,8 +34,8 @@ type keySet struct {
 	keys   []jose.JSONWebKey
 }
 
-// parseKeys skips keys that cannot verify signatures, as RFC 7517 asks. An empty list is valid: it
-// withdraws all keys.
+// parseKeys skips keys that cannot verify signatures, following RFC 7517. An empty list is valid
+// and withdraws all keys.
 func parseKeys(text []byte) (*keySet, error) {
 	var document struct{ Keys []json.RawMessage }
 	if json.Unmarshal(text, &document) != nil || document.Keys == nil {
@@ -76,7 +76,7 @@ type source struct {
 	failures  prometheus.Counter
 	refreshed prometheus.Gauge
 	stop      context.CancelFunc
-	wanted    chan struct{} // asks for an early refresh
+	wanted    chan struct{} // requests an early refresh
 
 	// keys is never nil.
 	keys atomic.Pointer[keySet]
@@ -109,23 +109,23 @@ func (s *source) refreshLoop(ctx context.Context) {
 		interval := refreshInterval
 		if err != nil {
 			if failures == 0 {
-				s.log.Error("cannot refresh the keys of the issuer; keeping the previous ones", "error", err)
+				s.log.Error("issuer key refresh failed; keeping the previous keys", "error", err)
 			}
 			s.failures.Inc()
 			interval = min(minRefreshInterval<<min(failures, 10), refreshInterval)
 			failures++
 		} else if failures > 0 {
-			s.log.Info("the keys of the issuer are available again")
+			s.log.Info("issuer key refresh recovered")
 			failures = 0
 		}
-		pause(ctx, minRefreshInterval, nil)
+		sleep(ctx, minRefreshInterval, nil)
 		if s.JWKSFile == "" {
-			pause(ctx, interval-minRefreshInterval, s.wanted)
+			sleep(ctx, interval-minRefreshInterval, s.wanted)
 		}
 	}
 }
 
-func pause(ctx context.Context, d time.Duration, interrupt <-chan struct{}) {
+func sleep(ctx context.Context, d time.Duration, interrupt <-chan struct{}) {
 	select {
 	case <-ctx.Done():
 	case <-interrupt:
@@ -145,7 +145,7 @@ func (s *source) refresh(ctx context.Context) error {
 	}
 	if set.digest != s.keys.Load().digest {
 		s.keys.Store(set)
-		s.log.Info("loaded the keys of the issuer", "keys", len(set.keys))
+		s.log.Info("loaded issuer keys", "keys", len(set.keys))
 	}
 	s.succeeded.Store(number)
 	s.refreshed.SetToCurrentTime()
@@ -153,7 +153,7 @@ func (s *source) refresh(ctx context.Context) error {
 		if err := s.save(text); err != nil {
 			_ = os.Remove(s.savedPath()) // a restart must not bring back withdrawn keys
 			s.saved = nil
-			s.log.Warn("cannot save the keys of the issuer", "error", err)
+			s.log.Warn("cannot save issuer keys", "error", err)
 		}
 	}
 	return nil

@@ -18,16 +18,16 @@ const (
 	// SmallBytes is the size of a small message: a few events at most. A part of the budget is
 	// for small messages only, so that they do not wait for large ones.
 	SmallBytes = 4 << 10
-	// connShare and smallShare are the parts of the budget that one connection can use, and
-	// that are for small messages: an eighth each.
+	// One connection may use 1/connShare of the budget, and 1/smallShare is reserved for small
+	// messages.
 	connShare, smallShare = 8, 8
-	// clientShare is the part for all connections of one client: a half. So no number of
-	// connections that do not read keeps others waiting.
+	// One client may use 1/clientShare of the budget, so it cannot block others however many
+	// connections it opens.
 	clientShare = 2
 )
 
-// Budget is a number of bytes for messages that clients have not read yet. All methods, and
-// those of its connections and reservations, are safe for concurrent use.
+// Budget limits the bytes of messages that clients have not read. It, its connections and its
+// reservations are safe for concurrent use.
 type Budget struct {
 	bytes     int
 	logger    hclog.Logger
@@ -35,7 +35,7 @@ type Budget struct {
 
 	mu   sync.Mutex
 	used int
-	// clients has what the connections of each client use together, of those that use any.
+	// clients holds the non-zero usage of each client, over all its connections.
 	clients map[string]int
 	// active has the connections with reservations.
 	active map[*Conn]struct{}
@@ -59,7 +59,7 @@ func New(bytes int, logger hclog.Logger, registry prometheus.Registerer) (*Budge
 	}, func() float64 { return float64(b.usedBytes()) })
 	for _, c := range []prometheus.Collector{b.evictions, pending} {
 		if err := registry.Register(c); err != nil {
-			return nil, fmt.Errorf("register the metrics of the send budget: %w", err)
+			return nil, fmt.Errorf("register send budget metrics: %w", err)
 		}
 	}
 	return b, nil
@@ -76,7 +76,7 @@ func (b *Budget) Wrap(conn net.Conn, client string) *Conn {
 	return &Conn{Conn: conn, client: client, budget: b, reservations: map[*Reservation]struct{}{}}
 }
 
-// Priority decides who is served first while the budget is used up.
+// Priority orders the waiters of an exhausted budget.
 type Priority uint8
 
 const (
@@ -87,10 +87,9 @@ const (
 	priorities
 )
 
-// Request says what a message needs.
+// Request describes a reservation.
 type Request struct {
-	// MinBytes and MaxBytes bound the reservation. It has MaxBytes, or MinBytes if the budget
-	// has not enough left for that.
+	// The reservation has MaxBytes if they are available, and otherwise MinBytes.
 	MinBytes, MaxBytes int
 	Priority           Priority
 	// Timeout is the longest time to wait for the reservation.
@@ -100,13 +99,12 @@ type Request struct {
 // pendingRequest is a request that waits.
 type pendingRequest struct {
 	Request
-	granted chan *Reservation // has room for it
+	granted chan *Reservation // buffered
 }
 
-// Reserve returns a reservation for a message on c. It waits while the budget, or the share
-// of c, is used up; the waiting connections are served in turn. The caller has to send the
-// message or release the reservation. Errors: [lease.ErrUnavailable] after the timeout, or
-// the cause of ctx's end.
+// Reserve returns a reservation for a message on c. It waits while the budget or the share of c is
+// exhausted; connections are served round-robin. The caller must send the message or release the
+// reservation. It returns [lease.ErrUnavailable] after the timeout, or the cause if ctx is done.
 func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 	b := c.budget
 	b.mu.Lock()
@@ -120,9 +118,9 @@ func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 	if c.waiters[r.Priority] = append(c.waiters[r.Priority], w); len(c.waiters[r.Priority]) == 1 {
 		b.waiting[r.Priority] = append(b.waiting[r.Priority], c)
 	}
-	b.serveLocked() // those before it may wait for the shares of their own connections only
+	b.serveLocked() // waiters ahead may be blocked only by their own shares
 	b.mu.Unlock()
-	ctx, cancel := context.WithTimeoutCause(ctx, r.Timeout, fmt.Errorf("the send budget of %d bytes is used up: %w", b.bytes, lease.ErrUnavailable))
+	ctx, cancel := context.WithTimeoutCause(ctx, r.Timeout, fmt.Errorf("the send budget of %d bytes is exhausted: %w", b.bytes, lease.ErrUnavailable))
 	defer cancel()
 	if granted := b.await(ctx, w); granted != nil {
 		return granted, nil
@@ -172,8 +170,8 @@ func (c *Conn) withdraw(w *pendingRequest) {
 	}
 }
 
-// fitsLocked reports whether n more bytes for c are within the shares of c and of its client, and
-// within the budget. The only message of all always fits, however large it is.
+// fitsLocked reports whether n more bytes fit the shares of c and its client, and the budget. A
+// single message always fits.
 func (c *Conn) fitsLocked(n int) (share, budget bool) {
 	b := c.budget
 	ofBudget, ofConn := b.bytes, b.bytes/connShare
@@ -194,7 +192,7 @@ func (c *Conn) clientFitsLocked(n int) bool {
 	return used == 0 || used+n <= share
 }
 
-// useLocked has c use that many bytes more, or fewer if n is below 0.
+// useLocked adjusts the usage of c by n, which may be negative.
 func (c *Conn) useLocked(n int) {
 	c.used += n
 	c.budget.used += n

@@ -14,7 +14,7 @@ type Conn struct {
 	budget  *Budget
 	evicted atomic.Bool
 
-	// What follows is guarded by budget.mu.
+	// budget.mu guards the fields below.
 	client       string
 	used         int // the sum of the reservations
 	reservations map[*Reservation]struct{}
@@ -51,7 +51,7 @@ func (c *Conn) SetClient(client string) {
 	c.budget.serveLocked()
 }
 
-// Evicted reports whether the budget has closed the connection, and not its client.
+// Evicted reports whether the budget closed the connection.
 func (c *Conn) Evicted() bool { return c.evicted.Load() }
 
 // heldLocked returns the byte-seconds of the messages that c has held for longer than
@@ -66,14 +66,14 @@ func (c *Conn) heldLocked(now time.Time) float64 {
 	return held
 }
 
-// Reservation is a part of the budget for one message. It is the buffer pool to which gRPC
-// returns the memory of the message: so it learns when the message is written.
+// Reservation is the share of the budget for one message. It acts as the message's buffer pool, to
+// learn when gRPC has written it.
 type Reservation struct {
 	conn    *Conn
 	done    chan struct{} // closed by the release
 	evicted atomic.Bool
 
-	// What follows is guarded by conn.budget.mu.
+	// conn.budget.mu guards the fields below.
 	bytes    int
 	since    time.Time // when the client should have begun to read it; zero before it is sent
 	released bool
@@ -85,10 +85,10 @@ var _ mem.BufferPool = (*Reservation)(nil)
 // sends the message.
 func (r *Reservation) Bytes() int { return r.bytes }
 
-// Done returns a channel that is closed when the message is written or given up.
+// Done returns a channel that is closed when the message is written or dropped.
 func (r *Reservation) Done() <-chan struct{} { return r.done }
 
-// Evicted reports whether the budget has given the message up, and closed its connection.
+// Evicted reports whether the budget dropped the message and closed its connection.
 func (r *Reservation) Evicted() bool { return r.evicted.Load() }
 
 // Message returns data as a message for gRPC, and reduces the reservation to what it needs.

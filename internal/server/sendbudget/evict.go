@@ -9,15 +9,15 @@ import (
 const (
 	// slowAfter is how long a connection may hold a message while others wait.
 	slowAfter = time.Second
-	// evictInterval is how often slow connections are looked for while somebody waits.
+	// evictInterval is how often to check for slow connections while requests wait.
 	evictInterval = 50 * time.Millisecond
-	// evictShare is the part of the budget that an eviction frees at least, if it can.
+	// An eviction frees at least 1/evictShare of the budget, if it can.
 	evictShare = 16
 )
 
-// evict closes slow connections: those that block waiters of their own, and as many others,
-// the slowest first, as it takes to free a part of the budget for the rest. If a client has used up
-// its share, they are its own.
+// evict closes the slow connections that block their own waiters, and then the slowest others until
+// enough of the budget is free. For a client that has exhausted its share, it considers only that
+// client's connections.
 func (b *Budget) evict(now time.Time) {
 	b.mu.Lock()
 	slow := b.overShareLocked(now)
@@ -35,7 +35,7 @@ func (b *Budget) evict(now time.Time) {
 	}
 	b.mu.Unlock()
 	for _, c := range slow {
-		b.logger.Warn("closing a client connection: its watches or pages are not read while others wait for the send budget", "client", c.RemoteAddr())
+		b.logger.Warn("closing slow client connection: unread watches or pages are exhausting the send budget", "client", c.RemoteAddr())
 		b.evictions.Inc()
 		c.evicted.Store(true)
 		_ = c.Close()

@@ -20,11 +20,11 @@ type Message struct {
 	pool mem.BufferPool // learns that gRPC has written it
 }
 
-// Encode returns m in memory of its own, for [Reservation.Message].
+// Encode marshals m into a new buffer, for [Reservation.Message].
 func Encode(m proto.Message) ([]byte, error) {
 	data, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, 0, max(proto.Size(m), minPooledBytes)), m)
 	if err != nil {
-		return nil, fmt.Errorf("encode an answer: %w", err)
+		return nil, fmt.Errorf("encode response: %w", err)
 	}
 	return data, nil
 }

@@ -5,28 +5,27 @@ import (
 	"sync"
 )
 
-// coalescer answers callers that come at about the same time with one question. Each gets the
-// answer to a question that was asked after it came. So ten thousand watches that begin at
-// once ask the leader a few times.
+// coalescer lets concurrent callers share one query. Unlike with singleflight, each caller gets the
+// result of a query that started after it arrived. Ten thousand watches that start together query
+// the leader only a few times.
 type coalescer struct {
 	mu   sync.Mutex
-	next *sharedCall // for the callers that come now; nil if there are none
-	// busy has a token while a question is being asked; nil before the first. It is not a
-	// mutex, so that a context can end the waiting, and for synctest.
+	next *sharedCall // the call that new callers join; nil if none is waiting
+	// busy holds a token while a query runs; nil before the first. It is a channel instead of a
+	// mutex, for cancellation and for synctest.
 	busy chan struct{}
 }
 
-// sharedCall is one question with its answer.
+// sharedCall is one query and its result.
 type sharedCall struct {
 	done  chan struct{} // closed after index and err are set
 	index uint64
 	err   error
 }
 
-// do returns what ask returns, or the error of ctx if that ends before. One of the callers
-// runs ask for all of them, and ignores the end of its own context meanwhile, so ask has to
-// set its own deadline.
-func (c *coalescer) do(ctx context.Context, ask func(context.Context) (uint64, error)) (uint64, error) {
+// do returns the result of fetch, or the error of ctx. One caller runs fetch for all and ignores
+// its own cancellation meanwhile, so fetch must set its own deadline.
+func (c *coalescer) do(ctx context.Context, fetch func(context.Context) (uint64, error)) (uint64, error) {
 	next, busy := c.join()
 	for {
 		select {
@@ -35,13 +34,13 @@ func (c *coalescer) do(ctx context.Context, ask func(context.Context) (uint64, e
 		case <-ctx.Done():
 			return 0, ctx.Err()
 		case busy <- struct{}{}:
-			c.run(context.WithoutCancel(ctx), next, ask)
+			c.run(context.WithoutCancel(ctx), next, fetch)
 			<-busy
 		}
 	}
 }
 
-// join returns the call that answers a caller that comes now.
+// join returns the next call that has not started.
 func (c *coalescer) join() (next *sharedCall, busy chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -54,16 +53,15 @@ func (c *coalescer) join() (next *sharedCall, busy chan struct{}) {
 	return c.next, c.busy
 }
 
-// run asks the question of call, unless another caller has done so. The caller has the token
-// of busy.
-func (c *coalescer) run(ctx context.Context, call *sharedCall, ask func(context.Context) (uint64, error)) {
+// run executes call unless another caller has. The caller must hold the busy token.
+func (c *coalescer) run(ctx context.Context, call *sharedCall, fetch func(context.Context) (uint64, error)) {
 	c.mu.Lock()
 	if c.next != call {
 		c.mu.Unlock()
 		return
 	}
-	c.next = nil // later callers need a new question
+	c.next = nil // later callers need a new query
 	c.mu.Unlock()
 	defer close(call.done)
-	call.index, call.err = ask(ctx)
+	call.index, call.err = fetch(ctx)
 }

@@ -1,16 +1,14 @@
-// Package watch serves watches: it sends the events of the node's event log, and on request
-// a listing before them, over a stream to the client.
+// Package watch streams the node's event log to clients, optionally after a listing of the current
+// state.
 //
-// A watch is a position in the event log. It reads a message's worth of events, sends them,
-// and reads on when gRPC has written them. So it has one message in memory at most, however
-// slow its client is, and that message counts against the send budget (package sendbudget).
+// A watch is a cursor in the event log. It reads one message of events and continues when gRPC has
+// written it. However slow the client is, a watch has at most one message in memory, which counts
+// against the send budget (package sendbudget).
 //
-// Guarantees: the events come in log order, without gaps and without duplicates. A client
-// that gets nothing for [Options.ProgressInterval] gets its position. When the node cannot
-// continue a watch, it ends it with an error that says whether to resume at another node or
-// to start again.
+// Events arrive in log order, without gaps or duplicates. An idle watch sends its position every
+// [Options.ProgressInterval]. If the node cannot continue a watch, the error says whether to resume
+// on another node or to start over.
 //
-// Package api may import it; its tests run it under a real server. Start reading at
-// [Server.Watch], then follow in watch.go. start.go finds the first position, list.go sends
-// listings, send.go messages.
+// Package api imports it and tests it with a real server. Start reading at [Server.Watch] and
+// watch.go.
 package watch

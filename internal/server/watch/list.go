@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// maxRecordBytes is the largest size of the texts of one record, recordOverhead that of its
+	// maxRecordBytes is the maximum size of a record's strings, and recordOverhead that of its
 	// other fields.
 	maxRecordBytes = lease.MaxKeyBytes + lease.MaxOwnerBytes + lease.MaxAttributeBytes
 	recordOverhead = 56
@@ -25,16 +25,15 @@ type listing struct {
 	changes query.Watcher
 }
 
-// list sends the records that the request selects, and returns the index of their state.
+// list sends the selected records and returns the log index of their state.
 //
-// It reads and sends one page after the other. Each page is of a different state, since the
-// client may take its time. So each page is followed by the changes to the keys listed so far, from
-// the event log: with them the listing is the state of the last page. They cannot wait until the
-// end, because a large cluster keeps only a few seconds of renewals.
+// Each page comes from a different state, because the client may read slowly. After each page, list
+// therefore sends the event log's changes to the keys listed so far, which brings the listing up to
+// the state of that page. The changes cannot wait until the end, because a large cluster retains
+// only a few seconds of renewals.
 //
-// A listing can take any time, if the client takes each page in time: the node keeps one page
-// and a position in the event log for it. If the event log no longer has the changes, the
-// listing fails at the next page.
+// A listing may take any time if the client reads each page in time: it costs one page and an event
+// log position. If the changes are no longer retained, it fails at the next page.
 func (w *watch) list(ctx context.Context) (uint64, error) {
 	o := w.server.options
 	l := &listing{watch: w, query: query.List{Prefix: w.request.Prefix, Selection: w.request.Selection, Limit: o.ListRecords, MaxBytes: o.ListBytes, MaxExamined: o.ListExamined}}
@@ -67,8 +66,7 @@ type pageEnd struct {
 	index uint64
 	now   lease.Instant
 	last  bool
-	// synced says that it was the only page, and has told the client that the listing is
-	// complete.
+	// synced is set if this was the only page, and marked the listing as complete.
 	synced bool
 }
 
@@ -114,7 +112,7 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 	if l.changes != nil {
 		return u, end, nil
 	}
-	r.endTurn() // the event log may lag behind the state
+	r.releaseSlot() // the event log may lag behind the state
 	if err := w.await(ctx, view.Index); err != nil {
 		return u, end, err
 	}
@@ -144,7 +142,7 @@ func (l *listing) sendChanges(ctx context.Context, page pageEnd) error {
 			switch {
 			case page.last && e.Index > index || e.Kind == lease.Expired:
 			case !page.last && e.Record.Key > l.query.After: // a later page has it
-			case e.Kind == lease.Retired: // takes the record back
+			case e.Kind == lease.Retired: // a tombstone
 				u.Records = append(u.Records, lease.Record{Key: e.Record.Key})
 			default:
 				u.Records = append(u.Records, e.Record)
@@ -165,7 +163,7 @@ func (l *listing) sendChanges(ctx context.Context, page pageEnd) error {
 	}
 }
 
-// sendSynced tells the client that the listing is complete.
+// sendSynced marks the listing as complete.
 func (l *listing) sendSynced(ctx context.Context, end pageEnd) error {
 	r, err := l.watch.reserve(ctx, sendbudget.SmallBytes, sendbudget.SmallBytes)
 	if err != nil {

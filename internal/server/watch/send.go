@@ -12,8 +12,8 @@ const (
 	// envelopeBytes is the largest size of a message without its records and events: the
 	// position and the leader.
 	envelopeBytes = 1 << 10
-	// readerBytes is the size after which a client has certainly read some of what it got: the
-	// window of a stream is 64 KiB, unless the client asks for more.
+	// readerBytes is how much must be written to prove that a client is reading. The default stream
+	// window is 64 KiB.
 	readerBytes = 128 << 10
 )
 
@@ -21,12 +21,12 @@ const (
 // the event log counts them. Encoded, they can have twice as many.
 func messageBytes(n int) int { return 2*n + envelopeBytes + sendbudget.OverheadBytes }
 
-// reservation is a part of the send budget with a turn to build it. The holder
-// builds its message without waiting for anything else.
+// reservation is part of the send budget, plus a limiter slot to build the message. Do not block
+// while holding the slot.
 type reservation struct {
 	*sendbudget.Reservation
 	bytes int
-	done  func() // ends the turn; nil once it has ended
+	done  func() // releases the slot; nil afterwards
 }
 
 // eventBytes is the inverse of [messageBytes].
@@ -34,17 +34,17 @@ func (r *reservation) eventBytes() int {
 	return (r.bytes - envelopeBytes - sendbudget.OverheadBytes) / 2
 }
 
-// endTurn lets others build their messages. It is idempotent.
-func (r *reservation) endTurn() {
+// releaseSlot lets other watches build messages. It is idempotent.
+func (r *reservation) releaseSlot() {
 	if r.done != nil {
 		r.done()
 		r.done = nil
 	}
 }
 
-// cancel gives up a message that was not sent.
+// cancel releases the reservation of an unsent message.
 func (r *reservation) cancel() {
-	r.endTurn()
+	r.releaseSlot()
 	r.Release()
 }
 
@@ -58,7 +58,7 @@ func (w *watch) reserve(ctx context.Context, minBytes, maxBytes int) (*reservati
 	if err != nil {
 		return nil, err
 	}
-	done, err := w.client.Turn(ctx)
+	done, err := w.client.AcquireSlot(ctx)
 	if err != nil {
 		granted.Release()
 		return nil, err
@@ -73,12 +73,12 @@ func (w *watch) reserve(ctx context.Context, minBytes, maxBytes int) (*reservati
 	}
 }
 
-// send sends data and waits until gRPC has written it to the connection, so that a watch has
-// one message in memory at most. It gives up a client that does not read it in time.
+// send sends data and waits until gRPC has written it, so that a watch has at most one message in
+// memory. It fails if the client does not read in time.
 //
-// SendMsg itself does not wait: the previous message is written.
+// SendMsg itself does not block, because the previous message has been written.
 func (w *watch) send(ctx context.Context, r *reservation, data []byte) error {
-	r.endTurn()
+	r.releaseSlot()
 	if err := w.stream.SendMsg(r.Message(data, time.Now())); err != nil {
 		r.Release()
 		return err

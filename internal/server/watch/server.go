@@ -19,10 +19,9 @@ import (
 
 // Options configure the watches of a node. A zero field has its default.
 type Options struct {
-	// ProgressInterval is the longest time without a message: then a watch sends its
-	// position. A watch ends at the second such moment in a row without a known leader, and at
-	// the first at which its node is stalled.
-	// Default: 4 s, so that the 5 s that clients are promised hold.
+	// ProgressInterval is how often an idle watch sends its position. A watch fails after two
+	// consecutive intervals without a leader, or one on a stalled node. Default: 4 s, to meet the
+	// protocol's guarantee of 5 s.
 	ProgressInterval time.Duration
 	// SendTimeout limits the time that a client takes to read a message, and the time that a
 	// message waits for the send budget. Default: 30 s.
@@ -43,7 +42,7 @@ type Options struct {
 	BatchBytes int
 }
 
-// WithDefaults returns o with the defaults in place of zero fields.
+// WithDefaults returns o with its zero fields set to the defaults.
 func (o Options) WithDefaults() Options {
 	return Options{
 		ProgressInterval: cmp.Or(o.ProgressInterval, 4*time.Second),
@@ -74,11 +73,11 @@ type EventLog interface {
 	Watch(selection query.KeyFilter, after uint64) (query.Watcher, error)
 	// Head returns the last log entry whose events are all here.
 	Head() query.Head
-	// Await returns when the head has reached index, or with the cause of ctx's end.
+	// Await blocks until the head reaches index. If ctx is done first, it returns the cause.
 	Await(ctx context.Context, index uint64) error
 }
 
-// Node is the node that serves the watches. All fields are needed.
+// Node is the node that serves the watches. All fields are required.
 type Node struct {
 	ID      string
 	Backend func() Backend
@@ -86,15 +85,14 @@ type Node struct {
 	Serving func() bool
 	// Stalled reports whether the node is behind and has applied nothing for several seconds.
 	Stalled func() bool
-	// LeaderIndex returns the last log entry that the leader, possibly this node, has applied:
-	// no less than what was acknowledged before the call. The leader has to prove that it leads:
-	// one that was deposed would have a position refused that others have seen. Without an
-	// answer in time the error is [lease.ErrUnavailable].
+	// LeaderIndex returns the leader's applied index, which covers everything acknowledged before
+	// the call. Leadership must be confirmed, because a deposed leader's index would cause valid
+	// positions to be rejected. On timeout it returns [lease.ErrUnavailable].
 	LeaderIndex func(ctx context.Context) (uint64, error)
 }
 
-// maxEncoding limits the messages that are built at the same time: what they are built from
-// takes some ten times their memory.
+// maxEncoding limits the messages built concurrently. Building one takes about ten times its size
+// in memory.
 const maxEncoding = 16
 
 // Server serves the watches of one node. It is safe for concurrent use.
@@ -103,7 +101,7 @@ type Server struct {
 	options Options
 	// encoding has a token for each message that is being built.
 	encoding chan struct{}
-	// leaderIndex shares the questions to the leader between watches.
+	// leaderIndex coalesces the queries to the leader.
 	leaderIndex coalescer
 
 	open   prometheus.Gauge
@@ -125,23 +123,24 @@ func NewServer(n Node, o Options, registry prometheus.Registerer) (*Server, erro
 		}),
 		slow: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "leasenode_slow_watchers_total",
-			Help: "Watches ended because their client read too slowly.",
+			Help: "Watches canceled because the client read too slowly.",
 		}),
 	}
 	for _, c := range []prometheus.Collector{s.open, s.events, s.slow} {
 		if err := registry.Register(c); err != nil {
-			return nil, fmt.Errorf("register the metrics of watches: %w", err)
+			return nil, fmt.Errorf("register watch metrics: %w", err)
 		}
 	}
 	return s, nil
 }
 
-// Caller is whose watch it is.
+// Caller is the client of a watch.
 type Caller struct {
 	// Conn is the connection of the stream, against whose budget the messages count.
 	Conn *sendbudget.Conn
-	// Turn waits until the client may have a message built. The watch calls done soon after.
-	Turn func(ctx context.Context) (done func(), err error)
+	// AcquireSlot waits for the client's concurrency limit before a message is built. The watch
+	// calls done promptly.
+	AcquireSlot func(ctx context.Context) (done func(), err error)
 }
 
 // Watch serves a valid request until its client or the node ends it.

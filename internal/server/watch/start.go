@@ -11,14 +11,13 @@ import (
 const (
 	// catchUpTimeout is how long a watch waits for its node to reach the leader's index.
 	catchUpTimeout = 10 * time.Second
-	// A position that the leader has not reached either is refused after futureTries
-	// questions to the leader, futurePause apart.
-	futureTries = 5
-	futurePause = 200 * time.Millisecond
+	// A position beyond the leader's index is rejected after futureAttempts queries, futureBackoff
+	// apart.
+	futureAttempts = 5
+	futureBackoff  = 200 * time.Millisecond
 )
 
-// begin returns the index after which the events begin. It sends the listing, if the request
-// asks for one.
+// begin sends the listing, if requested, and returns the index after which events start.
 func (w *watch) begin(ctx context.Context) (uint64, error) {
 	if w.request.After != (lease.Position{}) {
 		return w.request.After.Index, w.checkPosition(ctx)
@@ -39,7 +38,7 @@ func (w *watch) begin(ctx context.Context) (uint64, error) {
 
 // await waits until the event log has reached index.
 func (w *watch) await(ctx context.Context, index uint64) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, fmt.Errorf("node %q lags behind, at index %d of %d: %w", w.node.ID, w.events.Head().Index, index, lease.ErrUnavailable))
+	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, fmt.Errorf("node %q is lagging, at index %d of %d: %w", w.node.ID, w.events.Head().Index, index, lease.ErrUnavailable))
 	defer cancel()
 	return w.events.Await(ctx, index)
 }
@@ -51,20 +50,20 @@ func (w *watch) checkPosition(ctx context.Context) error {
 		return &lease.InvalidError{Field: "after", Problem: problem, Limit: limit}
 	}
 	if id := w.node.Backend().ClusterID(); after.ClusterID != id {
-		return reject(fmt.Sprintf("is of cluster %.80q", after.ClusterID), fmt.Sprintf("a position of this cluster, %q", id))
+		return reject(fmt.Sprintf("belongs to cluster %.80q", after.ClusterID), fmt.Sprintf("a position of this cluster, %q", id))
 	}
-	for try := 1; w.events.Head().Index < after.Index; try++ {
+	for attempt := 1; w.events.Head().Index < after.Index; attempt++ {
 		latest, err := w.server.leaderIndex.do(ctx, w.node.LeaderIndex)
 		switch {
 		case err != nil:
 			return err
 		case after.Index <= latest:
 			return w.await(ctx, after.Index)
-		case try == futureTries:
+		case attempt == futureAttempts:
 			return reject(fmt.Sprintf("is index %d, which does not exist yet", after.Index), fmt.Sprintf("a position from a watch, at most %d now", latest))
 		}
-		pause, cancel := context.WithTimeout(ctx, futurePause)
-		_ = w.events.Await(pause, after.Index) // the loop checks again
+		backoff, cancel := context.WithTimeout(ctx, futureBackoff)
+		_ = w.events.Await(backoff, after.Index) // the loop checks again
 		cancel()
 		if ctx.Err() != nil {
 			return ctx.Err()

@@ -27,7 +27,7 @@ type watch struct {
 	selection query.KeyFilter
 	sent      lease.Position // the last position that was sent
 	written   int            // bytes that gRPC has written to the connection
-	start     query.Head     // of a watch from now on
+	start     query.Head     // for a watch that starts at the current index
 	// partial is the log entry whose events are sent in part; 0 if there is none.
 	partial uint64
 }
@@ -36,7 +36,7 @@ func (w *watch) operation() string {
 	if w.request.Key != "" {
 		return fmt.Sprintf("watch %q", w.request.Key)
 	}
-	return fmt.Sprintf("watch the prefix %q", w.request.Prefix)
+	return fmt.Sprintf("watch prefix %q", w.request.Prefix)
 }
 
 // clientError converts the errors of the event log to those of package lease.
@@ -48,7 +48,7 @@ func (w *watch) clientError(err error) error {
 	case errors.Is(err, query.ErrTooSlow):
 		return &lease.WatchTooSlowError{Last: w.last()}
 	case isGone, errors.Is(err, query.ErrRestored), errors.Is(err, query.ErrClosed):
-		return fmt.Errorf("%s: node %q cannot continue it (%w), resume at another node: %w", w.operation(), w.node.ID, err, lease.ErrUnavailable)
+		return fmt.Errorf("%s: node %q cannot continue it (%w), resume on another node: %w", w.operation(), w.node.ID, err, lease.ErrUnavailable)
 	case errors.Is(err, lease.ErrUnavailable):
 		return fmt.Errorf("%s: %w", w.operation(), err)
 	default:
@@ -88,7 +88,7 @@ func (w *watch) run(ctx context.Context) error {
 	switch {
 	case w.request.After != (lease.Position{}):
 		return w.follow(ctx, watcher, time.Time{})
-	case !w.request.Sync: // with it, the end of the listing has told the position
+	case !w.request.Sync: // a listing already ends with the position
 		// The client needs a position before any event: if the stream breaks within the
 		// events of a log entry, it resumes there.
 		if err := w.sendStart(ctx); err != nil {
@@ -143,7 +143,7 @@ func (w *watch) follow(ctx context.Context, watcher query.Watcher, last time.Tim
 				leaderless = 0
 			}
 			if leaderless > 1 {
-				return fmt.Errorf("node %q no longer knows a leader: %w", w.node.ID, lease.ErrUnavailable)
+				return fmt.Errorf("node %q has lost the leader: %w", w.node.ID, lease.ErrUnavailable)
 			}
 		case <-ctx.Done():
 			return ctx.Err()

@@ -20,8 +20,8 @@ const (
 	chunkBytes = 16 << 10
 )
 
-// body is the body of a request, in memory. It carries the error of its decoder past the gateway,
-// which would only keep the text.
+// body is a buffered request body. It carries the decoder's error past the gateway, which would
+// preserve only the text.
 type body struct {
 	*bytes.Reader
 	rejection error
@@ -30,14 +30,13 @@ type body struct {
 // Close implements [io.Closer].
 func (*body) Close() error { return nil }
 
-// tooLargeError refuses a request that is too large, and would be again.
+// tooLargeError rejects an oversized request. A retry cannot succeed.
 type tooLargeError struct{ error }
 
 func (e tooLargeError) Unwrap() error { return e.error }
 
-// bodies is a handler that reads each request as a whole before next serves it. A server would else
-// wait for the rest of what nobody reads, for as long as the client wants, and would not notice that
-// the client has gone.
+// bodies buffers each request body before calling next. Otherwise the server would wait
+// indefinitely to drain an unread body, and would not notice a disconnect.
 type bodies struct {
 	next  http.Handler
 	calls Calls
@@ -54,7 +53,7 @@ func (b *bodies) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = control.SetReadDeadline(time.Now().Add(readTimeout))
 	data, release, err := b.read(r)
 	defer release()
-	if err != nil { // the deadline stays, for what the server reads to be rid of the rest
+	if err != nil { // leave the deadline set while the server drains the body
 		writeFailure(writer, r, err)
 		return
 	}
@@ -64,7 +63,7 @@ func (b *bodies) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	b.next.ServeHTTP(writer, r)
 }
 
-// read returns the body of r. The caller has to call release when it is needed no longer.
+// read returns the body of r. The caller must call release when done with it.
 func (b *bodies) read(r *http.Request) (data []byte, release func(), err error) {
 	var buffer bytes.Buffer
 	var releases []func()
@@ -91,7 +90,7 @@ func (b *bodies) read(r *http.Request) (data []byte, release func(), err error) 
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		err = &lease.InvalidError{Field: "request", Problem: "is incomplete", Limit: fmt.Sprintf("sent within %v", readTimeout)}
 	case err != nil:
-		err = &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("cannot be read (%v)", err), Limit: "sent as its headers say"}
+		err = &lease.InvalidError{Field: "request", Problem: fmt.Sprintf("cannot be read (%v)", err), Limit: "consistent with its headers"}
 	case len(data) > wire.MaxRequestBytes:
 		err = tooLargeError{wire.ErrRequestTooLarge()}
 	}

@@ -22,7 +22,7 @@ import (
 
 const jsonType = "application/json"
 
-// jsonCodec is the JSON of the interface.
+// jsonCodec encodes and decodes the API's JSON.
 type jsonCodec struct{}
 
 var _ runtime.Marshaler = jsonCodec{}
@@ -30,20 +30,20 @@ var _ runtime.Marshaler = jsonCodec{}
 // ContentType implements [runtime.Marshaler].
 func (jsonCodec) ContentType(any) string { return jsonType }
 
-// Marshal implements [runtime.Marshaler]. The answer is one line, with all fields.
+// Marshal implements [runtime.Marshaler]. It emits one line, including unset fields.
 func (jsonCodec) Marshal(v any) ([]byte, error) {
 	m, ok := v.(proto.Message)
 	if !ok {
-		return nil, fmt.Errorf("a %T is no message", v)
+		return nil, fmt.Errorf("%T is not a protobuf message", v)
 	}
 	data, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(m)
 	if err != nil {
-		return nil, fmt.Errorf("encode an answer: %w", err)
+		return nil, fmt.Errorf("encode response: %w", err)
 	}
 	var line bytes.Buffer
 	line.Grow(len(data) + 1)
-	if err := json.Compact(&line, data); err != nil { // protojson has spaces in random places
-		return nil, fmt.Errorf("encode an answer: %w", err)
+	if err := json.Compact(&line, data); err != nil { // protojson randomizes its white space
+		return nil, fmt.Errorf("encode response: %w", err)
 	}
 	line.WriteByte('\n')
 	if isASCII(line.Bytes()) {
@@ -100,40 +100,39 @@ func (jsonCodec) Unmarshal(data []byte, v any) error {
 			}
 		}
 	}
-	return &lease.InvalidError{Field: "request", Problem: "cannot be decoded: " + reasonOf(err), Limit: "a JSON object with the fields that /openapi.json has for it"}
+	return &lease.InvalidError{Field: "request", Problem: "cannot be decoded: " + reasonOf(err), Limit: "a JSON object as described in /openapi.json"}
 }
 
-// unmarshalField returns the error, if there is one, of decoding only this field of a request like m.
+// unmarshalField decodes one field of m's type, to attribute an error to it.
 func unmarshalField(name string, value json.RawMessage, m proto.Message) error {
 	fields := m.ProtoReflect().Descriptor().Fields()
 	if fields.ByName(protoreflect.Name(name)) == nil {
-		return &lease.InvalidError{Field: name, Problem: "is unknown", Limit: "a field that /openapi.json has for this request"}
+		return &lease.InvalidError{Field: name, Problem: "is unknown", Limit: "a field listed in /openapi.json for this request"}
 	}
 	one, err := json.Marshal(map[string]json.RawMessage{name: value})
 	if err == nil {
 		err = protojson.Unmarshal(one, m.ProtoReflect().New().Interface())
 	}
 	if err != nil {
-		return &lease.InvalidError{Field: name, Problem: "cannot be decoded: " + reasonOf(err), Limit: "as /openapi.json describes it"}
+		return &lease.InvalidError{Field: name, Problem: "cannot be decoded: " + reasonOf(err), Limit: "as described in /openapi.json"}
 	}
 	return nil
 }
 
-// position is what an error of protojson begins with. The space is one of two, at random.
+// position matches the prefix of a protojson error, whose space character is randomized.
 var position = regexp.MustCompile(`^proto:[ \x{a0}](syntax error )?\(line [0-9]+:[0-9]+\): `)
 
 func reasonOf(err error) string { return position.ReplaceAllString(err.Error(), "") }
 
 const (
-	// maxValues is more than the largest valid batch has. A small request could have a million, each
-	// of which takes much more memory than its text.
+	// maxValues exceeds the number of JSON values in the largest valid batch. Without it, a small
+	// request could decode to a million values.
 	maxValues = 20000
-	// maxExact is the largest number of which JavaScript knows that it has not rounded it.
+	// maxExact is JavaScript's Number.MAX_SAFE_INTEGER.
 	maxExact = 1<<53 - 1
 )
 
-// checkValues refuses what is not to be decoded: too many values, and numbers that the client may
-// have rounded before it sent them.
+// checkValues rejects too many values, and numbers that the client may have rounded.
 func checkValues(data []byte) error {
 	values := 0
 	for at := 0; at < len(data); at++ {
@@ -146,7 +145,7 @@ func checkValues(data []byte) error {
 			}
 		case c == ',' || c == '{' || c == '[':
 			if values++; values > maxValues {
-				return &lease.InvalidError{Field: "request", Problem: "has too many values", Limit: fmt.Sprintf("of at most %d", maxValues)}
+				return &lease.InvalidError{Field: "request", Problem: "has too many values", Limit: fmt.Sprintf("at most %d values", maxValues)}
 			}
 		case c >= '0' && c <= '9':
 			end := at

@@ -8,8 +8,7 @@ import (
 	"github.com/leasenode/leasenode/internal/server/webpb"
 )
 
-// The functions here change how something is said, and not what: the limits are checked where calls
-// by gRPC are checked, too.
+// These conversions do not validate. The gRPC handlers do that.
 
 func attributesFromWeb(attributes map[string]string) []*leasepb.Attribute {
 	list := make([]*leasepb.Attribute, 0, len(attributes))
@@ -30,7 +29,7 @@ func attributesToWeb(list []*leasepb.Attribute) map[string]string {
 func leaseToWeb(r *leasepb.Record, remainingMS int64) *webpb.Lease {
 	return &webpb.Lease{
 		Key: string(r.GetKey()), Owner: string(r.GetOwner()), Epoch: r.GetEpoch(), LeaseUntilMs: float64(r.GetLeaseUntilMs()),
-		RemainingMs: lengthToWeb(remainingMS), ForgottenAtEpoch: r.GetForgottenAtEpoch(), Evicted: r.GetEvicted(), Attributes: attributesToWeb(r.GetAttributes()),
+		RemainingMs: durationToWeb(remainingMS), ForgottenAtEpoch: r.GetForgottenAtEpoch(), Evicted: r.GetEvicted(), Attributes: attributesToWeb(r.GetAttributes()),
 	}
 }
 
@@ -41,8 +40,8 @@ func recordToWeb(r *leasepb.Record) *webpb.Record {
 	}
 }
 
-// lengthToWeb returns a length of time, of which none is longer than a day.
-func lengthToWeb(ms int64) int32 { return int32(min(ms, math.MaxInt32)) }
+// durationToWeb narrows a duration, which never exceeds a day.
+func durationToWeb(ms int64) int32 { return int32(min(ms, math.MaxInt32)) }
 
 func leaderToWeb(l *leasepb.Leader) *webpb.Leader {
 	if l == nil {
@@ -51,13 +50,13 @@ func leaderToWeb(l *leasepb.Leader) *webpb.Leader {
 	return &webpb.Leader{Id: l.GetId(), ApiAddr: l.GetApiAddr()}
 }
 
-// keyResponse is what every operation on one key is answered with.
+// keyResponse is the response to an operation on one key.
 type keyResponse interface {
 	GetResult() *leasepb.Result
 	GetLeader() *leasepb.Leader
 }
 
-func answerToWeb(response keyResponse, err error) (*webpb.Result, error) {
+func resultToWeb(response keyResponse, err error) (*webpb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -70,13 +69,13 @@ func answerToWeb(response keyResponse, err error) (*webpb.Result, error) {
 	}, nil
 }
 
-// batchAnswered is the response to a batch.
-type batchAnswered interface {
+// batchResponse is the response to a batch.
+type batchResponse interface {
 	GetResults() []*leasepb.MutationResult
 	GetLeader() *leasepb.Leader
 }
 
-func batchToWeb(response batchAnswered, err error) (*webpb.BatchResponse, error) {
+func batchToWeb(response batchResponse, err error) (*webpb.BatchResponse, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +98,7 @@ func consistencyOf(stale bool) leasepb.Consistency {
 	return leasepb.Consistency_CONSISTENCY_LINEARIZABLE
 }
 
-// wallTime returns a time of day for people; "" if it is not known.
+// wallTime formats a wall-clock time, or returns "" if it is unknown.
 func wallTime(ms int64) string {
 	if ms == 0 {
 		return ""

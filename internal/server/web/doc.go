@@ -1,16 +1,14 @@
-// Package web serves the HTTP interface of a node: JSON for requests, and server-sent events for
-// watches. internal/server/webpb/web.proto is its reference, and docs/reference/http-api.md its guide.
+// Package web serves a node's HTTP API: JSON for requests and server-sent events for watches. See
+// internal/server/webpb/web.proto and docs/reference/http-api.md.
 //
-// It decides nothing about leases: each request becomes a call of leasepb, which the node makes
-// through [Calls] as if it had come by gRPC, with the same rights, limits and budgets. What is left
-// for this package is what HTTP brings along:
+// Each request becomes a leasepb call through [Calls], with the same permissions, limits and
+// budgets as over gRPC. This package handles only what is specific to HTTP:
 //
-//   - Requests are read as a whole, bounded in size, values and time, before anything is done.
-//   - What would be dropped silently is refused: unknown fields, parameters of the query that a
-//     request does not have, and numbers that JavaScript may have rounded.
-//   - Failures are JSON, with the reasons of leasepb (failure.go).
-//   - Browsers may call it from the pages of the node only, or of the origins that are named
-//     (origin.go).
+//   - It buffers each request first, with limits on size, number of values and time.
+//   - It rejects input that would be silently lost: unknown fields and query parameters, and
+//     numbers that JavaScript may have rounded.
+//   - It encodes errors as JSON with the reasons of leasepb (failure.go).
+//   - It allows browser calls only from the node's own origin and configured origins (origin.go).
 //
-// internal/app/node may import it. Start reading at [New].
+// Start reading at [New].
 package web

@@ -13,8 +13,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// statusOf returns the status of an answer with a failure. That of an unknown outcome is the one
-// with which proxies say that they have heard nothing.
+// statusOf returns the HTTP status for reason. An unknown outcome is 504, which is also what a
+// proxy returns when it receives no response.
 func statusOf(reason lease.Code) int {
 	switch reason {
 	case lease.CodeInvalid:
@@ -33,12 +33,12 @@ func statusOf(reason lease.Code) int {
 		return http.StatusServiceUnavailable
 	case lease.CodeOutcomeUnknown:
 		return http.StatusGatewayTimeout
-	default: // somebody holds it, or something else is in the way
+	default: // the key is held, or another precondition failed
 		return http.StatusConflict
 	}
 }
 
-// failureOf returns the failure of the call that r needs.
+// failureOf converts err to the error response for r.
 func failureOf(r *http.Request, err error) *webpb.ErrorResponse {
 	effect := wire.Mutates
 	if r.Method == http.MethodGet {
@@ -61,7 +61,7 @@ func failureToWeb(f *leasepb.Failure) *webpb.Failure {
 	return failure
 }
 
-// writeFailure answers r with err.
+// writeFailure responds with err.
 func writeFailure(w http.ResponseWriter, r *http.Request, err error) {
 	response := failureOf(r, err)
 	code := statusOf(lease.Code(response.GetError().GetReason()))
@@ -77,10 +77,9 @@ func writeFailure(w http.ResponseWriter, r *http.Request, err error) {
 	writeResponse(w, code, response)
 }
 
-// writeNoCall answers a request for which there is no call: its path is unknown, or another method
-// is for it.
-func writeNoCall(w http.ResponseWriter, r *http.Request, code int) {
-	invalid := &lease.InvalidError{Field: "URL", Problem: fmt.Sprintf("is %.200q with %.20q", r.URL.Path, r.Method), Limit: "a path and method of /openapi.json"}
+// writeNoRoute responds to an unknown path or an unsupported method.
+func writeNoRoute(w http.ResponseWriter, r *http.Request, code int) {
+	invalid := &lease.InvalidError{Field: "URL", Problem: fmt.Sprintf("is %.200q with %.20q", r.URL.Path, r.Method), Limit: "a path and method listed in /openapi.json"}
 	writeResponse(w, code, failureOf(r, invalid))
 }
 

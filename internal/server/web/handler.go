@@ -15,52 +15,50 @@ import (
 	"github.com/leasenode/leasenode/internal/server/webpb"
 )
 
-// Calls makes the calls of clients at a node.
+// Calls executes client calls on a node.
 type Calls interface {
 	grpc.ClientConnInterface
-	// Begin returns a context for the calls that r needs. The caller has to call end when the
-	// answer to r is written. Begin and the calls add headers to response.
+	// Begin returns the context for the calls of r. The caller must call end after writing the
+	// response. Begin and the calls add headers to response.
 	Begin(r *http.Request, response http.Header) (ctx context.Context, end func())
 	// ReserveBody accounts for bytes of the body of r, until release is called.
 	ReserveBody(r *http.Request, bytes int) (release func(), err error)
-	// Watch watches until ctx or the node ends it. It calls send with each message; an error of
-	// send ends the watch.
+	// Watch calls send for each message until ctx is done, the node ends the watch, or send fails.
 	Watch(ctx context.Context, r *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error) error
 }
 
-// Config configures the interface.
+// Config configures a [Handler].
 type Config struct {
 	Calls Calls
-	// Origins are those whose pages may call the interface in a browser, besides the node's own:
+	// Origins lists the other origins that may call the API from a browser, such as
 	// "https://leases.example.org".
 	Origins []string
 	// Hosts are the names of the node, in addition to those of Origins: see [RestrictHosts].
 	Hosts []string
-	// Page serves all paths that are not of the interface; nil for none.
+	// Page serves all paths outside the API. It may be nil.
 	Page http.Handler
 }
 
-// writeTimeout is how long a client may take to read a part of an answer.
+// writeTimeout limits each write of a response.
 const writeTimeout = 30 * time.Second
 
-// Handler is the interface.
+// Handler serves the HTTP API.
 type Handler struct {
 	calls    Calls
 	queries  queries
 	gateway  http.Handler
 	requests *requests
-	all      http.Handler // what is above, and what a browser may do
+	all      http.Handler // the router with its middleware
 }
 
 // ServeHTTP implements [http.Handler].
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) { h.all.ServeHTTP(w, r) }
 
-// Close ends the requests in progress, watches included, and returns when they have ended. That can
-// take until their connections are closed, if clients do not read. Further requests are refused.
+// Close cancels all requests and watches, waits for them, and rejects new ones. If a client is not
+// reading, it may block until the connection is closed.
 func (h *Handler) Close() { h.requests.close() }
 
-// New returns the interface. It has no goroutine of its own. An error means that an origin is
-// none.
+// New returns a handler, or an error if an origin is invalid. It starts no goroutine.
 func New(c Config) (*Handler, error) {
 	origins, err := newOrigins(c.Origins)
 	if err != nil {
@@ -72,7 +70,7 @@ func New(c Config) (*Handler, error) {
 			writeFailure(w, r, err)
 		}),
 		runtime.WithRoutingErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, code int) {
-			writeNoCall(w, r, code)
+			writeNoRoute(w, r, code)
 		}),
 		// These headers would change what a request does.
 		runtime.WithIncomingHeaderMatcher(func(string) (string, bool) { return "", false }),
@@ -106,12 +104,12 @@ func (h *Handler) call(w http.ResponseWriter, r *http.Request) {
 		writeFailure(w, r, err)
 		return
 	}
-	r.Header.Del("Grpc-Timeout")           // a client that has no more time closes its connection
-	r.Header.Set("Content-Type", jsonType) // whatever curl calls it
+	r.Header.Del("Grpc-Timeout")           // a client times out by closing its connection
+	r.Header.Set("Content-Type", jsonType) // curl -d sends a form type
 	h.gateway.ServeHTTP(quietWriter{w}, r.WithContext(ctx))
 }
 
-// quietWriter keeps from the gateway that a client has gone, which it would log as an error.
+// quietWriter hides client disconnects from the gateway, which would log them as errors.
 type quietWriter struct{ http.ResponseWriter }
 
 // Write implements [io.Writer].
@@ -120,7 +118,7 @@ func (w quietWriter) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// deadlineWriter gives up clients that do not read.
+// deadlineWriter times out clients that do not read.
 type deadlineWriter struct {
 	http.ResponseWriter
 	control *http.ResponseController
@@ -131,6 +129,6 @@ func (w deadlineWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // Write implements [io.Writer].
 func (w deadlineWriter) Write(data []byte) (int, error) {
-	_ = w.control.SetWriteDeadline(time.Now().Add(writeTimeout)) // a server without deadlines is one of a test
+	_ = w.control.SetWriteDeadline(time.Now().Add(writeTimeout)) // only test servers lack deadlines
 	return w.ResponseWriter.Write(data)
 }

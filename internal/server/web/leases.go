@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/internal/server/webpb"
 )
 
-// webService is what the gateway calls. Each method makes one call of leasepb.
+// webService implements each HTTP method with one leasepb call.
 type webService struct {
 	webpb.UnimplementedWebServiceServer
 	leases  leasepb.LeaseServiceClient
@@ -19,14 +19,14 @@ func newService(c Calls) *webService {
 }
 
 func (s *webService) Acquire(ctx context.Context, r *webpb.AcquireRequest) (*webpb.Result, error) {
-	return answerToWeb(s.leases.Acquire(ctx, &leasepb.AcquireRequest{
+	return resultToWeb(s.leases.Acquire(ctx, &leasepb.AcquireRequest{
 		Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), TtlMs: int64(r.GetTtlMs()), RequestId: []byte(r.GetRequestId()),
 		Attributes: attributesFromWeb(r.GetAttributes()), WaitMs: int64(r.GetWaitMs()), WaitedMs: int64(r.GetWaitedMs()),
 	}))
 }
 
 func (s *webService) Renew(ctx context.Context, r *webpb.RenewRequest) (*webpb.Result, error) {
-	return answerToWeb(s.leases.Renew(ctx, renewal(r)))
+	return resultToWeb(s.leases.Renew(ctx, renewal(r)))
 }
 
 func renewal(r *webpb.RenewRequest) *leasepb.RenewRequest {
@@ -42,7 +42,7 @@ func (s *webService) RenewBatch(ctx context.Context, r *webpb.RenewBatchRequest)
 }
 
 func (s *webService) Release(ctx context.Context, r *webpb.ReleaseRequest) (*webpb.Result, error) {
-	return answerToWeb(s.leases.Release(ctx, release(r)))
+	return resultToWeb(s.leases.Release(ctx, release(r)))
 }
 
 func release(r *webpb.ReleaseRequest) *leasepb.ReleaseRequest {
@@ -58,11 +58,11 @@ func (s *webService) ReleaseBatch(ctx context.Context, r *webpb.ReleaseBatchRequ
 }
 
 func (s *webService) Forget(ctx context.Context, r *webpb.ForgetRequest) (*webpb.Result, error) {
-	return answerToWeb(s.leases.Forget(ctx, &leasepb.ForgetRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch()}))
+	return resultToWeb(s.leases.Forget(ctx, &leasepb.ForgetRequest{Key: []byte(r.GetKey()), Owner: []byte(r.GetOwner()), Epoch: r.GetEpoch()}))
 }
 
 func (s *webService) Evict(ctx context.Context, r *webpb.EvictRequest) (*webpb.Result, error) {
-	return answerToWeb(s.leases.Evict(ctx, &leasepb.EvictRequest{Key: []byte(r.GetKey()), Epoch: r.GetEpoch(), Now: r.GetNow(), By: []byte(r.GetBy())}))
+	return resultToWeb(s.leases.Evict(ctx, &leasepb.EvictRequest{Key: []byte(r.GetKey()), Epoch: r.GetEpoch(), Now: r.GetNow(), By: []byte(r.GetBy())}))
 }
 
 func (s *webService) Retire(ctx context.Context, r *webpb.RetireRequest) (*webpb.BatchResponse, error) {
@@ -74,7 +74,7 @@ func (s *webService) Retire(ctx context.Context, r *webpb.RetireRequest) (*webpb
 }
 
 func (s *webService) GetLease(ctx context.Context, r *webpb.GetLeaseRequest) (*webpb.Result, error) {
-	return answerToWeb(s.leases.Get(ctx, &leasepb.GetRequest{Key: []byte(r.GetKey()), Consistency: consistencyOf(r.GetStale())}))
+	return resultToWeb(s.leases.Get(ctx, &leasepb.GetRequest{Key: []byte(r.GetKey()), Consistency: consistencyOf(r.GetStale())}))
 }
 
 func (s *webService) ListLeases(ctx context.Context, r *webpb.ListLeasesRequest) (*webpb.ListLeasesResponse, error) {
@@ -116,7 +116,7 @@ func (s *webService) Waiters(ctx context.Context, r *webpb.WaitersRequest) (*web
 	}
 	response := &webpb.WaitersResponse{Total: page.GetTotal(), Leader: leaderToWeb(page.GetLeader())}
 	for _, w := range page.GetWaiters() {
-		response.Waiters = append(response.Waiters, &webpb.Waiter{Position: w.GetPosition(), Owner: string(w.GetOwner()), WaitedMs: lengthToWeb(w.GetWaitedMs()), Absent: w.GetAbsent()})
+		response.Waiters = append(response.Waiters, &webpb.Waiter{Position: w.GetPosition(), Owner: string(w.GetOwner()), WaitedMs: durationToWeb(w.GetWaitedMs()), Absent: w.GetAbsent()})
 	}
 	return response, nil
 }

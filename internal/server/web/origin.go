@@ -11,11 +11,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// origins decides which pages may call the interface in a browser. Without it, any page that a user
-// visits could use the user's certificate, or the user's way to a node without certificates.
+// origins implements CORS and CSRF protection. Without it, any site that a user visits could use
+// the user's certificate, or the user's network access to an unauthenticated node.
 type origins struct {
 	trusted []string // as in the header Origin
-	hosts   []string // theirs
+	hosts   []string // the host names of trusted
 	changes *http.CrossOriginProtection
 }
 
@@ -27,15 +27,14 @@ func newOrigins(trusted []string) (*origins, error) {
 			err = o.changes.AddTrustedOrigin(origin)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("web-origin: %q must be like https://leases.example.org: %w", origin, err)
+			return nil, fmt.Errorf("web-origin: %q must be an origin such as https://leases.example.org: %w", origin, err)
 		}
 		o.hosts = append(o.hosts, at.Hostname())
 	}
 	return o, nil
 }
 
-// guard returns a handler that serves next to pages of the node itself and of trusted origins, and to
-// programs that are no browsers.
+// guard serves next to the node's own origin, trusted origins and non-browser clients.
 func (o *origins) guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		header, origin := w.Header(), r.Header.Get("Origin")
@@ -44,7 +43,7 @@ func (o *origins) guard(next http.Handler) http.Handler {
 		if slices.Contains(o.trusted, origin) {
 			header.Set("Access-Control-Allow-Origin", origin)
 			header.Set("Access-Control-Expose-Headers", wire.ClusterHeader+", "+wire.IndexHeader+", Retry-After")
-			if r.Method == http.MethodOptions { // the browser asks before it calls
+			if r.Method == http.MethodOptions { // a preflight request
 				header.Set("Access-Control-Allow-Methods", "GET, POST")
 				header.Set("Access-Control-Allow-Headers", "Authorization, Content-Type, Last-Event-ID, "+wire.ClusterHeader)
 				header.Set("Access-Control-Max-Age", "600")
@@ -53,7 +52,7 @@ func (o *origins) guard(next http.Handler) http.Handler {
 			}
 		}
 		if o.changes.Check(r) != nil {
-			writeForbidden(w, fmt.Sprintf("pages of %.200q may not make changes: to allow it, start the nodes with --web-origin %.200s", origin, origin), map[string]string{"origin": origin})
+			writeForbidden(w, fmt.Sprintf("cross-origin writes from %.200q are not allowed: to allow them, start the nodes with --web-origin %.200s", origin, origin), map[string]string{"origin": origin})
 			return
 		}
 		next.ServeHTTP(w, r)

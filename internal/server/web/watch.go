@@ -16,7 +16,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// retryAfter is when an EventSource connects again.
+// retryAfter is the reconnection delay of an EventSource.
 const retryAfter = time.Second
 
 // watch serves watches as server-sent events.
@@ -24,37 +24,38 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store")
 	ctx, end := h.calls.Begin(r, w.Header())
 	defer end()
-	asked, err := h.watchRequest(r)
+	req, err := h.watchRequest(r)
 	if err != nil {
 		writeFailure(w, r, err)
 		return
 	}
 	s := &eventStream{writer: deadlineWriter{w, http.NewResponseController(w)}}
-	if asked.resume != nil {
-		err = h.calls.Watch(ctx, asked.resume, s.send)
+	if req.resume != nil {
+		err = h.calls.Watch(ctx, req.resume, s.send)
 	}
-	if asked.resume == nil || !s.begun && asked.restartsAfter(err) {
-		s.reset = asked.anew.GetSync()
-		err = h.calls.Watch(ctx, asked.anew, s.send)
+	if req.resume == nil || !s.begun && req.restartsAfter(err) {
+		s.reset = req.fresh.GetSync()
+		err = h.calls.Watch(ctx, req.fresh, s.send)
 	}
 	if err != nil && ctx.Err() == nil {
 		s.fail(r, err)
 	}
 }
 
-// watchRequest is what a client asks for: to go on after a position, if it has one, or to begin anew.
+// watchRequest holds the request to resume, if the client has a position, and the request to start
+// over.
 type watchRequest struct {
-	resume, anew *leasepb.WatchRequest
-	// automatic says that the position comes from an EventSource, which keeps it until it gets
-	// another one.
+	resume, fresh *leasepb.WatchRequest
+	// automatic is set if the position comes from an EventSource, which resends it until it
+	// receives a new one.
 	automatic bool
 }
 
-// restartsAfter reports whether err, with which a watch has not gone on after its position, has it
-// begin with a listing instead: the position is kept no longer, or of a cluster that was here before.
+// restartsAfter reports whether a failed resume falls back to a new listing: the position is
+// compacted, or belongs to a previous cluster at this address.
 func (w watchRequest) restartsAfter(err error) bool {
 	code := lease.CodeOf(wire.FromCall(err, wire.Reads))
-	return w.anew.GetSync() && (code == lease.CodeCompacted || code == lease.CodeInvalid && w.automatic)
+	return w.fresh.GetSync() && (code == lease.CodeCompacted || code == lease.CodeInvalid && w.automatic)
 }
 
 func (h *Handler) watchRequest(r *http.Request) (watchRequest, error) {
@@ -63,19 +64,19 @@ func (h *Handler) watchRequest(r *http.Request) (watchRequest, error) {
 	}
 	q := &webpb.WatchRequest{}
 	if err := runtime.PopulateQueryParameters(q, r.URL.Query(), utilities.NewDoubleArray(nil)); err != nil {
-		return watchRequest{}, &lease.InvalidError{Field: "URL", Problem: fmt.Sprintf("cannot be understood (%v)", err), Limit: "as /openapi.json describes it"}
+		return watchRequest{}, &lease.InvalidError{Field: "URL", Problem: fmt.Sprintf("cannot be parsed (%v)", err), Limit: "as described in /openapi.json"}
 	}
-	asked := watchRequest{automatic: r.Header.Get("Last-Event-ID") != "", anew: &leasepb.WatchRequest{Key: []byte(q.GetKey()), Prefix: []byte(q.GetPrefix()), Renewals: q.GetRenewals(), Sync: q.GetSync(), HeldOnly: q.GetHeldOnly()}}
+	req := watchRequest{automatic: r.Header.Get("Last-Event-ID") != "", fresh: &leasepb.WatchRequest{Key: []byte(q.GetKey()), Prefix: []byte(q.GetPrefix()), Renewals: q.GetRenewals(), Sync: q.GetSync(), HeldOnly: q.GetHeldOnly()}}
 	last := cmp.Or(r.Header.Get("Last-Event-ID"), q.GetAfter())
 	if last == "" {
-		return asked, nil
+		return req, nil
 	}
 	after, err := lease.ParsePosition(last)
 	if err != nil {
 		return watchRequest{}, err
 	}
-	asked.resume = &leasepb.WatchRequest{Key: []byte(q.GetKey()), Prefix: []byte(q.GetPrefix()), Renewals: q.GetRenewals(), After: wire.PositionToProto(after)}
-	return asked, nil
+	req.resume = &leasepb.WatchRequest{Key: []byte(q.GetKey()), Prefix: []byte(q.GetPrefix()), Renewals: q.GetRenewals(), After: wire.PositionToProto(after)}
+	return req, nil
 }
 
 // eventStream writes the messages of a watch as server-sent events.
@@ -86,7 +87,7 @@ type eventStream struct {
 	reset bool
 }
 
-// send writes a message, and returns when the system has taken it.
+// send writes and flushes a message.
 func (s *eventStream) send(m *leasepb.WatchResponse) error {
 	message := watchToWeb(m)
 	message.Reset_, s.reset = s.reset, false
@@ -95,13 +96,13 @@ func (s *eventStream) send(m *leasepb.WatchResponse) error {
 	case message.GetPosition() != "":
 		id = "id: " + message.GetPosition() + "\n"
 	case message.GetReset_():
-		id = "id\n" // whoever loses the connection within the listing needs a new one
+		id = "id\n" // clears the position, so that an interrupted listing restarts
 	}
 	return s.write(id, message)
 }
 
-// fail tells err. An EventSource never connects again after an answer with another status than 200,
-// so what passes by itself is told in the stream.
+// fail reports err. An EventSource never reconnects after a status other than 200, so transient
+// errors are sent as events.
 func (s *eventStream) fail(r *http.Request, err error) {
 	response := failureOf(r, err)
 	switch code := lease.Code(response.GetError().GetReason()); {
@@ -122,7 +123,7 @@ func (s *eventStream) write(fields string, data proto.Message) error {
 		s.begun = true
 		header := s.writer.Header()
 		header.Set("Content-Type", "text/event-stream")
-		header.Set("X-Accel-Buffering", "no") // nginx would keep events back
+		header.Set("X-Accel-Buffering", "no") // nginx would buffer events
 		fields = fmt.Sprintf("retry: %d\n%s", retryAfter.Milliseconds(), fields)
 	}
 	if _, err := fmt.Fprintf(s.writer, "%sdata: %s\n", fields, text); err != nil {

@@ -12,9 +12,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestWatchGoesOn holds what an EventSource gets when it connects again: it cannot say more than the
+// TestWatchResumes holds what an EventSource gets when it connects again: it cannot say more than the
 // last id that it has read, and gives up after another status than 200.
-func TestWatchGoesOn(t *testing.T) {
+func TestWatchResumes(t *testing.T) {
 	here := &leasepb.Position{ClusterId: []byte("c"), Index: 9}
 	listing := func(send func(*leasepb.WatchResponse) error) error {
 		for _, m := range []*leasepb.WatchResponse{{Records: []*leasepb.Record{{Key: []byte("k")}}}, {Synced: true, Position: here}} {

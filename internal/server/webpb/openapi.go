@@ -5,5 +5,5 @@ import _ "embed"
 //go:embed web.openapi.json
 var openAPI string
 
-// OpenAPI returns the OpenAPI document of [WebServiceServer], which "make generate" makes.
+// OpenAPI returns the generated OpenAPI document of [WebServiceServer].
 func OpenAPI() string { return openAPI }

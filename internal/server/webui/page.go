@@ -1,15 +1,12 @@
-// Package webui is the web page of a node: who owns what, live, and what an operator does about
-// it. docs/operations/web-ui.md is its guide.
+// Package webui serves the web UI, a live view of leases and members with operator actions. See
+// docs/operations/web-ui.md.
 //
-// The page is in static: HTML, CSS and ES modules that a browser runs as they are, so there is no
-// build. It uses the HTTP interface (package internal/server/web) as any client does, and has no rights of its
-// own. app.js is where to start reading.
+// The static directory holds plain HTML, CSS and ES modules, with no build step. The UI is an
+// ordinary client of the HTTP API and has no permissions of its own. Start reading at app.js.
 //
-// Two rules keep what clients write into keys, owners and attributes from becoming code: the
-// modules make elements and set their text, and never parse HTML; and the policy that comes with
-// each file has the browser refuse all code and styles that are not from here.
-//
-// internal/app/node may import this package.
+// Two measures prevent script injection through keys, owners and attributes: the modules create DOM
+// elements and never parse HTML, and a Content Security Policy blocks inline and foreign scripts
+// and styles.
 package webui
 
 import (
@@ -27,8 +24,8 @@ import (
 //go:embed static
 var static embed.FS
 
-// contentSecurityPolicy allows what the page needs: its own files, and calls to its own node.
-// Trusted Types without a policy refuse every way to make code or HTML of a text.
+// contentSecurityPolicy allows only same-origin files and calls. Trusted Types without a policy
+// blocks every conversion of a string to code or HTML.
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
@@ -40,11 +37,11 @@ type asset struct {
 	kind string
 }
 
-// New returns a handler that serves the page at /. It is safe for concurrent use.
+// New returns a handler that serves the web UI at /. It is safe for concurrent use.
 func New() http.Handler {
 	files, err := load(static)
 	if err != nil {
-		panic(err) // a file is in the program that should not be
+		panic(err) // an unexpected file is embedded
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		f, ok := files[r.URL.Path]
@@ -53,29 +50,29 @@ func New() http.Handler {
 			http.NotFound(w, r)
 		case r.Method != http.MethodGet && r.Method != http.MethodHead:
 			w.Header().Set("Allow", "GET, HEAD")
-			http.Error(w, "the page can only be read", http.StatusMethodNotAllowed)
+			http.Error(w, "method not allowed", http.StatusMethodNotAllowed)
 		default:
 			f.serve(w, r)
 		}
 	})
 }
 
-// load returns the files of the folder static of tree by the path at which they are served.
+// load returns the files in the static directory of tree, by URL path.
 func load(tree fs.FS) (map[string]asset, error) {
 	kinds := map[string]string{".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
 	entries, err := fs.ReadDir(tree, "static")
 	if err != nil {
-		return nil, fmt.Errorf("read the files of the page: %w", err)
+		return nil, fmt.Errorf("list web UI files: %w", err)
 	}
 	files := map[string]asset{}
 	for _, entry := range entries {
 		data, err := fs.ReadFile(tree, "static/"+entry.Name())
 		if err != nil {
-			return nil, fmt.Errorf("read a file of the page: %w", err)
+			return nil, fmt.Errorf("read web UI file: %w", err)
 		}
 		kind, ok := kinds[path.Ext(entry.Name())]
 		if !ok {
-			return nil, fmt.Errorf("the page has %s, whose type is not known", entry.Name())
+			return nil, fmt.Errorf("web UI file %s has an unknown content type", entry.Name())
 		}
 		sum := sha256.Sum256(data)
 		files["/"+entry.Name()] = asset{entry.Name(), data, `"` + hex.EncodeToString(sum[:12]) + `"`, kind}
@@ -84,8 +81,8 @@ func load(tree fs.FS) (map[string]asset, error) {
 	return files, nil
 }
 
-// serve answers r with f. Browsers keep the file, and ask each time whether it is still the same:
-// the modules of two releases do not mix after an update.
+// serve responds with f. Browsers must revalidate their cached copy, so that modules of two
+// releases do not mix after an upgrade.
 func (f asset) serve(w http.ResponseWriter, r *http.Request) {
 	header := w.Header()
 	header.Set("Content-Type", f.kind)

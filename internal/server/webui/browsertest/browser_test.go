@@ -19,8 +19,8 @@ import (
 	"github.com/chromedp/chromedp/kb"
 )
 
-// patience is how long the page may take for anything, on a busy machine.
-const patience = 60 * time.Second
+// timeout is how long the page may take for anything, on a busy machine.
+const timeout = 60 * time.Second
 
 // screen is what a page is looked at with.
 type screen struct {
@@ -29,8 +29,8 @@ type screen struct {
 	scheme        string // light or dark
 }
 
-func phone() screen { return screen{"phone", 390, 844, "light"} }
-func desk() screen  { return screen{"desk", 1440, 900, "light"} }
+func phone() screen   { return screen{"phone", 390, 844, "light"} }
+func desktop() screen { return screen{"desk", 1440, 900, "light"} }
 
 func (s screen) dark() screen {
 	s.scheme = "dark"
@@ -132,12 +132,12 @@ func (p *page) goTo(address string) {
 // await waits until an expression is true.
 func (p *page) await(what, expression string) {
 	p.t.Helper()
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
 		if read[bool](p, "Boolean("+expression+")") {
 			return
 		}
 	}
-	p.t.Fatalf("not within %v: %s; the page has:\n%s", patience, what, read[string](p, "document.body.innerText"))
+	p.t.Fatalf("not within %v: %s; the page has:\n%s", timeout, what, read[string](p, "document.body.innerText"))
 }
 
 // awaitText waits until an element that can be seen has a text in it.

@@ -46,7 +46,7 @@ func TestASleepAndAProxyThatBuffers(t *testing.T) {
 	c := start(t)
 	held := c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	var buffers atomic.Bool
-	p := open(t, proxyTo(t, c.urls[0], &buffers), desk())
+	p := open(t, proxyTo(t, c.urls[0], &buffers), desktop())
 	p.awaitText(".by-key", "worker-1")
 	p.await("it is fresh", isFresh)
 	buffers.Store(true)
@@ -66,7 +66,7 @@ func TestAReloadWithoutALeader(t *testing.T) {
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	leader := c.Leader()
 	node, third := (leader+1)%3, (leader+2)%3
-	p := open(t, c.urls[node]+"#/leases?key=orders%2F7", desk())
+	p := open(t, c.urls[node]+"#/leases?key=orders%2F7", desktop())
 	p.awaitText(".now.held", "worker-1")
 	c.Kill(third) // so that the election lasts
 	c.Kill(leader)

@@ -1,4 +1,5 @@
-// Package browsertest has the tests of the page that drive a browser as a person would. It is a
-// module of its own, so that the program does not depend on what they need; `make test-modules MODULES=internal/server/webui/browsertest` runs
-// them.
+// Package browsertest tests the web UI in Chromium. It is a separate module so that the binary does
+// not depend on the browser driver. Run it with:
+//
+//	make test-modules MODULES=internal/server/webui/browsertest
 package browsertest

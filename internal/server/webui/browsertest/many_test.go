@@ -35,7 +35,7 @@ func TestManyLeases(t *testing.T) {
 		})
 	}
 	granting.Wait()
-	p := open(t, c.urls[c.follower()], desk())
+	p := open(t, c.urls[c.follower()], desktop())
 	p.awaitText(".count", "for the time left, give a prefix")
 	p.awaitText(".count", fmt.Sprintf("%d,%03d leases", *leases/1000, *leases%1000))
 	p.awaitText(".by-key", "sensors/000000")
@@ -57,7 +57,7 @@ func TestManyLeases(t *testing.T) {
 func TestARenewalKeepsTheAttributes(t *testing.T) {
 	c := start(t)
 	c.acquire(lease.AcquireRequest{Key: "renewed", Owner: "o", TTL: time.Hour, Attributes: map[string]string{"zone": "a"}})
-	p := open(t, c.urls[c.follower()], desk())
+	p := open(t, c.urls[c.follower()], desktop())
 	p.awaitText(".by-key", "zone=a")
 	if _, err := c.c.Renew(t.Context(), lease.RenewRequest{Key: "renewed", Owner: "o", Epoch: 1, TTL: time.Hour}); err != nil {
 		t.Fatal(err)

@@ -33,7 +33,7 @@ func TestLongNamesAndRenewalsAreReadable(t *testing.T) {
 	joined.Go(func() {
 		c.renew(ctx, []lease.RenewRequest{{Key: key(1), Owner: owner, Epoch: 1, TTL: ttl}}, time.Second)
 	})
-	for _, s := range []screen{desk(), phone()} {
+	for _, s := range []screen{desktop(), phone()} {
 		t.Run(s.name, func(t *testing.T) {
 			p := open(t, c.urls[0], s)
 			p.goTo("#/leases")

@@ -16,7 +16,7 @@ func TestAPersonFollowsAKey(t *testing.T) {
 	c.acquire(lease.AcquireRequest{Key: "mail/1", Owner: "mailer", TTL: time.Hour})
 	c.waits("orders/7", "worker-2", time.Hour)
 	url := c.urls[c.follower()]
-	pages := []*page{open(t, url, desk()), open(t, url, phone().dark())}
+	pages := []*page{open(t, url, desktop()), open(t, url, phone().dark())}
 	for _, p := range pages {
 		p.awaitText(".by-key", "mail/1")
 		p.press("/")
@@ -51,7 +51,7 @@ func TestWhatIsOldSaysSo(t *testing.T) {
 	c := start(t)
 	held := c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	node := c.follower()
-	p := open(t, c.urls[node]+"#/leases?key=orders%2F7", desk())
+	p := open(t, c.urls[node]+"#/leases?key=orders%2F7", desktop())
 	p.awaitText(".by-key", "worker-1")
 	p.awaitText(".now.held", "holds it")
 	c.Kill(node)
@@ -78,7 +78,7 @@ func TestAPersonSeesRejections(t *testing.T) {
 	c := start(t)
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	node := c.follower()
-	p := open(t, c.urls[node], desk())
+	p := open(t, c.urls[node], desktop())
 	p.awaitText(".by-key", "worker-1")
 	p.press("4")
 	p.awaitText(".empty", "No call was refused")
@@ -95,7 +95,7 @@ func TestAPersonSeesRejections(t *testing.T) {
 func TestAnOperatorChangesThings(t *testing.T) {
 	c := start(t)
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
-	p := open(t, c.urls[0]+"#/leases?key=orders%2F7", desk())
+	p := open(t, c.urls[0]+"#/leases?key=orders%2F7", desktop())
 	p.click("#story button", "Evict…")
 	p.awaitText("dialog", "There are never two owners")
 	p.click("dialog button", "Cancel")
@@ -128,7 +128,7 @@ func TestWhatClientsWriteIsText(t *testing.T) {
 	c.acquire(r)
 	c.reject(r)
 	c.waits(r.Key, "w"+attack, time.Hour)
-	p := open(t, c.urls[0], desk())
+	p := open(t, c.urls[0], desktop())
 	p.awaitText(".by-key .key", attack)
 	p.awaitText(".by-key .owner", "p"+attack)
 	p.click(".by-key .key", attack)

@@ -18,7 +18,7 @@ func TestBannerDuringTheHoldOff(t *testing.T) {
 	}
 	backup("save", file)
 	backup("restore", file, "--hold-off", "2h30m")
-	p := open(t, c.urls[c.follower()]+"#/cluster", desk())
+	p := open(t, c.urls[c.follower()]+"#/cluster", desktop())
 	p.awaitText("#restore", "the hold-off after a restore ends in 2 h")
 	backup("end-hold-off", "--no-holders-left")
 	p.await("the banner disappears", `document.getElementById('restore').textContent === ''`)

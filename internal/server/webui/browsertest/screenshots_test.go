@@ -28,7 +28,7 @@ func TestScreenshots(t *testing.T) {
 		c.reject(lease.AcquireRequest{Key: key, Owner: "ctl-04", TTL: time.Minute})
 	}
 	url := c.urls[c.follower()]
-	for _, s := range []screen{desk(), phone(), desk().dark(), phone().dark()} {
+	for _, s := range []screen{desktop(), phone(), desktop().dark(), phone().dark()} {
 		t.Run(s.name+"-"+s.scheme, func(t *testing.T) { showAll(open(t, url, s), s.name+"-"+s.scheme+".png") })
 	}
 }

@@ -64,7 +64,7 @@ func TestATokenShowsWhatItMay(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	p := open(t, "https://"+addr+"/", desk())
+	p := open(t, "https://"+addr+"/", desktop())
 	p.click("#trouble button", "Give a token…")
 	p.press(token + "\r")
 	p.awaitText("#trouble", "Give a prefix that you may read")

@@ -225,9 +225,9 @@ func TestABatchWaitsForItsOwnClientOnly(t *testing.T) {
 	})
 }
 
-// TestBatchesThatWaitLeaveRoomForOthers has a client that does not read send more batches than there
+// TestQueuedBatchesDoNotBlockOthers has a client that does not read send more batches than there
 // is room for: what waits takes nothing from the renewals of others.
-func TestBatchesThatWaitLeaveRoomForOthers(t *testing.T) {
+func TestQueuedBatchesDoNotBlockOthers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.propose, f.answerBudget, f.callBudget = grantLarge, 10<<20, 8<<20 // 2 MiB are for renewals
@@ -257,9 +257,9 @@ func TestBatchesThatWaitLeaveRoomForOthers(t *testing.T) {
 	})
 }
 
-// TestListingsThatWaitLeaveRoomForOthers has a client ask for more pages than there is memory for as
+// TestQueuedListingsDoNotBlockOthers has a client ask for more pages than there is memory for as
 // many calls, and read none.
-func TestListingsThatWaitLeaveRoomForOthers(t *testing.T) {
+func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.callBudget = 4 << 20
@@ -284,9 +284,9 @@ func TestListingsThatWaitLeaveRoomForOthers(t *testing.T) {
 	})
 }
 
-// TestBatchesAreAnsweredInTurn has more batches in progress than the node makes answers for at the same
+// TestBatchesWaitForResponseCapacity has more batches in progress than the node makes answers for at the same
 // time: the next begins when one is answered, whether or not its client reads the answer.
-func TestBatchesAreAnsweredInTurn(t *testing.T) {
+func TestBatchesWaitForResponseCapacity(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.answerBudget = 10 << 20 })
 		h := hold(n.running)
@@ -306,9 +306,9 @@ func TestBatchesAreAnsweredInTurn(t *testing.T) {
 	})
 }
 
-// TestUnreadSmallAnswersStayWithinTheBudget has many clients that read no answer to 1,000 calls
+// TestUnreadSmallResponsesStayWithinTheBudget has many clients that read no answer to 1,000 calls
 // each, of some 4 KiB: the slowest are closed, and nobody else is refused.
-func TestUnreadSmallAnswersStayWithinTheBudget(t *testing.T) {
+func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 	get := &leasepb.GetRequest{Key: []byte("k")}
 	encoded, err := proto.Marshal(get)
 	if err != nil {

@@ -25,7 +25,7 @@ func TestEveryoneCanUseIt(t *testing.T) {
 	c.acquire(lease.AcquireRequest{Key: "orders/8", Owner: "worker-2", TTL: time.Hour})
 	c.reject(lease.AcquireRequest{Key: "orders/7", Owner: "worker-3", TTL: time.Hour})
 	c.waits("orders/7", "worker-2", time.Hour)
-	for _, s := range []screen{desk(), phone().dark()} {
+	for _, s := range []screen{desktop(), phone().dark()} {
 		p := open(t, c.urls[0], s)
 		p.awaitText(".by-key", "orders/7")
 		read[string](p, string(rules)+"; ''")
@@ -40,16 +40,16 @@ func TestEveryoneCanUseIt(t *testing.T) {
 		} {
 			p.goTo(view.address)
 			p.awaitText("body", view.ready)
-			p.judge(s.name + " " + s.scheme + " " + view.address)
+			p.checkAccessibility(s.name + " " + s.scheme + " " + view.address)
 		}
 		p.click("button[aria-label='Change n2']", "Change…")
 		p.awaitText("dialog", "Remove it from the cluster")
-		p.judge(s.name + " " + s.scheme + " dialog")
+		p.checkAccessibility(s.name + " " + s.scheme + " dialog")
 	}
 }
 
-// judge holds what is shown to the rules.
-func (p *page) judge(what string) {
+// checkAccessibility holds what is shown to the rules.
+func (p *page) checkAccessibility(what string) {
 	p.t.Helper()
 	const run = `axe.run(document, {runOnly: ['wcag2a', 'wcag2aa', 'wcag21aa', 'wcag22aa', 'best-practice']}).then(({violations}) =>
 		violations.flatMap((v) => v.nodes.slice(0, 3).map((n) => v.impact + ' ' + v.id + ': ' + n.html.slice(0, 200) + ' ' + n.failureSummary)))`

@@ -15,29 +15,29 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// stuckAfter is how long a client may take no answer before its large answers are refused instead
-// of waiting for the earlier ones.
+// stuckAfter is how long a client may read nothing before its large requests are rejected instead
+// of queued.
 const stuckAfter = 2 * time.Second
 
-// ResponseConn is a client connection with its unread answers.
+// ResponseConn is a client connection that tracks its unread responses.
 type ResponseConn struct {
 	net.Conn
 	budget  *ResponseBudget
 	evicted atomic.Bool
 
-	// What follows is guarded by budget.mu.
+	// budget.mu guards the fields below.
 	unread int // bytes
-	// room is used by the unread answers, and by those that are reserved.
-	room room
-	// readAt is when the client last took an answer, or when the first unread one came.
+	// capacity counts unread and reserved responses.
+	capacity capacity
+	// readAt is when the client last read a response, or when unread became positive.
 	readAt time.Time
 	closed bool
 }
 
-// Evicted reports whether the budget has closed the connection, and not its client.
+// Evicted reports whether the budget closed the connection.
 func (c *ResponseConn) Evicted() bool { return c.evicted.Load() }
 
-// Close closes the connection. Its answers no longer count.
+// Close closes the connection and stops counting its responses.
 func (c *ResponseConn) Close() error {
 	err := c.Conn.Close()
 	c.budget.mu.Lock()
@@ -46,34 +46,33 @@ func (c *ResponseConn) Close() error {
 	return err
 }
 
-// forgetLocked has the answers of c count no longer.
+// forgetLocked stops counting the responses of c.
 func (c *ResponseConn) forgetLocked() {
 	c.closed = true
 	c.budget.unread -= c.unread
-	c.room.add(-c.unread)
+	c.capacity.add(-c.unread)
 	c.unread = 0
 	delete(c.budget.unreadConns, c)
 }
 
-// Reserve reserves room for a large answer, before anything is done for it. There are two limits,
-// both of the size of the budget: one for the answers that the node makes at the same time, and one
-// for those that the client of c has not read, with those that are being made for it. What other
-// clients have not read does not matter.
+// Reserve reserves capacity for a large response before the request is executed. Two limits apply,
+// each the size of the budget: one for all responses that the node is building, and one for the
+// unread and reserved responses of c. Other clients' unread responses do not count.
 //
-// The caller has to call release when the answer counts, or when there is none. Reserve waits
-// for room while the client reads. The flow with the least reserved goes first.
+// Reserve waits as long as the client is reading. The flow with the least reserved goes first. The
+// caller must call release once the response counts as unread, or if there is none.
 //
-// Errors: a [*lease.ExhaustedError] if the client has taken no answer for 2 s, and
-// [lease.ErrUnavailable] if ctx ends.
+// It returns a [*lease.ExhaustedError] if the client has read nothing for 2 s, and
+// [lease.ErrUnavailable] if ctx is done.
 func (c *ResponseConn) Reserve(ctx context.Context, bytes int) (release func(), err error) {
 	b := c.budget
-	if err := b.await(ctx, &c.room, bytes, c.stuckIn); err != nil {
+	if err := b.await(ctx, &c.capacity, bytes, c.stuckIn); err != nil {
 		return nil, err
 	}
-	if err := b.await(ctx, &b.making, bytes, func(time.Time) time.Duration { return stuckAfter }); err != nil {
+	if err := b.await(ctx, &b.building, bytes, func(time.Time) time.Duration { return stuckAfter }); err != nil {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		c.room.release(flow.Of(ctx), bytes)
+		c.capacity.release(flow.Of(ctx), bytes)
 		return nil, err
 	}
 	return func() { c.release(flow.Of(ctx), bytes) }, nil
@@ -82,13 +81,13 @@ func (c *ResponseConn) Reserve(ctx context.Context, bytes int) (release func(), 
 func (c *ResponseConn) release(name string, bytes int) {
 	c.budget.mu.Lock()
 	defer c.budget.mu.Unlock()
-	c.budget.making.release(name, bytes)
-	c.room.release(name, bytes)
+	c.budget.building.release(name, bytes)
+	c.capacity.release(name, bytes)
 }
 
-// await returns when there are bytes of room in r, with the errors of [ResponseConn.Reserve]. stuckIn
-// returns how long it is still worth to wait.
-func (b *ResponseBudget) await(ctx context.Context, r *room, bytes int, stuckIn func(now time.Time) time.Duration) error {
+// await acquires bytes from r, with the errors of [ResponseConn.Reserve]. stuckIn returns how much
+// longer to wait.
+func (b *ResponseBudget) await(ctx context.Context, r *capacity, bytes int, stuckIn func(now time.Time) time.Duration) error {
 	b.mu.Lock()
 	w := r.join(flow.Of(ctx), bytes)
 	b.mu.Unlock()
@@ -101,7 +100,7 @@ func (b *ResponseBudget) await(ctx context.Context, r *room, bytes int, stuckIn 
 	return err
 }
 
-func (b *ResponseBudget) awaitDone(ctx context.Context, w *roomWaiter, stuckIn func(now time.Time) time.Duration) error {
+func (b *ResponseBudget) awaitDone(ctx context.Context, w *capacityWaiter, stuckIn func(now time.Time) time.Duration) error {
 	select {
 	case <-w.done:
 		return nil
@@ -114,18 +113,18 @@ func (b *ResponseBudget) awaitDone(ctx context.Context, w *roomWaiter, stuckIn f
 		case <-w.done:
 			return nil
 		case <-ctx.Done():
-			return fmt.Errorf("there is no room yet for the answer: %w (%w)", lease.ErrUnavailable, context.Cause(ctx))
+			return fmt.Errorf("response buffer full: %w (%w)", lease.ErrUnavailable, context.Cause(ctx))
 		case <-timer.C:
 		}
 		left := stuckIn(time.Now())
 		if left <= 0 {
-			return &lease.ExhaustedError{Resource: "bytes of answers that the client has not read", Limit: uint64(b.bytes)}
+			return &lease.ExhaustedError{Resource: "bytes of responses that the client has not read", Limit: uint64(b.bytes)}
 		}
 		timer.Reset(left)
 	}
 }
 
-// stuckIn returns for how long the client may still take no answer. It is stuck at 0.
+// stuckIn returns the time until the client counts as stuck if it reads nothing.
 func (c *ResponseConn) stuckIn(now time.Time) time.Duration {
 	c.budget.mu.Lock()
 	defer c.budget.mu.Unlock()
@@ -135,7 +134,7 @@ func (c *ResponseConn) stuckIn(now time.Time) time.Duration {
 	return c.readAt.Add(stuckAfter).Sub(now)
 }
 
-// Add counts that many more bytes of answers as unread, or fewer if bytes is below 0.
+// Add adjusts the unread count by bytes, which may be negative.
 func (c *ResponseConn) Add(bytes int) {
 	c.budget.mu.Lock()
 	c.addLocked(bytes)
@@ -159,13 +158,13 @@ func (c *ResponseConn) addLocked(bytes int) {
 	if c.unread += bytes; c.unread == 0 {
 		delete(b.unreadConns, c)
 	}
-	c.room.add(bytes)
+	c.capacity.add(bytes)
 }
 
-// Message returns answer as a message for gRPC, which counts as unread until gRPC has written it
-// to the connection.
-func (c *ResponseConn) Message(result proto.Message) (*Message, error) {
-	data, err := Encode(result)
+// Message encodes a response for gRPC. It counts as unread until gRPC has written it to the
+// connection.
+func (c *ResponseConn) Message(response proto.Message) (*Message, error) {
+	data, err := Encode(response)
 	if err != nil {
 		return nil, err
 	}
@@ -178,7 +177,7 @@ func (c *ResponseConn) Message(result proto.Message) (*Message, error) {
 	return m, nil
 }
 
-// writing is an answer that gRPC is writing: the buffer pool to which its memory returns.
+// writing tracks a response in gRPC, by acting as the pool to which its buffer is returned.
 type writing struct {
 	conn  *ResponseConn
 	bytes int
@@ -190,10 +189,10 @@ var _ mem.BufferPool = (*writing)(nil)
 // Get implements [mem.BufferPool]. gRPC does not use it.
 func (w *writing) Get(length int) *[]byte { b := make([]byte, length); return &b }
 
-// Put implements [mem.BufferPool]: gRPC no longer needs the answer.
+// Put implements [mem.BufferPool]. gRPC calls it when it is done with the response.
 func (w *writing) Put(*[]byte) { w.done() }
 
-// done has the answer count no longer. It is idempotent.
+// done stops counting the response. It is idempotent.
 func (w *writing) done() {
 	if w.ended.Swap(true) {
 		return

@@ -12,10 +12,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A page token has the version, a checksum, and the position at which the page ended, in
-// base64url without padding. The checksum covers the position and the request, so a token is
-// valid for its request only. It protects against mistakes, not against forgery: a forged
-// position reveals nothing that a request could not ask for.
+// A page token is a version, a checksum and the end position of the page, in unpadded base64url.
+// The checksum binds the position to the request. It detects mistakes, not forgery: a forged
+// position reveals nothing that the client could not request anyway.
 const (
 	tokenVersion  = 1
 	tokenSumBytes = 8

@@ -18,7 +18,7 @@ const (
 	waiting = 3
 )
 
-func newTurns() *limiter.Limiter {
+func newLimiter() *limiter.Limiter {
 	return limiter.New(limiter.Limits{Work: work, Waiting: waiting})
 }
 
@@ -27,7 +27,7 @@ func take(t *testing.T, all *limiter.Limiter, client string, weight int) (done f
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	done, err := all.Take(ctx, client, weight)
+	done, err := all.Acquire(ctx, client, weight)
 	if err != nil {
 		t.Fatalf("%s has to wait: %v", client, err)
 	}
@@ -36,7 +36,7 @@ func take(t *testing.T, all *limiter.Limiter, client string, weight int) (done f
 
 func TestAClientWaitsForItselfOnly(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		all := newTurns()
+		all := newLimiter()
 		var busy []func()
 		for range work {
 			busy = append(busy, take(t, all, "flood", 1))
@@ -44,7 +44,7 @@ func TestAClientWaitsForItselfOnly(t *testing.T) {
 		served := make(chan int, waiting)
 		for i := range waiting {
 			go func() {
-				done, err := all.Take(t.Context(), "flood", 1)
+				done, err := all.Acquire(t.Context(), "flood", 1)
 				if err != nil {
 					t.Error(err)
 				}
@@ -56,7 +56,7 @@ func TestAClientWaitsForItselfOnly(t *testing.T) {
 		if n := all.Waiting("flood"); n != waiting || len(served) > 0 {
 			t.Errorf("%d wait, and %d are served", n, len(served))
 		}
-		if _, err := all.Take(t.Context(), "flood", 1); lease.CodeOf(err) != lease.CodeExhausted {
+		if _, err := all.Acquire(t.Context(), "flood", 1); lease.CodeOf(err) != lease.CodeExhausted {
 			t.Errorf("more may wait: %v", err)
 		}
 		take(t, all, "other", work)()
@@ -72,7 +72,7 @@ func TestAClientWaitsForItselfOnly(t *testing.T) {
 // it, waits for ever.
 func TestHeavyWorkIsServed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		all := newTurns()
+		all := newLimiter()
 		small := take(t, all, "c", 1)
 		var served []string
 		for _, w := range []struct {
@@ -80,7 +80,7 @@ func TestHeavyWorkIsServed(t *testing.T) {
 			weight int
 		}{{"large", 9 * work}, {"small", 1}} {
 			go func() {
-				done, err := all.Take(t.Context(), "c", w.weight)
+				done, err := all.Acquire(t.Context(), "c", w.weight)
 				if err != nil {
 					t.Error(err)
 				}
@@ -100,16 +100,16 @@ func TestHeavyWorkIsServed(t *testing.T) {
 	})
 }
 
-// TestATurnThatIsGivenUpIsForOthers holds that who waits no longer does not take up anything.
-func TestATurnThatIsGivenUpIsForOthers(t *testing.T) {
+// TestCanceledRequestFreesItsSlot holds that who waits no longer does not take up anything.
+func TestCanceledRequestFreesItsSlot(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		all := newTurns()
+		all := newLimiter()
 		busy := take(t, all, "c", work)
 		gone := errors.New("gone")
 		ctx, cancel := context.WithCancelCause(t.Context())
 		ended := make(chan error, 1)
 		go func() {
-			_, err := all.Take(ctx, "c", 1)
+			_, err := all.Acquire(ctx, "c", 1)
 			ended <- err
 		}()
 		synctest.Wait()

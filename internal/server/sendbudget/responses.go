@@ -13,40 +13,39 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// maxExcess is how often an [ResponseBudget] can be used for a moment: up to it, a connection is
-// closed only if its client has taken nothing for a second.
+// maxExcess is the factor by which a [ResponseBudget] may be exceeded briefly. Below it, only
+// connections that have read nothing for a second are closed.
 const maxExcess = 2
 
-// ResponseBudget is a number of bytes for answers to calls that clients have not read yet. All
-// methods, and those of its connections, are safe for concurrent use.
+// ResponseBudget limits the bytes of responses that clients have not read. It and its connections
+// are safe for concurrent use.
 //
-// No answer waits until another client reads, or is refused because one does not: renewals keep
-// owners alive. So when the budget is exceeded, the connections that have left the most
-// bytes unread for the longest time are closed.
+// One client's slow reading must never delay or fail another's renewals. So instead of blocking
+// when it is exceeded, the budget closes the connections with the most unread byte-seconds.
 type ResponseBudget struct {
 	bytes     int
 	logger    hclog.Logger
 	evictions prometheus.Counter
 
-	mu     sync.Mutex
-	unread int
-	making room // for the reserved answers of all connections, until they are made
-	// unreadConns has the connections with unread answers.
+	mu       sync.Mutex
+	unread   int
+	building capacity // reserved for responses being built, on all connections
+	// unreadConns holds the connections with unread responses.
 	unreadConns map[*ResponseConn]struct{}
-	// searched is when slow connections were last looked for.
+	// searched is the time of the last check for slow connections.
 	searched time.Time
 }
 
 // NewResponseBudget returns a budget of that many bytes. It registers its metrics with registry.
 func NewResponseBudget(bytes int, logger hclog.Logger, registry prometheus.Registerer) (*ResponseBudget, error) {
-	b := &ResponseBudget{bytes: bytes, logger: logger, unreadConns: map[*ResponseConn]struct{}{}, making: room{limit: bytes}}
+	b := &ResponseBudget{bytes: bytes, logger: logger, unreadConns: map[*ResponseConn]struct{}{}, building: capacity{limit: bytes}}
 	b.evictions = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "leasenode_unread_connections_closed_total",
-		Help: "Client connections closed because their answers were not read while the budget for unread answers was exceeded.",
+		Help: "Client connections closed for not reading responses while the response budget was exceeded.",
 	})
 	unread := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "leasenode_unread_response_bytes",
-		Help: "Bytes of answers to calls, without pages, not yet written to the connections of their clients.",
+		Help: "Bytes of responses, excluding pages, not yet written to client connections.",
 	}, func() float64 {
 		b.mu.Lock()
 		defer b.mu.Unlock()
@@ -54,15 +53,15 @@ func NewResponseBudget(bytes int, logger hclog.Logger, registry prometheus.Regis
 	})
 	for _, c := range []prometheus.Collector{b.evictions, unread} {
 		if err := registry.Register(c); err != nil {
-			return nil, fmt.Errorf("register the metrics of unread answers: %w", err)
+			return nil, fmt.Errorf("register response budget metrics: %w", err)
 		}
 	}
 	return b, nil
 }
 
-// Wrap returns conn as a connection whose answers count.
+// Wrap returns a connection whose responses count against b.
 func (b *ResponseBudget) Wrap(conn net.Conn) *ResponseConn {
-	return &ResponseConn{Conn: conn, budget: b, room: room{limit: b.bytes}}
+	return &ResponseConn{Conn: conn, budget: b, capacity: capacity{limit: b.bytes}}
 }
 
 // evict closes slow connections if the budget is exceeded.
@@ -71,14 +70,14 @@ func (b *ResponseBudget) evict() {
 	slow := b.takeSlowLocked(time.Now())
 	b.mu.Unlock()
 	for _, c := range slow {
-		b.logger.Warn("closing a client connection: its answers are not read, and the budget for unread answers is exceeded", "client", c.RemoteAddr())
+		b.logger.Warn("closing slow client connection: unread responses exceed the response budget", "client", c.RemoteAddr())
 		b.evictions.Inc()
 		_ = c.Conn.Close()
 	}
 }
 
-// takeSlowLocked returns the connections to close, and no longer counts their answers. It returns
-// none while the budget is not exceeded.
+// takeSlowLocked returns the connections to close and stops counting their responses. It returns
+// none unless the budget is exceeded.
 func (b *ResponseBudget) takeSlowLocked(now time.Time) []*ResponseConn {
 	if b.unread <= b.bytes || b.unread <= maxExcess*b.bytes && now.Sub(b.searched) < evictInterval {
 		return nil

@@ -13,9 +13,9 @@ import (
 	"github.com/leasenode/leasenode/internal/server/sendbudget"
 )
 
-// TestAnAnswerThatIsDroppedCountsNoLonger has gRPC forget an answer without returning its memory,
+// TestDroppedResponseStopsCounting has gRPC forget an answer without returning its memory,
 // as it does when the client cancels the call at the wrong moment.
-func TestAnAnswerThatIsDroppedCountsNoLonger(t *testing.T) {
+func TestDroppedResponseStopsCounting(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	budget, err := sendbudget.NewResponseBudget(budgetBytes, hclog.NewNullLogger(), registry)
 	if err != nil {

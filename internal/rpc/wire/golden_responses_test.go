@@ -21,7 +21,7 @@ var (
 	goldenPosition = lease.Position{ClusterID: "0123456789abcdef", Index: 1 << 40}
 )
 
-func goldenAnswers() []golden {
+func goldenResponses() []golden {
 	mutated, read := wire.MutationResultToProto(goldenAnswer), wire.ReadResultToProto(goldenAnswer)
 	by := wire.LeaderToProto(leader)
 	lost := &lease.LostError{Record: goldenRecord, Remaining: 1500 * time.Millisecond}
@@ -45,28 +45,28 @@ func goldenAnswers() []golden {
 	for op := lease.OpEvict; op <= lease.OpRestore; op++ {
 		admins.Entries = append(admins.Entries, lease.HistoryEntry{Index: 1 << 40, Op: op, Key: "k", Owner: "o", Epoch: 300, By: "ops", At: goldenAnswer.Now, Wall: time.UnixMilli(1_764_000_000_456).UTC()})
 	}
-	told := wire.HistoryPageToProto(history)
-	told.Leader = by
+	ok := wire.HistoryPageToProto(history)
+	ok.Leader = by
 	waiters := lease.WaitersPage{Total: 300, Waiters: []lease.Waiter{{Position: 17, Owner: "host-1", Waited: 90 * time.Second, Absent: true}, {Position: 18, Owner: "o"}}}
 	awaiting := wire.WaitersPageToProto(waiters)
 	awaiting.Leader = by
 	return []golden{
 		message("the history of operators", wire.HistoryPageToProto(admins), wire.HistoryPageFromProto, admins),
-		message("acquired", &leasepb.AcquireResponse{Result: mutated, Leader: by}, answerOf[*leasepb.AcquireResponse], fromLeader{goldenAnswer, leader}),
-		message("renewed", &leasepb.RenewResponse{Result: mutated, Leader: by}, answerOf[*leasepb.RenewResponse], fromLeader{goldenAnswer, leader}),
+		message("acquired", &leasepb.AcquireResponse{Result: mutated, Leader: by}, resultOf[*leasepb.AcquireResponse], fromLeader{goldenAnswer, leader}),
+		message("renewed", &leasepb.RenewResponse{Result: mutated, Leader: by}, resultOf[*leasepb.RenewResponse], fromLeader{goldenAnswer, leader}),
 		message("renewed, many", &leasepb.BatchRenewResponse{Results: results, Leader: by}, func(p *leasepb.BatchRenewResponse) ([]lease.Outcome, error) {
 			return wire.OutcomesFromProto(p, len(outcomes))
 		}, outcomes),
 		unread("renewed, compact", &leasepb.BatchRenewResponse{Renewed: wire.RenewedToProto([]lease.Outcome{{Result: goldenAnswer}})}),
-		message("released", &leasepb.ReleaseResponse{Result: mutated, Leader: by}, answerOf[*leasepb.ReleaseResponse], fromLeader{goldenAnswer, leader}),
+		message("released", &leasepb.ReleaseResponse{Result: mutated, Leader: by}, resultOf[*leasepb.ReleaseResponse], fromLeader{goldenAnswer, leader}),
 		message("released, many", &leasepb.BatchReleaseResponse{Results: results, Leader: by}, func(p *leasepb.BatchReleaseResponse) ([]lease.Outcome, error) {
 			return wire.OutcomesFromProto(p, len(outcomes))
 		}, outcomes),
-		message("forgotten", &leasepb.ForgetResponse{Result: mutated, Leader: by}, answerOf[*leasepb.ForgetResponse], fromLeader{goldenAnswer, leader}),
-		message("got", &leasepb.GetResponse{Result: read, Leader: by}, answerOf[*leasepb.GetResponse], fromLeader{goldenAnswer, leader}),
+		message("forgotten", &leasepb.ForgetResponse{Result: mutated, Leader: by}, resultOf[*leasepb.ForgetResponse], fromLeader{goldenAnswer, leader}),
+		message("got", &leasepb.GetResponse{Result: read, Leader: by}, resultOf[*leasepb.GetResponse], fromLeader{goldenAnswer, leader}),
 		message("listed", listed, wire.ListPageFromProto, list),
 		message("who waits", awaiting, wire.WaitersPageFromProto, waiters),
-		message("told", told, wire.HistoryPageFromProto, history),
+		message("told", ok, wire.HistoryPageFromProto, history),
 	}
 }
 
@@ -76,7 +76,7 @@ type fromLeader struct {
 	leader wire.Leader
 }
 
-func answerOf[M interface {
+func resultOf[M interface {
 	GetResult() *leasepb.Result
 	GetLeader() *leasepb.Leader
 }](m M,

@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// requests are those in progress.
+// requests tracks the requests in flight.
 type requests struct {
 	stopping context.Context
 	stop     context.CancelFunc
@@ -25,7 +25,7 @@ func newRequests() *requests {
 	return r
 }
 
-// add reports whether another request may begin. It has to be followed by active.Done.
+// add reports whether a request may start. If so, the caller must call active.Done.
 func (r *requests) add() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -35,7 +35,7 @@ func (r *requests) add() bool {
 	return !r.closed
 }
 
-// close ends the requests in progress, and returns when they have ended. Further ones are refused.
+// close cancels the requests in flight, waits for them, and rejects new ones.
 func (r *requests) close() {
 	r.mu.Lock()
 	r.closed = true
@@ -48,7 +48,7 @@ func (r *requests) close() {
 func (r *requests) counted(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, request *http.Request) {
 		if !r.add() {
-			writeFailure(w, request, fmt.Errorf("this node stops, ask another one: %w", lease.ErrUnavailable))
+			writeFailure(w, request, fmt.Errorf("this node is shutting down, try another: %w", lease.ErrUnavailable))
 			return
 		}
 		defer r.active.Done()

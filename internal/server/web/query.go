@@ -14,8 +14,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// queries has the parameters that the query of a request can have, by method and path. The
-// gateway would ignore all others, and a misspelt one with them.
+// queries holds the valid query parameters by method and path. The gateway would silently ignore a
+// misspelled one.
 type queries map[string]protoreflect.FieldDescriptors
 
 func newQueries() queries {
@@ -31,8 +31,8 @@ func newQueries() queries {
 	return q
 }
 
-// check returns an [*lease.InvalidError] unless the query of r has parameters of the request only,
-// each with one value of its type.
+// check returns an [*lease.InvalidError] if a query parameter is unknown, duplicated or of the
+// wrong type.
 func (q queries) check(r *http.Request) error {
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
@@ -45,7 +45,7 @@ func (q queries) check(r *http.Request) error {
 		}
 		field := fields.ByName(protoreflect.Name(name))
 		if field == nil {
-			return &lease.InvalidError{Field: name, Problem: "is unknown", Limit: "a parameter that /openapi.json has for this request"}
+			return &lease.InvalidError{Field: name, Problem: "is unknown", Limit: "a parameter listed in /openapi.json for this request"}
 		}
 		if len(values) > 1 {
 			return &lease.InvalidError{Field: name, Problem: fmt.Sprintf("is given %d times", len(values)), Limit: "given once"}
@@ -57,7 +57,7 @@ func (q queries) check(r *http.Request) error {
 	return nil
 }
 
-// limitOf returns what a parameter of that kind has to be; "" if value is that.
+// limitOf describes the valid values of kind, or returns "" if value is valid.
 func limitOf(kind protoreflect.Kind, value string) string {
 	switch kind {
 	case protoreflect.BoolKind:
@@ -66,11 +66,11 @@ func limitOf(kind protoreflect.Kind, value string) string {
 		}
 	case protoreflect.Uint64Kind:
 		if _, err := strconv.ParseUint(value, 10, 64); err != nil {
-			return "a whole number, 0 or more"
+			return "a non-negative integer"
 		}
 	case protoreflect.Int32Kind:
 		if _, err := strconv.ParseInt(value, 10, 32); err != nil {
-			return "a whole number"
+			return "an integer"
 		}
 	}
 	return ""

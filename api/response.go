@@ -1,0 +1,66 @@
+package api
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/lease"
+)
+
+const (
+	// defaultResponseBudget holds 13 responses to full batches with 4 KiB of attributes in each
+	// record.
+	defaultResponseBudget = 64 << 20
+	// minCountedBytes is the smallest response that counts against the budget. The overhead of a
+	// call is larger, and a connection has at most 1,000 calls.
+	minCountedBytes = 1 << 10
+)
+
+// countResponses is an interceptor that counts a response as unread until gRPC has written it to
+// the connection.
+func countResponses(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	response, err := handle(ctx, req)
+	conn := connOf(ctx)
+	m, ok := response.(proto.Message) // false for a page, which is already counted
+	if err != nil || conn == nil || !ok || proto.Size(m) < minCountedBytes {
+		return response, err
+	}
+	return conn.responses.Message(m)
+}
+
+// reserveResponse is an interceptor that delays a batch until the connection has capacity for its
+// response. Otherwise a client that does not read could pin 5 MiB for each of a thousand batches.
+func reserveResponse(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	n, conn := batchSize(req), connOf(ctx)
+	if n == 0 || conn == nil {
+		return handle(ctx, req)
+	}
+	release, err := conn.responses.Reserve(ctx, n*(maxRecordBytes+recordOverhead))
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	return handle(ctx, req)
+}
+
+// batchSize returns the number of requests in a batch, or 0 if req is not a batch or is too large.
+func batchSize(req any) int {
+	switch r := req.(type) {
+	case *leasepb.BatchRenewRequest:
+		if checkRenewals(r) == nil {
+			return len(r.GetRenewals())
+		}
+	case *leasepb.BatchReleaseRequest:
+		if checkReleases(r) == nil {
+			return len(r.GetReleases())
+		}
+	case *leasepb.RetireRequest:
+		if checkBatch("keys", len(r.GetKeys()), lease.MaxBatchRetire) == nil {
+			return len(r.GetKeys())
+		}
+	}
+	return 0
+}
