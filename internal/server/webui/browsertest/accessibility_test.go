@@ -32,9 +32,9 @@ func TestEveryoneCanUseIt(t *testing.T) {
 		for _, view := range []struct{ address, ready string }{
 			{"#/leases", "orders/7"},
 			{"#/leases?by=owners", "worker-2"},
-			{"#/leases?find=nothing", "No lease is like that"},
-			{"#/leases?key=orders%2F7", "Who waits"},
-			{"#/activity", "handed over"},
+			{"#/leases?find=nothing", "No matching leases"},
+			{"#/leases?key=orders%2F7", "Wait queue"},
+			{"#/activity", "handed off"},
 			{"#/rejections", "worker-3"},
 			{"#/cluster", "Settings"},
 		} {
@@ -43,7 +43,7 @@ func TestEveryoneCanUseIt(t *testing.T) {
 			p.checkAccessibility(s.name + " " + s.scheme + " " + view.address)
 		}
 		p.click("button[aria-label='Change n2']", "Change…")
-		p.awaitText("dialog", "Remove it from the cluster")
+		p.awaitText("dialog", "Remove from the cluster")
 		p.checkAccessibility(s.name + " " + s.scheme + " dialog")
 	}
 }

@@ -54,7 +54,7 @@ func TestASleepAndAProxyThatBuffers(t *testing.T) {
 	c.release(held)
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-2", TTL: time.Hour})
 	p.awaitText("#trouble", "a proxy buffers")
-	p.awaitText("#trouble", "What you see is 1 h")
+	p.awaitText("#trouble", "This data is 1 h")
 	buffers.Store(false)
 	p.awaitText(".by-key", "worker-2")
 	p.await("it is fresh again", isFresh)
@@ -74,6 +74,6 @@ func TestAReloadWithoutALeader(t *testing.T) {
 	p.awaitText("#trouble", "no leader")
 	c.Start(third)
 	p.awaitText(".now.held", "worker-1")
-	p.awaitText(".epochs", "holds it")
+	p.awaitText(".epochs", "current")
 	p.await("it is fresh", isFresh)
 }

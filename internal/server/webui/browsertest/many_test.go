@@ -36,7 +36,7 @@ func TestManyLeases(t *testing.T) {
 	}
 	granting.Wait()
 	p := open(t, c.urls[c.follower()], desktop())
-	p.awaitText(".count", "for the time left, give a prefix")
+	p.awaitText(".count", "filter by prefix to see the time left")
 	p.awaitText(".count", fmt.Sprintf("%d,%03d leases", *leases/1000, *leases%1000))
 	p.awaitText(".by-key", "sensors/000000")
 	p.do("go to the table", chromedp.Focus(".by-key"))

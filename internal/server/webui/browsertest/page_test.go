@@ -24,20 +24,20 @@ func TestAPersonFollowsAKey(t *testing.T) {
 		p.await("mail/1 is gone", "!document.querySelector('.by-key').innerText.includes('mail/1')")
 		p.press("\r")
 		p.awaitText(".now.held", "worker-1")
-		p.awaitText(".line", "worker-2")
+		p.awaitText(".queue", "worker-2")
 	}
 	c.release(first)
 	for _, p := range pages {
 		p.awaitText(".now.held", "worker-2")
 		p.awaitText(".epochs", "released")
 		p.press("\x1b")
-		p.await("the story is closed", "document.querySelector('#story').hidden")
+		p.await("the details are closed", "document.querySelector('#details').hidden")
 		p.awaitText(".by-key", "worker-2")
 	}
 	leader := c.Leader()
 	c.Kill(leader)
 	for _, p := range pages {
-		p.awaitText("#news", "leads the cluster now")
+		p.awaitText("#news", "is now the leader")
 	}
 	c.acquire(lease.AcquireRequest{Key: "orders/70", Owner: "worker-3", TTL: time.Hour})
 	for _, p := range pages {
@@ -53,17 +53,17 @@ func TestWhatIsOldSaysSo(t *testing.T) {
 	node := c.follower()
 	p := open(t, c.urls[node]+"#/leases?key=orders%2F7", desktop())
 	p.awaitText(".by-key", "worker-1")
-	p.awaitText(".now.held", "holds it")
+	p.awaitText(".now.held", "holds the lease")
 	c.Kill(node)
-	p.awaitText("#trouble", "does not answer")
+	p.awaitText("#trouble", "is not responding")
 	c.release(held)
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-2", TTL: time.Hour})
-	p.await("the age is on it", "/What you see is .* old/.test(document.querySelector('#trouble').innerText)")
-	p.awaitText(".now.stale", "held it")
-	p.awaitText(".epochs", "held it")
+	p.await("the age is on it", "/This data is .* old/.test(document.querySelector('#trouble').innerText)")
+	p.awaitText(".now.stale", "held the lease")
+	p.awaitText(".epochs", "last known")
 	p.await("the table is marked", "document.body.classList.contains('stale')")
 	if text := p.text(".now"); !containsAll(text, "worker-1", "ago") {
-		t.Errorf("the story says %q", text)
+		t.Errorf("the details say %q", text)
 	}
 	other := (node + 1) % len(c.urls)
 	p.await("there is a link to the page of another node", fmt.Sprintf("[...document.querySelectorAll('#trouble a')].some((a) => a.href === %s)", quote(c.urls[other]+"#/leases?key=orders%2F7")))
@@ -81,14 +81,14 @@ func TestAPersonSeesRejections(t *testing.T) {
 	p := open(t, c.urls[node], desktop())
 	p.awaitText(".by-key", "worker-1")
 	p.press("4")
-	p.awaitText(".empty", "No call was refused")
+	p.awaitText(".empty", "No recent rejections")
 	c.reject(lease.AcquireRequest{Key: "orders/7", Owner: "worker-2", TTL: time.Hour})
 	p.awaitText(".by-rejection", "acquire: lease held")
 	p.click(".by-rejection .owner", "worker-2")
 	p.awaitText(".now.held", "worker-1")
 	other := (node + 1) % len(c.Nodes)
 	c.Kill(other)
-	p.awaitText(".count", "no answer from "+c.Nodes[other].ID)
+	p.awaitText(".count", "no response from "+c.Nodes[other].ID)
 }
 
 // TestAnOperatorChangesThings evicts an owner, and makes another node the leader, as the dialogs say.
@@ -96,15 +96,15 @@ func TestAnOperatorChangesThings(t *testing.T) {
 	c := start(t)
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	p := open(t, c.urls[0]+"#/leases?key=orders%2F7", desktop())
-	p.click("#story button", "Evict…")
+	p.click("#details button", "Evict…")
 	p.awaitText("dialog", "There are never two owners")
 	p.click("dialog button", "Cancel")
 	p.await("the dialog is closed", "document.querySelector('dialog') === null")
-	p.click("#story button", "Evict…")
-	p.click("dialog label", "End it at once")
-	p.click("dialog button", "Evict at once")
+	p.click("#details button", "Evict…")
+	p.click("dialog label", "End the lease immediately")
+	p.click("dialog button", "Evict now")
 	p.awaitText(".now", "Free")
-	p.awaitText(".epochs", "evicted by web page")
+	p.awaitText(".epochs", "evicted by web UI")
 
 	next := c.Nodes[c.follower()].ID
 	p.press("\x1b")
@@ -112,7 +112,7 @@ func TestAnOperatorChangesThings(t *testing.T) {
 	p.click(fmt.Sprintf("button[aria-label='Change %s']", next), "Change…")
 	p.click("dialog button", "Make "+next+" the leader")
 	p.awaitText(".tiles", next)
-	p.awaitText("#summary", next+" leads")
+	p.awaitText("#summary", "leader "+next)
 	if leader := c.Nodes[c.Leader()].ID; leader != next {
 		t.Errorf("%s leads, and not %s", leader, next)
 	}
@@ -132,11 +132,11 @@ func TestWhatClientsWriteIsText(t *testing.T) {
 	p.awaitText(".by-key .key", attack)
 	p.awaitText(".by-key .owner", "p"+attack)
 	p.click(".by-key .key", attack)
-	p.awaitText("#story h2", attack)
-	p.awaitText("#story .facts", "v"+attack)
-	p.awaitText("#story .line", "w"+attack)
-	p.awaitText("#story .epochs", "o"+attack)
-	p.click("#story button", "Evict…")
+	p.awaitText("#details h2", attack)
+	p.awaitText("#details .facts", "v"+attack)
+	p.awaitText("#details .queue", "w"+attack)
+	p.awaitText("#details .epochs", "o"+attack)
+	p.click("#details button", "Evict…")
 	p.awaitText("dialog", "p"+attack)
 	p.click("dialog button", "Cancel")
 	for _, view := range []string{"#/rejections", "#/activity?events=all", "#/leases?by=owners", "#/leases?by=prefixes", "#/leases?find=%3Cimg%20src=x%20onerror=window.attacked=1%3E"} {

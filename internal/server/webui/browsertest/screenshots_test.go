@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-var screenshots = flag.String("screenshots", "", "folder for pictures of each view")
+var screenshots = flag.String("screenshots", "", "directory for screenshots of each view")
 
 // TestScreenshots takes pictures of each view, with leases as a company has them.
 func TestScreenshots(t *testing.T) {
@@ -39,15 +39,15 @@ func showAll(p *page, suffix string) {
 		{"leases", "#/leases", "cameras/"},
 		{"prefixes", "#/leases?by=prefixes", "search/"},
 		{"owners", "#/leases?by=owners", "ctl-01"},
-		{"story", "#/leases?key=leader%2Freports", "ctl-03"},
-		{"activity", "#/activity", "handed over"},
+		{"details", "#/leases?key=leader%2Freports", "ctl-03"},
+		{"activity", "#/activity", "handed off"},
 		{"events", "#/activity?events=all", "granted"},
 		{"rejections", "#/rejections", "ctl-04"},
 		{"cluster", "#/cluster", "n3"},
 	} {
 		p.goTo(view.address)
 		p.awaitText("body", view.ready)
-		p.await("nothing is being read", "!document.body.innerText.includes('reading') && !document.body.innerText.includes('Reading')")
+		p.await("nothing is being read", "!document.body.innerText.includes('loading') && !document.body.innerText.includes('Loading')")
 		p.screenshot(filepath.Join(*screenshots, view.name+"-"+suffix))
 	}
 }

@@ -65,9 +65,9 @@ func TestATokenShowsWhatItMay(t *testing.T) {
 	}
 
 	p := open(t, "https://"+addr+"/", desktop())
-	p.click("#trouble button", "Give a token…")
+	p.click("#trouble button", "Enter token…")
 	p.press(token + "\r")
-	p.awaitText("#trouble", "Give a prefix that you may read")
+	p.awaitText("#trouble", "Enter a prefix that you have permission to read")
 	p.do("look at the prefix", chromedp.Focus("#prefix"))
 	p.press("orders/\r")
 	p.awaitText(".by-key", "worker-1")
@@ -77,7 +77,7 @@ func TestATokenShowsWhatItMay(t *testing.T) {
 	p.awaitText(".count", "under orders/")
 	p.click("#views a", "Leases")
 	p.click(".by-key .key", "7")
-	p.click("#story button", "Evict…")
+	p.click("#details button", "Evict…")
 	p.click("dialog button", "Evict")
 	p.awaitText("dialog .problem", "dashboard")
 }

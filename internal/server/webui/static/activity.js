@@ -1,4 +1,4 @@
-// What has happened: which keys went from one owner to another, and all other events.
+// The activity view: handoffs between owners, and all other events.
 import { h, setText } from './dom.js';
 import { counted, span, timeOfDay } from './format.js';
 import { choice, keyCell, nameCell } from './leasesview.js';
@@ -6,13 +6,13 @@ import { go, route } from './route.js';
 import { Table } from './table.js';
 import { Watch } from './watch.js';
 
-/** How many events are kept. */
+/** The number of events retained. */
 const MAX_EVENTS = 5000;
 
-/** How far back in the log the page looks for events from before it was opened. */
+/** How many log entries to read for events from before the page was opened. */
 const LOOK_BACK = 20_000;
 
-const ends = { released: 'released', expired: 'ran out', evicted: 'evicted' };
+const ends = { released: 'released', expired: 'expired', evicted: 'evicted' };
 
 /** The latest events of the watch, and those from before that the node still has. */
 export class Events {
@@ -20,7 +20,7 @@ export class Events {
   #last = new Map(); // by key, the end of its latest lease
   #past = null;
 
-  /** Takes events in the order of the log. */
+  /** Adds events, which must be in log order. */
   add(events) {
     for (const { event, record, index, at_ms: atMs, wall_time: wallTime, before } of events) {
       const end = this.#last.get(record.key);
@@ -64,28 +64,28 @@ export class Events {
   close() { this.#past?.close(); }
 }
 
-const names = { acquired: 'granted', expired: 'ran out', forgotten: 'state erased' };
+const names = { acquired: 'granted', forgotten: 'state erased' };
 
 export class ActivityView {
   element;
   #events;
   #count = h('p', { class: 'count' });
-  #empty = h('div', { class: 'empty', hidden: true }, h('p', {}, 'No key has gone from one owner to another lately.'));
-  #switch = choice('Show', 'events', [['', 'Hand-overs'], ['all', 'All events']], (events) => go({ events }));
+  #empty = h('div', { class: 'empty', hidden: true }, h('p', {}, 'No recent handoffs.'));
+  #switch = choice('Show', 'events', [['', 'Handoffs'], ['all', 'All events']], (events) => go({ events }));
   #table = new Table({
     label: 'Events', kind: 'by-event', open: (event) => go({ key: event.key }),
     mark: (event) => event.event,
     columns: [
       { name: 'time', title: 'Time', fill: (cell, event) => setText(cell, timeOfDay(event.wallTime)) },
       { name: 'key', title: 'Key', ...keyCell },
-      { name: 'event', title: 'Event', fill: (cell, event) => setText(cell, event.from === null ? names[event.event] ?? event.event : 'handed over') },
+      { name: 'event', title: 'Event', fill: (cell, event) => setText(cell, event.from === null ? names[event.event] ?? event.event : 'handed off') },
       { name: 'owner', title: 'Owner', ...nameCell((event) => (event.from === null ? event.owner : `${event.from} → ${event.owner}`)) },
       { name: 'epoch', title: 'Epoch', fill: (cell, event) => setText(cell, event.epoch) },
-      { name: 'how', title: 'Without owner', fill: (cell, event) => setText(cell, event.gap === null ? '' : `${span(event.gap)}, ${event.how}`) },
+      { name: 'how', title: 'Unowned for', fill: (cell, event) => setText(cell, event.gap === null ? '' : `${span(event.gap)}, ${event.how}`) },
     ],
   });
 
-  /** events() returns the present Events. */
+  /** events() returns the current Events. */
   constructor(events) {
     this.#events = events;
     this.element = h('section', { class: 'view activity', 'aria-label': 'Activity' },
@@ -104,7 +104,7 @@ export class ActivityView {
     const { list } = this.#events();
     const rows = (events === 'all' ? list : list.filter((event) => event.from !== null)).toReversed();
     const since = list.length > 0 ? `, since ${timeOfDay(list[0].wallTime)}` : '';
-    setText(this.#count, counted(rows.length, events === 'all' ? 'event' : 'hand-over') + since);
+    setText(this.#count, counted(rows.length, events === 'all' ? 'event' : 'handoff') + since);
     this.#empty.hidden = rows.length > 0;
     this.#table.show(rows, rows.find((event) => event.key === key)?.id ?? null);
   }

@@ -1,12 +1,12 @@
-// Calls to the HTTP interface of the node that this page is from (/openapi.json).
+// The client for the HTTP API of the node that served this page (see /openapi.json).
 
-/** Where the token is kept: in this tab, until it is closed. */
+/** The sessionStorage key of the token. */
 const TOKEN = 'leasenode-token';
 
 /** How long a call may take. */
 const TIMEOUT_MS = 15_000;
 
-/** What the cluster has refused, or could not do. */
+/** An error response. */
 export class Rejection extends Error {
   constructor(status, { reason, message, record, metadata }) {
     super(message);
@@ -16,10 +16,10 @@ export class Rejection extends Error {
     this.metadata = metadata;
   }
 
-  /** Whether it would help to say who asks. */
+  /** Whether the request lacked valid credentials. */
   get needsToken() { return this.status === 401; }
 
-  /** Whether the same request is refused again, however often it is sent. */
+  /** Whether a retry would fail in the same way. */
   get isFinal() { return this.status < 500 && this.status !== 429; }
 }
 
@@ -30,34 +30,34 @@ export function setToken(token) {
 
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
 
-/** The headers that say who asks. A client certificate needs none. */
+/** The authentication headers. A client certificate needs none. */
 export function identity() {
   const token = sessionStorage.getItem(TOKEN);
   return token === null ? {} : { Authorization: `Bearer ${token}` };
 }
 
-/** The path of a call with its parameters. Empty ones are left out. */
+/** Appends the non-empty parameters to path. */
 export function query(path, parameters) {
   const set = Object.entries(parameters).filter(([, value]) => value !== '' && value !== false);
   return set.length === 0 ? path : `${path}?${new URLSearchParams(set)}`;
 }
 
-/** The Rejection that an answer with a status from 400 on is. */
+/** Converts an error response to a Rejection. */
 export async function rejectionOf(response) {
   try {
     const { error } = await response.json();
     return new Rejection(response.status, error);
   } catch { // a proxy's own page
-    return new Rejection(response.status, { reason: 'UNAVAILABLE', message: `The answer was ${response.status} ${response.statusText}, and not from a node.`, record: null, metadata: {} });
+    return new Rejection(response.status, { reason: 'UNAVAILABLE', message: `Unexpected response, possibly from a proxy: ${response.status} ${response.statusText}.`, record: null, metadata: {} });
   }
 }
 
-/** Reads; an error is a Rejection, or that of fetch if no node has answered. */
+/** Sends a GET. Throws a Rejection, or the error of fetch if there was no response. */
 export async function get(path, parameters = {}) {
   return send(query(path, parameters), { headers: identity() });
 }
 
-/** Changes something. If no node has answered, it is not known whether it was done. */
+/** Sends a POST. Without a response, the outcome is unknown. */
 export async function post(path, body) {
   return send(path, { method: 'POST', headers: { ...identity(), 'Content-Type': 'application/json' }, body: JSON.stringify(body) });
 }

@@ -1,24 +1,24 @@
-// The page: it has one watch of the leases, whatever is shown, and one view at a time.
+// The entry point. All views share one watch of the leases.
 import { ActivityView, Events } from './activity.js';
 import { get, query, Rejection } from './api.js';
 import { ClusterView } from './cluster.js';
-import { askToken, showHelp } from './dialog.js';
+import { promptToken, showHelp } from './dialog.js';
 import { h, replaceIfChanged, setText } from './dom.js';
 import { counted, duration } from './format.js';
 import { ClusterClock, Leases } from './leases.js';
 import { LeasesView } from './leasesview.js';
 import { RejectionsView } from './rejections.js';
 import { go, route } from './route.js';
-import { Story } from './story.js';
+import { Details } from './details.js';
 import { Silence } from './watch.js';
 
-/** How often the status of the cluster is read, while it is looked at and while it is not. */
+/** The status polling interval, by view. */
 const STATUS_MS = { cluster: 2000, other: 5000 };
 
-/** How long it says that something has changed. */
+/** How long a notification is shown. */
 const NEWS_MS = 10_000;
 
-/** Of the time, drawing takes at most this share. */
+/** The maximum fraction of time spent rendering. */
 const BUSY = 1 / 5;
 
 const byId = (id) => document.getElementById(id);
@@ -33,8 +33,8 @@ class App {
   #statusTimer = 0;
   #view = null;
   #viewName = '';
-  #story = null;
-  #storyKey = '';
+  #details = null;
+  #detailsKey = '';
   #news = [];
   #drawing = 0;
   #cost = 0;
@@ -49,14 +49,14 @@ class App {
     this.#readStatus();
   }
 
-  /** Shows what the address says. */
+  /** Renders the current route. */
   #follow() {
     const { view, prefix, show, key } = route();
     const scope = JSON.stringify([prefix, show === 'all']);
     if (scope !== this.#scope) this.#watch(scope, prefix, show === 'all');
     if (view !== this.#viewName) this.#openView(view);
     this.#showLinks(view, prefix);
-    if (key !== this.#storyKey) this.#openStory(key);
+    if (key !== this.#detailsKey) this.#openDetails(key);
     this.#update();
   }
 
@@ -93,7 +93,7 @@ class App {
     this.#readStatus();
   }
 
-  /** Marks the link of the view. All links keep the prefix, which may be all that one may read. */
+  /** Highlights the current view. Links preserve the prefix, because the user may have no permission outside it. */
   #showLinks(view, prefix) {
     for (const link of byId('views').children) {
       const [path] = link.hash.split('?');
@@ -103,21 +103,21 @@ class App {
     }
   }
 
-  #openStory(key) {
-    this.#story?.close();
-    this.#storyKey = key;
-    this.#story = key === '' ? null : new Story(key, () => this.#closeStory());
-    byId('story').hidden = this.#story === null;
-    byId('story').replaceChildren(...(this.#story === null ? [] : [this.#story.element]));
-    this.#story?.focus();
+  #openDetails(key) {
+    this.#details?.close();
+    this.#detailsKey = key;
+    this.#details = key === '' ? null : new Details(key, () => this.#closeDetails());
+    byId('details').hidden = this.#details === null;
+    byId('details').replaceChildren(...(this.#details === null ? [] : [this.#details.element]));
+    this.#details?.focus();
   }
 
-  #closeStory() {
+  #closeDetails() {
     go({ key: '' });
     document.querySelector('.table')?.focus();
   }
 
-  /** Updates the view, so seldom that the page stays smooth with many leases. */
+  /** Schedules an update, throttled so that the page stays responsive with many leases. */
   #updateSoon() {
     if (this.#drawing !== 0) return;
     this.#drawing = setTimeout(() => this.#update(), Math.max(100, this.#cost / BUSY));
@@ -131,12 +131,12 @@ class App {
     this.#cost = Math.min(performance.now() - begin, 2 * this.#cost + 10); // the first one is slow for other reasons
   }
 
-  /** Shows what changes with time alone. */
+  /** Renders countdowns and ages. */
   #tick() {
     if (document.hidden) return;
     if (this.#cost < 20) this.#updateSoon();
     this.#view.tick();
-    this.#story?.tick();
+    this.#details?.tick();
     this.#showFreshness();
     this.#showNotices();
   }
@@ -147,9 +147,9 @@ class App {
     const isStale = clock.isStale || interruption !== undefined;
     element.className = `freshness${isStale ? ' stale' : ''}`;
     document.body.classList.toggle('stale', clock.isStale);
-    const age = clock.age === Infinity ? 'not read yet' : `${Math.floor(clock.age / 1000)} s old`;
+    const age = clock.age === Infinity ? 'no data yet' : `${Math.floor(clock.age / 1000)} s old`;
     setText(element, clock.age > 60_000 && clock.age !== Infinity ? `${duration(clock.age)} old` : age);
-    element.title = 'The age of what is shown';
+    element.title = 'Age of the displayed data';
   }
 
   async #readStatus() {
@@ -164,24 +164,24 @@ class App {
       this.#statusError = error;
     }
     clearTimeout(this.#statusTimer);
-    const pause = this.#statusError !== null || this.#status.leader === '' ? 1000 : STATUS_MS[this.#viewName] ?? STATUS_MS.other;
-    this.#statusTimer = setTimeout(() => { if (!document.hidden) this.#readStatus(); }, pause);
+    const delay = this.#statusError !== null || this.#status.leader === '' ? 1000 : STATUS_MS[this.#viewName] ?? STATUS_MS.other;
+    this.#statusTimer = setTimeout(() => { if (!document.hidden) this.#readStatus(); }, delay);
     this.#showSummary();
     this.#showRestore();
     byId('summary').classList.toggle('old', this.#statusError !== null);
     this.#updateSoon();
   }
 
-  /** Tells what has changed in the cluster. */
+  /** Adds notifications for leader and membership changes. */
   #compare(before, { leader, term, members }) {
-    const tell = (text) => this.#news.push({ text, until: performance.now() + NEWS_MS });
-    if (leader !== '' && leader !== before.leader) tell(`${leader} leads the cluster now (term ${term}).`);
+    const notify = (text) => this.#news.push({ text, until: performance.now() + NEWS_MS });
+    if (leader !== '' && leader !== before.leader) notify(`${leader} is now the leader (term ${term}).`);
     for (const { id, healthy, problem } of members) {
       const old = before.members.find((m) => m.id === id);
-      if (old === undefined) tell(`${id} is a member now.`);
-      else if (old.healthy !== healthy) tell(healthy ? `${id} answers again.` : `${id} ${problem ? `is not ready (${problem})` : 'does not answer'}.`);
+      if (old === undefined) notify(`${id} joined the cluster.`);
+      else if (old.healthy !== healthy) notify(healthy ? `${id} is healthy again.` : `${id} ${problem ? `is not ready (${problem})` : 'is unreachable or lagging'}.`);
     }
-    for (const { id } of before.members) if (!members.some((m) => m.id === id)) tell(`${id} is no member any more.`);
+    for (const { id } of before.members) if (!members.some((m) => m.id === id)) notify(`${id} left the cluster.`);
   }
 
   #showSummary() {
@@ -191,7 +191,7 @@ class App {
     replaceIfChanged(byId('summary'), JSON.stringify([leader, members.map((m) => [m.id, m.healthy]), keys]), () => [
       h('span', { class: 'dots', 'aria-hidden': 'true' }, members.map((m) => h('i', { class: m.healthy ? m.role : 'down', title: m.id }))),
       h('span', {}, `${members.filter((m) => m.healthy).length} of ${members.length} nodes`),
-      h('span', {}, leader === '' ? 'no leader' : `${leader} leads`),
+      h('span', {}, leader === '' ? 'no leader' : `leader ${leader}`),
       h('span', { class: 'keys' }, counted(keys, 'key')),
     ]);
   }
@@ -203,24 +203,24 @@ class App {
     const banner = byId('restore');
     replaceIfChanged(banner, JSON.stringify([restoring, left > 0]), () => {
       if (!restoring) return [];
-      if (left === 0) return ['No leases are granted: a restore is unfinished. If it was interrupted, repeat ', h('code', {}, 'leasenode backup restore'), '.'];
+      if (left === 0) return ['No leases are granted: a restore is unfinished. If it was interrupted, rerun ', h('code', {}, 'leasenode backup restore'), '.'];
       return ['No leases are granted: the hold-off after a restore ends in ', h('span', { 'aria-live': 'off' }), '. To end it early, see ', h('code', {}, 'leasenode backup end-hold-off --help'), '.'];
     });
     if (left > 0) setText(banner.querySelector('span'), duration(left));
   }
 
-  /** Why what is shown is old; '' if it is not. */
+  /** Explains why the data is stale; '' if it is not. */
   #trouble() {
     const { clock, interruption } = this.#leases;
     if (interruption === undefined && (!clock.isStale || clock.age === Infinity)) return '';
-    if (interruption instanceof Silence) return 'No events come: the node does not answer, or a proxy buffers /v1/watch. Others have the same page:';
-    if (!(interruption instanceof Rejection)) return 'The node that this page is from does not answer. Others have the same page:';
-    if (interruption.status === 403) return `${interruption.message}. Give a prefix that you may read.`;
+    if (interruption instanceof Silence) return 'No events are arriving: the node is not responding, or a proxy buffers /v1/watch. Try another node:';
+    if (!(interruption instanceof Rejection)) return 'This node is not responding. Try another node:';
+    if (interruption.status === 403) return `${interruption.message}. Enter a prefix that you have permission to read.`;
     if (interruption.isFinal) return interruption.message;
-    return this.#status?.leader ? 'The node cannot serve now. The page goes on by itself.' : 'The cluster has no leader now. The page goes on by itself.';
+    return this.#status?.leader ? 'This node is unavailable. Retrying automatically.' : 'The cluster has no leader. Retrying automatically.';
   }
 
-  /** Links to this page at the other nodes, as they were known last. */
+  /** Links to this page on the other last known nodes. */
   #otherPages() {
     const others = (this.#status?.members ?? []).filter((m) => m.web_addr !== '' && m.web_addr !== location.host && m.healthy);
     return others.map((m) => h('a', { href: `${location.protocol}//${m.web_addr}/${location.hash}` }, m.id));
@@ -232,28 +232,28 @@ class App {
     const needsToken = [interruption, this.#statusError].some((error) => error instanceof Rejection && error.needsToken);
     replaceIfChanged(byId('trouble'), JSON.stringify([trouble, needsToken]), () => (trouble === '' ? [] : [
       h('span', {}, trouble), interruption instanceof Rejection ? null : this.#otherPages(), h('span', { class: 'age', 'aria-live': 'off' }),
-      needsToken ? h('button', { type: 'button', click: () => this.#askToken() }, 'Give a token…') : null,
+      needsToken ? h('button', { type: 'button', click: () => this.#promptToken() }, 'Enter token…') : null,
     ]));
     const { age } = this.#leases.clock;
-    if (trouble !== '') setText(byId('trouble').querySelector('.age'), age === Infinity ? '' : `What you see is ${duration(age)} old.`);
+    if (trouble !== '') setText(byId('trouble').querySelector('.age'), age === Infinity ? '' : `This data is ${duration(age)} old.`);
     this.#news = this.#news.filter(({ until }) => until > performance.now());
     const texts = this.#news.map(({ text }) => text);
     replaceIfChanged(byId('news'), JSON.stringify(texts), () => texts.map((text) => h('p', {}, text)));
   }
 
-  #askToken() {
-    askToken(() => {
+  #promptToken() {
+    promptToken(() => {
       this.#leases.restart();
-      this.#story?.restart();
+      this.#details?.restart();
       this.#readStatus();
     });
   }
 
-  #help() { showHelp(() => this.#askToken()); }
+  #help() { showHelp(() => this.#promptToken()); }
 
   #press(event) {
     if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') !== null) return;
-    if (event.key === 'Escape' && this.#story !== null) return this.#closeStory();
+    if (event.key === 'Escape' && this.#details !== null) return this.#closeDetails();
     if (event.target instanceof HTMLInputElement && event.target.type !== 'radio') return;
     const views = { 1: 'leases', 2: 'activity', 3: 'cluster', 4: 'rejections' };
     if (event.key === '/') {

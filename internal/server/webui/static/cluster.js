@@ -1,18 +1,18 @@
-// The nodes: who leads, who answers, whether their states agree; and what an operator changes.
+// The cluster view: leader, health, state digests and membership changes.
 import { get, post } from './api.js';
-import { ask } from './dialog.js';
+import { confirmAction } from './dialog.js';
 import { h, replaceIfChanged, setText } from './dom.js';
 import { count, duration } from './format.js';
 
-/** What can be done with a member. Each has {label, detail, confirm, action, isDangerous}. */
+/** The available actions for a member, each {label, detail, confirm, action, isDangerous}. */
 function changesOf(member, status) {
   const { id, role } = member;
   const voters = status.members.filter((m) => m.role !== 'learner').length;
   const changes = [];
-  if (role === 'follower') changes.push({ action: 'transfer', label: 'Make it the leader', detail: `${status.leader || 'The leader'} hands over. Clients wait for some hundredths of a second, and no lease is lost.`, confirm: `Make ${id} the leader` });
-  if (role === 'learner') changes.push({ action: 'promote', label: 'Make it a voter', detail: 'It counts for majorities then. It is refused until the node has caught up.', confirm: `Make ${id} a voter` });
-  if (role !== 'learner' && voters > 1) changes.push({ action: 'demote', label: 'Make it a learner', detail: `It keeps all data and serves clients, and counts for nothing. ${count(voters - 1)} of ${count(voters)} voters are left.`, confirm: `Make ${id} a learner`, isDangerous: true });
-  if (status.members.length > 1) changes.push({ action: 'remove', label: 'Remove it from the cluster', detail: 'The node stops, and its data directory cannot be used again. To have it back, start it with an empty one.', confirm: `Remove ${id}`, isDangerous: true });
+  if (role === 'follower') changes.push({ action: 'transfer', label: 'Transfer leadership', detail: `${status.leader || 'The leader'} steps down. Requests are delayed by tens of milliseconds, and no lease is lost.`, confirm: `Make ${id} the leader` });
+  if (role === 'learner') changes.push({ action: 'promote', label: 'Promote to voter', detail: 'The node will count toward the quorum. It must have caught up first.', confirm: `Promote ${id}` });
+  if (role !== 'learner' && voters > 1) changes.push({ action: 'demote', label: 'Demote to learner', detail: `A learner replicates data and serves clients, but does not vote. ${count(voters - 1)} of ${count(voters)} voters will remain.`, confirm: `Demote ${id}`, isDangerous: true });
+  if (status.members.length > 1) changes.push({ action: 'remove', label: 'Remove from the cluster', detail: 'The node exits, and its data directory cannot be reused. To add it again, start it with an empty directory.', confirm: `Remove ${id}`, isDangerous: true });
   return changes;
 }
 
@@ -26,15 +26,15 @@ export class ClusterView {
   #facts = h('dl', { class: 'tiles' });
   #members = h('div', { class: 'scroll' });
   #pending = h('div', {});
-  #bounds = h('div', {});
+  #settingsList = h('div', {});
 
-  /** status() returns the answer of /v1/status, or null, and age() how old it is; refresh reads it again. */
+  /** status() returns the latest /v1/status response or null, and age() its age. refresh() reloads it. */
   constructor({ status, age, refresh }) {
     this.#status = status;
     this.#age = age;
     this.#refresh = refresh;
-    this.element.append(this.#facts, h('h2', {}, 'Nodes ', this.#read), this.#members, this.#pending, h('h2', {}, 'Settings'), this.#bounds);
-    get('v1/settings').then(({ settings }) => { this.#settings = settings; this.update(); }, () => {}); // the page does without them
+    this.element.append(this.#facts, h('h2', {}, 'Nodes ', this.#read), this.#members, this.#pending, h('h2', {}, 'Settings'), this.#settingsList);
+    get('v1/settings').then(({ settings }) => { this.#settings = settings; this.update(); }, () => {}); // the settings are optional
   }
 
   focus() {}
@@ -49,7 +49,7 @@ export class ClusterView {
     this.#showFacts(status);
     this.#showMembers(status);
     this.#showPending(status);
-    replaceIfChanged(this.#bounds, JSON.stringify(this.#settings), () => [h('dl', { class: 'facts' },
+    replaceIfChanged(this.#settingsList, JSON.stringify(this.#settings), () => [h('dl', { class: 'facts' },
       Object.entries(this.#settings ?? {}).map(([name, value]) => [h('dt', {}, name), h('dd', {}, count(BigInt(value)))]))]);
   }
 
@@ -60,11 +60,11 @@ export class ClusterView {
     const spare = voters.filter((m) => m.healthy).length - Math.floor(voters.length / 2) - 1;
     const facts = [
       ['Leader', status.leader || 'none', `term ${status.term}`, status.leader === ''],
-      ['Can lose', spare < 0 ? 'no majority' : `${spare} more ${spare === 1 ? 'node' : 'nodes'}`, `${voters.filter((m) => m.healthy).length} of ${voters.length} voters answer`, spare < 1 && voters.length > 1],
-      ['States', agree ? 'agree' : 'DIFFER', digests.length > 0 ? `${digests.length} compared at entry ${count(BigInt(status.digest_index))}` : 'not compared yet', !agree],
+      ['Fault tolerance', spare < 0 ? 'no quorum' : `${spare} ${spare === 1 ? 'node' : 'nodes'}`, `${voters.filter((m) => m.healthy).length} of ${voters.length} voters healthy`, spare < 1 && voters.length > 1],
+      ['State digests', agree ? 'match' : 'DIVERGED', digests.length > 0 ? `${digests.length} compared at index ${count(BigInt(status.digest_index))}` : 'not compared yet', !agree],
       ['Keys', count(status.keys), status.max_keys > 0 ? `of ${count(status.max_keys)}` : '', status.max_keys > 0 && status.keys > status.max_keys * 0.9],
       ['Shortest safe TTL', status.safe_ttl_ms > 0 ? `${status.safe_ttl_ms / 1000} s` : 'unknown', status.slow.length > 0 ? `slow ${status.slow.join('; ')}` : 'no slow disk or link', status.slow.length > 0],
-      ['Cluster clock', new Date(status.now_ms).toISOString().slice(11, 19), 'stands still without a leader', false],
+      ['Cluster clock', new Date(status.now_ms).toISOString().slice(11, 19), 'paused without a leader', false],
     ];
     replaceIfChanged(this.#facts, JSON.stringify(facts), () => facts.map(([name, value, detail, isBad]) => h('div', { class: isBad ? 'bad' : '' }, h('dt', {}, name), h('dd', {}, value), h('dd', { class: 'note' }, detail))));
   }
@@ -74,9 +74,9 @@ export class ClusterView {
     const hasPolicy = status.members.some((m) => m.policy !== '');
     const rows = status.members.map((m) => {
       const behind = newest - BigInt(m.applied_index);
-      return { m, cells: [m.id, m.role, m.healthy ? 'answers' : m.problem || 'does not answer', m.healthy ? `${count(BigInt(m.applied_index))}${behind > 100n ? `, ${count(behind)} behind` : ''}` : '', (status.digests[m.id] ?? '').slice(0, 8), m.api_addr, m.peer_addr, m.version, ...(hasPolicy ? [m.policy] : [])] };
+      return { m, cells: [m.id, m.role, m.healthy ? 'healthy' : m.problem || 'unreachable or lagging', m.healthy ? `${count(BigInt(m.applied_index))}${behind > 100n ? `, ${count(behind)} behind` : ''}` : '', (status.digests[m.id] ?? '').slice(0, 8), m.api_addr, m.peer_addr, m.version, ...(hasPolicy ? [m.policy] : [])] };
     });
-    const titles = ['Node', 'Role', 'Health', 'Applied entry', 'Digest', 'Clients at', 'Peers at', 'Version', ...(hasPolicy ? ['Policy'] : [])];
+    const titles = ['Node', 'Role', 'Health', 'Applied index', 'Digest', 'API address', 'Peer address', 'Version', ...(hasPolicy ? ['Policy'] : [])];
     replaceIfChanged(this.#members, JSON.stringify(rows), () => [h('table', { class: 'members' },
       h('thead', {}, h('tr', {}, titles.map((title) => h('th', { scope: 'col' }, title)), h('td', {}))),
       h('tbody', {}, rows.map(({ m, cells }) => h('tr', { class: m.healthy ? m.role : 'down' },
@@ -86,7 +86,7 @@ export class ClusterView {
 
   #showPending(status) {
     replaceIfChanged(this.#pending, JSON.stringify(status.pending), () => status.pending.map((node) => h('p', { class: 'pending' },
-      h('strong', {}, node.id), ` at ${node.peer_addr} asks to join. `, h('button', { type: 'button', click: () => this.#letIn(node) }, 'Let it in…'))));
+      h('strong', {}, node.id), ` at ${node.peer_addr} is waiting to join. `, h('button', { type: 'button', click: () => this.#addPending(node) }, 'Add…'))));
   }
 
   #act(action, id) { return () => post('v1/members', { action, id }); }
@@ -95,15 +95,15 @@ export class ClusterView {
     const status = this.#status();
     const member = status.members.find((m) => m.id === id);
     const changes = member === undefined ? [] : changesOf(member, status);
-    if (changes.length === 0) changes.push({ label: 'Nothing can be changed', detail: 'It is the only node.', confirm: 'Well', act: async () => {} });
-    ask(`Change ${id}`, member?.healthy ? `${id} is ${member.role === 'leader' ? 'the' : 'a'} ${member.role}, and answers.` : member?.problem || `${id} does not answer.`, changes.map((change) => ({ act: this.#act(change.action, id), ...change })), this.#refresh);
+    if (changes.length === 0) changes.push({ label: 'No actions available', detail: 'It is the only node.', confirm: 'OK', act: async () => {} });
+    confirmAction(`Change ${id}`, member?.healthy ? `${id} is ${member.role === 'leader' ? 'the' : 'a'} ${member.role} and is healthy.` : member?.problem || `${id} is unreachable or lagging.`, changes.map((change) => ({ act: this.#act(change.action, id), ...change })), this.#refresh);
   }
 
-  #letIn({ id, peer_addr: address }) {
+  #addPending({ id, peer_addr: address }) {
     const isMember = this.#status().members.some((m) => m.id === id);
-    ask(`Let ${id} in?`, `The node at ${address} gets all data, and counts for nothing until you make it a voter.`, [
-      isMember ? { label: `Replace the lost ${id}`, detail: `A member of this name has lost its data directory. It is removed for good. That is refused while it still answers.`, confirm: `Replace ${id}`, act: this.#act('replace', id), isDangerous: true }
-        : { label: 'Add it as a learner', detail: 'When it has caught up, choose "Make it a voter".', confirm: `Add ${id}`, act: this.#act('add', id) },
+    confirmAction(`Add ${id} to the cluster?`, `The node at ${address} will replicate all data, but will not vote until you promote it.`, [
+      isMember ? { label: `Replace the lost ${id}`, detail: `Use this if the member with this ID has lost its data directory. The old member is removed permanently, and must be unreachable.`, confirm: `Replace ${id}`, act: this.#act('replace', id), isDangerous: true }
+        : { label: 'Add as a learner', detail: 'When it has caught up, choose "Promote to voter".', confirm: `Add ${id}`, act: this.#act('add', id) },
     ], this.#refresh);
   }
 }

@@ -1,8 +1,8 @@
-// Questions before something is changed, in words that say what will happen.
+// Modal dialogs.
 import { h } from './dom.js';
 import { hasToken, Rejection, setToken } from './api.js';
 
-/** Opens a dialog. It is removed when it is closed; the focus goes back to where it was. */
+/** Opens a dialog. Closing it removes it and restores the focus. */
 function open(title, ...content) {
   const heading = h('h2', { id: 'dialog-title' }, title);
   const dialog = h('dialog', { 'aria-labelledby': 'dialog-title', close: () => dialog.remove() }, heading, content);
@@ -14,10 +14,10 @@ function open(title, ...content) {
 const button = (text, click, kind = '') => h('button', { type: 'button', class: kind, click }, text);
 
 /**
- * Asks before a change. choices are {label, detail, confirm, act, isDangerous}: confirm is the text
- * of the button that does it. act returns a promise; why it failed is shown, and one can try again.
+ * Confirms an action. choices are {label, detail, confirm, act, isDangerous}, where confirm is the
+ * button text. If the promise from act rejects, the dialog shows the error and allows a retry.
  */
-export function ask(title, introduction, choices, onDone = () => {}) {
+export function confirmAction(title, introduction, choices, onDone = () => {}) {
   let chosen = choices[0];
   const problem = h('p', { role: 'alert', class: 'problem' });
   const confirm = button('', run);
@@ -30,12 +30,12 @@ export function ask(title, introduction, choices, onDone = () => {}) {
     confirm.disabled = true;
     problem.textContent = '';
     try {
-      const answer = await chosen.act();
+      const result = await chosen.act();
       dialog.close();
-      onDone(answer);
+      onDone(result);
     } catch (error) {
       problem.textContent = error instanceof Rejection ? error.message
-        : 'No node has answered, so it is not known whether this was done. Look before you try again.';
+        : 'No response, so the outcome is unknown. Check the current state before you retry.';
     }
     confirm.disabled = false;
   }
@@ -47,23 +47,23 @@ export function ask(title, introduction, choices, onDone = () => {}) {
     h('div', { class: 'buttons' }, button('Cancel', () => dialog.close()), confirm));
 }
 
-/** Asks for a token, for clusters that want one, and calls onChange when there is another. */
-export function askToken(onChange) {
+/** Prompts for a token, and calls onChange when it is set or cleared. */
+export function promptToken(onChange) {
   const use = (token) => { setToken(token); dialog.close(); onChange(); };
   const input = h('input', { type: 'password', id: 'token', autocomplete: 'off' });
-  const dialog = open('Who are you?',
-    h('p', {}, 'This cluster wants a client certificate, which your browser shows, or a token. "leasenode cert token NAME" makes one.'),
+  const dialog = open('Authenticate',
+    h('p', {}, 'Use a client certificate installed in your browser, or enter a token. To create a token, run "leasenode cert token NAME".'),
     h('form', { submit: (event) => { event.preventDefault(); use(input.value.trim()); } },
       h('label', { for: 'token' }, 'Token'), input,
-      h('p', { class: 'note' }, 'It is kept in this tab only, until you close it.'),
-      h('div', { class: 'buttons' }, hasToken() ? button('Forget it', () => use('')) : null, button('Cancel', () => dialog.close()), h('button', { class: 'primary' }, 'Use it'))));
+      h('p', { class: 'note' }, 'The token is stored only in this tab, until you close it.'),
+      h('div', { class: 'buttons' }, hasToken() ? button('Clear token', () => use('')) : null, button('Cancel', () => dialog.close()), h('button', { class: 'primary' }, 'Use token'))));
   input.focus();
 }
 
-/** Shows the keys that the page knows. */
+/** Shows the keyboard shortcuts. */
 export function showHelp(onToken) {
-  const keys = [['/', 'find a key, an owner or an attribute'], ['↑ ↓ or k j', 'go through the table'], ['Enter', 'open the story of a key'], ['Esc', 'close it'], ['1 2 3 4', 'leases, activity, cluster, rejections'], ['?', 'this list']];
-  const dialog = open('Keys',
+  const keys = [['/', 'find a key, an owner or an attribute'], ['↑ ↓ or k j', 'move between rows'], ['Enter', 'open key details'], ['Esc', 'close key details'], ['1 2 3 4', 'leases, activity, cluster, rejections'], ['?', 'show this help']];
+  const dialog = open('Keyboard shortcuts',
     h('dl', { class: 'keys' }, keys.map(([key, what]) => [h('dt', {}, h('kbd', {}, key)), h('dd', {}, what)])),
     h('div', { class: 'buttons' }, button('Token…', () => { dialog.close(); onToken(); }), button('Close', () => dialog.close(), 'primary')));
 }

@@ -1,8 +1,8 @@
-// Elements, made without parsing HTML: whatever a key, an owner or an attribute has in it is text.
+// DOM helpers. They never parse HTML, so keys, owners and attributes cannot inject markup.
 
 /**
- * Makes an element. In attributes, a function is a listener, and true and false set and leave out
- * an attribute. Children are elements and texts; null is left out.
+ * Creates an element. In attributes, a function adds a listener and a boolean toggles the
+ * attribute. Children are elements or strings; null is skipped.
  */
 export function h(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
@@ -17,12 +17,12 @@ export function h(tag, attributes = {}, ...children) {
 
 const given = (children) => children.flat(Infinity).filter((child) => child !== null && child !== undefined);
 
-/** Sets the text of an element, if it is another one: what stays the same is not drawn again. */
+/** Sets the text of an element if it has changed, to avoid a repaint. */
 export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-/** Replaces the children of an element by those that children returns, unless signature is that of the last time. */
+/** Replaces the children of element with children(), unless signature is unchanged. */
 export function replaceIfChanged(element, signature, children) {
   if (element.signature === signature) return;
   element.signature = signature;

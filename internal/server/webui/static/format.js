@@ -1,6 +1,6 @@
-// Numbers and times, for people to read.
+// Formatting of numbers and times.
 
-/** A length of time: "7.2 s", "42 s", "3 m 20 s", "2 h 5 m", "3 d 4 h". */
+/** Formats a duration: "7.2 s", "42 s", "3 m 20 s", "2 h 5 m", "3 d 4 h". */
 export function duration(ms) {
   if (ms < 9950) return `${(Math.max(ms, 0) / 1000).toFixed(1)} s`;
   const seconds = Math.round(ms / 1000);
@@ -11,7 +11,7 @@ export function duration(ms) {
   return `${Math.floor(seconds / large)} ${largeName}${rest > 0 ? ` ${rest} ${smallName}` : ''}`;
 }
 
-/** A length of time that may be very short: "12 ms", or as duration. */
+/** Like duration, but in milliseconds below one second: "12 ms". */
 export function span(ms) {
   return ms < 1000 ? `${Math.max(Math.round(ms), 0)} ms` : duration(ms);
 }
@@ -26,7 +26,7 @@ export function counted(n, one, many = `${one}s`) {
   return `${count(n)} ${n === 1 ? one : many}`;
 }
 
-/** A time of day that the cluster has told, in the time zone of the reader; with the day if it is another. */
+/** Formats a wall-clock time in the local time zone, with the date unless it is today. */
 export function timeOfDay(wallTime) {
   const time = new Date(wallTime);
   if (wallTime === '' || Number.isNaN(time.getTime())) return '';

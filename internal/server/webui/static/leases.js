@@ -1,26 +1,26 @@
-// What the cluster has told about its leases, and how old that is.
+// The local copy of the leases, and its age.
 import { get } from './api.js';
 import { Rows } from './rows.js';
 import { Watch } from './watch.js';
 
-/** A message comes every 5 seconds at least: what is older than this may not be so any more. */
+/** The age at which data is stale. A watch sends a message at least every 5 seconds. */
 export const STALE_MS = 7000;
 
 /** With more leases than this, renewals are not watched: they would be most of the traffic. */
 const MAX_RENEWED = 20_000;
 
-/** The pause before a page of leases is requested again. */
+/** The backoff after a failed page request. */
 const RETRY_MS = 2000;
 
-/** No more leases than this are kept. */
+/** The maximum number of leases in memory. */
 export const MAX_LEASES = 250_000;
 
-/** How long a lease that is over stays in the list, so that one sees who is next. */
+/** How long an ended lease stays in the list, so that a handoff is visible. */
 const LINGER_MS = 5000;
 
 /**
- * The cluster clock, reckoned from the latest message. Its age counts by both clocks of the browser:
- * one stands still while the machine sleeps, and the other can be set back.
+ * The cluster clock, extrapolated from the latest message. Its age uses both browser clocks,
+ * because the monotonic one stops during sleep and the wall clock can jump back.
  */
 export class ClusterClock {
   #base = 0;
@@ -43,16 +43,16 @@ export class ClusterClock {
 }
 
 /**
- * The leases under a prefix, or that of one key. It calls onEvents(events) with what happens, and
- * onChange() whenever something is new. In an event, before is the owner before it.
+ * The leases under a prefix, or of one key. It calls onEvents(events) for new events, and
+ * onChange() after any change. event.before is the previous owner.
  */
 export class Leases {
   clock = new ClusterClock();
   /** Whether there was a complete listing. */
   isListed = false;
-  /** Whether the ends of leases are followed. Without it, a lease is held until its end is told. */
+  /** Whether renewals are watched. If not, a lease counts as held until an event ends it. */
   hasRenewals = true;
-  /** Why nothing new comes; undefined while it does, else an error or null. */
+  /** Why the watch is interrupted: an error or null. undefined while it works. */
   interruption = undefined;
   position = '';
   #rows = new Rows();
@@ -166,7 +166,7 @@ export class Leases {
     this.isListed = true;
   }
 
-  /** Keeps a record as it was at an instant of the cluster clock; event is undefined in a listing. */
+  /** Stores a record as of atMs on the cluster clock. event is undefined in a listing. */
   #put(rows, record, atMs, event) {
     const old = rows.get(record.key);
     if (record.epoch === '0') {
@@ -188,7 +188,7 @@ export class Leases {
     });
   }
 
-  /** All rows that are to be seen, in the order of their keys. Those that are over for long are forgotten. */
+  /** Returns the visible rows in key order, and deletes those that ended over LINGER_MS ago. */
   visible() {
     const since = performance.now() - LINGER_MS;
     return this.#rows.inOrder().filter((row) => {
@@ -198,7 +198,7 @@ export class Leases {
     });
   }
 
-  /** How long a lease has to go, in milliseconds; null if that is not followed. */
+  /** The time left on a lease in milliseconds; null if unknown. */
   left(row) {
     if (row.endedAt !== undefined) return 0;
     if (!this.hasRenewals && !row.evicted) return null; // it may have been renewed

@@ -1,14 +1,14 @@
-// Who owns what: by key, by prefix or by owner.
+// The leases view: by key, prefix or owner.
 import { h, setText } from './dom.js';
 import { count, counted, duration } from './format.js';
 import { MAX_LEASES } from './leases.js';
 import { adjust, go, route } from './route.js';
 import { Table } from './table.js';
 
-/** Whose owner has missed a renewal: holders renew when a third of the ttl has passed. */
+/** With this fraction of the TTL left, a renewal is overdue: holders renew after a third. */
 const SOON = 1 / 2;
 
-/** A lease without a renewal so far is over soon from here, whatever its TTL. */
+/** With this much time left, a lease not seen to renew is expiring, regardless of its TTL. */
 const SOON_MS = 3000;
 
 function isSoon(leases, row) {
@@ -67,7 +67,7 @@ const textCell = (read) => ({ fill: (cell, row) => setText(cell, read(row)) });
 
 const attributesText = (attributes) => Object.entries(attributes).map(([name, value]) => `${name}=${value}`).join('  ');
 
-/** What groups rows, by the name that the address has for it. */
+/** The groupings, by the route's "by" parameter. */
 const groupings = {
   prefixes: {
     title: 'Prefix', other: ['Owners', (row) => row.owner],
@@ -80,7 +80,7 @@ const groupings = {
   },
 };
 
-/** The groups of rows, the largest first. The share of each is that of the largest. */
+/** Groups rows, largest first. share is relative to the largest group. */
 function grouped(rows, grouping, leases, prefix) {
   const groups = new Map();
   for (const row of rows) {
@@ -96,7 +96,7 @@ function grouped(rows, grouping, leases, prefix) {
   return sorted;
 }
 
-/** The rows that a text finds. "owner:NAME" finds the leases of exactly that owner. */
+/** Filters rows by a search text. "owner:NAME" matches that owner exactly. */
 function found(rows, find) {
   if (find === '') return rows;
   if (find.startsWith('owner:')) return rows.filter((row) => row.owner === find.slice('owner:'.length));
@@ -107,7 +107,7 @@ function found(rows, find) {
   });
 }
 
-/** A choice among a few: radio buttons that look like one control. */
+/** A segmented control made of radio buttons. */
 export function choice(label, name, options, onChange) {
   const inputs = options.map(([value, text, title]) => h('label', { title },
     h('input', { type: 'radio', name, value, change: () => onChange(value) }), h('span', {}, text)));
@@ -116,7 +116,7 @@ export function choice(label, name, options, onChange) {
   return { element, set };
 }
 
-/** The view. leases() returns the present Leases. */
+/** The view. leases() returns the current Leases. */
 export class LeasesView {
   element;
   #leases;
@@ -126,9 +126,9 @@ export class LeasesView {
   #status = h('p', { class: 'count' });
   #empty = h('div', { class: 'empty', hidden: true });
   #find = h('input', { type: 'search', id: 'find', placeholder: matchMedia('(max-width: 900px)').matches ? 'Find' : 'Find a key, owner or attribute', 'aria-label': 'Find a key, an owner or an attribute', spellcheck: 'false', autocomplete: 'off', input: () => adjust({ find: this.#find.value }), keydown: (event) => this.#press(event) });
-  #prefix = h('input', { type: 'search', id: 'prefix', placeholder: 'Prefix', 'aria-label': 'Prefix of the keys', spellcheck: 'false', autocomplete: 'off', change: () => go({ prefix: this.#prefix.value }) });
+  #prefix = h('input', { type: 'search', id: 'prefix', placeholder: 'Prefix', 'aria-label': 'Key prefix', spellcheck: 'false', autocomplete: 'off', change: () => go({ prefix: this.#prefix.value }) });
   #bySwitch = choice('Group by', 'by', [['', 'Keys'], ['prefixes', 'Prefixes'], ['owners', 'Owners']], (by) => go({ by }));
-  #showSwitch = choice('Show', 'show', [['', 'Held'], ['soon', 'Soon over', 'Whose owner has missed a renewal, or was evicted'], ['all', 'Free, too']], (show) => go({ show }));
+  #showSwitch = choice('Show', 'show', [['', 'Held'], ['soon', 'Expiring', 'Leases with an overdue renewal, and evicted leases'], ['all', 'All']], (show) => go({ show }));
 
   constructor(leases) {
     this.#leases = leases;
@@ -140,10 +140,10 @@ export class LeasesView {
 
   close() { this.#table?.close(); }
 
-  /** Draws what changes by itself: the time that is left. */
+  /** Redraws the countdowns. */
   tick() { this.#table?.draw(); }
 
-  /** Shows the present leases as the address wants them. */
+  /** Renders the leases for the current route. */
   update() {
     const { prefix, find, by, show, key } = route();
     if (this.#by !== by) this.#build(by);
@@ -154,7 +154,7 @@ export class LeasesView {
     const leases = this.#leases();
     let rows = found(leases.visible(), find);
     if (show === 'soon') rows = rows.filter((row) => isSoon(leases, row));
-    this.#tell(rows, leases);
+    this.#showCount(rows, leases);
     if (by in groupings) rows = grouped(rows, groupings[by], leases, prefix);
     else if (show === 'soon') rows.sort((a, b) => a.until - b.until);
     this.#explain(rows, leases);
@@ -192,17 +192,17 @@ export class LeasesView {
       columns: [
         { name: 'group', title: grouping.title, ...nameCell((group) => group.id) },
         { name: 'number', title: 'Leases', ...textCell((group) => count(group.leases)) },
-        { name: 'share', title: 'Compared', make: (cell) => cell.append(bar()), fill: (cell, group) => setBar(cell.firstChild, group.share) },
+        { name: 'share', title: 'Relative size', make: (cell) => cell.append(bar()), fill: (cell, group) => setBar(cell.firstChild, group.share) },
         { name: 'number others', title: grouping.other[0], ...textCell((group) => count(group.others.size)) },
-        { name: 'number late', title: 'Soon over', ...textCell((group) => (group.soon > 0 ? count(group.soon) : '–')) },
+        { name: 'number late', title: 'Expiring', ...textCell((group) => (group.soon > 0 ? count(group.soon) : '–')) },
       ],
     });
   }
 
-  #tell(rows, leases) {
-    let text = leases.isListed ? counted(rows.length, 'lease') : `reading, ${counted(rows.length, 'lease')} so far`;
-    if (leases.isFull) text += `, the first ${count(MAX_LEASES)} only: give a prefix`;
-    else if (!leases.hasRenewals) text += '; for the time left, give a prefix';
+  #showCount(rows, leases) {
+    let text = leases.isListed ? counted(rows.length, 'lease') : `loading, ${counted(rows.length, 'lease')} so far`;
+    if (leases.isFull) text += `, the first ${count(MAX_LEASES)} only: filter by prefix`;
+    else if (!leases.hasRenewals) text += '; filter by prefix to see the time left';
     setText(this.#status, text);
   }
 
@@ -211,9 +211,9 @@ export class LeasesView {
     if (this.#empty.hidden) return;
     const { find, prefix, show } = route();
     const key = find || prefix;
-    if (key === '' && show === 'soon') this.#empty.replaceChildren(h('p', {}, 'All owners renew in time.'));
-    else if (key === '') this.#empty.replaceChildren(h('p', {}, 'Nobody holds a lease. Take one:'), h('pre', {}, 'leasenode acquire orders/7 --owner worker-1 --ttl 1m'));
-    else this.#empty.replaceChildren(h('p', {}, 'No lease is like that.'), h('p', {}, h('button', { type: 'button', click: () => go({ key }) }, `Open the story of the key ${key}`)));
+    if (key === '' && show === 'soon') this.#empty.replaceChildren(h('p', {}, 'No leases are about to expire.'));
+    else if (key === '') this.#empty.replaceChildren(h('p', {}, 'No leases are held. To acquire one, run:'), h('pre', {}, 'leasenode acquire orders/7 --owner worker-1 --ttl 1m'));
+    else this.#empty.replaceChildren(h('p', {}, 'No matching leases.'), h('p', {}, h('button', { type: 'button', click: () => go({ key }) }, `Show details for key ${key}`)));
   }
 
   #press(event) {

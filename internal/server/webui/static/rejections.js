@@ -1,4 +1,4 @@
-// The calls that the nodes have refused lately.
+// The rejections view: recently rejected calls.
 import { get, Rejection } from './api.js';
 import { h, setText } from './dom.js';
 import { count, counted, timeOfDay } from './format.js';
@@ -6,7 +6,7 @@ import { keyCell, nameCell } from './leasesview.js';
 import { go, route } from './route.js';
 import { Table } from './table.js';
 
-/** How often they are read. No watch tells of them. */
+/** The polling interval. Rejections cannot be watched. */
 const READ_MS = 2000;
 
 /** How many are shown. */
@@ -18,14 +18,14 @@ export class RejectionsView {
   element;
   #rows = [];
   #readAt = 0; // when to read next; Infinity during a read
-  #count = h('p', { class: 'count' }, 'Reading.');
-  #empty = h('div', { class: 'empty', hidden: true }, h('p', {}, 'No call was refused lately.'));
+  #count = h('p', { class: 'count' }, 'Loading…');
+  #empty = h('div', { class: 'empty', hidden: true }, h('p', {}, 'No recent rejections.'));
   #table = new Table({
     label: 'Rejected calls', kind: 'by-rejection', open: (row) => go({ key: row.key }),
     columns: [
       { name: 'time', title: 'Latest', fill: (cell, row) => setText(cell, timeOfDay(row.wall_time)) },
       { name: 'key', title: 'Key', ...keyCell },
-      { name: 'owner', title: 'Asked by', ...nameCell((row) => row.owner) },
+      { name: 'owner', title: 'Requested by', ...nameCell((row) => row.owner) },
       { name: 'event', title: 'Rejection', fill: (cell, row) => setText(cell, describe(row)) },
       { name: 'via', title: 'Node', fill: (cell, row) => setText(cell, row.node) },
     ],
@@ -53,10 +53,10 @@ export class RejectionsView {
       this.#rows = rejections.map((r) => ({ ...r, id: JSON.stringify([r.node, r.op, r.key, r.owner, r.reason]) }));
       this.#empty.hidden = rejections.length > 0;
       const scope = prefix === '' ? '' : ` under ${prefix}`;
-      setText(this.#count, counted(rejections.length, 'recent rejection') + scope + (missing.length > 0 ? `; no answer from ${missing.join(', ')}` : ''));
+      setText(this.#count, counted(rejections.length, 'recent rejection') + scope + (missing.length > 0 ? `; no response from ${missing.join(', ')}` : ''));
     } catch (error) {
       this.#empty.hidden = true;
-      setText(this.#count, `Not up to date: ${error instanceof Rejection ? error.message : 'the node does not answer'}`);
+      setText(this.#count, `Refresh failed: ${error instanceof Rejection ? error.message : 'the node is not responding'}`);
     }
     this.#readAt = performance.now() + READ_MS;
     this.update();

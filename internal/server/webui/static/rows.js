@@ -1,4 +1,4 @@
-// Rows in the order of their keys, when there are 100,000 of them and some change all the time.
+// A sorted collection that stays fast with 100,000 changing rows.
 
 const byKey = (a, b) => (a.key < b.key ? -1 : 1);
 

@@ -1,4 +1,4 @@
-// A table that draws only the rows that can be seen: 100,000 rows scroll as ten do.
+// A virtualized table, which renders only the visible rows.
 import { h } from './dom.js';
 
 /** Rows drawn above and below what is seen, so that scrolling does not show gaps. */
@@ -7,9 +7,9 @@ const MARGIN = 6;
 let tables = 0;
 
 /**
- * A table of rows {id, ...}. A column is {name, title, make(cell), fill(cell, row)}: make prepares a
- * cell once, and fill has it show a row, again and again. open(row) is called for a click and for
- * Enter. mark(row) returns the class of a row.
+ * A table of rows {id, ...}. A column is {name, title, make(cell), fill(cell, row)}: make
+ * initializes a cell once, and fill renders a row into it. A click or Enter calls open(row).
+ * mark(row) returns the CSS class of a row.
  */
 export class Table {
   element;
@@ -53,7 +53,7 @@ export class Table {
     this.draw();
   }
 
-  /** Draws what can be seen, with the next frame. */
+  /** Renders the visible rows in the next frame. */
   draw() {
     cancelAnimationFrame(this.#frame);
     this.#frame = requestAnimationFrame(() => this.#draw());
@@ -116,7 +116,7 @@ export class Table {
   }
 
   #choose(row) {
-    if (String(getSelection()) !== '') return; // somebody copies a key
+    if (String(getSelection()) !== '') return; // the user is selecting text
     this.#activeId = row.id;
     this.#open(row);
   }
@@ -132,13 +132,13 @@ export class Table {
     event.preventDefault();
   }
 
-  /** Makes a row the active one, and has it seen. */
+  /** Activates a row and scrolls it into view. */
   #move(index) {
     this.#activeId = this.#rows[index].id;
     const top = index * this.#height;
-    const room = this.element.clientHeight - this.#body.offsetTop - this.#height;
+    const visibleHeight = this.element.clientHeight - this.#body.offsetTop - this.#height;
     if (top < this.element.scrollTop) this.element.scrollTop = top;
-    else if (top > this.element.scrollTop + room) this.element.scrollTop = top - room;
+    else if (top > this.element.scrollTop + visibleHeight) this.element.scrollTop = top - visibleHeight;
     this.draw();
   }
 }

@@ -1,22 +1,22 @@
 // A watch: server-sent events, read with fetch, because an EventSource cannot send a token.
 import { get, identity, query, Rejection, rejectionOf } from './api.js';
 
-/** A message comes every 5 seconds at least. Without one for so long, the connection is dead. */
+/** The silence after which a connection counts as dead. A message is due every 5 seconds. */
 const SILENCE_MS = 10_000;
 
-/** How long until the next try, at first and at most. */
+/** The initial and maximum backoff. */
 const RETRY_MS = [250, 2000];
 
-/** The leader writes the cluster clock into the log at least so often while leases are held. */
+/** The longest interval between clock entries in the log while leases are held. */
 const TICK_MS = 2000;
 
 /**
- * How long a page that nobody sees goes on watching. A browser has 6 connections to a host, and
- * each watch takes one: hidden tabs would have the visible one wait.
+ * How long a hidden tab continues to watch. A browser allows 6 connections per host and each watch
+ * takes one, so hidden tabs could block the visible one.
  */
 const HIDDEN_MS = 10_000;
 
-/** Nothing has come for SILENCE_MS, although the connection has not failed. */
+/** The connection is open, but nothing has arrived for SILENCE_MS. */
 export class Silence extends Error {}
 
 /** Yields the events of a stream as {type, id, data}. */
@@ -41,12 +41,10 @@ async function* eventsOf(body) {
 }
 
 /**
- * Watches until close, through the loss of connections, leaders and nodes.
- *
- * It calls onMessage(message, isCurrent) with each message: isCurrent is false while the watch
- * catches up with what has happened since it was interrupted. It calls onInterrupted(error) when
- * the watch does not work, with a Rejection, a Silence, the error of fetch, or null if the node has
- * ended it. After a rejection that is final it does not try again; restart does.
+ * A watch that reconnects until it is closed. It calls onMessage(message, isCurrent) for each
+ * message; isCurrent is false while it catches up after an interruption. On failure it calls
+ * onInterrupted(error) with a Rejection, a Silence, the error of fetch, or null if the node ended
+ * the stream. After a final rejection it waits for restart.
  */
 export class Watch {
   #parameters;
@@ -59,10 +57,10 @@ export class Watch {
   #followVisibility = () => {
     clearTimeout(this.#hideTimer);
     if (document.hidden) this.#hideTimer = setTimeout(() => this.#connection.abort('hidden'), HIDDEN_MS);
-    else this.restart(); // what waits in the connection of a tab that has slept is old
+    else this.restart(); // messages buffered while the tab slept are stale
   };
 
-  /** position is that of an earlier watch to go on after; empty to begin now. */
+  /** position is where to resume; empty to start now. */
   constructor(parameters, handlers, position = '') {
     this.#parameters = parameters;
     this.#handlers = handlers;
@@ -71,7 +69,7 @@ export class Watch {
     this.#run();
   }
 
-  /** Connects again, and goes on where it was; with other parameters if some are given. */
+  /** Reconnects and resumes, optionally with changed parameters. */
   restart(parameters = {}) {
     this.#parameters = { ...this.#parameters, ...parameters };
     this.#connection.abort('restarted');
@@ -86,25 +84,25 @@ export class Watch {
   }
 
   async #run() {
-    let tries = 0;
+    let attempts = 0;
     while (!this.#isClosed) {
       this.#connection = new AbortController();
       const { signal } = this.#connection;
       let error = null;
       try {
-        await this.#follow(signal, () => { tries = 0; });
+        await this.#follow(signal, () => { attempts = 0; });
       } catch (e) {
         error = signal.reason instanceof Silence ? signal.reason : e;
       }
       if (signal.reason === 'restarted') continue;
       if (signal.reason !== 'hidden') this.#handlers.onInterrupted(error);
       const waits = signal.reason === 'hidden' || (error instanceof Rejection && error.isFinal);
-      await this.#pause(waits ? null : Math.min(RETRY_MS[0] * 2 ** tries++, RETRY_MS[1]));
+      await this.#sleep(waits ? null : Math.min(RETRY_MS[0] * 2 ** attempts++, RETRY_MS[1]));
     }
   }
 
-  /** Waits for so long, or for restart. */
-  #pause(ms) {
+  /** Waits for ms (forever if null), or until restart. */
+  #sleep(ms) {
     return new Promise((resolve) => {
       this.#wake = resolve;
       if (ms !== null) setTimeout(resolve, ms);
@@ -118,7 +116,7 @@ export class Watch {
     const listen = () => {
       heardAt = Date.now();
       clearTimeout(silence);
-      silence = setTimeout(() => this.#connection.abort(new Silence('Nothing comes from the node.')), SILENCE_MS);
+      silence = setTimeout(() => this.#connection.abort(new Silence('The node is not responding.')), SILENCE_MS);
     };
     listen();
     try {
@@ -128,7 +126,7 @@ export class Watch {
       const response = await fetch(url, { headers: identity(), cache: 'no-store', signal });
       if (!response.ok) throw await rejectionOf(response);
       for await (const event of eventsOf(response.body)) {
-        // Timers stand still while a machine sleeps. What has waited in the connection is old then.
+        // Timers stop during system sleep, after which buffered messages are stale.
         if (Date.now() - heardAt > SILENCE_MS) this.restart();
         if (signal.aborted) return;
         listen();
@@ -147,7 +145,7 @@ export class Watch {
   /** The cluster clock, read from the leader. */
   async #clusterClock() {
     const { key = '', prefix = '' } = this.#parameters;
-    const answer = key === '' ? await get('v1/leases', { prefix, page_size: 1 }) : await get('v1/lease', { key });
-    return answer.now_ms;
+    const result = key === '' ? await get('v1/leases', { prefix, page_size: 1 }) : await get('v1/lease', { key });
+    return result.now_ms;
   }
 }

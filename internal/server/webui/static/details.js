@@ -1,17 +1,17 @@
-// The story of one key: who holds it, who waits for it, and who had it before.
+// The details panel of a key: its owner, wait queue and previous epochs.
 import { get, post } from './api.js';
-import { ask } from './dialog.js';
+import { confirmAction } from './dialog.js';
 import { h, replaceIfChanged, setText } from './dom.js';
 import { count, duration, span, timeOfDay } from './format.js';
 import { Leases } from './leases.js';
 
-/** How often the line of those who wait is read. Nothing tells when it changes. */
+/** The polling interval of the wait queue, which cannot be watched. */
 const WAITERS_MS = 2000;
 
 /** How an epoch ended, by the last operation in it. */
 const endings = { release: 'released', evict: 'evicted', retire: 'retired', restore: 'restored from a backup' };
 
-/** The epochs of a history, the latest first: {epoch, owner, since, atMs, end, endMs, by, floor}. */
+/** Groups history entries by epoch, newest first: {epoch, owner, since, atMs, end, endMs, by, isForgotten}. */
 export function epochsOf(entries) {
   const epochs = new Map();
   for (const entry of entries) {
@@ -24,8 +24,8 @@ export function epochsOf(entries) {
   return [...epochs.values()].reverse();
 }
 
-export class Story {
-  element = h('div', { class: 'story' });
+export class Details {
+  element = h('div', { class: 'details' });
   #key;
   #leases;
   #epochs = null;
@@ -34,7 +34,7 @@ export class Story {
   #wasInterrupted = false;
   #now = h('div', { class: 'now' });
   #facts = h('dl', { class: 'facts' });
-  #line = h('div', {});
+  #queue = h('div', {});
   #past = h('div', {});
   #actions = h('div', { class: 'buttons' });
 
@@ -42,7 +42,7 @@ export class Story {
     this.#key = key;
     this.element.append(
       h('div', { class: 'title' }, h('h2', { tabindex: -1 }, key), h('button', { type: 'button', class: 'quiet', 'aria-label': 'Close', title: 'Close (Esc)', click: close }, '×')),
-      this.#now, this.#actions, this.#facts, h('h3', {}, 'Who waits'), this.#line, h('h3', {}, 'Epochs'), this.#past);
+      this.#now, this.#actions, this.#facts, h('h3', {}, 'Wait queue'), this.#queue, h('h3', {}, 'Epochs'), this.#past);
     this.#leases = new Leases({ key, withFree: true }, {
       onEvents: (events) => { if (events.some(({ event }) => event !== 'renewed')) this.#read(); },
       onChange: () => this.#follow(),
@@ -60,7 +60,7 @@ export class Story {
     this.#leases.close();
   }
 
-  /** Shows what is new, and reads all again after an interruption: a new listing tells no events. */
+  /** Renders changes. After an interruption it reloads everything, because a new listing has no events. */
   #follow() {
     const isInterrupted = this.#leases.interruption !== undefined;
     if (this.#wasInterrupted && !isInterrupted) this.#read();
@@ -74,7 +74,7 @@ export class Story {
   }
 
   #readWaiters() {
-    get('v1/waiters', { key: this.#key }).then((answer) => { this.#waiters = answer; this.tick(); }, () => { this.#waiters = null; this.tick(); });
+    get('v1/waiters', { key: this.#key }).then((result) => { this.#waiters = result; this.tick(); }, () => { this.#waiters = null; this.tick(); });
   }
 
   /** Shows what is known now. */
@@ -82,7 +82,7 @@ export class Story {
     const row = this.#leases.get(this.#key);
     this.#showNow(row);
     this.#showFacts(row);
-    this.#showLine();
+    this.#showQueue();
     this.#showPast(row);
   }
 
@@ -92,10 +92,10 @@ export class Story {
     const isHeld = row !== undefined && row.endedAt === undefined;
     const age = clock.isStale ? ` ${duration(clock.age)} ago` : '';
     this.#now.className = `now${isHeld ? ' held' : ''}${clock.isStale ? ' stale' : ''}`;
-    let [who, how] = ['Free', row === undefined ? 'Nobody has held it, or it was retired.' : `${row.owner} was the last to hold it.`];
-    if (!isListed) [who, how] = ['…', interruption ? interruption.message : 'Reading.'];
-    else if (isHeld) [who, how] = [row.owner, `${clock.isStale ? `held it${age}, and had` : 'holds it, and has'} ${duration(left)} left${row.evicted ? '; evicted, so it cannot renew' : ''}.`];
-    else if (clock.isStale) how = `That was${age}.`;
+    let [who, how] = ['Free', row === undefined ? 'Never acquired, or retired.' : `Last held by ${row.owner}.`];
+    if (!isListed) [who, how] = ['…', interruption ? interruption.message : 'Loading…'];
+    else if (isHeld) [who, how] = [row.owner, `${clock.isStale ? `held the lease${age}, with` : 'holds the lease, with'} ${duration(left)} left${row.evicted ? '; evicted, so it cannot renew' : ''}.`];
+    else if (clock.isStale) how = `As of${age}.`;
     replaceIfChanged(this.#now, `${who}\n${how}`, () => [h('strong', {}, who), h('span', {}, how)]);
     const canEvict = isHeld && !row.evicted && !clock.isStale;
     replaceIfChanged(this.#actions, String(canEvict), () => (canEvict ? [h('button', { type: 'button', click: () => this.#evict() }, 'Evict…')] : []));
@@ -106,14 +106,14 @@ export class Story {
     replaceIfChanged(this.#facts, JSON.stringify(facts), () => facts.map(([name, value]) => [h('dt', {}, name), h('dd', {}, value)]));
   }
 
-  #showLine() {
+  #showQueue() {
     const { total = 0, waiters = [] } = this.#waiters ?? {};
-    replaceIfChanged(this.#line, JSON.stringify(this.#waiters), () => {
-      if (this.#waiters === null) return [h('p', { class: 'note' }, 'Not known now.')];
-      if (total === 0) return [h('p', { class: 'note' }, 'Nobody.')];
+    replaceIfChanged(this.#queue, JSON.stringify(this.#waiters), () => {
+      if (this.#waiters === null) return [h('p', { class: 'note' }, 'Unavailable.')];
+      if (total === 0) return [h('p', { class: 'note' }, 'No waiters.')];
       const items = waiters.map((w) => h('li', { value: w.position }, h('span', { class: 'owner' }, w.owner),
-        h('span', { class: 'note' }, `for ${duration(w.waited_ms)}${w.absent ? ', not heard of now' : ''}`)));
-      return [h('ol', { class: 'line' }, items), total > waiters.length ? h('p', { class: 'note' }, `and ${count(total - waiters.length)} more`) : null];
+        h('span', { class: 'note' }, `for ${duration(w.waited_ms)}${w.absent ? ', not polling' : ''}`)));
+      return [h('ol', { class: 'queue' }, items), total > waiters.length ? h('p', { class: 'note' }, `and ${count(total - waiters.length)} more`) : null];
     });
   }
 
@@ -123,25 +123,25 @@ export class Story {
     const rows = epochs.map((e, i) => {
       const isPresent = isHeld && e.epoch === row.epoch;
       const next = epochs[i - 1];
-      let end = e.end || (next || !isHeld ? 'ran out' : '');
-      if (isPresent) end = e.end === 'evicted' ? 'evicted' : this.#leases.clock.isStale ? 'held it' : 'holds it';
+      let end = e.end || (next || !isHeld ? 'expired' : '');
+      if (isPresent) end = e.end === 'evicted' ? 'evicted' : this.#leases.clock.isStale ? 'last known' : 'current';
       if (e.by) end += ` by ${e.by}`;
       if (e.isForgotten) end += ', state erased';
       return [e.epoch, e.owner, timeOfDay(e.since), e.endMs !== null && e.atMs !== null && !isPresent ? span(e.endMs - e.atMs) : '', end];
     });
     replaceIfChanged(this.#past, JSON.stringify(rows), () => {
-      if (rows.length === 0) return [h('p', { class: 'note' }, 'None is known.')];
-      const head = ['Epoch', 'Owner', 'Since', 'For', 'End'].map((title) => h('th', { scope: 'col' }, title));
+      if (rows.length === 0) return [h('p', { class: 'note' }, 'No history.')];
+      const head = ['Epoch', 'Owner', 'Acquired', 'Held for', 'Status'].map((title) => h('th', { scope: 'col' }, title));
       return [h('table', { class: 'epochs' }, h('thead', {}, h('tr', {}, head)), h('tbody', {}, rows.map((cells) => h('tr', {}, cells.map((text) => h('td', {}, text))))))];
     });
   }
 
   #evict() {
     const { owner, epoch } = this.#leases.get(this.#key);
-    const evict = (now) => () => post('v1/evict', { key: this.#key, epoch, now, by: 'web page' });
-    ask('Evict the owner?', `${owner} holds ${this.#key} at epoch ${epoch}. It loses the lease either way.`, [
-      { label: 'Let the lease run out', detail: `${owner} cannot renew it any more, and stops by itself. Nobody else gets the key before. There are never two owners.`, confirm: 'Evict', act: evict(false), isDangerous: true },
-      { label: 'End it at once', detail: `Somebody else can have the key now, while ${owner} may still act for it. Only the epoch protects what both write to.`, confirm: 'Evict at once', act: evict(true), isDangerous: true },
+    const evict = (now) => () => post('v1/evict', { key: this.#key, epoch, now, by: 'web UI' });
+    confirmAction('Evict the owner?', `${owner} holds ${this.#key} at epoch ${epoch}. It loses the lease either way.`, [
+      { label: 'Let the lease expire', detail: `${owner} can no longer renew. The key becomes free when the lease expires. There are never two owners.`, confirm: 'Evict', act: evict(false), isDangerous: true },
+      { label: 'End the lease immediately', detail: `Another owner can acquire the key while ${owner} may still be working on it. Only fencing by epoch protects shared resources.`, confirm: 'Evict now', act: evict(true), isDangerous: true },
     ]);
   }
 }
