@@ -15,11 +15,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// After an attempt that the cluster could not answer, a waiting acquire pauses for a random
-// time between these, so that not all waiters retry at once.
+// A waiting acquire backs off for a random time in this range while the cluster is unavailable, so
+// that waiters do not retry in lockstep.
 const (
-	minRetryPause = 250 * time.Millisecond
-	maxRetryPause = time.Second
+	minRetryBackoff = 250 * time.Millisecond
+	maxRetryBackoff = time.Second
 )
 
 const defaultTTL = 10 * time.Second
@@ -29,29 +29,27 @@ func (a *app) acquireCommand() *cobra.Command {
 	attrs := attributes{}
 	cmd := &cobra.Command{
 		Use:   "acquire KEY",
-		Short: "Acquire the lease of a key",
-		Long: `Acquire the lease of a key and print its epoch.
+		Short: "Acquire a lease on a key",
+		Long: `Acquire a lease on a key and print its epoch (fencing token). Pass the epoch to renew,
+to release, and to the resource that you write to, which should reject lower epochs.
 
-The lease is granted if the key has no lease: it was never granted, was released, or
-has expired. While the key is held, by you too, the exit code is 3. With --wait, the
-command waits in line (FIFO) for up to that time, and prints the holder on standard
-error. Renew and release need the epoch, and the resource that you write to should
-refuse a lower one. Use "renew" before the lease expires to extend it.
+If the key is held, even by the same owner, the exit code is 3. Use --wait to join the
+key's FIFO wait queue instead.
 
-If no answer arrives (exit code 5), you may be the owner without knowing it. The message
-then has a request id: repeat the command with --request-id to get the same grant, if
-there was one. Keep the id secret: whoever has it can take the grant.`,
+If the outcome is unknown (exit code 5), the lease may have been granted. Retry with the
+--request-id from the error message to recover it. Keep the ID secret: anyone who knows
+it can claim the grant.`,
 		Example: `  leasenode acquire orders/7 --owner worker-1
   leasenode acquire orders/7 --owner worker-2 --ttl 1m --wait 30s
   leasenode acquire orders/7 --owner worker-1 --attr addr=10.0.0.5:8080 --attr version=3`,
 		Args: oneKey,
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&call.req.Owner, "owner", "", "owner name shown to others")
-	flags.DurationVar(&call.req.TTL, "ttl", defaultTTL, "duration of the lease unless renewed: 100ms to 24h")
-	flags.DurationVar(&call.wait, "wait", 0, "maximum time to wait in line while the key is held")
-	flags.Var(attrs, "attr", "something to tell about the owner; can be repeated")
-	flags.StringVar(&call.req.RequestID, "request-id", "", "id of an earlier attempt, to get the same grant")
+	flags.StringVar(&call.req.Owner, "owner", "", "owner name")
+	flags.DurationVar(&call.req.TTL, "ttl", defaultTTL, "lease duration, 100ms to 24h")
+	flags.DurationVar(&call.wait, "wait", 0, "how long to wait if the key is held")
+	flags.Var(attrs, "attr", "attribute to attach to the lease (repeatable)")
+	flags.StringVar(&call.req.RequestID, "request-id", "", "request ID of the attempt to retry")
 	required(cmd, "owner")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		call.req.Key, call.req.Attributes = args[0], attrs
@@ -60,12 +58,13 @@ there was one. Keep the id secret: whoever has it can take the grant.`,
 	return cmd
 }
 
-// required marks flags that the command needs.
+// required marks flags as required.
 func required(cmd *cobra.Command, names ...string) {
 	for _, name := range names {
 		if err := cmd.MarkFlagRequired(name); err != nil {
 			panic(err) // a bug: the flag is not defined
 		}
+		cmd.Flags().Lookup(name).Usage += " (required)"
 	}
 }
 
@@ -75,12 +74,12 @@ type acquireCall struct {
 	req  lease.AcquireRequest
 	wait time.Duration
 
-	ownID bool // the request id was not given
+	ownID bool // the request ID was generated, not passed as a flag
 }
 
 func (q *acquireCall) run(ctx context.Context) error {
 	if q.wait < 0 {
-		return usagef("--wait is %v: it cannot be negative", q.wait)
+		return usagef("--wait must not be negative, got %v", q.wait)
 	}
 	if err := q.req.Mutation().Validate(); err != nil {
 		return err
@@ -102,7 +101,7 @@ func (q *acquireCall) run(ctx context.Context) error {
 			return &attemptError{requestID: q.req.RequestID, err: err}
 		}
 		if lease.CodeOf(err) == lease.CodeHeld && q.wait == 0 {
-			return fmt.Errorf("%w (--wait 1m waits for a minute)", err)
+			return fmt.Errorf("%w (use --wait to wait for it)", err)
 		}
 		if err != nil {
 			return err
@@ -111,8 +110,8 @@ func (q *acquireCall) run(ctx context.Context) error {
 	})
 }
 
-// interruptedError says that the user has ended the wait. That leaves the queue, but the key
-// may just have been granted.
+// interruptedError reports that the user interrupted the wait. The key may have been granted at the
+// same moment.
 type interruptedError struct {
 	key   string
 	cause error
@@ -120,13 +119,13 @@ type interruptedError struct {
 }
 
 func (e *interruptedError) Error() string {
-	return fmt.Sprintf("%v while waiting for %q, which may have been granted at that moment", e.cause, e.key)
+	return fmt.Sprintf("%v while waiting for %q; the lease may have been granted", e.cause, e.key)
 }
 
 func (e *interruptedError) Unwrap() error { return e.err }
 
-// acquire retries until the key is granted, --wait is over, or a retry is useless. All attempts
-// have one request id: if an earlier one was granted, a later one gets the same grant.
+// acquire retries until the key is granted, --wait expires or the error is permanent. Attempts
+// share a request ID, so a retry recovers a grant whose response was lost.
 func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Result, error) {
 	end := time.Now().Add(q.wait)
 	q.req.OnAttempt = lease.WaitObserver(func(held lease.HeldError) {
@@ -134,7 +133,7 @@ func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Resul
 	})
 	var err error
 	for {
-		result, latest := q.try(ctx, c, time.Until(end))
+		result, latest := q.attempt(ctx, c, time.Until(end))
 		err = lease.KeepUnknown(err, latest)
 		if err == nil || ctx.Err() != nil || !time.Now().Before(end) || !q.canRetry(latest) {
 			return result, err
@@ -142,16 +141,16 @@ func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Resul
 		select {
 		case <-ctx.Done():
 			return result, err
-		case <-time.After(min(retryPause(err), time.Until(end))):
+		case <-time.After(min(retryBackoff(err), time.Until(end))):
 		}
 	}
 }
 
-// try makes one attempt. It waits in line for at most left, and as long as one call can.
-func (q *acquireCall) try(ctx context.Context, c clusterClient, left time.Duration) (lease.Result, error) {
+// attempt sends one request, which waits for at most left or [lease.MaxWait].
+func (q *acquireCall) attempt(ctx context.Context, c clusterClient, left time.Duration) (lease.Result, error) {
 	req := q.req
 	req.Wait = min(max(left, 0), lease.MaxWait)
-	ctx, cancel := q.app.within(ctx, req.Wait)
+	ctx, cancel := q.app.withTimeout(ctx, req.Wait)
 	defer cancel()
 	result, err := c.Acquire(ctx, req)
 	return result, asUnknownOutcome(err)
@@ -163,28 +162,28 @@ func (q *acquireCall) canRetry(err error) bool {
 	case code == lease.CodeHeld:
 		return true
 	case code == lease.CodeLost && q.ownID:
-		// An earlier attempt was granted, its answer was lost, and the lease has ended. Its
-		// request id cannot be granted again.
+		// A previous attempt was granted, but the response was lost and the lease has ended. Its
+		// request ID cannot be reused.
 		q.req.RequestID = rand.Text()
 		return true
 	default:
-		return isUnanswered(err)
+		return isUnavailable(err)
 	}
 }
 
-// retryPause returns how long to wait after an attempt that ended with err: not at all if it
-// has waited in line.
-func retryPause(err error) time.Duration {
+// retryBackoff returns the delay after an attempt that failed with err. An attempt that already
+// waited in the queue needs none.
+func retryBackoff(err error) time.Duration {
 	if lease.CodeOf(err) == lease.CodeHeld {
 		return 0
 	}
-	return minRetryPause + mathrand.N(maxRetryPause-minRetryPause)
+	return minRetryBackoff + mathrand.N(maxRetryBackoff-minRetryBackoff)
 }
 
 // printGrant prints a grant, with the commands that its owner needs next.
 func (a *app) printGrant(w io.Writer, result lease.Result, ttl time.Duration) {
 	r := result.Record
-	fmt.Fprintf(w, "acquired %s: epoch %d, %s left\n\n", quote.Cell(r.Key), r.Epoch, length(result.Remaining))
-	fmt.Fprintf(w, "  renew it    %s\n", a.suggest("renew", r, "--ttl", brief(ttl)))
-	fmt.Fprintf(w, "  release it  %s\n", a.suggest("release", r, "--"+stoppedFlag))
+	fmt.Fprintf(w, "acquired %s: epoch %d, %s left\n\n", quote.Cell(r.Key), r.Epoch, roundedDuration(result.Remaining))
+	fmt.Fprintf(w, "  to renew:   %s\n", a.suggest("renew", r, "--ttl", exactDuration(ttl)))
+	fmt.Fprintf(w, "  to release: %s\n", a.suggest("release", r, "--"+stoppedFlag))
 }

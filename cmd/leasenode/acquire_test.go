@@ -31,8 +31,8 @@ func TestWaitUntilFree(t *testing.T) {
 		store := storeInBubble(t)
 		start := time.Now()
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "second", "--wait", "30s")
-		check(t, "code", got.code, exitDone)
-		check(t, "stderr", got.stderr, `waiting: "k" is held by "first" at epoch 1, for another 10s unless renewed; you are next`+"\n")
+		check(t, "code", got.code, exitOK)
+		check(t, "stderr", got.stderr, `waiting: "k" is held by "first" at epoch 1, for another 10s unless renewed; queue position 1`+"\n")
 		if took := time.Since(start); took < 10*time.Second || took > 10*time.Second+10*time.Millisecond {
 			t.Errorf("granted after %v: the lease ended after 10s", took)
 		}
@@ -64,7 +64,7 @@ func TestWaitThroughOutage(t *testing.T) {
 		store.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "second", "--wait", "30s", "--ttl", "1m", "-o", "json")
-		check(t, "code", got.code, exitDone)
+		check(t, "code", got.code, exitOK)
 		var r recordJSON
 		if err := json.Unmarshal([]byte(got.stdout), &r); err != nil {
 			t.Fatal(err)
@@ -82,7 +82,7 @@ func TestWaitBeyondLostGrant(t *testing.T) {
 		i := invocation{cluster: fakeCluster{Store: store}}
 		args := []string{"acquire", "k", "--owner", "o", "--ttl", "100ms", "--wait", "30s"}
 		got := i.run(args...)
-		check(t, "code", got.code, exitDone)
+		check(t, "code", got.code, exitOK)
 		if !strings.HasPrefix(got.stdout, "acquired k: epoch 2") {
 			t.Error(got.stdout)
 		}
@@ -93,7 +93,7 @@ func TestWaitBeyondLostGrant(t *testing.T) {
 }
 
 func TestUnknownNamesRequestID(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	faulty := leasetest.NewFaulty(store)
 	faulty.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 	i := invocation{cluster: fakeCluster{Store: faulty}}
@@ -108,7 +108,7 @@ func TestUnknownNamesRequestID(t *testing.T) {
 		t.Fatalf("%+v", got)
 	}
 	again := i.run("acquire", "k", "--owner", "o", "--request-id", id)
-	if again.code != exitDone || !strings.HasPrefix(again.stdout, "acquired k: epoch 1,") || strings.Contains(again.stdout+again.stderr, id) {
+	if again.code != exitOK || !strings.HasPrefix(again.stdout, "acquired k: epoch 1,") || strings.Contains(again.stdout+again.stderr, id) {
 		t.Errorf("%+v", again)
 	}
 }
@@ -154,7 +154,7 @@ func TestInterrupt(t *testing.T) {
 		{"no answer", leasetest.Fault{DelayAfter: time.Hour}, []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped"}, exitUnavailable, "outcome unknown"},
 		{"bare cancellation", leasetest.Fault{Err: context.Canceled}, []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped"}, exitUnavailable, "outcome unknown"},
 		{"waiting", leasetest.Fault{}, []string{"acquire", "k", "--owner", "second", "--wait", "1m"}, exitHeld, `held by "first"`},
-		{"waiting, not heard", leasetest.Fault{LoseResponse: true}, []string{"acquire", "k", "--owner", "second", "--wait", "1m"}, exitUnavailable, `Ctrl-C while waiting for "k", which may have been granted at that moment; repeat the command with --request-id `},
+		{"waiting, not heard", leasetest.Fault{LoseResponse: true}, []string{"acquire", "k", "--owner", "second", "--wait", "1m"}, exitUnavailable, `Ctrl-C while waiting for "k"; the lease may have been granted; retry with --request-id `},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
@@ -214,11 +214,11 @@ func TestReleaseTo(t *testing.T) {
 			synctest.Wait()
 		}
 		got := i.run(release...)
-		check(t, "code", got.code, exitDone)
+		check(t, "code", got.code, exitOK)
 		check(t, "stdout", got.stdout, "handed over k to third: released epoch 1\n")
 		third := <-waiting["third"]
-		check(t, "code of the third", third.code, exitDone)
-		if !strings.Contains(third.stderr, "you are 2nd in line") {
+		check(t, "code of the third", third.code, exitOK)
+		if !strings.Contains(third.stderr, "queue position 2") {
 			t.Errorf("the third was told %q", third.stderr)
 		}
 		second := <-waiting["second"]
@@ -227,10 +227,4 @@ func TestReleaseTo(t *testing.T) {
 			t.Errorf("the second was told %q", second.stderr)
 		}
 	})
-}
-
-func TestOrdinal(t *testing.T) {
-	for n, want := range map[int]string{1: "1st", 2: "2nd", 3: "3rd", 4: "4th", 11: "11th", 12: "12th", 13: "13th", 21: "21st", 101: "101st", 111: "111th"} {
-		check(t, "ordinal", ordinal(n), want)
-	}
 }

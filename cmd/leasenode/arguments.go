@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// arguments says which arguments a command takes, for error messages in the words of its help.
+// arguments describes a command's positional arguments, using the names from its help.
 type arguments struct {
 	what     string // name of one argument: "KEY"
 	min, max int    // number of arguments; a max of 0 is no limit
@@ -33,9 +33,9 @@ func noArguments(cmd *cobra.Command, args []string) error {
 func (a arguments) check(cmd *cobra.Command, args []string) error {
 	switch {
 	case len(args) < a.min:
-		return fmt.Errorf("%q needs %s %s", cmd.CommandPath(), a.article(), a.what)
+		return fmt.Errorf("%q requires %s %s", cmd.CommandPath(), a.article(), a.what)
 	case slices.Contains(args, ""):
-		return fmt.Errorf("%q got an empty %s, as from an unset variable: %s", cmd.CommandPath(), a.what, a.emptyAdvice())
+		return fmt.Errorf("%q got an empty %s (unset variable?): %s", cmd.CommandPath(), a.what, a.emptyAdvice())
 	case a.max > 0 && len(args) > a.max:
 		return fmt.Errorf("%q takes one %s, but got %d", cmd.CommandPath(), a.what, len(args))
 	default:
@@ -54,17 +54,17 @@ func (a arguments) article() string {
 // emptyAdvice says what to do about an empty argument.
 func (a arguments) emptyAdvice() string {
 	if a.min == 0 {
-		return "omit it, or give it a value"
+		return "provide a value or omit it"
 	}
-	return "give it a value"
+	return "provide a value"
 }
 
-// userMessage rewrites an error of cobra to one line, with flags as they are typed.
+// userMessage rewrites a cobra error as one line, with dashes before flag names.
 func userMessage(err error) error {
 	text := err.Error()
 	if names, ok := strings.CutPrefix(text, "required flag(s) "); ok {
 		names = strings.ReplaceAll(strings.TrimSuffix(names, " not set"), `"`, "")
-		return errors.New("needs --" + strings.ReplaceAll(names, ", ", " and --"))
+		return errors.New("missing required flag --" + strings.ReplaceAll(names, ", ", " and --"))
 	}
 	text, similar, found := strings.Cut(text, "\n\nDid you mean this?\n")
 	if !found {

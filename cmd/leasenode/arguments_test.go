@@ -15,15 +15,15 @@ import (
 // TestCommandLineMessages holds the messages for wrong command lines.
 func TestCommandLineMessages(t *testing.T) {
 	for args, want := range map[string]string{
-		"get":                           `"leasenode get" needs a KEY (see "leasenode get --help")`,
+		"get":                           `"leasenode get" requires a KEY (see "leasenode get --help")`,
 		"renew a b --owner o --epoch 1": `"leasenode renew" takes one KEY, but got 2 (see "leasenode renew --help")`,
 		"list a b":                      `"leasenode list" takes one PREFIX, but got 2 (see "leasenode list --help")`,
-		"check":                         `"leasenode check" needs a DIR (see "leasenode check --help")`,
-		"dev restart":                   `"leasenode dev restart" needs a NODE (see "leasenode dev restart --help")`,
+		"check":                         `"leasenode check" requires a DIR (see "leasenode check --help")`,
+		"dev restart":                   `"leasenode dev restart" requires a NODE (see "leasenode dev restart --help")`,
 		"member lsit":                   `"leasenode member" has no command "lsit" (see "leasenode member --help")`,
 		"status n1":                     `"leasenode status" takes no arguments, but got "n1" (see "leasenode status --help")`,
-		"acquire k":                     `needs --owner (see "leasenode acquire --help")`,
-		"renew k":                       `needs --epoch and --owner (see "leasenode renew --help")`,
+		"acquire k":                     `missing required flag --owner (see "leasenode acquire --help")`,
+		"renew k":                       `missing required flag --epoch and --owner (see "leasenode renew --help")`,
 		"acquier k":                     `unknown command "acquier" for "leasenode"; did you mean "acquire"? (see "leasenode --help")`,
 		"acquir k":                      `unknown command "acquir" for "leasenode"; did you mean "acquire"? (see "leasenode --help")`,
 		"xyzzy":                         `unknown command "xyzzy" for "leasenode" (see "leasenode --help")`,
@@ -35,9 +35,9 @@ func TestCommandLineMessages(t *testing.T) {
 		"acquire k -ttl 1m":             `unknown shorthand flag: 't' in -ttl; did you mean "--ttl"? (see "leasenode acquire --help")`,
 		"acquire k --xyzzy":             `unknown flag: --xyzzy (see "leasenode acquire --help")`,
 		"acquire k -x":                  `unknown shorthand flag: 'x' in -x (see "leasenode acquire --help")`,
-		"backup save no-dir --keep 3":   `--keep is for a directory of backups, and there is no directory "no-dir" (see "leasenode backup save --help")`,
-		"backup save . --keep -1":       `--keep is -1: it must not be negative (see "leasenode backup save --help")`,
-		"bench --duration 1s --count 1": `--duration and --count are both given: an operation is measured for the one or the other (see "leasenode bench --help")`,
+		"backup save no-dir --keep 3":   `--keep requires a directory, but "no-dir" is not one (see "leasenode backup save --help")`,
+		"backup save . --keep -1":       `--keep must not be negative, got -1 (see "leasenode backup save --help")`,
+		"bench --duration 1s --count 1": `--duration and --count are mutually exclusive (see "leasenode bench --help")`,
 	} {
 		got := invocation{cluster: fakeCluster{}}.run(strings.Fields(args)...)
 		check(t, args, got, outcome{exitUsage, "", "leasenode: " + want + "\n"})
@@ -49,19 +49,19 @@ func TestVersionFlag(t *testing.T) {
 }
 
 func TestHeldNamesWait(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store}}
 	i.run("acquire", "k", "--owner", "o", "--ttl", "2h")
 	if got := i.run("acquire", "k", "--owner", "p"); got.code != exitHeld || !strings.Contains(got.stderr, "--wait") {
 		t.Errorf("%+v", got)
 	}
-	if got := i.run("list", "x", "--held"); got.stdout != "no such key is held now\n" {
+	if got := i.run("list", "x", "--held"); got.stdout != "no held keys found\n" {
 		t.Error(got.stdout)
 	}
 }
 
 func TestSuggestedTTL(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "o", "--ttl", "90m")
 	if !strings.Contains(got.stdout, "--ttl 1h30m\n") {
 		t.Error(got.stdout)
@@ -71,7 +71,7 @@ func TestSuggestedTTL(t *testing.T) {
 // TestUnavailableReads holds that a read is not called "certainly not done", and that a
 // failed status does not suggest status.
 func TestUnavailableReads(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	faulty := leasetest.NewFaulty(store)
 	for _, op := range []leasetest.Method{leasetest.Get, leasetest.List, leasetest.History} {
 		faulty.FailAll(op, leasetest.Fault{Err: errors.Join(lease.ErrUnavailable, context.DeadlineExceeded)})

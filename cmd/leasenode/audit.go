@@ -19,27 +19,25 @@ func (a *app) auditCommand() *cobra.Command {
 	var o auditOptions
 	cmd := &cobra.Command{
 		Use:   "audit [PREFIX]",
-		Short: "Write every granted operation to a file or pipe",
-		Long: `Write a line of JSON for each granted operation, of all keys or those with PREFIX, in log
-order. With --follow, until interrupted; without, up to now.
+		Short: "Write an audit log to a file or pipe",
+		Long: `Write one JSON line per successful operation, in log order, for all keys or those with
+PREFIX. Without --follow, exit after catching up.
 
-A new trail begins now: "leasenode history" has what was before. One in a --file goes on
-after its last line, so a trail has neither holes nor repeats, however often the command is
-restarted. To go on with a trail that was written to a pipe, pass the last "position" of it
-with --after.
+A new audit log starts at the current position; see "leasenode history" for older
+operations. An existing --file resumes after its last line, without gaps or duplicates.
+To resume a piped log, pass its last "position" to --after.
 
-Nodes keep only recent events. If the trail was not written for too long, a line with the
-event "gap" says which operations may be missing. What the history still has of them
-follows, marked as "recovered".`,
+Nodes retain only recent events. If the log falls too far behind, a "gap" event records
+the affected range, followed by the operations still in the history, marked "recovered".`,
 		Example: `  leasenode audit --follow --file /var/log/leasenode/audit.jsonl
   leasenode audit orders/ --follow --renewals=false | logger -t leases`,
 		Args: arguments{what: "PREFIX", max: 1}.check,
 	}
 	flags := cmd.Flags()
-	flags.BoolVar(&o.follow, "follow", false, "go on with what happens from now on")
-	flags.StringVar(&o.file, "file", "", "file or named pipe to write to, instead of standard output")
-	flags.StringVar(&o.after, "after", "", "begin after this position")
-	flags.BoolVar(&o.renewals, "renewals", true, "also write renewals, which are most of all operations")
+	flags.BoolVar(&o.follow, "follow", false, "keep streaming new operations")
+	flags.StringVar(&o.file, "file", "", "file or named pipe to append to (default: standard output)")
+	flags.StringVar(&o.after, "after", "", "resume after this position")
+	flags.BoolVar(&o.renewals, "renewals", true, "include renewals")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		if len(args) > 0 {
 			o.prefix = args[0]
@@ -62,7 +60,7 @@ type auditOptions struct {
 	follow, renewals    bool
 }
 
-// auditMarkInterval is how long a trail has no line before one says how far it reaches.
+// auditMarkInterval is how long an audit log can be idle before it records its position.
 const auditMarkInterval = time.Minute
 
 func (a *app) audit(ctx context.Context, o auditOptions) error {
@@ -75,28 +73,28 @@ func (a *app) audit(ctx context.Context, o auditOptions) error {
 		c.After = after
 	}
 	if o.file == "" {
-		return a.writeTrail(ctx, c, o)
+		return a.writeAuditLog(ctx, c, o)
 	}
 	file, reached, err := audit.OpenFile(o.file, c.Filter)
 	if other, ok := errors.AsType[*audit.SelectionError](err); ok {
 		return usagef("%v", other)
 	}
 	if err != nil {
-		return fmt.Errorf("open the trail: %w", err)
+		return fmt.Errorf("open audit log: %w", err)
 	}
 	c.Begin = reached == (lease.Position{})
 	if !c.Begin {
 		if o.after != "" {
 			_ = file.Close() // nothing was written
-			return usagef("--after is given, but the trail in %s goes on after %s: omit --after, or name another file", o.file, reached)
+			return usagef("the audit log in %s already resumes after %s: omit --after or use another file", o.file, reached)
 		}
 		c.After = reached
 	}
 	c.Log = file
-	return errors.Join(a.writeTrail(ctx, c, o), file.Close())
+	return errors.Join(a.writeAuditLog(ctx, c, o), file.Close())
 }
 
-func (a *app) writeTrail(ctx context.Context, c audit.Config, o auditOptions) error {
+func (a *app) writeAuditLog(ctx context.Context, c audit.Config, o auditOptions) error {
 	return a.withCluster(func(cluster clusterClient) error {
 		c.Source = auditSource{cluster, a}
 		if continues := c.After != (lease.Position{}); continues || !o.follow {
@@ -105,7 +103,7 @@ func (a *app) writeTrail(ctx context.Context, c audit.Config, o auditOptions) er
 				return err
 			}
 			if continues && (c.After.ClusterID != now.ClusterID || c.After.Index > now.Index) {
-				return o.foreign(c.After, now)
+				return o.positionMismatch(c.After, now)
 			}
 			if !o.follow {
 				c.Until = now.Index
@@ -118,16 +116,17 @@ func (a *app) writeTrail(ctx context.Context, c audit.Config, o auditOptions) er
 	})
 }
 
-// foreign returns the error for a trail that the cluster, which is at now, cannot go on with.
-func (o auditOptions) foreign(after, now lease.Position) error {
+// positionMismatch returns the error for a position that is ahead of the cluster or belongs to
+// another one.
+func (o auditOptions) positionMismatch(after, now lease.Position) error {
 	what := "--after"
 	if o.after == "" {
-		what = "the trail in " + o.file
+		what = "the audit log in " + o.file
 	}
-	return usagef("%s ends at %s, and this cluster is at %s: begin a new trail, in another file", what, after, now)
+	return usagef("%s ends at %s, but this cluster is at %s: start a new audit log in another file", what, after, now)
 }
 
-// currentPosition returns the position up to which everything has happened; zero if ctx has ended.
+// currentPosition returns the cluster's latest position, or zero if ctx is canceled.
 func (a *app) currentPosition(ctx context.Context, c clusterClient) (lease.Position, error) {
 	for u, err := range a.updates(ctx, c, lease.WatchRequest{}) {
 		if err != nil {
@@ -138,7 +137,7 @@ func (a *app) currentPosition(ctx context.Context, c clusterClient) (lease.Posit
 	return lease.Position{}, nil
 }
 
-// auditSource is a cluster whose watches tell the user of outages.
+// auditSource is a client whose watches report outages to the user.
 type auditSource struct {
 	clusterClient
 	app *app

@@ -10,7 +10,7 @@ import (
 
 // TestAuditShapes fixes the lines of a trail, byte for byte, and that the next run goes on after them.
 func TestAuditShapes(t *testing.T) {
-	store, clock := stillStore()
+	store, clock := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store, Watcher: store}}
 	path := filepath.Join(t.TempDir(), "trail")
 	run := func(args ...string) {
@@ -45,7 +45,7 @@ func TestAuditShapes(t *testing.T) {
 		"--after c:1":                      "omit --after",
 		"--renewals=false":                 "with renewals",
 		"--after x":                        "after is",
-		"--after other:1 --file /dev/null": "begin a new trail",
+		"--after other:1 --file /dev/null": "start a new audit log",
 	} {
 		got := i.run(append([]string{"audit", "--file", path}, strings.Fields(args)...)...)
 		if got.code != exitUsage || !strings.Contains(got.stderr, problem) {

@@ -15,21 +15,21 @@ func (a *app) backupEndHoldOffCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "end-hold-off",
 		Short: "End the hold-off after a restore early",
-		Long: `End the hold-off after a restore, so that the cluster grants leases at once.
+		Long: `End the hold-off after a restore, so that the cluster grants leases immediately.
 
-First stop every process that holds a lease of the old cluster, and confirm that with
---no-holders-left. If one still runs, its key can have two owners, and only the fencing
-token protects your data. The command is safe to retry, and cannot be undone.`,
+First stop every holder of the old cluster, and confirm that with --no-holders-left. If
+one is still running, its key can have two owners, and only fencing protects your data.
+The command is safe to retry and cannot be undone.`,
 		Example: "  leasenode backup end-hold-off --no-holders-left",
 		Args:    noArguments,
 	}
-	cmd.Flags().BoolVar(&noHoldersLeft, "no-holders-left", false, "confirm that every holder of the old cluster has stopped (required)")
+	cmd.Flags().BoolVar(&noHoldersLeft, "no-holders-left", false, "confirm that all old holders have stopped (required)")
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		if !noHoldersLeft {
 			return usagef("--no-holders-left is required: stop every holder of the old cluster first, or a key can have two owners")
 		}
 		return a.withCluster(func(c clusterClient) error {
-			ctx, cancel := a.within(ctx, 0)
+			ctx, cancel := a.withTimeout(ctx, 0)
 			defer cancel()
 			progress, err := backup.EndHoldOff(ctx, c)
 			if err != nil {

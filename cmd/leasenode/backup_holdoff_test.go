@@ -10,8 +10,8 @@ import (
 func TestHoldOffIsShownAndEnded(t *testing.T) {
 	t.Parallel()
 	d, file := startStopped(t, 1), filepath.Join(t.TempDir(), "backup")
-	check(t, "save", d.client(t, "backup", "save", file).code, exitDone)
-	check(t, "restore", d.client(t, "backup", "restore", file, "--hold-off", "2h").code, exitDone)
+	check(t, "save", d.client(t, "backup", "save", file).code, exitOK)
+	check(t, "restore", d.client(t, "backup", "restore", file, "--hold-off", "2h").code, exitOK)
 	d.advance(t, "1h")
 	check(t, "end without confirmation", d.client(t, "backup", "end-hold-off").code, exitUsage)
 
@@ -23,8 +23,8 @@ func TestHoldOffIsShownAndEnded(t *testing.T) {
 		t.Errorf("status does not show the hold-off:\n%s", text)
 	}
 
-	check(t, "end", d.client(t, "backup", "end-hold-off", "--no-holders-left").code, exitDone)
+	check(t, "end", d.client(t, "backup", "end-hold-off", "--no-holders-left").code, exitOK)
 	d.must(t, &after, "status")
 	check(t, "restoring after the end", after.Restoring, false)
-	check(t, "acquire", d.client(t, "acquire", "k", "--owner", "a").code, exitDone)
+	check(t, "acquire", d.client(t, "acquire", "k", "--owner", "a").code, exitOK)
 }

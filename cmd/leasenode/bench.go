@@ -20,36 +20,33 @@ func (a *app) benchCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bench",
 		Short: "Measure throughput and latency under load",
-		Long: `Put load on a cluster, and measure throughput and latency.
+		Long: `Measure throughput and latency. Operations are measured one after another. Callers share
+one client, and each has one request in flight.
 
-Each operation of --op is measured separately, one after the other. --clients callers
-share one client; each sends its next request when the previous one is answered. acquire
-uses new keys; renew and get use --keys keys that are acquired beforehand; release
-releases each of them once, and ends early when none is left. handover has --waiters
-owners wait in line for one key: each releases it when granted, and waits again. It
-counts grants, and measures the time from a release until the next owner has its grant.
+  acquire     acquires new keys
+  renew, get  use --keys keys that are acquired in advance
+  release     releases each such key once, and stops when none is left
+  handover    passes one key among --waiters owners, timing release to next grant
 
-A run ends with exit code 5 when there is no answer for --timeout, which also limits each
-request; the results so far are shown.
-
-Each run uses a key prefix of its own. Remove the keys with "leasenode retire --prefix".`,
+If the cluster does not respond for --timeout, the command prints partial results and
+exits with code 5. Each run has a unique prefix; clean up with "leasenode retire --prefix".`,
 		Example: `  leasenode bench --op acquire,renew --clients 64 --duration 10s
   leasenode bench --op handover --waiters 1000
   leasenode bench --op get --stale --count 100000 -o json`,
 		Args: noArguments,
 	}
 	flags := cmd.Flags()
-	flags.StringSliceVar(&plan.ops, "op", benchOps[:4], "operations to measure: a list of acquire, renew, release, get, handover")
+	flags.StringSliceVar(&plan.ops, "op", benchOps[:4], "operations to measure: acquire, renew, release, get, handover")
 	flags.IntVar(&plan.clients, "clients", 32, "number of concurrent callers")
-	flags.IntVar(&plan.waiters, "waiters", 64, "number of owners that wait for the key of handover")
-	flags.DurationVar(&plan.duration, "duration", 5*time.Second, "duration of the measurement of each operation")
-	flags.IntVar(&plan.count, "count", 0, "number of requests for each operation, instead of --duration")
-	flags.IntVar(&plan.keys, "keys", 1000, "number of keys to acquire beforehand; for release at least --count")
-	flags.DurationVar(&plan.ttl, "ttl", 5*time.Minute, "ttl of the leases; longer than a run, so that none expires")
+	flags.IntVar(&plan.waiters, "waiters", 64, "number of waiters for handover")
+	flags.DurationVar(&plan.duration, "duration", 5*time.Second, "how long to measure each operation")
+	flags.IntVar(&plan.count, "count", 0, "requests per operation, instead of --duration")
+	flags.IntVar(&plan.keys, "keys", 1000, "keys to acquire in advance; release uses at least --count")
+	flags.DurationVar(&plan.ttl, "ttl", 5*time.Minute, "lease duration; should outlast the run")
 	flags.BoolVar(&stale, "stale", false, "allow stale reads for get")
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		if cmd.Flags().Changed("duration") && cmd.Flags().Changed("count") {
-			return usagef("--duration and --count are both given: an operation is measured for the one or the other")
+			return usagef("--duration and --count are mutually exclusive")
 		}
 		plan.timeout = a.timeout
 		if stale {
@@ -78,7 +75,7 @@ func completeOps(_ *cobra.Command, _ []string, typed string) ([]string, cobra.Sh
 	return lists, cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveNoSpace
 }
 
-// benchPlan has the flags of bench.
+// benchPlan holds the flags of bench.
 type benchPlan struct {
 	ops         []string
 	clients     int
@@ -88,7 +85,7 @@ type benchPlan struct {
 	waiters     int
 	ttl         time.Duration
 	consistency lease.Consistency
-	timeout     time.Duration // of a request
+	timeout     time.Duration // per request
 }
 
 const maxBenchClients, maxBenchKeys = 2048, 1_000_000
@@ -96,20 +93,20 @@ const maxBenchClients, maxBenchKeys = 2048, 1_000_000
 func (p *benchPlan) validate() error {
 	for _, op := range p.ops {
 		if !slices.Contains(benchOps, op) {
-			return usagef("--op has %q: it must be a list of %s", op, strings.Join(benchOps, ", "))
+			return usagef("invalid --op %q: must be one of %s", op, strings.Join(benchOps, ", "))
 		}
 	}
 	switch {
 	case p.clients < 1 || p.clients > maxBenchClients:
-		return usagef("--clients is %d: it must be 1 to %d", p.clients, maxBenchClients)
+		return usagef("invalid --clients %d: must be 1 to %d", p.clients, maxBenchClients)
 	case p.waiters < 1 || p.waiters > lease.MaxWaitersPerKey:
-		return usagef("--waiters is %d: it must be 1 to %d", p.waiters, lease.MaxWaitersPerKey)
+		return usagef("invalid --waiters %d: must be 1 to %d", p.waiters, lease.MaxWaitersPerKey)
 	case p.keys < 1 || p.keys > maxBenchKeys:
-		return usagef("--keys is %d: it must be 1 to %d", p.keys, maxBenchKeys)
+		return usagef("invalid --keys %d: must be 1 to %d", p.keys, maxBenchKeys)
 	case p.count < 0:
-		return usagef("--count is %d: it cannot be negative", p.count)
+		return usagef("--count must not be negative, got %d", p.count)
 	case p.duration <= 0:
-		return usagef("--duration is %v: it must be longer than 0", p.duration)
+		return usagef("--duration must be positive, got %v", p.duration)
 	}
 	if p.count > 0 {
 		p.duration = 0
@@ -159,7 +156,7 @@ func (a *app) bench(ctx context.Context, plan benchPlan) error {
 				break
 			}
 			if m.firstError != nil {
-				a.notice("the first error of %s: %v", op, m.firstError)
+				a.notice("first %s error: %v", op, m.firstError)
 			}
 		}
 		if failure != nil && len(result.Results) == 0 {
@@ -176,9 +173,9 @@ func (a *app) bench(ctx context.Context, plan benchPlan) error {
 func (m *measurement) failure(op string) error {
 	switch {
 	case m.latencies.count == 0 && m.firstError != nil:
-		return fmt.Errorf("no %s got an answer: %w", op, m.firstError)
-	case m.unanswered != nil:
-		return fmt.Errorf("the measurement of %s was cancelled: %w", op, m.unanswered)
+		return fmt.Errorf("no %s succeeded: %w", op, m.firstError)
+	case m.unavailable != nil:
+		return fmt.Errorf("%s benchmark aborted: %w", op, m.unavailable)
 	default:
 		return nil
 	}
@@ -212,5 +209,5 @@ func printBench(w io.Writer, result benchJSON) {
 		})
 	}
 	columns(w, rows)
-	fmt.Fprintf(w, "\n%d clients; keys begin with %s\n", result.Clients, result.Prefix)
+	fmt.Fprintf(w, "\n%d clients, key prefix %s\n", result.Clients, result.Prefix)
 }

@@ -11,9 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// handovers has owners wait in line for one key. Each releases the key when it is granted. The
-// latency is the time from sending a release to receiving the next grant. The measurement fails
-// if there is no grant for the plan's timeout.
+// handovers passes one key among waiting owners. Latency is measured from sending a release to
+// receiving the next grant. It fails if there is no grant within the plan's timeout.
 func (b *bench) handovers(ctx context.Context) *measurement {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -35,20 +34,20 @@ func (b *bench) handovers(ctx context.Context) *measurement {
 	whole := newMeasurement()
 	whole.elapsed = time.Since(h.began)
 	for _, part := range parts {
-		whole.join(part)
+		whole.merge(part)
 	}
 	cause := context.Cause(ctx)
 	switch never := errors.Is(cause, errMeasured) && h.granted.Load() == 0; {
 	case cause != error(noGrant) && !never:
-		whole.unanswered = nil
-	case whole.unanswered == nil:
-		whole.unanswered = fmt.Errorf("%q was not granted to anyone: %w: %w", h.key, lease.ErrUnavailable, cause)
+		whole.unavailable = nil
+	case whole.unavailable == nil:
+		whole.unavailable = fmt.Errorf("%q was not granted to anyone: %w: %w", h.key, lease.ErrUnavailable, cause)
 	}
 	return whole
 }
 
 // errMeasured ends handovers after the plan's duration or count.
-var errMeasured = errors.New("the time to measure is over")
+var errMeasured = errors.New("measurement finished")
 
 // handover is one key that passes from owner to owner.
 type handover struct {
@@ -61,7 +60,7 @@ type handover struct {
 	idle     *time.Timer // fires after the plan's timeout without a grant
 }
 
-// acquireAndRelease repeats that until ctx ends.
+// acquireAndRelease acquires and releases the key until ctx is done.
 func (h *handover) acquireAndRelease(ctx context.Context, i int) *measurement {
 	part, plan := newMeasurement(), h.bench.plan
 	for ctx.Err() == nil {
@@ -69,8 +68,8 @@ func (h *handover) acquireAndRelease(ctx context.Context, i int) *measurement {
 		req := lease.AcquireRequest{Key: h.key, Owner: fmt.Sprintf("%s-%d", benchOwner, i), TTL: plan.ttl, RequestID: rand.Text(), Wait: wait}
 		result, err := h.bench.cluster.Acquire(ctx, req)
 		if ctx.Err() != nil {
-			if err = asUnknownOutcome(err); isUnanswered(err) {
-				part.unanswered = err
+			if err = asUnknownOutcome(err); isUnavailable(err) {
+				part.unavailable = err
 			}
 			return part
 		}

@@ -89,14 +89,13 @@ func (b *bench) use(ctx context.Context, op string, r lease.Record) error {
 	return asUnknownOutcome(err)
 }
 
-// load sends requests from several clients. Each sends its next request when the previous one
-// is answered. A load ends after a count or a duration, when the store no longer answers, or
-// with its context.
+// load is a closed-loop workload: each client has one request in flight. It stops after count
+// requests or duration, when the cluster stops responding, or when its context is done.
 type load struct {
 	clients  int
 	count    int           // 0: no limit
 	duration time.Duration // 0: no limit
-	silence  time.Duration // maximum time without an answer; 0: no limit
+	silence  time.Duration // maximum time without a response; 0: no limit
 	// request sends request i, which counts from 0 over all clients.
 	request func(ctx context.Context, i int) error
 }
@@ -104,7 +103,7 @@ type load struct {
 // run returns when all clients have stopped. Requests in progress at the end of the duration
 // are completed and counted; those in progress when ctx ends are not.
 func (l load) run(ctx context.Context) *measurement {
-	var next, answeredAt atomic.Int64 // number of requests; time of the latest answer, since start
+	var next, respondedAt atomic.Int64 // request count; time of the last response, relative to start
 	var clients sync.WaitGroup
 	parts := make([]*measurement, l.clients)
 	start := time.Now()
@@ -123,10 +122,10 @@ func (l load) run(ctx context.Context) *measurement {
 				if ctx.Err() == nil {
 					part.add(time.Since(sent), err)
 				}
-				if now := time.Since(start); !isUnanswered(err) {
-					answeredAt.Store(int64(now))
-				} else if quiet := now - time.Duration(answeredAt.Load()); l.silence > 0 && quiet >= l.silence {
-					part.unanswered = err
+				if now := time.Since(start); !isUnavailable(err) {
+					respondedAt.Store(int64(now))
+				} else if quiet := now - time.Duration(respondedAt.Load()); l.silence > 0 && quiet >= l.silence {
+					part.unavailable = err
 					return
 				}
 			}
@@ -136,18 +135,18 @@ func (l load) run(ctx context.Context) *measurement {
 	whole := newMeasurement()
 	whole.elapsed = time.Since(start)
 	for _, part := range parts {
-		whole.join(part)
+		whole.merge(part)
 	}
 	return whole
 }
 
 // measurement is the result of a load.
 type measurement struct {
-	elapsed    time.Duration
-	latencies  histogram      // of successful requests
-	errors     map[string]int // number of failed requests, by reason
-	firstError error
-	unanswered error // the latest error, if the load ended because nothing was answered
+	elapsed     time.Duration
+	latencies   histogram      // of successful requests
+	errors      map[string]int // number of failed requests, by reason
+	firstError  error
+	unavailable error // the last error, if the cluster stopped responding
 }
 
 func newMeasurement() *measurement { return &measurement{errors: map[string]int{}} }
@@ -163,7 +162,7 @@ func (m *measurement) add(took time.Duration, err error) {
 	}
 }
 
-func (m *measurement) join(other *measurement) {
+func (m *measurement) merge(other *measurement) {
 	m.latencies.join(&other.latencies)
 	for reason, n := range other.errors {
 		m.errors[reason] += n
@@ -171,7 +170,7 @@ func (m *measurement) join(other *measurement) {
 	if m.firstError == nil {
 		m.firstError = other.firstError
 	}
-	if m.unanswered == nil {
-		m.unanswered = other.unanswered
+	if m.unavailable == nil {
+		m.unavailable = other.unavailable
 	}
 }

@@ -46,7 +46,7 @@ func TestHistogramQuantiles(t *testing.T) {
 func TestBenchMeasuresEachOperation(t *testing.T) {
 	store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 	got := invocation{cluster: fakeCluster{Store: store}}.run("bench", "--count", "50", "--keys", "10", "--clients", "4", "-o", "json")
-	check(t, "code", got.code, exitDone)
+	check(t, "code", got.code, exitOK)
 	var result benchJSON
 	if err := json.Unmarshal([]byte(got.stdout), &result); err != nil {
 		t.Fatal(err)
@@ -69,9 +69,9 @@ func TestBenchMeasuresEachOperation(t *testing.T) {
 		t.Fatal(err)
 	}
 	check(t, "keys", len(page.Results), 120)
-	for _, answer := range page.Results {
-		if !strings.HasPrefix(answer.Record.Key, result.Prefix) {
-			t.Errorf("%s is outside %s", answer.Record.Key, result.Prefix)
+	for _, item := range page.Results {
+		if !strings.HasPrefix(item.Record.Key, result.Prefix) {
+			t.Errorf("%s is outside %s", item.Record.Key, result.Prefix)
 		}
 	}
 }
@@ -82,7 +82,7 @@ func TestBenchTimesAndCountsErrors(t *testing.T) {
 		store.FailAll(leasetest.Get, leasetest.Fault{DelayBefore: 10 * time.Millisecond})
 		store.FailNext(leasetest.Get, leasetest.Fault{Err: lease.ErrUnavailable})
 		got := invocation{cluster: fakeCluster{Store: store}}.run("bench", "--op", "get", "--duration", "1s", "--keys", "3", "--clients", "2")
-		check(t, "code", got.code, exitDone)
+		check(t, "code", got.code, exitOK)
 		lines := strings.Split(got.stdout, "\n")
 		check(t, "row", strings.Join(strings.Fields(lines[1]), " "), "get 200 200 10.00 ms 10.00 ms 10.00 ms 10.00 ms 1")
 	})
@@ -105,7 +105,7 @@ func TestBenchInterrupted(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		got := invocation{cluster: fakeCluster{Store: store}, ctx: ctx}.run("bench", "--op", "get", "--duration", "1h", "--clients", "1", "--keys", "1")
-		check(t, "code", got.code, exitDone)
+		check(t, "code", got.code, exitOK)
 		row := strings.Fields(strings.Split(got.stdout, "\n")[1])
 		check(t, "count", row[1], "3")
 		check(t, "errors", row[len(row)-1], "0")
@@ -116,7 +116,7 @@ func TestBenchMeasuresHandovers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
 		got := invocation{cluster: fakeCluster{Store: store}}.run("bench", "--op", "handover", "--count", "50", "--waiters", "5", "-o", "json")
-		check(t, "code", got.code, exitDone)
+		check(t, "code", got.code, exitOK)
 		var result benchJSON
 		if err := json.Unmarshal([]byte(got.stdout), &result); err != nil {
 			t.Fatal(err)

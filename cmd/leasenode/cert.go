@@ -22,23 +22,22 @@ func (a *app) certCommand() *cobra.Command {
 	dir := ""
 	cmd := &cobra.Command{
 		Use:   "cert",
-		Short: "Make certificates for a cluster",
-		Long: `Make a small CA, and certificates for nodes and clients, if you have no PKI of your own.
-Whoever has ca-key.pem can make certificates: keep it off the nodes. Certificates of nodes
-and clients are valid for a year; nodes and clients read the files again when you replace
-them.
+		Short: "Generate TLS certificates and tokens",
+		Long: `Generate a CA and certificates for nodes and clients, if you have no PKI of your own.
+Anyone with ca-key.pem can issue certificates, so do not copy it to the nodes.
 
-Keys and tokens are never overwritten. Repeating "cert node" or "cert client" renews the
-certificate with the same key. To replace the key too, remove NAME-key.pem first.`,
+Certificates are valid for one year, and are reloaded when their files change. Rerun
+"cert node" or "cert client" to renew one. Keys and tokens are never overwritten: to
+rotate a key, remove NAME-key.pem first.`,
 		Example: `  leasenode cert init
   leasenode cert node n1 10.0.0.1 n1.example.com
   leasenode cert client worker-1`,
 		Args: noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.PersistentFlags().StringVar(&dir, "dir", "certs", "folder of the CA and the certificates")
+	cmd.PersistentFlags().StringVar(&dir, "dir", "certs", "certificate directory")
 	cmd.AddCommand(&cobra.Command{
-		Use: "init", Short: "Make a CA", Example: "  leasenode cert init --dir certs", Args: noArguments,
+		Use: "init", Short: "Create a certificate authority (CA)", Example: "  leasenode cert init --dir certs", Args: noArguments,
 		RunE: a.action(func(context.Context, []string) error {
 			if err := certs.CreateCA(dir, time.Now()); err != nil {
 				return err
@@ -46,8 +45,8 @@ certificate with the same key. To replace the key too, remove NAME-key.pem first
 			return a.showFiles(certJSON{CA: filepath.Join(dir, certs.CAFile), Key: filepath.Join(dir, certs.CAKeyFile)})
 		}),
 	}, &cobra.Command{
-		Use: "node NODE HOST...", Short: "Make the certificate of a node",
-		Long:    "Make the certificate of a node, for clients and for peers. HOSTs are the names and addresses at which clients reach it.",
+		Use: "node NODE HOST...", Short: "Issue a node certificate",
+		Long:    "Issue a node certificate for client and peer connections. Each HOST is a DNS name or IP\naddress that clients use to reach the node.",
 		Example: "  leasenode cert node n1 10.0.0.1 n1.example.com", Args: arguments{what: "NODE and a HOST", min: 2}.check,
 		RunE: a.action(func(_ context.Context, args []string) error {
 			if err := lease.ValidateMemberID(args[0]); err != nil {
@@ -56,18 +55,18 @@ certificate with the same key. To replace the key too, remove NAME-key.pem first
 			return a.issue(dir, certs.Request{Name: args[0], Hosts: args[1:]})
 		}),
 	}, &cobra.Command{
-		Use: "client NAME", Short: "Make the certificate of a client", Example: "  leasenode cert client worker-1",
+		Use: "client NAME", Short: "Issue a client certificate", Example: "  leasenode cert client worker-1",
 		Args: arguments{what: "NAME", min: 1, max: 1}.check,
 		RunE: a.action(func(_ context.Context, args []string) error { return a.issue(dir, certs.Request{Name: args[0]}) }),
 	}, &cobra.Command{
-		Use: "token NAME", Short: "Make a token for a client without a certificate", Example: "  leasenode cert token dashboard",
+		Use: "token NAME", Short: "Generate an authentication token", Example: "  leasenode cert token dashboard",
 		Args: arguments{what: "NAME", min: 1, max: 1}.check,
 		RunE: a.action(func(_ context.Context, args []string) error { return a.newToken(dir, args[0]) }),
 	})
 	return cmd
 }
 
-// newToken makes a token, writes it into dir, and prints what the policy needs.
+// newToken generates a token in dir and prints its policy entry.
 func (a *app) newToken(dir, identity string) error {
 	if err := validFileName(identity); err != nil {
 		return err
@@ -75,24 +74,24 @@ func (a *app) newToken(dir, identity string) error {
 	token := rand.Text()
 	path := filepath.Join(dir, identity+".token")
 	if err := errors.Join(os.MkdirAll(dir, 0o700), certs.WriteSecret(path, []byte(token+"\n"))); err != nil {
-		return fmt.Errorf("write the token: %w", err)
+		return fmt.Errorf("write token: %w", err)
 	}
 	sum := sha256.Sum256([]byte(token))
 	result := tokenJSON{File: path, Identity: identity, SHA256: hex.EncodeToString(sum[:])}
 	return a.show(result, func(w io.Writer) {
 		fmt.Fprintf(w, "tokens:\n  - identity: %q\n    sha256: %s\n", identity, result.SHA256)
-		a.notice("add this to the policy of the nodes, and give the client --token-file %s", path)
+		a.notice("add this to the policy file, and run the client with --token-file %s", path)
 	})
 }
 
-// tokenJSON is a new token, with its line of the policy.
+// tokenJSON is the output of "cert token".
 type tokenJSON struct {
 	File     string `json:"file"`
 	Identity string `json:"identity"`
 	SHA256   string `json:"sha256"`
 }
 
-// certJSON is where the files are that were made.
+// certJSON lists the generated files.
 type certJSON struct {
 	Cert string `json:"cert,omitempty"`
 	Key  string `json:"key"`
@@ -101,7 +100,7 @@ type certJSON struct {
 
 func validFileName(name string) error {
 	if filepath.Base(name) != name || name == "." || name == ".." {
-		return usagef("the name %q must be one that a file can have", name)
+		return usagef("%q is not a valid file name", name)
 	}
 	return nil
 }
@@ -111,7 +110,7 @@ func (a *app) issue(dir string, r certs.Request) error {
 		return err
 	}
 	if err := certs.Issue(dir, r, time.Now()); errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("%w; a CA is made by \"%s\"", err, a.commandLine("cert", "init", "--dir", dir))
+		return fmt.Errorf(`%w; create a CA with "%s"`, err, a.commandLine("cert", "init", "--dir", dir))
 	} else if err != nil {
 		return err
 	}
@@ -125,6 +124,6 @@ func (a *app) showFiles(files certJSON) error {
 			fmt.Fprintf(w, "--tls-cert %s --tls-key %s --tls-ca %s\n", files.Cert, files.Key, files.CA)
 			return
 		}
-		fmt.Fprintf(w, "%s signs the certificates that are made here; its key is %s\n", files.CA, files.Key)
+		fmt.Fprintf(w, "created CA certificate %s and private key %s\n", files.CA, files.Key)
 	})
 }

@@ -32,22 +32,22 @@ func TestNoCommandOverwritesASecret(t *testing.T) {
 			before := filesIn(t, dir)
 			got := invocation{}.run(append([]string{"cert", "--dir", dir}, strings.Fields(args)...)...)
 			check(t, args+": "+got.stderr, got.code, want)
-			check(t, args+": files unchanged", maps.Equal(before, filesIn(t, dir)), want != exitDone)
+			check(t, args+": files unchanged", maps.Equal(before, filesIn(t, dir)), want != exitOK)
 		}
 		_, err := tls.LoadX509KeyPair(certs.Paths(dir, "n1"))
 		check(t, "the certificate matches its key", err, nil)
 	}
 	remove := func(name string) { check(t, "remove", os.Remove(filepath.Join(dir, name)), nil) }
-	cert(exitDone, "init", "node n1 h", "client c", "token t")
+	cert(exitOK, "init", "node n1 h", "client c", "token t")
 	cert(exitFailed, "init", "client ca", "client CA", "node ca h", "client ca-key", "client n2-KEY", "client n1", "client C", "node c h", "token t")
 
 	key := filesIn(t, dir)["n1-key.pem"]
 	got := invocation{cluster: fakeCluster{}}.run("backup", "save", filepath.Join(dir, "n1-key.pem"))
 	check(t, got.stderr, strings.Contains(got.stderr, "contains a key"), true)
-	cert(exitDone, "node n1 other")
+	cert(exitOK, "node n1 other")
 	check(t, "the key after a renewal", filesIn(t, dir)["n1-key.pem"], key)
 	remove("n1-key.pem")
-	cert(exitDone, "node n1 h")
+	cert(exitOK, "node n1 h")
 
 	remove("c.pem")
 	cert(exitFailed, "node c h")

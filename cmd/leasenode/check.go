@@ -24,25 +24,18 @@ func (a *app) checkCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "check DIR...",
 		Short: "Verify the data directories of stopped nodes",
-		Long: `Verify the data directory of a stopped node, and show its identity, vote, log, snapshots,
-and the state that a start would build from them; every record is checked against the
-invariants. DIR can also be a folder of data directories, such as that of "leasenode
-dev". Several nodes are compared at the latest log entry that all of them have.
+		Long: `Check the data directory of a stopped node for corruption, and show its identity, vote,
+log, snapshots and state. DIR may also contain several data directories, like that of
+"leasenode dev". Multiple nodes are compared at their latest common log entry.
 
-The command does not change DIR, and locks it against the start of a node. It copies the
-log and builds the state in a temporary directory ($TMPDIR), which it removes. The last
-entries of a log may not be committed, but are part of the state shown. The state may
-also lack what the cluster did without this node.
+DIR is locked but not modified; the state is rebuilt in $TMPDIR. It may include
+uncommitted entries, and lack entries that were committed without this node.
 
-With -o json the result is {"ok","nodes","comparison","problems"}. A node is
-{"dir","id","identity","vote","log","snapshots","unfinished_snapshots","state"}, with
-null for what is not there; a problem is {"kind","dir","part","file","place","index",
-"message"}, and its kind is damaged, differs or newer: written by a newer leasenode. The
-documentation on running a cluster has every field.
+See docs/reference/cli-output.md for the fields of -o json.
 
-Exit codes: 0 no problems found, and the last line says whether all nodes were compared;
-13 data is damaged or differs; 1 the check failed: the directory is in use, is not a data
-directory, cannot be read, or needs a newer leasenode; 2 usage.`,
+Exit codes: 0 no problems found (the last line says if a node was not compared);
+13 corrupt or diverged data; 1 the directory is in use, unreadable, not a data directory,
+or requires a newer leasenode; 2 usage error.`,
 		Example: `  leasenode check /var/lib/leasenode
   leasenode check leasenode-data
   leasenode check n1-copy n2-copy n3-copy -o json | jq '.problems[].message'`,
@@ -100,7 +93,7 @@ func printCheck(w io.Writer, result inspect.Result) {
 	}
 }
 
-// intactText says that there are no problems, and whether all nodes were compared.
+// intactText summarizes a check that found no problems.
 func intactText(c *inspect.Comparison) string {
 	switch {
 	case c == nil || len(c.NotCompared) == 0:
@@ -139,16 +132,16 @@ func nodeRows(n inspect.NodeReport) [][]string {
 
 func bootstrapRows(i *inspect.IdentityReport) [][]string {
 	if i.ClusterID == "" {
-		return [][]string{{"cluster", "not founded yet"}}
+		return [][]string{{"cluster", "not bootstrapped"}}
 	}
-	var founders, seen []string
+	var initial, seen []string
 	for _, f := range i.InitialMembers {
-		founders = append(founders, f.ID+" "+f.PeerAddr)
+		initial = append(initial, f.ID+" "+f.PeerAddr)
 	}
 	for _, s := range i.SeenPeers {
 		seen = append(seen, fmt.Sprintf("%s start %d", s.ID, s.StartCount))
 	}
-	return [][]string{{"cluster", i.ClusterID}, {"founders", strings.Join(founders, ", ")}, {"peers seen", orDash(strings.Join(seen, ", "))}}
+	return [][]string{{"cluster", i.ClusterID}, {"initial members", strings.Join(initial, ", ")}, {"peers seen", orDash(strings.Join(seen, ", "))}}
 }
 
 func logText(l inspect.LogReport) string {
@@ -169,13 +162,13 @@ func logText(l inspect.LogReport) string {
 func snapshotsText(n inspect.NodeReport) string {
 	text := strconv.Itoa(len(n.Snapshots))
 	if len(n.UnfinishedSnapshots) > 0 {
-		text += fmt.Sprintf(", and %d unfinished, which is harmless", len(n.UnfinishedSnapshots))
+		text += fmt.Sprintf(", plus %d incomplete (harmless)", len(n.UnfinishedSnapshots))
 	}
 	return text
 }
 
 func snapshotRows(snapshots []inspect.SnapshotReport) [][]string {
-	rows := [][]string{{"SNAPSHOT UP TO", "TERM", "BYTES", "CREATED", "USABLE"}}
+	rows := [][]string{{"SNAPSHOT INDEX", "TERM", "BYTES", "CREATED", "USABLE"}}
 	for _, s := range snapshots {
 		usable := "yes"
 		if !s.Usable {
@@ -190,7 +183,7 @@ func snapshotRows(snapshots []inspect.SnapshotReport) [][]string {
 
 func stateText(s *inspect.StateReport) string {
 	if s == nil {
-		return "cannot be built"
+		return "cannot be rebuilt"
 	}
 	of := "from the log alone"
 	if s.SnapshotIndex > 0 {
@@ -198,19 +191,19 @@ func stateText(s *inspect.StateReport) string {
 	}
 	text := fmt.Sprintf("%d keys, %d held, highest epoch %d, base epoch %d; digest %s at index %d; %s, up to entry %d", s.Keys, s.Held, s.HighestEpoch, s.BaseEpoch, shortDigest(s.Digest), s.DigestIndex, of, s.AppliedIndex)
 	if !s.Complete {
-		return text + ", NOT COMPLETE"
+		return text + ", INCOMPLETE"
 	}
-	return text + ", the last of which may not be committed"
+	return text + " (may include uncommitted entries)"
 }
 
 func comparisonRows(c *inspect.Comparison) [][]string {
 	rows := [][]string{{"compared", "nothing could be compared"}}
 	if len(c.Digests) > 0 {
-		outcome := "the same"
+		outcome := "consistent"
 		if len(c.Diverged) > 0 {
-			outcome = "THEY DIFFER"
+			outcome = "DIVERGED"
 		}
-		rows = [][]string{{"compared", fmt.Sprintf("%d nodes at log entry %d, the latest that all have: %s", len(c.Digests), c.Index, outcome)}}
+		rows = [][]string{{"compared", fmt.Sprintf("%d nodes at their latest common log entry %d: %s", len(c.Digests), c.Index, outcome)}}
 	}
 	for _, id := range slices.Sorted(maps.Keys(c.Digests)) {
 		rows = append(rows, []string{"", id, shortDigest(c.Digests[id])})

@@ -34,8 +34,8 @@ func TestCheckOfWhatIsNoNode(t *testing.T) {
 // with damage.
 func TestCheckOfDev(t *testing.T) {
 	d := startDev(t, 3)
-	var answer recordJSON
-	d.must(t, &answer, "acquire", "orders/3", "--owner", "o", "--ttl", "1h")
+	var item recordJSON
+	d.must(t, &item, "acquire", "orders/3", "--owner", "o", "--ttl", "1h")
 	running := launch(t, "check", d.dir).finish(t)
 	if running.code != exitFailed || !strings.Contains(running.stderr, "a node is running in "+filepath.Join(d.dir, "n1")) {
 		t.Errorf("%+v", running)
@@ -50,11 +50,11 @@ func TestCheckOfDev(t *testing.T) {
 		t.Fatalf("%v in %+v", err, got)
 	}
 	last := result.Nodes[2].State
-	if got.code != exitDone || !result.OK || last.Keys != 1 || last.Held != 1 || len(result.Comparison.Digests) != 3 {
+	if got.code != exitOK || !result.OK || last.Keys != 1 || last.Held != 1 || len(result.Comparison.Digests) != 3 {
 		t.Errorf("%+v", got)
 	}
 	table := invocation{}.run("check", d.dir)
-	if table.code != exitDone || !strings.HasSuffix(table.stdout, "no problems found\n") || !strings.Contains(table.stdout, "the latest that all have: the same") {
+	if table.code != exitOK || !strings.HasSuffix(table.stdout, "no problems found\n") || !strings.Contains(table.stdout, ": consistent") {
 		t.Errorf("%+v", table)
 	}
 

@@ -15,7 +15,7 @@ import (
 
 // TestShapes fixes the output of -o json, byte for byte. Scripts rely on it.
 func TestShapes(t *testing.T) {
-	store, clock := stillStore()
+	store, clock := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store, status: twoOfThree()}}
 	const until = "1893553455678" // 10 s after the clock's start
 	steps := []struct {
@@ -38,7 +38,7 @@ func TestShapes(t *testing.T) {
 	}
 	for _, step := range steps {
 		got := i.run(append(strings.Fields(step.args), "-o", "json")...)
-		code := exitDone
+		code := exitOK
 		if step.args == "status" {
 			code = exitUnavailable // nobody leads
 		}
@@ -72,7 +72,7 @@ func TestEmptyStatus(t *testing.T) {
 }
 
 func TestFailures(t *testing.T) {
-	store, clock := stillStore()
+	store, clock := pausedStore()
 	faulty := leasetest.NewFaulty(store)
 	i := invocation{cluster: fakeCluster{Store: faulty, statusErr: lease.ErrUnavailable}}
 	if got := i.run("acquire", "k", "--owner", "o", "--request-id", "hush"); got.code != 0 || strings.Contains(got.stdout, "hush") {
@@ -134,7 +134,7 @@ func TestFailures(t *testing.T) {
 // TestKeyOfArgument holds that an empty key is refused, and does not stand for all
 // keys.
 func TestKeyOfArgument(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store}}
 	for _, command := range []string{"history", "get"} {
 		check(t, command, i.run(command, "").code, exitUsage)
@@ -142,15 +142,15 @@ func TestKeyOfArgument(t *testing.T) {
 }
 
 func TestTables(t *testing.T) {
-	store, clock := stillStore()
+	store, clock := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store, status: twoOfThree()}}
 	check(t, "never granted", i.run("get", "k").stdout, "k was never granted, or was retired\n")
-	check(t, "no keys", i.run("list").stdout, "no such key\n")
-	check(t, "no history", i.run("history").stdout, "nothing was granted\n")
+	check(t, "no keys", i.run("list").stdout, "no keys found\n")
+	check(t, "no history", i.run("history").stdout, "no history entries\n")
 	check(t, "acquire", i.run("acquire", "k", "--owner", "the owner", "--ttl", "12300ms").stdout, `acquired k: epoch 1, 12.3s left
 
-  renew it    leasenode renew k --owner 'the owner' --epoch 1 --ttl 12.3s
-  release it  leasenode release k --owner 'the owner' --epoch 1 --owner-has-stopped
+  to renew:   leasenode renew k --owner 'the owner' --epoch 1 --ttl 12.3s
+  to release: leasenode release k --owner 'the owner' --epoch 1 --owner-has-stopped
 `)
 	clock.Advance(300 * time.Millisecond)
 	check(t, "get", i.run("get", "k").stdout, `key    k
@@ -159,7 +159,7 @@ owner  "the owner"
 epoch  1
 `)
 	check(t, "renew", i.run("renew", "k", "--owner", "the owner", "--epoch", "1", "--ttl", "1m").stdout, "renewed k: epoch 1, 1m left\n")
-	check(t, "forget", i.run("forget", "k", "--owner", "the owner", "--epoch", "1").stdout, "forgotten k: everything written up to epoch 1 counts as erased\n")
+	check(t, "forget", i.run("forget", "k", "--owner", "the owner", "--epoch", "1").stdout, "forgot k: state up to epoch 1 is marked as erased\n")
 	check(t, "release", i.run("release", "k", "--owner", "the owner", "--epoch", "1", "--owner-has-stopped").stdout, "released k: epoch 1\n")
 	check(t, "release again", i.run("release", "k", "--owner", "the owner", "--epoch", "1", "--owner-has-stopped").stdout, "k was already free: epoch 1 had ended\n")
 	check(t, "get after the end", i.run("get", "k").stdout, `key         k
@@ -188,7 +188,7 @@ func TestStatusShowsDisagreement(t *testing.T) {
 	status := twoOfThree()
 	status.Digests["n2"] = "bb"
 	got := invocation{cluster: fakeCluster{status: status}}.run("status")
-	if !strings.Contains(got.stdout, "THE NODES DIFFER at index 11") {
+	if !strings.Contains(got.stdout, "DIVERGED at index 11") {
 		t.Error(got.stdout)
 	}
 }
@@ -205,7 +205,7 @@ func TestStatusDoesNotCallOneNodeTheSame(t *testing.T) {
 // TestSuggestedEndpoints holds that suggested commands have the endpoints of the
 // command.
 func TestSuggestedEndpoints(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store}}
 	got := i.run("acquire", "--owner", "o", "--endpoints", "h:1,h:2", "--", "-k")
 	if want := "leasenode release --owner o --epoch 1 --owner-has-stopped --endpoints h:1,h:2 -- -k\n"; !strings.HasSuffix(got.stdout, want) {
@@ -215,7 +215,7 @@ func TestSuggestedEndpoints(t *testing.T) {
 
 // TestPages holds that list and history print all pages.
 func TestPages(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	const keys = lease.MaxPageSize + 1
 	for k := range keys {
 		req := lease.AcquireRequest{Key: fmt.Sprintf("k%d", k), Owner: "o", TTL: time.Second}

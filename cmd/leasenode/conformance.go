@@ -18,36 +18,34 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// checkTimeout is how long one check may take. It is longer than any wait in one.
+// checkTimeout limits each check. It exceeds the longest wait in any of them.
 const checkTimeout = 2 * time.Minute
 
 func (a *app) conformanceCommand() *cobra.Command {
 	var prefix, dir string
 	cmd := &cobra.Command{
 		Use:   "conformance",
-		Short: "Check that a cluster keeps the promises of leasenode",
-		Long: `Run the checks of the Go package lease/leasetest against a cluster: exclusion, epochs,
-retries, waiting, history, limits and watching. They use keys of their own below --prefix.
-The command releases and retires these keys at the end, and says so if some are left. Since
-keys were retired, new keys no longer begin at epoch 1. For that reason, retire no keys
-meanwhile, and run it once at a time.
+		Short: "Run the conformance suite against a cluster",
+		Long: `Run the lease/leasetest suite against a cluster. It checks mutual exclusion, epochs,
+retries, waiting, history, limits and watches.
 
-About half of the checks need time to pass at their command, to the millisecond. A cluster
-whose clock runs is checked as far as they come. For all of it, run the command on a cluster
-with a test clock: "leasenode dev --test-clock". Its folder is --data-dir. They move the clock
-by hours, so all leases there end.
+The suite creates keys under --prefix and retires them afterward, so new keys no longer
+start at epoch 1. Do not retire keys or start a second run while it is running.
 
-Exit codes: 0 if nothing is wrong, 1 if a check has failed, 5 if the cluster does not
-answer.`,
+About half of the checks must control time, and run only partially on a real clock. To run
+them in full, start "leasenode dev --test-clock" and pass its --data-dir. They advance the
+clock by hours, which expires every lease in that cluster.
+
+Exit codes: 0 passed, 1 a check failed, 5 the cluster is unavailable.`,
 		Example: `  leasenode conformance
   leasenode conformance --endpoints 10.0.0.1:7201 -o json | jq '.checks[] | select(.result == "failed")'`,
 		Args: noArguments,
 	}
-	cmd.Flags().StringVar(&prefix, "prefix", "conformance/", "what the keys of the checks begin with, 1 to 64 bytes")
-	cmd.Flags().StringVar(&dir, "data-dir", "leasenode-data", "data directory of the dev cluster, if the cluster has a test clock")
+	cmd.Flags().StringVar(&prefix, "prefix", "conformance/", "prefix for test keys, 1 to 64 bytes")
+	cmd.Flags().StringVar(&dir, "data-dir", "leasenode-data", "data directory of a dev cluster with a test clock")
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		if len(prefix) > maxConformancePrefix {
-			return usagef("--prefix has %d bytes: it can have 1 to %d", len(prefix), maxConformancePrefix)
+			return usagef("--prefix is %d bytes long: must be 1 to %d", len(prefix), maxConformancePrefix)
 		}
 		return a.withCluster(func(c clusterClient) error { return a.conformance(ctx, c, prefix, dir) })
 	})
@@ -57,39 +55,39 @@ answer.`,
 const maxConformancePrefix = 64
 
 type conformanceJSON struct {
-	Passed int `json:"passed"`
-	Partly int `json:"partly"`
-	Failed int `json:"failed"`
-	// TestClock says whether the checks could move the clock.
+	Passed  int `json:"passed"`
+	Partial int `json:"partial"`
+	Failed  int `json:"failed"`
+	// TestClock reports whether the checks could advance the clock.
 	TestClock bool `json:"test_clock"`
-	// Prefix is what the keys of this run begin with, and Left how many of them are left.
-	Prefix string        `json:"prefix"`
-	Left   int           `json:"left"`
-	Checks []checkedJSON `json:"checks"`
+	// Prefix is the key prefix of this run. RemainingKeys counts keys that could not be removed.
+	Prefix        string            `json:"prefix"`
+	RemainingKeys int               `json:"remaining_keys"`
+	Checks        []checkResultJSON `json:"checks"`
 }
 
-// checkedJSON is what a check has found: its result is passed, partly or failed.
-type checkedJSON struct {
+// checkResultJSON is the result of one check: passed, partial or failed.
+type checkResultJSON struct {
 	Name    string `json:"name"`
 	Result  string `json:"result"`
 	Message string `json:"message"`
 }
 
-// conformance runs all checks, and cleans up also if ctx ends.
+// conformance runs all checks. It cleans up even if ctx is canceled.
 func (a *app) conformance(ctx context.Context, c clusterClient, prefix, dir string) error {
 	subject, err := a.subject(ctx, c, dir)
 	if err != nil {
 		return err
 	}
-	run := conformanceJSON{TestClock: subject.Advance != nil, Prefix: prefix + rand.Text()[:8] + "/", Checks: []checkedJSON{}}
+	run := conformanceJSON{TestClock: subject.Advance != nil, Prefix: prefix + rand.Text()[:8] + "/", Checks: []checkResultJSON{}}
 	subject.Prefix = run.Prefix
-	a.notice("checking the cluster, which takes up to a minute ...")
+	a.notice("running checks (up to a minute) ...")
 	if subject.BaseEpoch, err = a.baseEpoch(ctx, c, run.Prefix+"first"); err == nil {
 		err = a.runChecks(ctx, subject, &run)
 	}
 	var leftErr error
-	if run.Left, leftErr = a.removeKeys(context.WithoutCancel(ctx), c, run.Prefix); leftErr != nil {
-		err = fmt.Errorf("%w; keys of the checks may be left: remove them with %s", cmp.Or(err, leftErr), a.removal(run))
+	if run.RemainingKeys, leftErr = a.removeKeys(context.WithoutCancel(ctx), c, run.Prefix); leftErr != nil {
+		err = fmt.Errorf("%w; test keys may remain: remove them with %s", cmp.Or(err, leftErr), a.removal(run))
 	}
 	if err != nil {
 		return err
@@ -103,20 +101,20 @@ func (a *app) conformance(ctx context.Context, c clusterClient, prefix, dir stri
 	return nil
 }
 
-// subject returns the cluster as the checks want it, with its clock if that can be moved.
+// subject adapts the cluster, and its test clock if it has one, for leasetest.
 func (a *app) subject(ctx context.Context, c clusterClient, dir string) (leasetest.Subject, error) {
 	subject := leasetest.Subject{Store: c, Watcher: c, Retries: true}
-	within, cancel := a.within(ctx, 0)
+	callCtx, cancel := a.withTimeout(ctx, 0)
 	defer cancel()
-	result, err := c.Get(within, lease.GetRequest{Key: "clock"})
+	result, err := c.Get(callCtx, lease.GetRequest{Key: "clock"})
 	if err != nil {
 		return subject, &readError{err}
 	}
-	status, err := c.Status(within)
+	status, err := c.Status(callCtx)
 	if err != nil {
 		return subject, &readError{err}
 	}
-	if settings, err := c.Settings(within); err == nil { // or else the defaults
+	if settings, err := c.Settings(callCtx); err == nil { // otherwise assume the defaults
 		subject.Retention = leasetest.Retention{Grants: int(settings["history-grants"]), Renewals: int(settings["history-renewals"])}
 	}
 	if !status.TestClock {
@@ -124,10 +122,10 @@ func (a *app) subject(ctx context.Context, c clusterClient, dir string) (leasete
 	}
 	now, err := devcluster.Advance(ctx, dir, 0, a.timeoutOr(devcluster.AdvanceTimeout))
 	if err != nil {
-		return subject, fmt.Errorf("the cluster has a test clock, which the checks have to move: %w", err)
+		return subject, fmt.Errorf("cannot control the cluster's test clock: %w", err)
 	}
 	if now != result.Now {
-		return subject, usagef("--data-dir %s is that of another cluster: name the one of the cluster that is checked", dir)
+		return subject, usagef("--data-dir %s belongs to another cluster than --endpoints", dir)
 	}
 	subject.Advance = func(ctx context.Context, d time.Duration) error {
 		_, err := devcluster.Advance(ctx, dir, d, a.timeoutOr(devcluster.AdvanceTimeout))
@@ -139,9 +137,9 @@ func (a *app) subject(ctx context.Context, c clusterClient, dir string) (leasete
 	return subject, nil
 }
 
-// baseEpoch returns the epoch after which new keys continue, by the grant of one.
+// baseEpoch acquires a new key to find the epoch that new keys start above.
 func (a *app) baseEpoch(ctx context.Context, c clusterClient, key string) (uint64, error) {
-	ctx, cancel := a.within(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx, 0)
 	defer cancel()
 	result, err := c.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "conformance", TTL: time.Second})
 	if err != nil {
@@ -150,48 +148,47 @@ func (a *app) baseEpoch(ctx context.Context, c clusterClient, key string) (uint6
 	return result.Record.Epoch - 1, nil
 }
 
-// probePause is the time between two reads that find out whether the cluster still answers.
-const probePause = time.Second
+// probeInterval is the time between availability probes.
+const probeInterval = time.Second
 
-// whileAnswering returns a context that ends with ctx, or when the cluster has not answered for
-// --timeout. Call the returned function in the end.
-func (a *app) whileAnswering(ctx context.Context, store lease.Store, key string) (context.Context, func()) {
+// whileAvailable returns a context that is canceled when the cluster has not responded for
+// --timeout. The caller must call the returned function.
+func (a *app) whileAvailable(ctx context.Context, store lease.Store, key string) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var probing sync.WaitGroup
 	probing.Go(func() {
 		for ctx.Err() == nil {
-			within, done := a.within(ctx, 0)
-			if _, err := store.Get(within, lease.GetRequest{Key: key}); err != nil {
+			callCtx, done := a.withTimeout(ctx, 0)
+			if _, err := store.Get(callCtx, lease.GetRequest{Key: key}); err != nil {
 				cancel(&readError{err})
 			}
 			done()
 			select {
 			case <-ctx.Done():
-			case <-time.After(probePause):
+			case <-time.After(probeInterval):
 			}
 		}
 	})
 	return ctx, func() { cancel(nil); probing.Wait() }
 }
 
-// runChecks adds the results of all checks to run. It returns an error if ctx ends, or the cluster
-// does not answer any more.
+// runChecks adds all check results to run. It fails if ctx is done or the cluster stops responding.
 func (a *app) runChecks(ctx context.Context, subject leasetest.Subject, run *conformanceJSON) error {
-	ctx, done := a.whileAnswering(ctx, subject.Store, run.Prefix+"first")
+	ctx, done := a.whileAvailable(ctx, subject.Store, run.Prefix+"first")
 	defer done()
 	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
-		within, cancel := context.WithTimeoutCause(ctx, checkTimeout, &timeoutError{checkTimeout})
-		err := check.Against(within, subject)
+		callCtx, cancel := context.WithTimeoutCause(ctx, checkTimeout, &timeoutError{checkTimeout})
+		err := check.Against(callCtx, subject)
 		cancel()
-		result := checkedJSON{Name: check.Name, Result: "passed"}
+		result := checkResultJSON{Name: check.Name, Result: "passed"}
 		switch {
 		case ctx.Err() != nil:
 			return fmt.Errorf("stopped after %d checks: %w", len(run.Checks), context.Cause(ctx))
 		case err == nil:
 			run.Passed++
 		case errors.Is(err, leasetest.ErrNeedsClock):
-			run.Partly++
-			result.Result = "partly"
+			run.Partial++
+			result.Result = "partial"
 		default:
 			run.Failed++
 			result.Result, result.Message = "failed", err.Error()
@@ -208,18 +205,19 @@ func (a *app) removeKeys(ctx context.Context, c clusterClient, prefix string) (l
 	}
 	result := retireJSON{}
 	err = a.forEachPage(ctx, c, prefix, func(keys []string) error {
-		return a.retireSome(ctx, c, lease.RetireRequest{Keys: keys, Mode: lease.RetireWithFloor, By: a.actor("")}, &result)
+		return a.retireBatch(ctx, c, lease.RetireRequest{Keys: keys, Mode: lease.RetireWithFloor, By: a.actor("")}, &result)
 	})
 	return len(result.Rejected), err
 }
 
-// releaseHeld releases all leases of keys with prefix. Their owners are the checks, which have ended.
+// releaseHeld releases all leases under prefix. This is safe because the checks that own them have
+// finished.
 func (a *app) releaseHeld(ctx context.Context, c clusterClient, prefix string) error {
 	req := lease.ListRequest{Prefix: prefix, PageSize: lease.MaxBatchRelease, Selection: lease.HeldOnly}
 	for {
-		within, cancel := a.within(ctx, 0)
+		callCtx, cancel := a.withTimeout(ctx, 0)
 		defer cancel()
-		page, err := c.List(within, req)
+		page, err := c.List(callCtx, req)
 		if err != nil {
 			return &readError{err}
 		}
@@ -227,7 +225,7 @@ func (a *app) releaseHeld(ctx context.Context, c clusterClient, prefix string) e
 		for i, result := range page.Results {
 			releases[i] = lease.ReleaseRequest{Key: result.Record.Key, Owner: result.Record.Owner, Epoch: result.Record.Epoch}
 		}
-		if _, err := c.BatchRelease(within, releases); err != nil {
+		if _, err := c.BatchRelease(callCtx, releases); err != nil {
 			return asUnknownOutcome(err)
 		}
 		if req.PageToken = page.NextPageToken; req.PageToken == "" {
@@ -243,13 +241,13 @@ func (a *app) printConformance(w io.Writer, run conformanceJSON) {
 		}
 	}
 	fmt.Fprintf(w, "%d checks passed, %d failed\n", run.Passed, run.Failed)
-	if run.Partly > 0 {
-		fmt.Fprintf(w, "%d more passed as far as they came. The rest of them needs a cluster with a test clock: %s\n", run.Partly, a.commandLine("dev", "--test-clock"))
+	if run.Partial > 0 {
+		fmt.Fprintf(w, "%d more passed partially; running them in full requires a test clock: %s\n", run.Partial, a.commandLine("dev", "--test-clock"))
 	}
-	if run.Left > 0 {
-		fmt.Fprintf(w, "%d keys of the checks are left; remove them with: %s\n", run.Left, a.removal(run))
+	if run.RemainingKeys > 0 {
+		fmt.Fprintf(w, "%d test keys remain; remove them with: %s\n", run.RemainingKeys, a.removal(run))
 	} else {
-		fmt.Fprintln(w, "the keys of the checks are removed")
+		fmt.Fprintln(w, "removed all test keys")
 	}
 }
 

@@ -39,7 +39,7 @@ func TestConformance(t *testing.T) {
 		wrap func(lease.Store) lease.Store
 		code int
 	}{
-		"healthy": {func(s lease.Store) lease.Store { return s }, exitDone},
+		"healthy": {func(s lease.Store) lease.Store { return s }, exitOK},
 		"broken":  {leasetest.BrokenStores()["AdmitsHolderAgain"], exitFailed},
 		"down": {func(s lease.Store) lease.Store {
 			faulty := leasetest.NewFaulty(s)
@@ -67,8 +67,8 @@ func TestConformance(t *testing.T) {
 				}
 				check(t, "failed", result.Failed > 0, c.code == exitFailed)
 				check(t, "all checks are told", len(result.Checks), len(leasetest.Checks())+len(leasetest.WatchChecks()))
-				check(t, "without a clock, some are run in part", result.Partly > 0, true)
-				check(t, "keys are retired", cluster.retired > 0 && result.Left == 0, true)
+				check(t, "without a clock, some are run in part", result.Partial > 0, true)
+				check(t, "keys are retired", cluster.retired > 0 && result.RemainingKeys == 0, true)
 				held, err := memory.List(t.Context(), lease.ListRequest{Selection: lease.HeldOnly})
 				if err != nil || len(held.Results) > 0 {
 					t.Errorf("%d leases are left, %v", len(held.Results), err)
@@ -92,7 +92,7 @@ func TestConformanceOfACluster(t *testing.T) {
 	for range 2 {
 		var result conformanceJSON
 		d.must(t, &result, "conformance", "--data-dir", d.dir)
-		if result.Partly+result.Failed+result.Left > 0 || result.Passed == 0 || !result.TestClock {
+		if result.Partial+result.Failed+result.RemainingKeys > 0 || result.Passed == 0 || !result.TestClock {
 			t.Errorf("%+v", result)
 		}
 	}

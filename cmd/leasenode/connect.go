@@ -14,26 +14,25 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// clusterClient is what the client commands need of a client. Tests replace it.
+// clusterClient is the subset of [client.Client] that commands use. Tests replace it.
 type clusterClient interface {
 	lease.Store
 	lease.Watcher
-	// Status describes the cluster as the first node that answers sees it. It does not need
-	// a leader.
+	// Status returns the first responding node's view of the cluster. It needs no leader.
 	Status(ctx context.Context) (client.Status, error)
-	// Health describes the first node that answers. It does not need a leader.
+	// Health returns the health of the first responding node. It needs no leader.
 	Health(ctx context.Context) (client.Health, error)
 	// Waiters returns a page of the wait queue of a key.
 	Waiters(ctx context.Context, req lease.WaitersRequest) (lease.WaitersPage, error)
 	// Init creates the cluster, unless it exists.
 	Init(ctx context.Context, epochFloor uint64) (lease.InitResult, error)
-	// ChangeMember makes one change of the members.
+	// ChangeMember applies one membership change.
 	ChangeMember(ctx context.Context, change lease.MemberChange) error
-	// Evict takes a lease away from its owner.
+	// Evict revokes a lease.
 	Evict(ctx context.Context, req lease.EvictRequest) (lease.Result, error)
-	// Retire removes the records of keys that nobody uses.
+	// Retire removes unused keys.
 	Retire(ctx context.Context, req lease.RetireRequest) ([]lease.Outcome, error)
-	// Backup writes a backup, and Restore takes a step of a restore.
+	// Backup writes a backup. Restore applies one step of a restore.
 	Backup(ctx context.Context, w io.Writer) error
 	Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error)
 	// Settings and ChangeSettings return all settings of the cluster.
@@ -52,7 +51,7 @@ func dialCluster(endpoints []string, options ...client.Option) (clusterClient, e
 		return nil, &usageError{err}
 	}
 	if err != nil {
-		return nil, usagef("--endpoints cannot be %s: %w", strings.Join(endpoints, ","), err)
+		return nil, usagef("invalid --endpoints %s: %w", strings.Join(endpoints, ","), err)
 	}
 	return client, nil
 }
@@ -63,44 +62,44 @@ func (a *app) checkEndpoints() error {
 		host, port, err := net.SplitHostPort(endpoint)
 		n, fault := strconv.ParseUint(port, 10, 16)
 		if err != nil || fault != nil || n == 0 || host == "" || strings.ContainsAny(host, "/ ") {
-			return usagef("--endpoints has %q: it must be of the form host:port, with a port from 1 to 65535, as in 127.0.0.1:7201", endpoint)
+			return usagef("invalid --endpoints %q: must be host:port with a port from 1 to 65535, such as 127.0.0.1:7201", endpoint)
 		}
 	}
 	return nil
 }
 
-// defaultTimeout allows for connecting and calling at a round trip of 3 s (four of them with TLS), or
-// for two commits of 6 s.
+// defaultTimeout allows for a TLS connection and a request (four round trips) at 3s each, or for
+// two 6s commits.
 const defaultTimeout = 15 * time.Second
 
-// within returns a context that ends after --timeout plus more.
-func (a *app) within(ctx context.Context, more time.Duration) (context.Context, context.CancelFunc) {
-	return context.WithTimeoutCause(ctx, a.timeout+more, &timeoutError{a.timeout})
+// withTimeout returns a context that expires after --timeout plus extra.
+func (a *app) withTimeout(ctx context.Context, extra time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeoutCause(ctx, a.timeout+extra, &timeoutError{a.timeout})
 }
 
-// timeoutOr returns --timeout if it was given, or else usual.
-func (a *app) timeoutOr(usual time.Duration) time.Duration {
+// timeoutOr returns --timeout if it is set, and fallback otherwise.
+func (a *app) timeoutOr(fallback time.Duration) time.Duration {
 	if a.timeoutGiven {
 		return a.timeout
 	}
-	return usual
+	return fallback
 }
 
-// timeoutError is the cause of a context that ended after --timeout.
+// timeoutError is the context cause when --timeout expires.
 type timeoutError struct{ timeout time.Duration }
 
-func (e *timeoutError) Error() string { return "no answer within " + brief(e.timeout) }
+func (e *timeoutError) Error() string { return "no response within " + exactDuration(e.timeout) }
 func (e *timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
-// connect connects to the nodes at endpoints, with the certificate of the global flags.
+// connect returns a client for endpoints, configured by the global flags.
 func (a *app) connect(endpoints []string) (clusterClient, error) {
 	return a.connectTo(a.clusterID, endpoints)
 }
 
-// connectTo is connect for the cluster with an ID; "" for the first that responds.
+// connectTo is like connect but requires the given cluster ID, unless that is empty.
 func (a *app) connectTo(clusterID string, endpoints []string) (clusterClient, error) {
 	options := []client.Option{client.WithClusterID(clusterID), client.WithHedgeDelay(a.hedgeDelay)}
-	if parent, ok := lookup(a.env, "TRACEPARENT"); ok { // as OpenTelemetry has it: the command is part of a trace
+	if parent, ok := lookup(a.env, "TRACEPARENT"); ok { // OpenTelemetry's convention for joining a trace
 		options = append(options, client.WithTraceparent(func(context.Context) string { return parent }))
 	}
 	if a.tokenFile != "" {
@@ -124,6 +123,6 @@ func (a *app) withCluster(f func(clusterClient) error) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = c.Close() }() // an error changes nothing about what f has done
+	defer func() { _ = c.Close() }() // does not affect the result
 	return f(c)
 }

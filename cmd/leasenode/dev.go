@@ -31,18 +31,17 @@ func (a *app) devCommand() *cobra.Command {
 	logLevel, logStore := newLogLevel(), newLogStore()
 	cmd := &cobra.Command{
 		Use:   "dev",
-		Short: "Run a cluster of real nodes on this machine",
-		Long: `Run a cluster of real nodes on this machine: one process per node, with its data and
-its log in a directory below --data-dir. Ctrl-C stops all nodes cleanly. Started again
-with the same --data-dir, the cluster continues with all its leases.
+		Short: "Run a local development cluster",
+		Long: `Run a local cluster with one process per node. Data and logs are stored in --data-dir,
+and survive restarts. Press Ctrl-C to stop.
 
-Node k listens for clients on --api-port + k - 1, for clients by HTTP on --web-port + k - 1,
-and for peers on --peer-port + k - 1, on 127.0.0.1 only. A node that dies is not restarted,
-so that you can see how the cluster works without it; "leasenode dev restart" restarts it.
-The nodes must become healthy within a minute, or within --timeout if given.
+Nodes listen on 127.0.0.1, on consecutive ports from --api-port, --web-port and
+--peer-port. They must become healthy within a minute, or --timeout if set. A node that
+exits stays down until you run "leasenode dev restart", so you can experiment with
+failures.
 
-With --test-clock the cluster clock stands still until "leasenode dev advance" moves it, so
-that tests reach the end of a lease, to the millisecond, without waiting.`,
+With --test-clock, time passes only when you run "leasenode dev advance", so tests can
+expire leases without waiting.`,
 		Example: `  leasenode dev
   leasenode dev --nodes 5 --data-dir /tmp/five --api-port 8201 --peer-port 8101
   kill -9 $(cat leasenode-data/n2/node.pid); leasenode status
@@ -51,22 +50,22 @@ that tests reach the end of a lease, to the millisecond, without waiting.`,
   leasenode dev --test-clock`,
 		Args: onlyCommands,
 	}
-	cmd.PersistentFlags().StringVar(&plan.Dir, "data-dir", "leasenode-data", "data directory of the cluster")
+	cmd.PersistentFlags().StringVar(&plan.Dir, "data-dir", "leasenode-data", "cluster data directory")
 	flags := cmd.Flags()
 	flags.IntVar(&plan.Nodes, "nodes", 3, "number of nodes: 1, 3, 5, 7 or 9")
-	flags.IntVar(&plan.APIPort, "api-port", 7201, "client port of the first node; 0 for free ports, also for peers and web unless those are set")
-	flags.IntVar(&plan.PeerPort, "peer-port", 7101, "peer port of the first node; 0 for free ports, which the data directory then keeps")
-	flags.IntVar(&plan.HTTPPort, "http-port", 0, "port of the first node for metrics, health and profiles; 0 for none")
-	flags.IntVar(&plan.WebPort, "web-port", 7401, "port of the first node for clients by HTTP; others if it is not set and in use; 0 for none")
+	flags.IntVar(&plan.APIPort, "api-port", 7201, "first gRPC port; 0 picks free ports, including unset peer and web ports")
+	flags.IntVar(&plan.PeerPort, "peer-port", 7101, "first peer port; 0 picks free ports and reuses them on restart")
+	flags.IntVar(&plan.HTTPPort, "http-port", 0, "first metrics, health and profiling port (default: disabled)")
+	flags.IntVar(&plan.WebPort, "web-port", 7401, "first HTTP API and web UI port; moves if unset and in use; 0 disables")
 	flags.StringVar(&plan.OTLPEndpoint, "otlp-endpoint", "", otlpEndpointUsage)
-	flags.Uint64Var(&plan.MaxKeys, "max-keys", node.DefaultMaxKeys(), "maximum number of keys when the cluster is initialized; later: leasenode settings")
-	flags.BoolVar(&plan.TLS, "tls", false, "have nodes and clients show certificates, which are made in DATA-DIR/certs")
-	flags.BoolVar(&plan.TestClock, "test-clock", false, "have the cluster clock stand still until \"leasenode dev advance\": for tests")
-	flags.Var(logStore, "log-store", "how the nodes keep their logs: bolt or wal; see serve")
-	flags.Var(logLevel, "log-level", "how much the nodes log: trace, debug, info, warn or error")
+	flags.Uint64Var(&plan.MaxKeys, "max-keys", node.DefaultMaxKeys(), "initial limit on the number of keys")
+	flags.BoolVar(&plan.TLS, "tls", false, "enable mutual TLS, with certificates generated in DATA-DIR/certs")
+	flags.BoolVar(&plan.TestClock, "test-clock", false, `pause the cluster clock; move it with "dev advance"`)
+	flags.Var(logStore, "log-store", "Raft log store (default: the existing store, or bolt)")
+	flags.Var(logLevel, "log-level", "node log level")
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		plan.LogLevel, plan.LogStore = logLevel.value, logStore.value
-		plan.WebPortMoves = !flags.Changed("web-port")
+		plan.AutoWebPort = !flags.Changed("web-port")
 		if plan.APIPort == 0 && !flags.Changed("peer-port") {
 			plan.PeerPort = 0
 		}
@@ -80,7 +79,7 @@ that tests reach the end of a lease, to the millisecond, without waiting.`,
 }
 
 // otlpEndpointUsage describes --otlp-endpoint.
-const otlpEndpointUsage = "OpenTelemetry collector to send traces to, as http://host:4317 (OTLP over gRPC)"
+const otlpEndpointUsage = "OTLP/gRPC trace collector, such as http://host:4317"
 
 // dev runs a cluster until ctx ends or its terminal hangs up.
 func (a *app) dev(ctx context.Context, plan devcluster.Plan) error {
@@ -91,7 +90,7 @@ func (a *app) dev(ctx context.Context, plan devcluster.Plan) error {
 		a.stdout = direct
 	}(a.stdout)
 	a.stdout = stdout
-	if !signal.Ignored(syscall.SIGHUP) { // as it is under nohup
+	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
 		var stop func()
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
 		defer stop()
@@ -124,12 +123,12 @@ type devNodeJSON struct {
 	PeerAddr string `json:"peer_addr"`
 	PID      int    `json:"pid"`
 	Log      string `json:"log"`
-	// HTTPAddr and WebAddr are there only if the nodes have them.
+	// HTTPAddr and WebAddr are omitted if disabled.
 	HTTPAddr string `json:"http_addr,omitempty"`
 	WebAddr  string `json:"web_addr,omitempty"`
 }
 
-// printReady prints the cluster that runs, which is the result of dev.
+// printReady prints the nodes and next steps once the cluster is ready.
 func (a *app) printReady(plan devcluster.Plan, ready devcluster.Ready) error {
 	result := devJSON{Leader: ready.Leader, Nodes: []devNodeJSON{}}
 	head := []string{"  NODE", "ROLE", "CLIENT ADDRESS"}
@@ -139,7 +138,7 @@ func (a *app) printReady(plan devcluster.Plan, ready devcluster.Ready) error {
 	if plan.HTTPPort != 0 {
 		head = append(head, "HTTP ADDRESS")
 	}
-	rows := [][]string{append(head, "PROCESS", "LOG")}
+	rows := [][]string{append(head, "PID", "LOG")}
 	for _, n := range ready.Nodes {
 		result.Endpoints = append(result.Endpoints, n.APIAddr)
 		result.Nodes = append(result.Nodes, devNodeJSON{ID: n.ID, APIAddr: n.APIAddr, PeerAddr: n.PeerAddr, PID: n.PID, Log: n.Log, HTTPAddr: n.HTTPAddr, WebAddr: n.WebAddr})
@@ -154,7 +153,7 @@ func (a *app) printReady(plan devcluster.Plan, ready devcluster.Ready) error {
 	return a.show(result, func(w io.Writer) {
 		fmt.Fprintf(w, "The cluster is running, and %s is the leader.\n\n", ready.Leader)
 		if plan.TestClock {
-			fmt.Fprintf(w, "Its clock stands still: leases end only when you move it, with\n  %s\n\n", a.commandLine("dev", "advance", "10s", "--data-dir", plan.Dir))
+			fmt.Fprintf(w, "The test clock is paused. Leases expire only when you advance it:\n  %s\n\n", a.commandLine("dev", "advance", "10s", "--data-dir", plan.Dir))
 		}
 		columns(w, rows)
 		if len(ready.Nodes) > 0 && ready.Nodes[0].WebAddr != "" {
@@ -162,16 +161,16 @@ func (a *app) printReady(plan devcluster.Plan, ready devcluster.Ready) error {
 			if plan.TLS {
 				scheme = "https"
 			}
-			fmt.Fprintf(w, "\nSee who owns what: %s://%s\n", scheme, ready.Nodes[0].WebAddr)
+			fmt.Fprintf(w, "\nWeb UI: %s://%s\n", scheme, ready.Nodes[0].WebAddr)
 		}
-		fmt.Fprintf(w, "\nTry, in another terminal:\n")
+		fmt.Fprintf(w, "\nIn another terminal, try:\n")
 		if plan.TLS {
 			fmt.Fprintf(w, "  export LEASENODE_TLS_CERT=%s LEASENODE_TLS_KEY=%s LEASENODE_TLS_CA=%s\n", quote.ShellWord(a.tls.Cert), quote.ShellWord(a.tls.Key), quote.ShellWord(a.tls.CA))
 		}
 		for _, words := range firstCommands(result.Endpoints) {
 			fmt.Fprintf(w, "  %s\n", a.commandLine(words...))
 		}
-		fmt.Fprintf(w, "\nCtrl-C stops the cluster. Its data stays in %s.\n", plan.Dir)
+		fmt.Fprintf(w, "\nCtrl-C stops the cluster. Its data is stored in %s.\n", plan.Dir)
 	})
 }
 
@@ -188,7 +187,7 @@ func firstCommands(endpoints []string) [][]string {
 	return commands
 }
 
-// withEndpoints returns a command with the endpoints, unless it finds one of them by itself.
+// withEndpoints appends --endpoints to command, unless the default reaches the cluster.
 func withEndpoints(command, endpoints []string) []string {
 	if slices.Contains(endpoints, strings.Split(defaultEndpoints, ",")[0]) {
 		return command
@@ -199,11 +198,10 @@ func withEndpoints(command, endpoints []string) []string {
 func (a *app) devRestartCommand(plan *devcluster.Plan) *cobra.Command {
 	return &cobra.Command{
 		Use:   "restart NODE...",
-		Short: "Restart nodes of the running dev cluster",
-		Long: `Make the "leasenode dev" that runs in --data-dir restart nodes, and wait until they are
-healthy. A node that still runs is stopped cleanly first. If a majority is down, name
-enough nodes to restore it: a node without a majority does not become healthy. --timeout
-limits how long to wait; dev continues the restart after that.`,
+		Short: "Restart nodes of the dev cluster",
+		Long: `Restart nodes of the dev cluster in --data-dir, and wait until they are healthy. Running
+nodes are stopped gracefully first. If quorum is lost, list enough nodes to restore it.
+The restart continues even if --timeout expires.`,
 		Example: `  leasenode dev restart n2
   leasenode dev restart n2 n3
   leasenode dev restart n2 --data-dir /tmp/five`,
@@ -214,7 +212,7 @@ limits how long to wait; dev continues the restart after that.`,
 				dir = value
 			}
 			var ids []string
-			nodes, _ := devcluster.NodeDirs(dir) // completion has no place for an error
+			nodes, _ := devcluster.NodeDirs(dir) // completion cannot report errors
 			for _, node := range nodes {
 				if id := filepath.Base(node); !slices.Contains(given, id) {
 					ids = append(ids, id)
@@ -229,10 +227,10 @@ limits how long to wait; dev continues the restart after that.`,
 func (a *app) devAddCommand(plan *devcluster.Plan) *cobra.Command {
 	return &cobra.Command{
 		Use:   "add",
-		Short: "Start one more node, which asks to join the dev cluster",
-		Long: `Make the "leasenode dev" that runs in --data-dir start one more node, and wait until it asks
-to join the cluster. "leasenode member add" lets it in. A node that you remove with
-"leasenode member remove" stops, and dev does not start it again.`,
+		Short: "Start an additional node for the dev cluster",
+		Long: `Start an additional node for the dev cluster in --data-dir, and wait until it is pending.
+Then add it with "leasenode member add". A node removed with "leasenode member remove"
+exits and is not started again.`,
 		Example: `  leasenode dev add
   leasenode member add n4
   leasenode member remove n1`,
@@ -244,37 +242,37 @@ to join the cluster. "leasenode member add" lets it in. A node that you remove w
 			}
 			return a.show(startedJSON{ID: added.ID, PID: added.PID}, func(w io.Writer) {
 				command := a.commandLine(withEndpoints([]string{"member", "add", added.ID}, added.Endpoints)...)
-				fmt.Fprintf(w, "started %s: process %d; to let it in: %s\n", added.ID, added.PID, command)
+				fmt.Fprintf(w, "started %s: process %d; to add it: %s\n", added.ID, added.PID, command)
 			})
 		}),
 	}
 }
 
-// startedJSON is a node that was started or restarted; each has a line of its own.
+// startedJSON is the output line for a started or restarted node.
 type startedJSON struct {
 	ID  string `json:"id"`
 	PID int    `json:"pid"`
 }
 
-// devRestart restarts all nodes at once, since one may not become healthy without the
-// others. It prints each in the order of ids, and fails if one is not healthy.
+// devRestart restarts nodes concurrently, because one may need the others to become healthy. It
+// fails if any does not.
 func (a *app) devRestart(ctx context.Context, dir string, ids []string) error {
 	ids = slices.Compact(slices.Sorted(slices.Values(ids)))
-	pids, faults := make([]int, len(ids)), make([]error, len(ids))
+	pids, errs := make([]int, len(ids)), make([]error, len(ids))
 	var restarting sync.WaitGroup
 	for i, id := range ids {
 		restarting.Go(func() {
-			pids[i], faults[i] = devcluster.Restart(ctx, dir, id, a.timeoutOr(devcluster.RestartTimeout))
+			pids[i], errs[i] = devcluster.Restart(ctx, dir, id, a.timeoutOr(devcluster.RestartTimeout))
 		})
 	}
 	restarting.Wait()
 	for i, id := range ids {
-		if faults[i] != nil {
+		if errs[i] != nil {
 			continue
 		}
 		if err := a.show(startedJSON{ID: id, PID: pids[i]}, func(w io.Writer) { fmt.Fprintf(w, "restarted %s: process %d\n", id, pids[i]) }); err != nil {
 			return err
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }

@@ -53,7 +53,7 @@ func TestDevAdvance(t *testing.T) {
 	d.kill(t, leader)
 	check(t, "an instant that has passed", d.advance(t, "--to", strconv.FormatInt(r.LeaseUntilMS-500, 10)), r.LeaseUntilMS-1)
 	held("under the next leader")
-	check(t, "dev restart", launch(t, "dev", "restart", leader, "--data-dir", d.dir).finish(t).code, exitDone)
+	check(t, "dev restart", launch(t, "dev", "restart", leader, "--data-dir", d.dir).finish(t).code, exitOK)
 	held("after a restart")
 	for range 2 {
 		check(t, "at the end", d.advance(t, "--to", strconv.FormatInt(r.LeaseUntilMS, 10)), r.LeaseUntilMS)
@@ -69,12 +69,12 @@ func TestDevAdvance(t *testing.T) {
 	var got outcome
 	polltest.Until(patience, func() bool { // on a busy machine the time may be up before dev is reached
 		got = launch(t, "dev", "advance", "1s", "--data-dir", d.dir, "--timeout", "300ms").finish(t)
-		return got.code != exitUnavailable || strings.Contains(got.stderr, "repeat the command")
+		return got.code != exitUnavailable || strings.Contains(got.stderr, "retry with --to")
 	})
-	if got.code != exitUnavailable || !strings.Contains(got.stderr, "repeat the command with --to "+end+" ") {
+	if got.code != exitUnavailable || !strings.Contains(got.stderr, "retry with --to "+end+" ") {
 		t.Errorf("without a majority: %+v", got)
 	}
-	check(t, "dev restart", launch(t, "dev", "restart", "n1", "n2", "--data-dir", d.dir).finish(t).code, exitDone)
+	check(t, "dev restart", launch(t, "dev", "restart", "n1", "n2", "--data-dir", d.dir).finish(t).code, exitOK)
 	check(t, "repeated", d.advance(t, "--to", end), r.LeaseUntilMS)
 	check(t, "once", d.advance(t, "0s"), r.LeaseUntilMS)
 	d.stopsCleanly(t, d.interrupt)
@@ -107,7 +107,7 @@ func TestDevAdvanceUsage(t *testing.T) {
 		check(t, "dev advance "+args+": "+got.stderr, got.code, exitUsage)
 	}
 	got := invocation{}.run("dev", "advance", "1s", "--data-dir", t.TempDir())
-	if got.code != exitFailed || !strings.Contains(got.stderr, `no "leasenode dev" runs in`) {
+	if got.code != exitFailed || !strings.Contains(got.stderr, `no "leasenode dev" is running in`) {
 		t.Errorf("advance without dev: %+v", got)
 	}
 }

@@ -31,11 +31,11 @@ func TestDevMembers(t *testing.T) {
 	}
 	done := func(what string, got outcome) {
 		t.Helper()
-		if got.code != exitDone {
+		if got.code != exitOK {
 			t.Fatalf("%s: %+v", what, got)
 		}
 	}
-	if got := launch(t, "status", "--endpoints", d.endpoints(), "--timeout", "1s").finish(t); got.code == exitDone {
+	if got := launch(t, "status", "--endpoints", d.endpoints(), "--timeout", "1s").finish(t); got.code == exitOK {
 		t.Error("a client without a certificate is served")
 	}
 	done("acquire", secured("acquire", "k", "--owner", "o", "--ttl", "1h"))
@@ -53,7 +53,7 @@ func TestDevMembers(t *testing.T) {
 
 	d.kill(t, "n2")
 	polltest.Eventually(t, patience, "dev says that the rest serves", func() bool {
-		return strings.Contains(d.stderr.String(), "2 of 3 nodes run, the cluster still serves")
+		return strings.Contains(d.stderr.String(), "2 of 3 nodes are running, the cluster is still available")
 	})
 	if err := os.RemoveAll(filepath.Join(d.dir, "n2")); err != nil {
 		t.Fatal(err)
@@ -64,7 +64,7 @@ func TestDevMembers(t *testing.T) {
 	}
 	done("member replace", secured("member", "replace", "n2"))
 	d.interrupt(t)
-	check(t, "code", d.finish(t).code, exitDone)
+	check(t, "code", d.finish(t).code, exitOK)
 
 	d.start(t)
 	var ids []string
@@ -77,5 +77,5 @@ func TestDevMembers(t *testing.T) {
 	d.nodes = 4 // for the endpoints
 	done("renew", secured("renew", "k", "--owner", "o", "--epoch", "1"))
 	d.interrupt(t)
-	check(t, "code", d.finish(t).code, exitDone)
+	check(t, "code", d.finish(t).code, exitOK)
 }

@@ -32,7 +32,7 @@ func TestDevLife(t *testing.T) {
 	for k := range d.nodes {
 		key := "k" + strconv.Itoa(k)
 		got := launch(t, "acquire", key, "--owner", "o", "--ttl", "1h", "--endpoints", portblock.Addr(d.api+k)).finish(t)
-		check(t, "acquire through node "+strconv.Itoa(k), got.code, exitDone)
+		check(t, "acquire through node "+strconv.Itoa(k), got.code, exitOK)
 	}
 
 	follower := "n1"
@@ -43,7 +43,7 @@ func TestDevLife(t *testing.T) {
 	d.loseAndRegain(t, d.leader(t))
 
 	got := launch(t, "dev", "--data-dir", d.dir).finish(t)
-	if got.code != exitFailed || !strings.Contains(got.stderr, `another "leasenode dev" runs in `+d.dir) {
+	if got.code != exitFailed || !strings.Contains(got.stderr, `another "leasenode dev" is running in `+d.dir) {
 		t.Errorf("a second dev: %+v", got)
 	}
 
@@ -84,7 +84,7 @@ func (d *devCluster) loseAndRegain(t *testing.T, id string) {
 	})
 
 	got := launch(t, "dev", "restart", id, "--data-dir", d.dir, "-o", "json").finish(t)
-	check(t, "dev restart "+id+" "+got.stderr, got.code, exitDone)
+	check(t, "dev restart "+id+" "+got.stderr, got.code, exitOK)
 	// On a busy machine a node may answer another too late for its status.
 	polltest.Eventually(t, patience, "all nodes are healthy", func() bool { return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == d.nodes })
 	if pid := d.pidOf(t, id); pid == before {
@@ -101,7 +101,7 @@ func (d *devCluster) stopsCleanly(t *testing.T, stop func(*testing.T)) {
 	}
 	stop(t)
 	got := d.finish(t)
-	check(t, "code", got.code, exitDone)
+	check(t, "code", got.code, exitOK)
 	for _, pid := range pids {
 		if !gone(pid) {
 			t.Errorf("process %d is left over", pid)
@@ -117,7 +117,7 @@ func (d *devCluster) stopsCleanly(t *testing.T, stop func(*testing.T)) {
 		}
 	}
 	nobody := launch(t, "dev", "restart", "n1", "--data-dir", d.dir).finish(t)
-	if nobody.code != exitFailed || !strings.Contains(nobody.stderr, `no "leasenode dev" runs in `+d.dir) {
+	if nobody.code != exitFailed || !strings.Contains(nobody.stderr, `no "leasenode dev" is running in `+d.dir) {
 		t.Errorf("dev restart: %+v", nobody)
 	}
 }
@@ -126,7 +126,7 @@ func (d *devCluster) rejectsOtherLayout(t *testing.T) {
 	t.Helper()
 	for _, change := range [][]string{{"--nodes", "5"}, {"--peer-port", "1234"}} {
 		got := launch(t, append(slices.Clone(d.args), change...)...).finish(t)
-		if got.code != exitUsage || !strings.Contains(got.stderr, d.dir+" holds a cluster") {
+		if got.code != exitUsage || !strings.Contains(got.stderr, d.dir+" contains a ") {
 			t.Errorf("%v: %+v", change, got)
 		}
 	}
@@ -158,14 +158,14 @@ func TestDevFiveSurvivesTwo(t *testing.T) {
 	d := startDev(t, 5)
 	for running := 4; running > 2; running-- {
 		d.kill(t, d.leader(t))
-		if want := strconv.Itoa(running) + " of 5 nodes run, the cluster still serves"; !strings.Contains(d.stderr.String(), want) {
+		if want := strconv.Itoa(running) + " of 5 nodes are running, the cluster is still available"; !strings.Contains(d.stderr.String(), want) {
 			t.Errorf("no %q in %s", want, &d.stderr)
 		}
 		var r recordJSON
 		d.must(t, &r, "acquire", "k", "--owner", "o", "--ttl", "1s", "--wait", "60s")
 	}
 	d.interrupt(t)
-	check(t, "code", d.finish(t).code, exitDone)
+	check(t, "code", d.finish(t).code, exitOK)
 }
 
 func TestDevRestartsRunningNode(t *testing.T) {
@@ -173,7 +173,7 @@ func TestDevRestartsRunningNode(t *testing.T) {
 	d := startDev(t, 1)
 	before := d.pidOf(t, "n1")
 	got := launch(t, "dev", "restart", "n1", "--data-dir", d.dir).finish(t)
-	check(t, "code", got.code, exitDone)
+	check(t, "code", got.code, exitOK)
 	if d.pidOf(t, "n1") == before || strings.Contains(d.stderr.String(), "exited") {
 		t.Errorf("%s", &d.stderr)
 	}
@@ -182,7 +182,7 @@ func TestDevRestartsRunningNode(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	d.kill(t, "n1")
-	if want := "0 of 1 nodes run, which is not a majority"; !strings.Contains(d.stderr.String(), want) {
+	if want := "0 of 1 nodes are running, no quorum"; !strings.Contains(d.stderr.String(), want) {
 		t.Errorf("no %q in %s", want, &d.stderr)
 	}
 	got = launch(t, "dev", "restart", "n4", "--data-dir", d.dir).finish(t)
@@ -233,7 +233,7 @@ func TestDevWithoutMajority(t *testing.T) {
 		d.kill(t, n.ID)
 	}
 	alone := launch(t, "dev", "restart", "n1", "--data-dir", d.dir).finish(t)
-	for _, want := range []string{"only 1 of 3 nodes do, which is not a majority", "dev restart n1 n2 n3 --data-dir " + quote.ShellWord(d.dir)} {
+	for _, want := range []string{"only 1 of 3 nodes are running, no quorum", "dev restart n1 n2 n3 --data-dir " + quote.ShellWord(d.dir)} {
 		if alone.code != exitFailed || !strings.Contains(alone.stderr, want) {
 			t.Errorf("no %q in %+v", want, alone)
 		}
@@ -337,7 +337,7 @@ func TestDevChoosesFreePorts(t *testing.T) {
 		d.args = []string{"dev", "--nodes", "1", "--data-dir", d.dir, "--api-port", "0", "-o", "json"}
 		d.start(t)
 		got := launch(t, "acquire", "k", "--owner", owner, "--ttl", "1h", "--endpoints", strings.Join(d.ready.Endpoints, ",")).finish(t)
-		check(t, "acquire "+got.stderr, got.code, exitDone)
+		check(t, "acquire "+got.stderr, got.code, exitOK)
 
 	}
 }

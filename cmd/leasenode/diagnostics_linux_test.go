@@ -77,7 +77,7 @@ func TestServeWithUnreadOutput(t *testing.T) {
 		p.signal(t, syscall.SIGHUP)
 		d.must(t, new(any), "acquire", "k", "--owner", "o")
 		p.terminate(t)
-		check(t, "exit code", p.finish(t).code, exitDone)
+		check(t, "exit code", p.finish(t).code, exitOK)
 	})
 }
 
@@ -93,7 +93,7 @@ func TestDevWithUnreadOutput(t *testing.T) {
 		d.must(t, new(any), "acquire", "k", "--owner", "o")
 		d.must(t, new(any), "dev", "restart", "n1", "--data-dir", d.dir)
 		p.signal(t, syscall.SIGHUP)
-		check(t, "exit code", p.finish(t).code, exitDone)
+		check(t, "exit code", p.finish(t).code, exitOK)
 	})
 }
 
@@ -103,7 +103,7 @@ func TestClientsWithUnreadOutput(t *testing.T) {
 	forUnreadPipes(t, func(t *testing.T, unread func(*exec.Cmd)) {
 		audit := launchWith(t, unread, "audit", "--endpoints", d.endpoints(), "--file", filepath.Join(t.TempDir(), "trail"))
 		lock := launchWith(t, unread, "lock", t.Name(), "--endpoints", d.endpoints(), "--", "sh", "-c", "exit 7")
-		check(t, "audit", audit.finish(t).code, exitDone)
+		check(t, "audit", audit.finish(t).code, exitOK)
 		check(t, "lock", lock.finish(t).code, 7)
 		d.free(t, t.Name())
 	})
@@ -119,7 +119,7 @@ func TestClientsWithUnreadOutput(t *testing.T) {
 
 func TestLostLogLinesAreCounted(t *testing.T) {
 	a := &app{process: process{stderr: brokenPipe(t)}}
-	parts := a.nodeParts(newServeOptions())
+	parts := a.nodeDeps(newServeOptions())
 	polltest.Eventually(t, patience, "a line is counted", func() bool {
 		parts.Logger.Info("lost")
 		return parts.DroppedLogLines() > 0

@@ -16,9 +16,9 @@ import (
 // TestEmptyArguments holds that each command refuses an empty argument, as from an
 // unset variable, before it asks the cluster: the fake one would panic.
 func TestEmptyArguments(t *testing.T) {
-	const unset = ", as from an unset variable: "
+	const unset = " (unset variable?): "
 	key := func(command string) string {
-		return `"leasenode ` + command + `" got an empty KEY` + unset + "give it a value"
+		return `"leasenode ` + command + `" got an empty KEY` + unset + "provide a value"
 	}
 	cases := []struct {
 		args string // in which _ is empty
@@ -30,15 +30,15 @@ func TestEmptyArguments(t *testing.T) {
 		{"forget _ --owner o --epoch 1", key("forget")},
 		{"get _", key("get")},
 		{"evict _ --epoch 1", key("evict")},
-		{"retire k _", `"leasenode retire" got an empty KEY` + unset + "omit it, or give it a value"},
+		{"retire k _", `"leasenode retire" got an empty KEY` + unset + "provide a value or omit it"},
 		{"lock _ -- true", "key is empty: it must be 1 to 512 bytes"},
-		{"list _", `"leasenode list" got an empty PREFIX` + unset + "omit it, or give it a value"},
-		{"watch _", `"leasenode watch" got an empty PREFIX` + unset + "omit it, or give it a value"},
-		{"history _", `"leasenode history" got an empty KEY` + unset + "omit it, or give it a value"},
-		{"check _", `"leasenode check" got an empty DIR` + unset + "give it a value"},
-		{"check . _", `"leasenode check" got an empty DIR` + unset + "give it a value"},
-		{"member transfer _", `"leasenode member transfer" got an empty NODE` + unset + "omit it, or give it a value"},
-		{"dev restart _", `"leasenode dev restart" got an empty NODE` + unset + "give it a value"},
+		{"list _", `"leasenode list" got an empty PREFIX` + unset + "provide a value or omit it"},
+		{"watch _", `"leasenode watch" got an empty PREFIX` + unset + "provide a value or omit it"},
+		{"history _", `"leasenode history" got an empty KEY` + unset + "provide a value or omit it"},
+		{"check _", `"leasenode check" got an empty DIR` + unset + "provide a value"},
+		{"check . _", `"leasenode check" got an empty DIR` + unset + "provide a value"},
+		{"member transfer _", `"leasenode member transfer" got an empty NODE` + unset + "provide a value or omit it"},
+		{"dev restart _", `"leasenode dev restart" got an empty NODE` + unset + "provide a value"},
 		{"status _", `"leasenode status" takes no arguments, but got ""`},
 		{"bench _", `"leasenode bench" takes no arguments, but got ""`},
 		{"serve _", `"leasenode serve" takes no arguments, but got ""`},
@@ -90,7 +90,7 @@ func TestEmptyFlags(t *testing.T) {
 			allowed := slices.Contains(canBeEmpty, f.Name)
 			seen[f.Name]++
 			check(t, fmt.Sprint(args, " --", f.Name, ": code"), got.code, exitUsage) // others are missing
-			rejected := strings.Contains(got.stderr, "--"+f.Name+" is empty, as from an unset variable: ") ||
+			rejected := strings.Contains(got.stderr, "--"+f.Name+" is empty (unset variable?): ") ||
 				strings.Contains(got.stderr, `invalid argument "" for "`) && strings.Contains(got.stderr, "--"+f.Name+`" flag`)
 			if rejected == allowed {
 				t.Errorf("%v --%s=: %s", args, f.Name, got.stderr)
@@ -114,31 +114,31 @@ func TestEmptyFlags(t *testing.T) {
 
 // TestEmptyFlagsOneByOne lists flags whose empty value would have another meaning.
 func TestEmptyFlagsOneByOne(t *testing.T) {
-	const unset = " is empty, as from an unset variable: "
+	const unset = " is empty (unset variable?): "
 	for args, want := range map[string]string{
-		"watch --key _":                            "--key" + unset + "give it a value, or leave it out (see",
-		"watch --after _":                          "--after" + unset + "give it a value, or leave it out (see",
-		"acquire k --owner _":                      "--owner" + unset + "give it a value (see",
+		"watch --key _":                            "--key" + unset + "provide a value or omit it (see",
+		"watch --after _":                          "--after" + unset + "provide a value or omit it (see",
+		"acquire k --owner _":                      "--owner" + unset + "provide a value (see",
 		"acquire k --owner o --attr _":             `invalid argument "" for "--attr" flag`,
-		"lock k --owner _ -- true":                 "--owner" + unset + "give it a value, or leave it out (see",
-		"get k --endpoints _":                      "--endpoints" + unset + "name at least one node as host:port, or leave it out (see",
+		"lock k --owner _ -- true":                 "--owner" + unset + "provide a value or omit it (see",
+		"get k --endpoints _":                      "--endpoints" + unset + "provide at least one host:port or omit it (see",
 		"acquire k --owner o -o _":                 `invalid argument "" for "-o, --output" flag`,
 		"dev restart n1 --data-dir _":              "--data-dir" + unset,
 		"bench --op _":                             "--op" + unset,
 		"release k --owner o --epoch _":            `invalid argument "" for "--epoch" flag`,
-		"acquire k --owner o --request-id _":       "--request-id" + unset + "give it a value, or leave it out (see",
-		"release k --owner o --epoch 1 --to _":     "--to" + unset + "give it a value, or leave it out (see",
-		"renew k --owner _ --epoch 1":              "--owner" + unset + "give it a value (see",
-		"serve --data-dir _ --id n1 --peer-addr h": "--data-dir" + unset + "give it a value (see",
+		"acquire k --owner o --request-id _":       "--request-id" + unset + "provide a value or omit it (see",
+		"release k --owner o --epoch 1 --to _":     "--to" + unset + "provide a value or omit it (see",
+		"renew k --owner _ --epoch 1":              "--owner" + unset + "provide a value (see",
+		"serve --data-dir _ --id n1 --peer-addr h": "--data-dir" + unset + "provide a value (see",
 	} {
 		got := invocation{cluster: fakeCluster{}}.run(withEmpty(args)...)
 		if got.code != exitUsage || got.stdout != "" || !strings.HasPrefix(got.stderr, "leasenode: "+want) {
 			t.Errorf("%s:\n got %+v\nwant %s", args, got, want)
 		}
 	}
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "o", "--attr", "a=")
-	check(t, "an attribute may be empty", got.code, exitDone)
+	check(t, "an attribute may be empty", got.code, exitOK)
 }
 
 // TestEmptyVariables holds that an empty environment variable counts as not set.
@@ -153,6 +153,6 @@ func TestEmptyVariables(t *testing.T) {
 			return fakeCluster{status: seen("n1", all, all)}, nil
 		},
 	})
-	check(t, "code", got, exitDone)
+	check(t, "code", got, exitOK)
 	check(t, "endpoints", strings.Join(asked, ","), defaultEndpoints)
 }

@@ -15,7 +15,7 @@ import (
 
 // Exit codes. Scripts rely on them.
 const (
-	exitDone        = 0
+	exitOK          = 0
 	exitFailed      = 1
 	exitUsage       = 2
 	exitHeld        = 3
@@ -26,21 +26,21 @@ const (
 // reasonFailed is the reason of an error without a [lease.Code].
 const reasonFailed = "FAILED"
 
-// usageError says that the command line is wrong.
+// usageError reports an invalid command line.
 type usageError struct{ err error }
 
 func (e *usageError) Error() string { return e.err.Error() }
 func (e *usageError) Unwrap() error { return e.err }
 
-// Code is that of an argument that the store refuses.
+// Code implements the interface of [lease.CodeOf].
 func (e *usageError) Code() lease.Code { return lease.CodeInvalid }
 
 func usagef(format string, args ...any) error {
 	return &usageError{fmt.Errorf(format, args...)}
 }
 
-// attemptError is the error of an acquire with an unknown outcome. It has the request id to
-// repeat the acquire with. Whoever knows the id can take the grant, so nothing else shows it.
+// attemptError reports an acquire with an unknown outcome, and carries the request ID for a retry.
+// Anyone who knows the ID can claim the grant, so it is printed nowhere else.
 type attemptError struct {
 	requestID string
 	err       error
@@ -49,8 +49,7 @@ type attemptError struct {
 func (e *attemptError) Error() string { return e.err.Error() }
 func (e *attemptError) Unwrap() error { return e.err }
 
-// asUnknownOutcome returns the error of a mutation. If the call was cut short before the
-// store answered, the mutation may have been done, and its outcome is unknown.
+// asUnknownOutcome marks a mutation that was canceled or timed out as having an unknown outcome.
 func asUnknownOutcome(err error) error {
 	cut := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 	if cut && lease.CodeOf(err) == "" {
@@ -59,35 +58,35 @@ func asUnknownOutcome(err error) error {
 	return err
 }
 
-// partlyDoneError is the error of a command of several changes, of which some were made.
-type partlyDoneError struct{ err error }
+// partialError reports that a command failed after applying some of its changes.
+type partialError struct{ err error }
 
-func (e *partlyDoneError) Error() string {
+func (e *partialError) Error() string {
 	return strings.ReplaceAll(e.err.Error(), lease.ErrUnavailable.Error(), "unavailable")
 }
-func (e *partlyDoneError) Unwrap() error    { return e.err }
-func (e *partlyDoneError) Code() lease.Code { return lease.CodeOutcomeUnknown }
+func (e *partialError) Unwrap() error    { return e.err }
+func (e *partialError) Code() lease.Code { return lease.CodeOutcomeUnknown }
 
-// asPartlyDone returns the error of a command that has made a change before err. It does not have
-// the reason UNAVAILABLE, which promises that nothing was done.
-func asPartlyDone(err error) error {
+// asPartial wraps an error that occurred after a successful change. It must not have the reason
+// UNAVAILABLE, which guarantees that nothing was applied.
+func asPartial(err error) error {
 	if code := lease.CodeOf(err); code == lease.CodeUnavailable || code == lease.CodeWrongCluster {
-		return &partlyDoneError{err}
+		return &partialError{err}
 	}
 	return err
 }
 
-// notRunError is the error of a lock whose acquire has an unknown outcome. It leaves out the advice
-// to repeat the request id, for which lock has no flag.
+// notRunError reports that lock's acquire has an unknown outcome. It omits the advice to reuse the
+// request ID, because lock has no such flag.
 type notRunError struct{ err error }
 
 func (e *notRunError) Error() string {
 	return strings.ReplaceAll(e.err.Error(), lease.ErrOutcomeUnknown.Error(), "outcome unknown") +
-		"; the command was not run, but the key may stay taken for up to --ttl or --at-least"
+		"; the command was not run, but the key may remain held for up to --ttl or --at-least"
 }
 func (e *notRunError) Unwrap() error { return e.err }
 
-// asNotRun returns the error of a lock whose acquire has ended with err.
+// asNotRun wraps an unknown outcome in a notRunError.
 func asNotRun(err error) error {
 	if lease.CodeOf(err) == lease.CodeOutcomeUnknown {
 		return &notRunError{err}
@@ -95,13 +94,14 @@ func asNotRun(err error) error {
 	return err
 }
 
-// isUnanswered reports whether err says that no node has served the call.
-func isUnanswered(err error) bool {
+// isUnavailable reports whether err means that the cluster was unavailable or the outcome is
+// unknown.
+func isUnavailable(err error) bool {
 	code := lease.CodeOf(err)
 	return code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown
 }
 
-// exitError ends the program with an exit code. Without an err, nothing is printed.
+// exitError sets the exit code. If err is nil, nothing is printed.
 type exitError struct {
 	code int
 	err  error
@@ -146,54 +146,53 @@ func (a *app) fail(err error) int {
 // failJSON prints err as an object if -o json is given.
 func (a *app) failJSON(err error) {
 	if a.output.value == "json" {
-		// There is no other place to report an error of this.
+		// There is nowhere left to report a write error.
 		_ = writeJSON(a.stdout, errorJSON{failureOf(err, a.message(err))})
 	}
 }
 
-// message returns in one line what happened and what to do.
+// message formats err as one line, with advice.
 func (a *app) message(err error) string {
 	text := strings.Join(strings.FieldsFunc(err.Error(), func(r rune) bool { return r == '\n' || r == '\r' }), "; ")
 	var usage *usageError
 	var attempt *attemptError
-	var dev *devcluster.UnavailableError // --endpoints have nothing to do with it
+	var dev *devcluster.UnavailableError // unrelated to --endpoints
 	var advance *devcluster.AdvanceError
 	switch {
 	case errors.As(err, &advance):
-		return fmt.Sprintf("%s; repeat the command with --to %d in place of the duration", text, advance.To.Millis())
+		return fmt.Sprintf("%s; retry with --to %d instead of the duration", text, advance.To.Millis())
 	case errors.As(err, &dev):
 		return text
 	case errors.As(err, &usage):
 		return fmt.Sprintf(`%s (see "%s --help")`, text, a.command)
 	case errors.As(err, &attempt):
-		return text + "; repeat the command with --request-id " + attempt.requestID
+		return text + "; retry with --request-id " + attempt.requestID
 	case lease.CodeOf(err) == lease.CodeUnavailable:
-		return fmt.Sprintf(`%s; asked %s; %s`, text, strings.Join(a.endpoints, ", "), a.remedy(client.IsServerError(err)))
+		return fmt.Sprintf(`%s; tried %s; %s`, text, strings.Join(a.endpoints, ", "), a.remedy(client.IsServerError(err)))
 	case lease.CodeOf(err) == lease.CodeOutcomeUnknown:
-		return fmt.Sprintf(`%s; asked %s`, text, strings.Join(a.endpoints, ", "))
+		return fmt.Sprintf(`%s; tried %s`, text, strings.Join(a.endpoints, ", "))
 	default:
 		return text
 	}
 }
 
-// remedy says what to do when no node has served the call. If one has answered, the endpoints
-// are right.
-func (a *app) remedy(answered bool) string {
+// remedy returns advice for an unavailable cluster. If a node responded, the endpoints are correct.
+func (a *app) remedy(responded bool) string {
 	look := `see "leasenode status"`
 	if a.command == "leasenode status" {
-		look = "check that the nodes run"
+		look = "check that the nodes are running"
 	}
-	if answered {
+	if responded {
 		return look
 	}
 	if a.endpointsTyped || strings.Join(a.endpoints, ",") != defaultEndpoints {
-		return look + ", and check that --endpoints has client addresses of the nodes (--api-addr), not peer addresses (--peer-addr)"
+		return look + ", and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)"
 	}
-	return look + `, or start a cluster here with "leasenode dev"`
+	return look + `, or start a local cluster with "leasenode dev"`
 }
 
-// readError is the error of a read. It leaves out "certainly not done", which only matters for
-// changes.
+// readError reports a failed read. It omits the assurance that nothing was applied, which matters
+// only for writes.
 type readError struct{ err error }
 
 func (e *readError) Error() string {
@@ -210,9 +209,9 @@ type failureJSON struct {
 	Reason  string      `json:"reason"`
 	Message string      `json:"message"`
 	Record  *recordJSON `json:"record"`
-	// RequestID is there only if the outcome of an acquire is unknown.
+	// RequestID is set only if the outcome of an acquire is unknown.
 	RequestID string `json:"request_id,omitempty"`
-	// RetryAfterMs is there only if the cluster has said when to retry.
+	// RetryAfterMs is set only if the cluster suggested a delay.
 	RetryAfterMs int64 `json:"retry_after_ms,omitempty"`
 }
 

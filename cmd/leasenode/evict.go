@@ -20,24 +20,22 @@ func (a *app) evictCommand() *cobra.Command {
 	var by string
 	cmd := &cobra.Command{
 		Use:   "evict KEY",
-		Short: "Take a lease away from its owner",
-		Long: `Take a lease away from its owner: it cannot be renewed any more. The owner learns of it at
-its next renewal and stops, and nobody else is granted the key before the lease ends. So
-there are never two owners.
+		Short: "Revoke another owner's lease",
+		Long: `Revoke a lease by rejecting further renewals. The key is not granted again until the
+lease expires or is released, so it never has two owners.
 
---now ends the lease at once, for an owner that has certainly stopped, or that must not
-write any more whatever it costs. An owner that still runs does not know until its next
-renewal: until then there can be two, and only the epoch protects what they write to.
+--now ends the lease immediately. A running owner does not notice until its next renewal.
+Until then the key can have two owners, and only fencing protects your data.
 
-The eviction is in the history of the key. Evicting again is not an error. If the latest
-lease has another epoch, the exit code is 4 and nothing changes.`,
+Evictions are recorded in the history and are safe to retry. If --epoch does not match
+the latest lease, nothing changes and the exit code is 4.`,
 		Example: `  leasenode evict orders/7 --epoch 3
   leasenode evict orders/7 --epoch 3 --now`,
 		Args: oneKey,
 	}
-	cmd.Flags().Uint64Var(&epoch, "epoch", 0, `epoch of the lease, as "leasenode get" shows it`)
+	cmd.Flags().Uint64Var(&epoch, "epoch", 0, `epoch of the lease to revoke`)
 	required(cmd, "epoch")
-	cmd.Flags().BoolVar(&now, "now", false, "end the lease at once, though its owner may still act")
+	cmd.Flags().BoolVar(&now, "now", false, "end the lease immediately, even if its owner is still running")
 	defineBy(cmd, &by)
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.EvictRequest{Key: args[0], Epoch: epoch, Mode: lease.EvictAtEnd, By: a.actor(by)}
@@ -49,9 +47,9 @@ lease has another epoch, the exit code is 4 and nothing changes.`,
 			text := fmt.Sprintf("evicted %s from %s: epoch %d", quote.Cell(r.Owner), quote.Cell(r.Key), r.Epoch)
 			switch {
 			case !r.Evicted:
-				text = fmt.Sprintf("%s was not held any more: epoch %d", quote.Cell(r.Key), r.Epoch)
+				text = fmt.Sprintf("%s was no longer held: epoch %d", quote.Cell(r.Key), r.Epoch)
 			case result.Remaining > 0:
-				text += fmt.Sprintf("; others can have the key in %s, or as soon as the owner has released it", length(result.Remaining))
+				text += fmt.Sprintf("; the key becomes free in %s, or when the owner releases it", roundedDuration(result.Remaining))
 			}
 			fmt.Fprintln(w, text)
 		}}))
@@ -59,22 +57,22 @@ lease has another epoch, the exit code is 4 and nothing changes.`,
 	return cmd
 }
 
-// explainEviction says in a rejection which lease there is. It does not say that nothing was evicted: a
-// try whose answer was lost may have ended that epoch.
+// explainEviction adds the latest lease to a rejection. It does not claim that nothing was evicted:
+// an attempt whose response was lost may have succeeded.
 func explainEviction(epoch uint64, err error) error {
 	lost, ok := errors.AsType[*lease.LostError](err)
 	if !ok || lost.Record.Epoch == 0 {
 		return err
 	}
-	return &rejectionError{fmt.Sprintf("the latest lease of %q is epoch %d of %q, not epoch %d, and stays", lost.Record.Key, lost.Record.Epoch, lost.Record.Owner, epoch), err}
+	return &rejectionError{fmt.Sprintf("epoch mismatch: the latest lease on %q has epoch %d (owner %q), not %d", lost.Record.Key, lost.Record.Epoch, lost.Record.Owner, epoch), err}
 }
 
-// defineBy defines the flag that says who does something.
+// defineBy defines --by.
 func defineBy(cmd *cobra.Command, by *string) {
-	cmd.Flags().StringVar(by, "by", "", "who does it, for the history (default: the user); a cluster with a policy has its own name for you")
+	cmd.Flags().StringVar(by, "by", "", "actor to record in the history (default: current user); ignored with a policy")
 }
 
-// actor returns who runs the command: by, or else the name of the user.
+// actor returns by, or the current user's name if by is empty.
 func (a *app) actor(by string) string {
 	for _, name := range []string{"USER", "LOGNAME", "USERNAME"} {
 		if value, ok := lookup(a.env, name); ok && by == "" {

@@ -10,6 +10,6 @@ import (
 // lease.
 func TestARejectedEvictionSaysWhichLeaseStays(t *testing.T) {
 	err := explainEviction(3, &lease.LostError{Record: lease.Record{Key: "k", Owner: "next", Epoch: 4}})
-	check(t, "text", err.Error(), `the latest lease of "k" is epoch 4 of "next", not epoch 3, and stays`)
+	check(t, "text", err.Error(), `epoch mismatch: the latest lease on "k" has epoch 4 (owner "next"), not 3`)
 	check(t, "exit code", exitCode(err), exitLost)
 }

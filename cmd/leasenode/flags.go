@@ -11,11 +11,10 @@ import (
 
 const envPrefix = "LEASENODE_"
 
-// fromEnvironment reports whether a flag of cmd can come from the environment. That is for
-// flags that are the same for many commands: how to reach the cluster, how to print, and all
-// flags of servers. It is not for flags that say which lease to change: a program that
-// "leasenode lock" runs has LEASENODE_KEY and LEASENODE_EPOCH in its environment, and they are
-// for that lease only. Nor is it for test clocks: nobody gets one without asking for it.
+// fromEnvironment reports whether an environment variable can set a flag of cmd. That applies to
+// global flags and server flags. Flags that select a lease are excluded, because "leasenode lock"
+// exports LEASENODE_KEY and LEASENODE_EPOCH for its own lease. The test clock must always be
+// requested explicitly.
 func fromEnvironment(cmd *cobra.Command, flag string) bool {
 	switch flag {
 	case "endpoints", "cluster-id", "timeout", "hedge-delay", "output", "tls-cert", "tls-key", "tls-ca", "token-file":
@@ -31,7 +30,7 @@ func fromEnvironment(cmd *cobra.Command, flag string) bool {
 	return false
 }
 
-// envName returns the environment variable that stands for a flag.
+// envName returns the environment variable for a flag.
 func envName(flag string) string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
@@ -74,7 +73,7 @@ func describeFlags(cmd *cobra.Command) {
 	}
 }
 
-// applyEnvironment sets the flags of cmd that were not given from the environment.
+// applyEnvironment fills the unset flags of cmd from the environment.
 func applyEnvironment(cmd *cobra.Command, env []string) error {
 	var fault error
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
@@ -84,12 +83,12 @@ func applyEnvironment(cmd *cobra.Command, env []string) error {
 		}
 		if !ok {
 			if isSecurityFlag(f.Name) && slices.Contains(env, envName(f.Name)+"=") {
-				fault = usagef("the environment variable %s is empty: give it a value, or unset it to run without --%s", envName(f.Name), f.Name)
+				fault = usagef("environment variable %s is empty: provide a value, or unset it to run without --%s", envName(f.Name), f.Name)
 			}
 			return
 		}
 		if err := cmd.Flags().Set(f.Name, value); err != nil {
-			fault = usagef("the environment variable %s=%s cannot be used for --%s: %v", envName(f.Name), value, f.Name, rootCause(err))
+			fault = usagef("invalid environment variable %s=%s for --%s: %v", envName(f.Name), value, f.Name, rootCause(err))
 		}
 	})
 	return fault
@@ -101,11 +100,11 @@ func isSecurityFlag(name string) bool {
 	return slices.Contains([]string{"policy", "token-file", "tls-cert", "tls-key", "tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-ca"}, name)
 }
 
-// canBeEmpty are the flags with a meaning for an empty value, which their help describes.
+// canBeEmpty lists the flags that accept an empty value.
 var canBeEmpty = []string{"peer-listen", "api-listen", "dial", "http-addr", "web-addr"}
 
-// rejectEmpty returns an error if a flag of cmd was given with an empty value. Mostly that is
-// an unset variable of a script, and the command would affect more than it should.
+// rejectEmpty rejects flags with empty values. These usually come from an unset shell variable, and
+// could widen the scope of the command.
 func rejectEmpty(cmd *cobra.Command) error {
 	var fault error
 	cmd.Flags().Visit(func(f *pflag.Flag) {
@@ -116,14 +115,14 @@ func rejectEmpty(cmd *cobra.Command) error {
 		if value != "" || fault != nil || slices.Contains(canBeEmpty, f.Name) {
 			return
 		}
-		do := "give it a value"
+		do := "provide a value"
 		if f.Name == "endpoints" {
-			do = "name at least one node as host:port"
+			do = "provide at least one host:port"
 		}
 		if f.Annotations[cobra.BashCompOneRequiredFlag] == nil {
-			do += ", or leave it out"
+			do += " or omit it"
 		}
-		fault = usagef("--%s is empty, as from an unset variable: %s", f.Name, do)
+		fault = usagef("--%s is empty (unset variable?): %s", f.Name, do)
 	})
 	return fault
 }
@@ -139,7 +138,7 @@ func rootCause(err error) error {
 	}
 }
 
-// choice is the value of a flag that accepts one of some words. The first is the default.
+// choice is an enum flag value. The first word is the default.
 type choice struct {
 	value string
 	words []string
@@ -172,7 +171,7 @@ func (a attributes) Set(pair string) error {
 		return fmt.Errorf("%q is not of the form name=value", pair)
 	}
 	if _, ok := a[name]; ok {
-		return fmt.Errorf("%q is given twice", name)
+		return fmt.Errorf("duplicate attribute %q", name)
 	}
 	a[name] = value
 	return nil

@@ -27,7 +27,7 @@ func TestEnvironment(t *testing.T) {
 		{"a dash, of a server", []string{"LEASENODE_LOG_LEVEL=loud"}, "dev", "LEASENODE_LOG_LEVEL=loud", 2},
 		{"a required flag of a server", []string{"LEASENODE_ID=N", "LEASENODE_PEER_ADDR=h:1", "LEASENODE_API_ADDR=h:2", "LEASENODE_CLUSTER=n1=h:1"}, "serve --data-dir d", `the name "N"`, 2},
 		{"another command's", []string{"LEASENODE_NODES=many"}, "get k", `"epoch":0`, 0},
-		{"not the owner", []string{"LEASENODE_OWNER=env"}, "acquire k", "needs --owner", 2},
+		{"not the owner", []string{"LEASENODE_OWNER=env"}, "acquire k", "missing required flag --owner", 2},
 		{"not the ttl", []string{"LEASENODE_TTL=1h"}, "acquire k --owner o", `"remaining_ms":10000`, 0},
 		{"not the attributes", []string{"LEASENODE_ATTR=a=1,b=2"}, "acquire k --owner o", `"attributes":{}`, 0},
 		{"not the request", []string{"LEASENODE_REQUEST_ID=" + strings.Repeat("x", 65)}, "acquire k --owner o", `"epoch":1`, 0},
@@ -35,7 +35,7 @@ func TestEnvironment(t *testing.T) {
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
-			store, _ := stillStore()
+			store, _ := pausedStore()
 			got := invocation{cluster: fakeCluster{Store: store}, env: append(c.env, "LEASENODE_OUTPUT=json")}.run(strings.Fields(c.args)...)
 			check(t, "code", got.code, c.code)
 			text := got.stdout
@@ -54,12 +54,12 @@ func TestEnvironment(t *testing.T) {
 func TestWhatLockExportsIsNoFlag(t *testing.T) {
 	env := []string{"LEASENODE_KEY=job/a", "LEASENODE_EPOCH=7"}
 	var asked lease.WatchRequest
-	invocation{env: env, cluster: fakeCluster{Watcher: toldWatch{err: lease.ErrUnavailable, asked: &asked}}}.run("watch")
+	invocation{env: env, cluster: fakeCluster{Watcher: fakeWatch{err: lease.ErrUnavailable, asked: &asked}}}.run("watch")
 	check(t, "what is watched", asked, lease.WatchRequest{Selection: lease.HeldOnly})
 	for _, command := range []string{"renew", "release", "forget"} {
-		store, _ := stillStore()
+		store, _ := pausedStore()
 		got := invocation{env: env, cluster: fakeCluster{Store: store}}.run(command, "other", "--owner", "z")
-		check(t, command, got, outcome{exitUsage, "", `leasenode: needs --epoch (see "leasenode ` + command + ` --help")` + "\n"})
+		check(t, command, got, outcome{exitUsage, "", `leasenode: missing required flag --epoch (see "leasenode ` + command + ` --help")` + "\n"})
 	}
 }
 
@@ -109,7 +109,7 @@ func TestLength(t *testing.T) {
 		61234 * time.Millisecond: "1m1s", 24 * time.Hour: "24h", 10 * time.Hour: "10h",
 		10 * time.Minute: "10m", 90 * time.Minute: "1h30m", 10 * time.Second: "10s",
 	} {
-		check(t, "length", length(in), want)
+		check(t, "length", roundedDuration(in), want)
 	}
 }
 

@@ -17,11 +17,11 @@ func (a *app) getCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "get KEY",
 		Short: "Show who owns a key",
-		Long: `Show who owns a key, at which epoch and for how long.
+		Long: `Show the owner, epoch and remaining TTL of a key. A key that was never granted has
+epoch 0, which is not an error.
 
-The read is linearizable. With --stale, the node that is asked answers from its local
-state: faster, also without a leader, and possibly outdated. A key that was never
-granted has epoch 0 and is not an error.`,
+Reads are linearizable by default. --stale reads a node's local state, which is faster and
+works without a leader, but may be out of date.`,
 		Example: `  leasenode get orders/7
   leasenode get orders/7 -o json`,
 		Args: oneKey,
@@ -37,7 +37,7 @@ granted has epoch 0 and is not an error.`,
 type readFlags struct{ stale bool }
 
 func (r *readFlags) define(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&r.stale, "stale", false, "allow a stale read from the node that is asked")
+	cmd.Flags().BoolVar(&r.stale, "stale", false, "allow stale reads, which need no leader")
 }
 
 func (r *readFlags) consistency() lease.Consistency {
@@ -52,7 +52,7 @@ func (a *app) get(ctx context.Context, req lease.GetRequest) error {
 		return err
 	}
 	return a.withCluster(func(c clusterClient) error {
-		ctx, cancel := a.within(ctx, 0)
+		ctx, cancel := a.withTimeout(ctx, 0)
 		defer cancel()
 		result, err := c.Get(ctx, req)
 		if err != nil {
@@ -91,7 +91,7 @@ func state(result lease.Result) string {
 		return "free"
 	}
 	if result.Record.Evicted {
-		return "evicted, " + length(result.Remaining) + " left"
+		return "evicted, " + roundedDuration(result.Remaining) + " left"
 	}
-	return "held, " + length(result.Remaining) + " left"
+	return "held, " + roundedDuration(result.Remaining) + " left"
 }

@@ -14,9 +14,9 @@ func (a *app) guardCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:    "guard IN OUT GRACE -- COMMAND ARG...",
 		Hidden: true,
-		Short:  `Run and end a command on behalf of "leasenode lock", which starts it`,
-		Long: `Run COMMAND for the "leasenode lock" at the other end of the file descriptors IN and
-OUT, and stop it in time. Internal: used by lock of the same version.`,
+		Short:  `Supervise a command for lock (internal)`,
+		Long: `Run COMMAND and stop it before its lease expires. IN and OUT are the file descriptors of
+pipes to the parent. For internal use by "leasenode lock" of the same version.`,
 		Example: `  leasenode lock KEY -- COMMAND ARG...`,
 		Args:    cobra.MinimumNArgs(4),
 		RunE: a.action(func(_ context.Context, args []string) error {
@@ -24,7 +24,7 @@ OUT, and stop it in time. Internal: used by lock of the same version.`,
 			for i := range pipes {
 				fd, err := strconv.Atoi(args[i])
 				if err != nil {
-					return usagef("%q is no file descriptor: %w", args[i], err)
+					return usagef("invalid file descriptor %q: %w", args[i], err)
 				}
 				pipes[i] = uintptr(fd)
 			}

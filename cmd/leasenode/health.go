@@ -16,18 +16,16 @@ func (a *app) healthCommand() *cobra.Command {
 	var ready bool
 	cmd := &cobra.Command{
 		Use:   "health",
-		Short: "Check whether nodes are alive, or ready, for probes",
-		Long: `Check whether each node of --endpoints is alive: it answers. This needs neither a leader
-nor the other nodes, so a probe that restarts nodes can rely on it.
+		Short: "Check node liveness or readiness",
+		Long: `Check that each node in --endpoints responds. This does not depend on the other nodes, so
+it is safe to use as a liveness probe.
 
-With --ready, check whether each is also ready: it is in contact with a leader, has disk
-space, and keeps up with the cluster. PROBLEM says why it is not. Use it to decide whether
-a node gets requests, and whether the next one can be restarted.
+With --ready, also check that each node is in contact with a leader, has disk space and is
+caught up. Use this for readiness probes and rolling restarts.
 
-For a probe, name the node's own address only, and give the probe as much time as
---timeout.
+In a probe, list only the node's own address, and allow at least --timeout.
 
-Exit codes: 0 if all are; 5 if one is not, with the result on standard output.`,
+Exit codes: 0 all nodes pass; 5 at least one fails (the result is still printed).`,
 		Example: `  leasenode health --endpoints 127.0.0.1:7201
   leasenode health --endpoints 127.0.0.1:7201 --ready --timeout 1s`,
 		Args: noArguments,
@@ -35,7 +33,7 @@ Exit codes: 0 if all are; 5 if one is not, with the result on standard output.`,
 			if err := a.checkEndpoints(); err != nil {
 				return err
 			}
-			result := healthJSON{Nodes: a.askHealth(ctx)}
+			result := healthJSON{Nodes: a.queryHealth(ctx)}
 			if err := a.show(result, func(w io.Writer) { printHealth(w, result) }); err != nil {
 				return err
 			}
@@ -47,7 +45,7 @@ Exit codes: 0 if all are; 5 if one is not, with the result on standard output.`,
 			return nil
 		}),
 	}
-	cmd.Flags().BoolVar(&ready, "ready", false, "fail also if a node is alive, but not ready")
+	cmd.Flags().BoolVar(&ready, "ready", false, "also require readiness")
 	return cmd
 }
 
@@ -59,19 +57,19 @@ type nodeHealthJSON struct {
 	Endpoint string `json:"endpoint"`
 	Alive    bool   `json:"alive"`
 	Ready    bool   `json:"ready"`
-	// Problem says why the node is not alive or not ready; empty if it is both.
+	// Problem explains why the node is not alive or not ready.
 	Problem string `json:"problem"`
 }
 
-// askHealth asks all endpoints at the same time, and returns what each is, in their order.
-func (a *app) askHealth(ctx context.Context) []nodeHealthJSON {
-	ctx, cancel := a.within(ctx, 0)
+// queryHealth queries all endpoints concurrently, and returns the results in order.
+func (a *app) queryHealth(ctx context.Context) []nodeHealthJSON {
+	ctx, cancel := a.withTimeout(ctx, 0)
 	defer cancel()
 	nodes := make([]nodeHealthJSON, len(a.endpoints))
-	var asked sync.WaitGroup
+	var queries sync.WaitGroup
 	for i, endpoint := range a.endpoints {
-		asked.Go(func() {
-			health, err := a.askEndpointHealth(ctx, endpoint)
+		queries.Go(func() {
+			health, err := a.queryEndpointHealth(ctx, endpoint)
 			nodes[i] = nodeHealthJSON{Endpoint: endpoint, Alive: err == nil, Ready: health.Ready}
 			switch {
 			case err != nil:
@@ -81,16 +79,15 @@ func (a *app) askHealth(ctx context.Context) []nodeHealthJSON {
 			}
 		})
 	}
-	asked.Wait()
+	queries.Wait()
 	return nodes
 }
 
-func (a *app) askEndpointHealth(ctx context.Context, endpoint string) (client.Health, error) {
+func (a *app) queryEndpointHealth(ctx context.Context, endpoint string) (client.Health, error) {
 	c, err := a.connect([]string{endpoint})
 	if err != nil {
 		return client.Health{}, err
 	}
-	// What was heard was heard, whatever closing says.
 	defer func() { _ = c.Close() }()
 	return c.Health(ctx)
 }

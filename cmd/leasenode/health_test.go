@@ -36,12 +36,12 @@ func TestHealth(t *testing.T) {
 		alive, alsoReady    int
 		aliveText, problems string
 	}{
-		{"ready:1", exitDone, exitDone, "yes yes", `""`},
-		{"behind:1", exitDone, exitUnavailable, "yes no", `"catching up"`},
-		{"alone:1", exitDone, exitUnavailable, "yes no", `"not ready"`},
+		{"ready:1", exitOK, exitOK, "yes yes", `""`},
+		{"behind:1", exitOK, exitUnavailable, "yes no", `"catching up"`},
+		{"alone:1", exitOK, exitUnavailable, "yes no", `"not ready"`},
 		{"down:1", exitUnavailable, exitUnavailable, "no no", `"unavailable, retry (refused)"`},
 		{"ready:1,down:1", exitUnavailable, exitUnavailable, "yes yes", `""`},
-		{"alone:1,ready:1", exitDone, exitUnavailable, "yes no", `"not ready"`},
+		{"alone:1,ready:1", exitOK, exitUnavailable, "yes no", `"not ready"`},
 	} {
 		table := nodes.run("health", "--endpoints", c.endpoints)
 		check(t, c.endpoints+": alive", table.code, c.alive)
@@ -59,7 +59,7 @@ func TestHealth(t *testing.T) {
 
 // TestHealthTimeout holds that a probe has its answer in time, and which nodes did not give one.
 func TestHealthTimeout(t *testing.T) {
-	for what, endpoints := range deadEnds(t) {
+	for what, endpoints := range deadEndpoints(t) {
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		var stdout, stderr bytes.Buffer
 		code := run(ctx, process{name: "leasenode", args: []string{"health", "--endpoints", endpoints, "--timeout", "300ms"}, stdout: &stdout, stderr: &stderr, dial: dialCluster})

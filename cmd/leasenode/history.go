@@ -20,23 +20,15 @@ func (a *app) historyCommand() *cobra.Command {
 	var fromIndex uint64
 	cmd := &cobra.Command{
 		Use:   "history [KEY]",
-		Short: "Show the history of one key or of many",
-		Long: `Show every granted operation of one key, of the keys with a prefix, or of all keys, oldest
-first.
+		Short: "Show past lease operations",
+		Long: `Show successful operations on one key, a prefix or all keys, oldest first. History is
+limited: old renewals are dropped first, then old grants.
 
-The history is bounded: old renewals are dropped first, then old grants. The time is the
-leader's wall clock, in your time zone, for information; the order is that of the log
-index.
+Entries are ordered by log index. To see only new ones, pass the last INDEX plus 1 to
+--from-index. TIME is the leader's wall clock, and may be out of order across leaders.
 
---since omits entries older than a duration (90m, 168h) or a time: 2006-01-02, 15:04
-(today), "2006-01-02 15:04", each in your time zone, or the format of -o json. It compares
-wall clock times, which may be out of order if the clocks of leaders differ. The command
-reads all of the history.
-
---from-index begins at a position in the log, the INDEX of an earlier output. Add 1 to the
-last one to see only what has happened since.
-
-With --stale, the node that is asked answers from its local state, also without a leader.`,
+--since accepts a duration (90m), a local time (2006-01-02, 15:04, "2006-01-02 15:04") or
+an RFC 3339 timestamp. It reads the whole history and filters by wall clock time.`,
 		Example: `  leasenode history
   leasenode history orders/7 -o json
   leasenode history --prefix orders/ --from-index 1208
@@ -44,9 +36,9 @@ With --stale, the node that is asked answers from its local state, also without 
 		Args: arguments{what: "KEY", max: 1}.check,
 	}
 	how.define(cmd)
-	cmd.Flags().StringVar(&prefix, "prefix", "", "show the keys that begin with this, instead of one key")
-	cmd.Flags().Uint64Var(&fromIndex, "from-index", 0, "omit entries with a lower log index")
-	cmd.Flags().StringVar(&since, "since", "", "omit entries older than this duration, or before this time")
+	cmd.Flags().StringVar(&prefix, "prefix", "", "show all keys with this prefix")
+	cmd.Flags().Uint64Var(&fromIndex, "from-index", 0, "start at this log index")
+	cmd.Flags().StringVar(&since, "since", "", "omit entries older than this duration or time")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.HistoryRequest{Prefix: prefix, FromIndex: fromIndex, PageSize: lease.MaxPageSize, Consistency: how.consistency()}
 		if len(args) > 0 {
@@ -91,14 +83,14 @@ func entryOf(e lease.HistoryEntry) entryJSON {
 	}
 }
 
-// sinceLayouts are the formats of a time in --since. Without a zone, a time is in the user's.
+// sinceLayouts are the time formats that --since accepts. The default zone is local.
 var sinceLayouts = []string{time.RFC3339Nano, "2006-01-02T15:04:05", time.DateTime, "2006-01-02 15:04", "2006-01-02T15:04", time.DateOnly, time.TimeOnly, "15:04"}
 
 // parseSince returns the time of --since. A duration counts back from now.
 func parseSince(text string, now time.Time) (time.Time, error) {
 	if d, err := time.ParseDuration(text); err == nil {
 		if d <= 0 {
-			return time.Time{}, usagef("--since is %s: a duration must be longer than 0", text)
+			return time.Time{}, usagef("--since must be positive, got %s", text)
 		}
 		return now.Add(-d), nil
 	}
@@ -112,7 +104,7 @@ func parseSince(text string, now time.Time) (time.Time, error) {
 		}
 		return at, nil
 	}
-	return time.Time{}, usagef("--since is %q: it must be a duration, as 90m or 168h, or a time, as 2006-01-02, 15:04, %q or 2006-01-02T15:04:05Z", text, "2006-01-02 15:04")
+	return time.Time{}, usagef("invalid --since %q: must be a duration (90m, 168h) or a time (2006-01-02, 15:04, %q, 2006-01-02T15:04:05Z)", text, "2006-01-02 15:04")
 }
 
 // history prints the entries of req that are not older than from.
@@ -154,7 +146,7 @@ func (a *app) history(ctx context.Context, req lease.HistoryRequest, from time.T
 
 func noEntriesText(from time.Time) string {
 	if from.IsZero() {
-		return "nothing was granted"
+		return "no history entries"
 	}
-	return "nothing was granted since " + from.Format(time.DateTime+" MST") + ", as far as history goes back"
+	return "no history entries since " + from.Format(time.DateTime+" MST") + ", as far as history goes back"
 }

@@ -13,7 +13,7 @@ import (
 // TestHistoryIsInTheUsersTime holds that tables have the user's time zone, and -o json
 // has UTC.
 func TestHistoryIsInTheUsersTime(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store}, zone: time.FixedZone("ELSE", -5*3600)}
 	i.run("acquire", "k", "--owner", "o")
 	check(t, "history", i.run("history").stdout, `INDEX  TIME                      OPERATION  KEY  OWNER  EPOCH
@@ -26,7 +26,7 @@ func TestHistoryIsInTheUsersTime(t *testing.T) {
 
 // TestHistoryOfSomeKeys holds that the flags say which entries are shown.
 func TestHistoryOfSomeKeys(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store}}
 	for _, key := range []string{"a/1", "b/1", "a/2"} {
 		i.run("acquire", key, "--owner", "o")
@@ -90,13 +90,13 @@ func TestHistorySince(t *testing.T) {
 		for _, part := range strings.Split(got.stdout, "{")[2:] {
 			indexes += part[:strings.Index(part, ",")+1]
 		}
-		check(t, since+": code", got.code, exitDone)
+		check(t, since+": code", got.code, exitOK)
 		check(t, since, indexes, want)
 		check(t, since+": pages", read, 4)
 	}
 	read := 0
 	i := invocation{cluster: fakeCluster{Store: pagedHistory{walls: []time.Time{hour(6)}, read: &read}}}
-	if got := i.run("history", "--since", "1h").stdout; !strings.HasPrefix(got, "nothing was granted since 2") || !strings.HasSuffix(got, ", as far as history goes back\n") {
+	if got := i.run("history", "--since", "1h").stdout; !strings.HasPrefix(got, "no history entries since 2") || !strings.HasSuffix(got, ", as far as history goes back\n") {
 		t.Error(got)
 	}
 }
@@ -124,7 +124,7 @@ func TestParseSince(t *testing.T) {
 	}
 	for _, bad := range []string{"yesterday", "-1h", "0s", "7d", "2030-13-01", "1700000000"} {
 		got := invocation{cluster: fakeCluster{}}.run("history", "--since", bad)
-		if got.code != exitUsage || !strings.Contains(got.stderr, "--since is ") {
+		if got.code != exitUsage || !strings.Contains(got.stderr, "--since ") {
 			t.Errorf("%s: %+v", bad, got)
 		}
 	}
@@ -133,7 +133,7 @@ func TestParseSince(t *testing.T) {
 // TestListLimit holds that --limit counts over all pages, and that the output says
 // whether there are more keys.
 func TestListLimit(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	const keys = lease.MaxPageSize + 5
 	for k := range keys {
 		if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: fmt.Sprintf("k%04d", k), Owner: "o", TTL: time.Second}); err != nil {
@@ -143,11 +143,11 @@ func TestListLimit(t *testing.T) {
 	i := invocation{cluster: fakeCluster{Store: store}}
 	for limit, more := range map[int]bool{1: true, 7: true, lease.MaxPageSize: true, lease.MaxPageSize + 1: true, keys - 1: true, keys: false, keys + 1: false} {
 		got := i.run("list", "--limit", fmt.Sprint(limit), "-o", "json")
-		check(t, fmt.Sprint(limit, ": code"), got.code, exitDone)
+		check(t, fmt.Sprint(limit, ": code"), got.code, exitOK)
 		check(t, fmt.Sprint(limit, ": keys"), strings.Count(got.stdout, `"key"`), min(limit, keys))
 		check(t, fmt.Sprint(limit, ": more"), strings.HasSuffix(got.stdout, `],"more":true}`+"\n"), more)
 		table := i.run("list", "--limit", fmt.Sprint(limit)).stdout
-		check(t, fmt.Sprint(limit, ": more, for people"), strings.HasSuffix(table, fmt.Sprintf("\nthere are more: --limit %d is reached\n", limit)), more)
+		check(t, fmt.Sprint(limit, ": more, for people"), strings.HasSuffix(table, fmt.Sprintf("\noutput truncated by --limit %d\n", limit)), more)
 	}
 	check(t, "without a limit", strings.Contains(i.run("list", "-o", "json").stdout, "more"), false)
 	for _, bad := range []string{"0", "-1", "x"} {

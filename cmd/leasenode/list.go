@@ -18,21 +18,18 @@ func (a *app) listCommand() *cobra.Command {
 	var how readFlags
 	cmd := &cobra.Command{
 		Use:   "list [PREFIX]",
-		Short: "List all keys, or those with a prefix",
-		Long: `List all keys that were granted and not retired, or those with PREFIX, in byte order. The
-prefix is compared by bytes: "a" matches "a", "a/1" and "ab".
+		Short: "List keys",
+		Long: `List all keys, or those with PREFIX, in byte order. The prefix "a" matches "a", "a/1" and
+"ab". Free keys are listed until they are retired.
 
-FORGOTTEN is the epoch up to which the state of a key counts as erased: see "leasenode
-forget --help".
-
-With --stale, the node that is asked answers from its local state, also without a leader.`,
+FORGOTTEN is the epoch up to which the key's state is erased; see "leasenode forget".`,
 		Example: `  leasenode list
   leasenode list orders/ --held
   leasenode list --limit 20`,
 		Args: arguments{what: "PREFIX", max: 1}.check,
 	}
-	cmd.Flags().BoolVar(&held, "held", false, "only keys that are held now")
-	cmd.Flags().IntVar(&limit, "limit", 0, "maximum number of keys to show; says if there are more (default: all)")
+	cmd.Flags().BoolVar(&held, "held", false, "list only held keys")
+	cmd.Flags().IntVar(&limit, "limit", 0, "maximum number of keys (default: all)")
 	how.define(cmd)
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.ListRequest{PageSize: lease.MaxPageSize, Consistency: how.consistency()}
@@ -43,7 +40,7 @@ With --stale, the node that is asked answers from its local state, also without 
 			req.Selection = lease.HeldOnly
 		}
 		if limit < 1 && cmd.Flags().Changed("limit") {
-			return usagef("--limit is %d: it must be at least 1, or left out for all keys", limit)
+			return usagef("--limit must be at least 1, got %d; omit it to list all keys", limit)
 		}
 		return a.list(ctx, req, limit)
 	})
@@ -52,7 +49,7 @@ With --stale, the node that is asked answers from its local state, also without 
 
 type listJSON struct {
 	Leases []recordJSON `json:"leases"`
-	// More is there only if there are more keys than --limit.
+	// More reports that --limit truncated the output.
 	More bool `json:"more,omitempty"`
 }
 
@@ -68,9 +65,9 @@ func (a *app) list(ctx context.Context, req lease.ListRequest, limit int) error 
 			req.PageSize = min(lease.MaxPageSize, limit-len(result.Leases))
 		}
 		page, err := c.List(ctx, req)
-		for _, answer := range page.Results {
-			result.Leases = append(result.Leases, recordOf(answer.Record, answer.Remaining))
-			rows = append(rows, listRow(answer))
+		for _, item := range page.Results {
+			result.Leases = append(result.Leases, recordOf(item.Record, item.Remaining))
+			rows = append(rows, listRow(item))
 		}
 		req.PageToken = page.NextPageToken
 		result.More = req.PageToken != "" && len(result.Leases) == limit
@@ -86,17 +83,17 @@ func (a *app) list(ctx context.Context, req lease.ListRequest, limit int) error 
 		}
 		columns(w, rows)
 		if result.More {
-			fmt.Fprintf(w, "there are more: --limit %d is reached\n", limit)
+			fmt.Fprintf(w, "output truncated by --limit %d\n", limit)
 		}
 	})
 }
 
-// noKeysText says that nothing was found. With --held, there may be keys that are free.
+// noKeysText describes an empty listing.
 func noKeysText(req lease.ListRequest) string {
 	if req.Selection == lease.HeldOnly {
-		return "no such key is held now"
+		return "no held keys found"
 	}
-	return "no such key"
+	return "no keys found"
 }
 
 func listRow(result lease.Result) []string {
@@ -108,12 +105,12 @@ func listRow(result lease.Result) []string {
 	return []string{quote.Cell(r.Key), state(result), quote.Cell(r.Owner), strconv.FormatUint(r.Epoch, 10), forgotten, attributesText(r.Attributes)}
 }
 
-// pages calls fetch until there are no more pages. Each call has --timeout.
+// pages calls fetch until there are no more pages. --timeout applies to each call.
 func (a *app) pages(ctx context.Context, fetch func(context.Context, clusterClient) (more bool, err error)) error {
 	return a.withCluster(func(c clusterClient) error {
 		for more := true; more; {
 			var err error
-			pageCtx, cancel := a.within(ctx, 0)
+			pageCtx, cancel := a.withTimeout(ctx, 0)
 			more, err = fetch(pageCtx, c)
 			cancel()
 			if err != nil {

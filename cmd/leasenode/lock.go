@@ -22,55 +22,48 @@ func (a *app) lockCommand() *cobra.Command {
 	r := &lockCall{app: a}
 	cmd := &cobra.Command{
 		Use:   "lock KEY [flags] -- COMMAND ARG...",
-		Short: "Run a command while holding the lease of a key",
-		Long: `Wait in line (FIFO) for the key, acquire it, run COMMAND while the lease is held, and
-release the key when COMMAND exits. COMMAND gets LEASENODE_KEY and LEASENODE_EPOCH in its
-environment: make the resource that it writes to refuse a lower epoch.
+		Short: "Run a command while holding a lease",
+		Long: `Wait for KEY, run COMMAND while renewing the lease, and release it when COMMAND exits.
+COMMAND receives LEASENODE_KEY, LEASENODE_EPOCH and, with --slots, LEASENODE_SLOT. The
+resource that it writes to should reject lower epochs.
 
-With --at-least, the key stays taken for that long after the grant, even after lock has
-exited, so a job that several hosts start runs once. With --slots N, up to N commands run
-at a time, each under one of the keys KEY/0 to KEY/N-1, with LEASENODE_SLOT set.
+If renewals fail, COMMAND's process group gets SIGTERM when a fifth of --ttl remains, and
+SIGKILL when a tenth remains. If the lease is lost, it gets SIGKILL immediately. Processes
+that outlive COMMAND are killed after a tenth of --ttl, before the release. SIGINT,
+SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded.
 
-lock renews the lease while COMMAND runs. If renewals fail until a fifth of --ttl before
-the end of the lease, COMMAND is fenced: its process group gets SIGTERM, and SIGKILL if
-it has not exited a tenth of --ttl before the end of the lease. If the lease is lost, the
-group gets SIGKILL at once. The exit code is 4 in both cases. SIGINT, SIGTERM, SIGHUP,
-SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the group. Processes that COMMAND leaves
-behind have a tenth of --ttl to exit; lock then kills them before it releases the key.
+A separate guard process enforces these deadlines even if lock is stopped or killed:
 
-A second process, the guard, starts COMMAND and stops it in time, even if this process
-is stopped (SIGSTOP) or killed (SIGKILL).
+  Linux        Covers all descendants, including daemons. If lock and the guard are
+               killed together, COMMAND is killed but its children are not.
+  Other Unix   Covers the process group. If both are killed, COMMAND keeps running.
+  Windows      Not supported.
 
-  Linux        covers all processes that COMMAND starts, including those that leave
-               its process group, such as daemons. If this process and the guard are
-               killed at the same time, COMMAND is killed, but not its children.
-  other Unix   covers the process group. If this process and the guard are killed at
-               the same time, COMMAND continues.
-  Windows      not available.
+Only fencing protects against processes started indirectly (containers, services, remote
+shells), processes of another user (sudo), and machines that resume from suspension.
 
-Not covered: processes that others start for COMMAND (containers, services, remote
-shells), processes of another user (sudo), and the time between the end of the lease and
-the resume of a machine that was suspended or paused as a whole. In these cases only the
-epoch protects the resource.
-
-Exit codes: the exit code of COMMAND, or 128+n for signal n; 4 if it was fenced; 3 if the
-key was held until --wait ended; 126 if COMMAND cannot be executed, 127 if it does not
-exist; 2 usage, 5 unavailable. Progress is written to standard error; with --quiet, as
-for cron, only problems.`,
+Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held after
+--wait; 4 fenced; 5 unavailable; 126 COMMAND is not executable; 127 COMMAND not found.`,
 		Example: `  leasenode lock backup -- pg_dump -f /backup/db.sql db
-  leasenode lock nightly --at-least 5m --skip-if-held --quiet -- ./nightly.sh    in every crontab
-  leasenode lock encode --slots 3 -- ./encode.sh    at most three at a time
-  leasenode lock deploy --wait 0s -- ./deploy.sh    exit code 3 if somebody deploys now
-  leasenode lock leader/web --ttl 30s -- sh -c 'serve --fencing-token "$LEASENODE_EPOCH"'`,
+  leasenode lock leader/web --ttl 30s -- sh -c 'serve --fencing-token "$LEASENODE_EPOCH"'
+
+  # Run a cron job on only one of several hosts
+  leasenode lock nightly --at-least 5m --skip-if-held --quiet -- ./nightly.sh
+
+  # Run at most three at a time
+  leasenode lock encode --slots 3 -- ./encode.sh
+
+  # Exit with code 3 if another deployment is running
+  leasenode lock deploy --wait 0s -- ./deploy.sh`,
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&r.owner, "owner", "", "owner name shown to others (default HOST:PID:RANDOM)")
-	flags.DurationVar(&r.ttl, "ttl", defaultTTL, "duration of the lease unless renewed: 100ms to 24h")
-	flags.DurationVar(&r.wait, "wait", 0, "maximum time to wait for the key, and at least --timeout for the cluster to answer (default: no limit once the cluster has answered)")
-	flags.BoolVar(&r.quiet, "quiet", false, "write to standard error only if something goes wrong; the exit code alone says that the key was held")
-	flags.DurationVar(&r.atLeast, "at-least", 0, "keep the key taken for this long after the grant, up to 24h; changes the default of --wait to 0s")
-	flags.BoolVar(&r.skipIfHeld, "skip-if-held", false, "exit silently with 0 instead of 3 if the key is held; changes the default of --wait to 0s")
-	flags.IntVar(&r.slots, "slots", 0, fmt.Sprintf("acquire one of this many keys KEY/0, KEY/1, ...: 1 to %d (default: KEY itself)", holder.MaxSlots))
+	flags.StringVar(&r.owner, "owner", "", "owner name (default: HOST:PID:RANDOM)")
+	flags.DurationVar(&r.ttl, "ttl", defaultTTL, "lease duration, 100ms to 24h")
+	flags.DurationVar(&r.wait, "wait", 0, "how long to wait if the key is held (default: no limit)")
+	flags.BoolVar(&r.quiet, "quiet", false, "suppress progress messages and the error for a held key")
+	flags.DurationVar(&r.atLeast, "at-least", 0, "minimum hold time, even after exit, up to 24h; --wait defaults to 0s")
+	flags.BoolVar(&r.skipIfHeld, "skip-if-held", false, "exit with 0 if the key is held; --wait defaults to 0s")
+	flags.IntVar(&r.slots, "slots", 0, fmt.Sprintf("acquire one of N keys, KEY/0 to KEY/N-1; at most %d", holder.MaxSlots))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		a.running = true
 		r.noLimit = !flags.Changed("wait") && r.atLeast == 0 && !r.skipIfHeld
@@ -88,15 +81,15 @@ for cron, only problems.`,
 	return cmd
 }
 
-// splitAtDash returns what precedes and follows the "--". The dash-th argument followed it; if
-// dash is negative, there was none. A key that begins with a dash has another "--" before it.
+// splitAtDash splits args at "--". dash is its position, or negative if there is none. A key that
+// starts with a dash needs an additional "--" before it.
 func splitAtDash(dash int, args []string) (key string, command []string, err error) {
 	if dash == 0 && len(args) > 1 && args[1] == "--" {
 		args = append(args[:1:1], args[2:]...)
 		dash = 1
 	}
 	if dash != 1 || len(args) < 2 {
-		return "", nil, usagef("lock takes one KEY, and after -- a COMMAND with its arguments")
+		return "", nil, usagef("lock requires KEY -- COMMAND [ARG...]")
 	}
 	return args[0], args[1:], nil
 }
@@ -109,7 +102,7 @@ type lockCall struct {
 	owner   string
 	ttl     time.Duration
 	wait    time.Duration
-	noLimit bool // on waiting
+	noLimit bool // wait indefinitely
 	quiet   bool // only problems are shown
 
 	atLeast    time.Duration
@@ -118,20 +111,19 @@ type lockCall struct {
 	options    []holder.AcquireOption
 }
 
-// margin is how long before the end of the lease the command is asked to stop, and grace how
-// much of that it has to exit. The rest is for killing it, and for clocks that run at
-// different rates.
+// margin is how long before expiry the command gets SIGTERM, and grace is how long it then has to
+// exit. The remainder allows for SIGKILL and clock drift.
 func (r *lockCall) margin() time.Duration { return r.ttl / 5 }
 func (r *lockCall) grace() time.Duration  { return r.margin() / 2 }
 
-// printProgress shows the user a line, unless --quiet is given.
+// printProgress is like print, but respects --quiet.
 func (r *lockCall) printProgress(format string, args ...any) {
 	if !r.quiet {
 		r.print(format, args...)
 	}
 }
 
-// print shows the user a line, with a prefix since the command may print too.
+// print writes a line to standard error, prefixed to distinguish it from the command's output.
 func (r *lockCall) print(format string, args ...any) {
 	r.app.notice("leasenode: "+format, args...)
 }
@@ -157,7 +149,7 @@ func (r *lockCall) run(ctx context.Context) error {
 		r.owner = uniqueOwner()
 	}
 	if r.wait < 0 {
-		return usagef("--wait is %v: it cannot be negative", r.wait)
+		return usagef("--wait must not be negative, got %v", r.wait)
 	}
 	if err := (lease.AcquireRequest{Key: r.key, Owner: r.owner, TTL: r.ttl}).Mutation().Validate(); err != nil {
 		return err
@@ -165,7 +157,7 @@ func (r *lockCall) run(ctx context.Context) error {
 	if err := lockrun.CheckExecutable(r.command[0]); err != nil {
 		return err
 	}
-	// Signals do not end lock: it forwards them to the command.
+	// Signals are forwarded to the command instead of canceling lock.
 	ctx = context.WithoutCancel(ctx)
 	signals, ignore := lockrun.Signals()
 	defer ignore()
@@ -202,7 +194,7 @@ func (r *lockCall) commandFor(l *holder.Lease) lockrun.Command {
 func uniqueOwner() string {
 	host, err := os.Hostname()
 	if err != nil {
-		host = "unknown" // it only helps people
+		host = "unknown" // informational only
 	}
 	return fmt.Sprintf("%s:%d:%s", host, os.Getpid(), rand.Text()[:8])
 }

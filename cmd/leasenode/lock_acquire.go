@@ -39,41 +39,41 @@ func (r *lockCall) await(ctx context.Context, h *holder.Holder, waiter *waitingC
 	return nil, &exitError{code: lockrun.SignalCode(caught), err: fmt.Errorf("%v while waiting for %q", caught, r.key)}
 }
 
-// queue waits in line for the key. Even with a shorter --wait, the cluster has --timeout to
-// answer. Without --wait, it has that for its first answer, and waiting has no limit then.
+// queue waits for the key. The cluster always has --timeout to respond, even if --wait is shorter.
+// Without --wait, there is no limit after the first response.
 func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingClient) (*holder.Lease, error) {
 	began := time.Now()
 	defer waiter.outage.stop()
-	answering, cancel := context.WithDeadlineCause(ctx, began.Add(r.app.timeout), &timeoutError{r.app.timeout})
+	responding, cancel := context.WithDeadlineCause(ctx, began.Add(r.app.timeout), &timeoutError{r.app.timeout})
 	defer cancel()
 	if r.noLimit {
-		// A call with a deadline comes first: it shares --timeout among the nodes.
-		l, err := h.Acquire(answering, r.key, r.options...)
+		// Start with a request that has a deadline, so that --timeout is divided among the nodes.
+		l, err := h.Acquire(responding, r.key, r.options...)
 		if code := lease.CodeOf(err); code != lease.CodeHeld && code != lease.CodeRestoring && code != lease.CodeLost && lease.RetryAfter(err) == 0 {
 			return l, asUnknownOutcome(err)
 		}
-		return r.waitInLine(ctx, h)
+		return r.waitInQueue(ctx, h)
 	}
 	var waited error
 	if r.wait > 0 {
-		inLine, cancel := context.WithDeadlineCause(ctx, began.Add(r.wait), fmt.Errorf("--wait %s is over", brief(r.wait)))
+		queued, cancel := context.WithDeadlineCause(ctx, began.Add(r.wait), fmt.Errorf("--wait %s expired", exactDuration(r.wait)))
 		defer cancel()
-		l, err := r.waitInLine(inLine, h)
-		if !isUnanswered(err) || ctx.Err() != nil || time.Since(began) >= r.app.timeout {
+		l, err := r.waitInQueue(queued, h)
+		if !isUnavailable(err) || ctx.Err() != nil || time.Since(began) >= r.app.timeout {
 			return l, err
 		}
 		waited = err
 	}
-	l, err := h.Acquire(answering, r.key, r.options...)
+	l, err := h.Acquire(responding, r.key, r.options...)
 	if held, ok := errors.AsType[*lease.HeldError](err); ok && lease.CodeOf(waited) == lease.CodeOutcomeUnknown &&
 		(held.Record.Owner == r.owner || r.slots > 0) {
-		return nil, waited // the lease in the way may be the wait's own, under which nothing runs
+		return nil, waited // the conflicting lease may be our own unacknowledged grant
 	}
 	return l, lease.KeepUnknown(waited, asUnknownOutcome(err))
 }
 
-// waitInLine waits for the key until ctx ends, and shows who has it.
-func (r *lockCall) waitInLine(ctx context.Context, h *holder.Holder) (*holder.Lease, error) {
+// waitInQueue waits for the key until ctx is done, and prints the current owner.
+func (r *lockCall) waitInQueue(ctx context.Context, h *holder.Holder) (*holder.Lease, error) {
 	observer := holder.WithWaitObserver(func(held lease.HeldError) {
 		r.printProgress("waiting for %q, %s", held.Record.Key, queuePosition(held))
 	})
@@ -81,8 +81,7 @@ func (r *lockCall) waitInLine(ctx context.Context, h *holder.Holder) (*holder.Le
 	return l, asUnknownOutcome(err)
 }
 
-// release releases the lease, which nothing needs any more. If it fails, the next owner has
-// to wait for the end of the lease.
+// release releases the lease. If that fails, the next owner must wait for it to expire.
 func (r *lockCall) release(ctx context.Context, l *holder.Lease) {
 	timeout, left := r.app.timeout, r.ttl
 	if fence, ok := errors.AsType[*lease.FencedError](l.Check()); ok {
@@ -94,11 +93,11 @@ func (r *lockCall) release(ctx context.Context, l *holder.Lease) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if err := l.Release(ctx); err != nil {
-		r.print("cannot release %q: %v; its lease expires after at most %s in which the cluster is available", l.Key(), err, length(left))
+		r.print("cannot release %q: %v; the lease expires within %s of cluster uptime", l.Key(), err, roundedDuration(left))
 		return
 	}
 	if r.atLeast > 0 {
-		r.printProgress("finished with %q, which is taken for at least %s from its grant", l.Key(), brief(r.atLeast))
+		r.printProgress("finished; %q remains held until at least %s after the grant", l.Key(), exactDuration(r.atLeast))
 		return
 	}
 	r.printProgress("released %q", l.Key())

@@ -37,7 +37,7 @@ func TestLockRunsAJobOncePerRound(t *testing.T) {
 		}
 		var output strings.Builder
 		for _, host := range hosts {
-			got := host.ends(t, exitDone)
+			got := host.ends(t, exitOK)
 			output.WriteString(got.stdout + got.stderr)
 		}
 		check(t, fmt.Sprint("output of round ", round), output.String(), "ran\n")
@@ -71,6 +71,6 @@ sleep 0.05; rmdir slot$LEASENODE_SLOT`
 		t.Fatal(err)
 	}
 	for _, l := range all {
-		l.ends(t, exitDone)
+		l.ends(t, exitOK)
 	}
 }

@@ -166,7 +166,7 @@ func lockPassesOn(t *testing.T, d *devCluster) {
 	l = d.lock(t, "passes", `kill -KILL $$`)
 	l.ends(t, lockrun.ExitSignal+int(syscall.SIGKILL), "epoch 2", "released")
 	l = d.lock(t, "passes", `exit 0`, "-o", "json", "--wait", "0s", "--owner", "me")
-	check(t, "json", l.ends(t, exitDone).stdout, "")
+	check(t, "json", l.ends(t, exitOK).stdout, "")
 	var r recordJSON
 	d.must(t, &r, "get", "passes")
 	check(t, "owner", r.Owner, "me")
@@ -183,9 +183,9 @@ func lockQuiet(t *testing.T, d *devCluster) {
 	if err := os.WriteFile(filepath.Join(first.dir, "go"), []byte("go\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	check(t, "the first", first.finish(t), outcome{exitDone, "", ""})
+	check(t, "the first", first.finish(t), outcome{exitOK, "", ""})
 	check(t, "the second", second.finish(t), outcome{3, "", "mine\n"})
-	third.ends(t, exitDone, "acquired", "released")
+	third.ends(t, exitOK, "acquired", "released")
 }
 
 // lockOneAtATime has several commands write to one file when they begin and end.
@@ -204,7 +204,7 @@ func lockOneAtATime(t *testing.T, d *devCluster) {
 	}
 	d.must(t, &r, "release", "one", "--owner", "other", "--epoch", "1", "--owner-has-stopped")
 	for _, l := range all {
-		l.ends(t, exitDone)
+		l.ends(t, exitOK)
 	}
 	text, err := os.ReadFile(log)
 	if err != nil {
@@ -243,7 +243,7 @@ func lockStopped(t *testing.T, d *devCluster) {
 	self := l.pid(t, "self")
 	l.signal(t, syscall.SIGSTOP)
 	next := d.lock(t, "stopped", fmt.Sprintf(`if kill -0 %d; then echo overlap; fi`, self))
-	got := next.ends(t, exitDone, "epoch 2")
+	got := next.ends(t, exitOK, "epoch 2")
 	check(t, "what the next one sees", got.stdout, "")
 	l.signal(t, syscall.SIGCONT)
 	l.ends(t, exitLost, `fenced from "stopped" at epoch 1`, "killed sh", "sh was ended")
@@ -276,7 +276,7 @@ func lockIgnoredSignals(t *testing.T, d *devCluster) {
 	const script = `trap '' HUP; exec "$@"`
 	list := []string{"grep", "SigIgn", "/proc/self/status"}
 	plain := runShell(t, script, list...)
-	under := runShell(t, script, append([]string{programs.Leasenode(t), "lock", "ignored", "--endpoints", d.endpoints(), "--"}, list...)...)
+	under := runShell(t, script, append([]string{binaries.Leasenode(t), "lock", "ignored", "--endpoints", d.endpoints(), "--"}, list...)...)
 	check(t, "ignored signals", under, plain)
 }
 
@@ -313,7 +313,7 @@ func lockLeftovers(t *testing.T, d *devCluster) {
 
 func lockLeftoversFinish(t *testing.T, d *devCluster) {
 	l := d.lock(t, "finish", `(sleep 0.3; echo the last words) &`, "--ttl", "1m")
-	check(t, "output", l.ends(t, exitDone).stdout, "the last words\n")
+	check(t, "output", l.ends(t, exitOK).stdout, "the last words\n")
 }
 
 // lockLost holds that a command is killed as soon as lock knows that the lease has
@@ -358,7 +358,7 @@ func lockDescriptors(t *testing.T, d *devCluster) {
 	const script = `exec 3</dev/null 9</dev/null; cd /proc/self/fd; exec "$@"`
 	list := []string{"sh", "-c", "echo /proc/$$/fd/*"}
 	plain := runShell(t, script, list...)
-	under := runShell(t, script, append([]string{programs.Leasenode(t), "lock", "descriptors", "--endpoints", d.endpoints(), "--"}, list...)...)
+	under := runShell(t, script, append([]string{binaries.Leasenode(t), "lock", "descriptors", "--endpoints", d.endpoints(), "--"}, list...)...)
 	numbers := func(s string) string {
 		var names []string
 		for _, path := range strings.Fields(s) {
@@ -430,5 +430,5 @@ func lockLosesCluster(t *testing.T, d *devCluster) {
 		t.Errorf("%s", &meek.stderr)
 	}
 	tough.ends(t, exitLost, append(said, "killed sh")...)
-	unguarded.ends(t, exitLost, append(said, "in place of its guard")...)
+	unguarded.ends(t, exitLost, append(said, "because its guard failed")...)
 }

@@ -109,7 +109,7 @@ const reader = `
 // terminal after it.
 func lockTerminal(t *testing.T, d *devCluster) {
 	s := startScreen(t, `"$@"; echo code $?; read line; echo script got $line`,
-		programs.Leasenode(t), "lock", "terminal", "--endpoints", d.endpoints(), "--", "sh", "-c", reader)
+		binaries.Leasenode(t), "lock", "terminal", "--endpoints", d.endpoints(), "--", "sh", "-c", reader)
 	s.enter(t, "", "reading")
 	s.enter(t, "hello\n", "command got hello")
 	s.enter(t, "\x1a", "^Z") // which does not stop it for good
@@ -123,7 +123,7 @@ func lockTerminal(t *testing.T, d *devCluster) {
 // its command waits for input.
 func lockForeground(t *testing.T, d *devCluster) {
 	s := startScreen(t, `set -m; "$@" & read line; echo script got $line; fg; echo code $?`,
-		programs.Leasenode(t), "lock", "foreground", "--endpoints", d.endpoints(), "--", "sh", "-c", reader)
+		binaries.Leasenode(t), "lock", "foreground", "--endpoints", d.endpoints(), "--", "sh", "-c", reader)
 	s.enter(t, "", "reading")
 	s.enter(t, "", "sh was stopped by SIGTTIN")
 	s.enter(t, "mine\n", "script got mine")
@@ -147,7 +147,7 @@ func lockSharesTerminal(t *testing.T, d *devCluster) {
 		"prompt, then stty":  `"$@" '` + ask + paged + `stty -echo </dev/tty; ` + ask + `}`,
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := startScreen(t, "set -m; "+line+"; read _", programs.Leasenode(t), "lock", name, "--endpoints", d.endpoints(), "--", "sh", "-c")
+			s := startScreen(t, "set -m; "+line+"; read _", binaries.Leasenode(t), "lock", name, "--endpoints", d.endpoints(), "--", "sh", "-c")
 			s.enter(t, "one\n", "got one")
 			s.enter(t, "two\n", "got two")
 			s.enter(t, "", "released")
@@ -161,7 +161,7 @@ func lockInterruptsScript(t *testing.T, d *devCluster) {
 	}
 	for _, command := range []string{`'read _; echo running; exec sleep 600'`, `'echo running; exec sleep 600' </dev/null`} {
 		s := startScreen(t, `trap : INT; bash -c "$@"; echo code $?`, `"$@" `+command+"; echo continued", "bash",
-			programs.Leasenode(t), "lock", "script", "--endpoints", d.endpoints(), "--", "sh", "-c")
+			binaries.Leasenode(t), "lock", "script", "--endpoints", d.endpoints(), "--", "sh", "-c")
 		s.enter(t, "\n", "running")
 		s.enter(t, "\x03", "code 130")
 		d.free(t, "script")

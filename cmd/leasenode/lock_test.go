@@ -15,7 +15,7 @@ import (
 
 // TestLockRejects holds the messages and exit codes when lock runs no command.
 func TestLockRejects(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL}); err != nil {
 		t.Fatal(err)
 	}
@@ -25,10 +25,10 @@ func TestLockRejects(t *testing.T) {
 		code int
 		want string // on standard error
 	}{
-		{"k true", exitUsage, "after -- a COMMAND"},
-		{"k --", exitUsage, "after -- a COMMAND"},
-		{"-- k true", exitUsage, "after -- a COMMAND"},
-		{"k extra -- true", exitUsage, "after -- a COMMAND"},
+		{"k true", exitUsage, "KEY -- COMMAND"},
+		{"k --", exitUsage, "KEY -- COMMAND"},
+		{"-- k true", exitUsage, "KEY -- COMMAND"},
+		{"k extra -- true", exitUsage, "KEY -- COMMAND"},
 		{"k --wait -1s -- true", exitUsage, "--wait is -1s"},
 		{"k --slots 0 -- true", exitUsage, "slots"},
 		{"k --at-least 25h -- true", exitUsage, "25h"},
@@ -66,7 +66,7 @@ func TestLockRejects(t *testing.T) {
 // TestLockQuietWhenHeld holds that a held key is silent with --quiet, as in cron on
 // several machines. The exit code and -o json report it.
 func TestLockQuietWhenHeld(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL}); err != nil {
 		t.Fatal(err)
 	}
@@ -87,13 +87,13 @@ func TestLockQuietWhenHeld(t *testing.T) {
 }
 
 func TestLockSkipsOnlyAHeldKey(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	if _, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL}); err != nil {
 		t.Fatal(err)
 	}
 	faulty := leasetest.NewFaulty(store)
 	i := invocation{cluster: fakeCluster{Store: faulty}}
-	check(t, "held", i.run("lock", "taken", "--skip-if-held", "--", "true"), outcome{exitDone, "", ""})
+	check(t, "held", i.run("lock", "taken", "--skip-if-held", "--", "true"), outcome{exitOK, "", ""})
 	for _, fault := range []leasetest.Fault{{Err: lease.ErrUnavailable}, {LoseResponse: true}} {
 		faulty.FailAll(leasetest.Acquire, fault)
 		check(t, "outage", i.run("lock", "taken", "--skip-if-held", "--timeout", "50ms", "--", "true").code, exitUnavailable)
@@ -125,15 +125,15 @@ func awaitLock(t *testing.T, r *lockCall, c clusterClient) (*holder.Lease, error
 // TestLockSaysWhyItGaveUp holds the messages of a lock that does not get the key. They name the
 // flag whose time is over, and no request id.
 func TestLockSaysWhyItGaveUp(t *testing.T) {
-	const notRun = "; the command was not run, but the key may stay taken for up to --ttl"
+	const notRun = "; the command was not run, but the key may remain held for up to --ttl"
 	for name, c := range map[string]struct {
 		first, later leasetest.Fault
 		wait         time.Duration
 		code         int
 		said         string
 	}{
-		"held":                      {wait: 3 * time.Second, code: exitHeld, said: "--wait 3s is over"},
-		"unavailable":               {leasetest.Fault{Err: lease.ErrUnavailable}, leasetest.Fault{Err: lease.ErrUnavailable}, 0, exitUnavailable, "no answer within 5s"},
+		"held":                      {wait: 3 * time.Second, code: exitHeld, said: "--wait 3s expired"},
+		"unavailable":               {leasetest.Fault{Err: lease.ErrUnavailable}, leasetest.Fault{Err: lease.ErrUnavailable}, 0, exitUnavailable, "no response within 5s"},
 		"unknown":                   {leasetest.Fault{LoseResponse: true}, leasetest.Fault{LoseResponse: true}, 6 * time.Second, exitUnavailable, notRun},
 		"unknown, then unavailable": {leasetest.Fault{LoseResponse: true}, leasetest.Fault{Err: lease.ErrUnavailable}, time.Second, exitUnavailable, notRun},
 	} {
@@ -156,7 +156,7 @@ func TestLockSaysWhyItGaveUp(t *testing.T) {
 func TestLockWithoutCluster(t *testing.T) {
 	got := launch(t, "lock", "k", "--endpoints", "127.0.0.1:1", "--timeout", "200ms", "--wait", "1s", "--", "true").finish(t)
 	check(t, "code", got.code, exitUnavailable)
-	if !strings.Contains(got.stderr, "the cluster has not answered for 200ms") {
+	if !strings.Contains(got.stderr, "the cluster has not responded for 200ms") {
 		t.Errorf("%s", got.stderr)
 	}
 }
@@ -179,7 +179,7 @@ func TestLockPromisesNoEndOfALease(t *testing.T) {
 		var said bytes.Buffer
 		r := &lockCall{app: &app{process: process{stderr: &said}, timeout: 100 * time.Millisecond}, key: "cut/1", ttl: time.Second}
 		r.release(t.Context(), l)
-		for _, part := range []string{`cannot release "cut/1": `, "its lease expires after at most 1s in which the cluster is available\n"} {
+		for _, part := range []string{`cannot release "cut/1": `, "the lease expires within 1s of cluster uptime\n"} {
 			if !strings.Contains(said.String(), part) {
 				t.Errorf("no %q in %q", part, said.String())
 			}

@@ -1,27 +1,24 @@
-// Command leasenode is the program of leasenode: the server, a cluster of servers on one
-// machine, and the client commands.
+// Command leasenode is the leasenode server, development cluster and command-line client.
 //
-//	leasenode dev                                    three nodes on this machine
-//	leasenode acquire orders/7 --owner worker-1      become the owner of a key
+//	leasenode dev
+//	leasenode acquire orders/7 --owner worker-1
 //	leasenode renew orders/7 --owner worker-1 --epoch 1
-//	leasenode status                                 who leads, who is healthy
+//	leasenode status
 //
-// The global flags, and those of servers, can come from environment variables: --data-dir from
-// LEASENODE_DATA_DIR. A flag on the command line takes precedence.
+// Global and server flags can also be set with environment variables, such as LEASENODE_DATA_DIR
+// for --data-dir. The command line takes precedence.
 //
-// Scripts can rely on the exit code (0 done, 1 failed, 2 usage or an argument
-// outside a limit, 3 held by someone, 4 lost or fenced, 5 unavailable or outcome
-// unknown) and on the JSON of -o json, errors included. Messages and tables are for people
-// and may change.
+// Scripts can rely on exit codes and on the output of -o json, including errors. Messages and
+// tables may change. See docs/reference/cli.md and docs/reference/exit-codes.md.
 //
-// Start reading at run, in root.go. Each command has a file with its flags and output. All
-// reach the cluster through the interface in connect.go, which tests replace, and print
-// through output.go and errors.go. What is more than a command is in a package of its own:
+// Start reading at run in root.go. Each command has its own file, reaches the cluster through
+// connect.go, and prints through output.go and errors.go. Larger commands are implemented in
+// separate packages:
 //
-//	internal/app/node        a node, for serve
-//	cmd/leasenode/internal/devcluster  the nodes of dev
-//	cmd/leasenode/internal/lockrun     the process that lock runs
-//	internal/app/inspect     the checks of check
+//	serve  internal/app/node
+//	check  internal/app/inspect
+//	dev    cmd/leasenode/internal/devcluster
+//	lock   cmd/leasenode/internal/lockrun
 package main
 
 import (

@@ -18,13 +18,13 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// programs are the programs that tests run as processes.
-var programs proctest.Binaries
+// binaries are the programs that tests run as processes.
+var binaries proctest.Binaries
 
 func TestMain(m *testing.M) {
 	proctest.DefaultSignals()
 	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
-		_ = programs.Remove()
+		_ = binaries.Remove()
 		os.Exit(code)
 	}))
 }
@@ -102,8 +102,8 @@ func (i invocation) run(args ...string) outcome {
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
-// stillStore returns the reference store on a clock that only the test moves.
-func stillStore() (*leasetest.Memory, *leasetest.ManualClock) {
+// pausedStore returns the reference store on a clock that only the test moves.
+func pausedStore() (*leasetest.Memory, *leasetest.ManualClock) {
 	clock := leasetest.NewManualClock(time.Date(2030, 1, 2, 3, 4, 5, 678_000_000, time.UTC))
 	return leasetest.NewMemory(clock), clock
 }

@@ -34,7 +34,7 @@ func TestManPages(t *testing.T) {
 	if err := doc.GenManTree(root, header, dir); err != nil {
 		t.Fatal(err)
 	}
-	if lock := readText(t, filepath.Join(dir, "leasenode-lock.1")); !strings.Contains(lock, "\n  Windows      not available.\n") {
+	if lock := readText(t, filepath.Join(dir, "leasenode-lock.1")); !strings.Contains(lock, "\n  Windows      Not supported.\n") {
 		t.Error("leasenode-lock.1 does not have the lines of its table as they are")
 	}
 	eachCommand(root, func(cmd *cobra.Command) {

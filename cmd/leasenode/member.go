@@ -17,14 +17,14 @@ import (
 func (a *app) memberCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "member",
-		Short: "Show and change the nodes that belong to the cluster",
-		Long: `Show and change the nodes that belong to the cluster.
+		Short: "Manage cluster membership",
+		Long: `Manage cluster membership.
 
-A voter counts for majorities. A learner gets all data and serves clients, and counts for
-nothing. A pending node asks to join: it was started with --join, or with the flags of a
-member and an empty data directory.
+A voter counts toward quorum. A learner replicates data and serves clients, but does not
+vote. A pending node is waiting to be added: it was started with --join, or with a
+member's flags and an empty data directory.
 
-Each command can be repeated after an error: it finds what was done, and does the rest.`,
+All member commands are safe to retry, and resume where they stopped.`,
 		Example: `  leasenode serve --id n4 ... --join 10.0.0.1:7101    # on the new machine
   leasenode member add n4
   leasenode member remove n1`,
@@ -33,10 +33,10 @@ Each command can be repeated after an error: it finds what was done, and does th
 	}
 	cmd.AddCommand(
 		a.memberListCommand(), a.memberAddCommand(), a.memberReplaceCommand(),
-		a.memberChangeCommand(lease.MemberPromote, "Give a learner a vote", "The learner must have caught up."),
-		a.memberChangeCommand(lease.MemberDemote, "Make a voter a learner", "The voters that are left must be able to decide without it. A leader hands over first."),
-		a.memberChangeCommand(lease.MemberRemove, "Remove a member", `The voters that are left must be able to decide without it. A leader hands over first. The
-removed node stops with exit code 14, and its data directory cannot be used again.`),
+		a.memberChangeCommand(lease.MemberPromote, "Promote a learner to voter", "The learner must have caught up."),
+		a.memberChangeCommand(lease.MemberDemote, "Demote a voter to learner", "The remaining voters must have a quorum.\nA leader transfers leadership first."),
+		a.memberChangeCommand(lease.MemberRemove, "Remove a member", `The remaining voters must have a quorum. A leader transfers leadership
+first. The removed node exits with code 14, and its data directory cannot be reused.`),
 		a.memberTransferCommand(),
 	)
 	return cmd
@@ -49,8 +49,8 @@ func oneNode(cmd *cobra.Command, args []string) error {
 func (a *app) memberListCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "list",
-		Short:   "Show members and pending nodes",
-		Long:    "Show the members of the cluster and the nodes that ask to join, as the first node that answers sees them.",
+		Short:   "List members and pending nodes",
+		Long:    "List members and pending nodes, as seen by the leader if it is reachable.",
 		Example: "  leasenode member list\n  leasenode member list -o json | jq -r .pending[].id",
 		Args:    noArguments,
 		RunE: a.action(func(ctx context.Context, _ []string) error {
@@ -71,22 +71,22 @@ type pendingJSON struct {
 }
 
 func (a *app) showMembers(ctx context.Context, c clusterClient) error {
-	ctx, cancel := a.within(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx, 0)
 	defer cancel()
-	view, err := a.askCluster(ctx, c)
+	view, err := a.queryCluster(ctx, c)
 	if err != nil {
 		return &readError{err}
 	}
-	// The leader is the first to have a change; others may not have it yet.
+	// Prefer the leader: followers may not have seen a recent change.
 	if leader := view.leader().APIAddr; leader != "" {
-		if status, err := a.askEndpoint(ctx, leader); err == nil {
+		if status, err := a.queryEndpoint(ctx, leader); err == nil {
 			view.Status = status
 		}
 	}
 	result := membersJSON{Members: statusOf(view.Status).Members, Pending: []pendingJSON{}}
 	rows := [][]string{{"NODE", "ROLE", "HEALTHY", "APPLIED", "CLIENT ADDRESS", "PEER ADDRESS", "VERSION"}}
 	for _, m := range view.Members {
-		applied := "-" // also of a node that does not answer
+		applied := "-" // unknown if the node is unreachable
 		if m.AppliedIndex > 0 {
 			applied = strconv.FormatUint(m.AppliedIndex, 10)
 		}
@@ -111,14 +111,13 @@ func (a *app) showMembers(ctx context.Context, c clusterClient) error {
 	return nil
 }
 
-// showChanged shows the members after a change. The command has succeeded even if no node answers
-// now.
+// showChanged lists the members after a change. A failed listing does not fail the command.
 func (a *app) showChanged(ctx context.Context, c clusterClient) error {
 	err := a.showMembers(ctx, c)
 	if _, unread := errors.AsType[*readError](err); !unread {
 		return err
 	}
-	a.notice("the change was made, but the members cannot be shown: %v", err)
+	a.notice("the change succeeded, but listing the members failed: %v", err)
 	return a.show(membersJSON{}, func(io.Writer) {})
 }
 
@@ -126,17 +125,17 @@ func (a *app) memberAddCommand() *cobra.Command {
 	learner := false
 	cmd := &cobra.Command{
 		Use:   "add NODE",
-		Short: "Add a node that asks to join",
-		Long: `Add a node that asks to join: it becomes a learner, gets all data, and becomes a voter when
-it has caught up. That takes as long as it takes, unless --timeout is given. If you
-interrupt the command, the node stays a learner; repeat the command to go on.`,
+		Short: "Add a pending node to the cluster",
+		Long: `Add a pending node as a learner, and promote it to voter once it has caught up. There is
+no time limit unless you set --timeout. If the command is interrupted, the node remains a
+learner; rerun the command to resume.`,
 		Example: "  leasenode member add n4",
 		Args:    oneNode,
 	}
-	cmd.Flags().BoolVar(&learner, "learner", false, "leave the node a learner, without a vote")
+	cmd.Flags().BoolVar(&learner, "learner", false, "do not promote the node to voter")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		return a.withCluster(func(c clusterClient) error {
-			if err := a.bringIn(ctx, c, lease.MemberChange{Action: lease.MemberAdd, ID: args[0]}, learner); err != nil {
+			if err := a.addMember(ctx, c, lease.MemberChange{Action: lease.MemberAdd, ID: args[0]}, learner); err != nil {
 				return err
 			}
 			return a.showChanged(ctx, c)
@@ -148,21 +147,20 @@ interrupt the command, the node stays a learner; repeat the command to go on.`,
 func (a *app) memberReplaceCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "replace NODE",
-		Short: "Replace a member whose data is lost",
-		Long: `Replace a member whose data directory is lost by the node that asks to join under its name:
-start that node with an empty data directory and the flags of the lost one. It gets all
-data, and becomes a voter when it has caught up. A member that still answers is not
-replaced.`,
+		Short: "Replace a member that has lost its data",
+		Long: `Replace a member that has lost its data. First start the replacement with the same flags
+and an empty data directory. It becomes a voter once it has caught up. A member that is
+still responding cannot be replaced.`,
 		Example: "  leasenode member replace n3",
 		Args:    oneNode,
 		RunE: a.action(func(ctx context.Context, args []string) error {
 			return a.withCluster(func(c clusterClient) error {
-				idle := a.isWhole(ctx, c, args[0])
-				if err := a.bringIn(ctx, c, lease.MemberChange{Action: lease.MemberReplace, ID: args[0]}, false); err != nil {
+				idle := a.needsNoReplacement(ctx, c, args[0])
+				if err := a.addMember(ctx, c, lease.MemberChange{Action: lease.MemberReplace, ID: args[0]}, false); err != nil {
 					return err
 				}
-				if idle { // also if an earlier attempt has replaced it
-					a.notice("nothing was replaced: %s is a healthy voter, and no other node asks to join under its name", args[0])
+				if idle { // including when a previous attempt replaced it
+					a.notice("nothing was replaced: %s is a healthy voter, and no pending node has that ID", args[0])
 				}
 				return a.showChanged(ctx, c)
 			})
@@ -183,7 +181,7 @@ func (a *app) memberChangeCommand(action lease.MemberAction, short, long string)
 				if err := a.changeMember(ctx, c, lease.MemberChange{Action: action, ID: args[0]}); err != nil {
 					return err
 				}
-				if !known { // only a removal finds that done
+				if !known { // only a removal succeeds for a non-member
 					a.notice("%s was not a member", args[0])
 				}
 				return a.showChanged(ctx, c)
@@ -192,19 +190,19 @@ func (a *app) memberChangeCommand(action lease.MemberAction, short, long string)
 	}
 }
 
-// isMember reports whether id is a member, or no node says.
+// isMember reports whether id is a member. It returns true if no node responds.
 func (a *app) isMember(ctx context.Context, c clusterClient, id string) bool {
-	ctx, cancel := a.within(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx, 0)
 	defer cancel()
-	view, err := a.askCluster(ctx, c)
+	view, err := a.queryCluster(ctx, c)
 	return err != nil || slices.ContainsFunc(view.Members, func(m client.Member) bool { return m.ID == id })
 }
 
-// isWhole reports whether id is a healthy voter that no pending node is to replace.
-func (a *app) isWhole(ctx context.Context, c clusterClient, id string) bool {
-	ctx, cancel := a.within(ctx, 0)
+// needsNoReplacement reports whether id is a healthy voter without a pending replacement.
+func (a *app) needsNoReplacement(ctx context.Context, c clusterClient, id string) bool {
+	ctx, cancel := a.withTimeout(ctx, 0)
 	defer cancel()
-	view, err := a.askCluster(ctx, c)
+	view, err := a.queryCluster(ctx, c)
 	named := func(m client.Member) bool { return m.ID == id }
 	at := slices.IndexFunc(view.Members, named)
 	return err == nil && at >= 0 && view.Members[at].Healthy && view.Members[at].Role != "learner" && !slices.ContainsFunc(view.Pending, named)
@@ -213,8 +211,8 @@ func (a *app) isWhole(ctx context.Context, c clusterClient, id string) bool {
 func (a *app) memberTransferCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "transfer [NODE]",
-		Short:   "Make a voter the leader",
-		Long:    "Make a voter the leader; without NODE, one that is healthy and does not lead yet.",
+		Short:   "Transfer leadership to another voter",
+		Long:    "Transfer leadership to NODE, or to a healthy follower if NODE is omitted.",
 		Example: "  leasenode member transfer n2",
 		Args:    arguments{what: "NODE", max: 1}.check,
 		RunE: a.action(func(ctx context.Context, args []string) error {
@@ -232,27 +230,27 @@ func (a *app) memberTransferCommand() *cobra.Command {
 	}
 }
 
-// successor returns who is to lead: who is named, else a healthy follower.
+// successor returns the node in args, or a healthy follower.
 func (a *app) successor(ctx context.Context, c clusterClient, args []string) (string, error) {
 	if len(args) > 0 {
 		return args[0], nil
 	}
-	ctx, cancel := a.within(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx, 0)
 	defer cancel()
-	view, err := a.askCluster(ctx, c)
+	view, err := a.queryCluster(ctx, c)
 	if err != nil {
 		return "", &readError{err}
 	}
 	i := slices.IndexFunc(view.Members, func(m client.Member) bool { return m.Healthy && m.Role == "follower" })
 	if i < 0 {
-		return "", errors.New("no follower is healthy: nobody can take over the leadership")
+		return "", errors.New("no healthy follower to transfer leadership to")
 	}
 	return view.Members[i].ID, nil
 }
 
-// changeMember makes one change within --timeout.
+// changeMember applies one change within --timeout.
 func (a *app) changeMember(ctx context.Context, c clusterClient, change lease.MemberChange) error {
-	ctx, cancel := a.within(ctx, 0)
+	ctx, cancel := a.withTimeout(ctx, 0)
 	defer cancel()
 	return c.ChangeMember(ctx, change)
 }

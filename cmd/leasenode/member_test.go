@@ -21,7 +21,7 @@ func TestMemberList(t *testing.T) {
 	table := invocation{cluster: fakeCluster{status: status}}.run("status")
 	for _, want := range []string{"n4    learner ", "n5    pending "} {
 		for _, got := range []outcome{got, table} {
-			if got.code != exitDone || !strings.Contains(got.stdout, want) || got.stderr != "" {
+			if got.code != exitOK || !strings.Contains(got.stdout, want) || got.stderr != "" {
 				t.Errorf("%q is not in %+v", want, got)
 			}
 		}
@@ -38,7 +38,7 @@ func TestCatchingUp(t *testing.T) {
 	status := func(applied uint64, role string) client.Status {
 		return client.Status{Members: []client.Member{{ID: "n1", Role: "leader", AppliedIndex: 5000}, {ID: "n4", Role: role, AppliedIndex: applied}}}
 	}
-	p := catchingUp{app: a, id: "n4"}
+	p := learnerProgress{app: a, id: "n4"}
 	if p.done(status(0, "learner")) || p.done(status(4500, "learner")) || p.since.IsZero() {
 		t.Error("it has a vote at once")
 	}
@@ -61,7 +61,7 @@ func TestReplaceOfAHealthyMember(t *testing.T) {
 	for _, pending := range [][]client.Member{nil, {{ID: "n2"}}} {
 		status.Pending = pending
 		got := invocation{cluster: fakeCluster{status: status}}.run("member", "replace", "n2")
-		if said := strings.Contains(got.stderr, "nothing was replaced: n2 is a healthy voter"); got.code != exitDone || said != (pending == nil) {
+		if said := strings.Contains(got.stderr, "nothing was replaced: n2 is a healthy voter"); got.code != exitOK || said != (pending == nil) {
 			t.Errorf("with %d pending: %+v", len(pending), got)
 		}
 	}
@@ -69,7 +69,7 @@ func TestReplaceOfAHealthyMember(t *testing.T) {
 
 // A node may not know of a new learner yet. One that was known and is gone never catches up.
 func TestALearnerThatIsRemovedIsNotWaitedFor(t *testing.T) {
-	p := catchingUp{app: &app{process: process{stderr: new(strings.Builder)}}, id: "n4"}
+	p := learnerProgress{app: &app{process: process{stderr: new(strings.Builder)}}, id: "n4"}
 	members := []client.Member{{ID: "n1", Role: "leader", AppliedIndex: 5000}, {ID: "n4", Role: "learner"}}
 	with, without := client.Status{Members: members}, client.Status{Members: members[:1]}
 	if p.done(without) || p.done(with) {
@@ -86,7 +86,7 @@ func TestAChangeThatIsMadeSucceedsWithoutAList(t *testing.T) {
 	silent := invocation{cluster: fakeCluster{statusErr: lease.ErrUnavailable}}
 	for _, args := range []string{"transfer n2", "promote n2", "demote n2", "remove n2", "add n4 --learner"} {
 		got := silent.run(strings.Fields("member " + args)...)
-		if got.code != exitDone || got.stdout != "" || !strings.Contains(got.stderr, "the change was made, but the members cannot be shown") {
+		if got.code != exitOK || got.stdout != "" || !strings.Contains(got.stderr, "the change succeeded, but listing the members failed") {
 			t.Errorf("%s: %+v", args, got)
 		}
 	}

@@ -9,9 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// outageTimer reports an outage when nothing arrives from the cluster for some time.
-// Otherwise the user could not distinguish an outage from a cluster in which nothing happens.
-// It is for one goroutine at a time.
+// outageTimer reports when the cluster has been silent for too long, so that users can distinguish
+// an outage from an idle cluster.
 type outageTimer struct {
 	report func()
 
@@ -20,8 +19,7 @@ type outageTimer struct {
 	reported chan struct{} // closed after report has returned
 }
 
-// start calls report after a duration, unless stop is called before. It does nothing if the
-// timer runs already.
+// start schedules report, unless it is already scheduled.
 func (t *outageTimer) start(after time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -50,8 +48,8 @@ func (t *outageTimer) stop() (reported bool) {
 	return reported
 }
 
-// waitingClient is a client that waits for a key. Since it retries for as long as the command
-// waits, it reports when no node has served it for 5 s, or for --timeout if that is given.
+// waitingClient wraps a client that waits for a key. It reports an outage after 5s without a
+// response, or after --timeout if that is set.
 type waitingClient struct {
 	clusterClient
 	timeout time.Duration
@@ -66,7 +64,7 @@ type waitingClient struct {
 func (a *app) newWaitingClient(c clusterClient, key string, print func(format string, args ...any)) *waitingClient {
 	w := &waitingClient{clusterClient: c, timeout: a.timeoutOr(5 * time.Second), print: print}
 	w.outage.report = func() {
-		print("waiting for %q: the cluster has not answered for %s (asked %s)", key, length(w.timeout), strings.Join(a.endpoints, ", "))
+		print("waiting for %q: the cluster has not responded for %s (tried %s)", key, roundedDuration(w.timeout), strings.Join(a.endpoints, ", "))
 	}
 	return w
 }
@@ -99,7 +97,7 @@ func (w *waitingClient) observe(err error) {
 		}
 		return
 	}
-	if isUnanswered(err) {
+	if isUnavailable(err) {
 		w.outage.start(w.timeout)
 		return
 	}

@@ -14,7 +14,7 @@ import (
 // longer than --timeout, and its end.
 func TestWaitersAreToldOfAnOutage(t *testing.T) {
 	const asked = "127.0.0.1:7201, 127.0.0.1:7202, 127.0.0.1:7203"
-	const told = `leasenode: waiting for "k": the cluster has not answered for 5s (asked ` + asked + ")\nleasenode: the cluster is available again\n"
+	const told = `leasenode: waiting for "k": the cluster has not responded for 5s (tried ` + asked + ")\nleasenode: the cluster is available again\n"
 	for lasts, want := range map[time.Duration]string{4 * time.Second: "", time.Minute: told} {
 		bubble.Test(t, func(t *testing.T) {
 			store := storeInBubble(t)
@@ -24,8 +24,8 @@ func TestWaitersAreToldOfAnOutage(t *testing.T) {
 			}
 			cutLater()
 			got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "second", "--wait", "5m", "--ttl", "10s")
-			check(t, "acquire", got.code, exitDone)
-			check(t, "acquire", got.stderr, `waiting: "k" is held by "first" at epoch 1, for another 10s unless renewed; you are next`+"\n"+want)
+			check(t, "acquire", got.code, exitOK)
+			check(t, "acquire", got.stderr, `waiting: "k" is held by "first" at epoch 1, for another 10s unless renewed; queue position 1`+"\n"+want)
 
 			cutLater()
 			var stderr syncBuffer

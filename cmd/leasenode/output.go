@@ -16,15 +16,14 @@ import (
 
 // recordJSON is a record in the output of -o json.
 type recordJSON struct {
-	Key              string `json:"key"`
-	Owner            string `json:"owner"`
-	Epoch            uint64 `json:"epoch"`
-	LeaseUntilMS     int64  `json:"lease_until_ms"`
-	RemainingMS      int64  `json:"remaining_ms"`
-	ForgottenAtEpoch uint64 `json:"forgotten_at_epoch"`
-	// Evicted is there only if it is true.
-	Evicted    bool              `json:"evicted,omitempty"`
-	Attributes map[string]string `json:"attributes"`
+	Key              string            `json:"key"`
+	Owner            string            `json:"owner"`
+	Epoch            uint64            `json:"epoch"`
+	LeaseUntilMS     int64             `json:"lease_until_ms"`
+	RemainingMS      int64             `json:"remaining_ms"`
+	ForgottenAtEpoch uint64            `json:"forgotten_at_epoch"`
+	Evicted          bool              `json:"evicted,omitempty"`
+	Attributes       map[string]string `json:"attributes"`
 }
 
 func recordOf(r lease.Record, remaining time.Duration) recordJSON {
@@ -54,7 +53,7 @@ func writeJSON(w io.Writer, v any) error {
 		_, err = io.WriteString(w, quote.EscapeJSON(text.String()))
 	}
 	if err != nil {
-		return fmt.Errorf("write the result: %w", err)
+		return fmt.Errorf("write output: %w", err)
 	}
 	return nil
 }
@@ -67,12 +66,12 @@ func (a *app) show(v any, table func(w io.Writer)) error {
 	var text strings.Builder
 	table(&text)
 	if _, err := io.WriteString(a.stdout, quote.Escape(text.String())); err != nil {
-		return fmt.Errorf("write the result: %w", err)
+		return fmt.Errorf("write output: %w", err)
 	}
 	return nil
 }
 
-// notice shows the user a line on standard error, apart from the result.
+// notice prints a line to standard error.
 func (a *app) notice(format string, args ...any) {
 	w := a.stderr
 	if a.diagnostics != nil {
@@ -90,8 +89,8 @@ func columns(w io.Writer, rows [][]string) {
 	_ = table.Flush()
 }
 
-// length returns a duration, rounded for people.
-func length(d time.Duration) string {
+// roundedDuration formats d with a precision that suits its size.
+func roundedDuration(d time.Duration) string {
 	switch {
 	case d >= time.Minute:
 		d = d.Round(time.Second)
@@ -100,11 +99,11 @@ func length(d time.Duration) string {
 	default:
 		d = d.Round(time.Millisecond)
 	}
-	return brief(d)
+	return exactDuration(d)
 }
 
-// brief returns d exactly, without the zeros at the end of its String: 1m, not 1m0s.
-func brief(d time.Duration) string {
+// exactDuration formats d without trailing zero units: 1m instead of 1m0s.
+func exactDuration(d time.Duration) string {
 	text := d.String()
 	if strings.HasSuffix(text, "m0s") {
 		text = strings.TrimSuffix(text, "0s")

@@ -18,12 +18,12 @@ func TestDeceptive(t *testing.T) {
 	// The tests of package quote have all characters: here it is about all commands.
 	for _, d := range testsize.Pick(quotetest.Deceptive(), []string{"\u202e", "\U000e0041"}) {
 		key, owner := "k"+d+"1", "o"+d+"1"
-		store, _ := stillStore()
+		store, _ := pausedStore()
 		event := lease.Event{Kind: lease.Acquired, Index: 1, Record: lease.Record{Key: key, Owner: owner, Attributes: map[string]string{d: d}}}
 		status := twoOfThree()
 		status.Members[0].PeerAddr = d
 		status.Pending = []client.Member{{ID: "n4", PeerAddr: d, APIAddr: d}}
-		i := invocation{cluster: fakeCluster{Store: store, status: status, waiters: []lease.Waiter{{Position: 1, Owner: owner}}, Watcher: toldWatch{updates: []lease.WatchUpdate{{Events: []lease.Event{event}}}, err: &lease.InvalidError{Problem: d}}}}
+		i := invocation{cluster: fakeCluster{Store: store, status: status, waiters: []lease.Waiter{{Position: 1, Owner: owner}}, Watcher: fakeWatch{updates: []lease.WatchUpdate{{Events: []lease.Event{event}}}, err: &lease.InvalidError{Problem: d}}}}
 		lost := []string{"--owner", "p" + d, "--epoch", "1"}
 		mine := []string{"--owner", owner, "--epoch", "1"}
 		for _, args := range [][]string{

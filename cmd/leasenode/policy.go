@@ -13,7 +13,7 @@ import (
 	"github.com/leasenode/leasenode/internal/server/access"
 )
 
-// exitDenied tells a valid policy that denies a request from an invalid policy.
+// exitDenied distinguishes a denied request from an invalid policy.
 const exitDenied = 3
 
 func (a *app) policyCommand() *cobra.Command {
@@ -26,7 +26,7 @@ func (a *app) policyCommand() *cobra.Command {
 }
 
 // policyQuery is the request that "policy check" evaluates; zero for none.
-type policyQuery struct{ identity, right, key, prefix, owner string }
+type policyQuery struct{ identity, permission, key, prefix, owner string }
 
 func (a *app) policyCheckCommand() *cobra.Command {
 	var q policyQuery
@@ -45,11 +45,11 @@ Exit codes: 0 valid and allowed, 1 invalid or unreadable, 2 usage, 3 valid but d
 		RunE: a.action(func(_ context.Context, args []string) error { return a.checkPolicy(args[0], q) }),
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&q.identity, "identity", "", "identity that makes the request")
-	flags.StringVar(&q.right, "permission", "", "right that the request needs: read, hold, forget, evict, admin or metrics")
-	flags.StringVar(&q.key, "key", "", "key of the request")
-	flags.StringVar(&q.prefix, "prefix", "", "test all keys with this prefix, as list and watch do")
-	flags.StringVar(&q.owner, "owner", "", "owner that the request names, for hold and forget")
+	flags.StringVar(&q.identity, "identity", "", "identity to test")
+	flags.StringVar(&q.permission, "permission", "", "permission to test: read, hold, forget, evict, admin or metrics")
+	flags.StringVar(&q.key, "key", "", "key to test")
+	flags.StringVar(&q.prefix, "prefix", "", "test all keys with this prefix")
+	flags.StringVar(&q.owner, "owner", "", "owner to test, for hold and forget")
 	return cmd
 }
 
@@ -57,12 +57,12 @@ func (q policyQuery) validate() error {
 	switch {
 	case q == policyQuery{}:
 		return nil
-	case q.identity == "" || q.right == "":
-		return errors.New("testing a request needs --identity and --permission")
+	case q.identity == "" || q.permission == "":
+		return errors.New("testing a request requires --identity and --permission")
 	case q.key != "" && q.prefix != "":
-		return errors.New("give either --key or --prefix")
+		return errors.New("--key and --prefix are mutually exclusive")
 	}
-	return access.Permission(q.right).Validate()
+	return access.Permission(q.permission).Validate()
 }
 
 type policyJSON struct {
@@ -78,7 +78,7 @@ func (a *app) checkPolicy(path string, q policyQuery) error {
 	}
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return fmt.Errorf("read the policy: %w", err)
+		return fmt.Errorf("read policy: %w", err)
 	}
 	policy, err := access.Parse(text)
 	if err != nil {
@@ -87,7 +87,7 @@ func (a *app) checkPolicy(path string, q policyQuery) error {
 	if q == (policyQuery{}) {
 		return a.show(policyJSON{Policy: policy.Hash()}, func(w io.Writer) { fmt.Fprintf(w, "policy %s is valid\n", policy.Hash()) })
 	}
-	match, denied := policy.Explain(q.identity, access.Requirement{Permission: access.Permission(q.right), Key: cmp.Or(q.key, q.prefix), Prefix: q.key == "", Owner: q.owner})
+	match, denied := policy.Explain(q.identity, access.Requirement{Permission: access.Permission(q.permission), Key: cmp.Or(q.key, q.prefix), Prefix: q.key == "", Owner: q.owner})
 	err = a.show(policyJSON{Policy: policy.Hash(), Allowed: new(denied == nil), Line: match.Line, Owner: match.Owner}, func(w io.Writer) {
 		switch {
 		case denied != nil:

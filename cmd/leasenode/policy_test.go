@@ -17,18 +17,18 @@ func TestPolicyCheck(t *testing.T) {
 		code       int
 		want       string
 	}{
-		{valid, "", exitDone, "is valid"},
-		{`{"rules": [{"identities": ["root"], "permissions": ["admin"]}]}`, "", exitDone, "is valid"},
+		{valid, "", exitOK, "is valid"},
+		{`{"rules": [{"identities": ["root"], "permissions": ["admin"]}]}`, "", exitOK, "is valid"},
 		{valid + "tokens:", "", exitFailed, `line 4: "tokens" is empty`},
-		{valid, "--identity root --permission admin", exitDone, "line 2\n"},
-		{valid, "--identity w --permission read --prefix jobs/", exitDone, "line 3\n"},
-		{valid, "--identity w --permission hold --key jobs/1", exitDone, `line 3, which requires the owner "{identity}"`},
-		{valid, "--identity w --permission hold --key jobs/1 --owner w -o json", exitDone, `"allowed":true,"line":3`},
+		{valid, "--identity root --permission admin", exitOK, "line 2\n"},
+		{valid, "--identity w --permission read --prefix jobs/", exitOK, "line 3\n"},
+		{valid, "--identity w --permission hold --key jobs/1", exitOK, `line 3, which requires the owner "{identity}"`},
+		{valid, "--identity w --permission hold --key jobs/1 --owner w -o json", exitOK, `"allowed":true,"line":3`},
 		{valid, "--identity w --permission hold --key jobs/1 --owner x", exitDenied, `as owner "x"`},
 		{valid, "--identity w --permission read -o json", exitDenied, `"allowed":false`},
 		{valid, "--identity w --permission own", exitUsage, "is unknown"},
 		{valid, "--identity w --permission read --key k --prefix p", exitUsage, "either"},
-		{valid, "--key k", exitUsage, "needs --identity and --permission"},
+		{valid, "--key k", exitUsage, "requires --identity and --permission"},
 	} {
 		path := filepath.Join(t.TempDir(), "policy.yaml")
 		check(t, "write", os.WriteFile(path, []byte(c.text), 0o600), nil)

@@ -59,7 +59,7 @@ func launch(t *testing.T, args ...string) *program {
 // launchWith is launch with a change to the command before it starts.
 func launchWith(t *testing.T, change func(*exec.Cmd), args ...string) *program {
 	t.Helper()
-	p := &program{cmd: exec.Command(programs.Leasenode(t), args...), ended: make(chan struct{})}
+	p := &program{cmd: exec.Command(binaries.Leasenode(t), args...), ended: make(chan struct{})}
 	p.cmd.Stdout, p.cmd.Stderr = &p.stdout, &p.stderr
 	// A hedge would change the output: a second renewal in the history, or a key that is "already free".
 	p.cmd.Env = append(os.Environ(), "LEASENODE_WEB_PORT=0", "LEASENODE_HEDGE_DELAY=5s")
@@ -170,7 +170,7 @@ func (d *devCluster) client(t *testing.T, args ...string) outcome {
 func (d *devCluster) must(t *testing.T, result any, args ...string) {
 	t.Helper()
 	got := d.client(t, args...)
-	if got.code != exitDone && (args[0] != "status" || got.stderr != "") {
+	if got.code != exitOK && (args[0] != "status" || got.stderr != "") {
 		t.Fatalf("%v: %+v", args, got)
 	}
 	if err := json.Unmarshal([]byte(got.stdout), result); err != nil {

@@ -8,15 +8,15 @@ import (
 // TestReleaseAsksForConfirmation holds that a release without a confirmation changes
 // nothing, and that its message says why and what to do.
 func TestReleaseAsksForConfirmation(t *testing.T) {
-	const unconfirmed = `leasenode: "k" was not released: if its owner still works, it would not notice, and the key would have two owners; ` +
-		`if the owner is you, or has certainly stopped, add --owner-has-stopped; otherwise take it away with leasenode evict k --epoch 1 (see "leasenode release --help")` + "\n"
+	const unconfirmed = `leasenode: "k" was not released: if its owner is still running, the key could have two owners; ` +
+		`add --owner-has-stopped to confirm that it has stopped, or revoke the lease safely with leasenode evict k --epoch 1 (see "leasenode release --help")` + "\n"
 	for args, want := range map[string]string{
 		"release k --owner o --epoch 1":                           unconfirmed,
 		"release k --owner o --epoch 1 --owner-has-stopped=false": unconfirmed,
 		"release k --owner o --epoch 1 --to p":                    unconfirmed,
 		"release k --owner o --epoch 0":                           "leasenode: epoch 0 is out of range: it must be 1 to 9223372036854775807\n",
 	} {
-		store, _ := stillStore()
+		store, _ := pausedStore()
 		i := invocation{cluster: fakeCluster{Store: store}, env: []string{"LEASENODE_OWNER_HAS_STOPPED=true"}}
 		i.run("acquire", "k", "--owner", "o", "--ttl", "1m")
 		check(t, args, i.run(strings.Fields(args)...), outcome{exitUsage, "", want})

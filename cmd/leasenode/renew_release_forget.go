@@ -13,19 +13,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// ownership has the flags with which an owner names its lease.
+// ownership holds the flags that identify a lease.
 type ownership struct {
 	owner string
 	epoch uint64
 }
 
 func (o *ownership) define(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.owner, "owner", "", "owner that acquired the key")
-	cmd.Flags().Uint64Var(&o.epoch, "epoch", 0, "epoch that the acquire returned")
+	cmd.Flags().StringVar(&o.owner, "owner", "", "owner of the lease")
+	cmd.Flags().Uint64Var(&o.epoch, "epoch", 0, "epoch of the lease")
 	required(cmd, "owner", "epoch")
 }
 
-// explain adds to a rejection, if the key is held, how the flags differ from the lease.
+// explain rewrites a rejection to show how the flags differ from the current lease.
 func (o *ownership) explain(err error) error {
 	lost, ok := errors.AsType[*lease.LostError](err)
 	if !ok || lost.Remaining == 0 {
@@ -41,11 +41,11 @@ func (o *ownership) explain(err error) error {
 	case o.epoch == r.Epoch && o.owner != r.Owner:
 		return &rejectionError{held + fmt.Sprintf(", not by %q: check --owner", o.owner), err}
 	default:
-		return &rejectionError{held + fmt.Sprintf("; the lease of epoch %d has ended: stop, and acquire again", o.epoch), err}
+		return &rejectionError{held + fmt.Sprintf("; the lease with epoch %d has ended: stop work and acquire the key again", o.epoch), err}
 	}
 }
 
-// rejectionError is a rejection with a text for the user.
+// rejectionError replaces the message of a rejection.
 type rejectionError struct {
 	text  string
 	cause error
@@ -59,23 +59,22 @@ func (a *app) renewCommand() *cobra.Command {
 	var ttl time.Duration
 	cmd := &cobra.Command{
 		Use:   "renew KEY",
-		Short: "Extend the lease of a key that you own",
-		Long: `Extend the lease to --ttl from now, if that is later. The epoch does not change.
+		Short: "Renew a lease",
+		Long: `Extend a lease to at least --ttl from now. The epoch does not change. It is safe to retry.
 
-If the lease has expired or is not yours, the exit code is 4: stop working for the key,
-and acquire it again. Renew can be repeated safely.
+If the lease has expired or belongs to another owner, the exit code is 4: stop work and
+acquire the key again.
 
-Any client that knows the owner and the epoch can renew. That never creates a second
-owner: it only keeps the key from others for longer.`,
+Any client that knows the owner and epoch can renew. This never creates a second owner.`,
 		Example: `  leasenode renew orders/7 --owner worker-1 --epoch 1 --ttl 1m`,
 		Args:    oneKey,
 	}
 	mine.define(cmd)
-	cmd.Flags().DurationVar(&ttl, "ttl", defaultTTL, "duration of the lease from now: 100ms to 24h")
+	cmd.Flags().DurationVar(&ttl, "ttl", defaultTTL, "lease duration from now, 100ms to 24h")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.RenewRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch, TTL: ttl}
 		return mine.explain(mutate(ctx, a, mutation[lease.RenewRequest]{req, clusterClient.Renew, func(w io.Writer, result lease.Result) {
-			fmt.Fprintf(w, "renewed %s: epoch %d, %s left\n", quote.Cell(req.Key), result.Record.Epoch, length(result.Remaining))
+			fmt.Fprintf(w, "renewed %s: epoch %d, %s left\n", quote.Cell(req.Key), result.Record.Epoch, roundedDuration(result.Remaining))
 		}}))
 	})
 	return cmd
@@ -84,11 +83,11 @@ owner: it only keeps the key from others for longer.`,
 // stoppedFlag confirms that a release does not lead to two owners.
 const stoppedFlag = "owner-has-stopped"
 
-// unconfirmedError is the error of a release without that flag. Owner and epoch confirm nothing:
-// every client that can read the key knows them.
+// unconfirmedError rejects a release without stoppedFlag. The owner and epoch are no proof of
+// ownership, because any reader knows them.
 func (a *app) unconfirmedError(key string, epoch uint64) error {
-	return usagef("%q was not released: if its owner still works, it would not notice, and the key would have two owners; "+
-		"if the owner is you, or has certainly stopped, add --%s; otherwise take it away with %s",
+	return usagef("%q was not released: if its owner is still running, the key could have two owners; "+
+		"add --%s to confirm that it has stopped, or revoke the lease safely with %s",
 		key, stoppedFlag, a.suggestFor("evict", key, "--epoch", fmt.Sprint(epoch)))
 }
 
@@ -98,25 +97,23 @@ func (a *app) releaseCommand() *cobra.Command {
 	var stopped bool
 	cmd := &cobra.Command{
 		Use:   "release KEY",
-		Short: "Release a key that you own",
-		Long: `End the lease now. The first waiter in line is granted the key in the same log entry;
-with --to, the named owner is, out of order. If that owner is not waiting for the key,
-the exit code is 1 and nothing changes: the lease continues.
+		Short: "Release a lease",
+		Long: `Release a lease, and atomically grant the key to the first waiter or the one named by --to.
+If that owner is not waiting, nothing changes and the exit code is 1.
 
-Only the owner knows that it has stopped acting for the key, and --owner-has-stopped
-confirms it. If you release the lease of another owner, that owner does not learn of it:
-it continues for up to the rest of its lease, together with the next owner, and only the
-epoch protects the resource. To remove another owner, use "leasenode evict".
+--owner-has-stopped is required because the owner is not notified. If it is still running,
+it can overlap with the next owner for the rest of its TTL, and only fencing protects your
+data. To revoke another owner's lease safely, use "leasenode evict".
 
-Releasing your own ended lease again is not an error. After the key was granted to
-another owner, the exit code is 4 and nothing changes.`,
+It is safe to retry. If the key has since been granted to another owner, nothing changes
+and the exit code is 4.`,
 		Example: `  leasenode release orders/7 --owner worker-1 --epoch 1 --owner-has-stopped
   leasenode release orders/7 --owner worker-1 --epoch 1 --owner-has-stopped --to worker-2`,
 		Args: oneKey,
 	}
 	mine.define(cmd)
-	cmd.Flags().BoolVar(&stopped, stoppedFlag, false, "confirm that the owner has stopped acting for the key: otherwise there are two owners")
-	cmd.Flags().StringVar(&to, "to", "", "waiting owner that gets the key (default: the first in line)")
+	cmd.Flags().BoolVar(&stopped, stoppedFlag, false, "confirm that the owner has stopped using the key (required)")
+	cmd.Flags().StringVar(&to, "to", "", "waiter to hand the key to (default: the first)")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.ReleaseRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch, To: to}
 		if err := req.Validate(); err != nil {
@@ -142,16 +139,13 @@ func (a *app) forgetCommand() *cobra.Command {
 	var mine ownership
 	cmd := &cobra.Command{
 		Use:   "forget KEY",
-		Short: "Mark everything written for a key so far as erased",
-		Long: `Raise the forgotten floor of a key to your epoch: for every later owner, everything
-written at this or a lower epoch counts as erased. The floor never moves back.
+		Short: "Mark a key's state as erased",
+		Long: `Raise a key's forgotten floor to the current epoch. Later owners treat everything written
+at or below that epoch as erased, including later writes under the same epoch. This cannot
+be undone. It does not remove the key or release the lease.
 
-This cannot be undone, and it covers later writes under the same epoch: data to be kept
-needs a later epoch. It does not remove the key and does not end the lease.
-
-Owner and epoch must be those of a lease that has not ended; otherwise the exit code is
-4. Any client that knows them can do it. It never creates a second owner, but it
-concerns the owner's data: leave it to the owner.`,
+--owner and --epoch must match the current lease, or the exit code is 4. Any client that
+knows them can run this command, but only the owner should.`,
 		Example: `  leasenode forget orders/7 --owner worker-1 --epoch 1`,
 		Args:    oneKey,
 	}
@@ -159,26 +153,26 @@ concerns the owner's data: leave it to the owner.`,
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.ForgetRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch}
 		return mine.explain(mutate(ctx, a, mutation[lease.ForgetRequest]{req, clusterClient.Forget, func(w io.Writer, result lease.Result) {
-			fmt.Fprintf(w, "forgotten %s: everything written up to epoch %d counts as erased\n", quote.Cell(req.Key), result.Record.ForgottenAtEpoch)
+			fmt.Fprintf(w, "forgot %s: state up to epoch %d is marked as erased\n", quote.Cell(req.Key), result.Record.ForgottenAtEpoch)
 		}}))
 	})
 	return cmd
 }
 
-// mutation is a request, with the method that sends it and the output for its answer.
+// mutation bundles a request with the functions that send it and print its result.
 type mutation[R interface{ Mutation() lease.Mutation }] struct {
 	req   R
 	send  func(clusterClient, context.Context, R) (lease.Result, error)
 	print func(io.Writer, lease.Result)
 }
 
-// mutate sends m and prints its answer.
+// mutate sends m and prints its result.
 func mutate[R interface{ Mutation() lease.Mutation }](ctx context.Context, a *app, m mutation[R]) error {
 	if err := m.req.Mutation().Validate(); err != nil {
 		return err
 	}
 	return a.withCluster(func(c clusterClient) error {
-		ctx, cancel := a.within(ctx, 0)
+		ctx, cancel := a.withTimeout(ctx, 0)
 		defer cancel()
 		result, err := m.send(c, ctx, m.req)
 		if err != nil {

@@ -17,28 +17,26 @@ func (a *app) retireCommand() *cobra.Command {
 	var withFloor bool
 	cmd := &cobra.Command{
 		Use:   "retire KEY...",
-		Short: "Remove keys that nobody uses",
-		Long: `Remove keys that nobody uses, with their histories. If such a key is granted again, its epoch
-is higher than any that it ever had, so old fencing tokens stay void.
+		Short: "Remove unused keys",
+		Long: `Remove unused keys and their history. If a retired key is acquired again, its epoch is
+higher than before, so old fencing tokens remain invalid. Request IDs are removed too, so
+a retry of an old acquire becomes a new grant.
 
-A key that is held, or that somebody waits for, stays. So does one with a forgotten
-floor, unless --with-floor is given: without the floor, state that was declared erased
-counts again. An acquire from before that is repeated is granted again, since request
-ids are forgotten with the key.
+Keys that are held or have waiters are rejected. So are keys with a forgotten floor, unless
+you set --with-floor: removing the floor makes erased state valid again. If any key is
+rejected, the others are still retired and the exit code is 1.
 
-The cluster does the same by itself if you set retire-after-ms (leasenode settings).
-
-If keys were refused, the others are retired, and the exit code is 1.`,
+To retire keys automatically, set retire-after-ms with "leasenode settings".`,
 		Example: `  leasenode retire orders/7 orders/8
   leasenode retire --prefix jobs/2025/`,
 		Args: arguments{what: "KEY"}.check,
 	}
-	cmd.Flags().StringVar(&prefix, "prefix", "", "retire all keys that begin with this, in place of KEY")
+	cmd.Flags().StringVar(&prefix, "prefix", "", "retire all keys with this prefix")
 	cmd.Flags().BoolVar(&withFloor, "with-floor", false, "also retire keys with a forgotten floor")
 	defineBy(cmd, &by)
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		if (prefix == "") == (len(args) == 0) {
-			return usagef("needs a KEY, or --prefix and none")
+			return usagef("specify either KEY arguments or --prefix")
 		}
 		req := lease.RetireRequest{Keys: args, Mode: lease.RetireFree, By: a.actor(by)}
 		if withFloor {
@@ -50,10 +48,9 @@ If keys were refused, the others are retired, and the exit code is 1.`,
 }
 
 type retireJSON struct {
-	Retired int `json:"retired"`
-	// Absent is the number of keys without a record.
-	Absent   int            `json:"absent"`
-	Rejected []rejectedJSON `json:"refused"`
+	Retired  int            `json:"retired"`
+	NotFound int            `json:"not_found"`
+	Rejected []rejectedJSON `json:"rejected"`
 }
 
 type rejectedJSON struct {
@@ -68,8 +65,8 @@ func (a *app) retire(ctx context.Context, c clusterClient, req lease.RetireReque
 	send := func(keys []string) error {
 		for part := range slices.Chunk(keys, lease.MaxBatchRetire) {
 			req.Keys = part
-			if err := a.retireSome(ctx, c, req, &result); err != nil {
-				return fmt.Errorf("after %d keys: %w; repeat the command to go on", result.Retired, err)
+			if err := a.retireBatch(ctx, c, req, &result); err != nil {
+				return fmt.Errorf("after %d keys: %w; rerun the command to resume", result.Retired, err)
 			}
 		}
 		return nil
@@ -81,7 +78,7 @@ func (a *app) retire(ctx context.Context, c clusterClient, req lease.RetireReque
 		err = a.forEachPage(ctx, c, prefix, send)
 	}
 	if result.Retired > 0 {
-		err = asPartlyDone(err)
+		err = asPartial(err)
 	}
 	if err != nil {
 		return err
@@ -99,8 +96,8 @@ func (a *app) retire(ctx context.Context, c clusterClient, req lease.RetireReque
 func (a *app) forEachPage(ctx context.Context, c clusterClient, prefix string, do func(keys []string) error) error {
 	req := lease.ListRequest{Prefix: prefix, PageSize: lease.MaxPageSize}
 	for {
-		within, cancel := a.within(ctx, 0)
-		page, err := c.List(within, req)
+		callCtx, cancel := a.withTimeout(ctx, 0)
+		page, err := c.List(callCtx, req)
 		cancel()
 		if err != nil {
 			return &readError{err}
@@ -116,9 +113,9 @@ func (a *app) forEachPage(ctx context.Context, c clusterClient, prefix string, d
 	}
 }
 
-// retireSome makes one call and adds what it has done to result.
-func (a *app) retireSome(ctx context.Context, c clusterClient, req lease.RetireRequest, result *retireJSON) error {
-	ctx, cancel := a.within(ctx, 0)
+// retireBatch sends one request and adds its outcomes to result.
+func (a *app) retireBatch(ctx context.Context, c clusterClient, req lease.RetireRequest, result *retireJSON) error {
+	ctx, cancel := a.withTimeout(ctx, 0)
 	defer cancel()
 	outcomes, err := c.Retire(ctx, req)
 	if err != nil {
@@ -126,29 +123,29 @@ func (a *app) retireSome(ctx context.Context, c clusterClient, req lease.RetireR
 	}
 	for i, o := range outcomes {
 		switch {
-		case isUnanswered(o.Err):
+		case isUnavailable(o.Err):
 			return o.Err
 		case o.Err != nil:
 			result.Rejected = append(result.Rejected, rejectedJSON{Key: req.Keys[i], Reason: string(lease.CodeOf(o.Err)), Message: o.Err.Error()})
 		case o.Result.Changed:
 			result.Retired++
 		default:
-			result.Absent++
+			result.NotFound++
 		}
 	}
 	return nil
 }
 
-// maxRejectionsShown bounds the rejections in the table of a command that has very many.
+// maxRejectionsShown limits the rejections in table output.
 const maxRejectionsShown = 20
 
 func printRetired(w io.Writer, r retireJSON) {
 	for i, rejected := range r.Rejected {
 		if i == maxRejectionsShown {
-			fmt.Fprintf(w, "and %d more (-o json has all)\n", len(r.Rejected)-i)
+			fmt.Fprintf(w, "and %d more (use -o json to list all)\n", len(r.Rejected)-i)
 			break
 		}
-		fmt.Fprintf(w, "%s stays: %s\n", quote.Cell(rejected.Key), rejected.Message)
+		fmt.Fprintf(w, "%s not retired: %s\n", quote.Cell(rejected.Key), rejected.Message)
 	}
-	fmt.Fprintf(w, "%d retired, %d without a record, %d refused\n", r.Retired, r.Absent, len(r.Rejected))
+	fmt.Fprintf(w, "%d retired, %d not found, %d rejected\n", r.Retired, r.NotFound, len(r.Rejected))
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
-// process is what a run of the program gets from its environment.
+// process holds the inputs and outputs of one invocation.
 type process struct {
 	name           string   // as it was typed; suggested commands begin with it
 	args           []string // without the name
@@ -27,7 +27,7 @@ type process struct {
 	redirect func(io.Writer)
 }
 
-// app is one run of the program, with the global flags.
+// app holds the global flags and state of one invocation.
 type app struct {
 	process
 	endpoints  []string
@@ -36,22 +36,22 @@ type app struct {
 	hedgeDelay time.Duration
 	clusterID  string
 	timeout    time.Duration
-	// timeoutGiven says that --timeout was given. Otherwise slow commands, such as dev, have a
-	// default of their own.
+	// timeoutGiven reports whether --timeout is set. Otherwise slow commands such as dev use their
+	// own default.
 	timeoutGiven bool
 	output       *choice
 	// running is set when flags and arguments were accepted. An error before that is a usage
 	// error.
 	running bool
 	command string // path of the failed command: "leasenode get"
-	// endpointsTyped says that --endpoints was on the command line, and not in the environment.
-	// Suggested commands then need it too.
+	// endpointsTyped reports whether --endpoints came from the command line, in which case
+	// suggested commands need it too.
 	endpointsTyped bool
 	// diagnostics queues messages for stderr. It is nil for short commands, which write directly.
 	diagnostics *logqueue.Writer
 }
 
-// defaultEndpoints are those of "leasenode dev" without flags.
+// defaultEndpoints are the default addresses of "leasenode dev".
 const defaultEndpoints = "127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203"
 
 // run executes a command line and returns the exit code. When ctx ends, it stops cleanly.
@@ -74,26 +74,23 @@ func run(ctx context.Context, p process) int {
 		}
 		return a.fail(err)
 	}
-	return exitDone
+	return exitOK
 }
 
 func (a *app) rootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "leasenode",
 		Short: "One owner per key, without a single point of failure",
-		Long: `leasenode gives a fleet of replicas one owner per key.
+		Long: `leasenode is a replicated lease service that gives each key one owner at a time.
 
-A client that acquires a key owns it until its lease expires or is released; then
-another client can acquire it. Every grant of a key has an epoch (a fencing token),
-higher than that of the previous grant and never repeated: send it with each
-write, and make the resource refuse a lower one.
+A client owns a key until its lease expires or is released. Each grant has an increasing
+epoch (fencing token): send it with every write, and have the resource reject lower ones.
 
-A cluster of three or five nodes keeps the leases, and tolerates the loss of a
-minority of them. "leasenode dev" starts a cluster on this machine; the other commands
-use it unless --endpoints names another one. Any node of a cluster accepts requests.
+Run "leasenode dev" to start a local cluster. Other commands connect to it by default; use
+--endpoints to connect to any nodes of another cluster.
 
-Exit codes: 0 done, 1 failed, 2 usage or an argument outside a limit, 3 held by
-someone, 4 lost or fenced, 5 unavailable or outcome unknown.`,
+Exit codes: 0 success, 1 failure, 2 usage error or invalid argument, 3 key is held,
+4 lease lost or fenced, 5 unavailable or outcome unknown.`,
 		Example: `  leasenode dev
   leasenode acquire orders/7 --owner worker-1 --ttl 1m
   leasenode get orders/7
@@ -103,29 +100,35 @@ someone, 4 lost or fenced, 5 unavailable or outcome unknown.`,
 		PersistentPreRunE: a.prepare,
 	}
 	flags := root.PersistentFlags()
-	flags.StringSliceVar(&a.endpoints, "endpoints", strings.Split(defaultEndpoints, ","), "client addresses of some or all nodes, comma-separated")
-	flags.StringVar(&a.tls.Cert, "tls-cert", "", "certificate to show to the other side, PEM; with --tls-key and --tls-ca")
-	flags.StringVar(&a.tls.Key, "tls-key", "", "key of --tls-cert, PEM")
-	flags.StringVar(&a.tls.CA, "tls-ca", "", "certificates of the CAs that sign those of the other side, PEM")
-	flags.StringVar(&a.clusterID, "cluster-id", "", "use only the cluster with this ID, or one restored from it")
-	flags.StringVar(&a.tokenFile, "token-file", "", "file with a token that says who the client is, in place of --tls-cert")
-	flags.DurationVar(&a.timeout, "timeout", defaultTimeout, "maximum time to wait for an answer, not counting --wait")
-	flags.DurationVar(&a.hedgeDelay, "hedge-delay", 0, "minimum time to wait for a response before also asking another node (default: adaptive, from 100ms)")
-	flags.VarP(a.output, "output", "o", "how to print results: table or json")
+	flags.StringSliceVar(&a.endpoints, "endpoints", strings.Split(defaultEndpoints, ","), "comma-separated node addresses")
+	flags.StringVar(&a.tls.Cert, "tls-cert", "", "path to the TLS certificate (PEM)")
+	flags.StringVar(&a.tls.Key, "tls-key", "", "path to the TLS private key (PEM)")
+	flags.StringVar(&a.tls.CA, "tls-ca", "", "path to the trusted CA bundle (PEM)")
+	flags.StringVar(&a.clusterID, "cluster-id", "", "require this cluster, or one restored from it")
+	flags.StringVar(&a.tokenFile, "token-file", "", "path to the authentication token")
+	flags.DurationVar(&a.timeout, "timeout", defaultTimeout, "request timeout, excluding --wait")
+	flags.DurationVar(&a.hedgeDelay, "hedge-delay", 0, "minimum delay before also trying another node (default: adaptive, from 100ms)")
+	flags.VarP(a.output, "output", "o", "output format")
 	root.SetFlagErrorFunc(flagError)
 	root.Version = buildVersion().text()
 	root.SetVersionTemplate("{{.Version}}\n")
-	root.AddCommand(
-		a.devCommand(), a.serveCommand(), a.initCommand(),
-		a.acquireCommand(), a.renewCommand(), a.releaseCommand(), a.forgetCommand(),
-		a.getCommand(), a.listCommand(), a.historyCommand(), a.waitersCommand(), a.watchCommand(), a.auditCommand(),
-		a.lockCommand(), a.guardCommand(), a.tenantCommand(), a.devNodeCommand(),
-		a.evictCommand(), a.retireCommand(), a.backupCommand(),
-		a.statusCommand(), a.memberCommand(), a.settingsCommand(), a.healthCommand(), a.checkCommand(), a.conformanceCommand(), a.certCommand(), a.policyCommand(), a.benchCommand(), a.versionCommand(),
-	)
+	addGroup(root, "Lease", a.acquireCommand(), a.renewCommand(), a.releaseCommand(), a.forgetCommand(), a.lockCommand(), a.evictCommand(), a.retireCommand())
+	addGroup(root, "Query", a.getCommand(), a.listCommand(), a.historyCommand(), a.waitersCommand(), a.watchCommand(), a.auditCommand())
+	addGroup(root, "Cluster", a.devCommand(), a.serveCommand(), a.initCommand(), a.memberCommand(), a.settingsCommand(), a.backupCommand())
+	addGroup(root, "Diagnostic", a.statusCommand(), a.healthCommand(), a.checkCommand(), a.conformanceCommand(), a.benchCommand())
+	root.AddCommand(a.certCommand(), a.policyCommand(), a.tenantCommand(), a.versionCommand(), a.guardCommand(), a.devNodeCommand())
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	describeFlags(root)
 	return root
+}
+
+// addGroup adds commands under a heading in the help.
+func addGroup(root *cobra.Command, name string, commands ...*cobra.Command) {
+	root.AddGroup(&cobra.Group{ID: name, Title: name + " Commands:"})
+	for _, cmd := range commands {
+		cmd.GroupID = name
+	}
+	root.AddCommand(commands...)
 }
 
 // prepare runs after the flags of cmd were parsed, and before the command.
@@ -139,10 +142,10 @@ func (a *app) prepare(cmd *cobra.Command, _ []string) error {
 	}
 	a.timeoutGiven = cmd.Flags().Changed("timeout")
 	if a.hedgeDelay < 0 {
-		return usagef("--hedge-delay is %v: it must not be negative", a.hedgeDelay)
+		return usagef("--hedge-delay must not be negative, got %v", a.hedgeDelay)
 	}
 	if a.timeout <= 0 {
-		return usagef("--timeout is %v: it must be longer than 0", a.timeout)
+		return usagef("--timeout must be positive, got %v", a.timeout)
 	}
 	return nil
 }
@@ -155,13 +158,12 @@ func (a *app) action(f func(ctx context.Context, args []string) error) func(*cob
 	}
 }
 
-// findOutput finds the output format on a command line with an error, where -o may follow the
-// error and was not parsed.
+// findOutput recovers -o after a parse error, which may have occurred before that flag.
 func (a *app) findOutput() {
 	probe := &cobra.Command{}
 	probe.Flags().VarP(a.output, "output", "o", "")
 	probe.FParseErrWhitelist.UnknownFlags = true
-	// If this flag has an error too, the format found so far stays.
+	// If -o is invalid too, keep the current format.
 	if err := probe.ParseFlags(a.args); err != nil || probe.Flags().Changed("output") {
 		return
 	}

@@ -16,20 +16,22 @@ import (
 func (a *app) settingsCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "settings",
-		Short: "Show and change the limits of the cluster",
-		Long: `Show and change the limits that are part of the replicated state, the same on all nodes.
+		Short: "Manage cluster settings",
+		Long: `Manage cluster settings, which are replicated to all nodes.
 
-  max-keys            keys that there can be
-  max-ttl-ms          longest ttl that is granted; also as a duration: max-ttl-ms=1h
-  history-grants      grants of a key that its history keeps; request ids are known as long
-  history-renewals    renewals of a key that its history keeps
-  history-operations  operations that "history" without a KEY goes back
-  retire-after-ms     how long the lease of a key is over before the key is retired; 0 for
-                      never, else at least 1h and max-ttl-ms; also retire-after-ms=720h
-  entry-version       version of the log entries; the cluster raises it by itself
+  max-keys            maximum number of keys
+  max-ttl-ms          maximum TTL
+  history-grants      grants, and their request IDs, retained per key
+  history-renewals    renewals retained per key
+  history-operations  operations retained in the cluster-wide history
+  retire-after-ms     retire keys that have been free this long; 0 disables,
+                      otherwise at least 1h and at least max-ttl-ms
+  entry-version       log entry version, raised automatically
 
-What exists beyond a lower limit stays, and does not grow. A held lease keeps its TTL when
-max-ttl-ms is lowered, but new and waiting acquires above the limit are rejected.`,
+Settings in milliseconds also accept durations, such as max-ttl-ms=1h.
+
+Lowering a limit does not remove existing data. A held lease keeps its TTL when max-ttl-ms
+is lowered, but new and waiting acquires above the limit are rejected.`,
 		Example: "  leasenode settings get\n  leasenode settings set max-keys=20000000",
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
@@ -70,10 +72,10 @@ func parseSettings(args []string) (map[string]uint64, error) {
 			value, err = uint64(d.Milliseconds()), nil
 		}
 		if !found || err != nil {
-			return nil, usagef("%q is not of the form NAME=VALUE with a whole number", arg)
+			return nil, usagef("invalid setting %q: must be NAME=VALUE with a non-negative integer value", arg)
 		}
 		if _, twice := changes[name]; twice {
-			return nil, usagef("%s is given twice", name)
+			return nil, usagef("duplicate setting %s", name)
 		}
 		changes[name] = value
 	}
@@ -83,7 +85,7 @@ func parseSettings(args []string) (map[string]uint64, error) {
 // settings calls do and shows the settings that it returns.
 func (a *app) settings(ctx context.Context, do func(context.Context, clusterClient) (map[string]uint64, error)) error {
 	return a.withCluster(func(c clusterClient) error {
-		ctx, cancel := a.within(ctx, 0)
+		ctx, cancel := a.withTimeout(ctx, 0)
 		defer cancel()
 		settings, err := do(ctx, c)
 		if err != nil {

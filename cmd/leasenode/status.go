@@ -17,33 +17,28 @@ import (
 func (a *app) statusCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
-		Short: "Show the nodes: leader, health, and whether they agree",
-		Long: `Show the nodes of the cluster as seen by the first node that answers. If that node knows
-no leader that serves, the command also asks the other endpoints, and prefers one that
-does.
+		Short: "Show the leader, node health and consistency",
+		Long: `Show cluster status, preferably from a node that knows a healthy leader. The command also
+works without a leader or quorum.
 
-It works without a leader and while nodes are down. The digest is a checksum of the state
-of a node; all nodes must have the same digest at the same index. The column DIGEST is of
-the index in the line "state", which can be lower than APPLIED.
+  state    whether the nodes have the same state checksum (DIGEST) at a common index,
+           which can be lower than APPLIED
+  latency  commit latency, and the shortest TTL that a nearby holder can sustain
+  slow     a slow disk or network link
+  problem  why a node is not ready
+  warning  non-loopback ports that are served without TLS
+  restore  a restore or hold-off is blocking grants; does not affect the exit code
 
-The line "latency" has the shortest ttl that a nearby holder keeps at the current commit
-latency. "slow" names a slow disk or link, and "problem" says why a node is not ready.
-"warning" names the ports that a node serves without TLS on a non-loopback address.
-
-The line "restore" appears while a restore or its hold-off keeps the cluster from granting
-leases. It does not affect the exit code.
-
-Exit codes: 0 if a leader serves; 5 if none does, as during an election or while the
-cluster is not initialized, with the result on standard output; 5 with an error if no node
-answers.`,
+Exit codes: 0 a leader is serving; 5 no leader is serving (the status is still printed) or
+no node responds.`,
 		Example: `  leasenode status
   leasenode status -o json | jq -r .leader`,
 		Args: noArguments,
 		RunE: a.action(func(ctx context.Context, _ []string) error {
 			return a.withCluster(func(c clusterClient) error {
-				ctx, cancel := a.within(ctx, 0)
+				ctx, cancel := a.withTimeout(ctx, 0)
 				defer cancel()
-				view, err := a.askCluster(ctx, c)
+				view, err := a.queryCluster(ctx, c)
 				if err != nil {
 					return &readError{err}
 				}
@@ -70,21 +65,20 @@ type statusJSON struct {
 	Keys        uint64            `json:"keys"`
 	// MaxKeys is null until the node knows it.
 	MaxKeys *uint64 `json:"max_keys"`
-	// EntryVersion is there when the node knows it.
+	// EntryVersion is omitted until the node knows it.
 	EntryVersion uint64 `json:"entry_version,omitempty"`
-	// TestClock is there only if it is true.
-	TestClock bool `json:"test_clock,omitempty"`
-	// Restoring is there during a restore and its hold-off, HoldOffMS during the hold-off.
+	TestClock    bool   `json:"test_clock,omitempty"`
+	// Restoring is set during a restore and its hold-off, HoldOffMS only during the hold-off.
 	Restoring bool  `json:"restoring,omitempty"`
 	HoldOffMS int64 `json:"hold_off_ms,omitempty"`
-	// CommitLatencyMS and SafeTTLMS are there when they are known, Slow if a disk or link is slow.
+	// CommitLatencyMS and SafeTTLMS are omitted if unknown. Slow lists slow disks and links.
 	CommitLatencyMS int64    `json:"commit_latency_ms,omitempty"`
 	SafeTTLMS       int64    `json:"safe_ttl_ms,omitempty"`
 	Slow            []string `json:"slow,omitempty"`
-	// Awaited is there until the cluster is founded, and Differs while the settings of its
-	// founders differ.
-	Awaited []string `json:"missing_peers,omitempty"`
-	Differs []string `json:"mismatches,omitempty"`
+	// Before bootstrap, MissingPeers lists the initial members that have not connected, and
+	// Mismatches the differences in their configuration.
+	MissingPeers []string `json:"missing_peers,omitempty"`
+	Mismatches   []string `json:"mismatches,omitempty"`
 }
 
 type memberJSON struct {
@@ -104,8 +98,8 @@ type memberJSON struct {
 func statusOf(s client.Status) statusJSON {
 	result := statusJSON{
 		ClusterID: s.ClusterID, Leader: s.Leader, Term: s.Term, Members: []memberJSON{},
-		DigestIndex: s.DigestIndex, Digests: map[string]string{}, NowMS: s.Now.Millis(), Awaited: s.MissingPeers,
-		Differs: s.Mismatches, Keys: s.Keys, EntryVersion: s.EntryVersion, TestClock: s.TestClock,
+		DigestIndex: s.DigestIndex, Digests: map[string]string{}, NowMS: s.Now.Millis(), MissingPeers: s.MissingPeers,
+		Mismatches: s.Mismatches, Keys: s.Keys, EntryVersion: s.EntryVersion, TestClock: s.TestClock,
 		Restoring: s.Restoring, HoldOffMS: s.HoldOff.Milliseconds(),
 		CommitLatencyMS: s.CommitLatency.Milliseconds(), SafeTTLMS: s.SafeTTL.Milliseconds(), Slow: s.Slow,
 	}
@@ -141,7 +135,7 @@ func printStatus(w io.Writer, v view) {
 		about = append(about, []string{"restore", restoreText(s)})
 	}
 	if s.TestClock {
-		about = append(about, []string{"clock", fmt.Sprintf("a test clock, which stands still at %d ms: leases protect nothing here", s.Now.Millis())})
+		about = append(about, []string{"clock", fmt.Sprintf("test clock, paused at %d ms; not safe for production", s.Now.Millis())})
 	}
 	for _, m := range s.Members {
 		if len(m.Unauthenticated) > 0 {
@@ -166,13 +160,12 @@ func printStatus(w io.Writer, v view) {
 // restoreText says why a restored cluster rejects acquires.
 func restoreText(s client.Status) string {
 	if s.HoldOff == 0 {
-		return `unfinished: no leases are granted; if "leasenode backup restore" was interrupted, repeat it`
+		return `incomplete: no leases are granted; if "leasenode backup restore" was interrupted, rerun it`
 	}
-	return fmt.Sprintf(`hold-off: no leases are granted for another %s; see "leasenode backup end-hold-off --help"`, length(s.HoldOff))
+	return fmt.Sprintf(`hold-off: no leases are granted for another %s; see "leasenode backup end-hold-off --help"`, roundedDuration(s.HoldOff))
 }
 
-// versionsText returns the versions of the programs, by member if they differ, and that of the log
-// entries.
+// versionsText returns the binary version, per member if they differ, and the log entry version.
 func versionsText(s client.Status) string {
 	distinct := map[string]bool{}
 	var each []string
@@ -182,19 +175,19 @@ func versionsText(s client.Status) string {
 			each = append(each, m.ID+" "+m.Version)
 		}
 	}
-	programs := strings.Join(each, ", ")
+	binaries := strings.Join(each, ", ")
 	if len(distinct) == 1 {
-		programs = strings.Join(slices.Collect(maps.Keys(distinct)), "")
+		binaries = strings.Join(slices.Collect(maps.Keys(distinct)), "")
 	}
-	return fmt.Sprintf("%s; log entries of version %d", orDash(programs), s.EntryVersion)
+	return fmt.Sprintf("%s; log entry version %d", orDash(binaries), s.EntryVersion)
 }
 
-// policiesText returns a warning if the members that answer have different policies.
+// policiesText returns a warning if reachable members have different policies.
 func policiesText(s client.Status) string {
 	distinct := map[string]bool{}
 	var each []string
 	for _, m := range s.Members {
-		if hasAnswered(m) {
+		if isReachable(m) {
 			distinct[m.Policy] = true
 			each = append(each, m.ID+" "+orDash(m.Policy))
 		}
@@ -202,17 +195,17 @@ func policiesText(s client.Status) string {
 	if len(distinct) < 2 {
 		return ""
 	}
-	return "the nodes have different policies (" + strings.Join(each, ", ") + "): a client may do at one what another refuses"
+	return "the nodes have different policies (" + strings.Join(each, ", ") + "): a request may be allowed by one node and denied by another"
 }
 
 // leaderText names the leader, or says why there is none.
 func leaderText(v view) string {
 	all := len(v.Members)
-	healthy, result := healthyMembers(v.Status), 0
-	who := "the node that was asked"
+	healthy, reachable := healthyMembers(v.Status), 0
+	who := "the queried node"
 	for _, m := range v.Members {
-		if hasAnswered(m) {
-			result++
+		if isReachable(m) {
+			reachable++
 		}
 		if v.from != "" && m.APIAddr == v.from {
 			who = m.ID
@@ -220,43 +213,43 @@ func leaderText(v view) string {
 	}
 	switch {
 	case len(v.MissingPeers) > 0:
-		return "none yet: the cluster can be initialized when all its nodes have connected; " + awaitedText(v.Status)
+		return "none yet: all initial members must connect before init; " + bootstrapText(v.Status)
 	case awaitsInit(v.Status):
 		return `none yet: the nodes have no data; if this is a new cluster, run "leasenode init"`
 	case v.hasLeader():
 		return v.Leader
 	case v.leader().Problem != "":
 		return v.Leader + ", which is not ready"
-	case v.Leader != "" && hasAnswered(v.leader()):
-		return fmt.Sprintf("%s, which does not serve: an election is in progress", v.Leader)
-	case v.Leader != "" && result > all/2:
-		return fmt.Sprintf("%s, which does not answer: if it has stopped, another node is elected", v.Leader)
+	case v.Leader != "" && isReachable(v.leader()):
+		return fmt.Sprintf("%s (not serving): an election is in progress", v.Leader)
+	case v.Leader != "" && reachable > all/2:
+		return fmt.Sprintf("%s (not responding): if it is down, a new leader will be elected", v.Leader)
 	case healthy > all/2:
-		return fmt.Sprintf("unknown: %s knows no leader, but %d of %d nodes do; ask one of those", who, healthy, all)
-	case result > all/2:
-		return fmt.Sprintf("none: %d of %d nodes answer; nothing can be granted until they elect one", result, all)
+		return fmt.Sprintf("unknown: %s knows no leader, but %d of %d nodes do; query one of those", who, healthy, all)
+	case reachable > all/2:
+		return fmt.Sprintf("none: %d of %d nodes reachable; no leases are granted until they elect a leader", reachable, all)
 	default:
-		return fmt.Sprintf("none: %d of %d nodes answer; nothing can be granted until a majority answers", result, all)
+		return fmt.Sprintf("none: %d of %d nodes reachable; no leases are granted without a quorum", reachable, all)
 	}
 }
 
-// awaitsInit reports whether the asked node belongs to no cluster yet.
+// awaitsInit reports whether the queried node has not been bootstrapped.
 func awaitsInit(s client.Status) bool { return s.ClusterID == "" }
 
-// awaitedText says what the founding of a cluster waits for. A node that the asked node awaits
-// may run, and wait for others itself.
-func awaitedText(s client.Status) string {
+// bootstrapText explains what blocks bootstrap. A missing peer may be running and waiting for other
+// nodes.
+func bootstrapText(s client.Status) string {
 	var missing []string
 	for _, m := range s.Members {
-		if slices.Contains(s.MissingPeers, m.ID) && !hasAnswered(m) {
+		if slices.Contains(s.MissingPeers, m.ID) && !isReachable(m) {
 			missing = append(missing, m.ID)
 		}
 	}
 	if len(s.Mismatches) > 0 {
-		return "they have different settings: " + strings.Join(s.Mismatches, "; ") + "; start all with the same settings"
+		return "configuration mismatch: " + strings.Join(s.Mismatches, "; ") + "; start all nodes with the same settings"
 	}
 	if len(missing) == 0 {
-		return "all of them answer here: if this lasts, see the log of each"
+		return "all are reachable from here; if this persists, check their logs"
 	}
 	return "waiting for " + strings.Join(missing, ", ")
 }
@@ -271,13 +264,13 @@ func keysText(s client.Status) string {
 
 func memberRow(s client.Status, m client.Member) []string {
 	role, applied := "-", "-"
-	if hasAnswered(m) && !awaitsInit(s) {
+	if isReachable(m) && !awaitsInit(s) {
 		role, applied = orDash(m.Role), strconv.FormatUint(m.AppliedIndex, 10)
 	}
 	return []string{m.ID, role, healthText(s, m), applied, orDash(shortDigest(s.Digests[m.ID])), orDash(m.APIAddr), m.PeerAddr}
 }
 
-// shortDigest returns the start of a digest, which is enough for people.
+// shortDigest abbreviates a digest for display.
 func shortDigest(digest string) string { return digest[:min(len(digest), 12)] }
 
 func orDash(s string) string {
@@ -300,8 +293,8 @@ func digestsText(s client.Status) string {
 		if len(s.Digests) == 1 && len(s.Members) > 1 {
 			return fmt.Sprintf("1 of %d nodes has a digest at index %d: nothing to compare it with yet", len(s.Members), s.DigestIndex)
 		}
-		return fmt.Sprintf("%d of %d nodes compared at index %d: the same", len(s.Digests), len(s.Members), s.DigestIndex)
+		return fmt.Sprintf("%d of %d nodes compared at index %d: consistent", len(s.Digests), len(s.Members), s.DigestIndex)
 	default:
-		return fmt.Sprintf("THE NODES DIFFER at index %d: see the digests", s.DigestIndex)
+		return fmt.Sprintf("DIVERGED at index %d: compare the digests below", s.DigestIndex)
 	}
 }

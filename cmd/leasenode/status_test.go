@@ -82,11 +82,11 @@ func (c viewCluster) Status(ctx context.Context) (client.Status, error) {
 
 // seen returns the status of a cluster of n1 to n3, at h1:1 to h3:1, of which some
 // answer and some are healthy.
-func seen(leader string, answering, healthy []string) client.Status {
+func seen(leader string, responding, healthy []string) client.Status {
 	status := client.Status{ClusterID: "c", Leader: leader}
 	for _, id := range []string{"n1", "n2", "n3"} {
 		m := client.Member{ID: id, PeerAddr: id + ":9", Role: "follower"}
-		if slices.Contains(answering, id) {
+		if slices.Contains(responding, id) {
 			m.APIAddr, m.AppliedIndex = "h"+id[1:]+":1", 7
 		}
 		m.Healthy = slices.Contains(healthy, id)
@@ -105,7 +105,7 @@ func TestStatusPrefersLeader(t *testing.T) {
 		start := time.Now()
 		for range 20 { // the answers come in any order
 			got := v.run("status", "--endpoints", "h1:1,h2:1,h3:1,h4:1,h5:1", "-o", "json")
-			if got.code != exitDone || !strings.Contains(got.stdout, `"leader":"n2"`) {
+			if got.code != exitOK || !strings.Contains(got.stdout, `"leader":"n2"`) {
 				t.Fatalf("%+v", got)
 			}
 		}
@@ -127,10 +127,10 @@ func TestStatusWithoutLeader(t *testing.T) {
 			"n1    follower  no leader  7 ", "n2    follower  yes        7 ",
 		}},
 		{"an election", seen("", all[:2], nil), []string{
-			"none: 2 of 3 nodes answer; nothing can be granted until they elect one",
+			"none: 2 of 3 nodes reachable; no leases are granted until they elect a leader",
 			"n2    follower  no leader  7 ", "n3    -         down       - ",
 		}},
-		{"no majority", seen("", all[:1], nil), []string{"none: 1 of 3 nodes answer; nothing can be granted until a majority answers"}},
+		{"no majority", seen("", all[:1], nil), []string{"none: 1 of 3 nodes reachable; no leases are granted without a quorum"}},
 	}
 	for _, c := range cases {
 		got := views{"h1:1": c.seen}.run("status", "--endpoints", "h1:1")
@@ -145,7 +145,7 @@ func TestStatusWithoutLeader(t *testing.T) {
 		check(t, c.name+": code with JSON", got.code, exitUnavailable)
 		check(t, c.name+": JSON", strings.HasPrefix(got.stdout, `{"cluster_id":"c","leader":"",`) && strings.Count(got.stdout, "\n") == 1, true)
 	}
-	check(t, "somebody leads", views{"h1:1": seen("n1", all, all[:1])}.run("status", "--endpoints", "h1:1").code, exitDone)
+	check(t, "somebody leads", views{"h1:1": seen("n1", all, all[:1])}.run("status", "--endpoints", "h1:1").code, exitOK)
 }
 
 // TestStatusOfALeaderThatDoesNotServe holds that a named leader that is not healthy
@@ -155,18 +155,18 @@ func TestStatusOfALeaderThatDoesNotServe(t *testing.T) {
 	elected, gone := seen("n2", all, []string{"n1", "n3"}), seen("n2", []string{"n1", "n3"}, []string{"n1", "n3"})
 	alone := seen("n2", []string{"n1"}, []string{"n1"})
 	for want, status := range map[string]client.Status{
-		"leader   n2, which does not serve: an election is in progress": elected,
-		"n2    follower  not serving  7 ":                               elected,
-		"leader   n2, which does not answer":                            gone,
-		"n2    -         down ":                                         gone,
-		"leader   none: 1 of 3 nodes answer":                            alone,
+		"leader   n2 (not serving): an election is in progress": elected,
+		"n2    follower  not serving  7 ":                       elected,
+		"leader   n2 (not responding)":                          gone,
+		"n2    -         down ":                                 gone,
+		"leader   none: 1 of 3 nodes answer":                    alone,
 	} {
 		got := views{"h1:1": status}.run("status", "--endpoints", "h1:1")
 		if got.code != exitUnavailable || !strings.Contains(got.stdout, want) {
 			t.Errorf("no %q in %d\n%s", want, got.code, got.stdout)
 		}
 		got = views{"h1:1": status, "h2:1": seen("n3", all, all)}.run("status", "--endpoints", "h1:1,h2:1", "-o", "json")
-		if got.code != exitDone || !strings.Contains(got.stdout, `"leader":"n3"`) {
+		if got.code != exitOK || !strings.Contains(got.stdout, `"leader":"n3"`) {
 			t.Errorf("another node knows better: %+v", got)
 		}
 	}
@@ -199,7 +199,7 @@ func TestStatusShowsLatencyAndProblems(t *testing.T) {
 	status.Members[2].Problem = "disk full: details"
 	got := views{"h1:1": status}.run("status", "--endpoints", "h1:1").stdout + views{"h1:1": status}.run("status", "--endpoints", "h1:1", "-o", "json").stdout
 	for _, want := range []string{
-		"latency  a commit takes 1s; the shortest safe ttl is 6.3s\nslow     disk of n2\nproblem  n3: disk full: details\n",
+		"latency  a commit takes 1s; the shortest safe TTL is 6.3s\nslow     disk of n2\nproblem  n3: disk full: details\n",
 		"n3    follower  disk full  7 ",
 		`"commit_latency_ms":1000,"safe_ttl_ms":6300,"slow":["disk of n2"]`,
 		`"problem":"disk full: details"`,
@@ -220,26 +220,26 @@ func TestBadEndpoints(t *testing.T) {
 			}
 		}
 	}
-	check(t, "IPv6", views{"[::1]:1": seen("n1", []string{"n1"}, []string{"n1"})}.run("status", "--endpoints", "[::1]:1").code, exitDone)
+	check(t, "IPv6", views{"[::1]:1": seen("n1", []string{"n1"}, []string{"n1"})}.run("status", "--endpoints", "[::1]:1").code, exitOK)
 }
 
 // TestStatusWhileBootstrap holds that status distinguishes a node that waits for others
 // from one that is down, whichever node answers.
 func TestStatusWhileBootstrap(t *testing.T) {
-	of := func(id string, awaited ...string) client.Status {
+	of := func(id string, missing ...string) client.Status {
 		s := seen("", []string{id}, nil)
-		s.ClusterID, s.MissingPeers = "", awaited
+		s.ClusterID, s.MissingPeers = "", missing
 		return s
 	}
 	const endpoints = "h1:1,h2:1" // all that there are
 	got := views{"h1:1": of("n1", "n2", "n3"), "h2:1": of("n2", "n1", "n3")}.run("status", "--endpoints", endpoints).stdout
-	for _, want := range []string{"have connected; waiting for n3\n", "n1    -     founding ", "n2    -     founding ", "n3    -     awaited "} {
+	for _, want := range []string{"before init; waiting for n3\n", "n1    -     bootstrapping ", "n2    -     bootstrapping ", "n3    -     missing "} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in\n%s", want, got)
 		}
 	}
 	got = views{"h1:1": of("n1", "n2"), "h2:1": of("n2", "n1")}.run("status", "--endpoints", endpoints).stdout
-	for _, want := range []string{"all of them answer here", "n2    -     founding ", "n3    -     founding "} {
+	for _, want := range []string{"all of them answer here", "n2    -     bootstrapping ", "n3    -     bootstrapping "} {
 		if !strings.Contains(got, want) {
 			t.Errorf("met but not asked: no %q in\n%s", want, got)
 		}
@@ -251,7 +251,7 @@ func TestStatusWhileBootstrap(t *testing.T) {
 	unlike := of("n1", "n2")
 	unlike.Mismatches = []string{"--max-keys is 5 at n1 and 10 at n2"}
 	got = views{"h1:1": unlike, "h2:1": of("n2", "n1")}.run("status", "--endpoints", endpoints).stdout
-	if !strings.Contains(got, "--max-keys is 5 at n1 and 10 at n2; start all with the same settings") {
+	if !strings.Contains(got, "--max-keys is 5 at n1 and 10 at n2; start all nodes with the same settings") {
 		t.Errorf("not in what they differ:\n%s", got)
 	}
 	founded := views{"h1:1": of("n1", "n2"), "h2:1": seen("n2", []string{"n1", "n2"}, []string{"n2"})}.run("status", "--endpoints", endpoints).stdout
@@ -262,7 +262,7 @@ func TestStatusWhileBootstrap(t *testing.T) {
 
 func TestVersionsText(t *testing.T) {
 	s := client.Status{EntryVersion: 2, Members: []client.Member{{ID: "n1", Version: "0.1.0"}, {ID: "n2", Version: "0.1.0"}, {ID: "n3"}}}
-	check(t, "all the same", versionsText(s), "0.1.0; log entries of version 2")
+	check(t, "all the same", versionsText(s), "0.1.0; log entry version 2")
 	s.Members[1].Version = "0.2.0"
-	check(t, "during an upgrade", versionsText(s), "n1 0.1.0, n2 0.2.0; log entries of version 2")
+	check(t, "during an upgrade", versionsText(s), "n1 0.1.0, n2 0.2.0; log entry version 2")
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// onlyCommands is the [cobra.PositionalArgs] of a command that takes only the names of its
-// subcommands. It suggests names like the unknown one.
+// onlyCommands is a [cobra.PositionalArgs] that rejects unknown subcommands and suggests similar
+// ones.
 func onlyCommands(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
@@ -111,7 +111,7 @@ func (a *app) suggestFor(command, key string, flags ...string) string {
 	return a.commandLine(words...)
 }
 
-// commandLine returns a command of this program as the user can type it.
+// commandLine returns a shell-quoted leasenode command.
 func (a *app) commandLine(words ...string) string {
 	quoted := []string{typedName(a.name)}
 	for _, word := range words {
@@ -120,12 +120,10 @@ func (a *app) commandLine(words ...string) string {
 	return strings.Join(quoted, " ")
 }
 
-// goRun matches the places of programs that "go run" has built: its temporary folder, and
-// the build cache.
+// goRun matches the paths of binaries built by "go run".
 var goRun = regexp.MustCompile(`[/\\]go-build[0-9]*[/\\]|[/\\][0-9a-f]{64}-d[/\\]`)
 
-// typedName returns what to type to run this program again: its name, or the "go run" that
-// started it.
+// typedName returns the command that runs this binary: its name, or a "go run" command.
 func typedName(name string) string {
 	if !goRun.MatchString(name) {
 		return quote.ShellWord(name)

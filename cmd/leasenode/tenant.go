@@ -17,11 +17,11 @@ import (
 func (a *app) tenantCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "tenant",
-		Short: "Make ids, keys and folders of tenants",
-		Long: `Make the id of a tenant from an identity, and from the id the key of its lease and the
-folder of its state, as the Go package lease/tenant does. These commands ask no cluster.
+		Short: "Derive tenant IDs, keys and paths",
+		Long: `Derive a tenant's ID, lease key and state directory, like the Go package lease/tenant.
+These commands run offline.
 
-An id tells nobody who the person is: it is an HMAC under a secret key of the organization.`,
+An ID does not reveal the identity: it is an HMAC under the organization's secret key.`,
 		Example: `  id=$(leasenode tenant id https://idp.example/acme user-1 --key-file acme.key)
   leasenode acquire "$(leasenode tenant key acme "$id")" --owner replica-1
   leasenode tenant path acme "$id" --root /srv/state`,
@@ -36,13 +36,12 @@ func (a *app) tenantIDCommand() *cobra.Command {
 	keyFile, encoding := "", newChoice("raw", "hex", "base64")
 	cmd := &cobra.Command{
 		Use:   "id ISSUER SUBJECT",
-		Short: "Make the id of a tenant",
-		Long: `Make the id of a tenant from the identity provider (ISSUER) and the name there (SUBJECT).
+		Short: "Derive a tenant ID",
+		Long: `Derive a tenant ID from an identity provider (ISSUER) and a user name (SUBJECT).
 
-The secret key comes from a file, or from standard input with --key-file -, and has at least
-32 bytes. By default it is all bytes of the file, a line feed at its end included; with
---key-encoding hex or base64 white space around it does not count. With another key all ids
-are different: keep it safe.`,
+The secret key must be at least 32 bytes long. A raw key is the whole file, including any
+trailing newline; hex and base64 ignore surrounding whitespace. Keep the key safe: changing
+it changes every ID.`,
 		Example: `  openssl rand -out acme.key 32
   leasenode tenant id https://idp.example/acme user-1 --key-file acme.key`,
 		Args: arguments{what: "ISSUER and a SUBJECT", min: 2, max: 2}.check,
@@ -58,15 +57,15 @@ are different: keep it safe.`,
 			return a.showName(tenantIDJSON{id}, id)
 		}),
 	}
-	cmd.Flags().StringVar(&keyFile, "key-file", "", "file with the secret key of the organization; - for standard input")
-	cmd.Flags().Var(encoding, "key-encoding", "how the key is written: raw, hex or base64")
-	_ = cmd.MarkFlagRequired("key-file") // fails only without the flag
+	cmd.Flags().StringVar(&keyFile, "key-file", "", "path to the organization's secret key; - for standard input")
+	cmd.Flags().Var(encoding, "key-encoding", "encoding of the key file")
+	required(cmd, "key-file")
 	return cmd
 }
 
 func (a *app) tenantKeyCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "key ORGANIZATION TENANT", Short: "Print the key of the lease that owns a tenant",
+		Use: "key ORGANIZATION TENANT", Short: "Print a tenant's lease key",
 		Example: "  leasenode tenant key acme t-3129611eac9be1d5994a2b216b06ed27",
 		Args:    arguments{what: "ORGANIZATION and a TENANT", min: 2, max: 2}.check,
 		RunE: a.action(func(_ context.Context, args []string) error {
@@ -82,8 +81,8 @@ func (a *app) tenantKeyCommand() *cobra.Command {
 func (a *app) tenantPathCommand() *cobra.Command {
 	root := ""
 	cmd := &cobra.Command{
-		Use: "path ORGANIZATION TENANT", Short: "Print the folder of a tenant's state",
-		Long:    "Print the folder of a tenant's state below --root. The command does not make it.",
+		Use: "path ORGANIZATION TENANT", Short: "Print a tenant's state directory",
+		Long:    "Print a tenant's state directory under --root, without creating it.",
 		Example: "  leasenode tenant path acme t-3129611eac9be1d5994a2b216b06ed27 --root /srv/state",
 		Args:    arguments{what: "ORGANIZATION and a TENANT", min: 2, max: 2}.check,
 		RunE: a.action(func(_ context.Context, args []string) error {
@@ -94,8 +93,8 @@ func (a *app) tenantPathCommand() *cobra.Command {
 			return a.showName(tenantPathJSON{path}, path)
 		}),
 	}
-	cmd.Flags().StringVar(&root, "root", "", "folder of the state of all tenants")
-	_ = cmd.MarkFlagRequired("root") // fails only without the flag
+	cmd.Flags().StringVar(&root, "root", "", "root directory for tenant state")
+	required(cmd, "root")
 	return cmd
 }
 
@@ -111,21 +110,21 @@ type tenantPathJSON struct {
 	Path string `json:"path"`
 }
 
-// showName prints a name alone, for $(...), or v with -o json.
+// showName prints just name, for use in $(...), or v with -o json.
 func (a *app) showName(v any, name string) error {
 	return a.show(v, func(w io.Writer) { fmt.Fprintln(w, name) })
 }
 
-// maxTenantKeyFile is more than any key needs: a wrong file is refused and not hashed.
+// maxTenantKeyFile rejects files that are too large to be a key.
 const maxTenantKeyFile = 64 << 10
 
-// readTenantKey returns the key in a file. No error has any of it.
+// readTenantKey reads a key file. Its errors never include key material.
 func (a *app) readTenantKey(path, encoding string) ([]byte, error) {
 	source := a.stdin
 	if path != "-" {
 		file, err := os.Open(path)
 		if err != nil {
-			return nil, fmt.Errorf("read the key: %w", err)
+			return nil, fmt.Errorf("read key: %w", err)
 		}
 		defer file.Close()
 		source = file
@@ -133,9 +132,9 @@ func (a *app) readTenantKey(path, encoding string) ([]byte, error) {
 	key, err := io.ReadAll(io.LimitReader(source, maxTenantKeyFile+1))
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("read the key: %w", err)
+		return nil, fmt.Errorf("read key: %w", err)
 	case len(key) > maxTenantKeyFile:
-		return nil, usagef("--key-file has more than %d bytes: it must be a key of 32 bytes or somewhat more", maxTenantKeyFile)
+		return nil, usagef("--key-file exceeds %d bytes: expected a key of about 32 bytes", maxTenantKeyFile)
 	}
 	text := strings.TrimSpace(string(key))
 	switch encoding {
@@ -145,7 +144,7 @@ func (a *app) readTenantKey(path, encoding string) ([]byte, error) {
 		key, err = base64.StdEncoding.DecodeString(text)
 	}
 	if err != nil {
-		return nil, usagef("--key-file is not in %s", encoding)
+		return nil, usagef("--key-file is not valid %s", encoding)
 	}
 	return key, nil
 }

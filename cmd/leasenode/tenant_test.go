@@ -38,14 +38,14 @@ func TestTenant(t *testing.T) {
 // TestTenantRejects holds that mistakes are usage errors, and show nothing of the key.
 func TestTenantRejects(t *testing.T) {
 	for args, problem := range map[string]string{
-		"tenant id i s":                                   "needs --key-file",
+		"tenant id i s":                                   "missing required flag --key-file",
 		"tenant id i --key-file -":                        "needs an ISSUER and a SUBJECT",
 		"tenant id i s --key-file -":                      "at least 32 bytes",
 		"tenant id i s --key-file - --key-encoding hex":   "is not in hex",
 		"tenant key acme":                                 "needs an ORGANIZATION and a TENANT",
 		"tenant key Acme " + knownTenant:                  "organization_id is",
 		"tenant key acme t-1":                             "tenant_id is",
-		"tenant path acme " + knownTenant:                 "needs --root",
+		"tenant path acme " + knownTenant:                 "missing required flag --root",
 		"tenant path ../etc " + knownTenant + " --root /": "organization_id is",
 	} {
 		got := invocation{stdin: "hunter2"}.run(strings.Fields(args)...)
@@ -54,7 +54,7 @@ func TestTenantRejects(t *testing.T) {
 		}
 	}
 	got := invocation{stdin: strings.Repeat("k", maxTenantKeyFile+1)}.run(strings.Fields("tenant id i s --key-file -")...)
-	if got.code != exitUsage || !strings.Contains(got.stderr, "--key-file has more than") {
+	if got.code != exitUsage || !strings.Contains(got.stderr, "--key-file exceeds") {
 		t.Errorf("a file that is no key: %+v", got)
 	}
 }

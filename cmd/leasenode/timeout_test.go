@@ -21,8 +21,8 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// deadEnds returns endpoints without a cluster.
-func deadEnds(t *testing.T) map[string]string {
+// deadEndpoints returns endpoints without a cluster.
+func deadEndpoints(t *testing.T) map[string]string {
 	t.Helper()
 	rejected, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -103,7 +103,7 @@ func TestTimeout(t *testing.T) {
 	defer cancel()
 	var running sync.WaitGroup // all at once: they do nothing but wait
 	defer running.Wait()
-	for what, endpoints := range deadEnds(t) {
+	for what, endpoints := range deadEndpoints(t) {
 		for _, line := range timedCommands() {
 			running.Go(func() {
 				words := strings.Fields(line)
@@ -130,7 +130,7 @@ func TestTimeout(t *testing.T) {
 // TestDevRestartTimeout holds that --timeout limits the wait for a dev that does not
 // answer.
 func TestDevRestartTimeout(t *testing.T) {
-	for what, address := range deadEnds(t) {
+	for what, address := range deadEndpoints(t) {
 		if what == "both" {
 			continue // a dev has one address
 		}

@@ -28,8 +28,8 @@ func TestUnreachable(t *testing.T) {
 	if err := closed.Close(); err != nil {
 		t.Fatal(err)
 	}
-	const why = "(connection refused); gave up: no answer within 300ms; "
-	remedy := "asked " + addr + `; see "leasenode status", and check that --endpoints has client addresses of the nodes (--api-addr), not peer addresses (--peer-addr)` + "\n"
+	const why = "(connection refused); gave up: no response within 300ms; "
+	remedy := "tried " + addr + `; see "leasenode status", and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)` + "\n"
 	for args, want := range map[string]string{
 		"renew k --owner o --epoch 1": `renew "k" at ` + addr + ": unavailable: not applied, safe to retry " + why + remedy,
 		"acquire k --owner o":         `acquire "k" at ` + addr + ": unavailable: not applied, safe to retry " + why + remedy,
@@ -37,7 +37,7 @@ func TestUnreachable(t *testing.T) {
 		"list":                        "list of all keys at " + addr + ": unavailable, retry " + why + remedy,
 		"list p":                      `list "p" at ` + addr + ": unavailable, retry " + why + remedy,
 		"history":                     "history of all keys at " + addr + ": unavailable, retry " + why + remedy,
-		"watch":                       "watch all keys at " + addr + ": unavailable, retry (connection refused); gave up: no node started it in time; " + remedy,
+		"watch":                       "watch all keys at " + addr + ": unavailable, retry (connection refused); gave up: timed out starting the watch; " + remedy,
 	} {
 		var got outcome
 		polltest.Until(patience, func() bool { // on a busy machine the time may be up before the rejection
@@ -55,7 +55,7 @@ func TestUnreachable(t *testing.T) {
 
 // TestNeverGranted holds the message for a key that was never granted.
 func TestNeverGranted(t *testing.T) {
-	store, _ := stillStore()
+	store, _ := pausedStore()
 	for _, command := range []string{"renew", "release", "forget"} {
 		got := invocation{cluster: fakeCluster{Store: store}}.run(append(byHand(command), "k", "--owner", "o", "--epoch", "1")...)
 		check(t, command, got, outcome{exitLost, "", `leasenode: "k" was never granted, or was retired: acquire it first, or check its spelling` + "\n"})
@@ -75,10 +75,10 @@ func TestNotYours(t *testing.T) {
 	for args, want := range map[string]string{
 		"--owner a --epoch 99": `"k" is held by "a" at epoch 2; epoch 99 was never granted: check --epoch`,
 		"--owner b --epoch 2":  `"k" is held by "a" at epoch 2, not by "b": check --owner`,
-		"--owner b --epoch 1":  `"k" is held by "a" at epoch 2; the lease of epoch 1 has ended: stop, and acquire again`,
+		"--owner b --epoch 1":  `"k" is held by "a" at epoch 2; the lease with epoch 1 has ended: stop work and acquire the key again`,
 	} {
 		for _, command := range []string{"renew", "release", "forget"} {
-			store, _ := stillStore()
+			store, _ := pausedStore()
 			i := invocation{cluster: fakeCluster{Store: store}}
 			i.run("acquire", "k", "--owner", "b")
 			i.run("release", "k", "--owner", "b", "--epoch", "1", "--owner-has-stopped")
@@ -116,7 +116,7 @@ func TestRemedyOfAClusterThatAnswers(t *testing.T) {
 	store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 	store.FailAll(leasetest.Get, leasetest.Fault{Err: wire.FromCall(wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err(), wire.Reads)})
 	got := invocation{cluster: fakeCluster{Store: store}}.run("get", "k", "--endpoints", "h1:1")
-	check(t, "get", got, outcome{exitUnavailable, "", `leasenode: unavailable, retry; asked h1:1; see "leasenode status"` + "\n"})
+	check(t, "get", got, outcome{exitUnavailable, "", `leasenode: unavailable, retry; tried h1:1; see "leasenode status"` + "\n"})
 }
 
 // TestDevOnATakenPortLeavesNothing holds that dev creates no folder if a port is in

@@ -13,21 +13,19 @@ import (
 // release is the version of this source, the newest in CHANGELOG.md.
 const release = "0.1.0"
 
-// commit and commitDate describe the commit that was built. treeState is "modified" if the
-// source differed from it. "make build" sets them with -ldflags -X, which needs variables;
-// nothing else writes them. If they are empty, the build information of the go command counts.
+// These variables describe the commit that was built, and are set only by -ldflags -X. treeState is
+// "modified" for a dirty working tree. If they are empty, Go's build information is used.
 var commit, commitDate, treeState string
 
 // modified is a value of treeState.
 const modified = "modified"
 
-// versionJSON is the version of this program. Commit and date are empty if it was built
-// without a repository, as from a tarball.
+// versionJSON is the output of version. Commit and CommitDate are empty for a build without a
+// repository.
 type versionJSON struct {
 	Version string `json:"version"`
 	Commit  string `json:"commit"`
-	// CommitDate is in RFC 3339 and UTC. There is no date of the build: the same source gives
-	// the same program.
+	// CommitDate is in RFC 3339 format and UTC. There is no build date, so builds are reproducible.
 	CommitDate string `json:"commit_date"`
 	Modified   bool   `json:"modified"`
 	// Module is the version that "go install" has fetched, or empty.
@@ -38,10 +36,9 @@ type versionJSON struct {
 func (a *app) versionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
-		Short: "Show the version of leasenode",
-		Long: `Show the version, the commit and its date (UTC), and the Go release of the build. "with
-changes" means that the source differed from the commit. A build without git, such as
-from a tarball, says so.`,
+		Short: "Print version information",
+		Long: `Print the version, commit, commit date (UTC) and Go version. "with changes" marks a build
+from a modified working tree.`,
 		Example: `  leasenode version -o json`,
 		Args:    noArguments,
 		RunE: a.action(func(context.Context, []string) error {
@@ -57,7 +54,7 @@ func (v versionJSON) text() string {
 	return fmt.Sprintf("leasenode %s (%s, %s)", v.Version, v.source(), v.Go)
 }
 
-// source describes what the program was built from.
+// source describes what the binary was built from.
 func (v versionJSON) source() string {
 	switch {
 	case v.Commit == "" && v.Module == "":
@@ -71,7 +68,7 @@ func (v versionJSON) source() string {
 	}
 }
 
-// buildVersion returns the version of this program.
+// buildVersion returns the version of this binary.
 func buildVersion() versionJSON {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
@@ -80,7 +77,7 @@ func buildVersion() versionJSON {
 	return versionOf(info)
 }
 
-// versionOf returns the version of a program with info. The variables of make take precedence.
+// versionOf derives the version from info. Linker variables take precedence.
 func versionOf(info *debug.BuildInfo) versionJSON {
 	v := versionJSON{Version: release, Commit: commit, CommitDate: commitDate, Modified: treeState == modified, Go: info.GoVersion}
 	if v.Commit != "" {

@@ -34,7 +34,7 @@ func TestVersionOf(t *testing.T) {
 
 func TestVersionJSON(t *testing.T) {
 	got := invocation{}.run("version", "-o", "json")
-	check(t, "code", got.code, exitDone)
+	check(t, "code", got.code, exitOK)
 	var v map[string]any
 	if err := json.Unmarshal([]byte(got.stdout), &v); err != nil {
 		t.Fatal(err)

@@ -11,19 +11,18 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 )
 
-// statusTimeout limits how long the other endpoints have to answer when the first node knows
-// no leader that serves. The time that the first node took is added, for slow networks.
+// statusTimeout limits the queries to other endpoints when the first node knows no healthy leader.
+// The first node's response time is added, for slow networks.
 const statusTimeout = 2 * time.Second
 
 // view is the cluster as one node sees it.
 type view struct {
 	client.Status
-	// from is the endpoint that answered, "" if it is unknown.
+	// from is the endpoint that responded, if known.
 	from string
 }
 
-// hasLeader reports whether the named leader reports itself as healthy. One that was just
-// elected, or has just ended, does not.
+// hasLeader reports whether the leader is healthy. A newly elected or just stopped leader is not.
 func (v view) hasLeader() bool { return v.Leader != "" && v.leader().Healthy }
 
 // leader returns the member that the node names as the leader.
@@ -36,10 +35,9 @@ func (v view) leader() client.Member {
 	return client.Member{}
 }
 
-// askCluster asks the first node that answers. If that knows no leader that serves, it may be
-// cut off from the others: then askCluster asks all endpoints at once, and prefers a node that
-// knows one.
-func (a *app) askCluster(ctx context.Context, c clusterClient) (view, error) {
+// queryCluster returns the view of the first node that responds. If it knows no healthy leader, it
+// may be partitioned, so queryCluster tries all endpoints and prefers one that does.
+func (a *app) queryCluster(ctx context.Context, c clusterClient) (view, error) {
 	began := time.Now()
 	status, err := c.Status(ctx)
 	first := view{Status: status}
@@ -48,12 +46,12 @@ func (a *app) askCluster(ctx context.Context, c clusterClient) (view, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout+time.Since(began))
 	defer cancel()
-	// Buffered for all answers, since nothing receives before the last.
+	// Results are received only after all queries finish.
 	results := make(chan view, len(a.endpoints))
-	var asking sync.WaitGroup
+	var queries sync.WaitGroup
 	for _, endpoint := range a.endpoints {
-		asking.Go(func() {
-			status, err := a.askEndpoint(ctx, endpoint)
+		queries.Go(func() {
+			status, err := a.queryEndpoint(ctx, endpoint)
 			if err != nil {
 				return
 			}
@@ -64,7 +62,7 @@ func (a *app) askCluster(ctx context.Context, c clusterClient) (view, error) {
 			results <- v
 		})
 	}
-	asking.Wait()
+	queries.Wait()
 	close(results)
 	for v := range results {
 		if v.hasLeader() {
@@ -78,8 +76,7 @@ func (a *app) askCluster(ctx context.Context, c clusterClient) (view, error) {
 	return first, nil
 }
 
-// addAddresses adds the API address of the node that other is from. During the founding, a
-// node knows only its own.
+// addAddresses merges API addresses from other. Before bootstrap, each node knows only its own.
 func (v *view) addAddresses(other view) {
 	if !awaitsInit(v.Status) || !awaitsInit(other.Status) {
 		return
@@ -92,12 +89,12 @@ func (v *view) addAddresses(other view) {
 	}
 }
 
-func (a *app) askEndpoint(ctx context.Context, endpoint string) (client.Status, error) {
+func (a *app) queryEndpoint(ctx context.Context, endpoint string) (client.Status, error) {
 	c, err := a.connect([]string{endpoint})
 	if err != nil {
 		return client.Status{}, err
 	}
-	defer func() { _ = c.Close() }() // an error changes nothing about the answer
+	defer func() { _ = c.Close() }() // does not affect the result
 	return c.Status(ctx)
 }
 
@@ -111,21 +108,20 @@ func healthyMembers(s client.Status) int {
 	return n
 }
 
-// hasAnswered reports whether the member answered the node that was asked: only then does
-// that know its address.
-func hasAnswered(m client.Member) bool { return m.Healthy || m.APIAddr != "" }
+// isReachable reports whether the member responded to the queried node, which otherwise does not
+// know its API address.
+func isReachable(m client.Member) bool { return m.Healthy || m.APIAddr != "" }
 
-// healthText says whether m is healthy, and if not, why. Without a leader, that is the
-// reason: no node can catch up then.
+// healthText returns "yes", or the reason why m is unhealthy.
 func healthText(s client.Status, m client.Member) string {
 	switch {
 	case m.Healthy:
 		return "yes"
-	case awaitsInit(s) && (hasAnswered(m) || !slices.Contains(s.MissingPeers, m.ID)):
+	case awaitsInit(s) && (isReachable(m) || !slices.Contains(s.MissingPeers, m.ID)):
 		return "bootstrapping"
 	case awaitsInit(s):
-		return "awaited"
-	case !hasAnswered(m):
+		return "missing"
+	case !isReachable(m):
 		return "down"
 	case m.Problem != "":
 		summary, _, _ := strings.Cut(m.Problem, ":")
@@ -142,7 +138,7 @@ func healthText(s client.Status, m client.Member) string {
 // conditionRows returns the lines of a status about latency and faults.
 func conditionRows(s client.Status) (rows [][]string) {
 	if s.SafeTTL > 0 {
-		rows = append(rows, []string{"latency", fmt.Sprintf("a commit takes %s; the shortest safe ttl is %s", length(s.CommitLatency), length(s.SafeTTL))})
+		rows = append(rows, []string{"latency", fmt.Sprintf("a commit takes %s; the shortest safe TTL is %s", roundedDuration(s.CommitLatency), roundedDuration(s.SafeTTL))})
 	}
 	for _, part := range s.Slow {
 		rows = append(rows, []string{"slow", part})

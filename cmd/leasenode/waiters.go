@@ -17,14 +17,11 @@ func (a *app) waitersCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "waiters KEY",
 		Short: "Show the wait queue of a key",
-		Long: `Show the waiters of a key (acquire --wait, lock, Run), in the order in which they are
-granted the key, and how long they have waited. "get" shows who holds the key.
+		Long: `Show the waiters for a key in grant order, and how long each has waited.
 
-The queue is in the memory of the leader, and the output is a snapshot of it. A new
-leader starts with an empty queue, which fills within seconds as the waiters retry.
-"absent" marks a waiter without a pending request at the leader: it is about to send the
-next one, or is gone. It is not granted the key meanwhile, and loses its position if it
-does not return.`,
+The queue is held in the leader's memory. After a leader change, it refills within seconds
+as waiters retry. An ABSENT waiter has no request in flight: it cannot be granted the key,
+and loses its position unless it retries.`,
 		Example: `  leasenode waiters orders/7
   leasenode waiters orders/7 -o json | jq -r '.waiters[0].owner'`,
 		Args: oneKey,
@@ -65,7 +62,7 @@ func (a *app) waiters(ctx context.Context, key string) error {
 	}
 	return a.show(result, func(w io.Writer) {
 		if len(result.Waiters) == 0 {
-			fmt.Fprintf(w, "nobody is waiting for %s\n", quote.Cell(key))
+			fmt.Fprintf(w, "no waiters for %s\n", quote.Cell(key))
 			return
 		}
 		columns(w, rows)
@@ -77,5 +74,5 @@ func waiterRow(w lease.Waiter) []string {
 	if w.Absent {
 		absent = "yes"
 	}
-	return []string{strconv.Itoa(w.Position), quote.Cell(w.Owner), length(w.Waited.Truncate(time.Millisecond)), absent}
+	return []string{strconv.Itoa(w.Position), quote.Cell(w.Owner), roundedDuration(w.Waited.Truncate(time.Millisecond)), absent}
 }

@@ -28,7 +28,7 @@ func TestWaiters(t *testing.T) {
 		t.Errorf("what does not print is printed: %q", table)
 	}
 	none := invocation{cluster: fakeCluster{}}
-	check(t, "none", none.run("waiters", "k").stdout, "nobody is waiting for k\n")
+	check(t, "none", none.run("waiters", "k").stdout, "no waiters for k\n")
 	check(t, "none in json", none.run("waiters", "k", "-o", "json").stdout, `{"key":"k","waiters":[]}`+"\n")
 	check(t, "an empty key", none.run("waiters", "").code, exitUsage)
 	check(t, "no key", none.run("waiters").code, exitUsage)

@@ -23,26 +23,24 @@ func (a *app) watchCommand() *cobra.Command {
 	var key, after string
 	cmd := &cobra.Command{
 		Use:   "watch [PREFIX]",
-		Short: "Print changes of keys as they happen",
-		Long: `Print a line for each acquire, release, forget and expiry, in log order, for all keys or
-those with PREFIX, until interrupted. With --sync, first print the keys that are held.
-TIME is the leader's wall clock, in your time zone; LEFT is the remaining time of the
-lease at that moment.
+		Short: "Stream lease events",
+		Long: `Print each acquire, release, forget and expiry in log order, for all keys or those with
+PREFIX, until interrupted. TIME is the leader's wall clock in your time zone, and LEFT is
+the remaining TTL at that time.
 
-The watch resumes at another node when a node fails. Nodes keep only recent events: if
-some were missed, the watch ends with an error, or with --sync lists the keys again.
+If a node fails, the watch resumes on another. Nodes retain only recent events: if some
+were missed, the watch fails or, with --sync, lists the held keys again.
 
-With -o json every line is an object. Use the "position" of a line with --after, at any
-node, to resume after it: everything up to it has been printed.`,
+With -o json, each line is an object. Pass its "position" to --after to resume on any node.`,
 		Example: `  leasenode watch
   leasenode watch orders/ --sync
   leasenode watch --key orders/7 --renewals -o json`,
 		Args: arguments{what: "PREFIX", max: 1}.check,
 	}
 	flags := cmd.Flags()
-	flags.BoolVar(&req.Renewals, "renewals", false, "also print renewals")
-	flags.BoolVar(&req.Sync, "sync", false, "first print the keys that are held now")
-	flags.StringVar(&key, "key", "", "watch this key only, instead of a prefix")
+	flags.BoolVar(&req.Renewals, "renewals", false, "include renewals")
+	flags.BoolVar(&req.Sync, "sync", false, "list the held keys first")
+	flags.StringVar(&key, "key", "", "watch a single key")
 	flags.StringVar(&after, "after", "", "resume after this position")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) (err error) {
 		req.Key, req.Selection = key, lease.HeldOnly
@@ -59,12 +57,12 @@ node, to resume after it: everything up to it has been printed.`,
 	return cmd
 }
 
-// errNotStarted ends a watch that no node has started within --timeout.
-var errNotStarted = errors.New("no node started it in time")
+// errNotStarted cancels a watch that has not started within --timeout.
+var errNotStarted = errors.New("timed out starting the watch")
 
-// watchQuiet is how long no update may arrive before the user is told of an outage. Nodes send
-// one every 4 s.
-const watchQuiet = 7 * time.Second
+// watchOutageDelay is how long a watch can be silent before an outage is reported. Nodes send an
+// update every 4s.
+const watchOutageDelay = 7 * time.Second
 
 // watch prints updates until ctx ends, which is not a failure.
 func (a *app) watch(ctx context.Context, req lease.WatchRequest) error {
@@ -79,7 +77,7 @@ func (a *app) watch(ctx context.Context, req lease.WatchRequest) error {
 				return &readError{err}
 			case !started:
 				started = true
-				if err := a.printWatchHead(); err != nil {
+				if err := a.printWatchHeader(); err != nil {
 					return err
 				}
 			}
@@ -93,8 +91,7 @@ func (a *app) watch(ctx context.Context, req lease.WatchRequest) error {
 	})
 }
 
-// updates returns the updates of a watch, and tells the user when the cluster does not answer. When
-// ctx ends they end without an error.
+// updates streams a watch and reports outages to the user. Canceling ctx stops it without an error.
 func (a *app) updates(ctx context.Context, c lease.Watcher, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		ctx, cancel := context.WithCancelCause(ctx)
@@ -102,7 +99,7 @@ func (a *app) updates(ctx context.Context, c lease.Watcher, req lease.WatchReque
 		startTimeout := time.AfterFunc(a.timeout, func() { cancel(errNotStarted) })
 		defer startTimeout.Stop()
 		outage := outageTimer{report: func() {
-			a.notice("leasenode: the cluster has not answered for %s (asked %s); the watch resumes when it does", length(watchQuiet), strings.Join(a.endpoints, ", "))
+			a.notice("leasenode: the cluster has not responded for %s (tried %s); the watch will resume automatically", roundedDuration(watchOutageDelay), strings.Join(a.endpoints, ", "))
 		}}
 		defer outage.stop()
 		for u, err := range c.Watch(ctx, req) {
@@ -116,7 +113,7 @@ func (a *app) updates(ctx context.Context, c lease.Watcher, req lease.WatchReque
 			if !yield(u, err) {
 				return
 			}
-			outage.start(watchQuiet)
+			outage.start(watchOutageDelay)
 		}
 	}
 }
@@ -128,14 +125,14 @@ type watchLine struct {
 	index    uint64
 	at       lease.Instant
 	wall     time.Time      // zero if unknown
-	left     time.Duration  // of the lease, at that time
-	by       string         // who has evicted or retired; empty if unknown
+	left     time.Duration  // remaining TTL at that time
+	by       string         // actor of an evict or retire, if known
 	position lease.Position // zero if unknown
 }
 
 // Kinds of lines that are not events.
 const (
-	kindListing = "listing" // a list of held keys begins, and replaces all earlier lines
+	kindListing = "listing" // starts a listing of held keys, which supersedes previous lines
 	kindHeld    = "held"    // a key of the list
 	kindSynced  = "synced"  // the list is complete
 )
@@ -246,7 +243,7 @@ func (l watchLine) row(zone *time.Location) watchRow {
 		row[1] = strconv.FormatUint(l.index, 10)
 	}
 	if l.left > 0 {
-		row[6] = length(l.left)
+		row[6] = roundedDuration(l.left)
 	}
 	return row
 }
@@ -255,8 +252,8 @@ func (l watchLine) row(zone *time.Location) watchRow {
 // the lease, attributes.
 type watchRow [8]string
 
-// printWatchHead prints the head of the table.
-func (a *app) printWatchHead() error {
+// printWatchHeader prints the table header.
+func (a *app) printWatchHeader() error {
 	if a.output.value == "json" {
 		return nil
 	}

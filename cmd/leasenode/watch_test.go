@@ -12,14 +12,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// toldWatch is a watch with the updates of a test. It keeps the request.
-type toldWatch struct {
+// fakeWatch is a watch with the updates of a test. It keeps the request.
+type fakeWatch struct {
 	updates []lease.WatchUpdate
 	err     error // after them; nil to wait for the end of the context
 	asked   *lease.WatchRequest
 }
 
-func (w toldWatch) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
+func (w fakeWatch) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	if w.asked != nil {
 		*w.asked = req
 	}
@@ -38,7 +38,7 @@ func (w toldWatch) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[
 	}
 }
 
-func toldUpdates() []lease.WatchUpdate {
+func fakeUpdates() []lease.WatchUpdate {
 	at := func(index uint64) lease.Position { return lease.Position{ClusterID: "c1", Index: index} }
 	event := func(kind lease.EventKind, index uint64) lease.Event {
 		return lease.Event{Kind: kind, Index: index, At: lease.InstantFromMillis(5), Wall: time.Date(2030, 1, 2, 3, 4, 5, 678_000_000, time.UTC), Record: lease.Record{Key: "k", Owner: "an owner", Epoch: 3, LeaseUntil: lease.InstantFromMillis(7), ForgottenAtEpoch: 2, Attributes: map[string]string{"a": "b"}}}
@@ -59,7 +59,7 @@ func toldUpdates() []lease.WatchUpdate {
 
 func TestWatchShapes(t *testing.T) {
 	ended := &lease.CompactedError{After: lease.Position{ClusterID: "c1", Index: 14}, Oldest: lease.Position{ClusterID: "c1", Index: 20}}
-	i := invocation{cluster: fakeCluster{Watcher: toldWatch{updates: toldUpdates(), err: ended}}, zone: time.FixedZone("elsewhere", -5*3600)}
+	i := invocation{cluster: fakeCluster{Watcher: fakeWatch{updates: fakeUpdates(), err: ended}}, zone: time.FixedZone("elsewhere", -5*3600)}
 	rest := `"key":"k","owner":"an owner","epoch":3,"at_ms":5,"lease_until_ms":7,"forgotten_at_epoch":2,"attributes":{"a":"b"},"remaining_ms":2,"wall_time":"2030-01-02T03:04:05.678Z"`
 	got := i.run("watch", "-o", "json")
 	check(t, "watch", got.stdout, `{"event":"listing"}
@@ -90,7 +90,7 @@ end of the list; changes follow:
 // lease has no remaining time.
 func TestWatchOfOldServer(t *testing.T) {
 	e := lease.Event{Kind: lease.Expired, Index: 1, At: lease.InstantFromMillis(9), Record: lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(7)}}
-	i := invocation{cluster: fakeCluster{Watcher: toldWatch{updates: []lease.WatchUpdate{{Events: []lease.Event{e}}}, err: lease.ErrUnavailable}}}
+	i := invocation{cluster: fakeCluster{Watcher: fakeWatch{updates: []lease.WatchUpdate{{Events: []lease.Event{e}}}, err: lease.ErrUnavailable}}}
 	got := i.run("watch").stdout
 	if !strings.Contains(got, "\n-                    1        expired    k                     o                 1      -\n") {
 		t.Error(got)
@@ -108,10 +108,10 @@ func TestWatchAsksForWhatItWasTold(t *testing.T) {
 		"watch --key k --sync":              {Key: "k", Sync: true, Selection: lease.HeldOnly},
 	} {
 		var asked lease.WatchRequest
-		invocation{cluster: fakeCluster{Watcher: toldWatch{err: lease.ErrUnavailable, asked: &asked}}}.run(strings.Fields(args)...)
+		invocation{cluster: fakeCluster{Watcher: fakeWatch{err: lease.ErrUnavailable, asked: &asked}}}.run(strings.Fields(args)...)
 		check(t, args, asked, want)
 	}
-	i := invocation{cluster: fakeCluster{Watcher: toldWatch{}}}
+	i := invocation{cluster: fakeCluster{Watcher: fakeWatch{}}}
 	for _, args := range []string{"watch --after x", "watch --after :1", "watch --after c:-1", "watch p --key k", "watch --key a\x00", "watch a b"} {
 		check(t, args, i.run(strings.Split(args, " ")...).code, exitUsage)
 	}
@@ -120,14 +120,14 @@ func TestWatchAsksForWhatItWasTold(t *testing.T) {
 func TestWatchEndsWell(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ctx, interrupt := context.WithCancel(context.Background())
-		watch := toldWatch{updates: []lease.WatchUpdate{{Position: lease.Position{ClusterID: "c", Index: 1}}}}
+		watch := fakeWatch{updates: []lease.WatchUpdate{{Position: lease.Position{ClusterID: "c", Index: 1}}}}
 		i := invocation{ctx: ctx, cluster: fakeCluster{Watcher: interrupting{watch, interrupt}}}
 		got := i.run("watch", "--timeout", "1ms")
-		if got.code != exitDone || got.stderr != "" || strings.Count(got.stdout, "\n") != 1 || !strings.HasPrefix(got.stdout, "TIME ") {
+		if got.code != exitOK || got.stderr != "" || strings.Count(got.stdout, "\n") != 1 || !strings.HasPrefix(got.stdout, "TIME ") {
 			t.Errorf("interrupted: %+v", got)
 		}
-		got = invocation{cluster: fakeCluster{Watcher: toldWatch{}}}.run("watch", "--timeout", "10ms")
-		if got.code != exitUnavailable || !strings.Contains(got.stderr, "no node started it in time") {
+		got = invocation{cluster: fakeCluster{Watcher: fakeWatch{}}}.run("watch", "--timeout", "10ms")
+		if got.code != exitUnavailable || !strings.Contains(got.stderr, "timed out starting the watch") {
 			t.Errorf("no node: %+v", got)
 		}
 	})
@@ -135,13 +135,13 @@ func TestWatchEndsWell(t *testing.T) {
 
 // interrupting interrupts the command after the first update.
 type interrupting struct {
-	toldWatch
+	fakeWatch
 	interrupt func()
 }
 
 func (w interrupting) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
-		for u, err := range w.toldWatch.Watch(ctx, req) {
+		for u, err := range w.fakeWatch.Watch(ctx, req) {
 			if !yield(u, err) {
 				return
 			}
@@ -172,7 +172,7 @@ func (w pausingWatch) Watch(ctx context.Context, _ lease.WatchRequest) iter.Seq2
 }
 
 func TestWatchSaysThatTheClusterDoesNotAnswer(t *testing.T) {
-	const silent = "leasenode: the cluster has not answered for 7s (asked 127.0.0.1:7201, 127.0.0.1:7202, 127.0.0.1:7203); the watch resumes when it does\n"
+	const silent = "leasenode: the cluster has not responded for 7s (tried 127.0.0.1:7201, 127.0.0.1:7202, 127.0.0.1:7203); the watch will resume automatically\n"
 	const again = "leasenode: the cluster is available again\n"
 	for _, c := range []struct {
 		watch pausingWatch
@@ -187,7 +187,7 @@ func TestWatchSaysThatTheClusterDoesNotAnswer(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), c.end)
 			defer cancel()
 			got := invocation{ctx: ctx, cluster: fakeCluster{Watcher: c.watch}}.run("watch")
-			check(t, "code", got.code, exitDone)
+			check(t, "code", got.code, exitOK)
 			check(t, "standard error", got.stderr, c.want)
 		})
 	}

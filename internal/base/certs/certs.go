@@ -1,7 +1,5 @@
-// Package certs makes a small CA and the certificates that it signs, for clusters whose
-// operators have no PKI of their own, for [the dev cluster], and for tests.
-//
-// [the dev cluster]: ../devcluster
+// Package certs implements a minimal certificate authority for "leasenode cert", the dev cluster
+// and tests.
 package certs
 
 import (
@@ -23,17 +21,17 @@ const (
 	// CALifetime and Lifetime are how long certificates are valid.
 	CALifetime = 10 * 365 * 24 * time.Hour
 	Lifetime   = 365 * 24 * time.Hour
-	// backdated is how far before now they begin: clocks differ.
+	// backdated is subtracted from NotBefore to tolerate clock skew.
 	backdated = time.Hour
 )
 
-// The names of the files of a CA in its folder.
+// File names in a CA's directory.
 const (
 	CAFile    = "ca.pem"
 	CAKeyFile = "ca-key.pem"
 )
 
-// CreateCA makes a CA in dir, which is made if need be, and must not have one.
+// CreateCA creates a CA in dir, creating the directory if necessary. It fails if a CA exists.
 func CreateCA(dir string, now time.Time) error {
 	for _, name := range []string{CAKeyFile, CAFile} {
 		if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
@@ -54,17 +52,17 @@ func CreateCA(dir string, now time.Time) error {
 	return (&signer{template, key}).sign(template, &key.PublicKey, filepath.Join(dir, CAFile))
 }
 
-// Request asks for a certificate.
+// Request describes a certificate to issue.
 type Request struct {
-	// Name is the node's or the client's.
+	// Name is the node ID or client identity.
 	Name string
-	// Hosts are the names and addresses at which it is reached, none for a client.
+	// Hosts lists a node's DNS names and IP addresses. It is empty for a client.
 	Hosts []string
 }
 
-// Issue has the CA in dir sign a certificate, and writes it and its key there, as NAME.pem
-// and NAME-key.pem. A certificate of the same name and kind is renewed, and keeps its key
-// unless the key file was removed. No other file is ever replaced.
+// Issue signs a certificate with the CA in dir, and writes NAME.pem and NAME-key.pem there. An
+// existing certificate with the same name and type is renewed, reusing its key if present. No other
+// file is ever replaced.
 func Issue(dir string, r Request, now time.Time) error {
 	authority, err := readCA(dir)
 	if err != nil {
@@ -93,7 +91,7 @@ func Issue(dir string, r Request, now time.Time) error {
 	return authority.sign(template, &key.PublicKey, cert)
 }
 
-// Paths returns the files of the certificate and the key of a name.
+// Paths returns the certificate and key paths for name.
 func Paths(dir, name string) (cert, key string) {
 	return filepath.Join(dir, name+".pem"), filepath.Join(dir, name+"-key.pem")
 }
@@ -107,11 +105,11 @@ type signer struct {
 func readCA(dir string) (*signer, error) {
 	certificate, err := readPEM(filepath.Join(dir, CAFile), x509.ParseCertificate)
 	if err != nil {
-		return nil, fmt.Errorf("read the CA: %w", err)
+		return nil, fmt.Errorf("read CA certificate: %w", err)
 	}
 	key, err := readPEM(filepath.Join(dir, CAKeyFile), x509.ParseECPrivateKey)
 	if err != nil {
-		return nil, fmt.Errorf("read the key of the CA: %w", err)
+		return nil, fmt.Errorf("read CA key: %w", err)
 	}
 	return &signer{certificate, key}, nil
 }

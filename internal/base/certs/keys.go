@@ -25,9 +25,9 @@ func keyFor(dir string, r Request) (*ecdsa.PrivateKey, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return createKey(keyPath)
 	case err != nil:
-		return nil, fmt.Errorf("read the certificate to renew, %s: %w", certPath, err)
+		return nil, fmt.Errorf("read existing certificate %s: %w", certPath, err)
 	case old.Subject.CommonName != r.Name || slices.Contains(old.ExtKeyUsage, x509.ExtKeyUsageServerAuth) != (len(r.Hosts) > 0):
-		return nil, fmt.Errorf("%s is a certificate of another name or kind (node or client): choose another name", certPath)
+		return nil, fmt.Errorf("%s was issued for a different name or type (node or client): choose another name", certPath)
 	}
 	key, err := readPEM(keyPath, x509.ParseECPrivateKey)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -38,8 +38,8 @@ func keyFor(dir string, r Request) (*ecdsa.PrivateKey, error) {
 	return key, nil
 }
 
-// checkName rejects a name whose files could be those of another name. It ignores case, as some
-// file systems do.
+// checkName rejects a name whose files could collide with others, including on case-insensitive
+// file systems.
 func checkName(dir, name string) error {
 	file := name + ".pem"
 	if strings.EqualFold(file, CAFile) || strings.HasSuffix(strings.ToLower(name), "-key") {

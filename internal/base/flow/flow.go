@@ -1,6 +1,6 @@
-// Package flow names the clients between which a node shares its capacity, like the flows of
-// Kubernetes' API Priority and Fairness. A flow is an authenticated identity, or else a source address.
-// The node's own work has the empty name.
+// Package flow identifies the clients among which a node shares its capacity, like flows in
+// Kubernetes API Priority and Fairness. A flow is an authenticated identity or, without one, a
+// source address. The node's own work has the empty name.
 package flow
 
 import (
@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// AddressPrefix begins the name of a flow that is a source address.
+// AddressPrefix marks a flow name as a source address.
 const AddressPrefix = "@"
 
 type key struct{}
@@ -35,7 +35,7 @@ func OnPark(ctx context.Context, release func()) context.Context {
 	return context.WithValue(ctx, parkKey{}, release)
 }
 
-// Park reports that the call of ctx only waits from now on, so its flow can start another one.
+// Park reports that the request is now only waiting, which frees its concurrency slot.
 func Park(ctx context.Context) {
 	if release, ok := ctx.Value(parkKey{}).(func()); ok {
 		release()
@@ -44,7 +44,7 @@ func Park(ctx context.Context) {
 
 type arrivalKey struct{}
 
-// WithArrival returns a context for a call that arrives now, and may have to wait for its turn.
+// WithArrival records the current time as the request's arrival, before any queuing.
 func WithArrival(ctx context.Context) context.Context {
 	return context.WithValue(ctx, arrivalKey{}, time.Now())
 }

@@ -74,7 +74,7 @@ type handler struct {
 	level  slog.Level // the lowest that is queued
 }
 
-// Enabled does not ask the target before delivery, because its Enabled may block too.
+// Enabled does not call the target's Enabled, which may block too.
 func (h handler) Enabled(_ context.Context, level slog.Level) bool { return level >= h.level }
 
 func (h handler) Handle(ctx context.Context, r slog.Record) error {

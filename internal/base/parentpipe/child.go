@@ -6,12 +6,11 @@ import (
 	"fmt"
 )
 
-// ErrParentGone is the cause with which the context of [Watch] ends.
-var ErrParentGone = errors.New("the process that started this node is gone")
+// ErrParentGone is the cancellation cause of the context from [Watch].
+var ErrParentGone = errors.New("parent process exited")
 
-// Watch returns a context that ends with ctx, or when the parent has ended, at the other
-// end of the pipe with that file descriptor. Call the returned function in the end: it
-// closes the pipe and waits for the goroutine that reads it.
+// Watch returns a context that is canceled when the parent closes the pipe fd or exits. The caller
+// must call the returned function, which closes the pipe and waits for its reader.
 func Watch(ctx context.Context, fd uintptr) (context.Context, func(), error) {
 	pipe, err := Open(fd)
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package parentpipe ends a process when its parent has ended, however that happened.
+// Package parentpipe lets a process detect that its parent has exited, for any reason.
 //
-// The parent keeps one end of a pipe and never writes to it. The system closes that end
-// with the parent, and the child reads the end of the pipe.
+// The parent holds the write end of a pipe and never writes to it. When it exits, the kernel closes
+// that end and the child reads EOF.
 package parentpipe

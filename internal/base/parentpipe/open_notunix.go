@@ -9,5 +9,5 @@ import (
 
 func supported() error { return errors.ErrUnsupported }
 
-// Open refuses: this system has no inherited file descriptors.
+// Open returns [errors.ErrUnsupported]: this platform has no inherited file descriptors.
 func Open(uintptr) (*os.File, error) { return nil, errors.ErrUnsupported }

@@ -10,7 +10,7 @@ import (
 
 func supported() error { return nil }
 
-// Open opens an inherited pipe. Close ends a Read of it that waits.
+// Open opens an inherited pipe in non-blocking mode, so that Close interrupts Read.
 func Open(fd uintptr) (*os.File, error) {
 	if err := syscall.SetNonblock(int(fd), true); err != nil {
 		return nil, fmt.Errorf("set file descriptor %d to non-blocking: %w", fd, err)

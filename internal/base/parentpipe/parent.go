@@ -6,14 +6,14 @@ import (
 	"os/exec"
 )
 
-// Env names, in the environment of a child, the file descriptor of its end of the pipe.
+// Env is the environment variable that holds the child's file descriptor.
 const Env = "LEASENODE_PARENT_PIPE_FD"
 
 // Pipe is the parent's side of a pipe. A nil Pipe does nothing.
 type Pipe struct{ parent, child *os.File }
 
-// Attach gives a command that is not started yet the child's end of a new pipe. It returns
-// [errors.ErrUnsupported] where processes do not inherit file descriptors.
+// Attach creates a pipe to cmd, which must not have started. It returns [errors.ErrUnsupported] on
+// platforms without inherited file descriptors.
 func Attach(cmd *exec.Cmd) (*Pipe, error) {
 	if err := supported(); err != nil {
 		return nil, err
@@ -28,15 +28,14 @@ func Attach(cmd *exec.Cmd) (*Pipe, error) {
 	return &Pipe{parent, child}, nil
 }
 
-// Started closes the child's end in this process. Call it when the command was started, or
-// could not be.
+// Started closes the parent's copy of the child's end. Call it after cmd.Start, even on failure.
 func (p *Pipe) Started() {
 	if p != nil {
 		_ = p.child.Close()
 	}
 }
 
-// Close tells the child that its parent is gone.
+// Close signals to the child that its parent is gone.
 func (p *Pipe) Close() {
 	if p != nil {
 		_ = p.parent.Close()

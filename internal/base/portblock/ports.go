@@ -1,6 +1,5 @@
-// Package portblock hands out ports of 127.0.0.1 that nobody else gets: neither another
-// test or cluster of this machine that asks here, nor a connection by chance while what
-// is to listen there does not.
+// Package portblock reserves blocks of loopback ports. They do not collide with other users of this
+// package or with ephemeral ports, even while nothing listens on them.
 package portblock
 
 import (
@@ -11,40 +10,38 @@ import (
 	"time"
 )
 
-// Blocks are below the ports that systems give to connections. Whoever has one listens at
-// its first port all the time.
+// Blocks lie below the ephemeral port range. Listening on a block's first port reserves it.
 const (
-	firstPort  = 10_000
-	portBlocks = 150
-	blockPorts = 150 // nine nodes with all proxies between them take 99
-	blockTries = 1000
+	firstPort     = 10_000
+	portBlocks    = 150
+	blockPorts    = 150 // nine nodes with a full mesh of proxies need 99
+	claimAttempts = 1000
 )
 
-// Block is a block of ports. It is for one goroutine at a time.
+// Block is a reserved port range. It is not safe for concurrent use.
 type Block struct {
 	guard net.Listener
 	next  int
 	end   int
 }
 
-// Claim takes a block that nobody has. It has to be closed.
+// Claim reserves a free block. The caller must close it.
 func Claim() (*Block, error) {
-	for range blockTries {
+	for range claimAttempts {
 		first := firstPort + blockPorts*rand.N(portBlocks)
 		if guard, err := net.Listen("tcp", Addr(first)); err == nil {
 			return &Block{guard: guard, next: first + 1, end: first + blockPorts}, nil
 		}
 	}
-	return nil, errors.New("there is no block of free ports on this machine")
+	return nil, errors.New("no free port block")
 }
 
-// Addrs returns n addresses of the block at which nobody listens and that it has not
-// given before.
+// Addrs allocates n unused addresses.
 func (p *Block) Addrs(n int) ([]string, error) {
 	var addrs []string
 	for ; len(addrs) < n; p.next++ {
 		if p.next == p.end {
-			return nil, errors.New("there are not enough free ports in this block")
+			return nil, errors.New("not enough free ports in the block")
 		}
 		if free(p.next) {
 			addrs = append(addrs, Addr(p.next))
@@ -53,8 +50,7 @@ func (p *Block) Addrs(n int) ([]string, error) {
 	return addrs, nil
 }
 
-// Row returns the first of n consecutive ports of the block at which nobody listens and
-// that it has not given before.
+// Row allocates n consecutive unused ports and returns the first.
 func (p *Block) Row(n int) (int, error) {
 	for first := p.next; first+n <= p.end; first++ {
 		length := 0
@@ -66,15 +62,14 @@ func (p *Block) Row(n int) (int, error) {
 			return first, nil
 		}
 	}
-	return 0, errors.New("there are not enough free ports in this block")
+	return 0, errors.New("not enough free ports in the block")
 }
 
-// Close lets others have the block.
+// Close releases the block.
 func (p *Block) Close() error { return p.guard.Close() }
 
-// free asks by dialling. A listener of our own would be open for a moment longer than it
-// is here in every child that is being forked meanwhile, and so in the way of whoever is
-// given the port.
+// free probes by dialing. A listening socket could briefly survive in a concurrently forked child,
+// and block the port's next user.
 func free(port int) bool {
 	conn, err := net.DialTimeout("tcp", Addr(port), time.Second)
 	return err != nil || conn.Close() != nil

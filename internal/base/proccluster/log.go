@@ -10,15 +10,15 @@ import (
 	"strings"
 )
 
-// Bounds on what is read of a log.
+// Limits on how much of a log is read.
 const (
 	maxOutputBytes = 64 << 20
 	maxErrorBytes  = 1 << 20
 	maxLineBytes   = 64 << 10 // for LastLines
 )
 
-// Output returns what this run has written to its log since [Process.RotateLog] last emptied it;
-// only the end if that is very long.
+// Output returns the process's log output since the last [Process.RotateLog], up to the last 64
+// MiB.
 func (p *Process) Output() string { return p.output(maxOutputBytes) }
 
 func (p *Process) output(limit int64) string {
@@ -38,15 +38,15 @@ func (p *Process) output(limit int64) string {
 	return string(text)
 }
 
-// LastLines returns the last lines that this run has written, at most n.
+// LastLines returns up to n of the most recent lines of output.
 func (p *Process) LastLines(n int) string {
 	lines := strings.Split(strings.TrimSpace(p.output(maxLineBytes)), "\n")
 	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }
 
-// RotateLog empties the log if it has more than maxBytes, and keeps the newest of them in a second
-// file, whose name ends in ".1". It replaces what that file had. The process goes on writing to the
-// same log. A line that it writes at the moment of emptying can be lost.
+// RotateLog rotates a log that exceeds maxBytes: it copies the last maxBytes to a file with the
+// suffix ".1", replacing it, and truncates the log in place. A line written concurrently can be
+// lost.
 func (p *Process) RotateLog(maxBytes int64) error {
 	log, err := os.OpenFile(p.command.Log, os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -70,7 +70,7 @@ func (p *Process) RotateLog(maxBytes int64) error {
 	return nil
 }
 
-// copyEnd writes the lines of log that begin at start, which is not 0, or later to a file.
+// copyEnd copies the lines that begin at or after offset start to path. start must be positive.
 func copyEnd(log *os.File, start int64, path string) error {
 	to, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {

@@ -10,8 +10,8 @@ type Node struct {
 	ID string
 	// DataDir is its data directory, and Log the file with its output.
 	DataDir, Log string
-	// PeerAddr and APIAddr are where peers and clients reach it. HTTPAddr is for metrics, and
-	// WebAddr for clients by HTTP; "" for none.
+	// PeerAddr and APIAddr serve peers and gRPC clients. HTTPAddr (metrics) and WebAddr (HTTP API)
+	// are optional.
 	PeerAddr, APIAddr, HTTPAddr, WebAddr string
 }
 

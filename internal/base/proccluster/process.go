@@ -21,19 +21,19 @@ type Command struct {
 	Name string
 	Path string
 	Args []string
-	// Env is the environment; nil for that of this process. The program does not get the
-	// variables that stand for flags: those are of this program.
+	// Env is the environment; nil inherits it. LEASENODE_ variables are removed, because they
+	// configure the parent.
 	Env []string
-	// Dir is the working directory; "" for that of this process.
+	// Dir is the working directory; empty inherits it.
 	Dir string
 	// Log is the file to which the output is appended.
 	Log string
-	// Stdin and Stdout are for a program that is controlled by pipes. By default, there is no
-	// input, and the output goes to Log.
+	// Stdin and Stdout optionally connect the process to pipes. By default it has no input and
+	// writes to Log.
 	Stdin, Stdout *os.File
 }
 
-// Process is one run of a program. Its methods are safe for concurrent use.
+// Process is a started command. It is safe for concurrent use.
 type Process struct {
 	command Command
 	cmd     *exec.Cmd
@@ -42,9 +42,8 @@ type Process struct {
 	done     chan struct{}
 }
 
-// Start starts a program in a process group of its own: Ctrl-C in the terminal reaches only
-// this process. Whoever calls it has to end the process with [Process.Kill] or
-// [Process.Stop].
+// Start starts a command in its own process group, so that Ctrl-C reaches only the parent. The
+// caller must call [Process.Kill] or [Process.Stop].
 func Start(c Command) (*Process, error) {
 	log, err := os.OpenFile(c.Log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
@@ -95,12 +94,12 @@ func (p *Process) start() error {
 	return nil
 }
 
-// withoutFlags returns env without the variables that stand for flags.
+// withoutFlags removes LEASENODE_ variables from env.
 func withoutFlags(env []string) []string {
 	if env == nil {
 		env = os.Environ()
 	}
-	rest := []string{} // not nil, which would stand for the whole environment
+	rest := []string{} // nil would inherit the whole environment
 	for _, pair := range env {
 		if !strings.HasPrefix(pair, "LEASENODE_") {
 			rest = append(rest, pair)
@@ -117,10 +116,10 @@ func (p *Process) String() string {
 	return p.command.Name + " (process " + strconv.Itoa(p.PID()) + ")"
 }
 
-// Done returns a channel that is closed when the process has ended.
+// Done returns a channel that is closed when the process exits.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Running reports whether the process has not ended.
+// Running reports whether the process is still running.
 func (p *Process) Running() bool {
 	select {
 	case <-p.done:
@@ -130,7 +129,7 @@ func (p *Process) Running() bool {
 	}
 }
 
-// Signal sends a signal. It is no error if the process has ended.
+// Signal sends a signal. It returns nil if the process has already exited.
 func (p *Process) Signal(s os.Signal) error {
 	if err := p.cmd.Process.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("send %v to %s: %w", s, p, err)
@@ -138,10 +137,10 @@ func (p *Process) Signal(s os.Signal) error {
 	return nil
 }
 
-// Terminate asks the process to stop, with SIGTERM.
+// Terminate sends SIGTERM.
 func (p *Process) Terminate() error { return p.Signal(termination) }
 
-// Kill kills the process and returns when it has ended. It can be repeated.
+// Kill kills the process and waits for it to exit. It is idempotent.
 func (p *Process) Kill() error {
 	if err := p.Signal(os.Kill); err != nil {
 		return err
@@ -150,8 +149,8 @@ func (p *Process) Kill() error {
 	return nil
 }
 
-// Stop asks the process to stop, and returns when it has ended. After timeout, Stop kills the
-// process and returns an error.
+// Stop terminates the process and waits for it to exit. After timeout, it kills the process and
+// returns an error.
 func (p *Process) Stop(timeout time.Duration) error {
 	if err := p.Terminate(); err != nil {
 		return err
@@ -166,11 +165,11 @@ func (p *Process) Stop(timeout time.Duration) error {
 	}
 }
 
-// ExitCode returns the exit code of a process that has ended; -1 if a signal ended it.
+// ExitCode returns the exit code of an exited process, or -1 if a signal killed it.
 func (p *Process) ExitCode() int { return p.cmd.ProcessState.ExitCode() }
 
-// ExitReason returns how the process has ended and, unless a signal killed it, the last error
-// that it has logged.
+// ExitReason returns the exit status and, unless a signal killed the process, its last logged
+// error.
 func (p *Process) ExitReason() string {
 	state := p.cmd.ProcessState
 	if status, ok := state.Sys().(syscall.WaitStatus); ok && status.Signaled() {
@@ -183,7 +182,7 @@ func (p *Process) ExitReason() string {
 		}
 	}
 	if last != "" {
-		return state.String() + "; its log says: " + strings.TrimSuffix(last, "\n")
+		return state.String() + "; last logged error: " + strings.TrimSuffix(last, "\n")
 	}
 	return state.String()
 }

@@ -4,8 +4,8 @@ import "syscall"
 
 const termination = syscall.SIGTERM
 
-// attributes put the process in a group of its own. The kernel kills it if this process is
-// killed.
+// attributes gives the child its own process group, and makes the kernel kill it if the parent
+// dies.
 func attributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }

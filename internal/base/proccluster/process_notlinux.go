@@ -6,7 +6,7 @@ import "syscall"
 
 const termination = syscall.SIGTERM
 
-// attributes put the process in a group of its own.
+// attributes gives the child its own process group.
 func attributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true}
 }

@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// termination kills: this system cannot ask a process to stop.
+// termination is os.Kill because this platform has no SIGTERM.
 var termination = os.Kill
 
 func attributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{} }

@@ -45,7 +45,7 @@ func expect(t *testing.T, what, got, want string) {
 func TestExitReason(t *testing.T) {
 	for script, want := range map[string]string{
 		"exit 3": "exit status 3",
-		"echo 'leasenode: the disk is full'; echo 'x [INFO] n1: bye'; exit 1": "exit status 1; its log says: leasenode: the disk is full",
+		"echo 'leasenode: the disk is full'; echo 'x [INFO] n1: bye'; exit 1": "exit status 1; last logged error: leasenode: the disk is full",
 		"echo 'x [ERROR] n1: bad'; kill -9 $$":                                "signal: killed",
 	} {
 		p := startScript(t, script)

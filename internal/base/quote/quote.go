@@ -1,11 +1,8 @@
-// Package quote writes text for terminals, shells and programs that read JSON, so that
-// every character of it can be seen.
+// Package quote escapes untrusted text for terminals, shells and JSON.
 //
-// Keys, owners, attributes and names of files are chosen by others. They can have
-// characters that a terminal does not show as they are: some change the direction of the
-// text after them, some have no width, some are commands to the terminal. Nothing prints
-// these raw: [Cell] and [ShellWord] quote a value that has them, and the command passes all
-// output through [Escape] or [EscapeJSON].
+// Keys, owners, attributes and file names can contain control, zero-width or bidirectional
+// characters, which must never be printed raw. [Cell] and [ShellWord] quote single values, and the
+// CLI passes all output through [Escape] or [EscapeJSON].
 package quote
 
 import (
@@ -39,7 +36,7 @@ func startsInvalid(s string) bool {
 	return r == utf8.RuneError && size == 1
 }
 
-// Escape returns s with invisible characters written as in a Go string. Line ends stay.
+// Escape replaces invisible characters other than newlines with Go escape sequences.
 func Escape(s string) string {
 	var b strings.Builder
 	for i, r := range s {
@@ -56,8 +53,8 @@ func Escape(s string) string {
 	return b.String()
 }
 
-// EscapeJSON returns a JSON text with invisible characters written as \uXXXX. Decoded, it
-// is the same: in JSON, characters other than ASCII are only in strings.
+// EscapeJSON replaces invisible characters in encoded JSON with \uXXXX. The value is unchanged,
+// because non-ASCII characters occur only inside strings.
 func EscapeJSON(text string) string {
 	var b strings.Builder
 	for _, r := range text {

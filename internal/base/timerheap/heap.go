@@ -4,19 +4,19 @@ package timerheap
 
 import "container/heap"
 
-// Timer is the place of a value in one [Heap]. The zero Timer is in none. Do not copy a Timer
-// that is in a heap.
+// Timer is an entry in at most one [Heap]. The zero value is ready to use. Do not copy a Timer that
+// is in a heap.
 type Timer[T ~int64, V any] struct {
 	value V
 	at    T
 	place int // the index plus 1; 0 outside the heap
 }
 
-// Heap has values of type V by times of type T. The zero Heap is empty. It is not safe for
+// Heap orders values of type V by deadlines of type T. The zero value is empty. It is not safe for
 // concurrent use.
 type Heap[T ~int64, V any] struct{ timers timers[T, V] }
 
-// Set makes value due at a time. It adds t, or moves it if it is in the heap.
+// Set schedules value, adding t to the heap or updating it.
 func (h *Heap[T, V]) Set(t *Timer[T, V], value V, at T) {
 	t.value, t.at = value, at
 	if t.place == 0 {

@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// chain is the certificates that the other side has shown in a handshake, its own first.
+// chain holds the certificates that the peer presented in a handshake, leaf first.
 type chain struct {
 	certificates []*x509.Certificate
 	usage        x509.ExtKeyUsage
-	shown        time.Time
+	presented    time.Time
 }
 
 // verify returns an error unless the handshake would have succeeded with these CAs.
@@ -20,7 +20,7 @@ func (c chain) verify(authorities *x509.CertPool) error {
 	for _, certificate := range c.certificates[1:] {
 		intermediates.AddCert(certificate)
 	}
-	_, err := c.certificates[0].Verify(x509.VerifyOptions{Roots: authorities, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{c.usage}, CurrentTime: c.shown})
+	_, err := c.certificates[0].Verify(x509.VerifyOptions{Roots: authorities, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{c.usage}, CurrentTime: c.presented})
 	return err
 }
 
@@ -29,17 +29,17 @@ type connID struct{ local, remote string }
 
 func idOf(conn net.Conn) connID { return connID{conn.LocalAddr().String(), conn.RemoteAddr().String()} }
 
-// revocableConn is a connection that ends with the trust in its CA.
+// revocableConn is a connection that is closed when its CA is no longer trusted.
 type revocableConn struct {
 	conn net.Conn
 	// chain is set once, by the handshake.
 	chain chain
-	// checked are the latest CAs against which chain was checked; nil while there is no chain.
+	// checked is the last CA pool that chain was verified against, or nil before the handshake.
 	checked *x509.CertPool
 }
 
-// Track has [Source.CloseRevoked] cover conn, whose handshake has not begun. The caller has to call
-// untrack, which is idempotent, before it closes conn.
+// Track registers conn for [Source.CloseRevoked]. Call it before the handshake, and call untrack,
+// which is idempotent, before closing conn.
 func (s *Source) Track(conn net.Conn) (untrack func()) {
 	id := idOf(conn)
 	s.mu.Lock()
@@ -65,8 +65,8 @@ func (s *Source) record(conn net.Conn, c chain, authorities *x509.CertPool) {
 	}
 }
 
-// CloseRevoked closes the tracked connections whose CA is no longer in the file, until ctx ends.
-// It reports their number to closed. A certificate that expires does not end its connections.
+// CloseRevoked closes tracked connections whose CA was removed from the bundle, and reports their
+// number to closed, until ctx is done. Certificate expiry does not close connections.
 func (s *Source) CloseRevoked(ctx context.Context, closed func(connections int)) {
 	ticker := time.NewTicker(checkInterval / 2)
 	defer ticker.Stop()
@@ -79,7 +79,7 @@ func (s *Source) CloseRevoked(ctx context.Context, closed func(connections int))
 		authorities, n := s.latest().authorities, 0
 		for _, tracked := range s.takeUnchecked(authorities) {
 			if tracked.chain.verify(authorities) != nil {
-				_ = tracked.conn.Close() // it may have ended already
+				_ = tracked.conn.Close() // it may already be closed
 				n++
 			}
 		}
@@ -89,8 +89,8 @@ func (s *Source) CloseRevoked(ctx context.Context, closed func(connections int))
 	}
 }
 
-// takeUnchecked returns the connections that were not checked against these CAs yet. The caller has
-// to check them, which takes too long to do it under the lock.
+// takeUnchecked returns the connections not yet verified against authorities. The caller must
+// verify them, which is too slow to do under the lock.
 func (s *Source) takeUnchecked(authorities *x509.CertPool) (unchecked []*revocableConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

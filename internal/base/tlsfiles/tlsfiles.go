@@ -1,9 +1,9 @@
-// Package tlsfiles has the certificate, the key and the CAs of one side of a connection, and
-// reads them again when their files change. So a certificate or a CA is replaced without a
-// restart. Open connections stay, except those that [Source.CloseRevoked] closes.
+// Package tlsfiles loads a certificate, key and CA bundle, and reloads them when the files change,
+// so that they can be rotated without a restart. Existing connections remain open unless
+// [Source.CloseRevoked] closes them.
 //
-// Both sides of every connection show a certificate (mutual TLS), and TLS 1.3 is the oldest
-// version. This package decides who is trusted, and not what for.
+// Connections require TLS 1.3, and use mutual TLS unless the server accepts anonymous clients. The
+// package handles authentication, not authorization.
 package tlsfiles
 
 import (
@@ -22,30 +22,29 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Files are PEM files.
+// Files holds the paths of PEM files.
 type Files struct {
-	// Cert is this side's certificate, followed by intermediate ones, and Key its key.
+	// Cert is the certificate chain, leaf first. Key is its private key.
 	Cert, Key string
-	// CA has the certificates of the CAs that sign those of the other side. Several can be
-	// valid at the same time, as while one replaces another.
+	// CA is the bundle of trusted CAs. It can contain several, for example during a rotation.
 	CA string
 }
 
-// Set reports whether any file is named.
+// Set reports whether any path is set.
 func (f Files) Set() bool { return f != Files{} }
 
-// Validate returns an [*lease.InvalidError] if some files are named and others are not.
-// prefix begins the names of the fields.
+// Validate returns an [*lease.InvalidError] if only some paths are set. prefix is prepended to
+// field names in the error.
 func (f Files) Validate(prefix string) error {
 	for _, file := range []struct{ field, path string }{{"cert", f.Cert}, {"key", f.Key}, {"ca", f.CA}} {
 		if f.Set() && file.path == "" {
-			return &lease.InvalidError{Field: prefix + file.field, Problem: "is empty", Limit: fmt.Sprintf("given with the others: %[1]scert, %[1]skey and %[1]sca go together", prefix)}
+			return &lease.InvalidError{Field: prefix + file.field, Problem: "is empty", Limit: fmt.Sprintf("set: %[1]scert, %[1]skey and %[1]sca are required together", prefix)}
 		}
 	}
 	return nil
 }
 
-// ValidateClient is Validate for a client that may have no certificate, as it has a token.
+// ValidateClient is like Validate, but a client with a token needs only a CA.
 func (f Files) ValidateClient(prefix string, token bool) error {
 	if token && f.Cert == "" && f.Key == "" && f.CA != "" {
 		return nil
@@ -53,13 +52,13 @@ func (f Files) ValidateClient(prefix string, token bool) error {
 	return f.Validate(prefix)
 }
 
-// checkInterval is how often files are looked at, at most.
+// checkInterval is the minimum time between checks for changed files.
 const checkInterval = time.Second
 
-// Source is what the files had when they were read last. Safe for concurrent use.
+// Source holds the last valid contents of the files. It is safe for concurrent use.
 type Source struct {
 	files Files
-	// failed hears of files that cannot be used after a change; what was read before stays.
+	// failed is called when a reload fails.
 	failed func(error)
 
 	mu      sync.Mutex
@@ -76,13 +75,13 @@ type material struct {
 	authorities *x509.CertPool
 }
 
-// stamp tells one state of a file from another.
+// stamp identifies a version of a file.
 type stamp struct {
 	size     int64
 	modified time.Time
 }
 
-// Open reads the files. failed, which may be nil, hears of later changes that cannot be used.
+// Open loads the files. If failed is not nil, it is called when a later reload fails.
 func Open(files Files, failed func(error)) (*Source, error) {
 	s := &Source{files: files, failed: failed, conns: map[connID]*revocableConn{}}
 	if s.failed == nil {
@@ -104,7 +103,7 @@ func read(files Files) (material, error) {
 		if _, missing := errors.AsType[*fs.PathError](err); missing {
 			return material{}, err
 		}
-		return material{}, fmt.Errorf("use the certificate %s with the key %s: %w", files.Cert, files.Key, err)
+		return material{}, fmt.Errorf("load certificate %s with key %s: %w", files.Cert, files.Key, err)
 	}
 	text, err := os.ReadFile(files.CA)
 	if err != nil {
@@ -112,7 +111,7 @@ func read(files Files) (material, error) {
 	}
 	authorities := x509.NewCertPool()
 	if !authorities.AppendCertsFromPEM(text) {
-		return material{}, fmt.Errorf("%s has no certificate of a CA (PEM)", files.CA)
+		return material{}, fmt.Errorf("%s contains no PEM CA certificate", files.CA)
 	}
 	if !wholePEM(text) {
 		return material{}, fmt.Errorf("%s has a truncated or corrupt PEM block", files.CA)
@@ -140,7 +139,7 @@ func (s *Source) stamps() [3]stamp {
 	return stamps
 }
 
-// latest returns the content of the files, read again if they have changed.
+// latest returns the current material, reloading it if the files have changed.
 func (s *Source) latest() material {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -171,7 +170,7 @@ func (s *Source) readLocked() {
 	if err == nil {
 		s.current = changed
 	} else if !s.stale {
-		s.failed(fmt.Errorf("certificates have changed and cannot be used; those from before stay: %w", err))
+		s.failed(fmt.Errorf("TLS reload failed; keeping the previous certificates: %w", err))
 	}
 	s.stale = err != nil
 }
@@ -184,11 +183,11 @@ func (s *Source) Stale() bool {
 	return s.stale
 }
 
-// Expires returns when this side's certificate expires.
+// Expires returns the expiry time of the local certificate.
 func (s *Source) Expires() time.Time { return s.latest().certificate.Leaf.NotAfter }
 
-// Server returns the configuration of a server, which is good for all its connections. Clients
-// without a certificate are refused unless anonymous, which may be nil, returns true.
+// Server returns a server configuration that picks up reloads. Clients must present a certificate
+// unless anonymous is non-nil and returns true.
 func (s *Source) Server(anonymous func() bool, protocols ...string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -201,10 +200,10 @@ func (s *Source) Server(anonymous func() bool, protocols ...string) *tls.Config 
 				MinVersion: tls.VersionTLS13, NextProtos: protocols,
 				Certificates: []tls.Certificate{m.certificate}, ClientCAs: m.authorities, ClientAuth: auth,
 				VerifyConnection: func(state tls.ConnectionState) error {
-					shown, latest := chain{state.PeerCertificates, x509.ExtKeyUsageClientAuth, time.Now()}, s.latest().authorities
-					s.record(hello.Conn, shown, latest)
-					if latest != m.authorities && len(shown.certificates) > 0 { // they have changed during the handshake
-						return shown.verify(latest)
+					presented, latest := chain{state.PeerCertificates, x509.ExtKeyUsageClientAuth, time.Now()}, s.latest().authorities
+					s.record(hello.Conn, presented, latest)
+					if latest != m.authorities && len(presented.certificates) > 0 { // the CAs changed during the handshake
+						return presented.verify(latest)
 					}
 					return nil
 				},
@@ -213,8 +212,8 @@ func (s *Source) Server(anonymous func() bool, protocols ...string) *tls.Config 
 	}
 }
 
-// Client returns the configuration of the next connection of a client. The server's
-// certificate has to name the host that is dialed.
+// Client returns the configuration for one client connection. The server's certificate must match
+// the dialed host.
 func (s *Source) Client() *tls.Config {
 	m := s.latest()
 	c := &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: m.authorities}
@@ -224,16 +223,16 @@ func (s *Source) Client() *tls.Config {
 	return c
 }
 
-// Peer is [Source.Client] for conn, whose server is known by its name, and not by its host: any
-// certificate of the CAs will do. Its names have to be looked at afterwards.
+// Peer is like [Source.Client] but skips host name verification, because peers are identified by
+// node ID. The caller must check the certificate's names after the handshake.
 func (s *Source) Peer(conn net.Conn) *tls.Config {
 	c := s.Client()
-	// The chain is verified below as crypto/tls does, but for the name of the host.
+	// VerifyConnection performs the standard verification, except for the host name.
 	c.InsecureSkipVerify = true
 	c.VerifyConnection = func(state tls.ConnectionState) error {
-		shown := chain{state.PeerCertificates, x509.ExtKeyUsageServerAuth, time.Now()}
-		s.record(conn, shown, c.RootCAs)
-		return shown.verify(c.RootCAs)
+		presented := chain{state.PeerCertificates, x509.ExtKeyUsageServerAuth, time.Now()}
+		s.record(conn, presented, c.RootCAs)
+		return presented.verify(c.RootCAs)
 	}
 	return c
 }

@@ -14,7 +14,7 @@ import (
 
 const (
 	certsDir   = "certs"
-	clientName = "client" // of the certificate for clients
+	clientName = "client" // name of the client certificate
 )
 
 // certificate returns the files of the certificate of a node, or of clients.
@@ -24,13 +24,12 @@ func (p Plan) certificate(name string) tlsfiles.Files {
 	return tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)}
 }
 
-// issueCertificates makes a CA, if there is none, and new certificates for the nodes and for
-// clients.
+// issueCertificates issues node and client certificates, creating a CA if necessary.
 func (p Plan) issueCertificates(now time.Time) error {
 	dir := filepath.Join(p.Dir, certsDir)
 	if _, err := os.Stat(filepath.Join(dir, certs.CAKeyFile)); errors.Is(err, fs.ErrNotExist) {
 		if err := certs.CreateCA(dir, now); err != nil {
-			return fmt.Errorf("make a CA: %w", err)
+			return fmt.Errorf("create CA: %w", err)
 		}
 	}
 	requests := []certs.Request{{Name: clientName}}
@@ -39,7 +38,7 @@ func (p Plan) issueCertificates(now time.Time) error {
 	}
 	for _, r := range requests {
 		if err := certs.Issue(dir, r, now); err != nil {
-			return fmt.Errorf("make the certificate of %s: %w", r.Name, err)
+			return fmt.Errorf("issue certificate for %s: %w", r.Name, err)
 		}
 	}
 	return nil

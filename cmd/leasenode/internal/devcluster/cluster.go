@@ -17,18 +17,18 @@ import (
 )
 
 const (
-	restartTimeout  = 30 * time.Second // until a restarted node is healthy
-	majorityTimeout = 5 * time.Second  // until a restarted node without a majority is reported
-	stopTimeout     = 15 * time.Second // until a node that was asked to stop is killed
-	statusTimeout   = 2 * time.Second
-	statusPause     = 50 * time.Millisecond
+	restartTimeout = 30 * time.Second // until a restarted node is healthy
+	quorumTimeout  = 5 * time.Second  // until a restart reports a missing quorum
+	stopTimeout    = 15 * time.Second // from SIGTERM to SIGKILL
+	statusTimeout  = 2 * time.Second
+	statusInterval = 50 * time.Millisecond
 )
 
 // cluster starts, watches and stops the nodes. Its methods are for one goroutine, except
 // restart and add, which are safe for concurrent use.
 type cluster struct {
 	cfg      Config
-	dir      *dir
+	dir      *clusterDir
 	exe      string
 	nodes    []node
 	current  map[string]*run // the latest run of each node, by id
@@ -38,17 +38,16 @@ type cluster struct {
 	clock    *testClock // nil without --test-clock
 }
 
-// run is one run of a node.
+// run is one process of a node.
 type run struct {
 	*proccluster.Process
 	node node
-	// stopping says that the process was asked to stop, and did not exit on its own.
-	stopping bool
-	logFault bool // its log could not be rotated
+	// stopping is set if the exit was requested.
+	stopping     bool
+	rotateFailed bool // its log could not be rotated
 }
 
-// startRequest asks the goroutine of watch to restart a node, or, without an id, to start one
-// more.
+// startRequest makes watch restart a node, or add one if id is empty.
 type startRequest struct {
 	id    string
 	reply chan<- startReply // buffered
@@ -60,7 +59,7 @@ type startReply struct {
 	err       error
 }
 
-func newCluster(cfg Config, f *dir) (*cluster, error) {
+func newCluster(cfg Config, f *clusterDir) (*cluster, error) {
 	exe, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("find this executable: %w", err)
@@ -68,8 +67,7 @@ func newCluster(cfg Config, f *dir) (*cluster, error) {
 	c := &cluster{
 		cfg: cfg, dir: f, exe: exe, nodes: cfg.Plan.nodes(),
 		current: map[string]*run{},
-		// Between two receives, the process of each node can end, and the one that replaces
-		// it.
+		// A node's process and its replacement can both exit between two receives.
 		ended:    make(chan *run, 2*MaxNodes),
 		requests: make(chan startRequest),
 		logs:     logLimits{bytes: maxLogBytes, interval: logInterval},
@@ -80,8 +78,8 @@ func newCluster(cfg Config, f *dir) (*cluster, error) {
 	return c, nil
 }
 
-// startAll starts all nodes and returns when there is a leader and all are healthy, or have
-// asked to join. A node that ends before that is an error, unless it is no member any more.
+// startAll starts all nodes, and waits until there is a leader and every node is healthy or
+// pending. It fails if a node exits, unless that node was removed from the cluster.
 func (c *cluster) startAll(ctx context.Context) error {
 	dir := c.cfg.Plan.Dir
 	c.cfg.Print("starting %d nodes in %s ...", len(c.nodes), dir)
@@ -97,7 +95,7 @@ func (c *cluster) startAll(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := c.learnClock(ctx); err != nil {
+	if err := c.initClock(ctx); err != nil {
 		return err
 	}
 	ready := Ready{Leader: status.Leader}
@@ -121,22 +119,22 @@ func (c *cluster) start(n node) error {
 	}
 	r := &run{Process: p, node: n}
 	c.current[n.ID] = r
-	go func() { <-p.Done(); c.ended <- r }() // ended has room
+	go func() { <-p.Done(); c.ended <- r }() // buffered
 	return nil
 }
 
 // awaitReady waits until a node reports a leader, and all nodes as healthy.
 func (c *cluster) awaitReady(ctx context.Context) (client.Status, error) {
-	asked, err := c.cfg.Dial(c.endpoints())
+	conn, err := c.cfg.Dial(c.endpoints())
 	if err != nil {
 		return client.Status{}, err
 	}
-	defer func() { _ = asked.Close() }()
+	defer func() { _ = conn.Close() }()
 	for {
-		if err := c.tryInit(ctx, asked); err != nil {
+		if err := c.tryInit(ctx, conn); err != nil {
 			return client.Status{}, err
 		}
-		status, err := askStatus(ctx, asked)
+		status, err := queryStatus(ctx, conn)
 		if err == nil && c.cfg.Plan.initialized && status.Leader != "" && c.allReady(status) {
 			return status, nil
 		}
@@ -148,16 +146,16 @@ func (c *cluster) awaitReady(ctx context.Context) (client.Status, error) {
 				}
 				continue
 			}
-			return client.Status{}, fmt.Errorf("%s exited at once: %s", r, r.ExitReason())
+			return client.Status{}, fmt.Errorf("%s exited during startup: %s", r, r.ExitReason())
 		case <-ctx.Done():
 			return client.Status{}, context.Cause(ctx)
-		case <-time.After(statusPause):
+		case <-time.After(statusInterval):
 		}
 	}
 }
 
-// tryInit makes one attempt to initialize the cluster, unless that was ever done in this directory.
-// It returns an error only if a retry is useless.
+// tryInit attempts to bootstrap the cluster, unless this directory was bootstrapped before. It
+// returns only permanent errors.
 func (c *cluster) tryInit(ctx context.Context, nodes Client) error {
 	if c.cfg.Plan.initialized {
 		return nil
@@ -174,7 +172,7 @@ func (c *cluster) tryInit(ctx context.Context, nodes Client) error {
 	return c.dir.saveLayout(c.cfg.Plan)
 }
 
-func askStatus(ctx context.Context, c Client) (client.Status, error) {
+func queryStatus(ctx context.Context, c Client) (client.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	return c.Status(ctx)
@@ -184,7 +182,7 @@ func (c *cluster) allReady(status client.Status) bool {
 	return !slices.ContainsFunc(c.nodes, func(n node) bool { return !isHealthy(status, n.ID) && !isPending(status, n.ID) })
 }
 
-// watch reports nodes that exit, restarts nodes on request, and bounds their logs, until ctx ends.
+// watch reports exits, serves start requests and rotates logs until ctx is done.
 func (c *cluster) watch(ctx context.Context) {
 	ticker := time.NewTicker(c.logs.interval)
 	defer ticker.Stop()
@@ -201,7 +199,7 @@ func (c *cluster) watch(ctx context.Context) {
 					c.cfg.Print("%v", err)
 				}
 			case !r.stopping:
-				c.cfg.Print("%s exited: %s\n%s", r, r.ExitReason(), c.majorityText(ctx))
+				c.cfg.Print("%s exited: %s\n%s", r, r.ExitReason(), c.quorumText(ctx))
 			}
 		case request := <-c.requests:
 			startNode := func() (*run, error) { return c.replace(request.id) }
@@ -214,7 +212,7 @@ func (c *cluster) watch(ctx context.Context) {
 	}
 }
 
-// forget drops the node of r, which has ended because it is no member any more.
+// forget drops a node that exited because it was removed from the cluster.
 func (c *cluster) forget(r *run) error {
 	id := r.node.ID
 	c.nodes = slices.DeleteFunc(c.nodes, func(n node) bool { return n.ID == id })
@@ -224,10 +222,10 @@ func (c *cluster) forget(r *run) error {
 	return c.dir.save(c.cfg.Plan)
 }
 
-// startNew starts one more node, which asks to join.
+// startNew starts an additional node with --join.
 func (c *cluster) startNew(ctx context.Context) (*run, error) {
 	if len(c.nodes) == MaxNodes {
-		return nil, fmt.Errorf("there are %d nodes, and dev runs no more: remove one first, with \"member remove\"", MaxNodes)
+		return nil, fmt.Errorf(`dev supports at most %d nodes: run "member remove" first`, MaxNodes)
 	}
 	plan := c.cfg.Plan
 	plan.added++
@@ -289,16 +287,16 @@ func (c *cluster) stopAll() error {
 	return err
 }
 
-// stop asks processes to stop, all at once, and returns when they have ended.
+// stop stops processes concurrently and waits for them to exit.
 func stop(runs ...*run) error {
-	faults := make([]error, len(runs))
+	errs := make([]error, len(runs))
 	var stopping sync.WaitGroup
 	for i, r := range runs {
 		r.stopping = true
-		stopping.Go(func() { faults[i] = r.Stop(stopTimeout) })
+		stopping.Go(func() { errs[i] = r.Stop(stopTimeout) })
 	}
 	stopping.Wait()
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 func (c *cluster) endpoints() []string {

@@ -58,7 +58,7 @@ func TestStartReportsNodeThatEnds(t *testing.T) {
 	nodes := []node{script("n1", "exec sleep 60"), script("n2", "echo leasenode: no room; exit 1")}
 	c := &cluster{cfg: configWith(client.Status{}), exe: "/bin/sh", nodes: nodes, current: map[string]*run{}, ended: make(chan *run, 4)}
 	err := c.startAll(t.Context())
-	if err == nil || !strings.Contains(err.Error(), "exited at once: exit status 1; its log says: leasenode: no room") {
+	if err == nil || !strings.Contains(err.Error(), "exited during startup: exit status 1; last logged error: leasenode: no room") {
 		t.Error(err)
 	}
 	if err := c.stopAll(); err != nil {
@@ -75,8 +75,8 @@ func TestStartReportsNodeThatEnds(t *testing.T) {
 // only the one that ended last.
 func TestMajorityText(t *testing.T) {
 	for down, want := range map[string]string{
-		"n2":    "2 of 3 nodes run, the cluster still serves; to restart the rest: leasenode dev restart n2 --data-dir d",
-		"n1 n3": "1 of 3 nodes run, which is not a majority: nothing can be granted; to restart the rest: leasenode dev restart n1 n3 --data-dir d",
+		"n2":    "2 of 3 nodes are running, the cluster is still available; to restart the rest: leasenode dev restart n2 --data-dir d",
+		"n1 n3": "1 of 3 nodes are running, no quorum: no leases are granted; to restart the rest: leasenode dev restart n1 n3 --data-dir d",
 	} {
 		cfg := configWith(client.Status{})
 		cfg.Plan.Dir = "d"
@@ -92,7 +92,7 @@ func TestMajorityText(t *testing.T) {
 				_ = c.current[n.ID].Kill()
 			}
 		}
-		expect(t, down, c.majorityText(t.Context()), want)
+		expect(t, down, c.quorumText(t.Context()), want)
 		if err := c.stopAll(); err != nil {
 			t.Error(err)
 		}
@@ -147,11 +147,11 @@ func TestReadyTellsRoles(t *testing.T) {
 // TestANewNodeIsReadyWhenTheLeaderKnowsIt holds that "member add" can follow "dev add" at once.
 func TestANewNodeIsReadyWhenTheLeaderKnowsIt(t *testing.T) {
 	before := client.Status{Leader: "n1", Members: []client.Member{{ID: "n1", APIAddr: "leader"}, {ID: "n2", APIAddr: "follower"}}}
-	asked := before
-	asked.Pending = []client.Member{{ID: "n3"}}
+	conn := before
+	conn.Pending = []client.Member{{ID: "n3"}}
 	clients := map[string]*fakeClient{
-		"leader":   {[]client.Status{before, before, asked}},
-		"follower": {[]client.Status{asked}},
+		"leader":   {[]client.Status{before, before, conn}},
+		"follower": {[]client.Status{conn}},
 		"new":      {[]client.Status{{}}},
 	}
 	cfg := configWith()

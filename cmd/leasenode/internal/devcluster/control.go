@@ -15,11 +15,11 @@ import (
 	"time"
 )
 
-// controlServer serves [Restart], [Add] and [Advance] on a loopback port. The control file has the address and a
-// random token; only its owner can read it, and who can read it may use the server. A
-// connection carries one request and one reply, both JSON.
+// controlServer serves [Restart], [Add] and [Advance] on a loopback port. Callers authenticate with
+// a random token from the control file, which only its owner can read. Each connection carries one
+// JSON request and response.
 type controlServer struct {
-	dir      *dir
+	dir      *clusterDir
 	cluster  *cluster
 	token    string
 	listener net.Listener
@@ -43,7 +43,7 @@ type controlRequest struct {
 	Await int64      `json:"await,omitempty"`
 }
 
-// Added is a node that was started, and how to reach its cluster.
+// Added describes a newly started node and the endpoints of its cluster.
 type Added struct {
 	ID        string   `json:"id"`
 	PID       int      `json:"pid"`
@@ -64,10 +64,10 @@ const (
 // RestartTimeout is enough for [Restart]: it stops a node, starts it, and waits for it.
 const RestartTimeout = stopTimeout + restartTimeout + 5*time.Second
 
-func openControl(f *dir, c *cluster) (*controlServer, error) {
+func openControl(f *clusterDir, c *cluster) (*controlServer, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return nil, fmt.Errorf("listen for dev restart: %w", err)
+		return nil, fmt.Errorf("open control port: %w", err)
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	s := &controlServer{dir: f, cluster: c, token: rand.Text(), listener: listener, stop: stop}
@@ -80,15 +80,14 @@ func openControl(f *dir, c *cluster) (*controlServer, error) {
 	return s, nil
 }
 
-// close removes the control file, cancels the requests in progress, and returns when their
-// goroutines have ended.
+// close removes the control file, cancels in-flight requests and waits for them.
 func (s *controlServer) close() error {
 	err := os.Remove(filepath.Join(s.dir.dir, controlFile))
 	s.stop()
 	err = errors.Join(err, s.listener.Close())
 	s.serving.Wait()
 	if err != nil {
-		return fmt.Errorf("stop listening for dev restart: %w", err)
+		return fmt.Errorf("close control port: %w", err)
 	}
 	return nil
 }
@@ -97,7 +96,7 @@ func (s *controlServer) acceptLoop(ctx context.Context) {
 	for {
 		conn, err := s.listener.Accept()
 		if err != nil {
-			return // closed; after another error, only restarts are missing
+			return // closed; any other error only disables control requests
 		}
 		s.serving.Go(func() {
 			defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
@@ -114,10 +113,10 @@ func (s *controlServer) serve(ctx context.Context, conn net.Conn) controlReply {
 	}
 	var request controlRequest
 	if err := json.NewDecoder(io.LimitReader(conn, maxControlBytes)).Decode(&request); err != nil {
-		return controlReply{Error: "the request cannot be read: " + err.Error()}
+		return controlReply{Error: "invalid request: " + err.Error()}
 	}
 	if subtle.ConstantTimeCompare([]byte(request.Token), []byte(s.token)) != 1 {
-		return controlReply{Error: "the token is wrong"}
+		return controlReply{Error: "invalid token"}
 	}
 	if request.Move != nil || request.Await != 0 {
 		return s.cluster.moveClock(ctx, request)
@@ -133,57 +132,57 @@ func (s *controlServer) serve(ctx context.Context, conn net.Conn) controlReply {
 	return controlReply{Added: Added{ID: r.run.node.ID, PID: r.run.PID(), Endpoints: r.endpoints}}
 }
 
-// Restart has the [Run] whose folder is dir, in another process, restart a node. It returns
-// the new process id when the node is healthy, and an *[UnavailableError] after timeout.
+// Restart restarts a node of the cluster running in dir. It returns the new process ID once the
+// node is healthy, or an [*UnavailableError] after timeout.
 func Restart(ctx context.Context, dir, id string, timeout time.Duration) (pid int, err error) {
-	reply, err := ask(ctx, dir, controlRequest{Restart: id}, timeout)
+	reply, err := sendControl(ctx, dir, controlRequest{Restart: id}, timeout)
 	return reply.PID, err
 }
 
-// Add has the [Run] whose folder is dir, in another process, start one more node. It returns
-// when the node has asked to join the cluster, and an *[UnavailableError] after timeout.
+// Add starts an additional node for the cluster running in dir, and waits until it is pending. It
+// returns an [*UnavailableError] after timeout.
 func Add(ctx context.Context, dir string, timeout time.Duration) (Added, error) {
-	reply, err := ask(ctx, dir, controlRequest{Add: true}, timeout)
+	reply, err := sendControl(ctx, dir, controlRequest{Add: true}, timeout)
 	return reply.Added, err
 }
 
-// ask sends a request to the running dev.
-func ask(ctx context.Context, dir string, request controlRequest, timeout time.Duration) (controlReply, error) {
-	notRunning := fmt.Errorf(`no "leasenode dev" runs in %s: start it there, or name its folder with --data-dir`, dir)
+// sendControl sends a request to the control server of dir.
+func sendControl(ctx context.Context, dir string, request controlRequest, timeout time.Duration) (controlReply, error) {
+	notRunning := fmt.Errorf(`no "leasenode dev" is running in %s: start it, or set --data-dir`, dir)
 	text, err := os.ReadFile(filepath.Join(dir, controlFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return controlReply{}, notRunning
 	}
 	if err != nil {
-		return controlReply{}, fmt.Errorf("find the running dev: %w", err)
+		return controlReply{}, fmt.Errorf("read control file: %w", err)
 	}
 	var point controlPoint
 	if err := json.Unmarshal(text, &point); err != nil {
-		return controlReply{}, fmt.Errorf("%s in %s is damaged: %w", controlFile, dir, err)
+		return controlReply{}, fmt.Errorf("%s in %s is corrupt: %w", controlFile, dir, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var dialer net.Dialer
 	conn, err := dialer.DialContext(ctx, "tcp", point.Address)
 	if err != nil {
-		return controlReply{}, &UnavailableError{fmt.Errorf("%w (the last one, process %d, does not answer: %w)", notRunning, point.PID, err)}
+		return controlReply{}, &UnavailableError{fmt.Errorf("%w (process %d is not responding: %w)", notRunning, point.PID, err)}
 	}
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	defer func() { _ = conn.Close() }()
 	request.Token = point.Token
 	reply, err := call(conn, request)
 	if err != nil && ctx.Err() != nil {
-		return controlReply{}, &UnavailableError{fmt.Errorf("the dev that runs in %s (process %d) did not answer within %v, and may still do it; see its output", dir, point.PID, timeout)}
+		return controlReply{}, &UnavailableError{fmt.Errorf("dev in %s (process %d) did not respond within %v; the request may still complete, check its output", dir, point.PID, timeout)}
 	}
 	return reply, err
 }
 
 func call(conn net.Conn, request controlRequest) (reply controlReply, err error) {
 	if err := json.NewEncoder(conn).Encode(request); err != nil {
-		return reply, &UnavailableError{fmt.Errorf("call the running dev: %w", err)}
+		return reply, &UnavailableError{fmt.Errorf("send request to dev: %w", err)}
 	}
 	if err := json.NewDecoder(conn).Decode(&reply); err != nil {
-		return reply, &UnavailableError{fmt.Errorf("the running dev did not answer, and may still do it; see its output: %w", err)}
+		return reply, &UnavailableError{fmt.Errorf("dev did not respond; the request may still complete, check its output: %w", err)}
 	}
 	if reply.Error != "" {
 		return reply, errors.New(reply.Error)

@@ -12,7 +12,7 @@ import (
 // TestControlRejects holds that a caller without the token cannot restart a node, and that
 // only its owner can read the file with the token.
 func TestControlRejects(t *testing.T) {
-	f, err := openFolder(Plan{Dir: t.TempDir(), Nodes: 1})
+	f, err := openDir(Plan{Dir: t.TempDir(), Nodes: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -32,11 +32,11 @@ func TestControlRejects(t *testing.T) {
 	}
 	expect(t, "mode", info.Mode().Perm().String(), "-rw-------")
 	for request, want := range map[string]string{
-		`{"token":"guess","restart":"n1"}`:             "the token is wrong",
-		`{"restart":"n1"}`:                             "the token is wrong",
-		"GET / HTTP/1.1\r\n\r\n":                       "the request cannot be read",
-		strings.Repeat(" ", maxControlBytes):           "the request cannot be read",
-		`{"token":"` + server.token + `","restart":7}`: "the request cannot be read",
+		`{"token":"guess","restart":"n1"}`:             "invalid token",
+		`{"restart":"n1"}`:                             "invalid token",
+		"GET / HTTP/1.1\r\n\r\n":                       "invalid request",
+		strings.Repeat(" ", maxControlBytes):           "invalid request",
+		`{"token":"` + server.token + `","restart":7}`: "invalid request",
 	} {
 		if got := send(t, server, request); !strings.HasPrefix(got.Error, want) {
 			t.Errorf("%.40s: %+v", request, got)

@@ -1,11 +1,8 @@
-// Package devcluster runs a cluster of real nodes on this machine, one process per node:
-// it is "leasenode dev" without its flags and tables.
+// Package devcluster implements "leasenode dev": a local cluster with one process per node.
 //
-// [Run] starts the nodes, reports those that exit, and restarts one when [Restart], in
-// another process, asks for it. It stops all nodes before it returns. Should its process be
-// killed, the nodes end too.
+// [Run] starts the nodes, reports their exits, and serves [Restart], [Add] and [Advance] requests
+// from other processes. The nodes stop when Run returns or its process is killed.
 //
-// Messages name flags of "leasenode dev". Start reading at Run; plan.go says which ports,
-// directories and arguments the nodes get, and layout.go which files are in the folder of
-// the cluster.
+// Error messages refer to the flags of "leasenode dev". Start reading at Run. plan.go assigns
+// ports, directories and arguments, and layout.go manages the cluster directory.
 package devcluster

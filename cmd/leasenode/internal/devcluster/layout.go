@@ -14,34 +14,32 @@ import (
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
-// The files in the folder of a cluster, next to the directories of its nodes. The lock is
-// held while Run runs, the layout is written once, and the control file is there while
-// Restart can be called.
+// Files in the cluster directory. Run holds the lock until it returns. The control file exists
+// while the control server is listening.
 const (
 	lockFile    = "dev.lock"
 	layoutFile  = "cluster.json"
 	controlFile = "dev.json"
 )
 
-// dir is the folder of a cluster, locked against a second Run.
-type dir struct {
+// clusterDir is a cluster directory, locked against a second Run.
+type clusterDir struct {
 	dir  string
 	lock *flock.Flock
 }
 
-// layout has the nodes of a cluster. The first two fields cannot change after the founding.
+// layout records the nodes of a cluster. Nodes and PeerPort cannot change after bootstrap.
 type layout struct {
 	Nodes    int `json:"nodes"`
 	PeerPort int `json:"peer_port"`
-	// Added is how many nodes were added since, and Removed has the ids of those that are no
-	// members any more.
+	// Added counts the nodes added since bootstrap. Removed lists the IDs of former members.
 	Added   int      `json:"added,omitempty"`
 	Removed []string `json:"removed,omitempty"`
 	// Initialized prevents a second init after nodes have lost their data.
 	Initialized bool `json:"initialized,omitempty"`
 }
 
-// readLayout returns the layout in a folder, and false if there is none.
+// readLayout reads the layout in dir, if there is one.
 func readLayout(dir string) (l layout, found bool, err error) {
 	path := filepath.Join(dir, layoutFile)
 	text, err := os.ReadFile(path)
@@ -49,27 +47,27 @@ func readLayout(dir string) (l layout, found bool, err error) {
 		return layout{}, false, nil
 	}
 	if err != nil {
-		return layout{}, false, fmt.Errorf("read the layout of the cluster: %w", err)
+		return layout{}, false, fmt.Errorf("read cluster layout: %w", err)
 	}
 	if err := json.Unmarshal(text, &l); err != nil || l.Nodes+l.Added-len(l.Removed) > MaxNodes {
-		return layout{}, false, fmt.Errorf("%s is damaged: %w", path, err)
+		return layout{}, false, fmt.Errorf("%s is corrupt: %w", path, err)
 	}
 	return l, true, nil
 }
 
-// openFolder creates and locks the folder of plan. It refuses a folder that is in use, or
-// has a cluster of another layout.
-func openFolder(plan Plan) (*dir, error) {
+// openDir creates and locks the cluster directory. It fails if the directory is in use or has a
+// different layout.
+func openDir(plan Plan) (*clusterDir, error) {
 	if err := os.MkdirAll(plan.Dir, 0o755); err != nil {
 		return nil, fmt.Errorf("cannot use --data-dir %s: %w", plan.Dir, err)
 	}
-	f := &dir{dir: plan.Dir, lock: flock.New(filepath.Join(plan.Dir, lockFile))}
+	f := &clusterDir{dir: plan.Dir, lock: flock.New(filepath.Join(plan.Dir, lockFile))}
 	locked, err := f.lock.TryLock()
 	if err != nil {
 		return nil, fmt.Errorf("cannot use --data-dir %s: %w", plan.Dir, err)
 	}
 	if !locked {
-		return nil, fmt.Errorf(`another "leasenode dev" runs in %s: stop it first, or choose another --data-dir`, plan.Dir)
+		return nil, fmt.Errorf(`another "leasenode dev" is running in %s: stop it first, or choose another --data-dir`, plan.Dir)
 	}
 	if err := f.checkLayout(plan); err != nil {
 		return nil, errors.Join(err, f.close())
@@ -77,23 +75,23 @@ func openFolder(plan Plan) (*dir, error) {
 	return f, nil
 }
 
-func (f *dir) checkLayout(plan Plan) error {
-	founded, found, err := readLayout(f.dir)
+func (f *clusterDir) checkLayout(plan Plan) error {
+	saved, found, err := readLayout(f.dir)
 	if err != nil || !found {
 		return err
 	}
 	switch {
-	case founded.Nodes != plan.Nodes:
-		return invalidf("%s holds a cluster of %d: run it with --nodes %d, or choose another --data-dir for one of %d", f.dir, founded.Nodes, founded.Nodes, plan.Nodes)
-	case founded.PeerPort != plan.PeerPort:
-		return invalidf("%s holds a cluster whose nodes know each other from --peer-port %d: run it with that, or choose another --data-dir", f.dir, founded.PeerPort)
+	case saved.Nodes != plan.Nodes:
+		return invalidf("%s contains a %d-node cluster: use --nodes %d, or another --data-dir for a %d-node cluster", f.dir, saved.Nodes, saved.Nodes, plan.Nodes)
+	case saved.PeerPort != plan.PeerPort:
+		return invalidf("%s contains a cluster created with --peer-port %d: use that port or another --data-dir", f.dir, saved.PeerPort)
 	default:
 		return nil
 	}
 }
 
-// save writes the layout of plan, and makes the certificates of its nodes.
-func (f *dir) save(plan Plan) error {
+// save writes the layout and issues any certificates.
+func (f *clusterDir) save(plan Plan) error {
 	if plan.TLS {
 		if err := plan.issueCertificates(time.Now()); err != nil {
 			return err
@@ -102,12 +100,12 @@ func (f *dir) save(plan Plan) error {
 	return f.saveLayout(plan)
 }
 
-func (f *dir) saveLayout(plan Plan) error {
+func (f *clusterDir) saveLayout(plan Plan) error {
 	return f.write(layoutFile, layout{Nodes: plan.Nodes, PeerPort: plan.PeerPort, Added: plan.added, Removed: plan.removed, Initialized: plan.initialized})
 }
 
 // write replaces a file atomically. Only its owner can read it.
-func (f *dir) write(name string, v any) error {
+func (f *clusterDir) write(name string, v any) error {
 	text, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", name, err)
@@ -118,7 +116,7 @@ func (f *dir) write(name string, v any) error {
 	return nil
 }
 
-func (f *dir) close() error {
+func (f *clusterDir) close() error {
 	if err := f.lock.Unlock(); err != nil {
 		return fmt.Errorf("unlock %s: %w", f.dir, err)
 	}

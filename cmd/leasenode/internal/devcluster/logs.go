@@ -3,26 +3,25 @@ package devcluster
 import "time"
 
 const (
-	// maxLogBytes is the size at which the log of a node becomes its second log, and
-	// logInterval how often that is checked.
+	// maxLogBytes is the size at which a node's log is rotated, checked every logInterval.
 	maxLogBytes = 16 << 20
 	logInterval = 5 * time.Second
 )
 
-// logLimits bound the logs of the nodes.
+// logLimits configures log rotation.
 type logLimits struct {
 	bytes    int64 // for each of the two files of a node
 	interval time.Duration
 }
 
-// rotateLogs bounds the logs of the nodes that run. It reports a fault, and tries no further.
+// rotateLogs rotates the logs of running nodes. After a failure, it skips that process.
 func (c *cluster) rotateLogs() {
 	for _, r := range c.current {
-		if !r.Running() || r.logFault {
+		if !r.Running() || r.rotateFailed {
 			continue
 		}
 		if err := r.RotateLog(c.logs.bytes); err != nil {
-			r.logFault = true
+			r.rotateFailed = true
 			c.cfg.Print("%v; the log grows until %s is restarted", err, r.node.ID)
 		}
 	}

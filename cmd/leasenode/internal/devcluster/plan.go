@@ -18,7 +18,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// MaxNodes is the largest number of nodes at the same time.
+// MaxNodes is the maximum cluster size.
 const MaxNodes = 9
 
 // NodeCommand is the command that runs a node with a test clock. It has the flags of "serve".
@@ -28,36 +28,35 @@ const NodeCommand = "dev-node"
 type Plan struct {
 	// Nodes is odd, and at most MaxNodes.
 	Nodes int
-	// Dir has a directory for each node.
+	// Dir contains one directory per node.
 	Dir string
-	// APIPort, PeerPort and HTTPPort are the ports of the first node. The k-th node has the
-	// k-th port from there. Without an HTTPPort, nodes do not serve HTTP. If APIPort or PeerPort
-	// is 0, Run chooses free ports.
+	// APIPort, PeerPort and HTTPPort are the first of consecutive ports, one per node. Zero selects
+	// free ports for APIPort and PeerPort, and disables HTTPPort.
 	APIPort, PeerPort, HTTPPort int
-	// WebPort is the same for the HTTP interface of clients, 0 for none. With WebPortMoves, Run
-	// takes other ports if these are in use or APIPort is 0.
-	WebPort      int
-	WebPortMoves bool
-	// MaxKeys, LogLevel and LogStore are flags of "leasenode serve". An empty LogStore keeps
-	// the log as it is.
+	// WebPort is the first port of the HTTP API and web UI; zero disables them. With AutoWebPort,
+	// Run picks other ports if these are in use or APIPort is zero.
+	WebPort     int
+	AutoWebPort bool
+	// MaxKeys, LogLevel and LogStore are passed to "leasenode serve". An empty LogStore selects the
+	// existing store.
 	MaxKeys            uint64
 	LogLevel, LogStore string
-	// OTLPEndpoint is where nodes send traces to; empty for nowhere.
+	// OTLPEndpoint is the trace collector. Empty disables tracing.
 	OTLPEndpoint string
-	// TLS has nodes and clients show certificates. Run makes them: see [Plan.ClientTLS].
+	// TLS enables mutual TLS with generated certificates. See [Plan.ClientTLS].
 	TLS bool
-	// TestClock gives the nodes a cluster clock that stands still until [Advance]. They run
-	// NodeCommand in place of "serve", which cannot have such a clock.
+	// TestClock pauses the cluster clock between calls to [Advance]. Nodes then run NodeCommand
+	// instead of "serve".
 	TestClock bool
 
-	// added and removed are what has changed since the founding: see layout.
+	// added and removed are the membership changes since bootstrap. See layout.
 	added   int
 	removed []string
 	// initialized is set once the cluster in Dir has been created.
 	initialized bool
 }
 
-// PlanError says that the flags of "leasenode dev" have to be others.
+// PlanError reports invalid flags for "leasenode dev".
 type PlanError struct{ problem string }
 
 func (e *PlanError) Error() string { return e.problem }
@@ -71,19 +70,19 @@ func invalidf(format string, args ...any) error {
 
 func (p Plan) validate() error {
 	if p.Nodes < 1 || p.Nodes > MaxNodes || p.Nodes%2 == 0 {
-		return invalidf("--nodes is %d: it must be 1, 3, 5, 7 or 9, since an even number survives no more than the odd one below it", p.Nodes)
+		return invalidf("invalid --nodes %d: must be 1, 3, 5, 7 or 9 (an even size adds no fault tolerance)", p.Nodes)
 	}
 	if p.Dir == "" {
-		return invalidf("--data-dir is empty: name a folder")
+		return invalidf("--data-dir must not be empty")
 	}
 	usedBy := map[int]string{}
 	for _, r := range p.portRanges() {
 		for port := r.first; port < r.first+p.ports(); port++ {
 			if port < 1 || port > 65535 {
-				return invalidf("--%s is %d: %d nodes need ports up to %d, and they must be 1 to 65535", r.flag, r.first, p.ports(), r.first+p.ports()-1)
+				return invalidf("invalid --%s %d: %d nodes need ports up to %d, and ports must be 1 to 65535", r.flag, r.first, p.ports(), r.first+p.ports()-1)
 			}
 			if other := usedBy[port]; other != "" {
-				return invalidf("--%s and --%s both come to port %d: set them at least %d apart", other, r.flag, port, p.ports())
+				return invalidf("--%s and --%s overlap at port %d: set them at least %d apart", other, r.flag, port, p.ports())
 			}
 			usedBy[port] = r.flag
 		}
@@ -91,7 +90,7 @@ func (p Plan) validate() error {
 	return nil
 }
 
-// ports returns how many ports a range has: one for each node that there ever was.
+// ports returns the size of each port range: one per node, including removed nodes.
 func (p Plan) ports() int { return p.Nodes + p.added }
 
 type portRange struct {
@@ -110,7 +109,7 @@ func (p Plan) portRanges() []portRange {
 	return ranges
 }
 
-// checkPorts returns an error if a port is in use, with flags that avoid all such ports.
+// checkPorts fails if a port is in use, and suggests flags that avoid the conflict.
 func (p Plan) checkPorts(ctx context.Context) error {
 	var fault error
 	var flags []string
@@ -125,7 +124,7 @@ func (p Plan) checkPorts(ctx context.Context) error {
 		}
 		flags = append(flags, "--"+r.flag, other.movePorts(ctx, r.flag))
 		if _, err := os.Stat(filepath.Join(p.Dir, layoutFile)); err == nil && r.flag == "peer-port" {
-			// The nodes of a founded cluster cannot change their peer ports.
+			// Peer ports cannot change after bootstrap.
 			flags = append(flags, "--data-dir", quote.ShellWord(p.Dir+"-2"))
 		}
 	}
@@ -138,10 +137,10 @@ func (p Plan) checkPorts(ctx context.Context) error {
 
 // choosePorts replaces ports that are 0 with ports of block.
 func (p *Plan) choosePorts(block *portblock.Block) error {
-	const rangeSize = 4 * MaxNodes // leaves room for nodes that are added later
+	const rangeSize = 4 * MaxNodes // allows for nodes added later
 	ranges := []*int{&p.PeerPort, &p.APIPort}
-	if p.APIPort == 0 && p.WebPortMoves {
-		p.WebPort, p.WebPortMoves = 0, false
+	if p.APIPort == 0 && p.AutoWebPort {
+		p.WebPort, p.AutoWebPort = 0, false
 		ranges = append(ranges, &p.WebPort)
 	}
 	for _, port := range ranges {
@@ -155,10 +154,10 @@ func (p *Plan) choosePorts(block *portblock.Block) error {
 	return nil
 }
 
-// placeWeb moves the ports of the HTTP interface if they may move, and are in use or in the way of
-// others. Nobody has chosen them, so a second cluster must not fail for them.
-func (p *Plan) placeWeb(ctx context.Context) {
-	if p.WebPort == 0 || !p.WebPortMoves {
+// chooseWebPorts moves the default web ports if they conflict, so that a second cluster does not
+// fail on ports that the user never chose.
+func (p *Plan) chooseWebPorts(ctx context.Context) {
+	if p.WebPort == 0 || !p.AutoWebPort {
 		return
 	}
 	if _, err := p.busyPort(ctx, p.WebPort); err != nil || p.validate() != nil {
@@ -176,7 +175,7 @@ func (p Plan) busyPort(ctx context.Context, first int) (int, error) {
 	return 0, nil
 }
 
-// listenable returns an error if nobody could listen on port now.
+// listenable returns an error if port cannot be bound.
 func listenable(ctx context.Context, port int) error {
 	var config net.ListenConfig
 	listener, err := config.Listen(ctx, "tcp", portblock.Addr(port))
@@ -263,5 +262,5 @@ func (p Plan) ClientTLS() tlsfiles.Files { return p.certificate(clientName) }
 // node is a node of a plan.
 type node struct {
 	proccluster.Node
-	args []string // of its process
+	args []string // command-line arguments
 }

@@ -45,8 +45,8 @@ func TestSuggestedPorts(t *testing.T) {
 // TestWebPortsMove holds that ports of the HTTP interface that nobody has chosen give way to others.
 func TestWebPortsMove(t *testing.T) {
 	first := porttest.Row(t, 12)
-	plan := Plan{Nodes: 3, Dir: t.TempDir(), APIPort: first, PeerPort: first + 3, WebPort: first + 6, WebPortMoves: true}
-	if plan.placeWeb(t.Context()); plan.WebPort != first+6 {
+	plan := Plan{Nodes: 3, Dir: t.TempDir(), APIPort: first, PeerPort: first + 3, WebPort: first + 6, AutoWebPort: true}
+	if plan.chooseWebPorts(t.Context()); plan.WebPort != first+6 {
 		t.Errorf("free ports have moved to %d", plan.WebPort)
 	}
 	taken, err := net.Listen("tcp", portblock.Addr(first+7))
@@ -57,12 +57,12 @@ func TestWebPortsMove(t *testing.T) {
 	for name, port := range map[string]int{"in use": first + 6, "those of clients": first + 1} {
 		moved := plan
 		moved.WebPort = port
-		if moved.placeWeb(t.Context()); moved.WebPort == port || moved.validate() != nil {
+		if moved.chooseWebPorts(t.Context()); moved.WebPort == port || moved.validate() != nil {
 			t.Errorf("ports that are %s: %d, %v", name, moved.WebPort, moved.validate())
 		}
 		chosen := plan
-		chosen.WebPort, chosen.WebPortMoves = port, false
-		if chosen.placeWeb(t.Context()); chosen.WebPort != port {
+		chosen.WebPort, chosen.AutoWebPort = port, false
+		if chosen.chooseWebPorts(t.Context()); chosen.WebPort != port {
 			t.Errorf("chosen ports that are %s have moved to %d", name, chosen.WebPort)
 		}
 	}
@@ -70,7 +70,7 @@ func TestWebPortsMove(t *testing.T) {
 
 func TestPortZeroMovesOnlyTheDefaultWebPort(t *testing.T) {
 	for _, isDefault := range []bool{true, false} {
-		plan := Plan{Nodes: MaxNodes, Dir: "data", WebPort: 7401, WebPortMoves: isDefault}
+		plan := Plan{Nodes: MaxNodes, Dir: "data", WebPort: 7401, AutoWebPort: isDefault}
 		if err := plan.choosePorts(porttest.Claim(t)); err != nil {
 			t.Fatal(err)
 		}

@@ -10,10 +10,10 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 )
 
-// restart has the goroutine of watch restart a node, and waits until the node is healthy.
+// restart restarts a node and waits until it is healthy.
 func (c *cluster) restart(ctx context.Context, id string) (startReply, error) {
 	if id == "" {
-		return startReply{}, errors.New("no node is named")
+		return startReply{}, errors.New("missing node ID")
 	}
 	reply, err := c.request(ctx, id)
 	if err != nil {
@@ -22,7 +22,7 @@ func (c *cluster) restart(ctx context.Context, id string) (startReply, error) {
 	return reply, c.awaitReadyNode(ctx, reply)
 }
 
-// add has the goroutine of watch start one more node, and waits until it has asked to join.
+// add starts an additional node and waits until it is pending.
 func (c *cluster) add(ctx context.Context) (startReply, error) {
 	reply, err := c.request(ctx, "")
 	if err != nil {
@@ -46,11 +46,11 @@ func (c *cluster) request(ctx context.Context, id string) (startReply, error) {
 	}
 }
 
-// awaitReadyNode waits until the node that was started is healthy, or asks to join and is no
-// member. It gives up early if too many other nodes are down.
+// awaitReadyNode waits until the started node is healthy or pending. It fails early without a
+// quorum.
 func (c *cluster) awaitReadyNode(ctx context.Context, started startReply) error {
 	r := started.run
-	ctx, cancel := context.WithTimeoutCause(ctx, restartTimeout, fmt.Errorf("%s runs, but is not healthy after %v; see %s", r, restartTimeout, r.node.Log))
+	ctx, cancel := context.WithTimeoutCause(ctx, restartTimeout, fmt.Errorf("%s is running but not healthy after %v; see %s", r, restartTimeout, r.node.Log))
 	defer cancel()
 	own, err := c.cfg.Dial([]string{r.node.APIAddr})
 	if err != nil {
@@ -62,36 +62,36 @@ func (c *cluster) awaitReadyNode(ctx context.Context, started startReply) error 
 		return err
 	}
 	defer func() { _ = all.Close() }()
-	hadMajority := time.Now() // or it was not known
+	hadQuorum := time.Now() // an unknown state counts as a quorum
 	for {
-		status, err := askStatus(ctx, own)
+		status, err := queryStatus(ctx, own)
 		if err == nil && isHealthy(status, r.node.ID) {
 			return nil
 		}
 		if err != nil { // it may not be a member
-			if seen, err := askStatus(ctx, all); err == nil && isPending(seen, r.node.ID) && c.leaderKnows(ctx, seen, r.node.ID) {
+			if seen, err := queryStatus(ctx, all); err == nil && isPending(seen, r.node.ID) && c.leaderKnows(ctx, seen, r.node.ID) {
 				return c.checkPending(r, seen)
 			}
 		}
 		voters, down := votersDown(status)
 		if err != nil || len(down) < (voters+1)/2 {
-			hadMajority = time.Now()
+			hadQuorum = time.Now()
 		}
-		if time.Since(hadMajority) > majorityTimeout {
-			return c.noMajority(r, voters, down)
+		if time.Since(hadQuorum) > quorumTimeout {
+			return c.noQuorum(r, voters, down)
 		}
 		select {
 		case <-r.Done():
-			return fmt.Errorf("%s exited at once: %s", r, r.ExitReason())
+			return fmt.Errorf("%s exited during startup: %s", r, r.ExitReason())
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-time.After(statusPause):
+		case <-time.After(statusInterval):
 		}
 	}
 }
 
-// leaderKnows reports whether the leader in status, if it has one that answers, knows that id asks
-// to join. Until then it cannot add that node, whatever a follower knows.
+// leaderKnows reports whether the leader lists id as pending, which "member add" requires. It
+// returns true if status has no reachable leader.
 func (c *cluster) leaderKnows(ctx context.Context, status client.Status, id string) bool {
 	i := slices.IndexFunc(status.Members, func(m client.Member) bool { return m.ID == status.Leader && m.APIAddr != "" })
 	if i < 0 {
@@ -102,24 +102,23 @@ func (c *cluster) leaderKnows(ctx context.Context, status client.Status, id stri
 		return false
 	}
 	defer func() { _ = leader.Close() }()
-	status, err = askStatus(ctx, leader)
+	status, err = queryStatus(ctx, leader)
 	return err == nil && isPending(status, id)
 }
 
-// checkPending returns an error if the pending node of r has the name of a member: its data
-// was deleted.
+// checkPending fails if a pending node has the ID of a member, which means that it lost its data.
 func (c *cluster) checkPending(r *run, status client.Status) error {
 	if !slices.ContainsFunc(status.Members, func(m client.Member) bool { return m.ID == r.node.ID }) {
 		return nil
 	}
-	return fmt.Errorf("%s runs, but has lost its data, so it is not the member %s: to let it in, %s",
+	return fmt.Errorf("%s is running but has lost its data; to replace member %s, run: %s",
 		r, r.node.ID, c.cfg.CommandLine("member", "replace", r.node.ID))
 }
 
-// noMajority is the error for a node that runs without a majority.
-func (c *cluster) noMajority(r *run, voters int, down []string) error {
+// noQuorum returns the error for a node that started without a quorum.
+func (c *cluster) noQuorum(r *run, voters int, down []string) error {
 	words := append([]string{"dev", "restart", r.node.ID}, down...)
-	return fmt.Errorf("%s runs, but only %d of %d nodes do, which is not a majority: nothing can be granted; restart others too: %s",
+	return fmt.Errorf("%s started, but only %d of %d nodes are running, no quorum; restart the others too: %s",
 		r, voters-len(down), voters, c.cfg.CommandLine(append(words, "--data-dir", c.cfg.Plan.Dir)...))
 }
 
@@ -130,7 +129,7 @@ func isPending(status client.Status, id string) bool {
 // roleOf returns the role of a node that is a member or pending.
 func roleOf(status client.Status, id string) string {
 	for _, m := range status.Members {
-		if m.ID == id && (m.Healthy || !isPending(status, id)) { // else it is to replace that member
+		if m.ID == id && (m.Healthy || !isPending(status, id)) { // otherwise it is that member's replacement
 			return m.Role
 		}
 	}
@@ -141,14 +140,14 @@ func isHealthy(status client.Status, id string) bool {
 	return slices.ContainsFunc(status.Members, func(m client.Member) bool { return m.ID == id && m.Healthy })
 }
 
-// votersDown returns how many members vote, and the ids of those that did not answer.
+// votersDown returns the number of voters and the IDs of the unreachable ones.
 func votersDown(status client.Status) (voters int, down []string) {
 	for _, m := range status.Members {
 		if m.Role == "learner" {
 			continue
 		}
 		voters++
-		if !m.Healthy && m.APIAddr == "" { // only those that answer have an address
+		if !m.Healthy && m.APIAddr == "" { // only reachable members have an address
 			down = append(down, m.ID)
 		}
 	}

@@ -13,27 +13,26 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Config is what [Run] runs, and how it reaches the cluster and the user.
+// Config configures [Run].
 type Config struct {
 	Plan Plan
 	// StartTimeout is how long the nodes may take to become healthy.
 	StartTimeout time.Duration
-	// Env is the environment of the nodes, which do not get the variables that stand for
-	// flags.
+	// Env is the environment of the nodes. LEASENODE_ variables are removed.
 	Env []string
 	// Dial returns a client of the nodes at endpoints.
 	Dial func(endpoints []string) (Client, error)
-	// OnReady is called once, when the cluster serves. An error from it ends Run.
+	// OnReady is called once when the cluster is ready. An error stops Run.
 	OnReady func(Ready) error
-	// Print shows the user what happens to the nodes.
+	// Print reports node events to the user.
 	Print func(format string, args ...any)
-	// CommandLine returns a command of this program as the user can type it.
+	// CommandLine formats a leasenode command for the user to run.
 	CommandLine func(words ...string) string
-	// RemovedCode is the exit code of a node that is no member of its cluster any more.
+	// RemovedCode is the exit code of a node that was removed from its cluster.
 	RemovedCode int
 }
 
-// Client initializes the cluster, and asks nodes how it is, and what time it is there.
+// Client bootstraps the cluster and reads its status and clock.
 type Client interface {
 	Init(ctx context.Context, epochFloor uint64) (lease.InitResult, error)
 	Status(ctx context.Context) (client.Status, error)
@@ -41,7 +40,7 @@ type Client interface {
 	Close() error
 }
 
-// Ready describes a cluster that serves.
+// Ready describes a running cluster.
 type Ready struct {
 	Leader string
 	Nodes  []RunningNode
@@ -51,12 +50,12 @@ type Ready struct {
 type RunningNode struct {
 	proccluster.Node
 	PID int
-	// Role is leader, follower or learner, or pending: the node asks to join.
+	// Role is leader, follower, learner or pending.
 	Role string
 }
 
-// UnavailableError says that nodes, or the running dev, did not do in time what they were
-// asked. Its text says what to do.
+// UnavailableError reports that the nodes or the control server did not respond in time. Its
+// message includes advice.
 type UnavailableError struct{ err error }
 
 func (e *UnavailableError) Error() string { return e.err.Error() }
@@ -65,14 +64,14 @@ func (e *UnavailableError) Unwrap() error { return e.err }
 // Code implements the interface of [lease.CodeOf].
 func (e *UnavailableError) Code() lease.Code { return lease.CodeUnavailable }
 
-// Run runs a cluster until ctx ends, which is no error. A *[PlanError] says that the plan
-// cannot be run, and an *[UnavailableError] that the nodes did not become healthy.
+// Run runs a cluster until ctx is done, which is not an error. It returns a [*PlanError] for an
+// invalid plan, and an [*UnavailableError] if the nodes do not become healthy.
 func Run(ctx context.Context, cfg Config) (err error) {
 	plan := cfg.Plan
-	if founded, _, err := readLayout(plan.Dir); err == nil { // openFolder reports an error
-		plan.added, plan.removed, plan.initialized = founded.Added, founded.Removed, founded.Initialized
+	if saved, _, err := readLayout(plan.Dir); err == nil { // openDir reports the error
+		plan.added, plan.removed, plan.initialized = saved.Added, saved.Removed, saved.Initialized
 		if plan.PeerPort == 0 {
-			plan.PeerPort = founded.PeerPort
+			plan.PeerPort = saved.PeerPort
 		}
 	}
 	if plan.APIPort == 0 || plan.PeerPort == 0 {
@@ -85,16 +84,16 @@ func Run(ctx context.Context, cfg Config) (err error) {
 			return err
 		}
 	}
-	plan.placeWeb(ctx)
+	plan.chooseWebPorts(ctx)
 	if err := plan.validate(); err != nil {
 		return err
 	}
-	// If there is no folder, no dev uses these ports: do not create one in vain.
+	// Do not create a directory only to fail. If it exists, prefer the error that it is locked.
 	busy := plan.checkPorts(ctx)
 	if _, missing := os.Stat(plan.Dir); busy != nil && errors.Is(missing, fs.ErrNotExist) {
 		return busy
 	}
-	f, err := openFolder(plan)
+	f, err := openDir(plan)
 	if err != nil {
 		return err
 	}

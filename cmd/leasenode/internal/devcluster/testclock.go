@@ -17,28 +17,26 @@ import (
 )
 
 const (
-	// MaxAdvance is how far the test clock can be moved at once.
+	// MaxAdvance is the largest single step of the test clock.
 	MaxAdvance = 366 * 24 * time.Hour
 	// advanceTimeout is how long nodes may take to move the clock.
 	advanceTimeout = 30 * time.Second
-	// lagTimeout is how long an advance waits for the other nodes when the first has the time.
+	// lagTimeout is how long to wait for the other nodes after the first has advanced.
 	lagTimeout = 500 * time.Millisecond
-	// lastInstant is in the year 2100, and well below what the log can have.
+	// lastInstant is in the year 2100, well within the range of the log format.
 	lastInstant = lease.Instant(4_102_444_800 * time.Second)
 )
 
-// testClock moves the cluster clock of nodes that have a test clock. It tells each node the target
-// over a pipe to its standard input, which no other process has, and the node answers on its
-// standard output when it has applied that time: see [ServeClock]. Its methods are safe for
+// testClock drives the nodes' test clocks. It writes the target time to each node's standard input,
+// and the node acknowledges it on standard output once applied; see [ServeClock]. It is safe for
 // concurrent use.
 type testClock struct {
 	serving sync.WaitGroup // followLoop of each node
 
 	mu sync.Mutex
-	// target is what the clock is moved to: where it is, unless an advance is not done yet. It
-	// never goes back.
+	// target is the latest requested time. It never decreases.
 	target lease.Instant
-	nodes  map[*clockedNode]struct{} // those that run and can be asked
+	nodes  map[*clockedNode]struct{} // running nodes that accept targets
 	// changed is closed, and replaced, when target or a node changes.
 	changed chan struct{}
 }
@@ -75,14 +73,14 @@ func (t *testClock) start(command proccluster.Command) (*proccluster.Process, er
 	return p, nil
 }
 
-// followLoop tells a node each new target, until its process has ended.
+// followLoop sends each new target to a node until its process exits.
 func (t *testClock) followLoop(p *proccluster.Process, in io.Writer, results *bufio.Scanner) {
 	n := &clockedNode{}
 	defer t.update(func() { delete(t.nodes, n) })
-	for results.Scan() { // the first line says that the node can be asked
+	for results.Scan() { // the first line signals readiness
 		ms, err := strconv.ParseInt(results.Text(), 10, 64)
 		if err != nil {
-			return // it is about to end
+			return // the node is exiting
 		}
 		t.update(func() {
 			t.nodes[n] = struct{}{}
@@ -98,7 +96,7 @@ func (t *testClock) followLoop(p *proccluster.Process, in io.Writer, results *bu
 	}
 }
 
-// next waits for a target that n has not reached, and returns false if the process ends before.
+// next waits for a target that n has not reached. It returns false if the process exits first.
 func (t *testClock) next(p *proccluster.Process, n *clockedNode) (lease.Instant, bool) {
 	for {
 		t.mu.Lock()
@@ -115,7 +113,7 @@ func (t *testClock) next(p *proccluster.Process, n *clockedNode) (lease.Instant,
 	}
 }
 
-// update makes a change, and wakes those that wait for one.
+// update applies change under the lock and wakes all waiters.
 func (t *testClock) update(change func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -129,7 +127,7 @@ func (t *testClock) advance(to lease.Instant) (target lease.Instant, err error) 
 	t.update(func() {
 		target = max(t.target, to)
 		if t.target != 0 && target > t.target.Add(MaxAdvance) || target > lastInstant {
-			err = fmt.Errorf("the clock is at %d ms and cannot be moved to %d ms: at most by %v at once, and not beyond the year 2100", t.target.Millis(), target.Millis(), MaxAdvance)
+			err = fmt.Errorf("cannot advance the clock from %d ms to %d ms: the limits are %v per step and the year 2100", t.target.Millis(), target.Millis(), MaxAdvance)
 			return
 		}
 		t.target = target
@@ -137,8 +135,8 @@ func (t *testClock) advance(to lease.Instant) (target lease.Instant, err error) 
 	return target, err
 }
 
-// await returns nil when decisions are made at an instant or later. The other nodes get a moment to
-// apply it, too, for reads and watches that are served by them; one that is stopped is not awaited.
+// await waits until a node has applied the given time. The others get lagTimeout to follow, so that
+// their reads and watches observe it too.
 func (t *testClock) await(ctx context.Context, to lease.Instant) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, advanceTimeout, fmt.Errorf("no node has applied it within %v", advanceTimeout))
 	defer cancel()
@@ -174,9 +172,8 @@ func (t *testClock) reached(to lease.Instant) (some, all bool, changed <-chan st
 	return some, all, t.changed
 }
 
-// ServeClock is a node's side of the test clock. It reads instants from in, one a line, in ms. It
-// calls advance with each, and writes it to out when advance has returned. It returns when in ends
-// or advance fails.
+// ServeClock is the node's side of the test clock. It reads one instant in ms per line, calls
+// advance, and echoes the instant to out. It returns at EOF or when advance fails.
 func ServeClock(ctx context.Context, in io.Reader, out io.Writer, advance func(context.Context, lease.Instant) error) error {
 	if _, err := fmt.Fprintln(out, 0); err != nil {
 		return fmt.Errorf("test clock: %w", err)
@@ -194,5 +191,5 @@ func ServeClock(ctx context.Context, in io.Reader, out io.Writer, advance func(c
 			return fmt.Errorf("test clock: %w", err)
 		}
 	}
-	return nil // the dev that started this node is gone, and the node ends
+	return nil // the parent has exited
 }

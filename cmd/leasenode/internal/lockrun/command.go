@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Exit codes as shells have them.
+// Exit codes, following shell conventions.
 const (
 	ExitNotExecutable = 126 // the command cannot be executed
 	ExitNotFound      = 127 // the command does not exist
@@ -22,18 +22,18 @@ type Command struct {
 	Stdin     io.Reader
 	Stdout    io.Writer
 	Stderr    io.Writer
-	// Margin is how long before the end of the lease the command is asked to stop, as in
-	// the configuration of the lease's holder. Grace is how much of that it has to exit.
-	// The rest is for killing it, and for clocks that run at different rates.
+	// Margin is how long before expiry the command gets SIGTERM, and must match the holder's
+	// margin. Grace is how long it then has to exit. The remainder allows for SIGKILL and clock
+	// drift.
 	Margin, Grace time.Duration
-	// Name is how this program was started. The guard gets it as its name.
+	// Name is argv[0] for the guard process.
 	Name string
-	// Print shows the user what goes wrong. It must not block.
+	// Print reports problems to the user. It must not block.
 	Print func(format string, args ...any)
 }
 
-// ExitError says with which code lock has to exit. Without an Err there is nothing to
-// report: the command has exited with that code.
+// ExitError carries the exit code for lock. If Err is nil, it is the command's own exit code and
+// there is nothing to print.
 type ExitError struct {
 	Code int
 	Err  error
@@ -48,7 +48,7 @@ func (e *ExitError) Error() string {
 
 func (e *ExitError) Unwrap() error { return e.Err }
 
-// StoppedError says that the command was stopped because its lease was no longer held.
+// StoppedError reports that the command was stopped because its lease was no longer held.
 type StoppedError struct {
 	command string
 	fence   *lease.FencedError
@@ -56,7 +56,7 @@ type StoppedError struct {
 
 func (e *StoppedError) Error() string {
 	f := e.fence
-	return fmt.Sprintf("%s was ended, because the lease of %q at epoch %d is no longer held (%s)", e.command, f.Key, f.Epoch, f.Detail())
+	return fmt.Sprintf("%s was terminated because the lease on %q at epoch %d is no longer held (%s)", e.command, f.Key, f.Epoch, f.Detail())
 }
 
 func (e *StoppedError) Unwrap() error { return e.fence }

@@ -2,27 +2,27 @@ package lockrun
 
 import "time"
 
-// deadline decides when the guard stops and kills the command, without doing it. It knows
-// from lock's answers how long the lease is held, and counts each answer from its question:
-// a late or missing answer stops the command early, never late.
+// deadline is the pure state machine that decides when the guard stops and kills the command. The
+// guard polls lock for the remaining lease time, and counts each response from when the poll was
+// sent. A late or missing response therefore stops the command early, never late.
 //
 // Times are readings of the guard's clock.
 type deadline struct {
 	grace time.Duration // from heldUntil to the kill
 
-	askedAt time.Duration // time of the latest question
-	asking  bool          // the latest question has no answer
-	known   bool          // there was an answer
-	// heldUntil is how long the lease is known to be held. Invariant: it is at most the time
-	// of an answered question plus the answer.
+	polledAt time.Duration // time of the last poll
+	polling  bool          // a poll is outstanding
+	known    bool          // heldUntil is valid
+	// heldUntil is the time until which the lease is known to be held. Invariant: it is at most the
+	// send time of a poll plus its response.
 	heldUntil time.Duration
 
 	started     bool          // the command has started
 	fenced      bool          // the command has to stop
-	fenceSent   bool          // the command was asked to stop
+	fenceSent   bool          // SIGTERM was sent
 	killing     bool          // everything has to be killed
 	exited      bool          // the command has exited on its own
-	leftoversBy time.Duration // when what an exited command left behind is killed
+	leftoversBy time.Duration // when to kill processes that outlive the command
 }
 
 // action is what the guard has to do next.
@@ -30,20 +30,20 @@ type action int
 
 const (
 	doNothing action = iota
-	doAsk
+	doPoll
 	doStart
 	doFence
 	doKill
 )
 
 const (
-	maxPause  = 250 * time.Millisecond // between two calls of next, and between two questions
-	minPause  = 2 * time.Millisecond   // between two questions
-	killPause = 5 * time.Millisecond   // between two kills: killed processes may leave orphans
+	maxDelay     = 250 * time.Millisecond // between calls to next, and between polls
+	minDelay     = 2 * time.Millisecond   // between polls
+	killInterval = 5 * time.Millisecond   // between two kills: killed processes may leave orphans
 )
 
 // next returns what is due at now, and how long to wait until the next call.
-func (d *deadline) next(now time.Duration) (do action, pause time.Duration) {
+func (d *deadline) next(now time.Duration) (do action, delay time.Duration) {
 	if d.known && now >= d.heldUntil {
 		d.fenced = true
 	}
@@ -52,7 +52,7 @@ func (d *deadline) next(now time.Duration) (do action, pause time.Duration) {
 	}
 	switch {
 	case d.killing:
-		return doKill, killPause
+		return doKill, killInterval
 	case d.fenced && !d.fenceSent:
 		d.fenceSent = true
 		do = doFence
@@ -60,14 +60,14 @@ func (d *deadline) next(now time.Duration) (do action, pause time.Duration) {
 	case d.known && !d.started:
 		d.started = true
 		do = doStart
-	case !d.asking && now >= d.askAt():
-		d.askedAt, d.asking = now, true
-		do = doAsk
+	case !d.polling && now >= d.pollAt():
+		d.polledAt, d.polling = now, true
+		do = doPoll
 	}
-	return do, d.pause(now)
+	return do, d.delay(now)
 }
 
-// killAt is when everything is killed, once there was an answer.
+// killAt returns when to kill all processes. It requires d.known.
 func (d *deadline) killAt() time.Duration {
 	at := d.heldUntil + d.grace
 	if d.exited {
@@ -76,70 +76,70 @@ func (d *deadline) killAt() time.Duration {
 	return at
 }
 
-// askAt is when to ask again: the closer the deadline, the sooner.
-func (d *deadline) askAt() time.Duration {
-	return d.askedAt + min(maxPause, max(minPause, (d.heldUntil-d.askedAt)/4))
+// pollAt returns when to poll next. Polls become more frequent near the deadline.
+func (d *deadline) pollAt() time.Duration {
+	return d.polledAt + min(maxDelay, max(minDelay, (d.heldUntil-d.polledAt)/4))
 }
 
-// pause returns the time until something may be due. It is short: while the machine sleeps
-// timers stand still, and the guard's clock does not.
-func (d *deadline) pause(now time.Duration) time.Duration {
-	until := now + maxPause
+// delay returns the time until the next action may be due. It is capped because timers stop while
+// the machine is suspended, but the guard's clock does not.
+func (d *deadline) delay(now time.Duration) time.Duration {
+	until := now + maxDelay
 	if d.known {
 		until = min(until, d.killAt())
 	}
 	if d.known && !d.fenced {
 		until = min(until, d.heldUntil)
 	}
-	if !d.asking && !d.fenced {
-		until = min(until, d.askAt())
+	if !d.polling && !d.fenced {
+		until = min(until, d.pollAt())
 	}
 	return max(0, until-now)
 }
 
-// result is called with lock's answer to the latest question: how long the lease was held at
-// some time after the question, 0 if it was not.
-func (d *deadline) result(remaining time.Duration) {
-	if !d.asking || d.fenced {
+// update records the response to the last poll: the remaining lease time at some point after it was
+// sent, or 0 if the lease was not held.
+func (d *deadline) update(remaining time.Duration) {
+	if !d.polling || d.fenced {
 		return
 	}
-	d.asking = false
+	d.polling = false
 	if remaining <= 0 {
 		d.fenced = true
 		return
 	}
-	d.heldUntil, d.known = max(d.heldUntil, d.askedAt+remaining), true
+	d.heldUntil, d.known = max(d.heldUntil, d.polledAt+remaining), true
 }
 
-// fence stops the command, whatever the time.
+// fence stops the command immediately.
 func (d *deadline) fence() { d.fenced = true }
 
-// kill kills everything, whatever the time.
+// kill kills all processes immediately.
 func (d *deadline) kill() { d.killing = true }
 
-// exit is called when the command has exited on its own. What it has left behind gets the
-// grace to exit too.
+// exit records that the command exited on its own. Remaining processes get the grace period to exit
+// too.
 func (d *deadline) exit(now time.Duration) {
 	if !d.exited {
 		d.exited, d.leftoversBy = true, now+d.grace
 	}
 }
 
-// backstop decides when lock kills the command itself, since its guard has not.
+// backstop decides when lock kills the command because the guard has failed to.
 type backstop struct {
 	wait      time.Duration // how long the guard has after the fence
-	heldUntil time.Duration // the latest deadline that the guard was told
+	heldUntil time.Duration // the last deadline sent to the guard
 }
 
-// told is called when the guard is told how long the lease was held at some time after now.
-func (b *backstop) told(now, remaining time.Duration) {
+// record notes a response to the guard. remaining was read at or after now.
+func (b *backstop) record(now, remaining time.Duration) {
 	if remaining > 0 {
 		b.heldUntil = now + remaining
 	}
 }
 
-// left returns how long the guard has, if lock notices the fence at now. That counts from the
-// deadline if it has passed: lock may have been stopped since, and the next owner may have begun.
+// left returns how long to wait for the guard when lock notices the fence at now. It counts from
+// the deadline if that has passed, because lock may have been stopped while the next owner started.
 func (b *backstop) left(now time.Duration) time.Duration {
 	return max(0, min(now, b.heldUntil)+b.wait-now)
 }

@@ -18,16 +18,16 @@ func TestDeadlineInOrder(t *testing.T) {
 		event func()
 		want  action
 	}{
-		{"ask first", 1000 * ms, nil, doAsk},
+		{"ask first", 1000 * ms, nil, doPoll},
 		{"no answer", 1100 * ms, nil, doNothing},
-		{"held until 1500, counted from the question", 1200 * ms, func() { d.result(500 * ms) }, doStart},
-		{"ask again", 1250 * ms, nil, doAsk},
-		{"an answer in time", 1260 * ms, func() { d.result(400 * ms) }, doNothing}, // until 1650
-		{"ask again", 1400 * ms, nil, doAsk},
+		{"held until 1500, counted from the question", 1200 * ms, func() { d.update(500 * ms) }, doStart},
+		{"ask again", 1250 * ms, nil, doPoll},
+		{"an answer in time", 1260 * ms, func() { d.update(400 * ms) }, doNothing}, // until 1650
+		{"ask again", 1400 * ms, nil, doPoll},
 		{"silence", 1649 * ms, nil, doNothing},
 		{"the deadline", 1650 * ms, nil, doFence},
 		{"told once", 1651 * ms, nil, doNothing},
-		{"an answer too late changes nothing", 1660 * ms, func() { d.result(time.Hour) }, doNothing},
+		{"an answer too late changes nothing", 1660 * ms, func() { d.update(time.Hour) }, doNothing},
 		{"the last moment", 1749 * ms, nil, doNothing},
 		{"the grace is over", 1750 * ms, nil, doKill},
 		{"again", 1755 * ms, nil, doKill},
@@ -50,7 +50,7 @@ func started(t *testing.T) *deadline {
 	t.Helper()
 	d := &deadline{grace: 100 * ms}
 	d.next(start)
-	d.result(time.Second)
+	d.update(time.Second)
 	if do, _ := d.next(start); do != doStart {
 		t.Fatalf("%v", do)
 	}
@@ -65,7 +65,7 @@ func TestDeadlineEvents(t *testing.T) {
 	}{
 		{"fence", (*deadline).fence, [3]action{doFence, doNothing, doNothing}},
 		{"kill", (*deadline).kill, [3]action{doKill, doKill, doKill}},
-		{"it is not held", func(d *deadline) { d.asking = true; d.result(0) }, [3]action{doFence, doNothing, doNothing}},
+		{"it is not held", func(d *deadline) { d.polling = true; d.update(0) }, [3]action{doFence, doNothing, doNothing}},
 		{"it has exited", func(d *deadline) { d.exit(start); d.exit(start + 50*ms) }, [3]action{doNothing, doNothing, doKill}},
 		{"it has exited after the fence", func(d *deadline) { d.fence(); d.exit(start) }, [3]action{doFence, doNothing, doKill}},
 	}
@@ -97,27 +97,27 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 		d := deadline{grace: 100 * ms}
 		now := start
 		var asked, end time.Duration
-		asking := false
+		polling := false
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
-			do, pause := d.next(now)
+			do, delay := d.next(now)
 			switch {
 			case end > 0 && now >= end+d.grace && do != doKill:
 				t.Fatalf("%v at %v, %v after the end", do, now, now-end)
 			case (do == doKill || do == doFence) && now < end:
 				t.Fatalf("%v at %v, %v before the end", do, now, end-now)
-			case pause < 0 || pause > maxPause || (end > now && pause > end-now):
-				t.Fatalf("a pause of %v at %v, with the end at %v", pause, now, end)
-			case do == doAsk:
-				asked, asking = now, true
+			case delay < 0 || delay > maxDelay || (end > now && delay > end-now):
+				t.Fatalf("a pause of %v at %v, with the end at %v", delay, now, end)
+			case do == doPoll:
+				asked, polling = now, true
 			}
 			now += time.Duration(rapid.Int64Range(1, int64(400*ms)).Draw(t, "later"))
-			if asking && rapid.Bool().Draw(t, "answered") {
+			if polling && rapid.Bool().Draw(t, "answered") {
 				left := time.Duration(rapid.Int64Range(1, int64(time.Second)).Draw(t, "left"))
 				if !d.fenced {
 					end = max(end, asked+left)
 				}
-				d.result(left)
-				asking = false
+				d.update(left)
+				polling = false
 			}
 		}
 	})
@@ -126,8 +126,8 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 // TestBackstop holds that a lock that was stopped gives its guard no more time than one that was not.
 func TestBackstop(t *testing.T) {
 	b := backstop{wait: 150 * ms}
-	b.told(200*ms, 800*ms)
-	b.told(1010*ms, 0) // after the deadline
+	b.record(200*ms, 800*ms)
+	b.record(1010*ms, 0) // after the deadline
 	for now, want := range map[time.Duration]time.Duration{500 * ms: 150 * ms, 1000 * ms: 150 * ms, 1100 * ms: 50 * ms, time.Hour: 0} {
 		if got := b.left(now); got != want {
 			t.Errorf("fenced at %v: the guard has %v, want %v", now, got, want)

@@ -1,18 +1,16 @@
-// Package lockrun runs a command while a lease is held, and stops it before the lease ends:
-// it is the part of "leasenode lock" that has to do with processes.
+// Package lockrun implements process supervision for "leasenode lock". It runs a command while a
+// lease is held, and stops it before the lease expires.
 //
-// [Command.Run] starts this program a second time, as the guard, which starts the command.
-// The guard is a child of lock and the parent of the command. It asks lock over a pipe how
-// long the lease is held. If lock does not answer, because it is stopped, killed or slow,
-// the guard relies on the last answer, counted from its question. So the command is stopped
-// early, never late.
+// [Command.Run] re-executes this binary as the guard, which is a child of lock and the parent of
+// the command. The guard polls lock over a pipe for the remaining lease time. If lock is stopped or
+// slow, the guard uses the last response, counted from when that poll was sent, so it stops the
+// command early, never late. If lock dies, the guard kills the command.
 //
-//	run.go        lock's side: starts the guard, answers it, reports to the user
-//	supervisor.go the guard's side: starts, signals and kills the command
-//	deadline.go   when to stop and when to kill, without doing it
-//	protocol.go   the messages between the two
-//	reap.go       what lock does if the guard is killed
+//	run.go         lock's side: starts the guard, responds to it, reports to the user
+//	supervisor.go  the guard's side: starts, signals and kills the command
+//	deadline.go    when to stop and kill
+//	protocol.go    messages between lock and the guard
+//	reap.go        cleanup if the guard is killed
 //
-// docs/guides/lock.md says what each system can promise. Windows has no process groups, so nothing
-// runs there.
+// docs/guides/lock.md lists the guarantees per platform. Windows is not supported.
 package lockrun

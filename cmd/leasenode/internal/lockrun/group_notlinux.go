@@ -7,17 +7,17 @@ import (
 	"syscall"
 )
 
-// adoptOrphans does nothing: here, orphans become children of the first process.
+// adoptOrphans does nothing: on this platform, init adopts orphans.
 func adoptOrphans() {}
 
-// commandAttributes put the command in a process group of its own.
+// commandAttributes gives the command its own process group.
 func commandAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
 // killChildren does nothing: a process that has left the process group cannot be found.
 func killChildren() {}
 
-// isGroupGone reports whether a process group is empty, or has only zombies, which cannot
-// be signalled.
+// isGroupGone reports whether a process group is empty or has only zombies, which cannot be
+// signaled.
 func isGroupGone(group int) bool { return syscall.Kill(-group, 0) != nil }
 
-func thisProgram() (string, error) { return os.Executable() }
+func executable() (string, error) { return os.Executable() }

@@ -2,7 +2,7 @@ package lockrun
 
 import "time"
 
-// Guard is the process that [Command.Run] starts, with this program's "guard" command.
+// Guard is the supervisor process that [Command.Run] starts as "leasenode guard".
 type Guard struct {
 	// In and Out are the file descriptors of its pipes from and to lock.
 	In, Out uintptr

@@ -20,26 +20,25 @@ type messageKind string
 
 // From the guard to lock.
 const (
-	msgAsk     messageKind = "ask"     // how long is the lease held?
+	msgPoll    messageKind = "poll"    // requests the remaining lease time
 	msgStarted messageKind = "started" // the command has started; number: its process group
 	msgFailed  messageKind = "failed"  // the command cannot be started; number: exit code, text: reason
 	msgStopped messageKind = "stopped" // the command was stopped, and the guard cannot continue it; number: the signal
-	msgFenced  messageKind = "fenced"  // the command was asked to stop
+	msgFenced  messageKind = "fenced"  // the command was sent SIGTERM
 	msgKilled  messageKind = "killed"  // the command was killed
 	msgCtrlC   messageKind = "ctrl-c"  // Ctrl-C has killed the command without reaching the group of lock
-	msgEnded   messageKind = "ended"   // nothing of the command is left; number: its exit code
+	msgEnded   messageKind = "ended"   // all processes have exited; number: the command's exit code
 )
 
 // From lock to the guard.
 const (
-	msgRemaining messageKind = "remaining" // the answer to msgAsk, in nanoseconds; 0: not held
-	msgFence     messageKind = "fence"     // ask the command to stop
+	msgRemaining messageKind = "remaining" // response to msgPoll, in nanoseconds; 0: not held
+	msgFence     messageKind = "fence"     // send the command SIGTERM
 	msgKill      messageKind = "kill"      // kill the command
 	msgSignal    messageKind = "signal"    // forward the signal with that number
 )
 
-// send writes m. It ignores errors: they mean that the other side is gone, which also ends
-// what is read from it.
+// send writes m. It ignores errors: they mean that the peer has exited, which the reader detects.
 func (m message) send(w io.Writer) {
 	text := strings.ReplaceAll(m.text, "\n", " ")
 	_, _ = fmt.Fprintf(w, "%s %d %s\n", m.kind, m.number, text)
@@ -54,7 +53,7 @@ func receive(r io.Reader, messages chan<- message) {
 		number, text, _ := strings.Cut(rest, " ")
 		n, err := strconv.ParseInt(number, 10, 64)
 		if err != nil {
-			return // the other side is another program
+			return // the peer does not speak this protocol
 		}
 		messages <- message{messageKind(kind), n, text}
 	}

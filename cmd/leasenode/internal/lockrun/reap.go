@@ -7,19 +7,18 @@ import (
 	"time"
 )
 
-// killAll kills a process group and all children of this process. It returns when none of them
-// is left, and reports whether there were children. Lock calls it when its guard was killed.
+// killAll kills a process group and all children of this process, waits until they are gone, and
+// reports whether there were children. Lock calls it if the guard dies.
 //
-// The group is 0 if the guard has not reported it. The command may run all the same: the guard
-// learns the group only by starting it.
+// group is 0 if the guard never reported it. The command may still be running in that case.
 func killAll(group int) (hadChildren bool) {
-	for ; ; time.Sleep(killPause) {
+	for ; ; time.Sleep(killInterval) {
 		if group != 0 {
 			_ = syscall.Kill(-group, syscall.SIGKILL)
 		}
 		killChildren()
 		var err error
-		for pid := 1; pid > 0 && err == nil; { // until no child has ended, or none is left
+		for pid := 1; pid > 0 && err == nil; { // reap all exited children
 			pid, err = syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
 			hadChildren = hadChildren || err == nil
 		}

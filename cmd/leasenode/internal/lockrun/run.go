@@ -40,11 +40,11 @@ func notExecutable(command string, err error) *ExitError {
 	return &ExitError{Code: code, Err: fmt.Errorf("cannot run %q: %w", command, err)}
 }
 
-// Run runs the command while l is held, and returns when no process of it is left. It
-// forwards signals, which come from [Signals]. The error is nil if the command has exited
-// with 0, an *[ExitError] for another code, and a *[StoppedError] if the command was stopped.
+// Run runs the command while l is held, forwards signals from [Signals], and returns when all of
+// its processes have exited. It returns an [*ExitError] for a nonzero exit code, and a
+// [*StoppedError] if the command was fenced.
 func (c Command) Run(l *holder.Lease, signals chan os.Signal) error {
-	adoptOrphans() // the guard's, if it is killed
+	adoptOrphans() // in case the guard is killed
 	g, err := c.startGuard(l)
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func (c Command) Run(l *holder.Lease, signals chan os.Signal) error {
 			g.fence()
 			overdue.Reset(g.backstop.left(g.clock.Monotonic()))
 		case <-overdue.C:
-			// The guard does not act: it must be stopped. Without it, this process kills the
+			// The guard is unresponsive, probably stopped. Kill it, so that takeOver kills the
 			// command.
 			g.overdue = true
 			_ = g.cmd.Process.Kill()
@@ -87,7 +87,7 @@ func (c Command) Run(l *holder.Lease, signals chan os.Signal) error {
 	}
 }
 
-// guardProcess is the guard as lock sees it.
+// guardProcess is lock's handle to the guard.
 type guardProcess struct {
 	command  Command
 	lease    *holder.Lease
@@ -97,14 +97,14 @@ type guardProcess struct {
 	from     *os.File
 	joined   sync.WaitGroup
 	group    int                // process group of the command, once the guard has reported it
-	fenced   *lease.FencedError // why the command was asked to stop, once it was
+	fenced   *lease.FencedError // set once the command is fenced
 	clock    interface{ Monotonic() time.Duration }
 	backstop backstop
-	overdue  bool // the guard was killed since it had not ended after the fence
+	overdue  bool // the guard was killed for not exiting after the fence
 }
 
-// startGuard starts this program as the guard. The pipes keep their file descriptors, so
-// that the command gets all others that lock was started with, under the same numbers.
+// startGuard starts the guard process. The pipes keep their descriptor numbers, so that the command
+// inherits lock's other descriptors unchanged.
 func (c Command) startGuard(l *holder.Lease) (*guardProcess, error) {
 	guardIn, toGuard, err := os.Pipe()
 	if err != nil {
@@ -130,10 +130,10 @@ func (c Command) startGuard(l *holder.Lease) (*guardProcess, error) {
 func (g *guardProcess) start(in, out *os.File) error {
 	for _, pipe := range []*os.File{in, out} {
 		if _, err := unix.FcntlInt(pipe.Fd(), unix.F_SETFD, 0); err != nil {
-			return fmt.Errorf("let it inherit a pipe: %w", err)
+			return fmt.Errorf("make pipe inheritable: %w", err)
 		}
 	}
-	exe, err := thisProgram()
+	exe, err := executable()
 	if err != nil {
 		return err
 	}
@@ -147,25 +147,25 @@ func (g *guardProcess) start(in, out *os.File) error {
 	return g.cmd.Start()
 }
 
-// join returns when the guard has ended, which it does at the latest when its pipe closes.
+// join closes the pipe to the guard and waits for it to exit.
 func (g *guardProcess) join() {
 	_ = g.toGuard.Close()
 	for range g.messages { // unread ones would block the guard
 	}
 	g.joined.Wait()
 	_ = g.from.Close()
-	_ = g.cmd.Wait() // how it ended does not matter now
+	_ = g.cmd.Wait() // the exit status is irrelevant
 }
 
-// handle handles a message from the guard. When the command has ended, it returns true and
-// the result.
+// handle processes a message from the guard. Once the command has exited, it returns true and the
+// result.
 func (g *guardProcess) handle(m message) (done bool, err error) {
 	name := g.command.Args[0]
 	switch m.kind {
-	case msgAsk:
+	case msgPoll:
 		now := g.clock.Monotonic()
 		remaining := g.lease.Remaining()
-		g.backstop.told(now, remaining)
+		g.backstop.record(now, remaining)
 		message{kind: msgRemaining, number: int64(remaining)}.send(g.toGuard)
 	case msgStarted:
 		g.group = int(m.number)
@@ -177,7 +177,7 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 		g.reportFence()
 	case msgKilled:
 		if fence, fenced := errors.AsType[*lease.FencedError](g.lease.Check()); fenced && fence.Reason == lease.ReasonLost && g.lease.Ended() {
-			g.command.Print("killed %s at once: its lease has ended", name)
+			g.command.Print("killed %s immediately: its lease has ended", name)
 		} else {
 			g.command.Print("killed %s: it did not exit in time", name)
 		}
@@ -195,7 +195,7 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 	return false, nil
 }
 
-// fence has the guard stop the command, or kill it if the lease has ended at the cluster.
+// fence makes the guard stop the command, or kill it if the cluster has ended the lease.
 func (g *guardProcess) fence() {
 	kind := msgFence
 	if g.fenceReason().Reason == lease.ReasonLost && g.lease.Ended() {
@@ -204,7 +204,7 @@ func (g *guardProcess) fence() {
 	message{kind: kind}.send(g.toGuard)
 }
 
-// reportFence tells the user, once, why the command is stopped.
+// reportFence prints, once, why the command is being stopped.
 func (g *guardProcess) reportFence() {
 	if g.fenced != nil {
 		return
@@ -214,8 +214,7 @@ func (g *guardProcess) reportFence() {
 	g.command.Print("fenced from %q at epoch %d (%s): stopping %s", why.Key, why.Epoch, why.Detail(), g.command.Args[0])
 }
 
-// fenceReason returns why the lease is not held. If it is held again by now, it had expired
-// when the guard looked.
+// fenceReason returns why the lease is not held. If it is held, the guard's deadline expired first.
 func (g *guardProcess) fenceReason() *lease.FencedError {
 	if fence, ok := errors.AsType[*lease.FencedError](g.lease.Check()); ok {
 		return fence
@@ -233,7 +232,7 @@ func (g *guardProcess) takeOver() error {
 	name := g.command.Args[0]
 	if g.fenced != nil {
 		if started {
-			g.command.Print("killed %s, or what was left of it, in place of its guard", name)
+			g.command.Print("killed %s and any remaining processes because its guard failed", name)
 		}
 		return &StoppedError{name, g.fenced}
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/leasenode/leasenode/holder"
 )
 
-// CheckExecutable refuses: this system has no process groups, which are what is stopped.
+// CheckExecutable always fails: this platform has no process groups.
 func CheckExecutable(string) error {
-	return fmt.Errorf("lock is not available on this system: %w", errors.ErrUnsupported)
+	return fmt.Errorf("lock is not supported on this platform: %w", errors.ErrUnsupported)
 }
 
 // Signals returns no signals.
@@ -21,10 +21,10 @@ func Signals() (chan os.Signal, func()) { return nil, func() {} }
 // SignalCode returns the exit code of a failure.
 func SignalCode(os.Signal) int { return 1 }
 
-// Run refuses, like [CheckExecutable], which is called before.
+// Run returns [errors.ErrUnsupported].
 func (c Command) Run(*holder.Lease, chan os.Signal) error { return errors.ErrUnsupported }
 
-// Run refuses.
+// Run returns [errors.ErrUnsupported].
 func (g Guard) Run() error { return errors.ErrUnsupported }
 
 // RaiseInterrupt does nothing.

@@ -8,9 +8,8 @@ import (
 	"syscall"
 )
 
-// Signals returns the signals that lock forwards to its command, until the returned function
-// is called. A signal that this program was started with ignored, as by nohup, stays
-// ignored.
+// Signals subscribes to the signals that lock forwards, until the returned function is called.
+// Signals that were ignored at startup, as under nohup, remain ignored.
 func Signals() (chan os.Signal, func()) {
 	signals := make(chan os.Signal, 16)
 	for _, s := range []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2} {
@@ -21,7 +20,7 @@ func Signals() (chan os.Signal, func()) {
 	return signals, func() { signal.Stop(signals) }
 }
 
-// SignalCode returns the exit code of a program that s has ended.
+// SignalCode returns the exit code of a process terminated by s.
 func SignalCode(s os.Signal) int {
 	if number, ok := s.(syscall.Signal); ok {
 		return ExitSignal + int(number)

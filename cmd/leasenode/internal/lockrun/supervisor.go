@@ -14,8 +14,8 @@ import (
 	"github.com/leasenode/leasenode/internal/base/parentpipe"
 )
 
-// Run runs the command and returns when nothing of it is left, or it could not be started.
-// It tells lock about all that.
+// Run supervises the command and reports its state to lock. It returns when all of the command's
+// processes have exited, or if it cannot be started.
 func (g Guard) Run() error {
 	in, err1 := inherit(g.In)
 	out, err2 := inherit(g.Out)
@@ -27,15 +27,14 @@ func (g Guard) Run() error {
 	return nil
 }
 
-// inherit opens a file descriptor that this process was started with, and that the command
-// does not get.
+// inherit opens an inherited descriptor and marks it close-on-exec.
 func inherit(fd uintptr) (*os.File, error) {
 	syscall.CloseOnExec(int(fd))
 	return parentpipe.Open(fd)
 }
 
-// supervisor starts the command, and ensures that nothing of it outlives the lease or lock.
-// Its fields belong to the goroutine of run.
+// supervisor starts the command and ensures that none of its processes outlives the lease or lock.
+// Only run's goroutine accesses its fields.
 type supervisor struct {
 	in, out   *os.File
 	deadline  deadline
@@ -52,22 +51,22 @@ type supervisor struct {
 	children  chan childStatus // nil when no child is left
 	exited    bool             // the command has exited
 	code      int              // its exit code
-	groupGone bool             // its group was empty: the system may use the number again
+	groupGone bool             // the group was empty, so its ID may be reused
 	killed    bool             // something was killed
-	done      bool             // nothing of the command is left
+	done      bool             // all processes have exited
 }
 
-// childStatus says that a child has ended or was stopped.
+// childStatus reports that a child exited or was stopped.
 type childStatus struct {
 	pid    int
 	status syscall.WaitStatus
 }
 
 func (s *supervisor) run() {
-	// The kernel sends the parent-death signal when the thread ends that started the command.
+	// The kernel sends the parent-death signal when the thread that started the command exits.
 	runtime.LockOSThread()
-	// Lock forwards signals. They are caught here without effect, and not ignored, since the
-	// command would inherit that.
+	// Lock forwards signals. Catch and discard them here, because the command would inherit
+	// SIG_IGN.
 	Signals()
 	s.terminal = openTerminal(os.Getppid())
 	adoptOrphans()
@@ -97,7 +96,7 @@ func (s *supervisor) run() {
 func (s *supervisor) handle(m message) {
 	switch m.kind {
 	case msgRemaining:
-		s.deadline.result(time.Duration(m.number))
+		s.deadline.update(time.Duration(m.number))
 	case msgFence:
 		s.deadline.fence()
 	case msgKill:
@@ -164,10 +163,10 @@ func (s *supervisor) offerTerminal() (given bool) {
 
 // act does what is due, and returns when to call it again.
 func (s *supervisor) act() time.Duration {
-	do, pause := s.deadline.next(s.clock.Monotonic())
+	do, delay := s.deadline.next(s.clock.Monotonic())
 	switch do {
-	case doAsk:
-		message{kind: msgAsk}.send(s.out)
+	case doPoll:
+		message{kind: msgPoll}.send(s.out)
 	case doStart:
 		s.start()
 	case doFence:
@@ -181,10 +180,10 @@ func (s *supervisor) act() time.Duration {
 	if s.exited && s.children == nil && isGroupGone(s.group) {
 		s.end()
 	}
-	return pause
+	return delay
 }
 
-// reportFence tells lock that the command was asked to stop, unless it had exited before.
+// reportFence notifies lock that the command was fenced, unless it had already exited.
 func (s *supervisor) reportFence() {
 	if !s.exited {
 		message{kind: msgFenced}.send(s.out)

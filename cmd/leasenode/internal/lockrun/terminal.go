@@ -112,8 +112,8 @@ func (j jobControl) close() {
 	j.terminal.close()
 }
 
-// RaiseInterrupt ends this process with SIGINT if it is in the foreground of a terminal. After
-// Ctrl-C, bash aborts a script only if its child ends that way; exit code 130 is not enough.
+// RaiseInterrupt kills this process with SIGINT if it is in the foreground of a terminal. After
+// Ctrl-C, bash aborts a script only if its child dies from the signal; exit code 130 is not enough.
 func RaiseInterrupt() {
 	t := openTerminal(os.Getpid())
 	defer t.close()

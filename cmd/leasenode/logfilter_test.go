@@ -9,7 +9,7 @@ import (
 
 func TestRetriesOnAFullDiskDoNotFloodTheLog(t *testing.T) {
 	var log strings.Builder
-	logger := hclog.New(&hclog.LoggerOptions{Output: &log, Exclude: excludeRepeats()}).Named("raft")
+	logger := hclog.New(&hclog.LoggerOptions{Output: &log, Exclude: rateLimitLogs()}).Named("raft")
 	for range 100 {
 		logger.Error("failed to append to logs")
 		logger.Error("something else")

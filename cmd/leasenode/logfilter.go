@@ -7,9 +7,9 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// excludeRepeats returns a log filter for the messages that raft repeats at every retry while a
-// follower's disk is full. It passes three of each, and then one a minute.
-func excludeRepeats() func(hclog.Level, string, ...any) bool {
+// rateLimitLogs returns a filter for the messages that raft logs on every retry while a follower's
+// disk is full. It allows a burst of three, then one per minute.
+func rateLimitLogs() func(hclog.Level, string, ...any) bool {
 	limits := map[string]*rate.Limiter{}
 	for _, message := range []string{
 		"failed to append to logs", "clearing log suffix", "failed to clear log suffix", // on the follower

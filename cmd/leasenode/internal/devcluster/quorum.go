@@ -5,9 +5,9 @@ import (
 	"fmt"
 )
 
-// majorityText says how many nodes run, whether they are a majority, and how to restart the
-// others.
-func (c *cluster) majorityText(ctx context.Context) string {
+// quorumText describes how many nodes are running, whether they form a quorum, and how to restart
+// the others.
+func (c *cluster) quorumText(ctx context.Context) string {
 	members := c.members(ctx)
 	var down []string
 	running, all := 0, 0
@@ -27,22 +27,22 @@ func (c *cluster) majorityText(ctx context.Context) string {
 			running++
 		}
 	}
-	text := fmt.Sprintf("%d of %d nodes run, the cluster still serves", running, all)
+	text := fmt.Sprintf("%d of %d nodes are running, the cluster is still available", running, all)
 	if running <= all/2 {
-		text = fmt.Sprintf("%d of %d nodes run, which is not a majority: nothing can be granted", running, all)
+		text = fmt.Sprintf("%d of %d nodes are running, no quorum: no leases are granted", running, all)
 	}
 	words := append([]string{"dev", "restart"}, down...)
 	return text + "; to restart the rest: " + c.cfg.CommandLine(append(words, "--data-dir", c.cfg.Plan.Dir)...)
 }
 
-// members returns for each member whether it votes; nil if no node tells.
+// members maps each member to whether it votes. It returns nil if no node responds.
 func (c *cluster) members(ctx context.Context) map[string]bool {
-	asked, err := c.cfg.Dial(c.endpoints())
+	conn, err := c.cfg.Dial(c.endpoints())
 	if err != nil {
 		return nil
 	}
-	defer func() { _ = asked.Close() }()
-	status, err := askStatus(ctx, asked)
+	defer func() { _ = conn.Close() }()
+	status, err := queryStatus(ctx, conn)
 	if err != nil {
 		return nil
 	}

@@ -11,37 +11,36 @@ import (
 )
 
 const (
-	// memberPoll is how often a learner that catches up is looked at, memberReport how often
-	// that is said.
-	memberPoll   = 250 * time.Millisecond
-	memberReport = 2 * time.Second
-	// A learner gets a vote when it has been no more than caughtUpEntries behind for
-	// caughtUpTime: one that cannot keep up would hold up the cluster.
+	// How often a learner's progress is polled and printed.
+	memberPollInterval   = 250 * time.Millisecond
+	memberReportInterval = 2 * time.Second
+	// A learner is promoted after staying within caughtUpEntries of the latest index for
+	// caughtUpTime. A voter that cannot keep up would slow down the cluster.
 	caughtUpEntries = 1000
 	caughtUpTime    = 3 * time.Second
 )
 
-// bringIn makes a node a learner by a change, and then a voter unless it is to stay one.
-func (a *app) bringIn(ctx context.Context, c clusterClient, change lease.MemberChange, learner bool) error {
+// addMember applies a change that adds a learner, then promotes it unless learner is set.
+func (a *app) addMember(ctx context.Context, c clusterClient, change lease.MemberChange, learner bool) error {
 	if err := a.changeMember(ctx, c, change); err != nil || learner {
 		return err
 	}
 	if err := a.promote(ctx, c, change.ID); err != nil {
-		return fmt.Errorf("%s was added, and is no voter yet: %w; to go on, repeat the command", change.ID, asPartlyDone(err))
+		return fmt.Errorf("%s was added but is not a voter yet: %w; rerun the command to resume", change.ID, asPartial(err))
 	}
 	return nil
 }
 
-// promote waits until a learner has caught up, and gives it a vote.
+// promote waits for a learner to catch up, then promotes it.
 func (a *app) promote(ctx context.Context, c clusterClient, id string) error {
 	if a.timeoutGiven {
 		var cancel context.CancelFunc
-		ctx, cancel = a.within(ctx, 0)
+		ctx, cancel = a.withTimeout(ctx, 0)
 		defer cancel()
 	}
-	progress := catchingUp{app: a, id: id}
+	progress := learnerProgress{app: a, id: id}
 	for {
-		look, cancel := a.within(ctx, 0)
+		look, cancel := a.withTimeout(ctx, 0)
 		status, err := c.Status(look)
 		cancel()
 		if err == nil && progress.done(status) {
@@ -52,24 +51,24 @@ func (a *app) promote(ctx context.Context, c clusterClient, id string) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("stopped while it caught up: %w", context.Cause(ctx))
-		case <-time.After(memberPoll):
+			return fmt.Errorf("interrupted while catching up: %w", context.Cause(ctx))
+		case <-time.After(memberPollInterval):
 		}
 	}
 }
 
-// catchingUp follows a learner.
-type catchingUp struct {
+// learnerProgress tracks a learner that is catching up.
+type learnerProgress struct {
 	*app
 	id       string
-	since    time.Time // when it had caught up; zero if it has not
+	since    time.Time // when it caught up; zero while it lags
 	reported time.Time
-	seen     bool // a status had it as a member
+	seen     bool // it has appeared as a member
 }
 
-// done reports whether the learner has caught up for long enough, or is no learner any more:
-// somebody else has promoted or removed it. It says now and then how far it is.
-func (p *catchingUp) done(s client.Status) bool {
+// done reports whether the learner has been caught up for long enough, or was promoted or removed
+// by someone else. It prints progress periodically.
+func (p *learnerProgress) done(s client.Status) bool {
 	latest, applied, voter, member := uint64(0), uint64(0), false, false
 	for _, m := range s.Members {
 		latest = max(latest, m.AppliedIndex)
@@ -83,7 +82,7 @@ func (p *catchingUp) done(s client.Status) bool {
 		return true
 	case applied == 0 || behind > caughtUpEntries:
 		p.since = time.Time{}
-		if time.Since(p.reported) > memberReport {
+		if time.Since(p.reported) > memberReportInterval {
 			p.reported = time.Now()
 			p.notice("%s is catching up: %d of %d log entries applied", p.id, applied, latest)
 		}
