@@ -149,7 +149,7 @@ func (a *app) bench(ctx context.Context, plan benchPlan) error {
 				break
 			}
 			failure = m.failure(op)
-			if failure == nil || m.latencies.count > 0 {
+			if failure == nil || m.latencies.TotalCount() > 0 {
 				result.Results = append(result.Results, m.result(op))
 			}
 			if failure != nil {
@@ -172,7 +172,7 @@ func (a *app) bench(ctx context.Context, plan benchPlan) error {
 // failure returns why the measurement of op is not complete, or nil.
 func (m *measurement) failure(op string) error {
 	switch {
-	case m.latencies.count == 0 && m.firstError != nil:
+	case m.latencies.TotalCount() == 0 && m.firstError != nil:
 		return fmt.Errorf("no %s succeeded: %w", op, m.firstError)
 	case m.unavailable != nil:
 		return fmt.Errorf("%s benchmark aborted: %w", op, m.unavailable)
@@ -183,14 +183,13 @@ func (m *measurement) failure(op string) error {
 
 func (m *measurement) result(op string) benchResultJSON {
 	seconds := m.elapsed.Seconds()
-	ms := func(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
+	ms := func(percentile float64) float64 { return float64(m.latencies.ValueAtPercentile(percentile)) / 1000 }
 	r := benchResultJSON{
-		Op: op, Operations: m.latencies.count, Seconds: seconds, Errors: m.errors,
-		P50MS: ms(m.latencies.quantile(0.50)), P95MS: ms(m.latencies.quantile(0.95)),
-		P99MS: ms(m.latencies.quantile(0.99)), MaxMS: ms(m.latencies.max),
+		Op: op, Operations: uint64(m.latencies.TotalCount()), Seconds: seconds, Errors: m.errors,
+		P50MS: ms(50), P95MS: ms(95), P99MS: ms(99), MaxMS: ms(100),
 	}
 	if seconds > 0 {
-		r.OperationsPerSecond = float64(m.latencies.count) / seconds
+		r.OperationsPerSecond = float64(m.latencies.TotalCount()) / seconds
 	}
 	return r
 }

@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/HdrHistogram/hdrhistogram-go"
+
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -143,17 +145,25 @@ func (l load) run(ctx context.Context) *measurement {
 // measurement is the result of a load.
 type measurement struct {
 	elapsed     time.Duration
-	latencies   histogram      // of successful requests
-	errors      map[string]int // number of failed requests, by reason
+	latencies   *hdrhistogram.Histogram // of successful requests, in microseconds
+	errors      map[string]int          // number of failed requests, by reason
 	firstError  error
 	unavailable error // the last error, if the cluster stopped responding
 }
 
-func newMeasurement() *measurement { return &measurement{errors: map[string]int{}} }
+// Each client has its own histogram. This range and precision (1%) keep it near 32 KiB.
+const (
+	maxLatency    = 24 * time.Hour
+	latencyDigits = 2
+)
+
+func newMeasurement() *measurement {
+	return &measurement{latencies: hdrhistogram.New(1, maxLatency.Microseconds(), latencyDigits), errors: map[string]int{}}
+}
 
 func (m *measurement) add(took time.Duration, err error) {
 	if err == nil {
-		m.latencies.add(took)
+		_ = m.latencies.RecordValue(min(took, maxLatency).Microseconds()) // always in range
 		return
 	}
 	m.errors[failureOf(err, "").Reason]++
@@ -163,7 +173,7 @@ func (m *measurement) add(took time.Duration, err error) {
 }
 
 func (m *measurement) merge(other *measurement) {
-	m.latencies.join(&other.latencies)
+	m.latencies.Merge(other.latencies)
 	for reason, n := range other.errors {
 		m.errors[reason] += n
 	}

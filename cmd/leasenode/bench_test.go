@@ -4,43 +4,29 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"slices"
 	"strings"
 	"testing"
 	"time"
-
-	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-func TestHistogramQuantiles(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		values := rapid.SliceOfN(rapid.Int64Range(0, 1<<62), 1, 200).Draw(t, "values")
-		var whole, half, other histogram
-		for i, v := range values {
-			whole.add(time.Duration(v))
-			part := &half
-			if i%2 == 1 {
-				part = &other
-			}
-			part.add(time.Duration(v))
+func TestMergedLatencyPercentiles(t *testing.T) {
+	m, slow := newMeasurement(), newMeasurement()
+	for ms := range time.Duration(99) {
+		m.add((ms+1)*time.Millisecond, nil)
+	}
+	slow.add(10*maxLatency, nil)
+	m.merge(slow)
+	r := m.result("get")
+	check(t, "operations", r.Operations, 100)
+	for want, got := range map[float64]float64{50: r.P50MS, 95: r.P95MS, 99: r.P99MS, float64(maxLatency.Milliseconds()): r.MaxMS} {
+		if got < want || got > want*1.01 {
+			t.Errorf("got %v ms, want %v ms within 1%%", got, want)
 		}
-		half.join(&other)
-		if half != whole {
-			t.Fatal("two halves joined differ from the whole")
-		}
-		slices.Sort(values)
-		for _, q := range []float64{0.01, 0.5, 0.95, 0.99, 1} {
-			rank := max(int(q*float64(len(values))+0.5), 1)
-			exact := values[rank-1]
-			if got := int64(whole.quantile(q)); got < exact || got > exact+exact/64 {
-				t.Fatalf("quantile %v is %d, exactly %d", q, got, exact)
-			}
-		}
-	})
+	}
 }
 
 func TestBenchMeasuresEachOperation(t *testing.T) {
