@@ -145,6 +145,9 @@ func (d *devCluster) start(t *testing.T) {
 		}
 		return json.Unmarshal([]byte(d.stdout.String()), &d.ready) == nil
 	})
+	if _, err := os.Stat(filepath.Join(d.dir, "dev.json")); err != nil {
+		t.Fatalf("dev reported ready before accepting control requests: %v", err)
+	}
 	if len(d.ready.Nodes) != d.nodes || d.ready.Leader == "" {
 		t.Fatalf("%+v", d.ready)
 	}

@@ -80,12 +80,12 @@ func newCluster(cfg Config, f *clusterDir) (*cluster, error) {
 
 // startAll starts all nodes, and waits until there is a leader and every node is healthy or
 // pending. It fails if a node exits, unless that node was removed from the cluster.
-func (c *cluster) startAll(ctx context.Context) error {
+func (c *cluster) startAll(ctx context.Context) (Ready, error) {
 	dir := c.cfg.Plan.Dir
 	c.cfg.Print("starting %d nodes in %s ...", len(c.nodes), dir)
 	for _, n := range c.nodes {
 		if err := c.start(n); err != nil {
-			return err
+			return Ready{}, err
 		}
 	}
 	limit := c.cfg.StartTimeout
@@ -93,16 +93,16 @@ func (c *cluster) startAll(ctx context.Context) error {
 	defer cancel()
 	status, err := c.awaitReady(ctx)
 	if err != nil {
-		return err
+		return Ready{}, err
 	}
 	if err := c.initClock(ctx); err != nil {
-		return err
+		return Ready{}, err
 	}
 	ready := Ready{Leader: status.Leader}
 	for _, n := range c.nodes {
 		ready.Nodes = append(ready.Nodes, RunningNode{n.Node, c.current[n.ID].PID(), roleOf(status, n.ID)})
 	}
-	return c.cfg.OnReady(ready)
+	return ready, nil
 }
 
 func (c *cluster) start(n node) error {

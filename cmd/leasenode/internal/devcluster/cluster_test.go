@@ -44,7 +44,6 @@ func configWith(statuses ...client.Status) Config {
 		Plan:         Plan{initialized: true},
 		StartTimeout: time.Minute,
 		Dial:         func([]string) (Client, error) { return &fakeClient{statuses}, nil },
-		OnReady:      func(Ready) error { return nil },
 		Print:        func(string, ...any) {},
 	}
 }
@@ -57,7 +56,7 @@ func TestStartReportsNodeThatEnds(t *testing.T) {
 	}
 	nodes := []node{script("n1", "exec sleep 60"), script("n2", "echo leasenode: no room; exit 1")}
 	c := &cluster{cfg: configWith(client.Status{}), exe: "/bin/sh", nodes: nodes, current: map[string]*run{}, ended: make(chan *run, 4)}
-	err := c.startAll(t.Context())
+	_, err := c.startAll(t.Context())
 	if err == nil || !strings.Contains(err.Error(), "exited during startup: exit status 1; last logged error: leasenode: no room") {
 		t.Error(err)
 	}
@@ -127,19 +126,17 @@ func TestReadyTellsRoles(t *testing.T) {
 		Pending: []client.Member{{ID: "n3"}, {ID: "n5"}},
 	}
 	cfg := configWith(status)
-	var roles []string
-	cfg.OnReady = func(ready Ready) error {
-		for _, n := range ready.Nodes {
-			roles = append(roles, n.Role)
-		}
-		return nil
-	}
 	c := &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*run{}, ended: make(chan *run, 5)}
 	for k := range 5 {
 		c.nodes = append(c.nodes, node{proccluster.Node{ID: proccluster.NodeID(k), Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", "exec sleep 60"}})
 	}
-	if err := errors.Join(c.startAll(t.Context()), c.stopAll()); err != nil {
+	ready, err := c.startAll(t.Context())
+	if err := errors.Join(err, c.stopAll()); err != nil {
 		t.Error(err)
+	}
+	var roles []string
+	for _, n := range ready.Nodes {
+		roles = append(roles, n.Role)
 	}
 	expect(t, "roles", strings.Join(roles, " "), "follower leader pending learner pending")
 }

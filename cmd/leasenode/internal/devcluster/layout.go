@@ -49,8 +49,11 @@ func readLayout(dir string) (l layout, found bool, err error) {
 	if err != nil {
 		return layout{}, false, fmt.Errorf("read cluster layout: %w", err)
 	}
-	if err := json.Unmarshal(text, &l); err != nil || l.Nodes+l.Added-len(l.Removed) > MaxNodes {
+	if err := json.Unmarshal(text, &l); err != nil {
 		return layout{}, false, fmt.Errorf("%s is corrupt: %w", path, err)
+	}
+	if n := l.Nodes + l.Added - len(l.Removed); n > MaxNodes {
+		return layout{}, false, fmt.Errorf("%s is corrupt: it lists %d nodes, and the limit is %d", path, n, MaxNodes)
 	}
 	return l, true, nil
 }

@@ -79,3 +79,13 @@ func TestPortZeroMovesOnlyTheDefaultWebPort(t *testing.T) {
 		}
 	}
 }
+
+func TestLayoutWithTooManyNodes(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, layoutFile), []byte(`{"nodes":11}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := NodeDirs(dir); err == nil || !strings.Contains(err.Error(), "it lists 11 nodes") {
+		t.Errorf("got %v, want an error with the node count", err)
+	}
+}

@@ -22,7 +22,7 @@ type Config struct {
 	Env []string
 	// Dial returns a client of the nodes at endpoints.
 	Dial func(endpoints []string) (Client, error)
-	// OnReady is called once when the cluster is ready. An error stops Run.
+	// OnReady is called once when the cluster and the control server are ready. An error stops Run.
 	OnReady func(Ready) error
 	// Print reports node events to the user.
 	Print func(format string, args ...any)
@@ -110,7 +110,8 @@ func Run(ctx context.Context, cfg Config) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.stopAll()) }()
-	if err := c.startAll(ctx); err != nil {
+	ready, err := c.startAll(ctx)
+	if err != nil {
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -119,6 +120,9 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	server, err := openControl(f, c)
 	if err != nil {
 		return err
+	}
+	if err := cfg.OnReady(ready); err != nil {
+		return errors.Join(err, server.close())
 	}
 	c.watch(ctx)
 	return server.close()
