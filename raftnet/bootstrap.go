@@ -61,7 +61,7 @@ const (
 )
 
 // bootstrap writes the first entry. It also completes a bootstrap that a crash has
-// interrupted: raft sets the term first, and then stores the entry.
+// interrupted: raft sets the term first, and then stores the entry (RW27).
 func bootstrap(identity *peer.Identity, stores Stores) error {
 	var initial raft.Configuration
 	for _, m := range identity.Current().InitialMembers {

@@ -57,7 +57,7 @@ func (n *Node) watchMainLoop() {
 	n.pollUntil(n.ctx, mainLoopInterval, func() bool {
 		n.mainLoop.start()
 		defer n.mainLoop.stop()
-		n.filter.drain(n.ctx)
+		n.raft.PingMainLoop()
 		return false
 	})
 }
@@ -150,4 +150,16 @@ func (s timedStores) SetUint64(key []byte, value uint64) error {
 func (s timedStores) IsMonotonic() bool {
 	store, ok := s.LogStore.(raft.MonotonicLogStore)
 	return ok && store.IsMonotonic()
+}
+
+// timedFSM times the batches of the state machine.
+type timedFSM struct {
+	raft.BatchingFSM
+	applies *stopwatch
+}
+
+func (f timedFSM) ApplyBatch(entries []*raft.Log) []any {
+	f.applies.start()
+	defer f.applies.stop()
+	return f.BatchingFSM.ApplyBatch(entries)
 }

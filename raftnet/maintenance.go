@@ -20,7 +20,7 @@ const (
 
 // maintenanceLoop checks the integrity of the state file, and compacts it when that is due.
 func (n *Node) maintenanceLoop() {
-	snapshot := n.snapshotIndex()
+	snapshot := n.raft.SnapshotIndex()
 	for pause, skip := n.cfg.Tuning.MaintenanceInterval, 0; ; {
 		select {
 		case <-n.ctx.Done():
@@ -28,7 +28,7 @@ func (n *Node) maintenanceLoop() {
 		case <-time.After(pause):
 		}
 		// A snapshot makes the same checks.
-		if newest := n.snapshotIndex(); newest != snapshot || len(n.snapshotting) > 0 {
+		if newest := n.raft.SnapshotIndex(); newest != snapshot || n.raft.Snapshotting() {
 			snapshot = newest
 		} else {
 			began := time.Now()

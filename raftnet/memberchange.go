@@ -24,7 +24,7 @@ type memberChange struct {
 }
 
 func (n *Node) memberChange(c lease.MemberChange) *memberChange {
-	index, configuration := n.committed.get()
+	index, configuration := n.raft.Committed.Get()
 	m := &memberChange{MemberChange: c, node: n, servers: configuration.Servers, index: index}
 	if i := slices.IndexFunc(m.servers, func(s raft.Server) bool { return peer.NodeName(string(s.ID)) == c.ID }); i >= 0 {
 		m.current = &m.servers[i]
@@ -40,7 +40,7 @@ func (m *memberChange) alreadyDone(ctx context.Context) error {
 		// Not wrapped: even if the outcome of the tick is unknown, this request has changed nothing.
 		return fmt.Errorf("%w: cannot confirm the membership: %v", lease.ErrUnavailable, err)
 	}
-	if index, _ := m.node.committed.get(); index != m.index {
+	if index, _ := m.node.raft.Committed.Get(); index != m.index {
 		return fmt.Errorf("membership changed concurrently: %w", lease.ErrUnavailable)
 	}
 	return nil
@@ -139,7 +139,7 @@ func (m *memberChange) promote(ctx context.Context) error {
 	}
 	alive := m.node.responding(ctx, m.current.ID)
 	matched, last := m.node.matched(m.current.ID), m.node.raft.LastIndex()
-	added, _ := m.node.committed.get()
+	added, _ := m.node.raft.Committed.Get()
 	switch {
 	case len(alive) == 0:
 		return m.notYet("node does not respond to the leader: start it or check its logs")

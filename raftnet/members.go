@@ -55,10 +55,10 @@ func (n *Node) membersLoop() {
 		select {
 		case <-n.ctx.Done():
 			return
-		case <-n.committed.changed:
+		case <-n.raft.Committed.Changed():
 		case <-ticker.C:
 		}
-		if index, configuration := n.committed.get(); index > stored {
+		if index, configuration := n.raft.Committed.Get(); index > stored {
 			if err := n.cfg.Members.SetConfiguration(index, configuration); err != nil {
 				n.cfg.Logger.Error("failed to persist membership; retrying", "error", err)
 				continue
@@ -100,7 +100,7 @@ func (n *Node) updateAddresses() {
 // change gets the index of that configuration for raft's prevIndex: raft then rejects the
 // change if another one came first. If change returns nil, there is nothing to do.
 func (n *Node) changeConfiguration(ctx context.Context, change func(before uint64, servers []raft.Server) raft.IndexFuture) error {
-	before, configuration := n.committed.get()
+	before, configuration := n.raft.Committed.Get()
 	future := change(before, configuration.Servers)
 	if future == nil {
 		return nil
@@ -158,7 +158,7 @@ func (n *Node) ChangeMember(ctx context.Context, c lease.MemberChange) error {
 }
 
 // matched returns the index up to which a member's log is known to equal this leader's.
-func (n *Node) matched(id raft.ServerID) uint64 { return n.acks.matched(id, n.raft.CurrentTerm()) }
+func (n *Node) matched(id raft.ServerID) uint64 { return n.raft.Acks.Matched(id, n.raft.CurrentTerm()) }
 
 // responding returns the names of the given members that respond, within roundTimeout, to a request
 // sent after the call. This node always counts. An older response does not prove that a member is
@@ -166,12 +166,12 @@ func (n *Node) matched(id raft.ServerID) uint64 { return n.acks.matched(id, n.ra
 func (n *Node) responding(ctx context.Context, ids ...raft.ServerID) []string {
 	ctx, cancel := context.WithTimeout(ctx, n.roundTimeout(ids...))
 	defer cancel()
-	barrier := readBarrier{term: n.raft.CurrentTerm(), after: n.acks.sent.Load()}
+	barrier := n.raft.Acks.Barrier(n.raft.CurrentTerm())
 	var names []string
 	n.pollUntil(ctx, transferPoll, func() bool {
 		names = nil
 		for _, id := range ids {
-			if string(id) == n.cfg.ID || n.acks.respondedSince(barrier, id) {
+			if string(id) == n.cfg.ID || n.raft.Acks.RespondedSince(barrier, id) {
 				names = append(names, peer.NodeName(string(id)))
 			}
 		}
@@ -200,7 +200,7 @@ func (n *Node) storing(ctx context.Context, ids ...raft.ServerID) ([]string, err
 	n.pollUntil(ctx, transferPoll, func() bool {
 		names = nil
 		for _, id := range ids {
-			if n.acks.matched(id, l.term) > before || string(id) == n.cfg.ID && n.raft.LastIndex() > before {
+			if n.raft.Acks.Matched(id, l.term) > before || string(id) == n.cfg.ID && n.raft.LastIndex() > before {
 				names = append(names, peer.NodeName(string(id)))
 			}
 		}

@@ -133,19 +133,19 @@ func (m *Metrics) registerGauges(n *Node) {
 		return holdOff.Seconds()
 	})
 	gauge("leasenode_log_data_bytes", "Bytes of entries in the raft log.", func() float64 {
-		bytes, _ := n.log.after(0)
+		bytes, _ := n.raft.Log.After(0)
 		return float64(bytes)
 	})
 	gauge("leasenode_log_replay_bytes", "Bytes of log entries after the newest snapshot, which a restart replays.", func() float64 {
-		bytes, _ := n.log.after(n.snapshotIndex())
+		bytes, _ := n.raft.Log.After(n.raft.SnapshotIndex())
 		return float64(bytes)
 	})
-	gauge("leasenode_log_cache_bytes", "Bytes of log entries cached in memory.", func() float64 { return float64(n.log.cachedSize()) })
+	gauge("leasenode_log_cache_bytes", "Bytes of log entries cached in memory.", func() float64 { return float64(n.raft.Log.CachedSize()) })
 	gauge("leasenode_proposal_queue_bytes", "Bytes of requests waiting to be proposed; 0 on followers.", func() float64 { return float64(n.queue.size()) })
 	gauge("leasenode_state_bytes", "Size of the state file: all keys and their histories.", func() float64 { return float64(n.cfg.FSM.Bytes()) })
 	gauge("leasenode_event_bytes", "Bytes of events retained for watchers, including applied entries not yet converted to events.", func() float64 { return float64(n.cfg.FSM.EventLog().Bytes()) })
 	gauge("leasenode_log_replay_entries", "Log entries after the newest snapshot, which a restart replays.", func() float64 {
-		_, entries := n.log.after(n.snapshotIndex())
+		_, entries := n.raft.Log.After(n.raft.SnapshotIndex())
 		return float64(entries)
 	})
 	gauge("leasenode_waiters", "Acquires waiting for a key on this node; 0 on followers.", func() float64 { return float64(n.waits.count.Load()) })

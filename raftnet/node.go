@@ -15,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/internal/failover"
+	"github.com/leasenode/leasenode/raftnet/internal/raftcompat"
 )
 
 // Config holds the settings and the dependencies of a [Node].
@@ -123,10 +124,7 @@ const stopWait = 2 * time.Second
 // Node is one node of the raft group. All methods are safe for concurrent use.
 type Node struct {
 	cfg    Config
-	raft   *raft.Raft
-	acks   *ackTracker
-	filter *rpcFilter
-	log    *boundedLog
+	raft   *raftcompat.Node
 	stores timedStores
 	queue  *proposalQueue
 	waits  *waitQueues
@@ -158,13 +156,7 @@ type Node struct {
 
 	// started is closed once the field raft is set. raft's goroutines start before that.
 	started chan struct{}
-	// delivered is the index of the last entry that raft has passed to the state machine.
-	delivered atomic.Uint64
-	snapshots *snapshotStore
-	// snapshotting is a semaphore of one; see lockSnapshots.
-	snapshotting chan struct{}
 
-	committed *committedConfiguration
 	// changing is a semaphore that serializes membership changes.
 	changing chan struct{}
 
@@ -192,10 +184,9 @@ func Open(cfg Config) (*Node, error) {
 	n := &Node{
 		cfg: cfg, queue: newProposalQueue(cfg.Tuning.QueueBytes), reads: newPendingReads(), load: newRenewalLoad(cfg.Tuning.RenewalLoad),
 		reopenTerm: make(chan struct{}, 1), leadershipChanged: make(chan struct{}, 1), entryDone: make(chan struct{}, 1), clockAdvanced: make(chan struct{}, 1),
-		committed: newCommittedConfiguration(), changing: make(chan struct{}, 1), snapshotting: make(chan struct{}, 1), started: make(chan struct{}),
+		changing: make(chan struct{}, 1), started: make(chan struct{}),
 	}
 	n.ctx, n.stop = context.WithCancel(context.Background())
-	n.acks = newAckTracker(newBackoffLimiter(n), n.abstains, cfg.Tuning.AppendBytes)
 	n.waits = newWaitQueues(n.ctx, n.queue, cfg.Metrics)
 	n.waits.now, n.waits.clusterNow = cfg.Clock.Monotonic, n.Reading
 	n.quorumLost.Store(new(make(chan struct{})))
@@ -221,22 +212,6 @@ func Open(cfg Config) (*Node, error) {
 	n.joined.Go(n.quorumLoop)
 	n.joined.Go(func() { n.detector.Run(n.ctx) })
 	return n, nil
-}
-
-func (n *Node) raftConfig() *raft.Config {
-	conf := raft.DefaultConfig()
-	conf.LocalID = raft.ServerID(n.cfg.ID)
-	conf.Logger = n.cfg.Logger.Named("raft")
-	conf.HeartbeatTimeout = n.cfg.Tuning.ElectionTimeout
-	conf.ElectionTimeout = n.cfg.Tuning.ElectionTimeout
-	conf.LeaderLeaseTimeout = n.cfg.Tuning.ElectionTimeout
-	conf.MaxAppendEntries = n.cfg.Tuning.AppendEntries
-	conf.BatchApplyCh = true
-	conf.TrailingLogs = n.cfg.Tuning.TrailingEntries
-	conf.SnapshotThreshold = noAutomaticSnapshots
-	conf.SnapshotInterval = n.cfg.Tuning.SnapshotInterval
-	conf.ShutdownOnRemove = false // the node exits once its removal is known to be committed
-	return conf
 }
 
 // Close stops the node and returns when its goroutines have ended. A leader first finishes the

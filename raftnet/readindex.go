@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet/internal/raftcompat"
 )
 
 // pendingReads are the reads that wait until the leadership is confirmed.
@@ -91,7 +92,7 @@ func (n *Node) confirmLoop() {
 func (n *Node) runBarrier(prompt chan struct{}) error {
 	timer := time.NewTicker(barrierRecheck)
 	defer timer.Stop()
-	var barrier readBarrier
+	var barrier raftcompat.ReadBarrier
 	for {
 		if n.raft.State() != raft.Leader {
 			return n.notLeader()
@@ -100,18 +101,18 @@ func (n *Node) runBarrier(prompt chan struct{}) error {
 		switch {
 		case l == nil: // leadershipLoop opens the term and signals reads.wake
 			wakeup.Signal(n.reopenTerm)
-		case l.term != barrier.term: // first pass or new term: only later responses count
-			barrier = readBarrier{term: l.term, after: n.acks.sent.Load()}
+		case l.term != barrier.Term: // first pass or new term: only later responses count
+			barrier = n.raft.Acks.Barrier(l.term)
 			wakeup.Signal(prompt)
 			continue
-		case n.acks.confirmed(barrier, raft.ServerID(n.cfg.ID), n.voters()):
+		case n.raft.Acks.Confirmed(barrier, raft.ServerID(n.cfg.ID), n.voters()):
 			n.cfg.Metrics.confirmed()
 			return nil
 		}
 		select {
 		case <-n.ctx.Done():
 			return n.notLeader()
-		case <-n.acks.responded:
+		case <-n.raft.Acks.Responded():
 		case <-n.reads.wake:
 		case <-timer.C:
 		}

@@ -3,7 +3,6 @@ package raftnet
 import (
 	"errors"
 	"math"
-	"strconv"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -25,18 +24,20 @@ const applyWait = time.Second
 // little.
 func (n *Node) snapshotLoop() {
 	for {
-		wait, grown := n.cfg.Tuning.SnapshotInterval, n.log.grown
+		wait, grown := n.cfg.Tuning.SnapshotInterval, n.raft.Log.Grown()
 		if n.snapshotIsDue() {
-			err := n.takeSnapshot()
+			err := n.raft.TakeSnapshot(n.setTrailingLogs)
 			if err == nil {
 				continue
 			}
 			if errors.Is(err, raft.ErrNothingNewToSnapshot) {
 				wait = min(wait, applyWait)
+			} else if n.ctx.Err() == nil {
+				n.cfg.Logger.Warn("snapshot failed; the log grows until one succeeds", "error", err)
 			}
 			grown = nil
 		} else {
-			n.log.notifyAt(n.snapshotIndex(), n.scaleToSnapshot(n.cfg.Tuning.SnapshotBytes))
+			n.raft.Log.NotifyAt(n.raft.SnapshotIndex(), n.scaleToSnapshot(n.cfg.Tuning.SnapshotBytes))
 		}
 		select {
 		case <-n.ctx.Done():
@@ -48,42 +49,8 @@ func (n *Node) snapshotLoop() {
 }
 
 func (n *Node) snapshotIsDue() bool {
-	bytes, entries := n.log.after(n.snapshotIndex())
-	return n.snapshots.lost.Load() || entries >= n.cfg.Tuning.SnapshotEntries || bytes >= n.scaleToSnapshot(n.cfg.Tuning.SnapshotBytes)
-}
-
-// lockSnapshots keeps this node from taking and receiving snapshots at the same time. raft would
-// consider the one that finishes last the newest.
-func (n *Node) lockSnapshots() (unlock func(), err error) {
-	select {
-	case n.snapshotting <- struct{}{}:
-		return func() { <-n.snapshotting }, nil
-	case <-n.ctx.Done():
-		return nil, raft.ErrRaftShutdown
-	}
-}
-
-func (n *Node) takeSnapshot() error {
-	unlock, err := n.lockSnapshots()
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	// Uncommitted entries make a snapshot due as well, and raft would write the same one again.
-	if n.delivered.Load() <= n.snapshotIndex() && !n.snapshots.lost.Load() {
-		return raft.ErrNothingNewToSnapshot
-	}
-	if err = n.setTrailingLogs(); err == nil {
-		err = n.raft.Snapshot().Error()
-	}
-	if err == nil {
-		n.snapshots.newest.Store(n.snapshotIndex())
-		n.snapshots.lost.Store(false)
-	}
-	if err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) && n.ctx.Err() == nil {
-		n.cfg.Logger.Warn("snapshot failed; the log grows until one succeeds", "error", err)
-	}
-	return err
+	bytes, entries := n.raft.Log.After(n.raft.SnapshotIndex())
+	return n.raft.SnapshotLost() || entries >= n.cfg.Tuning.SnapshotEntries || bytes >= n.scaleToSnapshot(n.cfg.Tuning.SnapshotBytes)
 }
 
 // setTrailingLogs sets how many entries raft leaves in the log after the next snapshot, for
@@ -92,7 +59,7 @@ func (n *Node) takeSnapshot() error {
 func (n *Node) setTrailingLogs() error {
 	conf := n.raftConfig()
 	return n.raft.ReloadConfig(raft.ReloadableConfig{
-		TrailingLogs:     min(n.cfg.Tuning.TrailingEntries, n.log.tail(n.scaleToSnapshot(n.cfg.Tuning.TrailingBytes))),
+		TrailingLogs:     min(n.cfg.Tuning.TrailingEntries, n.raft.Log.Tail(n.scaleToSnapshot(n.cfg.Tuning.TrailingBytes))),
 		SnapshotInterval: conf.SnapshotInterval, SnapshotThreshold: conf.SnapshotThreshold,
 		HeartbeatTimeout: conf.HeartbeatTimeout, ElectionTimeout: conf.ElectionTimeout,
 	})
@@ -105,15 +72,6 @@ func (n *Node) scaleToSnapshot(limit uint64) uint64 {
 		return limit
 	}
 	return min(max(limit, n.cfg.Stores.SnapshotBytes()), limit*snapshotGrowth)
-}
-
-// snapshotIndex returns the index of the newest snapshot, or 0 if there is none.
-func (n *Node) snapshotIndex() uint64 {
-	index, err := strconv.ParseUint(n.raft.Stats()["last_snapshot_index"], 10, 64)
-	if err != nil {
-		return 0
-	}
-	return index
 }
 
 // noAutomaticSnapshots keeps raft from taking snapshots itself: snapshotLoop decides when.

@@ -27,15 +27,15 @@ type timedOutcomes struct {
 	times    EntryTimes
 }
 
-// timedFSM wraps the state machine of a node with tracing, and adds times to its responses.
-type timedFSM struct{ configurationFSM }
+// tracedFSM wraps the state machine of a node with tracing, and adds times to its responses.
+type tracedFSM struct{ timedFSM }
 
-var _ raft.BatchingFSM = timedFSM{}
+var _ raft.BatchingFSM = tracedFSM{}
 
 // ApplyBatch implements [raft.BatchingFSM].
-func (f timedFSM) ApplyBatch(logs []*raft.Log) []any {
+func (f tracedFSM) ApplyBatch(logs []*raft.Log) []any {
 	committed := time.Now()
-	results := f.configurationFSM.ApplyBatch(logs)
+	results := f.timedFSM.ApplyBatch(logs)
 	applied := time.Now()
 	for i, result := range results {
 		if outcomes, ok := result.([]lease.Outcome); ok {
@@ -47,12 +47,12 @@ func (f timedFSM) ApplyBatch(logs []*raft.Log) []any {
 }
 
 // stateMachine returns the state machine to which raft applies entries.
-func (n *Node) stateMachine() raft.FSM {
-	machine := configurationFSM{n.cfg.FSM, n.committed, &n.delivered, &n.applies}
+func (n *Node) stateMachine() raft.BatchingFSM {
+	machine := timedFSM{n.cfg.FSM, &n.applies}
 	if n.cfg.Trace == nil {
 		return machine
 	}
-	return timedFSM{machine}
+	return tracedFSM{machine}
 }
 
 // traced calls Trace for the items of an entry, and returns the state machine's response

@@ -45,8 +45,8 @@ func (n *Node) transferTo(ctx context.Context, id raft.ServerID) error {
 	if n.raft.State() != raft.Leader {
 		return fmt.Errorf("lost leadership before the transfer to %q", name) // TimeoutNow would depose the successor
 	}
-	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.cfg.ID), Addr: n.acks.EncodePeer(raft.ServerID(n.cfg.ID), n.acks.LocalAddr())}
-	if err := n.acks.TimeoutNow(id, raft.ServerAddress(id), &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{}); err != nil {
+	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.cfg.ID), Addr: n.cfg.Transport.EncodePeer(raft.ServerID(n.cfg.ID), n.cfg.Transport.LocalAddr())}
+	if err := n.cfg.Transport.TimeoutNow(id, raft.ServerAddress(id), &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{}); err != nil {
 		return fmt.Errorf("%q %w (%w)", name, errMayBeElected, err)
 	}
 	if !n.pollUntil(ctx, transferPoll, func() bool { return n.raft.State() != raft.Leader }) {

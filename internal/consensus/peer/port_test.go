@@ -265,3 +265,27 @@ func TestANodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
 	}
 	polltest.Eventually(t, time.Minute, "n2 knows that it was removed", func() bool { return n2.identity.Usable() != nil })
 }
+
+func TestCloseClosesPooledConnections(t *testing.T) {
+	ps := newPeers(t, "n1", "n2")
+	var latest atomic.Pointer[net.Conn]
+	ps.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+		latest.Store(&conn)
+		return conn, err
+	}
+	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
+	ps.mustBootstrap(n1, n2)
+	from, to := peer.NewTransport(n1.port, hclog.NewNullLogger()), peer.NewTransport(n2.port, hclog.NewNullLogger())
+	defer to.Close()
+	go func() {
+		rpc := <-to.Consumer()
+		rpc.Respond(&raft.TimeoutNowResponse{}, nil)
+	}()
+	if err := errors.Join(from.TimeoutNow("n2", "n2", &raft.TimeoutNowRequest{}, &raft.TimeoutNowResponse{}), from.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if err := (*latest.Load()).Close(); !errors.Is(err, net.ErrClosed) {
+		t.Errorf("the pooled connection was still open: %v", err)
+	}
+}

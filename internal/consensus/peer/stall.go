@@ -7,7 +7,7 @@ import (
 
 const (
 	// stallTimeout is how long a message between nodes may make no progress before its connection is
-	// closed. raft's transport has no deadline for receiving, and hours for sending a large snapshot.
+	// closed. raft's transport has no deadline for receiving, and hours for sending a large snapshot (RW30).
 	stallTimeout = 5 * time.Second
 	// sendStallTimeout is the same for the sender, which sees progress only in large steps: Linux
 	// wakes a writer when a third of the send buffer, of up to 4 MiB, has drained. That takes 16 s at

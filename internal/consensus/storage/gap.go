@@ -12,7 +12,7 @@ type Contents struct {
 
 // CheckGap returns a [*GapError] if the log does not continue where the newest usable snapshot
 // ends, or if both together end before the newest snapshot that was ever finished. raft itself
-// would start with the older state. dir is only used in the error.
+// would start with the older state (RW23). dir is only used in the error.
 func CheckGap(dir string, e Contents) error {
 	gap := GapError{Dir: dir, From: e.Snapshot + 1, Snapshot: e.Snapshot}
 	switch {

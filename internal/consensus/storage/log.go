@@ -10,7 +10,7 @@ import (
 // without a gap: an append or a deletion that would leave one trips the fail-stop, since it
 // shows a bug in raft's use of the log.
 //
-// After raft has installed a snapshot that is ahead of the log, the next append leaves a gap. The
+// After raft has installed a snapshot that is ahead of the log, the next append leaves a gap (RW32). The
 // entries before the gap are in the snapshot, and are deleted in the same change.
 //
 // It is safe for concurrent use. Reads do not wait for writes.
@@ -21,7 +21,7 @@ type logStore struct {
 	isLeader func() bool
 	// replacing is set after entries were deleted at the end. The entries that replace them
 	// must not be rejected for lack of space: raft would continue as if the old ones still
-	// existed. Protected by store.writing.
+	// existed (RW33). Protected by store.writing.
 	replacing bool
 }
 
@@ -63,7 +63,7 @@ func (l *logStore) StoreLogs(logs []*raft.Log) error {
 	if err != nil {
 		return j.failStop.trip(opAppend, err)
 	}
-	// A leader stores a configuration by itself, and adopts it even if that fails. So it is written
+	// A leader stores a configuration by itself, and adopts it even if that fails (RW33). So it is written
 	// to the reserve, or the node stops.
 	if configuration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration && l.isLeader(); !configuration {
 		if err := l.admit(c, next); err != nil {

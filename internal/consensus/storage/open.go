@@ -27,7 +27,7 @@ type Config struct {
 
 	// OnFailure is called once, with an [*Error], when a write, an fsync or a read has failed.
 	// The goroutine that got the error calls it, before the error is returned to any caller.
-	// All later writes fail with the same error. raft panics when it cannot write its term, so
+	// All later writes fail with the same error. raft panics when it cannot write its term (RW33), so
 	// OnFailure should terminate the process. It must not call a store or wait for one.
 	OnFailure func(error)
 	// OnHang is called once, with a [*HangError], when the disk hangs. It must terminate the process

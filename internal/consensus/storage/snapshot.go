@@ -23,7 +23,7 @@ import (
 
 // Snapshots have the format of raft's FileSnapshotStore: a directory with the state, and with
 // meta.json, which has the metadata and the checksum of the state. We add a file with the
-// checksum of meta.json. It is written last, so a snapshot without it is incomplete.
+// checksum of meta.json (RW35). It is written last, so a snapshot without it is incomplete.
 
 const (
 	snapshotsDir  = "snapshots"

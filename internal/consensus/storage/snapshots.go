@@ -46,7 +46,7 @@ const retainedSnapshots = 2
 
 // openSnapshots opens the snapshots in cfg.Dir and deletes unfinished ones of earlier processes.
 func openSnapshots(cfg Config, s *Stores) (*snapshotStore, error) {
-	// prune deletes old snapshots. FileSnapshotStore would count corrupt ones as kept.
+	// prune deletes old snapshots. FileSnapshotStore would count corrupt ones as kept (RW35).
 	inner, err := raft.NewFileSnapshotStoreWithLogger(cfg.Dir, math.MaxInt, cfg.Logger)
 	if err != nil {
 		return nil, fmt.Errorf("open the snapshots in %s: %w", cfg.Dir, err)
@@ -171,7 +171,7 @@ func (s *snapshotStore) removeUnfinishedLocked() {
 		if !isUnfinished(name) || s.writing[name[:len(name)-len(unfinished)]] {
 			continue
 		}
-		// A failed sink of FileSnapshotStore leaves its file open. Its disk space is freed only
+		// A failed sink of FileSnapshotStore leaves its file open (RW35). Its disk space is freed only
 		// if it is truncated first.
 		dir := filepath.Join(s.dir, name)
 		_ = os.Truncate(filepath.Join(dir, stateFile), 0)

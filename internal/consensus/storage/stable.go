@@ -16,7 +16,7 @@ const (
 
 // stableStore is raft's stable store. raft writes a vote as two values, first its term and then
 // its candidate. If the process exited between the two, the new term would have the candidate of
-// an earlier vote, and the node could vote twice in that term. So the term stays in memory
+// an earlier vote, and the node could vote twice in that term (RW31). So the term stays in memory
 // until the candidate is written, and then both are written together. Until then, Get returns
 // the earlier vote. All other values are written immediately.
 //

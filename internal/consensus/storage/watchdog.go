@@ -14,7 +14,7 @@ const (
 	hangTimeout  = time.Minute
 )
 
-// watchdog terminates the process when a single call has been in progress for hangTimeout. A disk that
+// watchdog terminates the process when a single call has been in progress for hangTimeout (RW28). A disk that
 // completes calls is not hung, however slow it is: a restart would not help, and all nodes may
 // share the cause.
 //

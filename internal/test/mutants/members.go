@@ -33,7 +33,7 @@ func members() []Mutant {
 		},
 		{
 			Name: "committed-voters-confirm-reads", Rule: "the voters of the latest configuration confirm a read, committed or not",
-			Edits: []Edit{{"raftnet/readindex.go", "for _, m := range n.Members() {\n\t\tif m.Voter {", "_, c := n.committed.get()\n\tfor _, m := range c.Servers {\n\t\tif m.Suffrage == raft.Voter {"}},
+			Edits: []Edit{{"raftnet/readindex.go", "for _, m := range n.Members() {\n\t\tif m.Voter {", "_, c := n.raft.Committed.Get()\n\tfor _, m := range c.Servers {\n\t\tif m.Suffrage == raft.Voter {"}},
 			Test:  "TestAPromotionThatIsNotCommitted",
 		},
 	}

@@ -15,14 +15,14 @@ func rarePaths() []Mutant {
 		{
 			Name: "commit-beyond-the-request", Rule: "a follower commits only entries that a request has matched, and a full disk is no log mismatch",
 			Edits: []Edit{
-				{"raftnet/append.go", "r.LeaderCommitIndex = min(r.LeaderCommitIndex, last)", ""},
-				{"raftnet/backoff.go", "if resp.Success || resp.NoRetryBackoff || resp.Term > args.Term {", "if true {"},
+				{"raftnet/internal/raftcompat/append.go", "r.LeaderCommitIndex = min(r.LeaderCommitIndex, last)", ""},
+				{"raftnet/internal/raftcompat/backoff.go", "if resp.Success || resp.NoRetryBackoff || resp.Term > args.Term {", "if true {"},
 			},
 			Test: Seeds, Check: "committed",
 		},
 		{
 			Name: "snapshot-does-not-match", Rule: "the entries in a follower's snapshot count as matching",
-			Edits: []Edit{{"raftnet/append.go", "compacted && r.PrevLogEntry <= applied", "compacted && false"}},
+			Edits: []Edit{{"raftnet/internal/raftcompat/append.go", "compacted && r.PrevLogEntry <= applied", "compacted && false"}},
 			// Seeds reach this too rarely: a request has to be retried at the boundary of a snapshot.
 			Package: "./raftnet", Test: "TestEntriesAtTheSnapshotBoundaryCanBeRetried",
 		},

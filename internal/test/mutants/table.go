@@ -60,7 +60,7 @@ func leaders() []Mutant {
 	const (
 		lead    = "raftnet/term.go"
 		propose = "raftnet/propose.go"
-		acks    = "raftnet/acks.go"
+		acks    = "raftnet/internal/raftcompat/acks.go"
 	)
 	return []Mutant{
 		{
@@ -89,7 +89,7 @@ func leaders() []Mutant {
 		},
 		{
 			Name: "earlier-answers-confirm", Rule: "only answers to requests sent after the read count (trap C)",
-			Edits: []Edit{{acks, "a.term == b.term && a.sent > b.after", "a.term == b.term"}},
+			Edits: []Edit{{acks, "a.term == b.Term && a.sent > b.after", "a.term == b.Term"}},
 			Test:  "TestADeposedLeaderIsRead",
 		},
 		{
@@ -99,7 +99,7 @@ func leaders() []Mutant {
 		},
 		{
 			Name: "heartbeat-fast-path", Rule: "heartbeats go through raft's main loop (trap B)",
-			Edits: []Edit{{acks, "func (t *ackTracker) SetHeartbeatHandler(func(raft.RPC)) {}", "func (t *ackTracker) SetHeartbeatHandler(f func(raft.RPC)) { t.Transport.SetHeartbeatHandler(f) }"}},
+			Edits: []Edit{{"raftnet/internal/raftcompat/fastpath.go", "func (t noFastPaths) SetHeartbeatHandler(func(raft.RPC)) {}", "func (t noFastPaths) SetHeartbeatHandler(f func(raft.RPC)) { t.Transport.SetHeartbeatHandler(f) }"}},
 			Test:  "TestAHeartbeatInTheMidst",
 		},
 	}

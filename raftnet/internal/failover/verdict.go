@@ -73,7 +73,7 @@ func (d *Detector) leaderlessReasonLocked(s Status) string {
 	}
 }
 
-// stalledLocked reports whether the leader is stalled, and this node would do better. A follower of a
+// stalledLocked reports whether the leader is stalled, and this node would do better (RW28). A follower of a
 // stalled leader has nothing to write, so it must probe its disk to know. If that is as slow, an
 // election would only add writes.
 func (d *Detector) stalledLocked(leader *link) bool {

@@ -26,7 +26,7 @@ const (
 
 // minimum returns the coverage that a package or a file needs.
 func minimum(name string) int {
-	gated := []string{"fsm", "raftnet", "holder"}
+	gated := []string{"fsm", "raftnet", "raftnet/internal/raftcompat", "holder"}
 	switch {
 	case slices.Contains(gated, name):
 		return minPackage

@@ -1,4 +1,4 @@
-package raftnet
+package raftcompat
 
 import "github.com/hashicorp/raft"
 
@@ -16,16 +16,16 @@ func (n *Node) rewriteRequest(request any) any {
 
 // rewriteAppend corrects two deviations of hashicorp/raft from the Raft paper (figure 2, section 7).
 func (n *Node) rewriteAppend(r raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
-	// raft commits up to the end of its own log. But entries beyond this request may be left from
+	// raft commits up to the end of its own log (RW16). But entries beyond this request may be left from
 	// an older leader, and may never have been committed.
 	last := r.PrevLogEntry + uint64(len(r.Entries))
 	r.LeaderCommitIndex = min(r.LeaderCommitIndex, last)
 
 	// raft rejects a request whose previous entry is only in a snapshot, and the leader then sends
-	// the same snapshot forever. Applied entries are committed, so they match those of any leader
+	// the same snapshot forever (RW17). Applied entries are committed, so they match those of any leader
 	// whose term raft accepts.
-	applied := n.raft.AppliedIndex()
-	first, err := n.log.FirstIndex()
+	applied := n.AppliedIndex()
+	first, err := n.Log.FirstIndex()
 	if compacted := err == nil && (first == 0 || r.PrevLogEntry < first); compacted && r.PrevLogEntry <= applied {
 		r.Entries = r.Entries[min(applied, last)-r.PrevLogEntry:]
 		r.PrevLogEntry, r.PrevLogTerm = 0, 0

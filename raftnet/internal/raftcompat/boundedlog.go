@@ -1,4 +1,4 @@
-package raftnet
+package raftcompat
 
 import (
 	"sync"
@@ -11,10 +11,10 @@ import (
 // entryOverhead is roughly the memory of an entry in addition to its data.
 const entryOverhead = 128
 
-// boundedLog wraps raft's log store. It caches the newest entries up to a limit in bytes, which
+// BoundedLog wraps raft's log store. It caches the newest entries up to a limit in bytes, which
 // raft.LogCache lacks (RW06), tracks the size of every entry, and signals when the log reaches a
 // threshold. It is safe for concurrent use.
-type boundedLog struct {
+type BoundedLog struct {
 	raft.LogStore
 	limits Limits
 
@@ -30,8 +30,8 @@ type boundedLog struct {
 }
 
 // newBoundedLog reads the whole log once to record the entry sizes.
-func newBoundedLog(inner raft.LogStore, limits Limits) (*boundedLog, error) {
-	l := &boundedLog{LogStore: inner, limits: limits, grown: make(chan struct{}, 1)}
+func newBoundedLog(inner raft.LogStore, limits Limits) (*BoundedLog, error) {
+	l := &BoundedLog{LogStore: inner, limits: limits, grown: make(chan struct{}, 1)}
 	first, err := inner.FirstIndex()
 	if err != nil {
 		return nil, err
@@ -56,13 +56,13 @@ func sizeOfEntry(entry *raft.Log) uint64 {
 }
 
 // IsMonotonic implements raft.MonotonicLogStore.
-func (l *boundedLog) IsMonotonic() bool {
+func (l *BoundedLog) IsMonotonic() bool {
 	store, ok := l.LogStore.(raft.MonotonicLogStore)
 	return ok && store.IsMonotonic()
 }
 
 // GetLog implements raft.LogStore.
-func (l *boundedLog) GetLog(index uint64, entry *raft.Log) error {
+func (l *BoundedLog) GetLog(index uint64, entry *raft.Log) error {
 	l.mu.RLock()
 	if n := len(l.newest); n > 0 && index >= l.newest[0].Index && index <= l.newest[n-1].Index {
 		*entry = *l.newest[index-l.newest[0].Index]
@@ -74,10 +74,10 @@ func (l *boundedLog) GetLog(index uint64, entry *raft.Log) error {
 }
 
 // StoreLog implements raft.LogStore.
-func (l *boundedLog) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
+func (l *BoundedLog) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
 
 // StoreLogs implements raft.LogStore.
-func (l *boundedLog) StoreLogs(entries []*raft.Log) error {
+func (l *BoundedLog) StoreLogs(entries []*raft.Log) error {
 	if err := l.LogStore.StoreLogs(entries); err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ func (l *boundedLog) StoreLogs(entries []*raft.Log) error {
 }
 
 // cacheLocked adds the entry to the newest, and evicts the oldest beyond the limits.
-func (l *boundedLog) cacheLocked(entry *raft.Log) {
+func (l *BoundedLog) cacheLocked(entry *raft.Log) {
 	if n := len(l.newest); n > 0 && entry.Index != l.newest[n-1].Index+1 {
 		l.newest, l.cached = nil, 0
 	}
@@ -107,15 +107,15 @@ func (l *boundedLog) cacheLocked(entry *raft.Log) {
 	}
 }
 
-// cachedSize returns the bytes of the cached entries.
-func (l *boundedLog) cachedSize() uint64 {
+// CachedSize returns the bytes of the cached entries.
+func (l *BoundedLog) CachedSize() uint64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.cached
 }
 
 // DeleteRange implements raft.LogStore.
-func (l *boundedLog) DeleteRange(low, high uint64) error {
+func (l *BoundedLog) DeleteRange(low, high uint64) error {
 	l.mu.Lock()
 	l.newest, l.cached = nil, 0
 	l.mu.Unlock()
@@ -128,8 +128,8 @@ func (l *boundedLog) DeleteRange(low, high uint64) error {
 	return nil
 }
 
-// after returns the size and the number of the entries after index.
-func (l *boundedLog) after(index uint64) (bytes, entries uint64) {
+// After returns the size and the number of the entries after index.
+func (l *BoundedLog) After(index uint64) (bytes, entries uint64) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	if last := l.sizes.last(); last > index {
@@ -138,18 +138,21 @@ func (l *boundedLog) after(index uint64) (bytes, entries uint64) {
 	return l.sizes.total() - l.sizes.through(index), entries
 }
 
-// tail returns the number of trailing entries that fit into bytes.
-func (l *boundedLog) tail(bytes uint64) uint64 {
+// Tail returns the number of trailing entries that fit into bytes.
+func (l *BoundedLog) Tail(bytes uint64) uint64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.sizes.tail(bytes)
 }
 
-// notifyAt arranges for Grown to be signaled once the entries after index reach the given size.
-func (l *boundedLog) notifyAt(index, bytes uint64) {
+// NotifyAt arranges for Grown to be signaled once the entries after index reach the given size.
+func (l *BoundedLog) NotifyAt(index, bytes uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.limit = l.sizes.through(index) + bytes; l.sizes.total() >= l.limit {
 		wakeup.Signal(l.grown)
 	}
 }
+
+// Grown is signaled as arranged by [BoundedLog.NotifyAt]. It supports one receiver.
+func (l *BoundedLog) Grown() <-chan struct{} { return l.grown }

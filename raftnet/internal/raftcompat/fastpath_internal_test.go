@@ -1,4 +1,4 @@
-package raftnet_test
+package raftcompat
 
 import (
 	"errors"
@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/leasenode/leasenode/raftnet"
 )
 
 // tcpTransport returns raft's TCP transport, on loopback.
@@ -25,7 +23,7 @@ func tcpTransport(t *testing.T) *raft.NetworkTransport {
 // Heartbeats must be handled by raft's main loop like all other requests: the fast path can
 // change the term while a leader is about to append.
 func TestHeartbeatsTakeNoFastPath(t *testing.T) {
-	from, to := tcpTransport(t), raftnet.NewAckTracker(tcpTransport(t))
+	from, to := tcpTransport(t), noFastPaths{tcpTransport(t)}
 	defer from.Close()
 	defer to.Close()
 	fast := make(chan struct{}, 1)

@@ -1,4 +1,4 @@
-package raftnet
+package raftcompat
 
 import (
 	"errors"
@@ -13,7 +13,7 @@ var errAddressChanged = errors.New("member address changed")
 // addressGuard wraps raft's transport, and drops responses to entries that were sent to an address
 // which the leader has changed since. raft sends the entries again.
 //
-// That avoids a data race in raft (v1.7.3 and v1.8.0). After the leader has stored a configuration, it
+// That avoids a data race (RW08) in raft (v1.7.3 and v1.8.0). After the leader has stored a configuration, it
 // overwrites its record of a member whose address differs (startStopReplication). Replication reads
 // that record without the lock when it processes a response (updateLastAppended, handleStaleTerm).
 // A response that has just passed the guard has the time of one write to the log to be processed.
@@ -37,7 +37,7 @@ func (g addressGuard) AppendEntries(id raft.ServerID, target raft.ServerAddress,
 
 // configurationLog wraps raft's log store, and records each configuration before it is stored.
 type configurationLog struct {
-	*boundedLog
+	*BoundedLog
 	latest atomic.Pointer[configurationOfTerm]
 }
 
@@ -53,5 +53,5 @@ func (l *configurationLog) StoreLogs(entries []*raft.Log) error {
 			l.latest.Store(&configurationOfTerm{raft.DecodeConfiguration(entry.Data), entry.Term})
 		}
 	}
-	return l.boundedLog.StoreLogs(entries)
+	return l.BoundedLog.StoreLogs(entries)
 }

@@ -1,8 +1,7 @@
-package raftnet
+package raftcompat
 
 import (
 	"slices"
-	"strconv"
 
 	"github.com/hashicorp/raft"
 )
@@ -32,21 +31,14 @@ func (n *Node) admitCandidate(request any) any {
 // eligibleID substitutes a voter's ID for a candidate that is not a known voter, provided that the
 // candidate's log is ahead and may therefore contain a newer configuration.
 func (n *Node) eligibleID(candidate []byte, lastTerm, lastIndex uint64) []byte {
-	voters := n.voters()
+	var voters []raft.ServerID
+	for _, s := range n.servers() {
+		if s.Suffrage == raft.Voter {
+			voters = append(voters, s.ID)
+		}
+	}
 	if len(voters) == 0 || slices.Contains(voters, raft.ServerID(candidate)) || !n.logEndsBefore(lastTerm, lastIndex) {
 		return candidate
 	}
 	return []byte(voters[0])
-}
-
-// logEndsBefore reports whether this node's log and snapshot are less up to date than a log with
-// that last entry.
-func (n *Node) logEndsBefore(term, index uint64) bool {
-	stats := n.raft.Stats() // RW04: there is no accessor for the terms
-	before := func(last string) bool {
-		ownTerm, _ := strconv.ParseUint(stats[last+"_term"], 10, 64)
-		ownIndex, _ := strconv.ParseUint(stats[last+"_index"], 10, 64)
-		return ownTerm < term || ownTerm == term && ownIndex < index
-	}
-	return before("last_log") && before("last_snapshot")
 }

@@ -1,4 +1,4 @@
-package raftnet
+package raftcompat
 
 import (
 	"sync"
@@ -6,13 +6,12 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// committedConfiguration tracks the latest committed configuration and its index, for which raft
+// CommittedConfiguration tracks the latest committed configuration and its index, for which raft
 // has no accessor (RW04). It is safe for concurrent use.
-type committedConfiguration struct {
+type CommittedConfiguration struct {
 	// changed is signaled when a newer configuration is committed.
 	changed chan struct{}
 
@@ -21,11 +20,11 @@ type committedConfiguration struct {
 	servers raft.Configuration
 }
 
-func newCommittedConfiguration() *committedConfiguration {
-	return &committedConfiguration{changed: make(chan struct{}, 1)}
+func newCommittedConfiguration() *CommittedConfiguration {
+	return &CommittedConfiguration{changed: make(chan struct{}, 1)}
 }
 
-func (c *committedConfiguration) set(index uint64, servers raft.Configuration) {
+func (c *CommittedConfiguration) set(index uint64, servers raft.Configuration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if index > c.index {
@@ -34,7 +33,11 @@ func (c *committedConfiguration) set(index uint64, servers raft.Configuration) {
 	}
 }
 
-func (c *committedConfiguration) get() (index uint64, servers raft.Configuration) {
+// Changed is signaled when a newer configuration is committed. It supports one receiver.
+func (c *CommittedConfiguration) Changed() <-chan struct{} { return c.changed }
+
+// Get returns the configuration and the index of its log entry.
+func (c *CommittedConfiguration) Get() (index uint64, servers raft.Configuration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.index, c.servers
@@ -43,12 +46,11 @@ func (c *committedConfiguration) get() (index uint64, servers raft.Configuration
 // configurationFSM records the configurations and the last index that raft passes to the state
 // machine.
 type configurationFSM struct {
-	*fsm.FSM
-	committed *committedConfiguration
+	raft.BatchingFSM
+	committed *CommittedConfiguration
 	// delivered is the index of the last entry passed. A restored state machine may be further
 	// ahead.
 	delivered *atomic.Uint64
-	applies   *stopwatch
 }
 
 var _ raft.BatchingFSM = configurationFSM{}
@@ -58,13 +60,11 @@ func (f configurationFSM) Apply(entry *raft.Log) any { return f.ApplyBatch([]*ra
 
 // ApplyBatch implements raft.BatchingFSM.
 func (f configurationFSM) ApplyBatch(entries []*raft.Log) []any {
-	f.applies.start()
-	defer f.applies.stop()
 	for _, entry := range entries {
 		f.delivered.Store(entry.Index)
 		if entry.Type == raft.LogConfiguration {
 			f.committed.set(entry.Index, raft.DecodeConfiguration(entry.Data))
 		}
 	}
-	return f.FSM.ApplyBatch(entries)
+	return f.BatchingFSM.ApplyBatch(entries)
 }

@@ -1,4 +1,4 @@
-package raftnet
+package raftcompat
 
 import (
 	"context"
@@ -24,7 +24,7 @@ func withFilter(t *testing.T, test func(t *testing.T, in chan raft.RPC, f *rpcFi
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		in := make(chan raft.RPC)
-		f := newRPCFilter(newAckTracker(&fakeInbound{in: in}, stands, DefaultLimits().AppendBytes))
+		f := newRPCFilter(&fakeInbound{in: in})
 		f.start(func(request any) any { return request }, func(rpc raft.RPC, _ *raft.InstallSnapshotRequest) { f.out <- rpc })
 		test(t, in, f)
 		if err := f.Close(); err != nil {

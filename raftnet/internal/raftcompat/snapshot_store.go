@@ -1,4 +1,4 @@
-package raftnet
+package raftcompat
 
 import (
 	"errors"
@@ -13,7 +13,7 @@ import (
 type snapshotStore struct {
 	raft.SnapshotStore
 	log       raft.LogStore
-	committed *committedConfiguration
+	committed *CommittedConfiguration
 	// received is the snapshot that raft is installing, or nil otherwise.
 	received atomic.Pointer[receivedSnapshot]
 	// newest is the index of the last snapshot that this process has taken or opened. lost is set
@@ -31,7 +31,7 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 }
 
 // List returns only the newest usable snapshot. If raft cannot restore one at startup, it tries the
-// next, without checking that the log continues from there.
+// next, without checking that the log continues from there (RW23).
 func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	newest := s.newest.Load()
 	usable, err := s.SnapshotStore.List()
@@ -60,7 +60,7 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 
 // deleteSuperseded deletes the log up to a snapshot, unless the log has the snapshot's last entry
 // (Raft paper, figure 13). raft would keep those entries although they may never have been committed,
-// and send them to followers as a leader. Later entries stay, since raft remembers its last index. It
+// and send them to followers as a leader (RW20). Later entries stay, since raft remembers its last index. It
 // replaces them like any other conflicting entries.
 func (s *snapshotStore) deleteSuperseded(meta *raft.SnapshotMeta) error {
 	first, err := s.log.FirstIndex()

@@ -1,4 +1,4 @@
-package raftnet
+package raftcompat
 
 import (
 	"errors"
@@ -120,8 +120,8 @@ func TestTheCacheOfTheLogIsBoundedInBytes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	bytes, entries := log.after(10)
-	if b, e := again.after(10); b != bytes || e != entries || e != 3*cachedEntries-12 {
+	bytes, entries := log.After(10)
+	if b, e := again.After(10); b != bytes || e != entries || e != 3*cachedEntries-12 {
 		t.Errorf("opened again, %d bytes in %d entries come after 10, and %d in %d before", b, e, bytes, entries)
 	}
 }
@@ -145,7 +145,7 @@ func (r *recorded) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, args *ra
 // after them.
 func TestAMessageToAFollowerIsBoundedInBytes(t *testing.T) {
 	sent := &recorded{}
-	w := newAckTracker(sent, stands, DefaultLimits().AppendBytes)
+	w := appendLimiter{sent, 4 << 20}
 	for _, c := range []struct {
 		sizes []int
 		want  int
@@ -171,7 +171,7 @@ func TestAMessageToAFollowerIsBoundedInBytes(t *testing.T) {
 
 // On the leader, an entry is a part of raft's future, which also has the response.
 func TestLogCacheDoesNotRetainFutures(t *testing.T) {
-	l, err := newBoundedLog(raft.NewInmemStore(), DefaultLimits())
+	l, err := newBoundedLog(raft.NewInmemStore(), Limits{CacheEntries: 1, CacheBytes: 1 << 10})
 	if err != nil {
 		t.Fatal(err)
 	}

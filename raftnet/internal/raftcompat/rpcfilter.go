@@ -1,4 +1,4 @@
-package raftnet
+package raftcompat
 
 import (
 	"context"
@@ -10,7 +10,7 @@ import (
 // rpcFilter wraps raft's transport. All incoming requests pass through it. It can also
 // inject a TimeoutNow request from this node.
 type rpcFilter struct {
-	*ackTracker
+	Transport
 	out     chan raft.RPC
 	tasks   chan func()
 	rewrite func(request any) any
@@ -25,8 +25,8 @@ type rpcFilter struct {
 const injectAttempts = 10
 
 // newRPCFilter returns a filter that forwards nothing yet.
-func newRPCFilter(acks *ackTracker) *rpcFilter {
-	return &rpcFilter{ackTracker: acks, out: make(chan raft.RPC), tasks: make(chan func()), stop: make(chan struct{})}
+func newRPCFilter(t Transport) *rpcFilter {
+	return &rpcFilter{Transport: t, out: make(chan raft.RPC), tasks: make(chan func()), stop: make(chan struct{})}
 }
 
 // start begins to forward requests, each as rewrite returns it. Snapshots go to receive instead,
@@ -46,7 +46,7 @@ func (f *rpcFilter) halt() { f.closing.Do(func() { close(f.stop) }) }
 func (f *rpcFilter) Close() error {
 	f.halt()
 	defer f.joined.Wait() // closing the transport ends the transfers of snapshots
-	return f.ackTracker.Close()
+	return f.Transport.Close()
 }
 
 // exclusively runs task while no incoming requests are forwarded.
@@ -73,7 +73,7 @@ func (f *rpcFilter) call(rpc raft.RPC) raft.RPCResponse {
 }
 
 func (f *rpcFilter) pumpLoop() {
-	in := f.ackTracker.Consumer()
+	in := f.Transport.Consumer()
 	for {
 		select {
 		case <-f.stop:
@@ -104,7 +104,7 @@ func (f *rpcFilter) forward(rpc raft.RPC) {
 }
 
 // injectTimeoutNow makes raft start an election without a pre-vote if allowed returns true, and
-// reports whether it did. raft obeys TimeoutNow even if it has just voted for another node. So
+// reports whether it did. raft obeys TimeoutNow even if it has just voted for another node (RW14). So
 // allowed is called when raft has processed all earlier requests, and nothing is forwarded between
 // that and the injection.
 func (f *rpcFilter) injectTimeoutNow(ctx context.Context, allowed func() bool) (injected bool) {
@@ -113,7 +113,7 @@ func (f *rpcFilter) injectTimeoutNow(ctx context.Context, allowed func() bool) (
 			if !f.drain(ctx) || !allowed() {
 				break
 			}
-			if !f.forwardPending(f.ackTracker.Consumer()) {
+			if !f.forwardPending(f.Transport.Consumer()) {
 				injected = f.call(raft.RPC{Command: f.rewrite(&raft.TimeoutNowRequest{RPCHeader: localHeader()})}).Error == nil
 				break
 			}

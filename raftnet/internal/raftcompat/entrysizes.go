@@ -1,4 +1,4 @@
-package raftnet
+package raftcompat
 
 import "sort"
 

@@ -1,4 +1,4 @@
-package raftnet
+package raftcompat
 
 import (
 	"errors"
@@ -62,7 +62,7 @@ func (l *backoffLimiter) AppendEntries(id raft.ServerID, target raft.ServerAddre
 			return nil
 		}
 		if l.countFailure(id) {
-			l.pause()
+			l.awaitSpace()
 		}
 		if !l.replicatesTo(id, args.Term) {
 			return errNotStored
@@ -108,7 +108,7 @@ const (
 	peerPoll      = 50 * time.Millisecond
 )
 
-func (l *backoffLimiter) pause() {
+func (l *backoffLimiter) awaitSpace() {
 	select {
 	case <-time.After(fullDiskRetry):
 	case <-l.node.ctx.Done():
@@ -118,24 +118,27 @@ func (l *backoffLimiter) pause() {
 // awaitPeer returns when a peer has responded to a ping again, when this node no longer
 // replicates to it in the term, or when this node stops.
 func (l *backoffLimiter) awaitPeer(id raft.ServerID, term uint64) {
-	n, failedAt := l.node, time.Now()
-	n.pollUntil(n.ctx, peerPoll, func() bool {
-		p := n.detector.Peers()[string(id)]
-		// A stalled peer responds to pings, but would let the next request time out as well.
-		return p.PingedAt.After(failedAt) && p.Stalled < time.Since(failedAt) || !l.replicatesTo(id, term)
-	})
+	failedAt, ticker := time.Now(), time.NewTicker(peerPoll)
+	defer ticker.Stop()
+	for !l.node.cfg.Recovered(id, failedAt) && l.replicatesTo(id, term) {
+		select {
+		case <-l.node.ctx.Done():
+			return
+		case <-ticker.C:
+		}
+	}
 }
 
 // isStale reports whether a later term has begun. raft may then have read its request from stores
-// that the next leader was changing.
+// that the next leader was changing (RW11).
 func (l *backoffLimiter) isStale(term uint64) bool {
 	<-l.node.started
-	return l.node.Term() != term
+	return l.node.CurrentTerm() != term
 }
 
 // replicatesTo reports whether this node is the leader of the term, and id is a member.
 func (l *backoffLimiter) replicatesTo(id raft.ServerID, term uint64) bool {
 	n := l.node
-	return n.ctx.Err() == nil && !l.isStale(term) && n.Elected() &&
-		slices.ContainsFunc(n.Members(), func(m ConfiguredMember) bool { return m.ID == string(id) })
+	return n.ctx.Err() == nil && !l.isStale(term) && n.State() == raft.Leader &&
+		slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return s.ID == id })
 }

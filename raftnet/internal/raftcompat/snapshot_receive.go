@@ -1,4 +1,4 @@
-package raftnet
+package raftcompat
 
 import (
 	"errors"
@@ -11,7 +11,7 @@ import (
 // receiveSnapshot handles an InstallSnapshot request on a goroutine of its own.
 //
 // raft would read the snapshot on its main loop, and neither vote nor campaign while the sender is
-// slow or frozen. So it is written to the snapshot store here, and raft sees the request only when
+// slow or frozen (RW18). So it is written to the snapshot store here, and raft sees the request only when
 // the transfer is complete.
 func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotRequest) {
 	success, err := n.installSnapshot(request, rpc.Reader)
@@ -20,7 +20,7 @@ func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotReques
 	if err != nil && n.ctx.Err() == nil {
 		n.cfg.Logger.Warn("failed to install snapshot from leader", "index", request.LastLogIndex, "error", err)
 	}
-	rpc.Respond(&raft.InstallSnapshotResponse{Term: n.raft.CurrentTerm(), Success: success}, err)
+	rpc.Respond(&raft.InstallSnapshotResponse{Term: n.CurrentTerm(), Success: success}, err)
 }
 
 // installSnapshot reports whether this node has all entries of the snapshot afterwards.
@@ -34,10 +34,10 @@ func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Rea
 		success, err = n.fastForward(request)
 		return err
 	})
-	if success || err != nil || request.Term < n.raft.CurrentTerm() {
+	if success || err != nil || request.Term < n.CurrentTerm() {
 		return success, err
 	}
-	sink, err := n.cfg.Stores.Snapshots.Create(request.SnapshotVersion, request.LastLogIndex, request.LastLogTerm,
+	sink, err := n.cfg.Snapshots.Create(request.SnapshotVersion, request.LastLogIndex, request.LastLogTerm,
 		raft.DecodeConfiguration(request.Configuration), request.ConfigurationIndex, n.cfg.Transport)
 	if err != nil {
 		return false, err
@@ -48,7 +48,7 @@ func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Rea
 			_ = sink.Cancel() // the store deletes what is left at the next start
 		}
 	}()
-	if _, err := io.CopyN(sink, currentTermReader{data, n.raft, request.Term}, request.Size); err != nil {
+	if _, err := io.CopyN(sink, currentTermReader{data, n.Raft, request.Term}, request.Size); err != nil {
 		return false, fmt.Errorf("receive the snapshot: %w", err)
 	}
 	err = n.filter.exclusively(func() (err error) {
@@ -62,7 +62,7 @@ func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Rea
 
 // fastForward reports whether this node already has the last entry of the snapshot, and commits up to
 // it if so. Such a snapshot must not be installed: raft would move the state back, and forget the
-// configuration entries that follow the snapshot in its log.
+// configuration entries that follow the snapshot in its log (RW19).
 func (n *Node) fastForward(request *raft.InstallSnapshotRequest) (bool, error) {
 	result := n.filter.call(raft.RPC{Command: n.rewriteAppend(raft.AppendEntriesRequest{
 		RPCHeader: request.RPCHeader, Term: request.Term,
@@ -78,7 +78,7 @@ func (n *Node) restoreSnapshot(request *raft.InstallSnapshotRequest, received *r
 	defer n.snapshots.received.Store(nil)
 	result := n.filter.call(raft.RPC{Command: request, Reader: io.LimitReader(placeholder{}, request.Size)})
 	if result.Error != nil && received.closed {
-		// The stores have moved on to the snapshot, and raft has not. Only a restart reconciles
+		// The stores have moved on to the snapshot, and raft has not (RW22). Only a restart reconciles
 		// them, so raft gets no further requests.
 		n.filter.halt()
 		if n.ctx.Err() == nil {

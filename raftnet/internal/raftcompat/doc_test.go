@@ -1,0 +1,75 @@
+package raftcompat_test
+
+import (
+	"io/fs"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// TestWorkaroundsAreDocumented checks that the table links exactly the files that cite each ID, and
+// that the tests it names exist.
+func TestWorkaroundsAreDocumented(t *testing.T) {
+	repo := os.DirFS("../../..")
+	page, err := fs.ReadFile(repo, "docs/internals/raft-workarounds.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	cited, tests := scanSources(t, repo)
+	link, testName := regexp.MustCompile(`\(\.\./\.\./(\S+\.go)\)`), regexp.MustCompile(`\bTest\w+`)
+	for _, match := range regexp.MustCompile(`(?m)^\| (RW\d+) .*`).FindAllStringSubmatch(string(page), -1) {
+		row, id := match[0], match[1]
+		var linked []string
+		for _, m := range link.FindAllStringSubmatch(row, -1) {
+			linked = append(linked, m[1])
+		}
+		slices.Sort(linked)
+		slices.Sort(cited[id])
+		if files := slices.Compact(cited[id]); len(files) == 0 || !slices.Equal(files, linked) {
+			t.Errorf("%s is cited in %v, but the table links %v", id, files, linked)
+		}
+		delete(cited, id)
+		names := testName.FindAllString(row, -1)
+		if len(names) == 0 {
+			t.Errorf("%s has no test", id)
+		}
+		for _, name := range names {
+			if !tests[name] {
+				t.Errorf("%s names %s, which does not exist", id, name)
+			}
+		}
+	}
+	for id, files := range cited {
+		t.Errorf("%s is cited in %v, but missing from the table", id, files)
+	}
+}
+
+// scanSources returns the non-test files that cite each ID, and the names of all tests.
+func scanSources(t *testing.T, repo fs.FS) (cited map[string][]string, tests map[string]bool) {
+	cited, tests = map[string][]string{}, map[string]bool{}
+	citation, declaration := regexp.MustCompile(`RW\d\d\b`), regexp.MustCompile(`func (Test\w+)\(`)
+	visit := func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, ".go") {
+			return err
+		}
+		text, err := fs.ReadFile(repo, path)
+		if strings.HasSuffix(path, "_test.go") {
+			for _, m := range declaration.FindAllStringSubmatch(string(text), -1) {
+				tests[m[1]] = true
+			}
+			return err
+		}
+		for _, id := range citation.FindAllString(string(text), -1) {
+			cited[id] = append(cited[id], path)
+		}
+		return err
+	}
+	for _, dir := range []string{"fsm", "internal", "jepsen-like", "raftnet"} {
+		if err := fs.WalkDir(repo, dir, visit); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return cited, tests
+}

@@ -1,0 +1,105 @@
+package raftcompat
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+)
+
+// Transport is the set of transport interfaces that the wrappers require and preserve.
+type Transport interface {
+	raft.Transport
+	raft.WithPreVote
+	raft.WithClose
+}
+
+// Config holds the dependencies of a [Node]. All fields are required. The callbacks may run before
+// [New] returns.
+type Config struct {
+	Raft      *raft.Config
+	FSM       raft.BatchingFSM
+	Logs      raft.LogStore
+	Stable    raft.StableStore
+	Snapshots raft.SnapshotStore
+	Transport Transport
+	Limits    Limits
+	Logger    hclog.Logger
+	// Abstain reports whether the node must not campaign.
+	Abstain func() bool
+	// Recovered reports whether a peer has been seen working since replication to it failed.
+	Recovered func(id raft.ServerID, failedAt time.Time) bool
+	// OnFailure is called if a received snapshot is stored but cannot be restored. The node must then
+	// be restarted. It must not block.
+	OnFailure func(error)
+}
+
+// Limits are the size limits that raft lacks.
+type Limits struct {
+	// AppendBytes limits one AppendEntries request, unless a single entry is larger.
+	AppendBytes uint64
+	// CacheEntries and CacheBytes limit the log cache.
+	CacheEntries int
+	CacheBytes   uint64
+}
+
+// Node is a raft instance with all wrappers installed. It is safe for concurrent use.
+type Node struct {
+	*raft.Raft
+	Acks      *AckTracker
+	Log       *BoundedLog
+	Committed *CommittedConfiguration
+
+	cfg       Config
+	ctx       context.Context
+	filter    *rpcFilter
+	snapshots *snapshotStore
+	// snapshotting is a semaphore; see lockSnapshots.
+	snapshotting chan struct{}
+	// started is closed once Raft is set. raft's goroutines start before that.
+	started chan struct{}
+	// delivered is the index of the last entry that raft has passed to the state machine.
+	delivered atomic.Uint64
+}
+
+// New starts raft. To stop it, cancel ctx, wait for pending futures, and call Shutdown, which closes the
+// transport. New also closes the transport if it fails.
+func New(ctx context.Context, cfg Config) (*Node, error) {
+	n := &Node{
+		cfg: cfg, ctx: ctx, Committed: newCommittedConfiguration(),
+		snapshotting: make(chan struct{}, 1), started: make(chan struct{}),
+	}
+	var err error
+	if n.Log, err = newBoundedLog(cfg.Logs, cfg.Limits); err != nil {
+		return nil, errors.Join(fmt.Errorf("read the log: %w", err), cfg.Transport.Close())
+	}
+	log := &configurationLog{BoundedLog: n.Log}
+	n.snapshots = &snapshotStore{SnapshotStore: cfg.Snapshots, log: n.Log, committed: n.Committed}
+	machine := configurationFSM{cfg.FSM, n.Committed, &n.delivered}
+
+	// From the network up to raft. Requests are truncated before the tracker counts their entries, and
+	// the address guard is the last to see a response.
+	n.Acks = newAckTracker(newBackoffLimiter(n))
+	var transport Transport = appendLimiter{n.Acks, cfg.Limits.AppendBytes}
+	transport = voteRequester{transport, cfg.Abstain}
+	transport = noFastPaths{transport}
+	n.filter = newRPCFilter(transport)
+	transport = addressGuard{n.filter, log}
+
+	if n.Raft, err = raft.NewRaft(cfg.Raft, machine, log, cfg.Stable, n.snapshots, transport); err != nil {
+		return nil, errors.Join(fmt.Errorf("start raft: %w", err), transport.Close())
+	}
+	close(n.started)
+	n.filter.start(n.rewriteRequest, n.receiveSnapshot)
+	return n, nil
+}
+
+// PingMainLoop returns once raft's main loop has processed a no-op request, or the node is stopping.
+func (n *Node) PingMainLoop() { n.filter.drain(n.ctx) }
+
+// servers returns the latest configuration, committed or not.
+func (n *Node) servers() []raft.Server { return n.GetConfiguration().Configuration().Servers }

@@ -1,0 +1,106 @@
+package raftcompat
+
+import (
+	"errors"
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/test/bubble"
+)
+
+type nopFSM struct{ raft.MockFSM }
+
+func (*nopFSM) ApplyBatch(entries []*raft.Log) []any { return make([]any, len(entries)) }
+
+func twoVoters() raft.Configuration {
+	return raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}, {ID: "b", Address: "b"}}}
+}
+
+// withNode runs a test on a follower in term 1 whose only peer is unreachable.
+func withNode(t *testing.T, test func(*testing.T, *Node)) {
+	bubble.Test(t, func(t *testing.T) {
+		conf, store, snapshots := raft.DefaultConfig(), raft.NewInmemStore(), raft.NewInmemSnapshotStore()
+		conf.LocalID, conf.Logger = "a", hclog.NewNullLogger()
+		_, transport := raft.NewInmemTransport("a")
+		if err := raft.BootstrapCluster(conf, store, store, snapshots, transport, twoVoters()); err != nil {
+			t.Fatal(err)
+		}
+		n, err := New(t.Context(), Config{
+			Raft: conf, FSM: &nopFSM{}, Logs: store, Stable: store, Snapshots: snapshots, Transport: transport, Logger: conf.Logger,
+			Abstain: neverAbstain, Recovered: func(raft.ServerID, time.Time) bool { return true }, OnFailure: func(err error) { t.Error(err) },
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = n.Shutdown().Error() })
+		test(t, n)
+	})
+}
+
+func TestACandidateCampaignsAgain(t *testing.T) {
+	withNode(t, func(t *testing.T, n *Node) {
+		for attempt := range 3 {
+			before := n.CurrentTerm()
+			n.Campaign(func() bool { return true })
+			synctest.Wait()
+			if n.State() != raft.Candidate || n.CurrentTerm() <= before {
+				t.Fatalf("attempt %d: %v in term %d, want a candidate in a new term", attempt, n.State(), n.CurrentTerm())
+			}
+		}
+	})
+}
+
+func TestRequestsOfAnOldTermAreNotSent(t *testing.T) {
+	withNode(t, func(t *testing.T, n *Node) {
+		old := n.CurrentTerm()
+		n.Campaign(func() bool { return true })
+		synctest.Wait()
+		for _, err := range []error{
+			n.filter.AppendEntries("b", "b", &raft.AppendEntriesRequest{Term: old, PrevLogEntry: 1}, &raft.AppendEntriesResponse{}),
+			n.filter.InstallSnapshot("b", "b", &raft.InstallSnapshotRequest{Term: old}, &raft.InstallSnapshotResponse{}, nil),
+		} {
+			if !errors.Is(err, errStaleTerm) {
+				t.Errorf("got %v, want %v", err, errStaleTerm)
+			}
+		}
+	})
+}
+
+func TestTakingASnapshotWaitsForATransfer(t *testing.T) {
+	withNode(t, func(t *testing.T, n *Node) {
+		data, sender := io.Pipe()
+		go func() {
+			_, _ = n.installSnapshot(&raft.InstallSnapshotRequest{
+				RPCHeader: localHeader(), SnapshotVersion: raft.SnapshotVersionMax, Term: 1, LastLogIndex: 9, LastLogTerm: 1,
+				Configuration: raft.EncodeConfiguration(twoVoters()), Size: 1,
+			}, data)
+		}()
+		synctest.Wait()
+		done := make(chan error, 1)
+		go func() { done <- n.TakeSnapshot(func() error { return nil }) }()
+		synctest.Wait()
+		if len(done) > 0 {
+			t.Error("TakeSnapshot ran during the transfer")
+		}
+		_ = sender.Close()
+		<-done
+	})
+}
+
+type twoSnapshots struct{ raft.SnapshotStore }
+
+func (twoSnapshots) List() ([]*raft.SnapshotMeta, error) {
+	return []*raft.SnapshotMeta{{Index: 9}, {Index: 5}}, nil
+}
+
+func TestOnlyTheNewestSnapshotIsListed(t *testing.T) {
+	listed, err := (&snapshotStore{SnapshotStore: twoSnapshots{}}).List()
+	if err != nil || len(listed) != 1 || listed[0].Index != 9 {
+		t.Errorf("got %v, %v; want only the snapshot at index 9", listed, err)
+	}
+}

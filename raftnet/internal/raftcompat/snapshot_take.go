@@ -1,0 +1,45 @@
+package raftcompat
+
+import (
+	"github.com/hashicorp/raft"
+)
+
+// lockSnapshots keeps this node from taking and receiving snapshots at the same time. raft would
+// consider the one that finishes last the newest (RW21).
+func (n *Node) lockSnapshots() (unlock func(), err error) {
+	select {
+	case n.snapshotting <- struct{}{}:
+		return func() { <-n.snapshotting }, nil
+	case <-n.ctx.Done():
+		return nil, raft.ErrRaftShutdown
+	}
+}
+
+// TakeSnapshot calls prepare and then takes a snapshot. It waits for any snapshot that is being received,
+// and returns raft.ErrNothingNewToSnapshot if the newest one is up to date.
+func (n *Node) TakeSnapshot(prepare func() error) error {
+	unlock, err := n.lockSnapshots()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	// Uncommitted entries make a snapshot due as well, and raft would write the same one again (RW34).
+	if n.delivered.Load() <= n.SnapshotIndex() && !n.snapshots.lost.Load() {
+		return raft.ErrNothingNewToSnapshot
+	}
+	if err = prepare(); err == nil {
+		err = n.Snapshot().Error()
+	}
+	if err == nil {
+		n.snapshots.newest.Store(n.SnapshotIndex())
+		n.snapshots.lost.Store(false)
+	}
+	return err
+}
+
+// SnapshotLost reports whether the newest snapshot has become unusable. The caller must then take
+// another, or raft would send followers an older one forever (RW23).
+func (n *Node) SnapshotLost() bool { return n.snapshots.lost.Load() }
+
+// Snapshotting reports whether a snapshot is being taken or received.
+func (n *Node) Snapshotting() bool { return len(n.snapshotting) > 0 }

@@ -1,0 +1,49 @@
+package raftcompat
+
+import (
+	"errors"
+	"io"
+	"syscall"
+
+	"github.com/hashicorp/raft"
+)
+
+// voteRequester controls outgoing vote requests. It retries them when a pooled connection is stale
+// because the peer has restarted, which raft does not do within an election (RW07). They are idempotent.
+// It drops them while the node abstains, because raft cannot stop a voter from campaigning (RW36).
+type voteRequester struct {
+	Transport
+	abstain func() bool
+}
+
+var errAbstains = errors.New("this node abstains from elections: its disk is full, or its log lacks committed entries")
+
+// RequestVote implements raft.Transport.
+func (t voteRequester) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if t.abstain() {
+		return errAbstains
+	}
+	return retryStale(func() error { return t.Transport.RequestVote(id, target, args, resp) })
+}
+
+// RequestPreVote implements raft.WithPreVote.
+func (t voteRequester) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	if t.abstain() {
+		return errAbstains
+	}
+	return retryStale(func() error { return t.Transport.RequestPreVote(id, target, args, resp) })
+}
+
+// staleAttempts is one more than the largest number of pooled connections to a peer.
+const staleAttempts = 4
+
+func retryStale(call func() error) error {
+	var err error
+	for range staleAttempts {
+		err = call()
+		if !errors.Is(err, io.EOF) && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, syscall.ECONNRESET) {
+			return err
+		}
+	}
+	return err
+}
