@@ -28,7 +28,7 @@ func (l *fullLog) StoreLogs(logs []*raft.Log) error {
 
 // As in a rolling update: one follower comes back, and the other one goes. The outages differ,
 // so that they end at different points of raft's pause.
-func TestAFollowerThatIsBackGetsEntriesAtOnce(t *testing.T) {
+func TestAFollowerThatIsBackGetsEntriesImmediately(t *testing.T) {
 	for _, fault := range []string{"cut off", "needs a snapshot", "full disk"} {
 		for _, outage := range []time.Duration{14 * time.Second, 25 * time.Second} {
 			t.Run(fault+" for "+outage.String(), func(t *testing.T) {

@@ -141,7 +141,7 @@ func TestEveryWaitEnds(t *testing.T) {
 	})
 }
 
-func TestStoppingAnswersPendingMutations(t *testing.T) {
+func TestStoppingCompletesPendingMutations(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		l := c.leader()

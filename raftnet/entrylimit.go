@@ -20,7 +20,7 @@ type entryCost struct {
 }
 
 // itemLimit returns how many items the next entry may have. A renewal waits for the entries in flight,
-// and their size does not tell for how long: a small mutation can rewrite a large record.
+// and their size does not predict for how long: a small mutation can rewrite a large record.
 func (c entryCost) itemLimit() int {
 	if c.items < minEntryItems/2 { // its time was mostly overhead
 		return initialEntryItems

@@ -1,8 +1,6 @@
 package raftnet
 
-import (
-	"github.com/leasenode/leasenode/raftnet/internal/failover"
-)
+import "github.com/leasenode/leasenode/raftnet/internal/failover"
 
 func (n *Node) newFailureDetector() *failover.Detector {
 	return failover.New(failover.Config{

@@ -12,7 +12,7 @@ import (
 )
 
 // The best candidate is leaderless, but its own pings reach nobody.
-func TestTheNextStandsIfTheBestDoesNot(t *testing.T) {
+func TestTheNextCampaignsIfTheBestDoesNot(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		c.net.reject(followers[0].id, followers[1].id)
 		c.die(l)
@@ -34,7 +34,7 @@ func TestASilentNodeDelaysNobody(t *testing.T) {
 }
 
 // A node that has voted in a newer term does not stand against the candidate it voted for.
-func TestANodeThatHasVotedDoesNotStand(t *testing.T) {
+func TestANodeThatHasVotedDoesNotCampaign(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		voter, other := followers[0], followers[1]
 		header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(other.id), Addr: []byte(other.id)}
@@ -82,7 +82,7 @@ func TestAnAbstainingNodeLeavesTheElectionToOthers(t *testing.T) {
 	})
 }
 
-func TestANonVoterDoesNotStand(t *testing.T) {
+func TestANonVoterDoesNotCampaign(t *testing.T) {
 	inBubble(t, 4, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		learner := followers[0]
 		if err := raftnet.Raft(l.Node).DemoteVoter(learner.id, 0, 0).Error(); err != nil {

@@ -172,7 +172,7 @@ func TestALeaderThatHasSteppedDownIsReplaced(t *testing.T) {
 
 // Of the nodes that find the leader gone, the one with the most complete log stands for
 // election, whatever its name.
-func TestTheBetterLogStands(t *testing.T) {
+func TestTheBetterLogCampaigns(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		behind, ahead := followers[0], followers[1]
 		c.sever(l, behind)

@@ -70,7 +70,7 @@ func TestANewAttemptIsProposedInTime(t *testing.T) {
 
 // A repetition of a granted attempt is answered with that grant, as soon as a new attempt would
 // be answered that the key is held. After the end of the grant it is answered with LEASE_LOST.
-func TestARepetitionAmongWaitersIsNoNewAttempt(t *testing.T) {
+func TestARetryAmongWaitersIsNoNewAttempt(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		a, b := l.poll("a", 10*time.Second, 0), l.poll("b", 10*time.Second, 0)
 		l.must(t, release("holder", 1))

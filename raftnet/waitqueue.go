@@ -198,7 +198,7 @@ func (qs *waitQueues) waiterFor(from string, lp lease.Poll) (*waiter, error) {
 	return w, nil
 }
 
-// insert locations w in the queue. w.since comes from the client, so w may not overtake another
+// insert places w in the queue. w.since comes from the client, so w may not overtake another
 // identity. Without authentication it is trusted, since any client could evict the lease anyway.
 func (qs *waitQueues) insert(w *waiter) {
 	for _, other := range slices.Backward(w.queue.order) {

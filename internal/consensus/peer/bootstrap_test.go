@@ -58,7 +58,7 @@ func (ps *testPeers) mustBootstrap(who ...*testPeer) {
 	}
 }
 
-func TestThreeNodesFoundOneCluster(t *testing.T) {
+func TestThreeNodesBootstrapOneCluster(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
 	ps.mustBootstrap(all...)
@@ -93,7 +93,7 @@ func TestNothingIsBootstrappedWhileANodeIsMissing(t *testing.T) {
 	}
 }
 
-func TestWipedNodesCannotFoundASecondCluster(t *testing.T) {
+func TestWipedNodesCannotBootstrapASecondCluster(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	all := []*testPeer{ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir()), ps.open("n3", t.TempDir())}
 	ps.mustBootstrap(all...)
@@ -155,7 +155,7 @@ func TestTheSettingsOfTheBootstrapStay(t *testing.T) {
 }
 
 // An earlier handshake with a node does not count after it has restarted with other settings.
-func TestANodeThatComesBackWithOtherSettingsFoundsNothing(t *testing.T) {
+func TestANodeThatComesBackWithOtherSettingsBootstrapsNothing(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	n1 := ps.startInitialMember("n1", t.TempDir(), fsm.DefaultSettings())
 	n2 := ps.startInitialMember("n2", t.TempDir(), fsm.DefaultSettings())
@@ -212,7 +212,7 @@ func (f *initialMember) awaitLog(t *testing.T, text string) {
 }
 
 // Nodes whose lists differ do not dial each other in a busy loop, and log each difference once.
-func TestDifferingListsFoundNothing(t *testing.T) {
+func TestDifferingListsBootstrapNothing(t *testing.T) {
 	for name, others := range map[string]func(addrs map[string]string) map[string]string{
 		"one more": func(addrs map[string]string) map[string]string {
 			return map[string]string{"n1": addrs["n1"], "n2": addrs["n2"], "n3": "127.0.0.1:1"}

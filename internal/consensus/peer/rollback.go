@@ -30,7 +30,7 @@ func (e *RolledBackError) Error() string {
 		"Otherwise restore a backup into a new cluster (leasenode backup restore); see docs/operations/disaster-recovery.md", e.ID, e.Witness, e.Evidence, e.ID)
 }
 
-// rollbackEvidence returns why the history of the directory that sent h cannot include seen; "" if it can.
+// rollbackEvidence explains why the history in h contradicts seen, or returns "" if it does not.
 func (h Handshake) rollbackEvidence(seen LastStart) string {
 	later := h.StartCount - seen.StartCount // starts since the one that was seen
 	switch {
@@ -49,8 +49,8 @@ func (h Handshake) rollbackEvidence(seen LastStart) string {
 	return ""
 }
 
-// RollbackEvidence returns why the history of the directory cannot include what a member has seen of it; "" if
-// it can.
+// RollbackEvidence explains why the directory's history contradicts what a member has seen of it, or
+// returns "" if it does not.
 func (i *Identity) RollbackEvidence(seen LastStart) string {
 	own := i.handshake()
 	// Only the directory's owner can check this: a peer may be looking at a delayed handshake.

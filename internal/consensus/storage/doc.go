@@ -72,7 +72,7 @@
 // it is in the same page of the system's cache as the next record. If the disk does not write
 // sectors atomically, that can corrupt acknowledged writes, which is detected.
 //
-// If a whole disk returns to an earlier consistent state, this package does not notice: the
+// If a whole disk returns to an older consistent state, this package cannot detect it: the
 // start counter of the node's identity is for that. Corruption that occurs while the file is open
 // is found when the entry is read.
 //

@@ -166,7 +166,7 @@ func testTheBallastFileIsDeletedAndCreatedAgain(t *testing.T) {
 	})
 }
 
-func TestAStartWaitsForRoom(t *testing.T) {
+func TestAStartWaitsForSpace(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		cfg := config(t, t.TempDir())

@@ -63,7 +63,7 @@ func (l *logStore) StoreLogs(logs []*raft.Log) error {
 	if err != nil {
 		return j.failStop.trip(opAppend, err)
 	}
-	// A leader stores a configuration by itself, and adopts it even if that fails (RW33). So it is written
+	// A leader stores a configuration in its own write, and adopts it even if that fails (RW33). So it is written
 	// to the reserve, or the node stops.
 	if configuration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration && l.isLeader(); !configuration {
 		if err := l.admit(c, next); err != nil {

@@ -30,7 +30,7 @@ func (g *heldTransport) RequestVote(raft.ServerID, raft.ServerAddress, *raft.Req
 
 func neverAbstain() bool { return false }
 
-func TestAFullNodeDoesNotStandForElection(t *testing.T) {
+func TestAFullNodeDoesNotCampaign(t *testing.T) {
 	tracker := voteRequester{&heldTransport{}, func() bool { return true }}
 	if err := tracker.RequestVote("b", "b", nil, nil); !errors.Is(err, errAbstains) {
 		t.Errorf("it asks for a vote: %v", err)
@@ -40,7 +40,7 @@ func TestAFullNodeDoesNotStandForElection(t *testing.T) {
 	}
 }
 
-func TestOnlyAnswersInTheTermToLaterRequestsConfirm(t *testing.T) {
+func TestOnlyResponsesInTheTermToLaterRequestsConfirm(t *testing.T) {
 	voters := []raft.ServerID{"a", "b", "c"}
 	g := &heldTransport{arrived: make(chan struct{}), release: make(chan raft.AppendEntriesResponse)}
 	tracker := newAckTracker(g)

@@ -1,8 +1,6 @@
 package raftcompat
 
-import (
-	"github.com/hashicorp/raft"
-)
+import "github.com/hashicorp/raft"
 
 // appendLimiter limits the size of AppendEntries requests. raft limits only the entry count (RW05).
 type appendLimiter struct {

@@ -1,8 +1,6 @@
 package raftcompat
 
-import (
-	"github.com/hashicorp/raft"
-)
+import "github.com/hashicorp/raft"
 
 // Campaign starts an election without a pre-vote, and reports whether it did. It calls allowed once
 // raft has processed all pending requests, and does nothing if that returns false.

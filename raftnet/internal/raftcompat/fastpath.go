@@ -1,8 +1,6 @@
 package raftcompat
 
-import (
-	"github.com/hashicorp/raft"
-)
+import "github.com/hashicorp/raft"
 
 // noFastPaths disables the two transport optimizations that are unsafe.
 type noFastPaths struct{ Transport }

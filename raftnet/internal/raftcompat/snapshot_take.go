@@ -1,8 +1,6 @@
 package raftcompat
 
-import (
-	"github.com/hashicorp/raft"
-)
+import "github.com/hashicorp/raft"
 
 // lockSnapshots keeps this node from taking and receiving snapshots at the same time. raft would
 // consider the one that finishes last the newest (RW21).

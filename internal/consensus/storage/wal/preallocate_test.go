@@ -53,7 +53,7 @@ func TestWithoutSpaceOnlyWhatGrowsIsRejected(t *testing.T) {
 	})
 }
 
-func TestRoomIsMadeForShortRecordsToo(t *testing.T) {
+func TestSpaceIsReservedForShortRecordsToo(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		disk := newMemory()
 		l, w := create(t, disk)
