@@ -57,7 +57,7 @@ func TestIdentityRejects(t *testing.T) {
 	if err := os.MkdirAll(filepath.Join(emptied, "snapshots", "2-2983-1798127853330"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := peer.OpenIdentity(emptied, "n1"); err == nil || !strings.Contains(err.Error(), "there is a snapshot") {
+	if _, err := peer.OpenIdentity(emptied, "n1"); err == nil || !strings.Contains(err.Error(), "contains a snapshot") {
 		t.Errorf("a snapshot without an identity: %v", err)
 	}
 }

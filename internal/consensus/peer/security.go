@@ -85,7 +85,7 @@ func (p *Port) warnOnce(addr, warning string) {
 // Rejection reasons for a TLS mismatch.
 const (
 	needsNoTLS = "peer uses TLS, but this node has no certificate: configure --peer-tls-cert on all nodes"
-	needsTLS   = "peer does not use TLS, which this node requires: configure --peer-tls-cert on it"
+	needsTLS   = "peer does not use TLS, which this node requires: give it a certificate (--peer-tls-cert)"
 )
 
 // rejectMode rejects a peer because only one side uses TLS. It responds in plaintext so that the

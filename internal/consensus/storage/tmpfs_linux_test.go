@@ -46,7 +46,7 @@ func hog(t *testing.T, dir string) (release func()) {
 }
 
 // hogMore uses up the space that has become free since hog, from a segment that was being
-// preallocated. It leaves some space for a vote, since the ballast file may have been deleted.
+// preallocated. It leaves some space for a vote, since the filler file may have been deleted.
 func hogMore(t *testing.T, dir string) {
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(dir, "hog"), os.O_APPEND|os.O_WRONLY, 0)
@@ -68,8 +68,8 @@ func testARealDiskThatFillsUp(t *testing.T) {
 	dir := smallDisk(t, "size=40m")
 	cfg := config(t, dir)
 	cfg.Free, cfg.Reserve = nil, 2<<20
-	ballast := filepath.Join(dir, "ballast")
-	must(t, os.WriteFile(ballast, make([]byte, 16<<20), 0o600))
+	filler := filepath.Join(dir, "filler")
+	must(t, os.WriteFile(filler, make([]byte, 16<<20), 0o600))
 	s := open(t, cfg)
 	polltest.Eventually(t, time.Minute, "a ballast file", func() bool { _, err := os.Stat(filepath.Join(dir, storage.BallastFile)); return err == nil })
 	written := uint64(0)
@@ -87,7 +87,7 @@ func testARealDiskThatFillsUp(t *testing.T) {
 		t.Fatalf("full %t, %v", s.Full(), s.Err())
 	}
 	release := hog(t, dir) // other files use up the reserve too
-	polltest.Eventually(t, time.Minute, "the ballast file to be deleted", func() bool {
+	polltest.Eventually(t, time.Minute, "the filler file to be deleted", func() bool {
 		hogMore(t, dir)
 		_, err := os.Stat(filepath.Join(dir, storage.BallastFile))
 		return err != nil
@@ -97,7 +97,7 @@ func testARealDiskThatFillsUp(t *testing.T) {
 		t.Error("it goes on")
 	}
 	release()
-	must(t, os.Remove(ballast))
+	must(t, os.Remove(filler))
 	polltest.Eventually(t, time.Minute, "the disk to have space", func() bool { return !s.Full() })
 	must(t, s.Logs.StoreLog(entry(written+1, 1)))
 	closeStores(t, s)

@@ -37,12 +37,12 @@ func TestBackupsOnFullDisks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ballast := filepath.Join(small, "ballast")
+	filler := filepath.Join(small, "filler")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	progress, err := restore.Run(ctx, c.Dial(), func(p lease.RestoreProgress) {
 		if p.Keys > 0 {
-			fill(t, ballast, 0)
+			fill(t, filler, 0)
 			for i := range c.Nodes {
 				c.logged(i, "full")
 			}
@@ -53,7 +53,7 @@ func TestBackupsOnFullDisks(t *testing.T) {
 		t.Errorf("a restore without space: %+v, %v", progress, err)
 	}
 
-	if err := os.Remove(ballast); err != nil {
+	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
 	c.AwaitServing()

@@ -134,10 +134,10 @@ func TestAFullDisk(t *testing.T) {
 	c.AwaitServing()
 	l := c.startLoad("load", 4)
 	l.waitFor(20)
-	ballast := filepath.Join(small, "ballast")
-	fill(t, ballast, 20<<20)
+	filler := filepath.Join(small, "filler")
+	fill(t, filler, 20<<20)
 	c.logged(0, "full")
-	fill(t, ballast, 0)
+	fill(t, filler, 0)
 	c.Eventually("another than the full node leads", func(ctx context.Context) bool {
 		status, err := c.Dial(1, 2).Status(ctx)
 		return err == nil && status.Leader != "" && status.Leader != "n1"
@@ -150,7 +150,7 @@ func TestAFullDisk(t *testing.T) {
 	c.Kill(0)
 	second := c.Start(0) // a start on a disk that is full to the last byte
 	c.logged(0, "full")
-	if err := os.Remove(ballast); err != nil {
+	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
 	acked := l.end()
@@ -213,19 +213,19 @@ func TestAllDisksFull(t *testing.T) {
 	c.AwaitServing()
 	l := c.startLoad("load", 4)
 	l.waitFor(50)
-	ballast := filepath.Join(small, "ballast")
-	fill(t, ballast, 20<<20)
+	filler := filepath.Join(small, "filler")
+	fill(t, filler, 20<<20)
 	for i := range c.Nodes {
 		c.logged(i, "full")
 	}
-	fill(t, ballast, 0)
+	fill(t, filler, 0)
 	c.Eventually("nothing is granted", func(context.Context) bool {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		_, err := c.Dial().Acquire(ctx, lease.AcquireRequest{Key: "full", Owner: "o", TTL: time.Hour})
 		return errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown)
 	})
-	if err := os.Remove(ballast); err != nil {
+	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
 	c.AwaitServing()
