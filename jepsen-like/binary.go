@@ -11,8 +11,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 )
 
-// findBinary finds the node program, or builds it, which it says on w, and returns what
-// takes that away.
+// findBinary locates or builds the node binary, and returns a cleanup function. It announces a
+// build on w.
 func (c *runConfig) findBinary(ctx context.Context, w io.Writer) (release func(), err error) {
 	release = func() {}
 	if len(c.endpoints) > 0 {
@@ -20,7 +20,7 @@ func (c *runConfig) findBinary(ctx context.Context, w io.Writer) (release func()
 	}
 	if c.earlier != "" {
 		if c.earlier, err = existing(c.earlier); err != nil {
-			return release, usagef("--earlier: %v", err)
+			return release, usagef("--old-binary: %v", err)
 		}
 	}
 	given := map[string]string{realNode: c.leasenode, chaosNode: c.chaosnode}[c.node]
@@ -35,11 +35,11 @@ func (c *runConfig) findBinary(ctx context.Context, w io.Writer) (release func()
 		return release, err
 	}
 	release = func() { _ = os.RemoveAll(dir) }
-	fmt.Fprintln(w, "jepsen-like: building the node programs; the first time, this takes about a minute")
+	fmt.Fprintln(w, "jepsen-like: building the node binaries; the first time, this takes about a minute")
 	binaries, err := cluster.Build(ctx, dir)
 	if err != nil {
 		release()
-		return release, fmt.Errorf("%w\ngive the binary with --%s if there is no Go here", err, c.node)
+		return release, fmt.Errorf("%w\nif Go is not installed, pass a binary with --%s", err, c.node)
 	}
 	c.binary = binaries.Leasenode
 	if c.node == chaosNode {
@@ -56,7 +56,7 @@ func existing(path string) (string, error) {
 	return filepath.Abs(path)
 }
 
-// brokenNames are the ways in which nodes can be broken on purpose.
+// brokenNames returns the valid values of --broken.
 func brokenNames() []string {
 	var names []string
 	for _, mode := range faulty.Modes() {

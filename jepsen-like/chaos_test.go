@@ -25,16 +25,16 @@ import (
 func TestLeasenodeHolds(t *testing.T) {
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--time", testsize.Pick("15s", "6s"), "--seed", "11", "--intensity", "1")
-	r.expect(t, exitPass, "PASS", "  pass     watched", "left out: kill-snapshot, clock-fast, ", "stalled-disks, which nobody can do to leasenode from outside", "again:  go run ./jepsen-like --chaosnode", "--seed 11", "recovery: ")
+	r.expect(t, exitPass, "PASS", "  pass     watch", "omitted faults: kill-snapshot, clock-fast, ", "stalled-disks (these require --node chaosnode)", "rerun:  go run ./jepsen-like --chaosnode", "--seed 11", "recovery: ")
 	for _, name := range []string{historyFile, scheduleFile, "report.html", "nodes/n1.log", "nodes/n3.log", "holders/h3.log"} {
 		if info, err := os.Stat(filepath.Join(r.dir, name)); err != nil || info.Size() == 0 && !strings.HasPrefix(name, "holders") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	again := command(t.Context(), "--judge", r.dir)
-	again.expect(t, exitPass, "PASS", "--seed 11", "left out: kill-snapshot, ")
+	again := command(t.Context(), "--check", r.dir)
+	again.expect(t, exitPass, "PASS", "--seed 11", "omitted faults: kill-snapshot, ")
 	table := command(t.Context(), "--table", r.dir, r.dir)
-	table.expect(t, exitPass, "| fault | times | runs | recorded |", "| all runs | ", " | 2 | ")
+	table.expect(t, exitPass, "| fault | times | runs | well-formed |", "| all runs | ", " | 2 | ")
 	replayed := chaosWith(t, t.Context(), "--schedule", filepath.Join(r.dir, scheduleFile), "--clients", "2")
 	replayed.expect(t, exitPass, "PASS", "--seed 11")
 	same(t, filepath.Join(r.dir, scheduleFile), filepath.Join(replayed.dir, scheduleFile))
@@ -80,24 +80,24 @@ func TestClocksAndDisksNeedOurOwnNode(t *testing.T) {
 	notShort(t)
 	t.Parallel()
 	chaosWith(t, t.Context(), "--time", "12s", "--seed", "4", "--faults", "clock,disk", "--intensity", "1").
-		expect(t, exitPass, "3 nodes of chaosnode", "PASS")
+		expect(t, exitPass, "3 nodes (chaosnode)", "PASS")
 }
 
 func TestSlowClusterStaysAvailable(t *testing.T) {
 	notShort(t)
 	t.Parallel()
 	chaosWith(t, t.Context(), "--time", "15s", "--seed", "1", "--faults", "slow").
-		expect(t, exitPass, "3 nodes of chaosnode", "  pass     slow")
+		expect(t, exitPass, "3 nodes (chaosnode)", "  pass     slow")
 }
 
 func TestNodesAreKilledInTheMiddleOfSnapshots(t *testing.T) {
 	notShort(t)
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--time", "20s", "--seed", "23", "--faults", "kill-snapshot,slow-restart")
-	r.expect(t, exitPass, "3 nodes of chaosnode", "PASS", "snapshots: ")
+	r.expect(t, exitPass, "3 nodes (chaosnode)", "PASS", "snapshots: ")
 	var taken, received, killed int
 	if _, rest, ok := strings.Cut(r.stdout, "snapshots: "); ok {
-		_, err := fmt.Sscanf(rest, "%d taken, %d received; a node was killed in the middle of one %d times", &taken, &received, &killed)
+		_, err := fmt.Sscanf(rest, "%d taken, %d received, %d interrupted by a kill", &taken, &received, &killed)
 		if err != nil || taken == 0 || killed == 0 {
 			t.Errorf("%d taken, %d received, %d killed (%v)", taken, received, killed, err)
 		}
@@ -108,18 +108,18 @@ func TestNodesAreKilledInTheMiddleOfSnapshots(t *testing.T) {
 // caughtBy says which check has to catch a broken node or program: that of the promise it breaks. Of
 // several, one has to.
 var caughtBy = map[string][]string{
-	faulty.StaleReads:      {"fresh"},
+	faulty.StaleReads:      {"fresh-reads"},
 	faulty.ConstantEpoch:   {"epochs"},
 	faulty.RenewsForAnyone: {"linearizable"},
 	faulty.FastClock:       {"clock"},
-	faulty.DropsEntry:      {"digests", "linearizable", "stale-reads", "watched"}, // it soon ends itself: its digests may not be heard
-	faulty.DropsUnnoticed:  {"stale-reads", "watched"},                            // whoever looks at that node first
+	faulty.DropsEntry:      {"digests", "linearizable", "stale-reads", "watch"}, // it soon ends itself: its digests may not be heard
+	faulty.DropsUnnoticed:  {"stale-reads", "watch"},                            // whoever looks at that node first
 	faulty.EarlyAck:        {"linearizable"},
 	faulty.ForgetsRequests: {"linearizable"},
-	faulty.FloorBack:       {"floor", "acknowledged"},
+	faulty.FloorBack:       {"floor", "durability"},
 	faulty.DoubleGrant:     {"exclusion"},
-	faulty.LosesEvents:     {"watched"},
-	faulty.RepeatsEvents:   {"watched"},
+	faulty.LosesEvents:     {"watch"},
+	faulty.RepeatsEvents:   {"watch"},
 }
 
 // maxSeeds is how many runs there are before one has to catch a broken node: on a busy
@@ -174,7 +174,7 @@ func TestARunningClusterIsJudged(t *testing.T) {
 	endpoints := strings.Join(c.Direct(), ",")
 	for range 2 { // also one that was used before
 		chaosWith(t, t.Context(), "--endpoints", endpoints, "--time", testsize.Pick("3s", "2s"), "--seed", "1").
-			expect(t, exitPass, "PASS", "the cluster at "+endpoints, "0 faults")
+			expect(t, exitPass, "PASS", "cluster at "+endpoints, "0 faults")
 	}
 	if _, running := c.PID(0); !running {
 		t.Error("a node of the cluster was ended")
@@ -197,14 +197,14 @@ func TestAnEndBeforeItsTime(t *testing.T) {
 	cancel()
 	ending.Wait()
 	if r.code == exitBroke { // so short a run may have too little for some check
-		r.expect(t, exitBroke, "ended before its time", "UNKNOWN")
+		r.expect(t, exitBroke, "the run was interrupted", "UNKNOWN")
 	} else {
-		r.expect(t, exitPass, "ended before its time", "PASS")
+		r.expect(t, exitPass, "the run was interrupted", "PASS")
 	}
 	noneLeft(t, r.dir)
 
 	r = chaosWith(t, ctx, "--time", "10m")
-	r.expect(t, exitBroke, "ended before the cluster served")
+	r.expect(t, exitBroke, "interrupted before the cluster was ready")
 	noneLeft(t, r.dir)
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/report"
 )
 
-// countingRecorder is the recorder of a run that also counts, for the progress line.
+// countingRecorder is a recorder that also maintains the counters of the progress line.
 type countingRecorder struct {
 	*history.Recorder
 
@@ -19,18 +19,17 @@ type countingRecorder struct {
 	active []history.Fault
 }
 
-// opCounts are what has happened so far.
 type opCounts struct {
-	ops    int // that have ended
-	done   int // with an answer of the store, rejections included
-	grants int // new ones, of clients
+	ops    int // finished
+	done   int // with a definite result, including rejections
+	grants int // new grants to clients
 }
 
 func newCountingRecorder(r *history.Recorder) *countingRecorder {
 	return &countingRecorder{Recorder: r}
 }
 
-// AddOp takes the place of the recorder's.
+// AddOp records and counts op.
 func (r *countingRecorder) AddOp(op history.Op) {
 	r.Recorder.AddOp(op)
 	r.mu.Lock()
@@ -51,21 +50,20 @@ func (c *opCounts) add(op history.Op) {
 	}
 }
 
-// setActive notes the faults there are now.
 func (r *countingRecorder) setActive(active []history.Fault) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.active = active
 }
 
-// now returns the counts and the faults there are.
+// now returns the counters and the active faults.
 func (r *countingRecorder) now() (opCounts, []history.Fault) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.counts, r.active
 }
 
-// share says how many of the operations were answered.
+// share formats the percentage of completed operations.
 func (c opCounts) share() string {
 	if c.ops == 0 {
 		return "none"
@@ -73,7 +71,6 @@ func (c opCounts) share() string {
 	return report.Percent(c.done, c.ops)
 }
 
-// countOps counts the operations of a run that has ended.
 func countOps(ops []history.Op) opCounts {
 	var c opCounts
 	for _, op := range ops {
@@ -82,8 +79,7 @@ func countOps(ops []history.Op) opCounts {
 	return c
 }
 
-// countSnapshots says how many snapshots nodes finished, and how many of them died in the
-// middle of one.
+// countSnapshots summarizes the completed and interrupted snapshots.
 func countSnapshots(events []history.NodeEvent) string {
 	var taken, received, killed int
 	for _, e := range events {
@@ -96,11 +92,10 @@ func countSnapshots(events []history.NodeEvent) string {
 			killed++
 		}
 	}
-	return fmt.Sprintf("%d taken, %d received; a node was killed in the middle of one %d times", taken, received, killed)
+	return fmt.Sprintf("%d taken, %d received, %d interrupted by a kill", taken, received, killed)
 }
 
-// slowest returns the longest recovery of a run, how many there were and how many were
-// not within the bound.
+// slowest returns the longest recovery time and the number of recoveries that timed out.
 func slowest(recoveries []history.Recovery) (longest time.Duration, failed int) {
 	for _, r := range recoveries {
 		if r.Served < 0 {

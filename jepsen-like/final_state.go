@@ -17,14 +17,12 @@ const (
 	digestTimeout = 2 * time.Second
 )
 
-// watchDigests asks each node again and again for the digests that it knows, until ctx
-// ends.
+// watchDigests polls the nodes for state digests until ctx is done.
 func (t *chaosRun) watchDigests(ctx context.Context, endpoints []string) {
 	t.askDigests(ctx, endpoints, math.MaxInt)
 }
 
-// askDigests asks one node after the other, until one tells the digests of enough nodes, or ctx
-// ends.
+// askDigests polls the nodes round-robin until one reports enough digests or ctx is done.
 func (t *chaosRun) askDigests(ctx context.Context, endpoints []string, enough int) {
 	ticker := time.NewTicker(digestEvery)
 	defer ticker.Stop()
@@ -41,16 +39,15 @@ func (t *chaosRun) askDigests(ctx context.Context, endpoints []string, enough in
 	}
 }
 
-// recordFinalDigests asks the nodes until one tells digests that can be compared, at most for as
-// long as they may take to serve. A short run on a busy machine may have had no such moment.
+// recordFinalDigests polls for comparable digests for up to the recovery timeout. A short run on a
+// busy machine may not have collected any yet.
 func (t *chaosRun) recordFinalDigests(ctx context.Context, endpoints []string) {
 	ctx, cancel := context.WithTimeout(ctx, t.bound)
 	defer cancel()
 	t.askDigests(ctx, endpoints, min(2, len(endpoints)))
 }
 
-// addDigests takes down what one node tells, if it answers. It returns of how many nodes it has
-// told the digest.
+// addDigests records the digests that one node reports, and returns their number.
 func (t *chaosRun) addDigests(ctx context.Context, endpoint string, told map[history.Digest]bool) int {
 	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
 	defer cancel()
@@ -71,15 +68,14 @@ func (t *chaosRun) addDigests(ctx context.Context, endpoint string, told map[his
 	return len(status.Digests)
 }
 
-// recordFinalState reads what the cluster has in the end, which it has to tell as soon as it has
-// to serve after a fault.
+// recordFinalState reads the cluster's records and history within the recovery timeout.
 func (t *chaosRun) recordFinalState(ctx context.Context, endpoints []string) {
 	ctx, cancel := context.WithTimeout(ctx, t.bound)
 	defer cancel()
 	last, err := t.read(ctx, endpoints)
 	t.follow.Finish(ctx, last)
 	if err != nil {
-		t.warned = append(t.warned, fmt.Sprintf("the cluster's own history could not be read in the end, so nothing was compared with it: %v", err))
+		t.warned = append(t.warned, fmt.Sprintf("cannot read the stored history, so it was not checked: %v", err))
 	}
 }
 
@@ -104,7 +100,7 @@ func (t *chaosRun) read(ctx context.Context, endpoints []string) (last uint64, e
 		}
 	}
 	var stored []lease.HistoryEntry
-	for token := ""; ; { // of all keys: that of one key does not tell that it was retired
+	for token := ""; ; { // all keys: per-key history omits retirements
 		page, err := client.History(ctx, lease.HistoryRequest{PageSize: lease.MaxPageSize, PageToken: token})
 		if err != nil {
 			return 0, err

@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// ownGroup gives a command a process group of its own: signals of the terminal are for
-// the harness alone, and what the command starts can be stopped with it.
+// ownGroup puts cmd in its own process group, so that terminal signals reach only the harness, and
+// cmd's children can be signaled with it.
 func ownGroup(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
 
 func pauseGroup(cmd *exec.Cmd) error     { return syscall.Kill(-cmd.Process.Pid, syscall.SIGSTOP) }

@@ -19,12 +19,12 @@ type holdOptions struct {
 	endpoints []string
 	name      string
 	keys      []string
-	resource  string // the folder of the fenced resource
+	resource  string // directory of the fenced resource
 	seed      uint64
 }
 
-// ttlOf returns the length of the leases of the key with that number, counted from 0. A
-// short one is lost in a failover, a long one outlives it.
+// ttlOf returns the TTL for a key index. Short leases expire during a failover; long ones survive
+// it.
 func ttlOf(key int) time.Duration {
 	switch key % 3 {
 	case 0:
@@ -36,8 +36,8 @@ func ttlOf(key int) time.Duration {
 	}
 }
 
-// holdCommand is the holder process. It ends when its standard input does, so that it
-// does not outlive the harness.
+// holdCommand is the built-in holder process. It exits when standard input closes, so that it
+// cannot outlive the harness.
 func holdCommand(p environment, running *bool) *cobra.Command {
 	var h holdOptions
 	cmd := &cobra.Command{
@@ -46,7 +46,7 @@ func holdCommand(p environment, running *bool) *cobra.Command {
 			*running = true
 			ctx, cancel := context.WithCancel(cmd.Context())
 			defer cancel()
-			go func() { // ends with the process, as it must: a read cannot be called off
+			go func() { // not joined: the read cannot be canceled
 				_, _ = io.Copy(io.Discard, p.stdin)
 				cancel()
 			}()
@@ -62,7 +62,7 @@ func holdCommand(p environment, running *bool) *cobra.Command {
 	return cmd
 }
 
-// hold contends for each key until ctx ends, and writes what it believes to out.
+// hold contends for each key until ctx is done, and reports to out.
 func (h holdOptions) hold(ctx context.Context, out io.Writer) error {
 	client, err := client.Dial(h.endpoints)
 	if err != nil {

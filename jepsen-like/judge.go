@@ -15,28 +15,27 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/report"
 )
 
-// The names in the options of a run's [history.Info].
+// Keys of [history.Info.Options].
 const (
 	optionNode     = "node"
-	optionRepeat   = "repeat"
+	optionRepeat   = "rerun"
 	optionBroken   = "broken"
 	optionWorkload = "workload"
 	optionRecovery = "recovery"
-	optionLeftOut  = "left out"
-	optionRunning  = "endpoints" // of a cluster that ran already
+	optionLeftOut  = "omitted faults"
+	optionRunning  = "endpoints" // of an existing cluster
 )
 
-// fastest is how much faster than right a clock runs at most, under the faults that the
-// product promises to survive.
+// fastest is the highest clock drift that the supported faults cause.
 const fastest = 0.1
 
-// judge judges a run and writes the report into its folder.
+// checkAndReport checks a run and writes the report to dir.
 func judge(run history.Run, dir string) (check.Verdict, error) {
 	v := check.Judge(run, optionsFor(run))
 	return v, report.Write(dir, run, v)
 }
 
-// optionsFor returns what has to hold, which depends on what was done.
+// optionsFor derives the checker options from the run's faults and flags.
 func optionsFor(run history.Run) check.Options {
 	o := check.Options{Skip: map[string]string{}}
 	if bound, err := time.ParseDuration(run.Info.Options[optionRecovery]); err == nil {
@@ -44,20 +43,20 @@ func optionsFor(run history.Run) check.Options {
 	}
 	o.Shared = run.Info.Options[optionRunning] != ""
 	if len(run.Watched) == 0 {
-		o.Skip["watched"] = "nobody watched"
+		o.Skip["watch"] = "no watchers"
 	}
 	for _, fault := range run.Faults {
 		switch nemesis.Kind(fault.Kind) {
 		case nemesis.ClockFast:
 			o.Rate = fastest
 		case nemesis.ClockJump:
-			o.Skip["clock"] = "clocks were made to jump"
+			o.Skip["clock"] = "the run includes clock jumps"
 		}
 	}
 	return o
 }
 
-// judgeFolder judges the run in a folder again.
+// checkDir checks the saved run in dir.
 func judgeFolder(w io.Writer, dir string) error {
 	run, warned, err := readRun(dir)
 	if err != nil {
@@ -72,28 +71,27 @@ func judgeFolder(w io.Writer, dir string) error {
 	return outcome(v)
 }
 
-// readRun reads what a run's folder has of it. One that ended in the middle of a line is
-// judged up to there.
+// readRun reads a saved history. For a truncated file, it returns the readable part and a warning.
 func readRun(dir string) (history.Run, []string, error) {
 	file, err := os.Open(filepath.Join(dir, historyFile))
 	if errors.Is(err, os.ErrNotExist) {
-		return history.Run{}, nil, usagef("%s is no folder of a run: it has no %s", dir, historyFile)
+		return history.Run{}, nil, usagef("%s is not a run directory: %s is missing", dir, historyFile)
 	}
 	if err != nil {
 		return history.Run{}, nil, err
 	}
-	defer file.Close() // it was only read
+	defer file.Close()
 	run, err := history.Read(file)
 	if err != nil && len(run.Ops) == 0 {
 		return run, nil, err
 	}
 	if err != nil {
-		return run, []string{fmt.Sprintf("only what could be read was judged: %v", err)}, nil
+		return run, []string{fmt.Sprintf("checked only the readable part of the history: %v", err)}, nil
 	}
 	return run, nil, nil
 }
 
-// outcome returns the error that a verdict makes of a run.
+// outcome converts a verdict to the command's error.
 func outcome(v check.Verdict) error {
 	switch v.Status() {
 	case check.Pass:
@@ -111,43 +109,42 @@ type summary struct {
 	run     history.Run
 	verdict check.Verdict
 	warned  []string
-	ended   bool // before its time
-	// unjudged is why not all that there was could be judged; nil if it was.
+	ended   bool
+	// harnessErr is why the run could not be checked in full, or nil.
 	unjudged error
 	bound    time.Duration
-	repeat   string // the command line that does it again
+	repeat   string // command that repeats the run
 }
 
-// printSummary prints how a run ended.
 func printSummary(w io.Writer, s summary) {
 	summary := s.verdict.Summary()
 	if s.unjudged != nil && s.verdict.Status() == check.Pass {
 		_, checks, _ := strings.Cut(summary, "\n")
-		summary = fmt.Sprintf("NOT JUDGED: %v\n%s", s.unjudged, checks)
+		summary = fmt.Sprintf("INCOMPLETE: %v\n%s", s.unjudged, checks)
 	}
 	fmt.Fprintf(w, "\n%s", summary)
 	if s.ended {
-		fmt.Fprintln(w, "note: it was ended before its time: judged is what there was")
+		fmt.Fprintln(w, "note: the run was interrupted; checked the partial history")
 	}
 	for _, warning := range s.warned {
 		fmt.Fprintf(w, "note: %s\n", warning)
 	}
 	counts := countOps(s.run.Ops)
-	fmt.Fprintf(w, "operations: %d, of which %s were answered\n", counts.ops, counts.share())
+	fmt.Fprintf(w, "operations: %d (%s completed)\n", counts.ops, counts.share())
 	longest, failed := slowest(s.run.Recoveries)
-	fmt.Fprintf(w, "recovery: %d times a node served again after faults, the slowest after %v", len(s.run.Recoveries)-failed, longest.Round(time.Millisecond))
+	fmt.Fprintf(w, "recovery: %d node recoveries, slowest %v", len(s.run.Recoveries)-failed, longest.Round(time.Millisecond))
 	if failed > 0 {
-		fmt.Fprintf(w, "; %d times not within %v", failed, s.bound)
+		fmt.Fprintf(w, "; %d timed out after %v", failed, s.bound)
 	}
 	if s.run.Info.Options[optionNode] == chaosNode {
 		fmt.Fprintf(w, "\nsnapshots: %s", countSnapshots(s.run.Events))
 	}
 	if left := s.run.Info.Options[optionLeftOut]; left != "" {
-		fmt.Fprintf(w, "\nleft out: %s", left)
+		fmt.Fprintf(w, "\nomitted faults: %s", left)
 	}
 	fmt.Fprintf(w, "\nreport: %s\n", filepath.Join(s.dir, report.FileName))
 	if s.repeat != "" {
-		fmt.Fprintf(w, "again:  %s\n", s.repeat)
+		fmt.Fprintf(w, "rerun:  %s\n", s.repeat)
 	}
 }
 

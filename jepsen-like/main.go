@@ -1,17 +1,17 @@
-// Command jepsen-like does to a cluster of leasenode what the world will do to it, and
-// sees whether the promises hold: real processes on this machine, without root, through
-// proxies on every link between them, with faults, clients and holders from a seed.
+// Command jepsen-like injects faults into a leasenode cluster and checks its guarantees. It runs
+// real processes on the local machine, with a proxy on every link, and does not need root. A seed
+// determines the faults and the workload.
 //
 //	go run ./jepsen-like --nodes 3 --time 60s --faults all --seed 7 --out DIR
 //
-// docs/guides/chaos-testing.md tells how to use it. Exit codes: 0 the promises held, 1 they did not,
-// 2 usage, 3 the harness could not do its work.
+// The exit code is 0 if all checks passed, 1 for a violation, 2 for a usage error, and 3 for a
+// harness error or an inconclusive check. See docs/guides/chaos-testing.md.
 //
-// The parts are packages: nemesis plans and does the faults, workload is the clients and
-// holders, cluster the processes and proxies, history what happened, check judges that,
-// and report draws it. This package joins them. Start reading at chaos in run.go.
+// The command connects the packages under internal: cluster runs the nodes, nemesis injects faults,
+// workload runs clients and holders, history records the run, check verifies it, and report renders
+// it. Start reading at chaos in run.go.
 //
-// The command is also the holder process that it starts, under a hidden subcommand.
+// A hidden subcommand runs the built-in holder process.
 package main
 
 import (
@@ -33,8 +33,7 @@ const (
 func main() {
 	slog.SetDefault(slog.New(slog.DiscardHandler)) // clients would warn of every injected fault
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// The first signal asks for an orderly end; the second finds the system's own
-	// behaviour restored.
+	// The first signal stops the run gracefully. A second one kills the process.
 	context.AfterFunc(ctx, stop)
 	os.Exit(run(ctx, environment{args: os.Args[1:], stdin: os.Stdin, stdout: os.Stdout, stderr: os.Stderr}))
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// plan makes or reads the schedule, and chooses the node program that it needs.
+// plan generates or reads the schedule, and selects the node binary.
 func (c *runConfig) plan(cl commandLine) error {
 	kinds, err := nemesis.Parse(c.faults)
 	if err != nil {
@@ -27,8 +27,8 @@ func (c *runConfig) plan(cl commandLine) error {
 	return nil
 }
 
-// chooseNode chooses the node program: the harness's own where something asks for what
-// leasenode cannot do, and that by name.
+// chooseNode selects chaosnode if the flags explicitly request something that leasenode does not
+// support.
 func (c *runConfig) chooseNode(kinds []nemesis.Kind) {
 	switch {
 	case c.node != "":
@@ -39,7 +39,7 @@ func (c *runConfig) chooseNode(kinds []nemesis.Kind) {
 	}
 }
 
-// impossible returns the kinds that cannot be done to leasenode from outside.
+// impossible returns the faults that cannot be injected into an unmodified leasenode.
 func (c *runConfig) impossible(kinds []nemesis.Kind) []nemesis.Kind {
 	return slices.DeleteFunc(slices.Clone(kinds), func(kind nemesis.Kind) bool {
 		switch nemesis.EffectOf(kind) {
@@ -53,8 +53,8 @@ func (c *runConfig) impossible(kinds []nemesis.Kind) []nemesis.Kind {
 	})
 }
 
-// requiredKinds returns the kinds that cannot be done to leasenode and may not be left out:
-// those that are named, be it by a group that has hardly others, or by a schedule.
+// requiredKinds returns the requested faults that need chaosnode. Faults selected only through
+// "all" or the process group are optional.
 func (c *runConfig) requiredKinds(kinds []nemesis.Kind) []nemesis.Kind {
 	if slices.Contains(c.faults, "all") {
 		return nil
@@ -65,25 +65,25 @@ func (c *runConfig) requiredKinds(kinds []nemesis.Kind) []nemesis.Kind {
 	})
 }
 
-// possible returns the kinds that can be done to the nodes: of all that there are those
-// that the program can take, and else an error if one is asked for that it cannot.
+// possible drops the optional faults that the node binary does not support. It fails for a required
+// one.
 func (c *runConfig) possible(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
 	cannot := c.impossible(kinds)
 	if c.node == chaosNode || len(cannot) == 0 {
 		return kinds, nil
 	}
 	if insisted := c.requiredKinds(kinds); len(insisted) > 0 {
-		return nil, usagef("%v cannot be done to leasenode from outside: leave --node out, or name chaosnode", insisted)
+		return nil, usagef("faults %v require chaosnode: omit --node or use --node chaosnode", insisted)
 	}
 	c.left = cannot
 	return slices.DeleteFunc(kinds, func(kind nemesis.Kind) bool { return slices.Contains(cannot, kind) }), nil
 }
 
-// read reads the schedule, which also says what nodes and holders it is for.
+// read loads --schedule, which also sets the node count and the duration.
 func (c *runConfig) read(cl commandLine) error {
 	for _, flag := range []string{"faults", "time", "intensity"} {
 		if cl.flag(flag) {
-			return usagef("--schedule and --%s are both given: the schedule has it", flag)
+			return usagef("--schedule and --%s are mutually exclusive", flag)
 		}
 	}
 	data, err := os.ReadFile(c.settings.schedule)
@@ -94,10 +94,10 @@ func (c *runConfig) read(cl commandLine) error {
 		return usagef("--schedule %s: %v", c.settings.schedule, err)
 	}
 	if cl.flag("nodes") && c.nodes != c.schedule.Nodes {
-		return usagef("--nodes is %d and the schedule is for %d", c.nodes, c.schedule.Nodes)
+		return usagef("--nodes is %d, but the schedule requires %d", c.nodes, c.schedule.Nodes)
 	}
 	if c.holders < c.schedule.Holders {
-		return usagef("there are %d holders and the schedule is for %d", c.holders, c.schedule.Holders)
+		return usagef("the run has %d holders, but the schedule requires %d", c.holders, c.schedule.Holders)
 	}
 	c.nodes, c.time = c.schedule.Nodes, c.schedule.Time
 	if !cl.flag("seed") {

@@ -36,17 +36,17 @@ func TestAProgramThatBelievesTooLongIsCaught(t *testing.T) {
 	t.Parallel()
 	var r ran
 	for try := 0; try < maxSeeds && r.code != exitFail; try++ { // a run shows it only if the key is handed over
-		r = chaosWith(t, t.Context(), "--workload-command", binaries.Example(t)+" --believes-too-long 800ms",
+		r = chaosWith(t, t.Context(), "--workload-command", binaries.Example(t)+" --overrun 800ms",
 			"--clients", "0", "--time", "7s", "--seed", "6", "--faults", "none")
 	}
-	r.expect(t, exitFail, "  fail     exclusion", "two hold for")
+	r.expect(t, exitFail, "  fail     exclusion", "two holders overlap")
 }
 
 func TestAProgramThatCannotBeJudged(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ command, says string }{
-		{"echo hello", `h1 cannot be judged: its first line is "hello" and has to be "leasenode-workload 1"`},
-		{"false", "ended by itself: exit status 1"},
+		{"echo hello", `h1: invalid workload output: first line is "hello", want "leasenode-workload 1"`},
+		{"false", "exited unexpectedly: exit status 1"},
 		{"/no/such/program", "start /no/such/program"},
 	} {
 		chaosWith(t, t.Context(), "--workload-command", c.command, "--clients", "0", "--time", "1s", "--faults", "none").

@@ -15,19 +15,18 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
-// stopTimeout is how long a program has to end after it was asked to.
+// stopTimeout is the grace period between SIGTERM and SIGKILL.
 const stopTimeout = 5 * time.Second
 
-// program is a holder, in a process of its own that tells what it believes.
+// holderSpec describes how to start a holder process.
 type program struct {
 	name string
 	args []string // the first is the executable
-	env  []string // beside the harness's own
+	env  []string // added to the harness's environment
 	log  string   // the file for its standard error
 }
 
-// programs are those that run. They can be stopped by number, as a [faults.Target]'s
-// holders.
+// holderSet manages the holder processes. It implements the holder methods of [faults.Target].
 type programs struct {
 	now    func() time.Duration
 	sink   interface{ AddEvent(history.NodeEvent) }
@@ -36,22 +35,21 @@ type programs struct {
 	running []*holderProcess
 }
 
-// holderProcess is a program under way.
+// holderProcess is a started holder.
 type holderProcess struct {
 	name  string
 	cmd   *exec.Cmd
 	stdin io.Closer
 	log   *os.File
-	done  chan struct{} // closed when it has ended and all it wrote was read
-	fault error         // of what it wrote; to be read when done
+	done  chan struct{} // closed once it has exited and its output is consumed
+	fault error         // protocol error; read after done
 
 	mu          sync.Mutex
-	terminating bool  // it was asked to
+	terminating bool  // SIGTERM was sent
 	stopped     bool  // by StopHolder
-	exit        error // how it ended; to be read when done
+	exit        error // unexpected exit; read after done
 }
 
-// start starts one more program.
 func (ps *programs) start(p program) error {
 	hp := &holderProcess{name: p.name, cmd: exec.Command(p.args[0], p.args[1:]...), done: make(chan struct{})}
 	hp.cmd.Env = append(os.Environ(), p.env...)
@@ -77,13 +75,13 @@ func (ps *programs) start(p program) error {
 	return nil
 }
 
-// follow reads what a program tells until it ends.
+// follow consumes a holder's output until it exits.
 func (ps *programs) follow(hp *holderProcess, stdout io.Reader) {
 	defer close(hp.done)
 	hp.fault = workload.Scan(stdout, func(line workload.Line) { ps.ledger.Take(hp.name, line) })
 	if hp.fault != nil {
-		hp.fault = fmt.Errorf("%s cannot be judged: %w", hp.name, hp.fault)
-		_, _ = io.Copy(io.Discard, stdout) // so that it is not stuck in a write
+		hp.fault = fmt.Errorf("%s: invalid workload output: %w", hp.name, hp.fault)
+		_, _ = io.Copy(io.Discard, stdout) // so that its writes do not block
 	}
 	err := hp.cmd.Wait()
 	hp.mu.Lock()
@@ -94,7 +92,7 @@ func (ps *programs) follow(hp *holderProcess, stdout io.Reader) {
 			hp.exit = errors.New("exit status 0")
 		}
 	}
-	detail := "as it was asked to"
+	detail := "stopped by the harness"
 	if hp.exit != nil {
 		detail = hp.exit.Error()
 	}
@@ -105,16 +103,16 @@ func (ps *programs) recordEvent(hp *holderProcess, what, detail string) {
 	ps.sink.AddEvent(history.NodeEvent{Node: hp.name, What: what, At: ps.now(), Detail: detail})
 }
 
-// Holders returns how many there are.
+// Holders implements [faults.Target].
 func (ps *programs) Holders() int { return len(ps.running) }
 
-// StopHolder implements a part of [faults.Target].
+// StopHolder implements [faults.Target].
 func (ps *programs) StopHolder(n int) error { return ps.running[n].setPaused(ps, true) }
 
-// ContinueHolder implements a part of [faults.Target].
+// ContinueHolder implements [faults.Target].
 func (ps *programs) ContinueHolder(n int) error { return ps.running[n].setPaused(ps, false) }
 
-// setPaused stops a program or lets it go on. One that has ended does neither.
+// setPaused pauses or resumes the process, unless it has exited.
 func (hp *holderProcess) setPaused(ps *programs, still bool) error {
 	hp.mu.Lock()
 	defer hp.mu.Unlock()
@@ -142,14 +140,14 @@ func (hp *holderProcess) hasEnded() bool {
 	}
 }
 
-// stop asks all programs to end and sees to it that they do. It returns what was wrong
-// with any: one that ended by itself, or wrote what cannot be judged.
+// stop terminates all holders and waits for them. It returns their protocol errors and unexpected
+// exits.
 func (ps *programs) stop() error {
 	for _, hp := range ps.running {
 		hp.mu.Lock()
 		hp.terminating = !hp.hasEnded()
 		if hp.terminating {
-			_ = resumeGroup(hp.cmd) // what fails here has ended
+			_ = resumeGroup(hp.cmd) // fails only if it has exited
 			_ = terminateGroup(hp.cmd)
 		}
 		hp.mu.Unlock()
@@ -164,10 +162,10 @@ func (ps *programs) stop() error {
 			_ = killAll(hp.cmd)
 			<-hp.done
 		}
-		_ = killAll(hp.cmd) // whatever it has left behind
+		_ = killAll(hp.cmd) // leftover children
 		errs = append(errs, hp.fault, hp.log.Close())
 		if hp.exit != nil {
-			errs = append(errs, fmt.Errorf("%s ended by itself: %w (its words are in %s)", hp.name, hp.exit, filepath.Base(hp.log.Name())))
+			errs = append(errs, fmt.Errorf("%s exited unexpectedly: %w (see %s)", hp.name, hp.exit, filepath.Base(hp.log.Name())))
 		}
 	}
 	return errors.Join(errs...)

@@ -15,11 +15,10 @@ import (
 const (
 	redrawEvery = 250 * time.Millisecond // in a terminal
 	lineEvery   = 10 * time.Second       // elsewhere
-	usualWidth  = 80                     // of a terminal that does not tell
+	usualWidth  = 80                     // if the terminal size is unknown
 )
 
-// progress tells how a run goes: in a terminal in one line that is redrawn, elsewhere
-// in a line now and then.
+// progress prints a status line periodically. In a terminal, it redraws the line in place.
 type progress struct {
 	out      io.Writer
 	length   time.Duration
@@ -28,7 +27,6 @@ type progress struct {
 	ledger   *workload.Ledger
 }
 
-// loop tells until ctx ends.
 func (p progress) loop(ctx context.Context) {
 	every := lineEvery
 	terminal, live := terminalOf(p.out)
@@ -57,13 +55,13 @@ func (p progress) loop(ctx context.Context) {
 func (p progress) line() string {
 	counts, active := p.counters.now()
 	left := max(0, p.length-p.now()).Round(time.Second)
-	return fmt.Sprintf("%v left · %d operations (%s answered) · %d grants · %s",
+	return fmt.Sprintf("%v left · %d operations (%s completed) · %d grants · %s",
 		left, counts.ops, counts.share(), counts.grants+p.ledger.Grants(), activeText(active))
 }
 
 func activeText(active []history.Fault) string {
 	if len(active) == 0 {
-		return "no faults now"
+		return "no active faults"
 	}
 	var parts []string
 	for _, f := range active {
@@ -72,7 +70,7 @@ func activeText(active []history.Fault) string {
 	return strings.Join(parts, " · ")
 }
 
-// cut keeps a line that is redrawn from running over the edge.
+// cut truncates line to width characters.
 func cut(line string, width int) string {
 	runes := []rune(line)
 	if len(runes) <= width {
@@ -81,7 +79,7 @@ func cut(line string, width int) string {
 	return string(runes[:width-1]) + "…"
 }
 
-// terminalOf returns the terminal that w is, if it is one.
+// terminalOf returns w as a file, and whether it is a terminal.
 func terminalOf(w io.Writer) (*os.File, bool) {
 	file, ok := w.(*os.File)
 	if !ok {

@@ -17,7 +17,7 @@ func TestTheProgressLine(t *testing.T) {
 		length: time.Minute, now: func() time.Duration { return 20 * time.Second }, counters: counters,
 		ledger: workload.NewLedger(0, counters),
 	}
-	if line := p.line(); line != "40s left · 0 operations (none answered) · 0 grants · no faults now" {
+	if line := p.line(); line != "40s left · 0 operations (none completed) · 0 grants · no active faults" {
 		t.Error(line)
 	}
 	for _, op := range []history.Op{
@@ -31,7 +31,7 @@ func TestTheProgressLine(t *testing.T) {
 	}
 	p.ledger.Of("h1").Held(reporter.Grant{Key: "k", Epoch: 1}, reporter.Span{From: 1, Until: 2})
 	counters.setActive([]history.Fault{{Kind: "split", Targets: []string{"n1", "n2"}}, {Kind: "latency", Targets: []string{"n3"}}})
-	if line := p.line(); line != "40s left · 4 operations (75.0 % answered) · 2 grants · split n1,n2 · latency n3" {
+	if line := p.line(); line != "40s left · 4 operations (75.0% completed) · 2 grants · split n1,n2 · latency n3" {
 		t.Error(line)
 	}
 	if short := cut(p.line(), 20); short != "40s left · 4 operat…" {
@@ -41,7 +41,7 @@ func TestTheProgressLine(t *testing.T) {
 
 // What is all but everything is not called everything, as in the report.
 func TestTheShareIsRoundedDown(t *testing.T) {
-	if got := (opCounts{ops: 10_000, done: 9_999}).share(); got != "99.9 %" {
+	if got := (opCounts{ops: 10_000, done: 9_999}).share(); got != "99.9%" {
 		t.Error(got)
 	}
 }

@@ -13,25 +13,24 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// environment is what a run of the command gets from outside.
+// environment holds the command's arguments and standard streams.
 type environment struct {
 	args           []string // without the name
 	stdin          io.Reader
 	stdout, stderr io.Writer
 }
 
-// usageError is the user's: the exit code says so.
+// usageError causes exit code 2.
 type usageError struct{ text string }
 
 func (e *usageError) Error() string { return e.text }
 
 func usagef(format string, args ...any) error { return &usageError{fmt.Sprintf(format, args...)} }
 
-// errFailed says that the promises did not hold; what there is to say has been said.
-var errFailed = errors.New("the promises did not hold")
+// errFailed means that a check failed. The violations have already been printed.
+var errFailed = errors.New("a guarantee was violated")
 
-// errUnknown says that some check could not find out.
-var errUnknown = errors.New("some check could not find out: see above")
+var errUnknown = errors.New("a check was inconclusive; see above")
 
 // run executes one command line and returns the exit code.
 func run(ctx context.Context, p environment) int {
@@ -63,31 +62,29 @@ func rootCommand(p environment, running *bool) *cobra.Command {
 	s := settings{}
 	cmd := &cobra.Command{
 		Use:   "jepsen-like",
-		Short: "Do to a cluster what the world will do, and see whether its promises hold",
-		Long: `Start a cluster of real leasenode processes on this machine, without root, let clients
-and holders work with it, do to it what a seed says, and judge what happened.
+		Short: "Inject faults into a leasenode cluster and check its guarantees",
+		Long: `Start a local cluster of leasenode processes, run clients and holders against it, inject
+faults, and check the recorded history. Root is not required.
 
-The folder of a run has the history of all operations, the log of each node, the
-schedule of faults and report.html. The same seed gives the same schedule of faults and
-operations.
+The output directory contains the history, the node logs, the fault schedule and
+report.html. The same seed produces the same schedule of faults and operations.
 
-Faults are named by groups or kinds, separated by commas:
+--faults takes a comma-separated list of these groups and faults:
 ` + faultHelp() + `
-Nobody can do what is marked * to leasenode from outside (disk-full: without --mount). The
-harness has a node program of its own for that, chaosnode: it is taken if --faults names
-such a fault, or clock, disk or slow, or by --node chaosnode. By default the nodes are leasenode:
-then all, and process, are what can be done to that, and the run says what it left out.
+Faults marked * require chaosnode, a node binary with an injectable clock and disk
+(disk-full also works on leasenode with --mount). The harness uses chaosnode if you name
+such a fault, or the group clock, disk or slow, or pass --node chaosnode. Otherwise it runs
+leasenode, and omits these faults from "all" and "process".
 
-Exit codes: 0 the promises held, 1 they did not, 2 usage, 3 the harness could not do
-its work.`,
+Exit codes: 0 all checks passed, 1 violation, 2 usage error, 3 harness error or
+inconclusive check.`,
 		Example: `  jepsen-like --time 60s --seed 7
   jepsen-like --nodes 5 --faults partition,kill-leader --out /tmp/run
-  jepsen-like --node chaosnode                    all faults there are
-  jepsen-like --faults clock,disk                 nodes of the harness's own, for what needs them
-  jepsen-like --endpoints 10.0.0.1:7201,10.0.0.2:7201,10.0.0.3:7201
-  jepsen-like --schedule /tmp/run/schedule.json   the same faults again
-  jepsen-like --judge /tmp/run                    judge a run again
-  jepsen-like --workload-command './my-program --serve'`,
+  jepsen-like --node chaosnode                    # include clock and disk faults
+  jepsen-like --schedule /tmp/run/schedule.json   # replay a fault schedule
+  jepsen-like --check /tmp/run                    # check a saved run
+  jepsen-like --workload-command './app --serve'  # test your own workload
+  jepsen-like --endpoints 10.0.0.1:7201,10.0.0.2:7201,10.0.0.3:7201`,
 		Args:          func(_ *cobra.Command, args []string) error { return nil },
 		SilenceErrors: true,
 		SilenceUsage:  true,
@@ -102,7 +99,7 @@ its work.`,
 	return cmd
 }
 
-// commandLine is what stood on the command line.
+// commandLine holds the parsed flags and arguments.
 type commandLine struct {
 	flags *pflag.FlagSet
 	args  []string
@@ -130,7 +127,7 @@ func repeat(c runConfig, cl commandLine) string {
 	return strings.Join(append(words, "--seed", strconv.FormatUint(c.seed, 10)), " ")
 }
 
-// quoted returns a word as a shell wants it.
+// quoted quotes word for a POSIX shell.
 func quoted(word string) string {
 	if word != "" && !strings.ContainsAny(word, " \t\n'\"\\$`*?;&|<>()#~") {
 		return word
@@ -138,14 +135,14 @@ func quoted(word string) string {
 	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }
 
-// do does what the settings ask for: a run, or something with the folders of runs.
+// do starts a run or processes saved runs, depending on the flags.
 func (s *settings) do(ctx context.Context, p environment, cl commandLine) error {
 	if len(cl.args) > 0 && !s.table {
-		return usagef("%q is no flag: only --table takes arguments, the folders of runs", strings.Join(cl.args, " "))
+		return usagef("unexpected argument %q: only --table takes arguments", strings.Join(cl.args, " "))
 	}
 	switch {
 	case s.table && len(cl.args) == 0:
-		return usagef("--table needs the folders of runs, as in --table /tmp/run1 /tmp/run2")
+		return usagef("--table requires run directories, for example --table /tmp/run1 /tmp/run2")
 	case s.table:
 		return printTable(p.stdout, cl.args)
 	case s.judge != "":

@@ -13,15 +13,15 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// The files of a run's folder.
+// Files in a run directory.
 const (
 	historyFile  = "history.jsonl"
 	scheduleFile = "schedule.json"
 	shrunkFile   = "shrunk.json"
 )
 
-// chaos does a run, judges it, prints the result, and looks for a smaller
-// schedule if it is asked to.
+// chaos executes and checks a run, and prints the result. With --shrink, it then minimizes a
+// failing schedule.
 func chaos(ctx context.Context, p environment, c runConfig) error {
 	release, err := c.findBinary(ctx, p.stderr)
 	if err != nil {
@@ -31,7 +31,7 @@ func chaos(ctx context.Context, p environment, c runConfig) error {
 	announce(p.stdout, c)
 	r, broke := runOnce(ctx, p.stdout, c, c.out)
 	if broke != nil && !r.loaded {
-		return fmt.Errorf("%w\nthe folder is %s", broke, c.out)
+		return fmt.Errorf("%w\nsee the logs in %s", broke, c.out)
 	}
 	v, err := judge(r.run, c.out)
 	if err != nil {
@@ -42,7 +42,7 @@ func chaos(ctx context.Context, p environment, c runConfig) error {
 		return broke
 	}
 	if broke != nil {
-		fmt.Fprintf(p.stderr, "jepsen-like: besides, %v\n", broke)
+		fmt.Fprintf(p.stderr, "jepsen-like: %v\n", broke)
 	}
 	if v.Status() == check.Fail && c.shrink > 0 && !r.ended {
 		if err := shrink(ctx, p.stdout, c, v); err != nil {
@@ -53,34 +53,34 @@ func chaos(ctx context.Context, p environment, c runConfig) error {
 }
 
 func announce(w io.Writer, c runConfig) {
-	what := fmt.Sprintf("%d nodes of %s", c.nodes, c.node)
+	what := fmt.Sprintf("%d nodes (%s)", c.nodes, c.node)
 	if len(c.endpoints) > 0 {
-		what = "the cluster at " + strings.Join(c.endpoints, ",")
+		what = "cluster at " + strings.Join(c.endpoints, ",")
 	}
 	if c.broken != "" {
-		what += ", broken on purpose (" + c.broken + ")"
+		what += ", injected bug (" + c.broken + ")"
 	}
-	fmt.Fprintf(w, "%s, %d clients, %d holders, %d faults in %v, seed %d\nfolder: %s\n",
+	fmt.Fprintf(w, "%s, %d clients, %d holders, %d faults in %v, seed %d\ndirectory: %s\n",
 		what, c.clients, c.holders, len(c.schedule.Steps), c.schedule.Time, c.seed, c.out)
 	if len(c.left) > 0 {
-		fmt.Fprintf(w, "left out: %s\n", leftOut(c.left))
+		fmt.Fprintf(w, "omitted faults: %s\n", leftOut(c.left))
 	}
 }
 
-// leftOut names kinds of faults that were not chosen from, and says why.
+// omittedText lists the omitted faults and how to enable them.
 func leftOut(kinds []nemesis.Kind) string {
 	var names []string
 	for _, kind := range kinds {
 		names = append(names, string(kind))
 	}
-	return strings.Join(names, ", ") + ", which nobody can do to leasenode from outside: --node chaosnode takes them"
+	return strings.Join(names, ", ") + " (these require --node chaosnode)"
 }
 
-// shrinkTries is how often a smaller schedule may hold before it is taken as one that
-// does not fail: what fails is partly luck.
+// shrinkTries is how often a candidate schedule must pass to be discarded. Failures are not
+// deterministic.
 const shrinkTries = 3
 
-// shrink looks for a smaller schedule for as long as c says, and keeps the smallest.
+// shrink searches for a smaller failing schedule for up to c.shrink, and saves the smallest.
 func shrink(ctx context.Context, w io.Writer, c runConfig, found check.Verdict) error {
 	ctx, cancel := context.WithTimeout(ctx, c.shrink)
 	defer cancel()
@@ -94,7 +94,7 @@ func shrink(ctx context.Context, w io.Writer, c runConfig, found check.Verdict) 
 			n++
 			again, err := failsAgain(ctx, c, attempt{schedule: s, number: n}, found)
 			broke = err
-			fmt.Fprintf(w, "shrink %d: %d faults in %v: %s\n", n, len(s.Steps), s.Time, map[bool]string{true: "fails again", false: "holds"}[again])
+			fmt.Fprintf(w, "shrink %d: %d faults in %v: %s\n", n, len(s.Steps), s.Time, map[bool]string{true: "failed", false: "passed"}[again])
 			if again {
 				return true
 			}
@@ -106,11 +106,11 @@ func shrink(ctx context.Context, w io.Writer, c runConfig, found check.Verdict) 
 	if err := errors.Join(broke, err, os.WriteFile(path, text, 0o644)); err != nil {
 		return err
 	}
-	fmt.Fprintf(w, "the smallest schedule found that fails has %d faults in %v: --schedule %s\n", len(small.Steps), small.Time, path)
+	fmt.Fprintf(w, "smallest failing schedule: %d faults in %v; replay with --schedule %s\n", len(small.Steps), small.Time, path)
 	return nil
 }
 
-// attempt is a schedule to try, and which it is.
+// attempt is a numbered candidate schedule.
 type attempt struct {
 	schedule nemesis.Schedule
 	number   int
@@ -126,7 +126,7 @@ func failsAgain(ctx context.Context, c runConfig, a attempt, before check.Verdic
 	}
 	r, err := runOnce(ctx, io.Discard, c, c.out)
 	if ctx.Err() != nil || r.ended {
-		return false, nil // it had not the time to fail
+		return false, nil // interrupted
 	}
 	if err != nil {
 		return false, err

@@ -22,7 +22,7 @@ import (
 // holderKeys is how many keys the holders of a run contend for.
 const holderKeys = 3
 
-// chaosRun is one run: a runConfig executed once, in a folder.
+// chaosRun is one execution of a runConfig.
 type chaosRun struct {
 	runConfig
 	out    io.Writer // for the progress
@@ -33,22 +33,22 @@ type chaosRun struct {
 	counters *countingRecorder
 	ledger   *workload.Ledger
 	ps       *programs
-	each     []workload.Endpoint // each node by itself
+	each     []workload.Endpoint // one direct client per node
 	follow   *workload.Watchers
-	warned   []string // what was amiss and is no violation
-	ended    bool     // before its time
-	loaded   bool     // there is something to judge
+	warned   []string // problems other than violations
+	ended    bool
+	loaded   bool // the workload has started
 }
 
-// result is what came of a run.
+// result is the outcome of a run, before checking.
 type result struct {
 	run    history.Run
 	warned []string
-	ended  bool // before its time, by the user
-	loaded bool // there is something to judge
+	ended  bool
+	loaded bool // the workload has started
 }
 
-// runOnce runs c once, in dir. An error means that the harness could not do its work.
+// runOnce runs c in dir. An error is a harness failure, not a violation.
 func runOnce(ctx context.Context, out io.Writer, c runConfig, dir string) (result, error) {
 	file, err := os.Create(filepath.Join(dir, historyFile))
 	if err != nil {
@@ -97,12 +97,11 @@ func (t *chaosRun) saveSchedule() error {
 	return errors.Join(err, os.WriteFile(filepath.Join(t.dir, scheduleFile), text, 0o644))
 }
 
-// run starts the cluster, has the load and the faults run, and takes down what the
-// cluster has in the end.
+// run starts the cluster, runs the workload and the faults, and records the final state.
 func (t *chaosRun) run(ctx context.Context) error {
 	sys, err := t.open(ctx)
 	if err != nil && ctx.Err() != nil {
-		return fmt.Errorf("ended before the cluster served: %w", err)
+		return fmt.Errorf("interrupted before the cluster was ready: %w", err)
 	}
 	if err != nil {
 		return err
@@ -133,20 +132,20 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	t.ended = ctx.Err() != nil
 	failed = errors.Join(failed, t.ps.stop())
 	t.ledger.Close()
-	if t.broken == "" { // a broken node may never tell one
+	if t.broken == "" { // a broken node may never report a digest
 		t.recordFinalDigests(ctx, sys.endpoints())
 	}
-	// What was found out until here is judged, also after Ctrl-C.
+	// An interrupted run is still checked.
 	t.recordFinalState(context.WithoutCancel(ctx), sys.endpoints())
 	return failed
 }
 
-// dialNodes connects to each node by itself.
+// dialNodes opens a direct connection to each node.
 func (t *chaosRun) dialNodes(sys system) (closeAll func(), err error) {
 	var stores []*workload.Direct
 	closeAll = func() {
 		for _, store := range stores {
-			_ = store.Close() // nothing is asked any more
+			_ = store.Close()
 		}
 	}
 	for i, addr := range sys.endpoints() {
@@ -161,14 +160,14 @@ func (t *chaosRun) dialNodes(sys system) (closeAll func(), err error) {
 	return closeAll, nil
 }
 
-// startTimeout bounds the time until a new cluster serves, brokenTimeout that until one
-// does that is broken on purpose: some of its nodes never may, which is for the checks.
+// Timeouts for a new cluster to become ready. With --broken, some nodes may never be; the checkers
+// report that.
 const (
 	startTimeout  = 60 * time.Second
 	brokenTimeout = 5 * time.Second
 )
 
-// await returns once every node serves, and nothing was done yet.
+// await waits until every node serves requests.
 func (t *chaosRun) await(ctx context.Context) error {
 	timeout := startTimeout
 	if t.broken != "" {
@@ -180,31 +179,31 @@ func (t *chaosRun) await(ctx context.Context) error {
 		Endpoints: t.each, Prefix: t.prefix + "start/", Now: t.now, Healed: t.now(), Bound: timeout, Sink: sink,
 	})
 	if ctx.Err() != nil {
-		return fmt.Errorf("ended before the cluster served: %w", context.Cause(ctx))
+		return fmt.Errorf("interrupted before the cluster was ready: %w", context.Cause(ctx))
 	}
 	for _, r := range served {
 		if r.Served < 0 && t.broken == "" {
-			return fmt.Errorf("%s did not serve within %v, before anything was done to it", r.Node, timeout)
+			return fmt.Errorf("%s was not ready within %v of starting", r.Node, timeout)
 		}
 	}
 	return nil
 }
 
-// probeSink has a probe's recoveries go somewhere else than into the history.
+// probeSink keeps the startup probe's recoveries out of the history.
 type probeSink struct {
 	*countingRecorder
 	mu  sync.Mutex
 	add func(history.Recovery)
 }
 
-// AddRecovery takes the place of the recorder's.
+// AddRecovery passes r to s.add.
 func (s *probeSink) AddRecovery(r history.Recovery) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.add(r)
 }
 
-// underLoad has clients and faults run, and returns when the schedule is done.
+// underLoad runs the clients and the faults until the schedule is complete.
 func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 	load, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
@@ -238,7 +237,7 @@ func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 	})
 }
 
-// measure finds out how soon each node serves after the faults of a phase.
+// measure records each node's recovery time after a phase.
 func (t *chaosRun) measure(ctx context.Context, healed time.Duration) {
 	workload.Probe(ctx, workload.ProbeOptions{
 		Endpoints: t.each, Prefix: fmt.Sprintf("%sprobe/%d/", t.prefix, healed), Now: t.now,
@@ -246,7 +245,7 @@ func (t *chaosRun) measure(ctx context.Context, healed time.Duration) {
 	})
 }
 
-// startPrograms starts the holders, or the program to judge.
+// startPrograms starts the built-in holders or the user's workload.
 func (t *chaosRun) startPrograms(sys system) error {
 	for _, dir := range []string{"holders", "resource"} {
 		if err := os.MkdirAll(filepath.Join(t.dir, dir), 0o755); err != nil {

@@ -48,13 +48,13 @@ type settings struct {
 	table         bool
 }
 
-// The node programs.
+// Values of --node.
 const (
 	realNode  = "leasenode"
 	chaosNode = "chaosnode"
 )
 
-// The ways in which nodes keep their logs.
+// Values of --log-store.
 const (
 	boltLogs  = "bolt"
 	walLogs   = "wal"
@@ -69,46 +69,46 @@ const (
 )
 
 func (s *settings) define(flags *pflag.FlagSet) {
-	flags.IntVar(&s.nodes, "nodes", 3, "how many nodes to start: 1, 3, 5, 7 or 9")
-	flags.DurationVar(&s.time, "time", defaultTime, "how long the run lasts; it is longer if the cluster takes long to recover")
-	flags.StringSliceVar(&s.faults, "faults", []string{"all"}, "what to do to the cluster: groups or kinds, all or none")
-	flags.Uint64Var(&s.seed, "seed", 0, "what the run is made from; a random one if it is 0")
-	flags.Float64Var(&s.intensity, "intensity", 1.5, "about how many faults there are at a time")
-	flags.StringVar(&s.out, "out", "", "the folder for the run, which must not have anything in it; a new one among temporary files if empty")
-	flags.IntVar(&s.clients, "clients", 5, "how many clients ask for anything at any time; 0 for none")
-	flags.DurationVar(&s.pause, "pause", 50*time.Millisecond, "the mean of the pauses between the operations of a client")
-	flags.IntVar(&s.holders, "holders", 3, "how many processes hold keys and write to a fenced resource; 0 for none")
-	flags.IntVar(&s.keys, "keys", 4, "how many keys the clients contend for at a time")
-	flags.StringVar(&s.workloadCommand, "workload-command", "", "a program to judge, in place of the holders: words separated by spaces; see docs/guides/chaos-testing.md")
-	flags.IntVar(&s.workloadKeys, "workload-keys", 1, "how many keys the program is started for")
-	flags.IntVar(&s.workloadInstances, "workload-instances", 3, "how many instances of the program are started for each key")
-	flags.StringSliceVar(&s.endpoints, "endpoints", nil, "client addresses of a running cluster: workload and checks without faults")
-	flags.StringVar(&s.node, "node", "", "the node program: leasenode, or chaosnode for the harness's own, which takes faults of clocks and disks and kill-snapshot, too; by default leasenode, unless --faults names such a fault")
-	flags.StringVar(&s.logStore, "log-store", mixedLogs, "how the nodes keep their logs: bolt, wal, or mixed for some in each way")
-	flags.StringVar(&s.leasenode, "leasenode", "", "the leasenode binary; built from this source if empty")
-	flags.StringVar(&s.chaosnode, "chaosnode", "", "the chaosnode binary; built from this source if empty")
-	flags.StringVar(&s.earlier, "earlier", "", "the binary of an earlier version of the node program: it founds the cluster, n1 keeps it, and the others change between the two versions at each restart")
-	flags.BoolVar(&s.mount, "mount", false, "keep the data of each node on a small disk in memory, so that disk-full can be done to leasenode (Linux, root)")
-	flags.StringVar(&s.broken, "broken", "", "break the nodes on purpose: "+strings.Join(brokenNames(), ", "))
-	flags.StringVar(&s.schedule, "schedule", "", "a file with the schedule of faults to do, such as schedule.json of a run")
-	flags.DurationVar(&s.shrink, "shrink", 0, "how long to look for a smaller schedule that still fails, if the run fails")
-	flags.DurationVar(&s.bound, "recovery", 20*time.Second, "how soon after the last fault each node has to serve")
-	flags.BoolVar(&s.printSchedule, "print-schedule", false, "print the schedule that the seed gives, and do nothing")
-	flags.StringVar(&s.judge, "judge", "", "judge again the run in a folder")
-	flags.BoolVar(&s.table, "table", false, "print what the runs in folders had of each fault and each check")
+	flags.IntVar(&s.nodes, "nodes", 3, "number of nodes: 1, 3, 5, 7 or 9")
+	flags.DurationVar(&s.time, "time", defaultTime, "duration of the run; slow recoveries extend it")
+	flags.StringSliceVar(&s.faults, "faults", []string{"all"}, "faults or groups to inject, or all or none")
+	flags.Uint64Var(&s.seed, "seed", 0, "seed for faults and operations (default: random)")
+	flags.Float64Var(&s.intensity, "intensity", 1.5, "average number of concurrent faults")
+	flags.StringVar(&s.out, "out", "", "output directory; must be empty or not exist (default: a temporary directory)")
+	flags.IntVar(&s.clients, "clients", 5, "number of clients that send random operations")
+	flags.DurationVar(&s.pause, "pause", 50*time.Millisecond, "mean delay between a client's operations")
+	flags.IntVar(&s.holders, "holders", 3, "number of processes that hold leases and write to a fenced resource")
+	flags.IntVar(&s.keys, "keys", 4, "number of keys that clients contend for at a time")
+	flags.StringVar(&s.workloadCommand, "workload-command", "", "command to run instead of the built-in holders, split on spaces; see docs/guides/chaos-testing.md")
+	flags.IntVar(&s.workloadKeys, "workload-keys", 1, "number of keys for --workload-command")
+	flags.IntVar(&s.workloadInstances, "workload-instances", 3, "instances of --workload-command per key")
+	flags.StringSliceVar(&s.endpoints, "endpoints", nil, "client addresses of an existing cluster to check without injecting faults")
+	flags.StringVar(&s.node, "node", "", "node binary: leasenode or chaosnode (default: leasenode, unless --faults or --broken requires chaosnode)")
+	flags.StringVar(&s.logStore, "log-store", mixedLogs, "log store: bolt, wal, or mixed to alternate between nodes")
+	flags.StringVar(&s.leasenode, "leasenode", "", "path to the leasenode binary (default: build from source)")
+	flags.StringVar(&s.chaosnode, "chaosnode", "", "path to the chaosnode binary (default: build from source)")
+	flags.StringVar(&s.earlier, "old-binary", "", "path to an older node binary, to test upgrades: all nodes bootstrap with it, and all but n1 switch versions at each restart")
+	flags.BoolVar(&s.mount, "mount", false, "store each node's data on a small tmpfs, to enable disk-full for leasenode (Linux; requires root)")
+	flags.StringVar(&s.broken, "broken", "", "inject a bug into the nodes, to test the checkers: "+strings.Join(brokenNames(), ", "))
+	flags.StringVar(&s.schedule, "schedule", "", "replay the faults in this schedule.json")
+	flags.DurationVar(&s.shrink, "shrink", 0, "after a failure, search this long for a smaller failing schedule")
+	flags.DurationVar(&s.bound, "recovery", 20*time.Second, "time within which every node must serve requests after faults heal")
+	flags.BoolVar(&s.printSchedule, "print-schedule", false, "print the fault schedule and exit")
+	flags.StringVar(&s.judge, "check", "", "check the saved run in this directory")
+	flags.BoolVar(&s.table, "table", false, "print a table of faults and checks for the run directories given as arguments")
 }
 
-// runConfig is a run as it was asked for, checked and complete.
+// runConfig is the validated configuration of a run.
 type runConfig struct {
 	settings
 	schedule nemesis.Schedule
-	left     []nemesis.Kind // of all, what cannot be done to the nodes
-	program  []string       // to judge in place of the holders; nil for none
+	left     []nemesis.Kind // faults that the node binary does not support
+	program  []string       // --workload-command; nil for the built-in holders
 	binary   string         // of the nodes
-	repeat   string         // the command line that does this again
+	repeat   string         // command that repeats the run
 }
 
-// resolve checks the settings as a whole and fills in what was left out.
+// resolve validates the settings and applies defaults.
 func (s settings) resolve(cl commandLine) (runConfig, error) {
 	c := runConfig{settings: s, program: strings.Fields(s.workloadCommand)}
 	if c.seed == 0 {
@@ -137,15 +137,15 @@ func (c *runConfig) validate(cl commandLine) error {
 	}
 	switch {
 	case c.nodes%2 == 0:
-		return usagef("--nodes is %d: it must be odd, since an even number survives no more than one less", c.nodes)
+		return usagef("--nodes is %d: it must be odd; an even number adds no fault tolerance", c.nodes)
 	case c.time < time.Second:
-		return usagef("--time is %v: it must be 1s or more", c.time)
+		return usagef("--time is %v: it must be at least 1s", c.time)
 	case c.pause < time.Millisecond:
-		return usagef("--pause is %v: it must be 1ms or more", c.pause)
+		return usagef("--pause is %v: it must be at least 1ms", c.pause)
 	case c.intensity <= 0 || c.intensity > 20:
 		return usagef("--intensity is %v: it must be more than 0 and at most 20", c.intensity)
 	case c.bound < time.Second:
-		return usagef("--recovery is %v: it must be 1s or more", c.bound)
+		return usagef("--recovery is %v: it must be at least 1s", c.bound)
 	case c.shrink < 0:
 		return usagef("--shrink is %v: it cannot be negative", c.shrink)
 	case !slices.Contains([]string{"", realNode, chaosNode}, c.node):
@@ -155,16 +155,16 @@ func (c *runConfig) validate(cl commandLine) error {
 	case c.broken != "" && !slices.Contains(brokenNames(), c.broken):
 		return usagef("--broken is %q: it must be one of %s", c.broken, strings.Join(brokenNames(), ", "))
 	case c.broken != "" && c.node == realNode:
-		return usagef("--broken needs --node chaosnode: leasenode itself cannot be broken on purpose")
+		return usagef("--broken requires --node chaosnode")
 	case len(c.program) > 0 && cl.flag("holders"):
-		return usagef("--holders and --workload-command are both given: the program takes the place of the holders")
+		return usagef("--holders and --workload-command are mutually exclusive")
 	case len(c.program) == 0 && (cl.flag("workload-keys") || cl.flag("workload-instances")):
-		return usagef("--workload-keys and --workload-instances need --workload-command")
+		return usagef("--workload-keys and --workload-instances require --workload-command")
 	}
 	return c.validateAttached(cl)
 }
 
-// validateNumbers checks the numbers that have bounds.
+// validateNumbers checks the ranges of the integer flags.
 func (c *runConfig) validateNumbers() error {
 	for _, bound := range []struct {
 		name         string
@@ -185,22 +185,22 @@ func (c *runConfig) validateNumbers() error {
 	return nil
 }
 
-// validateAttached checks what --endpoints goes with.
+// validateAttached validates --endpoints and rejects flags that conflict with it.
 func (c *runConfig) validateAttached(cl commandLine) error {
 	if !cl.flag("endpoints") {
 		return nil
 	}
-	for _, flag := range []string{"nodes", "node", "log-store", "leasenode", "chaosnode", "earlier", "mount", "broken", "schedule", "shrink"} {
+	for _, flag := range []string{"nodes", "node", "log-store", "leasenode", "chaosnode", "old-binary", "mount", "broken", "schedule", "shrink"} {
 		if cl.flag(flag) {
-			return usagef("--endpoints and --%s are both given: no node is started for a cluster that runs", flag)
+			return usagef("--endpoints and --%s are mutually exclusive", flag)
 		}
 	}
 	if cl.flag("faults") && !slices.Equal(c.faults, []string{"none"}) {
-		return usagef("--endpoints and --faults are both given: nothing is done to a cluster that runs")
+		return usagef("--endpoints and --faults are mutually exclusive: cannot inject faults into an existing cluster")
 	}
 	for _, endpoint := range c.endpoints {
 		if host, port, err := net.SplitHostPort(endpoint); err != nil || host == "" || port == "" {
-			return usagef("--endpoints has %q: it must be of the form host:port, as in 127.0.0.1:7201", endpoint)
+			return usagef("--endpoints: invalid address %q: want host:port, for example 127.0.0.1:7201", endpoint)
 		}
 	}
 	if len(c.endpoints) == 0 {
@@ -210,7 +210,7 @@ func (c *runConfig) validateAttached(cl commandLine) error {
 	return nil
 }
 
-// logStores are how the nodes keep their logs, in turns.
+// logStores returns the log stores to assign to the nodes round-robin.
 func (c *runConfig) logStores() []string {
 	if c.logStore == mixedLogs {
 		return []string{boltLogs, walLogs}
@@ -218,11 +218,11 @@ func (c *runConfig) logStores() []string {
 	return []string{c.logStore}
 }
 
-// makeFolder makes the folder of a run.
+// createRunDir creates dir, which must be empty if it exists.
 func makeFolder(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err == nil && len(entries) > 0 {
-		return usagef("--out %s has something in it: give a new folder", dir)
+		return usagef("--out: directory %s is not empty", dir)
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return usagef("--out: %v", err)
@@ -244,7 +244,7 @@ func faultHelp() string {
 		}
 		note := ""
 		if about.Explicit {
-			note = " (only if it is named)"
+			note = " (only if named)"
 		} else if len((&runConfig{}).impossible([]nemesis.Kind{about.Kind})) > 0 {
 			note = " *"
 		}

@@ -25,8 +25,8 @@ func TestUsage(t *testing.T) {
 		"--nodes 11":                            "--nodes is 11: it must be 1 to 9",
 		"--time 10ms":                           "--time is 10ms",
 		"--time soon":                           "invalid argument",
-		"--faults fire":                         `there is no fault "fire"`,
-		"--faults none,kill":                    "none goes with no other",
+		"--faults fire":                         `unknown fault "fire"`,
+		"--faults none,kill":                    "none cannot be combined",
 		"--intensity 0":                         "--intensity is 0",
 		"--clients -1":                          "--clients is -1",
 		"--keys 0":                              "--keys is 0",
@@ -35,24 +35,24 @@ func TestUsage(t *testing.T) {
 		"--shrink -1s":                          "--shrink is -1s",
 		"--node other":                          `--node is "other"`,
 		"--broken everything":                   `--broken is "everything": it must be one of stale-reads`,
-		"--broken stale-reads --node leasenode": "--broken needs --node chaosnode",
-		"--faults clock --node leasenode":       "cannot be done to leasenode from outside",
-		"--faults kill-snapshot --node leasenode":  "[kill-snapshot] cannot be done to leasenode from outside",
-		"--endpoints nowhere":                      `--endpoints has "nowhere"`,
-		"--endpoints a:1 --nodes 3":                "--endpoints and --nodes are both given",
-		"--endpoints a:1 --faults kill":            "--endpoints and --faults are both given",
-		"--workload-keys 2":                        "need --workload-command",
-		"--workload-command true --holders 2":      "--holders and --workload-command are both given",
+		"--broken stale-reads --node leasenode": "--broken requires --node chaosnode",
+		"--faults clock --node leasenode":       "require chaosnode",
+		"--faults kill-snapshot --node leasenode":  "[kill-snapshot] require chaosnode",
+		"--endpoints nowhere":                      `--endpoints: invalid address "nowhere"`,
+		"--endpoints a:1 --nodes 3":                "--endpoints and --nodes are mutually exclusive",
+		"--endpoints a:1 --faults kill":            "--endpoints and --faults are mutually exclusive",
+		"--workload-keys 2":                        "require --workload-command",
+		"--workload-command true --holders 2":      "--holders and --workload-command are mutually exclusive",
 		"--schedule /no/such/file":                 "--schedule: open",
 		"--schedule FILE":                          "--schedule " + wrong,
-		"--schedule x --time 1m":                   "--schedule and --time are both given",
-		"--out FULL":                               "has something in it",
-		"--judge EMPTY":                            "is no folder of a run",
-		"--table":                                  "--table needs the folders",
-		"--table EMPTY":                            "is no folder of a run",
-		"run":                                      `"run" is no flag`,
+		"--schedule x --time 1m":                   "--schedule and --time are mutually exclusive",
+		"--out FULL":                               "is not empty",
+		"--check EMPTY":                            "is not a run directory",
+		"--table":                                  "--table requires run directories",
+		"--table EMPTY":                            "is not a run directory",
+		"run":                                      `unexpected argument "run"`,
 		"--colour red":                             "unknown flag: --colour",
-		"--earlier /no/such/binary --time 1s":      "--earlier: stat",
+		"--old-binary /no/such/binary --time 1s":   "--old-binary: stat",
 		"--leasenode /no/such/binary --time 1s":    "--leasenode: stat",
 		"--chaosnode /no/such --broken fast-clock": "--chaosnode: stat",
 	} {
@@ -60,7 +60,7 @@ func TestUsage(t *testing.T) {
 		if last := len(args) - 1; paths[args[last]] != "" { // which may have blanks in it
 			args[last] = paths[args[last]]
 		}
-		if !strings.Contains(line, "--out") && !strings.Contains(line, "--judge") && !strings.Contains(line, "--table") {
+		if !strings.Contains(line, "--out") && !strings.Contains(line, "--check") && !strings.Contains(line, "--table") {
 			args = append(args, "--out", filepath.Join(t.TempDir(), "run"))
 		}
 		r := command(t.Context(), args...)
@@ -127,7 +127,7 @@ func TestABuildIsAnnounced(t *testing.T) {
 	var told strings.Builder
 	release, err := (&runConfig{settings: settings{node: realNode}}).findBinary(ctx, &told)
 	release()
-	if err == nil || !strings.HasPrefix(told.String(), "jepsen-like: building the node programs") || strings.Count(told.String(), "\n") != 1 {
+	if err == nil || !strings.HasPrefix(told.String(), "jepsen-like: building the node binaries") || strings.Count(told.String(), "\n") != 1 {
 		t.Errorf("told %q, %v", &told, err)
 	}
 	told.Reset()

@@ -14,7 +14,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
-// system is a cluster as a run sees it.
+// system is the cluster under test.
 type system interface {
 	nodeTarget
 	// endpoints are the client addresses, in the order of the nodes.
@@ -50,7 +50,7 @@ type target struct {
 
 var _ faults.Target = target{}
 
-// started is a cluster of processes of this run.
+// started is a cluster that the harness launched.
 type started struct {
 	*cluster.Cluster
 	client   *client.Client
@@ -62,7 +62,7 @@ func (s started) webEndpoints() []string         { return s.WebEndpoints() }
 func (s started) administer(ctx context.Context) { s.operator.Run(ctx) }
 func (s started) close() error                   { return errors.Join(s.Close(), s.client.Close()) }
 
-// open returns the cluster of the run, started unless it runs anyway.
+// open starts a cluster, or attaches to the one at --endpoints.
 func (t *chaosRun) open(ctx context.Context) (system, error) {
 	if len(t.runConfig.endpoints) > 0 {
 		return attached(t.runConfig.endpoints), nil
@@ -76,7 +76,7 @@ func (t *chaosRun) open(ctx context.Context) (system, error) {
 	}
 	kinds := t.schedule.Kinds()
 	if possible := c.Controls().Possible(kinds); len(possible) < len(kinds) {
-		return nil, errors.Join(fmt.Errorf("of the faults %v only %v can be done to these nodes here", kinds, possible), c.Close())
+		return nil, errors.Join(fmt.Errorf("the schedule requires faults %v, but these nodes support only %v", kinds, possible), c.Close())
 	}
 	admin, err := client.Dial(c.Direct())
 	if err != nil {
@@ -87,7 +87,7 @@ func (t *chaosRun) open(ctx context.Context) (system, error) {
 	return started{c, admin, operator}, nil
 }
 
-// attached is a cluster that runs anyway: nothing is done to it.
+// attached is an existing cluster. It supports no faults.
 type attached []string
 
 func (a attached) endpoints() []string        { return a }
@@ -98,11 +98,11 @@ func (a attached) Nodes() int                 { return len(a) }
 
 func (a attached) Leader(context.Context) (int, bool) { return 0, false }
 
-var errAttached = errors.New("nothing is done to a cluster that was not started here")
+var errAttached = errors.New("cannot inject faults into an existing cluster")
 
 func (a attached) SetLink(int, int, faults.LinkState)    {}
 func (a attached) SetClientLink(int, faults.LinkState)   {}
-func (a attached) Start(int) error                       { return nil } // it runs
+func (a attached) Start(int) error                       { return nil } // already running
 func (a attached) Kill(int) error                        { return errAttached }
 func (a attached) Terminate(int) error                   { return errAttached }
 func (a attached) Stop(int) error                        { return errAttached }
@@ -112,8 +112,8 @@ func (a attached) SetDisk(int, faults.DiskState) error   { return errAttached }
 
 func (a attached) SetMember(int, faults.MemberState) error { return errAttached }
 
-// keysOf returns the keys of the holder of that number, counted from 0: all that there
-// are for the harness's own, one for an instance of the program to judge.
+// keysOf returns the keys of holder n: all holder keys for a built-in holder, or one for an
+// instance of the user's workload.
 func (t *chaosRun) keysOf(n int) []string {
 	if len(t.runConfig.program) > 0 {
 		return []string{fmt.Sprintf("%sw%d", t.prefix, n%t.workloadKeys+1)}
@@ -127,7 +127,7 @@ func (t *chaosRun) keysOf(n int) []string {
 
 func holderName(n int) string { return fmt.Sprintf("h%d", n+1) }
 
-// program returns the holder of that number.
+// program returns the command for holder n.
 func (t *chaosRun) program(n int, sys system) (program, error) {
 	p := program{name: holderName(n), log: filepath.Join(t.dir, "holders", holderName(n)+".log")}
 	addrs, resource := strings.Join(sys.endpoints(), ","), filepath.Join(t.dir, "resource")
@@ -141,7 +141,7 @@ func (t *chaosRun) program(n int, sys system) (program, error) {
 	}
 	self, err := os.Executable()
 	if err != nil {
-		return p, fmt.Errorf("find the holder process, which is this program: %w", err)
+		return p, fmt.Errorf("locate the harness executable: %w", err)
 	}
 	p.args = []string{
 		self, "hold", "--name", p.name, "--endpoints", addrs, "--resource", resource, "--seed", fmt.Sprint(t.seed + uint64(n)<<16),

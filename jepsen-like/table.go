@@ -9,16 +9,16 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// row is what runs with one kind of fault had.
+// row aggregates the runs that include one kind of fault.
 type row struct {
-	times  int // that the fault was done
-	runs   int // in which it was
+	times  int // injections
+	runs   int
 	looked map[string]int
 	found  map[string]int
 }
 
-// printTable prints, as markdown, what the runs in folders had of each kind of fault,
-// and how many things each check looked at in the runs that had it.
+// printTable prints a Markdown table that shows, for each kind of fault, how many items each
+// checker examined in the runs that include it.
 func printTable(w io.Writer, dirs []string) error {
 	rows := map[string]*row{}
 	var names []string
@@ -50,7 +50,7 @@ func printTable(w io.Writer, dirs []string) error {
 	return nil
 }
 
-// allRuns is the row of all runs, whatever was done in them.
+// allRuns labels the row of totals.
 const allRuns = "all runs"
 
 func checkNames(v check.Verdict) []string {
@@ -72,7 +72,7 @@ func (r *row) add(times int, v check.Verdict) {
 	}
 }
 
-// print prints a row, if there is one. What broke a promise stands in bold.
+// print prints r, unless it is nil. Violations are bold.
 func (r *row) print(w io.Writer, name string, names []string) {
 	if r == nil {
 		return
@@ -81,7 +81,7 @@ func (r *row) print(w io.Writer, name string, names []string) {
 	for _, check := range names {
 		fmt.Fprintf(w, " %d", r.looked[check])
 		if r.found[check] > 0 {
-			fmt.Fprintf(w, " **(%d wrong)**", r.found[check])
+			fmt.Fprintf(w, " **(violations: %d)**", r.found[check])
 		}
 		fmt.Fprint(w, " |")
 	}

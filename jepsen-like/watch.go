@@ -5,8 +5,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
-// startWatchers has watchers follow all keys of the run, by clients that closeAll closes
-// once they have finished.
+// startWatchers watches all keys of the run. closeAll stops the watchers and closes their clients.
 func (t *chaosRun) startWatchers(endpoints []string) (closeAll func(), err error) {
 	var clients []*client.Client
 	closeAll = func() {
@@ -14,7 +13,7 @@ func (t *chaosRun) startWatchers(endpoints []string) (closeAll func(), err error
 			t.follow.Stop()
 		}
 		for _, client := range clients {
-			_ = client.Close() // nothing is asked any more
+			_ = client.Close()
 		}
 	}
 	dial := func(endpoints ...string) *client.Client {

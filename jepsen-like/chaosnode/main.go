@@ -1,6 +1,5 @@
-// chaosnode runs one node of a cluster as "leasenode serve" does, with a clock and a
-// disk that its harness can make go wrong, and, if asked to, with a broken promise. It is
-// for tests of a harness and of nothing else.
+// Command chaosnode runs a node like "leasenode serve", but lets the chaos harness inject clock
+// faults, disk faults and bugs. Use it only for testing.
 package main
 
 import (
@@ -37,7 +36,7 @@ type stdio struct {
 	out, err io.Writer
 }
 
-// options are what the command line says.
+// options holds the parsed flags.
 type options struct {
 	config     node.Config
 	logLevel   string
@@ -50,18 +49,18 @@ func parse(args []string, out io.Writer) (options, error) {
 	var cluster, dial, logStore string
 	flags := flag.NewFlagSet("chaosnode", flag.ContinueOnError)
 	flags.SetOutput(out)
-	flags.StringVar(&o.config.ID, "id", "", "the name of this node")
-	flags.StringVar(&o.config.DataDir, "data-dir", "", "the folder of this node")
-	flags.StringVar(&o.config.PeerAddr, "peer-addr", "", "where the other nodes reach this one")
-	flags.StringVar(&o.config.APIAddr, "api-addr", "", "where clients reach this node")
+	flags.StringVar(&o.config.ID, "id", "", "node ID")
+	flags.StringVar(&o.config.DataDir, "data-dir", "", "data directory")
+	flags.StringVar(&o.config.PeerAddr, "peer-addr", "", "address advertised to peers")
+	flags.StringVar(&o.config.APIAddr, "api-addr", "", "address advertised to clients")
 	flags.StringVar(&o.config.PeerListen, "peer-listen", "", "address to listen on for peers, if not --peer-addr")
 	flags.StringVar(&o.config.APIListen, "api-listen", "", "address to listen on for clients, if not --api-addr")
-	flags.StringVar(&cluster, "cluster", "", "all nodes: n1=host:port,n2=host:port,n3=host:port")
-	flags.StringVar(&dial, "dial", "", "where this node dials some of its peers")
-	flags.StringVar(&logStore, "log-store", "", "how to keep the log: bolt or wal")
-	flags.StringVar(&o.logLevel, "log-level", "info", "how much to log")
-	flags.StringVar(&o.broken, "broken", "", "break a promise in this way")
-	flags.BoolVar(&o.controlled, "control", false, "take commands from standard input, and end with it")
+	flags.StringVar(&cluster, "cluster", "", "initial members: n1=host:port,n2=host:port,n3=host:port")
+	flags.StringVar(&dial, "dial", "", "peer address overrides: n2=host:port,...")
+	flags.StringVar(&logStore, "log-store", "", "log store: bolt or wal")
+	flags.StringVar(&o.logLevel, "log-level", "info", "log level")
+	flags.StringVar(&o.broken, "broken", "", "bug to inject")
+	flags.BoolVar(&o.controlled, "control", false, "read commands from standard input, and exit when it closes")
 	if err := flags.Parse(args); err != nil {
 		return options{}, err
 	}
@@ -74,7 +73,7 @@ func parse(args []string, out io.Writer) (options, error) {
 	return o, errors.Join(err, dialErr)
 }
 
-// run runs a node until ctx ends or the node does, and returns the exit code.
+// run serves until ctx is done or the node fails, and returns the exit code.
 func run(ctx context.Context, args []string, std stdio) int {
 	o, err := parse(args, std.err)
 	if err != nil {
@@ -92,10 +91,10 @@ func run(ctx context.Context, args []string, std stdio) int {
 		}
 	}
 	if o.controlled {
-		drive.OnEvent = func(e control.Event) { _ = control.WriteEvent(std.out, e) } // without a harness nobody misses it
+		drive.OnEvent = func(e control.Event) { _ = control.WriteEvent(std.out, e) } // fails only if the harness has exited
 		var stop context.CancelFunc
 		ctx, stop = context.WithCancel(ctx)
-		// The read cannot be ended: this goroutine lives as long as the process.
+		// Not joined: the read cannot be canceled.
 		go func() {
 			defer stop()
 			if err := control.Serve(std.in, std.out, clock, drive); err != nil {
@@ -110,8 +109,8 @@ func run(ctx context.Context, args []string, std stdio) int {
 	return 0
 }
 
-// tune has a node take snapshots every second or two under a load for which a real one
-// takes none in a minute, and a node that was away for seconds receive one.
+// tune lowers the snapshot thresholds, so that a node takes a snapshot every second or two and
+// receives one after a few seconds of downtime.
 func tune(t *raftnet.Tuning) {
 	t.SnapshotEntries, t.SnapshotInterval, t.TrailingEntries = 50, 500*time.Millisecond, 20
 }

@@ -1,13 +1,11 @@
-// Command example is a program that the chaos harness can judge: it owns a key by the
-// holder library, writes to a file that is fenced, and tells on its standard output
-// what it believes and what it wrote. docs/guides/chaos-testing.md describes the lines.
+// Command example is a minimal workload for the chaos harness. It holds a lease, writes to a fenced
+// file, and reports both with package reporter. See docs/guides/chaos-testing.md.
 //
 //	go build -o /tmp/example ./jepsen-like/example
 //	go run ./jepsen-like --workload-command /tmp/example
 //
-// With --believes-too-long it goes on believing after its lease is over, as a program
-// does that looks at its lease once and then works for as long as it takes: the harness
-// has to notice.
+// The --overrun flag injects a bug that the harness must catch: the workload considers the lease
+// valid after it has ended, like an application that checks its lease only once.
 package main
 
 import (
@@ -27,14 +25,14 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-// ttl is short, for a program that is tried out; see [holder.Config].
+// ttl is short so that faults cause failovers. See [holder.Config] for production values.
 const ttl = time.Second
 
 func main() {
-	tooLong := flag.Duration("believes-too-long", 0, "how long to go on believing after the lease is over")
+	overrun := flag.Duration("overrun", 0, "inject a bug: consider the lease valid this long after it has ended")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx, *tooLong)
+	err := run(ctx, *overrun)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "example:", err)
@@ -42,8 +40,8 @@ func main() {
 	}
 }
 
-// run owns the key of LEASENODE_KEY, again and again, until ctx ends.
-func run(ctx context.Context, tooLong time.Duration) error {
+// run repeatedly acquires and releases $LEASENODE_KEY until ctx is done.
+func run(ctx context.Context, overrun time.Duration) error {
 	c, err := client.Dial(strings.Split(os.Getenv("LEASENODE_ENDPOINTS"), ","))
 	if err != nil {
 		return err
@@ -55,9 +53,9 @@ func run(ctx context.Context, tooLong time.Duration) error {
 	}
 	defer h.Close()
 	w := worker{
-		lines:    reporter.New(os.Stdout),
+		report:   reporter.New(os.Stdout),
 		resource: reporter.NewFileResource(os.Getenv("LEASENODE_RESOURCE")),
-		tooLong:  tooLong,
+		overrun:  overrun,
 	}
 	for ctx.Err() == nil {
 		l, err := h.Await(ctx, os.Getenv("LEASENODE_KEY"))
@@ -70,34 +68,34 @@ func run(ctx context.Context, tooLong time.Duration) error {
 		if err := w.work(ctx, l); err != nil {
 			return err
 		}
-		w.giveUp(l)
+		w.release(l)
 	}
-	return w.lines.Err()
+	return w.report.Err()
 }
 
-// worker does what the key is owned for.
+// worker does the work that the lease protects.
 type worker struct {
-	lines    *reporter.Reporter
+	report   *reporter.Reporter
 	resource *reporter.FileResource
-	tooLong  time.Duration
+	overrun  time.Duration
 }
 
-// work works for two seconds, or until the lease is not held any more.
+// work writes for two seconds, or until the lease is lost.
 func (w worker) work(ctx context.Context, l *holder.Lease) error {
 	grant := reporter.Grant{Key: l.Key(), Epoch: l.Epoch()}
 	for end := time.Now().Add(2 * time.Second); time.Now().Before(end) && ctx.Err() == nil; {
 		before := reporter.Now()
 		remaining := l.Remaining()
 		if remaining == 0 {
-			w.lines.Fenced(grant, before+w.tooLong)
+			w.report.Fenced(grant, before+w.overrun)
 			return nil
 		}
-		// Certain from now on, until what remained when it was asked for.
-		w.lines.Held(grant, reporter.Span{From: reporter.Now(), Until: before + remaining + w.tooLong})
+		// Count from before the call to Remaining, so that a pause cannot extend the span.
+		w.report.Held(grant, reporter.Span{From: reporter.Now(), Until: before + remaining + w.overrun})
 		written, err := w.resource.Write(reporter.Write{Holder: l.Owner(), Key: grant.Key, Token: grant.Epoch})
 		switch {
 		case err == nil:
-			w.lines.Wrote(written)
+			w.report.Wrote(written)
 		case !errors.Is(err, reporter.ErrBusy):
 			return fmt.Errorf("write to %s: %w", filepath.Base(os.Getenv("LEASENODE_RESOURCE")), err)
 		}
@@ -106,10 +104,11 @@ func (w worker) work(ctx context.Context, l *holder.Lease) error {
 	return nil
 }
 
-// giveUp says that the work is over before it gives the key back.
-func (w worker) giveUp(l *holder.Lease) {
-	w.lines.Released(reporter.Grant{Key: l.Key(), Epoch: l.Epoch()}, reporter.Now()+w.tooLong)
+// release reports the release first, because another holder can acquire the key immediately after
+// it.
+func (w worker) release(l *holder.Lease) {
+	w.report.Released(reporter.Grant{Key: l.Key(), Epoch: l.Epoch()}, reporter.Now()+w.overrun)
 	release, cancel := context.WithTimeout(context.Background(), ttl)
 	defer cancel()
-	_ = l.Release(release) // else it ends by itself
+	_ = l.Release(release) // on failure, the lease expires
 }

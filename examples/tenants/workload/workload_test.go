@@ -66,7 +66,7 @@ func TestWithoutTheCheckOfTheLeaseItIsCaught(t *testing.T) {
 	h := newHarness(t)
 	var verdict string
 	for seed := range 4 {
-		if verdict = h.check(seed+1, " --misses-pauses"); strings.Contains(verdict, "  fail     resource") {
+		if verdict = h.check(seed+1, " --misses-pauses"); strings.Contains(verdict, "  fail     fencing") {
 			return
 		}
 	}

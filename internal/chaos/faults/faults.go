@@ -1,6 +1,6 @@
-// Package faults says what can be done to a cluster: the states of links, clocks and
-// disks, and the [Target] that takes them. Who makes plans of faults (nemesis), who puts
-// them into effect (proxy, chaosnode, cluster, sim), and who only passes them on meet here.
+// Package faults defines the fault states of links, clocks, disks and members, and the [Target]
+// that applies them. Fault schedules, the proxy, the process cluster and the simulation share these
+// types.
 package faults
 
 import (
@@ -9,85 +9,78 @@ import (
 	"time"
 )
 
-// Target is a cluster that faults can be done to: real processes, or a simulation.
-// Nodes and holders are numbered from 0. Its methods return when the fault is in
-// effect, are called by one goroutine, and are idempotent: what is killed can be
-// killed again. The zero state of everything is health.
+// Target is a real or simulated cluster that supports fault injection. Nodes and holders are
+// numbered from 0. Methods are idempotent, are called from one goroutine, and return once the fault
+// is in effect. Zero states are healthy.
 type Target interface {
-	// Nodes and Holders are how many there are; they do not change.
+	// Nodes and Holders return constant counts.
 	Nodes() int
 	Holders() int
-	// Leader returns the node that leads, as far as it can be found out now.
+	// Leader returns the current leader, on a best-effort basis.
 	Leader(ctx context.Context) (node int, ok bool)
 
-	// SetLink puts the directed link between two nodes into a state.
+	// SetLink sets the state of the directed link between two nodes.
 	SetLink(from, to int, state LinkState)
-	// SetClientLink puts what flows between all clients and a node into a state.
+	// SetClientLink sets the state of the links between all clients and a node.
 	SetClientLink(node int, state LinkState)
 
-	// Kill ends a node as kill -9 does. Start starts a node that does not run, and does
-	// not wait until it serves. Terminate asks it to end, which hands leadership over.
+	// Kill acts like SIGKILL. Start starts an exited node without waiting for readiness. Terminate
+	// requests a graceful shutdown, which transfers leadership.
 	Kill(node int) error
 	Start(node int) error
 	Terminate(node int) error
-	// Stop freezes a node as SIGSTOP does; Continue lets it go on.
+	// Stop pauses a node, like SIGSTOP. Continue resumes it.
 	Stop(node int) error
 	Continue(node int) error
-	// StopHolder and ContinueHolder do that to a holder.
+	// StopHolder and ContinueHolder pause and resume a holder.
 	StopHolder(holder int) error
 	ContinueHolder(holder int) error
 
-	// SetClock makes a node's clock run at a rate (1 is right) from now on, and jump
-	// ahead by a length once.
+	// SetClock sets a node's clock drift, and applies the jump once.
 	SetClock(node int, clock ClockState) error
-	// SetDisk puts a node's disk into a state.
+	// SetDisk sets the state of a node's disk.
 	SetDisk(node int, disk DiskState) error
-	// SetMember has the part that a node has in the cluster changed, which may take a
-	// while, or may not be possible now: it does not wait for that. A node whose disk is to
-	// be lost does not run.
+	// SetMember requests a membership change without waiting for it. The change may be skipped if
+	// it is not possible now. For MemberLost, the node must not be running.
 	SetMember(node int, member MemberState) error
 }
 
-// LinkState is what a directed link does to what is sent over it. The zero value is a
-// healthy link.
+// LinkState holds the faults of a directed link. The zero value is healthy.
 type LinkState struct {
-	// Cut lets nothing through: what is sent is held, as by a network that drops it, and
-	// new connections get no answer.
+	// Cut partitions the link. Data is held until it heals, and new connections get no response.
 	Cut bool `json:"cut,omitempty"`
-	// Delay is added to everything, and up to Jitter more.
+	// All data is delayed by Delay, plus a random time up to Jitter.
 	Delay  time.Duration `json:"delay,omitempty"`
 	Jitter time.Duration `json:"jitter,omitempty"`
-	// BytesPerSecond bounds the bandwidth; 0 for no bound.
+	// BytesPerSecond limits the bandwidth; 0 means unlimited.
 	BytesPerSecond int `json:"bytes_per_second,omitempty"`
-	// ResetEvery resets all connections of the link again and again; 0 for never.
+	// ResetEvery, if positive, resets all connections at this interval.
 	ResetEvery time.Duration `json:"reset_every,omitempty"`
-	// HalfOpen accepts new connections and says nothing on them; those that there are go silent.
+	// HalfOpen accepts connections, but drops all data on new and existing ones.
 	HalfOpen bool `json:"half_open,omitempty"`
 }
 
-// ClockState is what a node's clock does. The zero value is a right clock.
+// ClockState holds the faults of a node's clock. The zero value is accurate.
 type ClockState struct {
-	// Rate is how much faster than real time it runs, as a fraction: 0.05 gains 50 ms a
-	// second, -0.05 loses them.
+	// Rate is the drift: 0.05 gains 50 ms per second, and -0.05 loses as much.
 	Rate float64 `json:"rate,omitempty"`
-	// Jump is added once: no more than the clock's own monotonic reading may be moved, so
-	// it is never negative.
+	// Jump is added once. It must not be negative, because the clock is monotonic.
 	Jump time.Duration `json:"jump,omitempty"`
 }
 
-// MemberState is the part that a node has in its cluster.
+// MemberState is a node's desired role in the cluster.
 type MemberState string
 
 // The states of a member.
 const (
-	MemberVotes   MemberState = ""        // as all have in a healthy cluster
-	MemberLeads   MemberState = "leads"   // and is made the leader
-	MemberDemoted MemberState = "demoted" // it has no vote
-	MemberRemoved MemberState = "removed" // it is no member
-	MemberLost    MemberState = "lost"    // its disk is empty; a node with a new one replaces it
+	MemberVotes   MemberState = ""        // a voter
+	MemberLeads   MemberState = "leads"   // receives leadership
+	MemberDemoted MemberState = "demoted" // a learner
+	MemberRemoved MemberState = "removed" // not a member
+	MemberLost    MemberState = "lost"    // wiped, and replaced by a new member
 )
 
-// DiskState is what a node's disk does to writes of the log, the vote and snapshots.
+// DiskState is a fault that affects writes of the log, the vote and snapshots.
 type DiskState string
 
 // The states of a disk.
@@ -95,9 +88,9 @@ const (
 	DiskHealthy  DiskState = ""
 	DiskFull     DiskState = "full"      // no space left
 	DiskFailing  DiskState = "failing"   // the next write fails, as a failed fsync does
-	DiskReadOnly DiskState = "read-only" // no write is let through
-	DiskSlow     DiskState = "slow"      // each write takes a while longer
-	DiskHanging  DiskState = "hanging"   // writes never return
+	DiskReadOnly DiskState = "read-only" // all writes fail
+	DiskSlow     DiskState = "slow"      // writes are delayed
+	DiskHanging  DiskState = "hanging"   // writes block
 	// DiskDeadly kills the node, as kill -9 does, in the middle of its next snapshot.
 	DiskDeadly DiskState = "deadly"
 )

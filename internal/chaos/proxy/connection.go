@@ -12,9 +12,8 @@ import (
 )
 
 const (
-	// chunkBytes is how much is read at once, chunksHeld how many such wait in one
-	// direction of one connection: what comes after that stays in the kernel's buffers,
-	// and then with the sender.
+	// Each direction of a connection buffers up to chunksHeld reads of chunkBytes. Beyond that, TCP
+	// applies backpressure.
 	chunkBytes = 16 << 10
 	chunksHeld = 32
 )
@@ -23,18 +22,18 @@ const (
 type connection struct {
 	proxy  *Proxy
 	client *net.TCPConn
-	done   chan struct{} // closed when the connection is to end
+	done   chan struct{} // closed on teardown
 	ended  sync.Once
-	// gone is closed when the client has said all it will.
+	// gone is closed when the client has finished sending.
 	gone chan struct{}
-	// silent has the connection swallow everything, until it is reset.
+	// silent drops all data until the connection is reset.
 	silent atomic.Bool
 
 	mu     sync.Mutex
 	target *net.TCPConn // nil until connected
 }
 
-// chunk is what was read at once; without bytes it is the end of what there is.
+// chunk is the data of one read. An empty chunk means EOF.
 type chunk struct {
 	bytes []byte
 	due   time.Time
@@ -44,7 +43,7 @@ func newConnection(p *Proxy, client *net.TCPConn) *connection {
 	return &connection{proxy: p, client: client, done: make(chan struct{}), gone: make(chan struct{})}
 }
 
-// reset ends the connection, and has both ends hear of it by a reset.
+// reset aborts the connection with a TCP reset to both ends.
 func (cn *connection) reset() {
 	cn.ended.Do(func() {
 		close(cn.done)
@@ -62,8 +61,8 @@ func abort(conn *net.TCPConn) {
 	_ = conn.Close()
 }
 
-// run carries bytes until both directions have ended, or the connection is reset. A client
-// is read before it is connected, so that one that goes away meanwhile is forgotten.
+// run forwards data until both directions close or the connection is reset. It reads from the
+// client before it connects, to detect a client that gives up.
 func (cn *connection) run() {
 	var joined sync.WaitGroup
 	defer joined.Wait()
@@ -82,7 +81,7 @@ func (cn *connection) run() {
 	written.Add(2)
 	joined.Go(func() {
 		written.Wait()
-		// Both have said all there was: closing is in order. Else this is a reset.
+		// Close gracefully, unless the connection was already reset.
 		cn.ended.Do(func() {
 			close(cn.done)
 			_ = cn.client.Close()
@@ -100,8 +99,8 @@ func (cn *connection) run() {
 	<-cn.done
 }
 
-// connect waits until connections get through, and connects to the target. It gives up
-// when the target refuses, and when the client is gone before it could be connected.
+// connect waits for the links to heal, and dials the target. It returns false if the dial fails or
+// the client disconnects first.
 func (cn *connection) connect() bool {
 	for {
 		if !cn.awaitPassage() {
@@ -112,7 +111,7 @@ func (cn *connection) connect() bool {
 		switch {
 		case err == nil:
 			return cn.setTarget(target)
-		case !errors.As(err, &timeout) || !timeout.Timeout(): // as one that stands still does not
+		case !errors.As(err, &timeout) || !timeout.Timeout(): // retry timeouts: the target may be paused
 			return false
 		}
 	}
@@ -149,8 +148,7 @@ func (cn *connection) setTarget(target *net.TCPConn) bool {
 	}
 }
 
-// readLoop reads from conn until that ends, and gives each piece its time to arrive: one
-// that is due sooner than the one before comes right after that, since they queue.
+// readLoop queues data from conn with its arrival time. Jitter never reorders chunks.
 func (cn *connection) readLoop(conn *net.TCPConn, link *Link, out chan<- chunk) {
 	for {
 		buffer := make([]byte, chunkBytes)
@@ -181,10 +179,10 @@ func (cn *connection) put(out chan<- chunk, c chunk) bool {
 	}
 }
 
-// pair are the link that something is sent over, and the one in the other direction.
+// pair is a link and its reverse direction.
 type pair struct{ link, opposite *Link }
 
-// writeLoop writes what has arrived to conn, as the link lets it through.
+// writeLoop delivers queued chunks to conn as the link allows.
 func (cn *connection) writeLoop(in <-chan chunk, conn *net.TCPConn, lines pair) {
 	for {
 		var c chunk
@@ -210,7 +208,7 @@ func (cn *connection) writeLoop(in <-chan chunk, conn *net.TCPConn, lines pair) 
 	}
 }
 
-// write writes in pieces that take about a twentieth of a second of the bandwidth each.
+// write paces bytes in pieces of about 50 ms of bandwidth.
 func (cn *connection) write(bytes []byte, conn *net.TCPConn, link *Link) bool {
 	for len(bytes) > 0 {
 		state, _ := link.current()
@@ -232,8 +230,8 @@ func (cn *connection) write(bytes []byte, conn *net.TCPConn, link *Link) bool {
 	return true
 }
 
-// await waits until c has arrived and the link is not cut. A link that is not slow any
-// more lets through at once what it held.
+// await waits until c is due and the link is not partitioned. A healed link delivers delayed data
+// immediately.
 func (cn *connection) await(link *Link, c chunk) bool {
 	for {
 		state, changed := link.current()
@@ -261,8 +259,7 @@ func slow(state faults.LinkState) bool {
 	return state.Delay > 0 || state.Jitter > 0 || state.BytesPerSecond > 0
 }
 
-// fail resets the connection because one end is gone, as soon as the other can hear of it
-// over link.
+// fail resets the connection after one end has failed, as soon as link can deliver the reset.
 func (cn *connection) fail(link *Link) {
 	for {
 		state, changed := link.current()

@@ -1,13 +1,10 @@
-// Package proxy stands between two ends of TCP connections and does to what they say
-// what a bad network does.
+// Package proxy is a TCP proxy that injects network faults.
 //
-// A [Link] is one direction between two machines; it has the state that all connections
-// between the two obey in that direction, whoever dialed them. A [Proxy] is one listener
-// in front of one address, with a link for each direction.
+// A [Link] is one direction between two hosts. Its state applies to all their connections,
+// regardless of which host dialed. A [Proxy] listens in front of one address, with a link for each
+// direction.
 //
-// A proxy refuses connections when nothing listens behind it, as far as a program can:
-// its own listener is closed then. What it can not do is to lose the packets that open a
-// connection: a new connection through a cut link is accepted by the kernel, and hears
-// nothing. Bytes that the kernel has taken when a link is cut are held, not lost, as TCP
-// would send them again.
+// While its target is down, a proxy closes its listener, so that dials fail. It cannot drop SYN
+// packets: during a partition, the kernel accepts new connections, which then receive nothing. Data
+// sent during a partition is delayed, not lost, as with TCP retransmission.
 package proxy

@@ -9,21 +9,21 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// Link is one direction between two machines. It is shared by the proxies whose
-// connections run over it, and is safe for concurrent use. Make one with [NewLink].
+// Link is one direction between two hosts. Proxies can share it, and it is safe for concurrent use.
+// Create one with [NewLink].
 type Link struct {
 	mu      sync.Mutex
 	state   faults.LinkState
-	changed chan struct{} // closed when the state is another
+	changed chan struct{} // closed when the state changes
 	proxies []*Proxy
-	// free is when the bandwidth has room for the next byte.
+	// free is when the bandwidth limit allows the next byte.
 	free time.Time
 }
 
 // NewLink returns a healthy link.
 func NewLink() *Link { return &Link{changed: make(chan struct{})} }
 
-// Set puts the link into a state, which is in effect when Set returns.
+// Set changes the link's state. It takes effect before Set returns.
 func (l *Link) Set(state faults.LinkState) {
 	l.mu.Lock()
 	if l.state.BytesPerSecond != state.BytesPerSecond {
@@ -39,14 +39,14 @@ func (l *Link) Set(state faults.LinkState) {
 	}
 }
 
-// current returns the state and what is closed when it changes.
+// current returns the state and a channel that is closed when it changes.
 func (l *Link) current() (faults.LinkState, <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.state, l.changed
 }
 
-// reserve takes room for n bytes of the bandwidth, and returns when they have passed.
+// reserve reserves bandwidth for n bytes, and returns the time at which they arrive.
 func (l *Link) reserve(n int) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -72,7 +72,7 @@ func (l *Link) leave(p *Proxy) {
 	l.proxies = slices.DeleteFunc(l.proxies, func(q *Proxy) bool { return q == p })
 }
 
-// delay draws how long what is sent now takes.
+// delay draws the latency of one chunk.
 func delay(state faults.LinkState) time.Duration {
 	if state.Jitter <= 0 {
 		return state.Delay

@@ -7,15 +7,14 @@ import (
 	"syscall"
 )
 
-// stopListening has the port refuse from now on. Closing alone does not: a child that is
-// being started has the listener too until it runs its own program, and as long the
-// system accepts.
+// stopListening makes dials fail immediately. Close is not enough, because a forked child shares
+// the socket until it calls exec.
 func stopListening(ln *net.TCPListener) {
 	raw, err := ln.SyscallConn()
 	if err != nil {
 		return // it is closed
 	}
 	_ = raw.Control(func(fd uintptr) {
-		_ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) // Linux; elsewhere it is refused
+		_ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) // works only on Linux
 	})
 }

@@ -12,21 +12,21 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// Config says what a [Proxy] stands between. All fields are needed.
+// Config configures a [Proxy]. All fields are required.
 type Config struct {
-	// Listen is where it listens, host:port. The port should be one that the system
-	// gives to nobody by itself, since the listener comes and goes.
+	// Listen is the proxy's host:port. Avoid ephemeral ports, because the listener is closed and
+	// reopened.
 	Listen string
-	// Target is the address behind it.
+	// Target is the address to forward to.
 	Target string
-	// Forth is the link from whoever connects to the target, Back the one back.
+	// Forth is the link from the client to the target, and Back is the reverse.
 	Forth, Back *Link
 }
 
 const (
-	// probeInterval is how often it is looked whether something listens behind.
+	// probeInterval is how often a target that is down is probed.
 	probeInterval = 20 * time.Millisecond
-	// dialTimeout bounds a connection to the target, which is on this machine.
+	// dialTimeout limits a dial to the target, which is local.
 	dialTimeout = 2 * time.Second
 )
 
@@ -37,27 +37,27 @@ type Proxy struct {
 	ctx    context.Context
 	stop   context.CancelFunc
 	joined sync.WaitGroup
-	// poke has tendLoop look again; one pending signal.
+	// poke wakes tendLoop.
 	poke chan struct{}
 
 	mu       sync.Mutex
-	listener *net.TCPListener // nil while connections are refused
+	listener *net.TCPListener // nil while dials must fail
 	conns    map[*connection]struct{}
-	// up says that something listens behind; generation counts how often that has changed or
-	// was denied, so that a dial from before is not believed.
+	// up is set while the target is listening. generation increases when up changes or Down is
+	// called, which invalidates dials in flight.
 	up         bool
 	generation int
 }
 
-// Open starts a proxy. Until something listens at the target it refuses connections.
-// The address to listen at is tried once, so that one in use is an error here.
+// Open starts a proxy, which accepts connections once the target is listening. It fails if the
+// listen address is in use.
 func Open(cfg Config) (*Proxy, error) {
 	ln, err := net.Listen("tcp", cfg.Listen)
 	if err != nil {
-		return nil, fmt.Errorf("open a proxy: %w", err)
+		return nil, fmt.Errorf("open proxy: %w", err)
 	}
 	if err := ln.Close(); err != nil {
-		return nil, fmt.Errorf("open a proxy: %w", err)
+		return nil, fmt.Errorf("open proxy: %w", err)
 	}
 	p := &Proxy{cfg: cfg, poke: make(chan struct{}, 1), conns: map[*connection]struct{}{}}
 	p.ctx, p.stop = context.WithCancel(context.Background())
@@ -68,12 +68,11 @@ func Open(cfg Config) (*Proxy, error) {
 	return p, nil
 }
 
-// Addr returns where the proxy listens.
+// Addr returns the listen address.
 func (p *Proxy) Addr() string { return p.cfg.Listen }
 
-// Down tells that nothing listens behind any more. When it returns, connections are
-// refused, unless a cut link would keep the rejection from arriving. What is connected
-// ends by itself, as far as the links let that through.
+// Down reports that the target has stopped listening. After it returns, dials fail, unless a link
+// fault hides the failure. Existing connections close as the links allow.
 func (p *Proxy) Down() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -82,8 +81,7 @@ func (p *Proxy) Down() {
 	p.tendLocked()
 }
 
-// Close resets all connections, and returns when nothing of the proxy runs any more.
-// Idempotent.
+// Close resets all connections and waits for the proxy's goroutines. It is idempotent.
 func (p *Proxy) Close() {
 	p.cfg.Forth.leave(p)
 	p.cfg.Back.leave(p)
@@ -110,16 +108,14 @@ func (p *Proxy) resetLocked(which func(*connection) bool) {
 	}
 }
 
-// holds reports whether neither a connection nor its rejection gets through, and silent
-// whether a connection gets through and then nothing.
+// holds reports whether either link is partitioned, and whether either is half-open.
 func (p *Proxy) holds() (holds, silent bool) {
 	forth, _ := p.cfg.Forth.current()
 	back, _ := p.cfg.Back.current()
 	return forth.Cut || back.Cut, forth.HalfOpen || back.HalfOpen
 }
 
-// linkChanged does at once what a new state of a link asks for: connections that were
-// silent are forgotten by one side when they are so no longer, and reset.
+// linkChanged applies a new link state. Half-open connections are reset when the link heals.
 func (p *Proxy) linkChanged() {
 	_, silent := p.holds()
 	p.mu.Lock()
@@ -135,7 +131,7 @@ func (p *Proxy) linkChanged() {
 	wakeup.Signal(p.poke)
 }
 
-// tendLoop looks whether something listens behind, until the proxy is closed.
+// tendLoop probes the target until the proxy is closed.
 func (p *Proxy) tendLoop() {
 	ticker := time.NewTicker(probeInterval)
 	defer ticker.Stop()
@@ -150,7 +146,7 @@ func (p *Proxy) tendLoop() {
 	}
 }
 
-// probe connects to the target, if that is not known to be there.
+// probe dials the target, unless it is known to be up.
 func (p *Proxy) probe() {
 	p.mu.Lock()
 	p.tendLocked()
@@ -176,7 +172,7 @@ func (p *Proxy) tendLocked() {
 	}
 	ln, err := net.Listen("tcp", p.cfg.Listen)
 	if err != nil {
-		return // tried again at the next look
+		return // retried at the next probe
 	}
 	p.listener = ln.(*net.TCPListener)
 	p.joined.Go(func() { p.acceptLoop(ln) })
@@ -196,7 +192,7 @@ func (p *Proxy) acceptLoop(ln net.Listener) {
 		switch {
 		case errors.Is(err, net.ErrClosed):
 			return
-		case err != nil: // too many open files, and the like: it may pass
+		case err != nil: // possibly transient, such as EMFILE
 			select {
 			case <-p.ctx.Done():
 			case <-time.After(probeInterval):
@@ -226,7 +222,7 @@ func (p *Proxy) serve(conn *net.TCPConn) {
 	})
 }
 
-// dialTarget connects to the target, and learns from that whether it is there.
+// dialTarget dials the target, and updates p.up from the result.
 func (p *Proxy) dialTarget() (*net.TCPConn, error) {
 	learn := p.beginDial()
 	dialer := net.Dialer{Timeout: dialTimeout}
@@ -238,9 +234,9 @@ func (p *Proxy) dialTarget() (*net.TCPConn, error) {
 	return conn.(*net.TCPConn), nil
 }
 
-// beginDial returns what takes the result of a dial that begins now: a connection opens the
-// listener, a rejection closes it. A result is ignored if the proxy has learned something meanwhile:
-// closing the listener for an old rejection would reset the clients that it has not accepted yet.
+// beginDial returns a callback for the result of a dial that starts now. Success opens the
+// listener, and ECONNREFUSED closes it. A stale result is ignored, because closing the listener
+// would reset the clients in its backlog.
 func (p *Proxy) beginDial() (learn func(error)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -260,7 +256,7 @@ func (p *Proxy) beginDial() (learn func(error)) {
 	}
 }
 
-// resetLoop resets all connections again and again while a link says so.
+// resetLoop implements [faults.LinkState.ResetEvery].
 func (p *Proxy) resetLoop() {
 	for {
 		forth, forthChanged := p.cfg.Forth.current()

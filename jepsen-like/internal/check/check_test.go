@@ -25,7 +25,7 @@ func TestRunsOfARightStorePass(t *testing.T) {
 			Length: 15 * time.Second, Loss: rapid.IntRange(0, 40).Draw(t, "loss"), Tries: rapid.IntRange(0, 1).Draw(t, "tries"),
 			Operators: rapid.Bool().Draw(t, "operators"),
 		})
-		verdict := check.Judge(run, check.Options{PerKey: 10 * time.Second, Skip: map[string]string{"watched": "nobody watches"}})
+		verdict := check.Judge(run, check.Options{PerKey: 10 * time.Second, Skip: map[string]string{"watch": "nobody watches"}})
 		if verdict.Status() == check.Unknown && onlyTheOrder(verdict) {
 			t.Skip("the search for an order takes too long: there are runs for which no time is enough")
 		}
@@ -227,7 +227,7 @@ func TestNearMissesPass(t *testing.T) {
 			}
 			o := check.Options{Skip: map[string]string{}}
 			if run.Watched == nil {
-				o.Skip["watched"] = "nobody watches"
+				o.Skip["watch"] = "nobody watches"
 			}
 			if strings.Contains(what, "rate") {
 				o.Rate = 0.01
@@ -244,13 +244,13 @@ func TestNearMissesPass(t *testing.T) {
 
 func TestWhatCannotBeLookedAtIsUnknown(t *testing.T) {
 	for name, strip := range map[string]historyEdit{
-		"history":      func(r *history.Run) { r.Stored = nil },
-		"acknowledged": func(r *history.Run) { r.Records = nil },
-		"digests":      func(r *history.Run) { r.Digests = r.Digests[1:] },
-		"liveness":     func(r *history.Run) { r.Recoveries = nil },
-		"watched":      func(r *history.Run) { r.Watched = nil },
-		"recorded":     func(r *history.Run) { r.Ops = slices.Delete(r.Ops, 6, 7) },
-		"resource":     func(r *history.Run) { r.Writes = r.Writes[1:] },
+		"history":     func(r *history.Run) { r.Stored = nil },
+		"durability":  func(r *history.Run) { r.Records = nil },
+		"digests":     func(r *history.Run) { r.Digests = r.Digests[1:] },
+		"liveness":    func(r *history.Run) { r.Recoveries = nil },
+		"watch":       func(r *history.Run) { r.Watched = nil },
+		"well-formed": func(r *history.Run) { r.Ops = slices.Delete(r.Ops, 6, 7) },
+		"fencing":     func(r *history.Run) { r.Writes = r.Writes[1:] },
 	} {
 		t.Run(name, func(t *testing.T) {
 			run := goodRun()

@@ -12,7 +12,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// clock holds the cluster clock against the harness's.
+// clock compares the cluster clock with the harness clock.
 func clock(s *subject, f *checkResult) {
 	told, heard := readingOf(s.run.Ops), heardOf(s.run)
 	f.Looked = len(told) + len(heard)
@@ -23,15 +23,15 @@ func clock(s *subject, f *checkResult) {
 	}
 }
 
-// rounding is what whole milliseconds can hide.
+// rounding is the error caused by millisecond precision.
 const rounding = time.Millisecond
 
-// clockReading is an answer that tells the cluster clock, in milliseconds rounded down: one from
-// least to most. A rejection tells it by the end of the lease and what remains.
+// clockReading is an observation of the cluster clock, between least and most, rounded down to
+// milliseconds. For a rejection, it is the lease's expiry minus the remaining time.
 type clockReading struct {
 	history.Op
 	least, most lease.Instant
-	heard       string // what it is, if it is no operation
+	heard       string // description, if the source is not an operation
 }
 
 func (t clockReading) String() string {
@@ -55,9 +55,8 @@ func readingOf(ops []history.Op) []clockReading {
 	return all
 }
 
-// heardOf are the instants of what was heard to be in the log by a moment: of events that
-// a watcher was told, of ends that a rejection tells, and of grants that a holder believed in
-// or wrote with. How long it had been there is not known.
+// heardOf returns readings that the log is known to have reached by some time, but not since when.
+// They come from watch events, expiries in rejections, and grants that holders used.
 func heardOf(run history.Run) []clockReading {
 	var all []clockReading
 	heard := func(key string, now lease.Instant, at time.Duration, text string) {
@@ -65,14 +64,14 @@ func heardOf(run history.Run) []clockReading {
 	}
 	for _, op := range run.Ops {
 		if (op.Outcome == history.Held || op.Outcome == history.Lost) && op.Remaining == 0 && op.Record.Epoch > 0 {
-			// Of a lease that is over nothing remains, rounded up; it ended when it was released, or by time.
+			// Remaining is rounded up, so the lease has been released or has expired.
 			all = append(all, clockReading{Op: op, least: op.Record.LeaseUntil, most: op.Record.LeaseUntil})
 		}
 	}
 	granted := map[grantOf]lease.Instant{}
 	for _, w := range run.Watched {
 		if w.Mark == history.WatchTold {
-			heard(w.Key, w.At, w.When, w.Watcher+" was told "+toldText(w))
+			heard(w.Key, w.At, w.When, w.Watcher+" received "+toldText(w))
 		}
 		if w.Event == lease.Acquired.String() {
 			granted[grantOf{w.Key, w.Epoch}] = w.At
@@ -85,7 +84,7 @@ func heardOf(run history.Run) []clockReading {
 	}
 	for _, b := range run.LocalViews {
 		if now, known := granted[grantOf{b.Key, b.Epoch}]; known {
-			heard(b.Key, now, b.From, fmt.Sprintf("%q believed from %v on in epoch %d, granted at clock %d ms", b.Holder, brief(b.From), b.Epoch, now.Millis()))
+			heard(b.Key, now, b.From, fmt.Sprintf("%q held from %v with epoch %d, granted at clock %d ms", b.Holder, brief(b.From), b.Epoch, now.Millis()))
 		}
 	}
 	for _, w := range run.Writes {
@@ -99,18 +98,18 @@ func heardOf(run history.Run) []clockReading {
 func (t clockReading) called() time.Duration   { return t.Call }
 func (t clockReading) returned() time.Duration { return t.Return }
 
-// byTime returns what was told in the order of when.
+// byTime returns the readings sorted by when.
 func byTime(all []clockReading, when func(clockReading) time.Duration) []clockReading {
 	return slices.SortedStableFunc(slices.Values(all), func(a, b clockReading) int { return cmp.Compare(when(a), when(b)) })
 }
 
-// tooFast looks for two answers between which the cluster clock moved further than real
-// time could, from the call of the first to the return of the second.
+// tooFast finds two readings between which the cluster clock advanced more than real time, measured
+// from the first call to the second return.
 //
-// What a mutation tells is in the log, which no reading of a later leader is behind, so
-// that it may be held against all that were called before it returned. A read tells the
-// clock of a leader, and what that is ahead of the log is lost with the leader: only an
-// answer that came before the read was called is surely of an earlier instant.
+// A mutation's reading is in the log, and no later leader's clock is behind it, so it is comparable
+// with every operation called before it returned. A read reports the leader's clock, whose lead
+// over the log is lost in a failover, so it is comparable only with operations that returned before
+// it was called.
 func tooFast(all, heard []clockReading, o Options, f *checkResult) {
 	var mutations, reads []clockReading
 	for _, t := range byTime(slices.Concat(all, heard), clockReading.returned) {
@@ -124,9 +123,8 @@ func tooFast(all, heard []clockReading, o Options, f *checkResult) {
 	fasterThanTime(byTime(all, clockReading.returned), clockReading.returned, byTime(reads, clockReading.called), clockReading.called, o, f)
 }
 
-// fasterThanTime holds each of later against those of all whose instant was not after
-// its own. It is enough to take the one that was least ahead of real time when it was
-// called.
+// fasterThanTime compares each reading in later with the preceding readings in all. Only the one
+// that was least ahead of real time matters.
 func fasterThanTime(all []clockReading, earlier func(clockReading) time.Duration, later []clockReading, own func(clockReading) time.Duration, o Options, f *checkResult) {
 	if len(all) == 0 {
 		return
@@ -144,38 +142,37 @@ func fasterThanTime(all []clockReading, earlier func(clockReading) time.Duration
 			all = all[1:]
 		}
 		if over := ahead(t.least, t.Return) - ahead(first.most, first.Call); over > rounding && earlier(first) <= own(t) {
-			f.violation(by(fmt.Sprintf("the cluster clock moved by %v while at most %v of real time passed, %v too far: %s; and %s",
+			f.violation(by(fmt.Sprintf("cluster clock advanced %v in at most %v of real time, %v too far: %s; and %s",
 				brief(t.least.Sub(first.most)), brief(t.Return-first.Call), brief(over), first, t), first.Op, t.Op))
-			first = t // a jump is told once
+			first = t // report each jump once
 		}
 	}
 }
 
-// backwards looks for an answer with a clock behind that of a mutation which was
-// answered, or of an event that was told, before it was asked, whatever the keys.
+// backwards finds a response whose clock is behind that of a mutation or event, on any key, that
+// was observed before the call.
 func backwards(all, heard []clockReading, f *checkResult) {
 	var latest clockReading
 	returns := byTime(slices.Concat(all, heard), clockReading.returned)
 	for _, t := range byTime(all, clockReading.called) {
 		for len(returns) > 0 && returns[0].Return < t.Call {
-			// A read tells the leader's clock, which may be lost with the leader.
+			// A read reports the leader's clock, which can be lost in a failover.
 			if returns[0].Kind != history.Get && returns[0].least > latest.least {
 				latest = returns[0]
 			}
 			returns = returns[1:]
 		}
 		if t.most < latest.least {
-			f.violation(by(fmt.Sprintf("the cluster clock went back by %v: %s; and after it %s", latest.least.Sub(t.most), latest, t), latest.Op, t.Op))
+			f.violation(by(fmt.Sprintf("cluster clock decreased by %v: %s; then %s", latest.least.Sub(t.most), latest, t), latest.Op, t.Op))
 		}
 	}
 }
 
-// endsEarly looks for a grant to the next that was answered before the ttl of the last
-// acknowledged acquire or renewal of the lease before can have passed, though nobody can
-// have released that.
+// endsEarly finds a grant that was observed before the previous lease could have expired, although
+// that lease was not released.
 func endsEarly(s *subject, key string, f *checkResult) {
 	last := map[uint64]history.Op{} // the acquire or renewal of an epoch that lasts longest
-	next := map[uint64]history.Op{} // the first answer that shows an epoch
+	next := map[uint64]history.Op{} // the first response that shows an epoch
 	for _, op := range s.ops[key] {
 		if !results(op) {
 			continue
@@ -197,12 +194,12 @@ func endsEarly(s *subject, key string, f *checkResult) {
 		}
 		least := time.Duration(float64(held.Remaining) / (1 + s.options.Rate))
 		if early := held.Call + least - rounding - after.Return; early > 0 {
-			f.violation(by(fmt.Sprintf("a lease of %v ended %v early: %s; and then %s", held.Remaining, brief(early), model.Describe(held), model.Describe(after)), held, after))
+			f.violation(by(fmt.Sprintf("a lease of %v expired %v early: %s; then %s", held.Remaining, brief(early), model.Describe(held), model.Describe(after)), held, after))
 		}
 	}
 }
 
-// extends reports whether op was answered with time to hold.
+// extends reports whether op is a successful acquire or renewal.
 func extends(op history.Op) bool {
 	return op.Outcome == history.OK && (op.Kind == history.Acquire || op.Kind == history.Renew)
 }

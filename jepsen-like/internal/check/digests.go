@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// digests compares what nodes told of the same index, whenever they told it.
+// digests compares the state digests that nodes reported for the same index.
 func digests(s *subject, f *checkResult) {
 	first := map[uint64]history.Digest{}
 	nodes := map[uint64]map[string]bool{}
@@ -21,7 +21,7 @@ func digests(s *subject, f *checkResult) {
 		}
 		nodes[d.Index][d.Node] = true
 		if known && before.Sum != d.Sum {
-			f.violation(Violation{Text: fmt.Sprintf("at index %d node %q has the state %s and node %q has %s", d.Index, before.Node, before.Sum, d.Node, d.Sum)})
+			f.violation(Violation{Text: fmt.Sprintf("state diverged at index %d: node %q has digest %s, node %q has %s", d.Index, before.Node, before.Sum, d.Node, d.Sum)})
 		}
 	}
 	compared := 0
@@ -31,7 +31,7 @@ func digests(s *subject, f *checkResult) {
 		}
 	}
 	if compared == 0 {
-		f.unknown("no index was told by two nodes")
+		f.unknown("no two nodes reported a digest for the same index")
 		return
 	}
 	f.note("compared at %d indexes", compared)

@@ -1,11 +1,9 @@
-// Package check judges a run: every check looks at the whole [history.Run] for one
-// promise of the lease, and says what breaks it, where and when.
+// Package check verifies a [history.Run]. Each checker tests one guarantee, and reports the key,
+// time and operations of every violation. Start reading at [Run].
 //
-// The checks overlap on purpose. Linearizability would be enough for most that clients
-// see, but says only that no order of a key's operations is right; the others say in one
-// sentence which promise was broken by whom. A check that could not look, or did not
-// find out in time, is unknown, which is not a pass.
+// The checkers overlap deliberately. Linearizability covers most of what clients observe, but
+// reports only that no valid order exists; the other checkers name the cause. A checker that lacks
+// data or times out reports [Unknown], which is not a pass.
 //
-// It judges what was recorded. A change by somebody who does not record looks like a
-// change that nobody can have made.
+// The history must be complete: a change by an unrecorded client appears as a violation.
 package check

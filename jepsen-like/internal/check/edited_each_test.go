@@ -13,41 +13,41 @@ func TestEachWayToLookTells(t *testing.T) {
 	cases := editedHistories()
 	for name, texts := range map[string]map[string]string{
 		"epochs": {
-			"two owners of one":                "is shown as of two owners",
-			"another's grant":                  "answered with another owner's grant",
+			"two owners of one":                "has two owners",
+			"another's grant":                  "returned another owner's grant",
 			"granted twice":                    "was granted twice",
-			"one for two attempts":             "went to two attempts",
+			"one for two attempts":             "was granted to two requests",
 			"granted twice to one attempt":     "was granted twice",
-			"one for two attempts without ids": "went to two attempts",
-			"back":                             "the epoch went back",
-			"one for nobody":                   "but to nobody",
-			"owner without acquiring":          "who has no acquire that can have got it",
+			"one for two attempts without ids": "was granted to two requests",
+			"back":                             "epoch decreased",
+			"one for nobody":                   "was skipped",
+			"owner without acquiring":          "without a matching acquire",
 			"belief without a grant":           "which was not granted",
-			"belief of two":                    "both believe in epoch",
-			"another in the record":            "in the last record",
+			"belief of two":                    "both reported epoch",
+			"another in the record":            "in the final record",
 		},
 		"floor": {
-			"back": "went back", "above the epoch": "is above the epoch", "asked by nobody": "nobody with that epoch", "back in the last record": "in the last record",
+			"back": "decreased", "above the epoch": "is above epoch", "asked by nobody": "without a matching forget", "back in the last record": "in the final record",
 		},
 		"stale-reads": {
-			"epoch of the future": "that was granted later", "epoch never granted": "was not granted", "other owner": "with an owner who is not",
-			"floor that nobody set": "a floor that nobody set", "end that nobody made": "that nobody made", "end that no watcher was told": "that no watcher was told",
-			"over before its end": "0 ms left where", "too much remains": "ms left where",
+			"epoch of the future": "that was granted later", "epoch never granted": "was not granted", "other owner": "with an owner other than",
+			"floor that nobody set": "a floor that was never set", "end that nobody made": "that no operation produced", "end that no watcher was told": "that matches no event",
+			"over before its end": "0 ms remaining, but", "too much remains": "ms remaining, but",
 		},
-		"resource": {
-			"one number twice": "has the number of another", "no number": "has the number of another", "a newer one is refused": "was refused",
-			"a holder's in another order": "before the one before it", "older after newer": "the resource took token", "never granted": "which was not granted",
+		"fencing": {
+			"one number twice": "duplicate or missing sequence number", "no number": "duplicate or missing sequence number", "a newer one is refused": "was rejected",
+			"a holder's in another order": "has an earlier time than", "older after newer": "the resource accepted token", "never granted": "which was not granted",
 		},
 		"clock": {
-			"a belief before its grant": "believed from", "a write before its grant": "wrote at", "an event too early": "was told",
-			"back after an event": "went back", "lease ends early": "early",
+			"a belief before its grant": "held from", "a write before its grant": "wrote at", "an event too early": "received",
+			"back after an event": "decreased", "lease ends early": "early",
 		},
-		"acknowledged": {
-			"a grant is lost": "acknowledged, but lost", "a holder's grant is lost": "held epoch 2", "a key is there twice": "two last records",
-			"an end that no watcher was told": "was not told that", "a renewal is lost": "acknowledged, but lost",
+		"durability": {
+			"a grant is lost": "acknowledged, but lost", "a holder's grant is lost": "held epoch 2", "a key is there twice": "duplicate final records",
+			"an end that no watcher was told": "has no matching event", "a renewal is lost": "acknowledged, but lost",
 		},
-		"believed": {
-			"after a release": "that it had ended", "after its end on the clock": "longer than any answer", "after what can have been told": "longer than any answer",
+		"local-views": {
+			"after a release": "saw the lease end", "after its end on the clock": "longer than any response", "after what can have been told": "longer than any response",
 		},
 	} {
 		for what, text := range texts {

@@ -193,7 +193,7 @@ func TestAHolderMayBeCertainUntilItsEnd(t *testing.T) {
 	} {
 		run := goodRun()
 		editedHistories(&run)
-		if v := check.Judge(run, check.Options{}); v.Check("believed").Status != check.Pass {
+		if v := check.Judge(run, check.Options{}); v.Check("local-views").Status != check.Pass {
 			t.Errorf("%s: %s", name, v.Summary())
 		}
 	}
@@ -224,7 +224,7 @@ func TestARecordWithGapsIsUnknown(t *testing.T) {
 	} {
 		run := goodRun()
 		c.editedHistories(&run)
-		if got := check.Judge(run, check.Options{}).Check("recorded"); got.Status != c.want {
+		if got := check.Judge(run, check.Options{}).Check("well-formed"); got.Status != c.want {
 			t.Errorf("%s: recorded is %s, want %s: %+v", name, got.Status, c.want, got)
 		}
 	}

@@ -18,28 +18,28 @@ func TestAGoodRunPasses(t *testing.T) {
 // editedHistories are the good run with one thing wrong, by the check that has to say so.
 func editedHistories() map[string]map[string]historyEdit {
 	return map[string]map[string]historyEdit{
-		"recorded":     editedLines(),
-		"believed":     overlongViews(),
+		"well-formed":  editedLines(),
+		"local-views":  overlongViews(),
 		"linearizable": editedAnswers(),
-		"fresh": {
+		"fresh-reads": {
 			"misses a grant":   op(14, func(o *history.Op) { o.Record = rec("b", 2, 1605*ms, 1) }),
 			"misses a floor":   op(5, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
 			"misses a renewal": op(5, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1005*ms), 580*ms }),
 			"misses a release": op(14, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(4005*ms), 700*ms }),
 		},
-		"stale-reads":  editedStaleReads(),
-		"epochs":       editedEpochs(),
-		"exclusion":    overlappingViews(),
-		"resource":     editedWrites(),
-		"floor":        editedFloors(),
-		"history":      editedStoredHistories(),
-		"acknowledged": editedRecords(),
+		"stale-reads": editedStaleReads(),
+		"epochs":      editedEpochs(),
+		"exclusion":   overlappingViews(),
+		"fencing":     editedWrites(),
+		"floor":       editedFloors(),
+		"history":     editedStoredHistories(),
+		"durability":  editedRecords(),
 		"digests": {
 			"one node differs":       func(r *history.Run) { r.Digests[1].Sum = "ab" },
 			"a node differs in time": func(r *history.Run) { r.Digests = append(r.Digests, history.Digest{Node: "n3", Index: 16, Sum: "bc"}) },
 		},
-		"watched": editedWatches(),
-		"clock":   editedClocks(),
+		"watch": editedWatches(),
+		"clock": editedClocks(),
 		"liveness": {
 			"a node never serves":            func(r *history.Run) { r.Recoveries[1].Served = -1 },
 			"no answer shows that it served": op(14, func(o *history.Op) { o.Node = "n2" }),

@@ -21,7 +21,7 @@ func epochs(s *subject, f *checkResult) {
 	}
 }
 
-// epochsOf looks at the epochs of one key.
+// epochsOf checks the epochs of one key.
 type epochsOf struct {
 	*checkResult
 	subject *subject
@@ -29,7 +29,7 @@ type epochsOf struct {
 	grants  *grants
 }
 
-// owners holds every record that was shown against the first that was of its epoch.
+// owners checks that all responses agree on the owner of each epoch.
 func (e epochsOf) owners(ops []history.Op) {
 	first := map[uint64]history.Op{}
 	for _, op := range ops {
@@ -43,15 +43,15 @@ func (e epochsOf) owners(ops []history.Op) {
 		case !known:
 			first[epoch] = op
 		case before.Record.Owner != op.Record.Owner:
-			e.violation(by(fmt.Sprintf("epoch %d is shown as of two owners: %s; %s", epoch, model.Describe(before), model.Describe(op)), before, op))
+			e.violation(by(fmt.Sprintf("epoch %d has two owners: %s; %s", epoch, model.Describe(before), model.Describe(op)), before, op))
 		}
 		if op.Kind == history.Acquire && op.Outcome == history.OK && op.Record.Owner != op.Owner {
-			e.violation(by(fmt.Sprintf("an acquire is answered with another owner's grant: %s", model.Describe(op)), op))
+			e.violation(by(fmt.Sprintf("acquire returned another owner's grant: %s", model.Describe(op)), op))
 		}
 	}
 }
 
-// attempts looks for an epoch that two attempts got.
+// attempts checks that each epoch is granted to only one request.
 func (e epochsOf) attempts(ops []history.Op) {
 	got := map[uint64]history.Op{}
 	for _, op := range ops {
@@ -65,12 +65,12 @@ func (e epochsOf) attempts(ops []history.Op) {
 		case before.Changed && op.Changed:
 			e.violation(by(fmt.Sprintf("epoch %d was granted twice: %s; %s", op.Record.Epoch, model.Describe(before), model.Describe(op)), before, op))
 		case before.RequestID != op.RequestID || op.RequestID == "":
-			e.violation(by(fmt.Sprintf("epoch %d went to two attempts: %s; %s", op.Record.Epoch, model.Describe(before), model.Describe(op)), before, op))
+			e.violation(by(fmt.Sprintf("epoch %d was granted to two requests: %s; %s", op.Record.Epoch, model.Describe(before), model.Describe(op)), before, op))
 		}
 	}
 }
 
-// order holds every record against those that were shown before it was asked for.
+// order compares each response with those that returned before its call.
 func (e epochsOf) order(ops []history.Op) {
 	var latest, retired history.Op
 	inOrder(ops, func(op history.Op) {
@@ -83,17 +83,17 @@ func (e epochsOf) order(ops []history.Op) {
 	}, func(op history.Op) {
 		epoch := op.Record.Epoch
 		if results(op) && epoch > 0 && epoch <= retired.Record.Epoch {
-			e.violation(by(fmt.Sprintf("epoch %d is shown after the key was retired: %s; and after it %s", epoch, model.Describe(retired), model.Describe(op)), retired, op))
+			e.violation(by(fmt.Sprintf("epoch %d was observed after the key was retired: %s; then %s", epoch, model.Describe(retired), model.Describe(op)), retired, op))
 		}
 		gone := epoch == 0 && e.grants.retired(removal{latest.Record.Epoch, anyEpoch}, op.Return, anyRetire...)
 		if results(op) && epoch < latest.Record.Epoch && !gone {
-			e.violation(by(fmt.Sprintf("the epoch went back from %d to %d: %s; and after it %s", latest.Record.Epoch, op.Record.Epoch, model.Describe(latest), model.Describe(op)), latest, op))
+			e.violation(by(fmt.Sprintf("epoch decreased from %d to %d: %s; then %s", latest.Record.Epoch, op.Record.Epoch, model.Describe(latest), model.Describe(op)), latest, op))
 		}
 	})
 }
 
-// gaps looks for epochs that nobody can have got. Those that a key has left out because it had no
-// record were granted to nobody.
+// gaps finds epochs that no acquire accounts for. A key without a record can skip epochs
+// legitimately.
 func (e epochsOf) gaps(ops []history.Op) {
 	before := uint64(0)
 	for _, shown := range slices.Sorted(maps.Keys(e.grants.owner)) {
@@ -103,18 +103,18 @@ func (e epochsOf) gaps(ops []history.Op) {
 		}
 		for ; epoch < shown; epoch++ {
 			if !e.grants.possible(epoch, "") {
-				e.violation(e.shownFrom(ops, epoch, fmt.Sprintf("epoch %d was granted, but to nobody: no acquire can have got it", epoch)))
-				break // those up to the next that was shown are like it
+				e.violation(e.shownFrom(ops, epoch, fmt.Sprintf("epoch %d was skipped: no acquire accounts for it", epoch)))
+				break // report each gap once
 			}
 		}
 		if owner := e.grants.owner[shown]; !e.grants.possible(shown, owner) {
-			e.violation(e.shownFrom(ops, shown, fmt.Sprintf("epoch %d was granted to %q, who has no acquire that can have got it", shown, owner)))
+			e.violation(e.shownFrom(ops, shown, fmt.Sprintf("epoch %d was granted to %q without a matching acquire", shown, owner)))
 		}
 		before = shown
 	}
 }
 
-// shownFrom puts text to the first operation that shows epoch, or a later one.
+// shownFrom attributes a violation to the first operation that observed epoch or a later one.
 func (e epochsOf) shownFrom(ops []history.Op, epoch uint64, text string) Violation {
 	for _, op := range ops {
 		if results(op) && op.Record.Epoch >= epoch {
@@ -124,7 +124,7 @@ func (e epochsOf) shownFrom(ops []history.Op, epoch uint64, text string) Violati
 	return Violation{Key: e.key, Text: text}
 }
 
-// elsewhere holds local views and the last record against the grants.
+// elsewhere compares the local views and the final record with the grants.
 func (e epochsOf) elsewhere(run history.Run) {
 	holders := map[uint64]string{}
 	for _, b := range run.LocalViews {
@@ -133,18 +133,18 @@ func (e epochsOf) elsewhere(run history.Run) {
 		}
 		v := Violation{Key: b.Key, From: b.From, Until: b.Until}
 		if !e.grants.possible(b.Epoch, "") {
-			v.Text = fmt.Sprintf("holder %q believes in epoch %d, which was not granted", b.Holder, b.Epoch)
+			v.Text = fmt.Sprintf("holder %q reported epoch %d, which was not granted", b.Holder, b.Epoch)
 			e.violation(v)
 		}
 		if other, known := holders[b.Epoch]; known && other != b.Holder {
-			v.Text = fmt.Sprintf("holders %q and %q both believe in epoch %d", other, b.Holder, b.Epoch)
+			v.Text = fmt.Sprintf("holders %q and %q both reported epoch %d", other, b.Holder, b.Epoch)
 			e.violation(v)
 		}
 		holders[b.Epoch] = b.Holder
 	}
 	for _, r := range run.Records {
 		if owner := e.grants.owner[r.Epoch]; r.Key == e.key && r.Epoch > 0 && owner != r.Owner {
-			e.violation(Violation{Key: r.Key, Text: fmt.Sprintf("epoch %d is %q's in the last record and was %q's before", r.Epoch, r.Owner, owner)})
+			e.violation(Violation{Key: r.Key, Text: fmt.Sprintf("epoch %d belongs to %q in the final record, but was granted to %q", r.Epoch, r.Owner, owner)})
 		}
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// exclusion looks for local views of different grants, or of different holders, that
-// overlap. Local views that touch do not: one ends at the moment at which the other begins.
+// exclusion finds overlapping local views of different grants or holders. Adjacent views do not
+// overlap.
 func exclusion(s *subject, f *checkResult) {
 	byKey := map[string][]history.LocalView{}
 	for _, b := range s.run.LocalViews {
@@ -26,7 +26,7 @@ func exclusion(s *subject, f *checkResult) {
 	}
 }
 
-// heldGrant is a grant that a holder was certain to hold.
+// heldGrant identifies the grant of a local view.
 type heldGrant struct {
 	holder string
 	epoch  uint64
@@ -36,8 +36,7 @@ func (c heldGrant) compare(other heldGrant) int {
 	return cmp.Or(cmp.Compare(c.epoch, other.epoch), cmp.Compare(c.holder, other.holder))
 }
 
-// overlaps goes through the local views of a key by their beginnings, and keeps of each
-// grant the one that lasts longest.
+// overlaps scans a key's local views by start time, tracking the latest end per grant.
 func (s *subject) overlaps(views []history.LocalView, f *checkResult) {
 	longest := map[heldGrant]history.LocalView{}
 	told := map[[2]heldGrant]bool{}
@@ -57,7 +56,7 @@ func (s *subject) overlaps(views []history.LocalView, f *checkResult) {
 			until := min(before.Until, b.Until)
 			f.violation(Violation{
 				Key: b.Key, From: b.From, Until: until,
-				Text: fmt.Sprintf("two hold for %v: %q with epoch %d (certain from %v to %v) and %q with epoch %d (from %v to %v)",
+				Text: fmt.Sprintf("two holders overlap for %v: %q with epoch %d (%v to %v) and %q with epoch %d (%v to %v)",
 					brief(until-b.From), before.Holder, before.Epoch, brief(before.From), brief(before.Until), b.Holder, b.Epoch, brief(b.From), brief(b.Until)),
 			})
 		}

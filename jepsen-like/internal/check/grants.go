@@ -5,23 +5,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// results reports whether op has an answer or a rejection of the store that is as fresh
-// as linearizable ones are.
+// results reports whether op returned a linearizable record, in a result or a rejection.
 func results(op history.Op) bool {
 	return op.Kind != history.GetStale && tells(op)
 }
 
-// tells reports whether op tells a record.
+// tells reports whether op returned a record.
 func tells(op history.Op) bool {
 	return op.Outcome == history.OK || op.Outcome == history.Held || op.Outcome == history.Lost
 }
 
-// changed reports whether op was answered that it changed something.
+// changed reports whether op is an acknowledged change.
 func changed(op history.Op) bool {
 	return op.Outcome == history.OK && op.Changed && op.Kind != history.Get && op.Kind != history.GetStale
 }
 
-// perhaps reports whether op may have changed something that no answer tells of.
+// perhaps reports whether op may have had an unacknowledged effect.
 func perhaps(op history.Op) bool {
 	switch {
 	case op.Kind == history.Get || op.Kind == history.GetStale:
@@ -35,19 +34,17 @@ func perhaps(op history.Op) bool {
 
 // grants is what is known of the grants of a key.
 type grants struct {
-	// unrecorded says that there are no operations to hold anything against.
+	// unrecorded is set if the owners' operations are not in the history.
 	unrecorded bool
 	latest     uint64
-	owner      map[uint64]string // that was shown
-	// granted are the acquires that were answered with a new grant, by epoch; the first.
+	owner      map[uint64]string // as first observed
+	// granted holds the first acknowledged grant of each epoch.
 	granted map[uint64]history.Op
-	// open are the acquires that may have got a grant that no answer tells of.
+	// open holds the acquires that may have been granted without acknowledgment.
 	open []history.Op
-	// forgets, renewals and evictions are those that may have had an effect on an epoch, and
-	// releases those that may have ended its lease: releases, and evictions at once.
+	// The operations that may have affected each epoch. releases includes immediate evictions.
 	releases, forgets, renewals, evictions map[uint64][]history.Op
-	// retires may have retired the key. retiredAt are the epochs at which it was, by the stored
-	// history.
+	// retires may have retired the key. retiredAt holds the retired epochs in the stored history.
 	retires   []history.Op
 	retiredAt []uint64
 }
@@ -106,7 +103,7 @@ func (g *grants) addOp(op history.Op) {
 	}
 }
 
-// show notes that epoch was shown to be owner's, the first time that it is.
+// show records the first observed owner of epoch.
 func (g *grants) show(epoch uint64, owner string) {
 	if epoch == 0 {
 		return
@@ -117,12 +114,11 @@ func (g *grants) show(epoch uint64, owner string) {
 	}
 }
 
-// possible reports whether epoch can have been granted: an answer says so, or an acquire
-// that was not answered may have got it, by owner if that is not empty. What the key's
-// records show is all there is to go by if its operations are not recorded.
+// possible reports whether an acknowledged or indeterminate acquire accounts for epoch. A non-empty
+// owner must match. For an unrecorded key, any epoch up to the latest is possible.
 func (g *grants) possible(epoch uint64, owner string) bool {
 	if g.unrecorded {
-		return g.latest == 0 || epoch <= g.latest // as far as the store tells
+		return g.latest == 0 || epoch <= g.latest
 	}
 	if op, known := g.granted[epoch]; known {
 		return owner == "" || op.Record.Owner == owner
@@ -135,7 +131,7 @@ func (g *grants) possible(epoch uint64, owner string) bool {
 	return false
 }
 
-// recordsOf are the last records, by key.
+// recordsOf returns the final records by key.
 func (s *subject) recordsOf() map[string]lease.Record {
 	records := map[string]lease.Record{}
 	for _, r := range s.run.Records {

@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// held is a grant that a holder said it had, by believing in it or by writing with it.
+// held is a grant that a holder reported in a local view or a write.
 type held struct {
 	holder string
 	epoch  uint64
@@ -21,7 +21,7 @@ func (h held) compare(other held) int {
 	return cmp.Or(cmp.Compare(h.epoch, other.epoch), cmp.Compare(h.holder, other.holder))
 }
 
-// heldByKey returns the grants that holders had of each key, and the first time of each.
+// heldByKey returns each key's reported grants, with the time of first use.
 func heldByKey(run history.Run) map[string]map[held]time.Duration {
 	byKey := map[string]map[held]time.Duration{}
 	note := func(key string, h held, at time.Duration) {
@@ -41,14 +41,13 @@ func heldByKey(run history.Run) map[string]map[held]time.Duration {
 	return byKey
 }
 
-// unheld looks for grants that holders had and the history does not, though it reaches
-// back to them. It has whole grants, the latest ones: what is older than its first is
-// forgotten, if there are as many as are kept.
+// unheld finds reported grants that are missing from the stored history. Once the history reaches
+// its retention limit, grants older than its first entry are exempt.
 func (h storedOf) unheld(had map[held]time.Duration) {
 	owners := map[uint64]string{}
 	var oldest, retired uint64
 	for _, e := range h.entries {
-		if e.Op == lease.OpRetire { // of the grants before it the last one is known
+		if e.Op == lease.OpRetire { // a retirement preserves only the last grant
 			retired = e.Epoch
 			owners[e.Epoch] = e.Owner
 		}
@@ -68,9 +67,9 @@ func (h storedOf) unheld(had map[held]time.Duration) {
 		}
 		switch owner, stored := owners[g.epoch]; {
 		case !stored:
-			h.heldWrongly(had[g], fmt.Sprintf("%q held epoch %d, and the history has no such grant", g.holder, g.epoch))
+			h.heldWrongly(had[g], fmt.Sprintf("%q held epoch %d, but the stored history has no such grant", g.holder, g.epoch))
 		case owner != g.holder:
-			h.heldWrongly(had[g], fmt.Sprintf("%q held epoch %d, which the history has as a grant to %q", g.holder, g.epoch, owner))
+			h.heldWrongly(had[g], fmt.Sprintf("%q held epoch %d, but the stored history has a grant to %q", g.holder, g.epoch, owner))
 		}
 	}
 }

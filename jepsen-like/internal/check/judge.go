@@ -10,25 +10,24 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 )
 
-// Options say what has to hold, where that is a number. The zero value has the
-// defaults of a cluster and allows clocks no difference.
+// Options sets the checkers' thresholds. The zero value assumes default cluster settings and no
+// clock drift.
 type Options struct {
-	// PerKey bounds the search for an order of one key's operations; 0 is 10 s. A key
-	// that is not done then is unknown.
+	// PerKey limits the linearizability search for one key. A timeout results in [Unknown]. The
+	// default is 10 s.
 	PerKey time.Duration
-	// Rate is how much faster than the harness's clock, as a fraction of it, the clock
-	// of a node may run: 0.01 for a hundredth. Where clocks are skewed on purpose it has
-	// to be what the holders' margin allows.
+	// Rate is how much faster than the harness clock a node's clock may run; 0.01 is 1%. With clock
+	// faults, set it to the drift that the holders' margin allows.
 	Rate float64
-	// RetainedGrants and RetainedRenewals are how much history the cluster keeps of a key; 0 is
-	// 16 and 8.
+	// RetainedGrants and RetainedRenewals are the cluster's history retention per key. The defaults
+	// are 16 and 8.
 	RetainedGrants, RetainedRenewals int
-	// Recovery is the time within which every node has to serve after the last fault
-	// has healed; 0 is no bound but that it does.
+	// Recovery is the time within which every node must serve after faults heal. If it is 0, any
+	// recovery time passes.
 	Recovery time.Duration
-	// Shared says that others use the cluster, too, and may retire keys of theirs.
+	// Shared means that other clients use the cluster and may retire their own keys.
 	Shared bool
-	// Skip has names of checks that cannot be made of this run, and the reasons.
+	// Skip maps the names of checkers to skip to the reason.
 	Skip map[string]string
 }
 
@@ -47,13 +46,13 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// subject is a run, made ready to be looked at.
+// subject is a run, indexed for checking.
 type subject struct {
 	run     history.Run
 	options Options
-	keys    []string // of which all operations are recorded, in order
+	keys    []string // fully recorded keys, sorted
 	ops     map[string][]history.Op
-	grants  map[string]*grants // of keys, and of others that holders or the store had
+	grants  map[string]*grants // for every key in the run
 	bases   []uint64           // see basesOf
 }
 
@@ -81,21 +80,20 @@ func newSubject(run history.Run, o Options) *subject {
 	return s
 }
 
-// isWhole reports whether all operations of key are recorded: of the keys of holders only those of
-// operators are.
+// isWhole reports whether all operations on key are recorded. For holders' keys, only admin
+// operations are.
 func (s *subject) isWhole(key string) bool {
 	return slices.ContainsFunc(s.ops[key], func(op history.Op) bool { return !op.Kind.Operates() })
 }
 
-// alsoOf gathers the grants of a key that a holder had and nobody recorded operations of,
-// as with a program that is not ours.
+// alsoOf indexes the grants of key, if it has not done so already.
 func (s *subject) alsoOf(key string) {
 	if s.grants[key] == nil {
 		s.grants[key] = gatherGrants(s, key)
 	}
 }
 
-// checkResult is what one check has found.
+// checkResult accumulates the result of one checker.
 type checkResult struct{ Check }
 
 func (f *checkResult) violation(v Violation) {
@@ -107,7 +105,7 @@ func (f *checkResult) violation(v Violation) {
 	}
 }
 
-// unknown says why the check could not find out; a failed check stays failed.
+// unknown marks the check as inconclusive, unless it has failed, and notes the reason.
 func (f *checkResult) unknown(format string, args ...any) {
 	if f.Status != Fail {
 		f.Status = Unknown
@@ -119,7 +117,7 @@ func (f *checkResult) note(format string, args ...any) {
 	f.Notes = append(f.Notes, fmt.Sprintf(format, args...))
 }
 
-// Judge makes all checks of run. It does not change it.
+// Run applies all checkers to run, which it does not modify.
 func Judge(run history.Run, o Options) Verdict {
 	began := time.Now()
 	s := newSubject(run, o)
@@ -128,21 +126,21 @@ func Judge(run history.Run, o Options) Verdict {
 		name, promise, of string
 		look              func(*subject, *checkResult)
 	}{
-		{"recorded", "The record is whole, and one that can have been taken.", "lines", recorded},
-		{"linearizable", "There is an order of each key's operations, each between its call and its answer, in which every answer is right.", "answers", func(s *subject, f *checkResult) { v.Keys = linearizable(s, f) }},
-		{"fresh", "A linearizable read shows every change that was acknowledged before it began.", "reads", fresh},
-		{"stale-reads", "A stale read shows a state that there was.", "reads", staleReads},
-		{"epochs", "Each epoch is granted once, to one owner for one attempt, and epochs move by one, never back.", "records", epochs},
-		{"exclusion", "No two holders are certain at once that they hold a key.", "beliefs", exclusion},
-		{"believed", "No holder is certain once its lease has ended, or longer than the store can have told it.", "beliefs", localViews},
-		{"resource", "The resource takes no token lower than one that it took before, and none that was not granted.", "writes", resource},
-		{"floor", "The forgotten floor never goes back, and moves only to an epoch that asked for it.", "records", floor},
-		{"history", "The stored history is what was acknowledged and what holders held, in order, and nothing that nobody asked for.", "entries", storedHistory},
-		{"acknowledged", "The last records have everything that was acknowledged.", "records", acknowledged},
+		{"well-formed", "The recorded history is complete and well-formed.", "entries", recorded},
+		{"linearizable", "The operations on each key are linearizable.", "responses", func(s *subject, f *checkResult) { v.Keys = linearizable(s, f) }},
+		{"fresh-reads", "A linearizable read reflects every change acknowledged before it started.", "reads", fresh},
+		{"stale-reads", "A stale read returns a state that once existed.", "reads", staleReads},
+		{"epochs", "Each epoch is granted once, to one owner and request. Epochs increase by one.", "records", epochs},
+		{"exclusion", "No two holders consider themselves the owner of a key at the same time.", "local views", exclusion},
+		{"local-views", "No holder considers a lease valid after it has ended, or for longer than was granted.", "local views", localViews},
+		{"fencing", "The resource accepts only granted fencing tokens, in non-decreasing order.", "writes", resource},
+		{"floor", "The forgotten floor never decreases, and advances only through a forget.", "records", floor},
+		{"history", "The stored history has all acknowledged changes and held grants, in order, and nothing unrequested.", "entries", storedHistory},
+		{"durability", "The final records reflect every acknowledged change.", "records", acknowledged},
 		{"digests", "Nodes that have applied the same entries have the same state.", "digests", digests},
-		{"watched", "Watchers are told exactly what happened, in order: each change once, and each end of a lease by time.", "events", watched},
-		{"clock", "The cluster clock never goes back and never runs faster than time; no lease ends early.", "instants", clock},
-		{"liveness", "After the last fault has healed every node serves.", "recoveries", liveness},
+		{"watch", "Watchers receive every change and expiry exactly once, in order.", "events", watched},
+		{"clock", "The cluster clock is monotonic and no faster than real time. No lease expires early.", "readings", clock},
+		{"liveness", "Every node serves requests after faults heal.", "recoveries", liveness},
 		{"slow", "While disks and links are only slow, no owner is fenced, no node exits, writes succeed, and elections are few.", "faults", slow},
 	} {
 		f := &checkResult{Check{Name: c.name, Promise: c.promise, Of: c.of, Status: Pass}}
@@ -158,8 +156,8 @@ func Judge(run history.Run, o Options) Verdict {
 	return v
 }
 
-// inOrder calls look with each op in the order of calls, after it has called past with
-// every op that had returned by then.
+// inOrder calls look for each op in call order, after calling past for every op that had returned
+// by then.
 func inOrder(ops []history.Op, past, look func(history.Op)) {
 	returns := byReturn(ops)
 	for _, op := range byCall(ops) {
@@ -188,19 +186,19 @@ func span(ops ...history.Op) (from, until time.Duration) {
 	return from, until
 }
 
-// by is the violation that ops make together.
+// by returns a violation that involves ops.
 func by(text string, ops ...history.Op) Violation {
 	v := Violation{Key: ops[0].Key, Text: text}
 	v.From, v.Until = span(ops...)
 	for _, op := range ops {
-		if op.ID > 0 { // else it is none of a client's
+		if op.ID > 0 { // 0 is not a client operation
 			v.Ops = append(v.Ops, op.ID)
 		}
 	}
 	return v
 }
 
-// brief is d for people: to a tenth of a millisecond, unless that is nothing.
+// brief rounds d to 0.1 ms, unless the result would be zero.
 func brief(d time.Duration) time.Duration {
 	if rounded := d.Round(time.Millisecond / 10); rounded != 0 {
 		return rounded

@@ -11,36 +11,35 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// acknowledged holds the last records against the answers, against what holders had, and
-// against what watchers were told.
+// acknowledged compares the final records with responses, holders' reports and watch events.
 func acknowledged(s *subject, f *checkResult) {
-	if s.run.Records == nil { // else there is no key that was not retired
+	if s.run.Records == nil { // empty but non-nil if all keys were retired
 		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
-			f.unknown("the run has no last records")
+			f.unknown("the run has no final records")
 		}
 		return
 	}
 	records := s.recordsOf()
 	f.Looked = len(records)
 	if twice := len(s.run.Records) - len(records); twice > 0 {
-		f.violation(Violation{Text: fmt.Sprintf("%d keys have two last records", twice)})
+		f.violation(Violation{Text: fmt.Sprintf("%d keys have duplicate final records", twice)})
 	}
 	heldLast(s, records, f)
 	toldLast(s, records, f)
 	for _, key := range s.keys {
 		for _, op := range s.ops[key] {
 			if changed(op) && missingFrom(records[key], op, s.grants[key]) {
-				v := by(fmt.Sprintf("acknowledged, but lost: %s; the last record is epoch %d of %q until %d ms, floor %d", model.Describe(op),
+				v := by(fmt.Sprintf("acknowledged, but lost: %s; the final record is epoch %d of %q until %d ms, floor %d", model.Describe(op),
 					records[key].Epoch, records[key].Owner, records[key].LeaseUntil.Millis(), records[key].ForgottenAtEpoch), op)
 				v.Until = max(v.Until, s.run.Info.Length)
 				f.violation(v)
-				break // what was built on it is lost with it
+				break // later changes are lost too
 			}
 		}
 	}
 }
 
-// missingFrom reports whether r cannot be what came after op.
+// missingFrom reports whether r lacks the effect of op.
 func missingFrom(r lease.Record, op history.Op, g *grants) bool {
 	gone := removal{op.Record.Epoch, anyEpoch}
 	if r.Epoch > 0 {
@@ -58,21 +57,20 @@ func missingFrom(r lease.Record, op history.Op, g *grants) bool {
 		r.LeaseUntil.Millis() < op.Record.LeaseUntil.Millis()
 }
 
-// heldLast looks for grants that a holder had and the last record of the key is behind.
+// heldLast finds final records that are older than a grant that a holder reported.
 func heldLast(s *subject, records map[string]lease.Record, f *checkResult) {
 	byKey := heldByKey(s.run)
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		latest := slices.MaxFunc(slices.Collect(maps.Keys(byKey[key])), held.compare)
 		if r := records[key]; r.Epoch < latest.epoch && !(r.Epoch == 0 && s.grants[key].retired(removal{latest.epoch, anyEpoch}, ever, anyRetire...)) {
 			f.violation(Violation{Key: key, From: byKey[key][latest], Until: max(byKey[key][latest], s.run.Info.Length), Text: fmt.Sprintf(
-				"%q held epoch %d, and the last record has epoch %d", latest.holder, latest.epoch, records[key].Epoch)})
+				"%q held epoch %d, but the final record has epoch %d", latest.holder, latest.epoch, records[key].Epoch)})
 		}
 	}
 }
 
-// toldLast looks for last records that are none of the states that watchers were told,
-// though one of them was told all that happened. What comes later may have been done by
-// an operation that was not answered, or by a holder of whom no operations are recorded.
+// toldLast finds final records that match no watch event, although a watcher was fully caught up.
+// It allows for later changes by indeterminate operations and unrecorded holders.
 func toldLast(s *subject, records map[string]lease.Record, f *checkResult) {
 	stretches, p := gatherStretches(s, &checkResult{}), gatherPace(s.run)
 	states := map[string][]lease.Record{}
@@ -88,7 +86,7 @@ func toldLast(s *subject, records map[string]lease.Record, f *checkResult) {
 		for key, epoch := range stretch.retiredAt(stretch.until) {
 			if r := records[key]; r.Epoch > 0 && r.Epoch <= epoch {
 				f.violation(Violation{Key: key, From: s.run.Info.Length, Until: s.run.Info.Length, Text: fmt.Sprintf(
-					"the last record is epoch %d of %q, and %s was told that the key was retired at epoch %d", r.Epoch, r.Owner, stretch.watcher, epoch)})
+					"the final record is epoch %d of %q, but %s saw the key retired at epoch %d", r.Epoch, r.Owner, stretch.watcher, epoch)})
 			}
 		}
 		last := stretch.stateAt(stretch.until)
@@ -101,16 +99,15 @@ func toldLast(s *subject, records map[string]lease.Record, f *checkResult) {
 				continue
 			}
 			f.violation(Violation{Key: key, From: s.run.Info.Length, Until: s.run.Info.Length, Text: fmt.Sprintf(
-				"the last record is epoch %d of %q until %d ms, floor %d, and %s, who was told all that happened, was not told that",
+				"the final record is epoch %d of %q until %d ms, floor %d, but %s was caught up and has no matching event",
 				r.Epoch, r.Owner, r.LeaseUntil.Millis(), r.ForgottenAtEpoch, stretch.watcher)})
 		}
 	}
 }
 
-// mayBecome reports whether what came after the stretch, before all was over, may have made
-// the record r of what the key was at its end. Then r ends after the stretch, and not later
-// than by the longest lease that there was of its key; an epoch that is later has an end of
-// its own; and the floor is where it was, or at an epoch since then.
+// mayBecome reports whether changes between the end of the segment and the end of the run could
+// have produced r. If so, r expires after the segment and within the key's longest TTL, a newer
+// epoch has a new expiry, and the floor is unchanged or at an epoch since then.
 func (s *stretch) mayBecome(r lease.Record, is history.Watched, p pace) bool {
 	var longest, latest time.Duration
 	for _, w := range s.told {
@@ -131,7 +128,7 @@ func (s *stretch) mayBecome(r lease.Record, is history.Watched, p pace) bool {
 	}
 }
 
-// mayEvict reports whether r is evicted as it was, or as somebody may have made it since.
+// mayEvict reports whether r.Evicted is consistent with was and the requested evictions.
 func (s *subject) mayEvict(r lease.Record, was history.Watched) bool {
 	if r.Evicted {
 		return was.Evicted && r.Epoch == was.Epoch || len(s.grants[r.Key].evictions[r.Epoch]) > 0
@@ -139,8 +136,7 @@ func (s *subject) mayEvict(r lease.Record, was history.Watched) bool {
 	return !was.Evicted || r.Epoch > was.Epoch
 }
 
-// perhapsMade reports whether an operation that was not answered may have made r of what
-// was there before.
+// perhapsMade reports whether an indeterminate operation could have produced r.
 func (s *subject) perhapsMade(r lease.Record) bool {
 	return slices.ContainsFunc(s.ops[r.Key], func(op history.Op) bool {
 		return perhaps(op) && (op.Owner == r.Owner || op.Kind.Operates()) && (op.Kind == history.Acquire || op.Epoch == r.Epoch)

@@ -13,7 +13,7 @@ import (
 // An answer that comes later says less about the order of operations, so a run that passes still
 // does. Real runs have such answers only now and then, when a link is mended.
 func TestLateAnswersAreNoViolation(t *testing.T) {
-	skip := map[string]string{"watched": "nobody watches", "recorded": "clients go on before a late answer"}
+	skip := map[string]string{"watch": "nobody watches", "well-formed": "clients go on before a late answer"}
 	for seed := range uint64(testsize.Pick(600, 10)) {
 		run := historytest.Make(historytest.Setup{Seed: seed, Clients: 4, Keys: []string{"a", "b"}, Length: 20 * time.Second, Loss: int(seed % 3), Tries: 1, Operators: true})
 		random := rand.New(rand.NewPCG(seed, 0))

@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 )
 
-// linearizable has the model judge each key, as many at once as there are processors.
+// linearizable checks each key against the model, up to GOMAXPROCS at a time.
 func linearizable(s *subject, f *checkResult) []model.Result {
 	results := make([]model.Result, len(s.keys))
 	free := make(chan struct{}, runtime.GOMAXPROCS(0))
@@ -30,26 +30,25 @@ func linearizable(s *subject, f *checkResult) []model.Result {
 		case porcupine.Illegal:
 			f.violation(noOrder(r))
 		case porcupine.Unknown:
-			f.unknown("%q: no answer after %v for %d operations", r.Key, r.Took.Round(s.options.PerKey/100), r.Judged+r.Possible)
+			f.unknown("%q: search timed out after %v with %d operations", r.Key, r.Took.Round(s.options.PerKey/100), r.Judged+r.Possible)
 		}
 	}
 	return results
 }
 
-// noOrder tells where the longest order ends, and of the operations without a place the
-// ones that ended first.
+// noOrder describes the longest valid prefix and the first operations that cannot follow it.
 func noOrder(r model.Result) Violation {
 	const shown = 3
 	if len(r.Stuck) == 0 {
-		return Violation{Key: r.Key, Text: "there is no order in which every answer is right"}
+		return Violation{Key: r.Key, Text: "not linearizable"}
 	}
 	stuck := r.Stuck[:min(shown, len(r.Stuck))]
 	lines := make([]string, len(stuck))
 	for i, op := range stuck {
 		lines[i] = model.Describe(op)
 	}
-	// What comes first without a place is where it went wrong; the others often follow.
-	v := by(fmt.Sprintf("no order is right. The longest has %d of %d answers and leaves the key at: %s. Then there is no place for: %s",
+	// The first operation is the cause; the others are often consequences.
+	v := by(fmt.Sprintf("not linearizable: the longest valid order has %d of %d responses and ends in state (%s); cannot linearize: %s",
 		r.Judged-len(r.Stuck), r.Judged, r.After, strings.Join(lines, "; ")), stuck...)
 	v.From, v.Until = span(stuck[0])
 	return v

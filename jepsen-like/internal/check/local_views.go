@@ -10,16 +10,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// localViews looks for holders that were certain although the store had ended the lease by
-// then, or longer than it can have told them to be. That nobody else held is no excuse:
-// somebody could have.
+// localViews finds holders that considered a lease valid after it had ended, or for longer than any
+// response allowed. That is a violation even if no other holder took over.
 //
-// What holders were answered is not recorded. What watchers were told is: when a grant
-// had ended at the latest, and up to which instant of the cluster clock it was extended.
-// The call that was answered last is not known, so ttl after it is no bound: an acquire
-// that is sent again can be answered late, with what remains on a clock that has lost
-// time since. But whatever the answer was, it told what remained on that clock. So a holder that
-// was evicted at once may be certain until the end that its lease had before.
+// Responses to holders are not recorded, so the limits come from watch events: when a grant had
+// ended at the latest, and its expiry on the cluster clock. The last call plus the TTL is not a
+// limit, because a retried acquire can return late, with the time remaining on a clock that has
+// since fallen behind. After an immediate eviction, a holder may rely on the lease's previous
+// expiry.
 func localViews(s *subject, f *checkResult) {
 	told := gatherPace(s.run)
 	ofGrants := watchedGrants(s, told)
@@ -32,7 +30,7 @@ func localViews(s *subject, f *checkResult) {
 		}
 		if l.over > 0 && b.Until > l.over+rounding && !s.grants[b.Key].evictedAtOnce(b.Epoch, l.over) {
 			f.violation(Violation{Key: b.Key, From: l.over, Until: b.Until, Text: fmt.Sprintf(
-				"%q was certain until %v that it held epoch %d, and a watcher was told %v before that it had ended", b.Holder, brief(b.Until), b.Epoch, brief(b.Until-l.over))})
+				"%q held until %v with epoch %d, but a watcher saw the lease end %v earlier", b.Holder, brief(b.Until), b.Epoch, brief(b.Until-l.over))})
 			continue
 		}
 		if !l.whole {
@@ -41,10 +39,10 @@ func localViews(s *subject, f *checkResult) {
 		bounded++
 		if bound := told.latestEnd(l.last, l.until); b.Until > bound+rounding {
 			f.violation(Violation{Key: b.Key, From: bound, Until: b.Until, Text: fmt.Sprintf(
-				"%q was certain until %v that it held epoch %d, which is %v longer than any answer can have told it: the lease ended at clock %d ms", b.Holder, brief(b.Until), b.Epoch, brief(b.Until-bound), l.until.Millis())})
+				"%q held until %v with epoch %d, %v longer than any response allows: the lease ended at clock %d ms", b.Holder, brief(b.Until), b.Epoch, brief(b.Until-bound), l.until.Millis())})
 		}
 	}
-	f.note("%d held against all of their lease", bounded)
+	f.note("%d with a fully observed lease", bounded)
 }
 
 type grantOf struct {
@@ -52,13 +50,13 @@ type grantOf struct {
 	epoch uint64
 }
 
-// watchedGrant is what watchers were told of a grant.
+// watchedGrant summarizes the watch events of a grant.
 type watchedGrant struct {
-	// over is the first moment at which a watcher knew that it had ended; 0 if none did.
+	// over is when a watcher first saw the grant end, or 0.
 	over time.Duration
-	// last is the instant of its last grant or renewal, until the end that this gave it.
+	// last is the time of the last acquire or renewal, and until is the resulting expiry.
 	last, until lease.Instant
-	// whole says that some watcher was told all of it, up to its end or that of the run.
+	// whole is set if one watcher received all of the grant's events.
 	whole bool
 }
 
@@ -77,7 +75,7 @@ func watchedGrants(s *subject, p pace) map[grantOf]*watchedGrant {
 		}
 	}
 	for _, stretch := range gatherStretches(s, &checkResult{}) {
-		begun := map[grantOf]bool{} // of which this watcher has been told all so far
+		begun := map[grantOf]bool{} // grants that this watcher saw from the start
 		for _, w := range stretch.told {
 			l := of(w)
 			switch w.Event {
@@ -88,7 +86,7 @@ func watchedGrants(s *subject, p pace) map[grantOf]*watchedGrant {
 				}
 			case lease.Evicted.String():
 				if w.LeaseUntil > w.At {
-					continue // it has the end that there was
+					continue // the expiry is unchanged
 				}
 				ends(l, w)
 				l.whole = l.whole || stretch.renewals && begun[grantOf{w.Key, w.Epoch}]
@@ -101,7 +99,7 @@ func watchedGrants(s *subject, p pace) map[grantOf]*watchedGrant {
 				l.whole = l.whole || stretch.renewals && begun[grantOf{w.Key, w.Epoch}]
 				continue
 			case lease.Forgotten.String():
-				continue // it has the end that there was
+				continue // the expiry is unchanged
 			}
 			if w.LeaseUntil > l.until {
 				l.last, l.until = w.At, w.LeaseUntil
@@ -114,14 +112,14 @@ func watchedGrants(s *subject, p pace) map[grantOf]*watchedGrant {
 	return all
 }
 
-// pace is how the cluster clock went, as far as was told.
+// pace is the observed progress of the cluster clock.
 type pace struct {
-	told      []clockSample // by moments
+	told      []clockSample // sorted by harness time
 	ended     time.Duration
 	lastIndex uint64 // of the stored history
 }
 
-// clockSample is an instant that the log had reached at a moment.
+// clockSample is a cluster time that the log had reached by a harness time.
 type clockSample struct {
 	instant lease.Instant
 	by      time.Duration
@@ -130,7 +128,7 @@ type clockSample struct {
 func gatherPace(run history.Run) pace {
 	p := pace{ended: run.Info.Length}
 	for _, t := range readingOf(run.Ops) {
-		if t.Kind != history.Get { // which tells a clock that may be lost
+		if t.Kind != history.Get { // a read's clock can be lost in a failover
 			p.told = append(p.told, clockSample{t.least, t.Return})
 		}
 		p.ended = max(p.ended, t.Return)
@@ -148,10 +146,10 @@ func gatherPace(run history.Run) pace {
 	return p
 }
 
-// latestEnd returns the moment at which the last certainty can have ended that an answer
-// gave at or after the instant from, if the lease ended at until: when the clock was told
-// to be there, or else, for an answer at any moment, what remained on the clock then, which
-// was not before what was told by then.
+// latestEnd returns the latest harness time to which a response at or after cluster time from can
+// extend a local view, for a lease that expires at until. That is when the clock was seen to reach
+// until. If it never was, it is the maximum, over all response times, of the time remaining on the
+// clock as observed by then.
 func (p pace) latestEnd(from, until lease.Instant) time.Duration {
 	var latest time.Duration
 	now := from

@@ -28,15 +28,15 @@ var fieldsOf = map[string]map[string]fieldKind{
 	"info": {"name": aName, "seed": aNumber, "length": aMoment, "began": aName},
 	"op": {
 		"id": aNumber, "client": aName, "node": aName, "kind": aWord, "key": aName, "owner": aName, "epoch": aNumber,
-		"ttl": aDuration, "request_id": aName, "tries": aNumber, "call": aMoment, "return": aMoment, "outcome": aWord,
+		"ttl": aDuration, "request_id": aName, "attempts": aNumber, "call": aMoment, "return": aMoment, "outcome": aWord,
 		"record.key": aName, "record.owner": aName, "record.epoch": aNumber, "record.lease_until": anInstant,
 		"record.forgotten_at_epoch": aNumber, "record.evicted": aTruth, "now": anInstant, "remaining": aDuration, "changed": aTruth, "error": aName,
 	},
-	"belief": {"holder": aName, "key": aName, "epoch": aNumber, "from": aMoment, "until": aMoment},
-	"write":  {"seq": aNumber, "holder": aName, "key": aName, "token": aNumber, "at": aMoment, "accepted": aTruth},
-	"fault":  {"kind": aName, "from": aMoment, "until": aMoment, "detail": aName},
-	"event":  {"node": aName, "what": aName, "at": aMoment, "detail": aName},
-	"stored": {"index": aNumber, "op": aWord, "key": aName, "owner": aName, "epoch": aNumber, "by": aName, "at": anInstant, "wall": aName},
+	"local_view": {"holder": aName, "key": aName, "epoch": aNumber, "from": aMoment, "until": aMoment},
+	"write":      {"seq": aNumber, "holder": aName, "key": aName, "token": aNumber, "at": aMoment, "accepted": aTruth},
+	"fault":      {"kind": aName, "from": aMoment, "until": aMoment, "detail": aName},
+	"event":      {"node": aName, "what": aName, "at": aMoment, "detail": aName},
+	"stored":     {"index": aNumber, "op": aWord, "key": aName, "owner": aName, "epoch": aNumber, "by": aName, "at": anInstant, "wall": aName},
 	"records": {
 		"key": aName, "owner": aName, "epoch": aNumber, "lease_until": anInstant, "forgotten_at_epoch": aNumber, "evicted": aTruth,
 	},
@@ -133,13 +133,13 @@ func variant(kind string, content map[string]any) string {
 	case "op":
 		outcome := content["outcome"]
 		if outcome == "held" || outcome == "lost" {
-			outcome = "refused"
+			outcome = "rejected"
 		}
 		return fmt.Sprintf("%v/%v", content["kind"], outcome)
 	case "stored":
 		return content["op"].(string)
 	case "write":
-		return map[bool]string{true: "accepted", false: "refused"}[content["accepted"].(bool)]
+		return map[bool]string{true: "accepted", false: "rejected"}[content["accepted"].(bool)]
 	case "watched":
 		return strings.TrimSuffix(fmt.Sprintf("%v/%v", content["mark"], get(content, "event")), "/")
 	default:

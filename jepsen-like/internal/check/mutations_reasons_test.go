@@ -19,7 +19,7 @@ const (
 	wider     = "what may have been at any moment of a shorter time may have been in a longer one"
 	weaker    = "it claims less"
 	open      = "what was not answered may have been anything that was asked, and at any time"
-	rejected  = "what was refused changed nothing, and would have been refused in the same words"
+	rejected  = "what was rejected changed nothing, and would have been rejected in the same words"
 	over      = "of a lease that is over, or was never granted, nothing remains at any later instant"
 	nothing   = "of a key without a record both tell that there is none"
 	late      = "a holder's last renewal, release or forget may have come when the watchers had heard the last"
@@ -53,22 +53,22 @@ var exceptions = []exception{
 	{"op retire*/ok: kind get*", nothing},
 	{"op retire*/ok: kind retire*", "without a floor the two do the same"},
 	{"op acquire/ok: request_id *", "nobody asked again under the id"},
-	{"op */*: tries *", "a try that was not answered may have been done or not"},
+	{"op */*: attempts *", "a try that was not answered may have been done or not"},
 	{"op */unknown: *", open},
 	{"op */unavailable: *", "it was not done, whatever it was"},
 
-	{"op */refused: owner *", rejected},
-	{"op */refused: epoch *", rejected},
-	{"op */refused: ttl *", rejected},
-	{"op */refused: request_id *", rejected},
-	{"op */refused: kind *", rejected},
-	{"op */refused: remaining 3ms *", someTime},
+	{"op */rejected: owner *", rejected},
+	{"op */rejected: epoch *", rejected},
+	{"op */rejected: ttl *", rejected},
+	{"op */rejected: request_id *", rejected},
+	{"op */rejected: kind *", rejected},
+	{"op */rejected: remaining 3ms *", someTime},
 
-	{"belief: removed", weaker},
-	{"belief: epoch one less", "who was evicted at once may be certain until that lease would have ended"},
-	{"belief: repeated", "to say a thing twice is to say it once"},
-	{"belief: from 40ms *", someTime},
-	{"belief: until 40ms *", someTime},
+	{"local_view: removed", weaker},
+	{"local_view: epoch one less", "who was evicted at once may be certain until that lease would have ended"},
+	{"local_view: repeated", "to say a thing twice is to say it once"},
+	{"local_view: from 40ms *", someTime},
+	{"local_view: until 40ms *", someTime},
 	{"digest: *", "one of an index that nobody else told is compared with nothing"},
 	{"recovery: removed", "a run that was ended in its last phase says nothing of the nodes that had not served by then"},
 	{"recovery: served * later", weaker},

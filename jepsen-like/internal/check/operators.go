@@ -11,21 +11,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// What operators do is an excuse for some of what no owner could have done. Each excuse needs an
-// operation that asked for it, or that the store tells of; one that nobody asked for is found by
-// the check of the history.
+// Admin operations justify some changes that an owner cannot make. Each needs a recorded request or
+// a stored entry. The history checker finds entries without a request.
 
-// ever is later than all moments of a run, and anyEpoch than all epochs.
+// Upper limits for times and epochs.
 const (
 	ever     = time.Duration(math.MaxInt64)
 	anyEpoch = uint64(math.MaxUint64)
 )
 
-// removal is where a record was removed: after it had epoch from, and before it had until.
+// removal is the range of epochs [from, until) in which a record was removed.
 type removal struct{ from, until uint64 }
 
-// retired reports whether the key may have been retired in l by an operation of these kinds that was
-// asked for by then.
+// retired reports whether an operation of one of kinds, called by the given time, may have retired
+// the key within l.
 func (g *grants) retired(l removal, by time.Duration, kinds ...history.Kind) bool {
 	for _, op := range g.retires {
 		within := !changed(op) || op.Record.Epoch >= l.from && op.Record.Epoch < l.until
@@ -36,17 +35,17 @@ func (g *grants) retired(l removal, by time.Duration, kinds ...history.Kind) boo
 	return slices.Contains(kinds, history.Retire) && slices.ContainsFunc(g.retiredAt, func(epoch uint64) bool { return epoch >= l.from && epoch < l.until })
 }
 
-// anyRetire are the kinds by which a key without a floor is retired.
+// anyRetire lists the operations that can retire a key without a floor.
 var anyRetire = []history.Kind{history.Retire, history.RetireWithFloor}
 
-// evictedAtOnce reports whether somebody had asked by then to end the lease of epoch at once. Its
-// holder learns of it at its next call, so until then two can be certain, and only the token
-// protects.
+// evictedAtOnce reports whether an immediate eviction of epoch was requested by the given time. The
+// holder learns of it on its next call. Until then, local views can overlap, and only the fencing
+// token protects the resource.
 func (g *grants) evictedAtOnce(epoch uint64, by time.Duration) bool {
 	return slices.ContainsFunc(g.evictions[epoch], func(op history.Op) bool { return op.Kind == history.EvictNow && op.Call <= by })
 }
 
-// operated gathers what operators did to the key, as far as the store tells.
+// operated collects the key's retirements from the stored history.
 func (g *grants) operated(s *subject, key string) {
 	for _, e := range s.run.Stored {
 		if e.Key == key && e.Op == lease.OpRetire {
@@ -55,8 +54,8 @@ func (g *grants) operated(s *subject, key string) {
 	}
 }
 
-// basesOf returns the epochs after which a key without a record can have begun, in order: those at
-// which some key was retired. Where others use the cluster, too, that is any.
+// basesOf returns the possible base epochs for a key without a record, sorted: those at which any
+// key was retired. In a shared cluster, any epoch is possible.
 func basesOf(run history.Run, o Options) []uint64 {
 	bases := map[uint64]bool{0: true}
 	for _, op := range run.Ops {
@@ -86,14 +85,15 @@ func basesOf(run history.Run, o Options) []uint64 {
 	return slices.Sorted(maps.Keys(bases))
 }
 
-// begins reports whether a key without a record can have been granted epoch, after it had least.
+// begins reports whether a key without a record can start at epoch, if its previous epoch was
+// least.
 func (s *subject) begins(epoch, least uint64) bool {
 	_, known := slices.BinarySearch(s.bases, epoch-1)
 	return known && epoch > least
 }
 
-// beginning returns the latest epoch up to next with which a key without a record can have gone on
-// after least; 0 if there is none.
+// beginning returns the highest epoch in (least, next] at which a key without a record can start,
+// or 0.
 func (s *subject) beginning(next, least uint64) uint64 {
 	at, _ := slices.BinarySearch(s.bases, next)
 	if at == 0 || s.bases[at-1] < least {
@@ -102,13 +102,13 @@ func (s *subject) beginning(next, least uint64) uint64 {
 	return s.bases[at-1] + 1
 }
 
-// untold looks for answers to operators about the keys of holders that show a state which no watcher
-// was told, though one was told all of that grant. The other checks do not judge these answers.
+// untold finds admin responses for holders' keys that match no event of a fully observed grant. No
+// other checker covers these responses.
 func untold(s *subject, f *checkResult) {
 	states := statesTold(s)
 	for _, op := range s.run.Ops {
 		if !s.isWhole(op.Key) && results(op) && states.lacks(op.Record) {
-			f.violation(by("an operator was answered what no watcher was told: "+model.Describe(op), op))
+			f.violation(by("an admin operation returned a state that no watcher received: "+model.Describe(op), op))
 		}
 	}
 }

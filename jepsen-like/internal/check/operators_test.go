@@ -177,7 +177,7 @@ func TestASharedClusterMayHaveRetiredKeys(t *testing.T) {
 		t.Errorf("shared: %s", v.Summary())
 	}
 	v := check.Judge(run, check.Options{})
-	for _, name := range []string{"linearizable", "epochs", "history", "watched"} {
+	for _, name := range []string{"linearizable", "epochs", "history", "watch"} {
 		if v.Check(name).Status != check.Fail {
 			t.Errorf("%s is %s in a cluster that nobody else uses", name, v.Check(name).Status)
 		}
@@ -208,7 +208,7 @@ func TestWhatOperatorsDoIsNoExcuseForMore(t *testing.T) {
 
 // operatedAnswers are edits of what clients were told, and holders believed.
 func operatedAnswers() map[string]operatedEdit {
-	const none = "no order is right"
+	const none = "not linearizable"
 	return map[string]operatedEdit{
 		"an evicted lease is renewed": {op(3, func(o *history.Op) {
 			o.Outcome, o.Changed, o.Record, o.Now, o.Remaining = history.OK, true, evicted(rec("a", 1, 1205*ms, 0)), at(205*ms), time.Second
@@ -220,60 +220,60 @@ func operatedAnswers() map[string]operatedEdit {
 		}), "linearizable", none},
 		"retired while held":                {op(14, func(o *history.Op) { o.Outcome, o.Changed, o.Now = history.OK, true, at(2105*ms) }), "linearizable", none},
 		"retired, and still there":          {op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }), "epochs", "after the key was retired"},
-		"a read misses that it was retired": {op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }), "fresh", "misses a retirement"},
+		"a read misses that it was retired": {op(11, func(o *history.Op) { o.Record = rec("c", 3, 1505*ms, 3) }), "fresh-reads", "misses a retirement"},
 		"a retired key begins anew":         {op(12, func(o *history.Op) { o.Record.Epoch = 1 }), "linearizable", none},
 		"a retired key leaves out more":     {op(12, func(o *history.Op) { o.Record.Epoch = 9 }), "linearizable", none},
 		"a floor survives":                  {op(12, func(o *history.Op) { o.Record.ForgottenAtEpoch = 3 }), "linearizable", none},
-		"a floor is retired unasked":        {op(10, func(o *history.Op) { o.Kind = history.Retire }), "floor", "with its floor, which nobody asked for"},
+		"a floor is retired unasked":        {op(10, func(o *history.Op) { o.Kind = history.Retire }), "floor", "a plain retire removed"},
 		"a read misses a floor that nobody has retired": {
 			all(readOfTheNextGrant(), op(10, func(o *history.Op) { o.Kind, o.Return = history.Retire, 2150*ms })),
-			"fresh", "misses a floor",
+			"fresh-reads", "misses a floor",
 		},
 		"a floor that nobody set": {
 			all(without(7), op(8, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }), op(10, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 })),
-			"floor", "a floor that nobody can have set",
+			"floor", "no floor prevents it",
 		},
-		"two hold, and only the end was evicted": {op(5, func(o *history.Op) { o.Kind = history.Evict }), "exclusion", "two hold for"},
-		"two hold, and another was evicted":      {op(5, func(o *history.Op) { o.Epoch = 1 }), "exclusion", "two hold for"},
-		"two hold, and the later was evicted":    {op(5, func(o *history.Op) { o.Epoch = 3 }), "exclusion", "two hold for"},
-		"two hold before the eviction":           {op(5, func(o *history.Op) { o.Call = 1450 * ms }), "exclusion", "two hold for"},
-		"certain for longer than its lease":      {func(r *history.Run) { r.LocalViews[1].Until = 2400 * ms }, "believed", "longer than any answer"},
-		"certain after an end that runs out":     {func(r *history.Run) { r.LocalViews[0].Until = 1200 * ms }, "believed", "that it had ended"},
-		"the resource takes an evicted token":    {func(r *history.Run) { r.Writes[2].Accepted = true }, "resource", "took token 2"},
-		"a stale read of an eviction by nobody":  {op(16, func(o *history.Op) { o.Record = evicted(rec("c", 3, 2405*ms, 0)); o.Remaining = 1005 * ms }), "stale-reads", "an eviction that nobody asked for"},
-		"an owner who evicts":                    {op(2, func(o *history.Op) { o.Owner = "a" }), "recorded", "does not ask for what"},
-		"an epoch to retire":                     {op(10, func(o *history.Op) { o.Epoch = 3 }), "recorded", "does not ask for what"},
-		"a floor that does not matter":           {op(9, func(o *history.Op) { o.Kind = history.RetireWithFloor }), "floor", "that does not matter"},
+		"two hold, and only the end was evicted": {op(5, func(o *history.Op) { o.Kind = history.Evict }), "exclusion", "two holders overlap"},
+		"two hold, and another was evicted":      {op(5, func(o *history.Op) { o.Epoch = 1 }), "exclusion", "two holders overlap"},
+		"two hold, and the later was evicted":    {op(5, func(o *history.Op) { o.Epoch = 3 }), "exclusion", "two holders overlap"},
+		"two hold before the eviction":           {op(5, func(o *history.Op) { o.Call = 1450 * ms }), "exclusion", "two holders overlap"},
+		"certain for longer than its lease":      {func(r *history.Run) { r.LocalViews[1].Until = 2400 * ms }, "local-views", "longer than any response"},
+		"certain after an end that runs out":     {func(r *history.Run) { r.LocalViews[0].Until = 1200 * ms }, "local-views", "saw the lease end"},
+		"the resource takes an evicted token":    {func(r *history.Run) { r.Writes[2].Accepted = true }, "fencing", "took token 2"},
+		"a stale read of an eviction by nobody":  {op(16, func(o *history.Op) { o.Record = evicted(rec("c", 3, 2405*ms, 0)); o.Remaining = 1005 * ms }), "stale-reads", "an eviction that was never requested"},
+		"an owner who evicts":                    {op(2, func(o *history.Op) { o.Owner = "a" }), "well-formed", "do not match its kind"},
+		"an epoch to retire":                     {op(10, func(o *history.Op) { o.Epoch = 3 }), "well-formed", "do not match its kind"},
+		"a floor that does not matter":           {op(9, func(o *history.Op) { o.Kind = history.RetireWithFloor }), "floor", "no floor prevents it"},
 	}
 }
 
 // operatedStore are edits of what the store has in the end.
 func operatedStore() map[string]operatedEdit {
 	return map[string]operatedEdit{
-		"retired by another":           {func(r *history.Run) { r.Stored[0].By = "p" }, "history", "which no operation can have done"},
+		"retired by another":           {func(r *history.Run) { r.Stored[0].By = "p" }, "history", "which no operation accounts for"},
 		"a retirement is missing":      {func(r *history.Run) { r.Stored = r.Stored[1:] }, "history", "not in the stored history"},
-		"a retirement by nobody":       {without(10), "history", "which no operation can have done"},
-		"a lower epoch after it":       {func(r *history.Run) { r.Stored[1].Epoch = 3 }, "history", "goes on with a grant at a higher epoch"},
+		"a retirement by nobody":       {without(10), "history", "which no operation accounts for"},
+		"a lower epoch after it":       {func(r *history.Run) { r.Stored[1].Epoch = 3 }, "history", "must resume with a grant at a higher epoch"},
 		"a new key leaves out epochs":  {func(r *history.Run) { r.Stored[2].Epoch = 6 }, "history", "where the highest retired epoch was 3"},
 		"a new key has an epoch again": {func(r *history.Run) { r.Stored[2].Epoch = 1 }, "history", "where the highest retired epoch was 3"},
 		"renewed after an eviction": {func(r *history.Run) {
 			evict := entry(20, lease.OpEvict, "a", 4, 2010*ms)
 			r.Stored = slices.Insert(r.Stored, 3, evict, entry(20, lease.OpRenew, "a", 4, 2010*ms))
 		}, "history", "the history has renew"},
-		"a retired record is there": {func(r *history.Run) { r.Records[0] = rec("c", 3, 1505*ms, 3) }, "acknowledged", "acknowledged, but lost"},
+		"a retired record is there": {func(r *history.Run) { r.Records[0] = rec("c", 3, 1505*ms, 3) }, "durability", "acknowledged, but lost"},
 		"a retired record is there, as watchers know": {all(without(10), without(12), without(15), func(r *history.Run) {
 			r.Records[0] = rec("c", 3, 1505*ms, 3)
 		}, watch(bothWatches, func(all []history.Watched) []history.Watched {
 			return slices.DeleteFunc(all, func(w history.Watched) bool { return w.Key == "k" && w.Epoch == 4 })
-		})), "acknowledged", "was told that the key was retired"},
-		"an eviction by nobody is there": {func(r *history.Run) { r.Records[0].Evicted = true }, "acknowledged", "was not told that"},
+		})), "durability", "saw the key retired"},
+		"an eviction by nobody is there": {func(r *history.Run) { r.Records[0].Evicted = true }, "durability", "has no matching event"},
 	}
 }
 
 // operatedEvents are edits of what watchers were told.
 func operatedEvents() map[string]operatedEdit {
 	told := func(change func([]history.Watched) []history.Watched, text string) operatedEdit {
-		return operatedEdit{watch(bothWatches, change), "watched", text}
+		return operatedEdit{watch(bothWatches, change), "watch", text}
 	}
 	after := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) func([]history.Watched) []history.Watched {
 		return func(all []history.Watched) []history.Watched {
@@ -284,17 +284,17 @@ func operatedEvents() map[string]operatedEdit {
 		}
 	}
 	return map[string]operatedEdit{
-		"an eviction is missing":       told(dropped(lease.Evicted, 1), "was not told what was acknowledged"),
-		"a retirement is missing":      told(dropped(lease.Retired, 3), "was not told what the stored history has"),
-		"an eviction that is not one":  told(altered(lease.Evicted, 1, func(w *history.Watched) { w.Evicted = false }), "the record does not say so"),
+		"an eviction is missing":       told(dropped(lease.Evicted, 1), "missed an acknowledged change"),
+		"a retirement is missing":      told(dropped(lease.Retired, 3), "missed an entry of the stored history"),
+		"an eviction that is not one":  told(altered(lease.Evicted, 1, func(w *history.Watched) { w.Evicted = false }), "not marked as evicted"),
 		"an eviction with another end": told(altered(lease.Evicted, 1, func(w *history.Watched) { w.LeaseUntil = at(900 * ms) }), "it was held until"),
 		"evicted twice":                told(after(lease.Evicted, 1, func(w *history.Watched) { w.LeaseUntil++ }), "evicted already"),
 		"renewed after an eviction":    told(after(lease.Evicted, 1, func(w *history.Watched) { w.Event = "renewed" }), "its owner was evicted"),
 		"an end after an end at once":  told(after(lease.Evicted, 2, func(w *history.Watched) { w.Event, w.Index, w.At = "expired", 15, at(1405*ms) }), "ended by an eviction"),
-		"retired while held":           told(after(lease.Acquired, 4, func(w *history.Watched) { w.Event = "retired" }), "was not told that its lease has ended"),
-		"an epoch again":               told(altered(lease.Acquired, 4, func(w *history.Watched) { w.Epoch = 3 }), "the epoch before was 0"),
-		"restored by nobody":           told(altered(lease.Retired, 3, func(w *history.Watched) { w.Event = "restored" }), "nobody has restored a backup"),
-		"granted as evicted":           told(altered(lease.Acquired, 2, func(w *history.Watched) { w.Evicted = true }), "nobody has evicted it yet"),
+		"retired while held":           told(after(lease.Acquired, 4, func(w *history.Watched) { w.Event = "retired" }), "no event ended the lease"),
+		"an epoch again":               told(altered(lease.Acquired, 4, func(w *history.Watched) { w.Epoch = 3 }), "the previous epoch was 0"),
+		"restored by nobody":           told(altered(lease.Retired, 3, func(w *history.Watched) { w.Event = "restored" }), "no backup was restored"),
+		"granted as evicted":           told(altered(lease.Acquired, 2, func(w *history.Watched) { w.Evicted = true }), "a new grant cannot be evicted"),
 		"listed, and not taken back": {all(watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			i := where(all, lease.Acquired, 4)
 			return append([]history.Watched{
@@ -302,7 +302,7 @@ func operatedEvents() map[string]operatedEdit {
 				{Mark: history.WatchReset, Index: 18, At: at(1705 * ms)},
 				{Mark: history.WatchListed, Key: "k", Owner: "c", Epoch: 3, LeaseUntil: at(1505 * ms), Floor: 3},
 			}, all[i:]...)
-		}), alsoRenewals), "watched", `was listed "k" at index 18`},
+		}), alsoRenewals), "watch", `was listed "k" at index 18`},
 	}
 }
 

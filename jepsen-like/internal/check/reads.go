@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// fresh holds each linearizable read against what was acknowledged before it began.
+// fresh compares each linearizable read with the changes acknowledged before its call.
 func fresh(s *subject, f *checkResult) {
 	for _, key := range s.keys {
 		b := acknowledgedState{}
@@ -25,8 +25,8 @@ func fresh(s *subject, f *checkResult) {
 	}
 }
 
-// acknowledgedState is what was acknowledged so far: the changes with the highest epoch, floor,
-// and, of the highest epoch, end; and its release.
+// acknowledgedState holds the acknowledged changes with the highest epoch and floor, that epoch's
+// latest expiry and release, and the last retirement.
 type acknowledgedState struct{ grant, floor, end, release, retired history.Op }
 
 func (b *acknowledgedState) addOp(op history.Op) {
@@ -34,7 +34,7 @@ func (b *acknowledgedState) addOp(op history.Op) {
 	if !changed(op) || r.Epoch <= b.retired.Record.Epoch {
 		return
 	}
-	if op.Kind.Op() == lease.OpRetire { // what was before it is gone
+	if op.Kind.Op() == lease.OpRetire { // discards all previous state
 		*b = acknowledgedState{retired: op}
 		return
 	}
@@ -54,7 +54,7 @@ func (b *acknowledgedState) addOp(op history.Op) {
 	}
 }
 
-// missedBy says which acknowledged change read does not show; "" if it shows all.
+// missedBy returns an acknowledged change that read does not reflect, or "".
 func (b *acknowledgedState) missedBy(read history.Op, g *grants) (what string, change history.Op) {
 	r := read.Record
 	gone := removal{b.grant.Record.Epoch, anyEpoch}

@@ -9,21 +9,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// recorded looks whether the record is one that can have been taken at all: nothing of it
-// is missing or there twice, and each line says what such a line says. The other checks
-// rely on that, and do not look at what they need not.
+// recorded checks that the history has no missing, duplicate or malformed entries. The other
+// checkers rely on that.
 func recorded(s *subject, f *checkResult) {
 	operations(s.run, f)
 	for _, b := range s.run.LocalViews {
 		f.Looked++
 		if b.From < 0 || b.Until <= b.From || b.Epoch == 0 || b.Holder == "" {
-			f.violation(Violation{Key: b.Key, From: b.From, Until: b.Until, Text: fmt.Sprintf("%q is recorded to have believed in epoch %d from %v to %v", b.Holder, b.Epoch, b.From, b.Until)})
+			f.violation(Violation{Key: b.Key, From: b.From, Until: b.Until, Text: fmt.Sprintf("invalid local view: holder %q, epoch %d, from %v to %v", b.Holder, b.Epoch, b.From, b.Until)})
 		}
 	}
 	for _, fault := range s.run.Faults {
 		f.Looked++
 		if fault.From < 0 || fault.Until < fault.From {
-			f.violation(Violation{From: fault.From, Until: fault.Until, Text: fmt.Sprintf("%s is recorded from %v to %v", fault.Kind, fault.From, fault.Until)})
+			f.violation(Violation{From: fault.From, Until: fault.Until, Text: fmt.Sprintf("fault %s has an invalid interval: %v to %v", fault.Kind, fault.From, fault.Until)})
 		}
 	}
 	knownNodes(s.run, f)
@@ -31,7 +30,7 @@ func recorded(s *subject, f *checkResult) {
 	watcherLines(s.run, f)
 }
 
-// knownNodes looks whether the run has all nodes of which something is recorded.
+// knownNodes checks that every node in the history is listed in the run's info.
 func knownNodes(run history.Run, f *checkResult) {
 	named := map[string]bool{}
 	for _, op := range run.Ops {
@@ -48,17 +47,17 @@ func knownNodes(run history.Run, f *checkResult) {
 	}
 	delete(named, "") // the client chose
 	if len(run.Info.Nodes) == 0 && len(named) > 0 {
-		f.unknown("it is not recorded which nodes there were")
+		f.unknown("the run does not list its nodes")
 		return
 	}
 	for _, node := range slices.Sorted(maps.Keys(named)) {
 		if !slices.Contains(run.Info.Nodes, node) {
-			f.violation(Violation{Text: fmt.Sprintf("there is no node %q, of which something is recorded", node)})
+			f.violation(Violation{Text: fmt.Sprintf("the history refers to unknown node %q", node)})
 		}
 	}
 }
 
-// operations looks at the record of what clients asked for.
+// operations validates the recorded client operations.
 func operations(run history.Run, f *checkResult) {
 	ids := map[int]history.Op{}
 	last := map[string]history.Op{}
@@ -67,18 +66,18 @@ func operations(run history.Run, f *checkResult) {
 	for _, op := range byCall(run.Ops) {
 		f.Looked++
 		if problem := misshapen(op); problem != "" {
-			f.violation(by(fmt.Sprintf("operation %d, %s of %q, %s", op.ID, op.Kind, op.Client, problem), op))
+			f.violation(by(fmt.Sprintf("operation %d (%s by %q) %s", op.ID, op.Kind, op.Client, problem), op))
 		}
 		if other, twice := ids[op.ID]; twice {
-			f.violation(by(fmt.Sprintf("there are two operations %d", op.ID), other, op))
+			f.violation(by(fmt.Sprintf("duplicate operation ID %d", op.ID), other, op))
 		}
 		ids[op.ID], highest = op, max(highest, op.ID)
 		if before, known := last[op.Client]; known && op.Call < before.Return && !sameBatch(before, op) {
-			f.violation(by(fmt.Sprintf("%q has two operations out at once, %d and %d", op.Client, before.ID, op.ID), before, op))
+			f.violation(by(fmt.Sprintf("client %q has concurrent operations %d and %d", op.Client, before.ID, op.ID), before, op))
 		}
 		last[op.Client] = op
 		if first, known := attempts[op.RequestID]; known && op.RequestID != "" && first.Key != op.Key {
-			f.violation(by(fmt.Sprintf("operations %d and %d ask for different keys under one request id", first.ID, op.ID), first, op))
+			f.violation(by(fmt.Sprintf("operations %d and %d use one request ID for different keys", first.ID, op.ID), first, op))
 		}
 		attempts[op.RequestID] = op
 	}
@@ -92,29 +91,28 @@ func sameBatch(a, b history.Op) bool {
 	return a.Kind.Op() == lease.OpRetire && a.Kind == b.Kind && a.Key != b.Key && a.Call == b.Call && a.Return == b.Return
 }
 
-// misshapen says what op cannot be; "" if it can be all that it is.
+// misshapen returns why op is malformed, or "".
 func misshapen(op history.Op) string {
 	rejected := op.Outcome == history.Held || op.Outcome == history.Lost
 	switch {
 	case op.ID < 1 || op.Client == "" || op.Key == "" || op.Call < 0 || op.Return < op.Call || op.Tries < 0:
-		return "has no number, no client, no key, or no time"
+		return "has an invalid ID, client, key, time or attempt count"
 	case op.Outcome != history.Invalid && !asks(op):
-		return "does not ask for what such an operation asks for"
+		return "has arguments or an outcome that do not match its kind"
 	case tells(op) && op.Record.Key != op.Key:
-		return fmt.Sprintf("is answered with the key %q", op.Record.Key)
+		return fmt.Sprintf("returned the wrong key %q", op.Record.Key)
 	case !tells(op) && (op.Record.Epoch != 0 || op.Record.Key != "" || op.Now != 0 || op.Remaining != 0 || op.Changed):
-		return "tells an answer and was not answered"
+		return "failed, but has a result"
 	case rejected && (op.Now != 0 || op.Changed):
-		return "was refused and tells what no rejection tells"
+		return "was rejected, but has fields of a successful result"
 	case op.Remaining < 0 || op.Outcome == history.OK && op.Error != "":
-		return "is answered with an error"
+		return "has a negative remaining time, or succeeded with an error"
 	default:
 		return ""
 	}
 }
 
-// asks reports whether op has what its kind needs, has nothing else, and ended in a way
-// in which its kind can end.
+// asks reports whether op's arguments and outcome are valid for its kind.
 func asks(op history.Op) bool {
 	owns, grants := op.Owner != "", op.Epoch > 0
 	switch op.Kind {
@@ -133,8 +131,8 @@ func asks(op history.Op) bool {
 	}
 }
 
-// phases looks at the record of how soon nodes served. In the last phase some can be
-// missing, if the run was ended in it.
+// phases validates the recorded recoveries. The last phase can be incomplete if the run was
+// interrupted.
 func phases(run history.Run, f *checkResult) {
 	served := map[int64]map[string]bool{} // of each phase
 	last := int64(-1)
@@ -146,18 +144,18 @@ func phases(run history.Run, f *checkResult) {
 			served[healed] = map[string]bool{}
 		}
 		if served[healed][r.Node] || r.Served >= 0 && r.Served < r.Healed {
-			f.violation(Violation{From: r.Healed, Until: max(r.Healed, r.Served), Text: fmt.Sprintf("node %q served twice in one phase, or before the faults had healed", r.Node)})
+			f.violation(Violation{From: r.Healed, Until: max(r.Healed, r.Served), Text: fmt.Sprintf("node %q recovered twice in one phase, or before faults healed", r.Node)})
 		}
 		served[healed][r.Node] = true
 	}
 	for _, healed := range slices.Sorted(maps.Keys(served)) {
 		if nodes := served[healed]; healed != last && len(nodes) < len(run.Info.Nodes) {
-			f.unknown("only %d nodes are recorded to have served in a phase", len(nodes))
+			f.unknown("a phase has recoveries for only %d nodes", len(nodes))
 		}
 	}
 }
 
-// watcherLines looks at the record of what watchers were told, line by line.
+// watcherLines validates the recorded watch entries.
 func watcherLines(run history.Run, f *checkResult) {
 	last, backups := map[string]history.Watched{}, map[string]bool{}
 	for _, w := range run.Watched {
@@ -167,23 +165,22 @@ func watcherLines(run history.Run, f *checkResult) {
 		switch {
 		case problem != "":
 		case began == (w.Mark == history.WatchBegan):
-			problem = "a watcher begins once, and first"
+			problem = "a watcher must have exactly one start entry, before all others"
 		case backups[w.Watcher] && w.Mark != history.WatchListed:
-			problem = "a backup has records and nothing else"
+			problem = "a backup can contain only records"
 		case began && w.When < before.When:
-			problem = "it was told before what comes before"
+			problem = "its time precedes the previous entry"
 		case began && w.Renewals != before.Renewals:
-			problem = "a watcher is told renewals or is not"
+			problem = "the renewals option changed"
 		}
 		if problem != "" {
-			f.violation(heard(w, "%s, %d: %s cannot be: %s", w.Watcher, w.Seq, w.Mark, problem))
+			f.violation(heard(w, "%s, entry %d (%s) is invalid: %s", w.Watcher, w.Seq, w.Mark, problem))
 		}
 		last[w.Watcher], backups[w.Watcher] = w, backups[w.Watcher] || w.Mark == history.WatchSaved
 	}
 }
 
-// misshapenMark says what is there too much or too little for the mark of w; "" if
-// nothing is.
+// misshapenMark returns why w's fields are invalid for its mark, or "".
 func misshapenMark(w history.Watched) string {
 	_, isEvent := lease.ParseEventKind(w.Event)
 	record := w.Key != "" && w.Owner != "" && w.Epoch > 0 && w.LeaseUntil > 0
@@ -204,10 +201,10 @@ func misshapenMark(w history.Watched) string {
 	case history.WatchRejected:
 		fits = noRecord && w.At == 0 && w.Event == "" && w.Error != ""
 	default:
-		return "there is no such mark"
+		return "unknown mark"
 	}
 	if !fits {
-		return "it tells something else than such a line tells"
+		return "its fields do not match its mark"
 	}
 	return ""
 }

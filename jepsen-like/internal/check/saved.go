@@ -7,8 +7,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 )
 
-// saved looks for backups that lack what was known before somebody asked for them. What is in them is
-// held against what watchers were told, like a listing.
+// saved finds backups that lack a change observed before they were requested. Their contents are
+// checked like a watcher's listing.
 func saved(run history.Run, f *checkResult) {
 	asked := map[string]time.Duration{}
 	for _, backup := range run.Watched {
@@ -21,13 +21,13 @@ func saved(run history.Run, f *checkResult) {
 		before := asked[backup.Watcher]
 		for _, op := range run.Ops {
 			if changed(op) && op.Return < before && op.Now.Millis() > backup.At.Millis() {
-				f.violation(by(backup.Watcher+" lacks what was acknowledged before it was asked for: "+model.Describe(op), op))
-				break // what comes after it is missing, too
+				f.violation(by(backup.Watcher+" lacks a change acknowledged before it was requested: "+model.Describe(op), op))
+				break // later changes are missing too
 			}
 		}
 		for _, w := range run.Watched {
 			if w.Mark == history.WatchTold && w.When < before && w.Index > backup.Index {
-				f.violation(heard(w, "%s is of index %d, and %s was told %s before it was asked for", backup.Watcher, backup.Index, w.Watcher, toldText(w)))
+				f.violation(heard(w, "%s is at index %d, but %s received %s before it was requested", backup.Watcher, backup.Index, w.Watcher, toldText(w)))
 				break
 			}
 		}

@@ -36,15 +36,15 @@ func TestBackupsAreJudged(t *testing.T) {
 		"right":                          {backedUp(1470*ms, after16, forgotten), ""},
 		"asked for before it was known":  {backedUp(1454*ms, after15, before), ""},
 		"of a retired key":               {backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}), ""},
-		"behind what was acknowledged":   {backedUp(1470*ms, after15, before), "lacks what was acknowledged"},
-		"behind what watchers were told": {all(onlyWatched, backedUp(1470*ms, after15, before)), "before it was asked for"},
-		"without a key":                  {backedUp(1470*ms, after16), `was not listed "k" at index 16`},
+		"behind what was acknowledged":   {backedUp(1470*ms, after15, before), "lacks a change acknowledged"},
+		"behind what watchers were told": {all(onlyWatched, backedUp(1470*ms, after15, before)), "before it was requested"},
+		"without a key":                  {backedUp(1470*ms, after16), `lacks "k" at index 16`},
 		"of another state":               {backedUp(1470*ms, after16, before), `was listed "k" at index 16`},
 		"with a retired key":             {backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}, forgotten), `was listed "k" at index 18`},
 	} {
 		run := operatedRun()
 		c.editedHistories(&run)
-		found := check.Judge(run, check.Options{}).Check("watched")
+		found := check.Judge(run, check.Options{}).Check("watch")
 		tells := slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) })
 		if c.text == "" && found.Status != check.Pass || c.text != "" && !tells {
 			t.Errorf("%s: %+v, want %q", name, found, c.text)

@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// staleReads looks whether what stale reads show was ever there.
+// staleReads checks that every stale read returns a state that once existed.
 func staleReads(s *subject, f *checkResult) {
 	states := statesTold(s)
 	for _, key := range s.keys {
@@ -24,16 +24,16 @@ func staleReads(s *subject, f *checkResult) {
 				problem = wrongClock(op)
 			}
 			if problem == "" && states.lacks(op.Record) {
-				problem = "a state that no watcher was told, though one was told all of that grant"
+				problem = "a state that matches no event of a fully observed grant"
 			}
 			if problem != "" {
-				f.violation(by(fmt.Sprintf("a stale read shows %s: %s", problem, model.Describe(op)), op))
+				f.violation(by(fmt.Sprintf("a stale read returned %s: %s", problem, model.Describe(op)), op))
 			}
 		}
 	}
 }
 
-// neverWas says what in the record that op shows was never there; "" if all may have.
+// neverWas returns the part of op's record that cannot have existed, or "".
 func neverWas(op history.Op, g *grants, ops []history.Op) string {
 	r := op.Record
 	if r.Epoch == 0 {
@@ -45,25 +45,25 @@ func neverWas(op history.Op, g *grants, ops []history.Op) string {
 	owner, shown := g.owner[r.Epoch]
 	switch {
 	case shown && owner != r.Owner:
-		return fmt.Sprintf("epoch %d with an owner who is not %q", r.Epoch, owner)
+		return fmt.Sprintf("epoch %d with an owner other than %q", r.Epoch, owner)
 	case !g.possible(r.Epoch, r.Owner):
 		return "an epoch that its owner was not granted"
 	case r.ForgottenAtEpoch > r.Epoch || r.ForgottenAtEpoch > 0 && !asked(g.forgets[r.ForgottenAtEpoch], op):
-		return "a floor that nobody set"
+		return "a floor that was never set"
 	case r.Evicted && !asked(g.evictions[r.Epoch], op):
-		return "an eviction that nobody asked for"
+		return "an eviction that was never requested"
 	case !endedSo(op, g, ops):
-		return "an end of the lease that nobody made"
+		return "an expiry that no operation produced"
 	default:
 		return ""
 	}
 }
 
-// endedSo reports whether the lease can have had the end that read shows.
+// endedSo reports whether the expiry that read returned is possible.
 func endedSo(read history.Op, g *grants, ops []history.Op) bool {
 	epoch := read.Record.Epoch
 	if _, known := g.granted[epoch]; !known {
-		return true // its end was never told
+		return true // the original expiry is unknown
 	}
 	for _, changes := range [][]history.Op{g.renewals[epoch], g.releases[epoch]} {
 		for _, op := range changes {
@@ -80,21 +80,20 @@ func endedSo(read history.Op, g *grants, ops []history.Op) bool {
 	return false
 }
 
-// wrongClock says what is wrong with the clock that a stale read tells; "" if nothing is.
-// It can be behind all others, and ahead of them, where a leader's clock was lost with it,
-// but has to be what the read itself shows.
+// wrongClock returns why a stale read's clock contradicts its remaining time, or "". The clock is
+// not comparable with other responses: it can lag, or be ahead after a failover.
 func wrongClock(read history.Op) string {
 	if read.Now == 0 {
-		return "" // nothing is known of the clock there
+		return "" // the node has no clock reading
 	}
 	left, remaining := read.Record.LeaseUntil.Millis()-read.Now.Millis(), (read.Remaining + rounding - 1).Milliseconds()
 	if remaining == 0 && left > 0 || remaining > 0 && remaining != left && remaining != left+1 {
-		return fmt.Sprintf("%d ms left where its clock makes it %d", remaining, left)
+		return fmt.Sprintf("%d ms remaining, but its clock implies %d ms", remaining, left)
 	}
 	return ""
 }
 
-// grantStates are the states of grants of which some watcher was told all.
+// grantStates holds all states of the fully observed grants.
 type grantStates map[grantOf][]lease.Record
 
 func statesTold(s *subject) grantStates {
@@ -109,7 +108,7 @@ func statesTold(s *subject) grantStates {
 	return all
 }
 
-// lacks reports whether r is none of the states of its grant, if those are known.
+// lacks reports whether r's grant is fully observed and never had state r.
 func (g grantStates) lacks(r lease.Record) bool {
 	states := g[grantOf{r.Key, r.Epoch}]
 	r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())

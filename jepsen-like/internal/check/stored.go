@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// storedHistory holds the cluster's own history of each key against the answers.
+// storedHistory compares the cluster's stored history with the responses.
 func storedHistory(s *subject, f *checkResult) {
 	if len(s.run.Stored) == 0 {
 		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
@@ -41,7 +41,7 @@ func storedHistory(s *subject, f *checkResult) {
 	}
 }
 
-// leavesEntry reports whether the history has to have op: a change, or any granted renewal.
+// leavesEntry reports whether op creates a history entry: a change, or any successful renewal.
 func leavesEntry(op history.Op) bool {
 	return changed(op) || op.Kind == history.Renew && op.Outcome == history.OK
 }
@@ -60,7 +60,7 @@ type act struct {
 	op    lease.Op
 	owner string
 	epoch uint64
-	by    string // who did it, if it is for operators
+	by    string // the caller of an admin operation
 	at    int64  // milliseconds of the cluster clock
 }
 
@@ -76,7 +76,7 @@ func actOfEntry(e lease.HistoryEntry) act {
 	return act{op: e.Op, owner: e.Owner, epoch: e.Epoch, by: e.By, at: e.At.Millis()}
 }
 
-// storedOf looks at the stored history of one key.
+// storedOf checks the stored history of one key.
 type storedOf struct {
 	*checkResult
 	subject      *subject
@@ -90,60 +90,60 @@ func (h storedOf) wrong(format string, args ...any) {
 	h.violation(Violation{Key: h.key, From: last, Until: last, Text: fmt.Sprintf(format, args...)})
 }
 
-// order holds each entry against the one before it.
+// order compares each entry with its predecessor.
 func (h storedOf) order() {
 	for _, e := range h.entries {
 		if e.By != "" && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
-			h.wrong("the history has %s as done by %q, who is no owner", entryText(e), e.By)
+			h.wrong("history entry %s names caller %q, but is not an admin operation", entryText(e), e.By)
 		}
 	}
 	for i, e := range h.entries[min(1, len(h.entries)):] {
 		before := h.entries[i]
 		switch {
 		case e.Index < before.Index || e.At < before.At:
-			h.wrong("the history is not in order: %s comes after %s", entryText(e), entryText(before))
-		case before.Op == lease.OpRetire: // it has removed all before it
+			h.wrong("the history is out of order: %s follows %s", entryText(e), entryText(before))
+		case before.Op == lease.OpRetire: // it removed all previous entries
 			if e.Epoch <= before.Epoch || e.Op != lease.OpAcquire && e.Op != lease.OpRetire {
-				h.wrong("the history goes from %s to %s: a retired key goes on with a grant at a higher epoch", entryText(before), entryText(e))
+				h.wrong("the history goes from %s to %s: a retired key must resume with a grant at a higher epoch", entryText(before), entryText(e))
 			}
 		case before.Op == lease.OpEvict && e.Op == lease.OpRenew:
 			h.wrong("the history has %s after %s", entryText(e), entryText(before))
 		case e.Op == lease.OpAcquire && e.Epoch != before.Epoch+1:
-			h.wrong("the history goes from %s to %s: an epoch moves by one", entryText(before), entryText(e))
+			h.wrong("the history goes from %s to %s: the epoch must increase by one", entryText(before), entryText(e))
 		case e.Op != lease.OpAcquire && (e.Epoch != before.Epoch || e.Owner != before.Owner):
-			h.wrong("the history has %s in the middle of another's grant, %s", entryText(e), entryText(before))
+			h.wrong("the history has %s within a different grant, %s", entryText(e), entryText(before))
 		}
 	}
 }
 
-// invented looks for entries that no operation can have made.
+// invented finds entries that no operation accounts for.
 func (h storedOf) invented() {
 	used := map[act]int{}
 	for _, e := range h.entries {
 		if h.subject.grants[h.key].unrecorded && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
-			continue // there is nothing to hold it against
+			continue // no operations to compare with
 		}
 		a := actOfEntry(e)
 		used[a]++
 		if used[a] > len(h.acknowledged[a]) && !h.perhapsDone(e) {
-			h.wrong("the history has %s, which no operation can have done", entryText(e))
+			h.wrong("the history has %s, which no operation accounts for", entryText(e))
 		}
 	}
 }
 
-// perhapsDone reports whether an operation that nobody was answered can have made e.
+// perhapsDone reports whether an indeterminate operation could have created e.
 func (h storedOf) perhapsDone(e lease.HistoryEntry) bool {
 	return slices.ContainsFunc(h.subject.ops[h.key], func(op history.Op) bool {
 		return perhaps(op) && mayBe(op, actOfEntry(e)) && (!op.Kind.Operates() || op.Client == e.By)
 	})
 }
 
-// mayBe reports whether op asks for a.
+// mayBe reports whether op requests a.
 func mayBe(op history.Op, a act) bool {
 	return op.Kind.Op() == a.op && (op.Owner == a.owner || op.Kind.Operates()) && (op.Epoch == a.epoch || op.Epoch == 0)
 }
 
-// missing looks for acknowledged changes that the history does not have and should.
+// missing finds acknowledged changes that the history should contain but does not.
 func (h storedOf) missing() {
 	stored := map[act]int{}
 	var latest uint64
@@ -167,11 +167,10 @@ func (h storedOf) missing() {
 	}
 }
 
-// trimmed reports whether the history may have forgotten op: the key was retired after it, its grant
-// is too long ago, or there are enough later renewals.
+// trimmed reports whether op's entry may have been removed by a retirement or a retention limit.
 func (h storedOf) trimmed(op history.Op, latest uint64) bool {
 	if op.Kind.Op() == lease.OpRetire {
-		return false // it is kept apart from the key
+		return false // retirements are stored separately
 	}
 	if slices.ContainsFunc(h.entries, func(e lease.HistoryEntry) bool { return e.Op == lease.OpRetire && e.Epoch >= op.Record.Epoch }) {
 		return true
@@ -191,8 +190,7 @@ func (h storedOf) trimmed(op history.Op, latest uint64) bool {
 	return later >= h.subject.options.RetainedRenewals
 }
 
-// beginnings looks for keys without a record that were not granted the epoch after the highest one of
-// all that were retired before.
+// beginnings checks that a key without a record starts one above the highest retired epoch.
 func (s *subject) beginnings(f *checkResult) {
 	var base uint64
 	has, grants := map[string]bool{}, map[string]int{}
@@ -206,7 +204,7 @@ func (s *subject) beginnings(f *checkResult) {
 			base, has[e.Key] = max(base, e.Epoch), false
 			continue
 		}
-		whole := grants[e.Key] < s.options.RetainedGrants // else its first grant may be forgotten
+		whole := grants[e.Key] < s.options.RetainedGrants // otherwise its first grant may be trimmed
 		if e.Op == lease.OpAcquire && !has[e.Key] && whole && !s.options.Shared && e.Epoch != base+1 {
 			f.violation(Violation{Key: e.Key, From: s.run.Info.Length, Until: s.run.Info.Length, Text: fmt.Sprintf(
 				"a key without a record was granted epoch %d where the highest retired epoch was %d: %s", e.Epoch, base, entryText(e))})

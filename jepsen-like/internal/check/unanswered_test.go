@@ -14,7 +14,7 @@ import (
 // have that only now and then, when a key is first used during an outage.
 func TestLostAnswersAreNoViolation(t *testing.T) {
 	// A search that is cut short finds no violation, so its time can be short.
-	o := check.Options{PerKey: 100 * time.Millisecond, Skip: map[string]string{"watched": "nobody watches"}}
+	o := check.Options{PerKey: 100 * time.Millisecond, Skip: map[string]string{"watch": "nobody watches"}}
 	for seed := range uint64(testsize.Pick(10_000, 100)) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		run := historytest.Make(historytest.Setup{

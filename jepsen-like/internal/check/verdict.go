@@ -8,10 +8,10 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 )
 
-// Status is how a check, or all of them, came out.
+// Status is the outcome of a checker or a run.
 type Status string
 
-// The statuses. Skipped is for what the caller has said cannot be looked at.
+// The statuses. Unknown means inconclusive; Skipped means not applicable to the run.
 const (
 	Pass    Status = "pass"
 	Fail    Status = "fail"
@@ -19,45 +19,45 @@ const (
 	Skipped Status = "skipped"
 )
 
-// Violation is one broken promise.
+// Violation is one breach of a guarantee.
 type Violation struct {
 	Check string `json:"check"`
-	// Key is empty for what is not about one key.
+	// Key is empty if the violation is not specific to a key.
 	Key string `json:"key,omitempty"`
-	// From and Until are when it was, on the harness's clock.
+	// From and Until are on the harness clock.
 	From  time.Duration `json:"from"`
 	Until time.Duration `json:"until"`
-	// Text says in a sentence what was broken and by which operations.
+	// Text describes the violation.
 	Text string `json:"text"`
-	// Ops are the ids of those operations.
+	// Ops holds the IDs of the operations involved.
 	Ops []int `json:"ops,omitempty"`
 }
 
-// Check is how one check came out.
+// Check is the result of one checker.
 type Check struct {
 	Name string `json:"name"`
-	// Promise is what has to hold.
-	Promise string `json:"promise"`
+	// Guarantee is the property that the checker tests.
+	Promise string `json:"guarantee"`
 	Status  Status `json:"status"`
-	// Looked is how many Of it looked at: "answers", "grants".
-	Looked int    `json:"looked"`
-	Of     string `json:"of"`
+	// Examined counts the checked items, and Unit names them, for example "responses".
+	Looked int    `json:"examined"`
+	Of     string `json:"unit"`
 	// Found counts the violations; Violations has the first [MaxViolations] of them.
 	Found      int         `json:"found"`
 	Violations []Violation `json:"violations,omitempty"`
-	// Notes say what it found out besides, and why it is unknown if it is.
+	// Notes holds statistics, and the reason for an Unknown or Skipped status.
 	Notes []string `json:"notes,omitempty"`
 }
 
-// MaxViolations bounds how many violations of one check are kept.
+// MaxViolations limits the violations retained per checker.
 const MaxViolations = 100
 
-// Verdict is how a run came out.
+// Verdict is the result of all checkers.
 type Verdict struct {
 	Checks []Check `json:"checks"`
-	// Keys are what the model found of each key, for porcupine's pictures.
+	// Keys holds the linearizability result of each key, for visualization.
 	Keys []model.Result `json:"-"`
-	// Took is how long judging took.
+	// Took is the time spent checking.
 	Took time.Duration `json:"took"`
 }
 
@@ -75,7 +75,7 @@ func (v Verdict) Status() Status {
 	return status
 }
 
-// Violations are those of all checks.
+// Violations returns the retained violations of all checkers.
 func (v Verdict) Violations() []Violation {
 	var all []Violation
 	for _, c := range v.Checks {
@@ -94,8 +94,7 @@ func (v Verdict) Check(name string) Check {
 	return Check{}
 }
 
-// Summary is the verdict in text: PASS, FAIL or UNKNOWN, and a line for each check with
-// its first violations.
+// Summary formats the verdict: PASS, FAIL or UNKNOWN, then each checker with its first violations.
 func (v Verdict) Summary() string {
 	const shown = 3
 	var b strings.Builder
@@ -117,7 +116,7 @@ func (v Verdict) Summary() string {
 	return b.String()
 }
 
-// String is the violation in a line.
+// String formats the violation on one line.
 func (v Violation) String() string {
 	at := v.From.Round(time.Millisecond).String()
 	if v.Until > v.From {

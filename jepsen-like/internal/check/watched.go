@@ -8,8 +8,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// watched holds what watchers were told against itself, against the stored history, the
-// answers, and against what other watchers were told.
+// watched checks each watcher's events for internal consistency, and compares them with the stored
+// history, the responses and the other watchers.
 func watched(s *subject, f *checkResult) {
 	if len(s.run.Watched) == 0 {
 		if anyChanged(s.run.Ops) {
@@ -37,8 +37,7 @@ func watched(s *subject, f *checkResult) {
 	}
 }
 
-// stretch is what one watcher was told from a listing on: all there is after the entry
-// at from, up to the one at until.
+// segment is one watcher's listing at index from, and its events in (from, until].
 type stretch struct {
 	watcher  string
 	renewals bool
@@ -48,12 +47,12 @@ type stretch struct {
 	ended    lease.Instant // the clock at until
 	listed   []history.Watched
 	told     []history.Watched
-	// floors are, for each of told, the position that the watcher had before.
+	// floors holds the watcher's position before each event.
 	floors []uint64
 }
 
-// gatherStretches sorts what was told by watcher and listing. What is missing of it makes
-// the check unknown, except what the store has refused.
+// gatherStretches groups the watch entries by watcher and listing. Missing entries make the check
+// inconclusive; a rejected resume is a violation.
 func gatherStretches(s *subject, f *checkResult) []*stretch {
 	byWatcher := map[string][]history.Watched{}
 	var names []string
@@ -73,19 +72,18 @@ func gatherStretches(s *subject, f *checkResult) []*stretch {
 		all = append(all, mine...)
 		switch {
 		case !whole:
-			f.unknown("some of what %s was told is missing", name)
-		case slices.ContainsFunc(byWatcher[name], func(w history.Watched) bool { return w.Mark == history.WatchSaved }): // that is all
+			f.unknown("entries of %s are missing", name)
+		case slices.ContainsFunc(byWatcher[name], func(w history.Watched) bool { return w.Mark == history.WatchSaved }): // a backup has no events
 		case len(mine) == 0:
-			f.unknown("%s was told nothing", name)
+			f.unknown("%s received nothing", name)
 		case mine[len(mine)-1].until < last:
-			f.unknown("%s was told what happened up to index %d only, and it went on to %d", name, mine[len(mine)-1].until, last)
+			f.unknown("%s reached only index %d of %d", name, mine[len(mine)-1].until, last)
 		}
 	}
 	return all
 }
 
-// stretchesOf makes stretches of what one watcher was told; whole is false if something
-// of it is missing.
+// stretchesOf splits one watcher's entries into segments. whole is false if entries are missing.
 func stretchesOf(all []history.Watched, f *checkResult) (stretches []*stretch, whole bool) {
 	var now *stretch
 	var reached uint64
@@ -94,11 +92,11 @@ func stretchesOf(all []history.Watched, f *checkResult) (stretches []*stretch, w
 		case w.Seq != i+1:
 			return stretches, false
 		case w.Mark == history.WatchRejected:
-			f.violation(Violation{From: w.When, Until: w.When, Text: fmt.Sprintf("%s was refused to go on after %d, where it had been told to be: %s", w.Watcher, w.Index, w.Error)})
+			f.violation(Violation{From: w.When, Until: w.When, Text: fmt.Sprintf("%s could not resume after index %d, which it had received: %s", w.Watcher, w.Index, w.Error)})
 		case w.Mark == history.WatchReset || w.Mark == history.WatchSaved:
 			now, reached = &stretch{watcher: w.Watcher, renewals: w.Renewals, from: w.Index, began: w.At, until: w.Index, ended: w.At}, w.Index
 			stretches = append(stretches, now)
-		case now == nil: // nothing was told yet
+		case now == nil: // before the first listing
 		case w.Mark == history.WatchListed:
 			now.listed = append(now.listed, w)
 		case w.Mark == history.WatchTold:
@@ -110,7 +108,7 @@ func stretchesOf(all []history.Watched, f *checkResult) (stretches []*stretch, w
 	return stretches, true
 }
 
-// agree holds what two watchers were told of the same entries against each other.
+// agree compares two watchers' events over their common index range.
 func agree(a, b *stretch, f *checkResult) {
 	from, until := max(a.from, b.from), min(a.until, b.until)
 	renewals := a.renewals && b.renewals
@@ -118,15 +116,15 @@ func agree(a, b *stretch, f *checkResult) {
 	for i := range max(len(first), len(second)) {
 		switch {
 		case i >= len(first):
-			f.violation(heard(second[i], "%s was told %s, and %s nothing more up to index %d", b.watcher, toldText(second[i]), a.watcher, until))
+			f.violation(heard(second[i], "%s received %s, but %s received nothing more up to index %d", b.watcher, toldText(second[i]), a.watcher, until))
 		case i >= len(second):
-			f.violation(heard(first[i], "%s was told %s, and %s nothing more up to index %d", a.watcher, toldText(first[i]), b.watcher, until))
+			f.violation(heard(first[i], "%s received %s, but %s received nothing more up to index %d", a.watcher, toldText(first[i]), b.watcher, until))
 		case !sameEvent(first[i], second[i]):
-			f.violation(heard(first[i], "%s was told %s where %s was told %s", a.watcher, toldText(first[i]), b.watcher, toldText(second[i])))
+			f.violation(heard(first[i], "%s received %s where %s received %s", a.watcher, toldText(first[i]), b.watcher, toldText(second[i])))
 		default:
 			continue
 		}
-		return // what follows is shifted
+		return // later events would mismatch too
 	}
 }
 
@@ -145,7 +143,7 @@ func sameEvent(a, b history.Watched) bool {
 		a.Floor == b.Floor && a.Evicted == b.Evicted && a.Index == b.Index && a.At == b.At
 }
 
-// heard is the violation that the event w makes.
+// heard returns a violation at the event w.
 func heard(w history.Watched, format string, args ...any) Violation {
 	return Violation{Key: w.Key, From: w.When, Until: w.When, Text: fmt.Sprintf(format, args...)}
 }

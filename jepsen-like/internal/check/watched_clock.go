@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// dated is an index of the log with the cluster clock there, and who says so.
+// dated is a log index with its cluster time and the source of the observation.
 type dated struct {
 	index uint64
 	at    lease.Instant
@@ -18,8 +18,8 @@ type dated struct {
 	by    string
 }
 
-// logClock looks whether the clock goes on with the log: each index has one instant,
-// whoever tells of it, and later ones have none that is earlier.
+// logClock checks that each index has one cluster time, and that the time never decreases along the
+// log.
 func logClock(run history.Run, f *checkResult) {
 	var all []dated
 	for _, w := range run.Watched {
@@ -35,7 +35,7 @@ func logClock(run history.Run, f *checkResult) {
 		before := all[i]
 		if d.at < before.at || d.index == before.index && d.at != before.at {
 			from, until := min(before.when, d.when), max(before.when, d.when)
-			f.violation(Violation{From: from, Until: until, Text: fmt.Sprintf("the clock was at %d ms at index %d, says %s, and at %d ms at index %d, says %s",
+			f.violation(Violation{From: from, Until: until, Text: fmt.Sprintf("inconsistent cluster clock: %d ms at index %d (%s), but %d ms at index %d (%s)",
 				before.at.Millis(), before.index, before.by, d.at.Millis(), d.index, d.by)})
 		}
 	}

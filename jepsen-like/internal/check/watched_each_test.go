@@ -77,31 +77,31 @@ func TestWhatWatchersAreToldIsHeldAgainstEachThing(t *testing.T) {
 		"the first less":  {all(onlyWatched, watch(oneWatcher, dropped(lease.Released, 3))), "w1 nothing more up to"},
 		"a renewal less":  {all(watch(oneWatcher, dropped(lease.Renewed, 1)), alsoAll, onlyWatched), " where w"},
 
-		"a position's clock":      {position(func(w *history.Watched) { w.At++ }), "the clock was at"},
-		"a position's clock back": {position(func(w *history.Watched) { w.Index, w.At = 19, at(3400*ms) }), "the clock was at"},
-		"a listing's clock":       {all(onlyWatched, func(r *history.Run) { r.Watched[1].At++ }), "the clock was at"},
-		"an event's clock":        {differs(lease.Released, 3, func(w *history.Watched) { w.At++ }), "the clock was at"},
+		"a position's clock":      {position(func(w *history.Watched) { w.At++ }), "inconsistent cluster clock"},
+		"a position's clock back": {position(func(w *history.Watched) { w.Index, w.At = 19, at(3400*ms) }), "inconsistent cluster clock"},
+		"a listing's clock":       {all(onlyWatched, func(r *history.Run) { r.Watched[1].At++ }), "inconsistent cluster clock"},
+		"an event's clock":        {differs(lease.Released, 3, func(w *history.Watched) { w.At++ }), "inconsistent cluster clock"},
 		"the stored clock":        {func(r *history.Run) { r.Stored[6].At++ }, "the stored history"},
 
-		"not listed":           {all(listedLate(), alsoAll), `was not listed "k" at index 12`},
+		"not listed":           {all(listedLate(), alsoAll), `lacks "k" at index 12`},
 		"listed otherwise":     {all(listedLate(wrongly(func(w *history.Watched) { w.LeaseUntil = at(1306 * ms) })), alsoAll), `was listed "k" at index 12`},
 		"listed of the future": {all(listedLate(wrongly(func(w *history.Watched) { w.Floor = 1 })), alsoAll), `was listed "k" at index 12`},
 		"listed from nowhere":  {all(listedLate(held, other), alsoAll), `was listed "l" at index 12`},
 
-		"an end before the last renewal": {watch(bothWatches, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(1604 * ms) })), "though it was longer"},
+		"an end before the last renewal": {watch(bothWatches, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(1604 * ms) })), "a later expiry was acknowledged"},
 		"twice":                          {again(lease.Forgotten, 1, func(*history.Watched) {}), " twice"},
-		"a renewal twice":                {again(lease.Renewed, 1, func(*history.Watched) {}), "which the stored history does not have"},
+		"a renewal twice":                {again(lease.Renewed, 1, func(*history.Watched) {}), "which is missing from the stored history"},
 		"out of order by index":          {again(lease.Acquired, 2, func(w *history.Watched) { w.Index = 14 }), " out of order"},
 		"out of order by clock":          {again(lease.Acquired, 2, func(w *history.Watched) { w.Index, w.At = 16, at(604*ms) }), " out of order"},
 		"two clocks of an index":         {again(lease.Acquired, 2, func(w *history.Watched) { w.At = at(606 * ms) }), " out of order"},
-		"an end after what made it":      {again(lease.Acquired, 3, func(w *history.Watched) { w.Event, w.Key = "expired", "l" }), "after what the entry itself did"},
-		"ends out of order":              {again(lease.Expired, 2, func(w *history.Watched) { w.Key, w.LeaseUntil = "l", at(1604*ms) }), "out of the order of ends"},
-		"an end yet to come":             {watch(oneWatcher, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(3006 * ms) })), "its end was yet to come"},
+		"an end after what made it":      {again(lease.Acquired, 3, func(w *history.Watched) { w.Event, w.Key = "expired", "l" }), "after a change in the same entry"},
+		"ends out of order":              {again(lease.Expired, 2, func(w *history.Watched) { w.Key, w.LeaseUntil = "l", at(1604*ms) }), "out of expiry order"},
+		"an end yet to come":             {watch(oneWatcher, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(3006 * ms) })), "the expiry is in the future"},
 	} {
 		run := goodRun()
 		run.LocalViews, run.Writes = nil, nil
 		c.editedHistories(&run)
-		found := check.Judge(run, check.Options{PerKey: time.Second}).Check("watched")
+		found := check.Judge(run, check.Options{PerKey: time.Second}).Check("watch")
 		if !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) }) {
 			t.Errorf("%s: none tells %q: %+v", name, c.text, found)
 		}

@@ -27,7 +27,7 @@ func factOf(w history.Watched) fact {
 }
 
 func factOfEntry(e lease.HistoryEntry) fact {
-	e.By = "" // no event tells it
+	e.By = "" // events omit it
 	return fact{e.Key, actOfEntry(e), e.Index}
 }
 
@@ -43,7 +43,7 @@ func (f fact) withoutIndex() fact {
 	return f
 }
 
-// facts are what is known of a run beside what watchers were told.
+// facts indexes the stored history and the acknowledged changes.
 type facts struct {
 	subject      *subject
 	stored       map[fact]int
@@ -67,8 +67,8 @@ func gatherFacts(s *subject) facts {
 	return k
 }
 
-// compare holds a stretch against the facts. Leases that ended by time are no facts: what
-// [stretch.walk] demands of them follows from the changes.
+// compare checks a segment against the facts. Expiries are not facts; [segment.walk] derives them
+// from the changes.
 func (k facts) compare(s *stretch, f *checkResult) {
 	told, acts := map[fact]int{}, map[fact]int{}
 	for _, w := range s.told {
@@ -90,7 +90,7 @@ func (k facts) compare(s *stretch, f *checkResult) {
 		}
 		if told[of]--; told[of] < 0 {
 			last := k.subject.run.Info.Length
-			f.violation(Violation{Key: e.Key, From: last, Until: last, Text: s.watcher + " was not told what the stored history has: " + entryText(e)})
+			f.violation(Violation{Key: e.Key, From: last, Until: last, Text: s.watcher + " missed an entry of the stored history: " + entryText(e)})
 		}
 	}
 	for _, op := range k.subject.run.Ops {
@@ -100,20 +100,20 @@ func (k facts) compare(s *stretch, f *checkResult) {
 		}
 		of := factOfOp(op)
 		if acts[of]--; acts[of] < 0 {
-			f.violation(by(s.watcher+" was not told what was acknowledged: "+model.Describe(op), op))
+			f.violation(by(s.watcher+" missed an acknowledged change: "+model.Describe(op), op))
 		}
 	}
 }
 
 func toldOnce(s *stretch, w history.Watched) Violation {
-	return heard(w, "%s was told %s, which the stored history does not have and should", s.watcher, toldText(w))
+	return heard(w, "%s received %s, which is missing from the stored history", s.watcher, toldText(w))
 }
 
-// excused reports whether w, the n-th of its kind, may be missing from the stored history
-// and have happened all the same: it was trimmed, or came after the history was read.
+// excused reports whether the nth occurrence of w can be absent from the stored history: it was
+// trimmed, or happened after the history was read.
 func (k facts) excused(w history.Watched, n int) bool {
 	if len(k.subject.run.Stored) == 0 {
-		return true // which the check of the history says
+		return true // the history checker reports this
 	}
 	h := k.ofKey[w.Key]
 	h.subject, h.key = k.subject, w.Key
@@ -140,13 +140,12 @@ func kindOf(op lease.Op) history.Kind {
 	return ""
 }
 
-// early tells of a lease that was told to have expired before an end that somebody was
-// answered it has.
+// early reports an expiry event that precedes an acknowledged expiry time.
 func (k facts) early(s *stretch, w history.Watched, f *checkResult) {
 	for _, op := range k.subject.ops[w.Key] {
 		grants := changed(op) && (op.Kind == history.Acquire || op.Kind == history.Renew)
 		if grants && op.Record.Epoch == w.Epoch && op.Record.LeaseUntil.Millis() > w.LeaseUntil.Millis() {
-			f.violation(by(s.watcher+" was told "+toldText(w)+", though it was longer: "+model.Describe(op), op))
+			f.violation(by(s.watcher+" received "+toldText(w)+", but a later expiry was acknowledged: "+model.Describe(op), op))
 			return
 		}
 	}

@@ -8,8 +8,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// listings holds what a watcher was listed against the state at that index, as another
-// stretch, of whomever, has it.
+// listings compares the segment's listing with the state of other segments at that index.
 func (s *stretch) listings(others []*stretch, f *checkResult) {
 	for _, o := range others {
 		if o == s || !o.renewals || s.from < o.from || s.from > o.until {
@@ -18,25 +17,25 @@ func (s *stretch) listings(others []*stretch, f *checkResult) {
 		had, has := o.stateAt(s.from), s.stateAt(s.from)
 		for _, key := range slices.Sorted(maps.Keys(had)) {
 			if w, listed := has[key]; !listed {
-				f.violation(heard(had[key], "%s was not listed %q at index %d, and %s was told %s before", s.watcher, key, s.from, o.watcher, toldText(had[key])))
+				f.violation(heard(had[key], "the listing of %s lacks %q at index %d, but %s had received %s", s.watcher, key, s.from, o.watcher, toldText(had[key])))
 			} else if !sameRecord(recordOf(w), recordOf(had[key])) {
-				f.violation(heard(w, "%s was listed %q at index %d as epoch %d of %q until %d ms, floor %d, and %s was told %s, floor %d, before", s.watcher, key, s.from,
+				f.violation(heard(w, "the listing of %s has %q at index %d as epoch %d of %q until %d ms, floor %d, but %s had received %s, floor %d", s.watcher, key, s.from,
 					w.Epoch, w.Owner, w.LeaseUntil.Millis(), w.Floor, o.watcher, toldText(had[key]), had[key].Floor))
 			}
 		}
 		for _, key := range slices.Sorted(maps.Keys(has)) {
 			if _, told := had[key]; !told {
-				f.violation(heard(has[key], "%s was listed %q at index %d, and %s was told nothing of it until then", s.watcher, key, s.from, o.watcher))
+				f.violation(heard(has[key], "the listing of %s has %q at index %d, but %s had no record of it", s.watcher, key, s.from, o.watcher))
 			}
 		}
 	}
 }
 
-// stateAt is the last that was told of each key up to index.
+// stateAt returns the last entry for each key up to index.
 func (s *stretch) stateAt(index uint64) map[string]history.Watched {
 	state := map[string]history.Watched{}
 	for _, w := range s.listed {
-		if state[w.Key] = w; w.Epoch == 0 { // takes back what was listed before
+		if state[w.Key] = w; w.Epoch == 0 { // retracts a listed record
 			delete(state, w.Key)
 		}
 	}
@@ -65,7 +64,7 @@ func (s *stretch) retiredAt(index uint64) map[string]uint64 {
 	return retired
 }
 
-// recordOf is the record in what was told, in whole milliseconds.
+// recordOf returns the record in w, rounded to milliseconds.
 func recordOf(w history.Watched) lease.Record {
 	return lease.Record{
 		Key: w.Key, Owner: w.Owner, Epoch: w.Epoch, LeaseUntil: lease.InstantFromMillis(w.LeaseUntil.Millis()), ForgottenAtEpoch: w.Floor, Evicted: w.Evicted,

@@ -8,36 +8,35 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// leaseStatus is what became of the latest lease of a key, as far as was told.
+// leaseStatus is the state of a key's latest lease, according to a watcher.
 type leaseStatus int
 
 const (
 	isHeld leaseStatus = iota
 	ended
-	// unclear: a listing in the millisecond of the end, or a broken promise that was told.
+	// unclear follows a listing in the millisecond of the expiry, or a reported violation.
 	unclear
 )
 
-// watchedKey is a key as a watcher was told that it is.
+// watchedKey is a watcher's view of a key.
 type watchedKey struct {
 	record   history.Watched // epoch, owner, end and floor
 	standing leaseStatus
-	how      string // it ended
+	how      string // how the lease ended
 }
 
-// walk follows the events of a stretch and tells where one cannot have come after those
-// before it.
+// walk replays a segment's events and reports invalid transitions.
 func (s *stretch) walk(of *subject, f *checkResult) {
 	keys := map[string]*watchedKey{}
 	for _, w := range s.listed {
-		if keys[w.Key] = listedKey(w, s.began); w.Epoch == 0 { // it was retired while it was listed
+		if keys[w.Key] = listedKey(w, s.began); w.Epoch == 0 { // retired during the listing
 			delete(keys, w.Key)
 		}
 	}
-	retired := uint64(0) // the highest epoch at which a key was
+	retired := uint64(0) // highest retired epoch
 	for i, w := range s.told {
 		if problem := s.order(i); problem != "" {
-			f.violation(heard(w, "%s was told %s %s", s.watcher, toldText(w), problem))
+			f.violation(heard(w, "%s received %s %s", s.watcher, toldText(w), problem))
 			continue
 		}
 		s.due(keys, w, f)
@@ -45,11 +44,11 @@ func (s *stretch) walk(of *subject, f *checkResult) {
 		if k == nil {
 			k = &watchedKey{standing: ended, how: "never granted"}
 			if keys[w.Key] = k; of.begins(w.Epoch, retired) {
-				k.record.Epoch = w.Epoch - 1 // as the base epoch has it
+				k.record.Epoch = w.Epoch - 1 // the base epoch
 			}
 		}
 		if problem := k.applyEvent(w, s.renewals); problem != "" {
-			f.violation(heard(w, "%s was told %s, but %s", s.watcher, toldText(w), problem))
+			f.violation(heard(w, "%s received %s, but %s", s.watcher, toldText(w), problem))
 			k.standing = unclear
 		}
 		if k.become(w, s.renewals); w.Event == lease.Retired.String() {
@@ -61,7 +60,7 @@ func (s *stretch) walk(of *subject, f *checkResult) {
 }
 
 func listedKey(w history.Watched, now lease.Instant) *watchedKey {
-	k := &watchedKey{record: w, how: "over when it was listed"}
+	k := &watchedKey{record: w, how: "listed as ended"}
 	switch { // the wire has whole milliseconds
 	case w.LeaseUntil.Millis() == now.Millis():
 		k.standing = unclear
@@ -71,12 +70,11 @@ func listedKey(w history.Watched, now lease.Instant) *watchedKey {
 	return k
 }
 
-// order holds the i-th event against the one before it and against the position that the
-// watcher had.
+// order compares event i with its predecessor and the watcher's position.
 func (s *stretch) order(i int) string {
 	w := s.told[i]
 	if w.Index <= s.floors[i] {
-		return fmt.Sprintf("after it had been told everything up to index %d", s.floors[i])
+		return fmt.Sprintf("after reaching index %d", s.floors[i])
 	}
 	if i == 0 {
 		return ""
@@ -86,20 +84,19 @@ func (s *stretch) order(i int) string {
 	switch {
 	case w.Index < before.Index, w.At < before.At, w.Index == before.Index && w.At != before.At:
 		return "out of order, after " + toldText(before)
-	case sameEvent(w, before) && w.Event != lease.Renewed.String(): // which one entry may have twice
+	case sameEvent(w, before) && w.Event != lease.Renewed.String(): // one entry can renew a lease twice
 		return "twice"
 	case w.Index == before.Index && ends && !endsBefore:
-		return "after what the entry itself did, " + toldText(before)
+		return "after a change in the same entry, " + toldText(before)
 	case w.Index == before.Index && ends && w.LeaseUntil < before.LeaseUntil:
-		return "out of the order of ends, after " + toldText(before)
+		return "out of expiry order, after " + toldText(before)
 	default:
 		return ""
 	}
 }
 
-// due tells of leases that the event w, or the end of the stretch, comes too late for:
-// their end has passed by then, and should have been told before. Whoever is told no
-// renewals does not know ends; that is left to [agree].
+// due reports leases whose expiry event should have preceded w, or the end of the segment. A
+// watcher without renewals does not know expiry times; [agree] covers it.
 func (s *stretch) due(keys map[string]*watchedKey, w history.Watched, f *checkResult) {
 	if !s.renewals {
 		return
@@ -107,7 +104,7 @@ func (s *stretch) due(keys map[string]*watchedKey, w history.Watched, f *checkRe
 	var late []string
 	for key, k := range keys {
 		over := k.standing == isHeld && k.record.LeaseUntil.Millis() < w.At.Millis()
-		turn := w.Event == lease.Expired.String() && k.record.LeaseUntil >= w.LeaseUntil // is now, or yet to come
+		turn := w.Event == lease.Expired.String() && k.record.LeaseUntil >= w.LeaseUntil // its event is this one or a later one
 		if over && !turn {
 			late = append(late, key)
 		}
@@ -115,21 +112,21 @@ func (s *stretch) due(keys map[string]*watchedKey, w history.Watched, f *checkRe
 	slices.Sort(late)
 	for _, key := range late {
 		k := keys[key]
-		f.violation(heard(history.Watched{Key: key, When: k.record.When}, "%s was not told by clock %d ms that the lease of epoch %d, until %d ms, has expired",
+		f.violation(heard(history.Watched{Key: key, When: k.record.When}, "%s received no expiry event by clock %d ms for epoch %d, which expired at %d ms",
 			s.watcher, w.At.Millis(), k.record.Epoch, k.record.LeaseUntil.Millis()))
 		k.standing = unclear
 	}
 }
 
-// applyEvent returns why w cannot be what happened to the key next, or "".
+// applyEvent returns why w cannot be the key's next event, or "".
 func (k *watchedKey) applyEvent(w history.Watched, renewals bool) string {
 	kind, known := lease.ParseEventKind(w.Event)
 	is := k.record
 	switch {
 	case !known:
-		return "there is no such event"
+		return "the event kind is unknown"
 	case kind == lease.Restored:
-		return "nobody has restored a backup"
+		return "no backup was restored"
 	case kind == lease.Acquired:
 		return k.acquired(w)
 	case w.Epoch != is.Epoch || w.Owner != is.Owner:
@@ -144,13 +141,13 @@ func (k *watchedKey) applyEvent(w history.Watched, renewals bool) string {
 	case w.Floor != is.Floor:
 		return fmt.Sprintf("the floor was %d", is.Floor)
 	case kind == lease.Retired && k.standing == isHeld:
-		return "it was not told that its lease has ended"
+		return "no event ended the lease"
 	case kind == lease.Retired:
 		return ""
 	case k.standing == ended:
 		return "the lease was " + k.how
 	case kind == lease.Renewed && !renewals:
-		return "it had not asked for renewals"
+		return "it did not request renewals"
 	case kind == lease.Renewed && is.Evicted:
 		return "its owner was evicted"
 	case kind == lease.Evicted:
@@ -158,7 +155,7 @@ func (k *watchedKey) applyEvent(w history.Watched, renewals bool) string {
 	case kind == lease.Renewed && w.LeaseUntil.Millis() < is.LeaseUntil.Millis():
 		return fmt.Sprintf("it was held until %d ms", is.LeaseUntil.Millis())
 	case kind == lease.Released && w.LeaseUntil.Millis() != w.At.Millis():
-		return "that is not when it was released"
+		return "the expiry is not the time of the release"
 	case kind == lease.Expired:
 		return k.expired(w, renewals)
 	default:
@@ -169,24 +166,24 @@ func (k *watchedKey) applyEvent(w history.Watched, renewals bool) string {
 func (k *watchedKey) acquired(w history.Watched) string {
 	switch {
 	case w.Epoch != k.record.Epoch+1:
-		return fmt.Sprintf("the epoch before was %d", k.record.Epoch)
+		return fmt.Sprintf("the previous epoch was %d", k.record.Epoch)
 	case k.standing == isHeld:
-		return "it was not told that the lease before has ended"
+		return "no event ended the previous lease"
 	case w.Floor != k.record.Floor:
 		return fmt.Sprintf("the floor was %d", k.record.Floor)
 	case w.Evicted:
-		return "nobody has evicted it yet"
+		return "a new grant cannot be evicted"
 	default:
 		return ""
 	}
 }
 
-// evicted is of a lease that runs out, or that has ended at once.
+// evicted validates a graceful or immediate eviction event.
 func (k *watchedKey) evicted(w history.Watched, renewals bool) string {
 	atOnce := w.LeaseUntil.Millis() == w.At.Millis()
 	switch {
 	case !w.Evicted:
-		return "the record does not say so"
+		return "the record is not marked as evicted"
 	case !atOnce && k.record.Evicted:
 		return "it was evicted already"
 	case !atOnce && renewals && w.LeaseUntil != k.record.LeaseUntil:
@@ -199,7 +196,7 @@ func (k *watchedKey) evicted(w history.Watched, renewals bool) string {
 func (k *watchedKey) expired(w history.Watched, renewals bool) string {
 	switch {
 	case w.At.Millis() < w.LeaseUntil.Millis():
-		return "its end was yet to come"
+		return "the expiry is in the future"
 	case w.LeaseUntil < k.record.LeaseUntil, renewals && w.LeaseUntil != k.record.LeaseUntil:
 		return fmt.Sprintf("it was held until %d ms", k.record.LeaseUntil.Millis())
 	default:
@@ -207,7 +204,7 @@ func (k *watchedKey) expired(w history.Watched, renewals bool) string {
 	}
 }
 
-// become has the key be as w says that it is.
+// become updates the key's state from w.
 func (k *watchedKey) become(w history.Watched, renewals bool) {
 	before := k.record.LeaseUntil
 	k.record = w
@@ -218,13 +215,13 @@ func (k *watchedKey) become(w history.Watched, renewals bool) {
 		k.standing, k.how = ended, "released"
 	case lease.Evicted.String():
 		switch {
-		case w.LeaseUntil > w.At: // it runs out
-		case w.LeaseUntil == before || !renewals: // perhaps, too, within this millisecond
+		case w.LeaseUntil > w.At: // graceful
+		case w.LeaseUntil == before || !renewals: // possibly graceful, expiring within this millisecond
 			k.standing = unclear
 		default:
 			k.standing, k.how = ended, "ended by an eviction"
 		}
 	case lease.Expired.String():
-		k.standing, k.how = ended, "told to have expired"
+		k.standing, k.how = ended, "already expired"
 	}
 }

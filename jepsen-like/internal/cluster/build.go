@@ -9,14 +9,13 @@ import (
 
 const module = "github.com/leasenode/leasenode"
 
-// Binaries are the programs that nodes can be.
+// Binaries holds the paths of the node binaries.
 type Binaries struct {
-	// Leasenode is the product, Chaosnode the harness's own node program.
 	Leasenode, Chaosnode string
 }
 
-// Build builds both programs into dir with the go command, which has to find this
-// module from the working directory.
+// Build compiles both binaries into dir. The go command must be able to resolve this module from
+// the working directory.
 func Build(ctx context.Context, dir string) (Binaries, error) {
 	b := Binaries{Leasenode: filepath.Join(dir, "leasenode"), Chaosnode: filepath.Join(dir, "chaosnode")}
 	for _, build := range []struct{ binary, pkg string }{

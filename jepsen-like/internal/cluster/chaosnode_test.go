@@ -107,7 +107,7 @@ func TestTheDiskOfANodeFails(t *testing.T) {
 	leader := s.leader(-1)
 	s.do(s.SetDisk(leader, faults.DiskFailing))
 	s.acquire(s.client(s.Endpoints()...), "a")
-	if detail := s.exit(leader); !strings.HasPrefix(detail, "exit code 10: ") || !strings.Contains(detail, "made up") {
+	if detail := s.exit(leader); !strings.HasPrefix(detail, "exit code 10: ") || !strings.Contains(detail, "(injected)") {
 		t.Errorf("%q", detail)
 	}
 	s.do(s.SetDisk(leader, faults.DiskHealthy))

@@ -18,40 +18,39 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
-// Program is which program the nodes run.
+// Program identifies the node implementation.
 type Program string
 
-// The programs.
+// The node implementations.
 const (
 	Leasenode Program = "leasenode"
 	Chaosnode Program = "chaosnode"
 )
 
-// Config says what to run.
+// Config configures [Open].
 type Config struct {
-	// Dir is the folder of the cluster, made if it is missing. It must not have one yet.
+	// Dir is the cluster's directory. It is created if necessary, and must not contain node data.
 	Dir string
-	// Nodes is how many nodes there are: odd, 1 or more.
+	// Nodes is the number of nodes. It must be positive and odd.
 	Nodes int
-	// Program is what the nodes run, and Binary where it is.
+	// Program is the node implementation, and Binary is its path.
 	Program Program
 	Binary  string
-	// Earlier is the binary of an earlier version of Program; "" for none. All nodes found the
-	// cluster with it. The first node keeps it, so that the cluster stays at its version of log
-	// entries. Each other node changes between Binary and it at every restart.
+	// OldBinary is an optional older version of Binary. All nodes bootstrap with it. The first node
+	// keeps it, which pins the cluster's entry version. The others switch versions at every
+	// restart.
 	Earlier string
-	// Broken has a chaosnode break a promise in the way of that name; "" for none.
+	// Broken names a bug to inject into chaosnode, if any.
 	Broken string
-	// LogStores are how the nodes keep their logs, in turns: bolt or wal. None leaves it to
-	// the program.
+	// LogStores ("bolt" or "wal") are assigned to nodes round-robin. If empty, nodes use their
+	// default.
 	LogStores []string
 	// Flags are added to the command line of each node.
 	Flags []string
-	// Mount puts what each node keeps on a small disk of its own in memory, that can be
-	// made full, if this program may do that (Linux, root). It is gone after Close.
+	// Mount puts each data directory on a small tmpfs that can be filled. It has an effect only on
+	// Linux, as root. Close unmounts it.
 	Mount bool
-	// OnEvent is told what happens to nodes, from any goroutine, one at a time. May be
-	// nil. It must not call the cluster.
+	// OnEvent, if set, receives node events. Calls are serialized, and must not call the cluster.
 	OnEvent func(history.NodeEvent)
 	// Now is the harness's clock; nil for the time since Open.
 	Now func() time.Duration
@@ -60,16 +59,16 @@ type Config struct {
 func (c Config) validate() error {
 	var errs []error
 	if c.Nodes < 1 || c.Nodes%2 == 0 {
-		errs = append(errs, fmt.Errorf("a cluster of %d nodes: it has to be an odd number", c.Nodes))
+		errs = append(errs, fmt.Errorf("node count is %d: it must be positive and odd", c.Nodes))
 	}
 	if c.Program != Leasenode && c.Program != Chaosnode {
-		errs = append(errs, fmt.Errorf("there is no program %q: it is %s or %s", c.Program, Leasenode, Chaosnode))
+		errs = append(errs, fmt.Errorf("unknown program %q: want %s or %s", c.Program, Leasenode, Chaosnode))
 	}
 	if c.Broken != "" && c.Program != Chaosnode {
-		errs = append(errs, fmt.Errorf("only %s can be broken (%s)", Chaosnode, c.Broken))
+		errs = append(errs, fmt.Errorf("only %s supports injected bugs (%s)", Chaosnode, c.Broken))
 	}
 	if c.Dir == "" || c.Binary == "" {
-		errs = append(errs, errors.New("a cluster needs a folder and a binary"))
+		errs = append(errs, errors.New("a directory and a binary are required"))
 	}
 	return errors.Join(errs...)
 }
@@ -82,8 +81,8 @@ type Cluster struct {
 	ports   *portblock.Block
 	network *network
 
-	// operator changes the members; nil where they do not change. changes are its changes
-	// on their way, which end with changing.
+	// operator is nil if the membership is fixed. changes tracks its requests, which use the
+	// context changing.
 	operator   *workload.Operator
 	changes    sync.WaitGroup
 	changing   context.Context
@@ -122,7 +121,7 @@ func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 	return c, nil
 }
 
-// prepare does everything but to start nodes.
+// prepare sets up ports, proxies and directories.
 func (c *Cluster) prepare() error {
 	n := c.cfg.Nodes
 	var err error
@@ -150,13 +149,13 @@ func (c *Cluster) prepare() error {
 			m.args = append(m.args, "--web-addr", at.webs[i])
 		}
 		if entries, err := os.ReadDir(m.dir); err == nil && len(entries) > 0 {
-			return fmt.Errorf("%s is not empty: name a new folder", m.dir)
+			return fmt.Errorf("directory %s is not empty", m.dir)
 		}
 		if err := os.MkdirAll(m.dir, 0o755); err != nil {
 			return err
 		}
 		if c.cfg.Mount {
-			m.mounted = mount(m.dir) == nil // Controls says whether
+			m.mounted = mount(m.dir) == nil // Controls reflects a failure
 		}
 		c.members = append(c.members, m)
 	}
@@ -183,8 +182,7 @@ func (c *Cluster) arguments(m *member, peer, list string) []string {
 	return append(args, c.cfg.Flags...)
 }
 
-// Close kills all nodes and returns when nothing of the cluster runs any more.
-// Idempotent.
+// Close kills all nodes and waits for them to exit. It is idempotent.
 func (c *Cluster) Close() error {
 	c.closing.Do(func() {
 		var errs []error
@@ -213,7 +211,7 @@ func (c *Cluster) Names() []string {
 	return names
 }
 
-// Endpoints returns where clients reach the nodes, in order: the proxies before them.
+// Endpoints returns the addresses of the client proxies, in node order.
 func (c *Cluster) Endpoints() []string {
 	var addrs []string
 	for _, p := range c.network.clients {
@@ -222,8 +220,7 @@ func (c *Cluster) Endpoints() []string {
 	return addrs
 }
 
-// Direct returns the addresses of the nodes themselves, in order, on which no fault of
-// the network has any effect.
+// Direct returns the nodes' own client addresses, in order. They bypass network faults.
 func (c *Cluster) Direct() []string {
 	var addrs []string
 	for _, m := range c.members {
@@ -232,7 +229,7 @@ func (c *Cluster) Direct() []string {
 	return addrs
 }
 
-// Log returns the file with what a node said.
+// Log returns the path of a node's log.
 func (c *Cluster) Log(node int) string { return c.members[node].log }
 
 // PID returns the process id of a node; false if it does not run.
@@ -253,11 +250,11 @@ func (c *Cluster) recordEvent(m *member, what, detail string) {
 	c.cfg.OnEvent(history.NodeEvent{Node: m.id, What: what, At: c.cfg.Now(), Detail: detail})
 }
 
-// Controls says which faults are possible besides those of links and processes.
+// Controls lists the supported faults, besides link faults and kills.
 type Controls struct {
 	Clocks bool
 	Disks  []faults.DiskState
-	// Pauses says that processes can be stopped and continued.
+	// Pauses is set if processes can be paused.
 	Pauses bool
 }
 
@@ -276,7 +273,7 @@ func (c *Cluster) Controls() Controls {
 	return controls
 }
 
-// Possible returns the kinds of faults that can be done.
+// Possible returns the supported subset of kinds.
 func (c Controls) Possible(kinds []nemesis.Kind) []nemesis.Kind {
 	disks := map[nemesis.Kind]faults.DiskState{
 		nemesis.DiskIsFull: faults.DiskFull, nemesis.DiskFails: faults.DiskFailing,

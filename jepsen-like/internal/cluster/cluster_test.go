@@ -58,7 +58,7 @@ func TestNodesAreKilledAndStarted(t *testing.T) {
 	if got := s.whats(leader); !slices.Equal(got, []string{"started", "killed", "started"}) {
 		t.Errorf("%v", got)
 	}
-	if log, err := os.ReadFile(s.Log(leader)); err != nil || strings.Count(string(log), "is started") != 2 {
+	if log, err := os.ReadFile(s.Log(leader)); err != nil || strings.Count(string(log), "---- starting") != 2 {
 		t.Errorf("the log has not both runs: %v", err)
 	}
 }

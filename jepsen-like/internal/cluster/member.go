@@ -15,7 +15,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 )
 
-// member is one node of a cluster, over all its runs.
+// member is one node, across restarts.
 type member struct {
 	cluster  *Cluster
 	index    int
@@ -25,13 +25,12 @@ type member struct {
 	args     []string
 	mounted  bool
 
-	// clock and disk are what it was told last. They belong to the goroutine of the
-	// target's methods.
+	// clock and disk are the current faults. Only the Target methods access them.
 	clock faults.ClockState
 	disk  faults.DiskState
-	// removed says that the cluster has removed the node that has this disk. Guarded by mu.
+	// removed is set if the data directory belongs to a removed member. Guarded by mu.
 	removed bool
-	// ailed says that the disk was such as ends a node, which may be about to end of it.
+	// ailed is set after a fatal disk fault, which may still make the node exit.
 	ailed bool
 	// starts counts its processes.
 	starts int
@@ -40,7 +39,7 @@ type member struct {
 	last *process // nil before the first start
 }
 
-// running returns the process if there is one that has not ended.
+// running returns the live process, or nil.
 func (m *member) running() *process {
 	m.mu.Lock()
 	p := m.last
@@ -56,13 +55,13 @@ func (m *member) running() *process {
 	}
 }
 
-// endTimeout is how long a node that was asked to end may take until it is killed.
+// endTimeout is the grace period between SIGTERM and SIGKILL.
 const endTimeout = 15 * time.Second
 
-// ailTime is how long a node may go on whose disk has just ended it: it has last words.
+// ailTime is how long a node may take to exit after a fatal disk fault.
 const ailTime = time.Second
 
-// start starts the node if it does not run. One that is about to end is waited for.
+// start starts the node unless it is running. It first waits for a process that is exiting.
 func (m *member) start() error {
 	if p := m.running(); p != nil {
 		if goesOn, err := m.awaitEnd(p); goesOn || err != nil {
@@ -100,24 +99,23 @@ func (m *member) program() (binary, version string) {
 	case cfg.Earlier == "":
 		return cfg.Binary, ""
 	case m.index == 0 || m.starts%2 == 0:
-		return cfg.Earlier, "the earlier program"
+		return cfg.Earlier, "old binary"
 	default:
-		return cfg.Binary, "the later program"
+		return cfg.Binary, "new binary"
 	}
 }
 
-// markStart writes to the log that a run begins.
+// markStart writes a separator to the node's log.
 func (m *member) markStart() error {
 	log, err := os.OpenFile(m.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(log, "---- %s is started, %v into the run\n", m.id, m.cluster.cfg.Now().Round(time.Millisecond))
+	_, err = fmt.Fprintf(log, "---- starting %s, %v into the run\n", m.id, m.cluster.cfg.Now().Round(time.Millisecond))
 	return errors.Join(err, log.Close())
 }
 
-// awaitEnd waits for the end of a process that was asked to end, or may be about to. It
-// reports whether it goes on instead.
+// awaitEnd waits for a process that is expected to exit, and reports whether it is still running.
 func (m *member) awaitEnd(p *process) (goesOn bool, err error) {
 	wait := time.Duration(0)
 	switch {
@@ -138,7 +136,7 @@ func (m *member) awaitEnd(p *process) (goesOn bool, err error) {
 	return false, p.kill()
 }
 
-// watch waits for the end of a process. Whoever waits for p.exited waits for watch.
+// watch waits for p to exit, records the event, and closes p.exited.
 func (m *member) watch(p *process) {
 	<-p.Done()
 	m.cluster.network.down(m.index)
@@ -155,10 +153,10 @@ func (m *member) watch(p *process) {
 	close(p.exited)
 }
 
-// lastWords is how many lines of a log say why a node has exited.
+// lastWords is the number of log lines to include in an exit event.
 const lastWords = 3
 
-// lastLines returns the end of what the latest run has written.
+// lastLines returns the tail of the latest process's log.
 func (m *member) lastLines() string {
 	m.mu.Lock()
 	p := m.last
@@ -189,9 +187,9 @@ func (m *member) terminate() error {
 
 func (m *member) setClock(state faults.ClockState) error {
 	if m.cluster.cfg.Program != Chaosnode {
-		return errors.New("the clock of a real node is the machine's: run chaosnode")
+		return errors.New("clock faults require chaosnode")
 	}
-	m.clock = faults.ClockState{Rate: state.Rate} // a jump is made once
+	m.clock = faults.ClockState{Rate: state.Rate} // a jump is not repeated after a restart
 	if p := m.running(); p != nil {
 		return p.sendCommand(control.Command{Clock: &state})
 	}
@@ -212,15 +210,15 @@ func (m *member) setDisk(state faults.DiskState) error {
 	case m.mounted && (state == faults.DiskHealthy || state == faults.DiskFull):
 		return m.fill(state)
 	default:
-		return fmt.Errorf("the disk of a real node cannot be made %s here: run chaosnode", state)
+		return fmt.Errorf("disk state %q requires chaosnode", state)
 	}
 }
 
-// fillPause is between two MiB that go: a node looks four times a second how much is left,
-// and one whose disk goes from roomy to its last byte between two looks has to end.
+// fillPause is the delay per MiB while filling a disk. A node checks its free space four times a
+// second, and exits if the disk fills completely between two checks.
 const fillPause = 10 * time.Millisecond
 
-// fill makes the disk that the node has for itself full, or not.
+// fill fills or frees the node's tmpfs.
 func (m *member) fill(state faults.DiskState) error {
 	filler := filepath.Join(m.dir, "filler")
 	if state == faults.DiskHealthy {
@@ -244,7 +242,7 @@ func (m *member) fill(state faults.DiskState) error {
 	}
 }
 
-// close ends the node for good.
+// close kills the node and unmounts its disk.
 func (m *member) close() error {
 	var errs []error
 	if p := m.running(); p != nil {

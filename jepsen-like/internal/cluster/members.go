@@ -14,14 +14,14 @@ import (
 // exitRemoved is the exit code of a node that was removed from its cluster.
 const exitRemoved = 14
 
-// SetOperator has the operator change the members from now on.
+// SetOperator enables membership faults.
 func (c *Cluster) SetOperator(o *workload.Operator) { c.operator = o }
 
 // SetMember implements [faults.Target].
 func (c *Cluster) SetMember(node int, state faults.MemberState) error {
 	m := c.members[node]
 	if c.operator == nil {
-		return errors.New("nobody changes the members of this cluster")
+		return errors.New("membership faults require an operator")
 	}
 	change := func(do func(context.Context, string)) error {
 		c.changes.Go(func() { do(c.changing, m.id) })
@@ -46,8 +46,7 @@ func (c *Cluster) SetMember(node int, state faults.MemberState) error {
 	}
 }
 
-// wipeIfRemoved gives a node that was removed from the cluster an empty disk: it could not
-// start with what it has.
+// wipeIfRemoved wipes a removed member, which cannot restart with its old data.
 func (m *member) wipeIfRemoved() error {
 	m.mu.Lock()
 	removed := m.removed
@@ -59,11 +58,11 @@ func (m *member) wipeIfRemoved() error {
 	return m.wipe()
 }
 
-// wipe gives a node that does not run an empty disk. The folder itself may be a mount.
+// wipe empties a stopped node's directory, which may be a mount point.
 func (m *member) wipe() error {
 	files, err := os.ReadDir(m.dir)
 	if err != nil {
-		return fmt.Errorf("empty the disk of %s: %w", m.id, err)
+		return fmt.Errorf("wipe %s: %w", m.id, err)
 	}
 	for _, file := range files {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(m.dir, file.Name())))

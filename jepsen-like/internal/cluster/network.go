@@ -10,21 +10,21 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/proxy"
 )
 
-// network are the links of a cluster and the proxies on them.
+// network holds a cluster's links and proxies.
 type network struct {
-	// links and peers are by who sends, or dials, and who receives, or is dialed.
+	// links is indexed by sender and receiver, and peers by dialer and listener.
 	links [][]*proxy.Link
 	peers [][]*proxy.Proxy
 	// toClients and fromClients are the links between all clients and a node.
 	toClients, fromClients []*proxy.Link
-	// clients are before the nodes for gRPC, and webs for HTTP.
+	// clients are the gRPC proxies, and webs the HTTP proxies.
 	clients, webs []*proxy.Proxy
 }
 
-// addresses are those of a cluster, by node: where it listens, and those of its proxies.
+// addresses holds the listen addresses of the nodes and the proxies.
 type addresses struct{ peers, apis, webs, proxies []string }
 
-// takeAddresses takes the addresses for n nodes.
+// takeAddresses allocates the addresses for n nodes.
 func takeAddresses(ports *portblock.Block, n int) (addresses, error) {
 	all, err := ports.Addrs(3*n + n*n + n)
 	if err != nil {
@@ -35,7 +35,7 @@ func takeAddresses(ports *portblock.Block, n int) (addresses, error) {
 
 func nodeName(i int) string { return fmt.Sprintf("n%d", i+1) }
 
-// openNetwork puts proxies before nodes. On an error nothing of it is left.
+// openNetwork starts the proxies. It cleans up after an error.
 func openNetwork(at addresses) (*network, error) {
 	n := len(at.peers)
 	w := &network{links: make([][]*proxy.Link, n), peers: make([][]*proxy.Proxy, n)}
@@ -50,7 +50,7 @@ func openNetwork(at addresses) (*network, error) {
 	for from := range n {
 		for to := range n {
 			cfg := proxy.Config{Listen: at.proxies[from*n+to], Target: at.peers[to], Forth: w.links[from][to], Back: w.links[to][from]}
-			if from == to { // the pair that nobody needs is the one of the clients
+			if from == to { // the unused diagonal serves clients
 				cfg.Target, cfg.Forth, cfg.Back = at.apis[to], w.fromClients[to], w.toClients[to]
 			}
 			p, err := proxy.Open(cfg)
@@ -76,7 +76,7 @@ func openNetwork(at addresses) (*network, error) {
 	return w, nil
 }
 
-// proxiesOf returns the proxies that stand before a node.
+// proxiesOf returns the proxies in front of a node.
 func (w *network) proxiesOf(node int) []*proxy.Proxy {
 	proxies := []*proxy.Proxy{w.clients[node], w.webs[node]}
 	for from := range w.peers {
@@ -87,7 +87,7 @@ func (w *network) proxiesOf(node int) []*proxy.Proxy {
 	return proxies
 }
 
-// dialFlag is where a node dials the others.
+// dialFlag returns the value of a node's --dial flag.
 func (w *network) dialFlag(node int) string {
 	var items []string
 	for to, p := range w.peers[node] {
@@ -98,7 +98,7 @@ func (w *network) dialFlag(node int) string {
 	return strings.Join(items, ",")
 }
 
-// down says that a node does not listen any more.
+// down notifies a node's proxies that it has stopped listening.
 func (w *network) down(node int) {
 	for _, p := range w.proxiesOf(node) {
 		p.Down()
@@ -118,8 +118,7 @@ func (w *network) close() {
 	}
 }
 
-// WebEndpoints returns where clients reach the nodes by HTTP, in order: URLs of the proxies before
-// them. It is nil for nodes that do not serve HTTP.
+// WebEndpoints returns the URLs of the HTTP proxies, in node order. It returns nil for chaosnode.
 func (c *Cluster) WebEndpoints() []string {
 	if c.cfg.Program != Leasenode {
 		return nil

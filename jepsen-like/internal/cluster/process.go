@@ -16,26 +16,26 @@ import (
 // process is one run of a node.
 type process struct {
 	*proccluster.Process
-	// exited is closed when the process has ended and its end was reported.
+	// exited is closed after the process's exit has been recorded.
 	exited chan struct{}
 	joined sync.WaitGroup
 	// terminating and stopped belong to the goroutine of the target's methods.
 	terminating, stopped bool
 
-	// commands is a chaosnode's standard input, answers what came back; else nil.
+	// commands and responses connect to a chaosnode. They are nil for leasenode.
 	commands io.WriteCloser
 	results  chan control.Answer
-	// heard is closed when all that it said was heard. Then fate says where it was when it
-	// killed itself, as it was told to; "" if it did not.
+	// outputDone is closed at the end of the output. After that, killDetail is the point at which
+	// the node killed itself, or "".
 	heard  chan struct{}
 	fate   string
 	number int // of the last command
 
 	mu     sync.Mutex
-	killed bool // by us, so that its end is no news
+	killed bool // by the harness
 }
 
-// launch starts a process. If it is a chaosnode, hear is called with what happens to it.
+// launch starts a process. For a chaosnode, onEvent receives its events.
 func launch(c proccluster.Command, program Program, hear func(control.Event)) (*process, error) {
 	p := &process{exited: make(chan struct{})}
 	if program == Chaosnode {
@@ -71,7 +71,7 @@ func (p *process) launchControlled(c proccluster.Command, hear func(control.Even
 	return nil
 }
 
-// listen sorts what a chaosnode says, until it is gone.
+// listen dispatches a chaosnode's output until EOF.
 func (p *process) listen(in io.Reader, hear func(control.Event)) {
 	defer close(p.results)
 	for lines := json.NewDecoder(in); ; {
@@ -89,7 +89,7 @@ func (p *process) listen(in io.Reader, hear func(control.Event)) {
 	}
 }
 
-// lastHeard waits for the last that a process said which has ended, and returns its fate.
+// lastHeard waits for an exited process's output, and returns killDetail.
 func (p *process) lastHeard() string {
 	if p.heard == nil {
 		return ""
@@ -98,16 +98,16 @@ func (p *process) lastHeard() string {
 	return p.fate
 }
 
-// commandTimeout is how long a node may take to obey: it has just been started, maybe.
+// commandTimeout allows for a node that is still starting.
 const commandTimeout = 20 * time.Second
 
-// sendCommand has a chaosnode do c, and returns when that is in effect. One that stands still
-// does it once it goes on.
+// sendCommand sends c to a chaosnode and waits for it to take effect. It does not wait for a paused
+// node, which applies c when it resumes.
 func (p *process) sendCommand(c control.Command) error {
 	p.number++
 	c.Number = p.number
 	if err := json.NewEncoder(p.commands).Encode(c); err != nil {
-		return p.goneOr(fmt.Errorf("tell a node: %w", err))
+		return p.goneOr(fmt.Errorf("send command: %w", err))
 	}
 	if p.stopped {
 		return nil
@@ -119,19 +119,19 @@ func (p *process) sendCommand(c control.Command) error {
 		case a, ok := <-p.results:
 			switch {
 			case !ok:
-				return p.goneOr(errors.New("a node says what it should not, and goes on"))
+				return p.goneOr(errors.New("node sent invalid control output"))
 			case a.Error != "":
 				return errors.New(a.Error)
 			case a.Number >= c.Number:
 				return nil
 			}
 		case <-timeout.C:
-			return fmt.Errorf("a node does not obey within %v", commandTimeout)
+			return fmt.Errorf("node did not acknowledge a command within %v", commandTimeout)
 		}
 	}
 }
 
-// goneOr returns err unless the process has ended, or is just about to.
+// goneOr returns err, unless the process exits within a second.
 func (p *process) goneOr(err error) error {
 	select {
 	case <-p.exited:
@@ -141,7 +141,7 @@ func (p *process) goneOr(err error) error {
 	}
 }
 
-// kill ends the process and returns when it is gone.
+// kill kills the process and waits for it to exit.
 func (p *process) kill() error {
 	p.mu.Lock()
 	p.killed = true

@@ -6,10 +6,10 @@ import "errors"
 
 const canPause = false
 
-// Stop refuses: this system cannot have a process stand still.
+// Stop is not supported on this platform.
 func (p PID) Stop() error { return errors.ErrUnsupported }
 
-// Continue refuses.
+// Continue is not supported on this platform.
 func (p PID) Continue() error { return errors.ErrUnsupported }
 
 func noSpace(error) bool { return false }

@@ -9,10 +9,10 @@ import (
 
 const canPause = true
 
-// Stop has the process stand still.
+// Stop pauses the process.
 func (p PID) Stop() error { return syscall.Kill(int(p), syscall.SIGSTOP) }
 
-// Continue lets the process go on.
+// Continue resumes the process.
 func (p PID) Continue() error { return syscall.Kill(int(p), syscall.SIGCONT) }
 
 func noSpace(err error) bool { return errors.Is(err, syscall.ENOSPC) }

@@ -20,16 +20,16 @@ import (
 )
 
 const (
-	// askTimeout bounds a look at who leads, which a schedule waits for.
+	// askTimeout limits one request. It is short because a leader lookup delays the schedule.
 	askTimeout = time.Second
-	// probeKey is read to see whether a node serves. Nobody acquires it.
+	// probeKey is read to test readiness. It is never acquired.
 	probeKey = "probe"
-	// pause is between two looks at a node that does not serve.
+	// pollInterval is the delay between readiness probes.
 	pause = 50 * time.Millisecond
 )
 
-// Leader implements [faults.Target]: it returns whom most of the nodes name that answer
-// within a second.
+// Leader implements [faults.Target]. It returns the leader that the most nodes report within a
+// second.
 func (c *Cluster) Leader(ctx context.Context) (node int, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -55,8 +55,7 @@ func (c *Cluster) Leader(ctx context.Context) (node int, ok bool) {
 	return max(node, 0), node >= 0
 }
 
-// askLeader returns the leader that a node names in a stale read, which it answers from
-// what it has.
+// askLeader returns a node's view of the leader. A stale read works without a quorum.
 func askLeader(ctx context.Context, addr string) string {
 	conn, err := grpc.NewClient(addr, append(callstream.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
@@ -71,8 +70,7 @@ func askLeader(ctx context.Context, addr string) string {
 	return resp.GetLeader().GetId()
 }
 
-// Ready waits until each node serves a linearizable read to a client, and returns an
-// error when ctx ends or a node has ended by itself.
+// Ready waits until every node serves a linearizable read. It fails if ctx is done or a node exits.
 func (c *Cluster) Ready(ctx context.Context) error {
 	errs := make([]error, len(c.members))
 	var waiting sync.WaitGroup
@@ -91,7 +89,7 @@ func (c *Cluster) readyOne(ctx context.Context, m *member) error {
 	defer client.Close()
 	for {
 		if m.running() == nil {
-			return fmt.Errorf("%s has ended: %s", m.id, m.lastLines())
+			return fmt.Errorf("%s exited: %s", m.id, m.lastLines())
 		}
 		try, cancel := context.WithTimeout(ctx, askTimeout)
 		_, err := client.Get(try, lease.GetRequest{Key: probeKey})
@@ -101,14 +99,13 @@ func (c *Cluster) readyOne(ctx context.Context, m *member) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s does not serve: %w", m.id, err)
+			return fmt.Errorf("%s is not ready: %w", m.id, err)
 		case <-time.After(pause):
 		}
 	}
 }
 
-// Digests returns the digests of the nodes' states that they tell now, each once. Nodes
-// that do not answer in time tell none.
+// Digests returns the distinct state digests that reachable nodes report.
 func (c *Cluster) Digests(ctx context.Context) []history.Digest {
 	ctx, cancel := context.WithTimeout(ctx, 2*askTimeout)
 	defer cancel()
@@ -124,7 +121,7 @@ func (c *Cluster) Digests(ctx context.Context) []history.Digest {
 				return
 			}
 			defer client.Close()
-			statuses[i], _ = client.Status(ctx) // one that does not answer tells nothing
+			statuses[i], _ = client.Status(ctx) // skip unreachable nodes
 		})
 	}
 	asked.Wait()

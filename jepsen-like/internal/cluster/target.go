@@ -16,7 +16,7 @@ func (c *Cluster) Kill(node int) error { return c.do("kill", node, (*member).kil
 // Start implements [faults.Target].
 func (c *Cluster) Start(node int) error { return c.do("start", node, (*member).start) }
 
-// Terminate implements [faults.Target]. It does not wait for the end.
+// Terminate implements [faults.Target]. It does not wait for the node to exit.
 func (c *Cluster) Terminate(node int) error { return c.do("terminate", node, (*member).terminate) }
 
 // Stop implements [faults.Target].
@@ -51,8 +51,7 @@ func (c *Cluster) Continue(node int) error {
 	})
 }
 
-// SetClock implements [faults.Target]. A rate outlives a restart of the node, a jump
-// does not: a clock that begins anew has nothing to jump from.
+// SetClock implements [faults.Target]. A rate persists across restarts; a jump does not.
 func (c *Cluster) SetClock(node int, clock faults.ClockState) error {
 	return c.do("set the clock of", node, func(m *member) error { return m.setClock(clock) })
 }
@@ -70,13 +69,13 @@ func (c *Cluster) do(what string, node int, do func(*member) error) error {
 	return nil
 }
 
-// Holder is a process of the workload that can be made to stand still.
+// Holder is a workload process that can be paused.
 type Holder interface {
 	Stop() error
 	Continue() error
 }
 
-// PID is a process, by its id.
+// PID is a process ID.
 type PID int
 
 // Holders implements [faults.Target]: a cluster alone has none.
@@ -88,7 +87,7 @@ func (c *Cluster) StopHolder(int) error { return errNoHolder }
 // ContinueHolder implements [faults.Target].
 func (c *Cluster) ContinueHolder(int) error { return errNoHolder }
 
-var errNoHolder = errors.New("there is no such holder")
+var errNoHolder = errors.New("no such holder")
 
 // WithHolders returns the cluster and the holders of a workload as one target.
 func (c *Cluster) WithHolders(holders []Holder) faults.Target {

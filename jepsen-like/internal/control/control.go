@@ -1,7 +1,7 @@
-// Package control is how a harness tells a node program of its own, while that runs,
-// what its clock and its disk shall do: one JSON object a line, numbered, on the node's
-// standard input, and an answer with the same number on its standard output. The end of
-// the input ends the node. Between the answers the node says what happens to it.
+// Package control is the protocol through which the harness sets a chaosnode's clock and disk
+// faults. The harness writes numbered JSON commands, one per line, to the node's standard input.
+// The node writes responses with matching numbers, and events, to its standard output. It exits
+// when its input closes.
 package control
 
 import (
@@ -13,15 +13,14 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// Command is what a node is told. Fields that are nil change nothing.
+// Command is a request to a node. Nil fields change nothing.
 type Command struct {
 	Number int                `json:"number"`
 	Clock  *faults.ClockState `json:"clock,omitempty"`
 	Disk   *faults.DiskState  `json:"disk,omitempty"`
 }
 
-// Answer is what the node says to the command of that number, once it is in effect; or
-// an event, and then there is no number.
+// Response acknowledges a command once it is in effect, or carries an Event without a Number.
 type Answer struct {
 	Number int    `json:"number"`
 	Error  string `json:"error,omitempty"`
@@ -34,22 +33,22 @@ type Event struct {
 	Detail string `json:"detail,omitempty"`
 }
 
-// What happens to a node. Of killed the node tells just before it kills itself.
+// Values of [Event.What]. A node reports Killed just before it kills itself.
 const (
 	SnapshotTaken    = "snapshot taken"
-	SnapshotReceived = "snapshot received" // from the leader, since the log did not reach back far enough
+	SnapshotReceived = "snapshot received" // from the leader
 	Killed           = "killed"
 )
 
 // WriteEvent writes an event, in one write to out.
 func WriteEvent(out io.Writer, e Event) error {
 	if err := json.NewEncoder(out).Encode(Answer{Event: &e}); err != nil {
-		return fmt.Errorf("tell that a %s: %w", e.What, err)
+		return fmt.Errorf("write event %q: %w", e.What, err)
 	}
 	return nil
 }
 
-// Clock and Disk are what commands are about.
+// Clock and Disk are the targets of commands.
 type (
 	Clock interface {
 		Set(state faults.ClockState) error
@@ -59,8 +58,7 @@ type (
 	}
 )
 
-// Serve does what commands say and answers each, in one write to out, until in ends,
-// which is no error.
+// Serve executes commands until EOF, and then returns nil. Each response is one write to out.
 func Serve(in io.Reader, out io.Writer, clock Clock, disk Disk) error {
 	lines := bufio.NewScanner(in)
 	results := json.NewEncoder(out)
@@ -78,11 +76,11 @@ func Serve(in io.Reader, out io.Writer, clock Clock, disk Disk) error {
 			result.Error = err.Error()
 		}
 		if err := results.Encode(result); err != nil {
-			return fmt.Errorf("answer a command: %w", err)
+			return fmt.Errorf("write response: %w", err)
 		}
 	}
 	if err := lines.Err(); err != nil {
-		return fmt.Errorf("read a command: %w", err)
+		return fmt.Errorf("read command: %w", err)
 	}
 	return nil
 }

@@ -9,15 +9,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Clock is a [lease.Clock] that runs faster or slower than another, and jumps. It is
-// right until it is told otherwise, and never goes back.
+// Clock is a [lease.Clock] with adjustable drift and forward jumps. It starts accurate, and is
+// always monotonic.
 type Clock struct {
 	inner lease.Clock
 
 	mu     sync.Mutex
 	anchor time.Duration // inner's reading when base was this clock's
 	base   time.Duration
-	rate   float64 // gained, as a fraction
+	rate   float64 // drift, as a fraction
 }
 
 var _ lease.Clock = (*Clock)(nil)
@@ -28,26 +28,26 @@ func NewClock(inner lease.Clock) *Clock {
 	return &Clock{inner: inner, anchor: now, base: now}
 }
 
-// Monotonic returns what the clock reads.
+// Monotonic implements [lease.Clock].
 func (c *Clock) Monotonic() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.readLocked()
 }
 
-// readLocked looks at inner with the lock held, so that no later reading is less.
+// readLocked reads inner under the lock, which keeps readings monotonic.
 func (c *Clock) readLocked() time.Duration {
 	passed := c.inner.Monotonic() - c.anchor
 	return c.base + passed + time.Duration(float64(passed)*c.rate)
 }
 
-// Wall returns inner's time of day, which nothing depends on.
+// Wall returns the underlying wall time, unmodified.
 func (c *Clock) Wall() time.Time { return c.inner.Wall() }
 
-// Set has the clock jump and then run at a rate. What would have it go back is refused.
+// Set applies a jump and a new drift. It rejects values that would move the clock backward.
 func (c *Clock) Set(state faults.ClockState) error {
 	if state.Rate < -1 || state.Jump < 0 {
-		return fmt.Errorf("a clock cannot gain %v or jump by %v: it never goes back", state.Rate, state.Jump)
+		return fmt.Errorf("rate %v or jump %v would move the clock backward", state.Rate, state.Jump)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -18,36 +18,36 @@ import (
 // slowness is how much longer a write takes on a slow disk.
 const slowness = 100 * time.Millisecond
 
-// ErrMadeUp is how a write fails on a failing disk.
-var ErrMadeUp = errors.New("input/output error (made up)")
+// ErrMadeUp is the write error of a failing disk.
+var ErrMadeUp = errors.New("input/output error (injected)")
 
-// errReadOnly is how a write fails on a disk that takes none.
-var errReadOnly = &fs.PathError{Op: "write", Path: "made up", Err: syscall.EROFS}
+// errReadOnly is the write error of a read-only disk.
+var errReadOnly = &fs.PathError{Op: "write", Path: "injected", Err: syscall.EROFS}
 
-// Disk decides what becomes of the writes of a node's log, vote and snapshots. It is
-// healthy until it is told otherwise. Safe for concurrent use. Make one with [NewDisk].
+// Disk injects faults into writes of a node's log, vote and snapshots. It is safe for concurrent
+// use. Create one with [NewDisk].
 type Disk struct {
-	// OnEvent hears of each snapshot, from any goroutine, and of this process's death. Set it
-	// before Open; nil for nobody.
+	// OnEvent, if not nil, receives snapshot and kill events from any goroutine. Set it before
+	// Open.
 	OnEvent func(control.Event)
-	// Die ends this process as kill -9 does. Set it before Open; nil for just that.
+	// Die, if not nil, replaces the SIGKILL that the process sends itself. Set it before Open.
 	Die func()
 
 	mu      sync.Mutex
 	state   faults.DiskState
-	changed chan struct{} // closed when the state is another
+	changed chan struct{} // closed when the state changes
 }
 
 // NewDisk returns a healthy disk.
 func NewDisk() *Disk { return &Disk{changed: make(chan struct{})} }
 
-// Set puts the disk into a state. Writes that hang go on then, if it is another.
+// Set changes the disk's state. Blocked writes resume, unless it still hangs.
 func (d *Disk) Set(state faults.DiskState) error {
 	known := []faults.DiskState{
 		faults.DiskHealthy, faults.DiskFull, faults.DiskFailing, faults.DiskReadOnly, faults.DiskSlow, faults.DiskHanging, faults.DiskDeadly,
 	}
 	if !slices.Contains(known, state) && state.Delay() <= 0 {
-		return fmt.Errorf("there is no state %q of a disk", state)
+		return fmt.Errorf("unknown disk state %q", state)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -85,7 +85,7 @@ func (d *Disk) Open(cfg storage.Config) (*storage.Stores, error) {
 	return stores, err
 }
 
-// faultyBackend is what is between a node and its disk.
+// faultyBackend applies a Disk's state to log writes.
 type faultyBackend struct {
 	storage.Backend
 	faults *Disk
@@ -104,7 +104,7 @@ func (m faultyBackend) Write(c storage.LogChange) error {
 			return m.Backend.Write(c)
 		case faults.DiskHanging:
 			<-changed
-		default: // a full disk is seen before anything is written, and votes still fit
+		default: // a full disk is detected before the write, and votes still fit
 			time.Sleep(state.Delay())
 			return m.Backend.Write(c)
 		}

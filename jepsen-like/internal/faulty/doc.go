@@ -1,8 +1,6 @@
-// Package faulty has parts for a node that are worse than those of production: a clock
-// that runs wrong and a disk that fails when told so, which a right node has to survive,
-// and parts that break a promise, which a checker has to catch.
+// Package faulty provides faulty dependencies for a node: a [Clock] and a [Disk] whose faults a
+// correct node must tolerate, and deliberate bugs that the checkers must catch.
 //
-// Everything here stands at a seam of [node.Parts]. Nothing of the product knows of it.
-//
-// Start reading at [Modes], the table of the broken promises.
+// All are injected through [node.Deps]; production code does not import this package. Start reading
+// at [Modes].
 package faulty

@@ -14,14 +14,13 @@ import (
 )
 
 const (
-	// dropOneOf is how many entries there are for one that is dropped, on average.
+	// One in dropOneOf entries is dropped, on average.
 	dropOneOf = 25
 	// dropFromBytes spares the entries that carry a clock and no mutation.
 	dropFromBytes = 48
 )
 
-// dropEntries has a node lose entries that it is sent, so that its state machine skips
-// them. Which ones is chance, so that rarely two nodes lose the same.
+// dropEntries makes a follower skip random entries, so that nodes diverge.
 func dropEntries(p *node.Deps) {
 	inner := p.NewTransport
 	p.NewTransport = func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
@@ -29,7 +28,7 @@ func dropEntries(p *node.Deps) {
 	}
 }
 
-// dropping is a transport that puts entries without effect in the place of some.
+// dropping is a transport that replaces some entries with no-ops.
 type dropping struct {
 	raftnet.Transport
 	logger hclog.Logger
@@ -68,7 +67,7 @@ func (d *dropping) alter(rpc raft.RPC) {
 	}
 	for _, entry := range request.Entries {
 		if entry.Type == raft.LogCommand && len(entry.Data) >= dropFromBytes && rand.N(dropOneOf) == 0 {
-			d.logger.Warn("an entry is dropped, as this node is made to", "index", entry.Index)
+			d.logger.Warn("injected bug: dropping entry", "index", entry.Index)
 			entry.Type, entry.Data = raft.LogNoop, nil
 		}
 	}

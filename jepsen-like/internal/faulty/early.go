@@ -9,9 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// earlyAck foretells what an acquire will be answered, and answers it at once. What
-// comes for the same key meanwhile waits, so that as long as nothing fails nobody sees
-// a difference: only a node that is killed or cut off at the wrong moment shows it.
+// earlyAck acknowledges an acquire with a predicted result before it commits. Other requests for
+// the key wait, so the bug shows only if the node is killed or partitioned in between.
 type earlyAck struct {
 	honest
 	mu      sync.Mutex
@@ -22,7 +21,7 @@ func newEarlyAck(h honest) (api.Consensus, api.State) {
 	return &earlyAck{honest: h, pending: map[string]chan struct{}{}}, h.state
 }
 
-// decisionTimeout is how long a foretold grant may take.
+// decisionTimeout limits the background proposal.
 const decisionTimeout = 30 * time.Second
 
 func (e *earlyAck) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
@@ -33,14 +32,14 @@ func (e *earlyAck) Propose(ctx context.Context, mutations []lease.Mutation) ([]l
 	}
 	for _, m := range mutations {
 		if !e.await(ctx, m.Key) {
-			break // what ctx means is the honest part's to say
+			break // Propose reports the context's error
 		}
 	}
 	return e.Consensus.Propose(ctx, mutations)
 }
 
-// foretell returns the answer to an acquire of a free key that nobody else is about to
-// be granted, and has it proposed.
+// foretell predicts the result of acquiring a free key with no pending grant, and proposes it in
+// the background.
 func (e *earlyAck) foretell(m lease.Mutation) (lease.Result, bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -51,7 +50,7 @@ func (e *earlyAck) foretell(m lease.Mutation) (lease.Result, bool) {
 	}
 	decided := make(chan struct{})
 	e.pending[m.Key] = decided
-	go e.propose(m, decided) // ends with the node, and by its own timeout
+	go e.propose(m, decided) // returns on shutdown or timeout
 	r := view.Record
 	r.Epoch++
 	r.Owner, r.LeaseUntil, r.Attributes = m.Owner, now.Add(m.TTL), m.Attributes
@@ -61,7 +60,7 @@ func (e *earlyAck) foretell(m lease.Mutation) (lease.Result, bool) {
 func (e *earlyAck) propose(m lease.Mutation, decided chan struct{}) {
 	ctx, cancel := context.WithTimeout(context.Background(), decisionTimeout)
 	defer cancel()
-	_, _ = e.Consensus.Propose(ctx, []lease.Mutation{m}) // whatever comes of it, the answer has been given
+	_, _ = e.Consensus.Propose(ctx, []lease.Mutation{m}) // already acknowledged
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	delete(e.pending, m.Key)

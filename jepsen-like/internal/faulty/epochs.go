@@ -9,8 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// constantEpoch tells epoch 1 of all grants, and takes it for the present one when it
-// is told it.
+// constantEpoch reports every grant as epoch 1, and maps epoch 1 in requests to the current epoch.
 type constantEpoch struct{ honest }
 
 func newConstantEpoch(h honest) (api.Consensus, api.State) {
@@ -22,7 +21,7 @@ func atEpochOne(r lease.Record) lease.Record {
 	return r
 }
 
-// constantHistory tells epoch 1 in history too.
+// constantHistory also reports epoch 1 in the history.
 type constantHistory struct{ rewritten }
 
 func (c constantHistory) History(q query.History) (query.HistoryView, error) {
@@ -47,7 +46,7 @@ func (c constantEpoch) Propose(ctx context.Context, mutations []lease.Mutation) 
 	return outcomes, err
 }
 
-// renewsForAnyone asks for the present owner's renewal, whoever wants one.
+// renewsForAnyone treats every renewal as the current owner's.
 type renewsForAnyone struct{ honest }
 
 func newRenewsForAnyone(h honest) (api.Consensus, api.State) { return renewsForAnyone{h}, h.state }

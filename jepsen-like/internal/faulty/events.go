@@ -12,11 +12,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// changeEvery says that one change in so many is reported wrongly.
+// One in changeEvery changes is lost or duplicated.
 const changeEvery = 12
 
-// otherEvents has watchers read from an event log of its own. It copies the real one, but
-// repeats every changeEvery-th change, or omits it, as times says.
+// otherEvents serves watches from a copy of the event log that omits or duplicates some changes.
 type otherEvents struct {
 	api.State
 	times int
@@ -69,7 +68,7 @@ func (o *otherEvents) copyFrom(right api.EventLog, from query.Watcher, records *
 			if n := len(entries); n == 0 || entries[n-1].Index != e.Index {
 				entries = append(entries, eventlog.AppliedEntry{Index: e.Index, Now: e.At})
 			}
-			if e.Kind == lease.Expired { // the wrong log finds these by itself
+			if e.Kind == lease.Expired { // the copy generates its own expiry events
 				continue
 			}
 			times := 1

@@ -10,9 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// steal has a lease ended in its owner's name, and then granted to whoever asks.
+// steal releases a lease on its owner's behalf and grants it to the requester.
 func (h honest) steal(ctx context.Context, held lease.Record, asked lease.Mutation) lease.Outcome {
-	asked.RequestID = "" // it may name a grant of before
+	asked.RequestID = "" // it may match a previous grant
 	outcomes, err := h.Consensus.Propose(ctx, []lease.Mutation{
 		{Op: lease.OpRelease, Key: held.Key, Owner: held.Owner, Epoch: held.Epoch}, asked,
 	})
@@ -22,10 +22,10 @@ func (h honest) steal(ctx context.Context, held lease.Record, asked lease.Mutati
 	return outcomes[1]
 }
 
-// seizures is how many rejections there are for one that is none.
+// One in stealEvery rejections becomes a grant.
 const seizures = 5
 
-// doubleGrant grants what is held, now and then.
+// doubleGrant occasionally grants a held key.
 type doubleGrant struct {
 	honest
 	rejections atomic.Uint64
@@ -44,7 +44,7 @@ func (d *doubleGrant) Propose(ctx context.Context, mutations []lease.Mutation) (
 	return outcomes, err
 }
 
-// Wait does the same to who waits in line.
+// Wait applies the same bug to the wait queue.
 func (d *doubleGrant) Wait(ctx context.Context, poll lease.Poll) (lease.Result, error) {
 	result, err := d.Consensus.Wait(ctx, poll)
 	held, ok := errors.AsType[*lease.HeldError](err)
@@ -55,8 +55,7 @@ func (d *doubleGrant) Wait(ctx context.Context, poll lease.Poll) (lease.Result, 
 	return o.Result, o.Err
 }
 
-// forgetsRequests takes a retried acquire for a new one, and the lease that it was
-// granted for over.
+// forgetsRequests treats a retried acquire as new, and ends the lease of the first attempt.
 type forgetsRequests struct {
 	honest
 	mu   sync.Mutex

@@ -9,12 +9,12 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// Mode is a way to break a promise.
+// Mode is a deliberate bug.
 type Mode struct {
 	Name string
-	// Text says what a broken node does, in half a sentence.
+	// Text describes the bug.
 	Text string
-	// apply puts the broken parts in the place of right ones.
+	// apply installs it.
 	apply func(*node.Deps)
 }
 
@@ -34,36 +34,35 @@ const (
 	RepeatsEvents   = "repeats-events"
 )
 
-// fastRate is how much a fast clock gains: far more than the margin of any holder
-// allows for.
+// fastRate is a drift far beyond any holder's margin.
 const fastRate = 0.5
 
 // Modes returns all modes.
 func Modes() []Mode {
 	return []Mode{
-		{StaleReads, "answers linearizable reads from what it has, leader or not", wrap(newStaleReads)},
-		{ConstantEpoch, "says epoch 1 of every grant of a key", wrap(newConstantEpoch)},
-		{RenewsForAnyone, "renews a lease for whoever asks, with any epoch", wrap(newRenewsForAnyone)},
-		{FastClock, "reads a clock that gains half a second in each", func(p *node.Deps) {
+		{StaleReads, "serves linearizable reads from local state, even as a follower", wrap(newStaleReads)},
+		{ConstantEpoch, "reports every grant as epoch 1", wrap(newConstantEpoch)},
+		{RenewsForAnyone, "renews a lease for any owner and epoch", wrap(newRenewsForAnyone)},
+		{FastClock, "runs its clock 50% fast", func(p *node.Deps) {
 			clock := NewClock(p.Clock)
-			_ = clock.Set(faults.ClockState{Rate: fastRate}) // a gain is never refused
+			_ = clock.Set(faults.ClockState{Rate: fastRate}) // a positive rate is always valid
 			p.Clock = clock
 		}},
-		{DropsEntry, "skips an entry of the log now and then, while it follows", dropEntries},
-		{DropsUnnoticed, "does that, and tells nobody the digest of its state", func(p *node.Deps) {
+		{DropsEntry, "occasionally skips a log entry as a follower", dropEntries},
+		{DropsUnnoticed, "skips log entries and hides its state digest", func(p *node.Deps) {
 			dropEntries(p)
 			wrap(newHideDigests)(p)
 		}},
-		{EarlyAck, "answers an acquire before a majority has it", wrap(newEarlyAck)},
-		{ForgetsRequests, "does a retried acquire once more, as a new grant", wrap(newForgetsRequests)},
-		{FloorBack, "says a forgotten floor of 0 once a later grant was made", wrap(newFloorBack)},
-		{DoubleGrant, "grants a key that is held, now and then", wrap(newDoubleGrant)},
-		{LosesEvents, "leaves out a change now and then in what it tells watchers", wrap(newEvents(0))},
-		{RepeatsEvents, "tells watchers a change twice now and then", wrap(newEvents(2))},
+		{EarlyAck, "acknowledges an acquire before it is committed", wrap(newEarlyAck)},
+		{ForgetsRequests, "treats a retried acquire as a new grant", wrap(newForgetsRequests)},
+		{FloorBack, "resets the forgotten floor after a later grant", wrap(newFloorBack)},
+		{DoubleGrant, "occasionally grants a held key", wrap(newDoubleGrant)},
+		{LosesEvents, "occasionally drops a watch event", wrap(newEvents(0))},
+		{RepeatsEvents, "occasionally duplicates a watch event", wrap(newEvents(2))},
 	}
 }
 
-// Break puts the parts of a mode in the place of right ones.
+// Break injects the named bug into deps.
 func Break(parts *node.Deps, name string) error {
 	var names []string
 	for _, mode := range Modes() {
@@ -73,10 +72,10 @@ func Break(parts *node.Deps, name string) error {
 		}
 		names = append(names, mode.Name)
 	}
-	return fmt.Errorf("a node cannot be broken in the way %q, only by %s", name, strings.Join(names, ", "))
+	return fmt.Errorf("unknown bug %q: want one of %s", name, strings.Join(names, ", "))
 }
 
-// honest are the right parts that a broken one stands before.
+// honest holds the correct dependencies that a bug wraps.
 type honest struct {
 	api.Consensus
 	state api.State

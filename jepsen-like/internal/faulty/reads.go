@@ -8,13 +8,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// staleReads takes every node for the leader. Mutations that come to a follower are
-// refused, as of old: it can not do them.
+// staleReads makes every node serve reads as if it were the leader. Followers still reject
+// mutations.
 type staleReads struct{ honest }
 
 func newStaleReads(h honest) (api.Consensus, api.State) { return staleReads{h}, h.state }
 
-// Leads lies once there is a state to read.
+// IsLeader returns true as soon as there is a state to read.
 func (s staleReads) Leads() bool { return s.ClusterID() != "" }
 
 func (s staleReads) ConfirmLeadership(context.Context) error { return nil }
@@ -24,7 +24,7 @@ func (s staleReads) Reading() (lease.Instant, bool) {
 	return now, true
 }
 
-// hideDigests keeps the digests of the state to itself, so that no digest check fails.
+// hideDigests reports no digests, which disables divergence detection.
 type hideDigests struct{ api.State }
 
 func newHideDigests(h honest) (api.Consensus, api.State) { return h, hideDigests{h.state} }

@@ -10,18 +10,18 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 )
 
-// moment is where in the writing of a snapshot a node may die.
+// crashPoint is a step of writing a snapshot at which the node may be killed.
 type moment int
 
 const (
 	halfWritten moment = iota
-	written            // and not finished: it still has its temporary name
-	finished           // and raft does not know: the log is not shortened, nothing is restored
+	written            // still under its temporary name
+	finished           // before raft compacts the log or restores it
 	moments
 )
 
 func (m moment) String() string {
-	return [moments]string{"half written", "written and not finished", "finished and not yet relied on"}[m]
+	return [moments]string{"half written", "written but not finalized", "finalized but not yet used"}[m]
 }
 
 // snapshots is a node's snapshot store on a disk with faults.
@@ -46,8 +46,8 @@ func (s snapshots) Create(version raft.SnapshotVersion, index, term uint64, conf
 	return k, nil
 }
 
-// has reports whether the log has the last entry of a snapshot, as it does if the node
-// takes it: one that is sent has what this log has not.
+// has reports whether the log contains a snapshot's last entry. That distinguishes a local snapshot
+// from a received one.
 func (s snapshots) has(index, term uint64) bool {
 	var entry raft.Log
 	return s.logs.GetLog(index, &entry) == nil && entry.Term == term
@@ -71,7 +71,7 @@ func (k *sink) Write(b []byte) (int, error) {
 	if err != nil {
 		return n, err
 	}
-	rest, err := k.SnapshotSink.Write(b[n:]) // it was told otherwise just now
+	rest, err := k.SnapshotSink.Write(b[n:]) // the fault has just healed
 	return n + rest, err
 }
 
@@ -98,8 +98,8 @@ func (d *Disk) deadly() bool {
 	return state == faults.DiskDeadly
 }
 
-// dieIfDeadly ends this process if the disk is deadly, and says so before. Whoever has
-// set another state then, and was told that it is in effect, can rely on it.
+// dieIfDeadly reports last and kills the process if the disk is deadly. It holds the lock, so no
+// kill follows a Set that healed the disk.
 func (d *Disk) dieIfDeadly(last control.Event) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -112,9 +112,9 @@ func (d *Disk) dieIfDeadly(last control.Event) {
 		return
 	}
 	if self, err := os.FindProcess(os.Getpid()); err == nil && self.Kill() == nil {
-		select {} // until it is done
+		select {} // wait for the signal
 	}
-	panic("this process cannot kill itself")
+	panic("cannot kill own process")
 }
 
 func (d *Disk) report(e control.Event) {

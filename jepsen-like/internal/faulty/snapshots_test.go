@@ -62,7 +62,7 @@ func TestANodeDiesInTheMiddleOfASnapshot(t *testing.T) {
 		last := told[len(told)-1]
 		died[last.Detail]++
 		unfinished, err := filepath.Glob(filepath.Join(dir, "snapshots", "*.tmp"))
-		if finished := strings.Contains(last.Detail, ", finished"); err != nil || finished != (len(unfinished) == 0) || last.What != control.Killed {
+		if finished := strings.Contains(last.Detail, ", finalized"); err != nil || finished != (len(unfinished) == 0) || last.What != control.Killed {
 			t.Errorf("%+v with %v unfinished (%v)", last, unfinished, err)
 		}
 	}
@@ -82,7 +82,7 @@ func TestANodeDiesInTheMiddleOfASnapshot(t *testing.T) {
 		}
 	}
 	deaths := 0
-	for _, at := range []string{"half written", "written and not finished", "finished and not yet relied on"} {
+	for _, at := range []string{"half written", "written but not finalized", "finalized but not yet used"} {
 		deaths += died["at a snapshot received, "+at]
 		if died["at a snapshot received, "+at] == 0 {
 			t.Errorf("never %s: %v", at, died)

@@ -1,10 +1,8 @@
-// Package history is the record of a run of chaos or of simulation: what clients
-// asked and were told, what holders believed, what the fenced resource took, what was
-// done to the cluster, and what the cluster had in the end. The checkers judge a
-// [Run] and nothing else, so that a run can be judged again from its file.
+// Package history records a chaos or simulation run: client operations, holders' local views,
+// writes to the fenced resource, faults, and the cluster's final state. The checkers read only a
+// [Run], so a saved run can be checked again.
 //
-// All moments are on the harness's clock: the time since the run began, on one
-// monotonic clock of one machine.
+// Unless noted, times are on the harness clock: the monotonic time since the run started.
 package history
 
 import (
@@ -13,58 +11,55 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Run is one whole run.
+// Run is the complete history of a run.
 type Run struct {
-	// Info says what was run; for people and for the report, no check needs it.
 	Info       Info
 	Ops        []Op
 	LocalViews []LocalView
 	Writes     []Write
 	Faults     []Fault
 	Events     []NodeEvent
-	// Stored is the cluster's own history of each key, as read in the end, in log order.
+	// Stored is the cluster's own history at the end of the run, in log order.
 	Stored []lease.HistoryEntry
-	// Records are all records, as read in the end.
+	// Records holds the final records.
 	Records []lease.Record
-	// Digests are the digests that nodes told, over the whole run.
+	// Digests holds all state digests that nodes reported.
 	Digests []Digest
-	// Recoveries tell how soon the cluster served after faults had healed.
+	// Recoveries holds each node's recovery time after each phase.
 	Recoveries []Recovery
-	// Watched is what watchers were told. Those of one watcher are in order.
+	// Watched holds what the watchers received, in order for each watcher.
 	Watched []Watched
 }
 
-// Info says what was run.
+// Info is a run's metadata.
 type Info struct {
-	// Name is what was run, in a few words: "chaos", "simulation", the user's program.
+	// Name is a short title, such as "chaos" or "simulation".
 	Name string `json:"name,omitempty"`
-	// Seed makes the same run again.
+	// Seed determines the faults and the workload.
 	Seed int64 `json:"seed,omitempty"`
 	// Nodes are the names of all nodes.
 	Nodes []string `json:"nodes,omitempty"`
-	// Began is the time of day at which the harness's clock was 0.
+	// Began is the wall time at harness time 0.
 	Began time.Time `json:"began,omitzero"`
-	// Length is how long it ran, on the harness's clock; 0 if it is not known.
+	// Length is the run's duration, or 0 if unknown.
 	Length time.Duration `json:"length,omitempty"`
-	// Options are what it was run with, by name.
+	// Options holds the run's settings by name.
 	Options map[string]string `json:"options,omitempty"`
 }
 
 // Outcome is how an operation ended for its client.
 type Outcome string
 
-// The outcomes. The first three are answers of the store; an operation without one of
-// them may or may not have been done, unless it is Unavailable or Invalid.
+// The outcomes. OK, Held and Lost come with a record.
 const (
 	OK          Outcome = "ok"
 	Held        Outcome = "held"
 	Lost        Outcome = "lost"
-	Unavailable Outcome = "unavailable" // certainly not done
-	Unknown     Outcome = "unknown"     // may have been done, at any later moment
-	Invalid     Outcome = "invalid"     // refused before the log
+	Unavailable Outcome = "unavailable" // definitely not applied
+	Unknown     Outcome = "unknown"     // may be applied at any later time
+	Invalid     Outcome = "invalid"     // rejected before reaching the log
 	Exhausted   Outcome = "exhausted"
-	// InUse refuses to retire a key, for its forgotten floor or because somebody waits for it. It
-	// changes nothing, and tells no record.
+	// InUse rejects a retire because the key has a forgotten floor or waiters. It changes nothing.
 	InUse Outcome = "in-use"
 )
 
@@ -73,7 +68,7 @@ func Outcomes() []Outcome {
 	return []Outcome{OK, Held, Lost, InUse, Unavailable, Unknown, Exhausted, Invalid}
 }
 
-// Kind is what an operation asks for.
+// Kind is the type of an operation.
 type Kind string
 
 // The kinds. GetStale is a read that need not be linearizable.
@@ -85,8 +80,8 @@ const (
 	Get      Kind = "get"
 	GetStale Kind = "get-stale"
 
-	// What operators ask for. Evict has a lease run out, EvictNow ends it at once. Retire refuses
-	// a key with a forgotten floor, RetireWithFloor does not.
+	// Admin operations. Evict lets a lease expire; EvictNow ends it immediately. Retire rejects a
+	// key with a forgotten floor; RetireWithFloor does not.
 	Evict           Kind = "evict"
 	EvictNow        Kind = "evict-now"
 	Retire          Kind = "retire"
@@ -98,7 +93,7 @@ func Kinds() []Kind {
 	return []Kind{Acquire, Renew, Release, Forget, Evict, EvictNow, Retire, RetireWithFloor, Get, GetStale}
 }
 
-// Op returns the operation of the store that k is; 0 for a read.
+// Op returns the corresponding store operation, or 0 for a read.
 func (k Kind) Op() lease.Op {
 	switch k {
 	case Acquire:
@@ -118,52 +113,47 @@ func (k Kind) Op() lease.Op {
 	}
 }
 
-// Operates reports whether k is for operators, who are no owners.
+// Operates reports whether k is an admin operation.
 func (k Kind) Operates() bool { return k.Op() == lease.OpEvict || k.Op() == lease.OpRetire }
 
-// Op is one operation of one client, from the call to the answer. Of a key that is
-// judged, every mutation that anybody asks for has to be recorded. A key of which only
-// operators' are is one that holders have: see [Kind.Operates].
+// Op is one client operation, from call to return. Either all mutations of a key must be recorded
+// or, for holders' keys, only the admin operations.
 type Op struct {
 	// ID is unique within the run.
 	ID int `json:"id"`
-	// Client asked; one client has one operation out at a time.
+	// Client is the caller. Each client has one operation in flight at a time.
 	Client string `json:"client"`
-	// Node is the endpoint that was asked, "" if the client chose.
+	// Node is the node that was called, or "" if the client chose.
 	Node string `json:"node,omitempty"`
 
 	Kind      Kind          `json:"kind"`
 	Key       string        `json:"key"`
 	Owner     string        `json:"owner,omitempty"`
-	Epoch     uint64        `json:"epoch,omitempty"` // that a renew, release, forget or evict speaks for
+	Epoch     uint64        `json:"epoch,omitempty"` // for renew, release, forget and evict
 	TTL       time.Duration `json:"ttl,omitempty"`
 	RequestID string        `json:"request_id,omitempty"`
-	// Tries is how often the client sent it; 0 if the client sends again by itself, and
-	// nobody counted. Every try but the one that was answered may have been done too, at
-	// any moment after the call.
-	Tries int `json:"tries,omitempty"`
+	// Attempts is how often the request was sent, or 0 if the client retried internally. An attempt
+	// without a response may be applied at any time after Call.
+	Tries int `json:"attempts,omitempty"`
 
-	// Call is when it was asked, Return when the answer was there. Without an answer
-	// Return is when the client gave up.
+	// Call is when the request was sent. Return is when the response arrived or the client gave up.
 	Call   time.Duration `json:"call"`
 	Return time.Duration `json:"return"`
 
 	Outcome Outcome `json:"outcome"`
-	// Record is of the answer or of the rejection; zero if there was none.
+	// Record comes from the result or rejection, if any.
 	Record lease.Record `json:"record"`
-	// Now is the cluster clock of an answer, in whole milliseconds as the wire has it; 0
-	// if it was not told (rejections do not tell it).
+	// Now is the result's cluster clock, with millisecond precision. It is 0 for a rejection.
 	Now lease.Instant `json:"now,omitempty"`
-	// Remaining is of the answer or of the rejection, as the wire has it.
+	// Remaining comes from the result or rejection.
 	Remaining time.Duration `json:"remaining,omitempty"`
 	Changed   bool          `json:"changed,omitempty"`
 	Error     string        `json:"error,omitempty"`
 }
 
-// LocalView is a time for all of which a holder was certain that it held: from a moment
-// at which it said so, to the deadline that it then had, or to the moment before which
-// it gave the lease up or said that it was fenced. Local views of one grant may overlap.
-// Files and reports call it a belief.
+// LocalView is an interval during which a holder considered its lease valid. It ends at the
+// holder's deadline, or when it released the lease or was fenced. Local views of one grant may
+// overlap.
 type LocalView struct {
 	Holder string        `json:"holder"`
 	Key    string        `json:"key"`
@@ -174,7 +164,7 @@ type LocalView struct {
 
 // Write is one attempt to write to the fenced resource of a key.
 type Write struct {
-	// Seq is the order in which the resource decided about the attempts of one key.
+	// Seq is the order in which the resource decided the attempts on one key.
 	Seq      int           `json:"seq"`
 	Holder   string        `json:"holder"`
 	Key      string        `json:"key"`
@@ -183,7 +173,7 @@ type Write struct {
 	Accepted bool          `json:"accepted"`
 }
 
-// Fault is something that was done to the cluster, for a time.
+// Fault is an injected fault and its interval.
 type Fault struct {
 	Kind    string        `json:"kind"`
 	Targets []string      `json:"targets,omitempty"`
@@ -192,13 +182,12 @@ type Fault struct {
 	Until   time.Duration `json:"until"`
 }
 
-// NodeEvent is something that happened to one node or holder process.
+// NodeEvent is a lifecycle event of a node or holder process.
 type NodeEvent struct {
 	Node string        `json:"node"`
 	What string        `json:"what"` // started, killed, stopped, continued, exited, snapshot taken, snapshot received
 	At   time.Duration `json:"at"`
-	// Detail is, for exited, the exit code and the last words, and for killed in which
-	// moment, if the node itself had to choose it.
+	// Detail is the exit code and last log line for "exited", or the failpoint for "killed".
 	Detail string `json:"detail,omitempty"`
 }
 
@@ -213,15 +202,15 @@ const (
 	CanaryFinished = "finished" // until then, there were only tolerable delays
 )
 
-// Digest is what one node told of its state after one log entry.
+// Digest is the hash of a node's state at a log index.
 type Digest struct {
 	Node  string `json:"node"`
 	Index uint64 `json:"index"`
 	Sum   string `json:"sum"`
 }
 
-// Recovery is how soon a node served a linearizable read and a write after the last
-// fault of a phase had healed. Served is negative if it did not within the bound.
+// Recovery records when a node had served a linearizable read and a write after a phase's faults
+// healed. Served is negative after a timeout.
 type Recovery struct {
 	Node   string        `json:"node"`
 	Healed time.Duration `json:"healed"`

@@ -9,8 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The domain's types have no form in JSON of their own, so the file has one here.
-// Instants and durations are whole nanoseconds.
+// These types define the JSON form of the domain types. Times and durations are nanoseconds.
 
 type recordJSON struct {
 	Key              string            `json:"key"`
@@ -58,12 +57,12 @@ func (op *Op) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	*op = Op(shape.plainOp)
-	// What no judge knows would pass unseen.
+	// The checkers would silently ignore unknown values.
 	if !slices.Contains(Outcomes(), op.Outcome) {
-		return fmt.Errorf("operation %d: there is no outcome %q", op.ID, op.Outcome)
+		return fmt.Errorf("operation %d: unknown outcome %q", op.ID, op.Outcome)
 	}
 	if !slices.Contains(Kinds(), op.Kind) {
-		return fmt.Errorf("operation %d: there is no kind %q", op.ID, op.Kind)
+		return fmt.Errorf("operation %d: unknown kind %q", op.ID, op.Kind)
 	}
 	if shape.Record != nil {
 		op.Record = lease.Record(*shape.Record)
@@ -84,14 +83,14 @@ func entriesFromJSON(shapes []entryJSON) ([]lease.HistoryEntry, error) {
 	for i, s := range shapes {
 		op, known := opOf(s.Op)
 		if !known {
-			return nil, fmt.Errorf("entry %d of the stored history has the unknown op %q", i, s.Op)
+			return nil, fmt.Errorf("stored history entry %d: unknown op %q", i, s.Op)
 		}
 		entries[i] = lease.HistoryEntry{Index: s.Index, Op: op, Key: s.Key, Owner: s.Owner, Epoch: s.Epoch, By: s.By, At: s.At, Wall: s.Wall}
 	}
 	return entries, nil
 }
 
-// opOf is the inverse of [lease.Op.String] for the operations that there are.
+// opOf is the inverse of [lease.Op.String].
 func opOf(word string) (lease.Op, bool) {
 	for op := lease.OpAcquire; op <= lease.OpRestore; op++ {
 		if op.String() == word {

@@ -7,9 +7,8 @@ import (
 	"io"
 )
 
-// Read makes a run of what a [Recorder] wrote. If the file ends in the middle of a
-// line, as that of a harness that was killed does, or has a line that is none of a
-// Recorder's, Read returns what was before it, and an error that says so.
+// Read parses the output of a [Recorder]. At a truncated or invalid line, it returns the preceding
+// entries and an error.
 func Read(in io.Reader) (Run, error) {
 	var run Run
 	decoder := json.NewDecoder(in)

@@ -11,16 +11,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Recorder takes a run down while it happens: in memory, and line by line into a
-// file from which [Read] makes the same [Run]. All methods are safe for concurrent
-// use; what is added is in the run and in the file when the method returns. Make one
-// with [NewRecorder].
+// Recorder records a run in memory and as JSON lines for [Read]. It is safe for concurrent use, and
+// writes each entry before the method returns. Create one with [NewRecorder].
 type Recorder struct {
 	mu     sync.Mutex
 	run    Run
 	lastID int
 	out    io.Writer
-	err    error // of the first line that could not be written
+	err    error // first write error
 }
 
 // NewRecorder returns a Recorder of an empty run that writes each record to out as
@@ -37,7 +35,7 @@ func NewRecorder(out io.Writer) *Recorder {
 type jsonLine struct {
 	Info      *Info        `json:"info,omitempty"`
 	Op        *Op          `json:"op,omitempty"`
-	LocalView *LocalView   `json:"belief,omitempty"`
+	LocalView *LocalView   `json:"local_view,omitempty"`
 	Write     *Write       `json:"write,omitempty"`
 	Fault     *Fault       `json:"fault,omitempty"`
 	Event     *NodeEvent   `json:"event,omitempty"`
@@ -48,7 +46,7 @@ type jsonLine struct {
 	Watched   *Watched     `json:"watched,omitempty"`
 }
 
-// add puts l into the run and into the file. The run has it also if writing fails.
+// add records l. The in-memory run includes it even if the write fails.
 func (r *Recorder) add(l jsonLine) {
 	data, err := json.Marshal(l)
 	r.mu.Lock()
@@ -64,7 +62,6 @@ func (r *Recorder) add(l jsonLine) {
 	}
 }
 
-// addLine adds what a line has to the run.
 func (run *Run) addLine(l jsonLine) error {
 	switch {
 	case l.Info != nil:
@@ -92,15 +89,15 @@ func (run *Run) addLine(l jsonLine) error {
 	case l.Watched != nil:
 		run.Watched = append(run.Watched, *l.Watched)
 	default:
-		return fmt.Errorf("a line with nothing that is known")
+		return fmt.Errorf("line has no known field")
 	}
 	return nil
 }
 
-// SetInfo says what is run, in place of what was said before.
+// SetInfo replaces the run's metadata.
 func (r *Recorder) SetInfo(info Info) { r.add(jsonLine{Info: &info}) }
 
-// NextID returns an ID that no operation has: 1, 2, 3, ...
+// NextID returns the next operation ID, starting at 1.
 func (r *Recorder) NextID() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -108,7 +105,7 @@ func (r *Recorder) NextID() int {
 	return r.lastID
 }
 
-// AddOp adds an operation that has ended, or was given up.
+// AddOp adds a completed or abandoned operation.
 func (r *Recorder) AddOp(op Op) { r.add(jsonLine{Op: &op}) }
 
 // AddLocalView adds a local view of a holder.
@@ -123,12 +120,12 @@ func (r *Recorder) AddFault(f Fault) { r.add(jsonLine{Fault: &f}) }
 // AddEvent adds an event.
 func (r *Recorder) AddEvent(e NodeEvent) { r.add(jsonLine{Event: &e}) }
 
-// SetStored sets the cluster's own history, in place of what was set before.
+// SetStored replaces the stored history.
 func (r *Recorder) SetStored(entries []lease.HistoryEntry) {
 	r.add(jsonLine{Stored: entriesToJSON(entries)})
 }
 
-// SetRecords sets the records of the end, in place of what was set before.
+// SetRecords replaces the final records.
 func (r *Recorder) SetRecords(records []lease.Record) {
 	r.add(jsonLine{Records: recordsToJSON(records)})
 }
@@ -140,11 +137,10 @@ func (r *Recorder) AddDigests(digests ...Digest) {
 	}
 }
 
-// AddRecovery adds what became of one node after a phase.
+// AddRecovery adds a node's recovery after a phase.
 func (r *Recorder) AddRecovery(recovery Recovery) { r.add(jsonLine{Recovery: &recovery}) }
 
-// AddWatched adds what a watcher was told. Those of one watcher have to be added in
-// order.
+// AddWatched adds a watch entry. Each watcher's entries must be added in order.
 func (r *Recorder) AddWatched(w Watched) { r.add(jsonLine{Watched: &w}) }
 
 // Run returns the run so far. Later additions do not change it.
@@ -167,7 +163,7 @@ func (r *Recorder) Run() Run {
 	return run
 }
 
-// Err returns why the file is not complete, or nil. The run in memory is.
+// Err returns the first write error. The in-memory run is complete regardless.
 func (r *Recorder) Err() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -6,43 +6,41 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Mark is what a [Watched] is.
+// Mark is the type of a [Watched] entry.
 type Mark string
 
 // The marks.
 const (
-	// WatchBegan: the watcher is there. It is the first that there is of each.
+	// WatchBegan is each watcher's first entry.
 	WatchBegan Mark = "began"
-	// WatchReset: a listing. It is the state at Index, when the clock was At; its records
-	// follow, each as WatchListed, a key perhaps more than once, and with epoch 0 if it was
-	// retired meanwhile. What was told before is void, and what comes after Index is told from
-	// here on.
+	// WatchReset starts a listing of the state at Index and cluster time At, which replaces all
+	// previous state. The records follow as WatchListed entries. A key can appear more than once,
+	// with epoch 0 if it was retired during the listing. Events resume after Index.
 	WatchReset  Mark = "reset"
 	WatchListed Mark = "listed"
-	// WatchSaved: a backup, as a listing. Its watcher has begun when somebody asked for it, and is
-	// told nothing more.
+	// WatchSaved starts a backup, recorded as a listing. Its watcher starts when the backup is
+	// requested, and receives no events.
 	WatchSaved Mark = "saved"
-	// WatchTold: an event.
-	WatchTold Mark = "told"
-	// WatchReached: everything up to Index was told; the clock was At then.
+	// WatchTold is an event.
+	WatchTold Mark = "event"
+	// WatchReached means that all events up to Index, at cluster time At, were received.
 	WatchReached Mark = "reached"
-	// WatchRejected: the store would not go on after Index, for the reason in Error, which
-	// is none of those that it may have.
-	WatchRejected Mark = "refused"
+	// WatchRejected means that resuming after Index failed with an unexpected Error.
+	WatchRejected Mark = "rejected"
 )
 
-// Watched is one thing that a watcher was told.
+// Watched is one entry in a watcher's history.
 type Watched struct {
 	Watcher string `json:"watcher"`
-	// Seq numbers what one watcher was told: 1, 2, 3 and on.
+	// Seq numbers a watcher's entries, starting at 1.
 	Seq int `json:"seq"`
-	// Node is where it was told, "" if the watcher asks any.
+	// Node is the serving node, or "" if the client chose.
 	Node string `json:"node,omitempty"`
 	Mark Mark   `json:"mark"`
-	// Renewals says that the watcher has asked for renewals.
+	// Renewals is set if the watcher requested renewal events.
 	Renewals bool `json:"renewals,omitempty"`
 
-	// Event is the kind of event, as [lease.EventKind.String] has it.
+	// Event is the result of [lease.EventKind.String].
 	Event      string        `json:"event,omitempty"`
 	Key        string        `json:"key,omitempty"`
 	Owner      string        `json:"owner,omitempty"`
@@ -54,6 +52,6 @@ type Watched struct {
 	At         lease.Instant `json:"at,omitempty"` // of the cluster clock
 	Error      string        `json:"error,omitempty"`
 
-	// When is when it was told, on the harness's clock.
+	// When is the harness time of receipt.
 	When time.Duration `json:"when"`
 }

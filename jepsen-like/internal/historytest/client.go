@@ -11,24 +11,24 @@ import (
 )
 
 const (
-	patience = time.Second // how long a client waits for an answer
+	patience = time.Second // request timeout
 	margin   = 200 * time.Millisecond
 )
 
-// client asks for one thing after the other, and holds what it gets.
+// client sends one operation at a time, and acts as a holder of its grants.
 type client struct {
 	world *generator
 	name  string
 	key   string
 
 	epoch     uint64 // 0 if it has no lease that it knows of
-	requestID string // of the attempt that has no answer yet
+	requestID string // of the pending acquire
 	attempts  int
 	views     int    // index of the first local view of this grant
-	seen      uint64 // the latest epoch that it was shown
+	seen      uint64 // latest observed epoch
 }
 
-// next decides what to ask for.
+// next chooses and sends the next operation.
 func (c *client) next() {
 	g := c.world
 	if g.now > g.setup.Length {
@@ -65,7 +65,7 @@ func (c *client) beginAttempt() {
 	c.requestID = fmt.Sprintf("%s/%d", c.name, c.attempts)
 }
 
-// guess asks for anything, whatever the client was told.
+// guess sends a random operation, regardless of previous responses.
 func (c *client) guess() {
 	g := c.world
 	switch {
@@ -85,7 +85,7 @@ func (c *client) guess() {
 	}
 }
 
-// latestEpoch returns the epoch that the client takes for the key's.
+// latestEpoch returns the client's estimate of the key's epoch.
 func (c *client) latestEpoch() uint64 {
 	if c.world.setup.Guessing {
 		return max(1, c.seen+c.world.random.Uint64N(3))
@@ -93,7 +93,7 @@ func (c *client) latestEpoch() uint64 {
 	return max(1, c.seen)
 }
 
-// operate asks for what operators do.
+// operate sends a random admin operation.
 func (c *client) operate() {
 	op := history.Op{Kind: []history.Kind{history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor}[c.world.random.IntN(4)]}
 	if op.Kind.Op() == lease.OpEvict {
@@ -102,12 +102,12 @@ func (c *client) operate() {
 	c.ask(op)
 }
 
-// ttl varies, so that renewals may ask for less than there is.
+// ttl varies, so that a renewal can request less than the remaining time.
 func (c *client) ttl() time.Duration {
 	return time.Second + time.Duration(c.world.random.IntN(1500))*time.Millisecond
 }
 
-// ask sends op through the network: there, and back, or not.
+// send passes op through the lossy network.
 func (c *client) ask(op history.Op) {
 	g := c.world
 	g.nextID++
@@ -121,16 +121,16 @@ func (c *client) ask(op history.Op) {
 		return
 	}
 	switch g.random.IntN(4) {
-	case 0: // lost on its way
+	case 0: // request lost
 	case 1: // late
 		late := op
 		g.after(g.upTo(4*time.Second), func() { c.perform(&late) })
-	default: // its answer is lost
+	default: // response lost
 		lost := op
 		g.after(there, func() { c.perform(&lost) })
 	}
 	g.after(patience, func() {
-		op.Outcome, op.Error = history.Unknown, "no answer in time"
+		op.Outcome, op.Error = history.Unknown, "request timed out"
 		if op.Kind == history.Get || op.Kind == history.GetStale {
 			op.Outcome = history.Unavailable
 		}
@@ -138,7 +138,7 @@ func (c *client) ask(op history.Op) {
 	})
 }
 
-// perform has the store decide op, and notes the answer as the wire has it.
+// perform applies op to the store, and records the result with wire precision.
 func (c *client) perform(op *history.Op) {
 	ctx := context.Background()
 	var result lease.Result
@@ -193,7 +193,7 @@ func roundUp(d time.Duration) time.Duration {
 	return (d + time.Millisecond - 1).Truncate(time.Millisecond)
 }
 
-// hear takes the answer, or that there is none, and goes on after a while.
+// receive handles a response or timeout, and schedules the next operation.
 func (c *client) hear(op history.Op) {
 	g := c.world
 	op.Return = g.now
@@ -215,8 +215,8 @@ func (c *client) hear(op history.Op) {
 	g.after(g.upTo(300*time.Millisecond), c.next)
 }
 
-// recordLocalView notes that the client is certain from now to its deadline, and has it write
-// now, and later, perhaps too late.
+// recordLocalView records a view from now to the deadline. The client writes now and again later,
+// possibly with a stale token.
 func (c *client) recordLocalView(op history.Op) {
 	g := c.world
 	deadline := op.Call + op.Remaining - margin
@@ -229,7 +229,7 @@ func (c *client) recordLocalView(op history.Op) {
 	g.after(g.upTo(5*time.Second), func() { g.write(c.name, c.key, epoch) })
 }
 
-// cut ends at a moment what the client believes.
+// cut ends the client's local views at the given time.
 func (c *client) cut(at time.Duration) {
 	for i := c.views; i < len(c.world.run.LocalViews); i++ {
 		b := &c.world.run.LocalViews[i]

@@ -8,32 +8,32 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Rule is a rule of the store about what operators do, which a run can leave out.
+// Rule is a rule for admin operations that a run can disable.
 type Rule string
 
 // The rules.
 const (
 	NoRenewalOfTheEvicted Rule = "an evicted lease is not renewed"
-	EvictionAtOnceEnds    Rule = "an eviction at once ends the lease"
-	EvictionAtEndWaits    Rule = "an eviction at the end lets the lease run out"
+	EvictionAtOnceEnds    Rule = "an immediate eviction ends the lease"
+	EvictionAtEndWaits    Rule = "a graceful eviction lets the lease expire"
 	BaseEpoch             Rule = "a key without a record begins after all retired epochs"
 	HeldStays             Rule = "a key that is held is not retired"
-	FloorStays            Rule = "a key with a floor is retired only if asked for that"
+	FloorStays            Rule = "a key with a floor is retired only on explicit request"
 	RetiredIsGone         Rule = "a retired key has no record"
 	EvictionIsKept        Rule = "the history has evictions"
 )
 
-// operated is a store with the rules for operators, that one goroutine uses.
+// adminStore is a store that supports admin operations. It is not safe for concurrent use.
 type operated struct {
 	now     func() lease.Instant
-	without Rule // is left out; empty for none
+	without Rule // the disabled rule, if any
 	index   uint64
 	base    uint64
 	keys    map[string]*kept
 	history []lease.HistoryEntry // without those of keys that were retired later
 }
 
-// kept is a key with the owners and request ids of its grants.
+// keyState is a record with the owners and request IDs of its grants.
 type kept struct {
 	lease.Record
 	attempts [][2]string
@@ -79,7 +79,7 @@ func (s *operated) acquire(m lease.Mutation, k *kept) (lease.Result, error) {
 	return s.changed(m, k, m.TTL)
 }
 
-// own is what only the owner can do.
+// own applies a renew, release or forget.
 func (s *operated) own(m lease.Mutation, k *kept) (lease.Result, error) {
 	now := s.now()
 	left, mine := k.RemainingAt(now), k.Epoch > 0 && k.Epoch == m.Epoch && k.Owner == m.Owner

@@ -1,6 +1,6 @@
-// Package historytest makes runs to try the judges on: clients, a network that loses
-// and delays, holders and a fenced resource around one store in memory, all in virtual
-// time and from a seed. It is no test of a cluster: nothing here runs in parallel.
+// Package historytest generates synthetic histories for testing the checkers. It simulates clients,
+// a lossy network and a fenced resource around an in-memory store, from a seed and in virtual time.
+// It is single-threaded, and does not test a cluster.
 package historytest
 
 import (
@@ -15,25 +15,24 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// Setup says what to make.
+// Setup configures [Generate].
 type Setup struct {
 	Seed uint64
 	// Clients is how many clients there are; each works on one key at a time.
 	Clients int
 	Keys    []string
 	Length  time.Duration
-	// Loss is how many of a hundred operations lose their answer, or themselves, or
-	// arrive late.
+	// Loss is the percentage of operations that are lost, delayed or lose their response.
 	Loss int
-	// Tries is what operations say of themselves: 1, or 0 for nobody counted.
+	// Attempts is recorded in each operation: 1, or 0 for unknown.
 	Tries int
-	// Wrap breaks the store; nil leaves it as it is.
+	// Wrap, if set, injects a bug into the store.
 	Wrap func(lease.Store) lease.Store
-	// Operators has clients evict and retire, too, on another store, which leaves out Without.
+	// Operators adds admin operations, using a store in which the rule Without is disabled.
 	Operators bool
 	Without   Rule
-	// Guessing has clients ask for anything, at epochs that they guess, and repeat old attempts. With a
-	// high Loss, whole leases then come and go that no answer shows. Nobody holds, and nobody writes.
+	// Guessing makes clients send random operations with guessed epochs and old request IDs. With a
+	// high Loss, entire leases go unobserved. There are no local views or writes.
 	Guessing bool
 }
 
@@ -46,14 +45,14 @@ type store interface {
 	Get(ctx context.Context, req lease.GetRequest) (lease.Result, error)
 }
 
-// generator makes up a run.
+// generator builds a run.
 type generator struct {
 	setup  Setup
 	random *rand.Rand
 	clock  *leasetest.ManualClock
 	memory *leasetest.Memory
 	store  store
-	// operated is the store, if operators take part.
+	// operated is the store if Setup.Operators is set.
 	operated *operated
 	run      history.Run
 	events   []event
@@ -68,7 +67,7 @@ type event struct {
 	do func()
 }
 
-// Make makes a run. The same setup makes the same one.
+// Generate returns a run that depends only on s.
 func Make(s Setup) history.Run {
 	clock := leasetest.NewManualClock(time.Unix(1_700_000_000, 123_456_789))
 	memory := leasetest.NewMemory(clock)
@@ -120,7 +119,7 @@ func (g *generator) loop() {
 	}
 }
 
-// finish reads what the store has in the end, as the harness does.
+// finish records the store's final state, as the harness does.
 func (g *generator) finish() {
 	ctx := context.Background()
 	g.run.Info = history.Info{Name: "test", Seed: int64(g.setup.Seed), Nodes: []string{"n1", "n2", "n3"}, Began: g.clock.Wall().Add(-g.now).UTC(), Length: g.now}
@@ -173,7 +172,7 @@ func (g *generator) finishOperated() {
 
 func wireInstant(t lease.Instant) lease.Instant { return lease.InstantFromMillis(t.Millis()) }
 
-// write has holder try the resource with its token.
+// write records an attempt to write to the fenced resource.
 func (g *generator) write(holder, key string, token uint64) {
 	g.seqs[key]++
 	accepted := token >= g.tokens[key]

@@ -14,28 +14,28 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Options bound a check.
+// Options configures [Check].
 type Options struct {
-	// Timeout bounds the search for one key; 0 is no bound.
+	// Timeout limits the search for one key; 0 means no limit.
 	Timeout time.Duration
 	// RememberedGrants is how many grants of a key the store remembers, with their
 	// request ids, the current one included; 0 is all.
 	RememberedGrants int
-	// Bases are the epochs after which a key without a record can have begun, besides 0: those
-	// at which some key was retired.
+	// Bases holds the possible base epochs, besides 0, for a key without a record: those at which
+	// any key was retired.
 	Bases []uint64
 }
 
-// Result is what was found out about one key.
+// Result is the outcome for one key.
 type Result struct {
 	Key string
-	// Answer is Ok, Illegal, or Unknown if the time was not enough.
+	// Status is Ok, Illegal, or Unknown after a timeout.
 	Answer porcupine.CheckResult
-	// Judged counts the answers that had to be right, Possible the effects that nobody
-	// was told of and that had to be tried.
+	// Checked counts the responses, and Possible the indeterminate effects that the search
+	// considered.
 	Judged, Possible int
-	// Stuck is, of an Illegal key, the operations for which there is no place after the
-	// longest order that is right, those that ended first first.
+	// Stuck holds, for an Illegal key, the operations outside the longest valid order, sorted by
+	// return time.
 	Stuck []history.Op
 	// After describes the key at the end of that order.
 	After string
@@ -58,8 +58,8 @@ func Split(ops []history.Op) map[string][]history.Op {
 	return keys
 }
 
-// Check judges the operations of one key; those of other keys are an error of the
-// caller's. It returns after about three times Timeout at the latest.
+// Check tests whether ops, which must all be on key, are linearizable. It takes at most about three
+// times Timeout.
 func Check(key string, ops []history.Op, o Options) Result {
 	began := time.Now()
 	inputs, extra := prepare(ops)
@@ -72,8 +72,8 @@ func Check(key string, ops []history.Op, o Options) Result {
 	operations := r.schedule(inputs, extra)
 	result.Answer = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
 	if result.Answer == porcupine.Illegal && len(bases) > 1 && slices.ContainsFunc(extra, r.evidence.isRemembered) {
-		// A grant that is remembered can need others before and after it, which nobody was shown either.
-		// To try those costs much, and few histories need it.
+		// A remembered grant may need other unobserved grants before and after it. Searching for
+		// those is expensive and rarely necessary.
 		r.evidence.first, r.anyBeginning = 1, true
 		operations = r.schedule(inputs, extra)
 		result.Answer = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
@@ -86,15 +86,15 @@ func Check(key string, ops []history.Op, o Options) Result {
 	return result
 }
 
-// Visualize writes porcupine's picture of the key to an HTML file at path.
+// Visualize writes porcupine's HTML visualization to path.
 func (r Result) Visualize(path string) error {
 	if err := porcupine.VisualizePath(r.model, r.info, path); err != nil {
-		return fmt.Errorf("model: picture of key %q: %w", r.Key, err)
+		return fmt.Errorf("visualize key %q: %w", r.Key, err)
 	}
 	return nil
 }
 
-// prepare returns the answers to judge, ranked, and what else may have been done.
+// prepare returns the ranked responses and the operations with indeterminate effects.
 func prepare(ops []history.Op) (inputs []*input, extra []history.Op) {
 	var instants []int64
 	for _, op := range ops {
@@ -116,7 +116,7 @@ func prepare(ops []history.Op) (inputs []*input, extra []history.Op) {
 	return inputs, extra
 }
 
-// schedule makes porcupine's operations of all that has to be placed.
+// schedule builds porcupine's input.
 func (r *rules) schedule(inputs []*input, extra []history.Op) []porcupine.Operation {
 	clients := map[string]int{}
 	client := func(name string) int {
@@ -139,18 +139,18 @@ func (r *rules) schedule(inputs []*input, extra []history.Op) []porcupine.Operat
 				in := inputOf(op)
 				in.part, in.skip = possible, skip
 				operations = append(operations, porcupine.Operation{
-					ClientId: client(op.Client + " (not answered)"), Input: in, Output: history.Unknown, Call: int64(op.Call), Return: math.MaxInt64,
+					ClientId: client(op.Client + " (no response)"), Input: in, Output: history.Unknown, Call: int64(op.Call), Return: math.MaxInt64,
 				})
 			}
 		}
 	}
 	return append(operations, porcupine.Operation{
-		ClientId: client("the end"), Input: &input{part: endOfHistory}, Output: history.OK, Call: last + 1, Return: math.MaxInt64,
+		ClientId: client("end of history"), Input: &input{part: endOfHistory}, Output: history.OK, Call: last + 1, Return: math.MaxInt64,
 	})
 }
 
-// beginnings returns with how many epochs op, which nobody was answered, is tried as the beginning of
-// the key. It has one effect at most, since its request id is remembered.
+// beginnings returns how many starting epochs to try for an indeterminate op. At most one takes
+// effect, because the request ID is remembered.
 func (r *rules) beginnings(op history.Op) int {
 	if r.evidence.isRemembered(op) || op.Kind == history.Acquire && r.anyBeginning {
 		return len(r.bases)
@@ -168,7 +168,7 @@ func (r *rules) porcupine() porcupine.Model {
 		Equal:             func(a, b any) bool { return a.(state).equal(b.(state)) },
 		Hash:              func(s any) uint64 { return s.(state).hash() },
 		DescribeOperation: func(in, _ any) string { return in.(*input).describe() },
-		// The picture puts this into the page as HTML, unlike the operation.
+		// porcupine does not escape states, unlike operations.
 		DescribeState: func(s any) string { return html.EscapeString(s.(state).String()) },
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// Describe says in one line what op asked and what it was told.
+// Describe formats op's request and response on one line.
 func Describe(op history.Op) string {
 	return fmt.Sprintf("#%d %s by %s: %s", op.ID, asked(op), op.Client, answerText(op))
 }
@@ -47,7 +47,7 @@ func answerText(op history.Op) string {
 		shown += fmt.Sprintf(", clock %d ms", op.Now.Millis())
 	}
 	if op.Outcome == history.OK && op.Kind != history.Get && op.Kind != history.GetStale && !op.Changed {
-		shown += ", as before"
+		shown += ", unchanged"
 	}
 	return string(op.Outcome) + ", " + shown
 }
@@ -55,9 +55,9 @@ func answerText(op history.Op) string {
 func (in *input) describe() string {
 	switch in.part {
 	case endOfHistory:
-		return "end: what is not done by now is never done"
+		return "end of history: pending operations have no effect"
 	case possible:
-		return fmt.Sprintf("#%d %s by %s: perhaps done", in.op.ID, asked(in.op), in.op.Client)
+		return fmt.Sprintf("#%d %s by %s: outcome unknown", in.op.ID, asked(in.op), in.op.Client)
 	default:
 		return Describe(in.op)
 	}

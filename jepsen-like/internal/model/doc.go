@@ -1,23 +1,18 @@
-// Package model says, with porcupine, whether what clients were told about a key can
-// have come from a store that follows the rules of the lease, one operation after the
-// other, each between its call and its answer.
+// Package model checks with porcupine that the operations on a key are linearizable.
 //
-// The model knows about time. An answer tells the cluster clock at which it was
-// decided, in whole milliseconds, and the clock does not go back: so the model knows
-// whether a lease was over, and allows what rounding needs and no more. An exception
-// is a read, which is described as of the leader's clock: that may be ahead of the
-// log's, which alone decides, and is lost with the leader. A read bounds the log's
-// clock from above, and from below only by a lease that it calls over.
+// The model includes time. A response carries the cluster clock in milliseconds, and that clock is
+// monotonic, so the model knows whether a lease had expired, up to rounding. Reads are an
+// exception: they carry the leader's clock, which can be ahead of the log's and is lost in a
+// failover. A read gives an upper bound for the log's clock, and a lower bound only if it reports
+// an expired lease.
 //
-// It knows about outcomes that nobody knows. Such an operation takes effect at any
-// moment after its call, at an instant that has to be inferred, or never. An operation
-// that its client sent several times may have had effect several times.
+// An operation with an unknown outcome is indeterminate: it takes effect at any time after its
+// call, or never. A retried operation can take effect several times.
 //
-// Operations that were certainly not done, and stale reads, are left out: others judge
-// those. The model says nothing of attributes either.
+// The model ignores operations that definitely failed, stale reads and attributes.
 //
-// The search is exponential at worst, so it is bounded by time, and guided by what the
-// whole history shows: which owner every epoch went to, at which instants the answered
-// mutations were decided, which ends of leases no answered operation accounts for. Those
-// are consequences of the rules, so they exclude no order that is right.
+// The search is exponential in the worst case, so it has a timeout, and is pruned with evidence
+// from the whole history: the owner of each epoch, the times of acknowledged mutations, and
+// expiries that no response accounts for. These follow from the lease rules, so pruning never
+// excludes a valid order.
 package model

@@ -8,18 +8,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// evidence is what all answers together show of a key, whatever their order.
+// evidence holds the order-independent facts about a key.
 type evidence struct {
-	latest uint64 // the highest epoch that was shown
+	latest uint64 // highest observed epoch
 	epochs map[uint64]*epochEvidence
-	floors map[uint64]bool // that were shown
-	// shown are the epochs of records and of floors that were shown, in order.
+	floors map[uint64]bool // observed
+	// shown holds the observed epochs and floors, sorted.
 	shown []uint64
 	// first is the first epoch that has to be accounted for.
 	first uint64
-	// remembered are the attempts of acquires that were answered as lost: they were granted before.
+	// remembered holds the acquires that were rejected as lost, and so must have been granted
+	// before.
 	remembered map[attempt]bool
-	// retires says that the key may have been retired.
+	// retires is set if the key may have been retired.
 	retires bool
 }
 
@@ -30,29 +31,28 @@ func attemptOf(op history.Op) attempt { return attempt{op.Owner, op.RequestID} }
 
 type epochEvidence struct {
 	owner string
-	// granted and released say that an answer told of the change.
+	// Each is set if that change was acknowledged.
 	granted, released, forgot bool
-	// evicted says that it was shown as evicted, and evictTold that an answer told of the change:
-	// that of an eviction at once does not, since it can have been evicted before.
+	// evicted is set if an eviction was observed, and evictTold if a graceful one was acknowledged.
+	// An immediate eviction does not count, because a graceful one may precede it.
 	evicted, evictTold bool
-	// shown counts the answers with this epoch, alive those with its lease not over.
+	// shown counts the responses with this epoch, and alive those with a live lease.
 	shown, alive int
-	// needed counts the ends of this lease, and the renewals after an end, for which no
-	// answered operation accounts.
+	// needed counts the expiries, and renewals after an expiry, that no acknowledged operation
+	// accounts for.
 	needed int
 
 	grantedAt int64      // if granted
-	ends      []int64    // that were shown
-	overs     []int64    // that were shown as over
-	alives    []int64    // that were shown as not over, one for each answer
-	renewed   []interval // what answered grants and renewals made of it
+	ends      []int64    // observed
+	overs     []int64    // expiries observed on an ended lease
+	alives    []int64    // expiries observed on a live lease, one per response
+	renewed   []interval // from acknowledged grants and renewals
 }
 
-// interval is from the instant at which an answered mutation was decided to the end up
-// to which it gave the lease.
+// interval runs from the time of an acknowledged mutation to the expiry that it guaranteed.
 type interval struct {
 	at, until int64
-	made      bool // it moved the end there, and did not find it there or later
+	made      bool // the mutation changed the expiry
 }
 
 func gather(inputs []*input) *evidence {
@@ -68,12 +68,12 @@ func gather(inputs []*input) *evidence {
 	return ev
 }
 
-// isRemembered reports whether op is an acquire of which an answer shows that it was granted at some time.
+// isRemembered reports whether op is an acquire that another response proves was granted.
 func (ev *evidence) isRemembered(op history.Op) bool {
 	return op.Kind == history.Acquire && ev.remembered[attemptOf(op)]
 }
 
-// shownOf and aliveOf return how many answers have epoch, and have it alive.
+// shownOf counts the responses with epoch.
 func (ev *evidence) shownOf(epoch uint64) int {
 	if e := ev.epochs[epoch]; e != nil {
 		return e.shown
@@ -88,7 +88,7 @@ func (ev *evidence) aliveOf(epoch uint64) int {
 	return 0
 }
 
-// grow returns what is known of epoch, to add to.
+// grow returns the evidence for epoch, creating it if necessary.
 func (ev *evidence) grow(epoch uint64) *epochEvidence {
 	e := ev.epochs[epoch]
 	if e == nil {
@@ -140,7 +140,7 @@ func (ev *evidence) addInput(in *input) {
 	}
 }
 
-// account counts what answered operations do not account for.
+// account computes e.needed.
 func (e *epochEvidence) account() {
 	slices.Sort(e.alives)
 	slices.Sort(e.ends)
@@ -160,9 +160,9 @@ func (e *epochEvidence) account() {
 	}
 }
 
-// endOf reports whether the end of epoch's lease can be from, or later, once placed of
-// the answers that show it alive have their place: while a lease is not over its end
-// only grows, so none that shows an earlier one may be left.
+// endOf reports whether epoch's expiry can be from or later, after placed responses with a live
+// lease are linearized. A live lease's expiry only increases, so no response with an earlier one
+// may remain.
 func (ev *evidence) endOf(epoch uint64, from int64, placed int) bool {
 	e := ev.epochs[epoch]
 	if e == nil {
@@ -172,15 +172,14 @@ func (ev *evidence) endOf(epoch uint64, from int64, placed int) bool {
 	return earlier <= placed
 }
 
-// releaseMatters reports whether anything that was shown could be wrong if epoch's
-// lease had ended by time alone.
+// releaseMatters reports whether any response might be invalid if epoch expired without a release.
 func (ev *evidence) releaseMatters(epoch uint64) bool {
 	if ev.retires {
-		return true // the key may have been shown without a record before that time
+		return true // the key may have been observed as retired before the expiry
 	}
 	e, next := ev.epochs[epoch], ev.epochs[epoch+1]
 	if e.needed > 0 && len(e.overs) > 0 {
-		return true // an end that no answer accounts for may be that of a release
+		return true // a release may explain the unaccounted expiry
 	}
 	last := slices.Max(e.ends)
 	for _, r := range e.renewed {
@@ -195,8 +194,8 @@ func (ev *evidence) releaseMatters(epoch uint64) bool {
 	return next.grantedAt < last
 }
 
-// worthwhile returns how many of at most n unanswered effects of op could matter for
-// what was shown. None that could is left out.
+// worthwhile returns how many of op's n indeterminate effects could affect a response. It never
+// underestimates.
 func (ev *evidence) worthwhile(op history.Op, n int) int {
 	many := func(most int) int {
 		if n < 0 {
@@ -233,8 +232,7 @@ func (ev *evidence) worthwhile(op history.Op, n int) int {
 	}
 }
 
-// openTo counts the epochs of which no answer tells the grant, and that may have gone
-// to owner.
+// openTo counts the epochs that may have been granted to owner without acknowledgment.
 func (ev *evidence) openTo(owner string) int {
 	open := 0
 	for epoch := ev.first; epoch <= ev.latest && open < maxOpen; epoch++ {
@@ -246,11 +244,11 @@ func (ev *evidence) openTo(owner string) int {
 	return open
 }
 
-// beginning returns the latest epoch but skip with which a key without a record can have gone on,
-// after least, so that the next epoch that was shown follows. 0 if there is none.
+// beginning returns the highest epoch above least, ignoring the skip highest, at which a key
+// without a record can start and reach the next observed epoch. It returns 0 if there is none.
 //
-// Grants that nobody was shown can be left out, and then a later epoch is the first. One that is
-// remembered by its request id cannot, nor those that lead to it and from it.
+// Unobserved grants can be omitted by starting at a later epoch. A grant remembered by its request
+// ID cannot, nor can the grants that lead to and from it.
 func (ev *evidence) beginning(least uint64, bases []uint64, skip int) uint64 {
 	next, _ := slices.BinarySearch(ev.shown, least+1)
 	if next == len(ev.shown) {
@@ -263,14 +261,13 @@ func (ev *evidence) beginning(least uint64, bases []uint64, skip int) uint64 {
 	return bases[at-1] + 1
 }
 
-// maxOpen bounds how many effects an operation with uncounted tries is thought to have
-// had without any answer.
+// maxOpen limits the indeterminate effects of an operation with an unknown number of attempts.
 const maxOpen = 2
 
-// allows reports whether a grant of epoch to in contradicts nothing that was shown.
+// allows reports whether granting epoch to in is consistent with all responses.
 func (ev *evidence) allows(epoch uint64, in *input) bool {
 	if epoch == 0 || epoch > ev.latest {
-		return false // of use to nobody: as good as never
+		return false // unobservable, so equivalent to no effect
 	}
 	e := ev.epochs[epoch]
 	return e == nil || !e.granted && e.owner == in.op.Owner

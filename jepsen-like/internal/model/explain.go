@@ -10,16 +10,15 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// withoutLookahead returns rules that go on until a step is wrong in itself. Lookahead
-// stops as soon as the rest must fail, which is early; people want to see what fails.
+// withoutLookahead returns rules that do not prune. Pruning stops before the invalid step, which a
+// report needs to show.
 func (r *rules) withoutLookahead() *rules {
 	plain := *r
 	plain.lookahead = false
 	return &plain
 }
 
-// explain finds the longest order that is right, as far as timeout allows, and what has
-// no place after it.
+// explain finds, within timeout, the longest valid order and the operations outside it.
 func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout time.Duration) {
 	r.model = rules.porcupine()
 	_, r.info = porcupine.CheckOperationsVerbose(r.model, operations, timeout)

@@ -10,9 +10,9 @@ import (
 // input is one operation as the model sees it. All times are whole milliseconds.
 type input struct {
 	op history.Op
-	// id is the request id; of a client that makes its own ids, one that stands for them.
+	// id is the request ID, or a placeholder if the client generated it.
 	id string
-	// ownID says that id stands for ids that nobody but the client knows.
+	// ownID is set if id is a placeholder.
 	ownID bool
 
 	ttl       int64
@@ -20,22 +20,20 @@ type input struct {
 	until     int64
 	remaining int64
 
-	// rank is, of a mutation whose instant is known, how many of those were decided at
-	// an earlier instant.
+	// rank is, for a mutation with a known time, the number of such mutations with an earlier time.
 	rank int
 	part part
-	// skip is, of a grant that nobody was answered, how many later epochs it could have begun a
-	// key with; see [evidence.beginning].
+	// skip selects the starting epoch of an indeterminate grant; see [evidence.beginning].
 	skip int
 }
 
-// part is what an operation is to the search.
+// part is an operation's role in the search.
 type part uint8
 
 const (
-	answered     part = iota // has an answer or a rejection, which has to be right
-	possible                 // may take effect, once, or not
-	endOfHistory             // comes after all that was answered; no possible one needs to take effect any more
+	answered     part = iota // has a result or rejection that must be valid
+	possible                 // takes effect at most once
+	endOfHistory             // follows all responses; indeterminate operations after it have no effect
 )
 
 func inputOf(op history.Op) *input {
@@ -57,7 +55,7 @@ func millisUp(d time.Duration) int64 {
 	return int64((d + time.Millisecond - 1) / time.Millisecond)
 }
 
-// judged reports whether the answer of op can be held against the rules.
+// judged reports whether the model checks op's response.
 func judged(op history.Op) bool {
 	switch op.Outcome {
 	case history.OK, history.Held, history.Lost:
@@ -67,8 +65,7 @@ func judged(op history.Op) bool {
 	}
 }
 
-// mayHaveActed returns how many effects op may have had that no answer tells of; a
-// negative number is any number.
+// mayHaveActed returns the maximum number of op's unacknowledged effects, or -1 if unlimited.
 func mayHaveActed(op history.Op) int {
 	switch {
 	case op.Kind == history.Get || op.Kind == history.GetStale:
@@ -89,7 +86,7 @@ func instantKnown(op history.Op) bool {
 	return op.Outcome == history.OK && op.Kind.Op() != 0
 }
 
-// alive reports whether op shows that its record's lease was not over.
+// alive reports whether op observed a live lease.
 func alive(op history.Op) bool {
 	switch {
 	case op.Outcome == history.Held:

@@ -2,7 +2,7 @@ package model
 
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
-// evicted is an eviction that was answered.
+// evicted applies an acknowledged eviction.
 func (r *rules) evicted(s state, in *input) (state, bool) {
 	atOnce := in.op.Kind == history.EvictNow
 	switch {
@@ -10,7 +10,7 @@ func (r *rules) evicted(s state, in *input) (state, bool) {
 		return s, false
 	case !in.op.Changed && (atOnce || !s.evicted || in.now > in.until):
 		return s.foundOver(in)
-	case !in.op.Changed && in.now == in.until && in.remaining == 0: // over, or about to be
+	case !in.op.Changed && in.now == in.until && in.remaining == 0: // expired, or about to
 		return s.ends(in.until)
 	case s.over || in.now > s.until || in.op.Changed && s.evicted && !atOnce:
 		return s, false
@@ -29,7 +29,7 @@ func (r *rules) evicted(s state, in *input) (state, bool) {
 	return s, ok && (in.remaining == left || in.remaining == max(0, left-1))
 }
 
-// foundOver is an eviction that found the lease over.
+// foundOver applies an operation that found the lease already ended.
 func (s state) foundOver(in *input) (state, bool) {
 	s, ok := s.ends(in.until)
 	if !ok || !s.over && in.now < s.from || in.remaining != 0 {
@@ -39,7 +39,7 @@ func (s state) foundOver(in *input) (state, bool) {
 	return s, true
 }
 
-// retired is a retirement that was answered with the last record.
+// retired applies a retirement that returned the last record.
 func (r *rules) retired(s state, in *input) (state, bool) {
 	s, ok := s.decide(in.now, 0)
 	if !ok || s.epoch == 0 || !s.shows(in.op.Record) || s.floor > 0 && in.op.Kind == history.Retire {
@@ -74,7 +74,7 @@ func (r *rules) mayRetire(s state, in *input) (state, bool) {
 		return s, false
 	}
 	if !s.over {
-		s.now = max(s.now, s.from) // whenever it was, the lease was over
+		s.now = max(s.now, s.from) // the lease must have expired
 	}
 	return s.retired(), true
 }

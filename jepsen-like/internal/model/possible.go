@@ -2,8 +2,8 @@ package model
 
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
-// possible lets an operation that nobody was answered take effect here; false if it
-// could have none. That it has none at all is what the ending is for.
+// possible applies an indeterminate operation, and returns false if it would have no effect here.
+// An operation that never takes effect is linearized after endOfHistory.
 func (r *rules) possible(s state, in *input) (state, bool) {
 	switch in.op.Kind {
 	case history.Acquire:
@@ -28,13 +28,13 @@ func (r *rules) mayAcquire(s state, in *input) (state, bool) {
 	if s.epoch == 0 {
 		epoch = r.evidence.beginning(s.least, r.bases, in.skip)
 	} else if in.skip > 0 {
-		return s, false // this operation is there without a skip, too
+		return s, false // the variant without a skip covers this case
 	}
 	if !r.mayGrant(s, far) || !r.evidence.allows(epoch, in) || !in.ownID && s.remembers(in.op.Owner, in.id, r.remembered) {
 		return s, false
 	}
 	if !s.over {
-		s.now = max(s.now, s.from) // whenever it was, the lease before was over
+		s.now = max(s.now, s.from) // the previous lease must have expired
 	}
 	s = s.granted(epoch, in.op.Owner, in.id)
 	s.from, s.until = s.now+in.ttl, s.now+in.ttl

@@ -18,11 +18,10 @@ type state struct {
 
 	// from and until bound the end of the lease.
 	from, until int64
-	// open, unless negative, says that an unanswered mutation has moved the end, to open
-	// after its instant at most; the instant is before the next one that is known, and
-	// not after openBy.
+	// If open is not negative, an indeterminate mutation moved the expiry to at most open after its
+	// own time. That time is before the next known time, and not after openBy.
 	open, openBy int64
-	// over says that the lease is known to be over.
+	// over is set if the lease is known to have ended.
 	over bool
 	// now is a lower bound of the log's clock.
 	now int64
@@ -30,8 +29,8 @@ type state struct {
 	grants *grant // of all epochs, the latest first
 	trail  uint64 // a hash of grants
 
-	// decided counts mutations with known instants, shown and alive the answers with the
-	// current epoch so far.
+	// decided counts the mutations with known times so far. shown and alive count the responses
+	// with the current epoch.
 	decided, shown, alive int
 	ended                 bool
 }
@@ -73,13 +72,13 @@ func (s state) retired() state {
 	return state{least: s.epoch, open: -1, now: s.now, decided: s.decided, ended: s.ended}
 }
 
-// isCurrent reports whether id is of the current grant, which is owner's.
+// isCurrent reports whether owner and id match the current grant.
 func (s state) isCurrent(owner, id string) bool {
 	return id != "" && s.grants != nil && s.grants.owner == owner && s.grants.id == id
 }
 
-// remembers reports whether the attempt was granted, the current grant included, among
-// the last most grants; 0 is all.
+// remembers reports whether owner and id match a recent grant, including the current one. most
+// limits the number of grants; 0 means all.
 func (s state) remembers(owner, id string, most int) bool {
 	if id == "" {
 		return false
@@ -109,8 +108,8 @@ func (s state) settle(now int64) state {
 	return s
 }
 
-// decide moves the log's clock to now, which is known up to slack later; false if it
-// would go back.
+// decide advances the log's clock to a time in [now, now+slack]. It returns false if the clock
+// would decrease.
 func (s state) decide(now, slack int64) (state, bool) {
 	if now+slack < s.now {
 		return s, false
@@ -120,7 +119,7 @@ func (s state) decide(now, slack int64) (state, bool) {
 	return s, true
 }
 
-// ends narrows the end of the lease to one instant, if it can be that.
+// ends narrows the expiry to at, and returns false if that is out of range.
 func (s state) ends(at int64) (state, bool) {
 	if at < s.from || at > s.until {
 		return s, false

@@ -7,20 +7,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// rules judge one step. They are fixed for one check of one key.
+// rules validates state transitions for one key.
 type rules struct {
 	evidence *evidence
 	// remembered is how many grants of a key are remembered, at least.
 	remembered int
 	// bases are the epochs after which a key without a record can begin, in order.
 	bases []uint64
-	// anyBeginning has every acquire without an answer tried after every base, not only the latest that fits.
+	// anyBeginning tries each indeterminate acquire after every base, not only the highest that
+	// fits.
 	anyBeginning bool
-	// lookahead has a step refused when what is shown elsewhere makes the rest fail.
+	// lookahead rejects a step if the evidence shows that a later one must fail.
 	lookahead bool
 }
 
-// step returns what in makes of s, and false if in cannot happen there.
+// step applies in to s, and returns false if the transition is invalid.
 func (r *rules) step(s state, in *input) (state, bool) {
 	switch in.part {
 	case endOfHistory:
@@ -87,7 +88,7 @@ func (r *rules) answered(s state, in *input) (state, bool) {
 	}
 }
 
-// acquired is an acquire that was granted, now or by an earlier try.
+// acquired applies an acquire that was granted by this attempt or a previous one.
 func (r *rules) acquired(s state, in *input) (state, bool) {
 	if !in.op.Changed {
 		if !s.isCurrent(in.op.Owner, in.id) || s.evicted || s.over || in.now > s.until {
@@ -115,8 +116,8 @@ func (r *rules) mayGrant(s state, now int64) bool {
 	return s.epoch == 0 || s.over || now >= s.from
 }
 
-// leavesAnswers reports whether answers with the epoch of s have no place yet, besides those of
-// the next step. A key can be without a record several times, if it can be retired.
+// leavesAnswers reports whether more than next responses with the current epoch remain to be
+// linearized. Epoch 0 can recur if the key can be retired.
 func (r *rules) leavesAnswers(s state, next int) bool {
 	return (s.epoch > 0 || !r.evidence.retires) && s.shown+next < r.evidence.shownOf(s.epoch)
 }
@@ -177,7 +178,7 @@ func (r *rules) forgotten(s state, in *input) (state, bool) {
 	return s, ok && (in.remaining == left || in.remaining == max(0, left-1))
 }
 
-// read is a linearizable read, described as of a clock that is not behind the log's.
+// read applies a linearizable read, whose clock is not behind the log's.
 func (r *rules) read(s state, in *input) (state, bool) {
 	if in.now < s.now {
 		return s, false
@@ -193,7 +194,7 @@ func (r *rules) read(s state, in *input) (state, bool) {
 	return s, !s.over && (in.remaining == left || in.remaining == left+1)
 }
 
-// overBy takes note that the lease is over, at an instant not after now.
+// overBy records that the lease ended no later than now.
 func (s state) overBy(now int64) (state, bool) {
 	if s.epoch == 0 {
 		return s, true
@@ -213,8 +214,8 @@ func (r *rules) held(s state, in *input) (state, bool) {
 	return s.shownAlive(in)
 }
 
-// shownAlive is a rejection that tells the record and how long it has to go, rounded up,
-// and with that the clock within a millisecond.
+// shownAlive applies a rejection with a live lease. Its remaining time, rounded up, gives the clock
+// to within a millisecond.
 func (s state) shownAlive(in *input) (state, bool) {
 	s, ok := s.decide(in.until-in.remaining, 1)
 	if !ok {

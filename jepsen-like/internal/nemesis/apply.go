@@ -9,8 +9,7 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// applyState brings the target from the state in which it was left into another, and tries
-// the rest if something cannot be done.
+// applyState moves the target to state ts. It continues after errors and returns all of them.
 func (r *runner) applyState(ts *targetState) error {
 	var errs []error
 	do := func(what string, node int, err error) {
@@ -28,11 +27,11 @@ func (r *runner) applyState(ts *targetState) error {
 		}
 		ends := ts.ending[node] != runs
 		if !ends && ts.members[node] != r.is.members[node] { // before it is started
-			do("change the part of", node, r.target.SetMember(node, ts.members[node]))
+			do("change the membership of", node, r.target.SetMember(node, ts.members[node]))
 		}
 		r.applyProcess(ts, node, do)
 		if ends && ts.members[node] != r.is.members[node] {
-			do("change the part of", node, r.target.SetMember(node, ts.members[node]))
+			do("change the membership of", node, r.target.SetMember(node, ts.members[node]))
 		}
 	}
 	for holder := range ts.holders {
@@ -55,14 +54,14 @@ func (r *runner) applyLinks(ts *targetState, from int) {
 	}
 }
 
-// clockChange returns what to tell a clock: a jump is made once, when it is new.
+// clockChange returns the update for a node's clock. Each jump is applied only once.
 func (r *runner) clockChange(ts *targetState, node int) faults.ClockState {
 	change := ts.clocks[node]
 	change.Jump = max(0, change.Jump-r.is.clocks[node].Jump)
 	return change
 }
 
-// applyProcess ends or starts a node, stops it or lets it go on.
+// applyProcess kills, terminates, starts, pauses or resumes a node.
 func (r *runner) applyProcess(ts *targetState, node int, do func(string, int, error)) {
 	was, is := r.is, ts
 	stopped := was.stopped[node]
@@ -72,17 +71,17 @@ func (r *runner) applyProcess(ts *targetState, node int, do func(string, int, er
 	case is.ending[node] == terminated && was.ending[node] == runs:
 		do("terminate", node, r.target.Terminate(node))
 	case is.ending[node] == runs && was.ending[node] != runs:
-		if stopped && !is.stopped[node] { // one that was to end may still stand
+		if stopped && !is.stopped[node] { // a paused node cannot handle SIGTERM
 			do("continue", node, r.target.Continue(node))
 		}
 		do("start", node, r.target.Start(node))
 		stopped = false
 	case is.disks[node] == faults.DiskHealthy && was.disks[node] != faults.DiskHealthy && is.ending[node] == runs:
-		do("start", node, r.target.Start(node)) // in case the disk has ended it
+		do("start", node, r.target.Start(node)) // the disk fault may have made it exit
 	}
 	switch {
 	case is.ending[node] != runs && !stopped:
-		is.stopped[node] = false // what does not run cannot stand still
+		is.stopped[node] = false // an exited node cannot be paused
 	case is.stopped[node] && !stopped:
 		do("stop", node, r.target.Stop(node))
 	case !is.stopped[node] && stopped:
@@ -107,7 +106,7 @@ func (r *runner) applyHolder(ts *targetState, holder int) error {
 func nodeName(node int) string     { return "n" + strconv.Itoa(node+1) }
 func holderName(holder int) string { return "h" + strconv.Itoa(holder+1) }
 
-// names returns whom a step is about.
+// names returns the names of a step's targets.
 func names(step Step, nodes []int, all int) []string {
 	if step.Kind == PauseHolder {
 		return []string{holderName(step.Holder)}
@@ -124,7 +123,7 @@ func names(step Step, nodes []int, all int) []string {
 	return names
 }
 
-// detail returns the parameters of a step that its kind and targets do not tell.
+// detail formats a step's parameters, other than its kind and targets.
 func detail(step Step) string {
 	step.Kind, step.At, step.Nodes, step.Leader = "", 0, nil, false
 	parts := struct {

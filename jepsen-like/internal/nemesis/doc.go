@@ -1,16 +1,15 @@
-// Package nemesis makes schedules of faults from a seed, and does them to a cluster.
+// Package nemesis generates fault schedules from a seed and injects them into a cluster.
 //
-// [Plan] is pure: the same options give the same [Schedule], which is plain data that
-// can be printed, stored, replayed and cut down by [Shrink]. [Run] does a schedule to a
-// [faults.Target], real processes or a simulation, and leaves it healthy, whatever happens.
+// [Plan] is deterministic. The resulting [Schedule] is plain data that you can save, replay and
+// minimize with [Shrink]. [Run] applies it to a real or simulated [faults.Target], and always heals
+// the target before it returns.
 //
-// A schedule consists of phases: for a while faults come and go in random combination,
-// then all of them are healed, and in the quiet time that follows the cluster has to
-// serve again. Only who leads is found out at run time: a step against the leader names
-// a node to take if nobody leads.
+// A schedule consists of phases. Each injects a random combination of faults, heals them, and
+// leaves time for recovery. Only the leader is resolved at run time; a step that targets it also
+// names a fallback node.
 //
-// What a schedule does to a cluster is not the same each time: it fixes what is done
-// and when, not how the processes come to run.
+// A schedule fixes the faults and their timing, but not process scheduling, so a replay can have a
+// different outcome.
 //
-// Start reading at [Kinds], the faults there are; effect.go says what each of them does.
+// Start reading at [Kinds]; effect.go implements the faults.
 package nemesis

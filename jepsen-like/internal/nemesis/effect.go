@@ -6,8 +6,7 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// targetState is the state in which a target is, or shall be. The zero state of everything
-// is health.
+// targetState is the actual or desired state of a target. Zero values mean healthy.
 type targetState struct {
 	links   [][]faults.LinkState // from, to
 	clients []faults.LinkState
@@ -19,7 +18,7 @@ type targetState struct {
 	holders []bool // stopped
 }
 
-// exitKind says how a node that does not run was ended.
+// exitKind is how a node was stopped, if at all.
 type exitKind uint8
 
 const (
@@ -39,7 +38,7 @@ func newTargetState(nodes, holders int) *targetState {
 	return ts
 }
 
-// add adds what a step does, to the nodes that it turned out to be about.
+// add applies a step's effect to its resolved nodes.
 func (ts *targetState) add(step Step, nodes []int) {
 	switch EffectOf(step.Kind) {
 	case Partition:
@@ -124,7 +123,7 @@ func (ts *targetState) cut(cut func(from, to int) bool) {
 	}
 }
 
-// cuts reports whether a partition of that kind lets nothing through.
+// cuts reports whether a partition blocks the directed link between two nodes.
 func cuts(kind Kind, nodes []int, from, to int) bool {
 	switch kind {
 	case Isolate, IsolateLeader, Flapping:
@@ -160,7 +159,7 @@ func (ts *targetState) orAll(nodes []int) []int {
 	return all
 }
 
-// combine returns what two faults do to a link together.
+// combine merges two link faults.
 func combine(a, b faults.LinkState) faults.LinkState {
 	return faults.LinkState{
 		Cut: a.Cut || b.Cut, HalfOpen: a.HalfOpen || b.HalfOpen,
@@ -169,7 +168,7 @@ func combine(a, b faults.LinkState) faults.LinkState {
 	}
 }
 
-// lesser returns the smaller of two bounds, of which 0 is none.
+// lesser returns the stricter limit; 0 means unlimited.
 func lesser[N ~int | ~int64](a, b N) N {
 	if a == 0 || b != 0 && b < a {
 		return b
@@ -177,7 +176,7 @@ func lesser[N ~int | ~int64](a, b N) N {
 	return a
 }
 
-// larger returns the rate that is further from the right one.
+// larger returns the drift with the greater magnitude.
 func larger(a, b float64) float64 {
 	if max(a, -a) > max(b, -b) {
 		return a

@@ -9,23 +9,23 @@ import (
 // Kind is a kind of fault.
 type Kind string
 
-// Group is a family of kinds that need the same of a target.
+// Group is a family of related faults.
 type Group string
 
 // The groups.
 const (
-	Partition Group = "partition" // between nodes nothing gets through
-	Network   Group = "network"   // between nodes things get through badly
-	Client    Group = "client"    // between clients and nodes
-	Process   Group = "process"   // nodes end and are started again
-	Pause     Group = "pause"     // nodes or holders stand still
-	Clock     Group = "clock"     // nodes' clocks are wrong
-	Disk      Group = "disk"      // nodes' disks are
-	Members   Group = "members"   // nodes get another part in the cluster
+	Partition Group = "partition" // blocked peer links
+	Network   Group = "network"   // degraded peer links
+	Client    Group = "client"    // blocked or degraded client links
+	Process   Group = "process"   // crashes and restarts
+	Pause     Group = "pause"     // paused nodes or holders
+	Clock     Group = "clock"     // clock drift and jumps
+	Disk      Group = "disk"      // disk errors and delays
+	Members   Group = "members"   // membership changes
 	Slow      Group = "slow"      // delays that the cluster must tolerate without an outage
 )
 
-// The kinds. Those that speak of the leader take whoever leads when they begin.
+// The kinds of fault. A leader fault targets the node that leads when it starts.
 const (
 	Isolate       Kind = "isolate"
 	IsolateLeader Kind = "isolate-leader"
@@ -82,73 +82,72 @@ const (
 	StalledDisks Kind = "stalled-disks"
 )
 
-// About describes a kind to people.
+// About describes a fault for the help text.
 type About struct {
 	Kind  Kind
 	Group Group
-	// Text says what is done, in half a sentence.
+	// Text is a short description.
 	Text string
-	// Explicit kinds belong to no group and are not among all: the product does not
-	// promise to survive them, so they have to be named.
+	// Explicit faults violate leasenode's assumptions, so groups and "all" exclude them.
 	Explicit bool
 }
 
-// Kinds returns every kind there is, group by group.
+// Kinds returns all faults, ordered by group.
 func Kinds() []About {
 	return []About{
-		{Kind: Isolate, Group: Partition, Text: "a node is cut off from all others"},
-		{Kind: IsolateLeader, Group: Partition, Text: "the leader is cut off from all others"},
-		{Kind: Split, Group: Partition, Text: "a minority is cut off from the majority"},
-		{Kind: Bridge, Group: Partition, Text: "two halves see each other only through one node"},
-		{Kind: LoseIncoming, Group: Partition, Text: "a node, half the time the leader, hears nobody, but is heard"},
-		{Kind: LoseOutgoing, Group: Partition, Text: "a node, half the time the leader, is heard by nobody, but hears"},
-		{Kind: Ring, Group: Partition, Text: "each node sees two neighbours only (from four nodes on)"},
-		{Kind: Flapping, Group: Partition, Text: "a node is cut off and comes back, again and again"},
+		{Kind: Isolate, Group: Partition, Text: "partition a node from all others"},
+		{Kind: IsolateLeader, Group: Partition, Text: "partition the leader from all others"},
+		{Kind: Split, Group: Partition, Text: "partition a minority from the majority"},
+		{Kind: Bridge, Group: Partition, Text: "split the cluster into halves that share one node"},
+		{Kind: LoseIncoming, Group: Partition, Text: "block traffic to a node (half the time, the leader)"},
+		{Kind: LoseOutgoing, Group: Partition, Text: "block traffic from a node (half the time, the leader)"},
+		{Kind: Ring, Group: Partition, Text: "connect each node to only two neighbors (four or more nodes)"},
+		{Kind: Flapping, Group: Partition, Text: "partition and reconnect a node repeatedly"},
 
-		{Kind: Latency, Group: Network, Text: "all that goes to and from a node, or between all, takes longer"},
-		{Kind: Jitter, Group: Network, Text: "it takes longer by chance"},
-		{Kind: Bandwidth, Group: Network, Text: "it is slow"},
-		{Kind: Resets, Group: Network, Text: "connections are reset again and again"},
-		{Kind: HalfOpen, Group: Network, Text: "connections are accepted and silent"},
+		{Kind: Latency, Group: Network, Text: "delay the peer traffic of one node or all nodes"},
+		{Kind: Jitter, Group: Network, Text: "delay peer traffic randomly"},
+		{Kind: Bandwidth, Group: Network, Text: "limit peer bandwidth"},
+		{Kind: Resets, Group: Network, Text: "reset peer connections repeatedly"},
+		{Kind: HalfOpen, Group: Network, Text: "accept peer connections but forward nothing"},
 
-		{Kind: ClientCut, Group: Client, Text: "clients do not reach a node, or none"},
-		{Kind: ClientLatency, Group: Client, Text: "what clients send and hear takes longer"},
-		{Kind: ClientResets, Group: Client, Text: "connections of clients are reset again and again"},
+		{Kind: ClientCut, Group: Client, Text: "partition clients from one node or all nodes"},
+		{Kind: ClientLatency, Group: Client, Text: "delay client traffic"},
+		{Kind: ClientResets, Group: Client, Text: "reset client connections repeatedly"},
 
-		{Kind: KillNode, Group: Process, Text: "kill -9 of a node, which is started again"},
-		{Kind: KillLeader, Group: Process, Text: "kill -9 of the leader"},
-		{Kind: KillMajority, Group: Process, Text: "kill -9 of a majority at once"},
-		{Kind: KillAll, Group: Process, Text: "kill -9 of all nodes at once"},
-		{Kind: KillSnapshot, Group: Process, Text: "kill -9 of a node in the middle of its next snapshot, taken or received"},
-		{Kind: SlowRestart, Group: Process, Text: "a node stays down for most of the phase"},
-		{Kind: Restarts, Group: Process, Text: "a node is killed and started again and again"},
-		{Kind: Transfer, Group: Process, Text: "SIGTERM to the leader, which hands over"},
+		{Kind: KillNode, Group: Process, Text: "kill a node (SIGKILL), then restart it"},
+		{Kind: KillLeader, Group: Process, Text: "kill the leader"},
+		{Kind: KillMajority, Group: Process, Text: "kill a majority of the nodes"},
+		{Kind: KillAll, Group: Process, Text: "kill all nodes"},
+		{Kind: KillSnapshot, Group: Process, Text: "kill a node while it takes or receives a snapshot"},
+		{Kind: SlowRestart, Group: Process, Text: "keep a node down for most of the phase"},
+		{Kind: Restarts, Group: Process, Text: "kill and restart a node repeatedly"},
+		{Kind: Transfer, Group: Process, Text: "stop the leader gracefully (SIGTERM), which transfers leadership"},
 
-		{Kind: PauseNode, Group: Pause, Text: "SIGSTOP of a node, then SIGCONT"},
-		{Kind: PauseLeader, Group: Pause, Text: "SIGSTOP of the leader"},
-		{Kind: PauseMajority, Group: Pause, Text: "SIGSTOP of a majority at once"},
-		{Kind: PauseHolder, Group: Pause, Text: "SIGSTOP of a holder, most often past its lease"},
+		{Kind: PauseNode, Group: Pause, Text: "pause a node (SIGSTOP), then resume it"},
+		{Kind: PauseLeader, Group: Pause, Text: "pause the leader"},
+		{Kind: PauseMajority, Group: Pause, Text: "pause a majority of the nodes"},
+		{Kind: PauseHolder, Group: Pause, Text: "pause a holder, usually until its lease has expired"},
 
-		{Kind: ClockFast, Group: Clock, Text: "a node's clock gains 2 to 10 %"},
-		{Kind: ClockSlow, Group: Clock, Text: "a node's clock loses 2 to 15 %"},
-		{Kind: ClockJump, Group: Clock, Text: "a node's clock jumps ahead by up to 50 ms"},
-		{Kind: ClockBeyond, Group: Clock, Text: "all clocks run three times as fast, which breaks the one assumption of the product", Explicit: true},
+		{Kind: ClockFast, Group: Clock, Text: "run clocks 2% to 10% fast"},
+		{Kind: ClockSlow, Group: Clock, Text: "run clocks 2% to 15% slow"},
+		{Kind: ClockJump, Group: Clock, Text: "step clocks forward by up to 50 ms"},
+		{Kind: ClockBeyond, Group: Clock, Text: "run all clocks at triple speed, beyond the supported drift", Explicit: true},
 
-		{Kind: DiskIsFull, Group: Disk, Text: "a node has no space left"},
-		{Kind: DiskFails, Group: Disk, Text: "the next write of a node fails"},
-		{Kind: DiskIsReadOnly, Group: Disk, Text: "a node's disk takes no writes"},
-		{Kind: DiskIsSlow, Group: Disk, Text: "each write of a node takes longer"},
-		{Kind: DiskIsHanging, Group: Disk, Text: "a node's writes do not return"},
+		{Kind: DiskIsFull, Group: Disk, Text: "fill a node's disk"},
+		{Kind: DiskFails, Group: Disk, Text: "fail a node's next write"},
+		{Kind: DiskIsReadOnly, Group: Disk, Text: "make a node's disk read-only"},
+		{Kind: DiskIsSlow, Group: Disk, Text: "delay a node's writes"},
+		{Kind: DiskIsHanging, Group: Disk, Text: "block a node's writes"},
 
-		{Kind: LoseDisk, Group: Members, Text: "a node loses its disk, and is replaced by one with an empty disk"},
-		{Kind: RemoveMember, Group: Members, Text: "a node is removed from the cluster, and added again with an empty disk"},
-		{Kind: DemoteMember, Group: Members, Text: "a node loses its vote, and gets it back"},
-		{Kind: TransferMember, Group: Members, Text: "a node is made the leader"},
+		{Kind: LoseDisk, Group: Members, Text: "wipe a node's disk and replace the member"},
+		{Kind: RemoveMember, Group: Members, Text: "remove a member, then add it back with an empty disk"},
+		{Kind: DemoteMember, Group: Members, Text: "demote a voter, then promote it"},
+		{Kind: TransferMember, Group: Members, Text: "transfer leadership to a node"},
 
-		{Kind: SlowPeers, Group: Slow, Text: "peer round trips of a node, the leader or all take up to 600 ms"},
-		{Kind: SlowClients, Group: Slow, Text: "client round trips to a node, the leader or all take up to 1.8 s"},
-		{Kind: SlowDisks, Group: Slow, Text: "log writes of a node, the leader or all take up to 500 ms"},
-		{Kind: StalledDisks, Group: Slow, Text: "the disks of a node, the leader or all stall for up to 3 s"},
+		{Kind: SlowPeers, Group: Slow, Text: "delay peer round trips by up to 600 ms"},
+		{Kind: SlowClients, Group: Slow, Text: "delay client round trips by up to 1.8 s"},
+		{Kind: SlowDisks, Group: Slow, Text: "delay log writes by up to 500 ms"},
+		{Kind: StalledDisks, Group: Slow, Text: "stall disks for up to 3 s"},
 	}
 }
 
@@ -162,8 +161,8 @@ func GroupOf(kind Kind) Group {
 	return ""
 }
 
-// Parse returns the kinds that words name: groups, kinds, "all" or "none". It keeps the
-// order of [Kinds], and names each kind once.
+// Parse expands group names, fault names, "all" and "none" to distinct faults in the order of
+// [Kinds].
 func Parse(words []string) ([]Kind, error) {
 	var kinds []Kind
 	for _, word := range words {
@@ -175,17 +174,16 @@ func Parse(words []string) ([]Kind, error) {
 			}
 		}
 		if !known {
-			return nil, fmt.Errorf("there is no fault %q: name groups (%s), kinds (%s), all or none", word, groupNames(), kindNames())
+			return nil, fmt.Errorf("unknown fault %q: want a group (%s), a fault (%s), all or none", word, groupNames(), kindNames())
 		}
 	}
 	if slices.Contains(words, "none") && len(kinds) > 0 {
-		return nil, fmt.Errorf("none goes with no other fault: %s", strings.Join(words, ","))
+		return nil, fmt.Errorf("none cannot be combined with other faults: %s", strings.Join(words, ","))
 	}
 	return inOrder(kinds), nil
 }
 
-// Possible returns the kinds that a target can take to which those of the groups
-// impossible cannot be done: the clock of a real node, for instance, is the machine's.
+// Possible returns kinds without the faults in the impossible groups.
 func Possible(kinds []Kind, impossible ...Group) []Kind {
 	return slices.DeleteFunc(slices.Clone(kinds), func(k Kind) bool { return slices.Contains(impossible, GroupOf(k)) })
 }

@@ -8,19 +8,19 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// Options are what a schedule is made from.
+// Options configures [Plan].
 type Options struct {
 	Seed    uint64
 	Nodes   int
 	Holders int
-	// Time is how long the schedule lasts, quiet times included.
+	// Time is the total duration, including recovery periods.
 	Time time.Duration
 	// Kinds are the faults to choose from; none for a run without faults.
 	Kinds []Kind
-	// PhaseTime is about how long a phase lasts, of which two thirds have faults; 0
-	// stands for 15 s.
+	// PhaseTime is the approximate duration of a phase. Its first two thirds have faults. The
+	// default is 15 s.
 	PhaseTime time.Duration
-	// Intensity is about how many faults there are at a time; 0 stands for 1.5.
+	// Intensity is the average number of concurrent faults. The default is 1.5.
 	Intensity float64
 }
 
@@ -56,8 +56,8 @@ func Plan(o Options) Schedule {
 	return s
 }
 
-// planner draws steps. Its deck has each kind once and is shuffled anew when it is
-// used up, so that a short run too sees as many kinds as it can.
+// planner draws faults from a shuffled deck without replacement, so that even a short run covers
+// many kinds.
 type planner struct {
 	Options
 	random *rand.Rand
@@ -84,7 +84,7 @@ func (p *planner) phase(phase Phase) []Step {
 	return steps
 }
 
-// draw takes the next kind from the deck that this cluster and phase can have.
+// draw returns the next kind in the deck that fits the cluster and the phase.
 func (p *planner) draw(phase []Step) (Kind, bool) {
 	for range 2*len(p.Kinds) + 1 {
 		if len(p.deck) == 0 {
@@ -114,15 +114,15 @@ func (p *planner) fits(kind Kind, phase []Step) bool {
 	case PauseHolder:
 		return p.Holders > 0
 	case ClockJump:
-		// More than one in the time of a lease could add up to more than its margin.
+		// Several jumps within one TTL could exceed the holder's margin.
 		return !slices.ContainsFunc(phase, func(s Step) bool { return s.Kind == ClockJump })
 	default:
 		return true
 	}
 }
 
-// step draws the parameters of a step in a phase that has length for faults. Each kind
-// draws as often whatever comes out, so that one step does not change the next.
+// step draws the parameters of a fault that lasts at most length. The number of draws depends only
+// on the kind, so one step's values do not affect the next.
 func (p *planner) step(kind Kind, length time.Duration) Step {
 	step := Step{Kind: kind, For: p.between(500*time.Millisecond, 4*time.Second)}
 	nodes := p.random.Perm(p.Nodes)
@@ -144,7 +144,7 @@ func (p *planner) step(kind Kind, length time.Duration) Step {
 	case PauseHolder:
 		step.Holder = p.random.IntN(max(1, p.Holders))
 	case ClockBeyond, KillAll:
-	default: // of some group below
+	default: // network, client, clock and disk faults
 		if step.Nodes = nodes[:1]; half && GroupOf(kind) != Disk {
 			step.Nodes = nil
 		}
@@ -154,7 +154,7 @@ func (p *planner) step(kind Kind, length time.Duration) Step {
 	return step
 }
 
-// refine draws what is particular to a kind.
+// refine draws the kind-specific parameters.
 func (p *planner) refine(step *Step, length time.Duration) {
 	switch step.Kind {
 	case Flapping:
@@ -165,7 +165,7 @@ func (p *planner) refine(step *Step, length time.Duration) {
 		step.For = length * 3 / 4
 	case KillNode, KillLeader, KillMajority, KillAll, Transfer:
 		step.For = p.between(shortestFault, 2*time.Second)
-	case KillSnapshot: // until it takes one, and a while longer
+	case KillSnapshot: // long enough for a snapshot to start
 		step.For, step.Disk = p.between(2*time.Second, 5*time.Second), faults.DiskDeadly
 	case PauseMajority:
 		step.For = p.between(shortestFault, 2*time.Second)
@@ -202,7 +202,7 @@ func (p *planner) refine(step *Step, length time.Duration) {
 	}
 }
 
-// between returns a length from least on and below most, in whole milliseconds.
+// between returns a random duration in [least, most), in millisecond steps.
 func (p *planner) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(p.random.Int64N(int64((most-least)/time.Millisecond)))*time.Millisecond
 }

@@ -115,8 +115,8 @@ func TestFaultsAreNamedByGroupsAndKinds(t *testing.T) {
 		{words: "disk,kill", want: "kill,disk-full,disk-failing,disk-read-only,disk-slow,disk-hanging"},
 		{words: "clock,clock", want: "clock-fast,clock-slow,clock-jump"},
 		{words: "clock-beyond", want: "clock-beyond"},
-		{words: "fire", fault: `there is no fault "fire"`},
-		{words: "none,kill", fault: "none goes with no other"},
+		{words: "fire", fault: `unknown fault "fire"`},
+		{words: "none,kill", fault: "none cannot be combined"},
 	} {
 		kinds, err := nemesis.Parse(strings.Split(c.words, ","))
 		if c.fault != "" {
@@ -143,13 +143,13 @@ func TestFaultsAreNamedByGroupsAndKinds(t *testing.T) {
 func TestAScheduleThatCannotBeIsRejected(t *testing.T) {
 	head := `{"seed":1,"nodes":3,"holders":1,"time":9,"phases":[{"from":0,"heal":6000000000,"until":9000000000}],"steps":[`
 	for step, fault := range map[string]string{
-		`{"kind":"fire","at":1,"for":1}`:                                "no such fault",
-		`{"kind":"kill","at":1,"for":1}`:                                "names no node",
+		`{"kind":"fire","at":1,"for":1}`:                                "unknown fault",
+		`{"kind":"kill","at":1,"for":1}`:                                "a node is required",
 		`{"kind":"kill","at":1,"for":1,"nodes":[3]}`:                    "no node 3 of 3",
 		`{"kind":"kill","at":1,"for":-1,"nodes":[0]}`:                   "negative",
-		`{"kind":"kill","at":7000000000,"for":1,"nodes":[0]}`:           "outside the time of faults",
+		`{"kind":"kill","at":7000000000,"for":1,"nodes":[0]}`:           "outside the fault period",
 		`{"kind":"pause-holder","at":1,"for":1,"holder":1}`:             "no holder 1 of 1",
-		`{"kind":"flapping","at":1,"for":9,"nodes":[0],"every":1}`:      "too often",
+		`{"kind":"flapping","at":1,"for":9,"nodes":[0],"every":1}`:      "at least 1ms",
 		`{"kind":"kill","at":1,"for":1,"nodes":[0],"colour":"red"}`:     "colour",
 		`{"kind":"kill","at":1,"for":1,"nodes":[0]}]} {"nodes":3,"a":[`: "",
 	} {

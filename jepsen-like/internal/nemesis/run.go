@@ -13,41 +13,39 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// Hooks are what [Run] gets from outside and whom it tells. Now is required; whichever
-// other is nil is not called. All but Healed are called on the goroutine of Run.
+// Hooks holds the callbacks of [Run]. Only Now is required. All except Healed run on Run's
+// goroutine.
 type Hooks struct {
-	// Now is the harness's clock. It has to go on at the pace of package time.
+	// Now is the harness clock. It must advance at the rate of package time.
 	Now func() time.Duration
-	// Fault hears of each fault when it has ended.
+	// Fault is called when a fault ends.
 	Fault func(history.Fault)
-	// Active hears of the faults there are, whenever that changes.
+	// Active is called whenever the set of active faults changes.
 	Active func([]history.Fault)
-	// Healed is called at the end of each time of faults, when all is healed, with when
-	// that was; also when the context of Run has ended, which that of Healed does not. The
-	// next phase waits for it, however long it takes: the cluster's time to recover is
-	// measured without faults.
+	// Healed is called after each phase's faults have healed, even if Run is canceled. Its context
+	// is never canceled. The next phase waits for it, so that recovery is measured without faults.
 	Healed func(ctx context.Context, healed time.Duration)
 }
 
 const (
-	// leaderTimeout bounds the search for the leader, at the beginning of a step.
+	// leaderTimeout limits the leader lookup at the start of a step.
 	leaderTimeout = time.Second
-	// reviveEvery is how often nodes that have ended are started in a quiet time: some
-	// end by themselves, and only after what made them has gone.
+	// reviveEvery is how often exited nodes are restarted during recovery. A fault can make a node
+	// exit after it has healed.
 	reviveEvery = 500 * time.Millisecond
 )
 
-// Run does a schedule to a target and returns when its time is over, or when ctx ends and
-// the recovery from what was done is measured. It undoes each fault, and in the end, also after an error, all of them: links,
-// clocks and disks are well, what was stopped goes on, and each node was started that
-// did not run. An error means that something could not be done to the target, and not
-// that the target behaved badly.
+// Run applies a schedule to a target. If ctx is canceled, it measures recovery and returns early.
+//
+// Before it returns, even with an error, Run heals links, clocks and disks, resumes paused
+// processes and restarts exited nodes. An error means that a fault could not be injected or healed,
+// not that the target misbehaved.
 func Run(ctx context.Context, s Schedule, target faults.Target, hooks Hooks) (err error) {
 	if err := s.Validate(); err != nil {
 		return err
 	}
 	if s.Nodes != target.Nodes() || s.Holders > target.Holders() {
-		return fmt.Errorf("the schedule is for %d nodes and %d holders, and there are %d and %d", s.Nodes, s.Holders, target.Nodes(), target.Holders())
+		return fmt.Errorf("schedule requires %d nodes and %d holders, but the target has %d and %d", s.Nodes, s.Holders, target.Nodes(), target.Holders())
 	}
 	r := &runner{schedule: s, target: target, hooks: hooks, begun: hooks.Now(), is: newTargetState(target.Nodes(), target.Holders())}
 	defer func() { err = errors.Join(err, r.heal()) }()
@@ -68,28 +66,28 @@ func Run(ctx context.Context, s Schedule, target faults.Target, hooks Hooks) (er
 	return nil
 }
 
-// runner is a schedule under way.
+// runner executes a schedule.
 type runner struct {
 	schedule Schedule
 	target   faults.Target
 	hooks    Hooks
-	// begun is when the schedule's time was 0. A phase that took longer moves it on.
+	// begun is the harness time of schedule time 0. A phase that overruns shifts it.
 	begun  time.Duration
-	is     *targetState // as the target was left
+	is     *targetState // last applied state
 	active []*fault
 }
 
-// fault is a step under way.
+// fault is an active step.
 type fault struct {
 	step  Step
-	nodes []int // it turned out to be about
-	on    bool  // and not in the gone half of its period
+	nodes []int // resolved targets
+	on    bool  // false in the off half of a periodic fault
 	told  history.Fault
 }
 
 func (r *runner) elapsed() time.Duration { return r.hooks.Now() - r.begun }
 
-// faultPhase does the steps of a phase until it is time to heal.
+// faultPhase runs a phase's steps until phase.Heal.
 func (r *runner) faultPhase(ctx context.Context, phase Phase) error {
 	var waiting []Step
 	for _, step := range r.schedule.Steps {
@@ -133,8 +131,8 @@ func (r *runner) begin(ctx context.Context, step Step) {
 	r.active = append(r.active, &fault{step: step, nodes: nodes, told: told})
 }
 
-// advance brings the target into the state of the faults at now, ends those that are
-// over, and lowers next to when something changes.
+// advance applies the faults that are active at now, ends the others, and lowers next to the time
+// of the next change.
 func (r *runner) advance(now time.Duration, next *time.Duration) error {
 	var ended []*fault
 	r.active = slices.DeleteFunc(r.active, func(f *fault) bool {
@@ -158,7 +156,7 @@ func (r *runner) advance(now time.Duration, next *time.Duration) error {
 	return nil
 }
 
-// wanted is the state that the active faults ask for.
+// wanted returns the combined effect of the active faults.
 func (r *runner) wanted() *targetState {
 	ts := newTargetState(r.target.Nodes(), r.target.Holders())
 	for _, f := range r.active {
@@ -169,7 +167,7 @@ func (r *runner) wanted() *targetState {
 	return ts
 }
 
-// reportFaults reports the faults that have ended and those that go on.
+// reportFaults calls the Fault and Active hooks.
 func (r *runner) reportFaults(ended []*fault) {
 	for _, f := range ended {
 		f.told.Until = r.hooks.Now()
@@ -187,7 +185,7 @@ func (r *runner) reportFaults(ended []*fault) {
 	r.hooks.Active(active)
 }
 
-// heal ends all faults and starts what does not run.
+// heal ends all faults and restarts exited nodes.
 func (r *runner) heal() error {
 	ended := r.active
 	r.active = nil
@@ -196,7 +194,6 @@ func (r *runner) heal() error {
 	return err
 }
 
-// restartNodes starts each node that does not run.
 func (r *runner) restartNodes() error {
 	var err error
 	for node := range r.target.Nodes() {
@@ -205,8 +202,7 @@ func (r *runner) restartNodes() error {
 	return err
 }
 
-// recoveryPhase waits for the end of a phase and for who measures the recovery, and starts
-// nodes that end.
+// recoveryPhase waits for the end of the phase and the Healed hook, restarting nodes that exit.
 func (r *runner) recoveryPhase(ctx context.Context, phase Phase) error {
 	healed := r.hooks.Now()
 	done := make(chan struct{})
@@ -228,8 +224,7 @@ func (r *runner) recoveryPhase(ctx context.Context, phase Phase) error {
 	return nil
 }
 
-// pause returns when it is time to look after the nodes again, or all has been measured
-// and ctx has ended.
+// pause sleeps for reviveEvery. It returns early once measured is closed and ctx is done.
 func (r *runner) pause(ctx context.Context, measured <-chan struct{}) {
 	timer := time.NewTimer(reviveEvery)
 	defer timer.Stop()
@@ -253,7 +248,7 @@ func closed(c <-chan struct{}) bool {
 	}
 }
 
-// wait returns at a time of the schedule, or when ctx ends.
+// wait sleeps until a schedule time, or until ctx is done.
 func (r *runner) wait(ctx context.Context, until time.Duration) {
 	timer := time.NewTimer(until - r.elapsed())
 	defer timer.Stop()

@@ -11,19 +11,19 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// Step is one fault of a schedule. All lengths are in nanoseconds in JSON.
+// Step is one fault in a schedule. In JSON, durations are nanoseconds.
 type Step struct {
 	Kind Kind `json:"kind"`
-	// At is when it begins, For how long it lasts; both on the schedule's time.
+	// At is the offset from the start of the schedule, and For is the duration.
 	At  time.Duration `json:"at"`
 	For time.Duration `json:"for"`
-	// Nodes are those it is about, numbered from 0, in the order that the kind wants.
+	// Nodes holds the zero-based targets. For some kinds, the order matters.
 	Nodes []int `json:"nodes,omitempty"`
-	// Leader has it take whoever leads when it begins in place of the first of Nodes.
+	// Leader replaces Nodes[0] with the leader at the start of the step.
 	Leader bool `json:"leader,omitempty"`
-	// Holder is the holder that a [PauseHolder] is about.
+	// Holder is the target of [PauseHolder].
 	Holder int `json:"holder,omitempty"`
-	// Every is half the period of what comes and goes; 0 for what stays.
+	// Every is the interval at which the fault toggles, or 0 for a constant fault.
 	Every time.Duration `json:"every,omitempty"`
 
 	Link  faults.LinkState  `json:"link,omitzero"`
@@ -34,39 +34,39 @@ type Step struct {
 // End is when the fault ends.
 func (s Step) End() time.Duration { return s.At + s.For }
 
-// Phase is a time of faults, until Heal, and a quiet time after it, until Until.
+// Phase is a fault period [From, Heal) followed by a recovery period [Heal, Until).
 type Phase struct {
 	From  time.Duration `json:"from"`
 	Heal  time.Duration `json:"heal"`
 	Until time.Duration `json:"until"`
 }
 
-// Schedule is what is done to a cluster, and when.
+// Schedule is a timed list of faults.
 type Schedule struct {
-	// Seed is that of the whole run, for people and for the load that goes with it.
+	// Seed is the run's seed, which also determines the workload.
 	Seed    uint64        `json:"seed"`
 	Nodes   int           `json:"nodes"`
 	Holders int           `json:"holders"`
 	Time    time.Duration `json:"time"`
 	// Phases follow each other without a gap, from 0 to Time.
 	Phases []Phase `json:"phases"`
-	// Steps are in the order in which they begin.
+	// Steps is sorted by start time.
 	Steps []Step `json:"steps"`
 }
 
-// Decode reads a schedule that was printed as JSON, perhaps changed by hand.
+// Decode parses and validates a JSON schedule.
 func Decode(data []byte) (Schedule, error) {
 	var s Schedule
 	decoder := json.NewDecoder(strings.NewReader(string(data)))
 	decoder.DisallowUnknownFields()
 	if err := decoder.Decode(&s); err != nil {
-		return Schedule{}, fmt.Errorf("read the schedule: %w", err)
+		return Schedule{}, fmt.Errorf("parse schedule: %w", err)
 	}
 	s.sort()
 	return s, s.Validate()
 }
 
-// Encode returns the schedule as JSON for people and for [Decode].
+// Encode returns the schedule as indented JSON.
 func (s Schedule) Encode() ([]byte, error) {
 	data, err := json.MarshalIndent(s, "", "  ")
 	return append(data, '\n'), err
@@ -85,16 +85,16 @@ func (s Schedule) sort() {
 	slices.SortStableFunc(s.Steps, func(a, b Step) int { return int(a.At - b.At) })
 }
 
-// Validate returns every fault of the schedule, joined, or nil.
+// Validate returns all errors in the schedule, joined.
 func (s Schedule) Validate() error {
 	var faults []error
 	if s.Nodes < 1 || s.Holders < 0 {
-		faults = append(faults, fmt.Errorf("%d nodes and %d holders cannot be", s.Nodes, s.Holders))
+		faults = append(faults, fmt.Errorf("invalid size: %d nodes and %d holders", s.Nodes, s.Holders))
 	}
 	at := time.Duration(0)
 	for i, p := range s.Phases {
 		if p.From != at || p.Heal < p.From || p.Until < p.Heal {
-			faults = append(faults, fmt.Errorf("phase %d is from %v, healed at %v, until %v: it has to begin at %v and go on in that order", i, p.From, p.Heal, p.Until, at))
+			faults = append(faults, fmt.Errorf("phase %d (from %v, heal %v, until %v): times must start at %v and not decrease", i, p.From, p.Heal, p.Until, at))
 		}
 		at = p.Until
 	}
@@ -109,21 +109,21 @@ func (s Schedule) Validate() error {
 func (s Schedule) validateStep(step Step) error {
 	switch {
 	case GroupOf(step.Kind) == "":
-		return errors.New("there is no such fault")
+		return errors.New("unknown fault")
 	case step.At < 0 || step.For < 0 || step.Every < 0:
-		return errors.New("a length is negative")
+		return errors.New("negative duration")
 	case step.Every > 0 && step.Every < time.Millisecond:
-		return fmt.Errorf("it comes and goes every %v: that is too often", step.Every)
+		return fmt.Errorf("every is %v: it must be at least 1ms", step.Every)
 	case step.Kind == PauseHolder && (step.Holder < 0 || step.Holder >= s.Holders):
-		return fmt.Errorf("there is no holder %d of %d", step.Holder, s.Holders)
+		return fmt.Errorf("holder %d is out of range for %d holders", step.Holder, s.Holders)
 	case (needsNode(step.Kind) || step.Leader) && len(step.Nodes) == 0:
-		return errors.New("it names no node")
+		return errors.New("a node is required")
 	case !s.inPhase(step):
-		return errors.New("it is outside the time of faults of every phase")
+		return errors.New("starts outside the fault period of every phase")
 	}
 	for _, node := range step.Nodes {
 		if node < 0 || node >= s.Nodes {
-			return fmt.Errorf("there is no node %d of %d", node, s.Nodes)
+			return fmt.Errorf("node %d is out of range for %d nodes", node, s.Nodes)
 		}
 	}
 	return nil
@@ -133,8 +133,8 @@ func (s Schedule) inPhase(step Step) bool {
 	return slices.ContainsFunc(s.Phases, func(p Phase) bool { return step.At >= p.From && step.At < p.Heal })
 }
 
-// needsNode reports whether a kind is about particular nodes. For the others none
-// stands for all.
+// needsNode reports whether a kind requires explicit nodes. For other kinds, an empty list means
+// all nodes.
 func needsNode(kind Kind) bool {
 	switch GroupOf(kind) {
 	case Network, Client, Clock, Slow:

@@ -6,11 +6,9 @@ import (
 	"time"
 )
 
-// Shrink returns a schedule that is as small as it can find and still fails: with fewer
-// phases, fewer steps and shorter ones. fails does a schedule and reports whether what
-// was found wrong with s is wrong again; s itself is not tried. Where failing is a
-// matter of luck, it is for fails to try several times. When ctx ends, the smallest
-// that was found by then is returned.
+// Shrink minimizes a failing schedule by removing phases and steps, and shortening steps. fails
+// runs a candidate and reports whether the failure recurs; it must retry a nondeterministic failure
+// itself. Shrink does not run s. If ctx is done, it returns the best result so far.
 func Shrink(ctx context.Context, s Schedule, fails func(Schedule) bool) Schedule {
 	sh := shrinker{ctx: ctx, fails: fails}
 	s = sh.phases(s)
@@ -26,7 +24,7 @@ type shrinker struct {
 
 func (sh shrinker) still(s Schedule) bool { return sh.ctx.Err() == nil && sh.fails(s) }
 
-// phases finds one phase that fails by itself, or drops the last ones.
+// phases finds a single failing phase, or drops trailing phases.
 func (sh shrinker) phases(s Schedule) Schedule {
 	if len(s.Phases) < 2 {
 		return s
@@ -46,7 +44,7 @@ func (sh shrinker) phases(s Schedule) Schedule {
 	return s
 }
 
-// only returns the phases from the one until the other, moved to the beginning.
+// only returns phases [from, until), shifted to start at 0.
 func (s Schedule) only(from, until int) Schedule {
 	start, end := s.Phases[from].From, s.Phases[until-1].Until
 	phases := slices.Clone(s.Phases[from:until])

@@ -7,12 +7,11 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// Counts reports whether an operation is one of the workload. Those of the harness's
-// own probes, which ask after each fault again and again until they are answered, are
-// judged like all others; but counted, they would say nothing of the cluster.
+// Counts reports whether op is included in statistics. Recovery probes are checked but not counted,
+// because their retries would distort the success rate.
 func Counts(op history.Op) bool { return !strings.HasPrefix(op.Client, "probe-") }
 
-// Answered reports whether the store has decided about an operation and said so.
+// Completed reports whether outcome is a definite result, including a rejection.
 func Answered(outcome history.Outcome) bool {
 	switch outcome {
 	case history.OK, history.Held, history.Lost, history.InUse, history.Invalid, history.Exhausted:
@@ -22,13 +21,12 @@ func Answered(outcome history.Outcome) bool {
 	}
 }
 
-// Percent returns how much n is of all, for people; a dash if all is 0. It is rounded
-// down, so that 100 means all.
+// Percent formats n/all, or a dash if all is 0. It rounds down, so 100% is exact.
 func Percent(n, all int) string {
 	if all == 0 {
 		return "–"
 	}
-	return fmt.Sprintf("%d.%d %%", 100*n/all, 1000*n/all%10)
+	return fmt.Sprintf("%d.%d%%", 100*n/all, 1000*n/all%10)
 }
 
 // counted returns the operations that count.

@@ -1,8 +1,7 @@
-// Package report makes a page of a run and its verdict: report.html, which needs nothing
-// but itself, and beside it porcupine's picture of every key without a right order.
+// Package report renders a run and its verdict as a self-contained report.html, plus a porcupine
+// visualization of every key that is not linearizable.
 //
-// The timeline is drawn from the local views of holders and from what the store answered and
-// kept, merged; single operations are not on it, however many there were. The store
-// tells the cluster clock, which is not the harness's: its instants are placed by the
-// answers around them, so they are right within the time that an answer took.
+// The timeline shows the holders' local views and the cluster's grants, not individual operations.
+// Cluster times are mapped to the harness clock through nearby responses, so they are accurate to
+// within a request's latency.
 package report

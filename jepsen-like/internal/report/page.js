@@ -1,6 +1,6 @@
 'use strict';
-// The timeline: one canvas, redrawn for the window of time that is looked at, so that its
-// cost follows what can be seen and not how long the run was.
+// The timeline is one canvas. Only the visible time window is drawn, so the cost
+// does not depend on the length of the run.
 (() => {
   const canvas = document.getElementById('canvas'), axis = document.getElementById('axis');
   const tip = document.getElementById('tip'), windowText = document.getElementById('window');
@@ -30,7 +30,7 @@
   }
   if (data.nodes.length) {
     const item = document.createElement('span');
-    item.textContent = '▲ started or continued   ■ stopped   ✕ killed or exited   ◆ snapshot taken   ◇ snapshot received   • anything else';
+    item.textContent = '▲ started or continued   ■ stopped   ✕ killed or exited   ◆ snapshot taken   ◇ snapshot received   • other';
     legend.append(item);
   }
 
@@ -46,7 +46,7 @@
     return ends.length;
   }
 
-  // What all keys begin with, up to a slash, tells none from another: labels leave it out.
+  // Labels omit the prefix, up to a slash, that all keys share.
   const shared = (() => {
     if (data.keys.length < 2) return 0;
     const first = data.keys[0].name;
@@ -154,11 +154,11 @@
   }
 
   function drawKey(g, key, y) {
-    drawBars(g, key.store, y + 22, 7, .45, 'by the store');
-    drawBars(g, key.beliefs, y + 6, 15, 1, 'by its own belief');
+    drawBars(g, key.store, y + 22, 7, .45, 'granted by the cluster');
+    drawBars(g, key.views, y + 6, 15, 1, 'local view');
   }
 
-  // drawBars draws what is wider than a pixel as it is, and runs of less as one.
+  // drawBars merges bars that are narrower than a pixel.
   function drawBars(g, bars, y, h, alpha, how) {
     const sat = style('--sat'), light = style('--light'), barInk = style('--barink');
     let drawn = -1;
@@ -195,8 +195,8 @@
       if (m.key >= 0) hits.push({a, b: a + w, y: y + 12, z: y + height, low: true, mark: m.n, text});
       seen.push({m, a, y, text});
     }
-    // Flags stand side by side, over all frames; what finds no place near its frame goes
-    // without.
+    // Draw the numbered flags side by side, on top of all frames. Omit a flag that does not fit
+    // near its frame.
     const used = new Map();
     for (const {m, a, y, text} of seen) {
       const fw = 8 + 6 * String(m.n).length;
@@ -310,6 +310,6 @@
   addEventListener('resize', () => requestAnimationFrame(draw));
   matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => requestAnimationFrame(draw));
   draw();
-  const asked = /^#show-(\d+)$/.exec(location.hash);
-  if (asked) show(Number(asked[1]));
+  const linked = /^#show-(\d+)$/.exec(location.hash);
+  if (linked) show(Number(linked[1]));
 })();

@@ -10,8 +10,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// storeBars returns who held each key by what the store answered and kept: from the
-// grant to the latest end that was shown, a release, or the next grant.
+// storeBars returns each key's grants according to the responses and the stored history. A bar ends
+// at the latest observed expiry, the release or the next grant.
 func storeBars(run history.Run, owner func(string) int) map[string][]bar {
 	clock := clockOf(run.Ops)
 	keys := map[string]map[uint64]*tenure{}
@@ -59,10 +59,10 @@ func barsOf(tenures map[uint64]*tenure, clock clock, owner func(string) int) []b
 // tenure is what is known of one epoch of a key.
 type tenure struct {
 	owner    string
-	seen     time.Duration // on the harness's clock, when an answer showed it first
+	seen     time.Duration // harness time of the first observation
 	granted  lease.Instant // 0 if not known
 	released lease.Instant // 0 if not known
-	until    lease.Instant // the latest that was shown
+	until    lease.Instant // latest observed expiry
 }
 
 func (t *tenure) show(op history.Op) {
@@ -98,8 +98,7 @@ func (t *tenure) end() lease.Instant {
 	return t.until
 }
 
-// clock places instants of the cluster clock on the harness's: where the last answer
-// before them was, and as much later.
+// clock maps cluster time to harness time by extrapolating from the preceding response.
 type clock []sample
 
 type sample struct {

@@ -20,10 +20,10 @@ type timeline struct {
 	Marks  []mark      `json:"marks"`
 }
 
-// keyLine is one key: who held it, by its holders and by the store.
+// keyLine is one key's ownership according to the holders and the cluster.
 type keyLine struct {
 	Name       string `json:"name"`
-	LocalViews []bar  `json:"beliefs"`
+	LocalViews []bar  `json:"views"`
 	Store      []bar  `json:"store"`
 }
 
@@ -116,7 +116,7 @@ func faultText(f history.Fault) string {
 	return text
 }
 
-// lengthOf returns how long run was, or how far its records go.
+// lengthOf returns the run's duration, extended to its last entry.
 func lengthOf(run history.Run) time.Duration {
 	length := run.Info.Length
 	for _, op := range run.Ops {
@@ -131,8 +131,7 @@ func lengthOf(run history.Run) time.Duration {
 	return max(length, time.Millisecond)
 }
 
-// keysOf returns the keys that have a line: those of the workload, and of the harness's own
-// probes only those with a violation.
+// keysOf returns the keys to draw. Probe keys appear only if they have a violation.
 func keysOf(run history.Run, violations []violation) []string {
 	keys := map[string]bool{}
 	for _, op := range counted(run.Ops) {

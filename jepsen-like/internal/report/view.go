@@ -14,7 +14,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// view is what the page's template is filled with.
+// view is the template's data.
 type view struct {
 	Style  template.CSS
 	Script template.JS
@@ -26,10 +26,10 @@ type view struct {
 	Options    []fact
 	Checks     []check.Check
 	Violations []violation
-	Hidden     int // violations that were found and not kept
+	Hidden     int // violations beyond the limit per checker
 	Outcomes   []share
-	Answered   string // per cent
-	Done       string // per cent
+	Answered   string // percentage
+	Done       string // percentage
 	Kinds      []kindRow
 	Columns    []history.Outcome
 	Timeline   timeline
@@ -46,7 +46,7 @@ type violation struct {
 	Picture string
 }
 
-// share is a part of all operations.
+// share is the proportion of operations with one outcome.
 type share struct {
 	Outcome history.Outcome
 	Count   int
@@ -57,7 +57,7 @@ type kindRow struct {
 	Kind   history.Kind
 	Counts []int
 	Total  int
-	Done   string // per cent that were done
+	Done   string // percentage that succeeded
 }
 
 func viewOf(run history.Run, verdict check.Verdict, pictures map[string]string) view {
@@ -95,7 +95,7 @@ func headline(verdict check.Verdict) string {
 	for _, part := range []struct {
 		count int
 		text  string
-	}{{counts[check.Fail], "failed"}, {counts[check.Unknown], "could not tell"}, {counts[check.Skipped], "skipped"}} {
+	}{{counts[check.Fail], "failed"}, {counts[check.Unknown], "inconclusive"}, {counts[check.Skipped], "skipped"}} {
 		if part.count > 0 {
 			parts = append(parts, fmt.Sprintf("%d %s", part.count, part.text))
 		}
@@ -113,7 +113,7 @@ func factsOf(run history.Run, verdict check.Verdict) []fact {
 		facts = append(facts, fact{"nodes", fmt.Sprintf("%d (%s)", len(i.Nodes), strings.Join(i.Nodes, ", "))})
 	}
 	if !i.Began.IsZero() {
-		facts = append(facts, fact{"began", i.Began.UTC().Format("2006-01-02 15:04:05 UTC")})
+		facts = append(facts, fact{"started", i.Began.UTC().Format("2006-01-02 15:04:05 UTC")})
 	}
 	keys := map[string]bool{}
 	clients := map[string]bool{}
@@ -121,20 +121,20 @@ func factsOf(run history.Run, verdict check.Verdict) []fact {
 	for _, op := range ops {
 		keys[op.Key], clients[op.Client] = true, true
 	}
-	facts = append(facts, fact{"length", seconds(lengthOf(run))}, fact{"operations", grouped(len(ops))})
+	facts = append(facts, fact{"duration", seconds(lengthOf(run))}, fact{"operations", grouped(len(ops))})
 	if probes := len(run.Ops) - len(ops); probes > 0 {
-		facts = append(facts, fact{"probes besides", grouped(probes)})
+		facts = append(facts, fact{"recovery probes", grouped(probes)})
 	}
 	return append(
 		facts,
 		fact{"keys", grouped(len(keys))},
 		fact{"clients", grouped(len(clients))},
 		fact{"faults", grouped(len(run.Faults))},
-		fact{"judged in", verdict.Took.Round(time.Millisecond).String()},
+		fact{"checked in", verdict.Took.Round(time.Millisecond).String()},
 	)
 }
 
-// countOps counts what became of the operations.
+// countOps counts the operations by kind and outcome.
 func (v *view) countOps(ops []history.Op) {
 	byKind := map[history.Kind]map[history.Outcome]int{}
 	all := map[history.Outcome]int{}
@@ -179,7 +179,7 @@ var functions = template.FuncMap{
 	"ms":      func(d time.Duration) int64 { return d.Milliseconds() },
 }
 
-// seconds is a moment or a length, for people.
+// seconds formats d for display.
 func seconds(d time.Duration) string {
 	if d < time.Minute {
 		return fmt.Sprintf("%.3f s", d.Seconds())

@@ -14,14 +14,14 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// FileName is the name of the page.
+// FileName is the name of the report file.
 const FileName = "report.html"
 
 //go:embed page.html page.css page.js
 var files embed.FS
 
-// Write writes the page of run into the directory dir, which has to be there, and a
-// picture for each key without a right order. It replaces those of an earlier run.
+// Write writes the report, and a visualization of each non-linearizable key, to the existing
+// directory dir. It overwrites existing files.
 func Write(dir string, run history.Run, verdict check.Verdict) error {
 	pictures, err := writePictures(dir, verdict)
 	if err != nil {
@@ -32,13 +32,13 @@ func Write(dir string, run history.Run, verdict check.Verdict) error {
 		return err
 	}
 	if err := os.WriteFile(filepath.Join(dir, FileName), page, 0o644); err != nil {
-		return fmt.Errorf("report: writing the page: %w", err)
+		return fmt.Errorf("write report: %w", err)
 	}
 	return nil
 }
 
-// writePictures returns the file names of the pictures, by key. Keys can hold anything,
-// so the names are numbers.
+// writePictures returns the file names by key. Files are numbered, because keys are not safe file
+// names.
 func writePictures(dir string, verdict check.Verdict) (map[string]string, error) {
 	pictures := map[string]string{}
 	for _, r := range verdict.Keys {
@@ -57,7 +57,7 @@ func writePictures(dir string, verdict check.Verdict) (map[string]string, error)
 func render(run history.Run, verdict check.Verdict, pictures map[string]string) ([]byte, error) {
 	page, err := template.New("page.html").Funcs(functions).ParseFS(files, "page.html")
 	if err != nil {
-		return nil, fmt.Errorf("report: the page's template: %w", err)
+		return nil, fmt.Errorf("parse report template: %w", err)
 	}
 	style, err := files.ReadFile("page.css")
 	if err != nil {
@@ -71,7 +71,7 @@ func render(run history.Run, verdict check.Verdict, pictures map[string]string) 
 	view.Style, view.Script = template.CSS(style), template.JS(script)
 	var out bytes.Buffer
 	if err := page.Execute(&out, view); err != nil {
-		return nil, fmt.Errorf("report: filling the page: %w", err)
+		return nil, fmt.Errorf("render report: %w", err)
 	}
 	return out.Bytes(), nil
 }

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// backupPause is the mean of the pauses between two backups, backupTimeout bounds one.
+	// backupPause is the mean delay between backups.
 	backupPause   = 4 * time.Second
 	backupTimeout = 10 * time.Second
 )
@@ -33,7 +33,7 @@ func (r *runner) saveBackups(ctx context.Context) {
 		err := from.Backup(timed, &file)
 		cancel()
 		if err != nil {
-			continue // faults are there to prevent it
+			continue // expected during faults
 		}
 		var records []lease.Record
 		saved, err := fsm.ReadBackup(bytes.NewReader(file.Bytes()), func(r lease.Record) error {
@@ -80,7 +80,7 @@ func rejectsCorruption(random *rand.Rand, file []byte) error {
 	return nil
 }
 
-// recordBackup records a backup as a watcher that was told a listing.
+// recordBackup records a backup as a watcher's listing.
 func (r *runner) recordBackup(name string, asked time.Duration, b fsm.Backup, records []lease.Record) {
 	lines := []history.Watched{
 		{Mark: history.WatchBegan, When: asked},

@@ -8,16 +8,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// clock is a machine's clock that runs at a rate of its own. Its monotonic reading
-// never goes back.
+// clock is a host's monotonic clock with adjustable drift.
 type clock struct {
 	mu   sync.Mutex
 	rate float64       // 0.05 gains 50 ms a second
 	at   time.Time     // of the last change of the rate, in real time
 	read time.Duration // what it read then
-	wall time.Duration // what it is off by, for people
-	// paused has a func() or nothing; it is called whenever the wall clock is read, and may keep the reader: a
-	// goroutine can be kept from running between any two steps.
+	wall time.Duration // offset of the wall clock
+	// paused holds an optional func() that runs on every wall clock read. It can block, to simulate
+	// preemption.
 	paused atomic.Value
 }
 
@@ -36,7 +35,7 @@ func (c *clock) nowLocked() time.Duration {
 	return c.read + real + time.Duration(float64(real)*c.rate)
 }
 
-// Wall is as wrong as a wall clock may be: it serves people.
+// Wall includes an arbitrary offset, because correctness must not depend on it.
 func (c *clock) Wall() time.Time {
 	if paused, ok := c.paused.Load().(func()); ok {
 		paused()

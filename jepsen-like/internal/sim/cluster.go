@@ -22,27 +22,25 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// Config is what a [Cluster] is made from.
+// Config configures a [Cluster].
 type Config struct {
-	// Seed makes the network's delays, the disks' and the clocks' rates.
-	Seed uint64
-	// Nodes and Holders are how many there are.
+	// Seed determines network delays, disk delays and clock drift.
+	Seed           uint64
 	Nodes, Holders int
 	Tuning         raftnet.Tuning
-	// Dir is where the nodes' folders are made.
+	// Dir is the parent of the nodes' data directories.
 	Dir string
-	// Log is how nodes keep their logs; empty for what the seed says: all of them in one
-	// way, or some in the other.
+	// Log is the nodes' log store. If empty, the seed selects one store or a mix.
 	Log storage.LogKind
-	// Logger hears of everything that nodes log; nil for nobody.
+	// Logger, if set, receives the nodes' logs.
 	Logger hclog.Logger
-	// Recorder hears of what happens to nodes; may be nil.
+	// Recorder, if set, receives node events.
 	Recorder *history.Recorder
 }
 
-// Cluster is a cluster of whole nodes in this process, on a network, clocks and disks
-// of its own. It lives in a bubble of package testing/synctest and has to be closed in
-// it. It is a [faults.Target]; its methods are safe for concurrent use.
+// Cluster runs real nodes in this process, on a simulated network, clocks and disks. Create and
+// close it inside a testing/synctest bubble. It implements [faults.Target], and is safe for
+// concurrent use.
 type Cluster struct {
 	options  Config
 	seed     uint64
@@ -54,7 +52,7 @@ type Cluster struct {
 	injector injector
 	machines []*nodeHost
 	holders  []*replica
-	// operator changes the members; nil where they do not change.
+	// operator is nil if the membership is fixed.
 	operator   *workload.Operator
 	joined     sync.WaitGroup
 	firstStart sync.Once
@@ -67,7 +65,7 @@ type Cluster struct {
 
 var _ faults.Target = (*Cluster)(nil)
 
-// logOf returns how node i keeps its log.
+// logOf returns the log store of node i.
 func (c Config) logOf(i int) storage.LogKind {
 	kinds := storage.LogKinds()
 	switch way := c.Seed % 3; {
@@ -84,7 +82,7 @@ func (c Config) logOf(i int) storage.LogKind {
 func NewCluster(cfg Config) (*Cluster, error) {
 	dir, err := os.MkdirTemp(cfg.Dir, "leasenode-sim-")
 	if err != nil {
-		return nil, fmt.Errorf("make a folder for the nodes: %w", err)
+		return nil, fmt.Errorf("create cluster directory: %w", err)
 	}
 	c := &Cluster{options: cfg, seed: cfg.Seed, dir: dir, logger: cfg.Logger, began: time.Now(), network: newNetwork(cfg.Seed), oracle: newLogOracle(), links: map[route]faults.LinkState{}}
 	c.injector.random = newRandom(cfg.Seed, "failpoints")
@@ -113,7 +111,7 @@ func NewCluster(cfg Config) (*Cluster, error) {
 	return c, nil
 }
 
-// Clocks run right to within these, besides what a schedule does to them.
+// Maximum clock drift in the absence of clock faults.
 const (
 	nodeDrift   = 0.01
 	holderDrift = 0.05
@@ -125,7 +123,7 @@ func nodeName(i int) string { return fmt.Sprintf("n%d", i+1) }
 func peerAddr(i int) string { return nodeName(i) + ":7101" }
 func apiAddr(i int) string  { return nodeName(i) + ":7201" }
 
-// hostOf returns whose address it is.
+// hostOf resolves an address.
 func (c *Cluster) hostOf(addr string) (host, bool) {
 	name, _, _ := strings.Cut(addr, ":")
 	for i, m := range c.machines {
@@ -136,10 +134,10 @@ func (c *Cluster) hostOf(addr string) (host, bool) {
 	return outside, false
 }
 
-// Now is the time since the cluster was made.
+// Now returns the time since the cluster was created.
 func (c *Cluster) Now() time.Duration { return time.Since(c.began) }
 
-// Endpoints are the addresses of all nodes for clients.
+// Endpoints returns the nodes' client addresses.
 func (c *Cluster) Endpoints() []string {
 	var endpoints []string
 	for _, m := range c.machines {
@@ -166,7 +164,7 @@ func (c *Cluster) StartAll() {
 	})
 }
 
-// Init does what "leasenode init" does with the endpoints given; with all nodes if none are.
+// Init performs "leasenode init" on endpoints, or on all nodes if there are none.
 func (c *Cluster) Init(ctx context.Context, endpoints ...string) error {
 	operator, err := c.Client(endpoints...)
 	if err != nil {
@@ -176,13 +174,12 @@ func (c *Cluster) Init(ctx context.Context, endpoints ...string) error {
 	return errors.Join(err, operator.Close())
 }
 
-// Close ends all nodes and returns when nothing of them runs any more. It returns what
-// went wrong with the simulation itself, if anything did.
+// Close kills all nodes and waits for them. It returns any errors of the simulator itself.
 func (c *Cluster) Close() error {
 	c.mu.Lock()
 	c.closed = true
 	c.mu.Unlock()
-	c.killAll("the run is over")
+	c.killAll("end of run")
 	c.joined.Wait()
 	c.network.close()
 	return errors.Join(c.failure, os.RemoveAll(c.dir))
@@ -196,12 +193,12 @@ func (c *Cluster) killAll(why string) {
 
 func (c *Cluster) fail(err error) { c.failure = errors.Join(c.failure, err) }
 
-// dialFrom returns what connects h to any node.
+// dialFrom returns a dialer for connections from h.
 func (c *Cluster) dialFrom(h host) func(ctx context.Context, addr string) (net.Conn, error) {
 	return func(ctx context.Context, addr string) (net.Conn, error) {
 		to, ok := c.hostOf(addr)
 		if !ok {
-			return nil, fmt.Errorf("there is no machine %s", addr)
+			return nil, fmt.Errorf("unknown host %s", addr)
 		}
 		return c.network.dial(ctx, h, to, addr)
 	}
@@ -220,7 +217,7 @@ func (c *Cluster) dial(ctx context.Context, proc *process, addr string) (net.Con
 	return peerConn{conn.(*connEnd), proc}, nil
 }
 
-// Client returns a client of the endpoints given; of all nodes if none are.
+// Client returns a client for endpoints, or for all nodes if there are none.
 func (c *Cluster) Client(endpoints ...string) (*client.Client, error) {
 	if len(endpoints) == 0 {
 		endpoints = c.Endpoints()

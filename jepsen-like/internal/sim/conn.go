@@ -10,7 +10,7 @@ import (
 // wire is one connection: a pipe for each direction.
 type wire struct {
 	network *network
-	ends    route  // from who dialed to who was dialed
+	ends    route  // from dialer to listener
 	addr    string // that was dialed
 	pipes   [2]*pipe
 	closed  int // ends that were closed
@@ -20,8 +20,8 @@ func newWire(n *network, r route, addr string) *wire {
 	return &wire{network: n, ends: r, addr: addr, pipes: [2]*pipe{newPipe(n, r), newPipe(n, r.back())}}
 }
 
-// source is the address of who dialed. That of a node names its machine, since the node at the
-// other end dials back there if the configured address does not answer.
+// source returns the dialer's address. For a node it names the host, because the peer dials back to
+// it if the configured address is unreachable.
 func (w *wire) source() address {
 	if w.ends.from > outside {
 		return address(nodeName(int(w.ends.from)) + ":1")
@@ -42,7 +42,7 @@ func (w *wire) along(r route) bool { return w.ends == r || w.ends == r.back() }
 
 // The methods that follow are called with the network's mutex held.
 
-// resetLocked ends the connection for both, at once.
+// resetLocked aborts both ends immediately.
 func (w *wire) resetLocked(err error) {
 	delete(w.network.conns, w)
 	for _, p := range w.pipes {
@@ -50,15 +50,14 @@ func (w *wire) resetLocked(err error) {
 	}
 }
 
-// closedLocked takes in that one of the ends was closed.
+// closedLocked records that one end was closed.
 func (w *wire) closedLocked() {
 	if w.closed++; w.closed == 2 {
 		delete(w.network.conns, w)
 	}
 }
 
-// dieLocked ends the connection because host h has died. The other side learns of it
-// over the network, if that lets it through.
+// dieLocked handles a crash of host h. The other end sees a reset when the network delivers it.
 func (w *wire) dieLocked(h host) {
 	for _, p := range w.pipes {
 		if p.route.from == h {
@@ -71,7 +70,7 @@ func (w *wire) dieLocked(h host) {
 	}
 }
 
-// silenceLocked loses what is and will be sent along r, for good.
+// silenceLocked permanently drops all data on route r.
 func (w *wire) silenceLocked(r route) {
 	for _, p := range w.pipes {
 		if p.route == r {
@@ -109,7 +108,7 @@ func (e *connEnd) explain(op string, err error) error {
 	return &net.OpError{Op: op, Net: "sim", Source: e.local, Addr: e.remote, Err: err}
 }
 
-// Close lets what was written arrive.
+// Close still delivers pending writes.
 func (e *connEnd) Close() error {
 	e.out.finish(io.EOF)
 	e.out.forbid(net.ErrClosed)

@@ -18,7 +18,7 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// driveBackend is what is under a node's log, on a drive that hangs or fails when told.
+// driveBackend applies a drive's faults to log writes.
 type driveBackend struct {
 	storage.Backend
 	proc *process
@@ -41,15 +41,15 @@ func (m *driveBackend) Write(c storage.LogChange) error {
 
 // drive is the disk of one process of a node.
 type drive struct {
-	// fail is called when a write fails: the process ends.
+	// fail kills the process after a failed write.
 	fail func()
 
 	mu        sync.Mutex
 	random    *rand.Rand
 	state     faults.DiskState
 	changed   chan struct{} // closed, and replaced, when state changes
-	turn      chan struct{} // held by who writes
-	ended     bool          // the process has: nothing hangs any more
+	turn      chan struct{} // held by the current writer
+	ended     bool          // the process has exited, so nothing blocks
 	fullUntil time.Time     // regardless of state
 
 	// writing is held while the files of the log change.
@@ -85,7 +85,7 @@ func (d *drive) is(state faults.DiskState) bool {
 	return d.state == state
 }
 
-// end lets go of what hangs: it is a dead process's.
+// end unblocks the writes of a dead process.
 func (d *drive) end() {
 	d.set(faults.DiskHealthy)
 	d.mu.Lock()
@@ -93,10 +93,9 @@ func (d *drive) end() {
 	d.ended = true
 }
 
-// use does what writes, and takes the time that it takes. A crash meanwhile finds it on
-// the disk if its moment has come, and otherwise not; either way nobody was told. Who
-// has to wait for another writer waits here, on a channel: the product has a mutex for
-// it, on which a bubble's time does not go on.
+// use runs write with a simulated delay before and after it, so a crash can leave an unacknowledged
+// write either durable or lost. Writers queue on a channel here, because waiting for the storage's
+// own mutex would stop simulated time.
 func (d *drive) use(write func() error) error {
 	d.turn <- struct{}{}
 	defer func() { <-d.turn }()
@@ -107,7 +106,7 @@ func (d *drive) use(write func() error) error {
 	return err
 }
 
-// times draws how long a write takes before and after its moment.
+// times draws the delays before and after a write becomes durable.
 func (d *drive) times() (before, after time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -136,8 +135,7 @@ func (d *drive) hang() {
 	}
 }
 
-// commit does what changes the files. On a disk that fails it is done or not, and the
-// process ends before anybody hears of it.
+// commit runs write. On a failing disk, the process is killed just before or after it.
 func (d *drive) commit(write func() error) error {
 	d.mu.Lock()
 	failing := d.state == faults.DiskFailing && !d.ended
@@ -155,8 +153,8 @@ func (d *drive) commit(write func() error) error {
 	return err
 }
 
-// free is how much space there is. It is little enough that nodes make no spare file,
-// which would cost time and show nothing.
+// free returns the free space. It is too small for a spare file, which would only slow the
+// simulation down.
 func (d *drive) free(string) (uint64, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -173,16 +171,16 @@ func (d *drive) fillFor(length time.Duration) {
 	d.fullUntil = time.Now().Add(length)
 }
 
-// reserve goes with free.
+// reserve lies between the two values of [drive.free].
 const reserve = 4 << 20
 
-// image copies what is on the disk, at this instant, to another folder, as the next
-// process of the node shall find it. The state file is a cache and is left out.
+// copyTo copies the durable files to the directory of the node's next process. It omits the state
+// file, which is a cache.
 func (d *drive) image(from, to string) error {
 	d.writing.Lock()
 	defer d.writing.Unlock()
 	files, err := storage.LogFiles(from)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) { // it has not been made
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // not created yet
 		return err
 	}
 	for _, name := range append(files, peer.IdentityFile) {
@@ -202,8 +200,7 @@ func (d *drive) image(from, to string) error {
 	})
 }
 
-// copyFile copies a file, with the folder that it is in, unless it is not there, or not any
-// more.
+// copyFile copies a file if it exists, and creates its parent directory.
 func copyFile(from, to string) error {
 	data, err := os.ReadFile(from)
 	if errors.Is(err, fs.ErrNotExist) {

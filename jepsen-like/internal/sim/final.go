@@ -116,7 +116,7 @@ func (r *runner) compareNodes() error {
 	}
 	for i := range got {
 		if err := r.model.compare(got[i], want); err != nil {
-			return fmt.Errorf("%s differs from the model: %w", nodeName(i), err)
+			return fmt.Errorf("%s diverged from the model: %w", nodeName(i), err)
 		}
 		if len(got[i].history) != len(got[0].history) {
 			return fmt.Errorf("%s has %d history entries, and n1 has %d", nodeName(i), len(got[i].history), len(got[0].history))
@@ -148,7 +148,7 @@ func (r *runner) restartAll() error {
 	}
 	err := eventually(func(context.Context) error {
 		if i := slices.IndexFunc(c.machines, func(m *nodeHost) bool { return m.running() != nil }); i >= 0 {
-			return fmt.Errorf("%s does not stop", nodeName(i))
+			return fmt.Errorf("%s did not stop", nodeName(i))
 		}
 		return nil
 	})

@@ -11,11 +11,11 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// fastest is how much faster than right a node's clock runs at most when a schedule
-// makes it fast.
+// fastest is the highest drift that the clock-fast fault adds.
 const fastest = 0.1
 
-// Judge applies to a run of [Run] all checks of chaos, and those that need a view inside the nodes.
+// Check applies the chaos checkers to a result of [Run], plus checkers of the nodes' internal
+// state.
 func Judge(run history.Run) check.Verdict {
 	p := drawProfile(uint64(run.Info.Seed))
 	o := check.Options{Rate: nodeDrift, Recovery: recovery, RetainedGrants: p.historyGrants, RetainedRenewals: p.historyRenewals, Skip: map[string]string{}}
@@ -24,7 +24,7 @@ func Judge(run history.Run) check.Verdict {
 		case nemesis.ClockFast:
 			o.Rate = nodeDrift + fastest
 		case nemesis.ClockJump:
-			o.Skip["clock"] = "clocks were made to jump"
+			o.Skip["clock"] = "the run includes clock jumps"
 		}
 	}
 	v := check.Judge(run, o)
@@ -60,10 +60,10 @@ func checkEvents(run history.Run, what string, c check.Check) check.Check {
 	return c
 }
 
-// The events that [Judge] looks for.
+// The events that [Check] looks for.
 const (
 	exited        = "exited"
-	differs       = "log differs"
+	differs       = "log diverged"
 	uncommitted   = "state not committed"
 	snapshotLoop  = "snapshot loop"
 	stuck         = "stuck"

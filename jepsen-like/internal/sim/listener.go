@@ -7,13 +7,13 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// address is a place on the network.
+// address is a simulated [net.Addr].
 type address string
 
 func (a address) Network() string { return "sim" }
 func (a address) String() string  { return string(a) }
 
-// listener is a place where hosts connect to.
+// listener is a simulated [net.Listener].
 type listener struct {
 	network *network
 	host    host
@@ -56,7 +56,7 @@ func (l *listener) endLocked() {
 	}
 }
 
-// Close refuses later connections, and resets those that nobody has accepted.
+// Close stops listening and resets unaccepted connections.
 func (l *listener) Close() error {
 	l.network.mu.Lock()
 	defer l.network.mu.Unlock()

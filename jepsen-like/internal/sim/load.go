@@ -43,7 +43,7 @@ func (r *runner) startLoad() (stop func() error) {
 	}
 }
 
-// ask has clients ask for anything.
+// runClients sends random operations.
 func (r *runner) ask(ctx context.Context) {
 	workload.Clients(ctx, workload.ClientOptions{
 		Seed: r.seed, Clients: r.profile.clients, Keys: clientKeys, Prefix: "c/", Endpoints: r.endpoints,
@@ -51,7 +51,7 @@ func (r *runner) ask(ctx context.Context) {
 	})
 }
 
-// administer has an operator evict holders, and retire their keys.
+// administer evicts holders and retires their keys.
 func (r *runner) administer(ctx context.Context) {
 	o := workload.AdministerOptions{Seed: r.seed, Endpoints: r.endpoints, Now: r.cluster.Now, Sink: r.recorder}
 	for i := range holderKeys {
@@ -62,7 +62,7 @@ func (r *runner) administer(ctx context.Context) {
 
 func holderKey(i int) string { return fmt.Sprintf("h/k%d", i%holderKeys+1) }
 
-// hold has holder i contend for its key.
+// hold runs holder i.
 func (r *runner) hold(ctx context.Context, i int, ledger *workload.Ledger, resource workload.Resource) error {
 	name := fmt.Sprintf("h%d", i+1)
 	random := rand.New(rand.NewPCG(r.seed, 0x74746c00+uint64(i)))

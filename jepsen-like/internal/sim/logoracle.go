@@ -11,12 +11,11 @@ import (
 	"github.com/leasenode/leasenode/internal/state/query"
 )
 
-// logOracle knows what all nodes have ever written into their logs, and notices if two
-// have written different entries under one index and term. That must never be: raft
-// takes such logs for the same, for ever, and whether it can be seen in the state, then
-// or ever, is luck.
+// logOracle records every entry that any node writes, and detects different entries with the same
+// index and term. Raft would treat such logs as equal forever, and the divergence might never show
+// in the state.
 //
-// It also collects the digests of the states that nodes had, for the [model].
+// It also collects the nodes' state digests for the [model].
 type logOracle struct {
 	mu      sync.Mutex
 	entries map[logPosition]loggedEntry

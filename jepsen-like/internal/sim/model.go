@@ -92,7 +92,7 @@ func (c *Cluster) committed(ctx context.Context) (logPosition, error) {
 			}
 		}
 	}
-	return logPosition{}, errors.New("no leader serves")
+	return logPosition{}, errors.New("no leader available")
 }
 
 // contents is a whole state, as precise as the API reports it.

@@ -12,8 +12,8 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// host is a machine on the network: a node's number, outside for all clients that are
-// no holders, and one for each holder.
+// host identifies a machine. Nodes count from 0, plain clients share outside, and holders count
+// down from there.
 type host int
 
 const outside host = -1
@@ -23,18 +23,16 @@ func clientHost(i int) host { return outside - host(i) }
 
 func holderOf(h host) int { return int(outside-h) - 1 }
 
-// route is the way from one host to another: what is sent along it, whoever dialed.
+// route is a directed path between two hosts, regardless of which one dialed.
 type route struct{ from, to host }
 
 func (r route) back() route { return route{r.to, r.from} }
 
-// network carries connections between hosts, in memory. Nothing in it waits for
-// anything but channels, conditions and timers, so that it can live in a bubble of
-// package testing/synctest. Safe for concurrent use.
+// network carries connections in memory. It blocks only on channels, conditions and timers, as
+// testing/synctest requires. It is safe for concurrent use.
 //
-// As with TCP, what is sent over a route that is cut is not lost but late, and comes in
-// order once the route is mended; connections end only by their ends, a reset or a fault
-// that says so.
+// As with TCP, data on a partitioned route is delayed, not lost, and arrives in order once the
+// route heals. A partition alone does not close connections.
 type network struct {
 	mu        sync.Mutex
 	random    *rand.Rand
@@ -49,7 +47,7 @@ type network struct {
 type routeState struct {
 	state faults.LinkState // guarded by the network's mutex
 	cut   atomic.Bool      // is state.Cut
-	// refuses says that the machine at its end seems to have nobody listening.
+	// refuses makes dials fail with ECONNREFUSED.
 	refuses bool // guarded by the network's mutex
 	reset   *time.Timer
 }
@@ -96,7 +94,7 @@ func (n *network) routeStateLocked(r route) *routeState {
 	return n.routes[r]
 }
 
-// changedLocked wakes up whoever waits for a route to be mended.
+// changedLocked wakes goroutines that wait for a route to heal.
 func (n *network) changedLocked() {
 	close(n.changed)
 	n.changed = make(chan struct{})
@@ -107,7 +105,7 @@ func (n *network) changedLocked() {
 	}
 }
 
-// resetAgainLocked resets the connections along r every so often, until r changes.
+// resetAgainLocked periodically resets the connections on r, until its state changes.
 func (n *network) resetAgainLocked(r route, every time.Duration) {
 	way := n.routeStateLocked(r)
 	way.reset = time.AfterFunc(every, func() {
@@ -125,8 +123,7 @@ func (n *network) resetAgainLocked(r route, every time.Duration) {
 	})
 }
 
-// reject has a and b refuse each other's connections, as a firewall does, and resets those
-// that they have.
+// reject resets the connections between a and b and rejects new ones, like a firewall.
 func (n *network) reject(a, b host) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -139,7 +136,7 @@ func (n *network) reject(a, b host) {
 	}
 }
 
-// letIn ends what refuse began.
+// letIn undoes reject.
 func (n *network) letIn(a, b host) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -147,7 +144,7 @@ func (n *network) letIn(a, b host) {
 	n.routeStateLocked(r).refuses, n.routeStateLocked(r.back()).refuses = false, false
 }
 
-// down ends what a host has: its listeners refuse, its connections are reset.
+// down closes a host's listeners and resets its connections.
 func (n *network) down(h host) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -165,7 +162,7 @@ func (n *network) down(h host) {
 	n.changedLocked()
 }
 
-// close ends everything.
+// close stops all timers and resets all connections.
 func (n *network) close() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -192,8 +189,8 @@ func (n *network) listen(h host, addr string) (net.Listener, error) {
 	return ln, nil
 }
 
-// dial connects h to what listens at addr, on the host to. While a route between them is
-// cut there is no answer; nobody there is a rejection.
+// dial connects h to addr on the host to. It blocks during a partition, and fails if there is no
+// listener.
 func (n *network) dial(ctx context.Context, h, to host, addr string) (net.Conn, error) {
 	r := route{h, to}
 	failed := func(err error) (net.Conn, error) {
@@ -238,13 +235,13 @@ func (n *network) connect(r route, addr string) (net.Conn, error) {
 	if n.routeStateLocked(r).state.HalfOpen || n.routeStateLocked(r.back()).state.HalfOpen {
 		w.silenceLocked(r)
 		w.silenceLocked(r.back())
-		return w.dialer(), nil // accepted by the machine, and never heard of again
+		return w.dialer(), nil // accepted, but never delivered to the listener
 	}
 	ln.queueLocked(w.accepted())
 	return w.dialer(), nil
 }
 
-// trip returns how long a message that leaves now takes, and the bandwidth.
+// trip draws a message's latency, and returns it with the bandwidth.
 func (n *network) trip(w *routeState) (trip time.Duration, bytesPerSecond int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -7,28 +7,28 @@ import (
 	"time"
 )
 
-// pipeBytes is how much may be on its way before a writer has to wait.
+// pipeBytes limits the bytes in flight before a writer blocks.
 const pipeBytes = 256 << 10
 
-// pipe is one direction of a connection: a queue of messages, each of which may be
-// read from a moment on, and never while the route is cut.
+// pipe is one direction of a connection: a queue of messages with arrival times. Nothing arrives
+// while the route is partitioned.
 type pipe struct {
 	network *network
 	route   route
 	way     *routeState
 
 	mu    sync.Mutex
-	cond  *sync.Cond // of mu: something has changed
+	cond  *sync.Cond // signals any change
 	queue []packet
 	bytes int
 	// last is when the latest message arrives; none overtakes it.
 	last time.Time
-	// ended is what a reader gets after the queue; its moment is in the queue's order.
+	// ended is the read error after the queue has drained, from endedAt on.
 	ended    error
 	endedAt  time.Time
-	broken   error // what a reader gets at once
-	rejected error // what a writer gets
-	silent   bool  // what is written gets lost
+	broken   error // immediate read error
+	rejected error // write error
+	silent   bool  // writes are dropped
 
 	read, write deadline
 	alarm       *time.Timer // for the next message to arrive
@@ -64,9 +64,8 @@ func (p *pipe) breakOff(err error) {
 	p.cond.Broadcast()
 }
 
-// abandon is for a pipe that is not read any more. What is still written gets lost: its
-// writer learns from the other pipe that nobody is there, when that comes through, and
-// not before, as with TCP.
+// abandon closes the read end and drops later writes. As with TCP, the writer finds out only
+// through the opposite pipe.
 func (p *pipe) abandon() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -79,7 +78,7 @@ func (p *pipe) abandon() {
 	p.cond.Broadcast()
 }
 
-// finish has the reader get err after all that was sent, a trip later.
+// finish delivers err to the reader after all pending data.
 func (p *pipe) finish(err error) {
 	trip := maxLatency
 	p.mu.Lock()
@@ -165,7 +164,7 @@ func (p *pipe) get(b []byte) (int, error) {
 			return 0, p.broken
 		case p.read.passed():
 			return 0, os.ErrDeadlineExceeded
-		case cut: // whoever mends the route wakes this up
+		case cut: // woken when the route heals
 		case len(p.queue) > 0 && !p.queue[0].at.After(now):
 			return p.drainLocked(b, now), nil
 		case len(p.queue) > 0:
@@ -190,7 +189,7 @@ func (p *pipe) drainLocked(b []byte, now time.Time) int {
 		}
 	}
 	p.bytes -= n
-	p.cond.Broadcast() // a writer may have waited for room
+	p.cond.Broadcast() // wake blocked writers
 	return n
 }
 

@@ -25,8 +25,8 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// nodeHost is what stays of a node whatever happens to its process: its name, clock,
-// disk, and place on the network. Its fields are guarded by the cluster's mutex.
+// nodeHost is the state of a node that survives restarts: its name, clock, disk and address. The
+// cluster's mutex guards its fields.
 type nodeHost struct {
 	cluster *Cluster
 	host    host
@@ -34,11 +34,11 @@ type nodeHost struct {
 	clock   *clock
 	limits
 	filter   messageFilter // of what raft sends, nil for none
-	drift    float64       // of the clock, when nothing is done to it
+	drift    float64       // baseline clock drift
 	disk     faults.DiskState
 	stopped  bool
-	removed  bool   // the cluster has removed the node that has this disk
-	moves    bool   // it has another peer address at each restart
+	removed  bool   // the disk belongs to a removed member
+	moves    bool   // the peer address changes at each restart
 	version  uint64 // highest supported entry version; 0 for that of this binary
 	upgrades bool   // it supports nextVersion from its first restart
 	starts   int
@@ -49,10 +49,8 @@ type nodeHost struct {
 // nextVersion is a synthetic entry version with the format of the current one.
 const nextVersion = fsm.EntryVersion + 1
 
-// process is one run of a node, from its start to its death. A process cannot be
-// killed inside a program; what can be done is that nothing of it is heard or kept any
-// more. So a process that was killed goes on for a moment as a zombie: off the network, on a
-// folder that nobody will read, until it has been closed.
+// process is one run of a node. Goroutines cannot be killed, so a killed process continues as a
+// zombie until it is closed: disconnected from the network, and writing to an abandoned directory.
 type process struct {
 	machine *nodeHost
 	drive   *drive
@@ -60,7 +58,7 @@ type process struct {
 	ctx     context.Context // ends with the process
 	end     context.CancelFunc
 
-	asked    chan struct{} // has a token when it was asked to end
+	asked    chan struct{} // simulated SIGTERM
 	wake     chan time.Time
 	waking   atomic.Bool
 	leads    atomic.Pointer[func() bool] // set once its storage is open
@@ -99,7 +97,7 @@ func (m *nodeHost) start() {
 	c.joined.Go(func() { proc.run(config, parts) })
 }
 
-// moveLocked gives a node that does not run a peer address that it never had.
+// moveLocked assigns a new peer address to a stopped node.
 func (m *nodeHost) moveLocked() {
 	m.config.PeerAddr = fmt.Sprintf("%s:%d", m.config.ID, 8000+m.starts)
 	m.config.Cluster = slices.Clone(m.config.Cluster)
@@ -123,7 +121,7 @@ func (proc *process) run(config node.Config, parts node.Deps) {
 	case <-opened.Done():
 		why = proc.ended(opened.Err())
 	case <-proc.asked:
-		why = exitText(0) + "it was asked to end"
+		why = exitText(0) + "terminated"
 	}
 	if err := opened.Close(); err != nil {
 		proc.machine.cluster.logger.Debug("close", "node", config.ID, "error", err)
@@ -132,7 +130,7 @@ func (proc *process) run(config node.Config, parts node.Deps) {
 	proc.cleanUp()
 }
 
-// wipeLocked gives a node that does not run an empty disk.
+// wipeLocked empties a stopped node's disk.
 func (m *nodeHost) wipeLocked() {
 	m.removed = false
 	err := os.RemoveAll(m.dir)
@@ -144,7 +142,7 @@ func (m *nodeHost) wipeLocked() {
 	}
 }
 
-// ended notes how the process has ended by itself.
+// ended records a removal, and returns the detail of the exit event.
 func (proc *process) ended(err error) string {
 	code := node.ExitCode(err)
 	if code == node.ExitRemoved {
@@ -155,7 +153,7 @@ func (proc *process) ended(err error) string {
 	return exitText(code) + err.Error()
 }
 
-// cleanUp removes the folder, if the process was killed and has left its image elsewhere.
+// cleanUp removes a killed process's abandoned directory.
 func (proc *process) cleanUp() {
 	c := proc.machine.cluster
 	c.mu.Lock()
@@ -203,8 +201,8 @@ func (proc *process) listen(addr string) (net.Listener, error) {
 	return ln, err
 }
 
-// kill ends proc of m at this instant: the network takes nothing more from it, and
-// the next process finds what the disk has now. It does nothing if proc has ended.
+// kill disconnects proc and copies its disk for the next process. It does nothing if proc has
+// exited.
 func (m *nodeHost) kill(proc *process, what, detail string) {
 	c := m.cluster
 	c.mu.Lock()
@@ -245,8 +243,7 @@ func (m *nodeHost) backend() *api.Backend {
 	return nil
 }
 
-// applyDiskLocked puts the disk of m into the state that it was given, or has it hang
-// while m stands still.
+// applyDiskLocked applies m's disk fault. The disk hangs while m is paused.
 func (m *nodeHost) applyDiskLocked() {
 	proc := m.process
 	if proc == nil {
@@ -255,7 +252,7 @@ func (m *nodeHost) applyDiskLocked() {
 	state := m.disk
 	if m.stopped {
 		proc.drive.set(faults.DiskHanging)
-		return // the watchdog stands still too
+		return // the watchdog is paused too
 	}
 	proc.drive.set(state)
 	if state == faults.DiskHanging && proc.waking.CompareAndSwap(false, true) {
@@ -263,7 +260,7 @@ func (m *nodeHost) applyDiskLocked() {
 	}
 }
 
-// leading is what a process says about whether it leads, and in which term.
+// leading reports whether proc considers itself the leader, and its term.
 func (proc *process) leading() (term float64, leads bool) {
 	elected := proc.leads.Load()
 	if elected == nil || !(*elected)() {
@@ -272,7 +269,7 @@ func (proc *process) leading() (term float64, leads bool) {
 	return proc.term(), true
 }
 
-// term is the term that a process says it is in, 0 if it says nothing.
+// term reads the current term from proc's metrics, or returns 0.
 func (proc *process) term() float64 {
 	families, err := proc.registry.Gather()
 	if err != nil {

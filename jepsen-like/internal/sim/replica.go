@@ -11,16 +11,16 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-// replica is one holder: a machine with a clock of its own, that can be stopped. While
-// it is, whatever the workload on it does next waits.
+// replica is a holder's host, with its own clock. While it is paused, the workload blocks at its
+// next step.
 type replica struct {
 	cluster *Cluster
 	number  int
-	rate    float64 // by how much its clock gains
+	rate    float64 // clock drift
 	clock   *clock
 
 	mu    sync.Mutex
-	still chan struct{} // closed when it goes on; nil while it does
+	still chan struct{} // closed on resume; nil unless paused
 }
 
 func newReplica(c *Cluster, number int, rate float64) *replica {
@@ -45,7 +45,7 @@ func (r *replica) stopped() bool {
 	return r.still != nil
 }
 
-// pass returns when the replica is not stopped.
+// awaitResume blocks while the replica is paused.
 func (r *replica) pass() {
 	r.mu.Lock()
 	still := r.still
@@ -55,13 +55,13 @@ func (r *replica) pass() {
 	}
 }
 
-// now is the replica's clock, for who runs on it.
+// now reads the replica's clock, blocking while it is paused.
 func (r *replica) now() time.Duration {
 	r.pass()
 	return r.clock.Monotonic()
 }
 
-// real returns when, in real time, the replica's clock has a reading.
+// real converts a reading of the replica's clock to harness time.
 func (r *replica) real(reading time.Duration) float64 { return float64(reading) / (1 + r.rate) }
 
 // hold runs a workload on the replica until ctx ends.
@@ -76,7 +76,7 @@ func (r *replica) hold(ctx context.Context, o workload.HoldOptions, run func(con
 	return run(ctx, o)
 }
 
-// resource is what the replica writes to, whenever it is not stopped.
+// resource blocks writes while the replica is paused.
 type resource struct {
 	replica *replica
 	workload.Resource
@@ -87,8 +87,7 @@ func (s resource) Write(attempt reporter.Write) (reporter.Write, error) {
 	return s.Resource.Write(attempt)
 }
 
-// viewRecorder records in real time what the replica says on its own clock, to the side
-// of too little where that rounds.
+// viewRecorder converts the replica's reports to harness time, rounding intervals inward.
 type viewRecorder struct {
 	replica *replica
 	sink    workload.HoldSink

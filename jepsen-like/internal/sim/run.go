@@ -18,18 +18,18 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
-// Options are what [Run] works with.
+// Options configures [Run].
 type Options struct {
-	// Schedule is what is done to the cluster; see [Plan]. Its seed also makes all else
-	// that is random, except for the order in which goroutines run.
+	// Schedule holds the faults; see [Plan]. Its seed also determines all other random choices,
+	// except goroutine scheduling.
 	Schedule nemesis.Schedule
-	// Dir is where the nodes' folders are made; best in memory.
+	// Dir is the parent of the nodes' data directories, preferably on a tmpfs.
 	Dir string
-	// Log is that of [Config].
+	// Log is passed to [Config].
 	Log storage.LogKind
-	// Logger hears of everything that nodes log; nil for nobody.
+	// Logger, if set, receives the nodes' logs.
 	Logger hclog.Logger
-	// Out takes the history down while the run goes on; nil for nobody.
+	// Out, if set, receives the history during the run.
 	Out io.Writer
 }
 
@@ -40,18 +40,18 @@ const (
 	restTime   = 120 * time.Millisecond
 	// rotate keeps the history of each key short enough to be checked.
 	rotate = 10 * time.Second
-	// recovery bounds how long nodes may take to serve once all is healed.
+	// recovery is the time within which nodes must serve after faults heal.
 	recovery = 30 * time.Second
-	// digestTimeout bounds the wait for digests of two nodes, digestPause is between looks.
+	// digestTimeout and digestPause control the polling for digests.
 	digestTimeout = 5 * time.Second
 	digestPause   = 200 * time.Millisecond
-	// endTimeout bounds the look at what the cluster has in the end.
+	// endTimeout limits setup and final requests.
 	endTimeout = time.Minute
 )
 
-// Run has a cluster, clients and holders go through a schedule, and returns what
-// happened. It has to be called in a bubble of package testing/synctest, and nothing of
-// it is left when it returns. An error is one of the simulation itself.
+// Run executes a schedule against a cluster under load, and returns the history. Call it inside a
+// testing/synctest bubble; it leaves no goroutines behind. An error is a simulator failure, not a
+// violation.
 func Run(o Options) (history.Run, error) {
 	s := o.Schedule
 	recorder := history.NewRecorder(o.Out)
@@ -139,7 +139,7 @@ func (r *runner) run(s nemesis.Schedule) error {
 	c.operator = workload.NewOperator(r.client, r.nodes())
 	c.StartAll()
 	if err := r.changeSettings(map[string]uint64{"history-grants": uint64(r.profile.historyGrants), "history-renewals": uint64(r.profile.historyRenewals)}); err != nil {
-		return fmt.Errorf("the new cluster does not serve: %w", err)
+		return fmt.Errorf("new cluster is unavailable: %w", err)
 	}
 	watchers := workload.StartWatchers(workload.WatchOptions{
 		Seed: r.seed, Any: r.client, Endpoints: r.watched, Now: c.Now, Sink: r.recorder,
@@ -171,7 +171,7 @@ func (r *runner) run(s nemesis.Schedule) error {
 	return nil
 }
 
-// passes records err, unless it is nil, as an event for [Judge].
+// passes records err, unless it is nil, as an event for [Check].
 func (r *runner) passes(event string, err error) bool {
 	if err != nil {
 		r.recorder.AddEvent(history.NodeEvent{What: event, At: r.cluster.Now(), Detail: err.Error()})
@@ -204,8 +204,8 @@ func (r *runner) healed(ctx context.Context, healed time.Duration) {
 	r.digests(ctx)
 }
 
-// digests records what nodes tell of their state. It gives them some time until at
-// least two tell something: one that has just started knows of no digests yet.
+// digests records the nodes' state digests. It waits for at least two, because a node that has just
+// started has none.
 func (r *runner) digests(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
 	defer cancel()

@@ -25,7 +25,7 @@ func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
 	return stores, nil
 }
 
-// The stores as raft gets them: each write takes its time and its turn, and has a failpoint.
+// These wrappers serialize and delay raft's writes, and add failpoints.
 type (
 	logs struct {
 		raft.LogStore
@@ -50,7 +50,7 @@ type (
 func (s *logs) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
 
 func (s *logs) StoreLogs(entries []*raft.Log) error {
-	if m := s.proc.machine; s.proc.ctx.Err() == nil { // a zombie's log is nobody's
+	if m := s.proc.machine; s.proc.ctx.Err() == nil { // ignore a zombie's writes
 		if wrong := m.cluster.oracle.note(entries, s.termAt); wrong != "" {
 			m.cluster.event(m, differs, wrong)
 		}
@@ -130,7 +130,7 @@ const (
 	wakesAfter   = 2
 )
 
-// wakeLoop wakes the watchdog of proc until its disk has been well for a while.
+// wakeLoop ticks proc's watchdog until shortly after the disk has healed.
 func (proc *process) wakeLoop() {
 	ticker := time.NewTicker(wakeInterval)
 	defer ticker.Stop()
@@ -141,7 +141,7 @@ func (proc *process) wakeLoop() {
 		case now := <-ticker.C:
 			select {
 			case proc.wake <- now:
-			default: // it is not open yet, or has ended
+			default: // not started yet, or stopped
 			}
 		}
 		if proc.drive.is(faults.DiskHanging) {

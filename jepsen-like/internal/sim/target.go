@@ -13,7 +13,7 @@ func (c *Cluster) Nodes() int { return len(c.machines) }
 // Holders implements [faults.Target].
 func (c *Cluster) Holders() int { return len(c.holders) }
 
-// Leader implements [faults.Target]: it asks the processes themselves.
+// Leader implements [faults.Target] by inspecting the processes.
 func (c *Cluster) Leader(context.Context) (int, bool) {
 	best, newest, found := 0, 0.0, false
 	for i, m := range c.machines {
@@ -50,8 +50,7 @@ func (c *Cluster) SetClientLink(node int, state faults.LinkState) {
 
 func both(a, b host) []route { return []route{{a, b}, {b, a}} }
 
-// applyRouteLocked puts a route into the state that it was given, or cuts it if one of its
-// hosts stands still.
+// applyRouteLocked applies a route's fault. The route is partitioned while either host is paused.
 func (c *Cluster) applyRouteLocked(r route) {
 	state := c.links[r]
 	state.Cut = state.Cut || c.pausedLocked(r.from) || c.pausedLocked(r.to)
@@ -90,9 +89,8 @@ func (c *Cluster) Terminate(node int) error {
 	return nil
 }
 
-// Stop implements [faults.Target]. A goroutine cannot be stopped from outside: the
-// node's disk hangs and its network holds everything, which stops whatever leaves a
-// trace, but its timers go on.
+// Stop implements [faults.Target]. Goroutines cannot be paused, so it blocks the node's disk and
+// network instead. Its timers keep running.
 func (c *Cluster) Stop(node int) error { c.setPaused(node, true); return nil }
 
 // Continue implements [faults.Target].
@@ -130,8 +128,8 @@ func (c *Cluster) applyRoutesLocked(h host) {
 	}
 }
 
-// StopHolder implements [faults.Target]. What the holder does, sees and says waits;
-// the goroutines of its library go on, and reach nobody.
+// StopHolder implements [faults.Target]. It blocks the workload. The holder library's goroutines
+// keep running, but are partitioned.
 func (c *Cluster) StopHolder(holder int) error { c.setHolderPaused(holder, true); return nil }
 
 // ContinueHolder implements [faults.Target].

@@ -13,7 +13,7 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// message is one of raft's, to be let through or not.
+// message describes a raft RPC to a messageFilter.
 type message struct {
 	to        raft.ServerID
 	heartbeat bool
@@ -22,7 +22,7 @@ type message struct {
 // messageFilter decides which of raft's messages get through. It is called by many goroutines.
 type messageFilter func(message) bool
 
-// transport is the real one, of which some messages get lost.
+// transport wraps the real transport and drops some messages.
 type transport struct {
 	raftnet.Transport
 	proc   *process
@@ -43,7 +43,7 @@ type installation struct {
 // miss that, since the leader's next snapshot ends the loop, and snapshots are frequent here.
 const maxInstallations = 10
 
-var errLost = errors.New("the message got lost")
+var errLost = errors.New("message lost")
 
 // lostAfter is how long it takes until a message counts as lost.
 const lostAfter = 20 * time.Millisecond

@@ -9,26 +9,25 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// AdministerOptions are what [Administer] works with.
+// AdministerOptions configures [Administer].
 type AdministerOptions struct {
 	Seed uint64
 	// Keys are those that holders contend for.
 	Keys []string
-	// Endpoints are whom to ask. Their stores are [Admin]s.
+	// Endpoints lists the nodes to call. Their stores must implement [Admin].
 	Endpoints []Endpoint
 	Now       func() time.Duration
 	Sink      OpSink
 }
 
 const (
-	// administerPause is the mean of the pauses between two operations.
+	// administerPause is the mean delay between operations.
 	administerPause   = time.Second
 	administerTimeout = time.Second
 )
 
-// Administer evicts the holders of keys, at the end of their lease or at once, and retires keys
-// that are free, until ctx ends. What it asks for is recorded; its reads are not, so that of the
-// keys of holders only what operators do is.
+// Administer evicts holders, gracefully or immediately, and retires free keys until ctx is done. It
+// does not record its reads, so that the history has only admin operations for holders' keys.
 func Administer(ctx context.Context, o AdministerOptions) {
 	random := rand.New(rand.NewPCG(o.Seed, 0x61646d696e000000))
 	a := asker{now: o.Now, timeout: administerTimeout, sink: o.Sink}

@@ -10,24 +10,23 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// ClientOptions are what [Clients] work with.
+// ClientOptions configures [Clients].
 type ClientOptions struct {
 	Seed    uint64
 	Clients int
-	// Keys is how many keys there are at a time; their names begin with Prefix.
+	// Keys is the number of keys in use at a time. Their names start with Prefix.
 	Keys   int
 	Prefix string
-	// Endpoints are whom clients ask; each draws anew for each operation.
+	// Endpoints lists the nodes to call. Each operation picks one at random.
 	Endpoints []Endpoint
 	// Now is the harness's clock.
 	Now func() time.Duration
-	// Timeout bounds an operation; 0 stands for a second.
+	// Timeout limits each operation. The default is 1 s.
 	Timeout time.Duration
-	// Pause is the mean of the pauses between the operations of a client; 0 stands for
-	// 50 ms.
+	// Pause is the mean delay between a client's operations. The default is 50 ms.
 	Pause time.Duration
-	// Rotate is how often the clients turn to fresh keys, so that no key has so many
-	// operations that nobody can check them any more; 0 for never.
+	// Rotate is how often clients switch to new keys, which keeps each key's history short enough
+	// to check. 0 disables rotation.
 	Rotate time.Duration
 	// Omit are kinds of operations that are replaced by reads.
 	Omit []history.Kind
@@ -39,7 +38,7 @@ const (
 	defaultPause   = 50 * time.Millisecond
 )
 
-// Clients runs clients until ctx ends and all operations that are out have ended.
+// Clients sends random operations until ctx is done, then waits for those in flight.
 func Clients(ctx context.Context, o ClientOptions) {
 	if o.Timeout <= 0 {
 		o.Timeout = defaultTimeout
@@ -73,8 +72,8 @@ type caller struct {
 
 // knowledge is what a client remembers of a key.
 type knowledge struct {
-	epoch uint64     // of the latest grant it had itself, or has seen
-	asked history.Op // its latest acquire that was done, or may have been; zero if there is none
+	epoch uint64     // latest observed
+	asked history.Op // latest acquire that succeeded or may have
 }
 
 func (c *caller) loop(ctx context.Context) {
@@ -88,7 +87,7 @@ func (c *caller) loop(ctx context.Context) {
 	}
 }
 
-// learn remembers what an operation has told.
+// learn updates the client's view of a key from op.
 func (c *caller) learn(op history.Op) {
 	known := c.known[op.Key]
 	if op.Record.Epoch > 0 {

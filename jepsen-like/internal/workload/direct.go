@@ -17,8 +17,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Direct is a [Store] that asks one node, once per call. Its methods are safe for
-// concurrent use, and return the errors that [lease.Store] names.
+// Direct is a [Store] that calls one node and never retries. It is safe for concurrent use, and
+// returns the errors of [lease.Store].
 type Direct struct {
 	conn    *grpc.ClientConn
 	service leasepb.LeaseServiceClient
@@ -29,8 +29,8 @@ var (
 	_ Admin = (*Direct)(nil)
 )
 
-// NewDirect returns a store that asks the node at addr, host:port. It connects when it
-// is first used, with dial or, if that is nil, as the system does.
+// NewDirect returns a store for the node at addr (host:port). It connects on first use. A nil dial
+// selects the default dialer.
 func NewDirect(addr string, dial func(ctx context.Context, addr string) (net.Conn, error)) (*Direct, error) {
 	options := append(callstream.DialOptions(),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -50,7 +50,7 @@ func NewDirect(addr string, dial func(ctx context.Context, addr string) (net.Con
 	return &Direct{conn: conn, service: leasepb.NewLeaseServiceClient(conn)}, nil
 }
 
-// Close ends the connection.
+// Close closes the connection.
 func (d *Direct) Close() error { return d.conn.Close() }
 
 // Acquire implements [Store].
@@ -106,7 +106,7 @@ func (d *Direct) Get(ctx context.Context, req lease.GetRequest) (lease.Result, e
 	return outcome(resp, err, wire.Reads)
 }
 
-// outcome returns what a call was answered, or what its failure means.
+// outcome converts a gRPC response or error.
 func outcome(resp interface{ GetResult() *leasepb.Result }, err error, effect wire.Effect) (lease.Result, error) {
 	if err != nil {
 		return lease.Result{}, wire.FromCall(err, effect)

@@ -1,25 +1,14 @@
-// Package workload is what runs against a cluster while things are done to it: clients
-// that ask for anything at any time, and holders that own keys and write to a resource.
+// Package workload generates load during a chaos or simulation run, and records the results. It
+// uses only the client API and checks nothing.
 //
-//   - [Clients]: each has one operation out at a time, drawn from a seed, and tells what
-//     it asked and what it was told. What an operation asks for rests on the seed and,
-//     for the epoch and the retries, on the answers before it.
-//   - [Hold]: a holder, by the holder library: it acquires, samples what it believes,
-//     writes to the fenced resource of its key, and now and then releases or forgets.
-//     It runs in a process of its own, to be stopped, or in a simulation.
-//   - [Administer]: an operator who evicts holders, and retires their keys.
-//   - [StartWatchers]: watchers that follow all keys, one of them cut off and moved again
-//     and again, and take down what they are told.
-//   - [Probe]: whether each node serves, and how soon.
-//   - [Direct]: a store that is one node, and makes exactly one try.
-//   - [Writer], [Scan] and [Ledger]: the lines in which a holder process tells what it
-//     believed and wrote. Any program that writes them can be judged.
-//   - [Resource]: what a fenced resource does; [FileResource] is one, of files.
+//   - [Clients] sends random operations through [Direct] connections. They depend on the seed and,
+//     for epochs and retries, on previous responses.
+//   - [Hold] and [Elect] hold leases with package holder, and write to a fenced [Resource].
+//   - [Administer] evicts holders and retires their keys.
+//   - [StartWatchers] records watch events.
+//   - [Probe] measures recovery times.
+//   - [Scan] parses the line protocol of package reporter, and [Ledger] turns it into local views.
 //
-// What a holder asks the store for is not taken down: it uses the library as any replica
-// does, with nothing in between. What was granted to it shows in the records and in the
-// history that the store has in the end, and in what holders believe and write.
-//
-// It knows nothing of how a cluster works inside, and judges nothing: it hands over
-// what happened to a recorder.
+// Holders use the library unmodified, so their requests are not recorded. Their grants appear in
+// their own reports and in the cluster's final state.
 package workload

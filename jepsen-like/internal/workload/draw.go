@@ -9,21 +9,21 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// drawn is what chance says about one operation. It is drawn as a whole, whatever the
-// operation will need of it, so that an answer does not change the operations after.
+// drawn holds the random choices for one operation. All fields are always drawn, so that a response
+// does not shift the random sequence.
 type drawn struct {
 	pause     time.Duration
 	kind      history.Kind
 	key       int
 	ttl       time.Duration
 	endpoint  int
-	owner     int     // of whom, where it is not the client's own
-	twist     float64 // what is falsified, if anything
-	retry     float64 // whether what was asked before is asked again
+	owner     int     // the client to impersonate
+	twist     float64 // selects the field to falsify, if any
+	retry     float64 // decides whether to retry the last acquire
 	requestID string
 }
 
-// weights are how often kinds are asked for, of 100.
+// weights gives each kind's frequency in percent.
 var weights = []struct {
 	kind history.Kind
 	of   int
@@ -67,7 +67,7 @@ func kindAt(chance int) history.Kind {
 	return history.Get
 }
 
-// next returns the operation that was drawn, with what the client knows put in.
+// next builds an operation from d and the client's view of the key.
 func (c *caller) next(d drawn) (history.Op, Endpoint) {
 	to := c.Endpoints[d.endpoint]
 	op := history.Op{Client: c.name, Kind: d.kind, Key: c.keyName(d.key)}
@@ -98,20 +98,19 @@ func (c *caller) next(d drawn) (history.Op, Endpoint) {
 	return op, to
 }
 
-// chanceToRetry is how often an acquire is asked again with its request id: most often
-// if nobody knows what became of it, and now and then though it was answered.
+// chanceToRetry returns the probability of resending an acquire with the same request ID.
 func chanceToRetry(asked history.Op) float64 {
 	switch asked.Outcome {
 	case history.Unknown:
 		return 0.75
 	case history.OK:
 		return 0.15
-	default: // there is none
+	default: // no previous acquire
 		return 0
 	}
 }
 
-// falsify has an operation speak, now and then, for another owner or another epoch.
+// falsify occasionally gives op a wrong owner or epoch.
 func (c *caller) falsify(op *history.Op, d drawn) {
 	const each = 0.06
 	switch {

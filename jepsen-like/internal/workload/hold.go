@@ -12,44 +12,42 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// HoldSink hears what a holder believes and does. Moments are on the clock that the
-// holder was given.
+// HoldSink receives a holder's reports; see [reporter.Reporter]. Times come from [HoldOptions.Now].
 type HoldSink interface {
-	// Held says that the holder was certain to hold from a moment until another, which
-	// may be to come: until then, unless it says otherwise.
+	// Held reports that the holder considers the lease valid during span, which may end in the
+	// future.
 	Held(g reporter.Grant, span reporter.Span)
-	// Released and Fenced say that it is certain of nothing from a moment on.
+	// Released and Fenced end the local view at the given time.
 	Released(g reporter.Grant, at time.Duration)
 	Fenced(g reporter.Grant, at time.Duration)
-	// Wrote tells of an attempt that the resource has decided about.
+	// Wrote reports an accepted or rejected write.
 	Wrote(w reporter.Write)
 }
 
-// HoldOptions are what [Hold] works with.
+// HoldOptions configures [Hold] and [Elect].
 type HoldOptions struct {
 	Seed  uint64
-	Name  string // of the holder, which is the owner of its leases
+	Name  string // the lease owner
 	Key   string
 	TTL   time.Duration
 	Store lease.Store
-	// Clock is the holder library's; nil for its own.
+	// Clock is passed to [holder.Config]; nil selects the default.
 	Clock lease.Clock
-	// Now is the clock of what is told. It has to go at the pace of Clock.
+	// Now timestamps the reports. It must advance at the rate of Clock.
 	Now      func() time.Duration
 	Resource Resource
 	Sink     HoldSink
 }
 
 const (
-	// sampleEvery is how often a holder says what it believes.
+	// sampleEvery is how often a holder reports its local view.
 	sampleEvery = 20 * time.Millisecond
-	// awaitTimeout bounds the wait for the key, so that waiting begins anew at times.
+	// awaitTimeout limits each wait for the key, so that waits are sometimes restarted.
 	awaitTimeout = 10 * time.Second
 )
 
-// Hold is the life of one holder of one key until ctx ends: it waits for the key, holds
-// it for a while, and gives it up in one of the ways there are. It returns an error
-// only if the resource or the store cannot be used at all.
+// Hold repeatedly acquires one key, holds it, and releases or abandons it, until ctx is done. It
+// returns an error only if the resource or the store is unusable.
 func Hold(ctx context.Context, o HoldOptions) error {
 	random := rand.New(rand.NewPCG(o.Seed, 0x686f6c6465720000))
 	for ctx.Err() == nil {
@@ -70,7 +68,7 @@ func Hold(ctx context.Context, o HoldOptions) error {
 	return nil
 }
 
-// session is one grant of a holder, from the wait for it to its end.
+// session is one cycle of waiting for, holding and giving up a lease.
 type session struct {
 	HoldOptions
 	length  time.Duration // to hold
@@ -78,13 +76,13 @@ type session struct {
 	end     int           // how it ends; see leave
 	forgets bool
 	renews  bool          // with each write
-	late    time.Duration // after its end it writes once more, if it does
+	late    time.Duration // delay before the stale write, if any
 
 	holder *holder.Holder
 	lease  *holder.Lease
 	grant  reporter.Grant
 	held   bool
-	sure   time.Duration // the latest moment at which it was certain
+	sure   time.Duration // when the lease was last seen valid
 }
 
 func (s *session) run(ctx context.Context) error {
@@ -100,7 +98,7 @@ func (s *session) run(ctx context.Context) error {
 		return invalid
 	}
 	if err != nil {
-		return nil // the time was over, or the cluster is gone for now
+		return nil // timed out, or the cluster is unavailable
 	}
 	s.holder, s.lease, s.grant = h, l, reporter.Grant{Key: s.Key, Epoch: l.Epoch()}
 	if err := s.work(ctx); err != nil {
@@ -110,7 +108,7 @@ func (s *session) run(ctx context.Context) error {
 	return s.writeLate(ctx)
 }
 
-// work samples and writes until the time is over or the lease is lost.
+// work samples and writes for s.length, or until the lease is lost.
 func (s *session) work(ctx context.Context) error {
 	until, nextWrite := s.Now()+s.length, s.Now()
 	for s.sample() && s.Now() < until && ctx.Err() == nil {
@@ -125,16 +123,15 @@ func (s *session) work(ctx context.Context) error {
 		}
 		if s.held && s.forgets {
 			s.forgets = false
-			_ = s.lease.Forget(ctx) // what it was worth shows in the store's history
+			_ = s.lease.Forget(ctx) // the stored history shows the result
 		}
 		sleep(ctx, sampleEvery)
 	}
 	return nil
 }
 
-// sample says what the holder believes now, and returns false once it is over for good.
-// What is said errs on the side of too little: from after it was asked, until counted
-// from before.
+// sample reports the current local view, and returns false once the lease is permanently lost. The
+// view is conservative: it starts after the call to Remaining, and its end is counted from before.
 func (s *session) sample() bool {
 	before := s.Now()
 	remaining := s.lease.Remaining()
@@ -151,7 +148,7 @@ func (s *session) sample() bool {
 	if s.held {
 		s.held = false
 		at := before
-		if !expired { // it may have been told so any time since
+		if !expired { // it may have been fenced at any time since the last sample
 			at = s.sure
 		}
 		s.Sink.Fenced(s.grant, at)
@@ -178,8 +175,7 @@ func (s *session) writeTo() error {
 	return nil
 }
 
-// leave ends the session: most often by a release, by itself or in the batch of a holder
-// that shuts down, and else as a process that ends.
+// leave ends the session with a release, a shutdown, or a simulated crash.
 func (s *session) leave() {
 	at := s.Now()
 	if s.end >= 7 {
@@ -193,11 +189,11 @@ func (s *session) leave() {
 		_ = s.holder.Shutdown(release)
 		return
 	}
-	_ = s.lease.Release(release) // else it ends by itself
+	_ = s.lease.Release(release) // on failure, the lease expires
 }
 
-// writeLate writes, at times, under a lease that is over, as a process does that stood
-// still: it is the resource's part to refuse that once there is a newer one.
+// writeLate sometimes writes after the lease has ended, as a paused process would. The resource
+// must reject the write if it has seen a newer token.
 func (s *session) writeLate(ctx context.Context) error {
 	if s.end%3 != 0 || !sleep(ctx, s.late) {
 		return nil

@@ -16,16 +16,16 @@ type LocalViewSink interface {
 	AddWrite(w history.Write)
 }
 
-// Ledger makes local views of what holders say: it joins what they say again and again into
-// one time, and cuts it short where they have ended it. It is safe for concurrent use.
-// Make one with [NewLedger], and close it in the end.
+// Ledger merges holders' overlapping reports into local views, and truncates a view when the holder
+// releases or is fenced. It is safe for concurrent use. Create one with [NewLedger], and call Close
+// to flush it.
 type Ledger struct {
 	origin time.Duration
 	sink   LocalViewSink
 
 	mu         sync.Mutex
-	spans      map[grantEntry]reporter.Span // that may still grow or be cut
-	unnumbered []history.Write              // without a number from their resource
+	spans      map[grantEntry]reporter.Span // open views
+	unnumbered []history.Write              // without a sequence number
 	grants     map[reporter.Grant]struct{}
 }
 
@@ -34,20 +34,20 @@ type grantEntry struct {
 	grant  reporter.Grant
 }
 
-// NewLedger returns a Ledger that tells sink. Moments of holders have origin taken from
-// them: the reading of their clock at which the harness's was 0.
+// NewLedger returns a Ledger that writes to sink. origin is the holders' clock reading at harness
+// time 0.
 func NewLedger(origin time.Duration, sink LocalViewSink) *Ledger {
 	return &Ledger{origin: origin, sink: sink, spans: map[grantEntry]reporter.Span{}, grants: map[reporter.Grant]struct{}{}}
 }
 
-// Grants returns how many grants holders have spoken of.
+// Grants returns the number of distinct grants reported.
 func (l *Ledger) Grants() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.grants)
 }
 
-// Take takes in what a line of a holder says.
+// Take processes one line of a holder's output.
 func (l *Ledger) Take(holder string, line Line) {
 	switch sink := l.Of(holder); line.Verb {
 	case "held":
@@ -64,7 +64,7 @@ func (l *Ledger) Take(holder string, line Line) {
 // Of returns the sink for one holder, by name.
 func (l *Ledger) Of(holder string) HoldSink { return ledgerPage{l, holder} }
 
-// Close tells what is still open: nobody says anything more.
+// Close flushes open views and unnumbered writes. No report may follow it.
 func (l *Ledger) Close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -88,7 +88,7 @@ func (l *Ledger) closeLocked(of grantEntry) {
 	}
 }
 
-// numberLocked numbers the writes that have no number, by their moments.
+// numberLocked assigns the missing sequence numbers in time order.
 func (l *Ledger) numberLocked() {
 	slices.SortStableFunc(l.unnumbered, func(a, b history.Write) int { return cmp.Compare(a.At, b.At) })
 	seqs := map[string]int{}
@@ -114,7 +114,7 @@ func (p ledgerPage) Held(g reporter.Grant, span reporter.Span) {
 	of := grantEntry{p.holder, g}
 	l.grants[g] = struct{}{}
 	if known, ok := l.spans[of]; ok && span.From <= known.Until {
-		l.spans[of] = reporter.Span{min(known.From, span.From), max(known.Until, span.Until)}
+		l.spans[of] = reporter.Span{From: min(known.From, span.From), Until: max(known.Until, span.Until)}
 		return
 	}
 	l.closeLocked(of)
@@ -133,7 +133,7 @@ func (p ledgerPage) cut(g reporter.Grant, at time.Duration) {
 	defer l.mu.Unlock()
 	of := grantEntry{p.holder, g}
 	if span, ok := l.spans[of]; ok {
-		l.spans[of] = reporter.Span{span.From, min(span.Until, at)}
+		l.spans[of] = reporter.Span{From: span.From, Until: min(span.Until, at)}
 		l.closeLocked(of)
 	}
 }

@@ -20,28 +20,27 @@ const (
 	rejected = "rejected"
 )
 
-// Line is one line, understood.
+// Line is a parsed protocol line.
 type Line struct {
 	Verb  string // held, released, fenced, wrote
 	Grant reporter.Grant
-	// Span is of held; At of the others.
+	// Span is set for "held", and At for the other verbs.
 	Span reporter.Span
 	At   time.Duration
-	// Seq and Accepted are of wrote. Seq is 0 if the resource gave no number.
+	// Seq and Accepted are set for "wrote". Seq is 0 if the line has "-".
 	Seq      int
 	Accepted bool
 }
 
-// Scan reads lines until in ends, and hands each over. A line that it does not know is
-// an error, with its number and the line; nothing after it is read. A last line without
-// its end, as of a program that was killed, is left out.
+// Scan calls take for each line until EOF. It stops at the first invalid line, and returns an error
+// that quotes it. It ignores an unterminated last line, which a killed process may leave.
 func Scan(in io.Reader, take func(Line)) error {
 	reader := bufio.NewReader(in)
 	for n := 1; ; n++ {
 		text, err := reader.ReadString('\n')
 		if errors.Is(err, io.EOF) {
 			if n == 1 {
-				return fmt.Errorf("it wrote nothing: its first line has to be %q", firstLine)
+				return fmt.Errorf("no output, want the first line %q", firstLine)
 			}
 			return nil
 		}
@@ -51,13 +50,13 @@ func Scan(in io.Reader, take func(Line)) error {
 		text = strings.TrimSuffix(text, "\n")
 		switch {
 		case n == 1 && text != firstLine:
-			return fmt.Errorf("its first line is %q and has to be %q", text, firstLine)
+			return fmt.Errorf("first line is %q, want %q", text, firstLine)
 		case n == 1 || text == "" || strings.HasPrefix(text, "#"):
 			continue
 		}
 		line, err := parse(text)
 		if err != nil {
-			return fmt.Errorf("its line %d, %q: %w", n, text, err)
+			return fmt.Errorf("line %d, %q: %w", n, text, err)
 		}
 		take(line)
 	}
@@ -76,11 +75,11 @@ func parse(text string) (Line, error) {
 		line.Grant.Epoch = p.number("TOKEN")
 		line.Seq, line.At, line.Accepted = p.sequence(), p.moment("AT"), p.decision()
 	default:
-		return line, errors.New("it has to begin with held, released, fenced or wrote")
+		return line, errors.New("must start with held, released, fenced or wrote")
 	}
 	line.Grant.Key = p.rest
 	if p.err == nil && p.rest == "" {
-		p.err = errors.New("it names no key")
+		p.err = errors.New("KEY is missing")
 	}
 	return line, p.err
 }
@@ -98,7 +97,7 @@ func (p *parser) word() (word string) {
 
 func (p *parser) fail(name, word, want string) {
 	if p.err == nil {
-		p.err = fmt.Errorf("%s is %q and has to be %s", name, word, want)
+		p.err = fmt.Errorf("%s is %q, want %s", name, word, want)
 	}
 }
 
@@ -106,7 +105,7 @@ func (p *parser) number(name string) uint64 {
 	word := p.word()
 	n, err := strconv.ParseUint(word, 10, 64)
 	if err != nil || n == 0 {
-		p.fail(name, word, "a whole number from 1 on")
+		p.fail(name, word, "a positive integer")
 	}
 	return n
 }
@@ -127,7 +126,7 @@ func (p *parser) sequence() int {
 	}
 	n, err := strconv.Atoi(word)
 	if err != nil || n < 1 {
-		p.fail("SEQ", word, "a whole number from 1 on, or -")
+		p.fail("SEQ", word, "a positive integer or -")
 	}
 	return n
 }

@@ -39,14 +39,14 @@ func TestLinesSurvive(t *testing.T) {
 
 func TestLinesThatAreNone(t *testing.T) {
 	for text, says := range map[string]string{
-		"":                                                      "it wrote nothing",
-		"hello\n":                                               `its first line is "hello" and has to be "leasenode-workload 1"`,
+		"":                                                      "no output",
+		"hello\n":                                               `first line is "hello", want "leasenode-workload 1"`,
 		"leasenode-workload 2\n":                                `"leasenode-workload 2"`,
-		"leasenode-workload 1\nhold 1 2 3 k\n":                  `its line 2, "hold 1 2 3 k": it has to begin with`,
+		"leasenode-workload 1\nhold 1 2 3 k\n":                  `line 2, "hold 1 2 3 k": must start with`,
 		"leasenode-workload 1\nheld 0 2 3 k\n":                  `EPOCH is "0"`,
 		"leasenode-workload 1\nheld 1 x 3 k\n":                  `FROM is "x"`,
-		"leasenode-workload 1\nheld 1 2 3\n":                    "it names no key",
-		"leasenode-workload 1\n\nreleased 1 -2 k\n":             `its line 3, "released 1 -2 k": AT is "-2"`,
+		"leasenode-workload 1\nheld 1 2 3\n":                    "KEY is missing",
+		"leasenode-workload 1\n\nreleased 1 -2 k\n":             `line 3, "released 1 -2 k": AT is "-2"`,
 		"leasenode-workload 1\nwrote 1 0 2 accepted k\n":        `SEQ is "0"`,
 		"leasenode-workload 1\nwrote 1 - 2 perhaps k\n":         `the decision is "perhaps"`,
 		"leasenode-workload 1\nheld 99999999999999999999 2 3 k": "", // without its end

@@ -9,31 +9,30 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// MemberClient is the part of a client by which members are changed.
+// MemberClient is the membership API of a client.
 type MemberClient interface {
 	Status(ctx context.Context) (client.Status, error)
 	ChangeMember(ctx context.Context, change lease.MemberChange) error
 }
 
-// Operator changes the members of a cluster as its administrator would: it takes votes and
-// members away when a fault asks for it, and makes every node a voter again afterwards. It
-// never asks for what would lose data by design, as two empty disks of three. Safe for
-// concurrent use.
+// Operator changes the membership as an administrator would. It demotes and removes members for
+// faults, and restores them as voters afterwards. It never requests a change that must lose data,
+// such as wiping two of three disks. It is safe for concurrent use.
 type Operator struct {
 	client MemberClient
-	// changing is full while the members are changed. It is no mutex: in a simulation, time
-	// stands still while anybody waits for one.
+	// changing serializes membership changes. It is a channel because waiting for a mutex stops
+	// simulated time.
 	changing chan struct{}
 
 	mu sync.Mutex
-	// voters are the nodes that certainly have a vote, and their disk.
+	// voters holds the nodes that are known to be voters with an intact disk.
 	voters map[string]bool
-	// held are those that are to stay without a vote for now.
+	// held holds the nodes that must not be promoted yet.
 	held map[string]bool
 }
 
 const (
-	// operatorPause is between two looks at the members, operatorTimeout bounds a change.
+	// operatorPause is the polling interval, and operatorTimeout limits one change.
 	operatorPause   = 300 * time.Millisecond
 	operatorTimeout = 5 * time.Second
 )
@@ -47,8 +46,8 @@ func NewOperator(client MemberClient, nodes []string) *Operator {
 	return o
 }
 
-// LoseDisk reports whether the cluster can do without the disk of a node, which is not a
-// voter from then on. Another disk is not lost before the node is one again.
+// LoseDisk reports whether the node's disk can be wiped safely. If so, it allows no other loss
+// until the node is a voter again.
 func (o *Operator) LoseDisk(node string) bool {
 	select {
 	case o.changing <- struct{}{}:
@@ -61,7 +60,7 @@ func (o *Operator) LoseDisk(node string) bool {
 
 func (o *Operator) done() { <-o.changing }
 
-// takeVote notes that a node will have no vote, if all the others have one.
+// takeVote marks node as a non-voter, if all other nodes are voters.
 func (o *Operator) takeVote(node string) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -74,19 +73,18 @@ func (o *Operator) takeVote(node string) bool {
 	return true
 }
 
-// Demote and Remove take the vote, or the membership, of a node until [Operator.Restore],
-// if all others are voters.
+// Demote demotes node until [Operator.Restore], if all other nodes are voters.
 func (o *Operator) Demote(ctx context.Context, node string) {
 	o.applyAction(ctx, lease.MemberDemote, node)
 }
 
-// Remove is described at [Operator.Demote].
+// Remove removes node until [Operator.Restore], if all other nodes are voters.
 func (o *Operator) Remove(ctx context.Context, node string) {
 	o.applyAction(ctx, lease.MemberRemove, node)
 }
 
 func (o *Operator) applyAction(ctx context.Context, action lease.MemberAction, node string) {
-	// Before the wait for another change, which may last until after Restore.
+	// Set this before waiting for another change, which may outlast Restore.
 	o.mu.Lock()
 	o.held[node] = true
 	o.mu.Unlock()
@@ -97,7 +95,7 @@ func (o *Operator) applyAction(ctx context.Context, action lease.MemberAction, n
 	}
 }
 
-// Lead makes a node the leader.
+// Lead transfers leadership to node.
 func (o *Operator) Lead(ctx context.Context, node string) {
 	o.changing <- struct{}{}
 	defer o.done()
@@ -111,7 +109,7 @@ func (o *Operator) Restore(node string) {
 	delete(o.held, node)
 }
 
-// Run makes every node that may be one a voter, until ctx ends.
+// Run adds, replaces and promotes eligible nodes until ctx is done.
 func (o *Operator) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		o.repair(ctx)
@@ -166,8 +164,8 @@ func (o *Operator) withoutVote() []string {
 	return nodes
 }
 
-// promoted notes that a node is a voter, if it also answers: the member may be one whose
-// disk is lost and that was not replaced yet.
+// promoted marks node as a voter if it is healthy. An unhealthy one may have lost its disk and
+// await replacement.
 func (o *Operator) promoted(ctx context.Context, node string) {
 	ctx, cancel := context.WithTimeout(ctx, operatorTimeout)
 	defer cancel()

@@ -10,16 +10,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// ProbeOptions are what [Probe] works with.
+// ProbeOptions configures [Probe].
 type ProbeOptions struct {
-	// Endpoints are the nodes, each by itself.
+	// Endpoints has one direct connection per node.
 	Endpoints []Endpoint
-	// Prefix begins the names of the keys, which have to be of this probe only.
+	// Prefix is a key prefix that nothing else uses.
 	Prefix string
 	Now    func() time.Duration
 	// Healed is when the last fault was healed.
 	Healed time.Duration
-	// Bound is how long to try, counted from Healed.
+	// Timeout is how long to retry, counted from Healed.
 	Bound time.Duration
 	// Saturates says that the cluster may reject new leases. The write is then a release.
 	Saturates bool
@@ -34,9 +34,8 @@ const (
 	probePause      = 50 * time.Millisecond
 )
 
-// Probe finds out how soon each node serves a linearizable read and a write, and
-// returns when all do, the bound has passed, or ctx ends; then nothing is said of those
-// that did not serve yet.
+// Probe records how soon each node serves a linearizable read and a write. It returns when all
+// have, or after the timeout. If ctx is done first, it records nothing for the remaining nodes.
 func Probe(ctx context.Context, o ProbeOptions) {
 	var all sync.WaitGroup
 	for _, to := range o.Endpoints {
@@ -70,17 +69,15 @@ func (o ProbeOptions) probe(ctx context.Context, to Endpoint) {
 	}
 }
 
-// callTimeout returns how long a call that begins now may take: half of the time that has passed,
-// and no more than is left of the bound. It is short at first, so that a call that got lost adds
-// little to what is measured. It grows, so that a node that is slow is not taken for one that does
-// not serve.
+// callTimeout returns half of the elapsed time, limited by the time left. It starts short, so that
+// a lost request adds little to the measurement, and grows, so that a slow node is not mistaken for
+// an unavailable one.
 func (o ProbeOptions) callTimeout() time.Duration {
 	passed := o.Now() - o.Healed
 	return max(minProbeTimeout, min(passed/2, o.Bound-passed))
 }
 
-// served reports whether a node has done what it was asked, or has refused it for a
-// reason that only a cluster that works can know.
+// served reports whether op has an outcome that only a working cluster can return.
 func served(op history.Op) bool {
 	return op.Outcome == history.OK || op.Outcome == history.Held || op.Outcome == history.Lost
 }

@@ -54,7 +54,7 @@ func (o QueueOptions) waitOnce(ctx context.Context, random *rand.Rand, owner str
 	sleep(ctx, around(random, ttl/8))
 	// The lease started after the call, and half of it is enough margin for any clock.
 	if until := min(o.Now(), called+ttl/2); granted < until {
-		o.Ledger.Of(owner).Held(reporter.Grant{Key: o.Key, Epoch: a.Record.Epoch}, reporter.Span{granted, until})
+		o.Ledger.Of(owner).Held(reporter.Grant{Key: o.Key, Epoch: a.Record.Epoch}, reporter.Span{From: granted, Until: until})
 	}
 	release := lease.ReleaseRequest{Key: o.Key, Owner: owner, Epoch: a.Record.Epoch, To: waiterName(random.IntN(queueWaiters))}
 	if _, err := o.Client.Release(ctx, release); err != nil {

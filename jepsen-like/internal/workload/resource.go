@@ -7,11 +7,10 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-// Resource is what owners of keys write to. It remembers the highest token of each key
-// and refuses a lower one, which is all that fencing asks of it.
+// Resource is a fenced resource. It rejects a token lower than the highest that it has seen for the
+// key.
 type Resource interface {
-	// Write decides about an attempt, whose Holder, Key and Token are given, and returns
-	// it with the rest filled in; or [reporter.ErrBusy] if it could not decide in time.
+	// Write returns attempt with Seq, At and Accepted set, or [reporter.ErrBusy] after a timeout.
 	Write(attempt reporter.Write) (reporter.Write, error)
 }
 
@@ -22,13 +21,13 @@ type MemoryResource struct {
 	keys map[string]keyState
 }
 
-// keyState is what a resource has to remember of a key.
+// keyState is the last sequence number and the highest token of a key.
 type keyState struct {
 	seq     int
 	highest uint64
 }
 
-// NewMemoryResource returns an empty resource that dates its decisions with now.
+// NewMemoryResource returns an empty resource that timestamps writes with now.
 func NewMemoryResource(now func() time.Duration) *MemoryResource {
 	return &MemoryResource{now: now, keys: map[string]keyState{}}
 }

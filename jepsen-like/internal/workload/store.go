@@ -9,10 +9,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Store is what clients need of a [lease.Store], as which each is one. To record one
-// operation as one, a store must not try a mutation again that may have been done: a
-// renewal that was given up can be done long after the one that took its place was
-// answered, and then nobody would have asked for it.
+// Store is the subset of [lease.Store] that clients use. It must not retry a mutation with an
+// unknown outcome: the abandoned attempt could be applied after the retry has returned, and no
+// recorded operation would account for it.
 type Store interface {
 	Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error)
 	Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error)
@@ -21,8 +20,7 @@ type Store interface {
 	Get(ctx context.Context, req lease.GetRequest) (lease.Result, error)
 }
 
-// Admin is what operators need of a store. Clients evict and retire only at endpoints whose
-// store is one.
+// Admin holds the admin operations. Clients send them only to stores that implement it.
 type Admin interface {
 	Evict(ctx context.Context, req lease.EvictRequest) (lease.Result, error)
 	Retire(ctx context.Context, req lease.RetireRequest) ([]lease.Outcome, error)
@@ -30,38 +28,37 @@ type Admin interface {
 
 // Endpoint is a store with the name under which it is recorded.
 type Endpoint struct {
-	// Node is the node that is asked, "" if it can be any.
+	// Node is the node's name, or "" if the store chooses.
 	Node  string
 	Store Store
 }
 
-// admits reports whether the endpoint can be asked for something of that kind.
+// admits reports whether the endpoint supports kind.
 func (e Endpoint) admits(kind history.Kind) bool {
 	_, isAdmin := e.Store.(Admin)
 	return isAdmin || !kind.Operates()
 }
 
-// OpSink takes operations down: a [history.Recorder].
+// OpSink records operations. [history.Recorder] implements it.
 type OpSink interface {
 	NextID() int
 	AddOp(op history.Op)
 }
 
-// asker asks for operations and takes them down.
+// invoker sends and records operations.
 type asker struct {
 	now     func() time.Duration
 	timeout time.Duration
 	sink    OpSink
 }
 
-// ask sends op to a store, in one call that may take the asker's timeout, and returns
-// it with what came of it. An operation that is out when ctx ends is waited for: what
-// was given up has no known outcome, and would tell less.
+// invoke sends op once, and returns it with its outcome. It ignores the cancellation of ctx,
+// because an abandoned operation has an unknown outcome, which weakens the checks.
 func (a asker) ask(ctx context.Context, to Endpoint, op history.Op) history.Op {
 	return a.askWithin(context.WithoutCancel(ctx), to, op)
 }
 
-// askWithin is ask, except that it gives the operation up when ctx ends.
+// askWithin is like invoke, but abandons op when ctx is done.
 func (a asker) askWithin(ctx context.Context, to Endpoint, op history.Op) history.Op {
 	ctx, cancel := context.WithTimeout(ctx, a.timeout)
 	defer cancel()
@@ -111,7 +108,7 @@ func retire(ctx context.Context, store Admin, op history.Op) (lease.Result, erro
 	return outcomes[0].Result, outcomes[0].Err
 }
 
-// settle notes in op how it ended.
+// settle sets op's outcome from a result or error.
 func settle(op *history.Op, result lease.Result, err error) {
 	var (
 		held      *lease.HeldError
@@ -126,7 +123,7 @@ func settle(op *history.Op, result lease.Result, err error) {
 		op.Outcome, op.Record, op.Changed = history.OK, result.Record, result.Changed
 		op.Now, op.Remaining = lease.InstantFromMillis(result.Now.Millis()), result.Remaining
 		return
-	case reads: // it has changed nothing, whatever it is
+	case reads: // a failed read has no effect
 		op.Outcome = history.Unavailable
 	case errors.Is(err, lease.ErrOutcomeUnknown):
 		op.Outcome = history.Unknown

@@ -12,50 +12,47 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// WatchSink takes down what watchers are told: a [history.Recorder].
+// WatchSink records watch entries. [history.Recorder] implements it.
 type WatchSink interface {
 	AddWatched(history.Watched)
 }
 
 // WatchEndpoint is a store to watch with the name under which it is recorded.
 type WatchEndpoint struct {
-	// Node is the node that is asked, "" if it can be any.
+	// Node is the node's name, or "" if the watcher chooses.
 	Node    string
 	Watcher lease.Watcher
 }
 
-// WatchOptions are what [StartWatchers] works with.
+// WatchOptions configures [StartWatchers].
 type WatchOptions struct {
 	Seed uint64
-	// Prefix is of the keys to watch.
+	// Prefix selects the keys to watch.
 	Prefix string
-	// Any goes on by itself at another node; Endpoints are the nodes, each by itself.
+	// Any fails over between nodes. Each of Endpoints is pinned to one node.
 	Any       lease.Watcher
 	Endpoints []WatchEndpoint
 	Now       func() time.Duration
 	Sink      WatchSink
 }
 
-// The watchers: one that is told renewals, one that is not, and one that is cut off again
-// and again and goes on elsewhere.
+// The watchers: with renewals, without renewals, and one that repeatedly resumes on another node.
 const (
 	watchesAll   = "w-all"
 	watchesQuiet = "w-quiet"
 	watchesMoved = "w-moved"
 )
 
-// Watchers are watchers at work. Make them with [StartWatchers]; they have to be ended
-// with Finish or Stop.
+// Watchers is a set of running watchers. Create it with [StartWatchers], and call Finish or Stop.
 type Watchers struct {
 	stop   context.CancelFunc
-	again  context.CancelFunc // has each watch begin once more
+	again  context.CancelFunc // restarts every watch
 	joined sync.WaitGroup
 	all    []*watcher
-	moved  chan struct{} // has a token when some watcher has come further
+	moved  chan struct{} // signaled when a watcher advances
 }
 
-// StartWatchers has watchers follow the keys, until [Watchers.Finish] or
-// [Watchers.Stop].
+// StartWatchers watches the keys until [Watchers.Finish] or [Watchers.Stop].
 func StartWatchers(o WatchOptions) *Watchers {
 	ctx, stop := context.WithCancel(context.Background())
 	first, again := context.WithCancel(ctx)
@@ -74,11 +71,10 @@ func StartWatchers(o WatchOptions) *Watchers {
 	return w
 }
 
-// Finish returns when all watchers were told everything up to index, or ctx ends; then
-// none of them works any more.
+// Finish waits until all watchers reach index or ctx is done, then stops them.
 func (w *Watchers) Finish(ctx context.Context, index uint64) {
 	defer w.Stop()
-	w.again() // a watch that begins is told at once how far it is
+	w.again() // a new watch reports its position immediately
 	for !w.reached(index) {
 		select {
 		case <-w.moved:
@@ -88,7 +84,7 @@ func (w *Watchers) Finish(ctx context.Context, index uint64) {
 	}
 }
 
-// Stop returns when no watcher works any more. Idempotent.
+// Stop cancels the watchers and waits for them. It is idempotent.
 func (w *Watchers) Stop() {
 	w.stop()
 	w.joined.Wait()
@@ -109,11 +105,10 @@ func (w *Watchers) reached(index uint64) bool {
 const (
 	// A watcher that moves stays for minStay to minStay + moreStay.
 	minStay, moreStay = 500 * time.Millisecond, 4 * time.Second
-	// watchPause is between a watch that has ended and the next.
+	// watchPause is the delay before a watch is restarted.
 	watchPause = 50 * time.Millisecond
 )
 
-// watcher is one watcher.
 type watcher struct {
 	WatchOptions
 	name      string
@@ -125,8 +120,8 @@ type watcher struct {
 
 	seq  int
 	node string
-	now  lease.Instant // at last
-	// open are the records or events that no position has come for.
+	now  lease.Instant // cluster time at position last
+	// open buffers the records and events received since the last position.
 	open    []history.Watched
 	listing bool
 
@@ -134,8 +129,7 @@ type watcher struct {
 	last lease.Position
 }
 
-// loop watches until ctx ends, anew whenever a watch has ended, as one does when first
-// ends.
+// loop restarts the watch until ctx is done. Canceling first forces one restart.
 func (w *watcher) loop(ctx, first context.Context) {
 	w.add(history.Watched{Mark: history.WatchBegan})
 	turn := w.random.IntN(len(w.endpoints))
@@ -154,7 +148,7 @@ func (w *watcher) loop(ctx, first context.Context) {
 	}
 }
 
-// watchOnce watches at one place until ctx ends or the watch does, or for a while.
+// watchOnce runs one watch, for a random time if w.moves is set.
 func (w *watcher) watchOnce(ctx context.Context, at WatchEndpoint) {
 	if w.moves {
 		var cancel context.CancelFunc
@@ -169,7 +163,7 @@ func (w *watcher) watchOnce(ctx context.Context, at WatchEndpoint) {
 	}
 }
 
-// follow takes one watch down, from where the last one ended.
+// follow records one watch, resuming from the last position.
 func (w *watcher) follow(ctx context.Context, store lease.Watcher) {
 	req := lease.WatchRequest{Prefix: w.Prefix, Renewals: w.renewals, After: w.last, Sync: true}
 	for update, err := range store.Watch(ctx, req) {
@@ -177,14 +171,14 @@ func (w *watcher) follow(ctx context.Context, store lease.Watcher) {
 			w.add(history.Watched{Mark: history.WatchRejected, Index: w.last.Index, Error: invalid.Error()})
 		}
 		if err != nil {
-			return // and begins anew
+			return // loop restarts it
 		}
 		w.recordUpdate(update)
 	}
 }
 
-// recordUpdate notes an update. What it tells counts once it has a position to go on after: what
-// is told without one is told again by the next watch.
+// recordUpdate buffers an update, and records the buffer when a position arrives. The next watch
+// redelivers anything after the last position.
 func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 	if u.Reset {
 		w.open, w.listing = nil, true
