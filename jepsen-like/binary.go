@@ -18,8 +18,8 @@ func (c *runConfig) findBinary(ctx context.Context, w io.Writer) (release func()
 	if len(c.endpoints) > 0 {
 		return release, nil
 	}
-	if c.earlier != "" {
-		if c.earlier, err = existing(c.earlier); err != nil {
+	if c.oldBinary != "" {
+		if c.oldBinary, err = existing(c.oldBinary); err != nil {
 			return release, usagef("--old-binary: %v", err)
 		}
 	}

@@ -196,15 +196,15 @@ func TestAnEndBeforeItsTime(t *testing.T) {
 	r := chaosIn(t, ctx, dir, "--time", "10m", "--seed", "3", "--intensity", "3")
 	cancel()
 	ending.Wait()
-	if r.code == exitBroke { // so short a run may have too little for some check
-		r.expect(t, exitBroke, "the run was interrupted", "UNKNOWN")
+	if r.code == exitError { // so short a run may have too little for some check
+		r.expect(t, exitError, "the run was interrupted", "UNKNOWN")
 	} else {
 		r.expect(t, exitPass, "the run was interrupted", "PASS")
 	}
 	noneLeft(t, r.dir)
 
 	r = chaosWith(t, ctx, "--time", "10m")
-	r.expect(t, exitBroke, "interrupted before the cluster was ready")
+	r.expect(t, exitError, "interrupted before the cluster was ready")
 	noneLeft(t, r.dir)
 }
 

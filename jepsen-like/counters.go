@@ -42,7 +42,7 @@ func (c *opCounts) add(op history.Op) {
 		return
 	}
 	c.ops++
-	if report.Answered(op.Outcome) {
+	if report.Completed(op.Outcome) {
 		c.done++
 	}
 	if op.Kind == history.Acquire && op.Outcome == history.OK && op.Changed {

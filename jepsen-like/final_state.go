@@ -19,16 +19,16 @@ const (
 
 // watchDigests polls the nodes for state digests until ctx is done.
 func (t *chaosRun) watchDigests(ctx context.Context, endpoints []string) {
-	t.askDigests(ctx, endpoints, math.MaxInt)
+	t.pollDigests(ctx, endpoints, math.MaxInt)
 }
 
-// askDigests polls the nodes round-robin until one reports enough digests or ctx is done.
-func (t *chaosRun) askDigests(ctx context.Context, endpoints []string, enough int) {
+// pollDigests polls the nodes round-robin until one reports enough digests or ctx is done.
+func (t *chaosRun) pollDigests(ctx context.Context, endpoints []string, enough int) {
 	ticker := time.NewTicker(digestEvery)
 	defer ticker.Stop()
-	told := map[history.Digest]bool{}
+	seen := map[history.Digest]bool{}
 	for turn := 0; ; turn++ {
-		if t.addDigests(ctx, endpoints[turn%len(endpoints)], told) >= enough {
+		if t.addDigests(ctx, endpoints[turn%len(endpoints)], seen) >= enough {
 			return
 		}
 		select {
@@ -42,13 +42,13 @@ func (t *chaosRun) askDigests(ctx context.Context, endpoints []string, enough in
 // recordFinalDigests polls for comparable digests for up to the recovery timeout. A short run on a
 // busy machine may not have collected any yet.
 func (t *chaosRun) recordFinalDigests(ctx context.Context, endpoints []string) {
-	ctx, cancel := context.WithTimeout(ctx, t.bound)
+	ctx, cancel := context.WithTimeout(ctx, t.recovery)
 	defer cancel()
-	t.askDigests(ctx, endpoints, min(2, len(endpoints)))
+	t.pollDigests(ctx, endpoints, min(2, len(endpoints)))
 }
 
 // addDigests records the digests that one node reports, and returns their number.
-func (t *chaosRun) addDigests(ctx context.Context, endpoint string, told map[history.Digest]bool) int {
+func (t *chaosRun) addDigests(ctx context.Context, endpoint string, seen map[history.Digest]bool) int {
 	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
 	defer cancel()
 	client, err := client.Dial([]string{endpoint}, client.WithFixedEndpoints())
@@ -60,8 +60,8 @@ func (t *chaosRun) addDigests(ctx context.Context, endpoint string, told map[his
 		return 0
 	}
 	for node, sum := range status.Digests {
-		if d := (history.Digest{Node: node, Index: status.DigestIndex, Sum: sum}); !told[d] {
-			told[d] = true
+		if d := (history.Digest{Node: node, Index: status.DigestIndex, Sum: sum}); !seen[d] {
+			seen[d] = true
 			t.counters.AddDigests(d)
 		}
 	}
@@ -70,12 +70,12 @@ func (t *chaosRun) addDigests(ctx context.Context, endpoint string, told map[his
 
 // recordFinalState reads the cluster's records and history within the recovery timeout.
 func (t *chaosRun) recordFinalState(ctx context.Context, endpoints []string) {
-	ctx, cancel := context.WithTimeout(ctx, t.bound)
+	ctx, cancel := context.WithTimeout(ctx, t.recovery)
 	defer cancel()
 	last, err := t.read(ctx, endpoints)
-	t.follow.Finish(ctx, last)
+	t.watchers.Finish(ctx, last)
 	if err != nil {
-		t.warned = append(t.warned, fmt.Sprintf("cannot read the stored history, so it was not checked: %v", err))
+		t.warnings = append(t.warnings, fmt.Sprintf("cannot read the stored history, so it was not checked: %v", err))
 	}
 }
 
@@ -92,8 +92,8 @@ func (t *chaosRun) read(ctx context.Context, endpoints []string) (last uint64, e
 		if err != nil {
 			return 0, err
 		}
-		for _, answer := range page.Results {
-			records = append(records, answer.Record)
+		for _, r := range page.Results {
+			records = append(records, r.Record)
 		}
 		if token = page.NextPageToken; token == "" {
 			break

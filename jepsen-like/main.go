@@ -27,7 +27,7 @@ const (
 	exitPass  = 0
 	exitFail  = 1
 	exitUsage = 2
-	exitBroke = 3
+	exitError = 3
 )
 
 func main() {

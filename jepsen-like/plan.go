@@ -39,8 +39,8 @@ func (c *runConfig) chooseNode(kinds []nemesis.Kind) {
 	}
 }
 
-// impossible returns the faults that cannot be injected into an unmodified leasenode.
-func (c *runConfig) impossible(kinds []nemesis.Kind) []nemesis.Kind {
+// unsupported returns the faults that cannot be injected into an unmodified leasenode.
+func (c *runConfig) unsupported(kinds []nemesis.Kind) []nemesis.Kind {
 	return slices.DeleteFunc(slices.Clone(kinds), func(kind nemesis.Kind) bool {
 		switch nemesis.EffectOf(kind) {
 		case nemesis.Clock:
@@ -59,7 +59,7 @@ func (c *runConfig) requiredKinds(kinds []nemesis.Kind) []nemesis.Kind {
 	if slices.Contains(c.faults, "all") {
 		return nil
 	}
-	return slices.DeleteFunc(c.impossible(kinds), func(kind nemesis.Kind) bool {
+	return slices.DeleteFunc(c.unsupported(kinds), func(kind nemesis.Kind) bool {
 		group := string(nemesis.GroupOf(kind))
 		return group == string(nemesis.Process) && slices.Contains(c.faults, group) && !slices.Contains(c.faults, string(kind))
 	})
@@ -68,14 +68,14 @@ func (c *runConfig) requiredKinds(kinds []nemesis.Kind) []nemesis.Kind {
 // possible drops the optional faults that the node binary does not support. It fails for a required
 // one.
 func (c *runConfig) possible(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
-	cannot := c.impossible(kinds)
+	cannot := c.unsupported(kinds)
 	if c.node == chaosNode || len(cannot) == 0 {
 		return kinds, nil
 	}
-	if insisted := c.requiredKinds(kinds); len(insisted) > 0 {
-		return nil, usagef("faults %v require chaosnode: omit --node or use --node chaosnode", insisted)
+	if required := c.requiredKinds(kinds); len(required) > 0 {
+		return nil, usagef("faults %v require chaosnode: omit --node or use --node chaosnode", required)
 	}
-	c.left = cannot
+	c.omitted = cannot
 	return slices.DeleteFunc(kinds, func(kind nemesis.Kind) bool { return slices.Contains(cannot, kind) }), nil
 }
 

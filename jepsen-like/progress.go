@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	redrawEvery = 250 * time.Millisecond // in a terminal
-	lineEvery   = 10 * time.Second       // elsewhere
-	usualWidth  = 80                     // if the terminal size is unknown
+	redrawEvery  = 250 * time.Millisecond // in a terminal
+	lineEvery    = 10 * time.Second       // elsewhere
+	defaultWidth = 80                     // if the terminal size is unknown
 )
 
 // progress prints a status line periodically. In a terminal, it redraws the line in place.

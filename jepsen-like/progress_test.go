@@ -21,11 +21,11 @@ func TestTheProgressLine(t *testing.T) {
 		t.Error(line)
 	}
 	for _, op := range []history.Op{
-		{Client: "c1", Kind: history.Acquire, Outcome: history.OK, Changed: true, Tries: 1},
-		{Client: "c1", Kind: history.Acquire, Outcome: history.OK, Tries: 1},
-		{Client: "c2", Kind: history.Renew, Outcome: history.Lost, Tries: 1},
-		{Client: "c2", Kind: history.Get, Outcome: history.Unavailable, Tries: 1},
-		{Client: "probe-n1", Kind: history.Get, Outcome: history.Unavailable, Tries: 1},
+		{Client: "c1", Kind: history.Acquire, Outcome: history.OK, Changed: true, Attempts: 1},
+		{Client: "c1", Kind: history.Acquire, Outcome: history.OK, Attempts: 1},
+		{Client: "c2", Kind: history.Renew, Outcome: history.Lost, Attempts: 1},
+		{Client: "c2", Kind: history.Get, Outcome: history.Unavailable, Attempts: 1},
+		{Client: "probe-n1", Kind: history.Get, Outcome: history.Unavailable, Attempts: 1},
 	} {
 		counters.AddOp(op)
 	}

@@ -54,7 +54,7 @@ func run(ctx context.Context, p environment) int {
 		return exitUsage
 	default:
 		fmt.Fprintf(p.stderr, "jepsen-like: %v\n", err)
-		return exitBroke
+		return exitError
 	}
 }
 
@@ -107,8 +107,8 @@ type commandLine struct {
 
 func (cl commandLine) flag(name string) bool { return cl.flags.Changed(name) }
 
-// repeat returns the command line that repeats a run.
-func repeat(c runConfig, cl commandLine) string {
+// rerunCommand returns the command line that repeats a run.
+func rerunCommand(c runConfig, cl commandLine) string {
 	words := []string{"go run ./jepsen-like"}
 	cl.flags.Visit(func(f *pflag.Flag) {
 		if f.Name == "out" || f.Name == "seed" {
@@ -145,14 +145,14 @@ func (s *settings) do(ctx context.Context, p environment, cl commandLine) error 
 		return usagef("--table requires run directories, for example --table /tmp/run1 /tmp/run2")
 	case s.table:
 		return printTable(p.stdout, cl.args)
-	case s.judge != "":
-		return judgeFolder(p.stdout, s.judge)
+	case s.checkDir != "":
+		return checkDir(p.stdout, s.checkDir)
 	}
 	c, err := s.resolve(cl)
 	if err != nil {
 		return err
 	}
-	c.repeat = repeat(c, cl)
+	c.rerun = rerunCommand(c, cl)
 	if s.printSchedule {
 		text, err := c.schedule.Encode()
 		if err != nil {
@@ -161,7 +161,7 @@ func (s *settings) do(ctx context.Context, p environment, cl commandLine) error 
 		_, err = p.stdout.Write(text)
 		return err
 	}
-	if err := makeFolder(c.out); err != nil {
+	if err := createRunDir(c.out); err != nil {
 		return err
 	}
 	return chaos(ctx, p, c)

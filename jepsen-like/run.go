@@ -29,22 +29,22 @@ func chaos(ctx context.Context, p environment, c runConfig) error {
 	}
 	defer release()
 	announce(p.stdout, c)
-	r, broke := runOnce(ctx, p.stdout, c, c.out)
-	if broke != nil && !r.loaded {
-		return fmt.Errorf("%w\nsee the logs in %s", broke, c.out)
+	r, harnessErr := runOnce(ctx, p.stdout, c, c.out)
+	if harnessErr != nil && !r.loaded {
+		return fmt.Errorf("%w\nsee the logs in %s", harnessErr, c.out)
 	}
-	v, err := judge(r.run, c.out)
+	v, err := checkAndReport(r.run, c.out)
 	if err != nil {
-		return errors.Join(broke, err)
+		return errors.Join(harnessErr, err)
 	}
-	printSummary(p.stdout, summary{dir: c.out, run: r.run, verdict: v, warned: r.warned, ended: r.ended, unjudged: broke, bound: c.bound, repeat: c.repeat})
-	if broke != nil && v.Status() != check.Fail {
-		return broke
+	printSummary(p.stdout, summary{dir: c.out, run: r.run, verdict: v, warnings: r.warnings, interrupted: r.interrupted, harnessErr: harnessErr, recovery: c.recovery, rerun: c.rerun})
+	if harnessErr != nil && v.Status() != check.Fail {
+		return harnessErr
 	}
-	if broke != nil {
-		fmt.Fprintf(p.stderr, "jepsen-like: %v\n", broke)
+	if harnessErr != nil {
+		fmt.Fprintf(p.stderr, "jepsen-like: %v\n", harnessErr)
 	}
-	if v.Status() == check.Fail && c.shrink > 0 && !r.ended {
+	if v.Status() == check.Fail && c.shrink > 0 && !r.interrupted {
 		if err := shrink(ctx, p.stdout, c, v); err != nil {
 			return err
 		}
@@ -62,13 +62,13 @@ func announce(w io.Writer, c runConfig) {
 	}
 	fmt.Fprintf(w, "%s, %d clients, %d holders, %d faults in %v, seed %d\ndirectory: %s\n",
 		what, c.clients, c.holders, len(c.schedule.Steps), c.schedule.Time, c.seed, c.out)
-	if len(c.left) > 0 {
-		fmt.Fprintf(w, "omitted faults: %s\n", leftOut(c.left))
+	if len(c.omitted) > 0 {
+		fmt.Fprintf(w, "omitted faults: %s\n", omittedText(c.omitted))
 	}
 }
 
 // omittedText lists the omitted faults and how to enable them.
-func leftOut(kinds []nemesis.Kind) string {
+func omittedText(kinds []nemesis.Kind) string {
 	var names []string
 	for _, kind := range kinds {
 		names = append(names, string(kind))
@@ -76,24 +76,24 @@ func leftOut(kinds []nemesis.Kind) string {
 	return strings.Join(names, ", ") + " (these require --node chaosnode)"
 }
 
-// shrinkTries is how often a candidate schedule must pass to be discarded. Failures are not
+// shrinkAttempts is how often a candidate schedule must pass to be discarded. Failures are not
 // deterministic.
-const shrinkTries = 3
+const shrinkAttempts = 3
 
 // shrink searches for a smaller failing schedule for up to c.shrink, and saves the smallest.
 func shrink(ctx context.Context, w io.Writer, c runConfig, found check.Verdict) error {
 	ctx, cancel := context.WithTimeout(ctx, c.shrink)
 	defer cancel()
-	var broke error
+	var harnessErr error
 	n := 0
 	small := nemesis.Shrink(ctx, c.schedule, func(s nemesis.Schedule) bool {
-		for range shrinkTries {
-			if ctx.Err() != nil || broke != nil {
+		for range shrinkAttempts {
+			if ctx.Err() != nil || harnessErr != nil {
 				return false
 			}
 			n++
 			again, err := failsAgain(ctx, c, attempt{schedule: s, number: n}, found)
-			broke = err
+			harnessErr = err
 			fmt.Fprintf(w, "shrink %d: %d faults in %v: %s\n", n, len(s.Steps), s.Time, map[bool]string{true: "failed", false: "passed"}[again])
 			if again {
 				return true
@@ -103,7 +103,7 @@ func shrink(ctx context.Context, w io.Writer, c runConfig, found check.Verdict) 
 	})
 	text, err := small.Encode()
 	path := filepath.Join(c.out, shrunkFile)
-	if err := errors.Join(broke, err, os.WriteFile(path, text, 0o644)); err != nil {
+	if err := errors.Join(harnessErr, err, os.WriteFile(path, text, 0o644)); err != nil {
 		return err
 	}
 	fmt.Fprintf(w, "smallest failing schedule: %d faults in %v; replay with --schedule %s\n", len(small.Steps), small.Time, path)
@@ -125,12 +125,12 @@ func failsAgain(ctx context.Context, c runConfig, a attempt, before check.Verdic
 		return false, err
 	}
 	r, err := runOnce(ctx, io.Discard, c, c.out)
-	if ctx.Err() != nil || r.ended {
+	if ctx.Err() != nil || r.interrupted {
 		return false, nil // interrupted
 	}
 	if err != nil {
 		return false, err
 	}
-	v, err := judge(r.run, c.out)
+	v, err := checkAndReport(r.run, c.out)
 	return err == nil && failsLike(v, before), err
 }

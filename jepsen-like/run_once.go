@@ -29,23 +29,23 @@ type chaosRun struct {
 	dir    string
 	prefix string // of all keys
 
-	now      func() time.Duration
-	counters *countingRecorder
-	ledger   *workload.Ledger
-	ps       *programs
-	each     []workload.Endpoint // one direct client per node
-	follow   *workload.Watchers
-	warned   []string // problems other than violations
-	ended    bool
-	loaded   bool // the workload has started
+	now         func() time.Duration
+	counters    *countingRecorder
+	ledger      *workload.Ledger
+	ps          *holderSet
+	direct      []workload.Endpoint // one direct client per node
+	watchers    *workload.Watchers
+	warnings    []string // problems other than violations
+	interrupted bool
+	loaded      bool // the workload has started
 }
 
 // result is the outcome of a run, before checking.
 type result struct {
-	run    history.Run
-	warned []string
-	ended  bool
-	loaded bool // the workload has started
+	run         history.Run
+	warnings    []string
+	interrupted bool
+	loaded      bool // the workload has started
 }
 
 // runOnce runs c in dir. An error is a harness failure, not a violation.
@@ -61,24 +61,24 @@ func runOnce(ctx context.Context, out io.Writer, c runConfig, dir string) (resul
 		now: func() time.Duration { return reporter.Now() - origin }, counters: newCountingRecorder(recorder),
 		ledger: workload.NewLedger(origin, recorder),
 	}
-	t.ps = &programs{now: t.now, sink: recorder, ledger: t.ledger}
+	t.ps = &holderSet{now: t.now, sink: recorder, ledger: t.ledger}
 	began := time.Now()
 	err = errors.Join(t.saveSchedule(), t.run(ctx))
 	recorder.SetInfo(t.info(began))
 	err = errors.Join(err, recorder.Err(), file.Close())
-	return result{run: recorder.Run(), warned: t.warned, ended: t.ended, loaded: t.loaded}, err
+	return result{run: recorder.Run(), warnings: t.warnings, interrupted: t.interrupted, loaded: t.loaded}, err
 }
 
 func (t *chaosRun) info(began time.Time) history.Info {
 	info := history.Info{
 		Name: "chaos", Seed: int64(t.seed), Began: began, Length: t.now(),
-		Options: map[string]string{optionNode: t.node, optionRepeat: t.repeat, optionRecovery: t.bound.String()},
+		Options: map[string]string{optionNode: t.node, optionRerun: t.rerun, optionRecovery: t.recovery.String()},
 	}
 	if t.broken != "" {
 		info.Options[optionBroken] = t.broken
 	}
-	if len(t.left) > 0 {
-		info.Options[optionLeftOut] = leftOut(t.left)
+	if len(t.omitted) > 0 {
+		info.Options[optionOmitted] = omittedText(t.omitted)
 	}
 	if len(t.runConfig.endpoints) > 0 {
 		info.Options[optionRunning] = strings.Join(t.runConfig.endpoints, ",")
@@ -86,7 +86,7 @@ func (t *chaosRun) info(began time.Time) history.Info {
 	if t.workloadCommand != "" {
 		info.Options[optionWorkload] = t.workloadCommand
 	}
-	for _, node := range t.each {
+	for _, node := range t.direct {
 		info.Nodes = append(info.Nodes, node.Node)
 	}
 	return info
@@ -124,12 +124,12 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 		return err
 	}
 	defer closeWatched()
-	if err := t.startPrograms(sys); err != nil {
+	if err := t.startHolders(sys); err != nil {
 		return errors.Join(err, t.ps.stop())
 	}
 	t.loaded = true
 	failed := t.underLoad(ctx, sys)
-	t.ended = ctx.Err() != nil
+	t.interrupted = ctx.Err() != nil
 	failed = errors.Join(failed, t.ps.stop())
 	t.ledger.Close()
 	if t.broken == "" { // a broken node may never report a digest
@@ -155,7 +155,7 @@ func (t *chaosRun) dialNodes(sys system) (closeAll func(), err error) {
 			return nil, err
 		}
 		stores = append(stores, store)
-		t.each = append(t.each, workload.Endpoint{Node: fmt.Sprintf("n%d", i+1), Store: store})
+		t.direct = append(t.direct, workload.Endpoint{Node: fmt.Sprintf("n%d", i+1), Store: store})
 	}
 	return closeAll, nil
 }
@@ -176,7 +176,7 @@ func (t *chaosRun) await(ctx context.Context) error {
 	var served []history.Recovery
 	sink := &probeSink{countingRecorder: t.counters, add: func(r history.Recovery) { served = append(served, r) }}
 	workload.Probe(ctx, workload.ProbeOptions{
-		Endpoints: t.each, Prefix: t.prefix + "start/", Now: t.now, Healed: t.now(), Bound: timeout, Sink: sink,
+		Endpoints: t.direct, Prefix: t.prefix + "start/", Now: t.now, Healed: t.now(), Timeout: timeout, Sink: sink,
 	})
 	if ctx.Err() != nil {
 		return fmt.Errorf("interrupted before the cluster was ready: %w", context.Cause(ctx))
@@ -212,13 +212,13 @@ func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 	defer stop()
 	all.Go(func() {
 		workload.Clients(load, workload.ClientOptions{
-			Seed: t.seed, Clients: t.clients, Keys: t.keys, Prefix: t.prefix, Endpoints: t.each, Now: t.now,
+			Seed: t.seed, Clients: t.clients, Keys: t.keys, Prefix: t.prefix, Endpoints: t.direct, Now: t.now,
 			Pause: t.pause, Rotate: 20 * time.Second, Sink: t.counters,
 		})
 	})
-	if len(t.runConfig.program) == 0 && t.holders > 0 {
+	if len(t.runConfig.workloadArgs) == 0 && t.holders > 0 {
 		all.Go(func() {
-			workload.Administer(load, workload.AdministerOptions{Seed: t.seed, Keys: t.keysOf(0), Endpoints: t.each, Now: t.now, Sink: t.counters})
+			workload.Administer(load, workload.AdministerOptions{Seed: t.seed, Keys: t.keysOf(0), Endpoints: t.direct, Now: t.now, Sink: t.counters})
 		})
 	}
 	all.Go(func() {
@@ -240,20 +240,20 @@ func (t *chaosRun) underLoad(ctx context.Context, sys system) error {
 // measure records each node's recovery time after a phase.
 func (t *chaosRun) measure(ctx context.Context, healed time.Duration) {
 	workload.Probe(ctx, workload.ProbeOptions{
-		Endpoints: t.each, Prefix: fmt.Sprintf("%sprobe/%d/", t.prefix, healed), Now: t.now,
-		Healed: healed, Bound: t.bound, Sink: t.counters,
+		Endpoints: t.direct, Prefix: fmt.Sprintf("%sprobe/%d/", t.prefix, healed), Now: t.now,
+		Healed: healed, Timeout: t.recovery, Sink: t.counters,
 	})
 }
 
-// startPrograms starts the built-in holders or the user's workload.
-func (t *chaosRun) startPrograms(sys system) error {
+// startHolders starts the built-in holders or the user's workload.
+func (t *chaosRun) startHolders(sys system) error {
 	for _, dir := range []string{"holders", "resource"} {
 		if err := os.MkdirAll(filepath.Join(t.dir, dir), 0o755); err != nil {
 			return err
 		}
 	}
 	for n := range t.holders {
-		p, err := t.program(n, sys)
+		p, err := t.holderSpec(n, sys)
 		if err != nil {
 			return err
 		}

@@ -35,16 +35,16 @@ type settings struct {
 	logStore  string
 	leasenode string
 	chaosnode string
-	earlier   string
+	oldBinary string
 	mount     bool
 	broken    string
 	schedule  string
 	shrink    time.Duration
-	bound     time.Duration
+	recovery  time.Duration
 	pause     time.Duration
 
 	printSchedule bool
-	judge         string
+	checkDir      string
 	table         bool
 }
 
@@ -87,34 +87,34 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.StringVar(&s.logStore, "log-store", mixedLogs, "log store: bolt, wal, or mixed to alternate between nodes")
 	flags.StringVar(&s.leasenode, "leasenode", "", "path to the leasenode binary (default: build from source)")
 	flags.StringVar(&s.chaosnode, "chaosnode", "", "path to the chaosnode binary (default: build from source)")
-	flags.StringVar(&s.earlier, "old-binary", "", "path to an older node binary, to test upgrades: all nodes bootstrap with it, and all but n1 switch versions at each restart")
+	flags.StringVar(&s.oldBinary, "old-binary", "", "path to an older node binary, to test upgrades: all nodes bootstrap with it, and all but n1 switch versions at each restart")
 	flags.BoolVar(&s.mount, "mount", false, "store each node's data on a small tmpfs, to enable disk-full for leasenode (Linux; requires root)")
 	flags.StringVar(&s.broken, "broken", "", "inject a bug into the nodes, to test the checkers: "+strings.Join(brokenNames(), ", "))
 	flags.StringVar(&s.schedule, "schedule", "", "replay the faults in this schedule.json")
 	flags.DurationVar(&s.shrink, "shrink", 0, "after a failure, search this long for a smaller failing schedule")
-	flags.DurationVar(&s.bound, "recovery", 20*time.Second, "time within which every node must serve requests after faults heal")
+	flags.DurationVar(&s.recovery, "recovery", 20*time.Second, "time within which every node must serve requests after faults heal")
 	flags.BoolVar(&s.printSchedule, "print-schedule", false, "print the fault schedule and exit")
-	flags.StringVar(&s.judge, "check", "", "check the saved run in this directory")
+	flags.StringVar(&s.checkDir, "check", "", "check the saved run in this directory")
 	flags.BoolVar(&s.table, "table", false, "print a table of faults and checks for the run directories given as arguments")
 }
 
 // runConfig is the validated configuration of a run.
 type runConfig struct {
 	settings
-	schedule nemesis.Schedule
-	left     []nemesis.Kind // faults that the node binary does not support
-	program  []string       // --workload-command; nil for the built-in holders
-	binary   string         // of the nodes
-	repeat   string         // command that repeats the run
+	schedule     nemesis.Schedule
+	omitted      []nemesis.Kind // faults that the node binary does not support
+	workloadArgs []string       // --workload-command; nil for the built-in holders
+	binary       string         // of the nodes
+	rerun        string         // command that repeats the run
 }
 
 // resolve validates the settings and applies defaults.
 func (s settings) resolve(cl commandLine) (runConfig, error) {
-	c := runConfig{settings: s, program: strings.Fields(s.workloadCommand)}
+	c := runConfig{settings: s, workloadArgs: strings.Fields(s.workloadCommand)}
 	if c.seed == 0 {
 		c.seed = uint64(time.Now().UnixNano() % 1_000_000)
 	}
-	if len(c.program) > 0 {
+	if len(c.workloadArgs) > 0 {
 		c.holders = c.workloadKeys * c.workloadInstances
 	}
 	if err := c.validate(cl); err != nil {
@@ -144,8 +144,8 @@ func (c *runConfig) validate(cl commandLine) error {
 		return usagef("--pause is %v: it must be at least 1ms", c.pause)
 	case c.intensity <= 0 || c.intensity > 20:
 		return usagef("--intensity is %v: it must be more than 0 and at most 20", c.intensity)
-	case c.bound < time.Second:
-		return usagef("--recovery is %v: it must be at least 1s", c.bound)
+	case c.recovery < time.Second:
+		return usagef("--recovery is %v: it must be at least 1s", c.recovery)
 	case c.shrink < 0:
 		return usagef("--shrink is %v: it cannot be negative", c.shrink)
 	case !slices.Contains([]string{"", realNode, chaosNode}, c.node):
@@ -156,9 +156,9 @@ func (c *runConfig) validate(cl commandLine) error {
 		return usagef("--broken is %q: it must be one of %s", c.broken, strings.Join(brokenNames(), ", "))
 	case c.broken != "" && c.node == realNode:
 		return usagef("--broken requires --node chaosnode")
-	case len(c.program) > 0 && cl.flag("holders"):
+	case len(c.workloadArgs) > 0 && cl.flag("holders"):
 		return usagef("--holders and --workload-command are mutually exclusive")
-	case len(c.program) == 0 && (cl.flag("workload-keys") || cl.flag("workload-instances")):
+	case len(c.workloadArgs) == 0 && (cl.flag("workload-keys") || cl.flag("workload-instances")):
 		return usagef("--workload-keys and --workload-instances require --workload-command")
 	}
 	return c.validateAttached(cl)
@@ -219,7 +219,7 @@ func (c *runConfig) logStores() []string {
 }
 
 // createRunDir creates dir, which must be empty if it exists.
-func makeFolder(dir string) error {
+func createRunDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err == nil && len(entries) > 0 {
 		return usagef("--out: directory %s is not empty", dir)
@@ -245,7 +245,7 @@ func faultHelp() string {
 		note := ""
 		if about.Explicit {
 			note = " (only if named)"
-		} else if len((&runConfig{}).impossible([]nemesis.Kind{about.Kind})) > 0 {
+		} else if len((&runConfig{}).unsupported([]nemesis.Kind{about.Kind})) > 0 {
 			note = " *"
 		}
 		fmt.Fprintf(&text, "    %-15s %s%s\n", about.Kind, about.Text, note)

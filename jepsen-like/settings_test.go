@@ -101,7 +101,7 @@ func TestTheCommandThatRepeats(t *testing.T) {
 		if err := cmd.ParseFlags(strings.Fields(line)); err != nil {
 			t.Fatal(err)
 		}
-		if got := repeat(runConfig{settings: settings{seed: 3}}, commandLine{flags: cmd.Flags()}); got != want {
+		if got := rerunCommand(runConfig{settings: settings{seed: 3}}, commandLine{flags: cmd.Flags()}); got != want {
 			t.Errorf("%s: %s, want %s", line, got, want)
 		}
 	}
@@ -124,17 +124,17 @@ func TestHelpNamesEveryFault(t *testing.T) {
 func TestABuildIsAnnounced(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	var told strings.Builder
-	release, err := (&runConfig{settings: settings{node: realNode}}).findBinary(ctx, &told)
+	var seen strings.Builder
+	release, err := (&runConfig{settings: settings{node: realNode}}).findBinary(ctx, &seen)
 	release()
-	if err == nil || !strings.HasPrefix(told.String(), "jepsen-like: building the node binaries") || strings.Count(told.String(), "\n") != 1 {
-		t.Errorf("told %q, %v", &told, err)
+	if err == nil || !strings.HasPrefix(seen.String(), "jepsen-like: building the node binaries") || strings.Count(seen.String(), "\n") != 1 {
+		t.Errorf("told %q, %v", &seen, err)
 	}
-	told.Reset()
-	release, err = (&runConfig{settings: settings{endpoints: []string{"127.0.0.1:7201"}}}).findBinary(ctx, &told)
+	seen.Reset()
+	release, err = (&runConfig{settings: settings{endpoints: []string{"127.0.0.1:7201"}}}).findBinary(ctx, &seen)
 	release()
-	if err != nil || told.Len() > 0 {
-		t.Errorf("where nothing is built: told %q, %v", &told, err)
+	if err != nil || seen.Len() > 0 {
+		t.Errorf("where nothing is built: told %q, %v", &seen, err)
 	}
 }
 
@@ -158,7 +158,7 @@ func TestWhichProgramIsTaken(t *testing.T) {
 			t.Fatal(err)
 		}
 		c, err := s.resolve(commandLine{flags: flags})
-		if got := fmt.Sprintf("%s, left out %d", c.node, len(c.left)); err != nil || got != want {
+		if got := fmt.Sprintf("%s, left out %d", c.node, len(c.omitted)); err != nil || got != want {
 			t.Errorf("%q: %s (%v), want %s", line, got, err, want)
 		}
 	}

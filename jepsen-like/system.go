@@ -45,7 +45,7 @@ type nodeTarget interface {
 // target is a cluster with its holders.
 type target struct {
 	nodeTarget
-	*programs
+	*holderSet
 }
 
 var _ faults.Target = target{}
@@ -68,7 +68,7 @@ func (t *chaosRun) open(ctx context.Context) (system, error) {
 		return attached(t.runConfig.endpoints), nil
 	}
 	c, err := cluster.Open(ctx, cluster.Config{
-		Dir: filepath.Join(t.dir, "nodes"), Nodes: t.runConfig.nodes, Program: cluster.Program(t.node), Binary: t.binary, Earlier: t.earlier,
+		Dir: filepath.Join(t.dir, "nodes"), Nodes: t.runConfig.nodes, Program: cluster.Program(t.node), Binary: t.binary, OldBinary: t.oldBinary,
 		Broken: t.broken, LogStores: t.runConfig.logStores(), Mount: t.mount, OnEvent: t.counters.AddEvent, Now: t.now,
 	})
 	if err != nil {
@@ -115,7 +115,7 @@ func (a attached) SetMember(int, faults.MemberState) error { return errAttached 
 // keysOf returns the keys of holder n: all holder keys for a built-in holder, or one for an
 // instance of the user's workload.
 func (t *chaosRun) keysOf(n int) []string {
-	if len(t.runConfig.program) > 0 {
+	if len(t.runConfig.workloadArgs) > 0 {
 		return []string{fmt.Sprintf("%sw%d", t.prefix, n%t.workloadKeys+1)}
 	}
 	var keys []string
@@ -127,12 +127,12 @@ func (t *chaosRun) keysOf(n int) []string {
 
 func holderName(n int) string { return fmt.Sprintf("h%d", n+1) }
 
-// program returns the command for holder n.
-func (t *chaosRun) program(n int, sys system) (program, error) {
-	p := program{name: holderName(n), log: filepath.Join(t.dir, "holders", holderName(n)+".log")}
+// holderSpec returns the command for holder n.
+func (t *chaosRun) holderSpec(n int, sys system) (holderSpec, error) {
+	p := holderSpec{name: holderName(n), log: filepath.Join(t.dir, "holders", holderName(n)+".log")}
 	addrs, resource := strings.Join(sys.endpoints(), ","), filepath.Join(t.dir, "resource")
-	if len(t.runConfig.program) > 0 {
-		p.args = t.runConfig.program
+	if len(t.runConfig.workloadArgs) > 0 {
+		p.args = t.runConfig.workloadArgs
 		p.env = []string{
 			"LEASENODE_ENDPOINTS=" + addrs, "LEASENODE_KEY=" + t.keysOf(n)[0], "LEASENODE_HOLDER=" + p.name,
 			"LEASENODE_RESOURCE=" + resource, "LEASENODE_WEB_ENDPOINTS=" + strings.Join(sys.webEndpoints(), ","),

@@ -11,10 +11,10 @@ import (
 
 // row aggregates the runs that include one kind of fault.
 type row struct {
-	times  int // injections
-	runs   int
-	looked map[string]int
-	found  map[string]int
+	times    int // injections
+	runs     int
+	examined map[string]int
+	found    map[string]int
 }
 
 // printTable prints a Markdown table that shows, for each kind of fault, how many items each
@@ -27,7 +27,7 @@ func printTable(w io.Writer, dirs []string) error {
 		if err != nil {
 			return err
 		}
-		v := check.Judge(run, optionsFor(run))
+		v := check.Run(run, optionsFor(run))
 		if names == nil {
 			names = checkNames(v)
 		}
@@ -37,7 +37,7 @@ func printTable(w io.Writer, dirs []string) error {
 		}
 		for kind, n := range times {
 			if rows[kind] == nil {
-				rows[kind] = &row{looked: map[string]int{}, found: map[string]int{}}
+				rows[kind] = &row{examined: map[string]int{}, found: map[string]int{}}
 			}
 			rows[kind].add(n, v)
 		}
@@ -66,7 +66,7 @@ func (r *row) add(times int, v check.Verdict) {
 	r.runs++
 	for _, c := range v.Checks {
 		if c.Status != check.Skipped {
-			r.looked[c.Name] += c.Looked
+			r.examined[c.Name] += c.Examined
 		}
 		r.found[c.Name] += c.Found
 	}
@@ -79,7 +79,7 @@ func (r *row) print(w io.Writer, name string, names []string) {
 	}
 	fmt.Fprintf(w, "| %s | %d | %d |", name, r.times, r.runs)
 	for _, check := range names {
-		fmt.Fprintf(w, " %d", r.looked[check])
+		fmt.Fprintf(w, " %d", r.examined[check])
 		if r.found[check] > 0 {
 			fmt.Fprintf(w, " **(violations: %d)**", r.found[check])
 		}

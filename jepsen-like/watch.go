@@ -9,8 +9,8 @@ import (
 func (t *chaosRun) startWatchers(endpoints []string) (closeAll func(), err error) {
 	var clients []*client.Client
 	closeAll = func() {
-		if t.follow != nil {
-			t.follow.Stop()
+		if t.watchers != nil {
+			t.watchers.Stop()
 		}
 		for _, client := range clients {
 			_ = client.Close()
@@ -27,12 +27,12 @@ func (t *chaosRun) startWatchers(endpoints []string) (closeAll func(), err error
 	}
 	o := workload.WatchOptions{Seed: t.seed, Prefix: t.prefix, Any: dial(endpoints...), Now: t.now, Sink: t.counters}
 	for i, endpoint := range endpoints {
-		o.Endpoints = append(o.Endpoints, workload.WatchEndpoint{Node: t.each[i].Node, Watcher: dial(endpoint)})
+		o.Endpoints = append(o.Endpoints, workload.WatchEndpoint{Node: t.direct[i].Node, Watcher: dial(endpoint)})
 	}
 	if err != nil {
 		closeAll()
 		return nil, err
 	}
-	t.follow = workload.StartWatchers(o)
+	t.watchers = workload.StartWatchers(o)
 	return closeAll, nil
 }

@@ -4,4 +4,4 @@ package main
 
 import "os"
 
-func widthOf(*os.File) int { return usualWidth }
+func widthOf(*os.File) int { return defaultWidth }

@@ -12,7 +12,7 @@ import (
 func widthOf(terminal *os.File) int {
 	size, err := unix.IoctlGetWinsize(int(terminal.Fd()), unix.TIOCGWINSZ)
 	if err != nil || size.Col == 0 {
-		return usualWidth
+		return defaultWidth
 	}
 	return int(size.Col)
 }

@@ -80,12 +80,12 @@ func run(ctx context.Context, args []string, std stdio) int {
 		fmt.Fprintf(std.err, "chaosnode: %v\n", err)
 		return exitUsage
 	}
-	parts := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: o.config.ID, Level: hclog.LevelFromString(o.logLevel), Output: std.err}))
-	clock, drive := faulty.NewClock(parts.Clock), faulty.NewDisk()
-	parts.Clock, parts.OpenStores = clock, drive.Open
-	tune(&parts.Tuning)
+	deps := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: o.config.ID, Level: hclog.LevelFromString(o.logLevel), Output: std.err}))
+	clock, drive := faulty.NewClock(deps.Clock), faulty.NewDisk()
+	deps.Clock, deps.OpenStores = clock, drive.Open
+	tune(&deps.Tuning)
 	if o.broken != "" {
-		if err := faulty.Break(&parts, o.broken); err != nil {
+		if err := faulty.Break(&deps, o.broken); err != nil {
 			fmt.Fprintf(std.err, "chaosnode: %v\n", err)
 			return exitUsage
 		}
@@ -102,7 +102,7 @@ func run(ctx context.Context, args []string, std stdio) int {
 			}
 		}()
 	}
-	if err := serve(ctx, o.config, parts); err != nil {
+	if err := serve(ctx, o.config, deps); err != nil {
 		fmt.Fprintf(std.err, "chaosnode: node %s: %v\n", o.config.ID, err)
 		return node.ExitCode(err)
 	}
@@ -115,15 +115,15 @@ func tune(t *raftnet.Tuning) {
 	t.SnapshotEntries, t.SnapshotInterval, t.TrailingEntries = 50, 500*time.Millisecond, 20
 }
 
-func serve(ctx context.Context, config node.Config, parts node.Deps) error {
-	n, err := node.Open(ctx, config, parts)
+func serve(ctx context.Context, config node.Config, deps node.Deps) error {
+	n, err := node.Open(ctx, config, deps)
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil
 		}
 		return err
 	}
-	parts.Logger.Info("serving", "clients", config.APIAddr, "peers", config.PeerAddr)
+	deps.Logger.Info("serving", "clients", config.APIAddr, "peers", config.PeerAddr)
 	select {
 	case <-n.Done():
 		return errors.Join(n.Err(), n.Close())

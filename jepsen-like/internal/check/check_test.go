@@ -20,12 +20,12 @@ import (
 
 func TestRunsOfARightStorePass(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		run := historytest.Make(historytest.Setup{
+		run := historytest.Generate(historytest.Setup{
 			Seed: rapid.Uint64().Draw(t, "seed"), Clients: rapid.IntRange(1, 10).Draw(t, "clients"), Keys: []string{"a", "b"},
-			Length: 15 * time.Second, Loss: rapid.IntRange(0, 40).Draw(t, "loss"), Tries: rapid.IntRange(0, 1).Draw(t, "tries"),
+			Length: 15 * time.Second, Loss: rapid.IntRange(0, 40).Draw(t, "loss"), Attempts: rapid.IntRange(0, 1).Draw(t, "tries"),
 			Operators: rapid.Bool().Draw(t, "operators"),
 		})
-		verdict := check.Judge(run, check.Options{PerKey: 10 * time.Second, Skip: map[string]string{"watch": "nobody watches"}})
+		verdict := check.Run(run, check.Options{PerKey: 10 * time.Second, Skip: map[string]string{"watch": "nobody watches"}})
 		if verdict.Status() == check.Unknown && onlyTheOrder(verdict) {
 			t.Skip("the search for an order takes too long: there are runs for which no time is enough")
 		}
@@ -64,8 +64,8 @@ func TestRunsOfABrokenStoreAreCaught(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			for _, seed := range seeds {
-				run := historytest.Make(historytest.Setup{Seed: seed, Clients: 10 - 7*int(seed%2), Keys: []string{"k"}, Length: 60 * time.Second, Loss: 15, Tries: 1, Wrap: wrap})
-				verdict := check.Judge(run, check.Options{PerKey: 5 * time.Second})
+				run := historytest.Generate(historytest.Setup{Seed: seed, Clients: 10 - 7*int(seed%2), Keys: []string{"k"}, Length: 60 * time.Second, Loss: 15, Attempts: 1, Wrap: wrap})
+				verdict := check.Run(run, check.Options{PerKey: 5 * time.Second})
 				if verdict.Status() != check.Fail {
 					continue
 				}
@@ -136,7 +136,7 @@ func nearMisses() map[string]historyEdit {
 			op(8, func(o *history.Op) { o.Changed, o.Record.LeaseUntil, o.Remaining = false, at(1570*ms), 965*ms }), op(9, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1570*ms), 945*ms }),
 			func(r *history.Run) { r.Stored[4].At = at(570 * ms); r.LocalViews[2].Until = 1300 * ms }),
 		"a client that tries by itself gets its grant": all(op(8, func(o *history.Op) {
-			o.Tries, o.RequestID, o.Call, o.Changed, o.Record.LeaseUntil, o.Remaining = 0, "", 550*ms, false, at(1570*ms), 965*ms
+			o.Attempts, o.RequestID, o.Call, o.Changed, o.Record.LeaseUntil, o.Remaining = 0, "", 550*ms, false, at(1570*ms), 965*ms
 		}),
 			op(9, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1570*ms), 945*ms }), func(r *history.Run) { r.Stored[4].At = at(570 * ms); r.LocalViews[2].Until = 1300 * ms }),
 		"a renewal after the local deadline": all(op(3, func(o *history.Op) {
@@ -196,12 +196,12 @@ func readAndRelease(r read, again release) historyEdit {
 func TestAProgramThatRecordsNoOperationsCanBeJudged(t *testing.T) {
 	run := goodRun()
 	run.Ops = nil
-	verdict := check.Judge(run, check.Options{})
+	verdict := check.Run(run, check.Options{})
 	if verdict.Status() != check.Pass {
 		t.Errorf("%s", verdict.Summary())
 	}
 	run.LocalViews[2].Until = 3020 * ms
-	if got := check.Judge(run, check.Options{}).Check("exclusion").Status; got != check.Fail {
+	if got := check.Run(run, check.Options{}).Check("exclusion").Status; got != check.Fail {
 		t.Errorf("beliefs that overlap: exclusion is %s, want fail", got)
 	}
 }
@@ -235,7 +235,7 @@ func TestNearMissesPass(t *testing.T) {
 			if strings.Contains(what, "trimmed") {
 				o.RetainedGrants, o.RetainedRenewals = 2, 8
 			}
-			if verdict := check.Judge(run, o); verdict.Status() != check.Pass {
+			if verdict := check.Run(run, o); verdict.Status() != check.Pass {
 				t.Errorf("%s", verdict.Summary())
 			}
 		})
@@ -255,14 +255,14 @@ func TestWhatCannotBeLookedAtIsUnknown(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			run := goodRun()
 			strip(&run)
-			verdict := check.Judge(run, check.Options{})
+			verdict := check.Run(run, check.Options{})
 			if got := verdict.Check(name).Status; got != check.Unknown || verdict.Status() != check.Unknown {
 				t.Errorf("%s is %s and the run %s, want unknown", name, got, verdict.Status())
 			}
 			if !strings.HasPrefix(verdict.Summary(), "UNKNOWN\n") {
 				t.Errorf("the summary begins otherwise:\n%s", verdict.Summary())
 			}
-			verdict = check.Judge(run, check.Options{Skip: map[string]string{name: "not told"}})
+			verdict = check.Run(run, check.Options{Skip: map[string]string{name: "not told"}})
 			if got := verdict.Check(name).Status; got != check.Skipped || verdict.Status() != check.Pass {
 				t.Errorf("skipped, %s is %s and the run %s, want skipped and pass", name, got, verdict.Status())
 			}
@@ -271,8 +271,8 @@ func TestWhatCannotBeLookedAtIsUnknown(t *testing.T) {
 }
 
 func TestAKeyThatTakesTooLongIsUnknown(t *testing.T) {
-	run := historytest.Make(historytest.Setup{Seed: 1, Clients: 10, Keys: []string{"k"}, Length: 60 * time.Second, Loss: 15, Tries: 1})
-	verdict := check.Judge(run, check.Options{PerKey: time.Nanosecond})
+	run := historytest.Generate(historytest.Setup{Seed: 1, Clients: 10, Keys: []string{"k"}, Length: 60 * time.Second, Loss: 15, Attempts: 1})
+	verdict := check.Run(run, check.Options{PerKey: time.Nanosecond})
 	if c := verdict.Check("linearizable"); c.Status != check.Unknown || len(c.Notes) != 1 || !strings.Contains(c.Notes[0], `"k"`) {
 		t.Errorf("%+v, want unknown and a note about the key", c)
 	}
@@ -284,12 +284,12 @@ func TestTheSameRecordHasTheSameViolations(t *testing.T) {
 	for i := range 8 {
 		run.LocalViews = append(run.LocalViews, history.LocalView{Holder: fmt.Sprintf("h%d", i), Key: "k", Epoch: uint64(i + 1), From: time.Duration(i), Until: time.Minute})
 	}
-	first := check.Judge(run, check.Options{}).Check("exclusion").Violations
+	first := check.Run(run, check.Options{}).Check("exclusion").Violations
 	if len(first) < 2 {
 		t.Fatalf("%d violations", len(first))
 	}
 	for range 50 {
-		if again := check.Judge(run, check.Options{}).Check("exclusion").Violations; !reflect.DeepEqual(first, again) {
+		if again := check.Run(run, check.Options{}).Check("exclusion").Violations; !reflect.DeepEqual(first, again) {
 			t.Fatalf("%v\n%v", first, again)
 		}
 	}

@@ -14,10 +14,10 @@ import (
 
 // clock compares the cluster clock with the harness clock.
 func clock(s *subject, f *checkResult) {
-	told, heard := readingOf(s.run.Ops), heardOf(s.run)
-	f.Looked = len(told) + len(heard)
-	tooFast(told, heard, s.options, f)
-	backwards(told, heard, f)
+	readings, logged := readingOf(s.run.Ops), loggedReadings(s.run)
+	f.Examined = len(readings) + len(logged)
+	tooFast(readings, logged, s.options, f)
+	backwards(readings, logged, f)
 	for _, key := range s.keys {
 		endsEarly(s, key, f)
 	}
@@ -31,12 +31,12 @@ const rounding = time.Millisecond
 type clockReading struct {
 	history.Op
 	least, most lease.Instant
-	heard       string // description, if the source is not an operation
+	source      string // description, if the source is not an operation
 }
 
 func (t clockReading) String() string {
-	if t.heard != "" {
-		return t.heard
+	if t.source != "" {
+		return t.source
 	}
 	return model.Describe(t.Op)
 }
@@ -45,7 +45,7 @@ func readingOf(ops []history.Op) []clockReading {
 	var all []clockReading
 	for _, op := range ops {
 		switch by := op.Record.LeaseUntil.Add(-op.Remaining); {
-		case !results(op):
+		case !hasFreshRecord(op):
 		case op.Now != 0:
 			all = append(all, clockReading{Op: op, least: op.Now, most: op.Now})
 		case op.Remaining > 0:
@@ -55,12 +55,12 @@ func readingOf(ops []history.Op) []clockReading {
 	return all
 }
 
-// heardOf returns readings that the log is known to have reached by some time, but not since when.
+// loggedReadings returns readings that the log is known to have reached by some time, but not since when.
 // They come from watch events, expiries in rejections, and grants that holders used.
-func heardOf(run history.Run) []clockReading {
+func loggedReadings(run history.Run) []clockReading {
 	var all []clockReading
-	heard := func(key string, now lease.Instant, at time.Duration, text string) {
-		all = append(all, clockReading{Op: history.Op{Key: key, Call: at, Return: at}, least: now, most: now, heard: text})
+	logged := func(key string, now lease.Instant, at time.Duration, text string) {
+		all = append(all, clockReading{Op: history.Op{Key: key, Call: at, Return: at}, least: now, most: now, source: text})
 	}
 	for _, op := range run.Ops {
 		if (op.Outcome == history.Held || op.Outcome == history.Lost) && op.Remaining == 0 && op.Record.Epoch > 0 {
@@ -68,28 +68,28 @@ func heardOf(run history.Run) []clockReading {
 			all = append(all, clockReading{Op: op, least: op.Record.LeaseUntil, most: op.Record.LeaseUntil})
 		}
 	}
-	granted := map[grantOf]lease.Instant{}
+	granted := map[grantID]lease.Instant{}
 	for _, w := range run.Watched {
-		if w.Mark == history.WatchTold {
-			heard(w.Key, w.At, w.When, w.Watcher+" received "+toldText(w))
+		if w.Mark == history.WatchEvent {
+			logged(w.Key, w.At, w.When, w.Watcher+" received "+eventText(w))
 		}
 		if w.Event == lease.Acquired.String() {
-			granted[grantOf{w.Key, w.Epoch}] = w.At
+			granted[grantID{w.Key, w.Epoch}] = w.At
 		}
 	}
 	for _, e := range run.Stored {
 		if e.Op == lease.OpAcquire {
-			granted[grantOf{e.Key, e.Epoch}] = e.At
+			granted[grantID{e.Key, e.Epoch}] = e.At
 		}
 	}
 	for _, b := range run.LocalViews {
-		if now, known := granted[grantOf{b.Key, b.Epoch}]; known {
-			heard(b.Key, now, b.From, fmt.Sprintf("%q held from %v with epoch %d, granted at clock %d ms", b.Holder, brief(b.From), b.Epoch, now.Millis()))
+		if now, known := granted[grantID{b.Key, b.Epoch}]; known {
+			logged(b.Key, now, b.From, fmt.Sprintf("%q held from %v with epoch %d, granted at clock %d ms", b.Holder, brief(b.From), b.Epoch, now.Millis()))
 		}
 	}
 	for _, w := range run.Writes {
-		if now, known := granted[grantOf{w.Key, w.Token}]; known {
-			heard(w.Key, now, w.At, fmt.Sprintf("%q wrote at %v with epoch %d, granted at clock %d ms", w.Holder, brief(w.At), w.Token, now.Millis()))
+		if now, known := granted[grantID{w.Key, w.Token}]; known {
+			logged(w.Key, now, w.At, fmt.Sprintf("%q wrote at %v with epoch %d, granted at clock %d ms", w.Holder, brief(w.At), w.Token, now.Millis()))
 		}
 	}
 	return all
@@ -110,9 +110,9 @@ func byTime(all []clockReading, when func(clockReading) time.Duration) []clockRe
 // with every operation called before it returned. A read reports the leader's clock, whose lead
 // over the log is lost in a failover, so it is comparable only with operations that returned before
 // it was called.
-func tooFast(all, heard []clockReading, o Options, f *checkResult) {
+func tooFast(all, logged []clockReading, o Options, f *checkResult) {
 	var mutations, reads []clockReading
-	for _, t := range byTime(slices.Concat(all, heard), clockReading.returned) {
+	for _, t := range byTime(slices.Concat(all, logged), clockReading.returned) {
 		if t.Kind == history.Get {
 			reads = append(reads, t)
 		} else {
@@ -142,7 +142,7 @@ func fasterThanTime(all []clockReading, earlier func(clockReading) time.Duration
 			all = all[1:]
 		}
 		if over := ahead(t.least, t.Return) - ahead(first.most, first.Call); over > rounding && earlier(first) <= own(t) {
-			f.violation(by(fmt.Sprintf("cluster clock advanced %v in at most %v of real time, %v too far: %s; and %s",
+			f.violation(opViolation(fmt.Sprintf("cluster clock advanced %v in at most %v of real time, %v too far: %s; and %s",
 				brief(t.least.Sub(first.most)), brief(t.Return-first.Call), brief(over), first, t), first.Op, t.Op))
 			first = t // report each jump once
 		}
@@ -151,9 +151,9 @@ func fasterThanTime(all []clockReading, earlier func(clockReading) time.Duration
 
 // backwards finds a response whose clock is behind that of a mutation or event, on any key, that
 // was observed before the call.
-func backwards(all, heard []clockReading, f *checkResult) {
+func backwards(all, logged []clockReading, f *checkResult) {
 	var latest clockReading
-	returns := byTime(slices.Concat(all, heard), clockReading.returned)
+	returns := byTime(slices.Concat(all, logged), clockReading.returned)
 	for _, t := range byTime(all, clockReading.called) {
 		for len(returns) > 0 && returns[0].Return < t.Call {
 			// A read reports the leader's clock, which can be lost in a failover.
@@ -163,7 +163,7 @@ func backwards(all, heard []clockReading, f *checkResult) {
 			returns = returns[1:]
 		}
 		if t.most < latest.least {
-			f.violation(by(fmt.Sprintf("cluster clock decreased by %v: %s; then %s", latest.least.Sub(t.most), latest, t), latest.Op, t.Op))
+			f.violation(opViolation(fmt.Sprintf("cluster clock decreased by %v: %s; then %s", latest.least.Sub(t.most), latest, t), latest.Op, t.Op))
 		}
 	}
 }
@@ -174,7 +174,7 @@ func endsEarly(s *subject, key string, f *checkResult) {
 	last := map[uint64]history.Op{} // the acquire or renewal of an epoch that lasts longest
 	next := map[uint64]history.Op{} // the first response that shows an epoch
 	for _, op := range s.ops[key] {
-		if !results(op) {
+		if !hasFreshRecord(op) {
 			continue
 		}
 		epoch := op.Record.Epoch
@@ -194,7 +194,7 @@ func endsEarly(s *subject, key string, f *checkResult) {
 		}
 		least := time.Duration(float64(held.Remaining) / (1 + s.options.Rate))
 		if early := held.Call + least - rounding - after.Return; early > 0 {
-			f.violation(by(fmt.Sprintf("a lease of %v expired %v early: %s; then %s", held.Remaining, brief(early), model.Describe(held), model.Describe(after)), held, after))
+			f.violation(opViolation(fmt.Sprintf("a lease of %v expired %v early: %s; then %s", held.Remaining, brief(early), model.Describe(held), model.Describe(after)), held, after))
 		}
 	}
 }

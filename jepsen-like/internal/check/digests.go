@@ -13,7 +13,7 @@ func digests(s *subject, f *checkResult) {
 	first := map[uint64]history.Digest{}
 	nodes := map[uint64]map[string]bool{}
 	for _, d := range s.run.Digests {
-		f.Looked++
+		f.Examined++
 		before, known := first[d.Index]
 		if !known {
 			first[d.Index] = d

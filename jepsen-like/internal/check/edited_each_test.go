@@ -53,7 +53,7 @@ func TestEachWayToLookTells(t *testing.T) {
 		for what, text := range texts {
 			run := goodRun()
 			cases[name][what](&run)
-			found := check.Judge(run, check.Options{}).Check(name)
+			found := check.Run(run, check.Options{}).Check(name)
 			if !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, text) }) {
 				t.Errorf("%s, %s: none tells %q: %+v", name, what, text, found.Violations)
 			}

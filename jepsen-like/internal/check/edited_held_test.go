@@ -41,7 +41,7 @@ func TestAHoldersGrantMayBeForgotten(t *testing.T) {
 	} {
 		run := goodRun()
 		editedHistories(&run)
-		if v := check.Judge(run, check.Options{Skip: map[string]string{"watch": "nobody watches"}}); v.Status() != check.Pass {
+		if v := check.Run(run, check.Options{Skip: map[string]string{"watch": "nobody watches"}}); v.Status() != check.Pass {
 			t.Errorf("%s: %s", name, v.Summary())
 		}
 	}

@@ -43,7 +43,7 @@ func editedLines() map[string]historyEdit {
 		"listed at a place":         watchLine(3, func(w *history.Watched) { w.Mark, w.Event = history.WatchListed, "" }),
 	}
 	cases["an id of another key"] = all(cases["an id of another key"], func(r *history.Run) { r.Ops[len(r.Ops)-1].Key = "other" })
-	for what, change := range misshapen() {
+	for what, change := range malformed() {
 		cases["an operation with "+what] = change
 	}
 	for what, change := range misshapenMarks() {
@@ -52,15 +52,15 @@ func editedLines() map[string]historyEdit {
 	return cases
 }
 
-// misshapen are operations of the wrong shape.
-func misshapen() map[string]historyEdit {
+// malformed are operations of the wrong shape.
+func malformed() map[string]historyEdit {
 	return map[string]historyEdit{
 		"no number":                   op(7, func(o *history.Op) { o.ID = 0 }),
 		"no client":                   op(7, func(o *history.Op) { o.Client = "" }),
 		"no key":                      op(10, func(o *history.Op) { o.Key = "" }),
 		"no time":                     op(1, func(o *history.Op) { o.Call = -1 }),
 		"its end first":               op(10, func(o *history.Op) { o.Return = o.Call - 1 }),
-		"less than no tries":          op(10, func(o *history.Op) { o.Tries = -1 }),
+		"less than no tries":          op(10, func(o *history.Op) { o.Attempts = -1 }),
 		"an answer about another key": op(2, func(o *history.Op) { o.Record.Key = "other" }),
 		"an epoch and no answer":      op(10, func(o *history.Op) { o.Record.Epoch = 1 }),
 		"a record and no answer":      op(10, func(o *history.Op) { o.Record.Key = "k" }),
@@ -151,7 +151,7 @@ func overlongViews() map[string]historyEdit {
 		"after its end on the clock":    all(heldAtTheEnd, until(2, 1711*ms+2), elsewhere),
 		"after its end, renewed": all(heldAtTheEnd, watch(bothWatches, func(all []history.Watched) []history.Watched {
 			return slices.Insert(all, len(all)-1, history.Watched{
-				Mark: history.WatchTold, Event: "renewed", Key: "k", Owner: "b", Epoch: 2, LeaseUntil: at(1655 * ms), Floor: 1, Index: 15, At: at(655 * ms),
+				Mark: history.WatchEvent, Event: "renewed", Key: "k", Owner: "b", Epoch: 2, LeaseUntil: at(1655 * ms), Floor: 1, Index: 15, At: at(655 * ms),
 			})
 		}), until(2, 1711*ms+2), elsewhere),
 	}
@@ -169,7 +169,7 @@ func heldAtTheEnd(r *history.Run) {
 // elsewhere has the clock be told past the end of what "b" holds, by 1710 ms.
 func elsewhere(r *history.Run) {
 	r.Ops = append(r.Ops, history.Op{
-		ID: 11, Client: "d", Kind: history.Acquire, Key: "other", Owner: "d", TTL: time.Second, RequestID: "d1", Tries: 1, Call: 1700 * ms, Return: 1710 * ms,
+		ID: 11, Client: "d", Kind: history.Acquire, Key: "other", Owner: "d", TTL: time.Second, RequestID: "d1", Attempts: 1, Call: 1700 * ms, Return: 1710 * ms,
 		Outcome: history.OK, Changed: true, Record: lease.Record{Key: "other", Owner: "d", Epoch: 1, LeaseUntil: at(2705 * ms)}, Now: at(1705 * ms), Remaining: time.Second,
 	})
 }
@@ -193,7 +193,7 @@ func TestAHolderMayBeCertainUntilItsEnd(t *testing.T) {
 	} {
 		run := goodRun()
 		editedHistories(&run)
-		if v := check.Judge(run, check.Options{}); v.Check("local-views").Status != check.Pass {
+		if v := check.Run(run, check.Options{}); v.Check("local-views").Status != check.Pass {
 			t.Errorf("%s: %s", name, v.Summary())
 		}
 	}
@@ -216,7 +216,7 @@ func TestARecordWithGapsIsUnknown(t *testing.T) {
 		"none of the earlier phase": {all(phase, func(r *history.Run) {
 			r.Recoveries = append(r.Recoveries, history.Recovery{Node: "n3", Healed: 1700 * ms, Served: -1})
 		}), check.Pass},
-		"ids that the client makes":            {all(op(1, func(o *history.Op) { o.RequestID, o.Tries = "", 0 }), op(8, func(o *history.Op) { o.RequestID, o.Tries, o.Key = "", 0, "l"; o.Record.Key = "l" })), check.Pass},
+		"ids that the client makes":            {all(op(1, func(o *history.Op) { o.RequestID, o.Attempts = "", 0 }), op(8, func(o *history.Op) { o.RequestID, o.Attempts, o.Key = "", 0, "l"; o.Record.Key = "l" })), check.Pass},
 		"an operation that is asked for badly": {op(10, func(o *history.Op) { o.Outcome, o.Epoch = history.Invalid, 0 }), check.Pass},
 		"a position that is refused": {watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			return append(all, history.Watched{Mark: history.WatchRejected, Index: 18, Error: "of the future"})
@@ -224,7 +224,7 @@ func TestARecordWithGapsIsUnknown(t *testing.T) {
 	} {
 		run := goodRun()
 		c.editedHistories(&run)
-		if got := check.Judge(run, check.Options{}).Check("well-formed"); got.Status != c.want {
+		if got := check.Run(run, check.Options{}).Check("well-formed"); got.Status != c.want {
 			t.Errorf("%s: recorded is %s, want %s: %+v", name, got.Status, c.want, got)
 		}
 	}

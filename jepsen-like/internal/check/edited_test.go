@@ -10,7 +10,7 @@ import (
 )
 
 func TestAGoodRunPasses(t *testing.T) {
-	if v := check.Judge(goodRun(), check.Options{}); v.Status() != check.Pass {
+	if v := check.Run(goodRun(), check.Options{}); v.Status() != check.Pass {
 		t.Errorf("%s", v.Summary())
 	}
 }
@@ -55,7 +55,7 @@ func editedStaleReads() map[string]historyEdit {
 		"other owner":           op(7, func(o *history.Op) { o.Record.Owner = "z" }),
 		"floor that nobody set": op(7, func(o *history.Op) { o.Call, o.Return, o.Record.ForgottenAtEpoch = 310*ms, 320*ms, 1 }),
 		"end that nobody made":  op(7, func(o *history.Op) { o.Record.LeaseUntil, o.Remaining = at(1306*ms), 1001*ms }),
-		"end that no watcher was told": all(op(3, func(o *history.Op) { o.Tries = 2 }), op(7, func(o *history.Op) {
+		"end that no watcher was told": all(op(3, func(o *history.Op) { o.Attempts = 2 }), op(7, func(o *history.Op) {
 			o.Record.LeaseUntil, o.Remaining = at(1306*ms), 1001*ms
 		})),
 		"over before its end": op(7, func(o *history.Op) { o.Remaining = 0 }),
@@ -124,7 +124,7 @@ func editedEpochs() map[string]historyEdit {
 			}),
 		"belief without a grant": func(r *history.Run) { r.LocalViews[3].Epoch = 4 },
 		"one for two attempts without ids": all(op(1, func(o *history.Op) { o.RequestID = "" }), op(8, func(o *history.Op) {
-			o.Owner, o.Tries, o.RequestID, o.Changed, o.Record.Owner, o.Record.Epoch = "a", 0, "", false, "a", 1
+			o.Owner, o.Attempts, o.RequestID, o.Changed, o.Record.Owner, o.Record.Epoch = "a", 0, "", false, "a", 1
 		})),
 		"belief of two":           func(r *history.Run) { r.LocalViews[1].Holder = "z" },
 		"another in the record":   func(r *history.Run) { r.Records[0].Owner = "z" },
@@ -262,7 +262,7 @@ func TestEveryEditedHistoryIsCaughtByItsCheck(t *testing.T) {
 				t.Parallel()
 				run := goodRun()
 				editedHistories(&run)
-				verdict := check.Judge(run, check.Options{Recovery: 20 * time.Second})
+				verdict := check.Run(run, check.Options{Recovery: 20 * time.Second})
 				c := verdict.Check(name)
 				if c.Status != check.Fail || verdict.Status() != check.Fail {
 					t.Fatalf("not caught:\n%s", verdict.Summary())

@@ -12,7 +12,7 @@ import (
 
 func epochs(s *subject, f *checkResult) {
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
-		e := epochsOf{checkResult: f, subject: s, key: key, grants: s.grants[key]}
+		e := epochChecker{checkResult: f, subject: s, key: key, grants: s.grants[key]}
 		e.owners(s.ops[key])
 		e.attempts(s.ops[key])
 		e.order(s.ops[key])
@@ -21,8 +21,8 @@ func epochs(s *subject, f *checkResult) {
 	}
 }
 
-// epochsOf checks the epochs of one key.
-type epochsOf struct {
+// epochChecker checks the epochs of one key.
+type epochChecker struct {
 	*checkResult
 	subject *subject
 	key     string
@@ -30,29 +30,29 @@ type epochsOf struct {
 }
 
 // owners checks that all responses agree on the owner of each epoch.
-func (e epochsOf) owners(ops []history.Op) {
+func (e epochChecker) owners(ops []history.Op) {
 	first := map[uint64]history.Op{}
 	for _, op := range ops {
-		if !results(op) {
+		if !hasFreshRecord(op) {
 			continue
 		}
-		e.Looked++
+		e.Examined++
 		epoch := op.Record.Epoch
 		before, known := first[epoch]
 		switch {
 		case !known:
 			first[epoch] = op
 		case before.Record.Owner != op.Record.Owner:
-			e.violation(by(fmt.Sprintf("epoch %d has two owners: %s; %s", epoch, model.Describe(before), model.Describe(op)), before, op))
+			e.violation(opViolation(fmt.Sprintf("epoch %d has two owners: %s; %s", epoch, model.Describe(before), model.Describe(op)), before, op))
 		}
 		if op.Kind == history.Acquire && op.Outcome == history.OK && op.Record.Owner != op.Owner {
-			e.violation(by(fmt.Sprintf("acquire returned another owner's grant: %s", model.Describe(op)), op))
+			e.violation(opViolation(fmt.Sprintf("acquire returned another owner's grant: %s", model.Describe(op)), op))
 		}
 	}
 }
 
 // attempts checks that each epoch is granted to only one request.
-func (e epochsOf) attempts(ops []history.Op) {
+func (e epochChecker) attempts(ops []history.Op) {
 	got := map[uint64]history.Op{}
 	for _, op := range ops {
 		if op.Kind != history.Acquire || op.Outcome != history.OK {
@@ -63,18 +63,18 @@ func (e epochsOf) attempts(ops []history.Op) {
 		case !known:
 			got[op.Record.Epoch] = op
 		case before.Changed && op.Changed:
-			e.violation(by(fmt.Sprintf("epoch %d was granted twice: %s; %s", op.Record.Epoch, model.Describe(before), model.Describe(op)), before, op))
+			e.violation(opViolation(fmt.Sprintf("epoch %d was granted twice: %s; %s", op.Record.Epoch, model.Describe(before), model.Describe(op)), before, op))
 		case before.RequestID != op.RequestID || op.RequestID == "":
-			e.violation(by(fmt.Sprintf("epoch %d was granted to two requests: %s; %s", op.Record.Epoch, model.Describe(before), model.Describe(op)), before, op))
+			e.violation(opViolation(fmt.Sprintf("epoch %d was granted to two requests: %s; %s", op.Record.Epoch, model.Describe(before), model.Describe(op)), before, op))
 		}
 	}
 }
 
 // order compares each response with those that returned before its call.
-func (e epochsOf) order(ops []history.Op) {
+func (e epochChecker) order(ops []history.Op) {
 	var latest, retired history.Op
 	inOrder(ops, func(op history.Op) {
-		if results(op) && op.Record.Epoch > latest.Record.Epoch {
+		if hasFreshRecord(op) && op.Record.Epoch > latest.Record.Epoch {
 			latest = op
 		}
 		if op.Kind.Op() == lease.OpRetire && changed(op) && op.Record.Epoch > retired.Record.Epoch {
@@ -82,19 +82,19 @@ func (e epochsOf) order(ops []history.Op) {
 		}
 	}, func(op history.Op) {
 		epoch := op.Record.Epoch
-		if results(op) && epoch > 0 && epoch <= retired.Record.Epoch {
-			e.violation(by(fmt.Sprintf("epoch %d was observed after the key was retired: %s; then %s", epoch, model.Describe(retired), model.Describe(op)), retired, op))
+		if hasFreshRecord(op) && epoch > 0 && epoch <= retired.Record.Epoch {
+			e.violation(opViolation(fmt.Sprintf("epoch %d was observed after the key was retired: %s; then %s", epoch, model.Describe(retired), model.Describe(op)), retired, op))
 		}
 		gone := epoch == 0 && e.grants.retired(removal{latest.Record.Epoch, anyEpoch}, op.Return, anyRetire...)
-		if results(op) && epoch < latest.Record.Epoch && !gone {
-			e.violation(by(fmt.Sprintf("epoch decreased from %d to %d: %s; then %s", latest.Record.Epoch, op.Record.Epoch, model.Describe(latest), model.Describe(op)), latest, op))
+		if hasFreshRecord(op) && epoch < latest.Record.Epoch && !gone {
+			e.violation(opViolation(fmt.Sprintf("epoch decreased from %d to %d: %s; then %s", latest.Record.Epoch, op.Record.Epoch, model.Describe(latest), model.Describe(op)), latest, op))
 		}
 	})
 }
 
 // gaps finds epochs that no acquire accounts for. A key without a record can skip epochs
 // legitimately.
-func (e epochsOf) gaps(ops []history.Op) {
+func (e epochChecker) gaps(ops []history.Op) {
 	before := uint64(0)
 	for _, shown := range slices.Sorted(maps.Keys(e.grants.owner)) {
 		epoch := before + 1
@@ -115,17 +115,17 @@ func (e epochsOf) gaps(ops []history.Op) {
 }
 
 // shownFrom attributes a violation to the first operation that observed epoch or a later one.
-func (e epochsOf) shownFrom(ops []history.Op, epoch uint64, text string) Violation {
+func (e epochChecker) shownFrom(ops []history.Op, epoch uint64, text string) Violation {
 	for _, op := range ops {
-		if results(op) && op.Record.Epoch >= epoch {
-			return by(text+": "+model.Describe(op), op)
+		if hasFreshRecord(op) && op.Record.Epoch >= epoch {
+			return opViolation(text+": "+model.Describe(op), op)
 		}
 	}
 	return Violation{Key: e.key, Text: text}
 }
 
 // elsewhere compares the local views and the final record with the grants.
-func (e epochsOf) elsewhere(run history.Run) {
+func (e epochChecker) elsewhere(run history.Run) {
 	holders := map[uint64]string{}
 	for _, b := range run.LocalViews {
 		if b.Key != e.key {

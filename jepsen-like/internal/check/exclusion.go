@@ -17,7 +17,7 @@ func exclusion(s *subject, f *checkResult) {
 		if b.Until > b.From {
 			byKey[b.Key] = append(byKey[b.Key], b)
 		}
-		f.Looked++
+		f.Examined++
 	}
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		views := byKey[key]
@@ -39,7 +39,7 @@ func (c heldGrant) compare(other heldGrant) int {
 // overlaps scans a key's local views by start time, tracking the latest end per grant.
 func (s *subject) overlaps(views []history.LocalView, f *checkResult) {
 	longest := map[heldGrant]history.LocalView{}
-	told := map[[2]heldGrant]bool{}
+	reported := map[[2]heldGrant]bool{}
 	for _, b := range views {
 		mine := heldGrant{b.Holder, b.Epoch}
 		for _, other := range slices.SortedFunc(maps.Keys(longest), heldGrant.compare) {
@@ -49,10 +49,10 @@ func (s *subject) overlaps(views []history.LocalView, f *checkResult) {
 				continue
 			}
 			older := min(before.Epoch, b.Epoch)
-			if other == mine || told[[2]heldGrant{other, mine}] || before.Epoch != b.Epoch && s.grants[b.Key].evictedAtOnce(older, b.From) {
+			if other == mine || reported[[2]heldGrant{other, mine}] || before.Epoch != b.Epoch && s.grants[b.Key].evictedImmediately(older, b.From) {
 				continue
 			}
-			told[[2]heldGrant{other, mine}], told[[2]heldGrant{mine, other}] = true, true
+			reported[[2]heldGrant{other, mine}], reported[[2]heldGrant{mine, other}] = true, true
 			until := min(before.Until, b.Until)
 			f.violation(Violation{
 				Key: b.Key, From: b.From, Until: until,

@@ -22,7 +22,7 @@ func rec(owner string, epoch uint64, until time.Duration, floor uint64) lease.Re
 // "b" gets the key after it, and has a renewal that nobody knows of; "c" comes after b.
 func goodRun() history.Run {
 	op := func(id int, client string, kind history.Kind, call time.Duration, o history.Op) history.Op {
-		o.ID, o.Client, o.Kind, o.Key, o.Tries, o.Call = id, client, kind, "k", 1, call
+		o.ID, o.Client, o.Kind, o.Key, o.Attempts, o.Call = id, client, kind, "k", 1, call
 		if o.Return == 0 {
 			o.Return = call + 10*ms
 		}
@@ -111,7 +111,7 @@ func op(id int, change func(*history.Op)) historyEdit {
 // add adds an operation, of one try.
 func add(o history.Op) historyEdit {
 	return func(run *history.Run) {
-		o.Key, o.Tries = "k", 1
+		o.Key, o.Attempts = "k", 1
 		if o.ID == 0 {
 			o.ID = 100 + len(run.Ops)
 		}

@@ -5,13 +5,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// results reports whether op returned a linearizable record, in a result or a rejection.
-func results(op history.Op) bool {
-	return op.Kind != history.GetStale && tells(op)
+// hasFreshRecord reports whether op returned a linearizable record, in a result or a rejection.
+func hasFreshRecord(op history.Op) bool {
+	return op.Kind != history.GetStale && hasRecord(op)
 }
 
-// tells reports whether op returned a record.
-func tells(op history.Op) bool {
+// hasRecord reports whether op returned a record.
+func hasRecord(op history.Op) bool {
 	return op.Outcome == history.OK || op.Outcome == history.Held || op.Outcome == history.Lost
 }
 
@@ -20,15 +20,15 @@ func changed(op history.Op) bool {
 	return op.Outcome == history.OK && op.Changed && op.Kind != history.Get && op.Kind != history.GetStale
 }
 
-// perhaps reports whether op may have had an unacknowledged effect.
-func perhaps(op history.Op) bool {
+// indeterminate reports whether op may have had an unacknowledged effect.
+func indeterminate(op history.Op) bool {
 	switch {
 	case op.Kind == history.Get || op.Kind == history.GetStale:
 		return false
 	case op.Outcome == history.Unavailable || op.Outcome == history.Invalid || op.Outcome == history.Exhausted || op.Outcome == history.InUse:
 		return false
 	default:
-		return op.Outcome == history.Unknown || op.Tries != 1
+		return op.Outcome == history.Unknown || op.Attempts != 1
 	}
 }
 
@@ -52,13 +52,13 @@ type grants struct {
 func gatherGrants(s *subject, key string) *grants {
 	g := &grants{
 		owner: map[uint64]string{}, granted: map[uint64]history.Op{},
-		unrecorded: !s.isWhole(key), evictions: map[uint64][]history.Op{},
+		unrecorded: !s.fullyRecorded(key), evictions: map[uint64][]history.Op{},
 		releases: map[uint64][]history.Op{}, forgets: map[uint64][]history.Op{}, renewals: map[uint64][]history.Op{},
 	}
 	for _, op := range s.ops[key] {
 		g.addOp(op)
 	}
-	g.operated(s, key)
+	g.addRetirements(s, key)
 	for _, e := range s.run.Stored {
 		if e.Key == key {
 			g.show(e.Epoch, e.Owner)
@@ -73,10 +73,10 @@ func gatherGrants(s *subject, key string) *grants {
 }
 
 func (g *grants) addOp(op history.Op) {
-	if results(op) {
+	if hasFreshRecord(op) {
 		g.show(op.Record.Epoch, op.Record.Owner)
 	}
-	if !changed(op) && !perhaps(op) {
+	if !changed(op) && !indeterminate(op) {
 		return
 	}
 	switch op.Kind {
@@ -84,7 +84,7 @@ func (g *grants) addOp(op history.Op) {
 		if _, known := g.granted[op.Record.Epoch]; changed(op) && !known {
 			g.granted[op.Record.Epoch] = op
 		}
-		if perhaps(op) {
+		if indeterminate(op) {
 			g.open = append(g.open, op)
 		}
 	case history.Renew:

@@ -41,9 +41,9 @@ func heldByKey(run history.Run) map[string]map[held]time.Duration {
 	return byKey
 }
 
-// unheld finds reported grants that are missing from the stored history. Once the history reaches
+// missingGrants finds reported grants that are missing from the stored history. Once the history reaches
 // its retention limit, grants older than its first entry are exempt.
-func (h storedOf) unheld(had map[held]time.Duration) {
+func (h historyChecker) missingGrants(had map[held]time.Duration) {
 	owners := map[uint64]string{}
 	var oldest, retired uint64
 	for _, e := range h.entries {
@@ -74,6 +74,6 @@ func (h storedOf) unheld(had map[held]time.Duration) {
 	}
 }
 
-func (h storedOf) heldWrongly(at time.Duration, text string) {
+func (h historyChecker) heldWrongly(at time.Duration, text string) {
 	h.violation(Violation{Key: h.key, From: at, Until: at, Text: text})
 }

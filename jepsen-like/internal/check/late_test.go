@@ -15,14 +15,14 @@ import (
 func TestLateAnswersAreNoViolation(t *testing.T) {
 	skip := map[string]string{"watch": "nobody watches", "well-formed": "clients go on before a late answer"}
 	for seed := range uint64(testsize.Pick(600, 10)) {
-		run := historytest.Make(historytest.Setup{Seed: seed, Clients: 4, Keys: []string{"a", "b"}, Length: 20 * time.Second, Loss: int(seed % 3), Tries: 1, Operators: true})
+		run := historytest.Generate(historytest.Setup{Seed: seed, Clients: 4, Keys: []string{"a", "b"}, Length: 20 * time.Second, Loss: int(seed % 3), Attempts: 1, Operators: true})
 		random := rand.New(rand.NewPCG(seed, 0))
 		for i := range run.Ops {
 			if random.IntN(10) == 0 {
 				run.Ops[i].Return += time.Duration(random.Int64N(int64(4 * time.Second)))
 			}
 		}
-		if v := check.Judge(run, check.Options{Skip: skip}); v.Status() != check.Pass {
+		if v := check.Run(run, check.Options{Skip: skip}); v.Status() != check.Pass {
 			t.Errorf("seed %d: %s", seed, v.Summary())
 		}
 	}

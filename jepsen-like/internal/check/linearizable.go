@@ -25,19 +25,19 @@ func linearizable(s *subject, f *checkResult) []model.Result {
 	}
 	searches.Wait()
 	for _, r := range results {
-		f.Looked += r.Judged
-		switch r.Answer {
+		f.Examined += r.Checked
+		switch r.Status {
 		case porcupine.Illegal:
-			f.violation(noOrder(r))
+			f.violation(notLinearizable(r))
 		case porcupine.Unknown:
-			f.unknown("%q: search timed out after %v with %d operations", r.Key, r.Took.Round(s.options.PerKey/100), r.Judged+r.Possible)
+			f.unknown("%q: search timed out after %v with %d operations", r.Key, r.Took.Round(s.options.PerKey/100), r.Checked+r.Possible)
 		}
 	}
 	return results
 }
 
-// noOrder describes the longest valid prefix and the first operations that cannot follow it.
-func noOrder(r model.Result) Violation {
+// notLinearizable describes the longest valid prefix and the first operations that cannot follow it.
+func notLinearizable(r model.Result) Violation {
 	const shown = 3
 	if len(r.Stuck) == 0 {
 		return Violation{Key: r.Key, Text: "not linearizable"}
@@ -48,8 +48,8 @@ func noOrder(r model.Result) Violation {
 		lines[i] = model.Describe(op)
 	}
 	// The first operation is the cause; the others are often consequences.
-	v := by(fmt.Sprintf("not linearizable: the longest valid order has %d of %d responses and ends in state (%s); cannot linearize: %s",
-		r.Judged-len(r.Stuck), r.Judged, r.After, strings.Join(lines, "; ")), stuck...)
+	v := opViolation(fmt.Sprintf("not linearizable: the longest valid order has %d of %d responses and ends in state (%s); cannot linearize: %s",
+		r.Checked-len(r.Stuck), r.Checked, r.After, strings.Join(lines, "; ")), stuck...)
 	v.From, v.Until = span(stuck[0])
 	return v
 }

@@ -12,7 +12,7 @@ import (
 func liveness(s *subject, f *checkResult) {
 	var took []time.Duration
 	for _, r := range s.run.Recoveries {
-		f.Looked++
+		f.Examined++
 		if r.Served < 0 {
 			f.violation(Violation{From: r.Healed, Until: max(r.Healed, s.run.Info.Length), Text: fmt.Sprintf("node %q did not recover after faults healed at %v", r.Node, brief(r.Healed))})
 			continue
@@ -29,7 +29,7 @@ func liveness(s *subject, f *checkResult) {
 	case len(took) > 0:
 		slices.Sort(took)
 		f.note("longest %v, median %v", took[len(took)-1].Round(time.Millisecond), took[len(took)/2].Round(time.Millisecond))
-	case f.Looked == 0 && len(s.run.Faults) > 0:
+	case f.Examined == 0 && len(s.run.Faults) > 0:
 		f.unknown("faults were injected, but no recovery was measured")
 	}
 }
@@ -40,7 +40,7 @@ func servedBy(ops []history.Op, r history.Recovery) bool {
 	var named, read, written bool
 	for _, op := range ops {
 		named = named || op.Node != ""
-		if op.Node == r.Node && results(op) && op.Call >= r.Healed && op.Return <= r.Served {
+		if op.Node == r.Node && hasFreshRecord(op) && op.Call >= r.Healed && op.Return <= r.Served {
 			read, written = read || op.Kind == history.Get, written || op.Kind != history.Get
 		}
 	}

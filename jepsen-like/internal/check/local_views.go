@@ -19,16 +19,16 @@ import (
 // since fallen behind. After an immediate eviction, a holder may rely on the lease's previous
 // expiry.
 func localViews(s *subject, f *checkResult) {
-	told := gatherPace(s.run)
-	ofGrants := watchedGrants(s, told)
+	progress := gatherPace(s.run)
+	ofGrants := watchedGrants(s, progress)
 	bounded := 0
 	for _, b := range s.run.LocalViews {
-		f.Looked++
-		l := ofGrants[grantOf{b.Key, b.Epoch}]
+		f.Examined++
+		l := ofGrants[grantID{b.Key, b.Epoch}]
 		if l == nil {
 			continue
 		}
-		if l.over > 0 && b.Until > l.over+rounding && !s.grants[b.Key].evictedAtOnce(b.Epoch, l.over) {
+		if l.over > 0 && b.Until > l.over+rounding && !s.grants[b.Key].evictedImmediately(b.Epoch, l.over) {
 			f.violation(Violation{Key: b.Key, From: l.over, Until: b.Until, Text: fmt.Sprintf(
 				"%q held until %v with epoch %d, but a watcher saw the lease end %v earlier", b.Holder, brief(b.Until), b.Epoch, brief(b.Until-l.over))})
 			continue
@@ -37,7 +37,7 @@ func localViews(s *subject, f *checkResult) {
 			continue
 		}
 		bounded++
-		if bound := told.latestEnd(l.last, l.until); b.Until > bound+rounding {
+		if bound := progress.latestEnd(l.last, l.until); b.Until > bound+rounding {
 			f.violation(Violation{Key: b.Key, From: bound, Until: b.Until, Text: fmt.Sprintf(
 				"%q held until %v with epoch %d, %v longer than any response allows: the lease ended at clock %d ms", b.Holder, brief(b.Until), b.Epoch, brief(b.Until-bound), l.until.Millis())})
 		}
@@ -45,7 +45,7 @@ func localViews(s *subject, f *checkResult) {
 	f.note("%d with a fully observed lease", bounded)
 }
 
-type grantOf struct {
+type grantID struct {
 	key   string
 	epoch uint64
 }
@@ -60,10 +60,10 @@ type watchedGrant struct {
 	whole bool
 }
 
-func watchedGrants(s *subject, p pace) map[grantOf]*watchedGrant {
-	all := map[grantOf]*watchedGrant{}
+func watchedGrants(s *subject, p pace) map[grantID]*watchedGrant {
+	all := map[grantID]*watchedGrant{}
 	of := func(w history.Watched) *watchedGrant {
-		g := grantOf{w.Key, w.Epoch}
+		g := grantID{w.Key, w.Epoch}
 		if all[g] == nil {
 			all[g] = &watchedGrant{}
 		}
@@ -74,14 +74,14 @@ func watchedGrants(s *subject, p pace) map[grantOf]*watchedGrant {
 			l.over = w.When
 		}
 	}
-	for _, stretch := range gatherStretches(s, &checkResult{}) {
-		begun := map[grantOf]bool{} // grants that this watcher saw from the start
-		for _, w := range stretch.told {
+	for _, segment := range gatherSegments(s, &checkResult{}) {
+		begun := map[grantID]bool{} // grants that this watcher saw from the start
+		for _, w := range segment.events {
 			l := of(w)
 			switch w.Event {
 			case lease.Acquired.String():
-				begun[grantOf{w.Key, w.Epoch}] = true
-				if before := all[grantOf{w.Key, w.Epoch - 1}]; before != nil {
+				begun[grantID{w.Key, w.Epoch}] = true
+				if before := all[grantID{w.Key, w.Epoch - 1}]; before != nil {
 					ends(before, w)
 				}
 			case lease.Evicted.String():
@@ -89,14 +89,14 @@ func watchedGrants(s *subject, p pace) map[grantOf]*watchedGrant {
 					continue // the expiry is unchanged
 				}
 				ends(l, w)
-				l.whole = l.whole || stretch.renewals && begun[grantOf{w.Key, w.Epoch}]
+				l.whole = l.whole || segment.renewals && begun[grantID{w.Key, w.Epoch}]
 				continue
 			case lease.Retired.String():
 				ends(l, w)
 				continue
 			case lease.Released.String(), lease.Expired.String():
 				ends(l, w)
-				l.whole = l.whole || stretch.renewals && begun[grantOf{w.Key, w.Epoch}]
+				l.whole = l.whole || segment.renewals && begun[grantID{w.Key, w.Epoch}]
 				continue
 			case lease.Forgotten.String():
 				continue // the expiry is unchanged
@@ -106,7 +106,7 @@ func watchedGrants(s *subject, p pace) map[grantOf]*watchedGrant {
 			}
 		}
 		for g := range begun {
-			all[g].whole = all[g].whole || stretch.renewals && stretch.until >= p.lastIndex
+			all[g].whole = all[g].whole || segment.renewals && segment.until >= p.lastIndex
 		}
 	}
 	return all
@@ -114,7 +114,7 @@ func watchedGrants(s *subject, p pace) map[grantOf]*watchedGrant {
 
 // pace is the observed progress of the cluster clock.
 type pace struct {
-	told      []clockSample // sorted by harness time
+	samples   []clockSample // sorted by harness time
 	ended     time.Duration
 	lastIndex uint64 // of the stored history
 }
@@ -129,20 +129,20 @@ func gatherPace(run history.Run) pace {
 	p := pace{ended: run.Info.Length}
 	for _, t := range readingOf(run.Ops) {
 		if t.Kind != history.Get { // a read's clock can be lost in a failover
-			p.told = append(p.told, clockSample{t.least, t.Return})
+			p.samples = append(p.samples, clockSample{t.least, t.Return})
 		}
 		p.ended = max(p.ended, t.Return)
 	}
 	for _, w := range run.Watched {
-		if w.Mark == history.WatchTold {
-			p.told = append(p.told, clockSample{w.At, w.When})
+		if w.Mark == history.WatchEvent {
+			p.samples = append(p.samples, clockSample{w.At, w.When})
 		}
 		p.ended = max(p.ended, w.When)
 	}
 	for _, e := range run.Stored {
 		p.lastIndex = max(p.lastIndex, e.Index)
 	}
-	slices.SortFunc(p.told, func(a, b clockSample) int { return cmp.Compare(a.by, b.by) })
+	slices.SortFunc(p.samples, func(a, b clockSample) int { return cmp.Compare(a.by, b.by) })
 	return p
 }
 
@@ -153,7 +153,7 @@ func gatherPace(run history.Run) pace {
 func (p pace) latestEnd(from, until lease.Instant) time.Duration {
 	var latest time.Duration
 	now := from
-	for _, t := range p.told {
+	for _, t := range p.samples {
 		latest = max(latest, t.by+until.Sub(now))
 		if t.instant >= until {
 			return t.by

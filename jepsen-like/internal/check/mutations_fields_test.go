@@ -55,7 +55,7 @@ var words = map[string][]any{
 	"op.outcome": {"ok", "held", "lost", "in-use", "unavailable", "unknown", "invalid", "exhausted"},
 	"stored.op":  {"acquire", "renew", "release", "forget", "evict", "retire", "restore"},
 	"watched.mark": {
-		string(history.WatchBegan), string(history.WatchReset), string(history.WatchListed), string(history.WatchTold),
+		string(history.WatchBegan), string(history.WatchReset), string(history.WatchListed), string(history.WatchEvent),
 		string(history.WatchReached), string(history.WatchRejected), string(history.WatchSaved),
 	},
 	"watched.event": {"acquired", "renewed", "released", "forgotten", "expired", "evicted", "retired", "restored"},

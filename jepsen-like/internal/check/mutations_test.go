@@ -167,7 +167,7 @@ func (h *historyFile) judge(t *testing.T, m *historyMutation) check.Verdict {
 			join(&run, one)
 		}
 	}
-	v := check.Judge(run, h.options)
+	v := check.Run(run, h.options)
 	if m != nil && *mutationFilter != "" {
 		t.Logf("line %d, %s:\n%s", m.line+1, m.what, v.Summary())
 	}

@@ -8,17 +8,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// fresh compares each linearizable read with the changes acknowledged before its call.
-func fresh(s *subject, f *checkResult) {
+// freshReads compares each linearizable read with the changes acknowledged before its call.
+func freshReads(s *subject, f *checkResult) {
 	for _, key := range s.keys {
 		b := acknowledgedState{}
 		inOrder(s.ops[key], b.addOp, func(op history.Op) {
 			if op.Kind != history.Get || op.Outcome != history.OK {
 				return
 			}
-			f.Looked++
+			f.Examined++
 			if what, change := b.missedBy(op, s.grants[key]); what != "" {
-				f.violation(by(fmt.Sprintf("a read misses %s that was acknowledged %v before it began: %s; read: %s",
+				f.violation(opViolation(fmt.Sprintf("a read misses %s that was acknowledged %v before it began: %s; read: %s",
 					what, brief(op.Call-change.Return), model.Describe(change), model.Describe(op)), change, op))
 			}
 		})
@@ -76,7 +76,7 @@ func (b *acknowledgedState) missedBy(read history.Op, g *grants) (what string, c
 		return "", change
 	case b.release.ID != 0 && read.Remaining > 0:
 		return "a release", b.release
-	case !asked(g.releases[r.Epoch], read) && r.LeaseUntil < b.end.Record.LeaseUntil:
+	case !calledBefore(g.releases[r.Epoch], read) && r.LeaseUntil < b.end.Record.LeaseUntil:
 		return "a renewal", b.end
 	default:
 		return "", change

@@ -24,7 +24,7 @@ func slow(s *subject, f *checkResult) {
 	until := s.run.Events[last].At
 	for _, fault := range s.run.Faults {
 		if fault.From < until {
-			f.Looked++
+			f.Examined++
 		}
 	}
 	elections := 0
@@ -37,7 +37,7 @@ func slow(s *subject, f *checkResult) {
 			f.violation(Violation{From: e.At, Until: e.At, Text: fmt.Sprintf("%s: %s, although the cluster was only slow: %s", e.Node, e.What, e.Detail)})
 		}
 	}
-	if limit := electionsPerFault * f.Looked; elections > limit {
+	if limit := electionsPerFault * f.Examined; elections > limit {
 		f.violation(Violation{Until: until, Text: fmt.Sprintf("%d elections while the cluster was only slow; the limit is %d", elections, limit)})
 	}
 }

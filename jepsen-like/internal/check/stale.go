@@ -11,15 +11,15 @@ import (
 
 // staleReads checks that every stale read returns a state that once existed.
 func staleReads(s *subject, f *checkResult) {
-	states := statesTold(s)
+	states := watchedStates(s)
 	for _, key := range s.keys {
 		g := s.grants[key]
 		for _, op := range s.ops[key] {
 			if op.Kind != history.GetStale || op.Outcome != history.OK {
 				continue
 			}
-			f.Looked++
-			problem := neverWas(op, g, s.ops[key])
+			f.Examined++
+			problem := impossibleState(op, g, s.ops[key])
 			if problem == "" {
 				problem = wrongClock(op)
 			}
@@ -27,14 +27,14 @@ func staleReads(s *subject, f *checkResult) {
 				problem = "a state that matches no event of a fully observed grant"
 			}
 			if problem != "" {
-				f.violation(by(fmt.Sprintf("a stale read returned %s: %s", problem, model.Describe(op)), op))
+				f.violation(opViolation(fmt.Sprintf("a stale read returned %s: %s", problem, model.Describe(op)), op))
 			}
 		}
 	}
 }
 
-// neverWas returns the part of op's record that cannot have existed, or "".
-func neverWas(op history.Op, g *grants, ops []history.Op) string {
+// impossibleState returns the part of op's record that cannot have existed, or "".
+func impossibleState(op history.Op, g *grants, ops []history.Op) string {
 	r := op.Record
 	if r.Epoch == 0 {
 		return ""
@@ -48,32 +48,32 @@ func neverWas(op history.Op, g *grants, ops []history.Op) string {
 		return fmt.Sprintf("epoch %d with an owner other than %q", r.Epoch, owner)
 	case !g.possible(r.Epoch, r.Owner):
 		return "an epoch that its owner was not granted"
-	case r.ForgottenAtEpoch > r.Epoch || r.ForgottenAtEpoch > 0 && !asked(g.forgets[r.ForgottenAtEpoch], op):
+	case r.ForgottenAtEpoch > r.Epoch || r.ForgottenAtEpoch > 0 && !calledBefore(g.forgets[r.ForgottenAtEpoch], op):
 		return "a floor that was never set"
-	case r.Evicted && !asked(g.evictions[r.Epoch], op):
+	case r.Evicted && !calledBefore(g.evictions[r.Epoch], op):
 		return "an eviction that was never requested"
-	case !endedSo(op, g, ops):
+	case !expiryPossible(op, g, ops):
 		return "an expiry that no operation produced"
 	default:
 		return ""
 	}
 }
 
-// endedSo reports whether the expiry that read returned is possible.
-func endedSo(read history.Op, g *grants, ops []history.Op) bool {
+// expiryPossible reports whether the expiry that read returned is possible.
+func expiryPossible(read history.Op, g *grants, ops []history.Op) bool {
 	epoch := read.Record.Epoch
 	if _, known := g.granted[epoch]; !known {
 		return true // the original expiry is unknown
 	}
 	for _, changes := range [][]history.Op{g.renewals[epoch], g.releases[epoch]} {
 		for _, op := range changes {
-			if perhaps(op) {
+			if indeterminate(op) {
 				return true
 			}
 		}
 	}
 	for _, op := range ops {
-		if results(op) && op.Record.Epoch == epoch && op.Record.LeaseUntil.Millis() == read.Record.LeaseUntil.Millis() && op.Call <= read.Return {
+		if hasFreshRecord(op) && op.Record.Epoch == epoch && op.Record.LeaseUntil.Millis() == read.Record.LeaseUntil.Millis() && op.Call <= read.Return {
 			return true
 		}
 	}
@@ -94,14 +94,14 @@ func wrongClock(read history.Op) string {
 }
 
 // grantStates holds all states of the fully observed grants.
-type grantStates map[grantOf][]lease.Record
+type grantStates map[grantID][]lease.Record
 
-func statesTold(s *subject) grantStates {
+func watchedStates(s *subject) grantStates {
 	all := grantStates{}
 	whole := watchedGrants(s, gatherPace(s.run))
 	for _, w := range s.run.Watched {
-		g := grantOf{w.Key, w.Epoch}
-		if l := whole[g]; w.Mark == history.WatchTold && l != nil && l.whole {
+		g := grantID{w.Key, w.Epoch}
+		if l := whole[g]; w.Mark == history.WatchEvent && l != nil && l.whole {
 			all[g] = append(all[g], recordOf(w))
 		}
 	}
@@ -110,7 +110,7 @@ func statesTold(s *subject) grantStates {
 
 // lacks reports whether r's grant is fully observed and never had state r.
 func (g grantStates) lacks(r lease.Record) bool {
-	states := g[grantOf{r.Key, r.Epoch}]
+	states := g[grantID{r.Key, r.Epoch}]
 	r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
-	return len(states) > 0 && !slices.ContainsFunc(states, func(told lease.Record) bool { return sameRecord(told, r) })
+	return len(states) > 0 && !slices.ContainsFunc(states, func(seen lease.Record) bool { return sameRecord(seen, r) })
 }

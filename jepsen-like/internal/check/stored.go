@@ -21,21 +21,21 @@ func storedHistory(s *subject, f *checkResult) {
 	byKey := map[string][]lease.HistoryEntry{}
 	for _, e := range s.run.Stored {
 		byKey[e.Key] = append(byKey[e.Key], e)
-		s.alsoOf(e.Key)
+		s.indexKey(e.Key)
 	}
 	s.beginnings(f)
 	held := heldByKey(s.run)
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
-		h := storedOf{checkResult: f, subject: s, key: key, entries: byKey[key], acknowledged: map[act][]history.Op{}}
+		h := historyChecker{checkResult: f, subject: s, key: key, entries: byKey[key], acknowledged: map[act][]history.Op{}}
 		for _, op := range s.ops[key] {
 			if leavesEntry(op) {
 				a := actOf(op)
 				h.acknowledged[a] = append(h.acknowledged[a], op)
 			}
 		}
-		f.Looked += len(h.entries)
+		f.Examined += len(h.entries)
 		h.order()
-		h.unheld(held[key])
+		h.missingGrants(held[key])
 		h.invented()
 		h.missing()
 	}
@@ -66,7 +66,7 @@ type act struct {
 
 func actOf(op history.Op) act {
 	a := act{op: op.Kind.Op(), owner: op.Record.Owner, epoch: op.Record.Epoch, at: op.Now.Millis()}
-	if op.Kind.Operates() {
+	if op.Kind.IsAdmin() {
 		a.by = op.Client
 	}
 	return a
@@ -76,8 +76,8 @@ func actOfEntry(e lease.HistoryEntry) act {
 	return act{op: e.Op, owner: e.Owner, epoch: e.Epoch, by: e.By, at: e.At.Millis()}
 }
 
-// storedOf checks the stored history of one key.
-type storedOf struct {
+// historyChecker checks the stored history of one key.
+type historyChecker struct {
 	*checkResult
 	subject      *subject
 	key          string
@@ -85,13 +85,13 @@ type storedOf struct {
 	acknowledged map[act][]history.Op
 }
 
-func (h storedOf) wrong(format string, args ...any) {
+func (h historyChecker) wrong(format string, args ...any) {
 	last := h.subject.run.Info.Length
 	h.violation(Violation{Key: h.key, From: last, Until: last, Text: fmt.Sprintf(format, args...)})
 }
 
 // order compares each entry with its predecessor.
-func (h storedOf) order() {
+func (h historyChecker) order() {
 	for _, e := range h.entries {
 		if e.By != "" && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
 			h.wrong("history entry %s names caller %q, but is not an admin operation", entryText(e), e.By)
@@ -117,7 +117,7 @@ func (h storedOf) order() {
 }
 
 // invented finds entries that no operation accounts for.
-func (h storedOf) invented() {
+func (h historyChecker) invented() {
 	used := map[act]int{}
 	for _, e := range h.entries {
 		if h.subject.grants[h.key].unrecorded && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
@@ -125,26 +125,26 @@ func (h storedOf) invented() {
 		}
 		a := actOfEntry(e)
 		used[a]++
-		if used[a] > len(h.acknowledged[a]) && !h.perhapsDone(e) {
+		if used[a] > len(h.acknowledged[a]) && !h.mayHaveCreated(e) {
 			h.wrong("the history has %s, which no operation accounts for", entryText(e))
 		}
 	}
 }
 
-// perhapsDone reports whether an indeterminate operation could have created e.
-func (h storedOf) perhapsDone(e lease.HistoryEntry) bool {
+// mayHaveCreated reports whether an indeterminate operation could have created e.
+func (h historyChecker) mayHaveCreated(e lease.HistoryEntry) bool {
 	return slices.ContainsFunc(h.subject.ops[h.key], func(op history.Op) bool {
-		return perhaps(op) && mayBe(op, actOfEntry(e)) && (!op.Kind.Operates() || op.Client == e.By)
+		return indeterminate(op) && mayBe(op, actOfEntry(e)) && (!op.Kind.IsAdmin() || op.Client == e.By)
 	})
 }
 
 // mayBe reports whether op requests a.
 func mayBe(op history.Op, a act) bool {
-	return op.Kind.Op() == a.op && (op.Owner == a.owner || op.Kind.Operates()) && (op.Epoch == a.epoch || op.Epoch == 0)
+	return op.Kind.Op() == a.op && (op.Owner == a.owner || op.Kind.IsAdmin()) && (op.Epoch == a.epoch || op.Epoch == 0)
 }
 
 // missing finds acknowledged changes that the history should contain but does not.
-func (h storedOf) missing() {
+func (h historyChecker) missing() {
 	stored := map[act]int{}
 	var latest uint64
 	for _, e := range h.entries {
@@ -163,12 +163,12 @@ func (h storedOf) missing() {
 		if h.trimmed(op, latest) {
 			continue
 		}
-		h.violation(by(fmt.Sprintf("acknowledged, but not in the stored history: %s", model.Describe(op)), op))
+		h.violation(opViolation(fmt.Sprintf("acknowledged, but not in the stored history: %s", model.Describe(op)), op))
 	}
 }
 
 // trimmed reports whether op's entry may have been removed by a retirement or a retention limit.
-func (h storedOf) trimmed(op history.Op, latest uint64) bool {
+func (h historyChecker) trimmed(op history.Op, latest uint64) bool {
 	if op.Kind.Op() == lease.OpRetire {
 		return false // retirements are stored separately
 	}

@@ -37,11 +37,11 @@ type Violation struct {
 type Check struct {
 	Name string `json:"name"`
 	// Guarantee is the property that the checker tests.
-	Promise string `json:"guarantee"`
-	Status  Status `json:"status"`
+	Guarantee string `json:"guarantee"`
+	Status    Status `json:"status"`
 	// Examined counts the checked items, and Unit names them, for example "responses".
-	Looked int    `json:"examined"`
-	Of     string `json:"unit"`
+	Examined int    `json:"examined"`
+	Unit     string `json:"unit"`
 	// Found counts the violations; Violations has the first [MaxViolations] of them.
 	Found      int         `json:"found"`
 	Violations []Violation `json:"violations,omitempty"`
@@ -100,7 +100,7 @@ func (v Verdict) Summary() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\n", strings.ToUpper(string(v.Status())))
 	for _, c := range v.Checks {
-		fmt.Fprintf(&b, "  %-7s  %-12s  %d %s", c.Status, c.Name, c.Looked, c.Of)
+		fmt.Fprintf(&b, "  %-7s  %-12s  %d %s", c.Status, c.Name, c.Examined, c.Unit)
 		for _, note := range c.Notes {
 			fmt.Fprintf(&b, "; %s", note)
 		}

@@ -17,19 +17,19 @@ func watched(s *subject, f *checkResult) {
 		}
 		return
 	}
-	untold(s, f)
-	saved(s.run, f)
-	stretches := gatherStretches(s, f)
+	checkAdminResults(s, f)
+	checkBackups(s.run, f)
+	segments := gatherSegments(s, f)
 	facts := gatherFacts(s)
 	logClock(s.run, f)
-	for _, one := range stretches {
-		f.Looked += len(one.told)
+	for _, one := range segments {
+		f.Examined += len(one.events)
 		one.walk(s, f)
 		facts.compare(one, f)
-		one.listings(stretches, f)
+		one.listings(segments, f)
 	}
-	for i, one := range stretches {
-		for _, other := range stretches[i+1:] {
+	for i, one := range segments {
+		for _, other := range segments[i+1:] {
 			if one.watcher != other.watcher {
 				agree(one, other, f)
 			}
@@ -38,7 +38,7 @@ func watched(s *subject, f *checkResult) {
 }
 
 // segment is one watcher's listing at index from, and its events in (from, until].
-type stretch struct {
+type segment struct {
 	watcher  string
 	renewals bool
 	from     uint64
@@ -46,14 +46,14 @@ type stretch struct {
 	until    uint64
 	ended    lease.Instant // the clock at until
 	listed   []history.Watched
-	told     []history.Watched
+	events   []history.Watched
 	// floors holds the watcher's position before each event.
 	floors []uint64
 }
 
-// gatherStretches groups the watch entries by watcher and listing. Missing entries make the check
+// gatherSegments groups the watch entries by watcher and listing. Missing entries make the check
 // inconclusive; a rejected resume is a violation.
-func gatherStretches(s *subject, f *checkResult) []*stretch {
+func gatherSegments(s *subject, f *checkResult) []*segment {
 	byWatcher := map[string][]history.Watched{}
 	var names []string
 	for _, w := range s.run.Watched {
@@ -66,9 +66,9 @@ func gatherStretches(s *subject, f *checkResult) []*stretch {
 	for _, e := range s.run.Stored {
 		last = max(last, e.Index)
 	}
-	var all []*stretch
+	var all []*segment
 	for _, name := range names {
-		mine, whole := stretchesOf(byWatcher[name], f)
+		mine, whole := segmentsOf(byWatcher[name], f)
 		all = append(all, mine...)
 		switch {
 		case !whole:
@@ -83,44 +83,44 @@ func gatherStretches(s *subject, f *checkResult) []*stretch {
 	return all
 }
 
-// stretchesOf splits one watcher's entries into segments. whole is false if entries are missing.
-func stretchesOf(all []history.Watched, f *checkResult) (stretches []*stretch, whole bool) {
-	var now *stretch
+// segmentsOf splits one watcher's entries into segments. whole is false if entries are missing.
+func segmentsOf(all []history.Watched, f *checkResult) (segments []*segment, whole bool) {
+	var now *segment
 	var reached uint64
 	for i, w := range all {
 		switch {
 		case w.Seq != i+1:
-			return stretches, false
+			return segments, false
 		case w.Mark == history.WatchRejected:
 			f.violation(Violation{From: w.When, Until: w.When, Text: fmt.Sprintf("%s could not resume after index %d, which it had received: %s", w.Watcher, w.Index, w.Error)})
 		case w.Mark == history.WatchReset || w.Mark == history.WatchSaved:
-			now, reached = &stretch{watcher: w.Watcher, renewals: w.Renewals, from: w.Index, began: w.At, until: w.Index, ended: w.At}, w.Index
-			stretches = append(stretches, now)
+			now, reached = &segment{watcher: w.Watcher, renewals: w.Renewals, from: w.Index, began: w.At, until: w.Index, ended: w.At}, w.Index
+			segments = append(segments, now)
 		case now == nil: // before the first listing
 		case w.Mark == history.WatchListed:
 			now.listed = append(now.listed, w)
-		case w.Mark == history.WatchTold:
-			now.told, now.floors = append(now.told, w), append(now.floors, reached)
+		case w.Mark == history.WatchEvent:
+			now.events, now.floors = append(now.events, w), append(now.floors, reached)
 		case w.Mark == history.WatchReached:
 			now.until, now.ended, reached = w.Index, w.At, w.Index
 		}
 	}
-	return stretches, true
+	return segments, true
 }
 
 // agree compares two watchers' events over their common index range.
-func agree(a, b *stretch, f *checkResult) {
+func agree(a, b *segment, f *checkResult) {
 	from, until := max(a.from, b.from), min(a.until, b.until)
 	renewals := a.renewals && b.renewals
 	first, second := a.within(from, until, renewals), b.within(from, until, renewals)
 	for i := range max(len(first), len(second)) {
 		switch {
 		case i >= len(first):
-			f.violation(heard(second[i], "%s received %s, but %s received nothing more up to index %d", b.watcher, toldText(second[i]), a.watcher, until))
+			f.violation(watchViolation(second[i], "%s received %s, but %s received nothing more up to index %d", b.watcher, eventText(second[i]), a.watcher, until))
 		case i >= len(second):
-			f.violation(heard(first[i], "%s received %s, but %s received nothing more up to index %d", a.watcher, toldText(first[i]), b.watcher, until))
+			f.violation(watchViolation(first[i], "%s received %s, but %s received nothing more up to index %d", a.watcher, eventText(first[i]), b.watcher, until))
 		case !sameEvent(first[i], second[i]):
-			f.violation(heard(first[i], "%s received %s where %s received %s", a.watcher, toldText(first[i]), b.watcher, toldText(second[i])))
+			f.violation(watchViolation(first[i], "%s received %s where %s received %s", a.watcher, eventText(first[i]), b.watcher, eventText(second[i])))
 		default:
 			continue
 		}
@@ -129,8 +129,8 @@ func agree(a, b *stretch, f *checkResult) {
 }
 
 // within returns the events of the entries after from and up to until.
-func (s *stretch) within(from, until uint64, renewals bool) (events []history.Watched) {
-	for _, w := range s.told {
+func (s *segment) within(from, until uint64, renewals bool) (events []history.Watched) {
+	for _, w := range s.events {
 		if w.Index > from && w.Index <= until && (renewals || w.Event != lease.Renewed.String()) {
 			events = append(events, w)
 		}
@@ -143,11 +143,11 @@ func sameEvent(a, b history.Watched) bool {
 		a.Floor == b.Floor && a.Evicted == b.Evicted && a.Index == b.Index && a.At == b.At
 }
 
-// heard returns a violation at the event w.
-func heard(w history.Watched, format string, args ...any) Violation {
+// watchViolation returns a violation at the event w.
+func watchViolation(w history.Watched, format string, args ...any) Violation {
 	return Violation{Key: w.Key, From: w.When, Until: w.When, Text: fmt.Sprintf(format, args...)}
 }
 
-func toldText(w history.Watched) string {
+func eventText(w history.Watched) string {
 	return fmt.Sprintf("%s %q epoch %d of %q until %d ms (index %d, clock %d ms)", w.Event, w.Key, w.Epoch, w.Owner, w.LeaseUntil.Millis(), w.Index, w.At.Millis())
 }

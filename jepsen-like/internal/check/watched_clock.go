@@ -23,7 +23,7 @@ type dated struct {
 func logClock(run history.Run, f *checkResult) {
 	var all []dated
 	for _, w := range run.Watched {
-		if w.Mark == history.WatchTold || w.Mark == history.WatchReached || w.Mark == history.WatchSaved || w.Mark == history.WatchReset && w.At > 0 {
+		if w.Mark == history.WatchEvent || w.Mark == history.WatchReached || w.Mark == history.WatchSaved || w.Mark == history.WatchReset && w.At > 0 {
 			all = append(all, dated{w.Index, w.At, w.When, w.Watcher})
 		}
 	}

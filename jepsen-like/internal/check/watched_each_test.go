@@ -73,8 +73,8 @@ func TestWhatWatchersAreToldIsHeldAgainstEachThing(t *testing.T) {
 		"another floor":   {differs(lease.Acquired, 2, func(w *history.Watched) { w.Floor = 0 }), " where w"},
 		"another index":   {differs(lease.Released, 3, func(w *history.Watched) { w.Index = 18 }), " where w"},
 		"another clock":   {differs(lease.Released, 3, func(w *history.Watched) { w.At++ }), " where w"},
-		"the second less": {all(onlyWatched, watch(quietWatcher, dropped(lease.Released, 3))), "w2 nothing more up to"},
-		"the first less":  {all(onlyWatched, watch(oneWatcher, dropped(lease.Released, 3))), "w1 nothing more up to"},
+		"the second less": {all(onlyWatched, watch(quietWatcher, dropped(lease.Released, 3))), "w2 received nothing more up to"},
+		"the first less":  {all(onlyWatched, watch(oneWatcher, dropped(lease.Released, 3))), "w1 received nothing more up to"},
 		"a renewal less":  {all(watch(oneWatcher, dropped(lease.Renewed, 1)), alsoAll, onlyWatched), " where w"},
 
 		"a position's clock":      {position(func(w *history.Watched) { w.At++ }), "inconsistent cluster clock"},
@@ -84,9 +84,9 @@ func TestWhatWatchersAreToldIsHeldAgainstEachThing(t *testing.T) {
 		"the stored clock":        {func(r *history.Run) { r.Stored[6].At++ }, "the stored history"},
 
 		"not listed":           {all(listedLate(), alsoAll), `lacks "k" at index 12`},
-		"listed otherwise":     {all(listedLate(wrongly(func(w *history.Watched) { w.LeaseUntil = at(1306 * ms) })), alsoAll), `was listed "k" at index 12`},
-		"listed of the future": {all(listedLate(wrongly(func(w *history.Watched) { w.Floor = 1 })), alsoAll), `was listed "k" at index 12`},
-		"listed from nowhere":  {all(listedLate(held, other), alsoAll), `was listed "l" at index 12`},
+		"listed otherwise":     {all(listedLate(wrongly(func(w *history.Watched) { w.LeaseUntil = at(1306 * ms) })), alsoAll), `has "k" at index 12`},
+		"listed of the future": {all(listedLate(wrongly(func(w *history.Watched) { w.Floor = 1 })), alsoAll), `has "k" at index 12`},
+		"listed from nowhere":  {all(listedLate(held, other), alsoAll), `has "l" at index 12`},
 
 		"an end before the last renewal": {watch(bothWatches, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(1604 * ms) })), "a later expiry was acknowledged"},
 		"twice":                          {again(lease.Forgotten, 1, func(*history.Watched) {}), " twice"},
@@ -101,7 +101,7 @@ func TestWhatWatchersAreToldIsHeldAgainstEachThing(t *testing.T) {
 		run := goodRun()
 		run.LocalViews, run.Writes = nil, nil
 		c.editedHistories(&run)
-		found := check.Judge(run, check.Options{PerKey: time.Second}).Check("watch")
+		found := check.Run(run, check.Options{PerKey: time.Second}).Check("watch")
 		if !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) }) {
 			t.Errorf("%s: none tells %q: %+v", name, c.text, found)
 		}
@@ -113,7 +113,7 @@ func TestAListingMayBeWhatWasTold(t *testing.T) {
 	run := goodRun()
 	listedLate(history.Watched{Mark: history.WatchListed, Key: "k", Owner: "a", Epoch: 1, LeaseUntil: at(1305 * ms)})(&run)
 	alsoAll(&run)
-	if v := check.Judge(run, check.Options{}); v.Status() != check.Pass {
+	if v := check.Run(run, check.Options{}); v.Status() != check.Pass {
 		t.Error(v.Summary())
 	}
 }

@@ -48,11 +48,11 @@ type facts struct {
 	subject      *subject
 	stored       map[fact]int
 	acknowledged map[fact]int
-	ofKey        map[string]storedOf
+	ofKey        map[string]historyChecker
 }
 
 func gatherFacts(s *subject) facts {
-	k := facts{subject: s, stored: map[fact]int{}, acknowledged: map[fact]int{}, ofKey: map[string]storedOf{}}
+	k := facts{subject: s, stored: map[fact]int{}, acknowledged: map[fact]int{}, ofKey: map[string]historyChecker{}}
 	for _, e := range s.run.Stored {
 		k.stored[factOfEntry(e)]++
 		h := k.ofKey[e.Key]
@@ -69,18 +69,18 @@ func gatherFacts(s *subject) facts {
 
 // compare checks a segment against the facts. Expiries are not facts; [segment.walk] derives them
 // from the changes.
-func (k facts) compare(s *stretch, f *checkResult) {
-	told, acts := map[fact]int{}, map[fact]int{}
-	for _, w := range s.told {
+func (k facts) compare(s *segment, f *checkResult) {
+	seen, acts := map[fact]int{}, map[fact]int{}
+	for _, w := range s.events {
 		if w.Event == lease.Expired.String() {
 			k.early(s, w, f)
 			continue
 		}
 		of := factOf(w)
-		told[of]++
+		seen[of]++
 		acts[of.withoutIndex()]++
-		if told[of] > k.stored[of] && !k.excused(w, acts[of.withoutIndex()]) {
-			f.violation(toldOnce(s, w))
+		if seen[of] > k.stored[of] && !k.excused(w, acts[of.withoutIndex()]) {
+			f.violation(unstoredEvent(s, w))
 		}
 	}
 	for _, e := range k.subject.run.Stored {
@@ -88,7 +88,7 @@ func (k facts) compare(s *stretch, f *checkResult) {
 		if e.Index <= s.from || e.Index > s.until || e.Op == lease.OpRenew && !s.renewals {
 			continue
 		}
-		if told[of]--; told[of] < 0 {
+		if seen[of]--; seen[of] < 0 {
 			last := k.subject.run.Info.Length
 			f.violation(Violation{Key: e.Key, From: last, Until: last, Text: s.watcher + " missed an entry of the stored history: " + entryText(e)})
 		}
@@ -100,13 +100,13 @@ func (k facts) compare(s *stretch, f *checkResult) {
 		}
 		of := factOfOp(op)
 		if acts[of]--; acts[of] < 0 {
-			f.violation(by(s.watcher+" missed an acknowledged change: "+model.Describe(op), op))
+			f.violation(opViolation(s.watcher+" missed an acknowledged change: "+model.Describe(op), op))
 		}
 	}
 }
 
-func toldOnce(s *stretch, w history.Watched) Violation {
-	return heard(w, "%s received %s, which is missing from the stored history", s.watcher, toldText(w))
+func unstoredEvent(s *segment, w history.Watched) Violation {
+	return watchViolation(w, "%s received %s, which is missing from the stored history", s.watcher, eventText(w))
 }
 
 // excused reports whether the nth occurrence of w can be absent from the stored history: it was
@@ -119,8 +119,8 @@ func (k facts) excused(w history.Watched, n int) bool {
 	h.subject, h.key = k.subject, w.Key
 	of := factOf(w)
 	kind := kindOf(of.act.op)
-	possible := !kind.Operates() && !k.subject.isWhole(w.Key) || k.acknowledged[of.withoutIndex()] >= n ||
-		slices.ContainsFunc(k.subject.ops[w.Key], func(op history.Op) bool { return perhaps(op) && mayBe(op, of.act) })
+	possible := !kind.IsAdmin() && !k.subject.fullyRecorded(w.Key) || k.acknowledged[of.withoutIndex()] >= n ||
+		slices.ContainsFunc(k.subject.ops[w.Key], func(op history.Op) bool { return indeterminate(op) && mayBe(op, of.act) })
 	var latest, last uint64
 	for _, e := range h.entries {
 		latest, last = max(latest, e.Epoch), max(last, e.Index)
@@ -141,11 +141,11 @@ func kindOf(op lease.Op) history.Kind {
 }
 
 // early reports an expiry event that precedes an acknowledged expiry time.
-func (k facts) early(s *stretch, w history.Watched, f *checkResult) {
+func (k facts) early(s *segment, w history.Watched, f *checkResult) {
 	for _, op := range k.subject.ops[w.Key] {
 		grants := changed(op) && (op.Kind == history.Acquire || op.Kind == history.Renew)
 		if grants && op.Record.Epoch == w.Epoch && op.Record.LeaseUntil.Millis() > w.LeaseUntil.Millis() {
-			f.violation(by(s.watcher+" received "+toldText(w)+", but a later expiry was acknowledged: "+model.Describe(op), op))
+			f.violation(opViolation(s.watcher+" received "+eventText(w)+", but a later expiry was acknowledged: "+model.Describe(op), op))
 			return
 		}
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // listings compares the segment's listing with the state of other segments at that index.
-func (s *stretch) listings(others []*stretch, f *checkResult) {
+func (s *segment) listings(others []*segment, f *checkResult) {
 	for _, o := range others {
 		if o == s || !o.renewals || s.from < o.from || s.from > o.until {
 			continue
@@ -17,29 +17,29 @@ func (s *stretch) listings(others []*stretch, f *checkResult) {
 		had, has := o.stateAt(s.from), s.stateAt(s.from)
 		for _, key := range slices.Sorted(maps.Keys(had)) {
 			if w, listed := has[key]; !listed {
-				f.violation(heard(had[key], "the listing of %s lacks %q at index %d, but %s had received %s", s.watcher, key, s.from, o.watcher, toldText(had[key])))
+				f.violation(watchViolation(had[key], "the listing of %s lacks %q at index %d, but %s had received %s", s.watcher, key, s.from, o.watcher, eventText(had[key])))
 			} else if !sameRecord(recordOf(w), recordOf(had[key])) {
-				f.violation(heard(w, "the listing of %s has %q at index %d as epoch %d of %q until %d ms, floor %d, but %s had received %s, floor %d", s.watcher, key, s.from,
-					w.Epoch, w.Owner, w.LeaseUntil.Millis(), w.Floor, o.watcher, toldText(had[key]), had[key].Floor))
+				f.violation(watchViolation(w, "the listing of %s has %q at index %d as epoch %d of %q until %d ms, floor %d, but %s had received %s, floor %d", s.watcher, key, s.from,
+					w.Epoch, w.Owner, w.LeaseUntil.Millis(), w.Floor, o.watcher, eventText(had[key]), had[key].Floor))
 			}
 		}
 		for _, key := range slices.Sorted(maps.Keys(has)) {
-			if _, told := had[key]; !told {
-				f.violation(heard(has[key], "the listing of %s has %q at index %d, but %s had no record of it", s.watcher, key, s.from, o.watcher))
+			if _, seen := had[key]; !seen {
+				f.violation(watchViolation(has[key], "the listing of %s has %q at index %d, but %s had no record of it", s.watcher, key, s.from, o.watcher))
 			}
 		}
 	}
 }
 
 // stateAt returns the last entry for each key up to index.
-func (s *stretch) stateAt(index uint64) map[string]history.Watched {
+func (s *segment) stateAt(index uint64) map[string]history.Watched {
 	state := map[string]history.Watched{}
 	for _, w := range s.listed {
 		if state[w.Key] = w; w.Epoch == 0 { // retracts a listed record
 			delete(state, w.Key)
 		}
 	}
-	for _, w := range s.told {
+	for _, w := range s.events {
 		if w.Index > index {
 			continue
 		}
@@ -51,9 +51,9 @@ func (s *stretch) stateAt(index uint64) map[string]history.Watched {
 }
 
 // retiredAt returns the epochs at which keys were retired that have no record at index.
-func (s *stretch) retiredAt(index uint64) map[string]uint64 {
+func (s *segment) retiredAt(index uint64) map[string]uint64 {
 	retired := map[string]uint64{}
-	for _, w := range s.told {
+	for _, w := range s.events {
 		if w.Index > index {
 			continue
 		}

@@ -12,7 +12,7 @@ import (
 func goodWatched() []history.Watched {
 	event := func(index uint64, kind lease.EventKind, r lease.Record, clock time.Duration) history.Watched {
 		return history.Watched{
-			Mark: history.WatchTold, Event: kind.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntil: r.LeaseUntil,
+			Mark: history.WatchEvent, Event: kind.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntil: r.LeaseUntil,
 			Floor: r.ForgottenAtEpoch, Index: index, At: at(clock * ms),
 		}
 	}

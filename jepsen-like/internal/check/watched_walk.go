@@ -20,13 +20,13 @@ const (
 
 // watchedKey is a watcher's view of a key.
 type watchedKey struct {
-	record   history.Watched // epoch, owner, end and floor
-	standing leaseStatus
-	how      string // how the lease ended
+	record history.Watched // epoch, owner, end and floor
+	status leaseStatus
+	how    string // how the lease ended
 }
 
 // walk replays a segment's events and reports invalid transitions.
-func (s *stretch) walk(of *subject, f *checkResult) {
+func (s *segment) walk(of *subject, f *checkResult) {
 	keys := map[string]*watchedKey{}
 	for _, w := range s.listed {
 		if keys[w.Key] = listedKey(w, s.began); w.Epoch == 0 { // retired during the listing
@@ -34,22 +34,22 @@ func (s *stretch) walk(of *subject, f *checkResult) {
 		}
 	}
 	retired := uint64(0) // highest retired epoch
-	for i, w := range s.told {
+	for i, w := range s.events {
 		if problem := s.order(i); problem != "" {
-			f.violation(heard(w, "%s received %s %s", s.watcher, toldText(w), problem))
+			f.violation(watchViolation(w, "%s received %s %s", s.watcher, eventText(w), problem))
 			continue
 		}
 		s.due(keys, w, f)
 		k := keys[w.Key]
 		if k == nil {
-			k = &watchedKey{standing: ended, how: "never granted"}
+			k = &watchedKey{status: ended, how: "never granted"}
 			if keys[w.Key] = k; of.begins(w.Epoch, retired) {
 				k.record.Epoch = w.Epoch - 1 // the base epoch
 			}
 		}
 		if problem := k.applyEvent(w, s.renewals); problem != "" {
-			f.violation(heard(w, "%s received %s, but %s", s.watcher, toldText(w), problem))
-			k.standing = unclear
+			f.violation(watchViolation(w, "%s received %s, but %s", s.watcher, eventText(w), problem))
+			k.status = unclear
 		}
 		if k.become(w, s.renewals); w.Event == lease.Retired.String() {
 			retired = max(retired, w.Epoch)
@@ -63,33 +63,33 @@ func listedKey(w history.Watched, now lease.Instant) *watchedKey {
 	k := &watchedKey{record: w, how: "listed as ended"}
 	switch { // the wire has whole milliseconds
 	case w.LeaseUntil.Millis() == now.Millis():
-		k.standing = unclear
+		k.status = unclear
 	case w.LeaseUntil < now:
-		k.standing = ended
+		k.status = ended
 	}
 	return k
 }
 
 // order compares event i with its predecessor and the watcher's position.
-func (s *stretch) order(i int) string {
-	w := s.told[i]
+func (s *segment) order(i int) string {
+	w := s.events[i]
 	if w.Index <= s.floors[i] {
 		return fmt.Sprintf("after reaching index %d", s.floors[i])
 	}
 	if i == 0 {
 		return ""
 	}
-	before := s.told[i-1]
+	before := s.events[i-1]
 	ends, endsBefore := w.Event == lease.Expired.String(), before.Event == lease.Expired.String()
 	switch {
 	case w.Index < before.Index, w.At < before.At, w.Index == before.Index && w.At != before.At:
-		return "out of order, after " + toldText(before)
+		return "out of order, after " + eventText(before)
 	case sameEvent(w, before) && w.Event != lease.Renewed.String(): // one entry can renew a lease twice
 		return "twice"
 	case w.Index == before.Index && ends && !endsBefore:
-		return "after a change in the same entry, " + toldText(before)
+		return "after a change in the same entry, " + eventText(before)
 	case w.Index == before.Index && ends && w.LeaseUntil < before.LeaseUntil:
-		return "out of expiry order, after " + toldText(before)
+		return "out of expiry order, after " + eventText(before)
 	default:
 		return ""
 	}
@@ -97,13 +97,13 @@ func (s *stretch) order(i int) string {
 
 // due reports leases whose expiry event should have preceded w, or the end of the segment. A
 // watcher without renewals does not know expiry times; [agree] covers it.
-func (s *stretch) due(keys map[string]*watchedKey, w history.Watched, f *checkResult) {
+func (s *segment) due(keys map[string]*watchedKey, w history.Watched, f *checkResult) {
 	if !s.renewals {
 		return
 	}
 	var late []string
 	for key, k := range keys {
-		over := k.standing == isHeld && k.record.LeaseUntil.Millis() < w.At.Millis()
+		over := k.status == isHeld && k.record.LeaseUntil.Millis() < w.At.Millis()
 		turn := w.Event == lease.Expired.String() && k.record.LeaseUntil >= w.LeaseUntil // its event is this one or a later one
 		if over && !turn {
 			late = append(late, key)
@@ -112,9 +112,9 @@ func (s *stretch) due(keys map[string]*watchedKey, w history.Watched, f *checkRe
 	slices.Sort(late)
 	for _, key := range late {
 		k := keys[key]
-		f.violation(heard(history.Watched{Key: key, When: k.record.When}, "%s received no expiry event by clock %d ms for epoch %d, which expired at %d ms",
+		f.violation(watchViolation(history.Watched{Key: key, When: k.record.When}, "%s received no expiry event by clock %d ms for epoch %d, which expired at %d ms",
 			s.watcher, w.At.Millis(), k.record.Epoch, k.record.LeaseUntil.Millis()))
-		k.standing = unclear
+		k.status = unclear
 	}
 }
 
@@ -140,11 +140,11 @@ func (k *watchedKey) applyEvent(w history.Watched, renewals bool) string {
 		return ""
 	case w.Floor != is.Floor:
 		return fmt.Sprintf("the floor was %d", is.Floor)
-	case kind == lease.Retired && k.standing == isHeld:
+	case kind == lease.Retired && k.status == isHeld:
 		return "no event ended the lease"
 	case kind == lease.Retired:
 		return ""
-	case k.standing == ended:
+	case k.status == ended:
 		return "the lease was " + k.how
 	case kind == lease.Renewed && !renewals:
 		return "it did not request renewals"
@@ -167,7 +167,7 @@ func (k *watchedKey) acquired(w history.Watched) string {
 	switch {
 	case w.Epoch != k.record.Epoch+1:
 		return fmt.Sprintf("the previous epoch was %d", k.record.Epoch)
-	case k.standing == isHeld:
+	case k.status == isHeld:
 		return "no event ended the previous lease"
 	case w.Floor != k.record.Floor:
 		return fmt.Sprintf("the floor was %d", k.record.Floor)
@@ -180,13 +180,13 @@ func (k *watchedKey) acquired(w history.Watched) string {
 
 // evicted validates a graceful or immediate eviction event.
 func (k *watchedKey) evicted(w history.Watched, renewals bool) string {
-	atOnce := w.LeaseUntil.Millis() == w.At.Millis()
+	immediate := w.LeaseUntil.Millis() == w.At.Millis()
 	switch {
 	case !w.Evicted:
 		return "the record is not marked as evicted"
-	case !atOnce && k.record.Evicted:
+	case !immediate && k.record.Evicted:
 		return "it was evicted already"
-	case !atOnce && renewals && w.LeaseUntil != k.record.LeaseUntil:
+	case !immediate && renewals && w.LeaseUntil != k.record.LeaseUntil:
 		return fmt.Sprintf("it was held until %d ms", k.record.LeaseUntil.Millis())
 	default:
 		return ""
@@ -210,18 +210,18 @@ func (k *watchedKey) become(w history.Watched, renewals bool) {
 	k.record = w
 	switch w.Event {
 	case lease.Acquired.String():
-		k.standing = isHeld
+		k.status = isHeld
 	case lease.Released.String():
-		k.standing, k.how = ended, "released"
+		k.status, k.how = ended, "released"
 	case lease.Evicted.String():
 		switch {
 		case w.LeaseUntil > w.At: // graceful
 		case w.LeaseUntil == before || !renewals: // possibly graceful, expiring within this millisecond
-			k.standing = unclear
+			k.status = unclear
 		default:
-			k.standing, k.how = ended, "ended by an eviction"
+			k.status, k.how = ended, "ended by an eviction"
 		}
 	case lease.Expired.String():
-		k.standing, k.how = ended, "already expired"
+		k.status, k.how = ended, "already expired"
 	}
 }

@@ -39,7 +39,7 @@ type Config struct {
 	// OldBinary is an optional older version of Binary. All nodes bootstrap with it. The first node
 	// keeps it, which pins the cluster's entry version. The others switch versions at every
 	// restart.
-	Earlier string
+	OldBinary string
 	// Broken names a bug to inject into chaosnode, if any.
 	Broken string
 	// LogStores ("bolt" or "wal") are assigned to nodes round-robin. If empty, nodes use their

@@ -30,8 +30,8 @@ type member struct {
 	disk  faults.DiskState
 	// removed is set if the data directory belongs to a removed member. Guarded by mu.
 	removed bool
-	// ailed is set after a fatal disk fault, which may still make the node exit.
-	ailed bool
+	// diskFailed is set after a fatal disk fault, which may still make the node exit.
+	diskFailed bool
 	// starts counts its processes.
 	starts int
 
@@ -55,20 +55,20 @@ func (m *member) running() *process {
 	}
 }
 
-// endTimeout is the grace period between SIGTERM and SIGKILL.
-const endTimeout = 15 * time.Second
+// exitTimeout is the grace period between SIGTERM and SIGKILL.
+const exitTimeout = 15 * time.Second
 
-// ailTime is how long a node may take to exit after a fatal disk fault.
-const ailTime = time.Second
+// diskExitTimeout is how long a node may take to exit after a fatal disk fault.
+const diskExitTimeout = time.Second
 
 // start starts the node unless it is running. It first waits for a process that is exiting.
 func (m *member) start() error {
 	if p := m.running(); p != nil {
-		if goesOn, err := m.awaitEnd(p); goesOn || err != nil {
+		if running, err := m.awaitExit(p); running || err != nil {
 			return err
 		}
 	}
-	m.ailed = false
+	m.diskFailed = false
 	if err := m.wipeIfRemoved(); err != nil {
 		return err
 	}
@@ -96,10 +96,10 @@ func (m *member) start() error {
 // program returns the binary of the next start and, if there are two, which one it is.
 func (m *member) program() (binary, version string) {
 	switch cfg := m.cluster.cfg; {
-	case cfg.Earlier == "":
+	case cfg.OldBinary == "":
 		return cfg.Binary, ""
 	case m.index == 0 || m.starts%2 == 0:
-		return cfg.Earlier, "old binary"
+		return cfg.OldBinary, "old binary"
 	default:
 		return cfg.Binary, "new binary"
 	}
@@ -115,16 +115,16 @@ func (m *member) markStart() error {
 	return errors.Join(err, log.Close())
 }
 
-// awaitEnd waits for a process that is expected to exit, and reports whether it is still running.
-func (m *member) awaitEnd(p *process) (goesOn bool, err error) {
+// awaitExit waits for a process that is expected to exit, and reports whether it is still running.
+func (m *member) awaitExit(p *process) (running bool, err error) {
 	wait := time.Duration(0)
 	switch {
 	case p.terminating:
-		wait = endTimeout
-	case m.ailed && !p.stopped:
-		wait = ailTime
+		wait = exitTimeout
+	case m.diskFailed && !p.stopped:
+		wait = diskExitTimeout
 	}
-	m.ailed = false
+	m.diskFailed = false
 	select {
 	case <-p.exited:
 		return false, nil
@@ -140,28 +140,28 @@ func (m *member) awaitEnd(p *process) (goesOn bool, err error) {
 func (m *member) watch(p *process) {
 	<-p.Done()
 	m.cluster.network.down(m.index)
-	switch fate := p.lastHeard(); {
+	switch killDetail := p.awaitOutput(); {
 	case p.wasKilled():
-	case fate != "":
-		m.cluster.recordEvent(m, control.Killed, fate)
+	case killDetail != "":
+		m.cluster.recordEvent(m, control.Killed, killDetail)
 	default:
 		m.mu.Lock()
 		m.removed = p.ExitCode() == exitRemoved
 		m.mu.Unlock()
-		m.cluster.recordEvent(m, "exited", fmt.Sprintf("exit code %d: %s", p.ExitCode(), p.LastLines(lastWords)))
+		m.cluster.recordEvent(m, "exited", fmt.Sprintf("exit code %d: %s", p.ExitCode(), p.LastLines(exitLogLines)))
 	}
 	close(p.exited)
 }
 
-// lastWords is the number of log lines to include in an exit event.
-const lastWords = 3
+// exitLogLines is the number of log lines to include in an exit event.
+const exitLogLines = 3
 
 // lastLines returns the tail of the latest process's log.
 func (m *member) lastLines() string {
 	m.mu.Lock()
 	p := m.last
 	m.mu.Unlock()
-	return p.LastLines(lastWords)
+	return p.LastLines(exitLogLines)
 }
 
 func (m *member) kill() error {
@@ -199,7 +199,7 @@ func (m *member) setClock(state faults.ClockState) error {
 func (m *member) setDisk(state faults.DiskState) error {
 	switch {
 	case m.cluster.cfg.Program == Chaosnode:
-		m.ailed = m.ailed || slices.Contains([]faults.DiskState{faults.DiskFailing, faults.DiskReadOnly, faults.DiskHanging}, m.disk)
+		m.diskFailed = m.diskFailed || slices.Contains([]faults.DiskState{faults.DiskFailing, faults.DiskReadOnly, faults.DiskHanging}, m.disk)
 		m.disk = state
 		if p := m.running(); p != nil {
 			return p.sendCommand(control.Command{Disk: &state})

@@ -3,7 +3,7 @@ package cluster
 import "testing"
 
 func TestNodesChangeBetweenTwoPrograms(t *testing.T) {
-	c := &Cluster{cfg: Config{Binary: "new", Earlier: "old"}}
+	c := &Cluster{cfg: Config{Binary: "new", OldBinary: "old"}}
 	for index, binaries := range [][]string{{"old", "old", "old"}, {"old", "new", "old"}} {
 		for starts, want := range binaries {
 			if got, _ := (&member{cluster: c, index: index, starts: starts}).program(); got != want {

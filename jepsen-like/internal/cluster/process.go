@@ -23,79 +23,79 @@ type process struct {
 	terminating, stopped bool
 
 	// commands and responses connect to a chaosnode. They are nil for leasenode.
-	commands io.WriteCloser
-	results  chan control.Answer
+	commands  io.WriteCloser
+	responses chan control.Response
 	// outputDone is closed at the end of the output. After that, killDetail is the point at which
 	// the node killed itself, or "".
-	heard  chan struct{}
-	fate   string
-	number int // of the last command
+	outputDone chan struct{}
+	killDetail string
+	number     int // of the last command
 
 	mu     sync.Mutex
 	killed bool // by the harness
 }
 
 // launch starts a process. For a chaosnode, onEvent receives its events.
-func launch(c proccluster.Command, program Program, hear func(control.Event)) (*process, error) {
+func launch(c proccluster.Command, program Program, onEvent func(control.Event)) (*process, error) {
 	p := &process{exited: make(chan struct{})}
 	if program == Chaosnode {
-		return p, p.launchControlled(c, hear)
+		return p, p.launchControlled(c, onEvent)
 	}
 	var err error
 	p.Process, err = proccluster.Start(c)
 	return p, err
 }
 
-func (p *process) launchControlled(c proccluster.Command, hear func(control.Event)) error {
+func (p *process) launchControlled(c proccluster.Command, onEvent func(control.Event)) error {
 	nodeIn, commands, err := os.Pipe()
 	if err != nil {
 		return err
 	}
 	defer nodeIn.Close()
-	results, nodeOut, err := os.Pipe()
+	responses, nodeOut, err := os.Pipe()
 	if err != nil {
 		return errors.Join(err, commands.Close())
 	}
 	defer nodeOut.Close()
 	c.Stdin, c.Stdout = nodeIn, nodeOut
 	if p.Process, err = proccluster.Start(c); err != nil {
-		return errors.Join(err, commands.Close(), results.Close())
+		return errors.Join(err, commands.Close(), responses.Close())
 	}
-	p.commands, p.results, p.heard = commands, make(chan control.Answer, 1000), make(chan struct{})
+	p.commands, p.responses, p.outputDone = commands, make(chan control.Response, 1000), make(chan struct{})
 	p.joined.Go(func() {
 		defer commands.Close()
-		defer results.Close()
-		defer close(p.heard)
-		p.listen(results, hear)
+		defer responses.Close()
+		defer close(p.outputDone)
+		p.listen(responses, onEvent)
 	})
 	return nil
 }
 
 // listen dispatches a chaosnode's output until EOF.
-func (p *process) listen(in io.Reader, hear func(control.Event)) {
-	defer close(p.results)
+func (p *process) listen(in io.Reader, onEvent func(control.Event)) {
+	defer close(p.responses)
 	for lines := json.NewDecoder(in); ; {
-		var a control.Answer
+		var a control.Response
 		switch {
 		case lines.Decode(&a) != nil:
 			return
 		case a.Event == nil:
-			p.results <- a
+			p.responses <- a
 		case a.Event.What == control.Killed:
-			p.fate = a.Event.Detail
+			p.killDetail = a.Event.Detail
 		default:
-			hear(*a.Event)
+			onEvent(*a.Event)
 		}
 	}
 }
 
-// lastHeard waits for an exited process's output, and returns killDetail.
-func (p *process) lastHeard() string {
-	if p.heard == nil {
+// awaitOutput waits for an exited process's output, and returns killDetail.
+func (p *process) awaitOutput() string {
+	if p.outputDone == nil {
 		return ""
 	}
-	<-p.heard
-	return p.fate
+	<-p.outputDone
+	return p.killDetail
 }
 
 // commandTimeout allows for a node that is still starting.
@@ -116,7 +116,7 @@ func (p *process) sendCommand(c control.Command) error {
 	defer timeout.Stop()
 	for {
 		select {
-		case a, ok := <-p.results:
+		case a, ok := <-p.responses:
 			switch {
 			case !ok:
 				return p.goneOr(errors.New("node sent invalid control output"))

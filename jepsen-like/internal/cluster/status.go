@@ -20,27 +20,27 @@ import (
 )
 
 const (
-	// askTimeout limits one request. It is short because a leader lookup delays the schedule.
-	askTimeout = time.Second
+	// requestTimeout limits one request. It is short because a leader lookup delays the schedule.
+	requestTimeout = time.Second
 	// probeKey is read to test readiness. It is never acquired.
 	probeKey = "probe"
 	// pollInterval is the delay between readiness probes.
-	pause = 50 * time.Millisecond
+	pollInterval = 50 * time.Millisecond
 )
 
 // Leader implements [faults.Target]. It returns the leader that the most nodes report within a
 // second.
 func (c *Cluster) Leader(ctx context.Context) (node int, ok bool) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	named := make([]string, len(c.members))
-	var asked sync.WaitGroup
+	var requests sync.WaitGroup
 	for i, m := range c.members {
 		if p := m.running(); p != nil && !p.stopped {
-			asked.Go(func() { named[i] = askLeader(ctx, m.api) })
+			requests.Go(func() { named[i] = queryLeader(ctx, m.api) })
 		}
 	}
-	asked.Wait()
+	requests.Wait()
 	votes := map[string]int{}
 	leader := ""
 	for _, id := range named {
@@ -55,8 +55,8 @@ func (c *Cluster) Leader(ctx context.Context) (node int, ok bool) {
 	return max(node, 0), node >= 0
 }
 
-// askLeader returns a node's view of the leader. A stale read works without a quorum.
-func askLeader(ctx context.Context, addr string) string {
+// queryLeader returns a node's view of the leader. A stale read works without a quorum.
+func queryLeader(ctx context.Context, addr string) string {
 	conn, err := grpc.NewClient(addr, append(callstream.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
 		return ""
@@ -91,7 +91,7 @@ func (c *Cluster) readyOne(ctx context.Context, m *member) error {
 		if m.running() == nil {
 			return fmt.Errorf("%s exited: %s", m.id, m.lastLines())
 		}
-		try, cancel := context.WithTimeout(ctx, askTimeout)
+		try, cancel := context.WithTimeout(ctx, requestTimeout)
 		_, err := client.Get(try, lease.GetRequest{Key: probeKey})
 		cancel()
 		if err == nil {
@@ -100,22 +100,22 @@ func (c *Cluster) readyOne(ctx context.Context, m *member) error {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%s is not ready: %w", m.id, err)
-		case <-time.After(pause):
+		case <-time.After(pollInterval):
 		}
 	}
 }
 
 // Digests returns the distinct state digests that reachable nodes report.
 func (c *Cluster) Digests(ctx context.Context) []history.Digest {
-	ctx, cancel := context.WithTimeout(ctx, 2*askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
 	statuses := make([]client.Status, len(c.members))
-	var asked sync.WaitGroup
+	var requests sync.WaitGroup
 	for i, m := range c.members {
 		if m.running() == nil {
 			continue
 		}
-		asked.Go(func() {
+		requests.Go(func() {
 			client, err := client.Dial([]string{m.api}, client.WithFixedEndpoints())
 			if err != nil {
 				return
@@ -124,7 +124,7 @@ func (c *Cluster) Digests(ctx context.Context) []history.Digest {
 			statuses[i], _ = client.Status(ctx) // skip unreachable nodes
 		})
 	}
-	asked.Wait()
+	requests.Wait()
 	var digests []history.Digest
 	seen := map[history.Digest]bool{}
 	for _, status := range statuses {
@@ -161,7 +161,7 @@ func (c *Cluster) initialize(ctx context.Context) error {
 				return nil
 			}
 		}
-		attempt, cancel := context.WithTimeout(ctx, askTimeout)
+		attempt, cancel := context.WithTimeout(ctx, requestTimeout)
 		_, err := operator.Init(attempt, 0)
 		cancel()
 		if ctx.Err() != nil || !errors.Is(err, lease.ErrUnavailable) && !errors.Is(err, lease.ErrOutcomeUnknown) {

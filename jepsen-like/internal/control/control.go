@@ -21,7 +21,7 @@ type Command struct {
 }
 
 // Response acknowledges a command once it is in effect, or carries an Event without a Number.
-type Answer struct {
+type Response struct {
 	Number int    `json:"number"`
 	Error  string `json:"error,omitempty"`
 	Event  *Event `json:"event,omitempty"`
@@ -42,7 +42,7 @@ const (
 
 // WriteEvent writes an event, in one write to out.
 func WriteEvent(out io.Writer, e Event) error {
-	if err := json.NewEncoder(out).Encode(Answer{Event: &e}); err != nil {
+	if err := json.NewEncoder(out).Encode(Response{Event: &e}); err != nil {
 		return fmt.Errorf("write event %q: %w", e.What, err)
 	}
 	return nil
@@ -61,7 +61,7 @@ type (
 // Serve executes commands until EOF, and then returns nil. Each response is one write to out.
 func Serve(in io.Reader, out io.Writer, clock Clock, disk Disk) error {
 	lines := bufio.NewScanner(in)
-	results := json.NewEncoder(out)
+	responses := json.NewEncoder(out)
 	for lines.Scan() {
 		var c Command
 		err := json.Unmarshal(lines.Bytes(), &c)
@@ -71,11 +71,11 @@ func Serve(in io.Reader, out io.Writer, clock Clock, disk Disk) error {
 		if err == nil && c.Disk != nil {
 			err = disk.Set(*c.Disk)
 		}
-		result := Answer{Number: c.Number}
+		response := Response{Number: c.Number}
 		if err != nil {
-			result.Error = err.Error()
+			response.Error = err.Error()
 		}
-		if err := results.Encode(result); err != nil {
+		if err := responses.Encode(response); err != nil {
 			return fmt.Errorf("write response: %w", err)
 		}
 	}

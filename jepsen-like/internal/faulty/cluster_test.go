@@ -33,12 +33,12 @@ func start(t *testing.T, n int, mode string) *scene {
 	for range n {
 		s.disks = append(s.disks, faulty.NewDisk())
 	}
-	s.Cluster = nodetest.New(t, len(s.disks), func(i int, _ *node.Config, parts *node.Deps) {
-		parts.OpenStores = s.disks[i].Open
-		parts.Exit = func(error) {} // a node that hangs here is the test's to close
+	s.Cluster = nodetest.New(t, len(s.disks), func(i int, _ *node.Config, deps *node.Deps) {
+		deps.OpenStores = s.disks[i].Open
+		deps.Exit = func(error) {} // a node that hangs here is the test's to close
 		// A node stops only if a quorum agrees against it, so only the last one drops entries.
 		if mode != "" && (mode != faulty.DropsEntry || i == n-1) {
-			if err := faulty.Break(parts, mode); err != nil {
+			if err := faulty.Break(deps, mode); err != nil {
 				t.Error(err)
 			}
 		}

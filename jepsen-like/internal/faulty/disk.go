@@ -18,8 +18,8 @@ import (
 // slowness is how much longer a write takes on a slow disk.
 const slowness = 100 * time.Millisecond
 
-// ErrMadeUp is the write error of a failing disk.
-var ErrMadeUp = errors.New("input/output error (injected)")
+// ErrInjected is the write error of a failing disk.
+var ErrInjected = errors.New("input/output error (injected)")
 
 // errReadOnly is the write error of a read-only disk.
 var errReadOnly = &fs.PathError{Op: "write", Path: "injected", Err: syscall.EROFS}
@@ -96,7 +96,7 @@ func (m faultyBackend) Write(c storage.LogChange) error {
 		state, changed := m.faults.current()
 		switch state {
 		case faults.DiskFailing:
-			return ErrMadeUp
+			return ErrInjected
 		case faults.DiskReadOnly:
 			return errReadOnly
 		case faults.DiskSlow:

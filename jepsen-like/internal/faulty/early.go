@@ -26,7 +26,7 @@ const decisionTimeout = 30 * time.Second
 
 func (e *earlyAck) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	if len(mutations) == 1 && mutations[0].Op == lease.OpAcquire {
-		if result, ok := e.foretell(mutations[0]); ok {
+		if result, ok := e.predict(mutations[0]); ok {
 			return []lease.Outcome{{Result: result}}, nil
 		}
 	}
@@ -38,9 +38,9 @@ func (e *earlyAck) Propose(ctx context.Context, mutations []lease.Mutation) ([]l
 	return e.Consensus.Propose(ctx, mutations)
 }
 
-// foretell predicts the result of acquiring a free key with no pending grant, and proposes it in
+// predict predicts the result of acquiring a free key with no pending grant, and proposes it in
 // the background.
-func (e *earlyAck) foretell(m lease.Mutation) (lease.Result, bool) {
+func (e *earlyAck) predict(m lease.Mutation) (lease.Result, bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	now, leads := e.Reading()

@@ -11,10 +11,10 @@ import (
 )
 
 // steal releases a lease on its owner's behalf and grants it to the requester.
-func (h honest) steal(ctx context.Context, held lease.Record, asked lease.Mutation) lease.Outcome {
-	asked.RequestID = "" // it may match a previous grant
+func (h honest) steal(ctx context.Context, held lease.Record, request lease.Mutation) lease.Outcome {
+	request.RequestID = "" // it may match a previous grant
 	outcomes, err := h.Consensus.Propose(ctx, []lease.Mutation{
-		{Op: lease.OpRelease, Key: held.Key, Owner: held.Owner, Epoch: held.Epoch}, asked,
+		{Op: lease.OpRelease, Key: held.Key, Owner: held.Owner, Epoch: held.Epoch}, request,
 	})
 	if err != nil {
 		return lease.Outcome{Err: err}
@@ -23,7 +23,7 @@ func (h honest) steal(ctx context.Context, held lease.Record, asked lease.Mutati
 }
 
 // One in stealEvery rejections becomes a grant.
-const seizures = 5
+const stealEvery = 5
 
 // doubleGrant occasionally grants a held key.
 type doubleGrant struct {
@@ -37,7 +37,7 @@ func (d *doubleGrant) Propose(ctx context.Context, mutations []lease.Mutation) (
 	outcomes, err := d.Consensus.Propose(ctx, mutations)
 	for i := range outcomes {
 		held, ok := errors.AsType[*lease.HeldError](outcomes[i].Err)
-		if ok && held.Record.Owner != mutations[i].Owner && d.rejections.Add(1)%seizures == 0 {
+		if ok && held.Record.Owner != mutations[i].Owner && d.rejections.Add(1)%stealEvery == 0 {
 			outcomes[i] = d.steal(ctx, held.Record, mutations[i])
 		}
 	}
@@ -48,7 +48,7 @@ func (d *doubleGrant) Propose(ctx context.Context, mutations []lease.Mutation) (
 func (d *doubleGrant) Wait(ctx context.Context, poll lease.Poll) (lease.Result, error) {
 	result, err := d.Consensus.Wait(ctx, poll)
 	held, ok := errors.AsType[*lease.HeldError](err)
-	if !ok || held.Record.Owner == poll.Mutation.Owner || d.rejections.Add(1)%seizures != 0 {
+	if !ok || held.Record.Owner == poll.Mutation.Owner || d.rejections.Add(1)%stealEvery != 0 {
 		return result, err
 	}
 	o := d.steal(ctx, held.Record, poll.Mutation)

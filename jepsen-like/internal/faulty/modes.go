@@ -63,11 +63,11 @@ func Modes() []Mode {
 }
 
 // Break injects the named bug into deps.
-func Break(parts *node.Deps, name string) error {
+func Break(deps *node.Deps, name string) error {
 	var names []string
 	for _, mode := range Modes() {
 		if mode.Name == name {
-			mode.apply(parts)
+			mode.apply(deps)
 			return nil
 		}
 		names = append(names, mode.Name)

@@ -65,8 +65,8 @@ func TestModes(t *testing.T) {
 }
 
 func TestBreakNamesTheModes(t *testing.T) {
-	parts := node.SystemDeps(hclog.NewNullLogger())
-	if err := faulty.Break(&parts, "x"); err == nil {
+	deps := node.SystemDeps(hclog.NewNullLogger())
+	if err := faulty.Break(&deps, "x"); err == nil {
 		t.Error("it breaks in an unknown way")
 	}
 }
@@ -121,14 +121,14 @@ func renewsAStrangers(s *scene) bool {
 func clockIsFast(s *scene) bool {
 	c := s.client()
 	s.acquire(c, acquire("a", ""))
-	asked := time.Now()
+	request := time.Now()
 	from, answered := s.get(c, "k", lease.Linearizable).Now, time.Now()
 	// A clock is read at some time between call and answer: slow answers only put off the verdict.
 	fast := false
 	polltest.Eventually(s.t, patience, "the rate of the clock is known", func() bool {
 		atLeast := time.Since(answered)
 		passed := s.get(c, "k", lease.Linearizable).Now.Sub(from)
-		fast = passed > time.Since(asked)+100*time.Millisecond
+		fast = passed > time.Since(request)+100*time.Millisecond
 		return fast || atLeast > time.Second && passed < atLeast*5/4
 	})
 	return fast

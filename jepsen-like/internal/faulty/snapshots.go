@@ -11,17 +11,17 @@ import (
 )
 
 // crashPoint is a step of writing a snapshot at which the node may be killed.
-type moment int
+type crashPoint int
 
 const (
-	halfWritten moment = iota
-	written            // still under its temporary name
-	finished           // before raft compacts the log or restores it
-	moments
+	halfWritten crashPoint = iota
+	written                // still under its temporary name
+	finished               // before raft compacts the log or restores it
+	crashPoints
 )
 
-func (m moment) String() string {
-	return [moments]string{"half written", "written but not finalized", "finalized but not yet used"}[m]
+func (m crashPoint) String() string {
+	return [crashPoints]string{"half written", "written but not finalized", "finalized but not yet used"}[m]
 }
 
 // snapshots is a node's snapshot store on a disk with faults.
@@ -39,7 +39,7 @@ func (s snapshots) Create(version raft.SnapshotVersion, index, term uint64, conf
 	if err != nil {
 		return nil, err
 	}
-	k := &sink{SnapshotSink: inner, faults: s.faults, what: control.SnapshotReceived, fatal: rand.N(moments)}
+	k := &sink{SnapshotSink: inner, faults: s.faults, what: control.SnapshotReceived, fatal: rand.N(crashPoints)}
 	if s.has(index, term) {
 		k.what = control.SnapshotTaken
 	}
@@ -58,7 +58,7 @@ type sink struct {
 	raft.SnapshotSink
 	faults *Disk
 	what   string
-	fatal  moment
+	fatal  crashPoint
 	closed bool
 }
 
@@ -87,7 +87,7 @@ func (k *sink) Close() error {
 	return nil
 }
 
-func (k *sink) die(at moment) {
+func (k *sink) die(at crashPoint) {
 	if k.fatal == at {
 		k.faults.dieIfDeadly(control.Event{What: control.Killed, Detail: "at a " + k.what + ", " + at.String()})
 	}

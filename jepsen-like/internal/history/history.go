@@ -113,8 +113,8 @@ func (k Kind) Op() lease.Op {
 	}
 }
 
-// Operates reports whether k is an admin operation.
-func (k Kind) Operates() bool { return k.Op() == lease.OpEvict || k.Op() == lease.OpRetire }
+// IsAdmin reports whether k is an admin operation.
+func (k Kind) IsAdmin() bool { return k.Op() == lease.OpEvict || k.Op() == lease.OpRetire }
 
 // Op is one client operation, from call to return. Either all mutations of a key must be recorded
 // or, for holders' keys, only the admin operations.
@@ -134,7 +134,7 @@ type Op struct {
 	RequestID string        `json:"request_id,omitempty"`
 	// Attempts is how often the request was sent, or 0 if the client retried internally. An attempt
 	// without a response may be applied at any time after Call.
-	Tries int `json:"attempts,omitempty"`
+	Attempts int `json:"attempts,omitempty"`
 
 	// Call is when the request was sent. Return is when the response arrived or the client gave up.
 	Call   time.Duration `json:"call"`

@@ -35,7 +35,7 @@ func wholeRun() history.Run {
 		Digests:    []history.Digest{{Node: "n1", Index: 4, Sum: "ff"}},
 		Recoveries: []history.Recovery{{Node: "n1", Healed: 3, Served: -1}},
 		Watched: []history.Watched{{
-			Watcher: "w", Seq: 1, Node: "n1", Mark: history.WatchTold, Renewals: true, Event: "released", Key: "a", Owner: "o", Epoch: 3,
+			Watcher: "w", Seq: 1, Node: "n1", Mark: history.WatchEvent, Renewals: true, Event: "released", Key: "a", Owner: "o", Epoch: 3,
 			LeaseUntil: 7, Floor: 2, Evicted: true, Index: 4, At: 7, Error: "none", When: 9,
 		}},
 	}

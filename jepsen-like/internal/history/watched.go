@@ -21,8 +21,8 @@ const (
 	// WatchSaved starts a backup, recorded as a listing. Its watcher starts when the backup is
 	// requested, and receives no events.
 	WatchSaved Mark = "saved"
-	// WatchTold is an event.
-	WatchTold Mark = "event"
+	// WatchEvent is an event.
+	WatchEvent Mark = "event"
 	// WatchReached means that all events up to Index, at cluster time At, were received.
 	WatchReached Mark = "reached"
 	// WatchRejected means that resuming after Index failed with an unexpected Error.

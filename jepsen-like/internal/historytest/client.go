@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	patience = time.Second // request timeout
-	margin   = 200 * time.Millisecond
+	requestTimeout = time.Second // request timeout
+	margin         = 200 * time.Millisecond
 )
 
 // client sends one operation at a time, and acts as a holder of its grants.
@@ -40,23 +40,23 @@ func (c *client) next() {
 	case g.setup.Guessing:
 		c.guess()
 	case g.chance(20):
-		c.ask(history.Op{Kind: history.Get})
+		c.send(history.Op{Kind: history.Get})
 	case g.chance(8):
-		c.ask(history.Op{Kind: history.GetStale})
+		c.send(history.Op{Kind: history.GetStale})
 	case c.epoch == 0:
 		if c.requestID == "" {
 			c.beginAttempt()
 		}
-		c.ask(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.ttl(), RequestID: c.requestID})
+		c.send(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.ttl(), RequestID: c.requestID})
 	case g.chance(12):
 		c.cut(g.now)
-		c.ask(history.Op{Kind: history.Release, Owner: c.name, Epoch: c.epoch})
+		c.send(history.Op{Kind: history.Release, Owner: c.name, Epoch: c.epoch})
 	case g.chance(10):
-		c.ask(history.Op{Kind: history.Forget, Owner: c.name, Epoch: c.epoch})
+		c.send(history.Op{Kind: history.Forget, Owner: c.name, Epoch: c.epoch})
 	case g.chance(8): // away for longer than the lease lasts
 		g.after(3*time.Second+g.upTo(time.Second), c.next)
 	default:
-		c.ask(history.Op{Kind: history.Renew, Owner: c.name, Epoch: c.epoch, TTL: c.ttl()})
+		c.send(history.Op{Kind: history.Renew, Owner: c.name, Epoch: c.epoch, TTL: c.ttl()})
 	}
 }
 
@@ -70,18 +70,18 @@ func (c *client) guess() {
 	g := c.world
 	switch {
 	case g.chance(15):
-		c.ask(history.Op{Kind: history.Get})
+		c.send(history.Op{Kind: history.Get})
 	case g.chance(50):
 		if c.requestID == "" || g.chance(30) {
 			c.beginAttempt()
 		}
-		c.ask(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.ttl(), RequestID: c.requestID})
+		c.send(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.ttl(), RequestID: c.requestID})
 	case g.chance(33):
-		c.ask(history.Op{Kind: history.Release, Owner: c.name, Epoch: c.latestEpoch()})
+		c.send(history.Op{Kind: history.Release, Owner: c.name, Epoch: c.latestEpoch()})
 	case g.chance(50):
-		c.ask(history.Op{Kind: history.Forget, Owner: c.name, Epoch: c.latestEpoch()})
+		c.send(history.Op{Kind: history.Forget, Owner: c.name, Epoch: c.latestEpoch()})
 	default:
-		c.ask(history.Op{Kind: history.Renew, Owner: c.name, Epoch: c.latestEpoch(), TTL: c.ttl()})
+		c.send(history.Op{Kind: history.Renew, Owner: c.name, Epoch: c.latestEpoch(), TTL: c.ttl()})
 	}
 }
 
@@ -99,7 +99,7 @@ func (c *client) operate() {
 	if op.Kind.Op() == lease.OpEvict {
 		op.Epoch = c.latestEpoch()
 	}
-	c.ask(op)
+	c.send(op)
 }
 
 // ttl varies, so that a renewal can request less than the remaining time.
@@ -108,15 +108,15 @@ func (c *client) ttl() time.Duration {
 }
 
 // send passes op through the lossy network.
-func (c *client) ask(op history.Op) {
+func (c *client) send(op history.Op) {
 	g := c.world
 	g.nextID++
-	op.ID, op.Client, op.Key, op.Tries, op.Call = g.nextID, c.name, c.key, g.setup.Tries, g.now
+	op.ID, op.Client, op.Key, op.Attempts, op.Call = g.nextID, c.name, c.key, g.setup.Attempts, g.now
 	there, back := g.upTo(40*time.Millisecond), g.upTo(40*time.Millisecond)
 	if !g.chance(g.setup.Loss) {
 		g.after(there, func() {
 			c.perform(&op)
-			g.after(back, func() { c.hear(op) })
+			g.after(back, func() { c.receive(op) })
 		})
 		return
 	}
@@ -129,12 +129,12 @@ func (c *client) ask(op history.Op) {
 		lost := op
 		g.after(there, func() { c.perform(&lost) })
 	}
-	g.after(patience, func() {
+	g.after(requestTimeout, func() {
 		op.Outcome, op.Error = history.Unknown, "request timed out"
 		if op.Kind == history.Get || op.Kind == history.GetStale {
 			op.Outcome = history.Unavailable
 		}
-		c.hear(op)
+		c.receive(op)
 	})
 }
 
@@ -194,13 +194,13 @@ func roundUp(d time.Duration) time.Duration {
 }
 
 // receive handles a response or timeout, and schedules the next operation.
-func (c *client) hear(op history.Op) {
+func (c *client) receive(op history.Op) {
 	g := c.world
 	op.Return = g.now
 	g.run.Ops = append(g.run.Ops, op)
 	c.seen = max(c.seen, op.Record.Epoch)
 	switch {
-	case op.Kind.Operates(), g.setup.Guessing:
+	case op.Kind.IsAdmin(), g.setup.Guessing:
 	case op.Kind == history.Acquire && op.Outcome == history.OK:
 		c.requestID, c.epoch, c.views = "", op.Record.Epoch, len(g.run.LocalViews)
 		c.recordLocalView(op)

@@ -30,10 +30,10 @@ type Options struct {
 type Result struct {
 	Key string
 	// Status is Ok, Illegal, or Unknown after a timeout.
-	Answer porcupine.CheckResult
+	Status porcupine.CheckResult
 	// Checked counts the responses, and Possible the indeterminate effects that the search
 	// considered.
-	Judged, Possible int
+	Checked, Possible int
 	// Stuck holds, for an Illegal key, the operations outside the longest valid order, sorted by
 	// return time.
 	Stuck []history.Op
@@ -68,18 +68,18 @@ func Check(key string, ops []history.Op, o Options) Result {
 	r := &rules{evidence: gather(inputs), remembered: o.RememberedGrants, bases: bases, lookahead: true}
 	r.evidence.first = max(1, r.evidence.beginning(0, bases, 0))
 	r.evidence.retires = slices.ContainsFunc(ops, func(op history.Op) bool { return op.Kind.Op() == lease.OpRetire })
-	result := Result{Key: key, Judged: len(inputs)}
+	result := Result{Key: key, Checked: len(inputs)}
 	operations := r.schedule(inputs, extra)
-	result.Answer = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
-	if result.Answer == porcupine.Illegal && len(bases) > 1 && slices.ContainsFunc(extra, r.evidence.isRemembered) {
+	result.Status = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
+	if result.Status == porcupine.Illegal && len(bases) > 1 && slices.ContainsFunc(extra, r.evidence.isRemembered) {
 		// A remembered grant may need other unobserved grants before and after it. Searching for
 		// those is expensive and rarely necessary.
 		r.evidence.first, r.anyBeginning = 1, true
 		operations = r.schedule(inputs, extra)
-		result.Answer = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
+		result.Status = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
 	}
 	result.Possible = len(operations) - len(inputs) - 1
-	if result.Answer == porcupine.Illegal {
+	if result.Status == porcupine.Illegal {
 		result.explain(r.withoutLookahead(), operations, o.Timeout)
 	}
 	result.Took = time.Since(began)
@@ -98,7 +98,7 @@ func (r Result) Visualize(path string) error {
 func prepare(ops []history.Op) (inputs []*input, extra []history.Op) {
 	var instants []int64
 	for _, op := range ops {
-		if judged(op) {
+		if checked(op) {
 			in := inputOf(op)
 			inputs = append(inputs, in)
 			if instantKnown(op) {

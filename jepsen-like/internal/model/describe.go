@@ -8,10 +8,10 @@ import (
 
 // Describe formats op's request and response on one line.
 func Describe(op history.Op) string {
-	return fmt.Sprintf("#%d %s by %s: %s", op.ID, asked(op), op.Client, answerText(op))
+	return fmt.Sprintf("#%d %s by %s: %s", op.ID, requestText(op), op.Client, responseText(op))
 }
 
-func asked(op history.Op) string {
+func requestText(op history.Op) string {
 	switch op.Kind {
 	case history.Acquire:
 		return fmt.Sprintf("acquire(%q, %v, id %q)", op.Owner, op.TTL, op.RequestID)
@@ -26,11 +26,11 @@ func asked(op history.Op) string {
 	}
 }
 
-func answerText(op history.Op) string {
+func responseText(op history.Op) string {
 	r := op.Record
 	var shown string
 	switch {
-	case !judged(op) && op.Kind != history.GetStale:
+	case !checked(op) && op.Kind != history.GetStale:
 		return string(op.Outcome)
 	case r.Epoch == 0:
 		shown = "never granted"
@@ -57,7 +57,7 @@ func (in *input) describe() string {
 	case endOfHistory:
 		return "end of history: pending operations have no effect"
 	case possible:
-		return fmt.Sprintf("#%d %s by %s: outcome unknown", in.op.ID, asked(in.op), in.op.Client)
+		return fmt.Sprintf("#%d %s by %s: outcome unknown", in.op.ID, requestText(in.op), in.op.Client)
 	default:
 		return Describe(in.op)
 	}

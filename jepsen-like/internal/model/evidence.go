@@ -35,7 +35,7 @@ type epochEvidence struct {
 	granted, released, forgot bool
 	// evicted is set if an eviction was observed, and evictTold if a graceful one was acknowledged.
 	// An immediate eviction does not count, because a graceful one may precede it.
-	evicted, evictTold bool
+	evicted, evictAcked bool
 	// shown counts the responses with this epoch, and alive those with a live lease.
 	shown, alive int
 	// needed counts the expiries, and renewals after an expiry, that no acknowledged operation
@@ -129,7 +129,7 @@ func (ev *evidence) addInput(in *input) {
 	case history.Renew:
 		e.renewed = append(e.renewed, interval{in.now, in.now + in.ttl, op.Changed})
 	case history.Evict:
-		e.evictTold = e.evictTold || op.Changed
+		e.evictAcked = e.evictAcked || op.Changed
 	case history.Release, history.EvictNow:
 		e.released = e.released || op.Changed
 		if op.Changed {
@@ -215,7 +215,7 @@ func (ev *evidence) worthwhile(op history.Op, n int) int {
 		return many(1)
 	case op.Kind == history.Forget && e == nil && ev.floors[op.Epoch]:
 		return many(1)
-	case e != nil && op.Kind.Op() == lease.OpEvict && e.evicted && !e.evictTold:
+	case e != nil && op.Kind.Op() == lease.OpEvict && e.evicted && !e.evictAcked:
 		return many(1)
 	case e != nil && op.Kind == history.EvictNow && !e.released && ev.releaseMatters(op.Epoch):
 		return many(1)

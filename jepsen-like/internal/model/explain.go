@@ -39,7 +39,7 @@ func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout
 	}
 	r.After = s.String()
 	for _, op := range operations {
-		if in := op.Input.(*input); in.part == answered && !placed[in] {
+		if in := op.Input.(*input); in.part == completed && !placed[in] {
 			r.Stuck = append(r.Stuck, in.op)
 		}
 	}

@@ -31,7 +31,7 @@ type input struct {
 type part uint8
 
 const (
-	answered     part = iota // has a result or rejection that must be valid
+	completed    part = iota // has a result or rejection that must be valid
 	possible                 // takes effect at most once
 	endOfHistory             // follows all responses; indeterminate operations after it have no effect
 )
@@ -45,7 +45,7 @@ func inputOf(op history.Op) *input {
 	if op.Outcome == history.OK && op.Kind != history.Get {
 		in.remaining = op.Remaining.Milliseconds() // rounded down for a holder
 	}
-	if op.Kind == history.Acquire && op.RequestID == "" && op.Tries != 1 {
+	if op.Kind == history.Acquire && op.RequestID == "" && op.Attempts != 1 {
 		in.id, in.ownID = fmt.Sprintf("\x00own of %d", op.ID), true
 	}
 	return in
@@ -55,8 +55,8 @@ func millisUp(d time.Duration) int64 {
 	return int64((d + time.Millisecond - 1) / time.Millisecond)
 }
 
-// judged reports whether the model checks op's response.
-func judged(op history.Op) bool {
+// checked reports whether the model checks op's response.
+func checked(op history.Op) bool {
 	switch op.Outcome {
 	case history.OK, history.Held, history.Lost:
 		return op.Kind != history.GetStale
@@ -72,12 +72,12 @@ func mayHaveActed(op history.Op) int {
 		return 0
 	case op.Outcome == history.Unavailable || op.Outcome == history.Invalid || op.Outcome == history.Exhausted || op.Outcome == history.InUse:
 		return 0
-	case op.Tries == 0:
+	case op.Attempts == 0:
 		return -1
-	case judged(op):
-		return op.Tries - 1
+	case checked(op):
+		return op.Attempts - 1
 	default:
-		return op.Tries
+		return op.Attempts
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 )
 
 func setup(seed uint64, attempts int) historytest.Setup {
-	return historytest.Setup{Seed: seed, Clients: 5 + int(seed%6), Keys: []string{"k"}, Length: testsize.Pick(60*time.Second, 15*time.Second), Loss: 15, Tries: attempts}
+	return historytest.Setup{Seed: seed, Clients: 5 + int(seed%6), Keys: []string{"k"}, Length: testsize.Pick(60*time.Second, 15*time.Second), Loss: 15, Attempts: attempts}
 }
 
 func TestWhatAStoreInMemoryAnswersIsRight(t *testing.T) {
@@ -25,11 +25,11 @@ func TestWhatAStoreInMemoryAnswersIsRight(t *testing.T) {
 		for seed := range uint64(8) {
 			t.Run(fmt.Sprintf("tries %d seed %d", attempts, seed), func(t *testing.T) {
 				t.Parallel()
-				run := historytest.Make(setup(seed, attempts))
+				run := historytest.Generate(setup(seed, attempts))
 				r := model.Check("k", run.Ops, model.Options{Timeout: time.Minute, RememberedGrants: 16})
-				t.Logf("%d operations, %d judged, %d possible: %v in %v", len(run.Ops), r.Judged, r.Possible, r.Answer, r.Took)
-				if r.Answer != porcupine.Ok {
-					t.Errorf("%v after %s; no place for", r.Answer, r.After)
+				t.Logf("%d operations, %d judged, %d possible: %v in %v", len(run.Ops), r.Checked, r.Possible, r.Status, r.Took)
+				if r.Status != porcupine.Ok {
+					t.Errorf("%v after %s; no place for", r.Status, r.After)
 					for _, op := range r.Stuck[:min(3, len(r.Stuck))] {
 						t.Log(model.Describe(op))
 					}
@@ -41,10 +41,10 @@ func TestWhatAStoreInMemoryAnswersIsRight(t *testing.T) {
 
 // A search that is not done in time has found nothing, and stops.
 func TestTheSearchIsBounded(t *testing.T) {
-	run := historytest.Make(setup(5, 1))
+	run := historytest.Generate(setup(5, 1))
 	// A search can end before its timer is looked at. One that does not shows the bound.
 	for range 100 {
-		switch r := model.Check("k", run.Ops, model.Options{Timeout: time.Nanosecond}); r.Answer {
+		switch r := model.Check("k", run.Ops, model.Options{Timeout: time.Nanosecond}); r.Status {
 		case porcupine.Unknown:
 			return
 		case porcupine.Illegal:
@@ -57,12 +57,12 @@ func TestTheSearchIsBounded(t *testing.T) {
 func TestWhatHasNoPlaceIsTold(t *testing.T) {
 	record := lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: lease.InstantFromMillis(1005)}
 	ops := []history.Op{
-		{ID: 1, Client: "a", Kind: history.Acquire, Key: "k", Owner: "a", TTL: time.Second, RequestID: "r", Tries: 1, Call: 0, Return: 1, Outcome: history.OK, Record: record, Now: lease.InstantFromMillis(5), Remaining: time.Second, Changed: true},
+		{ID: 1, Client: "a", Kind: history.Acquire, Key: "k", Owner: "a", TTL: time.Second, RequestID: "r", Attempts: 1, Call: 0, Return: 1, Outcome: history.OK, Record: record, Now: lease.InstantFromMillis(5), Remaining: time.Second, Changed: true},
 		{ID: 2, Client: "b", Kind: history.Get, Key: "k", Call: 2, Return: 3, Outcome: history.OK, Record: lease.Record{Key: "k"}, Now: lease.InstantFromMillis(6)},
 	}
 	r := model.Check("k", ops, model.Options{})
-	if r.Answer != porcupine.Illegal || len(r.Stuck) != 1 || r.Stuck[0].ID != 2 {
-		t.Fatalf("%v, stuck %v; want Illegal and operation 2", r.Answer, r.Stuck)
+	if r.Status != porcupine.Illegal || len(r.Stuck) != 1 || r.Stuck[0].ID != 2 {
+		t.Fatalf("%v, stuck %v; want Illegal and operation 2", r.Status, r.Stuck)
 	}
 	if want := `epoch 1 of "a", ends at 1005 ms`; !strings.Contains(r.After, want) {
 		t.Errorf("the key is left at %s, want %s", r.After, want)
@@ -102,13 +102,13 @@ func TestWhatNoAnswerShows(t *testing.T) {
 		"remembered, before a base": {unknown(history.Acquire), attempt, third, repeated},
 	} {
 		for i := range ops {
-			ops[i].Key, ops[i].Tries, ops[i].Call, ops[i].Return = "k", 1, time.Duration(2*i), time.Duration(2*i+1)
+			ops[i].Key, ops[i].Attempts, ops[i].Call, ops[i].Return = "k", 1, time.Duration(2*i), time.Duration(2*i+1)
 		}
-		if r := model.Check("k", ops, o); r.Answer != porcupine.Ok {
-			t.Errorf("%s: %v after %s", name, r.Answer, r.After)
+		if r := model.Check("k", ops, o); r.Status != porcupine.Ok {
+			t.Errorf("%s: %v after %s", name, r.Status, r.After)
 		}
 		for i, op := range ops {
-			if op.Outcome == history.Unknown && model.Check("k", slices.Concat(ops[:i], ops[i+1:]), o).Answer != porcupine.Illegal {
+			if op.Outcome == history.Unknown && model.Check("k", slices.Concat(ops[:i], ops[i+1:]), o).Status != porcupine.Illegal {
 				t.Errorf("%s: passes without operation %d, a %s", name, i+1, op.Kind)
 			}
 		}
@@ -128,11 +128,11 @@ func BenchmarkCheck(b *testing.B) {
 	for _, attempts := range []int{0, 1} {
 		s := setup(5, attempts)
 		s.Length = 90 * time.Second
-		run := historytest.Make(s)
+		run := historytest.Generate(s)
 		b.Run(fmt.Sprintf("tries=%d/ops=%d", attempts, len(run.Ops)), func(b *testing.B) {
 			for b.Loop() {
-				if r := model.Check("k", run.Ops, model.Options{RememberedGrants: 16}); r.Answer != porcupine.Ok {
-					b.Fatal(r.Answer)
+				if r := model.Check("k", run.Ops, model.Options{RememberedGrants: 16}); r.Status != porcupine.Ok {
+					b.Fatal(r.Status)
 				}
 			}
 		})

@@ -26,8 +26,8 @@ type state struct {
 	// now is a lower bound of the log's clock.
 	now int64
 
-	grants *grant // of all epochs, the latest first
-	trail  uint64 // a hash of grants
+	grants     *grant // of all epochs, the latest first
+	grantsHash uint64 // a hash of grants
 
 	// decided counts the mutations with known times so far. shown and alive count the responses
 	// with the current epoch.
@@ -62,7 +62,7 @@ func (s state) equal(other state) bool {
 func (s state) granted(epoch uint64, owner, id string) state {
 	s.epoch, s.owner, s.evicted, s.least = epoch, owner, false, 0
 	s.grants = &grant{epoch: s.epoch, owner: owner, id: id, before: s.grants}
-	s.trail = maphash.Comparable(seed, [2]any{s.trail, [2]string{owner, id}})
+	s.grantsHash = maphash.Comparable(seed, [2]any{s.grantsHash, [2]string{owner, id}})
 	s.shown, s.alive, s.over, s.open = 0, 0, false, -1
 	return s
 }

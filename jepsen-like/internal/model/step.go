@@ -42,7 +42,7 @@ func (r *rules) step(s state, in *input) (state, bool) {
 	if in.op.Kind.Op() == lease.OpRetire && in.op.Outcome == history.OK && in.op.Changed {
 		return r.retired(s, in)
 	}
-	next, ok := r.answered(s, in)
+	next, ok := r.completed(s, in)
 	if !ok || !next.shows(in.op.Record) {
 		return s, false
 	}
@@ -58,7 +58,7 @@ func (s state) shows(r lease.Record) bool {
 	return s.epoch == r.Epoch && s.floor == r.ForgottenAtEpoch && s.owner == r.Owner && s.evicted == r.Evicted
 }
 
-func (r *rules) answered(s state, in *input) (state, bool) {
+func (r *rules) completed(s state, in *input) (state, bool) {
 	switch in.op.Outcome {
 	case history.Held:
 		return r.held(s, in)
@@ -110,15 +110,15 @@ func (r *rules) acquired(s state, in *input) (state, bool) {
 
 // mayGrant reports whether the next epoch can be granted at now.
 func (r *rules) mayGrant(s state, now int64) bool {
-	if r.lookahead && r.leavesAnswers(s, 0) {
+	if r.lookahead && r.hasPendingResponses(s, 0) {
 		return false
 	}
 	return s.epoch == 0 || s.over || now >= s.from
 }
 
-// leavesAnswers reports whether more than next responses with the current epoch remain to be
+// hasPendingResponses reports whether more than next responses with the current epoch remain to be
 // linearized. Epoch 0 can recur if the key can be retired.
-func (r *rules) leavesAnswers(s state, next int) bool {
+func (r *rules) hasPendingResponses(s state, next int) bool {
 	return (s.epoch > 0 || !r.evidence.retires) && s.shown+next < r.evidence.shownOf(s.epoch)
 }
 

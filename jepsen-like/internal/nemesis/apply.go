@@ -19,18 +19,18 @@ func (r *runner) applyState(ts *targetState) error {
 	}
 	for node := range ts.links {
 		r.applyLinks(ts, node)
-		if ts.disks[node] != r.is.disks[node] {
+		if ts.disks[node] != r.current.disks[node] {
 			do("change the disk of", node, r.target.SetDisk(node, ts.disks[node]))
 		}
-		if ts.clocks[node] != r.is.clocks[node] {
+		if ts.clocks[node] != r.current.clocks[node] {
 			do("change the clock of", node, r.target.SetClock(node, r.clockChange(ts, node)))
 		}
 		ends := ts.ending[node] != runs
-		if !ends && ts.members[node] != r.is.members[node] { // before it is started
+		if !ends && ts.members[node] != r.current.members[node] { // before it is started
 			do("change the membership of", node, r.target.SetMember(node, ts.members[node]))
 		}
 		r.applyProcess(ts, node, do)
-		if ends && ts.members[node] != r.is.members[node] {
+		if ends && ts.members[node] != r.current.members[node] {
 			do("change the membership of", node, r.target.SetMember(node, ts.members[node]))
 		}
 	}
@@ -39,17 +39,17 @@ func (r *runner) applyState(ts *targetState) error {
 			errs = append(errs, err)
 		}
 	}
-	r.is = ts
+	r.current = ts
 	return errors.Join(errs...)
 }
 
 func (r *runner) applyLinks(ts *targetState, from int) {
 	for to := range ts.links {
-		if ts.links[from][to] != r.is.links[from][to] {
+		if ts.links[from][to] != r.current.links[from][to] {
 			r.target.SetLink(from, to, ts.links[from][to])
 		}
 	}
-	if ts.clients[from] != r.is.clients[from] {
+	if ts.clients[from] != r.current.clients[from] {
 		r.target.SetClientLink(from, ts.clients[from])
 	}
 }
@@ -57,13 +57,13 @@ func (r *runner) applyLinks(ts *targetState, from int) {
 // clockChange returns the update for a node's clock. Each jump is applied only once.
 func (r *runner) clockChange(ts *targetState, node int) faults.ClockState {
 	change := ts.clocks[node]
-	change.Jump = max(0, change.Jump-r.is.clocks[node].Jump)
+	change.Jump = max(0, change.Jump-r.current.clocks[node].Jump)
 	return change
 }
 
 // applyProcess kills, terminates, starts, pauses or resumes a node.
 func (r *runner) applyProcess(ts *targetState, node int, do func(string, int, error)) {
-	was, is := r.is, ts
+	was, is := r.current, ts
 	stopped := was.stopped[node]
 	switch {
 	case is.ending[node] == killed && was.ending[node] != killed:
@@ -91,11 +91,11 @@ func (r *runner) applyProcess(ts *targetState, node int, do func(string, int, er
 
 func (r *runner) applyHolder(ts *targetState, holder int) error {
 	switch {
-	case ts.holders[holder] && !r.is.holders[holder]:
+	case ts.holders[holder] && !r.current.holders[holder]:
 		if err := r.target.StopHolder(holder); err != nil {
 			return fmt.Errorf("stop %s: %w", holderName(holder), err)
 		}
-	case !ts.holders[holder] && r.is.holders[holder]:
+	case !ts.holders[holder] && r.current.holders[holder]:
 		if err := r.target.ContinueHolder(holder); err != nil {
 			return fmt.Errorf("continue %s: %w", holderName(holder), err)
 		}

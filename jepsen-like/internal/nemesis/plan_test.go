@@ -145,10 +145,10 @@ func TestAScheduleThatCannotBeIsRejected(t *testing.T) {
 	for step, fault := range map[string]string{
 		`{"kind":"fire","at":1,"for":1}`:                                "unknown fault",
 		`{"kind":"kill","at":1,"for":1}`:                                "a node is required",
-		`{"kind":"kill","at":1,"for":1,"nodes":[3]}`:                    "no node 3 of 3",
+		`{"kind":"kill","at":1,"for":1,"nodes":[3]}`:                    "node 3 is out of range for 3",
 		`{"kind":"kill","at":1,"for":-1,"nodes":[0]}`:                   "negative",
 		`{"kind":"kill","at":7000000000,"for":1,"nodes":[0]}`:           "outside the fault period",
-		`{"kind":"pause-holder","at":1,"for":1,"holder":1}`:             "no holder 1 of 1",
+		`{"kind":"pause-holder","at":1,"for":1,"holder":1}`:             "holder 1 is out of range for 1",
 		`{"kind":"flapping","at":1,"for":9,"nodes":[0],"every":1}`:      "at least 1ms",
 		`{"kind":"kill","at":1,"for":1,"nodes":[0],"colour":"red"}`:     "colour",
 		`{"kind":"kill","at":1,"for":1,"nodes":[0]}]} {"nodes":3,"a":[`: "",

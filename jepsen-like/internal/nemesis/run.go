@@ -30,9 +30,9 @@ type Hooks struct {
 const (
 	// leaderTimeout limits the leader lookup at the start of a step.
 	leaderTimeout = time.Second
-	// reviveEvery is how often exited nodes are restarted during recovery. A fault can make a node
+	// restartInterval is how often exited nodes are restarted during recovery. A fault can make a node
 	// exit after it has healed.
-	reviveEvery = 500 * time.Millisecond
+	restartInterval = 500 * time.Millisecond
 )
 
 // Run applies a schedule to a target. If ctx is canceled, it measures recovery and returns early.
@@ -47,7 +47,7 @@ func Run(ctx context.Context, s Schedule, target faults.Target, hooks Hooks) (er
 	if s.Nodes != target.Nodes() || s.Holders > target.Holders() {
 		return fmt.Errorf("schedule requires %d nodes and %d holders, but the target has %d and %d", s.Nodes, s.Holders, target.Nodes(), target.Holders())
 	}
-	r := &runner{schedule: s, target: target, hooks: hooks, begun: hooks.Now(), is: newTargetState(target.Nodes(), target.Holders())}
+	r := &runner{schedule: s, target: target, hooks: hooks, begun: hooks.Now(), current: newTargetState(target.Nodes(), target.Holders())}
 	defer func() { err = errors.Join(err, r.heal()) }()
 	for _, phase := range s.Phases {
 		if err := r.faultPhase(ctx, phase); err != nil {
@@ -72,17 +72,17 @@ type runner struct {
 	target   faults.Target
 	hooks    Hooks
 	// begun is the harness time of schedule time 0. A phase that overruns shifts it.
-	begun  time.Duration
-	is     *targetState // last applied state
-	active []*fault
+	begun   time.Duration
+	current *targetState // last applied state
+	active  []*fault
 }
 
 // fault is an active step.
 type fault struct {
-	step  Step
-	nodes []int // resolved targets
-	on    bool  // false in the off half of a periodic fault
-	told  history.Fault
+	step   Step
+	nodes  []int // resolved targets
+	on     bool  // false in the off half of a periodic fault
+	record history.Fault
 }
 
 func (r *runner) elapsed() time.Duration { return r.hooks.Now() - r.begun }
@@ -127,8 +127,8 @@ func (r *runner) begin(ctx context.Context, step Step) {
 		}
 		cancel()
 	}
-	told := history.Fault{Kind: string(step.Kind), Targets: names(step, nodes, r.schedule.Nodes), Detail: detail(step), From: r.hooks.Now()}
-	r.active = append(r.active, &fault{step: step, nodes: nodes, told: told})
+	record := history.Fault{Kind: string(step.Kind), Targets: names(step, nodes, r.schedule.Nodes), Detail: detail(step), From: r.hooks.Now()}
+	r.active = append(r.active, &fault{step: step, nodes: nodes, record: record})
 }
 
 // advance applies the faults that are active at now, ends the others, and lowers next to the time
@@ -170,9 +170,9 @@ func (r *runner) wanted() *targetState {
 // reportFaults calls the Fault and Active hooks.
 func (r *runner) reportFaults(ended []*fault) {
 	for _, f := range ended {
-		f.told.Until = r.hooks.Now()
+		f.record.Until = r.hooks.Now()
 		if r.hooks.Fault != nil {
-			r.hooks.Fault(f.told)
+			r.hooks.Fault(f.record)
 		}
 	}
 	if r.hooks.Active == nil {
@@ -180,7 +180,7 @@ func (r *runner) reportFaults(ended []*fault) {
 	}
 	var active []history.Fault
 	for _, f := range r.active {
-		active = append(active, f.told)
+		active = append(active, f.record)
 	}
 	r.hooks.Active(active)
 }
@@ -226,7 +226,7 @@ func (r *runner) recoveryPhase(ctx context.Context, phase Phase) error {
 
 // pause sleeps for reviveEvery. It returns early once measured is closed and ctx is done.
 func (r *runner) pause(ctx context.Context, measured <-chan struct{}) {
-	timer := time.NewTimer(reviveEvery)
+	timer := time.NewTimer(restartInterval)
 	defer timer.Stop()
 	select {
 	case <-timer.C:

@@ -12,7 +12,7 @@ import (
 func Counts(op history.Op) bool { return !strings.HasPrefix(op.Client, "probe-") }
 
 // Completed reports whether outcome is a definite result, including a rejection.
-func Answered(outcome history.Outcome) bool {
+func Completed(outcome history.Outcome) bool {
 	switch outcome {
 	case history.OK, history.Held, history.Lost, history.InUse, history.Invalid, history.Exhausted:
 		return true

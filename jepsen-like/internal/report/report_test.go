@@ -30,7 +30,7 @@ func out(t *testing.T, name string) string {
 
 // example is a run with faults and events, of a store that wrap may break.
 func example(length time.Duration, clients int, keys []string, wrap func(lease.Store) lease.Store) history.Run {
-	run := historytest.Make(historytest.Setup{Seed: 7, Clients: clients, Keys: keys, Length: length, Loss: 8, Tries: 1, Wrap: wrap})
+	run := historytest.Generate(historytest.Setup{Seed: 7, Clients: clients, Keys: keys, Length: length, Loss: 8, Attempts: 1, Wrap: wrap})
 	run.Info.Name = "chaos"
 	run.Info.Options = map[string]string{"faults": "all", "nodes": "3", "time": length.String(), "out": "results"}
 	kinds := []string{"cut one off", "kill -9", "latency", "stop", "one-way loss"}
@@ -59,7 +59,7 @@ func keys(n int) []string {
 
 func write(t *testing.T, dir string, run history.Run, o check.Options) (check.Verdict, string) {
 	t.Helper()
-	verdict := check.Judge(run, o)
+	verdict := check.Run(run, o)
 	if err := report.Write(dir, run, verdict); err != nil {
 		t.Fatal(err)
 	}
@@ -179,7 +179,7 @@ func TestProbesAreNotCounted(t *testing.T) {
 	run := history.Run{Info: history.Info{Seed: 1}}
 	add := func(client string, outcome history.Outcome, times int) {
 		for range times {
-			run.Ops = append(run.Ops, history.Op{ID: len(run.Ops) + 1, Client: client, Kind: history.GetStale, Key: "of " + client, Outcome: outcome, Tries: 1, Return: 1})
+			run.Ops = append(run.Ops, history.Op{ID: len(run.Ops) + 1, Client: client, Kind: history.GetStale, Key: "of " + client, Outcome: outcome, Attempts: 1, Return: 1})
 		}
 	}
 	add("c1", history.OK, 2)
@@ -188,8 +188,8 @@ func TestProbesAreNotCounted(t *testing.T) {
 	add("probe-n1", history.Unavailable, 300)
 	_, page := write(t, out(t, "probes"), run, check.Options{})
 	for _, want := range []string{
-		"<dt>operations</dt><dd>4</dd>", "<dt>probes besides</dt><dd>300</dd>", "<dt>keys</dt><dd>3</dd>", "<dt>clients</dt><dd>3</dd>",
-		"75.0 % were answered, 50.0 % were done.", ">unavailable 1<",
+		"<dt>operations</dt><dd>4</dd>", "<dt>recovery probes</dt><dd>300</dd>", "<dt>keys</dt><dd>3</dd>", "<dt>clients</dt><dd>3</dd>",
+		"75.0% completed with a definite result, and 50.0% succeeded.", ">unavailable 1<",
 	} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)
@@ -203,7 +203,7 @@ func TestTheTimelineShowsTheWorkload(t *testing.T) {
 	run := history.Run{Info: history.Info{Seed: 1}}
 	for _, op := range []history.Op{{Client: "c1", Key: "of-a-client"}, {Client: "probe-n1", Key: "of-a-probe"}} {
 		op.Record.Key = op.Key
-		op.ID, op.Kind, op.Outcome, op.Tries, op.Return = len(run.Ops)+1, history.GetStale, history.OK, 1, 1
+		op.ID, op.Kind, op.Outcome, op.Attempts, op.Return = len(run.Ops)+1, history.GetStale, history.OK, 1, 1
 		run.Ops = append(run.Ops, op)
 	}
 	_, page := write(t, out(t, "lines"), run, check.Options{})

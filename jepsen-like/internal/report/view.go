@@ -28,7 +28,7 @@ type view struct {
 	Violations []violation
 	Hidden     int // violations beyond the limit per checker
 	Outcomes   []share
-	Answered   string // percentage
+	Completed  string // percentage
 	Done       string // percentage
 	Kinds      []kindRow
 	Columns    []history.Outcome
@@ -150,13 +150,13 @@ func (v *view) countOps(ops []history.Op) {
 			v.Outcomes = append(v.Outcomes, share{outcome, n, 100 * float64(n) / float64(len(ops))})
 		}
 	}
-	answered := 0
+	completed := 0
 	for outcome, n := range all {
-		if Answered(outcome) {
-			answered += n
+		if Completed(outcome) {
+			completed += n
 		}
 	}
-	v.Done, v.Answered = Percent(all[history.OK], len(ops)), Percent(answered, len(ops))
+	v.Done, v.Completed = Percent(all[history.OK], len(ops)), Percent(completed, len(ops))
 	for _, kind := range history.Kinds() {
 		if byKind[kind] == nil {
 			continue

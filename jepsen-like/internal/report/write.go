@@ -42,7 +42,7 @@ func Write(dir string, run history.Run, verdict check.Verdict) error {
 func writePictures(dir string, verdict check.Verdict) (map[string]string, error) {
 	pictures := map[string]string{}
 	for _, r := range verdict.Keys {
-		if r.Answer != porcupine.Illegal {
+		if r.Status != porcupine.Illegal {
 			continue
 		}
 		name := fmt.Sprintf("porcupine-%d.html", len(pictures)+1)

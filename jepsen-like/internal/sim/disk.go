@@ -176,7 +176,7 @@ const reserve = 4 << 20
 
 // copyTo copies the durable files to the directory of the node's next process. It omits the state
 // file, which is a cache.
-func (d *drive) image(from, to string) error {
+func (d *drive) copyTo(from, to string) error {
 	d.writing.Lock()
 	defer d.writing.Unlock()
 	files, err := storage.LogFiles(from)

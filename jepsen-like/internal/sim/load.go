@@ -18,7 +18,7 @@ func (r *runner) startLoad() (stop func() error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ledger := workload.NewLedger(0, r.recorder)
 	var all sync.WaitGroup
-	all.Go(func() { r.ask(ctx) })
+	all.Go(func() { r.runClients(ctx) })
 	for f, run := range map[feature]func(context.Context){
 		featureAdminister: r.administer, featureBackups: r.saveBackups, featureChurn: r.churn,
 		featureReads: r.readPages, featureSettings: r.varySettings,
@@ -44,7 +44,7 @@ func (r *runner) startLoad() (stop func() error) {
 }
 
 // runClients sends random operations.
-func (r *runner) ask(ctx context.Context) {
+func (r *runner) runClients(ctx context.Context) {
 	workload.Clients(ctx, workload.ClientOptions{
 		Seed: r.seed, Clients: r.profile.clients, Keys: clientKeys, Prefix: "c/", Endpoints: r.endpoints,
 		Now: r.cluster.Now, Pause: restTime, Rotate: rotate, Omit: r.profile.omitted, Sink: r.recorder,

@@ -103,7 +103,7 @@ func (r *operatorRun) takeCopies(f fate) {
 		dir, err := os.MkdirTemp(r.dir, "copy-")
 		r.must(err)
 		if proc := r.machines[i].running(); proc != nil {
-			r.must(proc.drive.image(proc.dir, dir))
+			r.must(proc.drive.copyTo(proc.dir, dir))
 		} else {
 			r.must(os.CopyFS(dir, os.DirFS(r.machines[i].dir)))
 		}
@@ -196,7 +196,7 @@ func (r *operatorRun) repeatInit() {
 func (r *operatorRun) checkNode(i int, exposed bool) {
 	var last history.NodeEvent
 	for _, e := range r.options.Recorder.Run().Events {
-		if e.Node == nodeName(i) && e.What != differs { // the log oracle assumes a single history
+		if e.Node == nodeName(i) && e.What != diverged { // the log oracle assumes a single history
 			last = e
 		}
 	}

@@ -58,12 +58,12 @@ type process struct {
 	ctx     context.Context // ends with the process
 	end     context.CancelFunc
 
-	asked    chan struct{} // simulated SIGTERM
-	wake     chan time.Time
-	waking   atomic.Bool
-	leads    atomic.Pointer[func() bool] // set once its storage is open
-	backend  atomic.Pointer[api.Backend] // set once raft runs
-	registry *prometheus.Registry
+	terminate chan struct{} // simulated SIGTERM
+	wake      chan time.Time
+	waking    atomic.Bool
+	leads     atomic.Pointer[func() bool] // set once its storage is open
+	backend   atomic.Pointer[api.Backend] // set once raft runs
+	registry  *prometheus.Registry
 }
 
 // start launches a new process of m, unless one runs. It does not wait until it serves.
@@ -86,15 +86,15 @@ func (m *nodeHost) start() {
 	m.starts++
 	proc := &process{
 		machine: m, drive: newDrive(c.seed+uint64(m.host)<<32+uint64(m.starts)<<40, faults.DiskHealthy), dir: m.dir,
-		asked: make(chan struct{}, 1), wake: make(chan time.Time, 1), registry: prometheus.NewRegistry(),
+		terminate: make(chan struct{}, 1), wake: make(chan time.Time, 1), registry: prometheus.NewRegistry(),
 	}
 	proc.ctx, proc.end = context.WithCancel(context.Background())
 	proc.drive.fail = func() { m.kill(proc, exited, exitText(node.ExitStorage)+errInjected.Error()) }
 	m.process = proc
 	m.applyDiskLocked()
 	c.event(m, "started", "")
-	config, parts := m.config, proc.parts()
-	c.joined.Go(func() { proc.run(config, parts) })
+	config, deps := m.config, proc.deps()
+	c.joined.Go(func() { proc.run(config, deps) })
 }
 
 // moveLocked assigns a new peer address to a stopped node.
@@ -105,9 +105,9 @@ func (m *nodeHost) moveLocked() {
 }
 
 // run opens the node and closes it when the process has ended.
-func (proc *process) run(config node.Config, parts node.Deps) {
+func (proc *process) run(config node.Config, deps node.Deps) {
 	config.DataDir = proc.dir
-	opened, err := node.Open(proc.ctx, config, parts)
+	opened, err := node.Open(proc.ctx, config, deps)
 	if err != nil {
 		if proc.ctx.Err() == nil {
 			proc.machine.kill(proc, exited, proc.ended(err))
@@ -120,7 +120,7 @@ func (proc *process) run(config node.Config, parts node.Deps) {
 	case <-proc.ctx.Done():
 	case <-opened.Done():
 		why = proc.ended(opened.Err())
-	case <-proc.asked:
+	case <-proc.terminate:
 		why = exitText(0) + "terminated"
 	}
 	if err := opened.Close(); err != nil {
@@ -163,7 +163,7 @@ func (proc *process) cleanUp() {
 	}
 }
 
-func (proc *process) parts() node.Deps {
+func (proc *process) deps() node.Deps {
 	m, c := proc.machine, proc.machine.cluster
 	p := node.Deps{
 		Clock:  m.clock,
@@ -218,7 +218,7 @@ func (m *nodeHost) kill(proc *process, what, detail string) {
 	c.network.down(m.host)
 	next, err := os.MkdirTemp(c.dir, m.config.ID+"-")
 	if err == nil {
-		err = proc.drive.image(proc.dir, next)
+		err = proc.drive.copyTo(proc.dir, next)
 	}
 	if err != nil {
 		c.fail(err)

@@ -19,8 +19,8 @@ type replica struct {
 	rate    float64 // clock drift
 	clock   *clock
 
-	mu    sync.Mutex
-	still chan struct{} // closed on resume; nil unless paused
+	mu      sync.Mutex
+	resumed chan struct{} // closed on resume; nil unless paused
 }
 
 func newReplica(c *Cluster, number int, rate float64) *replica {
@@ -31,24 +31,24 @@ func (r *replica) setPaused(still bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case still && r.still == nil:
-		r.still = make(chan struct{})
-	case !still && r.still != nil:
-		close(r.still)
-		r.still = nil
+	case still && r.resumed == nil:
+		r.resumed = make(chan struct{})
+	case !still && r.resumed != nil:
+		close(r.resumed)
+		r.resumed = nil
 	}
 }
 
 func (r *replica) stopped() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.still != nil
+	return r.resumed != nil
 }
 
 // awaitResume blocks while the replica is paused.
-func (r *replica) pass() {
+func (r *replica) awaitResume() {
 	r.mu.Lock()
-	still := r.still
+	still := r.resumed
 	r.mu.Unlock()
 	if still != nil {
 		<-still
@@ -57,7 +57,7 @@ func (r *replica) pass() {
 
 // now reads the replica's clock, blocking while it is paused.
 func (r *replica) now() time.Duration {
-	r.pass()
+	r.awaitResume()
 	return r.clock.Monotonic()
 }
 
@@ -83,7 +83,7 @@ type resource struct {
 }
 
 func (s resource) Write(attempt reporter.Write) (reporter.Write, error) {
-	s.replica.pass()
+	s.replica.awaitResume()
 	return s.Resource.Write(attempt)
 }
 

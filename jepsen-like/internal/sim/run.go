@@ -198,7 +198,7 @@ func (r *runner) changeSettings(changes map[string]uint64) error {
 func (r *runner) healed(ctx context.Context, healed time.Duration) {
 	r.cluster.injector.arm(nil)
 	workload.Probe(ctx, workload.ProbeOptions{
-		Endpoints: r.endpoints, Prefix: "probe/", Now: r.cluster.Now, Healed: healed, Bound: recovery, Sink: r.recorder,
+		Endpoints: r.endpoints, Prefix: "probe/", Now: r.cluster.Now, Healed: healed, Timeout: recovery, Sink: r.recorder,
 		Saturates: isSaturatedSeed(r.seed),
 	})
 	r.digests(ctx)

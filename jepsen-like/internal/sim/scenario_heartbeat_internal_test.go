@@ -78,7 +78,7 @@ func TestAHeartbeatInTheMidst(t *testing.T) {
 		through.Store(everything)
 		time.Sleep(5 * time.Second)
 		for _, e := range recorder.Run().Events {
-			if e.What == differs || strings.Contains(e.Detail, exitText(12)) {
+			if e.What == diverged || strings.Contains(e.Detail, exitText(12)) {
 				s.caught("logs", "%s: %s", e.Node, e.Detail)
 			}
 		}

@@ -154,7 +154,7 @@ func simulate(t *testing.T, s nemesis.Schedule, dir string) check.Verdict {
 	if err := errors.Join(failure, closeOut()); err != nil {
 		t.Errorf("seed %d: %v", s.Seed, err)
 	}
-	v := sim.Judge(run)
+	v := sim.Check(run)
 	if dir != "" && v.Status() != check.Pass {
 		if err := report.Write(dir, run, v); err != nil {
 			t.Error(err)

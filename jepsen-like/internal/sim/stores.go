@@ -52,7 +52,7 @@ func (s *logs) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{lo
 func (s *logs) StoreLogs(entries []*raft.Log) error {
 	if m := s.proc.machine; s.proc.ctx.Err() == nil { // ignore a zombie's writes
 		if wrong := m.cluster.oracle.note(entries, s.termAt); wrong != "" {
-			m.cluster.event(m, differs, wrong)
+			m.cluster.event(m, diverged, wrong)
 		}
 	}
 	s.proc.sampleDigest()

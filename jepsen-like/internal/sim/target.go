@@ -84,7 +84,7 @@ func (c *Cluster) Start(node int) error {
 // Terminate implements [faults.Target].
 func (c *Cluster) Terminate(node int) error {
 	if proc := c.machines[node].running(); proc != nil {
-		wakeup.Signal(proc.asked)
+		wakeup.Signal(proc.terminate)
 	}
 	return nil
 }

@@ -30,7 +30,7 @@ const (
 // does not record its reads, so that the history has only admin operations for holders' keys.
 func Administer(ctx context.Context, o AdministerOptions) {
 	random := rand.New(rand.NewPCG(o.Seed, 0x61646d696e000000))
-	a := asker{now: o.Now, timeout: administerTimeout, sink: o.Sink}
+	a := invoker{now: o.Now, timeout: administerTimeout, sink: o.Sink}
 	for sleep(ctx, around(random, administerPause)) {
 		key, to, chance := o.Keys[random.IntN(len(o.Keys))], o.Endpoints[random.IntN(len(o.Endpoints))], random.IntN(2)
 		look, cancel := context.WithTimeout(ctx, administerTimeout)
@@ -43,6 +43,6 @@ func Administer(ctx context.Context, o AdministerOptions) {
 		if result.Remaining > 0 {
 			op.Kind, op.Epoch = []history.Kind{history.Evict, history.EvictNow}[chance], result.Record.Epoch
 		}
-		a.ask(ctx, to, op)
+		a.invoke(ctx, to, op)
 	}
 }

@@ -68,7 +68,7 @@ func TestAdministerEvictsHoldersAndRetiresWhatIsFree(t *testing.T) {
 		}
 		outcomes := map[history.Outcome]int{}
 		for _, op := range recorder.Run().Ops {
-			if !op.Kind.Operates() {
+			if !op.Kind.IsAdmin() {
 				t.Errorf("recorded: %+v", op)
 			}
 			outcomes[op.Outcome]++
@@ -94,7 +94,7 @@ func TestClientsOperateOnAdmins(t *testing.T) {
 	})
 	bubble.Test(t, func(t *testing.T) {
 		for _, op := range clientsFor(t, failing{lease.ErrUnavailable}, 1) {
-			if op.Kind.Operates() {
+			if op.Kind.IsAdmin() {
 				t.Fatalf("%+v", op)
 			}
 		}

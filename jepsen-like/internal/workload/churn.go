@@ -35,7 +35,7 @@ const (
 // until ctx ends. The remaining keys are never written again, so nothing hides their loss.
 func Churn(ctx context.Context, o ChurnOptions) {
 	random := rand.New(rand.NewPCG(o.Seed, 0x636875726e))
-	a := asker{now: o.Now, timeout: defaultTimeout, sink: o.Sink}
+	a := invoker{now: o.Now, timeout: defaultTimeout, sink: o.Sink}
 	var keys []string
 	for round := 1; sleep(ctx, around(random, churnPause)); round++ {
 		var calls sync.WaitGroup
@@ -51,7 +51,7 @@ func Churn(ctx context.Context, o ChurnOptions) {
 			name, key := fmt.Sprintf("churn%d", i+1), fmt.Sprintf("%s%d/%d", o.Prefix, i+1, round)
 			op := history.Op{Client: name, Kind: history.Acquire, Key: key, Owner: name, TTL: lease.MinTTL, RequestID: fmt.Sprintf("%s-%d", name, round)}
 			to := oneOf(random, o.Endpoints...)
-			calls.Go(func() { a.ask(ctx, to, op) })
+			calls.Go(func() { a.invoke(ctx, to, op) })
 			keys = append(keys, key)
 		}
 		calls.Wait()
@@ -59,14 +59,14 @@ func Churn(ctx context.Context, o ChurnOptions) {
 }
 
 // retireBatch sends one request, and records an operation for each of its keys.
-func (a asker) retireBatch(ctx context.Context, to Endpoint, req lease.RetireRequest) {
+func (a invoker) retireBatch(ctx context.Context, to Endpoint, req lease.RetireRequest) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.timeout)
 	defer cancel()
 	called := a.now()
 	outcomes, err := to.Store.(Admin).Retire(ctx, req)
 	returned := a.now()
 	for i, key := range req.Keys {
-		op := history.Op{ID: a.sink.NextID(), Client: req.By, Node: to.Node, Kind: history.Retire, Key: key, Tries: 1, Call: called, Return: returned}
+		op := history.Op{ID: a.sink.NextID(), Client: req.By, Node: to.Node, Kind: history.Retire, Key: key, Attempts: 1, Call: called, Return: returned}
 		outcome := lease.Outcome{Err: err}
 		if err == nil {
 			outcome = outcomes[i]

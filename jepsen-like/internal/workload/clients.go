@@ -50,8 +50,8 @@ func Clients(ctx context.Context, o ClientOptions) {
 	for n := range o.Clients {
 		c := &caller{
 			ClientOptions: o, number: n, name: clientName(n), known: map[string]knowledge{},
-			random: rand.New(rand.NewPCG(o.Seed, uint64(n)+0x636c69656e740000)),
-			asker:  asker{now: o.Now, timeout: o.Timeout, sink: o.Sink},
+			random:  rand.New(rand.NewPCG(o.Seed, uint64(n)+0x636c69656e740000)),
+			invoker: invoker{now: o.Now, timeout: o.Timeout, sink: o.Sink},
 		}
 		all.Go(func() { c.loop(ctx) })
 	}
@@ -63,7 +63,7 @@ func clientName(n int) string { return fmt.Sprintf("c%d", n+1) }
 // caller is one client of the load.
 type caller struct {
 	ClientOptions
-	asker
+	invoker
 	number int
 	name   string
 	random *rand.Rand
@@ -72,8 +72,8 @@ type caller struct {
 
 // knowledge is what a client remembers of a key.
 type knowledge struct {
-	epoch uint64     // latest observed
-	asked history.Op // latest acquire that succeeded or may have
+	epoch       uint64     // latest observed
+	lastAcquire history.Op // latest acquire that succeeded or may have
 }
 
 func (c *caller) loop(ctx context.Context) {
@@ -83,7 +83,7 @@ func (c *caller) loop(ctx context.Context) {
 			return
 		}
 		op, to := c.next(d)
-		c.learn(c.ask(ctx, to, op))
+		c.learn(c.invoke(ctx, to, op))
 	}
 }
 
@@ -94,7 +94,7 @@ func (c *caller) learn(op history.Op) {
 		known.epoch = op.Record.Epoch
 	}
 	if op.Kind == history.Acquire && (op.Outcome == history.Unknown || op.Outcome == history.OK) {
-		known.asked = op
+		known.lastAcquire = op
 	}
 	c.known[op.Key] = known
 }

@@ -34,7 +34,7 @@ func TestClientsAskForEverything(t *testing.T) {
 		ops := clientsFor(t, leasetest.NewMemory(lease.NewSystemClock()), 1)
 		seen := map[string]int{}
 		for _, op := range ops {
-			if op.ID == 0 || op.Tries != 1 || op.Return < op.Call || op.Node == "" || op.Outcome == history.Unknown {
+			if op.ID == 0 || op.Attempts != 1 || op.Return < op.Call || op.Node == "" || op.Outcome == history.Unknown {
 				t.Fatalf("%+v", op)
 			}
 			seen[fmt.Sprint(op.Kind, " ", op.Outcome)]++

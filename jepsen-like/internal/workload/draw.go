@@ -82,7 +82,7 @@ func (c *caller) next(d drawn) (history.Op, Endpoint) {
 		op.Epoch = max(1, known.epoch)
 		return op, to
 	case history.Acquire:
-		if again := known.asked; d.retry < chanceToRetry(again) {
+		if again := known.lastAcquire; d.retry < chanceToRetry(again) {
 			op.Owner, op.TTL, op.RequestID = again.Owner, again.TTL, again.RequestID
 			return op, to
 		}

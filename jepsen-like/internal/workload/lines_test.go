@@ -69,8 +69,8 @@ func FuzzScan(f *testing.F) {
 	})
 }
 
-// told is a line of holder h with epoch 1 of key k.
-func told(verb string, moments ...time.Duration) workload.Line {
+// entry is a line of holder h with epoch 1 of key k.
+func entry(verb string, moments ...time.Duration) workload.Line {
 	line := workload.Line{Verb: verb, Grant: reporter.Grant{Key: "k", Epoch: 1}, At: moments[0]}
 	if verb == "held" {
 		line.Span = reporter.Span{From: moments[0], Until: moments[1]}
@@ -83,14 +83,14 @@ func TestTheLedgerJoinsAndCuts(t *testing.T) {
 		lines []workload.Line
 		want  []reporter.Span
 	}{
-		"joined":               {[]workload.Line{told("held", 1*ms, 5*ms), told("held", 2*ms, 6*ms), told("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 7 * ms}}},
-		"within":               {[]workload.Line{told("held", 1*ms, 9*ms), told("held", 2*ms, 6*ms)}, []reporter.Span{{From: 1 * ms, Until: 9 * ms}}},
-		"apart":                {[]workload.Line{told("held", 1*ms, 5*ms), told("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}, {From: 6 * ms, Until: 7 * ms}}},
-		"released":             {[]workload.Line{told("held", 1*ms, 5*ms), told("released", 3*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}}},
-		"fenced, late":         {[]workload.Line{told("held", 1*ms, 5*ms), told("fenced", 8*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}}},
-		"resumed":              {[]workload.Line{told("held", 1*ms, 5*ms), told("fenced", 3*ms), told("held", 4*ms, 9*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}, {From: 4 * ms, Until: 9 * ms}}},
-		"before it began":      {[]workload.Line{told("held", 3*ms, 5*ms), told("released", 2*ms)}, nil},
-		"nothing to give back": {[]workload.Line{told("released", 2*ms)}, nil},
+		"joined":               {[]workload.Line{entry("held", 1*ms, 5*ms), entry("held", 2*ms, 6*ms), entry("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 7 * ms}}},
+		"within":               {[]workload.Line{entry("held", 1*ms, 9*ms), entry("held", 2*ms, 6*ms)}, []reporter.Span{{From: 1 * ms, Until: 9 * ms}}},
+		"apart":                {[]workload.Line{entry("held", 1*ms, 5*ms), entry("held", 6*ms, 7*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}, {From: 6 * ms, Until: 7 * ms}}},
+		"released":             {[]workload.Line{entry("held", 1*ms, 5*ms), entry("released", 3*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}}},
+		"fenced, late":         {[]workload.Line{entry("held", 1*ms, 5*ms), entry("fenced", 8*ms)}, []reporter.Span{{From: 1 * ms, Until: 5 * ms}}},
+		"resumed":              {[]workload.Line{entry("held", 1*ms, 5*ms), entry("fenced", 3*ms), entry("held", 4*ms, 9*ms)}, []reporter.Span{{From: 1 * ms, Until: 3 * ms}, {From: 4 * ms, Until: 9 * ms}}},
+		"before it began":      {[]workload.Line{entry("held", 3*ms, 5*ms), entry("released", 2*ms)}, nil},
+		"nothing to give back": {[]workload.Line{entry("released", 2*ms)}, nil},
 	} {
 		recorder := history.NewRecorder(nil)
 		ledger := workload.NewLedger(1*ms, recorder)

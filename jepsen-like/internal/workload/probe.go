@@ -20,7 +20,7 @@ type ProbeOptions struct {
 	// Healed is when the last fault was healed.
 	Healed time.Duration
 	// Timeout is how long to retry, counted from Healed.
-	Bound time.Duration
+	Timeout time.Duration
 	// Saturates says that the cluster may reject new leases. The write is then a release.
 	Saturates bool
 	Sink      interface {
@@ -48,18 +48,18 @@ func (o ProbeOptions) probe(ctx context.Context, to Endpoint) {
 	name := "probe-" + to.Node
 	read := history.Op{Client: name, Kind: history.Get, Key: o.Prefix + to.Node}
 	for n := 1; ; n++ {
-		a := asker{now: o.Now, timeout: o.callTimeout(), sink: o.Sink}
+		a := invoker{now: o.Now, timeout: o.callTimeout(), sink: o.Sink}
 		write := read
 		write.Kind, write.Owner, write.TTL = history.Acquire, name, lease.MinTTL
 		write.RequestID = fmt.Sprintf("%s-%d-%d", name, o.Healed, n)
 		if o.Saturates {
 			write = history.Op{Client: name, Kind: history.Release, Key: read.Key, Owner: name, Epoch: 1}
 		}
-		if served(a.askWithin(ctx, to, read)) && served(a.askWithin(ctx, to, write)) {
+		if served(a.invokeWithin(ctx, to, read)) && served(a.invokeWithin(ctx, to, write)) {
 			o.Sink.AddRecovery(history.Recovery{Node: to.Node, Healed: o.Healed, Served: o.Now()})
 			return
 		}
-		if o.Now()-o.Healed > o.Bound {
+		if o.Now()-o.Healed > o.Timeout {
 			o.Sink.AddRecovery(history.Recovery{Node: to.Node, Healed: o.Healed, Served: -1})
 			return
 		}
@@ -74,7 +74,7 @@ func (o ProbeOptions) probe(ctx context.Context, to Endpoint) {
 // an unavailable one.
 func (o ProbeOptions) callTimeout() time.Duration {
 	passed := o.Now() - o.Healed
-	return max(minProbeTimeout, min(passed/2, o.Bound-passed))
+	return max(minProbeTimeout, min(passed/2, o.Timeout-passed))
 }
 
 // served reports whether op has an outcome that only a working cluster can return.

@@ -21,7 +21,7 @@ func TestProbe(t *testing.T) {
 		time.Sleep(time.Second)
 		workload.Probe(t.Context(), workload.ProbeOptions{
 			Endpoints: []workload.Endpoint{{Node: "n1", Store: memory}, {Node: "n2", Store: failing{lease.ErrUnavailable}}},
-			Prefix:    "probe/", Now: now, Healed: time.Second, Bound: 5 * time.Second, Sink: recorder,
+			Prefix:    "probe/", Now: now, Healed: time.Second, Timeout: 5 * time.Second, Sink: recorder,
 		})
 		run := recorder.Run()
 		want := []history.Recovery{{Node: "n1", Healed: time.Second, Served: time.Second}, {Node: "n2", Healed: time.Second, Served: -1}}
@@ -41,7 +41,7 @@ func TestAProbeWrites(t *testing.T) {
 		memory := leasetest.NewMemory(lease.NewSystemClock())
 		workload.Probe(t.Context(), workload.ProbeOptions{
 			Endpoints: []workload.Endpoint{{Node: "n1", Store: readOnly{failing{lease.ErrUnavailable}, memory}}},
-			Now:       sinceNow(), Bound: time.Second, Sink: recorder,
+			Now:       sinceNow(), Timeout: time.Second, Sink: recorder,
 		})
 		if run := recorder.Run(); len(run.Recoveries) != 1 || run.Recoveries[0].Served >= 0 {
 			t.Errorf("%+v", run.Recoveries)
@@ -97,7 +97,7 @@ func probeSlowNode(ctx context.Context, delay, bound time.Duration) []history.Re
 	recorder := history.NewRecorder(nil)
 	workload.Probe(ctx, workload.ProbeOptions{
 		Endpoints: []workload.Endpoint{{Node: "n1", Store: slowWrites{leasetest.NewMemory(lease.NewSystemClock()), delay}}},
-		Now:       sinceNow(), Bound: bound, Sink: recorder,
+		Now:       sinceNow(), Timeout: bound, Sink: recorder,
 	})
 	return recorder.Run().Recoveries
 }

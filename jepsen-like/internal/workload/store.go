@@ -36,7 +36,7 @@ type Endpoint struct {
 // admits reports whether the endpoint supports kind.
 func (e Endpoint) admits(kind history.Kind) bool {
 	_, isAdmin := e.Store.(Admin)
-	return isAdmin || !kind.Operates()
+	return isAdmin || !kind.IsAdmin()
 }
 
 // OpSink records operations. [history.Recorder] implements it.
@@ -46,7 +46,7 @@ type OpSink interface {
 }
 
 // invoker sends and records operations.
-type asker struct {
+type invoker struct {
 	now     func() time.Duration
 	timeout time.Duration
 	sink    OpSink
@@ -54,15 +54,15 @@ type asker struct {
 
 // invoke sends op once, and returns it with its outcome. It ignores the cancellation of ctx,
 // because an abandoned operation has an unknown outcome, which weakens the checks.
-func (a asker) ask(ctx context.Context, to Endpoint, op history.Op) history.Op {
-	return a.askWithin(context.WithoutCancel(ctx), to, op)
+func (a invoker) invoke(ctx context.Context, to Endpoint, op history.Op) history.Op {
+	return a.invokeWithin(context.WithoutCancel(ctx), to, op)
 }
 
-// askWithin is like invoke, but abandons op when ctx is done.
-func (a asker) askWithin(ctx context.Context, to Endpoint, op history.Op) history.Op {
+// invokeWithin is like invoke, but abandons op when ctx is done.
+func (a invoker) invokeWithin(ctx context.Context, to Endpoint, op history.Op) history.Op {
 	ctx, cancel := context.WithTimeout(ctx, a.timeout)
 	defer cancel()
-	op.ID, op.Node, op.Tries = a.sink.NextID(), to.Node, 1
+	op.ID, op.Node, op.Attempts = a.sink.NextID(), to.Node, 1
 	op.Call = a.now()
 	result, err := send(ctx, to.Store, op)
 	op.Return = a.now()

@@ -190,7 +190,7 @@ func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 	for _, e := range u.Events {
 		r := e.Record
 		w.open = append(w.open, history.Watched{
-			Mark: history.WatchTold, Event: e.Kind.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch,
+			Mark: history.WatchEvent, Event: e.Kind.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch,
 			LeaseUntil: r.LeaseUntil, Floor: r.ForgottenAtEpoch, Evicted: r.Evicted, Index: e.Index, At: e.At,
 		})
 	}
@@ -201,8 +201,8 @@ func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 		w.add(history.Watched{Mark: history.WatchReset, Index: u.Position.Index, At: u.Now})
 		w.listing = false
 	}
-	for _, told := range w.open {
-		w.add(told)
+	for _, entry := range w.open {
+		w.add(entry)
 	}
 	w.open, w.now = nil, u.Now
 	w.reach(u.Position)
@@ -215,8 +215,8 @@ func (w *watcher) reach(p lease.Position) {
 	wakeup.Signal(w.moved)
 }
 
-func (w *watcher) add(told history.Watched) {
+func (w *watcher) add(entry history.Watched) {
 	w.seq++
-	told.Watcher, told.Seq, told.Node, told.Renewals, told.When = w.name, w.seq, w.node, w.renewals, w.Now()
-	w.Sink.AddWatched(told)
+	entry.Watcher, entry.Seq, entry.Node, entry.Renewals, entry.When = w.name, w.seq, w.node, w.renewals, w.Now()
+	w.Sink.AddWatched(entry)
 }

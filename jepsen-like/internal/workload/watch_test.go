@@ -47,28 +47,28 @@ func TestWatchersTakeDownEverythingOnce(t *testing.T) {
 		})
 		time.Sleep(30 * time.Second)
 		watchers.Finish(t.Context(), 40)
-		told, seqs, nodes := map[string]uint64{}, map[string]int{}, map[string]bool{}
+		entry, seqs, nodes := map[string]uint64{}, map[string]int{}, map[string]bool{}
 		for _, w := range recorder.Run().Watched {
 			if seqs[w.Watcher]++; w.Seq != seqs[w.Watcher] {
 				t.Fatalf("%+v is out of order", w)
 			}
 			if w.Mark == history.WatchReset {
-				told[w.Watcher] = w.Index
+				entry[w.Watcher] = w.Index
 			}
-			if w.Mark == history.WatchTold {
-				if w.Index != told[w.Watcher]+1 {
-					t.Fatalf("%+v comes after %d", w, told[w.Watcher])
+			if w.Mark == history.WatchEvent {
+				if w.Index != entry[w.Watcher]+1 {
+					t.Fatalf("%+v comes after %d", w, entry[w.Watcher])
 				}
-				told[w.Watcher], nodes[w.Node] = w.Index, true
+				entry[w.Watcher], nodes[w.Node] = w.Index, true
 			}
 		}
-		for watcher, last := range told {
+		for watcher, last := range entry {
 			if last < 40 {
 				t.Errorf("%s came to %d, want 40", watcher, last)
 			}
 		}
-		if len(told) != 3 || !nodes["n1"] || !nodes["n2"] {
-			t.Errorf("%v were told something, at %v", told, nodes)
+		if len(entry) != 3 || !nodes["n1"] || !nodes["n2"] {
+			t.Errorf("%v were told something, at %v", entry, nodes)
 		}
 	})
 }

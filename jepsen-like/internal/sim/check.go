@@ -11,26 +11,26 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// fastest is the highest drift that the clock-fast fault adds.
-const fastest = 0.1
+// maxDrift is the highest drift that the clock-fast fault adds.
+const maxDrift = 0.1
 
 // Check applies the chaos checkers to a result of [Run], plus checkers of the nodes' internal
 // state.
-func Judge(run history.Run) check.Verdict {
+func Check(run history.Run) check.Verdict {
 	p := drawProfile(uint64(run.Info.Seed))
 	o := check.Options{Rate: nodeDrift, Recovery: recovery, RetainedGrants: p.historyGrants, RetainedRenewals: p.historyRenewals, Skip: map[string]string{}}
 	for _, fault := range run.Faults {
 		switch nemesis.Kind(fault.Kind) {
 		case nemesis.ClockFast:
-			o.Rate = nodeDrift + fastest
+			o.Rate = nodeDrift + maxDrift
 		case nemesis.ClockJump:
 			o.Skip["clock"] = "the run includes clock jumps"
 		}
 	}
-	v := check.Judge(run, o)
-	for _, c := range []struct{ name, event, promise string }{
+	v := check.Run(run, o)
+	for _, c := range []struct{ name, event, guarantee string }{
 		{"exits", exited, "A node exits only because of an injected fault."},
-		{"logs", differs, "No two nodes write different entries under one index and term."},
+		{"logs", diverged, "No two nodes write different entries under one index and term."},
 		{"committed", uncommitted, "Every state of a node results from the committed entries."},
 		{"snapshot-loop", snapshotLoop, "A follower makes progress after it has installed a snapshot."},
 		{"catch-up", stuck, "Once faults stop, every node applies all committed entries in time."},
@@ -40,7 +40,7 @@ func Judge(run history.Run) check.Verdict {
 		{"restart", failedRestart, "Every node restarts from its files."},
 		{"backup", failedBackup, "A backup is intact and restores into a new cluster."},
 	} {
-		v.Checks = append(v.Checks, checkEvents(run, c.event, check.Check{Name: c.name, Promise: c.promise, Of: "events", Status: check.Pass}))
+		v.Checks = append(v.Checks, checkEvents(run, c.event, check.Check{Name: c.name, Guarantee: c.guarantee, Unit: "events", Status: check.Pass}))
 	}
 	return v
 }
@@ -48,7 +48,7 @@ func Judge(run history.Run) check.Verdict {
 // checkEvents adds a violation to c for each event of one kind, except for expected exits.
 func checkEvents(run history.Run, what string, c check.Check) check.Check {
 	for _, e := range run.Events {
-		c.Looked++
+		c.Examined++
 		if e.What != what || what == exited && expectedExit(e.Detail) {
 			continue
 		}
@@ -63,7 +63,7 @@ func checkEvents(run history.Run, what string, c check.Check) check.Check {
 // The events that [Check] looks for.
 const (
 	exited        = "exited"
-	differs       = "log diverged"
+	diverged      = "log diverged"
 	uncommitted   = "state not committed"
 	snapshotLoop  = "snapshot loop"
 	stuck         = "stuck"

@@ -19,7 +19,7 @@ import (
 const stopTimeout = 5 * time.Second
 
 // holderSpec describes how to start a holder process.
-type program struct {
+type holderSpec struct {
 	name string
 	args []string // the first is the executable
 	env  []string // added to the harness's environment
@@ -27,7 +27,7 @@ type program struct {
 }
 
 // holderSet manages the holder processes. It implements the holder methods of [faults.Target].
-type programs struct {
+type holderSet struct {
 	now    func() time.Duration
 	sink   interface{ AddEvent(history.NodeEvent) }
 	ledger *workload.Ledger
@@ -37,12 +37,12 @@ type programs struct {
 
 // holderProcess is a started holder.
 type holderProcess struct {
-	name  string
-	cmd   *exec.Cmd
-	stdin io.Closer
-	log   *os.File
-	done  chan struct{} // closed once it has exited and its output is consumed
-	fault error         // protocol error; read after done
+	name        string
+	cmd         *exec.Cmd
+	stdin       io.Closer
+	log         *os.File
+	done        chan struct{} // closed once it has exited and its output is consumed
+	protocolErr error         // protocol error; read after done
 
 	mu          sync.Mutex
 	terminating bool  // SIGTERM was sent
@@ -50,7 +50,7 @@ type holderProcess struct {
 	exit        error // unexpected exit; read after done
 }
 
-func (ps *programs) start(p program) error {
+func (ps *holderSet) start(p holderSpec) error {
 	hp := &holderProcess{name: p.name, cmd: exec.Command(p.args[0], p.args[1:]...), done: make(chan struct{})}
 	hp.cmd.Env = append(os.Environ(), p.env...)
 	ownGroup(hp.cmd)
@@ -76,11 +76,11 @@ func (ps *programs) start(p program) error {
 }
 
 // follow consumes a holder's output until it exits.
-func (ps *programs) follow(hp *holderProcess, stdout io.Reader) {
+func (ps *holderSet) follow(hp *holderProcess, stdout io.Reader) {
 	defer close(hp.done)
-	hp.fault = workload.Scan(stdout, func(line workload.Line) { ps.ledger.Take(hp.name, line) })
-	if hp.fault != nil {
-		hp.fault = fmt.Errorf("%s: invalid workload output: %w", hp.name, hp.fault)
+	hp.protocolErr = workload.Scan(stdout, func(line workload.Line) { ps.ledger.Take(hp.name, line) })
+	if hp.protocolErr != nil {
+		hp.protocolErr = fmt.Errorf("%s: invalid workload output: %w", hp.name, hp.protocolErr)
 		_, _ = io.Copy(io.Discard, stdout) // so that its writes do not block
 	}
 	err := hp.cmd.Wait()
@@ -99,39 +99,39 @@ func (ps *programs) follow(hp *holderProcess, stdout io.Reader) {
 	ps.recordEvent(hp, "exited", detail)
 }
 
-func (ps *programs) recordEvent(hp *holderProcess, what, detail string) {
+func (ps *holderSet) recordEvent(hp *holderProcess, what, detail string) {
 	ps.sink.AddEvent(history.NodeEvent{Node: hp.name, What: what, At: ps.now(), Detail: detail})
 }
 
 // Holders implements [faults.Target].
-func (ps *programs) Holders() int { return len(ps.running) }
+func (ps *holderSet) Holders() int { return len(ps.running) }
 
 // StopHolder implements [faults.Target].
-func (ps *programs) StopHolder(n int) error { return ps.running[n].setPaused(ps, true) }
+func (ps *holderSet) StopHolder(n int) error { return ps.running[n].setPaused(ps, true) }
 
 // ContinueHolder implements [faults.Target].
-func (ps *programs) ContinueHolder(n int) error { return ps.running[n].setPaused(ps, false) }
+func (ps *holderSet) ContinueHolder(n int) error { return ps.running[n].setPaused(ps, false) }
 
 // setPaused pauses or resumes the process, unless it has exited.
-func (hp *holderProcess) setPaused(ps *programs, still bool) error {
+func (hp *holderProcess) setPaused(ps *holderSet, paused bool) error {
 	hp.mu.Lock()
 	defer hp.mu.Unlock()
-	if hp.hasEnded() || hp.stopped == still {
+	if hp.hasExited() || hp.stopped == paused {
 		return nil
 	}
 	signal, what := resumeGroup, "continued"
-	if still {
+	if paused {
 		signal, what = pauseGroup, "stopped"
 	}
 	if err := signal(hp.cmd); err != nil {
 		return fmt.Errorf("%s could not be %s: %w", hp.name, what, err)
 	}
-	hp.stopped = still
+	hp.stopped = paused
 	ps.recordEvent(hp, what, "")
 	return nil
 }
 
-func (hp *holderProcess) hasEnded() bool {
+func (hp *holderProcess) hasExited() bool {
 	select {
 	case <-hp.done:
 		return true
@@ -142,10 +142,10 @@ func (hp *holderProcess) hasEnded() bool {
 
 // stop terminates all holders and waits for them. It returns their protocol errors and unexpected
 // exits.
-func (ps *programs) stop() error {
+func (ps *holderSet) stop() error {
 	for _, hp := range ps.running {
 		hp.mu.Lock()
-		hp.terminating = !hp.hasEnded()
+		hp.terminating = !hp.hasExited()
 		if hp.terminating {
 			_ = resumeGroup(hp.cmd) // fails only if it has exited
 			_ = terminateGroup(hp.cmd)
@@ -163,7 +163,7 @@ func (ps *programs) stop() error {
 			<-hp.done
 		}
 		_ = killAll(hp.cmd) // leftover children
-		errs = append(errs, hp.fault, hp.log.Close())
+		errs = append(errs, hp.protocolErr, hp.log.Close())
 		if hp.exit != nil {
 			errs = append(errs, fmt.Errorf("%s exited unexpectedly: %w (see %s)", hp.name, hp.exit, filepath.Base(hp.log.Name())))
 		}

@@ -38,15 +38,15 @@ func (g *grants) retired(l removal, by time.Duration, kinds ...history.Kind) boo
 // anyRetire lists the operations that can retire a key without a floor.
 var anyRetire = []history.Kind{history.Retire, history.RetireWithFloor}
 
-// evictedAtOnce reports whether an immediate eviction of epoch was requested by the given time. The
+// evictedImmediately reports whether an immediate eviction of epoch was requested by the given time. The
 // holder learns of it on its next call. Until then, local views can overlap, and only the fencing
 // token protects the resource.
-func (g *grants) evictedAtOnce(epoch uint64, by time.Duration) bool {
+func (g *grants) evictedImmediately(epoch uint64, by time.Duration) bool {
 	return slices.ContainsFunc(g.evictions[epoch], func(op history.Op) bool { return op.Kind == history.EvictNow && op.Call <= by })
 }
 
-// operated collects the key's retirements from the stored history.
-func (g *grants) operated(s *subject, key string) {
+// addRetirements collects the key's retirements from the stored history.
+func (g *grants) addRetirements(s *subject, key string) {
 	for _, e := range s.run.Stored {
 		if e.Key == key && e.Op == lease.OpRetire {
 			g.retiredAt = append(g.retiredAt, e.Epoch)
@@ -102,13 +102,13 @@ func (s *subject) beginning(next, least uint64) uint64 {
 	return s.bases[at-1] + 1
 }
 
-// untold finds admin responses for holders' keys that match no event of a fully observed grant. No
+// checkAdminResults finds admin responses for holders' keys that match no event of a fully observed grant. No
 // other checker covers these responses.
-func untold(s *subject, f *checkResult) {
-	states := statesTold(s)
+func checkAdminResults(s *subject, f *checkResult) {
+	states := watchedStates(s)
 	for _, op := range s.run.Ops {
-		if !s.isWhole(op.Key) && results(op) && states.lacks(op.Record) {
-			f.violation(by("an admin operation returned a state that no watcher received: "+model.Describe(op), op))
+		if !s.fullyRecorded(op.Key) && hasFreshRecord(op) && states.lacks(op.Record) {
+			f.violation(opViolation("an admin operation returned a state that no watcher received: "+model.Describe(op), op))
 		}
 	}
 }

@@ -70,7 +70,7 @@ func operatedOps() []history.Op {
 	}
 	for i := range ops {
 		o := &ops[i]
-		o.ID, o.Tries, o.Return = i+1, 1, o.Call+10*ms
+		o.ID, o.Attempts, o.Return = i+1, 1, o.Call+10*ms
 		if o.Key == "" {
 			o.Key = "k"
 		}
@@ -80,7 +80,7 @@ func operatedOps() []history.Op {
 		if o.Outcome == history.OK && o.Now == 0 {
 			o.Now = at(o.Call + 5*ms)
 		}
-		if !o.Kind.Operates() && o.Kind.Op() != 0 {
+		if !o.Kind.IsAdmin() && o.Kind.Op() != 0 {
 			o.Owner = o.Client
 		}
 		if o.Kind == history.Acquire || o.Kind == history.Renew {
@@ -96,7 +96,7 @@ func operatedOps() []history.Op {
 func operatedWatched() []history.Watched {
 	event := func(index uint64, kind lease.EventKind, r lease.Record, clock time.Duration) history.Watched {
 		return history.Watched{
-			Mark: history.WatchTold, Event: kind.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntil: r.LeaseUntil,
+			Mark: history.WatchEvent, Event: kind.String(), Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, LeaseUntil: r.LeaseUntil,
 			Floor: r.ForgottenAtEpoch, Evicted: r.Evicted, Index: index, At: at(clock * ms),
 		}
 	}
@@ -148,7 +148,7 @@ func TestARunWithAnOperatorPasses(t *testing.T) {
 		}, watch(bothWatches, altered(lease.Evicted, 1, func(w *history.Watched) { w.At = at(1005 * ms) }))),
 		"a retirement is answered after a read of the next grant": all(readOfTheNextGrant(), op(10, func(o *history.Op) { o.Return = 2150 * ms })),
 		"of holders' keys, only what the operator did": func(r *history.Run) {
-			r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return !o.Kind.Operates() })
+			r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return !o.Kind.IsAdmin() })
 			for i := range r.Ops {
 				r.Ops[i].ID = i + 1
 			}
@@ -156,7 +156,7 @@ func TestARunWithAnOperatorPasses(t *testing.T) {
 	} {
 		run := operatedRun()
 		editedHistories(&run)
-		if v := check.Judge(run, check.Options{}); v.Status() != check.Pass {
+		if v := check.Run(run, check.Options{}); v.Status() != check.Pass {
 			t.Errorf("%s: %s", name, v.Summary())
 		}
 	}
@@ -173,10 +173,10 @@ func TestASharedClusterMayHaveRetiredKeys(t *testing.T) {
 	watch(bothWatches, func(all []history.Watched) []history.Watched {
 		return slices.DeleteFunc(all, func(w history.Watched) bool { return of(w.Key) })
 	})(&run)
-	if v := check.Judge(run, check.Options{Shared: true}); v.Status() != check.Pass {
+	if v := check.Run(run, check.Options{Shared: true}); v.Status() != check.Pass {
 		t.Errorf("shared: %s", v.Summary())
 	}
-	v := check.Judge(run, check.Options{})
+	v := check.Run(run, check.Options{})
 	for _, name := range []string{"linearizable", "epochs", "history", "watch"} {
 		if v.Check(name).Status != check.Fail {
 			t.Errorf("%s is %s in a cluster that nobody else uses", name, v.Check(name).Status)
@@ -198,7 +198,7 @@ func TestWhatOperatorsDoIsNoExcuseForMore(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			run := operatedRun()
 			c.editedHistories(&run)
-			found := check.Judge(run, check.Options{}).Check(c.check)
+			found := check.Run(run, check.Options{}).Check(c.check)
 			if found.Status != check.Fail || !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) }) {
 				t.Errorf("%s does not tell %q: %+v", c.check, c.text, found)
 			}
@@ -317,15 +317,15 @@ func alsoRenewals(r *history.Run) {
 func TestAStoreWithoutARuleForOperatorsIsCaught(t *testing.T) {
 	const seeds = 12
 	for _, rule := range []historytest.Rule{
-		historytest.NoRenewalOfTheEvicted, historytest.EvictionAtOnceEnds, historytest.EvictionAtEndWaits, historytest.BaseEpoch,
+		historytest.NoRenewalOfTheEvicted, historytest.ImmediateEvictionEnds, historytest.EvictionAtEndWaits, historytest.BaseEpoch,
 		historytest.HeldStays, historytest.FloorStays, historytest.RetiredIsGone, historytest.EvictionIsKept,
 	} {
 		t.Run(string(rule), func(t *testing.T) {
 			t.Parallel()
 			for seed := range uint64(seeds) {
-				run := historytest.Make(historytest.Setup{Seed: seed, Clients: 6, Keys: []string{"a", "b"}, Length: 30 * time.Second, Loss: 5, Tries: 1, Operators: true, Without: rule})
+				run := historytest.Generate(historytest.Setup{Seed: seed, Clients: 6, Keys: []string{"a", "b"}, Length: 30 * time.Second, Loss: 5, Attempts: 1, Operators: true, Without: rule})
 				var by []string
-				for _, c := range check.Judge(run, check.Options{PerKey: 5 * time.Second}).Checks {
+				for _, c := range check.Run(run, check.Options{PerKey: 5 * time.Second}).Checks {
 					if c.Status == check.Fail {
 						by = append(by, c.Name)
 					}

@@ -25,7 +25,7 @@ type Setup struct {
 	// Loss is the percentage of operations that are lost, delayed or lose their response.
 	Loss int
 	// Attempts is recorded in each operation: 1, or 0 for unknown.
-	Tries int
+	Attempts int
 	// Wrap, if set, injects a bug into the store.
 	Wrap func(lease.Store) lease.Store
 	// Operators adds admin operations, using a store in which the rule Without is disabled.
@@ -53,7 +53,7 @@ type generator struct {
 	memory *leasetest.Memory
 	store  store
 	// operated is the store if Setup.Operators is set.
-	operated *operated
+	operated *adminStore
 	run      history.Run
 	events   []event
 	now      time.Duration
@@ -68,7 +68,7 @@ type event struct {
 }
 
 // Generate returns a run that depends only on s.
-func Make(s Setup) history.Run {
+func Generate(s Setup) history.Run {
 	clock := leasetest.NewManualClock(time.Unix(1_700_000_000, 123_456_789))
 	memory := leasetest.NewMemory(clock)
 	g := &generator{
@@ -79,7 +79,7 @@ func Make(s Setup) history.Run {
 		g.store = s.Wrap(memory)
 	}
 	if s.Operators {
-		g.operated = &operated{now: func() lease.Instant { return lease.Instant(clock.Wall().UnixNano()) }, without: s.Without, keys: map[string]*kept{}}
+		g.operated = &adminStore{now: func() lease.Instant { return lease.Instant(clock.Wall().UnixNano()) }, without: s.Without, keys: map[string]*keyState{}}
 		g.store = g.operated
 	}
 	for i := range s.Clients {

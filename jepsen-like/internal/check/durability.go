@@ -11,8 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// acknowledged compares the final records with responses, holders' reports and watch events.
-func acknowledged(s *subject, f *checkResult) {
+// durability compares the final records with responses, holders' reports and watch events.
+func durability(s *subject, f *checkResult) {
 	if s.run.Records == nil { // empty but non-nil if all keys were retired
 		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
 			f.unknown("the run has no final records")
@@ -20,16 +20,16 @@ func acknowledged(s *subject, f *checkResult) {
 		return
 	}
 	records := s.recordsOf()
-	f.Looked = len(records)
+	f.Examined = len(records)
 	if twice := len(s.run.Records) - len(records); twice > 0 {
 		f.violation(Violation{Text: fmt.Sprintf("%d keys have duplicate final records", twice)})
 	}
-	heldLast(s, records, f)
-	toldLast(s, records, f)
+	compareFinalGrants(s, records, f)
+	compareFinalEvents(s, records, f)
 	for _, key := range s.keys {
 		for _, op := range s.ops[key] {
 			if changed(op) && missingFrom(records[key], op, s.grants[key]) {
-				v := by(fmt.Sprintf("acknowledged, but lost: %s; the final record is epoch %d of %q until %d ms, floor %d", model.Describe(op),
+				v := opViolation(fmt.Sprintf("acknowledged, but lost: %s; the final record is epoch %d of %q until %d ms, floor %d", model.Describe(op),
 					records[key].Epoch, records[key].Owner, records[key].LeaseUntil.Millis(), records[key].ForgottenAtEpoch), op)
 				v.Until = max(v.Until, s.run.Info.Length)
 				f.violation(v)
@@ -57,8 +57,8 @@ func missingFrom(r lease.Record, op history.Op, g *grants) bool {
 		r.LeaseUntil.Millis() < op.Record.LeaseUntil.Millis()
 }
 
-// heldLast finds final records that are older than a grant that a holder reported.
-func heldLast(s *subject, records map[string]lease.Record, f *checkResult) {
+// compareFinalGrants finds final records that are older than a grant that a holder reported.
+func compareFinalGrants(s *subject, records map[string]lease.Record, f *checkResult) {
 	byKey := heldByKey(s.run)
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		latest := slices.MaxFunc(slices.Collect(maps.Keys(byKey[key])), held.compare)
@@ -69,38 +69,38 @@ func heldLast(s *subject, records map[string]lease.Record, f *checkResult) {
 	}
 }
 
-// toldLast finds final records that match no watch event, although a watcher was fully caught up.
+// compareFinalEvents finds final records that match no watch event, although a watcher was fully caught up.
 // It allows for later changes by indeterminate operations and unrecorded holders.
-func toldLast(s *subject, records map[string]lease.Record, f *checkResult) {
-	stretches, p := gatherStretches(s, &checkResult{}), gatherPace(s.run)
+func compareFinalEvents(s *subject, records map[string]lease.Record, f *checkResult) {
+	segments, p := gatherSegments(s, &checkResult{}), gatherPace(s.run)
 	states := map[string][]lease.Record{}
-	for _, stretch := range stretches {
-		for _, w := range slices.Concat(stretch.listed, stretch.told) {
+	for _, segment := range segments {
+		for _, w := range slices.Concat(segment.listed, segment.events) {
 			states[w.Key] = append(states[w.Key], recordOf(w))
 		}
 	}
-	for _, stretch := range stretches {
-		if !stretch.renewals || stretch.until < p.lastIndex {
+	for _, segment := range segments {
+		if !segment.renewals || segment.until < p.lastIndex {
 			continue
 		}
-		for key, epoch := range stretch.retiredAt(stretch.until) {
+		for key, epoch := range segment.retiredAt(segment.until) {
 			if r := records[key]; r.Epoch > 0 && r.Epoch <= epoch {
 				f.violation(Violation{Key: key, From: s.run.Info.Length, Until: s.run.Info.Length, Text: fmt.Sprintf(
-					"the final record is epoch %d of %q, but %s saw the key retired at epoch %d", r.Epoch, r.Owner, stretch.watcher, epoch)})
+					"the final record is epoch %d of %q, but %s saw the key retired at epoch %d", r.Epoch, r.Owner, segment.watcher, epoch)})
 			}
 		}
-		last := stretch.stateAt(stretch.until)
+		last := segment.stateAt(segment.until)
 		for _, key := range slices.Sorted(maps.Keys(last)) {
 			r := records[key]
 			r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
-			if slices.ContainsFunc(states[key], func(told lease.Record) bool { return sameRecord(told, r) }) ||
-				r.Key == "" && slices.ContainsFunc(s.grants[key].retires, perhaps) ||
-				r.Key != "" && stretch.mayBecome(r, last[key], p) && s.mayEvict(r, last[key]) && (!s.isWhole(key) || s.perhapsMade(r)) {
+			if slices.ContainsFunc(states[key], func(seen lease.Record) bool { return sameRecord(seen, r) }) ||
+				r.Key == "" && slices.ContainsFunc(s.grants[key].retires, indeterminate) ||
+				r.Key != "" && segment.mayBecome(r, last[key], p) && s.mayEvict(r, last[key]) && (!s.fullyRecorded(key) || s.mayHaveProduced(r)) {
 				continue
 			}
 			f.violation(Violation{Key: key, From: s.run.Info.Length, Until: s.run.Info.Length, Text: fmt.Sprintf(
 				"the final record is epoch %d of %q until %d ms, floor %d, but %s was caught up and has no matching event",
-				r.Epoch, r.Owner, r.LeaseUntil.Millis(), r.ForgottenAtEpoch, stretch.watcher)})
+				r.Epoch, r.Owner, r.LeaseUntil.Millis(), r.ForgottenAtEpoch, segment.watcher)})
 		}
 	}
 }
@@ -108,9 +108,9 @@ func toldLast(s *subject, records map[string]lease.Record, f *checkResult) {
 // mayBecome reports whether changes between the end of the segment and the end of the run could
 // have produced r. If so, r expires after the segment and within the key's longest TTL, a newer
 // epoch has a new expiry, and the floor is unchanged or at an epoch since then.
-func (s *stretch) mayBecome(r lease.Record, is history.Watched, p pace) bool {
+func (s *segment) mayBecome(r lease.Record, is history.Watched, p pace) bool {
 	var longest, latest time.Duration
-	for _, w := range s.told {
+	for _, w := range s.events {
 		if latest = w.When; w.Key == r.Key {
 			longest = max(longest, w.LeaseUntil.Sub(w.At))
 		}
@@ -136,10 +136,10 @@ func (s *subject) mayEvict(r lease.Record, was history.Watched) bool {
 	return !was.Evicted || r.Epoch > was.Epoch
 }
 
-// perhapsMade reports whether an indeterminate operation could have produced r.
-func (s *subject) perhapsMade(r lease.Record) bool {
+// mayHaveProduced reports whether an indeterminate operation could have produced r.
+func (s *subject) mayHaveProduced(r lease.Record) bool {
 	return slices.ContainsFunc(s.ops[r.Key], func(op history.Op) bool {
-		return perhaps(op) && (op.Owner == r.Owner || op.Kind.Operates()) && (op.Kind == history.Acquire || op.Epoch == r.Epoch)
+		return indeterminate(op) && (op.Owner == r.Owner || op.Kind.IsAdmin()) && (op.Kind == history.Acquire || op.Epoch == r.Epoch)
 	})
 }
 

@@ -59,35 +59,35 @@ type subject struct {
 func newSubject(run history.Run, o Options) *subject {
 	s := &subject{run: run, options: o.withDefaults(), ops: model.Split(run.Ops), grants: map[string]*grants{}, bases: basesOf(run, o)}
 	for key := range s.ops {
-		if s.isWhole(key) {
+		if s.fullyRecorded(key) {
 			s.keys = append(s.keys, key)
 		}
-		s.alsoOf(key)
+		s.indexKey(key)
 	}
 	slices.Sort(s.keys)
 	for _, b := range run.LocalViews {
-		s.alsoOf(b.Key)
+		s.indexKey(b.Key)
 	}
 	for _, w := range run.Writes {
-		s.alsoOf(w.Key)
+		s.indexKey(w.Key)
 	}
 	for _, w := range run.Watched {
-		s.alsoOf(w.Key)
+		s.indexKey(w.Key)
 	}
 	for _, r := range run.Records {
-		s.alsoOf(r.Key)
+		s.indexKey(r.Key)
 	}
 	return s
 }
 
-// isWhole reports whether all operations on key are recorded. For holders' keys, only admin
+// fullyRecorded reports whether all operations on key are recorded. For holders' keys, only admin
 // operations are.
-func (s *subject) isWhole(key string) bool {
-	return slices.ContainsFunc(s.ops[key], func(op history.Op) bool { return !op.Kind.Operates() })
+func (s *subject) fullyRecorded(key string) bool {
+	return slices.ContainsFunc(s.ops[key], func(op history.Op) bool { return !op.Kind.IsAdmin() })
 }
 
-// alsoOf indexes the grants of key, if it has not done so already.
-func (s *subject) alsoOf(key string) {
+// indexKey indexes the grants of key, if it has not done so already.
+func (s *subject) indexKey(key string) {
 	if s.grants[key] == nil {
 		s.grants[key] = gatherGrants(s, key)
 	}
@@ -118,32 +118,32 @@ func (f *checkResult) note(format string, args ...any) {
 }
 
 // Run applies all checkers to run, which it does not modify.
-func Judge(run history.Run, o Options) Verdict {
+func Run(run history.Run, o Options) Verdict {
 	began := time.Now()
 	s := newSubject(run, o)
 	var v Verdict
 	for _, c := range []struct {
-		name, promise, of string
-		look              func(*subject, *checkResult)
+		name, guarantee, of string
+		look                func(*subject, *checkResult)
 	}{
-		{"well-formed", "The recorded history is complete and well-formed.", "entries", recorded},
+		{"well-formed", "The recorded history is complete and well-formed.", "entries", wellFormed},
 		{"linearizable", "The operations on each key are linearizable.", "responses", func(s *subject, f *checkResult) { v.Keys = linearizable(s, f) }},
-		{"fresh-reads", "A linearizable read reflects every change acknowledged before it started.", "reads", fresh},
+		{"fresh-reads", "A linearizable read reflects every change acknowledged before it started.", "reads", freshReads},
 		{"stale-reads", "A stale read returns a state that once existed.", "reads", staleReads},
 		{"epochs", "Each epoch is granted once, to one owner and request. Epochs increase by one.", "records", epochs},
 		{"exclusion", "No two holders consider themselves the owner of a key at the same time.", "local views", exclusion},
 		{"local-views", "No holder considers a lease valid after it has ended, or for longer than was granted.", "local views", localViews},
-		{"fencing", "The resource accepts only granted fencing tokens, in non-decreasing order.", "writes", resource},
+		{"fencing", "The resource accepts only granted fencing tokens, in non-decreasing order.", "writes", fencing},
 		{"floor", "The forgotten floor never decreases, and advances only through a forget.", "records", floor},
 		{"history", "The stored history has all acknowledged changes and held grants, in order, and nothing unrequested.", "entries", storedHistory},
-		{"durability", "The final records reflect every acknowledged change.", "records", acknowledged},
+		{"durability", "The final records reflect every acknowledged change.", "records", durability},
 		{"digests", "Nodes that have applied the same entries have the same state.", "digests", digests},
 		{"watch", "Watchers receive every change and expiry exactly once, in order.", "events", watched},
 		{"clock", "The cluster clock is monotonic and no faster than real time. No lease expires early.", "readings", clock},
 		{"liveness", "Every node serves requests after faults heal.", "recoveries", liveness},
 		{"slow", "While disks and links are only slow, no owner is fenced, no node exits, writes succeed, and elections are few.", "faults", slow},
 	} {
-		f := &checkResult{Check{Name: c.name, Promise: c.promise, Of: c.of, Status: Pass}}
+		f := &checkResult{Check{Name: c.name, Guarantee: c.guarantee, Unit: c.of, Status: Pass}}
 		if reason, skip := s.options.Skip[c.name]; skip {
 			f.Status = Skipped
 			f.note("%s", reason)
@@ -186,8 +186,8 @@ func span(ops ...history.Op) (from, until time.Duration) {
 	return from, until
 }
 
-// by returns a violation that involves ops.
-func by(text string, ops ...history.Op) Violation {
+// opViolation returns a violation that involves ops.
+func opViolation(text string, ops ...history.Op) Violation {
 	v := Violation{Key: ops[0].Key, Text: text}
 	v.From, v.Until = span(ops...)
 	for _, op := range ops {

@@ -4,19 +4,19 @@ import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
 // evicted applies an acknowledged eviction.
 func (r *rules) evicted(s state, in *input) (state, bool) {
-	atOnce := in.op.Kind == history.EvictNow
+	immediate := in.op.Kind == history.EvictNow
 	switch {
 	case s.epoch == 0 || s.epoch != in.op.Epoch:
 		return s, false
-	case !in.op.Changed && (atOnce || !s.evicted || in.now > in.until):
+	case !in.op.Changed && (immediate || !s.evicted || in.now > in.until):
 		return s.foundOver(in)
 	case !in.op.Changed && in.now == in.until && in.remaining == 0: // expired, or about to
 		return s.ends(in.until)
-	case s.over || in.now > s.until || in.op.Changed && s.evicted && !atOnce:
+	case s.over || in.now > s.until || in.op.Changed && s.evicted && !immediate:
 		return s, false
 	}
 	s.evicted = true
-	if atOnce {
+	if immediate {
 		if in.until != in.now || in.remaining != 0 || r.lookahead && s.alive < r.evidence.aliveOf(s.epoch) {
 			return s, false
 		}
@@ -46,7 +46,7 @@ func (r *rules) retired(s state, in *input) (state, bool) {
 		return s, false
 	}
 	s, ok = s.foundOver(in)
-	if !ok || r.lookahead && r.leavesAnswers(s, 1) {
+	if !ok || r.lookahead && r.hasPendingResponses(s, 1) {
 		return s, false
 	}
 	return s.retired(), true
@@ -70,7 +70,7 @@ func (r *rules) mayEvictNow(s state, in *input) (state, bool) {
 }
 
 func (r *rules) mayRetire(s state, in *input) (state, bool) {
-	if s.epoch == 0 || s.floor > 0 && in.op.Kind == history.Retire || r.lookahead && r.leavesAnswers(s, 0) {
+	if s.epoch == 0 || s.floor > 0 && in.op.Kind == history.Retire || r.lookahead && r.hasPendingResponses(s, 0) {
 		return s, false
 	}
 	if !s.over {

@@ -44,9 +44,9 @@ func TestBackupsAreJudged(t *testing.T) {
 	} {
 		run := operatedRun()
 		c.editedHistories(&run)
-		found := check.Judge(run, check.Options{}).Check("watch")
-		tells := slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) })
-		if c.text == "" && found.Status != check.Pass || c.text != "" && !tells {
+		found := check.Run(run, check.Options{}).Check("watch")
+		hasRecord := slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) })
+		if c.text == "" && found.Status != check.Pass || c.text != "" && !hasRecord {
 			t.Errorf("%s: %+v, want %q", name, found, c.text)
 		}
 	}

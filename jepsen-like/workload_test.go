@@ -50,6 +50,6 @@ func TestAProgramThatCannotBeJudged(t *testing.T) {
 		{"/no/such/program", "start /no/such/program"},
 	} {
 		chaosWith(t, t.Context(), "--workload-command", c.command, "--clients", "0", "--time", "1s", "--faults", "none").
-			expect(t, exitBroke, c.says)
+			expect(t, exitError, c.says)
 	}
 }

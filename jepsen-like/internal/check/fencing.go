@@ -9,12 +9,12 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// resource checks the writes to the fenced resources.
-func resource(s *subject, f *checkResult) {
+// fencing checks the writes to the fenced resources.
+func fencing(s *subject, f *checkResult) {
 	byKey := map[string][]history.Write{}
 	for _, w := range s.run.Writes {
 		byKey[w.Key] = append(byKey[w.Key], w)
-		f.Looked++
+		f.Examined++
 	}
 	accepted := 0
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
@@ -40,7 +40,7 @@ func resource(s *subject, f *checkResult) {
 			highest = w
 		}
 	}
-	f.note("%d accepted, %d rejected", accepted, f.Looked-accepted)
+	f.note("%d accepted, %d rejected", accepted, f.Examined-accepted)
 }
 
 // numbering checks that a key's sorted writes are numbered consecutively from 1, and that only

@@ -17,12 +17,12 @@ func TestLostAnswersAreNoViolation(t *testing.T) {
 	o := check.Options{PerKey: 100 * time.Millisecond, Skip: map[string]string{"watch": "nobody watches"}}
 	for seed := range uint64(testsize.Pick(10_000, 100)) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		run := historytest.Make(historytest.Setup{
+		run := historytest.Generate(historytest.Setup{
 			Seed: seed, Clients: 2 + random.IntN(7), Keys: []string{"a", "b", "c"}[:1+random.IntN(3)],
 			Length: time.Duration(3+random.IntN(10)) * time.Second, Loss: 60 + random.IntN(35),
-			Tries: min(1, random.IntN(6)), Operators: random.IntN(4) > 0, Guessing: true,
+			Attempts: min(1, random.IntN(6)), Operators: random.IntN(4) > 0, Guessing: true,
 		})
-		if v := check.Judge(run, o); v.Status() == check.Fail {
+		if v := check.Run(run, o); v.Status() == check.Fail {
 			t.Errorf("seed %d: %s", seed, v.Summary())
 		}
 	}

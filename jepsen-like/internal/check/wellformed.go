@@ -9,18 +9,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// recorded checks that the history has no missing, duplicate or malformed entries. The other
+// wellFormed checks that the history has no missing, duplicate or malformed entries. The other
 // checkers rely on that.
-func recorded(s *subject, f *checkResult) {
+func wellFormed(s *subject, f *checkResult) {
 	operations(s.run, f)
 	for _, b := range s.run.LocalViews {
-		f.Looked++
+		f.Examined++
 		if b.From < 0 || b.Until <= b.From || b.Epoch == 0 || b.Holder == "" {
 			f.violation(Violation{Key: b.Key, From: b.From, Until: b.Until, Text: fmt.Sprintf("invalid local view: holder %q, epoch %d, from %v to %v", b.Holder, b.Epoch, b.From, b.Until)})
 		}
 	}
 	for _, fault := range s.run.Faults {
-		f.Looked++
+		f.Examined++
 		if fault.From < 0 || fault.Until < fault.From {
 			f.violation(Violation{From: fault.From, Until: fault.Until, Text: fmt.Sprintf("fault %s has an invalid interval: %v to %v", fault.Kind, fault.From, fault.Until)})
 		}
@@ -64,20 +64,20 @@ func operations(run history.Run, f *checkResult) {
 	attempts := map[string]history.Op{}
 	highest := 0
 	for _, op := range byCall(run.Ops) {
-		f.Looked++
-		if problem := misshapen(op); problem != "" {
-			f.violation(by(fmt.Sprintf("operation %d (%s by %q) %s", op.ID, op.Kind, op.Client, problem), op))
+		f.Examined++
+		if problem := malformed(op); problem != "" {
+			f.violation(opViolation(fmt.Sprintf("operation %d (%s by %q) %s", op.ID, op.Kind, op.Client, problem), op))
 		}
 		if other, twice := ids[op.ID]; twice {
-			f.violation(by(fmt.Sprintf("duplicate operation ID %d", op.ID), other, op))
+			f.violation(opViolation(fmt.Sprintf("duplicate operation ID %d", op.ID), other, op))
 		}
 		ids[op.ID], highest = op, max(highest, op.ID)
 		if before, known := last[op.Client]; known && op.Call < before.Return && !sameBatch(before, op) {
-			f.violation(by(fmt.Sprintf("client %q has concurrent operations %d and %d", op.Client, before.ID, op.ID), before, op))
+			f.violation(opViolation(fmt.Sprintf("client %q has concurrent operations %d and %d", op.Client, before.ID, op.ID), before, op))
 		}
 		last[op.Client] = op
 		if first, known := attempts[op.RequestID]; known && op.RequestID != "" && first.Key != op.Key {
-			f.violation(by(fmt.Sprintf("operations %d and %d use one request ID for different keys", first.ID, op.ID), first, op))
+			f.violation(opViolation(fmt.Sprintf("operations %d and %d use one request ID for different keys", first.ID, op.ID), first, op))
 		}
 		attempts[op.RequestID] = op
 	}
@@ -91,17 +91,17 @@ func sameBatch(a, b history.Op) bool {
 	return a.Kind.Op() == lease.OpRetire && a.Kind == b.Kind && a.Key != b.Key && a.Call == b.Call && a.Return == b.Return
 }
 
-// misshapen returns why op is malformed, or "".
-func misshapen(op history.Op) string {
+// malformed returns why op is malformed, or "".
+func malformed(op history.Op) string {
 	rejected := op.Outcome == history.Held || op.Outcome == history.Lost
 	switch {
-	case op.ID < 1 || op.Client == "" || op.Key == "" || op.Call < 0 || op.Return < op.Call || op.Tries < 0:
+	case op.ID < 1 || op.Client == "" || op.Key == "" || op.Call < 0 || op.Return < op.Call || op.Attempts < 0:
 		return "has an invalid ID, client, key, time or attempt count"
-	case op.Outcome != history.Invalid && !asks(op):
+	case op.Outcome != history.Invalid && !matchesKind(op):
 		return "has arguments or an outcome that do not match its kind"
-	case tells(op) && op.Record.Key != op.Key:
+	case hasRecord(op) && op.Record.Key != op.Key:
 		return fmt.Sprintf("returned the wrong key %q", op.Record.Key)
-	case !tells(op) && (op.Record.Epoch != 0 || op.Record.Key != "" || op.Now != 0 || op.Remaining != 0 || op.Changed):
+	case !hasRecord(op) && (op.Record.Epoch != 0 || op.Record.Key != "" || op.Now != 0 || op.Remaining != 0 || op.Changed):
 		return "failed, but has a result"
 	case rejected && (op.Now != 0 || op.Changed):
 		return "was rejected, but has fields of a successful result"
@@ -112,12 +112,12 @@ func misshapen(op history.Op) string {
 	}
 }
 
-// asks reports whether op's arguments and outcome are valid for its kind.
-func asks(op history.Op) bool {
+// matchesKind reports whether op's arguments and outcome are valid for its kind.
+func matchesKind(op history.Op) bool {
 	owns, grants := op.Owner != "", op.Epoch > 0
 	switch op.Kind {
 	case history.Get, history.GetStale:
-		return !owns && !grants && op.TTL == 0 && op.RequestID == "" && !op.Changed && (op.Outcome == history.OK || !tells(op)) && op.Outcome != history.Exhausted && op.Outcome != history.InUse
+		return !owns && !grants && op.TTL == 0 && op.RequestID == "" && !op.Changed && (op.Outcome == history.OK || !hasRecord(op)) && op.Outcome != history.Exhausted && op.Outcome != history.InUse
 	case history.Acquire:
 		return owns && !grants && op.TTL > 0 && op.Outcome != history.InUse
 	case history.Evict, history.EvictNow:
@@ -137,7 +137,7 @@ func phases(run history.Run, f *checkResult) {
 	served := map[int64]map[string]bool{} // of each phase
 	last := int64(-1)
 	for _, r := range run.Recoveries {
-		f.Looked++
+		f.Examined++
 		healed := int64(r.Healed)
 		last = max(last, healed)
 		if served[healed] == nil {
@@ -159,9 +159,9 @@ func phases(run history.Run, f *checkResult) {
 func watcherLines(run history.Run, f *checkResult) {
 	last, backups := map[string]history.Watched{}, map[string]bool{}
 	for _, w := range run.Watched {
-		f.Looked++
+		f.Examined++
 		before, began := last[w.Watcher]
-		problem := misshapenMark(w)
+		problem := malformedMark(w)
 		switch {
 		case problem != "":
 		case began == (w.Mark == history.WatchBegan):
@@ -174,14 +174,14 @@ func watcherLines(run history.Run, f *checkResult) {
 			problem = "the renewals option changed"
 		}
 		if problem != "" {
-			f.violation(heard(w, "%s, entry %d (%s) is invalid: %s", w.Watcher, w.Seq, w.Mark, problem))
+			f.violation(watchViolation(w, "%s, entry %d (%s) is invalid: %s", w.Watcher, w.Seq, w.Mark, problem))
 		}
 		last[w.Watcher], backups[w.Watcher] = w, backups[w.Watcher] || w.Mark == history.WatchSaved
 	}
 }
 
-// misshapenMark returns why w's fields are invalid for its mark, or "".
-func misshapenMark(w history.Watched) string {
+// malformedMark returns why w's fields are invalid for its mark, or "".
+func malformedMark(w history.Watched) string {
 	_, isEvent := lease.ParseEventKind(w.Event)
 	record := w.Key != "" && w.Owner != "" && w.Epoch > 0 && w.LeaseUntil > 0
 	noRecord := w.Key == "" && w.Owner == "" && w.Epoch == 0 && w.LeaseUntil == 0 && w.Floor == 0 && !w.Evicted
@@ -196,7 +196,7 @@ func misshapenMark(w history.Watched) string {
 	case history.WatchListed:
 		gone := w.Key != "" && w.Owner == "" && w.Epoch == 0 && w.LeaseUntil == 0 && w.Floor == 0 && !w.Evicted
 		fits = (record || gone) && noPlace && w.Event == "" && w.Error == ""
-	case history.WatchTold:
+	case history.WatchEvent:
 		fits = record && place && isEvent && w.Error == ""
 	case history.WatchRejected:
 		fits = noRecord && w.At == 0 && w.Event == "" && w.Error != ""

@@ -14,7 +14,7 @@ type Rule string
 // The rules.
 const (
 	NoRenewalOfTheEvicted Rule = "an evicted lease is not renewed"
-	EvictionAtOnceEnds    Rule = "an immediate eviction ends the lease"
+	ImmediateEvictionEnds Rule = "an immediate eviction ends the lease"
 	EvictionAtEndWaits    Rule = "a graceful eviction lets the lease expire"
 	BaseEpoch             Rule = "a key without a record begins after all retired epochs"
 	HeldStays             Rule = "a key that is held is not retired"
@@ -24,29 +24,29 @@ const (
 )
 
 // adminStore is a store that supports admin operations. It is not safe for concurrent use.
-type operated struct {
+type adminStore struct {
 	now     func() lease.Instant
 	without Rule // the disabled rule, if any
 	index   uint64
 	base    uint64
-	keys    map[string]*kept
+	keys    map[string]*keyState
 	history []lease.HistoryEntry // without those of keys that were retired later
 }
 
 // keyState is a record with the owners and request IDs of its grants.
-type kept struct {
+type keyState struct {
 	lease.Record
 	attempts [][2]string
 }
 
-func (s *operated) follows(r Rule) bool { return s.without != r }
+func (s *adminStore) follows(r Rule) bool { return s.without != r }
 
 // do decides m, as one log entry.
-func (s *operated) do(m lease.Mutation) (lease.Result, error) {
+func (s *adminStore) do(m lease.Mutation) (lease.Result, error) {
 	s.index++
 	k := s.keys[m.Key]
 	if k == nil {
-		k = &kept{Record: lease.Record{Key: m.Key}}
+		k = &keyState{Record: lease.Record{Key: m.Key}}
 	}
 	switch m.Op {
 	case lease.OpAcquire:
@@ -60,7 +60,7 @@ func (s *operated) do(m lease.Mutation) (lease.Result, error) {
 	}
 }
 
-func (s *operated) acquire(m lease.Mutation, k *kept) (lease.Result, error) {
+func (s *adminStore) acquire(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	left, attempt := k.RemainingAt(now), [2]string{m.Owner, m.RequestID}
 	switch known := m.RequestID != "" && slices.Contains(k.attempts, attempt); {
@@ -80,7 +80,7 @@ func (s *operated) acquire(m lease.Mutation, k *kept) (lease.Result, error) {
 }
 
 // own applies a renew, release or forget.
-func (s *operated) own(m lease.Mutation, k *kept) (lease.Result, error) {
+func (s *adminStore) own(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	left, mine := k.RemainingAt(now), k.Epoch > 0 && k.Epoch == m.Epoch && k.Owner == m.Owner
 	evicted := m.Op == lease.OpRenew && k.Evicted && s.follows(NoRenewalOfTheEvicted)
@@ -105,23 +105,23 @@ func (s *operated) own(m lease.Mutation, k *kept) (lease.Result, error) {
 	return result, err
 }
 
-func (s *operated) evict(m lease.Mutation, k *kept) (lease.Result, error) {
+func (s *adminStore) evict(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
-	left, atOnce := k.RemainingAt(now), m.Mode == lease.EvictNow
+	left, immediate := k.RemainingAt(now), m.Mode == lease.EvictNow
 	switch {
 	case k.Epoch == 0 || k.Epoch != m.Epoch:
 		return lease.Result{}, &lease.LostError{Record: k.Record, Remaining: left}
-	case left == 0 || k.Evicted && !atOnce:
+	case left == 0 || k.Evicted && !immediate:
 		return lease.Result{Record: k.Record, Now: now, Remaining: left}, nil
 	}
 	k.Evicted = true
-	if atOnce && s.follows(EvictionAtOnceEnds) || !s.follows(EvictionAtEndWaits) {
+	if immediate && s.follows(ImmediateEvictionEnds) || !s.follows(EvictionAtEndWaits) {
 		k.LeaseUntil = now
 	}
 	return s.changed(m, k, k.RemainingAt(now))
 }
 
-func (s *operated) retire(m lease.Mutation, k *kept) (lease.Result, error) {
+func (s *adminStore) retire(m lease.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	switch {
 	case k.Epoch == 0:
@@ -139,7 +139,7 @@ func (s *operated) retire(m lease.Mutation, k *kept) (lease.Result, error) {
 	return s.changed(m, k, 0)
 }
 
-func (s *operated) changed(m lease.Mutation, k *kept, remaining time.Duration) (lease.Result, error) {
+func (s *adminStore) changed(m lease.Mutation, k *keyState, remaining time.Duration) (lease.Result, error) {
 	if m.Op != lease.OpEvict || s.follows(EvictionIsKept) {
 		s.history = append(s.history, lease.HistoryEntry{Index: s.index, Op: m.Op, Key: m.Key, Owner: k.Owner, Epoch: k.Epoch, By: m.By, At: s.now()})
 	}
@@ -148,23 +148,23 @@ func (s *operated) changed(m lease.Mutation, k *kept, remaining time.Duration) (
 
 // The methods of a store that the clients use.
 
-func (s *operated) Acquire(_ context.Context, r lease.AcquireRequest) (lease.Result, error) {
+func (s *adminStore) Acquire(_ context.Context, r lease.AcquireRequest) (lease.Result, error) {
 	return s.do(r.Mutation())
 }
 
-func (s *operated) Renew(_ context.Context, r lease.RenewRequest) (lease.Result, error) {
+func (s *adminStore) Renew(_ context.Context, r lease.RenewRequest) (lease.Result, error) {
 	return s.do(r.Mutation())
 }
 
-func (s *operated) Release(_ context.Context, r lease.ReleaseRequest) (lease.Result, error) {
+func (s *adminStore) Release(_ context.Context, r lease.ReleaseRequest) (lease.Result, error) {
 	return s.do(r.Mutation())
 }
 
-func (s *operated) Forget(_ context.Context, r lease.ForgetRequest) (lease.Result, error) {
+func (s *adminStore) Forget(_ context.Context, r lease.ForgetRequest) (lease.Result, error) {
 	return s.do(r.Mutation())
 }
 
-func (s *operated) Get(_ context.Context, r lease.GetRequest) (lease.Result, error) {
+func (s *adminStore) Get(_ context.Context, r lease.GetRequest) (lease.Result, error) {
 	now := s.now()
 	if k := s.keys[r.Key]; k != nil {
 		return lease.Result{Record: k.Record, Now: now, Remaining: k.RemainingAt(now)}, nil

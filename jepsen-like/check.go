@@ -18,20 +18,20 @@ import (
 // Keys of [history.Info.Options].
 const (
 	optionNode     = "node"
-	optionRepeat   = "rerun"
+	optionRerun    = "rerun"
 	optionBroken   = "broken"
 	optionWorkload = "workload"
 	optionRecovery = "recovery"
-	optionLeftOut  = "omitted faults"
+	optionOmitted  = "omitted faults"
 	optionRunning  = "endpoints" // of an existing cluster
 )
 
-// fastest is the highest clock drift that the supported faults cause.
-const fastest = 0.1
+// maxDrift is the highest clock drift that the supported faults cause.
+const maxDrift = 0.1
 
 // checkAndReport checks a run and writes the report to dir.
-func judge(run history.Run, dir string) (check.Verdict, error) {
-	v := check.Judge(run, optionsFor(run))
+func checkAndReport(run history.Run, dir string) (check.Verdict, error) {
+	v := check.Run(run, optionsFor(run))
 	return v, report.Write(dir, run, v)
 }
 
@@ -48,7 +48,7 @@ func optionsFor(run history.Run) check.Options {
 	for _, fault := range run.Faults {
 		switch nemesis.Kind(fault.Kind) {
 		case nemesis.ClockFast:
-			o.Rate = fastest
+			o.Rate = maxDrift
 		case nemesis.ClockJump:
 			o.Skip["clock"] = "the run includes clock jumps"
 		}
@@ -57,17 +57,17 @@ func optionsFor(run history.Run) check.Options {
 }
 
 // checkDir checks the saved run in dir.
-func judgeFolder(w io.Writer, dir string) error {
-	run, warned, err := readRun(dir)
+func checkDir(w io.Writer, dir string) error {
+	run, warnings, err := readRun(dir)
 	if err != nil {
 		return err
 	}
-	v, err := judge(run, dir)
+	v, err := checkAndReport(run, dir)
 	if err != nil {
 		return err
 	}
 	bound, _ := time.ParseDuration(run.Info.Options[optionRecovery])
-	printSummary(w, summary{dir: dir, run: run, warned: warned, verdict: v, bound: bound, repeat: run.Info.Options[optionRepeat]})
+	printSummary(w, summary{dir: dir, run: run, warnings: warnings, verdict: v, recovery: bound, rerun: run.Info.Options[optionRerun]})
 	return outcome(v)
 }
 
@@ -105,28 +105,28 @@ func outcome(v check.Verdict) error {
 
 // summary is what is printed at the end of a run.
 type summary struct {
-	dir     string
-	run     history.Run
-	verdict check.Verdict
-	warned  []string
-	ended   bool
+	dir         string
+	run         history.Run
+	verdict     check.Verdict
+	warnings    []string
+	interrupted bool
 	// harnessErr is why the run could not be checked in full, or nil.
-	unjudged error
-	bound    time.Duration
-	repeat   string // command that repeats the run
+	harnessErr error
+	recovery   time.Duration
+	rerun      string // command that repeats the run
 }
 
 func printSummary(w io.Writer, s summary) {
 	summary := s.verdict.Summary()
-	if s.unjudged != nil && s.verdict.Status() == check.Pass {
+	if s.harnessErr != nil && s.verdict.Status() == check.Pass {
 		_, checks, _ := strings.Cut(summary, "\n")
-		summary = fmt.Sprintf("INCOMPLETE: %v\n%s", s.unjudged, checks)
+		summary = fmt.Sprintf("INCOMPLETE: %v\n%s", s.harnessErr, checks)
 	}
 	fmt.Fprintf(w, "\n%s", summary)
-	if s.ended {
+	if s.interrupted {
 		fmt.Fprintln(w, "note: the run was interrupted; checked the partial history")
 	}
-	for _, warning := range s.warned {
+	for _, warning := range s.warnings {
 		fmt.Fprintf(w, "note: %s\n", warning)
 	}
 	counts := countOps(s.run.Ops)
@@ -134,17 +134,17 @@ func printSummary(w io.Writer, s summary) {
 	longest, failed := slowest(s.run.Recoveries)
 	fmt.Fprintf(w, "recovery: %d node recoveries, slowest %v", len(s.run.Recoveries)-failed, longest.Round(time.Millisecond))
 	if failed > 0 {
-		fmt.Fprintf(w, "; %d timed out after %v", failed, s.bound)
+		fmt.Fprintf(w, "; %d timed out after %v", failed, s.recovery)
 	}
 	if s.run.Info.Options[optionNode] == chaosNode {
 		fmt.Fprintf(w, "\nsnapshots: %s", countSnapshots(s.run.Events))
 	}
-	if left := s.run.Info.Options[optionLeftOut]; left != "" {
+	if left := s.run.Info.Options[optionOmitted]; left != "" {
 		fmt.Fprintf(w, "\nomitted faults: %s", left)
 	}
 	fmt.Fprintf(w, "\nreport: %s\n", filepath.Join(s.dir, report.FileName))
-	if s.repeat != "" {
-		fmt.Fprintf(w, "rerun:  %s\n", s.repeat)
+	if s.rerun != "" {
+		fmt.Fprintf(w, "rerun:  %s\n", s.rerun)
 	}
 }
 

@@ -1,0 +1,35 @@
+package check
+
+import (
+	"time"
+
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/model"
+)
+
+// checkBackups finds backups that lack a change observed before they were requested. Their contents are
+// checked like a watcher's listing.
+func checkBackups(run history.Run, f *checkResult) {
+	requested := map[string]time.Duration{}
+	for _, backup := range run.Watched {
+		if backup.Mark == history.WatchBegan {
+			requested[backup.Watcher] = backup.When
+		}
+		if backup.Mark != history.WatchSaved {
+			continue
+		}
+		before := requested[backup.Watcher]
+		for _, op := range run.Ops {
+			if changed(op) && op.Return < before && op.Now.Millis() > backup.At.Millis() {
+				f.violation(opViolation(backup.Watcher+" lacks a change acknowledged before it was requested: "+model.Describe(op), op))
+				break // later changes are missing too
+			}
+		}
+		for _, w := range run.Watched {
+			if w.Mark == history.WatchEvent && w.When < before && w.Index > backup.Index {
+				f.violation(watchViolation(w, "%s is at index %d, but %s received %s before it was requested", backup.Watcher, backup.Index, w.Watcher, eventText(w)))
+				break
+			}
+		}
+	}
+}
