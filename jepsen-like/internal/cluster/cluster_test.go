@@ -146,24 +146,6 @@ func TestNodesAndHoldersStandStill(t *testing.T) {
 	s.do(s.Kill(leader))
 	s.do(s.Start(leader))
 	s.ready()
-
-	if runtime.GOOS != "linux" {
-		return // how a process is can be seen in /proc only
-	}
-	sleeper := exec.Command("sleep", "1000")
-	s.do(sleeper.Start())
-	defer func() {
-		_ = sleeper.Process.Kill()
-		_ = sleeper.Wait()
-	}()
-	target := s.WithHolders([]cluster.Holder{cluster.PID(sleeper.Process.Pid)})
-	if target.Holders() != 1 || s.Holders() != 0 {
-		t.Error("the holders are not counted")
-	}
-	s.do(target.StopHolder(0))
-	s.eventually("the holder stands still", func() bool { return stat(sleeper.Process.Pid) == "T" })
-	s.do(target.ContinueHolder(0))
-	s.eventually("the holder goes on", func() bool { return stat(sleeper.Process.Pid) == "S" })
 	if err := s.StopHolder(0); err == nil {
 		t.Error("a cluster alone has holders")
 	}

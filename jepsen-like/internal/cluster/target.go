@@ -69,12 +69,6 @@ func (c *Cluster) do(what string, node int, do func(*member) error) error {
 	return nil
 }
 
-// Holder is a workload process that can be paused.
-type Holder interface {
-	Stop() error
-	Continue() error
-}
-
 // PID is a process ID.
 type PID int
 
@@ -88,19 +82,3 @@ func (c *Cluster) StopHolder(int) error { return errNoHolder }
 func (c *Cluster) ContinueHolder(int) error { return errNoHolder }
 
 var errNoHolder = errors.New("no such holder")
-
-// WithHolders returns the cluster and the holders of a workload as one target.
-func (c *Cluster) WithHolders(holders []Holder) faults.Target {
-	return &withHolders{c, holders}
-}
-
-type withHolders struct {
-	*Cluster
-	holders []Holder
-}
-
-func (p *withHolders) Holders() int { return len(p.holders) }
-
-func (p *withHolders) StopHolder(holder int) error { return p.holders[holder].Stop() }
-
-func (p *withHolders) ContinueHolder(holder int) error { return p.holders[holder].Continue() }
