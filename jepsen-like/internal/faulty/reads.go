@@ -15,7 +15,7 @@ type staleReads struct{ honest }
 func newStaleReads(h honest) (api.Consensus, api.State) { return staleReads{h}, h.state }
 
 // IsLeader returns true as soon as there is a state to read.
-func (s staleReads) Leads() bool { return s.ClusterID() != "" }
+func (s staleReads) IsLeader() bool { return s.ClusterID() != "" }
 
 func (s staleReads) ConfirmLeadership(context.Context) error { return nil }
 
