@@ -153,12 +153,12 @@ func (ps *holderSet) stop() error {
 		hp.mu.Unlock()
 		_ = hp.stdin.Close()
 	}
-	deadline := time.After(stopTimeout)
+	deadline := time.Now().Add(stopTimeout)
 	var errs []error
 	for _, hp := range ps.running {
 		select {
 		case <-hp.done:
-		case <-deadline:
+		case <-time.After(time.Until(deadline)):
 			_ = killAll(hp.cmd)
 			<-hp.done
 		}

@@ -1,0 +1,38 @@
+//go:build unix
+
+package main
+
+import (
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
+)
+
+func TestStopKillsEveryHolderThatIgnoresSIGTERM(t *testing.T) {
+	t.Parallel()
+	const script = `trap '' TERM; echo leasenode-workload 1; echo "held 1 1 2 $0"; sleep 120`
+	recorder := history.NewRecorder(nil)
+	holders := &holderSet{now: reporter.Now, sink: recorder, ledger: workload.NewLedger(0, recorder)}
+	for _, name := range []string{"h1", "h2"} {
+		spec := holderSpec{name: name, args: []string{"sh", "-c", script, name}, log: filepath.Join(t.TempDir(), "log")}
+		if err := holders.start(spec); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if !polltest.Until(time.Minute, func() bool { return holders.ledger.Grants() == 2 }) {
+		t.Error("the holders did not start")
+	}
+	if err := holders.stop(); err != nil {
+		t.Error(err)
+	}
+	for _, h := range holders.running {
+		if h.cmd.ProcessState.Exited() {
+			t.Errorf("%s was not killed: %v", h.name, h.cmd.ProcessState)
+		}
+	}
+}
