@@ -33,7 +33,7 @@ type epochEvidence struct {
 	owner string
 	// Each is set if that change was acknowledged.
 	granted, released, forgot bool
-	// evicted is set if an eviction was observed, and evictTold if a graceful one was acknowledged.
+	// evicted is set if an eviction was observed, and evictAcked if a graceful one was acknowledged.
 	// An immediate eviction does not count, because a graceful one may precede it.
 	evicted, evictAcked bool
 	// shown counts the responses with this epoch, and alive those with a live lease.

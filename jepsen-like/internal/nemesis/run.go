@@ -224,7 +224,7 @@ func (r *runner) recoveryPhase(ctx context.Context, phase Phase) error {
 	return nil
 }
 
-// pause sleeps for reviveEvery. It returns early once measured is closed and ctx is done.
+// pause sleeps for restartInterval. It returns early once measured is closed and ctx is done.
 func (r *runner) pause(ctx context.Context, measured <-chan struct{}) {
 	timer := time.NewTimer(restartInterval)
 	defer timer.Stop()

@@ -27,7 +27,7 @@ const (
 func (r *runner) saveBackups(ctx context.Context) {
 	random := rand.New(rand.NewPCG(r.seed, 0x6261636b757073))
 	for n := 1; sleep(ctx, upTo(random, 2*backupPause)) == nil; n++ {
-		from, asked := r.clients[random.IntN(len(r.clients))], r.cluster.Now()
+		from, requested := r.clients[random.IntN(len(r.clients))], r.cluster.Now()
 		var file bytes.Buffer
 		timed, cancel := context.WithTimeout(ctx, backupTimeout)
 		err := from.Backup(timed, &file)
@@ -41,7 +41,7 @@ func (r *runner) saveBackups(ctx context.Context) {
 			return nil
 		})
 		if r.passes(failedBackup, err) {
-			r.recordBackup(fmt.Sprintf("backup-%d", n), asked, saved, records)
+			r.recordBackup(fmt.Sprintf("backup-%d", n), requested, saved, records)
 			r.passes(failedBackup, rejectsCorruption(random, file.Bytes()))
 		}
 	}
@@ -81,9 +81,9 @@ func rejectsCorruption(random *rand.Rand, file []byte) error {
 }
 
 // recordBackup records a backup as a watcher's listing.
-func (r *runner) recordBackup(name string, asked time.Duration, b fsm.Backup, records []lease.Record) {
+func (r *runner) recordBackup(name string, requested time.Duration, b fsm.Backup, records []lease.Record) {
 	lines := []history.Watched{
-		{Mark: history.WatchBegan, When: asked},
+		{Mark: history.WatchBegan, When: requested},
 		{Mark: history.WatchSaved, Index: b.Digest.Index, At: lease.InstantFromMillis(b.Now.Millis())},
 	}
 	for _, record := range records {

@@ -99,8 +99,8 @@ func (c *caller) next(d drawn) (history.Op, Endpoint) {
 }
 
 // chanceToRetry returns the probability of resending an acquire with the same request ID.
-func chanceToRetry(asked history.Op) float64 {
-	switch asked.Outcome {
+func chanceToRetry(previous history.Op) float64 {
+	switch previous.Outcome {
 	case history.Unknown:
 		return 0.75
 	case history.OK:
