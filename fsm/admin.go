@@ -7,9 +7,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The rules of operators: evicting an owner, and retiring a key.
+// This file implements the administrative operations: evict and retire.
 
-// MaxBase is the highest base epoch. Above it, as many epochs again are left for the keys.
+// MaxBase is the highest base epoch. It leaves half of the epoch range for grants.
 const MaxBase = math.MaxInt64 / 2
 
 func (s step) evict() (lease.Outcome, error) {
@@ -27,8 +27,8 @@ func (s step) evict() (lease.Outcome, error) {
 	return s.changed(s.record.RemainingAt(now))
 }
 
-// retire removes the record. The base epoch rises to that of the record, so that the key never
-// gets one of its epochs again. The leader chooses the keys; whether each can go is decided here.
+// retire removes the record and raises the base epoch to the record's epoch, so that the key never
+// reuses an epoch. The leader only proposes candidates; eligibility is decided here.
 func (s step) retire() (lease.Outcome, error) {
 	m, now := &s.batch.meta, s.batch.meta.now
 	if s.before == nil {
@@ -45,9 +45,9 @@ func (s step) retire() (lease.Outcome, error) {
 	case restoring:
 		return reject("the cluster is being restored from a backup; retry when it grants leases again")
 	case s.mutation.Mode == lease.RetireIdle && (idle == 0 || now.Sub(s.record.LeaseUntil) < idle):
-		return reject("its lease has not been over for the time of the setting retire-after-ms")
+		return reject("it has been idle for less than retire-after-ms")
 	case s.mutation.Mode != lease.RetireWithFloor && s.record.ForgottenAtEpoch > 0:
-		return reject("it has a forgotten floor, epoch %d: without it, state that was declared erased would count again; retire it with its floor only if that state is gone", s.record.ForgottenAtEpoch)
+		return reject("it has a forgotten floor at epoch %d; removing the floor makes forgotten state valid again, so retire it with its floor only after deleting that state", s.record.ForgottenAtEpoch)
 	case s.record.Epoch > MaxBase:
 		return lease.Outcome{Err: &lease.ExhaustedError{Resource: "epochs of retired keys", Limit: MaxBase, Key: s.record.Key}}, nil
 	}

@@ -9,13 +9,13 @@ import (
 	"github.com/leasenode/leasenode/internal/state/query"
 )
 
-// appliedView lets readers see applied entries that are not in the state file yet, and
-// answers what needs no read of the state file.
+// appliedView exposes applied entries that are not yet in the state file, and serves reads that
+// need only metadata.
 type appliedView struct {
 	mu sync.RWMutex
-	// meta is that of the last applied entry.
-	meta meta
-	kept keptDigests // changed in place
+	// meta is the metadata as of the last applied entry.
+	meta    meta
+	history digestHistory // changed in place
 	// values are the changed records of the open write buffer, nil for removed ones.
 	values map[string][]byte
 }
@@ -26,7 +26,7 @@ func (v *appliedView) publish(m meta, changed []*bufferedRecord, update func()) 
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if m.index > v.meta.index {
-		v.kept.add(m.digest())
+		v.history.add(m.digest())
 	}
 	v.meta = m
 	for _, r := range changed {
@@ -44,12 +44,11 @@ func (v *appliedView) committed(use func()) {
 	use()
 }
 
-// replace replaces the state by that of m. It calls use, which swaps the state file, under
-// the lock.
+// replace resets the view to m. It calls use, which swaps the state file, under the lock.
 func (v *appliedView) replace(m meta, use func()) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.meta, v.kept, v.values = m, keptDigests{m.digest()}, map[string][]byte{}
+	v.meta, v.history, v.values = m, digestHistory{m.digest()}, map[string][]byte{}
 	use()
 }
 
@@ -63,11 +62,11 @@ func (v *appliedView) latest() meta {
 func (v *appliedView) digests() []query.Digest {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return slices.Clone(v.kept)
+	return slices.Clone(v.history)
 }
 
-// lookUp calls found with the value of each key, nil for a key without a record. All
-// are of one consistent state, whose meta it returns. A value is valid only during the call.
+// lookUp calls found with the value of each key, or nil if the key has no record. All values come
+// from one consistent state, whose meta it returns. A value is valid only during the call.
 func (f *FSM) lookUp(keys []string, found func(i int, value []byte) error) (meta, error) {
 	f.applied.mu.RLock()
 	s, err := f.use()
@@ -86,8 +85,7 @@ func (f *FSM) lookUp(keys []string, found func(i int, value []byte) error) (meta
 	}
 	var tx *bbolt.Tx
 	if missing > 0 {
-		// It begins under the lock, so that the state file has all records that are not among
-		// the values.
+		// Begin under the lock, so that the transaction sees every record that is not buffered.
 		tx, err = s.db.Begin(false)
 	}
 	f.applied.mu.RUnlock()
@@ -95,7 +93,7 @@ func (f *FSM) lookUp(keys []string, found func(i int, value []byte) error) (meta
 		return meta{}, err
 	}
 	if tx != nil {
-		defer func() { _ = tx.Rollback() }() // fails only if it was ended before
+		defer func() { _ = tx.Rollback() }() // fails only if already closed
 	}
 	for i, key := range keys {
 		if !buffered[i] {

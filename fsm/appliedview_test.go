@@ -192,8 +192,8 @@ func TestWhatCameBeforeAnEntryThatIsNotUnderstoodCanBeRead(t *testing.T) {
 	m.do(acquire("a", "x", "", time.Minute))
 	m.log([]byte("of a newer version"))
 	checkStopped(t, m, nil)
-	census, err := m.Verify()
-	if err != nil || census.Keys != 1 {
-		t.Errorf("verified %+v, %v", census, err)
+	stats, err := m.Verify()
+	if err != nil || stats.Keys != 1 {
+		t.Errorf("verified %+v, %v", stats, err)
 	}
 }

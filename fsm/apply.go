@@ -9,9 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file has the rules. They are a pure function of the previous state, the entry and its
-// position in the log: no clock, no randomness, no map order, no logging, and no I/O except
-// reading the state.
+// This file implements the lease rules. They are a pure function of the previous state, the entry
+// and its log position: no clock, randomness, map order or logging, and no I/O except state reads.
 
 // records are the records that an entry is applied to.
 type records interface {
@@ -31,7 +30,7 @@ type Opened struct {
 	Now lease.Instant
 }
 
-// effects are the effects of an entry.
+// effects is the result of applying one entry.
 type effects struct {
 	// meta is the meta after the entry, except for the counts of references and the sum:
 	// [writeBuffer.applyEffects] derives them from changes.
@@ -40,17 +39,17 @@ type effects struct {
 	wall uint64
 	// changes are the granted operations, in order.
 	changes []change
-	// response is the answer to the proposer.
+	// response is returned to the proposer.
 	response any
 }
 
-// change is one granted operation. before is nil if the key had no record, and after if it has
-// none any more. For a renewal after is partial, and before can be.
+// change is one granted operation. before is nil for a new key, and after is nil for a retired one.
+// For a renewal, after is partial and before may be.
 type change struct {
 	op            lease.Op
 	position      query.OpPosition
 	before, after *stored
-	retired       *operation // of a retired key
+	retired       *operation // set only for a retire
 }
 
 func (c change) key() string {
@@ -60,8 +59,8 @@ func (c change) key() string {
 	return c.after.record.Key
 }
 
-// applyEntry returns the effects of e on the state with meta m and records base. Its error is
-// one of reading base, or an [*InvariantError]; the entry then has no effects.
+// applyEntry returns the effects of e on the state with meta m and records base. On a read error or
+// an [*InvariantError], the entry has no effects.
 func applyEntry(base records, m meta, e entry) (effects, error) {
 	if e.kind == kindOpening {
 		if !m.opened {
@@ -73,7 +72,7 @@ func applyEntry(base records, m meta, e entry) (effects, error) {
 	}
 	if e.kind == kindChanges {
 		if !m.opened {
-			return effects{}, &InvariantError{Problem: "a change of settings before there are any"}
+			return effects{}, &InvariantError{Problem: "settings change before the first opening entry"}
 		}
 		changed, err := m.settings.With(e.changes)
 		if err != nil {
@@ -86,7 +85,7 @@ func applyEntry(base records, m meta, e entry) (effects, error) {
 		return effects{meta: m, response: &TermError{Entry: e.stamp.Term, Log: m.term}}, nil
 	}
 	if !m.opened {
-		return effects{}, &InvariantError{Problem: "a batch before the first opening, when there is no clock"}
+		return effects{}, &InvariantError{Problem: "batch before the first opening entry"}
 	}
 	m.now = max(m.now, e.stamp.Reading)
 	b := newBatchState(base, m, e)
@@ -196,15 +195,15 @@ type step struct {
 	mutation lease.Mutation
 	ordinal  uint32
 	before   *stored      // nil if there is none
-	record   lease.Record // before's, or one with the key only
+	record   lease.Record // copy of before.record, or only the key
 }
 
 func (s step) acquire() (lease.Outcome, error) {
 	m, now := s.mutation, s.batch.meta.now
 	over := s.record.ExpiredAt(now)
 	if m.RequestID != "" && s.before != nil {
-		// A retry is answered with the grant of the first attempt, or with LEASE_LOST if that
-		// grant has ended. It never gets another grant.
+		// A retry returns the grant of the first attempt, or LEASE_LOST if that lease has ended. It
+		// never creates a second grant.
 		if s.before.requestID == m.RequestID && s.record.Owner == m.Owner && !over && !s.record.Evicted {
 			return s.unchanged(min(s.record.RemainingAt(now), m.TTL)), nil
 		}
@@ -229,7 +228,7 @@ func (s step) acquire() (lease.Outcome, error) {
 		return lease.Outcome{Err: &lease.ExhaustedError{Resource: "epochs", Limit: lease.MaxEpoch, Key: m.Key}}, nil
 	}
 	if s.before == nil {
-		s.record.Epoch = s.batch.meta.base // so that a key that was retired gets no epoch again
+		s.record.Epoch = s.batch.meta.base // a retired key must not reuse an epoch
 	}
 	s.record.Owner, s.record.Attributes, s.record.Evicted = m.Owner, m.Attributes, false
 	s.record.Epoch++
@@ -241,7 +240,7 @@ func (s step) renew() (lease.Outcome, error) {
 	if !s.current() || s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {
 		return s.lost(), nil
 	}
-	ttl := s.mutation.TTL // of the answer, too: more time may remain, but it never exceeds the request
+	ttl := s.mutation.TTL // also caps the remaining time in the result
 	// A lease keeps its TTL when the limit is lowered. Capping it would fence the holder, whose
 	// renewal interval and safety margin can both exceed the new limit.
 	if ttl > s.batch.meta.settings.maxTTL() && ttl > s.before.ttl() {
@@ -295,12 +294,12 @@ func (s step) ttlTooLong() lease.Outcome {
 	}}
 }
 
-// unchanged answers a mutation that has nothing to change.
+// unchanged returns the outcome of a mutation that is a no-op.
 func (s step) unchanged(remaining time.Duration) lease.Outcome {
 	return lease.Outcome{Result: lease.Result{Record: s.record, Now: s.batch.meta.now, Remaining: remaining}}
 }
 
-// changed writes the step's record, with the operation in its history, and answers with it.
+// changed adds the operation to the record's history, writes the record and returns the outcome.
 func (s step) changed(remaining time.Duration) (lease.Outcome, error) {
 	o := s.batch.operation(s.mutation.Op, s.ordinal, s.record)
 	o.by, o.requestID = s.mutation.By, s.mutation.RequestID

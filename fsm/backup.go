@@ -27,39 +27,38 @@ const (
 	frameInfo     = 0
 )
 
-// BackupInfo says where a backup comes from.
+// BackupInfo identifies the source of a backup.
 type BackupInfo struct {
 	ClusterID string `json:"cluster_id"`
-	// Node is the name of the node that has saved it.
+	// Node is the ID of the node that created the backup.
 	Node string `json:"node"`
 	// Created is the wall time of that node.
 	Created time.Time `json:"created"`
 }
 
-// WriteBackup writes the current state to w. Meanwhile the state file grows by what is applied,
-// so w must not wait for a client. During a restore, when keys are still missing, the error is a
-// [*lease.RestoringError].
+// WriteBackup writes the current state to w. The state file cannot reuse pages meanwhile, so w must
+// not block on a client. During an unfinished restore it returns a [*lease.RestoringError].
 func (f *FSM) WriteBackup(w io.Writer, info BackupInfo) error {
-	about, err := json.Marshal(info)
+	header, err := json.Marshal(info)
 	if err != nil {
-		return fmt.Errorf("describing the backup: %w", err)
+		return fmt.Errorf("encoding the backup header: %w", err)
 	}
 	return f.scan(func(tx *readTx) error {
 		if r := tx.meta.restore; r.id != "" && !r.finished {
 			return &lease.RestoringError{}
 		}
-		return writeBackup(w, tx, about)
+		return writeBackup(w, tx, header)
 	})
 }
 
-func writeBackup(w io.Writer, tx *readTx, about []byte) error {
+func writeBackup(w io.Writer, tx *readTx, header []byte) error {
 	packed, err := gzip.NewWriterLevel(w, gzip.BestSpeed)
 	if err != nil {
 		return fmt.Errorf("compressing the backup: %w", err)
 	}
 	frames := newFrameWriter(packed)
 	frames.header(backupMagic, backupVersion)
-	frames.frame(frameInfo, about)
+	frames.frame(frameInfo, header)
 	if err := frames.state(tx); err != nil {
 		return fmt.Errorf("writing the backup: %w", err)
 	}
@@ -75,11 +74,11 @@ type Backup struct {
 	Digest query.Digest
 	// Now is the cluster clock.
 	Now lease.Instant
-	// Keys is the number of records, Held of those whose lease was not over.
+	// Keys is the number of records, and Held the number of unexpired leases.
 	Keys, Held uint64
-	// LowestEpoch and HighestEpoch are those of all records; 0 without any. BaseEpoch is the
-	// epoch after which keys without a record began.
-	LowestEpoch, HighestEpoch, BaseEpoch uint64
+	// HighestEpoch is the highest epoch of any record, or 0. BaseEpoch is the epoch above which new
+	// keys started.
+	HighestEpoch, BaseEpoch uint64
 	// LongestTTL is the longest TTL that holders may still use: the longest ever granted, capped
 	// at the max-ttl-ms setting, or that of a held lease if it is longer.
 	LongestTTL time.Duration
@@ -90,14 +89,14 @@ type Backup struct {
 	Predecessors Predecessors
 }
 
-// CorruptBackupError means that a file is not a backup, or is damaged or truncated.
+// CorruptBackupError means that a file is corrupt, truncated or not a backup.
 type CorruptBackupError struct{ Problem string }
 
-func (e *CorruptBackupError) Error() string { return "it is not an intact backup: " + e.Problem }
+func (e *CorruptBackupError) Error() string { return "corrupt or invalid backup: " + e.Problem }
 
-// ReadBackup reads and verifies a whole backup, and calls each with every record, in the order of
-// the keys. What it was called with counts only if the error is nil. Errors: those of source and
-// each, [*CorruptBackupError], and [*UnknownSnapshotError] if a newer program has written it.
+// ReadBackup reads and verifies a backup, and calls each for every record in key order. The records
+// are trustworthy only if it returns nil. It returns errors from source and each, a
+// [*CorruptBackupError], or an [*UnknownSnapshotError] for an unsupported format version.
 func ReadBackup(source io.Reader, each func(lease.Record) error) (Backup, error) {
 	in := bufio.NewReaderSize(source, 64<<10)
 	unpacked, err := gzip.NewReader(in)
@@ -112,19 +111,19 @@ func ReadBackup(source io.Reader, each func(lease.Record) error) (Backup, error)
 	return l.backup, nil
 }
 
-// asCorruptBackup gives an error about the content the type that callers look for.
+// asCorruptBackup converts decoding errors to [*CorruptBackupError].
 func asCorruptBackup(err error) error {
 	var snapshot *CorruptSnapshotError
 	var packed flate.CorruptInputError
 	switch {
 	case errors.As(err, &snapshot):
-		return &CorruptBackupError{Problem: fmt.Sprintf("byte %d of its content: %s", snapshot.Offset, snapshot.Problem)}
+		return &CorruptBackupError{Problem: fmt.Sprintf("uncompressed byte %d: %s", snapshot.Offset, snapshot.Problem)}
 	case errors.Is(err, io.EOF):
-		return &CorruptBackupError{Problem: "it is empty"}
+		return &CorruptBackupError{Problem: "file is empty"}
 	case errors.Is(err, io.ErrUnexpectedEOF):
-		return &CorruptBackupError{Problem: "it is cut short"}
+		return &CorruptBackupError{Problem: "file is truncated"}
 	case errors.Is(err, gzip.ErrHeader):
-		return &CorruptBackupError{Problem: "it does not begin, or does not end, as a backup does"}
+		return &CorruptBackupError{Problem: "invalid gzip header or trailing data"}
 	case errors.Is(err, gzip.ErrChecksum), errors.As(err, &packed):
 		return &CorruptBackupError{Problem: err.Error()}
 	default:
@@ -148,10 +147,10 @@ func (l *backupLoader) read(r *frameReader) error {
 		return err
 	}
 	if kind != frameInfo {
-		return r.corrupt("a frame of kind %d in place of the description", kind)
+		return r.corrupt("expected the backup header, got a frame of kind %d", kind)
 	}
 	if err := json.Unmarshal(payload, &l.backup.BackupInfo); err != nil {
-		return r.corrupt("the description: %v", err)
+		return r.corrupt("backup header: %v", err)
 	}
 	m, err := readState(r, l)
 	if err != nil {
@@ -168,7 +167,7 @@ func (l *backupLoader) read(r *frameReader) error {
 // meta implements loader.
 func (l *backupLoader) meta(m meta) error {
 	if !m.opened {
-		return &CorruptBackupError{Problem: "it is of a cluster that was never opened"}
+		return &CorruptBackupError{Problem: "the source cluster never had a leader"}
 	}
 	l.now = m.now
 	return nil
@@ -184,9 +183,6 @@ func (l *backupLoader) put(kind byte, key, value []byte) error {
 		return err
 	}
 	b := &l.backup
-	if b.LowestEpoch == 0 || record.Epoch < b.LowestEpoch {
-		b.LowestEpoch = record.Epoch
-	}
 	b.HighestEpoch = max(b.HighestEpoch, record.Epoch)
 	if !record.ExpiredAt(l.now) {
 		b.Held++

@@ -47,7 +47,7 @@ func TestABackupHasTheWholeState(t *testing.T) {
 	now, _ := m.Clock()
 	settings, _ := m.Settings()
 	want := fsm.Backup{
-		BackupInfo: someInfo, Digest: m.lastDigest(), Now: now, Keys: 3, Held: 2, LowestEpoch: 1, HighestEpoch: 4,
+		BackupInfo: someInfo, Digest: m.lastDigest(), Now: now, Keys: 3, Held: 2, HighestEpoch: 4,
 		BaseEpoch: 1, LongestTTL: 2 * time.Hour, Settings: settings,
 	}
 	if !reflect.DeepEqual(b, want) {

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// The primitives of all formats are uvarints and zigzag varints in their shortest form, so that
-// each value has one encoding, and texts after their length.
+// All formats are built from length-prefixed strings, uvarints and zigzag varints. Varints must be
+// minimal, so that each value has exactly one encoding.
 
 func appendText(b []byte, s string) []byte {
 	b = binary.AppendUvarint(b, uint64(len(s)))
@@ -20,34 +20,32 @@ func appendBool(b []byte, v bool) []byte {
 	return append(b, 0)
 }
 
-// fault is a problem in encoded bytes and its position. Each format converts it to its own type
-// of error.
-type fault struct {
+// decodeError is a decoding failure and its offset. Each format converts it to its own error type.
+type decodeError struct {
 	offset  int
 	problem string
 }
 
-func (f *fault) Error() string { return fmt.Sprintf("byte %d: %s", f.offset, f.problem) }
+func (f *decodeError) Error() string { return fmt.Sprintf("byte %d: %s", f.offset, f.problem) }
 
-// reader decodes values. After the first fault it returns zero values only. Texts share the
-// memory of in.
+// reader decodes values. After the first error it returns zero values. Decoded strings alias in.
 type reader struct {
 	in  string
 	off int
-	bad *fault
+	err *decodeError
 }
 
 func (r *reader) fail(problem string) {
-	if r.bad == nil {
-		r.bad = &fault{offset: r.off, problem: problem}
+	if r.err == nil {
+		r.err = &decodeError{offset: r.off, problem: problem}
 	}
 }
 
 func (r *reader) left() int { return len(r.in) - r.off }
 
 func (r *reader) byte() byte {
-	if r.bad != nil || r.left() < 1 {
-		r.fail("cut short")
+	if r.err != nil || r.left() < 1 {
+		r.fail("truncated")
 		return 0
 	}
 	r.off++
@@ -57,27 +55,27 @@ func (r *reader) byte() byte {
 func (r *reader) bool() bool {
 	b := r.byte()
 	if b > 1 {
-		r.fail("a flag that is neither 0 nor 1")
+		r.fail("boolean is neither 0 nor 1")
 	}
 	return b == 1
 }
 
 func (r *reader) uvarint() uint64 {
 	var v uint64
-	for shift := 0; r.bad == nil; shift += 7 {
+	for shift := 0; r.err == nil; shift += 7 {
 		c := r.byte()
 		if shift == 63 && c > 1 {
-			r.fail("a number of more than 64 bits")
+			r.fail("varint overflows 64 bits")
 		}
 		v |= uint64(c&0x7f) << shift
 		if c < 0x80 {
 			if c == 0 && shift > 0 {
-				r.fail("a number that is not in its shortest form")
+				r.fail("varint is not minimally encoded")
 			}
 			break
 		}
 	}
-	if r.bad != nil {
+	if r.err != nil {
 		return 0
 	}
 	return v
@@ -92,22 +90,22 @@ func (r *reader) varint() int64 {
 func (r *reader) atMost(limit uint64, what string) uint64 {
 	v := r.uvarint()
 	if v > limit {
-		r.fail(fmt.Sprintf("%s %d is above %d", what, v, limit))
+		r.fail(fmt.Sprintf("%s %d exceeds %d", what, v, limit))
 		return 0
 	}
 	return v
 }
 
-// count reads the number of items that follow, each of at least size bytes. So it is safe to
-// allocate memory for that number.
+// count reads the number of items that follow, each at least size bytes long. The count is checked
+// against the remaining input, so it is safe to allocate.
 func (r *reader) count(size int, what string) int {
 	return int(r.atMost(uint64(r.left()/size), what))
 }
 
 func (r *reader) text() string {
 	n := r.uvarint()
-	if r.bad != nil || n > uint64(r.left()) {
-		r.fail("cut short")
+	if r.err != nil || n > uint64(r.left()) {
+		r.fail("truncated")
 		return ""
 	}
 	r.off += int(n)
@@ -115,8 +113,8 @@ func (r *reader) text() string {
 }
 
 func (r *reader) fixed64() uint64 {
-	if r.bad != nil || r.left() < 8 {
-		r.fail("cut short")
+	if r.err != nil || r.left() < 8 {
+		r.fail("truncated")
 		return 0
 	}
 	var v uint64
@@ -126,10 +124,10 @@ func (r *reader) fixed64() uint64 {
 	return v
 }
 
-// end returns the first fault. Bytes that are left over are a fault.
-func (r *reader) end() *fault {
-	if r.bad == nil && r.left() > 0 {
-		r.fail(fmt.Sprintf("%d bytes left over", r.left()))
+// end returns the first error. Trailing bytes are an error.
+func (r *reader) end() *decodeError {
+	if r.err == nil && r.left() > 0 {
+		r.fail(fmt.Sprintf("%d trailing bytes", r.left()))
 	}
-	return r.bad
+	return r.err
 }

@@ -30,9 +30,8 @@ import (
 // uvarints; reading and wall are nanoseconds. An opening has all settings of its entry version,
 // in the order of [Settings]; changes have their numbers, from 0.
 
-// EntryVersion is the highest version of log entries that this program supports. All programs
-// apply an entry of a version in the same way. A program with other limits, for example of
-// keys, needs a later version.
+// EntryVersion is the highest log entry version that this binary supports. Every binary must apply
+// entries of a given version identically, so even changing a limit requires a new version.
 const EntryVersion = 3
 
 // MinEntryVersion is the lowest supported version of log entries. No release wrote a lower one.
@@ -67,7 +66,7 @@ const (
 // quotaMarker begins a quota. No operation has this number.
 const quotaMarker = 0x80
 
-// maxInstant is low enough that adding the longest ttl never overflows. maxWall is in the year
+// maxInstant is low enough that adding the longest TTL never overflows. maxWall is in the year
 // 2116; a cluster clock that starts there can run for as long again.
 const (
 	maxInstant = math.MaxInt64 - uint64(lease.MaxTTL)
@@ -77,8 +76,7 @@ const (
 // minMutationBytes is the length of the shortest mutation: op, key, owner, epoch.
 const minMutationBytes = 4
 
-// Opening is the first entry of a new leader, which opens its term. It has no reading of the
-// cluster clock.
+// Opening is the first entry of a new leader's term. It carries no cluster clock reading.
 type Opening struct {
 	// Wall is the proposer's wall time, limited to 1970 to 2116. The cluster clock starts from
 	// it if the state has no clock yet. Otherwise it is ignored.
@@ -90,7 +88,7 @@ type Opening struct {
 	EpochFloor uint64
 }
 
-// Stamp has the leader's clocks at the time when a batch was complete.
+// Stamp holds the leader's clock readings at the time it sealed a batch.
 type Stamp struct {
 	// Reading is the leader's reading of the cluster clock, after the last mutation was added
 	// to the batch: 0 to 2^63 - 1 - [lease.MaxTTL].
@@ -106,7 +104,7 @@ type Stamp struct {
 func EncodeOpening(o Opening) []byte {
 	s := o.Settings.withDefaults()
 	if err := s.Validate(); err != nil {
-		panic(fmt.Sprintf("fsm: an opening with bad settings: %v", err))
+		panic(fmt.Sprintf("fsm: invalid settings in opening entry: %v", err))
 	}
 	b := []byte{byte(s.EntryVersion), kindOpening}
 	b = binary.AppendUvarint(b, wallNanos(o.Wall))
@@ -117,17 +115,15 @@ func EncodeOpening(o Opening) []byte {
 	return b
 }
 
-// RaiseEntryVersion returns the change of settings that makes leaders write entries of a later
-// version.
+// RaiseEntryVersion returns the settings change that upgrades the cluster's entry version.
 func RaiseEntryVersion(to uint64) map[string]uint64 { return map[string]uint64{entryVersionName: to} }
 
 // SetEntryVersion sets the version of an encoded entry, which is [MinEntryVersion] otherwise.
 // Later versions only add to the format.
 func SetEntryVersion(entry []byte, version uint64) { entry[0] = byte(version) }
 
-// EncodeChanges returns a log entry that changes settings, by name. It panics if there is no
-// such setting: such an entry would stop every node. The bounds of the values are checked when
-// the entry is applied.
+// EncodeChanges returns a log entry that changes settings by name. It panics on an unknown setting,
+// because such an entry would stop every node. Values are validated when the entry is applied.
 func EncodeChanges(changes map[string]uint64) []byte {
 	b := binary.AppendUvarint([]byte{MinEntryVersion, kindChanges}, uint64(len(changes)))
 	found := 0
@@ -139,14 +135,14 @@ func EncodeChanges(changes map[string]uint64) []byte {
 		}
 	}
 	if found != len(changes) {
-		panic(fmt.Sprintf("fsm: a change of settings that do not exist: %v", changes))
+		panic(fmt.Sprintf("fsm: unknown setting in %v", changes))
 	}
 	return b
 }
 
 // EncodeBatch returns a log entry with mutations that [EncodeMutation] has encoded. Without
 // any, the entry is a tick, which only advances the clock. EncodeBatch panics if the mutations
-// exceed [MaxEntryBytes] together or the reading is out of bounds: such an entry would stop
+// exceed [MaxEntryBytes] together or the reading is out of range: such an entry would stop
 // every node.
 func EncodeBatch(s Stamp, bodies [][]byte) []byte {
 	size := 0
@@ -154,7 +150,7 @@ func EncodeBatch(s Stamp, bodies [][]byte) []byte {
 		size += len(body)
 	}
 	if size > MaxEntryBytes || uint64(s.Reading) > maxInstant {
-		panic(fmt.Sprintf("fsm: a batch of %d bytes (at most %d) with reading %d (0 to %d)", size, MaxEntryBytes, s.Reading, maxInstant))
+		panic(fmt.Sprintf("fsm: invalid batch: %d bytes (limit %d), clock reading %d (limit %d)", size, MaxEntryBytes, s.Reading, maxInstant))
 	}
 	b := appendStamp(append(make([]byte, 0, maxHeaderBytes+size), MinEntryVersion, kindBatch), s)
 	b = binary.AppendUvarint(b, uint64(len(bodies)))
@@ -201,7 +197,7 @@ func EncodeMutation(m lease.Mutation) []byte {
 	case lease.OpRelease, lease.OpForget:
 		return binary.AppendUvarint(b, m.Epoch)
 	default:
-		panic(fmt.Sprintf("fsm: a mutation with operation %v", m.Op))
+		panic(fmt.Sprintf("fsm: unknown operation %v", m.Op))
 	}
 }
 

@@ -12,11 +12,11 @@ import (
 // entry is a decoded log entry. Invariant: kind is one of the kinds.
 type entry struct {
 	kind      byte
-	opening   Opening // of kindOpening
-	stamp     Stamp   // of kindBatch and kindRestore
+	opening   Opening // for kindOpening
+	stamp     Stamp   // for kindBatch and kindRestore
 	mutations []lease.Mutation
 	restore   RestoreStep
-	changes   map[string]uint64 // of kindChanges
+	changes   map[string]uint64 // for kindChanges
 }
 
 // PrepareEntry sets the version of an encoded entry to the one that the cluster writes, or to
@@ -48,12 +48,12 @@ func decodeEntry(data []byte, latest uint64, scratch []lease.Mutation) (entry, e
 func decodeAny(data []byte, latest uint64, scratch []lease.Mutation) (entry, error) {
 	r := &reader{in: string(data)}
 	version := uint64(r.byte())
-	if r.bad == nil && (version < MinEntryVersion || version > latest) {
-		return entry{}, &UnknownEntryError{What: "version", Number: version}
+	if r.err == nil && (version < MinEntryVersion || version > latest) {
+		return entry{}, &UnknownEntryError{Field: "version", Number: version}
 	}
 	e := entry{kind: r.byte(), mutations: scratch[:0]}
 	switch {
-	case r.bad != nil:
+	case r.err != nil:
 	case e.kind == kindOpening:
 		e.opening = r.opening()
 	case e.kind == kindBatch:
@@ -68,16 +68,16 @@ func decodeAny(data []byte, latest uint64, scratch []lease.Mutation) (entry, err
 		e.stamp = r.stamp()
 		e.restore = r.restoreStep()
 	default:
-		return entry{}, &UnknownEntryError{What: "kind", Number: uint64(e.kind)}
+		return entry{}, &UnknownEntryError{Field: "kind", Number: uint64(e.kind)}
 	}
 	if f := r.end(); f != nil {
 		return entry{}, &CorruptEntryError{Offset: f.offset, Problem: f.problem}
 	}
 	if e.settingsVersion() > version {
-		return entry{}, &UnknownEntryError{What: "version", Number: e.settingsVersion()}
+		return entry{}, &UnknownEntryError{Field: "version", Number: e.settingsVersion()}
 	}
 	if raised := e.changes[entryVersionName]; raised > latest {
-		return entry{}, &UnknownEntryError{What: "version", Number: raised}
+		return entry{}, &UnknownEntryError{Field: "version", Number: raised}
 	}
 	return e, nil
 }
@@ -95,15 +95,15 @@ func (r *reader) changes(e *entry, version uint64) error {
 	names := (&Settings{}).fields()
 	e.changes = map[string]uint64{}
 	next := uint64(0)
-	for range r.count(2, "the number of settings") {
+	for range r.count(2, "setting count") {
 		number := r.uvarint()
 		switch {
-		case r.bad != nil:
+		case r.err != nil:
 			return nil
 		case number >= uint64(len(names)) || names[number].since > version:
-			return &UnknownEntryError{What: "setting", Number: number}
+			return &UnknownEntryError{Field: "setting", Number: number}
 		case number < next:
-			r.fail("settings that do not ascend")
+			r.fail("settings out of order")
 			return nil
 		}
 		e.changes[names[number].name] = r.uvarint()
@@ -113,14 +113,14 @@ func (r *reader) changes(e *entry, version uint64) error {
 }
 
 func (r *reader) stamp() Stamp {
-	return Stamp{Reading: lease.Instant(r.atMost(maxInstant, "the reading")), Term: r.uvarint(), Wall: r.wall()}
+	return Stamp{Reading: lease.Instant(r.atMost(maxInstant, "clock reading")), Term: r.uvarint(), Wall: r.wall()}
 }
 
 func (r *reader) batch(e *entry, version uint64) error {
 	e.stamp = r.stamp()
-	n := r.count(minMutationBytes, "the number of mutations")
+	n := r.count(minMutationBytes, "mutation count")
 	if r.left() > MaxEntryBytes {
-		r.fail(fmt.Sprintf("%d bytes of mutations, at most %d", r.left(), MaxEntryBytes))
+		r.fail(fmt.Sprintf("%d bytes of mutations exceed the limit of %d", r.left(), MaxEntryBytes))
 		return nil
 	}
 	e.mutations = slices.Grow(e.mutations, n)[:n]
@@ -138,11 +138,11 @@ func (r *reader) mutation(m *lease.Mutation, version uint64) error {
 	if m.Op == quotaMarker {
 		m.Quota = &lease.PrefixQuota{Prefix: r.text(), Keys: r.uvarint(), AttributeBytes: r.uvarint()}
 		if m.Op = lease.Op(r.byte()); m.Op != lease.OpAcquire {
-			r.fail("a quota without an acquire")
+			r.fail("quota on an operation other than acquire")
 		}
 	}
-	if r.bad == nil && OperationVersion(m.Op) > version {
-		return &UnknownEntryError{What: "operation", Number: uint64(m.Op)}
+	if r.err == nil && OperationVersion(m.Op) > version {
+		return &UnknownEntryError{Field: "operation", Number: uint64(m.Op)}
 	}
 	m.Key = r.text()
 	if m.Op >= lease.OpEvict {
@@ -167,7 +167,7 @@ func (r *reader) mutation(m *lease.Mutation, version uint64) error {
 }
 
 func (r *reader) attributes() map[string]string {
-	n := r.count(2, "the number of attributes")
+	n := r.count(2, "attribute count")
 	if n == 0 {
 		return nil
 	}
@@ -176,7 +176,7 @@ func (r *reader) attributes() map[string]string {
 	for i := range n {
 		name := r.text()
 		if i > 0 && name <= before {
-			r.fail("attributes that do not ascend")
+			r.fail("attributes out of order")
 		}
 		attributes[name] = r.text()
 		before = name
@@ -191,21 +191,21 @@ func (r *reader) settings() Settings {
 			*f.value = r.uvarint()
 		}
 	}
-	if r.bad == nil && s.EntryVersion < MinEntryVersion {
+	if r.err == nil && s.EntryVersion < MinEntryVersion {
 		r.fail(preRelease(s.EntryVersion))
 	}
-	if err := s.Validate(); r.bad == nil && err != nil {
+	if err := s.Validate(); r.err == nil && err != nil {
 		r.fail(err.Error())
 	}
 	return s
 }
 
-func (r *reader) wall() time.Time { return wallTime(r.atMost(maxWall, "the wall time")) }
+func (r *reader) wall() time.Time { return wallTime(r.atMost(maxWall, "wall time")) }
 
 func (r *reader) opening() Opening {
 	o := Opening{Wall: r.wall(), Settings: r.settings()}
 	if r.left() > 0 {
-		if o.EpochFloor = r.atMost(lease.MaxEpochFloor, "the epoch floor"); o.EpochFloor == 0 {
+		if o.EpochFloor = r.atMost(lease.MaxEpochFloor, "epoch floor"); o.EpochFloor == 0 {
 			r.fail("an epoch floor of 0 must be omitted")
 		}
 	}

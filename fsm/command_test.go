@@ -98,7 +98,7 @@ func TestEntriesThatAreNotUnderstood(t *testing.T) {
 	} {
 		_, err := fsm.Reencode(data)
 		var unknown *fsm.UnknownEntryError
-		if !errors.As(err, &unknown) || unknown.What != name {
+		if !errors.As(err, &unknown) || unknown.Field != name {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}

@@ -21,17 +21,17 @@ import (
 // MSet-Add-Hash (Clarke et al., "Incremental Multiset Hash Functions and Their Application to
 // Memory Integrity Checking", ASIACRYPT 2003), but without a secret key.
 //
-// It finds accidents: faults of programs, memory and disks. It is not collision-resistant
+// It detects accidents: software, memory and disk faults. It is not collision-resistant
 // against someone who chooses the keys: sums this short can be made to collide with a
 // generalized birthday attack (Wagner, CRYPTO 2002).
 
 const (
-	// Every node keeps the digests at the multiples of digestInterval, so that nodes that
-	// have applied different numbers of entries have some in common.
+	// Nodes retain the digests at multiples of digestInterval, so that nodes at different applied
+	// indexes have some in common.
 	digestInterval = 64
 	// recentDigests is the number of latest entries whose digests are kept.
 	recentDigests = 16
-	// maxDigests limits the kept digests.
+	// maxDigests limits the retained digests.
 	maxDigests = 64
 )
 
@@ -117,12 +117,12 @@ func (m meta) digest() query.Digest {
 	return query.Digest{Index: m.index, Sum: sha256.Sum256(b)}
 }
 
-// keptDigests are digests to compare with other nodes, ascending by index: those of the
-// latest entries and those at multiples of digestInterval.
-type keptDigests []query.Digest
+// digestHistory holds digests to compare with other nodes, in index order: the most recent ones,
+// and those at multiples of digestInterval.
+type digestHistory []query.Digest
 
-// add adds d and removes the digests that are no longer to be kept, in place.
-func (k *keptDigests) add(d query.Digest) {
+// add appends d and prunes old digests in place.
+func (k *digestHistory) add(d query.Digest) {
 	if n := len(*k) - recentDigests; n >= 0 && (*k)[n].Index%digestInterval != 0 {
 		*k = slices.Delete(*k, n, n+1)
 	}

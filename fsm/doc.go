@@ -1,35 +1,34 @@
-// Package fsm is the replicated state machine: it turns the entries of the raft log into lease
-// records, byte for byte the same on every node.
+// Package fsm is the replicated state machine. It applies raft log entries to lease records, with
+// byte-identical results on every node.
+//
+// The API of this package is unstable: it exists for the leasenode server and may change in any
+// release. Applications should use packages lease and holder.
 //
 // # Guarantees
 //
-// It applies the rules of package lease, with the cluster clock in the entries. A write buffer
-// in memory collects the changes of several batches. One bbolt transaction then writes them to
-// the state file, together with the applied index. Readers see everything that is applied. The
-// core ([FSM.ApplyBatch] is its shell) uses no clock, no randomness and no map order. With an
-// incremental digest of the whole state, nodes can compare their states at equal indexes.
+// The FSM applies the rules of package lease, using the cluster clock recorded in each entry. The
+// core, which [FSM.ApplyBatch] wraps, depends on no local clock, randomness or map order. A write
+// buffer collects the changes of several batches and commits them with the applied index in one
+// bbolt transaction. Readers see every applied entry. An incremental digest lets nodes compare
+// their states at the same index.
 //
-// A single function writes records (write.go). It rejects a change that increases the epoch by more
-// than 1, that decreases the epoch or the forgotten floor, or that removes a record whose epochs
-// could then be granted again. After an
-// unknown entry, a local I/O error or a violated invariant, the FSM stops permanently: it
-// changes nothing any more, and reports the error once to the node that opened it.
+// All record changes pass through one function (write.go). It rejects a change that increases the
+// epoch by more than 1, decreases the epoch or the forgotten floor, or removes a record whose
+// epochs could then be reused. After an unsupported entry, a local I/O error or an invariant
+// violation, the FSM stops permanently and reports the error once.
 //
 // # Limitations
 //
-// The state file is not durable. It is a cache of the log: never synced, deleted at open, and
-// rebuilt from the snapshot and the log. Views show the state of this node. For a linearizable
-// read, the caller has to confirm the leadership first (ReadIndex).
+// The state file is a cache, not durable storage: it is never synced, is deleted by [Open], and is
+// rebuilt from the snapshot and the log. Reads return this node's state. For a linearizable read,
+// the caller must confirm leadership first (ReadIndex).
 //
 // # Layout
 //
-// A record's value has the record, the request id of its grant and the key's bounded history.
+// A stored record contains the lease, the request ID of its grant and the key's recent history.
 // Renewals do not rewrite it: they collect in a write-back cache (renewalbuffer.go) that readers
-// overlay on the state file. The history of all keys, in log order, is an index to which
-// each log entry appends once.
+// overlay on the state file. The history of all keys is an index in log order.
 //
-// Packages raftnet and internal/app/node import it. It imports lease, internal/state/query, which has the
-// types of views, and internal/state/eventlog, which keeps the events of applied entries. Start reading at
-// apply.go, which has the rules of owners; admin.go has those of operators. command.go, record.go
-// and snapshot.go have the three permanent formats, and backup.go that of backups.
+// Start at apply.go for client operations and admin.go for administrative ones. command.go,
+// record.go, snapshot.go and backup.go define the persistent formats.
 package fsm

@@ -8,23 +8,23 @@ import (
 // ErrClosed is returned by every call after [FSM.Close].
 var ErrClosed = errors.New("the state machine is closed")
 
-// TermError means that the stamp of a batch has another term than its log entry, so that its
-// reading of the clock is not valid. The batch was certainly not applied.
+// TermError means that a batch was stamped in a different term than it was logged in, so its clock
+// reading is invalid. The batch was not applied.
 type TermError struct {
 	Entry uint64 // the term of the stamp
 	Log   uint64 // the term of the log entry
 }
 
 func (e *TermError) Error() string {
-	return fmt.Sprintf("the entry has the timestamp of term %d and the log term %d: not applied", e.Entry, e.Log)
+	return fmt.Sprintf("entry not applied: stamped in term %d but logged in term %d", e.Entry, e.Log)
 }
 
-// UnknownEntryError means that this program does not support a log entry. A newer binary
-// probably wrote it, or a pre-release one if its version is below [MinEntryVersion].
+// UnknownEntryError means that this binary does not support a log entry, usually because a newer
+// binary wrote it.
 type UnknownEntryError struct {
-	What   string // "version", "kind", "operation" or "setting"
+	Field  string // "version", "kind", "operation" or "setting"
 	Number uint64
-	// Latest is the highest version of entries that this program supports.
+	// Latest is the highest entry version that this binary supports.
 	Latest uint64
 }
 
@@ -32,12 +32,12 @@ func (e *UnknownEntryError) Error() string {
 	if e.PreRelease() {
 		return preRelease(e.Number)
 	}
-	return fmt.Sprintf("the entry has %s %d, which this program does not support (entry version up to %d): run a newer leasenode", e.What, e.Number, e.Latest)
+	return fmt.Sprintf("unsupported entry %s %d (this binary supports entry versions up to %d): upgrade to a newer leasenode", e.Field, e.Number, e.Latest)
 }
 
 // PreRelease reports whether the entry is too old, so that a newer binary would not help.
 func (e *UnknownEntryError) PreRelease() bool {
-	return e.What == "version" && e.Number < MinEntryVersion
+	return e.Field == "version" && e.Number < MinEntryVersion
 }
 
 // preRelease explains why data of an entry version below [MinEntryVersion] is rejected.
@@ -45,7 +45,7 @@ func preRelease(version uint64) string {
 	return fmt.Sprintf("entry version %d is an unsupported pre-release format (the minimum is %d): create a new cluster with empty data directories", version, MinEntryVersion)
 }
 
-// CorruptEntryError means that a log entry is damaged: no version writes such an entry.
+// CorruptEntryError means that a log entry is malformed.
 type CorruptEntryError struct {
 	Offset  int // in bytes from the entry's start
 	Problem string
@@ -55,7 +55,7 @@ func (e *CorruptEntryError) Error() string {
 	return fmt.Sprintf("the entry is corrupt at byte %d: %s", e.Offset, e.Problem)
 }
 
-// CorruptStateError means that the local state file is damaged.
+// CorruptStateError means that the local state file is corrupt.
 type CorruptStateError struct {
 	Where   string // a part of the file, or the key of a record in quotes
 	Offset  int    // in bytes from the value's start
@@ -79,24 +79,23 @@ type InvariantError struct {
 
 func (e *InvariantError) Error() string {
 	if e.Key == "" {
-		return "refused to break an invariant: " + e.Problem
+		return "invariant violated: " + e.Problem
 	}
 	return fmt.Sprintf("invariant violated for key %q: %s", e.Key, e.Problem)
 }
 
-// UnknownSnapshotError means that this program does not support the format of a snapshot or a
-// backup. A newer program has probably written it.
+// UnknownSnapshotError means that this binary does not support the format version of a snapshot or
+// backup, usually because a newer binary wrote it.
 type UnknownSnapshotError struct{ Version uint64 }
 
 func (e *UnknownSnapshotError) Error() string {
 	if e.Version < snapshotVersion {
-		return fmt.Sprintf("it has format version %d, which only pre-release builds wrote", e.Version)
+		return fmt.Sprintf("unsupported pre-release format version %d", e.Version)
 	}
-	return fmt.Sprintf("it has format version %d, and this program supports up to %d: run a newer leasenode", e.Version, snapshotVersion)
+	return fmt.Sprintf("unsupported format version %d (this binary supports up to %d): upgrade to a newer leasenode", e.Version, snapshotVersion)
 }
 
-// CorruptSnapshotError means that a snapshot is damaged or truncated, or that the data is not a
-// snapshot.
+// CorruptSnapshotError means that the data is corrupt, truncated or not a snapshot.
 type CorruptSnapshotError struct {
 	Offset  int64 // in bytes from the snapshot's start
 	Problem string

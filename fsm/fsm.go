@@ -20,19 +20,19 @@ import (
 
 // Config configures an FSM.
 type Config struct {
-	// Dir is the folder of the state file. Open creates it if it is missing, and deletes the
-	// state files in it. Only one FSM at a time may use it; the caller ensures that.
+	// Dir is the directory of the state file. Open creates it if necessary and deletes existing
+	// state files. The caller must ensure that only one FSM uses it at a time.
 	Dir string
 	// Logger may be nil.
 	Logger hclog.Logger
-	// OnFailure is called once, with the first error that must stop the node. The goroutine
-	// that got the error calls it: a reader's, or the one that applies entries, before it
-	// returns their responses. It must not wait for raft. May be nil.
+	// OnFailure, if set, is called once with the first fatal error. It runs on the goroutine that
+	// hit the error, either a reader or the apply loop before it responds, so it must not wait for
+	// raft.
 	OnFailure func(error)
 	// EntryVersion is the highest supported version of log entries; 0 means the constant of that
 	// name. Tests of upgrades set a higher one.
 	EntryVersion uint64
-	// EventLog bounds the events that are kept for watchers.
+	// EventLog limits the events retained for watchers.
 	EventLog eventlog.Limits
 	// Limits are the thresholds; the zero value means [DefaultLimits].
 	Limits Limits
@@ -84,8 +84,7 @@ type FSM struct {
 
 var _ raft.BatchingFSM = (*FSM)(nil)
 
-// Open deletes the state files of an earlier process and starts with an empty state, at index
-// 0. The caller has to Close it.
+// Open deletes leftover state files and returns an empty FSM at index 0. The caller must close it.
 func Open(config Config) (*FSM, error) {
 	f := &FSM{dir: config.Dir, logger: config.Logger, onFailure: config.OnFailure, latest: cmp.Or(config.EntryVersion, EntryVersion)}
 	f.limits, f.yield = cmp.Or(config.Limits, DefaultLimits()), config.Yield
@@ -158,7 +157,7 @@ func (f *FSM) release(old *stateFile) error {
 	return old.release()
 }
 
-// use returns the current state file. The caller has to call [FSM.endUse].
+// use takes a reference to the current state file. The caller must call [FSM.endUse].
 func (f *FSM) use() (*stateFile, error) {
 	f.fileMu.RLock()
 	defer f.fileMu.RUnlock()
@@ -172,17 +171,20 @@ func (f *FSM) use() (*stateFile, error) {
 // Apply applies one log entry, as [FSM.ApplyBatch] does.
 func (f *FSM) Apply(log *raft.Log) any { return f.ApplyBatch([]*raft.Log{log})[0] }
 
-// ApplyBatch applies log entries and returns a response for each: an [Opened] for an opening;
-// a [][lease.Outcome] for a batch, with one outcome for each mutation, in order, or a
-// [*TermError]; nil for an entry that is not a command, or that the restored snapshot already
-// contains (see [FSM.Snapshot]).
+// ApplyBatch applies log entries and returns one response for each:
 //
-// On the first error that must stop the node, the entries before it are applied and answered.
-// That entry and all later ones are answered with the error. If the local state file fails,
-// all entries of the call are. After [FSM.Close] the response is [ErrClosed].
+//   - an opening entry: [Opened]
+//   - a batch: one [lease.Outcome] per mutation, in a slice, or a [*TermError]
+//   - a settings change: the new [Settings] or a [*lease.InvalidError]
+//   - a restore step: [lease.RestoreProgress], a [*lease.RestoreError] or a [*TermError]
+//   - a non-command entry, or one that the restored snapshot contains (see [FSM.Snapshot]): nil
 //
-// The changes go into the write buffer. They reach the state file when the buffer is full, and
-// before the file is read as a whole. Renewals go into the renewal buffer instead.
+// A fatal error is the response to the entry that caused it and to all later entries; preceding
+// entries are applied normally. If the state file fails, every entry in the call gets the error.
+// After [FSM.Close] the response is [ErrClosed].
+//
+// Changes go to the write buffer, which is flushed when full and before a scan. Renewals go to the
+// renewal buffer instead.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	var responses []any
 	err := f.change(func() (err error) {
@@ -209,7 +211,7 @@ func (f *FSM) change(do func() error) error {
 	}
 	f.writeMu.Unlock()
 	if first {
-		f.logger.Error("the state machine failed; this node stops", "error", err)
+		f.logger.Error("state machine failed; stopping the node", "error", err)
 		f.onFailure(err)
 	}
 	return err
@@ -296,7 +298,7 @@ func (f *FSM) flushLocked() error {
 	if b == nil {
 		return nil
 	}
-	if b.failed { // the state file lacks changes that were answered
+	if b.failed { // the state file lacks acknowledged changes
 		return f.failure()
 	}
 	if err := b.commit(); err != nil {
@@ -309,8 +311,8 @@ func (f *FSM) flushLocked() error {
 	return nil
 }
 
-// endUse ends a use of s. An old file that cannot be closed or deleted does not harm the
-// state, so that is only logged.
+// endUse drops a reference to s. Failing to close or delete an old file is harmless, so it is only
+// logged.
 func (f *FSM) endUse(s *stateFile) {
 	if err := s.release(); err != nil {
 		f.logger.Warn("cannot delete an old state file", "error", err)
@@ -331,14 +333,12 @@ func (f *FSM) AppliedIndex() uint64 { return f.applied.latest().index }
 // Keys returns the number of records.
 func (f *FSM) Keys() uint64 { return f.applied.latest().keys }
 
-// Settings returns the bounds of the state. It reports false before the entry that sets them
-// is applied.
+// Settings returns the cluster settings. It reports false before the first opening entry.
 func (f *FSM) Settings() (Settings, bool) {
 	m := f.applied.latest()
 	return m.settings, m.opened
 }
 
-// Digests returns the digests of the state after the last 16 entries and after those whose
-// index is a multiple of 64, ascending, at most 64 in all. Digests from before a start or a
-// restore are not known.
+// Digests returns up to 64 state digests in index order: those of the last 16 entries and those at
+// multiples of 64. A restart or a snapshot restore clears them.
 func (f *FSM) Digests() []query.Digest { return f.applied.digests() }

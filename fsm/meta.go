@@ -24,23 +24,22 @@ const metaVersion = 2
 // meta is the whole state except for the records and the indexes of operations.
 type meta struct {
 	index, term uint64 // of the last entry applied
-	// opened says whether an opening entry was ever applied. Before that, the state has no
-	// clock and no settings.
+	// opened is set by the first opening entry. Until then the state has no clock or settings.
 	opened bool
-	// now is the cluster clock. Invariant: it never goes back.
+	// now is the cluster clock. Invariant: it never decreases.
 	now lease.Instant
-	// latestEnd is the latest lease_until ever set. Invariant: it never goes back.
+	// latestEnd is the latest lease_until ever set. Invariant: it never decreases.
 	latestEnd lease.Instant
 	keys      uint64
 	settings  Settings
 	// references are the numbers of operations in the two indexes.
 	references [2]uint64
-	// sum is over all records.
+	// sum is the multiset hash of all records.
 	sum hashSum
-	// base is the epoch after which keys without a record begin: no key that was retired had a
-	// higher one. Invariant: it never goes back.
+	// base is the epoch above which new keys start. No retired key had a higher one. Invariant: it
+	// never decreases.
 	base uint64
-	// longestTTL is the longest ttl that was ever granted.
+	// longestTTL is the longest TTL that was ever granted.
 	longestTTL time.Duration
 	restore    restoreState
 }
@@ -65,7 +64,7 @@ func appendMeta(b []byte, m meta) []byte {
 	return m.appendRecovery(b)
 }
 
-// appendRecovery appends the base epoch, the longest ttl and the state of a restore.
+// appendRecovery appends the base epoch, the longest TTL and the state of a restore.
 func (m meta) appendRecovery(b []byte) []byte {
 	b = binary.AppendUvarint(b, m.base)
 	b = binary.AppendUvarint(b, uint64(m.longestTTL))
@@ -81,14 +80,14 @@ func (m meta) appendRecovery(b []byte) []byte {
 }
 
 // decodeMeta is the inverse of appendMeta.
-func decodeMeta(value string) (meta, *fault) {
+func decodeMeta(value string) (meta, *decodeError) {
 	r := &reader{in: value}
 	if version := r.byte(); version != metaVersion {
 		r.fail(fmt.Sprintf("unsupported meta version %d, expected %d", version, metaVersion))
 	}
 	m := meta{index: r.uvarint(), term: r.uvarint(), opened: r.bool()}
-	m.now = lease.Instant(r.atMost(maxInstant, "the cluster clock"))
-	m.latestEnd = lease.Instant(r.atMost(math.MaxInt64, "the latest end"))
+	m.now = lease.Instant(r.atMost(maxInstant, "cluster clock"))
+	m.latestEnd = lease.Instant(r.atMost(math.MaxInt64, "latest expiry"))
 	m.keys = r.uvarint()
 	if m.opened {
 		m.settings = r.settings()
@@ -99,10 +98,10 @@ func decodeMeta(value string) (meta, *fault) {
 	for i := range m.sum {
 		m.sum[i] = r.fixed64()
 	}
-	m.base = r.atMost(MaxBase, "the base epoch")
-	m.longestTTL = time.Duration(r.atMost(uint64(lease.MaxTTL), "the longest ttl"))
+	m.base = r.atMost(MaxBase, "base epoch")
+	m.longestTTL = time.Duration(r.atMost(uint64(lease.MaxTTL), "longest TTL"))
 	m.restore = restoreState{
-		id: r.text(), last: r.text(), keys: r.uvarint(), holdOff: time.Duration(r.atMost(uint64(MaxHoldOff), "the hold-off")), finished: r.bool(), heldUntil: lease.Instant(r.atMost(math.MaxInt64, "the end of the hold-off")),
+		id: r.text(), last: r.text(), keys: r.uvarint(), holdOff: time.Duration(r.atMost(uint64(MaxHoldOff), "hold-off")), finished: r.bool(), heldUntil: lease.Instant(r.atMost(math.MaxInt64, "hold-off deadline")),
 	}
 	m.restore.predecessors = r.predecessors()
 	return m, r.end()

@@ -65,6 +65,6 @@ func (f *FSM) read(view func(tx *readTx) error) error {
 	if failed != nil {
 		return fmt.Errorf("beginning a transaction: %w", failed)
 	}
-	defer func() { _ = tx.file.Rollback() }() // fails only if it was ended before
+	defer func() { _ = tx.file.Rollback() }() // fails only if already closed
 	return view(&tx)
 }

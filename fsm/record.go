@@ -22,7 +22,7 @@ import (
 // state and op are a byte, wall-delta is a zigzag varint, the texts and attributes are as in log
 // entries, everything else is a uvarint. Deltas are relative to the previous moment of a list,
 // the first ones to 0. A grant is an acquire, or the restore from a backup with which a history can
-// begin. Each grant has its owner and request id, except for the last one, which is the record's
+// begin. Each grant has its owner and request ID, except for the last one, which is the record's
 // own. An evict has by. Epochs are not written: the last grant has the record's epoch, and each
 // earlier one has one less.
 
@@ -47,17 +47,17 @@ type stored struct {
 	record lease.Record
 	// requestID is that of the current grant; empty for none.
 	requestID string
-	// history has the kept operations of the key other than renewals, in log order. Invariants:
+	// history has the retained operations of the key other than renewals, in log order. Invariants:
 	// it begins with a grant; the last grant is the current one; each grant has the next epoch;
 	// the operations after a grant have its epoch; a restore comes first.
 	history []operation
-	// renewals are the kept renewals, in log order. Invariant: all are later than history[0].
+	// renewals are the retained renewals, in log order. Invariant: all are later than history[0].
 	renewals []moment
 }
 
 func (s *stored) isPartial() bool { return s != nil && s.history == nil }
 
-// moment says when an operation was applied.
+// moment records when an operation was applied.
 type moment struct {
 	// position is its position in the log. Invariant: ascending.
 	position query.OpPosition
@@ -73,13 +73,13 @@ type operation struct {
 	op    lease.Op
 	epoch uint64
 	owner string
-	// requestID is of acquires only.
+	// requestID is set only for an acquire.
 	requestID string
-	// by is who evicted or retired.
+	// by is the actor of an evict or retire.
 	by string
 }
 
-// grants reports whether o has begun an epoch.
+// grants reports whether o starts an epoch.
 func (o operation) grants() bool { return o.op == lease.OpAcquire || o.op == lease.OpRestore }
 
 // encodeValue returns the value with an encoded grant section, and the end and the renewals of s.
@@ -104,7 +104,7 @@ func grantSection(value []byte) []byte {
 	r := &reader{in: string(value[:min(len(value), 2*binary.MaxVarintLen64)])}
 	r.uvarint()
 	n := r.uvarint()
-	if r.bad != nil || n > uint64(len(value)-r.off) {
+	if r.err != nil || n > uint64(len(value)-r.off) {
 		return nil
 	}
 	return value[r.off:][:n]
@@ -162,11 +162,11 @@ func decodeRecord(key, value string) (*stored, error) {
 	s.requestID = r.ownerAndAttributes(&s.record)
 	s.history = r.history(s)
 	if r.off != grantEnd {
-		r.fail("a grant section of the wrong length")
+		r.fail("grant section length mismatch")
 	}
 	s.renewals = r.renewals()
-	if r.bad == nil && !s.inOrder() {
-		r.fail("a renewal that is out of order with the other operations")
+	if r.err == nil && !s.inOrder() {
+		r.fail("renewal out of order")
 	}
 	if f := r.end(); f != nil {
 		return nil, corruptRecord(key, f)
@@ -180,46 +180,46 @@ func decodeReadable(record *lease.Record, value string) error {
 	r := &reader{in: value}
 	r.numbers(record)
 	r.ownerAndAttributes(record)
-	if r.bad != nil {
-		return corruptRecord(record.Key, r.bad)
+	if r.err != nil {
+		return corruptRecord(record.Key, r.err)
 	}
 	return nil
 }
 
-func corruptRecord(key string, f *fault) error {
+func corruptRecord(key string, f *decodeError) error {
 	return &CorruptStateError{Where: fmt.Sprintf("%q", key), Offset: f.offset, Problem: f.problem}
 }
 
-// decodeNumbers decodes only the beginning of a value, which says whether the lease has expired. The
+// decodeNumbers decodes only the numeric prefix of a value, which is enough to check expiry. The
 // record has no owner or attributes.
 func decodeNumbers(key string, value []byte) (lease.Record, error) {
 	record := lease.Record{Key: key}
 	r := &reader{in: string(value[:min(len(value), 1+4*binary.MaxVarintLen64)])}
-	if r.numbers(&record); r.bad != nil {
-		return lease.Record{}, corruptRecord(key, r.bad)
+	if r.numbers(&record); r.err != nil {
+		return lease.Record{}, corruptRecord(key, r.err)
 	}
 	return record, nil
 }
 
 // numbers reads a value up to the owner, and returns the offset at which the grant section ends.
 func (r *reader) numbers(record *lease.Record) (grantEnd int) {
-	record.LeaseUntil = lease.Instant(r.atMost(math.MaxInt64, "the end of the lease"))
-	grantEnd = int(r.atMost(maxFrameBytes, "the length of the grant section"))
+	record.LeaseUntil = lease.Instant(r.atMost(math.MaxInt64, "lease expiry"))
+	grantEnd = int(r.atMost(maxFrameBytes, "grant section length"))
 	grantEnd += r.off
 	state := r.byte()
-	if r.bad == nil && state != recordPlain && state != recordEvicted {
-		r.fail(fmt.Sprintf("a record of state %d", state))
+	if r.err == nil && state != recordPlain && state != recordEvicted {
+		r.fail(fmt.Sprintf("unknown record state %d", state))
 	}
 	record.Evicted = state == recordEvicted
-	record.Epoch = r.atMost(lease.MaxEpoch, "the epoch")
-	record.ForgottenAtEpoch = r.atMost(record.Epoch, "the forgotten floor")
+	record.Epoch = r.atMost(lease.MaxEpoch, "epoch")
+	record.ForgottenAtEpoch = r.atMost(record.Epoch, "forgotten floor")
 	if record.Epoch == 0 {
-		r.fail("a record without a grant")
+		r.fail("record has epoch 0")
 	}
 	return grantEnd
 }
 
-// ownerAndAttributes reads the part after numbers, and returns the request id.
+// ownerAndAttributes reads the part after numbers, and returns the request ID.
 func (r *reader) ownerAndAttributes(record *lease.Record) string {
 	record.Owner = r.text()
 	requestID := r.text()
@@ -228,30 +228,30 @@ func (r *reader) ownerAndAttributes(record *lease.Record) string {
 }
 
 func (r *reader) history(s *stored) []operation {
-	grants := r.atMost(min(s.record.Epoch, MaxHistoryPerKey), "the number of grants")
-	n := r.count(minOperationBytes, "the number of operations")
+	grants := r.atMost(min(s.record.Epoch, MaxHistoryPerKey), "grant count")
+	n := r.count(minOperationBytes, "operation count")
 	history := make([]operation, 0, n)
 	before := operation{epoch: s.record.Epoch - grants}
 	for range n {
 		o := r.operation(before)
 		switch {
 		case o.op == lease.OpRestore && len(history) > 0:
-			r.fail("a restore within a history")
+			r.fail("restore is not the first history entry")
 		case o.grants() && o.epoch == s.record.Epoch:
 			o.owner, o.requestID = s.record.Owner, s.requestID
 		case o.grants():
 			o.owner, o.requestID = r.text(), r.text()
 		case len(history) == 0:
-			r.fail("a history that does not begin with a grant")
+			r.fail("history does not start with a grant")
 		}
-		if r.bad != nil {
+		if r.err != nil {
 			return nil
 		}
 		history = append(history, o)
 		before = o
 	}
 	if before.epoch != s.record.Epoch || n == 0 {
-		r.fail("a history without the current grant")
+		r.fail("history lacks the current grant")
 	}
 	return history
 }
@@ -260,7 +260,7 @@ func (r *reader) history(s *stored) []operation {
 func (r *reader) operation(before operation) operation {
 	o := operation{op: lease.Op(r.byte()), epoch: before.epoch, owner: before.owner}
 	if o.op < lease.OpAcquire || o.op > lease.OpRestore || o.op == lease.OpRetire || o.op == lease.OpRenew {
-		r.fail(fmt.Sprintf("operation %d", o.op))
+		r.fail(fmt.Sprintf("invalid operation %d", o.op))
 	}
 	if o.grants() {
 		o.epoch++
@@ -273,7 +273,7 @@ func (r *reader) operation(before operation) operation {
 }
 
 func (r *reader) renewals() []moment {
-	renewals := make([]moment, r.count(minMomentBytes, "the number of renewals"))
+	renewals := make([]moment, r.count(minMomentBytes, "renewal count"))
 	var before moment
 	for i := range renewals {
 		renewals[i] = r.moment(before)
@@ -283,15 +283,15 @@ func (r *reader) renewals() []moment {
 }
 
 func (r *reader) moment(before moment) (o moment) {
-	o.position.Index = before.position.Index + r.atMost(math.MaxUint64-before.position.Index, "the log index")
-	o.position.Ordinal = uint32(r.atMost(math.MaxUint32, "the ordinal"))
+	o.position.Index = before.position.Index + r.atMost(math.MaxUint64-before.position.Index, "log index")
+	o.position.Ordinal = uint32(r.atMost(math.MaxUint32, "ordinal"))
 	if !before.position.Before(o.position) {
-		r.fail("operations that do not ascend")
+		r.fail("operations out of order")
 	}
-	o.at = before.at + lease.Instant(r.atMost(math.MaxInt64-uint64(before.at), "the cluster time"))
+	o.at = before.at + lease.Instant(r.atMost(math.MaxInt64-uint64(before.at), "cluster time"))
 	wall := int64(before.wall) + r.varint()
 	if wall < 0 || uint64(wall) > maxWall {
-		r.fail("a wall time that is out of bounds")
+		r.fail("wall time out of range")
 	}
 	o.wall = uint64(wall)
 	return o

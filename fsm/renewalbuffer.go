@@ -85,7 +85,7 @@ func (r *renewalBuffer) find(key string) (slot int, ok bool) {
 	return slot, ok
 }
 
-// update follows changes, in order.
+// update applies changes in order.
 func (r *renewalBuffer) update(changes []change) {
 	for _, c := range changes {
 		if !c.after.isPartial() {

@@ -9,12 +9,12 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// Restore replaces the state by the snapshot and closes the snapshot. It builds the new state in
-// a file of its own, and uses it only after everything was read and checked. Readers that began
-// before continue to see the old state. On an error the state is unchanged. Errors:
-// [*CorruptSnapshotError], [*UnknownSnapshotError] for a newer format.
+// Restore replaces the state with a snapshot and closes source. It builds a new state file and
+// switches to it only after verifying the whole snapshot, so an error leaves the state unchanged.
+// Reads in progress continue to see the old state. Errors: [*CorruptSnapshotError], and
+// [*UnknownSnapshotError] for an unsupported format.
 //
-// A snapshot that is older than one restored before is verified and ignored (see [FSM.Snapshot]).
+// A snapshot older than a previously restored one is verified and ignored (see [FSM.Snapshot]).
 func (f *FSM) Restore(source io.ReadCloser) error {
 	f.writeMu.Lock()
 	defer f.writeMu.Unlock()
@@ -37,7 +37,7 @@ func (f *FSM) restore(source io.Reader) error {
 	}
 	m, err := f.load(next.db, func(into loader) (meta, error) { return readSnapshot(source, into) })
 	if err == nil && m.settings.EntryVersion > f.latest {
-		err = &UnknownEntryError{What: "version", Number: m.settings.EntryVersion, Latest: f.latest}
+		err = &UnknownEntryError{Field: "version", Number: m.settings.EntryVersion, Latest: f.latest}
 		f.onFailure(err) // a retry cannot succeed
 	}
 	if err != nil {
@@ -102,7 +102,7 @@ func (b *builder) commit() error {
 	tx := b.tx
 	b.tx = nil
 	if err := tx.Commit(); err != nil {
-		return fmt.Errorf("committing a part of the state: %w", err)
+		return fmt.Errorf("committing the new state file: %w", err)
 	}
 	return nil
 }
@@ -124,7 +124,7 @@ func (b *builder) put(kind byte, key, value []byte) error {
 	to := bucket(b.tx, bucketOf(kind))
 	to.FillPercent = 0.9
 	if err := to.Put(key, slices.Clone(value)); err != nil {
-		return fmt.Errorf("writing a part of the state: %w", err)
+		return fmt.Errorf("writing the new state file: %w", err)
 	}
 	if b.bytes += len(key) + len(value); b.bytes >= b.limit {
 		return b.commit()

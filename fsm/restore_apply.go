@@ -7,15 +7,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// restoreState is the restore from a backup that is in progress, or was finished.
+// restoreState tracks a restore from a backup, in progress or finished.
 type restoreState struct {
 	id string // empty if there was none
 	// last is the key restored last.
 	last string
 	// keys is the number of records in the backup.
 	keys uint64
-	// holdOff is how long nothing is granted after the end, and heldUntil when that is over; 0
-	// before the restore is finished.
+	// holdOff is how long acquires are rejected after the restore finishes. heldUntil is the
+	// resulting deadline, or 0 while the restore is unfinished.
 	holdOff   time.Duration
 	finished  bool
 	heldUntil lease.Instant
@@ -23,8 +23,8 @@ type restoreState struct {
 	predecessors Predecessors
 }
 
-// restoring reports whether nothing is granted because of a restore, and for how long: 0 if the
-// restore is not finished.
+// restoring reports whether a restore blocks acquires, and the remaining hold-off, which is 0 while
+// the restore is unfinished.
 func (m meta) restoring() (time.Duration, bool) {
 	switch {
 	case m.restore.id == "":
@@ -53,15 +53,15 @@ func (b *batchState) restore(s RestoreStep) (any, error) {
 	}
 	own := m.restore.id == s.ID
 	switch {
-	case own: // in progress or finished: what is repeated changes nothing
+	case own: // in progress or finished: retried steps are no-ops
 	case s.Begin == nil:
-		return reject("this restore has not begun here; repeat the command")
+		return reject("this restore has not started in this cluster; rerun the command")
 	case m.restore.id != "" && !m.restore.finished:
-		return reject("another restore is in progress: repeat that one, with the same file and flags, or found a new cluster")
+		return reject("another restore is in progress: resume it with the same file and flags, or initialize a new cluster")
 	case m.restore.id != "":
-		return reject("the cluster was restored from a backup before, and not from this file with these flags: found a new cluster, and restore there")
+		return reject("the cluster was already restored from a different file or with different flags: restore into a new cluster")
 	case m.keys > 0 || m.base > 0:
-		return reject("the cluster has granted leases before or has an epoch floor, and those epochs could be granted again: initialize a new cluster without --epoch-floor, and restore there before anything else")
+		return reject("the cluster has granted leases or has an epoch floor, so a restore could reuse epochs: initialize a new cluster without --epoch-floor and restore before using it")
 	}
 	switch {
 	case s.Begin != nil && !own:
@@ -69,20 +69,20 @@ func (b *batchState) restore(s RestoreStep) (any, error) {
 	case s.Begin != nil || m.restore.finished:
 	case len(s.Records) > 0:
 		if s.After != m.restore.last {
-			break // a repetition, or the step before is missing: the response says where to go on
+			break // duplicate or out-of-order step: the response says where to resume
 		}
 		if r, ok := b.unexpected(s.Records); ok {
-			return reject("key %q has epoch %d, which is not below that with which the restore has begun, %d", r.Key, r.Epoch, m.base)
+			return reject("key %q has epoch %d; it must be below the restore's base epoch %d", r.Key, r.Epoch, m.base)
 		}
 		if err := b.restoreRecords(s.Records); err != nil {
 			return nil, err
 		}
 	case m.keys != m.restore.keys:
-		return reject("%d of %d keys were restored; repeat the command", m.keys, m.restore.keys)
+		return reject("only %d of %d keys were restored; rerun the command", m.keys, m.restore.keys)
 	default:
 		m.restore.finished = true
 		m.restore.heldUntil = m.now.Add(m.restore.holdOff)
-		m.latestEnd = max(m.latestEnd, m.restore.heldUntil) // so that the clock goes on meanwhile
+		m.latestEnd = max(m.latestEnd, m.restore.heldUntil) // keeps the cluster clock ticking
 	}
 	return m.restoreProgress(), nil
 }
@@ -93,7 +93,7 @@ func (m *meta) endHoldOff() any {
 	case m.restore.id == "":
 		return &lease.RestoreError{Problem: "no restore has begun in this cluster, so there is no hold-off to end"}
 	case !m.restore.finished:
-		return &lease.RestoreError{Problem: "the restore is unfinished; repeat it with the same file and flags before you end the hold-off"}
+		return &lease.RestoreError{Problem: "the restore is unfinished; resume it with the same file and flags before ending the hold-off"}
 	}
 	m.restore.heldUntil = min(m.restore.heldUntil, m.now)
 	return m.restoreProgress()
@@ -124,9 +124,8 @@ func (b *batchState) unexpected(records []lease.Record) (lease.Record, bool) {
 	return lease.Record{}, false
 }
 
-// restoreRecords writes records, with the base epoch in place of their own: so all keys continue above
-// it, and none is ahead of another. Their leases are over. The histories and the request ids of the
-// old cluster are left behind.
+// restoreRecords writes records as expired leases at the base epoch, so that all keys continue from
+// the same epoch. Histories and request IDs are not restored.
 func (b *batchState) restoreRecords(records []lease.Record) error {
 	for i, r := range records {
 		r.Epoch = b.meta.base

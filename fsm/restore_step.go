@@ -8,8 +8,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A restore from a backup goes through the log, in steps: it begins, brings the records in the
-// order of their keys, and finishes. Each step can be repeated, also by another leader.
+// A restore from a backup goes through the log, in steps: it begins, loads the records in the
+// order of their keys, and finishes. Each step is idempotent, even across leaders.
 //
 //	step    = id ( begin | records | finish | end )
 //	begin   = 1 base longest-ttl keys hold-off setting... [predecessors]
@@ -36,12 +36,12 @@ const (
 
 // RestoreStep is one step of a restore from a backup.
 type RestoreStep struct {
-	// ID names the restore, 1 to 64 bytes. A restore that is repeated goes on where it was.
+	// ID identifies the restore, in 1 to 64 bytes. A retry with the same ID resumes it.
 	ID string
 	// Begin is set in the first step.
 	Begin *RestoreBegin
-	// Records are the next ones, with ascending keys, as they are in the backup. After is the key
-	// of the record before them, empty for the first.
+	// Records are the next records of the backup, in key order. After is the key that precedes
+	// them, or empty in the first such step.
 	Records []lease.Record
 	After   string
 	// EndHoldOff ends the hold-off of a finished restore. Such a step has no other field, not even ID.
@@ -51,14 +51,14 @@ type RestoreStep struct {
 
 // RestoreBegin describes the backup, and how it is restored.
 type RestoreBegin struct {
-	// BaseEpoch is the epoch after which all keys continue, those that are not in the backup
-	// included: higher than each that any cluster has granted, and at most [MaxBase].
+	// BaseEpoch is the epoch above which all keys continue, including keys missing from the backup.
+	// It must exceed every epoch ever granted and be at most [MaxBase].
 	BaseEpoch uint64
 	// LongestTTL, Keys and Settings are those of the backup.
 	LongestTTL time.Duration
 	Keys       uint64
 	Settings   Settings
-	// HoldOff is how long nothing is granted after the last step: up to [MaxHoldOff].
+	// HoldOff is how long acquires are rejected after the last step, at most [MaxHoldOff].
 	HoldOff time.Duration
 	// Predecessors are the backup's cluster and its predecessors.
 	Predecessors Predecessors
@@ -93,16 +93,16 @@ func EncodeRestoreStep(s RestoreStep) []byte {
 	}
 }
 
-// DecodeRestoreStep is the inverse of [EncodeRestoreStep]. It returns an [*lease.InvalidError] for
-// what no entry may have.
+// DecodeRestoreStep is the inverse of [EncodeRestoreStep]. It returns a [*lease.InvalidError] if
+// the step is malformed or too large.
 func DecodeRestoreStep(data []byte) (RestoreStep, error) {
 	r := &reader{in: string(data)}
 	s := r.restoreStep()
 	if len(data) > MaxStepBytes {
-		r.fail(fmt.Sprintf("it has %d bytes, and at most %d are allowed", len(data), MaxStepBytes))
+		r.fail(fmt.Sprintf("%d bytes exceed the limit of %d", len(data), MaxStepBytes))
 	}
 	if f := r.end(); f != nil {
-		return RestoreStep{}, &lease.InvalidError{Field: "step", Problem: "is malformed at " + f.Error(), Limit: "a step of a restore from a backup"}
+		return RestoreStep{}, &lease.InvalidError{Field: "step", Problem: "is malformed at " + f.Error(), Limit: "an encoded restore step"}
 	}
 	return s, nil
 }
@@ -119,40 +119,40 @@ func (r *reader) restoreStep() RestoreStep {
 		return RestoreStep{EndHoldOff: true}
 	}
 	if len(s.ID) < 1 || len(s.ID) > lease.MaxRequestIDBytes {
-		r.fail(fmt.Sprintf("a restore with an id of %d bytes", len(s.ID)))
+		r.fail(fmt.Sprintf("invalid restore ID length %d", len(s.ID)))
 	}
 	switch kind {
 	case stepBegin:
 		s.Begin = r.restoreBegin()
 	case stepRecords:
 		s.After = r.text()
-		n := r.count(5, "the number of records")
+		n := r.count(5, "record count")
 		if n == 0 {
 			r.fail("no records")
 		}
 		before := s.After
-		for i := 0; i < n && r.bad == nil; i++ {
+		for i := 0; i < n && r.err == nil; i++ {
 			record := r.restoredRecord()
-			if r.bad == nil && (record.Key <= before) {
-				r.fail("keys that do not ascend")
+			if r.err == nil && (record.Key <= before) {
+				r.fail("keys out of order")
 			}
 			s.Records = append(s.Records, record)
 			before = record.Key
 		}
 	case stepFinish:
 	default:
-		r.fail(fmt.Sprintf("a step of kind %d", kind))
+		r.fail(fmt.Sprintf("unknown step kind %d", kind))
 	}
 	return s
 }
 
 func (r *reader) restoreBegin() *RestoreBegin {
 	g := &RestoreBegin{
-		BaseEpoch: r.atMost(MaxBase, "the base epoch"), LongestTTL: time.Duration(r.atMost(uint64(lease.MaxTTL), "the longest ttl")),
-		Keys: r.atMost(maxCount, "the number of keys"), HoldOff: time.Duration(r.atMost(uint64(MaxHoldOff), "the hold-off")),
+		BaseEpoch: r.atMost(MaxBase, "base epoch"), LongestTTL: time.Duration(r.atMost(uint64(lease.MaxTTL), "longest TTL")),
+		Keys: r.atMost(maxCount, "key count"), HoldOff: time.Duration(r.atMost(uint64(MaxHoldOff), "hold-off")),
 	}
 	if g.BaseEpoch == 0 {
-		r.fail("a restore that begins at epoch 0")
+		r.fail("base epoch is 0")
 	}
 	g.Settings = r.settings()
 	g.Predecessors = r.predecessors()
@@ -160,15 +160,15 @@ func (r *reader) restoreBegin() *RestoreBegin {
 }
 
 func (r *reader) restoredRecord() lease.Record {
-	record := lease.Record{Key: r.text(), Owner: r.text(), Epoch: r.atMost(MaxBase, "the epoch")}
-	record.ForgottenAtEpoch = r.atMost(record.Epoch, "the forgotten floor")
+	record := lease.Record{Key: r.text(), Owner: r.text(), Epoch: r.atMost(MaxBase, "epoch")}
+	record.ForgottenAtEpoch = r.atMost(record.Epoch, "forgotten floor")
 	record.Attributes = r.attributes()
 	grant := lease.Mutation{Op: lease.OpAcquire, Key: record.Key, Owner: record.Owner, TTL: lease.MinTTL, Attributes: record.Attributes}
-	if err := grant.Validate(); r.bad == nil && err != nil {
+	if err := grant.Validate(); r.err == nil && err != nil {
 		r.fail(err.Error())
 	}
 	if record.Epoch == 0 {
-		r.fail("a record without a grant")
+		r.fail("record has epoch 0")
 	}
 	return record
 }

@@ -9,10 +9,11 @@ import (
 	"testing"
 	"time"
 
+	"pgregory.net/rapid"
+
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
-	"pgregory.net/rapid"
 )
 
 var listAll = query.List{Limit: 1000}
@@ -153,25 +154,25 @@ func TestRestoresThatAreRejected(t *testing.T) {
 	}
 	used := openMachine(t, fsm.Settings{})
 	used.must(acquire("a", "x", "", time.Second))
-	reject(used, steps[0], "has granted leases before")
+	reject(used, steps[0], "has granted leases")
 	used.must(release("a", "x", 1))
 	used.must(retire("a", lease.RetireFree, ""))
-	reject(used, steps[0], "has granted leases before")
+	reject(used, steps[0], "has granted leases")
 
 	m := openMachine(t, fsm.Settings{})
-	reject(m, steps[1], "has not begun here")
-	reject(m, steps[2], "has not begun here")
+	reject(m, steps[1], "has not started")
+	reject(m, steps[2], "has not started")
 	m.mustStep(steps[0])
 	other := steps[0]
 	other.ID = "other"
 	reject(m, other, "another restore is in progress")
-	reject(m, fsm.RestoreStep{ID: "r", Records: []lease.Record{{Key: "a", Owner: "x", Epoch: 1000}}}, "not below")
+	reject(m, fsm.RestoreStep{ID: "r", Records: []lease.Record{{Key: "a", Owner: "x", Epoch: 1000}}}, "must be below")
 	m.mustStep(steps[1])
 	if err := m.do(retire("b", lease.RetireFree, ""))[0].Err; lease.CodeOf(err) != lease.CodeKeyInUse {
 		t.Errorf("retired meanwhile: %v", err)
 	}
 	m.mustStep(steps[2])
-	reject(m, other, "was restored from a backup before")
+	reject(m, other, "was already restored")
 }
 
 func TestStepsThatNoEntryMayHave(t *testing.T) {

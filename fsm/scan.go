@@ -34,11 +34,11 @@ func (f *FSM) scan(view func(tx *readTx) error) error {
 		defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 		defer func() {
 			if fault := recover(); fault != nil {
-				err = &CorruptStateError{Where: "a page", Problem: fmt.Sprint(fault)}
+				err = &CorruptStateError{Where: "bbolt page", Problem: fmt.Sprint(fault)}
 			}
 		}()
 		if !bytes.Equal(bucket(tx.file, metaBucket).Get([]byte(metaKey)), appendMeta(nil, tx.meta)) {
-			return &CorruptStateError{Where: "meta", Problem: fmt.Sprintf("it is not that of the applied index %d", tx.meta.index)}
+			return &CorruptStateError{Where: "meta", Problem: fmt.Sprintf("does not match applied index %d", tx.meta.index)}
 		}
 		tx.pace = f.newPacer()
 		return view(tx)
@@ -74,11 +74,11 @@ func (f *FSM) newPacer() func() {
 // It must be the last use of tx.
 func scanState(tx *readTx, into loader, emit func(kind byte, payload []byte) error) error {
 	c := &checker{into: into, corrupt: func(format string, args ...any) error {
-		return &CorruptStateError{Where: "the state file", Problem: fmt.Sprintf(format, args...)}
+		return &CorruptStateError{Where: "state file", Problem: fmt.Sprintf(format, args...)}
 	}}
 	frame := func(kind byte, payload []byte) error {
 		if len(payload) > maxFrameBytes {
-			return c.corrupt("a value of %d bytes", len(payload))
+			return c.corrupt("value too large: %d bytes", len(payload))
 		}
 		if err := c.take(kind, payload); err != nil {
 			return err

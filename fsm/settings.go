@@ -11,35 +11,35 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Settings are the bounds of the state. They are part of the replicated state, so that all
-// nodes apply the same ones. The opening entry of the first term sets them. Later openings do
-// not change them, but entries with changes of settings do.
+// Settings are the cluster-wide limits. They are replicated, so that all nodes enforce the same
+// values. The first opening entry initializes them; after that only a settings change or a restore
+// modifies them.
 type Settings struct {
-	// MaxKeys is the maximum number of keys. An acquire of another new key is refused.
+	// MaxKeys is the maximum number of keys. At the limit, acquiring a new key is rejected.
 	MaxKeys uint64 `json:"max_keys"`
-	// HistoryGrants is the number of grants that the history of a key keeps, with all
-	// operations of their epochs: 1 to [MaxHistoryPerKey]. Request ids are kept as long.
+	// HistoryGrants is the number of grants retained in a key's history, with their request IDs and
+	// the operations of their epochs: 1 to [MaxHistoryPerKey].
 	HistoryGrants uint64 `json:"history_grants"`
-	// HistoryRenewals is the number of renewals that the history of a key keeps: 1 to
+	// HistoryRenewals is the number of renewals retained in a key's history: 1 to
 	// [MaxHistoryPerKey].
 	HistoryRenewals uint64 `json:"history_renewals"`
-	// HistoryOperations bounds the history of all keys: to that many renewals, and to that many
-	// other operations, so that renewals do not evict grants. Log entries are removed as a
-	// whole, and the latest one is always kept.
+	// HistoryOperations limits the history of all keys. It applies separately to renewals and to
+	// other operations, so that renewals do not evict grants. Log entries are trimmed whole, and
+	// the latest is always retained.
 	HistoryOperations uint64 `json:"history_operations"`
-	// MaxTTL is the maximum ttl in milliseconds: 100 to 86400000. A lease that is already
+	// MaxTTL is the maximum TTL in milliseconds: 100 to 86400000. A lease that is already
 	// held with a longer one can still be renewed with it.
 	MaxTTL uint64 `json:"max_ttl_ms"`
 	// EntryVersion is the version of the entries that leaders write. The cluster raises it when
 	// all members support a later one. It never decreases.
 	EntryVersion uint64 `json:"entry_version"`
-	// RetireAfter is how long the lease of a key has to be over before the leader retires the
-	// key, in milliseconds; 0 for never. It is at least an hour and at least MaxTTL: request ids
-	// are forgotten with the key.
+	// RetireAfter is how long a key must be idle before the leader retires it, in milliseconds; 0
+	// means never. It must be at least an hour and at least MaxTTL, because retiring a key discards
+	// its request IDs.
 	RetireAfter uint64 `json:"retire_after_ms,omitzero"`
 }
 
-// setting is one field of Settings: its name as a flag, its address and its bounds.
+// setting describes one field of Settings.
 type setting struct {
 	name     string
 	value    *uint64
@@ -90,12 +90,12 @@ func SettingVersion(name string) uint64 {
 }
 
 // With returns s with the given changes, by name. It returns an [*lease.InvalidError] if a
-// setting does not exist or a value is out of bounds.
+// setting does not exist or a value is out of range.
 func (s Settings) With(changes map[string]uint64) (Settings, error) {
 	names := s.ByName()
 	for _, name := range slices.Sorted(maps.Keys(changes)) {
 		if _, ok := names[name]; !ok {
-			return Settings{}, &lease.InvalidError{Field: "settings", Problem: fmt.Sprintf("has %q", name), Limit: "some of " + strings.Join(slices.Sorted(maps.Keys(names)), ", ")}
+			return Settings{}, &lease.InvalidError{Field: "settings", Problem: fmt.Sprintf("has unknown setting %q", name), Limit: "one of " + strings.Join(slices.Sorted(maps.Keys(names)), ", ")}
 		}
 	}
 	for _, f := range s.fields() {
@@ -133,8 +133,7 @@ type SettingDifference struct {
 	Own, Others uint64
 }
 
-// Differences returns the settings in which s, those of this node, and others differ, in the
-// order of the type.
+// Differences returns the settings that differ between s and others, in field order.
 func (s Settings) Differences(others Settings) []SettingDifference {
 	var differ []SettingDifference
 	theirs := others.fields()
@@ -146,8 +145,8 @@ func (s Settings) Differences(others Settings) []SettingDifference {
 	return differ
 }
 
-// MaxHistoryPerKey bounds HistoryGrants and HistoryRenewals, since each change of a key writes
-// its whole history again.
+// MaxHistoryPerKey limits HistoryGrants and HistoryRenewals, because writing a record rewrites its
+// whole history.
 const MaxHistoryPerKey = 1024
 
 // DefaultSettings returns the default settings. Their entry version is the lowest one: every
@@ -156,7 +155,7 @@ func DefaultSettings() Settings {
 	return Settings{MaxKeys: 10_000_000, HistoryGrants: 16, HistoryRenewals: 8, HistoryOperations: 1_000_000, MaxTTL: uint64(lease.MaxTTL.Milliseconds()), EntryVersion: MinEntryVersion}
 }
 
-// Validate returns an error with the first field that is out of bounds, or nil.
+// Validate returns an error with the first field that is out of range, or nil.
 func (s Settings) Validate() error {
 	for _, f := range s.fields() {
 		if *f.value < f.min || *f.value > f.max {
@@ -164,7 +163,7 @@ func (s Settings) Validate() error {
 		}
 	}
 	if !s.retiresLateEnough() {
-		return fmt.Errorf("%s is %d: it must be 0, or at least an hour and the longest ttl", retireAfterName, s.RetireAfter)
+		return fmt.Errorf("%s is %d: it must be 0, or at least an hour and at least max-ttl-ms", retireAfterName, s.RetireAfter)
 	}
 	return nil
 }

@@ -115,7 +115,7 @@ func (w *frameWriter) state(tx *readTx) error {
 	return w.finish()
 }
 
-// bucketOf returns the bucket with what frames of that kind have.
+// bucketOf returns the bucket that stores frames of the given kind.
 func bucketOf(kind byte) string {
 	switch kind {
 	case frameLifecycle:

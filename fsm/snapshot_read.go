@@ -99,7 +99,7 @@ func (r *frameReader) header(magic string, version uint64) error {
 		return err
 	}
 	if string(begins) != magic {
-		return &CorruptSnapshotError{Problem: fmt.Sprintf("it does not begin with %s", magic)}
+		return &CorruptSnapshotError{Problem: fmt.Sprintf("missing magic number %s", magic)}
 	}
 	written, err := r.uvarint()
 	if err != nil {
@@ -122,13 +122,13 @@ func (r *frameReader) frame() (kind byte, payload []byte, err error) {
 		return 0, nil, err
 	}
 	if n > maxFrameBytes {
-		return 0, nil, r.corrupt("a frame of %d bytes", n)
+		return 0, nil, r.corrupt("frame too large: %d bytes", n)
 	}
 	payload, err = r.bytes(int(n))
 	return kind, payload, err
 }
 
-// trailer compares the checksum, after which the snapshot has to end.
+// trailer verifies the checksum and that no data follows it.
 func (r *frameReader) trailer() error {
 	want := r.sum.Sum(nil)
 	got, err := r.bytes(len(want))
@@ -136,11 +136,11 @@ func (r *frameReader) trailer() error {
 		return err
 	}
 	if !bytes.Equal(got, want) {
-		return r.corrupt("the checksum is %x, and %x was written", want, got)
+		return r.corrupt("checksum mismatch: computed %x, stored %x", want, got)
 	}
 	switch _, err := r.in.ReadByte(); {
 	case err == nil:
-		return r.corrupt("something follows its end")
+		return r.corrupt("trailing data after the checksum")
 	case !errors.Is(err, io.EOF):
 		return fmt.Errorf("reading byte %d: %w", r.off, err)
 	}
@@ -156,7 +156,7 @@ func (r *frameReader) bytes(n int) ([]byte, error) {
 	read, err := io.ReadFull(r.in, b)
 	r.off += int64(read)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return nil, r.corrupt("cut short")
+		return nil, r.corrupt("truncated")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("reading byte %d: %w", r.off, err)
@@ -191,8 +191,8 @@ type checker struct {
 	into    loader
 	meta    meta
 
-	kind   byte   // of the frame before
-	key    []byte // of the frame before, if of the same kind
+	kind   byte   // of the previous frame
+	key    []byte // of the previous frame of the same kind
 	counts [frameEnd]uint64
 	refs   [2]uint64
 	sum    hashSum
@@ -201,7 +201,7 @@ type checker struct {
 
 func (c *checker) take(kind byte, payload []byte) error {
 	if kind < max(c.kind, frameMeta) || kind > frameEnd || (kind == frameMeta) != (c.kind == 0) {
-		return c.corrupt("a frame of kind %d after one of kind %d", kind, c.kind)
+		return c.corrupt("unexpected frame of kind %d after kind %d", kind, c.kind)
 	}
 	if kind != c.kind {
 		c.key = nil
@@ -223,18 +223,18 @@ func (c *checker) take(kind byte, payload []byte) error {
 	}
 }
 
-// inFrame returns f, a fault in the frame read last.
-func (c *checker) inFrame(f *fault) error {
+// inFrame attributes f to the last frame read.
+func (c *checker) inFrame(f *decodeError) error {
 	if f == nil {
 		return nil
 	}
-	return c.corrupt("in the frame of kind %d that ends here: %s", c.kind, f.Error())
+	return c.corrupt("preceding frame of kind %d: %s", c.kind, f.Error())
 }
 
 // accept passes key and value to the loader, if key is in order.
 func (c *checker) accept(key, value []byte) error {
 	if c.key != nil && bytes.Compare(c.key, key) >= 0 {
-		return c.corrupt("key %q after key %q", key, c.key)
+		return c.corrupt("keys out of order: %q follows %q", key, c.key)
 	}
 	c.key = append(c.key[:0], key...)
 	if c.key == nil {
@@ -247,24 +247,24 @@ func (c *checker) accept(key, value []byte) error {
 func (c *checker) record(payload []byte) error {
 	r := &reader{in: string(payload)}
 	key := r.text()
-	if r.bad != nil {
-		return c.inFrame(r.bad)
+	if r.err != nil {
+		return c.inFrame(r.err)
 	}
 	s, err := decodeRecord(key, r.in[r.off:])
 	if err == nil {
-		err = c.meta.admits(s)
+		err = c.meta.checkRecord(s)
 	}
 	if err != nil {
-		return c.corrupt("in the record that ends here: %v", err)
+		return c.corrupt("preceding record: %v", err)
 	}
 	value := payload[r.off:]
 	c.buffer = c.sum.addRecord(c.buffer, s, value)
 	return c.accept(payload[r.off-len(key):r.off], value)
 }
 
-// admits returns an error if s cannot be a record in the state of m. It does not repeat the
-// checks of decodeRecord.
-func (m meta) admits(s *stored) error {
+// checkRecord returns an error if s is invalid or inconsistent with m. It omits the checks of
+// decodeRecord.
+func (m meta) checkRecord(s *stored) error {
 	grant := lease.Mutation{
 		Op: lease.OpAcquire, Key: s.record.Key, Owner: s.record.Owner, TTL: lease.MinTTL,
 		RequestID: s.requestID, Attributes: s.record.Attributes,
@@ -275,18 +275,18 @@ func (m meta) admits(s *stored) error {
 	latest := s.latest()
 	switch {
 	case s.record.LeaseUntil > m.latestEnd:
-		return &InvariantError{Key: s.record.Key, Problem: "it ends after the latest end"}
+		return &InvariantError{Key: s.record.Key, Problem: "lease expires after the latest recorded expiry"}
 	case latest.position.Index > m.index || latest.at > m.now:
-		return &InvariantError{Key: s.record.Key, Problem: "its history is later than the state"}
+		return &InvariantError{Key: s.record.Key, Problem: "history is ahead of the applied index or the cluster clock"}
 	case len(s.renewals) > MaxHistoryPerKey: // the settings may have been higher
-		return &InvariantError{Key: s.record.Key, Problem: "its history is longer than the bounds"}
+		return &InvariantError{Key: s.record.Key, Problem: "history exceeds the length limit"}
 	}
 	return nil
 }
 
 func (c *checker) references(payload []byte) error {
 	if len(payload) < 8 {
-		return c.corrupt("a frame of kind %d without a log index", c.kind)
+		return c.corrupt("frame of kind %d has no log index", c.kind)
 	}
 	key, value := payload[:8], payload[8:]
 	references, f := decodeReferences(string(value))
@@ -294,7 +294,7 @@ func (c *checker) references(payload []byte) error {
 		return c.inFrame(f)
 	}
 	if index := binary.BigEndian.Uint64(key); index > c.meta.index {
-		return c.corrupt("operations of log index %d in a state of index %d", index, c.meta.index)
+		return c.corrupt("history at log index %d is ahead of applied index %d", index, c.meta.index)
 	}
 	c.refs[c.kind-frameLifecycle] += uint64(len(references))
 	return c.accept(key, value)
@@ -304,7 +304,7 @@ func (c *checker) end(payload []byte) error {
 	r := &reader{in: string(payload)}
 	for _, kind := range []byte{frameRecord, frameLifecycle, frameRenewals} {
 		if n := r.uvarint(); n != c.counts[kind] {
-			r.fail(fmt.Sprintf("%d frames of kind %d were written, and there are %d", n, kind, c.counts[kind]))
+			r.fail(fmt.Sprintf("expected %d frames of kind %d, found %d", n, kind, c.counts[kind]))
 		}
 	}
 	if f := r.end(); f != nil {

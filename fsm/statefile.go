@@ -82,7 +82,7 @@ func createStateFile(dir string, n int, limits Limits) (*stateFile, error) {
 	return s, nil
 }
 
-// release ends one use. The last one closes and deletes the file.
+// release drops a reference. Dropping the last one closes and deletes the file.
 func (s *stateFile) release() error {
 	if s.users.Add(-1) > 0 {
 		return nil
@@ -106,8 +106,8 @@ func putMeta(tx *bbolt.Tx, m meta) error {
 type reference struct {
 	ordinal uint32
 	key     string
-	// retired is the operation itself if it has retired the key, since there is no record then
-	// that would have it. Its position is that of the reference.
+	// retired stores a retire operation inline, because the key no longer has a record. It shares
+	// the reference's position.
 	retired *operation
 }
 
@@ -139,20 +139,20 @@ func appendReferences(b []byte, references []reference) []byte {
 }
 
 // decodeReferences is the inverse of appendReferences.
-func decodeReferences(value string) ([]reference, *fault) {
+func decodeReferences(value string) ([]reference, *decodeError) {
 	r := &reader{in: value}
-	references := make([]reference, r.count(2, "the number of references"))
+	references := make([]reference, r.count(2, "reference count"))
 	for i := range references {
-		ordinal := r.atMost(2*retiredFlag-1, "the ordinal")
+		ordinal := r.atMost(2*retiredFlag-1, "ordinal")
 		references[i] = reference{ordinal: uint32(ordinal), key: r.text()}
 		if ordinal >= retiredFlag {
 			references[i].retired = &operation{
 				op: lease.OpRetire, epoch: r.uvarint(), owner: r.text(), by: r.text(),
-				moment: moment{at: lease.Instant(r.atMost(math.MaxInt64, "the cluster time")), wall: r.atMost(maxWall, "the wall time")},
+				moment: moment{at: lease.Instant(r.atMost(math.MaxInt64, "cluster time")), wall: r.atMost(maxWall, "wall time")},
 			}
 		}
 		if i > 0 && references[i].ordinal <= references[i-1].ordinal {
-			r.fail("references that do not ascend")
+			r.fail("references out of order")
 		}
 	}
 	if len(references) == 0 {
@@ -164,6 +164,20 @@ func decodeReferences(value string) ([]reference, *fault) {
 // indexKey returns the key of a log index; keys ascend as indexes do.
 func indexKey(index uint64) []byte { return binary.BigEndian.AppendUint64(nil, index) }
 
-func corruptIndex(key []byte, f *fault) error {
-	return &CorruptStateError{Where: fmt.Sprintf("the operations of log index %x", key), Offset: f.offset, Problem: f.problem}
+func corruptIndex(key []byte, f *decodeError) error {
+	return &CorruptStateError{Where: fmt.Sprintf("history at log index %x", key), Offset: f.offset, Problem: f.problem}
+}
+
+// Bytes returns the size of the state file, or 0 if there is none.
+func (f *FSM) Bytes() int64 {
+	s, err := f.use()
+	if err != nil {
+		return 0
+	}
+	defer f.endUse(s)
+	info, err := os.Stat(s.path)
+	if err != nil {
+		return 0
+	}
+	return info.Size()
 }

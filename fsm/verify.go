@@ -10,46 +10,45 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Census is the result of [FSM.Verify] for a correct state.
-type Census struct {
+// Stats summarizes a state that passed [FSM.Verify].
+type Stats struct {
 	Digest query.Digest
 	// Now is the cluster clock.
 	Now lease.Instant
-	// Keys is the number of records, Held of those whose lease is not over at Now.
+	// Keys is the number of records, and Held the number of leases unexpired at Now.
 	Keys, Held uint64
 	// HighestEpoch is the highest epoch of all keys, 0 if there are none.
 	HighestEpoch uint64
-	// BaseEpoch is the epoch after which keys without a record begin.
+	// BaseEpoch is the epoch above which new keys start.
 	BaseEpoch uint64
 }
 
-// Verify reads the whole state after one entry and checks it against the rules: the rules can
-// lead to each record and its history, and the incremental counts, latest end and digest match
-// the records. Its error is the first fault, a [*CorruptStateError] or an [*InvariantError], or
-// [ErrClosed].
+// Verify scans a consistent view of the state. It checks that the lease rules can produce each
+// record and its history, and that the counts, latest expiry and digest match the records. It
+// returns the first [*CorruptStateError] or [*InvariantError], or [ErrClosed].
 //
-// It is for offline inspection: it checks more than [FSM.CheckIntegrity], takes longer, and does not
-// stop the FSM. Memory stays constant.
-func (f *FSM) Verify() (Census, error) {
-	var census Census
+// Verify is for offline inspection: it is more thorough and slower than [FSM.CheckIntegrity], and
+// does not stop the FSM. It uses constant memory.
+func (f *FSM) Verify() (Stats, error) {
+	var stats Stats
 	err := f.read(func(tx *readTx) error {
 		m := tx.meta
 		v := &verifier{tx: tx, meta: m}
-		v.census = Census{Digest: m.digest(), Now: m.now, BaseEpoch: m.base}
+		v.stats = Stats{Digest: m.digest(), Now: m.now, BaseEpoch: m.base}
 		if err := v.verify(); err != nil {
 			return fmt.Errorf("verifying the state of log index %d: %w", m.index, err)
 		}
-		census = v.census
+		stats = v.stats
 		return nil
 	})
-	return census, err
+	return stats, err
 }
 
 // verifier recomputes the incremental values of meta.
 type verifier struct {
 	tx     *readTx
 	meta   meta
-	census Census
+	stats  Stats
 	sum    hashSum
 	buffer []byte
 }
@@ -66,8 +65,8 @@ func (v *verifier) verify() error {
 		}
 	}
 	switch {
-	case v.census.Keys != v.meta.keys:
-		return &InvariantError{Problem: fmt.Sprintf("there are %d records, but the count is %d", v.census.Keys, v.meta.keys)}
+	case v.stats.Keys != v.meta.keys:
+		return &InvariantError{Problem: fmt.Sprintf("there are %d records, but the count is %d", v.stats.Keys, v.meta.keys)}
 	case v.sum != v.meta.sum:
 		return &InvariantError{Problem: "the records do not match the digest"}
 	}
@@ -79,7 +78,7 @@ func (v *verifier) record(key string, value []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := v.meta.admits(s); err != nil {
+	if err := v.meta.checkRecord(s); err != nil {
 		if _, ok := errors.AsType[*InvariantError](err); !ok {
 			err = &InvariantError{Key: s.record.Key, Problem: err.Error()}
 		}
@@ -88,10 +87,10 @@ func (v *verifier) record(key string, value []byte) error {
 	if problem := s.contradiction(); problem != "" {
 		return &InvariantError{Key: s.record.Key, Problem: problem}
 	}
-	v.census.Keys++
-	v.census.HighestEpoch = max(v.census.HighestEpoch, s.record.Epoch)
+	v.stats.Keys++
+	v.stats.HighestEpoch = max(v.stats.HighestEpoch, s.record.Epoch)
 	if !s.record.ExpiredAt(v.meta.now) {
-		v.census.Held++
+		v.stats.Held++
 	}
 	v.buffer = v.sum.addRecord(v.buffer, s, value)
 	return nil
@@ -108,21 +107,21 @@ func (s *stored) contradiction() string {
 			extended = o.at
 		case lease.OpForget:
 			if r.ForgottenAtEpoch < o.epoch {
-				return fmt.Sprintf("its forgotten floor is %d, but epoch %d was forgotten", r.ForgottenAtEpoch, o.epoch)
+				return fmt.Sprintf("forgotten floor is %d, but epoch %d was forgotten", r.ForgottenAtEpoch, o.epoch)
 			}
 		}
 	}
 	ended := latest.op == lease.OpRelease || latest.op == lease.OpRestore
 	switch {
 	case r.Evicted != s.wasEvicted():
-		return fmt.Sprintf("its history says otherwise than that it was evicted: %v", r.Evicted)
-	case latest.op == lease.OpEvict && r.LeaseUntil == latest.at: // at once
+		return fmt.Sprintf("evicted is %v, which contradicts the history", r.Evicted)
+	case latest.op == lease.OpEvict && r.LeaseUntil == latest.at: // immediate eviction
 	case ended && r.LeaseUntil != latest.at:
-		return fmt.Sprintf("its %v was at %d, but it ends at %d", latest.op, latest.at, r.LeaseUntil)
+		return fmt.Sprintf("%v was at %d, but the lease expires at %d", latest.op, latest.at, r.LeaseUntil)
 	case !ended && r.LeaseUntil <= latest.at:
-		return fmt.Sprintf("it ends at %d, before the %v granted at %d", r.LeaseUntil, latest.op, latest.at)
+		return fmt.Sprintf("lease expires at %d, before the %v granted at %d", r.LeaseUntil, latest.op, latest.at)
 	case int64(extended) <= math.MaxInt64-int64(lease.MaxTTL) && r.LeaseUntil > extended.Add(lease.MaxTTL):
-		return fmt.Sprintf("it ends at %d, later than the longest ttl after %d", r.LeaseUntil, extended)
+		return fmt.Sprintf("lease expires at %d, more than the maximum TTL after %d", r.LeaseUntil, extended)
 	}
 	return ""
 }
@@ -144,7 +143,7 @@ func (v *verifier) index(which int) error {
 		for _, ref := range references {
 			// Operations of a retired key stay in the index until they are trimmed.
 			if v.meta.base == 0 && records.Get([]byte(ref.key)) == nil {
-				return &InvariantError{Key: ref.key, Problem: fmt.Sprintf("it has a history entry at log index %x, but no record", key)}
+				return &InvariantError{Key: ref.key, Problem: fmt.Sprintf("history entry at log index %x has no record", key)}
 			}
 		}
 		return nil

@@ -14,25 +14,25 @@ import (
 
 func TestVerifyCounts(t *testing.T) {
 	m := newMachine(t)
-	if census, err := m.Verify(); err != nil || census.Keys != 0 {
-		t.Errorf("before anything: %+v, %v", census, err)
+	if stats, err := m.Verify(); err != nil || stats.Keys != 0 {
+		t.Errorf("before anything: %+v, %v", stats, err)
 	}
 	m = eventful(t)
 	for _, state := range []*machine{m, m.restored()} {
-		census, err := state.Verify()
+		stats, err := state.Verify()
 		if err != nil {
 			t.Fatal(err)
 		}
 		now, _ := m.Clock()
-		want := fsm.Census{Digest: m.lastDigest(), Now: now, Keys: 2, Held: 2, HighestEpoch: 3}
-		if census != want {
-			t.Errorf("%+v, want %+v", census, want)
+		want := fsm.Stats{Digest: m.lastDigest(), Now: now, Keys: 2, Held: 2, HighestEpoch: 3}
+		if stats != want {
+			t.Errorf("%+v, want %+v", stats, want)
 		}
 	}
 	m.since = 48 * time.Hour
 	m.must(acquire("k", "z", "", time.Minute))
-	if census, err := m.Verify(); err != nil || census.Held != 1 || census.HighestEpoch != 4 {
-		t.Errorf("%+v, %v", census, err)
+	if stats, err := m.Verify(); err != nil || stats.Held != 1 || stats.HighestEpoch != 4 {
+		t.Errorf("%+v, %v", stats, err)
 	}
 }
 
@@ -50,8 +50,8 @@ func TestVerifyAcceptsWhatTheRulesMake(t *testing.T) {
 			ttl := lease.MinTTL + time.Duration(r.IntN(3000))*time.Millisecond
 			m.do([]lease.Mutation{acquire(key, owner, "", ttl), renew(key, owner, epoch, ttl), release(key, owner, epoch), forget(key, owner, epoch)}[r.IntN(4)])
 		}
-		if census, err := m.Verify(); err != nil || census.Keys == 0 || census.Digest != m.lastDigest() {
-			t.Fatalf("seed %d: %+v, %v", seed, census, err)
+		if stats, err := m.Verify(); err != nil || stats.Keys == 0 || stats.Digest != m.lastDigest() {
+			t.Fatalf("seed %d: %+v, %v", seed, stats, err)
 		}
 	}
 }
@@ -67,7 +67,7 @@ func TestVerifyFindsWhatIsWrong(t *testing.T) {
 		{"epoch 0", func(r *lease.Record) { r.Epoch = 0 }, "corrupt"},
 		{"a floor above the epoch", func(r *lease.Record) { r.ForgottenAtEpoch = 9 }, "forgotten floor"},
 		{"a floor that went back", func(r *lease.Record) { r.ForgottenAtEpoch = 0 }, "epoch 1 was forgotten"},
-		{"an end in the future", func(r *lease.Record) { r.LeaseUntil = r.LeaseUntil.Add(240 * time.Hour) }, "after the latest end"},
+		{"an end in the future", func(r *lease.Record) { r.LeaseUntil = r.LeaseUntil.Add(240 * time.Hour) }, "after the latest recorded expiry"},
 		{"an end before its grant", func(r *lease.Record) { r.LeaseUntil = 1 }, "granted at"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

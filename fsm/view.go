@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Get returns the record of key, which may be any text. Errors: [ErrClosed],
+// Get returns the record of key, without validating the key. Errors: [ErrClosed],
 // [*CorruptStateError].
 func (f *FSM) Get(key string) (query.View, error) {
 	view := query.View{Record: lease.Record{Key: key}}
@@ -55,7 +55,7 @@ func fillList(v *query.ListView, tx *readTx, q query.List) error {
 // selected decodes a record. The size is 0 if the selection excludes it.
 func selected(key string, value []byte, selection lease.Selection, now lease.Instant) (lease.Record, int, error) {
 	if selection == lease.HeldOnly {
-		// Most keys may be free. For those it decodes only the end of the lease.
+		// Most keys may be free, so decode only the expiry first.
 		if record, err := decodeNumbers(key, value); err != nil || record.ExpiredAt(now) {
 			return lease.Record{}, 0, err
 		}
@@ -71,7 +71,7 @@ func selected(key string, value []byte, selection lease.Selection, now lease.Ins
 	return record, size, nil
 }
 
-// page has the bounds of a page and their use. A bound of 0 means no bound.
+// page tracks a page's usage against its limits. A limit of 0 means unlimited.
 type page struct {
 	limit, bytes, examined int
 	items, size, seen      int

@@ -31,7 +31,7 @@ func (f *FSM) History(q query.History) (query.HistoryView, error) {
 type historyPage struct {
 	page
 	view query.HistoryView
-	// prefix selects the operations of some keys when those of all are read.
+	// prefix filters the history of all keys.
 	prefix string
 }
 
@@ -165,7 +165,7 @@ func (s *indexCursor) load(key, value []byte) error {
 	if key == nil {
 		return nil
 	}
-	var f *fault
+	var f *decodeError
 	if s.references, f = decodeReferences(string(value)); f != nil {
 		return corruptIndex(key, f)
 	}

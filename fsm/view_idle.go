@@ -4,8 +4,8 @@ import (
 	"github.com/leasenode/leasenode/internal/state/query"
 )
 
-// Idle returns a page of keys whose lease has been over for a while, and that have no forgotten
-// floor. Errors: [ErrClosed], [*CorruptStateError].
+// Idle returns a page of keys that have been idle for at least q.For and have no forgotten floor.
+// Errors: [ErrClosed], [*CorruptStateError].
 func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 	view := query.IdleView{Next: q.After}
 	err := f.read(func(tx *readTx) error {

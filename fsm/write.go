@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// What may happen to a record, whatever the rules say.
+// This file enforces the record invariants, independently of the rules in apply.go.
 
 // operation returns an operation of this entry for a history.
 func (b *batchState) operation(op lease.Op, ordinal uint32, r lease.Record) operation {
@@ -15,7 +15,7 @@ func (b *batchState) operation(op lease.Op, ordinal uint32, r lease.Record) oper
 	return operation{op: op, moment: at, epoch: r.Epoch, owner: r.Owner}
 }
 
-// write is the only function that changes a record. It refuses forbidden changes with an
+// write is the only function that changes a record. It rejects forbidden changes with an
 // [*InvariantError].
 func (b *batchState) write(before *stored, c change) error {
 	c.before = before
@@ -57,19 +57,19 @@ func (m meta) checkChange(c change) error {
 	}
 	switch {
 	case old.Key != record.Key:
-		return broken("it would replace key %q", old.Key)
+		return broken("record would overwrite key %q", old.Key)
 	case c.op == lease.OpRestore && (c.before != nil || record.Epoch != m.base):
-		return broken("a restore would give it epoch %d, and the base is %d", record.Epoch, m.base)
+		return broken("restore would set epoch %d, but the base epoch is %d", record.Epoch, m.base)
 	case record.Epoch != old.Epoch && record.Epoch != old.Epoch+1 || record.Epoch == 0 || c.before == nil && c.op != lease.OpRestore && record.Epoch == old.Epoch:
-		return broken("its epoch would move from %d to %d", old.Epoch, record.Epoch)
+		return broken("epoch would change from %d to %d", old.Epoch, record.Epoch)
 	case record.ForgottenAtEpoch < old.ForgottenAtEpoch || record.ForgottenAtEpoch > record.Epoch:
-		return broken("its forgotten floor would move from %d to %d at epoch %d", old.ForgottenAtEpoch, record.ForgottenAtEpoch, record.Epoch)
+		return broken("forgotten floor would change from %d to %d at epoch %d", old.ForgottenAtEpoch, record.ForgottenAtEpoch, record.Epoch)
 	case c.before != nil && record.Epoch == old.Epoch && record.Owner != old.Owner:
-		return broken("its owner would change from %q to %q within epoch %d", old.Owner, record.Owner, record.Epoch)
+		return broken("owner would change from %q to %q within epoch %d", old.Owner, record.Owner, record.Epoch)
 	case record.Epoch == old.Epoch && old.Evicted && (!record.Evicted || record.LeaseUntil > old.LeaseUntil):
-		return broken("the lease of epoch %d would go on after it was evicted", record.Epoch)
+		return broken("evicted lease of epoch %d would be extended or reinstated", record.Epoch)
 	case record.LeaseUntil < old.LeaseUntil && c.op != lease.OpRelease && c.op != lease.OpEvict:
-		return broken("its end would move back from %d to %d by %v", old.LeaseUntil, record.LeaseUntil, c.op)
+		return broken("expiry would decrease from %d to %d on %v", old.LeaseUntil, record.LeaseUntil, c.op)
 	}
 	return nil
 }
@@ -78,9 +78,9 @@ func (m meta) checkChange(c change) error {
 func (m meta) checkRemoval(c change) error {
 	switch {
 	case c.before == nil:
-		return &InvariantError{Problem: "a record that does not exist would be removed"}
+		return &InvariantError{Problem: "nonexistent record would be removed"}
 	case c.op != lease.OpRetire || !c.before.record.ExpiredAt(m.now) || c.before.record.Epoch > m.base:
-		return &InvariantError{Key: c.before.record.Key, Problem: "its record would be removed"}
+		return &InvariantError{Key: c.before.record.Key, Problem: "record would be removed without a valid retire"}
 	}
 	return nil
 }

@@ -13,10 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// writeBuffer collects what several calls of [FSM.ApplyBatch] change, and writes it to the
-// state file in one transaction. Each record is written once, in key order, however often it
-// changes: a transaction costs many times as much as a record. Invariant: it has whole log
-// entries only.
+// writeBuffer collects the changes of several [FSM.ApplyBatch] calls and commits them in one
+// transaction, because a transaction costs far more than a record. Each record is written once, in
+// key order. Invariant: it contains only whole log entries.
 type writeBuffer struct {
 	// latest is the highest supported version of entries.
 	latest  uint64
@@ -42,8 +41,8 @@ type writeBuffer struct {
 	renewals   *renewalBuffer
 	// view is where applied entries become visible.
 	view *appliedView
-	// failed says that an entry was applied in part, or that a commit failed: nothing may be
-	// committed from then on.
+	// failed is set after a partially applied entry or a failed commit. The buffer must not be
+	// committed afterwards.
 	failed bool
 }
 
@@ -162,8 +161,7 @@ func (b *writeBuffer) effectsOf(log *raft.Log) (effects, error) {
 	return applyEntry(b, m, e)
 }
 
-// applyEffects adds the effects of an entry of size bytes. An error is one of the state
-// file.
+// applyEffects adds the effects of an entry of size bytes. It fails only if the state file does.
 func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, error) {
 	entry := eventEntry(e, size)
 	if err := b.evictRenewals(e.changes); err != nil {
@@ -248,8 +246,8 @@ func (b *writeBuffer) indexOperations(which int, changes []change) error {
 		}
 		key, value := index.Cursor().First()
 		r := &reader{in: string(value[:min(len(value), 10)])}
-		if *n -= min(*n, r.uvarint()); r.bad != nil {
-			return corruptIndex(key, r.bad)
+		if *n -= min(*n, r.uvarint()); r.err != nil {
+			return corruptIndex(key, r.err)
 		}
 		if err := index.Delete(slices.Clone(key)); err != nil {
 			return fmt.Errorf("trimming the operations of log index %x: %w", key, err)
@@ -317,5 +315,5 @@ func (b *writeBuffer) commit() error {
 
 // rollback ends the transaction without writing. After a commit it does nothing.
 func (b *writeBuffer) rollback() {
-	_ = b.tx.Rollback() // fails only if it was ended before
+	_ = b.tx.Rollback() // fails only if already closed
 }

@@ -76,7 +76,7 @@ func (a *app) audit(ctx context.Context, o auditOptions) error {
 		return a.writeAuditLog(ctx, c, o)
 	}
 	file, reached, err := audit.OpenFile(o.file, c.Filter)
-	if other, ok := errors.AsType[*audit.SelectionError](err); ok {
+	if other, ok := errors.AsType[*audit.FilterMismatchError](err); ok {
 		return usagef("%v", other)
 	}
 	if err != nil {

@@ -146,7 +146,7 @@ func TestHangupReloadsCertificates(t *testing.T) {
 	}
 	for i := range 2 { // without a signal, it reports the change only once
 		p.signal(t, syscall.SIGHUP)
-		logs("a certificate was not replaced", i+1)
+		logs("cannot reload certificates", i+1)
 	}
 }
 

@@ -73,7 +73,7 @@ func TestVolumes(t *testing.T) {
 	}{
 		"none":                 {nil, "read-only file system: mount a writable volume there"},
 		"read-only":            {[]string{"--volume", used + ":" + dataDir + ":ro"}, "read-only file system: mount a writable volume there"},
-		"of another user":      {[]string{"--tmpfs", dataDir + ":mode=0755"}, "permission denied: make user 65532, as whom this node runs, the owner of the directory and its files"},
+		"of another user":      {[]string{"--tmpfs", dataDir + ":mode=0755"}, "permission denied: the directory and its files must be owned by user 65532"},
 		"of another node":      {[]string{"--volume", used + ":" + dataDir, "--env", "LEASENODE_ID=n2", "--env", "LEASENODE_CLUSTER=n2=n1:7101"}, `belongs to node "n1", not "n2": use a separate directory for each node`},
 		"full, and it waits":   {[]string{"--tmpfs", dataDir + ":uid=65532,size=512k"}, "disk full: waiting for free space"},
 		"too small for a node": {[]string{"--tmpfs", dataDir + ":uid=65532,size=20m"}, "free some space"},

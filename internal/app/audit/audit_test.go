@@ -25,20 +25,20 @@ import (
 // all is a trail of all operations.
 var all = audit.Filter{Renewals: true}
 
-// trail is a trail of a store in memory, in a file.
-type trail struct {
-	t         *testing.T
-	store     *leasetest.Memory
-	path      string
-	selection audit.Filter
+// fixture is a trail of a store in memory, in a file.
+type fixture struct {
+	t      *testing.T
+	store  *leasetest.Memory
+	path   string
+	filter audit.Filter
 }
 
-func newTrail(t *testing.T) *trail {
-	return &trail{t: t, store: leasetest.NewMemory(leasetest.NewManualClock(time.Unix(1_900_000_000, 0))), path: filepath.Join(t.TempDir(), "trail"), selection: all}
+func newFixture(t *testing.T) *fixture {
+	return &fixture{t: t, store: leasetest.NewMemory(leasetest.NewManualClock(time.Unix(1_900_000_000, 0))), path: filepath.Join(t.TempDir(), "trail"), filter: all}
 }
 
 // grant acquires key, renews it twice at the same instant, and releases it.
-func (tr *trail) grant(key string, epoch uint64) {
+func (tr *fixture) grant(key string, epoch uint64) {
 	tr.t.Helper()
 	ctx := tr.t.Context()
 	_, acquired := tr.store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute})
@@ -50,14 +50,14 @@ func (tr *trail) grant(key string, epoch uint64) {
 }
 
 // follow writes the trail while do runs, and until all is written.
-func (tr *trail) follow(change func(*audit.Config), do func()) {
+func (tr *fixture) follow(change func(*audit.Config), do func()) {
 	tr.t.Helper()
-	file, after, err := audit.OpenFile(tr.path, tr.selection)
+	file, after, err := audit.OpenFile(tr.path, tr.filter)
 	if err != nil {
 		tr.t.Fatal(err)
 	}
 	defer file.Close()
-	config := audit.Config{Source: tr.store, Log: file, Filter: tr.selection, After: after, MarkInterval: time.Minute}
+	config := audit.Config{Source: tr.store, Log: file, Filter: tr.filter, After: after, MarkInterval: time.Minute}
 	if change != nil {
 		change(&config)
 	}
@@ -74,7 +74,7 @@ func (tr *trail) follow(change func(*audit.Config), do func()) {
 }
 
 // position returns the position of the last line.
-func (tr *trail) position() lease.Position {
+func (tr *fixture) position() lease.Position {
 	tr.t.Helper()
 	file, position, err := audit.OpenFile(tr.path, all)
 	if err != nil {
@@ -85,7 +85,7 @@ func (tr *trail) position() lease.Position {
 }
 
 // lines returns the lines of the trail in short.
-func (tr *trail) lines() (lines []string) {
+func (tr *fixture) lines() (lines []string) {
 	tr.t.Helper()
 	text, err := os.ReadFile(tr.path)
 	if err != nil {
@@ -118,7 +118,7 @@ func (tr *trail) lines() (lines []string) {
 	return lines
 }
 
-func (tr *trail) check(want ...string) {
+func (tr *fixture) check(want ...string) {
 	tr.t.Helper()
 	if got := tr.lines(); !slices.Equal(got, want) {
 		tr.t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
@@ -127,7 +127,7 @@ func (tr *trail) check(want ...string) {
 
 func TestAnAuditLogGoesOnWhereItHasStopped(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		tr := newTrail(t)
+		tr := newFixture(t)
 		tr.grant("before", 1)
 		tr.follow(nil, func() { tr.grant("a", 1) })
 		tr.grant("a", 2)
@@ -166,11 +166,11 @@ func TestAnAuditLogHasOneWriter(t *testing.T) {
 // What a trail has left out would be a gap that nobody sees.
 func TestAnAuditLogKeepsItsSelection(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		tr := newTrail(t)
+		tr := newFixture(t)
 		tr.follow(nil, func() { tr.grant("a", 1) })
 		position := tr.position()
 		for _, other := range []audit.Filter{{Prefix: "a", Renewals: true}, {}} {
-			if _, _, err := audit.OpenFile(tr.path, other); !errors.As(err, new(*audit.SelectionError)) {
+			if _, _, err := audit.OpenFile(tr.path, other); !errors.As(err, new(*audit.FilterMismatchError)) {
 				t.Errorf("%+v: %v", other, err)
 			}
 		}
@@ -179,7 +179,7 @@ func TestAnAuditLogKeepsItsSelection(t *testing.T) {
 		if after := tr.position(); after != position {
 			t.Errorf("the next file goes on after %v", after)
 		}
-		if _, _, err := audit.OpenFile(tr.path, audit.Filter{}); !errors.As(err, new(*audit.SelectionError)) {
+		if _, _, err := audit.OpenFile(tr.path, audit.Filter{}); !errors.As(err, new(*audit.FilterMismatchError)) {
 			t.Errorf("the next file, without renewals: %v", err)
 		}
 	})
@@ -187,7 +187,7 @@ func TestAnAuditLogKeepsItsSelection(t *testing.T) {
 
 func TestAnAuditLogGoesOnAfterACrash(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		tr := newTrail(t)
+		tr := newFixture(t)
 		tr.follow(nil, func() { tr.grant("a", 1) })
 		whole, err := os.ReadFile(tr.path)
 		if err != nil {
@@ -232,7 +232,7 @@ func TestAnAuditLogGoesOnAfterACrash(t *testing.T) {
 // TestAGapIsALine has the store give up its events while nobody writes the trail.
 func TestAGapIsALine(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		tr := newTrail(t)
+		tr := newFixture(t)
 		tr.follow(nil, func() { tr.grant("a", 1) })
 		for epoch := range uint64(leasetest.RetainedGrants) {
 			tr.grant("a", epoch+2)
@@ -250,7 +250,7 @@ func TestAGapIsALine(t *testing.T) {
 // busySource keeps the events of the last few log entries. It gets a grant, which is three entries,
 // during each request for history, until it has 80.
 type busySource struct {
-	*trail
+	*fixture
 	kept, grants uint64
 }
 
@@ -286,9 +286,9 @@ func TestAnAuditLogCatchesUpWithABusyCluster(t *testing.T) {
 		{3, []string{"87 gap", "93 gap after 87"}}, // no gap ends in the future
 	} {
 		bubble.Test(t, func(t *testing.T) {
-			tr := newTrail(t)
+			tr := newFixture(t)
 			tr.follow(nil, func() {})
-			busy := &busySource{trail: tr, kept: test.kept}
+			busy := &busySource{fixture: tr, kept: test.kept}
 			for range 30 {
 				busy.grantNext()
 			}
@@ -319,7 +319,7 @@ func (s stopper) Write(p []byte) (int, error) {
 // A trail that is ended while it fills a gap goes on from there, and repeats nothing.
 func TestAGapThatIsFilledInParts(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		tr := newTrail(t)
+		tr := newFixture(t)
 		tr.follow(nil, func() {})
 		for i := range 400 { // more than a page of history
 			tr.grant(fmt.Sprint(i), 1)
@@ -362,24 +362,24 @@ func (s endedSource) History(ctx context.Context, req lease.HistoryRequest) (lea
 // In a quiet cluster the trail says how far it reaches, so that it can go on later.
 func TestAnAuditLogSaysHowFarItReaches(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		tr := newTrail(t)
-		tr.selection.Prefix = "a/"
+		tr := newFixture(t)
+		tr.filter.Prefix = "a/"
 		tr.follow(nil, func() {
 			tr.grant("b", 1)
 			time.Sleep(90 * time.Second)
 			tr.grant("b", 2)
 			time.Sleep(10 * time.Second)
 		})
-		tr.check("0 begin .", "3 reached .", "6 reached .")
+		tr.check("0 begin .", "3 progress .", "6 progress .")
 		tr.store.Compact()
 		tr.follow(nil, func() { tr.grant("a/1", 1) })
-		tr.check("0 begin .", "3 reached .", "6 reached .", "7 acquire a/1 1 .", "8 renew a/1 1", "8 renew a/1 1 .", "9 release a/1 1 .")
+		tr.check("0 begin .", "3 progress .", "6 progress .", "7 acquire a/1 1 .", "8 renew a/1 1", "8 renew a/1 1 .", "9 release a/1 1 .")
 	})
 }
 
 func TestAnAuditLogUpToAnIndex(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		tr := newTrail(t)
+		tr := newFixture(t)
 		tr.follow(nil, func() {})
 		tr.grant("a", 1)
 		tr.grant("a", 2)
@@ -410,7 +410,7 @@ func (d *fullDisk) Write(p []byte) (int, error) {
 
 func TestWhatEndsAnAuditLog(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		tr := newTrail(t)
+		tr := newFixture(t)
 		c := audit.Config{Source: tr.store, Log: &fullDisk{func() { tr.grant("a", 1) }, func() {}}}
 		if err := audit.Follow(t.Context(), c); !errors.Is(err, os.ErrClosed) {
 			t.Errorf("a trail that cannot be written: %v", err)

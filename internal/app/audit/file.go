@@ -15,41 +15,41 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// NotAuditLogError means that a file has lines, and not those of a trail.
+// NotAuditLogError means that a file is neither empty nor an audit log.
 type NotAuditLogError struct{ Path string }
 
 func (e *NotAuditLogError) Error() string {
-	return fmt.Sprintf("%s has lines, but not those of an audit trail: name another file", e.Path)
+	return fmt.Sprintf("%s is not an audit log: choose another file", e.Path)
 }
 
-// SelectionError means that a trail has other operations than those that were to be added.
-type SelectionError struct {
-	Path string
-	Has  Filter
+// FilterMismatchError means that an existing audit log was written with a different [Filter].
+type FilterMismatchError struct {
+	Path     string
+	Existing Filter
 }
 
-func (e *SelectionError) Error() string {
+func (e *FilterMismatchError) Error() string {
 	renewals := "without"
-	if e.Has.Renewals {
+	if e.Existing.Renewals {
 		renewals = "with"
 	}
-	return fmt.Sprintf("%s has the operations of keys with the prefix %q, %s renewals: go on with the same, or name another file", e.Path, e.Has.Prefix, renewals)
+	return fmt.Sprintf("%s was written with the prefix %q, %s renewals: use the same filter or choose another file", e.Path, e.Existing.Prefix, renewals)
 }
 
-// LockedError means that another process writes the trail.
+// LockedError means that another process is writing the audit log.
 type LockedError struct{ Path string }
 
 func (e *LockedError) Error() string {
-	return fmt.Sprintf("another process writes %s: stop it, or name another file", e.Path)
+	return fmt.Sprintf("%s is locked by another process: stop it or choose another file", e.Path)
 }
 
-// File is a trail that this process alone writes, or a pipe.
+// File is an exclusively locked audit log file, or a pipe.
 type File struct {
 	*os.File
 	lock *flock.Flock // nil for a pipe
 }
 
-// Close closes the file, and lets others write it.
+// Close closes the file and releases the lock.
 func (f *File) Close() error {
 	err := f.File.Close()
 	if f.lock != nil {
@@ -58,15 +58,17 @@ func (f *File) Close() error {
 	return err
 }
 
-// OpenFile opens the trail at path to go on with it, and returns the position of its last line; zero
-// for a new one. A trail of another selection is refused: what it has left out would be a gap that
-// nobody sees. An incomplete log entry at its end, which a crash can leave, is removed: it comes
-// again. Other lines are never removed.
+// OpenFile opens the audit log at path for appending and returns its last position, which is zero
+// for a new file. It rejects a file written with a different filter, which would hide a gap. It
+// truncates an incomplete trailing log entry, as left by a crash, so that [Follow] can rewrite it.
+// It never removes other lines.
 //
-// What is no regular file, such as a named pipe, is opened to write, and has no position. A pipe waits
-// for its reader. The caller has to close the file. The lock is a file beside it, with .lock at the end
-// of its name, and ends with the process.
-func OpenFile(path string, selection Filter) (*File, lease.Position, error) {
+// A non-regular file, such as a named pipe, is opened for writing and has no position. Opening a
+// pipe blocks until it has a reader.
+//
+// The caller must close the file. The lock, on path + ".lock", is also released when the process
+// exits.
+func OpenFile(path string, filter Filter) (*File, lease.Position, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		pipe, err := os.OpenFile(path, os.O_WRONLY, 0)
 		return &File{File: pipe}, lease.Position{}, err
@@ -75,7 +77,7 @@ func OpenFile(path string, selection Filter) (*File, lease.Position, error) {
 		return nil, lease.Position{}, err
 	}
 	if target, err := filepath.EvalSymlinks(path); err == nil {
-		path = target // the lock is that of the file, under whatever name
+		path = target // all symlinks share one lock
 	}
 	lock := flock.New(path + ".lock")
 	taken, err := lock.TryLock()
@@ -85,24 +87,24 @@ func OpenFile(path string, selection Filter) (*File, lease.Position, error) {
 	if err != nil {
 		return nil, lease.Position{}, errors.Join(err, lock.Close())
 	}
-	file, position, err := openTrail(path, selection)
+	file, position, err := openLog(path, filter)
 	if err != nil {
 		return nil, lease.Position{}, errors.Join(err, lock.Close())
 	}
 	return &File{File: file, lock: lock}, position, nil
 }
 
-func openTrail(path string, selection Filter) (*os.File, lease.Position, error) {
+func openLog(path string, filter Filter) (*os.File, lease.Position, error) {
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o640)
 	if err != nil {
 		return nil, lease.Position{}, err
 	}
 	position, end, err := resume(file)
 	if err == nil && position != (lease.Position{}) {
-		err = checkSelection(file, selection)
+		err = checkFilter(file, filter)
 	}
 	if err == nil {
-		err = file.Truncate(end) // only what is certainly a trail is changed
+		err = file.Truncate(end) // only after verifying that it is an audit log
 	}
 	if err != nil {
 		return nil, lease.Position{}, errors.Join(err, file.Close())
@@ -110,8 +112,8 @@ func openTrail(path string, selection Filter) (*os.File, lease.Position, error) 
 	return file, position, nil
 }
 
-// checkSelection returns a [*SelectionError] unless the first line of a trail has that selection.
-func checkSelection(file *os.File, selection Filter) error {
+// checkFilter returns a [*FilterMismatchError] unless the first line records the given filter.
+func checkFilter(file *os.File, filter Filter) error {
 	line, err := bufio.NewReader(io.NewSectionReader(file, 0, firstRead)).ReadBytes('\n')
 	if err != nil {
 		return err
@@ -120,17 +122,17 @@ func checkSelection(file *os.File, selection Filter) error {
 	if err := json.Unmarshal(line, &first); err != nil || first.Filter == nil {
 		return &NotAuditLogError{Path: file.Name()}
 	}
-	if *first.Filter != selection {
-		return &SelectionError{Path: file.Name(), Has: *first.Filter}
+	if *first.Filter != filter {
+		return &FilterMismatchError{Path: file.Name(), Existing: *first.Filter}
 	}
 	return nil
 }
 
-// firstRead is how much of the end of a file is read first. An entry of the log is rarely longer.
+// firstRead is the initial number of bytes read from the end of a file. Few log entries are longer.
 const firstRead = 64 << 10
 
-// resume returns the last position in file, and where its line ends; what follows is an incomplete log
-// entry. Both are zero for a new trail.
+// resume returns the last position in file and the offset after its line. Anything beyond that is
+// an incomplete log entry. Both are zero for a new audit log.
 func resume(file *os.File) (lease.Position, int64, error) {
 	info, err := file.Stat()
 	if err != nil || info.Size() == 0 {
@@ -144,9 +146,9 @@ func resume(file *os.File) (lease.Position, int64, error) {
 		}
 		position, end := lastPosition(tail)
 		switch {
-		case end > 0 && isOurs(tail[end:]):
+		case end > 0 && isIncompleteEntry(tail[end:]):
 			return position, start + int64(end), nil
-		case end == 0 && start == 0 && !bytes.ContainsRune(tail, '\n') && isOurs(tail): // not even its first line is complete
+		case end == 0 && start == 0 && !bytes.ContainsRune(tail, '\n') && isIncompleteEntry(tail): // not even its first line is complete
 			return lease.Position{}, 0, nil
 		case end > 0 || start == 0:
 			return lease.Position{}, 0, &NotAuditLogError{Path: file.Name()}
@@ -154,9 +156,9 @@ func resume(file *os.File) (lease.Position, int64, error) {
 	}
 }
 
-// isOurs reports whether what is at the end of a file can be an incomplete log entry: lines of a trail
-// without a position, and a part of one.
-func isOurs(tail []byte) bool {
+// isIncompleteEntry reports whether tail consists of audit log lines, the last of which may be
+// truncated.
+func isIncompleteEntry(tail []byte) bool {
 	for line := range bytes.Lines(tail) {
 		var o Operation
 		var m Mark
@@ -172,14 +174,14 @@ func isOurs(tail []byte) bool {
 	return true
 }
 
-// matches reports whether line begins with start, or is the beginning of it.
+// matches reports whether either of line and start is a prefix of the other.
 func matches(line []byte, start string) bool {
 	n := min(len(line), len(start))
 	return string(line[:n]) == start[:n]
 }
 
-// lastPosition returns the position of the last line in tail that has one, and where that line ends; 0
-// if none has. The first line of tail may be cut.
+// lastPosition returns the last position in tail and the offset after its line, or zeros if there
+// is none. The first line of tail may be partial.
 func lastPosition(tail []byte) (position lease.Position, end int) {
 	for end = bytes.LastIndexByte(tail, '\n') + 1; end > 0; {
 		start := bytes.LastIndexByte(tail[:end-1], '\n') + 1

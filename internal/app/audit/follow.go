@@ -1,15 +1,14 @@
-// Package audit writes a trail: a line of JSON for each operation that a cluster has granted.
+// Package audit writes the audit log: one JSON line for each operation that a cluster grants.
 //
-// [Follow] reads a watch, and begins after the position in the last line of the trail. A line with a
-// position says that everything up to there is in the trail, so a trail has neither holes nor repeats,
-// however often it is interrupted. If the nodes no longer keep the events that come next, it says so in
-// a line of its own, a gap, and goes on with what the history still has of them.
+// [Follow] watches the cluster, resuming after the last position written. A line with a position
+// marks everything up to it as written, so interruptions cause neither omissions nor duplicates. If
+// the nodes no longer retain the next events, Follow writes a gap line and recovers what it can
+// from the history.
 //
-// The trail costs the cluster a watch. It never delays an operation: a trail that is written too slowly
-// has a gap.
+// An audit log costs the cluster one watch and never delays an operation: a slow writer gets a gap
+// instead.
 //
-// Start with follow.go. line.go has the lines, and file.go finds the position in a file.
-// cmd/leasenode imports it. It imports lease and internal/base/quote.
+// line.go defines the format, and file.go finds the position from which to resume.
 package audit
 
 import (
@@ -22,31 +21,32 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Source is the part of a cluster that a trail is made from.
+// Source is the part of a cluster's API that [Follow] reads.
 type Source interface {
 	lease.Watcher
 	History(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error)
 }
 
-// Config says what to write, and where.
+// Config configures [Follow].
 type Config struct {
 	Source Source
-	// Log gets whole log entries in each Write.
+	// Log receives the output. A log entry is never split across writes.
 	Log io.Writer
 	Filter
-	// After is the position of the last line; zero for a trail that begins now.
+	// After is the position to resume after; zero starts at the current position.
 	After lease.Position
-	// Begin says that the trail has no line yet, though it begins after an earlier position.
+	// Begin marks the output as new, so that it gets a begin line even if After is set.
 	Begin bool
-	// Until ends the trail with the log entry of that index; 0 for a trail without an end.
+	// Until is the last log index to write; 0 follows indefinitely.
 	Until uint64
-	// MarkInterval is how long the trail may have no line before one says how far it reaches.
-	// A trail that resumes after an old position may have a gap in which nothing happened.
+	// MarkInterval is the idle time after which a progress line is written. Without these lines,
+	// resuming from an old position could report a gap in which nothing happened.
 	MarkInterval time.Duration
 }
 
-// Follow writes the trail until ctx ends, which is no error, or until c.Until. Other errors are those
-// of the source and of the trail, and an [*lease.InvalidError] if c.After is of another cluster.
+// Follow writes the audit log until ctx is done or c.Until is reached, and then returns nil.
+// Otherwise it returns an error from c.Source or c.Log, or a [*lease.InvalidError] if c.After
+// belongs to another cluster.
 func Follow(ctx context.Context, c Config) error {
 	f := follower{Config: c, reached: c.After, written: c.After, wroteAt: time.Now()}
 	if c.Begin && c.After != (lease.Position{}) {
@@ -68,28 +68,28 @@ func Follow(ctx context.Context, c Config) error {
 		if f.filling {
 			return nil
 		}
-		return f.markReached()
+		return f.markProgress()
 	}
 }
 
-// follower is one [Follow].
+// follower is the state of one [Follow] call.
 type follower struct {
 	Config
-	// reached is the position up to which every operation is written, and written that in the last
-	// line with one.
+	// reached is the position up to which all operations are written. written is the last position
+	// that appears in the output.
 	reached, written lease.Position
 	wroteAt          time.Time
-	// operations are those of log entries that are not complete.
+	// operations are buffered until their log entry is complete.
 	operations []Operation
-	// failed says that a write has failed, and filling that the last lines are those of a gap, beyond
-	// reached.
+	// failed is set after a write error. filling is set while a gap is being filled, when the
+	// output is ahead of reached.
 	failed, filling bool
 	// lastGapEnd is where the latest gap ended, and margin by how many log entries it was extended.
 	lastGapEnd lease.Position
 	margin     uint64
 }
 
-// watch writes what a watch tells. It returns nil at the end of the trail.
+// watch writes the events of one watch. It returns nil when Until is reached.
 func (f *follower) watch(ctx context.Context) error {
 	if f.done() {
 		return nil
@@ -117,12 +117,12 @@ func (f *follower) watch(ctx context.Context) error {
 	return nil
 }
 
-// beyond reports whether the trail ends before the log entry at index.
+// beyond reports whether index is past Until.
 func (f *follower) beyond(index uint64) bool { return f.Until > 0 && index > f.Until }
 
 func (f *follower) done() bool { return f.Until > 0 && f.reached.Index >= f.Until }
 
-// advance writes the operations up to position, which are all there.
+// advance writes the buffered operations, which are complete up to position.
 func (f *follower) advance(position lease.Position) error {
 	begins := f.reached == (lease.Position{})
 	if f.beyond(position.Index) {
@@ -135,7 +135,7 @@ func (f *follower) advance(position lease.Position) error {
 	case begins:
 		return f.mark(EventBegin)
 	case time.Since(f.wroteAt) >= f.MarkInterval:
-		return f.markReached()
+		return f.markProgress()
 	}
 	return nil
 }
@@ -157,8 +157,8 @@ func (f *follower) writeOperations() error {
 	return f.write(lines)
 }
 
-// markReached writes how far the trail reaches, unless its last line says that.
-func (f *follower) markReached() error {
+// markProgress writes a progress line, unless the last line already has the current position.
+func (f *follower) markProgress() error {
 	if f.reached == f.written {
 		return nil
 	}
@@ -182,15 +182,15 @@ func (f *follower) write(lines []byte) error {
 	f.wroteAt = time.Now()
 	if _, err := f.Log.Write(lines); err != nil {
 		f.failed = true
-		return fmt.Errorf("write the trail: %w", err)
+		return fmt.Errorf("write the audit log: %w", err)
 	}
 	return nil
 }
 
-// endOfGap returns where the watch resumes if the nodes keep the events after oldest.
+// endOfGap returns where to resume the watch, given that the nodes retain the events after oldest.
 //
-// A busy cluster evicts more events while a gap is filled, so a trail that always resumed at oldest
-// would never watch again. Each further gap in a row ends later than it has to, by a margin that doubles.
+// A busy cluster evicts more events while a gap is filled, so always resuming at oldest might never
+// succeed. Consecutive gaps are therefore extended by a margin that doubles.
 func (f *follower) endOfGap(ctx context.Context, oldest lease.Position) (lease.Position, error) {
 	if f.reached != f.lastGapEnd {
 		f.margin = 0
@@ -205,8 +205,8 @@ func (f *follower) endOfGap(ctx context.Context, oldest lease.Position) (lease.P
 	return oldest, nil
 }
 
-// fillGap writes that operations up to oldest, or a little later, may be missing, and then those that
-// the history has.
+// fillGap writes a gap line that extends to oldest or slightly beyond, followed by the operations
+// that can be recovered from the history.
 func (f *follower) fillGap(ctx context.Context, oldest lease.Position) error {
 	end, err := f.endOfGap(ctx, oldest)
 	if err != nil {
@@ -244,11 +244,11 @@ func (f *follower) fillGap(ctx context.Context, oldest lease.Position) error {
 		}
 	}
 	f.reached, f.lastGapEnd, f.filling = end, end, false
-	return f.markReached()
+	return f.markProgress()
 }
 
-// writeRecovered writes the operations of complete log entries. If there is more, the last one may
-// not be complete.
+// writeRecovered writes the buffered operations. If more follow, it holds back the last log entry,
+// which may be incomplete.
 func (f *follower) writeRecovered(more bool) error {
 	whole := len(f.operations)
 	for more && whole > 0 && f.operations[whole-1].Index == f.operations[len(f.operations)-1].Index {

@@ -18,41 +18,41 @@ type Operation struct {
 	Epoch uint64 `json:"epoch"`
 	By    string `json:"by,omitempty"`
 	AtMS  int64  `json:"at_ms"`
-	// LeaseUntilMS is the end of the lease after the operation. What was recovered has none.
+	// LeaseUntilMS is the lease's expiry after the operation. Recovered lines omit it.
 	LeaseUntilMS int64  `json:"lease_until_ms,omitempty"`
 	WallTime     string `json:"wall_time,omitempty"`
-	// Recovered says that the line is from the history, after a gap.
+	// Recovered is true if the line was read from the history to fill a gap.
 	Recovered bool `json:"recovered,omitempty"`
-	// Position is that of the log entry, at its last operation.
+	// Position is set on the last operation of each log entry.
 	Position string `json:"position,omitempty"`
 }
 
-// Mark is a line about the trail itself.
+// Mark is a line that describes the audit log itself.
 type Mark struct {
 	Event string `json:"event"`
-	// AfterIndex is of a gap: operations after it, up to Index, may be missing.
+	// AfterIndex is set for a gap: operations in (AfterIndex, Index] may be missing.
 	AfterIndex uint64 `json:"after_index,omitempty"`
 	Index      uint64 `json:"index"`
 	Position   string `json:"position,omitempty"`
-	// Selection is that of a trail, in its first line.
+	// Filter is set only on the first line.
 	*Filter
 }
 
-// Filter says which operations are in a trail.
+// Filter selects the operations in an audit log.
 type Filter struct {
-	// Prefix selects keys by their bytes; empty for all.
+	// Prefix selects keys by byte prefix; empty selects all.
 	Prefix string `json:"prefix"`
-	// Renewals includes renewals. There are many.
+	// Renewals includes renewals, which greatly increases the volume.
 	Renewals bool `json:"renewals"`
 }
 
-// The events of marks.
+// Values of [Mark.Event].
 const (
-	// EventBegin is the first line of a trail.
+	// EventBegin is the first line of an audit log.
 	EventBegin = "begin"
 	// EventProgress records that the audit log is up to date as of a position.
 	EventProgress = "progress"
-	// EventGap says that operations may be missing.
+	// EventGap records that operations may be missing.
 	EventGap = "gap"
 )
 
@@ -65,7 +65,7 @@ func wallTime(t time.Time) string {
 	return t.UTC().Format(wallTimeLayout)
 }
 
-// fromEvent returns the operation that e tells of; ok is false for the end of a lease, which is none.
+// fromEvent converts e to an operation. ok is false for an expiry, which is not an operation.
 func fromEvent(e lease.Event) (o Operation, ok bool) {
 	for op := lease.OpAcquire; op <= lease.OpRestore; op++ {
 		if lease.EventKindOf(op) == e.Kind {
@@ -86,8 +86,8 @@ func fromHistory(e lease.HistoryEntry) Operation {
 	}
 }
 
-// appendLine appends v as a line. Characters that do not print are escaped, so that a terminal can
-// show the file.
+// appendLine appends v as a JSON line. It escapes unprintable characters, so that the file is safe
+// to display in a terminal.
 func appendLine(b []byte, v any) ([]byte, error) {
 	var text strings.Builder
 	encoder := json.NewEncoder(&text)

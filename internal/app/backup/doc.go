@@ -1,6 +1,5 @@
-// Package backup saves backups to files, verifies them, and restores them into a new cluster. It is
-// what "leasenode backup" does, without its flags and its output.
+// Package backup saves and verifies backup files, and restores them into a new cluster. It
+// implements "leasenode backup", except for flags and output.
 //
-// Package fsm has the format of the files and the rules of a restore. cmd/leasenode imports this
-// package. It imports fsm and lease.
+// Package fsm defines the file format and applies the restore steps.
 package backup

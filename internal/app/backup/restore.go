@@ -13,27 +13,27 @@ import (
 )
 
 const (
-	// MinHoldOff is the shortest default of the hold-off.
+	// MinHoldOff is the minimum default hold-off.
 	MinHoldOff     = time.Minute
 	recordOverhead = 32
 )
 
-// Options say how to restore a backup.
+// Options configures a restore.
 type Options struct {
 	// Epochs continue above Now in microseconds since 1970. No key is granted a million times a
 	// second, so that orders all restores, unless epochs were ever ahead of the clock. In that case
 	// Jump is required: epochs then continue at least that far above the highest one of the backup.
 	Jump uint64
 	Now  time.Time
-	// HoldOff is how long nothing is granted after the restore. nil for the default: the longest
-	// of [fsm.Backup.LongestTTL], the backup's remaining hold-off, and [MinHoldOff].
+	// HoldOff is how long acquires are rejected after the restore. If nil, it is the longest of
+	// [fsm.Backup.LongestTTL], the backup's remaining hold-off, and [MinHoldOff].
 	HoldOff *time.Duration
 	// StepBytes is the approximate size of a step; 0 means 256 KiB. A larger one would delay the
 	// other entries.
 	StepBytes int
 }
 
-// Restore is a restore of one backup.
+// Restore is a planned restore of one backup.
 type Restore struct {
 	// Keys is the number of keys in the backup.
 	Keys uint64
@@ -45,8 +45,8 @@ type Restore struct {
 	stepBytes int
 }
 
-// Prepare reads the backup at path, and plans how to restore it. It returns an
-// [*lease.InvalidError] that names the flag of an option that cannot be.
+// Prepare verifies the backup at path and plans its restore. For an invalid option it returns a
+// [*lease.InvalidError] that names the flag.
 func Prepare(path string, o Options) (*Restore, error) {
 	b, err := forEach(path, func(lease.Record) error { return nil })
 	if err != nil {
@@ -69,12 +69,12 @@ func plan(b fsm.Backup, o Options) (*fsm.RestoreBegin, error) {
 	}
 	highest := max(b.BaseEpoch, b.HighestEpoch)
 	// Half of the epochs are left for later restores.
-	switch most := fsm.MaxBase/2 - min(highest, fsm.MaxBase/2); {
-	case o.Jump > most:
-		return nil, &lease.InvalidError{Field: "--jump", Problem: fmt.Sprintf("is %d", o.Jump), Limit: fmt.Sprintf("at most %d for this backup, so that epochs are left", most)}
+	switch maxJump := fsm.MaxBase/2 - min(highest, fsm.MaxBase/2); {
+	case o.Jump > maxJump:
+		return nil, &lease.InvalidError{Field: "--jump", Problem: fmt.Sprintf("is %d", o.Jump), Limit: fmt.Sprintf("at most %d for this backup, to avoid exhausting epochs", maxJump)}
 	case o.Jump > 0: // the operator vouches for it
 	case o.Now.Before(b.Created):
-		return nil, &lease.InvalidError{Field: "--jump", Problem: fmt.Sprintf("cannot follow from the clock of this machine, which is at %s, before the backup was made", o.Now.UTC().Format(time.RFC3339)), Limit: "given, or the clock set"}
+		return nil, &lease.InvalidError{Field: "--jump", Problem: fmt.Sprintf("is required, because the local clock (%s) is behind the backup's creation time", o.Now.UTC().Format(time.RFC3339)), Limit: "set, unless you correct the clock"}
 	case highest >= clockEpoch(b.Created):
 		// The backup cannot tell where another restore, perhaps of another backup, continued.
 		return nil, &lease.InvalidError{Field: "--jump", Problem: fmt.Sprintf("is required, because the highest epoch of the backup, %d, was ahead of the clock", highest), Limit: "large enough to exceed every epoch granted since, including by other restored clusters"}
@@ -89,13 +89,13 @@ func clockEpoch(t time.Time) uint64 { return uint64(max(0, t.UnixMicro())) }
 
 // Cluster is the cluster into which a backup is restored.
 type Cluster interface {
-	// Restore takes an encoded step. It can be repeated.
+	// Restore applies an encoded step. It is idempotent.
 	Restore(ctx context.Context, step []byte) (lease.RestoreProgress, error)
 }
 
-// Run restores the backup, and returns when that is complete. It calls report after each step. After
-// an error it can be called again, also in another process, and goes on where it was. Errors: a
-// [*lease.RestoreError], [lease.ErrUnavailable], [lease.ErrOutcomeUnknown], and those of reading the file.
+// Run restores the backup and calls report after each step. After an error, calling it again
+// resumes the restore, even from another process. It returns a [*lease.RestoreError],
+// [lease.ErrUnavailable], [lease.ErrOutcomeUnknown], or an error from reading the file.
 func (r *Restore) Run(ctx context.Context, c Cluster, report func(lease.RestoreProgress)) (lease.RestoreProgress, error) {
 	s := sender{ctx: ctx, cluster: c, id: r.id, stepBytes: r.stepBytes, report: report}
 	if err := s.send(fsm.RestoreStep{Begin: r.begin}); err != nil || s.progress.Finished {
@@ -114,14 +114,14 @@ func (r *Restore) Run(ctx context.Context, c Cluster, report func(lease.RestoreP
 	return s.progress, err
 }
 
-// EndHoldOff makes a restored cluster grant leases at once. It is safe to retry. The error is a
+// EndHoldOff lets a restored cluster grant leases immediately. It is safe to retry. It returns a
 // [*lease.RestoreError] if no restore has finished in the cluster.
 func EndHoldOff(ctx context.Context, c Cluster) (lease.RestoreProgress, error) {
 	return c.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{EndHoldOff: true}))
 }
 
-// restoreID returns the id of a restore, which is the same for the same backup and options. If it has
-// begun already, the cluster keeps to the epoch with which it did.
+// restoreID derives an ID from the backup and the options other than Now. A resumed restore keeps
+// its original base epoch.
 func restoreID(b fsm.Backup, o Options) string {
 	holdOff := time.Duration(-1)
 	if o.HoldOff != nil {

@@ -14,14 +14,13 @@ import (
 const (
 	// partialPattern names a backup that is being written.
 	partialPattern = "leasenode-*.part"
-	// abandonedAfter is how old such a file is when its writer was certainly killed.
+	// abandonedAfter is the age at which a partial file is considered abandoned.
 	abandonedAfter = 24 * time.Hour
 )
 
-// SaveIn writes a backup as [Save] does, to a new file in dir, and returns its path. The name has
-// the cluster and the time. Then it deletes the oldest backups of the same cluster that have such
-// names in dir, until keep are left; 0 keeps all. A cluster that is founded in place of a lost one
-// so deletes no backup of that.
+// SaveIn is like [Save], but creates a file in dir named after the cluster ID and the time, and
+// returns its path. It then deletes all but the newest keep such files of the same cluster; 0
+// retains all. A replacement cluster therefore never deletes its predecessor's backups.
 func SaveIn(dir string, keep int, write func(io.Writer) error) (path string, b Summary, err error) {
 	if err := deleteAbandoned(dir); err != nil {
 		return "", Summary{}, err
@@ -36,8 +35,8 @@ func SaveIn(dir string, keep int, write func(io.Writer) error) (path string, b S
 	return path, b, deleteOldest(path, namePrefix(b), keep)
 }
 
-// namePrefix returns the beginning of the names that SaveIn gives to the backups of a cluster. A node
-// says what its id is, so only letters and digits are taken.
+// namePrefix returns the file name prefix for a cluster's backups. The cluster ID comes from the
+// server, so it is reduced to letters and digits.
 func namePrefix(b Summary) string {
 	id := strings.Map(func(r rune) rune {
 		if r >= '0' && r <= '9' || r >= 'a' && r <= 'z' {
@@ -48,8 +47,8 @@ func namePrefix(b Summary) string {
 	return fmt.Sprintf("leasenode-%.8s-", id)
 }
 
-// deleteOldest deletes the oldest backups in the directory of path whose names begin with prefix,
-// until keep are left, and never that at path: the clocks of two nodes may differ.
+// deleteOldest deletes the oldest backups with the given prefix in the directory of path, until
+// keep remain. It never deletes path itself, which clock skew could make look old.
 func deleteOldest(path, prefix string, keep int) error {
 	others, err := matching(filepath.Dir(path), prefix+"*Z.backup")
 	if err != nil {
@@ -62,11 +61,11 @@ func deleteOldest(path, prefix string, keep int) error {
 	return err
 }
 
-// deleteAbandoned deletes what is left of backups whose writers were killed.
+// deleteAbandoned deletes partial files left by killed processes.
 func deleteAbandoned(dir string) error {
 	partial, err := matching(dir, partialPattern)
 	for _, path := range partial {
-		if info, fault := os.Stat(path); fault == nil && time.Since(info.ModTime()) > abandonedAfter {
+		if info, statErr := os.Stat(path); statErr == nil && time.Since(info.ModTime()) > abandonedAfter {
 			err = errors.Join(err, os.Remove(path))
 		}
 	}

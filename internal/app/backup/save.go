@@ -12,14 +12,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Save writes a backup to the file at path, verifies it, and describes it. The file appears when it
-// is complete and on disk; one that was there is replaced then. A device or a pipe is written to.
-// A PEM file is never replaced, since it may be the only copy of a private key.
+// Save writes a backup to path, verifies it and returns its summary. A regular file is replaced
+// atomically and durably; a device or pipe is written directly. A PEM file is never replaced,
+// because it may be the only copy of a private key.
 func Save(path string, write func(io.Writer) error) (Summary, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		to, err := os.OpenFile(path, os.O_WRONLY, 0)
 		if err != nil {
-			return Summary{}, fmt.Errorf("open the place of the backup: %w", err)
+			return Summary{}, fmt.Errorf("open the backup destination: %w", err)
 		}
 		s, err := Verify(to, write)
 		return s, errors.Join(err, to.Close())
@@ -36,13 +36,13 @@ func isPEM(path string) bool {
 	if err != nil {
 		return false
 	}
-	defer func() { _ = file.Close() }() // it was only read
+	defer func() { _ = file.Close() }() // read-only
 	head, err := io.ReadAll(io.LimitReader(file, int64(len(begin))))
 	return err == nil && string(head) == begin
 }
 
-// save writes a backup in dir, and gives it the path that place returns when it is complete.
-func save(dir string, write func(io.Writer) error, place func(Summary) string) (Summary, error) {
+// save writes a backup to a temporary file in dir, then renames it to the path that target returns.
+func save(dir string, write func(io.Writer) error, target func(Summary) string) (Summary, error) {
 	file, err := os.CreateTemp(dir, partialPattern)
 	if err != nil {
 		return Summary{}, fmt.Errorf("create the backup: %w", err)
@@ -51,10 +51,11 @@ func save(dir string, write func(io.Writer) error, place func(Summary) string) (
 	if err != nil {
 		return Summary{}, errors.Join(err, atomicfile.Discard(file))
 	}
-	return s, atomicfile.Commit(file, place(s))
+	return s, atomicfile.Commit(file, target(s))
 }
 
-// Verify has write write a backup to the given writer, reads it on the way, and describes it.
+// Verify passes the output of write through to the given writer, verifies it as a backup and
+// returns its summary.
 func Verify(to io.Writer, write func(io.Writer) error) (Summary, error) {
 	reader, writer := io.Pipe()
 	type result struct {
@@ -64,7 +65,7 @@ func Verify(to io.Writer, write func(io.Writer) error) (Summary, error) {
 	verified := make(chan result, 1)
 	go func() {
 		b, err := fsm.ReadBackup(reader, func(lease.Record) error { return nil })
-		_ = reader.CloseWithError(err) // it ends the writing; never fails
+		_ = reader.CloseWithError(err) // unblocks the writer; never fails
 		verified <- result{summarize(b), err}
 	}()
 	err := write(io.MultiWriter(to, writer))
@@ -76,20 +77,20 @@ func Verify(to io.Writer, write func(io.Writer) error) (Summary, error) {
 	return r.summary, r.err
 }
 
-// Read verifies the backup at path, and describes it.
+// Read verifies the backup at path and returns its summary.
 func Read(path string) (Summary, error) {
 	b, err := forEach(path, func(lease.Record) error { return nil })
 	return summarize(b), err
 }
 
-// forEach calls each with the records of the backup at path. What it was called with counts only if
-// the error is nil.
+// forEach calls each for every record of the backup at path. The records are trustworthy only if it
+// returns nil.
 func forEach(path string, each func(lease.Record) error) (fsm.Backup, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return fsm.Backup{}, fmt.Errorf("open the backup: %w", err)
 	}
-	defer func() { _ = file.Close() }() // it was only read
+	defer func() { _ = file.Close() }() // read-only
 	b, err := fsm.ReadBackup(file, each)
 	if err != nil {
 		return fsm.Backup{}, fmt.Errorf("%s: %w", path, err)

@@ -7,21 +7,20 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 )
 
-// Summary describes a backup. Its JSON is that of "leasenode backup inspect -o json".
+// Summary describes a backup. "leasenode backup inspect -o json" prints it.
 type Summary struct {
-	// ClusterID is the id of the cluster, Node the node that has saved the backup, and Created the
-	// wall time of that node.
+	// ClusterID and Node identify the source of the backup. Created is that node's wall time.
 	ClusterID string    `json:"cluster_id"`
 	Node      string    `json:"node"`
 	Created   time.Time `json:"created"`
-	// Index is the last log entry in it, and Digest the digest of the state there, in hex.
+	// Index is the last log entry included, and Digest the state digest at that index, in hex.
 	Index  uint64 `json:"index"`
 	Digest string `json:"digest"`
-	// Keys is the number of keys, and Held of those that were held.
+	// Keys is the number of keys, and Held the number of unexpired leases.
 	Keys uint64 `json:"keys"`
 	Held uint64 `json:"held"`
-	// HighestEpoch is that of all keys. BaseEpoch is the epoch after which keys without a record
-	// began.
+	// HighestEpoch is the highest epoch of any key. BaseEpoch is the epoch above which new keys
+	// started.
 	HighestEpoch uint64 `json:"highest_epoch"`
 	BaseEpoch    uint64 `json:"base_epoch"`
 	// LongestTTLMS is [fsm.Backup.LongestTTL].

@@ -13,16 +13,16 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 )
 
-// WriteBackup writes a backup of the state that a start of the stopped node in dir would build, with
-// all entries of its log: the last ones may not have been committed, and do no harm. It refuses a
-// directory in which anything is wrong.
+// WriteBackup writes a backup from the data directory of a stopped node. It applies the whole log,
+// including a possibly uncommitted tail, which is harmless. It fails if the directory has any
+// problem.
 func WriteBackup(ctx context.Context, dir string, w io.Writer) (err error) {
 	dirs, err := findDataDirs([]string{dir})
 	if err != nil {
 		return err
 	}
 	if len(dirs) != 1 {
-		return fmt.Errorf("%s has %d data directories (%s): choose the one that is furthest (leasenode check)", dir, len(dirs), strings.Join(dirs, ", "))
+		return fmt.Errorf("%s contains %d data directories (%s): choose the most up-to-date one (see leasenode check)", dir, len(dirs), strings.Join(dirs, ", "))
 	}
 	unlock, err := lockAll(dirs)
 	if err != nil {
@@ -44,7 +44,7 @@ func WriteBackup(ctx context.Context, dir string, w io.Writer) (err error) {
 
 func (n *dataDir) writeBackup(ctx context.Context, w io.Writer) error {
 	if n.empty || n.report == nil || n.identity == nil {
-		return fmt.Errorf("%s has no data of a node", n.Dir)
+		return fmt.Errorf("no node data in %s", n.Dir)
 	}
 	r, err := n.newReplay(math.MaxUint64)
 	if err != nil {
@@ -64,9 +64,9 @@ func (n *dataDir) writeBackup(ctx context.Context, w io.Writer) error {
 
 // unusable returns an error with the first problem of the directory.
 func (n *dataDir) unusable() error {
-	problem := "the log has no beginning, and there is no snapshot"
+	problem := "the first log entries are missing and there is no snapshot"
 	if len(n.problems) > 0 {
 		problem = n.problems[0].Message
 	}
-	return fmt.Errorf("%s cannot be saved: %s; use the directory of another node (leasenode check compares them)", n.Dir, problem)
+	return fmt.Errorf("cannot back up %s: %s; use another node's directory (leasenode check compares them)", n.Dir, problem)
 }

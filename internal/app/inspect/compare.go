@@ -8,34 +8,33 @@ import (
 	"slices"
 )
 
-// comparison is of the states of several nodes at one log entry.
+// comparison compares the states of several nodes at one log index.
 type comparison struct {
 	total int // nodes, compared or not
 	// nodes are compared at index, by name. There are none unless two have an entry in
 	// common.
-	nodes   map[string]*dataDir
-	index   uint64
-	omitted []NotCompared
-	differ  []string
+	nodes    map[string]*dataDir
+	index    uint64
+	omitted  []NotCompared
+	diverged []string
 }
 
-// compareLogs finds the latest entry at which the states of the nodes can be compared. The
-// last entries of a log may not be committed, so that nodes rightly have different ones.
-// But two logs that have an entry of the same index and term are the same up to it.
+// compareLogs finds the highest index at which the nodes can be compared. Uncommitted log tails may
+// legitimately differ, but logs that share an index and term are identical up to that entry.
 func compareLogs(ctx context.Context, nodes []*dataDir) (*comparison, error) {
 	c := &comparison{total: len(nodes), nodes: map[string]*dataDir{}}
-	if len(nodes) < 2 || ofSeveralClusters(nodes) {
+	if len(nodes) < 2 || reportMixedClusters(nodes) {
 		return c, nil
 	}
 	names := namesOf(nodes)
 	for i, n := range nodes {
 		switch {
 		case n.empty:
-			c.leaveOut(names[i], "it is empty")
+			c.exclude(names[i], "directory is empty")
 		case n.log == nil:
-			c.leaveOut(names[i], "its log is missing, damaged, or has a gap to its snapshots")
+			c.exclude(names[i], "log is missing, corrupt, or not contiguous with a snapshot")
 		case n.highest() == 0:
-			c.leaveOut(names[i], "its log is empty")
+			c.exclude(names[i], "log is empty")
 		default:
 			c.nodes[names[i]] = n
 		}
@@ -49,17 +48,17 @@ func compareLogs(ctx context.Context, nodes []*dataDir) (*comparison, error) {
 			return c, nil
 		}
 		c.checkCommitted(low)
-		c.leaveOut(c.shortest(), "it shares no log entry with the others")
+		c.exclude(c.shortest(), "no log entry in common with the other nodes")
 	}
 	for name := range c.nodes {
-		c.leaveOut(name, "there is no other node to compare with")
+		c.exclude(name, "no other node to compare with")
 	}
 	return c, nil
 }
 
-func (c *comparison) leaveOut(name, why string) {
+func (c *comparison) exclude(name, reason string) {
 	delete(c.nodes, name)
-	c.omitted = append(c.omitted, NotCompared{ID: name, Reason: why})
+	c.omitted = append(c.omitted, NotCompared{ID: name, Reason: reason})
 }
 
 // namesOf returns a name for each node: its id, or its directory if another has that id.
@@ -163,7 +162,7 @@ func (c *comparison) checkCommitted(low uint64) {
 		term, _ := n.termAt(low)
 		n.addProblemOnce(Problem{
 			Kind: Diverged, Part: PartLog, File: n.logPath(), Location: fmt.Sprintf("entry %d", low), Index: low,
-			Message: fmt.Sprintf("entry %d of %s has term %d, but another node has another term there, although it was committed: %s", low, n.Dir, term, contradictionAdvice),
+			Message: fmt.Sprintf("committed entry %d of %s has term %d, but a different term on another node: %s", low, n.Dir, term, divergenceAdvice),
 		})
 	}
 }
@@ -173,7 +172,7 @@ func (n *dataDir) hasCommitted(index uint64) bool {
 	return index == 1 || slices.ContainsFunc(n.Snapshots, func(s SnapshotReport) bool { return s.Usable && s.Index >= index })
 }
 
-const contradictionAdvice = "keep the directories for examination, and do not start them until the cause is known"
+const divergenceAdvice = "preserve the directories for analysis, and do not start the nodes until the cause is known"
 
 // shortest returns the name of the node whose log ends first.
 func (c *comparison) shortest() string {
@@ -197,7 +196,7 @@ func (c *comparison) compareStates() {
 	byDigest := map[string][]string{}
 	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
 		if n := c.nodes[name]; n.digest == "" {
-			c.leaveOut(name, "its state cannot be built")
+			c.exclude(name, "state cannot be rebuilt")
 		} else {
 			byDigest[n.digest] = append(byDigest[n.digest], name)
 		}
@@ -211,10 +210,10 @@ func (c *comparison) compareStates() {
 		if n.digest == common {
 			continue
 		}
-		c.differ = append(c.differ, name)
+		c.diverged = append(c.diverged, name)
 		n.addProblem(Problem{
 			Kind: Diverged, Part: PartState, Index: c.index,
-			Message: fmt.Sprintf("the state of %s at log entry %d differs from the state of most nodes: %s", n.Dir, c.index, contradictionAdvice),
+			Message: fmt.Sprintf("the state of %s at log entry %d has diverged from the other nodes: %s", n.Dir, c.index, divergenceAdvice),
 		})
 	}
 }
@@ -245,7 +244,7 @@ func (c *comparison) result() *Comparison {
 	for name, n := range c.nodes {
 		r.Digests[name], r.DigestIndex = n.digest, n.digestIndex
 	}
-	r.Diverged = append(r.Diverged, c.differ...)
+	r.Diverged = append(r.Diverged, c.diverged...)
 	r.NotCompared = append(r.NotCompared, c.omitted...)
 	return r
 }

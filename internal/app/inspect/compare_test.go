@@ -44,7 +44,7 @@ func (s stopped) checkSeveral(t *testing.T) {
 		}
 		result = checked(t, filepath.Join(s.dir, "n1"), other)
 		check(t, "found", verdictOf(result), Corrupt)
-		expectProblem(t, result, Problem{Kind: Diverged, Part: PartIdentity, Message: "of several"})
+		expectProblem(t, result, Problem{Kind: Diverged, Part: PartIdentity, Message: "different clusters"})
 	})
 	t.Run("one state differs", func(t *testing.T) {
 		a, b, c := s.withEntry(t, 0, acquireBy("a")), s.withEntry(t, 0, acquireBy("b")), s.withEntry(t, 0, acquireBy("b"))

@@ -14,8 +14,7 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// snapshotsDir is the folder of a data directory with the snapshots. Each has its state in
-// snapshotFile.
+// snapshotsDir has one subdirectory per snapshot, which stores the state in snapshotFile.
 const (
 	snapshotsDir = "snapshots"
 	snapshotFile = "state.bin"
@@ -57,13 +56,12 @@ func dataDirsIn(dir string) ([]string, error) {
 		}
 	}
 	if dirs == nil {
-		return nil, fmt.Errorf("%s is not a data directory, nor a folder of data directories: one has %s, %s or %s, and %s", dir, peer.IdentityFile, storage.LogFile, storage.WALDir, snapshotsDir)
+		return nil, fmt.Errorf("%s is not a data directory and contains none: expected %s, %s or %s, and %s", dir, peer.IdentityFile, storage.LogFile, storage.WALDir, snapshotsDir)
 	}
 	return dirs, nil
 }
 
-// hasData reports whether path is a directory with data of a node. It returns an error if
-// that cannot be found out.
+// hasData reports whether path is a directory that contains node data.
 func hasData(path string) (bool, error) {
 	for _, name := range []string{peer.IdentityFile, storage.LogFile, storage.WALDir, snapshotsDir} {
 		switch _, err := os.Stat(filepath.Join(path, name)); {

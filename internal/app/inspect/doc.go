@@ -1,12 +1,10 @@
-// Package inspect verifies the data directories of stopped nodes: it is "leasenode check"
-// without its flags and tables.
+// Package inspect verifies the data directories of stopped nodes. It implements "leasenode check",
+// except for flags and output.
 //
-// [Dirs] reads the identity, the log, the vote and the snapshots of each directory, builds
-// the state that a start would build, and verifies every record. Several directories are
-// compared at the latest log entry that all have. It changes nothing in them: what a node
-// would write to is copied to a temporary directory.
+// [Dirs] reads each directory's identity, log, vote and snapshots, rebuilds the state as the node
+// would at startup, and verifies every record. It compares multiple directories at their latest
+// common log entry. It never modifies a directory: files that need write access are copied first.
 //
-// Start reading at Dirs. node.go has the report of one directory, replay.go builds the
-// state, compare.go compares several, and result.go has the result, whose JSON scripts rely
-// on.
+// node.go reads one directory, replay.go rebuilds the state, compare.go compares nodes, and
+// result.go defines the JSON report.
 package inspect

@@ -9,9 +9,8 @@ import (
 	"strconv"
 )
 
-// Dirs verifies the nodes in paths, each of which is a data directory or a folder of some.
-// It returns an error if they cannot be read, or a node is running in one. What is wrong in
-// them is in the result.
+// Dirs verifies the given data directories, or parents of data directories, and reports problems in
+// the result. It returns an error if a directory is unreadable or in use.
 func Dirs(ctx context.Context, paths []string) (result Result, err error) {
 	dirs, err := findDataDirs(paths)
 	if err != nil {

@@ -25,7 +25,7 @@ type logCopy struct {
 	terms       []termRun
 }
 
-// termRun says that the entries from an index to the next run have a term.
+// termRun is the start of a run of entries with the same term.
 type termRun struct{ from, term uint64 }
 
 // copyLog copies the log of n, which is intact.
@@ -49,7 +49,7 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 		Dir: dir, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
 		OnFailure: func(error) {}, // the caller of the store gets the error too
 		OnHang:    func(error) {}, IsLeader: func() bool { return false },
-		Wake: make(chan time.Time), // no watchdog: a disk that hangs harms nobody here
+		Wake: make(chan time.Time), // an offline check needs no disk watchdog
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open the copy of the log: %w", err)
@@ -85,7 +85,7 @@ func (l *logCopy) close() error {
 	return nil
 }
 
-// copyFile copies a file to a new one. It stops when ctx ends.
+// copyFile copies a file to a new one. It stops when ctx is done.
 func copyFile(ctx context.Context, from, to string) (err error) {
 	in, err := os.Open(from)
 	if err != nil {
@@ -108,8 +108,8 @@ func copyFile(ctx context.Context, from, to string) (err error) {
 	return context.Cause(ctx)
 }
 
-// linkSnapshot creates a folder with links to the files of a snapshot. Links are enough:
-// package storage never writes to a finished snapshot.
+// linkSnapshot creates a directory of symlinks to a snapshot's files. That is safe because package
+// storage never writes to a finished snapshot.
 func linkSnapshot(from, to string) error {
 	absolute, err := filepath.Abs(from)
 	if err != nil {
@@ -126,7 +126,7 @@ func linkSnapshot(from, to string) error {
 	return errors.Join(errs...)
 }
 
-// Bounds on how much of a log is in memory.
+// Limits on the log entries held in memory.
 const (
 	maxChunkEntries = 512
 	maxChunkBytes   = 4 << 20

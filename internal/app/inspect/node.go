@@ -19,17 +19,17 @@ import (
 type dataDir struct {
 	NodeReport
 	problems []Problem
-	// scratch is a temporary folder, created when it is needed.
+	// scratch is a temporary directory, created on demand.
 	scratch string
-	// empty says that the directory has no data of a node, or is missing.
+	// empty is true if the directory is missing or has no node data.
 	empty bool
-	// identity is nil if it is missing or damaged, report if there is no log.
+	// identity is nil if the file is missing or corrupt. report is nil if there is no log.
 	identity *peer.Identity
 	report   *storage.Report
-	// log is nil if it is damaged, or has a gap to the snapshots.
+	// log is nil if the log is corrupt or not contiguous with a snapshot.
 	log *logCopy
-	// digest is that of the state at the index at which nodes are compared, "" if the state
-	// cannot be built. It was computed at the entry digestIndex.
+	// digest is the state digest to compare, computed at digestIndex. It is empty if the state
+	// cannot be rebuilt.
 	digest      string
 	digestIndex uint64
 }
@@ -91,7 +91,7 @@ func (n *dataDir) addProblemOnce(p Problem) {
 	}
 }
 
-// addCorruption adds a problem if err reports damaged data, and returns any other error.
+// addCorruption adds a problem if err reports corruption, and returns any other error.
 func (n *dataDir) addCorruption(part string, err error) error {
 	p := Problem{Kind: Corrupt, Part: part, Message: err.Error()}
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
@@ -112,14 +112,14 @@ func (n *dataDir) readIdentity() error {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		n.addProblem(Problem{
-			Kind: Corrupt, Part: PartIdentity, File: path, Location: "its directory",
-			Message: fmt.Sprintf("%s, the identity of this node, is missing: restore it from a copy that is not older or, if there is none, replace the member (leasenode member replace)", path),
+			Kind: Corrupt, Part: PartIdentity, File: path, Location: "directory entry",
+			Message: fmt.Sprintf("identity file %s is missing: restore an up-to-date copy, or replace the member (leasenode member replace)", path),
 		})
 		return nil
 	case errors.As(err, &failed):
 		return err
 	case err != nil:
-		n.addProblem(Problem{Kind: Corrupt, Part: PartIdentity, File: path, Location: "its content", Message: err.Error()})
+		n.addProblem(Problem{Kind: Corrupt, Part: PartIdentity, File: path, Location: "file contents", Message: err.Error()})
 		return nil
 	}
 	n.identity, n.ID = identity, identity.ID
@@ -153,11 +153,11 @@ func (n *dataDir) readStorage() error {
 	if report.Log == nil || report.Last > 0 || report.Term > 0 {
 		n.Vote = &Vote{Term: report.Term, VotedInTerm: report.VoteTerm, VotedFor: report.VoteCandidate}
 	}
-	faults := []error{report.Log, report.Gap}
+	errs := []error{report.Log, report.Gap}
 	if n.identity != nil && n.identity.Joined && report.Log == nil && report.Last == 0 && report.Covered == 0 {
-		faults = append(faults, &storage.CorruptError{File: path, Location: "its content", Problem: fmt.Sprintf("it is empty, but %s says that it had entries", peer.IdentityFile)})
+		errs = append(errs, &storage.CorruptError{File: path, Location: "file contents", Problem: fmt.Sprintf("log is empty, but %s records that it had entries", peer.IdentityFile)})
 	}
-	for _, err := range faults {
+	for _, err := range errs {
 		if err == nil {
 			continue
 		}
@@ -198,7 +198,7 @@ func (n *dataDir) readSnapshots() error {
 		}
 		n.addProblem(Problem{
 			Kind: Corrupt, Part: PartSnapshot, File: corrupt.File, Location: corrupt.Location, Index: s.Index,
-			Message: fmt.Sprintf("%s is damaged at %s: %s; a node that starts here skips this snapshot", corrupt.File, corrupt.Location, corrupt.Problem),
+			Message: fmt.Sprintf("%s is corrupt at %s: %s; the node skips this snapshot at startup", corrupt.File, corrupt.Location, corrupt.Problem),
 		})
 	}
 	return nil
@@ -210,5 +210,5 @@ func (n *dataDir) withoutLog(path string) error {
 	if n.identity != nil && !n.identity.Joined && errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return n.addCorruption(PartLog, &storage.CorruptError{File: path, Location: "its directory", Problem: "it is missing"})
+	return n.addCorruption(PartLog, &storage.CorruptError{File: path, Location: "directory entry", Problem: "log is missing"})
 }

@@ -17,9 +17,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// buildState builds and verifies the state that a start would build. Unless compareAt is 0,
-// it also computes the digest at that entry, for which it builds an older state if the first
-// one began later.
+// buildState rebuilds and verifies the state as the node would at startup. If compareAt is not 0,
+// it also computes the digest at that index, replaying from an older snapshot if necessary.
 func (n *dataDir) buildState(ctx context.Context, compareAt uint64) error {
 	if n.report == nil {
 		return nil
@@ -48,10 +47,9 @@ func (n *dataDir) buildState(ctx context.Context, compareAt uint64) error {
 type replay struct {
 	node  *dataDir
 	state *fsm.FSM
-	// snapshot is the index of the snapshot that it began with, 0 for none, and upTo that of
-	// the last entry in the state.
+	// snapshot is the index of the initial snapshot, or 0. upTo is the last applied index.
 	snapshot, upTo uint64
-	// stopped says that an entry could not be applied.
+	// stopped is set if an entry could not be applied.
 	stopped bool
 	// superseded is set if the entries after the snapshot have an earlier term. They were never
 	// committed, and stay in the log until the leader replaces them.
@@ -98,7 +96,7 @@ func (r *replay) restore(s storage.Snapshot) (bool, error) {
 		return false, err
 	}
 	err = r.state.Restore(file)
-	p := Problem{Kind: Corrupt, Part: PartSnapshot, File: path, Location: "its content", Index: s.Index}
+	p := Problem{Kind: Corrupt, Part: PartSnapshot, File: path, Location: "file contents", Index: s.Index}
 	_, newerEntries := errors.AsType[*fsm.UnknownEntryError](err)
 	if corrupt, ok := errors.AsType[*fsm.CorruptSnapshotError](err); ok {
 		p.Location = fmt.Sprintf("offset %d", corrupt.Offset)
@@ -157,8 +155,8 @@ func (r *replay) apply(entries []*raft.Log) error {
 	return nil
 }
 
-// isRejection reports whether err says that the state machine has rightly skipped an entry: its
-// timestamp is of another term, or its proposer was refused.
+// isRejection reports whether err is a normal rejection, such as a stale term or an invalid
+// request, rather than a state machine failure.
 func isRejection(err error) bool {
 	_, ok := errors.AsType[*fsm.TermError](err)
 	return ok || lease.CodeOf(err) != ""
@@ -177,7 +175,7 @@ func (r *replay) stopAt(entry *raft.Log, err error) error {
 	case !unsupported && !malformed && !broken:
 		return err
 	}
-	p.Message = fmt.Sprintf("%s has an entry that stops a node: %v", p.File, err)
+	p.Message = fmt.Sprintf("%s contains an entry that cannot be applied: %v", p.File, err)
 	r.node.addProblemOnce(p)
 	r.stopped, r.upTo = true, entry.Index-1
 	return nil
@@ -200,24 +198,23 @@ func (r *replay) finish(ctx context.Context) error {
 	if err := r.advance(ctx, math.MaxUint64); err != nil {
 		return err
 	}
-	census, err := r.verify()
-	if err != nil || census == nil {
+	stats, err := r.verify()
+	if err != nil || stats == nil {
 		return err
 	}
 	r.node.State = &StateReport{
 		SnapshotIndex: r.snapshot, AppliedIndex: r.upTo, Complete: r.node.log != nil && !r.stopped,
-		Keys: census.Keys, Held: census.Held, HighestEpoch: census.HighestEpoch, BaseEpoch: census.BaseEpoch, NowMS: census.Now.Millis(),
-		DigestIndex: census.Digest.Index, Digest: digestText(census.Digest),
+		Keys: stats.Keys, Held: stats.Held, HighestEpoch: stats.HighestEpoch, BaseEpoch: stats.BaseEpoch, NowMS: stats.Now.Millis(),
+		DigestIndex: stats.Digest.Index, Digest: digestText(stats.Digest),
 	}
 	return nil
 }
 
-// verify checks every record against the invariants. It returns nil if one is violated,
-// which is a problem.
-func (r *replay) verify() (*fsm.Census, error) {
-	census, err := r.state.Verify()
+// verify checks the invariants of every record. On a violation it adds a problem and returns nil.
+func (r *replay) verify() (*fsm.Stats, error) {
+	stats, err := r.state.Verify()
 	if err == nil {
-		return &census, nil
+		return &stats, nil
 	}
 	_, corrupt := errors.AsType[*fsm.CorruptStateError](err)
 	_, broken := errors.AsType[*fsm.InvariantError](err)

@@ -8,8 +8,8 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
-// foundedWith creates the directories of a founded cluster without logs.
-func foundedWith(t *testing.T, ids ...string) (dirs []string) {
+// bootstrappedWith creates the directories of a founded cluster without logs.
+func bootstrappedWith(t *testing.T, ids ...string) (dirs []string) {
 	t.Helper()
 	var table peer.Table
 	var identities []*peer.Identity
@@ -42,12 +42,12 @@ func newDir(t *testing.T, id string) string {
 // TestCheckOfWipedDirectory holds that a new directory with the name of a member is
 // recognized.
 func TestCheckOfWipedDirectory(t *testing.T) {
-	dirs := foundedWith(t, "n1", "n2", "n3")
+	dirs := bootstrappedWith(t, "n1", "n2", "n3")
 	wiped := newDir(t, "n2")
 	result := checked(t, dirs[0], wiped)
 	check(t, "found", verdictOf(result), Corrupt)
 	expectProblem(t, result, Problem{
-		Kind: Diverged, Part: PartIdentity, File: filepath.Join(wiped, peer.IdentityFile), Message: "restore that one or, if it is lost, start the new one and replace the member",
+		Kind: Diverged, Part: PartIdentity, File: filepath.Join(wiped, peer.IdentityFile), Message: "restore the original or, if it is lost, start the node and replace the member",
 	})
 	check(t, "problems", len(result.Problems), 1)
 	result = checked(t, wiped, dirs[0], dirs[2])
@@ -58,7 +58,7 @@ func TestCheckOfWipedDirectory(t *testing.T) {
 // TestNothingToCompare holds that nodes that could not be compared are listed: their states
 // are not known to be the same.
 func TestNothingToCompare(t *testing.T) {
-	dirs := foundedWith(t, "n1", "n2")
+	dirs := bootstrappedWith(t, "n1", "n2")
 	for _, paths := range [][]string{dirs, {newDir(t, "a"), newDir(t, "b")}, {dirs[0], newDir(t, "other")}} {
 		result := checked(t, paths...)
 		if !result.OK || len(result.Comparison.Digests) > 0 || len(result.Comparison.NotCompared) != 2 {

@@ -77,8 +77,8 @@ func TestEveryPortRejectsBadCertificates(t *testing.T) {
 	t.Parallel()
 	c := newPoliced(t, 1)
 	policed, pages := c.change, c.Reserve()
-	c.change = func(cfg *node.Config, parts *node.Deps) {
-		policed(cfg, parts)
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		policed(cfg, deps)
 		cfg.HTTPAddr = pages
 	}
 	c.startAll()
@@ -115,12 +115,12 @@ func TestExpiryIsAnnounced(t *testing.T) {
 	c := secureCluster(t, a, 1)
 	o := observe(c, nil)
 	observed := c.change
-	c.change = func(cfg *node.Config, parts *node.Deps) {
-		observed(cfg, parts)
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		observed(cfg, deps)
 		cfg.TLS, cfg.PeerTLS = a.filesUntil(soon, "api", "127.0.0.1"), a.filesUntil(soon.Add(2*day), "n1", "127.0.0.1")
 	}
 	c.startAll()
-	const warning = "expires soon: replace its files; a restart is not needed: with="
+	const warning = "expires soon: replace its files; no restart is needed: certificate="
 	c.eventually("the node warns", func(context.Context) bool { return strings.Contains(o.logs["n1"].String(), warning+"clients") })
 	if strings.Contains(o.logs["n1"].String(), warning+"peers") {
 		t.Error("the node warns more than a week before")

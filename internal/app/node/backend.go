@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// consensus is this node's part in the consensus as api wants it.
+// consensus adapts [raftnet.Node] to [api.Consensus].
 type consensus struct {
 	*raftnet.Node
 	clusterID string
@@ -67,7 +67,7 @@ func (c consensus) ChangeSettings(ctx context.Context, changes map[string]uint64
 	return settings.ByName(), nil
 }
 
-// state is the state machine as api wants it.
+// state adapts [fsm.FSM] to [api.State].
 type state struct{ *fsm.FSM }
 
 var _ api.State = state{}

@@ -2,33 +2,85 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strings"
 
+	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // Init creates the cluster of [Config.Cluster], unless it exists. See [peer.Port.Init].
 func (n *Node) Init(ctx context.Context, req lease.InitRequest) (lease.InitResult, error) {
 	if n.joining.Load() {
-		return lease.InitResult{}, &lease.InitError{Problem: fmt.Sprintf(`node %q waits to join an existing cluster: run "leasenode member replace %[1]s" if it has lost its data, or else "leasenode member add %[1]s"`, n.cfg.ID)}
+		return lease.InitResult{}, &lease.InitError{Problem: fmt.Sprintf(`node %q is waiting to join an existing cluster: run "leasenode member replace %[1]s" if it lost its data, otherwise "leasenode member add %[1]s"`, n.cfg.ID)}
 	}
 	return n.port.Init(ctx, req)
 }
 
-// found waits until an operator has initialized the cluster.
-func (n *Node) found(ctx context.Context) (peer.Membership, error) {
-	if err := n.cfg.validFounders(); err != nil {
+// bootstrap waits until an operator has initialized the cluster.
+func (n *Node) bootstrap(ctx context.Context) (peer.Membership, error) {
+	if err := n.cfg.validateInitialMembers(); err != nil {
 		return peer.Membership{}, err
 	}
-	n.parts.Logger.Info("the data directory is empty; waiting for an operator",
+	n.deps.Logger.Info("the data directory is empty; waiting for an operator",
 		"new_cluster", "leasenode init",
 		"lost_disk", "leasenode member replace "+n.cfg.ID,
 		"new_member", "restart with --join, then leasenode member add "+n.cfg.ID,
-		"lost_cluster", "keep clients away, then leasenode init and leasenode backup restore")
+		"lost_cluster", "block client traffic, then leasenode init and leasenode backup restore")
 	list := map[string]string{}
 	for _, p := range n.cfg.Cluster {
 		list[p.ID] = p.Addr
 	}
 	return peer.Bootstrap(ctx, n.port, peer.BootstrapConfig{List: list, Settings: n.cfg.settings()})
+}
+
+// join establishes the node's membership if necessary, then accepts connections from members.
+func (n *Node) join(ctx context.Context) error {
+	members, how := n.identity.Current(), "this node is a member of a cluster"
+	if !members.Exists() {
+		var err error
+		if members, how, err = n.bootstrapOrJoin(ctx); err != nil {
+			return err
+		}
+	}
+	n.deps.Logger.Info(how, "cluster", members.ClusterID(), "members", strings.Join(members.Members.Names(), ","), "max_keys", n.identity.Settings.MaxKeys)
+	if len(n.cfg.Cluster) > 0 {
+		n.warnIgnoredFlags(n.identity.Settings)
+	}
+	n.port.Serve(members)
+	return nil
+}
+
+// bootstrapOrJoin waits until a new node is a member. It also returns a log message that says how
+// it became one.
+func (n *Node) bootstrapOrJoin(ctx context.Context) (peer.Membership, string, error) {
+	const added = "this node was added to a cluster"
+	if err := storage.CheckSpace(storage.Config{Dir: n.cfg.DataDir, Free: n.deps.FreeSpace}); err != nil {
+		return peer.Membership{}, "", err
+	}
+	if len(n.cfg.Join) == 0 {
+		members, err := n.bootstrap(ctx)
+		replaced, ok := errors.AsType[*peer.ReplacedError](err)
+		if !ok {
+			return members, "the cluster is initialized", err
+		}
+		n.joining.Store(true)
+		defer n.joining.Store(false)
+		members, err = peer.Rejoin(ctx, n.port, replaced.Members)
+		return members, added, err
+	}
+	n.joining.Store(true)
+	defer n.joining.Store(false)
+	members, err := peer.Join(ctx, n.port, n.cfg.Join)
+	return members, added, err
+}
+
+func (n *Node) warnIgnoredFlags(initial fsm.Settings) {
+	for _, d := range n.cfg.settings().Differences(initial) {
+		n.deps.Logger.Warn("ignoring a flag that applies only at bootstrap and differs from the initial value",
+			"flag", "--"+d.Name, "value", d.Own, "initial_value", d.Others)
+	}
 }

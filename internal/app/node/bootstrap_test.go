@@ -53,12 +53,12 @@ func observe(c *cluster, maxKeys map[string]uint64) *observed {
 	for _, p := range c.Peers {
 		o.logs[p.ID] = &logBook{}
 	}
-	c.change = func(cfg *node.Config, parts *node.Deps) {
-		parts.Logger = hclog.New(&hclog.LoggerOptions{Output: o.logs[cfg.ID]})
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		deps.Logger = hclog.New(&hclog.LoggerOptions{Output: o.logs[cfg.ID]})
 		cfg.MaxKeys = maxKeys[cfg.ID]
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		o.registries[cfg.ID] = parts.Registry
+		o.registries[cfg.ID] = deps.Registry
 	}
 	return o
 }
@@ -199,21 +199,21 @@ func TestASmallDiskFoundsNoCluster(t *testing.T) {
 	o := observe(c, nil)
 	free := uint64(70 << 20)
 	inner := c.change
-	c.change = func(cfg *node.Config, parts *node.Deps) {
-		inner(cfg, parts)
-		parts.FreeSpace = func(string) (uint64, error) { return free, nil }
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		inner(cfg, deps)
+		deps.FreeSpace = func(string) (uint64, error) { return free, nil }
 	}
 	_, err := c.Open(c.within(time.Minute), 0)
 	small, ok := errors.AsType[*storage.SmallDiskError](err)
 	if !ok || small.Needed != 80<<20 || !strings.Contains(err.Error(), "a new node needs 80 MiB of free disk space, but ") {
 		t.Fatalf("got %v", err)
 	}
-	if said := o.logs["n1"].String(); strings.Contains(said, "initialized") {
-		t.Errorf("it says %s", said)
+	if logged := o.logs["n1"].String(); strings.Contains(logged, "initialized") {
+		t.Errorf("it says %s", logged)
 	}
 	free = 80 << 20
 	c.Start(0)
-	if said := o.logs["n1"].String(); !strings.Contains(said, "the cluster is initialized") {
-		t.Errorf("it says %s", said)
+	if logged := o.logs["n1"].String(); !strings.Contains(logged, "the cluster is initialized") {
+		t.Errorf("it says %s", logged)
 	}
 }

@@ -20,8 +20,8 @@ func TestWaitersAreBoundedInBytes(t *testing.T) {
 	c := newCluster(t, 3)
 	seen := observe(c, nil)
 	inner := c.change
-	c.change = func(cfg *node.Config, parts *node.Deps) {
-		inner(cfg, parts)
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		inner(cfg, deps)
 		cfg.CallsMiB = 1
 	}
 	c.startAll()

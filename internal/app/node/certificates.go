@@ -14,15 +14,14 @@ import (
 )
 
 const (
-	// expiryInterval is how often certificates are looked at, expiryWarning how long before
-	// its end one is warned of.
+	// Every expiryInterval, the node warns about certificates that expire within expiryWarning.
 	expiryInterval = 12 * time.Hour
 	expiryWarning  = 7 * 24 * time.Hour
 )
 
-// openCertificates reads the certificates that the node is to have.
+// openCertificates loads the configured TLS certificates.
 func (n *Node) openCertificates() error {
-	failed := func(err error) { n.parts.Logger.Error("a certificate was not replaced", "error", err) }
+	failed := func(err error) { n.deps.Logger.Error("cannot reload certificates", "error", err) }
 	for _, c := range []struct {
 		use   string
 		files tlsfiles.Files
@@ -37,19 +36,19 @@ func (n *Node) openCertificates() error {
 		}
 		source, err := tlsfiles.Open(c.files, failed)
 		if err != nil {
-			return fmt.Errorf("certificates for %s: %w", c.use, err)
+			return fmt.Errorf("%s TLS: %w", c.use, err)
 		}
 		*c.to = source
 		n.registerReloadMetric("tls_"+c.use, source.Stale)
-		n.parts.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		n.deps.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "leasenode_certificate_expiry_timestamp_seconds", Help: "Expiry time of this node's certificates in Unix seconds, by certificate (client or peer).",
 			ConstLabels: prometheus.Labels{"certificate": c.use},
 		}, func() float64 { return float64(source.Expires().Unix()) }))
-		n.joined.Go(func() { n.warnOfExpiry(n.ctx, c.use, source) })
+		n.wg.Go(func() { n.warnOfExpiry(n.ctx, c.use, source) })
 		n.closeRevoked(c.use, source, c.ports)
 	}
 	if ports := n.unauthenticatedPorts(); len(ports) > 0 {
-		n.parts.Logger.Warn("accepting unauthenticated connections on a non-loopback address: require TLS, or restrict access to the network", "ports", strings.Join(ports, ","))
+		n.deps.Logger.Warn("accepting unauthenticated connections on a non-loopback address: require TLS, or restrict access to the network", "ports", strings.Join(ports, ","))
 	}
 	return nil
 }
@@ -77,21 +76,22 @@ func (n *Node) unauthenticatedPorts() []string {
 	return ports
 }
 
-// closeRevoked has the connections to ports, which do not serve yet, end when their CA is taken out.
+// closeRevoked wraps listeners, which must not be serving yet, so that connections are closed when
+// their CA is no longer trusted.
 func (n *Node) closeRevoked(use string, source *tlsfiles.Source, ports []*net.Listener) {
 	for _, ln := range ports {
 		if *ln != nil {
 			*ln = trackingListener{*ln, source}
 		}
 	}
-	n.joined.Go(func() {
+	n.wg.Go(func() {
 		source.CloseRevoked(n.ctx, func(connections int) {
-			n.parts.Logger.Warn("closed connections whose CA is no longer trusted", "certificate", use, "connections", connections)
+			n.deps.Logger.Warn("closed connections whose CA is no longer trusted", "certificate", use, "connections", connections)
 		})
 	})
 }
 
-// trackingListener has source track its connections.
+// trackingListener registers accepted connections with source.
 type trackingListener struct {
 	net.Listener
 	source *tlsfiles.Source
@@ -106,22 +106,22 @@ func (l trackingListener) Accept() (net.Conn, error) {
 	return &notifyingConn{conn, l.source.Track(conn)}, nil
 }
 
-// dialPeer returns a connection to another node, which ends when the CA of that node is taken out.
+// dialPeer connects to another node. The connection is closed if its CA is no longer trusted.
 func (n *Node) dialPeer(ctx context.Context, addr string) (net.Conn, error) {
-	conn, err := n.parts.Dial(ctx, addr)
+	conn, err := n.deps.Dial(ctx, addr)
 	if err != nil || n.peerCertificates == nil {
 		return conn, err
 	}
 	return &notifyingConn{conn, n.peerCertificates.Track(conn)}, nil
 }
 
-// warnOfExpiry logs now and then that a certificate is about to expire.
+// warnOfExpiry periodically logs a warning while a certificate is close to expiry.
 func (n *Node) warnOfExpiry(ctx context.Context, use string, source *tlsfiles.Source) {
 	ticker := time.NewTicker(expiryInterval)
 	defer ticker.Stop()
 	for {
 		if expires := source.Expires(); time.Until(expires) < expiryWarning {
-			n.parts.Logger.Warn("this node's certificate expires soon: replace its files; a restart is not needed", "certificate", use, "expires", expires)
+			n.deps.Logger.Warn("certificate expires soon: replace its files; no restart is needed", "certificate", use, "expires", expires)
 		}
 		select {
 		case <-ctx.Done():

@@ -29,17 +29,17 @@ type cluster struct {
 	// now is where the test clock is; nil without one.
 	now *lease.Instant
 	// change, if set, alters what a node is opened with.
-	change func(cfg *node.Config, parts *node.Deps)
+	change func(cfg *node.Config, deps *node.Deps)
 }
 
 // newCluster returns a cluster of n nodes, n1 and so on, none of them started.
 func newCluster(t testing.TB, n int) *cluster {
 	t.Helper()
 	c := &cluster{t: t, clock: lease.NewSystemClock()}
-	c.Cluster = nodetest.New(t, n, func(_ int, cfg *node.Config, parts *node.Deps) {
-		parts.Clock, parts.TestClock = c.clock, c.now != nil
+	c.Cluster = nodetest.New(t, n, func(_ int, cfg *node.Config, deps *node.Deps) {
+		deps.Clock, deps.TestClock = c.clock, c.now != nil
 		if c.change != nil {
-			c.change(cfg, parts)
+			c.change(cfg, deps)
 		}
 	})
 	return c

@@ -15,7 +15,7 @@ import (
 
 // What others are told has to be an address that they can reach; what is listened at
 // need not.
-func TestAnAddressOfAllIsNotToldToOthers(t *testing.T) {
+func TestWildcardAddressCannotBeAdvertised(t *testing.T) {
 	valid := func(change func(*node.Config)) error {
 		cfg := node.Config{ID: "n1", DataDir: "d", PeerAddr: "10.0.0.1:7101", APIAddr: "10.0.0.1:7201", Cluster: []node.Peer{{ID: "n1", Addr: "10.0.0.1:7101"}}}
 		change(&cfg)
@@ -91,7 +91,7 @@ func (c *cluster) found(settings fsm.Settings) {
 }
 
 // One configuration has one message, with every fault, in the order of the fields.
-func TestEveryFaultOfAConfigurationIsToldAtOnce(t *testing.T) {
+func TestValidateReportsAllErrors(t *testing.T) {
 	cfg := node.Config{
 		ID: "N1", PeerAddr: "p", APIAddr: "a", PeerListen: "pl", APIListen: "al", HTTPAddr: "h",
 		Cluster: []node.Peer{{ID: "n2", Addr: "c"}, {ID: "n2", Addr: "10.0.0.2:0"}}, Dial: []node.Peer{{ID: "n3", Addr: "d"}},
@@ -103,7 +103,7 @@ func TestEveryFaultOfAConfigurationIsToldAtOnce(t *testing.T) {
 	}
 	rest := first.Error()
 	for _, fault := range []string{
-		`id: the name "N1"`, `peer-addr: "p"`, `api-addr: "a"`, "data-dir: is empty",
+		`id: the name "N1"`, `peer-addr: "p"`, `api-addr: "a"`, "data-dir: is required",
 		`peer-listen: "pl"`, `api-listen: "al"`, `http-addr: "h"`, "max-keys is ",
 		`cluster: "c"`, `cluster: the port of "10.0.0.2:0"`, `cluster: lists "n2" twice`, `dial: "d"`,
 		`log-store: unknown log store "paper"`, `otlp-endpoint: "collector:4317"`, `cluster: does not list this node, "N1"`,

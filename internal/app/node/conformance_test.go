@@ -35,7 +35,7 @@ func TestConformance(t *testing.T) {
 			t.Parallel()
 			cluster := newCluster(t, c.nodes)
 			cluster.stopClock()
-			cluster.change = func(_ *node.Config, parts *node.Deps) { parts.EventLog = eventlog.Limits{Events: keptEvents} }
+			cluster.change = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: keptEvents} }
 			cluster.startAll()
 			store := c.ask(cluster)
 			subject := leasetest.Subject{BaseEpoch: retireOne(cluster, store), Store: store, Retries: true, Watcher: store, Advance: cluster.advance, Compact: cluster.compacter(store)}

@@ -13,19 +13,19 @@ import (
 )
 
 const (
-	// DefaultClientConnections is ClientConnections if nothing is said.
+	// DefaultClientConnections is the default of [Config.ClientConnections].
 	DefaultClientConnections = 2000
-	// MaxClientConnections is the most that it may be.
+	// MaxClientConnections is the maximum of [Config.ClientConnections].
 	MaxClientConnections = 1 << 20
-	// peerConnections is how many connections one address can have to the peer port. A peer needs
-	// some 20, and all nodes of a cluster can have the same address.
+	// peerConnections limits the connections per IP address to the peer port. A peer needs about
+	// 20, and all nodes may share one address.
 	peerConnections = 500
-	// rejectionTime is how long a refused connection stays open. A client that connects again at once
-	// would otherwise cost a processor.
+	// rejectionTime is how long a rejected connection stays open, so that a client that reconnects
+	// in a tight loop cannot saturate a CPU.
 	rejectionTime = 3 * time.Second
 )
 
-// connLimit is a listener that refuses the connections that its pool does not admit.
+// connLimit is a listener that rejects the connections that its pool does not admit.
 type connLimit struct {
 	net.Listener
 	pool     *connPool
@@ -34,11 +34,11 @@ type connLimit struct {
 	warn     rate.Sometimes
 }
 
-// rejectedConnections is the metric of all ports.
+// rejectedConnections returns the counter that all ports share.
 func rejectedConnections() *prometheus.CounterVec {
 	return prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "leasenode_connections_rejected_total",
-		Help: "Connections closed because their address, their identity or the node had too many already, by the port (peer, api, http or web).",
+		Help: "Connections rejected by a per-address, per-identity or total limit, by port (peer, api, http or web).",
 	}, []string{"port"})
 }
 
@@ -54,7 +54,7 @@ func (l *connLimit) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		host, _, err := net.SplitHostPort(conn.RemoteAddr().String())
-		if err != nil { // not of a network, as in a simulation
+		if err != nil { // not an IP connection, as in the simulation
 			return conn, nil
 		}
 		if release, ok := l.pool.admit(host); ok {
@@ -63,7 +63,7 @@ func (l *connLimit) Accept() (net.Conn, error) {
 		l.reject(conn, host)
 		l.rejected.Inc()
 		l.warn.Do(func() {
-			l.logger.Warn("closing connections: their address or the node has too many already", "address", host, "limit", l.pool.perAddress, "total_limit", l.pool.total, "at", l.Addr().String())
+			l.logger.Warn("rejecting connections: per-address or total limit reached", "address", host, "limit", l.pool.perAddress, "total_limit", l.pool.total, "listen_addr", l.Addr().String())
 		})
 	}
 }
@@ -102,7 +102,7 @@ func (c *pooledConn) Admit(identity string) (ok bool) {
 	if c.releaseIdentity, ok = l.pool.admitIdentity(identityAt{identity, c.host}); !ok {
 		l.rejected.Inc()
 		l.warn.Do(func() {
-			l.logger.Warn("closing connections: their identity has too many already", "identity", identity, "address", c.host, "limit", shareOf(l.pool.perAddress), "total_limit", shareOf(l.pool.total))
+			l.logger.Warn("rejecting connections: per-identity limit reached", "identity", identity, "address", c.host, "limit", shareOf(l.pool.perAddress), "total_limit", shareOf(l.pool.total))
 		})
 	}
 	return ok
@@ -124,7 +124,7 @@ type notifyingConn struct {
 	closed func()
 }
 
-// SetWriteBuffer is that of [net.TCPConn]. Other connections have no buffer of the system.
+// SetWriteBuffer forwards to the wrapped connection if it has a socket buffer.
 func (c *notifyingConn) SetWriteBuffer(bytes int) error {
 	if tcp, ok := c.Conn.(interface{ SetWriteBuffer(bytes int) error }); ok {
 		return tcp.SetWriteBuffer(bytes)
@@ -132,7 +132,7 @@ func (c *notifyingConn) SetWriteBuffer(bytes int) error {
 	return nil
 }
 
-// Admit implements [api.LimitedConn] by asking the wrapped connection.
+// Admit implements [api.LimitedConn] by delegating to the wrapped connection.
 func (c *notifyingConn) Admit(identity string) bool {
 	limited, ok := c.Conn.(api.LimitedConn)
 	return !ok || limited.Admit(identity)

@@ -101,7 +101,7 @@ func TestConnectionsOfOneAddressAreLimited(t *testing.T) {
 func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ports := map[string]pipes{}
-		n := &Node{cfg: Config{PeerAddr: "peer", APIAddr: "api", WebAddr: "web", HTTPAddr: "http"}, parts: Deps{
+		n := &Node{cfg: Config{PeerAddr: "peer", APIAddr: "api", WebAddr: "web", HTTPAddr: "http"}, deps: Deps{
 			Descriptors: 1024, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
 			Listen: func(addr string) (net.Listener, error) {
 				ports[addr] = pipes{conns: make(chan net.Conn)}

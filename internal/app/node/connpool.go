@@ -11,7 +11,7 @@ import (
 const (
 	// minDescriptors is the lowest limit whose reserves are enough for a cluster of nine nodes.
 	minDescriptors = 1000
-	// maxDescriptors stands for no limit.
+	// maxDescriptors represents no limit.
 	maxDescriptors = 1 << 30
 )
 
@@ -20,7 +20,7 @@ const (
 type connPools struct{ client, peer, http *connPool }
 
 func (n *Node) openConnPools() (connPools, error) {
-	limit := cmp.Or(n.parts.Descriptors, maxDescriptors)
+	limit := cmp.Or(n.deps.Descriptors, maxDescriptors)
 	reserved, peer, http := limit/4, min(limit/4, 4096), min(limit/16, 4096)
 	perClient := int(cmp.Or(n.cfg.ClientConnections, DefaultClientConnections))
 	p := connPools{
@@ -28,11 +28,11 @@ func (n *Node) openConnPools() (connPools, error) {
 		peer:   newConnPool(connLimits{total: peer, perAddress: peerConnections}),
 		http:   newConnPool(connLimits{total: http, perAddress: perClient}),
 	}
-	n.parts.Logger.Info("connection limits", "file_descriptors", limit, "client", p.client.total, "client_per_address", p.client.perAddress, "peer", peer, "http", http)
+	n.deps.Logger.Info("connection limits", "file_descriptors", limit, "client", p.client.total, "client_per_address", p.client.perAddress, "peer", peer, "http", http)
 	if limit < minDescriptors {
-		n.parts.Logger.Warn("the file descriptor limit is too low: raise it (ulimit -Hn)", "limit", limit, "minimum", minDescriptors)
+		n.deps.Logger.Warn("the file descriptor limit is too low: raise it (ulimit -Hn)", "limit", limit, "minimum", minDescriptors)
 	}
-	r := n.parts.Registry
+	r := n.deps.Registry
 	return p, errors.Join(p.client.register(r, "client"), p.peer.register(r, "peer"), p.http.register(r, "http"))
 }
 
@@ -45,7 +45,7 @@ type connPool struct {
 	mu         sync.Mutex
 	used       int            // Invariant: the sum of open and rejections, at most total.
 	open       map[string]int // by IP address
-	rejections map[string]int // refused connections that are still open
+	rejections map[string]int // rejected connections that are still open
 	// identities has the authenticated connections among the open ones.
 	identities map[identityAt]int
 }
@@ -64,7 +64,7 @@ func newConnPool(limits connLimits) *connPool {
 // admit counts a connection from host until release, which is idempotent, is called.
 func (p *connPool) admit(host string) (release func(), ok bool) { return p.add(p.open, host, p.total) }
 
-// linger is admit for a refused connection, which stays open only while descriptors are plentiful.
+// linger is admit for a rejected connection, which stays open only while descriptors are plentiful.
 func (p *connPool) linger(host string) (release func(), ok bool) {
 	return p.add(p.rejections, host, p.total/2)
 }

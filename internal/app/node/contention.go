@@ -7,17 +7,17 @@ import (
 )
 
 const (
-	// blockRate is one sample for so many nanoseconds that goroutines wait, mutexRate one
-	// for so many that had to wait for a mutex.
+	// Sample once per blockRate nanoseconds spent blocked, and once per mutexRate contention
+	// events.
 	blockRate = 10_000
 	mutexRate = 10
 )
 
-// contention has goroutines that wait for each other be sampled while somebody asks for
-// it (with ?seconds=N), since that costs something.
+// contention enables block and mutex profiling only while a profile request (?seconds=N) is active,
+// to avoid the overhead at other times.
 type contention struct {
-	mu    sync.Mutex
-	asked int
+	mu     sync.Mutex
+	active int
 }
 
 // during returns handle, with sampling on while it runs.
@@ -32,8 +32,8 @@ func (c *contention) during(handle http.Handler) http.Handler {
 func (c *contention) change(by int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.asked += by
-	if c.asked > 0 {
+	c.active += by
+	if c.active > 0 {
 		runtime.SetBlockProfileRate(blockRate)
 		runtime.SetMutexProfileFraction(mutexRate)
 		return

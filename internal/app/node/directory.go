@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -9,10 +10,12 @@ import (
 	"syscall"
 
 	"github.com/gofrs/flock"
+
+	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// lockDirectory makes the data directory, if needed, and takes it for this process.
-// The lock ends with the process, however it ends.
+// lockDirectory creates the data directory if necessary and locks it. The operating system releases
+// the lock when the process exits.
 func lockDirectory(dir string) (*flock.Flock, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, unusable(dir, err)
@@ -28,21 +31,29 @@ func lockDirectory(dir string) (*flock.Flock, error) {
 	return lock, nil
 }
 
-// unusable says that a node cannot write to its data directory, and what to do: in a container,
-// the volume is missing or belongs to somebody else more often than not.
+// unusable returns the error for an unwritable data directory. In a container, the usual cause is a
+// missing volume or the wrong owner.
 func unusable(dir string, err error) error {
 	return fmt.Errorf("data-dir: %s cannot be used: %w", dir, withRemedy(err))
 }
 
-// withRemedy returns err with what to do about it, if err says that the data directory cannot be
-// written to.
+// withRemedy adds advice to permission and read-only file system errors.
 func withRemedy(err error) error {
 	switch {
 	case errors.Is(err, syscall.EROFS):
 		return fmt.Errorf("%w: mount a writable volume there", err)
 	case errors.Is(err, fs.ErrPermission):
-		return fmt.Errorf("%w: make user %d, as whom this node runs, the owner of the directory and its files", err, os.Getuid())
+		return fmt.Errorf("%w: the directory and its files must be owned by user %d, which runs this node", err, os.Getuid())
 	default:
 		return err
 	}
+}
+
+// openDirectory locks the data directory. On a full disk it waits for space instead of
+// crash-looping.
+func (n *Node) openDirectory(ctx context.Context) (err error) {
+	if n.lock, err = lockDirectory(n.cfg.DataDir); err != nil {
+		return err
+	}
+	return storage.WaitForSpace(ctx, storage.Config{Dir: n.cfg.DataDir, Free: n.deps.FreeSpace, Logger: n.deps.Logger.Named("disk")})
 }

@@ -33,11 +33,11 @@ func (e *DivergedError) Error() string {
 }
 
 func formatDigests(digests map[string]string) string {
-	var parts []string
+	var pairs []string
 	for _, id := range slices.Sorted(maps.Keys(digests)) {
-		parts = append(parts, id+"="+digests[id])
+		pairs = append(pairs, id+"="+digests[id])
 	}
-	return strings.Join(parts, " ")
+	return strings.Join(pairs, " ")
 }
 
 // digestChecker compares the state of the node own, a voter or a learner, with that of the voters.

@@ -15,9 +15,9 @@ import (
 // monitorOften shortens the rounds of the nodes' checks. Call it before they start.
 func (c *cluster) monitorOften() {
 	inner := c.change
-	c.change = func(cfg *node.Config, parts *node.Deps) {
-		inner(cfg, parts)
-		parts.MonitorInterval = 50 * time.Millisecond
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		inner(cfg, deps)
+		deps.MonitorInterval = 50 * time.Millisecond
 	}
 }
 

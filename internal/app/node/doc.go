@@ -1,9 +1,10 @@
-// Package node puts one node together: the state machine (fsm), its part in the
-// consensus (raftnet) and what it serves (api). What the node stands on, its clock,
-// network, transport and disk, is given to it as [Parts], so that a simulation in
-// one process, or a chaos harness, can put its own there.
+// Package node assembles a server from the state machine (fsm), consensus (raftnet) and the API
+// (api). The clock, network, transport and disk are injected as [Deps], so that the simulation and
+// the chaos harness can replace them.
 //
-// A node that meets something it must not go on with, an entry that it does not
-// understand or a state that differs from the other nodes', stops itself: its
-// channel Done is closed, and Err says why.
+// On a fatal error, such as an unsupported log entry or diverged state, [Node.Done] is closed and
+// [Node.Err] returns the cause.
+//
+// Start at node.go, which lists the startup steps. listen.go, serve.go, bootstrap.go and
+// consensus.go implement them, and shutdown.go undoes them.
 package node

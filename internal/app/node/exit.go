@@ -12,27 +12,25 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// The exit codes of a node's process beyond those that every program has, so that
-// whoever starts it again knows whether that helps.
+// Exit codes specific to a node. They let a supervisor decide whether a restart can help.
 const (
-	// ExitStorage: a write, an fsync or a read has failed, or the state file is corrupt. A start
-	// verifies everything, and rebuilds the state file.
+	// ExitStorage: a write, fsync or read failed, or the state file is corrupt. A restart verifies
+	// the data and rebuilds the state file.
 	ExitStorage = 10
 	// ExitHung: the disk hung.
 	ExitHung = 11
-	// ExitDiverged: the state differs from the other nodes', or an entry is not
-	// understood or breaks a rule. A restart helps only if the state file alone was corrupt.
+	// ExitDiverged: the state diverged, or a log entry is unsupported, malformed or violates an
+	// invariant. A restart helps only if the state file alone was corrupt.
 	ExitDiverged = 12
-	// ExitCorrupt: the data directory is damaged. A start would end the same way.
+	// ExitCorrupt: the data directory is corrupt. A restart does not help.
 	ExitCorrupt = 13
-	// ExitRemoved: the node was removed from its cluster. A start would end the same way.
+	// ExitRemoved: the node was removed from its cluster. A restart does not help.
 	ExitRemoved = 14
-	// ExitRolledBack: the data directory is an outdated copy. A start would end the same way.
+	// ExitRolledBack: the data directory is an outdated copy. A restart does not help.
 	ExitRolledBack = 15
 )
 
-// ExitCode returns the code with which a process ends because of err; 1 if it has none
-// of its own.
+// ExitCode returns the process exit code for err, or 1 if there is no specific one.
 func ExitCode(err error) int {
 	var (
 		failed    *storage.Error
@@ -65,20 +63,19 @@ func ExitCode(err error) int {
 	}
 }
 
-// lastWords is how long an ending process tries to say why: what it writes to may be on
-// the disk that hangs.
-const lastWords = 500 * time.Millisecond
+// exitLogTimeout limits the wait for the final message, because stderr may be on the hung disk.
+const exitLogTimeout = 500 * time.Millisecond
 
-// exit is [Parts].Exit in production.
+// exit is the production [Deps.Exit].
 func exit(err error) {
-	said := make(chan struct{})
+	logged := make(chan struct{})
 	go func() {
-		defer close(said)
-		_, _ = fmt.Fprintf(os.Stderr, "leasenode: this node stops at once: %v\n", err)
+		defer close(logged)
+		_, _ = fmt.Fprintf(os.Stderr, "leasenode: fatal error, exiting immediately: %v\n", err)
 	}()
 	select {
-	case <-said:
-	case <-time.After(lastWords):
+	case <-logged:
+	case <-time.After(exitLogTimeout):
 	}
 	os.Exit(ExitCode(err))
 }

@@ -27,7 +27,7 @@ func TestWallClocksDecideNothingForAHolder(t *testing.T) {
 	for _, p := range c.Peers {
 		clocks[p.ID] = &movedWall{Clock: c.clock}
 	}
-	c.change = func(cfg *node.Config, parts *node.Deps) { parts.Clock = clocks[cfg.ID] }
+	c.change = func(cfg *node.Config, deps *node.Deps) { deps.Clock = clocks[cfg.ID] }
 	c.startAll()
 	mine := &movedWall{Clock: holder.NewClock()}
 	client := c.dial()

@@ -15,26 +15,26 @@ import (
 	"github.com/leasenode/leasenode/internal/server/web"
 )
 
-// httpHeaderTimeout bounds the TLS handshake and the header of a request by HTTP.
+// httpHeaderTimeout limits the time for the TLS handshake and for reading request headers.
 const httpHeaderTimeout = 10 * time.Second
 
 // httpIdleTimeout is how long a connection may wait for its next request.
 const httpIdleTimeout = 2 * time.Minute
 
-// serveHTTP serves metrics, profiles and health checks, with the certificate for clients if the
-// node has one. Who has none reaches the health checks only, since probes have none.
-func (n *Node) serveHTTP(parts api.Node) {
+// serveHTTP serves metrics, profiles and health checks, over TLS if configured. Health checks need
+// no authentication, because probes have no credentials.
+func (n *Node) serveHTTP(self api.Node) {
 	if n.listeners.http == nil {
 		return
 	}
-	listener := n.secured(n.listeners.http, "http/1.1")
-	n.http = n.httpServer("http", n.httpHandler(api.NewHTTPGuard(parts)))
-	n.joined.Go(func() { n.serveUntilStopped("HTTP", func() error { return n.http.Serve(listener) }) })
+	listener := n.withTLS(n.listeners.http, "http/1.1")
+	n.http = n.httpServer("http", n.httpHandler(api.NewHTTPGuard(self)))
+	n.wg.Go(func() { n.serveUntilStopped("HTTP", func() error { return n.http.Serve(listener) }) })
 }
 
-// secured returns ln with TLS, if the node has a certificate for clients. They need none for the
-// handshake: what a client may do is decided for each request.
-func (n *Node) secured(ln net.Listener, protocols ...string) net.Listener {
+// withTLS wraps ln in TLS if configured. Client certificates are optional in the handshake, because
+// each request is authorized separately.
+func (n *Node) withTLS(ln net.Listener, protocols ...string) net.Listener {
 	if n.certificates == nil {
 		return ln
 	}
@@ -44,19 +44,18 @@ func (n *Node) secured(ln net.Listener, protocols ...string) net.Listener {
 func (n *Node) httpServer(name string, handler http.Handler) *http.Server {
 	return &http.Server{
 		Handler: handler, ReadHeaderTimeout: httpHeaderTimeout, IdleTimeout: httpIdleTimeout,
-		// What it has to say is about clients: failed handshakes and the like.
-		ErrorLog: n.parts.Logger.Named(name).StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
+		// These are client errors, such as failed handshakes.
+		ErrorLog: n.deps.Logger.Named(name).StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
 }
 
-// httpHandler serves metrics, profiles, and two health checks: /livez says that the
-// process runs, /readyz that this node is ready, or why it is not.
+// httpHandler serves metrics, profiles, liveness (/livez) and readiness (/readyz).
 func (n *Node) httpHandler(guard api.HTTPGuard) http.Handler {
 	mux := http.NewServeMux()
-	restrict := func(right access.Permission, next http.Handler) http.Handler {
-		return web.RestrictHosts(n.cfg.hosts(), guard.Restrict(right, next))
+	restrict := func(permission access.Permission, next http.Handler) http.Handler {
+		return web.RestrictHosts(n.cfg.hosts(), guard.Restrict(permission, next))
 	}
-	mux.Handle("GET /metrics", restrict(access.Metrics, promhttp.HandlerFor(n.parts.Registry, promhttp.HandlerOpts{})))
+	mux.Handle("GET /metrics", restrict(access.Metrics, promhttp.HandlerFor(n.deps.Registry, promhttp.HandlerOpts{})))
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "ok\n") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		if err := n.health.NotReady(); err != nil {
@@ -69,7 +68,7 @@ func (n *Node) httpHandler(guard api.HTTPGuard) http.Handler {
 	return mux
 }
 
-// profiles serves what "go tool pprof" reads.
+// profiles serves the pprof endpoints.
 func profiles() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/debug/pprof/", pprof.Index)

@@ -67,8 +67,8 @@ func TestPagesAreForThoseWhoMaySeeThem(t *testing.T) {
 	secured := c.change
 	with := func(scheme, policy string) {
 		c.Stop(0)
-		c.change = func(cfg *node.Config, parts *node.Deps) {
-			secured(cfg, parts)
+		c.change = func(cfg *node.Config, deps *node.Deps) {
+			secured(cfg, deps)
 			cfg.HTTPAddr, cfg.Policy = addr, policy
 		}
 		c.startAll()

@@ -18,7 +18,7 @@ func TestANodeWithACorruptStateFileStopsAndRecoversOnRestart(t *testing.T) {
 	t.Parallel()
 	const owner = "the-rightful-owner"
 	c := newCluster(t, 1)
-	c.change = func(_ *node.Config, parts *node.Deps) { parts.Tuning.MaintenanceInterval = 10 * time.Millisecond }
+	c.change = func(_ *node.Config, deps *node.Deps) { deps.Tuning.MaintenanceInterval = 10 * time.Millisecond }
 	c.startAll()
 	ctx := c.within(2 * time.Minute)
 	if _, err := c.dial().Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: owner, TTL: time.Hour}); err != nil {

@@ -43,11 +43,11 @@ func startLogCluster(t *testing.T, tailMiB uint64) *logCluster {
 	c := &logCluster{cluster: newCluster(t, 3)}
 	c.observed = observe(c.cluster, nil)
 	seen := c.change
-	c.change = func(cfg *node.Config, parts *node.Deps) {
-		seen(cfg, parts)
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		seen(cfg, deps)
 		cfg.SnapshotMiB, cfg.LogTailMiB = 1, tailMiB
-		inner := parts.NewTransport
-		parts.NewTransport = func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
+		inner := deps.NewTransport
+		deps.NewTransport = func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
 			return &counted{inner(port, logger), &c.sent}
 		}
 	}

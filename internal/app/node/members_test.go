@@ -295,9 +295,9 @@ func TestALaterVersionOfEntries(t *testing.T) {
 	const earlier, later = fsm.EntryVersion, fsm.EntryVersion + 1
 	c := newCluster(t, 3)
 	versions, held := map[string]uint64{}, map[string]uint64{}
-	c.change = func(cfg *node.Config, parts *node.Deps) {
-		parts.EntryVersion, cfg.HoldVersion = versions[cfg.ID], held[cfg.ID]
-		parts.Tuning.VersionDelay = 100 * time.Millisecond
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		deps.EntryVersion, cfg.HoldVersion = versions[cfg.ID], held[cfg.ID]
+		deps.Tuning.VersionDelay = 100 * time.Millisecond
 	}
 	c.startAll()
 	client := c.dial()

@@ -10,8 +10,7 @@ import (
 	"github.com/leasenode/leasenode/api"
 )
 
-// metrics are those of a node as a whole: they are there before it takes part in its
-// cluster.
+// metrics are the node-level metrics, which exist before the node joins its cluster.
 type metrics struct {
 	logger     hclog.Logger
 	mismatches *prometheus.CounterVec
@@ -20,7 +19,7 @@ type metrics struct {
 func newMetrics(logger hclog.Logger) *metrics {
 	return &metrics{logger: logger, mismatches: prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "leasenode_digest_mismatches_total",
-		Help: "Times that the state of a peer was found to differ from this node's at the same log index, by peer.",
+		Help: "State digest mismatches between this node and a peer at the same log index, by peer.",
 	}, []string{"peer"})}
 }
 
@@ -32,30 +31,29 @@ func (m *metrics) register(registry prometheus.Registerer, n api.Node, health *a
 	for _, c := range []prometheus.Collector{
 		m.mismatches,
 		roundTripCollector{n.Condition, prometheus.NewDesc("leasenode_peer_round_trip_seconds", "Typical duration of a recent ping to each member that responds, by peer.", []string{"peer"}, nil)},
-		gauge("leasenode_ready", "1 while this node is ready, as in /readyz, else 0.", func() float64 {
+		gauge("leasenode_ready", "Whether this node is ready (1) or not (0), as reported by /readyz.", func() float64 {
 			if health.NotReady() == nil {
 				return 1
 			}
 			return 0
 		}),
-		gauge("leasenode_has_leader", "1 while this node leads or knows the leader, and so can serve, else 0.", func() float64 {
+		gauge("leasenode_has_leader", "Whether this node is the leader or knows the leader (1) or not (0).", func() float64 {
 			if n.Serving() {
 				return 1
 			}
 			return 0
 		}),
-		gauge("leasenode_members", "Members of the cluster, as this node knows them.", func() float64 { return float64(len(n.Backend().Members())) }),
+		gauge("leasenode_members", "Number of cluster members known to this node.", func() float64 { return float64(len(n.Backend().Members())) }),
 	} {
 		if err := registry.Register(c); err != nil {
-			return fmt.Errorf("register the metrics of the node: %w", err)
+			return fmt.Errorf("register node metrics: %w", err)
 		}
 	}
 	return nil
 }
 
-// expect has the counters of all peers exist: an increase from nothing is none to
-// Prometheus.
-func (m *metrics) expect(own string, members []api.Member) {
+// initPeers creates each peer's counter at zero, so that Prometheus sees its first increase.
+func (m *metrics) initPeers(own string, members []api.Member) {
 	for _, member := range members {
 		if member.ID != own {
 			m.mismatches.WithLabelValues(member.ID)
@@ -63,23 +61,22 @@ func (m *metrics) expect(own string, members []api.Member) {
 	}
 }
 
-// mismatch counts that the state of peer differs from this node's at a log index. The
-// [digestChecker] decides which node stops.
+// mismatch records a digest mismatch with peer. The [digestChecker] decides which node stops.
 func (m *metrics) mismatch(peer string, index uint64) {
 	m.mismatches.WithLabelValues(peer).Inc()
-	m.logger.Error("the state of a peer differs from this node's at the same log index", "peer", peer, "index", index)
+	m.logger.Error("state digest mismatch with a peer", "peer", peer, "index", index)
 }
 
-// registerLogMetric exports [Parts].DroppedLogLines.
+// registerLogMetric exports [Deps.DroppedLogLines].
 func (n *Node) registerLogMetric(context.Context) error {
-	return n.parts.Registry.Register(prometheus.NewCounterFunc(prometheus.CounterOpts{
+	return n.deps.Registry.Register(prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Name: "leasenode_log_lines_dropped_total",
 		Help: "Log lines lost because standard error was too slow or could not be written.",
 	}, func() float64 {
-		if n.parts.DroppedLogLines == nil {
+		if n.deps.DroppedLogLines == nil {
 			return 0
 		}
-		return float64(n.parts.DroppedLogLines())
+		return float64(n.deps.DroppedLogLines())
 	}))
 }
 

@@ -21,9 +21,9 @@ func TestMetricsAreThoseOfTheDocuments(t *testing.T) {
 	c := secureCluster(t, newAuthority(t), 3)
 	registries := make([]*prometheus.Registry, 3)
 	secure := c.change
-	c.change = func(cfg *node.Config, parts *node.Deps) {
-		secure(cfg, parts)
-		registries[slices.IndexFunc(c.Peers, func(p node.Peer) bool { return p.ID == cfg.ID })] = parts.Registry
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		secure(cfg, deps)
+		registries[slices.IndexFunc(c.Peers, func(p node.Peer) bool { return p.ID == cfg.ID })] = deps.Registry
 	}
 	c.startAll()
 	registered := map[string]bool{}

@@ -7,16 +7,16 @@ import (
 	"github.com/leasenode/leasenode/api"
 )
 
-// defaultMonitorInterval is the default of [Parts].MonitorInterval.
+// defaultMonitorInterval is the default of [Deps.MonitorInterval].
 const defaultMonitorInterval = time.Second
 
 // monitorLoop compares this node with the voters until the node closes or has diverged. One request
 // to each voter per round serves both the stall check and the digest check.
 func (n *Node) monitorLoop(self api.Node, metrics *metrics) {
-	interval := cmp.Or(n.parts.MonitorInterval, defaultMonitorInterval)
+	interval := cmp.Or(n.deps.MonitorInterval, defaultMonitorInterval)
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
-	digests := digestChecker{own: self.ID, logger: n.parts.Logger}
+	digests := digestChecker{own: self.ID, logger: n.deps.Logger}
 	problem := ""
 	for {
 		select {
@@ -34,7 +34,7 @@ func (n *Node) monitorLoop(self api.Node, metrics *metrics) {
 				compared = append(compared, m)
 			}
 		}
-		metrics.expect(self.ID, compared)
+		metrics.initPeers(self.ID, compared)
 		states := self.CollectStatus(n.ctx, compared)
 		if err := digests.check(voters, states); err != nil {
 			n.fail(err)
@@ -63,9 +63,9 @@ func (n *Node) logProblem(previous string) string {
 	switch problem {
 	case previous:
 	case "":
-		n.parts.Logger.Info("a readiness problem has ended", "problem", previous)
+		n.deps.Logger.Info("readiness problem resolved", "problem", previous)
 	default:
-		n.parts.Logger.Warn("this node is not ready", "problem", problem)
+		n.deps.Logger.Warn("this node is not ready", "problem", problem)
 	}
 	return problem
 }

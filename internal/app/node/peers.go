@@ -31,7 +31,7 @@ func newPeerConns() *peerConns {
 	return &peerConns{conns: map[string]*callstream.Conn{}}
 }
 
-// Conn returns the connection to node id, made when it is first used.
+// Conn returns the connection to node id, creating it on first use.
 func (p *peerConns) Conn(id string) (grpc.ClientConnInterface, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -42,16 +42,16 @@ func (p *peerConns) Conn(id string) (grpc.ClientConnInterface, error) {
 		return conn, nil
 	}
 	under, err := grpc.NewClient("passthrough:///"+id, append(callstream.DialOptions(),
-		// TLS belongs to the port, which then has every connection between nodes.
+		// The peer port handles TLS for all connections between nodes.
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, id string) (net.Conn, error) {
 			return p.dial(ctx, id, peer.PurposeCall)
 		}),
-		// A connection that has gone silent is given up within 15 s: the system alone would
-		// keep it for many minutes, and all that is passed on would wait in it.
+		// Detect a dead connection within 15 s. TCP alone takes minutes, during which forwarded
+		// requests would hang.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true}),
-		// A node that comes back is found again fast. (ClientConn.ResetConnectBackoff would
-		// be faster still, but reads a map of gRPC's without its lock.)
+		// Reconnect quickly to a restarted node. ClientConn.ResetConnectBackoff would be faster,
+		// but has a data race.
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 300 * time.Millisecond},
 			MinConnectTimeout: 10 * time.Second, // the handshakes take four round trips

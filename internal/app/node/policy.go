@@ -19,7 +19,7 @@ import (
 const policyInterval = 500 * time.Millisecond
 
 func (n *Node) openIssuers(context.Context) (err error) {
-	n.issuers, err = jwtauth.New(filepath.Join(n.cfg.DataDir, "issuer-keys"), n.parts.Logger.Named("jwt"), n.parts.Registry)
+	n.issuers, err = jwtauth.New(filepath.Join(n.cfg.DataDir, "issuer-keys"), n.deps.Logger.Named("jwt"), n.deps.Registry)
 	return err
 }
 
@@ -31,9 +31,9 @@ func (n *Node) openPolicy() (*access.Control, error) {
 	}
 	policy, err := access.Parse(text)
 	if err != nil {
-		return nil, fmt.Errorf("the policy %s cannot be used: %w", n.cfg.Policy, err)
+		return nil, fmt.Errorf("invalid policy %s: %w", n.cfg.Policy, err)
 	}
-	n.policy = &policyFile{path: n.cfg.Policy, logger: n.parts.Logger, issuers: n.issuers, control: access.NewControl(n.issuers.Apply(policy)), text: text, seen: text}
+	n.policy = &policyFile{path: n.cfg.Policy, logger: n.deps.Logger, issuers: n.issuers, control: access.NewControl(n.issuers.Apply(policy)), text: text, seen: text}
 	n.registerReloadMetric("policy", n.policy.failed)
 	return n.policy.control, nil
 }
@@ -62,7 +62,7 @@ func (p *policyFile) poll() {
 	p.seen = text
 }
 
-// reload applies the file at once.
+// reload applies the file immediately.
 func (p *policyFile) reload() {
 	if text, ok := p.read(); ok {
 		p.apply(text)
@@ -96,5 +96,5 @@ func (p *policyFile) apply(text []byte) {
 		return
 	}
 	p.control.Replace(p.issuers.Apply(policy))
-	p.logger.Info("another policy is in force", "policy", policy.Hash())
+	p.logger.Info("reloaded the policy", "policy", policy.Hash())
 }

@@ -16,7 +16,7 @@ func TestPolicyReloadFailsClosed(t *testing.T) {
 		oneOwner = anyOwner + "  owner: a\n"
 		removed  = ""
 	)
-	n := &Node{cfg: Config{DataDir: t.TempDir(), Policy: filepath.Join(t.TempDir(), "policy.yaml")}, parts: SystemDeps(hclog.NewNullLogger())}
+	n := &Node{cfg: Config{DataDir: t.TempDir(), Policy: filepath.Join(t.TempDir(), "policy.yaml")}, deps: SystemDeps(hclog.NewNullLogger())}
 	if err := n.openIssuers(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -61,7 +61,7 @@ func TestPolicyReloadFailsClosed(t *testing.T) {
 
 func reloadFailed(t *testing.T, n *Node) float64 {
 	t.Helper()
-	families, err := n.parts.Registry.Gather()
+	families, err := n.deps.Registry.Gather()
 	for _, f := range families {
 		if f.GetName() == "leasenode_config_reload_failed" {
 			return f.GetMetric()[0].GetGauge().GetValue()

@@ -72,10 +72,10 @@ func newPoliced(t *testing.T, nodes int) *policedCluster {
 	c := &policedCluster{cluster: secureCluster(t, a, nodes), authority: a, path: filepath.Join(t.TempDir(), "policy.yaml")}
 	c.write(policy)
 	secured := c.change
-	c.change = func(cfg *node.Config, parts *node.Deps) {
-		secured(cfg, parts)
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		secured(cfg, deps)
 		cfg.Policy = c.path
-		parts.Logger = hclog.New(&hclog.LoggerOptions{Output: &c.log, Level: hclog.Trace})
+		deps.Logger = hclog.New(&hclog.LoggerOptions{Output: &c.log, Level: hclog.Trace})
 	}
 	c.webs = c.serveWeb()
 	return c
@@ -365,8 +365,8 @@ func TestWhoIsUnknownByHTTP(t *testing.T) {
 	})
 	c.Stop(0)
 	policed := c.change
-	c.change = func(cfg *node.Config, parts *node.Deps) {
-		policed(cfg, parts)
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		policed(cfg, deps)
 		cfg.Policy = ""
 	}
 	c.Start(0)
@@ -482,7 +482,7 @@ func TestPolicyChangesWhileTheClusterServes(t *testing.T) {
 	}
 	c.write(strings.Replace(policy, "worker-1", "worker-9", 1))
 	for range 2 {
-		if err := <-ended; !endedWithTheRight(err) {
+		if err := <-ended; !permissionRevoked(err) {
 			t.Errorf("it goes on without the right: %v", err)
 		}
 	}
@@ -498,9 +498,9 @@ func TestPolicyChangesWhileTheClusterServes(t *testing.T) {
 	}
 }
 
-// TestAWaitEndsWithTheRight holds that a client without the right does not get the key for which
+// TestRevokingPermissionEndsAWait holds that a client without the right does not get the key for which
 // it has waited: neither at once nor with a poll that it sent before.
-func TestAWaitEndsWithTheRight(t *testing.T) {
+func TestRevokingPermissionEndsAWait(t *testing.T) {
 	t.Parallel()
 	c := startPoliced(t)
 	holder := c.dial()
@@ -525,14 +525,14 @@ func TestAWaitEndsWithTheRight(t *testing.T) {
 	if _, err := holder.Release(c.within(time.Minute), lease.ReleaseRequest{Key: "orders/7", Owner: "other", Epoch: held.Record.Epoch}); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-ended; !endedWithTheRight(err) {
+	if err := <-ended; !permissionRevoked(err) {
 		t.Errorf("the client that waited: %v", err)
 	}
 }
 
-// endedWithTheRight reports whether a watch or a wait has ended for the lack of a right. If a poll of
+// permissionRevoked reports whether a watch or a wait has ended for the lack of a right. If a poll of
 // the wait was cut short, its outcome is unknown, and the error quotes the rejection.
-func endedWithTheRight(err error) bool {
+func permissionRevoked(err error) bool {
 	code := lease.CodeOf(err)
 	return code == lease.CodeForbidden || code == lease.CodeOutcomeUnknown && strings.Contains(err.Error(), "does not have permission")
 }
@@ -561,8 +561,8 @@ func TestBadPolicyStopsTheStart(t *testing.T) {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		c.change = func(cfg *node.Config, parts *node.Deps) {
-			secured(cfg, parts)
+		c.change = func(cfg *node.Config, deps *node.Deps) {
+			secured(cfg, deps)
 			cfg.Policy = path
 		}
 		if _, err := c.Open(c.within(time.Minute), 0); err == nil || !strings.Contains(err.Error(), want) {

@@ -20,7 +20,7 @@ func startWithQuota(t *testing.T, quota string) (c *policedCluster, awaitMetric 
 	policed := c.change
 	o := observe(c.cluster, nil)
 	observed := c.change
-	c.change = func(cfg *node.Config, parts *node.Deps) { policed(cfg, parts); observed(cfg, parts) }
+	c.change = func(cfg *node.Config, deps *node.Deps) { policed(cfg, deps); observed(cfg, deps) }
 	c.startAll()
 	return c, func(want string) {
 		t.Helper()

@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
-// reloadLoop polls the policy and serves [Parts].Reload until the node closes. Certificates detect
+// reloadLoop polls the policy and serves [Deps.Reload] until the node closes. Certificates detect
 // changes of their files themselves.
 func (n *Node) reloadLoop() {
 	var poll <-chan time.Time
@@ -22,14 +22,14 @@ func (n *Node) reloadLoop() {
 		case <-poll:
 			n.policy.poll()
 			n.policy.control.EndStale()
-		case <-n.parts.Reload:
+		case <-n.deps.Reload:
 			n.reload()
 		}
 	}
 }
 
 func (n *Node) reload() {
-	n.parts.Logger.Info("reloading the certificates and the policy")
+	n.deps.Logger.Info("reloading the certificates and the policy")
 	for _, source := range []*tlsfiles.Source{n.certificates, n.peerCertificates} {
 		if source != nil {
 			source.Reload()
@@ -41,7 +41,7 @@ func (n *Node) reload() {
 }
 
 func (n *Node) registerReloadMetric(config string, failed func() bool) {
-	n.parts.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+	n.deps.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "leasenode_config_reload_failed", Help: "1 while the policy or TLS files are unreadable or invalid, and the previous ones stay in use.",
 		ConstLabels: prometheus.Labels{"config": config},
 	}, func() float64 {

@@ -18,7 +18,7 @@ type writer struct {
 	key    string
 	grants uint64 // acknowledged; the next one has to have the next epoch
 	worst  time.Duration
-	faults []error
+	errs   []error
 }
 
 func (w *writer) run(ctx context.Context, c *client.Client) {
@@ -40,7 +40,7 @@ func (w *writer) run(ctx context.Context, c *client.Client) {
 		cancel()
 		w.worst = max(w.worst, time.Since(began))
 		if err != nil {
-			w.faults = append(w.faults, err)
+			w.errs = append(w.errs, err)
 			return
 		}
 	}
@@ -92,8 +92,8 @@ func TestAllNodesAreReplacedUnderLoad(t *testing.T) {
 	for _, w := range writers {
 		worst, grants = max(worst, w.worst), grants+w.grants
 		result, err := clients.Get(c.within(time.Minute), lease.GetRequest{Key: w.key})
-		if err != nil || result.Record.Epoch != w.grants || len(w.faults) > 0 {
-			t.Errorf("%s: %d grants, and the cluster has %v, %v; %v", w.key, w.grants, result.Record, err, errors.Join(w.faults...))
+		if err != nil || result.Record.Epoch != w.grants || len(w.errs) > 0 {
+			t.Errorf("%s: %d grants, and the cluster has %v, %v; %v", w.key, w.grants, result.Record, err, errors.Join(w.errs...))
 		}
 	}
 	t.Logf("%d grants, none lost; an acquire and release took at most %v (a client may try an address where nobody answers yet)", grants, worst)

@@ -30,8 +30,8 @@ func TestConnectionsEndWithTheirCA(t *testing.T) {
 	write(t, trusted, both)
 	write(t, theirs, both)
 	policed := c.change
-	c.change = func(cfg *node.Config, parts *node.Deps) {
-		policed(cfg, parts)
+	c.change = func(cfg *node.Config, deps *node.Deps) {
+		policed(cfg, deps)
 		if cfg.ID == "n3" {
 			cfg.PeerTLS = ofPeer
 		}
@@ -79,9 +79,9 @@ func (c *skippingClock) Monotonic() time.Duration {
 	return c.Clock.Monotonic() + time.Duration(c.skipped.Load())
 }
 
-// TestAHolderWithoutTheRightFencesFirst holds that a holder whose renewals are forbidden stops before
+// TestAHolderWithoutPermissionFencesFirst holds that a holder whose renewals are forbidden stops before
 // its lease ends, and that nobody else gets the key before that end.
-func TestAHolderWithoutTheRightFencesFirst(t *testing.T) {
+func TestAHolderWithoutPermissionFencesFirst(t *testing.T) {
 	t.Parallel()
 	const ttl = time.Hour
 	c, clock := newPoliced(t, 1), &skippingClock{Clock: holder.NewClock()}

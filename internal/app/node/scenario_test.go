@@ -47,8 +47,8 @@ func TestEpochGoesOnByEveryRoad(t *testing.T) {
 	}
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.change = func(_ *node.Config, parts *node.Deps) {
-		parts.Tuning.SnapshotEntries, parts.Tuning.SnapshotInterval, parts.Tuning.TrailingEntries = 30, 50*time.Millisecond, 5
+	c.change = func(_ *node.Config, deps *node.Deps) {
+		deps.Tuning.SnapshotEntries, deps.Tuning.SnapshotInterval, deps.Tuning.TrailingEntries = 30, 50*time.Millisecond, 5
 	}
 	c.startAll()
 	away := (c.leader() + 1) % 3

@@ -11,14 +11,14 @@ import (
 // spool is a file that one goroutine writes while another reads it. The writer never waits for the
 // reader.
 type spool struct {
-	ctx  context.Context // ends the writing
+	ctx  context.Context // cancels writes
 	file *os.File
 	full func() bool // whether the disk is almost full
 
 	mu      sync.Mutex
 	changed sync.Cond // on mu
 	written int64
-	end     error // why nothing more is written: io.EOF if all is
+	end     error // set by finish; io.EOF on success
 	read    int64 // only the reader uses it
 }
 
@@ -28,8 +28,8 @@ func newSpool(ctx context.Context, file *os.File, full func() bool) *spool {
 	return s
 }
 
-// errDiskFull means that a file would take the space that the node itself needs.
-var errDiskFull = errors.New("the disk of the node is almost full")
+// errDiskFull means that a backup would use disk space that the node needs.
+var errDiskFull = errors.New("the node's disk is almost full")
 
 // Write implements io.Writer.
 func (s *spool) Write(b []byte) (int, error) {
@@ -47,7 +47,7 @@ func (s *spool) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// finish ends the file. With an error it is not complete.
+// finish marks the end of the data. The reader then gets err, or io.EOF if err is nil.
 func (s *spool) finish(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,15 +13,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// starting is what a node serves from until it takes part in its cluster: it knows who is
-// to found the cluster and who is awaited, and answers everything else with
-// [lease.ErrUnavailable].
+// starting is the API backend until raft starts. It reports the initial members and the missing
+// peers, and fails other requests with [lease.ErrUnavailable].
 type starting struct {
-	id       string
-	identity *peer.Identity
-	port     *peer.Port
-	founders []Peer
-	joining  *atomic.Bool
+	id             string
+	identity       *peer.Identity
+	port           *peer.Port
+	initialMembers []Peer
+	joining        *atomic.Bool
 }
 
 var (
@@ -31,29 +30,29 @@ var (
 
 func (s starting) unavailable() error {
 	if s.joining.Load() {
-		return fmt.Errorf("node %q %s: %w", s.id, s.whatJoins(), lease.ErrUnavailable)
+		return fmt.Errorf("node %q %s: %w", s.id, s.joinStatus(), lease.ErrUnavailable)
 	}
-	if awaited := s.port.MissingPeers(); len(awaited) > 0 {
-		return fmt.Errorf("the cluster is not initialized: node %q waits for %s: %w", s.id, strings.Join(awaited, ", "), lease.ErrUnavailable)
+	if missing := s.port.MissingPeers(); len(missing) > 0 {
+		return fmt.Errorf("the cluster is not initialized: node %q is waiting for %s: %w", s.id, strings.Join(missing, ", "), lease.ErrUnavailable)
 	}
 	if s.identity.ClusterID() == "" {
-		return fmt.Errorf(`the cluster is not initialized: node %q waits for "leasenode init": %w`, s.id, lease.ErrUnavailable)
+		return fmt.Errorf(`the cluster is not initialized: node %q is waiting for "leasenode init": %w`, s.id, lease.ErrUnavailable)
 	}
 	return fmt.Errorf("node %q is starting: %w", s.id, lease.ErrUnavailable)
 }
 
-// whatJoins says what a node that asks to join a cluster waits for.
-func (s starting) whatJoins() string {
-	return fmt.Sprintf("waits to be added to its cluster (leasenode member add %s, or replace if the cluster has a member of that name)", s.id)
+// joinStatus describes what a joining node is waiting for.
+func (s starting) joinStatus() string {
+	return fmt.Sprintf("is waiting to be added to its cluster (leasenode member add %s, or member replace if that ID is already a member)", s.id)
 }
 
-// Members returns the founders, but only while the node waits for init.
+// Members returns the initial members, but only while the node waits for init.
 func (s starting) Members() []api.Member {
 	if s.joining.Load() || s.identity.ClusterID() != "" {
 		return nil
 	}
 	var members []api.Member
-	for _, p := range s.founders {
+	for _, p := range s.initialMembers {
 		members = append(members, api.Member{ID: p.ID, PeerAddr: p.Addr, Role: api.RoleVoter})
 	}
 	return members
@@ -63,7 +62,7 @@ func (s starting) MissingPeers() []string { return s.port.MissingPeers() }
 
 func (s starting) Mismatches() []string {
 	if s.joining.Load() {
-		return []string{"it " + s.whatJoins()}
+		return []string{"it " + s.joinStatus()}
 	}
 	return s.port.Mismatches()
 }

@@ -101,11 +101,11 @@ func tamper(c *cluster) (*cluster, *tampering, int) {
 	var mu sync.Mutex
 	transports := map[string]*tampering{}
 	seen := c.change
-	c.change = func(cfg *node.Config, parts *node.Deps) {
+	c.change = func(cfg *node.Config, deps *node.Deps) {
 		if seen != nil {
-			seen(cfg, parts)
+			seen(cfg, deps)
 		}
-		parts.NewTransport = func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
+		deps.NewTransport = func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
 			tampered := newTampering(peer.NewTransport(port, logger))
 			mu.Lock()
 			defer mu.Unlock()

@@ -26,10 +26,10 @@ func TestATestClockStaysOnItsMachine(t *testing.T) {
 		"join":        func(c *node.Config) { c.Cluster, c.Join = nil, []string{"10.0.0.2:1"} },
 		"dial":        func(c *node.Config) { c.Dial = []node.Peer{{ID: "n2", Addr: "10.0.0.2:1"}} },
 	} {
-		cfg, parts := here, node.SystemDeps(hclog.NewNullLogger())
+		cfg, deps := here, node.SystemDeps(hclog.NewNullLogger())
 		change(&cfg)
-		parts.TestClock = true
-		n, err := node.Open(t.Context(), cfg, parts)
+		deps.TestClock = true
+		n, err := node.Open(t.Context(), cfg, deps)
 		if err == nil {
 			_ = n.Close()
 		}
@@ -65,9 +65,9 @@ func TestANodeDoesNotJoinAnotherKindOfClock(t *testing.T) {
 			c.InitialMembers = 1
 			joining, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			c.change = func(cfg *node.Config, parts *node.Deps) {
-				parts.TestClock = cfg.ID == withTestClock
-				parts.Logger = hclog.New(&hclog.LoggerOptions{Output: cancelOn{"only one of the two nodes has a test clock", cancel}})
+			c.change = func(cfg *node.Config, deps *node.Deps) {
+				deps.TestClock = cfg.ID == withTestClock
+				deps.Logger = hclog.New(&hclog.LoggerOptions{Output: cancelOn{"only one of the two nodes has a test clock", cancel}})
 			}
 			c.Start(0)
 			if _, err := c.Open(joining, 1); !errors.Is(err, context.Canceled) {

@@ -115,8 +115,8 @@ func TestAPeerIsWhoItsCertificateSays(t *testing.T) {
 		"none":            func(cfg *node.Config) { cfg.PeerTLS = tlsfiles.Files{} },
 	} {
 		c.Stop(2)
-		c.change = func(cfg *node.Config, parts *node.Deps) {
-			secured(cfg, parts)
+		c.change = func(cfg *node.Config, deps *node.Deps) {
+			secured(cfg, deps)
 			change(cfg)
 		}
 		c.Start(2) // it is a member, and knows its cluster

@@ -28,14 +28,14 @@ import (
 
 const (
 	traceparent = "traceparent"
-	// samplerEnv chooses, by the rules of OpenTelemetry, which calls are traced.
+	// samplerEnv is OpenTelemetry's standard variable for selecting a sampler.
 	samplerEnv = "OTEL_TRACES_SAMPLER"
-	// lastSpans bounds how long a stop waits for the collector to take what is left.
-	lastSpans = 2 * time.Second
+	// spanFlushTimeout limits how long shutdown waits to export the remaining spans.
+	spanFlushTimeout = 2 * time.Second
 )
 
-// tracing sends to a collector what this node does for calls that are traced. It is nil without
-// [Config.OTLPEndpoint], and then nothing is called for a call or an entry.
+// tracing exports spans to a collector. It is nil without [Config.OTLPEndpoint], in which case no
+// hooks are installed.
 type tracing struct {
 	provider *sdktrace.TracerProvider
 	exporter *loggedExporter
@@ -43,11 +43,10 @@ type tracing struct {
 	format   propagation.TraceContext
 }
 
-// openTracing starts sending, if the node has a collector. It does not wait for that, and spans
-// are dropped while it does not take them.
+// openTracing starts the exporter if one is configured. It does not wait for the collector.
 func (n *Node) openTracing(ctx context.Context) (err error) {
 	if n.cfg.OTLPEndpoint != "" {
-		n.tracing, err = newTracing(ctx, n.cfg, n.parts.Logger.Named("trace"))
+		n.tracing, err = newTracing(ctx, n.cfg, n.deps.Logger.Named("trace"))
 	}
 	return err
 }
@@ -55,39 +54,39 @@ func (n *Node) openTracing(ctx context.Context) (err error) {
 func newTracing(ctx context.Context, cfg Config, logger hclog.Logger) (*tracing, error) {
 	exporter, err := otlptracegrpc.New(ctx, otlptracegrpc.WithEndpointURL(cfg.OTLPEndpoint))
 	if err != nil {
-		return nil, fmt.Errorf("trace to %s: %w", cfg.OTLPEndpoint, err)
+		return nil, fmt.Errorf("create trace exporter for %s: %w", cfg.OTLPEndpoint, err)
 	}
 	self, err := resource.New(ctx,
 		resource.WithAttributes(attribute.String("service.name", "leasenode"), attribute.String("service.instance.id", cfg.ID)),
 		resource.WithFromEnv())
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("trace: %w", err), exporter.Shutdown(ctx))
+		return nil, errors.Join(fmt.Errorf("create trace resource: %w", err), exporter.Shutdown(ctx))
 	}
 	logged := &loggedExporter{SpanExporter: exporter, logger: logger, endpoint: cfg.OTLPEndpoint}
-	logged.ctx, logged.giveUp = context.WithCancel(context.Background())
+	logged.ctx, logged.abort = context.WithCancel(context.Background())
 	options := []sdktrace.TracerProviderOption{sdktrace.WithResource(self), sdktrace.WithBatcher(logged)}
-	if os.Getenv(samplerEnv) == "" { // a node begins no traces, and is part of those of clients
+	if os.Getenv(samplerEnv) == "" { // by default, only continue traces that clients sampled
 		options = append(options, sdktrace.WithSampler(sdktrace.ParentBased(sdktrace.NeverSample())))
 	}
 	provider := sdktrace.NewTracerProvider(options...)
 	return &tracing{provider: provider, exporter: logged, tracer: provider.Tracer("github.com/leasenode/leasenode")}, nil
 }
 
-// close sends what is left, for [lastSpans] at most, and returns when nothing is sent any more.
+// close flushes spans for at most [spanFlushTimeout] and waits for the exporter to stop.
 func (t *tracing) close() error {
 	if t == nil {
 		return nil
 	}
-	defer t.exporter.giveUp()
-	defer time.AfterFunc(lastSpans, t.exporter.giveUp).Stop()
-	// With a context that ends, the SDK would return and go on behind it.
+	defer t.exporter.abort()
+	defer time.AfterFunc(spanFlushTimeout, t.exporter.abort).Stop()
+	// With a deadline, Shutdown could return while the export continues in the background.
 	if err := t.provider.Shutdown(context.Background()); err != nil {
 		return fmt.Errorf("stop tracing: %w", err)
 	}
 	return nil
 }
 
-// calls returns what traces calls.
+// calls returns the tracing interceptor, or nil.
 func (t *tracing) calls() grpc.UnaryServerInterceptor {
 	if t == nil {
 		return nil
@@ -95,7 +94,7 @@ func (t *tracing) calls() grpc.UnaryServerInterceptor {
 	return t.call
 }
 
-// entries returns what traces log entries.
+// entries returns the tracing hook for log entries, or nil.
 func (t *tracing) entries() func(context.Context, raftnet.EntryTimes) {
 	if t == nil {
 		return nil
@@ -103,8 +102,7 @@ func (t *tracing) entries() func(context.Context, raftnet.EntryTimes) {
 	return t.entry
 }
 
-// call is a span for each call, below that of the caller. What the call has this node ask
-// of another is below it in turn.
+// call records a request as a child of the caller's span, and propagates the span to peers.
 func (t *tracing) call(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	from := propagation.MapCarrier{traceparent: wire.ReceivedTraceparent(ctx)}
 	ctx, span := t.tracer.Start(t.format.Extract(ctx, from), info.FullMethod[1:], trace.WithSpanKind(trace.SpanKindServer))
@@ -112,7 +110,7 @@ func (t *tracing) call(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	if !span.IsRecording() {
 		return handle(ctx, req)
 	}
-	// What is no key would make the whole batch of spans unreadable, or too large.
+	// An invalid key could make the whole batch of spans undecodable or too large.
 	if r, ok := req.(interface{ GetKey() []byte }); ok && lease.ValidateKey(string(r.GetKey())) == nil {
 		span.SetAttributes(attribute.String("leasenode.key", string(r.GetKey())))
 	}
@@ -121,15 +119,14 @@ func (t *tracing) call(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	result, err := handle(wire.WithTraceparent(ctx, to[traceparent]), req)
 	code := status.Code(err)
 	span.SetAttributes(attribute.String("rpc.response.status_code", code.String()))
-	if failed(code) {
+	if isServerError(code) {
 		span.SetStatus(otelcodes.Error, strings.ToValidUTF8(err.Error(), "\uFFFD"))
 	}
 	return result, err
 }
 
-// failed reports whether an answer with that code is the cluster's failure: a rejection, such as
-// of a key that is held, is none.
-func failed(code codes.Code) bool {
+// isServerError distinguishes cluster failures from rejections, such as for a held key.
+func isServerError(code codes.Code) bool {
 	switch code {
 	case codes.Unknown, codes.DeadlineExceeded, codes.Internal, codes.Unavailable, codes.DataLoss:
 		return true
@@ -138,8 +135,8 @@ func failed(code codes.Code) bool {
 	}
 }
 
-// entry is two spans below that of the call under ctx: until its log entry was on a majority of
-// the nodes, and until the state machine of this one had applied it.
+// entry adds two child spans to the request in ctx: one until a quorum committed its log entry, and
+// one until this node applied it.
 func (t *tracing) entry(ctx context.Context, e raftnet.EntryTimes) {
 	if !trace.SpanContextFromContext(ctx).IsSampled() {
 		return
@@ -153,14 +150,14 @@ func (t *tracing) entry(ctx context.Context, e raftnet.EntryTimes) {
 	apply.End(trace.WithTimestamp(e.Applied))
 }
 
-// loggedExporter says in the node's log when spans are lost, once until some are taken again.
-// The SDK exports one batch at a time.
+// loggedExporter logs when exports start to fail and when they recover. It needs no lock, because
+// the SDK exports one batch at a time.
 type loggedExporter struct {
 	sdktrace.SpanExporter
 	logger   hclog.Logger
 	endpoint string
-	ctx      context.Context // ends with giveUp, and everything that is being sent with it
-	giveUp   context.CancelFunc
+	ctx      context.Context // canceled by abort, which interrupts exports
+	abort    context.CancelFunc
 	failing  bool
 }
 
@@ -172,23 +169,22 @@ func (e *loggedExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadO
 	err := e.SpanExporter.ExportSpans(ctx, spans)
 	switch {
 	case err != nil && !e.failing:
-		e.logger.Warn("the collector does not take spans, which are dropped", "endpoint", e.endpoint, "error", err)
+		e.logger.Warn("trace export failed; dropping spans", "endpoint", e.endpoint, "error", err)
 	case err == nil && e.failing:
-		e.logger.Info("the collector takes spans again", "endpoint", e.endpoint)
+		e.logger.Info("trace export recovered", "endpoint", e.endpoint)
 	}
 	e.failing = err != nil
-	return nil // the SDK would write it to the log of the process
+	return nil // the SDK would log the error again
 }
 
-// ValidateCollector returns why no traces can be sent to endpoint; nil if they can, or if it is
-// empty.
+// ValidateCollector returns an error unless endpoint is empty or a valid collector URL.
 func ValidateCollector(endpoint string) error {
 	if endpoint == "" {
 		return nil
 	}
 	at, err := url.Parse(endpoint)
 	if err != nil || at.Scheme != "http" && at.Scheme != "https" || at.Hostname() == "" || at.Port() == "" || at.Path != "" {
-		return fmt.Errorf("%q is not the URL of a collector: write http://host:4317, or https:// for TLS", endpoint)
+		return fmt.Errorf("invalid collector URL %q: use http://host:4317, or https:// for TLS", endpoint)
 	}
 	return nil
 }

@@ -114,9 +114,9 @@ func TestANodeStopsWithoutItsCollector(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder
 	c := newCluster(t, 1)
-	c.change = func(cfg *node.Config, parts *node.Deps) {
+	c.change = func(cfg *node.Config, deps *node.Deps) {
 		cfg.OTLPEndpoint = "http://127.0.0.1:1"
-		parts.Logger = hclog.New(&hclog.LoggerOptions{Output: &log})
+		deps.Logger = hclog.New(&hclog.LoggerOptions{Output: &log})
 	}
 	c.startAll()
 	traced, err := nodetest.Dial(c.APIs, client.WithTraceparent(func(context.Context) string { return sampled }))
@@ -128,7 +128,7 @@ func TestANodeStopsWithoutItsCollector(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Close()
-	if n := strings.Count(log.String(), "the collector does not take spans"); n != 1 {
+	if n := strings.Count(log.String(), "trace export failed"); n != 1 {
 		t.Errorf("the log says it %d times, want once:\n%s", n, &log)
 	}
 }

@@ -57,7 +57,7 @@ func (c *cluster) waiters(client *client.Client, owners ...string) lease.Waiters
 const apart = 2 * time.Second
 
 // Who waits is told by every node, in order, and after a change of leaders again.
-func TestWhoWaitsIsToldInOrder(t *testing.T) {
+func TestWaitersAreListedInOrder(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	ctx, stop := context.WithCancel(c.within(5 * time.Minute))
@@ -108,7 +108,7 @@ func TestWhoWaitsIsToldInOrder(t *testing.T) {
 }
 
 // The names of attempts, with which anybody could take the grants, are in no answer.
-func TestWhoWaitsIsToldWithoutRequestIDs(t *testing.T) {
+func TestWaitersAreListedWithoutRequestIDs(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	ctx, stop := context.WithCancel(c.within(time.Minute))

@@ -242,7 +242,7 @@ func TestWatchGoesOnThroughFailovers(t *testing.T) {
 func TestWatchOfNothingKept(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.change = func(_ *node.Config, parts *node.Deps) { parts.EventLog = eventlog.Limits{Events: 50} }
+	c.change = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: 50} }
 	c.startAll()
 	client := c.dial()
 	start := c.here(client)

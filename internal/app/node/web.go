@@ -16,18 +16,18 @@ import (
 const (
 	// webHeaderBytes is enough for the longest valid URL.
 	webHeaderBytes = 16 << 10
-	// webStopTimeout is how long clients may take to read the last answers of a node that stops.
+	// webStopTimeout is how long clients have to read pending responses at shutdown.
 	webStopTimeout = time.Second
 )
 
-// webServer serves the HTTP interface.
+// webServer serves the HTTP API and the web UI.
 type webServer struct {
 	*http.Server
 	handler *web.Handler
 }
 
-// serveWeb serves the HTTP interface, with the certificate for clients if the node has one. Who has
-// none is told so by each call, but gets the page and the description of the interface.
+// serveWeb starts the web server, with TLS if configured. The web UI's files and the API
+// description need no authentication.
 func (n *Node) serveWeb(gateway *api.Gateway) error {
 	if n.listeners.web == nil {
 		return nil
@@ -36,17 +36,17 @@ func (n *Node) serveWeb(gateway *api.Gateway) error {
 	if err != nil {
 		return err
 	}
-	listener := n.secured(gateway.Listener(n.listeners.web), "h2", "http/1.1")
+	listener := n.withTLS(gateway.Listener(n.listeners.web), "h2", "http/1.1")
 	server := n.httpServer("web", handler)
 	server.MaxHeaderBytes, server.ConnContext = webHeaderBytes, gateway.ConnContext
 	n.web = &webServer{server, handler}
-	n.joined.Go(func() { n.serveUntilStopped("web", func() error { return n.web.Serve(listener) }) })
+	n.wg.Go(func() { n.serveUntilStopped("web", func() error { return n.web.Serve(listener) }) })
 	return nil
 }
 
-// toldWebAddr returns where clients reach the HTTP interface that listens at an address: at the host of
-// apiAddr, unless it listens at one host only.
-func toldWebAddr(listener net.Listener, apiAddr string) string {
+// advertisedWebAddr returns the listener's address, with a wildcard host replaced by the host of
+// apiAddr.
+func advertisedWebAddr(listener net.Listener, apiAddr string) string {
 	if listener == nil {
 		return ""
 	}
@@ -56,12 +56,12 @@ func toldWebAddr(listener net.Listener, apiAddr string) string {
 	}
 	host, _, err := net.SplitHostPort(apiAddr)
 	if err != nil {
-		return "" // Validate has refused it
+		return "" // unreachable after Validate
 	}
 	return net.JoinHostPort(host, strconv.Itoa(addr.Port))
 }
 
-// close ends all requests, and returns when none is in progress.
+// close cancels all requests and waits for them to finish.
 func (s *webServer) close() error {
 	cut := time.AfterFunc(webStopTimeout, func() { _ = s.Close() }) // closed again below
 	defer cut.Stop()

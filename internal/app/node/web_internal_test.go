@@ -13,7 +13,7 @@ type listensAt struct {
 
 func (l listensAt) Addr() net.Addr { return &l.addr }
 
-func TestToldWebAddr(t *testing.T) {
+func TestAdvertisedWebAddr(t *testing.T) {
 	for _, c := range []struct {
 		ip   net.IP
 		want string
@@ -22,11 +22,11 @@ func TestToldWebAddr(t *testing.T) {
 		{net.IPv6unspecified, "n1.example.org:7401"},
 		{net.IPv4(10, 0, 0, 9), "10.0.0.9:7401"},
 	} {
-		if got := toldWebAddr(listensAt{addr: net.TCPAddr{IP: c.ip, Port: 7401}}, "n1.example.org:7201"); got != c.want {
+		if got := advertisedWebAddr(listensAt{addr: net.TCPAddr{IP: c.ip, Port: 7401}}, "n1.example.org:7201"); got != c.want {
 			t.Errorf("listening at %v: %q, want %q", c.ip, got, c.want)
 		}
 	}
-	if got := toldWebAddr(nil, "n1.example.org:7201"); got != "" {
+	if got := advertisedWebAddr(nil, "n1.example.org:7201"); got != "" {
 		t.Errorf("without the interface: %q", got)
 	}
 }

@@ -27,9 +27,9 @@ func (c *cluster) serveWeb() []string {
 		all = append(all, addrs[p.ID])
 	}
 	before := c.change
-	c.change = func(cfg *node.Config, parts *node.Deps) {
+	c.change = func(cfg *node.Config, deps *node.Deps) {
 		if before != nil {
-			before(cfg, parts)
+			before(cfg, deps)
 		}
 		cfg.WebAddr = addrs[cfg.ID]
 	}
@@ -102,7 +102,7 @@ func TestConformanceByHTTP(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.stopClock()
-	c.change = func(_ *node.Config, parts *node.Deps) { parts.EventLog = eventlog.Limits{Events: keptEvents} }
+	c.change = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: keptEvents} }
 	addrs := c.serveWeb()
 	c.startAll()
 	store := byHTTP(t, addrs[(c.leader()+1)%3])

@@ -102,7 +102,7 @@ func TestBadInputIsRejectedByEveryNode(t *testing.T) {
 }
 
 // What a client is told: every answer and rejection names the leader, from every node.
-func TestEveryAnswerNamesTheLeader(t *testing.T) {
+func TestEveryResponseNamesTheLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	leader := c.leader()

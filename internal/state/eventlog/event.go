@@ -9,14 +9,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// event is a kept event, whose text is in its group. It has no pointers, so the garbage
-// collector does not scan the rings.
+// event is a retained event. Its strings are stored in its group, so it has no pointers for the
+// garbage collector to scan.
 type event struct {
 	until lease.Instant
 	epoch uint64
 	floor uint64
-	// The text has the key, the owner, who has evicted or retired, and the attributes: names and
-	// values, sorted by name, each after its length as a uvarint.
+	// offset and length locate the event's text: the key, the owner, the actor, and the
+	// uvarint-length-prefixed attribute names and values, sorted by name.
 	offset, length uint32
 	order          uint32 // its number in its log entry
 	key, owner, by uint16 // lengths
@@ -24,7 +24,7 @@ type event struct {
 	evicted        bool
 }
 
-// eventBytes is the size that an event counts for without its texts, in memory and in a batch.
+// eventBytes is the fixed size charged per event, in memory and in a batch, excluding strings.
 const eventBytes = 56
 
 // groupBuilder collects the events of a group, so that the group is allocated once, at its final size.

@@ -9,9 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// expiryIndex has the ends of all unexpired leases. Leases that are renewed together end together,
-// so only the distinct ends are kept in order, and a renewal compares no keys. It is not safe for
-// concurrent use.
+// expiryIndex orders unexpired leases by expiry time. Leases renewed together expire together, so
+// it sorts only distinct times, and a renewal compares no keys. It is not safe for concurrent use.
 type expiryIndex struct {
 	leases map[string]*expiry
 	ends   btree.Map[lease.Instant, *cohort]
@@ -69,7 +68,7 @@ func (x *expiryIndex) leave(e *expiry) {
 	}
 }
 
-// update follows a change of a record.
+// update applies a record change to the index.
 func (x *expiryIndex) update(after lease.Record, now lease.Instant) {
 	if !after.ExpiredAt(now) {
 		x.set(after.Key, after.LeaseUntil)

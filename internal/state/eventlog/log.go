@@ -11,8 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// State is the state that the log entries lead to. All methods are safe for concurrent
-// use. Each reads one consistent state, the one after the entry at index.
+// State gives read access to the state machine. Each method is safe for concurrent use and reads a
+// consistent view as of the returned index.
 type State interface {
 	// Leases calls yield with the key and the end of every unexpired lease.
 	Leases(yield func(key string, end lease.Instant)) (index uint64, now lease.Instant, err error)
@@ -22,8 +22,8 @@ type State interface {
 
 // Limits sets the memory limits and batch sizes of a [Log]. Zero fields take their defaults.
 type Limits struct {
-	// Events and Bytes limit the kept renewals, and separately all other events.
-	// Default: 250,000 and 32 MiB.
+	// Events and Bytes limit the retained renewals, and separately all other events. Default:
+	// 250,000 and 32 MiB.
 	Events, Bytes int
 	// QueueBytes limits the applied entries that are not processed yet. Beyond it the log
 	// drops all events and resynchronizes with the state. Default: 64 MiB.
@@ -52,7 +52,7 @@ func (b Limits) withDefaults() Limits {
 	}
 }
 
-// The classes of events. Renewals are many, so they have a ring of their own.
+// Event classes. Renewals have their own ring, so that they do not evict other events.
 const (
 	lifecycle = 0
 	renewals  = 1
@@ -62,7 +62,7 @@ const (
 // goroutine that applies entries; all other methods are safe for concurrent use.
 type Log struct {
 	state  State
-	bounds Limits
+	limits Limits
 	queue  *queue
 
 	ctx    context.Context // the component's lifetime
@@ -85,27 +85,26 @@ type Log struct {
 	// resynced is where the last resynchronization ended.
 	resynced      position
 	subscriptions subscriptionIndex
-	held          int // leases that had not ended at head
+	held          int // unexpired leases at head
 	// headMoved is closed when head moves; nil if no goroutine waits for that.
 	headMoved chan struct{}
-	err       error // why there are no more events
+	err       error // set when the log fails or closes
 }
 
-// Open returns the log of a state to which no entry was applied yet. The caller has to
-// Close it.
-func Open(state State, bounds Limits) *Log {
-	bounds = bounds.withDefaults()
-	l := &Log{state: state, bounds: bounds, queue: newQueue(bounds.QueueBytes), expiries: newExpiryIndex(), subscriptions: newSubscriptionIndex()}
+// Open returns the event log of an empty state. The caller must close it.
+func Open(state State, limits Limits) *Log {
+	limits = limits.withDefaults()
+	l := &Log{state: state, limits: limits, queue: newQueue(limits.QueueBytes), expiries: newExpiryIndex(), subscriptions: newSubscriptionIndex()}
 	for class := range l.rings {
-		l.rings[class] = ring{maxEvents: bounds.Events, maxBytes: bounds.Bytes}
+		l.rings[class] = ring{maxEvents: limits.Events, maxBytes: limits.Bytes}
 	}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.wg.Go(l.processLoop)
 	return l
 }
 
-// Close ends all watchers with [query.ErrClosed] and joins the goroutine. It is idempotent.
-// The state must be usable until it returns.
+// Close fails all watchers with [query.ErrClosed] and waits for the goroutine. It is idempotent.
+// The state must remain usable until it returns.
 func (l *Log) Close() {
 	l.cancel()
 	l.queue.close()
@@ -113,31 +112,31 @@ func (l *Log) Close() {
 	l.fail(query.ErrClosed)
 }
 
-// Add queues applied entries. It never waits.
+// Add queues applied entries. It never blocks.
 func (l *Log) Add(entries []AppliedEntry) {
 	if len(entries) > 0 {
 		l.queue.add(entries)
 	}
 }
 
-// Reset makes the log resynchronize, since the state was replaced. It never waits.
+// Reset resynchronizes the log after the state was replaced. It never blocks.
 func (l *Log) Reset() { l.queue.invalidate() }
 
-// Head returns the last entry whose events are all here.
+// Head returns the last fully processed entry.
 func (l *Log) Head() query.Head {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.head
 }
 
-// Held returns how many leases had not ended at the head.
+// Held returns the number of unexpired leases at the head.
 func (l *Log) Held() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.held
 }
 
-// Bytes returns the approximate memory of the kept events, and of the entries that are not
+// Bytes returns the approximate memory of the retained events, and of the entries that are not
 // processed yet.
 func (l *Log) Bytes() int {
 	l.queue.mu.Lock()
@@ -151,7 +150,7 @@ func (l *Log) Bytes() int {
 	return bytes
 }
 
-// Await returns when the head has reached index, or with the cause of ctx's end.
+// Await blocks until the head reaches index, the log fails, or ctx is done.
 func (l *Log) Await(ctx context.Context, index uint64) error {
 	for {
 		l.mu.Lock()
@@ -191,7 +190,7 @@ func (l *Log) processLoop() {
 			processed, err := l.processNext()
 			if err != nil {
 				l.queue.close()
-				l.fail(fmt.Errorf("make events of applied entries: %w", err))
+				l.fail(fmt.Errorf("generate watch events: %w", err))
 				return
 			}
 			if !processed {
@@ -201,7 +200,7 @@ func (l *Log) processLoop() {
 	}
 }
 
-// errInvalidated means that the queue does not lead to the current state: resync.
+// errInvalidated means that the queue lacks entries, so the log must resynchronize.
 var errInvalidated = errors.New("the queue is invalidated")
 
 // processNext processes one entry or resynchronizes. It reports false if there is nothing
@@ -249,7 +248,7 @@ func (l *Log) resync() error {
 	return nil
 }
 
-// fail ends all watchers with err, unless they were ended before.
+// fail terminates all watchers. The first error wins.
 func (l *Log) fail(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

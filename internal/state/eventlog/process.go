@@ -7,11 +7,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// process makes the events of e: first the leases that its clock has expired, then its
-// changes.
+// process generates the events of e: first the expiries, then the changes.
 func (l *Log) process(e AppliedEntry) error {
 	p := entryProcessor{log: l, entry: e}
-	for expired := range slices.Chunk(l.expiries.popExpired(e.Now), l.bounds.GroupEvents) {
+	for expired := range slices.Chunk(l.expiries.popExpired(e.Now), l.limits.GroupEvents) {
 		records, err := p.recordsBefore(expired)
 		if err != nil {
 			return err
@@ -29,7 +28,7 @@ func (l *Log) process(e AppliedEntry) error {
 	return nil
 }
 
-// entryProcessor makes the events of one log entry.
+// entryProcessor generates the events of one log entry.
 type entryProcessor struct {
 	log    *Log
 	entry  AppliedEntry
@@ -42,7 +41,7 @@ type entryProcessor struct {
 	beforeIndex uint64
 }
 
-// add adds an event that tells of c.After.
+// add adds an event for c.After.
 func (p *entryProcessor) add(kind lease.EventKind, c RecordChange) {
 	class := lifecycle
 	if kind == lease.Renewed {
@@ -50,7 +49,7 @@ func (p *entryProcessor) add(kind lease.EventKind, c RecordChange) {
 	}
 	p.order++
 	p.events++
-	if p.bytes += p.log.builders[class].add(kind, p.order, c); p.events >= p.log.bounds.GroupEvents || p.bytes >= p.log.bounds.GroupBytes {
+	if p.bytes += p.log.builders[class].add(kind, p.order, c); p.events >= p.log.limits.GroupEvents || p.bytes >= p.log.limits.GroupBytes {
 		p.publish()
 	}
 }

@@ -44,8 +44,7 @@ type queue struct {
 	first   int // in entries: those before it are processed
 	bytes   int
 	added   uint64 // the index of the last entry ever added
-	// invalidated says that entries are missing, so those that wait are useless: the log has
-	// to resynchronize with the state.
+	// invalidated is set when entries were dropped, so the log must resynchronize with the state.
 	invalidated bool
 	closed      bool
 	ready       chan struct{} // has a token if there may be something to process
@@ -57,7 +56,7 @@ func newQueue(maxBytes int) *queue {
 	return q
 }
 
-// add appends entries. Beyond the bound it drops all of them and invalidates the queue.
+// add appends entries. On overflow it drops all entries and invalidates the queue.
 func (q *queue) add(entries []AppliedEntry) {
 	q.mu.Lock()
 	for _, e := range entries {
@@ -116,9 +115,8 @@ func (q *queue) revalidate() {
 	q.invalidated = false
 }
 
-// entriesUpTo waits until the entry at index has been added, and returns all entries that
-// wait. It reports false if the queue is invalidated or closed. The slice is valid until the
-// next pop.
+// entriesUpTo waits until the entry at index has been added, and returns all pending entries. It
+// reports false if the queue is invalidated or closed. The slice is valid until the next pop.
 func (q *queue) entriesUpTo(index uint64) (waiting []AppliedEntry, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -38,10 +38,10 @@ func (r *batchReader) readSome() (done bool, err error) {
 		r.start = w.position
 	}
 	c := cursor{lifecycle: l.rings[lifecycle].after(w.position)}
-	if w.selection.Renewals {
+	if w.filter.Renewals {
 		c[renewals] = l.rings[renewals].after(w.position)
 	}
-	for range l.bounds.Examined {
+	for range l.limits.Examined {
 		g, e, ok := c.next()
 		if !ok {
 			w.waitLocked()
@@ -53,7 +53,7 @@ func (r *batchReader) readSome() (done bool, err error) {
 			return true, nil
 		}
 		w.position, r.now = position{g.index, e.order}, g.now
-		if !w.selection.Has(e.keyText(g)) {
+		if !w.filter.Has(e.keyText(g)) {
 			continue
 		}
 		r.picked = append(r.picked, pickedEvent{g, e})
@@ -66,12 +66,12 @@ func (r *batchReader) readSome() (done bool, err error) {
 }
 
 func (r *batchReader) reachedTarget() bool {
-	b := &r.watcher.log.bounds
+	b := &r.watcher.log.limits
 	return len(r.picked) > 0 && r.bytes >= r.maxBytes || len(r.picked) >= b.TargetEvents || r.bytes >= b.TargetBytes
 }
 
 func (r *batchReader) full() bool {
-	b := &r.watcher.log.bounds
+	b := &r.watcher.log.limits
 	return len(r.picked) >= b.BatchEvents || r.bytes >= b.BatchBytes
 }
 
@@ -88,8 +88,8 @@ func (r *batchReader) endAtHeadLocked() {
 	}
 }
 
-// truncate ends the batch after the last log entry with which it has at most maxBytes. The
-// watcher reads the rest again.
+// truncate cuts the batch after the last log entry that fits in maxBytes, and rewinds the watcher
+// to that point.
 func (r *batchReader) truncate() error {
 	n, bytes, first := 0, 0, 0 // n events are kept; first is the size of the first log entry
 	for i, p := range r.picked {

@@ -56,7 +56,7 @@ type ring struct {
 	evicted position
 }
 
-// add appends g and evicts the oldest groups beyond the bounds, but never g.
+// add appends g and evicts the oldest groups over the limits, but never g.
 func (r *ring) add(g *group) {
 	r.groups = append(r.groups, g)
 	r.events += len(g.events)

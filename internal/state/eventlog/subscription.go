@@ -7,9 +7,8 @@ import (
 	"github.com/leasenode/leasenode/internal/state/query"
 )
 
-// subscriptionIndex finds the watchers that an event concerns, by one look-up for its key
-// and one for each length of prefix in use. Only watchers that have read everything wait in
-// it. It is not safe for concurrent use.
+// subscriptionIndex finds the watchers that match an event, with one lookup for the key and one per
+// prefix length in use. Only caught-up watchers wait in it. It is not safe for concurrent use.
 type subscriptionIndex struct {
 	// classes has the watchers without renewals under lifecycle, and those with renewals
 	// under renewals.
@@ -43,7 +42,7 @@ func newSubscriptionIndex() subscriptionIndex {
 	return x
 }
 
-// find returns the class of s, and the map and the text in it that s stands for.
+// find returns the class, map and map key for s.
 func (x *subscriptionIndex) find(s query.KeyFilter) (*subscriptions, map[string]*subscribers, string) {
 	class := &x.classes[lifecycle]
 	if s.Renewals {
@@ -55,7 +54,7 @@ func (x *subscriptionIndex) find(s query.KeyFilter) (*subscriptions, map[string]
 	return class, class.prefixes, s.Prefix
 }
 
-// subscribe adds a watcher of s, and returns where it is to wait.
+// subscribe registers a watcher of s and returns its wait list.
 func (x *subscriptionIndex) subscribe(s query.KeyFilter) *subscribers {
 	class, texts, text := x.find(s)
 	subs := texts[text]
@@ -93,8 +92,7 @@ func (s *subscriptions) countPrefix(length, change int) {
 	}
 }
 
-// wake wakes the watchers that an event of class and key concerns, and moves them to read,
-// which is before it.
+// wake wakes the watchers that match an event, and advances them to read, which precedes the event.
 func (x *subscriptionIndex) wake(class int, key string, read position) {
 	if class == lifecycle {
 		x.classes[lifecycle].wake(key, read)
@@ -130,7 +128,7 @@ func (x *subscriptionIndex) wakeAll(read position) {
 	}
 }
 
-// wake wakes the watchers that wait. What is before read does not concern them.
+// wake wakes the waiting watchers and advances them to read. No event before read matches them.
 func (s *subscribers) wake(read position) {
 	for i, w := range s.waiting {
 		s.waiting[i] = nil
@@ -149,7 +147,7 @@ func (s *subscribers) add(w *watcher) {
 	s.waiting = append(s.waiting, w)
 }
 
-// remove makes w no longer wait.
+// remove takes w off the wait list.
 func (s *subscribers) remove(w *watcher) {
 	last := len(s.waiting) - 1
 	s.waiting[w.waitsAt] = s.waiting[last]

@@ -10,13 +10,13 @@ import (
 
 // watcher implements [query.Watcher]. It is a position in the rings.
 type watcher struct {
-	log       *Log
-	selection query.KeyFilter
-	ready     chan struct{}
-	subs      *subscribers // of selection
+	log    *Log
+	filter query.KeyFilter
+	ready  chan struct{}
+	subs   *subscribers // of selection
 
-	// position is up to where the watcher has read. While it waits in subs, it has read
-	// everything in the rings, and position may lag. Guarded by log.mu, like what follows.
+	// position is how far the watcher has read. It may lag while the watcher is caught up and
+	// waiting in subs. log.mu guards it and the following fields.
 	position position
 	waitsIn  *subscribers // nil if it does not wait
 	waitsAt  int          // in waitsIn.waiting
@@ -24,17 +24,17 @@ type watcher struct {
 
 // Watch returns a watcher of the events after the log entry at index after, which may be in
 // the future. Errors: [*query.GoneError], [query.ErrClosed].
-func (l *Log) Watch(selection query.KeyFilter, after uint64) (query.Watcher, error) {
+func (l *Log) Watch(filter query.KeyFilter, after uint64) (query.Watcher, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	w := &watcher{log: l, selection: selection, ready: make(chan struct{}, 1), position: endOf(after)}
-	switch evicted := l.evictedLocked(selection); {
+	w := &watcher{log: l, filter: filter, ready: make(chan struct{}, 1), position: endOf(after)}
+	switch evicted := l.evictedLocked(filter); {
 	case l.err != nil:
 		return nil, l.err
 	case w.position.before(evicted):
 		return nil, &query.GoneError{Oldest: evicted.index}
 	}
-	w.subs = l.subscriptions.subscribe(selection)
+	w.subs = l.subscriptions.subscribe(filter)
 	return w, nil
 }
 
@@ -55,7 +55,7 @@ func (w *watcher) Close() {
 	if w.waitsIn != nil {
 		w.waitsIn.remove(w)
 	}
-	l.subscriptions.unsubscribe(w.selection)
+	l.subscriptions.unsubscribe(w.filter)
 }
 
 // Ready implements [query.Watcher].
@@ -72,7 +72,7 @@ func (w *watcher) checkLocked() error {
 	switch l := w.log; {
 	case l.err != nil:
 		return l.err
-	case w.waitsIn != nil || !w.position.before(l.evictedLocked(w.selection)):
+	case w.waitsIn != nil || !w.position.before(l.evictedLocked(w.filter)):
 		return nil
 	case w.position.before(l.resynced):
 		return query.ErrRestored
@@ -103,13 +103,13 @@ func (w *watcher) NextWithin(maxBytes int) (query.Batch, error) {
 	return r.batch, nil
 }
 
-// waitLocked makes w wait for the next event that concerns it, since it has read everything.
+// waitLocked parks a caught-up watcher until the next matching event.
 func (w *watcher) waitLocked() {
 	l := w.log
 	if w.position.before(l.tail) {
 		w.position = l.tail
 	}
-	select { // an earlier wake is about events that are read by now
+	select { // discard a stale wakeup
 	case <-w.ready:
 	default:
 	}

@@ -8,15 +8,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Watcher reads events. It is for one goroutine, which has to close it.
+// Watcher reads events. It is not safe for concurrent use and must be closed.
 type Watcher interface {
-	// NextWithin returns the next events without waiting: none if there are none yet. They
-	// have at most maxBytes, counting their texts and 56 bytes for each. Errors:
-	// [*BudgetError] if the events of the next log entry have more, [ErrTooSlow],
-	// [ErrRestored], [ErrClosed].
+	// NextWithin returns the available events, if any, without blocking. Their total size, counted
+	// as 56 bytes per event plus its strings, is at most maxBytes. It returns a [*BudgetError] if
+	// the next log entry alone exceeds that, or [ErrTooSlow], [ErrRestored] or [ErrClosed].
 	NextWithin(maxBytes int) (Batch, error)
-	// Ready has a token when there may be something to read. It is for a watcher whose
-	// last NextWithin returned no events.
+	// Ready signals that events may be available. Wait on it only after NextWithin returned none.
 	Ready() <-chan struct{}
 	// Check returns [ErrTooSlow], [ErrRestored] or [ErrClosed] if NextWithin would. It reads
 	// nothing.
@@ -28,32 +26,31 @@ type Watcher interface {
 // ErrClosed is returned to watchers after the event log was closed.
 var ErrClosed = errors.New("the event log is closed")
 
-// ErrTooSlow ends a watch: events that it has not read are no longer kept.
+// ErrTooSlow means that events were evicted before the watcher read them.
 var ErrTooSlow = errors.New("the watcher is too slow")
 
-// ErrRestored ends a watch: a snapshot has replaced the state by a later one, and the events
-// between the two are not known on this node.
+// ErrRestored means that this node skipped events, because a snapshot replaced its state.
 var ErrRestored = errors.New("the state was restored from a snapshot")
 
-// GoneError refuses a watch that would begin at an index whose events are no longer kept.
+// GoneError means that the events at a watch's start index are no longer retained.
 type GoneError struct {
 	// Oldest is the lowest index at which a watch can begin.
 	Oldest uint64
 }
 
 func (e *GoneError) Error() string {
-	return fmt.Sprintf("events before index %d are no longer kept", e.Oldest)
+	return fmt.Sprintf("events before index %d are no longer retained", e.Oldest)
 }
 
-// BudgetError says that the events of the next log entry have more bytes than the caller
-// allows. Nothing was read.
+// BudgetError means that the events of the next log entry exceed the caller's byte limit. Nothing
+// was consumed.
 type BudgetError struct {
 	// Bytes is the size of these events.
 	Bytes int
 }
 
 func (e *BudgetError) Error() string {
-	return fmt.Sprintf("the events of the next entry have %d bytes, more than the budget left", e.Bytes)
+	return fmt.Sprintf("the next entry's events (%d bytes) exceed the remaining budget", e.Bytes)
 }
 
 // KeyFilter selects the events of one key, or of all keys with a prefix.
@@ -81,10 +78,10 @@ type Head struct {
 // Batch is what a watcher has read in one call.
 type Batch struct {
 	Events []lease.Event
-	// Index is the log entry up to which everything is read, and Now the cluster clock after
-	// it. Neither is set if there is More.
+	// Index is the last log entry fully read, and Now the cluster clock after it. Both are zero if
+	// More is set.
 	Index uint64
 	Now   lease.Instant
-	// More says that the last event is followed by others of the same log entry.
+	// More is true if the last event's log entry continues in the next batch.
 	More bool
 }

@@ -14,10 +14,9 @@ type View struct {
 	Now lease.Instant
 }
 
-// List asks for a page of records, ordered by the bytes of their keys. A bound of 0 means
-// no bound.
+// List requests a page of records in bytewise key order. A limit of 0 means unlimited.
 type List struct {
-	// Prefix selects keys by their bytes; empty for all.
+	// Prefix selects keys by byte prefix; empty selects all.
 	Prefix string
 	// After is [ListView.Next] of the previous page; empty for the first.
 	After     string
@@ -40,16 +39,15 @@ type ListView struct {
 	Index uint64
 	// Next is the last examined key: After of the next page.
 	Next string
-	// More says whether there are keys with the prefix after Next, even if this page is
-	// empty.
+	// More reports whether keys with the prefix follow Next. It can be true for an empty page.
 	More bool
 }
 
-// History asks for a page of history in log order. A bound of 0 means no bound.
+// History requests a page of history in log order. A limit of 0 means unlimited.
 type History struct {
 	// Key is the key, or empty for those with Prefix.
 	Key string
-	// Prefix selects keys by their bytes; empty for all.
+	// Prefix selects keys by byte prefix; empty selects all.
 	Prefix string
 	// After is [HistoryView.Next] of the previous page; zero for the first.
 	After OpPosition
@@ -65,7 +63,7 @@ type HistoryView struct {
 	Entries []lease.HistoryEntry
 	// Next is the last examined position: After of the next page.
 	Next OpPosition
-	// More says whether there are operations after Next, even if this page is empty.
+	// More reports whether operations follow Next. It can be true for an empty page.
 	More bool
 }
 
@@ -88,14 +86,14 @@ type Digest struct {
 	Sum   [32]byte
 }
 
-// Idle asks for a page of keys that nobody uses, ordered by their bytes.
+// Idle requests a page of idle keys in bytewise order.
 type Idle struct {
-	// For is how long their leases have been over at Now.
+	// For is the minimum time between a lease's expiry and Now.
 	For time.Duration
 	Now lease.Instant
 	// After is [IdleView.Next] of the previous page; empty for the first.
 	After string
-	// Limit is the maximum number of keys, and MaxExamined that of the keys that are examined.
+	// Limit is the maximum number of keys returned, and MaxExamined the maximum scanned.
 	Limit, MaxExamined int
 }
 

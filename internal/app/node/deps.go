@@ -21,18 +21,17 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// Deps are what a node stands on. A simulation or a chaos harness replaces some of
-// them; those that [SystemDeps] sets are required.
+// Deps holds a node's injectable dependencies. The fields that [SystemDeps] sets are required.
 type Deps struct {
 	Clock lease.Clock
-	// TestClock makes the cluster clock stand still until [Node.AdvanceClock], for tests of
-	// programs that use leases. No flag and no variable of a node in production sets it, and with
-	// it a node uses addresses of the loopback interface only.
+	// TestClock pauses the cluster clock except for [Node.AdvanceClock], for testing applications.
+	// It restricts the node to loopback addresses. No flag or environment variable of a production
+	// node enables it.
 	TestClock bool
 	Logger    hclog.Logger
 	// DroppedLogLines returns how many lines Logger has lost; nil if it loses none.
 	DroppedLogLines func() uint64
-	// Reload makes the node read its certificates and its policy again. It may be nil.
+	// Reload triggers a reload of the certificates and the policy. It may be nil.
 	Reload <-chan os.Signal
 	// Descriptors is how many file descriptors the node may use; 0 for no limit.
 	Descriptors int
@@ -42,25 +41,25 @@ type Deps struct {
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// OpenStores opens the log, the vote and the snapshots.
 	OpenStores func(storage.Config) (*storage.Stores, error)
-	// FreeSpace returns the free bytes on the disk of dir; nil for what the system says.
+	// FreeSpace returns the free bytes on the disk of dir. If nil, the operating system is queried.
 	FreeSpace func(dir string) (uint64, error)
-	// Exit ends the process, at once and without touching a disk: a store has failed or
-	// hangs, and nothing may be acknowledged any more. See [ExitCode].
+	// Exit terminates the process immediately, without disk I/O. It is called when a store fails or
+	// hangs, after which nothing may be acknowledged. See [ExitCode].
 	Exit func(error)
-	// NewTransport returns what carries raft's messages over the peer port.
+	// NewTransport returns the raft transport for the peer port.
 	NewTransport func(port *peer.Port, logger hclog.Logger) raftnet.Transport
 	Tuning       raftnet.Tuning
 	// MonitorInterval is how often the node compares its applied index and its digests with the
 	// voters'; 0 for one second. Five intervals without progress make a node that is behind stalled.
 	MonitorInterval time.Duration
-	// Wrap, if set, returns what the servers, the health and the digest check of this node get in
-	// place of its part in the consensus and its state, once it has both, to make them lie.
-	// What it returns has to be safe for concurrent use, and is not closed.
+	// Wrap, if set, wraps the backend of the servers, the health check and the digest check, to
+	// inject faults. It is called once raft has started. The wrappers must be safe for concurrent
+	// use and are not closed.
 	Wrap func(api.Consensus, api.State) (api.Consensus, api.State)
-	// EntryVersion is the highest version of log entries that the node supports; 0 for that
-	// of this program. With a higher one it plays a later program.
+	// EntryVersion is the highest supported log entry version; 0 means [fsm.EntryVersion]. Tests
+	// set a higher one to simulate a newer binary.
 	EntryVersion uint64
-	// EventLog bounds the events that a node keeps for watchers; zero for the defaults.
+	// EventLog limits the events retained for watchers. Zero fields take their defaults.
 	EventLog eventlog.Limits
 	// StateLimits and Yield are Limits and Yield of [fsm.Config].
 	StateLimits fsm.Limits
@@ -68,12 +67,11 @@ type Deps struct {
 	// APILimits and Watch are Limits and Watch of [api.Node].
 	APILimits api.Limits
 	Watch     watch.Options
-	// Registry takes the node's metrics, and is what its HTTP address serves.
+	// Registry collects the metrics served at /metrics.
 	Registry *prometheus.Registry
 }
 
-// SystemDeps returns the parts of a node in production: this machine's clock,
-// network and disk.
+// SystemDeps returns the production dependencies: the system clock, network and disk.
 func SystemDeps(logger hclog.Logger) Deps {
 	var dialer net.Dialer
 	registry := prometheus.NewRegistry()

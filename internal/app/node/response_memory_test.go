@@ -17,10 +17,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestMemoryOfUnreadAnswers measures, with -binary, a node that is a process of its own: what it
+// TestMemoryOfUnreadResponses measures, with -binary, a node that is a process of its own: what it
 // takes up for clients that send batches and read no answer, and what those do to the renewals of
 // another client. It needs /proc.
-func TestMemoryOfUnreadAnswers(t *testing.T) {
+func TestMemoryOfUnreadResponses(t *testing.T) {
 	if *nodeBinary == "" {
 		t.Skip("give -binary")
 	}

@@ -145,11 +145,11 @@ func (s stopped) checkContent(t *testing.T) {
 		name, entry, snapshot string
 		want                  Problem
 	}{
-		{name: "a newer entry", entry: "\x63", want: Problem{Kind: Unsupported, Part: PartState, File: storage.LogFile, Message: "run a newer leasenode"}},
+		{name: "a newer entry", entry: "\x63", want: Problem{Kind: Unsupported, Part: PartState, File: storage.LogFile, Message: "newer leasenode"}},
 		{name: "a pre-release entry", entry: "\x02\x02", want: Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "pre-release"}},
 		{name: "no entry", entry: "\x03\x02\xff", want: Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "corrupt"}},
-		{name: "a newer snapshot", snapshot: "LEASENOD\x63", want: Problem{Kind: Unsupported, Part: PartSnapshot, File: snapshotFile, Message: "run a newer leasenode"}},
-		{name: "a snapshot of newer entries", snapshot: upgradedSnapshot(t), want: Problem{Kind: Unsupported, Part: PartSnapshot, File: snapshotFile, Message: "run a newer leasenode"}},
+		{name: "a newer snapshot", snapshot: "LEASENOD\x63", want: Problem{Kind: Unsupported, Part: PartSnapshot, File: snapshotFile, Message: "newer leasenode"}},
+		{name: "a snapshot of newer entries", snapshot: upgradedSnapshot(t), want: Problem{Kind: Unsupported, Part: PartSnapshot, File: snapshotFile, Message: "newer leasenode"}},
 		{name: "no snapshot", snapshot: "nonsense, all of it", want: Problem{Kind: Corrupt, Part: PartSnapshot, File: snapshotFile, Message: "corrupt"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 func TestAnAuditLogIsTheHistory(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.change = func(_ *node.Config, parts *node.Deps) { parts.EventLog = eventlog.Limits{Events: 40} }
+	c.change = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: 40} }
 	c.startAll()
 	client, path := c.dial(), filepath.Join(t.TempDir(), "trail")
 	selection := audit.Filter{Renewals: true}

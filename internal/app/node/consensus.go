@@ -1,0 +1,84 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+
+	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/raftnet"
+)
+
+func (n *Node) openState(context.Context) (err error) {
+	n.stores, err = n.deps.OpenStores(storage.Config{
+		Dir: n.cfg.DataDir, Free: n.deps.FreeSpace, Log: n.cfg.LogStore, Initialized: n.identity.Joined, Logger: n.deps.Logger.Named("disk"), Registry: n.deps.Registry,
+		OnFailure: n.deps.Exit, OnHang: n.deps.Exit, IsLeader: n.elected, VerifySnapshot: fsm.VerifySnapshot,
+	})
+	if err != nil {
+		return err
+	}
+	if err := raftnet.InitLog(n.identity, n.raftStores()); err != nil {
+		return err
+	}
+	n.state, err = fsm.Open(fsm.Config{
+		Dir: filepath.Join(n.cfg.DataDir, "state"), Logger: n.deps.Logger.Named("state"), OnFailure: n.stateFailed, EntryVersion: n.deps.EntryVersion, EventLog: n.deps.EventLog,
+		Limits: n.deps.StateLimits, Yield: n.deps.Yield,
+	})
+	return err
+}
+
+// stateFailed stops the node because its state machine has failed.
+func (n *Node) stateFailed(err error) {
+	if _, corrupt := errors.AsType[*fsm.CorruptStateError](err); corrupt {
+		err = fmt.Errorf("%w: restart the node, which rebuilds the state from its snapshot and log; if this happens again, check the memory and the disk, and replace the member (leasenode member replace)", err)
+	}
+	n.fail(err)
+}
+
+func (n *Node) raftStores() raftnet.Stores {
+	return raftnet.Stores{Logs: n.stores.Logs, Stable: n.stores.Stable, Snapshots: n.stores.Snapshots, SnapshotBytes: n.stores.SnapshotBytes}
+}
+
+// openConsensus starts raft and switches the API to the real backend.
+func (n *Node) openConsensus(ctx context.Context) error {
+	if err := cmp.Or(n.port.Contact(ctx), context.Cause(ctx)); err != nil {
+		return err
+	}
+	r, err := raftnet.Open(raftnet.Config{
+		ID: n.identity.ServerID(), Settings: n.identity.Settings, EpochFloor: n.identity.Current().EpochFloor, FSM: n.state,
+		Transport: n.deps.NewTransport(n.port, n.deps.Logger.Named("transport")),
+		Peers:     n.port.Pings(), Members: n.port, Committed: n.port.Committed,
+		Stores: n.raftStores(), Abstain: n.stores.Full, Clock: n.deps.Clock, TestClock: n.deps.TestClock, Tuning: n.cfg.tuning(n.deps.Tuning),
+		Logger: n.deps.Logger, Metrics: raftnet.NewMetrics(n.deps.Registry),
+		Trace:     n.tracing.entries(),
+		OnFailure: func(err error) { n.fail(&storage.Error{Op: "install a snapshot", Dir: n.cfg.DataDir, Err: err}) },
+	})
+	if err != nil {
+		return err
+	}
+	r.NotifyLeaderChange(n.leaderChanged)
+	n.raft.Store(r)
+	backend := api.Backend{Consensus: consensus{r, n.identity.ClusterID(), n.port}, State: state{n.state}}
+	if n.deps.Wrap != nil {
+		backend.Consensus, backend.State = n.deps.Wrap(backend.Consensus, backend.State)
+	}
+	n.backend.Store(&backend)
+	return nil
+}
+
+// elected reports whether this node is the raft leader.
+func (n *Node) elected() bool {
+	r := n.raft.Load()
+	return r != nil && r.Elected()
+}
+
+func (n *Node) appliedIndex() uint64 {
+	if n.raft.Load() == nil {
+		return 0
+	}
+	return n.state.AppliedIndex()
+}

@@ -1,0 +1,98 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+
+	"github.com/leasenode/leasenode/fsm"
+)
+
+type listeners struct{ peer, api, http, web net.Listener }
+
+// listen opens all listeners before any state is written, so that a port conflict has no side
+// effects.
+func (n *Node) listen(context.Context) error {
+	rejected := rejectedConnections()
+	pools, err := n.openConnPools()
+	if err := errors.Join(err, n.deps.Registry.Register(rejected)); err != nil {
+		return fmt.Errorf("register connection metrics: %w", err)
+	}
+	open := func(port, addr, fallback string, pool *connPool, ln *net.Listener) error {
+		if addr == "" {
+			addr = fallback
+		}
+		if addr == "" {
+			return nil
+		}
+		opened, err := n.deps.Listen(addr)
+		if err != nil {
+			return fmt.Errorf("%s-addr: %w: stop the process that uses the port, or choose another port", port, err)
+		}
+		*ln = newConnLimit(opened, pool, rejected.WithLabelValues(port), n.deps.Logger)
+		return nil
+	}
+	return errors.Join(
+		open("peer", n.cfg.PeerListen, n.cfg.PeerAddr, pools.peer, &n.listeners.peer),
+		open("api", n.cfg.APIListen, n.cfg.APIAddr, pools.client, &n.listeners.api),
+		open("http", n.cfg.HTTPAddr, "", pools.http, &n.listeners.http),
+		open("web", n.cfg.WebAddr, "", pools.client, &n.listeners.web),
+	)
+}
+
+// openPort loads the node's certificates and identity, and opens the peer port.
+func (n *Node) openPort(context.Context) error {
+	if err := n.openCertificates(); err != nil {
+		return err
+	}
+	identity, err := peer.OpenIdentity(n.cfg.DataDir, n.cfg.ID)
+	if err != nil {
+		return withRemedy(err)
+	}
+	n.identity = identity
+	n.peers = newPeerConns()
+	n.port = peer.OpenPort(peer.PortConfig{
+		Identity: identity, APIAddr: n.cfg.APIAddr, PeerAddr: n.cfg.PeerAddr, EntryVersion: n.advertisedVersion(), Security: n.peerSecurity(), Listener: n.listeners.peer,
+		TestClock: n.deps.TestClock, Dial: n.dialPeer, AddrOf: dialAddrs(n.cfg.Dial), Expelled: n.fail,
+		Timeout: n.cfg.ElectionTimeout, Seeds: n.seeds(), Applied: n.appliedIndex, Logger: n.deps.Logger.Named("port"),
+	})
+	n.peers.dial = n.port.DialMember
+	return nil
+}
+
+// seeds returns the peer addresses from --cluster and --join.
+func (n *Node) seeds() []peer.Member {
+	var seeds []peer.Member
+	for _, p := range n.cfg.Cluster {
+		seeds = append(seeds, peer.Member{ID: p.ID, Addr: p.Addr})
+	}
+	for _, addr := range n.cfg.Join {
+		seeds = append(seeds, peer.Member{Addr: addr})
+	}
+	return seeds
+}
+
+// advertisedVersion returns the highest log entry version that this node lets the cluster write.
+func (n *Node) advertisedVersion() uint64 {
+	version := cmp.Or(n.deps.EntryVersion, fsm.EntryVersion)
+	if n.cfg.HoldVersion > 0 {
+		return min(version, n.cfg.HoldVersion)
+	}
+	return version
+}
+
+// dialAddrs returns a lookup function for the --dial overrides.
+func dialAddrs(peers []Peer) func(id string) (string, bool) {
+	addrs := map[string]string{}
+	for _, p := range peers {
+		addrs[p.ID] = p.Addr
+	}
+	return func(id string) (string, bool) {
+		addr, ok := addrs[id]
+		return addr, ok
+	}
+}

@@ -1,0 +1,72 @@
+package node
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/leasenode/leasenode/internal/consensus/peer"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/leasenode/leasenode/api"
+)
+
+// serve starts the servers before raft, so that a node can report what it is waiting for.
+func (n *Node) serve(context.Context) error {
+	backend := starting{n.cfg.ID, n.identity, n.port, n.cfg.Cluster, &n.joining}
+	n.backend.Store(&api.Backend{Consensus: backend, State: backend})
+	n.stalls.applied = n.appliedIndex
+	self := api.Node{
+		ID: n.cfg.ID, APIAddr: n.cfg.APIAddr, WebAddr: advertisedWebAddr(n.listeners.web, n.cfg.APIAddr), Version: n.cfg.Version, TestClock: n.deps.TestClock, Backend: func() api.Backend { return *n.backend.Load() },
+		Peers: n.peers, Logger: n.deps.Logger.Named("api"), Rejections: api.NewRejectionLog(), Calls: api.NewCallBudget(n.cfg.callBytes()),
+		Credentials: insecure.NewCredentials(), Trace: n.tracing.calls(), LeaderChanged: n.leaderChanged, Condition: n.condition, Stalled: n.stalls.stalled,
+		Limits: n.deps.APILimits, Watch: n.deps.Watch, Unauthenticated: n.unauthenticatedPorts(),
+	}
+	var anonymous func() bool
+	if n.cfg.Policy != "" {
+		control, err := n.openPolicy()
+		if err != nil {
+			return err
+		}
+		self.Access, anonymous = control, func() bool { return control.Policy().HasTokens() }
+	}
+	if n.certificates != nil {
+		self.Credentials = credentials.NewTLS(n.certificates.Server(anonymous, "h2"))
+	}
+	n.health = api.NewHealth(self)
+	metrics := newMetrics(n.deps.Logger)
+	if err := metrics.register(n.deps.Registry, self, n.health); err != nil {
+		return err
+	}
+	backups, err := openBackups(n)
+	if err != nil {
+		return err
+	}
+	self.Backup, self.Init = backups.save, n.Init
+	self.OnMismatch = metrics.mismatch
+	public, err := api.NewPublicServer(self, n.health, n.deps.Registry)
+	if err != nil {
+		return fmt.Errorf("start the API: %w", err)
+	}
+	peerServer := api.NewPeerServer(self)
+	n.servers = []*grpc.Server{public.Server, peerServer}
+	if err := n.serveWeb(public.Gateway); err != nil {
+		return err
+	}
+	n.wg.Go(func() { n.serveUntilStopped("API", func() error { return public.Serve(n.listeners.api) }) })
+	n.wg.Go(func() {
+		n.serveUntilStopped("peer", func() error { return peerServer.Serve(n.port.Listener(peer.PurposeCall)) })
+	})
+	n.health.Start()
+	n.wg.Go(func() { n.monitorLoop(self, metrics) })
+	n.serveHTTP(self)
+	return nil
+}
+
+func (n *Node) serveUntilStopped(what string, serve func() error) {
+	if err := serve(); err != nil && n.ctx.Err() == nil {
+		n.fail(fmt.Errorf("the %s server failed: %w", what, err))
+	}
+}
