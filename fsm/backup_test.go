@@ -5,7 +5,6 @@ import (
 	"compress/gzip"
 	"errors"
 	"io"
-	"os"
 	"reflect"
 	"slices"
 	"testing"
@@ -56,25 +55,6 @@ func TestABackupHasTheWholeState(t *testing.T) {
 	view, err := m.List(listAll)
 	if err != nil || !reflect.DeepEqual(records, view.Records) {
 		t.Errorf("got %v, want %v (%v)", records, view.Records, err)
-	}
-}
-
-// Every later version has to read the backups of this one.
-func TestGoldenBackupsAreRead(t *testing.T) {
-	const path = "testdata/backup-2"
-	if *update { // not by others: what gzip makes of the same bytes may change
-		if err := os.WriteFile(path, administered(t).backup(), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	data, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	b, records := readBackup(t, data)
-	want, wantRecords := readBackup(t, administered(t).backup())
-	if !reflect.DeepEqual(b, want) || !reflect.DeepEqual(records, wantRecords) {
-		t.Errorf("got %+v with %v, want %+v with %v", b, records, want, wantRecords)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"io"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -221,7 +222,8 @@ func retire(key string, mode lease.Mode, by string) lease.Mutation {
 func golden(t *testing.T, name string, got []byte) {
 	t.Helper()
 	path := "testdata/" + name
-	if *update {
+	// Encodings are released formats, so -update only adds new ones. It rewrites scenarios.
+	if _, err := os.Stat(path); *update && (err != nil || strings.HasPrefix(name, "scenarios/")) {
 		if err := os.WriteFile(path, got, 0o644); err != nil {
 			t.Fatal(err)
 		}

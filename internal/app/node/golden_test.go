@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"errors"
 	"flag"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -17,21 +16,24 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/app/backup"
 	"github.com/leasenode/leasenode/internal/app/node"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
-	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// golden has data directories of stopped nodes, NAME.tar.gz, and what they hold, NAME.json.
-// They stay as they are: a later program has to open them. For a new format, add another one
-// with -golden NAME.
+// golden has one directory per release. For each log store it holds a stopped node's data directory
+// (STORE.tar.gz), its backup (STORE.backup) and their expected content (STORE.json). Newer binaries
+// must read them all, so never change them. Add a release with:
+//
+//	go test ./internal/app/node -run TestWriteGoldenDirectories -golden vX.Y.Z
 const golden = "testdata/golden"
 
-var newGolden = flag.String("golden", "", "write new golden data directories, NAME-bolt and NAME-wal")
+var newGolden = flag.String("golden", "", "write the golden data of a new release, such as v0.2.0")
 
-// content is what a cluster has, as clients see it.
+// content is a cluster's state as clients see it.
 type content struct {
 	ClusterID string
 	Settings  map[string]uint64
@@ -39,67 +41,135 @@ type content struct {
 	History   []lease.HistoryEntry
 }
 
-// TestGoldenDirectoriesOpen has nodes of this program go on with the data of earlier ones.
-func TestGoldenDirectoriesOpen(t *testing.T) {
-	t.Parallel()
-	archives, err := filepath.Glob(golden + "/*.tar.gz")
-	if err != nil || len(archives) == 0 {
-		t.Fatal("there are no golden directories", err)
+// goldenContent is the format of STORE.json.
+type goldenContent struct {
+	Backup backup.Summary
+	content
+}
+
+// forEachGolden runs test for each release and log store. path has no extension.
+func forEachGolden(t *testing.T, test func(t *testing.T, path string, want goldenContent)) {
+	files, err := filepath.Glob(golden + "/*/*.json")
+	if err != nil || len(files) < len(storage.LogKinds()) {
+		t.Fatalf("golden data is missing: found %v, %v", files, err)
 	}
-	for _, archive := range testsize.Pick(archives, []string{archives[0], archives[len(archives)-1]}) { // oldest and newest
-		name := strings.TrimSuffix(archive, ".tar.gz")
-		t.Run(filepath.Base(name), func(t *testing.T) {
+	for _, file := range files {
+		path := strings.TrimSuffix(file, ".json")
+		t.Run(path[len(golden)+1:], func(t *testing.T) {
 			t.Parallel()
-			c := newCluster(t, 1)
-			unpack(t, archive, filepath.Join(c.Dir, "n1"))
-			c.startAll()
-			raw, err := os.ReadFile(name + ".json")
-			if err != nil {
+			var want goldenContent
+			raw, err := os.ReadFile(file)
+			if err := errors.Join(err, json.Unmarshal(raw, &want)); err != nil {
 				t.Fatal(err)
 			}
-			var want content
-			if err := json.Unmarshal(raw, &want); err != nil {
-				t.Fatal(err)
-			}
-			if got, want := encode(t, c.content()), encode(t, want); !bytes.Equal(got, want) {
-				t.Errorf("the data is not what it was: %s, want %s", got, want)
-			}
-			store := c.dial()
-			_, err = store.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "held", Owner: "other", TTL: time.Minute})
-			if _, held := errors.AsType[*lease.HeldError](err); !held {
-				t.Errorf("a lease that was held: %v", err)
-			}
-			if a, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "released", Owner: "other", TTL: time.Minute}); err != nil || a.Record.Epoch != 3 {
-				t.Errorf("a lease that was released twice: %+v, %v", a, err)
-			}
+			test(t, path, want)
 		})
 	}
 }
 
-// TestWriteGoldenDirectories makes them: with -golden NAME only.
+func TestGoldenDirectoriesOpen(t *testing.T) {
+	t.Parallel()
+	forEachGolden(t, func(t *testing.T, path string, want goldenContent) {
+		c := newCluster(t, 1)
+		unpack(t, path+".tar.gz", filepath.Join(c.Dir, "n1"))
+		c.startAll()
+		equalJSON(t, c.content(), want.content)
+		store := c.dial()
+		for _, r := range want.Records {
+			got, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: r.Key, Owner: "other", TTL: time.Minute})
+			if strings.HasSuffix(r.Key, "released") {
+				if err != nil || got.Record.Epoch != r.Epoch+1 {
+					t.Errorf("acquire %s: got epoch %d, %v; want %d", r.Key, got.Record.Epoch, err, r.Epoch+1)
+				}
+			} else if lease.CodeOf(err) != lease.CodeHeld {
+				t.Errorf("acquire %s: got %v, want it to be held", r.Key, err)
+			}
+		}
+	})
+}
+
+func TestGoldenBackupsRestore(t *testing.T) {
+	t.Parallel()
+	forEachGolden(t, func(t *testing.T, path string, want goldenContent) {
+		summary, err := backup.Read(path + ".backup")
+		if err != nil {
+			t.Fatal(err)
+		}
+		equalJSON(t, summary, want.Backup)
+		equalJSON(t, backupRecords(t, path+".backup"), want.Records)
+
+		now := summary.Created.Add(time.Hour)
+		restore, err := backup.Prepare(path+".backup", backup.Options{Now: now, HoldOff: new(time.Duration(0))})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c := startCluster(t, 1)
+		store := c.dial()
+		if _, err := restore.Run(c.within(time.Minute), store, func(lease.RestoreProgress) {}); err != nil {
+			t.Fatal(err)
+		}
+		got, base := c.content(), uint64(now.UnixMicro())
+		equalJSON(t, got.Settings, want.Settings)
+		if len(got.Records) != len(want.Records) {
+			t.Fatalf("restored %d records, want %d", len(got.Records), len(want.Records))
+		}
+		for i, r := range want.Records {
+			// A restore expires every lease and raises its epoch to the base epoch.
+			r.Epoch, r.LeaseUntil, r.Evicted = base, got.Records[i].LeaseUntil, false
+			equalJSON(t, got.Records[i], r)
+			next, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: r.Key, Owner: "other", TTL: time.Minute})
+			if err != nil || next.Record.Epoch != base+1 {
+				t.Errorf("acquire %s: got epoch %d, %v; want %d", r.Key, next.Record.Epoch, err, base+1)
+			}
+		}
+	})
+}
+
+// backupRecords returns the records of a backup, with times in milliseconds as in the API.
+func backupRecords(t testing.TB, path string) (records []lease.Record) {
+	t.Helper()
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := fsm.ReadBackup(bytes.NewReader(data), func(r lease.Record) error {
+		r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
+		records = append(records, r)
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return records
+}
+
 func TestWriteGoldenDirectories(t *testing.T) {
 	if *newGolden == "" {
-		t.Skip("it writes golden directories; see -golden")
+		t.Skip("writes golden data; see -golden")
+	}
+	dir := filepath.Join(golden, *newGolden)
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		t.Fatalf("golden data is never overwritten: %v", err)
 	}
 	for _, kind := range storage.LogKinds() {
 		c := newCluster(t, 1)
 		c.change = func(cfg *node.Config, _ *node.Deps) { cfg.LogStore, cfg.SnapshotMiB, cfg.LogTailMiB = kind, 1, 1 }
 		c.startAll()
-		c.fill()
-		name := filepath.Join(golden, *newGolden+"-"+string(kind))
-		if err := os.MkdirAll(golden, 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(name+".json", encode(t, c.content()), 0o644); err != nil {
+		c.mutateAll("snapshot/", 1000)
+		c.fillUntilSnapshot()
+		c.mutateAll("log/", 2000)
+		path := filepath.Join(dir, string(kind))
+		summary, err := backup.Save(path+".backup", func(w io.Writer) error { return c.dial().Backup(c.within(time.Minute), w) })
+		if err := errors.Join(err, os.WriteFile(path+".json", encode(t, goldenContent{summary, c.content()}), 0o644)); err != nil {
 			t.Fatal(err)
 		}
 		c.Stop(0)
-		pack(t, filepath.Join(c.Dir, "n1"), name+".tar.gz")
+		pack(t, filepath.Join(c.Dir, "n1"), path+".tar.gz")
 	}
 }
 
-// fill makes changes of every kind, some before a snapshot and some after it.
-func (c *cluster) fill() {
+// mutateAll applies every kind of mutation to keys with prefix, and sets max-keys. Afterwards, all
+// keys are held except those whose name ends in "released".
+func (c *cluster) mutateAll(prefix string, maxKeys uint64) {
 	c.t.Helper()
 	store, ctx := c.dial(), c.within(time.Minute)
 	must := func(a lease.Result, err error) lease.Result {
@@ -109,34 +179,45 @@ func (c *cluster) fill() {
 		}
 		return a
 	}
-	must(store.Acquire(ctx, lease.AcquireRequest{Key: "held", Owner: "o", TTL: 24 * time.Hour, Attributes: map[string]string{"address": "10.0.0.1:80"}}))
+	first := must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "held", Owner: "o", TTL: 24 * time.Hour, Attributes: map[string]string{"address": "10.0.0.1:80"}})).Record.Epoch
 	for epoch := range uint64(2) {
-		must(store.Acquire(ctx, lease.AcquireRequest{Key: "released", Owner: "o", TTL: time.Hour}))
-		must(store.Release(ctx, lease.ReleaseRequest{Key: "released", Owner: "o", Epoch: epoch + 1}))
+		must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "released", Owner: "o", TTL: time.Hour}))
+		must(store.Release(ctx, lease.ReleaseRequest{Key: prefix + "released", Owner: "o", Epoch: first + epoch}))
 	}
-	must(store.Acquire(ctx, lease.AcquireRequest{Key: "forgotten", Owner: "o", TTL: time.Hour}))
-	must(store.Forget(ctx, lease.ForgetRequest{Key: "forgotten", Owner: "o", Epoch: 1}))
-	must(store.Acquire(ctx, lease.AcquireRequest{Key: "evicted", Owner: "o", TTL: time.Hour}))
-	must(store.Evict(ctx, lease.EvictRequest{Key: "evicted", Epoch: 1, Mode: lease.EvictNow, By: "admin"}))
-	if outcomes, err := store.Retire(ctx, lease.RetireRequest{Keys: []string{"evicted"}, Mode: lease.RetireFree, By: "admin"}); err != nil || outcomes[0].Err != nil {
+	must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "forgotten", Owner: "o", TTL: time.Hour}))
+	must(store.Forget(ctx, lease.ForgetRequest{Key: prefix + "forgotten", Owner: "o", Epoch: first}))
+	must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "evicted", Owner: "o", TTL: time.Hour}))
+	must(store.Evict(ctx, lease.EvictRequest{Key: prefix + "evicted", Epoch: first, Mode: lease.EvictNow, By: "admin"}))
+	if outcomes, err := store.Retire(ctx, lease.RetireRequest{Keys: []string{prefix + "evicted"}, Mode: lease.RetireFree, By: "admin"}); err != nil || outcomes[0].Err != nil {
 		c.t.Fatal(outcomes, err)
 	}
-	must(store.Acquire(ctx, lease.AcquireRequest{Key: "evicted", Owner: "o", TTL: 24 * time.Hour}))
-	if _, err := store.ChangeSettings(ctx, map[string]uint64{"max-keys": 1000}); err != nil {
+	evicted := must(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "evicted", Owner: "o", TTL: 24 * time.Hour}))
+	if _, err := store.ChangeSettings(ctx, map[string]uint64{"max-keys": maxKeys}); err != nil {
 		c.t.Fatal(err)
 	}
-	snapshots := func() int {
-		taken, _ := filepath.Glob(filepath.Join(c.Dir, "n1", "snapshots", "*", "meta.json"))
-		return len(taken)
-	}
-	for i := 0; snapshots() == 0; i++ {
-		a := must(store.Acquire(ctx, lease.AcquireRequest{Key: fmt.Sprint("many/", i%10), Owner: "o", TTL: time.Hour, Attributes: map[string]string{"a": strings.Repeat("x", 4000)}}))
-		must(store.Release(ctx, lease.ReleaseRequest{Key: a.Record.Key, Owner: "o", Epoch: a.Record.Epoch}))
-	}
-	must(store.Renew(ctx, lease.RenewRequest{Key: "held", Owner: "o", Epoch: 1, TTL: 23 * time.Hour}))
+	must(store.Evict(ctx, lease.EvictRequest{Key: prefix + "evicted", Epoch: evicted.Record.Epoch, Mode: lease.EvictAtEnd, By: "admin"}))
+	must(store.Renew(ctx, lease.RenewRequest{Key: prefix + "held", Owner: "o", Epoch: first, TTL: 23 * time.Hour}))
 }
 
-// content returns what the cluster has.
+// fillUntilSnapshot grows the log until the node has taken a snapshot.
+func (c *cluster) fillUntilSnapshot() {
+	c.t.Helper()
+	store, ctx := c.dial(), c.within(time.Minute)
+	for {
+		if taken, _ := filepath.Glob(filepath.Join(c.Dir, "n1", "snapshots", "*[0-9]", "meta.json")); len(taken) > 0 {
+			return
+		}
+		r, err := store.Acquire(ctx, lease.AcquireRequest{Key: "filler/released", Owner: "o", TTL: time.Hour, Attributes: map[string]string{"a": strings.Repeat("x", 4000)}})
+		if err == nil {
+			_, err = store.Release(ctx, lease.ReleaseRequest{Key: r.Record.Key, Owner: "o", Epoch: r.Record.Epoch})
+		}
+		if err != nil {
+			c.t.Fatal(err)
+		}
+	}
+}
+
+// content returns the cluster's current state.
 func (c *cluster) content() content {
 	c.t.Helper()
 	store, ctx := c.dial(), c.within(time.Minute)
@@ -183,9 +264,16 @@ func allHistory(ctx context.Context, t testing.TB, store *client.Client) []lease
 	}
 }
 
-func encode(t testing.TB, c content) []byte {
+func equalJSON[T any](t testing.TB, got, want T) {
 	t.Helper()
-	text, err := json.MarshalIndent(c, "", " ")
+	if got, want := encode(t, got), encode(t, want); !bytes.Equal(got, want) {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func encode(t testing.TB, v any) []byte {
+	t.Helper()
+	text, err := json.MarshalIndent(v, "", " ")
 	if err != nil {
 		t.Fatal(err)
 	}
