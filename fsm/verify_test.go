@@ -97,7 +97,7 @@ func TestVerifyFindsWhatIsWrong(t *testing.T) {
 		if value, err = fsm.AlterRecord("k", value, func(r *lease.Record) { r.LeaseUntil++ }); err != nil {
 			t.Fatal(err)
 		}
-		wrong(t, m, fsm.Records, "k", value, "its release was at")
+		wrong(t, m, fsm.Records, "k", value, "release was at")
 	})
 }
 

@@ -26,7 +26,7 @@ func (s stopped) checkSeveral(t *testing.T) {
 		remove(t, filepath.Join(dir, "n2"))
 		result := checked(t, dir)
 		check(t, "found", verdictOf(result), Corrupt)
-		expectProblem(t, result, Problem{Kind: Corrupt, Part: PartIdentity, File: "n2/identity.json", Message: "nothing of node n2"})
+		expectProblem(t, result, Problem{Kind: Corrupt, Part: PartIdentity, File: "n2/identity.json", Message: "member n2 has no data"})
 		check(t, "compared", len(result.Comparison.Digests), 2)
 	})
 	t.Run("of two clusters", func(t *testing.T) {

@@ -121,8 +121,8 @@ func TestExpiryIsAnnounced(t *testing.T) {
 	}
 	c.startAll()
 	const warning = "expires soon: replace its files; no restart is needed: certificate="
-	c.eventually("the node warns", func(context.Context) bool { return strings.Contains(o.logs["n1"].String(), warning+"clients") })
-	if strings.Contains(o.logs["n1"].String(), warning+"peers") {
+	c.eventually("the node warns", func(context.Context) bool { return strings.Contains(o.logs["n1"].String(), warning+"client") })
+	if strings.Contains(o.logs["n1"].String(), warning+"peer") {
 		t.Error("the node warns more than a week before")
 	}
 	if want := fmt.Sprintf(`leasenode_certificate_expiry_timestamp_seconds{certificate="client"} %g`, float64(soon.Unix())); !strings.Contains(o.metrics("n1"), want) {

@@ -106,7 +106,7 @@ func TestValidateReportsAllErrors(t *testing.T) {
 		`id: the name "N1"`, `peer-addr: "p"`, `api-addr: "a"`, "data-dir: is required",
 		`peer-listen: "pl"`, `api-listen: "al"`, `http-addr: "h"`, "max-keys is ",
 		`cluster: "c"`, `cluster: the port of "10.0.0.2:0"`, `cluster: lists "n2" twice`, `dial: "d"`,
-		`log-store: unknown log store "paper"`, `otlp-endpoint: "collector:4317"`, `cluster: does not list this node, "N1"`,
+		`log-store: unknown log store "paper"`, `otlp-endpoint: invalid collector URL "collector:4317"`, `cluster: does not list this node, "N1"`,
 	} {
 		_, after, found := strings.Cut(rest, fault)
 		if !found {
