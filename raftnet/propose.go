@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
 // inFlightEntries is how many entries can be in flight at once. An entry costs each node as
@@ -21,9 +22,6 @@ import (
 // entry is therefore pipelined only if its batch is at least as large as the first one's; a
 // smaller batch is merged with the mutations that arrive next.
 const inFlightEntries = 2
-
-// slowWrite is the duration of a log write from which its timing matters more than the cost of an entry.
-const slowWrite = 50 * time.Millisecond
 
 // Propose commits mutations, which the caller has validated, and returns their outcomes in order.
 // They may be split across entries. An error means that none was applied: this node is not the
@@ -148,7 +146,7 @@ func (n *Node) mayPipeline() bool {
 	switch took, ended := n.writes.last(); {
 	case ended.Before(n.proposedAt): // raft could not take it yet, and the batch can still grow
 		return false
-	case took >= slowWrite:
+	case took >= failover.SlowWrite:
 		// raft commits nothing while its main loop writes. So a slow write must begin together with
 		// the followers' write of the previous entry: any later, and it would delay that entry.
 		return ended.After(n.proposedAt) && time.Since(ended) < took/8
