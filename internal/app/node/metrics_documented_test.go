@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -35,23 +36,23 @@ func TestMetricsAreThoseOfTheDocuments(t *testing.T) {
 	if len(registered) == 0 {
 		t.Fatal("the nodes have no metrics")
 	}
-	documented := metricsIn(t, "operations.md")
+	documented := metricsIn(t, "operations/deployment.md")
 	for _, name := range slices.Sorted(maps.Keys(registered)) {
 		if !documented[name] {
 			t.Errorf("%s is a metric, and not in docs/operations/deployment.md", name)
 		}
 	}
-	documents, err := filepath.Glob("../../../docs/*.md")
-	if err != nil {
-		t.Fatal(err)
+	documents, err := fs.Glob(os.DirFS("../../../docs"), "*/*.md")
+	if err != nil || len(documents) == 0 {
+		t.Fatalf("no documents found: %v", err)
 	}
 	for _, path := range documents {
-		for _, name := range slices.Sorted(maps.Keys(metricsIn(t, filepath.Base(path)))) {
+		for _, name := range slices.Sorted(maps.Keys(metricsIn(t, path))) {
 			// A histogram is read by names of its own.
 			base := regexp.MustCompile(`_(bucket|count|sum)$`).ReplaceAllString(name, "")
 			isTable := name == "leasenode_guard" // of package sqlguard
 			if !registered[name] && !registered[base] && !isTable {
-				t.Errorf("%s is in docs/%s, and no metric", name, filepath.Base(path))
+				t.Errorf("%s is in docs/%s, and no metric", name, path)
 			}
 		}
 	}
