@@ -19,7 +19,7 @@ type changeLog struct {
 	fenced int // leases that are fenced now and can resume
 	began  time.Time
 	// total counts the leases fenced since began. The others count how they left that state.
-	total, resumed, lost, released int
+	total, resumed, lost, abandoned int
 }
 
 // logChange logs that l is now in state. The caller holds the mutex of l.
@@ -59,7 +59,7 @@ func (f *changeLog) enter(l *Lease) slog.Level {
 	l.counted = true
 	if f.fenced++; f.fenced == 1 {
 		f.began = time.Now()
-		f.total, f.resumed, f.lost, f.released = 1, 0, 0, 0
+		f.total, f.resumed, f.lost, f.abandoned = 1, 0, 0, 0
 		return slog.LevelWarn
 	}
 	f.total++
@@ -77,7 +77,7 @@ func (f *changeLog) leave(l *Lease, state State) {
 	case StateLost:
 		f.lost++
 	default:
-		f.released++
+		f.abandoned++
 	}
 	if f.fenced--; f.fenced > 0 {
 		return
@@ -86,7 +86,7 @@ func (f *changeLog) leave(l *Lease, state State) {
 	if f.lost > 0 {
 		level = slog.LevelWarn
 	}
-	about := []any{"after", time.Since(f.began).Round(time.Millisecond), "fenced", f.total, "resumed", f.resumed, "lost", f.lost, "released", f.released}
+	about := []any{"after", time.Since(f.began).Round(time.Millisecond), "fenced", f.total, "resumed", f.resumed, "lost", f.lost, "abandoned", f.abandoned}
 	if f.total == 1 {
 		about = append(about, "key", l.key, "epoch", l.epoch)
 	}

@@ -22,7 +22,7 @@ func TestTheLogTellsOfFencesAndFailures(t *testing.T) {
 		w.faulty.Partition()
 		time.Sleep(ttl)
 		h.Close()
-		for _, part := range []string{"msg=held key=" + aKey + " epoch=1", "level=WARN msg=fenced key=" + aKey + " epoch=1 cause=unreachable", "renewals failed", "injected outage", "msg=closed", "closed without releasing the leases"} {
+		for _, part := range []string{"msg=held key=" + aKey + " epoch=1", "level=WARN msg=fenced key=" + aKey + " epoch=1 cause=unreachable", "renewals failed", "injected outage", "msg=closed", "closed without releasing leases"} {
 			if !strings.Contains(log.String(), part) {
 				t.Errorf("the log does not say %q: %s", part, &log)
 			}

@@ -348,7 +348,7 @@ func TestManyLeasesInAnOutageHaveFewLines(t *testing.T) {
 				synctest.Wait()
 				stats, text := h.Stats(), log.String()
 				want(t, "fenced", stats.Fenced, uint64(leases))
-				over := fmt.Sprintf("fenced=%d resumed=%d lost=%d released=0", leases, stats.Resumed, stats.Lost)
+				over := fmt.Sprintf("fenced=%d resumed=%d lost=%d abandoned=0", leases, stats.Resumed, stats.Lost)
 				if strings.Count(text, "msg=fenced") != 1 || strings.Count(text, c.over) != 1 || strings.Count(text, over) != 1 || strings.Count(text, "\n") > 5 {
 					t.Errorf("%d lines, want %q: %.2000s", strings.Count(text, "\n"), over, text)
 				}

@@ -165,7 +165,7 @@ func TestNothingCorruptIsRestored(t *testing.T) {
 		want   string
 	}{
 		"a bit":      {edit(func(b []byte) []byte { b[len(b)-1] ^= 1; return b }), "checksum"},
-		"the end":    {edit(func(b []byte) []byte { return b[:len(b)-1] }), "it has 11 bytes of 12"},
+		"the end":    {edit(func(b []byte) []byte { return b[:len(b)-1] }), "it has 11 bytes instead of 12"},
 		"all":        {edit(func([]byte) []byte { return nil }), "header"},
 		"a newer":    {edit(func(b []byte) []byte { return bytes.Replace(b, []byte(`state":1`), []byte(`state":2`), 1) }), "newer"},
 		"of another": {edit(func(b []byte) []byte { return bytes.Replace(b, []byte(`orders/7`), []byte(`orders/8`), 1) }), "orders/8"},
