@@ -48,7 +48,7 @@ func decode(object []byte) (header, []byte, error) {
 		return header{}, nil, errors.New("its header is missing or invalid")
 	}
 	if h.Format != format {
-		return header{}, nil, fmt.Errorf("it has format %d, but this version supports %d: upgrade", h.Format, format)
+		return header{}, nil, fmt.Errorf("%w: it has format %d, but this version reads %d: upgrade the statestore package", errors.ErrUnsupported, h.Format, format)
 	}
 	if len(checkpoint) != h.Bytes {
 		return header{}, nil, fmt.Errorf("it has %d bytes instead of %d", len(checkpoint), h.Bytes)

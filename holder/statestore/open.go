@@ -27,6 +27,7 @@ import (
 //   - [*SupersededError]: the key has a newer owner.
 //   - [ErrUnavailable] or [ErrOutcomeUnknown]: the object store failed; retry.
 //   - [lease.ErrUnavailable] or [lease.ErrOutcomeUnknown]: the cluster did not respond; retry.
+//   - [errors.ErrUnsupported]: a newer version of this package wrote the state.
 //   - [ErrForgotten] and [*CorruptError].
 func Open(ctx context.Context, objects ObjectStore, l *holder.Lease) (*State, []byte, error) {
 	s := &State{objects: objects, lease: l, dir: keyDir(l.Key()) + "/", sem: make(chan struct{}, 1)}
@@ -142,6 +143,9 @@ func (s *State) get(ctx context.Context, r ref) (header, []byte, error) {
 		return header{}, nil, err
 	}
 	h, checkpoint, err := decode(object)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return header{}, nil, fmt.Errorf("read object %s: %w", name, err)
+	}
 	if err == nil && h.Key != s.lease.Key() {
 		err = fmt.Errorf("it belongs to key %q", h.Key)
 	}

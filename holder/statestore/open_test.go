@@ -167,7 +167,6 @@ func TestNothingCorruptIsRestored(t *testing.T) {
 		"a bit":      {edit(func(b []byte) []byte { b[len(b)-1] ^= 1; return b }), "checksum"},
 		"the end":    {edit(func(b []byte) []byte { return b[:len(b)-1] }), "it has 11 bytes instead of 12"},
 		"all":        {edit(func([]byte) []byte { return nil }), "header"},
-		"a newer":    {edit(func(b []byte) []byte { return bytes.Replace(b, []byte(`state":1`), []byte(`state":2`), 1) }), "newer"},
 		"of another": {edit(func(b []byte) []byte { return bytes.Replace(b, []byte(`orders/7`), []byte(`orders/8`), 1) }), "orders/8"},
 		"missing": {func(t *testing.T, m *statestoretest.Memory) {
 			if err := m.DeletePrefix(t.Context(), checkpoint); err != nil {
@@ -213,6 +212,21 @@ func TestAStateOfAnotherCluster(t *testing.T) {
 		superseded, ok := errors.AsType[*statestore.SupersededError](err)
 		if !ok || superseded.Epoch != 1 || superseded.Newer != 3 || lease.CodeOf(err) != "" {
 			t.Errorf("got %v", err)
+		}
+	})
+}
+
+// A CorruptError advises forgetting the state, which would discard intact data after a downgrade.
+func TestNewerFormatIsNotCorrupt(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *harness) {
+		w.release(w.acquire("r1"))
+		name := dir + "00000000000000000001/00000000000000000001/00000000000000000001"
+		if err := w.memory.PutIfAbsent(t.Context(), name, []byte(`{"leasenode_state":2}`+"\n")); err != nil {
+			t.Fatal(err)
+		}
+		_, checkpoint, err := statestore.Open(t.Context(), w.objects, w.acquire("r2"))
+		if _, corrupt := errors.AsType[*statestore.CorruptError](err); corrupt || !errors.Is(err, errors.ErrUnsupported) || checkpoint != nil {
+			t.Errorf("got %q, %v, want ErrUnsupported", checkpoint, err)
 		}
 	})
 }
