@@ -22,7 +22,7 @@ func (w *harness) sweep(s *statestore.State, left string) {
 }
 
 func TestAGarbageCollectionLeavesWhatARestoreNeeds(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
 		s := w.open(l, "-")
 		w.sweep(s, "1/0")
@@ -60,7 +60,7 @@ func TestAGarbageCollectionThatFailsHalfWay(t *testing.T) {
 			"lost answer": func(w *harness) { w.objects.LoseNextResponse(anything, statestore.ErrUnavailable) },
 		} {
 			t.Run(name, func(t *testing.T) {
-				inWorld(t, func(t *testing.T, w *harness) {
+				withHarness(t, func(t *testing.T, w *harness) {
 					l := w.acquire("r1")
 					w.publish(w.open(l, "-"), "a")
 					w.release(l)
@@ -105,7 +105,7 @@ func (s *deletingStore) DeletePrefix(ctx context.Context, prefix string) error {
 
 // What appears while a sweep is under way is newer than what it knows.
 func TestCheckpointsThatArePublishedDuringAGarbageCollection(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
 		s := w.open(l, "-")
 		w.publish(s, "a")
@@ -124,7 +124,7 @@ func TestCheckpointsThatArePublishedDuringAGarbageCollection(t *testing.T) {
 }
 
 func TestAGarbageCollectionOfManyCheckpointsTakesFewCalls(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		for range 12 {
 			l := w.acquire("r")
 			if _, _, err := statestore.Open(t.Context(), w.objects, l); err != nil {
@@ -149,7 +149,7 @@ func TestAGarbageCollectionOfManyCheckpointsTakesFewCalls(t *testing.T) {
 
 // A lease can outlast any number of runs, and what is remembered of them is bounded.
 func TestManyRunsUnderOneLease(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		want := "-"
 		for i := range 250 {
@@ -171,7 +171,7 @@ func TestManyRunsUnderOneLease(t *testing.T) {
 // An owner that was paused holds its lease by its own clock. Its newest checkpoint is not what the new owner
 // began with, so it must not delete any other.
 func TestAFormerOwnerSweepsNothing(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		old, leases := w.acquirePaused()
 		s := w.open(old, "-")
 		w.publish(s, "a")

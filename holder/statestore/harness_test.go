@@ -40,7 +40,7 @@ type harness struct {
 	memory *statestoretest.Memory
 }
 
-func inWorld(t *testing.T, test func(t *testing.T, w *harness)) {
+func withHarness(t *testing.T, test func(t *testing.T, w *harness)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		w := &harness{t: t, leases: newLeases(), memory: statestoretest.NewMemory()}

@@ -20,7 +20,7 @@ import (
 func TestRandomInterleavingsUnderOneLease(t *testing.T) {
 	var acked, rejected, unknown int
 	for seed := range seedCount() {
-		inWorld(t, func(t *testing.T, w *harness) {
+		withHarness(t, func(t *testing.T, w *harness) {
 			r := &interleaving{t: t, store: &reorderingStore{inner: w.memory, rng: rand.New(rand.NewPCG(uint64(seed), 0))}}
 			for range 2 {
 				l := w.acquire("r")

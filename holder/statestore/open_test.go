@@ -25,7 +25,7 @@ func TestAnUploadArrivesDuringARestore(t *testing.T) {
 		}, "a"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *harness) {
+			withHarness(t, func(t *testing.T, w *harness) {
 				old, _ := w.acquirePaused()
 				s := w.open(old, "-")
 				w.publish(s, "a")
@@ -58,7 +58,7 @@ func (s *hookedStore) Get(ctx context.Context, name string) ([]byte, error) {
 }
 
 func TestTheLeaseEndsDuringARestore(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		w.objects.SlowPuts(openings, func(context.Context) { w.release(l) })
 		if s, _, err := statestore.Open(t.Context(), w.objects, l); lease.CodeOf(err) != lease.CodeFenced || s != nil {
@@ -70,7 +70,7 @@ func TestTheLeaseEndsDuringARestore(t *testing.T) {
 // An owner whose machine was paused opens the state after the next one has looked. It would begin with less
 // than that one, and not know it.
 func TestAFormerOwnerOpensNothing(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		old, leases := w.acquirePaused()
 		leases.Partition()
 		w.objects.SlowPuts(openings, func(context.Context) {
@@ -100,7 +100,7 @@ func TestARestoreWithAFailingStore(t *testing.T) {
 		"conflicting opening": {func(f *statestoretest.Faulty) { f.ConflictNextPut(openings) }, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *harness) {
+			withHarness(t, func(t *testing.T, w *harness) {
 				l := w.acquire("r")
 				w.publish(w.open(l, "-"), "a")
 				w.release(l)
@@ -119,7 +119,7 @@ func TestARestoreWithAFailingStore(t *testing.T) {
 }
 
 func TestForgottenStateIsNotRestored(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
 		w.publish(w.open(l, "-"), "a")
 		w.release(l)
@@ -180,7 +180,7 @@ func TestNothingCorruptIsRestored(t *testing.T) {
 		}, "name"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *harness) {
+			withHarness(t, func(t *testing.T, w *harness) {
 				l := w.acquire("r1")
 				w.publish(w.open(l, "-"), "a state of 1")
 				w.release(l)
@@ -201,7 +201,7 @@ func TestNothingCorruptIsRestored(t *testing.T) {
 // Epochs that begin again at 1, as in a cluster that was founded anew, are not taken for those of the
 // state.
 func TestAStateOfAnotherCluster(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		for range 3 {
 			l := w.acquire("r")
 			w.open(l, "-")
@@ -218,7 +218,7 @@ func TestAStateOfAnotherCluster(t *testing.T) {
 
 // A CorruptError advises forgetting the state, which would discard intact data after a downgrade.
 func TestNewerFormatIsNotCorrupt(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		w.release(w.acquire("r1"))
 		name := dir + "00000000000000000001/00000000000000000001/00000000000000000001"
 		if err := w.memory.PutIfAbsent(t.Context(), name, []byte(`{"leasenode_state":2}`+"\n")); err != nil {

@@ -23,7 +23,7 @@ func wantOutcome(t *testing.T, err error, outcome statestore.Outcome, cause erro
 }
 
 func TestEachOwnerBeginsWithTheNewestCheckpoint(t *testing.T) {
-	inWorld(t, func(_ *testing.T, w *harness) {
+	withHarness(t, func(_ *testing.T, w *harness) {
 		want := "-"
 		for _, published := range [][]string{{"a", "b"}, nil, {""}, {"c"}} {
 			l := w.acquire("r")
@@ -39,7 +39,7 @@ func TestEachOwnerBeginsWithTheNewestCheckpoint(t *testing.T) {
 }
 
 func TestNothingIsUploadedWithoutALease(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
 		s := w.open(l, "-")
 		w.publish(s, "a")
@@ -97,7 +97,7 @@ func TestFailedAndLostUploads(t *testing.T) {
 	for name, test := range uploadFaults() {
 		for _, again := range []string{"", "c"} {
 			t.Run(name+" "+again, func(t *testing.T) {
-				inWorld(t, func(t *testing.T, w *harness) {
+				withHarness(t, func(t *testing.T, w *harness) {
 					l := w.acquire("r")
 					s := w.open(l, "-")
 					w.publish(s, "a")
@@ -124,7 +124,7 @@ func TestFailedAndLostUploads(t *testing.T) {
 
 // Who gives up an upload does not know whether it arrives. The next one comes after it either way.
 func TestAnUploadThatIsGivenUp(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		late := &lateStore{ObjectStore: w.objects, match: checkpoints}
 		s, _, err := statestore.Open(t.Context(), late, l)
@@ -149,7 +149,7 @@ func TestAnUploadThatIsGivenUp(t *testing.T) {
 }
 
 func TestALostAnswerCostsNoSecondCheckpoint(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		s := w.open(w.acquire("r"), "-")
 		w.objects.LoseNextResponse(checkpoints, statestore.ErrOutcomeUnknown)
 		w.publish(s, "a")
@@ -162,7 +162,7 @@ func TestALostAnswerCostsNoSecondCheckpoint(t *testing.T) {
 // The store says that there is a checkpoint of that name. It may be this one, if the store has tried twice by
 // itself. But it is gone, and then the store is, too.
 func TestACheckpointThatWasThere(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		store := &hookedStore{ObjectStore: w.objects}
 		s, _, err := statestore.Open(t.Context(), store, w.acquire("r"))
 		if err != nil {
@@ -207,7 +207,7 @@ func (s *lateStore) arrive(t *testing.T, want int) {
 // A function that runs again under the same lease begins with what its earlier run has published. What that
 // run still publishes is refused, also when the later one has swept all that it knew.
 func TestTwoStatesOfOneLease(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		first := w.open(l, "-")
 		w.publish(first, "a")
@@ -236,7 +236,7 @@ func TestTwoStatesOfOneLease(t *testing.T) {
 // The earlier run has an upload that was not answered, and is there. The later run begins with it, and sweeps
 // it: its name is free again.
 func TestAnEarlierStateIsNotFooledByAGarbageCollection(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		late := &lateStore{ObjectStore: w.objects, match: checkpoints}
 		first, _, err := statestore.Open(t.Context(), late, l)
@@ -258,7 +258,7 @@ func TestAnEarlierStateIsNotFooledByAGarbageCollection(t *testing.T) {
 }
 
 func TestPublishWaitsForItsTurnOnlyAsLongAsItMay(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		s := w.open(w.acquire("r"), "-")
 		w.objects.SlowPuts(checkpoints, statestoretest.Delay(time.Minute))
 		slow := make(chan error)

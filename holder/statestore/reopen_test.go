@@ -17,7 +17,7 @@ func wantConflict(t *testing.T, err error) {
 }
 
 func TestOlderStateEndsWhenOpenBegins(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		old := w.open(l, "-")
 		w.publish(old, "a")
@@ -35,7 +35,7 @@ func TestOlderStateEndsWhenOpenBegins(t *testing.T) {
 }
 
 func TestLaterOfTwoConcurrentOpensWins(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		w.objects.SlowPuts(openings, func(context.Context) {
 			w.objects.SlowPuts(nil, nil)
@@ -49,7 +49,7 @@ func TestLaterOfTwoConcurrentOpensWins(t *testing.T) {
 
 // The response to a put is lost, and the checkpoint is restored and swept before Publish can verify it.
 func TestRestoredCheckpointIsNotReportedAsUnpublished(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
 		store := &hookedStore{ObjectStore: w.objects}
 		old, _, err := statestore.Open(t.Context(), store, l)
@@ -71,7 +71,7 @@ func TestRestoredCheckpointIsNotReportedAsUnpublished(t *testing.T) {
 }
 
 func TestCheckpointSweptByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		old, _ := w.acquirePaused()
 		w.publish(w.open(old, "-"), "a")
 		store := &hookedStore{ObjectStore: w.objects, beforeGet: func() {
@@ -88,7 +88,7 @@ func TestCheckpointSweptByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
 
 // Another cluster that shares the store can have the same epoch and generation.
 func TestForeignObjectIsNotMistakenForOwnUpload(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		other := &harness{t: t, leases: newLeases(), objects: w.objects}
 		w.objects.SlowPuts(openings, func(context.Context) {
 			w.objects.SlowPuts(nil, nil)

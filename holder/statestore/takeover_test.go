@@ -24,7 +24,7 @@ func TestATakeoverDuringAnUpload(t *testing.T) {
 		"the upload is faster":    {false, "late"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *harness) {
+			withHarness(t, func(t *testing.T, w *harness) {
 				old := w.acquire("old")
 				s := w.open(old, "-")
 				w.publish(s, "acknowledged")
@@ -53,7 +53,7 @@ func TestATakeoverDuringAnUpload(t *testing.T) {
 // The cluster cannot be reached, and the upload takes longer than the lease lasts by the owner's clock. When
 // the cluster is back in time, the owner goes on, and its next checkpoint is certain.
 func TestAnUploadOutlastsTheLease(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		leases := leasetest.NewFaulty(w.leases)
 		l := w.acquireWith(leases, holder.Config{Owner: "r", TTL: ttl, Margin: ttl / 2, Clock: lease.NewSystemClock()})
 		s := w.open(l, "-")
@@ -82,7 +82,7 @@ func TestTheLastCheckpointOfAnOwner(t *testing.T) {
 		"shutdown": func(_ context.CancelFunc, h *holder.Holder) error { return h.Shutdown(context.Background()) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T, w *harness) {
+			withHarness(t, func(t *testing.T, w *harness) {
 				h, err := holder.New(w.leases, holder.Config{Owner: "r", TTL: ttl, Clock: lease.NewSystemClock()})
 				if err != nil {
 					t.Fatal(err)
@@ -114,7 +114,7 @@ func TestTheLastCheckpointOfAnOwner(t *testing.T) {
 // The old owner's machine was paused, so it holds its lease by its own clock, and publishes at
 // the same time as the new one.
 func TestTwoReplicasPublishAtOnce(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *harness) {
+	withHarness(t, func(t *testing.T, w *harness) {
 		old, _ := w.acquirePaused()
 		s := w.open(old, "-")
 		w.publish(s, "a")
