@@ -64,7 +64,7 @@ export class ClusterView {
       ['State digests', agree ? 'match' : 'DIVERGED', digests.length > 0 ? `${digests.length} compared at index ${count(BigInt(status.digest_index))}` : 'not compared yet', !agree],
       ['Keys', count(status.keys), status.max_keys > 0 ? `of ${count(status.max_keys)}` : '', status.max_keys > 0 && status.keys > status.max_keys * 0.9],
       ['Shortest safe TTL', status.safe_ttl_ms > 0 ? `${status.safe_ttl_ms / 1000} s` : 'unknown', status.slow.length > 0 ? `slow ${status.slow.join('; ')}` : 'no slow disk or link', status.slow.length > 0],
-      ['Cluster clock', new Date(status.now_ms).toISOString().slice(11, 19), 'paused without a leader', false],
+      ['Cluster clock', new Date(status.now_ms).toISOString().slice(11, 19), 'runs only with a leader', false],
     ];
     replaceIfChanged(this.#facts, JSON.stringify(facts), () => facts.map(([name, value, detail, isBad]) => h('div', { class: isBad ? 'bad' : '' }, h('dt', {}, name), h('dd', {}, value), h('dd', { class: 'note' }, detail))));
   }
