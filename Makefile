@@ -59,11 +59,13 @@ test-slow: TESTRUN_FLAGS = -resume $(TEST_BIN)/skipped
 test-slow: test-programs ## run the tests that the last "make test STRICT=1" skipped
 	@$(GO_TEST) $(PARALLEL_PACKAGES) -timeout 20m $(ARGS)
 
+# The packages in bench put clusters under load, so they run one at a time.
+MODULE_FLAGS = -timeout 20m $$([ $$dir != bench ] || echo -p 1)
 BROWSER_TESTS = internal/server/webui/browsertest
 .PHONY: test-modules
 test-modules: test-programs ## test the other Go modules; MODULES=examples/tenants selects one
 	$(if $(filter $(BROWSER_TESTS),$(MODULES)),cd $(BROWSER_TESTS) && npm ci --no-audit --no-fund)
-	@$(call in-each,$(filter-out .,$(MODULES)),$(GO_TEST) -timeout 20m ./... $(ARGS))
+	@$(call in-each,$(filter-out .,$(MODULES)),$(GO_TEST) $(MODULE_FLAGS) ./... $(ARGS))
 
 .PHONY: test-clients
 test-clients: test-programs ## test the TypeScript and Python clients; ARGS="-run TypeScript"

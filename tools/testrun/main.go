@@ -54,7 +54,7 @@ func run(c config, out io.Writer) error {
 	r := newReport(out)
 	err = execute(command, r)
 	for _, rule := range rules {
-		if rule.action == exclude || slices.ContainsFunc(r.skipped, rule.allows) {
+		if slices.ContainsFunc(r.skipped, rule.allows) {
 			fmt.Fprintf(out, "skip\t%s: %s\n", rule.test, rule.reason)
 		}
 	}
