@@ -202,6 +202,7 @@ export class Leases {
   left(row) {
     if (row.endedAt !== undefined) return 0;
     if (!this.hasRenewals && !row.evicted) return null; // it may have been renewed
+    if (this.clock.age === Infinity) return null; // the clock arrives with the end of the listing
     return Math.max(row.until - this.clock.now(), 0);
   }
 }
