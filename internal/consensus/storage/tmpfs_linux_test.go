@@ -46,7 +46,7 @@ func hog(t *testing.T, dir string) (release func()) {
 }
 
 // hogMore uses up the space that has become free since hog, from a segment that was being
-// preallocated. It leaves some space for a vote, since the filler file may have been deleted.
+// preallocated. It leaves some space for a vote, since the ballast file may have been deleted.
 func hogMore(t *testing.T, dir string) {
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(dir, "hog"), os.O_APPEND|os.O_WRONLY, 0)
@@ -87,7 +87,7 @@ func testARealDiskThatFillsUp(t *testing.T) {
 		t.Fatalf("full %t, %v", s.Full(), s.Err())
 	}
 	release := hog(t, dir) // other files use up the reserve too
-	polltest.Eventually(t, time.Minute, "the filler file to be deleted", func() bool {
+	polltest.Eventually(t, time.Minute, "the ballast file to be deleted", func() bool {
 		hogMore(t, dir)
 		_, err := os.Stat(filepath.Join(dir, storage.BallastFile))
 		return err != nil
