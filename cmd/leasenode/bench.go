@@ -183,7 +183,9 @@ func (m *measurement) failure(op string) error {
 
 func (m *measurement) result(op string) benchResultJSON {
 	seconds := m.elapsed.Seconds()
-	ms := func(percentile float64) float64 { return float64(m.latencies.ValueAtPercentile(percentile)) / 1000 }
+	ms := func(percentile float64) float64 {
+		return float64(min(m.latencies.ValueAtPercentile(percentile), m.slowest.Microseconds())) / 1000
+	}
 	r := benchResultJSON{
 		Op: op, Operations: uint64(m.latencies.TotalCount()), Seconds: seconds, Errors: m.errors,
 		P50MS: ms(50), P95MS: ms(95), P99MS: ms(99), MaxMS: ms(100),

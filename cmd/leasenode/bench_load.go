@@ -146,6 +146,7 @@ func (l load) run(ctx context.Context) *measurement {
 type measurement struct {
 	elapsed     time.Duration
 	latencies   *hdrhistogram.Histogram // of successful requests, in microseconds
+	slowest     time.Duration           // the exact maximum; the histogram rounds up
 	errors      map[string]int          // number of failed requests, by reason
 	firstError  error
 	unavailable error // the last error, if the cluster stopped responding
@@ -164,6 +165,7 @@ func newMeasurement() *measurement {
 func (m *measurement) add(took time.Duration, err error) {
 	if err == nil {
 		_ = m.latencies.RecordValue(min(took, maxLatency).Microseconds()) // always in range
+		m.slowest = max(m.slowest, took)
 		return
 	}
 	m.errors[failureOf(err, "").Reason]++
@@ -174,6 +176,7 @@ func (m *measurement) add(took time.Duration, err error) {
 
 func (m *measurement) merge(other *measurement) {
 	m.latencies.Merge(other.latencies)
+	m.slowest = max(m.slowest, other.slowest)
 	for reason, n := range other.errors {
 		m.errors[reason] += n
 	}

@@ -21,7 +21,7 @@ func TestMergedLatencyPercentiles(t *testing.T) {
 	slow.add(10*maxLatency, nil)
 	m.merge(slow)
 	r := m.result("get")
-	check(t, "operations", r.Operations, 100)
+	check(t, "operations", r.Operations, uint64(100))
 	for want, got := range map[float64]float64{50: r.P50MS, 95: r.P95MS, 99: r.P99MS, float64(maxLatency.Milliseconds()): r.MaxMS} {
 		if got < want || got > want*1.01 {
 			t.Errorf("got %v ms, want %v ms within 1%%", got, want)
