@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/gofrs/flock"
@@ -128,6 +129,9 @@ func (f *clusterDir) close() error {
 
 // NodeDirs returns the data directories of the cluster in dir, nil if dir has none.
 func NodeDirs(dir string) ([]string, error) {
+	if _, err := os.Stat(filepath.Join(dir, layoutFile)); errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR) {
+		return nil, nil // dir itself is unusable: do not blame a file that may not exist
+	}
 	l, _, err := readLayout(dir)
 	if err != nil {
 		return nil, err
