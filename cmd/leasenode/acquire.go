@@ -101,7 +101,7 @@ func (q *acquireCall) run(ctx context.Context) error {
 			return &attemptError{requestID: q.req.RequestID, err: err}
 		}
 		if lease.CodeOf(err) == lease.CodeHeld && q.wait == 0 {
-			return fmt.Errorf("%w (use --wait to wait for it)", err)
+			return fmt.Errorf("%w (see --wait)", err)
 		}
 		if err != nil {
 			return err

@@ -56,7 +56,7 @@ func TestNoWait(t *testing.T) {
 	check(t, "tries", store.Calls(leasetest.Acquire), 1)
 }
 
-// TestWaitThroughOutage holds that a wait continues while the cluster has no leader,
+// TestWaitThroughOutage checks that a wait continues while the cluster has no leader,
 // and that a retry after a lost answer is the same attempt.
 func TestWaitThroughOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
@@ -73,7 +73,7 @@ func TestWaitThroughOutage(t *testing.T) {
 	})
 }
 
-// TestWaitBeyondLostGrant holds that a grant whose answer was lost, and whose lease has
+// TestWaitBeyondLostGrant checks that a grant whose answer was lost, and whose lease has
 // ended, does not end the wait.
 func TestWaitBeyondLostGrant(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
@@ -113,7 +113,7 @@ func TestUnknownNamesRequestID(t *testing.T) {
 	}
 }
 
-// TestUnknownOutlastsAnOutage holds that a command whose acquire may have been granted does not
+// TestUnknownOutlastsAnOutage checks that a command whose acquire may have been granted does not
 // say "not done" because its later attempts were not.
 func TestUnknownOutlastsAnOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
@@ -189,7 +189,7 @@ func TestTimeoutIsUnknown(t *testing.T) {
 	})
 }
 
-// TestReleaseTo holds that a key goes to the named waiter, and to no other.
+// TestReleaseTo checks that a key goes to the named waiter, and to no other.
 func TestReleaseTo(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		i := invocation{cluster: fakeCluster{Store: storeInBubble(t)}}

@@ -24,7 +24,7 @@ func noArguments(cmd *cobra.Command, args []string) error {
 		return nil
 	}
 	if cmd.HasSubCommands() {
-		return fmt.Errorf("%q has no command %q", cmd.CommandPath(), args[0])
+		return onlyCommands(cmd, args)
 	}
 	return fmt.Errorf("%q takes no arguments, but got %q", cmd.CommandPath(), args[0])
 }
@@ -36,7 +36,9 @@ func (a arguments) check(cmd *cobra.Command, args []string) error {
 		return fmt.Errorf("%q requires %s %s", cmd.CommandPath(), a.article(), a.what)
 	case slices.Contains(args, ""):
 		return fmt.Errorf("%q got an empty %s (unset variable?): %s", cmd.CommandPath(), a.what, a.emptyAdvice())
-	case a.max > 0 && len(args) > a.max:
+	case a.max > 1 && len(args) > a.max:
+		return fmt.Errorf("%q takes %d arguments, but got %d", cmd.CommandPath(), a.max, len(args))
+	case a.max == 1 && len(args) > a.max:
 		return fmt.Errorf("%q takes one %s, but got %d", cmd.CommandPath(), a.what, len(args))
 	default:
 		return nil
@@ -64,7 +66,7 @@ func userMessage(err error) error {
 	text := err.Error()
 	if names, ok := strings.CutPrefix(text, "required flag(s) "); ok {
 		names = strings.ReplaceAll(strings.TrimSuffix(names, " not set"), `"`, "")
-		return errors.New("missing required flag --" + strings.ReplaceAll(names, ", ", " and --"))
+		return errors.New("missing required --" + strings.ReplaceAll(names, ", ", " and --"))
 	}
 	text, similar, found := strings.Cut(text, "\n\nDid you mean this?\n")
 	if !found {

@@ -16,14 +16,15 @@ import (
 func TestCommandLineMessages(t *testing.T) {
 	for args, want := range map[string]string{
 		"get":                           `"leasenode get" requires a KEY (see "leasenode get --help")`,
+		"tenant key a b c":              `"leasenode tenant key" takes 2 arguments, but got 3 (see "leasenode tenant key --help")`,
+		"member remov":                  `unknown command "remov" for "leasenode member"; did you mean "remove"? (see "leasenode member --help")`,
 		"renew a b --owner o --epoch 1": `"leasenode renew" takes one KEY, but got 2 (see "leasenode renew --help")`,
 		"list a b":                      `"leasenode list" takes one PREFIX, but got 2 (see "leasenode list --help")`,
 		"check":                         `"leasenode check" requires a DIR (see "leasenode check --help")`,
 		"dev restart":                   `"leasenode dev restart" requires a NODE (see "leasenode dev restart --help")`,
-		"member lsit":                   `"leasenode member" has no command "lsit" (see "leasenode member --help")`,
 		"status n1":                     `"leasenode status" takes no arguments, but got "n1" (see "leasenode status --help")`,
-		"acquire k":                     `missing required flag --owner (see "leasenode acquire --help")`,
-		"renew k":                       `missing required flag --epoch and --owner (see "leasenode renew --help")`,
+		"acquire k":                     `missing required --owner (see "leasenode acquire --help")`,
+		"renew k":                       `missing required --epoch and --owner (see "leasenode renew --help")`,
 		"acquier k":                     `unknown command "acquier" for "leasenode"; did you mean "acquire"? (see "leasenode --help")`,
 		"acquir k":                      `unknown command "acquir" for "leasenode"; did you mean "acquire"? (see "leasenode --help")`,
 		"xyzzy":                         `unknown command "xyzzy" for "leasenode" (see "leasenode --help")`,
@@ -68,7 +69,7 @@ func TestSuggestedTTL(t *testing.T) {
 	}
 }
 
-// TestUnavailableReads holds that a read is not called "certainly not done", and that a
+// TestUnavailableReads checks that a read is not called "certainly not done", and that a
 // failed status does not suggest status.
 func TestUnavailableReads(t *testing.T) {
 	store, _ := pausedStore()
@@ -80,7 +81,7 @@ func TestUnavailableReads(t *testing.T) {
 	for _, command := range []string{"get k", "list", "history", "status"} {
 		got := i.run(strings.Fields(command)...)
 		check(t, command, got.code, exitUnavailable)
-		if strings.Contains(got.stderr, "certainly") || !strings.Contains(got.stderr, "unavailable") {
+		if strings.Contains(got.stderr, "not applied") || !strings.Contains(got.stderr, "unavailable") {
 			t.Error(got.stderr)
 		}
 		check(t, command+" names status", strings.Contains(got.stderr, `see "leasenode status"`), command != "status")

@@ -86,7 +86,7 @@ func TestExitCodesOfCheck(t *testing.T) {
 	check(t, "differs, and newer", exitCode(checkError(problems(inspect.Unsupported, inspect.Diverged))), node.ExitCorrupt)
 }
 
-// TestCheckSaysWhatWasCompared holds that "nothing was compared" does not read like "all are
+// TestCheckSaysWhatWasCompared checks that "nothing was compared" does not read like "all are
 // the same".
 func TestCheckSaysWhatWasCompared(t *testing.T) {
 	one := []inspect.NotCompared{{ID: "n1"}}

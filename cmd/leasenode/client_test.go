@@ -64,7 +64,7 @@ func twoOfThree() client.Status {
 	}
 }
 
-// TestEmptyStatus holds that the status of a node without data has no null in place of
+// TestEmptyStatus checks that the status of a node without data has no null in place of
 // a list.
 func TestEmptyStatus(t *testing.T) {
 	got := invocation{cluster: fakeCluster{}}.run("status", "-o", "json")
@@ -131,7 +131,7 @@ func TestFailures(t *testing.T) {
 	}
 }
 
-// TestKeyOfArgument holds that an empty key is refused, and does not stand for all
+// TestKeyOfArgument checks that an empty key is refused, and does not stand for all
 // keys.
 func TestKeyOfArgument(t *testing.T) {
 	store, _ := pausedStore()
@@ -172,9 +172,9 @@ forgotten   up to epoch 1
 k    free   "the owner"  1      1
 `)
 	check(t, "status", i.run("status").stdout, `cluster  c1
-leader   unknown: the node that was asked knows no leader, but 2 of 3 nodes do; ask one of those
+leader   unknown: the queried node knows no leader, but 2 of 3 nodes do; query one of those
 term     7
-state    2 of 3 nodes compared at index 11: the same
+state    2 of 3 nodes compared at index 11: consistent
 keys     3 of at most 20
 
 NODE  ROLE      HEALTHY  APPLIED  DIGEST  CLIENT ADDRESS  PEER ADDRESS
@@ -197,12 +197,12 @@ func TestStatusDoesNotCallOneNodeTheSame(t *testing.T) {
 	status := twoOfThree()
 	delete(status.Digests, "n2")
 	got := invocation{cluster: fakeCluster{status: status}}.run("status")
-	if strings.Contains(got.stdout, "the same") || !strings.Contains(got.stdout, "1 of 3 nodes has a digest") {
+	if strings.Contains(got.stdout, "consistent") || !strings.Contains(got.stdout, "1 of 3 nodes has a digest") {
 		t.Error(got.stdout)
 	}
 }
 
-// TestSuggestedEndpoints holds that suggested commands have the endpoints of the
+// TestSuggestedEndpoints checks that suggested commands have the endpoints of the
 // command.
 func TestSuggestedEndpoints(t *testing.T) {
 	store, _ := pausedStore()
@@ -213,7 +213,7 @@ func TestSuggestedEndpoints(t *testing.T) {
 	}
 }
 
-// TestPages holds that list and history print all pages.
+// TestPages checks that list and history print all pages.
 func TestPages(t *testing.T) {
 	store, _ := pausedStore()
 	const keys = lease.MaxPageSize + 1

@@ -32,7 +32,7 @@ func (c *checked) Retire(_ context.Context, req lease.RetireRequest) ([]lease.Ou
 	return outcomes, nil
 }
 
-// TestConformance holds that the command tells a store that keeps the contract from one that does not,
+// TestConformance checks that the command tells a store that keeps the contract from one that does not,
 // and from one that does not answer, and that it leaves no lease behind.
 func TestConformance(t *testing.T) {
 	for name, c := range map[string]struct {

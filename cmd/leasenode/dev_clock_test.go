@@ -31,7 +31,7 @@ func (d *devCluster) advance(t *testing.T, args ...string) int64 {
 	return clock.NowMS
 }
 
-// TestDevAdvance holds that a lease of a dev cluster with a test clock lasts until the clock is moved
+// TestDevAdvance checks that a lease of a dev cluster with a test clock lasts until the clock is moved
 // to its end, to the millisecond, whichever nodes die and restart meanwhile.
 func TestDevAdvance(t *testing.T) {
 	t.Parallel()
@@ -80,7 +80,7 @@ func TestDevAdvance(t *testing.T) {
 	d.stopsCleanly(t, d.interrupt)
 }
 
-// TestNodesInProductionHaveNoTestClock holds that no flag and no variable gives one to serve, and
+// TestNodesInProductionHaveNoTestClock checks that no flag and no variable gives one to serve, and
 // that only dev can run the nodes that have one.
 func TestNodesInProductionHaveNoTestClock(t *testing.T) {
 	node := []string{"--id", "n1", "--data-dir", t.TempDir(), "--peer-addr", "127.0.0.1:1", "--api-addr", "127.0.0.1:1", "--cluster", "n1=127.0.0.1:1"}
@@ -100,7 +100,7 @@ func TestNodesInProductionHaveNoTestClock(t *testing.T) {
 	}
 }
 
-// TestDevAdvanceUsage holds that what cannot move a clock is refused before dev is asked.
+// TestDevAdvanceUsage checks that what cannot move a clock is refused before dev is asked.
 func TestDevAdvanceUsage(t *testing.T) {
 	for _, args := range []string{"", "1", "-- -1s", "1ms --to 5", "1us", (2 * devcluster.MaxAdvance).String(), "1s 2s"} {
 		got := invocation{}.run(append([]string{"dev", "advance", "--data-dir", t.TempDir()}, strings.Fields(args)...)...)

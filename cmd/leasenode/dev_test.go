@@ -23,7 +23,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestDevLife holds that a dev cluster serves from every node, loses nodes and restarts
+// TestDevLife checks that a dev cluster serves from every node, loses nodes and restarts
 // them, stops cleanly, and continues with its leases.
 func TestDevLife(t *testing.T) {
 	t.Parallel()
@@ -132,7 +132,7 @@ func (d *devCluster) rejectsOtherLayout(t *testing.T) {
 	}
 }
 
-// TestDevKilled holds that the nodes end when dev is killed.
+// TestDevKilled checks that the nodes end when dev is killed.
 func TestDevKilled(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 3)
@@ -152,7 +152,7 @@ func TestDevKilled(t *testing.T) {
 	d.stopsCleanly(t, d.interrupt)
 }
 
-// TestDevFiveSurvivesTwo holds that five nodes serve without any two.
+// TestDevFiveSurvivesTwo checks that five nodes serve without any two.
 func TestDevFiveSurvivesTwo(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 5)
@@ -191,7 +191,7 @@ func TestDevRestartsRunningNode(t *testing.T) {
 	}
 }
 
-// TestDevShowsHTTPAddresses holds that the table has the addresses for metrics, and those for
+// TestDevShowsHTTPAddresses checks that the table has the addresses for metrics, and those for
 // clients by HTTP, only if there are some.
 func TestDevShowsHTTPAddresses(t *testing.T) {
 	for port, want := range map[int]bool{0: false, 7301: true} {
@@ -210,7 +210,7 @@ func TestDevShowsHTTPAddresses(t *testing.T) {
 	}
 }
 
-// TestDevWithoutMajority holds that the restart of one node without a majority fails
+// TestDevWithoutMajority checks that the restart of one node without a majority fails
 // with the command that helps, and that several nodes can be restarted together.
 func TestDevWithoutMajority(t *testing.T) {
 	t.Parallel()
@@ -302,7 +302,7 @@ func suggestedFlags(t *testing.T, message string) []string {
 	return strings.Fields(flags)
 }
 
-// TestBadParentPipe holds that a wrong value of the internal variable is refused.
+// TestBadParentPipe checks that a wrong value of the internal variable is refused.
 func TestBadParentPipe(t *testing.T) {
 	if _, _, err := withParent(t.Context(), []string{parentpipe.Env + "=x"}); lease.CodeOf(err) != lease.CodeInvalid {
 		t.Error(err)
@@ -314,7 +314,7 @@ func TestBadParentPipe(t *testing.T) {
 	release()
 }
 
-// TestMakeRunPassesArguments holds that the ports of "make run" can be chosen.
+// TestMakeRunPassesArguments checks that the ports of "make run" can be chosen.
 func TestMakeRunPassesArguments(t *testing.T) {
 	makefile, err := filepath.Abs("../../Makefile")
 	if err != nil {

@@ -81,7 +81,7 @@ func defaultText(f *pflag.Flag) string {
 	return "`" + strings.Trim(f.DefValue, "[]") + "`"
 }
 
-// TestExitCodesAreThoseOfTheDocuments holds that a table of the documents has each exit
+// TestExitCodesAreThoseOfTheDocuments checks that a table of the documents has each exit
 // code.
 func TestExitCodesAreThoseOfTheDocuments(t *testing.T) {
 	constant := regexp.MustCompile(`(?m)^\s+[eE]xit[A-Z]\w*\s*= (\d+)`)
@@ -103,7 +103,7 @@ func TestExitCodesAreThoseOfTheDocuments(t *testing.T) {
 	}
 }
 
-// TestFieldsAreThoseOfTheDocuments holds that docs/operations/deployment.md names each field that
+// TestFieldsAreThoseOfTheDocuments checks that docs/operations/deployment.md names each field that
 // -o json prints.
 func TestFieldsAreThoseOfTheDocuments(t *testing.T) {
 	documented := map[string]bool{}

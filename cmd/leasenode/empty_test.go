@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// TestEmptyArguments holds that each command refuses an empty argument, as from an
+// TestEmptyArguments checks that each command refuses an empty argument, as from an
 // unset variable, before it asks the cluster: the fake one would panic.
 func TestEmptyArguments(t *testing.T) {
 	const unset = " (unset variable?): "
@@ -141,7 +141,7 @@ func TestEmptyFlagsOneByOne(t *testing.T) {
 	check(t, "an attribute may be empty", got.code, exitOK)
 }
 
-// TestEmptyVariables holds that an empty environment variable counts as not set.
+// TestEmptyVariables checks that an empty environment variable counts as not set.
 func TestEmptyVariables(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
 	var asked []string

@@ -27,7 +27,7 @@ func TestEnvironment(t *testing.T) {
 		{"a dash, of a server", []string{"LEASENODE_LOG_LEVEL=loud"}, "dev", "LEASENODE_LOG_LEVEL=loud", 2},
 		{"a required flag of a server", []string{"LEASENODE_ID=N", "LEASENODE_PEER_ADDR=h:1", "LEASENODE_API_ADDR=h:2", "LEASENODE_CLUSTER=n1=h:1"}, "serve --data-dir d", `the name "N"`, 2},
 		{"another command's", []string{"LEASENODE_NODES=many"}, "get k", `"epoch":0`, 0},
-		{"not the owner", []string{"LEASENODE_OWNER=env"}, "acquire k", "missing required flag --owner", 2},
+		{"not the owner", []string{"LEASENODE_OWNER=env"}, "acquire k", "missing required --owner", 2},
 		{"not the ttl", []string{"LEASENODE_TTL=1h"}, "acquire k --owner o", `"remaining_ms":10000`, 0},
 		{"not the attributes", []string{"LEASENODE_ATTR=a=1,b=2"}, "acquire k --owner o", `"attributes":{}`, 0},
 		{"not the request", []string{"LEASENODE_REQUEST_ID=" + strings.Repeat("x", 65)}, "acquire k --owner o", `"epoch":1`, 0},
@@ -59,11 +59,11 @@ func TestWhatLockExportsIsNoFlag(t *testing.T) {
 	for _, command := range []string{"renew", "release", "forget"} {
 		store, _ := pausedStore()
 		got := invocation{env: env, cluster: fakeCluster{Store: store}}.run(command, "other", "--owner", "z")
-		check(t, command, got, outcome{exitUsage, "", `leasenode: missing required flag --epoch (see "leasenode ` + command + ` --help")` + "\n"})
+		check(t, command, got, outcome{exitUsage, "", `leasenode: missing required --epoch (see "leasenode ` + command + ` --help")` + "\n"})
 	}
 }
 
-// TestHelpNamesEnvironment holds that the help names the environment variable of
+// TestHelpNamesEnvironment checks that the help names the environment variable of
 // exactly those flags that can come from it, and that every command has a description
 // and an example.
 func TestHelpNamesEnvironment(t *testing.T) {

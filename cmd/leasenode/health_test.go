@@ -27,7 +27,7 @@ func (h healths) run(args ...string) outcome {
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
-// TestHealth holds that alive is who answers, and that readiness counts only if asked for: a
+// TestHealth checks that alive is who answers, and that readiness counts only if asked for: a
 // probe that restarts a node must not do so because others are down.
 func TestHealth(t *testing.T) {
 	nodes := healths{"ready:1": {Serving: true, Ready: true}, "behind:1": {Serving: true, Problem: "catching up"}, "alone:1": {}}
@@ -57,7 +57,7 @@ func TestHealth(t *testing.T) {
 	check(t, "no endpoint", nodes.run("health", "--endpoints", "ready").code, exitUsage)
 }
 
-// TestHealthTimeout holds that a probe has its answer in time, and which nodes did not give one.
+// TestHealthTimeout checks that a probe has its answer in time, and which nodes did not give one.
 func TestHealthTimeout(t *testing.T) {
 	for what, endpoints := range deadEndpoints(t) {
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -66,7 +66,7 @@ func TestHealthTimeout(t *testing.T) {
 		check(t, what+": code", code, exitUnavailable)
 		check(t, what+": ended by itself", ctx.Err(), nil)
 		for _, endpoint := range strings.Split(endpoints, ",") {
-			if !regexp.MustCompile(regexp.QuoteMeta(endpoint) + ` +no +no +no answer`).MatchString(stdout.String()) {
+			if !regexp.MustCompile(regexp.QuoteMeta(endpoint) + ` +no +no +no response`).MatchString(stdout.String()) {
 				t.Errorf("%s: %s is not said to be down:\n%s%s", what, endpoint, &stdout, &stderr)
 			}
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestHistoryIsInTheUsersTime holds that tables have the user's time zone, and -o json
+// TestHistoryIsInTheUsersTime checks that tables have the user's time zone, and -o json
 // has UTC.
 func TestHistoryIsInTheUsersTime(t *testing.T) {
 	store, _ := pausedStore()
@@ -24,7 +24,7 @@ func TestHistoryIsInTheUsersTime(t *testing.T) {
 	}
 }
 
-// TestHistoryOfSomeKeys holds that the flags say which entries are shown.
+// TestHistoryOfSomeKeys checks that the flags say which entries are shown.
 func TestHistoryOfSomeKeys(t *testing.T) {
 	store, _ := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store}}
@@ -71,7 +71,7 @@ func (h pagedHistory) History(_ context.Context, req lease.HistoryRequest) (leas
 	return page, nil
 }
 
-// TestHistorySince holds that all pages are read, since the clocks of leaders may
+// TestHistorySince checks that all pages are read, since the clocks of leaders may
 // differ, and that older entries are left out.
 func TestHistorySince(t *testing.T) {
 	now := time.Now()
@@ -130,7 +130,7 @@ func TestParseSince(t *testing.T) {
 	}
 }
 
-// TestListLimit holds that --limit counts over all pages, and that the output says
+// TestListLimit checks that --limit counts over all pages, and that the output says
 // whether there are more keys.
 func TestListLimit(t *testing.T) {
 	store, _ := pausedStore()

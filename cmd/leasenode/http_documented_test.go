@@ -25,7 +25,7 @@ func TestHTTPExamples(t *testing.T) {
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip("there is no curl")
 	}
-	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "http.md"))
+	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference", "http-api.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,7 +61,7 @@ func TestHTTPExamples(t *testing.T) {
 	}
 }
 
-// TestHTTPRequestsAreDocumented holds that the page has every request that nodes serve.
+// TestHTTPRequestsAreDocumented checks that the page has every request that nodes serve.
 func TestHTTPRequestsAreDocumented(t *testing.T) {
 	read := func(path ...string) string {
 		text, err := os.ReadFile(filepath.Join(append([]string{"..", ".."}, path...)...))
@@ -71,10 +71,10 @@ func TestHTTPRequestsAreDocumented(t *testing.T) {
 		return string(text)
 	}
 	var described struct{ Paths map[string]any }
-	if err := json.Unmarshal([]byte(read("api", "webpb", "web.openapi.json")), &described); err != nil || len(described.Paths) == 0 {
+	if err := json.Unmarshal([]byte(read("internal", "server", "webpb", "web.openapi.json")), &described); err != nil || len(described.Paths) == 0 {
 		t.Fatal(err)
 	}
-	page := read("docs", "http.md")
+	page := read("docs", "reference", "http-api.md")
 	for path := range described.Paths {
 		if !regexp.MustCompile("(`|GET |POST )" + regexp.QuoteMeta(path) + "[`?]").MatchString(page) {
 			t.Errorf("docs/reference/http-api.md does not have %s", path)

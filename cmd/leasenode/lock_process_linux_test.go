@@ -246,7 +246,7 @@ func lockStopped(t *testing.T, d *devCluster) {
 	got := next.ends(t, exitOK, "epoch 2")
 	check(t, "what the next one sees", got.stdout, "")
 	l.signal(t, syscall.SIGCONT)
-	l.ends(t, exitLost, `fenced from "stopped" at epoch 1`, "killed sh", "sh was ended")
+	l.ends(t, exitLost, `fenced from "stopped" at epoch 1`, "killed sh", "sh was terminated")
 	checkGone(t, "the command", self)
 }
 
@@ -424,7 +424,7 @@ func lockLosesCluster(t *testing.T, d *devCluster) {
 			t.Errorf("%s has outlived its lease by %v", l.key, took-ttl)
 		}
 	}
-	said := []string{"fenced from", "(lease_expired_locally, unreachable)", "sh was ended"}
+	said := []string{"fenced from", "(lease_expired_locally, unreachable)", "sh was terminated"}
 	check(t, "what the meek one was told", meek.ends(t, exitLost, said...).stdout, "asked\n")
 	if strings.Contains(meek.stderr.String(), "killed") {
 		t.Errorf("%s", &meek.stderr)

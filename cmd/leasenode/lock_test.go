@@ -29,7 +29,7 @@ func TestLockRejects(t *testing.T) {
 		{"k --", exitUsage, "KEY -- COMMAND"},
 		{"-- k true", exitUsage, "KEY -- COMMAND"},
 		{"k extra -- true", exitUsage, "KEY -- COMMAND"},
-		{"k --wait -1s -- true", exitUsage, "--wait is -1s"},
+		{"k --wait -1s -- true", exitUsage, "--wait must not be negative, got -1s"},
 		{"k --slots 0 -- true", exitUsage, "slots"},
 		{"k --at-least 25h -- true", exitUsage, "25h"},
 		{"taken --at-least 1m -- true", exitHeld, `held by "other"`},
@@ -63,7 +63,7 @@ func TestLockRejects(t *testing.T) {
 	}
 }
 
-// TestLockQuietWhenHeld holds that a held key is silent with --quiet, as in cron on
+// TestLockQuietWhenHeld checks that a held key is silent with --quiet, as in cron on
 // several machines. The exit code and -o json report it.
 func TestLockQuietWhenHeld(t *testing.T) {
 	store, _ := pausedStore()

@@ -14,7 +14,7 @@ import (
 
 var manDir = flag.String("man", "", "folder to write the man pages to")
 
-// TestManPages holds that each command has a man page with all its flags, and that the pages
+// TestManPages checks that each command has a man page with all its flags, and that the pages
 // of one commit are the same at any time. tools/release runs it with -man to write those of a
 // release: only this package knows the commands, and the program needs no generator of pages.
 func TestManPages(t *testing.T) {

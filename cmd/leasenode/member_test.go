@@ -55,7 +55,7 @@ func TestCatchingUp(t *testing.T) {
 	}
 }
 
-// TestReplaceOfAHealthyMember holds that a replacement that finds nothing to do says so.
+// TestReplaceOfAHealthyMember checks that a replacement that finds nothing to do says so.
 func TestReplaceOfAHealthyMember(t *testing.T) {
 	status := twoOfThree()
 	for _, pending := range [][]client.Member{nil, {{ID: "n2"}}} {
@@ -80,7 +80,7 @@ func TestALearnerThatIsRemovedIsNotWaitedFor(t *testing.T) {
 	}
 }
 
-// TestAChangeThatIsMadeSucceedsWithoutAList holds that the status after a change does not decide
+// TestAChangeThatIsMadeSucceedsWithoutAList checks that the status after a change does not decide
 // whether the command has succeeded.
 func TestAChangeThatIsMadeSucceedsWithoutAList(t *testing.T) {
 	silent := invocation{cluster: fakeCluster{statusErr: lease.ErrUnavailable}}

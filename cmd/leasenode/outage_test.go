@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestWaitersAreToldOfAnOutage holds that a waiting command reports an outage that is
+// TestWaitersAreToldOfAnOutage checks that a waiting command reports an outage that is
 // longer than --timeout, and its end.
 func TestWaitersAreToldOfAnOutage(t *testing.T) {
 	const asked = "127.0.0.1:7201, 127.0.0.1:7202, 127.0.0.1:7203"

@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestDeceptive holds that no command prints invisible characters, and that -o json has
+// TestDeceptive checks that no command prints invisible characters, and that -o json has
 // them escaped.
 func TestDeceptive(t *testing.T) {
 	tried := map[string]bool{"guard": true, "version": true, "cert": true} // print nothing that was given to them

@@ -34,7 +34,7 @@ func asNobody(t *testing.T, f func()) {
 	}
 }
 
-// TestWithoutPermission holds that data that cannot be read is not reported as missing.
+// TestWithoutPermission checks that data that cannot be read is not reported as missing.
 func TestWithoutPermission(t *testing.T) {
 	const whole, unsearchable, closed = 0o755, 0o644, 0o000
 	cases := []struct {
@@ -76,7 +76,7 @@ func TestWithoutPermission(t *testing.T) {
 			}
 			asNobody(t, func() {
 				got := invocation{}.run(args...)
-				if got.code != exitFailed || !strings.Contains(got.stderr, c.want) || strings.Contains(got.stderr, "no data directory") {
+				if got.code != exitFailed || !strings.Contains(got.stderr, c.want) || strings.Contains(got.stderr, "not a data directory") {
 					t.Errorf("%+v", got)
 				}
 			})

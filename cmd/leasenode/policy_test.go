@@ -27,7 +27,7 @@ func TestPolicyCheck(t *testing.T) {
 		{valid, "--identity w --permission hold --key jobs/1 --owner x", exitDenied, `as owner "x"`},
 		{valid, "--identity w --permission read -o json", exitDenied, `"allowed":false`},
 		{valid, "--identity w --permission own", exitUsage, "is unknown"},
-		{valid, "--identity w --permission read --key k --prefix p", exitUsage, "either"},
+		{valid, "--identity w --permission read --key k --prefix p", exitUsage, "mutually exclusive"},
 		{valid, "--key k", exitUsage, "requires --identity and --permission"},
 	} {
 		path := filepath.Join(t.TempDir(), "policy.yaml")

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestReleaseAsksForConfirmation holds that a release without a confirmation changes
+// TestReleaseAsksForConfirmation checks that a release without a confirmation changes
 // nothing, and that its message says why and what to do.
 func TestReleaseAsksForConfirmation(t *testing.T) {
 	const unconfirmed = `leasenode: "k" was not released: if its owner is still running, the key could have two owners; ` +

@@ -95,7 +95,7 @@ func seen(leader string, responding, healthy []string) client.Status {
 	return status
 }
 
-// TestStatusPrefersLeader holds that status prefers a node that knows a leader, and
+// TestStatusPrefersLeader checks that status prefers a node that knows a leader, and
 // that an endpoint that does not answer takes at most statusTimeout.
 func TestStatusPrefersLeader(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
@@ -148,7 +148,7 @@ func TestStatusWithoutLeader(t *testing.T) {
 	check(t, "somebody leads", views{"h1:1": seen("n1", all, all[:1])}.run("status", "--endpoints", "h1:1").code, exitOK)
 }
 
-// TestStatusOfALeaderThatDoesNotServe holds that a named leader that is not healthy
+// TestStatusOfALeaderThatDoesNotServe checks that a named leader that is not healthy
 // does not count, for the exit code and for the choice of the node.
 func TestStatusOfALeaderThatDoesNotServe(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
@@ -159,7 +159,7 @@ func TestStatusOfALeaderThatDoesNotServe(t *testing.T) {
 		"n2    follower  not serving  7 ":                       elected,
 		"leader   n2 (not responding)":                          gone,
 		"n2    -         down ":                                 gone,
-		"leader   none: 1 of 3 nodes answer":                    alone,
+		"leader   none: 1 of 3 nodes reachable":                 alone,
 	} {
 		got := views{"h1:1": status}.run("status", "--endpoints", "h1:1")
 		if got.code != exitUnavailable || !strings.Contains(got.stdout, want) {
@@ -172,7 +172,7 @@ func TestStatusOfALeaderThatDoesNotServe(t *testing.T) {
 	}
 }
 
-// TestStatusOfANodeThatCatchesUp holds that a node that is behind after its start does
+// TestStatusOfANodeThatCatchesUp checks that a node that is behind after its start does
 // not count as one without a leader.
 func TestStatusOfANodeThatCatchesUp(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
@@ -223,7 +223,7 @@ func TestBadEndpoints(t *testing.T) {
 	check(t, "IPv6", views{"[::1]:1": seen("n1", []string{"n1"}, []string{"n1"})}.run("status", "--endpoints", "[::1]:1").code, exitOK)
 }
 
-// TestStatusWhileBootstrap holds that status distinguishes a node that waits for others
+// TestStatusWhileBootstrap checks that status distinguishes a node that waits for others
 // from one that is down, whichever node answers.
 func TestStatusWhileBootstrap(t *testing.T) {
 	of := func(id string, missing ...string) client.Status {
@@ -239,7 +239,7 @@ func TestStatusWhileBootstrap(t *testing.T) {
 		}
 	}
 	got = views{"h1:1": of("n1", "n2"), "h2:1": of("n2", "n1")}.run("status", "--endpoints", endpoints).stdout
-	for _, want := range []string{"all of them answer here", "n2    -     bootstrapping ", "n3    -     bootstrapping "} {
+	for _, want := range []string{"all are reachable from here", "n2    -     bootstrapping ", "n3    -     bootstrapping "} {
 		if !strings.Contains(got, want) {
 			t.Errorf("met but not asked: no %q in\n%s", want, got)
 		}

@@ -10,7 +10,7 @@ import (
 
 const knownTenant = "t-3129611eac9be1d5994a2b216b06ed27"
 
-// TestTenant holds that the key can come in each encoding, from a file or standard input.
+// TestTenant checks that the key can come in each encoding, from a file or standard input.
 func TestTenant(t *testing.T) {
 	secret := strings.Repeat("\a", 32)
 	path := filepath.Join(t.TempDir(), "acme.key")
@@ -35,17 +35,17 @@ func TestTenant(t *testing.T) {
 	}
 }
 
-// TestTenantRejects holds that mistakes are usage errors, and show nothing of the key.
+// TestTenantRejects checks that mistakes are usage errors, and show nothing of the key.
 func TestTenantRejects(t *testing.T) {
 	for args, problem := range map[string]string{
-		"tenant id i s":                                   "missing required flag --key-file",
-		"tenant id i --key-file -":                        "needs an ISSUER and a SUBJECT",
+		"tenant id i s":                                   "missing required --key-file",
+		"tenant id i --key-file -":                        "requires an ISSUER and a SUBJECT",
 		"tenant id i s --key-file -":                      "at least 32 bytes",
-		"tenant id i s --key-file - --key-encoding hex":   "is not in hex",
-		"tenant key acme":                                 "needs an ORGANIZATION and a TENANT",
+		"tenant id i s --key-file - --key-encoding hex":   "is not valid hex",
+		"tenant key acme":                                 "requires an ORGANIZATION and a TENANT",
 		"tenant key Acme " + knownTenant:                  "organization_id is",
 		"tenant key acme t-1":                             "tenant_id is",
-		"tenant path acme " + knownTenant:                 "missing required flag --root",
+		"tenant path acme " + knownTenant:                 "missing required --root",
 		"tenant path ../etc " + knownTenant + " --root /": "organization_id is",
 	} {
 		got := invocation{stdin: "hunter2"}.run(strings.Fields(args)...)

@@ -80,7 +80,7 @@ func timedCommands() []string {
 	}
 }
 
-// TestTimeout holds that each command that waits for a cluster ends after --timeout and
+// TestTimeout checks that each command that waits for a cluster ends after --timeout and
 // --wait, with the exit code and a message for that.
 func TestTimeout(t *testing.T) {
 	for _, command := range (&app{output: newChoice("table", "json")}).rootCommand().Commands() {
@@ -127,7 +127,7 @@ func TestTimeout(t *testing.T) {
 	}
 }
 
-// TestDevRestartTimeout holds that --timeout limits the wait for a dev that does not
+// TestDevRestartTimeout checks that --timeout limits the wait for a dev that does not
 // answer.
 func TestDevRestartTimeout(t *testing.T) {
 	for what, address := range deadEndpoints(t) {
@@ -152,7 +152,7 @@ func TestDevRestartTimeout(t *testing.T) {
 	}
 }
 
-// TestDevTimeout holds that --timeout limits the wait for healthy nodes.
+// TestDevTimeout checks that --timeout limits the wait for healthy nodes.
 func TestDevTimeout(t *testing.T) {
 	ports := porttest.Row(t, 6)
 	dir := filepath.Join(t.TempDir(), "d")
@@ -179,7 +179,7 @@ func (d *dying) Get(ctx context.Context, req lease.GetRequest) (lease.Result, er
 	return d.Store.Get(ctx, req)
 }
 
-// TestBenchOfAClusterThatGoesAway holds that bench prints its results so far.
+// TestBenchOfAClusterThatGoesAway checks that bench prints its results so far.
 func TestBenchOfAClusterThatGoesAway(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := &dying{Store: leasetest.NewMemory(lease.NewSystemClock())}
@@ -191,13 +191,13 @@ func TestBenchOfAClusterThatGoesAway(t *testing.T) {
 		row := strings.Fields(strings.Split(got.stdout, "\n")[1])
 		check(t, "row", strings.Join([]string{row[0], row[1], row[len(row)-1]}, " "), "get 100 2")
 		check(t, "renew is not begun", strings.Contains(got.stderr, "measuring renew"), false)
-		if !strings.Contains(got.stderr, "the measurement of get was cancelled: unavailable") {
+		if !strings.Contains(got.stderr, "get benchmark aborted: unavailable") {
 			t.Errorf("%s", got.stderr)
 		}
 	})
 }
 
-// TestLockSharesItsTimeoutAmongTheNodes holds that without --wait, a first endpoint that hangs
+// TestLockSharesItsTimeoutAmongTheNodes checks that without --wait, a first endpoint that hangs
 // does not use up --timeout.
 func TestLockSharesItsTimeoutAmongTheNodes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
@@ -223,7 +223,7 @@ func TestLockSharesItsTimeoutAmongTheNodes(t *testing.T) {
 	})
 }
 
-// TestLockWaitsOnceTheClusterHasAnswered holds that without --wait, --timeout limits
+// TestLockWaitsOnceTheClusterHasAnswered checks that without --wait, --timeout limits
 // only the wait for the first answer.
 func TestLockWaitsOnceTheClusterHasAnswered(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {

@@ -25,7 +25,7 @@ func (s tracedServer) Get(ctx context.Context, _ *leasepb.GetRequest) (*leasepb.
 	return &leasepb.GetResponse{}, nil
 }
 
-// TestACommandIsPartOfATrace holds that the nodes get the span that TRACEPARENT names.
+// TestACommandIsPartOfATrace checks that the nodes get the span that TRACEPARENT names.
 func TestACommandIsPartOfATrace(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -88,7 +88,7 @@ func TestNotYours(t *testing.T) {
 	}
 }
 
-// TestRemedy holds that "leasenode dev" is not suggested if the endpoints were given.
+// TestRemedy checks that "leasenode dev" is not suggested if the endpoints were given.
 func TestRemedy(t *testing.T) {
 	for _, c := range []struct {
 		args string
@@ -110,7 +110,7 @@ func TestRemedy(t *testing.T) {
 	}
 }
 
-// TestRemedyOfAClusterThatAnswers holds that the message does not blame endpoints at
+// TestRemedyOfAClusterThatAnswers checks that the message does not blame endpoints at
 // which a node has answered.
 func TestRemedyOfAClusterThatAnswers(t *testing.T) {
 	store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
@@ -119,7 +119,7 @@ func TestRemedyOfAClusterThatAnswers(t *testing.T) {
 	check(t, "get", got, outcome{exitUnavailable, "", `leasenode: unavailable, retry; tried h1:1; see "leasenode status"` + "\n"})
 }
 
-// TestDevOnATakenPortLeavesNothing holds that dev creates no folder if a port is in
+// TestDevOnATakenPortLeavesNothing checks that dev creates no folder if a port is in
 // use.
 func TestDevOnATakenPortLeavesNothing(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")

@@ -47,7 +47,7 @@ func TestVersionJSON(t *testing.T) {
 	check(t, "version", v["version"], any(release))
 }
 
-// TestReleaseIsTheNewestOfTheChangelog holds that the program and the changelog have
+// TestReleaseIsTheNewestOfTheChangelog checks that the program and the changelog have
 // the same version.
 func TestReleaseIsTheNewestOfTheChangelog(t *testing.T) {
 	text, err := os.ReadFile("../../CHANGELOG.md")

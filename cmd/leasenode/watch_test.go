@@ -86,7 +86,7 @@ end of the list; changes follow:
 `)
 }
 
-// TestWatchOfOldServer holds that a missing time is not invented, and that an ended
+// TestWatchOfOldServer checks that a missing time is not invented, and that an ended
 // lease has no remaining time.
 func TestWatchOfOldServer(t *testing.T) {
 	e := lease.Event{Kind: lease.Expired, Index: 1, At: lease.InstantFromMillis(9), Record: lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(7)}}

@@ -12,7 +12,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/parentpipe"
 )
 
-// TestWatch holds that the context ends with the other end of the pipe, and not before.
+// TestWatch checks that the context ends with the other end of the pipe, and not before.
 func TestWatch(t *testing.T) {
 	for _, gone := range []bool{true, false} {
 		var ends [2]int
@@ -41,7 +41,7 @@ func TestWatch(t *testing.T) {
 	}
 }
 
-// TestAttach holds that the child finds its end of the pipe, behind other files, and sees
+// TestAttach checks that the child finds its end of the pipe, behind other files, and sees
 // when the parent's end is closed.
 func TestAttach(t *testing.T) {
 	cmd := exec.Command("sh", "-c", `test "$`+parentpipe.Env+`" = 4 && test "$KEPT" = yes && cat <&4 && exit 9`)

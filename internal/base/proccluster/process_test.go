@@ -54,7 +54,7 @@ func TestExitReason(t *testing.T) {
 	}
 }
 
-// TestEnvironment holds that the flags of this process do not become those of the program,
+// TestEnvironment checks that the flags of this process do not become those of the program,
 // and that it gets the pipe to its parent.
 func TestEnvironment(t *testing.T) {
 	p := startScript(t, `echo "$LEASENODE_DIAL,$KEPT,$`+parentpipe.Env+`"`)
@@ -97,7 +97,7 @@ func TestStopAndKillCanBeRepeated(t *testing.T) {
 	expect(t, "end", p.ExitReason(), "signal: terminated")
 }
 
-// TestPipes holds that a program can be controlled, and that its errors still go to the log.
+// TestPipes checks that a program can be controlled, and that its errors still go to the log.
 func TestPipes(t *testing.T) {
 	theirIn, in, err1 := os.Pipe()
 	out, theirOut, err2 := os.Pipe()
@@ -127,7 +127,7 @@ func TestPipes(t *testing.T) {
 	expect(t, "log", p.Output(), "trouble\n")
 }
 
-// TestRotateLog holds that the newest lines are kept, in two files, while the process goes on
+// TestRotateLog checks that the newest lines are kept, in two files, while the process goes on
 // writing.
 func TestRotateLog(t *testing.T) {
 	theirIn, in, err := os.Pipe()

@@ -40,7 +40,7 @@ func TestQuoting(t *testing.T) {
 	}
 }
 
-// TestShellWords holds that a shell reads back what was quoted.
+// TestShellWords checks that a shell reads back what was quoted.
 func TestShellWords(t *testing.T) {
 	bash, err := exec.LookPath("bash")
 	if err != nil {

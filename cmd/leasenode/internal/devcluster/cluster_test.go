@@ -48,7 +48,7 @@ func configWith(statuses ...client.Status) Config {
 	}
 }
 
-// TestStartReportsNodeThatEnds holds that a node that ends while the cluster starts ends
+// TestStartReportsNodeThatEnds checks that a node that ends while the cluster starts ends
 // the start, with its reason.
 func TestStartReportsNodeThatEnds(t *testing.T) {
 	script := func(id, script string) node {
@@ -70,7 +70,7 @@ func TestStartReportsNodeThatEnds(t *testing.T) {
 	}
 }
 
-// TestMajorityText holds that the suggested command restarts all nodes that are down, and not
+// TestMajorityText checks that the suggested command restarts all nodes that are down, and not
 // only the one that ended last.
 func TestMajorityText(t *testing.T) {
 	for down, want := range map[string]string{
@@ -98,7 +98,7 @@ func TestMajorityText(t *testing.T) {
 	}
 }
 
-// TestStartWaitsForAll holds that a cluster counts as ready when it has a leader and every
+// TestStartWaitsForAll checks that a cluster counts as ready when it has a leader and every
 // node is healthy, not before.
 func TestStartWaitsForAll(t *testing.T) {
 	whole := client.Status{Leader: "n1", Members: []client.Member{{ID: "n1", Healthy: true}, {ID: "n2", Healthy: true}}}
@@ -112,7 +112,7 @@ func TestStartWaitsForAll(t *testing.T) {
 	}
 }
 
-// TestReadyTellsRoles holds that a node that asks to join is not taken for a member, also under the
+// TestReadyTellsRoles checks that a node that asks to join is not taken for a member, also under the
 // name of one that it is to replace.
 func TestReadyTellsRoles(t *testing.T) {
 	status := client.Status{
@@ -141,7 +141,7 @@ func TestReadyTellsRoles(t *testing.T) {
 	expect(t, "roles", strings.Join(roles, " "), "follower leader pending learner pending")
 }
 
-// TestANewNodeIsReadyWhenTheLeaderKnowsIt holds that "member add" can follow "dev add" at once.
+// TestANewNodeIsReadyWhenTheLeaderKnowsIt checks that "member add" can follow "dev add" at once.
 func TestANewNodeIsReadyWhenTheLeaderKnowsIt(t *testing.T) {
 	before := client.Status{Leader: "n1", Members: []client.Member{{ID: "n1", APIAddr: "leader"}, {ID: "n2", APIAddr: "follower"}}}
 	conn := before
@@ -166,7 +166,7 @@ func TestANewNodeIsReadyWhenTheLeaderKnowsIt(t *testing.T) {
 	}
 }
 
-// TestLogsAreBounded holds that a node that writes on and on takes up no more than its two logs.
+// TestLogsAreBounded checks that a node that writes on and on takes up no more than its two logs.
 func TestLogsAreBounded(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "log")
 	c := &cluster{cfg: configWith(client.Status{}), exe: "/bin/sh", current: map[string]*run{}, ended: make(chan *run, 1), logs: logLimits{bytes: 1000, interval: time.Millisecond}}

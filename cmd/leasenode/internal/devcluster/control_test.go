@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestControlRejects holds that a caller without the token cannot restart a node, and that
+// TestControlRejects checks that a caller without the token cannot restart a node, and that
 // only its owner can read the file with the token.
 func TestControlRejects(t *testing.T) {
 	f, err := openDir(Plan{Dir: t.TempDir(), Nodes: 1})

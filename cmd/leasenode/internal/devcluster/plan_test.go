@@ -12,7 +12,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
-// TestSuggestedPorts holds that the suggested ports can be used together, and that the
+// TestSuggestedPorts checks that the suggested ports can be used together, and that the
 // nodes of a founded cluster keep their peer ports.
 func TestSuggestedPorts(t *testing.T) {
 	first := porttest.Row(t, 2)
@@ -42,7 +42,7 @@ func TestSuggestedPorts(t *testing.T) {
 	}
 }
 
-// TestWebPortsMove holds that ports of the HTTP interface that nobody has chosen give way to others.
+// TestWebPortsMove checks that ports of the HTTP interface that nobody has chosen give way to others.
 func TestWebPortsMove(t *testing.T) {
 	first := porttest.Row(t, 12)
 	plan := Plan{Nodes: 3, Dir: t.TempDir(), APIPort: first, PeerPort: first + 3, WebPort: first + 6, AutoWebPort: true}

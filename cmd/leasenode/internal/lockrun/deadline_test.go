@@ -123,7 +123,7 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 	})
 }
 
-// TestBackstop holds that a lock that was stopped gives its guard no more time than one that was not.
+// TestBackstop checks that a lock that was stopped gives its guard no more time than one that was not.
 func TestBackstop(t *testing.T) {
 	b := backstop{wait: 150 * ms}
 	b.record(200*ms, 800*ms)
