@@ -219,12 +219,16 @@ func comparisonRows(c *inspect.Comparison) [][]string {
 func inspectPaths(ctx context.Context, paths []string) (inspect.Result, error) {
 	var dirs []string
 	for _, path := range paths {
+		found, err := inspect.FindDirs(path)
+		if err != nil {
+			return inspect.Result{}, err
+		}
 		nodes, err := devcluster.NodeDirs(path)
 		if err != nil {
 			return inspect.Result{}, err
 		}
 		if nodes == nil {
-			nodes = []string{path}
+			nodes = found
 		}
 		dirs = append(dirs, nodes...)
 	}

@@ -58,6 +58,15 @@ func TestCheckOfDev(t *testing.T) {
 		t.Errorf("%+v", table)
 	}
 
+	n2 := filepath.Join(d.dir, "n2")
+	if err := os.Rename(n2, n2+".moved"); err != nil {
+		t.Fatal(err)
+	}
+	check(t, "missing node", invocation{}.run("check", d.dir).code, node.ExitCorrupt)
+	if err := os.Rename(n2+".moved", n2); err != nil {
+		t.Fatal(err)
+	}
+
 	log := filepath.Join(d.dir, "n3", storage.LogFile)
 	content, err := os.ReadFile(log)
 	if err != nil {

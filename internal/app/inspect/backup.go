@@ -17,7 +17,7 @@ import (
 // including a possibly uncommitted tail, which is harmless. It fails if the directory has any
 // problem.
 func WriteBackup(ctx context.Context, dir string, w io.Writer) (err error) {
-	dirs, err := findDataDirs([]string{dir})
+	dirs, err := FindDirs(dir)
 	if err != nil {
 		return err
 	}

@@ -3,7 +3,6 @@ package inspect
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -20,11 +19,11 @@ import (
 func (s stopped) checkSeveral(t *testing.T) {
 	t.Run("one is gone", func(t *testing.T) {
 		dir := copyOf(t, s.dir)
-		if err := os.WriteFile(filepath.Join(dir, "cluster.json"), []byte(`{"nodes":3,"peer_port":7101}`), 0o600); err != nil {
+		remove(t, filepath.Join(dir, "n2"))
+		result, err := Dirs(t.Context(), []string{filepath.Join(dir, "n1"), filepath.Join(dir, "n2"), filepath.Join(dir, "n3")})
+		if err != nil {
 			t.Fatal(err)
 		}
-		remove(t, filepath.Join(dir, "n2"))
-		result := checked(t, dir)
 		check(t, "found", verdictOf(result), Corrupt)
 		expectProblem(t, result, Problem{Kind: Corrupt, Part: PartIdentity, File: "n2/identity.json", Message: "member n2 has no data"})
 		check(t, "compared", len(result.Comparison.Digests), 2)

@@ -20,20 +20,9 @@ const (
 	snapshotFile = "state.bin"
 )
 
-// findDataDirs returns the data directories in paths. A path without any is an error.
-func findDataDirs(paths []string) ([]string, error) {
-	var dirs []string
-	for _, path := range paths {
-		found, err := dataDirsIn(path)
-		if err != nil {
-			return nil, err
-		}
-		dirs = append(dirs, found...)
-	}
-	return dirs, nil
-}
-
-func dataDirsIn(dir string) ([]string, error) {
+// FindDirs returns dir if it is a data directory, and otherwise the data directories directly in
+// it. Finding none is an error.
+func FindDirs(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, fmt.Errorf("check %s: %w", dir, err)

@@ -9,13 +9,10 @@ import (
 	"strconv"
 )
 
-// Dirs verifies the given data directories, or parents of data directories, and reports problems in
-// the result. It returns an error if a directory is unreadable or in use.
-func Dirs(ctx context.Context, paths []string) (result Result, err error) {
-	dirs, err := findDataDirs(paths)
-	if err != nil {
-		return Result{}, err
-	}
+// Dirs verifies the given data directories (see [FindDirs]) and reports problems in the result. A
+// missing or empty directory is a problem if it is named after a member. Dirs returns an error if a
+// directory is unreadable or in use, or if none has any data.
+func Dirs(ctx context.Context, dirs []string) (result Result, err error) {
 	unlock, err := lockAll(dirs)
 	if err != nil {
 		return Result{}, err

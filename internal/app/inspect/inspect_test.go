@@ -33,7 +33,15 @@ func tryCheck(t *testing.T, dirs ...string) (Result, error) {
 	for _, dir := range dirs {
 		before = append(before, contents(t, dir))
 	}
-	result, err := Dirs(t.Context(), dirs)
+	var all []string
+	for _, dir := range dirs {
+		found, err := FindDirs(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, found...)
+	}
+	result, err := Dirs(t.Context(), all)
 	for i, dir := range dirs {
 		after := contents(t, dir)
 		for path, was := range before[i] {
