@@ -271,7 +271,9 @@ func TestCloseClosesPooledConnections(t *testing.T) {
 	var latest atomic.Pointer[net.Conn]
 	ps.dial = func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
-		latest.Store(&conn)
+		if addr == ps.addrs["n2"] { // n2 also dials back to identify n1
+			latest.Store(&conn)
+		}
 		return conn, err
 	}
 	n1, n2 := ps.open("n1", t.TempDir()), ps.open("n2", t.TempDir())
