@@ -100,6 +100,19 @@ test-flood: test-programs ## check that leases survive request floods (Linux); F
 test-images: test-programs ## test the container images and deploy/compose; needs Docker
 	@$(GO_TEST) ./deploy/containertest -count=1 -v -timeout 20m $(ARGS)
 
+HOST_TARGET = linux_$(shell $(GO) env GOHOSTARCH)
+.PHONY: test-release
+test-release: ## build the last commit's release for this host and install it in isolation; needs root
+	tools/release/build $(TEST_BIN)/release $(HOST_TARGET)
+	tools/release/test $(TEST_BIN)/release/$(VERSION) $(PUBLISHED_MODULES)
+
+.PHONY: test-reproducible
+test-reproducible: ## check that building the release twice produces identical files
+	tools/release/build $(TEST_BIN)/release $(HOST_TARGET)
+	cache=$$(mktemp -d) && trap 'rm -rf "$$cache"' EXIT && \
+		GOCACHE=$$cache tools/release/build $(TEST_BIN)/rebuild $(HOST_TARGET)
+	diff $(TEST_BIN)/release/$(VERSION)/SHA256SUMS $(TEST_BIN)/rebuild/$(VERSION)/SHA256SUMS
+
 ##@ Build
 
 # Build information for "leasenode version", which also works with -buildvcs=false. The commit date
@@ -113,10 +126,9 @@ build: ## build the binary into bin/
 	@echo "building bin/leasenode; the first time, this takes about a minute" >&2
 	@$(GO) build -ldflags "$(STAMP)" -o bin/ ./cmd/leasenode
 
-# From the last commit. ARGS="-systems linux/amd64" leaves out the other systems.
 .PHONY: release
-release: ## build the archives of a release from the last commit into dist/, and check them
-	cd tools && $(GO) run ./release -source .. -out ../dist $(ARGS)
+release: ## build the last commit's release artifacts into dist/; TARGETS=linux_amd64,darwin_arm64
+	tools/release/build dist $(TARGETS)
 
 IMAGE ?= leasenode
 ARCH ?= $(shell $(GO) env GOARCH)
@@ -194,6 +206,22 @@ verify-systems: ## cross-compile for macOS and Windows, where no tests run
 	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) build ./...
 	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) vet ./cmd/leasenode ./holder/...
 
+BASELINE = tools/apicheck/baseline
+APICHECK = $(GO) run -C tools ./apicheck -baseline ../$(BASELINE)/go.zip
+BUF_BUILD = buf build --path api --path internal
+
+.PHONY: verify-api
+verify-api: ## check the protobuf and public Go APIs for breaking changes; needs buf
+	@mkdir -p bin
+	$(BUF_BUILD) -o bin/proto.binpb
+	buf breaking bin/proto.binpb --against $(BASELINE)/proto.binpb --exclude-imports
+	$(APICHECK) $(abspath $(PUBLISHED_MODULES))
+
+.PHONY: api-baseline
+api-baseline: ## record the current APIs as the baseline for verify-api
+	$(BUF_BUILD) --exclude-source-info -o $(BASELINE)/proto.binpb
+	$(APICHECK) -write $(abspath $(PUBLISHED_MODULES))
+
 .PHONY: vulncheck
 vulncheck: ## check the published modules for known vulnerabilities; needs internet access
 	@$(call in-each,$(PUBLISHED_MODULES),$(GO) run golang.org/x/vuln/cmd/govulncheck@latest ./...)
@@ -216,7 +244,7 @@ spec-timing: ## prove with Z3 that a holder stops before the next grant
 .PHONY: nightly
 nightly: ## run everything that takes too long for CI; takes hours
 	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" LINT_MODULES="$(MODULES)" \
-		lint typescript test-long test-modules simulate simulate-coverage fuzz chaos-all
+		lint typescript test-long test-modules simulate simulate-coverage fuzz chaos-all test-reproducible
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long

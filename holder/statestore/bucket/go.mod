@@ -6,7 +6,7 @@ require (
 	github.com/aws/aws-sdk-go-v2 v1.47.3
 	github.com/aws/aws-sdk-go-v2/credentials v1.20.9
 	github.com/aws/aws-sdk-go-v2/service/s3 v1.114.3
-	github.com/leasenode/leasenode v0.0.0
+	github.com/leasenode/leasenode v0.1.0
 	gocloud.dev v0.50.0
 )
 
@@ -50,4 +50,5 @@ require (
 	google.golang.org/protobuf v1.36.12 // indirect
 )
 
+// Applies only in this repository. Users get the version that is required above.
 replace github.com/leasenode/leasenode => ../../..

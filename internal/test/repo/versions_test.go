@@ -7,9 +7,8 @@ import (
 	"testing"
 )
 
-// TestTheChartIsOfTheNewestRelease holds that the Helm chart, and the manifests made from it,
-// run the program of the same release.
-func TestTheChartIsOfTheNewestRelease(t *testing.T) {
+// TestVersionsAgree checks that every artifact has the newest version in the changelog.
+func TestVersionsAgree(t *testing.T) {
 	found := func(path, pattern string) string {
 		text, err := os.ReadFile(filepath.Join(root, path))
 		if err != nil {
@@ -17,7 +16,7 @@ func TestTheChartIsOfTheNewestRelease(t *testing.T) {
 		}
 		match := regexp.MustCompile(pattern).FindSubmatch(text)
 		if match == nil {
-			t.Fatalf("%s has nothing like %s", path, pattern)
+			t.Fatalf("%s does not match %s", path, pattern)
 		}
 		return string(match[1])
 	}
@@ -26,9 +25,15 @@ func TestTheChartIsOfTheNewestRelease(t *testing.T) {
 		{"deploy/kubernetes/chart/Chart.yaml", `(?m)^version: (.*)$`},
 		{"deploy/kubernetes/chart/Chart.yaml", `(?m)^appVersion: (.*)$`},
 		{"deploy/kubernetes/manifests/leasenode.yaml", `(?m)^ *image: .*:(.*)$`},
+		{"cmd/leasenode/version.go", `(?m)^const release = "(.*)"$`},
+		{"holder/statestore/bucket/go.mod", `(?m)leasenode/leasenode v(.*)$`},
+		{"clients/typescript/package.json", `"version": "(.*)"`},
+		{"clients/typescript/package-lock.json", `"version": "(.*)"`},
+		{"clients/python/pyproject.toml", `(?m)^version = "(.*)"$`},
+		{"docs/getting-started/install.md", `cmd/leasenode@v(\S+)`},
 	} {
 		if got := found(place.path, place.pattern); got != newest {
-			t.Errorf("%s: %s is %s, and the newest release %s: correct Chart.yaml, and run make manifests", place.path, place.pattern, got, newest)
+			t.Errorf("%s: %s matches version %s, want %s", place.path, place.pattern, got, newest)
 		}
 	}
 }

@@ -1,0 +1,90 @@
+// Command notices prints the licenses and notices of everything that a Go command links on Linux,
+// macOS or Windows. It fails if it does not recognize a module's license.
+//
+//	notices DIRECTORY
+package main
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/google/licensecheck"
+)
+
+func main() {
+	if len(os.Args) != 2 {
+		fmt.Fprintln(os.Stderr, "usage: notices DIRECTORY")
+		os.Exit(2)
+	}
+	if err := run(os.Args[1]); err != nil {
+		fmt.Fprintln(os.Stderr, "notices:", err)
+		os.Exit(1)
+	}
+}
+
+func run(commandDir string) error {
+	modules, err := linkedModules(commandDir)
+	if err != nil {
+		return err
+	}
+	var out strings.Builder
+	out.WriteString("leasenode includes the following third-party software.\n\n")
+	rule := strings.Repeat("=", 80)
+	for _, module := range modules {
+		name, dir, _ := strings.Cut(strings.TrimSpace(module), "\t")
+		text, err := licenseText(dir)
+		if err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+		fmt.Fprintf(&out, "%s\n%s\nSource: https://pkg.go.dev/%[2]s\n%[1]s\n\n%[3]s", rule, name, text)
+	}
+	_, err = fmt.Print(out.String())
+	return err
+}
+
+// linkedModules returns one line per dependency, sorted: its name, a tab and its directory.
+func linkedModules(commandDir string) ([]string, error) {
+	const format = "{{if .Standard}}std\t{{.Root}}" +
+		"{{else if not .Module.Main}}{{with .Module}}{{.Path}}@{{.Version}}\t{{.Dir}}{{end}}{{end}}"
+	var modules []string
+	for _, goos := range []string{"linux", "darwin", "windows"} {
+		cmd := exec.Command("go", "list", "-C", commandDir, "-deps", "-f", format)
+		cmd.Env, cmd.Stderr = append(os.Environ(), "GOOS="+goos, "CGO_ENABLED=0"), os.Stderr
+		out, err := cmd.Output()
+		if err != nil {
+			return nil, fmt.Errorf("go list: %w", err)
+		}
+		modules = slices.AppendSeq(modules, strings.Lines(string(out)))
+	}
+	slices.Sort(modules)
+	return slices.Compact(modules), nil
+}
+
+// licenseText concatenates the license and notice files in dir.
+func licenseText(dir string) ([]byte, error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	legal := regexp.MustCompile(`(?i)^(licen[cs]e|copying|notice|copyright)([.-].*)?$`)
+	var all []byte
+	for _, entry := range entries {
+		if !entry.Type().IsRegular() || !legal.MatchString(entry.Name()) {
+			continue
+		}
+		text, err := os.ReadFile(filepath.Join(dir, entry.Name()))
+		if err != nil {
+			return nil, err
+		}
+		all = append(append(all, text...), '\n')
+	}
+	if len(licensecheck.Scan(all).Match) == 0 {
+		return nil, fmt.Errorf("no known license in %s", dir)
+	}
+	return all, nil
+}
