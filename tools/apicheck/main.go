@@ -1,0 +1,87 @@
+// Command apicheck uses apidiff to compare the public Go API with a baseline, and fails on
+// incompatible changes. Unlike the apidiff command, it can omit unstable and internal packages
+// from the baseline, and reports the result in its exit code.
+//
+//	apicheck -baseline FILE [-write] MODULE_DIRECTORY...
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"go/types"
+	"os"
+	"slices"
+	"strings"
+
+	"golang.org/x/exp/apidiff"
+	"golang.org/x/tools/go/packages"
+)
+
+const module = "github.com/leasenode/leasenode"
+
+func main() {
+	baseline := flag.String("baseline", "", "baseline `file`")
+	write := flag.Bool("write", false, "replace the baseline with the current API")
+	flag.Parse()
+	action := check
+	if *write {
+		action = writeBaseline
+	}
+	current, err := load(flag.Args())
+	if err == nil {
+		err = action(*baseline, current)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "apicheck:", err)
+		os.Exit(1)
+	}
+}
+
+func isPublic(p *packages.Package) bool {
+	unstable := []string{module + "/api", module + "/fsm", module + "/raftnet"}
+	return p.Name != "main" && len(p.GoFiles) > 0 &&
+		!strings.Contains(p.PkgPath+"/", "/internal/") && !slices.Contains(unstable, p.PkgPath)
+}
+
+// load type-checks the modules in dirs and returns their public packages.
+func load(dirs []string) ([]*types.Package, error) {
+	// NeedDeps loads everything from source, which is much faster than compiling it.
+	const mode = packages.NeedName | packages.NeedFiles | packages.NeedTypes | packages.NeedSyntax |
+		packages.NeedImports | packages.NeedDeps
+	env := append(os.Environ(), "GOOS=linux", "CGO_ENABLED=0")
+	var public []*types.Package
+	for _, dir := range dirs {
+		loaded, err := packages.Load(&packages.Config{Mode: mode, Dir: dir, Env: env}, "./...")
+		if err != nil {
+			return nil, err
+		}
+		if packages.PrintErrors(loaded) > 0 {
+			return nil, fmt.Errorf("%s does not compile", dir)
+		}
+		for _, p := range loaded {
+			if isPublic(p) {
+				public = append(public, p.Types)
+			}
+		}
+	}
+	return public, nil
+}
+
+func check(baseline string, current []*types.Package) error {
+	released, err := readBaseline(baseline)
+	if err != nil {
+		return err
+	}
+	report := apidiff.ModuleChanges(
+		&apidiff.Module{Path: module, Packages: released},
+		&apidiff.Module{Path: module, Packages: current},
+	)
+	var errs []error
+	for _, change := range report.Changes {
+		if !change.Compatible {
+			errs = append(errs, fmt.Errorf("incompatible change: %s", change.Message))
+		}
+	}
+	return errors.Join(errs...)
+}
