@@ -334,10 +334,3 @@ bench-gray: build ## compare with etcd on slow disks and links (Linux); writes b
 .PHONY: bench-fleet
 bench-fleet: build ## compare with etcd when renewing many leases (Linux); writes bench/FLEET.md
 	$(call run-bench,./fleet) --out FLEET.md $(ARGS)
-
-# See docs/operations/sizing.md for ARGS.
-PART ?= churn
-.PHONY: growth
-growth: build ## measure memory and disk growth; writes growth/; PART=churn|leases|learner
-	cd bench && $(GO) build -o ../bin/ ./growth
-	bin/growth $(PART) --leasenode bin/leasenode --out growth $(ARGS); status=$$?; bin/growth draw --out growth && exit $$status
