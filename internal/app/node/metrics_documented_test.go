@@ -15,7 +15,7 @@ import (
 	"github.com/leasenode/leasenode/internal/app/node"
 )
 
-// Every metric of a running cluster is in the document on operations, and every metric
+// Every metric of a running cluster is in docs/reference/metrics.md, and every metric
 // that a document names is one of a running cluster.
 func TestMetricsAreThoseOfTheDocuments(t *testing.T) {
 	t.Parallel()
@@ -36,10 +36,10 @@ func TestMetricsAreThoseOfTheDocuments(t *testing.T) {
 	if len(registered) == 0 {
 		t.Fatal("the nodes have no metrics")
 	}
-	documented := metricsIn(t, "operations/deployment.md")
+	documented := metricsIn(t, "reference/metrics.md")
 	for _, name := range slices.Sorted(maps.Keys(registered)) {
 		if !documented[name] {
-			t.Errorf("%s is a metric, and not in docs/operations/deployment.md", name)
+			t.Errorf("%s is a metric, and not in docs/reference/metrics.md", name)
 		}
 	}
 	documents, err := fs.Glob(os.DirFS("../../../docs"), "*/*.md")

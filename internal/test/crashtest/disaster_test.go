@@ -28,7 +28,7 @@ func TestDisasters(t *testing.T) {
 		sections []string
 	}{
 		{"restores", recoverByRestores, true, []string{docSave, docAllDisks, docMostDisks, docWrong, docNoBackup, docInit, docLetIn, docHoldOff, docLook}},
-		{"lost disk", recoverLostDisk, false, []string{docOneDisk}},
+		{"lost disk", recoverLostDisk, false, []string{docReplace}},
 		{"epoch floor", recoverWithEpochFloor, false, []string{docFloor}},
 		{"rolled-back minority", recoverRolledBackMinority, false, []string{docMinority}},
 		{"rolled-back majority", recoverRolledBackMajority, true, []string{docMostDisks}},
@@ -51,7 +51,7 @@ func TestDisasters(t *testing.T) {
 		})
 	}
 	for section := range unclaimed {
-		t.Errorf("docs/%s has commands that no test runs", section)
+		t.Errorf("docs/operations/%s has commands that no test runs", section)
 	}
 }
 

@@ -41,13 +41,13 @@ const (
   - {identities: [client], permissions: [admin, metrics], keys: ["*"]}
   - {identities: [flooder], permissions: [hold, read], keys: ["flooder/*"]}
 `
-	// memoryMiB is the sum in docs/operations/deployment.md: calls, watchers and the log, unread responses, batches.
+	// memoryMiB is the sum in docs/reference/limits.md: calls, watchers and the log, unread responses, batches.
 	memoryMiB = callsMiB + 200 + 128 + 3*64
 	// rss is the resident memory of a node without mapped files.
 	rss = "rss"
 )
 
-// memoryLimits returns the limits of docs/operations/deployment.md in MiB, by gauge.
+// memoryLimits returns the limits of docs/reference/limits.md in MiB, by gauge.
 func memoryLimits() map[string]int {
 	return map[string]int{
 		"leasenode_call_bytes":               callsMiB,

@@ -19,7 +19,7 @@ const n3 = 2
 func recoverLostDisk(c *cluster, b *runbook) {
 	acked := c.grantSome()
 	c.Kill(n3)
-	b.replace(docOneDisk)
+	b.replace(docReplace)
 	c.checkKept(acked)
 }
 

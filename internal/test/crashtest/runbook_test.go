@@ -17,22 +17,21 @@ import (
 
 // The sections of the documentation that have recovery commands, as file#heading.
 const (
-	docSave       = "backup.md#Backup and disaster"
-	docOneDisk    = "backup.md#One disk is lost"
-	docMostDisks  = "backup.md#Most disks are lost"
-	docAllDisks   = "backup.md#All disks are lost"
-	docNoBackup   = "backup.md#There is no backup"
-	docFloor      = "backup.md#Start above a known epoch"
-	docInit       = "backup.md#Found the new cluster"
-	docLetIn      = "backup.md#Let the clients in"
-	docHoldOff    = "backup.md#The hold-off"
-	docWrong      = "backup.md#The wrong backup was restored"
-	docLook       = "backup.md#Look into a backup"
-	docMinority   = "rollback.md#Recover from a rolled-back minority"
-	docReplace    = "members.md#Replace a node"
-	docMove       = "members.md#Move a node to another address"
-	docCorruption = "operations.md#Data corruption"
-	docDiverged   = "alerts.md#LeasenodeDigestMismatch"
+	docSave       = "backup-restore.md#Save a backup"
+	docMostDisks  = "disaster-recovery.md#Recover from quorum loss"
+	docAllDisks   = "disaster-recovery.md#Recover from the loss of all disks"
+	docNoBackup   = "disaster-recovery.md#Recover without a backup"
+	docFloor      = "disaster-recovery.md#Start above a known epoch"
+	docInit       = "backup-restore.md#Create the new cluster"
+	docLetIn      = "backup-restore.md#Reconnect clients"
+	docHoldOff    = "backup-restore.md#The hold-off"
+	docWrong      = "disaster-recovery.md#Recover from restoring the wrong backup"
+	docLook       = "backup-restore.md#Test a backup"
+	docMinority   = "disaster-recovery.md#Recover from a rolled-back minority"
+	docReplace    = "membership.md#Replace a node"
+	docMove       = "membership.md#Move a node to another address"
+	docCorruption = "data-corruption.md#Recover from a corrupt state file"
+	docDiverged   = "data-corruption.md#Recover a diverged node"
 )
 
 // readRecoveryCommands returns the command blocks by section: all of the pages about recovery, and
@@ -41,9 +40,9 @@ func readRecoveryCommands(t *testing.T) map[string][]string {
 	t.Helper()
 	headingOrBlock := regexp.MustCompile("(?ms)^#+ ([^\n]*)$|^ *```([^\n]*)\n(.*?)^ *```$")
 	blocks := map[string][]string{}
-	for _, scope := range []string{"backup.md", "rollback.md", "cluster-identity.md", docReplace, docMove, docCorruption, docDiverged} {
+	for _, scope := range []string{"backup-restore.md", "disaster-recovery.md", "data-corruption.md", docReplace, docMove} {
 		file, _, _ := strings.Cut(scope, "#")
-		text, err := os.ReadFile(filepath.Join("../../../docs", file))
+		text, err := os.ReadFile(filepath.Join("../../../docs/operations", file))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -99,7 +98,7 @@ func (b *runbook) take(section string, n int) []string {
 	b.t.Helper()
 	blocks := slices.Clone(b.blocks[section])
 	if len(blocks) != n {
-		b.t.Fatalf("docs/%s has %d command blocks, and the test runs %d", section, len(blocks), n)
+		b.t.Fatalf("docs/operations/%s has %d command blocks, and the test runs %d", section, len(blocks), n)
 	}
 	b.unused = slices.DeleteFunc(b.unused, func(s string) bool { return s == section })
 	_, lookedPort, _ := strings.Cut(b.looked, ":")

@@ -31,7 +31,7 @@ func metricsIn(text string) map[string]bool {
 // TestAlertsAndDashboardNameMetricsOfTheDocuments holds that no alert and no panel waits for
 // a metric that has been renamed. A test of internal/app/node holds the document to the nodes.
 func TestAlertsAndDashboardNameMetricsOfTheDocuments(t *testing.T) {
-	documented := metricsIn(read(t, "docs/operations/deployment.md"))
+	documented := metricsIn(read(t, "docs/reference/metrics.md"))
 	for _, path := range []string{"deploy/prometheus/rules.yml", "deploy/prometheus/rules_test.yml", "deploy/grafana/leasenode.json"} {
 		named := slices.Sorted(maps.Keys(metricsIn(read(t, path))))
 		if len(named) == 0 {
@@ -39,7 +39,7 @@ func TestAlertsAndDashboardNameMetricsOfTheDocuments(t *testing.T) {
 		}
 		for _, name := range named {
 			if !documented[name] {
-				t.Errorf("%s names %s, which is not in docs/operations/deployment.md", path, name)
+				t.Errorf("%s names %s, which is not in docs/reference/metrics.md", path, name)
 			}
 		}
 	}

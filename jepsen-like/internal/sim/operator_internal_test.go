@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// evidenceTime is how long members may take to learn of progress, according to docs/operations/rollback.md.
+	// evidenceTime is how long members may take to learn of progress, according to docs/operations/disaster-recovery.md.
 	evidenceTime = 3 * time.Second
 	// rejectionTime is long enough for a start, an election and a grant, if the nodes allow them.
 	rejectionTime = 8 * time.Second

@@ -76,7 +76,7 @@ const (
 	undetectable outcome = "undetectable"
 )
 
-// expect returns what docs/operations/rollback.md promises if only the nodes in up are started: the outcome,
+// expect returns what docs/operations/disaster-recovery.md promises if only the nodes in up are started: the outcome,
 // and which nodes exit as rolled back.
 func (p operatorPlan) expect(up []int) (result outcome, exposed []int) {
 	result, voters := serves, 0
