@@ -19,14 +19,14 @@ rule_files:
 
 scrape_configs:
   - job_name: leasenode
-    # Nodes with --tls-cert serve their metrics by HTTPS, to who has a certificate of their CA:
+    # With --tls-cert, nodes serve metrics over HTTPS and require a client certificate:
     # leasenode cert client prometheus
     # scheme: https
     # tls_config:
     #   ca_file: ca.pem
     #   cert_file: prometheus.pem
     #   key_file: prometheus-key.pem
-    # or, if they have a policy, to who has a token: leasenode cert token prometheus
+    # With a policy, you can use a token instead: leasenode cert token prometheus
     # authorization:
     #   credentials_file: prometheus.token
     # Without TLS, a target must be an IP address, the host of --api-addr, or in --allowed-hosts.

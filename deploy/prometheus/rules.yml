@@ -1,8 +1,8 @@
-# Alerts for leasenode clusters. docs/operations/alerts.md has a section for each: what it means, how to
-# confirm it, and what to do. prometheus.yml says which labels they need.
+# Alerting rules for leasenode. See docs/operations/alerts.md for the runbooks, and
+# prometheus.yml for the required labels.
 #
-# critical: leases are not served, or will not be soon. Wake somebody.
-# warning: the cluster serves, and somebody has to look at it on the same day.
+# critical: leases are unavailable or at risk. Page someone.
+# warning: the cluster is serving, but needs attention the same day.
 groups:
   - name: leasenode-cluster
     rules:
@@ -12,7 +12,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'Cluster {{ $labels.cluster }} has no leader: no lease is granted, renewed or released'
+          summary: 'Cluster {{ $labels.cluster }} has no leader: leases cannot be acquired, renewed or released'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenoleader
 
       - alert: LeasenodeNodeWithoutLeader
@@ -20,16 +20,16 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} knows no leader, and other nodes do: it serves no client'
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has no leader, although other nodes do'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenodewithoutleader
 
-      # The median of the nodes: a node that was away meets all terms that it missed at once.
-      # A rolling restart of three nodes makes up to three elections.
+      # Uses the median, because a returning node jumps over all the terms that it missed.
+      # A rolling restart of three nodes causes up to three elections.
       - alert: LeasenodeElections
         expr: quantile by (cluster) (0.5, max_over_time(leasenode_term[15m]) - min_over_time(leasenode_term[15m])) > 3
         labels: {severity: warning}
         annotations:
-          summary: 'Cluster {{ $labels.cluster }} had {{ $value | humanize }} elections in 15 minutes: each is a short outage'
+          summary: 'Cluster {{ $labels.cluster }} had {{ $value | humanize }} elections in 15 minutes'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeelections
 
       - alert: LeasenodeCallsFail
@@ -39,27 +39,27 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Cluster {{ $labels.cluster }} fails {{ $value | humanizePercentage }} of its calls'
+          summary: 'Cluster {{ $labels.cluster }} is failing {{ $value | humanizePercentage }} of requests'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecallsfail
 
-      # Until the node is restarted: each such call is a fault of leasenode.
+      # Any internal error is a bug. Fires until the node restarts.
       - alert: LeasenodeInternalError
         expr: sum by (cluster, instance) (leasenode_requests_total{code="Internal"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has answered {{ $value | humanize }} calls with an internal error since its start'
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has returned internal errors ({{ $value | humanize }} since it started)'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeinternalerror
 
-      # The node that differs from a majority stops. Those that go on tell of it.
+      # A node that diverges from a quorum exits, so its peers report the mismatch.
       - alert: LeasenodeDigestMismatch
         expr: sum by (cluster, peer) (increase(leasenode_digest_mismatches_total[6h])) > 0
         labels: {severity: critical}
         annotations:
-          summary: 'The state of node {{ $labels.peer }} of cluster {{ $labels.cluster }} differed from that of another node'
+          summary: 'The state of node {{ $labels.peer }} of cluster {{ $labels.cluster }} has diverged from a peer'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodedigestmismatch
 
-      # The newest backup of any node, also of one that is down since. A cluster that never had one
-      # has the next alert. 26 hours: a backup a day does not always take the same time.
+      # Includes backups from nodes that have since gone down. 26 hours allows for variation
+      # in a daily job. LeasenodeBackupMissing covers clusters that never had a backup.
       - alert: LeasenodeBackupOld
         expr: time() - (max by (cluster) (max_over_time(leasenode_backup_timestamp_seconds[26h])) > 0) > 26 * 3600
         for: 15m
@@ -93,7 +93,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is down, or cannot be scraped'
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is down or cannot be scraped'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodedown
 
       - alert: LeasenodeNotScraped
@@ -103,7 +103,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'Prometheus has no target for some of the nodes of cluster {{ or $labels.cluster "(any)" }}: their alerts cannot fire'
+          summary: 'Prometheus has no target for some nodes of cluster {{ or $labels.cluster "(any)" }}: their alerts cannot fire'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenotscraped
 
       - alert: LeasenodeRestarts
@@ -118,7 +118,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} knows a leader but is not ready'
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has a leader but is not ready'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenotready
 
       - alert: LeasenodeLinkSlow
@@ -129,7 +129,7 @@ groups:
           summary: 'A round trip from node {{ $labels.instance }} of cluster {{ $labels.cluster }} to {{ $labels.peer }} takes {{ $value | humanizeDuration }}'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodelinkslow
 
-      # Compared with where the others were a minute ago: nodes are not scraped at one time.
+      # Compares with the index of a minute ago, because nodes are scraped at different times.
       - alert: LeasenodeBehind
         expr: |
           max by (cluster) (leasenode_applied_index offset 1m)
@@ -145,10 +145,10 @@ groups:
         expr: sum by (cluster, instance) (increase(leasenode_failover_events_total{event="recovered"}[1h])) > 10
         labels: {severity: warning}
         annotations:
-          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has suspected a leader that then recovered {{ $value | printf "%.0f" }} times in an hour'
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} wrongly suspected a leader failure {{ $value | printf "%.0f" }} times in an hour'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodepeerconnections
 
-      # Where certificates live for days or hours, take a part of that.
+      # Lower the threshold for short-lived certificates.
       - alert: LeasenodeCertificate
         expr: leasenode_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         for: 15m
@@ -172,10 +172,10 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'The disk of node {{ $labels.instance }} of cluster {{ $labels.cluster }} is full: the node accepts nothing'
+          summary: 'The disk of node {{ $labels.instance }} of cluster {{ $labels.cluster }} is full: the node rejects writes'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodediskfull
 
-      # The log takes up to some 200 MiB by default, and a new snapshot is written next to two.
+      # Leaves space for the log (about 200 MiB by default) and for a new snapshot.
       - alert: LeasenodeDiskSpace
         expr: leasenode_disk_free_bytes < 512 * 2^20 + 2 * leasenode_snapshot_bytes
         for: 10m
@@ -190,7 +190,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'One in a hundred log writes of node {{ $labels.instance }} of cluster {{ $labels.cluster }} takes over {{ $value | humanizeDuration }}'
+          summary: 'The p99 log write latency of node {{ $labels.instance }} of cluster {{ $labels.cluster }} is {{ $value | humanizeDuration }}'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodediskslow
 
       - alert: LeasenodeCommitsSlow
@@ -198,7 +198,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'One in a hundred commits of cluster {{ $labels.cluster }} takes over {{ $value | humanizeDuration }}'
+          summary: 'The p99 commit latency of cluster {{ $labels.cluster }} is {{ $value | humanizeDuration }}'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecommitsslow
 
       # A failed snapshot is retried every 30 seconds.
@@ -206,18 +206,18 @@ groups:
         expr: increase(leasenode_snapshot_failures_total{source="taken"}[15m]) > 2
         labels: {severity: warning}
         annotations:
-          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot write snapshots: its log grows'
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot write snapshots: its log is growing'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesnapshotsfail
 
-      # By the log since, not by age: an idle cluster needs no new snapshot. One is taken at
-      # 8,192 entries, or at --snapshot-mib, 64 MiB by default and up to four times that where
-      # the state is large. With a larger --snapshot-mib, raise the second bound to eight times it.
+      # Uses log growth instead of age, because an idle cluster needs no snapshots. One is due
+      # after 8,192 entries or --snapshot-mib (64 MiB by default, up to fourfold for a large state).
+      # If you raise --snapshot-mib, set the second threshold to eight times its value.
       - alert: LeasenodeSnapshotOld
         expr: leasenode_log_replay_entries > 4 * 8192 or leasenode_log_replay_bytes > 8 * 64 * 2^20
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has taken no snapshot for far too long: its log grows, and a start takes longer'
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is overdue for a snapshot: its log is growing'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesnapshotold
 
   - name: leasenode-limits
@@ -235,16 +235,16 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'Cluster {{ $labels.cluster }} has used {{ $value | humanizePercentage }} of its keys: at the limit, new ones are refused'
+          summary: 'Cluster {{ $labels.cluster }} has used {{ $value | humanizePercentage }} of max-keys: at 100%, new keys are rejected'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodekeys
 
-      # The default --calls-mib is enough for some 24,000.
+      # The default --calls-mib fits about 24,000 waiters.
       - alert: LeasenodeWaiters
         expr: leasenode_waiters > 10000
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value | humanize }} attempts wait for keys of cluster {{ $labels.cluster }}, at its leader {{ $labels.instance }}'
+          summary: '{{ $value | humanize }} acquires are waiting in cluster {{ $labels.cluster }} (leader {{ $labels.instance }})'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodewaiters
 
       # One address can use at most 75% of a pool.
@@ -261,7 +261,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} refuses calls of {{ $labels.method }}, since a limit is reached'
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is rejecting {{ $labels.method }} requests that exceed a limit'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodelimitreached
 
       - alert: LeasenodeSlowWatchers
@@ -270,5 +270,5 @@ groups:
             + increase(leasenode_slow_watch_connections_closed_total[15m]) > 10
         labels: {severity: warning}
         annotations:
-          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has ended {{ $value | printf "%.0f" }} watches in 15 minutes, whose clients read too slowly'
+          summary: 'Node {{ $labels.instance }} of cluster {{ $labels.cluster }} dropped {{ $value | printf "%.0f" }} slow watchers in 15 minutes'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeslowwatchers

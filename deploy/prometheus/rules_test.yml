@@ -3,13 +3,13 @@
 #   promtool test rules rules_test.yml
 #
 # or, without promtool, `go test` in rulestest. Each alert fires in one test and is silent in
-# another, close to its bound.
+# another, close to its threshold.
 rule_files:
   - rules.yml
 evaluation_interval: 1m
 
 tests:
-  - name: a majority is gone, and the node that is left knows no leader
+  - name: quorum is lost and the surviving node has no leader
     interval: 1m
     input_series:
       - series: 'leasenode_has_leader{job="leasenode",cluster="c",instance="n1"}'
@@ -33,7 +33,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: c}
             exp_annotations:
-              summary: 'Cluster c has no leader: no lease is granted, renewed or released'
+              summary: 'Cluster c has no leader: leases cannot be acquired, renewed or released'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenoleader
       - eval_time: 12m
         alertname: LeasenodeNodeWithoutLeader
@@ -43,14 +43,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n2}
             exp_annotations:
-              summary: 'Node n2 of cluster c is down, or cannot be scraped'
+              summary: 'Node n2 of cluster c is down or cannot be scraped'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodedown
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n3}
             exp_annotations:
-              summary: 'Node n3 of cluster c is down, or cannot be scraped'
+              summary: 'Node n3 of cluster c is down or cannot be scraped'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodedown
 
-  - name: all nodes are gone
+  - name: all nodes are down
     interval: 1m
     input_series:
       - series: 'up{job="leasenode",cluster="c",instance="n1"}'
@@ -63,10 +63,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: c}
             exp_annotations:
-              summary: 'Cluster c has no leader: no lease is granted, renewed or released'
+              summary: 'Cluster c has no leader: leases cannot be acquired, renewed or released'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenoleader
 
-  - name: one node is cut off from the others
+  - name: one node is partitioned
     interval: 1m
     input_series:
       - series: 'leasenode_has_leader{job="leasenode",cluster="c",instance="n1"}'
@@ -87,10 +87,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n3}
             exp_annotations:
-              summary: 'Node n3 of cluster c knows no leader, and other nodes do: it serves no client'
+              summary: 'Node n3 of cluster c has no leader, although other nodes do'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenodewithoutleader
 
-  - name: four elections in a quarter of an hour, and a node that comes back to them
+  - name: four elections in 15 minutes, with a returning node
     interval: 1m
     input_series:
       - series: 'leasenode_term{job="leasenode",cluster="c",instance="n1"}'
@@ -108,13 +108,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
-              summary: 'Cluster c had 4 elections in 15 minutes: each is a short outage'
+              summary: 'Cluster c had 4 elections in 15 minutes'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeelections
       - eval_time: 28m
         alertname: LeasenodeElections
         exp_alerts: []
 
-  - name: a node that was away for a hundred terms comes back
+  - name: a node returns after 100 terms
     interval: 1m
     input_series:
       - series: 'leasenode_term{job="leasenode",cluster="c",instance="n1"}'
@@ -128,7 +128,7 @@ tests:
         alertname: LeasenodeElections
         exp_alerts: []
 
-  - name: one call in ten fails, and then one in a hundred
+  - name: the error rate falls from 10% to 1%
     interval: 1m
     input_series:
       - series: 'leasenode_requests_total{job="leasenode",cluster="c",instance="n1",method="LeaseService/Renew",code="OK"}'
@@ -141,13 +141,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
-              summary: 'Cluster c fails 10% of its calls'
+              summary: 'Cluster c is failing 10% of requests'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecallsfail
       - eval_time: 35m
         alertname: LeasenodeCallsFail
         exp_alerts: []
 
-  - name: a call meets a fault of leasenode
+  - name: a request fails with an internal error
     interval: 1m
     input_series:
       - series: 'leasenode_requests_total{job="leasenode",cluster="c",instance="n1",method="LeaseService/Get",code="Internal"}'
@@ -163,10 +163,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, instance: n1}
             exp_annotations:
-              summary: 'Node n1 of cluster c has answered 1 calls with an internal error since its start'
+              summary: 'Node n1 of cluster c has returned internal errors (1 since it started)'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeinternalerror
 
-  - name: the state of n3 differs, and n3 stops
+  - name: n3 diverges and exits
     interval: 1m
     input_series:
       - series: 'leasenode_digest_mismatches_total{job="leasenode",cluster="c",instance="n1",peer="n2"}'
@@ -186,7 +186,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: c, peer: n3}
             exp_annotations:
-              summary: 'The state of node n3 of cluster c differed from that of another node'
+              summary: 'The state of node n3 of cluster c has diverged from a peer'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodedigestmismatch
 
   - name: a node is down for long enough
@@ -205,7 +205,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n2}
             exp_annotations:
-              summary: 'Node n2 of cluster c is down, or cannot be scraped'
+              summary: 'Node n2 of cluster c is down or cannot be scraped'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodedown
 
   - name: one of three nodes has no target
@@ -228,7 +228,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
-              summary: 'Prometheus has no target for some of the nodes of cluster c: their alerts cannot fire'
+              summary: 'Prometheus has no target for some nodes of cluster c: their alerts cannot fire'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenotscraped
 
   - name: all nodes have targets, and one is down
@@ -249,7 +249,7 @@ tests:
         alertname: LeasenodeNotScraped
         exp_alerts: []
 
-  - name: nothing has a target
+  - name: there are no targets
     interval: 1m
     input_series:
       - series: 'up{job="node"}'
@@ -260,10 +260,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: leasenode}
             exp_annotations:
-              summary: 'Prometheus has no target for some of the nodes of cluster (any): their alerts cannot fire'
+              summary: 'Prometheus has no target for some nodes of cluster (any): their alerts cannot fire'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenotscraped
 
-  - name: one node starts again and again, and another is updated
+  - name: one node is in a crash loop, and another is upgraded
     interval: 1m
     input_series:
       - series: 'process_start_time_seconds{job="leasenode",cluster="c",instance="n1"}'
@@ -282,7 +282,7 @@ tests:
               summary: 'Node n1 of cluster c has started 3 times in 15 minutes'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenoderestarts
 
-  - name: one node does not keep up, and another is scraped a little later than the leader
+  - name: one node lags, and another is scraped a little later than the leader
     interval: 1m
     input_series:
       - series: 'leasenode_applied_index{job="leasenode",cluster="c",instance="n1"}'
@@ -321,7 +321,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, instance: n2}
             exp_annotations:
-              summary: 'Node n2 of cluster c has suspected a leader that then recovered 20 times in an hour'
+              summary: 'Node n2 of cluster c wrongly suspected a leader failure 20 times in an hour'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodepeerconnections
 
   - name: a certificate expires in less than a week, another in more
@@ -378,10 +378,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: leasenode, cluster: c, instance: n1}
             exp_annotations:
-              summary: 'The disk of node n1 of cluster c is full: the node accepts nothing'
+              summary: 'The disk of node n1 of cluster c is full: the node rejects writes'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodediskfull
 
-  - name: a disk has no room for the next snapshots, and another has, with a small state
+  - name: the free space threshold depends on the snapshot size
     interval: 1m
     input_series:
       - series: 'leasenode_disk_free_bytes{job="leasenode",cluster="c",instance="n1"}'
@@ -404,7 +404,7 @@ tests:
               summary: 'The disk of node n1 of cluster c has only 2GiB free'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodediskspace
 
-  - name: the disk of n1 is slow, and that of n2 is only when it deletes
+  - name: n1 has slow writes, and n2 only slow deletes
     interval: 1m
     input_series:
       - series: 'leasenode_storage_op_seconds_bucket{job="leasenode",cluster="c",instance="n1",op="write",le="0.1"}'
@@ -432,10 +432,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, instance: n1}
             exp_annotations:
-              summary: 'One in a hundred log writes of node n1 of cluster c takes over 190ms'
+              summary: 'The p99 log write latency of node n1 of cluster c is 190ms'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodediskslow
 
-  - name: commits are slow, and later are not
+  - name: commits are slow, then recover
     interval: 1m
     input_series:
       - series: 'leasenode_commit_seconds_bucket{job="leasenode",cluster="c",instance="n1",le="0.5"}'
@@ -453,7 +453,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
-              summary: 'One in a hundred commits of cluster c takes over 950ms'
+              summary: 'The p99 commit latency of cluster c is 950ms'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodecommitsslow
       - eval_time: 40m
         alertname: LeasenodeCommitsSlow
@@ -475,7 +475,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1, source: taken}
             exp_annotations:
-              summary: 'Node n1 of cluster c cannot write snapshots: its log grows'
+              summary: 'Node n1 of cluster c cannot write snapshots: its log is growing'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesnapshotsfail
 
   - name: the log grows beyond several snapshots, by entries and by bytes
@@ -502,14 +502,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1}
             exp_annotations:
-              summary: 'Node n1 of cluster c has taken no snapshot for far too long: its log grows, and a start takes longer'
+              summary: 'Node n1 of cluster c is overdue for a snapshot: its log is growing'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesnapshotold
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n2}
             exp_annotations:
-              summary: 'Node n2 of cluster c has taken no snapshot for far too long: its log grows, and a start takes longer'
+              summary: 'Node n2 of cluster c is overdue for a snapshot: its log is growing'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodesnapshotold
 
-  - name: nearly all keys are used, and a node does not know the bound yet
+  - name: nearly all keys are used, and a node does not know the limit yet
     interval: 1m
     input_series:
       - series: 'leasenode_keys{job="leasenode",cluster="c",instance="n1"}'
@@ -529,7 +529,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c}
             exp_annotations:
-              summary: 'Cluster c has used 85% of its keys: at the limit, new ones are refused'
+              summary: 'Cluster c has used 85% of max-keys: at 100%, new keys are rejected'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodekeys
 
   - name: a long queue at the leader
@@ -548,7 +548,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1}
             exp_annotations:
-              summary: '12k attempts wait for keys of cluster c, at its leader n1'
+              summary: '12k acquires are waiting in cluster c (leader n1)'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodewaiters
 
   - name: a limit is reached permanently, and another was for a moment
@@ -567,10 +567,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, instance: n1, method: LeaseService/Acquire}
             exp_annotations:
-              summary: 'Node n1 of cluster c refuses calls of LeaseService/Acquire, since a limit is reached'
+              summary: 'Node n1 of cluster c is rejecting LeaseService/Acquire requests that exceed a limit'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodelimitreached
 
-  - name: clients that do not read their watches, at n1
+  - name: n1 has slow watchers
     interval: 1m
     input_series:
       - series: 'leasenode_slow_watchers_total{job="leasenode",cluster="c",instance="n1"}'
@@ -590,10 +590,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1}
             exp_annotations:
-              summary: 'Node n1 of cluster c has ended 30 watches in 15 minutes, whose clients read too slowly'
+              summary: 'Node n1 of cluster c dropped 30 slow watchers in 15 minutes'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeslowwatchers
 
-  - name: n2 has saved the last backup after an hour, and is down since; cluster d never had one
+  - name: n2 saves the last backup and goes down; cluster d never had one
     interval: 1m
     input_series:
       - series: 'leasenode_backup_timestamp_seconds{job="leasenode",cluster="c",instance="n1"}'
@@ -643,7 +643,7 @@ tests:
               summary: 'Node n1 of cluster c uses 75% of the client connections that its file descriptor limit allows'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeconnections
 
-  - name: n1 is not ready and has a slow link, and n2 knows no leader
+  - name: n1 is not ready and has a slow link, and n2 has no leader
     interval: 1m
     input_series:
       - series: 'leasenode_ready{job="leasenode",cluster="c",instance="n1"}'
@@ -667,7 +667,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: leasenode, cluster: c, instance: n1}
             exp_annotations:
-              summary: 'Node n1 of cluster c knows a leader but is not ready'
+              summary: 'Node n1 of cluster c has a leader but is not ready'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodenotready
       - eval_time: 9m
         alertname: LeasenodeLinkSlow

@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// TestDashboard holds that Grafana knows every field of the dashboard, and Prometheus
+// TestDashboard checks that Grafana knows every field of the dashboard, and Prometheus
 // understands every query of it.
 func TestDashboard(t *testing.T) {
 	text, err := os.ReadFile("../../grafana/leasenode.json")

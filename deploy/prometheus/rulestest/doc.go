@@ -1,7 +1,5 @@
-// Package rulestest has no code, only tests of the alerts in deploy/prometheus and of the
-// dashboard in deploy/grafana, with the packages of Prometheus and Grafana. It is a module of
-// its own, so that nobody who uses leasenode has to fetch those.
+// Package rulestest tests the alerts in deploy/prometheus and the dashboard in deploy/grafana.
+// It is a separate module to keep Prometheus and Grafana out of leasenode's dependencies.
 //
-// The unit tests of the alerts are in ../rules_test.yml, in the format of promtool, which runs
-// them too.
+// The alert test cases are in ../rules_test.yml, which promtool can also run.
 package rulestest

@@ -24,7 +24,7 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// TestEachAlertIsTested holds that each alert fires in one unit test at least, and is silent
+// TestEachAlertIsTested checks that each alert fires in one unit test at least, and is silent
 // in another, or at another time.
 func TestEachAlertIsTested(t *testing.T) {
 	groups, errs := rulefmt.ParseFile(filepath.Join(dir, "rules.yml"), false, model.UTF8Validation, parser.NewParser(parser.Options{}), promslog.NewNopLogger())

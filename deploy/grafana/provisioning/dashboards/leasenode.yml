@@ -1,4 +1,4 @@
-# Mount leasenode.json into the folder that is named here.
+# Mount leasenode.json into the directory given by options.path.
 apiVersion: 1
 providers:
   - name: leasenode

@@ -1,4 +1,4 @@
-# Mount the folder above at /etc/grafana/provisioning.
+# Mount the provisioning directory at /etc/grafana/provisioning.
 apiVersion: 1
 datasources:
   - name: Prometheus
