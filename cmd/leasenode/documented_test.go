@@ -86,9 +86,9 @@ func defaultText(f *pflag.Flag) string {
 func TestExitCodesAreThoseOfTheDocuments(t *testing.T) {
 	constant := regexp.MustCompile(`(?m)^\s+[eE]xit[A-Z]\w*\s*= (\d+)`)
 	for source, page := range map[string]string{
-		"errors.go":                       "operations.md",
-		"../../internal/app/node/exit.go": "operations.md",
-		"internal/lockrun/command.go":     "lock.md",
+		"errors.go":                       "reference/exit-codes.md",
+		"../../internal/app/node/exit.go": "reference/exit-codes.md",
+		"internal/lockrun/command.go":     "guides/lock.md",
 	} {
 		found := constant.FindAllStringSubmatch(readText(t, source), -1)
 		if len(found) == 0 {
@@ -103,11 +103,11 @@ func TestExitCodesAreThoseOfTheDocuments(t *testing.T) {
 	}
 }
 
-// TestFieldsAreThoseOfTheDocuments checks that docs/operations/deployment.md names each field that
+// TestFieldsAreThoseOfTheDocuments checks that docs/reference/cli-output.md names each field that
 // -o json prints.
 func TestFieldsAreThoseOfTheDocuments(t *testing.T) {
 	documented := map[string]bool{}
-	for _, word := range regexp.MustCompile("[`{,.\"](\\w+)").FindAllStringSubmatch(readText(t, "../../docs/operations/deployment.md"), -1) {
+	for _, word := range regexp.MustCompile("[`{,.\"](\\w+)").FindAllStringSubmatch(readText(t, "../../docs/reference/cli-output.md"), -1) {
 		documented[word[1]] = true
 	}
 	sources, err := filepath.Glob("*.go")
@@ -124,7 +124,7 @@ func TestFieldsAreThoseOfTheDocuments(t *testing.T) {
 			seen++
 			name := field[1]
 			if !documented[name] {
-				t.Errorf("field %s of %s is not in docs/operations/deployment.md", name, source)
+				t.Errorf("field %s of %s is not in docs/reference/cli-output.md", name, source)
 			}
 		}
 	}
