@@ -105,14 +105,13 @@ func TestNodesAreKilledInTheMiddleOfSnapshots(t *testing.T) {
 	noneLeft(t, r.dir)
 }
 
-// caughtBy says which check has to catch a broken node or program: that of the promise it breaks. Of
-// several, one has to.
+// caughtBy lists, for each injected bug, the checkers of which at least one must fail.
 var caughtBy = map[string][]string{
 	faulty.StaleReads:      {"fresh-reads"},
 	faulty.ConstantEpoch:   {"epochs"},
 	faulty.RenewsForAnyone: {"linearizable"},
 	faulty.FastClock:       {"clock"},
-	faulty.DropsEntry:      {"digests", "linearizable", "stale-reads", "watch"}, // it soon ends itself: its digests may not be heard
+	faulty.DropsEntry:      {"digests", "linearizable", "stale-reads", "watch"}, // the node may exit before it reports a digest
 	faulty.DropsUnnoticed:  {"stale-reads", "watch"},                            // whoever looks at that node first
 	faulty.EarlyAck:        {"linearizable"},
 	faulty.ForgetsRequests: {"linearizable"},

@@ -45,7 +45,7 @@ func notShort(t *testing.T) {
 	}
 }
 
-// turn lets two runs go on at a time: each has a cluster to keep busy.
+// turn limits the tests to two concurrent clusters.
 var turn = make(chan struct{}, 2)
 
 // ran is a command line that was run.
@@ -55,14 +55,14 @@ type ran struct {
 	dir            string
 }
 
-// chaosWith runs the command in a new folder, with the programs that were built.
+// chaosWith runs the command in a new directory, with prebuilt binaries.
 func chaosWith(t *testing.T, ctx context.Context, args ...string) ran {
 	t.Helper()
 	return chaosIn(t, ctx, filepath.Join(clusterDir(t), "run"), args...)
 }
 
-// clusterDir returns a directory for a cluster whose liveness is judged. That of a short run is in
-// memory: where other tests make an fsync take as long as raft's leader lease, no leader lasts.
+// clusterDir returns a cluster directory. Under -short it is in memory, because other tests can
+// make an fsync outlast raft's leader lease, which fails the liveness check.
 func clusterDir(t *testing.T) string {
 	if testing.Short() {
 		return memdir.New(t)
@@ -70,7 +70,7 @@ func clusterDir(t *testing.T) string {
 	return t.TempDir()
 }
 
-// chaosIn is chaosWith for a test that looks into the folder during the run.
+// chaosIn is chaosWith for a test that inspects the directory during the run.
 func chaosIn(t *testing.T, ctx context.Context, dir string, args ...string) ran {
 	t.Helper()
 	turn <- struct{}{}
@@ -107,7 +107,7 @@ func (r ran) expect(t *testing.T, code int, words ...string) {
 	}
 }
 
-// logEnds logs the last words of each process.
+// logEnds logs the tail of each process's log.
 func (r ran) logEnds(t *testing.T) {
 	logs, err := filepath.Glob(filepath.Join(r.dir, "*", "*.log"))
 	if err != nil {

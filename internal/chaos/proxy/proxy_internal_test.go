@@ -9,7 +9,7 @@ import (
 
 // The result of a dial may come late, when the proxy knows better.
 func TestTheResultOfAnOldDialIsIgnored(t *testing.T) {
-	// Without its loops: only this test tells it of dials.
+	// No background loops: only this test reports dials.
 	p := &Proxy{cfg: Config{Listen: porttest.Addrs(t, 1)[0], Forth: NewLink(), Back: NewLink()}, ctx: t.Context(), stop: func() {}}
 	defer p.Close()
 

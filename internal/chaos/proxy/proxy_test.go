@@ -41,7 +41,7 @@ func TestAHealthyLinkCarriesEverythingAndItsEnd(t *testing.T) {
 	sent.Wait()
 }
 
-// A cut is of one direction, holds bytes and the end, and lets them go on afterwards.
+// A cut holds data and EOF in one direction, and delivers them after it heals.
 func TestCut(t *testing.T) {
 	s := newScene(t)
 	client, server := s.pair()
@@ -72,8 +72,8 @@ func TestACutHoldsNoMoreThanItMust(t *testing.T) {
 	}
 }
 
-// A new connection through a cut, in either direction, gets no answer until the cut is
-// healed; one that was given up meanwhile never reaches the target.
+// A new connection stalls until a cut in either direction heals. If it is abandoned first, it never
+// reaches the target.
 func TestConnectingThroughACut(t *testing.T) {
 	for name, link := range map[string]func(*scene) *proxy.Link{
 		"forth": func(s *scene) *proxy.Link { return s.forth },
@@ -199,8 +199,7 @@ func TestHalfOpen(t *testing.T) {
 	s.expect(server, "on")
 }
 
-// Connections are refused at once when the target is known to be down, and when it
-// turned out to refuse.
+// Dials fail immediately after Down, and after a dial to the target has failed.
 func TestItRejectsWhenTheTargetDoes(t *testing.T) {
 	s := newScene(t)
 	rejected := func() bool { return refuses(s.proxy.Addr()) }
@@ -230,7 +229,7 @@ func TestItRejectsWhileProcessesAreStarted(t *testing.T) {
 	for range 4 {
 		starts.Go(func() {
 			for ctx.Err() == nil {
-				_, _ = os.StartProcess("no program", nil, &os.ProcAttr{}) // a child that ends at once
+				_, _ = os.StartProcess("no program", nil, &os.ProcAttr{}) // a child that exits immediately
 			}
 		})
 	}
@@ -259,7 +258,7 @@ func TestACutHidesThatTheTargetIsDown(t *testing.T) {
 	s.enter()
 }
 
-// When one end dies the other hears of it, unless the link is cut.
+// A reset reaches the other end, unless the link is cut.
 func TestAResetPassesThrough(t *testing.T) {
 	s := newScene(t)
 	client, server := s.pair()

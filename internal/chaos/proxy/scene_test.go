@@ -80,7 +80,7 @@ func (s *scene) enter() {
 	})
 }
 
-// leave has the target refuse.
+// leave stops the target's listener.
 func (s *scene) leave() {
 	_ = s.listener.Close()
 	s.joined.Wait()
@@ -154,7 +154,7 @@ func (s *scene) expectReset(conn net.Conn) {
 	}
 }
 
-// refuses tells whether nobody listens there.
+// refuses reports whether nothing listens at addr.
 func refuses(addr string) bool {
 	conn, err := net.Dial("tcp", addr)
 	if err == nil {

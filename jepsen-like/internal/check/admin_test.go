@@ -13,10 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// operatedRun is a run in which nothing is wrong and an operator, "o", takes part. The lease of "a"
-// is evicted and runs out, that of "b" is ended at once while "b" stays certain, and the key is
-// retired with the floor of "c". "a" gets it again, at an epoch above all it had, and so does the
-// key "l", which is new.
+// operatedRun is a valid run with an operator, "o". It evicts "a" gracefully, evicts "b"
+// immediately during its local view, and retires the key with the floor of "c". Then "a" acquires
+// it and the new key "l", both above the retired epoch.
 func operatedRun() history.Run {
 	run := goodRun()
 	run.Ops, run.Faults = operatedOps(), nil
@@ -117,7 +116,7 @@ func operatedWatched() []history.Watched {
 		event(21, lease.Released, rec("a", 4, 2205*ms, 0), 2205),
 		{Mark: history.WatchReached, Index: 22, At: at(2500 * ms)},
 	}
-	return append(toldTo("w1", all), toldTo("w2", all)...)
+	return append(receivedBy("w1", all), receivedBy("w2", all)...)
 }
 
 // readOfTheNextGrant has "b" read the key once it is granted again, without its floor.
@@ -184,14 +183,14 @@ func TestASharedClusterMayHaveRetiredKeys(t *testing.T) {
 	}
 }
 
-// operatedEdit is a run with an operator that has something wrong, and what has to be told of it.
+// operatedEdit is an invalid edit of operatedRun, with the expected violation.
 type operatedEdit struct {
 	editedHistories historyEdit
 	check, text     string
 }
 
 func TestWhatOperatorsDoIsNoExcuseForMore(t *testing.T) {
-	cases := operatedAnswers()
+	cases := operatedResponses()
 	maps.Copy(cases, operatedStore())
 	maps.Copy(cases, operatedEvents())
 	for name, c := range cases {
@@ -206,8 +205,8 @@ func TestWhatOperatorsDoIsNoExcuseForMore(t *testing.T) {
 	}
 }
 
-// operatedAnswers are edits of what clients were told, and holders believed.
-func operatedAnswers() map[string]operatedEdit {
+// operatedResponses returns edits of responses and local views.
+func operatedResponses() map[string]operatedEdit {
 	const none = "not linearizable"
 	return map[string]operatedEdit{
 		"an evicted lease is renewed": {op(3, func(o *history.Op) {
@@ -239,7 +238,7 @@ func operatedAnswers() map[string]operatedEdit {
 		"two hold before the eviction":           {op(5, func(o *history.Op) { o.Call = 1450 * ms }), "exclusion", "two holders overlap"},
 		"certain for longer than its lease":      {func(r *history.Run) { r.LocalViews[1].Until = 2400 * ms }, "local-views", "longer than any response"},
 		"certain after an end that runs out":     {func(r *history.Run) { r.LocalViews[0].Until = 1200 * ms }, "local-views", "saw the lease end"},
-		"the resource takes an evicted token":    {func(r *history.Run) { r.Writes[2].Accepted = true }, "fencing", "took token 2"},
+		"the resource takes an evicted token":    {func(r *history.Run) { r.Writes[2].Accepted = true }, "fencing", "accepted token 2"},
 		"a stale read of an eviction by nobody":  {op(16, func(o *history.Op) { o.Record = evicted(rec("c", 3, 2405*ms, 0)); o.Remaining = 1005 * ms }), "stale-reads", "an eviction that was never requested"},
 		"an owner who evicts":                    {op(2, func(o *history.Op) { o.Owner = "a" }), "well-formed", "do not match its kind"},
 		"an epoch to retire":                     {op(10, func(o *history.Op) { o.Epoch = 3 }), "well-formed", "do not match its kind"},
@@ -270,7 +269,7 @@ func operatedStore() map[string]operatedEdit {
 	}
 }
 
-// operatedEvents are edits of what watchers were told.
+// operatedEvents returns edits of watch events.
 func operatedEvents() map[string]operatedEdit {
 	told := func(change func([]history.Watched) []history.Watched, text string) operatedEdit {
 		return operatedEdit{watch(bothWatches, change), "watch", text}
@@ -302,18 +301,17 @@ func operatedEvents() map[string]operatedEdit {
 				{Mark: history.WatchReset, Index: 18, At: at(1705 * ms)},
 				{Mark: history.WatchListed, Key: "k", Owner: "c", Epoch: 3, LeaseUntil: at(1505 * ms), Floor: 3},
 			}, all[i:]...)
-		}), alsoRenewals), "watch", `was listed "k" at index 18`},
+		}), alsoRenewals), "watch", `has "k" at index 18`},
 	}
 }
 
-// alsoRenewals has the second watcher be told renewals, too.
+// alsoRenewals enables renewals for the second watcher.
 func alsoRenewals(r *history.Run) {
 	for i := range r.Watched {
 		r.Watched[i].Renewals = true
 	}
 }
 
-// Each rule about operators is missed by somebody if the store leaves it out.
 func TestAStoreWithoutARuleForOperatorsIsCaught(t *testing.T) {
 	const seeds = 12
 	for _, rule := range []historytest.Rule{

@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// backedUp adds a backup that was asked for at a moment.
+// backedUp adds a backup requested at the given time.
 func backedUp(asked time.Duration, saved history.Watched, records ...history.Watched) historyEdit {
 	return func(r *history.Run) {
 		saved.Mark = history.WatchSaved
@@ -23,7 +23,7 @@ func backedUp(asked time.Duration, saved history.Watched, records ...history.Wat
 	}
 }
 
-// A backup is the state at its index, and has all that was known when it was asked for.
+// A backup equals the state at its index, and includes everything observed before the request.
 func TestBackupsAreJudged(t *testing.T) {
 	forgotten := history.Watched{Key: "k", Owner: "c", Epoch: 3, LeaseUntil: at(2405 * ms), Floor: 3}
 	before := forgotten
@@ -39,8 +39,8 @@ func TestBackupsAreJudged(t *testing.T) {
 		"behind what was acknowledged":   {backedUp(1470*ms, after15, before), "lacks a change acknowledged"},
 		"behind what watchers were told": {all(onlyWatched, backedUp(1470*ms, after15, before)), "before it was requested"},
 		"without a key":                  {backedUp(1470*ms, after16), `lacks "k" at index 16`},
-		"of another state":               {backedUp(1470*ms, after16, before), `was listed "k" at index 16`},
-		"with a retired key":             {backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}, forgotten), `was listed "k" at index 18`},
+		"of another state":               {backedUp(1470*ms, after16, before), `has "k" at index 16`},
+		"with a retired key":             {backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}, forgotten), `has "k" at index 18`},
 	} {
 		run := operatedRun()
 		c.editedHistories(&run)

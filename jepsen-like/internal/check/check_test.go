@@ -35,7 +35,7 @@ func TestRunsOfARightStorePass(t *testing.T) {
 	})
 }
 
-// onlyTheOrder reports whether the order of answers is all that is not known to be right.
+// onlyTheOrder reports whether linearizability is the only check that did not pass.
 func onlyTheOrder(v check.Verdict) bool {
 	for _, c := range v.Checks {
 		if c.Status != check.Pass && c.Status != check.Skipped && c.Name != "linearizable" {
@@ -58,7 +58,7 @@ func broken() map[string]func(lease.Store) lease.Store {
 }
 
 func TestRunsOfABrokenStoreAreCaught(t *testing.T) {
-	// The odd seeds have few clients, whose runs take little time to judge.
+	// Odd seeds have few clients, so they are fast to check.
 	seeds := []uint64{1, 3, 5, 7, 9, 11, 0, 2, 4, 6, 8, 10}
 	for name, wrap := range broken() {
 		t.Run(name, func(t *testing.T) {
@@ -192,7 +192,7 @@ func readAndRelease(r read, again release) historyEdit {
 	)
 }
 
-// A program that is not ours tells what it believed and wrote, and no operations.
+// A user's workload reports only local views and writes.
 func TestAProgramThatRecordsNoOperationsCanBeJudged(t *testing.T) {
 	run := goodRun()
 	run.Ops = nil
@@ -278,7 +278,7 @@ func TestAKeyThatTakesTooLongIsUnknown(t *testing.T) {
 	}
 }
 
-// One record has one verdict, in the same words: the violations do not change places.
+// The text and order of violations are deterministic.
 func TestTheSameRecordHasTheSameViolations(t *testing.T) {
 	run := history.Run{}
 	for i := range 8 {

@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 )
 
-// Where a check looks for one thing in several ways, each of them tells by itself.
+// Each rule within a checker must report a violation independently.
 func TestEachWayToLookTells(t *testing.T) {
 	cases := editedHistories()
 	for name, texts := range map[string]map[string]string{

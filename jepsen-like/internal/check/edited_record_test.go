@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// editedLines are records that nobody can have taken.
+// editedLines returns malformed histories.
 func editedLines() map[string]historyEdit {
 	view := func(change func(*history.LocalView)) historyEdit {
 		return func(r *history.Run) { change(&r.LocalViews[0]) }
@@ -139,7 +139,7 @@ func watchLine(i int, change func(*history.Watched)) historyEdit {
 	return func(r *history.Run) { change(&r.Watched[i]) }
 }
 
-// overlongViews are holders who are certain for too long, with nobody beside them.
+// overlongViews returns local views that last too long without overlapping another.
 func overlongViews() map[string]historyEdit {
 	until := func(i int, until time.Duration) historyEdit {
 		return func(r *history.Run) { r.LocalViews[i].Until = until }
@@ -157,8 +157,8 @@ func overlongViews() map[string]historyEdit {
 	}
 }
 
-// heldAtTheEnd ends the good run, in which time goes on, with the grant of "b" that nobody
-// was told the end of. The clock was last told at 625 ms, by 630 ms.
+// heldAtTheEnd ends the good run while "b" still holds. The last clock reading is 625 ms, observed
+// at 630 ms.
 func heldAtTheEnd(r *history.Run) {
 	all(without(11), without(12), without(13), without(14), watch(bothWatches, func(all []history.Watched) []history.Watched {
 		return append(all[:where(all, lease.Acquired, 2)+1], history.Watched{Mark: history.WatchReached, Index: 15, At: at(605 * ms)})
@@ -166,7 +166,7 @@ func heldAtTheEnd(r *history.Run) {
 	r.LocalViews, r.Writes, r.Stored, r.Records[0] = r.LocalViews[:3], r.Writes[:3], r.Stored[:5], rec("b", 2, 1605*ms, 1)
 }
 
-// elsewhere has the clock be told past the end of what "b" holds, by 1710 ms.
+// elsewhere adds a clock reading past the expiry of "b", observed at 1710 ms.
 func elsewhere(r *history.Run) {
 	r.Ops = append(r.Ops, history.Op{
 		ID: 11, Client: "d", Kind: history.Acquire, Key: "other", Owner: "d", TTL: time.Second, RequestID: "d1", Attempts: 1, Call: 1700 * ms, Return: 1710 * ms,
@@ -174,7 +174,7 @@ func elsewhere(r *history.Run) {
 	})
 }
 
-// A holder may be certain as long as an answer can have told it.
+// A local view may last as long as any response allows.
 func TestAHolderMayBeCertainUntilItsEnd(t *testing.T) {
 	for name, editedHistories := range map[string]historyEdit{
 		"a grant that has not ended":         heldAtTheEnd,

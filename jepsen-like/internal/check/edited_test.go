@@ -20,7 +20,7 @@ func editedHistories() map[string]map[string]historyEdit {
 	return map[string]map[string]historyEdit{
 		"well-formed":  editedLines(),
 		"local-views":  overlongViews(),
-		"linearizable": editedAnswers(),
+		"linearizable": editedResponses(),
 		"fresh-reads": {
 			"misses a grant":   op(14, func(o *history.Op) { o.Record = rec("b", 2, 1605*ms, 1) }),
 			"misses a floor":   op(5, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
@@ -70,7 +70,7 @@ func editedStaleReads() map[string]historyEdit {
 	return cases
 }
 
-func editedAnswers() map[string]historyEdit {
+func editedResponses() map[string]historyEdit {
 	return map[string]historyEdit{
 		"granted while held": op(2, func(o *history.Op) {
 			o.Outcome, o.Changed, o.Record, o.Remaining, o.Now = history.OK, true, rec("b", 2, 1025*ms, 0), time.Second, at(25*ms)

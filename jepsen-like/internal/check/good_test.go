@@ -18,8 +18,8 @@ func rec(owner string, epoch uint64, until time.Duration, floor uint64) lease.Re
 	return lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: at(until), ForgottenAtEpoch: floor}
 }
 
-// goodRun is a run in which nothing is wrong: "a" holds, renews, forgets and releases;
-// "b" gets the key after it, and has a renewal that nobody knows of; "c" comes after b.
+// goodRun is a valid run: "a" acquires, renews, forgets and releases; "b" acquires and has an
+// indeterminate renewal; then "c" acquires.
 func goodRun() history.Run {
 	op := func(id int, client string, kind history.Kind, call time.Duration, o history.Op) history.Op {
 		o.ID, o.Client, o.Kind, o.Key, o.Attempts, o.Call = id, client, kind, "k", 1, call

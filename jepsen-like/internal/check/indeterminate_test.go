@@ -10,8 +10,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
 )
 
-// When few answers arrive, whole leases come and go unseen, and the checks have to infer them. Real runs
-// have that only now and then, when a key is first used during an outage.
+// With few responses, the checkers must infer entire leases. In real runs, that happens only when a
+// key is first used during an outage.
 func TestLostAnswersAreNoViolation(t *testing.T) {
 	// A search that is cut short finds no violation, so its time can be short.
 	o := check.Options{PerKey: 100 * time.Millisecond, Skip: map[string]string{"watch": "nobody watches"}}

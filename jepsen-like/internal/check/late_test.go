@@ -10,8 +10,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
 )
 
-// An answer that comes later says less about the order of operations, so a run that passes still
-// does. Real runs have such answers only now and then, when a link is mended.
+// A later response constrains the order less, so a passing run must still pass. In real runs, that
+// happens only when a partition heals.
 func TestLateAnswersAreNoViolation(t *testing.T) {
 	skip := map[string]string{"watch": "nobody watches", "well-formed": "clients go on before a late answer"}
 	for seed := range uint64(testsize.Pick(600, 10)) {

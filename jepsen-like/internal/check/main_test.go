@@ -6,6 +6,6 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	debug.SetGCPercent(400) // the heap is small, and judging allocates a lot
+	debug.SetGCPercent(400) // the heap is small, and checking allocates a lot
 	m.Run()
 }

@@ -49,7 +49,7 @@ var fieldsOf = map[string]map[string]fieldKind{
 	},
 }
 
-// words are all that a field of a few can be.
+// words lists the values of enumerated fields.
 var words = map[string][]any{
 	"op.kind":    {"acquire", "renew", "release", "forget", "evict", "evict-now", "retire", "retire-with-floor", "get", "get-stale"},
 	"op.outcome": {"ok", "held", "lost", "in-use", "unavailable", "unknown", "invalid", "exhausted"},

@@ -2,8 +2,7 @@ package check_test
 
 import "path"
 
-// exception is mutations that may pass, as [path.Match] has it, and why: what they say is
-// true of a run that kept its promises as well, as far as anybody recorded.
+// exception is a [path.Match] pattern of mutations that can yield a valid history, with the reason.
 type exception struct{ mutations, why string }
 
 func (e exception) covers(name string) bool {

@@ -21,14 +21,13 @@ import (
 )
 
 var (
-	historyPath       = flag.String("history", "", "a history.jsonl that passes, to mutate in place of the one in testdata; its exceptions are not looked for")
+	historyPath       = flag.String("history", "", "a history.jsonl that passes, to mutate instead of those in testdata; unused exceptions are not reported")
 	placesPerMutation = flag.Int("each", 1, "how many places of a history to try each mutation at")
-	mutationFilter    = flag.String("lie", "", "only mutations that have this in their name; what passes is told place by place")
+	mutationFilter    = flag.String("lie", "", "run only the mutations whose names contain this, and log each verdict")
 )
 
-// A history in which one line was changed by hand, in any field and any plausible way, is
-// no history of a cluster that keeps its promises, or the change says why it may be one.
-// The histories are of simulations with 3 nodes, of 5 s, by their seeds.
+// Every plausible change of one field must fail a check, unless it is a listed exception. The
+// histories are 5 s simulations with 3 nodes, named by seed.
 func TestEveryHistoryMutationIsCaught(t *testing.T) {
 	paths, err := filepath.Glob(filepath.Join("testdata", "simulated-*.jsonl"))
 	if *historyPath != "" {
@@ -40,7 +39,7 @@ func TestEveryHistoryMutationIsCaught(t *testing.T) {
 	passed := map[string][]string{}
 	for _, path := range paths {
 		h := readHistoryFile(t, path)
-		if v := h.judge(t, nil); v.Status() != check.Pass {
+		if v := h.verdict(t, nil); v.Status() != check.Pass {
 			t.Fatalf("%s, unchanged:\n%s", path, v.Summary())
 		}
 		h.tryMutations(t, passed)
@@ -82,7 +81,7 @@ func (h *historyFile) tryMutations(t *testing.T, passed map[string][]string) {
 			tried++
 			all.Go(func() {
 				defer func() { <-free }()
-				if v := h.judge(t, &m); v.Status() == check.Pass {
+				if v := h.verdict(t, &m); v.Status() == check.Pass {
 					mu.Lock()
 					defer mu.Unlock()
 					passed[name] = append(passed[name], fmt.Sprintf("%s:%d", filepath.Base(h.path), m.line+1))
@@ -150,9 +149,8 @@ type historyMutation struct {
 	times int
 }
 
-// judge judges the history with a mutation in it, if there is one. What cannot be read is no
-// pass either.
-func (h *historyFile) judge(t *testing.T, m *historyMutation) check.Verdict {
+// verdict checks the history with an optional mutation. A parse error counts as a failure.
+func (h *historyFile) verdict(t *testing.T, m *historyMutation) check.Verdict {
 	var run history.Run
 	for i, one := range h.read {
 		if m == nil || i != m.line {

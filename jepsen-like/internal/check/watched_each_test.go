@@ -13,7 +13,7 @@ import (
 
 var quietWatcher = []string{"w2"}
 
-// onlyWatched leaves nothing to hold against what watchers were told but one another.
+// onlyWatched removes all evidence except the watch entries.
 func onlyWatched(r *history.Run) { r.Stored, r.Ops = nil, nil }
 
 // listedLate has the first watcher begin with a listing after the first renewal.
@@ -25,7 +25,7 @@ func listedLate(listed ...history.Watched) historyEdit {
 	})
 }
 
-// alsoAll has another watcher be told all of the good run, with renewals.
+// alsoAll adds a watcher that receives the whole good run, with renewals.
 func alsoAll(r *history.Run) {
 	for _, w := range goodWatched() {
 		if w.Watcher == "w1" {
@@ -35,7 +35,7 @@ func alsoAll(r *history.Run) {
 	}
 }
 
-// What watchers are told is held against several things, each of which tells by itself.
+// Each comparison in the watch checker must report a violation independently.
 func TestWhatWatchersAreToldIsHeldAgainstEachThing(t *testing.T) {
 	held := history.Watched{Mark: history.WatchListed, Key: "k", Owner: "a", Epoch: 1, LeaseUntil: at(1305 * ms)}
 	other := history.Watched{Mark: history.WatchListed, Key: "l", Owner: "a", Epoch: 1, LeaseUntil: at(1305 * ms)}
@@ -108,7 +108,7 @@ func TestWhatWatchersAreToldIsHeldAgainstEachThing(t *testing.T) {
 	}
 }
 
-// A listing in the midst is what was told before it.
+// A listing during the run matches the preceding events.
 func TestAListingMayBeWhatWasTold(t *testing.T) {
 	run := goodRun()
 	listedLate(history.Watched{Mark: history.WatchListed, Key: "k", Owner: "a", Epoch: 1, LeaseUntil: at(1305 * ms)})(&run)

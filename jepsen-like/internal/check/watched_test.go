@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// goodWatched is what two watchers are told of the good run.
+// goodWatched returns two watchers' entries for the good run.
 func goodWatched() []history.Watched {
 	event := func(index uint64, kind lease.EventKind, r lease.Record, clock time.Duration) history.Watched {
 		return history.Watched{
@@ -30,12 +30,11 @@ func goodWatched() []history.Watched {
 		{Mark: history.WatchReached, Index: 18, At: at(3500 * ms)},
 	}
 	quiet := slices.DeleteFunc(slices.Clone(all), func(w history.Watched) bool { return w.Event == lease.Renewed.String() })
-	return append(toldTo("w1", all), toldTo("w2", quiet)...)
+	return append(receivedBy("w1", all), receivedBy("w2", quiet)...)
 }
 
-// toldTo has what a watcher is told say that it is of that watcher, and in which order and
-// when it was told.
-func toldTo(watcher string, all []history.Watched) []history.Watched {
+// receivedBy sets the watcher, sequence number and time of each entry.
+func receivedBy(watcher string, all []history.Watched) []history.Watched {
 	var when time.Duration
 	told := slices.Clone(all)
 	for i := range told {
@@ -48,7 +47,7 @@ func toldTo(watcher string, all []history.Watched) []history.Watched {
 	return told
 }
 
-// watch changes what the watchers with these names are told.
+// watch edits the entries of the named watchers.
 func watch(names []string, change func([]history.Watched) []history.Watched) historyEdit {
 	return func(r *history.Run) {
 		var all []history.Watched
@@ -57,7 +56,7 @@ func watch(names []string, change func([]history.Watched) []history.Watched) his
 			if slices.Contains(names, name) {
 				mine = change(mine)
 			}
-			all = append(all, toldTo(name, mine)...)
+			all = append(all, receivedBy(name, mine)...)
 		}
 		r.Watched = all
 	}

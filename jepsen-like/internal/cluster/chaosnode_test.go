@@ -129,8 +129,8 @@ func TestTheDiskOfANodeIsReadOnly(t *testing.T) {
 	s.ready()
 }
 
-// A node is killed in the middle of a snapshot that it takes, in one that it is sent, and
-// not after its disk was told to be well again; and it comes back each time.
+// A node is killed while taking a snapshot and while receiving one, but not after its disk heals.
+// It recovers each time.
 func TestANodeIsKilledInTheMiddleOfASnapshot(t *testing.T) {
 	t.Parallel()
 	s := start(t, chaos)
@@ -185,8 +185,7 @@ func TestTheDiskOfANodeHangs(t *testing.T) {
 	s.leader(leader) // another node has taken over
 }
 
-// A node whose disk heals when it has ended the node already is started all the same,
-// and one that goes on is left alone.
+// When a disk heals, a node that is exiting is restarted, and a running one is left alone.
 func TestANodeIsStartedWhenItsDiskHeals(t *testing.T) {
 	t.Parallel()
 	s := start(t, chaos)

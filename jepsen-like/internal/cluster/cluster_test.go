@@ -208,7 +208,7 @@ func TestAFullDisk(t *testing.T) {
 	}
 }
 
-// Nothing survives a harness that is killed, not even a node that stands still.
+// No node survives a killed harness, even if it is paused.
 func TestTheHarnessIsKilled(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("whether a process is gone can be seen in /proc only")
@@ -267,7 +267,6 @@ func TestWhatOpenRejects(t *testing.T) {
 	}
 }
 
-// A node that ends by itself at the start is told of.
 func TestReadyTellsOfANodeThatEnded(t *testing.T) {
 	c, err := cluster.Open(t.Context(), cluster.Config{
 		Dir: t.TempDir(), Nodes: 1, Program: cluster.Chaosnode, Binary: programs.Chaosnode(t), Broken: "no such way",

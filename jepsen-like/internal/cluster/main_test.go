@@ -16,8 +16,8 @@ import (
 // programs are those under test.
 var programs proctest.Binaries
 
-// harnessEnv has this test program run a cluster in the folder that it names until it is
-// killed, with the binary that its first argument names.
+// harnessEnv names a directory in which the test binary runs a cluster until it is killed. The
+// first argument is the node binary.
 const harnessEnv = "CLUSTER_TEST_HARNESS"
 
 func TestMain(m *testing.M) {
@@ -45,7 +45,7 @@ func runHarness(dir, binary string, program cluster.Program) {
 		pid, _ := c.PID(i)
 		fmt.Println(pid)
 	}
-	if err := c.Stop(0); err != nil { // what stands still has to end too
+	if err := c.Stop(0); err != nil { // a paused node must exit too
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}

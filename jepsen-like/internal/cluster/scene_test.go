@@ -18,7 +18,7 @@ import (
 // patience is how long anything may take that real processes do on a busy machine.
 const patience = 90 * time.Second
 
-// scene is a cluster and what was told of it.
+// scene is a cluster with its recorded events.
 type scene struct {
 	*cluster.Cluster
 	t *testing.T
@@ -138,7 +138,7 @@ func (s *scene) whats(node int) []string {
 	return whats
 }
 
-// exit waits until a node has ended by itself, and returns what was told of it.
+// exit waits for a node to exit, and returns the event's detail.
 func (s *scene) exit(node int) string {
 	s.t.Helper()
 	detail := ""

@@ -19,7 +19,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each mode breaks its promise, which a node without it keeps.
+// Each mode violates a guarantee that an unmodified node upholds.
 func TestModes(t *testing.T) {
 	broken := map[string]func(*scene) bool{
 		faulty.StaleReads:      readsWithoutALeader,
@@ -28,7 +28,7 @@ func TestModes(t *testing.T) {
 		faulty.FastClock:       clockIsFast,
 		faulty.DropsEntry:      stopsItself,
 		faulty.DropsUnnoticed:  differsUnnoticed,
-		faulty.EarlyAck:        answersBeforeOthersHaveIt,
+		faulty.EarlyAck:        respondsBeforeCommit,
 		faulty.ForgetsRequests: retryIsANewGrant,
 		faulty.FloorBack:       floorGoesBack,
 		faulty.DoubleGrant:     grantsWhatIsHeld,
@@ -123,7 +123,7 @@ func clockIsFast(s *scene) bool {
 	s.acquire(c, acquire("a", ""))
 	request := time.Now()
 	from, answered := s.get(c, "k", lease.Linearizable).Now, time.Now()
-	// A clock is read at some time between call and answer: slow answers only put off the verdict.
+	// The clock is read between call and return, so slow responses only delay the verdict.
 	fast := false
 	polltest.Eventually(s.t, patience, "the rate of the clock is known", func() bool {
 		atLeast := time.Since(answered)
@@ -217,9 +217,9 @@ func differsUnnoticed(s *scene) bool {
 	return differs
 }
 
-// answersBeforeOthersHaveIt tries several times: a leader that is deposed or stalled at that moment
-// does not answer either. One answer is proof, since a right node never gives it.
-func answersBeforeOthersHaveIt(s *scene) bool {
+// respondsBeforeCommit retries, because a deposed or stalled leader does not respond either.
+// One response is proof: a correct node never sends it.
+func respondsBeforeCommit(s *scene) bool {
 	return slices.ContainsFunc([]string{"k1", "k2", "k3", "k4", "k5"}, s.grantsWhileOthersHang)
 }
 
@@ -284,7 +284,7 @@ func grantsWhatIsHeld(s *scene) bool {
 // changes is how many grants watchedChanges makes: more than one broken node lets pass.
 const changes = 40
 
-// watchedChanges makes grants and returns how many a watcher is told of.
+// watchedChanges acquires leases and returns how many events a watcher receives.
 func watchedChanges(s *scene) int {
 	c := s.client()
 	told, synced, end := 0, false, uint64(0)
@@ -294,7 +294,7 @@ func watchedChanges(s *scene) int {
 			return changes
 		}
 		told += len(u.Events)
-		if u.Synced { // from here on it is told what happens
+		if u.Synced { // events start here
 			s.acquireMany(changes)
 			synced, end = true, grantIndex(s)
 		}

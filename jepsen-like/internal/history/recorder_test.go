@@ -164,7 +164,7 @@ func (f failing) Write([]byte) (int, error) { return 0, f.err }
 
 var _ io.Writer = failing{}
 
-// A word that no judge knows would be judged by nobody.
+// The checkers would silently ignore unknown values.
 func TestUnknownWordsAreRejected(t *testing.T) {
 	for _, op := range []string{`"kind":"get","outcome":"OK"`, `"kind":"steal","outcome":"ok"`} {
 		text := `{"op":{"id":7,"client":"c","key":"k","call":1,"return":2,` + op + `}}`

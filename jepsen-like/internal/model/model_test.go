@@ -72,7 +72,7 @@ func TestWhatHasNoPlaceIsTold(t *testing.T) {
 	}
 }
 
-// Only operations without an answer explain what is shown, and each is needed.
+// Only indeterminate operations explain these responses, and each one is needed.
 func TestWhatNoAnswerShows(t *testing.T) {
 	grant := func(owner string, epoch uint64, now int64) history.Op {
 		record := lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantFromMillis(now + 1000)}

@@ -124,7 +124,7 @@ func TestFaultsThatOverlapAreBothThere(t *testing.T) {
 	})
 }
 
-// A node that stood still when it was killed stands still again once it was started.
+// A node that is killed during a pause is paused again after its restart.
 func TestWhatIsStartedIsStoppedAgain(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
@@ -186,7 +186,7 @@ func TestAJumpIsMadeOnce(t *testing.T) {
 	})
 }
 
-// A node that ends by itself is started again once its disk is well, also if it ends late.
+// A node that exits is restarted after its disk heals, even if it exits late.
 func TestNodesThatEndByThemselvesAreStarted(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)

@@ -18,7 +18,7 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// out is where a test writes a report: a folder that is kept if REPORT_DIR says where.
+// out returns a report directory. Set REPORT_DIR to keep it.
 func out(t *testing.T, name string) string {
 	t.Helper()
 	dir := filepath.Join(cmp.Or(os.Getenv("REPORT_DIR"), t.TempDir()), name)
@@ -173,8 +173,7 @@ func TestNothingOfTheRunIsTakenForMarkup(t *testing.T) {
 // stateAsMarkup is what porcupine's script takes for HTML: see its use of innerHTML.
 var stateAsMarkup = regexp.MustCompile(`"StateDescription":"(?:[^"\\]|\\.)*?\\u003c`)
 
-// The page and the console have to tell the same of a run: what the harness's own probes
-// ask is in neither.
+// The report excludes probes from its counts, as the terminal output does.
 func TestProbesAreNotCounted(t *testing.T) {
 	run := history.Run{Info: history.Info{Seed: 1}}
 	add := func(client string, outcome history.Outcome, times int) {
@@ -197,8 +196,7 @@ func TestProbesAreNotCounted(t *testing.T) {
 	}
 }
 
-// The keys that only the harness's probes ask for have no line of their own, and what
-// happens to a process that does not end it is not drawn as its end.
+// Probe keys have no row, and only exits are drawn as exits.
 func TestTheTimelineShowsTheWorkload(t *testing.T) {
 	run := history.Run{Info: history.Info{Seed: 1}}
 	for _, op := range []history.Op{{Client: "c1", Key: "of-a-client"}, {Client: "probe-n1", Key: "of-a-probe"}} {

@@ -13,8 +13,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// administered is a store whose key is held every other time that it is read. It takes down what
-// operators ask for.
+// administered is a store whose key is held on every other read. It records admin requests.
 type administered struct {
 	failing
 	mu    sync.Mutex
@@ -79,7 +78,7 @@ func TestAdministerEvictsHoldersAndRetiresWhatIsFree(t *testing.T) {
 	})
 }
 
-// Clients ask for what operators do where the store has it, and else read.
+// Clients send admin operations if the store supports them, and reads otherwise.
 func TestClientsOperateOnAdmins(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		kinds := map[history.Kind]int{}

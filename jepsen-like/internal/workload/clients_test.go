@@ -59,7 +59,6 @@ func TestClientsAskForEverything(t *testing.T) {
 	})
 }
 
-// What is asked for does not depend on what else goes on.
 func TestOperationsComeFromTheSeed(t *testing.T) {
 	asked := func(seed uint64) (keys map[string][]string) {
 		keys = map[string][]string{}
@@ -79,7 +78,7 @@ func TestOperationsComeFromTheSeed(t *testing.T) {
 	}
 }
 
-// shaky answers some calls with an error, though it may have done what was asked.
+// shaky fails some calls, which it may still have applied.
 type shaky struct {
 	workload.Store
 	mu    sync.Mutex
@@ -115,7 +114,7 @@ func TestWhatMayHaveBeenDoneIsAskedAgain(t *testing.T) {
 	})
 }
 
-// failing answers everything with err.
+// failing returns err from every call.
 type failing struct{ err error }
 
 func (f failing) Acquire(context.Context, lease.AcquireRequest) (lease.Result, error) {
@@ -191,7 +190,7 @@ func TestTheEndWaitsForAnswers(t *testing.T) {
 }
 
 func TestDirectMakesOneTry(t *testing.T) {
-	store, err := workload.NewDirect("127.0.0.1:1", nil) // where nobody listens
+	store, err := workload.NewDirect("127.0.0.1:1", nil) // no listener
 	if err != nil {
 		t.Fatal(err)
 	}

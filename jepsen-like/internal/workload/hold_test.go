@@ -42,7 +42,7 @@ func holdersFor(t *testing.T, store func(lease.Store) lease.Store, seed uint64) 
 	return recorder.Run()
 }
 
-// overlap returns how long two different grants were believed in at once.
+// overlap returns how long local views of different grants overlap.
 func overlap(views []history.LocalView) (worst time.Duration) {
 	for i, a := range views {
 		for _, b := range views[:i] {
@@ -87,7 +87,7 @@ func TestHoldersOfABrokenStoreShowIt(t *testing.T) {
 	})
 }
 
-// Late writes are there, so that the resource has something to refuse.
+// Late writes give the resource something to reject.
 func TestTheResourceDecidesInOrder(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		writes := holdersFor(t, func(s lease.Store) lease.Store { return s }, 7).Writes

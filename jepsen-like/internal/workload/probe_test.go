@@ -58,7 +58,7 @@ func (r readOnly) Get(ctx context.Context, req lease.GetRequest) (lease.Result, 
 	return r.reads.Get(ctx, req)
 }
 
-// A node whose disk is slow serves, although it answers no write within a second.
+// A node with a slow disk has recovered, even if every write takes over a second.
 func TestAProbeWaitsForASlowNode(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const bound = 20 * time.Second

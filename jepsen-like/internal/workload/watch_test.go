@@ -12,8 +12,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// counting tells one event a second after the position that it is asked for, its index
-// being the second, and lists nothing.
+// counting lists nothing, and emits one event per second after the requested position. The index is
+// the second.
 type counting struct{ began time.Time }
 
 func (c counting) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
