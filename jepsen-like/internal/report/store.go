@@ -10,8 +10,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// storeBars returns each key's grants according to the responses and the stored history. A bar ends
-// at the latest observed expiry, the release or the next grant.
+// storeBars returns each key's grants according to responses, watch events and the stored history.
+// A bar ends at the latest observed expiry, the release or the next grant.
 func storeBars(run history.Run, owner func(string) int) map[string][]bar {
 	clock := clockOf(run.Ops)
 	keys := map[string]map[uint64]*tenure{}
@@ -31,6 +31,11 @@ func storeBars(run history.Run, owner func(string) int) map[string][]bar {
 	}
 	for _, e := range run.Stored {
 		of(e.Key, e.Epoch).keep(e)
+	}
+	for _, w := range run.Watched {
+		if w.Mark == history.WatchEvent {
+			of(w.Key, w.Epoch).addEvent(w)
+		}
 	}
 	bars := map[string][]bar{}
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
@@ -88,6 +93,20 @@ func (t *tenure) keep(e lease.HistoryEntry) {
 		t.granted = e.At
 	case lease.OpRelease:
 		t.released = e.At
+	}
+}
+
+// addEvent supplies the expiry of a holder's lease, whose responses are not recorded.
+func (t *tenure) addEvent(w history.Watched) {
+	if t.owner == "" {
+		t.seen = w.When
+	}
+	t.owner, t.until = w.Owner, max(t.until, w.LeaseUntil)
+	switch {
+	case w.Event == lease.Acquired.String():
+		t.granted = w.At
+	case w.LeaseUntil <= w.At:
+		t.released = w.LeaseUntil
 	}
 }
 

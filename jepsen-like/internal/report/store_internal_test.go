@@ -1,0 +1,27 @@
+package report
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func TestStoreBarsUseWatchEvents(t *testing.T) {
+	at := func(ms int64) lease.Instant { return lease.InstantFromMillis(5000 + ms) }
+	event := func(kind lease.EventKind, epoch uint64, now, until int64) history.Watched {
+		return history.Watched{Mark: history.WatchEvent, Event: kind.String(), Key: "k", Owner: "h1", Epoch: epoch, At: at(now), LeaseUntil: at(until)}
+	}
+	run := history.Run{
+		Ops: []history.Op{{Kind: history.Get, Outcome: history.OK, Now: at(0)}},
+		Watched: []history.Watched{
+			event(lease.Acquired, 1, 100, 1100), event(lease.Released, 1, 300, 300),
+			event(lease.Acquired, 2, 500, 1500), event(lease.Renewed, 2, 800, 1800),
+		},
+	}
+	want := []bar{{From: 100, Until: 300, Epoch: 1}, {From: 500, Until: 1800, Epoch: 2}}
+	if got := storeBars(run, func(string) int { return 0 })["k"]; !slices.Equal(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
