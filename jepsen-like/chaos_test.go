@@ -22,7 +22,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 )
 
-func TestLeasenodeHolds(t *testing.T) {
+func TestLeasenodePasses(t *testing.T) {
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--time", testsize.Pick("15s", "6s"), "--seed", "11", "--intensity", "1")
 	r.expect(t, exitPass, "PASS", "  pass     watch", "omitted faults: kill-snapshot, clock-fast, ", "stalled-disks (these require --node chaosnode)", "rerun:  go run ./jepsen-like --chaosnode", "--seed 11", "recovery: ")
@@ -76,7 +76,7 @@ func noneLeft(t *testing.T, dir string) {
 	}
 }
 
-func TestClocksAndDisksNeedOurOwnNode(t *testing.T) {
+func TestClockAndDiskFaultsUseChaosnode(t *testing.T) {
 	notShort(t)
 	t.Parallel()
 	chaosWith(t, t.Context(), "--time", "12s", "--seed", "4", "--faults", "clock,disk", "--intensity", "1").
@@ -157,7 +157,7 @@ func TestClocksBeyondTheAssumptionAreCaught(t *testing.T) {
 	chaosWith(t, t.Context(), "--faults", "clock-beyond", "--time", "9s", "--seed", "2").expect(t, exitFail, "  fail     clock")
 }
 
-func TestARunningClusterIsJudged(t *testing.T) {
+func TestExistingCluster(t *testing.T) {
 	t.Parallel()
 	c, err := cluster.Open(t.Context(), cluster.Config{
 		Dir: filepath.Join(clusterDir(t), "nodes"), Nodes: 3, Program: cluster.Leasenode, Binary: binaries.Leasenode(t),
@@ -180,7 +180,7 @@ func TestARunningClusterIsJudged(t *testing.T) {
 	}
 }
 
-func TestAnEndBeforeItsTime(t *testing.T) {
+func TestInterruptedRun(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	dir := filepath.Join(clusterDir(t), "run")
@@ -207,7 +207,7 @@ func TestAnEndBeforeItsTime(t *testing.T) {
 	noneLeft(t, r.dir)
 }
 
-func TestAnUnknownIsNoPass(t *testing.T) {
+func TestInconclusiveRunDoesNotPass(t *testing.T) {
 	if err := outcome(check.Verdict{Checks: []check.Check{{Status: check.Unknown}, {Status: check.Pass}}}); err == nil {
 		t.Error("a run of which something is unknown passes")
 	}

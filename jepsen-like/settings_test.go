@@ -89,7 +89,7 @@ func TestTheSameSeedGivesTheSameSchedule(t *testing.T) {
 }
 
 // What is printed to repeat a run is a command line that does it.
-func TestTheCommandThatRepeats(t *testing.T) {
+func TestRerunCommand(t *testing.T) {
 	for line, want := range map[string]string{
 		"--nodes 5 --seed 3 --out /tmp/x":        "go run ./jepsen-like --nodes 5 --seed 3",
 		"--faults kill,pause --seed 3":           "go run ./jepsen-like --faults kill,pause --seed 3",
@@ -138,7 +138,7 @@ func TestABuildIsAnnounced(t *testing.T) {
 	}
 }
 
-func TestWhichProgramIsTaken(t *testing.T) {
+func TestNodeBinarySelection(t *testing.T) {
 	for line, want := range map[string]string{
 		"":                                  "leasenode, left out 11",
 		"--faults process":                  "leasenode, left out 1",

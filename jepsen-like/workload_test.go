@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
-func TestAProgramThatIsRightPasses(t *testing.T) {
+func TestCorrectWorkloadPasses(t *testing.T) {
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--workload-command", binaries.Example(t), "--workload-keys", "2", "--workload-instances", "2",
 		"--clients", "1", "--time", testsize.Pick("9s", "5s"), "--seed", "6", "--faults", "pause-holder,kill-leader")
@@ -32,7 +32,7 @@ func TestTheHolderInJavaScriptPasses(t *testing.T) {
 	r.expect(t, exitPass, "PASS", "3 holders")
 }
 
-func TestAProgramThatBelievesTooLongIsCaught(t *testing.T) {
+func TestLeaseOverrunIsCaught(t *testing.T) {
 	t.Parallel()
 	var r ran
 	for try := 0; try < maxSeeds && r.code != exitFail; try++ { // a run shows it only if the key is handed over
@@ -42,7 +42,7 @@ func TestAProgramThatBelievesTooLongIsCaught(t *testing.T) {
 	r.expect(t, exitFail, "  fail     exclusion", "two holders overlap")
 }
 
-func TestAProgramThatCannotBeJudged(t *testing.T) {
+func TestInvalidWorkload(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ command, says string }{
 		{"echo hello", `h1: invalid workload output: first line is "hello", want "leasenode-workload 1"`},

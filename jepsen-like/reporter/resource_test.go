@@ -28,7 +28,7 @@ func TestTheFileRejectsALowerToken(t *testing.T) {
 	}
 }
 
-func TestTheFileIsOneForAll(t *testing.T) {
+func TestFileResourceConcurrentWriters(t *testing.T) {
 	dir := t.TempDir()
 	var mu sync.Mutex
 	var seqs []int

@@ -189,7 +189,7 @@ type operatedEdit struct {
 	check, text     string
 }
 
-func TestWhatOperatorsDoIsNoExcuseForMore(t *testing.T) {
+func TestAdminViolations(t *testing.T) {
 	cases := operatedResponses()
 	maps.Copy(cases, operatedStore())
 	maps.Copy(cases, operatedEvents())

@@ -24,7 +24,7 @@ func backedUp(asked time.Duration, saved history.Watched, records ...history.Wat
 }
 
 // A backup equals the state at its index, and includes everything observed before the request.
-func TestBackupsAreJudged(t *testing.T) {
+func TestBackups(t *testing.T) {
 	forgotten := history.Watched{Key: "k", Owner: "c", Epoch: 3, LeaseUntil: at(2405 * ms), Floor: 3}
 	before := forgotten
 	before.Floor = 0

@@ -18,7 +18,7 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-func TestRunsOfARightStorePass(t *testing.T) {
+func TestCorrectStorePasses(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		run := historytest.Generate(historytest.Setup{
 			Seed: rapid.Uint64().Draw(t, "seed"), Clients: rapid.IntRange(1, 10).Draw(t, "clients"), Keys: []string{"a", "b"},
@@ -193,7 +193,7 @@ func readAndRelease(r read, again release) historyEdit {
 }
 
 // A user's workload reports only local views and writes.
-func TestAProgramThatRecordsNoOperationsCanBeJudged(t *testing.T) {
+func TestWorkloadWithoutOperations(t *testing.T) {
 	run := goodRun()
 	run.Ops = nil
 	verdict := check.Run(run, check.Options{})
@@ -242,7 +242,7 @@ func TestNearMissesPass(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeLookedAtIsUnknown(t *testing.T) {
+func TestMissingDataIsInconclusive(t *testing.T) {
 	for name, strip := range map[string]historyEdit{
 		"history":     func(r *history.Run) { r.Stored = nil },
 		"durability":  func(r *history.Run) { r.Records = nil },

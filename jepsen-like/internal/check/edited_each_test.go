@@ -9,7 +9,7 @@ import (
 )
 
 // Each rule within a checker must report a violation independently.
-func TestEachWayToLookTells(t *testing.T) {
+func TestEachRuleReportsViolations(t *testing.T) {
 	cases := editedHistories()
 	for name, texts := range map[string]map[string]string{
 		"epochs": {

@@ -12,7 +12,7 @@ import (
 
 // With few responses, the checkers must infer entire leases. In real runs, that happens only when a
 // key is first used during an outage.
-func TestLostAnswersAreNoViolation(t *testing.T) {
+func TestLostResponsesPass(t *testing.T) {
 	// A search that is cut short finds no violation, so its time can be short.
 	o := check.Options{PerKey: 100 * time.Millisecond, Skip: map[string]string{"watch": "nobody watches"}}
 	for seed := range uint64(testsize.Pick(10_000, 100)) {

@@ -36,7 +36,7 @@ func alsoAll(r *history.Run) {
 }
 
 // Each comparison in the watch checker must report a violation independently.
-func TestWhatWatchersAreToldIsHeldAgainstEachThing(t *testing.T) {
+func TestWatchViolations(t *testing.T) {
 	held := history.Watched{Mark: history.WatchListed, Key: "k", Owner: "a", Epoch: 1, LeaseUntil: at(1305 * ms)}
 	other := history.Watched{Mark: history.WatchListed, Key: "l", Owner: "a", Epoch: 1, LeaseUntil: at(1305 * ms)}
 	wrongly := func(change func(*history.Watched)) history.Watched {
@@ -109,7 +109,7 @@ func TestWhatWatchersAreToldIsHeldAgainstEachThing(t *testing.T) {
 }
 
 // A listing during the run matches the preceding events.
-func TestAListingMayBeWhatWasTold(t *testing.T) {
+func TestListingMatchesEvents(t *testing.T) {
 	run := goodRun()
 	listedLate(history.Watched{Mark: history.WatchListed, Key: "k", Owner: "a", Epoch: 1, LeaseUntil: at(1305 * ms)})(&run)
 	alsoAll(&run)

@@ -34,9 +34,9 @@ func spin() {
 	}
 }
 
-// TestTroublesInWhichNobodyIsDeposed does to a cluster what looks a little like the end of
+// TestMinorFaultsCauseNoElection does to a cluster what looks a little like the end of
 // its leader's process: no other may be elected, and every write has to succeed.
-func TestTroublesInWhichNobodyIsDeposed(t *testing.T) {
+func TestMinorFaultsCauseNoElection(t *testing.T) {
 	for name, fault := range map[string]transientFault{
 		// The follower finds its connections from the leader gone, again and again.
 		"resets on the link of the leader and a follower": {3, func(s *scene, leader, follower int) func() {

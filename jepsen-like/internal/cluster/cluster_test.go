@@ -63,7 +63,7 @@ func TestNodesAreKilledAndStarted(t *testing.T) {
 	}
 }
 
-func TestANodeIsAskedToEnd(t *testing.T) {
+func TestTerminate(t *testing.T) {
 	t.Parallel()
 	s := start(t, real)
 	leader := s.leader(-1)
@@ -80,7 +80,7 @@ func TestANodeIsAskedToEnd(t *testing.T) {
 
 // Everything between nodes goes through the proxies: a leader that is cut off leads no
 // more, and clients find the next one.
-func TestALeaderIsCutOff(t *testing.T) {
+func TestLeaderPartition(t *testing.T) {
 	t.Parallel()
 	s := start(t, real)
 	client := s.client(s.Endpoints()...)
@@ -104,7 +104,7 @@ func TestALeaderIsCutOff(t *testing.T) {
 }
 
 // Clients too go through proxies, also when they follow what nodes say of the leader.
-func TestClientsAreCutOff(t *testing.T) {
+func TestClientPartition(t *testing.T) {
 	t.Parallel()
 	s := start(t, real)
 	leader := s.leader(-1)
@@ -129,7 +129,7 @@ func TestClientsAreCutOff(t *testing.T) {
 	s.acquire(s.client(s.Endpoints()[leader]), "b")
 }
 
-func TestNodesAndHoldersStandStill(t *testing.T) {
+func TestPauseAndResume(t *testing.T) {
 	t.Parallel()
 	s := start(t, real)
 	leader := s.leader(-1)
@@ -161,7 +161,7 @@ func stat(pid int) string {
 	return rest[:1]
 }
 
-func TestWhatARealNodeCannotTake(t *testing.T) {
+func TestUnsupportedFaults(t *testing.T) {
 	t.Parallel()
 	s := start(t, real)
 	if err := s.SetClock(0, faults.ClockState{Rate: 0.1}); err == nil {
@@ -267,7 +267,7 @@ func TestWhatOpenRejects(t *testing.T) {
 	}
 }
 
-func TestReadyTellsOfANodeThatEnded(t *testing.T) {
+func TestReadyReportsExitedNode(t *testing.T) {
 	c, err := cluster.Open(t.Context(), cluster.Config{
 		Dir: t.TempDir(), Nodes: 1, Program: cluster.Chaosnode, Binary: programs.Chaosnode(t), Broken: "no such way",
 	})

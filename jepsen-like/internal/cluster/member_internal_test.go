@@ -2,7 +2,7 @@ package cluster
 
 import "testing"
 
-func TestNodesChangeBetweenTwoPrograms(t *testing.T) {
+func TestNodesAlternateBinaries(t *testing.T) {
 	c := &Cluster{cfg: Config{Binary: "new", OldBinary: "old"}}
 	for index, binaries := range [][]string{{"old", "old", "old"}, {"old", "new", "old"}} {
 		for starts, want := range binaries {

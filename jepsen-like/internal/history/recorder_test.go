@@ -58,7 +58,7 @@ func recordAll(r *history.Recorder, run history.Run) {
 	r.AddWatched(run.Watched[0])
 }
 
-func TestWhatIsRecordedIsKeptAndReadAgain(t *testing.T) {
+func TestRecorderRoundTrip(t *testing.T) {
 	want := wholeRun()
 	var file bytes.Buffer
 	recorder := history.NewRecorder(&file)
@@ -129,7 +129,7 @@ func TestManyMayRecordAtOnce(t *testing.T) {
 	}
 }
 
-func TestABrokenFileGivesWhatWasBefore(t *testing.T) {
+func TestReadCorruptFile(t *testing.T) {
 	good := `{"op":{"id":1,"client":"c","kind":"get","key":"a","call":1,"return":2,"outcome":"ok"}}` + "\n"
 	for name, rest := range map[string]string{
 		"half a line":  `{"op":{"id":2,"cli`,
@@ -146,7 +146,7 @@ func TestABrokenFileGivesWhatWasBefore(t *testing.T) {
 	}
 }
 
-func TestAFileThatCannotBeWrittenIsTold(t *testing.T) {
+func TestRecorderWriteError(t *testing.T) {
 	full := errors.New("disk full")
 	recorder := history.NewRecorder(failing{full})
 	recorder.AddOp(history.Op{ID: 1})

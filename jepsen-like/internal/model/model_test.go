@@ -20,7 +20,7 @@ func setup(seed uint64, attempts int) historytest.Setup {
 	return historytest.Setup{Seed: seed, Clients: 5 + int(seed%6), Keys: []string{"k"}, Length: testsize.Pick(60*time.Second, 15*time.Second), Loss: 15, Attempts: attempts}
 }
 
-func TestWhatAStoreInMemoryAnswersIsRight(t *testing.T) {
+func TestMemoryStoreIsLinearizable(t *testing.T) {
 	for _, attempts := range []int{0, 1} {
 		for seed := range uint64(8) {
 			t.Run(fmt.Sprintf("tries %d seed %d", attempts, seed), func(t *testing.T) {
@@ -54,7 +54,7 @@ func TestTheSearchIsBounded(t *testing.T) {
 	t.Error("every search has run to its end")
 }
 
-func TestWhatHasNoPlaceIsTold(t *testing.T) {
+func TestStuckOperationsAreReported(t *testing.T) {
 	record := lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: lease.InstantFromMillis(1005)}
 	ops := []history.Op{
 		{ID: 1, Client: "a", Kind: history.Acquire, Key: "k", Owner: "a", TTL: time.Second, RequestID: "r", Attempts: 1, Call: 0, Return: 1, Outcome: history.OK, Record: record, Now: lease.InstantFromMillis(5), Remaining: time.Second, Changed: true},
@@ -73,7 +73,7 @@ func TestWhatHasNoPlaceIsTold(t *testing.T) {
 }
 
 // Only indeterminate operations explain these responses, and each one is needed.
-func TestWhatNoAnswerShows(t *testing.T) {
+func TestIndeterminateOperations(t *testing.T) {
 	grant := func(owner string, epoch uint64, now int64) history.Op {
 		record := lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantFromMillis(now + 1000)}
 		return history.Op{Kind: history.Acquire, Owner: owner, TTL: time.Second, Outcome: history.OK, Record: record, Now: lease.InstantFromMillis(now), Remaining: time.Second, Changed: true}

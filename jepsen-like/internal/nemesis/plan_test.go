@@ -140,7 +140,7 @@ func TestFaultsAreNamedByGroupsAndKinds(t *testing.T) {
 	}
 }
 
-func TestAScheduleThatCannotBeIsRejected(t *testing.T) {
+func TestInvalidSchedule(t *testing.T) {
 	head := `{"seed":1,"nodes":3,"holders":1,"time":9,"phases":[{"from":0,"heal":6000000000,"until":9000000000}],"steps":[`
 	for step, fault := range map[string]string{
 		`{"kind":"fire","at":1,"for":1}`:                                "unknown fault",

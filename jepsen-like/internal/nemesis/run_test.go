@@ -160,7 +160,7 @@ func TestTheLeaderIsWhoLeadsWhenAStepBegins(t *testing.T) {
 	})
 }
 
-func TestWhatComesAndGoesDoes(t *testing.T) {
+func TestPeriodicFaults(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(nemesis.Step{Kind: nemesis.Restarts, For: 3 * time.Second, Nodes: []int{0}, Every: time.Second})
@@ -187,7 +187,7 @@ func TestAJumpIsMadeOnce(t *testing.T) {
 }
 
 // A node that exits is restarted after its disk heals, even if it exits late.
-func TestNodesThatEndByThemselvesAreStarted(t *testing.T) {
+func TestExitedNodesAreRestarted(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(

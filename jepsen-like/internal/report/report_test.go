@@ -131,7 +131,7 @@ func TestALongRun(t *testing.T) {
 	}
 }
 
-func TestNothingOfTheRunIsTakenForMarkup(t *testing.T) {
+func TestHTMLIsEscaped(t *testing.T) {
 	const evil = `</script><img src=x onerror="boom()">'"` + "\u2028" + `{{.}}`
 	run := example(20*time.Second, 4, []string{evil}, leasetest.BrokenStores()["RenewsAfterEnd"])
 	for i := range run.Ops {

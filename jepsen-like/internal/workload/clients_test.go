@@ -29,7 +29,7 @@ func clientsFor(t *testing.T, store workload.Store, seed uint64) []history.Op {
 	return recorder.Run().Ops
 }
 
-func TestClientsAskForEverything(t *testing.T) {
+func TestClientsSendEveryKind(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ops := clientsFor(t, leasetest.NewMemory(lease.NewSystemClock()), 1)
 		seen := map[string]int{}
@@ -97,7 +97,7 @@ func (s *shaky) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Re
 	return result, err
 }
 
-func TestWhatMayHaveBeenDoneIsAskedAgain(t *testing.T) {
+func TestUnknownAcquireIsRetried(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ops := clientsFor(t, &shaky{Store: leasetest.NewMemory(lease.NewSystemClock())}, 2)
 		unknown, again := map[string]bool{}, 0
@@ -179,7 +179,7 @@ func (s slow) Get(ctx context.Context, _ lease.GetRequest) (lease.Result, error)
 }
 
 // An operation that is out at the end is waited for: its outcome is known.
-func TestTheEndWaitsForAnswers(t *testing.T) {
+func TestClientsWaitForResponses(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		for _, op := range clientsFor(t, slow{leasetest.NewMemory(lease.NewSystemClock())}, 4) {
 			if op.Outcome == history.Unavailable {
@@ -189,7 +189,7 @@ func TestTheEndWaitsForAnswers(t *testing.T) {
 	})
 }
 
-func TestDirectMakesOneTry(t *testing.T) {
+func TestDirectDoesNotRetry(t *testing.T) {
 	store, err := workload.NewDirect("127.0.0.1:1", nil) // no listener
 	if err != nil {
 		t.Fatal(err)

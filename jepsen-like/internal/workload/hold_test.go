@@ -132,7 +132,7 @@ func TestAHolderIsCertainUntilItsDeadlineOnly(t *testing.T) {
 	})
 }
 
-func TestAHolderThatCannotBeIsAnError(t *testing.T) {
+func TestInvalidHolder(t *testing.T) {
 	err := workload.Hold(t.Context(), workload.HoldOptions{Name: " ", Key: "k", TTL: time.Second})
 	if err == nil {
 		t.Error("a blank owner is no error")

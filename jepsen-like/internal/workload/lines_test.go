@@ -14,7 +14,7 @@ import (
 
 const ms = time.Millisecond
 
-func TestLinesSurvive(t *testing.T) {
+func TestProtocolRoundTrip(t *testing.T) {
 	var out bytes.Buffer
 	w := reporter.New(&out)
 	g := reporter.Grant{Key: "a key  with spaces ", Epoch: 7}
@@ -37,7 +37,7 @@ func TestLinesSurvive(t *testing.T) {
 	}
 }
 
-func TestLinesThatAreNone(t *testing.T) {
+func TestInvalidLines(t *testing.T) {
 	for text, says := range map[string]string{
 		"":                                                      "no output",
 		"hello\n":                                               `first line is "hello", want "leasenode-workload 1"`,

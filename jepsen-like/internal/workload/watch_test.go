@@ -38,7 +38,7 @@ func (c counting) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[l
 	}
 }
 
-func TestWatchersTakeDownEverythingOnce(t *testing.T) {
+func TestWatchersRecordEachEventOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		recorder, store := history.NewRecorder(nil), counting{time.Now()}
 		watchers := workload.StartWatchers(workload.WatchOptions{
