@@ -11,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
-// facts are what to know of the run.
+// facts describes the run and its environment.
 func (b *benchmark) facts(syncTimes []time.Duration) []report.Fact {
 	facts := []report.Fact{
 		{Name: "when", Text: b.began.UTC().Format("2006-01-02 15:04 UTC") + ", " + time.Since(b.began).Round(time.Second).String() + " long"},
@@ -26,16 +26,14 @@ func (b *benchmark) facts(syncTimes []time.Duration) []report.Fact {
 		}
 	}
 	facts = append(facts,
-		report.Fact{Name: "Go", Text: runtime.Version() + ", of leasenode, etcd and the load generator"},
-		report.Fact{Name: "processes", Text: "three of each system on loopback, default tuning, fsync on; the load generator is one more"},
+		report.Fact{Name: "Go", Text: runtime.Version() + " (leasenode, etcd and the load generator)"},
+		report.Fact{Name: "processes", Text: "three per system on loopback, with default settings and fsync enabled, plus the load generator"},
 		report.Fact{Name: "clients", Text: fmt.Sprintf(
-			"callers share up to %d clients of etcd, each connected to every member, and of leasenode, each using its connection to the leader; "+
-				"up to %d sessions of ZooKeeper, spread over the members, the first with the leader; "+
-				"up to 64 clients of etcd and of leasenode for waiters", client.Connections, client.MaxSessions)},
+			"callers share up to %d etcd clients (connected to every member) or leasenode clients (using the leader), or up to %d ZooKeeper sessions (spread over the members, the first on the leader); waiters share up to 64 clients", client.Connections, client.MaxSessions)},
 	)
 	if b.plan.Total != 0 {
 		facts = append(facts, report.Fact{Name: "measurements", Text: fmt.Sprintf(
-			"%d rounds in which the systems take turns; each %v after %v to warm up", b.plan.Rounds, b.plan.Window, b.plan.Warm)})
+			"%d interleaved rounds of %v after %v of warm-up", b.plan.Rounds, b.plan.Window, b.plan.Warm)})
 	}
 	return facts
 }

@@ -1,14 +1,13 @@
-// Bench-peers measures leasenode beside etcd, and beside ZooKeeper where that is
-// installed, on one machine in one run, and writes what it found as a document: ratios,
-// the goals, and whether they are reached.
+// Bench-peers compares leasenode with etcd, and with ZooKeeper if it is installed, and writes a
+// Markdown report of the ratios and goals.
 //
-// Every system is three processes on loopback with its default tuning, and fsyncs what it
-// acknowledges; the load comes from this process. The systems take turns, A B A B, so that
-// what else the machine does hits all of them. Absolute figures are about the machine, and
-// nothing is held against them.
+// Each system runs as three processes on loopback with default settings and fsync enabled. This
+// process generates the load. Measurements are interleaved, so that other load on the machine
+// affects all systems alike. Goals apply only to ratios, because absolute figures depend on the
+// machine.
 //
-// It is a module of its own, so that etcd is linked here and nowhere else. For Linux.
-// Start reading at package workloads, which is the table of what is measured.
+// It is a separate module so that only benchmarks depend on etcd. It needs Linux. Start reading at
+// package workloads.
 package main
 
 import (
@@ -27,16 +26,16 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/plan"
 )
 
-// config is what the command line says.
+// config holds the command-line options.
 type config struct {
 	total time.Duration
-	// leases is how many are filled in; 0 for what the plan says.
+	// leases is the number of leases in the memory phase; 0 uses the plan's.
 	leases int
-	// kills is how many leaders of each system are killed; 0 for what there is time for.
+	// kills limits the leader kills per system; 0 uses the plan's limit.
 	kills int
-	// only names the parts to run.
+	// only lists the phases to run.
 	only []string
-	// cells picks the workloads whose name has it in it.
+	// cells selects workloads by a substring of their name.
 	cells     string
 	out       string
 	dir       string
@@ -45,13 +44,13 @@ type config struct {
 	command string
 }
 
-// The parts of a run.
+// The phases of a run.
 const (
-	partLoad     = "load"
-	partFailover = "failover"
-	partMemory   = "memory"
-	// partTLS takes the time of partLoad, and so is a run of its own.
-	partTLS = "tls"
+	phaseLoad     = "load"
+	phaseFailover = "failover"
+	phaseMemory   = "memory"
+	// phaseTLS uses the time budget of phaseLoad, so it runs alone.
+	phaseTLS = "tls"
 )
 
 func main() { os.Exit(start(os.Args[1:], os.Stderr)) }
@@ -82,23 +81,23 @@ func parse(args []string, stderr io.Writer) (config, error) {
 	c := config{command: strings.Join(append([]string{"bench-peers"}, args...), " ")}
 	flags := flag.NewFlagSet("bench-peers", flag.ContinueOnError)
 	flags.SetOutput(stderr)
-	quick := flags.Bool("quick", false, fmt.Sprintf("take %v instead of %v: rougher figures, fewer leases", plan.Quick, plan.Full))
-	flags.DurationVar(&c.total, "time", 0, "how long the run may take, instead")
-	flags.IntVar(&c.leases, "leases", 0, "how many leases to fill in for memory; 0 for what there is time for")
-	flags.IntVar(&c.kills, "kills", 0, "how many leaders of each system to kill at most; 0 for what there is time for")
-	only := flags.String("only", "", "run these parts only: a list of load, failover, memory; or tls, for the cost of TLS")
-	flags.StringVar(&c.cells, "cells", "", "of the load, measure only what has this in its name, as in acquire, 128")
-	flags.StringVar(&c.out, "out", "RESULTS.md", "the file to write")
-	flags.StringVar(&c.dir, "dir", ".", "the folder in which to put that of the run: the storage that is measured")
-	flags.StringVar(&c.leasenode, "leasenode", "leasenode", "the binary of leasenode")
+	quick := flags.Bool("quick", false, fmt.Sprintf("run for %v instead of %v, with less precision and fewer leases", plan.Quick, plan.Full))
+	flags.DurationVar(&c.total, "time", 0, "time limit for the run")
+	flags.IntVar(&c.leases, "leases", 0, "number of leases in the memory phase (default depends on --time)")
+	flags.IntVar(&c.kills, "kills", 0, "maximum leader kills per system (default depends on --time)")
+	only := flags.String("only", "", "phases to run: a comma-separated list of load, failover and memory, or tls alone")
+	flags.StringVar(&c.cells, "cells", "", "run only workloads whose name contains this text, such as 'acquire, 128'")
+	flags.StringVar(&c.out, "out", "RESULTS.md", "path of the report")
+	flags.StringVar(&c.dir, "dir", ".", "parent of the data directories, on the storage to measure")
+	flags.StringVar(&c.leasenode, "leasenode", "leasenode", "path of the leasenode binary")
 	if err := flags.Parse(args); err != nil {
 		return config{}, err
 	}
 	if flags.NArg() > 0 {
-		return config{}, fmt.Errorf("there are no arguments, but %q was given", flags.Arg(0))
+		return config{}, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
 	if *quick && c.total != 0 {
-		return config{}, errors.New("--quick and --time are both given: a run takes the one or the other")
+		return config{}, errors.New("--quick and --time are mutually exclusive")
 	}
 	if c.total == 0 {
 		c.total = plan.Full
@@ -109,19 +108,19 @@ func parse(args []string, stderr io.Writer) (config, error) {
 	return c, c.choose(*only)
 }
 
-// choose notes which parts to run.
+// choose selects the phases to run.
 func (c *config) choose(only string) error {
-	c.only = []string{partLoad, partFailover, partMemory}
+	c.only = []string{phaseLoad, phaseFailover, phaseMemory}
 	if only != "" {
 		c.only = strings.Split(only, ",")
 	}
-	for _, part := range c.only {
-		if part != partLoad && part != partFailover && part != partMemory && only != partTLS {
-			return fmt.Errorf("--only has %q: it must be a list of %s, %s, %s, or %s alone", part, partLoad, partFailover, partMemory, partTLS)
+	for _, phase := range c.only {
+		if phase != phaseLoad && phase != phaseFailover && phase != phaseMemory && only != phaseTLS {
+			return fmt.Errorf("--only: invalid phase %q: use a list of %s, %s and %s, or %s alone", phase, phaseLoad, phaseFailover, phaseMemory, phaseTLS)
 		}
 	}
 	if c.leases < 0 || c.kills < 0 {
-		return fmt.Errorf("--leases is %d and --kills is %d: neither can be negative", c.leases, c.kills)
+		return fmt.Errorf("--leases (%d) and --kills (%d) must not be negative", c.leases, c.kills)
 	}
 	return nil
 }

@@ -17,62 +17,61 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/workloads"
 )
 
-var errTimeIsUp = errors.New("the time of the run is up")
+var errTimeLimit = errors.New("time limit exceeded")
 
-// benchmark is one run under way.
+// benchmark is a run in progress.
 type benchmark struct {
 	config config
 	began  time.Time
 	stderr io.Writer
 	dir    string
-	// clusters counts those that were started, to give each a folder of its own.
+	// clusters numbers the cluster directories.
 	clusters int
 	versions map[string]string
 	plan     plan.Plan
-	found    workloads.Findings
+	results  workloads.Results
 }
 
-// run does all that the configuration says and writes the document. All processes that it
-// started have ended when it returns.
+// run runs the selected phases and writes the report. It returns after all child processes exit.
 func run(ctx context.Context, c config, stderr io.Writer) (err error) {
 	dir, err := os.MkdirTemp(c.dir, "run-")
 	if err != nil {
-		return fmt.Errorf("make the folder of the run: %w", err)
+		return fmt.Errorf("create run directory: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	b := &benchmark{config: c, began: time.Now(), stderr: stderr, dir: dir, versions: map[string]string{}}
-	limited, cancel := context.WithTimeoutCause(ctx, c.total, errTimeIsUp)
+	limited, cancel := context.WithTimeoutCause(ctx, c.total, errTimeLimit)
 	defer cancel()
 	syncTimes, err := proc.SyncTimes(dir, 200)
 	if err != nil {
 		return err
 	}
-	for _, part := range []struct {
+	for _, phase := range []struct {
 		name string
 		run  func(context.Context) error
-	}{{partLoad, b.load}, {partFailover, b.failover}, {partMemory, b.memory}, {partTLS, b.tls}} {
-		if !slices.Contains(c.only, part.name) {
+	}{{phaseLoad, b.load}, {phaseFailover, b.failover}, {phaseMemory, b.memory}, {phaseTLS, b.tls}} {
+		if !slices.Contains(c.only, phase.name) {
 			continue
 		}
-		if err := part.run(limited); err != nil && limited.Err() == nil {
+		if err := phase.run(limited); err != nil && limited.Err() == nil {
 			return err
 		}
 		if ctx.Err() != nil {
-			return fmt.Errorf("stopped, and nothing written: %w", context.Cause(ctx))
+			return fmt.Errorf("interrupted, nothing written: %w", context.Cause(ctx))
 		}
 	}
 	document := report.Document{
 		Facts: b.facts(syncTimes),
-		Goals: b.found.Goals, Costs: b.found.Costs, Faults: b.found.Faults,
+		Goals: b.results.Goals, Costs: b.results.Costs, Faults: b.results.Faults,
 	}
 	if err := os.WriteFile(c.out, []byte(document.Markdown()), 0o644); err != nil {
-		return fmt.Errorf("write what was found: %w", err)
+		return fmt.Errorf("write report: %w", err)
 	}
 	b.progress("written to " + c.out)
 	return nil
 }
 
-// progress tells what happens, with the time since the beginning.
+// progress prints a line with the elapsed time.
 func (b *benchmark) progress(line string) {
 	_, _ = fmt.Fprintf(b.stderr, "%4.0f s of %.0f  %s\n", time.Since(b.began).Seconds(), b.config.total.Seconds(), line)
 }
@@ -87,7 +86,7 @@ func (b *benchmark) tls(ctx context.Context) error {
 	return b.putLoad(ctx, withTLS, workloads.NewTLSLoad)
 }
 
-func (b *benchmark) putLoad(ctx context.Context, f field, newLoad func(workloads.Clusters, workloads.Progress) *workloads.Load) (err error) {
+func (b *benchmark) putLoad(ctx context.Context, f systemSet, newLoad func(workloads.Clusters, workloads.Progress) *workloads.Load) (err error) {
 	clusters, stop, err := b.start(ctx, f)
 	defer func() { err = errors.Join(err, stop()) }()
 	if err != nil {
@@ -99,12 +98,12 @@ func (b *benchmark) putLoad(ctx context.Context, f field, newLoad func(workloads
 	if b.plan, err = plan.New(b.config.total, load.Measurements()); err != nil {
 		return err
 	}
-	b.progress(fmt.Sprintf("%d rounds, each measurement %v after %v to warm up", b.plan.Rounds, b.plan.Window, b.plan.Warm))
-	b.found.Add(load.Run(ctx, b.plan))
+	b.progress(fmt.Sprintf("%d rounds of %v, each after a warm-up of %v", b.plan.Rounds, b.plan.Window, b.plan.Warm))
+	b.results.Add(load.Run(ctx, b.plan))
 	return nil
 }
 
-// planned returns the plan, for a run without load too.
+// planned returns the plan, even if the load phase was skipped.
 func (b *benchmark) planned() (plan.Plan, error) {
 	if b.plan.Total != 0 {
 		return b.plan, nil
@@ -118,10 +117,10 @@ func (b *benchmark) failover(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	clusters, stop, err := b.start(ctx, onlyCounted)
+	clusters, stop, err := b.start(ctx, mainSystems)
 	defer func() { err = errors.Join(err, stop()) }()
 	if err != nil {
-		b.found.Add(workloads.Failover(ctx, nil, workloads.KillPlan{}, b.progress))
+		b.results.Add(workloads.Failover(ctx, nil, workloads.KillPlan{}, b.progress))
 		return err
 	}
 	kills := workloads.KillPlan{Max: p.MaxKills, Until: b.began.Add(p.KillsUntil)}
@@ -129,7 +128,7 @@ func (b *benchmark) failover(ctx context.Context) (err error) {
 		kills = workloads.KillPlan{Max: b.config.kills, Until: b.began.Add(p.Total)}
 	}
 	b.progress("failover")
-	b.found.Add(workloads.Failover(ctx, workloads.Targets(clusters), kills, b.progress))
+	b.results.Add(workloads.Failover(ctx, workloads.Targets(clusters), kills, b.progress))
 	return nil
 }
 
@@ -143,27 +142,26 @@ func (b *benchmark) memory(ctx context.Context) (err error) {
 	if b.config.leases > 0 {
 		m.Leases = b.config.leases
 	}
-	clusters, stop, err := b.start(ctx, onlyCounted)
+	clusters, stop, err := b.start(ctx, mainSystems)
 	defer func() { err = errors.Join(err, stop()) }()
 	if err == nil {
 		b.progress("memory")
 	}
-	b.found.Add(workloads.Memory(ctx, workloads.Fills(clusters), m, b.progress))
+	b.results.Add(workloads.Memory(ctx, workloads.Fills(clusters), m, b.progress))
 	return err
 }
 
-// field is which systems take part.
-type field uint8
+// systemSet selects the systems to start.
+type systemSet uint8
 
 const (
-	everySystem field = iota
-	onlyCounted       // without ZooKeeper, and leasenode with its log in files
-	withTLS           // those of onlyCounted, and each of them again with TLS
+	everySystem systemSet = iota
+	mainSystems           // etcd, and leasenode with the bolt log store
+	withTLS               // the same, with and without TLS
 )
 
-// start starts fresh clusters. The function that it returns stops them, and has to be called
-// whether or not there is an error.
-func (b *benchmark) start(ctx context.Context, f field) (workloads.Clusters, func() error, error) {
+// start starts new clusters. Call the returned function to stop them, even after an error.
+func (b *benchmark) start(ctx context.Context, f systemSet) (workloads.Clusters, func() error, error) {
 	b.clusters++
 	home := peer.Home{Dir: fmt.Sprintf("%s/%d", b.dir, b.clusters)}
 	var clusters workloads.Clusters
@@ -179,10 +177,10 @@ func (b *benchmark) start(ctx context.Context, f field) (workloads.Clusters, fun
 		return clusters, stop, err
 	}
 	for _, system := range []struct {
-		name      string
-		into      **peer.Cluster
-		takesPart bool
-		start     func() (*peer.Cluster, error)
+		name    string
+		into    **peer.Cluster
+		enabled bool
+		start   func() (*peer.Cluster, error)
 	}{
 		{"etcd", &clusters.Etcd, true, func() (*peer.Cluster, error) { return peer.StartEtcd(ctx, home) }},
 		{"leasenode", &clusters.Leasenode, true, func() (*peer.Cluster, error) { return b.startLeasenode(ctx, home, "bolt") }},
@@ -191,7 +189,7 @@ func (b *benchmark) start(ctx context.Context, f field) (workloads.Clusters, fun
 		{"leasenode, TLS", &clusters.LeasenodeTLS, f == withTLS, func() (*peer.Cluster, error) { return b.startLeasenode(ctx, secured, "bolt") }},
 		{"ZooKeeper", &clusters.ZooKeeper, f == everySystem, func() (*peer.Cluster, error) { return peer.StartZooKeeper(ctx, home) }},
 	} {
-		if !system.takesPart {
+		if !system.enabled {
 			continue
 		}
 		b.progress("start " + system.name)

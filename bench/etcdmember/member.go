@@ -1,9 +1,8 @@
-// Package etcdmember is one member of an etcd cluster, through etcd's embed package,
-// so that the benchmark needs no etcd installed: its binary runs itself again, with
-// arguments made by [Member.Args], and [Run] is what that process does.
+// Package etcdmember embeds an etcd member, so that the benchmarks do not need etcd installed. A
+// benchmark re-executes itself with [Member.Args], and the child calls [Run].
 //
-// Everything but names, addresses, TLS and the folder is as etcd has it by default: fsync is
-// on.
+// Apart from names, addresses, TLS and the data directory, it uses etcd's defaults, including
+// fsync.
 package etcdmember
 
 import (
@@ -18,13 +17,13 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
-// Command is the first argument of a process that is to be a member.
+// Command is the first argument of a member process.
 const Command = "etcd-member"
 
-// Version is etcd's.
+// Version returns the etcd version.
 func Version() string { return version.Version }
 
-// Member is what a member is told.
+// Member is the configuration of a member.
 type Member struct {
 	Name    string
 	DataDir string
@@ -48,12 +47,10 @@ func (m Member) Args() []string {
 	}
 }
 
-// IsMember reports whether a process with these arguments, without its own name, is to be a
-// member.
+// IsMember reports whether args, which exclude the executable name, start a member.
 func IsMember(args []string) bool { return len(args) > 0 && args[0] == Command }
 
-// Run is a member until it fails: it returns with an error only. It is stopped by ending
-// the process.
+// Run serves until the member fails or the process is killed. It never returns nil.
 func Run(args []string) error {
 	m, err := parse(args)
 	if err != nil {
@@ -71,7 +68,7 @@ func parse(args []string) (Member, error) {
 	var m Member
 	flags := flag.NewFlagSet(Command, flag.ContinueOnError)
 	flags.StringVar(&m.Name, "name", "", "the member's name")
-	flags.StringVar(&m.DataDir, "data-dir", "", "its folder")
+	flags.StringVar(&m.DataDir, "data-dir", "", "its data directory")
 	flags.StringVar(&m.ClientAddr, "client-addr", "", "the address that it advertises to clients")
 	flags.StringVar(&m.ClientListen, "client-listen", "", "where it listens for clients, host:port")
 	flags.StringVar(&m.PeerAddr, "peer-addr", "", "the address that it advertises to other members")

@@ -71,7 +71,7 @@ func TestCapacity(t *testing.T) {
 			f := &tr.fleet
 			f.offered.Store(1e6)
 			go func() {
-				for peer.Pause(t.Context(), time.Second) {
+				for peer.Sleep(t.Context(), time.Second) {
 					f.held.Store(min(f.held.Load()+100, 3000))
 					f.rejections.Add(c.rejections)
 					f.fences.Add(c.fences)

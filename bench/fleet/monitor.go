@@ -112,13 +112,13 @@ func (m *monitor) usedLocked(pid int) proc.Usage {
 }
 
 func (m *monitor) sampleLoop(ctx context.Context) {
-	for peer.Pause(ctx, time.Second) {
+	for peer.Sleep(ctx, time.Second) {
 		m.sample()
 	}
 }
 
 func (m *monitor) progressLoop(ctx context.Context, w io.Writer, name string) {
-	for first := 0; peer.Pause(ctx, progressInterval-time.Since(m.began)%progressInterval); {
+	for first := 0; peer.Sleep(ctx, progressInterval-time.Since(m.began)%progressInterval); {
 		saturation := -1.0
 		for _, url := range m.cluster.Metrics() {
 			bounded, cancel := context.WithTimeout(ctx, progressInterval/nodes)

@@ -218,7 +218,7 @@ func (t *trial) suspendQuorum(ctx context.Context, stable time.Duration) error {
 	if err := signal(syscall.SIGSTOP); err != nil {
 		return err
 	}
-	peer.Pause(ctx, t.ttl*3/2)
+	peer.Sleep(ctx, t.ttl*3/2)
 	t.note("%s held after %v without a quorum", count(t.fleet.held.Load()), t.ttl*3/2)
 	if err := signal(syscall.SIGCONT); err != nil {
 		return err

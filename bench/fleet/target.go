@@ -56,7 +56,7 @@ func targets(all results) []target {
 	}
 }
 
-// targetTable judges the scenarios that were run. The error lists the missed targets.
+// targetTable checks the scenarios that were run. The error lists the missed targets.
 func targetTable(all results) (string, error) {
 	var b strings.Builder
 	var missed []error

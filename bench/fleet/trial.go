@@ -85,7 +85,7 @@ func (t *trial) run(ctx context.Context) error {
 	wg.Go(func() { t.fleet.run(ctx, t.callers) })
 	wg.Go(func() { t.monitor.sampleLoop(ctx) })
 	wg.Go(func() { t.monitor.progressLoop(ctx, t.progress, t.name()) })
-	return errors.Join(t.measure(ctx), t.cluster.Ended())
+	return errors.Join(t.measure(ctx), t.cluster.Exited())
 }
 
 // measure runs the scenario. If the leases cannot be acquired, the window is that attempt.
@@ -121,7 +121,7 @@ func await(ctx context.Context, timeout time.Duration, done func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for !done() {
-		if !peer.Pause(ctx, pollInterval) {
+		if !peer.Sleep(ctx, pollInterval) {
 			return false
 		}
 	}

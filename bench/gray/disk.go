@@ -90,7 +90,7 @@ func (d *disk) receiveLoop(ctx context.Context) {
 			continue
 		}
 		d.running.Go(func() {
-			peer.Pause(ctx, wait)
+			peer.Sleep(ctx, wait)
 			d.resume(n)
 		})
 	}

@@ -53,7 +53,7 @@ func (f fault) spec() spec {
 		stallAll:     {title: "all disks stall for", hasDelay: true, disk: true, target: ownersReturn(2 * time.Second)},
 		leaderOff:    {title: "leader powered off", failover: true, target: gapRatio(0.5)},
 		leaderFrozen: {title: "leader frozen", failover: true, target: gapRatio(0.5)},
-		leaderCut:    {title: "leader cut off from its peers", failover: true, target: gapRatio(0.5)},
+		leaderCut:    {title: "leader partitioned from its peers", failover: true, target: gapRatio(0.5)},
 		leaderKilled: {title: "leader killed with SIGKILL", failover: true, target: gapRatio(0.05)},
 		busy:         {title: fmt.Sprint(busyPerCore, " busy processes per core"), target: undisturbed(0)},
 	}[f.Kind]

@@ -28,7 +28,7 @@ type job struct {
 }
 
 // plan returns the rows, and a round of jobs, one per system, for each repetition of each fault.
-// The systems take turns, so that other load on the machine affects them alike.
+// The systems alternate, so that other load on the machine affects them alike.
 func plan(c config) (rows []*row, rounds [][]job) {
 	for _, f := range c.faults {
 		first := len(rows)

@@ -69,7 +69,7 @@ func (s etcdSession) own(ctx context.Context, _ string, work func(<-chan struct{
 		if err == nil {
 			work(held.Done())
 		}
-		if !peer.Pause(ctx, retryPause) {
+		if !peer.Sleep(ctx, retryBackoff) {
 			return err
 		}
 	}

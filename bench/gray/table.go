@@ -79,7 +79,7 @@ func table(rows []*row) (string, error) {
 			continue
 		}
 		s := summarize(r.results)
-		v, outcome := target.judge(s, reference(rows, r))
+		v, outcome := target.check(s, reference(rows, r))
 		if r.system != etcd {
 			outcome = strings.TrimSuffix(string(v)+": "+outcome, ": ")
 			if v == missed {

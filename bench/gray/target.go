@@ -10,8 +10,8 @@ type verdict string
 const (
 	met    verdict = "met"
 	missed verdict = "**missed**"
-	// unjudged is for a target relative to etcd, if etcd was not measured.
-	unjudged verdict = "not compared"
+	// notCompared is for a target relative to etcd, if etcd was not measured.
+	notCompared verdict = "not compared"
 )
 
 func metIf(ok bool) verdict {
@@ -24,15 +24,15 @@ func metIf(ok bool) verdict {
 // target is what leasenode must achieve under a fault.
 type target struct {
 	text string
-	// judge also returns the figure that decides, unless it has a column. The reference is etcd's
+	// check also returns the deciding figure, unless it has a column. The reference is etcd's
 	// summary, or nil.
-	judge func(s summary, reference *summary) (verdict, string)
+	check func(s summary, reference *summary) (verdict, string)
 }
 
 func undisturbed(elections uint64) target {
 	return target{
 		text: fmt.Sprintf("no owner stops, no node exits, elections ≤ %d", elections),
-		judge: func(s summary, _ *summary) (verdict, string) {
+		check: func(s summary, _ *summary) (verdict, string) {
 			return metIf(s.Stopped == 0 && s.Exits == 0 && s.Elections <= elections && s.Succeeded > 0), ""
 		},
 	}
@@ -42,9 +42,9 @@ func undisturbed(elections uint64) target {
 func gapRatio(limit float64) target {
 	return target{
 		text: fmt.Sprintf("gap ≤ %v of etcd's", limit),
-		judge: func(s summary, reference *summary) (verdict, string) {
+		check: func(s summary, reference *summary) (verdict, string) {
 			if reference == nil {
-				return unjudged, ""
+				return notCompared, ""
 			}
 			median, worst := float64(s.medianGap)/float64(reference.medianGap), float64(s.Gap)/float64(reference.Gap)
 			return metIf(max(median, worst) <= limit), fmt.Sprintf("%.3f (worst %.3f)", median, worst)
@@ -55,7 +55,7 @@ func gapRatio(limit float64) target {
 func latencyRecovers(limit time.Duration) target {
 	return target{
 		text: fmt.Sprintf("latency ≤ 2 × healthy within %v", limit),
-		judge: func(s summary, _ *summary) (verdict, string) {
+		check: func(s summary, _ *summary) (verdict, string) {
 			return metIf(s.Recovered <= limit), fmt.Sprintf("%s (healthy: %s)", format(s.Recovered), format(s.Baseline))
 		},
 	}
@@ -64,7 +64,7 @@ func latencyRecovers(limit time.Duration) target {
 func ownersReturn(limit time.Duration) target {
 	return target{
 		text: fmt.Sprintf("no node exits, owners back within %v", limit),
-		judge: func(s summary, _ *summary) (verdict, string) {
+		check: func(s summary, _ *summary) (verdict, string) {
 			return metIf(s.Exits == 0 && s.OwnersBack <= limit), format(s.OwnersBack)
 		},
 	}

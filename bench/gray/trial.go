@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	ownerCount = 20
-	retryPause = 20 * time.Millisecond
+	ownerCount   = 20
+	retryBackoff = 20 * time.Millisecond
 	// stepTimeout limits each step before and after the measurement.
 	stepTimeout = 30 * time.Second
 	// baselineTime is how long latency is measured before the fault.
@@ -118,7 +118,7 @@ func (r *runner) startOwners(ctx context.Context) error {
 				fmt.Fprintf(os.Stderr, "%s: %s gave up: %v\n", filepath.Base(r.Dir), key, err)
 			}
 		})
-		peer.Pause(ctx, r.TTL/3/ownerCount)
+		peer.Sleep(ctx, r.TTL/3/ownerCount)
 	}
 	return retry(ctx, func(context.Context) error {
 		if r.owners.allWorkingAfter(time.Now()) == never {
@@ -146,7 +146,7 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 		writing.Wait()
 	})
 	defer stopWrites()
-	peer.Pause(ctx, baselineTime)
+	peer.Sleep(ctx, baselineTime)
 	leader, term, err := r.leadership(ctx)
 	if err != nil {
 		return result{}, err
@@ -162,7 +162,7 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 		stallEnd = injected.Add(r.Fault.Delay)
 	}
 	observed := span{injected, stallEnd.Add(r.Duration)}
-	if !peer.Pause(ctx, time.Until(observed.to)) {
+	if !peer.Sleep(ctx, time.Until(observed.to)) {
 		return result{}, ctx.Err()
 	}
 	stopWrites()
@@ -233,7 +233,7 @@ func retry(ctx context.Context, attempt func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	for {
-		if err := attempt(ctx); err == nil || !peer.Pause(ctx, retryPause) {
+		if err := attempt(ctx); err == nil || !peer.Sleep(ctx, retryBackoff) {
 			return err
 		}
 	}

@@ -1,13 +1,10 @@
-// Package client does the same work on each system, in the way its users would: what
-// acquires, renews, releases, reads and hands over, as a [measure.Call] that a load can be
-// put on.
+// Package client implements acquire, renew, release, get and handoff for each system as a
+// [measure.Call], using the system's usual client library with default settings.
 //
-// Both ways in which etcd's users take a lease are here: one of its own for each key,
-// which is the like of ours, and one that many keys share, which is cheaper, and with
-// which all of them die together.
+// For etcd it covers both common patterns: a lease per key, which is equivalent to leasenode's, and
+// a lease shared by many keys, which is cheaper but expires them together.
 //
-// The clients are those that each system's users have, with their default settings. Start
-// reading at [Leasenode].
+// Start reading at [Leasenode].
 package client
 
 import (
@@ -17,21 +14,20 @@ import (
 	"time"
 )
 
-// ttl is longer than a run, so that no lease ends in it.
+// ttl is longer than a run, so that no lease expires.
 const ttl = time.Hour
 
-// Connections is how many clients of etcd and of leasenode share a load, if it is of that
-// many callers. A client of etcd has a connection to each member, one of leasenode uses
-// that to the leader.
+// Connections is the maximum number of etcd or leasenode clients that callers share. An etcd client
+// connects to every member; a leasenode client uses the leader.
 const Connections = 4
 
-// writeTimeout bounds one try of a writer that waits for a new leader.
+// writeTimeout limits one write attempt during a failover.
 const writeTimeout = 250 * time.Millisecond
 
 // owner names a caller.
 func owner(caller int) string { return fmt.Sprintf("owner-%d", caller) }
 
-// keys names keys of one session, each once. It is safe for concurrent use.
+// keys generates unique keys for a session. It is safe for concurrent use.
 type keys struct {
 	prefix string
 	made   atomic.Int64

@@ -18,18 +18,18 @@ type Etcd struct {
 	keys    *keys
 }
 
-// Owned is a key of etcd with the lease it is attached to.
+// Owned is an etcd key and its lease.
 type Owned struct {
 	Key   string
 	Lease clientv3.LeaseID
 }
 
 var (
-	errHeld = errors.New("somebody else holds the key")
-	errLost = errors.New("the key is not ours any more")
+	errHeld = errors.New("key is held by another owner")
+	errLost = errors.New("key is no longer held")
 )
 
-// DialEtcd makes a session of so many clients.
+// DialEtcd opens a session with the given number of clients.
 func DialEtcd(target Target, clients int) (*Etcd, error) {
 	e := &Etcd{target: target, keys: newKeys()}
 	for range clients {
@@ -42,7 +42,7 @@ func DialEtcd(target Target, clients int) (*Etcd, error) {
 	return e, nil
 }
 
-// Close ends the session. Its leases stay until they are over.
+// Close closes the clients and leaves the leases to expire.
 func (e *Etcd) Close() error {
 	var err error
 	for _, client := range e.clients {
@@ -53,7 +53,7 @@ func (e *Etcd) Close() error {
 
 func (e *Etcd) of(caller int) *clientv3.Client { return e.clients[caller%len(e.clients)] }
 
-// Acquire takes distinct keys, each with a lease of its own: Grant and one Txn.
+// Acquire acquires distinct keys with a lease per key: one Grant and one Txn.
 func (e *Etcd) Acquire(pool *Pool[Owned]) measure.Call {
 	return func(ctx context.Context, caller int) error {
 		owned, err := e.acquire(ctx, caller)
@@ -73,14 +73,14 @@ func (e *Etcd) acquire(ctx context.Context, caller int) (Owned, error) {
 	return owned, e.take(ctx, caller, owned)
 }
 
-// take puts a key that must not be there.
+// take creates a key, and fails if it exists.
 func (e *Etcd) take(ctx context.Context, caller int, owned Owned) error {
 	return e.commit(ctx, caller, errHeld,
 		clientv3.Compare(clientv3.CreateRevision(owned.Key), "=", 0),
 		clientv3.OpPut(owned.Key, owner(caller), clientv3.WithLease(owned.Lease)))
 }
 
-// commit does op in one Txn if the comparison holds; refused is the error if not.
+// commit runs op in a Txn if the comparison holds, and returns rejected otherwise.
 func (e *Etcd) commit(ctx context.Context, caller int, rejected error, comparison clientv3.Cmp, op clientv3.Op) error {
 	result, err := e.of(caller).Txn(ctx).If(comparison).Then(op).Commit()
 	if err == nil && !result.Succeeded {
@@ -114,27 +114,27 @@ func (e *Etcd) Revoke(pool *Pool[Owned]) measure.Call {
 	return func(ctx context.Context, caller int) error {
 		owned, ok := pool.Take()
 		if !ok {
-			return measure.ErrDry
+			return measure.ErrNoWork
 		}
 		_, err := e.of(caller).Revoke(ctx, owned.Lease)
 		return err
 	}
 }
 
-// Delete releases keys that share a lease: each is deleted if it is there.
+// Delete releases keys that share a lease, with a conditional delete.
 func (e *Etcd) Delete(pool *Pool[Owned]) measure.Call {
 	return func(ctx context.Context, caller int) error {
 		owned, ok := pool.Take()
 		if !ok {
-			return measure.ErrDry
+			return measure.ErrNoWork
 		}
 		return e.commit(ctx, caller, errLost,
 			clientv3.Compare(clientv3.CreateRevision(owned.Key), "!=", 0), clientv3.OpDelete(owned.Key))
 	}
 }
 
-// Renew takes a key for each caller, and puts it again each time if it is still the
-// caller's: a renewal that is durable, which KeepAlive is not.
+// Renew acquires a key per caller. Each call rewrites the key if the caller still owns it. Unlike
+// KeepAlive, this is durable.
 func (e *Etcd) Renew(ctx context.Context, callers int) (measure.Call, error) {
 	owned, err := prepared(ctx, callers, callers, e.acquire)
 	if err != nil {
@@ -148,8 +148,7 @@ func (e *Etcd) Renew(ctx context.Context, callers int) (measure.Call, error) {
 	}, nil
 }
 
-// KeepAlive takes a key for each caller, and keeps its lease alive, which is not durable,
-// each time.
+// KeepAlive acquires a key per caller. Each call sends one keepalive, which is not durable.
 func (e *Etcd) KeepAlive(ctx context.Context, callers int) (measure.Call, error) {
 	owned, err := prepared(ctx, callers, callers, e.acquire)
 	if err != nil {
@@ -161,7 +160,7 @@ func (e *Etcd) KeepAlive(ctx context.Context, callers int) (measure.Call, error)
 	}, nil
 }
 
-// Get reads a key of each caller's own, linearizably.
+// Get acquires a key per caller. Each call is a linearizable read of it.
 func (e *Etcd) Get(ctx context.Context, callers int) (measure.Call, error) {
 	owned, err := prepared(ctx, callers, callers, e.acquire)
 	if err != nil {
@@ -176,13 +175,13 @@ func (e *Etcd) Get(ctx context.Context, callers int) (measure.Call, error) {
 	}, nil
 }
 
-// Write puts a key of each caller's own, in tries that are given up early, each time.
+// Write returns a call that puts the caller's key, with a short timeout.
 func (e *Etcd) Write(_ context.Context, callers int) (measure.Call, error) {
 	keys := make([]string, callers)
 	for i := range keys {
 		keys[i] = e.keys.next()
 	}
-	return impatient(func(ctx context.Context, caller int) error {
+	return withWriteTimeout(func(ctx context.Context, caller int) error {
 		_, err := e.of(caller).Put(ctx, keys[caller], owner(caller))
 		return err
 	}), nil

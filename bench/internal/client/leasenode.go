@@ -19,7 +19,7 @@ type Leasenode struct {
 	keys    *keys
 }
 
-// DialLeasenode makes a session of so many clients.
+// DialLeasenode opens a session with the given number of clients.
 func DialLeasenode(target Target, clients int) (*Leasenode, error) {
 	l := &Leasenode{target: target, keys: newKeys()}
 	for range clients {
@@ -64,7 +64,7 @@ func (l *Leasenode) Release(pool *Pool[lease.Record]) measure.Call {
 	return func(ctx context.Context, caller int) error {
 		record, ok := pool.Take()
 		if !ok {
-			return measure.ErrDry
+			return measure.ErrNoWork
 		}
 		_, err := l.of(caller).Release(ctx, lease.ReleaseRequest{Key: record.Key, Owner: record.Owner, Epoch: record.Epoch})
 		return err
@@ -108,7 +108,7 @@ func (l *Leasenode) BatchRenew(ctx context.Context, callers int) (measure.Call, 
 	}, nil
 }
 
-// Get reads a held key of each caller's own, linearizably.
+// Get acquires a key per caller. Each call is a linearizable read of it.
 func (l *Leasenode) Get(ctx context.Context, callers int) (measure.Call, error) {
 	records, err := l.prepare(ctx, callers, callers)
 	if err != nil {
@@ -123,18 +123,17 @@ func (l *Leasenode) Get(ctx context.Context, callers int) (measure.Call, error) 
 	}, nil
 }
 
-// Write acquires a key for each caller, and writes to it, in tries that are given up early,
-// each time.
+// Write is [Leasenode.Renew] with a short timeout.
 func (l *Leasenode) Write(ctx context.Context, callers int) (measure.Call, error) {
 	renew, err := l.Renew(ctx, callers)
 	if err != nil {
 		return nil, err
 	}
-	return impatient(renew), nil
+	return withWriteTimeout(renew), nil
 }
 
-// impatient bounds a call by writeTimeout.
-func impatient(call measure.Call) measure.Call {
+// withWriteTimeout limits each call to writeTimeout.
+func withWriteTimeout(call measure.Call) measure.Call {
 	return func(ctx context.Context, caller int) error {
 		ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 		defer cancel()
@@ -142,7 +141,7 @@ func impatient(call measure.Call) measure.Call {
 	}
 }
 
-// prepare acquires n keys with so many callers.
+// prepare acquires n keys with the given concurrency.
 func (l *Leasenode) prepare(ctx context.Context, callers, n int) ([]lease.Record, error) {
 	return prepared(ctx, callers, n, func(ctx context.Context, caller int) (lease.Record, error) {
 		for {
@@ -160,19 +159,19 @@ func (l *Leasenode) prepare(ctx context.Context, callers, n int) ([]lease.Record
 	})
 }
 
-// prepared makes n items with so many callers; the caller of item i is i modulo callers.
+// prepared creates n items concurrently. Caller i%callers creates item i.
 func prepared[T any](ctx context.Context, callers, n int, makeOne func(ctx context.Context, caller int) (T, error)) ([]T, error) {
-	items, faults := make([]T, n), make([]error, callers)
+	items, errs := make([]T, n), make([]error, callers)
 	var making sync.WaitGroup
 	for caller := range callers {
 		making.Go(func() {
-			for i := caller; i < n && faults[caller] == nil; i += callers {
-				items[i], faults[caller] = makeOne(ctx, caller)
+			for i := caller; i < n && errs[caller] == nil; i += callers {
+				items[i], errs[caller] = makeOne(ctx, caller)
 			}
 		})
 	}
 	making.Wait()
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return nil, fmt.Errorf("prepare %d keys: %w", n, err)
 	}
 	return items, nil

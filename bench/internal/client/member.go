@@ -13,12 +13,12 @@ import (
 // Filler is a session that can fill a system with leases and see whether a member has
 // caught up.
 type Filler interface {
-	// Fill acquires n keys with so many callers, each key with its own lease.
+	// Fill acquires n keys with the given concurrency, with a lease per key.
 	Fill(ctx context.Context, callers, n int) error
 	// Mark acquires one more key and returns it.
 	Mark(ctx context.Context) (string, error)
-	// Has reports whether the member at addr has the key, asking it alone and for what
-	// it has, however stale. It fails while the member cannot be asked.
+	// Has reports whether a stale read on the member at addr finds the key. It fails if the member
+	// is unreachable.
 	Has(ctx context.Context, addr, key string) (bool, error)
 	Close() error
 }
@@ -49,7 +49,7 @@ func (l *Leasenode) Has(ctx context.Context, addr, key string) (bool, error) {
 	defer func() { _ = client.Close() }()
 	result, err := client.Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
 	if err != nil {
-		return false, fmt.Errorf("ask the node at %s: %w", addr, err)
+		return false, fmt.Errorf("query node %s: %w", addr, err)
 	}
 	return result.Record.Epoch > 0, nil
 }
@@ -75,7 +75,7 @@ func (e *Etcd) Has(ctx context.Context, addr, key string) (bool, error) {
 	defer func() { _ = client.Close() }()
 	result, err := client.Get(ctx, key, clientv3.WithSerializable())
 	if err != nil {
-		return false, fmt.Errorf("ask the member at %s: %w", addr, err)
+		return false, fmt.Errorf("query member %s: %w", addr, err)
 	}
 	return len(result.Kvs) == 1, nil
 }

@@ -2,7 +2,7 @@ package client
 
 import "sync"
 
-// Pool keeps what was acquired until it is released. It is safe for concurrent use.
+// Pool stores acquired leases until they are released. It is safe for concurrent use.
 type Pool[T any] struct {
 	mu    sync.Mutex
 	items []T
@@ -31,8 +31,8 @@ func (p *Pool[T]) Take() (T, bool) {
 	return item, true
 }
 
-// Share has the next round take no more than its share, so that there is as much for each
-// of the rounds that are left, this one included.
+// Share limits the next round to an equal share of the items. rounds is the number of remaining
+// rounds, including that one.
 func (p *Pool[T]) Share(rounds int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

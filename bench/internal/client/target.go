@@ -12,7 +12,7 @@ import (
 
 // Target is how a client reaches a system.
 type Target struct {
-	// Addrs are those of members: host:port.
+	// Addrs are member addresses, as host:port.
 	Addrs []string
 	// TLS is the certificate of the client; empty for a system without TLS.
 	TLS tlsfiles.Files
@@ -21,13 +21,13 @@ type Target struct {
 	EtcdKeepalive bool
 }
 
-// Only returns the target that is the member at addr alone.
+// Only returns a target for the single member at addr.
 func (t Target) Only(addr string) Target {
 	t.Addrs = []string{addr}
 	return t
 }
 
-// Etcd returns a client of etcd, which the caller has to close.
+// Etcd returns an etcd client. The caller must close it.
 func (t Target) Etcd() (*clientv3.Client, error) {
 	config := clientv3.Config{Endpoints: t.Addrs, Logger: zap.NewNop()}
 	if t.EtcdKeepalive {
@@ -43,7 +43,7 @@ func (t Target) Etcd() (*clientv3.Client, error) {
 	return clientv3.New(config)
 }
 
-// Leasenode returns a client of leasenode, which the caller has to close.
+// Leasenode returns a leasenode client. The caller must close it.
 func (t Target) Leasenode(options ...client.Option) (*client.Client, error) {
 	return client.Dial(t.Addrs, append(options, client.WithTLS(client.TLSFiles(t.TLS)))...)
 }

@@ -13,11 +13,10 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/measure"
 )
 
-// MaxSessions is how many sessions of ZooKeeper, each with a connection of its own, share
-// a load at most.
+// MaxSessions is the maximum number of ZooKeeper sessions, and connections, that callers share.
 const MaxSessions = 64
 
-// ZooKeeper is some sessions with ZooKeeper. Its methods are safe for concurrent use.
+// ZooKeeper is a set of ZooKeeper sessions. It is safe for concurrent use.
 type ZooKeeper struct {
 	conns []*zk.Conn
 	keys  *keys
@@ -28,11 +27,10 @@ type silent struct{}
 
 func (silent) Printf(string, ...any) {}
 
-// sessionTimeout is how long ZooKeeper keeps the nodes of a session it hears nothing of.
+// sessionTimeout is how long ephemeral nodes outlive a silent session.
 const sessionTimeout = 20 * time.Second
 
-// DialZooKeeper makes so many sessions, spread over the members, the first one with the
-// first member, and a node under which all others are made.
+// DialZooKeeper opens sessions round-robin over addrs, and creates the parent node of their keys.
 func DialZooKeeper(ctx context.Context, addrs []string, sessions int) (*ZooKeeper, error) {
 	z := &ZooKeeper{keys: newKeys()}
 	for i := range sessions {
@@ -49,7 +47,7 @@ func DialZooKeeper(ctx context.Context, addrs []string, sessions int) (*ZooKeepe
 	if _, err := z.conns[0].Create(root, nil, 0, zk.WorldACL(zk.PermAll)); err != nil {
 		return nil, errors.Join(fmt.Errorf("create %s in ZooKeeper: %w", root, err), z.Close())
 	}
-	// A member that is behind must not refuse what is made under a root it does not know.
+	// A lagging member must see the root before a child is created through it.
 	for _, conn := range z.conns {
 		if _, err := conn.Sync(root); err != nil {
 			return nil, errors.Join(fmt.Errorf("sync ZooKeeper: %w", err), z.Close())
@@ -58,7 +56,7 @@ func DialZooKeeper(ctx context.Context, addrs []string, sessions int) (*ZooKeepe
 	return z, nil
 }
 
-// awaitSession returns when there is a session. What comes after that is dropped.
+// awaitSession waits until the session is established. Later events are dropped.
 func awaitSession(ctx context.Context, events <-chan zk.Event) error {
 	for {
 		select {
@@ -72,11 +70,11 @@ func awaitSession(ctx context.Context, events <-chan zk.Event) error {
 	}
 }
 
-// Close ends the sessions, and their nodes are gone.
+// Close closes the sessions, which deletes their ephemeral nodes.
 func (z *ZooKeeper) Close() error {
 	var closing sync.WaitGroup
 	for _, conn := range z.conns {
-		closing.Go(conn.Close) // which waits for an answer, or a second
+		closing.Go(conn.Close) // waits up to a second for a response
 	}
 	closing.Wait()
 	return nil
@@ -96,13 +94,13 @@ func (z *ZooKeeper) Acquire(pool *Pool[string]) measure.Call {
 	}
 }
 
-// Release deletes them.
+// Release deletes the nodes in the pool.
 func (z *ZooKeeper) Release(pool *Pool[string]) measure.Call {
 	const anyVersion = -1
 	return func(_ context.Context, caller int) error {
 		path, ok := pool.Take()
 		if !ok {
-			return measure.ErrDry
+			return measure.ErrNoWork
 		}
 		return z.of(caller).Delete(path, anyVersion)
 	}

@@ -1,7 +1,6 @@
-// Package measure puts a closed loop of calls on a system and says what came of it: a
-// rate, latencies, the time without a success. It knows no system and no protocol.
+// Package measure generates closed-loop load and measures throughput, latency and gaps in
+// availability, independently of any protocol.
 //
-// It promises nothing about the machine: whatever else runs on it is in the figures.
-// That is why figures are compared only with others of the same run, taken in turns.
-// Start reading at [Load.Run].
+// Other load on the machine affects the figures, so compare only interleaved measurements from one
+// run. Start reading at [Load.Run].
 package measure

@@ -8,32 +8,32 @@ import (
 	"time"
 )
 
-// Call makes one request for one of the clients, which are counted from 0. The calls
-// of one client never overlap.
+// Call sends one request for a client. Clients are numbered from 0, and a client's calls never
+// overlap.
 type Call func(ctx context.Context, client int) error
 
-// ErrDry is what a [Call] returns when it has nothing left to work on. It ends the
-// measurement and is not counted as a failure.
-var ErrDry = errors.New("nothing left to work on")
+// ErrNoWork is returned by a [Call] that has run out of work. It stops the measurement and does not
+// count as a failure.
+var ErrNoWork = errors.New("nothing left to work on")
 
-// End says what becomes of the calls that are under way when the time is up.
+// End selects what happens to in-flight calls when the window closes.
 type End uint8
 
 const (
 	// LetFinish waits for them.
 	LetFinish End = iota
-	// CutOff cancels their context: for calls that wait for each other.
-	CutOff
+	// Cancel cancels their context. Use it for calls that wait for each other.
+	Cancel
 )
 
-// failurePause keeps a system that refuses everything from being asked in a tight loop.
-const failurePause = time.Millisecond
+// failureBackoff prevents a busy loop when every call fails.
+const failureBackoff = time.Millisecond
 
-// Load is clients that each make a call as soon as their last one has returned.
+// Load is a closed loop: each client starts a call when its previous one returns.
 type Load struct {
 	Clients int
-	// Warm is how long the clients are at work before the window opens, Window how long
-	// it is open unless a call returns [ErrDry] before.
+	// Warm is the warm-up time. Window is the measurement time, unless a call returns [ErrNoWork]
+	// first.
 	Warm, Window time.Duration
 	// Units is how much work one call does; 0 stands for 1.
 	Units int
@@ -47,14 +47,15 @@ type Result struct {
 	// Units is the work that was done, Window how long it took.
 	Units  int
 	Window time.Duration
-	// P50 and P99 are of the calls that succeeded; 0 if none did.
+	// P50 and P99 are latencies of successful calls, or 0 if there were none.
 	P50, P99 time.Duration
-	// Failures is how many calls failed at any time, FirstFailure why one of the first did.
+	// Failures counts failed calls, also outside the window. FirstFailure is one client's first
+	// error.
 	Failures     int
 	FirstFailure error
 }
 
-// Rate is the work done in a second; 0 if there was no time.
+// Rate returns units per second, or 0 for an empty window.
 func (r Result) Rate() float64 {
 	if r.Window <= 0 {
 		return 0
@@ -62,9 +63,8 @@ func (r Result) Rate() float64 {
 	return float64(r.Units) / r.Window.Seconds()
 }
 
-// Run puts the load on call and returns when the last call has returned. A call counts
-// if it returned within the window, wherever it began. The error is that of ctx, if it
-// ended before the window closed.
+// Run generates the load and waits for all calls. It counts those that return within the window. It
+// fails only if ctx is done.
 func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 	callCtx, cut := context.WithCancel(ctx)
 	defer cut()
@@ -83,7 +83,7 @@ func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 	r.wait(ctx, l.Window)
 	window.to = l.edge()
 	r.over.Store(true)
-	if l.End == CutOff {
+	if l.End == Cancel {
 		cut()
 	}
 	clients.Wait()
@@ -133,15 +133,15 @@ type success struct {
 	took time.Duration
 }
 
-// running is a load under way.
+// running is a load in progress.
 type running struct {
 	call    Call
 	over    atomic.Bool
 	runsDry sync.Once
-	dry     chan struct{} // closed at the first ErrDry
+	dry     chan struct{} // closed at the first ErrNoWork
 }
 
-// wait returns after d, or when ctx has ended or the work has run dry.
+// wait returns after d, when ctx is done, or when the work runs out.
 func (r *running) wait(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -160,17 +160,17 @@ func (r *running) clientLoop(ctx context.Context, client int, w *work) {
 		switch {
 		case err == nil:
 			w.successes = append(w.successes, success{at: now, took: now.Sub(sent)})
-		case errors.Is(err, ErrDry):
+		case errors.Is(err, ErrNoWork):
 			r.runsDry.Do(func() { close(r.dry) })
 			return
-		case ctx.Err() != nil: // cut off: not a failure
+		case ctx.Err() != nil: // cancellation is not a failure
 			return
 		default:
 			w.failures++
 			if w.firstFailure == nil {
 				w.firstFailure = err
 			}
-			time.Sleep(failurePause)
+			time.Sleep(failureBackoff)
 		}
 	}
 }

@@ -48,7 +48,7 @@ func TestLoadEndsWhenItRunsDry(t *testing.T) {
 		left.Store(50)
 		result, err := measure.Load{Clients: 2, Window: time.Hour}.Run(t.Context(), func(context.Context, int) error {
 			if left.Add(-1) < 0 {
-				return measure.ErrDry
+				return measure.ErrNoWork
 			}
 			time.Sleep(time.Millisecond)
 			return nil
@@ -81,7 +81,7 @@ func TestLoadCountsFailures(t *testing.T) {
 
 func TestLoadCutsOffWhatWaits(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		result, err := measure.Load{Clients: 3, Window: time.Second, End: measure.CutOff}.Run(t.Context(), func(ctx context.Context, _ int) error {
+		result, err := measure.Load{Clients: 3, Window: time.Second, End: measure.Cancel}.Run(t.Context(), func(ctx context.Context, _ int) error {
 			<-ctx.Done()
 			return ctx.Err()
 		})

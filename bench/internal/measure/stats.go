@@ -6,8 +6,7 @@ import (
 	"time"
 )
 
-// Quantile returns the smallest duration that at least the fraction q of all is not
-// longer than; 0 if there are none. It sorts its argument.
+// Quantile returns the nearest-rank q-quantile, or 0 if all is empty. It sorts all.
 func Quantile(all []time.Duration, q float64) time.Duration {
 	if len(all) == 0 {
 		return 0
@@ -17,8 +16,7 @@ func Quantile(all []time.Duration, q float64) time.Duration {
 	return all[min(max(rank, 1), len(all))-1]
 }
 
-// Median returns the middle of the values, between the two middle ones if their number
-// is even; NaN if there are none.
+// Median returns the median, or NaN if values is empty.
 func Median(values []float64) float64 {
 	if len(values) == 0 {
 		return math.NaN()
@@ -31,9 +29,8 @@ func Median(values []float64) float64 {
 	return (sorted[middle-1] + sorted[middle]) / 2
 }
 
-// LongestGap returns the longest time between one success and the next, of those that
-// end after from. It is 0 if there is no success after from with one before it. It
-// sorts its argument.
+// LongestGap returns the longest interval between consecutive successes that ends after from, or 0
+// if there is none. It sorts successes.
 func LongestGap(successes []time.Time, from time.Time) time.Duration {
 	slices.SortFunc(successes, time.Time.Compare)
 	var longest time.Duration

@@ -17,15 +17,15 @@ import (
 const members = 3
 
 const (
-	// readyTimeout bounds a start, on a machine that is busy with others.
+	// readyTimeout limits startup, and allows for a busy machine.
 	readyTimeout = time.Minute
-	// probeTimeout bounds one look at one member.
+	// probeTimeout limits one probe of one member.
 	probeTimeout = 2 * time.Second
-	// probePause is between two looks. It bounds how exactly a time to be ready is known.
-	probePause = 10 * time.Millisecond
+	// probeInterval is the time between readiness probes.
+	probeInterval = 10 * time.Millisecond
 )
 
-// role is what a member that serves is.
+// role is the role of a serving member.
 type role uint8
 
 const (
@@ -37,15 +37,14 @@ const (
 type Cluster struct {
 	name, version string
 	addrs         []string           // for clients
-	data          []string           // folders; of leasenode only
+	data          []string           // directories; leasenode only
 	metrics       []string           // URLs; of leasenode only
 	nodes         []proccluster.Node // of leasenode only
 	tls           tlsfiles.Files     // of members and clients; empty without TLS
 	commands      []proccluster.Command
 	hosts         []Host // nil on the loopback interface
 	ports         *portblock.Block
-	// probe looks at a member by its client address; an error means that it does not
-	// serve now.
+	// probe returns the role of the member at a client address, or an error if it is not serving.
 	probe func(ctx context.Context, addr string) (role, error)
 	// initialize runs once after the first start; nil if the system needs no such step.
 	initialize func(context.Context) error
@@ -54,10 +53,10 @@ type Cluster struct {
 	processes []*proccluster.Process
 }
 
-// Name is the system's.
+// Name returns the name of the system.
 func (c *Cluster) Name() string { return c.name }
 
-// Version is the system's, as it says itself.
+// Version returns the version that the system reports.
 func (c *Cluster) Version() string { return c.version }
 
 // Addrs are the client addresses of all members: host:port.
@@ -127,21 +126,21 @@ func (c *Cluster) Pids() []int {
 	return pids
 }
 
-// Leader returns the number of the member that leads.
+// Leader returns the index of the leader.
 func (c *Cluster) Leader(ctx context.Context) (int, error) {
 	var failed error
 	for i, addr := range c.addrs {
-		switch role, err := c.look(ctx, addr); {
+		switch role, err := c.probeOnce(ctx, addr); {
 		case err != nil:
 			failed = err
 		case role == leads:
 			return i, nil
 		}
 	}
-	return 0, fmt.Errorf("%s: no member says that it leads: %w", c.name, errors.Join(failed, ctx.Err()))
+	return 0, fmt.Errorf("%s: no leader: %w", c.name, errors.Join(failed, ctx.Err()))
 }
 
-func (c *Cluster) look(ctx context.Context, addr string) (role, error) {
+func (c *Cluster) probeOnce(ctx context.Context, addr string) (role, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	return c.probe(ctx, addr)
@@ -175,10 +174,10 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 		if failed == nil {
 			return nil
 		}
-		if err := c.Ended(); err != nil {
+		if err := c.Exited(); err != nil {
 			return err
 		}
-		if !Pause(ctx, probePause) {
+		if !Sleep(ctx, probeInterval) {
 			return fmt.Errorf("%s is not ready: %w: %w", c.name, failed, context.Cause(ctx))
 		}
 	}
@@ -188,7 +187,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 func (c *Cluster) ready(ctx context.Context) error {
 	leaders := 0
 	for _, addr := range c.addrs {
-		role, err := c.look(ctx, addr)
+		role, err := c.probeOnce(ctx, addr)
 		if err != nil {
 			return fmt.Errorf("%s: %w", addr, err)
 		}
@@ -197,18 +196,18 @@ func (c *Cluster) ready(ctx context.Context) error {
 		}
 	}
 	if leaders != 1 {
-		return fmt.Errorf("%d members say that they lead", leaders)
+		return fmt.Errorf("%d members claim leadership", leaders)
 	}
 	return nil
 }
 
-// Ended returns why a member has ended, or nil.
-func (c *Cluster) Ended() error {
+// Exited returns an error if a member has exited.
+func (c *Cluster) Exited() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, p := range c.processes {
 		if !p.Running() {
-			return fmt.Errorf("%s has ended: %s; it wrote last: %s", p, p.ExitReason(), p.LastLines(5))
+			return fmt.Errorf("%s exited: %s; last output: %s", p, p.ExitReason(), p.LastLines(5))
 		}
 	}
 	return nil
@@ -228,8 +227,8 @@ func (c *Cluster) Close() error {
 	return err
 }
 
-// Pause waits, and reports false if ctx ends first.
-func Pause(ctx context.Context, d time.Duration) bool {
+// Sleep waits for d. It returns false if ctx is done first.
+func Sleep(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {

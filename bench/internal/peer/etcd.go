@@ -10,8 +10,8 @@ import (
 	"github.com/leasenode/leasenode/bench/etcdmember"
 )
 
-// StartEtcd starts three members of etcd, each this program run again, and returns when
-// they are ready. The program has to hand such a run to [etcdmember.Run].
+// StartEtcd starts three etcd members and waits until they are ready. It re-executes the current
+// binary, which must dispatch to [etcdmember.Run].
 func StartEtcd(ctx context.Context, home Home) (*Cluster, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -37,7 +37,7 @@ func StartEtcd(ctx context.Context, home Home) (*Cluster, error) {
 	return c.start(ctx)
 }
 
-// probeEtcd asks for the member's status and has it answer a linearizable read.
+// probeEtcd requests the member's status and a linearizable read.
 func (c *Cluster) probeEtcd(ctx context.Context, addr string) (role, error) {
 	client, err := c.Target().Only(addr).Etcd()
 	if err != nil {

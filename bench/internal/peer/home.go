@@ -13,9 +13,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
-// Home is where clusters are made.
+// Home is the environment in which clusters are created.
 type Home struct {
-	// Dir is a folder on the storage that is measured.
+	// Dir is a directory on the storage to measure.
 	Dir string
 	// Hosts has one host for each member of etcd or leasenode. If it is nil, the members run on
 	// the loopback interface.
@@ -44,34 +44,32 @@ func (h Home) WithTLS() (Home, error) {
 		request.Hosts = append(request.Hosts, proccluster.NodeID(i))
 	}
 	if err := errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, request, time.Now())); err != nil {
-		return Home{}, fmt.Errorf("make certificates: %w", err)
+		return Home{}, fmt.Errorf("create certificates: %w", err)
 	}
 	cert, key := certs.Paths(dir, request.Name)
 	return Home{Dir: dir, tls: tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)}}, nil
 }
 
-// member is the place of one member.
+// member holds the directory and addresses of a member.
 type member struct {
 	name string
 	dir  string
-	// client, peer and election are addresses. What needs no election has its metrics
-	// there, or nothing.
+	// election is ZooKeeper's election address. leasenode serves HTTP on it.
 	client, peer, election string
 	// clientListen and peerListen differ from client and peer behind a proxy.
 	clientListen, peerListen string
 }
 
-// newCluster returns a cluster that has not started, with a place for each of its members.
-// If it cannot be started, it has to be closed.
+// newCluster allocates a cluster's directories and ports. The caller must start or close it.
 func (h Home) newCluster(system string) (*Cluster, []member, error) {
 	ports, err := portblock.Claim()
 	if err != nil {
-		return nil, nil, fmt.Errorf("make a cluster of %s: %w", system, err)
+		return nil, nil, fmt.Errorf("create %s cluster: %w", system, err)
 	}
 	c := &Cluster{name: system, ports: ports, tls: h.tls, hosts: h.Hosts}
 	places, err := h.members(system, ports)
 	if err != nil {
-		return nil, nil, errors.Join(fmt.Errorf("make a cluster of %s: %w", system, err), c.Close())
+		return nil, nil, errors.Join(fmt.Errorf("create %s cluster: %w", system, err), c.Close())
 	}
 	return c, places, nil
 }
@@ -103,7 +101,7 @@ func (h Home) members(system string, ports *portblock.Block) ([]member, error) {
 	return places, nil
 }
 
-// command returns the command of a member, which works in its folder.
+// command returns a command that runs in the member's directory.
 func (m member) command(name, path string, args ...string) proccluster.Command {
 	return proccluster.Command{Name: name + " " + m.name, Path: path, Args: args, Dir: m.dir, Log: filepath.Join(m.dir, "log")}
 }

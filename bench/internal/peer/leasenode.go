@@ -18,10 +18,10 @@ import (
 // maxKeys is enough for everything a run can acquire.
 const maxKeys = "10000000"
 
-// Leasenode is how nodes of leasenode are run.
+// Leasenode configures a leasenode cluster.
 type Leasenode struct {
 	Binary string
-	// LogStore is bolt or wal; empty for what the binary does by itself.
+	// LogStore is bolt, wal, or empty for the default.
 	LogStore string
 }
 
@@ -33,7 +33,7 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 	}
 	version, err := exec.CommandContext(ctx, binary, "version").Output()
 	if err != nil {
-		return nil, fmt.Errorf("ask %s for its version: %w", binary, err)
+		return nil, fmt.Errorf("get version of %s: %w", binary, err)
 	}
 	c, places, err := home.newCluster("leasenode" + l.LogStore)
 	if err != nil {
@@ -97,8 +97,7 @@ func (c *Cluster) StartPending(flags ...string) (proccluster.Node, error) {
 	return n, err
 }
 
-// probeLeasenode asks for the cluster's status and has the node answer a linearizable
-// read.
+// probeLeasenode requests the cluster status and a linearizable read.
 func (c *Cluster) probeLeasenode(ctx context.Context, addr string) (role, error) {
 	client, err := c.Target().Only(addr).Leasenode(client.WithFixedEndpoints())
 	if err != nil {
@@ -116,7 +115,7 @@ func (c *Cluster) probeLeasenode(ctx context.Context, addr string) (role, error)
 		switch {
 		case m.APIAddr != addr:
 		case !m.Healthy:
-			return follows, errors.New("it is not healthy")
+			return follows, errors.New("node is unhealthy")
 		case m.ID == status.Leader:
 			return leads, nil
 		}

@@ -13,10 +13,10 @@ import (
 	"strings"
 )
 
-// zooKeeperJar is where the system's package has it; its manifest names all it needs.
+// zooKeeperJar is installed by the distribution's package. Its manifest lists its dependencies.
 const zooKeeperJar = "/usr/share/java/zookeeper.jar"
 
-// ErrNotInstalled says that a system that is not part of the benchmark is not there.
+// ErrNotInstalled means that an optional system is missing.
 var ErrNotInstalled = errors.New("not installed")
 
 // StartZooKeeper starts an ensemble of three, and returns when it is ready;
@@ -45,7 +45,7 @@ func StartZooKeeper(ctx context.Context, home Home) (*Cluster, error) {
 	if c, err = c.start(ctx); err != nil {
 		return nil, err
 	}
-	text, err := askZooKeeper(ctx, c.addrs[0])
+	text, err := queryZooKeeper(ctx, c.addrs[0])
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
@@ -53,8 +53,8 @@ func StartZooKeeper(ctx context.Context, home Home) (*Cluster, error) {
 	return c, nil
 }
 
-// writeEnsemble writes what member number id has to be told: the values of the file that
-// comes with ZooKeeper, no limit on connections from one machine, and no web server.
+// writeEnsemble writes the configuration of member id: ZooKeeper's sample settings, without the
+// per-host connection limit and the admin server.
 func writeEnsemble(m member, id int, places []member) error {
 	data := filepath.Join(m.dir, "data")
 	if err := os.MkdirAll(data, 0o755); err != nil {
@@ -85,7 +85,7 @@ func writeEnsemble(m member, id int, places []member) error {
 }
 
 func probeZooKeeper(ctx context.Context, addr string) (role, error) {
-	text, err := askZooKeeper(ctx, addr)
+	text, err := queryZooKeeper(ctx, addr)
 	switch {
 	case err != nil:
 		return follows, err
@@ -94,12 +94,12 @@ func probeZooKeeper(ctx context.Context, addr string) (role, error) {
 	case strings.Contains(text, "Mode: follower"):
 		return follows, nil
 	default:
-		return follows, fmt.Errorf("it says: %q", strings.TrimSpace(text))
+		return follows, fmt.Errorf("unexpected status %q", strings.TrimSpace(text))
 	}
 }
 
-// askZooKeeper sends the four-letter word that is allowed by default.
-func askZooKeeper(ctx context.Context, addr string) (string, error) {
+// queryZooKeeper sends srvr, the four-letter command that is enabled by default.
+func queryZooKeeper(ctx context.Context, addr string) (string, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return "", err
@@ -117,7 +117,7 @@ func askZooKeeper(ctx context.Context, addr string) (string, error) {
 	return string(text), err
 }
 
-// zooKeeperVersion finds the version in the answer to srvr.
+// zooKeeperVersion extracts the version from a srvr response.
 func zooKeeperVersion(text string) string {
 	if match := regexp.MustCompile(`version: ([0-9.]+)`).FindStringSubmatch(text); match != nil {
 		return match[1]

@@ -1,7 +1,5 @@
-// Package plan shares out the time of a run: how long each measurement may take, how
-// often it is repeated, how many leaders are killed, how many leases are filled in.
-// It is pure. It does not promise that a run takes that long: the run ends at the
-// deadline and says what it had no time for.
+// Package plan divides a run's time budget into measurement windows, rounds, leader kills and a
+// lease count. A plan is an estimate: the run stops at its deadline and reports what it skipped.
 package plan
 
 import (
@@ -16,25 +14,23 @@ const (
 	Quick = 2 * time.Minute
 )
 
-// Shares of the whole. What is left is for starting the systems and for keys that have
-// to be there before something can be measured.
+// Fractions of the total time. The remainder is for starting clusters and preparing keys.
 const (
 	loadShare = 0.42
 	// warmUpShare is for all systems before anything is measured.
 	warmUpShare = 0.03
-	// killsUntil is when no more leader is killed: memory comes after that.
+	// killsUntil is when the failover phase gives way to the memory phase.
 	killsUntil = 0.79
-	// settleShare is for one look at the memory of one system.
+	// settleShare is the idle time before each memory reading.
 	settleShare = 0.005
 	// warmShare is the part of a measurement before its window opens.
 	warmShare = 0.18
 )
 
 const (
-	// minRounds is how many figures a median is made of at least.
+	// minRounds is the minimum number of samples per median.
 	minRounds = 5
-	// minWindow is the shortest window that says anything: CPU time is counted in
-	// steps of 10 ms.
+	// minWindow is the shortest useful window: CPU time has a resolution of 10 ms.
 	minWindow = 100 * time.Millisecond
 	// maxKills is how many leaders of each system are killed at most.
 	maxKills = 40
@@ -46,25 +42,24 @@ const (
 // Plan is how a run spends its time.
 type Plan struct {
 	Total time.Duration
-	// Rounds is how often each system is measured in each cell, in turns.
+	// Rounds is the number of measurements per system and workload.
 	Rounds int
-	// WarmUp is how long all systems together are put to work before the first round: a
-	// virtual machine compiles what it runs often.
+	// WarmUp is the total warm-up time of all systems, which the JVM needs for JIT compilation.
 	WarmUp time.Duration
-	// Warm and Window are of one measurement.
+	// Warm and Window apply to each measurement.
 	Warm, Window time.Duration
-	// MaxKills bounds the kills of each system's leader, KillsUntil the time for them,
-	// from the start of the run.
+	// MaxKills limits the leader kills per system. KillsUntil is their deadline, from the start of
+	// the run.
 	MaxKills   int
 	KillsUntil time.Duration
-	// Leases is how many are filled in to measure memory.
+	// Leases is the number of leases in the memory phase.
 	Leases int
 	// Settle is how long a filled system is left alone before its memory is read.
 	Settle time.Duration
 }
 
-// New plans a run of total in which so many measurements are taken in each round. One that
-// takes as long as several counts as several.
+// New plans a run with the given number of measurements per round. Count a long measurement as
+// several.
 func New(total time.Duration, measurements int) (Plan, error) {
 	if measurements < 1 {
 		return Plan{}, errors.New("plan a run: nothing to measure")
@@ -81,7 +76,7 @@ func New(total time.Duration, measurements int) (Plan, error) {
 		p.Leases = fewLeases
 	}
 	if p.Window < minWindow {
-		return Plan{}, fmt.Errorf("plan a run: %v leave %v for each of %d measurements, which is below %v; give it more time", total, p.Window, measurements*minRounds, minWindow)
+		return Plan{}, fmt.Errorf("plan a run: %v leaves %v for each of %d measurements, but the minimum is %v; increase --time", total, p.Window, measurements*minRounds, minWindow)
 	}
 	return p, nil
 }

@@ -20,7 +20,7 @@ func TestTheRunsAreLongEnough(t *testing.T) {
 			t.Errorf("%v: a median of %d", total, p.Rounds)
 		}
 		if p.WarmUp < time.Second || p.Settle < 500*time.Millisecond {
-			t.Errorf("%v: %v to warm up, %v to settle", total, p.WarmUp, p.Settle)
+			t.Errorf("%v: %v of warm-up, %v to settle", total, p.WarmUp, p.Settle)
 		}
 		load := time.Duration(measurements*p.Rounds) * (p.Warm + p.Window)
 		if load > total/2 || load < total/3 {

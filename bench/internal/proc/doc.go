@@ -1,3 +1,2 @@
-// Package proc reads what processes cost, and describes the machine. It is for Linux: it reads
-// /proc.
+// Package proc reads process resource usage and machine details from Linux's /proc.
 package proc

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Machine is what figures were measured on.
+// Machine describes the benchmark host.
 type Machine struct {
 	CPU      string
 	Cores    int
@@ -25,7 +25,7 @@ func (m Machine) String() string {
 	return fmt.Sprintf("%s, %d cores, %d MiB of memory, %s", m.CPU, m.Cores, m.MemoryMB, m.Kernel)
 }
 
-// ThisMachine describes the machine as far as it can be told.
+// ThisMachine describes the host, on a best-effort basis.
 func ThisMachine() Machine {
 	m := Machine{CPU: "unknown", Cores: runtime.NumCPU(), Kernel: "unknown"}
 	if text, err := os.ReadFile("/proc/cpuinfo"); err == nil {

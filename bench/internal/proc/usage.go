@@ -13,12 +13,11 @@ import (
 // tick is the unit of CPU times in /proc, the same on every Linux.
 const tick = 10 * time.Millisecond
 
-// Usage is what a process has used up since it began.
+// Usage is the cumulative resource usage of a process.
 type Usage struct {
 	// CPU is user and system time, in steps of 10 ms.
 	CPU time.Duration
-	// Written is how many bytes it had written to storage, or into the page cache to be
-	// written later.
+	// Written counts the bytes written to storage or dirtied in the page cache.
 	Written int64
 }
 
@@ -93,10 +92,10 @@ func ResidentBytes(pid int) (int64, error) {
 	return m.Resident, err
 }
 
-// parseCPU reads user and system time from /proc/PID/stat, in which the name of the
-// program, in parentheses, may hold anything.
+// parseCPU reads user and system time from /proc/PID/stat. The command name, in parentheses, can
+// contain any character.
 func parseCPU(stat string) (time.Duration, error) {
-	const user, system = 11, 12 // counted from behind the name
+	const user, system = 11, 12 // field indexes after the name
 	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
 	if len(fields) <= system {
 		return 0, errors.New("too few fields")
@@ -123,5 +122,5 @@ func parseField(text, name string) (int64, error) {
 			return strconv.ParseInt(fields[0], 10, 64)
 		}
 	}
-	return 0, fmt.Errorf("there is no %s", name)
+	return 0, fmt.Errorf("missing field %s", name)
 }

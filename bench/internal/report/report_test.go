@@ -29,11 +29,11 @@ func rows() []report.Row {
 			Goals:   []report.Goal{{report.Etcd, report.AtMost, 0.5}, {report.ZooKeeper, report.AtMost, 1}},
 		},
 		{
-			Work: "no write after a kill, worst", Unit: report.Seconds, Pick: report.Largest,
+			Work: "no write after a kill, worst", Unit: report.Seconds, Aggregate: report.Max,
 			Figures: map[report.System][]float64{report.Etcd: {1.2, 1.6, 1.3}, report.Leasenode: {0.05, 0.2}},
 			Goals:   []report.Goal{{report.Etcd, report.AtMost, 0.1}},
 		},
-		{Work: "a line | in a cell", Notes: map[report.System]string{report.Leasenode: "time was up"}},
+		{Work: "a line | in a cell", Notes: map[report.System]string{report.Leasenode: "timed out"}},
 	}
 }
 
@@ -55,16 +55,16 @@ func TestRatioIsOfWhatStandsForTheRounds(t *testing.T) {
 	}
 }
 
-func TestJudge(t *testing.T) {
+func TestCheck(t *testing.T) {
 	want := [][]report.Verdict{
-		{report.Reached, report.Missed},
-		{report.Reached, report.Unmeasured},
+		{report.Met, report.Missed},
+		{report.Met, report.Unmeasured},
 		{report.Missed},
 		nil,
 	}
 	for i, row := range rows() {
 		for j, goal := range row.Goals {
-			if got := row.Judge(goal); got != want[i][j] {
+			if got := row.Check(goal); got != want[i][j] {
 				t.Errorf("%s, goal %d: %s, not %s", row.Work, j, got, want[i][j])
 			}
 		}
@@ -73,8 +73,8 @@ func TestJudge(t *testing.T) {
 
 func TestAGoalOnItsBoundIsReached(t *testing.T) {
 	row := report.Row{Figures: map[report.System][]float64{report.Etcd: {2}, report.Leasenode: {4}}}
-	for _, sense := range []report.Sense{report.AtLeast, report.AtMost} {
-		if got := row.Judge(report.Goal{Versus: report.Etcd, Sense: sense, Bound: 2}); got != report.Reached {
+	for _, sense := range []report.Comparison{report.AtLeast, report.AtMost} {
+		if got := row.Check(report.Goal{Versus: report.Etcd, Comparison: sense, Bound: 2}); got != report.Met {
 			t.Errorf("2 %v 2 is %s", sense, got)
 		}
 	}
@@ -85,7 +85,7 @@ func TestDocument(t *testing.T) {
 		Facts: []report.Fact{{"CPU", "an example"}, {"command", "`make bench-peers`"}},
 		Goals: rows(),
 		Costs: []report.Row{{
-			Work: "CPU of the leader, acquire, 128 clients", Unit: report.Microseconds,
+			Work: "leader CPU, acquire, 128 clients", Unit: report.Microseconds,
 			Figures: map[report.System][]float64{report.Etcd: {172}, report.Leasenode: {67}},
 		}},
 		Faults: []string{"etcd, get: 2 calls failed,\nthe first: timeout"},
@@ -108,7 +108,7 @@ func TestDocument(t *testing.T) {
 
 func TestDocumentLeavesOutWhatWasNotMeasured(t *testing.T) {
 	text := report.Document{Goals: rows()}.Markdown()
-	for _, heading := range []string{"What went wrong", "What a mutation costs"} {
+	for _, heading := range []string{"Errors", "Cost per write"} {
 		if strings.Contains(text, heading) {
 			t.Errorf("it speaks of %q", heading)
 		}

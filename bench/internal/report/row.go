@@ -1,8 +1,7 @@
-// Package report turns figures into a document: medians with their spread, ratios to
-// the peers, the goals and whether they are reached.
+// Package report renders medians, ranges, ratios and goals as Markdown.
 //
-// It is pure, and judges ratios only: no figure is held against an absolute time, since
-// that would be about the machine. Start reading at [Row].
+// Goals apply only to ratios, because absolute figures depend on the machine. Start reading at
+// [Row].
 package report
 
 import (
@@ -12,7 +11,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/measure"
 )
 
-// System is what was measured.
+// System names a measured system.
 type System string
 
 // The systems.
@@ -24,7 +23,7 @@ const (
 	PlainLeasenode System = "leasenode without TLS"
 )
 
-// Unit is what figures are in.
+// Unit is the unit of a row's figures.
 type Unit uint8
 
 // The units.
@@ -37,48 +36,48 @@ const (
 	Bytes
 )
 
-// Pick is the one figure that stands for all of them.
-type Pick uint8
+// Aggregate selects how a row summarizes its figures.
+type Aggregate uint8
 
-// The picks.
+// The aggregates.
 const (
-	Middle  Pick = iota // the median
-	Largest             // the largest, where that is the worst
+	Median Aggregate = iota
+	Max
 )
 
-// Sense says on which side of its bound a ratio has to be.
-type Sense uint8
+// Comparison is the operator that compares a ratio with its bound.
+type Comparison uint8
 
-// The senses.
+// The comparisons.
 const (
-	AtLeast Sense = iota
+	AtLeast Comparison = iota
 	AtMost
 )
 
 // Goal is a bound on the ratio of leasenode's figure to a peer's.
 type Goal struct {
-	Versus System
-	Sense  Sense
-	Bound  float64
+	Versus     System
+	Comparison Comparison
+	Bound      float64
 }
 
 // Row is one line of a table.
 type Row struct {
-	Work string
-	Unit Unit
-	Pick Pick
+	Work      string
+	Unit      Unit
+	Aggregate Aggregate
 	// Figures are what was measured, by system, in the order of the rounds.
 	Figures map[System][]float64
-	// Notes stand where a system has no figures, or beside those it has.
+	// Notes annotate a system's figures, or explain their absence.
 	Notes map[System]string
-	// Goals may be several, or none: the ratio is shown all the same.
+	// Goals is optional. Ratios are always shown.
 	Goals []Goal
 }
 
-// Figure is what stands for all figures of the system; NaN if there are none.
+// Figure returns the aggregate of a system's figures, or NaN if it has none.
 func (r Row) Figure(s System) float64 {
 	figures := r.Figures[s]
-	if len(figures) > 0 && r.Pick == Largest {
+	if len(figures) > 0 && r.Aggregate == Max {
 		return slices.Max(figures)
 	}
 	return measure.Median(figures)
@@ -87,8 +86,7 @@ func (r Row) Figure(s System) float64 {
 // Ratio is leasenode's figure divided by the peer's.
 type Ratio struct {
 	Value float64
-	// Low and High are the smallest and the largest ratio of a single round. They are
-	// NaN where rounds do not go together.
+	// Low and High are the range of per-round ratios, or NaN if the rounds are not paired.
 	Low, High float64
 }
 
@@ -100,7 +98,7 @@ func (r Row) Ratio(peer System) (Ratio, bool) {
 		return Ratio{}, false
 	}
 	ratio := Ratio{Value: ours / theirs, Low: math.NaN(), High: math.NaN()}
-	if r.Pick == Middle && len(r.Figures[Leasenode]) == len(r.Figures[peer]) {
+	if r.Aggregate == Median && len(r.Figures[Leasenode]) == len(r.Figures[peer]) {
 		var rounds []float64
 		for i, theirs := range r.Figures[peer] {
 			rounds = append(rounds, r.Figures[Leasenode][i]/theirs)
@@ -110,24 +108,24 @@ func (r Row) Ratio(peer System) (Ratio, bool) {
 	return ratio, true
 }
 
-// Verdict is what became of a goal.
+// Verdict is the outcome of a goal.
 type Verdict string
 
 // The verdicts.
 const (
-	Reached    Verdict = "yes"
+	Met        Verdict = "yes"
 	Missed     Verdict = "no"
 	Unmeasured Verdict = "not measured"
 )
 
-// Judge says whether the goal is reached.
-func (r Row) Judge(g Goal) Verdict {
+// Check reports whether the goal is met.
+func (r Row) Check(g Goal) Verdict {
 	ratio, ok := r.Ratio(g.Versus)
 	switch {
 	case !ok:
 		return Unmeasured
-	case g.Sense == AtLeast && ratio.Value >= g.Bound, g.Sense == AtMost && ratio.Value <= g.Bound:
-		return Reached
+	case g.Comparison == AtLeast && ratio.Value >= g.Bound, g.Comparison == AtMost && ratio.Value <= g.Bound:
+		return Met
 	default:
 		return Missed
 	}

@@ -8,10 +8,10 @@ import (
 	"strings"
 )
 
-// none stands where there is nothing to show.
+// none marks an empty cell.
 const none = "-"
 
-// figure shows the figure of a system with its smallest and largest, and the note on it.
+// figure formats a system's aggregate, range and note.
 func (r Row) figure(s System) string {
 	var parts []string
 	if figures := r.Figures[s]; len(figures) > 0 {
@@ -50,7 +50,7 @@ func (r Row) ratios() string {
 func (r Row) goals() string {
 	var parts []string
 	for _, g := range r.Goals {
-		parts = append(parts, fmt.Sprintf("%s %s x %s", g.Sense, strconv.FormatFloat(g.Bound, 'g', -1, 64), g.Versus))
+		parts = append(parts, fmt.Sprintf("%s %s x %s", g.Comparison, strconv.FormatFloat(g.Bound, 'g', -1, 64), g.Versus))
 	}
 	return orNone(parts)
 }
@@ -58,7 +58,7 @@ func (r Row) goals() string {
 func (r Row) verdicts() string {
 	var parts []string
 	for _, g := range r.Goals {
-		text := string(r.Judge(g))
+		text := string(r.Check(g))
 		if len(r.Goals) > 1 {
 			text += " (" + string(g.Versus) + ")"
 		}
@@ -74,7 +74,7 @@ func orNone(parts []string) string {
 	return strings.Join(parts, ", ")
 }
 
-func (s Sense) String() string {
+func (s Comparison) String() string {
 	if s == AtMost {
 		return "<="
 	}
@@ -98,7 +98,7 @@ func (u Unit) format(v float64) string {
 	}
 }
 
-// number shows three digits at least, and thousands apart.
+// number formats v with a precision that suits its size, and thousands separators.
 func number(v float64) string {
 	switch size := math.Abs(v); {
 	case size >= 100:
@@ -112,7 +112,7 @@ func number(v float64) string {
 	}
 }
 
-// Count shows a whole number, thousands apart.
+// Count formats n with thousands separators.
 func Count(n int) string { return thousands(strconv.Itoa(n)) }
 
 func thousands(digits string) string {

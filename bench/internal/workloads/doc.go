@@ -1,10 +1,9 @@
-// Package workloads is the table of what is measured: the work, how many clients do it, the
-// systems that take turns at it, and the goals. [Load] puts load on running clusters,
-// [Failover] kills their leaders, [Memory] fills them up; each makes rows of the report.
+// Package workloads defines the benchmark's workloads and goals. [Load] measures throughput and
+// latency, [Failover] kills leaders, and [Memory] fills clusters with leases. Each returns report
+// rows.
 //
-// The load comes from this process, the systems are processes of their own. On a machine
-// with few cores they share them: that is the same for all, and the CPU time of this
-// process is shown beside theirs.
+// This process generates the load and shares the CPUs with the systems, so the report includes its
+// CPU time.
 package workloads
 
 import (
@@ -16,16 +15,16 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
-// systemName names a system, and its way of doing the work where it has several.
+// systemName names a system or one of its variants.
 type systemName string
 
-// The systems. etcd has two where a key can have a lease of its own or share one.
+// The systems.
 const (
 	etcd       systemName = "etcd"
-	etcdShared systemName = "etcd, one lease for many keys"
+	etcdShared systemName = "etcd, shared lease"
 	zooKeeper  systemName = "ZooKeeper"
 	leasenode  systemName = "leasenode"
-	// leasenodeWAL keeps its log in files of its own (--log-store wal).
+	// leasenodeWAL uses --log-store wal.
 	leasenodeWAL systemName = "leasenode, wal"
 	// etcdTLS and leasenodeTLS use mutual TLS, with clients and between members.
 	etcdTLS      systemName = "etcd, TLS"
@@ -57,13 +56,13 @@ func (c Clusters) of(s systemName) *peer.Cluster {
 	}
 }
 
-// workload is one piece of work, done by all its systems in turns.
+// workload is one operation, measured on each of its systems.
 type workload struct {
 	work    string
 	clients int
 	end     measure.End
-	// warmWindows is how many windows more it takes until the work is as it will be, as
-	// with a line that has to form.
+	// warmWindows is the extra warm-up, in windows, to reach a steady state such as a full wait
+	// queue.
 	warmWindows int
 	systems     []system
 	rows        []rowPlan
@@ -79,32 +78,31 @@ func clientCount(n int) string {
 	return fmt.Sprintf("%d clients", n)
 }
 
-// system is one that does a workload.
+// system implements a workload for one system.
 type system struct {
 	name systemName
-	// prepare makes ready what the calls need, and returns what makes the calls of each
-	// round.
+	// prepare sets up sessions and keys.
 	prepare func(ctx context.Context) (rounds, error)
-	// clients is how many make calls, 0 for as many as the workload has.
+	// clients overrides the workload's number of clients, unless it is 0.
 	clients int
 	// units is how much work one call does, 0 for 1.
 	units int
 }
 
-// rounds returns the calls of a round, of which so many are left, this one included.
+// rounds returns the call for a round. left counts the remaining rounds, including this one.
 type rounds func(left int) measure.Call
 
-// every has the same calls in every round.
+// every uses the same call in every round.
 func every(call measure.Call) rounds { return func(int) measure.Call { return call } }
 
 // rowPlan is a row of the report that is made from a workload.
 type rowPlan struct {
 	work string
-	// of is what is shown, where it is not the rate.
+	// of names the statistic, unless it is the rate.
 	of    string
 	unit  report.Unit
 	value func(sample) float64
-	// from says which system stands in which column.
+	// from maps columns to systems.
 	from  map[report.System]systemName
 	goals []report.Goal
 }

@@ -18,11 +18,11 @@ import (
 const (
 	// writers is how many callers write while a leader is killed.
 	writers = 16
-	// beforeKill is how long they write before it, afterKill how long they go on after
-	// the first write that began after it, in case there is another gap.
+	// beforeKill is how long they write before the kill. afterKill is how long they continue after
+	// recovery, to detect a second gap.
 	beforeKill, afterKill = 500 * time.Millisecond, time.Second
-	// writerPause is after a write that failed.
-	writerPause = 5 * time.Millisecond
+	// writerBackoff is the delay after a failed write.
+	writerBackoff = 5 * time.Millisecond
 	// recoveryTimeout is how long a cluster may take to accept a write again.
 	recoveryTimeout = 30 * time.Second
 )
@@ -31,7 +31,7 @@ const (
 type Target struct {
 	System  report.System
 	Cluster *peer.Cluster
-	// dial opens a session, and returns what writes.
+	// dial opens a session and returns its write call.
 	dial func(ctx context.Context) (measure.Call, io.Closer, error)
 }
 
@@ -57,20 +57,18 @@ func Targets(clusters Clusters) []Target {
 	}
 }
 
-// KillPlan says how many leaders are killed: Max of each system, and no more once Until
-// has come.
+// KillPlan limits the leader kills to Max per system, with Until as the deadline.
 type KillPlan struct {
 	Max   int
 	Until time.Time
 }
 
-// Failover kills leaders, one of each system in turns, each while callers write, and
-// starts the member again before the next. The figure is the longest time without a
-// successful write, from the kill on.
-func Failover(ctx context.Context, targets []Target, kills KillPlan, progress Progress) Findings {
+// Failover repeatedly kills and restarts each system's leader under write load. It measures the
+// longest time without a successful write after each kill.
+func Failover(ctx context.Context, targets []Target, kills KillPlan, progress Progress) Results {
 	gaps := map[report.System][]float64{}
 	notes := map[report.System]string{}
-	var found Findings
+	var found Results
 	for n := 0; n < kills.Max && time.Now().Before(kills.Until) && ctx.Err() == nil && len(notes) == 0; n++ {
 		for _, t := range targets {
 			gap, err := t.kill(ctx)
@@ -101,16 +99,16 @@ func joinNotes(a, b string) string {
 
 func failoverRows(gaps map[report.System][]float64, notes map[report.System]string) []report.Row {
 	if len(gaps) == 0 && len(notes) == 0 {
-		notes = map[report.System]string{report.Etcd: TimeIsUp, report.Leasenode: TimeIsUp}
+		notes = map[report.System]string{report.Etcd: TimedOut, report.Leasenode: TimedOut}
 	}
-	work := fmt.Sprintf("no successful write after SIGKILL of the leader, default settings, %d writers", writers)
+	work := fmt.Sprintf("write outage after SIGKILL of the leader, default settings, %d writers", writers)
 	return []report.Row{
 		{Work: work + ", median", Unit: report.Seconds, Figures: gaps, Notes: notes, Goals: []report.Goal{atMost(report.Etcd, 0.05)}},
-		{Work: work + ", worst", Unit: report.Seconds, Pick: report.Largest, Figures: gaps, Notes: notes, Goals: []report.Goal{atMost(report.Etcd, 0.1)}},
+		{Work: work + ", worst", Unit: report.Seconds, Aggregate: report.Max, Figures: gaps, Notes: notes, Goals: []report.Goal{atMost(report.Etcd, 0.1)}},
 	}
 }
 
-// kill kills the leader once, and returns when the cluster is whole again.
+// kill kills and restarts the leader, and waits until all members are ready.
 func (t Target) kill(ctx context.Context) (gap time.Duration, err error) {
 	if err := t.Cluster.AwaitReady(ctx); err != nil {
 		return 0, err
@@ -134,9 +132,9 @@ func (t Target) kill(ctx context.Context) (gap time.Duration, err error) {
 	return measure.LongestGap(successes, killed), nil
 }
 
-// killUnder returns when it killed which member, which is the zero time if it did not.
+// killUnder kills the leader while w writes. killed is zero if it failed before the kill.
 func (t Target) killUnder(ctx context.Context, w *writing) (killed time.Time, member int, err error) {
-	if !peer.Pause(ctx, beforeKill) {
+	if !peer.Sleep(ctx, beforeKill) {
 		return killed, 0, context.Cause(ctx)
 	}
 	if err := w.awaitWriteAfter(ctx, time.Now()); err != nil {
@@ -153,13 +151,13 @@ func (t Target) killUnder(ctx context.Context, w *writing) (killed time.Time, me
 	if err := w.awaitWriteAfter(ctx, time.Now()); err != nil {
 		return killed, member, fmt.Errorf("after the kill: %w", err)
 	}
-	if !peer.Pause(ctx, afterKill) {
+	if !peer.Sleep(ctx, afterKill) {
 		return killed, member, context.Cause(ctx)
 	}
 	return killed, member, nil
 }
 
-// writing is callers that write until they are stopped.
+// writing is a group of callers that write until stopped.
 type writing struct {
 	cancel  context.CancelFunc
 	callers sync.WaitGroup
@@ -182,7 +180,7 @@ func (w *writing) writeLoop(ctx context.Context, call measure.Call, caller int) 
 	for ctx.Err() == nil {
 		began := time.Now()
 		if err := call(ctx, caller); err != nil {
-			peer.Pause(ctx, writerPause)
+			peer.Sleep(ctx, writerBackoff)
 			continue
 		}
 		w.successes[caller] = append(w.successes[caller], time.Now())
@@ -197,14 +195,14 @@ func (w *writing) awaitWriteAfter(ctx context.Context, after time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
 	for w.latest.Load() <= after.UnixNano() {
-		if !peer.Pause(ctx, writerPause) {
+		if !peer.Sleep(ctx, writerBackoff) {
 			return fmt.Errorf("no write succeeded: %w", context.Cause(ctx))
 		}
 	}
 	return nil
 }
 
-// stop stops the callers, waits for them, and returns when writes succeeded.
+// stop stops the callers and returns the times of their successful writes.
 func (w *writing) stop() []time.Time {
 	w.cancel()
 	w.callers.Wait()

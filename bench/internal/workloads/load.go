@@ -13,29 +13,29 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
-// TimeIsUp stands in the report where there was no time to measure.
-const TimeIsUp = "time was up"
+// TimedOut marks a measurement that the run's time limit prevented.
+const TimedOut = "timed out"
 
-// NotInstalled stands in the report where a system is not there.
+// NotInstalled marks a missing system.
 const NotInstalled = "not installed"
 
-// Findings is what came of a part of the run.
-type Findings struct {
+// Results holds the report rows and errors of a phase.
+type Results struct {
 	Goals, Costs []report.Row
 	Faults       []string
 }
 
-// Add takes in what came of another part.
-func (f *Findings) Add(other Findings) {
+// Add appends the results of another phase.
+func (f *Results) Add(other Results) {
 	f.Goals = append(f.Goals, other.Goals...)
 	f.Costs = append(f.Costs, other.Costs...)
 	f.Faults = append(f.Faults, other.Faults...)
 }
 
-// Progress is told what happens, in a line of text each time.
+// Progress receives progress messages.
 type Progress func(line string)
 
-// Load puts load on clusters. Its goroutines have ended when Run returns.
+// Load runs workloads on clusters. No goroutine outlives Run.
 type Load struct {
 	clusters  Clusters
 	warming   workload // what warms the systems up
@@ -44,8 +44,7 @@ type Load struct {
 	progress  Progress
 }
 
-// NewLoad prepares to put load on the clusters. Close has to be called in the end, before
-// they are stopped.
+// NewLoad returns the standard workloads. Call Close before stopping the clusters.
 func NewLoad(clusters Clusters, progress Progress) *Load {
 	opened := &closers{}
 	warming := acquireWorkload(&sessions{clusters: clusters, callers: warmUpCallers, opened: opened})
@@ -55,18 +54,18 @@ func NewLoad(clusters Clusters, progress Progress) *Load {
 // Close ends all sessions.
 func (l *Load) Close() error { return l.opened.close() }
 
-// Measurements is how many there are in one round.
+// Measurements returns the number of measurements per round.
 func (l *Load) Measurements() int { return measurements(l.workloads) }
 
-// Keep leaves only the workloads whose name is kept. Releases need the acquires of as many
-// clients.
+// Keep filters the workloads by name. A release workload needs the acquire workload with the same
+// number of clients.
 func (l *Load) Keep(kept func(name string) bool) {
 	l.workloads = slices.DeleteFunc(l.workloads, func(w workload) bool { return !kept(w.name()) })
 }
 
-// Run measures all workloads. When ctx ends it stops, and says what is missing.
-func (l *Load) Run(ctx context.Context, p plan.Plan) Findings {
-	var found Findings
+// Run measures all workloads. If ctx is done, it marks the remaining ones as timed out.
+func (l *Load) Run(ctx context.Context, p plan.Plan) Results {
+	var found Results
 	l.warmUp(ctx, p)
 	for _, w := range l.workloads {
 		l.progress(w.name())
@@ -80,8 +79,7 @@ func (l *Load) Run(ctx context.Context, p plan.Plan) Findings {
 // warmUpCallers is how many callers warm a system up.
 const warmUpCallers = 128
 
-// warmUp has every system acquire keys for its part of the time. What fails here fails
-// again where it is measured, and is told of there.
+// warmUp acquires keys on every system. It ignores errors, which the measurements will report.
 func (l *Load) warmUp(ctx context.Context, p plan.Plan) {
 	w := l.warming
 	w.systems = installed(l.clusters, w.systems)
@@ -94,7 +92,7 @@ func (l *Load) warmUp(ctx context.Context, p plan.Plan) {
 	}
 }
 
-// outcome is what came of a workload.
+// outcome collects the samples of a workload.
 type outcome struct {
 	workload workload
 	samples  map[systemName][]sample
@@ -103,10 +101,10 @@ type outcome struct {
 	faults []string
 }
 
-// fail notes that a system could not be measured: it is left out from there on.
+// fail records an error and excludes the system from the remaining rounds.
 func (o *outcome) fail(ctx context.Context, s systemName, err error) {
 	if ctx.Err() != nil {
-		o.notes[s] = TimeIsUp
+		o.notes[s] = TimedOut
 		return
 	}
 	o.notes[s] = "failed"
@@ -173,7 +171,7 @@ func (l *Load) measure(ctx context.Context, p plan.Plan, w workload, by system, 
 		return sample{}, err
 	}
 	if result.Units == 0 && w.end == measure.LetFinish {
-		return sample{}, errors.Join(errors.New("nothing was done"), result.FirstFailure)
+		return sample{}, errors.Join(errors.New("no call succeeded"), result.FirstFailure)
 	}
 	s := sample{Result: result}
 	m.addTo(&s)
@@ -194,15 +192,15 @@ func (o *outcome) countFailures(s systemName) {
 	}
 }
 
-// found makes the rows.
-func (o *outcome) found(clusters Clusters) Findings {
-	found := Findings{Faults: o.faults}
+// found returns the report rows.
+func (o *outcome) found(clusters Clusters) Results {
+	found := Results{Faults: o.faults}
 	for _, plan := range o.workload.rows {
 		found.Goals = append(found.Goals, o.row(plan, clusters))
 	}
 	for _, plan := range o.workload.costs {
 		row := o.row(plan, clusters)
-		for system, from := range plan.from { // one figure: a round is too short for its own
+		for system, from := range plan.from { // pool the rounds: one is too short
 			if samples := o.samples[from]; len(samples) > 0 {
 				row.Figures[system] = []float64{plan.value(sum(samples))}
 			}

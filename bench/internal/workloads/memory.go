@@ -14,10 +14,9 @@ import (
 )
 
 const (
-	// fillers is how many callers fill a system in.
+	// fillers is the number of concurrent acquires.
 	fillers = 256
-	// firstPart is the part of the leases at which memory is read for the first time, so
-	// that it can be seen whether it grows with them.
+	// Memory is also read at 1/firstPart of the leases, to show how it grows.
 	firstPart = 10
 	// catchUpTimeout is how long a restarted member may take.
 	catchUpTimeout = 2 * time.Minute
@@ -47,38 +46,36 @@ type memoryRows struct {
 	partMemory, memory, fill, ready report.Row
 }
 
-// MemoryPlan says how many leases each system is filled with, and how long it is left alone
-// before its memory is read.
+// MemoryPlan sets the number of leases, and the idle time before each memory reading.
 type MemoryPlan struct {
 	Leases int
 	Settle time.Duration
 }
 
-// Memory fills each system with leases, and reads how much memory each member has
-// resident. Then it kills the leader, and takes the time from its start to when it has
-// what was written while it was down.
-func Memory(ctx context.Context, fills []Fill, p MemoryPlan, progress Progress) Findings {
+// Memory fills each system with leases and reads each member's RSS. It then kills the leader and
+// measures the time from its restart until it has caught up.
+func Memory(ctx context.Context, fills []Fill, p MemoryPlan, progress Progress) Results {
 	part := max(p.Leases/firstPart, 1)
 	memory := []report.Goal{atMost(report.Etcd, 0.4)}
 	rows := memoryRows{
-		partMemory: memoryRow(fmt.Sprintf("memory at %s leases, the largest node", report.Count(part)), report.MiB, nil),
-		memory:     memoryRow(fmt.Sprintf("memory at %s leases, the largest node", report.Count(p.Leases)), report.MiB, memory),
-		fill:       memoryRow(fmt.Sprintf("filling in %s leases, %d clients", report.Count(p.Leases), fillers), report.Seconds, nil),
-		ready:      memoryRow(fmt.Sprintf("killed leader started again at %s leases: has what it missed", report.Count(p.Leases)), report.Seconds, nil),
+		partMemory: memoryRow(fmt.Sprintf("memory at %s leases, largest node", report.Count(part)), report.MiB, nil),
+		memory:     memoryRow(fmt.Sprintf("memory at %s leases, largest node", report.Count(p.Leases)), report.MiB, memory),
+		fill:       memoryRow(fmt.Sprintf("time to acquire %s leases, %d clients", report.Count(p.Leases), fillers), report.Seconds, nil),
+		ready:      memoryRow(fmt.Sprintf("restart and catch-up of a killed leader at %s leases", report.Count(p.Leases)), report.Seconds, nil),
 	}
-	rows.partMemory.Pick, rows.memory.Pick = report.Largest, report.Largest
-	var found Findings
+	rows.partMemory.Aggregate, rows.memory.Aggregate = report.Max, report.Max
+	var found Results
 	for _, f := range fills {
 		if err := f.measure(ctx, &rows, p); err != nil {
 			note := "failed"
 			if ctx.Err() != nil {
-				note = TimeIsUp
+				note = TimedOut
 			} else {
 				found.Faults = append(found.Faults, fmt.Sprintf("memory of %s: %v", f.System, err))
 			}
 			rows.note(f.System, note)
 		}
-		progress(fmt.Sprintf("    %-10s %d leases in %.1f s, %.0f MiB; started again in %.2f s", f.System, p.Leases,
+		progress(fmt.Sprintf("    %-10s %d leases in %.1f s, %.0f MiB; restarted in %.2f s", f.System, p.Leases,
 			rows.fill.Figure(f.System), rows.memory.Figure(f.System), rows.ready.Figure(f.System)))
 	}
 	found.Goals = []report.Row{rows.partMemory, rows.memory, rows.fill, rows.ready}
@@ -89,7 +86,7 @@ func memoryRow(work string, unit report.Unit, goals []report.Goal) report.Row {
 	return report.Row{Work: work, Unit: unit, Goals: goals, Figures: map[report.System][]float64{}, Notes: map[report.System]string{}}
 }
 
-// note notes where there are no figures of a system why.
+// note annotates the rows that have no figures for s.
 func (r *memoryRows) note(s report.System, note string) {
 	for _, row := range []*report.Row{&r.partMemory, &r.memory, &r.fill, &r.ready} {
 		if len(row.Figures[s]) == 0 {
@@ -132,7 +129,7 @@ func (f Fill) measure(ctx context.Context, rows *memoryRows, p MemoryPlan) error
 
 // resident returns the memory of each member in MiB, once it has settled.
 func (f Fill) resident(ctx context.Context, settle time.Duration) ([]float64, error) {
-	if !peer.Pause(ctx, settle) {
+	if !peer.Sleep(ctx, settle) {
 		return nil, context.Cause(ctx)
 	}
 	var all []float64
@@ -146,8 +143,8 @@ func (f Fill) resident(ctx context.Context, settle time.Duration) ([]float64, er
 	return all, nil
 }
 
-// restartLeader kills the leader, acquires a key when there is another one, and returns
-// how long the old one, started again, takes until it has that key.
+// restartLeader kills the leader, acquires a key on its successor, and returns how long the
+// restarted member takes to replicate that key.
 func (f Fill) restartLeader(ctx context.Context, filler client.Filler) (time.Duration, error) {
 	member, err := f.Cluster.Leader(ctx)
 	if err != nil {
@@ -176,7 +173,7 @@ func mark(ctx context.Context, filler client.Filler) (string, error) {
 		if err == nil {
 			return key, nil
 		}
-		if !peer.Pause(ctx, writerPause) {
+		if !peer.Sleep(ctx, writerBackoff) {
 			return "", fmt.Errorf("acquire a key while the leader is down: %w", err)
 		}
 	}
@@ -188,8 +185,7 @@ type memberKey struct{ addr, key string }
 func (f Fill) awaitKey(ctx context.Context, filler client.Filler, m memberKey, began time.Time) (time.Duration, error) {
 	var dialer net.Dialer
 	for {
-		// A client that has been refused a connection waits before it tries again: it
-		// must not ask before somebody listens.
+		// Wait for the listener first, so that the client's reconnect backoff is not measured.
 		conn, err := dialer.DialContext(ctx, "tcp", m.addr)
 		has := false
 		if err == nil {
@@ -199,16 +195,16 @@ func (f Fill) awaitKey(ctx context.Context, filler client.Filler, m memberKey, b
 		if has {
 			return time.Since(began), nil
 		}
-		if !peer.Pause(ctx, writerPause) {
-			return 0, fmt.Errorf("%s does not catch up: %w", m.addr, errors.Join(err, context.Cause(ctx)))
+		if !peer.Sleep(ctx, writerBackoff) {
+			return 0, fmt.Errorf("%s did not catch up: %w", m.addr, errors.Join(err, context.Cause(ctx)))
 		}
 	}
 }
 
-// briefly calls something that may be starting, and gives up soon.
+// briefly runs call with a short timeout.
 func briefly[T any](ctx context.Context, call func(context.Context) (T, error)) (T, error) {
-	const patience = 500 * time.Millisecond
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	const timeout = 500 * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return call(ctx)
 }

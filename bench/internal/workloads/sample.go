@@ -11,8 +11,8 @@ import (
 // sample is one measurement of one system.
 type sample struct {
 	measure.Result
-	// leader is what the leader used up while the window was open, follower the mean of
-	// the others, generator the CPU time of this process.
+	// Usage during the window. follower is the mean of the followers, and generator is this
+	// process's CPU time.
 	leader, follower proc.Usage
 	generator        time.Duration
 }
@@ -32,7 +32,7 @@ func followerBytes(s sample) float64 { return s.each(float64(s.follower.Written)
 
 func microseconds(d time.Duration) float64 { return d.Seconds() * 1e6 }
 
-// each is the part of one unit of work; 0 if none was done.
+// each divides a total by the units of work. It returns 0 if there were none.
 func (s sample) each(all float64) float64 {
 	if s.Units == 0 {
 		return 0
@@ -40,7 +40,7 @@ func (s sample) each(all float64) float64 {
 	return all / float64(s.Units)
 }
 
-// sum adds samples up, for what is counted in steps too coarse for a single one.
+// sum pools samples, for counters that are too coarse for a single one.
 func sum(samples []sample) sample {
 	var total sample
 	for _, s := range samples {
@@ -51,11 +51,11 @@ func sum(samples []sample) sample {
 	return total
 }
 
-// meter reads what a cluster and this process use up between two edges.
+// meter measures the resource usage of a cluster and this process during a window.
 type meter struct {
 	cluster *peer.Cluster
 	leader  int
-	// readings is empty, or has that of the first edge, or of both.
+	// readings are taken when the window opens and closes.
 	readings []reading
 	err      error
 }
@@ -65,8 +65,7 @@ type reading struct {
 	generator time.Duration
 }
 
-// read takes a reading. Only the first failure is kept: a member that is gone is told of
-// by more than one.
+// read takes a reading. Only the first error is recorded.
 func (m *meter) read() {
 	var r reading
 	var err error

@@ -9,9 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// sessions are the clients of one number of callers with all systems, made when they are
-// first used, and what they have acquired and not released yet. Either all of their systems use TLS
-// or none does.
+// sessions holds the lazily opened clients and unreleased leases of one concurrency level. Either
+// all of its systems use TLS or none does.
 type sessions struct {
 	clusters Clusters
 	callers  int
@@ -26,7 +25,7 @@ type sessions struct {
 	leasenode, leasenodeWAL leasenodeSession
 }
 
-// leasenodeSession is with one cluster of leasenode.
+// leasenodeSession is a session with one leasenode cluster.
 type leasenodeSession struct {
 	client *client.Leasenode
 	leases client.Pool[lease.Record]
@@ -40,7 +39,7 @@ func (s *sessions) ofLeasenode(at systemName) *leasenodeSession {
 	return &s.leasenode
 }
 
-// closers are what has to be closed in the end.
+// closers collects sessions to close.
 type closers struct{ all []io.Closer }
 
 func (c *closers) add(one io.Closer) { c.all = append(c.all, one) }
@@ -53,7 +52,7 @@ func (c *closers) close() error {
 	return err
 }
 
-// open returns what *session is, made by dial if it is the first time.
+// open returns *session, which it dials on first use.
 func open[S interface {
 	comparable
 	io.Closer
@@ -83,7 +82,7 @@ func (s *sessions) toLeasenode(at systemName) (*client.Leasenode, error) {
 	})
 }
 
-// toZooKeeper has the first session with the leader, as the clients of leasenode have.
+// toZooKeeper connects the first session to the leader, to match leasenode's clients.
 func (s *sessions) toZooKeeper(ctx context.Context) (*client.ZooKeeper, error) {
 	return open(s, &s.zooKeeper, func() (*client.ZooKeeper, error) {
 		leader, err := s.clusters.ZooKeeper.Leader(ctx)

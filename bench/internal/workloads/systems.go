@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// etcdWork, leasenodeWork and zooKeeperWork make systems of what a session can do.
+// etcdWork, leasenodeWork and zooKeeperWork wrap a session's operation as a system.
 
 func (s *sessions) etcdWork(at systemName, work func(ctx context.Context, e *client.Etcd) (rounds, error)) system {
 	return system{name: at, prepare: func(ctx context.Context) (rounds, error) {
@@ -40,7 +40,7 @@ func (s *sessions) zooKeeperWork(work func(z *client.ZooKeeper) rounds) system {
 	}}
 }
 
-// same has what work prepares be done in every round.
+// same is every for a call whose preparation can fail.
 func same(call measure.Call, err error) (rounds, error) {
 	if err != nil {
 		return nil, err
@@ -48,7 +48,7 @@ func same(call measure.Call, err error) (rounds, error) {
 	return every(call), nil
 }
 
-// inShares has each round take its share of the pool.
+// inShares gives each round an equal share of the pool.
 func inShares[T any](pool *client.Pool[T], call measure.Call) rounds {
 	return func(left int) measure.Call {
 		pool.Share(left)
@@ -107,8 +107,7 @@ func (s *sessions) renewers() []system {
 	}
 }
 
-// batchCallers is how many callers send a BatchRenew at a time. Each call is of 1,000
-// renewals, so that few are enough.
+// batchCallers is the number of concurrent BatchRenew calls, with 1,000 renewals each.
 const batchCallers = 8
 
 // batchRenewers keep many leases alive: etcd with a call for each, leasenode in batches.
@@ -130,8 +129,7 @@ func (s *sessions) readers() []system {
 	}
 }
 
-// maxWaiterClients is how many clients the waiters for one key share: they stand for
-// processes of their own.
+// maxWaiterClients limits the clients that waiters share. Each represents a separate process.
 const maxWaiterClients = 64
 
 // waiters hand one key over among the callers, in a new session.
@@ -148,7 +146,7 @@ func waiters(clusters Clusters, opened *closers, callers int) []system {
 			if err != nil {
 				return nil, err
 			}
-			return func(int) measure.Call { return w.Handover() }, nil
+			return func(int) measure.Call { return w.Handoff() }, nil
 		}},
 		leasenodeWaiters(leasenode, clusters, opened, clients),
 		leasenodeWaiters(leasenodeWAL, clusters, opened, clients),
@@ -162,6 +160,6 @@ func leasenodeWaiters(at systemName, clusters Clusters, opened *closers, clients
 			return nil, err
 		}
 		opened.add(l)
-		return func(int) measure.Call { return l.Handover() }, nil
+		return func(int) measure.Call { return l.Handoff() }, nil
 	}}
 }

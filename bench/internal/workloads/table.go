@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
-// table is all workloads of load, in their order: what is released was acquired before.
+// table returns the workloads in order: releases depend on the preceding acquires.
 func table(clusters Clusters, opened *closers) []workload {
 	of := map[int]*sessions{}
 	for _, callers := range []int{1, 16, 128, 512} {
@@ -19,7 +19,7 @@ func table(clusters Clusters, opened *closers) []workload {
 		acquireWorkload(of[1]), acquireWorkload(of[16]), acquireWorkload(of[128]), acquireWorkload(of[512]),
 		releaseWorkload(of[128]), releaseWorkload(of[512]),
 		renewWorkload(of[128]), batchRenewWorkload(of[128]), readWorkload(of[128]),
-		handoverWorkload(clusters, opened, waitPlan{callers: 64, warmWindows: 1}), handoverWorkload(clusters, opened, waitPlan{callers: 1000, warmWindows: 4}),
+		handoffWorkload(clusters, opened, waitPlan{callers: 64, warmWindows: 1}), handoffWorkload(clusters, opened, waitPlan{callers: 1000, warmWindows: 4}),
 	}
 	for i := range all {
 		all[i].systems = installed(clusters, all[i].systems)
@@ -30,7 +30,7 @@ func table(clusters Clusters, opened *closers) []workload {
 	return all
 }
 
-// addWAL adds the rows of leasenode with its log in files, which take part in the workload.
+// addWAL adds rows for the wal log store, if the workload measures it.
 func (w *workload) addWAL() {
 	if !slices.ContainsFunc(w.systems, func(by system) bool { return by.name == leasenodeWAL }) {
 		return
@@ -52,7 +52,7 @@ func installed(clusters Clusters, systems []system) []system {
 	return slices.DeleteFunc(systems, func(by system) bool { return clusters.of(by.name) == nil })
 }
 
-// measurements is how many there are in one round of all workloads, by the time they take.
+// measurements counts the measurements in one round, weighted by duration.
 func measurements(workloads []workload) int {
 	n := 0
 	for _, w := range workloads {
@@ -69,15 +69,15 @@ var (
 )
 
 func atLeast(peer report.System, bound float64) report.Goal {
-	return report.Goal{Versus: peer, Sense: report.AtLeast, Bound: bound}
+	return report.Goal{Versus: peer, Comparison: report.AtLeast, Bound: bound}
 }
 
 func atMost(peer report.System, bound float64) report.Goal {
-	return report.Goal{Versus: peer, Sense: report.AtMost, Bound: bound}
+	return report.Goal{Versus: peer, Comparison: report.AtMost, Bound: bound}
 }
 
 func acquireWorkload(s *sessions) workload {
-	const own, shared = "acquire, distinct keys, each its own lease (etcd: Grant + Txn)", "acquire, beside one Txn on a lease that many keys share"
+	const own, shared = "acquire, lease per key (etcd: Grant + Txn)", "acquire (etcd: one Txn on a shared lease)"
 	w := workload{work: "acquire", clients: s.callers, systems: s.acquirers()}
 	sharedBound := map[int]float64{1: 1, 16: 1.4, 128: 2.2, 512: 2.2}[s.callers]
 	switch s.callers {
@@ -86,7 +86,7 @@ func acquireWorkload(s *sessions) workload {
 			work: own, of: "p50", unit: report.Milliseconds, value: p50, from: ownLease,
 			goals: []report.Goal{atMost(report.Etcd, 0.5)},
 		}}
-		w.costs = costs("acquire, each its own lease", ownLease)
+		w.costs = costs("acquire, lease per key", ownLease)
 	case 128, 512:
 		w.rows = []rowPlan{{
 			work: own, unit: report.PerSecond, value: rate, from: ownLease,
@@ -95,8 +95,8 @@ func acquireWorkload(s *sessions) workload {
 			work: own, of: "p99", unit: report.Milliseconds, value: p99, from: ownLease,
 			goals: []report.Goal{atMost(report.Etcd, 0.4), atMost(report.ZooKeeper, 0.4)},
 		}}
-		w.costs = append(costs("acquire, each its own lease", ownLease), costs("acquire, beside a shared lease", sharedLease)...)
-	default: // only beside the shared lease: the rest would cost time and say nothing new
+		w.costs = append(costs("acquire, lease per key", ownLease), costs("acquire (etcd: shared lease)", sharedLease)...)
+	default: // other comparisons add nothing at this concurrency
 		w.systems = slices.DeleteFunc(w.systems, func(by system) bool { return by.name != etcdShared && by.name != leasenode && by.name != leasenodeWAL })
 	}
 	w.rows = append(w.rows, rowPlan{
@@ -106,8 +106,8 @@ func acquireWorkload(s *sessions) workload {
 	return w
 }
 
-// releaseWorkload is beside Revoke where leases are few, and beside deleting the key, etcd's
-// cheaper way, where they are many.
+// releaseWorkload compares with Revoke below 512 callers, and otherwise with etcd's cheaper key
+// deletion.
 func releaseWorkload(s *sessions) workload {
 	w := workload{work: "release", clients: s.callers, systems: s.releasers()}
 	leftOut := etcd
@@ -129,7 +129,7 @@ func renewWorkload(s *sessions) workload {
 	return workload{
 		work: "durable renewal", clients: s.callers, systems: s.renewers(),
 		rows: []rowPlan{{
-			work: "durable renewal, one call each (etcd: Txn)", unit: report.PerSecond, value: rate, from: onlyEtcd,
+			work: "durable renewal, unbatched (etcd: Txn)", unit: report.PerSecond, value: rate, from: onlyEtcd,
 			goals: []report.Goal{atLeast(report.Etcd, 3)},
 		}},
 		costs: costs("durable renewal", onlyEtcd),
@@ -140,7 +140,7 @@ func batchRenewWorkload(s *sessions) workload {
 	return workload{
 		work: "renewals of many leases", clients: s.callers, systems: s.batchRenewers(),
 		rows: []rowPlan{{
-			work: fmt.Sprintf("renewals in BatchRenew, leases a second, %d at a time (etcd: KeepAliveOnce, not durable)", batchCallers), unit: report.PerSecond,
+			work: fmt.Sprintf("leases renewed by BatchRenew, %d concurrent batches (etcd: KeepAliveOnce, not durable)", batchCallers), unit: report.PerSecond,
 			value: rate, from: onlyEtcd, goals: []report.Goal{atLeast(report.Etcd, 4)},
 		}},
 	}
@@ -155,22 +155,22 @@ func readWorkload(s *sessions) workload {
 
 type waitPlan struct{ callers, warmWindows int }
 
-func handoverWorkload(clusters Clusters, opened *closers, p waitPlan) workload {
+func handoffWorkload(clusters Clusters, opened *closers, p waitPlan) workload {
 	return workload{
-		work: "handover", clients: p.callers, end: measure.CutOff, warmWindows: p.warmWindows, systems: waiters(clusters, opened, p.callers),
+		work: "handoff", clients: p.callers, end: measure.Cancel, warmWindows: p.warmWindows, systems: waiters(clusters, opened, p.callers),
 		rows: []rowPlan{{
-			work: "one key handed over (etcd: concurrency.Mutex; leasenode: Acquire with a wait)", unit: report.PerSecond, value: rate,
+			work: "handoff of one key (etcd: concurrency.Mutex; leasenode: Acquire with a wait)", unit: report.PerSecond, value: rate,
 			from: onlyEtcd, goals: []report.Goal{atLeast(report.Etcd, 20)},
 		}},
 	}
 }
 
-// costs are the rows that say what the work costs each process.
+// costs returns the rows for each process's resource usage.
 func costs(work string, from map[report.System]systemName) []rowPlan {
 	return []rowPlan{
-		{work: "CPU of the leader, " + work, unit: report.Microseconds, value: leaderCPU, from: from},
-		{work: "CPU of a follower, " + work, unit: report.Microseconds, value: followerCPU, from: from},
-		{work: "CPU of the load generator, " + work, unit: report.Microseconds, value: generatorCPU, from: from},
+		{work: "leader CPU, " + work, unit: report.Microseconds, value: leaderCPU, from: from},
+		{work: "follower CPU, " + work, unit: report.Microseconds, value: followerCPU, from: from},
+		{work: "load generator CPU, " + work, unit: report.Microseconds, value: generatorCPU, from: from},
 		{work: "bytes written by the leader, " + work, unit: report.Bytes, value: leaderBytes, from: from},
 		{work: "bytes written by a follower, " + work, unit: report.Bytes, value: followerBytes, from: from},
 	}

@@ -2,7 +2,7 @@ package workloads
 
 import "github.com/leasenode/leasenode/bench/internal/report"
 
-// tlsShareMin is the share of its acquires that leasenode is to keep with TLS.
+// tlsShareMin is the goal for throughput with TLS, relative to plaintext.
 const tlsShareMin = 0.85
 
 // NewTLSLoad is [NewLoad] for the cost of TLS: etcd and leasenode acquire with it and without it.

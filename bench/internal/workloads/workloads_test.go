@@ -115,7 +115,7 @@ func checkCostOfTLS(t *testing.T, clusters workloads.Clusters) {
 }
 
 // check wants figures of both systems in every row, and no faults.
-func check(t *testing.T, found workloads.Findings) {
+func check(t *testing.T, found workloads.Results) {
 	t.Helper()
 	for _, fault := range found.Faults {
 		t.Error(fault)
@@ -141,12 +141,12 @@ func TestARunWithoutTimeSaysSo(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	quiet := func(string) {}
-	var found workloads.Findings
+	var found workloads.Results
 	found.Add(workloads.Failover(ctx, nil, workloads.KillPlan{}, quiet))
 	found.Add(workloads.Memory(ctx, workloads.Fills(workloads.Clusters{}), workloads.MemoryPlan{Leases: 10}, quiet))
 	for _, row := range found.Goals {
 		for _, system := range []report.System{report.Etcd, report.Leasenode} {
-			if row.Notes[system] != workloads.TimeIsUp {
+			if row.Notes[system] != workloads.TimedOut {
 				t.Errorf("%s, %s: %q", row.Work, system, row.Notes[system])
 			}
 		}

@@ -9,11 +9,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-var errTwoHolders = errors.New("two hold the key")
+var errTwoHolders = errors.New("key has two owners")
 
-// Handover has all callers take turns at one key. Each load needs a new one, since what
-// was cut off may still hold the key.
-func (l *Leasenode) Handover() measure.Call {
+// Handoff makes all callers contend for one key. Use a new call for each load, because a canceled
+// caller may still hold the key.
+func (l *Leasenode) Handoff() measure.Call {
 	key := l.keys.next()
 	var holders atomic.Int64
 	return func(ctx context.Context, caller int) error {

@@ -12,13 +12,13 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/measure"
 )
 
-// EtcdWaiters are callers with a session of etcd's concurrency package each.
+// EtcdWaiters holds a [concurrency.Session] per caller.
 type EtcdWaiters struct {
 	etcd     *Etcd
 	sessions []*concurrency.Session
 }
 
-// Waiters makes n of them. Their sessions end with the clients.
+// Waiters creates n waiters. Closing e closes their sessions.
 func (e *Etcd) Waiters(ctx context.Context, n int) (*EtcdWaiters, error) {
 	sessions, err := prepared(ctx, min(n, 64), n, func(ctx context.Context, caller int) (*concurrency.Session, error) {
 		granted, err := e.of(caller).Grant(ctx, int64(ttl/time.Second))
@@ -28,14 +28,14 @@ func (e *Etcd) Waiters(ctx context.Context, n int) (*EtcdWaiters, error) {
 		return concurrency.NewSession(e.of(caller), concurrency.WithLease(granted.ID))
 	})
 	if err != nil {
-		return nil, fmt.Errorf("make %d waiters: %w", n, err)
+		return nil, fmt.Errorf("create %d waiters: %w", n, err)
 	}
 	return &EtcdWaiters{etcd: e, sessions: sessions}, nil
 }
 
-// Handover has all callers take turns at one mutex. Each load needs a new one, since what
-// was cut off may still hold it.
-func (w *EtcdWaiters) Handover() measure.Call {
+// Handoff makes all callers contend for one mutex. Use a new call for each load, because a canceled
+// caller may still hold the mutex.
+func (w *EtcdWaiters) Handoff() measure.Call {
 	prefix := w.etcd.keys.next()
 	mutexes := make([]*concurrency.Mutex, len(w.sessions))
 	for i, session := range w.sessions {
