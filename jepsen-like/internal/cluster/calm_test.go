@@ -102,7 +102,7 @@ func (fault transientFault) try(t *testing.T) (elected string) {
 	before := s.status(witness)
 	w := s.write(s.client(s.Direct()...))
 	end := fault.begin(s, leader, (leader+1)%fault.nodes)
-	pollInterval(t, *calmTime)
+	pause(t, *calmTime)
 	during := s.status(witness)
 	end()
 	count, failed := w.end()
@@ -127,8 +127,8 @@ func (fault transientFault) try(t *testing.T) (elected string) {
 	return elected
 }
 
-// pollInterval lets a fault last.
-func pollInterval(t *testing.T, d time.Duration) {
+// pause lets a fault last.
+func pause(t *testing.T, d time.Duration) {
 	t.Helper()
 	select {
 	case <-time.After(d):
