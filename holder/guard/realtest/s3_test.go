@@ -19,7 +19,7 @@ import (
 	"github.com/leasenode/leasenode/holder/guard/objectguard"
 )
 
-// s3Bucket is a bucket in S3. docs/guides/fencing.md shows it.
+// s3Bucket implements objectguard.Bucket for S3. docs/guides/fencing.md links to it.
 type s3Bucket struct {
 	client *s3.Client
 	name   string
