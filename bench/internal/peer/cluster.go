@@ -36,11 +36,9 @@ const (
 // Cluster is a running system. Its methods are safe for concurrent use.
 type Cluster struct {
 	name, version string
-	addrs         []string           // for clients
-	data          []string           // directories; leasenode only
-	metrics       []string           // URLs; of leasenode only
-	nodes         []proccluster.Node // of leasenode only
-	tls           tlsfiles.Files     // of members and clients; empty without TLS
+	addrs         []string       // for clients
+	metrics       []string       // URLs; of leasenode only
+	tls           tlsfiles.Files // of members and clients; empty without TLS
 	commands      []proccluster.Command
 	hosts         []Host // nil on the loopback interface
 	ports         *portblock.Block
@@ -72,9 +70,6 @@ func (c *Cluster) url(addr string) string {
 	}
 	return "http://" + addr
 }
-
-// Data are the data directories of the members, of leasenode only.
-func (c *Cluster) Data() []string { return c.data }
 
 // Metrics are the URLs of the members' metrics, of leasenode only.
 func (c *Cluster) Metrics() []string { return c.metrics }

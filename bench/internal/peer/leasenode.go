@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -55,12 +54,11 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 	}
 	for i, n := range nodes {
 		c.addrs = append(c.addrs, n.APIAddr)
-		c.data = append(c.data, n.DataDir)
 		c.metrics = append(c.metrics, c.url(n.HTTPAddr)+"/metrics")
 		args := append(n.ServeArgs(proccluster.ClusterFlag(nodes), flags...), "--api-listen", places[i].clientListen, "--peer-listen", places[i].peerListen)
 		c.commands = append(c.commands, places[i].command("leasenode", binary, args...))
 	}
-	c.nodes, c.initialize = nodes, c.initLeasenode
+	c.initialize = c.initLeasenode
 	return c.start(ctx)
 }
 
@@ -73,28 +71,6 @@ func (c *Cluster) initLeasenode(ctx context.Context) error {
 	}
 	_, err = operator.Init(ctx, 0)
 	return errors.Join(err, operator.Close())
-}
-
-// StartPending starts one more node of leasenode, which asks to join, with more flags of serve.
-// It does not wait until it does. The node ends with the cluster.
-func (c *Cluster) StartPending(flags ...string) (proccluster.Node, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	addrs, err := c.ports.Addrs(2)
-	if err != nil {
-		return proccluster.Node{}, err
-	}
-	id, first := proccluster.NodeID(len(c.processes)), c.commands[0]
-	place := member{name: id, dir: filepath.Join(filepath.Dir(first.Dir), id)}
-	n := proccluster.Node{ID: id, DataDir: filepath.Join(place.dir, "data"), PeerAddr: addrs[0], APIAddr: addrs[1]}
-	if err := os.Mkdir(place.dir, 0o755); err != nil {
-		return n, err
-	}
-	p, err := proccluster.Start(place.command(c.name, first.Path, n.JoinArgs(c.nodes, flags...)...))
-	if err == nil {
-		c.processes = append(c.processes, p)
-	}
-	return n, err
 }
 
 // probeLeasenode requests the cluster status and a linearizable read.
