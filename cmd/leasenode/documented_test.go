@@ -88,7 +88,7 @@ func TestExitCodesAreThoseOfTheDocuments(t *testing.T) {
 	for source, page := range map[string]string{
 		"errors.go":                       "reference/exit-codes.md",
 		"../../internal/app/node/exit.go": "reference/exit-codes.md",
-		"internal/lockrun/command.go":     "guides/lock.md",
+		"internal/lockrun/command.go":     "reference/exit-codes.md",
 	} {
 		found := constant.FindAllStringSubmatch(readText(t, source), -1)
 		if len(found) == 0 {
