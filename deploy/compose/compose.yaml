@@ -1,4 +1,4 @@
-# Three nodes, and five replicas of a service that own twenty tenants. README.md is the tour.
+# Three nodes and five replicas of a service with twenty tenants. See README.md.
 name: leasenode
 
 x-node: &node
@@ -10,7 +10,8 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   restart: unless-stopped
-  # Compose waits for nodes that are ready, and restarts none for not being so.
+  # Checks readiness, because Compose waits for healthy containers and never restarts unhealthy
+  # ones.
   healthcheck:
     test: [CMD, /leasenode, health, --ready, --timeout=5s]
     interval: 2s
@@ -98,8 +99,7 @@ services:
       - ../grafana/provisioning:/etc/grafana/provisioning:ro
       - ../grafana/leasenode.json:/var/lib/grafana/dashboards/leasenode.json:ro
 
-# The cluster has a network of its own: nothing outside reaches its ports, which are neither
-# encrypted nor authenticated.
+# The cluster network is internal because its ports are neither encrypted nor authenticated.
 networks:
   cluster: {name: leasenode, internal: true}
   outside: {}

@@ -1,5 +1,5 @@
 # TLS and a policy for compose.yaml, with separate CAs for clients and peers. See README.md.
-# Every container has the volume with all of them: on real machines, give each only its own.
+# All containers share one certificate volume. In production, give each only its own key.
 
 x-certificates: &certificates ["certs:/certs:ro"]
 x-node-files: &node-files ["certs:/certs:ro", "./policy.yaml:/etc/leasenode/policy.yaml:ro"]
@@ -39,7 +39,7 @@ services:
     network_mode: none
     profiles: [cli]
     entrypoint: [/leasenode, cert, --dir, /var/lib/leasenode]
-    # A new volume gets the owner of this folder, who is the user of all containers.
+    # A new volume inherits the owner of this directory, the user that all containers run as.
     volumes: ["certs:/var/lib/leasenode"]
 
 volumes: {certs: {}}

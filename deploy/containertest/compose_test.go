@@ -18,7 +18,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-// programs are those that the tests run.
+// programs holds the binaries under test.
 var programs proctest.Binaries
 
 func TestMain(m *testing.M) {
@@ -28,14 +28,14 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// service is what the tests need of a service of Compose.
+// service is the subset of a Compose service that the tests use.
 type service struct {
 	Environment map[string]string `yaml:"environment"`
 	Volumes     []string          `yaml:"volumes"`
 	Command     []string          `yaml:"command"`
 }
 
-// services returns the services of files, of which each adds to those before.
+// services merges the services of the given Compose files in order.
 func services(t *testing.T, files ...string) map[string]service {
 	t.Helper()
 	all := map[string]service{}
@@ -62,9 +62,9 @@ func services(t *testing.T, files ...string) map[string]service {
 	return all
 }
 
-// TestTheCertificatesOfTheTour runs the nodes of the tour as processes, with their environment and
-// certificates as the README makes them, and asks them as the containers do.
-func TestTheCertificatesOfTheTour(t *testing.T) {
+// TestComposeTLS runs the demo's nodes and clients as processes, with the environment from the
+// Compose files and the certificates from the README.
+func TestComposeTLS(t *testing.T) {
 	dir := t.TempDir()
 	leasenode := func(env []string, args ...string) error {
 		cmd := exec.CommandContext(t.Context(), programs.Leasenode(t), args...)

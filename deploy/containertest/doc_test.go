@@ -1,5 +1,4 @@
-// Package containertest has no code, only tests that run the images in containers: the tour of
-// deploy/compose/README.md as it stands, volumes that cannot be used, and addresses that change.
-// They are skipped where there is no container engine. The certificates of the tour are also tested
-// without one, with processes in place of the containers.
+// Package containertest tests the container images: the demo in deploy/compose/README.md, unusable
+// volumes, and changing addresses. These tests need a container engine, except the test of the TLS
+// configuration, which runs local processes.
 package containertest

@@ -57,8 +57,8 @@ func startShell(t *testing.T) *shell {
 	return s
 }
 
-// run has the shell run commands, and returns what they print on standard output, and the exit
-// code of the last one. They cannot read what is for the shell.
+// run executes commands with empty standard input, and returns their standard output and the last
+// exit code.
 func (s *shell) run(t *testing.T, commands string) (printed, code string) {
 	t.Helper()
 	if err := os.WriteFile(s.script, []byte(commands), 0o600); err != nil {

@@ -11,14 +11,14 @@ import (
 
 const (
 	readme = root + "/deploy/compose/README.md"
-	// pulled is what the images for the block have to be fetched for, from a registry.
+	// pulled identifies the block that is skipped because it pulls images from a registry.
 	pulled = "--profile monitoring up"
-	// patience is how long it may take until a block prints what the README shows.
+	// patience limits the wait for expected output.
 	patience = 2 * time.Minute
 )
 
-// TestTour runs each command of the README in one shell, and holds that it prints what the
-// README shows, up to numbers, ids and which node is which.
+// TestTour runs the README's commands in one shell and compares their output with the README,
+// ignoring numbers, IDs and node names.
 func TestTour(t *testing.T) {
 	needEngine(t)
 	if out := docker(t, "ps", "--all", "--quiet", "--filter", "label=com.docker.compose.project=leasenode"); out != "" {
@@ -43,7 +43,7 @@ func TestTour(t *testing.T) {
 		}
 		for deadline := time.Now().Add(patience); b.shown != "" && shape(out) != shape(b.shown); {
 			if time.Now().After(deadline) {
-				t.Fatalf("it prints\n%s\nand not, as in the README,\n%s", out, b.shown)
+				t.Fatalf("got:\n%s\nthe README shows:\n%s", out, b.shown)
 			}
 			time.Sleep(time.Second)
 			out, _ = shell.run(t, b.commands)
@@ -51,7 +51,7 @@ func TestTour(t *testing.T) {
 	}
 }
 
-// block is commands of the README, and what it shows that they print, if it does.
+// block is a README command block and its expected output, if any.
 type block struct{ commands, shown string }
 
 func blocksOf(t *testing.T) []block {
@@ -71,8 +71,8 @@ func blocksOf(t *testing.T) []block {
 	return blocks
 }
 
-// shape is text without what differs from run to run: ids, numbers, names of nodes, the width
-// of columns, and the order of lines.
+// shape normalizes what varies between runs: IDs, numbers, node names, column widths and line
+// order.
 func shape(text string) string {
 	for _, r := range []struct{ pattern, by string }{
 		{`(?m)^(latency|slow|problem) .*\n`, ""}, // they depend on timing

@@ -14,8 +14,7 @@ const dataDir = "/var/lib/leasenode"
 // container is a node, n1, in a container of its own.
 type container struct{ id string }
 
-// startNode runs a node as the documents say, with more of what "docker run" takes. The cluster
-// is that node alone, unless more says otherwise.
+// startNode runs a single-node cluster. more holds additional "docker run" arguments.
 func startNode(t *testing.T, more ...string) container {
 	t.Helper()
 	args := append([]string{
@@ -58,7 +57,7 @@ func (c container) inspect(t *testing.T, field string) string {
 	return docker(t, "inspect", "--format", "{{.State."+field+"}}", c.id)
 }
 
-// TestVolumes holds what a node says of a volume that it cannot use.
+// TestVolumes checks the error messages for unusable volumes.
 func TestVolumes(t *testing.T) {
 	needEngine(t)
 	used := docker(t, "volume", "create")
@@ -82,9 +81,8 @@ func TestVolumes(t *testing.T) {
 	}
 }
 
-// TestANodeThatWaitsForOthers holds that a node is healthy while the cluster is not founded, for
-// whoever restarts what is unhealthy; that it stops cleanly then; and that it keeps to the memory
-// limit.
+// TestANodeThatWaitsForOthers checks that an uninitialized node passes its health check, detects
+// the memory limit and stops cleanly.
 func TestANodeThatWaitsForOthers(t *testing.T) {
 	needEngine(t)
 	c := startNode(t, "--tmpfs", dataDir+":uid=65532", "--memory", "200m", "--env", "LEASENODE_CLUSTER=n1=n1:7101,n2=n2:7101,n3=n3:7101")
@@ -97,8 +95,8 @@ func TestANodeThatWaitsForOthers(t *testing.T) {
 	}
 }
 
-// TestNamesThatComeLateAndMove holds that a cluster is founded though the names of nodes do not
-// resolve at first, and that it heals when a majority comes back with other IP addresses.
+// TestNamesThatComeLateAndMove checks that a cluster bootstraps when names resolve late, and
+// recovers when a quorum restarts with different IP addresses.
 func TestNamesThatComeLateAndMove(t *testing.T) {
 	needEngine(t)
 	network := docker(t, "network", "create", "--internal", "leasenode-"+rand.Text())

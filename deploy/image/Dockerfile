@@ -1,10 +1,9 @@
-# The image of leasenode: one static program, a file of CA certificates, and an empty folder for
-# the data of the node.
+# The leasenode image: a static binary, CA certificates and an empty data directory.
 #
 #   docker build --file deploy/image/Dockerfile --tag leasenode .   compiles in a container
-#   make image                                                      compiles here, and pulls nothing
+#   make image                                                      uses the local Go toolchain
 #
-# What both have in common comes first. deploy/image/README.md says how to run it.
+# Both share the base stage. See deploy/image/README.md.
 FROM scratch AS base
 ARG VERSION=unknown
 ARG REVISION=unknown
@@ -15,8 +14,7 @@ LABEL org.opencontainers.image.title="leasenode" \
       org.opencontainers.image.licenses="Apache-2.0" \
       org.opencontainers.image.version="$VERSION" \
       org.opencontainers.image.revision="$REVISION"
-# A container's address changes: the node listens on all, and a command in the container asks the
-# node in it.
+# Listen on all interfaces, because container addresses change. CLI commands use the local node.
 ENV LEASENODE_DATA_DIR=/var/lib/leasenode \
     LEASENODE_PEER_LISTEN=:7101 \
     LEASENODE_API_LISTEN=:7201 \
@@ -25,15 +23,15 @@ EXPOSE 7101 7201
 USER 65532:65532
 ENTRYPOINT ["/leasenode"]
 CMD ["serve"]
-# Whether the node is alive, not whether it is ready: some restart what is unhealthy.
+# Checks liveness, not readiness, because some orchestrators restart unhealthy containers.
 HEALTHCHECK --interval=10s --timeout=6s CMD ["/leasenode", "health", "--timeout=5s"]
 
-# The files that "make image" has made are the build's context.
+# Used by "make image", which passes prebuilt files as the build context.
 FROM base AS prebuilt
 COPY root /
 COPY --chown=65532:65532 data /var/lib/leasenode
 
-# The compiler runs as it is and compiles for the platform of the image.
+# Run the compiler natively and cross-compile for the target platform.
 FROM --platform=$BUILDPLATFORM golang:1.26 AS build
 WORKDIR /src
 COPY go.mod go.sum ./

@@ -1,4 +1,4 @@
-# The image of the replicas of the tour. Its stages are those of deploy/image/Dockerfile.
+# The demo replica image. The stages mirror deploy/image/Dockerfile.
 FROM scratch AS base
 USER 65532:65532
 ENTRYPOINT ["/demo"]

@@ -1,11 +1,11 @@
-// Command demo is one replica of a service that has twenty tenants, each of them served by one
-// replica at a time. It shows what a program does with packages holder and holder/shards.
+// Command demo is one replica of a service with twenty tenants, each served by one replica at a
+// time. It demonstrates packages holder and holder/shards.
 //
 //	demo           serves its share of the tenants until SIGTERM
 //	demo owners    prints which replica serves which tenants
 //
-// The environment says where the cluster is (LEASENODE_ENDPOINTS), what the replica is called
-// (REPLICA), and which certificate it has, if any (LEASENODE_TLS_CERT and the like).
+// It is configured by LEASENODE_ENDPOINTS, REPLICA (the owner name) and, optionally,
+// LEASENODE_TLS_CERT, LEASENODE_TLS_KEY and LEASENODE_TLS_CA.
 package main
 
 import (
@@ -62,8 +62,8 @@ func run(ctx context.Context, args []string) error {
 	}
 }
 
-// serveShare is the life of a replica: it serves its share of the tenants until ctx ends, and
-// then gives them back, so that others go on at once.
+// serveShare serves this replica's share of the tenants until ctx is canceled. It then releases
+// them, so that other replicas take over immediately.
 func serveShare(ctx context.Context, cluster *client.Client) error {
 	replica, err := shards.New(cluster, shards.Config{
 		Holder:       holder.Config{Owner: os.Getenv("REPLICA"), TTL: 10 * time.Second},
@@ -77,13 +77,12 @@ func serveShare(ctx context.Context, cluster *client.Client) error {
 	return replica.Run(ctx)
 }
 
-// serveTenant runs while this replica owns a tenant. A real one works here: before each write
-// that has to be exclusive it calls l.Check, and it sends l.Epoch with the write, so that the
-// resource can refuse an owner of the past.
+// serveTenant runs while this replica owns a tenant. A real service calls l.Check before each
+// exclusive write and sends l.Epoch with it, so that the resource can reject a former owner.
 func serveTenant(ctx context.Context, l *holder.Lease) error {
-	log.Printf("serve %s, epoch %d", l.Key(), l.Epoch())
+	log.Printf("serving %s, epoch %d", l.Key(), l.Epoch())
 	<-ctx.Done()
-	log.Printf("leave %s: %v", l.Key(), context.Cause(ctx))
+	log.Printf("stopped serving %s: %v", l.Key(), context.Cause(ctx))
 	return context.Cause(ctx)
 }
 
@@ -95,8 +94,7 @@ func tenants() []string {
 	return keys
 }
 
-// printOwners prints a line for each replica, with the tenants that it owns. While some have
-// no owner, as in the seconds after the start, it waits.
+// printOwners waits until every tenant has an owner, then prints each replica's tenants.
 func printOwners(ctx context.Context, cluster *client.Client) error {
 	ctx, cancel := context.WithTimeout(ctx, settleTime)
 	defer cancel()

@@ -1,41 +1,39 @@
-# Number of nodes: 1, 3 or 5. A cluster of three survives the loss of one, of five the loss of
-# two. README.md says how to change it.
+# Number of nodes: 1, 3 or 5. Three tolerate one failure; five tolerate two. See README.md before
+# you change this on a running cluster.
 replicas: 3
-# Set it once the cluster is initialized, and before you raise "replicas": a new pod then asks to be
-# let in.
+# Makes new pods join the existing cluster. Set it after init, before you increase "replicas".
 join: false
 
 image:
   repository: ghcr.io/leasenode/leasenode
-  # Empty: the version of the program that this chart is for.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Name of all objects. Empty: the name of the release, with "leasenode" if it has not got it.
+# Base name of all objects. Defaults to the release name, with "-leasenode" appended unless it
+# contains "leasenode".
 fullnameOverride: ""
 
-# DNS domain of the Kubernetes cluster. The addresses of the nodes end in it.
+# DNS domain of the Kubernetes cluster, used in node addresses.
 clusterDomain: cluster.local
 
 # Maximum number of keys when the cluster is initialized. Later: leasenode settings set max-keys=N.
 maxKeys: 10000000
 
-# More flags of "leasenode serve", as in docs/reference/cli.md: ["--log-store=wal"].
+# Additional "leasenode serve" flags, such as ["--log-store=wal"]. See docs/reference/cli.md.
 extraArgs: []
 
 storage:
   # A million keys with full histories take 10 GB.
   size: 10Gi
-  # Empty: the default class. It should have fsyncs of a few milliseconds.
+  # Empty selects the default StorageClass. Its fsync latency should be a few milliseconds.
   className: ""
 
-# There is no CPU limit on purpose. A process that has used up its quota is stopped for the rest
-# of the period, and a leader that is stopped for 0.3 s can lose leadership. A request
-# guarantees a share without stopping anybody.
+# Do not set a CPU limit: a leader that is throttled for 0.3 s can lose leadership.
 #
-# The memory limit covers the state, some 200 MiB for watchers and the log, and up to 1 GiB of
-# calls in progress (--calls-mib). A million keys that are held need some 800 MiB more.
+# The memory limit covers the state, about 200 MiB for watches and the log, and up to 1 GiB of
+# in-flight requests (--calls-mib). See docs/operations/sizing.md.
 resources:
   requests:
     cpu: 500m
@@ -43,9 +41,8 @@ resources:
   limits:
     memory: 2Gi
 
-# "required": never two nodes of the cluster on one machine. "preferred": if there are machines
-# enough. Take the latter only to try it on a small cluster: two nodes that fail together stop a
-# cluster of three.
+# "required" schedules each pod on a different host. Use "preferred" only for testing: losing a host
+# with two of three nodes loses the quorum.
 antiAffinity: required
 nodeSelector: {}
 tolerations: []
@@ -67,7 +64,7 @@ allowUnauthenticated: false
 # TLS on all ports, and a policy.
 tls:
   enabled: false
-  # false: you create the secrets that README.md lists.
+  # If false, create the Secrets listed in README.md yourself.
   certManager: true
   # The issuer for the client port ({name: my-ca, kind: Issuer}). Anyone who can use it can choose
   # any identity. Empty: a CA for this release. Peers always have their own CA.
@@ -75,7 +72,8 @@ tls:
   # Only while turning TLS on in a running cluster: accept peers without TLS, and apply no policy.
   migrating: false
 
-# The policy of docs/operations/permissions.md. The chart adds rules for its admin, backup and metrics identities.
+# Access policy: see docs/operations/permissions.md. The chart adds rules for its admin, backup and
+# metrics identities.
 policy: {}
 
 # Accept service-account tokens, with keys from the API server. If your issuer is hosted elsewhere
@@ -86,36 +84,36 @@ serviceAccountLogin:
   issuer: https://kubernetes.default.svc.cluster.local
   audience: leasenode
 
-# The policy admits only nodes of the cluster to the port between nodes. "clients" and "metrics" are
-# lists of NetworkPolicyPeer that bound who reaches the other two ports; empty: everybody.
+# Restricts the peer port to leasenode pods. "clients" and "metrics" are NetworkPolicyPeer lists for
+# the other two ports; an empty list allows all sources.
 networkPolicy:
   enabled: true
   clients: []
   metrics: []
 
-# Backups: README.md says how to save and restore them.
+# See README.md for backup and restore procedures.
 backup:
-  # Saves one on a schedule into a volume claim, which stays when the chart is removed.
+  # Save scheduled backups to a PersistentVolumeClaim, which is retained on uninstall.
   enabled: false
   schedule: 17 2 * * *
   keep: 14
   storage:
     size: 1Gi
     className: ""
-  # Empty: a claim that the chart makes.
+  # An existing claim to use. If empty, the chart creates one.
   claimName: ""
-  # Name of a backup in that claim, to be restored into a new cluster, and more flags for that:
+  # A backup file in the claim to restore into a new cluster, and additional restore flags, such as
   # ["--hold-off=24h"].
   restore: ""
   restoreArgs: []
 
-# For the Prometheus operator. The labels are those by which your Prometheus selects monitors.
+# Requires the Prometheus Operator. "labels" must match your serviceMonitorSelector.
 serviceMonitor:
   enabled: false
   labels: {}
   interval: 15s
 
-# The alerts of docs/operations/alerts.md, which need the labels that the monitor sets.
+# Alert rules: see docs/operations/alerts.md. They rely on labels set by the ServiceMonitor.
 prometheusRule:
   enabled: false
   labels: {}

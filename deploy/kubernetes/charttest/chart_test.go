@@ -32,8 +32,8 @@ func TestTheChartHasNoLint(t *testing.T) {
 	}
 }
 
-const madeByTheChart = `, as the Helm chart beside it makes it. "make manifests" writes this
-# file: change the chart instead.
+const generatedNotice = `.
+# Generated from the Helm chart by "make manifests". Do not edit.
 `
 
 // TestManifestsAreWhatTheChartMakes holds that who does without Helm gets the same.
@@ -44,13 +44,13 @@ func TestManifestsAreWhatTheChartMakes(t *testing.T) {
 		only   string // the template that the file is made of, if it is one
 	}{
 		"leasenode.yaml": {head: "# A cluster of three nodes WITHOUT AUTHENTICATION"},
-		"backup.yaml":    {head: "# A backup of that cluster each night", values: values{"backup": values{"enabled": true}}, only: "backup.yaml"},
+		"backup.yaml":    {head: "# Nightly backups for leasenode.yaml", values: values{"backup": values{"enabled": true}}, only: "backup.yaml"},
 	} {
 		files, err := render("leasenode", m.values)
 		if err != nil {
 			t.Fatal(err)
 		}
-		want := m.head + madeByTheChart
+		want := m.head + generatedNotice
 		for _, name := range slices.Sorted(maps.Keys(files)) {
 			text := strings.TrimSpace(files[name])
 			if path.Ext(name) == ".yaml" && text != "" && (m.only == "" || path.Base(name) == m.only) {
@@ -64,7 +64,7 @@ func TestManifestsAreWhatTheChartMakes(t *testing.T) {
 			}
 		}
 		if got, err := os.ReadFile(manifest); err != nil || string(got) != want {
-			t.Errorf("%s is not what the chart makes: run make manifests (%v)", manifest, err)
+			t.Errorf("%s is out of date: run make manifests (%v)", manifest, err)
 		}
 	}
 }

@@ -1,6 +1,5 @@
-// Package charttest holds what is deployed to what it is meant to be: the Helm chart, the plain
-// manifests that are made from it, and the unit of systemd. It is a module of its own, so that
-// the product links nothing of Helm and Kubernetes.
+// Package charttest tests the Helm chart, the manifests generated from it, and the systemd units.
+// It is a separate module so that leasenode does not depend on Helm or Kubernetes.
 package charttest
 
 import (

@@ -1,5 +1,5 @@
-# A backup of that cluster each night, as the Helm chart beside it makes it. "make manifests" writes this
-# file: change the chart instead.
+# Nightly backups for leasenode.yaml.
+# Generated from the Helm chart by "make manifests". Do not edit.
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -29,7 +29,7 @@ metadata:
 spec:
   schedule: "17 2 * * *"
   concurrencyPolicy: Forbid
-  # The log of each job has the name of its backup.
+  # Each job logs the file name of its backup.
   successfulJobsHistoryLimit: 14
   jobTemplate:
     spec:

@@ -1,5 +1,5 @@
-# A cluster of three nodes WITHOUT AUTHENTICATION, as the Helm chart beside it makes it. "make manifests" writes this
-# file: change the chart instead.
+# A cluster of three nodes WITHOUT AUTHENTICATION.
+# Generated from the Helm chart by "make manifests". Do not edit.
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -17,7 +17,7 @@ spec:
   policyTypes:
     - Ingress
   ingress:
-    # Whoever reaches this port can take part in the cluster.
+    # Without TLS, anyone who can reach the peer port can impersonate a member.
     - ports:
         - port: peer
       from:
@@ -27,11 +27,11 @@ spec:
               app.kubernetes.io/instance: leasenode
     - ports:
         - port: api
-    # Metrics and profiles; the probes of the kubelet are always admitted.
+    # Metrics and profiling. Kubelet probes are always allowed.
     - ports:
         - port: http
 ---
-# Machines are drained one node of the cluster at a time.
+# Evict at most one pod at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -47,7 +47,7 @@ spec:
       app.kubernetes.io/name: leasenode
       app.kubernetes.io/instance: leasenode
 ---
-# Names the pods, for each other and for clients that follow the leader.
+# Provides pod DNS names for peers and for clients that follow the leader.
 apiVersion: v1
 kind: Service
 metadata:
@@ -59,7 +59,7 @@ metadata:
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
-  # Nodes have to find each other before any can be ready.
+  # Peers must resolve each other before they can become ready.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: leasenode
@@ -75,7 +75,7 @@ spec:
       port: 7301
       targetPort: http
 ---
-# Where clients begin: any node that is ready. Its answers name the leader.
+# The client entry point: any ready node. Responses identify the leader.
 apiVersion: v1
 kind: Service
 metadata:
@@ -106,7 +106,7 @@ spec:
   serviceName: leasenode-peers
   # "leasenode init" needs all nodes running, and none becomes ready before it.
   podManagementPolicy: Parallel
-  # One pod at a time, and the next when the one before has caught up (/readyz).
+  # Update one pod at a time, after the previous one has caught up (/readyz).
   updateStrategy:
     type: RollingUpdate
   selector:
@@ -120,11 +120,11 @@ spec:
         app.kubernetes.io/instance: leasenode
         app.kubernetes.io/version: "0.1.0"
     spec:
-      # It needs no Kubernetes permissions, and takes LEASENODE_ variables for its own flags.
+      # The node needs no Kubernetes permissions. Service links would collide with its LEASENODE_
+      # variables.
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # At SIGTERM a leader transfers leadership before it stops, so there is no preStop hook.
-      # The node stops within seconds.
+      # No preStop hook is needed: on SIGTERM, a leader transfers leadership and exits in seconds.
       terminationGracePeriodSeconds: 30
       securityContext:
         fsGroup: 65532
@@ -158,8 +158,8 @@ spec:
             - serve
             - --id=$(POD_NAME)
             - --data-dir=/var/lib/leasenode
-            # The names are those by which others reach this pod, whatever its address is. It
-            # listens on all addresses, as its own name may not be known yet.
+            # Advertise stable DNS names. Listen on all interfaces, because the pod's own name may
+            # not resolve yet.
             - --peer-addr=$(POD_NAME).leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7101
             - --peer-listen=:7101
             - --api-addr=$(POD_NAME).leasenode-peers.$(POD_NAMESPACE).svc.cluster.local:7201
@@ -186,15 +186,14 @@ spec:
               containerPort: 7201
             - name: http
               containerPort: 7301
-          # A node whose disk is full waits for space before it answers.
+          # A node with a full disk waits for free space before it responds.
           startupProbe:
             httpGet:
               path: /livez
               port: http
             periodSeconds: 2
             failureThreshold: 900
-          # Whether the process answers. It must not depend on the other nodes: to restart the
-          # nodes that are left helps no cluster that has lost its majority.
+          # Liveness must not depend on peers: restarting the survivors cannot restore a quorum.
           livenessProbe:
             httpGet:
               path: /livez
@@ -202,8 +201,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Whether the node is in contact with a leader, has disk space and keeps up. Three
-          # failures take 6 s, so an election does not take all pods out of the service.
+          # Ready means in contact with a leader, caught up and not out of disk space. Three
+          # failures take 6 s, so an election does not remove all pods from the Service.
           readinessProbe:
             httpGet:
               path: /readyz

@@ -1,16 +1,16 @@
-{{/* The name of all objects. Pods, and so nodes, add a number; labels have 63 characters. */}}
+{{/* Base name of all objects, truncated so that suffixes fit the 63-character label limit. */}}
 {{- define "leasenode.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-leasenode" .Release.Name) (contains "leasenode" .Release.Name) -}}
 {{- default $name .Values.fullnameOverride | replace "." "-" | trunc 45 | trimSuffix "-" -}}
 {{- end -}}
 
-{{/* By these the pods are selected. They cannot be changed. */}}
+{{/* Pod selector labels, which are immutable. */}}
 {{- define "leasenode.selector" -}}
 app.kubernetes.io/name: leasenode
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
-{{/* Pods that save or restore a backup are no nodes: the labels above would bring clients to them. */}}
+{{/* Backup and restore pods have their own labels so that the Services do not select them. */}}
 {{- define "leasenode.backupSelector" -}}
 app.kubernetes.io/name: leasenode-backup
 app.kubernetes.io/instance: {{ .Release.Name }}
@@ -21,12 +21,12 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 {{- end -}}
 
-{{/* The domain of the pods' names. The kubelet puts the namespace in. */}}
+{{/* DNS domain of the pods. The kubelet expands the namespace. */}}
 {{- define "leasenode.domain" -}}
 {{ include "leasenode.name" . }}-peers.$(POD_NAMESPACE).svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
-{{/* How a pod comes to its cluster: --cluster waits for init, and --join asks to be let into one. */}}
+{{/* --cluster waits for init; --join waits to be added to an existing cluster. */}}
 {{- define "leasenode.members" -}}
 {{- $name := include "leasenode.name" . -}}
 {{- $domain := include "leasenode.domain" . -}}

@@ -99,7 +99,7 @@ metadata:
 spec:
   schedule: {{ .Values.backup.schedule | quote }}
   concurrencyPolicy: Forbid
-  # The log of each job has the name of its backup.
+  # Each job logs the file name of its backup.
   successfulJobsHistoryLimit: {{ .Values.backup.keep }}
   jobTemplate:
     spec:
@@ -108,7 +108,7 @@ spec:
 {{- end }}
 {{- with .Values.backup.restore }}
 ---
-# It is tried again until the new cluster is initialized, and can be repeated.
+# Retries until the new cluster is initialized. The restore is idempotent.
 apiVersion: batch/v1
 kind: Job
 metadata:

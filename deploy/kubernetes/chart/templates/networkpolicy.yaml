@@ -12,7 +12,7 @@ spec:
   policyTypes:
     - Ingress
   ingress:
-    # Whoever reaches this port can take part in the cluster.
+    # Without TLS, anyone who can reach the peer port can impersonate a member.
     - ports:
         - port: peer
       from:
@@ -28,7 +28,7 @@ spec:
             matchLabels:
               {{- include "leasenode.backupSelector" $ | nindent 14 }}
       {{- end }}
-    # Metrics and profiles; the probes of the kubelet are always admitted.
+    # Metrics and profiling. Kubelet probes are always allowed.
     - ports:
         - port: http
       {{- with .Values.networkPolicy.metrics }}

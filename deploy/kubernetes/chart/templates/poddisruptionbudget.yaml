@@ -1,4 +1,4 @@
-# Machines are drained one node of the cluster at a time.
+# Evict at most one pod at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -2,7 +2,7 @@
 {{- $login := .Values.serviceAccountLogin -}}
 {{- if or (not .Values.tls.enabled) .Values.tls.migrating -}}
 {{- if not .Values.allowUnauthenticated -}}
-{{- fail "set tls.enabled=true (without tls.migrating), or allowUnauthenticated=true to let anyone who reaches a node take every lease" -}}
+{{- fail "authentication is required: set tls.enabled=true (without tls.migrating), or set allowUnauthenticated=true to let anyone who can reach a node take any lease" -}}
 {{- end -}}
 {{- if or .Values.policy $login.enabled -}}
 {{- fail "policy and serviceAccountLogin require tls.enabled=true, without tls.migrating" -}}

@@ -11,7 +11,7 @@ metadata:
 spec:
   # The alerts rely on the labels job, cluster and instance.
   jobLabel: app.kubernetes.io/name
-  # The service that has all pods, those that are not ready, too.
+  # Select the headless Service, which includes unready pods.
   selector:
     matchLabels:
       {{- include "leasenode.selector" . | nindent 6 }}

@@ -1,4 +1,4 @@
-# Names the pods, for each other and for clients that follow the leader.
+# Provides pod DNS names for peers and for clients that follow the leader.
 apiVersion: v1
 kind: Service
 metadata:
@@ -8,7 +8,7 @@ metadata:
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
-  # Nodes have to find each other before any can be ready.
+  # Peers must resolve each other before they can become ready.
   publishNotReadyAddresses: true
   selector:
     {{- include "leasenode.selector" . | nindent 4 }}
@@ -23,7 +23,7 @@ spec:
       port: 7301
       targetPort: http
 ---
-# Where clients begin: any node that is ready. Its answers name the leader.
+# The client entry point: any ready node. Responses identify the leader.
 apiVersion: v1
 kind: Service
 metadata:

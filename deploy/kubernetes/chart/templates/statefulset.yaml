@@ -9,7 +9,7 @@ spec:
   serviceName: {{ include "leasenode.name" . }}-peers
   # "leasenode init" needs all nodes running, and none becomes ready before it.
   podManagementPolicy: Parallel
-  # One pod at a time, and the next when the one before has caught up (/readyz).
+  # Update one pod at a time, after the previous one has caught up (/readyz).
   updateStrategy:
     type: RollingUpdate
   selector:
@@ -27,11 +27,11 @@ spec:
       {{- if .Values.serviceAccountLogin.enabled }}
       serviceAccountName: {{ include "leasenode.name" . }}
       {{- end }}
-      # It needs no Kubernetes permissions, and takes LEASENODE_ variables for its own flags.
+      # The node needs no Kubernetes permissions. Service links would collide with its LEASENODE_
+      # variables.
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # At SIGTERM a leader transfers leadership before it stops, so there is no preStop hook.
-      # The node stops within seconds.
+      # No preStop hook is needed: on SIGTERM, a leader transfers leadership and exits in seconds.
       terminationGracePeriodSeconds: 30
       securityContext:
         {{- toYaml .Values.podSecurityContext | nindent 8 }}
@@ -82,8 +82,8 @@ spec:
             - serve
             - --id=$(POD_NAME)
             - --data-dir=/var/lib/leasenode
-            # The names are those by which others reach this pod, whatever its address is. It
-            # listens on all addresses, as its own name may not be known yet.
+            # Advertise stable DNS names. Listen on all interfaces, because the pod's own name may
+            # not resolve yet.
             - --peer-addr=$(POD_NAME).{{ include "leasenode.domain" . }}:7101
             - --peer-listen=:7101
             - --api-addr=$(POD_NAME).{{ include "leasenode.domain" . }}:7201
@@ -132,7 +132,7 @@ spec:
               containerPort: 7201
             - name: http
               containerPort: 7301
-          # A node whose disk is full waits for space before it answers.
+          # A node with a full disk waits for free space before it responds.
           startupProbe:
             httpGet:
               path: /livez
@@ -142,8 +142,7 @@ spec:
               {{- end }}
             periodSeconds: 2
             failureThreshold: 900
-          # Whether the process answers. It must not depend on the other nodes: to restart the
-          # nodes that are left helps no cluster that has lost its majority.
+          # Liveness must not depend on peers: restarting the survivors cannot restore a quorum.
           livenessProbe:
             httpGet:
               path: /livez
@@ -154,8 +153,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Whether the node is in contact with a leader, has disk space and keeps up. Three
-          # failures take 6 s, so an election does not take all pods out of the service.
+          # Ready means in contact with a leader, caught up and not out of disk space. Three
+          # failures take 6 s, so an election does not remove all pods from the Service.
           readinessProbe:
             httpGet:
               path: /readyz
