@@ -1,5 +1,6 @@
-// Package logstores contains benchmarks that compare Raft log stores on the disk of TMPDIR. See
-// docs/internals/log-stores.md for their guarantees and results.
+// Package logstores has no code, only benchmarks: of the stores in which a raft log can be
+// kept, beside each other, on the disk where the tests' temporary folders are (TMPDIR).
+// docs/internals/log-stores.md describes leasenode's two stores.
 //
 //	go test ./logstores -run '^$' -bench . -count 5
 package logstores
