@@ -171,7 +171,7 @@ typescript: ## build clients/typescript, whose JavaScript is committed, and chec
 
 .PHONY: manifests
 manifests: ## regenerate the Kubernetes manifests from the Helm chart
-	cd deploy/kubernetes/charttest && $(GO) test -vet=off -run 'TestManifestsAre|TestTheAlertsAre' -update .
+	cd deploy/kubernetes/charttest && $(GO) test -vet=off -run 'TestManifestsAre|TestAlertsAre' -update .
 
 ##@ Check
 

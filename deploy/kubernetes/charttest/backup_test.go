@@ -37,7 +37,7 @@ func TestBackupsAreSavedAndRestored(t *testing.T) {
 	second.exec(t, 0, "acquire", "orders/7", "--owner=worker-2")
 }
 
-// runJob runs the container of a pod, with a folder in the place of the claim.
+// runJob runs a pod's container with a directory instead of the claim.
 func (m *machine) runJob(t *testing.T, pod core.PodTemplateSpec, claim string) {
 	t.Helper()
 	checkRestricted(t, pod)
@@ -47,7 +47,7 @@ func (m *machine) runJob(t *testing.T, pod core.PodTemplateSpec, claim string) {
 	for _, arg := range container.Args {
 		cmd.Args = append(cmd.Args, places.Replace(arg))
 	}
-	cmd.Env = []string{"TMPDIR=/none"} // the image has no such folder
+	cmd.Env = []string{"TMPDIR=/none"} // the image has no such directory
 	for _, v := range container.Env {
 		cmd.Env = append(cmd.Env, v.Name+"="+places.Replace(v.Value))
 	}
@@ -56,9 +56,9 @@ func (m *machine) runJob(t *testing.T, pod core.PodTemplateSpec, claim string) {
 	}
 }
 
-// TestPodsOfBackupsAreNoNodes holds that no service brings clients to them, that they do not count
-// among the nodes, and that the network policy lets them in as clients only.
-func TestPodsOfBackupsAreNoNodes(t *testing.T) {
+// TestBackupPodsAreClients checks that backup pods are not selected as nodes, and that the network
+// policy admits them only as clients.
+func TestBackupPodsAreClients(t *testing.T) {
 	v := values{"backup": values{"enabled": true}, "networkPolicy": values{"clients": []any{values{"podSelector": values{}}}}}
 	all := objects(t, "leasenode", v)
 	pod := labels.Set(only[*batch.CronJob](t, all).Spec.JobTemplate.Spec.Template.Labels)

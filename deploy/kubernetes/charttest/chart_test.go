@@ -36,8 +36,8 @@ const generatedNotice = `.
 # Generated from the Helm chart by "make manifests". Do not edit.
 `
 
-// TestManifestsAreWhatTheChartMakes holds that who does without Helm gets the same.
-func TestManifestsAreWhatTheChartMakes(t *testing.T) {
+// TestManifestsAreCurrent compares the plain manifests with the rendered chart.
+func TestManifestsAreCurrent(t *testing.T) {
 	for file, m := range map[string]struct {
 		head   string
 		values values
@@ -112,9 +112,9 @@ func TestEveryValueIsUsed(t *testing.T) {
 	}
 }
 
-// TestTheAlertsAreThoseOfPrometheus holds that the chart, which cannot contain a file from
-// outside its folder, has the same rules as those who do without it.
-func TestTheAlertsAreThoseOfPrometheus(t *testing.T) {
+// TestAlertsAreCurrent checks the chart's copy of the alert rules. Helm cannot read files outside
+// the chart.
+func TestAlertsAreCurrent(t *testing.T) {
 	const own = chartDir + "/rules.yml"
 	rules := read(t, "../../prometheus/rules.yml")
 	if *update {
@@ -127,8 +127,8 @@ func TestTheAlertsAreThoseOfPrometheus(t *testing.T) {
 	}
 }
 
-// TestTheMonitorFindsEveryPodOnce holds that the ServiceMonitor selects one service, and that
-// this one has the pods that are not ready, too: their metrics tell why.
+// TestTheMonitorFindsEveryPodOnce checks that the ServiceMonitor selects one Service, which
+// includes unready pods.
 func TestTheMonitorFindsEveryPodOnce(t *testing.T) {
 	all := objects(t, "leasenode", everything)
 	monitor := only[*monitoring.ServiceMonitor](t, all)
@@ -144,9 +144,8 @@ func TestTheMonitorFindsEveryPodOnce(t *testing.T) {
 	}
 }
 
-// TestTheMonitorHasWhatTheNodesWant holds that Prometheus speaks TLS if the pods do, and shows the
-// certificate that it was given, and not that of the nodes.
-func TestTheMonitorHasWhatTheNodesWant(t *testing.T) {
+// TestMonitorTLS checks that Prometheus uses TLS if the pods do, with its own certificate.
+func TestMonitorTLS(t *testing.T) {
 	const secret = "leasenode-metrics-tls"
 	endpoint := only[*monitoring.ServiceMonitor](t, objects(t, "leasenode", secure())).Spec.Endpoints[0]
 	if endpoint.Scheme == nil || *endpoint.Scheme != "https" || endpoint.TLSConfig.CA.Secret.Name != secret || endpoint.TLSConfig.Cert.Secret.Name != secret || endpoint.TLSConfig.KeySecret.Name != secret {
@@ -157,8 +156,8 @@ func TestTheMonitorHasWhatTheNodesWant(t *testing.T) {
 	}
 }
 
-// TestValuesThatCannotWorkAreRejected holds that a mistake is told before anything is installed.
-func TestValuesThatCannotWorkAreRejected(t *testing.T) {
+// TestInvalidValuesAreRejected checks that mistakes fail before anything is installed.
+func TestInvalidValuesAreRejected(t *testing.T) {
 	for name, v := range map[string]values{
 		"no choice of authentication":    {"tls": values{}},
 		"a migration without opting out": {"tls": values{"enabled": true, "migrating": true}},
@@ -176,7 +175,7 @@ func TestValuesThatCannotWorkAreRejected(t *testing.T) {
 	}
 }
 
-// TestNamesFit holds that a long name of a release leaves room for what is added to it.
+// TestNamesFit checks that a long release name is truncated to fit its suffixes.
 func TestNamesFit(t *testing.T) {
 	set := only[*apps.StatefulSet](t, objects(t, strings.Repeat("long.", 10)+"x", values{}))
 	if len(set.Name) > 45 || strings.Contains(set.Name, ".") {
@@ -184,8 +183,8 @@ func TestNamesFit(t *testing.T) {
 	}
 }
 
-// TestThePodsAreRestricted holds them to the strictest of the Pod Security Standards, and that
-// no quota stops a node in the middle of its work.
+// TestThePodsAreRestricted checks the restricted Pod Security Standard, and that there is no CPU
+// limit.
 func TestThePodsAreRestricted(t *testing.T) {
 	template := only[*apps.StatefulSet](t, objects(t, "leasenode", values{})).Spec.Template
 	checkRestricted(t, template)

@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
 
-// programs are those that the tests run.
+// programs holds the binaries under test.
 var programs proctest.Binaries
 
 func TestMain(m *testing.M) {

@@ -13,10 +13,9 @@ import (
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
-// TestPodsFoundACluster runs the pods of the chart as processes, with their arguments, their
-// environment and their probes: they are live at once, and ready only after init. A command
-// in a pod reaches its node.
-func TestPodsFoundACluster(t *testing.T) {
+// TestPodsBootstrap runs the chart's pods as processes. They must be live immediately and ready
+// only after init, and a command in a pod must reach its node.
+func TestPodsBootstrap(t *testing.T) {
 	for name, v := range map[string]values{
 		"without TLS":    {},
 		"migrating":      {"allowUnauthenticated": true, "tls": values{"enabled": true, "migrating": true}},
@@ -42,7 +41,7 @@ func TestPodsFoundACluster(t *testing.T) {
 	}
 }
 
-// TestAPodJoins holds that a cluster grows by a pod that is added to the set, and to the members.
+// TestAPodJoins scales up the StatefulSet and adds the new member.
 func TestAPodJoins(t *testing.T) {
 	m := newMachine(t, values{"replicas": 1})
 	m.startSingle(t)
@@ -53,7 +52,7 @@ func TestAPodJoins(t *testing.T) {
 	joined.await(t, m.container.ReadinessProbe.HTTPGet.Path)
 }
 
-// machine runs the pods of a set on loopback, with ports of their own in place of addresses.
+// machine runs a StatefulSet's pods on loopback, with distinct ports instead of addresses.
 type machine struct {
 	name      string
 	container core.Container
@@ -75,7 +74,7 @@ func newMachine(t *testing.T, v values) *machine {
 	return m
 }
 
-// change has the pods that are started from now on made with v.
+// change applies v to pods that start from now on.
 func (m *machine) change(t *testing.T, v values) {
 	t.Helper()
 	all := objects(t, "leasenode", v)
@@ -84,7 +83,7 @@ func (m *machine) change(t *testing.T, v values) {
 	m.objects, m.secrets = all, issue(t, all)
 }
 
-// start does for a pod what the kubelet does, and the DNS of the cluster.
+// start starts a pod, emulating the kubelet and cluster DNS.
 func (m *machine) start(t *testing.T, ordinal int) *process {
 	t.Helper()
 	replace := []string{"/var/lib/leasenode", t.TempDir(), configDir, m.mountNode(t)}
@@ -129,7 +128,7 @@ func (m *machine) exec(t *testing.T, ordinal int, args ...string) {
 	mustRun(t, append(m.environment(t, ordinal), "LEASENODE_ENDPOINTS="+m.addrs["api"][ordinal]), args...)
 }
 
-// environment returns the variables of a pod, as the kubelet makes them.
+// environment resolves a pod's variables as the kubelet does.
 func (m *machine) environment(t *testing.T, ordinal int) []string {
 	t.Helper()
 	fields := map[string]string{"metadata.name": fmt.Sprintf("%s-%d", m.name, ordinal), "metadata.namespace": "default"}

@@ -11,15 +11,14 @@ import (
 	"time"
 )
 
-// process is one of leasenode that serves HTTP at a URL.
+// process is a leasenode process that serves HTTP.
 type process struct {
 	url string
 	cmd *exec.Cmd
 	log bytes.Buffer // to be read when the process has ended
 }
 
-// start starts a process with args and env, and nothing else in its environment. It ends with
-// the test, cleanly.
+// start starts a process with only env in its environment. It must exit cleanly after the test.
 func start(t *testing.T, url string, args, env []string) *process {
 	t.Helper()
 	p := &process{url: url, cmd: exec.Command(programs.Leasenode(t), args...)}
@@ -37,8 +36,8 @@ func start(t *testing.T, url string, args, env []string) *process {
 	return p
 }
 
-// get returns the code of the answer to a request for path, 0 without one. Like the kubelet, it has
-// no certificate, and does not check that of the process.
+// get returns the HTTP status of path, or 0 if the request fails. Like the kubelet, it neither
+// presents nor verifies a certificate.
 func (p *process) get(path string) int {
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	defer transport.CloseIdleConnections()
@@ -51,7 +50,7 @@ func (p *process) get(path string) int {
 	return result.StatusCode
 }
 
-// await waits until path is answered with 200.
+// await waits until path returns 200.
 func (p *process) await(t *testing.T, path string) {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); p.get(path) != http.StatusOK; time.Sleep(50 * time.Millisecond) {

@@ -32,8 +32,8 @@ const chartDir = "../chart"
 
 type values = map[string]any
 
-// render returns the documents that the chart makes of v for a release, by file. If v does not
-// mention TLS, it opts out of authentication.
+// render renders the chart with v and returns its files. If v does not mention TLS, it opts out of
+// authentication.
 func render(release string, v values) (map[string]string, error) {
 	chart, err := loader.LoadDir(chartDir)
 	if err != nil {
@@ -52,8 +52,7 @@ func render(release string, v values) (map[string]string, error) {
 	return engine.Render(chart, all)
 }
 
-// objects returns what the chart makes of v, decoded strictly: a field that Kubernetes does
-// not know, or that is there twice, is an error.
+// objects renders the chart and decodes it strictly: unknown and duplicate fields are errors.
 func objects(t *testing.T, release string, v values) []runtime.Object {
 	t.Helper()
 	files, err := render(release, v)

@@ -44,8 +44,8 @@ func setting(t *testing.T, unit, name string) string {
 	return value
 }
 
-// TestTheUnitsAreValid has systemd read the units, without and with the certificates. It only warns
-// of settings that it does not know.
+// TestTheUnitsAreValid has systemd verify the units, with and without TLS. Unknown settings produce
+// only warnings.
 func TestTheUnitsAreValid(t *testing.T) {
 	analyze, err := exec.LookPath("systemd-analyze")
 	if err != nil {
@@ -76,8 +76,8 @@ func TestTheUnitsAreValid(t *testing.T) {
 	verify()
 }
 
-// TestTheUnitRestartsWhatARestartHelps holds it to the exit codes of a node.
-func TestTheUnitRestartsWhatARestartHelps(t *testing.T) {
+// TestUnitRestartPolicy compares the unit with the node's exit codes.
+func TestUnitRestartPolicy(t *testing.T) {
 	if got, want := setting(t, nodeUnit, "RestartPreventExitStatus"), fmt.Sprint(node.ExitDiverged, node.ExitCorrupt, node.ExitRemoved, node.ExitRolledBack); got != want {
 		t.Errorf("RestartPreventExitStatus is %s, want %s", got, want)
 	}
