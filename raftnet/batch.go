@@ -11,7 +11,7 @@ import (
 
 // call holds the mutations of one caller, which waits for their outcomes.
 type call struct {
-	ctx      context.Context // the caller's: items that are not packed when it ends are dropped
+	ctx      context.Context // the caller's; unpacked items are dropped when it is done
 	items    []item
 	outcomes []lease.Outcome
 	priority priority
@@ -35,13 +35,13 @@ type item struct {
 
 	mutation *lease.Mutation // what body encodes
 	to       string          // the owner that a release names as the next; empty for the first waiter
-	poll     *poll           // the poll whose acquire it is, and which gets the outcome instead of call
+	poll     *poll           // the poll that owns this acquire and receives the outcome instead of call
 	cause    grantCause      // why poll is tried out of the queue's order; empty if it is not
 	wake     bool            // the lease of the key has ended: its first waiter is tried
 }
 
-// The states of an item. The move from waiting is atomic, and decides whether the item can
-// ever be in the log.
+// Item states. The transition out of waiting is atomic, and determines whether the item can reach
+// the log.
 const (
 	waiting int32 = iota
 	packed
@@ -72,8 +72,8 @@ func (it *item) finish(outcome lease.Outcome) {
 	}
 }
 
-// abandon returns the outcomes for a caller that stops waiting because of cause. They are a copy,
-// because packed items still get theirs.
+// abandon returns the outcomes for a caller that stops waiting because of cause. It returns a copy,
+// because packed items can still complete.
 func (c *call) abandon(cause error) []lease.Outcome {
 	notDone := fmt.Errorf("%w: request was not proposed: %w", lease.ErrUnavailable, cause)
 	unknown := fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, cause)

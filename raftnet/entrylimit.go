@@ -9,7 +9,7 @@ const (
 	// An entry should be applied within applyTarget, or on a slow disk within applyWrites log writes.
 	applyTarget = 20 * time.Millisecond
 	applyWrites = 4
-	// From throttleSaturation on, an entry has minNormalItems other than renewals.
+	// At or above throttleSaturation, an entry holds at most minNormalItems non-renewal items.
 	throttleSaturation, minNormalItems = 0.5, 32
 )
 

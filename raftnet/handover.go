@@ -16,15 +16,16 @@ const (
 	handoverFactor = 3
 	diskMargin     = 5 * time.Millisecond
 	linkMargin     = 100 * time.Millisecond
-	// It must stay so for handoverAfter times Tuning.MinSilence, and for handoverWrites writes of the leader.
+	// The advantage must last for handoverAfter times Tuning.MinSilence, and for handoverWrites
+	// leader writes.
 	handoverAfter  = 10
 	handoverWrites = 2
-	// handoverBackoff is the time between two handovers by one node. It limits the harm if what
-	// makes a node slow is being the leader.
+	// handoverBackoff is the minimum time between transfers by one node. It limits flapping if
+	// leadership itself causes the slowness.
 	handoverBackoff = 30 * time.Second
 )
 
-// advantage is the moment since which a voter has been clearly healthier than this leader.
+// advantage records when a voter became clearly healthier than this leader.
 type advantage struct {
 	since  time.Time
 	writes int    // the leader's write count at that time

@@ -7,12 +7,12 @@ import (
 )
 
 const (
-	// maintenanceRest is the least ratio of the pause after an integrity check to its duration. It
-	// limits the cost to 1 % of one processor.
+	// maintenanceRest is the minimum ratio of the pause after an integrity check to its duration.
+	// It limits the cost to 1% of one CPU.
 	maintenanceRest = 100
 	// maxMaintenancePause limits that pause: the process may have been suspended during the check.
 	maxMaintenancePause = 2 * time.Hour
-	// compactionBackoff is after how many integrity checks a failed compaction is retried.
+	// compactionBackoff is the number of integrity checks before a failed compaction is retried.
 	compactionBackoff = 5
 	// diskPoll is how often a compaction checks whether the disk is full.
 	diskPoll = 20 * time.Millisecond
@@ -48,7 +48,8 @@ func (n *Node) maintenanceLoop() {
 	}
 }
 
-// compact compacts the state file if that is due. It gives up when the copy reaches the reserve of the disk.
+// compact compacts the state file if it is due. It aborts if the copy reaches the disk's reserved
+// space.
 func (n *Node) compact() error {
 	ctx, cancel := context.WithCancelCause(n.ctx)
 	defer cancel(nil)

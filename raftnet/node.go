@@ -78,8 +78,8 @@ type Tuning struct {
 	// MinSilence is the shortest time for which a leader must miss pings to be replaced. The
 	// failure detector raises it on slow links and busy machines.
 	MinSilence time.Duration
-	// Tick is how often the leader logs its clock while leases run and nothing else is
-	// written. A failover extends leases by at most this and the time without a leader.
+	// Tick is how often the leader commits its clock while leases are held and nothing else is
+	// written. A failover extends leases by at most Tick plus the time without a leader.
 	Tick time.Duration
 	// SnapshotEntries and SnapshotBytes are the number and size of new entries that trigger a
 	// snapshot. Larger values cost time and memory at startup; smaller ones write the state more
@@ -118,7 +118,7 @@ func (t Tuning) WithElectionTimeout(timeout time.Duration) Tuning {
 	return t
 }
 
-// stopWait is the least time that Close allows raft for pending requests.
+// stopWait is the minimum time that Close gives raft to finish pending requests.
 const stopWait = 2 * time.Second
 
 // Node is one node of the raft group. All methods are safe for concurrent use.
@@ -131,8 +131,8 @@ type Node struct {
 	// load and retries are for admit.
 	load    *renewalLoad
 	retries retrySchedule
-	// carryOver has planned items that did not fit into the latest entry, for the next one.
-	// Only batchLoop uses it.
+	// carryOver holds planned items that did not fit into the previous entry. Only batchLoop uses
+	// it.
 	carryOver []*item
 	// lastBatchSize is the number of items in the latest entry, proposedAt its time. Only batchLoop
 	// uses them.

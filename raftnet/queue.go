@@ -26,8 +26,8 @@ const (
 )
 
 const (
-	// Renewals leave one normalShare of an entry to other mutations. Anybody can send renewals,
-	// also of leases that they do not hold.
+	// Renewals leave 1/normalShare of an entry to other mutations, because any client can send
+	// renewals, even for leases it does not hold.
 	normalShare = 16
 	// In its turn, a flow adds turnCost to an entry. An item costs its size plus itemCost.
 	turnCost = 4 << 10
@@ -42,7 +42,7 @@ type proposalQueue struct {
 	maxBytes int
 
 	mu sync.Mutex
-	// lanes and turns have the lanes with items, by name and in the order of their turns.
+	// lanes indexes the non-empty lanes by name; turns lists them in round-robin order.
 	lanes        map[laneName]*lane
 	turns        [priorities][]*lane
 	count, bytes int
@@ -50,9 +50,8 @@ type proposalQueue struct {
 	maxItems     int // of an entry; see [entryCost.itemLimit]
 	// maxNormal limits the items of priorityNormal among them.
 	maxNormal int
-	// urgent is how many items do not linger. lingerUntil is the earliest lingerUntil of the
-	// others; that of a dropped item still counts, so that the item that replaces it waits no
-	// longer than it would have.
+	// urgent counts the items that do not linger. lingerUntil is the earliest deadline of the
+	// others. A dropped item's deadline still counts, so that its replacement waits no longer.
 	urgent      int
 	lingerUntil time.Time
 }
@@ -90,8 +89,8 @@ func (q *proposalQueue) add(c *call) error {
 	if l == nil {
 		l = &lane{name: name}
 	}
-	// While nothing is proposed, each retry would add to the attempts that it replaces. One item
-	// stays, because a lane that has a turn is never empty.
+	// While proposals are stalled, abandoned attempts would pile up with each retry. One item
+	// stays, because a scheduled lane must not be empty.
 	for c.priority == priorityRenewal && len(l.items) > 1 && l.items[0].call.ctx.Err() != nil {
 		q.popLocked(l)
 	}

@@ -52,9 +52,8 @@ func (n *Node) applyChanges(ctx context.Context, changes map[string]uint64) (fsm
 	}
 }
 
-// supports returns a [*lease.NotSupportedError] for what, unless the cluster writes entries of
-// at least that version. The version never decreases, so a nil result stays valid while a
-// mutation is queued.
+// supports returns a [*lease.NotSupportedError] unless the cluster's entry version is at least
+// version. That never decreases, so a nil result stays valid while a mutation is queued.
 func (n *Node) supports(what string, version uint64) error {
 	if version <= fsm.MinEntryVersion {
 		return nil

@@ -11,8 +11,8 @@ import (
 // snapshotGrowth is the maximum factor by which a large snapshot raises the log's byte limits.
 const snapshotGrowth = 4
 
-// applyWait is the time until the next attempt if a snapshot has nothing new, because the
-// latest entries are not applied yet.
+// applyWait is the retry delay when a snapshot has nothing new because the latest entries are not
+// yet applied.
 const applyWait = time.Second
 
 // snapshotLoop takes a snapshot when the log since the last one exceeds a limit in entries or

@@ -134,8 +134,7 @@ func (qs *waitQueues) close(err error) {
 	clear(qs.byFlow)
 }
 
-// join adds a poll. The caller must wait for it, and to end it with pollExpired or
-// pollCancelled.
+// join adds a poll. The caller must wait for it, or end it with pollExpired or pollCanceled.
 func (qs *waitQueues) join(ctx context.Context, lp lease.Poll) (*poll, error) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -253,7 +252,7 @@ func (qs *waitQueues) remove(w *waiter) {
 }
 
 // forgetIfDone deletes w if it has no position, poll or item left, and releases a grant that no
-// call has learned of or can learn of.
+// call has observed or can observe.
 func (qs *waitQueues) forgetIfDone(w *waiter) {
 	q := w.queue
 	if q == nil || w.queued || len(w.polls) > 0 || w.inFlight > 0 || q.waiters[w.name] != w {

@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// grantCause is why a waiter was tried, as a metric label.
+// grantCause is the trigger of a waiter's acquire, as a metric label.
 type grantCause string
 
 const (
@@ -33,7 +33,7 @@ func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (leas
 	return outcomes[0].Result, outcomes[0].Err
 }
 
-// enqueue queues c, and marks the waiters whose grants its caller can learn of.
+// enqueue queues c, and marks the waiters whose grants its caller could observe.
 func (qs *waitQueues) enqueue(c *call) error {
 	if c.priority == priorityRenewal {
 		return qs.queue.add(c)
@@ -58,7 +58,7 @@ func (qs *waitQueues) takeBatch(maxBytes int) []*item {
 	return items
 }
 
-// markWaiter marks the waiter that contains the owner and the request ID of an acquire that does not wait.
+// markWaiter marks the waiter that has the same owner and request ID as a non-waiting acquire.
 func (qs *waitQueues) markWaiter(it *item) {
 	if m := it.mutation; it.poll == nil && m != nil && m.Op == lease.OpAcquire && m.RequestID != "" && qs.keys[m.Key] != nil {
 		if w := qs.keys[m.Key].waiters[attemptName{m.Owner, m.RequestID}]; w != nil {

@@ -96,14 +96,13 @@ func waitWithin(ctx context.Context, wait time.Duration) time.Duration {
 	return min(wait, left-min(maxReserve, left/10))
 }
 
-// maxLinger is how long the first item of an attempt waits for an entry that is made for other
-// items. An owner that releases a key and queues again would otherwise cost each handover a
-// second entry.
+// maxLinger is how long an attempt's first item waits to share an entry. Without it, an owner that
+// releases a key and requeues would add a second entry to each handoff.
 const maxLinger = 10 * time.Millisecond
 
-// linger returns how long the next item of w can wait for another entry; the zero time if it
-// must not wait. It can wait if another waiter comes first: then the item only finds out
-// whether the attempt was granted before.
+// linger returns the time until which the next item of w may wait to share an entry, or zero if it
+// must not wait. It may wait if another waiter is ahead, because the item then only detects a
+// previous grant.
 func (w *waiter) linger() time.Time {
 	first := w.queue.head("")
 	if w.proposed || first == nil || w.compare(first.waiter) < 0 {
@@ -241,14 +240,14 @@ func (qs *waitQueues) pollExpired(p *poll) {
 	case p.completed:
 	case p.inFlight == 0:
 		qs.respond(p, qs.heldOutcome(p.waiter))
-		qs.forgetIfDone(p.waiter) // p may be the last poll that could have learned of a grant
+		qs.forgetIfDone(p.waiter) // p may be the last poll that could have observed a grant
 	default:
 		p.ended = true
 	}
 }
 
-// pollCanceled ends p because its call ends, and returns its outcome. The attempt leaves the
-// queue, unless it has another poll.
+// pollCanceled completes p after its call is canceled, and returns its outcome. The attempt leaves
+// the queue unless it has another poll.
 func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()

@@ -50,9 +50,9 @@ func (p *Port) checkSingleProcess(h Handshake) error {
 	return nil
 }
 
-// authenticate returns an error if the node that sent h is not a member with a current data
-// directory, and stores h otherwise. Nothing in h has any effect before its sender is known to be a
-// member, by this node's own membership or by a [Voucher].
+// authenticate stores h if its sender is a member with an up-to-date data directory, and returns an
+// error otherwise. h has no effect until the local membership or a [Voucher] proves that the sender
+// is a member.
 func (p *Port) authenticate(h Handshake) error {
 	if !p.membership().Exists() {
 		p.mu.Lock()
@@ -98,8 +98,8 @@ func (p *Port) authenticate(h Handshake) error {
 	return nil
 }
 
-// authenticateAs is authenticate for a node that was dialed as id. A node that has replaced the
-// member of that id is a member too, but has another raft ID, and must not vote for the old one.
+// authenticateAs is authenticate for a node dialed as id. A replacement node has the same name but
+// a different raft ID, and must not vote on behalf of its predecessor.
 func (p *Port) authenticateAs(id string, h Handshake) error {
 	if err := p.authenticate(h); err != nil {
 		return err
@@ -110,9 +110,9 @@ func (p *Port) authenticateAs(id string, h Handshake) error {
 	return nil
 }
 
-// rejectReason returns the reason why the node that sent h is not the member of its name, or uses
-// an outdated or second copy of the member's data directory; "" if there is none. seen is the
-// latest start of the member that this node knows.
+// rejectReason explains why the sender of h is not the member it claims to be, or uses an outdated
+// or duplicate data directory. It returns "" for a valid sender. seen is the member's latest known
+// start.
 func rejectReason(h Handshake, members Membership, seen LastStart) string {
 	member, known := members.Members.Member(h.ID)
 	switch {
@@ -135,8 +135,8 @@ func (p *Port) membership() Membership {
 	return p.members
 }
 
-// adopt stores a membership that a member has sent, if it is a newer one of this node's
-// cluster. Nodes send only committed ones.
+// adopt stores a membership received from a member if it is newer and belongs to this cluster.
+// Nodes send only committed memberships.
 func (p *Port) adopt(m *Membership) error {
 	if !p.membership().precedes(m) {
 		return nil

@@ -52,8 +52,8 @@ type bootstrapper struct {
 	views      map[string]BootstrapView
 	// warnings holds the last warning that was logged about each node.
 	warnings map[string]string
-	// mismatches holds the difference of each node with another list or other settings. Such nodes
-	// do not count as handshaken.
+	// mismatches describes each node whose member list or settings do not match. Such nodes do not
+	// count as handshaken.
 	mismatches     map[string]string
 	members        Membership   // empty until the bootstrap is done
 	agreedSettings fsm.Settings // the settings of the cluster, set with members
@@ -191,7 +191,7 @@ func (b *bootstrapper) signal() {
 	wakeup.Signal(b.changed)
 }
 
-// warn logs a warning about a node, unless it is the same as the last one about it.
+// warn logs a warning about a node, suppressing consecutive duplicates.
 func (b *bootstrapper) warn(id, text string, details ...any) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// mismatchLocked records that node id has another list or other settings than this one. The
-// bootstrap cannot complete with it, even if an earlier process of the node had the same ones.
+// mismatchLocked records that node id has a different member list or settings. This blocks the
+// bootstrap, even if the node matched before it restarted.
 func (b *bootstrapper) mismatchLocked(id, difference string) {
 	delete(b.handshaken, id)
 	delete(b.views, id)
@@ -30,7 +30,7 @@ func (b *bootstrapper) describeSettings(h Handshake) string {
 	return strings.Join(differ, ", ")
 }
 
-// listMismatches returns the differences of all nodes with another list or other settings.
+// listMismatches describes all nodes whose member list or settings do not match.
 func (b *bootstrapper) listMismatches() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

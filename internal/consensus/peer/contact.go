@@ -50,7 +50,7 @@ func (c *contacts) loop() {
 	defer c.joined.Wait()
 	for p.ctx.Err() == nil {
 		select {
-		case <-p.ctx.Done(): // store what the members have reported last
+		case <-p.ctx.Done(): // persist the members' latest reports
 		case <-time.After(contactInterval):
 		}
 		if err := p.cfg.Identity.checkpoint(p.applied()); err != nil {
@@ -121,7 +121,7 @@ func (p *Port) otherAddrs(id string) []string {
 	var addrs []string
 	for _, seed := range p.cfg.Seeds {
 		addr := p.overridden(NodeName(id), seed.Addr)
-		// A name that is not a member's may be that of a node that was added while this one was down.
+		// An unknown name may belong to a node that was added while this one was down.
 		_, member := p.membership().Members.Member(seed.ID)
 		if (seed.ID == NodeName(id) || !member) && addr != known && addr != p.cfg.PeerAddr {
 			addrs = append(addrs, addr)
@@ -134,7 +134,7 @@ func (p *Port) otherAddrs(id string) []string {
 // other's address.
 func (p *Port) discover(ctx context.Context, addr string) {
 	if response, err := p.handshakeAt(ctx, addr, PurposeProbe); err == nil {
-		_ = p.authenticate(response) // a node that is rejected is not the one that was looked for
+		_ = p.authenticate(response) // ignore nodes that are not members
 	}
 }
 

@@ -71,9 +71,9 @@ type Identity struct {
 	Key         ed25519.PrivateKey `json:"key"`
 	// Vouchers prove the membership of a node that is not an initial member.
 	Vouchers []Voucher `json:"vouchers,omitempty"`
-	// StartCount counts the starts of a process on the directory. ProcessNonce is random, and
-	// identifies the latest start. With them, other nodes recognize connections of an earlier
-	// process, an older copy of the directory, and a second process on a copy.
+	// StartCount counts process starts on this directory. ProcessNonce is a random ID of the latest
+	// start. Peers use them to detect stale connections, rolled-back directories and duplicate
+	// processes.
 	StartCount   uint64 `json:"start_count"`
 	ProcessNonce string `json:"process_nonce"`
 	// Lineage exposes an old copy of the directory, even after it has been restarted.

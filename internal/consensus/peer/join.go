@@ -220,7 +220,7 @@ func (j *joiner) receive(addr string, h Handshake) {
 	}
 }
 
-// log logs a message about an address, unless it is the same as the last one about it.
+// log logs a message about an address, suppressing consecutive duplicates.
 func (j *joiner) log(addr string, level hclog.Level, text string, details ...any) {
 	j.mu.Lock()
 	repeated := j.logged[addr] == text

@@ -12,7 +12,7 @@ type Membership struct {
 	// InitialMembers are the members at the bootstrap. The cluster's ID is their hash, so they never
 	// change.
 	InitialMembers Table `json:"initial_members"`
-	// EpochFloor is the one that the cluster was initialized with. It never changes either.
+	// EpochFloor is set by init and never changes.
 	EpochFloor uint64 `json:"epoch_floor,omitempty"`
 	// Index is the index of the log entry with the configuration.
 	Index   uint64 `json:"index"`
@@ -53,7 +53,7 @@ func (m Membership) ServerID(name, incarnation string) string {
 	return name + incarnationMark + incarnation
 }
 
-// incarnationMark separates the name and the incarnation in a raft ID. Names cannot have it.
+// incarnationMark separates the name and the incarnation in a raft ID. Names cannot contain it.
 const incarnationMark = "@"
 
 // NodeName returns the name of the node with that raft ID.

@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// muxListener is the listener for the connections of one purpose. When it is closed, it also
-// closes the connections that it has returned from Accept, since not all callers do.
+// muxListener accepts the connections of one purpose. Close also closes accepted connections,
+// because not all callers do.
 type muxListener struct {
 	addr   net.Addr
 	conns  chan net.Conn

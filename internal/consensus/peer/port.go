@@ -32,8 +32,7 @@ type PortConfig struct {
 	Listener net.Listener
 	// Dial connects to the peer address of a node.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
-	// AddrOf returns the address at which to dial the node of that name, if it is not the node's
-	// own peer address. May be nil.
+	// AddrOf overrides the address at which a named node is dialed. May be nil.
 	AddrOf func(name string) (string, bool)
 	// Seeds are addresses at which to look for members that cannot be reached at their known
 	// ones. Only ID, which may be empty, and Addr are used.
@@ -43,7 +42,7 @@ type PortConfig struct {
 	// Expelled is called with the error of [Identity.Usable] when this node must stop. It must not
 	// block. May be nil.
 	Expelled func(error)
-	// Timeout limits a request of raft; a handshake gets three fifths of it. 0 means [DefaultTimeout].
+	// Timeout limits a raft RPC; a handshake gets three fifths of it. 0 means [DefaultTimeout].
 	Timeout time.Duration
 	Logger  hclog.Logger
 }
@@ -177,9 +176,8 @@ func (p *Port) dial(ctx context.Context, id string, purpose Purpose) (net.Conn, 
 	return p.dialWith(ctx, id, p.newHandshake(purpose))
 }
 
-// addrOf returns the address at which to dial node id: that of [PortConfig.AddrOf], or else
-// that of the node's latest handshake, or else that in the membership or the list of the
-// bootstrap.
+// addrOf returns the dial address of node id. In order of precedence, it comes from
+// [PortConfig.AddrOf], the latest handshake, or the membership or bootstrap list.
 func (p *Port) addrOf(id string) (string, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -233,8 +231,7 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 	return conn, response, nil
 }
 
-// logRejection logs why another node rejects this one, unless the reason is the same as the last
-// time.
+// logRejection logs why a peer rejected this node, suppressing consecutive duplicates.
 func (p *Port) logRejection(id, reason string) {
 	p.mu.Lock()
 	repeated := p.rejections[id] == reason
@@ -246,7 +243,7 @@ func (p *Port) logRejection(id, reason string) {
 	}
 }
 
-// exchange sends this node's handshake on a connection that it has made, and returns the response.
+// exchange sends this node's handshake on an outgoing connection and returns the response.
 func (p *Port) exchange(ctx context.Context, conn net.Conn, handshake Handshake) (Handshake, error) {
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()

@@ -18,8 +18,7 @@ import (
 
 // Security is the configuration of mutual TLS between nodes.
 type Security struct {
-	// Source has this node's certificate, which has its name, and the CAs of the other nodes'
-	// certificates.
+	// Source provides this node's certificate, which must contain its name, and the peer CAs.
 	Source *tlsfiles.Source
 	// Required rejects peers without TLS. Otherwise they are accepted with a warning, so that a
 	// cluster can be migrated to TLS node by node.
@@ -126,7 +125,7 @@ func (p *Port) secure(conn net.Conn) (net.Conn, error) {
 	return conn, nil
 }
 
-// checkName returns an error if the other side of conn has a certificate that is not that of the node id.
+// checkName returns an error if the peer presents a certificate that is not valid for node id.
 func checkName(conn net.Conn, id string) error {
 	secured, ok := conn.(*tls.Conn)
 	if !ok {

@@ -17,7 +17,7 @@ import (
 type Voucher struct {
 	Sponsor    string            `json:"sponsor"`
 	SponsorKey ed25519.PublicKey `json:"sponsor_key"`
-	// ID and Incarnation are those of the new member.
+	// ID and Incarnation identify the new member.
 	ID          string `json:"id"`
 	Incarnation string `json:"incarnation"`
 	// Index is that of a committed membership with both nodes.

@@ -5,9 +5,8 @@ package storage
 //
 // There is one Write at a time. Reads can be concurrent with it and with each other.
 type Backend interface {
-	// Write applies c atomically, also if the process or the machine stops meanwhile. When it
-	// returns nil, c has been fsynced. After an error c may have been applied or not, and
-	// nothing more is written.
+	// Write applies c atomically, even across a crash or power loss. When it returns nil, c has
+	// been fsynced. After an error, the outcome is unknown and no further writes follow.
 	Write(c LogChange) error
 	// Read returns a copy of the entry at index, or nil if there is none.
 	Read(index uint64) ([]byte, error)

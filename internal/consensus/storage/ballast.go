@@ -76,10 +76,10 @@ func CheckSpace(cfg Config) error {
 	return nil
 }
 
-// WaitForSpace waits until the disk has enough space for a start, and deletes the ballast file
-// if it does not. A node calls it before it writes anything: after a full disk has ended its
-// process, the node waits, instead of restarting in a loop. WaitForSpace uses Dir, Logger and
-// Free of cfg. It returns an error if ctx is done or the free space cannot be determined.
+// WaitForSpace waits until the disk has enough space to start, deleting the ballast file if needed.
+// Call it before any write, so that a node with a full disk waits instead of crash-looping. It uses
+// cfg.Dir, cfg.Logger and cfg.Free, and fails if ctx is done or the free space cannot be
+// determined.
 func WaitForSpace(ctx context.Context, cfg Config) error {
 	cfg = cfg.withDefaults()
 	ticker := time.NewTicker(spaceCheckInterval)

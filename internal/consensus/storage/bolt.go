@@ -30,7 +30,7 @@ type boltBackend struct {
 	transaction uint64
 }
 
-// boltStore holds the methods of raft-boltdb that are used.
+// boltStore is the subset of raft-boltdb that the backend uses.
 type boltStore interface {
 	StoreLogs(logs []*raft.Log) error
 	DeleteRange(first, last uint64) error

@@ -8,8 +8,8 @@ import (
 	"slices"
 )
 
-// The file has the buckets of raft-boltdb: one for the log, with the metadata record, and one for
-// stable values that stays empty, since the metadata record has them.
+// The file contains raft-boltdb's two buckets. The log bucket includes the metadata record. The
+// stable bucket stays empty, because its values are in that record.
 const (
 	boltLogs = "logs"
 	boltConf = "conf"
@@ -31,8 +31,8 @@ type boltScan struct {
 	left uint64
 }
 
-// scanBolt reads and verifies the whole file at path without changing it. No other process can
-// have it open. If the file is corrupt, the result has what comes before the corruption.
+// scanBolt verifies the file at path without modifying it. No other process may have it open. If it
+// is corrupt, the result covers the intact prefix.
 func scanBolt(path string) (*boltScan, error) {
 	s := &boltScan{scanResult: &scanResult{path: path}, coder: newBoltCoder()}
 	f, err := os.Open(path)

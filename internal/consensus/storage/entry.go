@@ -27,7 +27,7 @@ const (
 	noTime      = math.MinInt64
 )
 
-// castagnoli returns the table of CRC-32C, which processors have instructions for.
+// castagnoli returns the table for CRC-32C, which is hardware-accelerated.
 func castagnoli() *crc32.Table { return crc32.MakeTable(crc32.Castagnoli) }
 
 // encodeEntry returns the stored form of log. previous is the checksum of the entry before it.

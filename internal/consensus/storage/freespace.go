@@ -93,8 +93,8 @@ func (s *freeSpace) rejectLocked() error {
 
 func (s *freeSpace) neededLocked() uint64 { return max(s.reserve, copiesOfAChange*s.largest) }
 
-// slack is how much more than needed must be free until the disk no longer counts as full. It
-// prevents flapping, also when the ballast file is deleted.
+// slack is the extra free space required to leave the full state. It prevents flapping, including
+// when the ballast file is deleted.
 func slack(needed uint64) uint64 { return max(needed/4, 2*ballastBytes) }
 
 // checkLocked determines the free space.
@@ -124,8 +124,8 @@ func (s *freeSpace) freeBytes() float64 {
 	return math.NaN()
 }
 
-// monitorLoop checks the disk also while nothing is written. It logs when the disk becomes full
-// and when there is space again, and creates or deletes the ballast file.
+// monitorLoop checks the disk even when the node is idle. It logs transitions between full and not
+// full, and creates or deletes the ballast file.
 func (s *freeSpace) monitorLoop(stop <-chan struct{}) {
 	ticker := time.NewTicker(checkInterval)
 	defer ticker.Stop()

@@ -8,7 +8,7 @@ import (
 	"syscall"
 )
 
-// The operations, as in metrics and errors.
+// Operation names for metrics and errors.
 const (
 	opOpen        = "open"
 	opWrite       = "write"

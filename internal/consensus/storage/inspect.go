@@ -32,8 +32,8 @@ type Report struct {
 	Gap error
 }
 
-// Inspect reads and verifies the storage of a stopped node without changing it. It returns an
-// error if the directory cannot be read. Corruption is not an error: the report has it.
+// Inspect verifies the storage of a stopped node without modifying it. It fails if the directory
+// cannot be read. Corruption is recorded in the report, not returned as an error.
 func Inspect(dir string) (*Report, error) {
 	report := &Report{}
 	scanned, err := scanLog(dir)

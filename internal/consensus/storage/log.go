@@ -122,9 +122,9 @@ func (l *logStore) appendLocked(logs []*raft.Log) (LogChange, *metadata, error) 
 	return c, &next, nil
 }
 
-// DeleteRange deletes the entries from low to high that exist. raft deletes either the first
-// entries, which a snapshot has, or the last ones, to replace them with the leader's. Only the
-// latter is rejected while the disk is full.
+// DeleteRange deletes any entries from low to high. raft deletes either a prefix covered by a
+// snapshot, or a suffix that conflicts with the leader's log. Only the latter is rejected while the
+// disk is full.
 func (l *logStore) DeleteRange(low, high uint64) error {
 	j := l.store
 	j.writing.Lock()

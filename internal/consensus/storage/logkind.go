@@ -18,8 +18,8 @@ type LogKind string
 
 // The kinds of logs.
 const (
-	// LogBolt is a file of raft-boltdb, [LogFile]: two fsyncs for a write, four for a write that
-	// deletes entries.
+	// LogBolt is a raft-boltdb file, [LogFile]. A write takes two fsyncs, or four if it deletes
+	// entries.
 	LogBolt LogKind = "bolt"
 	// LogWAL is a directory of append-only files, [WALDir]: one fdatasync for a write.
 	LogWAL LogKind = "wal"

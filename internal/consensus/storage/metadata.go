@@ -8,8 +8,7 @@ import (
 	"slices"
 )
 
-// metadata is the metadata record, which each write replaces. It is immutable: the next one is
-// a changed copy.
+// metadata is the metadata record. It is immutable: each write replaces it with a modified copy.
 type metadata struct {
 	// first and last are the range of the log, both 0 if it is empty.
 	first, last uint64

@@ -19,8 +19,8 @@ type Config struct {
 	// Initialized means that the directory had a log before. If the log is missing, Open then returns a
 	// [*CorruptError]; otherwise it creates one.
 	Initialized bool
-	// Log is the format of the log, see [LogKind]. If the existing log has another one, Open
-	// returns a [*KindError].
+	// Log selects the log format. If an existing log has a different format, Open returns a
+	// [*KindError].
 	Log      LogKind
 	Logger   hclog.Logger
 	Registry prometheus.Registerer
@@ -152,8 +152,7 @@ func (s *Stores) openSnapshots(cfg Config) error {
 	if err := CheckGap(cfg.Dir, e); err != nil {
 		return err
 	}
-	// The process may have ended after it had finished the snapshot, but before it stored its
-	// index.
+	// The process may have crashed between finishing the snapshot and storing its index.
 	return s.store.setSnapshotIndex(e.Snapshot)
 }
 

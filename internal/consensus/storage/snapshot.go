@@ -21,9 +21,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
-// Snapshots have the format of raft's FileSnapshotStore: a directory with the state, and with
-// meta.json, which has the metadata and the checksum of the state. We add a file with the
-// checksum of meta.json (RW35). It is written last, so a snapshot without it is incomplete.
+// Snapshots use the format of raft's FileSnapshotStore: a directory with the state and meta.json,
+// which contains the state's checksum. An additional file holds the checksum of meta.json (RW35).
+// It is written last, so a snapshot without it is incomplete.
 
 const (
 	snapshotsDir  = "snapshots"
@@ -43,7 +43,7 @@ type Snapshot struct {
 	Index, Term uint64
 	// Size is the size of the state in bytes.
 	Size int64
-	// Created is when writing it began.
+	// Created is when the snapshot was started.
 	Created time.Time
 	// Corruption is the reason why the snapshot is not usable, or nil if it is.
 	Corruption error

@@ -7,7 +7,7 @@ import (
 	"sync"
 )
 
-// The keys of raft that have a special meaning here.
+// Stable store keys that need special handling.
 const (
 	keyVoteTerm      = "LastVoteTerm"
 	keyVoteCandidate = "LastVoteCand"

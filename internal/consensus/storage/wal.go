@@ -72,8 +72,8 @@ func buildWAL(path string) error {
 	return wal.Create(dir, record)
 }
 
-// scanWAL reads and verifies the whole log in the directory at path without changing it. No other
-// process can have it open.
+// scanWAL verifies the log directory at path without modifying it. No other process may have it
+// open.
 func scanWAL(path string) (*scanResult, error) {
 	dir, err := wal.OpenDirReadOnly(path)
 	if err != nil {
@@ -88,9 +88,9 @@ func scanWAL(path string) (*scanResult, error) {
 	return scanned, errors.Join(err, view.Close(), dir.Close())
 }
 
-// scanResultOf verifies the entries of a log whose records were read. The result has the
-// metadata record only if it is certainly the newest one. If corruption has destroyed entries, the
-// error names the first of them, since the entries before it are left.
+// scanResultOf verifies the entries of a scanned log. The result includes the metadata record only
+// if it is known to be the newest. If entries are corrupt, the error names the first; those before
+// it are intact.
 func scanResultOf(path string, view *wal.ScannedLog, index *walIndex) (*scanResult, error) {
 	scanned := &scanResult{path: path}
 	var corruption *CorruptError

@@ -79,7 +79,7 @@ func (w *watchdog) watchLoop(wake <-chan time.Time, stop <-chan struct{}) {
 	}
 }
 
-// check does one wake-up, and returns an error if the disk hangs.
+// check handles one wake-up, and returns an error if the disk is hung.
 func (w *watchdog) check() *HangError {
 	w.mu.Lock()
 	defer w.mu.Unlock()

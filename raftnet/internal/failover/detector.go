@@ -73,7 +73,7 @@ const (
 	pollBurst    = 60 * time.Millisecond
 	// peakFactor is the ratio of a threshold to the longest recent delay.
 	peakFactor = 4
-	// outageFactor is the ratio to the threshold from which a delay does not raise it.
+	// A delay of outageFactor times the threshold is an outage, and does not raise the threshold.
 	outageFactor = 6
 	// stallFactor is the ratio of the lowest threshold for a stall to Config.MinSilence.
 	stallFactor = 5
@@ -97,7 +97,7 @@ type Detector struct {
 	// since it last had a working leader.
 	electionAt time.Time
 	elections  int
-	// agreedAt is since when a quorum would vote for this node; zero if it would not.
+	// agreedAt is when a quorum became ready to vote for this node; zero if none is.
 	agreedAt time.Time
 }
 
@@ -151,8 +151,8 @@ func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
 	return next
 }
 
-// discountLocked accounts for a time in which this process did not run. That is not the fault of
-// the members, and whatever caused it may delay them as well.
+// discountLocked accounts for time during which this process was not scheduled. It does not count
+// as peer silence, and its cause may delay the peers too.
 func (d *Detector) discountLocked(late time.Duration) {
 	d.addDelayLocked(&d.schedulingDelay, late)
 	if late < pingInterval {
@@ -229,7 +229,7 @@ func (d *Detector) pingLocked(now time.Time) time.Time {
 	return now.Add(round)
 }
 
-// actLoop does what may block on raft or the disk.
+// actLoop runs the operations that may block on raft or the disk.
 func (d *Detector) actLoop(ctx context.Context) {
 	for {
 		select {

@@ -14,7 +14,7 @@ import (
 const (
 	// pollGrace is how long a candidate waits for the remaining voters once a quorum agrees.
 	pollGrace = 20 * time.Millisecond
-	// electionSteps is the most consecutive writes, or round trips, that an election takes.
+	// electionSteps is the maximum number of sequential writes, or round trips, in an election.
 	electionSteps = 5
 	// SlowWrite is the log write latency from which a disk counts as slow. Such a node is a worse
 	// candidate, and as a leader the timing of its writes matters more than the cost of an entry.

@@ -20,7 +20,7 @@ type verdict struct {
 
 func (v verdict) leaderless() bool { return v.reason != "" }
 
-// about reports whether v is still about the leader of s.
+// about reports whether v still applies to the leader of s.
 func (v verdict) about(s Status) bool { return v.term == s.Term && v.leader == s.Leader }
 
 func (d *Detector) updateVerdictLocked(s Status) {

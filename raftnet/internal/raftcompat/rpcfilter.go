@@ -29,8 +29,8 @@ func newRPCFilter(t Transport) *rpcFilter {
 	return &rpcFilter{Transport: t, out: make(chan raft.RPC), tasks: make(chan func()), stop: make(chan struct{})}
 }
 
-// start begins to forward requests, each as rewrite returns it. Snapshots go to receive instead,
-// each on its own goroutine.
+// start begins forwarding requests through rewrite. Snapshots go to receive instead, each on its
+// own goroutine.
 func (f *rpcFilter) start(rewrite func(request any) any, receive func(raft.RPC, *raft.InstallSnapshotRequest)) {
 	f.rewrite, f.receive = rewrite, receive
 	f.joined.Go(f.pumpLoop)

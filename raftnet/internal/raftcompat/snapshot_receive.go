@@ -89,7 +89,8 @@ func (n *Node) restoreSnapshot(request *raft.InstallSnapshotRequest, received *r
 	return ok && response.Success, result.Error
 }
 
-// receivedSnapshot is a sink that has its content already. What raft copies into it is a [placeholder].
+// receivedSnapshot is a sink whose content is already written. raft copies only a [placeholder]
+// into it.
 type receivedSnapshot struct {
 	raft.SnapshotSink
 	// closed is set once the snapshot is durable.

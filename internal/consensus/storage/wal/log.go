@@ -31,9 +31,9 @@ type Log struct {
 	// creating is held while a segment is created, or moved from preallocated to live.
 	creating sync.Mutex
 	mu       sync.RWMutex
-	// live are the segments that can have records, ascending. preallocated are the empty ones
-	// after them. Both change only with mu held. Adding to live, and any change of
-	// preallocated, also needs making.
+	// live are the segments that may contain records, in ascending order. preallocated are the
+	// empty ones that follow. mu guards both. Appending to live or changing preallocated also
+	// requires the creating mutex.
 	live, preallocated []*segment
 	// firstNeeded is the number of the first segment that must not be deleted.
 	firstNeeded atomic.Uint32

@@ -39,9 +39,9 @@ func (l *Log) Preallocate(size int) error {
 	return l.createNextLocked(parts)
 }
 
-// createNextLocked creates the next segment, unless there is one with enough space for a record of that
-// many blocks and for some short ones. If the disk has no space for a segment of the usual size,
-// it creates the smallest one that is enough.
+// createNextLocked ensures that there is a next segment with space for the given blocks plus a
+// reserve for short records. If the disk cannot fit the usual size, it creates the smallest
+// sufficient segment.
 func (l *Log) createNextLocked(parts uint32) error {
 	need := 1 + parts + reserveBlocks
 	l.mu.RLock()
@@ -137,8 +137,8 @@ func (l *Log) markerLoop() {
 	}
 }
 
-// writeMarker writes the newest record to the marker file. An error stops the log, as that of
-// an append does.
+// writeMarker records the newest record in the marker file. Like a failed append, an error is fatal
+// to the log.
 func (l *Log) writeMarker() error {
 	if err := l.failed.Load(); err != nil {
 		return nil

@@ -32,7 +32,7 @@ type PayloadPosition struct{ Segment, Offset uint32 }
 
 // ScannedRecord is a record that [Scan] has read.
 type ScannedRecord struct {
-	// Number is the number of the record. The first record has 1.
+	// Number is the record's sequence number, starting at 1.
 	Number uint64
 	// At is the position of the payload.
 	At      PayloadPosition
