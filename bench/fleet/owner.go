@@ -50,11 +50,11 @@ type leasenodeOwner struct {
 }
 
 func (o *leasenodeOwner) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
-	answer, err := o.Client.Acquire(ctx, req)
+	res, err := o.Client.Acquire(ctx, req)
 	if lease.RetryAfter(err) > 0 {
 		o.fleet.rejections.Add(1)
 	}
-	return answer, err
+	return res, err
 }
 
 func (o *leasenodeOwner) acquire(ctx context.Context, key string) error {

@@ -37,7 +37,7 @@ const (
 type Cluster struct {
 	name, version string
 	addrs         []string       // for clients
-	metrics       []string       // URLs; of leasenode only
+	metrics       []string       // URLs; leasenode only
 	tls           tlsfiles.Files // of members and clients; empty without TLS
 	commands      []proccluster.Command
 	hosts         []Host // nil on the loopback interface
@@ -71,7 +71,7 @@ func (c *Cluster) url(addr string) string {
 	return "http://" + addr
 }
 
-// Metrics are the URLs of the members' metrics, of leasenode only.
+// Metrics are the URLs of the members' metrics, leasenode only.
 func (c *Cluster) Metrics() []string { return c.metrics }
 
 // start starts all members and waits until all of them serve and one leads. If that
